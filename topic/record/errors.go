@@ -9,8 +9,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Every error of this package has an outcome; see raftlog.OutcomeOf. It describes the call that
-// returned it: a refused retry says nothing about an earlier attempt.
+// Every error of this package has an outcome, which tells whether the call took effect and may be
+// retried; see raftlog.OutcomeOf. It describes the call that returned it: a refused retry says
+// nothing about an earlier attempt.
 var (
 	// ErrTopicIncarnationMismatch rejects a batch built for another incarnation of the topic.
 	// Nothing was appended; look the topic up again.
@@ -146,7 +147,7 @@ type FencedError struct {
 }
 
 func (e *FencedError) Error() string {
-	if e.Epoch == e.Current { // it was replaced before it had an epoch
+	if e.Epoch == e.Current { // the producer was replaced before it had an epoch
 		return fmt.Sprintf("topic: producer %d is fenced: a newer producer holds its name with epoch %d", e.Producer, e.Current)
 	}
 	return fmt.Sprintf("topic: producer %d is fenced: epoch %d was replaced by %d", e.Producer, e.Epoch, e.Current)
@@ -226,7 +227,7 @@ func (e *PartialError) Error() string {
 // Is matches raftlog.ErrOutcomeUnknown, the outcome of the call as a whole.
 func (e *PartialError) Is(target error) bool { return target == raftlog.ErrOutcomeUnknown }
 
-// Unwrap returns the error of a failed batch, without its outcome.
+// Unwrap returns the error of a failed batch, stripped of its own outcome (see raftlog.OutcomeOf).
 func (e *PartialError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 
 // A BufferFullError reports that a producer's buffer had no space for the records. Nothing was
@@ -271,6 +272,6 @@ func (e *ValidationError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 // Is reports whether target is raftlog.ErrRefused.
 func (e *ValidationError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// ErrDeduplicationFull rejects a record with a new message ID because its partition holds as
-// many IDs as it may. There is room again as they expire. The outcome is Retry.
+// ErrDeduplicationFull rejects a record with a new message ID because its partition holds the
+// maximum number of IDs. Space is freed as they expire. The outcome is Retry.
 var ErrDeduplicationFull = raftlog.Retry(errors.New("topic: the partition cannot remember more message IDs: shorten the deduplication window, add partitions or raise the memory budget"))

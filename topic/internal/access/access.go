@@ -21,11 +21,12 @@ type Topics struct {
 	Loader stage.Loader
 	// Status describes the local replicas.
 	Status func() status.Report
-	// Fail ends Env.Life, and with it all calls and background work, because the node
-	// was removed or has failed. The replicas go on replicating and voting until the
-	// manager is closed, but hand over their leadership: they serve no requests.
+	// Fail cancels the node's lifetime context (Env.Life), and with it all calls and background
+	// work, because the node was removed or has failed. The replicas go on replicating and voting
+	// until the manager is closed, but hand over their leadership: they serve no requests.
 	Fail func(reason error)
-	// ServeStores registers the handler of requests to feature ext.Stores.
+	// ServeStores registers the handler of requests to the library's built-in state machines, such
+	// as key-value stores (ext.Stores).
 	ServeStores func(ext.ReplicaHandler)
 	// ReadIndex waits until the local replica of a partition has applied everything that
 	// was committed before the call.
@@ -38,15 +39,16 @@ type Groups[Consumer, Record any] struct {
 	// Call sends a request to a group's coordinator, and repeats it until it is
 	// answered or ctx ends.
 	Call func(ctx context.Context, r groupstate.Request) (groupstate.Response, error)
-	// Home returns the coordinator and group of c. If c is nil, name selects the
-	// coordinator.
+	// Home returns the coordinator partition and the name of c's consumer group. If c is nil, name
+	// selects the coordinator partition.
 	Home func(ctx context.Context, c *Consumer, name string) (home ext.Partition, group string, err error)
-	// NewInput returns an empty Input for c.
+	// NewInput returns an empty Input, which tracks the records that a transaction consumes from c.
 	NewInput func(c *Consumer) txnstate.Input[Record]
 	// Restore stores the positions of a group without members, in one command. Given no
 	// topics, it only checks that there are no members.
 	Restore func(ctx context.Context, group string, topics []groupstate.Topic) error
-	// Drive declares that the caller polls c in a loop, as Run does, until it calls Stop.
+	// Drive declares that the caller polls c in a loop, as Consumer.Run does, until it calls Stop
+	// on the result.
 	Drive func(c *Consumer) Driver[Record]
 }
 
@@ -57,6 +59,6 @@ type Driver[Record any] interface {
 	Handle(ctx context.Context, r *Record, f func(context.Context) error) error
 	// Graceful returns a context for commits, which ends two seconds after ctx.
 	Graceful(ctx context.Context) (context.Context, context.CancelFunc)
-	// Stop starts the consumer's IdleTimeout.
+	// Stop declares that the loop has ended, which starts the consumer's IdleTimeout.
 	Stop()
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Rules is the admission check of a node.
+// Rules checks the records that callers write on a node.
 type Rules struct {
-	// Validate applies the host's validator.
+	// Validate applies the application's record validator.
 	Validate func(ctx context.Context, topic string, records ...record.Record) error
 }
 
@@ -69,7 +69,8 @@ func Size(records []record.Record, limit int) error {
 
 func noKey(i int) error { return fmt.Errorf("%w: record %d has none", record.ErrKeyRequired, i) }
 
-// At adjusts the error of a record that was checked alone to its index in a call.
+// At sets the record index in err to i. It is for a record that was checked on its own, but is the
+// i'th of the caller's records.
 func At(i int, err error) error {
 	if e, ok := errors.AsType[*record.ValidationError](err); ok {
 		e.Record = i

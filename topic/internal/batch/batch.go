@@ -38,8 +38,8 @@ func Read(data []byte) (b Batch, rest []byte, err error) {
 	return b, rest, nil
 }
 
-// CheckKnown returns record.ErrNewerEntry for an entry with a valid checksum whose kind, format
-// or feature this release does not know.
+// CheckKnown returns record.ErrNewerEntry for a log entry that has a valid checksum, but a kind,
+// format or feature (ext.ID) that this release does not know.
 func CheckKnown(data []byte) error {
 	if len(data) < HeaderSize || binary.LittleEndian.Uint32(data[offLength:]) != uint32(len(data)) {
 		return nil
@@ -114,7 +114,7 @@ func (b Batch) Codec() record.Codec { return record.Codec(b.data[offCodec]) }
 // Count returns the number of offsets that the batch occupies.
 func (b Batch) Count() uint32 { return binary.LittleEndian.Uint32(b.data[offCount:]) }
 
-// Producer returns the batch's producer, epoch and first sequence number.
+// Producer returns the batch's producer ID, producer epoch and first sequence number.
 func (b Batch) Producer() record.ProducerBatch {
 	return record.ProducerBatch{
 		ID:    record.ProducerID(binary.LittleEndian.Uint64(b.data[offProducer:])),

@@ -17,8 +17,8 @@ type Builder struct {
 	stamp   int64
 	last    int64 // timestamp of the last record, ms
 	max     int64
-	final   []byte // if not nil, the result of Build, which records points into; see Reserve
-	scratch []byte // the reusable buffer, while final is set
+	final   []byte // if not nil, the buffer that Build will return; records points into it
+	scratch []byte // the reusable records buffer, saved here while final is set
 }
 
 // Info holds the header fields for Builder.Build.
@@ -70,7 +70,7 @@ func (b *Builder) Append(r *record.Record) {
 	b.count++
 }
 
-// SkipTo leaves a hole, so that the next record gets the given offset delta.
+// SkipTo leaves a gap in the offsets, so that the next record gets the given offset delta.
 func (b *Builder) SkipTo(delta uint32) { b.count = delta }
 
 // Stamp returns the batch's append time in Unix milliseconds.
@@ -176,8 +176,8 @@ func NewHole(incarnation storage.Incarnation, count uint32) Batch {
 	return b
 }
 
-// CopyFor returns b's records as a batch of another topic, without producer and clauses. Its
-// checksum is not set.
+// CopyFor returns b's records as a batch of another topic, without the producer and the optional
+// header fields (clauses). Its checksum is not set.
 func (b Batch) CopyFor(to storage.Incarnation, stamp int64) Batch {
 	out := newBatch(record.KindData, Info{Incarnation: to}, b.records())
 	out.data[offCodec] = b.data[offCodec]

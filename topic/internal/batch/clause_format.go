@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// A data batch of format 2 has clauses between its header and its records. It
-// needs cluster version 4.
+// A data batch of format 2 has optional fields, called clauses, between its header and its records.
+// It needs cluster version 4.
 //
 //	offset size
 //	    16    1  format    2
@@ -38,8 +38,8 @@ const (
 	clauseFormat   = 2
 	offClausesSize = offReserved
 
-	// maxEnvelope is the extra space beyond the size limit of a batch, for clauses and for a
-	// command that contains a batch.
+	// maxEnvelope is how many bytes a batch may exceed MaxSize by if it has optional header fields
+	// (clauses) or is a command, which may contain another batch.
 	maxEnvelope = 512
 )
 
@@ -54,7 +54,8 @@ const (
 	clauseResume     clauseType = 6
 )
 
-// sizes returns the range of a body's length, or zeros for an unknown type.
+// sizes returns the minimum and maximum length of the body of an optional header field of type t,
+// or zeros for an unknown type.
 func (t clauseType) sizes() (least, most int) {
 	switch t {
 	case ClauseRelay:
@@ -87,7 +88,8 @@ func (b Batch) HasClauses() bool {
 
 func (b Batch) clausesEnd() int { return HeaderSize + int(b.data[offClausesSize]) }
 
-// Clause returns the body of a clause of a valid batch, or nil.
+// Clause returns the body of the optional header field of type t, or nil if b has none. The batch
+// must be valid.
 func (b Batch) Clause(t clauseType) []byte {
 	for rest := b.data[HeaderSize:b.clausesEnd()]; len(rest) > 0; rest = rest[2+int(rest[1]):] {
 		if clauseType(rest[0]) == t {
@@ -97,8 +99,8 @@ func (b Batch) Clause(t clauseType) []byte {
 	return nil
 }
 
-// WithClause returns a copy of a data batch with one more clause, whose type must
-// be above those it has.
+// WithClause returns a copy of a data batch with one more optional header field (clause). t must be
+// greater than the types of the fields that b already has.
 func (b Batch) WithClause(t clauseType, body []byte) Batch {
 	out := Batch{slices.Concat(b.data[:b.clausesEnd()], []byte{byte(t), byte(len(body))}, body, b.records())}
 	out.data[offFormat] = clauseFormat
@@ -110,7 +112,7 @@ func (b Batch) WithClause(t clauseType, body []byte) Batch {
 
 var errUnknownClause = Corrupt("unknown clause")
 
-// checkFormat validates the format byte and the clauses.
+// checkFormat validates the format byte and the optional header fields (clauses).
 func (b Batch) checkFormat() error {
 	switch size := b.data[offClausesSize]; {
 	case b.HasClauses():
@@ -137,7 +139,8 @@ func (b Batch) checkFormat() error {
 	return nil
 }
 
-// knownFormat reports whether this build knows b's format and clause types.
+// knownFormat reports whether this build knows b's format and the types of its optional header
+// fields.
 func (b Batch) knownFormat() bool {
 	return b.data[offFormat] == batchFormat || b.HasClauses() && b.checkFormat() != errUnknownClause
 }
@@ -146,7 +149,8 @@ func (b Batch) WithCondition(next storage.Offset) Batch {
 	return b.WithClause(clauseCondition, binary.LittleEndian.AppendUint64(nil, uint64(next)))
 }
 
-// Conflict returns a *ConflictError if b must not be appended at next.
+// Conflict returns a *ConflictError if b is a conditional append that expects an offset other than
+// next, the end of the partition.
 //
 // A conflicting batch consumes its sequence numbers and is remembered with the
 // offset it was tested against. A delayed copy is thus refused in the same way,
@@ -164,13 +168,15 @@ func (b Batch) Conflict(next storage.Offset) error {
 // producer, or has never seen its earlier batches.
 func (b Batch) WithResume() Batch { return b.WithClause(clauseResume, []byte{0}) }
 
-// Resumes reports whether b is a result of WithResume.
+// Resumes reports whether b is to be accepted even from a producer that the partition does not
+// know; see WithResume.
 func (b Batch) Resumes() bool { return b.Clause(clauseResume) != nil }
 
 func (b Batch) IsCompacted() bool { return b.Clause(ClauseCompacted) != nil }
 
-// CheckDeletes returns ErrMissedDelete if compaction may have removed a tombstone that the
-// reader of data needs. The batches in data must be valid and have the same compact.Origin.
+// CheckDeletes returns ErrMissedDelete if compaction may have removed a tombstone that the reader
+// of data needs. The batches in data must be valid and come from the same compaction pass
+// (compact.Origin).
 func CheckDeletes(g *compact.Guard, position storage.Offset, data []byte) error {
 	if len(data) == 0 {
 		return nil

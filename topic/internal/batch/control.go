@@ -44,8 +44,8 @@ func (b Batch) LogStart() storage.LogStart {
 	}
 }
 
-// NewClosing returns the entry that closes (KindRetire) or opens (KindRestore) a
-// partition for a deletion.
+// NewClosing returns the entry that closes a partition because its topic is soft-deleted
+// (KindRetire), or reopens it on an undelete (KindRestore).
 func NewClosing(kind record.Kind, incarnation storage.Incarnation, number uint64, now time.Time) []byte {
 	b := newBatch(kind, Info{Incarnation: incarnation}, make([]byte, closingSize-HeaderSize))
 	binary.LittleEndian.PutUint64(b.data[offDeletion:], number)
@@ -53,8 +53,8 @@ func NewClosing(kind record.Kind, incarnation storage.Incarnation, number uint64
 	return b.data
 }
 
-// Deletion returns the number of the soft deletion. The batch must be of KindRetire or
-// KindRestore.
+// Deletion returns the number that identifies the topic's soft deletion. The batch must be of
+// KindRetire or KindRestore.
 func (b Batch) Deletion() uint64 { return binary.LittleEndian.Uint64(b.data[offDeletion:]) }
 
 // checkClosing validates a KindRetire or KindRestore batch.
@@ -78,14 +78,16 @@ func NewExpire(incarnation storage.Incarnation, start storage.Offset, roll bool,
 	return b.data
 }
 
-// NewRewind returns the entry that sets the partition's append time back to now.
+// NewRewind returns the entry that sets the partition's append time back to now. provisional means
+// that no other node's clock has confirmed now.
 func NewRewind(incarnation storage.Incarnation, provisional bool, now time.Time) []byte {
 	b := newBatch(record.KindRewind, Info{Incarnation: incarnation}, codec.AppendBool(nil, provisional))
 	b.SetStamp(now.UnixMilli())
 	return b.data
 }
 
-// Flag returns the roll flag of an expire entry, or the provisional flag of a rewind.
+// Flag reports whether a KindExpire entry starts a new segment, or whether the time of a KindRewind
+// entry is unconfirmed by another node's clock.
 func (b Batch) Flag() bool { return b.data[offFlag] == 1 }
 
 // ExpireOffset returns the first offset that an expire entry keeps.
@@ -115,7 +117,8 @@ func NewCommand(incarnation storage.Incarnation, id ext.ID, command []byte, now 
 	return b.data
 }
 
-// Feature returns the feature of a command, or 0 for any other batch.
+// Feature returns the ID of the state machine that a command entry is for, or 0 for any other
+// batch.
 func (b Batch) Feature() ext.ID {
 	if len(b.data) <= offFeature || b.Kind() != KindCommand {
 		return 0
@@ -133,8 +136,8 @@ func (b Batch) checkCommand() error {
 	return nil
 }
 
-// MachineDecoder returns the decoder of a feature's state, or nil if this build
-// does not have the feature.
+// MachineDecoder returns the decoder for the state machine with the given ID, or nil if this build
+// does not have it.
 func MachineDecoder(id ext.ID) ext.Decoder {
 	switch id {
 	case ext.Fanout:

@@ -114,13 +114,13 @@ const (
 	// maxRecordsSize is the largest decompressed size of a batch's records: that of one record
 	// of MaxRecordSize.
 	maxRecordsSize = record.MaxRecordSize + wire.RecordOverhead
-	// MaxSize bounds a batch, in bytes. A batch that was relayed or compacted
+	// MaxSize bounds a batch, in bytes. A batch that was copied from another partition or compacted
 	// may be up to 512 bytes larger.
 	MaxSize = HeaderSize + maxRecordsSize
 )
 
 const (
-	// KindCommand changes a feature's state.
+	// KindCommand is a command for one of the partition's state machines; see package ext.
 	KindCommand record.Kind = 8
 
 	newestKind = KindCommand

@@ -117,7 +117,8 @@ func (it *Records) Err() error { return it.err }
 // Stop skips the rest of the batch and clears the error.
 func (it *Records) Stop() { it.in, it.err = cursor{}, nil }
 
-// Detach leaves the records read so far valid after the next Reset.
+// Detach gives up the decompression buffer, so that the records read so far stay valid after the
+// next Reset.
 func (it *Records) Detach() { it.scratch = nil }
 
 var errInvalidField = errors.New("topic: invalid field")

@@ -20,41 +20,41 @@ import (
 )
 
 const (
-	// FillSilence is how long a copy waits for data before it abandons the sender. It exceeds
-	// the time of the largest batch at the lowest rate limit.
+	// FillSilence is how long a log copy waits for data before it abandons the sender. It exceeds
+	// the time to transfer the largest batch at the lowest rate limit.
 	FillSilence = 30 * time.Second
-	// FillFutile is how long a copy keeps trying without progress. The leader triggers a new
+	// FillFutile is how long a log copy keeps trying without progress. The leader triggers a new
 	// one if it is still needed.
 	FillFutile = 2 * time.Minute
 	// maxStorePause bounds the pause after data was received but could not be stored.
 	maxStorePause = 8 * time.Second
 )
 
-// Fill copies a log from other replicas into a staged log next to the replica's own. The
-// reconciler then installs it with a reset and reopens the replica. Its fields may be used once
-// Run has returned.
+// Fill copies a log from other replicas into a temporary (staged) log next to the replica's own.
+// The reconciler then replaces the replica's log with it (a reset) and reopens the replica. The
+// fields may be used once Run has returned.
 type Fill struct {
 	svc   *Service
 	r     *local.Replica
 	buf   []byte
 	state []byte // the snapshot bytes received so far
 
-	unstored bool // data that came in this round could not be stored
+	unstored bool // data received in this round of senders could not be stored
 
 	staged *storage.StagedLog // nil until a sender has described its log
 	start  storage.Index      // start index of staged
-	Cut    wire.FillCut       // the end of staged, if Run returned nil
+	Cut    wire.FillCut       // describes the end of staged, if Run returned nil
 	Begin  storage.Begin      // the reset that makes staged the replica's log
 	Given  bool               // the reset was submitted, so staged may now be the replica's log
 
-	Got atomic.Int64 // bytes
+	Got atomic.Int64 // bytes received
 }
 
 // NewFill prepares to copy a log to r.
 func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: r} }
 
-// Run tries the leader's node and then the other replicas, in rounds, as long as it makes
-// progress.
+// Run copies the log. It tries the leader's node and then the other replicas, in rounds, as long as
+// it makes progress.
 func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
 	since := f.svc.Env.Clock.Now()
@@ -64,7 +64,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 		for _, node := range f.senders(leader) {
 			err := f.from(ctx, node)
 			if err == nil || errors.Is(err, ErrNoFill) || local.ForeignMarker(err) != nil {
-				return err // another sender would not change these
+				return err // trying another sender would give the same result
 			}
 			if ctx.Err() != nil {
 				return raftlog.Retry(context.Cause(ctx))
@@ -236,8 +236,8 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	return err
 }
 
-// durable returns the replica's durable state. For a lost log, whose replica is closed, it
-// omits the tail.
+// durable returns the replica's durable state. If the replica is closed because its log was lost,
+// the state omits the end of the log.
 func (f *Fill) durable(ctx context.Context) (storage.ReplicaState, error) {
 	if f.r.Group != nil {
 		return f.r.Group.State(ctx)
@@ -272,8 +272,8 @@ func (f *Fill) finish() error {
 			return err
 		}
 	}
-	// An earlier sender may have had a longer prefix. The log start entry that removes it is
-	// among the copied entries, which are not applied here.
+	// The staged log may start earlier than the last sender's, if another sender began it. The
+	// entry that trims that prefix was copied but is not applied here, so trim explicitly.
 	err := f.staged.TrimTo(cut.Start)
 	var begin storage.Begin
 	if err == nil {

@@ -33,7 +33,7 @@ func (svc *Service) SendFill(ctx context.Context, r *local.Replica, q wire.FillR
 	}
 	var state []byte
 	if cut.Aux != 0 {
-		// Read it first: a newer one may replace it during the transfer.
+		// Read the snapshot before sending the log: a newer one may replace it during the transfer.
 		if state, err = r.Group.Log().ReadAux(cut.Aux); err != nil {
 			return raftlog.Retry(fmt.Errorf("topic: producer state of %v: %w", r.Address, err))
 		}
@@ -54,11 +54,11 @@ func (svc *Service) SendFill(ctx context.Context, r *local.Replica, q wire.FillR
 	return wire.WriteFill(w, wire.FillEnd, nil)
 }
 
-// cutOf returns the applied log and configuration as of one index. It refuses a requester
-// outside that configuration: a new replica would reject such a log, and a removed one must not
-// return.
+// cutOf describes the part of r's log to send: the applied entries, and the raft configuration as
+// of the last one. It refuses a requester outside that configuration: a new replica would reject
+// such a log, and a removed one must not return.
 func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.FillCut, error) {
-	start := r.Group.Log().Start() // read first, since it only rises
+	start := r.Group.Log().Start() // read before the state, since the start only rises
 	st, err := r.Group.State(ctx)
 	if err != nil {
 		return wire.FillCut{}, err
@@ -77,7 +77,7 @@ func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.Fill
 	}, nil
 }
 
-// sendFrames sends the log up to the cut, without locking it.
+// sendFrames sends the encoded entries from cut.First to cut.Last, without locking the log.
 func (svc *Service) sendFrames(ctx context.Context, r *local.Replica, cut *wire.FillCut, w io.Writer) error {
 	buf := svc.Buffers.Get()
 	defer svc.Buffers.Put(buf)

@@ -30,10 +30,10 @@ const version = 1
 
 var errFormat = raftlog.Refused(errors.New("topic: malformed compaction data"))
 
-// An Op is the type of a command. The values are on disk.
+// An Op is the type of a compaction command. The values are on disk.
 type Op uint8
 
-// The commands of a pass.
+// The commands of a compaction pass.
 const (
 	OpBegin  Op = 1
 	OpKeep   Op = 2
@@ -41,19 +41,19 @@ const (
 	OpDrop   Op = 4
 )
 
-// A Command is a step of a pass.
+// A Command is a replicated step of a compaction pass.
 type Command struct {
 	Op       Op
-	Revision storage.Index // of the state it applies to: for Keep and Finish, the pass's Begin
+	Revision storage.Index // expected State.Revision; for Keep and Finish, the index of Begin
 
-	Horizon storage.Offset // Begin
+	Horizon storage.Offset // Begin: the pass removes the tombstones below it
 
-	From, To   storage.Offset // Keep: the range covered. Finish: To is the cut.
-	Clean      storage.Offset // Keep
+	From, To   storage.Offset // Keep: the offsets covered. Finish: To is where the pass ends.
+	Clean      storage.Offset // Keep: each key has at most one record below it
 	Tombstones storage.Offset // Keep: see Generation.Tombstones
-	Batches    []byte         // Keep: the survivors, the last of which is at To-1
+	Batches    []byte         // Keep: the records kept, the last of which is at To-1
 
-	Term storage.Term // Finish: of the entry before Begin
+	Term storage.Term // Finish: the term of the entry before Begin
 }
 
 func appendOffsets(buf []byte, offsets ...storage.Offset) []byte {

@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A Record is what a pass needs to know of a record. Key is borrowed.
+// A Record is what compaction needs to know of a record. Key is borrowed.
 type Record struct {
 	Offset    storage.Offset
 	Key       []byte
@@ -34,10 +34,10 @@ type Log interface {
 	Expire(ctx context.Context, before storage.Offset) error
 }
 
-// Limits bound the memory of a pass.
+// Limits bound the memory of a compaction pass.
 type Limits struct {
 	Keys      int // distinct keys held at a time
-	KeepBytes int // of a Keep command with more than one batch
+	KeepBytes int // size limit of a Keep command with more than one batch
 }
 
 // LimitsFor returns the limits that keep the key map within a number of bytes.
@@ -54,7 +54,7 @@ func digestOf(key []byte) digest {
 	return digest(sum[:16])
 }
 
-// advance takes the next step towards a pass that is ready to finish. It reports
+// advance takes the next step in compacting a partition, short of finishing the pass. It reports
 // false if there is nothing to do.
 func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	p := &f.Pending
@@ -89,13 +89,13 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	return true, l.copySurvivors(ctx, log, &f.State, from, superseded, clean)
 }
 
-// findSuperseded examines as much of dirty as the limits allow, and returns the end of
-// that part. superseded reports whether a record's key recurs below that end. It must be
-// called once for each record from resume to there, in order.
+// findSuperseded examines as much of dirty, the range not yet compacted, as the limits allow, and
+// returns the end of that part as clean. superseded reports whether a later record below clean has
+// the same key. It must be called once for each record in [resume, clean), in order.
 func (l Limits) findSuperseded(ctx context.Context, log Log, dirty Range, resume storage.Offset) (superseded func(Record) bool, clean storage.Offset, err error) {
 	latest, clean, err := l.latestOffsets(ctx, log, dirty)
 	if covered := clean - dirty.From; err == nil && clean < dirty.To && int64(covered) < maxDirtyPerKey*int64(l.Keys)/2 {
-		latest = nil // the sieve needs the memory
+		latest = nil // free the map; the scans below need the memory
 		s := &sieve{Limits: l, log: log, dirtyRange: dirty, resume: resume}
 		share := float64(covered) / float64(min(int64(dirty.To-dirty.From), maxDirtyPerKey*int64(l.Keys)))
 		if err = s.fill(ctx, uint64(0.95*share*keySpace)); err != errNoSieve {
@@ -127,8 +127,8 @@ func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest
 	return latest, end, err
 }
 
-// copySurvivors proposes the Keep commands that the pending pass still lacks. It leaves out
-// the records below from, which have been copied or have expired.
+// copySurvivors proposes the Keep commands that copy the remaining records of the pending pass. It
+// leaves out the records below from, which have been copied or have expired.
 func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, from storage.Offset, superseded func(Record) bool, clean storage.Offset) error {
 	p := &s.Pending
 	c := Command{Op: OpKeep, Revision: p.Begin, From: p.Covered(), Clean: clean}

@@ -8,23 +8,23 @@ import (
 )
 
 const (
-	// minDirtyBytes is the least amount of new log that starts a pass by its size.
+	// minDirtyBytes is the least amount of uncompacted log that triggers compaction by size.
 	minDirtyBytes = 4 << 20
-	// idleBytesPerMs limits the average copy rate of passes that are started by age.
+	// idleBytesPerMs limits the average copy rate of compaction passes that are triggered by age.
 	idleBytesPerMs = 1 << 10
 )
 
-// Facts holds the inputs of the decisions about a partition.
+// Facts holds the inputs for deciding whether and how far to compact a partition.
 type Facts struct {
 	State
 	Policy
 	Active      bool                  // the partition has a State, which keeps its log from being trimmed
 	Start, End  storage.Offset        // of the partition
-	Unrecorded  bool                  // only the log knows Start; a pass would move the log's start
+	Unrecorded  bool                  // Start is due to log trimming alone; a pass would lose it
 	Hold        storage.Offset        // first offset that must not be removed
 	Young       storage.Offset        // number of offsets before End that are within MinLag
 	Wanted      storage.Offset        // offset up to which a caller has requested compaction
-	Segments    []storage.SegmentInfo // from Current.Begin on; see overBytes
+	Segments    []storage.SegmentInfo // of the log from entry Current.Begin on; see overBytes
 	LogBytes    int64                 // size of the log from entry Current.Begin on
 	Now, Oldest int64                 // Unix ms; Oldest is the first record's append time if no pass has finished
 }
@@ -36,10 +36,10 @@ type Policy struct {
 	RetainBytes                  int64 // 0 if there is no limit
 }
 
-// limit returns the offset up to which a pass may clean.
+// limit returns the offset up to which compaction may remove records.
 func (f *Facts) limit() storage.Offset { return min(max(f.End-f.Young, f.Current.Clean), f.Hold) }
 
-// obsolete reports whether the state can be dropped, because no record that is served
+// obsolete reports whether the compaction state can be dropped, because no record that is served
 // depends on it. The log is then trimmed like any other, which copies nothing.
 func (f *Facts) obsolete() bool {
 	return f.Active && f.Start >= f.Current.Cut && (f.Off || f.Start > 0 && f.Start >= f.Pending.Cut)
@@ -59,9 +59,9 @@ func (f *Facts) expiry() storage.Offset {
 	return 0
 }
 
-// overBytes returns the offset below which records lie in segments that RetainBytes does
-// not cover. Survivors precede the other records, in whichever segment they are. The sizes
-// of the segments must not include the copies of unfinished passes.
+// overBytes returns the offset below which records lie in segments that exceed the RetainBytes
+// limit. Records that compaction has copied precede the others in offset order, whichever segment
+// they are in. The sizes of the segments must not include the copies of unfinished passes.
 func (f *Facts) overBytes() storage.Offset {
 	n := len(f.Segments)
 	for kept := int64(0); n > 0 && kept < f.RetainBytes; kept += f.Segments[n].Bytes {
@@ -81,7 +81,8 @@ func (f *Facts) overBytes() storage.Offset {
 	}
 }
 
-// expiredBytes estimates the size of the survivors that have expired.
+// expiredBytes estimates the size of the records that the last pass kept and that have since
+// expired.
 func (f *Facts) expiredBytes() int64 {
 	extents := f.Current.Extents
 	n := sort.Search(len(extents), func(i int) bool { return extents[i].End > f.Start })
@@ -99,9 +100,9 @@ func (f *Facts) horizon() storage.Offset {
 	return horizon
 }
 
-// due reports whether a pass should begin: on request, when it could remove as
-// many bytes as it must copy, or when it has any work and the last one is
-// TombstoneAge old, or less for the sake of MaxLag.
+// due reports whether a compaction pass should begin. That is so on request, when the pass could
+// remove as many bytes as it must copy, or when it has any work and the last pass is older than
+// TombstoneAge, or than the shorter interval that MaxLag requires.
 func (f *Facts) due() bool {
 	clean, limit := max(f.Current.Clean, f.Start), f.limit()
 	if limit == 0 || limit < f.Current.Clean || f.Hold < f.Start || f.Start >= f.End {
@@ -117,7 +118,7 @@ func (f *Facts) due() bool {
 	if min(f.Wanted, limit) > clean || dirty >= max(f.LogBytes-dirty, minDirtyBytes) {
 		return true
 	}
-	// A stamp in the future is from a wrong clock and must not hold passes up.
+	// A time in the future is from a wrong clock and must not delay compaction.
 	age := f.Now - max(f.Finished, f.Oldest)
 	wait := f.TombstoneAge
 	if f.MaxLag > 0 {

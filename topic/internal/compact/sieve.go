@@ -12,8 +12,9 @@ import (
 // memory, the bytes copied would grow with the square of the number of keys. A sieve instead
 // scans the log once for each slice of the key space, and keeps one bit per record.
 const (
-	// Bounds on the records that a sieve covers, in multiples of Limits.Keys. The first
-	// bounds the number of scans, and the second the bits, to half the size of the key map.
+	// Limits on the records that a multi-scan search (sieve) covers, in multiples of Limits.Keys.
+	// The limit on uncompacted records bounds the number of scans. The limit on compacted ones
+	// keeps their bitmap within half the size of the key map.
 	maxDirtyPerKey = 32
 	maxCleanPerKey = 256
 
@@ -22,10 +23,11 @@ const (
 
 var errNoSieve = errors.New("compact: too many records for a sieve")
 
-// marks has a bit for each record of a range, in order, that is set if it is superseded.
+// marks is a bitmap with one bit for each record of a range, in order. The bit is set if a later
+// record has the same key.
 type marks struct {
 	bits []uint64
-	next int // the record that take reports
+	next int // index of the bit that take returns next
 }
 
 func (m *marks) set(i int) {
@@ -41,17 +43,19 @@ func (m *marks) take() bool {
 	return i/64 < len(m.bits) && m.bits[i/64]&(1<<(i%64)) != 0
 }
 
-// A sieve finds the superseded records below the end of a dirty range.
+// A sieve finds the records that a later one with the same key supersedes, when the keys do not all
+// fit in memory. It scans the log once for each slice of the key hash space.
 type sieve struct {
 	Limits
 	log          Log
 	dirtyRange   Range
 	resume       storage.Offset // where copying begins
 	clean, dirty marks          // for the records below dirtyRange, and in it
-	latest       map[digest]int // the last record of each key in the slice
+	latest       map[digest]int // index of the last record of each key in the current hash slice
 }
 
-// superseded must be called once for each record from s.resume on, in order.
+// superseded reports whether a later record has r's key. It must be called once for each record
+// from s.resume on, in order.
 func (s *sieve) superseded(r Record) bool {
 	if r.Offset < s.dirtyRange.From {
 		return s.clean.take()
@@ -59,8 +63,8 @@ func (s *sieve) superseded(r Record) bool {
 	return s.dirty.take()
 }
 
-// fill marks the records, and may shorten s.dirtyRange. width is a guess at the size of a
-// slice whose keys fit in memory.
+// fill sets the bits of all superseded records, and may shorten s.dirtyRange. width is a guess at
+// the size of a range of key hashes whose keys fit in memory.
 func (s *sieve) fill(ctx context.Context, width uint64) error {
 	s.latest = map[digest]int{}
 	defer func() { s.latest = nil }()
@@ -83,7 +87,8 @@ func (s *sieve) fill(ctx context.Context, width uint64) error {
 	return nil
 }
 
-// markDirty marks the dirty records of one slice, and reports whether its keys fit.
+// markDirty sets the bits of the superseded records in s.dirtyRange whose keys hash to [low,
+// low+width). It reports whether those keys fit in memory.
 func (s *sieve) markDirty(ctx context.Context, low, width uint64) (fits bool, err error) {
 	clear(s.latest)
 	fits, n := true, 0
@@ -113,7 +118,7 @@ func (s *sieve) markDirty(ctx context.Context, low, width uint64) (fits bool, er
 	return fits, err
 }
 
-// markClean marks the clean records whose keys are in s.latest.
+// markClean marks as superseded the already compacted records whose keys are in s.latest.
 func (s *sieve) markClean(ctx context.Context) error {
 	n := 0
 	err := s.log.Scan(ctx, Range{s.dirtyRange.In, min(s.resume, s.dirtyRange.From), s.dirtyRange.From}, func(r Record) bool {

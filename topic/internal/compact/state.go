@@ -18,9 +18,9 @@
 // The last record below the cut always survives, so a read below the end of a
 // partition always finds a record.
 //
-// Retention only raises the partition's start, and the next pass leaves out what lies
-// below. Once the start has passed all survivors, Drop removes the state, and the log can
-// be trimmed again. That is also how a topic ends being compacted.
+// Retention only raises the partition's start, and the next pass leaves out what lies below. Once
+// the start has passed all survivors, Drop removes the state, and the log can be trimmed again.
+// That is also how compaction ends after it is turned off for a topic.
 package compact
 
 import (
@@ -34,7 +34,7 @@ import (
 )
 
 const (
-	// maxExtents keeps the indexes of two generations within ext.MaxState.
+	// maxExtents keeps the offset indexes of the current and the pending pass within ext.MaxState.
 	maxExtents = 400_000
 	maxCohorts = 64
 )
@@ -46,14 +46,15 @@ var (
 	errIndexFull = raftlog.Refused(errors.New("topic: the partition is too large to compact"))
 )
 
-// An Extent locates the records kept from the end of the previous extent to End.
+// An Extent names the log entry that holds the records kept by compaction, for the offsets from the
+// end of the previous extent to End.
 type Extent struct {
 	End   storage.Offset
 	Entry storage.Index // of the Keep command
 }
 
-// A Generation is the output of one pass. Copies share Extents, which is only
-// appended to.
+// A Generation is the output of one compaction pass. Copies share Extents, which is only appended
+// to.
 type Generation struct {
 	Begin storage.Index // entry that began the pass; 0 if there is none
 	Cut   storage.Offset
@@ -63,7 +64,7 @@ type Generation struct {
 	Tombstones storage.Offset // offset after the last tombstone that no earlier pass covered, or 0
 }
 
-// Covered returns the offset up to which survivors have been copied.
+// Covered returns the offset up to which the pass has copied the records that it keeps.
 func (g *Generation) Covered() storage.Offset {
 	if len(g.Extents) == 0 {
 		return 0
@@ -71,8 +72,8 @@ func (g *Generation) Covered() storage.Offset {
 	return g.Extents[len(g.Extents)-1].End
 }
 
-// Find returns the entry that has the first survivor at or after an offset, which
-// must be below Covered.
+// Find returns the log entry that has the first kept record at or after an offset, which must be
+// below Covered.
 func (g *Generation) Find(at storage.Offset) storage.Index {
 	return g.Extents[sort.Search(len(g.Extents), func(i int) bool { return g.Extents[i].End > at })].Entry
 }
@@ -88,7 +89,7 @@ type Cohort struct {
 // copy is a snapshot that may be read concurrently.
 type State struct {
 	Revision storage.Index // last accepted Begin or Finish
-	Current  Generation    // serves reads below its cut
+	Current  Generation    // the last finished pass; serves reads below Current.Cut
 	Pending  Generation    // being written
 	Finished int64         // when Current was finished, Unix ms
 	Cohorts  []Cohort      // by rising End, all above Current.Horizon
@@ -100,7 +101,7 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case c.Op == OpDrop: // the partition decides, and removes the state
+	case c.Op == OpDrop: // the partition itself handles Drop, by removing the state
 		return nil, ErrStale
 	case c.Revision != s.Revision, c.Op != OpBegin && s.Pending.Begin == 0:
 		return nil, ErrStale
@@ -127,7 +128,7 @@ func (s *State) keep(e ext.Entry, c Command) error {
 	case c.From != p.Covered() || c.To <= c.From || c.To > p.Cut:
 		return ErrStale
 	case c.Clean < p.Clean || c.Clean > p.Cut || c.From > 0 && c.Clean != p.Clean:
-		return ErrStale // the first Keep fixes the clean point
+		return ErrStale // the first Keep sets Clean, and later ones must match it
 	case c.Tombstones > c.Clean || c.Tombstones != 0 && c.Tombstones <= s.Current.Clean:
 		return ErrStale
 	case len(p.Extents) >= maxExtents:
@@ -154,8 +155,8 @@ func (s *State) finish(e ext.Entry, c Command) (any, error) {
 	return storage.LogStart{Index: p.Begin - 1, Term: c.Term, Offset: p.Cut}, nil
 }
 
-// thin enforces maxCohorts by merging one cohort into the next, where that delays
-// the removal of its tombstones least.
+// thin limits the groups of tombstones (cohorts) to maxCohorts. It merges one into the next,
+// choosing the one for which that delays the removal of tombstones least.
 func thin(cohorts []Cohort) []Cohort {
 	if len(cohorts) <= maxCohorts {
 		return cohorts

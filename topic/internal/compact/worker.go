@@ -16,21 +16,21 @@ import (
 const (
 	checkEvery = 2 * time.Second
 	minPause   = 20 * time.Millisecond
-	// followerPatience is how long Finish waits for a replica that still needs the
-	// segments it removes. Without the wait, copying a busy partition's log to a
-	// new replica could restart with every pass.
+	// followerPatience is how long finishing a compaction pass waits for a replica that still needs
+	// the segments to be removed. Without the wait, copying a busy partition's log to a new replica
+	// could restart with every pass.
 	followerPatience = 10 * time.Minute
-	// followerStall ends that wait early if no such replica advances, as when its
-	// disk is full or hangs.
+	// followerStall ends the wait for lagging replicas early if none of them advances for this
+	// long, as when a disk is full or hangs.
 	followerStall = 4 * time.Second
 )
 
 // A Job is the worker's state for one replica. The zero value is ready to use.
 type Job struct {
-	Wanted  atomic.Int64          // see Facts.Wanted
+	Wanted  atomic.Int64          // offset up to which a caller has requested compaction
 	Failure atomic.Pointer[error] // of the last attempt, or nil
 
-	waitingFor   storage.Index // the pass that waits for followers
+	waitingFor   storage.Index // first entry of the pass that waits for followers
 	waitingSince time.Time
 	missing      storage.Index // entries that those followers lacked when they last advanced
 	advanced     time.Time
@@ -49,12 +49,12 @@ type Worker struct {
 	Limits     Limits
 	Partitions func() []Partition
 	Sending    func() bool   // reports whether this node is sending a log to another
-	Wake       notify.Signal // a Job.Wanted has risen
+	Wake       notify.Signal // signaled when a Job.Wanted has risen
 
 	Passes, Failures, Copied atomic.Uint64
 }
 
-// Run works until Env.Life ends.
+// Run compacts partitions until the context Env.Life ends.
 func (w *Worker) Run() {
 	for w.Env.Life.Err() == nil {
 		woken, pause := w.Wake.Wait(), checkEvery
@@ -69,7 +69,7 @@ func (w *Worker) Run() {
 	}
 }
 
-// compact finishes at most one pass, and returns when to look at p again.
+// compact finishes at most one compaction pass, and returns when to look at p again.
 func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	var f Facts
 	for more := true; more; {
@@ -105,7 +105,8 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	return 0, err
 }
 
-// missing returns how many entries up to the given one the replicas that seem alive lack.
+// missing returns the number of entries up to entry that other replicas lack, summed over the
+// replicas that seem alive.
 func (w *Worker) missing(r *local.Replica, entry storage.Index) (sum storage.Index) {
 	for _, p := range r.Group.Status().Progress {
 		responsive := p.SinceContact >= 0 && p.SinceContact <= w.Env.PresentTicks()

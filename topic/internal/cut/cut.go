@@ -25,23 +25,23 @@ type Op uint8
 // The operations. Each may be repeated.
 const (
 	OpRead    Op = 1 // return a Snapshot
-	OpCut     Op = 2 // acquire the lease unless it exists, return a Snapshot and end the pause
-	OpPause   Op = 3 // delay relayed batches for Pause
-	OpRenew   Op = 4 // renew the lease and move it to From
+	OpCut     Op = 2 // acquire the backup's lease if absent, return a Snapshot, end the pause
+	OpPause   Op = 3 // delay batches from other partitions for Request.Pause
+	OpRenew   Op = 4 // renew the backup's lease and move it to Request.From
 	OpRelease Op = 5
 )
 
 // A Request is sent to a partition's leader. Op determines which fields are used.
 type Request struct {
 	Op       Op
-	Backup   uint64 // identifies the lease and the pause
+	Backup   uint64 // ID of the backup; identifies its lease and its pause
 	Name     string // of the lease
 	From     storage.Offset
 	Pause    time.Duration
-	Features Set // whose state to return
+	Features Set // the state machines whose state to return
 }
 
-// A Set is a set of features.
+// A Set is a bit set of features, the state machines that a partition can hold; see package ext.
 type Set uint64
 
 // SetOf returns the set of the given features.
@@ -60,8 +60,8 @@ func (s Set) Has(id ext.ID) bool { return s&(1<<id) != 0 }
 type Snapshot struct {
 	Term       storage.Term
 	Start, End storage.Offset
-	Features   Set                   // that have state
-	States     [ext.MaxID + 1][]byte // of those that were requested
+	Features   Set                   // the state machines that have state
+	States     [ext.MaxID + 1][]byte // encodings of the requested ones, by ID
 }
 
 // Call sends a request. The snapshot is zero unless the operation returns one.
@@ -73,10 +73,10 @@ func Call(ctx context.Context, h ext.Host, to ext.Partition, r Request) (Snapsho
 	return decodeSnapshot(response)
 }
 
-// A Leader is the leader of feature ext.Holds in a partition.
+// A Leader is a partition's leader, as seen by the server of backup requests (ext.Holds).
 type Leader interface {
 	ext.Leader
-	// Snapshot returns the applied state, with the encodings of some features.
+	// Snapshot returns the applied state, with the encodings of the given state machines.
 	Snapshot(Set) (Snapshot, error)
 }
 
@@ -108,7 +108,8 @@ func Serve(ctx context.Context, l Leader, gate *Gate, request []byte) ([]byte, e
 	return s.encode(), err
 }
 
-// updateLease writes no entry to a partition that has no records to hold.
+// updateLease acquires, renews or releases the lease that keeps a backup's records from being
+// removed. It writes no entry to a partition that has no records to keep.
 func updateLease(ctx context.Context, l Leader, r Request) error {
 	start, end, err := l.Bounds()
 	if err != nil {

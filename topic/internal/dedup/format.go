@@ -12,7 +12,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// Terms are the body of a batch's clause. Fixed-size integers are little-endian.
+// Terms are encoded in an optional header field (clause) of a batch. Fixed-size integers are
+// little-endian.
 //
 //	offset size
 //	     0    1  mode         0 write, 1 probe, 2 restore
@@ -72,7 +73,7 @@ func decodeExpire(b []byte) (int64, error) {
 	return now, d.End()
 }
 
-// Append appends the encoding of final results.
+// Append appends the encoding of rs, which must not contain the statuses New and Repeat.
 func (rs Results) Append(b []byte) []byte {
 	for _, r := range rs {
 		b = binary.AppendUvarint(append(b, byte(r.Status)), uint64(r.Offset))
@@ -112,7 +113,7 @@ func (s *State) Append(b []byte) []byte {
 	return b
 }
 
-// follows reports whether e continues the run of previous.
+// follows reports whether e is the record after previous, with the same writer and append time.
 func (e *entry) follows(previous *entry) bool {
 	return e.writer == previous.writer && e.stamp == previous.stamp && e.offset == previous.offset+1
 }

@@ -1,10 +1,10 @@
 // Package dedup is the state machine of feature ext.MessageIDs: the message IDs that a
 // partition has appended within its topic's window. It needs cluster version 5.
 //
-// A record carries its ID in its last header, and its batch carries [Terms] in a clause.
-// A batch is appended whole or not at all. If any of its IDs cannot be appended, it is
-// refused with one [Result] per record, and the leader proposes the remaining records
-// again. Such batches have no producer: their IDs make a resend harmless.
+// A record carries its ID in its last header, and its batch carries [Terms] in an optional header
+// field. A batch is appended whole or not at all. If any of its IDs cannot be appended, it is
+// refused with one [Result] per record, and the leader proposes the remaining records again. Such
+// batches have no producer: their IDs make a resend harmless.
 //
 // # Added partitions
 //
@@ -50,29 +50,29 @@ func DigestOf(id []byte) Digest {
 	return Digest(sum[:])
 }
 
-// A Mode says what a batch asks for. The values are on disk.
+// A Mode selects what is done with a batch's message IDs. The values are on disk.
 type Mode uint8
 
 // The modes.
 const (
 	Write   Mode = 0 // append the records if all IDs are new
-	Probe   Mode = 1 // raise the fence and look the IDs up
+	Probe   Mode = 1 // look the IDs up, and fence producers that assume fewer partitions
 	Restore Mode = 2 // append the records in any case; they come from a backup
 )
 
-// Terms are the inputs to the decision on a batch, other than its IDs.
+// Terms are the parameters for deduplicating a batch, other than its message IDs.
 type Terms struct {
 	Mode       Mode
-	Window     uint32 // ms
-	Partitions uint32 // the number by which the producer chose the partition
-	Writer     uint32 // random; tells a resent batch from another with the same IDs
+	Window     uint32 // how long IDs are remembered, ms
+	Partitions uint32 // the partition count that the producer used to choose the partition
+	Writer     uint32 // random; distinguishes a resent batch from another with the same IDs
 
 	// Set by the leader:
 	Limit uint32 // IDs that the partition may hold
 	Now   int64  // Unix ms
 }
 
-// A Status is the fate of one record. The values below New are on the wire.
+// A Status is the outcome of deduplication for one record. The values below New are on the wire.
 type Status uint8
 
 // The statuses.
@@ -80,7 +80,7 @@ const (
 	Appended  Status = iota // at Offset, by this batch or an earlier copy of it
 	Duplicate               // another record with the ID is at Offset
 	Absent                  // a probe did not find the ID
-	Cleared                 // Absent, and no ID from before the fence is left
+	Cleared                 // Absent, and all IDs from before the topic grew have expired
 	Full                    // the ID is new, but there is no room for it
 	Fenced                  // the ID is new, but the topic has more partitions by now
 
@@ -88,7 +88,7 @@ const (
 	Repeat // it has the ID of the New record whose index is Offset
 )
 
-// A Result is the fate of one record.
+// A Result is the outcome of deduplication for one record.
 type Result struct {
 	Status Status
 	Offset storage.Offset
@@ -117,7 +117,7 @@ func (s *State) Indexed() bool { return s.ids.slots != nil || s.Len() < blockEnt
 // IsEmpty reports whether s behaves like the initial state.
 func (s *State) IsEmpty() bool { return s.Len() == 0 && s.fence == 0 }
 
-// Holds implements ext.Machine. An ID outlives its record.
+// Holds implements ext.Machine. Message IDs do not delay retention: an ID may outlive its record.
 func (s *State) Holds() []ext.Hold { return nil }
 
 // expired returns how many IDs are older than a window.
@@ -128,9 +128,10 @@ func (s *State) expired(now int64, window uint32) int {
 	return sort.Search(s.Len(), func(i int) bool { return s.ids.at(i).stamp >= now-int64(window) })
 }
 
-// Check returns what Admit would, without a change of state. It returns nil, too, for a
-// probe that has to raise the fence. Any replica may answer a batch with the final statuses
-// among the results, because they follow from committed entries.
+// Check returns the results that Admit would for a batch, without changing the state. It also
+// returns nil for a probe with a higher partition count than any before, which has to be applied.
+// Any replica may respond with the results other than New and Repeat, because they follow from
+// committed entries.
 func (s *State) Check(t Terms, ids []Digest) Results {
 	if t.Mode == Probe && t.Partitions > s.fence {
 		return nil
@@ -184,7 +185,8 @@ func repeatOf(results Results, i int) Result {
 	return results[i]
 }
 
-// Resolve gives each Repeat its final result, once no record is New.
+// Resolve gives each record that repeats an ID within its batch (status Repeat) its final result.
+// Call it once no record is New.
 func (rs Results) Resolve() {
 	for i, r := range rs {
 		if r.Status == Repeat {
@@ -221,8 +223,8 @@ func (s *State) Rewind(stamp int64) {
 	}
 }
 
-// ExpireDue returns the command that frees the IDs of a partition which is no longer
-// written, or nil.
+// ExpireDue returns a command that frees expired IDs, or nil if none is needed. Appends free them
+// too, so the command is for partitions that are no longer written.
 func (s *State) ExpireDue(now int64, limit int) []byte {
 	if n := s.expired(now, s.window); n == 0 || n < s.Len() && s.Len() < limit {
 		return nil

@@ -36,7 +36,7 @@ type slot struct{ hash, serial uint32 }
 
 func (t *table) len() int { return t.n }
 
-// at returns the entry with i older ones.
+// at returns the i'th entry of the queue, counting from the oldest.
 func (t *table) at(i int) *entry {
 	i += t.skip
 	return &t.blocks[i/blockEntries][i%blockEntries]
@@ -44,7 +44,7 @@ func (t *table) at(i int) *entry {
 
 func (t *table) hash(id Digest) uint32 { return uint32(maphash.Bytes(t.seed, id[:])) | 1<<31 }
 
-// find returns the argument of at for an ID, or -1.
+// find returns the position in the queue of the entry with an ID, or -1.
 func (t *table) find(id Digest) int {
 	if t.n == 0 {
 		return -1
@@ -123,7 +123,7 @@ func (t *table) insert(s slot) {
 	t.slots[p] = s
 }
 
-// remove empties the slot s, and moves later slots of its run into the gap.
+// remove empties the slot s, and moves later slots of its probe sequence into the gap.
 func (t *table) remove(s slot) {
 	mask := uint32(len(t.slots) - 1)
 	gap := s.hash & mask

@@ -6,9 +6,9 @@
 //	Server    requests and timers on the leader, for one term
 //	client    code on any node that reaches the Server through Host.Call
 //
-// Commands are log entries that take no offsets. The state is saved in the
-// partition's side file, so restarts, moves, repair and forced recovery keep it.
-// The log of a partition that has never held a record is trimmed automatically.
+// Commands are log entries that take no offsets. The state is saved in the partition's state
+// snapshot, so restarts, moves, repair and forced recovery keep it. The log of a partition that has
+// never held a record is trimmed automatically.
 //
 // Package topic lists the machines statically, because every replica must apply
 // every command. A machine's package therefore cannot import topic; a server's can.
@@ -29,7 +29,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/send"
 )
 
-// An ID identifies a feature. The values are on disk.
+// An ID identifies a feature: a state machine inside a partition, such as consumer groups or
+// queues. The values are on disk.
 type ID uint8
 
 // The features.
@@ -38,7 +39,7 @@ const (
 	Groups       ID = 2
 	Compaction   ID = 3 // its commands are refused on a full disk; the others' are not
 	Relay        ID = 4
-	Transactions ID = 5 // its commits are refused on a full disk too
+	Transactions ID = 5 // its commits are refused on a full disk
 	Fanout       ID = 6
 	Holds        ID = 7 // needs Version5
 	MessageIDs   ID = 8 // needs Version5
@@ -46,8 +47,8 @@ const (
 	MaxID = MessageIDs
 )
 
-// Stores addresses the library's state machines on any replica; see Request.Node. It has
-// no commands, and needs Version5.
+// Stores addresses the library's built-in state machines, such as key-value stores, on any replica;
+// see Request.Node. It has no commands, and needs cluster version 5.
 const Stores ID = 253
 
 // A ReplicaHandler answers a request to a local replica, which need not lead.
@@ -62,7 +63,7 @@ const (
 	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
 	// whose worst case would exceed it.
 	MaxState = 16 << 20
-	// NoHold is the offset of a hold on no records.
+	// NoHold is the Hold.Offset that keeps no records from being removed.
 	NoHold storage.Offset = math.MaxInt64
 )
 
@@ -74,17 +75,17 @@ type Machine interface {
 	Apply(e Entry, command []byte) (any, error)
 	// Append encodes the state. Equal states have equal, non-empty encodings.
 	Append(buf []byte) []byte
-	// Holds returns the parties that still need records.
+	// Holds returns the offsets from which records are still needed, and by whom.
 	Holds() []Hold
 }
 
-// A Hold keeps Retention.Age, compaction and DeleteRecords from removing the records
-// from Offset on. Retention.Bytes ignores holds; their owners report what they lose.
+// A Hold keeps Retention.Age, compaction and DeleteRecords from removing the records from Offset
+// on. Retention.Bytes ignores holds; the owner of a hold reports the records that it loses.
 type Hold struct {
 	Offset  storage.Offset
 	Feature ID
 	Name    string // of a queue or backup
-	Epoch   uint64 // of an attachment
+	Epoch   uint64 // identifies a fan-out attachment
 }
 
 // A Decoder restores a Machine from borrowed bytes. Given none, it returns the
@@ -98,7 +99,7 @@ type Entry struct {
 	Index storage.Index
 	Next  storage.Offset // offset of the partition's next record
 	Stamp int64          // leader's clock in Unix ms; may step back
-	// Groups is the state of feature Groups, or nil. A transaction changes it too.
+	// Groups is the partition's consumer group state, or nil. Transactions change it too.
 	Groups Machine
 }
 
@@ -120,8 +121,7 @@ type Leader interface {
 	// Propose commits a command in this term and returns the results of Apply.
 	// If the outcome is unknown, the command may still be applied later.
 	Propose(ctx context.Context, command []byte) (any, error)
-	// Barrier confirms the leadership with a quorum. A following View is
-	// linearizable.
+	// Barrier confirms the leadership with a quorum. A call of View after it is linearizable.
 	Barrier(ctx context.Context) error
 	// View calls f with the committed state. f must not change it, keep it, block
 	// or call the Leader.
@@ -135,11 +135,12 @@ type Leader interface {
 	Fetch(from storage.Offset, maxBytes int) ([]byte, error)
 }
 
-// An Appender is a Leader that can append relayed records. Package topic's
+// An Appender is a Leader that can append records copied from another partition. Package topic's
 // leaders implement it.
 type Appender interface {
 	Leader
-	// Append commits an encoded batch if the machine, Relay or Fanout, admits span.
+	// Append commits an encoded batch if the feature's machine, Relay or Fanout, accepts span,
+	// which encodes the batch's position in its source.
 	Append(ctx context.Context, batch, span []byte) error
 }
 
@@ -164,15 +165,16 @@ type Request struct {
 	Timeout time.Duration
 }
 
-// A Mark is a position that can be stored outside its partition. A forced
-// recovery may reuse offsets, but only in a higher epoch. It stops every node, so
-// a partition's epoch is constant while a Host is open.
+// A Mark is a position that can be stored outside its partition: an offset and a recovery epoch. A
+// forced recovery may reuse offsets, but only in a higher epoch. It stops every node, so a
+// partition's epoch is constant while a Host is open.
 type Mark struct {
 	Epoch  uint32
 	Offset storage.Offset // of the next record to read
 }
 
-// EpochOf returns the epoch of a term; see [raftlog.RecoveryTerm].
+// EpochOf returns the recovery epoch of a raft term, which rises with each forced recovery; see
+// [raftlog.RecoveryTerm].
 func EpochOf(term storage.Term) uint32 { return uint32(term / raftlog.RecoveryTerm(0)) }
 
 // Env holds what a feature shares with its node.
@@ -187,8 +189,8 @@ type Env struct {
 	Sender      *send.Sender // copies stored records to other partitions
 	Admit       admit.Rules  // checks the records of callers
 
-	// MajorityTime returns a time that the local clock and those of a majority of the
-	// nodes have reached, or false if they have not been compared yet.
+	// MajorityTime returns a time that the local clock and those of a majority of the nodes have
+	// reached, or false if the clocks have not been compared yet.
 	MajorityTime func() (time.Time, bool)
 }
 
@@ -197,8 +199,8 @@ type Host interface {
 	Env() Env
 	// Serve registers a feature's server. newServer must not block.
 	Serve(id ID, newServer func(Leader) Server)
-	// AfterAdd adds a function that must succeed, for each topic that grew, before
-	// AddPartitions does.
+	// AfterAdd registers f to be called for a topic whose partition count has grown. AddPartitions
+	// succeeds only once f has.
 	AfterAdd(f func(context.Context, metastore.Topic) error)
 	// Go runs f in a goroutine that closing the node waits for. It returns false
 	// without running f if the node is closed.
@@ -208,8 +210,9 @@ type Host interface {
 	// A remote error keeps its text and outcome, and its type if that is *Refusal
 	// or belongs to package topic. A deleted topic gives topic.ErrTopicDeleted.
 	Call(ctx context.Context, r Request) ([]byte, error)
-	// Resume converts a mark to the partition's current epoch, lowering the offset
-	// so that it skips no record written since. The zero Mark yields the epoch.
+	// Resume converts a stored position to the partition's current recovery epoch, lowering the
+	// offset so that it skips no record written since a forced recovery. For the zero Mark, it
+	// returns the current epoch.
 	Resume(ctx context.Context, p Partition, m Mark) (Mark, error)
 }
 

@@ -46,8 +46,8 @@ const (
 	KindDeliver
 )
 
-// A Request is served once the partition has reached Revision. For KindPosition and
-// KindDeliver, that is the attach epoch.
+// A Request is served once the partition's fan-out state has reached Revision. For KindPosition and
+// KindDeliver, Revision is the topic revision at which the child was attached (attach epoch).
 type Request struct {
 	Kind     Kind
 	Revision uint64
@@ -102,7 +102,8 @@ func (c Sync) Command() []byte {
 	return b
 }
 
-// Command returns the command that moves a child without appending records.
+// Command returns the command that advances a child's position in its parent without appending
+// records.
 func (s Span) Command() []byte { return s.Append([]byte{version, commandAdvance}) }
 
 // Command returns p as a command.

@@ -1,8 +1,8 @@
 // Package fanstate is the state machine behind package fanout.
 //
-// A partition learns its topic's attachments from [Sync] commands, which it accepts
-// only in order of revision. A node with stale metadata therefore cannot close,
-// reopen or re-anchor anything.
+// An attachment copies the records of a parent topic to a child topic. A partition learns its
+// topic's attachments from [Sync] commands, which it accepts only in order of revision. A node with
+// stale metadata therefore cannot close or reopen one, or change where it starts.
 //
 // A child partition stores its position in the parent. Each batch carries a [Span]
 // that compares and swaps this position in the entry that appends the records. The
@@ -25,20 +25,20 @@ var (
 	ErrMoved     = raftlog.Refused(errors.New("fanout: the child is at another position"))
 )
 
-// A Position is a child's progress through a parent partition. It is zero until the
-// child has accepted its first span.
+// A Position is a fan-out child's progress through a parent partition. It is zero until the child
+// has first advanced.
 type Position struct {
 	ext.Mark
 	Lost uint64 // records that the parent removed before they were copied
 }
 
-// A Span moves a child from one position to a later one.
+// A Span moves a fan-out child from one position in its parent to a later one.
 type Span struct {
-	Epoch    uint64 // of the attachment
+	Epoch    uint64 // identifies the attachment of the child to its parent
 	From, To Position
 }
 
-// A Cursor is a parent partition's record of one attachment.
+// A Cursor is a parent partition's record of the progress of one attached child topic.
 type Cursor struct {
 	Epoch    uint64
 	Anchor   ext.Mark
@@ -50,27 +50,28 @@ type State struct {
 	Revision uint64
 	Cursors  []Cursor
 
-	// The latest attachment to a parent. Its position outlives a detach, which a
-	// forced recovery of the metadata may undo.
+	// The latest attachment of this topic to a parent topic. The position is kept after a detach,
+	// because a forced recovery of the metadata may undo the detach.
 	inbound  uint64
 	open     bool
 	position Position
 }
 
-// A Sync replaces the attachments of a partition.
+// A Sync is the command that replaces a partition's attachments to parent and child topics.
 type Sync struct {
 	Revision uint64
-	Inbound  uint64 // epoch of the attachment to a parent, or 0
+	Inbound  uint64 // identifies the attachment to a parent topic (its epoch), or 0
 	Children []Child
 }
 
-// A Child is an outgoing attachment.
+// A Child is an attachment of a child topic, as its parent sees it.
 type Child struct {
 	Epoch     uint64
 	FromStart bool // the partition is newer than the attachment
 }
 
-// Progress records the positions of existing cursors.
+// Progress is the command that records in a parent partition how far its children have come. It
+// updates only existing cursors.
 type Progress []Cursor
 
 // Apply implements ext.Machine.
@@ -143,8 +144,8 @@ func (s *State) Position(epoch uint64) (Position, error) {
 	return s.position, nil
 }
 
-// Admit checks a batch with the given encoded Span. If it returns nil, the batch must
-// be appended.
+// Admit checks that a batch copied from the parent continues at the child's position, and advances
+// that position. span is an encoded Span. If Admit returns nil, the batch must be appended.
 func (s *State) Admit(span []byte) error {
 	d := NewDecoder(span)
 	decoded := ReadSpan(d)

@@ -34,13 +34,14 @@ const (
 	fairRead = 32 << 10
 )
 
-// A Fetcher runs streams. Start may be called concurrently with any method.
+// A Fetcher reads many partitions (streams) and merges their records. Start may be called
+// concurrently with any method.
 type Fetcher struct {
 	source      tap.Source
 	turnRecords int
 	ready       chan struct{}
-	room        notify.Signal // buffered bytes were freed, or a turn has begun
-	reading     atomic.Int64  // goroutines that are reading or waiting at a gate
+	room        notify.Signal // buffered bytes were freed, or a partition's turn has begun
+	reading     atomic.Int64  // goroutines that are reading or waiting for a node's read lock
 
 	// Owned by the caller of Next, which changes current with mu held.
 	current *lane
@@ -50,8 +51,8 @@ type Fetcher struct {
 	mu struct {
 		sync.Mutex
 		gates map[storage.NodeID]*gate
-		line  []*lane // round-robin queue of the lanes with chunks, except current
-		bytes int     // buffered in all lanes
+		line  []*lane // round-robin queue of the non-empty partition buffers, except current
+		bytes int     // buffered for all partitions
 	}
 }
 
@@ -61,8 +62,8 @@ type gate struct {
 	failed notify.Signal // a read timed out, so waiting streams choose a replica again
 }
 
-// New returns a Fetcher that has a share of the node's budget until life ends. A
-// partition's turn has up to turnRecords records.
+// New returns a Fetcher that has a share of the node's memory budget until life ends. It delivers
+// up to turnRecords records of one partition before it turns to the next.
 func New(life context.Context, source tap.Source, turnRecords int) *Fetcher {
 	source.Share(1)
 	context.AfterFunc(life, func() { source.Share(-1) })
@@ -76,7 +77,7 @@ func New(life context.Context, source tap.Source, turnRecords int) *Fetcher {
 // larger.
 func (f *Fetcher) budget() int { return f.source.Share(0) / 4 }
 
-// gate returns a node's gate and the size of the next read.
+// gate returns the lock that serializes reads from a node, and the size of the next read.
 func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -134,8 +135,8 @@ type run struct {
 	log   tap.Log
 	at    tap.Position
 	end   storage.Offset
-	limit int  // of the next read, in bytes; doubles with each
-	fresh bool // began at tap.Oldest and has no position yet
+	limit int  // size limit of the next read, in bytes; doubles with each read
+	fresh bool // began at the oldest record and has no position yet
 	pause backoff.Request
 }
 
@@ -186,7 +187,7 @@ func transient(err error) bool {
 	return err != nil && raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, topic.ErrLost)
 }
 
-// step waits for records and tries to send one chunk.
+// step waits for records and tries to add the result of one read to the partition's buffer.
 func (r *run) step(ctx context.Context) error {
 	node, err := r.log.Await(ctx, r.at.Offset)
 	if err != nil {

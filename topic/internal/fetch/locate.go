@@ -19,7 +19,8 @@ import (
 const (
 	// parallel bounds the concurrent calls of Each and Gather.
 	parallel = 64
-	// stalledAfter is when a call of Gather stops counting against that bound.
+	// stalledAfter is how long a call made by Gather runs before it stops counting against the
+	// limit on concurrent calls.
 	stalledAfter = 100 * time.Millisecond
 )
 

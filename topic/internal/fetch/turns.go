@@ -12,14 +12,15 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// A turn ends after this many bytes or this time, if the number of records has not
-// ended it before.
+// A partition's round-robin turn ends after this many bytes or this time, if the number of records
+// has not ended it before.
 const (
 	TurnBytes = 1 << 20
 	turnTime  = 100 * time.Millisecond
 )
 
-// A Step is the next event of a stream: a record, an advance without one, or its end.
+// A Step is the next event in reading a partition: a record, a change of position without a record,
+// or the end of the stream.
 type Step struct {
 	Stream   *Stream
 	At       tap.Position // after the step, unless Last or Err is set
@@ -30,28 +31,29 @@ type Step struct {
 	Err      error // the stream has failed, and must be stopped
 }
 
-// A lane holds what one run has read and Next has not returned.
+// A lane is a partition's buffer. It holds what one reading goroutine (run) has read and Next has
+// not returned yet.
 type lane struct {
 	stream *Stream
 	parent context.Context // of the stream
-	life   context.Context // of the run
+	life   context.Context // of the reading goroutine
 	stop   context.CancelFunc
-	wake   chan struct{} // the run may read again
-	walker *walker       // of chunks[0] once it is begun; owned by the caller of Next
+	wake   chan struct{} // signals that the goroutine may read again
+	walker *walker       // decodes chunks[0] once it is begun; owned by the caller of Next
 
 	// Guarded by Fetcher.mu.
 	chunks   []chunk
-	size     int            // counted in Fetcher.mu.bytes
-	unpacked int            // the part of size that stands for the walker
-	end      storage.Offset // of a bounded stream
+	size     int            // bytes; included in Fetcher.mu.bytes
+	unpacked int            // the part of size that is the walker's decompressed batch
+	end      storage.Offset // where to stop, if Stream.Bounded is set
 	inLine   bool
 }
 
-// A turn measures what the current lane has delivered.
+// A turn measures what the current partition has delivered in its round-robin turn.
 type turn struct {
 	began          time.Time
 	records, bytes int
-	overtime       int // bytes of earlier turns that could not end
+	overtime       int // bytes delivered before the turn was extended for lack of memory
 }
 
 func (t *turn) late() bool { return clock.System().Now().Sub(t.began) >= turnTime }
@@ -92,7 +94,8 @@ func (f *Fetcher) Release() {
 	f.current, f.spare = nil, nil
 }
 
-// rotate ends the current turn if it can, and returns the lane to continue with, or nil.
+// rotate ends the current partition's turn if it can, and returns the partition buffer to continue
+// with, or nil.
 func (f *Fetcher) rotate() *lane {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -122,9 +125,10 @@ func (f *Fetcher) rotate() *lane {
 	return l
 }
 
-// yieldLocked takes the turn from l in the middle of a chunk, and reports whether it did.
-// If there is no room to keep the rest, that has to be read again. A batch is read whole,
-// so the turn then lasts its full time, which bounds the rate of repeated reads.
+// yieldLocked ends the round-robin turn of the partition buffer l in the middle of a read result
+// (chunk), and reports whether it did. If the rest does not fit the memory budget, it is dropped
+// and read again. A batch is read whole, so in that case the turn first lasts its full time, which
+// bounds the rate of repeated reads.
 func (f *Fetcher) yieldLocked(l *lane) bool {
 	unpacked := l.walker.unpacked()
 	switch {
@@ -148,7 +152,7 @@ func (f *Fetcher) yieldLocked(l *lane) bool {
 	return true
 }
 
-// finish ends the turn of l at the end of a chunk.
+// finish ends the turn of the partition buffer l, whose first chunk has been delivered.
 func (f *Fetcher) finish(l *lane) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -177,7 +181,8 @@ func (f *Fetcher) resizeLocked(l *lane, delta int) {
 	}
 }
 
-// push adds a chunk to l, which gets in line unless it is there or has the turn.
+// push adds a chunk to the partition buffer l. l joins the round-robin queue unless it is already
+// there or is being delivered.
 func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -192,7 +197,7 @@ func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 	}
 }
 
-// remove forgets a lane whose life has ended.
+// remove discards a partition buffer whose context has ended.
 func (f *Fetcher) remove(l *lane) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -204,8 +209,8 @@ func (f *Fetcher) remove(l *lane) {
 	l.chunks, l.inLine = nil, false
 }
 
-// awaitDemand waits until l is empty, or is delivering its last chunk with no other lane
-// in line, whose turn would cover the time of the next read.
+// awaitDemand waits until the partition buffer l needs another read: it is empty, or it is
+// delivering its last chunk and no other partition is queued to keep the caller busy meanwhile.
 func (f *Fetcher) awaitDemand(l *lane) error {
 	for {
 		f.mu.Lock()
@@ -222,7 +227,8 @@ func (f *Fetcher) awaitDemand(l *lane) error {
 	}
 }
 
-// awaitRoom waits while l is in line and the Fetcher is over its budget.
+// awaitRoom waits while the partition buffer l is queued for its turn and the Fetcher is over its
+// memory budget.
 func (f *Fetcher) awaitRoom(l *lane) {
 	for l.life.Err() == nil {
 		room := f.room.Wait()

@@ -9,14 +9,14 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// A chunk is the next part of a stream. It may advance without records.
+// A chunk is the result of one read of a partition. It may advance the position without records.
 type chunk struct {
 	from    storage.Offset
 	to      tap.Position // after the chunk, unless last is set
 	batches []byte
 	skipped int64 // offsets before the chunk that retention removed unread
 	last    bool  // the stream has ended; the chunk is empty
-	err     error // why, or nil at the end of a bounded stream
+	err     error // why it ended; nil at the end of a bounded stream
 }
 
 // A walker decodes the records of one chunk at a time.
@@ -24,7 +24,7 @@ type walker struct {
 	chunk
 	at         tap.Position // after the last record returned
 	records    topic.BatchRecords
-	count      int   // of the batch
+	count      int   // records in the current batch
 	stamp      int64 // its append time, Unix ms
 	inBatch    bool
 	compressed bool
@@ -71,7 +71,8 @@ func (w *walker) unpacked() int {
 	return int(min(int64(w.count)*int64(w.records.Record().Size()), topic.MaxBatchSize))
 }
 
-// copyRecord copies what the decoder reuses. The chunk's own bytes are never reused.
+// copyRecord stores the current record in r, and clones the memory that the decoder reuses. The
+// chunk's own bytes are never reused.
 func (w *walker) copyRecord(r *topic.Record) {
 	*r = *w.records.Record()
 	r.Headers = slices.Clone(r.Headers)

@@ -49,7 +49,7 @@ var (
 // A Request asks a node to append batches, in order.
 type Request struct {
 	ID          uint64 // random
-	After       uint64 // the request to submit first, or 0
+	After       uint64 // ID of a request to be submitted before this one, or 0
 	ReportSyncs bool   // the caller wants Synced results
 	Batches     []Batch
 }
@@ -104,7 +104,7 @@ func DecodeRequest(data []byte) (Request, error) {
 	return r, d.End()
 }
 
-// EncodeCollect asks for further results of a request.
+// EncodeCollect encodes a call for further results of the request with the given ID.
 func EncodeCollect(id uint64) []byte { return binary.LittleEndian.AppendUint64([]byte{version}, id) }
 
 func decodeCollect(data []byte) (uint64, error) {
@@ -146,7 +146,7 @@ func encodeResults(results []Result) []byte {
 	return b
 }
 
-// DecodeResults decodes a response to a request of n batches. Its errors are Unknown.
+// DecodeResults decodes a response to a request of n batches. Its errors have the outcome Unknown.
 func DecodeResults(data []byte, n int) ([]Result, error) {
 	d := codec.NewDecoder(data, errResponse)
 	d.Version(version)

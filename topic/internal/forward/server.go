@@ -19,7 +19,7 @@ const (
 	// maxReorder is how long a request waits for one that it overtook. Correctness
 	// does not depend on it: a partition rejects a batch that is out of sequence.
 	maxReorder = 10 * time.Millisecond
-	// maxParked bounds the requests that wait for a collect call.
+	// maxParked bounds the requests whose remaining results wait for the caller to collect them.
 	maxParked = 1 << 14
 )
 
@@ -54,7 +54,7 @@ type job struct {
 	key         key
 	reportSyncs bool
 	wake        chan struct{} // receives at the first result and when all are in
-	expiry      clock.Stopper // while parked; guarded by Server.mu
+	expiry      clock.Stopper // runs while the job awaits a collect call; guarded by Server.mu
 
 	mu      sync.Mutex
 	results []Result // not yet returned
@@ -67,7 +67,7 @@ type Reporter struct {
 	index int
 }
 
-// WantsSync reports whether the caller asked for a Synced result.
+// WantsSync reports whether the caller wants a result when the leader has synced the batch.
 func (r Reporter) WantsSync() bool { return r.job.reportSyncs }
 
 // Report adds a result and sets its Index. It does not block.
@@ -148,7 +148,7 @@ func (s *Server) respond(ctx context.Context, j *job) ([]byte, error) {
 	return response, nil
 }
 
-// awaitResults waits until all results are in, or for linger after the first.
+// awaitResults waits until all results are in, or until the linger time has passed since the first.
 func (s *Server) awaitResults(ctx context.Context, j *job) error {
 	var lingered <-chan time.Time
 	for {
@@ -192,8 +192,8 @@ func (j *job) take() (response []byte, more bool) {
 	return response, j.open > 0
 }
 
-// park keeps a job for its next collect call. If too many wait, that call fails
-// as Unknown.
+// park keeps a request's remaining results for the next collect call. If too many requests wait, it
+// drops them, and that call fails with the outcome Unknown.
 func (s *Server) park(j *job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -43,7 +43,7 @@ import (
 // Config.SweepInterval.
 const (
 	claimsAtOnce   = 64
-	sweepPause     = time.Second // after a pass that reached claimsAtOnce
+	sweepPause     = time.Second // after a pass that tried the maximum number of removals
 	firstSweepWait = time.Second
 	lastSweepWait  = time.Minute
 )
@@ -51,7 +51,7 @@ const (
 // Garbage is local data that the collector may reclaim.
 type Garbage struct {
 	Incarnation storage.Incarnation
-	// Replica is the replica to remove, or 0 for all data of a dead incarnation.
+	// Replica is the replica to remove, or 0 for all data of a deleted topic incarnation.
 	Replica   storage.ReplicaID
 	Group     storage.GroupID
 	Partition uint32
@@ -77,8 +77,8 @@ type sweepFacts struct {
 	unmoved map[storage.Incarnation]bool
 }
 
-// chooseGarbage returns the candidates according to the local metadata, dead incarnations
-// first. It is pure.
+// chooseGarbage returns the candidates for removal according to the local metadata, deleted topics
+// first. It has no side effects.
 func chooseGarbage(f sweepFacts) (all []Garbage) {
 	asked := map[storage.Incarnation]bool{}
 	addDead := func(i storage.Incarnation, ok bool) {
@@ -135,7 +135,7 @@ type Owner interface {
 	// Scan reports what is in quarantine. It is called before a pass removes anything,
 	// and after it.
 	Scan()
-	// Kept records why data was not removed. A nil error clears the record.
+	// Kept records why data was not removed. A nil error clears the reason.
 	Kept(Garbage, error)
 	// Refused is called once for each distinct reason to keep data.
 	Refused(Garbage, metastore.ConfirmReason, error)
@@ -151,8 +151,8 @@ type Collector struct {
 	Scanned  <-chan struct{} // closed when the first pass may run
 	Detached *notify.Signal  // there may be new garbage
 
-	turns turns         // retry state of refused claims
-	wait  time.Duration // backoff while nothing can be confirmed
+	turns turns         // retry state of refused removals
+	wait  time.Duration // backoff while no removal can be confirmed
 }
 
 // Run runs until the manager is closed. It starts after the reconciler's startup scan.
@@ -172,8 +172,8 @@ func (c *Collector) Run() {
 	})
 }
 
-// pass tries the claims that are due. news means that the metadata has changed. It returns the
-// time until the next pass, and whether a metadata change could unblock a claim.
+// pass tries the removals that are due. news means that the metadata has changed. It returns the
+// time until the next pass, and whether a metadata change could unblock a removal.
 func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
 	all, ends, err := c.candidates()
 	if err != nil {
@@ -204,7 +204,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 		own := isClaimError(err)
 		c.turns.refused(what, c.Env.Clock.Now(), own)
 		if !own {
-			return c.later(), true // all other claims would fail the same way
+			return c.later(), true // all other removals would fail the same way
 		}
 	}
 	c.wait = 0
@@ -238,7 +238,7 @@ func (c *Collector) later() time.Duration {
 	return min(c.wait, c.Interval)
 }
 
-// isClaimError reports whether err is specific to one claim, rather than a failure of this node
+// isClaimError reports whether err is specific to one removal, rather than a failure of this node
 // or the metadata.
 func isClaimError(err error) bool {
 	var refused *metastore.ConfirmError
@@ -287,7 +287,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 	}), graceEnds(dirs, c.Grace), nil
 }
 
-// reclaim obtains a proof and destroys the data that it covers.
+// reclaim has a majority of the metadata voters confirm that data is garbage, and then destroys it.
 func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 	if what.Replica != 0 {
 		longer, err := c.Owner.HasLeft(ctx, what)

@@ -7,14 +7,14 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// turns holds the retry state of refused claims.
+// turns holds the retry state of refused removals.
 type turns map[Garbage]*turn
 
-// turn is the retry state of one claim.
+// turn is the retry state of one removal.
 type turn struct {
 	reported string        // the reason last reported
 	at       time.Time     // the last failed attempt, or zero
-	pause    time.Duration // backoff after at; 0 unless the failure was specific to this claim
+	pause    time.Duration // backoff after at; 0 unless the failure was specific to this removal
 }
 
 func (t turns) of(what Garbage) *turn {
@@ -24,7 +24,7 @@ func (t turns) of(what Garbage) *turn {
 	return t[what]
 }
 
-// keep forgets the claims that are not in all, and returns them.
+// keep forgets the candidates for removal that are not in all, and returns them.
 func (t turns) keep(all []Garbage) (gone []Garbage) {
 	here := make(map[Garbage]bool, len(all))
 	for _, what := range all {
@@ -39,8 +39,8 @@ func (t turns) keep(all []Garbage) (gone []Garbage) {
 	return gone
 }
 
-// due returns the claims to try now: new ones first, then the least recently tried. If news is
-// set, all backoffs restart.
+// due returns the removals to try now: new ones first, then the least recently tried. news means
+// that the metadata has changed, which restarts all backoffs.
 func (t turns) due(all []Garbage, now time.Time, news bool) (due []Garbage) {
 	last := map[Garbage]time.Time{}
 	for _, what := range all {
@@ -59,7 +59,7 @@ func (t turns) due(all []Garbage, now time.Time, news bool) (due []Garbage) {
 	return due
 }
 
-// refused records a failed attempt. own means that the failure was specific to the claim.
+// refused records a failed attempt. own means that the failure was specific to this removal.
 func (t turns) refused(what Garbage, now time.Time, own bool) {
 	turn := t.of(what)
 	turn.at = now

@@ -14,8 +14,8 @@ type Range struct {
 	From, To  tap.Position // of the first record, and after the last
 }
 
-// Advance stores the ends of all ranges or of none. It reports false if a grant has
-// ended or a record is already committed. s may be nil.
+// Advance commits the end positions of all ranges or of none. It reports false if a member has lost
+// ownership of its partition since reading it, or if a record is already committed. s may be nil.
 func (s *State) Advance(group string, ranges []Range) bool {
 	slots := make([]*Slot, len(ranges))
 	for i, r := range ranges {

@@ -29,9 +29,9 @@ func (h *share) pop() *Slot {
 	return s
 }
 
-// assign updates the targets. It spreads each topic evenly over its subscribers,
-// gives remainders to the members with the fewest partitions overall, and moves a
-// target only to improve one of these.
+// assign updates each partition's target, the member that should consume it. It spreads each topic
+// evenly over its subscribers, gives remainders to the members with the fewest partitions overall,
+// and moves a partition only to improve one of these two balances.
 //
 // Every replica runs it, so its results are part of the command format.
 func (g *Group) assign(members map[MemberID]int) {
@@ -60,7 +60,7 @@ func (g *Group) assign(members map[MemberID]int) {
 	}
 }
 
-// memberIndex maps the members that own a slot or are its target to their positions in
+// memberIndex maps the members that own a partition or are to receive one to their positions in
 // g.Members, counted from 1. Other IDs map to 0.
 func (g *Group) memberIndex() map[MemberID]int {
 	index := map[MemberID]int{}
@@ -77,7 +77,8 @@ func (g *Group) memberIndex() map[MemberID]int {
 	return index
 }
 
-// shares returns the current shares of t and clears targets that have left.
+// shares returns the partitions of t that are assigned to each subscriber. It unassigns the
+// partitions of members that have left.
 func (g *Group) shares(t *Topic, members map[MemberID]int, totals []int) []*share {
 	all, byMember := make([]*share, 0, len(g.Members)), make([]share, len(g.Members)+1)
 	for i := range g.Members {

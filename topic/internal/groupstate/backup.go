@@ -3,5 +3,5 @@ package groupstate
 // SystemTopic is the name of the topic whose partitions hold groups and transactions.
 const SystemTopic = "+coord"
 
-// SystemPartitions is its number of partitions.
+// SystemPartitions is the number of partitions of SystemTopic.
 const SystemPartitions = 16

@@ -8,25 +8,27 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// A group whose consumers assign partitions among themselves, as Kafka clients do,
-// has a single member without topics: its holder. The holder stands for all of them,
-// keeps other members out, and may store any position. It takes a new ID whenever
-// partitions move, which fences the commits that are still on their way.
+// A group whose consumers assign partitions among themselves, as Kafka clients do, has a single
+// member without topics: its holder. The holder stands for all of them, keeps other members out,
+// and may store any position. It takes a new ID whenever partitions move, which fences the commits
+// that are still in flight.
 
 // Limits of the commands that need cluster version 5.
 const (
 	MaxHeldTopics = 4096    // per group
-	MaxMetadata   = 4096    // bytes per slot
+	MaxMetadata   = 4096    // bytes of commit metadata per partition
 	MaxProtocol   = 255     // bytes in a protocol's name or type
-	MaxRoster     = 2 << 20 // of Roster.Size
+	MaxRoster     = 2 << 20 // bytes of a group's Kafka clients (Roster.Size)
 
-	// These bound a State, besides maxSize.
+	// These limit the bytes of commit metadata and of Kafka client lists (rosters), summed over all
+	// groups of a State. They apply in addition to maxSize.
 	maxAllMetadata = 3 << 20
 	maxAllRosters  = 4 << 20
 )
 
-// A Roster is what a holder's successor needs to go on serving its clients. It is
-// immutable. When the holder leaves, only ProtocolType and Generation remain.
+// A Roster is the membership of a group of Kafka clients, stored so that another server can take
+// over as their proxy member (holder). It is immutable. When the holder leaves, only ProtocolType
+// and Generation remain.
 type Roster struct {
 	ProtocolType string
 	Generation   uint32
@@ -35,7 +37,7 @@ type Roster struct {
 	Clients      []Client // the first is the leader
 }
 
-// A Client is one of the consumers that a holder stands for.
+// A Client is one of the Kafka consumers in a group.
 type Client struct {
 	ID, Instance, Name, Host         string
 	SessionTimeout, RebalanceTimeout time.Duration
@@ -68,7 +70,7 @@ func (r *Roster) Size() (n int) {
 	return n
 }
 
-// WithoutClients returns the part of r that outlasts its holder. r may be nil.
+// WithoutClients returns the part of r that is kept when the group becomes empty. r may be nil.
 func (r *Roster) WithoutClients() *Roster {
 	if r == nil {
 		return nil
@@ -78,7 +80,7 @@ func (r *Roster) WithoutClients() *Roster {
 
 var errMixed = &ext.Refusal{Code: ErrActive.Code, Text: "consumer group cannot have both Kafka and native members"}
 
-// Holder returns the group's holder, or nil. g may be nil.
+// Holder returns the single member that stands for all Kafka clients of g, or nil. g may be nil.
 func (g *Group) Holder() *Member {
 	if g == nil || len(g.Members) != 1 || len(g.Members[0].Topics) > 0 {
 		return nil
@@ -86,7 +88,8 @@ func (g *Group) Holder() *Member {
 	return &g.Members[0]
 }
 
-// setRoster replaces a draft's roster, and lists all its topics.
+// setRoster replaces the Kafka membership of g, which must be a private copy, and clears Unlisted
+// on all its topics.
 func (g *Group) setRoster(r *Roster) {
 	g.Roster = r
 	for i := range g.Topics {
@@ -94,7 +97,8 @@ func (g *Group) setRoster(r *Roster) {
 	}
 }
 
-// hold applies OpHold and OpPublish.
+// hold applies OpHold and OpPublish, which install the member that stands for a group's Kafka
+// clients.
 func (s *State) hold(r Request) error {
 	g := s.draft(r.Group)
 	var holder MemberID
@@ -106,7 +110,7 @@ func (s *State) hold(r Request) error {
 		return ErrMalformed
 	case len(g.Members) > 0 && holder == 0:
 		return errMixed
-	case r.Op == OpPublish && holder == r.Member.ID: // a repetition
+	case r.Op == OpPublish && holder == r.Member.ID: // a retry of a command that was already applied
 		return nil
 	case r.Op == OpPublish && holder != r.ID:
 		return ErrNotMember
@@ -126,7 +130,7 @@ func (s *State) hold(r Request) error {
 	if s.groups[r.Group] == nil {
 		return s.store(g, maxSize)
 	}
-	return s.store(g, 2*maxSize) // as for join
+	return s.store(g, 2*maxSize) // a full coordinator must not lock out existing groups
 }
 
 // admit checks that the sum of size over all groups has room to grow by n.
@@ -143,7 +147,7 @@ func (s *State) admit(what string, n, limit int, size func(*Group) int) error {
 	return nil
 }
 
-// admitMetadata checks that there is room for the metadata in r.Topics.
+// admitMetadata checks that the commit metadata in r.Topics fits within the State's limit.
 func (s *State) admitMetadata(r Request) error {
 	n := 0
 	for _, t := range r.Topics {
@@ -164,7 +168,7 @@ func (g *Group) metadataSize() (n int) {
 	return n
 }
 
-// slot returns a copy of a stored slot, or the zero Slot. t may be nil.
+// slot returns a copy of the group's state for a partition, or the zero Slot. t may be nil.
 func (t *Topic) slot(index uint32) Slot {
 	if t == nil || uint(index) >= uint(len(t.Slots)) {
 		return Slot{}
@@ -200,7 +204,7 @@ func (s *State) overwrite(r Request) error {
 	return nil
 }
 
-// erase removes positions, and the topics that have none left.
+// erase removes committed positions, and the topics that have none left.
 func (s *State) erase(r Request) error {
 	g := s.draft(r.Group)
 	switch {
@@ -214,7 +218,7 @@ func (s *State) erase(r Request) error {
 		if stored == nil {
 			continue
 		}
-		if len(g.Members) > 0 && g.Holder() == nil && !g.Unlisted(t.Incarnation) { // a holder checks for itself
+		if len(g.Members) > 0 && g.Holder() == nil && !g.Unlisted(t.Incarnation) { // for Kafka clients, their server checks this
 			return ErrActive
 		}
 		for _, slot := range t.Slots {

@@ -42,8 +42,8 @@ import (
 //
 //	response   version(1) | has group(1) | group, if so | [fenced] | [name]
 //
-// A state or response has version 2 if and only if one of its groups has a roster or
-// metadata. An annex then follows each group:
+// A state or response has version 2 if and only if one of its groups has Kafka membership (a
+// roster) or commit metadata. An annex then follows each group:
 //
 //	annex      has roster(1) | roster, if so | for each topic: unlisted(1) | metadata of each slot
 //	roster     protocol type | generation | protocol | stable(1) | [client]

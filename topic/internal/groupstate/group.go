@@ -51,7 +51,7 @@ type Group struct {
 	Revision Revision // of the last change other than a plain commit
 	Members  []Member
 	Topics   []Topic
-	Roster   *Roster // nil unless the last member was a holder that published one
+	Roster   *Roster // nil unless the latest members were Kafka clients and were stored
 }
 
 // A Member is a consumer in a group. It is immutable.
@@ -68,7 +68,7 @@ type Member struct {
 type Topic struct {
 	Incarnation storage.Incarnation
 	Slots       []Slot // by index; a subset in requests and assignments
-	Unlisted    bool   // none of the holder's clients subscribes to it
+	Unlisted    bool   // none of the group's Kafka clients subscribes to it
 }
 
 // A Slot is a group's state for one partition.
@@ -109,7 +109,7 @@ func (g *Group) Topic(id storage.Incarnation) *Topic {
 	return nil
 }
 
-// Assignment returns a copy of g with no members and only the slots that id owns.
+// Assignment returns a copy of g with no members and only the partitions that id owns.
 func (g *Group) Assignment(id MemberID) *Group {
 	a := &Group{Revision: g.Revision}
 	for _, t := range g.Topics {
@@ -125,13 +125,13 @@ func (g *Group) Assignment(id MemberID) *Group {
 	return a
 }
 
-// Abandoned reports whether an earlier process of a node left m behind. A holder with a
-// roster does not count, because its clients outlive it.
+// Abandoned reports whether an earlier process of a node left m behind. A member that stands for
+// stored Kafka clients (Roster) does not count, because those clients outlive the process.
 func (g *Group) Abandoned(m *Member, node storage.NodeID, process uint64) bool {
 	return m.Node == node && m.Process != process && g.Roster == nil
 }
 
-// Summary returns what a joining member needs to know of g: its topics without slots,
+// Summary returns what a joining member needs to know of g: its topics without their partitions,
 // and the members that earlier processes of its node left behind. g may be nil.
 func (g *Group) Summary(node storage.NodeID, process uint64) *Group {
 	if g == nil {
@@ -167,8 +167,8 @@ func (g *Group) clone() *Group {
 	return c
 }
 
-// size bounds the encoding of g, whatever is committed later, and approximates its
-// memory, apart from a roster's clients and the slots' metadata. g may be nil.
+// size bounds the encoding of g, whatever is committed later, and approximates its memory, apart
+// from Kafka clients and commit metadata. g may be nil.
 func (g *Group) size() int {
 	if g == nil {
 		return 0
@@ -193,7 +193,8 @@ func (t *Topic) grow(n uint32) {
 	}
 }
 
-// grant gives s to its target, if it has one, and ends the previous grant.
+// grant makes the member that should consume the partition (Target), if any, its owner as of
+// revision r. The previous owner loses it.
 func (s *Slot) grant(r Revision) {
 	s.Owner, s.Grant = s.Target, 0
 	if s.Owner != 0 {

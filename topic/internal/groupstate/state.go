@@ -37,17 +37,17 @@ const (
 	OpDescribe  Op = 8 // return the group
 	OpList      Op = 9 // return all group names
 
-	OpHold      Op = 10 // make Member the holder, replacing any other
-	OpOverwrite Op = 11 // store the positions in Topics for holder ID, or for 0 if there are no members
+	OpHold      Op = 10 // make Member the proxy for Kafka clients (holder), replacing any other
+	OpOverwrite Op = 11 // store the positions in Topics; ID is the holder, or 0 in an empty group
 
 	// These need cluster version 5.
 	OpForget  Op = 12 // forget Topic, if no member lists it and the group is at Revision
 	OpSummary Op = 13 // return the group's Summary for Member.Node and Member.Process
-	OpStore   Op = 14 // OpOverwrite with metadata
-	OpRestore Op = 15 // OpReset with metadata
-	OpErase   Op = 16 // remove the positions of the slots in Topics, if the group is at Revision
+	OpStore   Op = 14 // OpOverwrite with commit metadata
+	OpRestore Op = 15 // OpReset with commit metadata
+	OpErase   Op = 16 // remove the positions of the partitions in Topics, if the group is at Revision
 	OpPublish Op = 17 // OpHold with Roster and Unlisted, if the holder is ID, or there is none and ID is 0
-	OpLoad    Op = 18 // return the group with its roster's clients, and its topics without slots
+	OpLoad    Op = 18 // return the group with its Kafka clients, and its topics without partitions
 )
 
 // NeedsVersion5 reports whether release 0.2.0 might refuse r.
@@ -83,7 +83,8 @@ type Request struct {
 	Unlisted   []storage.Incarnation
 }
 
-// A Commit stores a position under a grant, and optionally ends the grant.
+// A Commit stores a position if the member has owned the partition since revision Grant, and
+// optionally releases the partition.
 type Commit struct {
 	Partition ext.Partition
 	Grant     Revision
@@ -94,7 +95,7 @@ type Commit struct {
 // A Response answers a Request.
 type Response struct {
 	Group  *Group   // nil if unknown (OpDescribe) or unchanged (OpHeartbeat)
-	Fenced []uint32 // indices of the Commits whose grant had ended
+	Fenced []uint32 // indices of the Commits whose member had lost the partition
 	Names  []string
 }
 
@@ -174,7 +175,7 @@ func (s *State) draft(name string) *Group {
 	return &Group{Name: name}
 }
 
-// store rebalances and installs a draft, unless it exceeds a limit.
+// store rebalances g, a modified copy of a group, and installs it, unless it exceeds a limit.
 func (s *State) store(g *Group, limit int) error { return s.storeUpTo(g, limit, MaxTopics) }
 
 func (s *State) storeUpTo(g *Group, limit, topics int) error {

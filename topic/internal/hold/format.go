@@ -36,11 +36,11 @@ func Acquire(l Lease) []byte { return l.append([]byte{version, opAcquire}) }
 // Release returns the command that removes a lease, if it exists.
 func Release(id uint64) []byte { return binary.AppendUvarint([]byte{version, opRelease}, id) }
 
-// EndEpoch returns the command that stores the offset at which an epoch ended. It has
-// no effect if that of the same or a later epoch is stored.
+// EndEpoch returns the command that stores the offset at which a forced recovery ended a recovery
+// epoch. It has no effect if the end of the same or a later epoch is stored.
 func EndEpoch(m ext.Mark) []byte { return appendMark([]byte{version, opBoundary}, m) }
 
-// Command returns the command whose result is i.
+// Command returns the import command for i. Applying it returns i.
 func (i Import) Command() []byte {
 	return append([]byte{version, opImport, byte(i.Feature)}, i.State...)
 }

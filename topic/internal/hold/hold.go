@@ -1,8 +1,8 @@
 // Package hold is the state machine of feature ext.Holds: what a partition remembers
 // for parties that keep their position elsewhere.
 //
-// A [Lease] is the hold of a running backup. Its owner renews it, and the leader
-// releases it once that stops.
+// A [Lease] keeps the records that a running backup needs from being removed. Its owner renews it,
+// and the leader releases it once the renewals stop.
 //
 // A boundary records where a forced recovery began to reuse offsets. The log shows this
 // only until it is trimmed or compacted, so the leader stores it before that.
@@ -35,7 +35,7 @@ var (
 	errFull      = raftlog.Retry(errors.New("hold: the partition is held by too many backups"))
 )
 
-// A Lease keeps the records from an offset.
+// A Lease keeps the records from an offset on from being removed, for a backup.
 type Lease struct {
 	ID      uint64
 	Name    string
@@ -43,8 +43,8 @@ type Lease struct {
 	Renewed int64 // Unix ms; set by Apply
 }
 
-// An Import is the result of an import command. The partition takes State as the state
-// of Feature, unless it has one.
+// An Import is the result of an import command. The partition takes State as the encoded state of
+// the state machine Feature, unless that already has state.
 type Import struct {
 	Feature ext.ID
 	State   []byte // borrowed from the command
@@ -53,7 +53,7 @@ type Import struct {
 // State implements ext.Machine.
 type State struct {
 	leases     []Lease    // in order of arrival
-	boundaries []ext.Mark // by rising epoch: the offset at which that epoch ended
+	boundaries []ext.Mark // the offset at which each recovery epoch ended, by rising epoch
 }
 
 // Apply implements ext.Machine. The result is nil or an Import.
@@ -115,8 +115,8 @@ func (s *State) Holds() (holds []ext.Hold) {
 	return holds
 }
 
-// Expired returns the leases that were not renewed within TTL of now. A stamp in the
-// future comes from a wrong clock and does not extend a lease.
+// Expired returns the leases that were not renewed within TTL of now. A renewal time in the future
+// comes from a wrong clock and does not extend a lease.
 func (s *State) Expired(now time.Time) (expired []Lease) {
 	for _, l := range s.leases {
 		if now.Sub(time.UnixMilli(l.Renewed)).Abs() > TTL {

@@ -8,15 +8,16 @@ import (
 )
 
 const (
-	// expiryPause is the least time between commands that leave nothing due.
+	// expiryPause is the wait after an expiry command, unless more keys are already due.
 	expiryPause = 100 * time.Millisecond
-	// clockCheck bounds a wait, during which the clock may be set.
+	// clockCheck bounds the sleep until the next expiry, because the clock may be changed
+	// meanwhile.
 	clockCheck = 10 * time.Second
 )
 
 // Run proposes the expiry of keys when one is due.
 func (s *store) Run(ctx context.Context) {
-	for ctx.Err() == nil { // which also covers the errors of Sleep
+	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
 		next := s.nextExpiry.Load()
 		if next == 0 {
 			select {
@@ -38,7 +39,8 @@ func (s *store) Run(ctx context.Context) {
 	}
 }
 
-// proposeExpiry reports whether more keys are due. After an error, Run tries again.
+// proposeExpiry proposes to delete the expired keys, and reports whether more are due. After an
+// error, Run tries again.
 func (s *store) proposeExpiry(ctx context.Context) (more bool) {
 	result, err := s.env.Handle.Propose(ctx, Command{Type: CommandExpire}.Encode())
 	if err != nil {

@@ -161,11 +161,11 @@ type Status uint8
 
 // The statuses.
 const (
-	StatusOK        Status = iota // the store's, or the one to continue a watch after
-	StatusMore                    // likewise, and there are more keys to list or expire
-	StatusConflict                // that of the key of op Index
-	StatusCompacted               // the oldest that a watch can start after
-	StatusUnknown                 // the store's, which never had the requested one
+	StatusOK        Status = iota // Revision is the store's, or the one to continue a watch after
+	StatusMore                    // like StatusOK, and there are more keys to list or expire
+	StatusConflict                // a condition failed; Revision is that of the key of op Index
+	StatusCompacted               // Revision is the oldest that a watch can start after
+	StatusUnknown                 // the store never had the requested revision; Revision is its current one
 	StatusMalformed
 )
 

@@ -142,7 +142,7 @@ type watchers struct {
 type watcher struct {
 	Request
 	woken chan struct{}
-	quiet uint64 // the revision before the commit that woke it
+	quiet uint64 // the store's revision before the commit that woke this watcher
 }
 
 func (all *watchers) add(q Request) *watcher {
@@ -156,7 +156,8 @@ func (all *watchers) add(q Request) *watcher {
 	return w
 }
 
-// remove returns a revision up to which no commit since add has changed the keys of w.
+// remove unregisters w. It returns a revision up to which no commit has changed the watched keys
+// since w was added.
 func (all *watchers) remove(w *watcher) uint64 {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -167,7 +168,7 @@ func (all *watchers) remove(w *watcher) uint64 {
 	return all.revision
 }
 
-// publish reports a commit. It may reorder changed.
+// publish wakes the watchers of the keys that a commit has changed. It may reorder changed.
 func (all *watchers) publish(revision uint64, changed []string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()

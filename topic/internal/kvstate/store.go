@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
 )
 
-// KindName is the kind of key-value stores.
+// KindName is the name of the state machine type of key-value stores.
 const KindName = "kv"
 
 // These constants decide the effect of commands, so they are part of the format.
@@ -30,16 +30,16 @@ const (
 	maxExpired = 256
 )
 
-// meta is the replicated state beside the keys.
+// meta is a store's replicated state other than its keys and history.
 type meta struct {
 	revision     uint64 // of the last change
 	keys         uint64
-	floor        uint64 // the history has all changes after it
+	floor        uint64 // the history has all changes after this revision
 	nextExpiry   int64  // no key expires earlier; 0 if none expires
 	historyBytes uint64
-	unmarked     uint64   // bytes of history after the last mark
+	unmarked     uint64   // bytes of history after the last revision in marks
 	marks        []uint64 // the last revision of each complete part of the history
-	ends         []uint64 // the last revision of each earlier epoch
+	ends         []uint64 // the last revision before each forced recovery or restore
 }
 
 // knows reports whether a revision is in the store's past. One that a forced recovery or a
@@ -49,7 +49,8 @@ func (m *meta) knows(revision uint64) bool {
 	return revision == 0 || covers(m.revision) || slices.ContainsFunc(m.ends, covers)
 }
 
-// advance accounts for a change of size bytes. It may raise the floor.
+// advance accounts for a change of size bytes. If the history has grown too large, it raises
+// m.floor, the revision up to which the history is trimmed.
 func (m *meta) advance(revision uint64, size int) {
 	if stores.EpochOf(revision) != stores.EpochOf(m.revision) {
 		m.ends = append(m.ends, m.revision)
@@ -79,7 +80,7 @@ func damaged(err error) error {
 	return nil
 }
 
-// A store is a local copy.
+// A store is the local replica of a key-value store.
 type store struct {
 	*pebblestore.DB
 	env stores.Env
@@ -95,7 +96,7 @@ type store struct {
 	keys       atomic.Uint64 // as committed
 }
 
-// Kind returns the kind of key-value stores.
+// Kind returns the state machine type of key-value stores.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
 		db, err := pebblestore.Open(env, memory)
@@ -139,7 +140,7 @@ func (s *store) Commit(position []byte) error {
 	return err
 }
 
-// publish wakes those who wait for what was committed.
+// publish wakes the watchers and the expiry loop after a commit.
 func (s *store) publish() {
 	s.watchers.publish(s.meta.revision, s.changed)
 	s.keys.Store(s.meta.keys)
@@ -184,7 +185,7 @@ type change struct {
 	now      int64
 	items    []Item
 	err      error
-	last     Item // that lookup found, until the next write
+	last     Item // caches the result of the last lookup, until the next write
 }
 
 // lookup returns a key's revision and expiry, which are 0 if it is absent.
@@ -203,7 +204,7 @@ func (t *change) lookup(key string) (revision uint64, expiry int64) {
 	return revision, expiry
 }
 
-// check decides the conditions, by the state before the change.
+// check evaluates the conditions of ops against the state before the change.
 func (t *change) check(ops []Op) Response {
 	for i, op := range ops {
 		if !op.Conditional {

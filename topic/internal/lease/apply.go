@@ -26,7 +26,7 @@ type Kind uint8
 
 // The operations, with the fields that they use besides Queue.
 const (
-	Lease   Kind = 1 // Items, without leases; from V2, Skip as the lease settles a record
+	Lease   Kind = 1 // Items, without leases; from V2, an item with the lease Skip is settled instead
 	Ack     Kind = 2 // Items
 	Nack    Kind = 3 // Items, Wait
 	Extend  Kind = 4 // Items, Wait
@@ -41,10 +41,10 @@ const (
 	// Operations added in format V2:
 	Update Kind = 12 // one Definition: Settings
 	GiveUp Kind = 13 // Items; rejects them, or discards them if there is no dead-letter topic
-	Park   Kind = 14 // Items, without leases
-	Parked Kind = 15 // Items, without leases; the store has them
-	Unpark Kind = 16 // Items, without leases
-	Resume Kind = 17 // Shelf, Tasks; Wait: when the task after them is due, or 0
+	Park   Kind = 14 // Items, without leases; starts moving delayed records to disk
+	Parked Kind = 15 // Items, without leases; the records are now on disk
+	Unpark Kind = 16 // Items, without leases; cancels Park
+	Resume Kind = 17 // Shelf, Tasks to bring back from disk; Wait: when the next one is due, or 0
 )
 
 // An Op is one operation of a command.
@@ -60,7 +60,7 @@ type Op struct {
 	Tasks       []Task
 }
 
-// Skip marks an item of a Lease whose record is meant for another queue.
+// Skip, as Item.Lease in a Lease operation, marks a record that is meant for another queue.
 var Skip = Token{Sequence: 1}
 
 // An Item identifies one delivery of a record.
@@ -69,12 +69,12 @@ type Item struct {
 	Lease  Token
 }
 
-// The verdicts on a receipt. The values are on the wire.
+// The results of acknowledging, or otherwise acting on, one delivery. The values are on the wire.
 const (
 	Valid   byte = 0
 	Stale   byte = 1 // the lease has ended, and the record will be or was leased again
 	Failing byte = 2 // the record is being moved to the dead-letter topic
-	Gone    byte = 3 // the record is settled
+	Gone    byte = 3 // the queue is done with the record
 )
 
 // A Result is the value of Apply.
@@ -89,7 +89,7 @@ type OpResult struct {
 	Err      error
 	Token    Token    // the new lease, or the ID of the created queue
 	Attempts []uint32 // per item of a Lease; 0 if it was not leased
-	Verdicts []byte   // per receipt
+	Verdicts []byte   // per item: Valid, Stale, Failing or Gone
 }
 
 // A step is the application of one command.
@@ -183,7 +183,7 @@ func (s *step) apply(op Op) (r OpResult) {
 	return r
 }
 
-// find returns the index of an unsettled record, or -1.
+// find returns the index in q.records of the unfinished record at an offset, or -1.
 func (q *Queue) find(offset storage.Offset) int {
 	i := sort.Search(len(q.records), func(i int) bool { return q.records[i].offset >= offset })
 	if i == len(q.records) || q.records[i].offset != offset || q.records[i].status == settled {
@@ -326,8 +326,8 @@ func (s *step) expire(q *Queue) {
 	q.tidy()
 }
 
-// remove settles the records below start, except those that have a body or that a worker
-// may still ack.
+// remove drops from q the records below start, which the log no longer has. It keeps those whose
+// content is stored in the state and those that a worker may still ack.
 func (s *step) remove(q *Queue, start storage.Offset) {
 	if !q.lost(start) {
 		return

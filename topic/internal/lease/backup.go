@@ -12,8 +12,8 @@ func (s *State) Issued(t Token, term storage.Term) bool {
 	return t.Compare(Token{Epoch: ext.EpochOf(term), Sequence: s.issued}) <= 0
 }
 
-// ConfirmDelivered settles the failed records up to last, which the dead-letter topic has
-// received on a relay channel.
+// ConfirmDelivered drops the failed records up to last, which the dead-letter topic has received.
+// channel selects the queue by its Definition.Channel.
 func (s *State) ConfirmDelivered(channel uint64, last Token) {
 	for _, q := range s.Queues {
 		if uint64(q.Channel) == channel {
@@ -29,9 +29,9 @@ func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e
 	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
 }
 
-// Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued
-// anew, so states with the same queues get the same catalog. Leases end without costing
-// an attempt.
+// Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued anew, so
+// states with the same queues get the same queue IDs and revision. Leases end without costing an
+// attempt.
 func (s *State) Restore(epoch uint32, rename func(topic string) string) {
 	s.Format, s.issued = V2, 0
 	issue := func() Token {

@@ -19,7 +19,8 @@ var (
 	errNotSynced = raftlog.Retry(errors.New("partition has not received the queue's definition yet"))
 )
 
-// Queue returns the queue with an ID. ErrNotFound is final.
+// Queue returns the queue with an ID. ErrNotFound is permanent; if the partition may not have
+// received the queue's definition yet, the error is retriable instead.
 func (s *State) Queue(id Token) (*Queue, error) {
 	for _, q := range s.Queues {
 		if q.ID == id {
@@ -116,8 +117,8 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 	return nil
 }
 
-// restart moves q to its start. Failed records are still dead-lettered. A start
-// from before a forced recovery could skip new records, so it counts as 0.
+// restart moves q to its start offset. Failed records are still dead-lettered. A start offset from
+// before a forced recovery could skip new records, so it counts as 0.
 func (s *step) restart(q *Queue) {
 	q.next, q.records, q.Shelf = 0, nil, Shelf{}
 	if len(q.Starts) > 0 && q.Starts[0].Epoch == ext.EpochOf(s.entry.Term) {

@@ -29,8 +29,8 @@ import (
 //	record      offset, due, attempts, status, lease token | expired (byte)
 //	failure     offset, attempts, mark token, rejected (byte) | cause
 //
-// A Resume op continues with shelf ID, [task]. A state that has parked a record continues
-// with parks and, for each queue, a shelf and the body of each record and failure:
+// A Resume op continues with shelf ID, [task]. A state that has moved a delayed record to disk
+// continues with State.Parks and, for each queue, a Shelf and the body of each record and failure:
 //
 //	shelf       ID, cursor slot, count, next, lowest offset
 //	slot        due, offset

@@ -8,32 +8,33 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A delayed record can be parked: copied to a store on disk and dropped from the state, so
-// that it takes no room and holds nothing in the log. When it is due, it returns with its
-// body, which the state keeps until the record is settled or parked again.
+// A delayed record can be parked: copied to a store on disk and dropped from the state, so that it
+// takes no space there and does not delay retention. When it is due, it returns with its encoded
+// content (body), which the state keeps until the record is settled or parked again.
 //
 //	         Park           Parked          Resume
 //	delayed -----> parking -------> store ----------> ready
 //	   ^              |
 //	   +--- Unpark ---+
 //
-// The store is a set ordered by Slot. The state has a cursor into it, so each task returns
-// once, and the store can remove returned tasks whenever it likes. A task is parked only
-// before its time, and none returns while one is parking, so none gets behind the cursor.
+// The store is a set of records (tasks) ordered by Slot. The state has a cursor into it, so each
+// task returns once, and the store can remove returned tasks at any time. A task is parked only
+// before it is due, and none returns while one is parking, so none gets behind the cursor.
 const (
-	// MaxBody bounds the encoded record of a task.
+	// MaxBody bounds the encoding of a delayed record that is moved to disk, in bytes.
 	MaxBody = 256 << 10
-	// BodyOverhead is what a body takes in the state beside its bytes.
+	// BodyOverhead is the bytes that the state needs for each stored record, beyond its encoding.
 	BodyOverhead = 8
 
-	// maxBodies bounds the bytes of all bodies in a state. The queues share three quarters
-	// of it equally, and the rest is for single tasks that exceed a share.
+	// maxBodies bounds the bytes of all encoded records in a state. The queues share three quarters
+	// of it equally, and the rest is for single records that exceed a share.
 	maxBodies = 2 << 20
-	// reserve is the room that new records leave to the tasks that return.
+	// reserve is how many of a queue's MaxUnsettled places are kept for records that return from
+	// disk.
 	reserve = 256
 )
 
-// A Slot orders the tasks of a shelf.
+// A Slot is the sort key of a queue's delayed records on disk.
 type Slot struct {
 	Due    Millis
 	Offset storage.Offset
@@ -44,27 +45,27 @@ func (s Slot) Compare(t Slot) int {
 	return cmp.Or(cmp.Compare(s.Due, t.Due), cmp.Compare(s.Offset, t.Offset))
 }
 
-// A Task is a record on its way to or from the store.
+// A Task is a delayed record that is being moved to disk or back.
 type Task struct {
 	Slot
 	Attempts uint32
 	Body     string // the encoded record; empty if it is still to be read from the log
 }
 
-// A Shelf is a queue's part of the store. It is zero until the queue parks a record.
+// A Shelf describes a queue's delayed records on disk. It is zero until the queue moves one there.
 type Shelf struct {
 	ID     uint64 // unique in the partition; at most State.Parks
-	Cursor Slot   // the tasks through it have returned
-	Count  uint64 // of the others
+	Cursor Slot   // the records up to and including it have returned
+	Count  uint64 // records that have not returned
 	Next   Millis // when the first of them is due; 0 if there is none
 
 	lowest storage.Offset // none of them has a lower offset
 }
 
-// Due reports whether tasks are waiting to return.
+// Due reports whether delayed records on disk are due to return to the queue.
 func (s Shelf) Due(now Millis) bool { return s.Next != 0 && s.Next <= now }
 
-// Waiting returns the numbers of records that are ready, delayed and parking.
+// Waiting returns the numbers of records that are ready, delayed, and being moved to disk.
 func (q *Queue) Waiting() (int, int, int) {
 	return q.counts[ready], q.counts[delayed], q.counts[parking]
 }
@@ -72,7 +73,7 @@ func (q *Queue) Waiting() (int, int, int) {
 // Delayed returns the delayed records that are due after a time, by offset.
 func (q *Queue) Delayed(after Millis) []Task { return q.tasks(delayed, after) }
 
-// Parking returns the records that wait to be copied to the store, by offset.
+// Parking returns the delayed records that wait to be copied to disk, by offset.
 func (q *Queue) Parking() []Task { return q.tasks(parking, 0) }
 
 func (q *Queue) tasks(with status, after Millis) (all []Task) {
@@ -101,8 +102,9 @@ func (q *Queue) bodyBytes() (n int) {
 	return n
 }
 
-// Capacity returns how many tasks can return to q, and the limit of their bodies with
-// BodyOverhead. crowded reports that earlier tasks take over half of the queue's share.
+// Capacity returns how many delayed records can return from disk to q, and the limit of their total
+// size, including BodyOverhead. crowded reports that records which returned earlier take over half
+// of the queue's share of bytes.
 func (s *State) Capacity(q *Queue) (tasks, bytes int, crowded bool) {
 	free, own, share := maxBodies, q.bodyBytes(), maxBodies/4*3/len(s.Queues)
 	for _, other := range s.Queues {
@@ -122,7 +124,7 @@ func (q *Queue) roomForNew() int {
 	return q.room()
 }
 
-// each calls f with the index of each item's record, if that has a status.
+// each calls f with the index in q.records of each item's record, if that has the given status.
 func (q *Queue) each(items []Item, with status, f func(i int)) {
 	for _, item := range items {
 		if i := q.find(item.Offset); i >= 0 && q.records[i].status == with {
@@ -132,7 +134,7 @@ func (q *Queue) each(items []Item, with status, f func(i int)) {
 }
 
 func (s *step) park(q *Queue, items []Item) {
-	// With the time, a number is not used again after a forced recovery.
+	// Using the wall time keeps a shelf ID from being reused after a forced recovery.
 	if s.Parks = max(s.Parks+1, uint64(s.Wall)); q.Shelf.ID == 0 {
 		q.Shelf.ID = s.Parks
 	}
@@ -157,7 +159,7 @@ func (q *Queue) parked(items []Item) {
 	})
 }
 
-// resume takes back as many of op's tasks as fit.
+// resume returns to q as many of op's delayed records from disk as fit.
 func (s *step) resume(q *Queue, op *Op) {
 	shelf := &q.Shelf
 	if op.Shelf != shelf.ID || shelf.ID == 0 || q.counts[parking] > 0 {
@@ -181,7 +183,7 @@ func (s *step) resume(q *Queue, op *Op) {
 			back = append(back, record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body})
 		}
 	}
-	if shelf.Next == 0 { // the store has lost any others
+	if shelf.Next == 0 { // any records still counted were lost from the disk store
 		q.Removed += shelf.Count
 		s.result.Removed += shelf.Count
 		shelf.Count = 0
@@ -192,8 +194,8 @@ func (s *step) resume(q *Queue, op *Op) {
 	q.index()
 }
 
-// replay restarts q. From the start of the log, it keeps the tasks whose records the log
-// has dropped, because nothing else would deliver them.
+// replay restarts q. If it restarts from the beginning of the log, it keeps the records that were
+// moved to disk and that the log has dropped, because nothing else would deliver them.
 func (s *step) replay(q *Queue) {
 	q.tidy()
 	records, shelf := q.records, q.Shelf

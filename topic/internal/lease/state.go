@@ -11,10 +11,9 @@
 //
 // Delayed records can leave the state for a store on disk; see park.go.
 //
-// Time is a counter in the state, which each command advances by what the leader's
-// monotonic clock measured, so clock changes do not matter while a leader lasts. A
-// command also notes the cluster's time, from which the next leader learns how long
-// the partition had none.
+// Time is a counter in the state, which each command advances by what the leader's monotonic clock
+// measured, so clock changes do not matter while a leader lasts. A command also notes the cluster's
+// time, from which the next leader learns how long the partition had no leader.
 //
 // Partition 0 also holds the catalog of the topic's queues. Its leader copies the
 // catalog to the other partitions, which accept only a newer revision.
@@ -36,12 +35,13 @@ const (
 	MaxUnsettled = 4096 // per queue and partition
 	MaxCause     = 512  // bytes
 
-	// maxCauses bounds the bytes of all causes in a state. Beyond it, a failure is
-	// stored without its cause.
+	// maxCauses bounds the bytes of all failure reasons (Failure.Cause) in a state. Beyond it, a
+	// failure is stored without its cause.
 	maxCauses = 4 << 20
 )
 
-// A Token is issued once by a partition, in rising order.
+// A Token identifies a lease, a queue, a failure or a revision of the queue definitions. A
+// partition issues each token once, in rising order.
 type Token = relay.Mark
 
 // Millis is a duration, or a time on the state's clock, in milliseconds.
@@ -55,9 +55,9 @@ type State struct {
 	Format   Format // V2 once a command in that format was applied
 	Now      Millis
 	Wall     Millis   // the cluster's Unix time at Now; 0 if unknown
-	Revision Token    // of the catalog
+	Revision Token    // of the queue definitions
 	Queues   []*Queue // by rising ID
-	Parks    uint64   // rises with each Park; 0 before the first
+	Parks    uint64   // rises with each move of records to disk; 0 before the first
 	issued   uint64   // sequence of the last token
 }
 
@@ -82,16 +82,16 @@ func (s Settings) Format() Format {
 	return V2
 }
 
-// A Definition is a queue's entry in the catalog.
+// A Definition is a queue's entry in the topic's list of queues (catalog).
 type Definition struct {
 	Settings
 	ID         Token
 	Generation Token // raised by each replay
-	Channel    uint8 // of its dead letters; unique among the topic's current queues
+	Channel    uint8 // ID of its dead-letter stream; unique among the topic's current queues
 	// Restored marks a queue from a backup. The first Create replaces its settings.
 	Restored bool
-	// Starts has one element per partition in partition 0, and only the local one
-	// elsewhere. A missing element means offset 0. It is never modified.
+	// Starts holds the queue's start positions: one per partition in partition 0, and only the
+	// local one elsewhere. A missing element means offset 0. It is never modified.
 	Starts []ext.Mark
 }
 
@@ -99,7 +99,7 @@ type Definition struct {
 type Queue struct {
 	Definition
 	Totals
-	Failed []Failure // by rising mark
+	Failed []Failure // by rising Failure.Mark
 	Shelf  Shelf
 
 	// formerDeadLetter receives Failed after Settings.DeadLetter was removed.
@@ -110,13 +110,13 @@ type Queue struct {
 
 	// The following are derived from Failed and records. Commands update them incrementally, so
 	// that their cost does not depend on unaffected records; index recomputes them.
-	causes int // bytes
+	causes int // bytes of all Failure.Cause strings
 	counts [settled + 1]int
 	due    Millis // no timer is earlier
-	sweep  int    // no earlier element of records is settled
+	sweep  int    // no element of records before this index is settled
 }
 
-// Totals count settled records.
+// Totals count the records that a queue has finished with, by outcome.
 type Totals struct{ Acked, DeadLettered, Removed, Discarded uint64 }
 
 // A Failure is a record that waits to be copied to the dead-letter topic.
@@ -126,7 +126,7 @@ type Failure struct {
 	Attempts uint32
 	Rejected bool
 	Cause    string // of the last attempt, if a worker gave one
-	Body     string // the encoded record, if it was parked
+	Body     string // the encoded record, if it returned from the disk store
 }
 
 type status uint8
@@ -142,11 +142,11 @@ const (
 type record struct {
 	offset   storage.Offset
 	lease    Token
-	due      Millis // unless ready
+	due      Millis // end of the lease or delay; unused if ready
 	attempts uint32
 	status   status
-	expired  bool   // ready because its lease ran out; the receipt is still accepted
-	body     string // the encoded record, if it was parked; the log's copy is then not needed
+	expired  bool   // ready because its lease ran out; a late ack is still accepted
+	body     string // the encoded record, if it returned from disk; the log's copy is then not needed
 }
 
 // Holds implements ext.Machine.
@@ -166,8 +166,8 @@ func (s *State) Hold() storage.Offset {
 	return hold
 }
 
-// Finished returns the offset below which records may be deleted whatever their
-// age, because all queues have settled them. It is 0 unless a queue asks for that.
+// Finished returns the offset below which records may be deleted whatever their age, because all
+// queues are done with them. It is 0 unless a queue's settings request such deletion.
 func (s *State) Finished() storage.Offset {
 	if slices.ContainsFunc(s.Queues, func(q *Queue) bool { return q.DeleteFinished }) {
 		return s.Hold()
@@ -187,7 +187,7 @@ func (s *State) Due(start storage.Offset) Millis {
 		if q.Shelf.Next > s.Now {
 			due = min(due, q.Shelf.Next)
 		} else if q.Shelf.Next != 0 || q.counts[parking] > 0 {
-			due = min(due, Never-1) // the clock must run on
+			due = min(due, Never-1) // not Never, so that commands keep advancing the state's clock
 		}
 	}
 	return due
@@ -232,7 +232,7 @@ func (q *Queue) Available(end storage.Offset) int {
 	return q.counts[ready] + int(min(max(end-q.next, 0), storage.Offset(q.roomForNew())))
 }
 
-// Counts are the numbers of unsettled records.
+// Counts are the numbers of records that a queue has not finished with.
 type Counts struct{ Depth, Leased, Delayed, Failed uint64 }
 
 // Counts returns the counts for a partition that ends at end.
@@ -257,7 +257,7 @@ func (q *Queue) set(i int, to status) {
 	}
 }
 
-// tidy drops settled records.
+// tidy drops the finished (settled) records from q.records.
 func (q *Queue) tidy() {
 	if q.counts[settled] > 0 {
 		kept := slices.DeleteFunc(q.records[q.sweep:], func(r record) bool { return r.status == settled })

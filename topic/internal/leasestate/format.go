@@ -28,7 +28,7 @@ const (
 	MaxValue  = 1 << 10
 	MinTTL    = time.Second
 	MaxTTL    = 24 * time.Hour
-	MaxToken  = 1 << 62 // of OpAdvance
+	MaxToken  = 1 << 62 // the largest Token of an OpAdvance
 	MaxLeases = 100_000
 	MaxWait   = 3 * time.Second
 )
@@ -75,7 +75,7 @@ const (
 	OpAdvance Op = 5 // makes later tokens greater than Token
 )
 
-// A Command is an entry of a set's log.
+// A Command is an entry in the log of a set of leases.
 type Command struct {
 	Op   Op
 	Name string
@@ -120,9 +120,9 @@ type Status uint8
 // The statuses.
 const (
 	StatusFree    Status = iota
-	StatusGranted        // to the proposer
+	StatusGranted        // the proposer holds the lease
 	StatusHeld
-	StatusFull // free, but the set has MaxLeases
+	StatusFull // the name is free, but the set already has MaxLeases leases
 	StatusMalformed
 )
 

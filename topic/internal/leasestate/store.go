@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/stores"
 )
 
-// KindName is the kind of sets of leases.
+// KindName is the name of the state machine type of lease sets.
 const KindName = "lease"
 
 const (
@@ -24,10 +24,11 @@ const (
 	maxExpiring = 1024
 )
 
-// monotonic is the clock of leases. The node's own may be set.
+// monotonic is the clock that times leases. The node's own clock is not used, because it may be
+// set.
 var monotonic = clock.System()
 
-// A store is a local copy.
+// A store is the local replica of a set of leases.
 type store struct {
 	env     stores.Env
 	granted chan struct{} // wakes Run
@@ -43,14 +44,15 @@ type timer struct {
 	freed notify.Signal
 }
 
-// Kind returns the kind of sets of leases.
+// Kind returns the state machine type of lease sets.
 func Kind() stores.Kind {
 	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
 		return &store{env: env, granted: make(chan struct{}, 1), table: table{leases: map[string]Lease{}}, timers: map[string]*timer{}}, nil
 	}}
 }
 
-// The store has no files, and each command is whole when Apply returns.
+// Position, Commit and Close do nothing: the store has no files, and each command has taken full
+// effect when Apply returns.
 func (s *store) Position() ([]byte, error) { return nil, nil }
 func (s *store) Commit([]byte) error       { return nil }
 func (s *store) Close() error              { return nil }
@@ -126,7 +128,7 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 
 // Run proposes the expiry of leases that were not renewed. It repeats what fails.
 func (s *store) Run(ctx context.Context) {
-	for ctx.Err() == nil { // which also covers the errors of Sleep
+	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
 		expiries, wait := s.overdue(s.env.Standby())
 		var proposals sync.WaitGroup
 		for _, c := range expiries {
@@ -140,8 +142,8 @@ func (s *store) Run(ctx context.Context) {
 	}
 }
 
-// overdue returns the expiry of leases that have been due for standby, and the time until
-// the first lease is due.
+// overdue returns the commands that expire the leases which ran out at least standby ago, and the
+// time until the first lease runs out.
 func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,8 +15,8 @@ import (
 
 // A table is the replicated state.
 type table struct {
-	// bias is added to the epoch of tokens. Unlike a lower bound for them, it lets a later
-	// forced recovery raise them too.
+	// bias is added to the recovery epoch that forms the high bits of fencing tokens. Unlike a
+	// lower bound for tokens, it lets a later forced recovery raise them too.
 	bias   uint32
 	leases map[string]Lease
 }

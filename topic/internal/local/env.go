@@ -41,7 +41,7 @@ type Peers interface {
 	// Call returns the body of the response, or the error it carries.
 	Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error)
 	OpenStream(ctx context.Context, to raftlog.NodeID, method string) (io.ReadWriteCloser, error)
-	// StreamError decodes the body of a wire.FillRefused message.
+	// StreamError decodes the error with which a peer refused a log copy (wire.FillRefused).
 	StreamError(body []byte) error
 }
 

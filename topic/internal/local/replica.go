@@ -29,7 +29,7 @@ type Replica struct {
 	Ending  atomic.Bool   // the topic is being deleted; appends and reads are refused
 
 	Damage   atomic.Pointer[Damage] // nil if no corruption is known
-	Repaired atomic.Int64           // bytes received to repair it
+	Repaired atomic.Int64           // bytes received to repair corruption
 	Copied   atomic.Int64           // bytes received by the latest copy of the whole log
 	Sums     Sums
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
@@ -66,8 +66,8 @@ type Leadership struct {
 // Where returns the partition's placement.
 func (r *Replica) Where() metastore.Partition { return *r.Place.Load() }
 
-// Relocate updates the partition's placement. It ignores an older generation, since callers
-// read the metadata at different times.
+// Relocate updates the partition's placement. It ignores an older placement than the current one,
+// since callers read the metadata at different times.
 func (r *Replica) Relocate(p *metastore.Partition) {
 	r.relocating.Lock()
 	defer r.relocating.Unlock()
@@ -79,7 +79,7 @@ func (r *Replica) Relocate(p *metastore.Partition) {
 	}
 }
 
-// PeersOf maps the replicas of a partition, including a move's new one, to their nodes.
+// PeersOf maps the replicas of a partition, including one that a move is adding, to their nodes.
 func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 	peers := make(map[storage.ReplicaID]storage.NodeID, len(p.Replicas)+1)
 	for _, a := range p.Replicas {
@@ -103,7 +103,7 @@ func (r *Replica) Leader() (storage.NodeID, storage.Term) {
 	return NodeOf(r.Where(), l.Leader), l.Term
 }
 
-// NodeOf returns the node of a partition's replica, which may be a move's new one, or 0.
+// NodeOf returns the node of a partition's replica, which may be one that a move is adding, or 0.
 func NodeOf(p metastore.Partition, id storage.ReplicaID) storage.NodeID {
 	for _, a := range p.Replicas {
 		if a.Replica == id {
@@ -119,7 +119,7 @@ func NodeOf(p metastore.Partition, id storage.ReplicaID) storage.NodeID {
 // IsMetadata reports whether r is the metadata group's replica.
 func (r *Replica) IsMetadata() bool { return r.Address == wire.Address{} }
 
-// NoteRetention records why retention is paused. An empty string clears the record.
+// NoteRetention records why retention is paused. An empty string clears the reason.
 func (r *Replica) NoteRetention(why string) {
 	if why == "" {
 		r.Retains.Store(nil)
@@ -133,8 +133,8 @@ func ListsReplica(c *storage.ConfState, r storage.ReplicaID) bool {
 	return slices.Contains(slices.Concat(c.Voters, c.Learners, c.VotersOutgoing, c.LearnersNext), r)
 }
 
-// ForeignMarker returns the MarkerError in err if it shows that a directory belongs to
-// something else, and otherwise nil.
+// ForeignMarker returns the MarkerError in err if it shows that a directory's marker file names a
+// different owner than expected, and otherwise nil.
 func ForeignMarker(err error) *storage.MarkerError {
 	if marker, ok := errors.AsType[*storage.MarkerError](err); ok && marker.Kind != "" {
 		return marker

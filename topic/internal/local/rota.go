@@ -1,6 +1,6 @@
 package local
 
-// rotaMin is the number of replicas up to which a Rota always visits all.
+// rotaMin is the number of replicas up to which every pass of a periodic worker visits them all.
 const rotaMin = 256
 
 // A Rota keeps a periodic worker cheap on a node with many replicas. Between full
