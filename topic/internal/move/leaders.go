@@ -35,9 +35,9 @@ type ledPartition struct {
 	preferred     storage.ReplicaID
 	stays         bool // the preferred leader's node is neither dead nor draining
 	voter         bool // the preferred leader is a voter
-	sinceContact  int  // ticks; negative: never
+	sinceContact  int  // ticks since the preferred leader responded; negative: never
 	sinceCaughtUp int
-	presentTicks  int           // limit for both
+	presentTicks  int           // limit for sinceContact and sinceCaughtUp
 	busy          bool          // a move, configuration change, transfer or deletion is in progress
 	failed        time.Duration // since the last attempt that failed; 0: none
 }

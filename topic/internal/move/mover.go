@@ -22,10 +22,10 @@ import (
 const (
 	// moveEvery is how often a leader checks a waiting move.
 	moveEvery = 200 * time.Millisecond
-	// moveTry bounds one step.
+	// moveTry is the timeout of one step of a move.
 	moveTry = 10 * time.Second
-	// lostAfter is how long a destination may be dead before the move is canceled. It counts
-	// from when this process saw the mark, so neither a clock jump nor a new leader shortens
+	// lostAfter is how long a destination may be dead before the move is canceled. It counts from
+	// when this process saw the node marked dead, so neither a clock jump nor a new leader shortens
 	// it. A paused process restarts the count, since it may have missed the node's return.
 	lostAfter = 2 * time.Minute
 	// deadEvery is the longest interval between checks of dead members. A gap over pausedAfter
@@ -46,7 +46,7 @@ type Mover struct {
 	NoHandBack bool // disables transfers to preferred leaders
 	// OnProgress is called before each step, concurrently for different partitions.
 	OnProgress func(r *local.Replica, phase Phase, why string, missing storage.Index)
-	// OnPass is called after each pass with the partitions that it worked on.
+	// OnPass is called after each pass over the moves, with the partitions that it worked on.
 	OnPass func(led map[wire.Address]bool)
 
 	Moved, MovesCancelled, HandedBack atomic.Uint64
@@ -60,7 +60,7 @@ type Mover struct {
 
 	watch watchList
 
-	deadFor atomic.Pointer[map[storage.NodeID]time.Duration] // dead, published for DeadFor
+	deadFor atomic.Pointer[map[storage.NodeID]time.Duration] // copy of the map dead, for DeadFor
 
 	steps  sync.WaitGroup
 	led    sync.Map // wire.Address to progress, of the moves in works
@@ -263,7 +263,7 @@ func (mv *Mover) step(w *moveWork) {
 	w.err = text
 }
 
-// take carries a step out.
+// take carries out one step of a move.
 func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partition, next nextStep) error {
 	switch next.step {
 	case stepChange:
@@ -306,7 +306,7 @@ func (w *moveWork) changeID(ch *raftlog.Change, rand func() uint64) raftlog.Chan
 	return w.id
 }
 
-// facts collects the inputs of stepOf.
+// facts collects the state of a move and its raft group, from which stepOf chooses the next step.
 func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *moveFacts {
 	s := w.r.Group.Status()
 	f := &moveFacts{

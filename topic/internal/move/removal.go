@@ -12,7 +12,7 @@ import (
 // If the planned replica is needed for a quorum because another one has died, the
 // dead one is removed instead. The group's configuration records which it was.
 
-// removalFacts is the part of moveFacts that only a removal needs.
+// removalFacts is the state needed to choose the next step of a move that only removes a replica.
 type removalFacts struct {
 	assigned []storage.ReplicaID // according to the metadata
 	current  []storage.ReplicaID // the leader and the followers that keep up

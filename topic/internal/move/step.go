@@ -29,7 +29,7 @@ import (
 // A move is canceled only while N is in no configuration. It finishes only when no quorum can
 // revert to a configuration with O (ConfSafe), because O's node then detaches it permanently.
 
-// Phase has the values of topic.MovePhase.
+// Phase is the stage of a replica move. It has the values of topic.MovePhase.
 type Phase uint8
 
 const (
@@ -55,7 +55,7 @@ const (
 	destinationStuck               // alive, but the move has been stuck for lostAfter
 )
 
-// moveFacts is the input of stepOf.
+// moveFacts is the state of a move and its raft group, from which stepOf chooses the next step.
 type moveFacts struct {
 	self         storage.ReplicaID
 	conf         storage.ConfState // as of the applied index
@@ -93,7 +93,7 @@ type nextStep struct {
 	phase   Phase
 	change  raftlog.Change    // without an ID
 	to      storage.ReplicaID // target of a transfer; 0 for the most up-to-date voter
-	removed storage.ReplicaID // by a removal that finishes
+	removed storage.ReplicaID // the replica that left, when a removal finishes
 	why     string
 }
 
@@ -125,7 +125,7 @@ func stepOf(f *moveFacts) nextStep {
 	return nextStep{step: stepChange, phase: phaseStarted, change: add, why: "adding the new replica as a learner"}
 }
 
-// stepOfVoter is stepOf once the new replica is a voter.
+// stepOfVoter returns the next step of a move whose new replica is a voter.
 func (f *moveFacts) stepOfVoter() nextStep {
 	old := f.target.Remove
 	switch {
@@ -139,7 +139,7 @@ func (f *moveFacts) stepOfVoter() nextStep {
 	return nextStep{step: stepChange, phase: phaseSwaps, change: raftlog.Change{Remove: []storage.ReplicaID{old}}, why: "removing the old replica"}
 }
 
-// stepOfLearner is stepOf while the new replica is a learner.
+// stepOfLearner returns the next step of a move whose new replica is a learner.
 func (f *moveFacts) stepOfLearner() nextStep {
 	add, old := f.target.Add.Replica, f.target.Remove
 	switch f.destination {

@@ -103,7 +103,7 @@ type best struct {
 func (b *best) observe(reports []progress) (advanced bool) {
 	for _, p := range reports {
 		if p.copied > b.copied {
-			// The leader's log has grown during the copy.
+			// The leader's log has grown during the copy, so start counting missing entries anew.
 			b.copied, b.missing, advanced = p.copied, math.MaxUint64, true
 		}
 		if p.phase != 0 && p.phase != phaseCancelled && (p.phase > b.phase || p.missing < b.missing) {
@@ -162,7 +162,8 @@ func (mv *Mover) Watch() {
 	})
 }
 
-// judge polls the moves once, updates their marks and returns what is now known.
+// judge polls the moves once, sets or clears their stuck flags and returns the furthest state that
+// each has reached.
 func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveID]*best {
 	reports, now := mv.poll(moves), map[moveID]*best{}
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
@@ -181,7 +182,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 		}
 		log := mv.Env.Logger.With(zap.Stringer("group", m.Group), zap.Stringer("to", m.Target.Add.Node))
 		if stuck && b.idle == stuckAfter {
-			mv.blame(m.Target.Add.Node) // before the planner sees the free slot
+			mv.blame(m.Target.Add.Node) // before the planner can start another move
 		}
 		if err := mv.Env.Meta.SetMoveStuck(ctx, m, stuck); err != nil {
 			log.Debug("failed to update a move's stuck mark", zap.Bool("stuck", stuck), zap.Error(err))

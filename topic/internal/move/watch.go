@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// A watchList holds the partitions that may need a step or a transfer.
+// A watchList holds the partitions that may need a step of a move or a leadership transfer.
 type watchList struct {
 	changed notify.Signal
 
@@ -16,8 +16,9 @@ type watchList struct {
 	set map[wire.Address]bool
 }
 
-// Check schedules a pass if r needs one. It must be called after r is opened, is
-// relocated, becomes leader or changes its configuration. It is safe for concurrent use.
+// Check schedules a pass of the Mover if r has a move or leadership transfer to do. It must be
+// called after r is opened, is relocated, becomes leader or changes its configuration. It is safe
+// for concurrent use.
 func (mv *Mover) Check(r *local.Replica) {
 	if !mv.needsWork(r) {
 		return
@@ -40,7 +41,7 @@ func (mv *Mover) needsWork(r *local.Replica) bool {
 
 // watched returns the replicas that need work, and stops watching the others.
 func (mv *Mover) watched() (all []*local.Replica) {
-	moves := mv.Env.Meta.Moves() // the reconciler may not have relocated these yet
+	moves := mv.Env.Meta.Moves() // the reconciler may not have updated their replicas' placement yet
 	w := &mv.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package outbox is the part of transactions and ingress that they share: records
-// are stored first and delivered later, exactly once.
+// Package outbox holds what transactions and ingress (Node.Accept) share: records are stored first
+// and delivered later, exactly once.
 //
 // A [Buffer] checks records and addresses them to partitions of one incarnation of a
 // topic. Neither is done again: a later refusal would break the promise of delivery,
@@ -38,8 +38,8 @@ type Router struct {
 // NewRouter returns a Router for a node.
 func NewRouter(m *topic.Manager) *Router { return &Router{manager: m, env: m.Internals().Env()} }
 
-// Topic returns a topic that accepts records. It trusts the local metadata if they
-// have one, and refuses only after a linearizable read.
+// Topic returns a topic that accepts records. It trusts the local metadata if it has such a topic,
+// and refuses only after a linearizable read.
 func (r *Router) Topic(ctx context.Context, name string) (metastore.Topic, error) {
 	if t, err := r.env.Meta.Topic(name); err == nil && !t.IsSystem() && admit.Topic(&t) == nil {
 		return t, nil
@@ -123,7 +123,7 @@ func (b *Buffer) batch(to ext.Partition) *topic.BatchBuilder {
 	return batch
 }
 
-// Items returns the batches, without marks.
+// Items returns the batches, one per partition. Their stream positions (Mark) are not set.
 func (b *Buffer) Items() []relay.Item {
 	items := make([]relay.Item, 0, len(b.batches))
 	for to, batch := range b.batches {

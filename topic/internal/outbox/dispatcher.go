@@ -26,10 +26,11 @@ const (
 
 // A Store holds undelivered batches. Calls for different targets are concurrent.
 type Store interface {
-	// Oldest returns a target's first unsettled items, which must be durable: at least
-	// one if there is any, and otherwise at most maxBytes.
+	// Oldest returns a target's oldest undelivered items, which must be durable: at least one if
+	// there is any, and otherwise at most maxBytes.
 	Oldest(to ext.Partition, maxBytes int) (relay.Stream, []relay.Item, error)
-	// Settle drops a target's items through a mark. It need not be durable.
+	// Settle drops a target partition's items up to and including the stream position through. It
+	// need not be durable.
 	Settle(to ext.Partition, through relay.Mark, discarded bool) error
 }
 
@@ -97,7 +98,8 @@ func (t target) Next(maxBytes int) (r send.Request, err error) {
 	return r, nil
 }
 
-// deliver sends the merged batch of some items, and settles those that the target confirms.
+// deliver sends the merged batch of some items, and drops from the store those that the target
+// confirms.
 func (t target) deliver(ctx context.Context, stream relay.Stream, batch []byte, marks []relay.Mark, counts []uint32) error {
 	span := relay.Span{Stream: stream, First: marks[0], Last: marks[len(marks)-1]}
 	last, err := relay.Send(ctx, t.Host, t.to, span, batch)

@@ -24,8 +24,8 @@ const (
 	replayBytes = 1 << 20 // of entries read at once
 )
 
-// applier is what Apply and Applied share. They are called one at a time, and
-// hold the lock because features read the state too.
+// applier holds the partition's state for Apply and Applied. They are called one at a time, but
+// take the lock because features (queues, groups and so on) read the state too.
 type applier struct {
 	shortage.Mutex
 	plain bool // the snapshot was found to have no feature state
@@ -73,7 +73,7 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 	return nil
 }
 
-// result converts a decision for the log and the proposer.
+// result converts the decision on an entry to the result that the log and the proposer get.
 func result(d Decision) raftlog.Result {
 	r := raftlog.Result{Verdict: d.Verdict, BaseOffset: d.Base, Count: d.Count, Value: d.value, Err: d.Err}
 	if d.Verdict == storage.VerdictDuplicate {
@@ -229,8 +229,8 @@ func (p *Partition) ViewState(f func(*State)) error {
 	return nil
 }
 
-// Features returns the features that have state. For an idle partition without any, it reads
-// only the snapshot, once.
+// Features returns the features (queues, groups and so on) that have state in the partition. For an
+// idle partition without any, it reads only the snapshot, once.
 func (p *Partition) Features() (ids []ext.ID, err error) {
 	a := &p.applied
 	a.Lock()

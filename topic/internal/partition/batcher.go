@@ -67,7 +67,7 @@ type batcher struct {
 		flying    int      // their bytes
 		shared    int      // closed anonymous batches without a result
 		busy      bool     // a goroutine is proposing
-		rewinding bool     // the last entry proposed is a rewind
+		rewinding bool     // the last entry proposed sets the append time back
 		closed    bool
 	}
 }
@@ -168,7 +168,8 @@ func (b *batcher) measure(records []record.Record) (int, error) {
 	return size, nil
 }
 
-// reserveLocked takes size bytes of the budget. An empty budget grants any size.
+// reserveLocked counts size bytes against the limit of pending records. If none are pending, it
+// accepts any size.
 func (b *batcher) reserveLocked(size int) error {
 	switch {
 	case b.mu.closed || b.mu.group == nil:
@@ -242,7 +243,7 @@ func (b *batcher) proposeAndUnlock() {
 			b.mu.queue = b.mu.queue[1:]
 		}
 		if b.mu.inFlight == 0 {
-			b.proposed = 0 // latest covers what was appended, and may have been rewound
+			b.proposed = 0 // b.latest has the last applied time, which may have been set back
 		}
 		rewind := e.builder == nil && batch.Of(e.data).Kind() == record.KindRewind
 		b.mu.rewinding = rewind

@@ -68,7 +68,8 @@ func (c *closing) restore(number uint64) error {
 	return nil
 }
 
-// applyClosing applies a KindRetire or KindRestore.
+// applyClosing applies an entry that closes the partition for a soft deletion (KindRetire) or
+// reopens it (KindRestore).
 func (s *State) applyClosing(b batch.Batch) Decision {
 	change := s.closing.restore
 	if b.Kind() == record.KindRetire {

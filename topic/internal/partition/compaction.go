@@ -15,8 +15,9 @@ func (s *State) Compaction() *compact.State {
 	return s.Machine(ext.Compaction).(*compact.State)
 }
 
-// applyCompaction is applyCommand plus the effects of a compaction pass on the log. Even a
-// refused Begin starts a segment, so that verdicts do not depend on the compaction state.
+// applyCompaction applies a compaction command, including its effects on the log. Even a refused
+// OpBegin starts a segment, so that the entry's verdict in the log does not depend on the
+// compaction state.
 func (s *State) applyCompaction(b batch.Batch) Decision {
 	c := batch.CompactionOf(b.Bytes())
 	op := c.Op
@@ -37,8 +38,8 @@ func (s *State) applyCompaction(b batch.Batch) Decision {
 	return d
 }
 
-// dropCompaction removes the compaction state, unless a record that is served depends on it.
-// It starts a segment in any case, so that those of the last pass can be removed.
+// dropCompaction removes the compaction state, unless a record that is served depends on it. It
+// starts a segment in any case, so that the segments of the last compaction pass can be removed.
 func (s *State) dropCompaction(revision storage.Index) Decision {
 	d := Decision{Verdict: storage.VerdictBoundary, Base: s.next, Err: compact.ErrStale}
 	if state := s.Compaction(); state.Revision == revision && s.timeline.start >= state.Current.Cut {
@@ -51,7 +52,8 @@ func (s *State) dropCompaction(revision storage.Index) Decision {
 // Clean returns the offset below which no key has more than one record.
 func (s *State) Clean() storage.Offset { return max(s.Compaction().Current.Clean, s.timeline.start) }
 
-// HasSurvivors reports whether records are known to be in the output of a pass, without I/O.
+// HasSurvivors reports whether the log is known to hold records that a compaction pass kept. It
+// does no I/O.
 func (p *Partition) HasSurvivors() bool {
 	t := p.published.Load()
 	return t != nil && t.compacted != nil
@@ -65,7 +67,7 @@ func (s *State) noteGeneration() {
 	}
 }
 
-// readCompacted is readLog for a compacted partition.
+// readCompacted reads batches of a compacted partition from f.Next into f, and advances f.Next.
 func (p *Partition) readCompacted(f *Fetched, maxBytes int) error {
 	for {
 		t, err := p.timeline()
@@ -78,12 +80,12 @@ func (p *Partition) readCompacted(f *Fetched, maxBytes int) error {
 		if now := p.published.Load(); now == nil || now.compacted == t.compacted {
 			return err
 		}
-		// A pass has finished, and removed the segment that was being read.
+		// A compaction pass has finished, and removed the segment that was being read.
 	}
 }
 
-// ReadGeneration is readLog as of g, which may be nil. The first batch may begin
-// after f.Next.
+// ReadGeneration reads batches from f.Next into f, using g, the output of a compaction pass, which
+// may be nil. The first batch may begin after f.Next.
 func (p *Partition) ReadGeneration(g *compact.Generation, f *Fetched, maxBytes int) error {
 	if g == nil || f.Next >= g.Cut {
 		err := p.readLog(f, maxBytes)
@@ -128,8 +130,9 @@ func (p *Partition) batchFrom(at storage.Offset) (batch.Batch, error) {
 	return b, nil
 }
 
-// searchCompacted is a runSearch over a range with holes. older follows the last record that
-// is before stamp; with an error it is a lower bound.
+// searchCompacted returns as found the first offset in [start, end) appended at or after stamp, or
+// end. The range may have gaps. older is the offset after the last record appended before stamp;
+// with an error it is a lower bound.
 func (p *Partition) searchCompacted(stamp int64, start, end storage.Offset) (older, found storage.Offset, err error) {
 	found = end
 	for start < end {

@@ -25,30 +25,30 @@ import (
 // rollEvery. A slowly written partition therefore keeps about two segments, each
 // spanning the longer of Age and rollEvery.
 //
-// Records with future stamps count as appended at the rewind, which is never
-// earlier than the truth if the clocks were right then. In case they were not,
-// expiry goes back to the original stamps once the clocks reach those.
+// Records with future append times count as appended at the rewind, which is never earlier than the
+// truth if the clocks were right then. In case they were not, expiry goes back to the original
+// times once the clocks reach those.
 const (
 	// rollEvery is the minimum interval at which a leader rolls a segment early.
 	rollEvery = time.Minute
-	// maxCorrections bounds the corrections in a timeline.
+	// maxCorrections is how many corrections of the append time a partition remembers.
 	maxCorrections = 4096
 )
 
-// expiryState is what the retainer's goroutine remembers about a partition.
+// expiryState is what the retention goroutine remembers about a partition.
 type expiryState struct {
 	expired, rolled time.Time // monotonic times of the last proposals
 
 	inspected bool  // lastStamp was read
-	lastStamp int64 // of the last uncorrected batch in the log as opened, or 0
+	lastStamp int64 // append time of the last uncorrected batch in the log as opened, or 0
 
-	firstStamp int64          // of the first batch that has not expired
-	firstEnd   storage.Offset // of that batch; 0 if unknown
+	firstStamp int64          // append time of the first batch that has not expired
+	firstEnd   storage.Offset // end offset of that batch; 0 if unknown
 }
 
-// Inspect reads the timeline and last stamp of a partition that has applied no
-// records since it was opened. After a read error the next pass tries again. It reports
-// whether it read from the log.
+// Inspect reads the expiry state and last append time of a partition that has applied no records
+// since it was opened. After a read error the next retention pass tries again. It reports whether
+// it read from the log.
 func (p *Partition) Inspect() bool {
 	if p.expiry.inspected || p.batches.latest.Load() != 0 {
 		return false
@@ -61,7 +61,8 @@ func (p *Partition) Inspect() bool {
 	return p.group.Log().NextOffset() > 0
 }
 
-// RewindDue returns a rewind entry if the append time is in the future, else nil.
+// RewindDue returns an entry that sets the partition's append time back if that is in the future,
+// and otherwise nil.
 func (p *Partition) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
 	now, latest := clocks.TimeAt(mono).Latest, p.batches.latest.Load()
 	if latest == 0 {
@@ -138,10 +139,11 @@ func (p *Partition) firstUnexpired(cutoff, now int64, limit storage.Offset) (sto
 	return t.search(cutoff, start, end, trusted, p.searchFront)
 }
 
-// searchFront is a runSearch for a result near start. It first advances by whole
-// segments, which also passes corrupt ones that precede an expired batch.
+// searchFront returns the first offset in [start, end) appended at or after stamp, or end, and
+// expects it near start. It first advances by whole segments, which also passes corrupt ones that
+// precede an expired batch.
 func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage.Offset, error) {
-	if p.Compacted() { // a reader in the hole after the last expired record has missed nothing
+	if p.Compacted() { // a reader in the gap after the last expired record has missed nothing
 		older, _, err := p.searchCompacted(stamp, start, end)
 		return older, err
 	}

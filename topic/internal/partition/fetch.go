@@ -48,7 +48,8 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	return f, nil
 }
 
-// read is readLog for a partition that may be compacted, or become so meanwhile.
+// read reads batches from f.Next into f, whether or not the partition is compacted or becomes so
+// meanwhile.
 func (p *Partition) read(f *Fetched, maxBytes int) error {
 	from := f.Next
 	if !p.Compacted() {
@@ -57,7 +58,7 @@ func (p *Partition) read(f *Fetched, maxBytes int) error {
 		}
 	}
 	err := p.readCompacted(f, maxBytes)
-	if start := p.KnownStart(); from < start { // a pass may have left the records out
+	if start := p.KnownStart(); from < start { // compaction may have dropped the expired records
 		f.Data, f.Next = nil, from
 		return &storage.OutOfRangeError{Start: start}
 	}
@@ -82,7 +83,7 @@ func (p *Partition) readLog(f *Fetched, maxBytes int) error {
 }
 
 // compact moves the readable batches to the front of the buffer and sets their base offsets. It
-// skips holes.
+// skips the empty batches that stand for missing offsets.
 func (f *Fetched) compact(frames []storage.FrameView) {
 	n := 0
 	for i := range frames {

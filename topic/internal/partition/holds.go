@@ -10,7 +10,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/hold"
 )
 
-// Hold returns the hold with the lowest offset, which is ext.NoHold if there is none.
+// Hold returns the lowest offset that a queue, child topic or backup still needs, and which one
+// needs it. The offset is ext.NoHold if there is none.
 func (s *State) Hold() ext.Hold {
 	lowest := ext.Hold{Offset: ext.NoHold}
 	for _, m := range s.machines {
@@ -26,10 +27,11 @@ func (s *State) Hold() ext.Hold {
 	return lowest
 }
 
-// HoldOffset returns the first offset that a feature still needs.
+// HoldOffset returns the first offset that a queue, child topic or backup still needs.
 func (s *State) HoldOffset() storage.Offset { return s.Hold().Offset }
 
-// KnownHold is State.Hold without I/O. Apply enforces a hold that is not loaded yet.
+// KnownHold returns the lowest offset that a queue, child topic or backup needs, as far as it is
+// known without I/O. Apply protects the records even if that state is not loaded yet.
 func (p *Partition) KnownHold() ext.Hold {
 	a := &p.applied
 	a.Lock()
@@ -40,7 +42,7 @@ func (p *Partition) KnownHold() ext.Hold {
 	return a.state.Hold()
 }
 
-// Holds returns the state of feature ext.Holds.
+// Holds returns the state that records which offsets backups still need (feature ext.Holds).
 func (s *State) Holds() *hold.State { return s.Machine(ext.Holds).(*hold.State) }
 
 // afterHolds completes a command of feature ext.Holds. Dropping the empty state lets a
@@ -108,9 +110,9 @@ func (p *Partition) CommandBytes(from, to storage.Index) (bytes int64, err error
 	return bytes, nil
 }
 
-// Resume returns the lower of m.Offset and the offset at which m's epoch ended. If that
-// was trimmed before it was stored, unread records may be gone, and the result is out of
-// range.
+// Resume returns where a reader with the stored position m continues after forced recoveries: the
+// lower of m.Offset and the offset at which m's recovery epoch ended. If that offset was trimmed
+// before it was stored in the state, unread records may be gone, and the result is out of range.
 func (p *Partition) Resume(m ext.Mark) (storage.Offset, error) {
 	first, end, err := p.Bounds()
 	if err != nil {
@@ -128,7 +130,7 @@ func (p *Partition) Resume(m ext.Mark) (storage.Offset, error) {
 	return min(m.Offset, boundary), err
 }
 
-// searchEpoch returns the first offset in [lo, hi) that was written after an epoch, or hi.
+// searchEpoch returns the first offset in [lo, hi) that was written after a recovery epoch, or hi.
 func (p *Partition) searchEpoch(epoch uint32, lo, hi storage.Offset) (storage.Offset, error) {
 	for lo < hi {
 		read, err := p.group.Log().ReadAt(lo+(hi-lo)/2, 1, nil)

@@ -14,9 +14,9 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// LoadEntries validates a chunk and returns the entries that append it, with base
-// offsets set. Append stamps are kept unless they are later than now. Message IDs are kept
-// if c.MessageIDs is set.
+// LoadEntries validates a chunk of restored batches and returns the entries that append it, with
+// base offsets set. Append times are kept unless they are later than now. Message IDs are kept if
+// c.MessageIDs is set.
 func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
 	if c.From < 0 || c.To < c.From || c.To > stage.MaxOffset {
 		return nil, batch.Corrupt("a chunk of offsets [%d, %d)", c.From, c.To)
@@ -93,8 +93,8 @@ func (p *Partition) AppendLoaded(ctx context.Context, entries []batch.Batch) err
 	return nil
 }
 
-// loadError interprets the result of an entry of a chunk. A partition that is past
-// the entry got it from an earlier attempt.
+// loadError converts the result of appending a restored batch. A partition that ends beyond the
+// batch got it from an earlier attempt.
 func loadError(err error) error {
 	conflict, ok := errors.AsType[*record.ConflictError](err)
 	switch {

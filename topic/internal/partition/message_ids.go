@@ -12,7 +12,7 @@ import (
 
 // This file connects package dedup to the state and to the leader's appends.
 
-// readMessageIDs returns the terms and IDs of a batch with ClauseMessageIDs.
+// readMessageIDs returns the deduplication parameters and ID digests of a batch with message IDs.
 func readMessageIDs(b batch.Batch, records *batch.Records) (dedup.Terms, []dedup.Digest, error) {
 	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
 	if err != nil || b.Producer().ID != 0 {
@@ -60,8 +60,8 @@ func (s *State) admitMessageIDs(b batch.Batch) error {
 	return nil
 }
 
-// afterMessageIDs drops an empty state, so that the partition can be idle again. The
-// snapshot replaces one that may be large.
+// afterMessageIDs drops the message ID state if it is empty, so that the partition can be idle
+// again. It then requests a snapshot, since the last one may be large.
 func (s *State) afterMessageIDs(d *Decision) {
 	if s.messageIDs().IsEmpty() {
 		s.machines[ext.MessageIDs], d.snapshot = nil, true
@@ -110,18 +110,18 @@ func (p *Partition) forgetDue() []byte {
 	return batch.NewCommand(p.cfg.Incarnation, ext.MessageIDs, command, p.cfg.Clock.Now())
 }
 
-// An idAppend appends the records of a batch whose message IDs are new. Each refusal
-// settles at least one record, and the others are proposed again.
+// An idAppend appends those records of a batch whose message IDs are new. Each time the partition
+// refuses the batch, at least one record gets its final result, and the others are proposed again.
 type idAppend struct {
 	p       *Partition
 	done    func(Ack)
 	terms   dedup.Terms
-	batch   batch.Batch   // the records that are still New
-	results dedup.Results // of the original batch; nil until a record is settled
+	batch   batch.Batch   // the records without a final result (dedup.New)
+	results dedup.Results // of the original batch; nil until a record has a final result
 }
 
-// appendWithIDs is AppendChecked for a batch with ClauseMessageIDs. Unless all records are
-// appended, the error of the Ack, or the returned one, is a dedup.Results.
+// appendWithIDs appends a validated batch with message IDs. Unless all records are appended, the
+// error of the Ack, or the returned one, is a dedup.Results.
 func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 	records := p.cfg.Builders.GetRecords()
 	terms, ids, err := readMessageIDs(b, records)
@@ -152,8 +152,8 @@ func (p *Partition) checkMessageIDs(terms dedup.Terms, ids []dedup.Digest) dedup
 	return a.state.messageIDs().Check(terms, ids)
 }
 
-// propose proposes the records that refusal, which may be nil, leaves New. If there are
-// none, it returns the final results.
+// propose proposes the records whose message IDs are still new after refusal, which may be nil. If
+// there are none, it returns the final results.
 func (a *idAppend) propose(refusal dedup.Results) error {
 	if refusal != nil && !a.settle(refusal) {
 		return a.finish(0)
@@ -174,11 +174,11 @@ func (a *idAppend) applied(ack Ack) {
 	a.done(ack)
 }
 
-// settle records the results for a.batch and reduces it to its New records. It reports
-// whether there are any.
+// settle records the results for a.batch and reduces it to the records with new message IDs. It
+// reports whether there are any.
 func (a *idAppend) settle(refusal dedup.Results) bool {
 	if a.results == nil {
-		a.results = refusal // only the first refusal can have a Repeat
+		a.results = refusal // only the first refusal can report an ID repeated within the batch
 	} else {
 		rest := refusal
 		for i := range a.results {
@@ -204,7 +204,7 @@ func (a *idAppend) settle(refusal dedup.Results) bool {
 	return true
 }
 
-// finish returns the final results, given that the New records were appended at base.
+// finish returns the final results, given that the records with new IDs were appended at base.
 func (a *idAppend) finish(base storage.Offset) dedup.Results {
 	for i, r := range a.results {
 		if r.Status == dedup.New {
@@ -216,8 +216,8 @@ func (a *idAppend) finish(base storage.Offset) dedup.Results {
 	return a.results
 }
 
-// restoredTerms returns the clause with which a batch from a backup keeps its message IDs,
-// or nil if it has none that are within their window.
+// restoredTerms returns the optional header field with which a batch from a backup keeps its
+// message IDs, or nil if it has none that are within the deduplication window.
 func restoredTerms(b batch.Batch, now int64) []byte {
 	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
 	if err != nil || b.Stamp() < now-int64(terms.Window) {

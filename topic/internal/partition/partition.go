@@ -208,8 +208,8 @@ func (p *Partition) Seal(done func(error)) error {
 // EnableCompaction declares that the partition's offsets may have holes.
 func (p *Partition) EnableCompaction() { p.compacted.Store(true) }
 
-// Compacted reports whether EnableCompaction was called or a pass is known to have finished.
-// The local metadata may learn of compaction after the log does.
+// Compacted reports whether EnableCompaction was called or a compaction pass is known to have
+// finished. The local metadata may learn of compaction after the log does.
 func (p *Partition) Compacted() bool { return p.compacted.Load() || p.HasSurvivors() }
 
 // Config returns the partition's configuration, with defaults filled in.

@@ -14,14 +14,15 @@ import (
 // passReadBytes is what a compaction pass reads at a time.
 const passReadBytes = 1 << 20
 
-// A PassLog is the reading half of a compact.Log. It is not safe for concurrent use.
+// A PassLog reads a partition's log for compaction. It implements the reading methods of
+// compact.Log, and is not safe for concurrent use.
 type PassLog struct {
 	p     *Partition
 	leads func() bool
 
 	commands map[storage.Index]commandSize // by the entry at which counting began
 
-	oldest struct { // the first record, before the first pass
+	oldest struct { // the first record, until the first compaction pass
 		offset storage.Offset
 		stamp  int64
 	}
@@ -54,7 +55,8 @@ func (p *Partition) FirstYoung(lag time.Duration, end storage.Offset) (storage.O
 	return o.At, err
 }
 
-// Gather returns the facts of the partition under a policy.
+// Gather collects the offsets, sizes and times that decide whether and how to compact the partition
+// under a policy.
 func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.Facts, error) {
 	log := l.p.group.Log()
 	f := compact.Facts{Policy: policy, Wanted: wanted, Now: l.p.cfg.Clock.Now().UnixMilli()}
@@ -81,8 +83,9 @@ func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.
 	return f, err
 }
 
-// discountCommands removes the commands after the last survivors from the sizes of f.Segments.
-// They include the copies of unfinished passes, which must not displace records.
+// discountCommands subtracts from the sizes of f.Segments the commands that follow the output of
+// the last finished compaction pass. They include records copied by unfinished passes, which must
+// not make retention delete others.
 func (l *PassLog) discountCommands(f *compact.Facts) error {
 	var first storage.Index
 	if n := len(f.Current.Extents); n > 0 {

@@ -43,7 +43,7 @@ import (
 const (
 	snapshotFormat   = 1
 	snapshotRetired  = 2 // the partition was once closed for a deletion with a grace period
-	snapshotTimeline = 3 // of a partition with a non-zero timeline; cluster version 4
+	snapshotTimeline = 3 // has expired records or corrected append times; cluster version 4
 
 	// minProducerSize is the smallest encoding of a producer, in bytes.
 	minProducerSize = 7
@@ -243,7 +243,8 @@ func (t timeline) append(buf []byte) []byte {
 	return buf
 }
 
-// decodeTimeline decodes the non-zero timeline of a partition that ends at next.
+// decodeTimeline decodes the non-zero expiry offset and time corrections of a partition that ends
+// at next.
 func decodeTimeline(c *codec.Decoder, next storage.Offset) timeline {
 	t := timeline{start: readOffset(c)}
 	for n := c.Uvarint(); n > 0 && !c.Failed(); n-- {

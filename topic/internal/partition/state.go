@@ -118,7 +118,7 @@ func (s *State) applyData(b batch.Batch) Decision {
 	if err := s.admitMessageIDs(b); err != nil {
 		d = s.refuse(err)
 	}
-	d.snapshot = d.snapshot || plain && s.machines.count() > 0 // as for the first command
+	d.snapshot = d.snapshot || plain && s.machines.count() > 0 // a snapshot tells a restarted leader to load the state
 	s.next += storage.Offset(d.Count)
 	return d
 }
@@ -135,7 +135,7 @@ func (s *State) applyStart(start storage.LogStart) Decision {
 	if s.machines[ext.Compaction] != nil {
 		return s.refuse(batch.Corrupt("a log start in a compacted partition"))
 	}
-	if !s.timeline.isZero() { // a zero timeline keeps the snapshot in its older format
+	if !s.timeline.isZero() { // without expiry state, the snapshot keeps its older format
 		s.timeline.advance(start.Offset)
 	}
 	return Decision{Verdict: storage.VerdictControl, Base: s.next, start: start}
@@ -148,8 +148,8 @@ func (s *State) refuse(err error) Decision {
 // End returns the offset that the next record gets.
 func (s *State) End() storage.Offset { return s.next }
 
-// errStampBehind rejects a batch that a new leader with a slow clock stamped before it
-// had applied its predecessors' entries. A retry gets a later stamp.
+// errStampBehind rejects a batch that a new leader with a slow clock timestamped before it had
+// applied its predecessors' entries. A retry gets a later append time.
 var errStampBehind = raftlog.Retry(errors.New("topic: the batch's append time is earlier than the previous batch's"))
 
 func (s *State) applyExpire(b batch.Batch) Decision {
@@ -193,9 +193,9 @@ func (s *State) Machine(id ext.ID) ext.Machine {
 	return m
 }
 
-// applyCommand gives every command the same verdict, so that a log can be checked without the
-// machines. The first command writes a snapshot, from which a restarted leader learns that it
-// has state to load.
+// applyCommand applies a feature's command. Every command gets the same verdict, so that a log can
+// be checked without the features' state machines. The first command writes a snapshot, from which
+// a restarted leader learns that it has state to load.
 func (s *State) applyCommand(b batch.Batch) Decision {
 	d := Decision{Verdict: storage.VerdictControl, Base: s.next, Err: s.closing.refuses()}
 	if d.Err != nil {
@@ -215,8 +215,8 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 	return d
 }
 
-// admitRelayed records the progress of a relayed batch, or returns why it must not
-// be appended. It accepts any other batch.
+// admitRelayed records the progress of a batch copied from another partition, or returns why it
+// must not be appended. It accepts any other batch.
 func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
 	if span := b.Clause(batch.ClauseFanout); span != nil {
 		return s.Machine(ext.Fanout).(*fanstate.State).Admit(span) // the initial state admits nothing
@@ -229,7 +229,7 @@ func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
 	if err := m.(*relay.State).Admit(span); err != nil {
 		return err
 	}
-	d.snapshot = s.machines.count() == 0 // as for the first command
+	d.snapshot = s.machines.count() == 0 // a snapshot tells a restarted leader to load the state
 	s.machines[ext.Relay] = m
 	return nil
 }

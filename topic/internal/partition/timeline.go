@@ -12,18 +12,18 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// A timeline is the part of a partition's state that readers need: which records
-// have expired and which append stamps were corrected. Copies share the
-// corrections slice, so it is never modified in place.
+// A timeline is the part of a partition's state that readers need: which records have expired and
+// which append times were corrected. Copies share the corrections slice, so it is never modified in
+// place.
 type timeline struct {
 	start       storage.Offset // records below it have expired
 	corrections []correction   // by strictly increasing end, all above start
 
-	compacted *compact.Generation // nil before the first pass; saved with the compaction state
+	compacted *compact.Generation // output of the last compaction pass, or nil; saved with the compaction state
 }
 
-// A correction records that a partition's append time was set back because it
-// was in the future. Stamps are sorted between two corrections.
+// A correction records that a partition's append time was set back because it was in the future.
+// Append times are sorted between two corrections.
 type correction struct {
 	end         storage.Offset // records below it were appended no later than to
 	from, to    int64          // Unix ms
@@ -48,13 +48,13 @@ func (t timeline) lastRun() storage.Offset {
 	return t.start
 }
 
-// A runSearch returns the first offset in [start, end) stamped at or after stamp,
-// or end. The stamps in the range are sorted. With an error it returns a lower
-// bound of that offset.
+// A runSearch returns the first offset in [start, end) appended at or after stamp, or end. The
+// append times in the range are sorted. With an error it returns a lower bound of that offset.
 type runSearch func(stamp int64, start, end storage.Offset) (storage.Offset, error)
 
-// search is a runSearch over a range that may contain corrections. An untrusted correction does
-// not change append times; it only separates two sorted ranges.
+// search returns the first offset in [start, end) appended at or after stamp, or end, even if
+// append times were set back in that range. An untrusted correction does not change append times;
+// it only separates two sorted ranges.
 func (t timeline) search(stamp int64, start, end storage.Offset, trusted func(correction) bool, in runSearch) (storage.Offset, error) {
 	for _, c := range t.corrections {
 		if c.to < stamp && trusted(c) {
@@ -73,16 +73,16 @@ func (t timeline) search(stamp int64, start, end storage.Offset, trusted func(co
 	return in(stamp, start, end)
 }
 
-// publishTimeline makes the applied timeline visible to readers.
+// publishTimeline makes the applied expiry offset and time corrections visible to readers.
 func (p *Partition) publishTimeline(t timeline) {
 	if old := p.published.Load(); old == nil || old.start != t.start || old.lastRun() != t.lastRun() || old.compacted != t.compacted {
 		p.published.Store(&timeline{t.start, t.corrections, t.compacted})
 	}
 }
 
-// timeline returns the timeline of a bound partition. If no entry has been applied
-// since the replica was opened, the first call reads it from the log. With an
-// error it returns the part that could be read.
+// timeline returns the partition's expiry offset and time corrections, after Bind. If no entry has
+// been applied since the replica was opened, the first call reads it from the log. With an error it
+// returns the part that could be read.
 func (p *Partition) timeline() (timeline, error) {
 	if p.published.Load() == nil {
 		t, err := readTimeline(p.group.Log(), p.cfg.Incarnation)
@@ -95,8 +95,8 @@ func (p *Partition) timeline() (timeline, error) {
 	return *p.published.Load(), nil
 }
 
-// readTimeline recovers the timeline from a log. Every correction and the first expiry write a
-// snapshot, so entries are replayed only if records have expired.
+// readTimeline recovers the expiry offset and time corrections from a log. Every correction and the
+// first expiry write a snapshot, so entries are replayed only if records have expired.
 func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, error) {
 	at := log.Position()
 	if at.AuxIndex == 0 {
@@ -136,8 +136,8 @@ func (p *Partition) KnownStart() storage.Offset {
 	return logStart
 }
 
-// first returns the first offset that is served. logStart must have been read before t,
-// because a pass is published before it trims the log.
+// first returns the first offset that is served. logStart must have been read before t, because a
+// compaction pass is published before it trims the log.
 func (t timeline) first(logStart storage.Offset) storage.Offset {
 	if t.compacted != nil {
 		return t.start
@@ -152,15 +152,15 @@ func (p *Partition) firstOffset() (storage.Offset, error) {
 	switch t, err := p.timeline(); {
 	case err != nil && !errors.As(err, new(*storage.DamageError)):
 		return 0, p.fetchError(err, 0, 0)
-	case err != nil && p.compacted.Load(): // it may also hide a pass
+	case err != nil && p.compacted.Load(): // the corruption may also hide a compaction pass
 		return t.start, nil
 	default:
 		return t.first(logStart), nil
 	}
 }
 
-// StampAt returns the stamp of the batch that contains an offset, and the offset
-// that follows the batch.
+// StampAt returns the append time of the batch that contains an offset, and the offset that follows
+// the batch.
 func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset, err error) {
 	if p.Compacted() {
 		b, err := p.batchFrom(at)

@@ -38,7 +38,7 @@ type command struct {
 	op        op
 	partition uint32
 	parks     uint64        // the partition's lease.State.Parks
-	shelves   []lease.Shelf // only ID and Cursor; a put has one
+	shelves   []lease.Shelf // the queues' parts of the store; only ID and Cursor; a put has one
 	tasks     []lease.Task
 }
 
@@ -76,7 +76,7 @@ func decodeCommand(b []byte) (command, error) {
 	return c, d.End()
 }
 
-// A Query asks for the tasks after a shelf's cursor that are due.
+// A Query requests a queue's delayed tasks that are due and follow its read cursor.
 type Query struct {
 	Partition    uint32
 	Shelf        lease.Shelf
@@ -116,7 +116,7 @@ func taskKey(partition uint32, shelf uint64, s lease.Slot) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(shelfKey(partition, shelf), uint64(s.Due)), uint64(s.Offset))
 }
 
-// afterCursor returns the least key of the tasks that have not returned.
+// afterCursor returns the least key of the tasks that a queue has not read back yet.
 func afterCursor(partition uint32, s lease.Shelf) []byte {
 	return append(taskKey(partition, s.ID, s.Cursor), 0)
 }

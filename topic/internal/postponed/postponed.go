@@ -31,8 +31,9 @@ import (
 )
 
 const (
-	// TrimDelay is the least age of the state from which a trim is made. A backup reads the
-	// queues and then the store within that time, and so has every task that they lack.
+	// TrimDelay is the minimum age of the queue state on which a trim of the store is based. A
+	// backup reads the queues and then the store within that time, and so finds every task that the
+	// queues had moved to the store.
 	TrimDelay = 5 * time.Minute
 	// checkOwner is the interval at which a store looks whether its topic still exists.
 	checkOwner = 10 * time.Second
@@ -48,10 +49,12 @@ func Put(partition uint32, parks uint64, shelf lease.Shelf, tasks []lease.Task) 
 	return command{opPut, partition, parks, []lease.Shelf{shelf}, tasks}.encode()
 }
 
-// Trim returns the command that removes the tasks that s has taken back or given up.
+// Trim returns the command that removes the tasks that the queues in s have read back or no longer
+// need.
 func Trim(partition uint32, s *lease.State) []byte { return describe(opTrim, partition, s) }
 
-// Rewind is like Trim, and also removes what was parked after s. It ends a restored log.
+// Rewind is like Trim, and also removes the tasks stored after state s. A restore appends it to the
+// store's log.
 func Rewind(partition uint32, s *lease.State) []byte { return describe(opRewind, partition, s) }
 
 func describe(op op, partition uint32, s *lease.State) []byte {
@@ -65,7 +68,7 @@ func describe(op op, partition uint32, s *lease.State) []byte {
 	return c.encode()
 }
 
-// Kind returns the kind of store.
+// Kind returns the kind of store that holds delayed tasks.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{Name: reserved.Postponed, Open: func(env stores.Env) (stores.Store, error) {
 		db, err := pebblestore.Open(env, memory)
@@ -105,7 +108,8 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	})
 }
 
-// trim keeps the tasks after the cursors, and the shelves that are newer than c.
+// trim deletes a partition's tasks, except those after each queue's cursor and those of queues that
+// first stored a task after c was made.
 func trim(b *pebblestore.Batch, c command) {
 	from := shelfKey(c.partition, 0)
 	for _, s := range c.shelves {
@@ -140,7 +144,7 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	})
 }
 
-// Run deletes the store once its topic is gone for good.
+// Run deletes the store once its topic is permanently deleted.
 func (s *store) Run(ctx context.Context) {
 	var owner ext.Partition
 	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))

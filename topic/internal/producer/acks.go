@@ -49,7 +49,7 @@ func (q *queue) ackSyncedLocked(out []completion) []completion {
 				out = append(out, completion{c, result{base: record.NoOffset}})
 			}
 		}
-		marks := b.after[:0] // Flush waits for the quorum
+		marks := b.after[:0] // markers of Flush stay, since Flush waits for the quorum
 		for _, e := range b.after {
 			if e.call.isMark() {
 				marks = append(marks, e)

@@ -18,7 +18,7 @@ type budget struct {
 	mu   struct {
 		sync.Mutex
 		used    int
-		waiting []*claim // the first does not fit
+		waiting []*claim // in order of arrival; the first exceeds the free space
 		emptied notify.Signal
 	}
 }
@@ -78,7 +78,7 @@ func (b *budget) overdraw(n int) {
 
 func (b *budget) fitsLocked(n int) bool { return b.mu.used == 0 || b.mu.used+n <= b.max }
 
-// leave abandons a claim.
+// leave withdraws a waiting request for space.
 func (b *budget) leave(c *claim) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -19,7 +19,7 @@ type call struct {
 	size    int // bytes held in Producer.buffer
 	since   time.Time
 	values  context.Context // the traced operation's context, or nil
-	share   *share          // set if the call is one of several pieces for its partition
+	share   *share          // set if a large call was split into several pieces for this partition
 
 	condition *storage.Offset // see ProduceIf; such a call has a batch to itself
 	message   *message        // see ProduceOnce
@@ -36,7 +36,7 @@ type call struct {
 	done  func(record.Position, error) // may be nil
 	one   [1]record.Record             // records of an async call
 	watch *watch                       // watches an async call's context; nil if that cannot end
-	mark  func()                       // see queue.mark
+	mark  func()                       // if set, the call is a marker for Flush; called when earlier calls have ended
 }
 
 type callState uint8
@@ -105,16 +105,16 @@ type pendingBatch struct {
 	sent      bool      // sent at least once
 	handedOff bool      // a local partition owns data; copy it before changing it
 	unknown   bool      // an attempt may have appended it
-	renewed   int       // times that it got a new identity
+	renewed   int       // times that it got a new producer ID or epoch
 	timeouts  int       // remote attempts that got no response
 	ordinal   int       // position among the queue's batches
-	ticket    ticket    // valid while inFlight
+	ticket    ticket    // its entry in the producer's count of batches; valid while inFlight
 	behind    bool      // when last sent, an earlier batch was in flight
 	synced    bool      // a leader has had it in its journal; only with AcksLeader
 
-	terms dedup.Terms // zero in the plain lane
+	terms dedup.Terms // zero unless the records have message IDs
 
-	share     *share // of its last call
-	abandoned error  // why an earlier piece of share failed
-	withdrawn []bool // by call; nil if data holds no withdrawn records
+	share     *share // the split call that its last call is a piece of, or nil
+	abandoned error  // why an earlier piece of that split call failed
+	withdrawn []bool // by call: canceled, and to be removed from data; nil if none is
 }

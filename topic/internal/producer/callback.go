@@ -98,8 +98,8 @@ func (q *queue) mark(passed func()) {
 // isMark reports whether c is a marker for Flush rather than a call with records.
 func (c *call) isMark() bool { return c.mark != nil }
 
-// passLocked removes markers from the front of the queue. They complete after the last pending
-// batch, or at once if there is none.
+// passLocked removes the markers of Flush from the front of the queue. They complete after the last
+// pending batch, or at once if there is none.
 func (q *queue) passLocked(out []completion) []completion {
 	for len(q.mu.calls) > 0 && q.mu.calls[0].isMark() {
 		c := q.mu.calls[0]

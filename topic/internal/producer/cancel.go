@@ -42,7 +42,7 @@ func (q *queue) cancelLocked(out []completion, ctx context.Context, c *call) []c
 	return append(append(out, completion{c, result{record.NoOffset, err}}), passed...)
 }
 
-// leaveLocked removes a call from anywhere in the queue, and returns the markers that were
+// leaveLocked removes a call from anywhere in the queue, and returns the markers of Flush that were
 // waiting only for it.
 func (q *queue) leaveLocked(c *call) []completion {
 	q.mu.calls[c.place-q.mu.dequeued] = nil
@@ -58,12 +58,12 @@ func (q *queue) leaveLocked(c *call) []completion {
 type watches struct {
 	// by is keyed by the Done channel, since contexts need not be comparable.
 	by map[<-chan struct{}]*watch
-	// idle is a watch without calls, kept because the next record probably has the same
-	// context.
+	// idle is the watch of a context without calls, kept because the next record probably has the
+	// same context.
 	idle *watch
 }
 
-// A watch observes one context.
+// A watch cancels the asynchronous calls of one context when it ends.
 type watch struct {
 	ctx   context.Context
 	done  <-chan struct{}
@@ -109,7 +109,7 @@ func (q *queue) unwatchLocked(c *call) {
 	}
 }
 
-// endIdle stops the idle watch.
+// endIdle stops watching the context that has no calls left, if any.
 func (ws *watches) endIdle() {
 	if w := ws.idle; w != nil {
 		w.stop()
@@ -197,8 +197,8 @@ func (q *queue) withdrawLocked(c *call) bool {
 	return true
 }
 
-// dropWithdrawnLocked removes the records of withdrawn calls and closes the gaps
-// they leave in the sequence.
+// dropWithdrawnLocked removes the records of canceled calls and closes the gaps they leave in the
+// sequence.
 func (q *queue) dropWithdrawnLocked(out []completion) []completion {
 	if !slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.withdrawn != nil }) {
 		return out
@@ -220,7 +220,7 @@ func (q *queue) dropWithdrawnLocked(out []completion) []completion {
 	return out
 }
 
-// reencode encodes b without the records of its withdrawn calls.
+// reencode encodes b without the records of its canceled calls.
 func (q *queue) reencode(b *pendingBatch) error {
 	builders := q.p.env.Builders
 	builder, records := builders.Get(q.p.env.Clock.Now()), builders.GetRecords()

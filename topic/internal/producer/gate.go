@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// gateBatches is the number of batches in flight that closes the gate.
+	// gateBatches is the number of batches in flight from which a producer holds back small ones.
 	gateBatches = 4
-	// The gate stays closed for at most holdPerBatch for each batch in flight, and
-	// maxHold in all, so a few slow partitions barely delay the others.
+	// Small batches are held back for at most holdPerBatch for each batch in flight, and maxHold in
+	// all, so a few slow partitions barely delay the others.
 	holdPerBatch = 500 * time.Microsecond
 	maxHold      = 20 * time.Millisecond
 )
@@ -24,7 +24,7 @@ type gate struct {
 	p *Producer
 
 	mu      sync.Mutex
-	flying  int    // batches of this epoch in flight
+	flying  int    // batches in flight that were sent since epoch last advanced
 	epoch   uint64 // advances when the gate stops waiting for slow batches
 	held    []*queue
 	timer   clock.Stopper // runs while queues are held
@@ -32,7 +32,7 @@ type gate struct {
 	opening bool
 }
 
-// ticket is a batch's entry in the count of a gate.
+// A ticket records that a batch is counted among a producer's batches in flight.
 type ticket struct {
 	gate  *gate
 	epoch uint64
@@ -53,7 +53,7 @@ func (g *gate) hold(q *queue) bool {
 	return true
 }
 
-// extendLocked starts the timer for the rest of the hold, if any is left.
+// extendLocked starts the timer for the remaining time that queues are held back, if any.
 func (g *gate) extendLocked() bool {
 	rest := min(time.Duration(g.flying)*holdPerBatch, maxHold) - g.waited
 	if rest > 0 {

@@ -24,8 +24,8 @@ type identity struct {
 	token [16]byte // random; distinguishes the producer from others of its name
 }
 
-// identifyLocked reports whether the queue has a usable identity. If not, the queue resumes
-// sending when it gets one.
+// identifyLocked reports whether the queue has a usable producer ID and epoch. If not, the queue
+// resumes sending when it gets one.
 func (q *queue) identifyLocked() bool {
 	if q.p.cfg.Anonymous || q.lane != plainLane || q.mu.identity.id != 0 && !q.mu.identity.used {
 		return true
@@ -42,8 +42,8 @@ func (q *queue) identifyLocked() bool {
 	return true
 }
 
-// identityFor returns the producer's identity if q has not used it up. Otherwise it requests a
-// new one for q.
+// identityFor returns the producer's ID and epoch unless q's partition has already used them.
+// Otherwise it requests new ones for q.
 func (p *Producer) identityFor(q *queue) (identity, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -56,7 +56,7 @@ func (p *Producer) identityFor(q *queue) (identity, bool) {
 	return identity{}, false
 }
 
-// requestIdentityLocked starts identify unless it is running.
+// requestIdentityLocked starts a request for a producer ID and epoch, unless one is running.
 func (p *Producer) requestIdentityLocked() {
 	if !p.mu.identifying && !p.mu.closed {
 		p.mu.identifying = true
@@ -64,7 +64,7 @@ func (p *Producer) requestIdentityLocked() {
 	}
 }
 
-// identify obtains an identity from the metadata for all waiting queues.
+// identify obtains a producer ID and epoch from the metadata for all waiting queues.
 //
 // A named producer that needs a new epoch sends the one it holds, so that it cannot fence a
 // newer producer that has taken over the name. The request is idempotent.
@@ -99,7 +99,8 @@ func (p *Producer) identify() {
 	}
 }
 
-// awaitTurn acquires p.name.turn. It reports false if the producer is closed first.
+// awaitTurn waits until no other local producer of p's name is requesting an epoch, and acquires
+// p.name.turn. It reports false if the producer is closed first.
 func (p *Producer) awaitTurn() bool {
 	ticker := p.env.Clock.NewTicker(backoff.MaxRequest)
 	defer ticker.Stop()
@@ -115,7 +116,7 @@ func (p *Producer) awaitTurn() bool {
 	}
 }
 
-// expireWaiting reports err to the queues that wait for an identity.
+// expireWaiting reports err to the queues that wait for a producer ID.
 func (p *Producer) expireWaiting(err error) {
 	p.mu.Lock()
 	queues := append([]*queue(nil), p.mu.awaitingID...)
@@ -139,7 +140,7 @@ func (p *Producer) identified(now identity) {
 	}
 }
 
-// waitingFor records why there is no identity yet, and fails calls that have timed out.
+// waitingFor records why there is no producer ID yet, and fails calls that have timed out.
 func (q *queue) waitingFor(err error) {
 	q.mu.Lock()
 	q.mu.last = raftlog.Retry(fmt.Errorf("%w: %w", metastore.ErrUnavailable, wire.WithoutOutcome(err)))
@@ -153,7 +154,7 @@ type producerName struct {
 	created int // producers so far; guarded by Pool.mu
 
 	turn   chan struct{} // a lock, held while requesting an epoch; guards the rest
-	holder int           // rank of the last producer that received an epoch
+	holder int           // creation order of the last producer that received an epoch
 	held   identity
 }
 
@@ -172,8 +173,8 @@ func (pool *Pool) rankLocked(p *Producer) {
 	p.rank = p.name.created
 }
 
-// allocate makes one request for the identity that follows last. The caller
-// holds p.name.turn.
+// allocate makes one request for the producer ID and epoch that follow last. The caller holds
+// p.name.turn.
 func (p *Producer) allocate(last identity) (identity, error) {
 	if p.name.holder > p.rank {
 		return identity{}, &record.FencedError{Producer: p.name.held.id, Epoch: last.epoch, Current: p.name.held.epoch}

@@ -39,7 +39,7 @@ type message struct {
 	record [1]record.Record
 	header [1]record.Header // backs the record's headers if it has no others
 
-	terms dedup.Terms // of the current call, without Writer
+	terms dedup.Terms // deduplication parameters of the current call; Writer is not set
 
 	// Set under the queue's lock, before the call ends:
 	status  dedup.Status
@@ -79,7 +79,8 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 	return record.Position{Partition: at.Partition, Offset: record.NoOffset}, false, request.Explain(ctx, err, "produce to %q", topic)
 }
 
-// produceOnce places m, and starts again whenever the local metadata proves outdated.
+// produceOnce appends m unless its ID is known, and starts again whenever the local metadata proves
+// outdated.
 func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (at record.Position, err error) {
 	var last *topicView
 	for {
@@ -161,7 +162,7 @@ func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, record
 	return at, err
 }
 
-// withTerms adds the clause of a batch with message IDs.
+// withTerms adds the deduplication parameters to a batch, as an optional header field.
 func withTerms(data []byte, terms dedup.Terms) []byte {
 	var body [dedup.TermsSize]byte
 	return batch.Of(data).WithClause(batch.ClauseMessageIDs, terms.Append(body[:0])).Bytes()
@@ -208,7 +209,7 @@ func resultsOf(b *pendingBatch, err error) (dedup.Results, error) {
 	return results, nil
 }
 
-// failedMessagesLocked is failedLocked for a batch with message IDs.
+// failedMessagesLocked handles a failed attempt to append a batch with message IDs.
 func (q *queue) failedMessagesLocked(out []completion, b *pendingBatch, err error) []completion {
 	if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return q.removeLocked(out, b, record.NoOffset, err)
@@ -218,8 +219,8 @@ func (q *queue) failedMessagesLocked(out []completion, b *pendingBatch, err erro
 	return out
 }
 
-// giveUpMessagesLocked ends the batches that have been in doubt for half their window. A
-// later resend might arrive after the partition has forgotten the IDs of the first copy.
+// giveUpMessagesLocked ends the batches that have had an unknown outcome for half the deduplication
+// window. A later resend might arrive after the partition has forgotten the IDs of the first copy.
 func (q *queue) giveUpMessagesLocked(out []completion) []completion {
 	for _, b := range slices.Clone(q.mu.batches) {
 		if b.unknown && q.p.env.Clock.Now().Sub(b.since) > time.Duration(b.terms.Window)*time.Millisecond/2 {

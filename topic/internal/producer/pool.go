@@ -61,13 +61,14 @@ type Topics interface {
 type Router interface {
 	// Leader returns where a partition's leader is believed to be.
 	Leader(wire.Address, metastore.Partition) Target
-	// WhyNoLeader explains an empty Target. The outcome is Retry.
+	// WhyNoLeader returns the error for a partition without a known leader. The outcome is Retry.
 	WhyNoLeader(wire.Address, metastore.Partition) error
 	// Observe records the result of a call to a presumed leader.
 	Observe(a wire.Address, p metastore.Partition, node storage.NodeID, err error)
 	// Replica returns the local replica, or nil.
 	Replica(wire.Address) *local.Replica
-	// Informed is Replica, but returns nil for one that no longer follows the leader.
+	// Informed returns the local replica, or nil if there is none or it no longer follows the
+	// leader.
 	Informed(wire.Address) *local.Replica
 	// Call sends one request and returns the encoded response.
 	Call(ctx context.Context, to storage.NodeID, method string, request []byte) ([]byte, error)

@@ -94,7 +94,7 @@ func (p *Producer) beginAsync(ctx context.Context, q *queue, c *call) {
 	}
 }
 
-// versionOfClauses is the cluster version that batches with clauses need.
+// versionOfClauses is the cluster version that batches with optional header fields (clauses) need.
 const versionOfClauses = 4
 
 // ProduceIf implements topic.Producer.ProduceIf.
@@ -128,8 +128,8 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 	return err
 }
 
-// awaitClauses waits up to CallTimeout for versionOfClauses, which a new cluster
-// reaches shortly after it starts.
+// awaitClauses waits up to CallTimeout for the cluster version that optional header fields of
+// batches need, which a new cluster reaches shortly after it starts.
 func (p *Producer) awaitClauses(ctx context.Context) error {
 	limit, cancel := clock.WithTimeout(p.life, p.env.Clock, p.env.CallTimeout)
 	defer cancel()
@@ -194,7 +194,7 @@ func (p *Producer) prepare(ctx context.Context, topic string, records []record.R
 	return v, err
 }
 
-// prepareTo is prepare for one partition.
+// prepareTo looks up the topic and checks that it has the partition and accepts the records.
 func (p *Producer) prepareTo(ctx context.Context, topic string, partition uint32, records []record.Record) (*queue, error) {
 	v, err := p.prepare(ctx, topic, records)
 	if err != nil || len(records) == 0 {

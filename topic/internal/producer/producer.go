@@ -98,7 +98,7 @@ type Producer struct {
 	claimed notify.Signal // mu.identity or mu.failed changed
 	calls   callPool
 
-	forwards atomic.Bool   // see canForward
+	forwards atomic.Bool   // all nodes understand forward requests
 	lost     atomic.Uint64 // acknowledged records that failed
 	advanced atomic.Int64  // time of the last success of any queue, in Unix nanoseconds
 	gate     gate
@@ -110,7 +110,7 @@ type Producer struct {
 		queues        map[queueKey]*queue       // open queues
 		callingBack   map[*queue]bool           // queues with a callback goroutine
 		callbacksDone notify.Signal             // callingBack became empty
-		spent         map[wire.Address]identity // identities used by closed queues
+		spent         map[wire.Address]identity // producer IDs and epochs that closed queues have used
 		identity      identity
 		awaitingID    []*queue
 		identifying   bool  // identify is running

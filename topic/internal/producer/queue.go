@@ -44,7 +44,7 @@ type queue struct {
 	lane  lane
 
 	topicLimit atomic.Uint32             // TopicConfig.MaxBatchBytes
-	cleared    atomic.Uint32             // number of partitions for which probes are no longer needed
+	cleared    atomic.Uint32             // the topic's partition count for which message ID lookups here can stop
 	waiting    atomic.Int64              // bytes in mu.calls
 	failedAt   atomic.Pointer[time.Time] // time of the last failure; nil after a success
 	over       atomic.Bool               // the queue is closed
@@ -61,20 +61,20 @@ type queue struct {
 		serial      bool   // the last attempt used wire.MethodProduce
 		link        *link  // last used
 		built       int    // batches so far
-		held        bool   // at the gate
+		held        bool   // waiting until the producer has fewer batches in flight
 		failures    int    // since the last success
 		identity    identity
 		awaitingID  bool
 		next        record.Sequence
 		recovering  bool
 		running     bool // recover is running
-		renew       bool // a new identity is needed
+		renew       bool // a new producer ID or epoch is needed
 		pause       backoff.Request
 		last        error     // of the last attempt
 		advanced    time.Time // of the last success
 		rejection   diskRejection
 		ended       error
-		due         bool // turn will be called
+		due         bool // a call of queue.turn is scheduled
 		watches     watches
 		callbacks   []completion // not yet run, in order
 		callingBack bool         // the callback goroutine is running
@@ -137,13 +137,13 @@ func (q *queue) queueLocked(c *call) {
 // turn, so that records produced until then join it. An idle loop takes its turn at once, and
 // under load batches are two to four times larger than if they were built immediately.
 //
-// A batch for another node is built with the next request to it. Either may first wait at the
-// producer's gate.
+// A batch for another node is built with the next request to it. Either may first wait until the
+// producer has fewer batches in flight.
 func (q *queue) pumpSoonLocked(out []completion) []completion {
 	return q.scheduleLocked(out, !q.hasLargeBatch())
 }
 
-// release is called when the gate that held the queue opens.
+// release resumes sending after the queue was held back to form larger batches.
 func (q *queue) release() {
 	q.mu.Lock()
 	q.mu.held = false
@@ -152,7 +152,7 @@ func (q *queue) release() {
 
 func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
 	if q.mu.ended != nil || q.mu.recovering {
-		return out // all calls have failed, or recover will pump
+		return out // all calls have failed, or recover will resume sending
 	}
 	out = q.passLocked(out)
 	if q.mu.due || gated && q.mu.held || q.fullLocked() || len(q.mu.calls) == 0 && q.unsentLocked() == nil {
@@ -172,7 +172,8 @@ func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
 	return out
 }
 
-// turn is called by the raft loop, which must not wait for compression.
+// turn sends the waiting records. It is called by the raft loop, which must not wait for
+// compression.
 func (q *queue) turn() {
 	if q.p.cfg.Codec == record.CodecNone || !q.p.spawn(q.pump) {
 		q.pump()
@@ -283,7 +284,7 @@ claiming:
 			break claiming
 		case b.size > 0 && c.message != nil && c.message.terms != b.terms:
 			break claiming
-		case b.share != nil: // it may be abandoned, which must not affect other calls
+		case b.share != nil: // a piece of a split call may be dropped, which must not affect other calls
 			break claiming
 		default:
 			if b.size == 0 && c.values != nil {
@@ -364,7 +365,7 @@ func (q *queue) dequeueLocked(n int) {
 	q.mu.calls = q.mu.calls[n:]
 }
 
-// numberLocked prepares b for sending, and renumbers it if necessary.
+// numberLocked prepares b for sending, and gives it new sequence numbers if necessary.
 func (q *queue) numberLocked(b *pendingBatch) {
 	if b.sent && b.handedOff {
 		b.data, b.handedOff = bytes.Clone(b.data), false

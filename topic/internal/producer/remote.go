@@ -106,7 +106,7 @@ func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc,
 	}
 }
 
-// versionOfForward is the cluster version that forward requests need.
+// versionOfForward is the cluster version that forward requests, which carry several batches, need.
 const versionOfForward = 4
 
 // link combines a producer's batches for one remote node into forward requests.
@@ -247,7 +247,7 @@ type exchange struct {
 	mu      sync.Mutex
 	open    int // attempts not finished
 	timer   clock.Stopper
-	suspect *attempt // was stale at the last check
+	suspect *attempt // the attempt that at the last check had timed out or lost its leader
 }
 
 func (k *link) newExchange(attempts []attempt) *exchange {
@@ -270,7 +270,7 @@ func (x *exchange) run() {
 	}
 }
 
-// begin starts the traces and the watch, and encodes the request.
+// begin starts the traces and the check for new leaders, and encodes the request.
 func (x *exchange) begin() (context.Context, []byte) {
 	p, env := x.link.p, x.link.p.env
 	ctx := p.life
@@ -346,8 +346,8 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 
 func (x *exchange) watchSoon() { x.link.p.spawn(x.watch) }
 
-// watch cancels the exchange if an attempt is stale at two checks in a row. A live
-// node reports a lost leadership sooner than that, without affecting other batches.
+// watch cancels the request if, at two checks in a row, the same batch should be sent elsewhere. A
+// live node reports a lost leadership sooner than that, without affecting other batches.
 func (x *exchange) watch() {
 	x.mu.Lock()
 	defer x.mu.Unlock()

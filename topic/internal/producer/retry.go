@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// maxRenewed is how often a batch gets a new identity before its calls fail.
+// maxRenewed is how often a batch gets a new producer ID or epoch before its calls fail.
 const maxRenewed = 3
 
 // failedLocked handles a failed attempt: it ends the queue, drops the batch or starts a retry.
@@ -129,7 +129,7 @@ func (q *queue) backOff(d time.Duration, tried Target) {
 	_ = clock.Sleep(q.p.life, q.p.env.Clock, d, changed)
 }
 
-// settleLocked does the work that needs an empty pipeline: it expires calls and renumbers
+// settleLocked does the work that needs that no batch is in flight: it expires calls and renumbers
 // batches.
 func (q *queue) settleLocked(out []completion) []completion {
 	if q.mu.renew {
@@ -192,8 +192,8 @@ func (q *queue) advancedSinceLocked(t time.Time) bool {
 	return q.mu.advanced.After(t) || errors.Is(q.mu.last, raftlog.ErrOverloaded) && q.p.advanced.Load() > t.UnixNano()
 }
 
-// followsOverload reports whether err only reflects the gap that an overloaded
-// leader left by refusing an earlier batch. The overload is then the better cause.
+// followsOverload reports whether err only reflects the sequence gap that an overloaded leader left
+// by refusing an earlier batch. The overload is then the better cause.
 func followsOverload(last, err error, pipelined bool) bool {
 	_, gap := errors.AsType[*record.OutOfOrderError](err)
 	return gap && pipelined && errors.Is(last, raftlog.ErrOverloaded)
@@ -307,7 +307,8 @@ func (q *queue) endLocked(out []completion, err error) []completion {
 	return out
 }
 
-// dropLocked removes a closed queue, and remembers its identity for Producer.queueFor.
+// dropLocked removes a closed queue, and remembers its producer ID and epoch, which the partition's
+// next queue must not reuse.
 func (q *queue) dropLocked() {
 	p := q.p
 	p.mu.Lock()

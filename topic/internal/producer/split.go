@@ -77,7 +77,7 @@ func (p *Producer) produceSplit(ctx context.Context, q *queue, records []record.
 	return s.run(ctx, p)
 }
 
-// cut divides the records of a share into pieces.
+// cut divides one partition's records into pieces that each fit a batch.
 func (s *splitCall) cut(sh *share, records []record.Record) {
 	s.records += len(records)
 	for len(records) > 0 {

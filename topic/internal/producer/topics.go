@@ -46,7 +46,7 @@ func (p *Producer) view(ctx context.Context, name string) (*topicView, error) {
 	return v, request.MapClosed(ctx, err)
 }
 
-// lookUp replaces the view v, which may be nil.
+// lookUp looks up a topic and replaces its cached view v, which may be nil.
 func (p *Producer) lookUp(ctx context.Context, name string, v *topicView) (*topicView, error) {
 	if err := p.env.Topics.AwaitCaughtUp(ctx); err != nil {
 		return nil, err
@@ -154,8 +154,9 @@ func (p *Producer) invalidate(q *queue) {
 	}
 }
 
-// queueFor returns the queue of a partition, which all views share. The successor of a closed
-// queue uses a new identity, or its first batches would be taken for duplicates.
+// queueFor returns the queue of a partition, which all cached views of the topic share. The
+// successor of a closed queue uses a new producer ID or epoch, or its first batches would be taken
+// for duplicates.
 func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 	if q := v.queues[partition].Load(); q != nil && !q.over.Load() {
 		return q
@@ -165,7 +166,7 @@ func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 	return q
 }
 
-// openQueue returns the queue of a lane, and creates it if necessary.
+// openQueue returns a partition's queue for one kind of batch, and creates it if necessary.
 func (p *Producer) openQueue(v *topicView, partition uint32, l lane) *queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -191,8 +192,8 @@ func (p *Producer) openQueue(v *topicView, partition uint32, l lane) *queue {
 	return q
 }
 
-// A Copier appends records that were accepted before to one incarnation of a topic. It
-// checks only their size.
+// A Copier appends previously validated records to one incarnation of a topic. It checks only their
+// size.
 type Copier struct {
 	p    *Producer
 	view *topicView

@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// An Item is a batch that waits to be sent. Without a batch, it records the progress
-// of a stream to a partition.
+// An Item is a batch that waits to be copied to a partition. An Item without a batch records how
+// far its stream has been delivered.
 type Item struct {
 	To    ext.Partition
 	Mark  Mark

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// closeEvery is the interval at which a target looks for deleted sources.
+// closeEvery is the interval at which a receiving partition looks for deleted source topics.
 const closeEvery = time.Minute
 
 // offerVersion is the first byte of Offer's request.
@@ -21,9 +21,9 @@ const offerVersion = 2
 
 var errSourceDeleted = raftlog.Refused(errors.New("relay: the source topic was deleted"))
 
-// Send makes one attempt to append an encoded batch, built for the target's
-// incarnation and without a producer. It returns the stream's last delivered mark,
-// which is at least span.First; the source continues after it.
+// Send makes one attempt to append an encoded batch, built for the target's incarnation and without
+// a producer. It returns the stream's last delivered position (mark), which is at least span.First;
+// the source continues after it.
 //
 // The request is a version byte, the span and the batch. The response is a mark.
 func Send(ctx context.Context, h ext.Host, to ext.Partition, span Span, batch []byte) (Mark, error) {
@@ -31,8 +31,8 @@ func Send(ctx context.Context, h ext.Host, to ext.Partition, span Span, batch []
 	return last, err
 }
 
-// Offer is Send for a stream that has several senders. It also reports whether this
-// call appended the batch. It requires ext.Version5.
+// Offer is like Send, for a stream that has several senders. It also reports whether this call
+// appended the batch. It requires ext.Version5.
 //
 // The request has the version offerVersion, and the response ends with a byte: 1 if
 // the batch was appended, otherwise 0.
@@ -86,7 +86,7 @@ func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	return last.Append(nil), nil
 }
 
-// deleted reports whether a topic is gone for good.
+// deleted reports whether a topic is permanently deleted.
 func (s *server) deleted(source storage.Incarnation) bool {
 	t, err := s.env.Meta.TopicByIncarnation(source)
 	return err == nil && t.State == metastore.TopicDeleted

@@ -1,10 +1,10 @@
 // Package relay copies records from one partition to another exactly once.
 //
-// The source numbers its outgoing records with rising marks, in replicated state,
-// and always sends the oldest that it has not seen confirmed. A batch carries the
-// [Span] of its marks. The target appends it only if all are above the last mark
-// it stored for the stream, and stores the new mark in the same entry. Retries,
-// regrouped batches and deposed leaders therefore add no duplicates.
+// The source numbers its outgoing records with rising positions (marks), in replicated state, and
+// always sends the oldest that it has not seen confirmed. A batch carries the [Span] of its marks.
+// The target appends it only if all are above the last mark it stored for the stream, and stores
+// the new mark in the same entry. Retries, regrouped batches and deposed leaders therefore add no
+// duplicates.
 //
 // Formats, in uvarints:
 //
@@ -66,7 +66,7 @@ func readStream(d *codec.Decoder) (s Stream) {
 
 // A Mark orders the records of a stream. The zero Mark precedes all records.
 type Mark struct {
-	Epoch    uint32 // see ext.EpochOf; a forced recovery may reuse sequences
+	Epoch    uint32 // recovery epoch (ext.EpochOf); a forced recovery may reuse sequences
 	Sequence uint64
 }
 
@@ -83,7 +83,7 @@ func (m Mark) Append(b []byte) []byte {
 // ReadMark decodes a Mark.
 func ReadMark(d *codec.Decoder) Mark { return Mark{d.Uvarint32(), d.Uvarint()} }
 
-// A Span describes a batch of a stream.
+// A Span identifies a batch by its stream and its first and last position in it.
 type Span struct {
 	Stream      Stream
 	First, Last Mark
@@ -100,7 +100,7 @@ func readSpan(d *codec.Decoder) Span {
 	return s
 }
 
-// State is a target partition's ext.Machine.
+// State is the last delivered position of each stream into a partition. It implements ext.Machine.
 type State struct{ last map[Stream]Mark }
 
 // Decode is an ext.Decoder.
@@ -145,8 +145,8 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 	return nil, d.Err()
 }
 
-// Admit decides about a batch with the given encoded Span. If it returns nil, the
-// batch must be appended.
+// Admit checks that a batch, given by its encoded stream and positions (Span), is not a duplicate.
+// If it returns nil, the batch must be appended.
 func (s *State) Admit(span []byte) error {
 	d := codec.NewDecoder(span, errMalformed)
 	sp := readSpan(&d)

@@ -50,7 +50,7 @@ func audit(mine storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum
 	return agrees, mine
 }
 
-// ServeSums responds to a request for the digests of r.
+// ServeSums responds to a request for the digests of r's segments.
 func ServeSums(r *local.Replica, body []byte) ([]byte, error) {
 	if len(body) != 8 {
 		return nil, wire.Malformed("digest request of %d bytes", len(body))

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// SendRange serves a request for frames.
+// SendRange serves another replica's request for log frames to repair its own.
 func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error {
 	buf := rp.Transfer.Buffers.Get()
 	defer rp.Transfer.Buffers.Put(buf)
@@ -70,9 +70,9 @@ func (rp *Repairer) repair(ctx context.Context, p Target, log *storage.Log, v *s
 	return int64(len(frames)), nil
 }
 
-// agreedFrames fetches the frames at v's position on which two other replicas agree, or from
-// the only one that can supply them. Valid checksums do not prove that frames are right, and
-// copying one wrong replica would make it the audit's majority.
+// agreedFrames fetches the frames at v's position on which two other replicas agree, or from the
+// only one that can supply them. Valid checksums do not prove that frames are right, and copying
+// one wrong replica would give it a majority when segment digests are compared.
 func (rp *Repairer) agreedFrames(ctx context.Context, p Target, v *storage.Verifier) ([]byte, error) {
 	var responses [][]byte
 	last := error(wire.ErrNoReplica)

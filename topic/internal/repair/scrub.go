@@ -97,7 +97,7 @@ func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
 	})
 }
 
-// admit turns the reports of Suspect into pending repairs.
+// admit turns the segments in which reads have met corruption into pending repairs.
 func (s *scrubber) admit() {
 	s.suspected.lock.Lock()
 	all := s.suspected.all
@@ -227,7 +227,7 @@ func (s *scrubber) target(r *local.Replica) Target {
 	return Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, Others: s.Env.Others(r.Where(), leader)}
 }
 
-// verify takes one step of the round, and returns the time until the next.
+// verify verifies the next part of a log, and returns the time until the next call.
 func (s *scrubber) verify() time.Duration {
 	now := s.Env.Clock.Now()
 	if s.v == nil && s.batch >= scrubBatch {
@@ -307,7 +307,7 @@ func (s *scrubber) has(r *local.Replica) bool {
 // verifier returns a verifier that starts at a segment and records digests.
 func (s *scrubber) verifier(r *local.Replica, first storage.Index) *storage.Verifier {
 	v := r.Group.Log().Verify(first)
-	if !r.IsMetadata() { // only the audit uses and prunes digests, and it skips the metadata log
+	if !r.IsMetadata() { // only the comparison of partition replicas uses and prunes digests
 		v.OnSealed = r.Sums.Note
 	}
 	return v

@@ -17,7 +17,7 @@ const (
 	clockSyncEvery = 30 * time.Second
 	// clockToleranceMs is the error up to which the local clock is used unadjusted.
 	clockToleranceMs = 500
-	// maxClockSteps bounds the steps that a ClockReading remembers separately.
+	// maxClockSteps bounds the clock jumps that a ClockReading remembers separately.
 	maxClockSteps = 16
 )
 
@@ -70,7 +70,7 @@ type clockStep struct {
 
 func (r *ClockReading) TimeAt(mono time.Time) TimeRange { return r.majority.add(mono.Sub(r.at)) }
 
-// stepsUntil returns the steps of r, including any between r and next.
+// stepsUntil returns the clock jumps that r knows, including any between r and next.
 func (r *ClockReading) stepsUntil(next *ClockReading) []clockStep {
 	ms := next.majority.Earliest - r.TimeAt(next.at).Earliest
 	if max(ms, -ms) <= clockToleranceMs {
@@ -84,8 +84,8 @@ func (r *ClockReading) stepsUntil(next *ClockReading) []clockStep {
 	return steps
 }
 
-// Cutoff returns the stamp below which records are at least age old. Time that
-// the clocks skipped within the last age does not count: it may not have passed.
+// Cutoff returns the append time below which records are at least age old. Time that the clocks
+// skipped within the last age does not count: it may not have passed.
 func (r *ClockReading) Cutoff(mono time.Time, age time.Duration) int64 {
 	var skipped int64
 	for _, s := range r.steps {
@@ -96,8 +96,8 @@ func (r *ClockReading) Cutoff(mono time.Time, age time.Duration) int64 {
 	return r.TimeAt(mono).Earliest - skipped - age.Milliseconds() - clockToleranceMs
 }
 
-// adjust corrects a value of the local clock. When in doubt the result is late: a
-// late stamp can be corrected, while an early one would expire its records early.
+// adjust corrects a value of the local clock. When in doubt the result is late: a late append time
+// can be corrected, while an early one would expire its records early.
 func (r *ClockReading) adjust(wall, mono time.Time) time.Time {
 	if ahead := r.local - r.majority.Latest; ahead > clockToleranceMs {
 		wall = time.UnixMilli(wall.UnixMilli() - ahead)
@@ -108,8 +108,8 @@ func (r *ClockReading) adjust(wall, mono time.Time) time.Time {
 	return wall
 }
 
-// A ClusterClock stamps batches. It is the local clock, adjusted if that disagrees
-// with the majority of the members. It is safe for concurrent use.
+// A ClusterClock supplies the append times of batches. It is the local clock, adjusted if that
+// disagrees with the majority of the members. It is safe for concurrent use.
 type ClusterClock struct {
 	clock.Clock
 	reading atomic.Pointer[ClockReading] // nil before the first
@@ -135,8 +135,8 @@ func (c *ClusterClock) Reached() (time.Time, bool) {
 	return time.UnixMilli(min(c.Now().UnixMilli(), r.TimeAt(monotonicNow()).Earliest)), true
 }
 
-// syncClock returns a recent reading. It takes a new one if the last is old or
-// the local clock has been set since. Only the retainer calls it.
+// syncClock returns a recent reading of the majority's time. It takes a new one if the last is old
+// or the local clock has been set since. Only the retainer calls it.
 func (rt *Retainer) syncClock() (*ClockReading, error) {
 	last := rt.StampClock.reading.Load()
 	if last != nil {

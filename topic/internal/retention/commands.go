@@ -7,16 +7,16 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// The leases and acknowledgements of queues are commands in the partition's log. They do
-// not count towards Retention.Bytes, or working off a backlog could remove it. They have
-// a limit of their own, which removes only segments that nothing holds.
+// The leases and acknowledgements of queues are commands in the partition's log. They do not count
+// towards Retention.Bytes, or working off a backlog could remove it. They have a limit of their
+// own, which removes only segments that no queue, child topic or backup needs.
 //
 // Their size is not stored. The leader reads each closed segment once, when the log as a
 // whole exceeds Retention.Bytes.
 const (
 	// minCommandBytes is the limit on commands if Retention.Bytes is lower.
 	minCommandBytes = 64 << 20
-	// scanPerPass bounds what one pass reads, in bytes.
+	// scanPerPass bounds what one retention pass reads, in bytes.
 	scanPerPass = 512 << 20
 )
 
@@ -79,9 +79,9 @@ func (rt *Retainer) commandBytes(part Partition, s storage.SegmentInfo, end stor
 	return min(size.bytes, s.Bytes)
 }
 
-// splitBytes returns how many leading segments to remove, given the size of the commands in
-// each. It also returns by how many bytes the commands still exceed their limit because records
-// are held.
+// splitBytes returns how many leading segments to remove, given the size of the commands in each.
+// It also returns by how many bytes the commands still exceed their limit because records are still
+// needed.
 func splitBytes(segments []storage.SegmentInfo, commands []int64, keep int64, held storage.Offset) (n int, excess int64) {
 	ofRecords, ofCommands := slices.Clone(segments), slices.Clone(segments)
 	for i := range segments {

@@ -23,18 +23,19 @@ type Partition interface {
 	Replica() *local.Replica
 	// Start returns the first offset that is served, without I/O.
 	Start() storage.Offset
-	// Compaction reports whether the topic is or was compacted, and whether a pass wrote the
-	// start of the log. The compactor then enforces Retention.Bytes and frees the space.
+	// Compaction reports whether the topic is or was compacted, and whether a compaction pass wrote
+	// the start of the log. The compactor then enforces Retention.Bytes and frees the space.
 	Compaction() (enabled, survivors bool)
-	// StampBefore returns the append stamp of the record before end.
+	// StampBefore returns the append time of the record before end.
 	StampBefore(end storage.Offset) (stamp int64, known bool)
 	// Inspect loads the state of an idle partition and reports whether it had to.
 	Inspect() bool
-	// RewindDue and ExpireDue return the entry to propose, or nil.
+	// RewindDue and ExpireDue return an entry that sets back a future append time or expires
+	// records, or nil if none is due.
 	RewindDue(clocks *ClockReading, mono time.Time) ([]byte, error)
 	ExpireDue(age time.Duration, clocks *ClockReading, mono time.Time) ([]byte, error)
-	// Queues reports whether the partition has ever had a queue. If so, it returns the
-	// first offset that is held.
+	// Queues reports whether the partition has ever had a queue. If so, it returns the first offset
+	// that a queue, child topic or backup still needs.
 	Queues() (held storage.Offset, ok bool, err error)
 	// CommandBytes returns the size on disk of the commands among the entries in [from, to).
 	CommandBytes(from, to storage.Index) (int64, error)
@@ -94,7 +95,7 @@ func (rt *Retainer) Run() {
 // retentionPass is the state of one pass over the replicas.
 type retentionPass struct {
 	full     bool // whole segments are checked too
-	expires  bool // the cluster has VersionOfExpiry
+	expires  bool // the cluster version allows single records to expire
 	clocks   *ClockReading
 	clockErr error // why clocks is nil although expires is set
 	seen     map[segmentKey]int64
@@ -188,7 +189,7 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 	n, why := rt.overBytes(part, segments, keep.Bytes, p)
 	n = max(n, expiredSegments(segments, part.Start()))
 	if compacted, _ := part.Compaction(); compacted && part.Start() > 0 {
-		for n+1 < len(segments) && segments[n+1].Offset == segments[n].Offset { // survivors that have expired
+		for n+1 < len(segments) && segments[n+1].Offset == segments[n].Offset { // segments of compacted records that have expired
 			n++
 		}
 	}
@@ -221,7 +222,8 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 	return start, why, err
 }
 
-// clockDoubt is ClockDoubt for the nodes of a partition. It first refreshes outdated offsets.
+// clockDoubt returns why the local clock is unreliable compared with those of a partition's nodes,
+// or "". It first refreshes outdated measurements.
 func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.Time) string {
 	var (
 		others  = r.Where().Replicas

@@ -57,9 +57,9 @@ const (
 	// VersionOfExpiry is the cluster version from which single records expire.
 	VersionOfExpiry = 4
 
-	// expireEvery is the interval of the retainer's passes.
+	// expireEvery is the interval of the checks for expired records.
 	expireEvery = 2 * time.Second
-	// inspectPerPass bounds the idle replicas that one pass reads after a restart.
+	// inspectPerPass bounds the idle replicas that one retention pass reads after a restart.
 	inspectPerPass = 128
 	// Interval is how often leaders check for segments to remove.
 	Interval = 10 * time.Second

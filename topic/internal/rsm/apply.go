@@ -39,7 +39,8 @@ func (r *Replica[R]) call(what string, f func() error) error {
 	return nil
 }
 
-// resume sets the starting position, and reports whether the machine had stored one.
+// resume sets the log position from which entries are applied, and reports whether the state
+// machine had stored one.
 func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 	var stored []byte
 	if r.durable != nil {
@@ -75,8 +76,8 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 	return len(stored) > 0, nil
 }
 
-// refusePosition returns ErrPosition only if the state can be rebuilt, because its owner
-// will then discard it.
+// refusePosition returns the error for a stored position that is not in the log. It is ErrPosition
+// only if the state can be rebuilt, because the owner will then discard the state.
 func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
 	if _, err := r.log.findSnapshot(ctx); err != nil {
 		return err
@@ -108,7 +109,8 @@ func (r *Replica[R]) restore(ctx context.Context) error {
 	return r.commit(nil)
 }
 
-// applyLog applies entries until that fails. It serves once it has reached the present end.
+// applyLog applies entries until that fails. The replica starts to serve once it has reached the
+// current end of the log.
 func (r *Replica[R]) applyLog(ctx context.Context) error {
 	_, end, err := r.log.bounds(ctx, commands)
 	if err != nil {
@@ -152,7 +154,7 @@ func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) (err error) {
 	return err
 }
 
-// applyFetched returns the results that local proposers wait for.
+// applyFetched applies the fetched entries and returns the results that local proposers wait for.
 func (r *Replica[R]) applyFetched(c *cursor) (results []result[R], _ error) {
 	for at := &r.state.position; ; {
 		record, err := c.step()
@@ -182,7 +184,7 @@ func (r *Replica[R]) applyFetched(c *cursor) (results []result[R], _ error) {
 	}
 }
 
-// commit stores the position and then releases the results. r.state is locked.
+// commit stores the position and then passes the results to their proposers. r.state is locked.
 func (r *Replica[R]) commit(results []result[R]) error {
 	at := &r.state.position
 	if r.durable != nil {

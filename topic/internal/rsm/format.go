@@ -33,7 +33,7 @@ const (
 	kindMarker  kind = 2
 )
 
-// An envelope is the key of an entry.
+// An envelope is the metadata of a log entry, stored as its record's key.
 type envelope struct {
 	kind     kind
 	tag      uint32 // from the topic's incarnation; not 0
@@ -45,7 +45,7 @@ type envelope struct {
 // if none does.
 type proposal struct{ session, sequence uint64 }
 
-// A marker commits a snapshot.
+// A marker is the log entry that commits a snapshot whose chunks have been written.
 type marker struct {
 	id          uint64
 	first, last storage.Offset // of its chunks, between which other snapshots may have theirs
@@ -59,7 +59,7 @@ func (m *marker) extent() extent { return extent{m.next, m.first, m.size} }
 // A chunkKey is the key of a part of a snapshot.
 type chunkKey struct {
 	id     uint64
-	next   storage.Offset // as in the marker
+	next   storage.Offset // first entry that the snapshot lacks
 	number uint64
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// The partitions of a machine's topic.
+// The partitions of a state machine's topic.
 const (
 	commands  = 0
 	snapshots = 1
@@ -68,7 +68,7 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 	return found[0], nil
 }
 
-// Fits reports whether t has the shape of a machine's topic.
+// Fits reports whether t is configured like a state machine's topic.
 func Fits(t *metastore.Topic) bool {
 	return reserved.Is(t.Name) && len(t.Partitions) == 2 && !t.Config.Compact && t.Config.Retention.IsZero()
 }
@@ -82,7 +82,8 @@ type Log struct {
 	producer *topic.Producer
 }
 
-// OpenLog returns the log of t, which Fits. It does no I/O. The caller must close it.
+// OpenLog returns the log in t, for which Fits must be true. It does no I/O. The caller must close
+// it.
 func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
 	producer, err := m.NewProducer(topic.ProducerConfig{})
 	host := m.Internals()

@@ -12,20 +12,21 @@ type position struct {
 	progress
 }
 
-// progress is the engine's part of the replicated state. It depends on the log alone.
+// progress is this package's own part of the replicated state: the log position and the latest
+// snapshots. It depends on the log alone.
 type progress struct {
 	next storage.Offset
 
-	tag   uint32 // of the topic to which the last entry was first written; 0 if none
-	base  uint32 // what epoch adds to the recovery epoch
+	tag   uint32 // identifies the topic to which the last entry was first written; 0 if none
+	base  uint32 // epoch minus the recovery epoch; rises when the log is restored
 	epoch uint32 // Entry.Epoch
 
 	bytes          int64 // of the entries after the last snapshot
 	last, previous extent
 }
 
-// An extent locates a snapshot. It is zero if there is none: a snapshot of an empty log
-// is never worth a trim.
+// An extent locates a snapshot. It is zero if there is none: a snapshot of an empty log would allow
+// no trim anyway.
 type extent struct {
 	next  storage.Offset // first entry that it lacks
 	first storage.Offset // of its first chunk
@@ -45,9 +46,9 @@ func (p *progress) advance(offset storage.Offset, e envelope, size int) {
 	p.bytes += int64(size + entryOverhead)
 }
 
-// noteSnapshot accounts for a marker. It ignores one that a concurrent snapshot has
-// overtaken in either partition, so that no trim can reach a later snapshot.
-// covered is the value of p.bytes when the snapshot was taken.
+// noteSnapshot records a committed snapshot. It ignores one that a concurrent snapshot has
+// overtaken in either partition, so that no trim can reach a later snapshot. covered is the value
+// of p.bytes when the snapshot was taken.
 func (p *progress) noteSnapshot(s extent, covered int64) {
 	if p.last == (extent{}) || s.next > p.last.next && s.first > p.last.first {
 		p.previous, p.last, p.bytes = p.last, s, max(p.bytes-covered, 0)

@@ -27,7 +27,8 @@ import (
 type Config struct {
 	// SnapshotBytes is the least growth of the log between snapshots. The default is 8 MiB.
 	SnapshotBytes int64
-	// Serve, if not nil, runs whenever the replica serves. Restore waits for it to return.
+	// Serve, if not nil, is started whenever the replica has caught up. Restore waits for it to
+	// return.
 	Serve func(context.Context)
 }
 
@@ -35,7 +36,7 @@ type Config struct {
 type Replica[R any] struct {
 	log           *Log
 	machine       Machine[R]
-	durable       Durable // nil if machine is not
+	durable       Durable // nil unless machine implements Durable
 	serve         func(context.Context)
 	snapshotBytes int64
 	session       uint64
@@ -67,7 +68,7 @@ type Replica[R any] struct {
 	}
 }
 
-// A service is the time between catching up and the next Restore.
+// A service is the period in which a replica serves, from catching up until the next Restore.
 type service struct {
 	life  context.Context
 	calls sync.WaitGroup
@@ -79,7 +80,7 @@ type result[R any] struct {
 	err      error
 }
 
-// A waiter is a local proposal.
+// A waiter is a local proposal that waits for its result.
 type waiter[R any] struct {
 	offset storage.Offset // math.MaxInt64 until it is known
 	done   chan struct{}
@@ -179,7 +180,7 @@ func (r *Replica[R]) publish(next storage.Offset, results []result[R]) {
 	for _, res := range results {
 		r.resolve(res)
 	}
-	if r.mu.service == nil { // a snapshot may have skipped some
+	if r.mu.service == nil { // a restored snapshot may have skipped some waiters' commands
 		for sequence, w := range r.mu.waiters {
 			if w.offset < next {
 				r.resolve(result[R]{sequence: sequence, err: ErrResultLost})
@@ -298,7 +299,7 @@ func (r *Replica[R]) End(ctx context.Context) (storage.Offset, error) {
 	return end, request.ReadError(err)
 }
 
-// Read calls f after Await, while no method of the machine runs.
+// Read calls f once the entries below next are applied, while no method of the machine runs.
 func (r *Replica[R]) Read(ctx context.Context, next storage.Offset, f func()) error {
 	for {
 		s, err := r.enter(ctx, next)
@@ -308,7 +309,7 @@ func (r *Replica[R]) Read(ctx context.Context, next storage.Offset, f func()) er
 		if r.readIn(s, f) {
 			return nil
 		}
-		select { // the service is ending
+		select { // the replica is about to stop serving
 		case <-s.life.Done():
 		case <-ctx.Done():
 		}
@@ -325,8 +326,8 @@ func (r *Replica[R]) readIn(s *service, f func()) bool {
 	return r.state.readable
 }
 
-// Use calls f after Await, concurrently with Apply and Commit. Restore cancels the context
-// of f and waits for it.
+// Use calls f once the entries below next are applied, concurrently with Apply and Commit. Restore
+// cancels the context of f and waits for it.
 func (r *Replica[R]) Use(ctx context.Context, next storage.Offset, f func(context.Context) error) error {
 	s, err := r.enter(ctx, next)
 	if err != nil {

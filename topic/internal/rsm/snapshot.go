@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// standby is the least time that a replica leaves due work to the leader's.
+	// standby is the minimum time that a follower waits for the leader to do work that is due.
 	standby = 3 * time.Second
-	// trimRetry is the interval between attempts to trim a log that a backup holds.
+	// trimRetry is the interval between attempts to trim a log that a backup still needs.
 	trimRetry = 10 * time.Second
 )
 
@@ -89,7 +89,7 @@ func (r *Replica[R]) isTurn(ctx context.Context) bool {
 	}
 }
 
-// Snapshot takes a snapshot now. It also trims the log, unless a backup holds it.
+// Snapshot takes a snapshot now. It also trims the log, unless a backup still needs it.
 func (r *Replica[R]) Snapshot(ctx context.Context) error {
 	end, err := r.End(ctx)
 	if err != nil {
@@ -136,7 +136,7 @@ func (r *Replica[R]) snapshot(ctx context.Context) (behind extent, err error) {
 	return r.progress().previous, nil
 }
 
-// runSnapshot runs the machine's code for a snapshot, whose failure does not stop it.
+// runSnapshot runs the state machine's code for a snapshot. A failure does not stop the replica.
 func (r *Replica[R]) runSnapshot(f func() error) error {
 	if err := r.site.Do(f); err != nil {
 		return raftlog.Retry(err)

@@ -24,7 +24,8 @@ type snapshotWriter struct {
 	err      error
 }
 
-// writeSnapshot stores a snapshot that was taken at p, and returns the offset of its marker.
+// writeSnapshot stores a snapshot that was taken at p, and returns the offset of the entry that
+// commits it.
 func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Writer) error) (storage.Offset, error) {
 	producer, err := l.manager.NewProducer(topic.ProducerConfig{Codec: topic.CodecS2})
 	if err != nil {
@@ -123,7 +124,8 @@ type search struct {
 
 func (l *Log) newSearch(ctx context.Context) (s search, err error) {
 	s.Log = l
-	// In this order, the chunks of every marker that is found are within the bounds.
+	// Read the commands' bounds first, so that every snapshot committed within them has its chunks
+	// within the bounds too.
 	for p := uint32(commands); p <= snapshots && err == nil; p++ {
 		s.start[p], s.end[p], err = l.bounds(ctx, p)
 	}
@@ -143,7 +145,7 @@ func (l *Log) findSnapshot(ctx context.Context) (*marker, error) {
 		case errors.Is(err, errTrimmed):
 		case m != nil || err != nil || s.start[commands] == 0:
 			return m, err
-		case s.start == failed.start: // so no trim has crossed the search
+		case s.start == failed.start: // no trim happened between two searches
 			return nil, ErrNoSnapshot
 		default:
 			failed = s
@@ -151,7 +153,8 @@ func (l *Log) findSnapshot(ctx context.Context) (*marker, error) {
 	}
 }
 
-// run first tries the snapshot that wrote the newest chunk, whose marker is near the end.
+// run searches for a snapshot. It first tries the one that wrote the newest chunk, whose commit
+// entry (marker) is near the end of the log.
 func (s *search) run(ctx context.Context) (*marker, error) {
 	if s.start[snapshots] == s.end[snapshots] {
 		return nil, nil
@@ -167,7 +170,7 @@ func (s *search) run(ctx context.Context) (*marker, error) {
 	return s.scan(ctx, s.start[commands], from)
 }
 
-// scan returns the first marker in a range of the log whose snapshot can be restored.
+// scan returns the first snapshot committed in a range of the log that can be restored.
 func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, error) {
 	for c := s.newCursor(commands, from); c.next < to; {
 		record, err := c.read(ctx)
@@ -186,7 +189,8 @@ func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, er
 		if m.next < s.start[commands] || m.first < s.start[snapshots] || m.last >= s.end[snapshots] {
 			continue
 		}
-		// Its offsets may have been reused. If the last chunk is there, so are the others.
+		// The snapshot's offsets may have been reused. If the last chunk is there, so are the
+		// others.
 		if last, err := s.chunkAt(ctx, m.last); err != nil || last.id == m.id {
 			return &m, err
 		}

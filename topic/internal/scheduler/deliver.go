@@ -20,14 +20,15 @@ import (
 )
 
 const (
-	// gather is the least pause between passes, in which due records collect into batches.
+	// gather is the least pause between checks for due timers, in which due records collect into
+	// batches.
 	gather = 10 * time.Millisecond
 	// poll is the longest pause while there are records. Clocks and leaders may change.
 	poll = 250 * time.Millisecond
 )
 
-// A courier fires timers and delivers the outbox. The leader's does that at once, and the
-// others' when the work has not advanced for a few seconds.
+// A courier fires timers and delivers the due records. On the leader it does so at once, and on
+// other replicas when the work has not advanced for a few seconds.
 type courier struct {
 	*store
 	streams send.Group[ext.Partition]
@@ -84,8 +85,8 @@ func (s *store) Run(ctx context.Context) {
 	})
 }
 
-// fire proposes a command if timers are due, and returns how long nothing else will be.
-// Its errors are those of the database.
+// fire proposes a command if timers are due, and returns how long to wait until the next call. Its
+// errors are those of the database.
 func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (time.Duration, error) {
 	reached, ok := c.env.MajorityTime()
 	if !ok {
@@ -113,7 +114,7 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 	return 0, nil
 }
 
-// grownTopics returns the destinations of due timers that have gained partitions.
+// grownTopics returns the destination topics of due timers whose partition count has grown.
 func (c *courier) grownTopics(floor slot, now uint64) (grown []Topic, _ error) {
 	stored, err := view(c.DB, func(t *tables) map[uint64]Topic {
 		all := map[uint64]Topic{}
@@ -173,7 +174,7 @@ func (s *store) openStream(life context.Context, to ext.Partition) send.Stream {
 	return send.Stream{Source: &source{store: s, life: life, to: to, logger: logger}, Topic: t.Name, Logger: logger}
 }
 
-// A delivery is a batch from the outbox.
+// A delivery is a batch of due records for one partition.
 type delivery struct {
 	span    relay.Span
 	batch   []byte
@@ -232,7 +233,7 @@ func (s *source) deliver(ctx context.Context, d delivery) error {
 	return nil
 }
 
-// gone reports whether the destination was deleted for good, or was not restored with the
+// gone reports whether the destination was permanently deleted, or was not restored with the
 // scheduler. A topic that can still be undeleted is not gone.
 func (s *source) gone() bool {
 	unknown := func() bool {

@@ -63,7 +63,7 @@ const (
 	opRebind op = 5
 )
 
-// A Topic is a destination, with the number of partitions that it has at least.
+// A Topic is a destination topic, with a lower bound of its partition count.
 type Topic struct {
 	Incarnation storage.Incarnation
 	Partitions  uint32
@@ -77,7 +77,7 @@ type Item struct {
 	Record    topic.Record
 }
 
-// Progress says that a partition has received a scheduler's records through a mark.
+// Progress records the stream position up to which a partition has received a scheduler's records.
 type Progress struct {
 	Incarnation storage.Incarnation
 	Partition   uint32
@@ -105,8 +105,8 @@ func Add(now uint64, items []Item) []byte { return command{op: opAdd, now: now, 
 // Cancel returns the command that removes a record unless it is being delivered.
 func Cancel(id string) []byte { return command{op: opCancel, id: id}.encode() }
 
-// Rebind returns the command that ends a restored log. It drops the records that the
-// restored topics hold already, and addresses the others to those topics.
+// Rebind returns the command that a restore appends to the scheduler's log. It drops the records
+// that the restored topics hold already, and addresses the others to those topics.
 func Rebind(delivered []Progress, moves []Move) []byte {
 	return command{op: opRebind, progress: delivered, moves: moves}.encode()
 }
@@ -133,7 +133,7 @@ func appendList[T any](b []byte, all []T, each func(T, []byte) []byte) []byte {
 	return b
 }
 
-// readList reads elements that each hold an incarnation.
+// readList decodes a list whose elements are each at least as large as an incarnation ID.
 func readList[T any](d *codec.Decoder, each func(*codec.Decoder) T) (all []T) {
 	for n := d.Count(len(storage.Incarnation{})); n > 0 && !d.Failed(); n-- {
 		all = append(all, each(d))
@@ -262,7 +262,7 @@ func destinationKey(n uint64) []byte {
 
 func idKey(id string) []byte { return append([]byte{tableIDs}, id...) }
 
-// A slot orders the timers.
+// A slot is the sort key of a timer: its due time, then a serial number.
 type slot struct{ due, serial uint64 }
 
 func (s slot) key() []byte {

@@ -43,17 +43,18 @@ const (
 	fireBytes   = 4 << 20
 	// horizon bounds the search for the next timer, in ms, which steps over canceled ones.
 	horizon = 60_000
-	// markShift is the place of the fire command's offset in the sequence of a mark.
+	// markShift is how far the fire command's offset is shifted left to form a record's sequence
+	// number in its stream.
 	markShift = 16
 )
 
 // Holds reports whether a topic with this name holds a scheduler.
 func Holds(topic string) bool { return strings.HasPrefix(topic, reserved.Prefix+Name+".") }
 
-// FiredAt returns the offset of the command that issued a mark.
+// FiredAt returns the offset of the fire command that assigned a record its stream position m.
 func FiredAt(m relay.Mark) storage.Offset { return storage.Offset(m.Sequence >> markShift) }
 
-// Kind returns the kind of store.
+// Kind returns the kind of store that holds scheduled records.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{Name: Name, Open: func(env stores.Env) (stores.Store, error) {
 		db, err := pebblestore.Open(env, memory)
@@ -117,7 +118,7 @@ type step struct {
 	writes *pebblestore.Batch
 	entry  rsm.Entry
 
-	// finish writes these.
+	// Changed rows, which finish writes to the database.
 	head         header
 	destinations map[uint64]*destination
 }
@@ -182,7 +183,7 @@ func (s *step) add(it *Item, now uint64) {
 	if it.Delay > 0 {
 		due = max(now, appended) + it.Delay + 1 // both times are rounded down
 	}
-	// A time that has passed must not move the floor back over the deleted timers.
+	// A due time in the past must not make scans start before timers that were already deleted.
 	at := slot{max(due, min(s.head.fired, appended)), s.nextSerial()}
 	if it.ID != "" {
 		s.remove(it.ID)
@@ -255,7 +256,7 @@ func (s *step) partition(at slot, tm timer) uint32 {
 	return topic.PartitionOf(key, s.edit(tm.destination).Partitions)
 }
 
-// settle removes records from the outbox.
+// settle removes delivered or discarded records from the outbox.
 func (s *step) settle(p Progress, discarded bool) {
 	l := lane{s.numberOf(p.Incarnation), p.Partition}
 	st, n := s.stream(l), uint64(0)

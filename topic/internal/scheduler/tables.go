@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
 )
 
-// A header is the state that belongs to no record.
+// A header is the scheduler's global state.
 type header struct {
 	Totals
 	serial uint64 // last number given to a timer or a destination
@@ -45,7 +45,7 @@ func (t timer) encode() []byte {
 // A stream describes the part of the outbox for one partition. It exists if that has records.
 type stream struct {
 	records uint64
-	floor   relay.Mark // of the first record
+	floor   relay.Mark // stream position of the first record
 }
 
 func (s stream) encode() []byte { return s.floor.Append(appendUints(nil, s.records)) }
@@ -81,7 +81,7 @@ func (t *tables) header() (h header) {
 	return h
 }
 
-// numberOf returns the number of a topic's destination, or 0.
+// numberOf returns the number by which records refer to a destination topic, or 0.
 func (t *tables) numberOf(id storage.Incarnation) (n uint64) {
 	t.Peek(currentKey(id), func(value []byte) { n = binary.BigEndian.Uint64(value) })
 	return n
@@ -106,8 +106,8 @@ func (t *tables) find(id string) (key []byte, tm timer) {
 	return key, tm
 }
 
-// dueTimers calls f for the timers that one command fires at a time, and returns the floor
-// of the others.
+// dueTimers calls f for the timers from floor on that are due at now, up to the limits of one fire
+// command. It returns where the next scan starts.
 func (t *tables) dueTimers(floor slot, now uint64, f func(slot, timer)) slot {
 	next, n, size := slot{due: max(now+horizon, floor.due)}, 0, 0
 	t.Scan(floor.key(), next.key(), func(key, value []byte) bool {

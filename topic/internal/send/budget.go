@@ -67,7 +67,7 @@ func (s *Sender) unreserve(bytes int) {
 	s.inFlight -= int64(bytes)
 }
 
-// A grant is the part of a budget that one request holds.
+// A grant is the part of a topic's limit of bytes in flight that one request holds.
 type grant struct {
 	budget *budget
 	held   atomic.Int64
@@ -117,10 +117,10 @@ type Quota struct {
 // Usage is the size in bytes of a backlog, and of its parts for a topic and a partition.
 type Usage struct{ Total, Topic, Partition int64 }
 
-// Admits reports whether a partition may get a batch, of which atRisk bytes count as if
-// they will not be delivered. A topic that is past its share can still get batches for
-// partitions that are left with hardly any backlog, so that its available partitions keep
-// working. Admits does not enforce Limit itself.
+// Admits reports whether a batch for a partition may join the backlog. atRisk is how many of its
+// bytes count as if they will not be delivered. A topic that is past its share can still get
+// batches for partitions with hardly any backlog, so that its available partitions keep working.
+// Admits does not enforce Limit itself.
 func (q Quota) Admits(u Usage, atRisk int64) bool {
 	share := q.Share
 	if u.Partition+atRisk <= q.Limit/1024 {

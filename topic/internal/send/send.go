@@ -29,7 +29,8 @@ const (
 	// largeRequest is the size up to which batches are merged while there is budget.
 	largeRequest = 1 << 20
 
-	// nodeBudgets is the node's budget, in budgets of a topic. One topic cannot use it up.
+	// nodeBudgets is the node's limit of bytes in flight, as a multiple of a topic's. One topic
+	// cannot use it up.
 	nodeBudgets = 12
 
 	// maxReads bounds the concurrent calls of Source.Next, whose results are not yet
@@ -117,7 +118,7 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 		case r.Send == nil && r.Wait == nil:
 			return
 		default:
-			if r.Bytes > 0 || r.Send == nil { // a probe does not show that batches arrive
+			if r.Bytes > 0 || r.Send == nil { // an empty request does not show that batches arrive
 				failures = 0
 			}
 			if wait := r.Wait; wait != nil {
@@ -149,7 +150,7 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 		} else if need = int(b.limit); g.resize(need) {
 			break
 		}
-		// Wait without the batch, and without budget, which could deadlock.
+		// Free the batch while waiting. Holding part of the budget could deadlock.
 		r = Request{}
 		if err = g.acquire(ctx, need); err == nil {
 			r, err = s.next(source, min(need, maxBytes))

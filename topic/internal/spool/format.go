@@ -38,7 +38,7 @@ func parseName(name string) (stream storage.Incarnation, number uint64, ok bool)
 	return stream, number, name == segmentName(stream, number)
 }
 
-// A placed is an item with the offset of its batch in a segment.
+// A placed is a stored item with the offset of its batch in a segment.
 type placed struct {
 	relay.Item
 	offset int

@@ -31,7 +31,7 @@ const (
 	limitOverhead = 256
 	// diskOverhead approximates the framing of a batch.
 	diskOverhead = 48
-	// targetShare is the fraction of the limit at which one target gets no more.
+	// targetShare divides the limit: one target partition may use 1/targetShare of it.
 	targetShare = 4
 	// topicShare is the fraction of the remaining space that one topic may take.
 	topicShare = 0.75
@@ -65,7 +65,7 @@ type Spool struct {
 		queues            map[ext.Partition]*queue
 		topics            map[storage.Incarnation]int64 // sums over their queues
 		size              int64                         // sum over queues
-		progress          map[ext.Partition]uint64      // settled, but not yet written
+		progress          map[ext.Partition]uint64      // sequences delivered or discarded, but not yet written to disk
 	}
 }
 
@@ -90,7 +90,7 @@ type segment struct {
 	path    string
 	number  uint64
 	size    int // owned by the writer
-	live    int // bytes of unsettled items; guarded by Spool.mu
+	live    int // bytes of undelivered items; guarded by Spool.mu
 	corrupt bool
 }
 
@@ -115,7 +115,7 @@ func (s *Spool) Append(items []relay.Item) (*Write, error) {
 		if limit := s.cfg.Limit / targetShare; u.Partition > 0 && u.Partition >= limit {
 			return nil, fmt.Errorf("%w: %d bytes for partition %d, the limit is %d", outbox.ErrFull, u.Partition, item.To.Index, limit)
 		}
-		// Accepting asks no other node, so a partition without a backlog counts as available.
+		// Append contacts no other node, so a partition without a backlog counts as available.
 		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, 0) {
 			return nil, fmt.Errorf("%w: the topic has %d undelivered bytes, the most that one topic may use of the limit of %d", outbox.ErrFull, u.Topic, s.cfg.Limit)
 		}
@@ -191,7 +191,7 @@ func (s *Spool) Settle(to ext.Partition, through relay.Mark, discarded bool) err
 	return nil
 }
 
-// Wait waits until the targets' durable items through a sequence are settled, or ctx
+// Wait waits until the targets' durable items through a sequence are delivered or discarded, or ctx
 // or life ends. It reports whether those with that sequence may have been discarded.
 func (s *Spool) Wait(ctx, life context.Context, targets []ext.Partition, through uint64) (discarded bool, err error) {
 	for {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// progressDelay is how long settlements wait for an append whose sync they can share.
+	// progressDelay is how long delivery progress waits for an append whose sync they can share.
 	progressDelay = time.Second
 	// fillShare is the fraction of a segment that is filled with zeros at a time, so
 	// that most syncs need not update the file's size.
@@ -78,7 +78,7 @@ func (s *Spool) take() (writes []*Write, items []relay.Item) {
 	return writes, items
 }
 
-// flush writes one frame and answers its writes.
+// flush writes one frame and reports the result to the appends in it.
 func (s *Spool) flush() {
 	writes, items := s.take()
 	refs, err := s.write(items)
@@ -215,7 +215,7 @@ func (s *Spool) victim() (victim *segment) {
 	return victim
 }
 
-// moveItems copies the live items of a segment to the end of the spool.
+// moveItems copies the undelivered items of a segment to the end of the spool.
 func (s *Spool) moveItems(from *segment) error {
 	live := map[ext.Partition][]ref{}
 	s.mu.Lock()

@@ -10,18 +10,18 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// MaxOffset bounds the offsets that can be loaded, and so the entries of one hole.
+// MaxOffset bounds the offsets that can be loaded, and so the number of entries that fill one gap.
 const MaxOffset storage.Offset = 1 << 48
 
-// A Loader fills staged topics; see [metastore.Store.StageTopic]. It is safe for
-// concurrent use.
+// A Loader fills hidden topics that are being restored; see [metastore.Store.StageTopic]. It is
+// safe for concurrent use.
 type Loader interface {
-	// Create stages a topic, after discarding a staged topic of the same name.
+	// Create creates a hidden topic, after discarding a hidden one of the same name.
 	Create(ctx context.Context, name string, config metastore.TopicConfig) (metastore.Topic, error)
 	// Load durably appends a chunk to a partition that ends at c.From.
 	Load(ctx context.Context, p ext.Partition, c Chunk) error
-	// Trim deletes the records below an offset. A partition that is not compacted
-	// must be trimmed past its last hole before it is published.
+	// Trim deletes the records below an offset. A partition that is not compacted must be trimmed
+	// past its last gap in the offsets before it is published.
 	Trim(ctx context.Context, p ext.Partition, before storage.Offset) error
 	// Import durably sets the state of a partition's queues or attachments, unless it has
 	// one. Its server starts after the topic is published. It needs cluster version 5.
@@ -30,11 +30,11 @@ type Loader interface {
 	Discard(ctx context.Context, i storage.Incarnation) error
 }
 
-// A Chunk is the content of the offsets in [From, To). Offsets outside its batches
-// are holes. A compacted partition must not end with a hole.
+// A Chunk is the content of the offsets in [From, To). Offsets outside its batches are gaps
+// (holes). A compacted partition must not end with a gap.
 type Chunk struct {
 	From, To storage.Offset
-	Batches  []byte // of any topic, with base offsets and append stamps
+	Batches  []byte // of any topic, with base offsets and append times
 	// MessageIDs makes the partition remember the batches' message IDs. Its leader sets it.
 	MessageIDs bool
 }

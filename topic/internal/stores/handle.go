@@ -22,7 +22,7 @@ import (
 const (
 	// firstAttempt is how long a replica has to respond before the next is tried.
 	firstAttempt = 2 * time.Second
-	// patience bounds a request whose context has no deadline.
+	// patience is the timeout of a request whose context has no deadline.
 	patience = 30 * time.Second
 	// detourTime is how long requests avoid a local replica that has failed to respond.
 	detourTime = 5 * time.Second
@@ -75,7 +75,7 @@ type Read struct {
 	// Stale skips the round to a quorum that makes the read linearizable. It still sees
 	// the commands that this node has proposed.
 	Stale bool
-	// Wait is how long Query may wait on purpose.
+	// Wait is how long Store.Query may block, as in a long poll.
 	Wait time.Duration
 	// Patient makes a call without a deadline go on for as long as no replica responds.
 	Patient bool
@@ -124,7 +124,7 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 			case errors.Is(err, context.DeadlineExceeded):
 				slow = true
 			}
-			// Asking a local copy that has not caught up costs nothing.
+			// A local copy that has not caught up fails at once, so it need not be avoided.
 			avoid = avoid || slow || node != env.Node
 		}
 		switch late := clock.System().Now().Sub(began) > patience+wait; {

@@ -24,8 +24,8 @@ type result struct {
 	data   []byte
 }
 
-// A recorder is a Store as an rsm.Machine. It remembers the latest results, so that any
-// replica can answer a proposer.
+// A recorder adapts a Store to an rsm.Machine. It remembers the latest results, so that any replica
+// can answer a proposer.
 type recorder struct {
 	Store
 

@@ -11,5 +11,5 @@ func Revision(epoch uint32, offset storage.Offset) uint64 {
 	return uint64(epoch)<<offsetBits + uint64(offset) + 1
 }
 
-// EpochOf returns the epoch of a revision.
+// EpochOf returns the part of a revision that rises after a forced recovery or a restore.
 func EpochOf(revision uint64) uint32 { return uint32(revision >> offsetBits) }

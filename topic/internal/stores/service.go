@@ -34,8 +34,8 @@ type Config struct {
 	Kinds         []Kind
 }
 
-// A Service runs the stores of a node, and keeps track of the host's own machines. It is
-// safe for concurrent use, and ends with its manager.
+// A Service runs the stores of a node, and keeps track of the host program's own state machines. It
+// is safe for concurrent use, and ends with its manager.
 type Service struct {
 	cfg    Config
 	topics *topic.Manager
@@ -187,7 +187,7 @@ func (s *Service) removeOrphans() {
 	}
 }
 
-// Track lists a machine of the host in Status, until untrack is called.
+// Track lists a state machine of the host program in Status, until untrack is called.
 func (s *Service) Track(describe func() status.Machine) (untrack func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

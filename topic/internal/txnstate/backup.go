@@ -6,7 +6,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/relay"
 )
 
-// Committed reports whether s includes the transaction with a mark on a channel.
+// Committed reports whether s includes the transaction at position m of the relay streams
+// identified by channel.
 func (s *State) Committed(channel uint64, m relay.Mark) bool {
 	return channel == s.channel && m.Compare(s.last) <= 0
 }
@@ -17,7 +18,7 @@ func (s *State) MayHaveAdvanced(earlier *State, group string) bool {
 	if s.last == earlier.last {
 		return false
 	}
-	unseen := s.opened - earlier.opened // sessions that neither state has
+	unseen := s.opened - earlier.opened // sessions opened and closed between the two states
 	for _, o := range s.sessions {
 		if o.id > earlier.opened {
 			unseen--

@@ -22,7 +22,8 @@ const (
 	// MaxBacklog bounds the Size of all queued items. Sessions take the rest of
 	// ext.MaxState.
 	MaxBacklog = 14 << 20
-	// TargetBacklog is the Size at which a target gets no more items.
+	// TargetBacklog is the backlog, as measured by Size, at which a target partition gets no more
+	// items.
 	TargetBacklog = 2 << 20
 
 	maxSessions  = 4096
@@ -36,10 +37,10 @@ type Op uint8
 const (
 	OpOpen    Op = 1 // open a session for Nonce; fence those of Group and Name up to Session
 	OpClose   Op = 2 // forget Session
-	OpCommit  Op = 3 // decide Sequence of Session, with Ranges and Items
-	OpDecline Op = 4 // decide Sequence of Session as Full
-	OpSettle  Op = 5 // drop output through the marks of Items; some through Mark was discarded
-	OpWait    Op = 6 // wait until the transaction with Mark is settled
+	OpCommit  Op = 3 // commit or refuse transaction Sequence of Session, with Ranges and Items
+	OpDecline Op = 4 // refuse transaction Sequence of Session with status Full
+	OpSettle  Op = 5 // drop delivered output up to the positions in Items; some up to Mark was discarded
+	OpWait    Op = 6 // wait until the output of the transaction at Mark is delivered or discarded
 )
 
 // A SessionID identifies a transactor. IDs rise and are not reused.
@@ -65,30 +66,31 @@ const (
 	OK        Status = 0
 	Again     Status = 1 // repeat OpWait, or OpOpen with Response.Session
 	Fenced    Status = 2 // not committed: the name has a newer session
-	Conflict  Status = 3 // not committed: a range was refused
+	Conflict  Status = 3 // not committed: a range of consumed offsets was refused
 	Full      Status = 4 // not committed: the backlog is full
 	Forgotten Status = 5 // the session or sequence is no longer known
-	Discarded Status = 6 // settled, but perhaps discarded for a deleted topic
+	Discarded Status = 6 // no longer queued, but perhaps discarded for a deleted topic
 )
 
 // A Response answers a Request.
 type Response struct {
 	Status  Status
 	Session SessionID  // of OpOpen; see also Blame
-	Mark    relay.Mark // of a committed transaction
+	Mark    relay.Mark // log position of a committed transaction
 }
 
 // Blame notes in a response with status Full the index of an item that had no room. It
 // uses Session, which older releases ignore there.
 func (r *Response) Blame(item int) { r.Session = SessionID(item + 1) }
 
-// Blamed returns the index that was given to Blame, if it is below n.
+// Blamed returns the index of the item that had no room in the backlog, if the response has one
+// below n.
 func (r Response) Blamed(n int) (item int, ok bool) {
 	return int(r.Session - 1), r.Session > 0 && r.Session <= SessionID(n)
 }
 
-// A session remembers its last decision, even a refusal, so that a repeated request
-// gets the same one.
+// A session is the state of one transactor. It remembers the result of its last transaction, even a
+// refusal, so that a repeated request gets the same one.
 type session struct {
 	id          SessionID
 	nonce       uint64
@@ -96,24 +98,23 @@ type session struct {
 	fenced      bool
 	sequence    uint64
 	status      Status
-	used        relay.Mark // of the opening or last decision
+	used        relay.Mark // log position of the opening or the last transaction
 }
 
 type queue struct {
-	items []relay.Item // by rising mark; not empty
+	items []relay.Item // in commit order; not empty
 	size  int
 }
 
-// after returns the index of the first item after a mark.
+// after returns the index of the first item committed after log position m.
 func (q *queue) after(m relay.Mark) int {
 	return sort.Search(len(q.items), func(i int) bool { return q.items[i].Mark.Compare(m) > 0 })
 }
 
 // State holds the transactions of one coordinator partition.
 type State struct {
-	// channel identifies the relay streams, and is the first session's nonce. A lost partition
-	// is replaced by an empty one whose marks start over, so it must not continue the old
-	// streams.
+	// channel identifies the relay streams, and is the first session's nonce. A lost partition is
+	// replaced by an empty one whose positions start over, so it must not continue the old streams.
 	channel         uint64
 	opened          SessionID
 	last, discarded relay.Mark
@@ -272,10 +273,10 @@ func (s *State) Backlogs() iter.Seq2[ext.Partition, int] {
 	}
 }
 
-// Channel returns the channel of the partition's relay streams.
+// Channel returns the ID that distinguishes the partition's relay streams.
 func (s *State) Channel() uint64 { return s.channel }
 
-// Targets returns each target that has items, with the mark of its newest.
+// Targets returns each partition that has undelivered items, with the log position of its newest.
 func (s *State) Targets() iter.Seq2[ext.Partition, relay.Mark] {
 	return func(yield func(ext.Partition, relay.Mark) bool) {
 		for to, q := range s.queues {
@@ -286,8 +287,8 @@ func (s *State) Targets() iter.Seq2[ext.Partition, relay.Mark] {
 	}
 }
 
-// Oldest returns a target's first items after a mark: one, or up to maxBytes. The
-// caller may keep their batches, but not change them.
+// Oldest returns a partition's first undelivered items after a log position: one, or up to
+// maxBytes. The caller may keep their batches, but not change them.
 func (s *State) Oldest(to ext.Partition, after relay.Mark, maxBytes int) (items []relay.Item) {
 	if q := s.queues[to]; q != nil {
 		for _, item := range q.items[q.after(after):] {
@@ -300,7 +301,8 @@ func (s *State) Oldest(to ext.Partition, after relay.Mark, maxBytes int) (items 
 	return items
 }
 
-// Progress returns Again, OK or Discarded for a committed transaction.
+// Progress returns whether a committed transaction's output is still queued (Again), was delivered
+// (OK) or may have been discarded (Discarded).
 func (s *State) Progress(m relay.Mark) Status {
 	if s.last.Compare(m) < 0 { // not applied on this replica yet
 		return Again

@@ -59,7 +59,7 @@ const (
 	FillState   byte = 4
 	FillEnd     byte = 5
 
-	// FillChunk is the approximate size of a frames message. A larger frame is sent alone.
+	// FillChunk is the approximate size of a message of log frames. A larger frame is sent alone.
 	FillChunk = 256 << 10
 	// maxFillBody bounds the body of a message.
 	maxFillBody = storage.MaxFramePayload + 1<<10
@@ -104,7 +104,7 @@ func DecodeFillRequest(b []byte) (q FillRequest, err error) {
 	return q, nil
 }
 
-// FillCut describes the log that a sender is about to send.
+// FillCut is the header of a log copy. It describes the log that a sender is about to send.
 type FillCut struct {
 	Replica storage.ReplicaID
 	Term    storage.Term
@@ -162,7 +162,7 @@ func DecodeFillCut(b []byte) (FillCut, error) {
 	return c, nil
 }
 
-// WriteFill writes one message.
+// WriteFill writes one message of a log copy or repair stream.
 func WriteFill(w io.Writer, kind byte, body []byte) error {
 	head := make([]byte, fillHead)
 	head[4] = kind
@@ -179,7 +179,8 @@ func WriteFill(w io.Writer, kind byte, body []byte) error {
 	return err
 }
 
-// ReadFill reads one message into buf. It grows buf only as bytes arrive.
+// ReadFill reads one message of a log copy or repair stream into buf. It grows buf only as bytes
+// arrive.
 func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 	var head [fillHead]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

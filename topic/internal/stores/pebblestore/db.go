@@ -25,7 +25,7 @@ import (
 
 var (
 	positionKey = []byte("\x00position")
-	firstKey    = []byte{1} // of the store's own
+	firstKey    = []byte{1} // lowest key that is not reserved
 
 	errClosed = errors.New("store: the database is closed")
 )
@@ -109,7 +109,7 @@ func (db *DB) runUpdates() error {
 	}
 }
 
-// update calls f on the goroutine that owns the batch, like Guard.Run.
+// update calls f on the goroutine that owns the batch, and returns early if the database fails.
 func (db *DB) update(f func() error) error {
 	var err error
 	select {
@@ -189,7 +189,7 @@ func (db *DB) Commit(position []byte) error {
 	})
 }
 
-// clear deletes all keys and the position at once. It runs inside the guard.
+// clear deletes all keys and the position at once. It must be called through db.guard.
 func (db *DB) clear() error {
 	it, err := db.pebble.NewIter(nil)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/pebbledb"
 )
 
-// A snapshot holds the store's keys in order. The engine adds checksums. Lengths are uvarints.
+// A snapshot holds the store's keys in order. Package rsm adds checksums. Lengths are uvarints.
 //
 //	version(1) | { key length | key | value length | value }... | 0
 const snapshotVersion = 1
@@ -40,7 +40,8 @@ func (db *DB) Snapshot() (io.WriterTo, error) {
 
 func (s snapshot) Close() error { return s.guard.Run(s.state.Close) }
 
-// WriteTo calls w outside the guard, so that it is not used after a failure.
+// WriteTo writes the snapshot. It calls w outside db.guard, whose calls may outlive a database
+// failure, so that w is not used after WriteTo returns.
 func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 	for chunk, next := []byte{snapshotVersion}, firstKey; next != nil; chunk = chunk[:0] {
 		err := s.guard.Run(func() error {
