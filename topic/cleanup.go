@@ -122,8 +122,8 @@ func (m *Manager) syncReplica(ctx context.Context, a address) {
 //	1 delete    below the offset; returns it
 //	2 compact   up to the offset; returns 0 when done, else the offset to ask for again
 //
-// Held records give an ext.Refusal with code refusedHeld. Below cluster version 5, a
-// delete returns the offset of the hold instead.
+// Records that are still needed give an ext.Refusal with code refusedHeld. Below cluster version 5,
+// a delete returns the first needed offset instead.
 type cleanupOp uint8
 
 const (
@@ -189,7 +189,7 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 		return 0, m.heldRefusal(r, held)
 	}
 	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, m.stampClock.Now()))
-	if err == nil && r.part.KnownStart() < before { // a hold has appeared since
+	if err == nil && r.part.KnownStart() < before { // a queue, child topic or backup now needs the records
 		err = raftlog.Unknown(wire.WithoutOutcome(ErrRecordsHeld))
 	}
 	return before, err
@@ -197,8 +197,8 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 
 // serveCompact requests compaction up to target, and returns 0 when done or else the offset to
 // request again. If a child topic or backup still needs records below target, only the second
-// request fails. The first starts no pass meanwhile, so that one pass is enough for a child
-// that keeps up.
+// request fails. The first starts no compaction pass meanwhile, so that one pass is enough for a
+// child that keeps up.
 func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()

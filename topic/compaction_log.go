@@ -27,7 +27,7 @@ type compactedLog struct {
 	job compact.Job
 }
 
-// enableCompaction puts r in the worker's care, for as long as it is open.
+// enableCompaction registers r with the compaction worker, for as long as r is open.
 func (m *Manager) enableCompaction(r *replica) *compactedLog {
 	if l := r.compaction.Load(); l != nil {
 		return l
@@ -78,7 +78,7 @@ func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error 
 	return l.m.commit(ctx, l.r, batch.NewExpire(l.r.Incarnation, before, false, l.m.stampClock.Now()))
 }
 
-// mayFinish makes sure that compaction was still on after the pass began, so that no record
+// mayFinish makes sure that compaction was still on after the running pass began, so that no record
 // written since it was turned off is removed.
 func (l *compactedLog) mayFinish(ctx context.Context) error {
 	if l.m.cfg.Meta.Require(ext.Version5) == nil {
@@ -107,7 +107,7 @@ func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
 	return err
 }
 
-// failure returns why the leader's last attempt failed, or nil. l may be nil.
+// failure returns why the leader's last compaction attempt failed, or nil. l may be nil.
 func (l *compactedLog) failure() error {
 	if l != nil && l.r.Leads() {
 		if err := l.job.Failure.Load(); err != nil {

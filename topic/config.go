@@ -28,7 +28,7 @@ type Caller interface {
 //
 // The On callbacks are optional. They must not block or call the Manager.
 type Config struct {
-	// Meta is the cluster metadata. It must outlive the Manager. If it is a mirror, the
+	// Meta is the cluster metadata. It must outlive the Manager. If it is a client's copy, the
 	// Manager holds no replicas, needs no Host or Store, and must not use its quarantine.
 	Meta *metastore.Store
 	// Host runs the partitions' raft groups.

@@ -27,7 +27,7 @@ const methodFeature = "topic.request"
 
 var errNoServer = raftlog.Retry(errors.New("topic: the partition's leader does not serve this feature"))
 
-// extServers holds a manager's feature servers.
+// extServers holds the servers that features (queues, groups and so on) run on partition leaders.
 type extServers struct {
 	running    sync.Map               // serverKey to *extLeader
 	started    atomic.Bool            // a server has started since the last pass of supervise
@@ -236,7 +236,8 @@ func (m *Manager) serveFeature(ctx context.Context, r *replica, id byte, request
 	return append(append(wire.ResponseHead(1+len(response)), code), response...), nil
 }
 
-// featureResume addresses the partition itself. Request and response are a mark:
+// featureResume finds where a reader continues after a forced recovery. Request and response are a
+// position:
 //
 //	0    4  epoch
 //	4    8  offset

@@ -176,8 +176,8 @@ func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {
 	return f.Data, err
 }
 
-// supervise starts the servers that no request has started. The next pass retries
-// whatever fails.
+// supervise periodically starts the feature servers that no request has started on this node's
+// leaders. The next pass retries whatever fails.
 func (h extHost) supervise() {
 	ticker := h.m.cfg.Clock.NewTicker(superviseEvery)
 	defer ticker.Stop()
@@ -195,7 +195,7 @@ func (h extHost) supervise() {
 	}
 }
 
-// superviseReplica reports whether r is a leader that has, or may have, features.
+// superviseReplica reports whether r is a leader that has, or may have, feature state.
 func (h extHost) superviseReplica(r *replica) bool {
 	if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil || notify.Closed(r.part.Done()) {
 		return false

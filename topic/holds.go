@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/partition"
 )
 
-// holder names the owner of a hold on r.
+// holder names the queue, child topic or backup that keeps records of r from being deleted.
 func (m *Manager) holder(r *replica, h ext.Hold) string {
 	switch h.Feature {
 	case ext.Queues:
@@ -31,8 +31,8 @@ func (m *Manager) holder(r *replica, h ext.Hold) string {
 	return "a child topic that is being detached"
 }
 
-// holdsLeader returns the leader of feature ext.Holds on r. The feature has no server,
-// because a backup must not leave goroutines behind in every partition.
+// holdsLeader returns r as the leader of ext.Holds, which keeps records for backups. That feature
+// has no server, because a backup must not leave goroutines behind in every partition.
 func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
 	term, err := r.activeTerm()
 	if err != nil {
@@ -59,8 +59,8 @@ func (l *extLeader) Snapshot(features cut.Set) (cut.Snapshot, error) {
 	return s, err
 }
 
-// expireLeases releases the holds of backups that have stopped renewing them. It does
-// not wait; the next call repeats what fails.
+// expireLeases releases the records kept for backups that have stopped renewing their leases. It
+// does not wait; the next call repeats what fails.
 func (m *Manager) expireLeases(r *replica) {
 	var expired []hold.Lease
 	now := m.stampClock.Now()

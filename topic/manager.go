@@ -70,7 +70,7 @@ type Manager struct {
 	stats     counters
 	// stampClock supplies append times.
 	stampClock retention.ClusterClock
-	fetchers   atomic.Int64 // that share the read-ahead budget
+	fetchers   atomic.Int64 // number of readers that share the read-ahead budget
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
 	moves       moveTracker
@@ -201,8 +201,8 @@ func (m *Manager) failure(a address) error {
 // begin returns an error if the manager is closed, or ctx is nil or has ended.
 func (m *Manager) begin(ctx context.Context) error { return request.Interrupted(ctx, m.life) }
 
-// whileOpen returns a context that also ends when the manager is closed, and the error of
-// begin.
+// whileOpen returns a context that also ends when the manager is closed. It fails if that has
+// happened, or ctx is nil or has ended.
 func (m *Manager) whileOpen(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	if err := m.begin(ctx); err != nil {
 		return ctx, func() {}, err
@@ -211,7 +211,7 @@ func (m *Manager) whileOpen(ctx context.Context) (context.Context, context.Cance
 	return ctx, cancel, nil
 }
 
-// perform calls f with the context of whileOpen, and explains its error.
+// perform calls f with a context that ends with the manager, and adds the operation to its error.
 func (m *Manager) perform(ctx context.Context, f func(context.Context) error, format string, args ...any) error {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()

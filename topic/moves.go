@@ -183,7 +183,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if pl := newPlanner(m.cfg.Meta.Members(), []metastore.Topic{t}); p.Target == nil && !pl.hasQuorum(&pl.parts[at.Partition], -1) {
 		return ErrNoMajority
 	}
-	_, err = m.cfg.Meta.StartMove(ctx, request) // the generation guards the checks above
+	_, err = m.cfg.Meta.StartMove(ctx, request) // fails if the partition changed since the checks above
 	return err
 }
 
@@ -226,7 +226,7 @@ func (m *Manager) plan(memo *planMemo) error {
 	}
 	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
-	if len(m.planned(memo)) == 0 { // the common case needs no barrier
+	if len(m.planned(memo)) == 0 { // the common case needs no linearizable read
 		return nil
 	}
 	if err := m.cfg.Meta.Barrier(ctx); err != nil {

@@ -84,7 +84,7 @@ type planner struct {
 	byID       map[raftlog.NodeID]*planNode
 	parts      []planPartition        // by topic name, incarnation and index
 	inProgress int                    // moves that are not stuck
-	stuck      map[raftlog.NodeID]int // see planPolicy
+	stuck      map[raftlog.NodeID]int // recent moves that got stuck, by destination
 	staying    uint32                 // number of members that are not draining
 	plan       Plan
 }

@@ -99,8 +99,8 @@ func (p *planner) shrink(limit int) {
 	}
 }
 
-// removalRank orders replicas for removal: dead, draining, in a crowded zone, not
-// the preferred leader, on a full node.
+// removalRank orders replicas for removal: dead, draining, in a crowded zone, not the preferred
+// leader, on the most loaded node.
 func (p *planner) removalRank(pp *planPartition, place int) []int {
 	n, state := p.byID[pp.places[place].Node], 0
 	if n.dead {

@@ -21,7 +21,7 @@ type survivors struct {
 	pass    storage.Index  // index of the pass's Begin entry; 0 until located
 	cut     storage.Offset
 	keep    compact.Command // current Keep command, with the batches not read yet
-	leading bool            // a pass begins the log
+	leading bool            // the log begins with a compaction pass
 	damage  error           // the last corruption that was skipped
 }
 
@@ -71,8 +71,8 @@ func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, er
 	}
 }
 
-// locatePass chooses the first pass that begins and finishes in the log. If
-// corruption hides it, the pass that begins the log is used.
+// locatePass chooses the first compaction pass that begins and finishes in the log. If corruption
+// hides it, the pass that begins the log is used.
 func (r *QuarantineReader) locatePass(ctx context.Context) error {
 	s := r.survivors
 	r.frames.Seek(NoOffset)
@@ -80,7 +80,7 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 	for first := r.frames.Next(); s.pass == 0; {
 		switch c, err := r.nextCommand(ctx); {
 		case err == io.EOF:
-			if s.pass = first; s.damage == nil && !s.leading { // retention trimmed the log, not a pass
+			if s.pass = first; s.damage == nil && !s.leading { // retention trimmed the log, not compaction
 				r.next = s.cut
 			}
 		case err != nil:
@@ -104,7 +104,7 @@ func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, erro
 		}
 	}
 	for r.next < s.cut {
-		if s.keep.From > r.next { // Skip continues there
+		if s.keep.From > r.next { // records are missing; Skip continues at s.keep.From
 			return batch.Batch{}, r.damaged(r.frames.Next(), cmp.Or(s.damage, batch.Corrupt("compacted records are missing")))
 		}
 		if len(s.keep.Batches) > 0 {

@@ -233,7 +233,7 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 	return wire.MethodOffsets, a.Append(nil, 0), wire.DecodeOffsets
 }
 
-// offsets runs q on any replica, retrying until ctx ends.
+// offsets requests the offsets described by q from any replica, retrying until ctx ends.
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()

@@ -64,7 +64,7 @@ type retry struct {
 type topicDir struct {
 	storage.TopicDir
 	replicas map[storage.ReplicaID]bool
-	gone     bool // it had a wrong marker and is quarantined; a new one is needed
+	gone     bool // it had a wrong incarnation marker and is quarantined; a new one is needed
 }
 
 // run reconciles until the manager is closed. It first waits for the metadata to catch up,
@@ -357,8 +357,8 @@ type scope struct {
 	assigned []metastore.NodeAssignment   // of those topics, by name and partition
 }
 
-// nextScope returns the topics that changed since the last pass. It returns all
-// topics if all is set or any replica is in recovery.
+// nextScope returns the topics that changed since the last pass. It returns all topics if all is
+// set or any replica awaits a retry or a log copy.
 func (rc *reconciler) nextScope(all bool) (s scope, err error) {
 	meta, node := rc.m.cfg.Meta, rc.m.cfg.Node
 	changes, rescanned := meta.TopicChanges(&rc.cursor)

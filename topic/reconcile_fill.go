@@ -23,8 +23,7 @@ const (
 	installWait = 10 * time.Second
 )
 
-// fill runs a bootstrap.Fill in a goroutine. The reconciler owns the result once
-// done is closed.
+// fill is a log copy that runs in a goroutine. The reconciler owns the result once done is closed.
 type fill struct {
 	*bootstrap.Fill
 	r      *replica
@@ -101,7 +100,7 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 	}
 }
 
-// install resets a replica to its staged log and closes it, so that this pass reopens it. It
+// install resets a replica to its copied log and closes it, so that this pass reopens it. It
 // reports whether f can be discarded.
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)

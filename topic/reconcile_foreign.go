@@ -28,14 +28,15 @@ type foreignDirs struct {
 	all []foreignDir
 }
 
-// foreignDir is one report of a foreign directory.
+// foreignDir is one report of a directory with a wrong or missing incarnation marker.
 type foreignDir struct {
 	incarnation storage.Incarnation
 	marker      *storage.MarkerError
 	under       *replica // the replica that was open in it, or nil
 }
 
-// noteForeign queues a report if err shows a foreign directory. Any goroutine may call it.
+// noteForeign queues a report if err shows a wrong or missing incarnation marker. Any goroutine may
+// call it.
 func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err error) {
 	marker := local.ForeignMarker(err)
 	if marker == nil {
@@ -77,7 +78,8 @@ func (rc *reconciler) reconcileForeign(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// quarantineForeign closes the replicas in a foreign directory and moves it to quarantine.
+// quarantineForeign closes the replicas in a directory with a bad incarnation marker, and
+// quarantines it.
 func (rc *reconciler) quarantineForeign(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
 	rc.m.cfg.Logger.Error("topic directory has a wrong or missing incarnation marker; quarantining it and copying its logs from other replicas",
 		zap.String("dir", d.Dir), zap.Error(marker))
@@ -107,7 +109,7 @@ func (rc *reconciler) quarantineForeign(ctx context.Context, d *topicDir, marker
 	return nil
 }
 
-// makeDir creates or finds a topic's directory. It quarantines a foreign one first.
+// makeDir creates or finds a topic's directory. It replaces one with a bad incarnation marker.
 func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDir, error) {
 	d := rc.dirs[t.Incarnation]
 	if d != nil && !d.gone {

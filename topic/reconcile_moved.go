@@ -92,8 +92,8 @@ func (rc *reconciler) flushAndDetach(ctx context.Context, dead map[storage.Repli
 	return <-errs
 }
 
-// holdEarlier records the replicas that earlier runs left of the assigned groups, while the
-// startup scan is postponed. An old replica cannot be flushed once its successor is open.
+// holdEarlier records the replicas of the assigned groups that earlier runs left on this node,
+// while the startup scan is postponed. An old one cannot be flushed once its successor is open.
 func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
 	groups := make(map[storage.GroupID]storage.Incarnation, len(assigned))
 	for _, a := range assigned {
@@ -205,7 +205,7 @@ func (rc *reconciler) hold(id storage.ReplicaID, i storage.Incarnation, g storag
 	rc.heldIDs[i][id] = true
 }
 
-// holdAssigned is hold for a replica that is about to be opened.
+// holdAssigned notes a replica that is about to be opened, and so may be in the node's journal.
 func (rc *reconciler) holdAssigned(a metastore.NodeAssignment) {
 	rc.hold(a.Replica, a.Topic.Incarnation, a.Partition.Group)
 	h := rc.held[a.Replica]

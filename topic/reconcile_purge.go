@@ -79,8 +79,8 @@ func (rc *reconciler) postponeScan(why string, err error) (time.Duration, error)
 }
 
 // scanDirs records the directories and replicas from earlier runs. It lists them before a
-// linearizable read, so an unknown topic cannot simply be new. Moved replicas are left to the
-// pass, so that a failed flush delays nothing else.
+// linearizable read, so an unknown topic cannot simply be new. Moved replicas are left to the next
+// reconciliation, so that a failed flush delays nothing else.
 func (rc *reconciler) scanDirs(ctx context.Context) error {
 	found, err := rc.m.cfg.Store.TopicDirs()
 	if err != nil {

@@ -25,7 +25,7 @@ type replica struct {
 	m          *Manager
 	part       *partition.Partition
 	compaction atomic.Pointer[compactedLog] // nil unless the topic is or was compacted
-	deliveries cut.Gate                     // closed by a backup
+	deliveries cut.Gate                     // pauses deliveries to other partitions during a backup
 
 	// shut is set while the topic is not active. The replica then serves no reads or writes,
 	// but otherwise runs normally.
@@ -36,7 +36,7 @@ type replica struct {
 	behind atomic.Uint64
 }
 
-// noteStatus is called by the host's loop.
+// noteStatus records a change of r's raft status. It is called by the raft loop.
 func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	if s.Failed != nil {
 		defer m.needsPass.Broadcast()
@@ -57,7 +57,7 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	}
 }
 
-// noteBehind is called by the host's loop.
+// noteBehind records that r's leader wants it to copy the log. It is called by the raft loop.
 func (m *Manager) noteBehind(r *replica, leader storage.NodeID) {
 	if m.cfg.Streamer != nil && r.behind.Swap(uint64(leader)) == 0 {
 		m.needsPass.Broadcast()
@@ -83,7 +83,7 @@ func (r *replica) follow(s metastore.TopicState) {
 	}
 }
 
-// seal commits a seal entry.
+// seal commits the entry that closes the partition permanently.
 func (r *replica) seal(ctx context.Context) error {
 	done := make(chan error, 1)
 	if err := r.part.Seal(func(err error) { done <- err }); err != nil {

@@ -43,7 +43,7 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 	return t, nil
 }
 
-// coverAdded calls the AfterAdd functions for t and the children that grew with it.
+// coverAdded extends features such as queues to the new partitions of t and its child topics.
 func (m *Manager) coverAdded(ctx context.Context, t metastore.Topic) error {
 	if err := m.cfg.Meta.Session(ctx); err != nil {
 		return err

@@ -15,9 +15,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// A staged topic is filled with ordinary data entries. Each has a condition, which
-// fixes its offset and makes a repeated request harmless. Offsets without records are
-// taken by holes: compacted batches that are empty, which readers never see.
+// A staged topic, which is hidden during a restore, is filled with ordinary data entries. Each has
+// a condition, which fixes its offset and makes a repeated request harmless. Offsets without
+// records are taken by holes: compacted batches that are empty, which readers never see.
 //
 // featureLoad addresses the partition itself. The response is empty, and the request
 // is a stage.Chunk:
@@ -98,13 +98,13 @@ func (m *Manager) serveImport(ctx context.Context, r *replica, request []byte) e
 	return err
 }
 
-// isStaged reports whether r's topic may still be staged.
+// isStaged reports whether r's topic may still be hidden for a restore.
 func (m *Manager) isStaged(r *replica) bool {
 	t, err := m.cfg.Meta.TopicByIncarnation(r.Incarnation)
 	return err != nil || t.IsSystem()
 }
 
-// serveLoad appends the part of a chunk that the partition lacks.
+// serveLoad appends the part of a chunk of restored batches that the partition lacks.
 func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) error {
 	if len(request) < 16 || !m.isStaged(r) {
 		return wire.Malformed("load request of %d bytes, or for a published topic", len(request))

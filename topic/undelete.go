@@ -85,8 +85,8 @@ func (m *Manager) refuses(r *replica) error {
 	return request.ErrUndeleting
 }
 
-// refusal is refuses for remote callers. ErrTopicDeleted is final for them, so a deletion with
-// a grace period is reported only after a linearizable read.
+// refusal returns why r serves no remote callers, or nil. ErrTopicDeleted is final for them, so a
+// deletion with a grace period is reported only after a linearizable read.
 func (m *Manager) refusal(ctx context.Context, r *replica) error {
 	if err := m.refuses(r); err == nil || r.Ending.Load() {
 		return err
@@ -129,7 +129,7 @@ func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	return nil
 }
 
-// findNow is find after a linearizable read.
+// findNow looks up a topic after a linearizable read.
 func (m *Manager) findNow(ctx context.Context, name string) (metastore.Topic, error) {
 	if err := m.barrier(ctx); err != nil {
 		return metastore.Topic{}, err
@@ -328,7 +328,7 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 }
 
 // superseded reports whether closing or reopening for a deletion can stop. why is nil if the
-// operation has completed. now may be older than the operation.
+// operation has completed. The topic's metadata, now, may be older than the operation.
 func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
 	s, n := now.State, now.Deletion.Number
 	if kind == KindRetire && (s == metastore.TopicRetiring || s == metastore.TopicRetired) {
@@ -347,7 +347,7 @@ func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why 
 	return s == metastore.TopicRetired, nil
 }
 
-// close commits a retire or restore entry.
+// close commits an entry that closes the partition for a soft deletion, or reopens it.
 func (r *replica) close(ctx context.Context, kind Kind, number uint64) error {
 	done := make(chan error, 1)
 	if err := r.part.SetClosing(kind, number, func(err error) { done <- err }); err != nil {
@@ -438,8 +438,8 @@ func (m *Manager) graceOver(t *metastore.Topic) bool {
 	return (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && t.Deletion.Until.Time().Before(m.cfg.Clock.Now())
 }
 
-// unfinished keys the finisher's backoff. It omits the deletion's number, so that repeated
-// deletions cannot postpone an attempt.
+// unfinished is the backoff key of a pending deletion or undelete. It omits the deletion's number,
+// so that repeated deletions cannot postpone an attempt.
 type unfinished struct {
 	incarnation storage.Incarnation
 	state       metastore.TopicState
