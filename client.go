@@ -168,7 +168,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 			_ = p.topics.Close() // it has no callbacks to wait for
 		}
 		if p.meta != nil {
-			_ = p.meta.Close() // a mirror's Close does not fail
+			_ = p.meta.Close() // closing a client's copy of the metadata does not fail
 		}
 		err = errors.Join(err, n.net.Close())
 	}()

@@ -182,8 +182,8 @@ type drainPlan struct {
 
 const maxPlans = 8
 
-// planShare is the minimum ratio of a stale plan's age to its computation time before it is
-// recomputed.
+// planShare limits the time spent on planning: a stale plan is recomputed only once its age is
+// planShare times its computation time.
 const planShare = 20
 
 // planDrain returns the plan for moving replicas off a node. The caller must not modify it. Unless

@@ -56,7 +56,7 @@ type eventLoop struct {
 	failed    bool // NodeFailed was reported
 	changes   uint64
 	cursor    metastore.TopicCursor
-	following bool // cursor was used
+	following bool // cursor has been used to read topic changes
 	topics    map[storage.Incarnation]metastore.Topic
 	groups    map[raftlog.GroupID]groupPlacement
 	leaders   map[raftlog.GroupID]groupState // as last reported
@@ -271,7 +271,7 @@ func (l *eventLoop) reportCluster(p *parts, changes uint64) {
 // changedTopics returns the topics that were deleted, and those that may have changed.
 func (l *eventLoop) changedTopics(meta *metastore.Store) (gone, now []Topic) {
 	deleted := map[storage.Incarnation]Topic{}
-	if !l.following { // the cursor has not seen the topics that setBaseline recorded
+	if !l.following { // first call: the cursor has not seen the topics known at startup
 		l.following, deleted = true, maps.Clone(l.topics)
 	}
 	changes, _ := meta.TopicChanges(&l.cursor)

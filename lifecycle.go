@@ -132,9 +132,9 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 	return membership.NewJoiner(cfg)
 }
 
-// addressesChanged reports whether a starting node is configured with addresses
-// that differ from those in its metadata. Either may be stale, so the joiner
-// contacts both at once, which tells the other members where this node is.
+// addressesChanged reports whether a starting node is configured with addresses that differ from
+// those in its metadata. Either may be stale, so the node contacts both at once, which tells the
+// other members where this node is.
 func (n *Node) addressesChanged(p *parts) bool {
 	if p.meta.AppliedCaughtUp() {
 		return false
@@ -290,8 +290,8 @@ func (d *drainGate) resume(members memberSource, topics drainer, self NodeID) {
 	}
 }
 
-// followMembers applies membership changes to the network's address book and to the drain gate,
-// until ctx ends.
+// followMembers applies membership changes to the network's address book and to whether producers
+// accept records, until ctx ends.
 func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 	meta := p.meta
 	for {
@@ -340,5 +340,6 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 	}
 }
 
-// seedRetryDelay is the delay before a failed seed is retried, unless the metadata changes sooner.
+// seedRetryDelay is the delay before a failed proposal of Config.InitialState is retried, unless
+// the metadata changes sooner.
 const seedRetryDelay = time.Second

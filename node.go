@@ -78,8 +78,8 @@ type Node struct {
 	}
 }
 
-// parts holds the components that exist once the node is a member of a cluster. A client has
-// no host, ingress, steward or admin.
+// parts holds the components that exist once the node is a member of a cluster. A client has nil
+// for host, ingress, steward and admin.
 type parts struct {
 	host       *raftlog.Host
 	meta       *metastore.Store
@@ -96,7 +96,7 @@ type parts struct {
 	gate       drainGate
 
 	opened      time.Time
-	versionHeld atomic.Bool // awaitPlacement has timed out
+	versionHeld atomic.Bool // the wait for a new cluster's version and zones has timed out
 }
 
 // failure returns the error that stopped the raft host or the metadata store, if any.
@@ -169,8 +169,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// guardHostCode wraps the host code in c that runs on the node's goroutines.
-// Events have their own goroutine, and FS is treated as the disk.
+// guardHostCode wraps the callbacks and interfaces of the host program in c that runs on the node's
+// goroutines. Events have their own goroutine, and FS is treated as the disk.
 func (c *Config) guardHostCode() (g *hostcall.Guard) {
 	g, c.Logger = hostcall.New(c.Logger)
 	c.Trace = hostcall.Trace[Operation](g.Site("Trace"), c.Trace)

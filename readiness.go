@@ -128,7 +128,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		CaughtUp: p.meta.AppliedCaughtUp(), SinceContact: time.Duration(group.SinceLeader) * n.cfg.Tick,
 	}
 	switch membership.Ready(facts, n.cfg.ContactTimeout) {
-	case membership.UnreadyRemoved: // the joiner is about to ask the cluster for the cause
+	case membership.UnreadyRemoved: // the node is about to request the cause from the cluster
 		return Readiness{Removed, "this node was removed from the metadata group and can rejoin only with an empty directory"}, on
 	case membership.UnreadyNoLeader:
 		return Readiness{NoLeader, n.noLeaderReason()}, on
@@ -150,7 +150,8 @@ func (n *Node) isJoining() bool {
 	return len(n.cfg.InitialMembers) == 0 || n.genesis.State().Renounced
 }
 
-// noLeaderReason explains why no metadata leader is known, using the responses to the joiner.
+// noLeaderReason explains why no metadata leader is known, using the responses to the node's join
+// requests.
 func (n *Node) noLeaderReason() string {
 	const text = "the metadata group has no leader known to this node"
 	j := n.memberJoiner.Load()
@@ -224,7 +225,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	}
 }
 
-// defaultWait limits await if the context has no deadline. A member that never
+// defaultWait limits the wait for the cluster if the context has no deadline. A member that never
 // starts or is never upgraded must not block such a call forever.
 const defaultWait = 30 * time.Second
 
@@ -250,7 +251,7 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 		if err == nil {
 			_, leaderChanged = p.meta.Leader() // also signals a failure
 			if changed, err = cond(p); err == nil || p.failure() != nil {
-				return p, nil // a failed part reports its own error
+				return p, nil // a failed component reports its own error
 			}
 		} else if !errors.Is(err, ErrNotReady) {
 			return nil, err
@@ -273,7 +274,7 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 	}
 }
 
-// serving returns the node's parts once its metadata has caught up.
+// serving returns the node's components once its metadata has caught up.
 func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
 	if err := checkContext(ctx, call); err != nil {
 		return nil, err
@@ -286,7 +287,8 @@ func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
 	})
 }
 
-// servingAsMember is serving for calls that a client cannot make.
+// servingAsMember returns the node's components once its metadata has caught up. It fails on a
+// client.
 func (n *Node) servingAsMember(ctx context.Context, call string) (*parts, error) {
 	if err := cmp.Or(checkContext(ctx, call), n.requireMember(call)); err != nil {
 		return nil, err
@@ -294,7 +296,7 @@ func (n *Node) servingAsMember(ctx context.Context, call string) (*parts, error)
 	return n.serving(ctx, call)
 }
 
-// servingLocally is servingAsMember for calls that work without a quorum.
+// servingLocally returns a member's components for calls that work without a quorum.
 func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) {
 	if err := cmp.Or(checkContext(ctx, call), n.requireMember(call)); err != nil {
 		return nil, err

@@ -301,8 +301,8 @@ func (r *recovery) check() (done bool, err error) {
 	return false, nil
 }
 
-// frames returns the journal frames that force or detach replicas, except those written by an
-// interrupted earlier attempt.
+// frames returns the journal frames that force a new raft configuration on replicas or detach them,
+// except those written by an interrupted earlier attempt.
 func (r *recovery) frames() ([]storage.Frame, error) {
 	var frames []storage.Frame
 	states := map[raftlog.ReplicaID]storage.ReplicaState{}
@@ -387,9 +387,9 @@ func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metasto
 }
 
 // EndHold resumes the garbage collection that a forced recovery suspended, so that detached and
-// quarantined data may be removed. Call it once that data is no longer needed. epoch is the
-// newest recovery that the operator has reviewed, from Cluster.Recoveries. The holds of later
-// recoveries remain.
+// quarantined data may be removed. Call it once that data is no longer needed. epoch is the newest
+// recovery that the operator has reviewed, from Cluster.Recoveries. Later recoveries keep it
+// suspended.
 func (n *Node) EndHold(ctx context.Context, epoch uint64) error {
 	p, err := n.servingAsMember(ctx, "Node.EndHold")
 	if err != nil {

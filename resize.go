@@ -58,7 +58,7 @@ func (n *Node) announceZone(meta *metastore.Store, self NodeID) {
 }
 
 const (
-	// placementWait bounds awaitPlacement.
+	// placementWait is how long CreateTopic waits for a new cluster's version and zones.
 	placementWait = 10 * time.Second
 	// zoneWait is how long after its start a node expects members to announce zones.
 	zoneWait = 5 * time.Second

@@ -50,7 +50,7 @@ func (n *Node) awaitVersion(ctx context.Context, p *parts, op func() error) erro
 	}
 }
 
-// withVersion is awaitVersion for an operation with a result.
+// withVersion calls op, and calls it again once the cluster has the version that op needs.
 func withVersion[T any](ctx context.Context, n *Node, p *parts, op func() (T, error)) (result T, err error) {
 	err = n.awaitVersion(ctx, p, func() (err error) {
 		result, err = op()
@@ -69,7 +69,7 @@ func (n *Node) perform(ctx context.Context, call string, op func(*parts) error) 
 	return n.awaitVersion(ctx, p, func() error { return op(p) })
 }
 
-// request is perform for an operation with a result.
+// request calls op once the node is serving, as perform does, and returns op's result.
 func request[T any](ctx context.Context, n *Node, call string, op func(*parts) (T, error)) (result T, err error) {
 	err = n.perform(ctx, call, func(p *parts) (err error) {
 		result, err = op(p)
