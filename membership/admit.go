@@ -119,8 +119,8 @@ func tombstoneReason(t *metastore.Tombstone, name string) string {
 // versionOfJoining is the cluster version that introduced the membership commands.
 const versionOfJoining = 2
 
-// versionOfForced is the cluster version from which the leaving mark records whether the
-// decommission was forced.
+// versionOfForced is the cluster version from which the record of a leaving member shows whether
+// its decommission was forced.
 const versionOfForced = 3
 
 // requiredCommandType returns the newest command type that a joining node must support: that of

@@ -34,7 +34,8 @@ type MemberRequest struct {
 	Newest metastore.CommandType
 }
 
-// BacklogRequest requests the backlog of one incarnation of a node.
+// BacklogRequest asks one incarnation of a node for its backlog: the bytes of records that it
+// has accepted but not yet acknowledged.
 type BacklogRequest struct {
 	Node     raftlog.NodeID
 	Nonce    raftlog.Nonce
@@ -121,7 +122,7 @@ type Reply struct {
 
 	// These fields are set with ReplyAccepted if the caller is a member. Otherwise Node is 0.
 	Node      raftlog.NodeID
-	Replica   raftlog.ReplicaID // of group 1
+	Replica   raftlog.ReplicaID // in the metadata group
 	ClusterID raftlog.ClusterID
 	Epoch     uint64
 	Members   []Reached // all members, including the caller
@@ -166,7 +167,7 @@ type Joined struct {
 	ClusterID raftlog.ClusterID
 	Epoch     uint64
 	Node      raftlog.NodeID
-	Replica   raftlog.ReplicaID // of group 1
+	Replica   raftlog.ReplicaID // in the metadata group
 	// SegmentBytes is the cluster's log segment size, or 0 if the leader did not report it.
 	SegmentBytes int64
 }

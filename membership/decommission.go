@@ -158,13 +158,13 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	return Next{Step: StepMark}
 }
 
-// leaving returns the next step after the leaving mark.
+// leaving returns the next decommission step for a member that is already marked as leaving.
 func (f *Facts) leaving(k *Known, replaced bool) Next {
 	switch {
 	case k.Seat == SeatNone && k.Assigned > 0:
 		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas remain to be moved", k.Assigned)}
 	case k.Seat == SeatNone && !f.ConfSafe:
-		// Until a majority knows of the removal, an election may need its vote.
+		// Until a majority knows of the removal, an election may need the removed member's vote.
 		return Next{Step: StepWait, Reason: "a majority has not yet durably committed its removal"}
 	case k.Seat == SeatNone:
 		return Next{Step: StepRemove}
@@ -175,8 +175,9 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	case k.Seat == SeatVoter && f.votingSuccessor(k) != nil:
 		return Next{Step: StepWait, Reason: "waiting for its replacement to take over its vote"}
 	}
-	// A voter that was expected when the mark was written may be promoted late, under another
-	// leader, or never. In that case wait for another node or for a forced decommission.
+	// The member may have been marked as leaving because a learner was about to be promoted.
+	// That can happen late, under another leader, or never. If too few voters would remain, wait
+	// for another node or for a forced decommission.
 	next := f.leave(k, replaced || k.Liveness.Departure.Forced())
 	if next.Blocked == BlockVoters && f.Version < versionOfForced { // older versions do not record whether it was forced
 		return f.leave(k, true)
@@ -184,8 +185,8 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	return next
 }
 
-// leave returns the step that removes k from the configuration. If there is a standby, the same
-// change promotes it.
+// leave returns the step that removes k from the configuration. If a learner is waiting for a
+// vote (a standby), the same change promotes it.
 func (f *Facts) leave(k *Known, forced bool) Next {
 	if ok, why := f.canChangeConf(); !ok {
 		return Next{Step: StepWait, Reason: why}
@@ -358,7 +359,7 @@ func Outline(r Rules, version uint64, members []metastore.Member, conf raftlog.C
 	return f
 }
 
-// elect makes a live voter other than but the leader in a simulation.
+// elect simulates a leadership transfer to a live voter other than the given member.
 func (f *Facts) elect(but *Known) {
 	for i := range f.Members {
 		if k := &f.Members[i]; k != but && k.Seat == SeatVoter && f.alive(k) {

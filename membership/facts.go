@@ -59,7 +59,7 @@ type Known struct {
 	// that call succeeded or there was none.
 	Unreachable time.Duration
 	// Abstains reports that the member has not requested promotion from this leader within
-	// FailureMemory. Such a member is not chosen as a standby.
+	// FailureMemory. Such a member is not chosen to take over another member's vote.
 	Abstains bool
 }
 

@@ -48,7 +48,7 @@ import (
 const (
 	formatVersion = 1
 	joinedVersion = 2 // of State
-	askForm       = 2 // newest of Ask
+	askForm       = 2 // newest format version of Ask
 	// recoveredVersion is the version of a State after a forced recovery.
 	recoveredVersion = 3
 )
@@ -64,10 +64,10 @@ const (
 type AskKind uint8
 
 const (
-	AskGenesis AskKind = 1 // requests the peer's Founding, if it has one
-	AskProbe   AskKind = 2 // binds the peer to the sender as its founder
-	AskShow    AskKind = 3 // shows a founder another founder's Founding
-	AskOffer   AskKind = 4 // delivers a new Founding
+	AskGenesis AskKind = 1 // requests the cluster's initial configuration, if the peer has it
+	AskProbe   AskKind = 2 // asks the peer to accept only the sender as the bootstrapping node
+	AskShow    AskKind = 3 // shows a bootstrapping node the initial configuration that another one created
+	AskOffer   AskKind = 4 // delivers a new initial configuration
 )
 
 // Ask is a bootstrap request between initial members.
@@ -88,7 +88,7 @@ const (
 	AnswerGenesis      AnswerKind = 2 // Answer.Founding is the cluster's initial configuration
 	AnswerRenounced    AnswerKind = 3 // response to AskShow: the responder will never bootstrap a cluster
 	AnswerNo           AnswerKind = 4 // the request is rejected
-	AnswerMember       AnswerKind = 5 // the responder is in a cluster but has no Founding to offer; join instead
+	AnswerMember       AnswerKind = 5 // the responder is in a cluster but has no initial configuration to offer; join instead
 )
 
 // Answer is the response to an Ask.

@@ -77,7 +77,7 @@ type Genesis struct {
 	cfg     GenesisConfig
 	process uint64
 	wake    chan struct{} // wakes Run after a possible state change
-	adopted chan struct{} // closed when a Founding is adopted
+	adopted chan struct{} // closed when the node adopts a cluster's initial configuration
 
 	mu struct {
 		shortage.Mutex // held across Save
@@ -121,7 +121,7 @@ func (g *Genesis) State() State {
 }
 
 // Join durably records that a cluster has admitted this node. It returns ErrAdopted if the node
-// adopted a Founding first, or the error from Save.
+// adopted an initial configuration first, or the error from Save.
 func (g *Genesis) Join(j Joined) error {
 	joined := false
 	err := g.update(func(m *Member) (changed bool) {
@@ -138,7 +138,7 @@ func (g *Genesis) Join(j Joined) error {
 // raftlog.ErrRefused.
 var ErrAdopted = raftlog.Refused(errors.New("membership: this node already belongs to a cluster"))
 
-// Adopted returns the Founding that this node adopted, or nil.
+// Adopted returns the initial cluster configuration that this node adopted, or nil.
 func (g *Genesis) Adopted() *Founding {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -232,7 +232,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	var answer Answer
 	err = g.update(func(m *Member) (changed bool) {
 		if m.Strange(ask) && m.State.Bound != bound {
-			ask.Kind = AskGenesis // concurrently bound to another founder
+			ask.Kind = AskGenesis // the member has meanwhile accepted another bootstrapping node
 		}
 		answer, changed = m.Answer(ask)
 		g.mu.notListed = g.mu.notListed || m.State.Renounced
@@ -247,8 +247,9 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	return answer.Encode(), nil
 }
 
-// verifyFounder checks that a probe from a new founder comes from the process at the founder's
-// listed address. It returns the nonce that the member was bound to before the check.
+// verifyFounder checks that a probe from a new bootstrapping node (founder) comes from the
+// process at that node's listed address. It returns the nonce of the founder that this member
+// had accepted before the check.
 func (g *Genesis) verifyFounder(ctx context.Context, ask Ask) (bound raftlog.Nonce, err error) {
 	g.mu.Lock()
 	bound = g.mu.member.State.Bound
@@ -270,9 +271,9 @@ func (g *Genesis) verifyFounder(ctx context.Context, ask Ask) (bound raftlog.Non
 	return bound, nil
 }
 
-// Run polls the initial members until this node has adopted a Founding, and returns it. It
-// returns a *NotListedError if a cluster exists that does not list this incarnation, the cause
-// of ctx if ctx is done, or the error from Save.
+// Run polls the initial members until this node has adopted a cluster's initial configuration,
+// and returns it. It returns a *NotListedError if a cluster exists that does not list this
+// incarnation, the cause of ctx if ctx is done, or the error from Save.
 func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 	for round := uint64(1); ; round++ {
 		if done, err := g.runRound(ctx, round); done != nil || err != nil {
@@ -288,7 +289,8 @@ func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 	}
 }
 
-// runRound polls all peers once, and then adopts or creates a Founding if possible.
+// runRound polls all peers once, and then adopts or creates the initial configuration if
+// possible.
 func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error) {
 	if f, err := g.result(); f != nil || err != nil {
 		return f, err
@@ -319,7 +321,7 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		if f, err := g.result(); f != nil || err != nil || !round.Exists() {
 			return f, err
 		}
-		// The member cannot adopt f because it is bound to a founder that is gone.
+		// The member cannot adopt f: it has accepted another bootstrapping node, which is gone.
 	}
 	if round.Exists() {
 		if err := g.switchToJoin(); err != nil {
@@ -350,8 +352,9 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 	return g.result()
 }
 
-// pollFounding requests a Founding from each initial member, without probing. A joining node
-// keeps polling, because it may be listed in a cluster that cannot elect a leader without it.
+// pollFounding requests the cluster's initial configuration from each initial member, without
+// trying to bootstrap. A joining node keeps polling, because it may be listed in a cluster that
+// cannot elect a leader without it.
 func (g *Genesis) pollFounding(ctx context.Context) {
 	g.mu.Lock()
 	peers, ask := g.mu.member.peers, g.mu.member.Ask(g.process, 0)
@@ -370,10 +373,11 @@ func (g *Genesis) pollFounding(ctx context.Context) {
 // Meet reports that a member of a running cluster with the same name contacted this node, which
 // is not in a cluster. name and addr identify that member.
 //
-// If this node is the founder, it durably renounces bootstrapping and joins that cluster. This
-// covers the case in which all initial members were wiped and only members that joined later,
-// which have no Founding, survive. Other initial members ignore the call: they never bootstrap,
-// and the caller may be a founder whose Founding lists them.
+// If this node is the one that may bootstrap the cluster (the founder), it durably gives that up
+// and joins the running cluster. This covers the case in which all initial members were wiped
+// and only members that joined later, which have no initial configuration, survive. Other
+// initial members ignore the call: they never bootstrap, and the caller may be a founder whose
+// initial configuration lists them.
 func (g *Genesis) Meet(name, addr string) {
 	met := false
 	err := g.update(func(m *Member) (changed bool) {
@@ -395,8 +399,9 @@ func (g *Genesis) Meet(name, addr string) {
 	}
 }
 
-// switchToJoin durably renounces bootstrapping after finding a cluster whose Founding is not
-// available. If the Founding lists this node, the join reply returns its existing IDs.
+// switchToJoin durably gives up bootstrapping after finding a cluster whose initial
+// configuration is not available. If that configuration lists this node, the join reply returns
+// its existing IDs.
 func (g *Genesis) switchToJoin() error {
 	return g.update(func(m *Member) (changed bool) {
 		g.mu.notListed = true
@@ -474,8 +479,8 @@ func (g *Genesis) noteOthersLocked(f *Founding) {
 	}
 }
 
-// learn processes a received Founding. If the member is bound to another founder, learn first
-// shows it to that founder.
+// learn processes an initial configuration received from a peer. If the member has accepted
+// another node as the one that bootstraps the cluster, learn first shows f to that node.
 func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	var learned Learned
 	var renounced raftlog.Nonce
@@ -501,7 +506,7 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	}
 	switch {
 	case a.Kind == AnswerGenesis && a.Founding != nil:
-		f = a.Founding // that founder has also bootstrapped, and takes precedence
+		f = a.Founding // that node has also bootstrapped a cluster, which takes precedence
 	case a.Kind == AnswerRenounced, a.Kind == AnswerMember: // a node that joined never bootstraps
 		renounced = a.Nonce
 	}

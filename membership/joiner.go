@@ -324,7 +324,7 @@ func (j *Joiner) recordAttempt(ctx context.Context, r Reply, err error) error {
 
 // Enter makes the node part of a cluster and returns its durable state. An initial member takes
 // part in bootstrap. Other nodes join, as does an initial member that an existing cluster's
-// Founding does not list.
+// initial configuration does not list.
 //
 // Enter retries indefinitely. Its error is a *RemovedError, a *SettingsError, the cause of ctx,
 // or the error from Save.

@@ -18,7 +18,7 @@ import (
 // leaders' wall clocks and serve only to order one member's heartbeats.
 type leaderState struct {
 	term  raftlog.Term
-	begun bool          // a barrier has passed in this term
+	begun bool          // a read barrier has passed in this term
 	since time.Duration // time of that barrier, or of the end of the last process pause
 	tick  time.Duration // time of the last call to pulse
 
@@ -31,7 +31,8 @@ type leaderState struct {
 	backlogs        map[raftlog.NodeID]backlogReport
 }
 
-// backlogReport is a member's backlog and the departure count at the time of the request.
+// backlogReport is a member's unacknowledged bytes and, to detect a stale report, the number of
+// changes to any member's decommission state at the time of the request.
 type backlogReport struct {
 	Backlog
 	departures uint64
@@ -65,7 +66,7 @@ func (t *leaderState) termOf() raftlog.Term {
 	return t.term
 }
 
-// begin starts the timers after the term's first barrier.
+// begin starts the failure detection timers after the term's first read barrier.
 func (t *leaderState) begin(now time.Duration) {
 	if !t.begun {
 		t.begun, t.since, t.tick = true, now, now
@@ -173,9 +174,9 @@ func (t *leaderState) wanted(node raftlog.NodeID) (newest metastore.CommandType)
 	return newest
 }
 
-// lostClaims returns, once each, the claims to reject permanently because the name's holder has
-// since had a heartbeat applied. They must be proposed now, because later leaders will not know
-// of them.
+// lostClaims returns, once each, the join requests to reject permanently because the member with
+// the requested name has since had a heartbeat applied. The rejections must be proposed now,
+// because later leaders will not know of them.
 func (t *leaderState) lostClaims(f *Facts) (lost []metastore.Admission) {
 	for _, nonce := range slices.SortedFunc(maps.Keys(t.claims), func(a, b raftlog.Nonce) int { return bytes.Compare(a[:], b[:]) }) {
 		w := t.claims[nonce]

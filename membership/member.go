@@ -47,7 +47,7 @@ type Founding struct {
 	Members   []FoundingMember // sorted by name; Members[i] has node ID and metadata replica ID i+1
 }
 
-// FoundingMember is an incarnation listed in a Founding.
+// FoundingMember is a node incarnation listed in a cluster's initial configuration.
 type FoundingMember struct {
 	Name  string
 	Nonce raftlog.Nonce
@@ -73,7 +73,7 @@ func (f *Founding) Node(name string, nonce raftlog.Nonce) (raftlog.NodeID, bool)
 // State is a node's bootstrap state. It must be durable before any response that depends on it
 // is sent.
 type State struct {
-	Bound     raftlog.Nonce   // the founder whose probe was last accepted
+	Bound     raftlog.Nonce   // the bootstrapping node (founder) whose probe was last accepted
 	Left      []raftlog.Nonce // earlier founders, whose probes are now rejected
 	Renounced bool            // the node saw a cluster that does not list it, and will never bootstrap
 	// At most one of Adopted and Joined is set, and it never changes.
@@ -124,13 +124,13 @@ func NewMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state St
 	return m
 }
 
-// Founds reports whether this member may bootstrap the cluster.
+// Founds reports whether this member is the founder: the one that may bootstrap the cluster.
 func (m *Member) Founds() bool {
 	return len(m.peers) > 0 && m.peers[0].Name == m.self.Name && !m.State.Renounced && !m.State.Belongs()
 }
 
-// Ask returns the request to send to peers in a round: a probe if this member is the founder,
-// and otherwise a request for the Founding.
+// Ask returns the bootstrap request to send to peers in a round: a probe if this member may
+// bootstrap the cluster, and otherwise a request for the initial configuration.
 func (m *Member) Ask(process, round uint64) Ask {
 	kind := AskGenesis
 	if m.Founds() {
@@ -170,16 +170,17 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 	return answer, false
 }
 
-// Strange reports whether ask is a probe from a founder that this member is not bound to.
-// Before passing it to Answer, the caller must check that the founder's listed address responds
-// with the same nonce. Otherwise a delayed probe from a dead incarnation could bind this member
-// to an unreachable founder.
+// Strange reports whether ask is a probe from a bootstrapping node (founder) other than the one
+// that this member has accepted. Before passing it to Answer, the caller must check that the
+// founder's listed address responds with the same nonce. Otherwise a delayed probe from a dead
+// incarnation could bind this member to an unreachable founder.
 func (m *Member) Strange(ask Ask) bool {
 	return ask.Kind == AskProbe && len(m.peers) > 0 && !m.State.Belongs() && ask.Name != m.self.Name && ask.Nonce != m.State.Bound
 }
 
-// answerProbe binds the member to the probing founder. It rejects founders that the member was
-// bound to earlier, which may have counted an earlier response.
+// answerProbe makes the probe's sender the only node that this member helps to bootstrap the
+// cluster. It rejects nodes that held that role earlier, which may have counted an earlier
+// response.
 func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 	answer.Kind = AnswerUnconfigured
 	if ask.Hash != m.hash || ask.Name == m.self.Name {
@@ -201,15 +202,15 @@ func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 	return answer, true
 }
 
-// answerShow handles a Founding shown to a founder that has not bootstrapped. The founder
-// renounces unless the Founding lists it.
+// answerShow handles another node's initial configuration, shown to this node before it has
+// bootstrapped a cluster. This node gives up bootstrapping unless the configuration lists it.
 func (m *Member) answerShow(ask Ask, answer Answer) (Answer, bool) {
 	if ask.Founding == nil {
 		answer.Kind = AnswerNo
 		return answer, false
 	}
 	if _, ok := ask.Founding.lists(m.self.Name, m.nonce); ok {
-		answer.Kind = AnswerNo // it will poll for the Founding and adopt it
+		answer.Kind = AnswerNo // this node will poll for the configuration and adopt it
 		return answer, false
 	}
 	answer.Kind = AnswerRenounced
@@ -230,8 +231,8 @@ const (
 	LearnedAdopted Learned = iota + 1
 	// LearnedNotListed means that a cluster exists that does not list this incarnation.
 	LearnedNotListed
-	// LearnedShow means that the Founding must first be shown to the founder that the member is
-	// bound to.
+	// LearnedShow means that the initial configuration must first be shown to the bootstrapping
+	// node whose probe the member last accepted.
 	LearnedShow
 )
 
@@ -274,9 +275,9 @@ func (r *Round) Add(peer Peer, a Answer) {
 	}
 }
 
-// Reached reports whether this incarnation responded at its own listed address. A founder must
-// check this before probing others. Otherwise a copy of its configuration on another machine
-// could bind them to an incarnation that they cannot reach.
+// Reached reports whether this incarnation responded at its own listed address. A bootstrapping
+// node must check this before probing others. Otherwise a copy of its configuration on another
+// machine could bind them to an incarnation that they cannot reach.
 func (r *Round) Reached() bool {
 	a, ok := r.answers[r.m.self.Name]
 	return ok && a.Nonce == r.m.nonce
@@ -317,8 +318,8 @@ type Obstacle struct {
 	Why  string
 }
 
-// Found creates a Founding from this round's responses and adopts it. It returns nil if this
-// member is not the founder or there are obstacles.
+// Found creates the cluster's initial configuration from this round's responses and adopts it.
+// It returns nil if this member may not bootstrap the cluster or an initial member blocks it.
 func (r *Round) Found(id raftlog.ClusterID) *Founding {
 	if !r.m.Founds() || len(r.Waiting()) > 0 {
 		return nil
@@ -331,7 +332,7 @@ func (r *Round) Found(id raftlog.ClusterID) *Founding {
 	return f
 }
 
-// Genesis returns a Founding that a peer sent in this round, or nil.
+// Genesis returns an initial configuration that a peer sent in this round, or nil.
 func (r *Round) Genesis() *Founding {
 	for _, p := range r.m.peers {
 		if a, ok := r.answers[p.Name]; ok && a.Kind == AnswerGenesis {
@@ -341,7 +342,8 @@ func (r *Round) Genesis() *Founding {
 	return nil
 }
 
-// Exists reports whether a peer responded that it is in a cluster but has no Founding to offer.
+// Exists reports whether a peer responded that it is in a cluster but has no initial
+// configuration to offer.
 func (r *Round) Exists() bool {
 	for _, a := range r.answers {
 		if a.Kind == AnswerMember {
@@ -352,7 +354,7 @@ func (r *Round) Exists() bool {
 }
 
 // Join records that a cluster has admitted this node. joined is false if the node already
-// adopted a Founding or joined with other IDs.
+// adopted an initial configuration or joined with other IDs.
 func (m *Member) Join(j Joined) (joined, changed bool) {
 	if m.State.Belongs() {
 		return m.State.Joined != nil && *m.State.Joined == j, false

@@ -140,9 +140,9 @@ func (f *Facts) confAfter(c raftlog.Change) raftlog.ConfState {
 	return to
 }
 
-// Standby returns a change that promotes a standby in place of a dead voter that has had no
-// raft contact for VotePasses. The dead voter is demoted, not removed. Standby returns nil if
-// no change is due.
+// Standby returns a change that promotes a waiting learner (a standby) in place of a dead voter
+// that has had no raft contact for VotePasses. The dead voter is demoted, not removed. Standby
+// returns nil if no change is due.
 func Standby(f *Facts) *raftlog.Change {
 	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil

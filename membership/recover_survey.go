@@ -58,7 +58,7 @@ type SurveyedMember struct {
 	Node    raftlog.NodeID    `json:"node"`
 	Name    string            `json:"name"`
 	Nonce   ID                `json:"nonce"`
-	Replica raftlog.ReplicaID `json:"replica"` // of group 1
+	Replica raftlog.ReplicaID `json:"replica"` // in the metadata group
 	Addr    string            `json:"addr"`
 }
 

@@ -34,8 +34,8 @@ type Rules struct {
 	// MinVoters is the minimum number of voters that an unforced decommission leaves. Default
 	// 3; range 1 to 9.
 	MinVoters int
-	// VotePasses is the time without raft contact after which a standby replaces a dead voter.
-	// Default 10 min; range 10 s to 24 h.
+	// VotePasses is the time without raft contact after which a learner takes over a dead
+	// voter's vote. Default 10 min; range 10 s to 24 h.
 	VotePasses time.Duration
 }
 

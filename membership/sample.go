@@ -7,7 +7,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// sample holds the inputs to Facts other than the leaderState, read at one time.
+// sample is a snapshot of the metadata, raft status and settings from which the leader builds
+// its view of the cluster.
 type sample struct {
 	rules  Rules
 	self   raftlog.NodeID
@@ -58,7 +59,7 @@ func (t *leaderState) known(m metastore.Member, s sample, progress map[raftlog.R
 		Abstains: !t.requestedPromotion(m.Node, s.rules.FailureMemory, now),
 	}
 	if k.Silent >= s.rules.ReplaceAfter {
-		k.Pending = false // see Steward.flush
+		k.Pending = false // the heartbeat is too old and will be dropped, not applied
 	}
 	if k.Self {
 		k.Silent, k.Announced, k.Unreachable = 0, s.newest, -1

@@ -68,7 +68,7 @@ type Steward struct {
 		flushed time.Duration
 		urgent  bool // flush heartbeats without waiting for FlushEvery
 		calling map[raftlog.NodeID]bool
-		spared  bool     // the last pass spared unresponsive voters
+		spared  bool     // the last pass left unresponsive voters unmarked, to keep a live majority
 		behind  []string // members last logged as blocking an upgrade
 		// reported holds the last report on each subject, to suppress repeats.
 		reported map[string]string
@@ -182,8 +182,8 @@ func (s *Steward) stepDown() {
 	clear(s.mu.reported)
 }
 
-// begin reports whether this node still leads in term, in which it passed a barrier. If so, it
-// initializes the leader state for that term.
+// begin reports whether this node still leads in term, in which it passed a read barrier. If so,
+// it initializes the leader state for that term.
 func (s *Steward) begin(term raftlog.Term) bool {
 	if st := s.cfg.Group.Status(); st.Term != term || st.Role != raftlog.RoleLeaderActive {
 		return false
@@ -200,7 +200,7 @@ func (s *Steward) begin(term raftlog.Term) bool {
 }
 
 // Facts returns this node's current view of the cluster. Facts.Leads is false unless the node
-// leads and has passed a barrier in its term.
+// leads and has passed a read barrier in its term.
 func (s *Steward) Facts() *Facts {
 	take := sample{
 		rules: s.cfg.Rules, self: s.cfg.Place.Node, segmentBytes: s.cfg.Place.SegmentBytes, newest: s.cfg.Newest, tick: s.cfg.Tick,

@@ -95,7 +95,7 @@ func (s *Steward) Behind() (names []string, ok bool) {
 	return Behind(f), f.Leads
 }
 
-// markDead proposes the marks that MarkDead decides.
+// markDead proposes to mark unresponsive members dead, as decided by MarkDead.
 func (s *Steward) markDead(ctx context.Context, f *Facts) {
 	j := MarkDead(f)
 	s.mu.Lock()
@@ -275,7 +275,8 @@ func (s *Steward) endCall(node raftlog.NodeID, failed bool) {
 	}
 }
 
-// decisionBasis returns the term and departure count that a decision made now depends on.
+// decisionBasis returns the leader's term and the number of changes to any member's decommission
+// state. A decision made now is stale once either changes.
 func (s *Steward) decisionBasis() metastore.Judged {
 	departures := s.cfg.Meta.Departures()
 	s.mu.Lock()
@@ -283,10 +284,10 @@ func (s *Steward) decisionBasis() metastore.Judged {
 	return metastore.Judged{Term: s.mu.leader.termOf(), Departures: departures}
 }
 
-// noteBacklog stores the result of a backlog request, even a failed one. of is the
-// decisionBasis from before the request. A result from an earlier term is dropped: the
-// decommission may have been canceled meanwhile, and this node may have skipped that entry by
-// installing a snapshot.
+// noteBacklog stores the result of a backlog request, even a failed one. of holds the term and
+// the number of decommission state changes from before the request. A result from an earlier
+// term is dropped: the decommission may have been canceled meanwhile, and this node may have
+// skipped that entry by installing a snapshot.
 func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, of metastore.Judged) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -340,8 +341,8 @@ func (s *Steward) advanceDecommissions(ctx context.Context, f *Facts) {
 	}
 }
 
-// runStep performs step n and reports whether it changed anything. of is the decisionBasis of
-// n.
+// runStep performs decommission step n and reports whether it changed anything. of identifies
+// the state on which n was decided.
 func (s *Steward) runStep(ctx context.Context, k *Known, n Next, b Backlog, of metastore.Judged) bool {
 	var err error
 	switch n.Step {
