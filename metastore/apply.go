@@ -47,8 +47,8 @@ func noteType(t *tx, kind CommandType) {
 	}
 }
 
-// apply creates the state at index 1. The genesis is not a log entry: each initial member
-// applies it locally, and later members receive it in a snapshot. It is therefore applied
+// apply creates the state at index 1. The initial configuration is not a log entry: each initial
+// member applies it locally, and later members receive it in a snapshot. It is therefore applied
 // exactly once, and the group never has a leader without members.
 func (g Genesis) apply(t *tx) (any, error) {
 	if _, ok := t.applied(); ok {

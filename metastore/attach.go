@@ -34,10 +34,11 @@ type Attachment struct {
 	// Partitions is the number of partitions that both topics had then.
 	Partitions uint32
 
-	restored bool // from a backup, and not yet confirmed by Attach
+	restored bool // restored from a backup, and not yet confirmed by Attach
 }
 
-// links are the attachments of one topic. Both ends store each attachment.
+// links are the parent-child attachments of one topic, by which a child receives its parent's
+// records. Both ends store each attachment.
 type links struct {
 	revision uint64       // an ID that rises with every change; 0 before the first
 	all      []Attachment // by rising epoch; never modified in place
@@ -98,8 +99,8 @@ func (s *Store) Attach(ctx context.Context, parent, child raftlog.Incarnation, d
 	}
 }
 
-// RestoreAttachment attaches two staged topics; see [Store.StageTopic]. It has no effect
-// if the child has ever been attached.
+// RestoreAttachment attaches two topics that are being restored from a backup; see
+// [Store.StageTopic]. It has no effect if the child has ever been attached.
 //
 // It returns the errors of Attach, and *ClusterVersionError below version 5.
 func (s *Store) RestoreAttachment(ctx context.Context, parent, child raftlog.Incarnation, delay time.Duration) error {

@@ -58,7 +58,7 @@ func (c attach) create(t *tx, parent, child topicHead, restored bool) error {
 	return nil
 }
 
-// link stores an attachment at both ends, in place of one with the same epoch.
+// link stores an attachment in its parent and child topics, replacing any with the same Epoch.
 func (t *tx) link(parent, child topicHead, a Attachment) {
 	all := slices.Clone(parent.links.all)
 	if i := slices.IndexFunc(all, func(b Attachment) bool { return b.Epoch == a.Epoch }); i >= 0 {
@@ -173,7 +173,7 @@ func (t *tx) growChildren(parent *Topic, total uint32) error {
 	return nil
 }
 
-// restoredBit marks the stored delay of a restored attachment.
+// restoredBit is set in an attachment's stored delay if the attachment came from a backup.
 const restoredBit = 1 << 40
 
 func (l links) append(b []byte) []byte {
@@ -207,7 +207,7 @@ func (d *decoder) delay() time.Duration {
 	return time.Duration(d.UvarintMax(uint64(maxDelay.Milliseconds()))) * time.Millisecond
 }
 
-// links checks that both ends agree on each attachment of t.
+// links checks that the parent and the child topic agree on each attachment of t.
 func (c *checker) links(t *Topic, catalog *catalog) {
 	for _, a := range t.links.all {
 		parent, child := catalog.topics[a.Parent], catalog.topics[a.Child]

@@ -141,7 +141,8 @@ func (c *catalog) updateMove(i raftlog.Incarnation, p Partition) {
 	}
 }
 
-// apply updates the catalog with the changes and the summary of a committed batch.
+// apply updates the catalog with the changes of a committed batch, and with the members and
+// cluster-wide values after it.
 func (c *catalog) apply(changes []change, now summary) error {
 	if now.members == nil {
 		now.members = c.members
@@ -267,7 +268,7 @@ func (c *catalog) nodeOf(replica raftlog.ReplicaID) raftlog.NodeID {
 	return 0
 }
 
-// maxChangeLog bounds a changeLog. At least half as many changes are kept.
+// maxChangeLog bounds the list of recent topic changes. At least half as many are kept.
 const maxChangeLog = 4096
 
 // A changeLog lists the most recently changed topics, oldest first.
@@ -306,7 +307,7 @@ func (l *changeLog) add(index raftlog.Index, changes []change) {
 // value has seen none. It is not safe for concurrent use.
 type TopicCursor struct {
 	catalog *catalog // replaced by a snapshot
-	next    uint64   // in the changeLog
+	next    uint64   // sequence number of the next change to report
 	seen    map[raftlog.Incarnation]*Topic
 }
 

@@ -66,8 +66,8 @@ import (
 // versionOfProofs is the cluster version from which every member serves MethodConfirm.
 const versionOfProofs = 3
 
-// Claim is a statement for [Store.Confirm] to verify. See [IncarnationDead] and
-// [ReplicaRemoved].
+// Claim is a statement that a topic or replica is gone, which [Store.Confirm] verifies before
+// its data is destroyed. See [IncarnationDead] and [ReplicaRemoved].
 type Claim = proof.Claim
 
 // IncarnationDead returns the claim that topic incarnation i was deleted.
@@ -309,7 +309,7 @@ func (s *Store) describeVotes(t *tally) string {
 // claimCheck is the result of checking a claim against the local state.
 type claimCheck struct {
 	supported bool
-	held      bool // a forced recovery holds destruction
+	held      bool // a forced recovery blocks the destruction of data
 	cluster   cluster
 	conf      raftlog.ConfState
 	// The applied index of the checked state lies between before and after.

@@ -36,7 +36,7 @@ const (
 	voteYes          vote = 1
 	voteNo           vote = 2
 	voteBehind       vote = 3 // has not applied the requested index
-	voteHeld         vote = 4 // a forced recovery holds destruction
+	voteHeld         vote = 4 // a forced recovery blocks the destruction of data
 	voteWrongEpoch   vote = 5 // is in a different recovery epoch
 	voteWrongVoters  vote = 6 // has a different set of voters
 	voteWrongReplica vote = 7 // is not the replica that was addressed
@@ -145,7 +145,7 @@ func (t *tally) all() []raftlog.ReplicaID {
 	return slices.Compact(all)
 }
 
-// pending returns the voters that have no ballot yet.
+// pending returns the voters that have neither responded nor failed yet.
 func (t *tally) pending() (rest []raftlog.ReplicaID) {
 	for _, r := range t.all() {
 		if _, ok := t.ballots[r]; !ok {

@@ -85,7 +85,8 @@ func syncParents(fs vfs.FS, dir string) error {
 	return nil
 }
 
-// run and query are those of pebbledb.Guard.
+// run and query call into Pebble through pebbledb.Guard, so that a failure of Pebble cannot end
+// the process or block the caller.
 func (d *database) run(f func() error) error { return d.guard.Run(f) }
 
 func query[T any](d *database, f func() (T, error)) (T, error) { return pebbledb.Query(d.guard, f) }
@@ -100,7 +101,8 @@ func (d *database) close() error { return d.guard.Close() }
 // newest returns a view of the current state.
 func (d *database) newest() view { return stateView{d.pebble, d.generation()} }
 
-// stateView is one generation of the state, in the database or in a Pebble snapshot.
+// stateView reads one copy (generation) of the state, in the database or in a Pebble snapshot.
+// Each received raft snapshot is stored as a new generation.
 type stateView struct {
 	pebble.Reader
 	generation uint32
@@ -134,8 +136,8 @@ func getPebble(r pebble.Reader, key []byte) ([]byte, error) {
 	return v, closer.Close()
 }
 
-// scanPebble calls f for each Pebble key with the given prefix. It strips the generation from
-// the keys.
+// scanPebble calls f for each Pebble key with the given prefix. It strips the prefix that names
+// the state's copy (generation) from the keys.
 func scanPebble(r pebble.Reader, prefix []byte, f func(key, value []byte) error) error {
 	return scanRange(r, prefix, prefixEnd(prefix), f)
 }

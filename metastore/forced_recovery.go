@@ -324,8 +324,8 @@ func (t *tx) recoveries() (all []Recovery) {
 	return all
 }
 
-// endHold ends the hold on destruction for recoveries up to Epoch, the latest that the operator
-// has seen.
+// endHold is the command that allows destroying data again after the forced recoveries up to
+// Epoch, the latest that the operator has seen.
 type endHold struct{ Epoch uint64 }
 
 func (endHold) kind() CommandType            { return typeEndHold }

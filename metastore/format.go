@@ -266,7 +266,7 @@ const (
 	typeSeed             CommandType = 19
 	typeRecover          CommandType = 20
 	typeEndHold          CommandType = 21
-	// typeConfirms is not a command. It announces support for MethodConfirm.
+	// typeConfirms is not a command. It announces support for the call MethodConfirm.
 	typeConfirms       CommandType = 22
 	typeCreateRetained CommandType = 23
 	typeSetRetention   CommandType = 24

@@ -25,11 +25,12 @@ type gate struct {
 
 	mu struct {
 		sync.Mutex
-		missing string // why the gate is still closed
+		missing string // why the store has not caught up yet
 	}
 }
 
-// gateRetry is the delay between attempts. A leader change cuts it short.
+// gateRetry is the delay between attempts to catch up with the leader. A leader change cuts it
+// short.
 const gateRetry = 200 * time.Millisecond
 
 func newGate(g group, m *machine, c Config) *gate {
@@ -38,7 +39,7 @@ func newGate(g group, m *machine, c Config) *gate {
 	return gt
 }
 
-// run retries until the gate opens or ctx ends. kick signals leader changes.
+// run retries until the store has caught up or ctx ends. kick signals leader changes.
 func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 	for !g.try(ctx) {
 		if clock.Sleep(ctx, g.clock, gateRetry, kick) != nil {
@@ -89,7 +90,7 @@ func (g *gate) isOpen() bool {
 	return notify.Closed(g.open)
 }
 
-// missing returns why the gate is closed, or "" if it is open.
+// missing returns why the store has not caught up, or "" if it has.
 func (g *gate) missing() string {
 	if g.isOpen() {
 		return ""

@@ -32,15 +32,15 @@ import (
 // Readers must not see a half-deleted state. Step 4 starts only after the generation has
 // changed in memory, and readers recheck the generation when they finish (see readCurrent).
 
-// Keys of node-local data. generationKey holds the current generation, and markKey the mark of
-// a complete snapshot.
+// Keys of node-local data. generationKey holds the number of the current copy of the state.
+// markKey identifies a received snapshot that is complete but not yet in use.
 const (
 	generationKey = string(prefixLocal) + "g"
 	markKey       = string(prefixLocal) + "s"
 	divergedKey   = string(prefixLocal) + "d" // present if the state has diverged
 )
 
-// mark identifies a complete staged state and the log reset that will activate it.
+// mark identifies a completely received snapshot and the raft log reset that will activate it.
 type mark struct {
 	generation uint32
 	reset      uint64
@@ -57,14 +57,14 @@ func decodeMark(b []byte) (mark, error) {
 	return mark{binary.BigEndian.Uint32(b), binary.BigEndian.Uint64(b[4:])}, nil
 }
 
-// switches reports whether Open must switch to the marked state, because the journal contains
-// its reset.
+// switches reports whether Open must switch to the received snapshot m, because the journal
+// contains the log reset that activates it.
 func (m mark) switches(inUse uint32, reset uint64) bool {
 	return m.reset != 0 && m.reset == reset && m.generation == inUse+1
 }
 
-// generation returns the current generation. Like the other methods here that do not call run,
-// it is called inside run.
+// generation returns the number of the current copy of the state. It must be called inside
+// database.run, like the other methods here that do not call run themselves.
 func (d *database) generation() uint32 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,9 +93,9 @@ func (d *database) readGeneration() error {
 	return nil
 }
 
-// finishInstall completes a snapshot installation that crashed after step 2. reset is the ID of
-// the journal's last reset of this replica, or 0. It changes nothing if the current or the
-// staged state needs a command type above newest.
+// finishInstall completes a snapshot installation that crashed after the raft log was reset.
+// reset is the ID of the journal's last reset of this replica, or 0. It changes nothing if the
+// current or the received state needs a command type above newest.
 func (d *database) finishInstall(reset uint64, newest CommandType) error {
 	return d.run(func() error {
 		if err := checkReadable(d.newest(), newest); err != nil {
@@ -116,8 +116,8 @@ func (d *database) finishInstall(reset uint64, newest CommandType) error {
 	})
 }
 
-// removeStale deletes staged and old states. It runs only after the group has opened on the
-// current state, so that a failed Open deletes nothing.
+// removeStale deletes partly received snapshots and old states. It runs only after the group has
+// opened on the current state, so that a failed Open deletes nothing.
 func (d *database) removeStale() error {
 	return d.run(func() error {
 		if err := d.commit(pebble.NoSync, func(b *pebble.Batch) error { return b.Delete([]byte(markKey), nil) }); err != nil {
@@ -127,7 +127,7 @@ func (d *database) removeStale() error {
 	})
 }
 
-// removeOthers deletes all generations except the current one.
+// removeOthers deletes all copies of the state except the current one.
 func (d *database) removeOthers() error {
 	g := d.generation()
 	for _, r := range [...][2][]byte{
@@ -149,7 +149,7 @@ func (d *database) removeOthers() error {
 	return nil
 }
 
-// clear deletes an unused generation and the mark.
+// clear deletes an unused copy of the state and the record of a pending snapshot.
 func (d *database) clear(generation uint32) error {
 	first := stateKey(generation, nil)
 	return d.commit(pebble.NoSync, func(b *pebble.Batch) error {
@@ -160,12 +160,12 @@ func (d *database) clear(generation uint32) error {
 	})
 }
 
-// setMark writes m and syncs it together with all earlier writes.
+// setMark records m as the pending snapshot, and syncs it together with all earlier writes.
 func (d *database) setMark(m mark) error {
 	return d.commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(markKey), m.encode(), nil) })
 }
 
-// use durably switches to generation and deletes the previous one.
+// use durably switches to the given copy of the state and deletes the previous one.
 func (d *database) use(generation uint32) error {
 	err := d.commit(pebble.Sync, func(b *pebble.Batch) error {
 		if err := b.Set([]byte(generationKey), binary.BigEndian.AppendUint32(nil, generation), nil); err != nil {
@@ -225,7 +225,7 @@ func (d *database) sync() error {
 	})
 }
 
-// encodeDiverged encodes e without Who, which is only logged.
+// encodeDiverged encodes e without the list of agreeing replicas, which is only logged.
 func encodeDiverged(e *StateDivergedError) []byte {
 	b := binary.BigEndian.AppendUint64(nil, uint64(e.Index))
 	return append(append(b, e.Own[:]...), e.Agreed[:]...)

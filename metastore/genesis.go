@@ -32,8 +32,8 @@ func (g Genesis) epoch() uint64 { return max(g.Epoch, g.Recovered) }
 // from the leader.
 func (g Genesis) joined() bool { return len(g.Members) == 0 }
 
-// Begin returns the start of the metadata log: after the genesis, or empty on a node that
-// joined.
+// Begin returns the start of the metadata log: after the initial configuration, or empty on a
+// node that joined.
 func (g Genesis) Begin() *raftlog.Begin {
 	if g.joined() {
 		return &raftlog.Begin{Dir: MetaLogDir}
@@ -49,13 +49,13 @@ func (g Genesis) Begin() *raftlog.Begin {
 	return &raftlog.Begin{Dir: MetaLogDir, Index: genesisIndex, Term: genesisTerm, Conf: conf}
 }
 
-// Position of the genesis in the metadata log. Raft treats it as committed.
+// Position of the initial configuration in the metadata log. Raft treats it as committed.
 const (
 	genesisIndex raftlog.Index = 1
 	genesisTerm  raftlog.Term  = 1
 )
 
-// checkIDs validates the cluster ID and the epochs.
+// checkIDs validates the cluster ID and the recovery epochs.
 func (g Genesis) checkIDs() error {
 	if g.ClusterID.IsZero() {
 		return invalid("Genesis.ClusterID", g.ClusterID, "not zero")
@@ -69,7 +69,7 @@ func (g Genesis) checkIDs() error {
 	return nil
 }
 
-// check validates the genesis of an initial member.
+// check validates the initial configuration of a node that bootstraps the cluster.
 func (g Genesis) check() error {
 	if err := g.checkIDs(); err != nil {
 		return err

@@ -15,7 +15,7 @@ import (
 // the catalog up to date.
 //
 // Until it fails, at and catalog match the database's latest batch, at never decreases, and
-// every entry after the genesis is applied exactly once, in order.
+// every entry after the initial configuration is applied exactly once, in order.
 type machine struct {
 	db     *database   // nil in a mirror
 	newest CommandType // newest type that this node applies
@@ -38,7 +38,7 @@ type machine struct {
 		changeLog  changeLog
 		changes    uint64        // number of catalog changes, excluding heartbeats
 		changedAt  raftlog.Index // of the last such change, or later
-		departures uint64        // number of departure changes
+		departures uint64        // number of changes to any member's decommission state
 		progress   notify.Signal // broadcast when at advances
 		changed    notify.Signal // broadcast when changes increases
 		err        error         // why the machine stopped

@@ -211,9 +211,9 @@ func (s *Store) MarkLeaving(ctx context.Context, node raftlog.NodeID, nonce raft
 	}).err
 }
 
-// departureTracker counts this node's setDeparture proposals that are in flight. All such
-// entries in a term that this node leads pass through it. So if none is in flight and none was
-// applied since a decision, none can precede the next proposal in that term.
+// departureTracker counts this node's proposals in flight that change a member's decommission
+// state. All such entries in a term that this node leads pass through it. So if none is in
+// flight and none was applied since a decision, none can precede the next proposal in that term.
 type departureTracker struct {
 	mu struct {
 		sync.Mutex
@@ -227,8 +227,8 @@ func (d *departureTracker) propose(g group, data []byte, done func(raftlog.Propo
 	d.proposeLocked(0, g, data, done)
 }
 
-// proposeIf proposes data only if no departure is in flight and fresh returns true. It reports
-// whether it did.
+// proposeIf proposes data only if no change of a decommission state is in flight and fresh
+// returns true. It reports whether it did.
 func (d *departureTracker) proposeIf(fresh func() bool, term raftlog.Term, g group, data []byte, done func(raftlog.Proposal)) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

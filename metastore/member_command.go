@@ -163,8 +163,9 @@ func checkBatch(field string, n int) error {
 	return nil
 }
 
-// apply increases the stamp with every heartbeat, even if a previous leader's clock was ahead,
-// so that decisions based on an earlier heartbeat are detected as stale.
+// apply increases a member's heartbeat timestamp with every heartbeat, even if a previous
+// leader's clock was ahead, so that decisions based on an earlier heartbeat are detected as
+// stale.
 func (c heartbeats) apply(t *tx) (any, error) {
 	results := make([]error, len(c))
 	for i, h := range c {
@@ -180,8 +181,8 @@ func (c heartbeats) apply(t *tx) (any, error) {
 	return results, nil
 }
 
-// DeadMark reports that a member has missed heartbeats for too long. Judged is the stamp of its
-// last heartbeat as seen by the leader.
+// DeadMark reports that a member has missed heartbeats for too long. Judged is the timestamp of
+// its last heartbeat as seen by the leader.
 type DeadMark struct {
 	Node   raftlog.NodeID
 	Judged Stamp
@@ -268,8 +269,8 @@ func (c setDeparture) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// to returns the departure that results from requesting next. A leaving member cannot return,
-// but its departure can become forced if the cluster version supports that.
+// to returns the decommission state that results from requesting next. A leaving member cannot
+// return, but its departure can become forced if the cluster version supports that.
 func (d Departure) to(next Departure, canForce bool) (Departure, error) {
 	forced := canForce && (d.Forced() || next.Forced())
 	switch {

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// mirrorWait is how long a member holds a mirror's request if there is no news.
+	// mirrorWait is how long a member holds a non-member's poll for metadata if nothing changes.
 	mirrorWait = 2 * time.Second
-	// mirrorPause is the least time between two such requests. It merges bursts of changes.
+	// mirrorPause is the least time between two polls for metadata. It merges bursts of changes.
 	mirrorPause = 20 * time.Millisecond
 	// mirrorMaxPause bounds the delay after failed requests.
 	mirrorMaxPause = 500 * time.Millisecond
@@ -29,8 +29,8 @@ const (
 
 var errMirror = raftlog.Refused(errors.New("metastore: a mirror has no replica of the metadata"))
 
-// A mirror keeps a Store's catalog up to date by asking members. It takes the place of
-// the raft group, so that reads and proposals run the same code as on a member.
+// A mirror keeps a non-member's copy of the metadata up to date by polling members. It takes the
+// place of the raft group, so that reads and proposals run the same code as on a member.
 //
 // Updates may arrive from different members and in any order. One is applied only if it
 // is newer than the catalog, which therefore always equals the state at some applied
@@ -113,7 +113,7 @@ func (m *mirror) load(ctx context.Context) (last error) {
 		if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 			return err
 		}
-		// A low cluster version explains more than the next address being down.
+		// Keep a cluster version error: it explains more than a later address being down.
 		if low := new(*ClusterVersionError); last == nil || errors.As(err, low) || ctx.Err() == nil && !errors.As(last, low) {
 			last = err
 		}
@@ -151,8 +151,8 @@ func (m *mirror) follow() {
 	}
 }
 
-// patience returns the timeout of the nth attempt in a row. It grows, because a complete
-// update may be large.
+// patience returns the timeout of the nth consecutive attempt to fetch metadata. It grows,
+// because a complete update may be large.
 func (m *mirror) patience(n int) time.Duration {
 	c := &m.s.config
 	return backoff.Nth((n-1)/3, c.AttemptTimeout, max(c.AttemptTimeout, c.ProposeTimeout))
@@ -204,9 +204,9 @@ func (m *mirror) fetch(ctx context.Context, source raftlog.NodeID, q mirrorReque
 	return u, nil
 }
 
-// nextSource returns the member to ask after failed, in the order of their IDs. After the
-// last comes 0, in case that all have moved, and then a random one. It skips members that
-// are down.
+// nextSource returns the next member to poll, in ID order, after the one that failed. It skips
+// members that are down. After the last it returns 0, which lets the Caller choose in case all
+// addresses have changed, and after 0 a random member.
 func nextSource(members []Member, failed raftlog.NodeID, random int) raftlog.NodeID {
 	members = slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Node <= failed || m.Liveness.Down() })
 	switch {
@@ -219,7 +219,7 @@ func nextSource(members []Member, failed raftlog.NodeID, random int) raftlog.Nod
 }
 
 // noteLeader records the responder's view of the metadata group. It returns an error if that
-// member is out of touch, so that another is asked.
+// member has lost contact with the leader, so that another is asked.
 func (m *mirror) noteLeader(u *mirrorUpdate) error {
 	m.mu.Lock()
 	if u.leader == 0 || u.term < m.mu.term {
@@ -306,7 +306,8 @@ func (m *mirror) tombstoneLocked(i raftlog.Incarnation) (name string, ok bool) {
 	return name, ok
 }
 
-// deleted is TopicByIncarnation for a topic that is not in the catalog.
+// deleted looks up a topic incarnation that is not in the catalog among the remembered
+// deletions.
 func (m *mirror) deleted(i raftlog.Incarnation) (Topic, error) {
 	var name string
 	var ok bool
@@ -317,8 +318,8 @@ func (m *mirror) deleted(i raftlog.Incarnation) (Topic, error) {
 	return Topic{Name: name, Incarnation: i, State: TopicDeleted}, nil
 }
 
-// reach brings the catalog to index. The polls of follow would not: they wait for changes
-// that concern watchers.
+// reach fetches the metadata up to index. The background polls may not get there, because they
+// wait for changes that concern watchers.
 func (m *mirror) reach(ctx context.Context, index raftlog.Index) error {
 	for s := m.s; s.machine.applied().Index < index; {
 		if _, err := m.ask(ctx, mirrorRequest{atLeast: index}, s.config.AttemptTimeout); err != nil && s.pause(ctx, nil) != nil {

@@ -66,7 +66,8 @@ func decodeMirrorRequest(b []byte) (q mirrorRequest, err error) {
 	return q, d.End()
 }
 
-// A mirrorUpdate takes any state from the request's since to the state at index.
+// A mirrorUpdate brings a non-member's copy of the metadata to the state at index. It applies to
+// any copy at or after the index named in the request.
 type mirrorUpdate struct {
 	refusal *ClusterVersionError // if set, the other fields are not
 
@@ -185,8 +186,8 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 	return u.encode(), nil
 }
 
-// awaitNews waits up to q.wait for something that the mirror does not know, and returns
-// the status of the metadata group.
+// awaitNews waits up to q.wait for a change of the metadata, term or leader, and returns the
+// status of the metadata group.
 func (s *Store) awaitNews(ctx context.Context, q mirrorRequest) raftlog.Status {
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, q.wait)
 	defer cancel()

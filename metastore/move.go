@@ -131,8 +131,8 @@ func (d *decoder) endMove() endMove {
 	return endMove{d.id16(), d.Uvarint32(), d.Uvarint(), raftlog.ReplicaID(d.Uvarint())}
 }
 
-// lookup returns the move's partition. ended reports whether the move has already ended, and in
-// whether its new replica was then kept.
+// lookup returns the move's partition and whether the move has already ended. If it has, the
+// third result reports whether its new replica was kept.
 func (c endMove) lookup(t *tx) (p Partition, ended, in bool, err error) {
 	head, p, err := t.partitionOf(c.Incarnation, c.Partition)
 	if err != nil {
@@ -280,7 +280,7 @@ func (t *tx) addLoad(n raftlog.NodeID, replicas, leads int) {
 	t.putLoad(n, l)
 }
 
-// freeSlot stops counting a move.
+// freeSlot stops counting a move towards the limit on concurrent moves.
 func (t *tx) freeSlot(move *Target) {
 	if !move.Stuck {
 		t.putMoves(t.moves() - 1)

@@ -89,7 +89,8 @@ type emptyView struct{}
 func (emptyView) get([]byte) ([]byte, error)                       { return nil, nil }
 func (emptyView) scan([]byte, func(key, value []byte) error) error { return nil }
 
-// generationOf returns the generation that Open would use; see finishInstall.
+// generationOf returns which copy of the state Open would use: the current one, or a received
+// snapshot whose installation a crash interrupted.
 func generationOf(d *database, reset uint64) (uint32, error) {
 	if err := d.readGeneration(); err != nil {
 		return 0, err

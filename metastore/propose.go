@@ -178,7 +178,8 @@ func idempotent(c command) bool {
 	return true
 }
 
-// unlessUnknown returns err, or an unknown outcome if an earlier attempt failed with maybe.
+// unlessUnknown returns err, or an unknown outcome if maybe is set. maybe is the error of an
+// earlier attempt that may have taken effect.
 func unlessUnknown(maybe, err error) error {
 	if maybe == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
 		return err

@@ -50,8 +50,8 @@ func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 	return Topic{}, named(ErrTopicNotFound, name)
 }
 
-// Topics returns all topics, including system and staged ones, sorted by name. The result may
-// be stale.
+// Topics returns all topics, including system topics and those being restored from a backup,
+// sorted by name. The result may be stale.
 func (s *Store) Topics() []Topic {
 	var all []Topic
 	s.machine.read(func(c *catalog) {

@@ -51,8 +51,8 @@ func (m *machine) source() (*source, error) { return query(m.db, m.sourceInRun) 
 func (m *machine) sourceInRun() (*source, error) {
 	var s *source
 	for s == nil {
-		// An old state is deleted only after the generation changes. If the generation is
-		// unchanged, the Pebble snapshot is complete.
+		// An old copy of the state is deleted only after the current copy's number (generation)
+		// changes. If that number is unchanged, the Pebble snapshot is complete.
 		g := m.db.generation()
 		held := m.db.pebble.NewSnapshot()
 		if m.db.generation() == g {
@@ -83,8 +83,8 @@ type chunk struct {
 	last  []byte // last key
 }
 
-// next returns the next chunk after the key behind, or the first chunk if behind is nil. At the
-// end, the chunk is empty.
+// next returns the chunk that follows the given key, or the first chunk if the key is nil. At
+// the end, the chunk is empty.
 func (s *source) next(behind []byte) (*chunk, error) {
 	c := &chunk{last: bytes.Clone(behind)}
 	return query(s.db, func() (*chunk, error) {
@@ -111,8 +111,9 @@ func (s *source) next(behind []byte) (*chunk, error) {
 	})
 }
 
-// write sends the keys after behind as a snapshot, calling pace before each chunk. It sends
-// keys and values instead of Pebble's files, so that different builds can exchange snapshots.
+// write sends the keys greater than the given one as a snapshot, calling pace before each chunk.
+// It sends keys and values instead of Pebble's files, so that different builds can exchange
+// snapshots.
 func (s *source) write(out *chunkWriter, behind []byte, pace func(bytes int) error) error {
 	out.header(s.format, s.at)
 	for pairs := uint64(0); out.err == nil; {

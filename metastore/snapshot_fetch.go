@@ -186,8 +186,8 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 		}
 		s.hashes.reset(st.at, st.hash)
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
-		// The node is stopping or its journal failed. Keep the mark: the next Open finds out
-		// whether the reset is durable.
+		// The node is stopping or its journal failed. Keep the record of the pending snapshot:
+		// the next Open finds out whether the log reset is durable.
 		if failed := s.config.Host.Failed(); failed != nil {
 			s.fail(failed)
 		}
@@ -198,7 +198,7 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 	return errors.Join(err, s.reopen())
 }
 
-// errUnagreed rejects a snapshot without an agreed hash.
+// errUnagreed rejects a snapshot without a hash that a majority of the voters agreed on.
 var errUnagreed = raftlog.Retry(errors.New("metastore: the snapshot has no hash agreed by a majority of the voters"))
 
 // errHashMismatch rejects a snapshot that does not match its hash.

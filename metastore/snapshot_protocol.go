@@ -71,7 +71,7 @@ const (
 	responseWhole   byte = 1
 	responseResumed byte = 2
 	responseRefused byte = 3
-	// These two carry the hash that a majority agreed on.
+	// These two kinds carry the state hash that a majority agreed on.
 	responseAgreed        byte = 4
 	responseAgreedResumed byte = 5
 )

@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// staging is a snapshot being received into the next generation (see generations.go). It
-// survives an interrupted stream, so that the transfer can resume. It is not safe for
-// concurrent use, but entries may be applied meanwhile.
+// staging is a snapshot being received into a new copy of the state (see generations.go). It
+// survives an interrupted stream, so that the transfer can resume. It is not safe for concurrent
+// use, but entries may be applied meanwhile.
 type staging struct {
 	m          *machine
 	generation uint32
@@ -68,7 +68,8 @@ func (st *staging) put(key, value []byte) error {
 	return st.flush()
 }
 
-// flush writes the buffered pairs without syncing. The mark syncs them later.
+// flush writes the buffered pairs without syncing. They are synced once the snapshot is
+// complete.
 func (st *staging) flush() error {
 	pairs, generation := st.buffered, st.generation
 	st.buffered, st.size = nil, 0

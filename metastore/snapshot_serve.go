@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	sourceTTL   = 60 * time.Second // how long an unused source is kept for resuming
+	sourceTTL   = 60 * time.Second // how long an unused pinned state is kept for resuming a transfer
 	sendTimeout = 60 * time.Second // timeout of one write to a stream
-	// maxSources limits the pinned states: four for transfers, the hash candidates, and the
-	// latest agreed state.
+	// maxSources limits the pinned states: four for transfers, those that await a comparison of
+	// hashes, and the latest one whose hash a majority agreed on.
 	maxSources = 4 + maxCandidates + 1
 )
 
@@ -38,7 +38,7 @@ type sources struct {
 	serving sync.WaitGroup // Add only under mu and before closed
 }
 
-// heldSource is a reference-counted source. sources.mu guards its own fields.
+// heldSource is a reference-counted pinned state. sources.mu guards the fields declared here.
 type heldSource struct {
 	*source
 	users int
@@ -134,8 +134,8 @@ func (s *sources) response(h *heldSource, rest bool) snapshotResponse {
 	return a
 }
 
-// acquire returns a source for r: the one of the interrupted transfer if it is still pinned, or
-// else a new one.
+// acquire returns a pinned state to send for r: the one of the interrupted transfer if it is
+// still pinned, or else a new one.
 func (s *sources) acquire(ctx context.Context, r snapshotRequest) (h *heldSource, rest bool, err error) {
 	if h := s.find(r); h != nil {
 		return h, true, nil
@@ -190,8 +190,8 @@ func (h *heldSource) useLocked() {
 	}
 }
 
-// hold registers src with one reference. At the limit, it evicts the oldest unused source. It
-// closes src on error.
+// hold registers src with one reference. At the limit, it evicts the oldest unused pinned state.
+// It closes src on error.
 func (s *sources) hold(src *source) (*heldSource, error) {
 	h := &heldSource{source: src, users: 1}
 	s.mu.Lock()
@@ -217,8 +217,8 @@ func (s *sources) agreed(h *heldSource, sum digest) {
 	h.hash = &sum
 }
 
-// release drops a reference. An unused source is kept for sourceTTL, so that a transfer can
-// resume.
+// release drops a reference. An unused pinned state is kept for sourceTTL, so that a transfer
+// can resume.
 func (s *sources) release(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,7 +227,8 @@ func (s *sources) release(h *heldSource) {
 	}
 }
 
-// forget drops a reference to a source that was never sent, and evicts it at once if unused.
+// forget drops a reference to a pinned state that was never sent, and evicts it at once if
+// unused.
 func (s *sources) forget(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -258,7 +259,8 @@ func (s *sources) evictLocked(h *heldSource) {
 	_ = h.close() // a failed database is abandoned with its snapshots
 }
 
-// close waits for all streams and evicts all sources. The streams' contexts must have ended.
+// close waits for all streams and evicts all pinned states. The streams' contexts must have
+// ended.
 func (s *sources) close() {
 	s.mu.Lock()
 	s.mu.closed = true

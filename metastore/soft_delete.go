@@ -273,8 +273,8 @@ func (s *Store) TakenBack(i raftlog.Incarnation) (number uint64) {
 	return number
 }
 
-// takenBack computes TakenBack from a topic's state, its last deletion number and the recovery
-// epoch.
+// takenBack returns the number up to which a topic's soft deletions are known to be undone,
+// given its state, its last deletion number and the recovery epoch.
 func takenBack(s TopicState, last, epoch uint64) uint64 {
 	if s != TopicActive && s != TopicRestoring {
 		return 0

@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// maxSettled is the number of topics that fit in one settleTopics command.
+// maxSettled is the number of topics that one command can publish or discard.
 const maxSettled = 60_000
 
 // StageTopic creates a staged topic: one that has partitions and reserves its name,
@@ -23,8 +23,8 @@ func (s *Store) StageTopic(ctx context.Context, name string, config TopicConfig)
 	return s.proposeTopic(ctx, stageTopic{createTopic{i, name, config}})
 }
 
-// StagedTopic returns the staged topic that reserves a name, ignoring case. The result may be
-// stale.
+// StagedTopic returns the unpublished topic (see [Store.StageTopic]) that reserves a name,
+// ignoring case. The result may be stale.
 func (s *Store) StagedTopic(name string) (t Topic, ok bool) {
 	s.machine.read(func(c *catalog) {
 		if found := c.names[foldName(name)]; found != nil && found.staged {
@@ -57,14 +57,14 @@ func (c stageTopic) check() error {
 	if err := checkTopicName(c.Name); err != nil {
 		return err
 	}
-	if c.Config.needsVersion5() { // the command has version 4
+	if c.Config.needsVersion5() { // this command must be readable at cluster version 4
 		return invalid("TopicConfig", c.Config, "no setting of cluster version 5; change those after staging")
 	}
 	return c.createTopic.check()
 }
 
-// settleTopics publishes or discards staged topics. The first such command to name a
-// topic decides.
+// settleTopics publishes or discards topics that were created hidden, for restoring a backup.
+// The first such command to name a topic decides.
 type settleTopics struct {
 	Publish bool
 	Topics  []raftlog.Incarnation

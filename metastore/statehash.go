@@ -99,8 +99,8 @@ const versionOfAgreement = 3
 // digestVersion is the version of the hash input format.
 const digestVersion = 1
 
-// digest is the hash of the replicated state at one index. It covers all keys of the generation
-// in order, including the applied index, term and configuration. It excludes node-local keys.
+// digest is the hash of the replicated state at one index. It covers all keys of the state in
+// order, including the applied index, term and configuration. It excludes node-local keys.
 type digest [sha256.Size]byte
 
 // digester computes a digest; format.go specifies its input.
@@ -136,8 +136,8 @@ const (
 	hashRate  = 64 << 20  // bytes per second
 )
 
-// digestOf hashes one generation in slices of hashSlice bytes. It calls pace between slices and
-// stops if pace returns an error.
+// digestOf hashes one copy of the state in slices of hashSlice bytes. It calls pace between
+// slices and stops if pace returns an error.
 func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes int) error) (digest, error) {
 	d := newDigester()
 	first, end := stateKey(generation, nil), prefixEnd(stateKey(generation, nil))
@@ -179,7 +179,7 @@ type hashedState struct {
 	sum      digest
 	err      error        // why hashing failed
 	agreed   *stateAgreed // set if the agreement arrived before the local hash
-	gone     bool         // no longer a candidate
+	gone     bool         // no longer awaits agreement
 	hashing  bool
 	agreedAt time.Time
 }
@@ -202,14 +202,15 @@ type hashes struct {
 		candidates []*hashedState // oldest first, at most maxCandidates
 		agreed     *hashedState   // nil if there was none since Open
 		changed    notify.Signal  // broadcast on every change
-		asked      time.Time      // when the last hashState was applied or round began
+		asked      time.Time      // when the last hashState command was applied or the last round began
 		idle       time.Time      // no on-demand round starts before this time
 		trims      int            // log trims held back by the current agreed state
 		stats      StateHashStats
 	}
 }
 
-// maxCandidates allows one state being hashed and one waiting. A third evicts the oldest.
+// maxCandidates limits the pinned states that await agreement on their hash: one being hashed
+// and one waiting. A third evicts the oldest.
 const maxCandidates = 2
 
 func newHashes(s *Store) *hashes {
@@ -253,7 +254,8 @@ func (h *hashes) add(c *hashedState) {
 	notify.Wake(h.work)
 }
 
-// dropLocked removes candidate i, and returns it if the caller must release its source.
+// dropLocked removes the ith state that awaits agreement, and returns it if the caller must
+// unpin it.
 func (h *hashes) dropLocked(i int) []*hashedState {
 	c := h.mu.candidates[i]
 	h.mu.candidates = slices.Delete(h.mu.candidates, i, i+1)
@@ -269,7 +271,7 @@ func (h *hashes) release(all []*hashedState) {
 	}
 }
 
-// run hashes candidates until the store is closed.
+// run hashes pinned states until the store is closed.
 func (h *hashes) run() {
 	for {
 		c := h.next()
@@ -435,8 +437,8 @@ func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 	return nil
 }
 
-// reset drops all states after a snapshot is installed, and makes the snapshot a candidate
-// until its agreement is applied. No entries may be applied concurrently.
+// reset drops all states after a snapshot is installed, and keeps the snapshot's hash for
+// comparison until the majority's hash is applied. No entries may be applied concurrently.
 func (h *hashes) reset(at applied, sum *digest) {
 	h.mu.Lock()
 	var drop []*hashedState
@@ -489,8 +491,8 @@ func (h *hashes) newest() (*hashedState, <-chan struct{}) {
 	return h.mu.agreed, h.mu.changed.Wait()
 }
 
-// maxHeldBack is how many trims the latest agreed state may hold back. It amounts to four times
-// Config.TrimLogBytes.
+// maxHeldBack is how many log trims may be limited to keep the entries after the latest state
+// whose hash a majority agreed on. It amounts to four times Config.TrimLogBytes.
 const maxHeldBack = 32
 
 // trimLimit returns the index up to which the log may be trimmed while keeping the entries

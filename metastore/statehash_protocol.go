@@ -21,7 +21,7 @@ func (c hashState) check() error {
 	return nil
 }
 
-// apply changes nothing; see machine.holdForHash.
+// apply changes nothing. The state machine starts hashing after it commits the batch.
 func (hashState) apply(*tx) (any, error) { return nil, nil }
 
 // stateAgreed records the hash that a majority of the voters had at an index.
@@ -63,7 +63,7 @@ func (c stateAgreed) check() error {
 	return nil
 }
 
-// apply changes nothing; see hashes.agree.
+// apply changes nothing. The hashes are compared after the batch is committed.
 func (stateAgreed) apply(*tx) (any, error) { return nil, nil }
 
 // MethodStateHash is the call by which the leader requests a voter's state hash. It requires

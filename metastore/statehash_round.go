@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// hashRound is the timeout of a round.
+	// hashRound is the timeout of one round of comparing the voters' state hashes.
 	hashRound = 30 * time.Second
 	// hashRetry is the delay before polling a voter again that has no hash yet.
 	hashRetry = 200 * time.Millisecond
 	// hashIdle is how long on-demand rounds are suppressed after a round without agreement.
 	hashIdle = 10 * time.Second
-	// hashFresh is the maximum age at which an agreed state is served without first trying for
-	// a newer one. hashWait limits that try.
+	// hashFresh is the maximum age at which a state with an agreed hash is sent as a snapshot
+	// without first trying to agree on a newer one. hashWait limits that try.
 	hashFresh = 10 * time.Second
 	hashWait  = 5 * time.Second
 )
@@ -95,7 +95,7 @@ func (c *catalog) agreesOnStates() bool {
 	return c.cluster.Version >= versionOfAgreement || c.newest.needs() >= versionOfAgreement
 }
 
-// requestRound asks the rounds goroutine to start a round.
+// requestRound requests a comparison of the voters' state hashes.
 func (h *hashes) requestRound() {
 	notify.Wake(h.want)
 }
@@ -172,7 +172,7 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 	}
 }
 
-// hashRound runs one round.
+// hashRound compares the voters' state hashes once.
 func (s *Store) hashRound() (StateHashOutcome, string) {
 	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
 	defer cancel()
@@ -407,8 +407,8 @@ func (s *Store) describeHashes(t *hashTally) string {
 	return strings.Join(parts, ", ")
 }
 
-// acquire returns a retained source that can serve r: the latest agreed state, or a newer one
-// if a round finishes within hashWait.
+// acquire returns a reference to a pinned state that can serve r: the latest agreed state, or a
+// newer one if a round finishes within hashWait.
 func (h *hashes) acquire(ctx context.Context, r snapshotRequest) (*heldSource, error) {
 	s := h.store
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, hashWait)

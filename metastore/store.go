@@ -25,7 +25,7 @@ type Store struct {
 	mirror    *mirror // nil on a member
 	sources   *sources
 	hashes    *hashes
-	kick      chan struct{}       // wakes the gate
+	kick      chan struct{}       // signals a leader change to the goroutine that waits to catch up
 	behind    chan raftlog.NodeID // leader from which to fetch a snapshot
 	confirms  confirmCounters
 	departing departureTracker
@@ -46,10 +46,10 @@ type Store struct {
 // openGroup opens a store's raft group. Tests replace raftlog.Host with a fake.
 type openGroup func(raftlog.GroupOptions) (group, error)
 
-// Open opens the database, writes the genesis if it is empty, and opens the raft group, which
-// then replays any missing entries. It finishes or discards a snapshot installation that a
-// crash interrupted. It does not wait for other nodes; see [Store.CaughtUp]. ctx applies only
-// to opening.
+// Open opens the database, writes the initial configuration if the database is empty, and opens
+// the raft group, which then replays any missing entries. It finishes or discards a snapshot
+// installation that a crash interrupted. It does not wait for other nodes; see [Store.CaughtUp].
+// ctx applies only to opening.
 //
 // Errors: ErrLogLost if the log is missing or ends before the state, ErrStateLost if it starts
 // after the state, ErrStateDiverged, and *NewerStateError if a newer build wrote the database

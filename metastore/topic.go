@@ -116,14 +116,14 @@ type TopicConfig struct {
 	// with Store.SetDeduplicationWindow, and requires cluster version 5. By default the topic
 	// takes no message IDs.
 	DeduplicationWindow time.Duration
-	// MinCompactionLag is how long after it was appended a record neither is removed by
-	// compaction nor supersedes another: up to 100 years, rounded up to milliseconds. It
-	// requires Compact and cluster version 5. Default 0.
+	// MinCompactionLag is the age below which compaction neither removes a record nor lets it
+	// supersede another: up to 100 years, rounded up to milliseconds. It requires Compact and
+	// cluster version 5. Default 0.
 	MinCompactionLag time.Duration
-	// MaxCompactionLag is how long new records wait at most for a compaction pass to be due,
-	// unless the log has more MiB than that has seconds: MinCompactionLag to 100 years, rounded
-	// up to milliseconds. It requires Compact and cluster version 5. If it is zero or longer
-	// than TombstoneAge, that applies.
+	// MaxCompactionLag is the longest that new records wait for a compaction pass to become due:
+	// MinCompactionLag to 100 years, rounded up to milliseconds. A large log may wait longer,
+	// one second per MiB. If MaxCompactionLag is zero or exceeds TombstoneAge, TombstoneAge is
+	// used. It requires Compact and cluster version 5.
 	MaxCompactionLag time.Duration
 	// Properties is up to 4 KiB of text that is stored with the topic. Package topic/kafka keeps
 	// Kafka's topic configurations in it, as lines of name=value. It requires cluster version 5.
@@ -260,8 +260,8 @@ type Topic struct {
 	MinReplicas uint32
 
 	links     links
-	staged    bool     // see Store.StageTopic
-	grownFrom []uint32 // see EarlierPartitions
+	staged    bool     // hidden until published; see Store.StageTopic
+	grownFrom []uint32 // earlier numbers of partitions; see EarlierPartitions
 
 	wasCompacted bool // Config.Compact has been cleared at some time
 }
@@ -424,7 +424,7 @@ func (t *tx) replaceLostSystemPartitions() error {
 			if err != nil {
 				return err
 			}
-			if p.Target != nil { // it had nothing to copy
+			if p.Target != nil { // the move had no replica to copy from
 				t.addLoad(p.Target.Add.Node, -1, 0)
 				t.freeSlot(p.Target)
 			}

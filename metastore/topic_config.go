@@ -65,7 +65,7 @@ func (t Topic) HasGaps() bool { return t.Config.Compact || t.wasCompacted }
 // all kept.
 type updateTopic struct {
 	Incarnation raftlog.Incarnation
-	From, To    TopicConfig // see TopicConfig.settings
+	From, To    TopicConfig // only the fields that UpdateTopic can change
 }
 
 func (updateTopic) kind() CommandType { return typeUpdateTopic }

@@ -56,7 +56,7 @@ func (t *tx) changeable(i raftlog.Incarnation) (topicHead, error) {
 	return head, head.refuseSystem()
 }
 
-// putConfig stores a change of a topic's Config, MinReplicas, links or staging.
+// putConfig stores a change of a topic's Config, MinReplicas, attachments or visibility.
 func (t *tx) putConfig(i raftlog.Incarnation, head topicHead) {
 	t.put(keyIncarnation(tableTopic, i), head.encode())
 	t.changes = append(t.changes, change{topic: i, config: &head})
@@ -180,14 +180,14 @@ func (t *topicHead) applyDefaults(members []Member, version uint64) {
 	}
 }
 
-// followedReplicas returns the replica count of a topic with MinReplicas. Dead members count:
-// an outage must not lower it.
+// followedReplicas returns the replica count of a topic whose count tracks the cluster's size.
+// Dead members count: an outage must not lower it.
 func followedReplicas(minimum uint32, members []Member) uint32 {
 	return max(minimum, uint32(min(defaultReplicas, clusterSize(nonDraining(members)))))
 }
 
-// followCluster updates the replica counts of the topics with MinReplicas, after a command that
-// may have changed the size of the cluster. There are none below version 4.
+// followCluster updates the replica counts of the topics that track the cluster's size, after a
+// command that may have changed it. There are no such topics below version 4.
 func (t *tx) followCluster(after CommandType) {
 	if after != typeAdmit && after != typeSetDeparture && after != typeRecover && after != typeSetImpairment {
 		return
@@ -201,7 +201,8 @@ func (t *tx) followCluster(after CommandType) {
 	}
 }
 
-// followingTopics returns the topics with MinReplicas, without their partitions.
+// followingTopics returns the topics whose replica count tracks the cluster's size, without
+// their partitions.
 func (t *tx) followingTopics() (topics []*Topic) {
 	t.fail(t.scan([]byte{tableTopic}, func(key, value []byte) error {
 		d := newDecoder(value)
@@ -244,7 +245,7 @@ func (c setRetention) apply(t *tx) (any, error) {
 		return nil, err
 	}
 	if head.Config.Retention != c.Retention {
-		if head.Config.Retention = c.Retention; head.Config.Compact && !c.Retention.IsZero() { // that takes an updateTopic
+		if head.Config.Retention = c.Retention; head.Config.Compact && !c.Retention.IsZero() { // only the updateTopic command may combine the two
 			return nil, invalid("TopicConfig.Retention", c.Retention, "none in a compacted topic")
 		}
 		t.putConfig(c.Incarnation, head)

@@ -176,10 +176,10 @@ type change struct {
 	created  *Topic
 	replaced *Topic     // an existing topic with new raft groups
 	state    TopicState // new state of the topic; TopicDeleted removes it
-	// deletion accompanies state.
+	// deletion is the topic's soft deletion. It is set together with state.
 	deletion  Deletion
 	moved     *Partition          // new value of one of the topic's partitions
-	config    *topicHead          // new Config, MinReplicas, links and staging of the topic
+	config    *topicHead          // new Config, MinReplicas, attachments and visibility of the topic
 	topic     raftlog.Incarnation // the topic to which state, moved and config apply
 	members   bool                // a member's record or liveness changed
 	departure bool                // a member's Departure changed; implies members
@@ -216,7 +216,7 @@ func (t *tx) notifies() bool {
 	return slices.ContainsFunc(t.changes, func(c change) bool { return !c.quiet })
 }
 
-// departures returns the number of departure changes in t.
+// departures returns the number of changes in t to members' decommission state.
 func (t *tx) departures() (n uint64) {
 	for _, c := range t.changes {
 		if c.departure {
