@@ -69,7 +69,8 @@ type applier struct {
 	entries []storage.LogEntry
 }
 
-// applyBatch holds the committed entries of one Effects, and owns their proposals.
+// applyBatch holds the committed entries from one call to Core.Effects, and owns their
+// proposals.
 type applyBatch struct {
 	entries []Entry
 	waiting []*proposal // nil, or the local proposal of each entry

@@ -12,7 +12,8 @@ import (
 const (
 	// maxBatchReads is the most followers that one batch of reads serves.
 	maxBatchReads = 64
-	// batchesPerWindow lets reading, sending and the follower's sync overlap.
+	// batchesPerWindow is how many batches of reads make up the bytes that may be in flight to a
+	// lagging node. Having several lets reading, sending and the follower's sync overlap.
 	batchesPerWindow = 4
 	// probeAfterHeartbeats is how long sent entries may stay unacknowledged before the leader
 	// probes the follower.
@@ -22,11 +23,11 @@ const (
 // catchUp sends entries that have left memory to the followers that need them.
 // It belongs to the loop.
 //
-// Raft's flow control is per group, so on its own it would read and send a full
-// window for every group at once when a node returns. Instead the tail reports
-// that such entries are unavailable, and the follower joins a queue for its node.
-// One goroutine per node reads for the head of the queue while the bytes in flight
-// to that node are within its share of Config.MaxCatchUpBytes.
+// Raft's flow control is per group, so on its own it would read and send a full window for every
+// group at once when a node returns. Instead the raft storage reports that such entries are
+// unavailable, and the follower joins a queue for its node. One goroutine per node reads for the
+// head of the queue while the bytes in flight to that node are within its share of
+// Config.MaxCatchUpBytes.
 type catchUp struct {
 	loop  *loop
 	peers []*catchUpPeer
@@ -52,7 +53,7 @@ type follower struct {
 	urgent    bool // it is served first and not paced
 	diverged  bool // it rejected the last entries sent
 	notBefore int  // tick of the next attempt after a read that sent nothing
-	window    int  // limit on the bytes in flight since it dropped some; 0 if it has not
+	window    int  // limit on the bytes in flight after it rejected an append; 0 if it has not
 }
 
 // flight is the range of entries (prev, last], sent and not yet acknowledged. An
@@ -127,7 +128,7 @@ func (p *catchUpPeer) urgentQueued() int {
 	return sort.Search(len(p.queue), func(i int) bool { return !p.queue[i].urgent })
 }
 
-// release ends the flights for which done returns true.
+// release stops counting as in flight the ranges of entries for which done returns true.
 func (f *follower) release(done func(flight) bool) {
 	f.flights = slices.DeleteFunc(f.flights, func(fl flight) bool {
 		if !done(fl) {
@@ -175,7 +176,7 @@ func (c *catchUp) update(g *Group) {
 	}
 }
 
-// updateFollower reports whether f is to be forgotten.
+// updateFollower updates the catch-up state of f and reports whether to stop tracking it.
 func (c *catchUp) updateFollower(f *follower) bool {
 	l, p, core := c.loop, f.peer, f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
@@ -202,8 +203,8 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	}
 	if _, f.queued = f.nextRead(l, 0); f.queued {
 		at := len(p.queue)
-		// A node is not ready without the metadata, and a group without a quorum
-		// takes no writes.
+		// These groups come first: a node is not ready without the metadata, and a group without
+		// a quorum takes no writes.
 		if f.urgent = f.group.id == MetadataGroup || core.quorumLags(); f.urgent {
 			at = p.urgentQueued()
 		}
@@ -228,14 +229,15 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	}
 }
 
-// noteWrite reports entries that are written to the journal to the pacer.
+// noteWrite records new entries written to the journal, which determine the rate limit of
+// catch-up.
 func (c *catchUp) noteWrite(g *Group, a *Append) {
 	if len(c.peers) > 0 && len(a.Frame.Entries) > 0 && g.id != MetadataGroup {
 		c.pacer.wrote(c.loop.h.cfg.Clock.Now(), int(frameSize(a.Frame.Entries)))
 	}
 }
 
-// schedule starts a batch of reads for each node whose window allows one.
+// schedule starts a batch of reads for each node whose limit on bytes in flight allows one.
 func (c *catchUp) schedule() {
 	if len(c.peers) == 0 {
 		return

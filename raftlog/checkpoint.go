@@ -22,10 +22,10 @@ func (h *Host) checkpoint(generation uint64, states []storage.ReplicaState) {
 	})
 }
 
-// checkpointDone allows the next rotation. If a log could not be synced, the checkpoint was
-// written without it, and its group fails now instead of at its next append. After any other
-// error the journal keeps everything, and the next rotation tries again. If the checkpoint
-// table or the journal itself failed, the next round fails.
+// checkpointDone allows the next journal rotation. If a log could not be synced, the checkpoint
+// was written without it, and its group fails now instead of at its next append. After any other
+// error the journal keeps everything, and the next rotation tries again. If the checkpoint table
+// or the journal itself failed, the next journal write fails.
 func (l *loop) checkpointDone(err error) {
 	l.journal.checkpointing = false
 	var logs *storage.LogsFailedError
@@ -82,8 +82,9 @@ func (l *loop) requestRewind(r ReplicaID) {
 	}
 }
 
-// rewindLogs rewinds the requested replicas that nothing else is using. It must
-// run between a checkpoint and the next rotation.
+// rewindLogs moves failed logs back to their last checkpointed position, so that they can be
+// reopened. It skips replicas that are in use. It must run between a checkpoint and the next
+// journal rotation.
 func (l *loop) rewindLogs() {
 	for r := range l.rewinds.wanted {
 		st, ok := l.dormant[r]

@@ -110,7 +110,7 @@ func (e *StateError) Error() string {
 //   - Every frame carries the term, the vote and the commit index.
 //   - A panic in raft fails only this group.
 type Core struct {
-	state  storage.ReplicaState // Conf and Log are kept current; see durable for Hard, and tail for Tail
+	state  storage.ReplicaState // Conf and Log are kept current; the fields durable and tail supersede Hard and Tail
 	self   ReplicaID
 	opts   CoreOptions
 	node   *raft.RawNode
@@ -161,7 +161,7 @@ type Core struct {
 	leaderConfirmed bool  // a current leader has confirmed the commit index since the start
 	replayEnd       Index // last index at the start, lowered if a leader truncates the log
 
-	deferredTicks int // ticks since the last contact that raft has not seen; see coast
+	deferredTicks int // ticks since the last contact that were not passed to raft, to save CPU
 
 	ticks          int
 	leaderHeard    int    // tick of the last message from a leader, or 0

@@ -11,8 +11,8 @@ import (
 const behindEvery = 2
 
 // behind tracks followers that need entries before the start of the leader's log. Snapshots are
-// transferred outside raft, so the tail always reports that none is available. Raft requests
-// one again on each heartbeat response, which reveals such followers.
+// transferred outside raft, so the raft storage always reports that none is available. Raft
+// requests one again on each heartbeat response, which reveals such followers.
 type behind struct {
 	reported []behindReport
 	pending  []ReplicaID // to be reported
@@ -128,7 +128,8 @@ func (c *Core) visitFollowers(f func(ReplicaID, tracker.Progress)) {
 	})
 }
 
-// followerProgress returns the progress of r if visitFollowers visits it.
+// followerProgress returns raft's progress of follower r, if this replica is the leader, may
+// send, and has heard from r recently.
 func (c *Core) followerProgress(r ReplicaID) (progress tracker.Progress, ok bool) {
 	c.visitFollowers(func(id ReplicaID, pr tracker.Progress) {
 		if id == r {
@@ -161,9 +162,9 @@ func (c *Core) sendSlice(to ReplicaID, s *logSlice) int {
 	return s.taken
 }
 
-// sendProbe sends an empty append, which the follower acknowledges if it has the
-// given committed entry and rejects otherwise. The caller has checked
-// followerProgress.
+// sendProbe sends an empty append, which the follower acknowledges if it has the given committed
+// entry and rejects otherwise. The caller has checked that this replica leads and that the
+// follower has responded recently.
 func (c *Core) sendProbe(to ReplicaID, index Index, term Term) {
 	c.out = append(c.out, &pb.Message{
 		Type: pb.MsgApp.Enum(), From: new(uint64(c.self)), To: new(uint64(to)), Term: new(uint64(c.hard.Term)),

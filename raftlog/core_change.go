@@ -19,7 +19,8 @@ type ChangeEvent struct {
 	Err error
 }
 
-// changeTracker tracks a leader's configuration change from its proposal until it is safe.
+// changeTracker tracks a leader's configuration change from its proposal until a quorum durably
+// knows that it is committed.
 //
 // If a change is proposed while another is unapplied, raft silently replaces it with an empty
 // entry. So only one is proposed at a time, and its entry is checked.
@@ -157,7 +158,8 @@ func (c *Core) confPending() bool {
 	return c.isLeader() && (c.termStart == 0 || c.applied < c.termStart || c.changes.pending(c))
 }
 
-// settle completes the changes that are safe, and fails all if leadership was lost.
+// settle completes the changes that a quorum durably knows to be committed, and fails all if
+// leadership was lost.
 func (k *changeTracker) settle(c *Core) {
 	switch {
 	case c.failed != nil:

@@ -62,7 +62,9 @@ type unjournaledCommit struct {
 
 func (u unjournaledCommit) contains(i Index) bool { return u.after.index < i && i <= u.last }
 
-// contradictsUnjournaled reports whether m is an append from such a deposed leader.
+// contradictsUnjournaled reports whether m is an append from a deposed leader that only appears
+// to be current. Such a leader lacks entries that, at startup, only the state machine knew to be
+// committed.
 func (c *Core) contradictsUnjournaled(m *pb.Message) bool {
 	i := c.durableCommit()
 	return c.unjournaled.contains(i) && m.GetType() == pb.MsgApp && Term(m.GetTerm()) >= c.hard.Term &&
@@ -90,7 +92,8 @@ func (c *Core) checkHistory(m *pb.Message) *storage.HistoryError {
 	return nil
 }
 
-// appendCompatible reports whether the log that m was taken from can hold committed.
+// appendCompatible reports whether the log that m was taken from can hold the given committed
+// entry.
 func appendCompatible(m *pb.Message, committed entryID) bool {
 	// Only the entry closest to committed matters, since terms never decrease.
 	remote := entryID{Index(m.GetIndex()), Term(m.GetLogTerm())}

@@ -42,9 +42,9 @@ func checkSize(data []byte) error {
 type proposalTracker struct {
 	entries  []*pb.Entry  // accepted, to be stepped together by flush
 	ids      []ProposalID // of entries; includes emptyEntry and changeEntry
-	unplaced []ProposalID // in raft's log, index not yet seen
-	base     Index        // end of the log before the first of unplaced
-	term     Term         // of unplaced
+	unplaced []ProposalID // IDs of entries in raft's log whose index is not yet known
+	base     Index        // end of the log before the first of those entries
+	term     Term         // term of those entries
 	placed   []placement  // by index
 
 	// uncommitted is the size of the unapplied proposals of the current leadership. It lets
@@ -173,8 +173,8 @@ func (p *proposalTracker) whyDropped(c *Core) error {
 	}
 }
 
-// place matches unplaced proposals to the entries of a Ready. Those without a match were
-// truncated by another leader before they were written.
+// place finds the index of each newly appended proposal among the entries of a Ready. Those
+// without a match were truncated by another leader before they were written.
 func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 	for _, e := range entries {
 		if len(p.unplaced) == 0 {

@@ -53,9 +53,9 @@ func (r *readRounds) waiting(c *Core) bool {
 	return len(r.events) > 0 || !r.active && len(r.queued) > 0 && r.canStart(c)
 }
 
-// canStart reports whether a round can start. A follower needs a leader. A leader must have
-// committed in its term, or its commit index may be stale; raft skips that check if there is
-// only one voter.
+// canStart reports whether a ReadIndex round can start. A follower needs a leader. A leader must
+// have committed in its term, or its commit index may be stale; raft skips that check if there
+// is only one voter.
 func (r *readRounds) canStart(c *Core) bool {
 	if c.isLeader() {
 		return c.leaderActive()
@@ -63,7 +63,7 @@ func (r *readRounds) canStart(c *Core) bool {
 	return c.soft.Lead != raft.None
 }
 
-// start begins a round if reads are waiting and none is in progress.
+// start begins a ReadIndex round if reads are waiting and none is in progress.
 func (r *readRounds) start(c *Core) {
 	if c.failed != nil || r.active || len(r.queued) == 0 || !r.canStart(c) {
 		return
@@ -119,7 +119,7 @@ func (r *readRounds) complete(list []waitingRead, try uint64, index Index) []wai
 	return kept
 }
 
-// settle requeues the reads of the current round if the leader or term has changed.
+// settle requeues the reads of the current ReadIndex round if the leader or term has changed.
 func (r *readRounds) settle(c *Core) {
 	if r.active && (r.leader != ReplicaID(c.soft.Lead) || r.term != c.hard.Term) {
 		r.active = false
@@ -128,9 +128,9 @@ func (r *readRounds) settle(c *Core) {
 	}
 }
 
-// tick retries the round and expires old reads. A leader does not retry: every heartbeat
-// already carries its request, and raft would retain each attempt. The exception is a leader
-// that has become the only voter, since no heartbeat response will end its round.
+// tick retries the ReadIndex round and expires old reads. A leader does not retry: every
+// heartbeat already carries its request, and raft would retain each attempt. The exception is a
+// leader that has become the only voter, since no heartbeat response will end its round.
 func (r *readRounds) tick(c *Core) {
 	soleVoter := len(c.conf.Voters) == 1 && len(c.conf.VotersOutgoing) == 0
 	if r.active && (!c.isLeader() || soleVoter) && c.ticks-r.sentAt >= readRetryTicks {

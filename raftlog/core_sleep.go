@@ -65,7 +65,8 @@ func (c *Core) quorum(ok func(ReplicaID) bool) bool {
 	return majority(c.conf.Voters) && (!isJoint(c.conf) || majority(c.conf.VotersOutgoing))
 }
 
-// heardWhileAsleep records that the node of r was last heard ago ticks ago.
+// heardWhileAsleep records a contact with the node of r that happened the given number of ticks
+// ago, while the group was idle and not ticked.
 func (c *Core) heardWhileAsleep(r ReplicaID, ago int) {
 	if !c.isLeader() {
 		c.leaderHeard = max(c.leaderHeard, c.ticks-ago)
@@ -126,7 +127,8 @@ func successionRank(group GroupID, voters []ReplicaID, leader, self ReplicaID) i
 // from its leader cancels them. A leader sends fewer heartbeats. Raft is given the
 // deferred ticks before any of them could matter, so timeouts keep their length.
 
-// crowdedGroups is the number of awake groups above which a host lets them coast.
+// crowdedGroups is the number of ticking groups above which a host saves CPU by letting healthy
+// ones defer ticks and send fewer heartbeats.
 const crowdedGroups = 64
 
 // mayCoast reports whether g may defer its tick and send fewer heartbeats.
@@ -135,7 +137,8 @@ func (l *loop) mayCoast(g *Group) bool {
 		len(g.loop.transfers) == 0 && len(g.loop.lagging) == 0 && g.loop.core.mayCoast()
 }
 
-// coastTicks returns the heartbeat interval of a coasting leader.
+// coastTicks returns the heartbeat interval of a leader that sends fewer heartbeats because its
+// host has many active groups.
 func (o *CoreOptions) coastTicks() int {
 	return max(o.HeartbeatTicks, min(o.ElectionTicks/2, 2*o.HeartbeatTicks+1))
 }
@@ -153,8 +156,8 @@ func (c *Core) silence() (shortest, longest int) {
 	return shortest, longest
 }
 
-// mayCoast reports whether the replica is in contact with its group and has nothing in
-// progress that needs raft's timers.
+// mayCoast reports whether the replica may defer its ticks: it is in contact with its group and
+// has nothing in progress that needs raft's timers.
 func (c *Core) mayCoast() bool {
 	_, longest := c.silence()
 	if c.failed != nil || c.removed || c.disk != DiskGood || c.soft.Lead == raft.None || c.reading() ||
@@ -171,8 +174,9 @@ func (c *Core) mayCoast() bool {
 		len(c.contacts.peers) == followers && !woken
 }
 
-// coast replaces Tick, or tickPaused if paused is true, while mayCoast is true. If beat
-// is true, a leader sends heartbeats.
+// coast advances time by one tick but defers passing the tick to raft. It may be used only while
+// mayCoast is true. If paused is true, the tick does not count towards the election timer. If
+// beat is true, a leader sends heartbeats.
 func (c *Core) coast(beat, paused bool) {
 	c.ticks++
 	if !paused {
@@ -185,8 +189,8 @@ func (c *Core) coast(beat, paused bool) {
 	c.afterTick()
 }
 
-// replayDeferredTicks gives raft the deferred ticks once the silence is about to reach
-// an election timeout. Earlier, they would only cause a burst of heartbeats.
+// replayDeferredTicks gives raft the deferred ticks once the time without contact is about to
+// reach an election timeout. Earlier, they would only cause a burst of heartbeats.
 func (c *Core) replayDeferredTicks() {
 	if c.deferredTicks <= 0 {
 		return

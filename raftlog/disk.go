@@ -107,7 +107,7 @@ func (l *loop) updateStall() {
 	}
 }
 
-// noteRoundDone is called when a journal round completes.
+// noteRoundDone is called when a journal write and its sync complete.
 func (l *loop) noteRoundDone() {
 	l.journal.writingTicks = 0
 	l.updateStall()

@@ -43,8 +43,8 @@ func (l *loop) campaignFirst(g *Group) {
 	l.touch(g)
 }
 
-// voteGraceFactor is how many ticks a replica waits for the votes of others for each
-// tick by which its own was late. A vote can wait for two journal rounds.
+// voteGraceFactor is how many ticks a replica waits for the votes of others for each tick by
+// which the sync of its own vote was late. A vote can wait for two journal syncs.
 const voteGraceFactor = 3
 
 // voteDelay extends the election timeout when votes are slow to sync. An election
@@ -83,7 +83,7 @@ type contact struct {
 	heard    int
 	caughtUp int   // tick, or -1 if it has not caught up yet
 	match    Index // highest index that it acknowledged in this term
-	indirect bool  // it has not responded since the leader woke
+	indirect bool  // it has not responded since the leader resumed heartbeats after being idle
 }
 
 func (k *contacts) reset() { k.peers = k.peers[:0] }

@@ -23,7 +23,7 @@ type commitPace struct {
 	appended  time.Time     // when entries were last sent
 	committed time.Time     // of the first empty append since then; zero if there was none
 	window    time.Duration // from appended to committed
-	streaming bool          // the last entries followed the previous commit within the window
+	streaming bool          // the last entries followed the previous commit within window, so the next may too
 }
 
 func (p *commitPace) append(now time.Time) {
@@ -33,7 +33,8 @@ func (p *commitPace) append(now time.Time) {
 	p.appended, p.committed = now, time.Time{}
 }
 
-// commit notes an empty append, and returns until when it should wait.
+// commit records an empty append that announces a commit. It returns whether to delay that
+// append, and until when.
 func (p *commitPace) commit(now time.Time) (until time.Time, wait bool) {
 	if p.committed.IsZero() {
 		p.committed, p.window = now, min(now.Sub(p.appended), maxCommitDelay)
@@ -42,7 +43,7 @@ func (p *commitPace) commit(now time.Time) (until time.Time, wait bool) {
 	return until, p.streaming && now.Before(until)
 }
 
-// groupCommits is the state of commitDelay for one group.
+// groupCommits holds one group's delayed commit announcements, which are empty appends.
 type groupCommits struct {
 	pace    commitPace
 	delayed []delayedCommit // at most one per follower

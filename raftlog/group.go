@@ -111,7 +111,7 @@ func (g *Group) ProposeSynced(data []byte, synced func(), done func(Proposal)) {
 	g.submit(&proposal{group: g, data: data, synced: synced, done: done})
 }
 
-// roundDone is called when the journal round that holds the entry has ended.
+// roundDone is called when the journal write that holds the entry has been synced or has failed.
 func (p *proposal) roundDone(err error) {
 	if err == nil {
 		p.group.host.loop.callOne(dueCall{p.group, p.synced})
@@ -330,9 +330,9 @@ func (g *Group) awaitEnd(ctx context.Context, done <-chan error) error {
 	return ended
 }
 
-// State returns a consistent snapshot of the replica without its tail: the log position, the
-// configuration as of Log.LastIndex, and the hard state, which may not be durable yet. It fails
-// with ErrRetry if the group is closed or ctx ends.
+// State returns a consistent snapshot of the replica without its unapplied entries: the log
+// position, the configuration as of Log.LastIndex, and the hard state, which may not be durable
+// yet. It fails with ErrRetry if the group is closed or ctx ends.
 func (g *Group) State(ctx context.Context) (storage.ReplicaState, error) {
 	answer := make(chan storage.ReplicaState, 1)
 	err := g.host.inLoop(ctx, func(done chan<- error) {
@@ -400,9 +400,9 @@ func (l *loop) completeFlushes(g *Group) {
 	})
 }
 
-// CutJournal requests a journal rotation and a checkpoint even though the current generation is
-// not full, and returns at once. Trimmed log files are deleted after two checkpoints, which an
-// idle node would not otherwise write. Each checkpoint syncs all logs written since the last
+// CutJournal requests a journal rotation and a checkpoint even though the current journal file
+// is not full, and returns at once. Trimmed log files are deleted after two checkpoints, which
+// an idle node would not otherwise write. Each checkpoint syncs all logs written since the last
 // one, so calls should be minutes apart.
 func (h *Host) CutJournal() {
 	h.mailbox.post(func(in *inbox) {

@@ -60,7 +60,8 @@ func (l *loop) step(m inboundMessage) {
 	}
 }
 
-// historyNotice handles the notices of this file for an open group.
+// historyNotice handles, for an open group, the notices by which replicas detect conflicting
+// committed entries.
 func (l *loop) historyNotice(n inboundNotice) {
 	g := n.group
 	core := g.loop.core
@@ -95,7 +96,8 @@ func (l *loop) halt(g *Group, peer NodeID, leader ReplicaID, cause *storage.Hist
 		return
 	}
 	cause.Peer = peer
-	// Blocking the loop is harmless now, and the mark must precede the report.
+	// Blocking the loop is harmless now, and the directory must be marked as halted before the
+	// leader is notified.
 	if err := l.h.cfg.Store.Halt(cause); err != nil {
 		l.h.cfg.Logger.Error("cannot mark the data directory as halted; do not restart the node with it", zap.Error(err))
 	}

@@ -117,10 +117,10 @@ func (h *Host) RepairLog(group GroupID, replica ReplicaID, f func(*storage.Log) 
 	return errors.Join(err, log.Close())
 }
 
-// Replicas returns the durable state of all replicas on this node, whether open, dormant or
-// detached, sorted by ID and without tails. A creation or a call to SetAside shows once it is
-// durable. Replicas waits for the host's loop but not for the disk, so OnStatus must not call
-// it. It returns nil after the host is closed.
+// Replicas returns the durable state of all replicas on this node, whether open, closed or
+// detached, sorted by ID and without their Tail entries. A creation or a call to SetAside shows
+// once it is durable. Replicas waits for the host's loop but not for the disk, so OnStatus must
+// not call it. It returns nil after the host is closed.
 func (h *Host) Replicas() []storage.ReplicaState {
 	answer := make(chan []storage.ReplicaState, 1)
 	if err := h.call(context.Background(), func() { answer <- h.loop.replicas() }); err != nil {
@@ -145,7 +145,7 @@ func (l *loop) replicas() []storage.ReplicaState {
 	return states
 }
 
-// claimed is the result of a claim.
+// claimed is the result of reserving a replica for opening.
 type claimed struct {
 	st  storage.ReplicaState
 	err error
@@ -169,7 +169,8 @@ func (h *Host) claim(o *GroupOptions) (storage.ReplicaState, error) {
 	return got.st, got.err
 }
 
-// claim calls settle once, now or when the replica is durable.
+// claim reserves a replica for opening, and creates it if necessary. It calls settle once with
+// the replica's state or an error: now, or when the new replica is durable.
 func (l *loop) claim(o *GroupOptions, settle func(storage.ReplicaState, error)) {
 	refuse := func(err error) { settle(storage.ReplicaState{}, err) }
 	st, known := l.dormant[o.Replica]

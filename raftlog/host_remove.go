@@ -66,7 +66,7 @@ func (h *Host) Retire() {
 }
 
 // park removes a group from the loop and returns it. It returns nil if the replica is neither
-// open nor already parked.
+// open nor still closing.
 func (l *loop) park(r ReplicaID) *Group {
 	g := l.h.group(r)
 	if g == nil {
@@ -173,7 +173,7 @@ func (u *leaving) end(err error) {
 	}
 }
 
-// left makes a replica dormant after its frames have become durable.
+// left records a replica as closed after its frames have become durable.
 func (l *loop) left(r ReplicaID, permanent bool) {
 	st := l.dormant[r]
 	if g := l.parked[r]; g != nil {

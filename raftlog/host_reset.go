@@ -100,13 +100,14 @@ func heldError(r ReplicaID, b *Begin) error {
 	return Refused(fmt.Errorf("%w: %v at %d", ErrResetHeld, r, b.Index))
 }
 
-// reset writes the frames of a reset of a dormant replica; done is called once,
-// now or when they are durable.
+// reset writes the journal frames that restart a closed replica's log at a snapshot. It calls
+// done once, now or when they are durable.
 func (l *loop) reset(r ReplicaID, b *Begin, term Term, done func(error)) {
 	l.replaceLog(r, b, term, false, done)
 }
 
-// replaceLog implements reset and, if lost is true, RestoreLog.
+// replaceLog writes the journal frames that replace a closed replica's log with a snapshot or,
+// if lost is true, with a copy of another replica's log.
 func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func(error)) {
 	st, known := l.dormant[r]
 	switch {
@@ -152,9 +153,9 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 	})
 }
 
-// resetFrames returns the state after a reset, and the frames to write in one round: first the
-// sender's term, then the reset. If held is true, they only raise the term and mark the entry
-// committed.
+// resetFrames returns the state after a reset, and the frames to write atomically: first the
+// sender's term, then the reset. If the log already has the snapshot's last entry (held), they
+// only raise the term and mark the entry committed.
 func resetFrames(st storage.ReplicaState, b *Begin, term Term, held bool) (storage.ReplicaState, []storage.Frame) {
 	var frames []storage.Frame
 	hard := st.Hard

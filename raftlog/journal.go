@@ -6,20 +6,20 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// journalQueue batches frames into rounds. The writer has at most one round, and frames that
-// arrive meanwhile form the next.
+// journalQueue batches frames into rounds, each one write and one sync of the journal. The
+// writer has at most one round, and frames that arrive meanwhile form the next.
 type journalQueue struct {
 	rounds       chan *round // to the writer
 	writing      bool        // the writer has a round
 	writingTicks int         // ticks since the writer got it
 	filling      *round
-	number       uint64 // of filling, from 1
+	number       uint64 // number of the round being filled, from 1
 	spare        *round
 
-	// A rotation is due when CutJournal requested one (cut) or the generation is full, but
-	// never while a checkpoint is in progress. A full generation must also have grown by as
-	// much as the last rotation carried over, because the tail of a group that has stopped
-	// applying can alone exceed the generation size.
+	// A rotation to a new journal file is due when CutJournal requested one (cut) or the file is
+	// full, but never while a checkpoint is in progress. A full file must also have grown by as
+	// much as the last rotation carried over, because the unapplied entries of a group that has
+	// stopped applying can alone exceed the file size.
 	full          bool
 	cut           bool
 	checkpointing bool
@@ -32,7 +32,8 @@ type journalQueue struct {
 	unproven  bool
 }
 
-// markAfterTicks is the number of idle ticks before that extra round is written.
+// markAfterTicks is the number of idle ticks after which the journal gets one more write, which
+// proves to crash recovery that the previous write was synced.
 const markAfterTicks = 4
 
 // round is one write and one sync of the journal.
@@ -43,7 +44,7 @@ type round struct {
 	bytes   int64         // of entries
 	urgent  bool          // a message or a caller waits for it
 
-	// For a rotation: the states that begin the new generation.
+	// If rotate is set, the round starts a new journal file with the given replica states.
 	rotate     bool
 	states     []storage.ReplicaState
 	generation uint64
@@ -53,7 +54,7 @@ type round struct {
 	took time.Duration
 }
 
-// ack describes the Appends of one group in a round.
+// ack describes the Appends of one group in one journal write.
 type ack struct {
 	group *Group
 	seq   Seq
@@ -106,8 +107,8 @@ func (l *loop) afterAll(f func(error)) {
 	q.filling.waiters = append(q.filling.waiters, f)
 }
 
-// startRound passes the next round to the writer, if the writer is idle and the round needs a
-// sync.
+// startRound passes the next batch of frames to the journal writer, if the writer is idle and
+// the batch needs a sync.
 func (l *loop) startRound() {
 	q := &l.journal
 	r := q.filling
@@ -131,7 +132,7 @@ func (l *loop) startRound() {
 	q.rounds <- r
 }
 
-// Approximate journal space of a frame header and of the smallest round, in bytes.
+// Approximate journal space of a frame header and of the smallest journal write, in bytes.
 const (
 	frameOverhead = 64
 	roundAtLeast  = 4 << 10
@@ -154,7 +155,7 @@ func (r *round) size() int64 {
 	return max(size, roundAtLeast)
 }
 
-// carrySize estimates the bytes that a rotation writes for states.
+// carrySize estimates the bytes that the replica states take at the start of a new journal file.
 func carrySize(states []storage.ReplicaState) int64 {
 	size := int64(0)
 	for i := range states {
@@ -235,7 +236,7 @@ func (h *Host) write(rounds <-chan *round) {
 // syncEndEvery is how often a busy journal syncs the record of its end.
 const syncEndEvery = time.Second
 
-// roundDone processes a finished round and notifies its waiters.
+// roundDone processes a finished journal write and notifies its waiters.
 func (l *loop) roundDone(r *round) {
 	q := &l.journal
 	q.writing = false
@@ -288,7 +289,8 @@ func (l *loop) durable(a ack, frames []storage.Frame) {
 	}
 }
 
-// freeze saves the durable state of a failed core, which applyFrame then keeps current.
+// freeze saves the durable state of a failed core, so that frames still being written can be
+// applied to it.
 func (g *groupLoop) freeze() {
 	if g.frozen == nil {
 		st := g.core.State()
@@ -316,8 +318,8 @@ func (l *loop) countRound(r *round) {
 	s.observeSync(r.took)
 }
 
-// applyFrame applies a durable frame to a frozen state. Applying frames again, in order, has no
-// effect.
+// applyFrame applies a durable frame to the saved state of a failed replica. Applying frames
+// again, in order, has no effect.
 func applyFrame(st *storage.ReplicaState, f *storage.Frame) {
 	if f.Replica != st.Replica || f.Kind != storage.FrameAppend {
 		return

@@ -10,17 +10,17 @@ import (
 
 // link tracks whether this host and one other can hear each other. It does no I/O.
 //
-// Each side picks a session id and echoes the other's. The link is up while the
-// remote echoes the local id. Within a session, records arrive once and in order.
-// Nothing is retransmitted: a gap ends the session, as does silence or a restart.
-// The side that notices picks a new id, which ends the session on the other side too.
+// Each side picks a session id and echoes the other's. The link is up while the remote echoes
+// the local id. Within a session, sleep and wake records arrive once and in order. Nothing is
+// retransmitted: a gap ends the session, as does silence or a restart. The side that notices
+// picks a new id, which ends the session on the other side too.
 type link struct {
 	node          NodeID
 	newID         func() uint64 // never returns 0 or an earlier id
 	local, remote uint64        // session ids; remote is 0 while the node is silent
 	process       uint64        // of the remote
 	heard         int           // tick of the last valid ping
-	busy, full    bool          // as of that ping
+	busy, full    bool          // its loop is late, its disk is full; as of that ping
 	timeout       time.Duration // election timeout of the remote; 0 if unknown
 	session       *session      // nil while the link is down
 	sleepers      int           // sleeping replicas that depend on this link
@@ -29,7 +29,7 @@ type link struct {
 // session is one period in which a link is up.
 type session struct {
 	heard          atomic.Int64 // link.heard, for Group.Status
-	sent, received uint64       // records
+	sent, received uint64       // numbers of sleep and wake records
 	unsent         []sleepRecord
 }
 
@@ -132,7 +132,8 @@ const (
 	pingReceiverMask  = 1<<24 - 1
 )
 
-// ping shows that a host is alive and carries its sleep and wake records.
+// ping shows that a host is alive and carries its sleep and wake records, which announce that an
+// idle group stops or resumes heartbeats.
 type ping struct {
 	busy     bool          // the sender's loop is late
 	full     bool          // the sender's disk has no space for appends
@@ -160,7 +161,7 @@ type sleepRecord struct {
 	kind     sleepKind
 	group    GroupID
 	from, to ReplicaID
-	periodID uint64 // see sleepPeriod.id
+	periodID uint64 // identifies one sleep, so that a late wake record cannot end a later one
 	term     Term
 	index    Index // the leader's last entry, which is committed
 }

@@ -12,9 +12,9 @@ import (
 
 // loop drives the cores of all groups of a host. Each turn dispatches the inbox, collects the
 // effects of each dirty group, and sends the batched frames to each peer. If the journal is
-// idle, the turn also starts a round, so work that arrives during a sync shares the next one
-// without any timer. A turn never waits for the disk, except to replay the log for a newly
-// opened state machine that is behind it.
+// idle, the turn also starts a write and sync, so work that arrives during a sync shares the
+// next one without any timer. A turn never waits for the disk, except to replay the log for a
+// newly opened state machine that is behind it.
 type loop struct {
 	h       *Host
 	ticker  clock.Ticker
@@ -47,7 +47,7 @@ type loop struct {
 	byID        map[GroupID]*Group // open
 	links       links
 	awake       []*Group // ticked; each tick drops those that have closed or fallen asleep
-	reviews     []*Group // affected by a link change, in order of reviewAt
+	reviews     []*Group // to re-evaluate because a node connected or disconnected, earliest first
 	lastSleepID uint64   // ID of the last sleepPeriod
 }
 
@@ -77,11 +77,12 @@ type groupLoop struct {
 	flushes      []flush
 	changes      map[ProposalID]*changeCall
 	leading      bool
-	nextChecksum int         // earliest tick for another noticeChecksum
-	lagging      []*follower // see catchUp
+	nextChecksum int         // earliest tick for sending the leader another entry checksum
+	lagging      []*follower // followers that need entries no longer in memory
 	resends      []resend    // one per follower
 
-	// The position of this group's last frame and its ack, valid only in the given round.
+	// The position of this group's last frame and its ack, valid only in the given journal write
+	// (round).
 	round      uint64
 	frame, ack int
 }
@@ -227,7 +228,7 @@ func (l *loop) turn() {
 }
 
 // dispatch dispatches the contents of an inbox. It clears each item first, so that it can resume
-// after a panic. Only a failed round may be completed twice.
+// after a panic. Only a failed journal write may be completed twice.
 func (l *loop) dispatch(in *inbox) {
 	if in.round != nil {
 		l.roundDone(in.round)

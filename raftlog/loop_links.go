@@ -16,11 +16,11 @@ type links struct {
 	enabled bool // Config.Sleep has returned true
 	process uint64
 	all     []*link
-	anyBusy bool // as of this tick
-	anyFull bool // as of this tick
+	anyBusy bool // some peer's loop is late, as of this tick
+	anyFull bool // some peer's disk is full, as of this tick
 
 	beat         clock.Timer  // runs while beatInterval is not 0
-	beatInterval atomic.Int64 // see adaptBeat
+	beatInterval atomic.Int64 // of extra heartbeats for peers with shorter timeouts, or 0
 
 	late      clock.Timer // fires if the loop misses a round of pings
 	lastRound atomic.Pointer[[]addressedPing]
@@ -124,7 +124,7 @@ func (l *loop) beat() {
 	l.links.beat.Reset(interval)
 }
 
-// sendPings sends waiting records, and pings every node if a round is due.
+// sendPings sends waiting sleep and wake records, and pings every node if a round is due.
 func (l *loop) sendPings(due bool) {
 	ks := &l.links
 	for _, k := range ks.all {
@@ -152,7 +152,7 @@ func (l *loop) ping(k *link) {
 	}
 }
 
-// nextPing is link.nextPing with the state of this host.
+// nextPing returns the next ping for k, with this host's disk state and election timeout.
 func (l *loop) nextPing(k *link, limit int) ping {
 	p := k.nextPing(l.links.process, limit)
 	p.full = l.h.refusesAppends()
@@ -243,8 +243,8 @@ func (l *loop) reachesQuorum(g *Group) bool {
 	return g.loop.core.quorum(func(r ReplicaID) bool { return l.links.find(g.node(r)).up() })
 }
 
-// waitsForBusyNode reports whether g's election timer should pause because a node
-// that it expects to hear from is alive but late.
+// waitsForBusyNode reports whether g's election timer should pause because a node that it
+// expects to hear from is alive but reports that its event loop is late.
 func (l *loop) waitsForBusyNode(g *Group) bool {
 	if !l.links.anyBusy {
 		return false

@@ -102,8 +102,8 @@ func (m *mailbox) wake() {
 	}
 }
 
-// take swaps the current inbox with spare, which must be empty. Callbacks that were added since
-// takeDue stay for the next turn.
+// take swaps the current inbox with spare, which must be empty. OnTurn callbacks that were added
+// since the loop last took them stay for the next turn.
 func (m *mailbox) take(spare *inbox) *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -82,7 +82,7 @@ func ResetFrames(st storage.ReplicaState, begin Begin, sender Term) ([]storage.F
 	return frames, nil
 }
 
-// durableTerm returns the term of entry i, if it is the log's last entry or in the tail.
+// durableTerm returns the term of entry i, if it is the log's last entry or in st.Tail.
 func durableTerm(st *storage.ReplicaState, i Index) (Term, bool) {
 	end := st.Log.LastIndex
 	switch {
@@ -107,8 +107,9 @@ func CheckRestore(st storage.ReplicaState, begin Begin) error {
 	return err
 }
 
-// restoreFrames is resetFrames for a lost log. It always installs the copy, because the entries
-// before the tail are gone, and keeps the part of the tail that follows it.
+// restoreFrames returns the state and the journal frames that replace a lost log with a copy. It
+// always installs the copy, because the applied entries are gone, and keeps the journal's
+// entries that follow it.
 func restoreFrames(st storage.ReplicaState, b *Begin, term Term) (storage.ReplicaState, []storage.Frame) {
 	var rest []storage.Entry
 	if have, ok := durableTerm(&st, b.Index); ok && have == b.Term {

@@ -7,8 +7,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// groupSleep is the loop's sleep state for one group. The package documentation
-// describes the protocol.
+// groupSleep is the loop's sleep state for one group. An idle group sleeps: it is not ticked and
+// sends no heartbeats. The package documentation describes the protocol.
 type groupSleep struct {
 	period *sleepPeriod // nil while awake
 	listed bool         // in loop.awake
@@ -19,7 +19,7 @@ type groupSleep struct {
 	lostTerm Term // term whose leader was lost; cleared at reviewAt
 }
 
-// sleepPeriod is one period of sleep of a replica. It is immutable.
+// sleepPeriod is one period in which an idle replica is not ticked. It is immutable.
 type sleepPeriod struct {
 	id       uint64 // chosen by the leader, so that a late wake record cannot end a later sleep
 	began    int    // the last tick that the core counted
@@ -33,7 +33,8 @@ type partner struct {
 	session *session // in which the sleep began; nil if the link was down
 }
 
-// connected reports whether the partner is asleep or its wake record will arrive.
+// connected reports whether the connection in which the sleep began is still up, so that the
+// other replica is asleep or its wake record will arrive.
 func (p partner) connected() bool { return p.session != nil && p.session == p.link.session }
 
 func (p partner) send(r sleepRecord) {
@@ -43,8 +44,9 @@ func (p partner) send(r sleepRecord) {
 	}
 }
 
-// trySleep is called on each tick of an awake group. If the replica is a leader that
-// has been idle for half an election timeout, it puts the group to sleep.
+// trySleep is called on each tick of an awake group. If the replica is a leader that has been
+// idle for half an election timeout, it puts the group to sleep, which stops its ticks and
+// heartbeats.
 func (l *loop) trySleep(g *Group) bool {
 	s, core := &g.loop.sleep, g.loop.core
 	if s.quiet++; s.last != core.last {
@@ -86,7 +88,7 @@ func (l *loop) sleep(g *Group, n *sleepPeriod) {
 	l.h.stats.groupsAsleep.Add(1)
 }
 
-// wake resumes ticking g if it is asleep, and notifies its partners.
+// wake resumes ticking g if it is asleep, and notifies its leader or followers.
 func (l *loop) wake(g *Group) {
 	s, core := &g.loop.sleep, g.loop.core
 	n := s.period
@@ -157,8 +159,8 @@ func (l *loop) processIfDirty(g *Group) {
 	}
 }
 
-// age advances a status published during the sleep to tick now. A ping from a partner's node
-// counts as contact with the partner.
+// age advances a status published during the sleep to tick now. A ping from the node of the
+// leader or of a follower counts as contact with that replica.
 func (n *sleepPeriod) age(s *Status, now int) {
 	slept := now - n.began
 	older := func(since int) int {
@@ -184,12 +186,13 @@ func (n *sleepPeriod) age(s *Status, now int) {
 	}
 }
 
-// reviewsPerTick limits how many leaders, and how many other replicas, react to link
-// changes in one tick. Thousands of simultaneous elections would time each other out.
-// A group that is used in the meantime wakes at once.
+// reviewsPerTick limits how many leaders, and how many other replicas, react to lost or restored
+// connections in one tick. Thousands of simultaneous elections would time each other out. A
+// group that is used in the meantime wakes at once.
 const reviewsPerTick = 256
 
-// linkChanged schedules a review of each group that the events affect.
+// linkChanged schedules the re-evaluation of each group that a lost or restored connection
+// affects.
 func (l *loop) linkChanged(k *link, events linkEvents) {
 	for _, g := range l.groups {
 		n := g.loop.sleep.period
@@ -219,7 +222,7 @@ func (l *loop) nodeLost(g *Group, node NodeID) {
 		core.dropLeader()
 		l.mark(g)
 		g.loop.sleep.lostTerm = core.hard.Term
-		// The first voter waits until the others have noticed the loss too.
+		// The voter that campaigns first waits until the others have noticed the loss too.
 		rank := successionRank(g.id, core.conf.Voters, leader, g.replica)
 		l.scheduleReview(g, cfg.HeartbeatTicks+rank*(cfg.ElectionTicks/2))
 	}
@@ -234,8 +237,9 @@ func (l *loop) scheduleReview(g *Group, ticks int) {
 	s.reviewAt = min(s.reviewAt, at)
 }
 
-// runReviews re-evaluates the groups affected by link changes. Those that need nothing count
-// against the limit too, so that second-ranked voters do not campaign before first-ranked ones.
+// runReviews re-evaluates the groups affected by lost or restored connections. Those that need
+// nothing count against the limit per tick too, so that voters still campaign in their agreed
+// order.
 func (l *loop) runReviews() {
 	var leaders, others int
 	l.reviews = slices.DeleteFunc(l.reviews, func(g *Group) bool {

@@ -54,7 +54,7 @@ type Stats struct {
 	MessagesDropped  uint64 // appends dropped because of a memory or disk limit
 
 	Groups           int   // gauge: open and not failed
-	GroupsAsleep     int   // gauge: part of Groups
+	GroupsAsleep     int   // gauge: the part of Groups that is idle and sends no heartbeats
 	GroupsFailed     int   // gauge
 	UncommittedBytes int64 // gauge: bytes of pending proposals
 	UnwrittenBytes   int64 // gauge: bytes of entries waiting for the journal

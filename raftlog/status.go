@@ -96,7 +96,7 @@ type Status struct {
 
 	Progress []Progress // leader only: all replicas of Conf, including the leader, sorted by ID
 
-	unsettled int // number of unsettled voters
+	unsettled int // number of voters that may not durably know that Conf is committed
 }
 
 // Progress is a leader's view of one replica.

@@ -24,8 +24,8 @@ type OlderLog interface {
 // tail holds the newest durable entries of a replica in memory, and implements raft.Storage.
 // Raft itself keeps the entries that are not durable yet.
 //
-// The entries are contiguous, end at the last durable index, and include all entries after
-// floor. The term of the last index is always known.
+// The entries are contiguous, end at the last durable index, and include all unapplied entries.
+// The term of the last index is always known.
 type tail struct {
 	start     Index // the log holds the entries after this index
 	startTerm Term
@@ -37,7 +37,7 @@ type tail struct {
 	below    int   // bytes of the entries at or below floor
 	keep     int   // limit on below
 	pinned   int   // further bytes that may stay while a catch-up read runs
-	aged     Index // floor at the last call of expire
+	aged     Index // last applied index at the previous call of expire
 
 	// If deferred is set, evicted entries are reported to raft as unavailable, and catchUp
 	// reads them outside the loop.
@@ -69,7 +69,8 @@ func (t *tail) append(entries []*pb.Entry) {
 	t.entries = append(t.entries, entries...)
 }
 
-// applied advances floor to index, and evicts the entries that exceed the limit.
+// applied records that the entries up to index are applied, and evicts the entries that exceed
+// the limit.
 func (t *tail) applied(index Index) {
 	for ; t.floor < index; t.floor++ {
 		if i := t.floor + 1; i > t.prev {
@@ -207,9 +208,9 @@ func (t *tail) Term(i uint64) (uint64, error) {
 	}
 }
 
-// failed records that entry i could not be read, unless it has been trimmed. The tail normally
-// learns of a trim at the next apply, but that may never come if the leader needs this follower
-// to commit. So failed refreshes the start of the log itself.
+// failed records that entry i could not be read, unless it has been trimmed. The in-memory log
+// normally learns of a trim at the next apply, but that may never come if the leader needs this
+// follower to commit. So failed refreshes the start of the log itself.
 func (t *tail) failed(i Index, cause error) {
 	pos := t.older.Position()
 	t.trimmed(pos.StartIndex, pos.StartTerm)
@@ -251,8 +252,8 @@ func (e *OlderReadError) Error() string {
 
 func (e *OlderReadError) Unwrap() error { return e.Cause }
 
-// maxPreloadBytes bounds preload. It equals the default size at which the
-// metadata log is trimmed.
+// maxPreloadBytes bounds the entries that are read into memory to be applied again at startup.
+// It equals the default size at which the metadata log is trimmed.
 const maxPreloadBytes = 64 << 20
 
 // preload reads the log entries that the state machine must apply again, because
