@@ -143,7 +143,7 @@ type adoption struct {
 	rel      string // path relative to the data directory
 	stem     string // name in quarantine, without the number
 	misnamed bool   // the directory must be renamed
-	marked   bool   // an earlier call completed
+	marked   bool   // an earlier call wrote the INCARNATION file
 	entry    QuarantineEntry
 	done     Adopted
 }
@@ -260,7 +260,8 @@ func (a *adoption) path(more ...string) string {
 	return a.FS.PathJoin(append([]string{a.Dir, a.rel}, more...)...)
 }
 
-// readMarker rejects a directory that has a marker, unless Adopt wrote the same one.
+// readMarker rejects a directory that has a marker (INCARNATION file), unless Adopt wrote the
+// same one.
 func (a *adoption) readMarker() error {
 	const allowed = "a directory without a marker"
 	text, err := readSmall(a.FS, a.path(markerFile), maxSealedText)
@@ -410,7 +411,8 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 	}
 }
 
-// mark performs the four steps described at the top of this file.
+// mark syncs the directory's files, writes its REASON file, moves it to quarantine and writes
+// its INCARNATION file. That order is safe across crashes.
 func (a *adoption) mark(s *logSet) error {
 	if err := s.syncBelow(a.path()); err != nil {
 		return err

@@ -7,8 +7,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// checkpoint writes the table for the start of a generation. It returns the rows if the table
-// was written, which includes the case of a *LogsFailedError.
+// checkpoint writes the checkpoint table for the start of a journal generation (one use of a
+// journal file). It returns the rows, one per replica, if the table was written, which includes
+// the case of a *LogsFailedError.
 func (j *journal) checkpoint(
 	generation uint64, states []ReplicaState, syncRows func([]*ReplicaState) []error,
 ) (rows []ReplicaState, err error) {
@@ -52,7 +53,7 @@ func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) [
 	}
 	for i, err := range syncRows(live) {
 		// A log that was reset or removed meanwhile is not needed: the frame that ended it is
-		// durable and follows the generation's start.
+		// durable and follows the point that this checkpoint records.
 		if st := live[i]; err != nil && !j.isSwitched(st) {
 			failed.Replicas = append(failed.Replicas, st.Replica)
 			failed.Errs = append(failed.Errs, fmt.Errorf("log of %v in %v: %w", st.Replica, st.Group, err))
@@ -82,15 +83,15 @@ func (j *journal) olderSlot() int {
 	return 0
 }
 
-// newestNamed returns the newest generation in either copy of the table.
+// newestNamed returns the newest journal generation in either copy of the checkpoint table.
 func (j *journal) newestNamed() uint64 {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return max(j.mu.copies[0].generation, j.mu.copies[1].generation)
 }
 
-// writeCopy overwrites and syncs the copy of the table in slot. A crash can tear it, so the
-// other copy must be durable or identical.
+// writeCopy overwrites and syncs the copy of the checkpoint table in slot. A crash can tear it,
+// so the other copy must be durable or identical.
 func (j *journal) writeCopy(slot int, t *tableCopy) error {
 	b := encodeTable(nil, t)
 	path := j.path(tableName(slot))

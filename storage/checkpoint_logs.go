@@ -13,8 +13,9 @@ const (
 	maxSyncers    = 8
 )
 
-// syncRows makes the logs durable up to their rows' positions and returns an error
-// for each row. It moves the entries of a log without records into its row instead.
+// syncRows makes the logs durable up to the positions in their checkpoint table rows, and
+// returns an error for each row. It moves the entries of a log without records into its row
+// instead.
 func (s *logSet) syncRows(rows []*ReplicaState) []error {
 	var toSync []int
 	unlinked := map[string][]*Log{} // by parent directory
@@ -50,9 +51,8 @@ func (s *logSet) syncRows(rows []*ReplicaState) []error {
 	return errs
 }
 
-// inline reports whether row can do without the log's files. If so, it moves the
-// row back to the start of the log and puts the entries in its Tail, as rescue does
-// for a failed log.
+// inline reports whether a checkpoint table row can do without the log's files. If so, it moves
+// the row back to the start of the log and puts the entries in its Tail.
 func (l *Log) inline(row *ReplicaState) bool {
 	p := row.Log
 	if l.hasDir.Load() || l.failed() != nil || l.Position().Reset != p.Reset {

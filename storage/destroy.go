@@ -249,9 +249,10 @@ func (s *logSet) quarantineReplica(st ReplicaState, topic, name string, inc Inca
 	return kept, s.moveToQuarantine(from, stem, why)
 }
 
-// QuarantineReplica moves the directory of a detached replica to quarantine and gives it its
-// own marker. The rest of the topic stays. It returns nil if the directory does not exist, and
-// a *MarkerError, without moving anything, if the topic directory's marker does not match.
+// QuarantineReplica moves the directory of a detached replica to quarantine and gives it its own
+// marker (INCARNATION file). The rest of the topic stays. It returns nil if the directory does
+// not exist, and a *MarkerError, without moving anything, if the topic directory's marker does
+// not match.
 //
 // The move and the files are durable on success. After another error the move may or may not
 // have happened. It is safe for concurrent use.
@@ -329,8 +330,8 @@ func (s *logSet) isOpenIn(rel string) bool {
 	return false
 }
 
-// destroy deletes the selected quarantined directories whose markers match their names. If
-// skipHeld is true, it skips those held for an operator.
+// destroy deletes the selected quarantined directories whose INCARNATION files match their
+// names. If skipHeld is true, it skips those held for an operator.
 func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantinedName) bool) (all Destroyed, err error) {
 	s.destroying.Lock()
 	defer s.destroying.Unlock()
@@ -373,7 +374,8 @@ func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantined
 	return all, err
 }
 
-// markerMismatch returns why a directory's marker does not match its name, or "" if it does.
+// markerMismatch returns why a directory's INCARNATION file does not match its name, or "" if it
+// does.
 func (s *logSet) markerMismatch(q quarantinedName, path string) (why string, err error) {
 	text, err := readSmall(s.fs, s.fs.PathJoin(path, markerFile), maxSealedText)
 	switch {
@@ -396,8 +398,8 @@ func (s *logSet) markerMismatch(q quarantinedName, path string) (why string, err
 	return "", nil
 }
 
-// unlink deletes a directory, its marker last, and returns the size of the deleted files. If
-// path is a symbolic link, only the link is removed.
+// unlink deletes a directory, its INCARNATION file last, and returns the size of the deleted
+// files. If path is a symbolic link, only the link is removed.
 func (s *logSet) unlink(path string) (bytes int64, err error) {
 	if s.fs.Remove(path) == nil { // a link or an empty directory
 		s.forgetName(path)
@@ -461,8 +463,8 @@ func (s *logSet) unlinkIn(path string, keep func(string) bool) (bytes int64, err
 }
 
 // clearUnfinished removes the temporary topic directories left by a crash. It runs during Open,
-// and skips directories that hold more than a marker. Errors are ignored: leftovers are
-// harmless, and the next Open tries again.
+// and skips directories that hold more than an INCARNATION file. Errors are ignored: leftovers
+// are harmless, and the next Open tries again.
 func (s *logSet) clearUnfinished() {
 	root := s.fs.PathJoin(s.root, topicsDir)
 	bases, err := subdirs(s.fs, root)

@@ -79,7 +79,6 @@ import (
 // segment offset, segment bytes, aux index; u8 1 if files exist. With status 3, the entries
 // above the last index that were applied when the generation began follow, as in an append:
 // first index, count, entries.
-// append: index of the first, count, entries.
 const (
 	headerSize   = 64
 	pageSize     = 4096
@@ -93,20 +92,20 @@ const (
 // errTruncated reports input that ends inside a value.
 var errTruncated = errors.New("unexpected end of data")
 
-// errUnknown reports an intact unit with a value that this release does not support.
+// errUnknown reports intact data with a value that this release does not support.
 var errUnknown = errors.New("is not supported by this release")
 
-// roundHeader is the header of a round.
+// roundHeader is the header of a round: one atomic write and sync of the journal.
 type roundHeader struct {
 	generation uint64
 	salt       uint64
 	offset     int64
-	prev       position // first round only: the proven end of the predecessor
+	prev       position // first round of a file only: the known durable end of the previous file
 	bodyLen    uint32
 	bodyCRC    uint32
 }
 
-// position is a round boundary in the journal.
+// position is a boundary between two atomic writes (rounds) in the journal.
 type position struct {
 	generation uint64
 	salt       uint64
@@ -162,7 +161,7 @@ func parseRoundHeader(b []byte, key uint64) (h roundHeader, ok bool) {
 	return h, h.offset >= 0 && h.offset <= math.MaxInt64-2*math.MaxUint32 && h.prev.offset >= 0
 }
 
-// decoder reads the values of a unit that has passed its checksum.
+// decoder reads the values of a journal write or checkpoint table that has passed its checksum.
 type decoder struct{ codec.Decoder }
 
 func newDecoder(b []byte) decoder { return decoder{codec.NewLenientDecoder(b, errTruncated)} }

@@ -51,7 +51,7 @@ const (
 	recoveredVersion = 2
 )
 
-// encodeIdentity returns the sealed text
+// encodeIdentity returns the checksummed text
 //
 //	stele identity 1
 //	nonce <32 hexadecimal digits>

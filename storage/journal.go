@@ -17,20 +17,20 @@ const (
 	journalDir    = "journal"
 	journalSuffix = ".journal"
 
-	// growBy is how far a new file is zero-filled ahead of the rounds. Syncing an overwrite
-	// takes half as long as syncing a write that extends the file.
+	// growBy is how far a new file is zero-filled ahead of the journal's writes. Syncing an
+	// overwrite takes half as long as syncing a write that extends the file.
 	growBy = 4 << 20
-	// largeRound is the average round size above which writing the zeros costs more
-	// than it saves.
+	// largeRound is the average size of a journal write above which zero-filling the file in
+	// advance costs more than it saves.
 	largeRound = 32 << 10
-	// keepBuffer is the largest buffer that is kept for the next round.
+	// keepBuffer is the largest buffer that is kept for the next journal write.
 	keepBuffer = 16 << 20
 	// spareFiles is the number of free files kept for reuse.
 	spareFiles = 2
 )
 
-// journal writes rounds, generations and the checkpoint table. The argument in recovery.go
-// depends on the order of its writes.
+// journal writes the write-ahead log that all raft groups share, and its checkpoint table. The
+// crash safety argument in recovery.go depends on the order of its writes.
 type journal struct {
 	fs     FS
 	direct DirectFS // may be nil
@@ -40,7 +40,7 @@ type journal struct {
 	rand   func() uint64
 	logger *zap.Logger
 
-	// writing is held during a round or a rotation.
+	// writing is held during a journal write or a switch to another file.
 	writing struct {
 		sync.Mutex
 		gate gate
@@ -72,7 +72,8 @@ type journal struct {
 	}
 }
 
-// tableAt identifies the generation that a copy of the table refers to, if any.
+// tableAt identifies the journal generation at which a copy of the checkpoint table starts
+// replay, if any.
 type tableAt struct{ generation, salt uint64 }
 
 // resetRemoved is the reset ID recorded for a destroyed or detached replica.
@@ -96,7 +97,7 @@ func (j *journal) failure() error {
 	return j.mu.failed
 }
 
-// writeRound appends frames as one round and syncs it.
+// writeRound appends frames in one atomic write (a round) and syncs them.
 func (j *journal) writeRound(frames []Frame) error {
 	w := &j.writing
 	w.Lock()
@@ -115,7 +116,7 @@ func (j *journal) writeRound(frames []Frame) error {
 	return nil
 }
 
-// rotate starts a new generation and returns its number.
+// rotate continues the journal in another file and returns the number of the new generation.
 func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) {
 	w := &j.writing
 	w.Lock()
@@ -139,8 +140,8 @@ func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) 
 	return generation, nil
 }
 
-// begin writes the first round of a generation and makes it the current one.
-// The caller holds writing.
+// begin writes the replica states and frames that start a journal file, and makes that file the
+// current one. The caller holds writing.
 func (j *journal) begin(generation uint64, prev position, states []ReplicaState, frames []Frame) error {
 	w := &j.writing
 	salt := j.rand()
@@ -246,7 +247,7 @@ func padPage(b []byte) []byte {
 // large.
 func (j *journal) growFile(end int64) error {
 	w := &j.writing
-	f := unreserved(w.file) // do not spend ballast on zeros
+	f := unreserved(w.file) // do not give up reserved disk space for zeros
 	if end <= w.size {
 		return nil
 	}
@@ -276,7 +277,7 @@ func (j *journal) growFile(end int64) error {
 	return nil
 }
 
-// needsRotation reports whether the current generation has reached its size.
+// needsRotation reports whether the current journal file has reached its target size.
 func (j *journal) needsRotation() bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -305,8 +306,8 @@ func (j *journal) noteSwitched(frames []Frame) {
 	}
 }
 
-// forgetSwitched clears mu.switched after new states were captured, unless a checkpoint of
-// older states is still running.
+// forgetSwitched clears the record of replaced and removed logs after new replica states were
+// captured, unless a checkpoint of older states is still running.
 func (j *journal) forgetSwitched() {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 type journalFile struct {
 	number     uint64
 	size       int64
-	generation uint64 // complete or being written; 0 if none
+	generation uint64 // the journal generation in it, complete or being written; 0 if none
 	salt       uint64
 }
 
@@ -32,8 +32,9 @@ func parseJournalName(name string) (number uint64, ok bool) {
 	return number, err == nil && number > 0 && journalName(number) == name
 }
 
-// takeFile returns a free or new file for a generation. Even if writing the generation fails,
-// the file is not reused until both copies of the table are past it.
+// takeFile returns a free or new file for a new journal generation. Even if writing the
+// generation fails, the file is not reused until both copies of the checkpoint table are past
+// it.
 func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -49,8 +50,8 @@ func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) 
 	return f, true
 }
 
-// freeLocked returns the files that neither copy of the table needs, largest first because
-// those need not grow.
+// freeLocked returns the files that neither copy of the checkpoint table needs, largest first
+// because those need not grow.
 func (j *journal) freeLocked() []*journalFile {
 	needed := min(j.mu.copies[0].generation, j.mu.copies[1].generation)
 	var free []*journalFile
@@ -105,7 +106,7 @@ func (j *journal) filesBetween(lo, hi uint64) []journalFile {
 	return files
 }
 
-// saltOf returns the salt of a generation that this process wrote.
+// saltOf returns the random ID (salt) of a journal generation that this process wrote.
 func (j *journal) saltOf(generation uint64) (uint64, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

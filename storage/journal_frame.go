@@ -32,7 +32,8 @@ func appendFrameHead(b []byte, kind FrameKind, group GroupID, replica ReplicaID)
 	return binary.AppendUvarint(b, uint64(replica))
 }
 
-// appendStaged appends the fields of p that Begin does not have.
+// appendStaged appends the position of a log that was copied from another replica, except for
+// the fields that Begin also has.
 func appendStaged(b []byte, p *LogPosition) []byte {
 	for _, v := range [...]uint64{uint64(p.StartIndex), uint64(p.StartTerm), uint64(p.SegIndex), uint64(p.SegOffset),
 		uint64(p.SegBytes), uint64(p.AuxIndex)} {
@@ -88,7 +89,7 @@ func appendConf(b []byte, c *ConfState) []byte {
 	return codec.AppendBool(b, c.AutoLeave)
 }
 
-// decodeFrames reads the body of a round. The data of the entries aliases it.
+// decodeFrames reads the body of one journal write. The data of the entries aliases it.
 func decodeFrames(body []byte) ([]Frame, error) {
 	var frames []Frame
 	d := newDecoder(body)
@@ -126,7 +127,7 @@ func (d *decoder) frame() Frame {
 	return f
 }
 
-// staged decodes the position of a reset's staged log.
+// staged decodes the position of a copied log that replaces a replica's log.
 func (d *decoder) staged(g *Begin) *LogPosition {
 	p := &LogPosition{
 		Reset: g.Reset, LastIndex: g.Index, LastTerm: g.Term, NextOffset: g.NextOffset, Exists: true,

@@ -74,7 +74,7 @@ func newGate(states []ReplicaState, destroyed destroyedIDs) gate {
 	return g
 }
 
-// admit validates the frames of a round in order and records their effect.
+// admit validates the frames of one journal write in order and records their effect.
 func (g *gate) admit(frames []Frame) error {
 	for i := range frames {
 		if err := g.admitFrame(&frames[i]); err != nil {
@@ -146,8 +146,9 @@ func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 	return nil
 }
 
-// admitCapture validates the states that start a generation. They must cover all replicas and
-// match the end of the journal, because anything they omit is lost at the next checkpoint.
+// admitCapture validates the replica states that start a new journal file. They must cover all
+// replicas and match the end of the journal, because anything they omit is lost at the next
+// checkpoint.
 func (g *gate) admitCapture(states []ReplicaState) error {
 	if len(states) != len(g.replicas) {
 		return fmt.Errorf("storage: rotate: got %d replica states, want %d", len(states), len(g.replicas))

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// streamAbove is the size of entry data above which a round is written in pieces
-	// instead of being encoded in one buffer. A round can hold everything that the
-	// node has in flight, and after a restart a whole journal file.
+	// streamAbove is the size of entry data above which a batch of journal frames (a round) is
+	// written in pieces instead of being encoded in one buffer. A round can hold everything that
+	// the node has in flight, and after a restart a whole journal file.
 	streamAbove = 1 << 20
 	streamPiece = 1 << 20
 )
@@ -25,7 +25,8 @@ func entryBytes(frames []Frame) (size int64) {
 	return size
 }
 
-// putFrames writes frames as the round h and syncs it. The caller holds writing.
+// putFrames writes frames to the journal under header h and syncs them. The caller holds
+// writing.
 func (j *journal) putFrames(h roundHeader, frames []Frame) error {
 	w := &j.writing
 	w.buf = emptyRound(w.buf)
@@ -36,8 +37,9 @@ func (j *journal) putFrames(h roundHeader, frames []Frame) error {
 	return j.streamRound(h, frames)
 }
 
-// streamRound writes the same bytes as putRound, in the same order. It encodes the
-// frames twice, first for the length and checksum in the header.
+// streamRound writes frames to the journal in pieces. The bytes and their order are the same as
+// from a single buffer. It encodes the frames twice, first for the length and checksum in the
+// header.
 func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	w := &j.writing
 	var size int64
@@ -79,8 +81,8 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	return j.finishRound(h)
 }
 
-// emitBody passes to emit the bytes that appendBody produces, without copying entry
-// data. emit must not retain its argument.
+// emitBody passes to emit the encoding of frames, without copying entry data. emit must not
+// retain its argument.
 func emitBody(frames []Frame, emit func([]byte)) {
 	var b []byte
 	for i := range frames {

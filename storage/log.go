@@ -40,7 +40,7 @@ type Log struct {
 	hints     hints
 	onDamage  atomic.Pointer[func(Index)]
 	onForeign atomic.Pointer[func(error)]
-	foreign   atomic.Pointer[LogClosedError] // set once the directory's marker mismatches
+	foreign   atomic.Pointer[LogClosedError] // set once the topic's INCARNATION file mismatches
 
 	mu struct {
 		sync.RWMutex

@@ -11,7 +11,7 @@ type writer struct {
 	log    *Log
 	pos    LogPosition
 	sealed []*segment // created by this Append and not yet published; the last is active
-	mark   int64      // position of the last waypoint in the active segment
+	mark   int64      // file position of the active segment's last sparse index entry
 }
 
 // Append appends entries, which must continue the log in index, term and offset. They are
@@ -139,8 +139,8 @@ func (w *writer) roll() error {
 	return nil
 }
 
-// makeDir creates the log's directory. It checks the marker first, so that a topic directory
-// that was moved away is not recreated without one.
+// makeDir creates the log's directory. It checks the topic's INCARNATION file first, so that a
+// topic directory that was moved away is not recreated without one.
 func (l *Log) makeDir() error {
 	if err := l.logs.retrier.Do(l.verifyMarker); err != nil {
 		return err

@@ -142,16 +142,16 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	return data, nil
 }
 
-// rowFiles holds the fields of a table row that determine which files a log needs.
+// rowFiles holds the fields of a checkpoint table row that determine which files a log needs.
 type rowFiles struct {
 	reset uint64 // the log's reset ID
 	start Index  // the log holds entries above it
 	aux   Index  // the state snapshot, or 0
 }
 
-// checkpointed is called with the rows of a newly durable copy of the table. It deletes the
-// snapshots and trimmed segments that neither these rows nor the previous ones need. Errors are
-// ignored: a leftover is deleted after the next open or with the next snapshot.
+// checkpointed is called with the rows of a newly durable copy of the checkpoint table. It
+// deletes the snapshots and trimmed segments that neither these rows nor the previous ones need.
+// Errors are ignored: a leftover is deleted after the next open or with the next snapshot.
 func (s *logSet) checkpointed(rows []ReplicaState) {
 	now := map[ReplicaID]rowFiles{}
 	for i := range rows {

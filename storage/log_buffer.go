@@ -73,8 +73,8 @@ type block struct {
 	seg  *segment
 	pos  int64 // of data[0] in the segment
 	data []byte
-	// mem is the pooled memory of a streaming log, in which data has the same
-	// alignment as in the file. It is nil for held frames.
+	// mem is the pooled memory of a log that uses direct I/O, in which data has the same
+	// alignment as in the file. It is nil for frames that only wait for a file to be opened.
 	mem *[]byte
 }
 
@@ -111,7 +111,8 @@ func (b *logBuffer) pushLocked(k block) {
 	b.mu.blocks = append(b.mu.blocks, k)
 }
 
-// hold appends p at pos, unless the log is streaming or has used up its share.
+// hold keeps p, the bytes at pos, in memory instead of writing them. It reports false if the log
+// is buffering for direct I/O or has used up its share of the pool.
 func (b *logBuffer) hold(s *segment, pos int64, p []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -140,9 +141,9 @@ func (b *logBuffer) hold(s *segment, pos int64, p []byte) bool {
 	return true
 }
 
-// fill appends a prefix of p at pos, adding a block of the given class if needed.
-// It returns the prefix's length, which is 0 if a limit was reached, and whether
-// the block is now full.
+// fill appends a prefix of p at pos, adding a block of the given size class if needed. It
+// returns the prefix's length, which is 0 if a limit was reached, and whether the block is now
+// full.
 func (b *logBuffer) fill(s *segment, pos int64, p []byte, class int) (n int, full bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -176,7 +177,7 @@ func (b *logBuffer) empty() bool {
 	return len(b.mu.blocks) == 0
 }
 
-// streaming reports whether the last block has room for more streamed bytes.
+// streaming reports whether the last block is for direct I/O and has space left.
 func (b *logBuffer) streaming() bool {
 	b.mu.RLock()
 	defer b.mu.RUnlock()

@@ -65,7 +65,7 @@ func (l *Log) flush() error {
 	return l.writeBlocksLocked(l.buffer.pending())
 }
 
-// drain is like flush, but also releases the memory and the direct handle.
+// drain is like flush, but also releases the memory and the handle for direct I/O.
 func (l *Log) drain() error {
 	l.flushing.Lock()
 	defer l.flushing.Unlock()

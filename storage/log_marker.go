@@ -23,8 +23,8 @@ var ErrLogClosed = errors.New("storage: the log was closed: its topic directory 
 // missing. The whole log must be copied from another replica.
 var ErrLogLost = errors.New("the log is lost")
 
-// LogClosedError is returned by all calls on a log after its topic directory's marker was found
-// not to match. It matches ErrLogClosed and ErrClosed.
+// LogClosedError is returned by all calls on a log after its topic directory's marker
+// (INCARNATION file) was found not to match. It matches ErrLogClosed and ErrClosed.
 type LogClosedError struct {
 	Replica ReplicaID
 	Err     *MarkerError
@@ -39,31 +39,31 @@ func (e *LogClosedError) Unwrap() error { return e.Err }
 // Is reports whether target is ErrLogClosed or ErrClosed.
 func (e *LogClosedError) Is(target error) bool { return target == ErrLogClosed || target == ErrClosed }
 
-// CheckTopicDir checks the marker of a directory in topics/ against its name. A *MarkerError
-// with a Kind reports a mismatch, and all open logs in the directory then return a
-// *LogClosedError. It is safe for concurrent use.
+// CheckTopicDir checks the marker (INCARNATION file) of a directory in topics/ against its name.
+// A *MarkerError with a Kind reports a mismatch, and all open logs in the directory then return
+// a *LogClosedError. It is safe for concurrent use.
 func (s *Store) CheckTopicDir(relDir string) error {
-	s.logs.topics.RLock() // keep the directory in place until its logs are disowned
+	s.logs.topics.RLock() // keep the directory in place until its logs are marked as failed
 	defer s.logs.topics.RUnlock()
 	return s.logs.verifyMarker(relDir)
 }
 
 // OnForeign sets f to be called once, with a *LogClosedError, when the topic directory's marker
-// is found not to match. A nil f removes the callback. f runs on the goroutine that found the
-// mismatch and must not block. OnForeign is safe for concurrent use.
+// (INCARNATION file) is found not to match. A nil f removes the callback. f runs on the
+// goroutine that found the mismatch and must not block. OnForeign is safe for concurrent use.
 func (l *Log) OnForeign(f func(error)) {
 	if f == nil {
 		l.onForeign.Store(nil)
 		return
 	}
 	l.onForeign.Store(&f)
-	if e := l.foreign.Load(); e != nil { // already disowned
+	if e := l.foreign.Load(); e != nil { // the mismatch was already found
 		f(e)
 	}
 }
 
-// verifyMarker checks the marker of the log's topic directory, disowns its logs on a mismatch, and
-// returns the error for the log's caller.
+// verifyMarker checks the INCARNATION file of the log's topic directory, fails all logs in it on
+// a mismatch, and returns the error for the log's caller.
 func (l *Log) verifyMarker() error {
 	err := l.logs.checkMarker(l.rel)
 	var marker *MarkerError
@@ -76,8 +76,8 @@ func (l *Log) verifyMarker() error {
 	return err
 }
 
-// verifyMarker is like checkMarker, but disowns the directory's logs on a mismatch. The caller holds
-// topics.
+// verifyMarker checks the INCARNATION file of the topic directory that contains rel, and fails
+// the directory's logs on a mismatch. The caller holds topics.
 func (s *logSet) verifyMarker(rel string) error {
 	err := s.checkMarker(rel)
 	var marker *MarkerError
@@ -87,8 +87,9 @@ func (s *logSet) verifyMarker(rel string) error {
 	return err
 }
 
-// disown fails all open and staged logs in a topic directory. It does not close them, because
-// the caller may be inside one of their methods.
+// disown fails all open and staged logs in a topic directory whose marker (INCARNATION file)
+// does not match its name. It does not close them, because the caller may be inside one of their
+// methods.
 //
 // The directory must be the one whose marker was read: either the caller holds topics, or by is
 // the log that read it. A directory moves only when none of its logs is open, so if by was
@@ -120,8 +121,8 @@ func (s *logSet) disown(marker *MarkerError, by *Log) {
 	}
 }
 
-// lost returns an ErrLogLost error if the log was disowned after data was written, since it is
-// unknown where that data went.
+// lost returns an ErrLogLost error if the log's topic directory failed its incarnation check
+// after data was written, since it is unknown where that data went.
 func (l *Log) lost() error {
 	if l.foreign.Load() == nil || !l.Position().Exists {
 		return nil

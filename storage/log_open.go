@@ -46,8 +46,8 @@ func (l *Log) truncateTo(pos LogPosition) (names []string, err error) {
 	return names, nil
 }
 
-// onlyStaged reports whether a directory has a staged log but no segments, as after an
-// interrupted attempt to replace a lost log.
+// onlyStaged reports whether a directory has a pending copy of another replica's log but no
+// segments of its own, as after an interrupted attempt to replace a lost log.
 func onlyStaged(names []string) (staged bool) {
 	for _, name := range names {
 		if _, _, ok := parseSegmentName(name); ok {

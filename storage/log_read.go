@@ -105,7 +105,7 @@ func (r *readOp) before(f *FrameView) bool {
 	return f.Index < r.from || r.from == 0 && f.NextOffset() <= r.skipTo
 }
 
-// run performs the read. after reports whether a waypoint is past the start of the first
+// run performs the read. after reports whether a frame boundary is past the start of the first
 // requested frame.
 func (r *readOp) run(after func(waypoint) bool) error {
 	k := sort.Search(len(r.segments), func(k int) bool { return after(r.segments[k].first) }) - 1
@@ -214,8 +214,8 @@ func (r *readOp) boundary(s *segment, at waypoint, end int64) int64 {
 	return end
 }
 
-// take verifies the frames in b, which starts at the waypoint at, and keeps the complete ones
-// in the requested range.
+// take verifies the frames in b, which starts at the given frame boundary, and keeps the
+// complete ones in the requested range.
 func (r *readOp) take(s *segment, b []byte, at waypoint, end int64) (waypoint, error) {
 	r.frames = make([]FrameView, 0, countFrames(b, r.maxBytes))
 	var taken int64

@@ -15,19 +15,20 @@ import (
 // once and stalls the journal. Readers at the end of the log read the blocks.
 
 const (
-	// streamIdle is the pause in appends after which a log stops streaming.
+	// streamIdle is the pause in appends after which a log stops its background direct I/O.
 	streamIdle = 200 * time.Millisecond
 	// loadPerBlock is the ratio of a log's load (recently appended bytes) to its block size.
 	// The loads of all logs add up to one or two journal files, which bounds the partly filled
 	// blocks too.
 	loadPerBlock = 12
-	// While half of the buffer pool is free, logs stream from 1/eagerFactor of the
-	// threshold. They get blocks as large as at the threshold: a direct write of less
-	// costs more than the buffered writes it replaces.
+	// While half of the buffer pool is free, logs use background direct I/O from 1/eagerFactor
+	// of the usual threshold of recently appended bytes. They get blocks as large as at the
+	// threshold: a direct write of less costs more than the buffered writes it replaces.
 	eagerFactor = 6
 )
 
-// streamThreshold returns the load at which a log starts streaming.
+// streamThreshold returns the number of recently appended bytes at which a log switches to
+// background direct I/O.
 func streamThreshold(journalSize int64) int64 { return min(768<<10, journalSize/16) }
 
 // logStream is the state of a log's background writer.
@@ -48,7 +49,8 @@ type logStream struct {
 	}
 }
 
-// shouldStream adds entries to the log's load and reports whether to stream them.
+// shouldStream adds entries to the log's count of recently appended bytes, and reports whether
+// to write them in the background with direct I/O.
 func (l *Log) shouldStream(entries []LogEntry) bool {
 	size := 0
 	for i := range entries {
@@ -70,8 +72,8 @@ func (l *Log) blockClass() int {
 	return blockClass(min(max(l.stream.load.Load(), l.logs.streamAt)/loadPerBlock, l.buffer.pool.limit/8, l.logs.segmentSize))
 }
 
-// streamFrame appends the frame that ends at the writer's position. scratch has
-// room for its header.
+// streamFrame buffers, for the background writer, the frame that ends at the append position.
+// scratch has room for its header.
 func (w *writer) streamFrame(f *FrameView, scratch []byte) error {
 	l, s, pos := w.log, w.active(), w.pos.SegBytes-int64(len(f.Payload))
 	if err := l.streamBytes(s, pos-frameHeader, appendFrameHeader(scratch, l.group, f)); err != nil {
@@ -127,7 +129,7 @@ func (st *logStream) signal() {
 	}
 }
 
-// stopIfIdle marks the writer as stopped if nothing was streamed since the last call.
+// stopIfIdle marks the background writer as stopped if nothing was appended since the last call.
 func (st *logStream) stopIfIdle() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -170,8 +172,8 @@ func (l *Log) writeFullBlocks() {
 	_ = l.writeBlocksLocked(blocks) // recorded in the log
 }
 
-// noteLaggingRead records that a consumer read n recent bytes from a file. It will
-// probably miss the blocks again, so as many new bytes go through the page cache.
+// noteLaggingRead records that a consumer read n recent bytes from a file. It will probably miss
+// the in-memory blocks again, so the same number of new bytes go through the page cache.
 func (st *logStream) noteLaggingRead(n int64) {
 	if n > 0 && st.credit.Load() < maxCached {
 		st.credit.Add(n)
@@ -189,7 +191,7 @@ func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos 
 		l.closeDirectLocked()
 		l.openDirectLocked(s)
 	}
-	if err := l.failed(); err != nil { // opening the file may have found a wrong topic marker
+	if err := l.failed(); err != nil { // opening the file may have found a wrong INCARNATION file
 		return err
 	}
 	return l.stream.direct.write(buffered, p, pos)

@@ -320,8 +320,9 @@ func (s *segment) fileSize() (int64, error) {
 	return info.Size(), nil
 }
 
-// framesThatFit verifies the frames in b, which must start at the waypoint at. It returns those up to
-// entry last that fit in a segment of room bytes, and the position after them.
+// framesThatFit verifies the frames in b, which must start at the given frame boundary. It
+// returns those up to entry last that fit in a segment of room bytes, and the position after
+// them.
 func framesThatFit(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, waypoint, error) {
 	rest := b
 	for len(rest) > 0 && at.index <= last {

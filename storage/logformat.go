@@ -189,7 +189,7 @@ func (f *FrameView) follows(p waypoint) error {
 	return nil
 }
 
-// appendWaypoint appends the encoded waypoint to b.
+// appendWaypoint appends an encoded sparse index entry to b.
 func appendWaypoint(b []byte, g GroupID, p waypoint) []byte {
 	at := len(b)
 	b = append(b, 0, 0, 0, 0, 0, 0, 0, 0)

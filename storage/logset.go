@@ -27,8 +27,8 @@ type logSet struct {
 
 	pool        bufferPool
 	trimmed     atomic.Int64 // at least the number of segments that wait to be removed
-	streamAt    int64        // see streamThreshold
-	foreground  bool         // see Config
+	streamAt    int64        // recently appended bytes at which a log switches to direct I/O
+	foreground  bool         // logs start no goroutines, for deterministic tests
 	direct      DirectFS     // may be nil
 	directFiles atomic.Int64 // open direct handles
 
@@ -44,7 +44,7 @@ type logSet struct {
 	mu struct {
 		sync.Mutex
 		open    map[ReplicaID]*Log
-		staged  map[ReplicaID]*Log      // being staged, or waiting for their reset
+		staged  map[ReplicaID]*Log      // replacement logs that are being copied or wait to be activated
 		failed  map[ReplicaID]failedLog // closed with an error; cannot be reopened
 		durable map[string]bool         // directories whose names this process synced
 		named   map[ReplicaID]rowFiles
@@ -105,8 +105,8 @@ func (s *logSet) path(rel string) (string, error) {
 	return s.fs.PathJoin(slices.Insert(parts, 0, s.root)...), nil
 }
 
-// logDir returns the directory of a replica's log: the replica's own or, after a reset, the
-// subdirectory named after it.
+// logDir returns the directory of a replica's log: the replica's own or, after the log was
+// replaced (reset), the subdirectory named after the reset ID.
 func (s *logSet) logDir(st ReplicaState) (string, error) {
 	dir, err := s.path(st.Dir)
 	if err != nil || st.Log.Reset == 0 {
@@ -117,7 +117,7 @@ func (s *logSet) logDir(st ReplicaState) (string, error) {
 
 const resetSuffix = ".reset"
 
-// resetName returns the name of a reset's subdirectory.
+// resetName returns the name of the subdirectory of the replacement log with the given reset ID.
 func resetName(reset uint64) string { return fmt.Sprintf("%020d%s", reset, resetSuffix) }
 
 // unlinkOthers removes the logs in a replica's directory other than the one in st, which must
@@ -269,7 +269,7 @@ func (s *logSet) forgetNames(dir string) {
 	}
 }
 
-// close closes all logs without a sync: the next process starts from the table.
+// close closes all logs without a sync: the next process starts from the checkpoint table.
 func (s *logSet) close() {
 	s.mu.Lock()
 	s.mu.closed = true

@@ -27,7 +27,7 @@ func (e *QuarantineNameError) Error() string {
 func (e *QuarantineNameError) Is(target error) bool { return target == ErrNotQuarantined }
 
 // QuarantineEntry describes a quarantined directory from its file names and sizes, its REASON
-// file and its marker. The logs are not read.
+// file and its marker (INCARNATION file). The logs are not read.
 type QuarantineEntry struct {
 	QuarantinedDir
 
@@ -110,7 +110,7 @@ func describeQuarantined(fsys FS, root, dir string) (QuarantineEntry, error) {
 	return e, err
 }
 
-// walkQuarantined describes a directory with all logs of all resets.
+// walkQuarantined describes a directory with all its logs, including replaced ones.
 func walkQuarantined(fsys FS, root, dir string) (QuarantineEntry, error) {
 	base, path, err := inQuarantine(fsys, root, dir)
 	if err != nil {
@@ -133,7 +133,7 @@ func walkQuarantined(fsys FS, root, dir string) (QuarantineEntry, error) {
 	return e, nil
 }
 
-// readMarker compares the marker with the name.
+// readMarker compares the INCARNATION file with the directory's name.
 func (e *QuarantineEntry) readMarker(fsys FS, path string) {
 	text, err := readSmall(fsys, fsys.PathJoin(path, markerFile), maxSealedText)
 	if isMissing(err) {
@@ -240,7 +240,7 @@ func (w *quarantineWalk) replicaOf(rel string, depth int) (uint32, ReplicaID, bo
 }
 
 // newestLogs returns one log per replica, the one whose last segment starts latest. A completed
-// or abandoned reset can leave several.
+// or abandoned replacement of the log can leave several.
 func newestLogs(logs []QuarantinedLog) (kept []QuarantinedLog) {
 	for _, l := range logs {
 		i := slices.IndexFunc(kept, func(k QuarantinedLog) bool { return k.Partition == l.Partition && k.Replica == l.Replica })

@@ -147,7 +147,7 @@ func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint3
 			r.log, found = l, true
 		}
 	}
-	if st := r.journalState(journal); st != nil { // the journal knows which reset is current
+	if st := r.journalState(journal); st != nil { // the journal knows which of the replica's logs is current
 		for _, l := range e.Logs {
 			if l.Replica == r.log.Replica && l.Partition == partition && l.Reset == st.Log.Reset {
 				r.log = l
@@ -190,8 +190,9 @@ func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 	return nil
 }
 
-// journalState returns the journal's state for this log, or nil. A live replica's state does not apply
-// to an adopted directory, because the replica has since continued with another log.
+// journalState returns the journal's state for this log, or nil. A live replica's state does not
+// apply to a directory that an operator identified with Adopt, because the replica has since
+// continued with another log.
 func (r *QuarantineReader) journalState(journal []ReplicaState) *ReplicaState {
 	i := slices.IndexFunc(journal, func(st ReplicaState) bool { return st.Replica == r.log.Replica })
 	if i < 0 {

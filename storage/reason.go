@@ -45,11 +45,11 @@ const (
 	ReasonMisnamed ReasonKind = "misnamed"
 	// ReasonUnmarked means that the directory has no marker (INCARNATION file).
 	ReasonUnmarked ReasonKind = "unmarked"
-	// ReasonForeign means that the marker names another topic or incarnation.
+	// ReasonForeign means that the INCARNATION file names another topic or incarnation.
 	ReasonForeign ReasonKind = "foreign"
-	// ReasonDamaged means that the marker or the data is corrupt.
+	// ReasonDamaged means that the INCARNATION file or the data is corrupt.
 	ReasonDamaged ReasonKind = "damaged"
-	// ReasonAdopted means that an operator supplied the marker with [Adopt].
+	// ReasonAdopted means that an operator supplied the INCARNATION file with [Adopt].
 	ReasonAdopted ReasonKind = "adopted"
 	// ReasonRecovery means that a forced recovery excluded the directory.
 	ReasonRecovery ReasonKind = "recovery"

@@ -168,7 +168,8 @@ func (j *journal) makeDurable(r *recovered) error {
 	return j.moveTable(j.writing.at, r.atProven, durable)
 }
 
-// proveCopy makes a copy of the table durable (rule 6 above) and returns its slot.
+// proveCopy rewrites and syncs one copy of the checkpoint table, because what was read may exist
+// only in the page cache. It returns that copy's slot.
 func (j *journal) proveCopy(r *recovered) (slot int, err error) {
 	slot = r.newest
 	if r.copies[1-slot] == nil {
@@ -177,8 +178,9 @@ func (j *journal) proveCopy(r *recovered) (slot int, err error) {
 	return slot, j.writeCopy(slot, r.copies[r.newest])
 }
 
-// moveTable points both copies of the table at a durable generation that this Open wrote,
-// overwriting the copy in slot durable last. states are those at the generation's start.
+// moveTable points both copies of the checkpoint table at a durable journal generation that this
+// Open wrote. The copy that is known to be durable is overwritten last. states are those at the
+// generation's start.
 func (j *journal) moveTable(at position, states []ReplicaState, durable int) error {
 	t := &tableCopy{generation: at.generation, salt: at.salt, key: j.key, rows: rowsOf(states)}
 	for _, slot := range [...]int{1 - durable, durable} {
@@ -190,8 +192,8 @@ func (j *journal) moveTable(at position, states []ReplicaState, durable int) err
 	return nil
 }
 
-// proveNewest makes the newest generation, which has only one round, durable by rewriting it in
-// place.
+// proveNewest makes the newest journal file, which holds only one write, durable by rewriting it
+// in place.
 func (j *journal) proveNewest(r *recovered, durable int) error {
 	for _, note := range r.files {
 		if note.generation != r.end.generation || note.salt != r.end.salt {

@@ -8,17 +8,17 @@ import (
 
 // recovered is the result of reading a journal, before any repair.
 type recovered struct {
-	copies    [2]*tableCopy // nil if torn
+	copies    [2]*tableCopy // of the checkpoint table; nil if torn
 	torn      [2]error      // why a copy is nil
 	newest    int           // index of the copy that was replayed from
 	files     []journalFile
 	highest   uint64   // highest generation number seen
 	end       position // of the last valid round
 	lastRound *round   // the last valid round
-	proven    position // see recovery.go
+	proven    position // the proven end: a later write shows that everything before it was synced
 	unproven  int      // complete generations above proven, the newest included
 
-	atProven []ReplicaState // the states at the proven end
+	atProven []ReplicaState // the replica states at that known durable position
 	after    []Frame        // the frames after the proven end, without carry frames
 	states   []ReplicaState // the states at the end of the journal
 
@@ -27,7 +27,7 @@ type recovered struct {
 	syncedEndCorrupt bool // the SYNCED file exists and holds no valid record
 }
 
-// link is one generation to replay, up to end or, if open, to its first bad round.
+// link is one journal file to replay, up to end or, if open is set, to its first invalid write.
 type link struct {
 	file *scannedFile
 	end  int64
@@ -127,8 +127,8 @@ func (r *recovered) readFiles(s *scan) error {
 	return nil
 }
 
-// chain returns the generations from to through newest, oldest first, by following their
-// predecessor links.
+// chain returns the journal generations to replay, from the checkpointed one through newest, by
+// following their predecessor links.
 func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 	unreachable := &DamageError{Path: s.dir, Reason: fmt.Sprintf(
 		"journal generation %d, which the checkpoint table needs, is missing", to.generation)}
@@ -155,7 +155,7 @@ func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 	}
 }
 
-// replayChain replays all rounds of the chain but the last valid one.
+// replayChain replays all writes (rounds) in the given journal files but the last valid one.
 func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 	p := newReplay(r.copies[r.newest].rows)
 	for _, l := range chain {
@@ -184,8 +184,8 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 	return p, nil
 }
 
-// findProvenEnd determines the proven end, and captures the states there and at the end of the
-// journal.
+// findProvenEnd determines the position up to which the journal is known to have been synced,
+// and captures the replica states there and at the end of the journal.
 func (r *recovered) findProvenEnd(p *replay) error {
 	last := r.lastRound
 	switch {

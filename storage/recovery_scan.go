@@ -32,7 +32,7 @@ type scannedFile struct {
 	complete bool        // the first round is valid
 }
 
-// round is a valid round.
+// round is one atomic journal write that has passed its checks.
 type round struct {
 	roundHeader
 	path   string
@@ -46,8 +46,8 @@ func (r *round) applyTo(p *replay) error {
 	return nil
 }
 
-// scanFiles opens all journal files and reads their first round headers. It verifies the bodies
-// only of generations from needed on.
+// scanFiles opens all journal files and reads their first headers. It verifies the data after a
+// header only if its generation is at least needed.
 func scanFiles(fsys FS, dir string, key, needed uint64) (_ *scan, err error) {
 	s := &scan{fs: fsys, dir: dir, key: key}
 	defer func() {
@@ -194,8 +194,9 @@ func (f *scannedFile) round(at int64) (*round, error) {
 // searchChunk is the most that a search reads at a time: whole pages.
 const searchChunk = 1 << 20
 
-// search returns a *DamageError if any valid round was written after the invalid one at offset
-// reached in newest. That round had then been synced and is not a torn tail.
+// search returns a *DamageError if any valid journal write followed the invalid one at the given
+// offset of the newest file. The invalid write had then been synced, so it is corrupt and not a
+// torn tail.
 func (s *scan) search(newest *scannedFile, reached int64) error {
 	// Keep chunks page-aligned, like rounds, whatever the file sizes are.
 	size := int64(pageSize)

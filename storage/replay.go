@@ -21,8 +21,8 @@ func newReplay(rows []ReplicaState) *replay {
 	return r
 }
 
-// apply applies the frames of a round. The gate validated them when they were written, so an
-// error means that earlier data is missing or corrupt.
+// apply applies the frames of one journal write. They were validated when they were written, so
+// an error means that earlier data is missing or corrupt.
 func (r *replay) apply(frames []Frame) error {
 	for i := range frames {
 		f := &frames[i]
@@ -114,8 +114,8 @@ func (st *ReplicaState) lastIndex() Index {
 	return st.Log.LastIndex
 }
 
-// append applies an append or carry frame. A carry frame repeats entries that are already
-// present: an entry at an index replaces all from that index on.
+// append applies a frame's hard state and entries. The frames that start a journal file repeat
+// entries that are already present: an entry at an index replaces all from that index on.
 func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 	for len(entries) > 0 && entries[0].Index <= st.Log.LastIndex {
 		entries = entries[1:] // already applied, so committed and identical
@@ -168,7 +168,7 @@ func byReplica(a, b ReplicaState) int {
 	return 0
 }
 
-// rowsOf returns the table's rows for the states.
+// rowsOf returns the checkpoint table's rows for the states.
 func rowsOf(states []ReplicaState) []ReplicaState {
 	rows := slices.Clone(states)
 	for i := range rows {

@@ -21,9 +21,9 @@ func (e *LogsFailedError) Error() string {
 
 func (e *LogsFailedError) Unwrap() []error { return e.Errs }
 
-// rescue rewrites the rows of logs that failed to sync. Such a log is durable up to its
-// position in the newest copy of the table. The entries applied since then are still in the
-// journal, and rescue copies them into the row. Then
+// rescue rewrites the checkpoint table rows of logs that failed to sync. Such a log is durable
+// up to its position in the newest copy of the table. The entries applied since then are still
+// in the journal, and rescue copies them into the row. Then
 //
 //	{log up to the row's position} + {the row's entries} + {carry} + {later frames}
 //
@@ -64,8 +64,8 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 	return nil
 }
 
-// rescuedRow truncates the replayed state after the applied entries. The carry frame may
-// replace later ones.
+// rescuedRow truncates the replayed state after the applied entries. The frame that starts the
+// next journal file may replace later ones.
 func rescuedRow(st *ReplicaState, applied *LogPosition) (ReplicaState, error) {
 	if st == nil || st.Log.Reset != applied.Reset || st.Log.LastIndex > applied.LastIndex || st.lastIndex() < applied.LastIndex {
 		return ReplicaState{}, fmt.Errorf("replaying the journal does not reach entry %d", applied.LastIndex)
@@ -78,8 +78,9 @@ func rescuedRow(st *ReplicaState, applied *LogPosition) (ReplicaState, error) {
 	return r, nil
 }
 
-// replayTo replays the given replicas from the newest copy of the table to the start of
-// generation to. Those rounds are synced, and their files are not reused during the checkpoint.
+// replayTo replays the given replicas from the newest copy of the checkpoint table to the start
+// of the given journal generation. Those writes are synced, and their files are not reused
+// during the checkpoint.
 func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, err error) {
 	slot := 1 - j.olderSlot()
 	path := j.path(tableName(slot))

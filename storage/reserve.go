@@ -35,8 +35,8 @@ import (
 const (
 	reserveDir    = "reserve"
 	ballastSuffix = ".ballast"
-	ballastPieces = 8  // together half of the reserve
-	rebuildDelay  = 10 // polls to wait before adding ballast after the disk was full
+	ballastPieces = 8  // number of files that hold reserved disk space; together half of the reserve
+	rebuildDelay  = 10 // polls to wait before recreating those files after the disk was full
 )
 
 // Space describes the disk space available to a node.
@@ -82,7 +82,8 @@ func (r *reserve) path(piece int) string {
 	return r.fs.PathJoin(r.root, reserveDir, strconv.Itoa(piece)+ballastSuffix)
 }
 
-// poll adds or deletes a piece of ballast as needed and returns the available space.
+// poll adds or deletes one of the files that hold reserved disk space (ballast) as needed and
+// returns the available space.
 func (r *reserve) poll() (Space, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,8 +122,8 @@ func (r *reserve) free() (int64, error) {
 	return int64(min(usage.AvailBytes, 1<<62)), nil
 }
 
-// releaseBallast deletes a piece after a write found the disk full, and reports whether there was
-// one.
+// releaseBallast deletes one file of reserved space after a write found the disk full, and
+// reports whether there was one.
 func (r *reserve) releaseBallast() bool {
 	if r.size == 0 {
 		return false
@@ -138,8 +139,8 @@ func (r *reserve) releaseBallast() bool {
 	return gave
 }
 
-// findLocked finds the ballast of an earlier process, and removes pieces that are sparse or
-// have the wrong size.
+// findLocked finds the files of reserved space that an earlier process left, and removes those
+// that are sparse or have the wrong size.
 func (r *reserve) findLocked() {
 	if r.mu.found {
 		return
@@ -171,8 +172,8 @@ func (r *reserve) dropLocked() bool {
 	return true
 }
 
-// addLocked creates a piece and syncs it and its name, so that a node restarting on a full disk
-// after a power loss still has its ballast.
+// addLocked creates a file of reserved space and syncs it and its name, so that a node
+// restarting on a full disk after a power loss still has that space.
 func (r *reserve) addLocked() error {
 	dir := r.fs.PathJoin(r.root, reserveDir)
 	if err := r.fs.MkdirAll(dir, 0o755); err != nil {
@@ -197,7 +198,8 @@ func (r *reserve) addLocked() error {
 	return errors.Join(syncDir(r.fs, dir), syncDir(r.fs, r.root))
 }
 
-// fill allocates the piece's space, by preallocation or else by writing incompressible data.
+// fill allocates the space of one reserve file, by preallocation or else by writing
+// incompressible data.
 func (r *reserve) fill(f vfs.File, piece int) error {
 	if runtime.GOOS == "linux" {
 		err := f.Preallocate(0, r.piece)
@@ -252,14 +254,14 @@ func isNoSpace(err error) bool {
 	return shortage.OfSpace(err)
 }
 
-// reserveFS deletes ballast when a write finds the disk full. All writes to the data directory
-// go through it.
+// reserveFS deletes files of reserved space (ballast) when a write finds the disk full. All
+// writes to the data directory go through it.
 type reserveFS struct {
 	FS
 	reserve *reserve
 }
 
-// retry retries f while it fails for lack of space and ballast can be deleted.
+// retry retries f while it fails for lack of space and reserved space can be freed.
 func (fs reserveFS) retry(f func() error) {
 	for isNoSpace(f()) && fs.reserve.releaseBallast() {
 	}
@@ -314,7 +316,8 @@ type reserveFile struct {
 	fs reserveFS
 }
 
-// unreserved returns f without ballast or retries, for writes that may fail on a full disk.
+// unreserved returns f without retries or the use of reserved space, for writes that may fail on
+// a full disk.
 func unreserved(f vfs.File) vfs.File {
 	if r, ok := f.(retryFile); ok {
 		f = r.File
@@ -325,7 +328,7 @@ func unreserved(f vfs.File) vfs.File {
 	return f
 }
 
-// Write resumes a short write after deleting ballast.
+// Write resumes a short write after freeing reserved space.
 func (f reserveFile) Write(b []byte) (done int, err error) {
 	f.fs.retry(func() error {
 		var n int

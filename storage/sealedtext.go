@@ -25,14 +25,14 @@ import (
 //
 // Readers check the version first, because it determines the format of the other lines.
 
-// maxSealedText is the maximum size of a sealed text. The largest value is the initial cluster
-// configuration, at a few hundred bytes per member.
+// maxSealedText is the maximum size of a checksummed text file. The largest value is the initial
+// cluster configuration, at a few hundred bytes per member.
 const maxSealedText = 4 << 20
 
-// field is one line of a sealed text.
+// field is one line of a checksummed text file.
 type field struct{ key, value string }
 
-// encodeSealed makes a sealed text.
+// encodeSealed encodes fields as a text file that ends with a checksum.
 func encodeSealed(kind string, version int, fields []field) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "stele %s %d\n", kind, version)
@@ -43,7 +43,7 @@ func encodeSealed(kind string, version int, fields []field) []byte {
 	return b.Bytes()
 }
 
-// errSealed is wrapped by all errors for a malformed sealed text.
+// errSealed is wrapped by all errors for a malformed checksummed text file.
 var errSealed = errors.New("malformed file")
 
 // sealedVersion returns the format version in the first line of a checksummed text file.

@@ -21,8 +21,8 @@ type waypoint struct {
 	termBefore Term // term of the previous entry; 0 if unknown
 }
 
-// waypointDistance is the spacing of waypoints in bytes, which bounds the scan of a lookup
-// unless frames are larger. A 64 MiB segment has 1,024 waypoints of 32 bytes.
+// waypointDistance is the spacing of sparse index entries in bytes, which bounds the scan of a
+// lookup unless frames are larger. A 64 MiB segment has 1,024 such entries of 32 bytes.
 const waypointDistance = 64 << 10
 
 // segment is one file of a log.
@@ -44,7 +44,7 @@ type segment struct {
 
 	mu struct {
 		sync.Mutex
-		points  []waypoint // sorted, the first is the start
+		points  []waypoint // the sparse index, sorted; the first is the segment's start
 		unsaved []waypoint // not in the index file yet
 		loaded  bool       // the index file was read, or there is none
 		hinted  bool       // some points are from the index file
@@ -173,7 +173,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 	return p, nil
 }
 
-// advance returns the waypoint after the frame f at p.
+// advance returns the frame boundary after the frame f at p.
 func (p waypoint) advance(f *FrameView, size int) waypoint {
 	return waypoint{
 		index:      f.Index + 1,
@@ -183,8 +183,8 @@ func (p waypoint) advance(f *FrameView, size int) waypoint {
 	}
 }
 
-// pointBefore returns the last waypoint for which after is false, and the next one, if any.
-// after must be monotonic and false for the segment's start.
+// pointBefore returns the last sparse index entry for which after is false, and the next one, if
+// any. after must be monotonic and false for the segment's start.
 func (s *segment) pointBefore(after func(waypoint) bool) (at, next waypoint, hasNext bool) {
 	s.mu.Lock()
 	points := s.mu.points
@@ -196,8 +196,8 @@ func (s *segment) pointBefore(after func(waypoint) bool) (at, next waypoint, has
 	return points[i-1], waypoint{}, false
 }
 
-// addPoint inserts a waypoint. It never overwrites elements, because readers may hold the old
-// slice.
+// addPoint inserts a sparse index entry. It never overwrites elements, because readers may hold
+// the old slice.
 func (s *segment) addPoint(p waypoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -219,14 +219,15 @@ func (s *segment) addWritten(p waypoint) {
 	s.mu.Unlock()
 }
 
-// maxIndexFile bounds what is read of an index file: enough for the waypoints
-// of a segment of 1 GiB, written a few times over.
+// maxIndexFile bounds what is read of an index file: enough for the sparse index of a segment of
+// 1 GiB, written a few times over.
 const maxIndexFile = 8 << 20
 
 func (s *segment) indexPath() string { return s.path[:len(s.path)-len(segmentSuffix)] + indexSuffix }
 
-// saveIndex appends the new waypoints to the index file. It ignores errors, which only slow
-// down lookups. It checks the marker first because it opens the file by name.
+// saveIndex appends the new sparse index entries to the index file. It ignores errors, which
+// only slow down lookups. It checks the topic's INCARNATION file first because it opens the file
+// by name.
 func (s *segment) saveIndex() {
 	s.mu.Lock()
 	points := s.mu.unsaved
@@ -249,7 +250,7 @@ func (s *segment) saveIndex() {
 	}
 }
 
-// lookup returns the last waypoint for which after is false. end is where the
+// lookup returns the last sparse index entry for which after is false. end is where the
 // segment's frames end now.
 func (s *segment) lookup(after func(waypoint) bool, end int64) waypoint {
 	if s.found < 0 {
@@ -261,7 +262,7 @@ func (s *segment) lookup(after func(waypoint) bool, end int64) waypoint {
 	return at
 }
 
-// loadIndex reads the waypoints that an earlier process left below end, once.
+// loadIndex reads the sparse index entries that an earlier process left below end, once.
 func (s *segment) loadIndex(end int64) {
 	s.mu.Lock()
 	loaded := s.mu.loaded
@@ -291,8 +292,8 @@ func (s *segment) loadIndex(end int64) {
 	s.mu.hinted = len(points) > 0
 }
 
-// forgetIndex drops the waypoints if any came from the index file, which may be the cause of a
-// failed read. It reports whether the read should be retried.
+// forgetIndex drops the sparse index entries if any came from the index file, which may be the
+// cause of a failed read. It reports whether the read should be retried.
 func (s *segment) forgetIndex() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -54,7 +54,8 @@ func (h *handles) closeIdle() bool {
 // retrying returns the file system for operations whose error would fail a log.
 func (s *logSet) retrying() FS { return retryFS{s.fs, s.retrier} }
 
-// retryFS waits out shortages in opens, writes and directory changes.
+// retryFS waits out a lack of file descriptors or disk space in opens, writes and directory
+// changes.
 type retryFS struct {
 	FS
 	retrier *shortage.Retrier

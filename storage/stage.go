@@ -49,10 +49,10 @@ type StagedLog struct {
 	unsynced int      // bytes
 }
 
-// StageLog starts a staged log for a live replica, whose own log may be open. reset must be
-// random, non-zero and new for the replica. Nothing is durable before Finish. The caller must
-// either call Abandon, or write the reset frame and call OpenLog. A replica can have one staged
-// log at a time.
+// StageLog starts building a replacement for the log of a live replica, whose own log may be
+// open. reset identifies the replacement and must be random, non-zero and new for the replica.
+// Nothing is durable before Finish. The caller must either call Abandon, or write the reset
+// frame and call OpenLog. A replica can have one staged log at a time.
 func (s *Store) StageLog(st ReplicaState, reset uint64, start LogStart) (*StagedLog, error) {
 	g, err := s.logs.stage(st, reset, start)
 	if err != nil {
@@ -112,7 +112,7 @@ func (s *logSet) registerStaged(l *Log) error {
 	return nil
 }
 
-// unstage unregisters the replica's staged log if it is in dir.
+// unstage unregisters the replica's pending replacement log if it is in dir.
 func (s *logSet) unstage(r ReplicaID, dir string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,8 +121,8 @@ func (s *logSet) unstage(r ReplicaID, dir string) {
 	}
 }
 
-// isStaged reports whether the directory holds a log of the replica that is
-// being staged, or waits for its reset.
+// isStaged reports whether the directory holds a replacement for the replica's log that is being
+// built or waits to be activated.
 func (s *logSet) isStaged(r ReplicaID, dir string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

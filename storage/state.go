@@ -137,7 +137,7 @@ type ReplicaState struct {
 
 // LogPosition describes the extent of a partition log. All entries up to LastIndex are applied.
 type LogPosition struct {
-	Reset      uint64 // ID of the reset that started this log, or 0
+	Reset      uint64 // ID of the reset (replacement by a snapshot) that started this log, or 0
 	StartIndex Index  // the log holds entries above it
 	StartTerm  Term   // term of StartIndex
 	LastIndex  Index  // last entry written; StartIndex if none
@@ -158,14 +158,14 @@ const (
 	FrameCreated   FrameKind = 2 // a replica is created; precedes its first vote
 	FrameDestroyed FrameKind = 3 // a replica is permanently deleted
 	FrameReset     FrameKind = 4 // the log restarts at a snapshot; stored as 7 with a non-empty staged log
-	FrameCarry     FrameKind = 5 // a replica's state at the start of a generation; written only by the store
+	FrameCarry     FrameKind = 5 // a replica's state at the start of a journal file; written only by the store
 	FrameSetAside  FrameKind = 6 // a replica is detached
 
 	// frameStaged is the stored kind of a reset whose Begin has a Log.
 	frameStaged FrameKind = 7
 )
 
-// Frame is one record of the journal. Rounds of frames are atomic.
+// Frame is one record of the journal. The frames of one journal write are atomic.
 type Frame struct {
 	Kind    FrameKind
 	Group   GroupID

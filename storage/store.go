@@ -23,8 +23,8 @@ type Config struct {
 	// and later Opens must pass the same.
 	Name    string
 	Cluster string
-	// JournalFileSize is the size in bytes at which the journal moves to another file: 16 KiB
-	// to 1 GiB. The default is 128 MiB. A large round may exceed it.
+	// JournalFileSize is the size in bytes at which the journal moves to another file: 16 KiB to
+	// 1 GiB. The default is 128 MiB. A large write may exceed it.
 	JournalFileSize int64
 	// SegmentSize is the size in bytes of a partition log segment: 4 KiB to 1 GiB. The default
 	// is 64 MiB. Only nodes with the same size can compare segments.
@@ -209,9 +209,9 @@ func (s *Store) SetSegmentSize(bytes int64) error {
 // the reserve.
 func (s *Store) FS() FS { return s.logs.retrying() }
 
-// Space returns the available disk space and maintains the ballast: each call may add a piece,
-// or delete one if the disk is nearly full. Call it about once a second, and more often while
-// it reports Low. Adding a piece blocks for a sync.
+// Space returns the available disk space and maintains the files that hold reserved space
+// (ballast): each call may add one, or delete one if the disk is nearly full. Call it about once
+// a second, and more often while it reports Low. Adding a file blocks for a sync.
 func (s *Store) Space() (Space, error) {
 	s.mu.Lock()
 	closed := s.mu.closed

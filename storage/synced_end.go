@@ -138,7 +138,8 @@ func (j *journal) recordSyncedEnd(end position) {
 	}
 }
 
-// syncedEndFailed only logs: the round is durable, and the older record is true.
+// syncedEndFailed logs a failure to record the journal's end. Nothing else is needed: the
+// journal write is durable, and the older record is still a valid lower bound.
 func (j *journal) syncedEndFailed(err error) {
 	if e := &j.writing.synced; !e.failing {
 		e.failing = true

@@ -129,7 +129,7 @@ func topicOf(rel string) (topic, base string, ok bool) {
 	return topicsDir + "/" + base, base, true
 }
 
-// encodeMarker makes the sealed text
+// encodeMarker returns the content of an INCARNATION file, the checksummed text
 //
 //	stele topic 1
 //	name <topic name>
@@ -155,8 +155,8 @@ func decodeMarker(text []byte) (name string, inc Incarnation, err error) {
 	return v[0], inc, err
 }
 
-// checkMarker checks the marker of the topic directory that contains rel. It returns nil for a
-// directory outside topics/.
+// checkMarker checks the INCARNATION file of the topic directory that contains rel. It returns
+// nil for a directory outside topics/.
 func (s *logSet) checkMarker(rel string) error {
 	topic, base, ok := topicOf(rel)
 	if !ok {
@@ -191,8 +191,8 @@ func (s *logSet) checkMarker(rel string) error {
 }
 
 // CreateTopicDir durably creates the directory of a topic incarnation and returns its path
-// relative to the data directory. If the directory exists, it only checks the marker and
-// returns a *MarkerError on a mismatch. It is safe for concurrent use.
+// relative to the data directory. If the directory exists, it only checks its INCARNATION file
+// and returns a *MarkerError on a mismatch. It is safe for concurrent use.
 func (s *Store) CreateTopicDir(name string, inc Incarnation) (relDir string, err error) {
 	return s.logs.createTopicDir(name, inc)
 }
