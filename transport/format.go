@@ -45,7 +45,7 @@ const (
 	frameHeaderSize = 9
 	// maxData is the maximum stream payload per frame, in bytes.
 	maxData = 64 << 10
-	// maxShort bounds method names, codes, names and addresses.
+	// maxShort bounds the length in bytes of method names, error codes, names and addresses.
 	maxShort = 255
 	// maxMessage bounds the length of an error message.
 	maxMessage = 4 << 10

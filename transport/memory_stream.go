@@ -15,7 +15,7 @@ const (
 	// memWindow is the number of unread bytes at which a stream's writer blocks.
 	memWindow = 256 << 10
 	memChunk  = 32 << 10
-	// memPeerTimeout is how long a stream survives a cut.
+	// memPeerTimeout is how long a stream survives a simulated network partition.
 	memPeerTimeout = 5 * time.Second
 )
 
@@ -32,7 +32,7 @@ type memConn struct {
 	mu           sync.Mutex
 	why          error         // set once, before severed closes
 	stopWatching func() bool   // stops watching the client's context
-	deadline     clock.Stopper // guarded by net.mu; started by a cut
+	deadline     clock.Stopper // guarded by net.mu; started when the link is cut
 }
 
 func (c *memConn) otherThan(m *Memory) *Memory {

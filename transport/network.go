@@ -50,7 +50,7 @@ type linkKey struct {
 	lane lane
 }
 
-// simLink generates the faults of one lane in one direction.
+// simLink generates the faults of one kind of traffic in one direction between two nodes.
 type simLink struct {
 	rng *rand.Rand
 	// last is the arrival time of the latest frame that was not reordered.

@@ -13,8 +13,8 @@ type item struct {
 	call   *call  // set for requests
 }
 
-// itemOverhead is added to each item's cost, so that a budget also bounds the number of empty
-// frames.
+// itemOverhead is added to each item's cost, so that a queue's byte limit also bounds the number
+// of empty frames.
 const itemOverhead = 64
 
 func (it *item) cost() int { return itemOverhead + len(it.prefix) + len(it.body) }
@@ -131,8 +131,8 @@ func (q *sendQueue) force(it item) {
 	}
 }
 
-// excess is the number of bytes by which call rejections may exceed the budget. It allows about
-// ten thousand of them.
+// excess is the number of bytes by which call rejections may exceed a queue's limit. It allows
+// about ten thousand of them.
 const excess = 1 << 20
 
 // exceed adds a small item unless the queue is more than excess bytes over its budget, and

@@ -30,8 +30,8 @@ type roster struct {
 	byNode map[nodeName]*presence // nodes that have connections
 }
 
-// nodeName is the roster's key. It includes the name, so that a peer claiming another node's ID
-// under its own name cannot lock that node out.
+// nodeName identifies a peer when checking for duplicate processes. It includes the name, so
+// that a peer claiming another node's ID under its own name cannot lock that node out.
 type nodeName struct {
 	node uint64
 	name string
@@ -112,7 +112,7 @@ func (r *roster) enter(c *conn) error {
 	return nil
 }
 
-// probe dials addr so that the roster learns which process is there now.
+// probe dials addr to learn which process is there now.
 func (t *TCP) probe(addr string) {
 	nothing := new(sendQueue)
 	nothing.init(0)

@@ -130,7 +130,7 @@ func newNonce() []byte {
 	return b
 }
 
-// knock runs the dialer's side of the secret handshake.
+// knock runs the dialer's side of the join secret handshake.
 func (c *conn) knock() error {
 	s := c.auth
 	if err := c.sendHandshake(msgKnock, newNonce()); err != nil {
@@ -149,7 +149,8 @@ func (c *conn) knock() error {
 	return err
 }
 
-// challenge runs the acceptor's side of the secret handshake, after the knock was received.
+// challenge runs the acceptor's side of the join secret handshake, after the dialer's first
+// message was received.
 func (c *conn) challenge() error {
 	s := c.auth
 	if err := c.sendHandshake(msgChallenge, newNonce()); err != nil {

@@ -31,7 +31,7 @@ type TCP struct {
 
 	randMu sync.Mutex // guards cfg.Rand
 
-	// links is read for every frame and written once per peer and lane.
+	// links is read for every frame and written once per peer and kind of traffic.
 	links struct {
 		sync.RWMutex
 		m map[linkTo]*link
@@ -196,7 +196,8 @@ func (t *TCP) allLinks() []*link {
 	return links
 }
 
-// track registers c for Close and watch. It returns false if c or the transport is closed.
+// track registers c for timeout checks and for closing by Close. It returns false if c or the
+// transport is closed.
 func (t *TCP) track(c *conn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

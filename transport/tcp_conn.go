@@ -75,7 +75,7 @@ func (t *TCP) newConn(wire, under net.Conn) *conn {
 	return c
 }
 
-// metered is an io.Reader that records read progress for watch.
+// metered is an io.Reader that records read progress for the connection's timeout checks.
 type metered conn
 
 func (m *metered) Read(b []byte) (int, error) {
@@ -131,8 +131,9 @@ func (c *conn) tick() {
 	}
 }
 
-// stagnant returns the number of consecutive ticks in which counter has not changed and counts
-// was true.
+// stagnant returns the number of consecutive ticks in which counter has not changed, given the
+// previous number (looks) and the counter's previous value (seen). It returns 0 if counts is
+// false.
 func stagnant(looks int, seen *uint64, counter *atomic.Uint64, counts bool) int {
 	now := counter.Load()
 	same := now == *seen

@@ -66,7 +66,7 @@ func (c *conn) initAuth() error {
 	return nil
 }
 
-// readIdentity verifies and accepts the peer's identity from a hello or welcome.
+// readIdentity verifies and accepts the peer's identity from a handshake message.
 func (c *conn) readIdentity(label string, body []byte) error {
 	body, err := c.auth.open(label, body)
 	if err != nil {

@@ -20,9 +20,10 @@ type linkTo struct {
 	lane lane
 }
 
-// link is the send queue for one peer and lane. It survives reconnects, and has a goroutine
-// only while it has queued items or a connection. A failed dial drops the queued items, because
-// stale heartbeats are useless. Items queued during the backoff wait for the next attempt.
+// link is the send queue for one peer and kind of traffic. It survives reconnects, and has a
+// goroutine only while it has queued items or a connection. A failed dial drops the queued
+// items, because stale heartbeats are useless. Items queued during the backoff wait for the next
+// attempt.
 type link struct {
 	t *TCP
 	linkTo
@@ -47,7 +48,7 @@ const (
 	callGivenUp
 )
 
-// call is an outgoing Call. The goroutine that removes it from its link must settle it.
+// call is an outgoing Call. The goroutine that removes it from its link must set its result.
 type call struct {
 	id    uint64
 	state atomic.Uint32
@@ -126,7 +127,7 @@ func (l *link) begin() *call {
 }
 
 // finish removes and returns a call, or returns nil if it was already removed. The caller must
-// settle it.
+// set its result.
 func (l *link) finish(id uint64) *call {
 	l.mu.Lock()
 	defer l.mu.Unlock()

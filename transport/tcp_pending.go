@@ -28,8 +28,9 @@ type pendingConns struct {
 	ending int
 }
 
-// endingFactor limits pendingConns.ending to this multiple of max. Evicted goroutines exit at
-// once unless the machine is overloaded, and then starting more would not help.
+// endingFactor limits the inbound handshake goroutines, including those of evicted connections,
+// to this multiple of MaxHandshakes. Evicted goroutines exit at once unless the machine is
+// overloaded, and then starting more would not help.
 const endingFactor = 8
 
 type pendingConn struct {
