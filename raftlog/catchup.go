@@ -53,7 +53,7 @@ type follower struct {
 	urgent    bool // it is served first and not paced
 	diverged  bool // it rejected the last entries sent
 	notBefore int  // tick of the next attempt after a read that sent nothing
-	window    int  // limit on the bytes in flight after it rejected an append; 0 if it has not
+	window    int  // limit on the bytes in flight after appends to it were lost; 0 if none were
 }
 
 // flight is the range of entries (prev, last], sent and not yet acknowledged. An
