@@ -88,7 +88,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 			"its log segment size is %d bytes, but the cluster's is %d", r.SegmentBytes, f.SegmentBytes)}
 	}
 	if f.Version < versionOfJoining {
-		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf("nodes can join later: %v",
+		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf("nodes cannot join until the cluster version is raised: %v",
 			&metastore.ClusterVersionError{Needs: versionOfJoining, Has: f.Version, Behind: Behind(f)})}
 	}
 	if need := f.requiredCommandType(); r.Newest < need {

@@ -381,7 +381,7 @@ type ForgetError struct {
 }
 
 func (e *ForgetError) Error() string {
-	return fmt.Sprintf("membership: %v cannot be forgotten: %s", e.Replica, e.Reason)
+	return fmt.Sprintf("membership: cannot remove %v from the metadata group: %s", e.Replica, e.Reason)
 }
 
 // Unwrap makes the error match raftlog.ErrRefused.

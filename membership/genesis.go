@@ -469,7 +469,7 @@ func (g *Genesis) call(ctx context.Context, addr string, ask Ask) (*Answer, erro
 	return &a, err
 }
 
-var errOtherFounder = errors.New("membership: this node is bound to another node's bootstrap attempt, which is still active")
+var errOtherFounder = errors.New("membership: this node has accepted another node's bootstrap attempt, which is still active")
 
 func (g *Genesis) noteOthersLocked(f *Founding) {
 	for _, m := range f.Members {

@@ -224,7 +224,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 	case own.held:
 		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery has suspended the removal of data on this node; see EndHold"}
 	case !own.supported:
-		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("the local metadata at index %d does not support the claim", own.after)}
+		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("the local metadata at index %d does not show the topic or replica as removed", own.after)}
 	}
 	t := newTally(q)
 	t.record(s.config.Replica, confirmResponse{q.Nonce, q.Epoch, s.config.Replica, q.Index, voteYes})

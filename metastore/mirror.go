@@ -27,7 +27,7 @@ const (
 	minTombstones = 4096
 )
 
-var errMirror = raftlog.Refused(errors.New("metastore: a mirror has no replica of the metadata"))
+var errMirror = raftlog.Refused(errors.New("metastore: this node is not a member and has no metadata replica"))
 
 // A mirror keeps a non-member's copy of the metadata up to date by polling members. It takes the
 // place of the raft group, so that reads and proposals run the same code as on a member.

@@ -395,7 +395,7 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 		return nil, &UnsupportedError{method, err}
 	}
 	if err == nil && (c.kind() == typeGenesis || c.kind() == typeRecover) {
-		err = errors.New("metastore: genesis and recovery commands cannot be proposed")
+		err = errors.New("metastore: bootstrap and forced recovery commands cannot be proposed")
 	}
 	if err != nil {
 		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))

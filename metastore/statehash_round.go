@@ -168,7 +168,7 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 	case StateHashSplit:
 		log.Error("metadata differs between voters and no state has a majority; snapshots are disabled", zap.String("who", detail))
 	default:
-		log.Warn("metadata hash round ended without a majority", zap.String("outcome", string(outcome)), zap.String("why", detail))
+		log.Warn("comparison of metadata hashes ended without a majority", zap.String("outcome", string(outcome)), zap.String("why", detail))
 	}
 }
 

@@ -203,7 +203,7 @@ func (j *journal) putRound(h roundHeader) error {
 	w := &j.writing
 	body := len(w.buf) - headerSize
 	if int64(body) > math.MaxUint32 {
-		return fmt.Errorf("storage: a round of %d bytes is too large for the journal", body)
+		return fmt.Errorf("storage: a write of %d bytes is too large for the journal", body)
 	}
 	h.bodyLen, h.bodyCRC = uint32(body), codec.Checksum(w.buf[headerSize:])
 	putRoundHeader(w.buf, j.key, h)

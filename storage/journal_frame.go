@@ -96,7 +96,7 @@ func decodeFrames(body []byte) ([]Frame, error) {
 	for d.Len() > 0 {
 		f := d.frame()
 		if d.Err() != nil {
-			return nil, fmt.Errorf("frame %d of the round: %w", len(frames), d.Err())
+			return nil, fmt.Errorf("frame %d of the journal write: %w", len(frames), d.Err())
 		}
 		frames = append(frames, f)
 	}

@@ -48,7 +48,7 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 		h.bodyCRC = codec.UpdateChecksum(h.bodyCRC, b)
 	})
 	if size > math.MaxUint32 {
-		return fmt.Errorf("storage: a round of %d bytes is too large for the journal", size)
+		return fmt.Errorf("storage: a write of %d bytes is too large for the journal", size)
 	}
 	h.bodyLen = uint32(size)
 	putRoundHeader(w.buf, j.key, h)

@@ -27,7 +27,7 @@ func (r *replay) apply(frames []Frame) error {
 	for i := range frames {
 		f := &frames[i]
 		if err := r.applyFrame(f); err != nil {
-			return fmt.Errorf("frame %d of the round, of kind %d for %v in %v: %w", i, f.Kind, f.Replica, f.Group, err)
+			return fmt.Errorf("frame %d of the journal write, of kind %d for %v in %v: %w", i, f.Kind, f.Replica, f.Group, err)
 		}
 	}
 	return nil

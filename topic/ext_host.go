@@ -249,7 +249,7 @@ func encodeMark(m ext.Mark) []byte {
 
 func decodeMark(b []byte) (ext.Mark, error) {
 	if len(b) != 12 || wire.ReadOffset(b[4:]) < 0 {
-		return ext.Mark{}, wire.Malformed("mark of %d bytes", len(b))
+		return ext.Mark{}, wire.Malformed("reader position of %d bytes", len(b))
 	}
 	return ext.Mark{Epoch: binary.LittleEndian.Uint32(b), Offset: wire.ReadOffset(b[4:])}, nil
 }

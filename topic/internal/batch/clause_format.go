@@ -110,14 +110,14 @@ func (b Batch) WithClause(t clauseType, body []byte) Batch {
 	return out
 }
 
-var errUnknownClause = Corrupt("unknown clause")
+var errUnknownClause = Corrupt("unknown optional header field")
 
 // checkFormat validates the format byte and the optional header fields (clauses).
 func (b Batch) checkFormat() error {
 	switch size := b.data[offClausesSize]; {
 	case b.HasClauses():
 		if size == 0 || b.clausesEnd() > len(b.data) {
-			return Corrupt("%d bytes of clauses in a batch of %d", size, len(b.data))
+			return Corrupt("%d bytes of optional header fields in a batch of %d bytes", size, len(b.data))
 		}
 	case b.data[offFormat] != batchFormat:
 		return Corrupt("unknown format %d", b.data[offFormat])
@@ -132,7 +132,7 @@ func (b Batch) checkFormat() error {
 			return errUnknownClause
 		}
 		if t <= last || len(rest) < 2 || int(rest[1]) < least || int(rest[1]) > min(most, len(rest)-2) {
-			return Corrupt("malformed clause %d", t)
+			return Corrupt("malformed optional header field of type %d", t)
 		}
 		last = t
 	}

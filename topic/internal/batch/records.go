@@ -58,7 +58,7 @@ func (it *Records) Next() bool {
 	it.record.Value = c.nullable()
 	it.record.Headers = it.readHeaders(c)
 	if c.Failed() || it.delta < it.next || it.delta >= it.count {
-		it.err = Corrupt("record after offset delta %d", it.next)
+		it.err = Corrupt("invalid record after offset delta %d", it.next)
 		return false
 	}
 	it.next = it.delta + 1

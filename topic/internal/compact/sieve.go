@@ -21,7 +21,7 @@ const (
 	keySpace = 1 << 32
 )
 
-var errNoSieve = errors.New("compact: too many records for a sieve")
+var errNoSieve = errors.New("compact: too many records for one pass")
 
 // marks is a bitmap with one bit for each record of a range, in order. The bit is set if a later
 // record has the same key.

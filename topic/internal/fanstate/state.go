@@ -22,7 +22,7 @@ import (
 var (
 	ErrMalformed = raftlog.Refused(errors.New("fanout: malformed data"))
 	ErrDetached  = raftlog.Refused(errors.New("fanout: the attachment has ended"))
-	ErrMoved     = raftlog.Refused(errors.New("fanout: the child is at another position"))
+	ErrMoved     = raftlog.Refused(errors.New("fanout: the batch does not continue at the child partition's position"))
 )
 
 // A Position is a fan-out child's progress through a parent partition. It is zero until the child

@@ -64,7 +64,7 @@ func encodeProgress(all []progress) []byte {
 }
 
 func decodeProgress(b []byte) (all []progress, err error) {
-	d := codec.NewDecoder(b, wire.Malformed("the progress of moves"))
+	d := codec.NewDecoder(b, wire.Malformed("move progress response"))
 	for range d.Count(5) {
 		id := moveID{storage.GroupID(d.Uvarint()), d.Uvarint()}
 		all = append(all, progress{id, Phase(d.UvarintMax(math.MaxUint8)), storage.Index(d.Uvarint()), d.Uvarint()})

@@ -19,7 +19,7 @@ import (
 // c.MessageIDs is set.
 func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
 	if c.From < 0 || c.To < c.From || c.To > stage.MaxOffset {
-		return nil, batch.Corrupt("a chunk of offsets [%d, %d)", c.From, c.To)
+		return nil, batch.Corrupt("invalid offset range [%d, %d) to restore", c.From, c.To)
 	}
 	next := c.From
 	add := func(b batch.Batch, sparse bool, terms []byte) {
@@ -43,7 +43,7 @@ func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int6
 			return nil, err
 		}
 		if base := b.BaseOffset(); b.Kind() != record.KindData || base < next || base > c.To || b.End() > c.To {
-			return nil, batch.Corrupt("a batch of kind %d at offset %d, in a chunk of offsets [%d, %d)", b.Kind(), base, next, c.To)
+			return nil, batch.Corrupt("a batch of kind %d at offset %d, in invalid offset range [%d, %d) to restore", b.Kind(), base, next, c.To)
 		}
 		if err := records.CheckLoaded(b, compacted); err != nil {
 			return nil, err
@@ -52,7 +52,7 @@ func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int6
 		add(b.CopyFor(to, min(b.Stamp(), now)), compacted, restoredTerms(b, now))
 	}
 	if compacted && next < c.To && len(c.Batches) > 0 { // without any, the records have expired
-		return nil, batch.Corrupt("a chunk of a compacted partition ends with a hole")
+		return nil, batch.Corrupt("a restored range of a compacted partition ends with offsets that have no records")
 	}
 	skipTo(c.To)
 	return entries, nil

@@ -16,7 +16,7 @@ import (
 func readMessageIDs(b batch.Batch, records *batch.Records) (dedup.Terms, []dedup.Digest, error) {
 	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
 	if err != nil || b.Producer().ID != 0 {
-		return terms, nil, batch.Corrupt("invalid terms for message IDs")
+		return terms, nil, batch.Corrupt("invalid deduplication parameters")
 	}
 	ids := make([]dedup.Digest, 0, min(b.Count(), 1<<16))
 	for records.Reset(b); records.Next(); {
@@ -130,7 +130,7 @@ func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 		return err
 	}
 	if terms.Mode == dedup.Restore {
-		return batch.Corrupt("a restored batch from a producer")
+		return batch.Corrupt("a producer sent a batch that is marked as restored from a backup")
 	}
 	_, limit := p.MessageIDs()
 	terms.Limit, terms.Now = uint32(limit), p.expiryTime()

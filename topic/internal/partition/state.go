@@ -133,7 +133,7 @@ func (s *State) applyStart(start storage.LogStart) Decision {
 		return s.refuse(err)
 	}
 	if s.machines[ext.Compaction] != nil {
-		return s.refuse(batch.Corrupt("a log start in a compacted partition"))
+		return s.refuse(batch.Corrupt("a compacted partition does not accept an entry that moves its log start"))
 	}
 	if !s.timeline.isZero() { // without expiry state, the snapshot keeps its older format
 		s.timeline.advance(start.Offset)

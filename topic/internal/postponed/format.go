@@ -67,7 +67,7 @@ func decodeCommand(b []byte) (command, error) {
 		for i := range d.CountMax(lease.MaxQueues, 3) {
 			c.shelves = append(c.shelves, lease.Shelf{ID: d.UvarintMax(c.parks), Cursor: lease.ReadSlot(&d)})
 			if i > 0 && c.shelves[i-1].ID >= c.shelves[i].ID {
-				d.Failf("shelves are out of order")
+				d.Failf("queues are not sorted by ID")
 			}
 		}
 	default:

@@ -95,7 +95,7 @@ func (s Span) Append(b []byte) []byte { return s.Last.Append(s.First.Append(s.St
 func readSpan(d *codec.Decoder) Span {
 	s := Span{readStream(d), ReadMark(d), ReadMark(d)}
 	if s.First.Compare(s.Last) > 0 {
-		d.Failf("marks are out of order")
+		d.Failf("the first stream position is after the last")
 	}
 	return s
 }
