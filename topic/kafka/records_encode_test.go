@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -49,5 +50,14 @@ func TestFetchKeepsBatchesCompressed(t *testing.T) {
 			req.MaxBytes = limit
 			require.LessOrEqual(t, len(fetched(c.do(req))[0].RecordBatches), int(limit))
 		}
+
+		// Repeats beyond gzip's window make a batch small on disk, but not in a response.
+		repeats := batchOf(slices.Repeat(noise(1, 40<<10), 10)...)
+		for _, b := range [][]byte{plain, compressed(repeats, codecZstd)} {
+			require.Zero(t, c.produce("t", b).code)
+		}
+		req = fetchRequest("t", 0)
+		req.MaxBytes = 200 << 10
+		require.Equal(t, []span{{0, 10, codecNone}}, spansOf(t, fetched(c.do(req))[0]))
 	})
 }
