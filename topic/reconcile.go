@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -269,9 +270,13 @@ func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 // open opens one replica.
 func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	r := &replica{m: rc.m, Replica: local.Replica{Address: addressOf(a), Name: a.Topic.Name, ID: a.Replica}}
+	var stamps clock.Clock = &rc.m.stampClock
+	if reserved.Is(a.Topic.Name) {
+		stamps = rc.m.stampClock.Steady()
+	}
 	part, err := partition.New(partition.Config{
 		Topic: a.Topic.Name, Partition: a.Partition.Index, Incarnation: a.Topic.Incarnation,
-		MaxPendingBytes: rc.m.cfg.MaxPendingBytes, Clock: &rc.m.stampClock, Builders: &rc.m.builders,
+		MaxPendingBytes: rc.m.cfg.MaxPendingBytes, Clock: stamps, Builders: &rc.m.builders,
 		OnLogStart: func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },
 	})
 	if err != nil {

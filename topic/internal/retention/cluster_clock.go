@@ -135,6 +135,23 @@ func (c *ClusterClock) Reached() (time.Time, bool) {
 	return time.UnixMilli(min(c.Now().UnixMilli(), r.TimeAt(monotonicNow()).Earliest)), true
 }
 
+// Steady returns a clock that follows a forward jump of the local clock only once a majority has
+// confirmed it, which takes a few seconds. State machines need it, because they count delays from
+// append times and never see a correction.
+func (c *ClusterClock) Steady() clock.Clock { return steadyClock{c} }
+
+type steadyClock struct{ *ClusterClock }
+
+func (c steadyClock) Now() time.Time {
+	now := c.ClusterClock.Now()
+	if r := c.reading.Load(); r != nil && !r.Alone {
+		if latest := r.TimeAt(monotonicNow()).Latest; now.UnixMilli() > latest+clockToleranceMs {
+			return time.UnixMilli(latest)
+		}
+	}
+	return now
+}
+
 // syncClock returns a recent reading of the majority's time. It takes a new one if the last is old
 // or the local clock has been set since. Only the retainer calls it.
 func (rt *Retainer) syncClock() (*ClockReading, error) {
