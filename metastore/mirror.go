@@ -123,17 +123,20 @@ func (m *mirror) load(ctx context.Context) (last error) {
 	}
 }
 
-// follow polls for changes until the store is closed.
+// follow polls for changes until the store is closed. A poll that brings nothing new is followed by
+// a linearizable one, because a member with a full or stalled disk cannot tell that it is behind.
 func (m *mirror) follow() {
-	s, connected := m.s, true
+	s, connected, advanced := m.s, true, true
 	for failures := 1; ; {
 		m.mu.Lock()
-		q := mirrorRequest{term: m.mu.term, leader: m.mu.leader}
+		q := mirrorRequest{term: m.mu.term, leader: m.mu.leader, linearizable: !advanced}
 		m.mu.Unlock()
 		if failures == 1 {
 			q.wait = min(mirrorWait, s.config.ContactTimeout/3)
 		}
-		_, err := m.ask(s.lifetime, q, q.wait+m.patience(failures))
+		had := s.machine.applied().Index
+		index, err := m.ask(s.lifetime, q, q.wait+m.patience(failures))
+		advanced = index > had
 		if failures++; err == nil {
 			failures = 1
 		}
