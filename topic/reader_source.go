@@ -13,12 +13,17 @@ import (
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/route"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // localReplicaWait is how long a reader waits for the local replica to become readable or catch
 // up before it tries another node.
 const localReplicaWait = 200 * time.Millisecond
+
+// firstQueryWait is how long a query first waits for a replica, which may be stalled while others
+// can respond. It doubles with each round, up to CallTimeout.
+const firstQueryWait = 500 * time.Millisecond
 
 // fetch returns at least one record from the reader's offset, in a reused buffer. It waits
 // until ctx ends.
@@ -185,19 +190,10 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 	return f, nil
 }
 
-// remoteNode returns the node to try: first the presumed leader, then the others in turn. It
-// returns 0 if no other node holds the partition.
+// remoteNode returns the node to try, or 0 if no other node holds the partition.
 func (r *Reader) remoteNode() storage.NodeID {
 	place := r.m.current(r.address, r.place)
-	nodes := make([]storage.NodeID, 0, len(place.Replicas)+1)
-	if to := r.m.leaderOf(r.address, place); to.local == nil && to.node != 0 {
-		nodes = append(nodes, to.node)
-	}
-	for _, at := range place.Replicas {
-		if at.Node != r.m.cfg.Node && (len(nodes) == 0 || at.Node != nodes[0]) {
-			nodes = append(nodes, at.Node)
-		}
-	}
+	nodes := route.ReadOrder(place, r.m.cfg.Node, r.m.leaderOf(r.address, place).node, r.m.cfg.Meta.Member)
 	if len(nodes) == 0 {
 		return 0
 	}
@@ -239,18 +235,19 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	defer cancel()
 	var b backoff.Request
 	var last error
-	for {
+	for round := 0; ; round++ {
 		if err := r.closed(ctx); err != nil {
 			return offsets{}, request.WithReason(err, last)
 		}
-		o, err := r.offsetsLocal(ctx, q)
+		wait := backoff.Nth(round, firstQueryWait, r.m.cfg.CallTimeout)
+		o, err := r.offsetsLocal(ctx, q, wait)
 		if err == nil {
 			return o, nil
 		}
 		if node := r.remoteNode(); node != 0 {
 			method, req, decode := q.request(r.address)
 			var response []byte
-			response, err = r.m.call(ctx, node, method, req, 0)
+			response, err = r.m.call(ctx, node, method, req, wait-r.m.cfg.CallTimeout)
 			if err == nil {
 				o, err = request.DecodeWith(decode, response)
 			}
@@ -269,7 +266,7 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	}
 }
 
-func (r *Reader) offsetsLocal(ctx context.Context, q query) (offsets, error) {
+func (r *Reader) offsetsLocal(ctx context.Context, q query, wait time.Duration) (offsets, error) {
 	replica := r.m.replica(r.address)
 	switch {
 	case replica == nil:
@@ -279,7 +276,7 @@ func (r *Reader) offsetsLocal(ctx context.Context, q query) (offsets, error) {
 	case replica.shut.Load():
 		return offsets{}, request.ErrUndeleting
 	}
-	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, wait)
 	defer cancel()
 	o, err := replica.offsets(ctx, q.linearizable)
 	if err == nil && q.searches {

@@ -82,6 +82,9 @@ func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (storage.Node
 			return 0, err
 		}
 		local, remoteWait := r.m.replica(r.address), r.m.cfg.FetchWait
+		if r.HighWatermark() > offset {
+			remoteWait = localReplicaWait // a replica that lacks the records is behind
+		}
 		if l.skipLocal {
 			local, l.skipLocal = nil, false
 		}

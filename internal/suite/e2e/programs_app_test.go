@@ -281,6 +281,9 @@ func (a *application) check(ctx context.Context, n *stele.Node, acked map[string
 	logs := map[string][]string{}
 	for _, topic := range []string{"alarms", "orders", "signups", "events", "failed-tasks", "purchases", "invoices", "debits", "credits", "bookings", "mirror", "reminders"} {
 		records, err := readTopic(ctx, n, topic)
+		for topic == "bookings" && errors.As(err, new(*stele.OutOfRangeError)) { // its retention overtook the reader
+			records, err = readTopic(ctx, n, topic)
+		}
 		if err != nil {
 			return err
 		}

@@ -1,4 +1,5 @@
-// Package route finds the leaders of partitions that have no local replica.
+// Package route finds the leaders of partitions that have no local replica, and the replicas to
+// read from.
 package route
 
 import (
@@ -110,4 +111,28 @@ func (c *Cache) Keep(alive func(storage.Incarnation) bool) {
 			delete(c.hints, a)
 		}
 	}
+}
+
+// ReadOrder returns the nodes that a reader on self tries in turn: the presumed leader, if it is
+// not 0, and then the other replicas. Members that are dead or impaired come last, because their
+// replicas may not respond or may be behind.
+func ReadOrder(p metastore.Partition, self, leader storage.NodeID, member func(storage.NodeID) (metastore.Member, bool)) []storage.NodeID {
+	nodes := make([]storage.NodeID, 0, len(p.Replicas)+1)
+	var last []storage.NodeID
+	add := func(node storage.NodeID) {
+		if m, ok := member(node); ok && (m.Liveness.Dead || m.Liveness.Impairment != metastore.NotImpaired) {
+			last = append(last, node)
+		} else {
+			nodes = append(nodes, node)
+		}
+	}
+	if leader != 0 {
+		add(leader)
+	}
+	for _, at := range p.Replicas {
+		if at.Node != self && at.Node != leader {
+			add(at.Node)
+		}
+	}
+	return append(nodes, last...)
 }

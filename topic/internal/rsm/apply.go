@@ -79,7 +79,7 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 // refusePosition returns the error for a stored position that is not in the log. It is ErrPosition
 // only if the state can be rebuilt, because the owner will then discard the state.
 func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
-	if _, err := r.log.findSnapshot(ctx); err != nil {
+	if _, err := r.reader.findSnapshot(ctx); err != nil {
 		return err
 	}
 	return fmt.Errorf("%w: %s", ErrPosition, why)
@@ -87,11 +87,11 @@ func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
 
 // restore replaces the state with a snapshot, unless the log is complete and has none.
 func (r *Replica[R]) restore(ctx context.Context) error {
-	m, err := r.log.findSnapshot(ctx)
+	m, err := r.reader.findSnapshot(ctx)
 	if err != nil || m == nil {
 		return err
 	}
-	source := r.log.readSnapshot(ctx, *m)
+	source := r.reader.readSnapshot(ctx, *m)
 	if err = r.call("Restore", func() error { return r.machine.Restore(source) }); err == nil {
 		_, _ = io.Copy(io.Discard, source) // to verify it
 	}
@@ -112,11 +112,11 @@ func (r *Replica[R]) restore(ctx context.Context) error {
 // applyLog applies entries until that fails. The replica starts to serve once it has reached the
 // current end of the log.
 func (r *Replica[R]) applyLog(ctx context.Context) error {
-	_, end, err := r.log.bounds(ctx, commands)
+	_, end, err := r.reader.logs[commands].Bounds(ctx)
 	if err != nil {
 		return err
 	}
-	c := r.log.newCursor(commands, r.state.position.next)
+	c := r.reader.newCursor(commands, r.state.position.next)
 	if c.next > end {
 		return r.refusePosition(ctx, fmt.Sprintf("it is at offset %d, but the log ends at %d", c.next, end))
 	}

@@ -174,8 +174,19 @@ type cursor struct {
 	records batch.Records
 }
 
-func (l *Log) newCursor(partition uint32, from storage.Offset) *cursor {
-	return &cursor{env: &l.env, log: l.host.Open(&l.topic, partition), next: from}
+// A reader reads both partitions for one goroutine. It remembers their ends and which replicas
+// respond, so a stalled replica delays it once and not at every step.
+type reader struct {
+	env  *ext.Env
+	logs [2]tap.Log // by partition
+}
+
+func (l *Log) newReader() reader {
+	return reader{&l.env, [2]tap.Log{l.host.Open(&l.topic, commands), l.host.Open(&l.topic, snapshots)}}
+}
+
+func (r reader) newCursor(partition uint32, from storage.Offset) *cursor {
+	return &cursor{env: r.env, log: r.logs[partition], next: from}
 }
 
 // errTrimmed means that the records that a cursor needs were removed.

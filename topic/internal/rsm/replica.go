@@ -35,6 +35,7 @@ type Config struct {
 // A Replica applies a log to a Machine on one node. It is safe for concurrent use.
 type Replica[R any] struct {
 	log           *Log
+	reader        reader // for the goroutine that applies entries
 	machine       Machine[R]
 	durable       Durable // nil unless machine implements Durable
 	serve         func(context.Context)
@@ -90,7 +91,7 @@ type waiter[R any] struct {
 // Start starts to apply l to m, until Stop is called, the node closes or an error occurs.
 func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 	r := &Replica[R]{
-		log: l, machine: m, serve: cfg.Serve, snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20), session: l.env.Rand() | 1,
+		log: l, reader: l.newReader(), machine: m, serve: cfg.Serve, snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20), session: l.env.Rand() | 1,
 		logger: l.env.Logger.With(zap.String("topic", l.topic.Name)),
 		done:   make(chan struct{}), snapshotWake: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1),
 	}

@@ -80,8 +80,8 @@ type snapshotReader struct {
 	err      error
 }
 
-func (l *Log) readSnapshot(ctx context.Context, m marker) *snapshotReader {
-	return &snapshotReader{ctx: ctx, marker: m, cursor: l.newCursor(snapshots, m.first)}
+func (r reader) readSnapshot(ctx context.Context, m marker) *snapshotReader {
+	return &snapshotReader{ctx: ctx, marker: m, cursor: r.newCursor(snapshots, m.first)}
 }
 
 func (r *snapshotReader) Read(p []byte) (int, error) {
@@ -118,25 +118,25 @@ func (r *snapshotReader) nextChunk() error {
 
 // A search looks for a snapshot within the bounds that the partitions had when it began.
 type search struct {
-	*Log
+	reader
 	start, end [2]storage.Offset // by partition
 }
 
-func (l *Log) newSearch(ctx context.Context) (s search, err error) {
-	s.Log = l
+func (r reader) newSearch(ctx context.Context) (s search, err error) {
+	s.reader = r
 	// Read the commands' bounds first, so that every snapshot committed within them has its chunks
 	// within the bounds too.
 	for p := uint32(commands); p <= snapshots && err == nil; p++ {
-		s.start[p], s.end[p], err = l.bounds(ctx, p)
+		s.start[p], s.end[p], err = r.logs[p].Bounds(ctx)
 	}
 	return s, err
 }
 
 // findSnapshot returns a snapshot from which the log continues. It returns nil if there is
 // none and the log is complete, and otherwise ErrNoSnapshot.
-func (l *Log) findSnapshot(ctx context.Context) (*marker, error) {
+func (r reader) findSnapshot(ctx context.Context) (*marker, error) {
 	for failed := (search{}); ; {
-		s, err := l.newSearch(ctx)
+		s, err := r.newSearch(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -198,8 +198,8 @@ func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, er
 	return nil, nil
 }
 
-func (l *Log) chunkAt(ctx context.Context, offset storage.Offset) (chunkKey, error) {
-	record, err := l.newCursor(snapshots, offset).read(ctx)
+func (r reader) chunkAt(ctx context.Context, offset storage.Offset) (chunkKey, error) {
+	record, err := r.newCursor(snapshots, offset).read(ctx)
 	if err != nil {
 		return chunkKey{}, err
 	}
