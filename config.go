@@ -173,7 +173,8 @@ type Config struct {
 	MemoryBytes int64
 	// JournalBytes is the size of one file of the journal, the node's write-ahead log. Three
 	// files are in use, or more while checkpoints lag. A restart reads the newest into memory.
-	// The range is 16 KiB to 1 GiB. The default is a quarter of MemoryBytes, at most 128 MiB.
+	// The range is 16 KiB to 1 GiB. By default files start at 2 MiB and grow with the node's
+	// data to a quarter of MemoryBytes, at most 128 MiB.
 	JournalBytes int64
 	// SegmentBytes is the size at which a partition log starts a new segment file, 4 KiB to 1
 	// GiB. Replicas have identical files, so the value is fixed for a data directory and must
@@ -199,6 +200,9 @@ type Config struct {
 	//
 	// The reserve should fit one second of records and a checkpoint. Default 256 MiB, 1 MiB to
 	// 1 TiB. A negative value disables it, and a full disk then stalls the node.
+	//
+	// With the default, the preallocated part starts at 16 MiB and grows with the node's data.
+	// Set the field to preallocate the whole half from the start.
 	DiskReserve int64
 	// IngressBytes bounds the records that [Node.Accept] has stored but not delivered.
 	// One partition may use a quarter. The default is 256 MiB, the range 1 MiB to 16 GiB.

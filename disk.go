@@ -23,7 +23,8 @@ type DiskStatus struct {
 	Reserve int64 // Config.DiskReserve, or 0 if disabled
 	// Full reports that Free plus Ballast is below Reserve. The node then rejects writes and
 	// new topics with a *DiskFullError. Reads and elections continue, and so does replication
-	// until 3/8 of the reserve is left. Full clears automatically at 9/8 of Reserve.
+	// until 3/8 of the reserve is left, or 3/4 of a default ballast that is still growing. Full
+	// clears automatically at 9/8 of Reserve.
 	Full bool
 	// Stalled is how long a journal write has been blocked, in the disk or by a lack of file
 	// descriptors or space. It is 0 up to Config.DiskStallTimeout. A stalled node leads no
@@ -53,14 +54,14 @@ const (
 
 // diskWatch holds the state of watchDisk.
 type diskWatch struct {
-	full  chan struct{} // signaled when a write runs out of space; capacity 1
+	full  chan struct{} // signaled by onFull; capacity 1
 	space atomic.Pointer[storage.Space]
 	err   atomic.Pointer[error]
 }
 
 func newDiskWatch() *diskWatch { return &diskWatch{full: make(chan struct{}, 1)} }
 
-// onFull is called when a write runs out of space.
+// onFull is called when a write runs out of space or the ballast must grow.
 func (d *diskWatch) onFull() {
 	notify.Wake(d.full)
 }
@@ -92,7 +93,7 @@ func (n *Node) watchDisk(ctx context.Context) {
 			p.host.SetDiskFull(fullError(s))
 		}
 		every := diskPoll
-		if s.Full || s.left() < 4*s.Reserve || s.Ballast < s.Reserve/2-s.Reserve/8 {
+		if backed := n.store.BackedReserve(s.Reserve); s.Full || s.left() < 4*s.Reserve || s.Ballast < backed/2-backed/8 {
 			every = diskPollSoon
 		}
 		_ = clock.Sleep(ctx, clock.System(), every, n.disk.full) // the loop checks ctx

@@ -125,7 +125,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
 	}
-	single := cfg.single()
+	single, growJournal, growBallast := cfg.single(), cfg.JournalBytes == 0, cfg.DiskReserve == 0
 	cfg = cfg.withDefaults()
 	if single {
 		var err error
@@ -146,7 +146,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,
 		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"),
 		Reserve: max(0, cfg.DiskReserve), OnFull: disk.onFull, MaxOpenFiles: cfg.MaxOpenFiles,
-		LogBufferSize: cfg.limits().LogBuffer,
+		LogBufferSize: cfg.limits().LogBuffer, GrowJournal: growJournal, GrowBallast: growBallast,
 	})
 	if err != nil {
 		return nil, withStartupOutcome(err)

@@ -23,7 +23,11 @@ func (e *DiskFullError) Error() string {
 func (e *DiskFullError) Unwrap() error { return ErrRetry }
 
 // critical reports whether space is so low that even small appends must be dropped.
-func (e *DiskFullError) critical() bool { return e != nil && e.Left < e.Reserve/4 }
+func (h *Host) critical(full *DiskFullError) bool { return full != nil && full.Left < h.backed(full)/4 }
+
+// backed returns the reserve that the limits for followers refer to. They must lie within the
+// ballast, which may be all the space that is left.
+func (h *Host) backed(full *DiskFullError) int64 { return h.cfg.Store.BackedReserve(full.Reserve) }
 
 // smallAppend is the size up to which an append may hold only control entries,
 // such as those that delete a topic.
@@ -37,7 +41,7 @@ func (g *Group) hasDiskSpace(size int64) bool {
 	h := g.host
 	full := h.full.Load()
 	if full == nil || g.id == MetadataGroup || size <= smallAppend {
-		return !full.critical()
+		return !h.critical(full)
 	}
 	if !h.fits(full, size) {
 		return false
@@ -48,13 +52,13 @@ func (g *Group) hasDiskSpace(size int64) bool {
 
 func (h *Host) fits(full *DiskFullError, size int64) bool {
 	pending := 2*(h.admitted.Load()+h.stats.unwritten.Load()) + h.stats.unapplied.Load()
-	return full.Left-pending-2*size >= full.Reserve/8*3
+	return full.Left-pending-2*size >= h.backed(full)/8*3
 }
 
 // refusesAppends reports whether the disk lacks space for an append of the usual size.
 func (h *Host) refusesAppends() bool {
 	full := h.full.Load()
-	return full != nil && !h.fits(full, min(h.cfg.MaxMessageBytes, full.Reserve/8))
+	return full != nil && !h.fits(full, min(h.cfg.MaxMessageBytes, h.backed(full)/8))
 }
 
 // SetDiskFull reports that free disk space is below the reserve or, if full is nil, that it no
@@ -64,6 +68,7 @@ func (h *Host) refusesAppends() bool {
 // GroupOptions.Essential allows, and transfer leadership to a voter with free space if there is
 // one. Reads and elections continue. Followers accept appends until three eighths of the
 // reserve are left (a quarter for metadata and small entries), and resume when space is freed.
+// These fractions refer to [storage.Store.BackedReserve].
 func (h *Host) SetDiskFull(full *DiskFullError) {
 	last := h.full.Swap(full)
 	h.admitted.Store(0)

@@ -35,7 +35,9 @@ type journal struct {
 	fs     FS
 	direct DirectFS // may be nil
 	dir    string
-	target int64 // file size
+	target int64 // full size of a file; see fileSize
+	grows  bool  // Config.GrowJournal
+	growth *growth
 	key    uint64
 	rand   func() uint64
 	logger *zap.Logger
@@ -252,8 +254,8 @@ func (j *journal) growFile(end int64) error {
 		return nil
 	}
 	size := end
-	if end < j.target && w.average <= largeRound {
-		size = min(j.target, (end+growBy-1)/growBy*growBy)
+	if target := j.fileSize(); end < target && w.average <= largeRound {
+		size = min(target, (end+growBy-1)/growBy*growBy)
 	}
 	zeros := directio.Alloc(int(min(size-end, 1<<20)))
 	for at := end; at < size; {
@@ -281,7 +283,7 @@ func (j *journal) growFile(end int64) error {
 func (j *journal) needsRotation() bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	return j.writing.at.offset >= j.target
+	return j.writing.at.offset >= j.fileSize()
 }
 
 // noteSwitched records the logs that the synced frames replaced or removed.

@@ -96,10 +96,10 @@ import (
 
 // openJournal recovers or creates the journal of a data directory. The returned states are
 // durable, so raft may act on them.
-func openJournal(cfg Config, adopted bool) (*journal, []ReplicaState, error) {
+func openJournal(cfg Config, g *growth, adopted bool) (*journal, []ReplicaState, error) {
 	j := &journal{
 		fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
-		rand: cfg.Rand, logger: cfg.Logger, direct: cfg.direct,
+		grows: cfg.GrowJournal, growth: g, rand: cfg.Rand, logger: cfg.Logger, direct: cfg.direct,
 	}
 	if err := j.ensure(cfg.Dir, adopted); err != nil {
 		return nil, nil, err

@@ -32,6 +32,9 @@ import (
 // Only rejecting producers below a threshold would not be enough: a fast writer fills the disk
 // before the next poll, and the journal fails. Releasing all ballast at the threshold would
 // just hand it to that writer.
+//
+// With Config.GrowBallast the pieces have the same size, but their number follows the use of
+// the store (growth.go).
 const (
 	reserveDir    = "reserve"
 	ballastSuffix = ".ballast"
@@ -58,12 +61,15 @@ type reserve struct {
 	root   string
 	size   int64 // 0 disables the reserve
 	piece  int64
+	grows  bool // Config.GrowBallast
+	growth *growth
 	onFull func()
 	logger *zap.Logger
 
 	mu struct {
 		sync.Mutex
 		pieces  []int // numbers of the files that exist
+		reached int   // the most pieces that existed at once; see resume
 		found   bool  // pieces was read from the directory
 		met     bool  // the disk was full since the ballast was last complete
 		patient int   // polls to wait before the next piece is created
@@ -74,7 +80,7 @@ type reserve struct {
 func newReserve(cfg Config) *reserve {
 	return &reserve{
 		fs: cfg.FS, root: cfg.Dir, size: cfg.Reserve, piece: cfg.Reserve / (2 * ballastPieces) &^ (pageSize - 1),
-		onFull: cfg.OnFull, logger: cfg.Logger,
+		grows: cfg.GrowBallast && cfg.Reserve > 0, growth: new(growth), onFull: cfg.OnFull, logger: cfg.Logger,
 	}
 }
 
@@ -82,8 +88,45 @@ func (r *reserve) path(piece int) string {
 	return r.fs.PathJoin(r.root, reserveDir, strconv.Itoa(piece)+ballastSuffix)
 }
 
-// poll adds or deletes one of the files that hold reserved disk space (ballast) as needed and
-// returns the available space.
+// resume records the use of a store that was just opened.
+//
+// A store that restarts on a full disk has lost ballast, and how much is not recorded. It counts
+// on what an eighth of its use calls for. That is never more than it had: it stops taking
+// records before its use outgrows the ballast that far.
+func (r *reserve) resume(use int64) {
+	r.growth.use.Add(use)
+	if r.grows {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.reachLocked(piecesFor(use/8, r.piece))
+	}
+}
+
+// addUse records that the store holds more bytes. It does not block.
+func (r *reserve) addUse(bytes int64) {
+	use := r.growth.use.Add(bytes)
+	if r.grows && r.onFull != nil && piecesFor(use, r.piece) > piecesFor(use-bytes, r.piece) {
+		r.onFull()
+	}
+}
+
+func (r *reserve) reachLocked(pieces int) {
+	if r.grows && pieces > r.mu.reached {
+		r.mu.reached = pieces
+		r.growth.backed.Store(2 * int64(pieces) * r.piece)
+	}
+}
+
+// wantedLocked returns the number of pieces in a complete ballast.
+func (r *reserve) wantedLocked() int {
+	if !r.grows {
+		return ballastPieces
+	}
+	return max(r.mu.reached, piecesFor(r.growth.use.Load(), r.piece))
+}
+
+// poll adds or deletes files that hold reserved disk space (ballast) as needed and returns the
+// available space.
 func (r *reserve) poll() (Space, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -92,26 +135,43 @@ func (r *reserve) poll() (Space, error) {
 		return Space{Free: free}, err
 	}
 	r.findLocked()
+	wanted := r.wantedLocked()
+	for again := true; again; {
+		again = r.adjustLocked(free, wanted) && r.grows // a growing ballast must keep up with a writer
+		if free, err = r.free(); err != nil {
+			return Space{}, err
+		}
+	}
+	s := Space{Free: free, Ballast: int64(len(r.mu.pieces)) * r.piece, Reserve: r.size}
+	r.mu.met = r.mu.met && len(r.mu.pieces) < wanted
+	r.mu.low = s.Left() < s.Reserve || r.mu.met || r.mu.low && s.Left() < s.Reserve+s.Reserve/8
+	s.Low = r.mu.low
+	r.growth.cramped.Store(s.Low && r.grows && r.mu.reached < ballastPieces)
+	return s, nil
+}
+
+// adjustLocked adds or deletes at most one piece, and reports whether it added one and wants
+// another.
+func (r *reserve) adjustLocked(free int64, wanted int) (more bool) {
+	room := r.size/2 + 2*r.piece
+	if r.grows {
+		room = 3 * r.piece // it must also grow while replication fills the disk
+	}
 	switch have := len(r.mu.pieces); {
 	case free < r.piece && have > 0:
 		r.dropLocked()
-	case have == ballastPieces || free < r.size/2+2*r.piece:
+	case have >= wanted || free < room:
 	case r.mu.patient > 0:
 		r.mu.patient--
 	default:
 		if err := r.addLocked(); err != nil {
 			r.mu.patient = rebuildDelay
 			r.logger.Warn("cannot create a ballast file for the disk reserve", zap.String("dir", r.root), zap.Error(err))
+			return false
 		}
+		return len(r.mu.pieces) < wanted
 	}
-	if free, err = r.free(); err != nil {
-		return Space{}, err
-	}
-	s := Space{Free: free, Ballast: int64(len(r.mu.pieces)) * r.piece, Reserve: r.size}
-	r.mu.met = r.mu.met && len(r.mu.pieces) < ballastPieces
-	r.mu.low = s.Left() < s.Reserve || r.mu.met || r.mu.low && s.Left() < s.Reserve+s.Reserve/8
-	s.Low = r.mu.low
-	return s, nil
+	return false
 }
 
 func (r *reserve) free() (int64, error) {
@@ -156,6 +216,7 @@ func (r *reserve) findLocked() {
 			_ = r.fs.Remove(r.path(i)) // on failure it is overwritten later
 		}
 	}
+	r.reachLocked(len(r.mu.pieces))
 }
 
 func (r *reserve) dropLocked() bool {
@@ -195,6 +256,7 @@ func (r *reserve) addLocked() error {
 		return errors.Join(err, r.fs.Remove(r.path(piece)))
 	}
 	r.mu.pieces = append(r.mu.pieces, piece)
+	r.reachLocked(len(r.mu.pieces))
 	return errors.Join(syncDir(r.fs, dir), syncDir(r.fs, r.root))
 }
 
@@ -328,8 +390,10 @@ func unreserved(f vfs.File) vfs.File {
 	return f
 }
 
-// Write resumes a short write after freeing reserved space.
+// Write resumes a short write after freeing reserved space. It counts as use, because it serves
+// databases, snapshots and other files beside the logs.
 func (f reserveFile) Write(b []byte) (done int, err error) {
+	f.fs.reserve.addUse(int64(len(b)))
 	f.fs.retry(func() error {
 		var n int
 		n, err = f.File.Write(b[done:])

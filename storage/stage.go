@@ -151,6 +151,7 @@ func (g *StagedLog) Append(frames []byte) error {
 	if err := g.log.Append(entries); err != nil {
 		return err
 	}
+	g.reserve.addUse(int64(len(frames)))
 	g.next = next
 	if g.unsynced += len(frames); g.unsynced >= stageSyncEvery {
 		g.unsynced = 0

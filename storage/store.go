@@ -26,6 +26,9 @@ type Config struct {
 	// JournalFileSize is the size in bytes at which the journal moves to another file: 16 KiB to
 	// 1 GiB. The default is 128 MiB. A large write may exceed it.
 	JournalFileSize int64
+	// GrowJournal makes journal files start at 2 MiB, and grow to JournalFileSize with the data
+	// that the store holds.
+	GrowJournal bool
 	// SegmentSize is the size in bytes of a partition log segment: 4 KiB to 1 GiB. The default
 	// is 64 MiB. Only nodes with the same size can compare segments.
 	SegmentSize int64
@@ -43,8 +46,12 @@ type Config struct {
 	// or 0 for none. [Store.Space] allocates half of it as ballast files in Dir, which are
 	// deleted when a write finds the disk full.
 	Reserve int64
+	// GrowBallast makes the ballast start at a sixteenth of Reserve. It grows to half of Reserve,
+	// staying at least four times as large as the data that the store holds.
+	GrowBallast bool
 	// OnFull, if not nil, is called when a write finds the disk full and Reserve is set. It
-	// runs on the writing goroutine and must not block. Space then reports Low.
+	// runs on the writing goroutine and must not block. Space then reports Low. With
+	// GrowBallast it is also called when Space has ballast to add.
 	OnFull func()
 	// Logger receives messages for operators. If nil, nothing is logged.
 	Logger *zap.Logger
@@ -180,11 +187,12 @@ func Open(cfg Config) (*Store, error) {
 	if err := checkHalted(cfg.FS, cfg.Dir, id.Epoch); err != nil && !cfg.Recover {
 		return nil, errors.Join(err, h.close())
 	}
-	j, replicas, err := openJournal(cfg, id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil)
+	j, replicas, err := openJournal(cfg, spare.growth, id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil)
 	if err != nil {
 		return nil, errors.Join(err, h.close())
 	}
 	s := &Store{dataDir: h, fs: logs.fs, reserve: spare, journal: j, logs: logs}
+	spare.resume(useOfStates(replicas))
 	s.logs.clearUnfinished()
 	s.logs.checkpointed(replicas)
 	s.mu.replicas = replicas
@@ -210,8 +218,9 @@ func (s *Store) SetSegmentSize(bytes int64) error {
 func (s *Store) FS() FS { return s.logs.retrying() }
 
 // Space returns the available disk space and maintains the files that hold reserved space
-// (ballast): each call may add one, or delete one if the disk is nearly full. Call it about once
-// a second, and more often while it reports Low. Adding a file blocks for a sync.
+// (ballast): each call may add one (several with GrowBallast), or delete one if the disk is
+// nearly full. Call it about once a second, and more often while it reports Low. Adding a file
+// blocks for a sync.
 func (s *Store) Space() (Space, error) {
 	s.mu.Lock()
 	closed := s.mu.closed
@@ -220,6 +229,16 @@ func (s *Store) Space() (Space, error) {
 		return Space{}, ErrClosed
 	}
 	return s.reserve.poll()
+}
+
+// BackedReserve returns how much of a reserve, in bytes, the store can count on if another
+// program fills the disk. That is all of it, except with GrowBallast, where it is at most twice
+// the ballast built up so far. Releasing ballast does not lower it. It does not block.
+func (s *Store) BackedReserve(reserve int64) int64 {
+	if backed := s.reserve.growth.backed.Load(); backed > 0 {
+		return min(backed, reserve)
+	}
+	return reserve
 }
 
 // Replicas returns the states that Open recovered, sorted by replica. The store then drops them
@@ -240,10 +259,13 @@ func (s *Store) Replicas() []ReplicaState {
 // After an error, the frames may or may not be durable, and all later calls return that error.
 // This includes invalid frames, such as those with an unknown replica, an index gap or a lower
 // term.
-func (s *Store) WriteRound(frames []Frame) error { return s.journal.writeRound(frames) }
+func (s *Store) WriteRound(frames []Frame) error {
+	s.reserve.addUse(useOfFrames(frames))
+	return s.journal.writeRound(frames)
+}
 
 // NeedsRotation reports whether the current generation of the journal has
-// reached JournalFileSize: the next round should be a Rotate.
+// reached its size: the next round should be a Rotate.
 func (s *Store) NeedsRotation() bool { return s.journal.needsRotation() }
 
 // Rotate is like WriteRound, but starts a new journal generation and returns its number. states
@@ -253,6 +275,7 @@ func (s *Store) NeedsRotation() bool { return s.journal.needsRotation() }
 //
 // The caller should then call Checkpoint with the same states. Rotate does not retain them.
 func (s *Store) Rotate(states []ReplicaState, frames []Frame) (generation uint64, err error) {
+	s.reserve.addUse(useOfFrames(frames))
 	return s.journal.rotate(states, frames)
 }
 

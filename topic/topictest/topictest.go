@@ -15,6 +15,7 @@
 package topictest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -74,6 +75,7 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 			for _, f := range configure {
 				f(cfg)
 			}
+			cfg.DiskReserve = cmp.Or(cfg.DiskReserve, 256<<20) // FillDisk needs a ballast of known size
 			if cfg.MaxVersion != 0 {
 				version = min(version, cfg.MaxVersion)
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
@@ -113,4 +114,77 @@ func TestDeadlineOnFullDisksKeepsRestOfBatch(t *testing.T) {
 			}
 		})
 	}
+}
+
+func defaultJournal(cfg *stele.Config) { cfg.JournalBytes, cfg.SegmentBytes = 0, 0 }
+
+// Each write takes a page of the journal, so many small ones are the worst case.
+func TestSmallNodeTakesLittleDisk(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: defaultJournal}, func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		mustCreate(c, 0, "orders", 8)
+		write := func(records, size int) {
+			p, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+			require.NoError(t, err)
+			for range records {
+				_, err = p.Produce(t.Context(), "orders", stele.Record{Value: make([]byte, size)})
+				require.NoError(t, err)
+			}
+			require.NoError(t, p.Close(t.Context()))
+		}
+		for range 2 {
+			write(longtest.Pick(2000, 5000), 100)
+			c.Sleep(2 * time.Second)
+			usage, err := c.Member(0).FS.GetDiskUsage("/")
+			require.NoError(t, err)
+			t.Logf("%d KiB", usage.UsedBytes>>10)
+			require.LessOrEqual(t, usage.UsedBytes, uint64(32<<20))
+			require.EqualValues(t, 16<<20, c.Node(0).Status().Disk.Ballast)
+			c.Kill(0)
+			c.Start(0)
+			c.WaitReady()
+		}
+		write(8, 512<<10)
+		c.Sleep(time.Millisecond)
+		require.EqualValues(t, 32<<20, c.Node(0).Status().Disk.Ballast, "it grows without waiting for a poll")
+	})
+}
+
+// With only the smallest ballast left, nodes still delete topics, elect and restart.
+//
+// Property: S6, P7
+func TestSmallNodesSurviveFullDisks(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{Config: defaultJournal}, func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		mustCreate(c, 0, "orders", 1)
+		mustCreate(c, 0, "old", 1)
+		l := c.NewLedger("orders")
+		load := l.StartLoad(2, 3, 100*time.Millisecond)
+		c.Sleep(time.Second)
+		for i := range c.Size() {
+			require.EqualValues(t, 16<<20, c.Node(i).Status().Disk.Ballast)
+			fill(c, i, 0)
+		}
+		c.Sleep(3 * time.Second)
+		load.Stop()
+		for i := range c.Size() {
+			require.True(t, c.Node(i).Status().Disk.Full)
+			c.Kill(i)
+			c.Start(i)
+			c.WaitReady()
+		}
+		c.Sleep(2 * time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, c.Node(0).DeleteTopic(ctx, "old"))
+
+		load = l.StartLoad(2, 3, 100*time.Millisecond)
+		for i := range c.Size() {
+			c.Member(i).FS.SetSize(0)
+		}
+		requireWritesSucceed(c, l, "they write again by themselves")
+		verifyAll(c, l, load)
+	})
 }
