@@ -12,12 +12,14 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/bench/versus/result"
+	"github.com/stelelog/stele/internal/bench/versus/slowdisk"
 )
 
 // spawn runs a job in a new process and a new directory below parent. It removes the
 // directory, and keeps the output of each subject's last run.
 func spawn(ctx context.Context, j job, parent, profile string) result.Result {
 	start, r := time.Now(), result.Result{Cell: j.cell}
+	_ = os.MkdirAll(parent, 0o755) // if this fails, so does MkdirTemp
 	dir, err := os.MkdirTemp(parent, j.cell.Subject+"-")
 	if err == nil {
 		err = errors.Join(spawnIn(ctx, j, dir, profile, &r), os.RemoveAll(dir))
@@ -49,7 +51,12 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	out := filepath.Join(dir, "result.json")
 	cmd := exec.CommandContext(ctx, self, "-child", string(cell), "-dir", dir, "-out", out, "-timeout", j.timeout.String(), "-cpuprofile", profile)
 	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Run(); err != nil {
+	if limit := j.cell.DiskLimit; limit > 0 {
+		err = slowdisk.Run(cmd, dir, float64(limit)*1e6)
+	} else {
+		err = cmd.Run()
+	}
+	if err != nil {
 		return fmt.Errorf("child process: %w", err)
 	}
 	data, err := os.ReadFile(out)
@@ -81,7 +88,14 @@ func runChild(o options) error {
 		defer pprof.StopCPUProfile()
 	}
 	r := newRun(cell, o.dir)
-	if err := within(context.Background(), o.timeout, r.measure); err != nil {
+	var err error
+	if cell.DiskLimit > 0 {
+		r.dir, err = slowdisk.Mount(o.dir)
+	}
+	if err == nil {
+		err = within(context.Background(), o.timeout, r.measure)
+	}
+	if err != nil {
 		r.Err, r.Unsupported = err.Error(), errors.Is(err, errors.ErrUnsupported)
 	}
 	if s, ok := r.subject.(*natsSubject); ok {

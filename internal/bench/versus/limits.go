@@ -14,7 +14,10 @@ import (
 )
 
 // limits measures the machine's disk, memory and loopback network.
-func (r *run) limits(context.Context) error {
+func (r *run) limits(ctx context.Context) error {
+	if err := r.disk(ctx); err != nil {
+		return err
+	}
 	r.Duration = min(r.Duration, 2*time.Second) // for each figure
 	if err := r.diskLimits(); err != nil {
 		return err

@@ -49,5 +49,5 @@ func execute(args []string) error {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	return (&runner{options: o}).runParts(ctx, parts)
+	return (&runner{options: o, machine: describeMachine()}).runParts(ctx, parts)
 }

@@ -48,6 +48,10 @@ func (s *fakeSubject) Produce(ctx context.Context, p int, value []byte) error {
 	return f.Wait(ctx)
 }
 
+func (s *fakeSubject) ProduceBatch(ctx context.Context, p int, values [][]byte) error {
+	return s.Produce(ctx, p, pack(values))
+}
+
 func (s *fakeSubject) ProduceKeyed(_ context.Context, _, _ []byte, done func(error)) {
 	time.AfterFunc(time.Millisecond, func() { done(nil) })
 }
@@ -95,6 +99,18 @@ func TestClosedLoopKeepsItsWindowAndSkipsTheWarmup(t *testing.T) {
 			require.NoError(t, modes[c.mode](r, t.Context()))
 			require.InEpsilon(t, 8000, r.Ops, 0.01, c)
 			require.InEpsilon(t, 1000, r.MaxUs, 0.01, c)
+		})
+	}
+}
+
+func TestBatchingPeersHaveAsManyRecordsInFlight(t *testing.T) {
+	for subject, api := range map[string]string{"stele": "ProduceAsync", "hraft-tcp": "ProduceBatch"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := fakeRun(new(fakeSubject))
+			r.Subject, r.PeerBatch = subject, 4
+			require.NoError(t, r.produce(t.Context()))
+			require.Equal(t, api, r.API)
+			require.InEpsilon(t, 8000, r.Ops, 0.01, subject)
 		})
 	}
 }

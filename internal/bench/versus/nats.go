@@ -162,6 +162,10 @@ func (s *natsSubject) Produce(ctx context.Context, p int, value []byte) error {
 	return err
 }
 
+func (s *natsSubject) ProduceBatch(ctx context.Context, p int, values [][]byte) error {
+	return s.Produce(ctx, p, pack(values))
+}
+
 func (s *natsSubject) ProduceAsync(_ context.Context, p int, value []byte) (Future, error) {
 	f, err := s.clients[s.leader(p)].PublishAsync(s.streams[p], value)
 	return natsFuture{f}, err

@@ -26,7 +26,7 @@ type options struct {
 	quiet                       float64
 	json, list                  bool
 
-	dir, out, lock, plan, preset, profile, child string
+	dir, imageDir, out, lock, plan, preset, profile, child string
 }
 
 func defaultOptions() options {
@@ -54,6 +54,8 @@ func (o *options) flags() *flag.FlagSet {
 	f.DurationVar(&c.Duration, "duration", c.Duration, "time to measure")
 	f.BoolVar(&c.Durable, "durable", c.Durable, "sync on a quorum before acknowledging")
 	f.IntVar(&c.Batch, "batch", c.Batch, "records per write; per acknowledgement in group and queue modes")
+	f.IntVar(&c.PeerBatch, "peer-batch", c.PeerBatch, "in produce mode, `records` per write of all subjects but Stele, with as many records in flight")
+	f.IntVar(&c.DiskLimit, "disk-limit", c.DiskLimit, "limit the disk to this many `MB/s` for all nodes together; needs root")
 	f.BoolVar(&c.Sync, "sync", c.Sync, "use blocking writes even if the subject can pipeline; in queue mode, receive and acknowledge in separate calls")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
@@ -65,6 +67,7 @@ func (o *options) flags() *flag.FlagSet {
 	f.BoolVar(&o.json, "json", o.json, "print a JSON line for each run instead of a summary")
 	f.StringVar(&o.out, "out", o.out, "append a JSON line for each run to `file`")
 	f.StringVar(&o.dir, "dir", o.dir, "`directory` for temporary data")
+	f.StringVar(&o.imageDir, "image-dir", o.imageDir, "`directory` for the contents of a limited disk, instead of -dir")
 	f.StringVar(&o.lock, "lock", o.lock, "lock `file` during runs")
 	f.DurationVar(&o.hold, "hold", o.hold, "release the lock between runs after this time")
 	f.StringVar(&o.plan, "plan", o.plan, "run each line of flags in `file`")
@@ -90,8 +93,8 @@ func (o options) with(args []string) (options, error) {
 // so that a slow period of the machine affects them alike.
 func (o options) cells() ([]result.Cell, error) {
 	list := strings.Split(o.subjects, ",")
-	if o.cell.Mode == "limits" {
-		list = []string{"limits"}
+	if !o.cell.HasSubject() {
+		list = []string{o.cell.Mode}
 	} else if o.subjects == "all" {
 		list = slices.Sorted(maps.Keys(subjects))
 	}
@@ -121,8 +124,11 @@ func validate(c result.Cell) error {
 	if modes[c.Mode] == nil {
 		return fmt.Errorf("-mode is %q, want one of %s", c.Mode, names(modes))
 	}
-	if subjects[c.Subject] == nil && c.Mode != "limits" {
+	if subjects[c.Subject] == nil && c.HasSubject() {
 		return fmt.Errorf("-subjects has %q, want any of %s", c.Subject, names(subjects))
+	}
+	if c.PeerBatch > 0 && (c.Mode != "produce" || c.Batch != 1 || c.Inflight%c.PeerBatch != 0) {
+		return fmt.Errorf("-peer-batch is %d, want a divisor of -inflight, with -mode produce and -batch 1", c.PeerBatch)
 	}
 	var forMode error
 	switch c.Mode {
@@ -136,6 +142,7 @@ func validate(c result.Cell) error {
 	return errors.Join(forMode,
 		atLeast("value-size", c.ValueSize, 1), atLeast("partitions", c.Partitions, 1), atLeast("inflight", c.Inflight, 1),
 		atLeast("nodes", c.Nodes, 1), atLeast("batch", c.Batch, 1), atLeast("rate", c.Rate, 1),
+		atLeast("peer-batch", c.PeerBatch, 0), atLeast("disk-limit", c.DiskLimit, 0),
 		atLeast("warmup", c.Warmup, 0), atLeast("duration", c.Duration, time.Millisecond))
 }
 

@@ -106,8 +106,13 @@ func selectParts(plan string, wanted []string) (text string, err error) {
 
 // estimate returns the approximate time of a part on a quiet machine, without retries.
 func (p part) estimate() (total time.Duration) {
+	probed := map[diskProbe]bool{}
 	for _, j := range p.jobs {
 		c := j.cell
+		if probe := (diskProbe{c.DiskLimit, c.Rep}); !probed[probe] {
+			probed[probe] = true
+			total += time.Duration(1+3*min(c.DiskLimit, 1)) * time.Second
+		}
 		total += 2*time.Second + time.Duration(c.Partitions)*time.Millisecond // startup and cleanup
 		if c.Subject == "stele" {
 			total += 3 * time.Second // until cluster version 4

@@ -56,13 +56,16 @@ func TestPreset(t *testing.T) {
 
 func TestBadFlags(t *testing.T) {
 	for flags, want := range map[string]string{
-		"-mode fast":                  `-mode is "fast"`,
-		"-subjects stele,kafka":       `-subjects has "kafka"`,
-		"-partitions 1,0":             "-partitions is 0, want at least 1",
-		"-mode latency -value-size 4": "-value-size is 4, want at least 8",
-		"-mode queue -partitions 3":   "-inflight is 1, want at least 3",
-		"-preset none":                `-preset has "none"`,
-		"stele":                       `unexpected argument "stele"`,
+		"-mode fast":                   `-mode is "fast"`,
+		"-subjects stele,kafka":        `-subjects has "kafka"`,
+		"-partitions 1,0":              "-partitions is 0, want at least 1",
+		"-mode latency -value-size 4":  "-value-size is 4, want at least 8",
+		"-mode queue -partitions 3":    "-inflight is 1, want at least 3",
+		"-preset none":                 `-preset has "none"`,
+		"-peer-batch 64 -inflight 100": "-peer-batch is 64, want a divisor of -inflight",
+		"-peer-batch 1 -mode live":     "with -mode produce",
+		"-disk-limit -1":               "-disk-limit is -1, want at least 0",
+		"stele":                        `unexpected argument "stele"`,
 	} {
 		_, err := planOf(flags)
 		require.ErrorContains(t, err, want)

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
 )
 
 // produce measures closed-loop writes to the leaders.
@@ -14,11 +16,21 @@ func (r *run) produce(ctx context.Context) error {
 	if err := r.touch(ctx); err != nil {
 		return err
 	}
-	l := newLoad(r.Cell, unlimited)
-	if err := l.startClosedLoop(ctx, r.subject, r.Cell, lanes(r.Partitions, r.Inflight)); err != nil {
+	c := withPeerBatch(r.Cell)
+	l := newLoad(c, unlimited)
+	if err := l.startClosedLoop(ctx, r.subject, c, lanes(c.Partitions, c.Inflight)); err != nil {
 		return err
 	}
 	return r.observe(ctx, l, &l.acked, &l.latency)
+}
+
+// withPeerBatch returns the writes that c's subject is to make. A peer makes fewer and
+// larger ones, so that it has as many records in flight as Stele, whose producer batches.
+func withPeerBatch(c result.Cell) result.Cell {
+	if c.PeerBatch > 0 && c.Subject != "stele" {
+		c.Batch, c.Inflight = c.PeerBatch, c.Inflight/c.PeerBatch
+	}
+	return c
 }
 
 // keyed measures closed-loop writes with random keys through one node.

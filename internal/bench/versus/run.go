@@ -30,6 +30,7 @@ var modes = map[string]func(*run, context.Context) error{
 	"idle-failover": (*run).idleFailover,
 	"handover":      (*run).handover,
 	"restart":       (*run).restart,
+	"disk":          (*run).disk,
 	"limits":        (*run).limits,
 }
 
@@ -37,7 +38,7 @@ var modes = map[string]func(*run, context.Context) error{
 type run struct {
 	result.Result
 	dir     string
-	subject Subject // nil in limits mode
+	subject Subject // nil in the modes that measure the machine
 }
 
 func newRun(cell result.Cell, dir string) *run {
@@ -46,7 +47,7 @@ func newRun(cell result.Cell, dir string) *run {
 
 // measure starts the subject and runs the cell's mode. It leaves the subject running.
 func (r *run) measure(ctx context.Context) error {
-	if r.Mode != "limits" {
+	if r.HasSubject() {
 		start := time.Now()
 		if err := r.start(ctx); err != nil {
 			return fmt.Errorf("start: %w", err)
@@ -71,7 +72,11 @@ func (r *run) setUsage(u usage, records int64) {
 		return
 	}
 	r.CPUPct = u.cpu / u.seconds * 100
-	r.OtherCPU, r.Steal = u.percentOfMachine(u.busy-u.cpu), u.percentOfMachine(u.steal)
+	other := u.busy - u.cpu
+	if r.DiskLimit > 0 {
+		r.DiskCPU, other = u.parent/u.seconds*100, other-u.parent
+	}
+	r.OtherCPU, r.Steal = u.percentOfMachine(other), u.percentOfMachine(u.steal)
 	if records > 0 {
 		payload := float64(records) * float64(r.ValueSize)
 		r.OpsPerS, r.MBPerS = float64(records)/u.seconds, payload/u.seconds/1e6

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 // A runner executes jobs one at a time and outputs their results.
 type runner struct {
 	options
+	machine  result.Machine
 	locked   *os.File
 	lockedAt time.Time
 }
@@ -52,6 +54,7 @@ func (r *runner) runParts(ctx context.Context, parts []part) error {
 }
 
 func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Result, err error) {
+	speeds := diskSpeeds{}
 	for i := 0; i < len(jobs); i++ {
 		j := jobs[i]
 		if err := r.renewLock(); err != nil {
@@ -60,9 +63,12 @@ func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Resu
 		if r.quiet > 0 && j.retries > 0 {
 			r.awaitQuiet(ctx)
 		}
-		res := spawn(ctx, j, r.dir, r.profile)
+		res, err := r.runJob(ctx, j, speeds)
 		if ctx.Err() != nil {
 			return results, context.Cause(ctx)
+		}
+		if err != nil {
+			return results, err
 		}
 		if res.Noisy = res.Err == "" && r.quiet > 0 && res.OtherCPU > r.quiet; res.Noisy && j.retries > 0 {
 			j.retries--
@@ -81,6 +87,25 @@ func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Resu
 		}
 	}
 	return results, nil
+}
+
+// runJob returns an error instead of a result if the disk does not keep to its limit.
+func (r *runner) runJob(ctx context.Context, j job, speeds diskSpeeds) (res result.Result, err error) {
+	var speed result.DiskSpeed
+	dir := r.dir
+	if j.cell.DiskLimit > 0 {
+		dir = cmp.Or(r.imageDir, dir)
+	}
+	if j.cell.HasSubject() {
+		speed, err = speeds.before(j, func(probe job) result.Result { return spawn(ctx, probe, dir, "") })
+		if err != nil {
+			return res, err
+		}
+	}
+	res = spawn(ctx, j, dir, r.profile)
+	res.Machine, res.Disk = r.machine, cmp.Or(res.Disk, speed)
+	res.Disk.InMemory = inMemory(dir)
+	return res, nil
 }
 
 func (r *runner) appendOutput(line []byte) error {

@@ -138,7 +138,7 @@ func moduleVersion(path string) string {
 	return "(unknown version)"
 }
 
-// pack joins values into one raft entry, each prefixed with its length.
+// pack joins values into one raft entry or message, each prefixed with its length.
 func pack(values [][]byte) []byte {
 	size := 0
 	for _, v := range values {

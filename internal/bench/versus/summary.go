@@ -20,9 +20,23 @@ func printSummary(w io.Writer, results []result.Result) {
 				s.Median(func(r result.Result) float64 { return r.PeakRSSMiB }),
 				s.Median(func(r result.Result) float64 { return r.StartS }),
 				s.Median(func(r result.Result) float64 { return r.OtherCPU }))
+			fmt.Fprintf(w, "  disk %.0f MB/s", s.Median(func(r result.Result) float64 { return r.Disk.Synced }))
+			if !s.HasSubject() && s.DiskLimit > 0 {
+				fmt.Fprintf(w, ", direct %.0f, writeback %.0f", s.Median(func(r result.Result) float64 { return r.Disk.Direct }),
+					s.Median(func(r result.Result) float64 { return r.Disk.Writeback }))
+			}
+			if written := s.Median(result.DeviceBytes); written > 0 {
+				fmt.Fprintf(w, "  written %.2fx", written)
+			}
 			for _, key := range slices.Sorted(maps.Keys(s.Runs[0].Extra)) {
 				fmt.Fprintf(w, " %s=%.4g", key, s.Median(result.Extra(key)))
 			}
+		}
+		if s.PeerBatch > 0 {
+			fmt.Fprintf(w, " peer-batch=%d", s.PeerBatch)
+		}
+		if s.DiskLimit > 0 {
+			fmt.Fprintf(w, " disk-limit=%d", s.DiskLimit)
 		}
 		if !s.Durable {
 			fmt.Fprint(w, " UNSYNCED")

@@ -26,6 +26,12 @@ func deviceWrites(dir string) float64 {
 	return 512 * procField(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(device), unix.Minor(device)), "", 6)
 }
 
+// inMemory reports whether dir is on a tmpfs.
+func inMemory(dir string) bool {
+	var stat unix.Statfs_t
+	return unix.Statfs(dir, &stat) == nil && stat.Type == unix.TMPFS_MAGIC
+}
+
 func allocatedBytes(path string) (int64, error) {
 	var stat unix.Stat_t
 	err := unix.Stat(path, &stat)
@@ -46,6 +52,9 @@ func evict(path string) error {
 }
 
 func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }
+
+// syncFileSystem has the flusher threads write back all of f's file system, and waits.
+func syncFileSystem(f *os.File) error { return unix.Syncfs(int(f.Fd())) }
 
 func preallocate(f *os.File, size int64) error { return unix.Fallocate(int(f.Fd()), 0, 0, size) }
 

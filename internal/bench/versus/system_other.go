@@ -11,8 +11,10 @@ const openDirect = 0
 
 func processCPU() float64               { return 0 }
 func deviceWrites(string) float64       { return 0 }
+func inMemory(string) bool              { return false }
 func evict(string) error                { return errors.ErrUnsupported }
 func syncData(f *os.File) error         { return f.Sync() }
+func syncFileSystem(*os.File) error     { return errors.ErrUnsupported }
 func preallocate(*os.File, int64) error { return errors.ErrUnsupported }
 func lockFile(*os.File) error           { return errors.ErrUnsupported }
 

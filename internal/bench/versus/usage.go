@@ -20,6 +20,7 @@ type usage struct {
 	busy, steal   float64 // CPU seconds of the machine
 	read, written float64 // storage bytes of this process
 	device        float64 // bytes written to the device by all processes
+	parent        float64 // CPU seconds of the parent process, which serves a limited disk
 }
 
 var processStart = time.Now()
@@ -37,6 +38,9 @@ func readUsage(dir string) usage {
 		u.busy = (ticks[1] + ticks[2] + ticks[3] + ticks[6] + ticks[7]) / 100 // user, nice, system, irq, softirq
 		u.steal = ticks[8] / 100
 	}
+	if ticks := procLine("/proc/"+strconv.Itoa(os.Getppid())+"/stat", ""); len(ticks) > 14 {
+		u.parent = (ticks[13] + ticks[14]) / 100 // user, system
+	}
 	return u
 }
 
@@ -44,7 +48,7 @@ func readUsage(dir string) usage {
 func (u usage) plus(sign float64, v usage) usage {
 	return usage{
 		u.seconds + sign*v.seconds, u.cpu + sign*v.cpu, u.busy + sign*v.busy, u.steal + sign*v.steal,
-		u.read + sign*v.read, u.written + sign*v.written, u.device + sign*v.device,
+		u.read + sign*v.read, u.written + sign*v.written, u.device + sign*v.device, u.parent + sign*v.parent,
 	}
 }
 

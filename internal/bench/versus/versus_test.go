@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -42,11 +43,15 @@ func TestCommand(t *testing.T) {
 	require.Len(t, results, 2)
 	require.Positive(t, results[0].OpsPerS)
 	require.Contains(t, results[0].Note, "default settings")
+	require.Positive(t, results[0].Machine.CPUs)
+	if runtime.GOOS == "linux" {
+		require.Positive(t, results[0].Disk.Synced)
+	}
 	require.True(t, results[1].Unsupported)
 
 	left, err := filepath.Glob(filepath.Join(dir, "*"))
 	require.NoError(t, err)
-	require.Equal(t, []string{filepath.Join(dir, "last-stele.log")}, left)
+	require.Equal(t, []string{filepath.Join(dir, "last-disk.log"), filepath.Join(dir, "last-stele.log")}, left)
 }
 
 // TestSubjects runs each subject's modes briefly, one after another on one cluster.

@@ -2,9 +2,10 @@
 //
 // Usage:
 //
-//	go run ./report [-charts dir] results.jsonl...
+//	go run ./report [-docs dir] results.jsonl...
 //
-// It prints the tables. With -charts, it also writes throughput.svg and latency.svg.
+// It prints the tables. With -docs, it instead updates performance.md, throughput.svg and
+// latency.svg in that directory.
 package main
 
 import (
@@ -18,15 +19,17 @@ import (
 )
 
 func main() {
-	charts := flag.String("charts", "", "write the charts to `directory`")
+	docs := flag.String("docs", "", "update the page and the charts in `directory`")
 	flag.Parse()
-	if err := report(flag.Args(), *charts); err != nil {
+	if err := report(flag.Args(), *docs); err != nil {
 		fmt.Fprintln(os.Stderr, "report:", err)
 		os.Exit(1)
 	}
 }
 
-func report(files []string, chartDir string) error {
+const pageName = "performance.md"
+
+func report(files []string, docs string) error {
 	var results []result.Result
 	for _, name := range files {
 		f, err := os.Open(name)
@@ -41,14 +44,23 @@ func report(files []string, chartDir string) error {
 		results = append(results, more...)
 	}
 	if len(results) == 0 {
-		return errors.New("no results; usage: report [-charts dir] results.jsonl")
+		return errors.New("no results; usage: report [-docs dir] results.jsonl")
 	}
 	all := workloads(results)
-	fmt.Print(markdown(all))
-	if chartDir == "" {
+	if docs == "" {
+		fmt.Print(markdown(all), settingsTable(all))
 		return nil
 	}
+	old, err := os.ReadFile(filepath.Join(docs, pageName))
+	if err != nil {
+		return err
+	}
+	page, err := withTables(string(old), markdown(all))
+	if err != nil {
+		return err
+	}
 	return errors.Join(
-		os.WriteFile(filepath.Join(chartDir, "throughput.svg"), throughputChart(all).svg(), 0o644),
-		os.WriteFile(filepath.Join(chartDir, "latency.svg"), latencyChart(all).svg(), 0o644))
+		os.WriteFile(filepath.Join(docs, pageName), []byte(page), 0o644),
+		os.WriteFile(filepath.Join(docs, "throughput.svg"), throughputChart(all).svg(), 0o644),
+		os.WriteFile(filepath.Join(docs, "latency.svg"), latencyChart(all).svg(), 0o644))
 }

@@ -2,6 +2,8 @@ package main
 
 import (
 	"encoding/xml"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -30,7 +32,7 @@ func TestTables(t *testing.T) {
 	text := markdown(sample(t))
 	for _, row := range []string{
 		"| Workload | Stele | NATS | <peer> | Stele / best peer |",
-		"| 1 KiB, 16 partitions, 512 in flight | 100,000 | 20,000 | 40,000 | **2.50** | 1.00 / 2.00 | 5.00 / 10.0 | 10.0 / 20.0 | 1 × (1 + 2 s) |",
+		"| 1 KiB, 16 partitions, 512 in flight | 100,000 (90,000 to 500,000) | 20,000 | 40,000 | **2.50** (2.25 to 12.5) | 1.00 / 2.00 | 5.00 / 10.0 | 10.0 / 20.0 | 0.00 / 0.00 | 1 × (1 + 2 s) |",
 		"| 80,000 | 100,000 | **80%** | 2.00 | 6.00 |",
 		"| etcd | disk full |",
 		"| NATS | other processes used 40% of the machine |",
@@ -38,6 +40,52 @@ func TestTables(t *testing.T) {
 		require.Contains(t, text, row)
 	}
 	require.NotContains(t, text, "Failover")
+}
+
+func TestLimitedDisk(t *testing.T) {
+	const runs = `
+{"subject":"stele","ops_per_s":900,"vda_bytes_per_payload_byte":6.3,"disk":{"synced_mb_s":190}}
+{"subject":"stele","rep":1,"ops_per_s":1100,"vda_bytes_per_payload_byte":6.3,"disk":{"synced_mb_s":200}}
+{"subject":"hraft-tcp","ops_per_s":1800,"vda_bytes_per_payload_byte":3,"disk":{"synced_mb_s":190}}
+{"subject":"hraft-tcp","rep":1,"ops_per_s":2200,"vda_bytes_per_payload_byte":3,"disk":{"synced_mb_s":200}}`
+	const cell = `{"mode":"produce","value_size":30000,"partitions":1,"nodes":3,"inflight":64,"durable":true,"peer_batch":8,"disk_limit_mb_s":200,
+		"machine":{"commit":"abc","go":"go1","cpu":"Chip","cpus":2},"subject"`
+	results, err := result.Read(strings.NewReader(strings.ReplaceAll(runs, `{"subject"`, cell)))
+	require.NoError(t, err)
+	text := markdown(workloads(results))
+	for _, want := range []string{
+		"| abc | go1 | 2 × Chip | limited to 200 MB/s | 195 (190 to 200) | 4 |",
+		"### Produce on a limited disk",
+		"| 30 KB, 1 partition, 64 in flight, peers batch 8, 200 MB/s disk | 1,000 (900 to 1,100) | 2,000 (1,800 to 2,200) | **0.50** (0.41 to 0.61) |",
+		"| 2.10 / 1.00 | 2 ×",
+	} {
+		require.Contains(t, text, want)
+	}
+	require.NotContains(t, text, "### Produce, records")
+}
+
+func TestPublishedFiguresComeFromTheResults(t *testing.T) {
+	const docs = "../../../../docs"
+	read := func(dir, name string) string {
+		data, err := os.ReadFile(filepath.Join(dir, name))
+		require.NoError(t, err)
+		return strings.ReplaceAll(string(data), "\r\n", "\n")
+	}
+	dir := t.TempDir()
+	stale, err := withTables(read(docs, pageName), "stale\n")
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, pageName), []byte(stale), 0o644))
+	require.NoError(t, report([]string{"../results.jsonl"}, dir))
+	for _, name := range []string{pageName, "throughput.svg", "latency.svg"} {
+		require.Equal(t, read(dir, name), read(docs, name), "run: go run ./report -docs ../../../docs results.jsonl")
+	}
+}
+
+func TestPageWithoutMarkers(t *testing.T) {
+	for _, page := range []string{"", beginMarker, endMarker + beginMarker} {
+		_, err := withTables(page, "tables")
+		require.ErrorContains(t, err, "lacks the line")
+	}
 }
 
 func TestBarsAreProportional(t *testing.T) {

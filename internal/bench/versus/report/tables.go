@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -41,7 +42,8 @@ var (
 	p99 = column{"p99 ms", result.P99}
 	cpu = column{"CPU s/M", result.CPU}
 
-	peak = column{"Peak resident MiB", func(r result.Result) float64 { return r.PeakRSSMiB }}
+	written = column{"Write amplification", result.DeviceBytes}
+	peak    = column{"Peak resident MiB", func(r result.Result) float64 { return r.PeakRSSMiB }}
 )
 
 func extra(heading, key string, scale float64) column {
@@ -51,7 +53,9 @@ func extra(heading, key string, scale float64) column {
 func markdown(all []*workload) string {
 	var text strings.Builder
 	for _, t := range []table{
-		rateTable("Produce, records per second", inModes(all, "produce"), p50, p99, cpu),
+		machineTable(all),
+		rateTable("Produce, records per second", onDisk(inModes(all, "produce"), false), p50, p99, cpu, written),
+		rateTable("Produce on a limited disk, records per second", onDisk(inModes(all, "produce"), true), p50, p99, cpu, written),
 		keyedTable(all),
 		subjectTable("Writes with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
 			extra("Share", "share", 1), cpu, extra("CPU s/M without IDs", "plain_cpu_s_per_mop", 1)),
@@ -73,7 +77,6 @@ func markdown(all []*workload) string {
 			column{"Idle CPU, % of a core", func(r result.Result) float64 { return r.CPUPct }},
 			extra("Resident MiB", "rss_mib", 1), extra("Heap MiB", "heap_inuse_mib", 1)),
 		subjectTable("Restart", inModes(all, "restart"), extra("Close s", "close_s", 1), extra("Open until the first acknowledgement, s", "restart_first_ack_s", 1), peak),
-		settingsTable(all),
 		problemTable(all),
 	} {
 		text.WriteString(t.String())
@@ -88,6 +91,17 @@ func median(s *result.Series, m result.Metric) string {
 	}
 	return figure(s.Median(m))
 }
+
+// withRange formats a median, followed by the minimum and maximum if they differ.
+func withRange(r result.Range, format string) string {
+	text := fmt.Sprintf(format, figure(r.Median))
+	if low, high := figure(r.Min), figure(r.Max); low != high {
+		text += " (" + low + " to " + high + ")"
+	}
+	return text
+}
+
+func rates(s *result.Series) result.Range { return result.RangeOf(s.Runs, result.Rate) }
 
 // runs describes the least number of runs among some series, and their timing.
 func runs(series ...*result.Series) string {
@@ -120,10 +134,14 @@ func rateTable(title string, all []*workload, costs ...column) table {
 	for _, w := range all {
 		row, ours, ratio := []string{w.String()}, w.of(stele), "–"
 		for _, subject := range subjects {
-			row = append(row, median(w.of(subject), result.Rate))
+			rate := "–"
+			if s := w.of(subject); s != nil {
+				rate = withRange(rates(s), "%s")
+			}
+			row = append(row, rate)
 		}
 		if peers := w.rankedPeers(result.Rate); ours != nil && len(peers) > 0 {
-			ratio = fmt.Sprintf("**%.2f**", ours.Median(result.Rate)/peers[len(peers)-1].Median(result.Rate))
+			ratio = withRange(rates(ours).Over(rates(peers[len(peers)-1])), "**%s**")
 		}
 		row = append(row, ratio)
 		for _, c := range costs {
@@ -169,6 +187,48 @@ func subjectTable(title string, all []*workload, columns ...column) table {
 			}
 			t.add(append(row, runs(s))...)
 		}
+	}
+	return t
+}
+
+// machineTable has a row for each commit, machine and disk that has results.
+func machineTable(all []*workload) table {
+	type setup struct {
+		result.Machine
+		disk string
+	}
+	var setups []setup
+	bySetup := map[setup][]result.Result{}
+	for _, w := range all {
+		for _, s := range w.series {
+			for _, r := range s.Runs {
+				key := setup{r.Machine, "unlimited"}
+				if r.DiskLimit > 0 {
+					key.disk = "limited to " + thousands(r.DiskLimit) + " MB/s"
+				}
+				if r.Disk.InMemory {
+					key.disk += ", in memory"
+				}
+				if bySetup[key] == nil {
+					setups = append(setups, key)
+				}
+				bySetup[key] = append(bySetup[key], r)
+			}
+		}
+	}
+	t := table{"Machines", [][]string{{"Commit", "Go", "CPU", "Disk", "Synced writes, MB/s", "Runs"}}}
+	for _, s := range setups {
+		processor, speed := "", ""
+		if s.CPUs > 0 {
+			processor = fmt.Sprintf("%d × %s", s.CPUs, s.CPU)
+		}
+		if r := result.RangeOf(bySetup[s], func(r result.Result) float64 { return r.Disk.Synced }); r.Max > 0 {
+			speed = withRange(r, "%s")
+		}
+		t.add(cmp.Or(s.Commit, "–"), cmp.Or(s.Go, "–"), cmp.Or(processor, "–"), s.disk, cmp.Or(speed, "–"), thousands(len(bySetup[s])))
+	}
+	if len(setups) == 1 && setups[0].Machine == (result.Machine{}) {
+		return table{} // the results predate these fields
 	}
 	return t
 }

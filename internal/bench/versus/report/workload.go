@@ -47,6 +47,11 @@ func inModes(all []*workload, modes ...string) []*workload {
 	})
 }
 
+// onDisk returns the workloads whose disk is limited, or the others.
+func onDisk(all []*workload, limited bool) []*workload {
+	return slices.DeleteFunc(slices.Clone(all), func(w *workload) bool { return (w.DiskLimit > 0) != limited })
+}
+
 // of returns the series of a subject, or nil.
 func (w *workload) of(subject string) *result.Series {
 	if i := slices.IndexFunc(w.series, func(s *result.Series) bool { return s.Subject == subject }); i >= 0 {
@@ -71,6 +76,9 @@ func (w *workload) String() string {
 		terms = []string{size, partitions, thousands(w.Inflight) + " in flight"}
 		if w.Batch > 1 {
 			terms = append(terms, "batches of "+thousands(w.Batch))
+		}
+		if w.PeerBatch > 0 {
+			terms = append(terms, "peers batch "+thousands(w.PeerBatch))
 		}
 		if w.Sync {
 			terms = append(terms, "blocking")
@@ -106,6 +114,9 @@ func (w *workload) String() string {
 	if w.Nodes != 3 {
 		terms = append(terms, count(w.Nodes, "node"))
 	}
+	if w.DiskLimit > 0 {
+		terms = append(terms, thousands(w.DiskLimit)+" MB/s disk")
+	}
 	if !w.Durable {
 		terms = append(terms, "unsynced")
 	}
@@ -127,6 +138,9 @@ func count(n int, noun string) string {
 }
 
 func byteSize(n int64) string {
+	if n%1000 == 0 && n%1024 != 0 {
+		return thousands(int(n/1000)) + " KB"
+	}
 	units := []string{"B", "KiB", "MiB", "GiB"}
 	for ; len(units) > 1 && n >= 1024 && n%1024 == 0; units = units[1:] {
 		n /= 1024

@@ -24,6 +24,28 @@ type Cell struct {
 	LoadBytes  int64         `json:"load_bytes"`
 	Rate       int           `json:"rate"` // records per second in open-loop modes
 	Rep        int           `json:"rep"`
+	PeerBatch  int           `json:"peer_batch,omitempty"`      // records per write of all subjects but Stele; Inflight counts records
+	DiskLimit  int           `json:"disk_limit_mb_s,omitempty"` // MB/s for all nodes together, or zero
+}
+
+// HasSubject reports whether the cell's mode measures a subject, and not the machine.
+func (c Cell) HasSubject() bool { return c.Mode != "limits" && c.Mode != "disk" }
+
+// A Machine says what was measured, and where.
+type Machine struct {
+	Commit string `json:"commit"` // with "-dirty" if the source differed from it
+	Go     string `json:"go"`
+	CPU    string `json:"cpu"`
+	CPUs   int    `json:"cpus"`
+}
+
+// A DiskSpeed holds the MB/s of writes of 1 MiB. Direct and Writeback are measured only
+// on a limited disk.
+type DiskSpeed struct {
+	Synced    float64 `json:"synced_mb_s"`              // three writers that sync after each write
+	Direct    float64 `json:"direct_mb_s,omitempty"`    // the same with O_DIRECT
+	Writeback float64 `json:"writeback_mb_s,omitempty"` // by the kernel's flusher threads
+	InMemory  bool    `json:"in_memory,omitempty"`      // the files, or the limited disk's image, are on a tmpfs
 }
 
 // A Result is the outcome of one run. CPU, memory and I/O figures cover the whole
@@ -31,6 +53,8 @@ type Cell struct {
 type Result struct {
 	Cell
 	At          string             `json:"at"`
+	Machine     Machine            `json:"machine,omitzero"`
+	Disk        DiskSpeed          `json:"disk,omitzero"` // measured before the run's repetition
 	Err         string             `json:"err,omitempty"`
 	Unsupported bool               `json:"unsupported,omitempty"` // Err says that the subject lacks a feature
 	Note        string             `json:"note,omitempty"`        // the subject's version and settings
@@ -55,6 +79,7 @@ type Result struct {
 	WriteAmp    float64            `json:"write_bytes_per_payload_byte"`
 	DiskAmp     float64            `json:"vda_bytes_per_payload_byte"` // all writes to the data directory's device
 	OtherCPU    float64            `json:"other_cpu_pct"`              // of all cores, used outside the process
+	DiskCPU     float64            `json:"disk_cpu_pct,omitempty"`     // of one core, used to serve a limited disk
 	Steal       float64            `json:"steal_pct"`
 	Extra       map[string]float64 `json:"extra,omitempty"` // depends on the mode
 }

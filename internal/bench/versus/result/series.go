@@ -43,16 +43,29 @@ func (s *Series) Noisy() bool {
 }
 
 // Median returns the median of a metric over s.Runs, or zero if there are none.
-func (s *Series) Median(m Metric) float64 {
-	if len(s.Runs) == 0 {
-		return 0
+func (s *Series) Median(m Metric) float64 { return RangeOf(s.Runs, m).Median }
+
+// A Range summarizes a figure of several runs.
+type Range struct{ Min, Median, Max float64 }
+
+// Over returns the range of the ratio of r to other, from the least to the most
+// favorable pair of runs. Its median is the ratio of the medians.
+func (r Range) Over(other Range) Range {
+	return Range{r.Min / other.Max, r.Median / other.Median, r.Max / other.Min}
+}
+
+// RangeOf returns the range of a metric, which is zero if there are no runs.
+func RangeOf(runs []Result, m Metric) Range {
+	if len(runs) == 0 {
+		return Range{}
 	}
 	var values []float64
-	for _, r := range s.Runs {
+	for _, r := range runs {
 		values = append(values, m(r))
 	}
 	slices.Sort(values)
-	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
+	last := len(values) - 1
+	return Range{values[0], (values[last/2] + values[len(values)/2]) / 2, values[last]}
 }
 
 // A Metric selects one figure of a result.
@@ -69,6 +82,9 @@ func P99(r Result) float64 { return r.P99us / 1e3 }
 
 // CPU returns CPU seconds per million records.
 func CPU(r Result) float64 { return r.CPUSPerMop }
+
+// DeviceBytes returns the bytes written to the device per payload byte and replica.
+func DeviceBytes(r Result) float64 { return r.DiskAmp / float64(r.Nodes) }
 
 // Extra returns the metric that selects a key of Result.Extra.
 func Extra(key string) Metric { return func(r Result) float64 { return r.Extra[key] } }
