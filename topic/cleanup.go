@@ -188,7 +188,7 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	case held.Offset < before:
 		return 0, m.heldRefusal(r, held)
 	}
-	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, m.stampClock.Now()))
+	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, r.now()))
 	if err == nil && r.part.KnownStart() < before { // a queue, child topic or backup now needs the records
 		err = raftlog.Unknown(wire.WithoutOutcome(ErrRecordsHeld))
 	}

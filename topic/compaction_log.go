@@ -75,7 +75,7 @@ func (l *compactedLog) Facts() (compact.Facts, error) {
 func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error {
 	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
 	defer cancel()
-	return l.m.commit(ctx, l.r, batch.NewExpire(l.r.Incarnation, before, false, l.m.stampClock.Now()))
+	return l.m.commit(ctx, l.r, batch.NewExpire(l.r.Incarnation, before, false, l.r.now()))
 }
 
 // mayFinish makes sure that compaction was still on after the running pass began, so that no record
@@ -100,7 +100,7 @@ func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
 			return err
 		}
 	}
-	err := l.m.commit(ctx, l.r, batch.NewCommand(l.r.Incarnation, ext.Compaction, c.Encode(), l.m.stampClock.Now()))
+	err := l.m.commit(ctx, l.r, batch.NewCommand(l.r.Incarnation, ext.Compaction, c.Encode(), l.r.now()))
 	if err == nil {
 		l.m.compactor.Copied.Add(uint64(len(c.Batches)))
 	}

@@ -140,7 +140,7 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 		return nil, raftlog.Retry(ctx.Err())
 	}
 	done := make(chan raftlog.Proposal, 1)
-	entry := batch.NewCommand(l.replica.Incarnation, l.id, command, l.m.stampClock.Now())
+	entry := batch.NewCommand(l.replica.Incarnation, l.id, command, l.replica.now())
 	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
 	select {
 	case p := <-done:

@@ -63,7 +63,7 @@ func (l *extLeader) Snapshot(features cut.Set) (cut.Snapshot, error) {
 // does not wait; the next call repeats what fails.
 func (m *Manager) expireLeases(r *replica) {
 	var expired []hold.Lease
-	now := m.stampClock.Now()
+	now := r.now()
 	_ = r.part.ViewState(func(s *partition.State) { expired = s.Holds().Expired(now) }) // already loaded
 	for _, l := range expired {
 		_ = r.part.Enqueue(batch.NewCommand(r.Incarnation, ext.Holds, hold.Release(l.ID), now), func(err error) {
@@ -86,7 +86,7 @@ func (m *Manager) saveBoundaries(ctx context.Context, r *replica) error {
 		r.Logger(m.cfg.Logger).Warn("cannot find where a forced recovery reused offsets; older positions will restart", zap.Error(err))
 	}
 	for _, mark := range marks {
-		if err := m.commit(ctx, r, batch.NewCommand(r.Incarnation, ext.Holds, hold.EndEpoch(mark), m.stampClock.Now())); err != nil {
+		if err := m.commit(ctx, r, batch.NewCommand(r.Incarnation, ext.Holds, hold.EndEpoch(mark), r.now())); err != nil {
 			return err
 		}
 	}

@@ -3,6 +3,7 @@ package topic
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -120,6 +121,9 @@ func (r *replica) offsets(ctx context.Context, linearizable bool) (offsets, erro
 	}
 	return offsets{Start: min(start, end), End: end}, nil
 }
+
+// now returns the append time for an entry of this partition.
+func (r *replica) now() time.Time { return r.part.Config().Clock.Now() }
 
 // fetch waits for records, until ctx ends.
 func (r *replica) fetch(ctx context.Context, req partition.FetchRequest, buf []byte) (partition.Fetched, error) {

@@ -121,7 +121,7 @@ func (p retained) ExpireDue(age time.Duration, clocks *retention.ClockReading, m
 }
 
 func (p retained) LogStartEntry(start storage.LogStart) []byte {
-	return batch.NewLogStart(p.r.Incarnation, start, p.m.stampClock.Now())
+	return batch.NewLogStart(p.r.Incarnation, start, p.r.now())
 }
 
 func (p retained) Propose(ctx context.Context, entry []byte) {

@@ -122,7 +122,7 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 		}
 	}
 	records := m.builders.GetRecords()
-	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), m.stampClock.Now().UnixMilli(), records)
+	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), r.now().UnixMilli(), records)
 	m.builders.PutRecords(records)
 	if err != nil {
 		return err

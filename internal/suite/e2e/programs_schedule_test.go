@@ -103,7 +103,8 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
-	return w.inspect(func() error {
+	var wrong string
+	err = w.inspect(func() error {
 		for _, e := range w.early {
 			if unreliable := w.p.clocks.unreliable; unreliable.IsZero() || e.at.Before(unreliable) {
 				return fmt.Errorf("%s arrived %v early", e.id, w.alarms[e.id].due.Sub(e.at))
@@ -113,7 +114,8 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 			_, found := stored[id]
 			delete(stored, id)
 			if found && (a.added == excluded || a.canceled == happened) || !found && a.added == happened && a.canceled == excluded {
-				return fmt.Errorf("%s: %+v, but stored: %v", id, *a, found)
+				wrong = id
+				return fmt.Errorf("%s: due %v, added %v, canceled %v, but stored: %v", id, a.due, a.added, a.canceled, found)
 			}
 		}
 		for id, at := range stored {
@@ -121,6 +123,21 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 		}
 		return nil
 	})
+	if wrong != "" {
+		err = fmt.Errorf("%w; %s", err, describeAlarm(ctx, n, wrong))
+	}
+	return err
+}
+
+// describeAlarm returns what the scheduler has for an ID.
+func describeAlarm(ctx context.Context, n *stele.Node, id string) string {
+	s, err := openScheduler(ctx, n)
+	if err != nil {
+		return err.Error()
+	}
+	item, waits, err := s.Get(ctx, id)
+	status, _ := s.Status(ctx)
+	return fmt.Sprintf("waiting: %v, until %v (%v); in all %+v", waits, item.At, err, status)
 }
 
 const alarmDelay = 2 * time.Second
