@@ -10,7 +10,6 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/internal/rsm"
@@ -86,9 +85,10 @@ type store struct {
 	env stores.Env
 
 	// These fields include the commands since the last Commit.
-	meta    meta
-	changed []string
-	buf     []byte
+	meta     meta
+	versions versions
+	changed  []string
+	buf      []byte
 
 	watchers   watchers
 	nextExpiry atomic.Int64 // as committed
@@ -120,6 +120,7 @@ func (s *store) load() (err error) {
 }
 
 func (s *store) Restore(r io.Reader) error {
+	s.versions = versions{}
 	if err := s.DB.Restore(r); err != nil {
 		return err
 	}
@@ -127,10 +128,7 @@ func (s *store) Restore(r io.Reader) error {
 }
 
 func (s *store) Commit(position []byte) error {
-	_, err := pebblestore.Update(s.DB, func(b *pebblestore.Batch) (struct{}, error) {
-		b.Set([]byte{tableMeta}, s.meta.encode())
-		return struct{}{}, nil
-	})
+	err := s.Write(func(w pebblestore.Writer) { w.Set([]byte{tableMeta}, s.meta.encode()) })
 	if err == nil {
 		err = s.DB.Commit(position)
 	}
@@ -157,84 +155,69 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	if err != nil {
 		return Response{Status: StatusMalformed}.encode(), nil
 	}
-	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
-		t := change{s: s, b: b, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
-		var r Response
-		switch c.Type {
-		case CommandCommit:
-			if r = t.check(c.Ops); r.Status == StatusConflict {
-				return r.encode(), t.err
-			}
-			t.write(c.Ops)
-		case CommandExpire:
-			r.Status = t.expire()
-		case CommandConfigure:
-			s.meta.historyBytes = c.HistoryBytes
+	t := change{s: s, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
+	var r Response
+	switch c.Type {
+	case CommandCommit:
+		if err = s.versions.load(s.DB, c.Ops); err != nil {
+			return nil, err
 		}
-		t.record()
-		r.Revision = s.meta.revision
-		return r.encode(), t.err
-	})
-}
-
-// A change is a command while it is applied.
-type change struct {
-	s        *store
-	b        *pebblestore.Batch
-	revision uint64
-	now      int64
-	items    []Item
-	err      error
-	last     Item // caches the result of the last lookup, until the next write
-}
-
-// lookup returns a key's revision and expiry, which are 0 if it is absent.
-func (t *change) lookup(key string) (revision uint64, expiry int64) {
-	if t.last.Key == key {
-		return t.last.Revision, t.last.Expiry
+		if r = s.check(c.Ops); r.Status == StatusConflict {
+			return r.encode(), nil
+		}
+		err = s.Write(func(w pebblestore.Writer) { t.write(w, c.Ops) })
+	case CommandExpire:
+		r.Status, err = pebblestore.Update(s.DB, t.expire)
+	case CommandConfigure:
+		s.meta.historyBytes = c.HistoryBytes
 	}
-	t.b.Peek(itemKey(key), func(stored []byte) {
-		d := codec.NewDecoder(stored, errMalformed)
-		it := readItem(&d)
-		if revision, expiry = it.Revision, it.Expiry; d.End() != nil {
-			t.err = damaged(d.End())
-		}
-	})
-	t.last = Item{Key: key, Revision: revision, Expiry: expiry}
-	return revision, expiry
+	if err != nil {
+		return nil, err
+	}
+	r.Revision = s.meta.revision
+	return r.encode(), nil
 }
 
-// check evaluates the conditions of ops against the state before the change.
-func (t *change) check(ops []Op) Response {
+// check evaluates the conditions of ops, whose versions are cached.
+func (s *store) check(ops []Op) Response {
 	for i, op := range ops {
-		if !op.Conditional {
-			continue
-		}
-		if revision, _ := t.lookup(op.Key); revision != op.Revision {
+		if revision := s.versions.byKey[op.Key].revision; op.Conditional && revision != op.Revision {
 			return Response{Status: StatusConflict, Revision: revision, Index: i}
 		}
 	}
 	return Response{}
 }
 
-func (t *change) write(ops []Op) {
+// A change is a command while it is applied.
+type change struct {
+	s        *store
+	b        pebblestore.Writer
+	revision uint64
+	now      int64
+	items    []Item
+}
+
+// write applies ops, whose versions are cached.
+func (t *change) write(w pebblestore.Writer, ops []Op) {
+	t.b = w
 	for _, op := range ops {
 		if op.Action == ActionCheck {
 			continue
 		}
-		revision, expiry := t.lookup(op.Key)
-		if t.last = (Item{}); expiry != 0 {
-			t.b.Delete(expiryKey(expiry, op.Key))
+		old := t.s.versions.byKey[op.Key]
+		if old.expiry != 0 {
+			t.b.Delete(expiryKey(old.expiry, op.Key))
 		}
 		switch {
 		case op.Action == ActionPut:
-			if t.put(op); revision == 0 {
+			if t.put(op); old.revision == 0 {
 				t.s.meta.keys++
 			}
-		case revision != 0:
+		case old.revision != 0:
 			t.remove(op.Key, ActionDelete)
 		}
 	}
+	t.record()
 }
 
 func (t *change) put(op Op) {
@@ -248,24 +231,27 @@ func (t *change) put(op Op) {
 	}
 	t.s.buf = appendItem(t.s.buf[:0], it)
 	t.b.Set(itemKey(op.Key), t.s.buf)
+	t.s.versions.update(op.Key, keyVersion{it.Revision, it.Expiry})
 	it.Key = op.Key
 	t.items = append(t.items, it)
 }
 
 func (t *change) remove(key string, why Action) {
 	t.b.Delete(itemKey(key))
+	t.s.versions.update(key, keyVersion{})
 	t.s.meta.keys--
 	t.items = append(t.items, Item{Action: why, Revision: t.revision, Key: key})
 }
 
 // expire deletes the keys that are due, or some of them.
-func (t *change) expire() (result Status) {
+func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
+	t.b = b
 	m := &t.s.meta
 	first := expiryKey(m.nextExpiry, "")
 	m.nextExpiry = 0
-	t.b.Scan(first, []byte{tableExpiry + 1}, func(key, _ []byte) bool {
+	b.Scan(first, []byte{tableExpiry + 1}, func(key, _ []byte) bool {
 		if len(key) <= len(first) {
-			t.err = damaged(errMalformed)
+			err = damaged(errMalformed)
 			return false
 		}
 		expiry := int64(binary.BigEndian.Uint64(key[1:]))
@@ -279,7 +265,8 @@ func (t *change) expire() (result Status) {
 		t.remove(string(key[len(first):]), ActionExpire)
 		return true
 	})
-	return result
+	t.record()
+	return result, err
 }
 
 // record adds the change to the history, unless it is empty.

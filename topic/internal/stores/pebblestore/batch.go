@@ -39,6 +39,34 @@ func (r *Reader) Peek(key []byte, f func(value []byte)) {
 	}
 }
 
+// PeekAll is like Peek for several keys, and passes the index of each that it finds. It is
+// fastest if they are sorted.
+func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
+	if len(keys) == 1 {
+		r.Peek(keys[0], func(value []byte) { f(0, value) })
+		return
+	}
+	if r.err != nil {
+		return
+	}
+	// Get ignores the filters of the last level, so it reads a block for every absent key.
+	it, err := r.from.NewIter(&pebble.IterOptions{UseL6Filters: true})
+	if err != nil {
+		r.fail(err)
+		return
+	}
+	for i := 0; i < len(keys) && r.err == nil; i++ {
+		if !it.SeekPrefixGE(keys[i]) { // a key is its own prefix
+			r.fail(it.Error())
+		} else if value, err := it.ValueAndErr(); err != nil {
+			r.fail(err)
+		} else {
+			f(i, value)
+		}
+	}
+	r.fail(it.Close())
+}
+
 // Scan calls f for the keys in [first, end), in order, until it returns false. A nil end is
 // no bound. The arguments of f are valid until it returns. It may write to the batch, which
 // does not affect the scan.
@@ -67,6 +95,13 @@ func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 type Batch struct {
 	Reader
 	writes *pebble.Batch
+}
+
+// A Writer is a Batch without its reads.
+type Writer interface {
+	Set(key, value []byte)
+	Delete(key []byte)
+	DeleteRange(first, end []byte)
 }
 
 // Set sets a key's value.

@@ -1,7 +1,7 @@
 // Package pebblestore keeps the state of a [stores.Store] in Pebble.
 //
 // A store embeds a [DB], which has all its methods but Apply, Query and Run. Apply calls
-// [Update], and the others call [View]. Keys that begin with a zero byte are reserved.
+// [Update] or [DB.Write], and the others call [View]. Keys that begin with a zero byte are reserved.
 //
 // The database has no write-ahead log, because the store's topic is one. A crash loses the
 // memtables, which hold the latest batches together with their positions.
@@ -59,6 +59,8 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		Corrupt: func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
 	})
 	opts := &pebble.Options{Cache: cache, MemTableSize: memtable, DisableWAL: true, MaxOpenFiles: 128, LBaseMaxBytes: 16 * int64(memtable)}
+	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
+	opts.L0CompactionThreshold, opts.L0StopWritesThreshold = 12, 24
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
 	err := db.guard.Run(func() (err error) {
 		if db.pebble, err = db.guard.Open(env.Dir, opts); err != nil {
@@ -109,7 +111,7 @@ func (db *DB) runUpdates() error {
 	}
 }
 
-// update calls f on the goroutine that owns the batch, and returns early if the database fails.
+// update calls f on the goroutine for updates, and returns early if the database fails.
 func (db *DB) update(f func() error) error {
 	var err error
 	select {
@@ -158,6 +160,20 @@ func Update[T any](db *DB, f func(*Batch) (T, error)) (T, error) {
 	}
 	return result, nil
 }
+
+// Write is like Update for a function that reads nothing. A batch is only memory until Commit, so
+// f runs on the caller's goroutine, which is cheaper.
+func (db *DB) Write(f func(Writer)) error {
+	if notify.Closed(db.guard.Failed()) {
+		return db.guard.Err()
+	}
+	b := db.pending()
+	f(b)
+	return b.err
+}
+
+// CacheBytes returns how much memory the store may use for a cache of its own.
+func (db *DB) CacheBytes() int { return db.memtable / 4 }
 
 // View calls f with the state as of the last Commit, which does not change while f runs. It
 // returns the first error of the reader or f. It is safe for concurrent use. f must not wait.
