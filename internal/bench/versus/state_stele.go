@@ -100,7 +100,8 @@ func (r *run) backlog() int { return int(r.LoadBytes) / r.ValueSize }
 // scattered returns distinct keys in no order.
 func scattered(i int) string { return fmt.Sprintf("%016x", uint64(i)*0x9e3779b97f4a7c15) }
 
-// keys fills a key-value store, and reads every thousandth key back.
+// keys fills a key-value store in key order, overwrites a twentieth of the keys in random order,
+// and reads a thousandth back. Random writes take several times as long.
 func (r *run) keys(ctx context.Context) error {
 	s, err := as[*steleSubject](r.subject)
 	if err != nil {
@@ -112,27 +113,34 @@ func (r *run) keys(ctx context.Context) error {
 	}
 	// Repeated values would compress. These are windows of one random buffer.
 	random := randomValues(16<<20+r.ValueSize, 1)[0]
+	key := func(i int) string { return fmt.Sprintf("%016d", i) }
 	value := func(i int) []byte { return random[i*r.ValueSize%(16<<20):][:r.ValueSize] }
-	meter := startMeter(r.dir)
-	err = inBatches(r.backlog(), func(from, to int) error {
-		var ops []kv.Op
-		for i := from; i < to; i++ {
-			ops = append(ops, kv.Put(scattered(i), value(i)))
-		}
-		_, err := store.Commit(ctx, ops...)
-		return err
-	})
-	if err != nil {
+	write := func(n int, pick func(int) int) error {
+		return inBatches(n, func(from, to int) error {
+			var ops []kv.Op
+			for i := from; i < to; i++ {
+				k := pick(i)
+				ops = append(ops, kv.Put(key(k), value(k)))
+			}
+			_, err := store.Commit(ctx, ops...)
+			return err
+		})
+	}
+	n, meter := r.backlog(), startMeter(r.dir)
+	if err := write(n, func(i int) int { return i }); err != nil {
 		return err
 	}
-	err = inBatches(r.backlog(), func(i, _ int) error {
-		e, err := store.Get(ctx, scattered(i))
+	if err := write(n/20, func(int) int { return rand.IntN(n) }); err != nil {
+		return err
+	}
+	err = inBatches(n, func(i, _ int) error {
+		e, err := store.Get(ctx, key(i))
 		if err == nil && !bytes.Equal(e.Value, value(i)) {
 			err = fmt.Errorf("key %d has the wrong value", i)
 		}
 		return err
 	})
-	r.setUsage(meter(), int64(r.backlog()))
+	r.setUsage(meter(), int64(n+n/20))
 	return err
 }
 
