@@ -11,44 +11,24 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/examples/internal/demo"
 	"github.com/stelelog/stele/topic/kv"
 )
 
 const increments = 200
 
 func main() {
-	if err := run(); err != nil {
+	if err := demo.Run(run); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run() error {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
-	defer cancel()
-	dir, err := os.MkdirTemp("", "stele-kvstore-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	configs, err := configure(dir)
-	if err != nil {
-		return err
-	}
-	nodes, stores := make([]*stele.Node, 3), make([]*kv.Store, 3)
-	for i := range nodes {
-		if nodes[i], err = stele.Open(ctx, configs[i]); err != nil {
-			return err
-		}
-		defer nodes[i].Close(ctx)
-	}
+func run(ctx context.Context, c *demo.Cluster) (err error) {
+	nodes, stores := c.Nodes[:], make([]*kv.Store, len(c.Nodes))
 	for i := range stores {
 		if stores[i], err = kv.Open(ctx, nodes[i], "counters", kv.Config{}); err != nil {
 			return err
@@ -79,16 +59,14 @@ func run() error {
 	if err := errors.Join(<-done, <-done); err != nil {
 		return err
 	}
-	return restartAndVerify(ctx, configs[victim])
-}
-
-func restartAndVerify(ctx context.Context, cfg stele.Config) error {
-	cfg.Listener = nil // closed by the crash; the node listens on its member address
-	node, err := stele.Open(ctx, cfg)
+	node, err := c.Restart(ctx, victim)
 	if err != nil {
 		return err
 	}
-	defer node.Close(ctx)
+	return verify(ctx, node)
+}
+
+func verify(ctx context.Context, node *stele.Node) error {
 	store, err := kv.Open(ctx, node, "counters", kv.Config{})
 	if err != nil {
 		return err
@@ -113,22 +91,4 @@ func restartAndVerify(ctx context.Context, cfg stele.Config) error {
 func leads(n *stele.Node) bool {
 	partitions := n.Status().Partitions
 	return len(partitions) > 0 && partitions[0].Role.IsLeader()
-}
-
-// configure returns the configurations of three nodes on loopback ports.
-func configure(dir string) ([]stele.Config, error) {
-	configs, peers := make([]stele.Config, 3), make([]stele.Peer, 3)
-	for i := range configs {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
-		}
-		name := fmt.Sprint("node-", i+1)
-		peers[i] = stele.Peer{Name: name, Addr: listener.Addr().String()}
-		configs[i] = stele.Config{
-			Cluster: "kvstore", Name: name, Dir: filepath.Join(dir, name), InitialMembers: peers, Listener: listener,
-			JournalBytes: 4 << 20, DiskReserve: 4 << 20, // small files for a short run
-		}
-	}
-	return configs, nil
 }

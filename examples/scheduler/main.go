@@ -8,37 +8,24 @@ import (
 	"context"
 	"fmt"
 	"log"
-	"os"
 	"strconv"
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/examples/internal/demo"
 	"github.com/stelelog/stele/topic/schedule"
 )
 
 const orders = 300
 
 func main() {
-	if err := run(context.Background()); err != nil {
+	if err := demo.Run(run); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context) error {
-	dir, err := os.MkdirTemp("", "stele-scheduler-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
-	defer cancel()
-	nodes, err := startCluster(ctx, dir)
-	for _, node := range nodes {
-		defer node.Abort()
-	}
-	if err != nil {
-		return err
-	}
+func run(ctx context.Context, c *demo.Cluster) error {
+	nodes := c.Nodes
 	if _, err := nodes[0].CreateTopic(ctx, "unpaid", stele.TopicConfig{Partitions: 1}); err != nil {
 		return err
 	}
@@ -47,7 +34,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	return verify(ctx, nodes[1], expected, func() {
-		fmt.Println("crashing node-0")
+		fmt.Println("crashing", nodes[0].Name())
 		nodes[0].Abort()
 	})
 }

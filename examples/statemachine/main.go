@@ -13,19 +13,16 @@ import (
 	"fmt"
 	"log"
 	"maps"
-	"net"
-	"os"
-	"path/filepath"
-	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/examples/internal/demo"
 	"github.com/stelelog/stele/topic/state"
 )
 
 const funds = 300
 
 func main() {
-	if err := run(); err != nil {
+	if err := demo.Run(run); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -52,26 +49,10 @@ func (b *branch) transfer(ctx context.Context, t Transfer) (balance int, err err
 	return b.replica.Propose(ctx, command)
 }
 
-func run() error {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
-	defer cancel()
-	dir, err := os.MkdirTemp("", "stele-statemachine-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	configs, err := configure(dir)
-	if err != nil {
-		return err
-	}
-	branches := make([]branch, 3)
-	for i := range branches {
-		if branches[i].node, err = stele.Open(ctx, configs[i]); err != nil {
-			return err
-		}
-		defer branches[i].node.Close(ctx)
-	}
-	for i := range branches {
+func run(ctx context.Context, c *demo.Cluster) error {
+	branches := make([]branch, len(c.Nodes))
+	for i, node := range c.Nodes {
+		branches[i].node = node
 		if err := branches[i].openBank(ctx); err != nil {
 			return err
 		}
@@ -105,16 +86,14 @@ func run() error {
 	if err := branches[1].replica.Snapshot(ctx); err != nil {
 		return err
 	}
-	return restartAndVerify(ctx, configs[0])
-}
-
-func restartAndVerify(ctx context.Context, cfg stele.Config) (err error) {
-	var b branch
-	cfg.Listener = nil // closed by the crash; the node listens on its member address
-	if b.node, err = stele.Open(ctx, cfg); err != nil {
+	node, err := c.Restart(ctx, 0)
+	if err != nil {
 		return err
 	}
-	defer b.node.Close(ctx)
+	return verify(ctx, &branch{node: node})
+}
+
+func verify(ctx context.Context, b *branch) error {
 	if err := b.openBank(ctx); err != nil {
 		return err
 	}
@@ -127,22 +106,4 @@ func restartAndVerify(ctx context.Context, cfg stele.Config) (err error) {
 		return fmt.Errorf("the balances should be %v", want)
 	}
 	return nil
-}
-
-// configure returns the configurations of three nodes on loopback ports.
-func configure(dir string) ([]stele.Config, error) {
-	configs, peers := make([]stele.Config, 3), make([]stele.Peer, 3)
-	for i := range configs {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
-		}
-		name := fmt.Sprint("node-", i+1)
-		peers[i] = stele.Peer{Name: name, Addr: listener.Addr().String()}
-		configs[i] = stele.Config{
-			Cluster: "statemachine", Name: name, Dir: filepath.Join(dir, name), InitialMembers: peers, Listener: listener,
-			JournalBytes: 4 << 20, DiskReserve: 4 << 20, // small files for a short run
-		}
-	}
-	return configs, nil
 }
