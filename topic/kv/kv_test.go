@@ -279,7 +279,14 @@ func TestAMinorityServesOnlyStaleReads(t *testing.T) {
 		require.Equal(t, []string{"a=1"}, stale.all(""))
 		short, cancel := context.WithTimeout(s.ctx, 3*time.Second)
 		defer cancel()
-		require.ErrorIs(t, errOf(s.Get(short, "a")), stele.ErrRetry)
+		_, readErr := s.Get(short, "a")
+		require.ErrorIs(t, readErr, stele.ErrRetry)
+		short, cancel = context.WithTimeout(s.ctx, 3*time.Second)
+		defer cancel()
+		for _, err := range []error{readErr, s.Delete(short, "absent")} {
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.Equal(t, 1, strings.Count(err.Error(), context.DeadlineExceeded.Error()), err)
+		}
 		time.AfterFunc(50*time.Second, c.Heal)
 		expect(t, next, "a=2")
 	})

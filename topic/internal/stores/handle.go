@@ -28,6 +28,8 @@ const (
 	detourTime = 5 * time.Second
 )
 
+var errNoResponse = errors.New("no replica has responded in time")
+
 // A Handle reaches one incarnation of a store. It is safe for concurrent use and needs no
 // closing. Once the store is deleted, its methods return topic.ErrTopicDeleted.
 type Handle struct {
@@ -101,6 +103,7 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 	_, hasDeadline := ctx.Deadline()
 	wait, patient := r.Wait, r.Patient || hasDeadline
 	var pause backoff.Request
+	reason := errNoResponse // why the last attempt failed, unless ctx ended it
 	for timeout := firstAttempt; ; pause.Wait(ctx, env.Clock, nil) {
 		nodes, err := h.replicas()
 		if err != nil {
@@ -118,11 +121,13 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 			case env.Life.Err() != nil:
 				return nil, raftlog.Retry(ext.Ended(env.Life))
 			case ctx.Err() != nil:
-				return nil, raftlog.Retry(calls.WithReason(ctx.Err(), err))
+				return nil, raftlog.Retry(calls.WithReason(ctx.Err(), reason))
 			case errors.Is(err, errNoResult):
-				lost++
+				lost, reason = lost+1, err
 			case errors.Is(err, context.DeadlineExceeded):
-				slow = true
+				slow, reason = true, errNoResponse
+			default:
+				reason = err
 			}
 			// A local copy that has not caught up fails at once, so it need not be avoided.
 			avoid = avoid || slow || node != env.Node
