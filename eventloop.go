@@ -290,14 +290,16 @@ func (l *eventLoop) reportTopics(gone, now []Topic) {
 	slices.SortFunc(gone, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) })
 	for _, t := range gone {
 		l.forget(t)
-		if f := l.events.TopicDeleted; f != nil && !t.IsSystem() {
+		if f := l.events.TopicDeleted; f != nil && !unlisted(t) {
 			l.call(topicDeleted, func() { f(t) })
 		}
 	}
 	for _, t := range now {
 		last, known := l.topics[t.Incarnation]
-		l.recordTopic(t)
-		if f := l.events.TopicCreated; (!known || last.IsSystem()) && f != nil && !t.IsSystem() {
+		if l.recordTopic(t); unlisted(t) {
+			continue
+		}
+		if f := l.events.TopicCreated; (!known || unlisted(last)) && f != nil {
 			l.call(topicCreated, func() { f(t) })
 		}
 		was, is := isRetired(last.State), isRetired(t.State)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/postponed"
 	"github.com/stelelog/stele/topic/topictest"
@@ -221,6 +223,77 @@ func TestBackupHasPostponedTasks(t *testing.T) {
 			require.Equal(f, map[int]int{1: 5, 2: n}, f.finish(n+5))
 			require.Equal(f, stele.QueueStatus{Acked: n + 5}, f.counts())
 		}
+	})
+}
+
+func TestTheStoreOfPostponedTasksFollowsItsTopic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		reported := map[string]bool{}
+		note := func(t stele.Topic) {
+			mu.Lock()
+			defer mu.Unlock()
+			reported[t.Name] = true
+		}
+		c := topictest.Start(t, 1, func(cfg *stele.Config) {
+			cfg.Tick, cfg.Events = 100*time.Millisecond, stele.Events{TopicCreated: note, TopicDeleted: note}
+		})
+		f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+		f.produce(0, numbered(0, 1)...)
+		f.postpone(1, time.Hour)
+		f.awaitStart(1)
+		store := f.store()
+
+		c.Add()
+		f.ok(f.node.SetReplicas(f.ctx, "tasks", 2))
+		for replicas := 1; replicas != 2; time.Sleep(time.Second) {
+			described, err := f.node.DescribeTopic(f.ctx, store)
+			require.NoError(f, err)
+			replicas = len(described.Partitions[0].Replicas)
+		}
+
+		require.NoError(f, f.node.DeleteTopic(f.ctx, "tasks"))
+		for errOf(f.node.DescribeTopic(f.ctx, store)) == nil {
+			time.Sleep(time.Second)
+		}
+		time.Sleep(5 * time.Second)
+		mu.Lock()
+		defer mu.Unlock()
+		require.Equal(f, map[string]bool{"tasks": true, "dead": true}, reported)
+	})
+}
+
+// The survivor lacks the second ten tasks, whose offsets are then reused.
+func TestPostponedTasksSurviveAForcedRecovery(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{NoMetadataHashes: true}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		f := newFixture(c.T, c.Node(1), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+		add := func(from, n int) {
+			f.produce(0, numbered(from, n)...)
+			f.postpone(n, 100*time.Second)
+			f.awaitStart(from + n)
+		}
+		add(0, 10)
+		require.NoError(f, c.Node(0).WaitInSync(f.ctx))
+		c.Sleep(time.Second)
+		c.Close(0)
+		add(10, 10)
+		c.Kill(1)
+		c.Kill(2)
+
+		survey, err := stele.SurveyDir(c.Config(0))
+		require.NoError(f, err)
+		plan, err := stele.PlanRecovery(survey)
+		require.NoError(f, err)
+		require.NoError(f, stele.ApplyRecovery(c.Config(0), plan))
+		c.Recovered(0)
+		c.Start(0)
+		f.use(c.Node(0))
+		require.Equal(f, stele.QueueStatus{Depth: 10, Delayed: 10}, f.counts())
+		add(10, 5)
+		require.Equal(f, map[int]int{2: 15}, f.finish(15))
+		f.receivesNothing(time.Second)
+		require.Equal(f, stele.QueueStatus{Acked: 15}, f.counts())
 	})
 }
 

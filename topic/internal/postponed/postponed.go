@@ -35,7 +35,7 @@ const (
 	// backup reads the queues and then the store within that time, and so finds every task that the
 	// queues had moved to the store.
 	TrimDelay = 5 * time.Minute
-	// checkOwner is the interval at which a store looks whether its topic still exists.
+	// checkOwner is the interval at which a store looks at its topic.
 	checkOwner = 10 * time.Second
 )
 
@@ -144,7 +144,8 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	})
 }
 
-// Run deletes the store once its topic is permanently deleted.
+// Run deletes the store once its topic is permanently deleted. Until then, it gives the store at
+// least as many replicas as the topic, whose only copy of some records it holds.
 func (s *store) Run(ctx context.Context) {
 	var owner ext.Partition
 	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
@@ -154,6 +155,12 @@ func (s *store) Run(ctx context.Context) {
 	for clock.Sleep(ctx, s.env.Clock, checkOwner+s.env.Standby(), nil) == nil {
 		if outbox.ProvenDead(ctx, s.env.Meta, owner) {
 			_ = s.env.Topics.DeleteTopic(ctx, s.env.Topic.Name, topic.WithGrace(0)) // repeated if it has not begun
+			continue
+		}
+		t, err := s.env.Meta.TopicByIncarnation(owner.Incarnation)
+		own, ownErr := s.env.Meta.TopicByIncarnation(s.env.Topic.Incarnation)
+		if err == nil && ownErr == nil && own.Config.Replicas < t.Config.Replicas {
+			_, _ = s.env.Meta.SetReplicas(ctx, own.Incarnation, t.Config.Replicas) // repeated if it fails
 		}
 	}
 }
