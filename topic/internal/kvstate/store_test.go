@@ -103,6 +103,40 @@ func TestCopiesAgreeWithAModel(t *testing.T) {
 	}
 }
 
+// The keys are so long that they overflow both the cache and the memtable.
+func TestRevisionsOutliveTheirCache(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 0))
+	s, model := openStore(t, simfs.New(1), "db").(*store), map[string]uint64{}
+	apply := func(offset storage.Offset, ops []Op) {
+		result, err := s.Apply(rsm.Entry{Offset: offset, Command: Command{Type: CommandCommit, Ops: ops}.Encode()})
+		require.NoError(t, err)
+		require.Equal(t, StatusOK, Status(result[0]), "offset %d", offset)
+	}
+	empty := snapshotOf(t, s)
+	for offset := range storage.Offset(60) {
+		ops := make([]Op, 1+rng.IntN(2)*40)
+		for i := range ops {
+			key := fmt.Sprintf("%-4000d", rng.IntN(500))
+			ops[i] = Op{Action: ActionPut + Action(rng.IntN(4)/3), Conditional: true, Revision: model[key], Key: key}
+		}
+		apply(offset, ops)
+		for _, op := range ops {
+			if model[op.Key] = stores.Revision(0, offset); op.Action == ActionDelete {
+				delete(model, op.Key)
+			}
+		}
+		require.EqualValues(t, len(model), s.meta.keys)
+		require.LessOrEqual(t, len(s.versions.byKey)*4000, s.CacheBytes())
+		if rng.IntN(3) == 0 {
+			require.NoError(t, s.Commit([]byte("position")))
+		}
+	}
+
+	apply(60, []Op{{Action: ActionPut, Key: "cached"}})
+	require.NoError(t, s.Restore(bytes.NewReader(empty)))
+	apply(0, []Op{{Action: ActionCheck, Conditional: true, Key: "cached"}})
+}
+
 func FuzzFormats(f *testing.F) {
 	s := openStore(f, simfs.New(1), "db")
 	command := Command{Type: CommandCommit, Ops: []Op{{ActionPut, true, 0, 2, "a", []byte("v")}}}.Encode()
