@@ -218,6 +218,33 @@ func TestRejectionIsAResult(t *testing.T) {
 	})
 }
 
+// A diary is a list that also keeps its entries.
+type diary struct {
+	list
+	entries []state.Entry
+}
+
+func (d *diary) Apply(e state.Entry) (int, error) {
+	d.entries = append(d.entries, e)
+	return d.list.Apply(e)
+}
+
+func TestALaterReplicaSeesTheSameOffsetsAndTimes(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		var first, later diary
+		r := f.open(0, &first, state.Config{})
+		for i := range 2 {
+			before := time.Now().Truncate(time.Millisecond)
+			f.add(r, 1, 1)
+			require.WithinRange(f, first.entries[i].Time, before, time.Now())
+			time.Sleep(time.Second)
+		}
+		require.Less(f, first.entries[0].Offset, first.entries[1].Offset)
+		f.read(f.open(0, &later, state.Config{}), &later.list)
+		require.Equal(f, first.entries, later.entries)
+	})
+}
+
 func TestAFailureStopsOneReplica(t *testing.T) {
 	for name, before := range map[string]func() error{
 		"panic": func() error { panic("bug") },
