@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/bufpool"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/membership"
@@ -470,6 +471,7 @@ func (c *Config) transport(nameAt func(addr string) string) (transport.Transport
 		TLS: c.TLS, Secret: c.Secret, PeerName: nameAt, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
 		Logger:     c.Logger.Named("transport"),
 		QueueBytes: transport.QueueBytes{Control: queue / 4, Append: queue, Bulk: queue, Calls: queue, Answers: queue},
+		Release:    bufpool.Put, // the node sends each frame once and does not keep it
 	})
 }
 

@@ -119,6 +119,9 @@ func (p *proposal) roundDone(err error) {
 }
 
 func (g *Group) submit(p *proposal) {
+	if !raftCopiesProposals() {
+		p.data = slices.Clone(p.data)
+	}
 	data := p.data
 	size := int64(len(data) + proposalOverhead)
 	p.err = checkSize(data)

@@ -4,6 +4,8 @@ import (
 	"bytes"
 
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/internal/bufpool"
 )
 
 // outbox collects the messages of one turn of the loop, of all groups, into
@@ -70,12 +72,12 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 
 func (p *peerFrames) addLarge(group GroupID, m *pb.Message, size int) error {
 	const header = 128 // more than the version and a message without entries
-	frame, err := appendMessage(append(make([]byte, 0, header+size), frameVersion), group, m)
+	frame, err := appendMessage(append(bufpool.Get(header+size), frameVersion), group, m)
 	if err != nil {
 		return err
 	}
 	if earlier := p.frames[ClassAppend]; len(earlier) > 0 {
-		p.large, p.frames[ClassAppend] = append(p.large, bytes.Clone(earlier)), earlier[:0]
+		p.large, p.frames[ClassAppend] = append(p.large, bufpool.Clone(earlier)), earlier[:0]
 	}
 	p.large = append(p.large, frame)
 	return nil
@@ -145,8 +147,15 @@ func (o *outbox) prune() {
 	}
 }
 
-// send sends a copy of frame.
-func (o *outbox) send(to NodeID, class uint8, frame []byte) { o.give(to, class, bytes.Clone(frame)) }
+// send sends a copy of frame. The node's own transport returns it to the pool. Catch-up frames
+// get no spare capacity, because they fill the send queue, whose limit counts their length.
+func (o *outbox) send(to NodeID, class uint8, frame []byte) {
+	if class == ClassBulk {
+		o.give(to, class, bytes.Clone(frame))
+		return
+	}
+	o.give(to, class, bufpool.Clone(frame))
+}
 
 // give passes ownership of frame to the sender.
 func (o *outbox) give(to NodeID, class uint8, frame []byte) {

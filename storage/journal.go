@@ -45,12 +45,13 @@ type journal struct {
 	// writing is held during a journal write or a switch to another file.
 	writing struct {
 		sync.Mutex
-		gate gate
-		file vfs.File // the current generation; nil before the first and once closed
-		name string
-		at   position // end of the last synced round
-		size int64    // of the file
-		buf  []byte
+		gate  gate
+		file  vfs.File // the current generation; nil before the first and once closed
+		name  string
+		at    position // end of the last synced round
+		size  int64    // of the file
+		buf   []byte
+		zeros []byte // for growFile; dropped once a file has its size
 
 		direct  directWriter // of file
 		average int64        // moving average of the round size
@@ -257,7 +258,13 @@ func (j *journal) growFile(end int64) error {
 	if target := j.fileSize(); end < target && w.average <= largeRound {
 		size = min(target, (end+growBy-1)/growBy*growBy)
 	}
-	zeros := directio.Alloc(int(min(size-end, 1<<20)))
+	if n := int(min(size-end, 1<<20)); len(w.zeros) < n {
+		w.zeros = directio.Alloc(n)
+	}
+	zeros := w.zeros
+	if size >= j.fileSize() {
+		w.zeros = nil
+	}
 	for at := end; at < size; {
 		n := min(size-at, int64(len(zeros)))
 		if err := w.direct.write(f, zeros[:n], at); isNoSpace(err) {

@@ -14,9 +14,10 @@ const (
 	maxBlock     = pageSize << (blockClasses - 1)
 
 	// Limits for one log, in bytes.
-	maxHeld      = 64 << 10 // waiting for a file to be opened
-	maxUnwritten = 4 << 20  // waiting for the background writer
-	maxCached    = 8 << 20  // written, and kept for readers
+	maxHeld      = 64 << 10  // waiting for a file to be opened
+	maxUnwritten = 4 << 20   // waiting for the background writer
+	maxCached    = 8 << 20   // written, and kept for readers
+	minCached    = 128 << 10 // kept for a reader that may not return
 )
 
 // bufferPool bounds the memory of all logBuffers of a store.

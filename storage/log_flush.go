@@ -3,6 +3,7 @@ package storage
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // Appended frames reach their file in one of three ways. The journal has them
@@ -24,7 +25,7 @@ const (
 // shouldHold reports whether to keep frames of the active segment s in memory.
 func (w *writer) shouldHold(s *segment) bool {
 	l := w.log
-	if _, _, inTopic := topicOf(l.rel); !inTopic || l.buffer.pool.limit == 0 {
+	if !strings.HasPrefix(l.rel, topicsDir+"/") || l.buffer.pool.limit == 0 {
 		return false
 	}
 	return !l.hasDir.Load() && w.pos.recordless() || l.logs.files.costly(s)
@@ -86,11 +87,7 @@ func (l *Log) writeBlocksLocked(blocks []block) error {
 			return l.fail(fmt.Errorf("storage: write %s: %w", k.seg.path, err))
 		}
 	}
-	keep := 0
-	if l.stream.read.Load() {
-		keep = maxCached
-	}
-	l.buffer.shrink(keep)
+	l.buffer.shrink(int(l.stream.keep.Load()))
 	return nil
 }
 

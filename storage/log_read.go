@@ -158,7 +158,7 @@ func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 
 // pin returns a reader of segment k, to be closed, and where its frames end.
 func (r *readOp) pin(k int) (hd segmentReader, end int64, err error) {
-	hd.seg = r.segments[k]
+	hd.seg, hd.byIndex = r.segments[k], r.from != 0
 	if k+1 == len(r.segments) {
 		return hd, r.pos.SegBytes, nil
 	}

@@ -34,7 +34,7 @@ func streamThreshold(journalSize int64) int64 { return min(768<<10, journalSize/
 // logStream is the state of a log's background writer.
 type logStream struct {
 	load   atomic.Int64 // bytes appended; halved by each Sync
-	read   atomic.Bool  // the log has readers, so written blocks are worth keeping
+	keep   atomic.Int64 // bytes of written blocks that are worth keeping for readers
 	credit atomic.Int64 // bytes to write through the page cache; see noteLaggingRead
 	exited sync.WaitGroup
 
@@ -139,7 +139,7 @@ func (st *logStream) stopIfIdle() bool {
 	}
 	st.mu.wake = nil
 	st.load.Store(0)
-	st.read.Store(false)
+	st.keep.Store(0)
 	return true
 }
 
@@ -170,6 +170,16 @@ func (l *Log) writeFullBlocks() {
 		blocks = blocks[:n-1]
 	}
 	_ = l.writeBlocksLocked(blocks) // recorded in the log
+}
+
+// noteRead makes the log keep written blocks for readers. A read by index of a quiet log keeps
+// only a few: every state machine loads its log that way, usually with no read to follow.
+func (l *Log) noteRead(byIndex bool) {
+	if byIndex && l.stream.load.Load() < l.logs.streamAt/eagerFactor {
+		l.stream.keep.CompareAndSwap(0, minCached)
+	} else {
+		l.stream.keep.Store(maxCached)
+	}
 }
 
 // noteLaggingRead records that a consumer read n recent bytes from a file. It will probably miss

@@ -311,6 +311,7 @@ type segmentReader struct {
 	seg      *segment
 	handle   *handle
 	fromFile int64 // bytes read from the file
+	byIndex  bool  // the read is for raft or a state machine, not a consumer
 	uncached bool  // read written bytes from the file even if they are in memory
 }
 
@@ -333,7 +334,7 @@ func (r *segmentReader) readAt(b []byte, pos int64) error {
 	if r.uncached {
 		n = int(min(max(int64(n), s.written.Load()-pos), int64(len(b))))
 	} else {
-		s.log.stream.read.Store(true)
+		s.log.noteRead(r.byIndex)
 	}
 	if err != nil || n == 0 {
 		return err

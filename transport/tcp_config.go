@@ -71,6 +71,10 @@ type TCPConfig struct {
 	// QueueBytes limits the data queued for each peer. An empty queue always accepts one frame.
 	// The defaults are 16 MiB for Control, 256 KiB for Stream, and 64 MiB for the others.
 	QueueBytes QueueBytes
+	// Release, if not nil, is called once for each Send whose frame has been written to a
+	// connection. The transport then no longer refers to that frame, so it may be reused. It is
+	// not called for dropped frames. It is called concurrently and must not block.
+	Release func(frame []byte)
 
 	// DialTimeout limits dialing, including handshakes. The default is DefaultDialTimeout.
 	// HandshakeTimeout limits the handshakes of an accepted connection. The default is 3 s.

@@ -208,7 +208,21 @@ func (c *conn) send() error {
 			c.unsent = callsWaiting(items)
 			return err
 		}
+		c.releaseFrames(items)
 		clear(items)
+	}
+}
+
+// releaseFrames passes the written frames of Send to TCPConfig.Release.
+func (c *conn) releaseFrames(items []item) {
+	release := c.t.cfg.Release
+	if release == nil {
+		return
+	}
+	for i := range items {
+		if items[i].kind == frameMessage {
+			release(items[i].body)
+		}
 	}
 }
 

@@ -34,10 +34,11 @@ func (b *Builder) Reset(now time.Time) {
 	b.stamp = now.UnixMilli()
 }
 
-// Reserve makes an empty builder encode into the slice that Build will return, which
-// saves a copy. The records should take at most size bytes and not be compressed.
-func (b *Builder) Reserve(size int) {
-	b.final = make([]byte, HeaderSize, HeaderSize+size)
+// EncodeInto makes an empty builder encode into buf, which saves a copy. Build returns a prefix
+// of buf if the records fit its capacity after the header and are not compressed.
+func (b *Builder) EncodeInto(buf []byte) {
+	b.final = buf[:HeaderSize]
+	clear(b.final)
 	b.scratch, b.records = b.records, b.final[HeaderSize:]
 }
 

@@ -92,6 +92,7 @@ type completion struct {
 // A pendingBatch is an encoded batch without a final result.
 type pendingBatch struct {
 	data      []byte
+	pooled    []byte          // the buffer that data was built in, if it is to be reused after success
 	values    context.Context // carries the first call's trace values, but not its cancellation
 	calls     []*call         // nil for canceled calls
 	after     []completion    // results of later calls, to deliver after this batch's

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/bufpool"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -213,6 +214,7 @@ func (q *queue) pumpLocked(out []completion) []completion {
 		q.numberLocked(b)
 		if b.sent {
 			q.p.env.Stats.Retries.Add(1)
+			b.pooled = nil // an earlier attempt may still read it
 		}
 		b.inFlight, b.sent, b.behind = true, true, q.mu.inFlight > 0
 		b.ticket = q.p.gate.enter()
@@ -267,7 +269,8 @@ func (q *queue) buildBatchLocked() *pendingBatch {
 	builders := q.p.env.Builders
 	builder := builders.Get(q.p.env.Clock.Now())
 	if size := q.inPlaceSizeLocked(); size > 0 {
-		builder.Reserve(size)
+		b.pooled = bufpool.Get(batch.HeaderSize + size)
+		builder.EncodeInto(b.pooled)
 	}
 	n, room := 0, min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
 	b.values = q.p.life
@@ -444,6 +447,9 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		s.Records.Add(uint64(b.count))
 		s.Bytes.Add(uint64(len(b.data)))
 		out = q.removeLocked(out, b, base, nil)
+		// Raft and requests have their own copies, so the only attempt is done with the data.
+		bufpool.Put(b.pooled)
+		b.data, b.pooled = nil, nil
 	} else {
 		if !followsOverload(q.mu.last, err, b.behind) {
 			q.mu.last = err
