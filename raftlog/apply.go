@@ -154,13 +154,11 @@ func (a *applier) next() (applyBatch, bool) {
 	a.mu.Lock()
 	if a.mu.halted == nil && len(a.mu.queue) > 0 {
 		b := a.mu.queue[0]
-		a.mu.queue[0] = applyBatch{}
-		a.mu.queue = a.mu.queue[1:]
+		a.mu.queue = dropFront(a.mu.queue, 1)
 		a.mu.Unlock()
 		return b, true
 	}
 	rest, err := a.mu.queue, a.mu.halted
-	a.mu.queue = nil
 	if len(rest) == 0 {
 		a.mu.running = false
 		if a.mu.quiet != nil {
@@ -169,6 +167,7 @@ func (a *applier) next() (applyBatch, bool) {
 		a.mu.Unlock()
 		return applyBatch{}, false
 	}
+	a.mu.queue = nil
 	a.mu.Unlock()
 	for i := range rest {
 		rest[i].end(err)

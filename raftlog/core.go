@@ -114,6 +114,7 @@ type Core struct {
 	self   ReplicaID
 	opts   CoreOptions
 	node   *raft.RawNode
+	own    *wireMessage // see stepOwn
 	tail   *tail
 	failed error
 

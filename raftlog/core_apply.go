@@ -29,7 +29,7 @@ func (c *Core) collectCommitted(e *Effects, entries []*pb.Entry) {
 		}
 		if id := c.proposals.owner(out.Index, out.Term); id != 0 {
 			if e.Owners == nil {
-				e.Owners = make([]ProposalID, len(entries))
+				e.Owners = e.newOwners(len(entries))
 			}
 			e.Owners[i] = id
 		}
@@ -89,7 +89,6 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 		return
 	}
 	done := c.applying[:n:n]
-	c.applying = c.applying[n:]
 	c.applied, c.state.Log = index, pos
 	c.switchConf()
 	c.tail.applied(index)
@@ -104,12 +103,9 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 	}
 	c.proposals.applied(done)
 	c.guard("apply response", func() error {
-		w := &wireMessage{kind: pb.MsgStorageApplyResp, to: uint64(c.self), from: raft.LocalApplyThread}
-		w.point(0)
-		w.Entries = done
-		return c.node.Step(&w.Message)
+		return c.stepOwn(pb.MsgStorageApplyResp, raft.LocalApplyThread, done)
 	})
-	clear(done) // c.applying still references the array
+	c.applying = dropFront(c.applying, n)
 	c.proposeInternal()
 }
 

@@ -131,7 +131,7 @@ func (p *proposalTracker) flush(c *Core) {
 			err = raft.ErrProposalDropped // even those accepted before it resigned
 			return nil
 		}
-		err = c.node.Step(&pb.Message{Type: pb.MsgProp.Enum(), From: new(uint64(c.self)), Entries: entries})
+		err = c.stepOwn(pb.MsgProp, uint64(c.self), entries)
 		return nil
 	})
 	switch {
@@ -159,6 +159,7 @@ func (p *proposalTracker) flush(c *Core) {
 		}
 		p.unplaced, p.base, p.term = append(p.unplaced, ids...), c.last, c.hard.Term
 	}
+	p.entries, p.ids = emptied(entries), emptied(ids) // raft has copied the entries
 }
 
 func (p *proposalTracker) whyDropped(c *Core) error {
@@ -176,16 +177,17 @@ func (p *proposalTracker) whyDropped(c *Core) error {
 // place finds the index of each newly appended proposal among the entries of a Ready. Those
 // without a match were truncated by another leader before they were written.
 func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
+	unplaced := p.unplaced
 	for _, e := range entries {
-		if len(p.unplaced) == 0 {
-			return
+		if len(unplaced) == 0 {
+			break
 		}
-		at := placement{id: p.unplaced[0], index: Index(e.GetIndex()), term: Term(e.GetTerm())}
+		at := placement{id: unplaced[0], index: Index(e.GetIndex()), term: Term(e.GetTerm())}
 		theirs := len(e.GetData()) > 0 && EntryKind(e.GetType()) == storage.EntryNormal
 		if at.index <= p.base || at.term != p.term || theirs == isInternalEntry(at.id) {
 			continue
 		}
-		p.unplaced = p.unplaced[1:]
+		unplaced = unplaced[1:]
 		switch at.id {
 		case emptyEntry:
 		case changeEntry:
@@ -195,10 +197,10 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 			p.events = append(p.events, ProposalEvent{ID: at.id, State: ProposalPlaced, Index: at.index, Term: at.term})
 		}
 	}
-	for _, id := range p.unplaced {
+	for _, id := range unplaced {
 		p.lose(id, placement{term: p.term}, Unknown(ErrLeadershipLost))
 	}
-	p.unplaced = nil
+	p.unplaced = emptied(p.unplaced)
 }
 
 // settle fails pending proposals after a loss of leadership. Those at or below the commit index
@@ -244,7 +246,7 @@ func (p *proposalTracker) noteTransfer(c *Core) {
 func (p *proposalTracker) owner(index Index, term Term) ProposalID {
 	for len(p.placed) > 0 && p.placed[0].index <= index {
 		at := p.placed[0]
-		p.placed = p.placed[1:]
+		p.placed = dropFront(p.placed, 1)
 		if at.index == index && at.term == term {
 			return at.id
 		}

@@ -48,7 +48,7 @@ func (c *Core) Effects(e *Effects) {
 	c.reads.settle(c)
 	c.findBehind()
 	if c.failed != nil {
-		*e = Effects{Send: e.Send[:0], Proposals: e.Proposals, Reads: e.Reads, Changes: e.Changes, Behind: e.Behind}
+		*e = Effects{Send: e.Send[:0], Proposals: e.Proposals, Reads: e.Reads, Changes: e.Changes, Behind: e.Behind, scratch: e.scratch}
 	}
 	if !c.retired {
 		e.Send = append(e.Send, c.out...)
@@ -152,7 +152,8 @@ func (c *Core) noteTermStart(entries []*pb.Entry) {
 func (c *Core) writeFrame(e *Effects, entries []*pb.Entry, voted bool) {
 	c.seq++
 	sync := voted || len(entries) > 0
-	e.Append = &Append{
+	e.Append = e.newAppend()
+	*e.Append = Append{
 		Seq: c.seq,
 		Frame: storage.Frame{
 			Kind: storage.FrameAppend, Group: c.state.Group, Replica: c.self,
@@ -164,7 +165,7 @@ func (c *Core) writeFrame(e *Effects, entries []*pb.Entry, voted bool) {
 }
 
 // release delivers messages once the last pending append for which waits is true is durable, or
-// at once if there is none.
+// at once if there is none. It takes ownership of ms.
 func (c *Core) release(ms []*pb.Message, waits func(*pendingAppend) bool) error {
 	if len(ms) == 0 {
 		return nil
@@ -174,7 +175,11 @@ func (c *Core) release(ms []*pb.Message, waits func(*pendingAppend) bool) error 
 	}
 	for i := len(c.pending) - 1; i >= 0; i-- {
 		if p := &c.pending[i]; waits(p) {
-			p.then = append(p.then, ms...)
+			if p.then == nil {
+				p.then = ms
+			} else {
+				p.then = append(p.then, ms...)
+			}
 			return nil
 		}
 	}
@@ -213,12 +218,25 @@ func (c *Core) deliver(ms []*pb.Message) {
 	}
 }
 
+// stepOwn steps a message with entries that this replica addresses to itself. Raft does not
+// retain such a message, so one serves for all.
+func (c *Core) stepOwn(kind pb.MessageType, from uint64, entries []*pb.Entry) error {
+	if c.own == nil {
+		c.own = new(wireMessage)
+		c.own.point(0)
+	}
+	w := c.own
+	w.kind, w.to, w.from, w.Entries = kind, uint64(c.self), from, entries
+	err := c.node.Step(&w.Message)
+	w.Entries = nil
+	return err
+}
+
 // Appended reports that all Appends up to seq are durable.
 func (c *Core) Appended(seq Seq) {
 	for c.failed == nil && len(c.pending) > 0 && c.pending[0].seq <= seq {
 		p := c.pending[0]
-		c.pending[0] = pendingAppend{}
-		c.pending = c.pending[1:]
+		c.pending = dropFront(c.pending, 1)
 		c.durable = p.hard
 		c.tail.append(p.entries)
 		c.countBacklog()

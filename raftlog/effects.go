@@ -55,6 +55,31 @@ type Effects struct {
 	// OlderErr is the error from reading OlderLog for a lagging follower. The group continues,
 	// but that follower does not get the entries.
 	OlderErr error
+
+	// scratch, if not nil, backs Append and Owners. The host sets it, since it retains neither.
+	scratch *effectsScratch
+}
+
+type effectsScratch struct {
+	append Append
+	owners [maxReused]ProposalID
+}
+
+// newAppend returns the space for e.Append.
+func (e *Effects) newAppend() *Append {
+	if e.scratch == nil {
+		return new(Append)
+	}
+	return &e.scratch.append
+}
+
+// newOwners returns zeroed space for e.Owners.
+func (e *Effects) newOwners(n int) []ProposalID {
+	if e.scratch == nil || n > len(e.scratch.owners) {
+		return make([]ProposalID, n)
+	}
+	clear(e.scratch.owners[:n])
+	return e.scratch.owners[:n]
 }
 
 func (e *Effects) reset() {
@@ -62,8 +87,12 @@ func (e *Effects) reset() {
 	clear(e.Proposals)
 	clear(e.Reads)
 	clear(e.Changes)
+	if e.scratch != nil {
+		e.scratch.append = Append{}
+	}
 	*e = Effects{
 		Send: e.Send[:0], Proposals: e.Proposals[:0], Reads: e.Reads[:0], Changes: e.Changes[:0], Behind: e.Behind[:0],
+		scratch: e.scratch,
 	}
 }
 

@@ -88,7 +88,7 @@ func (h *Host) HandleFrame(from NodeID, frame []byte) {
 		return
 	}
 	r, err := openFrame(frame)
-	var messages []inboundMessage
+	messages := make([]inboundMessage, 0, 32) // on the stack
 	var strays []inboundNotice
 	h.mu.RLock()
 	for err == nil && r.more() {

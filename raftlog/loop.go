@@ -94,6 +94,7 @@ func newLoop(h *Host) *loop {
 		journal: newJournalQueue(), removalChecks: map[ReplicaID]int{},
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
 		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{},
+		effects: Effects{scratch: new(effectsScratch)},
 	}
 	l.commits = commitDelay{clock: h.cfg.Clock, out: l.out, timer: h.cfg.Clock.NewTimer(commitDelayTick)}
 	l.commits.timer.Stop()

@@ -195,6 +195,7 @@ type wireEntry struct {
 	pb.Entry
 	kind        pb.EntryType
 	term, index uint64
+	alone       [1]*pb.Entry // backs the Entries of a message that has only this one
 }
 
 // frameReader reads the messages of a frame. Their data aliases the frame,
@@ -298,6 +299,9 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 		if len(slab) == 0 {
 			n := min(count-i, slabEntries)
 			slab = make([]wireEntry, n)
+			if count == 1 {
+				w.Entries = slab[0].alone[:0]
+			}
 			w.Entries = slices.Grow(w.Entries, int(n))
 		}
 		e := &slab[0]
