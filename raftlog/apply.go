@@ -198,6 +198,7 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 		return err
 	}
 	last := b.entries[n-1].Index
+	g.readers.served(g.host.ticks.Load())
 	// Reads complete based on g.applied, so the state machine must publish first.
 	g.machine.Applied(last)
 	g.applied.Store(uint64(last))

@@ -33,6 +33,8 @@ type network struct {
 	hosts   map[raftlog.NodeID]*raftlog.Host
 	cut     map[[2]raftlog.NodeID]bool // from, to
 	latency time.Duration
+
+	dropAppend func(from, to raftlog.NodeID) bool // if not nil, drops frames of ClassAppend
 }
 
 func newNetwork() *network {
@@ -46,10 +48,10 @@ type sender struct {
 	from raftlog.NodeID
 }
 
-func (s sender) Send(to raftlog.NodeID, _ uint8, frame []byte) {
+func (s sender) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	s.net.mu.Lock()
 	defer s.net.mu.Unlock()
-	if s.net.cut[[2]raftlog.NodeID{s.from, to}] {
+	if s.net.cut[[2]raftlog.NodeID{s.from, to}] || class == raftlog.ClassAppend && s.net.dropAppend != nil && s.net.dropAppend(s.from, to) {
 		return
 	}
 	time.AfterFunc(s.net.latency, func() {
@@ -247,7 +249,7 @@ func replicaOf(g raftlog.GroupID, n raftlog.NodeID) raftlog.ReplicaID {
 func (c *cluster) options(n *node, g raftlog.GroupID, l *ledger) raftlog.GroupOptions {
 	o := raftlog.GroupOptions{
 		Group: g, Replica: replicaOf(g, n.id), Peers: map[raftlog.ReplicaID]raftlog.NodeID{},
-		Machine: l, Recover: l.recover,
+		Machine: l, Recover: l.recover, LazyCommits: true,
 		Essential: func(data []byte) bool { return string(data) == "essential" },
 	}
 	var conf raftlog.ConfState

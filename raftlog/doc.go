@@ -122,7 +122,9 @@
 //
 // On a host with more than 64 awake groups, a leader that hears all its followers sends
 // heartbeats less often: every 5 ticks with the defaults, and at least twice per
-// election timeout. Timeouts do not change.
+// election timeout. An acknowledged append counts as a heartbeat, and a follower without
+// readers may learn of a commit from the next append (GroupOptions.LazyCommits). Timeouts
+// do not change.
 //
 // Pings carry the sender's election timeout, so hosts may differ in their timing. A
 // slower host sends heartbeats and pings as often as the fastest one needs them.

@@ -23,12 +23,14 @@ type commitPace struct {
 	appended  time.Time     // when entries were last sent
 	committed time.Time     // of the first empty append since then; zero if there was none
 	window    time.Duration // from appended to committed
+	pause     time.Duration // from the previous commit to the last entries
 	streaming bool          // the last entries followed the previous commit within window, so the next may too
 }
 
 func (p *commitPace) append(now time.Time) {
 	if !p.committed.IsZero() {
-		p.streaming = now.Sub(p.committed) < p.window
+		p.pause = now.Sub(p.committed)
+		p.streaming = p.pause < p.window
 	}
 	p.appended, p.committed = now, time.Time{}
 }

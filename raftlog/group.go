@@ -36,6 +36,7 @@ type Group struct {
 	unwritten   atomic.Int64 // bytes of entries that are in the mailbox or wait for the journal
 	unapplied   atomic.Int64 // bytes of durable, committed entries that wait for the state machine
 
+	readers readers
 	applier applier
 	loop    groupLoop // owned by the loop
 }

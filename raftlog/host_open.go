@@ -47,6 +47,11 @@ type GroupOptions struct {
 	// vote, leader, transferee, readability or configuration changes. It runs on the host's
 	// loop and must not block or call the host, except to propose.
 	OnStatus func(Status)
+	// LazyCommits promises that whoever waits for entries on this replica calls
+	// Group.ExpectCommit or Group.ReadIndex. While nobody does, a follower on a host with many
+	// busy groups may learn of a commit with the next entry, up to a heartbeat interval late.
+	// That saves a third of the messages.
+	LazyCommits bool
 }
 
 func (o *GroupOptions) validate() error {
@@ -248,6 +253,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		host: h, id: o.Group, replica: o.Replica, machine: o.Machine, onStatus: o.OnStatus, onBehind: o.OnBehind, essential: o.Essential, log: log,
 		loop: groupLoop{proposals: map[ProposalID]*proposal{}, reads: map[ReadID]*read{}, changes: map[ProposalID]*changeCall{}},
 	}
+	g.readers.reported = o.LazyCommits
 	g.UpdatePeers(o.Peers)
 	st.Log = log.Position()
 	applied := st.Log.LastIndex

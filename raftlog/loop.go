@@ -59,6 +59,7 @@ type groupLoop struct {
 	sleep    groupSleep
 
 	commits        groupCommits
+	piggyback      piggyback
 	campaignsFirst bool // see Group.CampaignFirst
 
 	// frozen is the durable state of a failed group. Its core no longer tracks that state, but
@@ -178,9 +179,10 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	if expire {
 		core.tail.expire()
 	}
-	refresh := true
+	refresh, coasts := true, l.mayCoast(g)
+	l.releaseDue(g, !coasts)
 	switch paused := l.waitsForBusyNode(g); {
-	case l.mayCoast(g):
+	case coasts:
 		refresh = (l.ticks+g.loop.position)%core.opts.coastTicks() == 0
 		core.coast(refresh, paused)
 	case paused:
@@ -278,6 +280,7 @@ func (l *loop) message(m inboundMessage) {
 	if m.group.loop.open(l) {
 		if !m.group.loop.sleepsThrough(m.m) {
 			l.touch(m.group)
+			l.noteReceived(m.group, m.m)
 			l.step(m)
 			l.catchUp.observe(m.group, m.m)
 		}
@@ -318,6 +321,7 @@ func (l *loop) processEffects(g *Group) {
 	}
 	if e.Status != nil { // publish first: a caller may read it as soon as its request completes
 		l.publishStatus(g)
+		l.releaseAll(g)
 	}
 	if e.Append != nil {
 		l.journal.add(g, e.Append)
@@ -327,7 +331,7 @@ func (l *loop) processEffects(g *Group) {
 		if node := g.node(ReplicaID(m.GetTo())); node == 0 {
 			l.h.stats.messagesUnsent.Add(1)
 		} else if l.maySend(g, m) {
-			l.commits.send(g, node, m)
+			l.send(g, node, m)
 		}
 	}
 	for i := range e.Proposals {

@@ -53,7 +53,7 @@ func (l *loop) trySleep(g *Group) bool {
 		s.last, s.quiet = core.last, 0
 	}
 	if !l.links.enabled || g.id == MetadataGroup || s.quiet <= l.h.cfg.ElectionTicks/2 ||
-		len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 ||
+		len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 || g.loop.piggyback.withholds() ||
 		!core.leaderMaySleep(func(r ReplicaID) bool { return l.links.find(g.node(r)).up() }) {
 		return false
 	}

@@ -26,7 +26,8 @@ import (
 // "1" is one byte and "v" an unsigned varint. Types are raft's message types. Flag
 // bit 0 is Reject. The first entry of a MsgApp has index + 1, and its term is
 // relative to the log term. Terms never decrease in a log, so the differences are
-// small and unsigned. Snapshots are not sent in frames.
+// small and unsigned. Snapshots are not sent in frames. A MsgAppResp without Reject
+// may have the hint 1, which receivers may ignore (see hintNoReader).
 //
 // Notices are messages about replicas that nodes exchange outside raft. They have
 // their own frame version, which builds without notices drop:
