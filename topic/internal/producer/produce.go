@@ -237,29 +237,26 @@ func anyKey(records []record.Record) bool {
 	return false
 }
 
-// stickyBytes is how many bytes of keyless records may wait for one partition before the next
-// is chosen.
-const stickyBytes = 16 << 10
-
 // choose returns the queue for a key, which may be nil.
 //
 // Keyless records go round-robin, batch by batch. To fill batches, they stay with the current
-// partition while it has a leader and some, but fewer than stickyBytes, are waiting.
+// partition while it has a leader and some, but not too many, are waiting.
 func (p *Producer) choose(v *topicView, key []byte) *queue {
 	n := uint32(len(v.queues))
 	if key != nil {
 		return p.queueFor(v, PartitionOf(key, n))
 	}
-	q := p.queueFor(v, v.current.Load()%n)
-	if waiting := q.waiting.Load(); waiting > 0 && waiting < stickyBytes && !q.leaderless() {
+	s := v.sticky
+	q := p.queueFor(v, s.current.Load()%n)
+	if s.stays(q.waiting.Load(), q.limit(), p.env.Clock) && !q.leaderless() {
 		return q
 	}
 	for range n {
-		if q = p.queueFor(v, v.current.Add(1)%n); !q.leaderless() {
+		if q = p.queueFor(v, s.current.Add(1)%n); !q.leaderless() {
 			return q
 		}
 	}
-	return p.queueFor(v, v.current.Add(1)%n)
+	return p.queueFor(v, s.current.Add(1)%n)
 }
 
 // AvoidFor is how long keyless records avoid a partition after a failure. It exceeds the

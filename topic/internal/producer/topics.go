@@ -20,7 +20,7 @@ type topicView struct {
 	queues  []atomic.Pointer[queue] // by partition; created on demand
 	stale   <-chan struct{}         // closed when the metadata changed
 	suspect atomic.Bool             // a partition reported that the incarnation was deleted
-	current *atomic.Uint32          // the partition for records without keys
+	sticky  *sticky                 // chooses the partition for records without keys
 }
 
 func (v *topicView) fresh() bool {
@@ -81,7 +81,7 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 		p.mu.Unlock()
 		return nil, false
 	}
-	v := &topicView{topic: t, stale: stale, current: new(atomic.Uint32)}
+	v := &topicView{topic: t, stale: stale, sticky: new(sticky)}
 	old := p.mu.views[t.Name]
 	if old != nil && old.topic.Incarnation == t.Incarnation {
 		if limit := t.Config.MaxBatchBytes; limit != old.topic.Config.MaxBatchBytes {
@@ -91,9 +91,9 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 				}
 			}
 		}
-		v.current, v.queues, old = old.current, old.queues, nil
+		v.sticky, v.queues, old = old.sticky, old.queues, nil
 	} else {
-		v.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
+		v.sticky.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
 	}
 	if len(v.queues) != len(t.Partitions) {
 		v.queues = make([]atomic.Pointer[queue], len(t.Partitions))
