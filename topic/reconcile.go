@@ -296,6 +296,8 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
 		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
 		Essential: batch.IsEssential,
+
+		LazyCommits: true, // readers wait through Partition.Changed
 	})
 	if err != nil {
 		part.Close()

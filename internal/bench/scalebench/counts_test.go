@@ -110,7 +110,7 @@ func TestMessagesAndAllocationsPerEntry(t *testing.T) {
 		messages, allocs := (c.messages()-messages)/entries, (after.Mallocs-before.Mallocs)/entries
 		c.T.Logf("per entry: %.2f messages, %d allocations", messages, allocs)
 		require.InDelta(c.T, 4.25, messages, 0.25, "an append and a response for each follower")
-		require.Less(c.T, allocs, uint64(275), "about 60 are those of the simulated network and disks")
+		require.Less(c.T, allocs, uint64(245), "about 60 are those of the simulated network and disks")
 	})
 }
 

@@ -161,7 +161,16 @@ func (p *Partition) Changed() <-chan struct{} {
 	if p.mu.isClosed {
 		return p.closed
 	}
-	return p.mu.changed.Wait()
+	changed := p.mu.changed.Wait()
+	p.expectCommitLocked()
+	return changed
+}
+
+// expectCommitLocked tells the group that a reader waits, if it wants to know.
+func (p *Partition) expectCommitLocked() {
+	if g, ok := p.group.(interface{ ExpectCommit() }); ok {
+		g.ExpectCommit()
+	}
 }
 
 // Wake closes the channel of Changed: call it when the group's status changes.

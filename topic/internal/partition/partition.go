@@ -134,6 +134,7 @@ func (p *Partition) Bind(g Group) {
 	p.group = g
 	p.mu.hw = g.Log().NextOffset()
 	p.batches.bind(g)
+	p.expectCommitLocked() // Changed may have been called
 	close(p.bound)
 }
 
