@@ -18,7 +18,7 @@ import (
 const (
 	// maxLagSeries bounds the consumer groups that one node exports by name.
 	maxLagSeries = 100
-	// otherGroups labels the sum of the rest. It is not a valid group name.
+	// otherGroups labels the sum of the rest.
 	otherGroups = "+other"
 	// reportTimeout bounds how long an unresponsive node can delay a scrape.
 	reportTimeout = time.Second
