@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/topic/internal/fetch"
 )
 
 const (
@@ -63,7 +64,7 @@ func init() {
 		kmsg.DeleteTopics:            {0, 5, bounded((*call).deleteTopics)},
 		kmsg.CreatePartitions:        {0, 3, bounded((*call).createPartitions)},
 		kmsg.DeleteRecords:           {0, 2, bounded((*call).deleteRecords)},
-		kmsg.DescribeConfigs:         {0, 4, bounded((*call).describeResources)},
+		kmsg.DescribeConfigs:         {0, 4, bounded((*call).describeConfigs)},
 		kmsg.AlterConfigs:            {0, 2, bounded((*call).alterConfigs)},
 		kmsg.IncrementalAlterConfigs: {0, 1, bounded((*call).incrementalAlterConfigs)},
 
@@ -102,6 +103,14 @@ func bounded[Req kmsg.Request, Resp kmsg.Response](f func(*call, context.Context
 		ctx, cancel := withTimeout(ctx, requestTimeout)
 		defer cancel()
 		f(c, ctx, req, resp)
+	})
+}
+
+// each calls f for 0 to n-1 with bounded concurrency.
+func each(ctx context.Context, n int, f func(i int)) {
+	_ = fetch.Each(ctx, n, func(_ context.Context, i int) error {
+		f(i)
+		return nil
 	})
 }
 

@@ -7,7 +7,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/fetch"
 )
 
 // Special timestamps in a ListOffsets request.
@@ -40,14 +39,6 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 		}
 	}
 	each(ctx, len(lookups), func(i int) { lookups[i]() })
-}
-
-// each calls f for 0 to n-1 with bounded concurrency.
-func each(ctx context.Context, n int, f func(i int)) {
-	_ = fetch.Each(ctx, n, func(_ context.Context, i int) error {
-		f(i)
-		return nil
-	})
 }
 
 func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int64, early *atomic.Int64, out *kmsg.ListOffsetsResponseTopicPartition) error {

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -19,6 +21,25 @@ const (
 	stallTimeout = 2 * time.Second
 	chunkBytes   = 256 << 10
 )
+
+// A budget is a semaphore that lets an oversized taker proceed alone.
+type budget struct {
+	size int64
+	sem  *semaphore.Weighted
+}
+
+func newBudget(size int64) budget { return budget{size, semaphore.NewWeighted(size)} }
+
+// take waits for n units and returns how many it took, for give.
+func (b budget) take(ctx context.Context, n int) (int64, error) {
+	taken := min(int64(n), b.size)
+	if err := b.sem.Acquire(ctx, taken); err != nil {
+		return 0, raftlog.Retry(err)
+	}
+	return taken, nil
+}
+
+func (b budget) give(n int64) { b.sem.Release(n) }
 
 // A memory is a budget that is held for as long as clients please: while they send a
 // request or read a response. Four rules keep a slow client from delaying others.

@@ -12,7 +12,6 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/adapter"
@@ -181,24 +180,9 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 	}
 }
 
-// A budget is a semaphore that lets an oversized taker proceed alone.
-type budget struct {
-	size int64
-	sem  *semaphore.Weighted
-}
-
-func newBudget(size int64) budget { return budget{size, semaphore.NewWeighted(size)} }
-
-// take waits for n units and returns how many it took, for give.
-func (b budget) take(ctx context.Context, n int) (int64, error) {
-	taken := min(int64(n), b.size)
-	if err := b.sem.Acquire(ctx, taken); err != nil {
-		return 0, raftlog.Retry(err)
-	}
-	return taken, nil
-}
-
-func (b budget) give(n int64) { b.sem.Release(n) }
+// atVersion5 reports whether the cluster stores all configurations, rosters and commit metadata,
+// and resumes producers.
+func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= ext.Version5 }
 
 // now measures deadlines and sessions, which must not follow the node's wall clock.
 func now() time.Time { return clock.System().Now() }

@@ -4,37 +4,48 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-var errNotTopic = refuse(errInvalidRequest, "only topics have configurations")
+// This file handles the requests that describe and alter configurations.
 
 func (c *call) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {
 	_ = c.catchUp(ctx)
 	for _, in := range req.Resources {
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
-		var t *metastore.Topic
 		var err error
-		switch in.ResourceType {
-		case kmsg.ConfigResourceTypeTopic:
-			if t, err = c.topic(ctx, Describe, in.ResourceName); err == errOffsetsTopic {
-				t, err = &metastore.Topic{Config: metastore.TopicConfig{Compact: true}}, nil
-			}
-		default:
-			err = errNotTopic
-		}
+		out.Configs, err = c.describeResource(ctx, in, req.IncludeSynonyms)
 		out.ErrorCode, out.ErrorMessage = adminResult(err)
-		if t != nil {
-			out.Configs = describeTopic(t.Config, in.ConfigNames, req.IncludeSynonyms)
-		}
 		resp.Resources = append(resp.Resources, out)
 	}
+}
+
+func (c *call) describeResource(ctx context.Context, in kmsg.DescribeConfigsRequestResource, synonyms bool) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
+	switch id := fmt.Sprint(brokerID(c.env.Node)); {
+	case in.ResourceType == kmsg.ConfigResourceTypeTopic:
+		t, err := c.topic(ctx, Describe, in.ResourceName)
+		if err == errOffsetsTopic {
+			t = &metastore.Topic{Config: metastore.TopicConfig{Compact: true}}
+		} else if err != nil {
+			return nil, err
+		}
+		return describeTopic(t.Config, in.ConfigNames, synonyms), nil
+	case in.ResourceType != kmsg.ConfigResourceTypeBroker && in.ResourceType != kmsg.ConfigResourceTypeBrokerLogger:
+		return nil, refuse(errInvalidRequest, "only topics and brokers have configurations")
+	case in.ResourceName != id && in.ResourceName != "":
+		return nil, refuse(errInvalidRequest, "this is broker %s, not %.20q", id, in.ResourceName)
+	case in.ResourceName == "" || in.ResourceType == kmsg.ConfigResourceTypeBrokerLogger:
+		return nil, nil // there are no cluster-wide settings or loggers
+	}
+	return slices.DeleteFunc(c.brokerConfigs(), func(e kmsg.DescribeConfigsResponseResourceConfig) bool {
+		return len(in.ConfigNames) > 0 && !slices.Contains(in.ConfigNames, e.Name)
+	}), nil
 }
 
 // describeTopic lists the named configurations, or all if there are no names.
@@ -57,15 +68,11 @@ func describeTopic(cfg metastore.TopicConfig, names []string, synonyms bool) (al
 	return all
 }
 
-// atVersion5 reports whether the cluster stores all configurations, rosters and commit metadata,
-// and resumes producers.
-func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= ext.Version5 }
-
 // alter applies the entries of a request to a topic. If replace is set, other configurations
 // return to their defaults.
 func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequestResource, replace, validateOnly bool) error {
 	if in.ResourceType != kmsg.ConfigResourceTypeTopic {
-		return errNotTopic
+		return refuse(errInvalidRequest, "only the configurations of topics can be altered")
 	}
 	c.caughtUp = nil // an earlier resource of the request may be the same topic
 	if err := c.catchUp(ctx); err != nil {

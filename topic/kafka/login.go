@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"context"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -72,15 +71,4 @@ func (c *conn) logIn(token []byte) error {
 	}
 	c.identity.User, c.login = strings.Clone(parts[1]), loggedIn
 	return nil
-}
-
-// allowed asks Config.Authorize. A panic denies the access.
-func (c *conn) allowed(ctx context.Context, op Operation, topic, group string) (ok bool) {
-	if c.cfg.Authorize == nil {
-		return true
-	}
-	a := c.identity
-	a.Operation, a.Topic, a.Group = op, topic, group
-	c.authorize.Run(func() { ok = c.cfg.Authorize(ctx, a) })
-	return ok
 }

@@ -1,0 +1,80 @@
+package kafka
+
+import (
+	"context"
+	"math"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// allowed asks Config.Authorize. A panic denies the access.
+func (c *conn) allowed(ctx context.Context, op Operation, topic, group string) (ok bool) {
+	if c.cfg.Authorize == nil {
+		return true
+	}
+	a := c.identity
+	a.Operation, a.Topic, a.Group = op, topic, group
+	c.authorize.Run(func() { ok = c.cfg.Authorize(ctx, a) })
+	return ok
+}
+
+// An operations value is a set of Kafka's ACL operations, one bit each.
+type operations = int32
+
+const (
+	describeOperations operations = 1<<kmsg.ACLOperationDescribe | 1<<kmsg.ACLOperationDescribeConfigs
+	alterOperations    operations = 1<<kmsg.ACLOperationAlter | 1<<kmsg.ACLOperationAlterConfigs
+)
+
+// A permission gives the Kafka operations that an Operation stands for.
+type permission struct {
+	op     Operation
+	grants operations
+}
+
+var (
+	topicPermissions = []permission{
+		{Describe, describeOperations}, {Read, 1 << kmsg.ACLOperationRead}, {Write, 1 << kmsg.ACLOperationWrite},
+		{Create, 1 << kmsg.ACLOperationCreate}, {Alter, alterOperations}, {Delete, 1 << kmsg.ACLOperationDelete},
+	}
+	groupPermissions = []permission{
+		{Describe, 1 << kmsg.ACLOperationDescribe}, {Read, 1 << kmsg.ACLOperationRead}, {Delete, 1 << kmsg.ACLOperationDelete},
+	}
+)
+
+// authorizedOperations returns what the client may do with a topic or a group.
+func (c *call) authorizedOperations(ctx context.Context, of []permission, topic, group string) (set operations) {
+	for _, p := range of {
+		if c.allowed(ctx, p.op, topic, group) {
+			set |= p.grants
+		}
+	}
+	return set
+}
+
+// clusterOperations returns what the client may do with the cluster, if it asked.
+// Config.Authorize decides only about topics and groups.
+func (c *call) clusterOperations(asked bool) operations {
+	const everyone = describeOperations | 1<<kmsg.ACLOperationIdempotentWrite
+	switch {
+	case !asked:
+		return math.MinInt32
+	case c.cfg.Authorize != nil:
+		return everyone
+	}
+	return everyone | alterOperations | 1<<kmsg.ACLOperationCreate | 1<<kmsg.ACLOperationClusterAction
+}
+
+// addOperations fills in the authorized operations that a Metadata request asks for.
+func (c *call) addOperations(ctx context.Context, req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
+	resp.AuthorizedOperations = c.clusterOperations(req.IncludeClusterAuthorizedOperations)
+	if !req.IncludeTopicAuthorizedOperations {
+		return
+	}
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		if t.AuthorizedOperations = 0; t.ErrorCode != errTopicAuthorizationFailed && t.ErrorCode != errInvalidTopic {
+			t.AuthorizedOperations = c.authorizedOperations(ctx, topicPermissions, *t.Topic, "")
+		}
+	}
+}

@@ -1,0 +1,22 @@
+package kafka
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// offsetsTopic is where Kafka keeps committed offsets, and clients expect to see it. Unless
+// there is a real topic of that name, it is internal and has one partition without records.
+const offsetsTopic = "__consumer_offsets"
+
+// errOffsetsTopic is the result of looking it up.
+var errOffsetsTopic = refuse(errInvalidTopic, "%s is an internal topic", offsetsTopic)
+
+// describeOffsetsTopic returns the partitions of offsetsTopic.
+func (v *view) describeOffsetsTopic() []kmsg.MetadataResponseTopicPartition {
+	p := kmsg.NewMetadataResponseTopicPartition()
+	p.Leader, p.ErrorCode = -1, errLeaderNotAvailable
+	if e := v.brokerOf(offsetsTopic); e != nil {
+		p.Leader, p.ErrorCode, p.Replicas, p.ISR = brokerID(e.node), 0, []int32{brokerID(e.node)}, []int32{brokerID(e.node)}
+	}
+	return []kmsg.MetadataResponseTopicPartition{p}
+}
