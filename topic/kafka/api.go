@@ -106,12 +106,15 @@ func bounded[Req kmsg.Request, Resp kmsg.Response](f func(*call, context.Context
 	})
 }
 
-// each calls f for 0 to n-1 with bounded concurrency.
-func each(ctx context.Context, n int, f func(i int)) {
-	_ = fetch.Each(ctx, n, func(_ context.Context, i int) error {
-		f(i)
-		return nil
+// each calls f for 0 to n-1 with bounded concurrency. As in the rest of a handler, a panic
+// closes the connection.
+func (c *call) each(ctx context.Context, n int, f func(i int)) {
+	err := fetch.Each(ctx, n, func(_ context.Context, i int) error {
+		return c.handling.Do(func() error { f(i); return nil })
 	})
+	if err != nil {
+		panic(err) // recovered on the handler's goroutine, so that no partial response is sent
+	}
 }
 
 // answer sets the result of a call that has finished.
@@ -203,6 +206,8 @@ func entries(req kmsg.Request) (n int) {
 		n = len(req.Groups)
 	case *kmsg.DeleteGroupsRequest:
 		n = len(req.Groups)
+	case *kmsg.CreateTopicsRequest:
+		n = len(req.Topics)
 	case *kmsg.DeleteTopicsRequest:
 		n = len(req.TopicNames)
 	case *kmsg.DescribeConfigsRequest:

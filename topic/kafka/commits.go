@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/groupstate"
@@ -240,6 +241,7 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 	if req.Topics == nil && g != nil {
 		req.Topics = c.committedPartitions(ctx, g)
 	}
+	seen := map[topic.TopicPartition]bool{} // each answer may have 4 KiB of metadata
 	for _, in := range req.Topics {
 		var t *metastore.Topic
 		failed := err
@@ -248,6 +250,11 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 		}
 		out := kmsg.OffsetFetchResponseTopic{Topic: in.Topic}
 		for _, index := range in.Partitions {
+			key := topic.TopicPartition{Topic: in.Topic, Partition: uint32(index)}
+			if seen[key] {
+				continue
+			}
+			seen[key] = true
 			at, failed := groupstate.Slot{Position: tap.Oldest()}, failed
 			if failed == nil {
 				at, failed = c.committed(ctx, g, t, index)

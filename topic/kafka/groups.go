@@ -22,7 +22,7 @@ const (
 func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsRequest, resp *kmsg.DescribeGroupsResponse) {
 	names := distinct(req.Groups)
 	resp.Groups = make([]kmsg.DescribeGroupsResponseGroup, len(names))
-	each(ctx, len(names), func(i int) {
+	c.each(ctx, len(names), func(i int) {
 		out := &resp.Groups[i]
 		out.Default()
 		out.Group = names[i]
@@ -129,7 +129,7 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 		return e == nil || e.node != c.env.Node || !c.allowed(ctx, Describe, "", name)
 	})
 	groups, errs := make([]kmsg.DescribeGroupsResponseGroup, len(names)), make([]error, len(names))
-	each(ctx, len(names), func(i int) {
+	c.each(ctx, len(names), func(i int) {
 		groups[i].Group = names[i]
 		_, errs[i] = c.describeGroup(ctx, &groups[i], false)
 	})
@@ -151,7 +151,7 @@ func passes(filter []string, value string) bool {
 func (c *call) deleteGroups(ctx context.Context, req *kmsg.DeleteGroupsRequest, resp *kmsg.DeleteGroupsResponse) {
 	names := distinct(req.Groups)
 	resp.Groups = make([]kmsg.DeleteGroupsResponseGroup, len(names))
-	each(ctx, len(names), func(i int) {
+	c.each(ctx, len(names), func(i int) {
 		err := c.checkGroup(ctx, Delete, names[i])
 		if err == nil {
 			err = c.node.DeleteGroup(ctx, names[i])

@@ -38,7 +38,7 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 			}
 		}
 	}
-	each(ctx, len(lookups), func(i int) { lookups[i]() })
+	c.each(ctx, len(lookups), func(i int) { lookups[i]() })
 }
 
 func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int64, early *atomic.Int64, out *kmsg.ListOffsetsResponseTopicPartition) error {

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
 )
 
@@ -177,4 +178,27 @@ func TestEveryRequestIsAuthorized(t *testing.T) {
 		require.Empty(t, c.do(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups)
 		require.Zero(t, f.end(0, "t"))
 	})
+}
+
+func TestRepeatedQuestionsGetOneAnswer(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		c := f.dial(0)
+		resources := []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}}
+		require.Len(t, c.do(&kmsg.DescribeConfigsRequest{Resources: slices.Repeat(resources, 3)}).(*kmsg.DescribeConfigsResponse).Resources, 1)
+
+		topics := []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0, 0, 1}}, {Topic: "t", Partitions: []int32{0}}}
+		offsets := c.do(&kmsg.OffsetFetchRequest{Group: "g", Topics: topics}).(*kmsg.OffsetFetchResponse).Topics
+		require.Len(t, offsets[0].Partitions, 2)
+		require.Empty(t, offsets[1].Partitions)
+	})
+}
+
+func TestPanicInAConcurrentStepStaysInItsHandler(t *testing.T) {
+	c := (&conn{server: &server{handling: hostcall.NewSite(zap.NewNop(), "kafka.Serve")}}).newCall()
+	err := c.handling.Do(func() error {
+		c.each(t.Context(), 3, func(int) { panic("a bug") })
+		return nil
+	})
+	require.ErrorContains(t, err, "a bug")
 }

@@ -17,7 +17,17 @@ import (
 
 func (c *call) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {
 	_ = c.catchUp(ctx)
+	type resource struct {
+		kind kmsg.ConfigResourceType
+		name string
+	}
+	seen := map[resource]bool{} // an answer is a thousand times as large as its question
 	for _, in := range req.Resources {
+		key := resource{in.ResourceType, in.ResourceName}
+		if seen[key] {
+			continue
+		}
+		seen[key] = true
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
 		var err error
 		out.Configs, err = c.describeResource(ctx, in, req.IncludeSynonyms)

@@ -43,6 +43,8 @@ const (
 	forever = metastore.MaxRetentionAge
 	// minBatchBytes is the lowest TopicConfig.MaxBatchBytes.
 	minBatchBytes = 1 << 10
+	// maxValueBytes bounds a value in a request, because editing a list takes quadratic time.
+	maxValueBytes = 4 << 10
 )
 
 // A setting describes a Kafka topic configuration.
@@ -350,6 +352,8 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 		return refuse(errInvalidRequest, "unknown operation %d on %.80q", op, name)
 	case value == nil:
 		value = new("")
+	case len(*value) > maxValueBytes:
+		return refuse(errInvalidConfig, "%.80q has %d bytes, the limit is %d", name, len(*value), maxValueBytes)
 	}
 	if known && op != kmsg.IncrementalAlterConfigOpSet {
 		if s.kind != kmsg.ConfigTypeList {

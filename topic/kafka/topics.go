@@ -34,7 +34,7 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 	for _, in := range req.Topics {
 		named[in.Topic]++
 	}
-	each(ctx, len(req.Topics), func(i int) {
+	c.each(ctx, len(req.Topics), func(i int) {
 		out := &resp.Topics[i]
 		out.Default()
 		out.Topic = req.Topics[i].Topic
@@ -94,7 +94,7 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 	ctx, cancel := withTimeout(ctx, electionWait)
 	defer cancel()
 	errs := make([]error, len(missing))
-	each(ctx, len(missing), func(i int) {
+	c.each(ctx, len(missing), func(i int) {
 		_, errs[i] = c.createTopic(ctx, &kmsg.CreateTopicsRequestTopic{Topic: missing[i], NumPartitions: -1, ReplicationFactor: -1}, false)
 	})
 	failed := map[string]error{}
@@ -163,7 +163,7 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 	_ = c.catchUp(ctx)
 	names := distinct(req.TopicNames)
 	resp.Topics = make([]kmsg.DeleteTopicsResponseTopic, len(names))
-	each(ctx, len(names), func(i int) {
+	c.each(ctx, len(names), func(i int) {
 		_, err := c.topic(ctx, Delete, names[i])
 		if err == nil {
 			err = c.node.DeleteTopic(ctx, names[i])
@@ -217,7 +217,7 @@ func (c *call) deleteRecords(ctx context.Context, req *kmsg.DeleteRecordsRequest
 	for _, in := range req.Topics {
 		t, err := c.topic(ctx, Delete, in.Topic)
 		partitions := make([]kmsg.DeleteRecordsResponseTopicPartition, len(in.Partitions))
-		each(ctx, len(partitions), func(i int) {
+		c.each(ctx, len(partitions), func(i int) {
 			start, err := topic.NoOffset, err
 			if err == nil {
 				start, err = c.truncate(ctx, t, in.Partitions[i])
