@@ -30,6 +30,7 @@ const (
 // A fetching is one partition of a Fetch request.
 type fetching struct {
 	topic *metastore.Topic
+	as    presentation
 	in    *kmsg.FetchRequestTopicPartition
 	out   *kmsg.FetchResponseTopicPartition
 	route route
@@ -92,6 +93,10 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 	resp.Topics = make([]kmsg.FetchResponseTopic, len(req.Topics))
 	for i, in := range req.Topics {
 		t, err := c.topic(ctx, Read, in.Topic)
+		var as presentation
+		if err == nil {
+			as = presentationOf(t)
+		}
 		resp.Topics[i] = kmsg.FetchResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(in.Partitions))}
 		for j := range in.Partitions {
 			out := &resp.Topics[i].Partitions[j]
@@ -106,7 +111,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 				failed = true
 				continue
 			}
-			parts = append(parts, fetching{topic: t, in: &in.Partitions[j], out: out})
+			parts = append(parts, fetching{topic: t, as: as, in: &in.Partitions[j], out: out})
 		}
 	}
 	if len(parts) < 2 {
@@ -175,9 +180,9 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 	}
 	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)
 	first := len(*records) == 0
-	*records, full, err = conv.toKafka(*records, f.Batches, from, room, first, usesAppendTimes(p.topic))
+	*records, full, err = conv.toKafka(*records, f.Batches, from, room, first, p.as)
 	if n := len(*records); err == nil && first && !c.reserved.try(n) { // a part of the batch is better than waiting
-		if *records, full, err = conv.toKafka((*records)[:0], f.Batches, from, room, false, usesAppendTimes(p.topic)); len(*records) == 0 {
+		if *records, full, err = conv.toKafka((*records)[:0], f.Batches, from, room, false, p.as); len(*records) == 0 {
 			p.need = n
 		}
 	}

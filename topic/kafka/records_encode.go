@@ -18,11 +18,9 @@ import (
 
 // toKafka appends the records of native batches from an offset on to out, in at most
 // room bytes. If force is set, the first batch is appended whatever its size. full
-// reports that records were left out. If appendTimes is set, those replace the timestamps.
-//
-// A batch that compresses well is sent compressed, and is not divided.
-func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force, appendTimes bool) (_ []byte, full bool, err error) {
-	w := batchWriter{out: out, start: -1, appendTimes: appendTimes}
+// reports that records were left out. A batch that is sent compressed is not divided.
+func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force bool, as presentation) (_ []byte, full bool, err error) {
+	w := batchWriter{out: out, start: -1, appendTimes: as.appendTimes}
 	limit := len(out) + room
 	for len(batches) > 0 && !full {
 		var b topic.Batch
@@ -30,7 +28,7 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			return out, false, err
 		}
 		size := batch.Batch(b).RecordsSize()
-		first, compress := len(w.out) == len(out), size >= 2*len(b.Bytes())
+		first, compress := len(w.out) == len(out), as.compressed && size >= 2*len(b.Bytes())
 		if (!first || compress && !force) && len(w.out)+len(b.Bytes()) > limit {
 			full = true // the next fetch would have to decode it again
 			break
@@ -42,7 +40,7 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 		start := len(w.out)
 		for c.walk.Reset(b); !full && c.walk.Next(); {
 			r := c.walk.Record()
-			if appendTimes {
+			if as.appendTimes {
 				r.Timestamp = time.UnixMilli(b.Stamp())
 			}
 			c.large = c.large || len(r.Value) > maxFetchBytes

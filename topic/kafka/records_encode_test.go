@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele"
 )
 
-func TestFetchKeepsBatchesCompressed(t *testing.T) {
+func TestFetchCompressesIfTheTopicAsks(t *testing.T) {
 	// A span is a batch of a response: its first offset, number of records and codec.
 	type span [3]int
 	spansOf := func(t *testing.T, p kmsg.FetchResponseTopicPartition) (spans []span) {
@@ -35,6 +35,8 @@ func TestFetchKeepsBatchesCompressed(t *testing.T) {
 				require.Zero(t, outcomeOf(c.do(produceRequest("two", p, b))).code)
 			}
 		}
+		require.Equal(t, []span{{0, 50, codecNone}}, spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))
+		require.Zero(t, c.alterTopic("two", kmsg.IncrementalAlterConfigOpSet, "compression.type=lz4"))
 		require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codecGzip}, {20, 10, codecGzip}, {30, 20, codecNone}},
 			spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))
 
@@ -56,6 +58,7 @@ func TestFetchKeepsBatchesCompressed(t *testing.T) {
 		for _, b := range [][]byte{plain, compressed(repeats, codecZstd)} {
 			require.Zero(t, c.produce("t", b).code)
 		}
+		require.Zero(t, c.alterTopic("t", kmsg.IncrementalAlterConfigOpSet, "compression.type=zstd"))
 		req = fetchRequest("t", 0)
 		req.MaxBytes = 200 << 10
 		require.Equal(t, []span{{0, 10, codecNone}}, spansOf(t, fetched(c.do(req))[0]))

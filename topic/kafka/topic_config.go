@@ -375,7 +375,16 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 // quorum returns how many replicas have a write when it is acknowledged.
 func quorum(replicas int) int { return replicas/2 + 1 }
 
-// usesAppendTimes reports whether clients get append times in place of t's timestamps.
-func usesAppendTimes(t *metastore.Topic) bool {
-	return strings.Contains(t.Config.Properties, logAppendTime) && storedOverrides(t.Config)[timestampType] == logAppendTime
+// A presentation is how clients get a topic's records.
+type presentation struct {
+	appendTimes bool // in place of the timestamps
+	// compressed sends the batches that compress well as gzip. A topic must ask for that,
+	// because it takes about four times the CPU, for each consumer.
+	compressed bool
+}
+
+func presentationOf(t *metastore.Topic) presentation {
+	o := storedOverrides(t.Config)
+	codec := o.value(compressionType)
+	return presentation{o.value(timestampType) == logAppendTime, codec != "producer" && codec != "uncompressed"}
 }
