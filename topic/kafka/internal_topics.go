@@ -2,7 +2,18 @@ package kafka
 
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/reserved"
 )
+
+// checkInternal refuses to change the topic of a state machine, which only the library may do.
+// One that native lists leave out cannot be read either.
+func checkInternal(op Operation, name string) error {
+	if reserved.IsHidden(name) || reserved.Is(name) && op != Describe && op != Read {
+		return refuse(errInvalidTopic, "%s is an internal topic", name)
+	}
+	return nil
+}
 
 // offsetsTopic is where Kafka keeps committed offsets, and clients expect to see it. Unless
 // there is a real topic of that name, it is internal and has one partition without records.

@@ -12,16 +12,16 @@ import (
 
 const nameRule = "1 to 179 of A-Z a-z 0-9 . _ -"
 
-// checkTopic validates a topic name and authorizes an operation on it. Hidden topics
+// checkTopic validates a topic name and authorizes an operation on it. System topics
 // have no valid name.
 func (c *call) checkTopic(ctx context.Context, op Operation, name string) error {
-	switch {
-	case storage.ValidateName(name) != nil:
+	if storage.ValidateName(name) != nil {
 		return refuse(errInvalidTopic, "topic name %.80q: want %s", name, nameRule)
-	case !c.allowed(ctx, op, name, ""):
+	}
+	if !c.allowed(ctx, op, name, "") {
 		return errTopicDenied
 	}
-	return nil
+	return checkInternal(op, name)
 }
 
 func (c *call) checkGroup(ctx context.Context, op Operation, name string) error {

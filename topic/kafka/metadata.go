@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 )
@@ -42,7 +43,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	notCreated := c.createMissing(ctx, req)
 	for _, name := range distinct(names) {
 		t, err := c.topic(ctx, Describe, name)
-		internal := err == errOffsetsTopic
+		internal := err == errOffsetsTopic || err == nil && reserved.Is(name)
 		if internal {
 			err = nil
 		}

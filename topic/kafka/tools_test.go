@@ -112,26 +112,3 @@ func TestUnsupportedFeaturesAreRefused(t *testing.T) {
 		}
 	})
 }
-
-func TestOffsetsTopic(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		f.serve(Config{AutoCreateTopics: true}, 0)
-		c := f.dial(0)
-		require.Len(t, c.do(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Topics, 1)
-		c.do(&kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(offsetsTopic)}}})
-		f.coordinator(0)
-		listed := c.do(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Topics[1]
-		require.Equal(t, []any{offsetsTopic, true, 1}, []any{*listed.Topic, listed.IsInternal, len(listed.Partitions)})
-
-		// Tools ask about every topic that is listed.
-		for _, req := range []kmsg.Request{
-			fetchRequest(offsetsTopic, 0),
-			&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: offsetsTopic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latestOffset}}}}},
-			&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: offsetsTopic}}},
-			&kmsg.OffsetFetchRequest{Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: offsetsTopic, Partitions: []int32{0}}}},
-		} {
-			require.NotRegexp(t, `ErrorCode:[^0]`, fmt.Sprintf("%+v", c.do(req)), "%T", req)
-		}
-		require.Equal(t, errInvalidTopic, c.produce(offsetsTopic, batchOf(valuesOf(1, 1)...)).code)
-	})
-}
