@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"sync"
@@ -76,33 +77,57 @@ func TestProducerOutlivesItsTopic(t *testing.T) {
 	})
 }
 
-// TestForgottenProducer makes other producers evict one.
 func TestForgottenProducer(t *testing.T) {
-	for _, version := range []uint64{4, 5} {
-		run(t, 1, func(t *testing.T, f *fixture) {
-			s := f.serve(Config{}, 0)
-			c := f.dial(0)
-			id, quiet := c.producerID(), c.producerID()
-			require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(quiet, 0, 0, 2)))
+	// Each makes partition 0 of "t" forget its producers.
+	causes := map[string]func(*testing.T, *fixture){
+		"evicted": func(t *testing.T, f *fixture) {
 			info, err := f.Node(0).DescribeTopic(f.ctx, "t")
+			require.NoError(t, err)
+			parts, err := awaitNode(f.ctx, f.Node(0))
 			require.NoError(t, err)
 			var b topic.BatchBuilder
 			b.Reset(time.Now())
 			b.Append(&stele.Record{})
 			for i := range partition.MaxProducers {
 				other := b.Build(topic.BatchInfo{Incarnation: info.Incarnation, Producer: topic.ProducerBatch{ID: topic.ProducerID(1e6 + i)}})
-				require.NoError(t, s.host.Append(f.ctx, ext.Partition{Incarnation: info.Incarnation}, other, func(stele.Offset, error) {}))
+				require.NoError(t, parts.Topics.Internals().Append(f.ctx, ext.Partition{Incarnation: info.Incarnation}, other, func(stele.Offset, error) {}))
 			}
-			const end = 2 + partition.MaxProducers
-			p := c.do(produceRequest("t", 0, sequenced(quiet, 0, 2, 1))).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
-			if require.Zero(t, p.LogStartOffset); version == 4 {
-				require.Equal(t, errUnknownProducerID, p.ErrorCode)
-				return
-			}
-			require.Equal(t, outcome{end, 0}, outcome{p.BaseOffset, p.ErrorCode})
-			require.Equal(t, outcome{end, 0}, c.produce("t", sequenced(quiet, 0, 2, 1)))
-			require.Equal(t, outcome{end + 1, 0}, c.produce("t", sequenced(id, 0, 0, 1)), "an older ID writes here for the first time")
-		}, func(cfg *stele.Config) { cfg.MaxVersion = version })
+		},
+		"idle": func(t *testing.T, f *fixture) {
+			f.Stop(0) // a day of ticks would take too long
+			time.Sleep(partition.ProducerExpiry + time.Minute)
+			f.Restart(0)
+			f.Leader("t", 0)
+			f.serve(Config{}, 0)
+		},
+	}
+	for cause, forget := range causes {
+		for _, version := range []uint64{4, 5} {
+			t.Run(fmt.Sprint(cause, "/", version), func(t *testing.T) {
+				run(t, 1, func(t *testing.T, f *fixture) {
+					ctx, cancel := context.WithTimeout(t.Context(), 2*partition.ProducerExpiry)
+					defer cancel()
+					f.ctx = ctx
+					f.serve(Config{}, 0)
+					c := f.dial(0)
+					id, quiet := c.producerID(), c.producerID()
+					require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(quiet, 0, 0, 2)))
+					forget(t, f)
+					c = f.dial(0)
+					first := c.produce("t", batchOf(valuesOf(1, 1)...)) // follows the other appends
+					require.Zero(t, first.code)
+					end := first.offset + 1
+					p := c.do(produceRequest("t", 0, sequenced(quiet, 0, 2, 1))).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
+					if require.Zero(t, p.LogStartOffset); version == 4 {
+						require.Equal(t, errUnknownProducerID, p.ErrorCode)
+						return
+					}
+					require.Equal(t, outcome{end, 0}, outcome{p.BaseOffset, p.ErrorCode})
+					require.Equal(t, outcome{end, 0}, c.produce("t", sequenced(quiet, 0, 2, 1)))
+					require.Equal(t, outcome{end + 1, 0}, c.produce("t", sequenced(id, 0, 0, 1)), "an older ID writes here for the first time")
+				}, func(cfg *stele.Config) { cfg.MaxVersion = version })
+			})
+		}
 	}
 }
 
