@@ -3,9 +3,7 @@ package kafka
 import (
 	"context"
 	"encoding/binary"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -28,13 +26,12 @@ type api struct {
 	start func(*call, kmsg.Request) error
 }
 
-// apis is what ApiVersions advertises. The ranges end before topic IDs, the newer
+// apis is what supportedVersions advertises. The ranges end before topic IDs, the newer
 // consumer protocol and tiered storage.
 var apis map[kmsg.Key]api
 
 func init() {
 	apis = map[kmsg.Key]api{
-		// librdkafka compresses only if version 0 is listed. Its records are refused.
 		kmsg.Produce:         {0, 8, immediate((*call).produce)},
 		kmsg.Fetch:           {4, 12, unbounded((*call).fetch)},
 		kmsg.ListOffsets:     {1, 7, bounded((*call).listOffsets)},
@@ -133,7 +130,7 @@ func (c *call) start(frame []byte) error {
 		return violation("request of %d bytes has no header", len(frame))
 	case !supported && key == kmsg.ApiVersions:
 		resp := kmsg.NewPtrApiVersionsResponse()
-		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, supportedVersions(false)
+		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, supportedVersions(false, false)
 		c.answer(resp, nil)
 		return nil
 	case !supported:
@@ -214,24 +211,6 @@ func entries(req kmsg.Request) (n int) {
 		n = len(req.Resources)
 	}
 	return n
-}
-
-func (c *call) apiVersions(_ context.Context, req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	software := req.ClientSoftwareName + " " + req.ClientSoftwareVersion
-	c.librdkafka = strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka")
-	resp.ApiKeys = supportedVersions(c.librdkafka)
-}
-
-// supportedVersions leaves out the newer group protocol, so that clients report that or use
-// the classic one. librdkafka would wait for it in silence, and must be refused instead.
-func supportedVersions(librdkafka bool) (versions []kmsg.ApiVersionsResponseApiKey) {
-	for _, key := range slices.Sorted(maps.Keys(apis)) {
-		if key == kmsg.ConsumerGroupHeartbeat && !librdkafka {
-			continue
-		}
-		versions = append(versions, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: apis[key].min, MaxVersion: apis[key].max})
-	}
-	return versions
 }
 
 // distinct returns names without repetitions, in order.

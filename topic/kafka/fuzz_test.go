@@ -47,7 +47,7 @@ func FuzzRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
-		c := (&conn{server: s, ctx: ctx, login: loggedIn}).newCall()
+		c := (&conn{server: s, ctx: ctx, login: loggedIn, identity: Access{Addr: l.Addr()}}).newCall()
 		defer c.free()
 		if err := c.start(frame); err != nil {
 			require.ErrorAs(t, err, new(protocolError))

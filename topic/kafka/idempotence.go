@@ -71,9 +71,11 @@ func (p *producerIDs) native(ctx context.Context, kafkaID int64) (topic.Producer
 }
 
 func (c *call) initProducerID(ctx context.Context, req *kmsg.InitProducerIDRequest, resp *kmsg.InitProducerIDResponse) {
-	err := errTransactions
+	var err error
 	if req.TransactionalID == nil || *req.TransactionalID == "" {
 		resp.ProducerID, err = c.producers.issue(ctx)
+	} else {
+		err = c.refuseTransactions()
 	}
 	if resp.ErrorCode = codeOf(err, errCoordinatorLoading); err != nil {
 		resp.ProducerEpoch = -1

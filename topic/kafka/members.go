@@ -17,27 +17,39 @@ import (
 
 // This file handles the requests of a group's members.
 
-const groupCoordinator = 0 // FindCoordinatorRequest.CoordinatorType
+// The values of FindCoordinatorRequest.CoordinatorType.
+const (
+	groupCoordinator       = 0
+	transactionCoordinator = 1
+)
 
 func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorRequest, resp *kmsg.FindCoordinatorResponse) {
-	err := errTransactions
-	if req.CoordinatorType == groupCoordinator {
-		err = c.checkGroup(ctx, Describe, req.CoordinatorKey)
-	} else if c.librdkafka { // it reports the text with this code, and retries in silence after others
-		err = refuse(errTransactionalIDDenied, "%v", err)
-	}
 	var e *endpoint
-	if err == nil { // as in Kafka, this creates the topic that holds the groups
-		err = c.coordinator.prepare(ctx)
-	}
-	if err == nil {
-		e, _, err = c.coordinator.locate(ctx, req.CoordinatorKey)
+	var err error
+	switch req.CoordinatorType {
+	case groupCoordinator:
+		e, err = c.findGroupCoordinator(ctx, req.CoordinatorKey)
+	case transactionCoordinator:
+		e, err = c.findTransactionCoordinator(ctx, req)
+	default:
+		err = refuse(errInvalidRequest, "coordinator type %d is not supported", req.CoordinatorType)
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage, resp.NodeID, resp.Port = groupCodeOf(err), messageOf(err), -1, -1
 		return
 	}
 	resp.NodeID, resp.Host, resp.Port = brokerID(e.node), e.host, e.port
+}
+
+func (c *call) findGroupCoordinator(ctx context.Context, name string) (*endpoint, error) {
+	if err := c.checkGroup(ctx, Describe, name); err != nil {
+		return nil, err
+	}
+	if err := c.coordinator.prepare(ctx); err != nil { // as in Kafka, this creates the topic that holds the groups
+		return nil, err
+	}
+	e, _, err := c.coordinator.locate(ctx, name)
+	return e, err
 }
 
 // asMember authorizes a member's request and calls f for its group.
@@ -177,11 +189,6 @@ func (c *call) heartbeat(req *kmsg.HeartbeatRequest) {
 		resp.ErrorCode = c.coordinator.with(ctx, req.Group, beat)
 		return resp, nil
 	}
-}
-
-// consumerHeartbeat refuses the newer group protocol.
-func (c *call) consumerHeartbeat(_ context.Context, _ *kmsg.ConsumerGroupHeartbeatRequest, resp *kmsg.ConsumerGroupHeartbeatResponse) {
-	resp.ErrorCode, resp.ErrorMessage = errUnsupportedVersion, new("the consumer group protocol is not supported: set group.protocol=classic")
 }
 
 // leaveGroup answers the last member once the group is open to native consumers.

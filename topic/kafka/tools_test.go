@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -90,25 +89,4 @@ func TestReassignmentOf(t *testing.T) {
 	require.Equal(t, kmsg.ListPartitionReassignmentsResponseTopicPartition{
 		Partition: 4, Replicas: []int32{1, 2, 3}, AddingReplicas: []int32{3}, RemovingReplicas: []int32{2},
 	}, got)
-}
-
-func TestUnsupportedFeaturesAreRefused(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		f.serve(Config{}, 0)
-		for software, code := range map[[2]string]int16{
-			{"apache-kafka-java", "4.0.0"}:                    errUnsupportedVersion,
-			{"librdkafka", "2.0.2"}:                           errTransactionalIDDenied,
-			{"confluent-kafka-python", "2.0.2-rdkafka-2.0.2"}: errTransactionalIDDenied,
-		} {
-			c := f.dial(0)
-			versions := c.do(&kmsg.ApiVersionsRequest{ClientSoftwareName: software[0], ClientSoftwareVersion: software[1]}).(*kmsg.ApiVersionsResponse)
-			require.Equal(t, code == errTransactionalIDDenied, slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
-				return k.ApiKey == kmsg.ConsumerGroupHeartbeat.Int16()
-			}))
-			require.Equal(t, errUnsupportedVersion, c.do(&kmsg.ConsumerGroupHeartbeatRequest{}).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode)
-			resp := c.do(&kmsg.FindCoordinatorRequest{CoordinatorKey: "tx", CoordinatorType: 1}).(*kmsg.FindCoordinatorResponse)
-			require.Equal(t, code, resp.ErrorCode, software)
-			require.Equal(t, "Kafka transactions are not supported", *resp.ErrorMessage)
-		}
-	})
 }
