@@ -15,7 +15,7 @@ import (
 )
 
 // Config configures Serve. The zero value admits every client to everything.
-// Use the same Authenticate and Authorize on all nodes.
+// Use the same authentication and authorization on all nodes.
 type Config struct {
 	// Advertise is the host:port at which clients reach the listener. If empty, it
 	// is the listener's address, with the host of Node.Addr in place of a wildcard.
@@ -26,6 +26,11 @@ type Config struct {
 	// unless the listener uses TLS. It is called concurrently, and must return when
 	// ctx ends. Its error is not sent to the client.
 	Authenticate func(ctx context.Context, user, password string) error
+
+	// AuthenticateToken is like Authenticate for a SASL/OAUTHBEARER login, and returns the user
+	// that a valid token names. If both are set, clients may use either. A connection
+	// stays logged in after its token has expired.
+	AuthenticateToken func(ctx context.Context, token string) (user string, err error)
 
 	// Authorize reports whether an access is allowed. It is called concurrently for
 	// each topic or group of each request, so it should be fast. If nil, everything
@@ -62,7 +67,7 @@ type Config struct {
 
 // An Access is an operation that a client asks to perform on a topic or a group.
 type Access struct {
-	User      string               // empty without Config.Authenticate
+	User      string               // empty if the listener requires no login
 	Addr      net.Addr             // the client's address
 	TLS       *tls.ConnectionState // nil unless the listener returns a *tls.Conn
 	Operation Operation

@@ -54,10 +54,11 @@ type conn struct {
 	in     *bufio.Reader
 	ctx    context.Context // ends with the connection
 
-	login    loginState // used by the reader
-	loginBy  time.Time
-	identity Access       // constant once the client has logged in
-	commits  *commitBatch // used by the reader; the batch that the next commit may join
+	login     loginState // used by the reader
+	mechanism string     // chosen by the SASL handshake
+	loginBy   time.Time
+	identity  Access       // constant once the client has logged in
+	commits   *commitBatch // used by the reader; the batch that the next commit may join
 
 	reading, writing transfer
 	end              func(error) // closes the connection
@@ -106,7 +107,7 @@ func (s *server) serveConn(socket net.Conn) {
 		answered: make(chan struct{}, 1),
 		loginBy:  now().Add(loginTimeout), identity: Access{Addr: socket.RemoteAddr()},
 	}
-	if s.cfg.Authenticate == nil {
+	if len(s.cfg.mechanisms()) == 0 {
 		c.login = loggedIn
 	}
 	c.end = func(err error) {

@@ -18,7 +18,7 @@ import (
 // a response that a client can decode.
 func FuzzRequest(f *testing.F) {
 	all := append(requests(), &kmsg.ApiVersionsRequest{}, &kmsg.InitProducerIDRequest{}, &kmsg.DescribeClusterRequest{},
-		&kmsg.ListGroupsRequest{}, &kmsg.SASLHandshakeRequest{Mechanism: mechanism}, &kmsg.SASLAuthenticateRequest{},
+		&kmsg.ListGroupsRequest{}, &kmsg.SASLHandshakeRequest{Mechanism: saslPlain}, &kmsg.SASLAuthenticateRequest{},
 		&kmsg.DescribeLogDirsRequest{}, &kmsg.ListPartitionReassignmentsRequest{}, &kmsg.DescribeACLsRequest{},
 		&kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{}, &kmsg.ListTransactionsRequest{},
 		&kmsg.ConsumerGroupHeartbeatRequest{})

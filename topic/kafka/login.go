@@ -1,6 +1,8 @@
 package kafka
 
 import (
+	"context"
+	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -16,23 +18,36 @@ const (
 	loggedIn
 )
 
-const mechanism = "PLAIN"
+// The SASL mechanisms.
+const (
+	saslPlain  = "PLAIN"
+	saslBearer = "OAUTHBEARER"
+)
+
+// mechanisms returns those that clients can log in with.
+func (c *Config) mechanisms() (names []string) {
+	if c.Authenticate != nil {
+		names = append(names, saslPlain)
+	}
+	if c.AuthenticateToken != nil {
+		names = append(names, saslBearer)
+	}
+	return names
+}
 
 func (c *call) saslHandshake(req *kmsg.SASLHandshakeRequest) {
 	resp := req.ResponseKind().(*kmsg.SASLHandshakeResponse)
 	c.answer(resp, nil)
-	if c.cfg.Authenticate != nil {
-		resp.SupportedMechanisms = []string{mechanism}
-	}
+	resp.SupportedMechanisms = c.cfg.mechanisms()
 	switch {
-	case c.cfg.Authenticate == nil || req.Mechanism != mechanism:
+	case !slices.Contains(resp.SupportedMechanisms, req.Mechanism):
 		resp.ErrorCode = errUnsupportedSASLMechanism
 	case c.login != awaitingHandshake:
 		resp.ErrorCode = errIllegalSASLState
 	case req.Version == 0:
-		c.login = awaitingToken
+		c.login, c.mechanism = awaitingToken, req.Mechanism
 	default:
-		c.login = awaitingAuthenticate
+		c.login, c.mechanism = awaitingAuthenticate, req.Mechanism
 	}
 }
 
@@ -46,6 +61,9 @@ func (c *call) saslAuthenticate(req *kmsg.SASLAuthenticateRequest) {
 	err := c.logIn(req.SASLAuthBytes)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = errSASLAuthenticationFailed, new("invalid user name or password")
+		if c.mechanism == saslBearer {
+			resp.ErrorMessage = new(`{"status":"invalid_token"}`) // as in Kafka
+		}
 	}
 	c.answer(resp, err)
 }
@@ -57,18 +75,67 @@ func (c *conn) acceptToken(token []byte) error {
 	return c.write(make([]byte, 4))
 }
 
-// logIn checks a PLAIN message: authorization identity, user and password, separated
-// by NUL. The error holds nothing of the message, since any part may be a secret.
-func (c *conn) logIn(token []byte) error {
-	parts := strings.SplitN(string(token), "\x00", 4)
-	if len(parts) != 3 || parts[1] == "" || parts[0] != "" && parts[0] != parts[1] {
-		return violation("malformed SASL/PLAIN message")
-	}
+// logIn checks a SASL message. The error holds nothing of it, since any part may be a secret.
+func (c *conn) logIn(message []byte) error {
 	ctx, cancel := withTimeout(c.ctx, c.loginBy.Sub(now()))
 	defer cancel()
-	if c.authenticate.DoContext(ctx, func() error { return c.cfg.Authenticate(ctx, parts[1], parts[2]) }) != nil {
-		return violation("authentication failed")
+	check := c.checkPassword
+	if c.mechanism == saslBearer {
+		check = c.checkToken
 	}
-	c.identity.User, c.login = strings.Clone(parts[1]), loggedIn
-	return nil
+	user, err := check(ctx, string(message))
+	if err == nil {
+		c.identity.User, c.login = strings.Clone(user), loggedIn
+	}
+	return err
+}
+
+var errLogin = violation("authentication failed")
+
+// checkPassword checks a PLAIN message: authorization identity, user and password, separated by NUL.
+func (c *conn) checkPassword(ctx context.Context, message string) (user string, err error) {
+	parts := strings.SplitN(message, "\x00", 4)
+	if len(parts) != 3 || parts[1] == "" || parts[0] != "" && parts[0] != parts[1] {
+		return "", violation("malformed SASL/PLAIN message")
+	}
+	if c.authenticate.DoContext(ctx, func() error { return c.cfg.Authenticate(ctx, parts[1], parts[2]) }) != nil {
+		return "", errLogin
+	}
+	return parts[1], nil
+}
+
+// checkToken checks an OAUTHBEARER message. A client cannot act as another user than its token's.
+func (c *conn) checkToken(ctx context.Context, message string) (user string, err error) {
+	claimed, token, ok := parseBearer(message)
+	if !ok {
+		return "", violation("malformed SASL/OAUTHBEARER message")
+	}
+	err = c.authenticateToken.DoContext(ctx, func() (err error) {
+		user, err = c.cfg.AuthenticateToken(ctx, token)
+		return err
+	})
+	if err != nil || claimed != "" && claimed != user {
+		return "", errLogin
+	}
+	return user, nil
+}
+
+// parseBearer splits the initial response of RFC 7628, and ignores its extensions:
+//
+//	"n," ["a=" identity] "," 0x01 *(key "=" value 0x01) 0x01
+func parseBearer(message string) (identity, token string, ok bool) {
+	header, pairs, _ := strings.Cut(message, ",\x01")
+	identity, named := strings.CutPrefix(header, "n,a=")
+	if !named && header != "n," || !strings.HasSuffix(pairs, "\x01\x01") {
+		return "", "", false
+	}
+	if !named {
+		identity = ""
+	}
+	for pair := range strings.SplitSeq(pairs, "\x01") {
+		if scheme, value, _ := strings.Cut(pair, " "); strings.EqualFold(scheme, "auth=Bearer") {
+			token = strings.TrimLeft(value, " ")
+		}
+	}
+	return strings.NewReplacer("=2C", ",", "=3D", "=").Replace(identity), token, token != ""
 }

@@ -106,7 +106,7 @@ type server struct {
 	buffers   local.Buffers
 	codecs    sync.Pool // of *converter
 
-	handling, authenticate, authorize *hostcall.Site
+	handling, authenticate, authenticateToken, authorize *hostcall.Site
 }
 
 func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
@@ -132,6 +132,7 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 	s.coordinator = newCoordinator(s, parts.Groups, cfg.MemoryBytes/8)
 	s.handling = hostcall.NewSite(s.log, "kafka.Serve")
 	s.authenticate = hostcall.NewSite(s.log, "kafka.Config.Authenticate")
+	s.authenticateToken = hostcall.NewSite(s.log, "kafka.Config.AuthenticateToken")
 	s.authorize = hostcall.NewSite(s.log, "kafka.Config.Authorize")
 	return s
 }

@@ -129,6 +129,48 @@ func TestLogin(t *testing.T) {
 	}, func(cfg *stele.Config) { cfg.Logger = zap.New(core) })
 }
 
+func TestLoginWithToken(t *testing.T) {
+	core, logs := observer.New(zap.DebugLevel)
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{
+			AuthenticateToken: func(_ context.Context, token string) (string, error) {
+				if token != "right" {
+					return "cn=ann", errors.New("not " + token)
+				}
+				return "cn=ann", nil
+			},
+			Authorize: func(_ context.Context, a Access) bool { return a.User == "cn=ann" },
+		}, 0)
+		produce := produceRequest("t", 0, batchOf(valuesOf(1, 1)...))
+		f.dial(0).requireClosed(encode(produce))
+		refused := f.dial(0).do(&kmsg.SASLHandshakeRequest{Mechanism: saslPlain}).(*kmsg.SASLHandshakeResponse)
+		require.Equal(t, errUnsupportedSASLMechanism, refused.ErrorCode)
+		require.Equal(t, []string{saslBearer}, refused.SupportedMechanisms)
+
+		for message, valid := range map[string]bool{
+			"n,,|auth=Bearer right||":                       true,
+			"n,a=cn=3Dann,|host=h|auth=bearer  right|k=v||": true,
+			"n,a=bob,|auth=Bearer right||":                  false,
+			"n,,|auth=Bearer hunter2||":                     false,
+			"n,,|auth=Basic right||":                        false,
+			"n,,|auth=Bearer right":                         false,
+			"p=tls-unique,,|auth=Bearer right||":            false,
+			"hunter2":                                       false,
+		} {
+			c := f.dial(0)
+			require.Zero(t, c.do(&kmsg.SASLHandshakeRequest{Mechanism: saslBearer}).(*kmsg.SASLHandshakeResponse).ErrorCode)
+			resp := c.do(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte(strings.ReplaceAll(message, "|", "\x01"))})
+			require.Equal(t, valid, resp.(*kmsg.SASLAuthenticateResponse).ErrorCode == 0, message)
+			if valid {
+				require.Zero(t, outcomeOf(c.do(produce)).code)
+			} else {
+				c.requireClosed(encode(produce))
+			}
+		}
+		require.NotContains(t, fmt.Sprint(logs.FilterMessage("closing a connection").All()), "hunter2")
+	}, func(cfg *stele.Config) { cfg.Logger = zap.New(core) })
+}
+
 // requests returns a request of each kind that names the topic "t" or the group "g".
 func requests() []kmsg.Request {
 	const topic = kmsg.ConfigResourceTypeTopic

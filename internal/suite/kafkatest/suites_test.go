@@ -2,6 +2,8 @@ package kafkatest
 
 import (
 	"context"
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"flag"
 	"maps"
@@ -31,9 +33,25 @@ func TestSuiteOfFranzGo(t *testing.T) {
 	for i := range 3 {
 		c.serve(i, listen(t), kafka.Config{AutoCreateTopics: true})
 	}
-	s.env = []string{"KGO_SEEDS=" + strings.Join(c.addrs, ","), "KGO_TEST_RECORDS=20000", "KGO_LOG_LEVEL=none"}
+	oauth := startForSuite(t, 1)
+	oauth.serve(0, listen(t), kafka.Config{AuthenticateToken: checkUnsignedJWT})
+	s.env = []string{"KGO_SEEDS=" + strings.Join(c.addrs, ","), "KGO_TEST_OAUTH_SEEDS=" + oauth.addrs[0], "KGO_TEST_RECORDS=20000", "KGO_LOG_LEVEL=none"}
 	// The package's other tests need no broker.
 	s.run(t, "github.com/twmb/franz-go/pkg/kgo", regexp.MustCompile(`newTestClient\(|tmp\w*Topic\w*\(|adm\(\)|Seeds\b`))
+}
+
+// checkUnsignedJWT accepts a token that has not expired, like Kafka's validator for development.
+func checkUnsignedJWT(_ context.Context, token string) (user string, err error) {
+	_, rest, _ := strings.Cut(token, ".")
+	payload, err := base64.RawURLEncoding.DecodeString(strings.TrimSuffix(rest, "."))
+	var claims struct {
+		Sub string
+		Exp int64
+	}
+	if err != nil || json.Unmarshal(payload, &claims) != nil || claims.Exp <= time.Now().Unix() {
+		return "", errors.New("invalid token")
+	}
+	return claims.Sub, nil
 }
 
 // The suite expects the broker of its docker-compose.yml: broker 1 at localhost:9092,
