@@ -2,17 +2,24 @@ package kafka
 
 import (
 	"bytes"
+	"html"
+	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/statuspage"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -249,6 +256,37 @@ func TestMetadataAndNames(t *testing.T) {
 		require.Zero(t, c.store("g", "t", 1, strings.Repeat("x", 4096)))
 		require.Equal(t, errOffsetMetadataTooLarge, c.store("g", "t", 1, strings.Repeat("x", 4097)))
 	})
+}
+
+func TestGroupNamesArePlainText(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	core, logs := observer.New(zap.DebugLevel)
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		c := &consumer{client: f.dial(0), generation: -1}
+		names := []string{"orders:billing", "my sink", `<img src="é">%/?`}
+		for _, name := range append(names, "+other") { // the last is also the label of a sum
+			require.Zero(t, c.store(name, "t", 0, ""))
+		}
+		families, err := registry.Gather()
+		require.NoError(t, err)
+		var labels []string
+		for _, family := range families {
+			for _, m := range family.Metric {
+				for _, l := range m.Label {
+					labels = append(labels, l.GetValue())
+				}
+			}
+		}
+		require.Subset(t, labels, names)
+		for _, name := range names {
+			page := httptest.NewRecorder()
+			statuspage.Handler(f.Node(0)).ServeHTTP(page, httptest.NewRequest("GET", "/?q="+url.QueryEscape(name), nil))
+			require.Contains(t, page.Body.String(), ">"+html.EscapeString(name)+"<")
+			require.NotContains(t, page.Body.String(), "<img")
+			require.Zero(t, logs.FilterMessageSnippet(name).Len(), "a name belongs in a field, which the logger quotes")
+		}
+	}, func(cfg *stele.Config) { cfg.Metrics, cfg.Logger = registry, zap.New(core) })
 }
 
 func TestGroupsAtVersion4(t *testing.T) {
