@@ -69,8 +69,9 @@ type conn struct {
 	answered chan struct{} // tells the reader that these have fallen
 
 	// Used by the writer.
-	fetches    int
-	librdkafka bool // the client is that library, or a binding of it
+	fetches     int
+	librdkafka  bool // the client is that library, or a binding of it
+	readsSnappy bool // without a plug-in or a native library
 }
 
 // A call is a request in progress.

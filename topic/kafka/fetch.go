@@ -95,7 +95,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 		t, err := c.topic(ctx, Read, in.Topic)
 		var as presentation
 		if err == nil {
-			as = presentationOf(t)
+			as = presentationOf(t, c.readsSnappy)
 		}
 		resp.Topics[i] = kmsg.FetchResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(in.Partitions))}
 		for j := range in.Partitions {

@@ -88,7 +88,7 @@ func FuzzRecords(f *testing.F) {
 			require.NotEqual(t, errRequestTimedOut, codeOf(err, errNotLeader), "a client would repeat it")
 			return
 		}
-		back, full, err := c.toKafka(nil, native, 0, 1<<20, false, presentation{compressed: true})
+		back, full, err := c.toKafka(nil, native, 0, 1<<20, false, presentation{codec: codecSnappy})
 		require.NoError(t, err)
 		require.False(t, full)
 		if len(back) < 1<<16 {

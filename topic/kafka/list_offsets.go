@@ -60,7 +60,7 @@ func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int
 	case timestamp < newestRecord:
 		return refuse(errUnsupportedVersion, "timestamp %d is not supported", timestamp)
 	}
-	search, found := timeSearch{&c.times, early, p, log, start, end, presentationOf(t).appendTimes}, noMatch
+	search, found := timeSearch{&c.times, early, p, log, start, end, presentationOf(t, false).appendTimes}, noMatch
 	if timestamp == newestRecord {
 		found, err = search.newest(ctx)
 	} else {

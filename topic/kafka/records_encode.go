@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/s2"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
@@ -28,14 +29,14 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			return out, false, err
 		}
 		size := batch.Batch(b).RecordsSize()
-		first, compress := len(w.out) == len(out), as.compressed && size >= 2*len(b.Bytes())
+		first, compress := len(w.out) == len(out), as.codec != codecNone && size >= 2*len(b.Bytes())
 		if (!first || compress && !force) && len(w.out)+len(b.Bytes()) > limit {
 			full = true // the next fetch would have to decode it again
 			break
 		}
 		if compress {
 			w.close()
-			w.compress, c.large = true, c.large || size > maxFetchBytes
+			w.codec, c.large = as.codec, c.large || size > maxFetchBytes
 		}
 		start := len(w.out)
 		for c.walk.Reset(b); !full && c.walk.Next(); {
@@ -53,7 +54,7 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 		}
 		if compress {
 			w.close()
-			w.compress = false
+			w.codec = codecNone
 			if full = len(w.out) > limit && !(force && first); full {
 				w.out = w.out[:start]
 			}
@@ -72,7 +73,7 @@ type batchWriter struct {
 	first, newest int64 // timestamps
 	count         uint32
 	appendTimes   bool // clients then take newest for the timestamp of every record
-	compress      bool // the open batch
+	codec         int  // of the open batch
 }
 
 // append adds a record, unless out would exceed limit and force is not set.
@@ -112,8 +113,8 @@ func (w *batchWriter) close() {
 	if w.start < 0 {
 		return
 	}
-	if w.compress {
-		w.gzip()
+	if w.codec != codecNone {
+		w.compress()
 	}
 	b := w.out[w.start:]
 	w.start = -1
@@ -146,17 +147,21 @@ var compressors = sync.Pool{New: func() any {
 	return c
 }}
 
-// gzip compresses the records of the open batch, if that makes them smaller. It is the
-// only codec that every client reads without a plug-in.
-func (w *batchWriter) gzip() {
+// compress compresses the records of the open batch, if that makes them smaller.
+func (w *batchWriter) compress() {
 	c, records := compressors.Get().(*compressor), w.out[w.start+batchHeader:]
 	c.out.Reset()
-	c.gzip.Reset(&c.out)
-	_, _ = c.gzip.Write(records) // a Buffer does not fail
-	_ = c.gzip.Close()
+	if w.codec == codecSnappy {
+		c.out.Grow(s2.MaxEncodedLen(len(records)))
+		c.out.Write(s2.EncodeSnappy(c.out.AvailableBuffer(), records))
+	} else {
+		c.gzip.Reset(&c.out)
+		_, _ = c.gzip.Write(records) // a Buffer does not fail
+		_ = c.gzip.Close()
+	}
 	if c.out.Len() < len(records) {
 		w.out = append(w.out[:w.start+batchHeader], c.out.Bytes()...)
-		w.out[w.start+offAttributes+1] |= codecGzip
+		w.out[w.start+offAttributes+1] |= byte(w.codec)
 	}
 	if c.out.Cap() <= maxFetchBytes {
 		compressors.Put(c)

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele"
 )
 
-func TestFetchCompressesIfTheTopicAsks(t *testing.T) {
+func TestFetchCompression(t *testing.T) {
 	// A span is a batch of a response: its first offset, number of records and codec.
 	type span [3]int
 	spansOf := func(t *testing.T, p kmsg.FetchResponseTopicPartition) (spans []span) {
@@ -36,6 +36,10 @@ func TestFetchCompressesIfTheTopicAsks(t *testing.T) {
 			}
 		}
 		require.Equal(t, []span{{0, 50, codecNone}}, spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))
+		franz := f.dial(0)
+		franz.do(&kmsg.ApiVersionsRequest{ClientSoftwareName: "kgo"})
+		require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codecSnappy}, {20, 10, codecSnappy}, {30, 20, codecNone}},
+			spansOf(t, fetched(franz.do(fetchRequest("two", 0)))[0]))
 		require.Zero(t, c.alterTopic("two", kmsg.IncrementalAlterConfigOpSet, "compression.type=lz4"))
 		require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codecGzip}, {20, 10, codecGzip}, {30, 20, codecNone}},
 			spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))

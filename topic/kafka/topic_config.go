@@ -375,16 +375,22 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 // quorum returns how many replicas have a write when it is acknowledged.
 func quorum(replicas int) int { return replicas/2 + 1 }
 
-// A presentation is how clients get a topic's records.
+// A presentation is how a client gets a topic's records.
 type presentation struct {
 	appendTimes bool // in place of the timestamps
-	// compressed sends the batches that compress well as gzip. A topic must ask for that,
-	// because it takes about four times the CPU, for each consumer.
-	compressed bool
+	codec       int  // for the batches that compress well
 }
 
-func presentationOf(t *metastore.Topic) presentation {
+// presentationOf chooses gzip, which every client reads, only if the topic names a codec: it
+// takes twice the CPU of Snappy and four times that of none, for each consumer.
+func presentationOf(t *metastore.Topic, readsSnappy bool) presentation {
 	o := storedOverrides(t.Config)
-	codec := o.value(compressionType)
-	return presentation{o.value(timestampType) == logAppendTime, codec != "producer" && codec != "uncompressed"}
+	as := presentation{appendTimes: o.value(timestampType) == logAppendTime}
+	switch codec := o.value(compressionType); {
+	case codec == "producer" && readsSnappy:
+		as.codec = codecSnappy
+	case codec != "producer" && codec != "uncompressed":
+		as.codec = codecGzip
+	}
+	return as
 }

@@ -163,7 +163,10 @@ func TestRecords(t *testing.T) {
 			want.Headers, want.Timestamp = headers, r.Timestamp
 			require.Equal(t, want, r.Record)
 		}
-		out, err := kcat(t, c.ctx, c.addrs, "-C", "-e", "-t", "native", "-f", `%o %K %S %T %h\n`).Output()
+		out, err := kcat(t, c.ctx, c.addrs, "-C", "-e", "-t", "kcat", "-f", "%s,").Output() // four batches come as Snappy
+		require.NoError(t, err)
+		require.Equal(t, strings.Repeat(value+",,", 5), string(out))
+		out, err = kcat(t, c.ctx, c.addrs, "-C", "-e", "-t", "native", "-f", `%o %K %S %T %h\n`).Output()
 		require.NoError(t, err)
 		require.Equal(t, "0 1 65000 1700000000123 \n1 -1 0 1600000000000 \n2 0 -1 1800000000000 \n3 8 2 1700000000000 a=1,a=NULL,=\n", string(out))
 	})
