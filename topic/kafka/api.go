@@ -128,9 +128,9 @@ func (c *call) start(frame []byte) error {
 	switch supported := ok && version >= api.min && version <= api.max; {
 	case d.Failed():
 		return violation("request of %d bytes has no header", len(frame))
-	case !supported && key == kmsg.ApiVersions:
+	case !supported && key == kmsg.ApiVersions: // the client asks again, and then names its software
 		resp := kmsg.NewPtrApiVersionsResponse()
-		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, supportedVersions(false, false)
+		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, []kmsg.ApiVersionsResponseApiKey{{ApiKey: key.Int16(), MaxVersion: api.max}}
 		c.answer(resp, nil)
 		return nil
 	case !supported:

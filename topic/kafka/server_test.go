@@ -73,7 +73,7 @@ func TestConnectionLimits(t *testing.T) {
 		c.send(future)
 		resp := c.receive(&kmsg.ApiVersionsRequest{}).(*kmsg.ApiVersionsResponse)
 		require.Equal(t, errUnsupportedVersion, resp.ErrorCode)
-		require.Len(t, resp.ApiKeys, len(apis)-1)
+		require.Equal(t, []kmsg.ApiVersionsResponseApiKey{{ApiKey: future.Key(), MaxVersion: future.Version - 1}}, resp.ApiKeys)
 
 		many := produceRequest("t", 0, nil)
 		many.Topics[0].Partitions = slices.Repeat(many.Topics[0].Partitions, maxEntries)
