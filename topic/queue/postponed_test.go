@@ -244,9 +244,11 @@ func TestTheStoreOfPostponedTasksFollowsItsTopic(t *testing.T) {
 		f.awaitStart(1)
 		store := f.store()
 
-		c.Add()
-		f.ok(f.node.SetReplicas(f.ctx, "tasks", 2))
-		for replicas := 1; replicas != 2; time.Sleep(time.Second) {
+		for c.Len() < 4 {
+			c.Add()
+		}
+		f.ok(f.node.SetReplicas(f.ctx, "tasks", 4))
+		for replicas := 1; replicas != 4; time.Sleep(time.Second) {
 			described, err := f.node.DescribeTopic(f.ctx, store)
 			require.NoError(f, err)
 			replicas = len(described.Partitions[0].Replicas)

@@ -37,6 +37,8 @@ const (
 	TrimDelay = 5 * time.Minute
 	// checkOwner is the interval at which a store looks at its topic.
 	checkOwner = 10 * time.Second
+	// defaultReplicas is the number up to which a store gains replicas as members join.
+	defaultReplicas = 3
 )
 
 // TopicOf returns the topic that holds the store of a topic.
@@ -144,8 +146,8 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	})
 }
 
-// Run deletes the store once its topic is permanently deleted. Until then, it gives the store at
-// least as many replicas as the topic, whose only copy of some records it holds.
+// Run deletes the store once its topic is permanently deleted. Until then, it raises the store's
+// replicas to the topic's if those exceed the default: it has the only copy of some records.
 func (s *store) Run(ctx context.Context) {
 	var owner ext.Partition
 	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
@@ -159,7 +161,7 @@ func (s *store) Run(ctx context.Context) {
 		}
 		t, err := s.env.Meta.TopicByIncarnation(owner.Incarnation)
 		own, ownErr := s.env.Meta.TopicByIncarnation(s.env.Topic.Incarnation)
-		if err == nil && ownErr == nil && own.Config.Replicas < t.Config.Replicas {
+		if err == nil && ownErr == nil && max(own.Config.Replicas, defaultReplicas) < t.Config.Replicas {
 			_, _ = s.env.Meta.SetReplicas(ctx, own.Incarnation, t.Config.Replicas) // repeated if it fails
 		}
 	}
