@@ -77,7 +77,8 @@ type Config struct {
 	// is 1 KiB, and the default is 8 MiB.
 	MaxUncommittedBytes int64
 	// MaxUncommittedBytesPerNode is the same limit for all groups together. The minimum is
-	// MaxUncommittedBytes, and the default is 32 MiB.
+	// MaxUncommittedBytes, and the default is 32 MiB. It leaves out a group that has committed
+	// nothing for three election timeouts, which rejects proposals until it has caught up.
 	MaxUncommittedBytesPerNode int64
 	// MaxUnwrittenBytes limits the entries of one group that wait for the journal or are
 	// committed but unapplied. Further appends from the leader are dropped, and the leader

@@ -211,6 +211,48 @@ func TestAFullDiskMovesLeadership(t *testing.T) {
 	})
 }
 
+// A follower with a full disk keeps its leader in office but commits nothing. That group's
+// proposals must not use up the node's limit.
+func TestAGroupThatCannotCommitLeavesRoomForOthers(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const limit = 64 << 10
+		c := newCluster(t, 1, 3, 2) // the first group is the metadata, which is exempt
+		c.config = func(cfg *raftlog.Config) { cfg.MaxUncommittedBytes, cfg.MaxUncommittedBytesPerNode = limit, limit }
+		c.startAll()
+		defer c.stopAll()
+		c.mustPropose(2, "x")
+		leader := c.leader(2)
+		alone := c.options(leader, 3, &ledger{})
+		alone.Create.Conf.Voters = []raftlog.ReplicaID{alone.Replica}
+		healthy, err := leader.host.OpenGroup(alone)
+		require.NoError(t, err)
+		leader.setGroup(3, healthy)
+		setFull := func(full *raftlog.DiskFullError) {
+			for _, n := range c.nodes {
+				if n != leader {
+					n.host.SetDiskFull(full)
+				}
+			}
+		}
+		setFull(&raftlog.DiskFullError{Reserve: 1000})
+		large := strings.Repeat("y", limit)
+		pending := make(chan raftlog.Proposal, 1)
+		leader.group(2).Propose([]byte(large), func(p raftlog.Proposal) { pending <- p })
+		require.ErrorIs(t, leader.propose(3, "z").Err, raftlog.ErrOverloaded)
+
+		virtual.Sleep(100 * tick)
+		require.NoError(t, leader.propose(3, large).Err)
+		require.ErrorIs(t, leader.propose(2, "more").Err, raftlog.ErrOverloaded)
+		require.Empty(t, pending)
+
+		setFull(nil)
+		require.NoError(t, (<-pending).Err)
+		c.mustPropose(2, "last")
+		require.Equal(t, []string{"x", large, "last"}, c.settle(2))
+		require.Zero(t, leader.host.Stats().UncommittedBytes)
+	})
+}
+
 // A saturated journal delays votes by more than the election timeout without
 // counting as stalled.
 func TestElectionCompletesWithSlowSyncs(t *testing.T) {

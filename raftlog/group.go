@@ -52,6 +52,7 @@ type proposal struct {
 	data   []byte
 	term   Term  // required leadership term, or 0 for any
 	size   int64 // bytes taken by Group.reserve
+	stuck  bool  // size does not count against the limit of the node; see watchCommits
 	done   func(Proposal)
 	synced func()         // see ProposeSynced; may be nil
 	err    error          // set if it was rejected before it reached the loop
@@ -61,6 +62,9 @@ type proposal struct {
 // end releases the reserved bytes and calls done.
 func (p *proposal) end(r Proposal) {
 	g := p.group
+	if p.stuck {
+		g.host.stats.stuck.Add(-p.size)
+	}
 	if p.size != 0 {
 		g.uncommitted.Add(-p.size)
 		g.host.stats.uncommitted.Add(-p.size)
@@ -153,7 +157,7 @@ func (g *Group) reserve(size int64) bool {
 		g.uncommitted.Add(-size)
 		return false
 	}
-	if all := node.Add(size); all > cfg.MaxUncommittedBytesPerNode && all != size {
+	if all := node.Add(size) - g.host.stats.stuck.Load(); all > cfg.MaxUncommittedBytesPerNode && all != size {
 		node.Add(-size)
 		g.uncommitted.Add(-size)
 		return false

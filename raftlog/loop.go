@@ -59,6 +59,7 @@ type groupLoop struct {
 	sleep    groupSleep
 
 	commits        groupCommits
+	commitWatch    commitWatch
 	piggyback      piggyback
 	campaignsFirst bool // see Group.CampaignFirst
 
@@ -191,6 +192,7 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 		core.Tick()
 	}
 	l.repeatFirstCampaign(g)
+	l.watchCommits(g)
 	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 		l.mark(g)
 	}
@@ -398,6 +400,9 @@ func (l *loop) propose(p *proposal) {
 		p.end(Proposal{Err: p.full})
 	case p.term != 0 && p.term != g.loop.core.hard.Term && g.loop.core.isLeader():
 		p.end(Proposal{Err: Retry(ErrLeadershipLost)})
+	case g.loop.isStuck():
+		l.h.stats.overloads.Add(1)
+		p.end(Proposal{Err: Retry(ErrOverloaded)})
 	default:
 		g.loop.lastProposal++
 		g.loop.proposals[g.loop.lastProposal] = p

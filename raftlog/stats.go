@@ -74,6 +74,7 @@ type counters struct {
 	syncSum                                                 atomic.Int64
 	syncCounts                                              [len(syncBounds) + 1]atomic.Uint64
 	groups, groupsFailed, groupsAsleep                      atomic.Int64
+	stuck                                                   atomic.Int64 // part of uncommitted
 	uncommitted, unwritten, unapplied                       atomic.Int64
 }
 

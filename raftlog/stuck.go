@@ -1,0 +1,42 @@
+package raftlog
+
+// A leader whose followers respond to heartbeats but cannot store entries stays in office and
+// commits nothing. Its proposals would fill MaxUncommittedBytesPerNode, which all groups need. So
+// they stop counting against that limit, as they would if the leader stepped down, and the group
+// takes no more until they are committed.
+
+// stuckElections is how many election timeouts without a commit make a group stuck.
+const stuckElections = 3
+
+// commitWatch finds out whether a leader is stuck.
+type commitWatch struct {
+	commit Index
+	ticks  int // since the commit index changed or a proposal was first pending
+
+	// The leader of term is stuck while its commit index is below until.
+	term  Term
+	until Index
+}
+
+// watchCommits is called for each tick of g.
+func (l *loop) watchCommits(g *Group) {
+	w, core := &g.loop.commitWatch, g.loop.core
+	if len(g.loop.proposals) == 0 || !core.isLeader() || w.commit != core.hard.Commit || core.last <= w.commit {
+		w.commit, w.ticks = core.hard.Commit, 0
+		return
+	}
+	if w.ticks++; w.ticks < stuckElections*core.opts.ElectionTicks || g.id == MetadataGroup || g.loop.isStuck() {
+		return
+	}
+	w.term, w.until = core.hard.Term, core.last
+	for _, p := range g.loop.proposals {
+		if !p.stuck {
+			p.stuck = true
+			l.h.stats.stuck.Add(p.size)
+		}
+	}
+}
+
+func (g *groupLoop) isStuck() bool {
+	return g.core.isLeader() && g.commitWatch.term == g.core.hard.Term && g.core.hard.Commit < g.commitWatch.until
+}
