@@ -111,6 +111,28 @@ func TestLogCopyBacksOffOnAFullDisk(t *testing.T) {
 	})
 }
 
+// Installing a copy times out while the replica closes, before the journal has the reset.
+func TestLogCopyIsInstalledAfterADiskStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, top, to, want := filledPartition(t)
+		var copying atomic.Bool
+		var stalls atomic.Int64
+		c.disks[to].SetHook(func(op simfs.Op) error {
+			if strings.Contains(op.Path, ".reset/") {
+				copying.Store(true)
+			} else if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") && copying.Load() && stalls.Add(1) == 1 {
+				time.Sleep(15 * time.Second)
+			}
+			return nil
+		})
+		require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), at("orders", 0), c.on("orders", 0)[2], to))
+		c.moved("orders", 0)
+		require.NotZero(t, stalls.Load())
+		requireOn(t, c.node(to), top, 0, want)
+		require.Len(t, c.stagedDirs(to), 1)
+	})
+}
+
 // The receiver loses power at any point of a log copy, including just after installing it. It
 // ends up with the whole log and no leftovers.
 //

@@ -3,6 +3,7 @@ package topic
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -105,9 +106,10 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
+	var installed bool
 	if !f.Given {
 		err := rc.m.cfg.Host.ResetGroup(ctx, f.r.ID, f.Begin, f.Cut.Term)
-		f.Given = err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
+		installed, f.Given = err == nil, err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 		switch {
 		case err == nil:
 			f.Log().Info("installed log copy", zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
@@ -124,6 +126,13 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	}
 	if err := rc.m.cfg.Host.CloseGroup(ctx, f.r.ID); err != nil {
 		f.Log().Warn("failed to close replica to install its log copy", zap.Error(err))
+		rc.later(f.r.Address)
+		return false
+	}
+	if !installed && f.Given && slices.ContainsFunc(rc.m.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {
+		return st.Replica == f.r.ID && st.Log.Reset != f.Begin.Reset
+	}) { // ResetGroup timed out before it submitted the reset
+		f.Given = false
 		rc.later(f.r.Address)
 		return false
 	}
