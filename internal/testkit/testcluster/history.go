@@ -93,6 +93,7 @@ type replicaLife struct {
 	core    *raftlog.Core // a reset opens the replica anew
 	hard    storage.HardState
 	applied raftlog.Index                  // last index released for applying, or 0
+	done    raftlog.Index                  // last index known to be applied
 	log     map[raftlog.Index]raftlog.Term // appended since core was opened
 	leads   raftlog.Term                   // term at the last step, if it was the leader
 	commit  raftlog.Index                  // at the last step
@@ -186,9 +187,12 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 			h.violate("R8", "%s: begins in term %d and spoke in %d", who, s.Term, r.hard.Term)
 		}
 	}
-	if r.core != core && r.core != nil && r.core.Failed() != nil {
-		r.applied = min(r.applied, s.Applied) // a new state machine resumes at the end of the rewound log
+	if r.core != core && r.core != nil && (r.core.Failed() != nil || s.Applied >= r.done) {
+		// A new state machine resumes at the end of the log. A failure may have rewound it, and closing
+		// drops the entries that wait to be applied.
+		r.applied = min(r.applied, s.Applied)
 	}
+	r.done = s.Applied
 	if r.core != core && r.core != nil && s.LogStart > r.applied {
 		r.applied = s.Applied // it fell behind the leader's log start and was given a copy
 	}
