@@ -115,6 +115,7 @@ type Core struct {
 	opts   CoreOptions
 	node   *raft.RawNode
 	own    *wireMessage // see stepOwn
+	offers offers
 	tail   *tail
 	failed error
 
@@ -423,9 +424,9 @@ func (c *Core) confirmLeader(m *pb.Message) {
 }
 
 // Transfer starts a leadership transfer to a voter, or to the most up-to-date one if to is 0.
-// An outgoing voter of a joint configuration is not a valid target. Proposals are rejected
-// until the target takes over or an election timeout passes. Errors, such as *NotLeaderError
-// and ErrNoTarget, match ErrRetry.
+// Repeated calls with 0 try each voter in turn, since one may decline. An outgoing voter of a
+// joint configuration is not a valid target. Proposals are rejected until the target takes over
+// or an election timeout passes. Errors, such as *NotLeaderError and ErrNoTarget, match ErrRetry.
 func (c *Core) Transfer(to ReplicaID) error {
 	if c.failed != nil {
 		return Retry(c.failed)
@@ -434,7 +435,7 @@ func (c *Core) Transfer(to ReplicaID) error {
 		return c.notLeader()
 	}
 	if to == 0 {
-		to = c.bestSuccessor()
+		to = c.offers.next(c)
 	}
 	if to == 0 || to == c.self || !slices.Contains(c.conf.Voters, to) {
 		return Retry(ErrNoTarget)

@@ -101,6 +101,23 @@ func (c *Core) nextSuccessor() ReplicaID {
 	return c.bestSuccessor(y.tried...)
 }
 
+// offers holds the voters that Core.Transfer has chosen in a term. None of them took over, or the
+// term would have ended.
+type offers struct {
+	term Term
+	to   []ReplicaID
+}
+
+// next returns the best transfer target that has not had its turn, or 0 if there is no target.
+func (o *offers) next(c *Core) ReplicaID {
+	if o.term != c.hard.Term || c.bestSuccessor(o.to...) == 0 {
+		*o = offers{term: c.hard.Term}
+	}
+	to := c.bestSuccessor(o.to...)
+	o.to = append(o.to, to)
+	return to
+}
+
 // bestSuccessor returns the most up-to-date transfer target that is not in except, or 0.
 func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 	var best Progress

@@ -196,3 +196,33 @@ func TestAReplicaOfADeadNodeIsMovedByAPerson(t *testing.T) {
 		l.Verify(free)
 	})
 }
+
+// A move takes leadership from its old replica, and a voter with a full disk declines it.
+func TestAMoveBesideFullDisksBlocksNoWrites(t *testing.T) {
+	config := func(cfg *stele.Config) { cfg.Tick, cfg.NoRebalance = 100*time.Millisecond, true }
+	testcluster.Run(t, testcluster.Options{Nodes: 4, Config: config}, func(c *testcluster.Cluster) {
+		t, ctx := c.T, c.T.Context()
+		startAtNewestVersion(c)
+		mustCreate(c, 0, "orders", 1)
+		p, orders := partitions(c, 0, "orders")[0], stele.TopicPartition{Topic: "orders"}
+		hosts := c.Hosts(p.Group, []stele.ReplicaID{p.Replicas[0].Replica, p.Replicas[1].Replica, p.Replicas[2].Replica})
+		leader, spare := hosts[0], 0+1+2+3-hosts[0]-hosts[1]-hosts[2]
+		require.NoError(t, c.Node(leader).TransferLeadership(ctx, orders, c.Member(leader).Name))
+		fill(c, hosts[1], 200<<20)
+		fill(c, hosts[2], 200<<20)
+		c.Sleep(10 * time.Second)
+		require.NoError(t, c.Node(leader).MoveReplica(ctx, orders, c.Member(leader).Name, c.Member(spare).Name))
+		producer, err := c.Node(leader).NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		defer producer.Close(ctx)
+		for range 10 {
+			c.Sleep(2 * time.Second)
+			require.NoError(t, persist(5*time.Second, func(ctx context.Context) error {
+				return errOf(producer.Produce(ctx, "orders", stele.Record{Value: []byte("v")}))
+			}))
+		}
+		require.Equal(t, 1, moving(c, leader, "orders"))
+		c.Member(hosts[2]).FS.SetSize(0)
+		c.Eventually(func() bool { return on(c, spare, "orders", memberAt(c, 0, leader).Node) == 0 }, "the voter with space takes over")
+	})
+}

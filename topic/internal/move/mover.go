@@ -24,6 +24,9 @@ const (
 	moveEvery = 200 * time.Millisecond
 	// moveTry is the timeout of one step of a move.
 	moveTry = 10 * time.Second
+	// transferPause is the pause after a failed leadership transfer, as a multiple of its duration.
+	// The partition takes no writes during a transfer.
+	transferPause = 3
 	// lostAfter is how long a destination may be dead before the move is canceled. It counts from
 	// when this process saw the node marked dead, so neither a clock jump nor a new leader shortens
 	// it. A paused process restarts the count, since it may have missed the node's return.
@@ -81,6 +84,8 @@ type moveWork struct {
 	err    string      // of the last step that failed
 	stuck  time.Time   // since when the move is known to be marked stuck
 	busy   atomic.Bool // a step is running
+
+	transferAt time.Time // monotonic; the earliest time for another leadership transfer
 }
 
 // Run runs until the manager is closed.
@@ -239,7 +244,7 @@ func (mv *Mover) step(w *moveWork) {
 	}
 	mv.led.Store(w.r.Address, progress{moveID: moveID{place.Group, place.Generation}, phase: next.phase, missing: w.follow.missing})
 	mv.OnProgress(w.r, next.phase, next.why, w.follow.missing)
-	if next.step == stepWait {
+	if next.step == stepWait || next.step == stepTransfer && clock.System().Now().Before(w.transferAt) {
 		return
 	}
 	err := mv.Env.Meta.Barrier(ctx)
@@ -270,7 +275,12 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 		next.change.ID = w.changeID(&next.change, mv.Env.Rand)
 		return w.r.Group.ChangeMembers(ctx, next.change)
 	case stepTransfer:
-		return w.r.Group.TransferLeadership(ctx, next.to)
+		began := clock.System().Now()
+		err := w.r.Group.TransferLeadership(ctx, next.to)
+		if now := clock.System().Now(); err != nil {
+			w.transferAt = now.Add(transferPause * now.Sub(began))
+		}
+		return err
 	}
 	move := metastore.Move{
 		Incarnation: w.r.Incarnation, Partition: w.r.Partition, Group: place.Group, Generation: place.Generation, Target: *place.Target,
