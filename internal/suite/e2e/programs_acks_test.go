@@ -13,7 +13,7 @@ import (
 )
 
 // acksWorkload produces with the weaker acknowledgement levels. A record may be lost
-// until Flush returns, but is never duplicated or reordered.
+// until Flush returns, or if the node counts a loss, but is never duplicated or reordered.
 //
 // Property: P8
 type acksWorkload struct{ feed }
@@ -31,13 +31,15 @@ func (a *acksWorkload) write(c *client) {
 	c.withProducer(stele.ProducerConfig{Acks: acks}, func(producer *stele.Producer) {
 		for c.think(writeEvery) {
 			var unflushed []*write
+			lost := func() uint64 { return internalsOf(c.node).Topics.Stats().Lost }
+			before := lost()
 			for range 1 + c.rng.IntN(4) {
 				if w, err := a.produce(c, producer); err == nil {
 					a.conclude(w, possible)
 					unflushed = append(unflushed, w)
 				}
 			}
-			flushed := c.effectOf(c.call(producer.Flush)) == happened
+			flushed := c.effectOf(c.call(producer.Flush)) == happened && lost() == before
 			for _, w := range unflushed {
 				if flushed && (acks == stele.AcksLeader || time.Since(w.sent) < prompt) {
 					a.conclude(w, happened)

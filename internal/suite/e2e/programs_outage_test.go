@@ -388,11 +388,13 @@ func (o *outage) hold() {
 	}
 	background.Wait()
 	last := o.look()
-	if first.available(first.metadata) && !last.available(last.metadata) {
+	actual := *last // a joiner may have got in although that was not promised
+	actual.down = slices.DeleteFunc(slices.Clone(last.down), func(i int) bool { return i >= o.founders })
+	if first.available(first.metadata) && !actual.available(last.metadata) {
 		o.fail("placement", "the metadata lost their majority, from %+v to %+v", first.metadata, last.metadata)
 	}
 	for tp, g := range last.partitions {
-		if was := first.partitions[tp]; first.available(was) && !last.available(g) {
+		if was := first.partitions[tp]; first.available(was) && !actual.available(g) {
 			o.fail("placement", "%v lost its majority, from %+v to %+v", tp, was, g)
 		}
 		if o.joiners > 0 && slices.Contains(last.undialable, o.founders) && slices.Contains(g.assigned, o.founders) {
