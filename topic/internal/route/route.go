@@ -30,6 +30,9 @@ type hint struct {
 	// leader until they elect a new one, so they are tried instead.
 	silent storage.NodeID
 	since  time.Time
+	// namer is the node that named node as leader, or 0. If that proves wrong, the search goes
+	// on after namer, which would only name it again.
+	namer storage.NodeID
 }
 
 // avoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
@@ -77,9 +80,13 @@ func (c *Cache) Failed(a wire.Address, p metastore.Partition, node storage.NodeI
 		h.silent = 0
 	}
 	if named && says.Node != h.silent {
-		h.node, h.guessed = says.Node, time.Time{}
+		h.node, h.guessed, h.namer = says.Node, time.Time{}, node
 	} else {
-		h.node, h.guessed = h.next(p, node), now
+		next := h.next(p, node)
+		if h.namer != 0 && h.node == node && h.next(p, h.namer) != node {
+			next = h.next(p, h.namer)
+		}
+		h.node, h.guessed, h.namer = next, now, 0
 	}
 	c.hints[a] = h
 }

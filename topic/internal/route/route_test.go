@@ -45,3 +45,22 @@ func TestASilentNodeIsAskedAgain(t *testing.T) {
 		})
 	}
 }
+
+// A replica with a stalled disk keeps naming a former leader.
+func TestAStaleReplicaDoesNotHideTheLeader(t *testing.T) {
+	a := wire.Address{Incarnation: storage.Incarnation{1}}
+	p := metastore.Partition{Replicas: []metastore.Assignment{{Replica: 11, Node: 1}, {Replica: 12, Node: 2}, {Replica: 13, Node: 3}}}
+	for _, former := range []storage.NodeID{3, 4} {
+		var r Cache
+		var asked []storage.NodeID
+		for range 3 {
+			node, _ := r.Find(a, p, time.Time{})
+			var says *raftlog.NotLeaderError
+			if asked = append(asked, node); node == 1 {
+				says = &raftlog.NotLeaderError{Node: former}
+			}
+			r.Failed(a, p, node, time.Unix(0, 0), false, says)
+		}
+		require.Equal(t, []storage.NodeID{1, former, 2}, asked)
+	}
+}
