@@ -96,8 +96,9 @@ func (n *Network) Clients() int {
 // The client's side.
 
 // A Client is the metastore.Caller of a client. It sends the calls for node 0 to the
-// configured addresses, and moves on to the next after a failure. It is also the client's
-// transport.Handler, for transports that accept connections, and rejects everything.
+// configured addresses in turn, since a member that responds may be cut off from the others. It is
+// also the client's transport.Handler, for transports that accept connections, and rejects
+// everything.
 type Client struct {
 	net   *Network
 	addrs []string
@@ -140,10 +141,10 @@ func (c *Client) Call(ctx context.Context, to raftlog.NodeID, method string, req
 	response, err := c.net.CallAddr(ctx, c.addrs[i], clientMethod, req)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.next = (i + 1) % len(c.addrs)
 	if c.errs[i] = err; err == nil {
 		return response, nil
 	}
-	c.next = (i + 1) % len(c.addrs)
 	if errors.As(err, new(*metastore.UnsupportedError)) {
 		low := &metastore.ClusterVersionError{Needs: 5, Has: 4, Behind: []string{c.addrs[i]}}
 		return nil, fmt.Errorf("%s runs release 0.2.0 or older, which serves no clients: %w", c.addrs[i], low)

@@ -213,6 +213,16 @@ func TestClientLeavesAnIsolatedMember(t *testing.T) {
 	})
 }
 
+func TestClientsConnectBesideAnIsolatedMember(t *testing.T) {
+	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
+		c.Partition(0)
+		time.Sleep(10 * time.Second)
+		for range 10 { // each starts at a random address
+			require.Len(t, c.Connect().Members(), c.Len())
+		}
+	})
+}
+
 func TestClientIsRelayed(t *testing.T) {
 	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
 		n := c.Connect()
