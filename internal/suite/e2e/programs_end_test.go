@@ -126,6 +126,25 @@ func (p *program) partitionsUnsettled() string {
 	return ""
 }
 
+// removePredecessors decommissions a name again if the first call removed a new member that had
+// not yet taken over from the dead one.
+func (p *program) removePredecessors() {
+	leader := p.c.MetadataLeader()
+	if leader < 0 {
+		return
+	}
+	for _, m := range p.c.Node(leader).Members() {
+		for i := range p.asked {
+			if p.out[i] && m.Name == p.name(i) && m.Node != p.ids[i] && m.Liveness.Dead && !m.Liveness.Draining() {
+				ctx, cancel := context.WithTimeout(p.c.T.Context(), callWithin)
+				_, err := p.c.Node(leader).Decommission(ctx, m.Name, stele.DecommissionOptions{Force: true, WhenPossible: true})
+				cancel()
+				p.note("the predecessor of %s is to leave: %v", m.Name, err)
+			}
+		}
+	}
+}
+
 // finish heals all and demands what the program promised.
 func (p *program) finish() {
 	t := p.c.T
@@ -153,7 +172,10 @@ func (p *program) finish() {
 	p.await(3*time.Minute, "the workloads run", p.advanceTrials)
 	p.restoreReplicas()
 	p.endDepartures()
-	p.await(12*time.Minute, "the cluster comes to rest", p.unsettled)
+	p.await(12*time.Minute, "the cluster comes to rest", func() string {
+		p.removePredecessors()
+		return p.unsettled()
+	})
 	if p.quiet {
 		p.c.Eventually(func() bool { return gathered(t, p.metrics, "stele_groups_asleep") > 0 }, "idle groups sleep")
 	}
