@@ -217,8 +217,14 @@ func TestClientsConnectBesideAnIsolatedMember(t *testing.T) {
 	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
 		c.Partition(0)
 		time.Sleep(10 * time.Second)
-		for range 10 { // each starts at a random address
-			require.Len(t, c.Connect().Members(), c.Len())
+		eventually(ctx, t, "create a topic", func() bool {
+			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+			defer cancel()
+			return errors.Is(errOf(c.Node(1).CreateTopic(ctx, "new", stele.TopicConfig{Replicas: 1})), stele.ErrTopicExists)
+		})
+		time.Sleep(time.Second)
+		for range 20 { // each starts at a random address
+			require.Len(t, c.Connect().Topics(), 1)
 		}
 	})
 }
