@@ -488,6 +488,10 @@ func (c *Config) raftlog(node raftlog.NodeID, store *storage.Store, sender raftl
 	}
 }
 
+// raftLoops returns the number of raft loops for a process that may use procs CPUs. With many
+// partitions, the loops do about half of a node's work.
+func raftLoops(procs int) int { return min(max(procs/2, 1), 16) }
+
 // newProcessID returns a random ID for this run of the node.
 func newProcessID() uint64 {
 	var b [8]byte

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -378,6 +379,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	elections := electionlog.New(n.log.Named("raftlog"))
 	groups.StepHook = stepHooks(groups.StepHook, elections.Observe)
 	groups.Clock = n.clock
+	groups.Loops = cmp.Or(invariant.From(ctx).Loops, raftLoops(runtime.GOMAXPROCS(0)))
 	groups.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 		open := n.parts.Load()
 		return open != nil && open.meta.ReplicaDead(g, r)

@@ -205,7 +205,7 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 	g.host.stats.applyBatches.Add(1)
 	g.host.stats.entriesApplied.Add(uint64(n))
 	done := applyDone{group: g, last: last, log: g.log.Position()}
-	g.host.mailbox.post(func(in *inbox) { in.applied = append(in.applied, done) })
+	g.host.mailbox.post(func(in *inbox) { in.of(g).applied = append(in.of(g).applied, done) })
 	for i, p := range b.waiting {
 		if p != nil {
 			b.waiting[i] = nil

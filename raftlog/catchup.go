@@ -158,6 +158,19 @@ func (c *catchUp) peer(node NodeID) *catchUpPeer {
 	return c.peers[len(c.peers)-1]
 }
 
+// afterEffects calls update for a group whose effects were just carried out, if it may have
+// lagging followers.
+func (c *catchUp) afterEffects(g *Group) {
+	if !g.loop.core.tail.missed && len(g.loop.lagging) == 0 {
+		return
+	}
+	c.loop.exclusively(g, func() {
+		if c.update(g); g.loop.core.HasEffects() {
+			c.loop.mark(g)
+		}
+	})
+}
+
 // update finds the lagging followers of g, queues those that need a read, and
 // forgets those that have caught up or gone silent.
 func (c *catchUp) update(g *Group) {
@@ -218,7 +231,11 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	if m.GetType() != pb.MsgAppResp || !m.GetReject() {
 		return
 	}
-	if f, index := g.loop.follower(ReplicaID(m.GetFrom())), Index(m.GetIndex()); f != nil {
+	f, index := g.loop.follower(ReplicaID(m.GetFrom())), Index(m.GetIndex())
+	if f == nil {
+		return
+	}
+	c.loop.exclusively(g, func() {
 		f.release(func(fl flight) bool {
 			f.diverged = f.diverged || fl.bytes > 0 && index == fl.prev
 			if fl.bytes > 0 && index == fl.last {
@@ -226,7 +243,7 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 			}
 			return index == fl.prev || index == fl.last
 		})
-	}
+	})
 }
 
 // noteWrite records new entries written to the journal, which determine the rate limit of

@@ -275,7 +275,7 @@ func (c *cluster) start(n *node) error {
 	if err != nil {
 		return err
 	}
-	cfg := raftlog.Config{Node: n.id, Store: store, Sender: sender{c.net, n.id}, Tick: tick}
+	cfg := raftlog.Config{Node: n.id, Store: store, Sender: sender{c.net, n.id}, Tick: tick, Loops: int(n.id)}
 	if c.config != nil {
 		c.config(&cfg)
 	}

@@ -59,6 +59,11 @@ type Config struct {
 	// it enables as malformed. If nil, groups never sleep.
 	Sleep func() bool
 
+	// Loops is the number of goroutines that share the work of the host's loop, from 1 to 64. Each
+	// group belongs to one of them. With more than one, the hooks and callbacks that run on the
+	// loop may be called concurrently for different groups. The default is 1.
+	Loops int
+
 	// StallTimeout is how long a journal write and sync may take before the disk counts as
 	// stalled. The node then transfers its leaderships and accepts none until the write
 	// completes. It should exceed the slowest sync of a healthy disk. The range is 100 ms to 1
@@ -126,6 +131,7 @@ func (c Config) withDefaults() Config {
 	if c.Rand == nil {
 		c.Rand = systemRand
 	}
+	setDefault(&c.Loops, 1)
 	setDefault(&c.Tick, 50*time.Millisecond)
 	setDefault(&c.StallTimeout, 2*time.Second)
 	setDefault(&c.ElectionTicks, 10)
@@ -159,6 +165,8 @@ func (c Config) validate() error {
 		return &ConfigError{"Store", nil, "an open store"}
 	case c.Sender == nil:
 		return &ConfigError{"Sender", nil, "a sender"}
+	case c.Loops < 1 || c.Loops > maxLoops:
+		return &ConfigError{"Loops", c.Loops, "1 to 64"}
 	case c.Tick < time.Millisecond || c.Tick > 10*time.Second:
 		return &ConfigError{"Tick", c.Tick, "1 ms to 10 s"}
 	case c.StallTimeout < 100*time.Millisecond || c.StallTimeout > time.Hour:

@@ -21,6 +21,11 @@
 // entries. The same Core runs in production, driven by a Host, and in the
 // simulator (internal/suite/sim), which checks the properties below after each step.
 //
+// With Config.Loops, the groups are divided among several goroutines. In each turn of
+// the loop they step their groups and send messages in parallel. They share one journal,
+// so the number of syncs does not change. Ticks, pings, catch-up scheduling and the opening
+// and closing of groups run between those phases.
+//
 // # Ordering of writes, messages and applies
 //
 //	frames       are written in order; each carries term, vote and commit index

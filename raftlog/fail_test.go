@@ -134,11 +134,18 @@ func TestCallbackPanics(t *testing.T) {
 //
 // Property: L1, P9
 func TestHookPanics(t *testing.T) {
+	for _, loops := range []int{1, 3} {
+		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) { testHookPanics(t, loops) })
+	}
+}
+
+func testHookPanics(t *testing.T, loops int) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 1, 3)
 		defer c.stopAll()
 		var boom atomic.Bool
 		c.config = func(cfg *raftlog.Config) {
+			cfg.Loops = loops
 			cfg.StepHook = func(*raftlog.Core, *raftlog.Effects) {
 				if boom.Load() {
 					panic("a bug")

@@ -65,7 +65,6 @@ type commitDelay struct {
 	clock  clock.Clock
 	out    *outbox
 	groups []*Group
-	timer  clock.Timer // runs while groups is not empty
 }
 
 // send sends a message of g to node, or delays it.
@@ -89,13 +88,27 @@ func (d *commitDelay) send(g *Group, node NodeID, m *pb.Message) {
 	c.delayed = append(c.delayed, delayedCommit{node, m})
 	if !c.listed {
 		c.listed = true
-		if d.groups = append(d.groups, g); len(d.groups) == 1 {
-			d.timer.Reset(commitDelayTick)
-		}
+		d.groups = append(d.groups, g)
 	}
 }
 
-// expire sends the appends that have waited long enough. It runs when the timer fires.
+// armCommitTimer starts the timer of delayed commits, if there are any and it is not running.
+func (l *loop) armCommitTimer() {
+	if !l.commitTimerRuns && slices.ContainsFunc(l.shards.all, func(s *shard) bool { return len(s.commits.groups) > 0 }) {
+		l.commitTimerRuns = true
+		l.commitTimer.Reset(commitDelayTick)
+	}
+}
+
+// expireCommits runs when that timer fires.
+func (l *loop) expireCommits() {
+	l.commitTimerRuns = false
+	for _, s := range l.shards.all {
+		s.commits.expire()
+	}
+}
+
+// expire sends the appends that have waited long enough.
 func (d *commitDelay) expire() {
 	now := d.clock.Now()
 	d.groups = slices.DeleteFunc(d.groups, func(g *Group) bool {
@@ -111,9 +124,6 @@ func (d *commitDelay) expire() {
 		c.delayed, c.listed = c.delayed[:0], false
 		return true
 	})
-	if len(d.groups) > 0 {
-		d.timer.Reset(commitDelayTick)
-	}
 }
 
 // A follower that cannot store entries drops them or acknowledges them late, but still responds

@@ -15,6 +15,7 @@ import (
 // for concurrent use.
 type Group struct {
 	host     *Host
+	shard    *shard
 	id       GroupID
 	replica  ReplicaID
 	machine  StateMachine
@@ -141,7 +142,7 @@ func (g *Group) submit(p *proposal) {
 			p.err = Retry(ErrOverloaded)
 		}
 	}
-	if !g.host.mailbox.post(func(in *inbox) { in.proposals = append(in.proposals, p) }) {
+	if !g.host.mailbox.post(func(in *inbox) { in.of(g).proposals = append(in.of(g).proposals, p) }) {
 		// The loop has exited. Use a goroutine, because the caller may hold locks that done
 		// takes.
 		go p.end(Proposal{Err: Retry(ErrClosed)})
@@ -185,7 +186,7 @@ func (r *read) end(index Index, err error) {
 // within a few election timeouts, or ctx.Err() if ctx ends first.
 func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
 	r := &read{group: g, done: make(chan struct{})}
-	if !g.host.mailbox.post(func(in *inbox) { in.reads = append(in.reads, r) }) {
+	if !g.host.mailbox.post(func(in *inbox) { in.of(g).reads = append(in.of(g).reads, r) }) {
 		return 0, Retry(ErrClosed)
 	}
 	select {

@@ -47,7 +47,7 @@ func (l *loop) step(m inboundMessage) {
 	switch err := core.Failed(); {
 	case err != nil:
 		if cause, ok := errors.AsType[*storage.HistoryError](err); ok {
-			l.halt(g, m.node, from, cause)
+			l.exclusively(g, func() { l.halt(g, m.node, from, cause) })
 		}
 	case core.acksUnknownEntry(m.m):
 		l.out.notify(m.node, notice{kind: noticeConflict, group: g.id, from: g.replica, to: from, start: Index(m.m.GetIndex())})
@@ -114,13 +114,18 @@ func (l *loop) checksum(g *Group, index Index, done func(sum uint32)) {
 		done(entryChecksum(Term(e.GetTerm()), e.GetData()))
 		return
 	}
-	if index <= t.start || len(l.checksumReads) >= maxChecksumReads {
+	if index <= t.start {
 		return
 	}
-	l.checksumReads = append(l.checksumReads, checksumRead{g.log, index, done})
-	if len(l.checksumReads) == 1 {
-		l.readChecksum()
-	}
+	l.exclusively(g, func() {
+		if len(l.checksumReads) >= maxChecksumReads {
+			return
+		}
+		l.checksumReads = append(l.checksumReads, checksumRead{g.log, index, done})
+		if len(l.checksumReads) == 1 {
+			l.readChecksum()
+		}
+	})
 }
 
 // readChecksum runs the first queued read off the loop, and then the next.

@@ -13,7 +13,8 @@ import (
 // use.
 //
 //	goroutine     started by         owns                     ends
-//	loop          Open               all cores, the outbox    on Close or Abort
+//	loop          Open               all cores, the outboxes  on Close or Abort
+//	shard         a busy turn        its cores, in one phase  after the loop
 //	writer        Open               the round being written  after the loop
 //	checkpointer  a rotation         the captured states      when the checkpoint is written
 //	apply         a group with work  the batch being applied  when no group has work
@@ -32,6 +33,7 @@ type Host struct {
 	admitted atomic.Int64                  // bytes of entries accepted since full was last set
 	stalled  atomic.Int64                  // duration of the current stall in nanoseconds, or 0
 	ticks    atomic.Int64                  // loop.ticks, for other goroutines
+	opened   atomic.Uint64                 // number of groups that were assigned to a shard
 
 	ending  atomic.Bool   // shutdown has begun
 	stop    chan struct{} // closed to stop the loop
@@ -52,7 +54,7 @@ func Open(cfg Config) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{
-		cfg: cfg, mailbox: newMailbox(),
+		cfg: cfg, mailbox: newMailbox(cfg.Loops),
 		loopDone: make(chan struct{}), stop: make(chan struct{}), ended: make(chan struct{}),
 	}
 	h.mu.groups = map[ReplicaID]*Group{}
@@ -117,7 +119,10 @@ func (h *Host) HandleFrame(from NodeID, frame []byte) {
 	}
 	h.stats.messagesReceived.Add(uint64(len(messages)))
 	h.mailbox.post(func(in *inbox) {
-		in.messages = append(in.messages, messages...)
+		for _, m := range messages {
+			part := in.of(m.group)
+			part.messages = append(part.messages, m)
+		}
 		in.notices = append(in.notices, strays...)
 	})
 }

@@ -102,16 +102,19 @@ func (h *Host) end(flush bool) {
 func (l *loop) exit() {
 	defer close(l.h.loopDone)
 	l.ticker.Stop()
-	l.commits.timer.Stop()
+	l.commitTimer.Stop()
 	l.links.beat.Stop()
+	l.shards.stop()
 	close(l.journal.rounds)
 	l.rest = l.h.mailbox.close()
-	for _, d := range append(l.due, l.rest.due...) {
-		l.callOne(d) // accepted callbacks must run, although their proposals will fail
-	}
-	l.rest.refuse()
-	if l.taken != nil {
-		l.taken.refuse()
+	for i, s := range l.shards.all {
+		for _, d := range append(s.due, l.rest.shards[i].due...) {
+			l.callOne(d) // accepted callbacks must run, although their proposals will fail
+		}
+		l.rest.shards[i].refuse()
+		if l.taken != nil {
+			l.taken.shards[i].refuse()
+		}
 	}
 	for _, g := range l.groups {
 		g.applier.halt(ErrClosed)
@@ -121,7 +124,7 @@ func (l *loop) exit() {
 }
 
 // refuse fails the proposals and reads that the loop has not processed.
-func (b *inbox) refuse() {
+func (b *shardInput) refuse() {
 	for _, p := range b.proposals {
 		if p == nil {
 			continue
@@ -142,10 +145,17 @@ func (b *inbox) refuse() {
 // finalCheckpoint rotates the journal and writes a checkpoint. All goroutines have exited.
 func (l *loop) finalCheckpoint() error {
 	if r := l.rest.round; r != nil && !r.rotate {
+		if l.roundWritten(r) {
+			for _, s := range l.shards.all {
+				l.acknowledge(r, s)
+			}
+		}
 		l.roundDone(r)
 	}
-	for _, a := range l.rest.applied {
-		l.applied(a)
+	for _, in := range l.rest.shards {
+		for _, a := range in.applied {
+			l.applied(a)
+		}
 	}
 	if l.h.Failed() != nil || l.journal.writing || l.journal.checkpointing || len(l.groups) > flushGroups {
 		return l.h.Failed()

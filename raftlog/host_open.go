@@ -250,7 +250,8 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		return nil, fmt.Errorf("raftlog: log of %v: %w", o.Replica, err)
 	}
 	g := &Group{
-		host: h, id: o.Group, replica: o.Replica, machine: o.Machine, onStatus: o.OnStatus, onBehind: o.OnBehind, essential: o.Essential, log: log,
+		host: h, shard: h.nextShard(), id: o.Group, replica: o.Replica,
+		machine: o.Machine, onStatus: o.OnStatus, onBehind: o.OnBehind, essential: o.Essential, log: log,
 		loop: groupLoop{proposals: map[ProposalID]*proposal{}, reads: map[ReadID]*read{}, changes: map[ProposalID]*changeCall{}},
 	}
 	g.readers.reported = o.LazyCommits

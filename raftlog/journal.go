@@ -40,6 +40,7 @@ const markAfterTicks = 4
 type round struct {
 	frames  []storage.Frame
 	acks    []ack
+	shards  uint64        // bit i is set if shard i has acks
 	waiters []func(error) // called on the loop when the round is durable or has failed
 	bytes   int64         // of entries
 	urgent  bool          // a message or a caller waits for it
@@ -78,6 +79,7 @@ func (q *journalQueue) add(g *Group, a *Append) {
 	g.holdUnwritten(size)
 	if at.round != q.number {
 		at.round, at.frame, at.ack = q.number, len(r.frames), len(r.acks)
+		r.shards |= 1 << g.shard.index
 		r.frames = append(r.frames, a.Frame)
 		r.acks = append(r.acks, ack{group: g, seq: a.Seq, bytes: size})
 		return
@@ -236,26 +238,40 @@ func (h *Host) write(rounds <-chan *round) {
 // syncEndEvery is how often a busy journal syncs the record of its end.
 const syncEndEvery = time.Second
 
-// roundDone processes a finished journal write and notifies its waiters.
-func (l *loop) roundDone(r *round) {
-	q := &l.journal
-	q.writing = false
+// roundWritten begins to process a finished journal write, and reports whether its frames may be
+// acknowledged. acknowledge and roundDone follow.
+func (l *loop) roundWritten(r *round) bool {
+	l.journal.writing = false
 	l.noteRoundDone()
-	for _, a := range r.acks {
+	for i := range r.acks {
+		a := &r.acks[i]
 		a.group.holdUnwritten(-a.bytes)
+		a.bytes = 0
 	}
 	if r.err != nil {
 		l.failHost(r.err)
 	}
+	return l.h.Failed() == nil
+}
+
+// acknowledge reports a durable round to the groups of a shard.
+func (l *loop) acknowledge(r *round, s *shard) {
+	for _, a := range r.acks {
+		if a.group.shard == s {
+			l.durable(a, r.frames)
+		}
+	}
+}
+
+// roundDone notifies the waiters of a finished journal write.
+func (l *loop) roundDone(r *round) {
+	q := &l.journal
 	if err := l.h.Failed(); err != nil {
 		// After any host failure, even a successful round is not acknowledged.
 		r.end(err)
 		return
 	}
 	l.countRound(r)
-	for _, a := range r.acks {
-		l.durable(a, r.frames)
-	}
 	r.end(nil)
 	q.full = r.full
 	q.grown += r.size()

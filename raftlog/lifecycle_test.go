@@ -451,6 +451,7 @@ func TestConfig(t *testing.T) {
 		"Node":                       func(c *raftlog.Config) { c.Node = 0 },
 		"Store":                      func(c *raftlog.Config) { c.Store = nil },
 		"Sender":                     func(c *raftlog.Config) { c.Sender = nil },
+		"Loops":                      func(c *raftlog.Config) { c.Loops = 65 },
 		"Tick":                       func(c *raftlog.Config) { c.Tick = time.Microsecond },
 		"HeartbeatTicks":             func(c *raftlog.Config) { c.HeartbeatTicks = -1 },
 		"ElectionTicks":              func(c *raftlog.Config) { c.ElectionTicks = 2 },

@@ -14,26 +14,27 @@ import (
 // effects of each dirty group, and sends the batched frames to each peer. If the journal is
 // idle, the turn also starts a write and sync, so work that arrives during a sync shares the
 // next one without any timer. A turn never waits for the disk, except to replay the log for a
-// newly opened state machine that is behind it.
+// newly opened state machine that is behind it. The work for single groups is divided among
+// shards, which run in parallel.
 type loop struct {
 	h       *Host
 	ticker  clock.Ticker
-	taken   *inbox    // being dispatched
-	spare   *inbox    // nil while taken is set
-	due     []dueCall // OnTurn callbacks to run before the next inbox is taken
-	out     *outbox
-	commits commitDelay
-	effects Effects
+	taken   *inbox // being dispatched
+	spare   *inbox // nil while taken is set
+	written *round // taken.round, if its frames are to be acknowledged
+	shards  shards
+	out     *frameSender
 	journal journalQueue
 	catchUp catchUp
 	disk    DiskState // as last passed to the cores
 	rewinds rewinds
 
+	commitTimer     clock.Timer // for commitDelay
+	commitTimerRuns bool
+
 	shortageTicks int // for which the store has lacked descriptors or space
 
 	groups        []*Group // open
-	dirty         []*Group // may have effects
-	clean         []*Group // reused for dirty
 	ticks         int
 	removalChecks map[ReplicaID]int // tick of the last call to Config.Removed for each unknown sender
 	dormant       map[ReplicaID]storage.ReplicaState
@@ -91,15 +92,15 @@ type groupLoop struct {
 
 func newLoop(h *Host) *loop {
 	l := &loop{
-		h: h, ticker: h.cfg.Clock.NewTicker(h.cfg.Tick), spare: new(inbox),
-		out:     newOutbox(h.cfg.Sender, h.cfg.MaxFrameBytes, &h.stats),
+		h: h, ticker: h.cfg.Clock.NewTicker(h.cfg.Tick), spare: newInbox(h.cfg.Loops),
+		out:     newFrameSender(h.cfg.Sender, &h.stats),
 		journal: newJournalQueue(), removalChecks: map[ReplicaID]int{},
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
 		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{},
-		effects: Effects{scratch: new(effectsScratch)},
 	}
-	l.commits = commitDelay{clock: h.cfg.Clock, out: l.out, timer: h.cfg.Clock.NewTimer(commitDelayTick)}
-	l.commits.timer.Stop()
+	l.shards.all = newShards(&h.cfg, l.out)
+	l.commitTimer = h.cfg.Clock.NewTimer(commitDelayTick)
+	l.commitTimer.Stop()
 	l.links.beat = h.cfg.Clock.NewTimer(h.cfg.Tick)
 	l.links.beat.Stop()
 	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
@@ -117,8 +118,8 @@ func (l *loop) run() {
 			return
 		case <-l.ticker.C():
 			l.safely(l.tick)
-		case <-l.commits.timer.C():
-			l.safely(l.commits.expire)
+		case <-l.commitTimer.C():
+			l.safely(l.expireCommits)
 		case <-l.links.beat.C():
 			l.safely(l.beat)
 		case <-l.h.mailbox.signal:
@@ -139,7 +140,9 @@ func (l *loop) safely(f func()) {
 	if err == nil {
 		return
 	}
-	l.dirty, l.clean = nil, nil
+	for _, s := range l.shards.all {
+		s.dirty, s.clean = nil, nil
+	}
 	for _, g := range l.groups {
 		g.loop.dirty = false
 	}
@@ -161,7 +164,9 @@ func (l *loop) tick() {
 	l.watchJournal()
 	expire := l.ticks%(keepElections*l.h.cfg.ElectionTicks) == 0
 	if expire {
-		l.out.prune()
+		for _, s := range l.shards.all {
+			s.out.prune()
+		}
 	}
 	l.checkLinks()
 	l.awake = slices.DeleteFunc(l.awake, func(g *Group) bool {
@@ -211,12 +216,13 @@ func (l *loop) touch(g *Group) {
 func (l *loop) mark(g *Group) {
 	if !g.loop.dirty {
 		g.loop.dirty = true
-		l.dirty = append(l.dirty, g)
+		g.shard.dirty = append(g.shard.dirty, g)
 	}
 }
 
 func (l *loop) turn() {
-	l.callDue()
+	l.h.mailbox.takeDue(l.shards.all)
+	l.runPhase((*loop).hasDue, (*loop).callDue)
 	if l.taken == nil {
 		l.taken, l.spare = l.h.mailbox.take(l.spare), nil
 	}
@@ -224,9 +230,12 @@ func (l *loop) turn() {
 	l.dispatch(in)
 	in.reset()
 	l.taken, l.spare = nil, in
-	l.processDirty()
+	l.runPhase((*loop).hasOutput, (*loop).processDirty)
+	if slices.ContainsFunc(l.shards.all, func(s *shard) bool { return len(s.dirty) > 0 }) {
+		l.h.mailbox.wake()
+	}
+	l.armCommitTimer()
 	if l.h.failed.Load() == nil {
-		l.out.flush()
 		l.catchUp.schedule()
 	}
 	l.startRound()
@@ -235,10 +244,41 @@ func (l *loop) turn() {
 // dispatch dispatches the contents of an inbox. It clears each item first, so that it can resume
 // after a panic. Only a failed journal write may be completed twice.
 func (l *loop) dispatch(in *inbox) {
+	l.written = nil
+	if in.round != nil && l.roundWritten(in.round) {
+		l.written = in.round
+	}
+	l.runPhase((*loop).hasInput, (*loop).dispatchShard)
 	if in.round != nil {
 		l.roundDone(in.round)
 		in.round = nil
 	}
+	for i, n := range in.notices {
+		in.notices[i] = inboundNotice{}
+		if n.kind != 0 {
+			l.notice(n)
+		}
+	}
+	for i, f := range in.calls {
+		in.calls[i] = nil
+		if f != nil {
+			f()
+		}
+	}
+}
+
+func (l *loop) hasInput(s *shard) bool {
+	in := &l.taken.shards[s.index]
+	return len(in.applied)+len(in.messages)+len(in.proposals)+len(in.reads) > 0 ||
+		l.written != nil && l.written.shards&(1<<s.index) != 0
+}
+
+// dispatchShard passes the input for a shard to its groups.
+func (l *loop) dispatchShard(s *shard) {
+	if l.written != nil {
+		l.acknowledge(l.written, s)
+	}
+	in := &l.taken.shards[s.index]
 	for i, a := range in.applied {
 		in.applied[i] = applyDone{}
 		if a.group != nil {
@@ -249,12 +289,6 @@ func (l *loop) dispatch(in *inbox) {
 		in.messages[i] = inboundMessage{}
 		if m.group != nil {
 			l.message(m)
-		}
-	}
-	for i, n := range in.notices {
-		in.notices[i] = inboundNotice{}
-		if n.kind != 0 {
-			l.notice(n)
 		}
 	}
 	for i, p := range in.proposals {
@@ -269,12 +303,6 @@ func (l *loop) dispatch(in *inbox) {
 			l.read(r)
 		}
 	}
-	for i, f := range in.calls {
-		in.calls[i] = nil
-		if f != nil {
-			f()
-		}
-	}
 }
 
 func (l *loop) message(m inboundMessage) {
@@ -287,7 +315,8 @@ func (l *loop) message(m inboundMessage) {
 			l.catchUp.observe(m.group, m.m)
 		}
 		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {
-			l.checkRemoved(m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from})
+			node, n := m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from}
+			l.exclusively(m.group, func() { l.checkRemoved(node, n) })
 		}
 	}
 }
@@ -297,11 +326,13 @@ func (g *groupLoop) open(l *loop) bool {
 	return g.position < len(l.groups) && &l.groups[g.position].loop == g
 }
 
-// processDirty processes the effects of all dirty groups. A group with further effects stays dirty for
-// the next turn.
-func (l *loop) processDirty() {
-	work := l.dirty
-	l.dirty = l.clean[:0]
+func (l *loop) hasOutput(s *shard) bool { return len(s.dirty) > 0 || len(s.out.dirty) > 0 }
+
+// processDirty processes the effects of the dirty groups of a shard, and sends their messages. A
+// group with further effects stays dirty for the next turn.
+func (l *loop) processDirty(s *shard) {
+	work := s.dirty
+	s.dirty = s.clean[:0]
 	for i, g := range work {
 		work[i] = nil
 		g.loop.dirty = false
@@ -309,14 +340,14 @@ func (l *loop) processDirty() {
 			l.processEffects(g)
 		}
 	}
-	l.clean = work
-	if len(l.dirty) > 0 {
-		l.h.mailbox.wake()
+	s.clean = work
+	if l.h.failed.Load() == nil {
+		s.out.flush()
 	}
 }
 
 func (l *loop) processEffects(g *Group) {
-	e, core := &l.effects, g.loop.core
+	e, core := &g.shard.effects, g.loop.core
 	core.Effects(e)
 	if hook := l.h.cfg.StepHook; hook != nil && l.h.failed.Load() == nil {
 		hook(core, e)
@@ -326,8 +357,7 @@ func (l *loop) processEffects(g *Group) {
 		l.releaseAll(g)
 	}
 	if e.Append != nil {
-		l.journal.add(g, e.Append)
-		l.catchUp.noteWrite(g, e.Append)
+		l.write(g, e.Append)
 	}
 	for _, m := range e.Send {
 		if node := g.node(ReplicaID(m.GetTo())); node == 0 {
@@ -355,7 +385,7 @@ func (l *loop) processEffects(g *Group) {
 	for _, r := range e.Behind {
 		l.behind(g, r)
 	}
-	l.catchUp.update(g)
+	l.catchUp.afterEffects(g)
 	if e.OlderErr != nil {
 		g.logger().Warn("cannot read entries for a lagging follower", zap.Error(e.OlderErr))
 	}
@@ -416,7 +446,7 @@ func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 		l.h.stats.proposals.Add(1)
 		// A core that just failed has not passed the entry to the journal.
 		if p := g.loop.proposals[e.ID]; p != nil && p.synced != nil && g.loop.core.Failed() == nil {
-			l.afterAll(p.roundDone)
+			l.exclusively(g, func() { l.afterAll(p.roundDone) })
 		}
 		return
 	}

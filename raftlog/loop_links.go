@@ -68,8 +68,10 @@ func (l *loop) checkLinks() {
 	if !l.enableLinks() {
 		return
 	}
-	for node := range l.out.peers {
-		l.link(node)
+	for _, s := range l.shards.all {
+		for node := range s.out.peers {
+			l.link(node)
+		}
 	}
 	ks.anyBusy, ks.anyFull = false, false
 	for _, k := range ks.all {
@@ -81,7 +83,7 @@ func (l *loop) checkLinks() {
 		ks.anyFull = ks.anyFull || k.up() && k.full
 	}
 	ks.all = slices.DeleteFunc(ks.all, func(k *link) bool {
-		return k.remote == 0 && k.sleepers == 0 && l.out.peers[k.node] == nil
+		return k.remote == 0 && k.sleepers == 0 && !slices.ContainsFunc(l.shards.all, func(s *shard) bool { return s.out.peers[k.node] != nil })
 	})
 	l.adaptBeat()
 }

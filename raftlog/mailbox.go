@@ -10,15 +10,25 @@ import (
 // inbox holds the input for one turn of the loop. Each list is in arrival order, and there is
 // no order between lists.
 type inbox struct {
+	shards  []shardInput // by shard.index
+	notices []inboundNotice
+	round   *round   // finished by the writer; at most one is outstanding
+	calls   []func() // rare requests, run by the loop while the shards are idle
+}
+
+// shardInput is the part of an inbox that concerns the groups of one shard.
+type shardInput struct {
 	messages  []inboundMessage
-	notices   []inboundNotice
 	proposals []*proposal
 	reads     []*read
 	applied   []applyDone
-	round     *round   // finished by the writer; at most one is outstanding
-	calls     []func() // rare requests, run by the loop
 	due       []dueCall
 }
+
+func newInbox(shards int) *inbox { return &inbox{shards: make([]shardInput, shards)} }
+
+// of returns the input of the shard of g.
+func (b *inbox) of(g *Group) *shardInput { return &b.shards[g.shard.index] }
 
 // dueCall is a callback passed to Group.OnTurn.
 type dueCall struct {
@@ -42,22 +52,13 @@ type inboundNotice struct {
 	node NodeID
 }
 
-func (b *inbox) empty() bool {
-	return len(b.messages) == 0 && len(b.notices) == 0 && len(b.proposals) == 0 && len(b.reads) == 0 &&
-		len(b.applied) == 0 && b.round == nil && len(b.calls) == 0 && len(b.due) == 0
-}
-
-// reset empties the inbox and keeps its capacity.
+// reset empties the inbox and keeps its capacity. Dispatching it has cleared the items.
 func (b *inbox) reset() {
-	clear(b.messages)
-	clear(b.notices)
-	clear(b.proposals)
-	clear(b.reads)
-	clear(b.applied)
-	clear(b.calls)
-	b.messages, b.notices = b.messages[:0], b.notices[:0]
-	b.proposals, b.reads = b.proposals[:0], b.reads[:0]
-	b.applied, b.round, b.calls = b.applied[:0], nil, b.calls[:0]
+	for i := range b.shards {
+		s := &b.shards[i]
+		s.messages, s.proposals, s.reads, s.applied = s.messages[:0], s.proposals[:0], s.reads[:0], s.applied[:0]
+	}
+	b.notices, b.round, b.calls = b.notices[:0], nil, b.calls[:0]
 }
 
 // mailbox passes inboxes to the loop. Other goroutines fill one inbox while the loop processes
@@ -67,13 +68,14 @@ type mailbox struct {
 	mu     struct {
 		sync.Mutex
 		closed bool
+		posted bool // since the last take
 		filled *inbox
 	}
 }
 
-func newMailbox() *mailbox {
+func newMailbox(shards int) *mailbox {
 	m := &mailbox{signal: make(chan struct{}, 1)}
-	m.mu.filled = new(inbox)
+	m.mu.filled = newInbox(shards)
 	return m
 }
 
@@ -85,7 +87,8 @@ func (m *mailbox) post(add func(*inbox)) bool {
 		m.mu.Unlock()
 		return false
 	}
-	first := m.mu.filled.empty()
+	first := !m.mu.posted
+	m.mu.posted = true
 	add(m.mu.filled)
 	m.mu.Unlock()
 	if first {
@@ -108,21 +111,25 @@ func (m *mailbox) take(spare *inbox) *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	full := m.mu.filled
-	spare.due, full.due = full.due, nil
-	m.mu.filled = spare
-	if len(spare.due) > 0 { // the inbox is not empty, so the next post will not signal
-		m.wake()
+	m.mu.filled, m.mu.posted = spare, false
+	for i := range full.shards {
+		spare.shards[i].due, full.shards[i].due = full.shards[i].due, nil
+		if len(spare.shards[i].due) > 0 {
+			m.wake()
+		}
 	}
 	return full
 }
 
-// takeDue swaps the queued OnTurn callbacks with spare, which must be empty.
-func (m *mailbox) takeDue(spare []dueCall) []dueCall {
+// takeDue hands the queued OnTurn callbacks to the shards that have run all earlier ones.
+func (m *mailbox) takeDue(shards []*shard) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	due := m.mu.filled.due
-	m.mu.filled.due = spare
-	return due
+	for i, s := range shards {
+		if in := &m.mu.filled.shards[i]; len(s.due) == 0 {
+			s.due, in.due = in.due, s.due
+		}
+	}
 }
 
 // close rejects later posts and returns the unprocessed inbox.
@@ -130,9 +137,7 @@ func (m *mailbox) close() *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.closed = true
-	rest := m.mu.filled
-	m.mu.filled = new(inbox)
-	return rest
+	return m.mu.filled
 }
 
 // OnTurn makes the host's loop call f once, just before it next collects proposals. Whatever f
@@ -145,35 +150,31 @@ func (m *mailbox) close() *inbox {
 // if the host or the group later closes or fails. All groups wait for f, so it must not block
 // and should take only microseconds. A panic in f fails the group.
 func (g *Group) OnTurn(f func()) bool {
-	return g.host.mailbox.post(func(in *inbox) { in.due = append(in.due, dueCall{g, f}) })
+	return g.host.mailbox.post(func(in *inbox) { in.of(g).due = append(in.of(g).due, dueCall{g, f}) })
 }
 
 // maxDue limits the time that one turn spends in OnTurn callbacks, which delay ticks and
 // heartbeats. The remaining callbacks run in the next turn.
 const maxDue = 2 * time.Millisecond
 
-// callDue runs the queued OnTurn callbacks.
-func (l *loop) callDue() {
-	if len(l.due) == 0 {
-		l.due = l.h.mailbox.takeDue(l.due)
-		if len(l.due) == 0 {
-			return
-		}
-	}
+func (l *loop) hasDue(s *shard) bool { return len(s.due) > 0 }
+
+// callDue runs the queued OnTurn callbacks of a shard.
+func (l *loop) callDue(s *shard) {
 	began := l.h.cfg.Clock.Now()
-	for i := range l.due {
-		d := l.due[i]
-		l.due[i] = dueCall{}
+	for i := range s.due {
+		d := s.due[i]
+		s.due[i] = dueCall{}
 		l.callOne(d)
-		if i+1 < len(l.due) && l.h.cfg.Clock.Now().Sub(began) > maxDue {
-			n := copy(l.due, l.due[i+1:])
-			clear(l.due[n:])
-			l.due = l.due[:n]
+		if i+1 < len(s.due) && l.h.cfg.Clock.Now().Sub(began) > maxDue {
+			n := copy(s.due, s.due[i+1:])
+			clear(s.due[n:])
+			s.due = s.due[:n]
 			l.h.mailbox.wake()
 			return
 		}
 	}
-	l.due = l.due[:0]
+	s.due = s.due[:0]
 }
 
 func (l *loop) callOne(d dueCall) {

@@ -8,13 +8,18 @@ import (
 	"github.com/stelelog/stele/internal/bufpool"
 )
 
-// outbox collects the messages of one turn of the loop, of all groups, into
-// one frame for each peer and class. Only the loop touches it, except for send.
+// frameSender passes frames to the Sender. It is safe for concurrent use.
+type frameSender struct {
+	sending chan struct{} // serializes calls of sender; unlike a mutex, it lets virtual time pass
+	sender  Sender
+	stats   *counters
+}
+
+// outbox collects the messages of one turn of the loop, of all groups of a shard, into
+// one frame for each peer and class.
 type outbox struct {
-	sending  chan struct{} // serializes calls of sender; unlike a mutex, it lets virtual time pass
-	sender   Sender
+	*frameSender
 	maxFrame int
-	stats    *counters
 	peers    map[NodeID]*peerFrames
 	dirty    []*peerFrames // with something to send
 }
@@ -36,8 +41,12 @@ const largeMessage = 16 << 10
 // keepFrame is the largest buffer that is kept for the next turn.
 const keepFrame = 4 << 20
 
-func newOutbox(sender Sender, maxFrame int, stats *counters) *outbox {
-	return &outbox{sending: make(chan struct{}, 1), sender: sender, maxFrame: maxFrame, stats: stats, peers: map[NodeID]*peerFrames{}}
+func newFrameSender(sender Sender, stats *counters) *frameSender {
+	return &frameSender{sending: make(chan struct{}, 1), sender: sender, stats: stats}
+}
+
+func newOutbox(sender *frameSender, maxFrame int) *outbox {
+	return &outbox{frameSender: sender, maxFrame: maxFrame, peers: map[NodeID]*peerFrames{}}
 }
 
 // add queues a message for a node, and sends the current frame if it is full. Messages that
@@ -112,7 +121,7 @@ func (o *outbox) sendLarge(p *peerFrames) {
 }
 
 // notify sends a notice, in a frame of its own.
-func (o *outbox) notify(to NodeID, n notice) {
+func (o *frameSender) notify(to NodeID, n notice) {
 	var buf [64]byte
 	o.send(to, ClassControl, appendNotice(append(buf[:0], noticeVersion), n))
 }
@@ -149,7 +158,7 @@ func (o *outbox) prune() {
 
 // send sends a copy of frame. The node's own transport returns it to the pool. Catch-up frames
 // get no spare capacity, because they fill the send queue, whose limit counts their length.
-func (o *outbox) send(to NodeID, class uint8, frame []byte) {
+func (o *frameSender) send(to NodeID, class uint8, frame []byte) {
 	if class == ClassBulk {
 		o.give(to, class, bytes.Clone(frame))
 		return
@@ -158,7 +167,7 @@ func (o *outbox) send(to NodeID, class uint8, frame []byte) {
 }
 
 // give passes ownership of frame to the sender.
-func (o *outbox) give(to NodeID, class uint8, frame []byte) {
+func (o *frameSender) give(to NodeID, class uint8, frame []byte) {
 	o.stats.framesSent.Add(1)
 	o.stats.bytesSent.Add(uint64(len(frame)))
 	o.sending <- struct{}{}

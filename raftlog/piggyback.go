@@ -97,7 +97,7 @@ func (l *loop) send(g *Group, node NodeID, m *pb.Message) {
 		}
 	}
 	if !withhold {
-		l.commits.send(g, node, m)
+		g.shard.commits.send(g, node, m)
 	}
 }
 
@@ -226,7 +226,7 @@ func (l *loop) releaseAll(g *Group) {
 // release sends and clears *m, if there is one. A replica that has stopped leading drops it.
 func (l *loop) release(g *Group, w *withheld, m **pb.Message) {
 	if core := g.loop.core; *m != nil && core.isLeader() && core.failed == nil && !core.resignation.muted {
-		l.out.add(w.node, g.id, *m)
+		g.shard.out.add(w.node, g.id, *m)
 	}
 	*m = nil
 }
@@ -265,7 +265,7 @@ func (l *loop) requestCommit(g *Group) {
 	ack, core := g.loop.piggyback.acked, g.loop.core
 	if node := g.node(ack.to); node != 0 && g.loop.open(l) && core.failed == nil && !core.retired &&
 		ack.term == core.hard.Term && g.loop.sleep.period == nil {
-		l.out.add(node, g.id, &pb.Message{
+		g.shard.out.add(node, g.id, &pb.Message{
 			Type: pb.MsgAppResp.Enum(), From: new(uint64(g.replica)), To: new(uint64(ack.to)),
 			Term: new(uint64(ack.term)), Index: new(uint64(ack.index)),
 		})

@@ -98,13 +98,17 @@ func (l *loop) wake(g *Group) {
 	s.period, s.quiet = nil, 0
 	core.ticks += l.ticks - n.began
 	for _, p := range n.partners {
-		p.link.sleepers--
-		p.send(sleepRecord{kind: recordWake, group: g.id, from: g.replica, periodID: n.id})
 		if p.session != nil {
 			core.heardWhileAsleep(p.replica, l.ticks-int(p.session.heard.Load()))
 		}
 	}
-	l.listAwake(g)
+	l.exclusively(g, func() {
+		for _, p := range n.partners {
+			p.link.sleepers--
+			p.send(sleepRecord{kind: recordWake, group: g.id, from: g.replica, periodID: n.id})
+		}
+		l.listAwake(g)
+	})
 	l.publishStatus(g)
 	l.h.stats.groupsAsleep.Add(-1)
 }

@@ -23,6 +23,8 @@ type Watch struct {
 	// FastMembership shortens the delays before a node is admitted, replaced or
 	// promoted, for tests that run in real time.
 	FastMembership bool
+	// Loops, if not 0, replaces the number of raft loops that GOMAXPROCS would give.
+	Loops int
 	// Step is the node's raftlog.Config.StepHook. It receives the effects of a raft group
 	// before they are carried out.
 	Step func(*raftlog.Core, *raftlog.Effects)

@@ -146,7 +146,7 @@ func runOutage(t *testing.T, seed uint64) {
 		outagePlan: drawOutage(seed, rng), seed: seed, rng: rng,
 		ids: map[stele.NodeID]int{}, failures: map[string]int{}, promised: map[string]int{},
 	}
-	opts := testcluster.Options{Nodes: o.founders, Seed: seed, Config: o.configure, NoMetadataHashes: true}
+	opts := testcluster.Options{Nodes: o.founders, Seed: seed, Config: o.configure, DrawLoops: true, NoMetadataHashes: true}
 	if *programsLog {
 		opts.Logger = zaptest.NewLogger(t, zaptest.Level(zap.DebugLevel))
 	}

@@ -114,7 +114,7 @@ const (
 
 func runProgram(t *testing.T, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 0))
-	opts := testcluster.Options{Seed: seed, Faults: transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 3 * time.Millisecond}}
+	opts := testcluster.Options{Seed: seed, DrawLoops: true, Faults: transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 3 * time.Millisecond}}
 	if *programsLog {
 		opts.Logger = zaptest.NewLogger(t, zaptest.Level(zap.DebugLevel))
 	}

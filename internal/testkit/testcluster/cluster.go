@@ -47,6 +47,8 @@ type Options struct {
 	Config func(*stele.Config)
 	// Applied, if not nil, is called on a member's goroutines before it applies each entry.
 	Applied func(i int, group raftlog.GroupID, e *raftlog.Entry)
+	// DrawLoops gives each member 1 to 4 raft loops, depending on Seed.
+	DrawLoops bool
 	// NoMetadataHashes turns off the costly comparison of the members' metadata after
 	// every change.
 	NoMetadataHashes bool

@@ -3,6 +3,7 @@ package testcluster
 import (
 	"fmt"
 	"hash/fnv"
+	"math/rand/v2"
 	"slices"
 	"sync"
 
@@ -151,6 +152,9 @@ func (c *Cluster) watch(i int) *invariant.Watch {
 				h.state(l, at, hash, err)
 			})
 		},
+	}
+	if c.opts.DrawLoops {
+		w.Loops = 1 + rand.New(rand.NewPCG(c.opts.Seed, uint64(i))).IntN(4)
 	}
 	if c.opts.NoMetadataHashes {
 		w.State = nil
