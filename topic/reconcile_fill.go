@@ -3,7 +3,6 @@ package topic
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -129,15 +128,26 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 		rc.later(f.r.Address)
 		return false
 	}
-	if !installed && f.Given && slices.ContainsFunc(rc.m.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {
-		return st.Replica == f.r.ID && st.Log.Reset != f.Begin.Reset
-	}) { // ResetGroup timed out before it submitted the reset
-		f.Given = false
-		rc.later(f.r.Address)
-		return false
+	if !installed && f.Given {
+		if has, known := rc.hasCopy(f); known && !has { // ResetGroup timed out before it submitted the reset
+			f.Given = false
+			rc.later(f.r.Address)
+			return false
+		}
 	}
 	rc.forget(f.r)
 	return true
+}
+
+// hasCopy reports whether f has become the log of its closed replica. known is false if the host
+// has stopped or lacks the replica.
+func (rc *reconciler) hasCopy(f *fill) (has, known bool) {
+	for _, st := range rc.m.cfg.Host.Replicas() {
+		if st.Replica == f.r.ID {
+			return st.Log.Reset == f.Begin.Reset, true
+		}
+	}
+	return false, false
 }
 
 // later schedules a retry for a replica, with backoff.

@@ -3,7 +3,6 @@ package topic
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -258,13 +257,9 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 	}
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
-	has := func() bool {
-		return slices.ContainsFunc(rc.m.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {
-			return st.Replica == s.r.ID && st.Log.Reset == f.Begin.Reset
-		})
-	}
 	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)
-	if err == nil || f.Given && has() {
+	has, known := rc.hasCopy(f)
+	if err == nil || f.Given && has {
 		f.Log().Info("replaced lost log with a copy from another replica",
 			zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
 		rc.m.stats.fills.Add(1)
@@ -275,6 +270,7 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 	case raftlog.OutcomeUnknown:
 		f.Given = true
 	case raftlog.OutcomeRefused:
+		f.Given = f.Given && !known // an earlier attempt has ended too
 		s.end()
 	}
 	return false
