@@ -367,6 +367,24 @@ func TestAClockJumpDoesNotShortenTheWindow(t *testing.T) {
 	})
 }
 
+// The two nodes that are up disagree, so neither learns the majority's time.
+func TestAWrongClockAtStartDoesNotShortenTheWindow(t *testing.T) {
+	runOnce(t, testcluster.Options{}, stele.TopicConfig{DeduplicationWindow: time.Hour}, func(r onceRig) {
+		want, _ := r.write(0, 0, 10)
+		for i := range 3 {
+			r.Close(i)
+		}
+		r.Jump(0, 24*time.Hour)
+		r.Start(0)
+		r.Start(1)
+		r.WaitReady()
+		r.Eventually(func() bool {
+			return r.Node(0).TransferLeadership(r.T.Context(), stele.TopicPartition{Topic: r.topic}, r.Member(0).Name) == nil
+		}, "the node with the wrong clock leads")
+		r.requireKnown(0, want)
+	})
+}
+
 // The producer must not resend a batch once its first copy may have been forgotten.
 func TestProduceOnceStopsResendingWithinTheWindow(t *testing.T) {
 	runOnce(t, testcluster.Options{}, stele.TopicConfig{DeduplicationWindow: 4 * time.Second}, func(r onceRig) {

@@ -90,6 +90,9 @@ func (d *dedupWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
+	if d.p.clocks.farOff {
+		return d.inspect(func() error { return d.checkPositions(logs[0]) })
+	}
 	stored, err := logs[0].positions()
 	if err != nil {
 		return err
@@ -108,6 +111,18 @@ func (d *dedupWorkload) check(ctx context.Context, n *stele.Node) error {
 		}
 		return nil
 	})
+}
+
+// checkPositions checks only that each returned position holds its record.
+func (d *dedupWorkload) checkPositions(log topicLog) error {
+	for _, q := range d.requests {
+		for _, at := range q.positions {
+			if values := log[at.Partition]; int(at.Offset) >= len(values) || values[at.Offset] != q.id {
+				return fmt.Errorf("request %+v is not at %v", *q, at)
+			}
+		}
+	}
+	return nil
 }
 
 // probeDedup writes IDs through one node and repeats them through another.

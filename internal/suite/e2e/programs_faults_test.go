@@ -62,6 +62,30 @@ func (p *program) failOpens() {
 type clockFaults struct {
 	forward    []int     // members
 	unreliable time.Time // since when; zero if still reliable
+
+	offsets map[int]time.Duration // by member
+	// farOff is set once two clocks were at the same time off by programWindow or more, in the
+	// same direction. They may be a majority, whose jumps end a deduplication window.
+	farOff bool
+	// startedAhead is set once a node has started with a fast clock, which it uses for append
+	// times until a majority agrees.
+	startedAhead bool
+}
+
+// jump moves a member's clock.
+func (p *program) jump(member int, by time.Duration) {
+	f := &p.clocks
+	if f.offsets == nil {
+		f.offsets = map[int]time.Duration{}
+	}
+	f.offsets[member] += by
+	mine := f.offsets[member]
+	for other, off := range f.offsets {
+		if other != member && (min(mine, off) >= programWindow || max(mine, off) <= -programWindow) {
+			f.farOff = true
+		}
+	}
+	p.c.Jump(member, by)
 }
 
 func (f *clockFaults) note(member int, by time.Duration) {
@@ -79,11 +103,11 @@ func (p *program) jumpClock() {
 	by := drawFrom(p.rng, 2*time.Second, time.Hour, 365*24*time.Hour) * drawFrom[time.Duration](p.rng, 1, -1)
 	p.note("    the clock of %s jumps by %v", p.name(i), by)
 	p.clocks.note(i, by)
-	p.c.Jump(i, by)
+	p.jump(i, by)
 	if p.rng.IntN(2) == 0 {
 		p.c.Sleep(shortOrLong(p.rng))
 		p.note("    and back")
-		p.c.Jump(i, -by)
+		p.jump(i, -by)
 	}
 }
 

@@ -103,7 +103,7 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
-	var wrong string
+	var missing []string
 	err = w.inspect(func() error {
 		for _, e := range w.early {
 			if unreliable := w.p.clocks.unreliable; unreliable.IsZero() || e.at.Before(unreliable) {
@@ -113,9 +113,11 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 		for id, a := range w.alarms {
 			_, found := stored[id]
 			delete(stored, id)
-			if found && (a.added == excluded || a.canceled == happened) || !found && a.added == happened && a.canceled == excluded {
-				wrong = id
-				return fmt.Errorf("%s: due %v, added %v, canceled %v, but stored: %v", id, a.due, a.added, a.canceled, found)
+			if found && (a.added == excluded || a.canceled == happened) {
+				return fmt.Errorf("%s: due %v, added %v, canceled %v, but stored", id, a.due, a.added, a.canceled)
+			}
+			if !found && a.added == happened && a.canceled == excluded {
+				missing = append(missing, id)
 			}
 		}
 		for id, at := range stored {
@@ -123,21 +125,26 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 		}
 		return nil
 	})
-	if wrong != "" {
-		err = fmt.Errorf("%w; %s", err, describeAlarm(ctx, n, wrong))
+	if err != nil || len(missing) == 0 {
+		return err
 	}
-	return err
+	return w.checkMissing(ctx, n, missing)
 }
 
-// describeAlarm returns what the scheduler has for an ID.
-func describeAlarm(ctx context.Context, n *stele.Node, id string) string {
+// checkMissing accepts undelivered records only if a fast clock has postponed them.
+func (w *scheduleWorkload) checkMissing(ctx context.Context, n *stele.Node, ids []string) error {
 	s, err := openScheduler(ctx, n)
 	if err != nil {
-		return err.Error()
+		return err
 	}
-	item, waits, err := s.Get(ctx, id)
-	status, _ := s.Status(ctx)
-	return fmt.Sprintf("waiting: %v, until %v (%v); in all %+v", waits, item.At, err, status)
+	for _, id := range ids {
+		item, waits, err := s.Get(ctx, id)
+		if err != nil || !waits || !w.p.clocks.startedAhead || time.Until(item.At) < time.Minute {
+			status, _ := s.Status(ctx)
+			return fmt.Errorf("%s is not stored; waiting: %v, until %v (%v); in all %+v", id, waits, item.At, err, status)
+		}
+	}
+	return nil
 }
 
 const alarmDelay = 2 * time.Second

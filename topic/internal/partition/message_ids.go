@@ -83,12 +83,15 @@ func (p *Partition) publishMessageIDs() {
 	p.heldIDs.Store(int64(held))
 }
 
-// expiryTime returns the time by which message IDs expire, in Unix ms.
+// expiryTime returns the time by which message IDs expire, in Unix ms. None expires until the node
+// has compared its clock with the others.
 func (p *Partition) expiryTime() int64 {
 	if cluster, ok := p.cfg.Clock.(interface{ Reached() (time.Time, bool) }); ok {
-		if now, known := cluster.Reached(); known {
-			return max(now.UnixMilli(), 0)
+		now, known := cluster.Reached()
+		if !known {
+			return 0
 		}
+		return max(now.UnixMilli(), 0)
 	}
 	return max(p.cfg.Clock.Now().UnixMilli(), 0)
 }
