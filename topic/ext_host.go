@@ -45,7 +45,7 @@ type extHost struct{ m *Manager }
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
 	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout,
-		Sender: h.m.sender, Admit: h.m.admission(), MajorityTime: h.m.stampClock.Reached}
+		Sender: h.m.sender, Admit: h.m.admission(), MajorityTime: h.m.stampClock.Reached, LatestTime: h.m.stampClock.NotPassed}
 }
 
 func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {

@@ -102,6 +102,28 @@ func TestOneWrongClockEndsNoDelay(t *testing.T) {
 	})
 }
 
+// While a node is down, one slow clock holds the majority's time back. Its return is no downtime.
+func TestOneSlowClockEndsNoDelay(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{NoMetadataHashes: true}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		f := newFixture(c.T, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{})
+		f.produce(0, numbered(0, 1)...)
+		c.Close(2)
+		c.Jump(0, -55*time.Second)
+		c.Sleep(40 * time.Second) // the nodes compare their clocks
+		require.NoError(f, f.q.Nack(f.ctx, 50*time.Second, f.receive(1)...))
+		c.Start(2)
+		c.Sleep(5 * time.Second) // it counts as alive again
+		for i := range 3 {
+			c.Kill(i)
+		}
+		c.StartAll()
+		f.use(c.Node(0))
+		f.receivesNothing(10 * time.Second)
+		require.Len(f, f.receive(1), 1)
+	})
+}
+
 func TestLateAck(t *testing.T) {
 	withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeadLetter: "dead"}, func(f *fixture, _ *topictest.Cluster) {
 		f.produce(0, numbered(0, 2)...)

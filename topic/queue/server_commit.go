@@ -117,14 +117,15 @@ func (c *committer) wall() lease.Millis {
 	return 0
 }
 
-// stamp returns the time for a command to note. A node that has just started has not
-// compared its clock yet; it uses its own, and a later command corrects that.
+// stamp returns the time for a command to note, or 0. It errs on the late side, so that the next
+// leader never overestimates its downtime. A node that has just started has not compared its clock
+// yet; it uses its own, and a later command corrects that.
 func (c *committer) stamp() lease.Millis {
-	wall := c.wall()
-	if wall == 0 && c.now() < c.guessUntil {
-		return lease.Millis(max(c.env.Clock.Now().UnixMilli(), 0))
+	t, known := c.env.LatestTime()
+	if !known && c.now() < c.guessUntil {
+		t = c.env.Clock.Now()
 	}
-	return wall
+	return lease.Millis(max(t.UnixMilli(), 0))
 }
 
 // startClock continues the state's clock, adding the time since the last command.

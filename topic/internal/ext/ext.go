@@ -192,6 +192,9 @@ type Env struct {
 	// MajorityTime returns a time that the local clock and those of a majority of the nodes have
 	// reached, or false if the clocks have not been compared yet.
 	MajorityTime func() (time.Time, bool)
+	// LatestTime is like MajorityTime, but returns a time that a majority has not passed. An
+	// interval from LatestTime to a later MajorityTime has certainly elapsed.
+	LatestTime func() (time.Time, bool)
 }
 
 // A Host connects features to a node's partitions. It is safe for concurrent use.

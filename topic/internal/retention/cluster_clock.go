@@ -135,6 +135,16 @@ func (c *ClusterClock) Reached() (time.Time, bool) {
 	return time.UnixMilli(min(c.Now().UnixMilli(), r.TimeAt(monotonicNow()).Earliest)), true
 }
 
+// NotPassed returns a time that a majority of the clocks has not passed. It reports false before the
+// first reading.
+func (c *ClusterClock) NotPassed() (time.Time, bool) {
+	r := c.reading.Load()
+	if r == nil {
+		return time.Time{}, false
+	}
+	return time.UnixMilli(r.TimeAt(monotonicNow()).Latest), true
+}
+
 // Steady returns a clock that follows a forward jump of the local clock only once a majority has
 // confirmed it, which takes a few seconds. State machines need it, because they count delays from
 // append times and never see a correction.
