@@ -70,8 +70,9 @@ type application struct {
 	mu        sync.Mutex
 	producers map[int]*stele.Producer
 	values    int
-	acked     map[string][]string // by topic
-	attempts  map[string]int      // calls of handlers, by value
+	acked     map[string][]string     // by topic
+	offsets   map[string]stele.Offset // of the values that produce has written
+	attempts  map[string]int          // calls of handlers, by value
 	handled   map[string]chan struct{}
 	hung      *stele.Consumer
 }
@@ -79,7 +80,7 @@ type application struct {
 func newApplication() *application {
 	a := &application{
 		released: make(chan struct{}), producers: map[int]*stele.Producer{}, acked: map[string][]string{},
-		attempts: map[string]int{}, handled: map[string]chan struct{}{},
+		attempts: map[string]int{}, handled: map[string]chan struct{}{}, offsets: map[string]stele.Offset{},
 	}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	a.release = sync.OnceFunc(func() { close(a.released) })
@@ -254,9 +255,12 @@ func (a *application) produce(ctx context.Context, i int, tp stele.TopicPartitio
 	producer := a.producers[i]
 	a.mu.Unlock()
 	value = a.newValue(kind)
-	_, err := producer.ProduceTo(ctx, tp.Topic, tp.Partition, stele.Record{Key: []byte("key"), Value: []byte(value)})
+	at, err := producer.ProduceTo(ctx, tp.Topic, tp.Partition, stele.Record{Key: []byte("key"), Value: []byte(value)})
 	if err == nil {
 		a.acknowledge(tp.Topic, value)
+		a.mu.Lock()
+		a.offsets[value] = at[0].Offset
+		a.mu.Unlock()
 	}
 	return value, err
 }

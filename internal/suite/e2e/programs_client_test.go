@@ -53,7 +53,7 @@ func (r *round) probeClient() {
 			}
 			defer n.Abort()
 			r.expect(p, 0, fmt.Sprintf("a new client reads %s from %s", value, r.describe(tp)), func(ctx context.Context) error {
-				return errOf(readUntil(ctx, n, tp, value))
+				return readUntil(ctx, n, tp, value)
 			})
 		})
 	}

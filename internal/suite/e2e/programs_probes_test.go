@@ -122,26 +122,25 @@ func (r *round) write(tp stele.TopicPartition, kind string, then func(value stri
 // arrives expects a node to read value from a partition.
 func (r *round) arrives(p promise, wait time.Duration, reader int, tp stele.TopicPartition, value string) {
 	r.expect(p.and(uses(reader, tp)), wait, fmt.Sprintf("node %d reads %s from %s", reader, value, r.describe(tp)), func(ctx context.Context) error {
-		_, err := readUntil(ctx, r.c.Node(reader), tp, value)
-		return err
+		return readUntil(ctx, r.c.Node(reader), tp, value)
 	})
 }
 
-// readUntil waits for a value and returns the number of records before it.
-func readUntil(ctx context.Context, n *stele.Node, tp stele.TopicPartition, value string) (before int, _ error) {
+// readUntil waits for a value.
+func readUntil(ctx context.Context, n *stele.Node, tp stele.TopicPartition, value string) error {
 	reader, err := n.NewReader(ctx, tp, stele.FromStart())
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer reader.Close()
 	for {
 		view, err := reader.Fetch(ctx, 64<<10)
 		if err != nil {
-			return 0, err
+			return err
 		}
-		for ; view.Next(); before++ {
+		for view.Next() {
 			if string(view.Record().Value) == value {
-				return before, nil
+				return nil
 			}
 		}
 	}
@@ -301,13 +300,35 @@ func (r *round) probeCompaction() {
 		n, what := r.c.Node(i), fmt.Sprintf("node %d, %s", i, r.describe(tp))
 		_ = r.expect(uses(i, tp), 0, what+", compact", func(ctx context.Context) error { return n.CompactTopic(ctx, tp.Topic) }) &&
 			r.expect(uses(i, tp), 0, what+", read", func(ctx context.Context) error {
-				before, err := readUntil(ctx, n, tp, value)
-				if before > 0 {
-					return fmt.Errorf("%d superseded records remain", before)
-				}
-				return err
+				r.app.mu.Lock()
+				written := r.app.offsets[value]
+				r.app.mu.Unlock()
+				// A write of an earlier round that timed out may still supersede value.
+				return requireFirstRecord(ctx, n, tp, written, value)
 			})
 	})
+}
+
+// requireFirstRecord checks that a partition begins with value at offset, or after it.
+func requireFirstRecord(ctx context.Context, n *stele.Node, tp stele.TopicPartition, offset stele.Offset, value string) error {
+	reader, err := n.NewReader(ctx, tp, stele.FromStart())
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	for {
+		view, err := reader.Fetch(ctx, 64<<10)
+		if err != nil {
+			return err
+		}
+		if !view.Next() {
+			continue
+		}
+		if first := string(view.Record().Value); view.Offset() < offset || view.Offset() == offset && first != value {
+			return fmt.Errorf("%s remains at offset %d, although %s was written at %d", first, view.Offset(), value, offset)
+		}
+		return nil
+	}
 }
 
 // backupNeeds returns the partitions that a backup of some topics needs.
