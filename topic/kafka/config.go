@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"os"
 	"strconv"
 	"time"
 
@@ -18,7 +19,8 @@ import (
 // Use the same authentication and authorization on all nodes.
 type Config struct {
 	// Advertise is the host:port at which clients reach the listener. If empty, it
-	// is the listener's address, with the host of Node.Addr in place of a wildcard.
+	// is the listener's address, with the host of Node.Addr in place of a wildcard, or the
+	// machine's host name if the node has no port.
 	Advertise string
 
 	// Authenticate checks the credentials of a SASL/PLAIN login and returns nil to
@@ -125,8 +127,8 @@ func defaultAdvertise(listener, node string) string {
 	if err != nil || !isWildcard(host) {
 		return listener
 	}
-	if host, _, err = net.SplitHostPort(node); err != nil {
-		return listener
+	if host, _, err = net.SplitHostPort(node); err != nil { // the node has no port
+		host, _ = os.Hostname() // if that fails, the result is invalid
 	}
 	return net.JoinHostPort(host, port)
 }

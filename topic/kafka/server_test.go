@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -62,6 +64,9 @@ func TestDefaultAdvertise(t *testing.T) {
 	require.Equal(t, "10.0.0.1:9092", defaultAdvertise("10.0.0.1:9092", "node:7000"))
 	require.Equal(t, "node:9092", defaultAdvertise("[::]:9092", "node:7000"))
 	require.Equal(t, "[fd00::1]:9092", defaultAdvertise("0.0.0.0:9092", "[fd00::1]:7000"))
+	host, err := os.Hostname()
+	require.NoError(t, err)
+	require.Equal(t, net.JoinHostPort(host, "9092"), defaultAdvertise("[::]:9092", "local"))
 }
 
 func TestConnectionLimits(t *testing.T) {

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -99,7 +101,10 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 	})
 	failed := map[string]error{}
 	for i, err := range errs {
-		if err != nil && codeOf(err, errLeaderNotAvailable) != errTopicAlreadyExists {
+		if err != nil && codeOf(err, errLeaderNotAvailable) == errTopicAlreadyExists {
+			err = c.nameTaken(missing[i], err)
+		}
+		if err != nil {
 			failed[missing[i]] = err
 		}
 	}
@@ -107,6 +112,22 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 		c.caughtUp = nil // another client may have been first
 	}
 	return failed
+}
+
+// nameTaken handles a name that was taken when it was to be created automatically. It returns an
+// error unless the topic may yet appear. Clients that wait for it only time out, so it logs why.
+func (c *call) nameTaken(name string, cause error) error {
+	for _, t := range c.env.Meta.Topics() {
+		switch {
+		case !strings.EqualFold(t.Name, name), t.Name == name && t.State == metastore.TopicActive:
+		case t.Name != name && t.State == metastore.TopicActive:
+			c.warn("cannot create a topic automatically", zap.Error(cause))
+			return refuse(errInvalidTopic, "%v", cause)
+		default:
+			c.warn("cannot create a topic automatically yet", zap.Error(cause))
+		}
+	}
+	return nil
 }
 
 // topicConfig translates a creation request. Kafka's -1 selects the default.

@@ -84,6 +84,7 @@ func TestTopicsAppearOnFirstUse(t *testing.T) {
 		require.Equal(t, errTopicAuthorizationFailed, ask(0, 9, true, "denied").ErrorCode)
 		require.Equal(t, errInvalidTopic, ask(0, 9, true, "+coord").ErrorCode)
 		require.Len(t, ask(0, 9, true, "new").Partitions, 2)
+		require.Equal(t, errInvalidTopic, ask(0, 9, true, "NEW").ErrorCode)
 		require.Len(t, ask(0, 3, false, "old").Partitions, 2, "this version cannot opt out")
 		all, err := f.Node(0).ListTopics(f.ctx)
 		require.NoError(t, err)
