@@ -3,6 +3,7 @@ package stores
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -136,7 +137,7 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 		case lost == len(nodes), lost > 0 && late:
 			return nil, rsm.ErrResultLost
 		case late && !patient:
-			return nil, raftlog.Retry(wire.WithoutOutcome(err))
+			return nil, raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w", h.topic.Name, wire.WithoutOutcome(err)))
 		case slow:
 			timeout = min(timeout+time.Second, max(env.CallTimeout, firstAttempt))
 		}
