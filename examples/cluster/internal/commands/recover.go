@@ -127,7 +127,7 @@ func runRecoverAll(args []string, io console) error {
 	}
 	printPlan(io.out, plan)
 	if !*yes {
-		fmt.Fprintln(io.out, "Nothing was changed. With -yes it is done.")
+		fmt.Fprintln(io.out, "Nothing was changed. Add -yes to apply the plan.")
 		return nil
 	}
 	// Some directories may be done and others not when the machine stops, and then
@@ -266,7 +266,7 @@ func applyTo(dir string, plan *stele.RecoveryPlan, out io.Writer) error {
 	err = stele.ApplyRecovery(cfg, plan)
 	switch {
 	case err == nil:
-		fmt.Fprintf(out, "%s: %s is in recovery epoch %d, and can be started when all are\n", cfg.Dir, cfg.Name, plan.To)
+		fmt.Fprintf(out, "%s: %s is in recovery epoch %d; start it once all surviving nodes are\n", cfg.Dir, cfg.Name, plan.To)
 		return nil
 	case stele.OutcomeOf(err) == stele.OutcomeUnknown:
 		return fmt.Errorf("perhaps applied in part, apply the same plan again: %w", err)

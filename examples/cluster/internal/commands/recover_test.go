@@ -93,7 +93,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	code, other, words := runHere(t.Context(), nil, "recover", "plan", survey)
 	require.Zero(t, code, words)
 	require.Regexp(t, `(?m)^  metadata: r3 on c, whose log ends with entry \d+ of term \d+`, words)
-	require.Contains(t, words, "none of the 3 partitions that the metadata know")
+	require.Contains(t, words, "none of the 3 partitions in the metadata")
 	code, _, errs = runHere(t.Context(), nil, "recover", "apply", "-plan", survey, "-dir", c.dir)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "c.json is a survey, not a plan")
@@ -255,31 +255,31 @@ func TestPlanInWords(t *testing.T) {
 	})
 	require.Equal(t, strings.ReplaceAll(`Recovery of cluster "example" (ID) from recovery epoch 1 to 2, plan ID
 
-Who goes on:
+Surviving nodes:
   a (n1, at a:1) with its own metadata; replicas set aside: 0
   b (n2, at b:1) with the metadata of a; replicas set aside: 1
 
-Left out, never to return: no directory of these was given. Can one still be read? Then stop, and give it, too: it may hold what the others do not
+Excluded for good, because no directory was given. If one is still readable, stop and add it: it may have data that the others lack
   c (n3, at c:1)
 
-Goes on from one replica:
+Continuing from one replica:
   metadata: r1 on a, whose log ends with entry 9 of term 2
-  lines/1: r7 on b, whose log ends with entry 5 of term 3; of its end 1 entry is kept that nobody left knows to be committed
-4 partitions go on as before, by the majority that is left
+  lines/1: r7 on b, whose log ends with entry 5 of term 3; 1 entry is kept but not known to be committed
+4 partitions continue unchanged, with a surviving majority
 
 Lost, with all records: no replica is left. Copy the other partitions of their topics elsewhere, then delete them
   lines/2
   old/0, since an earlier recovery
 
-What cannot be known:
-  what only lost nodes had is gone, acknowledged or not: records, topics, members. Nobody can list it
-  whether what is kept without being known to be committed was acknowledged: 1 entry. From now on it counts
+Unknown:
+  records, topics and members that only the lost nodes had. They are gone, even if acknowledged, and cannot be listed
+  whether the kept entries that are not known to be committed were acknowledged (1 entry). They now count as committed
 
-The cluster grows back with nodes on empty directories, new ones or the lost ones under their names:
+To grow the cluster again, start nodes on empty directories, with new names or those of the lost nodes:
   node -name NAME -join a:1,b:1 -advertise ITS_ADDRESS -http ...
-Without -join they join only if one of their -peers goes on; else they found a second, empty cluster.
+Without -join, they join only if one of their -peers has survived. Otherwise they create a second, empty cluster.
 
-The others must not meet these nodes: keep their machines off. Destroy their directories last, when the new cluster was looked at and nothing of them is needed.
+Keep the excluded nodes off, so that they cannot contact the survivors. Delete their directories only after you have checked the recovered cluster.
 
 `, "ID", strings.Repeat("0", 32)), out.String())
 	out.Reset()

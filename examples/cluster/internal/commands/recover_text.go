@@ -21,7 +21,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 			metadata = n.Name
 		}
 	}
-	line("\nWho goes on:")
+	line("\nSurviving nodes:")
 	for _, n := range p.Nodes {
 		what := "with the metadata of " + metadata
 		if n.GoesOn {
@@ -29,7 +29,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		}
 		line("  %s (%v, at %s) %s; replicas set aside: %d", n.Name, n.Node, n.Addr, what, len(n.SetAside))
 	}
-	line("\nLeft out, never to return: no directory of these was given. Can one still be read? Then stop, and give it, too: it may hold what the others do not")
+	line("\nExcluded for good, because no directory was given. If one is still readable, stop and add it: it may have data that the others lack")
 	for _, m := range p.LeftBehind {
 		line("  %s (%v, at %s)", m.Name, m.Node, m.Addr)
 	}
@@ -39,7 +39,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		group[uint64(g.Group)] = fmt.Sprintf("%s/%d", g.Topic, g.Partition)
 	}
 	var unsure, gone uint64
-	line("\nGoes on from one replica:")
+	line("\nContinuing from one replica:")
 	for _, n := range p.Nodes {
 		for _, f := range n.Forced {
 			name, ok := group[uint64(f.Group)]
@@ -49,20 +49,20 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 			unsure += f.Unsure
 			unknown := ""
 			if f.Unsure > 0 {
-				unknown = fmt.Sprintf("; of its end %s kept that nobody left knows to be committed", api.Plural(f.Unsure, "entry is", "entries are"))
+				unknown = fmt.Sprintf("; %s kept but not known to be committed", api.Plural(f.Unsure, "entry is", "entries are"))
 			}
 			if f.Gone > 0 {
 				gone += f.Gone
-				unknown += fmt.Sprintf("; %s lost behind it that a node whose metadata are damaged knows to be committed", api.Plural(f.Gone, "entry is", "entries are"))
+				unknown += fmt.Sprintf("; %s lost, but committed according to a node with damaged metadata", api.Plural(f.Gone, "entry is", "entries are"))
 			}
 			line("  %s: %v on %s, whose log ends with entry %d of term %d%s", name, f.Replica, n.Name, f.Last, f.LastTerm, unknown)
 		}
 	}
 	if p.Kept > 0 {
-		line("%s as before, by the majority that is left", api.Plural(p.Kept, "partition goes on", "partitions go on"))
+		line("%s unchanged, with a surviving majority", api.Plural(p.Kept, "partition continues", "partitions continue"))
 	}
 	if len(p.Lost) == 0 {
-		line("\nLost: none of the %s that the metadata know", api.Plural(p.Partitions(), "partition", "partitions"))
+		line("\nLost: none of the %s in the metadata", api.Plural(p.Partitions(), "partition", "partitions"))
 	} else {
 		line("\nLost, with all records: no replica is left. Copy the other partitions of their topics elsewhere, then delete them")
 	}
@@ -73,19 +73,19 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		}
 		line("  %s/%d%s", g.Topic, g.Partition, since)
 	}
-	line("\nWhat cannot be known:")
-	line("  what only lost nodes had is gone, acknowledged or not: records, topics, members. Nobody can list it")
+	line("\nUnknown:")
+	line("  records, topics and members that only the lost nodes had. They are gone, even if acknowledged, and cannot be listed")
 	if gone > 0 {
-		line("  what the %s of the metadata said that are lost: topics, members and moves of the last while", api.Plural(gone, "entry", "entries"))
+		line("  the contents of the lost metadata (%s): recent topics, members and moves", api.Plural(gone, "entry", "entries"))
 	}
 	if unsure > 0 {
-		line("  whether what is kept without being known to be committed was acknowledged: %s. From now on it counts", api.Plural(unsure, "entry", "entries"))
+		line("  whether the kept entries that are not known to be committed were acknowledged (%s). They now count as committed", api.Plural(unsure, "entry", "entries"))
 	}
 	var join []string
 	for _, n := range p.Nodes {
 		join = append(join, n.Addr)
 	}
-	line("\nThe cluster grows back with nodes on empty directories, new ones or the lost ones under their names:\n  node -name NAME -join %s -advertise ITS_ADDRESS -http ...", strings.Join(join, ","))
-	line("Without -join they join only if one of their -peers goes on; else they found a second, empty cluster.")
-	line("\nThe others must not meet these nodes: keep their machines off. Destroy their directories last, when the new cluster was looked at and nothing of them is needed.\n")
+	line("\nTo grow the cluster again, start nodes on empty directories, with new names or those of the lost nodes:\n  node -name NAME -join %s -advertise ITS_ADDRESS -http ...", strings.Join(join, ","))
+	line("Without -join, they join only if one of their -peers has survived. Otherwise they create a second, empty cluster.")
+	line("\nKeep the excluded nodes off, so that they cannot contact the survivors. Delete their directories only after you have checked the recovered cluster.\n")
 }
