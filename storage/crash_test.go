@@ -78,6 +78,10 @@ func injected(err error) bool {
 // everywhere injects a fault at each operation of the script, then crashes each operation of
 // the following Open, and checks that no acknowledged data is lost.
 func everywhere(seed uint64, cfg storage.Config, every int64) error {
+	return everywhereIn(script, seed, cfg, every)
+}
+
+func everywhereIn(script func(*crashSim) error, seed uint64, cfg storage.Config, every int64) error {
 	for n := 1 + int64(seed)%every; ; n += every {
 		for _, fault := range []error{simfs.ErrCrashed, errInjected} {
 			w := newCrashSim(seed, cfg, 8)

@@ -201,11 +201,18 @@ func (w *crashSim) run(steps int) error {
 // plan chooses the next fault; sometimes none.
 func (w *crashSim) plan() {
 	if w.rng.IntN(10) > 0 {
-		w.setFault(w.drawFault(60))
+		within := int64(60)
+		if w.prewrites() {
+			within = 150 // a log needs some entries first
+		}
+		w.setFault(w.drawFault(within))
 	}
 }
 
 func (w *crashSim) step() error {
+	if w.prewrites() && w.rng.IntN(4) == 0 {
+		return []func() error{w.reopenLog, w.applySome, w.applySome}[w.rng.IntN(3)]()
+	}
 	switch n := w.rng.IntN(20); {
 	case n < 7:
 		return w.round(false)
@@ -333,6 +340,9 @@ func (w *crashSim) frame(m model) ([]storage.Frame, error) {
 		}
 	default:
 		w.appendFrame(r, &f)
+		if frames := []storage.Frame{f}; w.prewrites() {
+			return frames, w.prewrite(r, frames)
+		}
 	}
 	return []storage.Frame{f}, nil
 }
@@ -463,7 +473,7 @@ func (w *crashSim) openLog(id storage.ReplicaID, r *replicaModel) (*storage.Log,
 		return l, nil
 	}
 	l, err := w.s.OpenLog(storage.ReplicaState{Group: r.group, Replica: id,
-		Status: storage.ReplicaLive, Dir: r.dir, Log: r.applied})
+		Status: storage.ReplicaLive, Dir: r.dir, Log: r.applied, Tail: r.from(r.applied.LastIndex + 1)})
 	if err == nil {
 		w.logs[id] = l
 		err = w.otherLogs(r)

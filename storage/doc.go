@@ -36,6 +36,9 @@
 // the offsets. It is never truncated by a raft conflict. Its segments depend only on the
 // entries, so replicas can be compared file by file.
 //
+// [Log.Prewrite] saves writing a large entry twice. It syncs most of the entry's data at its
+// future place beyond the end of the log, and the journal stores a reference to it.
+//
 // A topic directory has the topic's incarnation ID in its name and in a marker file, which is
 // checked whenever a file in it is opened. Directories that must not be served are moved to
 // quarantine. There they can be inspected ([Store.Describe], [Store.ReadQuarantined]), and
@@ -74,6 +77,8 @@
 //     repairs it from another replica.
 //   - If a topic directory's marker does not match, all its logs return ErrLogClosed and their
 //     data is lost to this node.
+//   - If the pages that the journal refers to are corrupt, OpenLog returns ErrLogLost for that
+//     replica.
 //   - A torn write at the end of the journal was never acknowledged and is discarded.
 //   - A write to a full disk deletes ballast files. Without ballast, or without a file
 //     descriptor, a writer waits ([Store.RetryShortages]) or fails. A reader gets the error.

@@ -91,3 +91,12 @@ func WithLogBuffer(c Config, size int64) Config {
 
 // BufferedBytes returns the memory used by log buffers.
 func (s *Store) BufferedBytes() int64 { return s.logs.pool.used.Load() }
+
+// WithReference returns e as the journal stores it if its data is at pos in the given segment.
+func WithReference(e Entry, first Index, offset Offset, pos int64) Entry {
+	e.ref, e.Data = newReference(&segment{first: waypoint{index: first, offset: offset}}, pos, e.Data), nil
+	return e
+}
+
+// ReadReferences reads the data of the entries in st.Tail from the replica's log.
+func ReadReferences(fs FS, root string, st *ReplicaState) error { return readReferences(fs, root, st) }

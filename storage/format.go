@@ -61,6 +61,20 @@ import (
 // learners), each a uvarint count and as many uvarint ids, and a u8: 1 if the
 // joint configuration leaves by itself.
 //
+// # Reference
+//
+// If bit 7 of an entry's kind is set, the whole pages of its data are in a segment of the
+// replica's log, and this takes the place of its length and data:
+//
+//	+---------+---------------+----------------+----------+-----+------+------+
+//	| uvarint | uvarint       | uvarint        | uvarint  | u32 |      |      |
+//	| length  | segment index | segment offset | position | crc | head | tail |
+//	+---------+---------------+----------------+----------+-----+------+------+
+//
+// The index and offset name the segment, and position is that of the data in it. crc is the
+// crc32c of all the data. head is the data before its first page boundary in the segment, and
+// tail the data after its last. At least one page lies between them.
+//
 // # Checkpoint table: <dir>/journal/checkpoint.0 and checkpoint.1
 //
 //	 0  u32  crc32c of all that follows, rows included

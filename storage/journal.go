@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/shortage"
 )
 
 const (
@@ -34,6 +35,7 @@ const (
 type journal struct {
 	fs     FS
 	direct DirectFS // may be nil
+	root   string   // the data directory
 	dir    string
 	target int64 // full size of a file; see fileSize
 	grows  bool  // Config.GrowJournal
@@ -44,7 +46,7 @@ type journal struct {
 
 	// writing is held during a journal write or a switch to another file.
 	writing struct {
-		sync.Mutex
+		shortage.Mutex
 		gate  gate
 		file  vfs.File // the current generation; nil before the first and once closed
 		name  string
@@ -56,6 +58,9 @@ type journal struct {
 		direct  directWriter // of file
 		average int64        // moving average of the round size
 		synced  syncedEnd
+
+		omitted   int64 // bytes that the current generation refers to instead of holding them
+		allocated int64 // end of the disk space that was requested for them
 	}
 	// checkpointing is held during a checkpoint. It guards rescued, the rows of failed logs in
 	// the newest copy of the table.
@@ -72,6 +77,8 @@ type journal struct {
 		// states were captured. The value is the newest reset ID, or resetRemoved.
 		switched      map[ReplicaID]uint64
 		checkpointing bool
+		// referenced has, by replica, an index above which no entry has a live reference.
+		referenced map[ReplicaID]Index
 	}
 }
 
@@ -116,6 +123,7 @@ func (j *journal) writeRound(frames []Frame) error {
 		return j.fail(err)
 	}
 	j.noteSwitched(frames)
+	j.noteReferences(frames)
 	return nil
 }
 
@@ -140,6 +148,7 @@ func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) 
 	}
 	j.forgetSwitched()
 	j.noteSwitched(frames)
+	j.noteReferences(frames)
 	return generation, nil
 }
 
@@ -161,6 +170,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	}
 	old := w.file
 	w.file, w.name, w.size = f, name, taken.size
+	w.omitted, w.allocated = 0, 0
 	w.direct.close()
 	w.direct = openDirect(j.direct, j.path(name))
 	frames = append(carryFrames(states), frames...)
@@ -290,7 +300,7 @@ func (j *journal) growFile(end int64) error {
 func (j *journal) needsRotation() bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	return j.writing.at.offset >= j.fileSize()
+	return j.writing.at.offset+j.writing.omitted >= j.fileSize()
 }
 
 // noteSwitched records the logs that the synced frames replaced or removed.

@@ -64,8 +64,12 @@ func appendEntriesHead(b []byte, entries []Entry) []byte {
 	return binary.AppendUvarint(b, uint64(len(entries)))
 }
 
+// appendEntryHead appends all of an entry but its Data.
 func appendEntryHead(b []byte, e *Entry) []byte {
 	b = binary.AppendUvarint(b, uint64(e.Term))
+	if e.ref != nil {
+		return appendReference(append(b, byte(e.Kind)|referenceFlag), e.ref)
+	}
 	b = append(b, byte(e.Kind))
 	return binary.AppendUvarint(b, uint64(len(e.Data)))
 }
@@ -160,11 +164,12 @@ func (d *decoder) entries() []Entry {
 		e.Index = index + Index(i)
 		e.Term = Term(d.Uvarint())
 		kind := d.Byte()
-		if kind > byte(EntryConfChangeV2) {
+		if e.Kind = EntryKind(kind &^ referenceFlag); e.Kind > EntryConfChangeV2 {
 			d.Fail(fmt.Errorf("entry kind %d %w", kind, errUnknown))
 		}
-		e.Kind = EntryKind(kind)
-		if size := d.Uvarint(); size > 0 {
+		if kind&referenceFlag != 0 {
+			e.ref = d.reference()
+		} else if size := d.Uvarint(); size > 0 {
 			e.Data = d.Take(size)
 		}
 	}

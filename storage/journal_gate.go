@@ -99,6 +99,9 @@ func (g *gate) admitFrame(f *Frame) error {
 	}
 	switch f.Kind {
 	case FrameAppend:
+		if f.refs != nil && len(f.refs) != len(f.Entries) {
+			return errors.New("the entries were changed after Prewrite")
+		}
 		return p.append(f.Hard, f.Entries)
 	case FrameCreated:
 		if p != nil || f.Begin == nil || f.Begin.Dir == "" || f.Begin.Reset != 0 || f.Begin.Log != nil || f.Replica == 0 {
@@ -132,6 +135,9 @@ func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 		e := &entries[i]
 		if i == 0 && (e.Index > last+1 || e.Index <= p.hard.Commit) || i > 0 && e.Index != last+1 {
 			return fmt.Errorf("entry %d follows %d (committed: %d)", e.Index, last, p.hard.Commit)
+		}
+		if e.Lost() {
+			return fmt.Errorf("the data of entry %d is lost", e.Index)
 		}
 		last = e.Index
 	}

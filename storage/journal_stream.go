@@ -27,14 +27,20 @@ func entryBytes(frames []Frame) (size int64) {
 
 // putFrames writes frames to the journal under header h and syncs them. The caller holds
 // writing.
-func (j *journal) putFrames(h roundHeader, frames []Frame) error {
+func (j *journal) putFrames(h roundHeader, frames []Frame) (err error) {
 	w := &j.writing
+	frames, omitted := withReferences(frames)
 	w.buf = emptyRound(w.buf)
 	if entryBytes(frames) <= streamAbove {
 		w.buf = appendBody(w.buf, frames)
-		return j.putRound(h)
+		err = j.putRound(h)
+	} else {
+		err = j.streamRound(h, frames)
 	}
-	return j.streamRound(h, frames)
+	if err == nil {
+		j.countOmitted(omitted)
+	}
+	return err
 }
 
 // streamRound writes frames to the journal in pieces. The bytes and their order are the same as

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/shortage"
 )
 
-// Log is the partition log of one replica. It holds only committed and applied entries, so it
+// Log is the partition log of one replica. Readers see only committed and applied entries, so it
 // is append-only. Appended entries are readable at once and durable after Sync. After a crash,
 // the log is truncated at its checkpointed position and refilled from the journal.
 //
@@ -29,11 +29,12 @@ type Log struct {
 	syncing shortage.Mutex // held by Sync
 	named   bool           // guarded by syncing: the directory's own name is durable
 
-	flushing shortage.Mutex // held while buffered frames are written
-	buffer   logBuffer
-	stream   logStream
-	hasDir   atomic.Bool // dir is known to exist
-	linked   atomic.Bool // the entry for dir in its parent is durable
+	flushing  shortage.Mutex // held while buffered frames are written
+	buffer    logBuffer
+	stream    logStream
+	prewrites prewrites
+	hasDir    atomic.Bool // dir is known to exist
+	linked    atomic.Bool // the entry for dir in its parent is durable
 
 	abandoned atomic.Bool // closed without a sync
 	ended     atomic.Bool // mu.err is set, so no further sync can succeed
@@ -79,11 +80,14 @@ func (l *Log) view() (view, error) {
 // needs them. It deletes the replica's other logs: those replaced by a reset and those staged
 // for a reset that did not happen.
 //
-// It returns a *DamageError if the log is missing or too short, and a *MarkerError if the topic
-// directory's marker does not match. A log can be open only once at a time. OpenLog is safe for
-// concurrent use.
+// If entries beyond st.Log were prewritten (see [Log.Prewrite]), st.Tail must be complete, and
+// OpenLog first writes it to the journal.
+//
+// It returns a *DamageError if the log is missing or too short or an entry of st.Tail is lost,
+// and a *MarkerError if the topic directory's marker does not match. A log can be open only once
+// at a time. OpenLog is safe for concurrent use.
 func (s *Store) OpenLog(st ReplicaState) (*Log, error) {
-	open := func() (*Log, error) { return s.logs.openLog(st, false) }
+	open := func() (*Log, error) { return s.logs.openLog(st, false, s.journal) }
 	if _, _, ok := topicOf(st.Dir); ok {
 		return open()
 	}
@@ -92,9 +96,11 @@ func (s *Store) OpenLog(st ReplicaState) (*Log, error) {
 
 // OpenDamagedLog is like OpenLog, but accepts a missing or short active segment. A Verifier
 // reports the missing part as corruption. The caller must not append until it is repaired.
-func (s *Store) OpenDamagedLog(st ReplicaState) (*Log, error) { return s.logs.openLog(st, true) }
+func (s *Store) OpenDamagedLog(st ReplicaState) (*Log, error) {
+	return s.logs.openLog(st, true, s.journal)
+}
 
-func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
+func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error) {
 	if st.Status != ReplicaLive {
 		return nil, fmt.Errorf("storage: replica %v is not live", st.Replica)
 	}
@@ -111,11 +117,15 @@ func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
 	if err := s.verifyMarker(st.Dir); err != nil {
 		return nil, err
 	}
+	if err := lostEntriesError(dir, &st); err != nil {
+		return nil, err
+	}
 	if err := s.register(l, st.Log.Reset); err != nil {
 		return nil, err
 	}
 	var names []string
-	if damaged {
+	err = j.supersede(&st)
+	if err == nil && damaged {
 		err = l.padActive(st.Log)
 	}
 	if err == nil {

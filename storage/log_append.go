@@ -58,7 +58,11 @@ func (w *writer) append(entries []LogEntry) error {
 			return err
 		}
 		size := int64(frameHeader + len(f.Payload))
-		if !w.pos.Exists || f.startsSegment(w.log.logs.segmentSize-w.pos.SegBytes) {
+		rolls := !w.pos.Exists || f.startsSegment(w.log.logs.segmentSize-w.pos.SegBytes)
+		if err := w.followPlan(&f, rolls); err != nil {
+			return err
+		}
+		if rolls {
 			if err := w.flush(buf); err != nil {
 				return err
 			}
@@ -124,10 +128,9 @@ func (w *writer) place(f *FrameView, size int64) {
 // roll seals the active segment and begins the next one.
 func (w *writer) roll() error {
 	if w.pos.Exists {
-		if err := w.log.flush(); err != nil {
+		if err := w.seal(w.active()); err != nil {
 			return err
 		}
-		w.active().size.Store(w.pos.SegBytes)
 	}
 	first := w.next()
 	first.pos = 0
@@ -136,6 +139,24 @@ func (w *writer) roll() error {
 	w.sealed = append(w.sealed, s)
 	w.pos.SegIndex, w.pos.SegOffset, w.pos.SegBytes, w.pos.Exists = first.index, first.offset, 0, true
 	w.mark = 0
+	return nil
+}
+
+// seal completes the file of the active segment.
+func (w *writer) seal(s *segment) error {
+	l := w.log
+	if err := l.flush(); err != nil {
+		return err
+	}
+	if s.found == w.pos.SegBytes {
+		// OpenLog may have cut prewritten pages, and no write will lead to a sync.
+		l.syncing.Lock()
+		defer l.syncing.Unlock()
+		if err := l.syncSizeLocked(s); err != nil {
+			return err
+		}
+	}
+	s.size.Store(w.pos.SegBytes)
 	return nil
 }
 

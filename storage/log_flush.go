@@ -91,8 +91,8 @@ func (l *Log) writeBlocksLocked(blocks []block) error {
 	return nil
 }
 
-// writeFile appends p to the file of s, creating it if necessary. If direct is
-// true, the caller holds flushing.
+// writeFile appends p to the file of s, creating it if necessary. It skips prewritten pages. If
+// direct is true, the caller holds flushing.
 func (l *Log) writeFile(s *segment, pos int64, p []byte, direct bool) error {
 	if !l.hasDir.Load() {
 		if err := l.makeDir(); err != nil {
@@ -105,15 +105,21 @@ func (l *Log) writeFile(s *segment, pos int64, p []byte, direct bool) error {
 	}
 	defer l.logs.files.unpin(hd)
 	f := retryFile{hd.file, l.logs.retrier}
-	if direct {
-		err = l.writeDirectLocked(s, f, p, pos)
-	} else {
-		err = writeFull(f, p, pos)
+	end := pos + int64(len(p))
+	for rest := (span{pos, end}); rest.from < end; {
+		var gap span
+		gap, rest = l.prewrites.nextGap(rest)
+		if part := p[gap.from-pos : gap.to-pos]; direct {
+			err = l.writeDirectLocked(s, f, part, gap.from)
+		} else {
+			err = writeFull(f, part, gap.from)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		l.noteWrite(s, pos+int64(len(p)))
-	}
-	return err
+	l.noteWrite(s, end)
+	return nil
 }
 
 // holdsRecords reports whether there are unwritten frames that warrant a file.
@@ -136,6 +142,10 @@ func (l *Log) flushOpensFile() bool {
 func (l *Log) Sync() error {
 	l.syncing.Lock()
 	defer l.syncing.Unlock()
+	return l.syncLocked()
+}
+
+func (l *Log) syncLocked() error {
 	if err := l.flush(); err != nil {
 		return err
 	}

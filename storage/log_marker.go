@@ -20,7 +20,7 @@ import (
 var ErrLogClosed = errors.New("storage: the log was closed: its topic directory was replaced or has an invalid marker")
 
 // ErrLogLost matches the *DamageError from opening a log whose directory or first segment is
-// missing. The whole log must be copied from another replica.
+// missing, or that has lost an entry ([Entry.Lost]). The whole log must be copied from another replica.
 var ErrLogLost = errors.New("the log is lost")
 
 // LogClosedError is returned by all calls on a log after its topic directory's marker

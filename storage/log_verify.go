@@ -215,6 +215,7 @@ func (v *Verifier) Repair(frames []byte) error {
 	if err := l.drain(); err != nil {
 		return err
 	}
+	l.prewrites.distrust() // the damage may extend to them
 	err := v.repair(frames)
 	if err != nil && !errors.Is(err, ErrCompacted) {
 		err = fmt.Errorf("storage: repair entry %d in %s: %w", v.at.index, l.dir, err)

@@ -28,6 +28,7 @@ type logSet struct {
 	pool        bufferPool
 	trimmed     atomic.Int64 // at least the number of segments that wait to be removed
 	streamAt    int64        // recently appended bytes at which a log switches to direct I/O
+	prewriteAt  int64        // bytes of large entries that are worth a Prewrite
 	foreground  bool         // logs start no goroutines, for deterministic tests
 	direct      DirectFS     // may be nil
 	directFiles atomic.Int64 // open direct handles

@@ -193,6 +193,11 @@ func (w *crashSim) compareLog(st *storage.ReplicaState, r *replicaModel) error {
 		}
 		got = append(got, some...)
 	}
+	if w.prewrites() {
+		if err := verifyLog(l); err != nil {
+			return fmt.Errorf("log %+v: %w", st.Log, err)
+		}
+	}
 	return sameEntries(got, want)
 }
 

@@ -52,6 +52,9 @@ func ReadOffline(fsys FS, dir string) (*Offline, error) {
 	if err != nil {
 		return nil, offlineError(dir, err)
 	}
+	if err := r.readReferences(fsys, dir); err != nil {
+		return nil, offlineError(dir, err)
+	}
 	o := &Offline{Identity: id, Replicas: r.states, fs: fsys, root: dir}
 	o.noteJournal(r)
 	if o.TopicDirs, err = newLogSet(fsys, dir, 0, 0).topicDirs(); err != nil {
@@ -140,7 +143,7 @@ type OfflineFrame struct {
 // Frames iterates over a replica's log: all frames up to the checkpointed position, then any
 // further valid ones up to the commit index. It yields nothing for a detached replica whose
 // directory was reused. Iteration ends at the first error, which is a *DamageError for a
-// corrupt checkpointed frame or reports a mismatch between the log and the journal.
+// corrupt checkpointed frame or a lost entry of Tail, or reports a mismatch between the log and the journal.
 func (o *Offline) Frames(r ReplicaID) iter.Seq2[OfflineFrame, error] {
 	return func(yield func(OfflineFrame, error) bool) {
 		i := slices.IndexFunc(o.Replicas, func(st ReplicaState) bool { return st.Replica == r })
@@ -149,7 +152,11 @@ func (o *Offline) Frames(r ReplicaID) iter.Seq2[OfflineFrame, error] {
 			return
 		}
 		s := offlineScan{o: o, st: o.Replicas[i], yield: yield}
-		if err := s.run(); err != nil {
+		err := s.run()
+		if err == nil && !s.declined {
+			err = lostEntriesError(o.fs.PathJoin(o.root, s.st.Dir), &s.st)
+		}
+		if err != nil {
 			yield(OfflineFrame{}, err)
 		}
 	}
@@ -158,11 +165,12 @@ func (o *Offline) Frames(r ReplicaID) iter.Seq2[OfflineFrame, error] {
 // offlineScan reads one log. It is deliberately independent of Log, so that neither hides the
 // other's bugs.
 type offlineScan struct {
-	o       *Offline
-	st      ReplicaState
-	yield   func(OfflineFrame, error) bool
-	at      waypoint // of the next frame; its pos is in the segment
-	stopped bool     // the caller stopped, or the valid frames ended
+	o        *Offline
+	st       ReplicaState
+	yield    func(OfflineFrame, error) bool
+	at       waypoint // of the next frame; its pos is in the segment
+	stopped  bool     // the caller stopped, or the valid frames ended
+	declined bool     // the caller stopped
 }
 
 func (s *offlineScan) run() error {
@@ -243,8 +251,10 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 		if err != nil {
 			return err
 		}
-		if frame.Index > s.st.Hard.Commit || !s.yield(OfflineFrame{FrameView: *frame, Proven: proven}, nil) {
+		if frame.Index > s.st.Hard.Commit {
 			s.stopped = true
+		} else if !s.yield(OfflineFrame{FrameView: *frame, Proven: proven}, nil) {
+			s.stopped, s.declined = true, true
 		}
 	}
 	return nil
@@ -285,7 +295,7 @@ func (s *offlineScan) compare(path string, f *FrameView) error {
 		return nil
 	}
 	e := tail[f.Index-tail[0].Index]
-	if e.Term != f.Term || e.Kind != f.Kind || !bytes.Equal(e.Data, f.Payload) {
+	if e.Term != f.Term || e.Kind != f.Kind || !e.Lost() && !bytes.Equal(e.Data, f.Payload) {
 		return fmt.Errorf("storage: %s: entry %d of term %d differs from the journal's entry of term %d",
 			path, f.Index, f.Term, e.Term)
 	}

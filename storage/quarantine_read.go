@@ -19,8 +19,8 @@ import (
 // Every frame is verified as in a live log: both checksums, and continuity of index, term and
 // offset. The group comes from the journal or else from the first valid frame. If the journal
 // knows the replica, anything missing or invalid up to its checkpointed index is corruption.
-// Invalid trailing bytes are always reported too, because a torn write cannot be told from lost
-// data.
+// Invalid trailing bytes are always reported too, because a torn write, or the prewritten
+// pages of an entry that was not applied, cannot be told from lost data.
 //
 // Reading and deletion exclude each other. Deletion skips a directory that is being read
 // (Destroyed.Kept), and a directory that is being deleted cannot be opened (ErrNotQuarantined).

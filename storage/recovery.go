@@ -76,6 +76,34 @@ import (
 // copies of the table have the new start, because recovery may use either. Segments below the
 // recovered start are deleted after opening.
 //
+// # References
+//
+// The journal may store a large entry as a reference to pages of its replica's log, beyond the
+// log's end (log_prewrite.go). A reference is live until a later frame replaces its entry, ends
+// its log or repeats the entry with its data, or until both copies of the table are past it.
+//
+//	R1. The pages, the segment's size and its name are synced before the reference is
+//	    written. Every valid round, even an unacknowledged one, has its pages on disk.
+//	R2. Referenced pages hold only the entry's data. The journal has the partial pages at
+//	    both ends, so writing the neighboring frames cannot tear them.
+//	R3. Referenced pages are overwritten or cut only after the frame that ends the
+//	    reference is synced. Prewrite writes only beyond all such pages. Append cuts them
+//	    when it gets another entry for their index, which the journal has synced. OpenLog
+//	    first writes the entries above the log's position to the journal again, with their
+//	    data. Trimming deletes only segments that both copies of the table are past.
+//	R4. Open reads the references that are live at the end of the journal, and no others.
+//	    The generation that it writes has their data, and both copies point at it before a
+//	    log is opened. Logs are then truncated and refilled as if there had been none. A
+//	    checkpoint does the same for the row of a failed log.
+//	R5. By R1 and R3, a live reference that cannot be read or fails its checksum is lost
+//	    synced data. It stays in Tail and in the journal (Entry.Lost), so the replica keeps
+//	    the index and term of all that it acknowledged. Its log cannot be opened, and so it
+//	    cannot vote, until a later Open can read the pages or a reset replaces the log.
+//	R6. Referenced bytes count toward the size of a generation, in time to rotate and in
+//	    disk space. Replay reads no more than without them, and Open has room for R4.
+//	R7. A truncation that removes prewritten pages is synced before the segment is sealed.
+//	    The pages of a replaced entry would otherwise return as trailing garbage.
+//
 // # Design notes
 //
 //   - A carry frame holds every entry above the row's log position, committed or not. Only the
@@ -98,14 +126,18 @@ import (
 // durable, so raft may act on them.
 func openJournal(cfg Config, g *growth, adopted bool) (*journal, []ReplicaState, error) {
 	j := &journal{
-		fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
+		fs: cfg.FS, root: cfg.Dir, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
 		grows: cfg.GrowJournal, growth: g, rand: cfg.Rand, logger: cfg.Logger, direct: cfg.direct,
 	}
+	j.mu.referenced = map[ReplicaID]Index{}
 	if err := j.ensure(cfg.Dir, adopted); err != nil {
 		return nil, nil, err
 	}
 	r, err := readJournal(j.fs, j.dir)
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := r.readReferences(j.fs, j.root); err != nil {
 		return nil, nil, err
 	}
 	j.logger.Info("journal recovered", zap.Int("replicas", len(r.states)),
@@ -148,6 +180,11 @@ func (j *journal) makeDurable(r *recovered) error {
 		}
 	}
 	j.writing.gate = newGate(r.states, r.destroyed)
+	for i := range r.states {
+		if lost := lastLost(r.states[i].Tail); lost != 0 {
+			j.mu.referenced[r.states[i].Replica] = lost
+		}
+	}
 	durable, err := j.proveCopy(r)
 	if err != nil {
 		return err

@@ -52,6 +52,9 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 				if rescued[row.Replica], err = rescuedRow(p.states[row.Replica], &row.Log); err != nil {
 					return fmt.Errorf("%v: %w", row.Replica, err)
 				}
+				if err := readReferences(j.fs, j.root, new(rescued[row.Replica])); err != nil {
+					return err
+				}
 			}
 		}
 	}

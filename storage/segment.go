@@ -95,10 +95,27 @@ func (s *segment) syncFile(f vfs.File) error {
 	if upTo == s.synced.Load() {
 		return nil
 	}
+	if err := s.syncLocked(f); err != nil {
+		return err
+	}
+	s.synced.Store(upTo)
+	return nil
+}
+
+// forceSync is like syncFile, for changes that written does not count.
+func (s *segment) forceSync(f vfs.File) error {
+	s.syncing.Lock()
+	defer s.syncing.Unlock()
+	if err := s.log.failed(); err != nil {
+		return err
+	}
+	return s.syncLocked(f)
+}
+
+func (s *segment) syncLocked(f vfs.File) error {
 	if err := f.SyncData(); err != nil {
 		return s.log.fail(fmt.Errorf("storage: sync %s: %w", s.path, err))
 	}
-	s.synced.Store(upTo)
 	return nil
 }
 

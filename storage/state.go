@@ -90,7 +90,14 @@ type Entry struct {
 	Term  Term
 	Kind  EntryKind
 	Data  []byte
+
+	ref *reference // in place of Data, until that is read from the log
 }
+
+// Lost reports whether the data of a recovered entry is missing. Its only copy on this node was
+// in the partition log (see [Log.Prewrite]), and is corrupt or unreadable. [Store.OpenLog] then
+// returns ErrLogLost.
+func (e Entry) Lost() bool { return e.ref != nil }
 
 // HardState is the raft state that a replica must persist before responding.
 type HardState struct {
@@ -173,6 +180,8 @@ type Frame struct {
 	Hard    HardState // append, carry
 	Entries []Entry   // append, carry; an entry at i discards all >= i of its replica
 	Begin   *Begin    // created, reset
+
+	refs []*reference // set by Log.Prewrite: for each of Entries, nil or what to store instead
 }
 
 // Begin is where a replica's log begins: at its creation or at a snapshot.

@@ -182,6 +182,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	logs := newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
 	logs.pool.limit, logs.streamAt = cfg.LogBufferSize, streamThreshold(cfg.JournalFileSize)
+	logs.prewriteAt = prewriteThreshold(cfg.JournalFileSize)
 	logs.direct, logs.foreground = cfg.direct, cfg.foreground
 	cfg.FS = logs.retrying()
 	if err := checkHalted(cfg.FS, cfg.Dir, id.Epoch); err != nil && !cfg.Recover {
