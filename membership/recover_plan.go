@@ -331,7 +331,7 @@ func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 	var candidates []raftlog.LogEnd
 	var from []int // index in ends
 	for i, e := range ends {
-		if node, ok := places[e.Replica]; ok && node == p.surveys[of[i]].Node {
+		if node, ok := places[e.Replica]; ok && node == p.surveys[of[i]].Node && !e.Damaged {
 			candidates, from = append(candidates, e), append(from, i)
 			left[e.Replica] = true
 		}

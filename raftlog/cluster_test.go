@@ -219,6 +219,8 @@ type cluster struct {
 	groups []raftlog.GroupID
 	config func(*raftlog.Config)
 	ledger func(*ledger, *node, raftlog.GroupID)
+
+	prewrite func([]byte) bool // if set, files are large enough for it
 }
 
 func newCluster(t testing.TB, seed uint64, nodes, groups int) *cluster {
@@ -249,7 +251,7 @@ func replicaOf(g raftlog.GroupID, n raftlog.NodeID) raftlog.ReplicaID {
 func (c *cluster) options(n *node, g raftlog.GroupID, l *ledger) raftlog.GroupOptions {
 	o := raftlog.GroupOptions{
 		Group: g, Replica: replicaOf(g, n.id), Peers: map[raftlog.ReplicaID]raftlog.NodeID{},
-		Machine: l, Recover: l.recover, LazyCommits: true,
+		Machine: l, Recover: l.recover, LazyCommits: true, Prewrite: c.prewrite,
 		Essential: func(data []byte) bool { return string(data) == "essential" },
 	}
 	var conf raftlog.ConfState
@@ -269,9 +271,13 @@ func (c *cluster) startAll() {
 
 // start opens a node on its disk.
 func (c *cluster) start(n *node) error {
-	store, err := storage.Open(storage.Config{
+	files := storage.Config{
 		FS: n.disk, Dir: path.Join("/node", fmt.Sprint(n.id)), JournalFileSize: 64 << 10, SegmentSize: 16 << 10,
-	})
+	}
+	if c.prewrite != nil {
+		files.JournalFileSize, files.SegmentSize, files.LogBufferSize = 256<<10, 200_000, int64(n.id-1)*(64<<10)
+	}
+	store, err := storage.Open(files)
 	if err != nil {
 		return err
 	}

@@ -206,6 +206,9 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 		if e.Index != log.LastIndex+Index(i)+1 {
 			return fail("journal has a gap: entry %d follows entry %d", e.Index, log.LastIndex+Index(i))
 		}
+		if e.Lost() {
+			return fail("the data of entry %d is lost", e.Index)
+		}
 	}
 	last, lastTerm := log.LastIndex, log.LastTerm
 	if n := len(st.Tail); n > 0 {

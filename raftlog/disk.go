@@ -78,9 +78,9 @@ func (h *Host) SetDiskFull(full *DiskFullError) {
 	h.mailbox.post(func(in *inbox) { in.calls = append(in.calls, h.loop.diskChanged) })
 }
 
-// Stalled returns a lower bound on how long the current journal write has been pending, or the
-// store has been waiting for file descriptors or space. It returns 0 if that is less than
-// Config.StallTimeout.
+// Stalled returns a lower bound on how long the current journal write or a prewrite (see
+// GroupOptions.Prewrite) has been pending, or the store has been waiting for file descriptors or
+// space. It returns 0 if that is less than Config.StallTimeout.
 func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) }
 
 // watchJournal detects disk stalls on each tick. It counts ticks instead of elapsed time, so
@@ -99,7 +99,7 @@ func (l *loop) watchJournal() {
 
 // updateStall begins or ends a stall according to the tick counts.
 func (l *loop) updateStall() {
-	late := time.Duration(max(l.journal.writingTicks, l.shortageTicks)) * l.h.cfg.Tick
+	late := time.Duration(max(l.journal.writingTicks, l.prewriteTicks(), l.shortageTicks)) * l.h.cfg.Tick
 	if late < l.h.cfg.StallTimeout {
 		l.endStall()
 		return

@@ -46,6 +46,9 @@
 // A frame with only a commit index does not trigger a sync, but it is written:
 // losing the commit index during a configuration change can give a term two leaders.
 //
+// With GroupOptions.Prewrite, the large entries of a busy group are synced in its log
+// first, and their frames refer to them. Its later frames wait; other groups do not.
+//
 // # Proposals
 //
 //	placed       appended to the leader's log, at an index and a term

@@ -50,7 +50,10 @@ type LogEnd struct {
 	Replica ReplicaID `json:"replica"`
 	// SetAside is true if the replica was permanently closed. Recovery ignores it.
 	SetAside bool `json:"set_aside,omitempty"`
-	Term     Term `json:"term"`
+	// Damaged is true if the replica has lost the data of some entries ([storage.Entry.Lost]).
+	// It cannot continue its group or count toward a majority.
+	Damaged bool `json:"damaged,omitempty"`
+	Term    Term `json:"term"`
 	// Commit is the highest index that the replica knows to be committed.
 	Commit Index `json:"commit"`
 	// Terms gives the terms of the entries from the end of the log files on; its first element
@@ -86,7 +89,7 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 		if e.LastTerm() != entry.Term {
 			e.Terms = append(e.Terms, TermStart{entry.Index, entry.Term})
 		}
-		e.Last = entry.Index
+		e.Last, e.Damaged = entry.Index, e.Damaged || entry.Lost()
 		if entry.Kind == storage.EntryNormal {
 			continue
 		}
@@ -186,17 +189,17 @@ func (e *LogEnd) isMember() bool {
 
 // ChooseSurvivor returns the index in all of the replica that should continue alone, or -1 if
 // none can. Among the replicas that hold every entry known to be committed, it picks the one
-// with the most up-to-date log, and then the lowest ID.
+// with the most up-to-date log, and then the lowest ID. It ignores damaged replicas.
 func ChooseSurvivor(all []LogEnd) int {
 	knows := -1
 	for i := range all {
-		if !all[i].SetAside && (knows < 0 || all[i].Commit > all[knows].Commit) {
+		if !all[i].SetAside && !all[i].Damaged && (knows < 0 || all[i].Commit > all[knows].Commit) {
 			knows = i
 		}
 	}
 	chosen := -1
 	for i := range all {
-		if e := &all[i]; e.isMember() && e.holds(&all[knows]) && (chosen < 0 || e.better(&all[chosen])) {
+		if e := &all[i]; e.isMember() && !e.Damaged && e.holds(&all[knows]) && (chosen < 0 || e.better(&all[chosen])) {
 			chosen = i
 		}
 	}
@@ -249,6 +252,8 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	switch {
 	case !end.isMember():
 		return refuse("replica is not a member according to its own log")
+	case end.Damaged:
+		return refuse("the data of some entries is lost")
 	case term <= max(st.Hard.Term, end.LastTerm()):
 		return refuse("recovery term %d is not above the current term %d", term, max(st.Hard.Term, end.LastTerm()))
 	}

@@ -52,6 +52,12 @@ type GroupOptions struct {
 	// busy groups may learn of a commit with the next entry, up to a heartbeat interval late.
 	// That saves a third of the messages.
 	LazyCommits bool
+	// Prewrite, if not nil, lets the group write large entries only once while it is busy: to its
+	// log before they are committed, with a reference in the journal (see [storage.Log.Prewrite]).
+	// It reports whether an entry may take part, and must return false if Machine could give it
+	// storage.VerdictBoundary. It runs on the host's loop and must not block. Releases without
+	// this field cannot open the store once it has returned true. It is ignored if State is set.
+	Prewrite func(data []byte) bool
 }
 
 func (o *GroupOptions) validate() error {
@@ -255,6 +261,9 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		loop: groupLoop{proposals: map[ProposalID]*proposal{}, reads: map[ReadID]*read{}, changes: map[ProposalID]*changeCall{}},
 	}
 	g.readers.reported = o.LazyCommits
+	if o.State == nil {
+		g.loop.prewriter.allowed = o.Prewrite
+	}
 	g.UpdatePeers(o.Peers)
 	st.Log = log.Position()
 	applied := st.Log.LastIndex

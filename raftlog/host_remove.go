@@ -80,6 +80,7 @@ func (l *loop) park(r ReplicaID) *Group {
 	l.groups[end] = nil
 	l.groups = l.groups[:end]
 	l.parked[r] = g
+	l.releaseHeld(g, len(g.loop.prewriter.held)) // before any frame that ends the replica
 	l.catchUp.update(g)
 	l.h.mu.Lock()
 	delete(l.h.mu.groups, r)

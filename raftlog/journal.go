@@ -70,10 +70,7 @@ func newJournalQueue() journalQueue {
 // with the adjacent frame of the same group.
 func (q *journalQueue) add(g *Group, a *Append) {
 	r, at := q.filling, &g.loop
-	size := int64(0)
-	for i := range a.Frame.Entries {
-		size += int64(len(a.Frame.Entries[i].Data))
-	}
+	size := dataSize(a.Frame.Entries)
 	r.bytes += size
 	r.urgent = r.urgent || a.Sync
 	g.holdUnwritten(size)
@@ -95,6 +92,13 @@ func (q *journalQueue) add(g *Group, a *Append) {
 		at.frame = len(r.frames)
 		r.frames = append(r.frames, a.Frame)
 	}
+}
+
+func dataSize(entries []storage.Entry) (size int64) {
+	for i := range entries {
+		size += int64(len(entries[i].Data))
+	}
+	return size
 }
 
 // afterAll calls f on the loop when all frames added so far are durable or have failed. If the

@@ -32,6 +32,8 @@ type loop struct {
 	commitTimer     clock.Timer // for commitDelay
 	commitTimerRuns bool
 
+	prewriting map[*Group]int // the tick at which each running Prewrite began
+
 	shortageTicks int // for which the store has lacked descriptors or space
 
 	groups        []*Group // open
@@ -62,6 +64,7 @@ type groupLoop struct {
 	commits        groupCommits
 	commitWatch    commitWatch
 	piggyback      piggyback
+	prewriter      prewriter
 	campaignsFirst bool // see Group.CampaignFirst
 
 	// frozen is the durable state of a failed group. Its core no longer tracks that state, but
@@ -96,7 +99,7 @@ func newLoop(h *Host) *loop {
 		out:     newFrameSender(h.cfg.Sender, &h.stats),
 		journal: newJournalQueue(), removalChecks: map[ReplicaID]int{},
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
-		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{},
+		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{}, prewriting: map[*Group]int{},
 	}
 	l.shards.all = newShards(&h.cfg, l.out)
 	l.commitTimer = h.cfg.Clock.NewTimer(commitDelayTick)
@@ -446,7 +449,7 @@ func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 		l.h.stats.proposals.Add(1)
 		// A core that just failed has not passed the entry to the journal.
 		if p := g.loop.proposals[e.ID]; p != nil && p.synced != nil && g.loop.core.Failed() == nil {
-			l.exclusively(g, func() { l.afterAll(p.roundDone) })
+			l.exclusively(g, func() { l.afterAppends(g, p.roundDone) })
 		}
 		return
 	}

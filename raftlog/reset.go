@@ -37,7 +37,8 @@ func (e *ResetError) Unwrap() error { return ErrRefused }
 // A reset must not lose acknowledged entries, which may have been committed because of that
 // acknowledgement. If the log lacks the snapshot's last entry, none of its later entries is
 // committed, and the snapshot covers the earlier ones. If it has the entry, later entries may
-// be committed, so the log is kept.
+// be committed, so the log is kept. If the data of such an entry is lost, the snapshot is
+// rejected: only a later one, which covers or contradicts the entry, can repair the replica.
 func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	refuse := func(format string, args ...any) (bool, error) {
 		return false, &ResetError{
@@ -64,7 +65,11 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	if has && term != begin.Term && begin.Index == commit && commit > 0 {
 		return refuse("snapshot ends with term %d, but the locally committed entry has term %d", begin.Term, term)
 	}
-	return has && term == begin.Term, nil
+	held = has && term == begin.Term
+	if held && slices.ContainsFunc(st.Tail[begin.Index-st.Log.LastIndex:], storage.Entry.Lost) {
+		return refuse("it does not reach the entries whose data this replica acknowledged and lost")
+	}
+	return held, nil
 }
 
 // ResetFrames returns the frames, possibly none, that reset a closed replica to a snapshot; see

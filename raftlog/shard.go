@@ -136,7 +136,7 @@ func (l *loop) write(g *Group, a *Append) {
 		g.shard.appends = append(g.shard.appends, groupAppend{g, *a})
 		return
 	}
-	l.journal.add(g, a)
+	l.queueAppend(g, a)
 	l.catchUp.noteWrite(g, a)
 }
 
