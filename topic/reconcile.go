@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 )
@@ -296,6 +297,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
 		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
 		Essential: batch.IsEssential,
+		Prewrite:  func(e []byte) bool { return batch.KeepsSegment(e) && rc.m.cfg.Meta.ClusterVersion() >= ext.Version5 },
 
 		LazyCommits: true, // readers wait through Partition.Changed
 	})

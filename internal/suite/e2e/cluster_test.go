@@ -123,8 +123,15 @@ func TestWholeClusterPowerLoss(t *testing.T) {
 				c.StartAll()
 				mustCreate(c, 0, "orders", 2)
 				l := c.NewLedger("orders")
+				if seed%4 >= 2 {
+					l.LargeEvery = 2
+					c.Sleep(5 * time.Second) // the cluster's version is raised
+				}
 				for range 2 {
 					load := l.StartLoad(2, 2, time.Duration(rng.IntN(20))*time.Millisecond)
+					if l.LargeEvery > 0 {
+						c.Eventually(func() bool { return hasReferences(t, c.Member(0).FS) }, "entries are prewritten")
+					}
 					await := c.PowerLossAllAt(rng.IntN(c.Size()), 1+rng.Int64N(600))
 					await(20 * time.Second)
 					load.Stop()

@@ -150,6 +150,9 @@ func runProgram(t *testing.T, seed uint64) {
 		c.StartAll()
 		mustCreate(c, 0, "orders", partitionsUnderLoad)
 		p.l = c.NewLedger("orders")
+		if cfg := c.Config(0); cfg.JournalBytes < 1<<20 && (cfg.SegmentBytes == 0 || cfg.SegmentBytes >= 64<<10) {
+			p.l.LargeEvery = 7 // such nodes prewrite entries
+		}
 		for i := range c.Size() {
 			p.load[i] = p.l.StartLoadOn(i, 1, partitionsUnderLoad, thinkTime)
 		}

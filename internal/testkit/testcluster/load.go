@@ -1,6 +1,7 @@
 package testcluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,10 @@ import (
 // A Ledger records the position of each acknowledged record of a load. It is safe for
 // concurrent use.
 type Ledger struct {
+	// LargeEvery, if set before a load starts, makes every so many calls of a producer send each
+	// record in a batch of about 10 KB. With small journal files, nodes prewrite those.
+	LargeEvery int
+
 	c     *Cluster
 	topic string
 
@@ -128,7 +133,11 @@ func (load *Load) on(l *Ledger, i, producers, partitions int, think time.Duratio
 }
 
 func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partitions int, think time.Duration) {
-	p, err := node.NewProducer(stele.ProducerConfig{})
+	var cfg stele.ProducerConfig
+	if l.LargeEvery > 0 {
+		cfg.MaxBatchBytes = 8 << 10
+	}
+	p, err := node.NewProducer(cfg)
 	if err != nil {
 		return
 	}
@@ -144,6 +153,9 @@ func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partit
 			v := fmt.Sprintf("%d.%d.%d.%d", i, k, id, r)
 			values = append(values, v)
 			records = append(records, stele.Record{Value: []byte(v)})
+			if l.LargeEvery > 0 && n%l.LargeEvery == l.LargeEvery-1 {
+				records[r].Headers = []stele.Header{{Key: "padding", Value: bytes.Repeat([]byte(v), (9000+id%2000)/len(v))}}
+			}
 		}
 		positions, err := p.ProduceTo(ctx, l.topic, uint32((i+k+n)%partitions), records...)
 		switch code := node.Readiness().Code; {
