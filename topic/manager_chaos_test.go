@@ -104,11 +104,15 @@ func (x *chaos) produce(p *topic.Producer, who int, partition uint32, pace time.
 			return
 		}
 		ended := make(chan bool, 1)
+		var returned atomic.Bool
 		// Use one key, so that a producer's records are ordered in one partition.
 		p.ProduceAsync(x.ctx, "orders", topic.Record{Key: keyFor(partition, x.partitions), Value: []byte(value)}, func(at topic.Position, err error) {
 			<-window
-			if before := last.Swap(int64(i)); int64(i) < before && x.ctx.Err() == nil && !errors.Is(err, topic.ErrClosed) { // some results may be delivered immediately
-				x.fail("the callback of %q came after that of %d", value, before)
+			// A record that is not accepted, or whose ctx ends, is reported at once.
+			if inOrder := (err == nil || returned.Load()) && x.ctx.Err() == nil && !errors.Is(err, topic.ErrClosed); inOrder {
+				if before := last.Swap(int64(i)); int64(i) < before {
+					x.fail("the callback of %q (%v) came after that of %d", value, err, before)
+				}
 			}
 			switch {
 			case err == nil:
@@ -121,6 +125,7 @@ func (x *chaos) produce(p *topic.Producer, who int, partition uint32, pace time.
 				}
 			}
 		})
+		returned.Store(true)
 		select {
 		case <-ended:
 			return
