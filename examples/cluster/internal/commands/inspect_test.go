@@ -93,16 +93,31 @@ func flip(t *testing.T, file string) {
 	require.NoError(t, os.WriteFile(file, b, 0o600))
 }
 
+// checkpointedLone returns a stopped node with two partitions of three records, all covered by a
+// checkpoint. Only then is a changed byte corruption. A node that stops during a journal write
+// skips its last checkpoint, so this may take another attempt.
+func checkpointedLone(t *testing.T) *lone {
+	for range 10 {
+		l := startLone(t)
+		l.do(t, "POST", "/topics/t", `{"partitions": 2}`)
+		for _, partition := range []string{"0", "1"} {
+			_, text := l.do(t, "POST", "/topics/t/records?partition="+partition, "a\nb\nc\n")
+			require.Contains(t, text, "ok 3 ")
+		}
+		l.stopNode(t)
+		_, all := inspectJSON(t, l.dir)
+		if groups := all.Directories[0].Groups; groups[1].Proven == 3 && groups[2].Proven == 3 {
+			return l
+		}
+	}
+	t.Fatal("no node wrote a checkpoint when it stopped")
+	return nil
+}
+
 // The last line says how many partitions are equal, and what became of the rest.
 func TestSummary(t *testing.T) {
 	t.Parallel()
-	l := startLone(t)
-	l.do(t, "POST", "/topics/t", `{"partitions": 2}`)
-	for _, partition := range []string{"0", "1"} {
-		_, text := l.do(t, "POST", "/topics/t/records?partition="+partition, "a\nb\nc\n")
-		require.Contains(t, text, "ok 3 ")
-	}
-	l.stopNode(t)
+	l := checkpointedLone(t)
 	copied := filepath.Join(t.TempDir(), "copy")
 	require.NoError(t, os.CopyFS(copied, os.DirFS(l.dir)))
 	out := mustRun(t, "", "inspect", l.dir, copied)
