@@ -39,6 +39,20 @@ func TestDiskIsMeasuredOncePerLimitAndRepetition(t *testing.T) {
 	require.Equal(t, 4, probes)
 }
 
+func TestDiskProbeIsValidForEveryPublishedCell(t *testing.T) {
+	parts, err := planOf("-preset all")
+	require.NoError(t, err)
+	for _, p := range parts {
+		for _, j := range p.jobs {
+			_, err := diskSpeeds{}.before(j, func(probe job) result.Result {
+				require.NoError(t, validate(probe.cell), "%+v", j.cell)
+				return result.Result{}
+			})
+			require.NoError(t, err)
+		}
+	}
+}
+
 func TestNoResultWithoutAValidLimit(t *testing.T) {
 	dir := t.TempDir()
 	out, missing := filepath.Join(dir, "results.jsonl"), filepath.Join(dir, "file", "images")
