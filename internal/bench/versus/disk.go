@@ -17,16 +17,16 @@ const slowestShare, fastestShare = 0.85, 1.05
 // disk measures the speed of the disk, and fails unless it matches the cell's limit.
 func (r *run) disk(context.Context) error {
 	probe := newRun(result.Cell{Duration: min(r.Duration, time.Second)}, r.dir)
-	tests := []diskTest{{name: "synced", files: 3}}
 	if r.DiskLimit > 0 {
 		probe.Duration = time.Second // long enough that a burst does not count
-		tests = append(tests, diskTest{name: "direct", files: 3, flags: openDirect})
 	}
 	probe.LoadBytes = int64(256*probe.Duration.Seconds()) * mib // of each file
-	for _, test := range tests {
-		if err := probe.runDiskTest(test, mib); err != nil {
-			return fmt.Errorf("%s writes: %w", test.name, err)
-		}
+	if err := probe.runDiskTest(diskTest{name: "synced", files: 3}, mib); err != nil {
+		return fmt.Errorf("synced writes: %w", err)
+	}
+	// Not every file system supports direct writes, but that of a limited disk does.
+	if err := probe.runDiskTest(diskTest{name: "direct", files: 3, flags: openDirect}, mib); err != nil && r.DiskLimit > 0 {
+		return fmt.Errorf("direct writes: %w", err)
 	}
 	r.Disk = result.DiskSpeed{Synced: probe.Extra["synced"], Direct: probe.Extra["direct"]}
 	if r.DiskLimit == 0 {

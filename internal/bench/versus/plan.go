@@ -111,7 +111,7 @@ func (p part) estimate() (total time.Duration) {
 		c := j.cell
 		if probe := (diskProbe{c.DiskLimit, c.Rep}); !probed[probe] {
 			probed[probe] = true
-			total += time.Duration(1+3*min(c.DiskLimit, 1)) * time.Second
+			total += time.Duration(2+2*min(c.DiskLimit, 1)) * time.Second
 		}
 		total += 2*time.Second + time.Duration(c.Partitions)*time.Millisecond // startup and cleanup
 		if c.Subject == "stele" {

@@ -39,8 +39,8 @@ type Machine struct {
 	CPUs   int    `json:"cpus"`
 }
 
-// A DiskSpeed holds the MB/s of writes of 1 MiB. Direct and Writeback are measured only
-// on a limited disk.
+// A DiskSpeed holds the MB/s of writes of 1 MiB. Writeback is measured only on a limited
+// disk, and Direct only where the file system supports it.
 type DiskSpeed struct {
 	Synced    float64 `json:"synced_mb_s"`              // three writers that sync after each write
 	Direct    float64 `json:"direct_mb_s,omitempty"`    // the same with O_DIRECT
