@@ -33,5 +33,5 @@ func open(name string, pageSize int) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return f, nil
+	return stagedFile{f, processPool()}, nil
 }
