@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 func TestChainRestoresEverything(t *testing.T) {
@@ -191,11 +192,7 @@ func TestIncrementRefusesWhatItCannotContinue(t *testing.T) {
 func recoverIf(t *testing.T, recovering *bool) func(*stele.Config) {
 	return func(c *stele.Config) {
 		if *recovering {
-			survey, err := stele.SurveyDir(*c)
-			require.NoError(t, err)
-			plan, err := stele.PlanRecovery(survey)
-			require.NoError(t, err)
-			require.NoError(t, stele.ApplyRecovery(*c, plan))
+			testcluster.RecoverDir(t, *c)
 		}
 	}
 }

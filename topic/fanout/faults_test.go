@@ -174,12 +174,7 @@ func TestForcedRecovery(t *testing.T) {
 			c.Kill(1)
 			c.Kill(2)
 
-			survey, err := stele.SurveyDir(c.Config(0))
-			require.NoError(f, err)
-			plan, err := stele.PlanRecovery(survey)
-			require.NoError(f, err)
-			require.NoError(f, stele.ApplyRecovery(c.Config(0), plan))
-			c.Recovered(0)
+			c.RecoverAlone(0)
 			c.Start(0)
 			f.node = c.Node(0)
 			f.produce(0, "c", "d")

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -112,7 +113,7 @@ func TestForcedRecoverySkipsNothing(t *testing.T) {
 		for i := range 3 {
 			f.Kill(i)
 		}
-		beforeStart = func(survivor stele.Config) { recoverAlone(t, survivor) }
+		beforeStart = func(survivor stele.Config) { testcluster.RecoverDir(t, survivor) }
 		f.Restart(2)
 		f.WaitReady()
 		f.via = 2

@@ -10,16 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
-
-func recoverAlone(t *testing.T, survivor stele.Config) {
-	survey, err := stele.SurveyDir(survivor)
-	require.NoError(t, err)
-	plan, err := stele.PlanRecovery(survey)
-	require.NoError(t, err)
-	require.NoError(t, stele.ApplyRecovery(survivor, plan))
-}
 
 // A filterTransport discards the frames that drop selects.
 type filterTransport struct {
@@ -83,7 +76,7 @@ func TestPartitionAddedAgainAfterRecovery(t *testing.T) {
 			return c != nil && to == members[survivor].Addr && bytes.Contains(frame, *c)
 		}}
 		if recovering {
-			recoverAlone(t, *cfg)
+			testcluster.RecoverDir(t, *cfg)
 		}
 	})
 }

@@ -120,12 +120,7 @@ func TestRevisionsRiseAcrossAForcedRecovery(t *testing.T) {
 		lost := s.put("a", "3")
 		c.Kill(1)
 		c.Kill(2)
-		survey, err := stele.SurveyDir(c.Config(0))
-		require.NoError(t, err)
-		plan, err := stele.PlanRecovery(survey)
-		require.NoError(t, err)
-		require.NoError(t, stele.ApplyRecovery(c.Config(0), plan))
-		c.Recovered(0)
+		c.RecoverAlone(0)
 		c.Start(0)
 
 		s = open(t, c.Node(0), kv.Config{})

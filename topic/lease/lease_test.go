@@ -233,12 +233,7 @@ func TestTokensRiseAcrossAForcedRecovery(t *testing.T) {
 		require.Greater(t, lost.Token(), lease.Token(1<<60))
 		c.Kill(1)
 		c.Kill(2)
-		survey, err := stele.SurveyDir(c.Config(0))
-		require.NoError(t, err)
-		plan, err := stele.PlanRecovery(survey)
-		require.NoError(t, err)
-		require.NoError(t, stele.ApplyRecovery(c.Config(0), plan))
-		c.Recovered(0)
+		c.RecoverAlone(0)
 		began := time.Now()
 		c.Start(0)
 

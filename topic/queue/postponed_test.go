@@ -283,12 +283,7 @@ func TestPostponedTasksSurviveAForcedRecovery(t *testing.T) {
 		c.Kill(1)
 		c.Kill(2)
 
-		survey, err := stele.SurveyDir(c.Config(0))
-		require.NoError(f, err)
-		plan, err := stele.PlanRecovery(survey)
-		require.NoError(f, err)
-		require.NoError(f, stele.ApplyRecovery(c.Config(0), plan))
-		c.Recovered(0)
+		c.RecoverAlone(0)
 		c.Start(0)
 		f.use(c.Node(0))
 		require.Equal(f, stele.QueueStatus{Depth: 10, Delayed: 10}, f.counts())

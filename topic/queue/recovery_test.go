@@ -38,12 +38,7 @@ func testForcedRecovery(t *testing.T, version uint64) {
 		c.Kill(1)
 		c.Kill(2)
 
-		survey, err := stele.SurveyDir(c.Config(0))
-		require.NoError(f, err)
-		plan, err := stele.PlanRecovery(survey)
-		require.NoError(f, err)
-		require.NoError(f, stele.ApplyRecovery(c.Config(0), plan))
-		c.Recovered(0)
+		c.RecoverAlone(0)
 		c.Start(0)
 		f.use(c.Node(0))
 		f.produce(1, numbered(10, 4)...)

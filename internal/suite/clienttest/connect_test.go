@@ -148,9 +148,7 @@ func TestForcedRecoveryFencesClients(t *testing.T) {
 		for i := range 3 {
 			c.Kill(i)
 		}
-		plan := must(stele.PlanRecovery(must(stele.SurveyDir(c.Config(0)))))
-		require.NoError(t, stele.ApplyRecovery(c.Config(0), plan))
-		c.Recovered(0)
+		c.RecoverAlone(0)
 		c.Start(0)
 
 		require.ErrorAs(t, <-blocked, new(*stele.EpochFencedError))

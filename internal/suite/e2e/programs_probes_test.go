@@ -128,19 +128,25 @@ func (r *round) arrives(p promise, wait time.Duration, reader int, tp stele.Topi
 
 // readUntil waits for a value.
 func readUntil(ctx context.Context, n *stele.Node, tp stele.TopicPartition, value string) error {
+	_, _, err := findRecord(ctx, n, tp, func(v string) bool { return v == value })
+	return err
+}
+
+// findRecord reads a partition from its start, and returns the first record that matches.
+func findRecord(ctx context.Context, n *stele.Node, tp stele.TopicPartition, matches func(value string) bool) (stele.Offset, string, error) {
 	reader, err := n.NewReader(ctx, tp, stele.FromStart())
 	if err != nil {
-		return err
+		return 0, "", err
 	}
 	defer reader.Close()
 	for {
 		view, err := reader.Fetch(ctx, 64<<10)
 		if err != nil {
-			return err
+			return 0, "", err
 		}
 		for view.Next() {
-			if string(view.Record().Value) == value {
-				return nil
+			if value := string(view.Record().Value); matches(value) {
+				return view.Offset(), value, nil
 			}
 		}
 	}
@@ -311,24 +317,11 @@ func (r *round) probeCompaction() {
 
 // requireFirstRecord checks that a partition begins with value at offset, or after it.
 func requireFirstRecord(ctx context.Context, n *stele.Node, tp stele.TopicPartition, offset stele.Offset, value string) error {
-	reader, err := n.NewReader(ctx, tp, stele.FromStart())
-	if err != nil {
-		return err
+	at, first, err := findRecord(ctx, n, tp, func(string) bool { return true })
+	if err == nil && (at < offset || at == offset && first != value) {
+		return fmt.Errorf("%s remains at offset %d, although %s was written at %d", first, at, value, offset)
 	}
-	defer reader.Close()
-	for {
-		view, err := reader.Fetch(ctx, 64<<10)
-		if err != nil {
-			return err
-		}
-		if !view.Next() {
-			continue
-		}
-		if first := string(view.Record().Value); view.Offset() < offset || view.Offset() == offset && first != value {
-			return fmt.Errorf("%s remains at offset %d, although %s was written at %d", first, view.Offset(), value, offset)
-		}
-		return nil
-	}
+	return err
 }
 
 // backupNeeds returns the partitions that a backup of some topics needs.

@@ -287,6 +287,23 @@ func (c *Cluster) Recovered(left ...int) {
 	}
 }
 
+// RecoverAlone makes the stopped member i the only survivor of a forced recovery.
+func (c *Cluster) RecoverAlone(i int) {
+	c.T.Helper()
+	RecoverDir(c.T, c.Config(i))
+	c.Recovered(i)
+}
+
+// RecoverDir is like [Cluster.RecoverAlone], for a node that is not part of a Cluster.
+func RecoverDir(t testing.TB, cfg stele.Config) {
+	t.Helper()
+	survey, err := stele.SurveyDir(cfg)
+	require.NoError(t, err)
+	plan, err := stele.PlanRecovery(survey)
+	require.NoError(t, err)
+	require.NoError(t, stele.ApplyRecovery(cfg, plan))
+}
+
 // Conf returns the newest configuration that any member applied of a raft group.
 func (c *Cluster) Conf(group raftlog.GroupID) raftlog.ConfState {
 	c.history.mu.Lock()

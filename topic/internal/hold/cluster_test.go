@@ -132,11 +132,7 @@ func TestPositionsSurviveForcedRecovery(t *testing.T) {
 				recovering := false
 				cluster := topictest.Start(t, 3, func(c *stele.Config) {
 					if c.SegmentBytes, c.Tick = 4<<10, 100*time.Millisecond; recovering {
-						survey, err := stele.SurveyDir(*c)
-						require.NoError(t, err)
-						plan, err := stele.PlanRecovery(survey)
-						require.NoError(t, err)
-						require.NoError(t, stele.ApplyRecovery(*c, plan))
+						testcluster.RecoverDir(t, *c)
 					}
 				})
 				c, ctx := client{t, cluster.Node(0)}, t.Context()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 func TestCommitAbortAndFence(t *testing.T) {
@@ -216,13 +217,7 @@ func TestPipelinesContinueAfterForcedRecovery(t *testing.T) {
 		f.Kill(1)
 		f.Kill(2)
 		f.accept("in", "accepted")
-		beforeStart = func(cfg stele.Config) {
-			survey, err := stele.SurveyDir(cfg)
-			f.NoError(err)
-			plan, err := stele.PlanRecovery(survey)
-			f.NoError(err)
-			f.NoError(stele.ApplyRecovery(cfg, plan))
-		}
+		beforeStart = func(cfg stele.Config) { testcluster.RecoverDir(t, cfg) }
 		f.Restart(0)
 		f.finish(f.begin(f.transactor(stele.TransactorConfig{Name: "t"}), "2"))
 		f.NoError(f.node().FlushIngress(f.ctx))
