@@ -1,7 +1,6 @@
 package raftlog
 
 import (
-	"errors"
 	"slices"
 
 	"go.uber.org/zap"
@@ -406,116 +405,6 @@ func (l *loop) processEffects(g *Group) {
 	}
 }
 
-// batch pairs the entries to apply with their local proposals.
-func (l *loop) batch(g *Group, e *Effects) applyBatch {
-	b := applyBatch{entries: e.Apply}
-	for i, id := range e.Owners {
-		if id == 0 {
-			continue
-		}
-		if b.waiting == nil {
-			b.waiting = make([]*proposal, len(e.Apply))
-		}
-		b.waiting[i] = g.loop.proposals[id]
-		delete(g.loop.proposals, id)
-	}
-	return b
-}
-
-func (l *loop) propose(p *proposal) {
-	g := p.group
-	switch {
-	case p.err != nil:
-		p.end(Proposal{Err: p.err})
-	case !g.loop.open(l):
-		p.end(Proposal{Err: Retry(ErrClosed)})
-	case p.full != nil && g.loop.core.isLeader():
-		p.end(Proposal{Err: p.full})
-	case p.term != 0 && p.term != g.loop.core.hard.Term && g.loop.core.isLeader():
-		p.end(Proposal{Err: Retry(ErrLeadershipLost)})
-	case g.loop.isStuck():
-		l.h.stats.overloads.Add(1)
-		p.end(Proposal{Err: Retry(ErrOverloaded)})
-	default:
-		g.loop.lastProposal++
-		g.loop.proposals[g.loop.lastProposal] = p
-		g.loop.core.Propose(g.loop.lastProposal, p.data)
-		l.touch(g)
-	}
-}
-
-func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
-	if e.State == ProposalPlaced {
-		l.h.stats.proposals.Add(1)
-		// A core that just failed has not passed the entry to the journal.
-		if p := g.loop.proposals[e.ID]; p != nil && p.synced != nil && g.loop.core.Failed() == nil {
-			l.exclusively(g, func() { l.afterAppends(g, p.roundDone) })
-		}
-		return
-	}
-	p := g.loop.proposals[e.ID]
-	delete(g.loop.proposals, e.ID)
-	if p != nil {
-		p.end(Proposal{Err: l.withNode(g, e.Err)})
-	}
-}
-
-// withNode adds the leader's node to a *NotLeaderError.
-func (l *loop) withNode(g *Group, err error) error {
-	var elsewhere *NotLeaderError
-	if !errors.As(err, &elsewhere) || elsewhere.Leader == 0 || elsewhere.Node != 0 {
-		return err
-	}
-	// Copy it: the core may share one error among callers that are already reading it.
-	return &NotLeaderError{Group: elsewhere.Group, Leader: elsewhere.Leader, Node: g.node(elsewhere.Leader)}
-}
-
-func (l *loop) read(r *read) {
-	g := r.group
-	if !g.loop.open(l) {
-		r.end(0, Retry(ErrClosed))
-		return
-	}
-	g.loop.lastRead++
-	g.loop.reads[g.loop.lastRead] = r
-	l.touch(g)
-	g.loop.core.Read(g.loop.lastRead)
-}
-
-func (l *loop) readEvent(g *Group, e ReadEvent) {
-	r := g.loop.reads[e.ID]
-	delete(g.loop.reads, e.ID)
-	switch {
-	case r == nil || r.abandoned.Load():
-	case e.Err != nil:
-		r.end(0, l.withNode(g, e.Err))
-	default:
-		r.index = e.Index
-		g.loop.confirmed = append(g.loop.confirmed, r)
-		l.completeReads(g)
-	}
-}
-
-// completeReads completes the reads whose index is applied.
-func (l *loop) completeReads(g *Group) {
-	applied := Index(g.applied.Load())
-	kept := g.loop.confirmed[:0]
-	for _, r := range g.loop.confirmed {
-		switch {
-		case r.abandoned.Load():
-		case r.index <= applied:
-			l.h.stats.reads.Add(1)
-			r.end(r.index, nil)
-		case g.loop.core.retired: // it may never receive that index
-			r.end(0, Retry(ErrRemoved))
-		default:
-			kept = append(kept, r)
-		}
-	}
-	clear(g.loop.confirmed[len(kept):])
-	g.loop.confirmed = kept
-}
-
 func (l *loop) applied(a applyDone) {
 	g := a.group
 	g.loop.core.tail.keep = int(min(l.h.cfg.KeepBytes, l.h.cfg.KeepBytesPerNode/int64(max(1, len(l.groups)))))
@@ -577,35 +466,4 @@ func (l *loop) groupFailed(g *Group, err error) {
 	l.h.stats.groups.Add(-1)
 	l.h.stats.groupsFailed.Add(1)
 	g.logger().Error("the group failed on this node", zap.Error(err))
-}
-
-// endWaiting fails all pending requests of a stopped group. Proposals that reached its core may
-// be in the log, so their outcome is unknown.
-func (l *loop) endWaiting(g *Group, err error) {
-	for id, p := range g.loop.proposals {
-		delete(g.loop.proposals, id)
-		p.end(Proposal{Err: Unknown(err)})
-	}
-	for id, r := range g.loop.reads {
-		delete(g.loop.reads, id)
-		g.loop.confirmed = append(g.loop.confirmed, r)
-	}
-	for i, r := range g.loop.confirmed {
-		g.loop.confirmed[i] = nil
-		r.end(0, Retry(err))
-	}
-	g.loop.confirmed = g.loop.confirmed[:0]
-	for _, f := range g.loop.flushes {
-		f.done <- err
-	}
-	g.loop.flushes = nil
-	for id, ch := range g.loop.changes {
-		delete(g.loop.changes, id)
-		ch.done <- Unknown(err)
-	}
-	for i, t := range g.loop.transfers {
-		g.loop.transfers[i] = nil
-		t.done <- Retry(err)
-	}
-	g.loop.transfers = g.loop.transfers[:0]
 }
