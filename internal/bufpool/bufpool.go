@@ -1,11 +1,12 @@
 // Package bufpool reuses the byte slices that records pass through, to spare the host's garbage
-// collector. Its functions are safe for concurrent use. Unused slices are collected, so the pool
-// holds at most what was recently in use at once.
+// collector. Its functions are safe for concurrent use. It keeps about 1 MiB of slices of each
+// capacity, and those that stay unused are collected.
 package bufpool
 
 import (
 	"math/bits"
 	"sync"
+	"sync/atomic"
 )
 
 // Pooled capacities are 5/8, 6/8, 7/8 and 8/8 of a power of two, above 1<<minBits and up to
@@ -16,11 +17,39 @@ const (
 	steps   = 4
 )
 
-var pools [(maxBits - minBits) * steps]sync.Pool // of *[]byte
+// maxIdle is the number of bytes from which a class takes no more slices. The collector counts
+// idle slices as live, so keeping all those of a burst would raise the heap by twice their size.
+const maxIdle = 1 << 20
+
+// A class holds the idle slices of one capacity.
+type class struct {
+	slices sync.Pool    // of *[]byte
+	idle   atomic.Int64 // bytes, approximately; it includes collected slices until a get finds none
+}
+
+var pools [(maxBits - minBits) * steps]class
+
+func (c *class) get() []byte {
+	b, ok := c.slices.Get().(*[]byte)
+	if !ok {
+		c.idle.Store(0)
+		return nil
+	}
+	c.idle.Add(-int64(cap(*b)))
+	return *b
+}
+
+func (c *class) put(b []byte) {
+	if c.idle.Load() < maxIdle {
+		c.idle.Add(int64(cap(b)))
+		empty := b[:0]
+		c.slices.Put(&empty)
+	}
+}
 
 // classOf returns the pool for slices of at least size bytes and their capacity, or nil if that
 // size is not pooled.
-func classOf(size int) (pool *sync.Pool, capacity int) {
+func classOf(size int) (pool *class, capacity int) {
 	if size <= 1<<minBits || size > 1<<maxBits {
 		return nil, size
 	}
@@ -35,8 +64,8 @@ func classOf(size int) (pool *sync.Pool, capacity int) {
 func Get(size int) []byte {
 	pool, capacity := classOf(size)
 	if pool != nil {
-		if b, ok := pool.Get().(*[]byte); ok {
-			return *b
+		if b := pool.get(); b != nil {
+			return b
 		}
 	}
 	return make([]byte, 0, capacity)
@@ -49,7 +78,6 @@ func Clone(b []byte) []byte { return append(Get(len(b)), b...) }
 // It ignores a slice whose capacity Get would not have chosen.
 func Put(b []byte) {
 	if pool, capacity := classOf(cap(b)); pool != nil && capacity == cap(b) {
-		empty := b[:0]
-		pool.Put(&empty)
+		pool.put(b)
 	}
 }

@@ -1,12 +1,12 @@
 package bufpool
 
 import (
-	"sync"
+	"runtime/debug"
 	"testing"
 )
 
 func TestEachPoolHasOneCapacity(t *testing.T) {
-	capacities := map[*sync.Pool]int{}
+	capacities := map[*class]int{}
 	for size := 0; size <= 1<<maxBits+64; size += 64 {
 		for _, size := range []int{size, size + 1} {
 			pool, capacity := classOf(size)
@@ -36,4 +36,34 @@ func TestGetAfterPutOfAnySlice(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestABurstIsNotKept(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // collections empty the class
+	const size, burst = 64 << 10, 200
+	var c class
+	for round := range 2 {
+		for range burst {
+			c.put(make([]byte, size))
+		}
+		kept := 0
+		for b := c.get(); b != nil; b = c.get() {
+			kept += cap(b)
+		}
+		if kept == 0 || kept > maxIdle {
+			t.Errorf("round %d: kept %d bytes, want 1 to %d", round, kept, maxIdle)
+		}
+	}
+}
+
+func TestCollectedSlicesMakeRoom(t *testing.T) {
+	var c class
+	c.idle.Store(maxIdle) // as after a collection has emptied a full class
+	for range 100 {       // a sync.Pool may drop any slice
+		if c.get() != nil {
+			return
+		}
+		c.put(make([]byte, 1024))
+	}
+	t.Error("the class takes no more slices")
 }
