@@ -6,14 +6,13 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// brokerHost implements broker.Host.
+// brokerHost implements access.Broker.
 type brokerHost struct{ tapSource }
 
 func addressOfPartition(p ext.Partition) address {
@@ -25,27 +24,27 @@ func (h brokerHost) Advertise(addr string) (withdraw func(), ok bool) {
 	return func() { advertised.CompareAndSwap(&addr, nil) }, advertised.CompareAndSwap(nil, &addr)
 }
 
-func (m *Manager) brokerReport() (report broker.Report) {
+func (m *Manager) brokerReport() (report access.Report) {
 	if addr := m.ext.advertised.Load(); addr != nil {
 		report.Addr = *addr
 	}
 	for _, r := range m.allReplicas() {
 		if lead := r.Lead.Load(); lead.Role.IsLeader() {
-			report.Leads = append(report.Leads, broker.Lead{Group: r.Where().Group, Term: lead.Term})
+			report.Leads = append(report.Leads, access.Lead{Group: r.Where().Group, Term: lead.Term})
 		}
 	}
 	return report
 }
 
-func (h brokerHost) Report(ctx context.Context, node storage.NodeID) (broker.Report, error) {
+func (h brokerHost) Report(ctx context.Context, node storage.NodeID) (access.Report, error) {
 	if node == h.m.cfg.Node {
 		return h.m.brokerReport(), nil
 	}
-	response, err := h.m.call(ctx, node, broker.Method, nil, 0)
+	response, err := h.m.call(ctx, node, access.BrokerMethod, nil, 0)
 	if err != nil {
-		return broker.Report{}, err
+		return access.Report{}, err
 	}
-	return broker.DecodeReport(response)
+	return access.DecodeReport(response)
 }
 
 func (h brokerHost) Leads(p ext.Partition) (<-chan struct{}, bool) {
@@ -97,13 +96,13 @@ func (h brokerHost) Forward(ctx context.Context, node storage.NodeID, p ext.Part
 	return request.DecodeWith(wire.DecodeProduced, response)
 }
 
-func (h brokerHost) Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (broker.Fetched, error) {
+func (h brokerHost) Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (access.Fetched, error) {
 	if maxBytes == 0 {
 		o, err := h.offsets(ctx, node, p)
-		return broker.Fetched{Start: o.Start, End: o.End}, request.ReadError(err)
+		return access.Fetched{Start: o.Start, End: o.End}, request.ReadError(err)
 	}
 	f, err := h.fetch(ctx, node, p, partition.FetchRequest{From: from, MaxBytes: maxBytes}, buf)
-	return broker.Fetched{Batches: f.Data, Start: f.Start, End: f.HighWatermark}, err
+	return access.Fetched{Batches: f.Data, Start: f.Start, End: f.HighWatermark}, err
 }
 
 func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Partition) (offsets, error) {
@@ -141,6 +140,6 @@ func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partit
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (m *Manager) Internals() access.Topics {
-	return access.Topics{Host: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report, Fail: m.fail, ReadIndex: m.readIndex,
+	return access.Topics{Broker: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report, Fail: m.fail, ReadIndex: m.readIndex,
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) }}
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/gc"
+	"github.com/stelelog/stele/topic/internal/upkeep/gc"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 

@@ -31,7 +31,7 @@ var errNoServer = raftlog.Retry(errors.New("topic: the partition's leader does n
 type extServers struct {
 	running    sync.Map               // serverKey to *extLeader
 	started    atomic.Bool            // a server has started since the last pass of supervise
-	advertised atomic.Pointer[string] // see broker.Host.Advertise
+	advertised atomic.Pointer[string] // see access.Broker.Advertise
 	stores     atomic.Pointer[ext.ReplicaHandler]
 
 	shortage.Mutex // guards the following, and starting a server

@@ -7,10 +7,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/cut"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/hold"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
 	"github.com/stelelog/stele/topic/internal/partition"
 )
 

@@ -14,19 +14,20 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/bootstrap"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/forward"
-	"github.com/stelelog/stele/topic/internal/gc"
 	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/move"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/producer"
-	"github.com/stelelog/stele/topic/internal/repair"
+	"github.com/stelelog/stele/topic/internal/producer/forward"
+	"github.com/stelelog/stele/topic/internal/producer/route"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/retention"
-	"github.com/stelelog/stele/topic/internal/route"
 	"github.com/stelelog/stele/topic/internal/send"
+	"github.com/stelelog/stele/topic/internal/upkeep/gc"
+	"github.com/stelelog/stele/topic/internal/upkeep/logcopy"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
+	"github.com/stelelog/stele/topic/internal/upkeep/repair"
+	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -69,7 +70,7 @@ type Manager struct {
 	led       notify.Signal // a replica began to lead, or its group's configuration changed
 	stats     counters
 	// stampClock supplies append times.
-	stampClock retention.ClusterClock
+	stampClock clustertime.Clock
 	fetchers   atomic.Int64 // number of readers that share the read-ahead budget
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
@@ -79,7 +80,7 @@ type Manager struct {
 	env       *local.Env
 	mover     *move.Mover
 	retainer  *retention.Retainer
-	bootstrap *bootstrap.Service
+	bootstrap *logcopy.Service
 	repairer  *repair.Repairer
 	forwarded *forward.Server
 	compactor compactor
@@ -278,7 +279,7 @@ func (m *Manager) startWorkers() {
 	}
 	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.noteMove, OnPass: m.moves.keep}
 	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
-	m.bootstrap = &bootstrap.Service{
+	m.bootstrap = &logcopy.Service{
 		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
 		In:  &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 		Out: &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},

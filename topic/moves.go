@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/move"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 

@@ -12,11 +12,11 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -68,7 +68,7 @@ type Reader struct {
 	it          batch.Records // used by Records
 	appended    time.Time     // of the last record that Records yielded
 
-	deletes compact.Guard
+	deletes ext.Guard
 }
 
 // NewReader opens a reader of the topic's current incarnation. If that is deleted later, the

@@ -12,12 +12,12 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/compact"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -62,7 +62,7 @@ type tapLog struct {
 	skipLocal bool           // the last read was local and failed
 }
 
-func (l *tapLog) Locate(ctx context.Context, start tap.Start) (p tap.Position, err error) {
+func (l *tapLog) Locate(ctx context.Context, start tap.Start) (p ext.Position, err error) {
 	err = l.r.start(ctx, Start(start))
 	p.Offset = l.r.next
 	return p, request.Explain(ctx, err, "find the position in %v", &l.r)
@@ -194,7 +194,7 @@ func (m *Manager) serveAwait(ctx context.Context, r *replica, _ byte, body []byt
 	return wire.EncodeOffsets(o), nil
 }
 
-func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Position, maxBytes int) (tap.Read, error) {
+func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Position, maxBytes int) (tap.Read, error) {
 	r := &l.r
 	ctx, end := r.m.trace.Begin(ctx, request.Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
 	f, err := l.fetch(ctx, node, partition.FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})

@@ -296,7 +296,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		Group: a.Partition.Group, Replica: a.Replica, Peers: local.PeersOf(&a.Partition), Create: &begin, Machine: part,
 		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
 		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
-		Essential: batch.IsEssential,
+		Essential: partition.IsEssential,
 		Prewrite:  func(e []byte) bool { return batch.KeepsSegment(e) && rc.m.cfg.Meta.ClusterVersion() >= ext.Version5 },
 
 		LazyCommits: true, // readers wait through Partition.Changed

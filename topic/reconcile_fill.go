@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/bootstrap"
+	"github.com/stelelog/stele/topic/internal/upkeep/logcopy"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 
 // fill is a log copy that runs in a goroutine. The reconciler owns the result once done is closed.
 type fill struct {
-	*bootstrap.Fill
+	*logcopy.Fill
 	r      *replica
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -63,7 +63,7 @@ func (rc *reconciler) reconcileFills(ctx context.Context) {
 			if !rc.install(ctx, f) {
 				continue // retry in a later pass
 			}
-		case rc.m.life.Err() == nil && !errors.Is(f.err, bootstrap.ErrNoFill):
+		case rc.m.life.Err() == nil && !errors.Is(f.err, logcopy.ErrNoFill):
 			f.Log().Warn("log copy failed; will retry when the leader requests it", zap.Error(f.err))
 		}
 		f.Drop()

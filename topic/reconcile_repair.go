@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/repair"
+	"github.com/stelelog/stele/topic/internal/upkeep/repair"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 

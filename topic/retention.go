@@ -11,9 +11,10 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -112,11 +113,11 @@ func (p retained) CommandBytes(from, to storage.Index) (int64, error) {
 	return p.r.part.CommandBytes(from, to)
 }
 
-func (p retained) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+func (p retained) RewindDue(clocks *clustertime.Reading, mono time.Time) ([]byte, error) {
 	return p.r.part.RewindDue(clocks, mono)
 }
 
-func (p retained) ExpireDue(age time.Duration, clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+func (p retained) ExpireDue(age time.Duration, clocks *clustertime.Reading, mono time.Time) ([]byte, error) {
 	return p.r.part.ExpireDue(age, clocks, mono)
 }
 

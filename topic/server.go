@@ -15,13 +15,13 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/broker"
-	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/move"
 	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -33,7 +33,7 @@ func Calls() map[string]uint64 {
 		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
 		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
 		methodFeature: 4, methodAwait: 4, forward.MethodForward: 4, forward.MethodCollect: 4,
-		broker.Method: 4, move.MethodProgress: 5,
+		access.BrokerMethod: 4, move.MethodProgress: 5,
 	}
 }
 
@@ -76,7 +76,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return m.forwarded.Collect(ctx, from, req)
 	case method == move.MethodProgress:
 		return append(wire.ResponseHead(0), m.mover.Progress()...), nil
-	case method == broker.Method:
+	case method == access.BrokerMethod:
 		return m.brokerReport().Encode(), nil
 	}
 	serve := m.calls()[method]

@@ -6,12 +6,12 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/hold"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -20,7 +20,7 @@ import (
 // records are taken by holes: compacted batches that are empty, which readers never see.
 //
 // featureLoad addresses the partition itself. The response is empty, and the request
-// is a stage.Chunk:
+// is a access.Chunk:
 //
 //	 0    8  from
 //	 8    8  to
@@ -31,7 +31,7 @@ const featureLoad ext.ID = 255
 // state. The response is empty.
 const featureImport ext.ID = 254
 
-// stager implements stage.Loader.
+// stager implements access.Loader.
 type stager struct{ m *Manager }
 
 func (s stager) Create(ctx context.Context, name string, config metastore.TopicConfig) (t metastore.Topic, err error) {
@@ -75,7 +75,7 @@ func (s stager) Trim(ctx context.Context, p ext.Partition, before storage.Offset
 	return err
 }
 
-func (s stager) Load(ctx context.Context, p ext.Partition, c stage.Chunk) error {
+func (s stager) Load(ctx context.Context, p ext.Partition, c access.Chunk) error {
 	body := append(wire.AppendOffset(wire.AppendOffset(nil, c.From), c.To), c.Batches...)
 	_, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureLoad, Body: body, Idempotent: true})
 	return err
@@ -112,7 +112,7 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 	if _, err := r.activeTerm(); err != nil {
 		return err
 	}
-	c := stage.Chunk{From: wire.ReadOffset(request), To: wire.ReadOffset(request[8:]), Batches: request[16:], MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil}
+	c := access.Chunk{From: wire.ReadOffset(request), To: wire.ReadOffset(request[8:]), Batches: request[16:], MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil}
 	if !r.part.Compacted() && partition.NeedsHoles(c) { // a later archive may just have turned compaction on
 		if err := m.barrier(ctx); err != nil {
 			return err

@@ -15,9 +15,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -381,7 +382,7 @@ func decodeClose(body []byte) (Kind, uint64, error) {
 // verifiedTime returns the local time, or an error if it disagrees with the other members'
 // clocks.
 func (m *Manager) verifiedTime(ctx context.Context) (time.Time, error) {
-	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, retention.ClockWait)
+	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, clustertime.Wait)
 	defer cancel()
 	began := m.cfg.Clock.Now().Round(0) // wall clock, like the responses
 	var (
@@ -411,7 +412,7 @@ func (m *Manager) verifiedTime(ctx context.Context) (time.Time, error) {
 		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: " + why)
 	}
 	now := m.cfg.Clock.Now().Round(0)
-	if took := now.Sub(began); took < -retention.MaxClockOffset || took > retention.ClockWait+retention.MaxClockOffset {
+	if took := now.Sub(began); took < -clustertime.MaxOffset || took > clustertime.Wait+clustertime.MaxOffset {
 		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: this node's clock was set during the comparison with other nodes")
 	}
 	return now, nil

@@ -26,10 +26,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/stage"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 // These errors have the outcome Refused.
@@ -76,7 +76,7 @@ type cluster struct {
 	ext.Env
 	node   *stele.Node
 	source tap.Source
-	loader stage.Loader
+	loader access.Loader
 	groups *group.Service
 }
 

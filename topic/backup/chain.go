@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // Verify reads archives to their end and checks their checksums, structure and order.
@@ -256,13 +256,13 @@ func (c *chain) readPartition(d *codec.Decoder) (topic, partition int) {
 // readQueues checks that a topic's partitions have the queues of its first.
 func (c *chain) readQueues(d *codec.Decoder) {
 	t, p := c.readPartition(d)
-	m, err := lease.Decode(d.Rest())
+	m, err := queuestate.Decode(d.Rest())
 	if err != nil {
 		d.Failf("%v", err)
 		return
 	}
 	var names []string
-	for _, q := range m.(*lease.State).Queues {
+	for _, q := range m.(*queuestate.State).Queues {
 		names = append(names, q.Name)
 	}
 	if p == 0 {
@@ -342,7 +342,7 @@ func (c *chain) readBatches(d *codec.Decoder) func() error {
 	data := d.Rest()
 	eachBatch(d, data, func(b topic.Batch) {
 		x, base := &c.seen[t][p], b.BaseOffset()
-		if base < x.end || base > stage.MaxOffset-storage.Offset(b.Count()) {
+		if base < x.end || base > access.MaxLoadOffset-storage.Offset(b.Count()) {
 			d.Failf("a batch at offset %d follows offset %d", base, x.end)
 		}
 		if base > x.end && !c.header.topics[t].hasGaps() {

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/rsm"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
 )
 
 // A log entry skips at most 2^32 offsets. To keep the cost of a restore proportional to its

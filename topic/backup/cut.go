@@ -16,17 +16,16 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/cut"
+	"github.com/stelelog/stele/topic/internal/access/cut"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fanstate"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/postponed"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/scheduler"
-	"github.com/stelelog/stele/topic/internal/tap"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/fanstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
+	"github.com/stelelog/stele/topic/internal/store/schedulestate"
 )
 
 // A cut is consistent if it has the cause of every effect that it has. Partitions cannot
@@ -67,10 +66,10 @@ type view struct {
 	hasQueues  bool
 	slipped    bool // records came and went since the cut before, when there were none to hold
 	fanout     *fanstate.State
-	delivered  *relay.State
-	previously *relay.State // as of the cut before; nil if there was none
+	delivered  *copystate.State
+	previously *copystate.State // as of the cut before; nil if there was none
 
-	queues *lease.State // from step 1; nil if the topic has none
+	queues *queuestate.State // from step 1; nil if the topic has none
 }
 
 // A coordinator is a partition that stores groups and transactions.
@@ -255,7 +254,7 @@ func decode[State ext.Machine](s *cut.Snapshot, id ext.ID, decoder ext.Decoder, 
 
 func (c *cutter) readQueues(ctx context.Context, v *view) error {
 	s, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Queues)})
-	v.queues = decode[*lease.State](&s, ext.Queues, lease.Decode, &err)
+	v.queues = decode[*queuestate.State](&s, ext.Queues, queuestate.Decode, &err)
 	return wrap(err, "read the queues of %v", v)
 }
 
@@ -278,7 +277,7 @@ func (c *cutter) readEnd(ctx context.Context, v *view) error {
 		v.start = s.Start
 	}
 	v.term, v.end, v.hasQueues = s.Term, s.End, s.Features.Has(ext.Queues)
-	v.previously, v.delivered = v.delivered, decode[*relay.State](&s, ext.Relay, relay.Decode, &err)
+	v.previously, v.delivered = v.delivered, decode[*copystate.State](&s, ext.Relay, copystate.Decode, &err)
 	v.fanout = decode[*fanstate.State](&s, ext.Fanout, fanstate.Decode, &err)
 	return wrap(err, "read %v", v)
 }
@@ -317,14 +316,14 @@ func (c *cutter) consistent() bool {
 }
 
 // sent reports whether the source of a stream is outside the cut or has the cause of a mark.
-func (c *cutter) sent(stream relay.Stream, mark relay.Mark) bool {
+func (c *cutter) sent(stream copystate.Stream, mark copystate.Mark) bool {
 	switch o, from := c.coordinatorOf(stream.Source), c.parts[stream.Source]; {
 	case o != nil:
 		return o.late.transactions.Committed(stream.Channel, mark)
 	case from == nil:
 		return true
 	case from.schedules():
-		return scheduler.FiredAt(mark) < from.end
+		return schedulestate.FiredAt(mark) < from.end
 	case isRedrive(stream):
 		return mark.Sequence <= uint64(from.end)
 	default:
@@ -334,10 +333,10 @@ func (c *cutter) sent(stream relay.Stream, mark relay.Mark) bool {
 
 // isRedrive reports whether a stream from a topic sends dead letters back. Its marks are
 // then offsets of that topic.
-func isRedrive(stream relay.Stream) bool { return stream.Channel >= lease.MaxQueues }
+func isRedrive(stream copystate.Stream) bool { return stream.Channel >= queuestate.MaxQueues }
 
 // resume converts a position in v to its current recovery epoch.
-func (c *cutter) resume(ctx context.Context, v *view, at tap.Position) (storage.Offset, error) {
+func (c *cutter) resume(ctx context.Context, v *view, at ext.Position) (storage.Offset, error) {
 	if at.Epoch == ext.EpochOf(v.term) {
 		return at.Offset, nil
 	}
@@ -417,7 +416,7 @@ func (c *cutter) writeRedrives(ctx context.Context) error {
 		var all []redrive
 		for stream, mark := range v.delivered.Streams() {
 			if from := c.parts[stream.Source]; from != nil && isRedrive(stream) && v.queues != nil && len(v.queues.Queues) > 0 {
-				next, err := c.resume(ctx, from, tap.Position{Mark: ext.Mark{Epoch: mark.Epoch, Offset: storage.Offset(mark.Sequence)}})
+				next, err := c.resume(ctx, from, ext.Position{Mark: ext.Mark{Epoch: mark.Epoch, Offset: storage.Offset(mark.Sequence)}})
 				if err != nil {
 					return err
 				}
@@ -442,7 +441,7 @@ func (c *cutter) writeAttachments(ctx context.Context) error {
 		a := attachment{child: children[0].topic, parent: parents[0].topic, delay: stored.Delay}
 		for p, parent := range parents {
 			anchor, at := copyPosition(stored, parent, children[p].fanout)
-			next, err := c.resume(ctx, parent, tap.Position{Mark: at.Mark})
+			next, err := c.resume(ctx, parent, ext.Position{Mark: at.Mark})
 			if err != nil {
 				return err
 			}
@@ -480,7 +479,7 @@ func (c *cutter) writeUndelivered(context.Context) error {
 				continue
 			}
 			body := [][]byte{appendNumbers(nil, v.topic, int(v.Index))}
-			for _, item := range s.Oldest(v.Partition, v.delivered.Last(relay.Stream{Source: o.Partition, Channel: s.Channel()}), math.MaxInt) {
+			for _, item := range s.Oldest(v.Partition, v.delivered.Last(copystate.Stream{Source: o.Partition, Channel: s.Channel()}), math.MaxInt) {
 				body = append(body, item.Batch)
 			}
 			if len(body) > 1 {

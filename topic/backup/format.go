@@ -10,10 +10,9 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/compact"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/stage"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 10, 6 and 7, in
@@ -151,7 +150,7 @@ type topicEnd struct {
 // A span is the range of a partition that has been backed up.
 type span struct {
 	start storage.Offset
-	end   tap.Position
+	end   ext.Position
 }
 
 func appendNumbers[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, numbers ...T) []byte {
@@ -162,7 +161,7 @@ func appendNumbers[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, numbers ...T) 
 }
 
 func readOffset(d *codec.Decoder) storage.Offset {
-	return storage.Offset(d.UvarintMax(uint64(stage.MaxOffset)))
+	return storage.Offset(d.UvarintMax(uint64(access.MaxLoadOffset)))
 }
 
 func readIndex(d *codec.Decoder) int { return int(d.UvarintMax(metastore.MaxClusterPartitions)) }
@@ -381,7 +380,7 @@ func readTrailer(d *codec.Decoder) (t trailer) {
 		d.Fill(e.incarnation[:])
 		for range readPartitions(d, &budget) {
 			s := span{start: readOffset(d)}
-			s.end.Offset, s.end.Epoch, s.end.Guard = readOffset(d), d.Uvarint32(), compact.Guard(d.Uvarint())
+			s.end.Offset, s.end.Epoch, s.end.Guard = readOffset(d), d.Uvarint32(), ext.Guard(d.Uvarint())
 			e.partitions = append(e.partitions, s)
 		}
 		t.topics = append(t.topics, e)

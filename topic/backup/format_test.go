@@ -24,9 +24,8 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
@@ -61,8 +60,8 @@ func batchFrame(t int, base storage.Offset, keys string) frame {
 }
 
 func goldenFrames() []frame {
-	at := func(offset storage.Offset) tap.Position {
-		return tap.Position{Mark: ext.Mark{Epoch: 1, Offset: offset}, Guard: 3}
+	at := func(offset storage.Offset) ext.Position {
+		return ext.Position{Mark: ext.Mark{Epoch: 1, Offset: offset}, Guard: 3}
 	}
 	h := header{id: archiveID{7}, time: time.UnixMilli(9000), topics: []topicHeader{
 		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}, false},
@@ -86,13 +85,13 @@ func stateFrames() []frame {
 	for i, name := range []string{"child", "parent"} {
 		id := storage.Incarnation{byte(i + 1)}
 		h.topics = append(h.topics, topicHeader{name, id, stele.TopicConfig{}, []storage.Offset{0}, false})
-		end.topics = append(end.topics, topicEnd{name, id, []span{{0, tap.Position{Mark: ext.Mark{Offset: storage.Offset(2*i + 1)}}}}})
+		end.topics = append(end.topics, topicEnd{name, id, []span{{0, ext.Position{Mark: ext.Mark{Offset: storage.Offset(2*i + 1)}}}}})
 	}
-	var queues lease.State
-	create := lease.Op{Kind: lease.Create, Definitions: []lease.Definition{{
-		Settings: lease.Settings{Name: "work", Visibility: 30_000}, Starts: []ext.Mark{{Offset: 2}},
+	var queues queuestate.State
+	create := queuestate.Op{Kind: queuestate.Create, Definitions: []queuestate.Definition{{
+		Settings: queuestate.Settings{Name: "work", Visibility: 30_000}, Starts: []ext.Mark{{Offset: 2}},
 	}}}
-	_, _ = queues.Apply(ext.Entry{Next: 3}, lease.Command{Ops: []lease.Op{create}}.Encode())
+	_, _ = queues.Apply(ext.Entry{Next: 3}, queuestate.Command{Ops: []queuestate.Op{create}}.Encode())
 	g, a := groupOffsets{"g", 1, []storage.Offset{2}, nil}, attachment{0, 1, time.Second, []progress{{0, 1, 4}}}
 	return []frame{
 		{frameHeader, h.encode()}, {frameGroup, g.encode()}, {frameQueues, queues.Append(appendNumbers(nil, 1, 0))},
@@ -104,7 +103,7 @@ func stateFrames() []frame {
 
 // scheduledFrames adds the marks of a scheduler to stateFrames.
 func scheduledFrames(scheduler int) []frame {
-	body := appendScheduled(appendNumbers(nil, 1, 0), []scheduled{{scheduler, relay.Mark{Epoch: 1, Sequence: 300}}})
+	body := appendScheduled(appendNumbers(nil, 1, 0), []scheduled{{scheduler, copystate.Mark{Epoch: 1, Sequence: 300}}})
 	return slices.Insert(stateFrames(), 4, frame{frameScheduled, body})
 }
 

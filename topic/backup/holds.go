@@ -14,10 +14,10 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/cut"
+	"github.com/stelelog/stele/topic/internal/access/cut"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/hold"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
 )
 
 const renewEvery = hold.TTL / 5

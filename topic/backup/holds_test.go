@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/topic/internal/hold"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
 )
 
 // The writer blocks for longer than Retention.Age and than a lease lasts.

@@ -17,11 +17,10 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/postponed"
-	"github.com/stelelog/stele/topic/internal/stage"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
 )
 
 // loadsAtOnce bounds the frames that a restore holds in memory.
@@ -282,7 +281,7 @@ func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) 
 		if err := r.charge(end-previous.end, len(data)); err != nil {
 			return err
 		}
-		chunk := stage.Chunk{From: previous.end, To: end, Batches: bytes.Clone(data)}
+		chunk := access.Chunk{From: previous.end, To: end, Batches: bytes.Clone(data)}
 		t.tails[p] = tail{end, done}
 		r.loads.Go(func() error {
 			err := r.await(previous)
@@ -331,7 +330,7 @@ func (r *restore) finishPartitions(ctx context.Context) error {
 
 func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32, s span) error {
 	if loaded := t.tails[p].end; loaded < s.end.Offset {
-		if err := r.loader.Load(ctx, t.partition(p), stage.Chunk{From: loaded, To: s.end.Offset}); err != nil {
+		if err := r.loader.Load(ctx, t.partition(p), access.Chunk{From: loaded, To: s.end.Offset}); err != nil {
 			return err
 		}
 	}
@@ -347,7 +346,7 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 	if start != s.start || end != s.end.Offset {
 		return fmt.Errorf("it has offsets [%d, %d) instead of [%d, %d)", start, end, s.start, s.end.Offset)
 	}
-	zero, err := fetch.Resume(ctx, r.source, t.partition(p), tap.Position{})
+	zero, err := fetch.Resume(ctx, r.source, t.partition(p), ext.Position{})
 	t.tails[p].end, t.epochs[p] = end, zero.Epoch
 	return err
 }

@@ -12,13 +12,12 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fanstate"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/stage"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/fanstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // stagedAt returns the staged topic for an index into the last archive, or nil.
@@ -28,13 +27,13 @@ func (r *restore) stagedAt(topic int) *stagedTopic {
 
 // restoreUndelivered appends the output of transactions that had not reached its partition.
 func (r *restore) restoreUndelivered(ctx context.Context) error {
-	chunks := map[ext.Partition][]stage.Chunk{}
+	chunks := map[ext.Partition][]access.Chunk{}
 	for d := range r.chain.state.decoders(frameUndelivered) {
 		t, p, data := r.stagedAt(readIndex(d)), uint32(readIndex(d)), d.Rest()
 		if t == nil {
 			continue
 		}
-		c := stage.Chunk{From: t.tails[p].end, To: t.tails[p].end, Batches: data}
+		c := access.Chunk{From: t.tails[p].end, To: t.tails[p].end, Batches: data}
 		eachBatch(d, data, func(b topic.Batch) {
 			binary.LittleEndian.PutUint64(b.Bytes(), uint64(c.To)) // the base offset, which is outside the checksum
 			c.To += storage.Offset(b.Count())
@@ -60,9 +59,9 @@ type partitionQueues struct {
 	state     []byte
 }
 
-func (q partitionQueues) decode() *lease.State {
-	m, _ := lease.Decode(q.state) // the chain has validated it
-	return m.(*lease.State)
+func (q partitionQueues) decode() *queuestate.State {
+	m, _ := queuestate.Decode(q.state) // the chain has validated it
+	return m.(*queuestate.State)
 }
 
 // queuesOf returns the queues to restore from c's current archive.
@@ -92,22 +91,22 @@ func (r *restore) restoreQueues(ctx context.Context) error {
 func (r *restore) restoreRedrives(ctx context.Context) error {
 	var steps []task
 	for d := range r.chain.state.decoders(frameRedrive) {
-		t, p, last := r.stagedAt(readIndex(d)), uint32(readIndex(d)), map[relay.Stream]relay.Mark{}
+		t, p, last := r.stagedAt(readIndex(d)), uint32(readIndex(d)), map[copystate.Stream]copystate.Mark{}
 		for _, x := range readRedrives(d) {
 			if from := r.stagedAt(x.topic); from != nil {
-				last[relay.Stream{Source: from.partition(0), Channel: x.channel}] = relay.Mark{Epoch: from.epochs[0], Sequence: uint64(x.next)}
+				last[copystate.Stream{Source: from.partition(0), Channel: x.channel}] = copystate.Mark{Epoch: from.epochs[0], Sequence: uint64(x.next)}
 			}
 		}
 		if t != nil && len(last) > 0 && !r.cfg.NoQueues {
 			steps = append(steps, func(ctx context.Context) error {
-				return wrap(r.loader.Import(ctx, t.partition(p), ext.Relay, relay.Restored(last)), "restore the queues of %s/%d", t.Name, p)
+				return wrap(r.loader.Import(ctx, t.partition(p), ext.Relay, copystate.Restored(last)), "restore the queues of %s/%d", t.Name, p)
 			})
 		}
 	}
 	return r.runAll(ctx, steps)
 }
 
-func (r *restore) warnOfDeadLetters(t *stagedTopic, s *lease.State) {
+func (r *restore) warnOfDeadLetters(t *stagedTopic, s *queuestate.State) {
 	for _, q := range s.Queues {
 		name := q.DeadLetterTopic()
 		if _, err := r.Meta.Topic(r.nameOf(name)); err != nil && name != "" && r.staged[name] == nil {
@@ -219,12 +218,12 @@ func (r *restore) restoreGroup(ctx context.Context, all []groupOffsets) error {
 		t, skipped := r.stagedAt(g.topic), storage.Offset(0)
 		slots := make([]groupstate.Slot, len(g.offsets))
 		for p, offset := range g.offsets {
-			slots[p] = groupstate.Slot{Index: uint32(p), Position: tap.Oldest()}
+			slots[p] = groupstate.Slot{Index: uint32(p), Position: ext.Oldest()}
 			if g.metadata != nil {
 				slots[p].Metadata = g.metadata[p]
 			}
 			if s := r.chain.trailer.topics[g.topic].partitions[p]; offset >= s.start {
-				slots[p].Position = tap.Position{Mark: ext.Mark{Epoch: t.epochs[p], Offset: min(offset, s.end.Offset)}}
+				slots[p].Position = ext.Position{Mark: ext.Mark{Epoch: t.epochs[p], Offset: min(offset, s.end.Offset)}}
 			} else if offset >= 0 {
 				skipped += s.start - offset
 			}

@@ -21,7 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/cut"
+	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/transport"
 )

@@ -8,10 +8,10 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/rsm"
-	"github.com/stelelog/stele/topic/internal/scheduler"
-	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/schedulestate"
 )
 
 // A scheduler's log is cut before its destinations, so it may list records as undelivered
@@ -21,7 +21,7 @@ import (
 // A scheduled says how far a partition has received the records of a scheduler.
 type scheduled struct {
 	topic   int // of the scheduler
-	through relay.Mark
+	through copystate.Mark
 }
 
 func appendScheduled(b []byte, all []scheduled) []byte {
@@ -34,14 +34,14 @@ func appendScheduled(b []byte, all []scheduled) []byte {
 
 func readScheduled(d *codec.Decoder) (all []scheduled) {
 	for range d.Count(3) {
-		all = append(all, scheduled{readIndex(d), relay.ReadMark(d)})
+		all = append(all, scheduled{readIndex(d), copystate.ReadMark(d)})
 	}
 	return all
 }
 
 // schedules reports whether the partition holds the commands of a scheduler.
 func (p *partitionCopy) schedules() bool {
-	return p.Index == 0 && scheduler.Holds(p.w.topics[p.topic].Name)
+	return p.Index == 0 && schedulestate.Holds(p.w.topics[p.topic].Name)
 }
 
 func (c *cutter) writeScheduled(context.Context) error {
@@ -64,22 +64,22 @@ func (c *cutter) writeScheduled(context.Context) error {
 // restoreSchedulers addresses the records of schedulers to the restored topics.
 func (r *restore) restoreSchedulers(ctx context.Context) error {
 	topics := r.chain.header.topics
-	delivered := map[int][]scheduler.Progress{} // by scheduler
+	delivered := map[int][]schedulestate.Progress{} // by scheduler
 	for d := range r.chain.state.decoders(frameScheduled) {
 		to, p := readIndex(d), uint32(readIndex(d))
 		for _, s := range readScheduled(d) {
-			delivered[s.topic] = append(delivered[s.topic], scheduler.Progress{Incarnation: topics[to].incarnation, Partition: p, Through: s.through})
+			delivered[s.topic] = append(delivered[s.topic], schedulestate.Progress{Incarnation: topics[to].incarnation, Partition: p, Through: s.through})
 		}
 	}
-	var moves []scheduler.Move
+	var moves []schedulestate.Move
 	for i, h := range topics {
 		if t := r.stagedAt(i); t != nil {
-			moves = append(moves, scheduler.Move{From: h.incarnation, To: t.Incarnation})
+			moves = append(moves, schedulestate.Move{From: h.incarnation, To: t.Incarnation})
 		}
 	}
 	for i, h := range topics {
-		if t := r.stagedAt(i); t != nil && scheduler.Holds(h.name) {
-			if err := r.appendCommands(ctx, t, scheduler.Rebind(delivered[i], moves)); err != nil {
+		if t := r.stagedAt(i); t != nil && schedulestate.Holds(h.name) {
+			if err := r.appendCommands(ctx, t, schedulestate.Rebind(delivered[i], moves)); err != nil {
 				return err
 			}
 		}
@@ -95,7 +95,7 @@ func (r *restore) appendCommands(ctx context.Context, t *stagedTopic, commands .
 		b.Append(new(rsm.CommandRecord(t.Incarnation, uint32(r.Meta.Epoch()), command)))
 	}
 	end := t.tails[0].end
-	c := stage.Chunk{From: end, To: end + storage.Offset(b.Count()), Batches: b.Build(topic.BatchInfo{Incarnation: t.Incarnation})}
+	c := access.Chunk{From: end, To: end + storage.Offset(b.Count()), Batches: b.Build(topic.BatchInfo{Incarnation: t.Incarnation})}
 	binary.LittleEndian.PutUint64(c.Batches, uint64(end)) // the base offset, which is outside the checksum
 	t.tails[0].end = c.To
 	return wrap(r.bounded(ctx, func(ctx context.Context) error { return r.loader.Load(ctx, t.partition(0), c) }), "restore %q", t.Name)

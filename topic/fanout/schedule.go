@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 )
 
 // maxWait bounds one wait for a delayed record, because clocks may be set meanwhile.
@@ -30,7 +30,7 @@ func (s *schedule) wait(base storage.Offset, stamp int64, now moment) time.Durat
 		return 0
 	}
 	appended := time.UnixMilli(stamp + 1) // stamps are rounded down
-	if appended.Sub(now.wall) > retention.MaxClockOffset && base >= s.seen.end {
+	if appended.Sub(now.wall) > clustertime.MaxOffset && base >= s.seen.end {
 		s.seen = now
 	}
 	left := appended.Add(s.delay).Sub(now.wall)

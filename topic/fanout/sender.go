@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fanstate"
+	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 	"github.com/stelelog/stele/topic/internal/send"
 )
 

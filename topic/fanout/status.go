@@ -8,7 +8,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/fanstate"
+	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // An Attachment describes a child topic and its progress.

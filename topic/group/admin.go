@@ -12,10 +12,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // boundsWait is how long Describe waits for an unavailable partition.
@@ -114,7 +113,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 		}
 		unlisted[t.Name] = g.Unlisted(t.Incarnation)
 		for i := range t.Partitions {
-			slot := groupstate.Slot{Index: uint32(i), Position: tap.Oldest()}
+			slot := groupstate.Slot{Index: uint32(i), Position: ext.Oldest()}
 			if i < len(stored.Slots) {
 				slot = stored.Slots[i]
 			}

@@ -8,10 +8,9 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // A claim is a consumer's side of one grant. It stays in Consumer.mu.claims until a
@@ -35,7 +34,7 @@ type claim struct {
 	stopStream context.CancelFunc
 	last       storage.Offset // of the last record delivered, or -1
 
-	committed, processed, delivered tap.Position // in ascending order
+	committed, processed, delivered ext.Position // in ascending order
 }
 
 func (k *claim) owned() bool { return k.life.Err() == nil }

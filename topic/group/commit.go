@@ -10,8 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // A committer is the state of the goroutine that sends all commits and releases, one
@@ -29,7 +28,7 @@ type committer struct {
 // If a partition was lost since the last Poll, Commit commits the others and returns
 // ErrRevoked. If ctx ends, the commit continues in the background.
 func (c *Consumer) Commit(ctx context.Context) error {
-	return c.commit(ctx, func(want map[*claim]tap.Position) (err error) {
+	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {
 		for _, k := range c.mu.claims {
 			if k.owned() && !c.mu.inRun {
 				want[k] = k.delivered
@@ -54,7 +53,7 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
 			return invalid(fmt.Sprintf("records[%d]", i), "from elsewhere", "a record that this consumer delivered")
 		}
 	}
-	return c.commit(ctx, func(want map[*claim]tap.Position) (err error) {
+	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {
 		for i := range records {
 			k, at := records[i].claim, records[i].after
 			if k.owned() && at.Offset-1 == k.last && at.Before(k.delivered) {
@@ -72,7 +71,7 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
 
 // flush waits until everything processed is committed or its partition is lost.
 func (c *Consumer) flush(ctx context.Context) error {
-	want := map[*claim]tap.Position{}
+	want := map[*claim]ext.Position{}
 	c.mu.Lock()
 	for _, k := range c.mu.claims {
 		want[k] = k.processed
@@ -85,11 +84,11 @@ func revoked(p topic.TopicPartition) error { return fmt.Errorf("%v: %w", p, ErrR
 
 // commit stores the positions that choose adds to want. choose is called with c.mu
 // held, and returns an error if it had to omit any.
-func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]tap.Position) error) error {
+func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.Position) error) error {
 	if err := interrupted(ctx, c.life); err != nil {
 		return wrap(err, "commit", c.cfg.Group)
 	}
-	want, outcome := map[*claim]tap.Position{}, raftlog.Refused
+	want, outcome := map[*claim]ext.Position{}, raftlog.Refused
 	c.mu.Lock()
 	c.checkLeaseLocked()
 	omitted := choose(want)
@@ -111,7 +110,7 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]tap.P
 }
 
 // markLocked records that the application has processed k up to at.
-func (c *Consumer) markLocked(k *claim, at tap.Position) {
+func (c *Consumer) markLocked(k *claim, at ext.Position) {
 	if k.processed.Before(at) && k.owned() {
 		k.processed = at
 		c.committer.dirty.set()
@@ -120,7 +119,7 @@ func (c *Consumer) markLocked(k *claim, at tap.Position) {
 }
 
 // await waits until each position is committed or no longer can be.
-func (c *Consumer) await(ctx context.Context, want map[*claim]tap.Position) (err error) {
+func (c *Consumer) await(ctx context.Context, want map[*claim]ext.Position) (err error) {
 	c.committer.urgent.set()
 	for {
 		settled := c.settled.Wait()

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // Config configures a Consumer. Group and Topics are required.

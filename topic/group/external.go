@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // externalAttempt bounds one attempt of a broker's request.

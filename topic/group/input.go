@@ -7,9 +7,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/tap"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
 
 func (s *Service) homeOf(ctx context.Context, c *Consumer, name string) (home ext.Partition, group string, err error) {
@@ -38,7 +37,7 @@ type input struct {
 // A span is a run of records that were delivered one after another.
 type span struct {
 	previous storage.Offset // see Record.previous
-	from, to tap.Position
+	from, to ext.Position
 }
 
 func outOfOrder(k *claim, offset storage.Offset) error {

@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A Record is a record delivered to a Consumer. The caller may keep it.
@@ -27,7 +27,7 @@ type Record struct {
 	Offset    storage.Offset
 
 	claim    *claim
-	after    tap.Position
+	after    ext.Position
 	previous storage.Offset // of the record delivered before it, or -1
 	stamp    int64          // append time, Unix ms
 }

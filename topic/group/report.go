@@ -2,7 +2,7 @@ package group
 
 import (
 	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // maxReported bounds the offsets in one coordinator's report.

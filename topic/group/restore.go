@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // restore implements access.Groups.Restore.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // A roster is what a coordinator remembers of a group beyond its replicated state. It

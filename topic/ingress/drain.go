@@ -13,9 +13,9 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/spool"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/spool"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
 )
 
 // A gate keeps records out of a node that is being decommissioned.
@@ -53,7 +53,7 @@ func (s *Service) staying() bool {
 	return ok && !self.Liveness.Draining()
 }
 
-func (s *Service) admit(items []relay.Item) (*spool.Write, error) {
+func (s *Service) admit(items []copystate.Item) (*spool.Write, error) {
 	s.gate.admitting.Add(1)
 	defer s.gate.admitting.Add(-1)
 	if !s.staying() {

@@ -24,10 +24,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
+	"github.com/stelelog/stele/topic/internal/deliver/spool"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/outbox"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/spool"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
 )
 
 const (
@@ -85,7 +85,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	}
 	s.dispatcher = outbox.Dispatcher{Life: s.env.Life, Host: host, Store: s.spool, Counters: new(outbox.Counters), Waiters: new(outbox.Waiters), Logger: log}
 	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
-	relay.Serve(host)
+	copystate.Serve(host)
 	targets, _ := s.spool.Targets()
 	for _, to := range targets {
 		s.start()

@@ -11,10 +11,9 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // maxOffset bounds a stored offset.
@@ -211,7 +210,7 @@ func commitCodeOf(err error) int16 {
 // the partition has been through.
 func (c *call) slot(ctx context.Context, t *metastore.Topic, in kmsg.OffsetCommitRequestTopicPartition) (groupstate.Slot, error) {
 	p, err := partitionOf(t, in.Partition)
-	slot := groupstate.Slot{Index: p.Index, Position: tap.Oldest(), Metadata: *cmp.Or(in.Metadata, new(""))}
+	slot := groupstate.Slot{Index: p.Index, Position: ext.Oldest(), Metadata: *cmp.Or(in.Metadata, new(""))}
 	switch {
 	case err != nil:
 	case len(slot.Metadata) > groupstate.MaxMetadata:
@@ -219,7 +218,7 @@ func (c *call) slot(ctx context.Context, t *metastore.Topic, in kmsg.OffsetCommi
 	case in.Offset > maxOffset:
 		err = refuse(errOffsetOutOfRange, "offset %d is too large", in.Offset)
 	case in.Offset >= 0:
-		slot.Position, err = fetch.Resume(ctx, c.host, p, tap.Position{})
+		slot.Position, err = fetch.Resume(ctx, c.host, p, ext.Position{})
 		slot.Position.Offset = storage.Offset(in.Offset)
 	}
 	return slot, err
@@ -255,7 +254,7 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 				continue
 			}
 			seen[key] = true
-			at, failed := groupstate.Slot{Position: tap.Oldest()}, failed
+			at, failed := groupstate.Slot{Position: ext.Oldest()}, failed
 			if failed == nil {
 				at, failed = c.committed(ctx, g, t, index)
 			}
@@ -275,7 +274,7 @@ func (c *call) committed(ctx context.Context, g *groupstate.Group, t *metastore.
 	p, err := partitionOf(t, index)
 	stored := g.Topic(t.Incarnation)
 	if err != nil || stored == nil || int(index) >= len(stored.Slots) {
-		return groupstate.Slot{Position: tap.Oldest()}, err
+		return groupstate.Slot{Position: ext.Oldest()}, err
 	}
 	slot := stored.Slots[index]
 	slot.Position, err = fetch.Resume(ctx, c.host, p, slot.Position)
@@ -337,7 +336,7 @@ func (c *call) deleteOffsets(ctx context.Context, req *kmsg.OffsetDeleteRequest)
 				_, err = partitionOf(t, p.Partition)
 			}
 			if err == nil && g.Topic(t.Incarnation) != nil {
-				offsets.put(t.Incarnation, groupstate.Slot{Index: uint32(p.Partition), Position: tap.Oldest()})
+				offsets.put(t.Incarnation, groupstate.Slot{Index: uint32(p.Partition), Position: ext.Oldest()})
 			}
 			out.Partitions = append(out.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: groupCodeOf(err)})
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/internal/access"
 )
 
 // Config configures Serve. The zero value admits every client to everything.
@@ -139,5 +139,5 @@ func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUns
 func splitAddr(addr string) (host string, port int32, ok bool) {
 	host, digits, _ := net.SplitHostPort(addr)
 	n, err := strconv.ParseUint(digits, 10, 16)
-	return host, int32(n), err == nil && n > 0 && !isWildcard(host) && len(addr) <= broker.MaxAddr
+	return host, int32(n), err == nil && n > 0 && !isWildcard(host) && len(addr) <= access.MaxAddr
 }

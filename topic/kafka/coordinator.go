@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/broker"
-	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 // A directory finds brokers and partition leaders by asking all members. Nothing is
 // stored, so a node that stops serving cannot leave a stale address behind.
 type directory struct {
-	host    broker.Host
+	host    access.Broker
 	asking  chan struct{} // holds a value while a view is being made
 	current atomic.Pointer[view]
 	outage  atomic.Pointer[time.Time] // when a wait for leaders last failed
@@ -57,7 +57,7 @@ type leader struct {
 // brokerID shortens a node ID, whose top 16 bits count forced recoveries.
 func brokerID(node storage.NodeID) int32 { return int32(node>>48&0x7f<<24 | node&0xffffff) }
 
-func newDirectory(host broker.Host) *directory {
+func newDirectory(host access.Broker) *directory {
 	d := &directory{host: host, asking: make(chan struct{}, 1)}
 	d.current.Store(&view{})
 	return d
@@ -92,7 +92,7 @@ func (d *directory) after(ctx context.Context, round uint64) (*view, error) {
 	}
 	env := d.host.Env()
 	members := env.Meta.Members()
-	reports := make([]*broker.Report, len(members))
+	reports := make([]*access.Report, len(members))
 	_ = fetch.Each(ctx, len(members), func(ctx context.Context, i int) error {
 		if members[i].Liveness.Dead && members[i].Node != env.Node {
 			return nil
@@ -113,7 +113,7 @@ func (d *directory) after(ctx context.Context, round uint64) (*view, error) {
 }
 
 // next returns the view that follows v. A nil report stands for a silent member.
-func (v *view) next(members []metastore.Member, reports []*broker.Report, at time.Time) *view {
+func (v *view) next(members []metastore.Member, reports []*access.Report, at time.Time) *view {
 	next := &view{round: v.round + 1, made: at, up: map[storage.NodeID]bool{}, leaders: map[storage.GroupID]leader{}}
 	known := slices.Concat(v.brokers, v.silent)
 	for i, m := range members {

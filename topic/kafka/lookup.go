@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 const nameRule = "1 to 179 of A-Z a-z 0-9 . _ -"
@@ -82,7 +82,7 @@ func partitionOf(t *metastore.Topic, index int32) (ext.Partition, error) {
 type route struct {
 	ext.Partition
 	node    storage.NodeID
-	changed <-chan struct{} // nil if the leader is remote; see broker.Host.Leads
+	changed <-chan struct{} // nil if the leader is remote; see access.Broker.Leads
 }
 
 // route finds a partition's leader. It is remote only if clients cannot reach it

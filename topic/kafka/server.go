@@ -21,7 +21,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 )
@@ -79,7 +79,7 @@ func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
 type server struct {
 	cfg      Config
 	node     *stele.Node
-	host     broker.Host
+	host     access.Broker
 	env      ext.Env
 	cluster  storage.ClusterID
 	replicas func() []topic.PartitionStatus // the local ones

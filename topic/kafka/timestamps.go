@@ -11,8 +11,8 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 // Record timestamps are in any order, and logs have no index of them. A search reads the
@@ -194,7 +194,7 @@ func (s *timeSearch) scan(ctx context.Context, at, likely storage.Offset, floor 
 		if err != nil {
 			return err
 		}
-		read, err := s.log.Read(ctx, node, tap.Position{Mark: ext.Mark{Offset: at}}, scanBytes)
+		read, err := s.log.Read(ctx, node, ext.Position{Mark: ext.Mark{Offset: at}}, scanBytes)
 		if err != nil {
 			return errElsewhere // even if retention has just removed it, the client should ask again
 		}

@@ -27,9 +27,9 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/kvstate"
-	"github.com/stelelog/stele/topic/internal/stores"
-	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/kvstate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // Limits of a store.

@@ -12,9 +12,9 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
-	"github.com/stelelog/stele/topic/internal/kvstate"
-	"github.com/stelelog/stele/topic/internal/stores"
-	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/kvstate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 	"github.com/stelelog/stele/topic/kv"
 )
 

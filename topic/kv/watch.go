@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/stelelog/stele/topic/internal/kvstate"
-	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/store/kvstate"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // A Change is what one write or expiry did to the watched keys.

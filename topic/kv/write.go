@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/topic/internal/kvstate"
+	"github.com/stelelog/stele/topic/internal/store/kvstate"
 )
 
 // Put sets a key's value, removes any TTL, and returns the key's new revision.

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/leasestate"
+	"github.com/stelelog/stele/topic/internal/store/leasestate"
 )
 
 // releaseTime bounds a release that no caller has asked for. The lease expires if it fails.

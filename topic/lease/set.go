@@ -31,8 +31,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/leasestate"
-	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/store/leasestate"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // The outcome of these errors is Refused.

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/flat"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
 )
 
 const (

@@ -10,11 +10,11 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // open returns a queue's definition, or ErrNotFound.
-func (s *Service) open(ctx context.Context, topicName, name string) (t metastore.Topic, def lease.Definition, err error) {
+func (s *Service) open(ctx context.Context, topicName, name string) (t metastore.Topic, def queuestate.Definition, err error) {
 	if err := checkName("Queue.Name", name); err != nil {
 		return t, def, err
 	}
@@ -28,13 +28,13 @@ func (s *Service) open(ctx context.Context, topicName, name string) (t metastore
 	return t, def, ErrNotFound
 }
 
-func indexOf(catalog []lease.Definition, name string) int {
-	return slices.IndexFunc(catalog, func(def lease.Definition) bool { return def.Name == name })
+func indexOf(catalog []queuestate.Definition, name string) int {
+	return slices.IndexFunc(catalog, func(def queuestate.Definition) bool { return def.Name == name })
 }
 
 // catalog returns a topic's definitions, for a caller that looks for the named queue
 // or, if name is empty, for any.
-func (s *Service) catalog(ctx context.Context, topicName, name string) (t metastore.Topic, catalog []lease.Definition, err error) {
+func (s *Service) catalog(ctx context.Context, topicName, name string) (t metastore.Topic, catalog []queuestate.Definition, err error) {
 	for range 2 { // the first lookup may find an earlier topic of that name
 		if t, err = s.topics.DescribeTopic(ctx, topicName); err == nil {
 			catalog, err = s.anyCatalog(ctx, t, name)
@@ -49,10 +49,10 @@ func (s *Service) catalog(ctx context.Context, topicName, name string) (t metast
 // anyCatalog asks partition 0 and, if that is slow to answer, the others. A change
 // that was reported as done has reached them all. But a new partition may have no
 // copy yet, so only partition 0 can tell that a queue does not exist.
-func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string) ([]lease.Definition, error) {
+func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string) ([]queuestate.Definition, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var found atomic.Pointer[[]lease.Definition]
+	var found atomic.Pointer[[]queuestate.Definition]
 	askOthers := func() {
 		if catalog := s.copyOfCatalog(ctx, t); indexOf(catalog, name) >= 0 || name == "" && len(catalog) > 0 {
 			found.Store(&catalog)
@@ -72,10 +72,10 @@ func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string
 }
 
 // copyOfCatalog returns the definitions from a partition other than 0, or nil.
-func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []lease.Definition {
+func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []queuestate.Definition {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var found atomic.Pointer[[]lease.Definition]
+	var found atomic.Pointer[[]queuestate.Definition]
 	var answered atomic.Bool
 	for len(t.Partitions) > 1 {
 		_ = eachPartition(len(t.Partitions)-1, func(i uint32) error {
@@ -101,13 +101,13 @@ func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []lease.
 	return nil
 }
 
-func (s *Service) list(ctx context.Context, p ext.Partition) ([]lease.Definition, error) {
+func (s *Service) list(ctx context.Context, p ext.Partition) ([]queuestate.Definition, error) {
 	f := s.format()
-	response, err := s.callIn(ctx, f, p, lease.Op{Kind: kindList})
+	response, err := s.callIn(ctx, f, p, queuestate.Op{Kind: kindList})
 	if err != nil {
 		return nil, err
 	}
 	d := newDecoder(response)
-	catalog := lease.ReadDefinitions(d, f)
+	catalog := queuestate.ReadDefinitions(d, f)
 	return catalog, d.End()
 }

@@ -11,17 +11,17 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // The outcome of these errors is Refused.
 var (
 	// ErrNotFound means that the queue does not exist or was deleted.
-	ErrNotFound = lease.ErrNotFound
+	ErrNotFound = queuestate.ErrNotFound
 	// ErrExists means that the queue exists with a different configuration.
-	ErrExists = lease.ErrExists
+	ErrExists = queuestate.ErrExists
 	// ErrTooMany means that the topic already has 64 queues.
-	ErrTooMany = lease.ErrTooMany
+	ErrTooMany = queuestate.ErrTooMany
 	// ErrStaleReceipt means that a message's receipt is no longer accepted: the
 	// record was leased again or dead-lettered, the message was already
 	// acknowledged, returned or rejected, or the queue was replayed.
@@ -69,14 +69,14 @@ const (
 	defaultMaxRetryDelay = time.Minute
 )
 
-func (c Config) settings(topicName, name string) (lease.Settings, error) {
+func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	c.Visibility = cmp.Or(c.Visibility, 30*time.Second)
 	if c.DeadLetter != "" {
 		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
 	}
 	first := cmp.Or(c.RetryDelay, defaultRetryDelay)
 	longest := cmp.Or(c.MaxRetryDelay, max(first, defaultMaxRetryDelay))
-	s := lease.Settings{
+	s := queuestate.Settings{
 		Name: name, DeadLetter: c.DeadLetter, Visibility: millis(c.Visibility), MaxAttempts: uint32(c.MaxAttempts),
 		Timeout: millis(c.Timeout), DeleteFinished: c.DeleteFinished,
 	}
@@ -105,7 +105,7 @@ func (c Config) settings(topicName, name string) (lease.Settings, error) {
 	)
 }
 
-func configOf(s lease.Settings) Config {
+func configOf(s queuestate.Settings) Config {
 	return Config{
 		Visibility: duration(s.Visibility), DeadLetter: s.DeadLetter, MaxAttempts: int(s.MaxAttempts),
 		RetryDelay: duration(s.RetryDelay), MaxRetryDelay: duration(s.MaxRetryDelay), Timeout: duration(s.Timeout),
@@ -115,9 +115,9 @@ func configOf(s lease.Settings) Config {
 
 // timing holds the settings that a worker needs. They come with each lease, so that
 // a change reaches running workers.
-type timing struct{ visibility, retryDelay, maxRetryDelay, timeout lease.Millis }
+type timing struct{ visibility, retryDelay, maxRetryDelay, timeout queuestate.Millis }
 
-func timingOf(s lease.Settings) timing {
+func timingOf(s queuestate.Settings) timing {
 	return timing{s.Visibility, s.RetryDelay, s.MaxRetryDelay, s.Timeout}
 }
 
@@ -151,8 +151,8 @@ func invalid(field string, value any, allowed string) error {
 }
 
 // millis rounds up.
-func millis(d time.Duration) lease.Millis {
-	return lease.Millis((d + time.Millisecond - 1).Milliseconds())
+func millis(d time.Duration) queuestate.Millis {
+	return queuestate.Millis((d + time.Millisecond - 1).Milliseconds())
 }
 
-func duration(m lease.Millis) time.Duration { return time.Duration(m) * time.Millisecond }
+func duration(m queuestate.Millis) time.Duration { return time.Duration(m) * time.Millisecond }

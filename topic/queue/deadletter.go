@@ -15,10 +15,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/flat"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // The headers that queues add to records.
@@ -49,7 +49,7 @@ func withoutOrigin(r topic.Record) topic.Record {
 }
 
 // withOrigin sets the headers of a dead letter, unless that makes it too large.
-func withOrigin(r topic.Record, from topic.TopicPartition, queue string, f lease.Failure) topic.Record {
+func withOrigin(r topic.Record, from topic.TopicPartition, queue string, f queuestate.Failure) topic.Record {
 	reason := "exhausted"
 	if f.Rejected {
 		reason = "rejected"
@@ -92,10 +92,10 @@ func redriven(r *topic.Record, topicName string) (queue string, original *topic.
 }
 
 // buildLetters encodes the first of letters, and as many more as fit in maxBytes.
-func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxBytes int) (span relay.Span, _ []byte, err error) {
+func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxBytes int) (span copystate.Span, _ []byte, err error) {
 	source := s.leader.Partition()
 	from := topic.TopicPartition{Topic: s.topicName(), Partition: source.Index}
-	span = relay.Span{Stream: relay.Stream{Source: source, Channel: uint64(letters.Channel)}, First: letters.failures[0].Mark}
+	span = copystate.Span{Stream: copystate.Stream{Source: source, Channel: uint64(letters.Channel)}, First: letters.failures[0].Mark}
 	var read *chunk
 	var batch topic.BatchBuilder
 	batch.Reset(s.env.Clock.Now())
@@ -151,7 +151,7 @@ func (q *Queue) Redrive(ctx context.Context) (n int, err error) {
 type redrive struct {
 	*Queue
 	letters topic.TopicPartition
-	stream  relay.Stream
+	stream  copystate.Stream
 	epoch   uint32          // of letters
 	targets []redriveTarget // by partition
 	size    int             // of all that is pending
@@ -167,7 +167,7 @@ type redriveTarget struct {
 
 func (q *Queue) newRedrive(ctx context.Context) (*redrive, error) {
 	s := q.service
-	if err := s.require(ctx, lease.V2); err != nil {
+	if err := s.require(ctx, queuestate.V2); err != nil {
 		return nil, err
 	}
 	t, def, err := s.open(ctx, q.topic, q.settings.Name)
@@ -192,7 +192,7 @@ func (q *Queue) newRedrive(ctx context.Context) (*redrive, error) {
 	name.Write([]byte(def.Name))
 	return &redrive{
 		Queue: q, letters: topic.TopicPartition{Topic: def.DeadLetter}, epoch: now.Epoch,
-		stream: relay.Stream{Source: source, Channel: name.Sum64() | 1<<63}, targets: make([]redriveTarget, len(t.Partitions)),
+		stream: copystate.Stream{Source: source, Channel: name.Sum64() | 1<<63}, targets: make([]redriveTarget, len(t.Partitions)),
 	}, err
 }
 
@@ -260,9 +260,11 @@ func (d *redrive) flush(ctx context.Context) {
 // send offers t's pending letters and drops those that the partition then has.
 func (d *redrive) send(ctx context.Context, to ext.Partition, t *redriveTarget) error {
 	s := d.service
-	span, letters := relay.Span{Stream: d.stream}, t.pending[:1] // without marks it only asks for the last one
+	span, letters := copystate.Span{Stream: d.stream}, t.pending[:1] // without marks it only asks for the last one
 	if t.asked {
-		mark := func(r topic.ReadRecord) relay.Mark { return relay.Mark{Epoch: d.epoch, Sequence: uint64(r.Offset) + 1} }
+		mark := func(r topic.ReadRecord) copystate.Mark {
+			return copystate.Mark{Epoch: d.epoch, Sequence: uint64(r.Offset) + 1}
+		}
 		letters = t.pending
 		span.First, span.Last = mark(letters[0]), mark(letters[len(letters)-1])
 	}
@@ -287,16 +289,16 @@ func (d *redrive) send(ctx context.Context, to ext.Partition, t *redriveTarget) 
 	return nil
 }
 
-// sendAgain repeats relay.Offer for up to CallTimeout. After an attempt with an unknown
+// sendAgain repeats copystate.Offer for up to CallTimeout. After an attempt with an unknown
 // outcome, the batch counts as appended if the stream ends with it.
-func (s *Service) sendAgain(ctx context.Context, to ext.Partition, span relay.Span, batch []byte) (_ relay.Mark, appended bool, _ error) {
+func (s *Service) sendAgain(ctx context.Context, to ext.Partition, span copystate.Span, batch []byte) (_ copystate.Mark, appended bool, _ error) {
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
 	defer cancel()
 	var pause backoff.Request
 	for doubt := false; ; {
-		last, appended, err := relay.Offer(ctx, s.host, to, span, batch)
+		last, appended, err := copystate.Offer(ctx, s.host, to, span, batch)
 		if err == nil || refused(err) || errors.Is(err, topic.ErrLost) {
-			return last, appended || doubt && last == span.Last && last != relay.Mark{}, err
+			return last, appended || doubt && last == span.Last && last != copystate.Mark{}, err
 		}
 		doubt = doubt || unknown(err)
 		if pause.Wait(ctx, s.env.Clock, nil); s.check(ctx) != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // stallTime is the age of a request after which new calls no longer wait behind it.
@@ -21,8 +21,8 @@ var errStalled = errors.New("the partition is slow to answer")
 
 // A call acknowledges records of one partition, leases others, or both.
 type call struct {
-	acks  []lease.Item // at most lease.MaxUnsettled
-	limit int          // of records to lease; at most lease.MaxUnsettled
+	acks  []queuestate.Item // at most queuestate.MaxUnsettled
+	limit int               // of records to lease; at most queuestate.MaxUnsettled
 
 	done      chan struct{} // closed once reply is set
 	abandoned bool
@@ -53,7 +53,7 @@ type lanes struct {
 // The request outlives ctx, so that what it leases for a caller that has left is
 // released at once. Unless patience is 0, the caller also leaves if the request has
 // taken that long and another can be served.
-func (q *Queue) exchange(ctx context.Context, p uint32, acks []lease.Item, limit int, patience time.Duration) reply {
+func (q *Queue) exchange(ctx context.Context, p uint32, acks []queuestate.Item, limit int, patience time.Duration) reply {
 	c := &call{acks: acks, limit: limit, done: make(chan struct{})}
 	l := q.enqueue(p, c)
 	if l == nil {
@@ -138,7 +138,7 @@ func (q *Queue) drive(p uint32, l *lane) {
 			return
 		}
 		if spare := q.answer(l, calls, q.send(p, acks, limit)); len(spare) > 0 {
-			q.service.host.Go(func() { _ = q.settle(q.service.env.Life, lease.Release, 0, spare) }) // otherwise the leases expire
+			q.service.host.Go(func() { _ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) }) // otherwise the leases expire
 		}
 		// Workers with short tasks call again as soon as they run. Without this wait
 		// the first of them would get a request, and a quorum write, to itself.
@@ -148,14 +148,14 @@ func (q *Queue) drive(p uint32, l *lane) {
 
 // dequeue removes the calls that fit in one request. If there are none, it
 // retires the lane.
-func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []lease.Item, limit int) {
+func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []queuestate.Item, limit int) {
 	q.lanes.mu.Lock()
 	defer q.lanes.mu.Unlock()
 	for _, c := range l.waiting {
-		if len(acks)+len(c.acks) > lease.MaxUnsettled {
+		if len(acks)+len(c.acks) > queuestate.MaxUnsettled {
 			break
 		}
-		calls, acks, limit = append(calls, c), append(acks, c.acks...), min(limit+c.limit, lease.MaxUnsettled)
+		calls, acks, limit = append(calls, c), append(acks, c.acks...), min(limit+c.limit, queuestate.MaxUnsettled)
 	}
 	l.waiting, l.sent = slices.Delete(l.waiting, 0, len(calls)), clock.System().Now()
 	if len(calls) == 0 && q.lanes.byPartition[p] == l {
@@ -164,10 +164,10 @@ func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []lease.Item, li
 	return calls, acks, limit
 }
 
-func (q *Queue) send(p uint32, acks []lease.Item, limit int) (r reply) {
-	op := lease.Op{Kind: lease.Ack, Queue: q.id, Items: acks}
+func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
+	op := queuestate.Op{Kind: queuestate.Ack, Queue: q.id, Items: acks}
 	if len(acks) == 0 {
-		op.Kind = lease.Lease
+		op.Kind = queuestate.Lease
 	}
 	format := q.service.format()
 	request := newRequest(format, q.partition(p), limit, op)

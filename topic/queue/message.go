@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A Message is one delivery of a record. The caller owns it.
@@ -30,13 +30,13 @@ type Message struct {
 // expired, until the record is leased again or dead-lettered.
 type Receipt struct {
 	partition ext.Partition
-	item      lease.Item
+	item      queuestate.Item
 }
 
 // MarshalText returns an opaque, URL-safe encoding.
 func (r Receipt) MarshalText() ([]byte, error) {
 	b := append([]byte{version}, r.partition.Incarnation[:]...)
-	b = r.item.Lease.Append(lease.AppendUints(b, uint64(r.partition.Index), uint64(r.item.Offset)))
+	b = r.item.Lease.Append(queuestate.AppendUints(b, uint64(r.partition.Index), uint64(r.item.Offset)))
 	return base64.RawURLEncoding.AppendEncode(nil, b), nil
 }
 
@@ -48,7 +48,7 @@ func (r *Receipt) UnmarshalText(text []byte) error {
 	d.Version(version)
 	var got Receipt
 	d.Fill(got.partition.Incarnation[:])
-	got.partition.Index, got.item.Offset, got.item.Lease = d.Uvarint32(), lease.ReadOffset(d), relay.ReadMark(d)
+	got.partition.Index, got.item.Offset, got.item.Lease = d.Uvarint32(), queuestate.ReadOffset(d), copystate.ReadMark(d)
 	if err != nil || d.End() != nil {
 		return invalid("Receipt", fmt.Sprintf("%.80q", text), "the text of a message's receipt")
 	}
@@ -57,6 +57,6 @@ func (r *Receipt) UnmarshalText(text []byte) error {
 }
 
 func newDecoder(b []byte) *codec.Decoder {
-	d := codec.NewDecoder(b, lease.ErrMalformed)
+	d := codec.NewDecoder(b, queuestate.ErrMalformed)
 	return &d
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/backup"
-	"github.com/stelelog/stele/topic/internal/postponed"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
 	"github.com/stelelog/stele/topic/topictest"
 )
 

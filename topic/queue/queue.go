@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A Queue is a handle on a work queue. It is safe for concurrent use and needs no
@@ -19,8 +19,8 @@ type Queue struct {
 	service *Service
 	topic   string
 	// settings are as first seen. But for the name, they are current only while the
-	// cluster uses lease.V1, which cannot change them.
-	settings lease.Settings
+	// cluster uses queuestate.V1, which cannot change them.
+	settings queuestate.Settings
 	poller   poller
 	lanes    lanes
 	hung     hungCalls
@@ -28,7 +28,7 @@ type Queue struct {
 
 type identity struct {
 	home ext.Partition
-	id   lease.Token
+	id   queuestate.Token
 }
 
 func (q *Queue) partition(p uint32) ext.Partition {
@@ -68,7 +68,7 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 	format := q.service.format()
 	var mu sync.Mutex
 	err = eachPartition(n, func(p uint32) error {
-		response, err := q.service.callIn(ctx, format, q.partition(p), lease.Op{Kind: kindStatus, Queue: q.id})
+		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: kindStatus, Queue: q.id})
 		if err != nil {
 			return err
 		}
@@ -78,10 +78,10 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 		for _, sum := range []*int64{&s.Depth, &s.Leased, &s.Delayed, &s.Failed, &s.Acked, &s.DeadLettered, &s.Removed} {
 			*sum += int64(d.Uvarint())
 		}
-		s.OldestAge = max(s.OldestAge, duration(lease.Millis(d.Uvarint())))
-		if format >= lease.V2 {
+		s.OldestAge = max(s.OldestAge, duration(queuestate.Millis(d.Uvarint())))
+		if format >= queuestate.V2 {
 			s.Discarded += int64(d.Uvarint())
-			if defs := lease.ReadDefinitions(d, format); p == 0 && len(defs) == 1 {
+			if defs := queuestate.ReadDefinitions(d, format); p == 0 && len(defs) == 1 {
 				s.Config = configOf(defs[0].Settings)
 			}
 		}
@@ -106,13 +106,13 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := q.service.require(ctx, lease.V2); err != nil {
+	if err := q.service.require(ctx, queuestate.V2); err != nil {
 		return err
 	}
 	if err := q.service.admit(ctx, settings); err != nil {
 		return err
 	}
-	op := lease.Op{Kind: lease.Update, Queue: q.id, Definitions: []lease.Definition{{Settings: settings}}}
+	op := queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}
 	if _, err := q.service.call(ctx, q.home, op); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 	if err != nil {
 		return err
 	}
-	op := lease.Op{Kind: lease.Replay, Queue: q.id, Definitions: []lease.Definition{{Starts: starts}}}
+	op := queuestate.Op{Kind: queuestate.Replay, Queue: q.id, Definitions: []queuestate.Definition{{Starts: starts}}}
 	if _, err := q.service.host.Call(ctx, newRequest(q.service.format(), q.home, 0, op)); err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 func (q *Queue) replayStarts(ctx context.Context, from topic.Start) ([]ext.Mark, error) {
 	t := metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}
 	starts, err := q.service.resolve(ctx, t, from)
-	if err != nil || from == topic.FromEnd() || q.service.format() < lease.V2 {
+	if err != nil || from == topic.FromEnd() || q.service.format() < queuestate.V2 {
 		return starts, err
 	}
 	first, err := q.service.resolve(ctx, t, topic.FromStart())

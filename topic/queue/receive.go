@@ -10,7 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A node leases from one partition until it has asked for turnRecords or turnTime
@@ -63,7 +63,7 @@ type report struct {
 // ends, the node closes, or the queue or its topic is deleted.
 func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error) {
 	defer q.annotate(&err, "receive from")
-	if limit < 1 || limit > lease.MaxUnsettled {
+	if limit < 1 || limit > queuestate.MaxUnsettled {
 		return nil, invalid("limit", limit, "1 to 4096")
 	}
 	for wait := patience; ; {
@@ -148,12 +148,12 @@ func (q *Queue) watch(p uint32, pause time.Duration, probe bool) {
 	if pause > 0 {
 		_ = clock.Sleep(env.Life, env.Clock, pause, nil) // the call reports a closed node
 	}
-	request := newRequest(q.service.format(), q.partition(p), 0, lease.Op{Kind: kindWatch, Queue: q.id})
+	request := newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: kindWatch, Queue: q.id})
 	request.Once, request.Timeout = true, pollTime+min(env.CallTimeout, pollTime)
 	response, err := q.service.host.Call(env.Life, request)
-	r := report{watch: true, available: int(newDecoder(response).UvarintMax(lease.MaxUnsettled)), err: err}
+	r := report{watch: true, available: int(newDecoder(response).UvarintMax(queuestate.MaxUnsettled)), err: err}
 	if probe && r.available > 0 {
-		request = newRequest(q.service.format(), q.partition(p), 0, lease.Op{Kind: lease.Ack, Queue: q.id})
+		request = newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
 		request.Once = true
 		_, r.err = q.service.host.Call(env.Life, request)
 		r.committed = r.err == nil

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 const (
@@ -225,31 +225,31 @@ func (q *Queue) keepAlive(ctx context.Context, m Message) error {
 }
 
 // decide returns the operation that settles m according to its handler's result.
-func (w *worker) decide(m Message, failure error, stopping bool) lease.Op {
-	op := lease.Op{Kind: lease.Ack, Queue: w.id, Items: []lease.Item{m.Receipt.item}}
+func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
+	op := queuestate.Op{Kind: queuestate.Ack, Queue: w.id, Items: []queuestate.Item{m.Receipt.item}}
 	if failure == nil {
 		return op
 	}
 	var v *verdict
 	w.service.handler.Run(func() { // the error's methods are the host's code too
 		text := failure.Error()
-		op.Cause = strings.ToValidUTF8(text[:min(len(text), lease.MaxCause)], "")
+		op.Cause = strings.ToValidUTF8(text[:min(len(text), queuestate.MaxCause)], "")
 		errors.As(failure, &v)
 	})
 	switch {
 	case v == nil && stopping:
-		op.Kind = lease.Release
+		op.Kind = queuestate.Release
 		return op
 	case v == nil:
-		op.Kind, op.Wait = lease.Nack, millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
+		op.Kind, op.Wait = queuestate.Nack, millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
 	case !v.permanent:
-		op.Kind, op.Wait = lease.Nack, millis(v.delay)
-	case w.service.format() >= lease.V2:
-		op.Kind = lease.GiveUp
+		op.Kind, op.Wait = queuestate.Nack, millis(v.delay)
+	case w.service.format() >= queuestate.V2:
+		op.Kind = queuestate.GiveUp
 	case w.settings.DeadLetter != "":
-		op.Kind = lease.Reject
+		op.Kind = queuestate.Reject
 	}
-	if op.Kind == lease.Nack {
+	if op.Kind == queuestate.Nack {
 		w.warn("queue handler failed", m, failure)
 	} else {
 		w.warn("queue handler failed permanently", m, failure)

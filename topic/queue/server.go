@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // pollTime bounds a long poll, and the interval at which an idle server looks for
@@ -56,10 +56,10 @@ func (s *server) Run(ctx context.Context) {
 }
 
 // commandFormat returns the newest format that all replicas can apply.
-func (s *server) commandFormat() lease.Format {
+func (s *server) commandFormat() queuestate.Format {
 	f := s.format()
-	if f < lease.V2 { // this node's metadata may be behind that of an earlier leader
-		s.view(func(st *lease.State) { f = st.Format })
+	if f < queuestate.V2 { // this node's metadata may be behind that of an earlier leader
+		s.view(func(st *queuestate.State) { f = st.Format })
 	}
 	return f
 }
@@ -83,29 +83,29 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return nil, s.awaitCover(ctx)
 	case kindList:
 		err = s.leader.Barrier(ctx)
-		s.view(func(st *lease.State) { response = lease.AppendDefinitions(nil, st.Catalog(0), format) })
+		s.view(func(st *queuestate.State) { response = queuestate.AppendDefinitions(nil, st.Catalog(0), format) })
 		return response, err
-	case lease.Sync:
+	case queuestate.Sync:
 		var known bool
-		if s.view(func(st *lease.State) { known = st.Revision.Compare(op.Token) >= 0 }); known {
+		if s.view(func(st *queuestate.State) { known = st.Revision.Compare(op.Token) >= 0 }); known {
 			return nil, nil
 		}
 	}
 	return s.answer(ctx, &request{format: format, limit: limit, op: op})
 }
 
-func (s *server) view(f func(*lease.State)) {
-	s.leader.View(func(m ext.Machine) { f(m.(*lease.State)) })
+func (s *server) view(f func(*queuestate.State)) {
+	s.leader.View(func(m ext.Machine) { f(m.(*queuestate.State)) })
 }
 
 // viewQueue calls f with a queue and the partition's bounds.
-func (s *server) viewQueue(id lease.Token, f func(q *lease.Queue, start, end storage.Offset)) error {
+func (s *server) viewQueue(id queuestate.Token, f func(q *queuestate.Queue, start, end storage.Offset)) error {
 	start, end, err := s.leader.Bounds()
 	if err != nil {
 		return err
 	}
-	s.view(func(st *lease.State) {
-		var q *lease.Queue
+	s.view(func(st *queuestate.State) {
+		var q *queuestate.Queue
 		if q, err = st.Queue(id); err == nil {
 			f(q, start, end)
 		}
@@ -113,22 +113,22 @@ func (s *server) viewQueue(id lease.Token, f func(q *lease.Queue, start, end sto
 	return err
 }
 
-func (s *server) available(id lease.Token) (n int, err error) {
-	err = s.viewQueue(id, func(q *lease.Queue, _, end storage.Offset) { n = q.Available(end) })
+func (s *server) available(id queuestate.Token) (n int, err error) {
+	err = s.viewQueue(id, func(q *queuestate.Queue, _, end storage.Offset) { n = q.Available(end) })
 	return n, err
 }
 
-func (s *server) status(ctx context.Context, format lease.Format, id lease.Token) (response []byte, err error) {
+func (s *server) status(ctx context.Context, format queuestate.Format, id queuestate.Token) (response []byte, err error) {
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
 	oldest := topic.NoOffset
 	var more []byte
-	err = s.viewQueue(id, func(q *lease.Queue, start, end storage.Offset) {
+	err = s.viewQueue(id, func(q *queuestate.Queue, start, end storage.Offset) {
 		c := q.Counts(end)
-		response = lease.AppendUints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
-		if format >= lease.V2 {
-			more = lease.AppendDefinitions(lease.AppendUints(nil, q.Discarded), []lease.Definition{{Settings: q.Settings}}, format)
+		response = queuestate.AppendUints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
+		if format >= queuestate.V2 {
+			more = queuestate.AppendDefinitions(queuestate.AppendUints(nil, q.Discarded), []queuestate.Definition{{Settings: q.Settings}}, format)
 		}
 		if o := max(q.Oldest(), start); o < end {
 			oldest = o
@@ -143,7 +143,7 @@ func (s *server) status(ctx context.Context, format lease.Format, id lease.Token
 		}
 		age = max(s.env.Clock.Now().UnixMilli()-b.Stamp(), 0)
 	}
-	return append(lease.AppendUints(response, uint64(age)), more...), err
+	return append(queuestate.AppendUints(response, uint64(age)), more...), err
 }
 
 func (s *server) topicName() string {

@@ -10,22 +10,22 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 var errSpreading = raftlog.Retry(errors.New("a partition is unavailable"))
 
 // A coverage is a revision of the catalog and the number of partitions that have it.
 type coverage struct {
-	revision   lease.Token
+	revision   queuestate.Token
 	partitions int
 }
 
 // revisionOf returns the revision under which the catalog is sent. After a forced
 // recovery it supersedes any that partition 0 has lost.
-func (s *server) revisionOf(st *lease.State) lease.Token {
+func (s *server) revisionOf(st *queuestate.State) queuestate.Token {
 	if epoch := ext.EpochOf(s.leader.Term()); epoch > st.Revision.Epoch {
-		return lease.Token{Epoch: epoch}
+		return queuestate.Token{Epoch: epoch}
 	}
 	return st.Revision
 }
@@ -33,18 +33,18 @@ func (s *server) revisionOf(st *lease.State) lease.Token {
 // spreadCatalog keeps the catalog of the other partitions current, including
 // partitions that are added later.
 func (s *server) spreadCatalog(ctx context.Context) {
-	var stored []lease.Token // by partition
+	var stored []queuestate.Token // by partition
 	var pause backoff.Request
 	for ctx.Err() == nil {
 		revised := s.revised.Wait()
 		_, resized := s.env.Meta.Watch()
 		for n := s.knownPartitions(s.leader.Partition()); len(stored) < n; {
-			stored = append(stored, lease.Token{})
+			stored = append(stored, queuestate.Token{})
 		}
-		var revision lease.Token
-		s.view(func(st *lease.State) { revision = s.revisionOf(st) })
+		var revision queuestate.Token
+		s.view(func(st *queuestate.State) { revision = s.revisionOf(st) })
 		stored[0] = revision
-		behind := func(t lease.Token) bool { return t != revision }
+		behind := func(t queuestate.Token) bool { return t != revision }
 		if slices.ContainsFunc(stored, behind) {
 			_ = eachPartition(len(stored), func(p uint32) error {
 				if behind(stored[p]) && s.sendCatalog(ctx, p) {
@@ -70,8 +70,8 @@ func (s *server) spreadCatalog(ctx context.Context) {
 
 // sendCatalog reports whether a partition needs no further attempt.
 func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
-	op := lease.Op{Kind: lease.Sync}
-	s.view(func(st *lease.State) { op.Token, op.Definitions = s.revisionOf(st), st.Catalog(int(p)) })
+	op := queuestate.Op{Kind: queuestate.Sync}
+	s.view(func(st *queuestate.State) { op.Token, op.Definitions = s.revisionOf(st), st.Catalog(int(p)) })
 	request := newRequest(s.commandFormat(), ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
 	request.Once = true
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, patience) // the other partitions wait for this round
@@ -89,7 +89,7 @@ func (s *server) awaitCover(ctx context.Context) error {
 		return err
 	}
 	var queues int
-	if s.view(func(st *lease.State) { queues = len(st.Queues) }); queues == 0 {
+	if s.view(func(st *queuestate.State) { queues = len(st.Queues) }); queues == 0 {
 		return nil
 	}
 	return s.awaitSpread(ctx)
@@ -100,8 +100,8 @@ func (s *server) awaitSpread(ctx context.Context) error {
 	if err := s.leader.Barrier(ctx); err != nil {
 		return err
 	}
-	var revision lease.Token
-	s.view(func(st *lease.State) { revision = st.Revision })
+	var revision queuestate.Token
+	s.view(func(st *queuestate.State) { revision = st.Revision })
 	partitions := s.knownPartitions(s.leader.Partition())
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout/2)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 const (
@@ -23,11 +23,11 @@ const (
 	// saveClock is the longest interval between commands while timers are pending.
 	// It bounds the time that an election takes off the state's clock if the cluster's
 	// time is unknown, and the time in which a step of that can be taken for downtime.
-	saveClock lease.Millis = 10_000
+	saveClock queuestate.Millis = 10_000
 	// clockError is taken off a measured downtime, so that no timer ends early.
-	clockError lease.Millis = 500
+	clockError queuestate.Millis = 500
 	// leaseGrace is the time that workers get, after a downtime, to extend their leases.
-	leaseGrace lease.Millis = 1000
+	leaseGrace queuestate.Millis = 1000
 	// clockWait bounds the wait for the cluster's time on a node that has just started.
 	clockWait = 3 * time.Second
 	// retryTimers is the pause after a failed command.
@@ -37,35 +37,35 @@ const (
 // A request is an operation that waits for a command.
 type request struct {
 	ctx     context.Context
-	format  lease.Format // of the response
+	format  queuestate.Format // of the response
 	limit   int
-	op      lease.Op
-	chosen  []lease.Item // to be leased
-	records [][]byte     // by chosen item
-	timing  timing       // of the queue, if records were chosen
-	done    chan lease.OpResult
+	op      queuestate.Op
+	chosen  []queuestate.Item // to be leased
+	records [][]byte          // by chosen item
+	timing  timing            // of the queue, if records were chosen
+	done    chan queuestate.OpResult
 }
 
 // leases reports whether r asks for records.
 func (r *request) leases() bool {
-	return r.op.Kind == lease.Lease || r.op.Kind == lease.Ack && r.limit > 0
+	return r.op.Kind == queuestate.Lease || r.op.Kind == queuestate.Ack && r.limit > 0
 }
 
 // submit commits op, which leases nothing.
-func (s *server) submit(ctx context.Context, op lease.Op) error {
+func (s *server) submit(ctx context.Context, op queuestate.Op) error {
 	_, err := s.answer(ctx, &request{op: op})
 	return err
 }
 
 // answer commits r and returns the encoded response.
 func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
-	r.ctx, r.done = ctx, make(chan lease.OpResult, 1)
+	r.ctx, r.done = ctx, make(chan queuestate.OpResult, 1)
 	select {
 	case s.requests <- r:
 	case <-ctx.Done():
 		return nil, raftlog.Retry(ctx.Err())
 	}
-	var result lease.OpResult
+	var result queuestate.OpResult
 	select {
 	case result = <-r.done:
 	case <-ctx.Done():
@@ -80,12 +80,12 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 		return nil, result.Err
 	case r.leases():
 		var available int // only a hint
-		_ = s.viewQueue(r.op.Queue, func(q *lease.Queue, _, end storage.Offset) {
+		_ = s.viewQueue(r.op.Queue, func(q *queuestate.Queue, _, end storage.Offset) {
 			// If the settings have just changed, either visibility may have applied.
 			available, r.timing.visibility = q.Available(end), min(r.timing.visibility, q.Visibility)
 		})
 		return r.timing.append(appendMessages(result.Verdicts, available, r.chosen, r.records, result), r.format), nil
-	case r.op.Kind == lease.Create:
+	case r.op.Kind == queuestate.Create:
 		return result.Token.Append(nil), nil
 	}
 	return result.Verdicts, nil
@@ -95,24 +95,24 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 // requests that arrive meanwhile share the next.
 type committer struct {
 	*server
-	began      time.Time                       // monotonic
-	base       lease.Millis                    // the state's clock at that time
-	guessUntil lease.Millis                    // see stamp
-	grace      lease.Millis                    // for the first command
-	format     lease.Format                    // of the next command
-	schedules  map[lease.Token]*lease.Schedule // by queue
-	revision   lease.Token
+	began      time.Time                                 // monotonic
+	base       queuestate.Millis                         // the state's clock at that time
+	guessUntil queuestate.Millis                         // see stamp
+	grace      queuestate.Millis                         // for the first command
+	format     queuestate.Format                         // of the next command
+	schedules  map[queuestate.Token]*queuestate.Schedule // by queue
+	revision   queuestate.Token
 	depth      uint64 // this partition's share of Stats.Depth
 }
 
-func (c *committer) now() lease.Millis {
-	return c.base + lease.Millis(clock.System().Now().Sub(c.began).Milliseconds())
+func (c *committer) now() queuestate.Millis {
+	return c.base + queuestate.Millis(clock.System().Now().Sub(c.began).Milliseconds())
 }
 
 // wall returns the cluster's Unix time, or 0 if it is unknown.
-func (c *committer) wall() lease.Millis {
+func (c *committer) wall() queuestate.Millis {
 	if t, ok := c.env.MajorityTime(); ok {
-		return lease.Millis(max(t.UnixMilli(), 0))
+		return queuestate.Millis(max(t.UnixMilli(), 0))
 	}
 	return 0
 }
@@ -120,19 +120,19 @@ func (c *committer) wall() lease.Millis {
 // stamp returns the time for a command to note, or 0. It errs on the late side, so that the next
 // leader never overestimates its downtime. A node that has just started has not compared its clock
 // yet; it uses its own, and a later command corrects that.
-func (c *committer) stamp() lease.Millis {
+func (c *committer) stamp() queuestate.Millis {
 	t, known := c.env.LatestTime()
 	if !known && c.now() < c.guessUntil {
 		t = c.env.Clock.Now()
 	}
-	return lease.Millis(max(t.UnixMilli(), 0))
+	return queuestate.Millis(max(t.UnixMilli(), 0))
 }
 
 // startClock continues the state's clock, adding the time since the last command.
 func (c *committer) startClock(ctx context.Context) {
-	var then lease.Millis
-	c.view(func(st *lease.State) {
-		if c.base = st.Now; st.Due(0) != lease.Never {
+	var then queuestate.Millis
+	c.view(func(st *queuestate.State) {
+		if c.base = st.Now; st.Due(0) != queuestate.Never {
 			then = st.Wall
 		}
 	})
@@ -154,7 +154,7 @@ func (c *committer) startClock(ctx context.Context) {
 
 func (c *committer) run(ctx context.Context) {
 	defer c.setDepth(0)
-	c.schedules = map[lease.Token]*lease.Schedule{}
+	c.schedules = map[queuestate.Token]*queuestate.Schedule{}
 	c.startClock(ctx)
 	var pause time.Duration
 	for ctx.Err() == nil {
@@ -178,11 +178,11 @@ func (c *committer) run(ctx context.Context) {
 
 // observe wakes the server's other goroutines if they have work, and returns when
 // the next command is due.
-func (c *committer) observe() (due lease.Millis) {
+func (c *committer) observe() (due queuestate.Millis) {
 	start, end, _ := c.leader.Bounds() // zero bounds remove nothing
 	var depth uint64
-	c.view(func(st *lease.State) {
-		if due = st.Due(start); due != lease.Never {
+	c.view(func(st *queuestate.State) {
+		if due = st.Due(start); due != queuestate.Never {
 			due = min(due, st.Now+saveClock)
 		}
 		if st.Revision != c.revision {
@@ -224,13 +224,13 @@ func (c *committer) gather(r *request) (batch []*request) {
 		var err error
 		if r.ctx.Err() != nil {
 			err = raftlog.Retry(r.ctx.Err())
-		} else if r.op.Kind == lease.Lease {
+		} else if r.op.Kind == queuestate.Lease {
 			err = c.choose(r)
 		} else if r.leases() {
 			_ = c.choose(r) // the Ack goes ahead, and the next Lease gets the error
 		}
-		if err != nil || r.op.Kind == lease.Lease && len(r.records) == 0 {
-			r.done <- lease.OpResult{Err: err}
+		if err != nil || r.op.Kind == queuestate.Lease && len(r.records) == 0 {
+			r.done <- queuestate.OpResult{Err: err}
 		} else {
 			batch, size = append(batch, r), size+r.size()
 		}
@@ -260,12 +260,12 @@ func (r *request) size() int {
 // read error costs no attempt.
 func (c *committer) choose(r *request) error {
 	var (
-		candidates []lease.Candidate
-		def        lease.Definition
+		candidates []queuestate.Candidate
+		def        queuestate.Definition
 	)
-	err := c.viewQueue(r.op.Queue, func(q *lease.Queue, start, end storage.Offset) {
+	err := c.viewQueue(r.op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
 		if def = q.Definition; c.schedules[q.ID] == nil {
-			c.schedules[q.ID] = new(lease.Schedule)
+			c.schedules[q.ID] = new(queuestate.Schedule)
 		}
 		candidates = c.schedules[q.ID].Peek(q, start, end, r.limit)
 	})
@@ -273,7 +273,7 @@ func (c *committer) choose(r *request) error {
 		return err
 	}
 	type choice struct {
-		item     lease.Item
+		item     queuestate.Item
 		from, to int // in data
 	}
 	var (
@@ -286,7 +286,7 @@ func (c *committer) choose(r *request) error {
 		if next.Retry {
 			held = &retry
 		}
-		item, record := lease.Item{Offset: next.Offset}, []byte(next.Body)
+		item, record := queuestate.Item{Offset: next.Offset}, []byte(next.Body)
 		if next.Body == "" {
 			if (*held).record(next.Offset) == nil {
 				if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
@@ -294,8 +294,8 @@ func (c *committer) choose(r *request) error {
 				}
 			}
 			record = (*held).record(next.Offset)
-			if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= lease.V2 {
-				item.Lease, record = lease.Skip, nil
+			if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= queuestate.V2 {
+				item.Lease, record = queuestate.Skip, nil
 			}
 		}
 		if data == nil {
@@ -311,7 +311,7 @@ func (c *committer) choose(r *request) error {
 	}
 	c.schedules[def.ID].Take(candidates[:len(choices)])
 	slices.SortFunc(choices, func(a, b choice) int { return cmp.Compare(a.item.Offset, b.item.Offset) })
-	r.timing, r.chosen, r.records = timingOf(def.Settings), make([]lease.Item, len(choices)), make([][]byte, len(choices))
+	r.timing, r.chosen, r.records = timingOf(def.Settings), make([]queuestate.Item, len(choices)), make([][]byte, len(choices))
 	for i, ch := range choices {
 		r.chosen[i], r.records[i] = ch.item, data[ch.from:ch.to]
 	}
@@ -319,30 +319,30 @@ func (c *committer) choose(r *request) error {
 }
 
 func (c *committer) commit(ctx context.Context, batch []*request) error {
-	command := lease.Command{Format: c.format, Now: c.now(), Wall: c.stamp(), Grace: c.grace, Ops: make([]lease.Op, 0, 2*len(batch))}
+	command := queuestate.Command{Format: c.format, Now: c.now(), Wall: c.stamp(), Grace: c.grace, Ops: make([]queuestate.Op, 0, 2*len(batch))}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 	for _, r := range batch {
-		if r.op.Kind != lease.Lease {
+		if r.op.Kind != queuestate.Lease {
 			command.Ops = append(command.Ops, r.op)
 		}
 		if len(r.chosen) > 0 {
-			command.Ops = append(command.Ops, lease.Op{Kind: lease.Lease, Queue: r.op.Queue, Items: r.chosen})
+			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Lease, Queue: r.op.Queue, Items: r.chosen})
 		}
 	}
 	value, err := c.leader.Propose(ctx, command.Encode())
 	if err != nil {
 		for _, r := range batch {
-			r.done <- lease.OpResult{Err: err}
+			r.done <- queuestate.OpResult{Err: err}
 		}
 		return err
 	}
 	c.grace = 0
-	result := value.(lease.Result)
+	result := value.(queuestate.Result)
 	c.count(result)
 	ops := result.Ops
 	for _, r := range batch {
-		var own lease.OpResult
-		if r.op.Kind != lease.Lease {
+		var own queuestate.OpResult
+		if r.op.Kind != queuestate.Lease {
 			own, ops = ops[0], ops[1:]
 		}
 		if len(r.chosen) > 0 {
@@ -357,7 +357,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	return nil
 }
 
-func (s *Service) count(r lease.Result) {
+func (s *Service) count(r queuestate.Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stats.Delivered += r.Leased

@@ -13,8 +13,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/send"
 )
 
@@ -44,19 +44,19 @@ func letterPartition(t metastore.Topic, err error) (ext.Partition, error) {
 
 // deadLetters are a queue's oldest failures.
 type deadLetters struct {
-	lease.Definition
+	queuestate.Definition
 	topic    string // that receives them
-	failures []lease.Failure
+	failures []queuestate.Failure
 }
 
 // relayFailures runs a stream for each queue that has dead letters.
 func (s *server) relayFailures(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	streams := send.Group[lease.Token]{
+	streams := send.Group[queuestate.Token]{
 		Life: ctx, Sender: s.env.Sender,
 		Go: func(f func()) bool { running.Go(f); return true },
-		Open: func(id lease.Token) send.Stream {
+		Open: func(id queuestate.Token) send.Stream {
 			source := letterSource{s, id}
 			letters := source.oldest()
 			return send.Stream{Source: source, Topic: letters.topic, Logger: s.log().With(zap.String("queue", letters.Name))}
@@ -64,7 +64,7 @@ func (s *server) relayFailures(ctx context.Context) {
 	}
 	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
 		failed := s.failed.Wait()
-		s.view(func(st *lease.State) {
+		s.view(func(st *queuestate.State) {
 			for _, q := range st.Queues {
 				if len(q.Failed) > 0 {
 					streams.Wake(q.ID)
@@ -78,11 +78,11 @@ func (s *server) relayFailures(ctx context.Context) {
 // A letterSource is the send.Source of one queue's dead letters.
 type letterSource struct {
 	server *server
-	queue  lease.Token
+	queue  queuestate.Token
 }
 
 func (l letterSource) oldest() (letters deadLetters) {
-	l.server.view(func(st *lease.State) {
+	l.server.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
 			if q.ID == l.queue {
 				letters = deadLetters{q.Definition, q.DeadLetterTopic(), slices.Clone(q.Failed[:min(len(q.Failed), relayRecords)])}
@@ -103,10 +103,10 @@ func (l letterSource) Next(maxBytes int) (send.Request, error) {
 	}
 	span, batch, err := s.buildLetters(letters, target, min(maxBytes, letterBytes))
 	return send.Request{Bytes: len(batch), Send: func(ctx context.Context) error {
-		last, err := relay.Send(ctx, s.host, target, span, batch)
+		last, err := copystate.Send(ctx, s.host, target, span, batch)
 		if err != nil {
 			return err
 		}
-		return s.submit(ctx, lease.Op{Kind: lease.Confirm, Queue: l.queue, Token: last})
+		return s.submit(ctx, queuestate.Op{Kind: queuestate.Confirm, Queue: l.queue, Token: last})
 	}}, err
 }

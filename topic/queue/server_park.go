@@ -14,9 +14,9 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/postponed"
-	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 	"github.com/stelelog/stele/topic/statehost"
 )
 
@@ -24,9 +24,9 @@ const (
 	// A queue parks the records that are over shortDelay from their time if it has
 	// crowdedDelayed delayed ones. Otherwise it parks those that are over longDelay from
 	// it, if they would keep finished records from being deleted.
-	crowdedDelayed              = lease.MaxUnsettled / 2
-	shortDelay     lease.Millis = 100
-	longDelay      lease.Millis = 60_000
+	crowdedDelayed                   = queuestate.MaxUnsettled / 2
+	shortDelay     queuestate.Millis = 100
+	longDelay      queuestate.Millis = 60_000
 
 	// maxReturned is the number of ready records up to which parked ones return. It leaves
 	// room for new records, however many are due.
@@ -50,8 +50,8 @@ type parker struct {
 	store  *stores.Handle // nil until it is needed, and after a failure
 	warned time.Time      // monotonic
 
-	// tooLarge has the delayed records that were found to exceed lease.MaxBody, by queue.
-	tooLarge map[lease.Token]map[storage.Offset]bool
+	// tooLarge has the delayed records that were found to exceed queuestate.MaxBody, by queue.
+	tooLarge map[queuestate.Token]map[storage.Offset]bool
 
 	trim, trimmed []byte    // the next command, and the last that succeeded
 	trimAt        time.Time // monotonic
@@ -59,20 +59,20 @@ type parker struct {
 
 // A parkPlan is the work of one queue.
 type parkPlan struct {
-	queue   lease.Token
+	queue   queuestate.Token
 	parking bool
-	delayed []lease.Task
+	delayed []queuestate.Task
 	query   postponed.Query // zero if nothing can return
 }
 
 // needsParker reports, in constant time, whether planParking may find work.
-func needsParker(st *lease.State, q *lease.Queue) bool {
+func needsParker(st *queuestate.State, q *queuestate.Queue) bool {
 	_, delayed, parking := q.Waiting()
 	return delayed+parking > 0 || q.Shelf.Due(st.Now)
 }
 
 // planParking decides what to do for q. deletes says whether the topic deletes finished records.
-func planParking(st *lease.State, q *lease.Queue, deletes bool) parkPlan {
+func planParking(st *queuestate.State, q *queuestate.Queue, deletes bool) parkPlan {
 	ready, delayed, parking := q.Waiting()
 	plan, crowded := parkPlan{queue: q.ID, parking: parking > 0}, false
 	if q.Shelf.Due(st.Now) {
@@ -93,7 +93,7 @@ func planParking(st *lease.State, q *lease.Queue, deletes bool) parkPlan {
 func (p *parker) run(ctx context.Context) {
 	clock.Loop(ctx, p.env.Clock, nil, func() clock.Wake {
 		woken := p.postponed.Wait()
-		if p.stores.Load() == nil || p.commandFormat() < lease.V2 {
+		if p.stores.Load() == nil || p.commandFormat() < queuestate.V2 {
 			return clock.Wake{On: woken}
 		}
 		worked, err := p.pass(ctx)
@@ -121,8 +121,8 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		return false, err
 	}
 	var plans []parkPlan
-	p.view(func(st *lease.State) {
-		deletes := t.Config.Retention.Age > 0 || slices.ContainsFunc(st.Queues, func(q *lease.Queue) bool { return q.DeleteFinished })
+	p.view(func(st *queuestate.State) {
+		deletes := t.Config.Retention.Age > 0 || slices.ContainsFunc(st.Queues, func(q *queuestate.Queue) bool { return q.DeleteFinished })
 		for _, q := range st.Queues {
 			if needsParker(st, q) {
 				plans = append(plans, planParking(st, q, deletes))
@@ -130,7 +130,7 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		}
 	})
 	tooLarge := p.tooLarge
-	p.tooLarge = map[lease.Token]map[storage.Offset]bool{}
+	p.tooLarge = map[queuestate.Token]map[storage.Offset]bool{}
 	for _, plan := range plans {
 		parked, parkErr := p.park(ctx, plan, tooLarge[plan.queue])
 		resumed, err := p.resume(ctx, plan)
@@ -145,7 +145,7 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 func (p *parker) park(ctx context.Context, plan parkPlan, tooLarge map[storage.Offset]bool) (bool, error) {
 	still := map[storage.Offset]bool{}
 	p.tooLarge[plan.queue] = still
-	tasks := slices.DeleteFunc(plan.delayed, func(t lease.Task) bool {
+	tasks := slices.DeleteFunc(plan.delayed, func(t queuestate.Task) bool {
 		if tooLarge[t.Offset] {
 			still[t.Offset] = true
 		}
@@ -155,7 +155,7 @@ func (p *parker) park(ctx context.Context, plan parkPlan, tooLarge map[storage.O
 		tasks, err := p.readBodies(tasks, still)
 		if err == nil && len(tasks) > 0 {
 			if err = p.open(ctx); err == nil {
-				err = p.submit(ctx, lease.Op{Kind: lease.Park, Queue: plan.queue, Items: itemsOf(tasks)})
+				err = p.submit(ctx, queuestate.Op{Kind: queuestate.Park, Queue: plan.queue, Items: itemsOf(tasks)})
 			}
 		}
 		if err != nil || len(tasks) == 0 {
@@ -167,13 +167,13 @@ func (p *parker) park(ctx context.Context, plan parkPlan, tooLarge map[storage.O
 
 // flush stores the parking records of a queue. If that fails, they become delayed again, so
 // that they do not depend on the store.
-func (p *parker) flush(ctx context.Context, queue lease.Token) error {
+func (p *parker) flush(ctx context.Context, queue queuestate.Token) error {
 	var (
-		tasks []lease.Task
-		shelf lease.Shelf
+		tasks []queuestate.Task
+		shelf queuestate.Shelf
 		parks uint64
 	)
-	p.view(func(st *lease.State) {
+	p.view(func(st *queuestate.State) {
 		if q, err := st.Queue(queue); err == nil {
 			tasks, shelf, parks = q.Parking(), q.Shelf, st.Parks
 		}
@@ -187,13 +187,13 @@ func (p *parker) flush(ctx context.Context, queue lease.Token) error {
 		err = p.propose(ctx, postponed.Put(p.leader.Partition().Index, parks, shelf, tasks))
 	}
 	if err != nil || len(tasks) == 0 {
-		return errors.Join(err, p.submit(ctx, lease.Op{Kind: lease.Unpark, Queue: queue, Items: all}))
+		return errors.Join(err, p.submit(ctx, queuestate.Op{Kind: queuestate.Unpark, Queue: queue, Items: all}))
 	}
-	return p.submit(ctx, lease.Op{Kind: lease.Parked, Queue: queue, Items: itemsOf(tasks)})
+	return p.submit(ctx, queuestate.Op{Kind: queuestate.Parked, Queue: queue, Items: itemsOf(tasks)})
 }
 
-func itemsOf(tasks []lease.Task) []lease.Item {
-	items := make([]lease.Item, len(tasks))
+func itemsOf(tasks []queuestate.Task) []queuestate.Item {
+	items := make([]queuestate.Item, len(tasks))
 	for i, t := range tasks {
 		items[i].Offset = t.Offset
 	}
@@ -202,7 +202,7 @@ func itemsOf(tasks []lease.Task) []lease.Item {
 
 // readBodies returns a batch of the first tasks, with bodies. It adds to tooLarge those that
 // it leaves out for their size.
-func (p *parker) readBodies(tasks []lease.Task, tooLarge map[storage.Offset]bool) (batch []lease.Task, err error) {
+func (p *parker) readBodies(tasks []queuestate.Task, tooLarge map[storage.Offset]bool) (batch []queuestate.Task, err error) {
 	var read *chunk
 	for i, size := 0, 0; i < len(tasks) && size < parkBytes; i++ {
 		t := tasks[i]
@@ -212,7 +212,7 @@ func (p *parker) readBodies(tasks []lease.Task, tooLarge map[storage.Offset]bool
 					return nil, err
 				}
 			}
-			if len(read.record(t.Offset)) > lease.MaxBody {
+			if len(read.record(t.Offset)) > queuestate.MaxBody {
 				tooLarge[t.Offset] = true
 				continue
 			}
@@ -241,7 +241,7 @@ func (p *parker) resume(ctx context.Context, plan parkPlan) (bool, error) {
 	if err != nil || len(tasks) == 0 && next == query.Shelf.Next {
 		return false, err
 	}
-	return true, p.submit(ctx, lease.Op{Kind: lease.Resume, Queue: plan.queue, Shelf: query.Shelf.ID, Tasks: tasks, Wait: next})
+	return true, p.submit(ctx, queuestate.Op{Kind: queuestate.Resume, Queue: plan.queue, Shelf: query.Shelf.ID, Tasks: tasks, Wait: next})
 }
 
 // trimStore removes the tasks that were no longer needed postponed.TrimDelay ago. It returns
@@ -255,7 +255,7 @@ func (p *parker) trimStore(ctx context.Context) (_ time.Duration, err error) {
 			p.trimmed = p.trim
 		}
 	}
-	p.view(func(st *lease.State) {
+	p.view(func(st *queuestate.State) {
 		if st.Parks != 0 {
 			p.trim = postponed.Trim(p.leader.Partition().Index, st)
 		}

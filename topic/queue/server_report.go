@@ -2,12 +2,12 @@ package queue
 
 import (
 	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // Report implements status.Reporter.
 func (s *server) Report(l *status.Leader) {
-	s.view(func(st *lease.State) {
+	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
 			c := q.Counts(l.End)
 			l.Queues = append(l.Queues, status.Queue{

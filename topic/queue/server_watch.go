@@ -6,7 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // watchers holds a server's long polls. One goroutine follows the partition for all
@@ -15,15 +15,15 @@ type watchers struct {
 	added chan struct{} // holds a token after byQueue has grown
 
 	mu      sync.Mutex
-	byQueue map[lease.Token]chan struct{}
+	byQueue map[queuestate.Token]chan struct{}
 }
 
 func newWatchers() watchers {
-	return watchers{added: make(chan struct{}, 1), byQueue: map[lease.Token]chan struct{}{}}
+	return watchers{added: make(chan struct{}, 1), byQueue: map[queuestate.Token]chan struct{}{}}
 }
 
 // wait returns a channel that is closed when the queue may have records or be gone.
-func (w *watchers) wait(id lease.Token) <-chan struct{} {
+func (w *watchers) wait(id queuestate.Token) <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byQueue[id] == nil {
@@ -34,7 +34,7 @@ func (w *watchers) wait(id lease.Token) <-chan struct{} {
 }
 
 // wake ends the waits that are over and reports whether any are left.
-func (w *watchers) wake(queues []*lease.Queue, end storage.Offset) bool {
+func (w *watchers) wake(queues []*queuestate.Queue, end storage.Offset) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	waiting := 0
@@ -59,7 +59,7 @@ func (s *server) wakeWatchers(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := s.leader.Changed()
 		_, end, _ := s.leader.Bounds() // a watch reports the error when it times out
-		s.view(func(st *lease.State) {
+		s.view(func(st *queuestate.State) {
 			if !s.watchers.wake(st.Queues, end) {
 				changed = nil
 			}
@@ -73,12 +73,12 @@ func (s *server) wakeWatchers(ctx context.Context) {
 }
 
 // watch waits up to pollTime for records, and returns how many are available.
-func (s *server) watch(ctx context.Context, id lease.Token) ([]byte, error) {
+func (s *server) watch(ctx context.Context, id queuestate.Token) ([]byte, error) {
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, pollTime)
 	defer cancel()
 	for {
 		if n, err := s.available(id); n > 0 || err != nil || ctx.Err() != nil {
-			return lease.AppendUints(nil, uint64(n)), err
+			return queuestate.AppendUints(nil, uint64(n)), err
 		}
 		woken := s.watchers.wait(id)
 		if n, err := s.available(id); n == 0 && err == nil { // still, now that no change can be missed

@@ -16,9 +16,9 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 const (
@@ -63,7 +63,7 @@ func NewService(topics *topic.Manager, cacheBytes int) *Service {
 	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
 	host.Serve(ext.Queues, s.newServer)
 	host.AfterAdd(s.cover)
-	relay.Serve(host)
+	copystate.Serve(host)
 	return s
 }
 
@@ -102,25 +102,25 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	if err := s.admit(ctx, settings); err != nil {
 		return nil, err
 	}
-	def := lease.Definition{Settings: settings}
+	def := queuestate.Definition{Settings: settings}
 	if !found.Restored {
 		if def.Starts, err = s.resolve(ctx, t, cfg.Start); err != nil {
 			return nil, err
 		}
 	}
-	response, err := s.call(ctx, home(t), lease.Op{Kind: lease.Create, Definitions: []lease.Definition{def}})
+	response, err := s.call(ctx, home(t), queuestate.Op{Kind: queuestate.Create, Definitions: []queuestate.Definition{def}})
 	if err != nil {
 		return nil, err
 	}
 	if err := s.awaitSynced(ctx, home(t)); err != nil {
 		return nil, err
 	}
-	def.ID = relay.ReadMark(newDecoder(response))
+	def.ID = copystate.ReadMark(newDecoder(response))
 	return s.handle(t, def), nil
 }
 
 // admit checks what settings need from the cluster.
-func (s *Service) admit(ctx context.Context, settings lease.Settings) error {
+func (s *Service) admit(ctx context.Context, settings queuestate.Settings) error {
 	err := s.require(ctx, settings.Format())
 	if err == nil && settings.DeadLetter != "" {
 		_, err = s.deadLetterTarget(ctx, settings.DeadLetter)
@@ -129,15 +129,15 @@ func (s *Service) admit(ctx context.Context, settings lease.Settings) error {
 }
 
 // format returns the newest format that every node can read.
-func (s *Service) format() lease.Format {
+func (s *Service) format() queuestate.Format {
 	if s.env.Meta.ClusterVersion() >= ext.Version5 {
-		return lease.V2
+		return queuestate.V2
 	}
-	return lease.V1
+	return queuestate.V1
 }
 
 // require returns a *metastore.ClusterVersionError if f cannot be used yet.
-func (s *Service) require(ctx context.Context, f lease.Format) error {
+func (s *Service) require(ctx context.Context, f queuestate.Format) error {
 	if err := s.check(ctx); err != nil || f <= s.format() {
 		return err
 	}
@@ -178,13 +178,13 @@ func (s *Service) Delete(ctx context.Context, topicName, name string) (err error
 	if err != nil {
 		return err
 	}
-	if _, err := s.call(ctx, home(t), lease.Op{Kind: lease.Delete, Queue: def.ID}); err != nil && !errors.Is(err, ErrNotFound) {
+	if _, err := s.call(ctx, home(t), queuestate.Op{Kind: queuestate.Delete, Queue: def.ID}); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
 	return s.awaitSynced(ctx, home(t))
 }
 
-func (s *Service) handle(t metastore.Topic, def lease.Definition) *Queue {
+func (s *Service) handle(t metastore.Topic, def queuestate.Definition) *Queue {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	key := identity{home(t), def.ID}
@@ -249,19 +249,19 @@ func (s *Service) check(ctx context.Context) error {
 }
 
 // call sends an idempotent request.
-func (s *Service) call(ctx context.Context, to ext.Partition, op lease.Op) ([]byte, error) {
+func (s *Service) call(ctx context.Context, to ext.Partition, op queuestate.Op) ([]byte, error) {
 	return s.callIn(ctx, s.format(), to, op)
 }
 
 // callIn is call for a response that depends on the format.
-func (s *Service) callIn(ctx context.Context, f lease.Format, to ext.Partition, op lease.Op) ([]byte, error) {
+func (s *Service) callIn(ctx context.Context, f queuestate.Format, to ext.Partition, op queuestate.Op) ([]byte, error) {
 	request := newRequest(f, to, 0, op)
 	request.Idempotent = true
 	return s.host.Call(ctx, request)
 }
 
 func (s *Service) awaitSynced(ctx context.Context, home ext.Partition) error {
-	if _, err := s.call(ctx, home, lease.Op{Kind: kindSynced}); err != nil {
+	if _, err := s.call(ctx, home, queuestate.Op{Kind: kindSynced}); err != nil {
 		return raftlog.Unknown(fmt.Errorf("the change is stored and will reach the other partitions later: %w", err))
 	}
 	return nil
@@ -269,7 +269,7 @@ func (s *Service) awaitSynced(ctx context.Context, home ext.Partition) error {
 
 // cover waits until all partitions of t hold their records for its queues.
 func (s *Service) cover(ctx context.Context, t metastore.Topic) error {
-	_, err := s.call(ctx, home(t), lease.Op{Kind: kindCover})
+	_, err := s.call(ctx, home(t), queuestate.Op{Kind: kindCover})
 	if errors.Is(err, topic.ErrLost) {
 		return nil // the catalog is lost too
 	}

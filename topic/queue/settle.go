@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // Ack marks messages as done. When it returns nil, a quorum has synced that they
@@ -24,7 +24,7 @@ import (
 // if it has no deadline.
 func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "ack in")
-	return q.settle(ctx, lease.Ack, 0, messages)
+	return q.settle(ctx, queuestate.Ack, 0, messages)
 }
 
 // Nack returns messages to the queue, to be delivered again after delay, from 0
@@ -34,7 +34,7 @@ func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Messa
 	if err := checkWait("delay", delay, 0); err != nil {
 		return err
 	}
-	return q.settle(ctx, lease.Nack, delay, messages)
+	return q.settle(ctx, queuestate.Nack, delay, messages)
 }
 
 // Extend makes the messages' leases last at least d from now, from 100 ms to 7 days.
@@ -43,27 +43,27 @@ func (q *Queue) Extend(ctx context.Context, d time.Duration, messages ...Message
 	if err := checkWait("extension", d, minVisibility); err != nil {
 		return err
 	}
-	return q.settle(ctx, lease.Extend, d, messages)
+	return q.settle(ctx, queuestate.Extend, d, messages)
 }
 
 // Reject gives up on messages. They appear in the dead-letter topic shortly after.
 // If the queue has none, Reject returns a *metastore.InvalidError.
 func (q *Queue) Reject(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "reject in")
-	if q.service.format() < lease.V2 && q.settings.DeadLetter == "" {
+	if q.service.format() < queuestate.V2 && q.settings.DeadLetter == "" {
 		return errNoDeadLetter()
 	}
-	if err = q.settle(ctx, lease.Reject, 0, messages); errors.Is(err, lease.ErrNoDeadLetter) && refused(err) {
+	if err = q.settle(ctx, queuestate.Reject, 0, messages); errors.Is(err, queuestate.ErrNoDeadLetter) && refused(err) {
 		return errNoDeadLetter()
 	}
 	return err
 }
 
-func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration, messages []Message) error {
+func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Duration, messages []Message) error {
 	if err := q.service.check(ctx); err != nil {
 		return err
 	}
-	items := map[uint32][]lease.Item{}
+	items := map[uint32][]queuestate.Item{}
 	for i := range messages {
 		r := &messages[i].Receipt
 		if r.partition.Incarnation != q.home.Incarnation {
@@ -74,8 +74,8 @@ func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration,
 	var stale, changed atomic.Int64
 	partitions := slices.Collect(maps.Keys(items))
 	err := eachPartition(len(partitions), func(i uint32) error {
-		for chunk := range slices.Chunk(items[partitions[i]], lease.MaxUnsettled) {
-			n, _, err := q.settleIn(ctx, partitions[i], lease.Op{Kind: kind, Queue: q.id, Wait: millis(wait), Items: chunk}, 0)
+		for chunk := range slices.Chunk(items[partitions[i]], queuestate.MaxUnsettled) {
+			n, _, err := q.settleIn(ctx, partitions[i], queuestate.Op{Kind: kind, Queue: q.id, Wait: millis(wait), Items: chunk}, 0)
 			if err == nil || unknown(err) {
 				changed.Add(1)
 			}
@@ -97,12 +97,12 @@ func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration,
 
 // settleIn sends op to one partition and returns the number of stale receipts. The
 // first attempt of an Ack also leases up to limit records.
-func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op, limit int) (stale int64, leased []Message, err error) {
+func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, limit int) (stale int64, leased []Message, err error) {
 	var r reply
-	if op.Kind == lease.Ack {
+	if op.Kind == queuestate.Ack {
 		r = q.exchange(ctx, p, op.Items, limit, 0)
 	}
-	if op.Kind != lease.Ack || r.err != nil && !unknown(r.err) && !refused(r.err) {
+	if op.Kind != queuestate.Ack || r.err != nil && !unknown(r.err) && !refused(r.err) {
 		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.service.format(), q.partition(p), 0, op))
 	}
 	repeated := unknown(r.err)
@@ -115,7 +115,7 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op, limit int) 
 		return 0, nil, r.err
 	}
 	for _, v := range r.verdicts {
-		if v != lease.Valid && !(repeated && achieved(op.Kind, v)) {
+		if v != queuestate.Valid && !(repeated && achieved(op.Kind, v)) {
 			stale++
 		}
 	}
@@ -124,12 +124,12 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op, limit int) 
 
 // achieved reports whether a verdict is what an operation's own earlier attempt
 // would have left behind.
-func achieved(kind lease.Kind, verdict byte) bool {
+func achieved(kind queuestate.Kind, verdict byte) bool {
 	switch kind {
-	case lease.Ack:
-		return verdict == lease.Gone
-	case lease.Reject, lease.GiveUp:
-		return verdict != lease.Stale
+	case queuestate.Ack:
+		return verdict == queuestate.Gone
+	case queuestate.Reject, queuestate.GiveUp:
+		return verdict != queuestate.Stale
 	}
-	return kind != lease.Extend
+	return kind != queuestate.Extend
 }

@@ -10,30 +10,30 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/flat"
-	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 
-func samples(f lease.Format) [][]byte {
-	p, token := ext.Partition{Index: 2}, lease.Token{Epoch: 1, Sequence: 9}
-	items := []lease.Item{{Offset: 300, Lease: token}}
+func samples(f queuestate.Format) [][]byte {
+	p, token := ext.Partition{Index: 2}, queuestate.Token{Epoch: 1, Sequence: 9}
+	items := []queuestate.Item{{Offset: 300, Lease: token}}
 	record := flat.Append(nil, &topic.Record{Value: []byte("v"), Headers: []topic.Header{{Key: "h"}}, Timestamp: time.UnixMilli(5)})
 	receipt, _ := Receipt{p, items[0]}.MarshalText()
 	return [][]byte{
-		newRequest(f, p, 7, lease.Op{Kind: lease.Nack, Queue: token, Wait: 50, Cause: "why", Items: items}).Body,
-		timing{1, 2, 3, 4}.append(appendMessages(nil, 4, items, [][]byte{record}, lease.OpResult{Token: token, Attempts: []uint32{3}}), f),
+		newRequest(f, p, 7, queuestate.Op{Kind: queuestate.Nack, Queue: token, Wait: 50, Cause: "why", Items: items}).Body,
+		timing{1, 2, 3, 4}.append(appendMessages(nil, 4, items, [][]byte{record}, queuestate.OpResult{Token: token, Attempts: []uint32{3}}), f),
 		receipt,
-		newRequest(f, p, 1, lease.Op{Kind: lease.Ack, Queue: token, Items: items}).Body,
-		appendMessages([]byte{lease.Gone}, 4, items, [][]byte{record}, lease.OpResult{Token: token, Attempts: []uint32{3}}),
+		newRequest(f, p, 1, queuestate.Op{Kind: queuestate.Ack, Queue: token, Items: items}).Body,
+		appendMessages([]byte{queuestate.Gone}, 4, items, [][]byte{record}, queuestate.OpResult{Token: token, Attempts: []uint32{3}}),
 	}
 }
 
 func TestWireGolden(t *testing.T) {
-	for f, file := range []string{lease.V1: "testdata/wire-v1.golden", lease.V2: "testdata/wire-v2.golden"} {
-		got := fmt.Appendf(nil, "%x\n", samples(lease.Format(f)))
+	for f, file := range []string{queuestate.V1: "testdata/wire-v1.golden", queuestate.V2: "testdata/wire-v2.golden"} {
+		got := fmt.Appendf(nil, "%x\n", samples(queuestate.Format(f)))
 		if *rewrite {
 			require.NoError(t, os.WriteFile(file, got, 0o644))
 		}
@@ -44,7 +44,7 @@ func TestWireGolden(t *testing.T) {
 }
 
 func FuzzWire(f *testing.F) {
-	for _, b := range append(samples(lease.V1), samples(lease.V2)...) {
+	for _, b := range append(samples(queuestate.V1), samples(queuestate.V2)...) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -52,8 +52,8 @@ func FuzzWire(f *testing.F) {
 			require.Equal(t, b, newRequest(format, ext.Partition{}, limit, op).Body)
 		}
 		for acks := range 3 {
-			_, _ = decodeReply(lease.V1, ext.Partition{}, b, acks, 1)
-			_, _ = decodeReply(lease.V2, ext.Partition{}, b, acks, 1)
+			_, _ = decodeReply(queuestate.V1, ext.Partition{}, b, acks, 1)
+			_, _ = decodeReply(queuestate.V2, ext.Partition{}, b, acks, 1)
 		}
 		_ = new(Receipt).UnmarshalText(b)
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A Cursor is a Reader's position in all its partitions, as opaque, URL-safe text.
@@ -47,7 +47,7 @@ var errCursor = errors.New("malformed cursor")
 type progress struct {
 	name        string
 	incarnation storage.Incarnation
-	positions   []tap.Position
+	positions   []ext.Position
 }
 
 func formatCursor(topics []*progress) Cursor {
@@ -56,7 +56,7 @@ func formatCursor(topics []*progress) Cursor {
 		b = append(codec.AppendBytes(b, t.name), t.incarnation[:]...)
 		b = binary.AppendUvarint(b, uint64(len(t.positions)))
 		for _, p := range t.positions {
-			b = tap.AppendPosition(b, p)
+			b = ext.AppendPosition(b, p)
 		}
 	}
 	return Cursor(cursorPrefix + base64.RawURLEncoding.EncodeToString(binary.LittleEndian.AppendUint32(b, codec.Checksum(b))))
@@ -78,7 +78,7 @@ func parseCursor(c Cursor) (topics []*progress, err error) {
 		t := &progress{name: d.String(n)}
 		d.Fill(t.incarnation[:])
 		for range d.CountMax(metastore.MaxPartitions, 1) {
-			t.positions = append(t.positions, tap.ReadPosition(&d))
+			t.positions = append(t.positions, ext.ReadPosition(&d))
 		}
 		topics = append(topics, t)
 	}

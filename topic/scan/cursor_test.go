@@ -13,13 +13,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 func TestCursorFormat(t *testing.T) {
 	topics := []*progress{
-		{"a", storage.Incarnation{1}, []tap.Position{tap.Oldest(), {Mark: ext.Mark{Epoch: 2, Offset: 300}, Guard: 7}}},
-		{"b", storage.Incarnation{2}, []tap.Position{{}}},
+		{"a", storage.Incarnation{1}, []ext.Position{ext.Oldest(), {Mark: ext.Mark{Epoch: 2, Offset: 300}, Guard: 7}}},
+		{"b", storage.Incarnation{2}, []ext.Position{{}}},
 	}
 	text, err := os.ReadFile("testdata/cursor-v1.golden")
 	require.NoError(t, err)

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 )
 
 // A Range holds the offsets of a partition.

@@ -25,8 +25,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // endWait is how long NewReader waits for the ends of unavailable partitions.
@@ -123,7 +124,7 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 
 // locate returns the first position in t.
 func (r *Reader) locate(ctx context.Context, t *metastore.Topic, saved []*progress) (*progress, error) {
-	p := &progress{t.Name, t.Incarnation, slices.Repeat([]tap.Position{tap.Oldest()}, len(t.Partitions))}
+	p := &progress{t.Name, t.Incarnation, slices.Repeat([]ext.Position{ext.Oldest()}, len(t.Partitions))}
 	if i := slices.IndexFunc(saved, func(s *progress) bool { return s.name == t.Name }); i >= 0 {
 		if saved[i].incarnation != t.Incarnation {
 			return nil, &StaleCursorError{Topic: t.Name, Cursor: saved[i].incarnation, Current: t.Incarnation}
@@ -176,7 +177,7 @@ func (r *Reader) startAdded() {
 	for _, p := range r.topics {
 		t, _ := meta.TopicByIncarnation(p.incarnation) // the streams report a deletion
 		for index := len(p.positions); index < len(t.Partitions); index++ {
-			p.positions = append(p.positions, tap.Oldest())
+			p.positions = append(p.positions, ext.Oldest())
 			r.start(p, &t, index, nil)
 		}
 	}

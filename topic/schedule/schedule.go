@@ -20,17 +20,17 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/outbox"
-	"github.com/stelelog/stele/topic/internal/scheduler"
-	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/store/schedulestate"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 const (
 	// MaxDelay (3,660 days) is how far ahead a record can be scheduled.
 	MaxDelay = 3660 * 24 * time.Hour
 	// MaxIDSize is the longest ID, in bytes.
-	MaxIDSize = scheduler.MaxID
+	MaxIDSize = schedulestate.MaxID
 	// MaxAddSize (14 MiB) bounds one call of Add. An item counts with the Size of its
 	// record, the length of its ID and 64 bytes.
 	MaxAddSize = 14 << 20
@@ -81,7 +81,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Sche
 	if err != nil {
 		return nil, err
 	}
-	store, err := parts.States.Internals().Open(ctx, scheduler.Name, name, cfg.Replicas)
+	store, err := parts.States.Internals().Open(ctx, schedulestate.Name, name, cfg.Replicas)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 	if t, ok := s.env.MajorityTime(); ok {
 		now, majority = t, uint64(max(t.UnixMilli(), 0))
 	}
-	all, size := make([]scheduler.Item, len(items)), 0
+	all, size := make([]schedulestate.Item, len(items)), 0
 	var t metastore.Topic
 	for i, it := range items {
 		err := it.check(i, now)
@@ -128,7 +128,7 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 	if size > MaxAddSize {
 		return &stele.TooLargeError{Record: -1, Size: size, Max: MaxAddSize}
 	}
-	_, err := s.propose(ctx, scheduler.Add(majority, all))
+	_, err := s.propose(ctx, schedulestate.Add(majority, all))
 	return err
 }
 
@@ -151,10 +151,10 @@ func (it *Item) check(i int, now time.Time) error {
 	return nil
 }
 
-func (it *Item) stored(t *metastore.Topic) scheduler.Item {
+func (it *Item) stored(t *metastore.Topic) schedulestate.Item {
 	const roundUp = time.Millisecond - 1
-	return scheduler.Item{
-		ID: it.ID, Topic: scheduler.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))}, Record: it.Record,
+	return schedulestate.Item{
+		ID: it.ID, Topic: schedulestate.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))}, Record: it.Record,
 		At: uint64(max(it.At.Add(roundUp).UnixMilli(), 0)), Delay: uint64((it.After + roundUp).Milliseconds()),
 	}
 }
@@ -164,7 +164,7 @@ func (s *Scheduler) propose(ctx context.Context, command []byte) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return scheduler.ReadResult(result)
+	return schedulestate.ReadResult(result)
 }
 
 func checkID(ctx context.Context, call, id string) error {
@@ -186,7 +186,7 @@ func (s *Scheduler) Cancel(ctx context.Context, id string) (bool, error) {
 	if err := checkID(ctx, "Scheduler.Cancel", id); err != nil {
 		return false, err
 	}
-	return s.propose(ctx, scheduler.Cancel(id))
+	return s.propose(ctx, schedulestate.Cancel(id))
 }
 
 // Get returns the waiting item with an ID, or false if there is none. The read is
@@ -199,7 +199,7 @@ func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
 	if err != nil || len(response) == 0 {
 		return Item{}, false, err
 	}
-	it, err := scheduler.ReadItem(response)
+	it, err := schedulestate.ReadItem(response)
 	if err != nil {
 		return Item{}, false, err
 	}
@@ -231,6 +231,6 @@ func (s *Scheduler) Status(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	t, err := scheduler.ReadTotals(response)
+	t, err := schedulestate.ReadTotals(response)
 	return Status{int64(t.Waiting), int64(t.Due), int64(t.Delivered), int64(t.Canceled), int64(t.Discarded)}, err
 }

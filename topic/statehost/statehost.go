@@ -8,12 +8,12 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/kvstate"
-	"github.com/stelelog/stele/topic/internal/leasestate"
-	"github.com/stelelog/stele/topic/internal/postponed"
-	"github.com/stelelog/stele/topic/internal/scheduler"
-	"github.com/stelelog/stele/topic/internal/stores"
-	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/kvstate"
+	"github.com/stelelog/stele/topic/internal/store/leasestate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
+	"github.com/stelelog/stele/topic/internal/store/schedulestate"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // Config configures a Service.
@@ -36,7 +36,7 @@ type Service struct{ stores *stores.Service }
 // NewService starts the service of a manager.
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
-	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), scheduler.Kind(memory), postponed.Kind(memory)}
+	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), schedulestate.Kind(memory), postponed.Kind(memory)}
 	snapshotBytes := min(max(cfg.SegmentBytes/8, 1<<10), 8<<20)
 	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, Kinds: kinds})}
 }

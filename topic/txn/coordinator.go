@@ -10,11 +10,11 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/outbox"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
 
 const (
@@ -34,12 +34,12 @@ type coordinator struct {
 	quota      quota
 
 	mu        sync.Mutex
-	sent      map[ext.Partition]relay.Mark // settled, but not yet in the log
-	discarded relay.Mark
+	sent      map[ext.Partition]copystate.Mark // settled, but not yet in the log
+	discarded copystate.Mark
 }
 
 func (s *Service) newCoordinator(l ext.Leader) ext.Server {
-	return &coordinator{Service: s, leader: l, sent: map[ext.Partition]relay.Mark{}}
+	return &coordinator{Service: s, leader: l, sent: map[ext.Partition]copystate.Mark{}}
 }
 
 func (c *coordinator) view(f func(*txnstate.State)) {
@@ -91,7 +91,7 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 }
 
 // reserve waits up to maxHold for room for items; see quota.reserve.
-func (c *coordinator) reserve(ctx context.Context, items []relay.Item) (short *shortage) {
+func (c *coordinator) reserve(ctx context.Context, items []copystate.Item) (short *shortage) {
 	var available []bool
 	try := func(s *txnstate.State) bool {
 		short = c.quota.reserve(s, items, available)
@@ -110,7 +110,7 @@ func (c *coordinator) reserve(ctx context.Context, items []relay.Item) (short *s
 }
 
 // probe reports for each item whether its partition has a leader that responds.
-func (c *coordinator) probe(ctx context.Context, items []relay.Item) []bool {
+func (c *coordinator) probe(ctx context.Context, items []copystate.Item) []bool {
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime()/2)
 	defer cancel()
 	available := make([]bool, len(items))
@@ -157,7 +157,7 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 func (c *coordinator) Run(ctx context.Context) {
 	c.host.Go(func() { clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake { return c.logProgress(ctx) }) })
 	d := outbox.Dispatcher{Life: ctx, Host: c.host, Store: c, Counters: &c.deliveries, Waiters: &c.waiters, Logger: c.env.Logger.Named("txn")}
-	var seen relay.Mark
+	var seen copystate.Mark
 	var backlog int64
 	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
 		changed, since := c.leader.Changed(), seen
@@ -179,14 +179,14 @@ func (c *coordinator) Run(ctx context.Context) {
 	c.backlog.Add(-backlog)
 }
 
-func later(a, b relay.Mark) relay.Mark {
+func later(a, b copystate.Mark) copystate.Mark {
 	if a.Compare(b) > 0 {
 		return a
 	}
 	return b
 }
 
-func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream relay.Stream, items []relay.Item, err error) {
+func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream copystate.Stream, items []copystate.Item, err error) {
 	c.mu.Lock()
 	sent := c.sent[to]
 	c.mu.Unlock()
@@ -195,7 +195,7 @@ func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream relay.Strea
 	return stream, items, nil
 }
 
-func (c *coordinator) Settle(to ext.Partition, through relay.Mark, discarded bool) error {
+func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sent[to] = through; discarded {
@@ -211,7 +211,7 @@ func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
 	c.mu.Lock()
 	next, r := clock.Wake{On: c.progressed.Wait()}, txnstate.Request{Op: txnstate.OpSettle, Mark: c.discarded}
 	for to, mark := range c.sent {
-		r.Items = append(r.Items, relay.Item{To: to, Mark: mark})
+		r.Items = append(r.Items, copystate.Item{To: to, Mark: mark})
 	}
 	c.mu.Unlock()
 	if len(r.Items) == 0 {

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 	"github.com/stelelog/stele/topic/internal/send"
-	"github.com/stelelog/stele/topic/internal/txnstate"
 )
 
 // topicQuota leaves space for a transaction of MaxSize beside an unavailable topic.
@@ -32,13 +32,13 @@ type shortage struct {
 
 // reserve returns nil if there is room for items. They then count until release is called.
 // available is nil, or tells for each item whether its partition has just responded.
-func (q *quota) reserve(s *txnstate.State, items []relay.Item, available []bool) *shortage {
+func (q *quota) reserve(s *txnstate.State, items []copystate.Item, available []bool) *shortage {
 	if !s.Fits(items) {
 		full := map[ext.Partition]bool{}
 		for to, size := range s.Backlogs() {
 			full[to] = size >= txnstate.TargetBacklog
 		}
-		return &shortage{item: slices.IndexFunc(items, func(it relay.Item) bool { return full[it.To] })}
+		return &shortage{item: slices.IndexFunc(items, func(it copystate.Item) bool { return full[it.To] })}
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -66,13 +66,13 @@ func (q *quota) reserve(s *txnstate.State, items []relay.Item, available []bool)
 	return nil
 }
 
-func (q *quota) release(items []relay.Item) {
+func (q *quota) release(items []copystate.Item) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.addLocked(items, -1)
 }
 
-func (q *quota) addLocked(items []relay.Item, sign int) {
+func (q *quota) addLocked(items []copystate.Item, sign int) {
 	if q.proposed == nil {
 		q.proposed = map[ext.Partition]int{}
 	}

@@ -19,9 +19,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/outbox"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
 )
 
 // MaxSize bounds a transaction, in bytes. Each record counts its Size plus 40.
@@ -60,7 +60,7 @@ func NewService(m *topic.Manager, groups *group.Service) *Service {
 	host := m.Internals()
 	s := &Service{host: host, env: host.Env(), groups: groups, router: outbox.NewRouter(m)}
 	host.Serve(ext.Transactions, s.newCoordinator)
-	relay.Serve(host)
+	copystate.Serve(host)
 	return s
 }
 

@@ -11,11 +11,11 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/outbox"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
 
 // A Tx is a transaction. It is not safe for concurrent use.
@@ -36,7 +36,7 @@ type attempt struct {
 	abandon   context.CancelFunc
 
 	// Valid once done is closed.
-	mark relay.Mark
+	mark copystate.Mark
 	err  error
 }
 
@@ -196,7 +196,7 @@ func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstat
 }
 
 // decide sends a commit and brings the consumer in line with its result.
-func (t *Transactor) decide(request []byte, targets []ext.Partition, input txnstate.Input[group.Record], abandoned context.Context) (relay.Mark, error) {
+func (t *Transactor) decide(request []byte, targets []ext.Partition, input txnstate.Input[group.Record], abandoned context.Context) (copystate.Mark, error) {
 	rollBack := func() {
 		t.service.aborted.Add(1)
 		input.Rewind()

@@ -1,5 +1,5 @@
 // Package deptest holds the tests that keep the arrows between the packages
-// pointing one way and the top level small.
+// pointing one way.
 package deptest
 
 import (
@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -85,12 +86,44 @@ func imports(t *testing.T, file string) (ours []string) {
 	return ours
 }
 
+// topicLayers lists the packages of topic from the lowest layer up, relative to topic/internal. An
+// entry covers its sub-packages. A package may import its own layer and those before it.
+var topicLayers = [][]string{
+	{"wire", "../record", "ext", "local", "admit", "send", "clustertime"},
+	{"machine"},
+	{"access"},
+	{"upkeep"},
+	{"batch"},
+	{"partition"},
+	{"request"},
+	{"producer"},
+	{".."},
+	{"deliver"},
+	{"store"},
+}
+
+// topicLayer returns the position of a package in topicLayers, or -1.
+func topicLayer(pkg string) int {
+	return slices.IndexFunc(topicLayers, func(layer []string) bool {
+		return slices.ContainsFunc(layer, func(entry string) bool {
+			dir := path.Join("topic/internal", entry)
+			return pkg == dir || dir != "topic" && strings.HasPrefix(pkg, dir+"/")
+		})
+	})
+}
+
 func TestTopicLayers(t *testing.T) {
-	layers := []string{"topic/record", "topic/internal/batch", "topic/internal/partition", "topic/internal/request", "topic/internal/producer", "topic"}
-	for i, layer := range layers[:len(layers)-1] {
-		for _, file := range sources(t, filepath.Join("..", "..", ".."), layer) {
-			for _, imported := range imports(t, file) {
-				require.NotContains(t, layers[i+1:], imported, "%s imports a higher layer: declare an interface instead", file)
+	root := filepath.Join("..", "..", "..")
+	for _, file := range sources(t, root, "topic") {
+		dir := filepath.ToSlash(strings.TrimPrefix(filepath.Dir(file), root+string(filepath.Separator)))
+		layer := topicLayer(dir)
+		if layer < 0 {
+			require.False(t, strings.HasPrefix(dir, "topic/internal/"), "%s has no layer: move it into one, or add it to topicLayers", dir)
+			continue
+		}
+		for _, imported := range imports(t, file) {
+			if its := topicLayer(imported); its > layer || its < 0 && strings.HasPrefix(imported, "topic/") {
+				t.Errorf("%s imports %s, of a higher layer: declare an interface instead", file, imported)
 			}
 		}
 	}

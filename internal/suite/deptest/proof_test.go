@@ -100,9 +100,9 @@ var removers = map[string]string{
 	"storage/reserve.go":       "ballast",
 	"storage/stage.go":         "an abandoned staged log",
 
-	"topic/ingress/drain.go":          "the empty marker of a cancelled decommission",
-	"topic/internal/spool/write.go":   "ingress files whose records were delivered, copied, or discarded against a proof",
-	"topic/internal/stores/worker.go": "the local copy of a store, which its topic rebuilds",
+	"topic/ingress/drain.go":                "the empty marker of a cancelled decommission",
+	"topic/internal/deliver/spool/write.go": "ingress files whose records were delivered, copied, or discarded against a proof",
+	"topic/internal/store/stores/worker.go": "the local copy of a store, which its topic rebuilds",
 }
 
 // isList reports whether it is a list in memory that something is removed from.

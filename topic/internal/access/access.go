@@ -7,18 +7,16 @@ import (
 
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/stage"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
 
 // Topics is the result of topic.Manager.Internals. It is also a tap.Source and an
 // ext.Host.
 type Topics struct {
-	broker.Host
-	Loader stage.Loader
+	Broker
+	Loader Loader
 	// Status describes the local replicas.
 	Status func() status.Report
 	// Fail cancels the node's lifetime context (Env.Life), and with it all calls and background

@@ -45,7 +45,7 @@ func CheckKnown(data []byte) error {
 		return nil
 	}
 	b := Batch{data}
-	unknownFeature := b.Feature() != 0 && MachineDecoder(b.Feature()) == nil
+	unknownFeature := b.Feature() != 0 && !b.Feature().HasMachine()
 	switch sum := binary.LittleEndian.Uint32(data[offCRC:]); {
 	case b.knownFormat() && b.Kind() >= record.KindData && b.Kind() <= newestKind && !unknownFeature, b.checksum() != sum:
 		return nil

@@ -6,8 +6,9 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/compact"
-	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/compact"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -67,7 +68,7 @@ func (t clauseType) sizes() (least, most int) {
 	case ClauseFanout:
 		return 7, 58
 	case ClauseMessageIDs:
-		return dedup.TermsSize, dedup.TermsSize
+		return messageid.TermsSize, messageid.TermsSize
 	case clauseResume:
 		return 1, 1
 	}
@@ -177,7 +178,7 @@ func (b Batch) IsCompacted() bool { return b.Clause(ClauseCompacted) != nil }
 // CheckDeletes returns ErrMissedDelete if compaction may have removed a tombstone that the reader
 // of data needs. The batches in data must be valid and come from the same compaction pass
 // (compact.Origin).
-func CheckDeletes(g *compact.Guard, position storage.Offset, data []byte) error {
+func CheckDeletes(g *ext.Guard, position storage.Offset, data []byte) error {
 	if len(data) == 0 {
 		return nil
 	}
@@ -185,7 +186,7 @@ func CheckDeletes(g *compact.Guard, position storage.Offset, data []byte) error 
 	if err != nil {
 		return raftlog.Retry(wire.WithoutOutcome(err))
 	}
-	if !g.Admit(position, origin) {
+	if !g.Admit(position, origin.Clean, origin.Horizon) {
 		return record.ErrMissedDelete
 	}
 	return nil

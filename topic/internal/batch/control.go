@@ -6,15 +6,8 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/compact"
-	"github.com/stelelog/stele/topic/internal/dedup"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fanstate"
-	"github.com/stelelog/stele/topic/internal/groupstate"
-	"github.com/stelelog/stele/topic/internal/hold"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/machine/compact"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -130,32 +123,8 @@ func (b Batch) Feature() ext.ID {
 func (b Batch) Command() []byte { return b.data[offFeature+1:] }
 
 func (b Batch) checkCommand() error {
-	if b.Count() != 0 || b.RecordsSize() != 0 || b.Codec() != record.CodecNone || MachineDecoder(b.Feature()) == nil {
+	if b.Count() != 0 || b.RecordsSize() != 0 || b.Codec() != record.CodecNone || !b.Feature().HasMachine() {
 		return Corrupt("command of feature %d with %d records", b.Feature(), b.Count())
-	}
-	return nil
-}
-
-// MachineDecoder returns the decoder for the state machine with the given ID, or nil if this build
-// does not have it.
-func MachineDecoder(id ext.ID) ext.Decoder {
-	switch id {
-	case ext.Fanout:
-		return fanstate.Decode
-	case ext.Groups:
-		return groupstate.Decode
-	case ext.Transactions:
-		return txnstate.Decode
-	case ext.Compaction:
-		return compact.Decode
-	case ext.Queues:
-		return lease.Decode
-	case ext.Relay:
-		return relay.Decode
-	case ext.Holds:
-		return hold.Decode
-	case ext.MessageIDs:
-		return dedup.Decode
 	}
 	return nil
 }
@@ -175,17 +144,15 @@ func KeepsSegment(entry []byte) bool {
 }
 
 // IsEssential reports whether an entry is accepted even on a full disk, because it is needed to
-// delete a topic or to remove records.
-func IsEssential(entry []byte) bool {
+// delete a topic or to remove records. essential decides for the commands of state machines.
+func IsEssential(entry []byte, essential func(ext.ID, []byte) bool) bool {
 	if len(entry) <= offKind {
 		return false
 	}
-	kind := record.Kind(entry[offKind])
-	if kind == KindCommand { // consumers must be able to drain a full disk
-		if (Batch{entry}).Feature() == ext.Transactions {
-			return !txnstate.IsCommit(entry[offFeature+1:])
-		}
-		return Batch{entry}.Feature() != ext.Compaction || CompactionOf(entry).Op >= compact.OpFinish
+	b := Batch{entry}
+	if id := b.Feature(); id != 0 {
+		return essential(id, b.Command())
 	}
+	kind := b.Kind()
 	return kind == record.KindSeal || kind == record.KindRetire || kind == record.KindLogStart || kind == record.KindExpire || kind == record.KindRewind
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/compact"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -55,7 +56,7 @@ func FuzzClauses(f *testing.F) {
 		if b, _, err := Read(data); err == nil {
 			require.NoError(t, newer)
 			_ = b.Conflict(0)
-			_ = CheckDeletes(new(compact.Guard), 0, b.data)
+			_ = CheckDeletes(new(ext.Guard), 0, b.data)
 			_ = new(Records).CheckProposal(b)
 		}
 	})
@@ -126,6 +127,6 @@ func TestMalformedClosingEntries(t *testing.T) {
 			require.ErrorIs(t, err, record.ErrCorruptBatch, fmt.Sprint(kind, name))
 			require.NoError(t, CheckKnown(b.data), "and all builds that know it refuse it")
 		}
-		require.Equal(t, kind == record.KindRetire, IsEssential(NewClosing(kind, storage.Incarnation{1}, 1, time.UnixMilli(1))), "it is taken in on a full disk")
+		require.Equal(t, kind == record.KindRetire, IsEssential(NewClosing(kind, storage.Incarnation{1}, 1, time.UnixMilli(1)), nil), "it is taken in on a full disk")
 	}
 }

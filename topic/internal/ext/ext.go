@@ -10,7 +10,7 @@
 // snapshot, so restarts, moves, repair and forced recovery keep it. The log of a partition that has
 // never held a record is trimmed automatically.
 //
-// Package topic lists the machines statically, because every replica must apply
+// Package machine lists the machines statically, because every replica must apply
 // every command. A machine's package therefore cannot import topic; a server's can.
 package ext
 
@@ -47,6 +47,9 @@ const (
 	MaxID = MessageIDs
 )
 
+// HasMachine reports whether this build has a state machine for id.
+func (id ID) HasMachine() bool { return id >= Queues && id <= MaxID }
+
 // Stores addresses the library's built-in state machines, such as key-value stores, on any replica;
 // see Request.Node. It has no commands, and needs cluster version 5.
 const Stores ID = 253
@@ -77,6 +80,18 @@ type Machine interface {
 	Append(buf []byte) []byte
 	// Holds returns the offsets from which records are still needed, and by whom.
 	Holds() []Hold
+}
+
+// A Finisher is a Machine that has finished with the records below an offset, and wants them deleted.
+// The machine of Queues is one.
+type Finisher interface {
+	Finished() storage.Offset
+}
+
+// An Admitter is a Machine that decides whether a batch copied from another partition is appended.
+// span encodes the batch's position in its source. The machines of Relay and Fanout are Admitters.
+type Admitter interface {
+	Admit(span []byte) error
 }
 
 // A Hold keeps Retention.Age, compaction and DeleteRecords from removing the records from Offset

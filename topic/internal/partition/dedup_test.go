@@ -14,25 +14,25 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// machine feeds a partition's state with batches, one entry each.
-type machine struct {
+// testMachine feeds a partition's state with batches, one entry each.
+type testMachine struct {
 	state *State
 	index storage.Index
 	now   time.Time
 	last  time.Time // append time, which never decreases
 }
 
-func newMachine() *machine {
-	return &machine{state: NewState(someIncarnation), index: 1, now: someTime}
+func newMachine() *testMachine {
+	return &testMachine{state: NewState(someIncarnation), index: 1, now: someTime}
 }
 
 // send applies a batch of count records.
-func (m *machine) send(id, epoch, first, count int) Decision {
+func (m *testMachine) send(id, epoch, first, count int) Decision {
 	m.index++
 	return m.state.Apply(m.index, storage.EntryNormal, m.batch(id, epoch, first, count))
 }
 
-func (m *machine) batch(id, epoch, first, count int) []byte {
+func (m *testMachine) batch(id, epoch, first, count int) []byte {
 	info := batch.Info{
 		Incarnation: someIncarnation,
 		Producer:    record.ProducerBatch{ID: record.ProducerID(id), Epoch: record.ProducerEpoch(epoch), First: record.Sequence(first)},
@@ -44,7 +44,7 @@ func (m *machine) batch(id, epoch, first, count int) []byte {
 }
 
 // reopen continues from a snapshot of the state.
-func (m *machine) reopen(t require.TestingT) {
+func (m *testMachine) reopen(t require.TestingT) {
 	data := m.state.AppendSnapshot(nil)
 	state, err := ReadSnapshot(data, someIncarnation)
 	require.NoError(t, err)
@@ -155,7 +155,7 @@ type attempt struct{ id, epoch, first, count int }
 
 // producersModel records every append, independently of the partition's bounded state.
 type producersModel struct {
-	*machine
+	*testMachine
 	next     storage.Offset
 	appended map[attempt]storage.Offset
 	order    []attempt                 // appended, oldest first, since the last one of other producers
@@ -179,7 +179,7 @@ func TestProducersModel(t *testing.T) {
 		state, err := ReadSnapshot(snapshot, someIncarnation)
 		require.NoError(t, err)
 		m := &producersModel{
-			machine: &machine{state: state, index: full.index, now: someTime, last: someTime}, next: MaxProducers - 3,
+			testMachine: &testMachine{state: state, index: full.index, now: someTime, last: someTime}, next: MaxProducers - 3,
 			appended: map[attempt]storage.Offset{}, records: map[[3]int]storage.Offset{}, epochs: map[int]int{},
 			ends: map[[2]int]int{}, last: map[int]time.Time{}, clock: someTime, freshID: MaxProducers,
 		}

@@ -7,9 +7,9 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 )
 
 // From cluster version 4, a leader enforces Retention.Age with three entries:
@@ -63,12 +63,12 @@ func (p *Partition) Inspect() bool {
 
 // RewindDue returns an entry that sets the partition's append time back if that is in the future,
 // and otherwise nil.
-func (p *Partition) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+func (p *Partition) RewindDue(clocks *clustertime.Reading, mono time.Time) ([]byte, error) {
 	now, latest := clocks.TimeAt(mono).Latest, p.batches.latest.Load()
 	if latest == 0 {
 		latest = p.expiry.lastStamp
 	}
-	if now <= 0 || latest <= now+retention.MaxClockOffset.Milliseconds() {
+	if now <= 0 || latest <= now+clustertime.MaxOffset.Milliseconds() {
 		return nil, nil
 	}
 	t, err := p.timeline()
@@ -84,7 +84,7 @@ func (p *Partition) RewindDue(clocks *retention.ClockReading, mono time.Time) ([
 // ExpireDue returns an expire entry if records have expired or the active segment
 // is to be rolled, else nil. It may return an entry together with the read error
 // that kept it from expiring more.
-func (p *Partition) ExpireDue(age time.Duration, clocks *retention.ClockReading, mono time.Time) (entry []byte, err error) {
+func (p *Partition) ExpireDue(age time.Duration, clocks *clustertime.Reading, mono time.Time) (entry []byte, err error) {
 	e := &p.expiry
 	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
 		return nil, nil
@@ -114,7 +114,7 @@ func (p *Partition) finished() storage.Offset {
 	if a.state == nil {
 		return 0
 	}
-	return a.state.Machine(ext.Queues).(*lease.State).Finished()
+	return a.state.Machine(ext.Queues).(ext.Finisher).Finished()
 }
 
 // firstUnexpired returns the first offset appended at or after cutoff, or with an

@@ -4,10 +4,11 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/cut"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/hold"
+	"github.com/stelelog/stele/topic/internal/machine"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
 )
 
 // Hold returns the lowest offset that a queue, child topic or backup still needs, and which one
@@ -51,7 +52,7 @@ func (s *State) afterHolds(d *Decision) {
 	if i, ok := d.value.(hold.Import); ok {
 		if d.value = nil; s.machines[i.Feature] == nil {
 			var m ext.Machine
-			if m, d.Err = batch.MachineDecoder(i.Feature)(i.State); d.Err == nil {
+			if m, d.Err = machine.Decoder(i.Feature)(i.State); d.Err == nil {
 				s.machines[i.Feature] = m
 			}
 		}

@@ -7,9 +7,9 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/compact"
-	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/machine/compact"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -17,8 +17,8 @@ import (
 // LoadEntries validates a chunk of restored batches and returns the entries that append it, with
 // base offsets set. Append times are kept unless they are later than now. Message IDs are kept if
 // c.MessageIDs is set.
-func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
-	if c.From < 0 || c.To < c.From || c.To > stage.MaxOffset {
+func LoadEntries(c access.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
+	if c.From < 0 || c.To < c.From || c.To > access.MaxLoadOffset {
 		return nil, batch.Corrupt("invalid offset range [%d, %d) to restore", c.From, c.To)
 	}
 	next := c.From
@@ -59,7 +59,7 @@ func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int6
 }
 
 // NeedsHoles reports whether a chunk has a batch from a compaction pass.
-func NeedsHoles(c stage.Chunk) bool {
+func NeedsHoles(c access.Chunk) bool {
 	for b, rest, err := batch.Read(c.Batches); err == nil; b, rest, err = batch.Read(rest) {
 		if b.IsCompacted() {
 			return true

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -34,7 +34,7 @@ func loadedBatch(base storage.Offset, stamp int64, deltas ...uint32) []byte {
 func TestLoadedEntriesApplyOnce(t *testing.T) {
 	const far = math.MaxUint32 + 10
 	to := storage.Incarnation{1}
-	chunk := stage.Chunk{To: far + 5, Batches: slices.Concat(loadedBatch(far, 100, 0, 3), loadedBatch(far+4, 900, 0))}
+	chunk := access.Chunk{To: far + 5, Batches: slices.Concat(loadedBatch(far, 100, 0, 3), loadedBatch(far+4, 900, 0))}
 	entries, err := LoadEntries(chunk, to, true, 500, new(batch.Records))
 	require.NoError(t, err)
 	require.Len(t, entries, 4, "two holes and two batches")
@@ -68,7 +68,7 @@ func FuzzLoadEntries(f *testing.F) {
 		}
 		s := NewState(storage.Incarnation{1})
 		s.next = storage.Offset(from)
-		entries, err := LoadEntries(stage.Chunk{From: s.next, To: storage.Offset(to), Batches: data}, s.incarnation, compacted, 500, new(batch.Records))
+		entries, err := LoadEntries(access.Chunk{From: s.next, To: storage.Offset(to), Batches: data}, s.incarnation, compacted, 500, new(batch.Records))
 		if err != nil {
 			require.ErrorIs(t, err, record.ErrCorruptBatch)
 			return

@@ -6,25 +6,25 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/dedup"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 )
 
 // This file connects package dedup to the state and to the leader's appends.
 
 // readMessageIDs returns the deduplication parameters and ID digests of a batch with message IDs.
-func readMessageIDs(b batch.Batch, records *batch.Records) (dedup.Terms, []dedup.Digest, error) {
-	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
+func readMessageIDs(b batch.Batch, records *batch.Records) (messageid.Terms, []messageid.Digest, error) {
+	terms, err := messageid.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
 	if err != nil || b.Producer().ID != 0 {
 		return terms, nil, batch.Corrupt("invalid deduplication parameters")
 	}
-	ids := make([]dedup.Digest, 0, min(b.Count(), 1<<16))
+	ids := make([]messageid.Digest, 0, min(b.Count(), 1<<16))
 	for records.Reset(b); records.Next(); {
 		h := records.Record().Headers
-		if len(h) == 0 || h[len(h)-1].Key != dedup.Header {
+		if len(h) == 0 || h[len(h)-1].Key != messageid.Header {
 			break
 		}
-		ids = append(ids, dedup.DigestOf(h[len(h)-1].Value))
+		ids = append(ids, messageid.DigestOf(h[len(h)-1].Value))
 	}
 	if len(ids) != int(b.Count()) {
 		return terms, nil, batch.Corrupt("no message ID in record %d", len(ids))
@@ -33,8 +33,8 @@ func readMessageIDs(b batch.Batch, records *batch.Records) (dedup.Terms, []dedup
 }
 
 // messageIDs returns the state of feature ext.MessageIDs, or nil.
-func (s *State) messageIDs() *dedup.State {
-	m, _ := s.machines[ext.MessageIDs].(*dedup.State)
+func (s *State) messageIDs() *messageid.State {
+	m, _ := s.machines[ext.MessageIDs].(*messageid.State)
 	return m
 }
 
@@ -71,7 +71,7 @@ func (s *State) afterMessageIDs(d *Decision) {
 // MessageIDs returns how many message IDs the replica holds in memory, and how many it
 // accepts as the leader. It does not block.
 func (p *Partition) MessageIDs() (held, limit int) {
-	return int(p.heldIDs.Load()), min(p.cfg.MaxPendingBytes/8, dedup.MaxLimit)
+	return int(p.heldIDs.Load()), min(p.cfg.MaxPendingBytes/8, messageid.MaxLimit)
 }
 
 // publishMessageIDs updates the result of MessageIDs. The caller holds the applier's lock.
@@ -118,13 +118,13 @@ func (p *Partition) forgetDue() []byte {
 type idAppend struct {
 	p       *Partition
 	done    func(Ack)
-	terms   dedup.Terms
-	batch   batch.Batch   // the records without a final result (dedup.New)
-	results dedup.Results // of the original batch; nil until a record has a final result
+	terms   messageid.Terms
+	batch   batch.Batch       // the records without a final result (messageid.New)
+	results messageid.Results // of the original batch; nil until a record has a final result
 }
 
 // appendWithIDs appends a validated batch with message IDs. Unless all records are appended, the
-// error of the Ack, or the returned one, is a dedup.Results.
+// error of the Ack, or the returned one, is a messageid.Results.
 func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 	records := p.cfg.Builders.GetRecords()
 	terms, ids, err := readMessageIDs(b, records)
@@ -132,7 +132,7 @@ func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 	if err != nil {
 		return err
 	}
-	if terms.Mode == dedup.Restore {
+	if terms.Mode == messageid.Restore {
 		return batch.Corrupt("a producer sent a batch that is marked as restored from a backup")
 	}
 	_, limit := p.MessageIDs()
@@ -143,7 +143,7 @@ func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 
 // checkMessageIDs keeps known duplicates out of the log. Its caller may be the raft loop,
 // so it does not wait for the state: applying the batch checks it in any case.
-func (p *Partition) checkMessageIDs(terms dedup.Terms, ids []dedup.Digest) dedup.Results {
+func (p *Partition) checkMessageIDs(terms messageid.Terms, ids []messageid.Digest) messageid.Results {
 	a := &p.applied
 	if !a.TryLock() {
 		return nil
@@ -157,7 +157,7 @@ func (p *Partition) checkMessageIDs(terms dedup.Terms, ids []dedup.Digest) dedup
 
 // propose proposes the records whose message IDs are still new after refusal, which may be nil. If
 // there are none, it returns the final results.
-func (a *idAppend) propose(refusal dedup.Results) error {
+func (a *idAppend) propose(refusal messageid.Results) error {
 	if refusal != nil && !a.settle(refusal) {
 		return a.finish(0)
 	}
@@ -167,7 +167,7 @@ func (a *idAppend) propose(refusal dedup.Results) error {
 }
 
 func (a *idAppend) applied(ack Ack) {
-	if refusal, ok := errors.AsType[dedup.Results](ack.Err); ok {
+	if refusal, ok := errors.AsType[messageid.Results](ack.Err); ok {
 		if ack.Err = a.propose(refusal); ack.Err == nil {
 			return
 		}
@@ -179,13 +179,13 @@ func (a *idAppend) applied(ack Ack) {
 
 // settle records the results for a.batch and reduces it to the records with new message IDs. It
 // reports whether there are any.
-func (a *idAppend) settle(refusal dedup.Results) bool {
+func (a *idAppend) settle(refusal messageid.Results) bool {
 	if a.results == nil {
 		a.results = refusal // only the first refusal can report an ID repeated within the batch
 	} else {
 		rest := refusal
 		for i := range a.results {
-			if a.results[i].Status == dedup.New {
+			if a.results[i].Status == messageid.New {
 				a.results[i], rest = rest[0], rest[1:]
 			}
 		}
@@ -195,7 +195,7 @@ func (a *idAppend) settle(refusal dedup.Results) bool {
 	defer builders.Put(builder)
 	defer builders.PutRecords(records)
 	for records.Reset(a.batch); records.Next(); refusal = refusal[1:] {
-		if refusal[0].Status == dedup.New {
+		if refusal[0].Status == messageid.New {
 			builder.Append(records.Record())
 		}
 	}
@@ -203,15 +203,15 @@ func (a *idAppend) settle(refusal dedup.Results) bool {
 		return false
 	}
 	data := builder.Build(batch.Info{Incarnation: a.batch.Incarnation(), Codec: a.batch.Codec()})
-	a.batch = batch.Of(data).WithClause(batch.ClauseMessageIDs, make([]byte, dedup.TermsSize))
+	a.batch = batch.Of(data).WithClause(batch.ClauseMessageIDs, make([]byte, messageid.TermsSize))
 	return true
 }
 
 // finish returns the final results, given that the records with new IDs were appended at base.
-func (a *idAppend) finish(base storage.Offset) dedup.Results {
+func (a *idAppend) finish(base storage.Offset) messageid.Results {
 	for i, r := range a.results {
-		if r.Status == dedup.New {
-			a.results[i] = dedup.Result{Status: dedup.Appended, Offset: base}
+		if r.Status == messageid.New {
+			a.results[i] = messageid.Result{Status: messageid.Appended, Offset: base}
 			base++
 		}
 	}
@@ -222,10 +222,10 @@ func (a *idAppend) finish(base storage.Offset) dedup.Results {
 // restoredTerms returns the optional header field with which a batch from a backup keeps its
 // message IDs, or nil if it has none that are within the deduplication window.
 func restoredTerms(b batch.Batch, now int64) []byte {
-	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
+	terms, err := messageid.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
 	if err != nil || b.Stamp() < now-int64(terms.Window) {
 		return nil
 	}
-	terms.Mode, terms.Now = dedup.Restore, 0
+	terms.Mode, terms.Now = messageid.Restore, 0
 	return terms.Append(nil)
 }

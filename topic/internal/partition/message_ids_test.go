@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -17,9 +17,9 @@ import (
 func idBatch(writer uint32, ids string) batch.Batch {
 	var records []record.Record
 	for _, id := range []byte(ids) {
-		records = append(records, record.Record{Headers: []record.Header{{Key: dedup.Header, Value: []byte{id}}}})
+		records = append(records, record.Record{Headers: []record.Header{{Key: messageid.Header, Value: []byte{id}}}})
 	}
-	terms := dedup.Terms{Window: 3_600_000, Partitions: 1, Writer: writer, Limit: 100}
+	terms := messageid.Terms{Window: 3_600_000, Partitions: 1, Writer: writer, Limit: 100}
 	return batch.Of(encode(batch.Info{Incarnation: someIncarnation}, someTime, records...)).WithClause(batch.ClauseMessageIDs, terms.Append(nil))
 }
 
@@ -47,13 +47,17 @@ func TestOverlappingBatchesAreReduced(t *testing.T) {
 	for i := 0; i < len(held.queue); i++ {
 		held.queue[i](s)
 	}
-	appended := func(o storage.Offset) dedup.Result { return dedup.Result{Status: dedup.Appended, Offset: o} }
-	duplicate := func(o storage.Offset) dedup.Result { return dedup.Result{Status: dedup.Duplicate, Offset: o} }
+	appended := func(o storage.Offset) messageid.Result {
+		return messageid.Result{Status: messageid.Appended, Offset: o}
+	}
+	duplicate := func(o storage.Offset) messageid.Result {
+		return messageid.Result{Status: messageid.Duplicate, Offset: o}
+	}
 	require.Equal(t, []Ack{
 		{Base: 0, Count: 2},
-		{Err: dedup.Results{appended(3), duplicate(1), duplicate(3), duplicate(2), appended(4)}},
+		{Err: messageid.Results{appended(3), duplicate(1), duplicate(3), duplicate(2), appended(4)}},
 		{Base: 2, Count: 1},
-		{Err: dedup.Results{duplicate(1), duplicate(0)}},
+		{Err: messageid.Results{duplicate(1), duplicate(0)}},
 	}, acks)
 	require.EqualValues(t, 5, s.End())
 }

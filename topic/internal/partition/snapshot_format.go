@@ -8,8 +8,8 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -215,10 +215,10 @@ func readMachines(data []byte) (ms machines, rest []byte, err error) {
 	var last ext.ID
 	for range d.UvarintMax(uint64(ext.MaxID)) {
 		id, state := ext.ID(d.Byte()), d.Bytes(storage.MaxAux)
-		if id <= last || batch.MachineDecoder(id) == nil || len(state) == 0 {
+		if id <= last || machine.Decoder(id) == nil || len(state) == 0 {
 			return ms, nil, fmt.Errorf("%w: feature %d", errCorruptSnapshot, id)
 		}
-		if ms[id], err = batch.MachineDecoder(id)(state); err != nil {
+		if ms[id], err = machine.Decoder(id)(state); err != nil {
 			return ms, nil, fmt.Errorf("%w: %w", errCorruptSnapshot, err)
 		}
 		last = id

@@ -8,8 +8,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fanstate"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -189,7 +188,7 @@ func (s *State) Machine(id ext.ID) ext.Machine {
 	if m := s.machines[id]; m != nil {
 		return m
 	}
-	m, _ := batch.MachineDecoder(id)(nil) // no bytes are always valid
+	m, _ := machine.Decoder(id)(nil) // no bytes are always valid
 	return m
 }
 
@@ -219,17 +218,20 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 // must not be appended. It accepts any other batch.
 func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
 	if span := b.Clause(batch.ClauseFanout); span != nil {
-		return s.Machine(ext.Fanout).(*fanstate.State).Admit(span) // the initial state admits nothing
+		return s.Machine(ext.Fanout).(ext.Admitter).Admit(span) // the initial state admits nothing
 	}
 	span := b.Clause(batch.ClauseRelay)
 	if span == nil {
 		return nil
 	}
 	m := s.Machine(ext.Relay)
-	if err := m.(*relay.State).Admit(span); err != nil {
+	if err := m.(ext.Admitter).Admit(span); err != nil {
 		return err
 	}
 	d.snapshot = s.machines.count() == 0 // a snapshot tells a restarted leader to load the state
 	s.machines[ext.Relay] = m
 	return nil
 }
+
+// IsEssential reports whether a log entry is accepted even on a full disk.
+func IsEssential(entry []byte) bool { return batch.IsEssential(entry, machine.Essential) }

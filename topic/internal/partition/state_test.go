@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lease"
-	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -48,10 +48,10 @@ func featureState() (s *State, relayed, command []byte) {
 	b.Reset(now)
 	b.Append(&record.Record{Value: []byte("a")})
 	b.Append(&record.Record{Value: []byte("b")})
-	span := relay.Span{Stream: relay.Stream{Channel: 3}, First: relay.Mark{Sequence: 4}, Last: relay.Mark{Epoch: 1, Sequence: 5}}
+	span := copystate.Span{Stream: copystate.Stream{Channel: 3}, First: copystate.Mark{Sequence: 4}, Last: copystate.Mark{Epoch: 1, Sequence: 5}}
 	relayed = batch.Of(b.Build(batch.Info{Incarnation: s.incarnation})).WithClause(batch.ClauseRelay, span.Append(nil)).Bytes()
-	create := lease.Op{Kind: lease.Create, Definitions: []lease.Definition{{Starts: []ext.Mark{{Offset: 1}}}}}
-	command = batch.NewCommand(s.incarnation, ext.Queues, lease.Command{Ops: []lease.Op{create}}.Encode(), now)
+	create := queuestate.Op{Kind: queuestate.Create, Definitions: []queuestate.Definition{{Starts: []ext.Mark{{Offset: 1}}}}}
+	command = batch.NewCommand(s.incarnation, ext.Queues, queuestate.Command{Ops: []queuestate.Op{create}}.Encode(), now)
 	s.Apply(2, storage.EntryNormal, relayed)
 	s.Apply(3, storage.EntryNormal, command)
 	return s, relayed, command
@@ -77,7 +77,7 @@ func TestFeatureStateIsRestored(t *testing.T) {
 	require.Equal(t, storage.VerdictRefused, s.Apply(4, storage.EntryNormal, relayed).Verdict)
 	s.Apply(5, storage.EntryNormal, batch.NewExpire(s.incarnation, 2, false, time.Time{}))
 	require.EqualValues(t, 1, s.timeline.start, "expiry stops at the hold")
-	require.True(t, batch.IsEssential(command))
+	require.True(t, IsEssential(command))
 	require.ErrorIs(t, batch.CheckKnown(batch.NewCommand(s.incarnation, ext.MaxID+1, nil, time.Time{})), record.ErrNewerEntry)
 }
 

@@ -12,13 +12,13 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-func (m *machine) applyEntry(entry []byte) storage.Verdict {
+func (m *testMachine) applyEntry(entry []byte) storage.Verdict {
 	m.index++
 	return m.state.Apply(m.index, storage.EntryNormal, entry).Verdict
 }
 
 // rewoundMachine has five records with corrected stamps, of which two have expired.
-func rewoundMachine() *machine {
+func rewoundMachine() *testMachine {
 	m := newMachine()
 	m.now = someTime.Add(year)
 	m.send(1, 0, 0, 2)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -113,7 +113,7 @@ type pendingBatch struct {
 	behind    bool      // when last sent, an earlier batch was in flight
 	synced    bool      // a leader has had it in its journal; only with AcksLeader
 
-	terms dedup.Terms // zero unless the records have message IDs
+	terms messageid.Terms // zero unless the records have message IDs
 
 	share     *share // the split call that its last call is a piece of, or nil
 	abandoned error  // why an earlier piece of that split call failed

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -39,15 +39,15 @@ type message struct {
 	record [1]record.Record
 	header [1]record.Header // backs the record's headers if it has no others
 
-	terms dedup.Terms // deduplication parameters of the current call; Writer is not set
+	terms messageid.Terms // deduplication parameters of the current call; Writer is not set
 
 	// Set under the queue's lock, before the call ends:
-	status  dedup.Status
+	status  messageid.Status
 	inDoubt bool // an attempt without a response may yet append the record
 }
 
 func newMessage(id string, r record.Record) *message {
-	m := &message{record: [1]record.Record{r}, header: [1]record.Header{{Key: dedup.Header, Value: []byte(id)}}}
+	m := &message{record: [1]record.Record{r}, header: [1]record.Header{{Key: messageid.Header, Value: []byte(id)}}}
 	if m.record[0].Headers = m.header[:]; len(r.Headers) > 0 {
 		m.record[0].Headers = slices.Concat(r.Headers, m.header[:])
 	}
@@ -63,15 +63,15 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 		defer func() { end(err) }()
 	}
 	switch {
-	case id == "" || len(id) > dedup.MaxID:
-		err = &metastore.InvalidError{Field: "id", Value: fmt.Sprintf("%d bytes", len(id)), Allowed: fmt.Sprintf("1 to %d bytes", dedup.MaxID)}
+	case id == "" || len(id) > messageid.MaxID:
+		err = &metastore.InvalidError{Field: "id", Value: fmt.Sprintf("%d bytes", len(id)), Allowed: fmt.Sprintf("1 to %d bytes", messageid.MaxID)}
 	case p.cfg.Name != "":
 		err = &metastore.InvalidError{Field: "ProducerConfig.Name", Value: p.cfg.Name, Allowed: "none for ProduceOnce, which is not fenced"}
 	default:
 		at, err = p.produceOnce(ctx, topic, m)
 	}
 	if err == nil {
-		return at, m.status == dedup.Duplicate, nil
+		return at, m.status == messageid.Duplicate, nil
 	}
 	if m.inDoubt && !request.IsUnknown(err) {
 		err = raftlog.Unknown(wire.WithoutOutcome(request.Wrap("the record may have been appended", err)))
@@ -95,7 +95,7 @@ func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (a
 		case unchanged: // a forced recovery has lost the metadata of added partitions
 			return at, raftlog.Refused(fmt.Errorf("topic: the topic once had more than %d partitions: add them again", len(v.queues)))
 		case window != 0:
-			if at, err = p.place(ctx, v, m); err != nil || m.status != dedup.Fenced {
+			if at, err = p.place(ctx, v, m); err != nil || m.status != messageid.Fenced {
 				return at, err
 			}
 		}
@@ -120,7 +120,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 	}
 	n := uint32(len(v.queues))
 	home := PartitionOf(key, n)
-	m.terms = dedup.Terms{Mode: dedup.Probe, Window: uint32(v.topic.Config.DeduplicationWindow.Milliseconds()), Partitions: n}
+	m.terms = messageid.Terms{Mode: messageid.Probe, Window: uint32(v.topic.Config.DeduplicationWindow.Milliseconds()), Partitions: n}
 	for _, earlier := range v.topic.EarlierPartitions() {
 		old := PartitionOf(key, earlier)
 		if old == home {
@@ -133,13 +133,13 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 		switch at, err := p.sendMessage(ctx, q, m, []record.Record{{Headers: m.header[:]}}); {
 		case err != nil:
 			return at, notSent(err)
-		case m.status == dedup.Cleared:
+		case m.status == messageid.Cleared:
 			q.cleared.Store(n)
-		case m.status != dedup.Absent:
+		case m.status != messageid.Absent:
 			return at, nil
 		}
 	}
-	m.terms.Mode = dedup.Write
+	m.terms.Mode = messageid.Write
 	return p.sendMessage(ctx, p.openQueue(v, home, writeLane), m, m.record[:])
 }
 
@@ -153,9 +153,9 @@ func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, record
 	}
 	switch {
 	case err != nil:
-	case m.status == dedup.Duplicate:
+	case m.status == messageid.Duplicate:
 		p.env.Stats.Duplicates.Add(1)
-	case m.status == dedup.Full:
+	case m.status == messageid.Full:
 		p.env.Stats.DeduplicationFull.Add(1)
 		err = q.annotate(record.ErrDeduplicationFull)
 	}
@@ -163,24 +163,24 @@ func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, record
 }
 
 // withTerms adds the deduplication parameters to a batch, as an optional header field.
-func withTerms(data []byte, terms dedup.Terms) []byte {
-	var body [dedup.TermsSize]byte
+func withTerms(data []byte, terms messageid.Terms) []byte {
+	var body [messageid.TermsSize]byte
 	return batch.Of(data).WithClause(batch.ClauseMessageIDs, terms.Append(body[:0])).Bytes()
 }
 
 // answerLocked ends the calls of a batch with message IDs. Without results, all of its
 // records were appended.
-func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Offset, results dedup.Results) []completion {
+func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Offset, results messageid.Results) []completion {
 	appended, next := 0, 0
 	for i, c := range b.calls {
 		if b.counts[i] == 0 { // withdrawn
 			continue
 		}
-		r := dedup.Result{Status: dedup.Appended, Offset: base + storage.Offset(next)}
+		r := messageid.Result{Status: messageid.Appended, Offset: base + storage.Offset(next)}
 		if results != nil {
 			r = results[next]
 		}
-		if next++; r.Status == dedup.Appended {
+		if next++; r.Status == messageid.Appended {
 			appended++
 		}
 		if c != nil {
@@ -198,8 +198,8 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 }
 
 // resultsOf separates the results of b's records from the failure of an attempt.
-func resultsOf(b *pendingBatch, err error) (dedup.Results, error) {
-	results, ok := errors.AsType[dedup.Results](err)
+func resultsOf(b *pendingBatch, err error) (messageid.Results, error) {
+	results, ok := errors.AsType[messageid.Results](err)
 	switch {
 	case !ok:
 		return nil, err

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -89,7 +89,7 @@ func sentinel(code byte) error {
 
 // EncodeError returns a response that carries err.
 func EncodeError(err error) []byte {
-	if results, ok := errors.AsType[dedup.Results](err); ok {
+	if results, ok := errors.AsType[messageid.Results](err); ok {
 		return results.Append([]byte{wire.Version, codeResults})
 	}
 	code, fields := classify(err)
@@ -142,7 +142,7 @@ func classify(err error) (byte, []uint64) {
 // decodeError is EncodeError's inverse. It never returns nil.
 func decodeError(code byte, body []byte) error {
 	if code == codeResults {
-		results, err := dedup.DecodeResults(body)
+		results, err := messageid.DecodeResults(body)
 		if err != nil {
 			return raftlog.Unknown(wire.WithoutOutcome(err))
 		}

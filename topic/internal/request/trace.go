@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/machine/messageid"
 )
 
 // Operation is topic.Operation, which documents the fields.
@@ -50,7 +50,7 @@ func (t Trace) Begin(ctx context.Context, op Operation) (context.Context, func(e
 // Failure returns the error of an attempt to append, or nil if that error is only the answer
 // to a batch with message IDs.
 func Failure(err error) error {
-	if _, answered := errors.AsType[dedup.Results](err); answered {
+	if _, answered := errors.AsType[messageid.Results](err); answered {
 		return nil
 	}
 	return err

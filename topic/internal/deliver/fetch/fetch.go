@@ -1,0 +1,252 @@
+// Package fetch merges many partitions into one sequence of records, served round-robin.
+//
+// Each partition has a goroutine that waits for records without holding a buffer. Reads from
+// one node are serialized by a lock (gate), so a node that hangs delays only the reads sent to
+// it. The goroutine appends what it has read (a chunk) to the partition's buffer (lane), which
+// then queues for its turn. While the Fetcher is over its memory budget, the goroutine keeps
+// the node's lock until that turn. A Fetcher therefore buffers its budget and about one chunk
+// per node, whatever the number of partitions.
+package fetch
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// Bounds on the size of a read, in bytes. A read returns at least one batch.
+const (
+	minRead = 4 << 10
+	maxRead = 512 << 10
+	// fairRead is the size down to which reads shrink so that more partitions fit the budget.
+	fairRead = 32 << 10
+)
+
+// A Fetcher reads many partitions (streams) and merges their records. Start may be called
+// concurrently with any method.
+type Fetcher struct {
+	source      tap.Source
+	turnRecords int
+	ready       chan struct{}
+	room        notify.Signal // buffered bytes were freed, or a partition's turn has begun
+	reading     atomic.Int64  // goroutines that are reading or waiting for a node's read lock
+
+	// Owned by the caller of Next, which changes current with mu held.
+	current *lane
+	turn    turn
+	spare   *walker
+
+	mu struct {
+		sync.Mutex
+		gates map[storage.NodeID]*gate
+		line  []*lane // round-robin queue of the non-empty partition buffers, except current
+		bytes int     // buffered for all partitions
+	}
+}
+
+// A gate serializes the reads from one node.
+type gate struct {
+	pass   chan struct{}
+	failed notify.Signal // a read timed out, so waiting streams choose a replica again
+}
+
+// New returns a Fetcher that has a share of the node's memory budget until life ends. It delivers
+// up to turnRecords records of one partition before it turns to the next.
+func New(life context.Context, source tap.Source, turnRecords int) *Fetcher {
+	source.Share(1)
+	context.AfterFunc(life, func() { source.Share(-1) })
+	f := &Fetcher{source: source, turnRecords: turnRecords, ready: make(chan struct{}, 1)}
+	f.mu.gates = map[storage.NodeID]*gate{}
+	return f
+}
+
+// budget returns the number of bytes that may be buffered. It is only a part of the Fetcher's
+// share of the node's budget, because a stalled Fetcher keeps what it read when shares were
+// larger.
+func (f *Fetcher) budget() int { return f.source.Share(0) / 4 }
+
+// gate returns the lock that serializes reads from a node, and the size of the next read.
+func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mu.gates[node] == nil {
+		f.mu.gates[node] = &gate{pass: make(chan struct{}, 1)}
+	}
+	budget, busy := f.budget(), len(f.mu.line)+int(f.reading.Load())
+	return f.mu.gates[node], min(budget/(len(f.mu.gates)+1), max(budget/(2*busy+1), fairRead), maxRead)
+}
+
+// A Stream describes the reading of one partition. It is immutable once started.
+type Stream struct {
+	Topic *metastore.Topic
+	Index uint32
+	From  ext.Position
+	// SkipRemoved continues when retention or compaction removes records or tombstones that
+	// have not been read.
+	SkipRemoved bool
+	// Bounded, if not nil, stops the stream at the partition's current end. It is
+	// called once, when that end is known or the stream has failed.
+	Bounded func()
+}
+
+// Partition returns the identity of the partition.
+func (s *Stream) Partition() ext.Partition {
+	return ext.Partition{Incarnation: s.Topic.Incarnation, Index: s.Index}
+}
+
+// Name returns the name of the partition.
+func (s *Stream) Name() topic.TopicPartition {
+	return topic.TopicPartition{Topic: s.Topic.Name, Partition: s.Index}
+}
+
+// Start runs s until ctx ends, which it must do no later than the node closes.
+func (f *Fetcher) Start(ctx context.Context, s *Stream) {
+	f.source.Go(func() {
+		r := f.newRun(ctx, s)
+		err := r.begin(r.lane.life)
+		if s.Bounded != nil {
+			s.Bounded()
+		}
+		if err == nil && !r.fresh && r.at != s.From {
+			r.send(chunk{to: r.at})
+		}
+		r.follow(err)
+	})
+}
+
+// A run is the state of a stream's goroutine. If its buffer is dropped to save memory, a new
+// run reads the records again.
+type run struct {
+	*Fetcher
+	*Stream
+	lane  *lane
+	log   tap.Log
+	at    ext.Position
+	end   storage.Offset
+	limit int  // size limit of the next read, in bytes; doubles with each read
+	fresh bool // began at the oldest record and has no position yet
+	pause backoff.Request
+}
+
+func (f *Fetcher) newRun(ctx context.Context, s *Stream) *run {
+	l := &lane{stream: s, parent: ctx, wake: make(chan struct{}, 1)}
+	l.life, l.stop = context.WithCancel(ctx)
+	context.AfterFunc(l.life, func() { f.remove(l) })
+	return &run{Fetcher: f, Stream: s, lane: l, log: f.source.Open(s.Topic, s.Index), end: 1<<63 - 1, limit: maxRead}
+}
+
+// follow reads until the stream ends, which it already has if err is not nil.
+func (r *run) follow(err error) {
+	for err == nil && r.at.Offset < r.end {
+		if err = r.awaitDemand(r.lane); err == nil {
+			err = r.step(r.lane.life)
+		}
+	}
+	r.send(chunk{last: true, err: err})
+}
+
+func (r *run) begin(ctx context.Context) (err error) {
+	r.at, r.fresh = r.From, r.From.IsOldest()
+	r.at.Offset = max(r.at.Offset, 0)
+	for {
+		r.at, err = Resume(ctx, r.source, r.Partition(), r.at)
+		if !transient(err) || ctx.Err() != nil {
+			break
+		}
+		r.pause.Wait(ctx, r.source.Env().Clock, nil)
+	}
+	if err != nil || r.Bounded == nil && !r.fresh {
+		return err
+	}
+	start, end, err := r.log.Bounds(ctx)
+	if err != nil {
+		return err
+	}
+	if r.Bounded != nil {
+		r.end = end
+	}
+	if r.fresh && start == end { // later records must not be removed unnoticed
+		r.at.Offset, r.fresh = end, false
+	}
+	return nil
+}
+
+func transient(err error) bool {
+	return err != nil && raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, topic.ErrLost)
+}
+
+// step waits for records and tries to add the result of one read to the partition's buffer.
+func (r *run) step(ctx context.Context) error {
+	node, err := r.log.Await(ctx, r.at.Offset)
+	if err != nil {
+		return err
+	}
+	r.reading.Add(1)
+	defer r.reading.Add(-1)
+	g, _ := r.gate(node)
+	select {
+	case g.pass <- struct{}{}:
+	case <-g.failed.Wait():
+		r.log = r.source.Open(r.Topic, r.Index) // forget that the node has records
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	err = r.read(ctx, node)
+	if errors.Is(err, context.DeadlineExceeded) {
+		g.failed.Broadcast()
+	}
+	if err == nil {
+		r.awaitRoom(r.lane)
+	}
+	<-g.pass
+	if !transient(err) {
+		r.pause = backoff.Request{}
+		return err
+	}
+	r.pause.Wait(ctx, r.source.Env().Clock, nil)
+	return nil
+}
+
+func (r *run) read(ctx context.Context, node storage.NodeID) error {
+	_, size := r.gate(node)
+	from := r.at.Offset
+	got, err := r.log.Read(ctx, node, r.at, max(min(size, r.limit), minRead))
+	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
+		if r.at.Offset = out.Start; !r.fresh {
+			r.send(chunk{to: r.at, skipped: int64(out.Start - from)})
+		} else if out.Start == out.End { // the partition is empty; see begin
+			r.fresh = false
+			r.send(chunk{to: r.at})
+		}
+		return nil
+	}
+	if errors.Is(err, topic.ErrMissedDelete) && r.SkipRemoved {
+		r.source.Env().Logger.Warn("reader skipped removed tombstones", zap.Stringer("partition", r.Name()))
+		r.at.Guard = 0
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	r.end = max(r.end, got.Clean) // read on, or a key whose latest record is after the end would be missing
+	r.at, r.fresh = got.Next, false
+	r.at.Offset = min(r.at.Offset, r.end)
+	r.limit = min(2*max(r.limit, minRead), maxRead)
+	r.send(chunk{from: from, to: r.at, batches: got.Batches})
+	return nil
+}
+
+func (r *run) send(c chunk) { r.push(r.lane, c, r.end) }

@@ -1,0 +1,93 @@
+package fetch
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+const (
+	// parallel bounds the concurrent calls of Each and Gather.
+	parallel = 64
+	// stalledAfter is how long a call made by Gather runs before it stops counting against the
+	// limit on concurrent calls.
+	stalledAfter = 100 * time.Millisecond
+)
+
+// Each calls f concurrently for 0 to n-1, and returns the first error.
+func Each(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(parallel)
+	for i := range n {
+		g.Go(func() error { return f(ctx, i) })
+	}
+	return g.Wait()
+}
+
+// Gather is like Each for calls that may wait out a timeout, such as those to
+// unavailable partitions. They do not hold up the others.
+func Gather(clk clock.Clock, n int, f func(i int)) {
+	var calls sync.WaitGroup
+	slots := make(chan struct{}, parallel)
+	for i := range n {
+		slots <- struct{}{}
+		calls.Go(func() {
+			stalled := clk.AfterFunc(stalledAfter, func() { <-slots })
+			if f(i); stalled.Stop() {
+				<-slots
+			}
+		})
+	}
+	calls.Wait()
+}
+
+// CheckTopics validates a configured list of topic names.
+func CheckTopics(field string, names []string, limit int) error {
+	if len(names) == 0 || len(names) > limit {
+		return &metastore.InvalidError{Field: field, Value: fmt.Sprint(len(names), " topics"), Allowed: fmt.Sprintf("1 to %d", limit)}
+	}
+	sorted := slices.Sorted(slices.Values(names))
+	for i, name := range sorted[1:] {
+		if name == sorted[i] {
+			return &metastore.InvalidError{Field: field, Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
+		}
+	}
+	return nil
+}
+
+// Locate returns the position of start in a partition.
+func Locate(ctx context.Context, source tap.Source, t *metastore.Topic, index uint32, start topic.Start) (ext.Position, error) {
+	if start == topic.FromStart() {
+		return ext.Oldest(), nil
+	}
+	zero, err := Resume(ctx, source, ext.Partition{Incarnation: t.Incarnation, Index: index}, ext.Position{})
+	if err != nil {
+		return zero, err
+	}
+	p, err := source.Open(t, index).Locate(ctx, tap.Start(start))
+	p.Epoch = zero.Epoch
+	return p, err
+}
+
+// Resume moves a stored position back to where a later forced recovery began to
+// reuse offsets. On error it returns p.
+func Resume(ctx context.Context, source tap.Source, part ext.Partition, p ext.Position) (ext.Position, error) {
+	if source.Env().Meta.Epoch() == 0 || p.IsOldest() {
+		return p, nil
+	}
+	mark, err := source.Resume(ctx, part, p.Mark)
+	if err == nil {
+		p.Mark = mark
+	}
+	return p, err
+}

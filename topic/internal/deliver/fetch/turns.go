@@ -1,0 +1,246 @@
+package fetch
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// A partition's round-robin turn ends after this many bytes or this time, if the number of records
+// has not ended it before.
+const (
+	TurnBytes = 1 << 20
+	turnTime  = 100 * time.Millisecond
+)
+
+// A Step is the next event in reading a partition: a record, a change of position without a record,
+// or the end of the stream.
+type Step struct {
+	Stream   *Stream
+	At       ext.Position // after the step, unless Last or Err is set
+	IsRecord bool
+	Stamp    int64 // append time of the record, Unix ms
+	Skipped  int64 // offsets that retention removed unread
+	Last     bool  // the stream has ended
+	Err      error // the stream has failed, and must be stopped
+}
+
+// A lane is a partition's buffer. It holds what one reading goroutine (run) has read and Next has
+// not returned yet.
+type lane struct {
+	stream *Stream
+	parent context.Context // of the stream
+	life   context.Context // of the reading goroutine
+	stop   context.CancelFunc
+	wake   chan struct{} // signals that the goroutine may read again
+	walker *walker       // decodes chunks[0] once it is begun; owned by the caller of Next
+
+	// Guarded by Fetcher.mu.
+	chunks   []chunk
+	size     int            // bytes; included in Fetcher.mu.bytes
+	unpacked int            // the part of size that is the walker's decompressed batch
+	end      storage.Offset // where to stop, if Stream.Bounded is set
+	inLine   bool
+}
+
+// A turn measures what the current partition has delivered in its round-robin turn.
+type turn struct {
+	began          time.Time
+	records, bytes int
+	overtime       int // bytes delivered before the turn was extended for lack of memory
+}
+
+func (t *turn) late() bool { return clock.System().Now().Sub(t.began) >= turnTime }
+
+func (t *turn) over(maxRecords int) bool {
+	const sample = 16 // reading the clock costs as much as decoding a record
+	return t.records >= maxRecords || t.bytes >= TurnBytes || (t.records < sample || t.records%sample == 0) && t.late()
+}
+
+// Ready returns a channel to wait on after Next has returned false.
+func (f *Fetcher) Ready() <-chan struct{} { return f.ready }
+
+// Next returns the next step of some stream, or false if none is buffered. If the step
+// is a record, it is stored in r, which the caller may keep. Calls must not overlap.
+func (f *Fetcher) Next(r *topic.Record) (Step, bool) {
+	l := f.current
+	if l == nil || l.life.Err() != nil || f.turn.over(f.turnRecords) {
+		if l = f.rotate(); l == nil {
+			return Step{}, false
+		}
+	}
+	w := l.walker
+	if w.next(r) {
+		f.turn.records++
+		f.turn.bytes += r.Size()
+		return Step{Stream: l.stream, At: w.at, IsRecord: true, Stamp: w.stamp}, true
+	}
+	step := Step{Stream: l.stream, At: w.to, Skipped: w.skipped, Last: w.last, Err: w.err}
+	f.finish(l)
+	return step, true
+}
+
+// Release frees the buffers of a Fetcher that is no longer read. It must not overlap
+// with Next.
+func (f *Fetcher) Release() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.current, f.spare = nil, nil
+}
+
+// rotate ends the current partition's turn if it can, and returns the partition buffer to continue
+// with, or nil.
+func (f *Fetcher) rotate() *lane {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.current; l != nil && l.life.Err() == nil && !f.yieldLocked(l) {
+		return l
+	}
+	for f.current = nil; f.current == nil; {
+		if len(f.mu.line) == 0 {
+			return nil
+		}
+		l := f.mu.line[0]
+		f.mu.line[0], f.mu.line = nil, f.mu.line[1:]
+		if l.inLine = false; l.life.Err() == nil {
+			f.current = l
+		}
+	}
+	l := f.current
+	if l.walker == nil {
+		if l.walker, f.spare = f.spare, nil; l.walker == nil {
+			l.walker = new(walker)
+		}
+		l.walker.reset(l.chunks[0])
+	}
+	f.turn = turn{began: clock.System().Now()}
+	notify.Wake(l.wake)
+	f.room.Broadcast()
+	return l
+}
+
+// yieldLocked ends the round-robin turn of the partition buffer l in the middle of a read result
+// (chunk), and reports whether it did. If the rest does not fit the memory budget, it is dropped
+// and read again. A batch is read whole, so in that case the turn first lasts its full time, which
+// bounds the rate of repeated reads.
+func (f *Fetcher) yieldLocked(l *lane) bool {
+	unpacked := l.walker.unpacked()
+	switch {
+	case len(f.mu.line) == 0:
+		f.turn = turn{began: clock.System().Now()}
+		return false
+	case f.mu.bytes+unpacked-l.unpacked <= f.budget():
+		f.resizeLocked(l, unpacked-l.unpacked)
+		l.unpacked = unpacked
+		f.enqueueLocked(l)
+	case !f.turn.late():
+		f.turn = turn{began: f.turn.began, overtime: f.turn.overtime + f.turn.bytes}
+		return false
+	default:
+		l.stop()
+		f.resizeLocked(l, -l.size)
+		r := f.newRun(l.parent, l.stream)
+		r.at, r.end, r.limit = l.walker.at, l.end, f.turn.overtime+f.turn.bytes
+		f.source.Go(func() { r.follow(nil) })
+	}
+	return true
+}
+
+// finish ends the turn of the partition buffer l, whose first chunk has been delivered.
+func (f *Fetcher) finish(l *lane) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.walker.last {
+		l.stop()
+	}
+	l.walker.reset(chunk{})
+	f.current, f.spare, l.walker = nil, l.walker, nil
+	if l.life.Err() != nil {
+		return
+	}
+	f.resizeLocked(l, -len(l.chunks[0].batches)-l.unpacked)
+	l.chunks[0], l.unpacked = chunk{}, 0
+	if l.chunks = l.chunks[1:]; len(l.chunks) > 0 {
+		f.enqueueLocked(l)
+	}
+	notify.Wake(l.wake)
+}
+
+func (f *Fetcher) enqueueLocked(l *lane) { f.mu.line, l.inLine = append(f.mu.line, l), true }
+
+func (f *Fetcher) resizeLocked(l *lane, delta int) {
+	l.size += delta
+	if f.mu.bytes += delta; delta < 0 {
+		f.room.Broadcast()
+	}
+}
+
+// push adds a chunk to the partition buffer l. l joins the round-robin queue unless it is already
+// there or is being delivered.
+func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.life.Err() != nil {
+		return
+	}
+	l.chunks, l.end = append(l.chunks, c), end
+	f.resizeLocked(l, len(c.batches))
+	if len(l.chunks) == 1 {
+		f.enqueueLocked(l)
+		notify.Wake(f.ready)
+	}
+}
+
+// remove discards a partition buffer whose context has ended.
+func (f *Fetcher) remove(l *lane) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.inLine {
+		i := slices.Index(f.mu.line, l)
+		f.mu.line = slices.Delete(f.mu.line, i, i+1)
+	}
+	f.resizeLocked(l, -l.size)
+	l.chunks, l.inLine = nil, false
+}
+
+// awaitDemand waits until the partition buffer l needs another read: it is empty, or it is
+// delivering its last chunk and no other partition is queued to keep the caller busy meanwhile.
+func (f *Fetcher) awaitDemand(l *lane) error {
+	for {
+		f.mu.Lock()
+		wanted := len(l.chunks) == 0 || len(l.chunks) == 1 && f.current == l && len(f.mu.line) == 0 && f.mu.bytes <= f.budget()
+		f.mu.Unlock()
+		if wanted {
+			return l.life.Err()
+		}
+		select {
+		case <-l.wake:
+		case <-l.life.Done():
+			return l.life.Err()
+		}
+	}
+}
+
+// awaitRoom waits while the partition buffer l is queued for its turn and the Fetcher is over its
+// memory budget.
+func (f *Fetcher) awaitRoom(l *lane) {
+	for l.life.Err() == nil {
+		room := f.room.Wait()
+		f.mu.Lock()
+		full := l.inLine && f.mu.bytes > f.budget()
+		f.mu.Unlock()
+		if !full {
+			return
+		}
+		select {
+		case <-room:
+		case <-l.life.Done():
+		}
+	}
+}

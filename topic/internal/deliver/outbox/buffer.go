@@ -1,0 +1,157 @@
+// Package outbox holds what transactions and ingress (Node.Accept) share: records are stored first
+// and delivered later, exactly once.
+//
+// A [Buffer] checks records and addresses them to partitions of one incarnation of a
+// topic. Neither is done again: a later refusal would break the promise of delivery,
+// and another address could duplicate a record. A [Dispatcher] relays stored batches.
+package outbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/request"
+)
+
+// RecordOverhead is what a record counts against a Buffer's limit beyond its Size. It
+// bounds the overhead of the encoding.
+const RecordOverhead = 40
+
+// ErrFull reports that an outbox is full.
+var ErrFull = raftlog.Retry(errors.New("the backlog of undelivered records is full"))
+
+// A Router resolves topics and creates buffers. It is safe for concurrent use.
+type Router struct {
+	manager *topic.Manager
+	env     ext.Env
+	turn    atomic.Uint64
+}
+
+// NewRouter returns a Router for a node.
+func NewRouter(m *topic.Manager) *Router { return &Router{manager: m, env: m.Internals().Env()} }
+
+// Topic returns a topic that accepts records. It trusts the local metadata if it has such a topic,
+// and refuses only after a linearizable read.
+func (r *Router) Topic(ctx context.Context, name string) (metastore.Topic, error) {
+	if t, err := r.env.Meta.Topic(name); err == nil && !t.IsSystem() && admit.Topic(&t) == nil {
+		return t, nil
+	}
+	found, err := r.manager.Internals().Topics(ctx, name)
+	if err != nil {
+		return metastore.Topic{}, fmt.Errorf("look up topic %.179q: %w", name, err)
+	}
+	return found[0], admit.Topic(&found[0])
+}
+
+// NewBuffer returns an empty buffer for limit bytes.
+func (r *Router) NewBuffer(limit int) *Buffer {
+	// The counter is hashed, so that the keyless records of callers that alternate between
+	// topics reach all partitions.
+	keyless := uint32(r.turn.Add(1) * 0x9e3779b97f4a7c15 >> 32)
+	return &Buffer{router: r, limit: limit, keyless: keyless, batches: map[ext.Partition]*topic.BatchBuilder{}}
+}
+
+// A Buffer encodes records into one batch per partition.
+type Buffer struct {
+	router      *Router
+	size, limit int
+	keyless     uint32 // selects the partition of records without a key
+	batches     map[ext.Partition]*topic.BatchBuilder
+	saved       savepoint
+}
+
+// Size returns the bytes that count against the limit.
+func (b *Buffer) Size() int { return b.size }
+
+// Add copies all of the records or none. If partition is nil, their keys choose it.
+func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, records []topic.Record) error {
+	t, err := b.router.Topic(ctx, name)
+	if err == nil && partition != nil && *partition >= uint32(len(t.Partitions)) {
+		if err = b.router.env.Meta.Barrier(ctx); err != nil {
+			return raftlog.Retry(fmt.Errorf("look up partition %d of %q: %w", *partition, name, err))
+		}
+		t, err = b.router.Topic(ctx, name)
+	}
+	if err != nil {
+		return err
+	}
+	if err := b.router.env.Admit.Check(ctx, &t, records...); err != nil {
+		return err
+	}
+	if partition != nil {
+		if err := request.CheckPartition(&t, *partition); err != nil {
+			return err
+		}
+	}
+	size := b.size
+	for i := range records {
+		size += records[i].Size() + RecordOverhead
+	}
+	if size > b.limit {
+		return &topic.TooLargeError{Record: -1, Size: size, Max: b.limit}
+	}
+	b.size = size
+	n := uint32(len(t.Partitions))
+	for i := range records {
+		to := ext.Partition{Incarnation: t.Incarnation, Index: b.keyless % n}
+		if partition != nil {
+			to.Index = *partition
+		} else if key := records[i].Key; key != nil {
+			to.Index = topic.PartitionOf(key, n)
+		}
+		b.batch(to).Append(&records[i])
+	}
+	return nil
+}
+
+func (b *Buffer) batch(to ext.Partition) *topic.BatchBuilder {
+	batch := b.batches[to]
+	b.saved.note(to, batch)
+	if batch == nil {
+		batch = new(topic.BatchBuilder)
+		batch.Reset(b.router.env.Clock.Now())
+		b.batches[to] = batch
+	}
+	return batch
+}
+
+// Items returns the batches, one per partition. Their stream positions (Mark) are not set.
+func (b *Buffer) Items() []copystate.Item {
+	items := make([]copystate.Item, 0, len(b.batches))
+	for to, batch := range b.batches {
+		items = append(items, copystate.Item{To: to, Batch: batch.Build(topic.BatchInfo{Incarnation: to.Incarnation})})
+	}
+	return items
+}
+
+// Targets returns the partitions of items.
+func Targets(items []copystate.Item) []ext.Partition {
+	targets := make([]ext.Partition, len(items))
+	for i := range items {
+		targets[i] = items[i].To
+	}
+	return targets
+}
+
+// CheckTargets returns topic.ErrTopicDeleted if the local metadata shows that one of the
+// targets was permanently deleted.
+func CheckTargets(meta *metastore.Store, targets ...ext.Partition) error {
+	for _, to := range targets {
+		t, err := meta.TopicByIncarnation(to.Incarnation)
+		if err != nil {
+			return err
+		}
+		if t.State == metastore.TopicDeleted {
+			return fmt.Errorf("%s: %w", t.Name, topic.ErrTopicDeleted)
+		}
+	}
+	return nil
+}

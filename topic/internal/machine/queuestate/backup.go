@@ -1,0 +1,58 @@
+package queuestate
+
+import (
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// The methods in this file edit a private copy of a State, for a backup or a restore.
+
+// Issued reports whether s, as of a term, had issued a token.
+func (s *State) Issued(t Token, term storage.Term) bool {
+	return t.Compare(Token{Epoch: ext.EpochOf(term), Sequence: s.issued}) <= 0
+}
+
+// ConfirmDelivered drops the failed records up to last, which the dead-letter topic has received.
+// channel selects the queue by its Definition.Channel.
+func (s *State) ConfirmDelivered(channel uint64, last Token) {
+	for _, q := range s.Queues {
+		if uint64(q.Channel) == channel {
+			q.DeadLettered += q.dropFailed(func(f Failure) bool { return f.Mark.Compare(last) <= 0 })
+		}
+	}
+}
+
+// Follow copies the queue definitions of catalog, the state of partition 0, into s, the state
+// of another partition, whose log begins at start.
+func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e ext.Entry) {
+	s.Format, s.Revision = V2, Token{}
+	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
+}
+
+// Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued anew, so
+// states with the same queues get the same queue IDs and revision. Leases end without costing an
+// attempt.
+func (s *State) Restore(epoch uint32, rename func(topic string) string) {
+	s.Format, s.issued = V2, 0
+	issue := func() Token {
+		s.issued++
+		return Token{Epoch: epoch, Sequence: s.issued}
+	}
+	for _, q := range s.Queues {
+		s.Revision = issue()
+		q.ID, q.Generation, q.Starts, q.Restored = s.Revision, s.Revision, nil, true
+		q.DeadLetter, q.formerDeadLetter = rename(q.DeadLetter), rename(q.formerDeadLetter)
+	}
+	for _, q := range s.Queues {
+		for i := range q.Failed {
+			q.Failed[i].Mark = issue()
+		}
+		for i := range q.records {
+			r := &q.records[i]
+			if r.lease, r.expired = (Token{}), false; r.status == leased {
+				r.status, r.attempts = ready, max(r.attempts, 1)-1
+			}
+		}
+		q.index()
+	}
+}

@@ -1,0 +1,318 @@
+package queuestate
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+)
+
+// A Format is a version of the encodings, and of the rules by which a command applies.
+//
+// Fields are uvarints unless noted. Strings and [lists] start with their length. V1
+// lacks the fields after a bar.
+//
+//	command     format (byte), now, start, [op] | wall, grace
+//	op          kind (byte), queue token, token, wait, [item], [definition] | cause
+//	item        offset minus the previous one (varint), lease token
+//	token       epoch, sequence
+//	definition  name, dead-letter topic, id token, generation token, visibility,
+//	            max attempts, channel, [epoch, offset] | retry delay, max retry delay,
+//	            timeout, delete finished (byte), restored (byte)
+//
+//	state       format (byte), now, tokens issued, revision token, [queue] | wall
+//	queue       definition, acked, dead-lettered, removed, next, [record], [failure] |
+//	            discarded, former dead-letter topic
+//	record      offset, due, attempts, status, lease token | expired (byte)
+//	failure     offset, attempts, mark token, rejected (byte) | cause
+//
+// A Resume op continues with shelf ID, [task]. A state that has moved a delayed record to disk
+// continues with State.Parks and, for each queue, a Shelf and the body of each record and failure:
+//
+//	shelf       ID, cursor slot, count, next, lowest offset
+//	slot        due, offset
+//	task        slot, attempts, body
+type Format byte
+
+// The formats. The encoded byte is one higher.
+const (
+	V1 Format = iota
+	V2        // requires ext.Version5
+)
+
+// Append encodes f.
+func (f Format) Append(b []byte) []byte { return append(b, byte(f)+1) }
+
+// ReadFormat decodes a Format.
+func ReadFormat(d *codec.Decoder) Format { return Format(max(d.Version(byte(V2)+1), 1) - 1) }
+
+const (
+	maxName       = 255
+	maxPartitions = 10_000
+	maxMillis     = 1 << 52 // sums do not overflow
+)
+
+// AppendUints appends each value as a uvarint.
+func AppendUints(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, v)
+	}
+	return b
+}
+
+// ReadOffset decodes an offset.
+func ReadOffset(d *codec.Decoder) storage.Offset { return storage.Offset(d.UvarintMax(math.MaxInt64)) }
+
+// ReadMillis decodes a time or a duration.
+func ReadMillis(d *codec.Decoder) Millis { return Millis(d.UvarintMax(maxMillis)) }
+
+// Encode returns the bytes for Apply.
+func (c Command) Encode() []byte {
+	b := AppendUints(c.Format.Append(nil), uint64(c.Now), uint64(c.Start), uint64(len(c.Ops)))
+	for _, op := range c.Ops {
+		b = op.Append(b, c.Format)
+	}
+	if c.Format >= V2 {
+		b = AppendUints(b, uint64(c.Wall), uint64(c.Grace))
+	}
+	return b
+}
+
+func decodeCommand(b []byte) (Command, error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	c := Command{Format: ReadFormat(&d), Now: ReadMillis(&d), Start: ReadOffset(&d)}
+	c.Ops = make([]Op, d.Count(8))
+	for i := range c.Ops {
+		c.Ops[i] = ReadOp(&d, c.Format)
+	}
+	if c.Format >= V2 {
+		c.Wall, c.Grace = ReadMillis(&d), ReadMillis(&d)
+	}
+	return c, d.End()
+}
+
+// Append encodes op.
+func (op Op) Append(b []byte, f Format) []byte {
+	b = op.Token.Append(op.Queue.Append(append(b, byte(op.Kind))))
+	b = AppendUints(b, uint64(op.Wait), uint64(len(op.Items)))
+	var last storage.Offset
+	for _, item := range op.Items {
+		b = item.Lease.Append(binary.AppendVarint(b, int64(item.Offset-last)))
+		last = item.Offset
+	}
+	if b = AppendDefinitions(b, op.Definitions, f); f >= V2 {
+		b = codec.AppendBytes(b, op.Cause)
+	}
+	if f >= V2 && op.Kind == Resume {
+		b = AppendTasks(AppendUints(b, op.Shelf), op.Tasks)
+	}
+	return b
+}
+
+// ReadOp decodes an Op.
+func ReadOp(d *codec.Decoder, f Format) Op {
+	op := Op{Kind: Kind(d.Byte()), Queue: copystate.ReadMark(d), Token: copystate.ReadMark(d), Wait: ReadMillis(d)}
+	op.Items = make([]Item, d.CountMax(MaxUnsettled, 3))
+	var offset storage.Offset
+	for i := range op.Items {
+		offset += storage.Offset(d.Varint())
+		op.Items[i] = Item{offset, copystate.ReadMark(d)}
+	}
+	if op.Definitions = ReadDefinitions(d, f); f >= V2 {
+		op.Cause = d.String(MaxCause)
+	}
+	if f >= V2 && op.Kind == Resume {
+		op.Shelf, op.Tasks = d.Uvarint(), ReadTasks(d)
+	}
+	return op
+}
+
+// Append encodes s.
+func (s Slot) Append(b []byte) []byte { return AppendUints(b, uint64(s.Due), uint64(s.Offset)) }
+
+// ReadSlot decodes a Slot.
+func ReadSlot(d *codec.Decoder) Slot { return Slot{Millis(d.Uvarint()), ReadOffset(d)} }
+
+// AppendTasks encodes a list of tasks, which have bodies.
+func AppendTasks(b []byte, all []Task) []byte {
+	b = AppendUints(b, uint64(len(all)))
+	for _, t := range all {
+		b = codec.AppendBytes(AppendUints(t.Slot.Append(b), uint64(t.Attempts)), t.Body)
+	}
+	return b
+}
+
+// ReadTasks decodes a list of tasks.
+func ReadTasks(d *codec.Decoder) []Task {
+	all := make([]Task, d.CountMax(MaxUnsettled, 5))
+	for i := range all {
+		if all[i] = (Task{ReadSlot(d), d.Uvarint32(), d.String(MaxBody)}); all[i].Body == "" {
+			d.Failf("a task without a body")
+		}
+	}
+	return all
+}
+
+// AppendDefinitions encodes a list of definitions.
+func AppendDefinitions(b []byte, all []Definition, f Format) []byte {
+	b = AppendUints(b, uint64(len(all)))
+	for _, def := range all {
+		b = def.append(b, f)
+	}
+	return b
+}
+
+// ReadDefinitions decodes a list of definitions.
+func ReadDefinitions(d *codec.Decoder, f Format) []Definition {
+	all := make([]Definition, d.CountMax(MaxQueues, 10))
+	for i := range all {
+		all[i] = readDefinition(d, f)
+	}
+	return all
+}
+
+func (def Definition) append(b []byte, f Format) []byte {
+	b = codec.AppendBytes(codec.AppendBytes(b, def.Name), def.DeadLetter)
+	b = def.Generation.Append(def.ID.Append(b))
+	b = AppendUints(b, uint64(def.Visibility), uint64(def.MaxAttempts), uint64(def.Channel), uint64(len(def.Starts)))
+	for _, m := range def.Starts {
+		b = AppendUints(b, uint64(m.Epoch), uint64(m.Offset))
+	}
+	if f >= V2 {
+		b = AppendUints(b, uint64(def.RetryDelay), uint64(def.MaxRetryDelay), uint64(def.Timeout))
+		b = codec.AppendBool(codec.AppendBool(b, def.DeleteFinished), def.Restored)
+	}
+	return b
+}
+
+func readDefinition(d *codec.Decoder, f Format) (def Definition) {
+	def.Name, def.DeadLetter = d.String(maxName), d.String(maxName)
+	def.ID, def.Generation = copystate.ReadMark(d), copystate.ReadMark(d)
+	def.Visibility, def.MaxAttempts, def.Channel = ReadMillis(d), d.Uvarint32(), uint8(d.UvarintMax(MaxQueues-1))
+	def.Starts = make([]ext.Mark, d.CountMax(maxPartitions, 2))
+	for i := range def.Starts {
+		def.Starts[i] = ext.Mark{Epoch: d.Uvarint32(), Offset: ReadOffset(d)}
+	}
+	if f >= V2 {
+		def.RetryDelay, def.MaxRetryDelay, def.Timeout = ReadMillis(d), ReadMillis(d), ReadMillis(d)
+		def.DeleteFinished, def.Restored = d.Bool(), d.Bool()
+	}
+	return def
+}
+
+// Append implements ext.Machine.
+func (s *State) Append(b []byte) []byte {
+	b = s.Revision.Append(AppendUints(s.Format.Append(b), uint64(s.Now), s.issued))
+	b = AppendUints(b, uint64(len(s.Queues)))
+	for _, q := range s.Queues {
+		b = q.appendState(b, s.Format)
+	}
+	if s.Format >= V2 {
+		b = AppendUints(b, uint64(s.Wall))
+	}
+	if s.Parks != 0 {
+		b = AppendUints(b, s.Parks)
+		for _, q := range s.Queues {
+			b = q.appendParked(b)
+		}
+	}
+	return b
+}
+
+func (q *Queue) appendParked(b []byte) []byte {
+	s := &q.Shelf
+	b = AppendUints(s.Cursor.Append(AppendUints(b, s.ID)), s.Count, uint64(s.Next), uint64(s.lowest))
+	for i := range q.records {
+		b = codec.AppendBytes(b, q.records[i].body)
+	}
+	for i := range q.Failed {
+		b = codec.AppendBytes(b, q.Failed[i].Body)
+	}
+	return b
+}
+
+func (q *Queue) readParked(d *codec.Decoder, parks uint64) {
+	q.Shelf = Shelf{d.UvarintMax(parks), ReadSlot(d), d.Uvarint(), Millis(d.Uvarint()), ReadOffset(d)}
+	for i := range q.records {
+		q.records[i].body = d.String(MaxBody)
+	}
+	for i := range q.Failed {
+		q.Failed[i].Body = d.String(MaxBody)
+	}
+}
+
+func (q *Queue) appendState(b []byte, format Format) []byte {
+	b = AppendUints(q.append(b, format), q.Acked, q.DeadLettered, q.Removed, uint64(q.next), uint64(len(q.records)))
+	for _, r := range q.records {
+		b = r.lease.Append(AppendUints(b, uint64(r.offset), uint64(r.due), uint64(r.attempts), uint64(r.status)))
+		if format >= V2 {
+			b = codec.AppendBool(b, r.expired)
+		}
+	}
+	b = AppendUints(b, uint64(len(q.Failed)))
+	for _, f := range q.Failed {
+		b = codec.AppendBool(f.Mark.Append(AppendUints(b, uint64(f.Offset), uint64(f.Attempts))), f.Rejected)
+		if format >= V2 {
+			b = codec.AppendBytes(b, f.Cause)
+		}
+	}
+	if format >= V2 {
+		b = codec.AppendBytes(AppendUints(b, q.Discarded), q.formerDeadLetter)
+	}
+	return b
+}
+
+// Decode is an ext.Decoder.
+func Decode(data []byte) (ext.Machine, error) {
+	if len(data) == 0 {
+		return new(State), nil
+	}
+	d := codec.NewDecoder(data, ErrMalformed)
+	s := &State{Format: ReadFormat(&d), Now: ReadMillis(&d), issued: d.Uvarint(), Revision: copystate.ReadMark(&d)}
+	for range d.CountMax(MaxQueues, 16) {
+		s.Queues = append(s.Queues, readQueue(&d, s.Format))
+	}
+	if s.Format >= V2 {
+		s.Wall = ReadMillis(&d)
+	}
+	if s.Format >= V2 && d.Len() > 0 {
+		if s.Parks = d.Uvarint(); s.Parks == 0 {
+			d.Failf("shelves without parks")
+		}
+		for _, q := range s.Queues {
+			q.readParked(&d, s.Parks)
+		}
+	}
+	return s, d.End()
+}
+
+func readQueue(d *codec.Decoder, format Format) *Queue {
+	q := &Queue{Definition: readDefinition(d, format)}
+	q.Acked, q.DeadLettered, q.Removed, q.next = d.Uvarint(), d.Uvarint(), d.Uvarint(), ReadOffset(d)
+	for i := range d.CountMax(q.room(), 6) {
+		r := record{
+			offset: ReadOffset(d), due: Millis(d.Uvarint()), attempts: d.Uvarint32(),
+			status: status(d.UvarintMax(uint64(parking))), lease: copystate.ReadMark(d),
+		}
+		r.expired = format >= V2 && d.Bool()
+		if r.offset >= q.next || i > 0 && r.offset <= q.records[i-1].offset {
+			d.Failf("offset %d is out of order", r.offset)
+		}
+		q.records = append(q.records, r)
+	}
+	for range d.CountMax(q.room(), 5) {
+		f := Failure{Offset: ReadOffset(d), Attempts: d.Uvarint32(), Mark: copystate.ReadMark(d), Rejected: d.Bool()}
+		if format >= V2 {
+			f.Cause = d.String(MaxCause)
+		}
+		q.Failed = append(q.Failed, f)
+	}
+	if format >= V2 {
+		q.Discarded, q.formerDeadLetter = d.Uvarint(), d.String(maxName)
+	}
+	q.index()
+	return q
+}

@@ -1,0 +1,214 @@
+package queuestate
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// A delayed record can be parked: copied to a store on disk and dropped from the state, so that it
+// takes no space there and does not delay retention. When it is due, it returns with its encoded
+// content (body), which the state keeps until the record is settled or parked again.
+//
+//	         Park           Parked          Resume
+//	delayed -----> parking -------> store ----------> ready
+//	   ^              |
+//	   +--- Unpark ---+
+//
+// The store is a set of records (tasks) ordered by Slot. The state has a cursor into it, so each
+// task returns once, and the store can remove returned tasks at any time. A task is parked only
+// before it is due, and none returns while one is parking, so none gets behind the cursor.
+const (
+	// MaxBody bounds the encoding of a delayed record that is moved to disk, in bytes.
+	MaxBody = 256 << 10
+	// BodyOverhead is the bytes that the state needs for each stored record, beyond its encoding.
+	BodyOverhead = 8
+
+	// maxBodies bounds the bytes of all encoded records in a state. The queues share three quarters
+	// of it equally, and the rest is for single records that exceed a share.
+	maxBodies = 2 << 20
+	// reserve is how many of a queue's MaxUnsettled places are kept for records that return from
+	// disk.
+	reserve = 256
+)
+
+// A Slot is the sort key of a queue's delayed records on disk.
+type Slot struct {
+	Due    Millis
+	Offset storage.Offset
+}
+
+// Compare returns -1, 0 or 1 if s is before, equal to or after t.
+func (s Slot) Compare(t Slot) int {
+	return cmp.Or(cmp.Compare(s.Due, t.Due), cmp.Compare(s.Offset, t.Offset))
+}
+
+// A Task is a delayed record that is being moved to disk or back.
+type Task struct {
+	Slot
+	Attempts uint32
+	Body     string // the encoded record; empty if it is still to be read from the log
+}
+
+// A Shelf describes a queue's delayed records on disk. It is zero until the queue moves one there.
+type Shelf struct {
+	ID     uint64 // unique in the partition; at most State.Parks
+	Cursor Slot   // the records up to and including it have returned
+	Count  uint64 // records that have not returned
+	Next   Millis // when the first of them is due; 0 if there is none
+
+	lowest storage.Offset // none of them has a lower offset
+}
+
+// Due reports whether delayed records on disk are due to return to the queue.
+func (s Shelf) Due(now Millis) bool { return s.Next != 0 && s.Next <= now }
+
+// Waiting returns the numbers of records that are ready, delayed, and being moved to disk.
+func (q *Queue) Waiting() (int, int, int) {
+	return q.counts[ready], q.counts[delayed], q.counts[parking]
+}
+
+// Delayed returns the delayed records that are due after a time, by offset.
+func (q *Queue) Delayed(after Millis) []Task { return q.tasks(delayed, after) }
+
+// Parking returns the delayed records that wait to be copied to disk, by offset.
+func (q *Queue) Parking() []Task { return q.tasks(parking, 0) }
+
+func (q *Queue) tasks(with status, after Millis) (all []Task) {
+	for i, left := 0, q.counts[with]; left > 0; i++ {
+		if r := &q.records[i]; r.status == with {
+			if left--; r.due > after {
+				all = append(all, Task{Slot{r.due, r.offset}, r.attempts, r.body})
+			}
+		}
+	}
+	return all
+}
+
+func (q *Queue) bodyBytes() (n int) {
+	add := func(body string) {
+		if body != "" {
+			n += len(body) + BodyOverhead
+		}
+	}
+	for i := range q.records {
+		add(q.records[i].body)
+	}
+	for i := range q.Failed {
+		add(q.Failed[i].Body)
+	}
+	return n
+}
+
+// Capacity returns how many delayed records can return from disk to q, and the limit of their total
+// size, including BodyOverhead. crowded reports that records which returned earlier take over half
+// of the queue's share of bytes.
+func (s *State) Capacity(q *Queue) (tasks, bytes int, crowded bool) {
+	free, own, share := maxBodies, q.bodyBytes(), maxBodies/4*3/len(s.Queues)
+	for _, other := range s.Queues {
+		free -= other.bodyBytes()
+	}
+	if bytes = share - own; own == 0 {
+		bytes = max(bytes, MaxBody+BodyOverhead)
+	}
+	return q.room(), max(min(bytes, free), 0), own > share/2
+}
+
+// roomForNew returns how many records can be leased for the first time.
+func (q *Queue) roomForNew() int {
+	if q.Shelf.Next != 0 {
+		return max(q.room()-reserve, 0)
+	}
+	return q.room()
+}
+
+// each calls f with the index in q.records of each item's record, if that has the given status.
+func (q *Queue) each(items []Item, with status, f func(i int)) {
+	for _, item := range items {
+		if i := q.find(item.Offset); i >= 0 && q.records[i].status == with {
+			f(i)
+		}
+	}
+}
+
+func (s *step) park(q *Queue, items []Item) {
+	// Using the wall time keeps a shelf ID from being reused after a forced recovery.
+	if s.Parks = max(s.Parks+1, uint64(s.Wall)); q.Shelf.ID == 0 {
+		q.Shelf.ID = s.Parks
+	}
+	q.each(items, delayed, func(i int) {
+		if q.records[i].due > s.Now {
+			q.set(i, parking)
+		}
+	})
+}
+
+func (q *Queue) parked(items []Item) {
+	shelf := &q.Shelf
+	q.each(items, parking, func(i int) {
+		r := &q.records[i]
+		if shelf.Count++; shelf.Count == 1 || r.offset < shelf.lowest {
+			shelf.lowest = r.offset
+		}
+		if shelf.Next == 0 || r.due < shelf.Next {
+			shelf.Next = r.due
+		}
+		q.set(i, settled)
+	})
+}
+
+// resume returns to q as many of op's delayed records from disk as fit.
+func (s *step) resume(q *Queue, op *Op) {
+	shelf := &q.Shelf
+	if op.Shelf != shelf.ID || shelf.ID == 0 || q.counts[parking] > 0 {
+		return
+	}
+	q.tidy()
+	room, bytes, _ := s.Capacity(q)
+	var back []record
+	shelf.Next = op.Wait
+	for _, t := range op.Tasks {
+		if t.Compare(shelf.Cursor) <= 0 {
+			continue
+		}
+		if bytes -= len(t.Body) + BodyOverhead; bytes < 0 || len(back) == room || t.Due > s.Now {
+			shelf.Next = t.Due
+			break
+		}
+		shelf.Cursor, shelf.Count = t.Slot, max(shelf.Count, 1)-1
+		// After a replay or a forced recovery, the queue may get the record from the log too.
+		if t.Offset < q.next && q.find(t.Offset) < 0 {
+			back = append(back, record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body})
+		}
+	}
+	if shelf.Next == 0 { // any records still counted were lost from the disk store
+		q.Removed += shelf.Count
+		s.result.Removed += shelf.Count
+		shelf.Count = 0
+	}
+	q.records = append(q.records, back...)
+	slices.SortStableFunc(q.records, func(a, b record) int { return cmp.Compare(a.offset, b.offset) })
+	q.records = slices.CompactFunc(q.records, func(a, b record) bool { return a.offset == b.offset })
+	q.index()
+}
+
+// replay restarts q. If it restarts from the beginning of the log, it keeps the records that were
+// moved to disk and that the log has dropped, because nothing else would deliver them.
+func (s *step) replay(q *Queue) {
+	q.tidy()
+	records, shelf := q.records, q.Shelf
+	if s.restart(q); q.next > 0 || s.format < V2 {
+		return
+	}
+	if q.next = s.start; shelf.Count > 0 && shelf.lowest < s.start {
+		q.Shelf = shelf
+	}
+	for _, r := range records {
+		if r.body != "" && r.offset < s.start {
+			q.records = append(q.records, record{offset: r.offset, body: r.body})
+		}
+	}
+	q.index()
+}

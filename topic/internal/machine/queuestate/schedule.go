@@ -1,0 +1,94 @@
+package queuestate
+
+import (
+	"slices"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// A Schedule decides which of a queue's records a leader leases next. New records and
+// retries alternate, and retries go in rounds, so none waits for ever behind others.
+// It is not replicated. The zero value is ready to use.
+type Schedule struct {
+	round   []storage.Offset // retries remaining in the current round
+	retried bool             // the last record taken was a retry
+
+	// The records taken for the next command.
+	taken map[storage.Offset]bool // retries
+	next  storage.Offset          // offset after the last new record taken
+}
+
+// A Candidate is a record that can be leased.
+type Candidate struct {
+	Offset storage.Offset
+	Retry  bool
+	Body   string // the encoded record, unless it is to be read from the log
+}
+
+// Peek returns the next n candidates in [start, end), or as many as there are.
+func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate {
+	first := max(q.next, start)
+	next, end := max(first, s.next), first+min(end-first, storage.Offset(q.roomForNew()))
+	retries := s.retries(q, start, n)
+	all := make([]Candidate, min(n, len(retries)+int(max(end-next, 0))))
+	retry := s.retried
+	for i := range all {
+		if retry = len(retries) > 0 && (!retry || next >= end); retry {
+			all[i], retries = Candidate{retries[0], true, q.body(retries[0])}, retries[1:]
+		} else {
+			all[i] = Candidate{Offset: next}
+			next++
+		}
+	}
+	return all
+}
+
+func (r *record) deliverable(start storage.Offset) bool {
+	return r.status == ready && (r.offset >= start || r.body != "")
+}
+
+func (q *Queue) body(offset storage.Offset) string { return q.records[q.find(offset)].body }
+
+// retries returns the next n records to retry. If the current round has fewer, it adds the next
+// round.
+func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offset {
+	valid, seen := 0, 0
+	for ; seen < len(s.round) && valid < n; seen++ {
+		o := s.round[seen]
+		if i := q.find(o); i >= 0 && q.records[i].deliverable(start) {
+			s.round[valid] = o
+			valid++
+		}
+	}
+	copy(s.round[seen-valid:], s.round[:valid])
+	s.round = s.round[seen-valid:]
+	if valid < n && q.counts[ready] > valid+len(s.taken) {
+		left := slices.Sorted(slices.Values(s.round))
+		for i := range q.records {
+			if r := &q.records[i]; r.deliverable(start) && !s.taken[r.offset] {
+				if _, found := slices.BinarySearch(left, r.offset); !found {
+					s.round = append(s.round, r.offset)
+				}
+			}
+		}
+	}
+	return s.round[:min(n, len(s.round))]
+}
+
+// Take removes candidates, which are a prefix of the last result of Peek.
+func (s *Schedule) Take(candidates []Candidate) {
+	for _, c := range candidates {
+		if s.retried = c.Retry; !c.Retry {
+			s.next = c.Offset + 1
+			continue
+		}
+		if s.taken == nil {
+			s.taken = map[storage.Offset]bool{}
+		}
+		s.taken[c.Offset], s.round = true, s.round[1:]
+	}
+}
+
+// Flush ends the selection of records for one command. Peek must not be called until that
+// command was applied or has failed.
+func (s *Schedule) Flush() { s.taken, s.next = nil, 0 }

@@ -1,0 +1,186 @@
+package kvstate
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+)
+
+const (
+	// pageBytes is the size after which a response ends.
+	pageBytes = 1 << 20
+	// scanBytes is how much history a request reads.
+	scanBytes = 4 << 20
+)
+
+func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
+	q, err := decodeRequest(request)
+	var r Response
+	switch {
+	case err != nil:
+		r.Status, err = StatusMalformed, nil
+	case q.Type == RequestWatch:
+		r, err = s.watch(ctx, q)
+	case q.Type == RequestGet:
+		r, err = pebblestore.View(s.DB, q.get)
+	default:
+		r, err = pebblestore.View(s.DB, q.list)
+	}
+	return r.encode(), err
+}
+
+// storedItem decodes a value of tableKeys.
+func storedItem(key string, stored []byte) (Item, error) {
+	d := codec.NewDecoder(stored, errMalformed)
+	it := readItem(&d)
+	it.Key = key
+	return it, damaged(d.End())
+}
+
+func (q Request) get(r *pebblestore.Reader) (Response, error) {
+	stored := r.Get(itemKey(q.First))
+	if stored == nil {
+		return Response{}, nil
+	}
+	it, err := storedItem(q.First, stored)
+	return Response{Items: []Item{it}}, err
+}
+
+func (q Request) list(r *pebblestore.Reader) (Response, error) {
+	m, err := readMeta(r)
+	page, size, end := Response{Revision: m.revision}, 0, []byte{tableKeys + 1}
+	if err != nil || q.Type == RequestRevision {
+		return page, err
+	}
+	if q.End != "" {
+		end = itemKey(q.End)
+	}
+	r.Scan(itemKey(q.First), end, func(key, stored []byte) bool {
+		if len(page.Items) == max(q.Limit, 1) || size >= pageBytes {
+			page.Status = StatusMore
+			return false
+		}
+		var it Item
+		it, err = storedItem(string(key[1:]), bytes.Clone(stored))
+		page.Items, size = append(page.Items, it), size+it.size()
+		return err == nil
+	})
+	return page, err
+}
+
+// history returns the next changes. Its status is StatusMore if it has not read to the end.
+func (q Request) history(r *pebblestore.Reader) (Response, error) {
+	m, err := readMeta(r)
+	switch {
+	case err != nil:
+		return Response{}, err
+	case !m.knows(q.After):
+		return Response{Status: StatusUnknown, Revision: m.revision}, nil
+	case q.After < m.floor:
+		return Response{Status: StatusCompacted, Revision: m.floor}, nil
+	}
+	page, size, scanned := Response{Revision: q.After}, 0, 0
+	r.Scan(historyKey(q.After+1), []byte{tableHistory + 1}, func(_, stored []byte) bool {
+		if size >= pageBytes || scanned >= scanBytes {
+			page.Status = StatusMore
+			return false
+		}
+		d := codec.NewDecoder(stored, errMalformed)
+		for _, it := range readItems(&d) {
+			if page.Revision = it.Revision; q.contains(it.Key) {
+				it.Value = bytes.Clone(it.Value)
+				page.Items, size = append(page.Items, it), size+it.size()
+			}
+		}
+		scanned, err = scanned+len(stored), damaged(d.End())
+		return err == nil
+	})
+	return page, err
+}
+
+// watch is like history, but waits for a change of the requested keys. Nothing is kept for a
+// watcher between its requests.
+func (s *store) watch(ctx context.Context, q Request) (Response, error) {
+	timer := s.env.Clock.NewTimer(q.Wait)
+	defer timer.Stop()
+	for late := false; ; {
+		w := s.watchers.add(q) // before the read, to miss no commit
+		page, err := pebblestore.View(s.DB, q.history)
+		idle := err == nil && page.Status == StatusOK && len(page.Items) == 0
+		if idle && !late {
+			select {
+			case <-w.woken:
+			case <-timer.C():
+				late = true
+			case <-ctx.Done():
+				err = ctx.Err()
+			}
+		}
+		quiet := s.watchers.remove(w)
+		if !idle || err != nil {
+			return page, err
+		}
+		if page.Revision = max(page.Revision, quiet); late {
+			return page, nil
+		}
+		q.After = page.Revision
+	}
+}
+
+// watchers are the requests that wait for a change. A commit wakes only those that it
+// concerns, so the others neither read the history nor fall behind it.
+type watchers struct {
+	mu       sync.Mutex
+	revision uint64 // as committed
+	waiting  map[*watcher]bool
+}
+
+type watcher struct {
+	Request
+	woken chan struct{}
+	quiet uint64 // the store's revision before the commit that woke this watcher
+}
+
+func (all *watchers) add(q Request) *watcher {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.waiting == nil {
+		all.waiting = map[*watcher]bool{}
+	}
+	w := &watcher{Request: q, woken: make(chan struct{})}
+	all.waiting[w] = true
+	return w
+}
+
+// remove unregisters w. It returns a revision up to which no commit has changed the watched keys
+// since w was added.
+func (all *watchers) remove(w *watcher) uint64 {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if !all.waiting[w] {
+		return w.quiet
+	}
+	delete(all.waiting, w)
+	return all.revision
+}
+
+// publish wakes the watchers of the keys that a commit has changed. It may reorder changed.
+func (all *watchers) publish(revision uint64, changed []string) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if len(all.waiting) > 0 {
+		slices.Sort(changed)
+	}
+	for w := range all.waiting {
+		if i, _ := slices.BinarySearch(changed, w.First); i < len(changed) && w.contains(changed[i]) {
+			w.quiet = all.revision
+			delete(all.waiting, w)
+			close(w.woken)
+		}
+	}
+	all.revision = revision
+}

@@ -1,0 +1,289 @@
+// Package kvstate is the state machine behind package topic/kv.
+//
+// A command that changes keys gives them its revision, and adds the change to a history of
+// bounded size, which watchers poll. Keys expire only through a command, by its append time.
+package kvstate
+
+import (
+	"encoding/binary"
+	"io"
+	"slices"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+// KindName is the name of the state machine type of key-value stores.
+const KindName = "kv"
+
+// These constants decide the effect of commands, so they are part of the format.
+const (
+	defaultHistory = 32 << 20
+	// historyParts is the number of parts in which the history is trimmed.
+	historyParts = 8
+	// maxExpired bounds the keys that one command expires.
+	maxExpired = 256
+)
+
+// meta is a store's replicated state other than its keys and history.
+type meta struct {
+	revision     uint64 // of the last change
+	keys         uint64
+	floor        uint64 // the history has all changes after this revision
+	nextExpiry   int64  // no key expires earlier; 0 if none expires
+	historyBytes uint64
+	unmarked     uint64   // bytes of history after the last revision in marks
+	marks        []uint64 // the last revision of each complete part of the history
+	ends         []uint64 // the last revision before each forced recovery or restore
+}
+
+// knows reports whether a revision is in the store's past. One that a forced recovery or a
+// restore has lost is not.
+func (m *meta) knows(revision uint64) bool {
+	covers := func(end uint64) bool { return revision <= end && stores.EpochOf(revision) == stores.EpochOf(end) }
+	return revision == 0 || covers(m.revision) || slices.ContainsFunc(m.ends, covers)
+}
+
+// advance accounts for a change of size bytes. If the history has grown too large, it raises
+// m.floor, the revision up to which the history is trimmed.
+func (m *meta) advance(revision uint64, size int) {
+	if stores.EpochOf(revision) != stores.EpochOf(m.revision) {
+		m.ends = append(m.ends, m.revision)
+	}
+	m.revision = revision
+	if m.unmarked += uint64(size); m.unmarked >= m.historyBytes/historyParts {
+		m.marks, m.unmarked = append(m.marks, revision), 0
+	}
+	if len(m.marks) > historyParts {
+		m.floor, m.marks = m.marks[0], m.marks[1:]
+	}
+}
+
+func readMeta(r *pebblestore.Reader) (meta, error) {
+	b := r.Get([]byte{tableMeta})
+	if b == nil {
+		return meta{historyBytes: defaultHistory}, nil
+	}
+	m, err := decodeMeta(b)
+	return m, damaged(err)
+}
+
+func damaged(err error) error {
+	if err != nil {
+		return pebblestore.Damaged("%v", err)
+	}
+	return nil
+}
+
+// A store is the local replica of a key-value store.
+type store struct {
+	*pebblestore.DB
+	env stores.Env
+
+	// These fields include the commands since the last Commit.
+	meta     meta
+	versions versions
+	changed  []string
+	buf      []byte
+
+	watchers   watchers
+	nextExpiry atomic.Int64 // as committed
+	expiryWake chan struct{}
+	keys       atomic.Uint64 // as committed
+}
+
+// Kind returns the state machine type of key-value stores.
+func Kind(memory *pebblestore.Memory) stores.Kind {
+	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
+		db, err := pebblestore.Open(env, memory)
+		if err != nil {
+			return nil, err
+		}
+		s := &store{DB: db, env: env, expiryWake: make(chan struct{}, 1)}
+		if err := s.load(); err != nil {
+			_ = db.Close() // err is the cause
+			return nil, err
+		}
+		return s, nil
+	}}
+}
+
+func (s *store) load() (err error) {
+	if s.meta, err = pebblestore.View(s.DB, readMeta); err == nil {
+		s.publish()
+	}
+	return err
+}
+
+func (s *store) Restore(r io.Reader) error {
+	s.versions = versions{}
+	if err := s.DB.Restore(r); err != nil {
+		return err
+	}
+	return s.load()
+}
+
+func (s *store) Commit(position []byte) error {
+	err := s.Write(func(w pebblestore.Writer) { w.Set([]byte{tableMeta}, s.meta.encode()) })
+	if err == nil {
+		err = s.DB.Commit(position)
+	}
+	if err == nil {
+		s.publish()
+	}
+	return err
+}
+
+// publish wakes the watchers and the expiry loop after a commit.
+func (s *store) publish() {
+	s.watchers.publish(s.meta.revision, s.changed)
+	s.keys.Store(s.meta.keys)
+	s.changed = slices.Delete(s.changed, 0, len(s.changed))
+	if s.nextExpiry.Swap(s.meta.nextExpiry) != s.meta.nextExpiry {
+		notify.Wake(s.expiryWake)
+	}
+}
+
+func (s *store) Describe(m *status.Machine) { m.Items = s.keys.Load() }
+
+func (s *store) Apply(e rsm.Entry) ([]byte, error) {
+	c, err := decodeCommand(e.Command)
+	if err != nil {
+		return Response{Status: StatusMalformed}.encode(), nil
+	}
+	t := change{s: s, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
+	var r Response
+	switch c.Type {
+	case CommandCommit:
+		if err = s.versions.load(s.DB, c.Ops); err != nil {
+			return nil, err
+		}
+		if r = s.check(c.Ops); r.Status == StatusConflict {
+			return r.encode(), nil
+		}
+		err = s.Write(func(w pebblestore.Writer) { t.write(w, c.Ops) })
+	case CommandExpire:
+		r.Status, err = pebblestore.Update(s.DB, t.expire)
+	case CommandConfigure:
+		s.meta.historyBytes = c.HistoryBytes
+	}
+	if err != nil {
+		return nil, err
+	}
+	r.Revision = s.meta.revision
+	return r.encode(), nil
+}
+
+// check evaluates the conditions of ops, whose versions are cached.
+func (s *store) check(ops []Op) Response {
+	for i, op := range ops {
+		if revision := s.versions.byKey[op.Key].revision; op.Conditional && revision != op.Revision {
+			return Response{Status: StatusConflict, Revision: revision, Index: i}
+		}
+	}
+	return Response{}
+}
+
+// A change is a command while it is applied.
+type change struct {
+	s        *store
+	b        pebblestore.Writer
+	revision uint64
+	now      int64
+	items    []Item
+}
+
+// write applies ops, whose versions are cached.
+func (t *change) write(w pebblestore.Writer, ops []Op) {
+	t.b = w
+	for _, op := range ops {
+		if op.Action == ActionCheck {
+			continue
+		}
+		old := t.s.versions.byKey[op.Key]
+		if old.expiry != 0 {
+			t.b.Delete(expiryKey(old.expiry, op.Key))
+		}
+		switch {
+		case op.Action == ActionPut:
+			if t.put(op); old.revision == 0 {
+				t.s.meta.keys++
+			}
+		case old.revision != 0:
+			t.remove(op.Key, ActionDelete)
+		}
+	}
+	t.record()
+}
+
+func (t *change) put(op Op) {
+	it := Item{Action: ActionPut, Revision: t.revision, Value: op.Value}
+	if m := &t.s.meta; op.TTL > 0 {
+		it.Expiry = max(t.now, 0) + op.TTL
+		t.b.Set(expiryKey(it.Expiry, op.Key), nil)
+		if m.nextExpiry == 0 || it.Expiry < m.nextExpiry {
+			m.nextExpiry = it.Expiry
+		}
+	}
+	t.s.buf = appendItem(t.s.buf[:0], it)
+	t.b.Set(itemKey(op.Key), t.s.buf)
+	t.s.versions.update(op.Key, keyVersion{it.Revision, it.Expiry})
+	it.Key = op.Key
+	t.items = append(t.items, it)
+}
+
+func (t *change) remove(key string, why Action) {
+	t.b.Delete(itemKey(key))
+	t.s.versions.update(key, keyVersion{})
+	t.s.meta.keys--
+	t.items = append(t.items, Item{Action: why, Revision: t.revision, Key: key})
+}
+
+// expire deletes the keys that are due, or some of them.
+func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
+	t.b = b
+	m := &t.s.meta
+	first := expiryKey(m.nextExpiry, "")
+	m.nextExpiry = 0
+	b.Scan(first, []byte{tableExpiry + 1}, func(key, _ []byte) bool {
+		if len(key) <= len(first) {
+			err = damaged(errMalformed)
+			return false
+		}
+		expiry := int64(binary.BigEndian.Uint64(key[1:]))
+		if expiry > t.now || len(t.items) == maxExpired {
+			if m.nextExpiry = expiry; expiry <= t.now {
+				result = StatusMore
+			}
+			return false
+		}
+		t.b.Delete(key)
+		t.remove(string(key[len(first):]), ActionExpire)
+		return true
+	})
+	t.record()
+	return result, err
+}
+
+// record adds the change to the history, unless it is empty.
+func (t *change) record() {
+	if len(t.items) == 0 {
+		return
+	}
+	s, floor, key := t.s, t.s.meta.floor, historyKey(t.revision)
+	s.buf = appendItems(s.buf[:0], t.items)
+	t.b.Set(key, s.buf)
+	if s.meta.advance(t.revision, len(key)+len(s.buf)); s.meta.floor != floor {
+		t.b.DeleteRange(historyKey(floor+1), historyKey(s.meta.floor+1))
+	}
+	for _, it := range t.items {
+		s.changed = append(s.changed, it.Key)
+	}
+	if cap(s.buf) > 64<<10 {
+		s.buf = nil
+	}
+}

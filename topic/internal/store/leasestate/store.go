@@ -1,0 +1,158 @@
+package leasestate
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+// KindName is the name of the state machine type of lease sets.
+const KindName = "lease"
+
+const (
+	// scanPause is the least time between two searches for overdue leases.
+	scanPause = 50 * time.Millisecond
+	// maxExpiring bounds the expiries that are proposed at once.
+	maxExpiring = 1024
+)
+
+// monotonic is the clock that times leases. The node's own clock is not used, because it may be
+// set.
+var monotonic = clock.System()
+
+// A store is the local replica of a set of leases.
+type store struct {
+	env     stores.Env
+	granted chan struct{} // wakes Run
+
+	mu     sync.Mutex
+	table  table
+	timers map[string]*timer // one for each lease
+}
+
+// A timer is the local state of a lease.
+type timer struct {
+	due   time.Time
+	freed notify.Signal
+}
+
+// Kind returns the state machine type of lease sets.
+func Kind() stores.Kind {
+	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
+		return &store{env: env, granted: make(chan struct{}, 1), table: table{leases: map[string]Lease{}}, timers: map[string]*timer{}}, nil
+	}}
+}
+
+// Position, Commit and Close do nothing: the store has no files, and each command has taken full
+// effect when Apply returns.
+func (s *store) Position() ([]byte, error) { return nil, nil }
+func (s *store) Commit([]byte) error       { return nil }
+func (s *store) Close() error              { return nil }
+
+func (s *store) Describe(m *status.Machine) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m.Items = uint64(len(s.timers))
+}
+
+func (s *store) Apply(e rsm.Entry) ([]byte, error) {
+	c, err := decodeCommand(e.Command)
+	if err != nil {
+		return Response{Status: StatusMalformed}.encode(), nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r, t := s.table.apply(c, e.Epoch, e.Offset), s.timers[c.Name]
+	switch {
+	case r.Status == StatusGranted:
+		if t == nil {
+			t = new(timer)
+			s.timers[c.Name] = t
+			notify.Wake(s.granted)
+		}
+		t.due = monotonic.Now().Add(s.table.leases[c.Name].TTL)
+	case r.Status == StatusFree && t != nil:
+		delete(s.timers, c.Name)
+		t.freed.Broadcast()
+	}
+	return r.encode(), nil
+}
+
+func (s *store) Snapshot() (io.WriterTo, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return bytes.NewReader(s.table.encode()), nil
+}
+
+func (s *store) Restore(r io.Reader) error {
+	data, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	t, err := decodeTable(data)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.table, s.timers = t, map[string]*timer{}
+	for name, l := range t.leases {
+		s.timers[name] = &timer{due: monotonic.Now().Add(l.TTL)}
+	}
+	return nil
+}
+
+func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
+	q, err := decodeRequest(request)
+	if err != nil {
+		return Response{Status: StatusMalformed}.encode(), nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.timers[q.Name]; t != nil && q.Wait > 0 {
+		freed := t.freed.Wait()
+		s.mu.Unlock()
+		err = clock.Sleep(ctx, monotonic, q.Wait, freed)
+		s.mu.Lock()
+	}
+	return s.table.describe(q.Name, StatusHeld).encode(), err
+}
+
+// Run proposes the expiry of leases that were not renewed. It repeats what fails.
+func (s *store) Run(ctx context.Context) {
+	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
+		expiries, wait := s.overdue(s.env.Standby())
+		var proposals sync.WaitGroup
+		for _, c := range expiries {
+			proposals.Go(func() { _, _ = s.env.Handle.Propose(ctx, c.Encode()) })
+		}
+		proposals.Wait()
+		_ = clock.Sleep(ctx, monotonic, scanPause, nil)
+		if wait > scanPause {
+			_ = clock.Sleep(ctx, monotonic, wait-scanPause, s.granted)
+		}
+	}
+}
+
+// overdue returns the commands that expire the leases which ran out at least standby ago, and the
+// time until the first lease runs out.
+func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now, wait := monotonic.Now(), MaxTTL
+	for name, t := range s.timers {
+		left := t.due.Sub(now)
+		if wait = min(wait, left); left <= -standby && len(expiries) < maxExpiring {
+			expiries = append(expiries, Command{OpExpire, name, Lease{Renewal: s.table.leases[name].Renewal}})
+		}
+	}
+	return expiries, wait
+}

@@ -1,0 +1,99 @@
+package leasestate
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+func newStore(t testing.TB) *store {
+	s, err := Kind().Open(stores.Env{})
+	require.NoError(t, err)
+	return s.(*store)
+}
+
+func apply(t testing.TB, s *store, offset storage.Offset, c Command) Status {
+	result, err := s.Apply(rsm.Entry{Offset: offset, Command: c.Encode()})
+	require.NoError(t, err)
+	r, err := DecodeResponse(result)
+	require.NoError(t, err)
+	return r.Status
+}
+
+var acquire = Command{OpAcquire, "a", Lease{Owner: [16]byte{7}, TTL: time.Second, Value: []byte("v")}}
+
+func TestARenewalDefeatsAnExpiryInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStore(t)
+		require.Equal(t, StatusGranted, apply(t, s, 0, acquire))
+		expiries, wait := s.overdue(0)
+		require.Empty(t, expiries)
+		time.Sleep(wait)
+		expiries, _ = s.overdue(0)
+		require.Equal(t, StatusHeld, apply(t, s, 1, Command{OpRenew, "a", Lease{Token: 99}}))
+		require.Equal(t, StatusGranted, apply(t, s, 2, Command{OpRenew, "a", Lease{Token: 1}}))
+		require.Equal(t, StatusHeld, apply(t, s, 3, expiries[0]))
+
+		time.Sleep(time.Second / 2)
+		restored := newStore(t)
+		require.NoError(t, restored.Restore(bytes.NewReader(s.table.encode())))
+		require.Equal(t, s.table, restored.table)
+		_, wait = restored.overdue(0)
+		require.Equal(t, time.Second, wait)
+		time.Sleep(wait)
+		expiries, _ = restored.overdue(0)
+		require.Equal(t, StatusFree, apply(t, s, 4, expiries[0]))
+		require.Equal(t, StatusFree, apply(t, s, 5, Command{OpRenew, "a", Lease{Token: 1}}))
+		require.Empty(t, s.timers)
+	})
+}
+
+func TestASetIsBounded(t *testing.T) {
+	s := newStore(t)
+	require.Equal(t, StatusGranted, apply(t, s, 0, acquire))
+	for i := range MaxLeases - 1 {
+		s.table.leases[fmt.Sprint(i)] = Lease{}
+	}
+	require.Equal(t, StatusFull, apply(t, s, 1, Command{OpAcquire, "b", acquire.Lease}))
+	require.Equal(t, StatusGranted, apply(t, s, 2, acquire), "a repetition")
+}
+
+func FuzzFormats(f *testing.F) {
+	const owner = "07000000000000000000000000000000"
+	s := newStore(f)
+	apply(f, s, 4, acquire)
+	for golden, data := range map[string][]byte{
+		"01010161" + owner + "0000e8070176":   acquire.Encode(),
+		"0100010161" + owner + "0505e8070176": s.table.encode(),
+		"010161b817":                          Request{"a", MaxWait}.Encode(),
+		"02050176":                            s.table.describe("a", StatusHeld).encode(),
+	} {
+		require.Equal(f, golden, hex.EncodeToString(data))
+		f.Add(data)
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		s := newStore(t)
+		_ = s.Restore(bytes.NewReader(data))
+		_, err := s.Apply(rsm.Entry{Command: data})
+		require.NoError(t, err)
+		require.Len(t, s.timers, len(s.table.leases))
+		if c, err := decodeCommand(data); err == nil {
+			require.Equal(t, data, c.Encode())
+		}
+		if r, err := decodeRequest(data); err == nil {
+			require.Equal(t, data, r.Encode())
+		}
+		if r, err := DecodeResponse(data); err == nil {
+			require.Equal(t, data, r.encode())
+		}
+	})
+}

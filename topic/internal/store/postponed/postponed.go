@@ -1,0 +1,168 @@
+// Package postponed is the store in which a topic's queues park their delayed tasks.
+//
+// Like a scheduler, it keeps records on disk in the order of their times. But it delivers
+// nothing, because a task must not appear in its topic again: the leader of each partition
+// puts tasks and reads them back, and package lease records how far it has read.
+//
+// Each topic has its own store, which is created when it is first needed. It is hidden from
+// lists of topics, is backed up with its topic, and deletes itself after it.
+package postponed
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+const (
+	// TrimDelay is the minimum age of the queue state on which a trim of the store is based. A
+	// backup reads the queues and then the store within that time, and so finds every task that the
+	// queues had moved to the store.
+	TrimDelay = 5 * time.Minute
+	// checkOwner is the interval at which a store looks at its topic.
+	checkOwner = 10 * time.Second
+	// defaultReplicas is the number up to which a store gains replicas as members join.
+	defaultReplicas = 3
+)
+
+// TopicOf returns the topic that holds the store of a topic.
+func TopicOf(owner storage.Incarnation) string {
+	return reserved.PostponedPrefix + hex.EncodeToString(owner[:])
+}
+
+// Put returns the command that stores tasks. It may be repeated.
+func Put(partition uint32, parks uint64, shelf queuestate.Shelf, tasks []queuestate.Task) []byte {
+	return command{opPut, partition, parks, []queuestate.Shelf{shelf}, tasks}.encode()
+}
+
+// Trim returns the command that removes the tasks that the queues in s have read back or no longer
+// need.
+func Trim(partition uint32, s *queuestate.State) []byte { return describe(opTrim, partition, s) }
+
+// Rewind is like Trim, and also removes the tasks stored after state s. A restore appends it to the
+// store's log.
+func Rewind(partition uint32, s *queuestate.State) []byte { return describe(opRewind, partition, s) }
+
+func describe(op op, partition uint32, s *queuestate.State) []byte {
+	c := command{op: op, partition: partition, parks: s.Parks}
+	for _, q := range s.Queues {
+		if q.Shelf.ID != 0 {
+			c.shelves = append(c.shelves, q.Shelf)
+		}
+	}
+	slices.SortFunc(c.shelves, func(a, b queuestate.Shelf) int { return cmp.Compare(a.ID, b.ID) })
+	return c.encode()
+}
+
+// Kind returns the kind of store that holds delayed tasks.
+func Kind(memory *pebblestore.Memory) stores.Kind {
+	return stores.Kind{Name: reserved.Postponed, Open: func(env stores.Env) (stores.Store, error) {
+		db, err := pebblestore.Open(env, memory)
+		if err != nil {
+			return nil, err
+		}
+		return &store{db, env}, nil
+	}}
+}
+
+type store struct {
+	*pebblestore.DB
+	env stores.Env
+}
+
+func (s *store) Apply(e rsm.Entry) ([]byte, error) {
+	c, malformed := decodeCommand(e.Command)
+	if malformed != nil {
+		return nil, nil
+	}
+	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
+		for _, t := range c.tasks {
+			b.Set(taskKey(c.partition, c.shelves[0].ID, t.Slot), append(queuestate.AppendUints(nil, c.parks, uint64(t.Attempts)), t.Body...))
+		}
+		if c.op != opPut {
+			trim(b, c)
+		}
+		if c.op == opRewind {
+			b.Scan(shelfKey(c.partition, 0), shelfKey(c.partition+1, 0), func(key, value []byte) bool {
+				if parks, _ := binary.Uvarint(value); parks > c.parks {
+					b.Delete(key)
+				}
+				return true
+			})
+		}
+		return nil, nil
+	})
+}
+
+// trim deletes a partition's tasks, except those after each queue's cursor and those of queues that
+// first stored a task after c was made.
+func trim(b *pebblestore.Batch, c command) {
+	from := shelfKey(c.partition, 0)
+	for _, s := range c.shelves {
+		b.DeleteRange(from, afterCursor(c.partition, s))
+		from = shelfKey(c.partition, s.ID+1)
+	}
+	if end := shelfKey(c.partition, c.parks+1); !slices.Equal(from, end) {
+		b.DeleteRange(from, end)
+	}
+}
+
+func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
+	q, malformed := decodeQuery(request)
+	if malformed != nil {
+		return nil, nil
+	}
+	return pebblestore.View(s.DB, func(r *pebblestore.Reader) (_ []byte, err error) {
+		var tasks []queuestate.Task
+		var next queuestate.Millis
+		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, value []byte) bool {
+			at := queuestate.Slot{Due: queuestate.Millis(binary.BigEndian.Uint64(key[13:])), Offset: storage.Offset(binary.BigEndian.Uint64(key[21:]))}
+			d := codec.NewDecoder(value, stores.ErrDamaged)
+			_, attempts, body := d.Uvarint(), d.Uvarint32(), d.Rest()
+			if q.Bytes -= len(body) + queuestate.BodyOverhead; at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {
+				next = at.Due
+				return false
+			}
+			tasks, err = append(tasks, queuestate.Task{Slot: at, Attempts: attempts, Body: string(body)}), d.End()
+			return err == nil
+		})
+		return queuestate.AppendUints(queuestate.AppendTasks(nil, tasks), uint64(next)), err
+	})
+}
+
+// Run deletes the store once its topic is permanently deleted. Until then, it raises the store's
+// replicas to the topic's if those exceed the default: it has the only copy of some records.
+func (s *store) Run(ctx context.Context) {
+	var owner ext.Partition
+	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
+	if err != nil || copy(owner.Incarnation[:], id) != len(owner.Incarnation) {
+		return
+	}
+	for clock.Sleep(ctx, s.env.Clock, checkOwner+s.env.Standby(), nil) == nil {
+		if outbox.ProvenDead(ctx, s.env.Meta, owner) {
+			_ = s.env.Topics.DeleteTopic(ctx, s.env.Topic.Name, topic.WithGrace(0)) // repeated if it has not begun
+			continue
+		}
+		t, err := s.env.Meta.TopicByIncarnation(owner.Incarnation)
+		own, ownErr := s.env.Meta.TopicByIncarnation(s.env.Topic.Incarnation)
+		if err == nil && ownErr == nil && max(own.Config.Replicas, defaultReplicas) < t.Config.Replicas {
+			_, _ = s.env.Meta.SetReplicas(ctx, own.Incarnation, t.Config.Replicas) // repeated if it fails
+		}
+	}
+}

@@ -1,0 +1,247 @@
+package rsm
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// The partitions of a state machine's topic.
+const (
+	commands  = 0
+	snapshots = 1
+)
+
+const (
+	// MaxName bounds the name of a machine, in bytes.
+	MaxName = 128
+	// readBytes is the size of a read, and so of the entries between two calls of Commit.
+	readBytes = 256 << 10
+)
+
+// TopicName returns the topic of the machine with a kind and name, or an
+// *metastore.InvalidError.
+func TopicName(kind, name string) (string, error) {
+	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
+	if name == "" || len(name) > MaxName || strings.Trim(name, letters) != "" {
+		return "", &metastore.InvalidError{Field: "name", Value: fmt.Sprintf("%.200q", name), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -"}
+	}
+	return reserved.Prefix + kind + "." + name, nil
+}
+
+// Ensure returns a machine's topic. If there is none, it creates it with the given number
+// of replicas, or the default if that is 0.
+func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32) (metastore.Topic, error) {
+	host := m.Internals()
+	if err := host.Env().Meta.Require(ext.Version5); err != nil {
+		return metastore.Topic{}, err
+	}
+	found, err := host.Topics(ctx, name)
+	if errors.Is(err, metastore.ErrTopicNotFound) {
+		_, err = m.CreateTopic(reserved.Permit(ctx), name, metastore.TopicConfig{Partitions: 2, Replicas: replicas})
+		if err == nil || errors.Is(err, metastore.ErrTopicExists) {
+			exists := err
+			if found, err = host.Topics(ctx, name); exists != nil && errors.Is(err, metastore.ErrTopicNotFound) {
+				err = exists // with the name in another case, or staged by a restore
+			}
+		}
+	}
+	switch {
+	case err != nil:
+		return metastore.Topic{}, err
+	case !Fits(&found[0]):
+		return metastore.Topic{}, fmt.Errorf("%w: %q does not hold a state machine", metastore.ErrTopicExists, name)
+	}
+	return found[0], nil
+}
+
+// Fits reports whether t is configured like a state machine's topic.
+func Fits(t *metastore.Topic) bool {
+	return reserved.Is(t.Name) && len(t.Partitions) == 2 && !t.Config.Compact && t.Config.Retention.IsZero()
+}
+
+// A Log is one incarnation of a machine's topic. It is safe for concurrent use.
+type Log struct {
+	env      ext.Env
+	manager  *topic.Manager
+	host     access.Topics
+	topic    metastore.Topic
+	producer *topic.Producer
+}
+
+// OpenLog returns the log in t, for which Fits must be true. It does no I/O. The caller must close
+// it.
+func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
+	producer, err := m.NewProducer(topic.ProducerConfig{})
+	host := m.Internals()
+	return &Log{host.Env(), m, host, t, producer}, err
+}
+
+// Close fails the appends in progress.
+func (l *Log) Close() { abort(l.producer) }
+
+func abort(p *topic.Producer) {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	_ = p.Close(ctx) // each pending call reports its own outcome
+}
+
+// Append commits a command, once, and returns its offset.
+func (l *Log) Append(ctx context.Context, command []byte) (storage.Offset, error) {
+	return l.append(ctx, kindCommand, proposal{}, command)
+}
+
+func (l *Log) append(ctx context.Context, k kind, p proposal, value []byte) (storage.Offset, error) {
+	if len(value) > MaxCommand {
+		return 0, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
+	}
+	key := envelope{k, tagOf(l.topic.Incarnation), uint32(l.env.Meta.Epoch()), p}.encode()
+	return l.produce(ctx, l.producer, commands, topic.Record{Key: key, Value: value})
+}
+
+func tagOf(id storage.Incarnation) uint32 { return binary.LittleEndian.Uint32(id[:]) | 1 }
+
+// CommandRecord returns the record of a command, for a restore to load into partition 0 of a
+// topic. recovery is the cluster's recovery epoch.
+func CommandRecord(id storage.Incarnation, recovery uint32, command []byte) topic.Record {
+	return topic.Record{Key: envelope{kind: kindCommand, tag: tagOf(id), recovery: recovery}.encode(), Value: command}
+}
+
+func (l *Log) produce(ctx context.Context, p *topic.Producer, partition uint32, r topic.Record) (storage.Offset, error) {
+	if ctx == nil {
+		return 0, topic.ErrNoContext
+	}
+	// A producer finds its topic by name, which a new topic may have taken.
+	if t, err := l.env.Meta.TopicByIncarnation(l.topic.Incarnation); err == nil && t.State != metastore.TopicActive {
+		return 0, topic.ErrTopicDeleted
+	}
+	at, err := p.ProduceTo(reserved.Permit(ctx), l.topic.Name, partition, r)
+	if err != nil {
+		return 0, err
+	}
+	return at[0].Offset, nil
+}
+
+// Commands returns the partition that holds the commands.
+func (l *Log) Commands() ext.Partition { return l.partition(commands) }
+
+func (l *Log) partition(index uint32) ext.Partition {
+	return ext.Partition{Incarnation: l.topic.Incarnation, Index: index}
+}
+
+// Leads reports whether this node leads the partition that holds the commands.
+func (l *Log) Leads() bool {
+	_, leads := l.host.Leads(l.Commands())
+	return leads
+}
+
+// bounds returns a partition's first offset and its linearizable end.
+func (l *Log) bounds(ctx context.Context, partition uint32) (start, end storage.Offset, err error) {
+	return l.host.Open(&l.topic, partition).Bounds(ctx)
+}
+
+// trim removes what precedes a snapshot.
+func (l *Log) trim(ctx context.Context, to extent) error {
+	if to == (extent{}) {
+		return nil
+	}
+	if err := l.host.Loader.Trim(ctx, l.partition(commands), to.next); err != nil {
+		return err
+	}
+	return l.host.Loader.Trim(ctx, l.partition(snapshots), to.first)
+}
+
+// A cursor reads the records of a partition. They stay valid.
+type cursor struct {
+	env     *ext.Env
+	log     tap.Log
+	next    storage.Offset
+	rest    []byte // batches
+	stamp   int64  // of the current record, in Unix ms
+	records batch.Records
+}
+
+// A reader reads both partitions for one goroutine. It remembers their ends and which replicas
+// respond, so a stalled replica delays it once and not at every step.
+type reader struct {
+	env  *ext.Env
+	logs [2]tap.Log // by partition
+}
+
+func (l *Log) newReader() reader {
+	return reader{&l.env, [2]tap.Log{l.host.Open(&l.topic, commands), l.host.Open(&l.topic, snapshots)}}
+}
+
+func (r reader) newCursor(partition uint32, from storage.Offset) *cursor {
+	return &cursor{env: r.env, log: r.logs[partition], next: from}
+}
+
+// errTrimmed means that the records that a cursor needs were removed.
+var errTrimmed = raftlog.Retry(errors.New("state: the log was trimmed"))
+
+// fetch waits for more records. Its errors are errTrimmed, final, or due to ctx.
+func (c *cursor) fetch(ctx context.Context) error {
+	for pause := new(backoff.Request); ; pause.Wait(ctx, c.env.Clock, nil) {
+		node, err := c.log.Await(ctx, c.next)
+		if err != nil {
+			return err
+		}
+		got, err := c.log.Read(ctx, node, ext.Position{Mark: ext.Mark{Offset: c.next}}, readBytes)
+		if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > c.next {
+			return errTrimmed
+		}
+		if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+			c.rest = got.Batches
+			return err
+		}
+	}
+}
+
+// step returns the next fetched record, whose offset is c.next-1, or nil if there is none.
+func (c *cursor) step() (*topic.Record, error) {
+	for {
+		for c.records.Next() {
+			switch offset := c.records.Offset(); {
+			case offset > c.next:
+				return nil, fmt.Errorf("%w: offset %d follows %d", errMalformed, offset, c.next-1)
+			case offset == c.next:
+				c.next++
+				return c.records.Record(), nil
+			}
+		}
+		if err := c.records.Err(); err != nil || len(c.rest) == 0 {
+			return nil, err
+		}
+		var b batch.Batch
+		b, c.rest = batch.Split(c.rest)
+		c.stamp = b.Stamp()
+		c.records.Detach()
+		c.records.Reset(b)
+	}
+}
+
+// read returns the next record, waiting for it if necessary.
+func (c *cursor) read(ctx context.Context) (*topic.Record, error) {
+	for {
+		r, err := c.step()
+		if r == nil && err == nil {
+			err = c.fetch(ctx)
+		}
+		if r != nil || err != nil {
+			return r, err
+		}
+	}
+}

@@ -1,0 +1,244 @@
+package schedulestate
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
+	"github.com/stelelog/stele/topic/internal/deliver/outbox"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/send"
+)
+
+const (
+	// gather is the least pause between checks for due timers, in which due records collect into
+	// batches.
+	gather = 10 * time.Millisecond
+	// poll is the longest pause while there are records. Clocks and leaders may change.
+	poll = 250 * time.Millisecond
+)
+
+// A courier fires timers and delivers the due records. On the leader it does so at once, and on
+// other replicas when the work has not advanced for a few seconds.
+type courier struct {
+	*store
+	streams send.Group[ext.Partition]
+	timers  stall[slot]
+	heads   map[ext.Partition]stall[copystate.Mark]
+}
+
+// A stall measures how long due work has stayed at one position.
+type stall[P comparable] struct {
+	position P
+	since    time.Time // monotonic
+}
+
+func (s *stall[P]) observe(p P) time.Duration {
+	now := clock.System().Now()
+	if s.position != p || s.since.IsZero() {
+		*s = stall[P]{p, now}
+	}
+	return now.Sub(s.since)
+}
+
+func (s *store) Run(ctx context.Context) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	c := &courier{store: s}
+	c.streams = send.Group[ext.Partition]{
+		Life: ctx, Sender: s.env.Sender, Open: func(to ext.Partition) send.Stream { return s.openStream(ctx, to) },
+		Go: func(f func()) bool { running.Go(f); return true },
+	}
+	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
+		standby := s.env.Standby()
+		h, err := view(s.DB, (*tables).header)
+		wait := poll
+		if err == nil {
+			s.totals.Store(&h.Totals)
+			err = c.wakeStreams(h, standby)
+		}
+		if err == nil && h.Waiting > 0 {
+			wait, err = c.fire(ctx, h, standby)
+		}
+		switch {
+		case err != nil:
+			s.env.Fail(err)
+			return clock.Wake{}
+		case h.Waiting+h.Due == 0:
+			return clock.Wake{On: s.committed}
+		case standby > 0 || wait > 0 && wait <= gather:
+			return clock.Wake{After: max(wait, gather)}
+		case wait > 0:
+			_ = clock.Sleep(ctx, s.env.Clock, gather, nil) // the loop checks ctx
+			return clock.Wake{After: wait - gather, On: s.committed}
+		}
+		return clock.Wake{After: time.Nanosecond}
+	})
+}
+
+// fire proposes a command if timers are due, and returns how long to wait until the next call. Its
+// errors are those of the database.
+func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (time.Duration, error) {
+	reached, ok := c.env.MajorityTime()
+	if !ok {
+		return poll, nil
+	}
+	now := uint64(max(reached.UnixMilli(), 0))
+	if now < h.floor.due {
+		return time.Duration(min(h.floor.due-now, uint64(poll.Milliseconds()))) * time.Millisecond, nil
+	}
+	if c.timers.observe(h.floor) < standby {
+		return poll, nil
+	}
+	if behind := h.floor.due <= h.fired; !behind && now-h.fired < uint64(gather.Milliseconds()) {
+		return gather, nil
+	}
+	grown, err := c.grownTopics(h.floor, now)
+	if err != nil {
+		return 0, err
+	}
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
+	defer cancel()
+	if _, err := c.env.Handle.Propose(ctx, command{op: opFire, now: now, topics: grown}.encode()); err != nil {
+		return poll, nil // the log is unavailable, which its partition reports
+	}
+	return 0, nil
+}
+
+// grownTopics returns the destination topics of due timers whose partition count has grown.
+func (c *courier) grownTopics(floor slot, now uint64) (grown []Topic, _ error) {
+	stored, err := view(c.DB, func(t *tables) map[uint64]Topic {
+		all := map[uint64]Topic{}
+		t.dueTimers(floor, now, func(_ slot, tm timer) {
+			if _, ok := all[tm.destination]; !ok {
+				all[tm.destination] = t.destination(tm.destination).Topic
+			}
+		})
+		return all
+	})
+	for _, to := range stored {
+		if t, err := c.env.Meta.TopicByIncarnation(to.Incarnation); err == nil && len(t.Partitions) > int(to.Partitions) {
+			grown = append(grown, Topic{to.Incarnation, uint32(len(t.Partitions))})
+		}
+	}
+	return grown, err
+}
+
+func (c *courier) wakeStreams(h header, standby time.Duration) error {
+	previous := c.heads
+	if c.heads = nil; h.Due == 0 {
+		return nil
+	}
+	floors, err := view(c.DB, func(t *tables) map[ext.Partition]copystate.Mark {
+		all := map[ext.Partition]copystate.Mark{}
+		t.Scan([]byte{tableStreams}, []byte{tableStreams + 1}, func(key, value []byte) bool {
+			l := laneOf(key)
+			all[ext.Partition{Incarnation: t.destination(l.destination).Incarnation, Index: l.partition}] = t.readStream(value).floor
+			return true
+		})
+		return all
+	})
+	c.heads = map[ext.Partition]stall[copystate.Mark]{}
+	for to, floor := range floors {
+		head := previous[to]
+		if head.observe(floor) >= standby {
+			c.streams.Wake(to)
+		}
+		c.heads[to] = head
+	}
+	return err
+}
+
+// A source is the send.Source of one partition's part of the outbox.
+type source struct {
+	*store
+	life      context.Context
+	to        ext.Partition
+	logger    *zap.Logger
+	overtaken bool // another replica delivers the stream
+}
+
+func (s *store) openStream(life context.Context, to ext.Partition) send.Stream {
+	t, _ := s.env.Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
+	logger := s.env.Logger.WithLazy(zap.String("scheduler", s.env.Topic.Name), zap.String("topic", t.Name),
+		zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
+	return send.Stream{Source: &source{store: s, life: life, to: to, logger: logger}, Topic: t.Name, Logger: logger}
+}
+
+// A delivery is a batch of due records for one partition.
+type delivery struct {
+	span    copystate.Span
+	batch   []byte
+	records int
+}
+
+func (s *source) Next(maxBytes int) (send.Request, error) {
+	if s.overtaken {
+		return send.Request{}, nil
+	}
+	d, err := view(s.DB, func(t *tables) delivery { return s.build(t, maxBytes) })
+	if err != nil || d.records == 0 {
+		return send.Request{}, err
+	}
+	return send.Request{Bytes: len(d.batch), Send: func(ctx context.Context) error { return s.deliver(ctx, d) }}, nil
+}
+
+func (s *source) build(t *tables, maxBytes int) (d delivery) {
+	l := lane{t.numberOf(s.to.Incarnation), s.to.Index}
+	st := t.stream(l)
+	d.span = copystate.Span{Stream: copystate.Stream{Source: ext.Partition{Incarnation: s.env.Topic.Incarnation}}, First: st.floor}
+	var b topic.BatchBuilder
+	b.Reset(s.env.Clock.Now())
+	t.outbox(l, st, func(m copystate.Mark, value []byte) bool {
+		if b.Count() > 0 && b.Size()+len(value) > maxBytes {
+			return false
+		}
+		t.decode(value, func(d *codec.Decoder) { b.Append(new(flat.Read(d))) })
+		d.span.Last = m
+		return true
+	})
+	if d.records = b.Count(); d.records > 0 {
+		d.batch = b.Build(topic.BatchInfo{Incarnation: s.to.Incarnation})
+	}
+	return d
+}
+
+func (s *source) deliver(ctx context.Context, d delivery) error {
+	last, appended, err := copystate.Offer(ctx, s.env.Topics.Internals(), s.to, d.span, d.batch)
+	discard := err != nil && s.gone()
+	if discard {
+		last = d.span.Last
+	} else if err != nil {
+		return err
+	}
+	settle := command{op: opSettle, discarded: discard, progress: []Progress{{s.to.Incarnation, s.to.Index, last}}}
+	ctx, cancel := clock.WithTimeout(s.life, s.env.Clock, s.env.CallTimeout) // the attempt may have used up its time
+	defer cancel()
+	if _, err := s.env.Handle.Propose(ctx, settle.encode()); err != nil {
+		return err
+	}
+	if discard {
+		s.logger.Warn("discarded scheduled records, because their topic no longer exists", zap.Int("records", d.records))
+	}
+	s.overtaken = !appended && s.env.Standby() > 0
+	return nil
+}
+
+// gone reports whether the destination was permanently deleted, or was not restored with the
+// scheduler. A topic that can still be undeleted is not gone.
+func (s *source) gone() bool {
+	unknown := func() bool {
+		_, err := s.env.Meta.TopicByIncarnation(s.to.Incarnation)
+		return errors.Is(err, metastore.ErrTopicNotFound)
+	}
+	return outbox.ProvenDead(s.life, s.env.Meta, s.to) || unknown() && s.env.Meta.Barrier(s.life) == nil && unknown()
+}

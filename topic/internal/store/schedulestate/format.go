@@ -1,0 +1,296 @@
+package schedulestate
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+)
+
+// Formats, from cluster version 5. A size in parentheses is in bytes, and such a number is
+// big-endian. Other numbers are uvarints, and IDs and [lists] start with their length. Times
+// are Unix ms. Package flat defines records, and package relay marks.
+//
+//	command   version(1) | op(1) | fields                             result
+//	1 add     now | [id | topic | at | delay | record]                1
+//	2 cancel  id                                                      1 if it won, or 0
+//	3 fire    now | [topic]                                           1
+//	4 settle  discarded(1) | progress                                 1
+//	5 rebind  [progress] | [old incarnation(16) | new incarnation(16)]  1
+//	topic     incarnation(16) | partitions
+//	progress  incarnation(16) | partition | mark
+//
+// A malformed command has an empty result. A query is an ID, or empty for the totals:
+//
+//	response  nothing if the ID is unknown, or incarnation(16) | due | record
+//	          waiting | due | delivered | canceled | discarded
+//
+// The database, and so a snapshot, holds:
+//
+//	'c' | incarnation(16)                              destination(8)
+//	'd' | destination(8)                               topic | records
+//	'h'                                                totals | serial | fired | floor due | floor serial
+//	'i' | id                                           due(8) | serial(8)
+//	'o' | destination(8) | partition(4) | epoch(4) | sequence(8)  record
+//	's' | destination(8) | partition(4)                records | floor mark
+//	't' | due(8) | serial(8)                           destination | id | record
+const version = 1
+
+const (
+	// MaxID bounds an ID, in bytes.
+	MaxID = 256
+	// maxMillis bounds times and delays, so that sums do not overflow.
+	maxMillis = 1 << 52
+)
+
+// ErrMalformed reports a command or response that cannot be decoded.
+var ErrMalformed = raftlog.Refused(errors.New("schedule: malformed data, or data of a newer release"))
+
+type op uint8
+
+const (
+	opAdd    op = 1
+	opCancel op = 2
+	opFire   op = 3
+	opSettle op = 4
+	opRebind op = 5
+)
+
+// A Topic is a destination topic, with a lower bound of its partition count.
+type Topic struct {
+	Incarnation storage.Incarnation
+	Partitions  uint32
+}
+
+// An Item is a record to be scheduled.
+type Item struct {
+	ID        string // may be empty
+	Topic     Topic
+	At, Delay uint64 // if Delay is not 0, it counts from the command
+	Record    topic.Record
+}
+
+// Progress records the stream position up to which a partition has received a scheduler's records.
+type Progress struct {
+	Incarnation storage.Incarnation
+	Partition   uint32
+	Through     copystate.Mark
+}
+
+// A Move names the topic into which a destination was restored.
+type Move struct{ From, To storage.Incarnation }
+
+// A command has the fields that its op uses.
+type command struct {
+	op        op
+	now       uint64
+	items     []Item
+	id        string
+	topics    []Topic
+	discarded bool
+	progress  []Progress
+	moves     []Move
+}
+
+// Add returns the command that schedules items. now is the majority's time, or 0.
+func Add(now uint64, items []Item) []byte { return command{op: opAdd, now: now, items: items}.encode() }
+
+// Cancel returns the command that removes a record unless it is being delivered.
+func Cancel(id string) []byte { return command{op: opCancel, id: id}.encode() }
+
+// Rebind returns the command that a restore appends to the scheduler's log. It drops the records
+// that the restored topics hold already, and addresses the others to those topics.
+func Rebind(delivered []Progress, moves []Move) []byte {
+	return command{op: opRebind, progress: delivered, moves: moves}.encode()
+}
+
+// ReadResult decodes the result of a command.
+func ReadResult(b []byte) (bool, error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	ok := d.Bool()
+	return ok, d.End()
+}
+
+func appendUints(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, v)
+	}
+	return b
+}
+
+func appendList[T any](b []byte, all []T, each func(T, []byte) []byte) []byte {
+	b = appendUints(b, uint64(len(all)))
+	for _, v := range all {
+		b = each(v, b)
+	}
+	return b
+}
+
+// readList decodes a list whose elements are each at least as large as an incarnation ID.
+func readList[T any](d *codec.Decoder, each func(*codec.Decoder) T) (all []T) {
+	for n := d.Count(len(storage.Incarnation{})); n > 0 && !d.Failed(); n-- {
+		all = append(all, each(d))
+	}
+	return all
+}
+
+func (t Topic) append(b []byte) []byte {
+	return appendUints(append(b, t.Incarnation[:]...), uint64(t.Partitions))
+}
+
+func readTopic(d *codec.Decoder) (t Topic) {
+	d.Fill(t.Incarnation[:])
+	if t.Partitions = uint32(d.UvarintMax(metastore.MaxPartitions)); t.Partitions == 0 {
+		d.Failf("a topic without partitions")
+	}
+	return t
+}
+
+func (it Item) append(b []byte) []byte {
+	return flat.Append(appendUints(it.Topic.append(codec.AppendBytes(b, it.ID)), it.At, it.Delay), &it.Record)
+}
+
+func readItem(d *codec.Decoder) Item {
+	return Item{d.String(MaxID), readTopic(d), d.UvarintMax(maxMillis), d.UvarintMax(maxMillis), flat.Read(d)}
+}
+
+func (p Progress) append(b []byte) []byte {
+	return p.Through.Append(appendUints(append(b, p.Incarnation[:]...), uint64(p.Partition)))
+}
+
+func readProgress(d *codec.Decoder) (p Progress) {
+	d.Fill(p.Incarnation[:])
+	p.Partition, p.Through = d.Uvarint32(), copystate.ReadMark(d)
+	return p
+}
+
+func (m Move) append(b []byte) []byte { return append(append(b, m.From[:]...), m.To[:]...) }
+
+func readMove(d *codec.Decoder) (m Move) {
+	d.Fill(m.From[:])
+	d.Fill(m.To[:])
+	return m
+}
+
+func (c command) encode() []byte {
+	b := []byte{version, byte(c.op)}
+	switch c.op {
+	case opAdd:
+		return appendList(appendUints(b, c.now), c.items, Item.append)
+	case opCancel:
+		return codec.AppendBytes(b, c.id)
+	case opFire:
+		return appendList(appendUints(b, c.now), c.topics, Topic.append)
+	case opSettle:
+		return c.progress[0].append(codec.AppendBool(b, c.discarded))
+	}
+	return appendList(appendList(b, c.progress, Progress.append), c.moves, Move.append)
+}
+
+func decodeCommand(b []byte) (c command, _ error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	d.Version(version)
+	switch c.op = op(d.Byte()); c.op {
+	case opAdd:
+		c.now, c.items = d.UvarintMax(maxMillis), readList(&d, readItem)
+	case opCancel:
+		c.id = d.String(MaxID)
+	case opFire:
+		c.now, c.topics = d.UvarintMax(maxMillis), readList(&d, readTopic)
+	case opSettle:
+		c.discarded, c.progress = d.Bool(), []Progress{readProgress(&d)}
+	case opRebind:
+		c.progress, c.moves = readList(&d, readProgress), readList(&d, readMove)
+	default:
+		d.Failf("operation %d", c.op)
+	}
+	return c, d.End()
+}
+
+// Totals count a scheduler's records.
+type Totals struct {
+	Waiting, Due                   uint64 // now
+	Delivered, Canceled, Discarded uint64
+}
+
+func (t Totals) append(b []byte) []byte {
+	return appendUints(b, t.Waiting, t.Due, t.Delivered, t.Canceled, t.Discarded)
+}
+
+func readTotals(d *codec.Decoder) Totals {
+	return Totals{d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()}
+}
+
+// ReadTotals decodes the response to an empty query.
+func ReadTotals(b []byte) (Totals, error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	t := readTotals(&d)
+	return t, d.End()
+}
+
+// ReadItem decodes the response to a query for an ID, if that is not empty.
+func ReadItem(b []byte) (it Item, _ error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	d.Fill(it.Topic.Incarnation[:])
+	it.At, it.Record = d.UvarintMax(math.MaxInt64), flat.Read(&d)
+	return it, d.End()
+}
+
+// The first bytes of keys.
+const (
+	tableCurrent      = 'c'
+	tableDestinations = 'd'
+	tableHeader       = 'h'
+	tableIDs          = 'i'
+	tableOutbox       = 'o'
+	tableStreams      = 's'
+	tableTimers       = 't'
+)
+
+func currentKey(id storage.Incarnation) []byte { return append([]byte{tableCurrent}, id[:]...) }
+
+func destinationKey(n uint64) []byte {
+	return binary.BigEndian.AppendUint64([]byte{tableDestinations}, n)
+}
+
+func idKey(id string) []byte { return append([]byte{tableIDs}, id...) }
+
+// A slot is the sort key of a timer: its due time, then a serial number.
+type slot struct{ due, serial uint64 }
+
+func (s slot) key() []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{tableTimers}, s.due), s.serial)
+}
+
+func slotOf(key []byte) slot {
+	return slot{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:])}
+}
+
+// A lane identifies the stream to a partition of a destination.
+type lane struct {
+	destination uint64
+	partition   uint32
+}
+
+func (l lane) key(table byte) []byte {
+	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64([]byte{table}, l.destination), l.partition)
+}
+
+func laneOf(key []byte) lane {
+	return lane{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint32(key[9:])}
+}
+
+func (l lane) outboxKey(m copystate.Mark) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(l.key(tableOutbox), m.Epoch), m.Sequence)
+}
+
+func markOf(key []byte) copystate.Mark {
+	return copystate.Mark{Epoch: binary.BigEndian.Uint32(key[13:]), Sequence: binary.BigEndian.Uint64(key[17:])}
+}

@@ -1,0 +1,103 @@
+package schedulestate
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+var rewrite = flag.Bool("rewrite", false, "rewrite the golden file")
+
+func samples() [][]byte {
+	a, b := storage.Incarnation{1}, storage.Incarnation{2}
+	r := topic.Record{Key: []byte("k"), Headers: []topic.Header{{Key: "h", Value: []byte("v")}}, Timestamp: time.UnixMilli(7)}
+	return [][]byte{
+		Add(1000, []Item{{"a", Topic{a, 1}, 1500, 0, r}, {"b", Topic{a, 1}, 0, 600, r}, {"", Topic{a, 1}, 1700, 0, r}}),
+		Add(0, []Item{{"c", Topic{a, 1}, 9000, 0, r}, {"d", Topic{a, 1}, 9000, 0, r}}),
+		Cancel("c"),
+		command{op: opFire, now: 2000, topics: []Topic{{a, 2}}}.encode(),
+		Cancel("a"),
+		command{op: opSettle, discarded: true, progress: []Progress{{a, topic.PartitionOf(r.Key, 2), copystate.Mark{Sequence: 3<<markShift + 1}}}}.encode(),
+		Rebind([]Progress{{a, topic.PartitionOf(r.Key, 2), copystate.Mark{Sequence: 3<<markShift + 2}}}, []Move{{a, b}}),
+	}
+}
+
+func open(t testing.TB) stores.Store {
+	env := stores.Env{FS: simfs.New(1), Dir: "db", Fail: func(error) {}}
+	env.Logger, env.Life = zap.NewNop(), context.Background()
+	s, err := Kind(pebblestore.NewMemory(32 << 20)).Open(env)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.Close()) })
+	return s
+}
+
+func apply(t testing.TB, s stores.Store, offset int, command []byte) []byte {
+	result, err := s.Apply(rsm.Entry{Command: command, Offset: storage.Offset(offset), Time: time.UnixMilli(900)})
+	require.NoError(t, err)
+	require.NoError(t, s.Commit([]byte{1}))
+	return result
+}
+
+func TestGoldenFormats(t *testing.T) {
+	s := open(t)
+	var got bytes.Buffer
+	for i, command := range samples() {
+		fmt.Fprintf(&got, "command %x: %x\n", command, apply(t, s, i, command))
+	}
+	totals, err := s.Query(t.Context(), nil)
+	require.NoError(t, err)
+	require.Equal(t, Totals{Waiting: 1, Due: 1, Delivered: 1, Canceled: 1, Discarded: 1}.append(nil), totals)
+	item, err := s.Query(t.Context(), []byte("d"))
+	require.NoError(t, err)
+	snapshot, err := s.Snapshot()
+	require.NoError(t, err)
+	var state bytes.Buffer
+	_, err = snapshot.WriteTo(&state)
+	require.NoError(t, err)
+	require.NoError(t, snapshot.(io.Closer).Close())
+	fmt.Fprintf(&got, "totals %x\nitem %x\nsnapshot %x\n", totals, item, state.Bytes())
+
+	const path = "testdata/formats-v1.golden"
+	if *rewrite {
+		require.NoError(t, os.WriteFile(path, got.Bytes(), 0o644))
+	}
+	want, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, string(want), got.String(), "a changed format needs a new version")
+}
+
+func FuzzCommand(f *testing.F) {
+	s, offset := open(f), 0
+	for _, command := range samples() {
+		f.Add(command)
+		f.Add(command[:len(command)-1])
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		_, _ = ReadItem(data)
+		_, _ = ReadTotals(data)
+		c, err := decodeCommand(data)
+		offset++
+		require.Equal(t, err != nil, apply(t, s, offset, data) == nil)
+		if err == nil {
+			again, err := decodeCommand(c.encode())
+			require.NoError(t, err)
+			require.Equal(t, c, again)
+		}
+	})
+}

@@ -1,0 +1,292 @@
+// Package schedulestate is the store behind package topic/schedule.
+//
+// A record passes through two tables, and the log decides each step:
+//
+//	add --> timers --fire--> outbox --settle--> gone
+//	          |                 |
+//	        cancel            relay to its partition
+//
+// The leader proposes a fire command when the majority's clock reaches a timer. The command
+// chooses each record's partition and relay mark, so any replica can deliver the outbox, and
+// the partition appends a record once. Each partition has its own stream, and the outbox is
+// on disk, so an unavailable one delays no other.
+//
+// Run starts a goroutine for each stream that has records.
+package schedulestate
+
+import (
+	"context"
+	"encoding/binary"
+	"strings"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+// Name is the name of the kind of store.
+const Name = "schedule"
+
+// These are part of the format, because they decide what a command does.
+const (
+	// fireRecords and fireBytes bound the timers that one command fires.
+	fireRecords = 4096
+	fireBytes   = 4 << 20
+	// horizon bounds the search for the next timer, in ms, which steps over canceled ones.
+	horizon = 60_000
+	// markShift is how far the fire command's offset is shifted left to form a record's sequence
+	// number in its stream.
+	markShift = 16
+)
+
+// Holds reports whether a topic with this name holds a scheduler.
+func Holds(topic string) bool { return strings.HasPrefix(topic, reserved.Prefix+Name+".") }
+
+// FiredAt returns the offset of the fire command that assigned a record its stream position m.
+func FiredAt(m copystate.Mark) storage.Offset { return storage.Offset(m.Sequence >> markShift) }
+
+// Kind returns the kind of store that holds scheduled records.
+func Kind(memory *pebblestore.Memory) stores.Kind {
+	return stores.Kind{Name: Name, Open: func(env stores.Env) (stores.Store, error) {
+		db, err := pebblestore.Open(env, memory)
+		if err != nil {
+			return nil, err
+		}
+		return &store{DB: db, env: env, committed: make(chan struct{}, 1)}, nil
+	}}
+}
+
+type store struct {
+	*pebblestore.DB
+	env       stores.Env
+	committed chan struct{}
+	totals    atomic.Pointer[Totals] // as of Run's last pass
+}
+
+// Describe implements rsm.Describer.
+func (s *store) Describe(m *status.Machine) {
+	if t := s.totals.Load(); t != nil {
+		m.Items, m.Lost = t.Waiting+t.Due, t.Discarded
+	}
+}
+
+func (s *store) Commit(position []byte) error {
+	defer notify.Wake(s.committed)
+	return s.DB.Commit(position)
+}
+
+func (s *store) Query(_ context.Context, id []byte) ([]byte, error) {
+	return view(s.DB, func(t *tables) []byte {
+		if len(id) == 0 {
+			return t.header().Totals.append(nil)
+		}
+		key, tm := t.find(string(id))
+		if key == nil {
+			return nil
+		}
+		to := t.destination(tm.destination)
+		return append(appendUints(to.Incarnation[:], slotOf(key).due), tm.record...)
+	})
+}
+
+func (s *store) Apply(e rsm.Entry) ([]byte, error) {
+	c, malformed := decodeCommand(e.Command)
+	if malformed != nil {
+		return nil, nil
+	}
+	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
+		st := step{tables: tables{Reader: &b.Reader}, writes: b, entry: e, destinations: map[uint64]*destination{}}
+		st.head = st.header()
+		ok := st.apply(c)
+		st.finish()
+		return codec.AppendBool(nil, ok), st.err
+	})
+}
+
+// A step is the application of one command.
+type step struct {
+	tables
+	writes *pebblestore.Batch
+	entry  rsm.Entry
+
+	// Changed rows, which finish writes to the database.
+	head         header
+	destinations map[uint64]*destination
+}
+
+func (s *step) apply(c command) bool {
+	switch c.op {
+	case opAdd:
+		for i := range c.items {
+			s.add(&c.items[i], c.now)
+		}
+	case opCancel:
+		if !s.remove(c.id) {
+			return false
+		}
+		s.head.Canceled++
+	case opFire:
+		s.fire(c.now, c.topics)
+	case opSettle, opRebind:
+		for _, p := range c.progress {
+			s.settle(p, c.discarded)
+		}
+		for _, m := range c.moves {
+			s.move(m)
+		}
+	}
+	return true
+}
+
+func (s *step) finish() {
+	for n, to := range s.destinations {
+		if to.records > 0 {
+			s.writes.Set(destinationKey(n), appendUints(to.append(nil), to.records))
+			continue
+		}
+		s.writes.Delete(destinationKey(n))
+		s.writes.Delete(currentKey(to.Incarnation))
+	}
+	s.writes.Set([]byte{tableHeader}, s.head.encode())
+}
+
+// edit returns a destination to be changed.
+func (s *step) edit(n uint64) *destination {
+	if s.destinations[n] == nil {
+		s.destinations[n] = new(s.destination(n))
+	}
+	return s.destinations[n]
+}
+
+func (s *step) bind(n uint64, id storage.Incarnation) {
+	s.edit(n).Incarnation = id
+	s.writes.Set(currentKey(id), binary.BigEndian.AppendUint64(nil, n))
+}
+
+func (s *step) nextSerial() uint64 {
+	s.head.serial++
+	return s.head.serial
+}
+
+func (s *step) add(it *Item, now uint64) {
+	appended := uint64(max(s.entry.Time.UnixMilli(), 0))
+	due := it.At
+	if it.Delay > 0 {
+		due = max(now, appended) + it.Delay + 1 // both times are rounded down
+	}
+	// A due time in the past must not make scans start before timers that were already deleted.
+	at := slot{max(due, min(s.head.fired, appended)), s.nextSerial()}
+	if it.ID != "" {
+		s.remove(it.ID)
+		s.writes.Set(idKey(it.ID), at.key()[1:])
+	}
+	n := s.numberOf(it.Topic.Incarnation)
+	if n == 0 {
+		n = s.nextSerial()
+		s.bind(n, it.Topic.Incarnation)
+	}
+	to := s.edit(n)
+	to.Partitions, to.records = max(to.Partitions, it.Topic.Partitions), to.records+1
+	s.writes.Set(at.key(), timer{n, it.ID, flat.Append(nil, &it.Record)}.encode())
+	if s.head.Waiting++; s.head.Waiting == 1 || at.due < s.head.floor.due {
+		s.head.floor = at
+	}
+}
+
+// remove deletes the timer with an ID, and reports whether there was one.
+func (s *step) remove(id string) bool {
+	key, tm := s.find(id)
+	if key != nil {
+		s.writes.Delete(key)
+		s.writes.Delete(idKey(id))
+		s.edit(tm.destination).records--
+		s.head.Waiting--
+	}
+	return key != nil
+}
+
+// fire moves the timers that are due to the outbox.
+func (s *step) fire(now uint64, topics []Topic) {
+	for _, t := range topics {
+		if n := s.numberOf(t.Incarnation); n != 0 {
+			s.edit(n).Partitions = max(s.edit(n).Partitions, t.Partitions)
+		}
+	}
+	mark := copystate.Mark{Epoch: s.entry.Epoch, Sequence: uint64(s.entry.Offset) << markShift}
+	streams := map[lane]stream{}
+	s.head.fired = now
+	s.head.floor = s.dueTimers(s.head.floor, now, func(at slot, tm timer) {
+		mark.Sequence++
+		l := lane{tm.destination, s.partition(at, tm)}
+		st, ok := streams[l]
+		if !ok {
+			st = s.stream(l)
+		}
+		if st.records++; st.records == 1 {
+			st.floor = mark
+		}
+		streams[l] = st
+		s.writes.Set(l.outboxKey(mark), tm.record)
+		if s.writes.Delete(at.key()); tm.id != "" {
+			s.writes.Delete(idKey(tm.id))
+		}
+		s.head.Waiting--
+		s.head.Due++
+	})
+	for l, st := range streams {
+		s.writes.Set(l.key(tableStreams), st.encode())
+	}
+}
+
+func (s *step) partition(at slot, tm timer) uint32 {
+	var key []byte
+	s.decode(tm.record, func(d *codec.Decoder) { key = flat.Read(d).Key })
+	if key == nil {
+		key = at.key()
+	}
+	return topic.PartitionOf(key, s.edit(tm.destination).Partitions)
+}
+
+// settle removes delivered or discarded records from the outbox.
+func (s *step) settle(p Progress, discarded bool) {
+	l := lane{s.numberOf(p.Incarnation), p.Partition}
+	st, n := s.stream(l), uint64(0)
+	s.outbox(l, st, func(m copystate.Mark, _ []byte) bool {
+		if st.floor = m; m.Compare(p.Through) > 0 {
+			return false
+		}
+		s.writes.Delete(l.outboxKey(m))
+		n++
+		return true
+	})
+	if n == 0 {
+		return
+	}
+	if st.records -= n; st.records == 0 {
+		s.writes.Delete(l.key(tableStreams))
+	} else {
+		s.writes.Set(l.key(tableStreams), st.encode())
+	}
+	s.edit(l.destination).records -= n
+	if s.head.Due -= n; discarded {
+		s.head.Discarded += n
+	} else {
+		s.head.Delivered += n
+	}
+}
+
+func (s *step) move(m Move) {
+	if n := s.numberOf(m.From); n != 0 && s.numberOf(m.To) == 0 {
+		s.writes.Delete(currentKey(m.From))
+		s.bind(n, m.To)
+	}
+}

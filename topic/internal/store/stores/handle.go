@@ -1,0 +1,215 @@
+package stores
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	calls "github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+const (
+	// firstAttempt is how long a replica has to respond before the next is tried.
+	firstAttempt = 2 * time.Second
+	// patience is the timeout of a request whose context has no deadline.
+	patience = 30 * time.Second
+	// detourTime is how long requests avoid a local replica that has failed to respond.
+	detourTime = 5 * time.Second
+)
+
+var errNoResponse = errors.New("no replica has responded in time")
+
+// A Handle reaches one incarnation of a store. It is safe for concurrent use and needs no
+// closing. Once the store is deleted, its methods return topic.ErrTopicDeleted.
+type Handle struct {
+	service *Service
+	topic   metastore.Topic
+	log     *rsm.Log
+
+	written atomic.Int64 // offset after the newest command of this node
+	detour  atomic.Pointer[detour]
+	worker  atomic.Pointer[worker] // nil unless the store runs here
+}
+
+// A detour names the replica that responded when the first choice did not.
+type detour struct {
+	node  storage.NodeID
+	since time.Time // monotonic
+}
+
+// Topic returns the name of the store's topic.
+func (h *Handle) Topic() string { return h.topic.Name }
+
+// Life returns a context that ends with the node. See ext.Ended.
+func (h *Handle) Life() context.Context { return h.service.env.Life }
+
+// Propose commits a command, once, and returns its result, which must not be modified. An
+// error has the outcome Unknown if the command was or may yet be applied.
+func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	offset, err := h.log.Append(ctx, command)
+	if err != nil {
+		return nil, err
+	}
+	for old := h.written.Load(); old <= int64(offset) && !h.written.CompareAndSwap(old, int64(offset)+1); {
+		old = h.written.Load()
+	}
+	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{})
+	if err != nil {
+		return nil, raftlog.Unknown(wire.WithoutOutcome(err))
+	}
+	return result, nil
+}
+
+// A Read is a call of Store.Query.
+type Read struct {
+	Request []byte
+	// Stale skips the round to a quorum that makes the read linearizable. It still sees
+	// the commands that this node has proposed.
+	Stale bool
+	// Wait is how long Store.Query may block, as in a long poll.
+	Wait time.Duration
+	// Patient makes a call without a deadline go on for as long as no replica responds.
+	Patient bool
+}
+
+// Query returns a replica's response. It may ask several. Errors have the outcome Retry
+// or Refused.
+func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
+	if ctx == nil {
+		return nil, topic.ErrNoContext
+	}
+	q := request{op: opLinearizableQuery, body: r.Request}
+	if r.Stale {
+		q.op, q.next = opQuery, storage.Offset(h.written.Load())
+	}
+	response, err := h.call(ctx, q, r)
+	return response, calls.ReadError(err)
+}
+
+// call tries the replicas in turn until one responds.
+func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
+	env, began := &h.service.env, clock.System().Now()
+	_, hasDeadline := ctx.Deadline()
+	wait, patient := r.Wait, r.Patient || hasDeadline
+	var pause backoff.Request
+	reason := errNoResponse // why the last attempt failed, unless ctx ended it
+	for timeout := firstAttempt; ; pause.Wait(ctx, env.Clock, nil) {
+		nodes, err := h.replicas()
+		if err != nil {
+			return nil, err
+		}
+		lost, slow, avoid := 0, false, false
+		for _, node := range nodes {
+			var response []byte
+			switch response, err = h.attempt(ctx, node, q, timeout+wait); {
+			case err == nil:
+				if avoid {
+					h.detour.Store(&detour{node, clock.System().Now()})
+				}
+				return response, nil
+			case env.Life.Err() != nil:
+				return nil, raftlog.Retry(ext.Ended(env.Life))
+			case ctx.Err() != nil:
+				return nil, raftlog.Retry(calls.WithReason(ctx.Err(), reason))
+			case errors.Is(err, errNoResult):
+				lost, reason = lost+1, err
+			case errors.Is(err, context.DeadlineExceeded):
+				slow, reason = true, errNoResponse
+			default:
+				reason = err
+			}
+			// A local copy that has not caught up fails at once, so it need not be avoided.
+			avoid = avoid || slow || node != env.Node
+		}
+		switch late := clock.System().Now().Sub(began) > patience+wait; {
+		case lost == len(nodes), lost > 0 && late:
+			return nil, rsm.ErrResultLost
+		case late && !patient:
+			return nil, raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w", h.topic.Name, wire.WithoutOutcome(err)))
+		case slow:
+			timeout = min(timeout+time.Second, max(env.CallTimeout, firstAttempt))
+		}
+	}
+}
+
+// replicas returns the nodes that run the store, the best first.
+func (h *Handle) replicas() ([]storage.NodeID, error) {
+	env := &h.service.env
+	t, err := env.Meta.TopicByIncarnation(h.topic.Incarnation)
+	if err != nil {
+		return nil, err
+	}
+	if t.State != metastore.TopicActive {
+		return nil, topic.ErrTopicDeleted
+	}
+	replicas := t.Partitions[0].Replicas
+	nodes := make([]storage.NodeID, len(replicas))
+	for i := range nodes {
+		nodes[i] = replicas[(i+h.service.spread)%len(nodes)].Node
+	}
+	first := env.Node
+	if d := h.detour.Load(); d != nil && (!slices.Contains(nodes, first) || clock.System().Now().Sub(d.since) < detourTime) {
+		first = d.node
+	}
+	if i := slices.Index(nodes, first); i > 0 {
+		nodes[0], nodes[i] = nodes[i], nodes[0]
+	}
+	return nodes, nil
+}
+
+func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, timeout time.Duration) ([]byte, error) {
+	s := h.service
+	if node != s.env.Node {
+		return s.host.Call(ctx, ext.Request{To: h.log.Commands(), Node: node, Feature: ext.Stores, Body: q.encode(), Once: true, Timeout: timeout})
+	}
+	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)
+	defer cancel()
+	response, err := h.serve(ctx, q)
+	if err != nil && ctx.Err() != nil {
+		err = context.DeadlineExceeded
+	}
+	return response, err
+}
+
+// serve answers a request from the local copy.
+func (h *Handle) serve(ctx context.Context, q request) (response []byte, err error) {
+	var c *localCopy
+	if w := h.worker.Load(); w != nil {
+		c = w.current.Load()
+	}
+	if c == nil || !c.replica.Serving() {
+		return nil, errNotServing
+	}
+	switch q.op {
+	case opResult:
+		if err = c.replica.Await(ctx, q.next); err == nil {
+			var ok bool
+			if response, ok = c.store.result(q.next - 1); !ok {
+				return nil, errNoResult
+			}
+		}
+	case opLinearizableQuery:
+		q.next, err = c.replica.End(ctx)
+	}
+	if err == nil && q.op != opResult {
+		err = c.replica.Use(ctx, q.next, func(ctx context.Context) error {
+			return h.service.site.Do(func() (err error) { response, err = c.store.Query(ctx, q.body); return err })
+		})
+	}
+	if err != nil {
+		return nil, raftlog.Retry(wire.WithoutOutcome(err))
+	}
+	return response, nil
+}

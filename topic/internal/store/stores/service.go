@@ -1,0 +1,220 @@
+package stores
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+)
+
+// Config configures a Service.
+type Config struct {
+	// FS and Dir hold a directory per local store. FS is nil on a node without replicas.
+	FS  storage.FS
+	Dir string
+	// SnapshotBytes is that of rsm.Config.
+	SnapshotBytes int64
+	Kinds         []Kind
+}
+
+// A Service runs the stores of a node, and keeps track of the host program's own state machines. It
+// is safe for concurrent use, and ends with its manager.
+type Service struct {
+	cfg    Config
+	topics *topic.Manager
+	host   access.Topics
+	env    ext.Env
+	site   *hostcall.Site
+	spread int // varies the order in which nodes try replicas
+
+	mu      sync.Mutex
+	handles map[storage.Incarnation]*Handle
+	tracked map[*func() status.Machine]bool
+}
+
+// NewService starts the service of a manager.
+func NewService(m *topic.Manager, cfg Config) *Service {
+	host := m.Internals()
+	env := host.Env()
+	s := &Service{
+		cfg: cfg, topics: m, host: host, env: env, site: hostcall.NewSite(env.Logger, "store"), spread: int(env.Rand() % 1024),
+		handles: map[storage.Incarnation]*Handle{}, tracked: map[*func() status.Machine]bool{},
+	}
+	host.ServeStores(s.handleRequest)
+	host.Go(s.run)
+	return s
+}
+
+// Open returns the store with a kind and name. If there is none, it creates it with the
+// given number of replicas, or the default if that is 0.
+func (s *Service) Open(ctx context.Context, kind, name string, replicas uint32) (*Handle, error) {
+	topicName, err := rsm.TopicName(kind, name)
+	if err != nil {
+		return nil, err
+	}
+	t, err := rsm.Ensure(ctx, s.topics, topicName, replicas)
+	if err != nil {
+		return nil, err
+	}
+	return s.Handle(t)
+}
+
+// Handle returns the store that t holds. It does no I/O.
+func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if h := s.handles[t.Incarnation]; h != nil {
+		return h, nil
+	}
+	log, err := rsm.OpenLog(s.topics, t)
+	if err != nil {
+		return nil, err
+	}
+	h := &Handle{service: s, topic: t, log: log}
+	s.handles[t.Incarnation] = h
+	return h, nil
+}
+
+func (s *Service) existing(id storage.Incarnation) *Handle {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.handles[id]
+}
+
+func (s *Service) handleRequest(ctx context.Context, p ext.Partition, body []byte) ([]byte, error) {
+	q, err := decodeRequest(body)
+	if err != nil {
+		return nil, err
+	}
+	if h := s.existing(p.Incarnation); h != nil {
+		return h.serve(ctx, q)
+	}
+	return nil, errNotServing
+}
+
+// run starts and stops the local stores as the metadata changes.
+func (s *Service) run() {
+	select {
+	case <-s.env.Meta.CaughtUp():
+	case <-s.env.Life.Done():
+		return
+	}
+	var cursor metastore.TopicCursor
+	for first := true; s.env.Life.Err() == nil; first = false {
+		_, changed := s.env.Meta.Watch()
+		changes, _ := s.env.Meta.TopicChanges(&cursor)
+		for _, c := range changes {
+			s.reconcile(c)
+		}
+		if first && s.cfg.FS != nil {
+			s.removeOrphans()
+		}
+		select {
+		case <-changed:
+		case <-s.env.Life.Done():
+		}
+	}
+}
+
+func (s *Service) reconcile(c metastore.TopicChange) {
+	kind, local := s.runsHere(c.New)
+	h := s.existing(c.Incarnation)
+	switch {
+	case local:
+		if h, err := s.Handle(*c.New); err == nil { // it fails only on a closed node
+			h.startWorker(kind)
+		}
+	case h != nil:
+		h.retireWorker()
+		if c.New == nil || c.New.State == metastore.TopicDeleted {
+			s.mu.Lock()
+			delete(s.handles, c.Incarnation)
+			s.mu.Unlock()
+			h.log.Close()
+		}
+	}
+}
+
+// runsHere reports whether t holds a store that this node must run.
+func (s *Service) runsHere(t *metastore.Topic) (Kind, bool) {
+	if t == nil || s.cfg.FS == nil || t.State != metastore.TopicActive || t.IsSystem() || !rsm.Fits(t) {
+		return Kind{}, false
+	}
+	if _, mine := t.Partitions[0].On(s.env.Node); mine {
+		for _, k := range s.cfg.Kinds {
+			if strings.HasPrefix(t.Name, reserved.Prefix+k.Name+".") {
+				return k, true
+			}
+		}
+	}
+	return Kind{}, false
+}
+
+func dirName(id storage.Incarnation) string { return fmt.Sprintf("%x", id[:]) }
+
+// removeOrphans removes the stores that left this node while it was down.
+func (s *Service) removeOrphans() {
+	names, err := s.cfg.FS.List(s.cfg.Dir)
+	s.mu.Lock()
+	for id, h := range s.handles {
+		if h.worker.Load() != nil {
+			names = slices.DeleteFunc(names, func(name string) bool { return name == dirName(id) })
+		}
+	}
+	s.mu.Unlock()
+	for _, name := range names {
+		err = errors.Join(err, s.removeDir(s.cfg.FS.PathJoin(s.cfg.Dir, name)))
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.env.Logger.Warn("cannot remove the copies of stores that have left this node", zap.Error(err))
+	}
+}
+
+// Track lists a state machine of the host program in Status, until untrack is called.
+func (s *Service) Track(describe func() status.Machine) (untrack func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.tracked[&describe] = true
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.tracked, &describe)
+	}
+}
+
+// Status describes the machines and stores that run on this node, sorted by topic. Of two
+// copies of one machine, it describes the one that is further behind.
+func (s *Service) Status() (all []status.Machine) {
+	s.mu.Lock()
+	handles, tracked := slices.Collect(maps.Values(s.handles)), slices.Collect(maps.Keys(s.tracked))
+	s.mu.Unlock()
+	for _, describe := range tracked {
+		all = append(all, (*describe)())
+	}
+	for _, h := range handles {
+		if w := h.worker.Load(); w != nil && !w.retired() {
+			all = append(all, w.status())
+		}
+	}
+	slices.SortFunc(all, func(a, b status.Machine) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Applied, b.Applied))
+	})
+	return slices.CompactFunc(all, func(a, b status.Machine) bool { return a.Topic == b.Topic })
+}

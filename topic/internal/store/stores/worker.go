@@ -1,0 +1,152 @@
+package stores
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+)
+
+// A worker keeps the local copy of a store open, and removes it when the store leaves.
+type worker struct {
+	*Handle
+	kind    Kind
+	dir     string
+	life    context.Context
+	retire  context.CancelFunc
+	done    chan struct{}
+	current atomic.Pointer[localCopy]
+	failure atomic.Pointer[string] // why the last copy stopped
+}
+
+// A localCopy is a store while it is open.
+type localCopy struct {
+	store   *recorder
+	replica *rsm.Replica[struct{}]
+}
+
+// startWorker and retireWorker are called only by Service.run, which must not wait for a disk.
+func (h *Handle) startWorker(kind Kind) {
+	s, previous := h.service, h.worker.Load()
+	if previous != nil && !previous.retired() {
+		return
+	}
+	w := &worker{Handle: h, kind: kind, dir: s.cfg.FS.PathJoin(s.cfg.Dir, dirName(h.topic.Incarnation)), done: make(chan struct{})}
+	w.life, w.retire = context.WithCancel(s.env.Life)
+	h.worker.Store(w)
+	s.host.Go(func() {
+		defer close(w.done)
+		if previous != nil {
+			<-previous.done
+		}
+		w.run()
+	})
+}
+
+func (h *Handle) retireWorker() {
+	if w := h.worker.Load(); w != nil {
+		w.retire()
+	}
+}
+
+func (w *worker) retired() bool { return w.life.Err() != nil }
+
+func (w *worker) run() {
+	s := w.service
+	logger := s.env.Logger.With(zap.String("topic", w.topic.Name))
+	for pause := time.Duration(0); !w.retired(); {
+		began := clock.System().Now()
+		err := w.runCopy()
+		if w.retired() {
+			break
+		}
+		if errors.Is(err, rsm.ErrPosition) || errors.Is(err, ErrDamaged) {
+			logger.Warn("discarding the local copy of a store, which is rebuilt from its topic", zap.Error(err))
+			err = errors.Join(err, s.removeDir(w.dir))
+		}
+		w.failure.Store(new(err.Error()))
+		if clock.System().Now().Sub(began) > time.Minute {
+			pause = 0
+		}
+		pause = backoff.Next(pause, 100*time.Millisecond, 10*time.Second)
+		_ = clock.Sleep(w.life, s.env.Clock, pause, nil) // the loop checks w.life
+	}
+	if s.env.Life.Err() == nil {
+		if err := s.removeDir(w.dir); err != nil {
+			logger.Warn("cannot remove the copy of a store that has left this node", zap.Error(err))
+		}
+	}
+}
+
+// runCopy opens the store and applies its log. It returns why that ended.
+func (w *worker) runCopy() error {
+	s := w.service
+	life, fail := context.WithCancelCause(w.life)
+	defer fail(nil)
+	var store Store
+	err := s.cfg.FS.MkdirAll(w.dir, 0o755)
+	if err == nil {
+		env := Env{Env: s.env, Topics: s.topics, Topic: w.topic, FS: s.cfg.FS, Dir: w.dir, Handle: w.Handle, Standby: w.log.Standby, Fail: fail}
+		err = s.site.Do(func() (err error) { store, err = w.kind.Open(env); return err })
+	}
+	if err != nil {
+		s.env.Logger.Error("cannot open the local copy of a store", zap.String("topic", w.topic.Name), zap.Error(err))
+		return err
+	}
+	c := &localCopy{store: &recorder{Store: store}}
+	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
+	w.current.Store(c)
+	defer w.current.Store(nil)
+	defer context.AfterFunc(life, c.replica.Stop)()
+	<-c.replica.Done()
+	return errors.Join(cmp.Or(context.Cause(life), c.replica.Err()), s.site.Do(store.Close))
+}
+
+func (w *worker) status() status.Machine {
+	m := status.Machine{Topic: w.topic.Name}
+	if c := w.current.Load(); c != nil {
+		m = c.replica.Status()
+	}
+	if m.Serving {
+		w.failure.Store(nil)
+	} else if failure := w.failure.Load(); failure != nil {
+		m.Failure = *failure
+	}
+	return m
+}
+
+// removeDir removes a store's directory. It renames it first, so that a crash cannot leave
+// a part of it to be opened.
+func (s *Service) removeDir(dir string) error {
+	fs, removed := s.cfg.FS, strings.TrimSuffix(dir, removedSuffix)+removedSuffix
+	if dir != removed {
+		if err := fs.RemoveAll(removed); err != nil {
+			return err
+		}
+		if err := fs.Rename(dir, removed); errors.Is(err, os.ErrNotExist) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		parent, err := fs.OpenDir(s.cfg.Dir)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(parent.Sync(), parent.Close()); err != nil {
+			return err
+		}
+	}
+	return fs.RemoveAll(removed)
+}
+
+const removedSuffix = ".removed"

@@ -1,0 +1,307 @@
+package logcopy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+const (
+	// FillSilence is how long a log copy waits for data before it abandons the sender. It exceeds
+	// the time to transfer the largest batch at the lowest rate limit.
+	FillSilence = 30 * time.Second
+	// FillFutile is how long a log copy keeps trying without progress. The leader triggers a new
+	// one if it is still needed.
+	FillFutile = 2 * time.Minute
+	// maxStorePause bounds the pause after data was received but could not be stored.
+	maxStorePause = 8 * time.Second
+)
+
+// Fill copies a log from other replicas into a temporary (staged) log next to the replica's own.
+// The reconciler then replaces the replica's log with it (a reset) and reopens the replica. The
+// fields may be used once Run has returned.
+type Fill struct {
+	svc   *Service
+	r     *local.Replica
+	buf   []byte
+	state []byte // the snapshot bytes received so far
+
+	unstored bool // data received in this round of senders could not be stored
+
+	staged *storage.StagedLog // nil until a sender has described its log
+	start  storage.Index      // start index of staged
+	Cut    wire.FillCut       // describes the end of staged, if Run returned nil
+	Begin  storage.Begin      // the reset that makes staged the replica's log
+	Given  bool               // the reset was submitted, so staged may now be the replica's log
+
+	Got atomic.Int64 // bytes received
+}
+
+// NewFill prepares to copy a log to r.
+func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: r} }
+
+// Run copies the log. It tries the leader's node and then the other replicas, in rounds, as long as
+// it makes progress.
+func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
+	var b backoff.Request
+	since := f.svc.Env.Clock.Now()
+	got, pause := int64(0), time.Duration(0)
+	for {
+		var last error
+		for _, node := range f.senders(leader) {
+			err := f.from(ctx, node)
+			if err == nil || errors.Is(err, ErrNoFill) || local.ForeignMarker(err) != nil {
+				return err // trying another sender would give the same result
+			}
+			if ctx.Err() != nil {
+				return raftlog.Retry(context.Cause(ctx))
+			}
+			f.Log().Debug("log copy was interrupted", zap.Stringer("from", node), zap.Error(err))
+			if last = err; f.unstored && shortage.Is(err) {
+				break // another sender would not help
+			}
+		}
+		now := f.svc.Env.Clock.Now()
+		if n := f.Got.Load(); n > got {
+			got, since = n, now
+		}
+		if now.Sub(since) >= FillFutile {
+			return raftlog.Retry(fmt.Errorf("topic: log copy received no data for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
+		}
+		if f.unstored {
+			f.unstored, pause = false, backoff.Next(pause, backoff.MaxRequest, maxStorePause)
+			_ = clock.Sleep(ctx, f.svc.Env.Clock, pause, nil) // the next round checks ctx
+		} else {
+			b.Wait(ctx, f.svc.Env.Clock, nil)
+		}
+	}
+}
+
+// ErrNoFill reports that the replica does not need the copy.
+var ErrNoFill = errors.New("topic: the replica needs no log copy")
+
+// senders returns the other nodes that may have the partition.
+func (f *Fill) senders(leader storage.NodeID) []storage.NodeID {
+	var nodes []storage.NodeID
+	if leader != 0 {
+		nodes = append(nodes, leader)
+	}
+	for _, a := range f.r.Where().Replicas {
+		if a.Node != f.svc.Env.Node && a.Node != leader {
+			nodes = append(nodes, a.Node)
+		}
+	}
+	return nodes
+}
+
+// from copies the rest of the log from one node.
+func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := f.svc.Env.Clock.NewTimer(FillSilence)
+	defer watchdog.Stop()
+	defer watch(ctx, watchdog.C(), func() { cancel(errSenderSilent) })()
+	s, err := f.svc.Env.Peers.OpenStream(ctx, node, wire.MethodFill)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	request := wire.FillRequest{Address: f.r.Address, Group: f.r.Where().Group, Replica: f.r.ID}
+	if f.staged != nil {
+		request.Next = f.staged.Next()
+	}
+	if _, err := s.Write(request.Encode()); err != nil {
+		return err
+	}
+	for first := true; ; first = false {
+		kind, body, err := wire.ReadFill(s, f.buf)
+		f.buf = body[:0]
+		if err != nil {
+			if ctx.Err() != nil {
+				err = context.Cause(ctx)
+			}
+			return err
+		}
+		watchdog.Reset(FillSilence)
+		if first != (kind == wire.FillIsCut) && kind != wire.FillRefused {
+			return wire.Malformed("log copy message of kind %d is out of order", kind)
+		}
+		if end, err := f.take(ctx, kind, body); err != nil || end {
+			return err
+		}
+	}
+}
+
+var errSenderSilent = errors.New("topic: the sender of a log copy stopped responding")
+
+// watch calls f if the timer fires before ctx ends. The returned function stops the watch and
+// waits for it.
+func watch(ctx context.Context, timer <-chan time.Time, f func()) (wait func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		select {
+		case <-timer:
+			f()
+		case <-ctx.Done():
+		}
+	}()
+	return func() { cancel(); <-ended }
+}
+
+// take handles one message, and reports whether it was the last.
+func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err error) {
+	switch kind {
+	case wire.FillRefused:
+		return false, f.svc.Env.Peers.StreamError(body)
+	case wire.FillIsCut:
+		cut, err := wire.DecodeFillCut(body)
+		if err == nil {
+			err = f.begins(ctx, cut)
+		}
+		return false, err
+	case wire.FillFrames:
+		if err := f.staged.Append(body); err != nil {
+			f.unstored = true
+			if f.staged.Err() != nil {
+				f.Drop()
+			}
+			return false, err
+		}
+		f.r.Copied.Store(f.Got.Add(int64(len(body))))
+		f.svc.FilledIn.Add(uint64(len(body)))
+		return false, f.svc.In.Take(ctx, len(body))
+	case wire.FillState:
+		if len(f.state)+len(body) > storage.MaxAux {
+			return false, wire.Malformed("log copy with a state snapshot of more than %d bytes", storage.MaxAux)
+		}
+		f.state = append(f.state, body...)
+		return false, nil
+	}
+	err = f.finish()
+	f.unstored = f.unstored || err != nil
+	return true, err
+}
+
+// begins checks a sender's description of its log before any frames arrive, and prepares the
+// staged log.
+func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
+	st, err := f.durable(ctx)
+	if err != nil {
+		return err
+	}
+	f.Cut, f.state = cut, nil
+	if f.staged != nil && cut.First != f.staged.Next() {
+		f.Drop() // the sender has trimmed past the staged entries
+		return raftlog.Retry(wire.Malformed("log copy resumes at entry %d, not where it stopped", cut.First))
+	}
+	reset := f.Begin.Reset
+	if f.staged == nil {
+		for reset == 0 || reset == st.Log.Reset {
+			reset = f.svc.Env.Rand()
+		}
+	}
+	held, err := raftlog.CheckReset(st, storage.Begin{Reset: reset, Index: cut.Last, Term: cut.LastIn, NextOffset: cut.Next, Conf: cut.Conf})
+	switch {
+	case err != nil:
+		return err // another sender may have more
+	case held && f.r.Group != nil: // a replica that lost its log has no entries
+		return fmt.Errorf("%w: it holds entry %d", ErrNoFill, cut.Last)
+	case f.staged != nil && cut.Aux < f.start && cut.Start.Index < f.start:
+		f.Drop() // the sender's snapshot predates the staged log
+		return raftlog.Retry(wire.Malformed("log copy has a state snapshot at entry %d, but starts at entry %d", cut.Aux, f.start+1))
+	case f.staged != nil:
+		return nil
+	case cut.First != cut.Start.Index+1:
+		return wire.Malformed("log copy starts at entry %d, but its log at %d", cut.First, cut.Start.Index+1)
+	}
+	f.staged, err = f.svc.Env.Store.StageLog(st, reset, cut.Start)
+	if err == nil {
+		f.Begin.Reset, f.start = reset, cut.Start.Index
+	}
+	return err
+}
+
+// durable returns the replica's durable state. If the replica is closed because its log was lost,
+// the state omits the end of the log.
+func (f *Fill) durable(ctx context.Context) (storage.ReplicaState, error) {
+	if f.r.Group != nil {
+		return f.r.Group.State(ctx)
+	}
+	for _, st := range f.svc.Env.Host.Replicas() {
+		if st.Replica == f.r.ID {
+			return st, nil
+		}
+	}
+	return storage.ReplicaState{}, wire.ErrNoReplica
+}
+
+// finish validates the copy and makes it durable.
+func (f *Fill) finish() error {
+	cut := &f.Cut
+	switch {
+	case f.staged.Next() != cut.Last+1:
+		return wire.Malformed("log copy ends before entry %d, want it to include %d", f.staged.Next(), cut.Last)
+	case (cut.Aux != 0) != (len(f.state) > 0):
+		return wire.Malformed("log copy has %d bytes of state snapshot for entry %d", len(f.state), cut.Aux)
+	}
+	if cut.Aux != 0 {
+		index, err := f.svc.CheckSnapshot(f.state, f.r.Incarnation)
+		if err == nil && index != cut.Aux {
+			err = wire.Malformed("log copy's state snapshot has index %d, want %d", index, cut.Aux)
+		}
+		if err != nil {
+			return err
+		}
+		if err := f.staged.WriteAux(cut.Aux, f.state); err != nil {
+			f.Drop()
+			return err
+		}
+	}
+	// The staged log may start earlier than the last sender's, if another sender began it. The
+	// entry that trims that prefix was copied but is not applied here, so trim explicitly.
+	err := f.staged.TrimTo(cut.Start)
+	var begin storage.Begin
+	if err == nil {
+		begin, err = f.staged.Finish()
+	}
+	if err == nil && (begin.Index != cut.Last || begin.Term != cut.LastIn || begin.NextOffset != cut.Next) {
+		err = wire.Malformed("log copy should end at entry %d, term %d, offset %d, but ends at %d, %d, %d",
+			cut.Last, cut.LastIn, cut.Next, begin.Index, begin.Term, begin.NextOffset)
+	}
+	if err != nil {
+		f.Drop()
+		return err
+	}
+	begin.Conf = cut.Conf
+	f.Begin, f.state, f.buf = begin, nil, nil
+	return nil
+}
+
+// Drop removes the staged log, unless it may already be the replica's log.
+func (f *Fill) Drop() {
+	if f.staged == nil || f.Given {
+		return
+	}
+	if err := f.staged.Abandon(); err != nil {
+		f.Log().Warn("failed to remove partial log copy; will retry when the replica is reopened", zap.Error(err))
+	}
+	f.staged, f.Begin = nil, storage.Begin{}
+}
+
+// Log returns the logger of the replica.
+func (f *Fill) Log() *zap.Logger { return f.r.Logger(f.svc.Env.Logger) }

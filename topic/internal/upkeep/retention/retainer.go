@@ -1,0 +1,295 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/clustertime"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// versionOfRetention is the cluster version that introduced log start entries and clock
+// requests.
+const versionOfRetention = 3
+
+// Partition is the state machine of a local replica.
+type Partition interface {
+	Replica() *local.Replica
+	// Start returns the first offset that is served, without I/O.
+	Start() storage.Offset
+	// Compaction reports whether the topic is or was compacted, and whether a compaction pass wrote
+	// the start of the log. The compactor then enforces Retention.Bytes and frees the space.
+	Compaction() (enabled, survivors bool)
+	// StampBefore returns the append time of the record before end.
+	StampBefore(end storage.Offset) (stamp int64, known bool)
+	// Inspect loads the state of an idle partition and reports whether it had to.
+	Inspect() bool
+	// RewindDue and ExpireDue return an entry that sets back a future append time or expires
+	// records, or nil if none is due.
+	RewindDue(clocks *clustertime.Reading, mono time.Time) ([]byte, error)
+	ExpireDue(age time.Duration, clocks *clustertime.Reading, mono time.Time) ([]byte, error)
+	// Queues reports whether the partition has ever had a queue. If so, it returns the first offset
+	// that a queue, child topic or backup still needs.
+	Queues() (held storage.Offset, ok bool, err error)
+	// CommandBytes returns the size on disk of the commands among the entries in [from, to).
+	CommandBytes(from, to storage.Index) (int64, error)
+	LogStartEntry(storage.LogStart) []byte
+	// Propose proposes an entry, waits for the outcome and logs a failure.
+	Propose(ctx context.Context, entry []byte)
+}
+
+// Retainer enforces retention on the partitions that this node leads, and triggers the
+// checkpoints that delete trimmed files. Its goroutine owns its fields.
+type Retainer struct {
+	Env        *local.Env
+	StampClock *clustertime.Clock // kept synchronized by Run
+	Partitions func() []Partition // returns the open replicas
+
+	rota     local.Rota[Partition]
+	clocks   map[storage.NodeID]clockOffset
+	stamps   map[segmentKey]int64       // cached append time of each segment's last record
+	sizes    map[segmentKey]commandSize // cached sizes of commands
+	waiting  time.Time                  // when trimmed files appeared or a checkpoint was last requested, or zero
+	bytes    int64                      // trimmed bytes at that time
+	requests int                        // requests without effect; a failed replica may keep its trimmed files
+	repaid   time.Time                  // rate limit: when past checkpoint requests will average one per freeEvery
+}
+
+// clockOffset is how far a node's clock was ahead of the local one, and when that was measured.
+type clockOffset struct {
+	ahead time.Duration
+	at    time.Time
+}
+
+// segmentKey names a segment of a replica.
+type segmentKey struct {
+	replica storage.ReplicaID
+	first   storage.Index
+}
+
+// Run runs until the manager is closed.
+func (rt *Retainer) Run() {
+	rt.clocks = map[storage.NodeID]clockOffset{}
+	var tick time.Duration
+	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
+		began, expires := clock.System().Now(), rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
+		if tick > 0 {
+			if full := tick%(Interval/expireEvery) == 0; full || expires {
+				rt.pass(full)
+			}
+			rt.free()
+		} else if expires {
+			_, _ = rt.StampClock.Sync(rt.Env) // before any batch needs an append time; each pass retries and reports errors
+		}
+		tick++
+		return clock.Wake{After: max(expireEvery-clock.System().Now().Sub(began), 1)}
+	})
+}
+
+// retentionPass is the state of one pass over the replicas.
+type retentionPass struct {
+	full     bool // whole segments are checked too
+	expires  bool // the cluster version allows single records to expire
+	clocks   *clustertime.Reading
+	clockErr error // why clocks is nil although expires is set
+	seen     map[segmentKey]int64
+	sizes    map[segmentKey]commandSize
+	scanned  int64 // bytes read to fill sizes
+}
+
+// pass looks at the partitions that this node leads. Between full passes it may skip
+// those whose retention age is long compared with Interval.
+func (rt *Retainer) pass(full bool) {
+	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}, sizes: map[segmentKey]commandSize{}}
+	if p.expires {
+		p.clocks, p.clockErr = rt.StampClock.Sync(rt.Env)
+	}
+	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
+	defer cancel()
+	var calls sync.WaitGroup
+	inspected := 0
+	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
+		r := part.Replica()
+		if rt.Env.Life.Err() != nil || !full && rt.Env.Replicas.Get(r.Address) != r {
+			return false
+		}
+		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation)
+		leads := err == nil && t.State == metastore.TopicActive && r.Lead.Load().Role == raftlog.RoleLeaderActive
+		if p.expires && (leads || t.Config.Retention.Age > 0) && inspected < inspectPerPass && part.Inspect() {
+			inspected++
+		}
+		age := t.Config.Retention.Age
+		urgent = inspected == inspectPerPass || age > 0 && age/10 < Interval
+		if !leads {
+			r.Retains.Store(nil)
+			return urgent
+		}
+		entries, why := rt.entriesDue(ctx, part, t.Config.Retention, &p)
+		if why != "" || full {
+			r.NoteRetention(why)
+		}
+		for _, entry := range entries {
+			calls.Go(func() { part.Propose(ctx, entry) })
+		}
+		return urgent
+	})
+	if rt.stamps = p.seen; full {
+		rt.sizes = p.sizes
+	}
+	calls.Wait()
+}
+
+// entriesDue returns the entries that a leader should propose, in any order, and
+// the reason if retention is held up.
+func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string) {
+	add := func(entry []byte, err error) {
+		if entry != nil {
+			entries = append(entries, entry)
+		}
+		if err != nil {
+			why = err.Error()
+		}
+	}
+	now := clock.System().Now()
+	if p.clocks != nil {
+		add(part.RewindDue(p.clocks, now))
+		add(part.ExpireDue(keep.Age, p.clocks, now))
+	} else if keep.Age > 0 {
+		add(nil, p.clockErr)
+	}
+	if p.expires {
+		keep.Age = 0 // segments are removed once their records have expired
+	}
+	compacted, survivors := part.Compaction()
+	if p.full && !survivors && (!keep.IsZero() || compacted && part.Start() > 0 || part.Start() > part.Replica().Group.Log().StartOffset()) {
+		start, doubt, err := rt.due(ctx, part, keep, p)
+		why = cmp.Or(doubt, why)
+		if add(nil, err); err == nil && start.Index != 0 {
+			add(part.LogStartEntry(start), nil)
+		}
+	}
+	return entries, why
+}
+
+// due returns the log's new start, or zero if nothing is removed, and the reason if retention
+// is paused.
+func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (start storage.LogStart, why string, err error) {
+	r := part.Replica()
+	log := r.Group.Log()
+	segments, err := log.Segments()
+	if err != nil {
+		return start, "", err
+	}
+	n, why := rt.overBytes(part, segments, keep.Bytes, p)
+	n = max(n, expiredSegments(segments, part.Start()))
+	if compacted, _ := part.Compaction(); compacted && part.Start() > 0 {
+		for n+1 < len(segments) && segments[n+1].Offset == segments[n].Offset { // segments of compacted records that have expired
+			n++
+		}
+	}
+	if keep.Age > 0 {
+		now := rt.Env.Clock.Now()
+		old := passed(segments, now.Add(-keep.Age).UnixMilli(), func(i int) (int64, bool) {
+			key := segmentKey{r.ID, segments[i].First}
+			stamp, known := rt.stamps[key]
+			if !known {
+				stamp, known = part.StampBefore(segments[i+1].Offset)
+			}
+			if known {
+				p.seen[key] = stamp
+			}
+			return stamp, known
+		})
+		if old > n {
+			if why = rt.clockDoubt(ctx, r, now); why == "" {
+				n = old
+			}
+		}
+	}
+	if n == 0 {
+		return start, why, nil
+	}
+	if err := rt.Env.Meta.Require(versionOfRetention); err != nil {
+		return start, "", err
+	}
+	start, err = log.SegmentStart(segments[n])
+	return start, why, err
+}
+
+// clockDoubt returns why the local clock is unreliable compared with those of a partition's nodes,
+// or "". It first refreshes outdated measurements.
+func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.Time) string {
+	var (
+		others  = r.Where().Replicas
+		offsets = make([]clockOffset, len(others))
+		calls   sync.WaitGroup
+		nodes   = 0
+	)
+	// Use the wall clock, so that setting it invalidates earlier offsets.
+	now = now.Round(0)
+	for i, a := range others {
+		nodes++
+		offsets[i] = rt.clocks[a.Node]
+		age := now.Sub(offsets[i].at)
+		if a.Node != rt.Env.Node && (offsets[i].at.IsZero() || age < 0 || age >= clockGood) {
+			offsets[i] = clockOffset{}
+			calls.Go(func() {
+				if ahead, err := rt.MeasureOffset(ctx, a.Node, wire.MethodClock, r.Address); err == nil {
+					offsets[i] = clockOffset{ahead, now}
+				}
+			})
+		}
+	}
+	calls.Wait()
+	var known []time.Duration
+	for i, a := range others {
+		if a.Node == rt.Env.Node || offsets[i].at.IsZero() {
+			continue
+		}
+		rt.clocks[a.Node] = offsets[i]
+		known = append(known, offsets[i].ahead)
+	}
+	return ClockDoubt(known, nodes)
+}
+
+// MeasureOffset returns how far a node's clock is ahead of the local one, assuming that the
+// node read it halfway through the call.
+func (rt *Retainer) MeasureOffset(ctx context.Context, node storage.NodeID, method string, a wire.Address) (time.Duration, error) {
+	before := rt.Env.Clock.Now()
+	response, err := rt.Env.Peers.Call(ctx, node, method, a.Append(nil, 0))
+	if err != nil {
+		return 0, err
+	}
+	there, err := wire.DecodeClock(response)
+	if err != nil {
+		return 0, err
+	}
+	took := rt.Env.Clock.Now().Sub(before)
+	return there.Sub(before.Add(took / 2)), nil
+}
+
+// free requests a checkpoint while trimmed files await deletion.
+func (rt *Retainer) free() {
+	now := clock.System().Now()
+	bytes := rt.Env.Store.TrimmedBytes()
+	if bytes != rt.bytes {
+		rt.bytes, rt.requests = bytes, 0
+	}
+	switch {
+	case bytes == 0:
+		rt.waiting = time.Time{}
+	case rt.waiting.IsZero():
+		rt.waiting = now
+	case now.Sub(rt.waiting) >= freeAfter && rt.requests < maxRequests && rt.repaid.Sub(now) <= (maxRequests-1)*freeEvery:
+		rt.repaid = now.Add(max(rt.repaid.Sub(now), 0) + freeEvery)
+		rt.waiting, rt.requests = now, rt.requests+1
+		rt.Env.Host.CutJournal()
+	}
+}

@@ -1,0 +1,138 @@
+// Package retention removes old records from the partitions that this node leads,
+// and keeps the clock that their age is measured with.
+package retention
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/clustertime"
+)
+
+// Retention trims the front of a log that exceeds Retention.Age or Retention.Bytes. The leader
+// chooses whole closed segments, oldest first, and proposes a log start entry with the index,
+// term and offset of the first segment that stays. Every replica trims when it applies that
+// entry.
+//
+// # Why all replicas remove the same records
+//
+//	1  Segment boundaries depend only on the entries and the cluster-wide segment size.
+//	2  Applying the entry reads no clock or size, and removes corrupt segments too.
+//	3  The start only rises, so the lower of two leaders' starts changes nothing.
+//	4  A log copy adopts the start of its last sender.
+//
+// # Why a crash loses nothing
+//
+//	1  A log start writes a state snapshot, so rebuilding the state needs no earlier entry.
+//	2  Applying it changes the log's start and snapshot together, and deletes no file.
+//	3  A checkpoint syncs snapshot and log, then one copy of the table. A segment is deleted
+//	   only when both copies start after it, so either copy finds its files.
+//	4  After a crash before that, the journal replays the entry on the intact log.
+//	5  The start is below the commit index. A follower that lacks trimmed entries gets a
+//	   log copy.
+//
+// An idle node writes no checkpoints, so the retainer requests one once files have waited for
+// freeAfter.
+//
+// # Readers
+//
+// Reading a removed offset returns an *OutOfRangeError with the new start. A read in progress
+// completes, because its file stays open. A lagging replica may still serve records that others
+// have removed.
+//
+// # Age below cluster version 4
+//
+// A segment's age is the append time of its last record. Record timestamps are ignored: one in
+// the future would retain everything, and one in 1970 would lose new records. A slowly written
+// partition keeps up to one segment of older records.
+//
+// Removal by age pauses while the leader's clock is over a minute from the median of the
+// partition's nodes, or no majority responds. They are polled (topic.clock) when something is
+// due, at most once a minute. Records stamped by a slow clock count as older than they are.
+//
+// For version 4 and later, see partition/expiry.go.
+
+const (
+	// VersionOfExpiry is the cluster version from which single records expire.
+	VersionOfExpiry = 4
+
+	// expireEvery is the interval of the checks for expired records.
+	expireEvery = 2 * time.Second
+	// inspectPerPass bounds the idle replicas that one retention pass reads after a restart.
+	inspectPerPass = 128
+	// Interval is how often leaders check for segments to remove.
+	Interval = 10 * time.Second
+	// clockGood is how long a measured clock offset stays valid.
+	clockGood = time.Minute
+	// freeAfter is how long trimmed files wait for a regular checkpoint.
+	freeAfter = 3 * time.Second
+	// freeEvery limits requests for a checkpoint to one per interval on average, in bursts of
+	// up to maxRequests.
+	freeEvery = time.Minute
+	// maxRequests bounds the checkpoints requested for the same files. Two suffice unless one
+	// fails.
+	maxRequests = 4
+)
+
+// keptBytes returns how many leading segments can be removed so that at least keep bytes
+// remain. A keep of 0 keeps all. The last segment always stays.
+func keptBytes(segments []storage.SegmentInfo, keep int64) (n int) {
+	if keep == 0 {
+		return 0
+	}
+	var total int64
+	for i := range segments {
+		total += segments[i].Bytes
+	}
+	for n+1 < len(segments) && total-segments[n].Bytes >= keep {
+		total -= segments[n].Bytes
+		n++
+	}
+	return n
+}
+
+// passed returns how many leading segments hold only records appended before since. stampOf
+// returns the append time of a segment's last record, if known. The last segment always stays.
+func passed(segments []storage.SegmentInfo, since int64, stampOf func(i int) (stamp int64, known bool)) (n int) {
+	for i := range max(len(segments)-1, 0) {
+		if segments[i].Offset == segments[i+1].Offset {
+			continue // no records: removed with the next segment
+		}
+		stamp, known := stampOf(i)
+		if !known || stamp >= since {
+			break
+		}
+		n = i + 1
+	}
+	return n
+}
+
+// ClockDoubt returns why the local clock is unreliable, or "". offsets are the known offsets of
+// other clocks, and nodes is the total including this node. For an even count, both middle
+// values must be within clustertime.MaxOffset.
+func ClockDoubt(offsets []time.Duration, nodes int) string {
+	if known := len(offsets) + 1; 2*known <= nodes {
+		return fmt.Sprintf("the clocks of %d of %d nodes are known", known, nodes)
+	}
+	all := slices.Sorted(slices.Values(append(slices.Clone(offsets), 0)))
+	for _, middle := range []time.Duration{all[(len(all)-1)/2], all[len(all)/2]} {
+		if middle.Abs() > clustertime.MaxOffset {
+			return fmt.Sprintf("this node's clock is %v off that of the others", middle.Abs().Round(time.Second))
+		}
+	}
+	return ""
+}
+
+// expiredSegments returns how many leading segments can be removed when records
+// below start have expired. It is 0 unless that removes a record.
+func expiredSegments(segments []storage.SegmentInfo, start storage.Offset) (n int) {
+	for n+1 < len(segments) && segments[n+1].Offset <= start {
+		n++
+	}
+	if n > 0 && segments[n].Offset == segments[0].Offset {
+		return 0
+	}
+	return n
+}
