@@ -298,11 +298,13 @@ const (
 	typeCreateVersion5    CommandType = 59
 	typeSeedVersion5      CommandType = 60
 	typeSetDeduplication  CommandType = 61
+	// typeVersion6 is not a command. The types above it require version 6.
+	typeVersion6 CommandType = 62
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeSetDeduplication
+const NewestCommand = typeVersion6
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

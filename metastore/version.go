@@ -13,7 +13,8 @@ import (
 //	3  types up to 29   proofs, retention, state hashes, soft deletion
 //	4  types up to 40   partition entries that expire records and correct append times;
 //	                    system, staged and compacted topics, resizing, zones
-//	5  later types      new commands of queues, groups and holds in partitions
+//	5  types up to 61   new commands of queues, groups and holds in partitions
+//	6  later types
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -25,7 +26,7 @@ const (
 	versionOfSnapshots = 2
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 5
+	NewestVersion = 6
 )
 
 // VersionOf returns the highest cluster version supported by a build with the given newest
@@ -33,6 +34,8 @@ const (
 func VersionOf(newest CommandType) uint64 {
 	switch {
 	case newest >= NewestCommand:
+		return 6
+	case newest >= typeSetDeduplication:
 		return 5
 	case newest >= typeSettleTopics:
 		return 4
@@ -56,6 +59,8 @@ func NewestOf(version uint64) CommandType {
 		return typeStateAgreed
 	case version == 4:
 		return typeSettleTopics
+	case version == 5:
+		return typeSetDeduplication
 	}
 	return NewestCommand
 }
@@ -72,8 +77,10 @@ func (c CommandType) needs() uint64 {
 		return 3
 	case c <= typeSettleTopics:
 		return 4
+	case c <= typeSetDeduplication:
+		return 5
 	}
-	return 5
+	return 6
 }
 
 // allowedAt returns a *ClusterVersionError if c requires a higher cluster version.
