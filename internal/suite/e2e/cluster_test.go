@@ -7,9 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
-	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -18,7 +15,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
@@ -28,15 +24,14 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // heaps are small, so the default collects too often
-	// In virtual time few goroutines are runnable at once. Passing them between threads
-	// doubles the cost under the race detector, which finds races on one thread too.
-	if flag.Parse(); testing.Short() && os.Getenv("GOMAXPROCS") == "" {
-		runtime.GOMAXPROCS(1)
-	}
-	goleak.VerifyTestMain(m)
-}
+func TestMain(m *testing.M) { testcluster.Main(m) }
+
+// Short names for what most tests use.
+var (
+	mustCreate = (*testcluster.Cluster).MustCreate
+	fill       = (*testcluster.Cluster).Fill
+	gathered   = testcluster.Gathered
+)
 
 var (
 	crashSeeds = flag.Uint64("crash.seeds", longtest.Pick[uint64](4, 24), "whole-cluster crashes to try")
@@ -57,15 +52,6 @@ func pace(d time.Duration) time.Duration {
 		return 5 * d
 	}
 	return d
-}
-
-func mustCreate(c *testcluster.Cluster, i int, name string, partitions uint32) {
-	c.T.Helper()
-	ctx, cancel := context.WithTimeout(c.T.Context(), time.Minute)
-	defer cancel()
-	_, err := c.Node(i).CreateTopic(ctx, name, stele.TopicConfig{Partitions: partitions})
-	require.NoError(c.T, err)
-	c.Sleep(100 * time.Millisecond) // CreateTopic waits only for a majority to open its replicas
 }
 
 func TestOneNode(t *testing.T) {

@@ -82,7 +82,7 @@ func (r onceRig) requireKnown(node int, want []stele.Position) {
 // requireStored checks that the topic holds exactly the IDs from 0, at the given positions.
 func (r onceRig) requireStored(node int, want []stele.Position) {
 	r.T.Helper()
-	records, err := readTopic(r.T.Context(), r.Node(node), r.topic)
+	records, err := testcluster.ReadTopic(r.T.Context(), r.Node(node), r.topic)
 	require.NoError(r.T, err)
 	got := map[stele.Position]string{}
 	for _, x := range records {
@@ -196,7 +196,7 @@ func TestMessageIDsSurviveTrimmingAndRebuilds(t *testing.T) {
 					require.NoError(t, r.Node(0).CompactTopic(ctx, "once"))
 				}
 				r.Eventually(func() bool {
-					records, err := readTopic(ctx, r.Node(0), "once")
+					records, err := testcluster.ReadTopic(ctx, r.Node(0), "once")
 					return err == nil && len(records) < 5
 				}, "old records are removed")
 				first := r.leader()
@@ -314,7 +314,7 @@ func TestOnlyProduceOnceDeduplicates(t *testing.T) {
 		require.NoError(t, errors.Join(tx.Produce(ctx, "once", copied), tx.Commit(ctx)))
 		r.requireKnown(0, want)
 		r.Eventually(func() bool {
-			records, _ := readTopic(ctx, n, "child")
+			records, _ := testcluster.ReadTopic(ctx, n, "child")
 			return len(records) == 4
 		}, "the child has all four records")
 	})

@@ -217,23 +217,6 @@ func TestEventsOfASlowHost(t *testing.T) {
 	})
 }
 
-// gathered returns the sum of a metric.
-func gathered(t *testing.T, registry *prometheus.Registry, name string) (sum float64) {
-	t.Helper()
-	families, err := registry.Gather()
-	require.NoError(t, err)
-	for _, f := range families {
-		if f.GetName() == name {
-			for _, m := range f.GetMetric() {
-				sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
-			}
-			return sum
-		}
-	}
-	t.Fatalf("no metric %s", name)
-	return 0
-}
-
 func TestEventsThatPanic(t *testing.T) {
 	core, logs := observer.New(zapcore.ErrorLevel)
 	registry := prometheus.NewRegistry()

@@ -325,13 +325,6 @@ func smallDisks(t *testing.T, seed uint64, f func(c *testcluster.Cluster)) {
 	})
 }
 
-// fill simulates another writer that leaves only the given number of bytes on a member's disk.
-func fill(c *testcluster.Cluster, i int, left int64) {
-	usage, err := c.Member(i).FS.GetDiskUsage("/")
-	require.NoError(c.T, err)
-	c.Member(i).FS.SetSize(int64(usage.UsedBytes) + left)
-}
-
 // All disks fill up at once. Producers get a clear error, while reads, elections and topic
 // deletion keep working. The same producers resume when space is freed.
 //

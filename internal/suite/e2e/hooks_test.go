@@ -3,11 +3,9 @@ package e2e
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/adapter"
-	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 )
@@ -27,18 +25,6 @@ func (n internals) AddStray(ctx context.Context, r stele.ReplicaID) error {
 		}
 	}
 	return nil
-}
-
-// Tried are the addresses at which a node that is part of no cluster yet asked in its
-// last attempt, which met nobody who leads; none: it did not come to that.
-func (n internals) Tried() (addrs []string) {
-	var met *membership.LeaderlessError
-	if j := n.Joiner; j != nil && errors.As(j.Waiting(), &met) {
-		for _, t := range met.Tried {
-			addrs = append(addrs, t.Addr)
-		}
-	}
-	return addrs
 }
 
 // Tell has a partition that this node leads be closed (topic.KindRetire) or opened

@@ -1,11 +1,8 @@
 package e2e
 
 import (
-	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -14,7 +11,6 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
-	"github.com/stelelog/stele/storage"
 )
 
 var firstOrders = stele.TopicPartition{Topic: "orders"}
@@ -40,20 +36,6 @@ func produceLabeled(c *testcluster.Cluster, i int, label string, n int) (values 
 	return values
 }
 
-// newestJournal returns the journal file last written and the offsets of its rounds.
-func newestJournal(t *testing.T, fs *simfs.FS) (file storage.OfflineJournal, rounds []int64) {
-	off, err := storage.ReadOffline(fs, testcluster.Dir)
-	require.NoError(t, err)
-	file = slices.MaxFunc(off.Journal, func(a, b storage.OfflineJournal) int { return cmp.Compare(a.Generation, b.Generation) })
-	b := []byte(files(t, fs, fs.PathDir(file.Path), fs.PathBase(file.Path))[file.Path])
-	for at := 0; at+16 <= len(b); at += 4096 {
-		if string(b[at+4:at+7]) == "SJR" && binary.LittleEndian.Uint64(b[at+8:]) == file.Generation {
-			rounds = append(rounds, int64(at))
-		}
-	}
-	return file, rounds
-}
-
 // A node that lost its journal tail must not form a majority with one that lags.
 func TestLostJournalTailDoesNotVote(t *testing.T) {
 	for name, crash := range map[string]simfs.Survival{"kill": simfs.Kill, "power loss": simfs.Strict} {
@@ -72,7 +54,7 @@ func TestLostJournalTailDoesNotVote(t *testing.T) {
 				c.Kill(damaged)
 				fs := c.Member(damaged).FS.Image(crash)
 				c.Member(damaged).FS = fs
-				file, rounds := newestJournal(t, fs)
+				file, rounds := testcluster.NewestJournal(t, fs)
 				require.NoError(t, fs.Truncate(file.Path, rounds[len(rounds)/2]))
 
 				c.Start(lagging)

@@ -217,7 +217,7 @@ func TestAMoveBesideFullDisksBlocksNoWrites(t *testing.T) {
 		defer producer.Close(ctx)
 		for range 10 {
 			c.Sleep(2 * time.Second)
-			require.NoError(t, persist(5*time.Second, func(ctx context.Context) error {
+			require.NoError(t, testcluster.Persist(5*time.Second, func(ctx context.Context) error {
 				return errOf(producer.Produce(ctx, "orders", stele.Record{Value: []byte("v")}))
 			}))
 		}

@@ -51,7 +51,9 @@ func movesAt(c *testcluster.Cluster, at int) (active, stuck int) {
 func TestUndialableJoinerCostsNothing(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		var blocked sync.Map
-		config := func(cfg *stele.Config) { cfg.Transport = firewall{cfg.Transport, &blocked} }
+		config := func(cfg *stele.Config) {
+			cfg.Transport = testcluster.Firewall{Transport: cfg.Transport, Blocked: &blocked}
+		}
 		testcluster.Run(t, testcluster.Options{Nodes: nodes, Config: config}, func(c *testcluster.Cluster) {
 			t := c.T
 			startAtNewestVersion(c)
@@ -102,7 +104,7 @@ func TestPlacementAvoidsImpairedNodes(t *testing.T) {
 	} {
 		t.Run(test.want.String(), func(t *testing.T) {
 			config := func(cfg *stele.Config) {
-				cfg.Transport, cfg.DiskReserve = firewall{cfg.Transport, &blocked}, 1<<20
+				cfg.Transport, cfg.DiskReserve = testcluster.Firewall{Transport: cfg.Transport, Blocked: &blocked}, 1<<20
 			}
 			testcluster.Run(t, testcluster.Options{Nodes: 4, Config: config}, func(c *testcluster.Cluster) {
 				t := c.T
@@ -132,7 +134,7 @@ func TestUndialableMemberIsRebuilt(t *testing.T) {
 	longtest.Skip(t)
 	var blocked sync.Map
 	config := func(cfg *stele.Config) {
-		cfg.Transport, cfg.RebuildAfter = firewall{cfg.Transport, &blocked}, time.Minute
+		cfg.Transport, cfg.RebuildAfter = testcluster.Firewall{Transport: cfg.Transport, Blocked: &blocked}, time.Minute
 	}
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Config: config}, func(c *testcluster.Cluster) {
 		startAtNewestVersion(c)

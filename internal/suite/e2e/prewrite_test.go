@@ -108,7 +108,7 @@ func TestLostPrewrittenRecordsDoNotVote(t *testing.T) {
 		require.NoError(t, err)
 		for _, r := range off.Replicas {
 			if strings.HasPrefix(r.Dir, "topics/orders@") {
-				for name := range files(t, fs, path.Join(testcluster.Dir, r.Dir), ".seg") {
+				for name := range testcluster.Files(t, fs, path.Join(testcluster.Dir, r.Dir), ".seg") {
 					require.NoError(t, fs.Truncate(name, 8192))
 				}
 			}

@@ -51,6 +51,7 @@ type recreateScenario struct {
 const (
 	storyTopic      = "orders"
 	storyPartitions = 2
+	callWithin      = 20 * time.Second
 )
 
 func newRecreateScenario(seed uint64) *recreateScenario {
@@ -82,7 +83,7 @@ func (s *recreateScenario) options(t *testing.T) testcluster.Options {
 		Config:  func(cfg *stele.Config) { cfg.NoRebalance = true },
 		Applied: s.seals.applied,
 	}
-	if *programsLog {
+	if *recreateLog {
 		opts.Logger = zaptest.NewLogger(t, zaptest.Level(zap.DebugLevel))
 	}
 	if s.rng.IntN(3) == 0 {
@@ -130,13 +131,15 @@ func (s *recreateScenario) asObserver(cfg *stele.Config) {
 	cfg.Observer = s.cell.role == "observer" || s.seed%2 == 0
 }
 
+func (s *recreateScenario) pick(of []int) int { return of[s.rng.IntN(len(of))] }
+
 // at is a member to call: one that is well.
 func (s *recreateScenario) at() int {
 	all := others(s.c, s.victim)
 	if !s.down {
 		all = append(all, s.victim)
 	}
-	return pick(s.rng, all)
+	return s.pick(all)
 }
 
 // is reports whether the member goes down now.
@@ -284,7 +287,7 @@ func (s *recreateScenario) create(ctx context.Context, from int) (stele.Topic, e
 		if !restFor(ctx, 100*time.Millisecond) {
 			return made, err
 		}
-		from = pick(s.rng, others(s.c, s.victim))
+		from = s.pick(others(s.c, s.victim))
 		made, err = s.c.Node(from).DescribeTopic(ctx, storyTopic)
 		if err == nil && !slices.Contains(s.l.ids, made.Incarnation) {
 			return made, nil
@@ -433,7 +436,7 @@ func (s *recreateScenario) delete(ctx context.Context, from int, inc storage.Inc
 		s.outcome("DeleteTopic", err)
 		require.NoError(s.c.T, ctx.Err(), "seed %d: a deletion does not end", s.seed)
 		s.c.Sleep(100 * time.Millisecond)
-		from = pick(s.rng, others(s.c, s.victim))
+		from = s.pick(others(s.c, s.victim))
 		t, err := s.c.Node(from).DescribeTopic(ctx, storyTopic)
 		if errors.Is(err, stele.ErrTopicNotFound) || err == nil && t.Incarnation != inc {
 			return

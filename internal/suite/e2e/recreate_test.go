@@ -13,6 +13,7 @@ import (
 var (
 	recreate     = flag.Uint64("recreate", longtest.Pick[uint64](3, 5), "stories of a topic that is made again to run")
 	recreateSeed = flag.Uint64("recreate.seed", 1, "of the first of them; the next one has the next seed")
+	recreateLog  = flag.Bool("recreate.log", false, "show what the nodes log")
 )
 
 // roles are what the member is that goes down.

@@ -50,7 +50,7 @@ func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 		_, err = p.Produce(t.Context(), "orders", stele.Record{Value: []byte("first")})
 		require.NoError(t, err)
 		link := [2]string{c.Member(leaver).Addr, c.Member(leader).Addr}
-		c.Net.Cut(link[0], link[1]+blockedSuffix)
+		c.Net.Cut(link[0], link[1]+testcluster.BlockedSuffix)
 		muted.Store(link, true)
 		answered := make(chan error, 1)
 		go func() {
@@ -110,7 +110,7 @@ type mutedTopics struct {
 
 func (m mutedTopics) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
 	if _, ok := m.links.Load([2]string{m.Addr(), to}); ok && strings.HasPrefix(method, "topic.") {
-		to += blockedSuffix
+		to += testcluster.BlockedSuffix
 	}
 	return m.Transport.Call(ctx, to, method, req)
 }

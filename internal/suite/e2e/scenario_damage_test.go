@@ -1,8 +1,6 @@
 package e2e
 
 import (
-	"errors"
-	"path"
 	"strings"
 	"testing"
 	"time"
@@ -17,30 +15,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// files returns the contents of the files with a suffix under a directory.
-func files(t *testing.T, fs *simfs.FS, dir, suffix string) map[string]string {
-	t.Helper()
-	all := map[string]string{}
-	names, err := fs.List(dir)
-	require.NoError(t, err)
-	for _, name := range names {
-		if !strings.HasSuffix(name, suffix) {
-			continue
-		}
-		f, err := fs.Open(path.Join(dir, name))
-		require.NoError(t, err)
-		info, err := f.Stat()
-		require.NoError(t, err)
-		b := make([]byte, info.Size())
-		if len(b) > 0 {
-			_, err = f.ReadAt(b, 0)
-		}
-		require.NoError(t, errors.Join(err, f.Close()))
-		all[path.Join(dir, name)] = string(b)
-	}
-	return all
-}
-
 // A stopped member's journal, or both copies of its checkpoint table, are corrupted. Open fails
 // with a remedy and changes nothing. The node rejoins with an empty directory, and no
 // acknowledged record is lost.
@@ -50,7 +24,7 @@ func TestAMembersJournalIsDamaged(t *testing.T) {
 	longtest.Skip(t)
 	for what, spoil := range map[string]func(t *testing.T, fs *simfs.FS){
 		"the journal": func(t *testing.T, fs *simfs.FS) {
-			for name, content := range files(t, fs, "/data/journal", ".journal") {
+			for name, content := range testcluster.Files(t, fs, "/data/journal", ".journal") {
 				// In its first round, which may be short: nobody reads the zeros behind it.
 				if round := strings.TrimRight(content[:min(len(content), 200)], "\x00"); round != "" {
 					require.NoError(t, fs.Flip(name, int64(len(round)-1), 2), name)
@@ -76,7 +50,7 @@ func TestAMembersJournalIsDamaged(t *testing.T) {
 				c.Kill(hit)
 				fs := c.Member(hit).FS
 				spoil(t, fs)
-				before := files(t, fs, "/data/journal", "")
+				before := testcluster.Files(t, fs, "/data/journal", "")
 				for range 2 {
 					err := c.Open(hit)
 					var damage *stele.DamageError
@@ -85,7 +59,7 @@ func TestAMembersJournalIsDamaged(t *testing.T) {
 					require.ErrorContains(t, err, "move the directory away")
 					require.Contains(t, damage.Path, "data/journal")
 				}
-				require.True(t, equalFiles(before, files(t, fs, "/data/journal", "")), "nothing was changed")
+				require.True(t, equalFiles(before, testcluster.Files(t, fs, "/data/journal", "")), "nothing was changed")
 				c.Wipe(hit) // that is what moving it away does
 				c.Start(hit)
 				c.EventuallyLong(func() bool { return c.Node(hit).Readiness().Ready() }, "it is taken in")

@@ -117,12 +117,12 @@ func TestAHintThatCannotBeDialledIsIgnored(t *testing.T) {
 	require.Eventually(t, func() bool {
 		last.mu.Lock()
 		defer last.mu.Unlock()
-		return last.asked > 0 && len(internalsOf(n).Tried()) > 0
+		return last.asked > 0 && len(testcluster.TriedAddrs(n)) > 0
 	}, time.Minute, time.Millisecond, "the good hint is followed")
 	mu.Lock()
 	defer mu.Unlock()
 	for _, addr := range bad {
 		require.False(t, dialled[addr], addr)
 	}
-	require.Equal(t, append(peers, good), internalsOf(n).Tried())
+	require.Equal(t, append(peers, good), testcluster.TriedAddrs(n))
 }

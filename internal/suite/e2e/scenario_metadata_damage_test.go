@@ -63,12 +63,12 @@ func growMetadataLog(c *testcluster.Cluster, n int) {
 // snapshot.
 func metadataLog(t *testing.T, fs *simfs.FS) map[string]string {
 	const dir = "/data/meta/log"
-	all := files(t, fs, dir, ".seg")
+	all := testcluster.Files(t, fs, dir, ".seg")
 	names, err := fs.List(dir)
 	require.NoError(t, err)
 	for _, name := range names {
 		if strings.HasSuffix(name, ".reset") {
-			maps.Copy(all, files(t, fs, path.Join(dir, name), ".seg"))
+			maps.Copy(all, testcluster.Files(t, fs, path.Join(dir, name), ".seg"))
 		}
 	}
 	return all

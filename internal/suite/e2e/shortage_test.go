@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -16,21 +15,6 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
-
-// exhaustDescriptors fails every open below a path that contains part. The
-// returned function reports whether an open has failed.
-func exhaustDescriptors(fs *simfs.FS, part string) (hit func() bool) {
-	var failed atomic.Bool
-	fs.SetHook(func(op simfs.Op) error {
-		opens := op.Kind == simfs.OpOpen || op.Kind == simfs.OpCreate || op.Kind == simfs.OpList
-		if opens && strings.Contains(op.Path, part) {
-			failed.Store(true)
-			return syscall.EMFILE
-		}
-		return nil
-	})
-	return failed.Load
-}
 
 // waitHealthy waits until member i is ready and all its replicas have caught up.
 func waitHealthy(c *testcluster.Cluster, i int) {
@@ -63,7 +47,7 @@ func TestDescriptorShortageHeals(t *testing.T) {
 				l := c.NewLedger("orders")
 				load := l.StartLoad(1, 2, 50*time.Millisecond)
 				i, _ := leadsOne(c, "orders")
-				c.Eventually(exhaustDescriptors(c.Member(i).FS, part), "an open fails")
+				c.Eventually(testcluster.ExhaustDescriptors(c.Member(i).FS, part), "an open fails")
 				within(c, func() bool { return c.Node(i).Readiness().Code == stele.DiskStalled }, "the node is not ready")
 				require.Contains(c.T, c.Node(i).Readiness().Reason, syscall.EMFILE.Error())
 				requireWritesSucceed(c, l, "the other nodes serve")
@@ -85,7 +69,7 @@ func TestDescriptorShortageWhileForming(t *testing.T) {
 				c.T.Logf("member %d, %s", i, part)
 				c.Start(0)
 				c.Start(1)
-				hit := exhaustDescriptors(c.Member(i).FS, part)
+				hit := testcluster.ExhaustDescriptors(c.Member(i).FS, part)
 				c.Start(2)
 				c.Eventually(hit, "an open fails")
 				c.Sleep(2 * time.Second)
@@ -105,7 +89,7 @@ func TestCloseAndOpenDuringDescriptorShortage(t *testing.T) {
 		l := c.NewLedger("orders")
 		load := l.StartLoad(1, 1, 10*time.Millisecond)
 		requireWritesSucceed(c, l, "records are written")
-		c.Eventually(exhaustDescriptors(c.Member(0).FS, "/"), "an open fails")
+		c.Eventually(testcluster.ExhaustDescriptors(c.Member(0).FS, "/"), "an open fails")
 		if err := c.Node(0).Close(context.Background()); err != nil {
 			require.ErrorIs(c.T, err, syscall.EMFILE)
 		}
@@ -234,7 +218,7 @@ func TestCallsOutlastDescriptorShortage(t *testing.T) {
 			c.StartAll()
 			c.Sleep(time.Second)
 			fs := c.Member(0).FS
-			hit := exhaustDescriptors(fs, "/")
+			hit := testcluster.ExhaustDescriptors(fs, "/")
 			time.AfterFunc(2*time.Second, func() { fs.SetHook(nil) })
 			call()
 			require.True(c.T, hit())

@@ -46,7 +46,7 @@ func TestStalledReplicaHoldsUpNothing(t *testing.T) {
 		require.NoError(t, err)
 		within := func(op func(context.Context) error) {
 			t.Helper()
-			ctx, cancel := context.WithTimeout(t.Context(), progressWithin)
+			ctx, cancel := context.WithTimeout(t.Context(), testcluster.ProgressWithin)
 			defer cancel()
 			require.NoError(t, op(ctx))
 		}

@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"bytes"
@@ -31,7 +31,7 @@ func (a *acksWorkload) write(c *client) {
 	c.withProducer(stele.ProducerConfig{Acks: acks}, func(producer *stele.Producer) {
 		for c.think(writeEvery) {
 			var unflushed []*write
-			lost := func() uint64 { return internalsOf(c.node).Topics.Stats().Lost }
+			lost := func() uint64 { return c.node.Internals().Parts.Topics.Stats().Lost }
 			before := lost()
 			for range 1 + c.rng.IntN(4) {
 				if w, err := a.produce(c, producer); err == nil {

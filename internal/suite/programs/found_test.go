@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -22,7 +22,7 @@ func TestAMachineOpensBesideAReplicaThatIsBehind(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Config: coarseTicks}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		set := func(node int, key string) error {
-			return persist(progressWithin, func(ctx context.Context) error {
+			return testcluster.Persist(progressWithin, func(ctx context.Context) error {
 				s, err := openSwapper(ctx, c.Node(node))
 				if err != nil {
 					return err
@@ -39,7 +39,7 @@ func TestAMachineOpensBesideAReplicaThatIsBehind(t *testing.T) {
 		require.NoError(c.T, err)
 		snapshots := made.Partitions[1]
 		full := c.Hosts(snapshots.Group, []stele.ReplicaID{snapshots.Replicas[0].Replica})[0]
-		fill(c, full, 64<<20)
+		c.Fill(full, 64<<20)
 		c.Member(full).FS.SetSize(1)
 		defer c.Member(full).FS.SetSize(0)
 		c.Sleep(20 * time.Second)
@@ -82,7 +82,7 @@ func TestAJumpOfOneClockMovesNoDeadline(t *testing.T) {
 			c.Jump(i, -time.Hour)
 		}
 		c.Sleep(20 * time.Second)
-		alarms, err := readTopic(ctx, n, "alarms")
+		alarms, err := testcluster.ReadTopic(ctx, n, "alarms")
 		require.NoError(c.T, err)
 		require.Len(c.T, alarms, 3)
 		for i := range 3 {
@@ -102,7 +102,7 @@ func TestAClientLeavesAMemberWithAFullDisk(t *testing.T) {
 		client, err := stele.Connect(c.T.Context(), stele.ClientConfig{Cluster: "test", Addrs: []string{c.Member(full).Addr}, Transport: c.Net.Transport(clientAddr)})
 		require.NoError(c.T, err)
 		defer client.Abort()
-		fill(c, full, 64<<20)
+		c.Fill(full, 64<<20)
 		c.Member(full).FS.SetSize(1)
 		defer c.Member(full).FS.SetSize(0)
 		c.Sleep(30 * time.Second)

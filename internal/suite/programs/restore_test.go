@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"bytes"
@@ -78,7 +78,7 @@ func (o *outage) restore() {
 	var archive bytes.Buffer
 	acked, n := old.acknowledged(), o.c.Node(o.rng.IntN(o.c.Size()))
 	topics := slices.DeleteFunc(slices.Sorted(maps.Keys(o.topics)), func(name string) bool { return name == retiredTopic || name == "pairs" })
-	err := persist(progressWithin, func(ctx context.Context) error {
+	err := testcluster.Persist(progressWithin, func(ctx context.Context) error {
 		archive.Reset()
 		_, err := backup.Write(ctx, n, &archive, backup.Config{Topics: topics})
 		return err
@@ -128,7 +128,7 @@ func (o *outage) startLoad() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	repeat := func(f func(k int)) {
 		wg.Go(func() {
-			for k := 0; sleepIn(ctx, time.Duration(10+k)*time.Millisecond); k++ {
+			for k := 0; testcluster.SleepIn(ctx, time.Duration(10+k)*time.Millisecond); k++ {
 				f(k)
 			}
 		})

@@ -1,8 +1,7 @@
-package e2e
+package programs
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -23,7 +22,6 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/transport"
 )
 
 var programsSkip = flag.String("programs.skip", "", "comma-separated probes to leave out of an outage, such as queue,restore")
@@ -31,7 +29,7 @@ var programsSkip = flag.String("programs.skip", "", "comma-separated probes to l
 func skipped(name string) bool { return slices.Contains(strings.Split(*programsSkip, ","), name) }
 
 const (
-	progressWithin = 15 * time.Second
+	progressWithin = testcluster.ProgressWithin
 	outageLasts    = 10 * time.Minute
 	// faultsKnownAfter is how long placement may ignore a fault.
 	faultsKnownAfter = time.Minute
@@ -206,38 +204,7 @@ func (o *outage) configure(cfg *stele.Config) {
 	cfg.VerifyInterval, cfg.SweepInterval, cfg.MetadataCheckInterval, cfg.MaxOpenFiles = 0, 0, 0, 0
 	cfg.JournalBytes = max(cfg.JournalBytes, 256<<10)
 	cfg.NoRebalance, cfg.RebuildAfter, cfg.IngressBytes = false, o.rebuildAfter, 1<<20
-	cfg.Transport = firewall{cfg.Transport, &o.dials}
-}
-
-// A firewall keeps a node from dialing some addresses, or from calling some methods. The
-// nodes at those addresses can still call it.
-type firewall struct {
-	transport.Transport
-	blocked *sync.Map
-}
-
-const blockedSuffix = ".blocked"
-
-func (f firewall) route(to string) string {
-	if _, ok := f.blocked.Load(to); ok {
-		return to + blockedSuffix
-	}
-	return to
-}
-
-func (f firewall) Send(to string, class transport.Class, frame []byte) {
-	f.Transport.Send(f.route(to), class, frame)
-}
-
-func (f firewall) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
-	if _, ok := f.blocked.Load(method); ok {
-		return nil, transport.ErrUnreachable
-	}
-	return f.Transport.Call(ctx, f.route(to), method, req)
-}
-
-func (f firewall) OpenStream(ctx context.Context, to, method string) (transport.Stream, error) {
-	return f.Transport.OpenStream(ctx, f.route(to), method)
+	cfg.Transport = testcluster.Firewall{Transport: cfg.Transport, Blocked: &o.dials}
 }
 
 func (o *outage) note(format string, args ...any) {
@@ -258,32 +225,7 @@ func (o *outage) fail(probe, format string, args ...any) {
 // must requires an operation to succeed within two minutes, in a cluster without faults.
 func (o *outage) must(what string, op func(context.Context) error) {
 	o.c.T.Helper()
-	require.NoError(o.c.T, persist(2*time.Minute, op), "seed %d: %s", o.seed, what)
-}
-
-// persist repeats op until it succeeds, is refused or has used up its time.
-func persist(limit time.Duration, op func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	defer cancel()
-	for before := error(nil); ; {
-		err := op(ctx)
-		if err == nil || errors.Is(err, stele.ErrRefused) {
-			return err
-		}
-		if !sleepIn(ctx, time.Second) {
-			return errors.Join(before, err)
-		}
-		before = err
-	}
-}
-
-// sleepIn waits for d and reports whether ctx is still alive.
-func sleepIn(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
+	require.NoError(o.c.T, testcluster.Persist(2*time.Minute, op), "seed %d: %s", o.seed, what)
 }
 
 func (o *outage) setUp() {
@@ -340,10 +282,10 @@ func (o *outage) inject(f fault) {
 	case noDialing:
 		o.dials.Store(m.Addr, true)
 		for i := 0; f.total && i < c.Size(); i++ {
-			c.Net.Cut(c.Member(i).Addr, m.Addr+blockedSuffix)
+			c.Net.Cut(c.Member(i).Addr, m.Addr+testcluster.BlockedSuffix)
 		}
 	case fullDisk:
-		if fill(c, f.node, 64<<20); f.total {
+		if c.Fill(f.node, 64<<20); f.total {
 			m.FS.SetSize(1)
 		}
 	case slowDisk:
@@ -363,7 +305,7 @@ func (o *outage) inject(f fault) {
 	case gracePeriod:
 		// The deletion stays unfinished if a partition has no majority.
 		n := c.Node(pick(o.rng, o.faults.all(o.faults.healthy)))
-		err := persist(progressWithin, func(ctx context.Context) error {
+		err := testcluster.Persist(progressWithin, func(ctx context.Context) error {
 			return n.DeleteTopic(ctx, retiredTopic, stele.WithGrace(24*time.Hour))
 		})
 		o.note("    %v", err)
@@ -420,7 +362,7 @@ func (o *outage) join() {
 		if !uses(i)(now) {
 			continue
 		}
-		if err := persist(time.Minute, o.c.Node(i).WaitReady); err != nil {
+		if err := testcluster.Persist(time.Minute, o.c.Node(i).WaitReady); err != nil {
 			o.fail("join", "node %d: %v", i, err)
 			continue
 		}
@@ -435,8 +377,8 @@ func (o *outage) look() *oracle {
 	var newest *stele.Node
 	var applied storage.Index
 	for i := range o.c.Size() {
-		if n := o.c.Node(i); n != nil && internalsOf(n).Meta != nil {
-			if s := internalsOf(n).Meta.GroupStatus(); s.Applied >= applied {
+		if n := o.c.Node(i); n != nil && n.Internals().Parts.Meta != nil {
+			if s := n.Internals().Parts.Meta.GroupStatus(); s.Applied >= applied {
 				newest, applied = n, s.Applied
 			}
 		}
@@ -454,7 +396,7 @@ func (o *outage) look() *oracle {
 	}
 	now := o.faults
 	now.metadata, now.partitions = group(storage.MetadataGroup), map[stele.TopicPartition]raftGroup{}
-	for _, t := range internalsOf(newest).Meta.Topics() {
+	for _, t := range newest.Internals().Parts.Meta.Topics() {
 		if !t.State.Kept() {
 			continue
 		}
@@ -510,7 +452,7 @@ func (o *outage) dump() {
 			o.note("node %d is %v, %v; the metadata are led by %v", i, s.Node, s.Readiness, s.MetadataLeader)
 			if s.Metadata.Role.IsLeader() {
 				o.note("    members %+v", n.Members())
-				for _, m := range internalsOf(n).Topics.Moves() {
+				for _, m := range n.Internals().Parts.Topics.Moves() {
 					o.note("    %v moves from %v to %v since %v: %v, %s", m.TopicPartition, m.From, m.To, m.Started.Sub(o.began), m.Phase, m.Why)
 				}
 			}

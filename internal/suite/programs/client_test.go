@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 // The long-lived client of an outage, as the network and the application know it.
@@ -16,7 +17,7 @@ const (
 
 // connect starts a client, which reaches every node that is online.
 func (o *outage) connect(ctx context.Context, addr string, members []string) (*stele.Node, error) {
-	return stele.Connect(ctx, stele.ClientConfig{Cluster: "test", Addrs: members, Transport: firewall{o.c.Net.Transport(addr), &o.dials}})
+	return stele.Connect(ctx, stele.ClientConfig{Cluster: "test", Addrs: members, Transport: testcluster.Firewall{Transport: o.c.Net.Transport(addr), Blocked: &o.dials}})
 }
 
 // startClient runs the application on a client that was given one address.

@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -93,7 +93,7 @@ func (p *program) partitionsUnsettled() string {
 	if len(cluster.Moves) > 0 {
 		return fmt.Sprintf("%d moves are under way", len(cluster.Moves))
 	}
-	topics := internalsOf(p.c.Node(at)).Meta.Topics() // including system topics
+	topics := p.c.Node(at).Internals().Parts.Meta.Topics() // including system topics
 	settled := map[storage.GroupID]bool{}
 	for _, i := range p.members(p.any) {
 		for _, s := range p.c.Node(i).Status().Partitions {
@@ -177,7 +177,7 @@ func (p *program) finish() {
 		return p.unsettled()
 	})
 	if p.quiet {
-		p.c.Eventually(func() bool { return gathered(t, p.metrics, "stele_groups_asleep") > 0 }, "idle groups sleep")
+		p.c.Eventually(func() bool { return testcluster.Gathered(t, p.metrics, "stele_groups_asleep") > 0 }, "idle groups sleep")
 	}
 	p.setQuiet(false)
 	before := p.l.Acked()
@@ -220,7 +220,7 @@ func (p *program) finish() {
 // Property: I4
 func (p *program) unreclaimed() string {
 	for _, i := range p.members(p.any) {
-		topics := internalsOf(p.c.Node(i)).Meta.Topics()
+		topics := p.c.Node(i).Internals().Parts.Meta.Topics()
 		for _, dir := range []string{"topics", "quarantine"} {
 			names, _ := p.c.Member(i).FS.List(path.Join(testcluster.Dir, dir)) // it may not exist
 			for _, name := range names {
@@ -240,7 +240,7 @@ func (p *program) unreclaimed() string {
 // addresses, configured, remembered or named to it, at none of which a member is, nor
 // anyone who could name one: then nobody but a person can help it.
 func (p *program) knowsNobody(i int) bool {
-	tried := internalsOf(p.c.Node(i)).Tried()
+	tried := testcluster.TriedAddrs(p.c.Node(i))
 	if len(tried) == 0 {
 		return false
 	}

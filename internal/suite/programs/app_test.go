@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 const (
@@ -105,7 +106,7 @@ func (a *application) start(i int, n *stele.Node) {
 	a.mu.Unlock()
 	for _, loop := range []func(*stele.Node){a.consume, a.transform, a.work, a.work} {
 		a.wg.Go(func() {
-			for loop(n); sleepIn(a.ctx, time.Second) && n.Readiness().Code != stele.Closed; {
+			for loop(n); testcluster.SleepIn(a.ctx, time.Second) && n.Readiness().Code != stele.Closed; {
 				loop(n)
 			}
 		})
@@ -115,7 +116,7 @@ func (a *application) start(i int, n *stele.Node) {
 // follow keeps a topic reader open on one node, and counts what it reads as handled.
 func (a *application) follow(n *stele.Node, topic string) {
 	a.wg.Go(func() {
-		for sleepIn(a.ctx, time.Second) {
+		for testcluster.SleepIn(a.ctx, time.Second) {
 			r, err := n.NewTopicReader(a.ctx, stele.TopicReaderConfig{Topics: []string{topic}})
 			if err != nil {
 				continue
@@ -284,9 +285,9 @@ func (a *application) transfer(ctx context.Context, t *stele.Transactor, partiti
 func (a *application) check(ctx context.Context, n *stele.Node, acked map[string][]string) error {
 	logs := map[string][]string{}
 	for _, topic := range []string{"alarms", "orders", "signups", "events", "failed-tasks", "purchases", "invoices", "debits", "credits", "bookings", "mirror", "reminders"} {
-		records, err := readTopic(ctx, n, topic)
+		records, err := testcluster.ReadTopic(ctx, n, topic)
 		for topic == "bookings" && errors.As(err, new(*stele.OutOfRangeError)) { // its retention overtook the reader
-			records, err = readTopic(ctx, n, topic)
+			records, err = testcluster.ReadTopic(ctx, n, topic)
 		}
 		if err != nil {
 			return err

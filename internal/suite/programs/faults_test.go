@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -49,7 +49,7 @@ func (p *program) failOpens() {
 	part, d := drawFrom(p.rng, "/", "/", "/journal", "/topics", "/meta"), time.Second+shortOrLong(p.rng)/4
 	p.note("    %s cannot open %s for %v", p.name(i), part, d)
 	fs := p.c.Member(i).FS
-	exhaustDescriptors(fs, part)
+	testcluster.ExhaustDescriptors(fs, part)
 	p.c.Sleep(d)
 	fs.SetHook(nil)
 	p.c.Sleep(2 * time.Second) // blocked operations are retried
@@ -177,7 +177,7 @@ func (p *program) holders(partition int) []int {
 
 func (p *program) loseJournalTail(fs *simfs.FS) {
 	t := p.c.T
-	file, rounds := newestJournal(t, fs)
+	file, rounds := testcluster.NewestJournal(t, fs)
 	at := drawFrom(p.rng, rounds...) + drawFrom[int64](p.rng, 0, 0, 17, 70)
 	how := drawFrom(p.rng, "truncated", "truncated", "zeroed", "zeroed", "deleted")
 	p.note("    %s is %s (byte %d, %d rounds)", file.Path, how, at, len(rounds))
@@ -207,7 +207,7 @@ func (p *program) corruptSegment(fs *simfs.FS) (unrepaired func() string) {
 		}
 		dir := path.Join(testcluster.Dir, r.Dir)
 		if _, err := fs.Stat(dir); err == nil {
-			maps.Copy(segments, files(t, fs, dir, ".seg"))
+			maps.Copy(segments, testcluster.Files(t, fs, dir, ".seg"))
 		}
 	}
 	maps.DeleteFunc(segments, func(_, content string) bool { return content == "" })

@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -70,7 +71,7 @@ func (r *round) expect(p promise, wait time.Duration, what string, op func(conte
 		wait = 0
 	}
 	began := time.Now()
-	err := persist(r.limit()+wait, op)
+	err := testcluster.Persist(r.limit()+wait, op)
 	if took := time.Since(began); err == nil && took > r.limit()+wait {
 		err = errors.New("too late")
 	}
@@ -267,7 +268,7 @@ func (r *round) probeTxn() {
 				tx, err = r.app.transfer(ctx, t, tp.Partition)
 				return err
 			}) && r.expect(uses(i, coordinator).and(sends(coordinator, tp, credit)), 0, what+", wait", tx.Wait)
-			_ = persist(time.Second, t.Close)
+			_ = testcluster.Persist(time.Second, t.Close)
 		})
 	}
 }

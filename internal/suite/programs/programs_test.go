@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -24,6 +24,8 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
+func TestMain(m *testing.M) { testcluster.Main(m) }
+
 var (
 	programs      = flag.Uint64("programs", longtest.Pick[uint64](2, 12), "random membership programs to run")
 	programsSeed  = flag.Uint64("programs.seed", 1, "of the first of them; the next one has the next seed")
@@ -48,9 +50,9 @@ var (
 // The second part of a program is an outage, which checks progress while faults last:
 // see runOutage.
 //
-//	GOMAXPROCS=1 go test ./internal/suite/e2e -run TestMembershipPrograms -programs=200
-//	go test ./internal/suite/e2e -run TestMembershipPrograms//steps -programs=1 -programs.seed=17 -programs.steps=0-9 -v
-//	go test ./internal/suite/e2e -run TestMembershipPrograms//outage -programs=1 -programs.seed=17 -v
+//	GOMAXPROCS=1 go test ./internal/suite/programs -run TestMembershipPrograms -programs=200
+//	go test ./internal/suite/programs -run TestMembershipPrograms//steps -programs=1 -programs.seed=17 -programs.steps=0-9 -v
+//	go test ./internal/suite/programs -run TestMembershipPrograms//outage -programs=1 -programs.seed=17 -v
 //
 // One process per core, each with GOMAXPROCS=1, runs a sweep fastest.
 // A seed fixes the program and the faults, not the order in which goroutines run.
@@ -125,7 +127,7 @@ func runProgram(t *testing.T, seed uint64) {
 	blocked := new(sync.Map)
 	opts.Config = func(cfg *stele.Config) {
 		drawConfig(seed, cfg)
-		cfg.Metrics, cfg.Transport = metrics, firewall{cfg.Transport, blocked}
+		cfg.Metrics, cfg.Transport = metrics, testcluster.Firewall{Transport: cfg.Transport, Blocked: blocked}
 	}
 	steps := chosenSteps(t, 10+rng.IntN(10))
 	hasQuiet, grows := rng.IntN(2) == 0, rng.IntN(8) == 0
@@ -148,7 +150,7 @@ func runProgram(t *testing.T, seed uint64) {
 		}()
 		p.note("%s", drawConfig(seed, new(stele.Config)))
 		c.StartAll()
-		mustCreate(c, 0, "orders", partitionsUnderLoad)
+		c.MustCreate(0, "orders", partitionsUnderLoad)
 		p.l = c.NewLedger("orders")
 		if cfg := c.Config(0); cfg.JournalBytes < 1<<20 && (cfg.SegmentBytes == 0 || cfg.SegmentBytes >= 64<<10) {
 			p.l.LargeEvery = 7 // such nodes prewrite entries

@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 // compactionWorkload keeps a map in one compacted partition. Clients put and delete keys,
@@ -194,7 +195,7 @@ func (m *compactionWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
-	records, err := readTopic(ctx, n, m.topic)
+	records, err := testcluster.ReadTopic(ctx, n, m.topic)
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 // A staller is a workload whose feature stores records first and delivers them later.
@@ -103,7 +104,7 @@ func (p *program) stallTarget() {
 
 func holdsRecords(topic string, want int) func(context.Context, *stele.Node) error {
 	return func(ctx context.Context, n *stele.Node) error {
-		records, err := readTopic(ctx, n, topic)
+		records, err := testcluster.ReadTopic(ctx, n, topic)
 		if err == nil && len(records) != want {
 			return fmt.Errorf("%s has %d records", topic, len(records))
 		}

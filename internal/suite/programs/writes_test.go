@@ -1,4 +1,4 @@
-package e2e
+package programs
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 // writeEvery bounds the pause between two writes of a client.
@@ -50,25 +51,10 @@ func (l topicLog) positions() (map[string]stele.Position, error) {
 	return all, nil
 }
 
-func readTopic(ctx context.Context, n *stele.Node, topic string) (records []stele.TopicRecord, _ error) {
-	r, err := n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{topic}, StopAtEnd: true})
-	if err != nil {
-		return nil, err
-	}
-	defer r.Close()
-	for record, err := range r.Records(ctx) {
-		if err != nil {
-			return nil, err
-		}
-		records = append(records, record)
-	}
-	return records, nil
-}
-
 // readLogs reads topics that are not compacted.
 func readLogs(ctx context.Context, n *stele.Node, topics ...string) (logs []topicLog, _ error) {
 	for _, topic := range topics {
-		records, err := readTopic(ctx, n, topic)
+		records, err := testcluster.ReadTopic(ctx, n, topic)
 		if err != nil {
 			return nil, err
 		}
