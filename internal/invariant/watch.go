@@ -26,7 +26,7 @@ type Watch struct {
 	// Loops, if not 0, replaces the number of raft loops that GOMAXPROCS would give.
 	Loops int
 	// Step is the node's raftlog.Config.StepHook. It receives the effects of a raft group
-	// before they are carried out.
+	// before they are carried out. It may lose messages by removing them from Effects.Send.
 	Step func(*raftlog.Core, *raftlog.Effects)
 	// State is called after each applied batch of metadata entries, with the applied index, a
 	// hash of the whole state, and the result of its consistency check.

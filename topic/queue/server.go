@@ -36,6 +36,7 @@ type server struct {
 	revised   notify.Signal // the catalog changed
 	synced    notify.Signal // spread changed
 	spread    atomic.Pointer[coverage]
+	leaving   atomic.Pointer[map[queuestate.Token][]storage.Offset] // parkPlan.leaving by queue
 }
 
 func (s *Service) newServer(l ext.Leader) ext.Server {

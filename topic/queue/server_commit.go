@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -321,9 +322,13 @@ func (c *committer) choose(r *request) error {
 func (c *committer) commit(ctx context.Context, batch []*request) error {
 	command := queuestate.Command{Format: c.format, Now: c.now(), Wall: c.stamp(), Grace: c.grace, Ops: make([]queuestate.Op, 0, 2*len(batch))}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
+	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= ext.Version6
 	for _, r := range batch {
+		if recount && r.op.Kind.NeedsRecount() {
+			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Recount})
+		}
 		if r.op.Kind != queuestate.Lease {
-			command.Ops = append(command.Ops, r.op)
+			command.Ops = append(command.Ops, c.allowParking(r.op))
 		}
 		if len(r.chosen) > 0 {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Lease, Queue: r.op.Queue, Items: r.chosen})
@@ -342,6 +347,9 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	ops := result.Ops
 	for _, r := range batch {
 		var own queuestate.OpResult
+		if recount && r.op.Kind.NeedsRecount() {
+			ops = ops[1:]
+		}
 		if r.op.Kind != queuestate.Lease {
 			own, ops = ops[0], ops[1:]
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
@@ -23,10 +25,12 @@ import (
 const (
 	// A queue parks the records that are over shortDelay from their time if it has
 	// crowdedDelayed delayed ones. Otherwise it parks those that are over longDelay from
-	// it, if they would keep finished records from being deleted.
+	// it or have been failing for that long, if they would keep finished records from being deleted.
 	crowdedDelayed                   = queuestate.MaxUnsettled / 2
 	shortDelay     queuestate.Millis = 100
 	longDelay      queuestate.Millis = 60_000
+	// leaveDelay is the least delay of a record that is to be parked, so that the parker finds it.
+	leaveDelay = 3 * shortDelay
 
 	// maxReturned is the number of ready records up to which parked ones return. It leaves
 	// room for new records, however many are due.
@@ -44,17 +48,35 @@ const (
 func (s *Service) UseStores(host *statehost.Service) { s.stores.Store(host.Internals()) }
 
 // A parker moves a partition's delayed records to the topic's store and back; see package
-// lease. It takes one step at a time, so no task is stored behind one that it has read.
+// queuestate. It takes one step at a time, so no task is stored behind one that it has read.
 type parker struct {
 	*server
 	store  *stores.Handle // nil until it is needed, and after a failure
 	warned time.Time      // monotonic
 
-	// tooLarge has the delayed records that were found to exceed queuestate.MaxBody, by queue.
-	tooLarge map[queuestate.Token]map[storage.Offset]bool
+	queues map[queuestate.Token]*parkNotes
 
 	trim, trimmed []byte    // the next command, and the last that succeeded
 	trimAt        time.Time // monotonic
+}
+
+// parkNotes are what a parker remembers about a queue.
+type parkNotes struct {
+	tooLarge map[storage.Offset]bool // records that were found to exceed queuestate.MaxBody
+	blocked  bool                    // the first stored task is due, but did not fit
+
+	// The records below old were first delivered over longDelay ago, and those below recent by noted.
+	old, recent storage.Offset
+	noted       queuestate.Millis
+}
+
+// update brings n up to date with q.
+func (n *parkNotes) update(st *queuestate.State, q *queuestate.Queue) {
+	if n.recent == 0 || st.Now >= n.noted+longDelay {
+		n.old, n.recent, n.noted = n.recent, q.Next(), st.Now
+	}
+	n.blocked = n.blocked && q.Shelf.Due(st.Now)
+	maps.DeleteFunc(n.tooLarge, func(o storage.Offset, _ bool) bool { return !q.Has(o) })
 }
 
 // A parkPlan is the work of one queue.
@@ -62,17 +84,18 @@ type parkPlan struct {
 	queue   queuestate.Token
 	parking bool
 	delayed []queuestate.Task
-	query   postponed.Query // zero if nothing can return
+	leaving []storage.Offset // sorted; to be parked at their next delay, however short
+	query   postponed.Query  // zero if nothing can return
 }
 
 // needsParker reports, in constant time, whether planParking may find work.
 func needsParker(st *queuestate.State, q *queuestate.Queue) bool {
 	_, delayed, parking := q.Waiting()
-	return delayed+parking > 0 || q.Shelf.Due(st.Now)
+	return delayed+parking > 0 || q.Shelf.Due(st.Now) || q.Retrying()
 }
 
 // planParking decides what to do for q. deletes says whether the topic deletes finished records.
-func planParking(st *queuestate.State, q *queuestate.Queue, deletes bool) parkPlan {
+func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, deletes bool) parkPlan {
 	ready, delayed, parking := q.Waiting()
 	plan, crowded := parkPlan{queue: q.ID, parking: parking > 0}, false
 	if q.Shelf.Due(st.Now) {
@@ -81,13 +104,32 @@ func planParking(st *queuestate.State, q *queuestate.Queue, deletes bool) parkPl
 			plan.query = postponed.Query{Shelf: q.Shelf, Now: st.Now, Tasks: min(tasks, maxReturned-ready), Bytes: bytes}
 		}
 	}
-	switch {
-	case crowded || delayed >= crowdedDelayed:
-		plan.delayed = q.Delayed(st.Now + shortDelay)
-	case deletes:
-		plan.delayed = q.Delayed(st.Now + longDelay)
+	if deletes {
+		plan.leaving = slices.DeleteFunc(q.Pinning(notes.old), func(o storage.Offset) bool { return notes.tooLarge[o] })
+	}
+	if notes.blocked { // a large task returns only to a queue that has no other from the store
+		plan.leaving = append(plan.leaving, q.Returned()...)
+		slices.Sort(plan.leaving)
+	}
+	if crowded = crowded || delayed >= crowdedDelayed; crowded || deletes || notes.blocked {
+		plan.delayed = slices.DeleteFunc(q.Delayed(st.Now+shortDelay), func(t queuestate.Task) bool {
+			_, leaving := slices.BinarySearch(plan.leaving, t.Offset)
+			return notes.tooLarge[t.Offset] || !(crowded || leaving || deletes && t.Due > st.Now+longDelay)
+		})
 	}
 	return plan
+}
+
+// allowParking lengthens the delay of a Nack if the parker waits for one of its records.
+func (s *server) allowParking(op queuestate.Op) queuestate.Op {
+	if leaving := s.leaving.Load(); leaving != nil && op.Kind == queuestate.Nack {
+		for _, item := range op.Items {
+			if _, found := slices.BinarySearch((*leaving)[op.Queue], item.Offset); found {
+				op.Wait = max(op.Wait, leaveDelay)
+			}
+		}
+	}
+	return op
 }
 
 func (p *parker) run(ctx context.Context) {
@@ -121,18 +163,25 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		return false, err
 	}
 	var plans []parkPlan
+	known, leaving := p.queues, map[queuestate.Token][]storage.Offset{}
+	p.queues = map[queuestate.Token]*parkNotes{}
 	p.view(func(st *queuestate.State) {
 		deletes := t.Config.Retention.Age > 0 || slices.ContainsFunc(st.Queues, func(q *queuestate.Queue) bool { return q.DeleteFinished })
 		for _, q := range st.Queues {
-			if needsParker(st, q) {
-				plans = append(plans, planParking(st, q, deletes))
+			notes := known[q.ID]
+			if notes == nil {
+				notes = &parkNotes{tooLarge: map[storage.Offset]bool{}}
+			}
+			p.queues[q.ID] = notes
+			if notes.update(st, q); needsParker(st, q) {
+				plan := planParking(st, q, notes, deletes)
+				plans, leaving[q.ID] = append(plans, plan), plan.leaving
 			}
 		}
 	})
-	tooLarge := p.tooLarge
-	p.tooLarge = map[queuestate.Token]map[storage.Offset]bool{}
+	p.leaving.Store(&leaving)
 	for _, plan := range plans {
-		parked, parkErr := p.park(ctx, plan, tooLarge[plan.queue])
+		parked, parkErr := p.park(ctx, plan)
 		resumed, err := p.resume(ctx, plan)
 		if err = errors.Join(parkErr, err); !errors.Is(err, ErrNotFound) {
 			worked, failed = worked || parked || resumed, errors.Join(failed, err)
@@ -142,32 +191,28 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 }
 
 // park copies a batch of delayed records to the store.
-func (p *parker) park(ctx context.Context, plan parkPlan, tooLarge map[storage.Offset]bool) (bool, error) {
-	still := map[storage.Offset]bool{}
-	p.tooLarge[plan.queue] = still
-	tasks := slices.DeleteFunc(plan.delayed, func(t queuestate.Task) bool {
-		if tooLarge[t.Offset] {
-			still[t.Offset] = true
-		}
-		return tooLarge[t.Offset]
-	})
-	if !plan.parking {
-		tasks, err := p.readBodies(tasks, still)
-		if err == nil && len(tasks) > 0 {
-			if err = p.open(ctx); err == nil {
-				err = p.submit(ctx, queuestate.Op{Kind: queuestate.Park, Queue: plan.queue, Items: itemsOf(tasks)})
-			}
-		}
-		if err != nil || len(tasks) == 0 {
-			return false, err
-		}
+func (p *parker) park(ctx context.Context, plan parkPlan) (bool, error) {
+	if plan.parking {
+		return true, p.flush(ctx, plan.queue, false)
 	}
-	return true, p.flush(ctx, plan.queue)
+	tasks, err := p.readBodies(plan.delayed, p.queues[plan.queue].tooLarge)
+	if err != nil || len(tasks) == 0 {
+		return false, err
+	}
+	// Parking records wait for the store, so none begins while that has no majority.
+	if _, _, err := p.query(ctx, postponed.Query{}); err != nil {
+		return false, err
+	}
+	if err := p.submit(ctx, queuestate.Op{Kind: queuestate.Park, Queue: plan.queue, Items: itemsOf(tasks)}); err != nil {
+		return false, err
+	}
+	return true, p.flush(ctx, plan.queue, true)
 }
 
-// flush stores the parking records of a queue. If that fails, they become delayed again, so
-// that they do not depend on the store.
-func (p *parker) flush(ctx context.Context, queue queuestate.Token) error {
+// flush stores the parking records of a queue. first says that no leader has tried that before. If
+// they are then certainly not in the store, they become delayed again. Otherwise they stay parking
+// until a write succeeds: a record that is both delayed and stored would be delivered twice.
+func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) error {
 	var (
 		tasks []queuestate.Task
 		shelf queuestate.Shelf
@@ -181,15 +226,18 @@ func (p *parker) flush(ctx context.Context, queue queuestate.Token) error {
 	if len(tasks) == 0 {
 		return nil
 	}
-	all := itemsOf(tasks)
+	all, absent := itemsOf(tasks), first
 	tasks, err := p.readBodies(tasks, map[storage.Offset]bool{})
-	if err == nil {
-		err = p.propose(ctx, postponed.Put(p.leader.Partition().Index, parks, shelf, tasks))
+	if err == nil && len(tasks) > 0 {
+		if err = p.propose(ctx, postponed.Put(p.leader.Partition().Index, parks, shelf, tasks)); err == nil {
+			return p.submit(ctx, queuestate.Op{Kind: queuestate.Parked, Queue: queue, Items: itemsOf(tasks)})
+		}
+		absent = first && raftlog.OutcomeOf(err) != raftlog.OutcomeUnknown
 	}
-	if err != nil || len(tasks) == 0 {
-		return errors.Join(err, p.submit(ctx, queuestate.Op{Kind: queuestate.Unpark, Queue: queue, Items: all}))
+	if absent || err == nil { // without an error, all are too large for any leader to have stored them
+		err = errors.Join(err, p.submit(ctx, queuestate.Op{Kind: queuestate.Unpark, Queue: queue, Items: all}))
 	}
-	return p.submit(ctx, queuestate.Op{Kind: queuestate.Parked, Queue: queue, Items: itemsOf(tasks)})
+	return err
 }
 
 func itemsOf(tasks []queuestate.Task) []queuestate.Item {
@@ -229,19 +277,28 @@ func (p *parker) resume(ctx context.Context, plan parkPlan) (bool, error) {
 	if query.Shelf.ID == 0 {
 		return false, nil
 	}
-	if err := p.open(ctx); err != nil {
-		return false, err
-	}
-	query.Partition = p.leader.Partition().Index
-	response, err := p.store.Query(ctx, stores.Read{Request: query.Encode()})
+	tasks, next, err := p.query(ctx, query)
 	if err != nil {
 		return false, err
 	}
-	tasks, next, err := postponed.ReadResponse(response)
-	if err != nil || len(tasks) == 0 && next == query.Shelf.Next {
-		return false, err
+	p.queues[plan.queue].blocked = len(tasks) == 0 && next != 0 && next <= query.Now
+	if len(tasks) == 0 && next == query.Shelf.Next {
+		return false, nil
 	}
 	return true, p.submit(ctx, queuestate.Op{Kind: queuestate.Resume, Queue: plan.queue, Shelf: query.Shelf.ID, Tasks: tasks, Wait: next})
+}
+
+// query returns the results of postponed.ReadResponse.
+func (p *parker) query(ctx context.Context, q postponed.Query) ([]queuestate.Task, queuestate.Millis, error) {
+	if err := p.open(ctx); err != nil {
+		return nil, 0, err
+	}
+	q.Partition = p.leader.Partition().Index
+	response, err := p.store.Query(ctx, stores.Read{Request: q.Encode()})
+	if err != nil {
+		return nil, 0, err
+	}
+	return postponed.ReadResponse(response)
 }
 
 // trimStore removes the tasks that were no longer needed postponed.TrimDelay ago. It returns

@@ -66,6 +66,7 @@ type Cluster struct {
 	begun   time.Time
 	loads   []*Load // of all ledgers, ended or not
 	history *history
+	outages sync.Map // Outage by raftlog.GroupID
 
 	mu struct {
 		sync.Mutex

@@ -140,6 +140,7 @@ func (c *Cluster) watch(i int) *invariant.Watch {
 				defer h.mu.Unlock()
 				h.step(l, core, &s, e)
 			})
+			c.lose(s.Group, e)
 		},
 		State: func(at raftlog.Index, hash uint64, err error) {
 			if m.damaged.Load() {

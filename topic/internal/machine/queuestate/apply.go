@@ -45,6 +45,9 @@ const (
 	Parked Kind = 15 // Items, without leases; the records are now on disk
 	Unpark Kind = 16 // Items, without leases; cancels Park
 	Resume Kind = 17 // Shelf, Tasks to bring back from disk; Wait: when the next one is due, or 0
+
+	// Operations that require ext.Version6:
+	Recount Kind = 18 // no Queue; corrects each Shelf that counts no record although one waits
 )
 
 // An Op is one operation of a command.
@@ -134,6 +137,11 @@ func (s *step) apply(op Op) (r OpResult) {
 		return OpResult{Err: s.sync(op.Token, op.Definitions)}
 	case (op.Kind == Create || op.Kind == Replay || op.Kind == Update && s.format >= V2) && len(op.Definitions) != 1:
 		return OpResult{Err: ErrMalformed}
+	case op.Kind == Recount && s.format >= V2:
+		for _, q := range s.Queues {
+			q.Shelf.recount()
+		}
+		return r
 	case op.Kind == Create:
 		r.Token, r.Err = s.create(op.Definitions[0])
 		return r

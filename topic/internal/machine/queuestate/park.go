@@ -20,6 +20,11 @@ import (
 // The store is a set of records (tasks) ordered by Slot. The state has a cursor into it, so each
 // task returns once, and the store can remove returned tasks at any time. A task is parked only
 // before it is due, and none returns while one is parking, so none gets behind the cursor.
+//
+// Unpark is only for records that are certainly not in the store, or they would return a second
+// time. The store can still have records that Shelf.Count lacks: those that Retention.Bytes, a replay
+// or a forced recovery took from the state while they were parking. Each lowers the count when it
+// returns, so Recount precedes the operations that rely on a count of 0.
 const (
 	// MaxBody bounds the encoding of a delayed record that is moved to disk, in bytes.
 	MaxBody = 256 << 10
@@ -64,6 +69,51 @@ type Shelf struct {
 
 // Due reports whether delayed records on disk are due to return to the queue.
 func (s Shelf) Due(now Millis) bool { return s.Next != 0 && s.Next <= now }
+
+// count returns Count, or 1 if that is 0 although a record waits.
+func (s Shelf) count() uint64 {
+	if s.Next != 0 {
+		return max(s.Count, 1)
+	}
+	return s.Count
+}
+
+func (s *Shelf) recount() {
+	if s.Count != s.count() {
+		s.Count, s.lowest = s.count(), 0
+	}
+}
+
+// NeedsRecount reports whether the effect of an operation of kind k depends on Shelf.Count.
+func (k Kind) NeedsRecount() bool { return k == Parked || k == Replay || k == Sync }
+
+// Next returns the offset of the first record that q has not delivered yet.
+func (q *Queue) Next() storage.Offset { return q.next }
+
+// Has reports whether the record at an offset is ready, leased, delayed or being moved to disk.
+func (q *Queue) Has(offset storage.Offset) bool { return q.find(offset) >= 0 }
+
+// Retrying reports whether the first of q's records has been delivered more than once.
+func (q *Queue) Retrying() bool { return len(q.records) > 0 && q.records[0].attempts > 1 }
+
+// Pinning returns the records below an offset that were retried and are still needed in the log.
+func (q *Queue) Pinning(below storage.Offset) []storage.Offset {
+	return q.offsets(func(r *record) bool { return r.offset < below && r.attempts > 1 && r.body == "" })
+}
+
+// Returned returns the records that have returned from disk.
+func (q *Queue) Returned() []storage.Offset {
+	return q.offsets(func(r *record) bool { return r.body != "" })
+}
+
+func (q *Queue) offsets(match func(*record) bool) (all []storage.Offset) {
+	for i := range q.records {
+		if r := &q.records[i]; match(r) {
+			all = append(all, r.offset)
+		}
+	}
+	return all
+}
 
 // Waiting returns the numbers of records that are ready, delayed, and being moved to disk.
 func (q *Queue) Waiting() (int, int, int) {

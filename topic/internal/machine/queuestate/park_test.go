@@ -103,3 +103,29 @@ func TestGoldenParked(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, string(want), got)
 }
+
+// The store has a task that the shelf does not count, as after a write that the leader took for failed.
+func TestReplayKeepsATaskBehindAnUncountedOne(t *testing.T) {
+	p := newPartition(t, 2)
+	p.command.Format = V2
+	q := p.create("q")
+	leased := p.lease(q, 0, 1)
+	p.do(Op{Kind: Nack, Queue: q.ID, Items: leased[:1], Wait: 50})
+	p.do(Op{Kind: Nack, Queue: q.ID, Items: leased[1:], Wait: 90})
+	tasks := q.Delayed(0)
+	p.do(Op{Kind: Park, Queue: q.ID, Items: items(tasks)})
+	p.do(Op{Kind: Unpark, Queue: q.ID, Items: items(tasks[:1])})
+	p.do(Op{Kind: Parked, Queue: q.ID, Items: items(tasks[1:])})
+	tasks[0].Body, tasks[1].Body = "uncounted", "waiting"
+
+	p.command.Now = 90
+	p.do(Op{Kind: Resume, Queue: q.ID, Shelf: q.Shelf.ID, Tasks: tasks[:1], Wait: 90})
+	p.do(Op{Kind: Ack, Queue: q.ID, Items: p.lease(q, 0)})
+	require.Equal(t, Counts{Depth: 1, Delayed: 1}, q.Counts(2))
+
+	p.command.Start = 2
+	require.NoError(t, p.do(Op{Kind: Recount}).Err)
+	p.do(Op{Kind: Replay, Queue: q.ID, Definitions: []Definition{{}}})
+	p.do(Op{Kind: Resume, Queue: q.ID, Shelf: q.Shelf.ID, Tasks: tasks[1:]})
+	require.Len(t, p.lease(q, 1), 1)
+}

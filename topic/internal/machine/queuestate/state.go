@@ -238,8 +238,8 @@ type Counts struct{ Depth, Leased, Delayed, Failed uint64 }
 // Counts returns the counts for a partition that ends at end.
 func (q *Queue) Counts(end storage.Offset) Counts {
 	return Counts{
-		Depth:  uint64(max(end-q.next, 0)) + uint64(len(q.records)+len(q.Failed)) + q.Shelf.Count,
-		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]+q.counts[parking]) + q.Shelf.Count, Failed: uint64(len(q.Failed)),
+		Depth:  uint64(max(end-q.next, 0)) + uint64(len(q.records)+len(q.Failed)) + q.Shelf.count(),
+		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]+q.counts[parking]) + q.Shelf.count(), Failed: uint64(len(q.Failed)),
 	}
 }
 

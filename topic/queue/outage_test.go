@@ -1,0 +1,91 @@
+package queue_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+// The store loses its quorum, and the queue's topic keeps its own, while a task is postponed.
+func TestATaskPostponedDuringAnOutageOfTheStoreArrivesOnce(t *testing.T) {
+	for name, outage := range map[string]testcluster.Outage{"no messages": testcluster.NoMessages, "no commits": testcluster.NoCommits} {
+		t.Run(name, func(t *testing.T) {
+			opts := testcluster.Options{NoMetadataHashes: true}
+			testcluster.Run(t, opts, func(c *testcluster.Cluster) {
+				c.StartAll()
+				f := newFixture(c.T, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+				f.produce(0, numbered(0, 3)...)
+				f.postpone(1, 80*time.Second)
+				f.postpone(1, 100*time.Second)
+				f.awaitStart(2)
+
+				end := c.TakeQuorum(c.Group(0, f.store(), 0), outage)
+				f.postpone(1, 65*time.Second)
+				c.Sleep(15 * time.Second)
+				end()
+				require.Equal(f, map[int]int{2: 2}, f.finish(2))
+				f.receivesNothing(time.Second)
+				require.Equal(f, stele.QueueStatus{Depth: 1, Delayed: 1, Acked: 2}, f.counts())
+				require.NoError(f, f.q.Replay(f.ctx, stele.FromStart()))
+				require.Equal(f, "1", string(f.receive(1)[0].Value))
+			})
+		})
+	}
+}
+
+// keepFailing returns the task at offset 0 after each delivery, until another arrives or the time is up.
+func (f *fixture) keepFailing(delay, limit time.Duration) (other *stele.QueueMessage) {
+	ctx, cancel := context.WithTimeout(f.ctx, limit)
+	defer cancel()
+	for {
+		m, err := f.q.Receive(ctx, 1)
+		if err != nil {
+			return nil
+		}
+		if m[0].Offset != 0 {
+			return &m[0]
+		}
+		time.Sleep(time.Second)
+		require.NoError(f, f.q.Nack(f.ctx, delay, m...))
+	}
+}
+
+func TestAFailingTaskDoesNotBlockALargePostponedOne(t *testing.T) {
+	for _, delay := range []time.Duration{0, 5 * time.Second} {
+		withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+			f.produce(0, stele.Record{Value: []byte("small")}, stele.Record{Value: make([]byte, 200<<10)})
+			for i := range 7 {
+				f.ok(f.node.CreateQueue(f.ctx, "tasks", fmt.Sprint("other", i), stele.QueueConfig{Start: stele.FromEnd()}))
+			}
+			f.postpone(1, 62*time.Second)
+			f.postpone(1, 65*time.Second)
+			large := f.keepFailing(delay, 80*time.Second)
+			require.NotNil(f, large, "delay %v", delay)
+			require.NoError(f, f.q.Ack(f.ctx, *large))
+			require.Equal(f, "small", string(f.receive(1)[0].Value))
+		})
+	}
+}
+
+func TestATaskThatAlwaysFailsKeepsNoFinishedRecords(t *testing.T) {
+	for _, delay := range []time.Duration{0, 45 * time.Second} {
+		withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+			f.produce(0, numbered(0, 10)...)
+			all := f.receive(10)
+			require.NoError(f, f.q.Ack(f.ctx, all[1:]...))
+			require.NoError(f, f.q.Nack(f.ctx, delay, all[0]))
+			require.Nil(f, f.keepFailing(delay, 100*time.Second))
+			ranges, err := f.node.Offsets(f.ctx, "tasks")
+			require.NoError(f, err)
+			require.EqualValues(f, 10, ranges[0].Start, "delay %v", delay)
+			require.Equal(f, "0", string(f.receive(1)[0].Value))
+		})
+	}
+}
