@@ -1,5 +1,5 @@
 // Cluster runs one node of a replicated topic log per process, over TCP. It is also a
-// client for the nodes, through a small HTTP API that belongs to this example.
+// client for the nodes, through the HTTP API of package topic/admin.
 //
 // # Three nodes in three terminals
 //

@@ -5,11 +5,11 @@ import (
 	"io"
 	"os"
 
-	"github.com/stelelog/stele/examples/cluster/internal/commands"
+	"github.com/stelelog/stele/topic/admin/cli"
 )
 
 func main() { os.Exit(run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr)) }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return commands.Run(ctx, args, stdin, stdout, stderr)
+	return cli.Run(ctx, cli.Config{Name: "cluster", Insecure: true, Stdin: stdin, Stdout: stdout, Stderr: stderr}, args)
 }

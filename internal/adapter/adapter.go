@@ -5,6 +5,8 @@ package adapter
 import (
 	"context"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -25,6 +27,8 @@ type Node struct {
 	Status func() status.Source
 	// RequireMember returns a *stele.MemberOnlyError for call if the node is a client.
 	RequireMember func(call string) error
+	// Logger is the node's logger.
+	Logger *zap.Logger
 }
 
 // Parts holds the components of a node.

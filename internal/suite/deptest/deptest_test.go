@@ -131,7 +131,7 @@ func TestTopicLayers(t *testing.T) {
 
 func TestLibraryImportsNeitherRootNorRigs(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
-	optional := []string{"topic/backup", "topic/kafka", "topic/kv", "topic/lease", "topic/schedule", "topic/state", "topic/statuspage"}
+	optional := []string{"internal/daemon", "topic/admin", "topic/backup", "topic/kafka", "topic/kv", "topic/lease", "topic/schedule", "topic/state", "topic/statuspage"}
 	rig := regexp.MustCompile(`^internal/(testkit|suite|bench)/`)
 	for _, pkg := range append(slices.Collect(maps.Keys(allowed)), "internal") {
 		for _, file := range sources(t, root, pkg) {
@@ -140,7 +140,7 @@ func TestLibraryImportsNeitherRootNorRigs(t *testing.T) {
 				continue
 			}
 			for _, imported := range imports(t, file) {
-				require.False(t, imported == "" && !slices.Contains(optional, dir), "%s imports the root package", file)
+				require.False(t, imported == "" && !slices.Contains(optional, dir) && !strings.HasPrefix(dir, "topic/admin/"), "%s imports the root package", file)
 				require.False(t, rig.MatchString(imported), "%s imports the test rig %s", file, imported)
 			}
 		}
@@ -163,7 +163,7 @@ func TestTopLevel(t *testing.T) {
 
 // beyondTheClock are the directories that are no part of a node: programs that
 // watch real ones, tests, and the clock itself.
-var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "examples/"}
+var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "topic/admin/", "internal/daemon/", "examples/"}
 
 // TestClock keeps the wall clock behind its seam.
 func TestClock(t *testing.T) {

@@ -100,6 +100,8 @@ var removers = map[string]string{
 	"storage/reserve.go":       "ballast",
 	"storage/stage.go":         "an abandoned staged log",
 
+	"topic/admin/cli/backup.go":             "a partial archive",
+	"topic/admin/cli/quarantine_offline.go": "a quarantined directory of a stopped node, named in full by an operator",
 	"topic/ingress/drain.go":                "the empty marker of a cancelled decommission",
 	"topic/internal/deliver/spool/write.go": "ingress files whose records were delivered, copied, or discarded against a proof",
 	"topic/internal/store/stores/worker.go": "the local copy of a store, which its topic rebuilds",

@@ -1,0 +1,65 @@
+package cmdline
+
+import (
+	"bytes"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+
+	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/transport"
+)
+
+// A File is a flag that names a credentials file. Its errors omit the path, in
+// case the secret itself was given by mistake.
+type File struct {
+	Path string // empty if the flag was not given
+	name string
+}
+
+// FileFlag defines a File. An empty value is an error, so that an unset shell
+// variable does not turn security off.
+func FileFlag(f *flag.FlagSet, name, usage string) *File {
+	file := &File{name: name}
+	f.Func(name, usage, func(path string) error {
+		if file.Path = path; path == "" {
+			return errors.New("the path is empty")
+		}
+		return nil
+	})
+	return file
+}
+
+// Given reports whether the flag was set.
+func (f *File) Given() bool { return f.Path != "" }
+
+// PEM returns the file's PEM text.
+func (f *File) PEM() ([]byte, error) { return f.read(textfile.ReadPEM) }
+
+func (f *File) read(read func(string) ([]byte, error)) ([]byte, error) {
+	text, err := read(f.Path)
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		return nil, fmt.Errorf("-%s: cannot read it: %w", f.name, pathErr.Err)
+	}
+	return text, err
+}
+
+// Secret returns the file's single line, or "" if the flag was not given.
+func (f *File) Secret() (string, error) {
+	if !f.Given() {
+		return "", nil
+	}
+	text, err := f.read(textfile.Read)
+	if err != nil {
+		return "", err
+	}
+	text = bytes.TrimSpace(text)
+	if n := len(text); n < transport.MinSecret || n > transport.MaxSecret {
+		return "", fmt.Errorf("-%s: the file holds %d characters: want %d to %d", f.name, n, transport.MinSecret, transport.MaxSecret)
+	}
+	if bytes.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return "", fmt.Errorf("-%s: want one line of ASCII text, such as the output of `openssl rand -hex 32`", f.name)
+	}
+	return string(text), nil
+}

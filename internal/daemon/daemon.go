@@ -1,0 +1,200 @@
+// Package daemon runs a node as the main job of a process: it defines the node's flags, serves its
+// probes, metrics, admin API and Kafka listener, and stops them in order.
+//
+// A program calls Flags.Define, Start, Daemon.Watch and Daemon.Stop, and exits with
+// cmdline.ExitCode of the result.
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin"
+)
+
+// A Daemon is a running node with its listeners.
+type Daemon struct {
+	Node    *stele.Node
+	Log     *zap.Logger
+	Metrics prometheus.Registerer
+	HTTP    net.Addr // where the API listens
+
+	flags     *Flags
+	admin     *admin.Handler
+	server    *http.Server
+	unready   atomic.Pointer[Unready]
+	failed    chan error // receives the errors of the listeners
+	stopKafka func()
+}
+
+// Unready is the response of /ready while the program, rather than its node, cannot serve.
+type Unready struct {
+	Code   string `json:"code"`
+	Reason string `json:"reason"`
+}
+
+// SetUnready makes /ready fail although the node is ready, until it is called with nil.
+func (d *Daemon) SetUnready(why *Unready) { d.unready.Store(why) }
+
+// Start opens the node and starts to serve. It does not wait for the node to be ready. Unless
+// n.Config has a logger, it logs to stderr. unready is as for SetUnready.
+func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_ *Daemon, err error) {
+	web, err := listen("-http", n.HTTP, n.TLS)
+	if err != nil {
+		return nil, err
+	}
+	var kafka net.Listener
+	defer func() {
+		for _, l := range []net.Listener{web, kafka} {
+			if err != nil && l != nil {
+				err = errors.Join(err, l.Close())
+			}
+		}
+	}()
+	if n.kafka.addr != "" {
+		if kafka, err = listen("-kafka", n.kafka.addr, n.TLS); err != nil {
+			return nil, err
+		}
+	}
+	config := n.Config
+	if config.Logger == nil && config.LogHandler == nil {
+		config.Logger = newLogger(zapcore.AddSync(stderr), n.Level)
+	}
+	if config.Metrics == nil {
+		registry := prometheus.NewRegistry()
+		registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+		config.Metrics = registry
+	}
+	node, err := stele.Open(ctx, config)
+	if errors.As(err, new(*stele.RecoveringError)) {
+		return nil, cmdline.Exit(cmdline.ExitApply, err.Error())
+	} else if err != nil {
+		return nil, err
+	}
+	d := &Daemon{Node: node, Log: config.Logger, Metrics: config.Metrics, HTTP: web.Addr(), flags: n, failed: make(chan error, 2)}
+	if d.Log == nil {
+		d.Log = zap.New(stele.NewSlogCore(config.LogHandler))
+	}
+	d.SetUnready(unready)
+	handler, err := d.handler()
+	if err != nil {
+		node.Abort()
+		return nil, err
+	}
+	d.server = &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10}
+	d.Log.Info("serving", zap.String("node", node.Name()), zap.String("peers_reach_it_at", node.Addr()),
+		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
+	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
+	d.stopKafka = n.kafka.serve(node, kafka, n.Admin.Token, d.failed)
+	return d, nil
+}
+
+func listen(flag, addr string, secure *tls.Config) (net.Listener, error) {
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", flag, err)
+	}
+	if secure != nil {
+		l = tls.NewListener(l, secure)
+	}
+	return l, nil
+}
+
+func newLogger(w zapcore.WriteSyncer, level zapcore.Level) *zap.Logger {
+	enc := zap.NewDevelopmentEncoderConfig()
+	enc.EncodeTime = zapcore.TimeEncoderOfLayout("2006-01-02T15:04:05.000Z07:00") // also of fields, such as a certificate's expiry
+	enc.EncodeLevel = zapcore.CapitalLevelEncoder
+	enc.ConsoleSeparator = "  "
+	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(enc), zapcore.Lock(w), level))
+}
+
+// probesOnly reports whether nobody may use the API.
+func (n *Flags) probesOnly() bool {
+	return n.Admin.Token == "" && n.Admin.Authenticate == nil && !n.Admin.Insecure
+}
+
+// handler sets d.admin, and returns the handler of the HTTP server.
+func (d *Daemon) handler() (_ http.Handler, err error) {
+	config, probesOnly := d.flags.Admin, d.flags.probesOnly()
+	config.Insecure = config.Insecure || probesOnly
+	config.Hosts = append(slices.Clip(config.Hosts), d.flags.HTTP)
+	config.Metrics, _ = d.Metrics.(prometheus.Gatherer)
+	if !d.flags.Audit {
+		config.Logger = zap.NewNop()
+	}
+	d.admin, err = admin.New(d.Node, config)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch why := d.unready.Load(); {
+		case r.URL.Path == "/ready" && why != nil && d.Node.Readiness().Ready():
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusServiceUnavailable)
+			_ = json.NewEncoder(w).Encode(why) // the client may have gone
+		case probesOnly && !slices.Contains([]string{"/ready", "/in-sync", "/metrics"}, r.URL.Path):
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusForbidden)
+			_, _ = io.WriteString(w, `{"error":"this node serves only probes and metrics: start it with -api-token-file, STELE_TOKEN or -insecure","outcome":"refused","code":"forbidden"}`+"\n")
+		default:
+			d.admin.ServeHTTP(w, r)
+		}
+	}), err
+}
+
+// Stop completes the API's requests and ends its streams. It then closes the node, which transfers
+// its leaderships, while new requests are still told to use another node. Only then does it close
+// connections. It aborts after the stop timeout, or on a signal.
+func (d *Daemon) Stop(signals <-chan os.Signal) error {
+	defer d.stopKafka()
+	timeout := d.flags.StopTimeout
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	aborted, done := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(aborted)
+		select {
+		case <-signals:
+			d.Log.Warn("aborting")
+			cancel()
+			d.Node.Abort()
+		case <-ctx.Done():
+			d.Node.Abort()
+		case <-done:
+		}
+	}()
+	requests, enough := context.WithTimeout(ctx, timeout/2) // a client that does not read, or waits for a quorum, gets half
+	if err := d.admin.Close(requests); err != nil {
+		d.Log.Warn("some requests were not completed", zap.Error(err))
+	}
+	enough()
+	err := errors.Join(d.Node.Close(ctx), d.server.Shutdown(ctx))
+	late := ctx.Err()
+	close(done)
+	<-aborted
+	_ = d.server.Close()
+	switch {
+	case errors.Is(late, context.DeadlineExceeded):
+		return fmt.Errorf("aborted: the stop took longer than %v", timeout)
+	case late != nil:
+		return errors.New("aborted by a second signal")
+	case err != nil:
+		return fmt.Errorf("stop: %w", err)
+	}
+	d.Log.Info("stopped")
+	return nil
+}

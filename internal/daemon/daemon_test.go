@@ -1,0 +1,43 @@
+package daemon
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/stelelog/stele"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// That there is no leader is said when it lasts, once, and again the next time.
+func TestNoLeaderIsSaidOnce(t *testing.T) {
+	var s silence
+	at := time.Unix(0, 0)
+	said := func(code stele.ReadinessCode, after time.Duration) (n int) {
+		for range after / time.Second {
+			if at = at.Add(time.Second); s.long(code, at) {
+				n++
+			}
+		}
+		return n
+	}
+	require.Zero(t, said(stele.WaitingForMembers, time.Minute))
+	require.Zero(t, said(stele.NoLeader, 10*time.Second))
+	require.Zero(t, said(stele.Ready, time.Second))
+	require.Zero(t, said(stele.NoLeader, 10*time.Second), "it began anew")
+	require.Equal(t, 1, said(stele.NoLeader, time.Hour))
+	require.Zero(t, said(stele.CatchingUp, time.Second))
+	require.Equal(t, 1, said(stele.NoLeader, time.Hour))
+}
+
+func TestLogShowsDates(t *testing.T) {
+	var log strings.Builder
+	newLogger(zapcore.AddSync(&log), zap.InfoLevel).Info("renewed", zap.Time("until", time.Date(2031, 3, 12, 0, 0, 0, 0, time.UTC)))
+	require.Contains(t, log.String(), "2031-03-12T00:00:00")
+}

@@ -1,0 +1,232 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap/zapcore"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin"
+)
+
+// LocalPeers is a value of -peers for three nodes on this machine, and LocalHTTP lists their APIs.
+const (
+	LocalPeers = "a=127.0.0.1:7101@127.0.0.1:8101,b=127.0.0.1:7102@127.0.0.1:8102,c=127.0.0.1:7103@127.0.0.1:8103"
+	LocalHTTP  = "127.0.0.1:8101,127.0.0.1:8102,127.0.0.1:8103"
+)
+
+// Flags is the command line of a node. What is set before Define is the default.
+type Flags struct {
+	Config stele.Config
+	// Admin configures the API. Without Token, Authenticate or Insecure, only the probes and
+	// metrics are served.
+	Admin       admin.Config
+	Peers       string // the value of -peers; unused if Config.InitialMembers is set and the flag is not
+	DataRoot    string // holds the default data directory, which has the node's name
+	HTTP        string // the API's address
+	TLS         *tls.Config
+	Audit       bool
+	Level       zapcore.Level
+	StopTimeout time.Duration
+	kafka       kafkaFlags
+}
+
+// Define defines the flags. After they are parsed, finish checks them, reads the files that they
+// name and completes n. It returns a *cmdline.UsageError for an invalid command line.
+func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
+	c := &n.Config
+	f.StringVar(&c.Name, "name", c.Name, "`name` of this node: one of -peers, or with -join its own")
+	f.StringVar(&c.Cluster, "cluster", c.Cluster, "`name` of the cluster: nodes of another one are refused")
+	f.StringVar(&c.Dir, "dir", c.Dir, "data `directory` of this node (default "+n.DataRoot+"/NAME)")
+	f.StringVar(&c.Listen, "listen", c.Listen, "`address` to listen on for the other nodes (default that in -peers, or -advertise)")
+	f.StringVar(&n.HTTP, "http", n.HTTP, "`address` of the HTTP API (default that after @ in -peers; required with -join)")
+	f.StringVar(&c.Advertise, "advertise", c.Advertise, "`address` at which the others reach this node (default that in -peers; required with -join)")
+	join := f.String("join", strings.Join(c.Join, ","), "`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...")
+	f.BoolVar(&c.Observer, "observer", c.Observer, "hold partitions, and never vote on the metadata: for a node that joins")
+	f.StringVar(&n.Peers, "peers", n.Peers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
+	level := f.String("log", n.Level.String(), "`level` of the log: debug, info, warn or error")
+	f.BoolVar(&n.Audit, "audit", n.Audit, "log who changes or reads data through the API, at level info")
+	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace, "how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
+	f.StringVar(&c.Zone, "zone", c.Zone, "`name` of this node's rack or availability zone; replicas are spread over zones")
+	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute), "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
+	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second), "how long a clean stop may take before it becomes an abort")
+	defineRequireJSON(f, c)
+	n.kafka.define(f)
+	secure := n.defineSecurity(f)
+	return func() (err error) {
+		if c.Name == "" {
+			return cmdline.Usagef("-name is missing: one of the names in -peers, or with -join a new one")
+		}
+		if n.Level, err = zapcore.ParseLevel(*level); err != nil {
+			return cmdline.Usagef("-log %q: want debug, info, warn or error", *level)
+		}
+		if err := cmp.Or(secure(), n.kafka.check()); err != nil {
+			return err
+		}
+		switch c.Join = cmdline.Split(*join); {
+		case len(c.Join) == 0:
+			err = n.completeInitial(cmdline.Given(f, "peers"))
+		case cmdline.Given(f, "peers"):
+			err = cmdline.Usagef("-join and -peers: a cluster is joined, or founded")
+		default:
+			err = n.completeJoin()
+		}
+		if err != nil {
+			return err
+		}
+		return n.complete()
+	}
+}
+
+// defineRequireJSON defines the flag that adds to config.Validate.
+func defineRequireJSON(f *flag.FlagSet, config *stele.Config) {
+	f.Func("require-json", "refuse records for these `topics` whose value is not JSON: name,...", func(s string) error {
+		topics, next := strings.Split(s, ","), config.Validate
+		config.Validate = func(ctx context.Context, topic string, r stele.Record) error {
+			switch {
+			case r.Value != nil && slices.Contains(topics, topic) && !json.Valid(r.Value):
+				return errors.New("the value is not JSON")
+			case next != nil:
+				return next(ctx, topic, r)
+			}
+			return nil
+		}
+		return nil
+	})
+}
+
+// completeJoin checks the command line of a node that joins.
+func (n *Flags) completeJoin() error {
+	switch {
+	case n.Config.Advertise == "":
+		return cmdline.Usagef("-advertise is missing: the address at which the others reach this node")
+	case n.HTTP == "":
+		return cmdline.Usagef("-http is missing: the address of this node's HTTP API")
+	}
+	n.Config.InitialMembers = nil
+	n.Admin.Peers = []admin.Peer{{Name: n.Config.Name, Addr: n.Config.Advertise, HTTP: n.HTTP}}
+	return nil
+}
+
+// completeInitial fills in what follows from -peers. The library checks names and addresses.
+func (n *Flags) completeInitial(given bool) error {
+	c := &n.Config
+	var peers []admin.Peer
+	for _, p := range c.InitialMembers {
+		peers = append(peers, admin.Peer{Name: p.Name, Addr: p.Addr})
+	}
+	if given || peers == nil {
+		peers, c.InitialMembers = nil, nil
+		for item := range strings.SplitSeq(n.Peers, ",") {
+			name, addr, ok := strings.Cut(strings.TrimSpace(item), "=")
+			if !ok {
+				return cmdline.Usagef("-peers: %q is not name=host:port or name=host:port@http-host:port", item)
+			}
+			addr, http, _ := strings.Cut(addr, "@")
+			peers = append(peers, admin.Peer{Name: name, Addr: addr, HTTP: http})
+			c.InitialMembers = append(c.InitialMembers, stele.Peer{Name: name, Addr: addr})
+		}
+	}
+	var names []string
+	for _, p := range peers {
+		names = append(names, p.Name)
+	}
+	i := slices.Index(names, c.Name)
+	if i < 0 {
+		return cmdline.Usagef("-name %s is not one of -peers (%s)", c.Name, strings.Join(names, ", "))
+	}
+	if c.Advertise != "" && c.Advertise != peers[i].Addr {
+		return cmdline.Usagef("-advertise %s: -peers has %s for %s, and the others dial that", c.Advertise, peers[i].Addr, c.Name)
+	}
+	if n.HTTP = cmp.Or(n.HTTP, peers[i].HTTP); n.HTTP == "" {
+		return cmdline.Usagef("-http is missing: the address of this node's HTTP API, or name=addr@http-addr in -peers")
+	}
+	n.Admin.Peers = peers
+	return nil
+}
+
+// complete checks what all nodes have.
+func (n *Flags) complete() error {
+	addr, scheme, err := cmdline.HTTPAddr(n.HTTP)
+	switch n.HTTP = addr; {
+	case err != nil:
+		return err
+	case strings.Contains(addr, "/"):
+		return cmdline.Usagef("-http: want an address to listen on, without a path")
+	case scheme != "" && (scheme == "https") != (n.TLS != nil):
+		return cmdline.Usagef("-http: the API is https:// with -http-cert and -http-key, and http:// without")
+	case n.StopTimeout <= 0:
+		return cmdline.Usagef("-stop-timeout %v: want more than 0", n.StopTimeout)
+	}
+	for i, p := range n.Admin.Peers {
+		if addr, _, err := cmdline.HTTPAddr(p.HTTP); err == nil {
+			n.Admin.Peers[i].HTTP = addr
+		}
+	}
+	n.Config.Dir = cmp.Or(n.Config.Dir, filepath.Join(n.DataRoot, n.Config.Name))
+	return nil
+}
+
+// defineSecurity defines the security flags. The returned function applies them after parsing.
+func (n *Flags) defineSecurity(f *flag.FlagSet) func() error {
+	cert := cmdline.FileFlag(f, "tls-cert", "PEM `file` with the certificate for mutual TLS between nodes; its DNS names include -name")
+	key := cmdline.FileFlag(f, "tls-key", "PEM `file` with the key of -tls-cert")
+	ca := cmdline.FileFlag(f, "tls-ca", "PEM `file` with the authorities that sign the nodes' certificates")
+	secretFile := cmdline.FileFlag(f, "secret-file", "`file` with a secret, equal on all nodes, that a connecting node must prove")
+	httpCert := cmdline.FileFlag(f, "http-cert", "PEM `file` with a certificate; serves the API over HTTPS")
+	httpKey := cmdline.FileFlag(f, "http-key", "PEM `file` with the key of -http-cert")
+	tokenFile := cmdline.FileFlag(f, "api-token-file", "`file` with the bearer token that the API requires, except for /ready and /in-sync")
+	f.BoolVar(&n.Admin.Insecure, "insecure", n.Admin.Insecure, "without a token, serve the whole API to everyone, instead of only probes and metrics")
+	hosts := f.String("http-hosts", strings.Join(n.Admin.Hosts, ","), "further domain `names` under which the API is served: name,...")
+	return func() error {
+		switch {
+		case cert.Given() != key.Given() || cert.Given() != ca.Given():
+			return cmdline.Usagef("-tls-cert, -tls-key and -tls-ca must be given together")
+		case httpCert.Given() != httpKey.Given():
+			return cmdline.Usagef("-http-cert and -http-key must be given together")
+		case cert.Given():
+			n.Config.TLS = &stele.TLS{CertFile: cert.Path, KeyFile: key.Path, CAFile: ca.Path}
+		}
+		secret, err := secretFile.Secret()
+		if err != nil {
+			return err
+		}
+		if secret != "" {
+			n.Config.Secret = []byte(secret)
+		}
+		token, err := tokenFile.Secret()
+		if err != nil {
+			return err
+		}
+		n.Admin.Token, n.Admin.Hosts = cmp.Or(token, n.Admin.Token), cmdline.Split(*hosts)
+		n.Admin.Insecure = n.Admin.Insecure && n.Admin.Token == "" && n.Admin.Authenticate == nil
+		if httpCert.Given() {
+			n.TLS, err = serverTLS(httpCert, httpKey)
+		}
+		return err
+	}
+}
+
+func serverTLS(certFile, keyFile *cmdline.File) (*tls.Config, error) {
+	cert, certErr := certFile.PEM()
+	key, keyErr := keyFile.PEM()
+	if err := errors.Join(certErr, keyErr); err != nil {
+		return nil, err
+	}
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return nil, fmt.Errorf("-http-cert and -http-key: %w", err)
+	}
+	return &tls.Config{Certificates: []tls.Certificate{pair}}, nil
+}

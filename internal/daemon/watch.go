@@ -1,0 +1,78 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
+)
+
+// NoLeaderHint says what to do about metadata without a leader.
+const NoLeaderHint = "Start the nodes of a majority of the voters. If they are lost for good see `recover -h`, and \"Forced recovery\" in docs/recovery.md"
+
+// warnAfter is how long a member may see no leader before that is logged.
+const warnAfter = 15 * time.Second
+
+// silence tracks for how long a member has seen no metadata leader.
+type silence struct {
+	since time.Time // zero if it sees one, or is not a member yet
+	said  bool
+}
+
+// long reports whether to warn now, which is once until there is a leader again.
+func (s *silence) long(code stele.ReadinessCode, now time.Time) bool {
+	switch {
+	case code != stele.NoLeader:
+		*s = silence{}
+	case s.since.IsZero():
+		s.since = now
+	case !s.said && now.Sub(s.since) >= warnAfter:
+		s.said = true
+		return true
+	}
+	return false
+}
+
+// Watch logs the node's readiness until it is time to call Stop. It returns nil on a signal or
+// when ctx ends, and an error, possibly a *cmdline.ExitError, if the node can no longer serve.
+func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
+	tick := time.NewTicker(200 * time.Millisecond)
+	defer tick.Stop()
+	var last stele.Readiness
+	var leaderless silence
+	for {
+		r := d.Node.Readiness()
+		if leaderless.long(r.Code, time.Now()) {
+			d.Log.Warn("no leader of the metadata for "+warnAfter.String()+": a majority of the voters is not up, or does not reach this node. Do not empty its directory: it may hold what is left. "+NoLeaderHint, zap.String("dir", d.flags.Config.Dir))
+		}
+		if r != last {
+			last = r
+			d.Log.Info(r.String())
+			switch r.Code {
+			case stele.Failed:
+				return fmt.Errorf("the node cannot go on: %v", r)
+			case stele.Removed: // where a decommission ends
+				return cmdline.Exit(cmdline.ExitRemoved, r.Reason)
+			case stele.Fenced:
+				return cmdline.Exit(cmdline.ExitFenced, r.Reason)
+			case stele.NotRecovered:
+				return cmdline.Exit(cmdline.ExitApply, r.Reason)
+			}
+		}
+		select {
+		case s := <-signals:
+			d.Log.Info("stopping", zap.Stringer("signal", s))
+			return nil
+		case <-ctx.Done():
+			return nil
+		case err := <-d.failed:
+			return err
+		case <-tick.C:
+		}
+	}
+}

@@ -1,0 +1,127 @@
+// Package admin serves an HTTP API with which operators manage a Stele cluster from outside the
+// program that embeds it.
+//
+//	h, err := admin.New(node, admin.Config{Token: os.Getenv("STELE_TOKEN")})
+//	...
+//	mux.Handle("/admin/", http.StripPrefix("/admin", h))
+//
+// The command github.com/stelelog/stele/topic/admin/cmd/stele is a client for it. The routes are
+// described in docs/admin.md and docs/openapi.json.
+//
+// The handler owns neither the node nor a listener, and has no goroutines between requests, except
+// for producers that it opens on first use.
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/server"
+)
+
+// Config configures a Handler. It needs Token, Authenticate or both, or else Insecure.
+type Config struct {
+	// Token allows everything, as the user "token". Clients send it as a bearer token, and
+	// browsers as the password of the status page and the console. It has 16 to 1024 printable
+	// ASCII characters.
+	Token string
+	// Authenticate identifies the sender of a request that does not have Token. An error denies
+	// the request with status 401; its text is logged, and not sent. It is called concurrently,
+	// and must not read the body.
+	Authenticate func(*http.Request) (User, error)
+	// Insecure allows everything to everyone who can reach the handler.
+	Insecure bool
+
+	// Hosts lists domain names under which the handler is reached. To prevent DNS rebinding, it
+	// serves only these, the machine's name, the names in Peers, IP addresses and names without
+	// a dot.
+	Hosts []string
+	// Peers optionally lists the other nodes, so that `stele status` finds them all from one
+	// address.
+	Peers []Peer
+	// Metrics, if not nil, is served at /metrics.
+	Metrics prometheus.Gatherer
+	// Logger receives the audit log, at level info. The default is the node's logger.
+	Logger *zap.Logger
+}
+
+// A Peer gives the addresses of a node.
+type Peer struct {
+	Name string
+	Addr string // where other nodes reach it; shown until the cluster has formed
+	HTTP string // its Handler, as host:port[/prefix]
+}
+
+// A User is the sender of a request.
+type User struct {
+	Name   string // for the audit log
+	Access Access
+}
+
+// Access is what a user may do. Each level includes those before it.
+type Access uint8
+
+const (
+	// Describe allows seeing names, settings, offsets and health.
+	Describe = Access(server.Describe)
+	// Read also allows reading records, jobs and values, and taking backups.
+	Read = Access(server.Read)
+	// Change allows everything.
+	Change = Access(server.Change)
+)
+
+// A Handler serves the API for one node. It is safe for concurrent use.
+type Handler struct{ server *server.Server }
+
+// New returns a Handler for node, which need not be ready. It returns a *stele.ConfigError if cfg is
+// invalid.
+func New(node *stele.Node, cfg Config) (*Handler, error) {
+	if node == nil {
+		return nil, &stele.ConfigError{Field: "admin.New's node", Value: "nil", Allowed: "an open node"}
+	}
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	config := server.Config{Token: cfg.Token, Insecure: cfg.Insecure, Hosts: cfg.Hosts, Metrics: cfg.Metrics, Logger: cfg.Logger}
+	for _, p := range cfg.Peers {
+		config.Peers = append(config.Peers, server.Peer(p))
+	}
+	if cfg.Authenticate != nil {
+		config.Authenticate = func(r *http.Request) (server.User, error) {
+			u, err := cfg.Authenticate(r)
+			return server.User{Name: u.Name, Access: server.Access(u.Access)}, err
+		}
+	}
+	return &Handler{server.New(node, config)}, nil
+}
+
+func (c *Config) validate() error {
+	switch secured := c.Token != "" || c.Authenticate != nil; {
+	case !secured && !c.Insecure:
+		return &stele.ConfigError{Field: "admin.Config.Token", Value: `""`, Allowed: "a token, Authenticate, or Insecure to serve everyone"}
+	case secured && c.Insecure:
+		return &stele.ConfigError{Field: "admin.Config.Insecure", Value: "true", Allowed: "false when Token or Authenticate is set"}
+	case c.Token == "":
+		return nil
+	}
+	unprintable := strings.ContainsFunc(c.Token, func(r rune) bool { return r < ' ' || r > '~' })
+	if len(c.Token) < 16 || len(c.Token) > 1024 || unprintable || strings.TrimSpace(c.Token) != c.Token {
+		return &stele.ConfigError{Field: "admin.Config.Token", Value: fmt.Sprintf("(%d bytes)", len(c.Token)), Allowed: "16 to 1024 printable ASCII characters, without surrounding space"}
+	}
+	return nil
+}
+
+// ServeHTTP serves the API at the root of r.URL.Path. Use [http.StripPrefix] to mount it below a
+// prefix. The probes /ready and /in-sync need no authentication.
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.server.ServeHTTP(w, r) }
+
+// Close ends streaming responses and waits until the other requests in progress are complete, or
+// until ctx ends. Later requests get status 503, which sends the command to another node. Call it
+// before [http.Server.Shutdown] and before closing the node. It may be called more than once.
+func (h *Handler) Close(ctx context.Context) error { return h.server.Close(ctx) }

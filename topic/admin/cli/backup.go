@@ -1,0 +1,264 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+const backupAbout = `
+Backup writes topics with their settings, groups, queues and attachments to a new
+file while the cluster runs. The file appears once it is verified and synced.
+-timeout bounds only the search for a node.
+`
+
+func runBackup(ctx context.Context, args []string, con console) error {
+	f := newFlags("backup", backupAbout, con)
+	out := f.String("out", "", "`file` to create")
+	since := f.String("since", "", "`file` of the backup to continue (default: a full backup)")
+	f.String("topics", "", "`names` of the topics, a,b,c (default all)")
+	f.Bool("accept-loss", false, "continue after records that were removed before they were copied")
+	return f.ask(args, func() string { return missing("-out", *out == "") }, func(c *client.Client) error {
+		if _, err := os.Lstat(*out); !errors.Is(err, fs.ErrNotExist) {
+			return cmp.Or(err, fmt.Errorf("%s exists", *out))
+		}
+		var previous backup.Summary
+		if *since != "" {
+			archives, err := openArchives([]string{*since})
+			if err != nil {
+				return err
+			}
+			defer archives.close()
+			if previous, err = archives.verify(con); err != nil {
+				return err
+			}
+		}
+		response, err := post(ctx, c, "/backup", f.query("topics", "accept-loss"), strings.NewReader(string(previous.Cursor)))
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		var s backup.Summary
+		err = createFile(*out, func(w io.Writer) (err error) {
+			m := startMeter(con.err, "received", io.TeeReader(response.Body, w), 0)
+			defer m.stop()
+			if s, err = backup.Verify(m); response.Trailer.Get(api.BackupError) != "" {
+				return errors.New(response.Trailer.Get(api.BackupError))
+			}
+			return err
+		})
+		if err == nil {
+			fmt.Fprintf(con.out, "wrote %s to %s (%d bytes)\n", api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
+		}
+		if s.Lost > 0 {
+			fmt.Fprintf(con.err, "%d records were removed before they were copied\n", s.Lost)
+		}
+		return err
+	})
+}
+
+const restoreAbout = `
+Restore creates the topics of a backup, with the same offsets:
+
+  {cli} restore [flags] FULL [INCREMENT...]
+
+It verifies the files before it sends them. No topic is visible until all are
+complete, so a failed restore can be repeated. -timeout bounds only the search
+for a node.
+`
+
+func runRestore(ctx context.Context, args []string, con console) error {
+	f := newFlags("restore", restoreAbout, con)
+	f.String("topics", "", "`names` of the topics, a,b,c (default all)")
+	f.String("rename", "", "other names for topics, as `OLD=NEW,...`")
+	f.Uint("replicas", 0, "`number` of replicas of each topic (default: as backed up)")
+	f.Bool("no-retention", false, "remove the topics' retention limits, so that old records stay")
+	f.Bool("no-groups", false, "leave consumer groups unchanged")
+	f.Bool("no-queues", false, "leave work queues out")
+	f.Bool("no-attachments", false, "restore parents and children as separate topics")
+	connect := clientFlags(f)
+	if err := f.parse(args, true); err != nil {
+		return err
+	}
+	if f.NArg() == 0 {
+		return cmdline.Usagef("want the files to restore, oldest first")
+	}
+	c, err := connect()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	archives, err := openArchives(f.Args())
+	if err != nil {
+		return err
+	}
+	defer archives.close()
+	s, err := archives.verify(con)
+	if err != nil {
+		return err
+	}
+	m := startMeter(con.err, "sent", archives.reader(), s.Bytes)
+	response, err := post(ctx, c, "/restore", f.query("topics", "rename", "replicas", "no-retention", "no-groups", "no-queues", "no-attachments"), m)
+	if m.stop(); err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	var restored api.RestoredBackup
+	if err := json.NewDecoder(response.Body).Decode(&restored); err != nil {
+		return fmt.Errorf("read the response: %w", err)
+	}
+	fmt.Fprintf(con.out, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), s.Time.Format(time.RFC3339), strings.Join(restored.Topics, " "))
+	return nil
+}
+
+// query returns those of the named flags that were given, as URL parameters.
+func (f *flags) query(names ...string) url.Values {
+	query := url.Values{}
+	for _, name := range names {
+		if f.given(name) {
+			query.Set(name, f.Lookup(name).Value.String())
+		}
+	}
+	return query
+}
+
+// post finds a node that serves, and sends it a request without a time limit.
+func post(ctx context.Context, c *client.Client, path string, query url.Values, body io.Reader) (*http.Response, error) {
+	var node string
+	err := c.AnyNode(ctx, client.ReadPatience, func(ctx context.Context, addr string) error {
+		node = addr
+		return c.JSONFrom(ctx, addr, http.MethodGet, "/topics", nil, nil, nil)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.Stream(ctx, node, http.MethodPost, path, query, body)
+}
+
+// createFile durably creates a file with what fill writes, or leaves none.
+func createFile(name string, fill func(io.Writer) error) error {
+	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.partial")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	if err := cmp.Or(fill(f), f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(f.Name(), name); err != nil || runtime.GOOS == "windows" { // which cannot sync a directory
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(name))
+	if err != nil {
+		return err
+	}
+	return cmp.Or(dir.Sync(), dir.Close())
+}
+
+// archiveFiles are open archives that can be read more than once.
+type archiveFiles struct {
+	files []*os.File
+	sizes []int64
+	total int64
+}
+
+func openArchives(names []string) (*archiveFiles, error) {
+	a := new(archiveFiles)
+	for _, name := range names {
+		if err := a.open(name); err != nil {
+			a.close()
+			return nil, err
+		}
+	}
+	return a, nil
+}
+
+func (a *archiveFiles) open(name string) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	a.files = append(a.files, f)
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() || info.Size() == 0 {
+		return fmt.Errorf("%s is empty or not a regular file", name)
+	}
+	a.sizes, a.total = append(a.sizes, info.Size()), a.total+info.Size()
+	return nil
+}
+
+// reader returns the files back to back, from their start.
+func (a *archiveFiles) reader() io.Reader {
+	var parts []io.Reader
+	for i, f := range a.files {
+		parts = append(parts, io.NewSectionReader(f, 0, a.sizes[i]))
+	}
+	return io.MultiReader(parts...)
+}
+
+func (a *archiveFiles) verify(con console) (backup.Summary, error) {
+	m := startMeter(con.err, "verified", a.reader(), a.total)
+	defer m.stop()
+	return backup.Verify(m)
+}
+
+func (a *archiveFiles) close() {
+	for _, f := range a.files {
+		f.Close()
+	}
+}
+
+// A meter is a reader that prints its progress every second, and when it is stopped.
+type meter struct {
+	r    io.Reader
+	n    atomic.Int64
+	stop func()
+}
+
+// startMeter starts a meter. total is the size of r, or 0 if it is unknown.
+func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
+	stop, stopped, began := make(chan struct{}), make(chan struct{}), time.Now()
+	m := &meter{r: r, stop: func() { close(stop); <-stopped }}
+	go func() {
+		defer close(stopped)
+		for last := false; !last; {
+			select {
+			case <-stop:
+				last = true
+			case <-time.After(time.Second):
+			}
+			n, share := m.n.Load(), ""
+			if total > 0 {
+				share = fmt.Sprintf(" (%d%%)", 100*n/total)
+			}
+			fmt.Fprintf(w, "%s %.1f MB%s, %.1f MB/s\n", verb, float64(n)/1e6, share, float64(n)/1e6/max(time.Since(began).Seconds(), 1e-3))
+		}
+	}()
+	return m
+}
+
+func (m *meter) Read(p []byte) (int, error) {
+	n, err := m.r.Read(p)
+	m.n.Add(int64(n))
+	return n, err
+}

@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestBackupAndRestore(t *testing.T) {
+	t.Parallel()
+	addr, dir := strings.TrimPrefix(startLone(t).url, "http://"), t.TempDir()
+	run := func(command string, want int, output string) {
+		t.Helper()
+		args := strings.Fields(command)
+		for i, arg := range args {
+			if strings.HasSuffix(arg, ".bak") {
+				args[i] = filepath.Join(dir, arg)
+			}
+		}
+		code, out, errs := runHere(t.Context(), nil, append([]string{args[0], "-http", addr}, args[1:]...)...)
+		require.Regexp(t, output, errs+out, command)
+		require.Equal(t, want, code, command)
+	}
+	run("create -topic t -partitions 1", 0, "created")
+	run("put -topic t -key a -value 1", 0, "at offset 0")
+	run("backup", 2, "-out")
+	run("backup -out full.bak -topics nope", 1, "nope")
+	run("backup -out full.bak", 0, `received .* MB/s\nwrote 1 topic to`)
+	run("backup -out full.bak", 1, "exists")
+	run("put -topic t -key b -value 2", 0, "at offset 1")
+	run("trim -topic t -partition 0 -before 1", 0, "")
+	run("backup -out more.bak -since full.bak", 0, "wrote 1 topic")
+	run("put -topic t -key c -value 3", 0, "at offset 2")
+	run("trim -topic t -partition 0 -before 3", 0, "")
+	run("backup -out gap.bak -since more.bak", 1, `gap in a partition: offsets \[2, 3\) of t/0`)
+	files, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Len(t, files, 2, "a failed backup leaves no file")
+
+	run("restore", 2, "files")
+	run("restore more.bak full.bak", 1, "does not continue")
+	run("restore more.bak", 1, "is an increment")
+	run("restore full.bak", 1, "exists")
+	run("restore -rename t full.bak", 1, "OLD=NEW")
+	run("restore -rename t=u -replicas 1 -no-groups -no-queues -no-attachments full.bak more.bak", 0, `sent .*\(100%\).*\nrestored 1 topic as of .*: u\n`)
+	run("consume -topic u", 0, `^2\n$`)
+	run("put -topic u -key d -value 4", 0, "at offset 2")
+}

@@ -1,0 +1,105 @@
+package cli
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+// clientFlags adds the flags that all clients have.
+func clientFlags(f *flags) (finish func() (*client.Client, error)) {
+	addrs := f.String("http", f.io.http, "HTTP `addresses` of nodes, as host:port[/prefix],...: if one cannot serve the next one is asked\n")
+	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
+	secure := clientSecurityFlags(f)
+	return func() (*client.Client, error) {
+		creds, err := secure()
+		if err != nil {
+			return nil, err
+		}
+		nodes, plain := cmdline.Split(*addrs), false
+		for i := range nodes {
+			var scheme string
+			if nodes[i], scheme, err = cmdline.HTTPAddr(nodes[i]); err != nil {
+				return nil, err
+			}
+			if plain = plain || scheme == "http"; scheme == "https" && creds.TLS == nil {
+				creds.TLS = &tls.Config{}
+			}
+		}
+		if plain && creds.TLS != nil {
+			return nil, cmdline.Usagef("-http has an http:// address, but -https, -http-ca or another address asks for HTTPS")
+		}
+		c := client.New(nodes, *timeout, creds)
+		switch {
+		case len(c.Addrs) == 0:
+			return nil, cmdline.Usagef("-http is empty: want host:port,...")
+		case c.Timeout <= 0:
+			return nil, cmdline.Usagef("-timeout %v: want more than 0", c.Timeout)
+		}
+		return c, nil
+	}
+}
+
+// ask is a command that asks nodes: it parses the arguments, refuses those that wrong
+// has words against, and calls do. It is called when all flags are defined.
+func (f *flags) ask(args []string, wrong func() string, do func(c *client.Client) error) error {
+	finish := clientFlags(f)
+	if err := f.parse(args, false); err != nil {
+		return err
+	}
+	c, err := finish()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if text := wrong(); text != "" {
+		return &cmdline.UsageError{Text: text}
+	}
+	return do(c)
+}
+
+// missing is what is wrong with a flag that has to be given.
+func missing(flag string, is bool) string {
+	if is {
+		return flag + " is missing"
+	}
+	return ""
+}
+
+func nothing() string { return "" }
+
+// askTopic is ask for a command that needs only -topic.
+func (f *flags) askTopic(args []string, do func(c *client.Client, topic string) error) error {
+	topic := f.String("topic", "", "`name` of the topic")
+	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error { return do(c, *topic) })
+}
+
+// clientSecurityFlags defines a client's security flags. The returned function
+// reads their files after parsing.
+func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
+	https := f.Bool("https", false, "connect over HTTPS, trusting the system's authorities")
+	ca := cmdline.FileFlag(f.FlagSet, "http-ca", "connect over HTTPS, trusting the authorities in this PEM `file`")
+	token := cmdline.FileFlag(f.FlagSet, "api-token-file", "`file` with the API's bearer token")
+	return func() (c client.Credentials, err error) {
+		if ca.Given() {
+			text, err := ca.PEM()
+			if err != nil {
+				return c, err
+			}
+			c.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+			if !c.TLS.RootCAs.AppendCertsFromPEM(text) {
+				return c, errors.New("-http-ca: the file holds no PEM certificate")
+			}
+		} else if *https {
+			c.TLS = &tls.Config{}
+		}
+		c.Token, err = token.Secret()
+		c.Token = cmp.Or(c.Token, f.io.token)
+		return c, err
+	}
+}

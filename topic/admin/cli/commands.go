@@ -1,0 +1,146 @@
+// Package cli implements the stele command, for programs that offer it under their own name.
+// It is a client of package admin, and also works on the directories of stopped nodes.
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/daemon"
+)
+
+// Config configures [Run]. The zero value is valid.
+type Config struct {
+	// Name is the program's name in help and messages. The default is "stele".
+	Name string
+	// HTTP is the default of -http: the comma-separated addresses of admin handlers, each
+	// host:port[/prefix] or a URL. The default is that of three nodes on this machine.
+	HTTP string
+	// Token is the API's token, unless -api-token-file is given.
+	Token string
+	// Insecure makes -insecure and -audit=false the defaults of the command "node".
+	Insecure bool
+	// Stdin, Stdout and Stderr default to those of the process.
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+}
+
+// console is a Config with its defaults.
+type console struct {
+	in                io.Reader
+	out, err          io.Writer
+	name, http, token string
+	insecure          bool
+}
+
+// named puts the program's name into a help text or message.
+func (c console) named(text string) string { return strings.ReplaceAll(text, "{cli}", c.name) }
+
+// command is one sub-command. It parses its arguments itself.
+type command struct {
+	name, args, about string
+	run               func(ctx context.Context, args []string, io console) error
+}
+
+func commands() []command {
+	return []command{
+		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
+		{"join", "-name NAME -join ADDR,...", "the same as node, for one that joins a running cluster", runJoin},
+		{"create", "-topic T [-partitions N]", "create a topic", runCreate},
+		{"resize", "-topic T -partitions N | -replicas N", "add partitions or change the replica count", runResize},
+		{"attach", "-topic T -child C [-delay D]", "copy new records to a child topic", runAttach},
+		{"detach", "-topic T -child C", "stop copying to a child topic", runDetach},
+		{"attachments", "-topic T", "list attachments with their lag", runAttachments},
+		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "change what a topic keeps", runRetain},
+		{"delete", "-topic T [-grace D]", "delete a topic", runDelete},
+		{"undelete", "-topic T", "bring back a topic that was deleted with a grace", runUndelete},
+		{"topics", "", "list the topics", runTopics},
+		{"produce", "-topic T", "append the lines of standard input", runProduce},
+		{"put", "-topic T -key K -value V|-delete", "append one keyed record, optionally at a given offset only", runPut},
+		{"compact", "-topic T", "remove superseded records now", runCompact},
+		{"trim", "-topic T -partition N -before X", "delete the records below an offset", runTrim},
+		{"consume", "-topic T [-from X] [-follow]", "print records", runConsume},
+		{"queue", "ACTION -topic T -name Q", "manage and consume work queues", runQueue},
+		{"scan", "-topic T [-cursor C]", "print a whole topic, resumably", runScan},
+		{"offsets", "-topic T", "print each partition's start and end", runOffsets},
+		{"group", "consume|transform|list|describe|...", "use and manage consumer groups", runGroup},
+		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
+		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
+		{"flush", "", "wait for the delivery of accepted records", runFlush},
+		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup", runBackup},
+		{"restore", "FILE...", "create the topics of a backup", runRestore},
+		{"status", "", "who leads what, and who is behind", runStatus},
+		{"members", "", "who is in the cluster, and how it is", runMembers},
+		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
+		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
+		{"promote", "-name NAME", "give a node its vote, or say why it has none yet", runPromote},
+		{"transfer", "-to NAME [-topic T]", "have another node lead a partition, or the metadata", runTransfer},
+		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},
+		{"inspect", "DIR...", "read the directories of stopped nodes, verify and compare them", runInspect},
+		{"quarantine", "list|show|restore|reclaim|adopt ...", "what nodes have set aside: list, look, restore, give up", runQuarantine},
+		{"recover", "-dirs DIR,... [-yes] | STEP ...", "make a cluster again whose majority is lost", runRecover},
+	}
+}
+
+// runStep runs the step of a command that the first argument names.
+func runStep(ctx context.Context, args []string, f *flags, want string, steps []command) error {
+	for _, step := range steps {
+		if len(args) > 0 && step.name == args[0] {
+			return step.run(ctx, args[1:], f.io)
+		}
+	}
+	if err := f.parse(args, true); err != nil {
+		return err
+	}
+	return &cmdline.UsageError{Text: "want " + want}
+}
+
+// Run runs the command that args name, without the program's own name, and returns the exit code.
+// The command ends when ctx does. Only "node" and "join" handle signals.
+func Run(ctx context.Context, cfg Config, args []string) int {
+	return run(ctx, args, console{
+		in: cmp.Or[io.Reader](cfg.Stdin, os.Stdin), out: cmp.Or[io.Writer](cfg.Stdout, os.Stdout), err: cmp.Or[io.Writer](cfg.Stderr, os.Stderr),
+		name: cmp.Or(cfg.Name, "stele"), http: cmp.Or(cfg.HTTP, daemon.LocalHTTP), token: strings.TrimSpace(cfg.Token), insecure: cfg.Insecure,
+	})
+}
+
+func run(ctx context.Context, args []string, io console) int {
+	if len(args) == 0 || slices.Contains([]string{"-h", "-help", "--help", "help"}, args[0]) {
+		usage(io)
+		if len(args) == 0 {
+			return cmdline.ExitUsage
+		}
+		return cmdline.ExitOK
+	}
+	all := commands()
+	i := slices.IndexFunc(all, func(c command) bool { return c.name == args[0] })
+	if i < 0 {
+		fmt.Fprintf(io.err, "%s: unknown command %q; `%[1]s -h` lists them\n", io.name, args[0])
+		return cmdline.ExitUsage
+	}
+	err := all[i].run(ctx, args[1:], io)
+	code := cmdline.ExitCode(err)
+	switch {
+	case code == cmdline.ExitOK:
+	case errors.As(err, new(*cmdline.UsageError)):
+		fmt.Fprintf(io.err, "%s %s: %s; `%[1]s %[2]s -h` explains\n", io.name, args[0], io.named(err.Error()))
+	default:
+		fmt.Fprintf(io.err, "%s %s: %s\n", io.name, args[0], io.named(err.Error()))
+	}
+	return code
+}
+
+func usage(io console) {
+	fmt.Fprintf(io.err, "%s operates a Stele cluster through the admin API of its nodes, or runs a node.\n\nUsage:\n\n", io.name)
+	for _, c := range commands() {
+		fmt.Fprintf(io.err, "  %s %-42s %s\n", io.name, c.name+" "+c.args, c.about)
+	}
+	fmt.Fprintf(io.err, "\n`%s COMMAND -h` explains the flags of a command.\n", io.name)
+}

@@ -1,0 +1,254 @@
+package cli
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net/http"
+	"net/url"
+	"sync"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+const consumeAbout = `
+Consume prints the values of records, a line each, up to all that was
+acknowledged before it began; with -follow it then waits for more. Without
+-partition it reads all of them: one after the other, or with -follow side by
+side. If its node goes away it goes on at the next one, where it was. A partition
+that cannot be read is named, and the others are read all the same: then the exit
+status is 1.
+`
+
+// consuming is a run of consume.
+type consuming struct {
+	client *client.Client
+	topic  string
+	from   string
+	follow bool
+	json   bool
+	errs   io.Writer
+	name   string             // of the program
+	cancel context.CancelFunc // when enough was printed
+
+	mu   sync.Mutex // of what follows: partitions are read side by side
+	out  *bufio.Writer
+	left int64 // records to print
+	err  error // of out
+}
+
+func runConsume(ctx context.Context, args []string, io console) error {
+	f := newFlags("consume", consumeAbout, io)
+	c := consuming{out: bufio.NewWriterSize(io.out, 64<<10), errs: io.err, name: io.name}
+	f.StringVar(&c.topic, "topic", "", "`name` of the topic")
+	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
+	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end or an `offset`")
+	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
+	n := f.Int64("n", 0, "print at most so many records; 0: all")
+	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
+	return f.ask(args, func() string {
+		switch _, err := api.ParseFrom(c.from); {
+		case c.topic == "":
+			return "-topic is missing"
+		case *partition < -1 || *partition > math.MaxUint32:
+			return fmt.Sprintf("-partition %d: want a number from 0, or -1 for all", *partition)
+		case *n < 0:
+			return fmt.Sprintf("-n %d: want a number from 0", *n)
+		case err != nil:
+			return "-" + err.Error()
+		}
+		return ""
+	}, func(remote *client.Client) error {
+		c.client, c.left = remote, cmp.Or(*n, math.MaxInt64)
+		partitions, err := c.partitions(ctx, *partition)
+		if err != nil {
+			return err
+		}
+		return c.run(ctx, partitions)
+	})
+}
+
+// partitions are those to read.
+func (c *consuming) partitions(ctx context.Context, only int64) ([]uint32, error) {
+	if only >= 0 {
+		return []uint32{uint32(only)}, nil
+	}
+	var t api.TopicAnswer
+	if err := c.client.CallJSON(ctx, http.MethodGet, client.TopicPath(c.topic, ""), nil, nil, &t); err != nil {
+		return nil, err
+	}
+	all := make([]uint32, t.Partitions)
+	for i := range all {
+		all[i] = uint32(i)
+	}
+	return all, nil
+}
+
+func (c *consuming) run(ctx context.Context, partitions []uint32) error {
+	ctx, c.cancel = context.WithCancel(ctx)
+	defer c.cancel()
+	bad := 0 // partitions that could not be read
+	var last error
+	failed := func(p uint32, err error) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.left <= 0 {
+			return // it was stopped by that
+		}
+		bad++
+		last = fmt.Errorf("%s/%d: %w", c.topic, p, err)
+		if len(partitions) > 1 {
+			_ = c.out.Flush()
+			fmt.Fprintf(c.errs, "%s consume: %v\n", c.name, last)
+		}
+	}
+	if c.follow {
+		var wg sync.WaitGroup
+		for _, p := range partitions {
+			wg.Go(func() {
+				if err := c.partition(ctx, p); err != nil {
+					failed(p, err)
+				}
+			})
+		}
+		wg.Wait()
+	} else {
+		for _, p := range partitions {
+			if err := c.partition(ctx, p); err != nil {
+				failed(p, err)
+				if !client.HasAnswered(err) {
+					break // nobody is there for the others either
+				}
+			}
+			if c.enough() {
+				break
+			}
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if bad > 0 && len(partitions) > 1 {
+		last = fmt.Errorf("%s could not be read", api.Plural(bad, "partition", "partitions"))
+	}
+	return errors.Join(last, c.err, c.out.Flush())
+}
+
+// wanted is how many records are still to be printed.
+func (c *consuming) wanted() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.left
+}
+
+// enough reports whether all that was asked for is printed.
+func (c *consuming) enough() bool {
+	return c.wanted() <= 0
+}
+
+// partition prints one partition. After each piece that any node gave it has
+// the whole timeout again.
+func (c *consuming) partition(ctx context.Context, partition uint32) error {
+	remote, at := c.client.Fork(), c.from
+	for {
+		var got piece
+		err := remote.AnyNode(ctx, client.ReadPatience, func(opening context.Context, addr string) error {
+			var err error
+			got, err = c.stream(ctx, opening, remote, addr, partition, at)
+			if got.next != "" && client.RemoteOutcome(err) == stele.OutcomeRetry {
+				remote.GoOn()
+				return nil
+			}
+			return err
+		})
+		if err != nil || got.last || c.enough() {
+			return err
+		}
+		at = got.next
+	}
+}
+
+// piece is what became of a stream.
+type piece struct {
+	next string // where to go on; empty: it did not begin
+	last bool   // there is no more
+}
+
+// stream prints what one node has to give. opening bounds only the time until
+// that begins.
+func (c *consuming) stream(ctx, opening context.Context, remote *client.Client, addr string, partition uint32, from string) (got piece, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	opened := context.AfterFunc(opening, cancel)
+	q := url.Values{"partition": {api.Itoa(partition)}, "from": {from}, "follow": {fmt.Sprint(c.follow)}, "n": {api.Itoa(c.wanted())}}
+	answer, err := remote.Do(ctx, addr, http.MethodGet, client.TopicPath(c.topic, "/records"), q, nil)
+	if err != nil {
+		return got, err
+	}
+	defer answer.Body.Close()
+	if !opened() {
+		return got, &client.RemoteError{Outcome: stele.OutcomeRetry, Text: opening.Err().Error(), Answered: false}
+	}
+	got.next = answer.Header.Get(api.OffsetHeader)
+	r := bufio.NewReaderSize(answer.Body, 256<<10)
+	for {
+		text, err := r.ReadBytes('\n')
+		if err != nil {
+			return got, &client.RemoteError{Outcome: stele.OutcomeRetry, Text: fmt.Sprintf("%s: %v", addr, noEOF(err)), Answered: false}
+		}
+		var line struct {
+			api.RecordLine
+			api.LastLine
+		}
+		if err := json.Unmarshal(text, &line); err != nil {
+			return got, &client.RemoteError{Outcome: stele.OutcomeRefused, Text: fmt.Sprintf("the answer of %s: %v", addr, err), Answered: true}
+		}
+		switch {
+		case line.Error != "":
+			return got, &client.RemoteError{Outcome: client.ParseOutcome(line.Outcome), Text: line.Error, Answered: true}
+		case line.Next != nil:
+			return piece{api.Itoa(*line.Next), true}, nil
+		}
+		if !c.print(&line.RecordLine, text, r.Buffered() == 0) {
+			return got, nil
+		}
+		got.next = api.Itoa(line.Offset + 1)
+	}
+}
+
+// noEOF names the end of a stream that has no last line.
+func noEOF(err error) error {
+	if err == io.EOF {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// print prints a record, and reports whether more are wanted.
+func (c *consuming) print(line *api.RecordLine, text []byte, flush bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.left <= 0 {
+		return false
+	}
+	if c.json {
+		_, c.err = c.out.Write(text)
+	} else {
+		_, c.err = c.out.WriteString(recordValue(*line) + "\n")
+	}
+	if c.err == nil && flush {
+		c.err = c.out.Flush()
+	}
+	if c.left--; c.left <= 0 || c.err != nil {
+		c.left = 0
+		c.cancel()
+		return false
+	}
+	return true
+}

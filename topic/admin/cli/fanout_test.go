@@ -1,0 +1,27 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestAttachAndDetach(t *testing.T) {
+	t.Parallel()
+	addr := strings.TrimPrefix(startLone(t).url, "http://")
+	run := func(command string, want int, output string) {
+		code, out, errs := runHere(t.Context(), nil, append(strings.Fields(command), "-http", addr)...)
+		require.Regexp(t, output, out+errs, command)
+		require.Equal(t, want, code, command)
+	}
+	run("create -topic now -partitions 1", 0, "created")
+	run("create -topic later -partitions 1", 0, "created")
+	run("attach -topic now", 2, "-child")
+	run("attach -topic now -child later -delay 1h", 0, "^$")
+	run("attach -topic later -child now", 1, "cycle")
+	run("put -topic now -key a -value 1", 0, "at offset 0")
+	run("attachments -topic now", 0, `now +later +1h0m0s +1 +0\n`)
+	run("detach -topic now -child later", 0, "^$")
+	run("detach -topic now -child later", 1, "not attached")
+}

@@ -1,0 +1,76 @@
+package cli
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/cmdline"
+)
+
+// flags are the flags of a command, with the sentence that its -h begins with.
+type flags struct {
+	*flag.FlagSet
+	io console
+}
+
+func newFlags(name, about string, out console) *flags {
+	f := &flags{flag.NewFlagSet(name, flag.ContinueOnError), out}
+	f.SetOutput(io.Discard) // errors are told by run
+	f.Usage = func() {
+		var list strings.Builder
+		f.SetOutput(&list)
+		f.PrintDefaults()
+		f.SetOutput(io.Discard)
+		fmt.Fprintln(out.err, out.named(strings.TrimSpace(about)))
+		if list.Len() > 0 {
+			fmt.Fprintf(out.err, "\nFlags of `%s %s`:\n\n%s", out.name, name, &list)
+		}
+	}
+	return f
+}
+
+// Duration replaces the FlagSet's method, to accept days and weeks.
+func (f *flags) Duration(name string, initial time.Duration, usage string) *time.Duration {
+	p := new(time.Duration)
+	cmdline.DurationVar(f.FlagSet, p, name, initial, usage)
+	return p
+}
+
+// given reports whether a flag is on the command line.
+func (f *flags) given(name string) bool { return cmdline.Given(f.FlagSet, name) }
+
+// parse refuses what is left behind the flags, unless positional says that it is
+// wanted.
+func (f *flags) parse(args []string, positional bool) error {
+	usage := f.Usage
+	f.Usage = func() {} // a wrong flag gets one line, not a page
+	err := f.Parse(args)
+	f.Usage = usage
+	switch {
+	case errors.Is(err, flag.ErrHelp):
+		f.Usage()
+		return err
+	case err != nil:
+		return &cmdline.UsageError{Text: err.Error()}
+	case f.NArg() > 0 && !positional:
+		hint := ""
+		switch {
+		case f.Lookup("topic") != nil && !f.given("topic") && !slices.ContainsFunc(f.Args(), isTopicFlag):
+			hint = fmt.Sprintf(" (a topic is named by -topic %s)", f.Arg(0))
+		case f.Name() == "produce":
+			hint = fmt.Sprintf(" (records come from standard input: < %s)", f.Arg(0))
+		}
+		return cmdline.Usagef("unexpected argument %q%s", f.Arg(0), hint)
+	}
+	return nil
+}
+
+func isTopicFlag(arg string) bool {
+	name, _, _ := strings.Cut(arg, "=")
+	return name == "-topic" || name == "--topic"
+}

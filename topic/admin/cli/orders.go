@@ -1,0 +1,104 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+// give sends an order, and prints what became of it.
+func give(c *client.Client, ctx context.Context, io console, method, path string, q url.Values, body any) error {
+	var a api.OrderAnswer
+	if err := c.CallJSON(ctx, method, path, q, body, &a); err != nil {
+		return err
+	}
+	fmt.Fprintln(io.out, a.Done)
+	return nil
+}
+
+const promoteAbout = `
+Promote gives a node a vote on the metadata, if it may have one now, and else says
+why not. A node asks for its vote itself, every two seconds, unless it was started
+with -observer: so this is to learn why it has none yet.
+`
+
+func runPromote(ctx context.Context, args []string, io console) error {
+	f := newFlags("promote", promoteAbout, io)
+	name := f.String("name", "", "`name` of the node")
+	return f.ask(args, func() string { return missing("-name", *name == "") }, func(c *client.Client) error {
+		return give(c, ctx, io, http.MethodPost, "/members/"+url.PathEscape(*name)+"/promote", nil, nil)
+	})
+}
+
+const canStopAbout = `
+Can-stop says whether a node can stop now. If the metadata or a partition would be
+left without a caught-up majority, it lists them and exits with status 5.
+`
+
+func runCanStop(ctx context.Context, args []string, io console) error {
+	f := newFlags("can-stop", canStopAbout, io)
+	name := f.String("name", "", "`name` of the node")
+	return f.ask(args, func() string { return missing("-name", *name == "") }, func(c *client.Client) error {
+		var a api.StopAnswer
+		if err := c.CallJSON(ctx, http.MethodGet, "/members/"+url.PathEscape(*name)+"/stop", nil, nil, &a); err != nil {
+			return err
+		}
+		if a.Safe {
+			fmt.Fprintln(io.out, a.Reason)
+			return nil
+		}
+		for _, at := range a.Partitions {
+			fmt.Fprintln(io.out, at)
+		}
+		return cmdline.Exit(cmdline.ExitBlocked, a.Reason)
+	})
+}
+
+const forgetAbout = `
+Forget takes a replica out of the metadata's raft group that is left over there and
+that no member is: members lists such replicas, and there are none unless something
+went wrong. It refuses members: those are decommissioned.
+`
+
+func runForget(ctx context.Context, args []string, io console) error {
+	f := newFlags("forget", forgetAbout, io)
+	replica := f.Uint64("replica", 0, "`number` of the replica, as members shows it")
+	return f.ask(args, func() string { return missing("-replica", *replica == 0) }, func(c *client.Client) error {
+		return give(c, ctx, io, http.MethodDelete, "/strays/"+strconv.FormatUint(*replica, 10), nil, nil)
+	})
+}
+
+const transferAbout = `
+Transfer hands the leadership of a partition, or of the metadata, over to a node;
+it returns when that node leads. Some time later a partition goes back to the node
+that is its preferred leader, if that is well.
+`
+
+func runTransfer(ctx context.Context, args []string, io console) error {
+	f := newFlags("transfer", transferAbout, io)
+	to := f.String("to", "", "`name` of the node that is to lead")
+	topic := f.String("topic", "", "the `topic` of the partition; without it the metadata")
+	partition := f.Uint("partition", 0, "`number` of the partition")
+	return f.ask(args, func() string {
+		switch {
+		case *to == "":
+			return "-to is missing"
+		case *topic == "" && f.given("partition"):
+			return "-partition goes with -topic"
+		}
+		return ""
+	}, func(c *client.Client) error {
+		q := url.Values{"to": {*to}}
+		if *topic == "" {
+			return give(c, ctx, io, http.MethodPost, "/metadata/leader", q, nil)
+		}
+		q.Set("partition", strconv.FormatUint(uint64(*partition), 10))
+		return give(c, ctx, io, http.MethodPost, "/topics/"+url.PathEscape(*topic)+"/leader", q, nil)
+	})
+}

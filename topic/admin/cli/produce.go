@@ -1,0 +1,291 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"time"
+
+	"golang.org/x/text/encoding/unicode"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+const produceAbout = `
+Produce appends each line of standard input as a record; an empty line is an
+empty record. A line holds at most 16 MiB, and any byte but the line feed.
+A byte order mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
+
+What no node took is sent to the next one. If the connection breaks while an
+answer is awaited nobody knows whether those lines were appended: produce stops
+and says which they are, unless -at-least-once is given.
+`
+
+// A request carries as many lines as are there, up to these.
+const (
+	batchLines = 5000
+	batchBytes = 1 << 20
+)
+
+const readBuffer = 256 << 10
+
+// producing is a run of produce.
+type producing struct {
+	client      *client.Client
+	topic       string
+	partition   int64 // -1: any
+	separator   string
+	atLeastOnce bool
+	acks        stele.Acks
+
+	lines   int64 // read
+	acked   int64
+	bytes   int64 // acknowledged
+	repeats int64 // lines sent again though they may have been appended
+}
+
+// line is a line and its number, from 1.
+type line struct {
+	number int64
+	text   []byte
+}
+
+func runProduce(ctx context.Context, args []string, io console) error {
+	f := newFlags("produce", produceAbout, io)
+	var p producing
+	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
+	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
+	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
+	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
+	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
+	return f.ask(args, func() string {
+		var err error
+		switch p.acks, err = api.ParseAcks(*acks); {
+		case err != nil:
+			return "-" + err.Error()
+		case p.topic == "":
+			return "-topic is missing"
+		case p.partition < -1:
+			return fmt.Sprintf("-partition %d: want a number from 0, or -1 for any", p.partition)
+		}
+		return ""
+	}, func(c *client.Client) error {
+		p.client = c
+		start := time.Now()
+		err := p.run(ctx, io.in)
+		seconds := max(time.Since(start).Seconds(), 1e-9)
+		fmt.Fprintf(io.out, "%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n", p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
+		if p.repeats > 0 {
+			fmt.Fprintf(io.out, "%d of them were sent again and may be there twice\n", p.repeats)
+		}
+		return err
+	})
+}
+
+// run sends what there is to read until the end.
+func (p *producing) run(ctx context.Context, in io.Reader) error {
+	in, err := withoutBOM(in)
+	if err == io.EOF {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	r := bufio.NewReaderSize(in, readBuffer)
+	for {
+		batch, err := p.readBatch(r)
+		if len(batch) > 0 {
+			if err := p.sendAll(ctx, batch); err != nil {
+				return err
+			}
+		}
+		switch {
+		case err == io.EOF:
+			return nil
+		case err != nil:
+			return err
+		}
+	}
+}
+
+// withoutBOM decodes input that starts with a byte order mark. It looks ahead only if the
+// first byte could begin one, so that a short first line is not held back.
+func withoutBOM(in io.Reader) (io.Reader, error) {
+	r := bufio.NewReaderSize(in, readBuffer)
+	first, err := r.Peek(1)
+	if err != nil {
+		return nil, err
+	}
+	mark := map[byte]string{0xef: "\ufeff", 0xff: "\xff\xfe", 0xfe: "\xfe\xff"}[first[0]]
+	start, err := r.Peek(len(mark))
+	switch {
+	case err != nil && err != io.EOF:
+		return nil, err
+	case mark == "" || string(start) != mark:
+		return r, nil
+	case len(mark) == 2:
+		return unicode.UTF16(unicode.BigEndian, unicode.ExpectBOM).NewDecoder().Reader(r), nil
+	}
+	_, err = r.Discard(len(mark))
+	return r, err
+}
+
+// readBatch reads one line, and then those that can be read without waiting.
+func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
+	size := 0
+	for len(batch) < batchLines && size < batchBytes {
+		text, err := readLine(r)
+		if err == io.EOF {
+			return batch, err
+		}
+		p.lines++
+		if err == nil && len(text) > api.MaxRecord {
+			// The key's separator is no part of the record.
+			if key, value, ok := bytes.Cut(text, []byte(p.separator)); p.separator == "" || !ok || len(key)+len(value) > api.MaxRecord {
+				err = errors.New("it is too long")
+			}
+		}
+		if err != nil {
+			return batch, fmt.Errorf("line %d: %w: a record holds at most %d bytes; it and what follows was not sent", p.lines, err, api.MaxRecord)
+		}
+		batch = append(batch, line{p.lines, text})
+		size += len(text) + 1
+		if ready, _ := r.Peek(r.Buffered()); bytes.IndexByte(ready, '\n') < 0 {
+			break
+		}
+	}
+	return batch, nil
+}
+
+// readLine reads up to a line feed, or the end if there is anything before it.
+// It stops reading where a line cannot be a record any more.
+func readLine(r *bufio.Reader) ([]byte, error) {
+	var text []byte
+	for {
+		piece, err := r.ReadSlice('\n')
+		text = append(text, piece...)
+		switch {
+		case err == nil:
+			return text[:len(text)-1], nil
+		case err == io.EOF && len(text) > 0:
+			return text, nil
+		case err != bufio.ErrBufferFull:
+			return nil, err
+		case len(text) > api.MaxBody:
+			return nil, errors.New("it is too long")
+		}
+	}
+}
+
+// sendAll sends lines until each is acknowledged. It gives up when for the
+// client's timeout none was.
+func (p *producing) sendAll(ctx context.Context, batch []line) error {
+	until := time.Now().Add(p.client.Timeout)
+	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
+		// A node that hangs is to leave time for another one.
+		attempt, cancel := context.WithTimeout(ctx, min(p.client.Timeout/3, time.Until(until)))
+		rest, why, err := p.send(attempt, batch)
+		cancel()
+		switch {
+		case err != nil || len(rest) == 0:
+			return err
+		case len(rest) < len(batch):
+			until = time.Now().Add(p.client.Timeout)
+		}
+		if clock.Sleep(ctx, clock.System(), pause, nil) != nil || !time.Now().Before(until) {
+			return fmt.Errorf("%s not appended: %w", describe(rest), why)
+		}
+		batch = rest
+	}
+}
+
+// send makes one request and returns the lines that are to be sent again, and
+// why.
+func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, err error) {
+	results, err := p.request(ctx, batch)
+	if err != nil {
+		results = make([]api.Result, len(batch))
+		for i := range results {
+			results[i].Err = err
+		}
+	}
+	var lost, refused []line
+	for i, r := range results {
+		switch outcome := client.RemoteOutcome(r.Err); {
+		case r.Err == nil:
+			p.acked++
+			p.bytes += int64(len(batch[i].text))
+			continue
+		case outcome == stele.OutcomeRefused:
+			refused = append(refused, batch[i])
+		case outcome == stele.OutcomeUnknown && !p.atLeastOnce:
+			lost = append(lost, batch[i])
+		default:
+			if outcome == stele.OutcomeUnknown {
+				p.repeats++
+			}
+			rest = append(rest, batch[i])
+		}
+		if why == nil || client.RemoteOutcome(r.Err) != stele.OutcomeRetry {
+			why = r.Err
+		}
+	}
+	switch {
+	case len(lost) > 0:
+		return nil, nil, fmt.Errorf("%s may or may not have been appended (-at-least-once sends such lines again): %w", describe(lost), why)
+	case len(refused) > 0:
+		return nil, nil, fmt.Errorf("%s refused: %w", describe(refused), why)
+	}
+	if err == nil && len(rest) > 0 { // it answered, and did not take them: perhaps another one does
+		p.client.GoOn()
+	}
+	return rest, why, nil
+}
+
+// describe names lines.
+func describe(lines []line) string {
+	first, last := lines[0].number, lines[len(lines)-1].number
+	switch {
+	case first == last:
+		return fmt.Sprintf("line %d", first)
+	case last-first == int64(len(lines)-1):
+		return fmt.Sprintf("lines %d to %d", first, last)
+	}
+	return fmt.Sprintf("%d lines from %d to %d", len(lines), first, last)
+}
+
+// request sends lines to the first node that takes them.
+func (p *producing) request(ctx context.Context, batch []line) (results []api.Result, err error) {
+	q := url.Values{}
+	if p.partition >= 0 {
+		q.Set("partition", api.Itoa(p.partition))
+	}
+	if p.separator != "" {
+		q.Set("key-separator", p.separator)
+	}
+	if p.acks != stele.AcksQuorum {
+		q.Set("acks", p.acks.String())
+	}
+	var body []byte
+	for _, l := range batch {
+		body = append(append(body, l.text...), '\n')
+	}
+	err = p.client.AnyNode(ctx, 0, func(ctx context.Context, addr string) error {
+		answer, err := p.client.Do(ctx, addr, http.MethodPost, client.TopicPath(p.topic, "/records"), q, body)
+		if err != nil {
+			return err
+		}
+		defer answer.Body.Close()
+		results, err = client.DecodeResults(answer.Body, len(batch))
+		return err
+	})
+	return results, err
+}

@@ -1,0 +1,146 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/http"
+	"net/url"
+	"text/tabwriter"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+func runCreate(ctx context.Context, args []string, io console) error {
+	f := newFlags("create", "Create makes a topic and returns when all its partitions have leaders.", io)
+	topic := f.String("topic", "", "`name`: 1 to 179 of A-Z a-z 0-9 . _ -")
+	partitions := f.Uint("partitions", 3, "how many partitions: 1 to 10000")
+	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
+	keep, compaction := keepFlags(f), compactionFlags(f)
+	return f.ask(args, func() string {
+		switch {
+		case *topic == "":
+			return "-topic is missing"
+		case *partitions == 0 || *partitions > math.MaxUint32:
+			return fmt.Sprintf("-partitions %d: want 1 to 10000", *partitions)
+		case *replicas > math.MaxUint32:
+			return fmt.Sprintf("-replicas %d: want 0 to the number of nodes", *replicas)
+		}
+		return ""
+	}, func(c *client.Client) error {
+		var t api.TopicAnswer
+		request := api.CreateRequest{Partitions: uint32(*partitions), Replicas: uint32(*replicas), KeepRequest: keep(), Compaction: *compaction}
+		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), nil, request, &t); err != nil {
+			return err
+		}
+		each := ""
+		if t.Partitions > 1 {
+			each = " each"
+		}
+		fmt.Fprintf(io.out, "created %s: %s on %s%s\n", t.Name,
+			api.Plural(t.Partitions, "partition", "partitions"), api.Plural(t.Replicas, "node", "nodes"), each)
+		return nil
+	})
+}
+
+// keepFlags are those that say what a topic keeps.
+func keepFlags(f *flags) func() api.KeepRequest {
+	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0: none")
+	bytes := new(int64)
+	cmdline.BytesVar(f.FlagSet, bytes, "keep-bytes", "remove the oldest records of a partition as long as this `size` stays, such as 10GB; 0: none")
+	return func() api.KeepRequest { return api.Keeps(stele.Retention{Age: *age, Bytes: *bytes}) }
+}
+
+const retainAbout = `
+Retain changes what a topic keeps; without -keep-age and -keep-bytes that is
+everything. Whole segments go, within some seconds, and do not come back.
+`
+
+func runRetain(ctx context.Context, args []string, io console) error {
+	f := newFlags("retain", retainAbout, io)
+	keep := keepFlags(f)
+	return f.askTopic(args, func(c *client.Client, topic string) error {
+		var t api.TopicAnswer
+		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(topic, "/retention"), nil, keep(), &t); err != nil {
+			return err
+		}
+		fmt.Fprintf(io.out, "%s keeps %s\n", t.Name, t.KeepRequest)
+		return nil
+	})
+}
+
+func runDelete(ctx context.Context, args []string, io console) error {
+	f := newFlags("delete", deleteAbout, io)
+	grace := f.Duration("grace", 0, "keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. Without this flag the node's -delete-grace counts")
+	return f.askTopic(args, func(c *client.Client, topic string) error {
+		q := url.Values{}
+		if f.given("grace") {
+			q.Set("grace", grace.String())
+		}
+		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(topic, ""), q, nil, nil); err != nil {
+			return err
+		}
+		var t api.TopicAnswer // is asked for, as the grace may be the node's
+		back := ""
+		switch err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, ""), nil, nil, &t); {
+		case t.Until != "":
+			back = fmt.Sprintf("; until %s `{cli} undelete -topic %s` brings it back", t.Until, topic)
+		case err != nil && client.RemoteOutcome(err) != stele.OutcomeRefused:
+			back = "; `{cli} topics` says whether it can be brought back"
+		}
+		fmt.Fprintf(io.out, "deleted %s%s\n", topic, io.named(back))
+		return nil
+	})
+}
+
+const deleteAbout = `
+Delete ends a topic. When it returns, nothing is ever appended to it again. With a
+grace it keeps its name and its records until that is over, and undelete brings it
+back; to delete it again without one ends that at once.
+`
+
+func runUndelete(ctx context.Context, args []string, io console) error {
+	f := newFlags("undelete", "Undelete brings back a topic that was deleted with a grace, as it was.", io)
+	return f.askTopic(args, func(c *client.Client, topic string) error {
+		var t api.UndeleteAnswer
+		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(topic, "/undelete"), nil, nil, &t); err != nil {
+			return err
+		}
+		if t.Idle {
+			fmt.Fprintf(io.out, "%s was not deleted: %s\n", t.Name, t.Incarnation)
+			return nil
+		}
+		fmt.Fprintf(io.out, "%s is back: %s\n", t.Name, t.Incarnation)
+		return nil
+	})
+}
+
+func runTopics(ctx context.Context, args []string, io console) error {
+	f := newFlags("topics", "Topics lists the topics.", io)
+	return f.ask(args, nothing, func(c *client.Client) error {
+		var topics []api.TopicAnswer
+		if err := c.CallJSON(ctx, http.MethodGet, "/topics", nil, nil, &topics); err != nil {
+			return err
+		}
+		if len(topics) == 0 {
+			fmt.Fprintln(io.out, "no topics")
+			return nil
+		}
+		w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)
+		fmt.Fprintln(w, "TOPIC\tPARTITIONS\tREPLICAS\tSTATE\tKEEPS\tINCARNATION")
+		for _, t := range topics {
+			state, keeps := t.State, t.KeepRequest.String()
+			if t.Compact {
+				keeps = "latest per key"
+			}
+			if t.Until != "" {
+				state += " until " + t.Until
+			}
+			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, t.Replicas, state, keeps, t.Incarnation)
+		}
+		return w.Flush()
+	})
+}

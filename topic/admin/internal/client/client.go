@@ -1,0 +1,255 @@
+// Package client calls the admin API, failing over between nodes.
+package client
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+)
+
+// Client talks to the first of some nodes that answers. It is for one goroutine.
+type Client struct {
+	Addrs   []string
+	Timeout time.Duration // of a call, all attempts together
+	http    *http.Client
+	at      int // the address that is tried first
+	creds   Credentials
+}
+
+// Credentials secure a client's requests.
+type Credentials struct {
+	TLS   *tls.Config // if nil, requests use plain HTTP
+	Token string      // if empty, no token is sent
+}
+
+// New returns a client for the nodes at addrs, each host:port[/prefix].
+func New(addrs []string, timeout time.Duration, creds Credentials) *Client {
+	return &Client{Addrs: addrs, Timeout: timeout, creds: creds, http: &http.Client{Transport: &http.Transport{
+		DialContext:     (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
+		TLSClientConfig: creds.TLS, TLSHandshakeTimeout: 5 * time.Second,
+		MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true,
+	}}}
+}
+
+// Close lets go of idle connections.
+func (c *Client) Close() { c.http.CloseIdleConnections() }
+
+// RemoteError is an error that a node answered, or why none did.
+type RemoteError struct {
+	Outcome  stele.Outcome
+	Text     string
+	Answered bool // by a node
+}
+
+func (e *RemoteError) Error() string { return e.Text }
+
+func RemoteOutcome(err error) stele.Outcome {
+	var remote *RemoteError
+	if errors.As(err, &remote) {
+		return remote.Outcome
+	}
+	return stele.OutcomeUnknown
+}
+
+// HasAnswered reports whether a node answered with the error.
+func HasAnswered(err error) bool {
+	var remote *RemoteError
+	return errors.As(err, &remote) && remote.Answered
+}
+
+// Fork is a client for another goroutine.
+func (c *Client) Fork() *Client {
+	return &Client{Addrs: c.Addrs, Timeout: c.Timeout, http: c.http, at: c.at, creds: c.creds}
+}
+
+// GoOn makes the next address the first.
+func (c *Client) GoOn() { c.at = (c.at + 1) % len(c.Addrs) }
+
+// ReadPatience is how long one of several nodes may take to answer a request
+// that only reads, before the next one is asked.
+const ReadPatience = 3 * time.Second
+
+// AnyNode calls f for one address after the other until the outcome of its error
+// is not retry, in rounds, until the timeout or ctx ends. Then it returns the last
+// error that a node answered; if none did, the last one that is not about time. each
+// bounds one attempt; 0: the timeout does.
+func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx context.Context, addr string) error) error {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	var last error
+	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
+		for range c.Addrs {
+			err := c.attempt(ctx, each, f)
+			if err == nil || RemoteOutcome(err) == stele.OutcomeRefused {
+				return err
+			}
+			c.GoOn()
+			if RemoteOutcome(err) == stele.OutcomeUnknown {
+				return err
+			}
+			if last == nil || HasAnswered(err) || ctx.Err() == nil && !HasAnswered(last) {
+				last = err
+			}
+		}
+		if clock.Sleep(ctx, clock.System(), pause, nil) != nil {
+			return fmt.Errorf("tried until the timeout: %w", last)
+		}
+	}
+}
+
+func (c *Client) attempt(ctx context.Context, each time.Duration, f func(ctx context.Context, addr string) error) error {
+	if each > 0 && len(c.Addrs) > 1 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, each)
+		defer cancel()
+	}
+	return f(ctx, c.Addrs[c.at])
+}
+
+// Do sends one request to one node. The caller closes the body of an answer
+// that is not an error. Whoever was not reached at all cannot have done
+// anything: that is retry; a connection that broke later is unknown, except
+// where the request only reads.
+func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Values, body []byte) (*http.Response, error) {
+	if body == nil {
+		return c.Stream(ctx, addr, method, path, query, nil)
+	}
+	return c.Stream(ctx, addr, method, path, query, bytes.NewReader(body))
+}
+
+// Stream is Do for a body that is read as it is sent.
+func (c *Client) Stream(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
+	reached := false
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { reached = true }}
+	if query == nil {
+		query = url.Values{}
+	}
+	if deadline, ok := ctx.Deadline(); ok { // less than we have, so that the node's answer still finds us
+		left := max(time.Until(deadline)*3/4, time.Millisecond)
+		query.Set("timeout", min(left, api.MaxTimeout).String())
+	}
+	host, prefix, _ := strings.Cut(addr, "/")
+	if prefix != "" {
+		path = "/" + prefix + path
+	}
+	u := url.URL{Scheme: "http", Host: host, RawPath: path, RawQuery: query.Encode()}
+	u.Path, _ = url.PathUnescape(path) // callers have escaped the names in it
+	if c.creds.TLS != nil {
+		u.Scheme = "https"
+	}
+	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, trace), method, u.String(), content)
+	if err != nil {
+		return nil, &RemoteError{stele.OutcomeRefused, err.Error(), false}
+	}
+	if c.creds.Token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.creds.Token)
+	}
+	answer, err := c.http.Do(req)
+	if err != nil {
+		outcome := stele.OutcomeUnknown
+		if !reached || method == http.MethodGet {
+			outcome = stele.OutcomeRetry
+		}
+		if errors.As(err, new(*tls.CertificateVerificationError)) && len(c.Addrs) == 1 {
+			outcome = stele.OutcomeRefused // there is no other node to try
+		}
+		return nil, &RemoteError{outcome, describeError(ctx, addr, err), false}
+	}
+	if answer.StatusCode < 300 {
+		return answer, nil
+	}
+	defer answer.Body.Close()
+	var told api.AnswerError
+	text, err := io.ReadAll(io.LimitReader(answer.Body, 64<<10))
+	if err == nil {
+		err = json.Unmarshal(text, &told)
+	}
+	if c.creds.TLS == nil && bytes.HasPrefix(text, []byte("Client sent an HTTP request to an HTTPS server")) { // from net/http
+		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https", true}
+	}
+	if err != nil || told.Error == "" {
+		return nil, &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text), true}
+	}
+	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // an answer; whoever wants another one asks again later
+		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true}
+	}
+	return nil, &RemoteError{ParseOutcome(told.Outcome), told.Error, true}
+}
+
+// describeError says why a node did not answer.
+func describeError(ctx context.Context, addr string, err error) string {
+	var wrapped *url.Error
+	if errors.As(err, &wrapped) {
+		err = wrapped.Err // without the URL
+	}
+	text := err.Error()
+	switch {
+	case ctx.Err() != nil:
+		text = addr + ": no answer in time"
+	case !strings.Contains(text, addr):
+		text = addr + ": " + text
+	}
+	return text
+}
+
+// ParseOutcome reads the word that an outcome travels as.
+func ParseOutcome(s string) stele.Outcome {
+	for _, o := range []stele.Outcome{stele.OutcomeRetry, stele.OutcomeRefused} {
+		if s == o.String() {
+			return o
+		}
+	}
+	return stele.OutcomeUnknown
+}
+
+// CallJSON asks any node, and reads its answer into v, if that is not nil.
+func (c *Client) CallJSON(ctx context.Context, method, path string, query url.Values, body, v any) error {
+	var content []byte
+	if body != nil {
+		var err error
+		if content, err = json.Marshal(body); err != nil {
+			return err
+		}
+	}
+	each := time.Duration(0)
+	if method == http.MethodGet {
+		each = ReadPatience
+	}
+	return c.AnyNode(ctx, each, func(ctx context.Context, addr string) error {
+		return c.JSONFrom(ctx, addr, method, path, query, content, v)
+	})
+}
+
+// JSONFrom asks one node.
+func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query url.Values, body []byte, v any) error {
+	answer, err := c.Do(ctx, addr, method, path, query, body)
+	if err != nil {
+		return err
+	}
+	defer answer.Body.Close()
+	if v == nil {
+		return nil
+	}
+	if err := json.NewDecoder(io.LimitReader(answer.Body, 64<<20)).Decode(v); err != nil {
+		return &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("the answer of %s: %v", addr, err), true}
+	}
+	return nil
+}
+
+// TopicPath is a topic's path, or with more that of something of it.
+func TopicPath(topic string, more string) string { return "/topics/" + url.PathEscape(topic) + more }
