@@ -67,6 +67,9 @@ type ClientConfig struct {
 	// MemoryBytes sizes the buffers of producers, readers and the transport, which are
 	// allocated as needed. Default 512 MiB.
 	MemoryBytes int64
+	// MemoryPercent derives the default of MemoryBytes from the memory limit of the process,
+	// as in Config.
+	MemoryPercent int
 	// DeleteGrace is the grace period of DeleteTopic calls without [WithGrace].
 	DeleteGrace time.Duration
 }
@@ -77,7 +80,7 @@ func (c *ClientConfig) config() (Config, error) {
 		Cluster: c.Cluster, Name: cmp.Or(c.Name, "client"), Join: c.Addrs,
 		Dialer: c.Dialer, TLS: c.TLS, Secret: c.Secret, ServerTLS: c.ClientTLS, ClientTLS: c.ClientTLS, Transport: c.Transport,
 		Logger: c.Logger, LogHandler: c.LogHandler, Events: c.Events, Trace: c.Trace, Validate: c.Validate, Metrics: c.Metrics,
-		CallTimeout: c.CallTimeout, MemoryBytes: c.MemoryBytes, DeleteGrace: c.DeleteGrace,
+		CallTimeout: c.CallTimeout, MemoryBytes: c.MemoryBytes, MemoryPercent: c.MemoryPercent, DeleteGrace: c.DeleteGrace,
 	}.withDefaults()
 	switch n := len(c.Addrs); {
 	case n < 1 || n > maxJoin:

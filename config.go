@@ -170,8 +170,14 @@ type Config struct {
 	// ProducerConfig.MaxBufferedBytes. Fields that are set explicitly take
 	// precedence. It allows for one busy producer and for garbage collection at
 	// GOGC=100. It is not a hard limit and does not configure the Go runtime.
-	// Default 512 MiB, 128 MiB to 1 TiB.
+	// Default 512 MiB, 128 MiB to 1 TiB. Open logs a warning if the budget is above
+	// the memory limit of the process; see MemoryPercent.
 	MemoryBytes int64
+	// MemoryPercent makes the default of MemoryBytes a percentage, 1 to 100, of the memory
+	// limit of the process: the lower of its cgroup's limit and GOMEMLIMIT, as of Open. The
+	// budget is at least 128 MiB, and stays 512 MiB if the process has no limit. 50 suits a
+	// process that does little else. By default the limit does not affect the budget.
+	MemoryPercent int
 	// JournalBytes is the size of one file of the journal, the node's write-ahead log. Three
 	// files are in use, or more while checkpoints lag. A restart reads the newest into memory.
 	// The range is 16 KiB to 1 GiB. By default files start at 2 MiB and grow with the node's
@@ -295,6 +301,9 @@ func (c Config) withDefaults() Config {
 	c.ElectionTicks = cmp.Or(c.ElectionTicks, 10)
 	c.HeartbeatTicks = cmp.Or(c.HeartbeatTicks, 2)
 	c.MaxVersion = cmp.Or(c.MaxVersion, metastore.NewestVersion)
+	if c.MemoryBytes == 0 && c.MemoryPercent != 0 {
+		c.MemoryBytes = membudget.ProcessLimit().Budget(c.MemoryPercent)
+	}
 	c.MemoryBytes = cmp.Or(c.MemoryBytes, membudget.Default)
 	c.JournalBytes = cmp.Or(c.JournalBytes, c.limits().Journal)
 	c.UncommittedBytes = cmp.Or(c.UncommittedBytes, 8<<20)
@@ -331,6 +340,14 @@ func (c Config) withDefaults() Config {
 }
 
 func (c *Config) limits() membudget.Limits { return membudget.Derive(c.MemoryBytes) }
+
+// warnOfMemoryLimit logs a budget that the process has no memory for.
+func (c *Config) warnOfMemoryLimit() {
+	if limit := membudget.ProcessLimit(); limit.Bytes != 0 && c.MemoryBytes > limit.Bytes {
+		c.Logger.Warn("the memory budget is above the memory limit of the process; raise the limit, or set Config.MemoryPercent or a lower MemoryBytes",
+			zap.Int64("budget", c.MemoryBytes), zap.Int64("limit", limit.Bytes), zap.String("source", limit.Source))
+	}
+}
 
 // self returns this node's entry in InitialMembers, or the zero Peer.
 func (c *Config) self() Peer {
@@ -593,6 +610,7 @@ func (c *Config) validateRanges() error {
 		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 2*election, fmt.Sprintf("at least two election timeouts (%v)", 2*election)},
 		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 100*time.Millisecond && c.ContactTimeout <= 24*time.Hour, "100ms to 24h"},
 		{"CallTimeout", c.CallTimeout, c.CallTimeout >= 100*time.Millisecond && c.CallTimeout <= 10*time.Minute, "100ms to 10m"},
+		{"MemoryPercent", c.MemoryPercent, c.MemoryPercent >= 0 && c.MemoryPercent <= 100, "0, or 1 to 100"},
 		{"MemoryBytes", c.MemoryBytes, c.MemoryBytes >= membudget.Min && c.MemoryBytes <= membudget.Max, "128 MiB to 1 TiB"},
 		{"JournalBytes", c.JournalBytes, c.JournalBytes >= 16<<10 && c.JournalBytes <= 1<<30, "16 KiB to 1 GiB"},
 		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30, "4 KiB to 1 GiB"},

@@ -142,6 +142,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, raftlog.Retry(err)
 	}
+	cfg.warnOfMemoryLimit()
 	disk := newDiskWatch()
 	store, err := storage.Open(storage.Config{
 		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,

@@ -1,9 +1,14 @@
 package stele
 
 import (
+	"runtime/debug"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
 // settingsV1 is what directories hold.
@@ -38,4 +43,29 @@ func FuzzSettings(f *testing.F) {
 			require.Equal(t, string(text), string(s.encode()))
 		}
 	})
+}
+
+func TestMemoryBudgetFollowsTheLimit(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(400 << 20))
+	for _, c := range []struct {
+		cfg      Config
+		budget   int64
+		warnings int
+	}{
+		{Config{}, 512 << 20, 1},
+		{Config{MemoryPercent: 50}, 200 << 20, 0},
+		{Config{MemoryPercent: 50, MemoryBytes: 400 << 20}, 400 << 20, 0},
+	} {
+		core, logs := observer.New(zap.WarnLevel)
+		c.cfg.Dir, c.cfg.FS, c.cfg.DiskReserve, c.cfg.Logger = "/node", simfs.New(1), -1, zap.New(core)
+		n, err := Open(t.Context(), c.cfg)
+		require.NoError(t, err)
+		n.Abort()
+		require.Equal(t, c.budget, n.cfg.MemoryBytes)
+		require.Equal(t, c.warnings, logs.FilterField(zap.String("source", "GOMEMLIMIT")).Len())
+	}
+	for _, percent := range []int{-1, 101} {
+		_, err := Open(t.Context(), Config{Dir: "/node", FS: simfs.New(1), MemoryPercent: percent})
+		require.Equal(t, &ConfigError{"MemoryPercent", percent, "0, or 1 to 100"}, err)
+	}
 }
