@@ -57,7 +57,7 @@ func markdown(all []*workload) string {
 		rateTable("Produce, records per second", onDisk(inModes(all, "produce"), false), p50, p99, cpu, written),
 		rateTable("Produce on a limited disk, records per second", onDisk(inModes(all, "produce"), true), p50, p99, cpu, written),
 		keyedTable(all),
-		subjectTable("Writes with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
+		subjectTable("Blocking writes through one node, with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
 			extra("Share", "share", 1), cpu, extra("CPU s/M without IDs", "plain_cpu_s_per_mop", 1)),
 		rateTable("State machines and keys, calls per second", inModes(all, "propose", "put", "cas"), p50, p99, cpu),
 		subjectTable("Large state", inModes(all, "keys", "snapshot"), column{"Seconds", func(r result.Result) float64 { return r.Seconds }}, peak),
