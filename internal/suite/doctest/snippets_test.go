@@ -26,6 +26,7 @@ var imports = map[string]string{
 
 	"kv":         module + "/topic/kv",
 	"lease":      module + "/topic/lease",
+	"queue":      module + "/topic/queue",
 	"schedule":   module + "/topic/schedule",
 	"state":      module + "/topic/state",
 	"backup":     module + "/topic/backup",
