@@ -1,25 +1,48 @@
 // Package stele embeds a replicated topic log in a Go program. Topics are split
 // into partitions, each partition is replicated with raft, and a record is synced
-// on a majority of replicas before it is acknowledged.
+// on a majority of replicas before it is acknowledged. Consumer groups, work queues,
+// transactions, a key-value store, leases, state machines and schedules build on it.
 //
-// # Usage
+// # Starting
 //
-// [Open] starts a [Node] from a [Config], and [Node.WaitReady] waits until it can
-// serve. On any node of a cluster:
+// [Open] starts a member of a cluster, which keeps replicas in a directory. With only
+// Config.Dir set, it is a cluster of one. [Node.WaitReady] waits until it can serve.
+// [Connect] starts a client, which needs no disk. Both return a [Node].
+//
+// # Topics
+//
+// On any node of a cluster:
 //
 //   - [Node.CreateTopic], [Node.SetRetention] and [Node.DeleteTopic] manage topics.
 //   - [Node.NewProducer] returns a [Producer]. Share it among goroutines, so that
 //     their records are batched together.
+//   - [Node.NewConsumer] joins a consumer group, which shares partitions, keeps their
+//     order and stores offsets.
+//   - [Node.CreateQueue] hands single records to any number of workers, with retries
+//     and dead letters.
 //   - [Node.NewReader] returns a [Reader] of one partition, for one goroutine.
-//     [Node.NewTopicReader] reads whole topics.
-//   - [Node.NewConsumer] joins a consumer group, which shares partitions and stores
-//     offsets. [Node.CreateQueue] hands single records to any number of workers.
+//     [Node.NewTopicReader] reads whole topics. The caller stores their positions.
 //   - [Node.NewTransactor] writes to several partitions atomically, and
 //     [Node.Transform] processes a topic exactly once.
-//   - [Node.Accept] stores records on the local disk for later delivery, without a
-//     quorum. [Node.Attach] copies a topic to another, optionally after a delay.
+//   - [Node.Attach] copies a topic to another, optionally after a delay.
+//   - [Node.Accept] stores records on a member's disk for later delivery, without a
+//     quorum.
 //   - [Node.Members], [Node.Status] and [Node.Decommission] inspect and change the
-//     cluster. New nodes join through Config.Join.
+//     cluster. New members join through Config.Join.
+//
+// # Keys, locks, state machines and schedules
+//
+// Each of these packages has an Open function that takes a Node:
+//
+//   - [github.com/stelelog/stele/topic/kv] is a linearizable key-value store with
+//     revisions, expiry and watches.
+//   - [github.com/stelelog/stele/topic/lease] has locks, and runs a job on one node at
+//     a time.
+//   - [github.com/stelelog/stele/topic/state] replicates a state machine of your own.
+//   - [github.com/stelelog/stele/topic/schedule] appends a record at a given time,
+//     unless it is canceled.
+//
+// # Stopping
 //
 // To shut down, close transactors, consumers, producers and readers, then the node.
 // [Node.Close] transfers leadership to other nodes. A process that dies without it
@@ -35,12 +58,15 @@
 // will never succeed. After [OutcomeUnknown], the call may have taken effect. The
 // error of a canceled call also matches ctx.Err().
 //
-// # Packages
+// # Other packages
 //
-// Everyday use needs only this package. Packages topic/backup, topic/kafka and topic/statuspage
-// add optional features, topic/topictest runs a cluster in tests, and transport defines the
-// interface for a custom network. Packages topic, membership, metastore, raftlog and storage
-// are the building blocks of a Node.
+//   - [github.com/stelelog/stele/topic/topictest] runs a cluster in a test.
+//   - [github.com/stelelog/stele/topic/backup] backs up and restores a running cluster.
+//   - [github.com/stelelog/stele/topic/kafka] serves Kafka clients.
+//   - [github.com/stelelog/stele/topic/statuspage] shows the cluster in a browser.
+//   - [github.com/stelelog/stele/transport] defines the interface for a custom network.
+//
+// Packages topic, membership, metastore, raftlog and storage are the building blocks of a Node.
 //
 // Many types here are aliases of types in those packages. The comment of an alias names its
 // main fields and links to its methods. The go doc command does not follow aliases, so request
@@ -53,6 +79,7 @@
 //
 // # Manual
 //
-// The module's docs directory covers architecture, guarantees, configuration,
-// operations, recovery, security, metrics, events, testing and performance.
+// The module's docs directory has a page for each feature, and covers architecture,
+// guarantees, configuration, operations, recovery, security, metrics, events, testing and
+// performance. Start with docs/choosing.md, which compares the features.
 package stele
