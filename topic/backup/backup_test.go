@@ -67,7 +67,7 @@ func TestChainRestoresEverything(t *testing.T) {
 			target.Restart(i)
 		}
 		target.WaitReady()
-		for target.via = range 3 {
+		for target.Via = range 3 {
 			require.Equal(t, []string{"late", "orders", "table"}, target.names())
 			for _, name := range target.names() {
 				require.Equal(t, source.content(name), target.content(name))
@@ -210,7 +210,7 @@ func TestIncrementAfterForcedRecovery(t *testing.T) {
 		_, late := s.backup(early)
 		s.Kill(0)
 		s.Kill(1)
-		recovering, s.via = true, 2
+		recovering, s.Via = true, 2
 		s.Restart(2)
 		s.WaitReady()
 		s.write("log", 0, keyed("xyz")...)
@@ -300,7 +300,7 @@ func TestFailures(t *testing.T) {
 
 		holder := s.Leader("log", 0)
 		s.Kill(holder)
-		s.via = (holder + 1) % 3
+		s.Via = (holder + 1) % 3
 		_, err = Write(s.ctx, s.node(), io.Discard, Config{})
 		require.ErrorContains(t, err, "log/0")
 		require.ErrorContains(t, err, "no progress for 1m0s")
@@ -339,7 +339,7 @@ func TestCrashOfRestoringNode(t *testing.T) {
 			require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err), err)
 			target.Restart(0)
 			target.WaitReady()
-			for target.via = range 3 {
+			for target.Via = range 3 {
 				require.Empty(t, target.names())
 				_, err = target.node().NewReader(target.ctx, stele.TopicPartition{Topic: "log"}, stele.FromStart())
 				require.ErrorIs(t, err, stele.ErrTopicNotFound)

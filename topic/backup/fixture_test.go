@@ -13,30 +13,30 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A site is a cluster, used through one node.
 type site struct {
-	*topictest.Cluster
-	t    *testing.T
-	ctx  context.Context
-	via  int
-	only *stele.Node // replaces the Cluster
+	*feature.Fixture
+	t   *testing.T
+	ctx context.Context
+}
+
+func newSite(t *testing.T, f *feature.Fixture) *site {
+	f.Allow(time.Hour)
+	return &site{f, t, f.Ctx}
 }
 
 func start(t *testing.T, nodes int, configure ...func(*stele.Config)) *site {
-	slow := func(c *stele.Config) { c.Tick = 100 * time.Millisecond }
-	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-	t.Cleanup(cancel)
-	return &site{Cluster: topictest.Start(t, nodes, append(configure, slow)...), t: t, ctx: ctx}
+	return newSite(t, feature.Start(t, nodes, configure...))
 }
 
 // withSites runs a test in virtual time with two clusters.
@@ -44,36 +44,16 @@ func withSites(t *testing.T, sourceNodes, targetNodes int, test func(t *testing.
 	synctest.Test(t, func(t *testing.T) { test(t, start(t, sourceNodes), start(t, targetNodes)) })
 }
 
-func (s *site) node() *stele.Node {
-	if s.only != nil {
-		return s.only
-	}
-	return s.Node(s.via)
-}
+func (s *site) node() *stele.Node { return s.Current() }
 
 func atVersion4(c *stele.Config) { c.MaxVersion = 4 }
 
-// until waits for a condition.
-func (s *site) until(what string, condition func() bool) {
-	s.t.Helper()
-	for deadline := time.Now().Add(10 * time.Minute); !condition(); time.Sleep(500 * time.Millisecond) {
-		require.True(s.t, time.Now().Before(deadline), "waiting until %s", what)
-	}
-}
+func (s *site) until(what string, condition func() bool) { s.Until(what, condition) }
 
-// status returns the status of partition 0 of a topic.
-func (s *site) status(name string) stele.PartitionStatus {
-	all := s.node().Status().Partitions
-	return all[slices.IndexFunc(all, func(p stele.PartitionStatus) bool { return p.Topic == name })]
-}
+func (s *site) status(name string) stele.PartitionStatus { return s.Replica(name) }
 
 // numbers returns records whose keys and values are from, from+1 and so on.
-func numbers(from, n int) (records []stele.Record) {
-	for i := from; i < from+n; i++ {
-		records = append(records, stele.Record{Key: []byte(strconv.Itoa(i)), Value: []byte(strconv.Itoa(i))})
-	}
-	return records
-}
+func numbers(from, n int) []stele.Record { return feature.Keyed(feature.Count(from, n)) }
 
 func number(r stele.Record) int {
 	n, _ := strconv.Atoi(string(r.Value))
@@ -89,13 +69,9 @@ func series(from, n int) (all []int) {
 
 // values returns the sorted numbers in a topic.
 func (s *site) values(name string) (all []int) {
-	s.t.Helper()
-	r, err := s.node().NewTopicReader(s.ctx, stele.TopicReaderConfig{Topics: []string{name}, StopAtEnd: true})
-	require.NoError(s.t, err)
-	defer r.Close()
-	for record, err := range r.Records(s.ctx) {
-		require.NoError(s.t, err)
-		all = append(all, number(record.Record))
+	s.Helper()
+	for _, r := range s.Read(name) {
+		all = append(all, number(r.Record))
 	}
 	slices.Sort(all)
 	return all
@@ -106,18 +82,12 @@ func (s *site) ok(_ any, err error) {
 	require.NoError(s.t, err)
 }
 
-func (s *site) create(name string, cfg stele.TopicConfig) {
-	s.t.Helper()
-	s.ok(s.node().CreateTopic(s.ctx, name, cfg))
-}
+func (s *site) create(name string, cfg stele.TopicConfig) { s.Create(name, cfg) }
 
-// write appends one batch.
+// write appends one compressed batch.
 func (s *site) write(name string, partition uint32, records ...stele.Record) {
-	s.t.Helper()
-	p, err := s.node().NewProducer(stele.ProducerConfig{Codec: stele.CodecS2})
-	require.NoError(s.t, err)
-	s.ok(p.ProduceTo(s.ctx, name, partition, records...))
-	require.NoError(s.t, p.Close(s.ctx))
+	s.Helper()
+	s.WriteWith(stele.ProducerConfig{Codec: stele.CodecS2}, name, partition, records...)
 }
 
 func (s *site) trim(name string, partition uint32, before stele.Offset) {

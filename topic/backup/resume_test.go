@@ -18,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/raftlog"
@@ -215,7 +216,7 @@ func TestServiceContinuesFromBackupUnderLoad(t *testing.T) {
 		opts := testcluster.Options{Seed: seed, NoMetadataHashes: true, Faults: transport.Faults{MinLatency: time.Millisecond, MaxLatency: 8 * time.Millisecond}}
 		testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 			c.StartAll()
-			t, source := c.T, &site{t: c.T, ctx: c.T.Context(), only: c.Node(0)}
+			t, source := c.T, newSite(c.T, feature.On(c.T, c.Node(0)))
 			for _, name := range []string{"orders", "invoices", "ledger", "copy", "dead", "done"} {
 				source.create(name, stele.TopicConfig{Partitions: 2})
 			}
@@ -275,7 +276,7 @@ func TestGroupIsRestoredInOneEntry(t *testing.T) {
 	}}
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		c.StartAll()
-		s := &site{t: c.T, ctx: c.T.Context(), only: c.Node(0)}
+		s := newSite(c.T, feature.On(c.T, c.Node(0)))
 		s.create("log", stele.TopicConfig{Partitions: 8})
 		for p := range 8 {
 			s.write("log", uint32(p), numbers(0, p+1)...)

@@ -30,7 +30,7 @@ func TestRecreatedTopicHasNoOffsets(t *testing.T) {
 		_, err := old.Poll(f.ctx)
 		require.ErrorIs(t, err, stele.ErrTopicDeleted)
 		f.Restart(2)
-		f.via = 2
+		f.Via = 2
 		f.requireOffsets()
 		f.consume(10)
 	})
@@ -73,7 +73,7 @@ func TestOffsetsFollowClusterGrowth(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		for i := range 3 {
 			f.Kill(i)
-			f.via = f.MetadataLeader()
+			f.Via = f.MetadataLeader()
 			f.requireOffsets(3)
 			f.Restart(i)
 			f.WaitReady()
@@ -116,7 +116,7 @@ func TestForcedRecoverySkipsNothing(t *testing.T) {
 		beforeStart = func(survivor stele.Config) { testcluster.RecoverDir(t, survivor) }
 		f.Restart(2)
 		f.WaitReady()
-		f.via = 2
+		f.Via = 2
 		f.write(10, 0)
 		require.EqualValues(t, 3, f.consume(10)[0].Offset)
 		f.consume(0)
@@ -157,7 +157,7 @@ func TestStoredCommitIsNotReportedAsRevoked(t *testing.T) {
 	var lose atomic.Bool
 	var lost sync.Map
 	run(t, 2, 2, func(t *testing.T, f *fixture) {
-		for f.via = range 2 { // one of them does not lead the coordinator
+		for f.Via = range 2 { // one of them does not lead the coordinator
 			f.write(3, 0, 1)
 			first := f.join(stele.ConsumerConfig{})
 			f.poll(first, 6)
@@ -166,7 +166,7 @@ func TestStoredCommitIsNotReportedAsRevoked(t *testing.T) {
 			lose.Store(true)
 			require.NoError(t, first.Commit(f.ctx))
 			lose.Store(false)
-			end := stele.Offset(3 * (f.via + 1))
+			end := stele.Offset(3 * (f.Via + 1))
 			f.requireOffsets(end, end)
 			f.pollNothing(second)
 			require.NoError(t, errors.Join(first.Close(f.ctx), second.Close(f.ctx)))

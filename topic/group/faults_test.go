@@ -115,7 +115,7 @@ func randomFaults(t *testing.T, f *fixture, rng *rand.Rand) {
 	ctx, cancel := context.WithCancel(f.ctx)
 	defer cancel()
 	start := func(i int) {
-		f.via = i
+		f.Via = i
 		c, manual := f.join(stele.ConsumerConfig{SessionTimeout: time.Second, MaxPollRecords: 2}), rng.IntN(2) == 0
 		consumers[i] = c
 		workers.Go(func() { h.work(ctx, c, manual) })

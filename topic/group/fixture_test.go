@@ -11,37 +11,35 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/topictest"
 )
+
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A fixture is a cluster with the topic "orders". Its methods use the group "g".
 type fixture struct {
-	*topictest.Cluster
+	*feature.Fixture
 	t     *testing.T
 	ctx   context.Context
-	via   int    // the node that methods call
 	value []byte // of the records written
 }
 
 func run(t *testing.T, nodes int, partitions uint32, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-		defer cancel()
-		f := &fixture{Cluster: topictest.Start(t, nodes, configure...), t: t, ctx: ctx}
+		f := &fixture{Fixture: feature.Start(t, nodes, configure...), t: t}
+		f.ctx = f.Ctx
 		f.create(stele.TopicConfig{Partitions: partitions})
 		test(t, f)
 	})
 }
 
-func (f *fixture) node() *stele.Node { return f.Node(f.via) }
+func (f *fixture) node() *stele.Node { return f.Current() }
 
 func (f *fixture) create(cfg stele.TopicConfig) { f.createTopic("orders", cfg) }
 
-func (f *fixture) createTopic(name string, cfg stele.TopicConfig) {
-	_, err := f.node().CreateTopic(f.ctx, name, cfg)
-	require.NoError(f.t, err)
-}
+func (f *fixture) createTopic(name string, cfg stele.TopicConfig) { f.Create(name, cfg) }
 
 func (f *fixture) write(n int, partitions ...uint32) {
 	f.t.Helper()
@@ -49,13 +47,9 @@ func (f *fixture) write(n int, partitions ...uint32) {
 }
 
 func (f *fixture) writeTo(topic string, n int, partitions ...uint32) {
-	f.t.Helper()
-	p, err := f.node().NewProducer(stele.ProducerConfig{})
-	require.NoError(f.t, err)
-	defer p.Close(f.ctx)
+	f.Helper()
 	for _, partition := range partitions {
-		_, err := p.ProduceTo(f.ctx, topic, partition, slices.Repeat([]stele.Record{{Key: []byte("k"), Value: f.value}}, n)...)
-		require.NoError(f.t, err)
+		f.Write(topic, partition, slices.Repeat([]stele.Record{{Key: []byte("k"), Value: f.value}}, n)...)
 	}
 }
 
@@ -115,13 +109,7 @@ func (f *fixture) requireOffsets(want ...stele.Offset) {
 	require.Equal(f.t, want, got)
 }
 
-func (f *fixture) await(what string, done func() bool) {
-	f.t.Helper()
-	for !done() {
-		require.NoError(f.t, f.ctx.Err(), what)
-		time.Sleep(100 * time.Millisecond)
-	}
-}
+func (f *fixture) await(what string, done func() bool) { f.Until(what, done) }
 
 func orders(partition uint32) stele.TopicPartition {
 	return stele.TopicPartition{Topic: "orders", Partition: partition}

@@ -84,7 +84,7 @@ func TestUnavailablePartitionsDelayNothingElse(t *testing.T) {
 		f.write(1, 0, 1, 2)
 		f.poll(a, 3)
 		require.NoError(t, a.Commit(f.ctx))
-		f.via = 1
+		f.Via = 1
 		b := f.join(cfg)
 		f.await("a rebalance", func() bool { return len(b.Assignment()) >= 4 })
 		require.NoError(t, a.Close(f.ctx))
@@ -112,7 +112,8 @@ func TestDescribeWaitsOnceForUnavailablePartitions(t *testing.T) {
 
 func TestPartitionsMoveAfterRunHasReturned(t *testing.T) {
 	run(t, 1, 2, func(t *testing.T, f *fixture) {
-		f.ctx = t.Context()
+		f.Allow(24 * time.Hour)
+		f.ctx = f.Ctx
 		f.write(1, 0, 1)
 		cfg := stele.ConsumerConfig{SessionTimeout: time.Minute}
 		a, b := f.join(cfg), f.join(cfg)

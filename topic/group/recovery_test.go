@@ -35,8 +35,8 @@ func TestPartitionAddedAgainAfterRecovery(t *testing.T) {
 	)
 	run(t, 3, 1, func(t *testing.T, f *fixture) {
 		f.consume(0)
-		f.via = f.MetadataLeader()
-		survivor = (f.via + 1) % 3
+		f.Via = f.MetadataLeader()
+		survivor = (f.Via + 1) % 3
 		f.Kill(survivor) // so that it leads nothing
 		f.consume(0)
 		f.Restart(survivor)
@@ -53,7 +53,7 @@ func TestPartitionAddedAgainAfterRecovery(t *testing.T) {
 		for i := range 3 {
 			f.Kill(i)
 		}
-		recovering, f.via = true, survivor
+		recovering, f.Via = true, survivor
 		f.Restart(survivor)
 		f.WaitReady()
 		require.Len(t, f.describe().Partitions, 1)

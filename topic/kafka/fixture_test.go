@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"runtime/debug"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,18 +13,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // heaps are small, so the default collects too often
-	goleak.VerifyTestMain(m)
-}
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A pipeListener accepts connections in memory, so that tests run in virtual time.
 type pipeListener struct {
@@ -52,27 +48,27 @@ func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0
 
 // A fixture is a cluster with the topic "t". Node i listens on port i+1.
 type fixture struct {
-	*topictest.Cluster
+	*feature.Fixture
 	t         *testing.T
 	ctx       context.Context
 	listeners map[int]*pipeListener
 }
 
+func start(t *testing.T, nodes int, configure ...func(*stele.Config)) *fixture {
+	f := feature.Start(t, nodes, configure...)
+	f.Allow(time.Hour)
+	return &fixture{f, t, f.Ctx, map[int]*pipeListener{}}
+}
+
 func run(t *testing.T, nodes int, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-		defer cancel()
-		configure = append(configure, func(cfg *stele.Config) { cfg.Tick = 100 * time.Millisecond })
-		f := &fixture{Cluster: topictest.Start(t, nodes, configure...), t: t, ctx: ctx, listeners: map[int]*pipeListener{}}
+		f := start(t, nodes, configure...)
 		f.create("t", stele.TopicConfig{})
 		test(t, f)
 	})
 }
 
-func (f *fixture) create(name string, cfg stele.TopicConfig) {
-	_, err := f.Node(0).CreateTopic(f.ctx, name, cfg)
-	require.NoError(f.t, err)
-}
+func (f *fixture) create(name string, cfg stele.TopicConfig) { f.Create(name, cfg) }
 
 // serve starts listeners on the given nodes. At the end of the test, it checks that
 // they have given back all memory.

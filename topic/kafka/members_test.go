@@ -195,7 +195,7 @@ func TestRejoining(t *testing.T) {
 		require.Equal(t, "Empty", a.describe().State)
 		time.Sleep(13 * time.Minute)
 		require.Equal(t, "Dead", f.dial(0).describe().State, "nothing was committed")
-	}, func(cfg *stele.Config) { cfg.Tick = time.Second })
+	})
 }
 
 func TestProtocolIsChosenByVote(t *testing.T) {
@@ -320,7 +320,7 @@ func TestMetadataAndNamesAreRestored(t *testing.T) {
 		_, err = backup.Restore(f.ctx, old.Node(0), backup.RestoreConfig{}, bytes.NewReader(archive.Bytes()))
 		require.ErrorContains(t, err, "NoGroups")
 
-		target := &fixture{Cluster: topictest.Start(t, 1), t: t, ctx: f.ctx, listeners: map[int]*pipeListener{}}
+		target := start(t, 1)
 		_, err = backup.Restore(f.ctx, target.Node(0), backup.RestoreConfig{}, &archive)
 		require.NoError(t, err)
 		target.serve(Config{}, 0)

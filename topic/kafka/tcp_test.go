@@ -7,13 +7,13 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
-	"github.com/stelelog/stele/topic/topictest"
 )
 
 // A smallBufferListener keeps the kernel from absorbing a response that is not read.
@@ -31,7 +31,7 @@ func (l smallBufferListener) Accept() (net.Conn, error) {
 // last, which they could not if the others had waited for them to be disconnected.
 func TestSlowClientsOverTCP(t *testing.T) {
 	longtest.Skip(t)
-	f := &fixture{Cluster: topictest.Start(t, 1), t: t, ctx: t.Context()}
+	f := start(t, 1, func(cfg *stele.Config) { cfg.Tick = 20 * time.Millisecond }) // in real time
 	f.create("t", stele.TopicConfig{})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

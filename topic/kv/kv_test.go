@@ -16,15 +16,16 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A user calls a store, and fails the test on errors.
 type user struct {
@@ -96,9 +97,7 @@ func expect(t *testing.T, next func() (string, error), changes ...string) {
 func errOf[T any](_ T, err error) error { return err }
 
 func withCluster(t *testing.T, nodes int, test func(*testing.T, *topictest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) {
-		test(t, topictest.Start(t, nodes, func(c *stele.Config) { c.Tick = 100 * time.Millisecond }))
-	})
+	synctest.Test(t, func(t *testing.T) { test(t, feature.Start(t, nodes).Cluster) })
 }
 
 func TestConditions(t *testing.T) {

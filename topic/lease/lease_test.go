@@ -14,17 +14,18 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A user calls a set, and fails the test on errors.
 type user struct {
@@ -52,9 +53,7 @@ func (u user) acquire(name string) *lease.Lease {
 func errOf[T any](_ T, err error) error { return err }
 
 func withCluster(t *testing.T, nodes int, test func(*testing.T, *topictest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) {
-		test(t, topictest.Start(t, nodes, func(c *stele.Config) { c.Tick = 100 * time.Millisecond }))
-	})
+	synctest.Test(t, func(t *testing.T) { test(t, feature.Start(t, nodes).Cluster) })
 }
 
 func withFaults(t *testing.T, seed uint64, test func(*testing.T, *testcluster.Cluster)) {

@@ -12,37 +12,37 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A fixture has the topics "tasks" and "dead", and the queue "q" on the first.
 type fixture struct {
-	testing.TB
+	feature.Fixture
 	ctx  context.Context
 	node *stele.Node
 	q    *stele.Queue
 }
 
 func newFixture(t testing.TB, node *stele.Node, tc stele.TopicConfig, qc stele.QueueConfig) *fixture {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	t.Cleanup(cancel)
-	f := &fixture{TB: t, ctx: ctx, node: node}
-	f.ok(node.CreateTopic(ctx, "tasks", tc))
-	f.ok(node.CreateTopic(ctx, "dead", stele.TopicConfig{}))
-	f.ok(node.CreateQueue(ctx, "tasks", "q", qc))
+	f := &fixture{Fixture: *feature.On(t, node)}
+	f.ctx = f.Ctx
+	f.Create("tasks", tc)
+	f.Create("dead", stele.TopicConfig{})
+	f.ok(node.CreateQueue(f.ctx, "tasks", "q", qc))
 	f.use(node)
 	return f
 }
 
 func withNode(t *testing.T, tc stele.TopicConfig, qc stele.QueueConfig, test func(*fixture, *topictest.Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick = 100 * time.Millisecond })
+		c := feature.Start(t, 1).Cluster
 		test(newFixture(t, c.Node(0), tc, qc), c)
 	})
 }
@@ -69,12 +69,7 @@ func (f *fixture) produce(partition uint32, records ...stele.Record) {
 	require.NoError(f, p.Close(f.ctx))
 }
 
-func numbered(from, n int) (records []stele.Record) {
-	for i := range n {
-		records = append(records, stele.Record{Value: fmt.Append(nil, from+i)})
-	}
-	return records
-}
+func numbered(from, n int) []stele.Record { return feature.Words(feature.Count(from, n)) }
 
 func (f *fixture) receive(n int) []stele.QueueMessage {
 	f.Helper()

@@ -12,15 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
 )
 
+func TestMain(m *testing.M) { testmain.Run(m) }
+
 type fixture struct {
-	*topictest.Cluster
-	t       *testing.T
-	ctx     context.Context
+	*feature.Fixture
 	written int
 }
 
@@ -28,26 +29,15 @@ var orders = []string{"orders"}
 
 func run(t *testing.T, nodes int, cfg stele.TopicConfig, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-		defer cancel()
-		f := &fixture{Cluster: topictest.Start(t, nodes, configure...), t: t, ctx: ctx}
-		f.create("orders", cfg)
-		_, err := f.Node(0).Offsets(ctx, "orders") // waits for the cluster version
-		require.NoError(t, err)
+		f := &fixture{Fixture: feature.Start(t, nodes, configure...)}
+		f.Create("orders", cfg)
+		f.OK(f.Node(0).Offsets(f.Ctx, "orders")) // waits for the cluster version
 		test(t, f)
 	})
 }
 
-func (f *fixture) create(name string, cfg stele.TopicConfig) {
-	_, err := f.Node(0).CreateTopic(f.ctx, name, cfg)
-	require.NoError(f.t, err)
-}
-
 // write appends a compressed batch of n unique values to each of the partitions.
 func (f *fixture) write(name string, n int, partitions ...uint32) (values []string) {
-	p, err := f.Node(0).NewProducer(stele.ProducerConfig{Codec: stele.CodecS2})
-	require.NoError(f.t, err)
-	defer p.Close(f.ctx)
 	for _, partition := range partitions {
 		var records []stele.Record
 		for range n {
@@ -55,24 +45,23 @@ func (f *fixture) write(name string, n int, partitions ...uint32) (values []stri
 			v := fmt.Sprintf("%0100d", f.written)
 			values, records = append(values, v), append(records, stele.Record{Key: []byte(v), Value: []byte(v)})
 		}
-		_, err := p.ProduceTo(f.ctx, name, partition, records...)
-		require.NoError(f.t, err)
+		f.WriteWith(stele.ProducerConfig{Codec: stele.CodecS2}, name, partition, records...)
 	}
 	return values
 }
 
 func (f *fixture) open(cfg stele.TopicReaderConfig) *stele.TopicReader {
-	r, err := f.Node(0).NewTopicReader(f.ctx, cfg)
-	require.NoError(f.t, err)
+	r, err := f.Node(0).NewTopicReader(f.Ctx, cfg)
+	require.NoError(f, err)
 	return r
 }
 
 // read returns the next n values, or all if n is negative.
 func (f *fixture) read(r *stele.TopicReader, n int) (values []string) {
-	f.t.Helper()
+	f.Helper()
 	var kept []stele.TopicRecord
-	for record, err := range r.Records(f.ctx) {
-		require.NoError(f.t, err)
+	for record, err := range r.Records(f.Ctx) {
+		require.NoError(f, err)
 		if kept = append(kept, record); len(kept) == n {
 			break
 		}
@@ -80,7 +69,7 @@ func (f *fixture) read(r *stele.TopicReader, n int) (values []string) {
 	next := map[stele.TopicPartition]stele.Offset{}
 	for _, record := range kept {
 		p := stele.TopicPartition{Topic: record.Topic, Partition: record.Partition}
-		require.GreaterOrEqual(f.t, record.Offset, next[p])
+		require.GreaterOrEqual(f, record.Offset, next[p])
 		next[p], values = record.Offset+1, append(values, string(record.Value))
 	}
 	return values
@@ -95,9 +84,9 @@ func firstError(ctx context.Context, r *stele.TopicReader) error {
 
 func TestStopAtEndAndResume(t *testing.T) {
 	run(t, 3, stele.TopicConfig{Partitions: 4, Replicas: 1}, func(t *testing.T, f *fixture) {
-		f.create("other", stele.TopicConfig{})
+		f.Create("other", stele.TopicConfig{})
 		want := append(f.write("orders", 10, 0, 1, 2, 0), f.write("other", 10, 0)...)
-		ranges, err := f.Node(1).Offsets(f.ctx, "orders")
+		ranges, err := f.Node(1).Offsets(f.Ctx, "orders")
 		require.NoError(t, err)
 		require.Equal(t, []stele.OffsetRange{{End: 20}, {End: 10}, {End: 10}, {}}, ranges)
 
@@ -113,11 +102,11 @@ func TestStopAtEndAndResume(t *testing.T) {
 			got = append(got, f.read(r, 7)...)
 			r.Close()
 			cfg.Cursor = r.Cursor()
-			require.ErrorIs(t, firstError(f.ctx, r), stele.ErrClosed)
+			require.ErrorIs(t, firstError(f.Ctx, r), stele.ErrClosed)
 		}
 		require.ElementsMatch(t, append(want, later...), got)
 		f.Kill(0)
-		require.ErrorIs(t, firstError(f.ctx, tail), stele.ErrClosed)
+		require.ErrorIs(t, firstError(f.Ctx, tail), stele.ErrClosed)
 	})
 }
 
@@ -126,11 +115,11 @@ func TestRefusals(t *testing.T) {
 		f.write("orders", 5, 0)
 		r := f.open(stele.TopicReaderConfig{Topics: orders})
 		f.read(r, 5)
-		require.NoError(t, f.Node(0).DeleteTopic(f.ctx, "orders"))
-		require.ErrorIs(t, firstError(f.ctx, r), stele.ErrTopicDeleted)
-		_, err := f.Node(0).Offsets(f.ctx, "orders")
+		require.NoError(t, f.Node(0).DeleteTopic(f.Ctx, "orders"))
+		require.ErrorIs(t, firstError(f.Ctx, r), stele.ErrTopicDeleted)
+		_, err := f.Node(0).Offsets(f.Ctx, "orders")
 		require.ErrorIs(t, err, stele.ErrTopicNotFound)
-		f.create("orders", stele.TopicConfig{})
+		f.Create("orders", stele.TopicConfig{})
 		f.write("orders", 9, 0)
 		for _, c := range []struct {
 			cfg  stele.TopicReaderConfig
@@ -144,7 +133,7 @@ func TestRefusals(t *testing.T) {
 			{stele.TopicReaderConfig{Topics: []string{"a b"}}, new(*stele.InvalidError)},
 			{stele.TopicReaderConfig{}, new(*stele.InvalidError)},
 		} {
-			_, err := f.Node(0).NewTopicReader(f.ctx, c.cfg)
+			_, err := f.Node(0).NewTopicReader(f.Ctx, c.cfg)
 			require.ErrorAs(t, err, c.want)
 			require.ErrorIs(t, err, stele.ErrRefused)
 		}
@@ -194,7 +183,7 @@ func TestUnavailablePartitionDoesNotStallOthers(t *testing.T) {
 		began := time.Now()
 		require.ElementsMatch(t, up, f.read(r, len(up)))
 		require.Less(t, time.Since(began), time.Second)
-		short, cancel := context.WithTimeout(f.ctx, time.Second)
+		short, cancel := context.WithTimeout(f.Ctx, time.Second)
 		defer cancel()
 		require.ErrorIs(t, firstError(short, r), context.DeadlineExceeded)
 		f.Heal()
@@ -246,7 +235,7 @@ func TestRetentionPassesReader(t *testing.T) {
 
 		cfg.Cursor = partial.Cursor()
 		var err error
-		for _, err = range f.open(cfg).Records(f.ctx) {
+		for _, err = range f.open(cfg).Records(f.Ctx) {
 		}
 		require.ErrorAs(t, err, new(*stele.OutOfRangeError))
 		cfg.SkipRemoved = true
@@ -260,18 +249,18 @@ func leastMemory(cfg *stele.Config) { cfg.MemoryBytes = 128 << 20 }
 // pad appends a batch of n records of the given size to a partition of "orders".
 func (f *fixture) pad(partition uint32, n, size int) {
 	p, err := f.Node(0).NewProducer(stele.ProducerConfig{})
-	require.NoError(f.t, err)
-	defer p.Close(f.ctx)
-	_, err = p.ProduceTo(f.ctx, "orders", partition, slices.Repeat([]stele.Record{{Value: make([]byte, size)}}, n)...)
-	require.NoError(f.t, err)
+	require.NoError(f, err)
+	defer p.Close(f.Ctx)
+	_, err = p.ProduceTo(f.Ctx, "orders", partition, slices.Repeat([]stele.Record{{Value: make([]byte, size)}}, n)...)
+	require.NoError(f, err)
 }
 
 func (f *fixture) put(key string, value []byte) {
 	p, err := f.Node(0).NewProducer(stele.ProducerConfig{})
-	require.NoError(f.t, err)
-	defer p.Close(f.ctx)
-	_, err = p.Produce(f.ctx, "orders", stele.Record{Key: []byte(key), Value: value})
-	require.NoError(f.t, err)
+	require.NoError(f, err)
+	defer p.Close(f.Ctx)
+	_, err = p.Produce(f.Ctx, "orders", stele.Record{Key: []byte(key), Value: value})
+	require.NoError(f, err)
 }
 
 func TestCompactionLeavesHoleAtEnd(t *testing.T) {
@@ -283,7 +272,7 @@ func TestCompactionLeavesHoleAtEnd(t *testing.T) {
 		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
 		synctest.Wait()
 		f.put("a", []byte("a3"))
-		require.NoError(t, f.Node(0).CompactTopic(f.ctx, "orders"))
+		require.NoError(t, f.Node(0).CompactTopic(f.Ctx, "orders"))
 		f.put("c", []byte("c1"))
 		require.Equal(t, []string{"b1", "a3"}, f.read(r, -1)[1:])
 	})
@@ -301,7 +290,7 @@ func TestCursorDetectsMissedDelete(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		cfg.Cursor = r.Cursor()
-		require.ErrorIs(t, firstError(f.ctx, f.open(cfg)), stele.ErrMissedDelete)
+		require.ErrorIs(t, firstError(f.Ctx, f.open(cfg)), stele.ErrMissedDelete)
 		cfg.SkipRemoved = true
 		require.Equal(t, []string{"b1"}, f.read(f.open(cfg), -1))
 	})
@@ -313,7 +302,7 @@ func TestAddedPartitions(t *testing.T) {
 		cfg := stele.TopicReaderConfig{Topics: orders, Start: stele.FromEnd()}
 		r := f.open(cfg)
 		cfg.Cursor, cfg.StopAtEnd = r.Cursor(), true
-		_, err := f.Node(0).AddPartitions(f.ctx, "orders", 3)
+		_, err := f.Node(0).AddPartitions(f.Ctx, "orders", 3)
 		require.NoError(t, err)
 		want := f.write("orders", 2, 0, 1, 2)
 		require.ElementsMatch(t, want, f.read(r, 6))
@@ -327,9 +316,9 @@ func TestRemovalFromOnceEmptyPartitionIsReported(t *testing.T) {
 		r := f.open(cfg)
 		require.Empty(t, f.read(r, -1))
 		f.write("orders", 3, 0)
-		require.NoError(t, f.Node(0).DeleteRecords(f.ctx, stele.TopicPartition{Topic: "orders"}, 2))
+		require.NoError(t, f.Node(0).DeleteRecords(f.Ctx, stele.TopicPartition{Topic: "orders"}, 2))
 		cfg.Cursor = r.Cursor()
-		require.ErrorAs(t, firstError(f.ctx, f.open(cfg)), new(*stele.OutOfRangeError))
+		require.ErrorAs(t, firstError(f.Ctx, f.open(cfg)), new(*stele.OutOfRangeError))
 	})
 }
 
@@ -344,7 +333,7 @@ func TestPartitionsTakeTurns(t *testing.T) {
 			r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
 			f.pad(0, 1, 1) // beyond the end
 			var counts [partitions]stele.Offset
-			for record, err := range r.Records(f.ctx) {
+			for record, err := range r.Records(f.Ctx) {
 				require.NoError(t, err)
 				require.Equal(t, counts[record.Partition], record.Offset)
 				require.Less(t, record.Offset-slices.Min(counts[:]), stele.Offset(each/4), "size %d", size)

@@ -13,21 +13,21 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
-	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 type fixture struct {
-	*testing.T
-	*topictest.Cluster
+	*feature.Fixture
+	T   *testing.T
 	ctx context.Context
 }
 
@@ -36,9 +36,8 @@ func withCluster(t *testing.T, nodes int, test func(fixture)) {
 }
 
 func newFixture(t *testing.T, nodes int) fixture {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	t.Cleanup(cancel)
-	return fixture{t, topictest.Start(t, nodes, func(c *stele.Config) { c.Tick = 100 * time.Millisecond }), ctx}
+	f := feature.Start(t, nodes)
+	return fixture{f, t, f.Ctx}
 }
 
 func (f fixture) open(node *stele.Node, name string) *schedule.Scheduler {
@@ -48,12 +47,7 @@ func (f fixture) open(node *stele.Node, name string) *schedule.Scheduler {
 	return s
 }
 
-func (f fixture) create(name string, cfg stele.TopicConfig) stele.Topic {
-	f.Helper()
-	t, err := f.Node(0).CreateTopic(f.ctx, name, cfg)
-	require.NoError(f, err)
-	return t
-}
+func (f fixture) create(name string, cfg stele.TopicConfig) stele.Topic { return f.Create(name, cfg) }
 
 // items returns n items whose ID, key and value are their number. They are due step apart.
 func items(topic string, n int, first time.Time, step time.Duration) (all []schedule.Item) {
@@ -311,7 +305,7 @@ func TestRestoreDeliversEachRecordOnce(t *testing.T) {
 func TestForcedRecoveryKeepsWhatTheSurvivorHas(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		c.StartAll()
-		f := fixture{T: c.T, ctx: c.T.Context()}
+		f := fixture{feature.On(c.T, nil), c.T, c.T.Context()}
 		_, err := c.Node(1).CreateTopic(f.ctx, "out", stele.TopicConfig{Partitions: 1})
 		require.NoError(f, err)
 		s, all := f.open(c.Node(1), "s"), items("out", 7, time.Time{}, 0)

@@ -15,15 +15,15 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/state"
-	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 var errNotAllowed = errors.New("not allowed")
 
@@ -78,8 +78,8 @@ func (d *database) Commit(position []byte) error {
 }
 
 type fixture struct {
-	*testing.T
-	*topictest.Cluster
+	*feature.Fixture
+	T   *testing.T
 	ctx context.Context
 }
 
@@ -88,9 +88,8 @@ func withCluster(t *testing.T, nodes int, test func(fixture)) {
 }
 
 func newFixture(t *testing.T, nodes int) fixture {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	t.Cleanup(cancel)
-	return fixture{t, topictest.Start(t, nodes, func(c *stele.Config) { c.Tick = 100 * time.Millisecond }), ctx}
+	f := feature.Start(t, nodes)
+	return fixture{f, t, f.Ctx}
 }
 
 func (f fixture) open(node int, m state.Machine[int], cfg state.Config) *state.Replica[int] {
