@@ -137,7 +137,8 @@ type Replica[R any] struct {
 // Open starts to apply the machine with the given name to m, and creates it if it does not
 // exist. The name has 1 to 128 of A-Z a-z 0-9 . _ -. Unless m is [Durable], it must be in
 // its initial state. Open returns when m has everything that was committed before the call.
-// ctx bounds only the call. After an error, Open no longer uses m.
+// ctx bounds only the call. After an error, Open no longer uses m, so it waits for the one call
+// of m that may be running when ctx ends.
 //
 // Errors include ErrFailed, ErrPosition, *stele.InvalidError and *stele.ClusterVersionError.
 func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R], cfg Config) (*Replica[R], error) {

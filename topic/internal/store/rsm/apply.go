@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -134,29 +135,43 @@ func (r *Replica[R]) applyLog(ctx context.Context) error {
 	return err
 }
 
+// applyTurn is how long entries are applied before reads and proposers get their turn.
+const applyTurn = 100 * time.Millisecond
+
 // applyNext waits for entries, and applies and commits them.
-func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) (err error) {
-	if err := c.fetch(ctx); err != nil {
-		return err
+func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) error {
+	err := c.fetch(ctx)
+	for more := true; more && err == nil; {
+		if more, err = r.applySome(ctx, c); err == nil {
+			err = ctx.Err()
+		}
 	}
+	return err
+}
+
+// applySome applies and commits fetched entries for one turn, and reports whether any may be left.
+func (r *Replica[R]) applySome(ctx context.Context, c *cursor) (more bool, err error) {
 	r.state.Lock()
 	defer r.state.Unlock()
+	ctx, cancel := clock.WithTimeout(ctx, r.log.env.Clock, applyTurn)
+	defer cancel()
 	readable := r.state.readable
 	r.state.readable = false // and stays so if the machine fails halfway
 	var results []result[R]
-	if failed := r.call("Apply", func() error { results, err = r.applyFetched(c); return nil }); failed != nil {
-		return fmt.Errorf("%w (offset %d)", failed, c.next-1)
+	if failed := r.call("Apply", func() error { results, err = r.applyFetched(ctx, c); return nil }); failed != nil {
+		return false, fmt.Errorf("%w (offset %d)", failed, c.next-1)
 	}
 	if err == nil {
 		err = r.commit(results)
 	}
 	r.state.readable = readable && err == nil
-	return err
+	return ctx.Err() != nil, err
 }
 
-// applyFetched applies the fetched entries and returns the results that local proposers wait for.
-func (r *Replica[R]) applyFetched(c *cursor) (results []result[R], _ error) {
-	for at := &r.state.position; ; {
+// applyFetched applies the fetched entries until ctx ends, and returns the results that local
+// proposers wait for.
+func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []result[R], _ error) {
+	for at := &r.state.position; ctx.Err() == nil; {
 		record, err := c.step()
 		if record == nil {
 			return results, err
@@ -182,6 +197,7 @@ func (r *Replica[R]) applyFetched(c *cursor) (results []result[R], _ error) {
 			results = append(results, result[R]{e.sequence, value, err})
 		}
 	}
+	return results, nil
 }
 
 // commit stores the position and then passes the results to their proposers. r.state is locked.

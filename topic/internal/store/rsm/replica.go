@@ -53,7 +53,7 @@ type Replica[R any] struct {
 
 	// state guards the machine. Only the goroutine that applies entries changes its fields.
 	state struct {
-		sync.RWMutex
+		machineLock
 		position position
 		readable bool
 	}
@@ -95,6 +95,7 @@ func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 		logger: l.env.Logger.With(zap.String("topic", l.topic.Name)),
 		done:   make(chan struct{}), snapshotWake: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1),
 	}
+	r.state.machineLock = newMachineLock()
 	r.durable, _ = m.(Durable)
 	r.site = hostcall.NewSite(r.logger, "state machine")
 	r.mu.waiters = map[uint64]*waiter[R]{}
@@ -307,19 +308,21 @@ func (r *Replica[R]) Read(ctx context.Context, next storage.Offset, f func()) er
 		if err != nil {
 			return err
 		}
-		if r.readIn(s, f) {
+		if r.readIn(ctx, s, f) {
 			return nil
 		}
-		select { // the replica is about to stop serving
+		select { // the replica is about to stop serving, or ctx has ended
 		case <-s.life.Done():
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (r *Replica[R]) readIn(s *service, f func()) bool {
+func (r *Replica[R]) readIn(ctx context.Context, s *service, f func()) bool {
 	defer s.calls.Done()
-	r.state.RLock()
+	if r.state.RLockContext(ctx) != nil {
+		return false
+	}
 	defer r.state.RUnlock()
 	if r.state.readable {
 		f()

@@ -95,6 +95,22 @@ func (r *Replica[R]) Snapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The machine's code may ignore ctx, so it does not get the caller's goroutine.
+	done := make(chan error, 1)
+	go func() {
+		err := raftlog.Retry(errors.New("state: the machine's snapshot ended its goroutine"))
+		defer func() { done <- err }()
+		err = r.snapshotAndTrim(ctx, end)
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return raftlog.Retry(ctx.Err())
+	}
+}
+
+func (r *Replica[R]) snapshotAndTrim(ctx context.Context, end storage.Offset) error {
 	return r.Use(ctx, end, func(ctx context.Context) error {
 		behind, err := r.snapshot(ctx)
 		if err == nil {
