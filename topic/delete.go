@@ -112,7 +112,7 @@ func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.
 }
 
 func (m *Manager) trySeal(ctx context.Context, a address, p metastore.Partition) error {
-	return m.callLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return r.seal(ctx) })
+	return m.callLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return extHost{m}.seal(ctx, r) })
 }
 
 // callLeader makes one attempt to run an operation on a partition's leader, local or remote.

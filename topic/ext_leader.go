@@ -2,6 +2,7 @@ package topic
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -245,4 +246,26 @@ func (m *Manager) withFanout(r *replica, ids []ext.ID) []ext.ID {
 		return append(ids, ext.Fanout)
 	}
 	return ids
+}
+
+func (l *extLeader) AwaitClose() storage.Offset {
+	select {
+	case <-l.replica.part.Done():
+	case <-l.m.life.Done():
+	}
+	return l.replica.part.LastHighWatermark()
+}
+
+// seal seals a partition that r leads. A parent topic's fan-out server reports the records that
+// its children lose, so seal starts it if the leader is new or a grace period has stopped it.
+func (h extHost) seal(ctx context.Context, r *replica) error {
+	if ids, _ := r.part.Features(); r.Leads() && slices.Contains(ids, ext.Fanout) {
+		if err := h.m.barrier(ctx); err != nil { // the server must see the deletion
+			return err
+		}
+		if _, err := h.leader(r, ext.Fanout); err != nil && !errors.Is(err, errNoServer) {
+			return err
+		}
+	}
+	return r.seal(ctx)
 }

@@ -214,7 +214,7 @@ func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byt
 }
 
 func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
-	if err := r.seal(ctx); err != nil {
+	if err := (extHost{m}).seal(ctx, r); err != nil {
 		return nil, err
 	}
 	return wire.ResponseHead(0), nil

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
@@ -23,13 +24,7 @@ func (s *server) Run(ctx context.Context) {
 	var (
 		workers sync.WaitGroup
 		senders = map[metastore.Attachment]context.CancelFunc{}
-		last    fanstate.Status // in case the partition closes before Run ends
 	)
-	observe := func() {
-		if status, err := s.status(); err == nil {
-			last = status
-		}
-	}
 	workers.Go(func() { s.saveProgress(ctx) })
 	clock.Loop(ctx, s.env.Clock, s.env.Meta.CaughtUp(), func() (wake clock.Wake) {
 		_, wake.On = s.env.Meta.Watch()
@@ -37,12 +32,10 @@ func (s *server) Run(ctx context.Context) {
 			wake.After = backoff.MaxRequest
 		}
 		s.updateSenders(ctx, senders, &workers)
-		observe()
 		return wake
 	})
-	observe()
 	workers.Wait()
-	s.reportDeletion(backlog(last))
+	s.reportDeletion()
 }
 
 // updateSenders runs a sender for each cursor that the local metadata describes. It
@@ -91,15 +84,22 @@ func (s *server) saveProgress(ctx context.Context) {
 }
 
 // reportDeletion reports the backlog if the server ends because its topic was deleted.
-func (s *server) reportDeletion(records uint64) {
-	if records == 0 || s.env.Life.Err() != nil {
-		return
-	}
+func (s *server) reportDeletion() {
+	var end storage.Offset
+	final := false
 	switch s.describe(s.leader.Partition().Incarnation).State {
 	case metastore.TopicDeleting, metastore.TopicDeleted:
-		s.lost.Add(records)
-		fallthrough
+		end, final = s.leader.AwaitClose(), true // records in flight may still commit
 	case metastore.TopicRetiring, metastore.TopicRetired:
-		s.log().Warn("topic was deleted before its children received all records", zap.Uint64("records", records))
+		_, end, _ = s.leader.Bounds() // the end of the grace period reports it again
 	}
+	cursors, _ := s.cursors()
+	records := backlog(fanstate.Status{End: end, Cursors: cursors})
+	if records == 0 {
+		return
+	}
+	if final {
+		s.lost.Add(records)
+	}
+	s.log().Warn("topic was deleted before its children received all records", zap.Uint64("records", records))
 }

@@ -54,7 +54,7 @@ func (s *Service) Stats() Stats {
 
 func backlog(s fanstate.Status) (records uint64) {
 	for _, c := range s.Cursors {
-		records += uint64(s.End - c.Position.Offset)
+		records += uint64(max(s.End-c.Position.Offset, 0))
 	}
 	return records
 }

@@ -159,6 +159,8 @@ type Appender interface {
 	// Append commits an encoded batch if the feature's machine, Relay or Fanout, accepts span,
 	// which encodes the batch's position in its source.
 	Append(ctx context.Context, batch, span []byte) error
+	// AwaitClose waits until the replica or the node is closed, and returns the last high watermark.
+	AwaitClose() storage.Offset
 }
 
 // A Partition identifies a partition of one incarnation of a topic.

@@ -139,6 +139,13 @@ func (p *Partition) Bounds() (start, hw storage.Offset, err error) {
 	return start, hw, err
 }
 
+// LastHighWatermark is like HighWatermark, but also works after Close.
+func (p *Partition) LastHighWatermark() storage.Offset {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.hw
+}
+
 // HighWatermark returns the offset after this replica's last readable record. The error is
 // ErrNotReadable or ErrPartitionClosed.
 func (p *Partition) HighWatermark() (storage.Offset, error) {
