@@ -225,6 +225,9 @@ func (m *model) needs() CommandType {
 	if m.version == 4 {
 		return typeSettleTopics
 	}
+	if m.version == 5 {
+		return typeSetDeduplication
+	}
 	return NewestCommand
 }
 
