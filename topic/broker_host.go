@@ -64,7 +64,7 @@ func (h brokerHost) NextSequence(p ext.Partition, id uint64, epoch uint32) (next
 
 // local returns the local replica of p if it serves reads and writes.
 func (h brokerHost) local(p ext.Partition) (*replica, error) {
-	r, err := h.m.serving(addressOfPartition(p))
+	r, err := h.m.server.serving(addressOfPartition(p))
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (h brokerHost) Append(ctx context.Context, p ext.Partition, encoded []byte,
 	if err != nil {
 		return err
 	}
-	_, end := h.m.traceCommit(ctx, r, encoded)
+	_, end := h.m.server.traceCommit(ctx, r, encoded)
 	err = r.part.AppendChecked(batch.Of(encoded), partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = h.m.reopen(r, a.Err)
 		end(a.Err)

@@ -25,6 +25,13 @@ import (
 // The seal keeps a leader with stale metadata from acknowledging a record after DeleteTopic has
 // returned.
 
+// A deleter deletes and undeletes topics, and finishes the operations that their callers abandoned.
+type deleter struct {
+	cfg  *Config
+	life context.Context
+	m    *Manager // looks up topics and reaches their leaders
+}
+
 // DeleteTopic deletes a topic. Once it returns nil, this incarnation of the topic acknowledges
 // no more records and the name is free. It may be repeated after an error.
 //
@@ -44,75 +51,82 @@ func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOp
 	for _, o := range opts {
 		grace = o.grace
 	}
-	err := m.deleteTopic(ctx, name, grace)
+	err := m.deleter.deleteTopic(ctx, name, grace)
 	end(err)
 	return err
 }
 
-func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Duration) error {
-	ctx, cancel, err := m.whileOpen(ctx)
+func (d *deleter) deleteTopic(ctx context.Context, name string, grace time.Duration) error {
+	ctx, cancel, err := d.m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
 	if err == nil {
 		// Stale metadata could name an earlier incarnation. Deleting that would succeed without
 		// freeing the name.
-		t, err = m.findNow(ctx, name)
+		t, err = d.m.findNow(ctx, name)
 	}
-	if staged, ok := m.cfg.Meta.StagedTopic(name); ok && staged.Name == name && errors.Is(err, metastore.ErrTopicNotFound) {
-		return request.Explain(ctx, stager{m}.Discard(ctx, staged.Incarnation), "delete the unfinished restore of %q", name)
+	if staged, ok := d.cfg.Meta.StagedTopic(name); ok && staged.Name == name && errors.Is(err, metastore.ErrTopicNotFound) {
+		return request.Explain(ctx, stager{d.m}.Discard(ctx, staged.Incarnation), "delete the unfinished restore of %q", name)
 	}
 	if err == nil && grace != 0 {
-		return m.retireTopic(ctx, &t, grace)
+		return d.retireTopic(ctx, &t, grace)
 	}
 	if err == nil && t.State != metastore.TopicDeleting {
-		err = m.cfg.Meta.SetTopicDeleting(ctx, t.Incarnation)
+		err = d.cfg.Meta.SetTopicDeleting(ctx, t.Incarnation)
 	}
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
-	if err := m.finishDelete(ctx, &t); err != nil {
+	if err := d.finishDelete(ctx, &t); err != nil {
 		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", name)))
 	}
 	return nil
 }
 
 // finishDelete seals all partitions and frees the name. Several nodes may run it concurrently.
-func (m *Manager) finishDelete(ctx context.Context, t *metastore.Topic) error {
+func (d *deleter) finishDelete(ctx context.Context, t *metastore.Topic) error {
 	// Partitions may have been added between reading t and the start of the deletion.
-	if err := m.cfg.Meta.Session(ctx); err != nil {
+	if err := d.cfg.Meta.Session(ctx); err != nil {
 		return err
 	}
-	final, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation)
+	final, err := d.cfg.Meta.TopicByIncarnation(t.Incarnation)
 	if err != nil {
 		return err
 	}
-	err = eachPartition(&final, func(a address, p metastore.Partition) error { return m.seal(ctx, t.Name, a, p) })
+	err = eachPartition(&final, func(a address, p metastore.Partition) error { return d.seal(ctx, t.Name, a, p) })
 	if err != nil {
 		return err
 	}
-	return m.cfg.Meta.SetTopicDeleted(ctx, t.Incarnation)
+	return d.cfg.Meta.SetTopicDeleted(ctx, t.Incarnation)
 }
 
 // seal seals a partition through its leader, retrying until ctx ends. Sealing is idempotent. A
 // partition that lost all replicas in a forced recovery needs no seal.
-func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.Partition) error {
+func (d *deleter) seal(ctx context.Context, name string, a address, p metastore.Partition) error {
 	var b backoff.Request
 	for {
-		if len(m.current(a, p).Replicas) == 0 {
+		if len(d.m.current(a, p).Replicas) == 0 {
 			return nil
 		}
-		err := m.trySeal(ctx, a, p)
-		if err == nil || errors.Is(err, ErrTopicDeleted) || !m.alive(a.Incarnation) {
+		err := d.trySeal(ctx, a, p)
+		if err == nil || errors.Is(err, ErrTopicDeleted) || !d.m.alive(a.Incarnation) {
 			return nil // perhaps another node has finished the deletion
 		}
-		if b.Wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
+		if b.Wait(ctx, d.cfg.Clock, nil); ctx.Err() != nil {
 			return fmt.Errorf("seal %s/%d: %w (%w)", name, p.Index, raftlog.UnknownCause(ctx), wire.WithoutOutcome(err))
 		}
 	}
 }
 
-func (m *Manager) trySeal(ctx context.Context, a address, p metastore.Partition) error {
-	return m.callLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return extHost{m}.seal(ctx, r) })
+func (d *deleter) trySeal(ctx context.Context, a address, p metastore.Partition) error {
+	return d.m.callLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return extHost{d.m}.seal(ctx, r) })
+}
+
+func (d *deleter) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
+	if err := (extHost{d.m}).seal(ctx, r); err != nil {
+		return nil, err
+	}
+	return wire.ResponseHead(0), nil
 }
 
 // callLeader makes one attempt to run an operation on a partition's leader, local or remote.
@@ -140,22 +154,22 @@ const (
 	graceEvery   = 10 * time.Second // how often grace periods are checked
 )
 
-// finish completes deletions whose caller gave up or whose node died, once they have been
+// run completes deletions whose caller gave up or whose node died, once they have been
 // pending for finishEvery. Every node runs it.
-func (m *Manager) finish() {
+func (d *deleter) run() {
 	seen := map[unfinished]*retry{}
 	inactive := map[raftlog.Incarnation]metastore.Topic{}
 	var cursor metastore.TopicCursor
-	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
-		_, changed := m.cfg.Meta.Watch()
-		changes, _ := m.cfg.Meta.TopicChanges(&cursor)
+	clock.Loop(d.life, d.cfg.Clock, d.cfg.Meta.CaughtUp(), func() clock.Wake {
+		_, changed := d.cfg.Meta.Watch()
+		changes, _ := d.cfg.Meta.TopicChanges(&cursor)
 		for _, c := range changes {
 			delete(inactive, c.Incarnation)
 			if c.New != nil && c.New.State != metastore.TopicActive {
 				inactive[c.Incarnation] = *c.New
 			}
 		}
-		switch waiting, grace := m.finishDue(inactive, seen); {
+		switch waiting, grace := d.finishDue(inactive, seen); {
 		case waiting:
 			return clock.Wake{After: finishEvery}
 		case grace:
@@ -167,13 +181,13 @@ func (m *Manager) finish() {
 
 // finishDue concurrently retries the topics that are due, with backoff per topic. It reports
 // whether any is unfinished, and whether any is in its grace period.
-func (m *Manager) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
-	now := m.cfg.Clock.Now()
+func (d *deleter) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
+	now := d.cfg.Clock.Now()
 	deleting := map[unfinished]bool{}
 	var group sync.WaitGroup
 	slots := make(chan struct{}, finishAtOnce)
 	for _, t := range inactive {
-		if t.State == metastore.TopicRetired && !m.graceOver(&t) {
+		if t.State == metastore.TopicRetired && !d.graceOver(&t) {
 			grace = true
 			continue
 		}
@@ -190,9 +204,9 @@ func (m *Manager) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, se
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			m.tryFinish(&t)
+			d.tryFinish(&t)
 			due.pause = backoff.Next(due.pause, finishEvery, finishRarely)
-			due.at = m.cfg.Clock.Now().Add(due.pause)
+			due.at = d.cfg.Clock.Now().Add(due.pause)
 		})
 	}
 	group.Wait()

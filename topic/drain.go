@@ -112,17 +112,23 @@ func (e *LongerCopyError) Is(target error) bool { return target == raftlog.ErrRe
 // errListed reports that the replica may still be in its group's configuration.
 var errListed = raftlog.Retry(errors.New("topic: the partition's group still lists the replica"))
 
+// A removalCheck confirms with a partition's group that a replica has left it.
+type removalCheck struct {
+	cfg *Config
+	m   *Manager // reaches the replicas
+}
+
 // hasLeft returns nil if a linearizable read of the partition's group shows that the replica is
 // not in its configuration, and that the group has every entry of the replica's copy. Any
 // replica can answer.
 //
 // The metadata drops a replica only after its group has. This second check protects the data
 // from corrupt metadata and from bugs in moves.
-func (m *Manager) hasLeft(ctx context.Context, what gc.Garbage) error {
-	if err := m.cfg.Meta.Require(versionOfLeft); err != nil {
+func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
+	if err := c.cfg.Meta.Require(versionOfLeft); err != nil {
 		return err
 	}
-	t, err := m.cfg.Meta.TopicByIncarnation(what.Incarnation)
+	t, err := c.cfg.Meta.TopicByIncarnation(what.Incarnation)
 	if err != nil {
 		return err
 	}
@@ -135,12 +141,12 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Garbage) error {
 		return longer
 	}
 	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d is reachable", t.Name, what.Partition))
-	for _, node := range m.replicaNodes(a, p) {
+	for _, node := range c.replicaNodes(a, p) {
 		var left wire.LeftStatus
-		if r := m.replica(a); node == m.cfg.Node && r != nil {
+		if r := c.m.replica(a); node == c.cfg.Node && r != nil {
 			left, err = r.left(ctx, what.Group, what.Replica, what.End)
 		} else {
-			left, err = m.callLeft(ctx, node, a, what)
+			left, err = c.callLeft(ctx, node, a, what)
 		}
 		switch {
 		case err == nil && left == wire.LeftListed:
@@ -159,10 +165,10 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Garbage) error {
 }
 
 // replicaNodes returns the nodes that hold a partition, with the presumed leader first.
-func (m *Manager) replicaNodes(a address, p metastore.Partition) (nodes []storage.NodeID) {
-	lead := m.leaderOf(a, p)
+func (c *removalCheck) replicaNodes(a address, p metastore.Partition) (nodes []storage.NodeID) {
+	lead := c.m.leaderOf(a, p)
 	if lead.local != nil {
-		nodes = append(nodes, m.cfg.Node)
+		nodes = append(nodes, c.cfg.Node)
 	}
 	for _, at := range p.Replicas {
 		if at.Node == lead.node {
@@ -174,8 +180,8 @@ func (m *Manager) replicaNodes(a address, p metastore.Partition) (nodes []storag
 	return nodes
 }
 
-func (m *Manager) callLeft(ctx context.Context, node storage.NodeID, a address, what gc.Garbage) (wire.LeftStatus, error) {
-	response, err := m.call(ctx, node, wire.MethodLeft, wire.EncodeLeft(a, what.Group, what.Replica, what.End), 0)
+func (c *removalCheck) callLeft(ctx context.Context, node storage.NodeID, a address, what gc.Garbage) (wire.LeftStatus, error) {
+	response, err := c.m.call(ctx, node, wire.MethodLeft, wire.EncodeLeft(a, what.Group, what.Replica, what.End), 0)
 	if err != nil {
 		return 0, err
 	}
@@ -213,12 +219,12 @@ func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.Replic
 	return wire.LeftWhole, nil
 }
 
-func (m *Manager) serveLeft(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+func (c *removalCheck) serveLeft(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
 	g, id, end, err := wire.DecodeLeft(body)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, c.cfg.Clock, c.cfg.CallTimeout)
 	defer cancel()
 	left, err := r.left(ctx, g, id, end)
 	if err != nil {

@@ -30,12 +30,12 @@ func (m *Manager) Group(i storage.Incarnation, partition uint32) *raftlog.Group 
 
 // HasLeft checks with a partition's group that a replica has left it.
 func (m *Manager) HasLeft(ctx context.Context, i storage.Incarnation, partition uint32, g storage.GroupID, r storage.ReplicaID) error {
-	return m.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: r, Group: g, Partition: partition})
+	return m.removals.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: r, Group: g, Partition: partition})
 }
 
 // HasLeftWith is HasLeft for a copy with the given end.
 func (m *Manager) HasLeftWith(ctx context.Context, i storage.Incarnation, g storage.GroupID, last storage.Index, term storage.Term, commit storage.Index) error {
-	return m.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: 999, Group: g, End: wire.CopyEnd{Last: last, Term: term, Commit: commit}})
+	return m.removals.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: 999, Group: g, End: wire.CopyEnd{Last: last, Term: term, Commit: commit}})
 }
 
 // ChangeFill returns a writer of log copy messages that alters the snapshot index in the cut,

@@ -75,7 +75,10 @@ type Manager struct {
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
 	moves       moveTracker
-	quarantined quarantineState
+	quarantined quarantine
+	deleter     deleter
+	removals    removalCheck
+	server      server
 
 	env       *local.Env
 	mover     *move.Mover
@@ -114,10 +117,16 @@ func Open(cfg Config) (*Manager, error) {
 	m.life, m.stop = context.WithCancelCause(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
+	m.moves.cfg = &m.cfg
+	m.deleter, m.removals, m.server = deleter{&m.cfg, m.life, m}, removalCheck{&m.cfg, m}, server{&m.cfg, m}
+	m.quarantined = quarantine{
+		cfg: &m.cfg, life: m.life, stats: &m.stats, detached: &m.detached,
+		barrier: m.barrier, hasLeft: m.removals.hasLeft, forget: func() { m.keep(m.alive) },
+	}
 	m.trace = m.cfg.Trace.internal()
 	m.producers = m.newProducers()
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
-	m.forwarded = m.newForwardServer()
+	m.forwarded = m.server.newForwardServer()
 	rc := &reconciler{
 		m: m, retries: map[address]*retry{}, reopens: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},
 		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, repairs: map[address]*logRepair{},
@@ -127,8 +136,8 @@ func Open(cfg Config) (*Manager, error) {
 		return m, nil
 	}
 	m.running.Go(rc.run)
-	m.running.Go(m.finish)
-	m.running.Go(m.planMoves)
+	m.running.Go(m.deleter.run)
+	m.running.Go((&moveScheduler{&m.cfg, m.life, m.mover, m.lostNodes}).run)
 	return m, nil
 }
 
@@ -277,7 +286,7 @@ func (m *Manager) startWorkers() {
 		Meta: c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
 		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
 	}
-	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.noteMove, OnPass: m.moves.keep}
+	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.moves.noteProgress, OnPass: m.moves.keep}
 	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
 	m.bootstrap = &logcopy.Service{
 		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
@@ -291,7 +300,7 @@ func (m *Manager) startWorkers() {
 		})
 		return
 	}
-	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Scanned: m.scanned, Detached: &m.detached}
+	collector := &gc.Collector{Env: m.env, Owner: &m.quarantined, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Scanned: m.scanned, Detached: &m.detached}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
 	m.running.Go(m.retainer.Run)
@@ -336,49 +345,6 @@ func (p peerClient) OpenStream(ctx context.Context, to raftlog.NodeID, method st
 
 func (peerClient) StreamError(body []byte) error { return request.StreamError(body) }
 
-// Reclaimed describes the disk space freed for a deleted topic or a removed replica.
-type Reclaimed struct {
-	Incarnation storage.Incarnation
-	Replica     storage.ReplicaID // 0 for all local data of the incarnation
-	Dirs        []string          // removed directories, relative to the data directory
-	Bytes       int64             // total size of their files
-}
-
-// ReclaimRefusal explains why the data of a topic or replica has not been removed yet.
-type ReclaimRefusal struct {
-	Incarnation storage.Incarnation
-	Replica     storage.ReplicaID       // 0 for all local data of the incarnation
-	Reason      metastore.ConfirmReason // empty unless the metadata confirmation failed
-	Err         error
-}
-
-// gcOwner implements gc.Owner.
-type gcOwner struct{ m *Manager }
-
-func (o gcOwner) Scan() { o.m.scanQuarantine() }
-func (o gcOwner) Kept(what gc.Garbage, why error) {
-	o.m.quarantined.note(reclaimKey{what.Incarnation, what.Replica}, why)
-}
-
-func (o gcOwner) HasLeft(ctx context.Context, what gc.Garbage) (longer bool, err error) {
-	err = o.m.hasLeft(ctx, what)
-	return errors.As(err, new(*LongerCopyError)), err
-}
-
-func (o gcOwner) Reclaimed(what gc.Garbage, d storage.Destroyed) {
-	o.m.noteReclaimed(Reclaimed{what.Incarnation, what.Replica, d.Dirs, d.Bytes})
-	// Drop cache entries that were added while the files still existed.
-	o.m.keep(o.m.alive)
-}
-
-func (o gcOwner) Refused(what gc.Garbage, reason metastore.ConfirmReason, err error) {
-	if f := o.m.cfg.OnReclaimRefused; f != nil {
-		o.m.quarantined.callbackMu.Lock()
-		defer o.m.quarantined.callbackMu.Unlock()
-		f(ReclaimRefusal{what.Incarnation, what.Replica, reason, err})
-	}
-}
-
 // DamageChange reports to Config.OnDamage that a local log is corrupt or has been repaired.
 type DamageChange struct {
 	TopicPartition // Topic is empty for the metadata log
@@ -415,7 +381,3 @@ func (m *Manager) noteDamage(r *local.Replica, entry storage.Index, reason error
 // MetadataDamage returns why part of the local metadata log is unreadable, or nil if no
 // corruption is known.
 func (m *Manager) MetadataDamage() error { return m.repairer.MetadataDamage() }
-
-func (m *Manager) serveSums(_ context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
-	return repair.ServeSums(&r.Replica, body)
-}

@@ -59,6 +59,8 @@ type MoveStatus struct {
 
 // moveTracker holds the progress of the moves that this node leads.
 type moveTracker struct {
+	cfg *Config
+
 	mu    sync.Mutex
 	known map[address]MoveProgress
 
@@ -96,8 +98,8 @@ func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 	return p
 }
 
-// noteMove records a move's progress and reports a change of phase.
-func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missing storage.Index) {
+// noteProgress records a move's progress and reports a change of phase.
+func (b *moveTracker) noteProgress(r *local.Replica, phase move.Phase, why string, missing storage.Index) {
 	place := r.Where()
 	if place.Target == nil || phase == 0 {
 		return
@@ -107,14 +109,14 @@ func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missi
 		From: local.NodeOf(place, place.Target.Remove), To: place.Target.Add.Node,
 		Phase: MovePhase(phase), Why: why, Missing: missing,
 	}
-	if !m.moves.note(r.Address, p) {
+	if !b.note(r.Address, p) {
 		return
 	}
-	r.Logger(m.cfg.Logger).Debug("replica move changed phase", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
-	if m.cfg.OnMove != nil {
-		m.moves.callbackMu.Lock()
-		defer m.moves.callbackMu.Unlock()
-		m.cfg.OnMove(p)
+	r.Logger(b.cfg.Logger).Debug("replica move changed phase", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
+	if b.cfg.OnMove != nil {
+		b.callbackMu.Lock()
+		defer b.callbackMu.Unlock()
+		b.cfg.OnMove(p)
 	}
 }
 
@@ -187,6 +189,14 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	return err
 }
 
+// A moveScheduler starts the moves that the planner wants.
+type moveScheduler struct {
+	cfg       *Config
+	life      context.Context
+	mover     *move.Mover
+	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
+}
+
 const (
 	// planEvery is the planner's pause after a move failed to start.
 	planEvery = time.Second
@@ -194,21 +204,21 @@ const (
 	planAfter = 200 * time.Millisecond
 )
 
-// planMoves starts planned moves while this node leads the metadata. It plans after every
+// run starts planned moves while this node leads the metadata. It plans after every
 // metadata change.
-func (m *Manager) planMoves() {
+func (s *moveScheduler) run() {
 	var memo planMemo
-	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
-		if clock.Sleep(m.life, m.cfg.Clock, planAfter, nil) != nil {
+	clock.Loop(s.life, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
+		if clock.Sleep(s.life, s.cfg.Clock, planAfter, nil) != nil {
 			return clock.Wake{}
 		}
-		_, changed := m.cfg.Meta.Watch()
-		leader, elected := m.cfg.Meta.Leader()
+		_, changed := s.cfg.Meta.Watch()
+		leader, elected := s.cfg.Meta.Leader()
 		wake := clock.Wake{On: changed, Or: elected}
-		if leader == m.cfg.Node {
-			_, wake.After = m.lostNodes(m.cfg.Meta.Members())
-			if err := m.plan(&memo); err != nil && m.life.Err() == nil {
-				m.cfg.Logger.Debug("failed to start a replica move", zap.Error(err))
+		if leader == s.cfg.Node {
+			_, wake.After = s.lostNodes(s.cfg.Meta.Members())
+			if err := s.plan(&memo); err != nil && s.life.Err() == nil {
+				s.cfg.Logger.Debug("failed to start a replica move", zap.Error(err))
 				wake.After = planEvery
 			}
 		} else {
@@ -220,25 +230,25 @@ func (m *Manager) planMoves() {
 
 // plan starts the moves that are due. A move rejected as stale is planned again when the newer
 // metadata arrives.
-func (m *Manager) plan(memo *planMemo) error {
-	if m.cfg.Meta.ClusterVersion() < 2 {
+func (s *moveScheduler) plan(memo *planMemo) error {
+	if s.cfg.Meta.ClusterVersion() < 2 {
 		return nil
 	}
-	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(s.life, s.cfg.Clock, s.cfg.CallTimeout)
 	defer cancel()
-	if len(m.planned(memo)) == 0 { // the common case needs no linearizable read
+	if len(s.planned(memo)) == 0 { // the common case needs no linearizable read
 		return nil
 	}
-	if err := m.cfg.Meta.Barrier(ctx); err != nil {
+	if err := s.cfg.Meta.Barrier(ctx); err != nil {
 		return err
 	}
-	for _, p := range m.planned(memo) {
-		_, err := m.cfg.Meta.StartMove(ctx, p.MoveRequest)
+	for _, p := range s.planned(memo) {
+		_, err := s.cfg.Meta.StartMove(ctx, p.MoveRequest)
 		if err != nil && !errors.Is(err, metastore.ErrStale) {
 			return fmt.Errorf("topic: move %s/%d from %v to %v: %w", p.Topic, p.Partition, p.From, p.To, err)
 		}
 		if err == nil {
-			m.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
+			s.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
 				zap.Stringer("from", p.From), zap.Stringer("to", p.To), zap.Stringer("for", p.Reason))
 		}
 	}

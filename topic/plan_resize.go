@@ -171,14 +171,14 @@ type planMemo struct {
 }
 
 // planned returns the moves to start now.
-func (m *Manager) planned(memo *planMemo) []PlannedMove {
-	meta := m.cfg.Meta
+func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
+	meta := s.cfg.Meta
 	changes, _ := meta.TopicChanges(&memo.cursor)
 	members := meta.Members()
-	policy := planPolicy{shrink: meta.ClusterVersion() >= versionOfResizing, balance: !m.cfg.NoBalance}
-	policy.lost, _ = m.lostNodes(members)
-	policy.stuck = m.mover.StuckMoves()
-	if memo.holdsFor(members, policy) && needNoMoves(changes, members, policy) && (!policy.balance || m.balanced(members)) {
+	policy := planPolicy{shrink: meta.ClusterVersion() >= versionOfResizing, balance: !s.cfg.NoBalance}
+	policy.lost, _ = s.lostNodes(members)
+	policy.stuck = s.mover.StuckMoves()
+	if memo.holdsFor(members, policy) && needNoMoves(changes, members, policy) && (!policy.balance || s.balanced(members)) {
 		return nil
 	}
 	p := newPlanner(members, meta.Topics())
@@ -212,13 +212,13 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, po
 }
 
 // balanced reports whether the members that accept replicas differ by at most one.
-func (m *Manager) balanced(members []metastore.Member) bool {
+func (s *moveScheduler) balanced(members []metastore.Member) bool {
 	var loads []uint64
 	for _, member := range members {
 		if !member.Liveness.TakesReplicas() {
 			continue
 		}
-		replicas, _, err := m.cfg.Meta.Load(member.Node)
+		replicas, _, err := s.cfg.Meta.Load(member.Node)
 		if err != nil {
 			return false
 		}

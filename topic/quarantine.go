@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -17,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Data that must not be served moves to quarantine. The garbage collector (internal/gc) removes
+// Data that must not be served moves to quarantine. The garbage collector (package gc) removes
 // what is confirmed to be obsolete, and the rest waits for an operator. Whether a directory can
 // be removed depends on its Fate:
 //
@@ -67,7 +68,7 @@ func (m *Manager) Quarantine(ctx context.Context) ([]Quarantined, error) {
 	defer cancel()
 	var all []Quarantined
 	if err == nil {
-		all, err = m.quarantine(ctx)
+		all, err = m.quarantined.list(ctx)
 	}
 	if err != nil {
 		return nil, request.Explain(ctx, request.ReadError(err), "list the quarantine")
@@ -75,8 +76,8 @@ func (m *Manager) Quarantine(ctx context.Context) ([]Quarantined, error) {
 	return all, nil
 }
 
-func (m *Manager) quarantine(ctx context.Context) ([]Quarantined, error) {
-	dirs, err := m.cfg.Store.Quarantined()
+func (q *quarantine) list(ctx context.Context) ([]Quarantined, error) {
+	dirs, err := q.cfg.Store.Quarantined()
 	if err != nil {
 		return nil, err
 	}
@@ -85,24 +86,24 @@ func (m *Manager) quarantine(ctx context.Context) ([]Quarantined, error) {
 		if ctx.Err() != nil {
 			return nil, request.MapClosed(ctx, raftlog.Retry(ctx.Err()))
 		}
-		e, err := m.cfg.Store.Describe(d.Dir)
+		e, err := q.cfg.Store.Describe(d.Dir)
 		if errors.Is(err, storage.ErrNotQuarantined) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, Quarantined{e, m.fateOf(&e), m.quarantined.of(&e)})
+		all = append(all, Quarantined{e, q.fateOf(&e), q.of(&e)})
 	}
 	return all, nil
 }
 
 // fateOf looks e up in the local metadata.
-func (m *Manager) fateOf(e *storage.QuarantineEntry) Fate {
+func (q *quarantine) fateOf(e *storage.QuarantineEntry) Fate {
 	if e.Incarnation.IsZero() {
 		return FateNone
 	}
-	t, err := m.cfg.Meta.TopicByIncarnation(e.Incarnation)
+	t, err := q.cfg.Meta.TopicByIncarnation(e.Incarnation)
 	switch {
 	case errors.Is(err, metastore.ErrTopicNotFound):
 		return FateUnknown
@@ -179,35 +180,35 @@ func (m *Manager) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	defer cancel()
 	var got Reclaimed
 	if err == nil {
-		got, err = m.reclaimQuarantined(ctx, dir)
+		got, err = m.quarantined.reclaim(ctx, dir)
 	}
 	return got, request.Explain(ctx, err, "reclaim %q", dir)
 }
 
-func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed, error) {
-	e, err := m.describe(dir)
+func (q *quarantine) reclaim(ctx context.Context, dir string) (Reclaimed, error) {
+	e, err := q.describe(dir)
 	if err != nil {
 		return Reclaimed{}, err
 	}
-	what, err := m.reclaimable(ctx, &e)
+	what, err := q.reclaimable(ctx, &e)
 	if err != nil {
 		return Reclaimed{}, err
 	}
 	if what.Replica != 0 {
-		if err := m.hasLeft(ctx, what); err != nil {
+		if err := q.hasLeft(ctx, what); err != nil {
 			return Reclaimed{}, unconfirmed(&e, err)
 		}
 	}
-	p, err := m.cfg.Meta.Confirm(ctx, what.Claim())
+	p, err := q.cfg.Meta.Confirm(ctx, what.Claim())
 	if err != nil {
 		return Reclaimed{}, unconfirmed(&e, err)
 	}
 	got := Reclaimed{Incarnation: e.Incarnation, Replica: what.Replica}
-	done, err := m.cfg.Store.DestroyQuarantined(p, e.Dir, what.Group)
+	done, err := q.cfg.Store.DestroyQuarantined(p, e.Dir, what.Group)
 	got.Dirs, got.Bytes = done.Dirs, done.Bytes
-	m.noteReclaimed(got)
+	q.noteReclaimed(got)
 	if len(got.Dirs) > 0 {
-		m.detached.Broadcast() // the collector then drops the replicas from the journal
+		q.detached.Broadcast() // the collector then drops the replicas from the journal
 	}
 	switch {
 	case err != nil:
@@ -227,8 +228,8 @@ func unconfirmed(e *storage.QuarantineEntry, err error) error {
 }
 
 // describe is storage.Store.Describe with outcomes on its errors.
-func (m *Manager) describe(dir string) (storage.QuarantineEntry, error) {
-	e, err := m.cfg.Store.Describe(dir)
+func (q *quarantine) describe(dir string) (storage.QuarantineEntry, error) {
+	e, err := q.cfg.Store.Describe(dir)
 	if errors.Is(err, storage.ErrNotQuarantined) {
 		return e, raftlog.Refused(err)
 	}
@@ -239,7 +240,7 @@ func (m *Manager) describe(dir string) (storage.QuarantineEntry, error) {
 }
 
 // reclaimable returns what must be confirmed before e is removed. It makes a linearizable read.
-func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (gc.Garbage, error) {
+func (q *quarantine) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (gc.Garbage, error) {
 	refuse := func(why QuarantineReason, format string, args ...any) (gc.Garbage, error) {
 		return gc.Garbage{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
 	}
@@ -249,10 +250,10 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 	if e.Foreign != nil && e.Files > 0 {
 		return refuse(QuarantineForeign, "%v", e.Foreign)
 	}
-	if err := m.barrier(ctx); err != nil {
+	if err := q.barrier(ctx); err != nil {
 		return gc.Garbage{}, unconfirmed(e, err)
 	}
-	t, err := m.cfg.Meta.TopicByIncarnation(e.Incarnation)
+	t, err := q.cfg.Meta.TopicByIncarnation(e.Incarnation)
 	switch {
 	case errors.Is(err, metastore.ErrTopicNotFound):
 		return refuse(QuarantineUnknown, "incarnation %v is not in the metadata, so its deletion cannot be proved", e.Incarnation)
@@ -269,19 +270,35 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 }
 
 // noteReclaimed counts, logs and reports freed space.
-func (m *Manager) noteReclaimed(got Reclaimed) {
+func (q *quarantine) noteReclaimed(got Reclaimed) {
 	if len(got.Dirs) == 0 {
 		return
 	}
-	m.stats.reclaimedDirs.Add(uint64(len(got.Dirs)))
-	m.stats.reclaimedBytes.Add(uint64(got.Bytes))
-	m.cfg.Logger.Info("removed the data of a deleted topic or moved replica",
+	q.stats.reclaimedDirs.Add(uint64(len(got.Dirs)))
+	q.stats.reclaimedBytes.Add(uint64(got.Bytes))
+	q.cfg.Logger.Info("removed the data of a deleted topic or moved replica",
 		zap.Stringer("incarnation", got.Incarnation), zap.Stringer("replica", got.Replica), zap.Strings("dirs", got.Dirs), zap.Int64("bytes", got.Bytes))
-	if m.cfg.OnReclaimed != nil {
-		m.quarantined.callbackMu.Lock()
-		defer m.quarantined.callbackMu.Unlock()
-		m.cfg.OnReclaimed(got)
+	if q.cfg.OnReclaimed != nil {
+		q.callbackMu.Lock()
+		defer q.callbackMu.Unlock()
+		q.cfg.OnReclaimed(got)
 	}
+}
+
+// Reclaimed describes the disk space freed for a deleted topic or a removed replica.
+type Reclaimed struct {
+	Incarnation storage.Incarnation
+	Replica     storage.ReplicaID // 0 for all local data of the incarnation
+	Dirs        []string          // removed directories, relative to the data directory
+	Bytes       int64             // total size of their files
+}
+
+// ReclaimRefusal explains why the data of a topic or replica has not been removed yet.
+type ReclaimRefusal struct {
+	Incarnation storage.Incarnation
+	Replica     storage.ReplicaID       // 0 for all local data of the incarnation
+	Reason      metastore.ConfirmReason // empty unless the metadata confirmation failed
+	Err         error
 }
 
 // QuarantineTotal sums up the directories in quarantine of one kind.
@@ -296,8 +313,17 @@ type reclaimKey struct {
 	replica     storage.ReplicaID
 }
 
-// quarantineState caches what the garbage collector knows about the quarantine.
-type quarantineState struct {
+// quarantine lists and reclaims a node's quarantined directories. It implements gc.Owner, and
+// caches what the collector has found.
+type quarantine struct {
+	cfg      *Config
+	life     context.Context
+	stats    *counters
+	detached *notify.Signal
+	barrier  func(context.Context) error
+	hasLeft  func(context.Context, gc.Garbage) error
+	forget   func() // drops the cached state of deleted topics
+
 	callbackMu sync.Mutex // held while OnQuarantined, OnReclaimed, OnReclaimRefused or OnRestored is called
 
 	mu     sync.Mutex
@@ -307,27 +333,27 @@ type quarantineState struct {
 }
 
 // of returns why a directory was kept, or nil.
-func (b *quarantineState) of(e *storage.QuarantineEntry) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if err := b.why[reclaimKey{e.Incarnation, 0}]; err != nil || !e.OfReplica {
+func (q *quarantine) of(e *storage.QuarantineEntry) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if err := q.why[reclaimKey{e.Incarnation, 0}]; err != nil || !e.OfReplica {
 		return err
 	}
-	return b.why[reclaimKey{e.Incarnation, e.Replica}]
+	return q.why[reclaimKey{e.Incarnation, e.Replica}]
 }
 
 // note records why data was kept. A nil err clears the record.
-func (b *quarantineState) note(k reclaimKey, err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (q *quarantine) note(k reclaimKey, err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	if err == nil {
-		delete(b.why, k)
+		delete(q.why, k)
 		return
 	}
-	if b.why == nil {
-		b.why = map[reclaimKey]error{}
+	if q.why == nil {
+		q.why = map[reclaimKey]error{}
 	}
-	b.why[k] = err
+	q.why[k] = err
 }
 
 // QuarantineTotals returns the size of the quarantine by kind of reason, as of the last garbage
@@ -338,47 +364,69 @@ func (m *Manager) QuarantineTotals() map[storage.ReasonKind]QuarantineTotal {
 	return maps.Clone(m.quarantined.totals)
 }
 
-// scanQuarantine updates the totals and reports new directories. The next scan retries
+// Scan updates the totals and reports new directories. The next scan retries
 // unreadable ones.
-func (m *Manager) scanQuarantine() {
-	dirs, err := m.cfg.Store.Quarantined()
+func (q *quarantine) Scan() {
+	dirs, err := q.cfg.Store.Quarantined()
 	if err != nil {
 		return // the following pass reports the error
 	}
-	b := &m.quarantined
 	seen := map[string]int64{}
 	totals := map[storage.ReasonKind]QuarantineTotal{}
 	for _, d := range dirs {
-		b.mu.Lock()
-		bytes, known := b.bytes[d.Dir]
-		b.mu.Unlock()
+		q.mu.Lock()
+		bytes, known := q.bytes[d.Dir]
+		q.mu.Unlock()
 		if !known {
-			e, err := m.cfg.Store.Describe(d.Dir)
+			e, err := q.cfg.Store.Describe(d.Dir)
 			if errors.Is(err, storage.ErrNotQuarantined) {
 				continue
 			}
 			if err != nil {
-				m.cfg.Logger.Warn("cannot inspect quarantined directory", zap.String("dir", d.Dir), zap.Error(err))
+				q.cfg.Logger.Warn("cannot inspect quarantined directory", zap.String("dir", d.Dir), zap.Error(err))
 				continue
 			}
 			bytes = e.Bytes
-			m.notifyQuarantined(Quarantined{QuarantineEntry: e, Fate: m.fateOf(&e)})
+			q.notify(Quarantined{QuarantineEntry: e, Fate: q.fateOf(&e)})
 		}
 		seen[d.Dir] = bytes
 		t := totals[d.Reason.Kind]
 		t.Dirs, t.Bytes = t.Dirs+1, t.Bytes+bytes
 		totals[d.Reason.Kind] = t
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.bytes, b.totals = seen, totals
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.bytes, q.totals = seen, totals
 }
 
-func (m *Manager) notifyQuarantined(q Quarantined) {
-	if m.cfg.OnQuarantined == nil {
+func (q *quarantine) notify(dir Quarantined) {
+	if q.cfg.OnQuarantined == nil {
 		return
 	}
-	m.quarantined.callbackMu.Lock()
-	defer m.quarantined.callbackMu.Unlock()
-	m.cfg.OnQuarantined(q)
+	q.callbackMu.Lock()
+	defer q.callbackMu.Unlock()
+	q.cfg.OnQuarantined(dir)
+}
+
+func (q *quarantine) Kept(what gc.Garbage, why error) {
+	q.note(reclaimKey{what.Incarnation, what.Replica}, why)
+}
+
+func (q *quarantine) HasLeft(ctx context.Context, what gc.Garbage) (longer bool, err error) {
+	err = q.hasLeft(ctx, what)
+	return errors.As(err, new(*LongerCopyError)), err
+}
+
+func (q *quarantine) Reclaimed(what gc.Garbage, d storage.Destroyed) {
+	q.noteReclaimed(Reclaimed{what.Incarnation, what.Replica, d.Dirs, d.Bytes})
+	// Drop cache entries that were added while the files still existed.
+	q.forget()
+}
+
+func (q *quarantine) Refused(what gc.Garbage, reason metastore.ConfirmReason, err error) {
+	if f := q.cfg.OnReclaimRefused; f != nil {
+		q.callbackMu.Lock()
+		defer q.callbackMu.Unlock()
+		f(ReclaimRefusal{what.Incarnation, what.Replica, reason, err})
+	}
 }

@@ -69,12 +69,12 @@ func (m *Manager) ReadQuarantined(ctx context.Context, from QuarantineSource) (*
 	if err := m.begin(ctx); err != nil {
 		return nil, request.Explain(ctx, err, "read %q", from.Dir)
 	}
-	r, err := m.readQuarantined(from)
+	r, err := m.quarantined.read(from)
 	return r, request.Explain(ctx, err, "read %q", from.Dir)
 }
 
-func (m *Manager) readQuarantined(from QuarantineSource) (*QuarantineReader, error) {
-	frames, err := m.cfg.Store.ReadQuarantined(from.Dir, from.Partition, from.Replica, m.cfg.Host.Replicas())
+func (q *quarantine) read(from QuarantineSource) (*QuarantineReader, error) {
+	frames, err := q.cfg.Store.ReadQuarantined(from.Dir, from.Partition, from.Replica, q.cfg.Host.Replicas())
 	switch {
 	case errors.Is(err, storage.ErrNotQuarantined):
 		return nil, raftlog.Refused(err)
@@ -82,7 +82,7 @@ func (m *Manager) readQuarantined(from QuarantineSource) (*QuarantineReader, err
 		return nil, raftlog.Retry(err)
 	}
 	r := NewQuarantineReader(frames, from.From)
-	r.life = m.life
+	r.life = q.life
 	return r, nil
 }
 

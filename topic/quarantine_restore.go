@@ -200,7 +200,7 @@ func (rs *restore) survey(ctx context.Context) error {
 	named := rs.cfg.Config.Partitions
 	var life storage.Incarnation // from the directory names
 	for _, dir := range rs.cfg.Dirs {
-		e, err := rs.m.describe(dir)
+		e, err := rs.m.quarantined.describe(dir)
 		if err != nil {
 			return err
 		}
@@ -243,7 +243,7 @@ func (p *RestoredPartition) less(q *RestoredPartition) bool {
 
 // scanLog reads a log to its end and summarizes it.
 func (rs *restore) scanLog(ctx context.Context, source QuarantineSource) (p RestoredPartition, err error) {
-	r, err := rs.m.readQuarantined(source)
+	r, err := rs.m.quarantined.read(source)
 	if err != nil {
 		return p, err
 	}
@@ -371,7 +371,7 @@ func (rs *restore) appendAll(ctx context.Context) (err error) {
 
 // appendPartition appends the records of a log to its partition.
 func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) error {
-	r, err := rs.m.readQuarantined(rs.sources[p.Partition])
+	r, err := rs.m.quarantined.read(rs.sources[p.Partition])
 	if err != nil {
 		return err
 	}

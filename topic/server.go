@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
+	"github.com/stelelog/stele/topic/internal/upkeep/repair"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -40,20 +41,26 @@ func Calls() map[string]uint64 {
 // maxFetchBytes bounds a fetch response, except for its first batch.
 const maxFetchBytes = 4 << 20
 
-func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
+// A server answers the requests of other nodes to the local replicas.
+type server struct {
+	cfg *Config
+	m   *Manager
+}
+
+func (s *server) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
 	return map[string]func(context.Context, *replica, byte, []byte) ([]byte, error){
-		wire.MethodProduce:  m.serveProduce,
-		wire.MethodFetch:    m.serveFetch,
-		wire.MethodOffsets:  m.serveOffsets,
-		wire.MethodSince:    m.serveSince,
-		wire.MethodSeal:     m.serveSeal,
-		wire.MethodTransfer: m.serveTransfer,
-		wire.MethodLeft:     m.serveLeft,
-		wire.MethodClock:    m.serveClock,
-		wire.MethodSums:     m.serveSums,
-		wire.MethodClose:    m.serveClose,
-		methodFeature:       m.serveFeature,
-		methodAwait:         m.serveAwait,
+		wire.MethodProduce:  s.serveProduce,
+		wire.MethodFetch:    s.serveFetch,
+		wire.MethodOffsets:  s.serveOffsets,
+		wire.MethodSince:    s.serveSince,
+		wire.MethodSeal:     s.m.deleter.serveSeal,
+		wire.MethodTransfer: s.m.serveTransfer,
+		wire.MethodLeft:     s.m.removals.serveLeft,
+		wire.MethodClock:    s.m.serveClock,
+		wire.MethodSums:     s.serveSums,
+		wire.MethodClose:    s.m.deleter.serveClose,
+		methodFeature:       s.m.serveFeature,
+		methodAwait:         s.m.serveAwait,
 	}
 }
 
@@ -79,7 +86,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	case method == access.BrokerMethod:
 		return m.brokerReport().Encode(), nil
 	}
-	serve := m.calls()[method]
+	serve := m.server.calls()[method]
 	if serve == nil && method != wire.MethodTime {
 		return nil, &metastore.UnsupportedError{Call: method}
 	}
@@ -92,7 +99,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	}
 	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
-	r, err := m.serving(a)
+	r, err := m.server.serving(a)
 	var response []byte
 	if err == nil {
 		response, err = serve(ctx, r, flags, body)
@@ -104,38 +111,38 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 }
 
 // serving returns the open replica of a partition, or why there is none.
-func (m *Manager) serving(a address) (*replica, error) {
-	if r := m.replica(a); r != nil {
+func (s *server) serving(a address) (*replica, error) {
+	if r := s.m.replica(a); r != nil {
 		return r, nil
 	}
-	t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation)
+	t, err := s.cfg.Meta.TopicByIncarnation(a.Incarnation)
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
 		return nil, ErrTopicDeleted
 	case err == nil && uint(a.Partition) < uint(len(t.Partitions)):
-		if failed := m.failure(a); failed != nil {
+		if failed := s.m.failure(a); failed != nil {
 			return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNoReplica, failed.Error()))
 		}
 	}
 	return nil, ErrNoReplica
 }
 
-func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+func (s *server) serveProduce(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
 	term, batch, err := wire.DecodeProduce(body)
 	if err != nil {
 		return nil, err
 	}
-	if err := m.refusal(ctx, r); err != nil {
+	if err := s.m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
 	if lead := r.Lead.Load(); lead.Term < term {
 		// The caller knows a newer leader than this replica does.
 		return nil, &raftlog.NotLeaderError{Group: r.Where().Group}
 	}
-	m.stats.served.Add(1)
-	ctx, end := m.traceCommit(ctx, r, batch)
+	s.m.stats.served.Add(1)
+	ctx, end := s.traceCommit(ctx, r, batch)
 	base, err := r.append(ctx, batch)
-	err = m.reopen(r, err)
+	err = s.m.reopen(r, err)
 	end(err)
 	if err != nil {
 		return nil, err
@@ -144,31 +151,31 @@ func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []b
 }
 
 // traceCommit traces a batch forwarded by another node.
-func (m *Manager) traceCommit(ctx context.Context, r *replica, encoded []byte) (context.Context, func(error)) {
-	if m.trace == nil {
+func (s *server) traceCommit(ctx context.Context, r *replica, encoded []byte) (context.Context, func(error)) {
+	if s.m.trace == nil {
 		return ctx, request.Untraced
 	}
-	op := request.Operation{Name: OpCommit, Topic: r.part.Config().Topic, Partition: int(r.part.Config().Partition), Bytes: len(encoded), Leader: m.cfg.Node}
+	op := request.Operation{Name: OpCommit, Topic: r.part.Config().Topic, Partition: int(r.part.Config().Partition), Bytes: len(encoded), Leader: s.cfg.Node}
 	if b, _, err := batch.Read(encoded); err == nil {
 		op.Records = int(b.Count())
 	}
-	return m.trace.Begin(ctx, op)
+	return s.m.trace.Begin(ctx, op)
 }
 
-func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+func (s *server) serveFetch(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
 	call, err := decodeFetch(body)
 	if err != nil {
 		return nil, err
 	}
-	wait := min(time.Duration(call.waitMillis)*time.Millisecond, m.cfg.FetchWait)
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, wait)
+	wait := min(time.Duration(call.waitMillis)*time.Millisecond, s.cfg.FetchWait)
+	ctx, cancel := clock.WithTimeout(ctx, s.cfg.Clock, wait)
 	defer cancel()
-	buf := m.buffers.Get()
-	defer m.buffers.Put(buf)
+	buf := s.m.buffers.Get()
+	defer s.m.buffers.Put(buf)
 	f, err := r.fetch(ctx, call.FetchRequest, buf.Bytes)
 	buf.Bytes = f.Buf
 	if errors.Is(err, request.ErrUndeleting) {
-		err = cmp.Or(m.refusal(ctx, r), err)
+		err = cmp.Or(s.m.refusal(ctx, r), err)
 	}
 	if err == nil && len(f.Data) == 0 && wait > localReplicaWait {
 		// A follower with a bad disk or link cannot tell that it is behind, so it redirects the
@@ -184,8 +191,8 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 	return response, nil
 }
 
-func (m *Manager) serveOffsets(ctx context.Context, r *replica, flags byte, _ []byte) ([]byte, error) {
-	if err := m.refusal(ctx, r); err != nil {
+func (s *server) serveOffsets(ctx context.Context, r *replica, flags byte, _ []byte) ([]byte, error) {
+	if err := s.m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
 	o, err := r.offsets(ctx, flags&wire.FlagLinearizable != 0)
@@ -195,12 +202,12 @@ func (m *Manager) serveOffsets(ctx context.Context, r *replica, flags byte, _ []
 	return wire.EncodeOffsets(o), nil
 }
 
-func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+func (s *server) serveSince(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
 	stamp, err := wire.DecodeSince(body)
 	if err != nil {
 		return nil, err
 	}
-	if err := m.refusal(ctx, r); err != nil {
+	if err := s.m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
 	o, err := r.offsets(ctx, true)
@@ -211,13 +218,6 @@ func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byt
 		return nil, err
 	}
 	return wire.EncodeSinceResponse(o), nil
-}
-
-func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
-	if err := (extHost{m}).seal(ctx, r); err != nil {
-		return nil, err
-	}
-	return wire.ResponseHead(0), nil
 }
 
 // call sends a request to another node and returns the undecoded response. It times out after
@@ -282,7 +282,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	if err != nil {
 		return fmt.Errorf("stream of %v: %w", from, err)
 	}
-	r, done, err := m.copySource(from, method, q)
+	r, done, err := m.server.copySource(from, method, q)
 	if err == nil {
 		err = send(ctx, r, q, s)
 		done()
@@ -299,20 +299,20 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 
 // copySource reserves a slot and returns the local replica that serves a log copy or repair.
 // The caller calls done after sending.
-func (m *Manager) copySource(from raftlog.NodeID, method string, q wire.FillRequest) (r *local.Replica, done func(), err error) {
+func (s *server) copySource(from raftlog.NodeID, method string, q wire.FillRequest) (r *local.Replica, done func(), err error) {
 	select {
-	case m.copySlots <- struct{}{}:
+	case s.m.copySlots <- struct{}{}:
 	default:
 		return nil, nil, raftlog.Retry(fmt.Errorf("%w: already sending %d log copies", ErrOverloaded, fillsServed))
 	}
-	done = func() { <-m.copySlots }
+	done = func() { <-s.m.copySlots }
 	if q.Group == raftlog.MetadataGroup && method == wire.MethodFrames {
-		if r = m.repairer.Metadata(); r == nil {
+		if r = s.m.repairer.Metadata(); r == nil {
 			err = ErrNoReplica
 		}
 	} else {
 		var open *replica
-		if open, err = m.serving(q.Address); err == nil {
+		if open, err = s.serving(q.Address); err == nil {
 			r = &open.Replica
 		}
 	}
@@ -340,30 +340,30 @@ func checkSource(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) erro
 	return nil
 }
 
-func (m *Manager) newForwardServer() *forward.Server {
-	return &forward.Server{Clock: m.cfg.Clock, Keep: m.cfg.CallTimeout, Done: m.life.Done(), Submit: m.submitForwarded}
+func (s *server) newForwardServer() *forward.Server {
+	return &forward.Server{Clock: s.cfg.Clock, Keep: s.cfg.CallTimeout, Done: s.m.life.Done(), Submit: s.submitForwarded}
 }
 
 // submitForwarded starts to append one batch of a forward request.
-func (m *Manager) submitForwarded(ctx context.Context, b forward.Batch, to forward.Reporter) {
-	r, err := m.serving(b.Address)
+func (s *server) submitForwarded(ctx context.Context, b forward.Batch, to forward.Reporter) {
+	r, err := s.serving(b.Address)
 	switch {
 	case err != nil:
 		to.Report(resultOf(partition.Ack{Err: err}))
-	case m.refuses(r) != nil:
-		m.reportRefusal(r, to)
+	case s.m.refuses(r) != nil:
+		s.reportRefusal(r, to)
 	case r.Lead.Load().Term < b.Term: // the caller knows a newer leader
 		to.Report(resultOf(partition.Ack{Err: &raftlog.NotLeaderError{Group: r.Where().Group}}))
 	default:
-		m.appendForwarded(ctx, r, b.Data, to)
+		s.appendForwarded(ctx, r, b.Data, to)
 	}
 }
 
-func (m *Manager) appendForwarded(ctx context.Context, r *replica, data []byte, to forward.Reporter) {
-	m.stats.served.Add(1)
-	_, end := m.traceCommit(ctx, r, data)
+func (s *server) appendForwarded(ctx context.Context, r *replica, data []byte, to forward.Reporter) {
+	s.m.stats.served.Add(1)
+	_, end := s.traceCommit(ctx, r, data)
 	call := partition.Waiter{Done: func(a partition.Ack) {
-		a.Err = m.reopen(r, a.Err)
+		a.Err = s.m.reopen(r, a.Err)
 		end(a.Err)
 		to.Report(resultOf(a))
 	}}
@@ -377,17 +377,17 @@ func (m *Manager) appendForwarded(ctx context.Context, r *replica, data []byte, 
 
 // reportRefusal reports why r rejects writes. That can need a linearizable read, which the
 // other batches of the request must not wait for.
-func (m *Manager) reportRefusal(r *replica, to forward.Reporter) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	if m.mu.closed {
+func (s *server) reportRefusal(r *replica, to forward.Reporter) {
+	s.m.mu.RLock()
+	defer s.m.mu.RUnlock()
+	if s.m.mu.closed {
 		to.Report(resultOf(partition.Ack{Err: ErrPartitionClosed}))
 		return
 	}
-	m.running.Go(func() {
-		ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
+	s.m.running.Go(func() {
+		ctx, cancel := clock.WithTimeout(s.m.life, s.cfg.Clock, s.cfg.CallTimeout)
 		defer cancel()
-		to.Report(resultOf(partition.Ack{Err: cmp.Or(m.refusal(ctx, r), request.ErrUndeleting)}))
+		to.Report(resultOf(partition.Ack{Err: cmp.Or(s.m.refusal(ctx, r), request.ErrUndeleting)}))
 	})
 }
 
@@ -454,4 +454,8 @@ func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetch response with next offset %d outside [%d, %d)", f.Next, f.Start, f.HighWatermark))
 	}
 	return f, nil
+}
+
+func (s *server) serveSums(_ context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	return repair.ServeSums(&r.Replica, body)
 }

@@ -65,7 +65,7 @@ func (s stager) Discard(ctx context.Context, i storage.Incarnation) error {
 	}
 	t, err := meta.TopicByIncarnation(i)
 	if err == nil && t.State == metastore.TopicDeleting {
-		err = s.m.finishDelete(ctx, &t)
+		err = s.m.deleter.finishDelete(ctx, &t)
 	}
 	return request.MapClosed(ctx, err)
 }

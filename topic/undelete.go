@@ -102,29 +102,29 @@ func (m *Manager) refusal(ctx context.Context, r *replica) error {
 }
 
 // retireTopic deletes a topic with a grace period.
-func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace time.Duration) error {
+func (d *deleter) retireTopic(ctx context.Context, t *metastore.Topic, grace time.Duration) error {
 	name := t.Name
-	if err := m.cfg.Meta.MayRetire(grace); err != nil {
+	if err := d.cfg.Meta.MayRetire(grace); err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
-	now, err := m.verifiedTime(ctx)
+	now, err := d.verifiedTime(ctx)
 	if err != nil {
 		return request.Explain(ctx, raftlog.Retry(err), "delete %q", name)
 	}
 	var got metastore.Topic
 	for {
-		got, err = m.cfg.Meta.RetireTopic(ctx, t, now, grace)
+		got, err = d.cfg.Meta.RetireTopic(ctx, t, now, grace)
 		if !errors.Is(err, metastore.ErrStale) || raftlog.OutcomeOf(err) != raftlog.OutcomeRefused {
 			break
 		}
-		if *t, err = m.findNow(ctx, name); err != nil {
+		if *t, err = d.m.findNow(ctx, name); err != nil {
 			break
 		}
 	}
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
-	if err := m.awaitRetired(ctx, &got); err != nil {
+	if err := d.awaitRetired(ctx, &got); err != nil {
 		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", name)))
 	}
 	return nil
@@ -153,20 +153,20 @@ func (m *Manager) findNow(ctx context.Context, name string) (metastore.Topic, er
 // An undelete that has begun finishes in the background, and the topic is not purged meanwhile.
 func (m *Manager) UndeleteTopic(ctx context.Context, name string) (metastore.Topic, error) {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpUndeleteTopic, Topic: name, Partition: -1})
-	t, err := m.undeleteTopic(ctx, name)
+	t, err := m.deleter.undeleteTopic(ctx, name)
 	end(err)
 	return t, err
 }
 
-func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Topic, error) {
-	ctx, cancel, err := m.whileOpen(ctx)
+func (d *deleter) undeleteTopic(ctx context.Context, name string) (metastore.Topic, error) {
+	ctx, cancel, err := d.m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
 	for err == nil {
-		if t, err = m.findNow(ctx, name); err != nil || t.State != metastore.TopicRetiring && t.State != metastore.TopicRetired {
+		if t, err = d.m.findNow(ctx, name); err != nil || t.State != metastore.TopicRetiring && t.State != metastore.TopicRetired {
 			break
 		}
-		err = m.cfg.Meta.RestoreTopic(ctx, t.Incarnation, t.Deletion.Number)
+		err = d.cfg.Meta.RestoreTopic(ctx, t.Incarnation, t.Deletion.Number)
 		if err == nil {
 			t.State = metastore.TopicRestoring
 			break
@@ -182,19 +182,19 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	case err != nil:
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	case t.State == metastore.TopicActive:
-		if err := m.openActive(ctx, t); err != nil {
+		if err := d.openActive(ctx, t); err != nil {
 			return metastore.Topic{}, err
 		}
 		return t, nil
 	case t.State == metastore.TopicDeleting:
 		return metastore.Topic{}, request.Explain(ctx, ErrTopicDeleted, "undelete %q: it is too late", name)
 	}
-	if err := m.finishRestore(ctx, &t); errors.Is(err, errSealedForever) {
+	if err := d.finishRestore(ctx, &t); errors.Is(err, errSealedForever) {
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
 		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q (continues in the background)", name)))
 	}
-	if now, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
+	if now, err := d.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
 		t = now
 	}
 	return t, nil
@@ -202,12 +202,12 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 
 // openActive reopens the partitions of an active topic if a forced recovery may have left them
 // closed.
-func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
-	number := m.cfg.Meta.TakenBack(t.Incarnation)
+func (d *deleter) openActive(ctx context.Context, t metastore.Topic) error {
+	number := d.cfg.Meta.TakenBack(t.Incarnation)
 	if number <= t.Deletion.Number {
 		return nil // no recovery can have left a partition closed
 	}
-	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errSealedForever) {
+	if err := d.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errSealedForever) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
 		return raftlog.Retry(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is not deleted, but some of its partitions may be closed", t.Name)))
@@ -236,16 +236,16 @@ func (m *Manager) reopen(r *replica, err error) error {
 
 // awaitRetired runs finishRetire until all partitions are closed. It starts over if a newer
 // deletion or a forced recovery has changed the deletion's number.
-func (m *Manager) awaitRetired(ctx context.Context, t *metastore.Topic) error {
+func (d *deleter) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 	for {
-		err := m.finishRetire(ctx, t)
+		err := d.finishRetire(ctx, t)
 		if !errors.Is(err, errSuperseded) && !errors.Is(err, metastore.ErrStale) {
 			return err
 		}
-		if err := m.barrier(ctx); err != nil {
+		if err := d.m.barrier(ctx); err != nil {
 			return err
 		}
-		now, e := m.cfg.Meta.TopicByIncarnation(t.Incarnation)
+		now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation)
 		if e != nil || now.Deletion.First <= t.Deletion.First || now.State != metastore.TopicRetiring && now.State != metastore.TopicRetired {
 			return err
 		}
@@ -255,23 +255,23 @@ func (m *Manager) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 
 // finishRetire closes all partitions of a retiring topic. Several nodes may run it
 // concurrently; all use Deletion.First, even if the topic was deleted again.
-func (m *Manager) finishRetire(ctx context.Context, t *metastore.Topic) error {
+func (d *deleter) finishRetire(ctx context.Context, t *metastore.Topic) error {
 	if t.State == metastore.TopicRetired {
 		return nil
 	}
-	if err := m.closeAll(ctx, t, KindRetire, t.Deletion.First); err != nil {
+	if err := d.closeAll(ctx, t, KindRetire, t.Deletion.First); err != nil {
 		return err
 	}
-	return m.cfg.Meta.SetTopicRetired(ctx, t.Incarnation, t.Deletion.First)
+	return d.cfg.Meta.SetTopicRetired(ctx, t.Incarnation, t.Deletion.First)
 }
 
 // finishRestore reopens all partitions of a restoring topic. Several nodes may run it
 // concurrently.
-func (m *Manager) finishRestore(ctx context.Context, t *metastore.Topic) error {
-	if err := m.closeAll(ctx, t, KindRestore, t.Deletion.Number); err != nil {
+func (d *deleter) finishRestore(ctx context.Context, t *metastore.Topic) error {
+	if err := d.closeAll(ctx, t, KindRestore, t.Deletion.Number); err != nil {
 		return err
 	}
-	return m.cfg.Meta.SetTopicRestored(ctx, t.Incarnation, t.Deletion.Number)
+	return d.cfg.Meta.SetTopicRestored(ctx, t.Incarnation, t.Deletion.Number)
 }
 
 // errSuperseded ends an attempt to finish an operation that a later one has replaced.
@@ -284,11 +284,11 @@ var errSealedForever = raftlog.Refused(errors.New("a partition is permanently se
 // ended returns why a sealed partition cannot be reopened: errSuperseded if the topic is
 // deleted or unknown, and otherwise errSealedForever. Any other error means that the lookup
 // failed.
-func (m *Manager) ended(ctx context.Context, i storage.Incarnation) error {
-	if err := m.barrier(ctx); err != nil {
+func (d *deleter) ended(ctx context.Context, i storage.Incarnation) error {
+	if err := d.m.barrier(ctx); err != nil {
 		return err
 	}
-	switch now, err := m.cfg.Meta.TopicByIncarnation(i); {
+	switch now, err := d.cfg.Meta.TopicByIncarnation(i); {
 	case err == nil && now.State != metastore.TopicDeleting && now.State != metastore.TopicDeleted:
 		return errSealedForever
 	case err == nil || errors.Is(err, metastore.ErrTopicNotFound):
@@ -301,26 +301,26 @@ func (m *Manager) ended(ctx context.Context, i storage.Incarnation) error {
 // closeAll closes or reopens all partitions through their leaders. It retries until ctx ends,
 // the operation is superseded, or it meets a seal. Like seal, it skips partitions without
 // replicas.
-func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
+func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
 	body := encodeClose(kind, number)
 	return eachPartition(t, func(a address, p metastore.Partition) error {
 		var b backoff.Request
-		for len(m.current(a, p).Replicas) > 0 {
-			err := m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
+		for len(d.m.current(a, p).Replicas) > 0 {
+			err := d.m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if err == nil {
 				return nil
 			}
 			if errors.Is(err, ErrSealed) {
-				if err = m.ended(ctx, t.Incarnation); errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
+				if err = d.ended(ctx, t.Incarnation); errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
 					return fmt.Errorf("%s/%d: %w", t.Name, p.Index, err)
 				}
 			}
-			if now, e := m.cfg.Meta.TopicByIncarnation(t.Incarnation); e == nil {
+			if now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation); e == nil {
 				if over, why := superseded(kind, number, &now); over {
 					return why
 				}
 			}
-			if b.Wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
+			if b.Wait(ctx, d.cfg.Clock, nil); ctx.Err() != nil {
 				return fmt.Errorf("%s/%d: %w (%w)", t.Name, p.Index, raftlog.UnknownCause(ctx), wire.WithoutOutcome(err))
 			}
 		}
@@ -357,7 +357,7 @@ func (r *replica) close(ctx context.Context, kind Kind, number uint64) error {
 	return partition.Await(ctx, done)
 }
 
-func (m *Manager) serveClose(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+func (d *deleter) serveClose(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
 	kind, number, err := decodeClose(body)
 	if err == nil {
 		err = r.close(ctx, kind, number)
@@ -381,25 +381,25 @@ func decodeClose(body []byte) (Kind, uint64, error) {
 
 // verifiedTime returns the local time, or an error if it disagrees with the other members'
 // clocks.
-func (m *Manager) verifiedTime(ctx context.Context) (time.Time, error) {
-	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, clustertime.Wait)
+func (d *deleter) verifiedTime(ctx context.Context) (time.Time, error) {
+	bounded, cancel := clock.WithTimeout(ctx, d.cfg.Clock, clustertime.Wait)
 	defer cancel()
-	began := m.cfg.Clock.Now().Round(0) // wall clock, like the responses
+	began := d.cfg.Clock.Now().Round(0) // wall clock, like the responses
 	var (
 		asked sync.WaitGroup
 		mu    sync.Mutex
 		ahead []time.Duration
 		nodes = 1
 	)
-	for _, member := range m.cfg.Meta.Members() {
-		if member.Node == m.cfg.Node || member.Liveness.Dead {
+	for _, member := range d.cfg.Meta.Members() {
+		if member.Node == d.cfg.Node || member.Liveness.Dead {
 			continue
 		}
 		nodes++
 		asked.Go(func() {
-			if d, err := m.retainer.MeasureOffset(bounded, member.Node, wire.MethodTime, address{}); err == nil {
+			if offset, err := d.m.retainer.MeasureOffset(bounded, member.Node, wire.MethodTime, address{}); err == nil {
 				mu.Lock()
-				ahead = append(ahead, d)
+				ahead = append(ahead, offset)
 				mu.Unlock()
 			}
 		})
@@ -411,7 +411,7 @@ func (m *Manager) verifiedTime(ctx context.Context) (time.Time, error) {
 	if why := retention.ClockDoubt(ahead, nodes); why != "" {
 		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: " + why)
 	}
-	now := m.cfg.Clock.Now().Round(0)
+	now := d.cfg.Clock.Now().Round(0)
 	if took := now.Sub(began); took < -clustertime.MaxOffset || took > clustertime.Wait+clustertime.MaxOffset {
 		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: this node's clock was set during the comparison with other nodes")
 	}
@@ -420,23 +420,23 @@ func (m *Manager) verifiedTime(ctx context.Context) (time.Time, error) {
 
 // purgeRetired starts the final deletion of a topic whose grace period has ended, if this node
 // leads the metadata.
-func (m *Manager) purgeRetired(ctx context.Context, t *metastore.Topic) error {
-	if leader, _ := m.cfg.Meta.Leader(); leader != m.cfg.Node || !m.graceOver(t) {
+func (d *deleter) purgeRetired(ctx context.Context, t *metastore.Topic) error {
+	if leader, _ := d.cfg.Meta.Leader(); leader != d.cfg.Node || !d.graceOver(t) {
 		return nil
 	}
-	now, err := m.verifiedTime(ctx)
+	now, err := d.verifiedTime(ctx)
 	if err == nil {
-		err = m.cfg.Meta.PurgeTopic(ctx, t.Incarnation, t.Deletion.Number, now)
+		err = d.cfg.Meta.PurgeTopic(ctx, t.Incarnation, t.Deletion.Number, now)
 	}
 	if err == nil {
-		m.cfg.Logger.Info("grace period of deleted topic has ended", zap.String("topic", t.Name), zap.Stringer("incarnation", t.Incarnation))
+		d.cfg.Logger.Info("grace period of deleted topic has ended", zap.String("topic", t.Name), zap.Stringer("incarnation", t.Incarnation))
 	}
 	return err
 }
 
 // graceOver reports whether a topic's grace period has ended by the local clock.
-func (m *Manager) graceOver(t *metastore.Topic) bool {
-	return (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && t.Deletion.Until.Time().Before(m.cfg.Clock.Now())
+func (d *deleter) graceOver(t *metastore.Topic) bool {
+	return (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && t.Deletion.Until.Time().Before(d.cfg.Clock.Now())
 }
 
 // unfinished is the backoff key of a pending deletion or undelete. It omits the deletion's number,
@@ -447,23 +447,23 @@ type unfinished struct {
 }
 
 // tryFinish takes the next step of an unfinished deletion or undelete.
-func (m *Manager) tryFinish(t *metastore.Topic) {
-	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, finishTry)
+func (d *deleter) tryFinish(t *metastore.Topic) {
+	ctx, cancel := clock.WithTimeout(d.life, d.cfg.Clock, finishTry)
 	defer cancel()
 	var err error
 	switch t.State {
 	case metastore.TopicDeleting:
-		err = m.finishDelete(ctx, t)
+		err = d.finishDelete(ctx, t)
 	case metastore.TopicRestoring:
-		err = m.finishRestore(ctx, t)
+		err = d.finishRestore(ctx, t)
 	default:
-		if m.graceOver(t) {
-			err = m.purgeRetired(ctx, t)
+		if d.graceOver(t) {
+			err = d.purgeRetired(ctx, t)
 		} else {
-			err = m.finishRetire(ctx, t)
+			err = d.finishRetire(ctx, t)
 		}
 	}
-	if err != nil && !errors.Is(err, errSuperseded) && m.life.Err() == nil {
-		m.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry", zap.String("topic", t.Name), zap.Stringer("state", t.State), zap.Error(err))
+	if err != nil && !errors.Is(err, errSuperseded) && d.life.Err() == nil {
+		d.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry", zap.String("topic", t.Name), zap.Stringer("state", t.State), zap.Error(err))
 	}
 }
