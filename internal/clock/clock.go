@@ -1,5 +1,15 @@
 // Package clock abstracts time. Code that needs the current time or a timer takes a Clock.
 // Inside a testing/synctest bubble, System uses virtual time.
+//
+// Choose the clock by what the time is for:
+//
+//   - A time of day that is only shown or logged, and a timer: the Clock that the node was given.
+//     Tests replace it to make one node's clock wrong.
+//   - An interval within one process, such as a timeout, a backoff or a lease: System().Now().
+//     The given Clock also works in production, where its times carry a monotonic reading. In a
+//     bubble they need not, and a test that sets the Clock would then stretch the interval.
+//   - A time that is stored or sent, and later compared with another: neither. Use the cluster's
+//     time, from topic/internal/clustertime.
 package clock
 
 import "time"

@@ -175,6 +175,18 @@ func (c *Cluster) Add() int {
 	return i
 }
 
+// SetClock sets the time of day on node i to the true time plus offset, as an operator or a time
+// daemon would. It does not affect monotonic time, and lasts across restarts. The node may be
+// stopped. An offset of 0 corrects the clock.
+func (c *Cluster) SetClock(i int, offset time.Duration) {
+	c.t.Helper()
+	c.check(i)
+	if limit := 20 * 365 * 24 * time.Hour; offset > limit || offset < -limit {
+		c.t.Fatalf("topictest: SetClock with offset %v: want at most 20 years either way", offset)
+	}
+	c.sim.SetClock(i, offset)
+}
+
 // Partition splits the network between the given nodes and all others. It
 // replaces any earlier partition, and lasts across restarts until Heal.
 func (c *Cluster) Partition(nodes ...int) {
@@ -294,7 +306,7 @@ func (c *Cluster) waitVersion(want uint64) {
 func (c *Cluster) open(i int) {
 	c.t.Helper()
 	c.applyCuts()
-	ctx := invariant.With(context.Background(), &invariant.Watch{FastMembership: true})
+	ctx := invariant.With(context.Background(), &invariant.Watch{FastMembership: true, Clock: c.sim.Clock(i)})
 	if err := c.sim.OpenContext(ctx, i, c.sim.Config(i)); err != nil {
 		c.t.Fatalf("topictest: start node %d: %v", i, err)
 	}

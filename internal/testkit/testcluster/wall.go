@@ -17,27 +17,41 @@ type wall struct {
 }
 
 func (w wall) Now() time.Time {
-	now := w.Clock.Now()
-	return withMonotonic(now.Add(time.Duration(w.off.Load())), now.Sub(w.begun))
+	now, off := w.Clock.Now(), time.Duration(w.off.Load())
+	switch {
+	case (*rawTime)(unsafe.Pointer(&now)).wall&hasMonotonic == 0: // in a bubble
+		return withMonotonic(now.Add(off), now.Sub(w.begun))
+	case off == 0:
+		return now
+	}
+	return withMonotonic(now.Add(off), time.Duration((*rawTime)(unsafe.Pointer(&now)).ext)-1)
+}
+
+const hasMonotonic = 1 << 63
+
+// rawTime is the representation of time.Time.
+type rawTime struct {
+	wall uint64
+	ext  int64
+	_    *time.Location
 }
 
 // withMonotonic returns t with a monotonic reading, which times in a bubble lack. Package time
 // has no API for that, so this writes its representation: a flag, seconds since 1885 and
 // nanoseconds in one word, then the reading. TestClocksJump fails if that changes.
 func withMonotonic(t time.Time, reading time.Duration) time.Time {
-	const flag, nanoBits = 1 << 63, 30
+	const nanoBits = 30
 	first := time.Date(1885, 1, 1, 0, 0, 0, 0, time.UTC)
-	raw := (*struct {
-		wall uint64
-		ext  int64
-		loc  *time.Location
-	})(unsafe.Pointer(&t))
-	raw.wall, raw.ext = flag|uint64(t.Unix()-first.Unix())<<nanoBits|uint64(t.Nanosecond()), int64(reading)+1
+	raw := (*rawTime)(unsafe.Pointer(&t))
+	raw.wall, raw.ext = hasMonotonic|uint64(t.Unix()-first.Unix())<<nanoBits|uint64(t.Nanosecond()), int64(reading)+1
 	return t
 }
 
 // Jump moves the wall clock of member i forward or back, whether or not it is running.
 func (c *Cluster) Jump(i int, by time.Duration) { c.members[i].off.Add(int64(by)) }
+
+// SetClock sets how far the wall clock of member i is ahead of the true time.
+func (c *Cluster) SetClock(i int, offset time.Duration) { c.members[i].off.Store(int64(offset)) }
 
 // Clock returns the clock of member i.
 func (c *Cluster) Clock(i int) clock.Clock {
