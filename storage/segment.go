@@ -160,6 +160,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 	defer s.log.logs.putBuffer(chunk)
 	var b []byte // the rest of the chunk, starting at p.pos
 	last := p.pos
+	var frame FrameView // escapes to visit, so all headers share one
 	for p.pos < end {
 		if len(b) < frameHeader {
 			b = (*chunk)[:min(walkChunk, end-p.pos)]
@@ -167,8 +168,8 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 				return p, err
 			}
 		}
-		frame, size, err := decodeHeader(b, s.log.group)
-		if err == nil {
+		header, size, err := decodeHeader(b, s.log.group)
+		if frame = header; err == nil {
 			err = frame.follows(p)
 		}
 		if err == nil && int64(frameHeader+size) > end-p.pos {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/internal/send"
 )
 
 // A job prepares work of size n, and returns a function that does it.
@@ -59,6 +60,21 @@ func series(prepare func(*fixture) (write func())) job {
 	}
 }
 
+// delayed returns the work of copying n records to a child, whose delay keeps some of them waiting.
+func (f *fixture) delayed(n, waiting int, value string) func() {
+	const interval = 5 * time.Millisecond
+	f.NoError(f.node().Attach(f.ctx, "in", "a", stele.AttachConfig{Delay: time.Duration(waiting) * interval}))
+	f.produce("in", words("first")...) // waits for the copying to start
+	f.awaitCount("a", 1)
+	return func() {
+		for range n {
+			f.produce("in", words(value)...)
+			time.Sleep(interval)
+		}
+		f.awaitCount("a", 1+n)
+	}
+}
+
 var jobs = map[string]job{
 	"transactions": series(func(f *fixture) func() {
 		t := f.transactor(stele.TransactorConfig{})
@@ -97,17 +113,11 @@ var jobs = map[string]job{
 			}
 		}
 	},
-	"delayed records": func(f *fixture, n int) func() {
-		f.NoError(f.node().Attach(f.ctx, "in", "a", stele.AttachConfig{Delay: time.Duration(n) * 10 * time.Millisecond}))
-		f.produce("in", words("first")...) // waits for the copying to start
-		f.awaitCount("a", 1)
-		return func() {
-			for range 10 * n {
-				f.produce("in", words("x")...)
-				time.Sleep(5 * time.Millisecond)
-			}
-			f.awaitCount("a", 1+10*n)
-		}
+	"delayed records": func(f *fixture, n int) func() { return f.delayed(10*n, 10, "x") },
+	// A copy reads the waiting records, but no more than send.SmallRequest bytes unless they are
+	// due. Both sizes of this job exceed that, so a longer delay must cost no more per record.
+	"waiting records": func(f *fixture, n int) func() {
+		return f.delayed(10*n, 2*n, strings.Repeat("x", send.SmallRequest/8))
 	},
 	"partitions of a child": func(f *fixture, n int) func() {
 		f.create("parent", stele.TopicConfig{Partitions: uint32(n)})
@@ -158,8 +168,8 @@ func TestCostGrowsWithTheJob(t *testing.T) {
 			objects, bytes := cost(t, job, n)
 			moreObjects, moreBytes := cost(t, job, 10*n)
 			t.Logf("%.0f objects and %.0f bytes; at ten times the size, %.1f and %.1f times that", objects, bytes, moreObjects/objects, moreBytes/bytes)
-			require.Less(t, moreObjects/objects, 20.0)
-			require.Less(t, moreBytes/bytes, 30.0)
+			require.Less(t, moreObjects/objects, 18.0)
+			require.Less(t, moreBytes/bytes, 25.0)
 		})
 	}
 }
