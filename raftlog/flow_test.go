@@ -68,9 +68,10 @@ func (c *cluster) catchesUpWithin(limit time.Duration, n *node) {
 
 func TestLeaderBacksOff(t *testing.T) {
 	const round = resendGroups * resendEntry // one message per group
-	// Before it backs off, each of up to two leading nodes sends its catch-up budget of
-	// 4 rounds. Up to 12 probes and the heartbeats follow in the first 10 s.
-	const first = 24 * round
+	// An append is repeated after 0, 2, 4, 8, 16, 32 and then every 40 ticks, so it is sent at most
+	// 10 times in the first 10 s, which are 200 ticks, and 5 times in the next. Heartbeats and
+	// headers add under 2 rounds.
+	const first, later = (10 + 2) * round, (5 + 2) * round
 	full := &raftlog.DiskFullError{Left: 1 << 20, Reserve: 64 << 20}
 
 	t.Run("full disk", func(t *testing.T) {
@@ -87,8 +88,9 @@ func TestLeaderBacksOff(t *testing.T) {
 		withLaggingNode(t, false, func(c *cluster, n *node) {
 			n.host.SetDiskFull(full)
 			c.net.isolate(n.id, false)
-			require.Less(c.t, c.sentIn(10*time.Second), first)
-			require.Less(c.t, c.sentIn(10*time.Second), 7*round)
+			// The leaders stream the backlog, at most once, before they learn that it is dropped.
+			require.Less(c.t, c.sentIn(10*time.Second), resendBacklog+first)
+			require.Less(c.t, c.sentIn(10*time.Second), later)
 			n.host.SetDiskFull(nil)
 			c.catchesUpWithin(3*time.Second, n)
 		})
