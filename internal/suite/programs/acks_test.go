@@ -13,7 +13,10 @@ import (
 )
 
 // acksWorkload produces with the weaker acknowledgement levels. A record may be lost
-// until Flush returns, or if the node counts a loss, but is never duplicated or reordered.
+// until Flush returns, but is never duplicated or reordered.
+//
+// There is one exception. A clock that jumps by more than topic.ProducerExpiry can make a partition
+// forget its producers, and a batch in doubt cannot be resent then. The node must count that loss.
 //
 // Property: P8
 type acksWorkload struct{ feed }
@@ -39,7 +42,10 @@ func (a *acksWorkload) write(c *client) {
 					unflushed = append(unflushed, w)
 				}
 			}
-			flushed := c.effectOf(c.call(producer.Flush)) == happened && lost() == before
+			flushed := c.effectOf(c.call(producer.Flush)) == happened
+			if a.p.clocks.pastExpiry.Load() && lost() != before {
+				continue
+			}
 			for _, w := range unflushed {
 				if flushed && (acks == stele.AcksLeader || time.Since(w.sent) < prompt) {
 					a.conclude(w, happened)

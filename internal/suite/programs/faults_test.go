@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"path"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -18,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
 )
 
 func drawFrom[T any](rng *rand.Rand, values ...T) T { return values[rng.IntN(len(values))] }
@@ -70,6 +72,8 @@ type clockFaults struct {
 	// startedAhead is set once a node has started with a fast clock, which it uses for append
 	// times until a majority agrees.
 	startedAhead bool
+	// pastExpiry is set once a clock has jumped by more than topic.ProducerExpiry. Clients read it.
+	pastExpiry atomic.Bool
 }
 
 // jump moves a member's clock.
@@ -77,6 +81,9 @@ func (p *program) jump(member int, by time.Duration) {
 	f := &p.clocks
 	if f.offsets == nil {
 		f.offsets = map[int]time.Duration{}
+	}
+	if by.Abs() > topic.ProducerExpiry {
+		f.pastExpiry.Store(true)
 	}
 	f.offsets[member] += by
 	mine := f.offsets[member]
