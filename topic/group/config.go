@@ -60,7 +60,9 @@ type Config struct {
 	RevokeTimeout time.Duration
 	// IdleTimeout is how long the consumer keeps its partitions after Run has returned or
 	// Poll has failed, from 10 ms to 24 h. It then leaves the group until the next call of
-	// either. The default is 5 min. A negative value means no limit.
+	// either. A negative value means no limit. The default is 5 min, except after a Poll that
+	// timed out while earlier records await their commit: the application is then taken to
+	// be processing them.
 	IdleTimeout time.Duration
 	// ProcessTimeout, if not 0, limits one call of a handler, and the time from a
 	// successful Poll to the next, from 10 ms to 24 h. When it passes, the consumer leaves
@@ -78,7 +80,6 @@ func (c Config) withDefaults() Config {
 	c.MaxPollRecords = cmp.Or(c.MaxPollRecords, 1000)
 	c.SessionTimeout = cmp.Or(c.SessionTimeout, 10*time.Second)
 	c.RevokeTimeout = cmp.Or(c.RevokeTimeout, 30*time.Second)
-	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
 	c.Concurrency = cmp.Or(c.Concurrency, 1)
 	c.Topics = slices.Clone(c.Topics)
 	return c
@@ -94,7 +95,7 @@ func (c Config) validate() error {
 		checkRange("ConsumerConfig.SessionTimeout", c.SessionTimeout, time.Second, time.Hour),
 		checkRange("ConsumerConfig.RevokeTimeout", c.RevokeTimeout, 10*time.Millisecond, 24*time.Hour),
 		checkRange("ConsumerConfig.Concurrency", c.Concurrency, 1, 1000),
-		checkTimeout("ConsumerConfig.IdleTimeout", c.IdleTimeout, c.IdleTimeout < 0),
+		checkTimeout("ConsumerConfig.IdleTimeout", c.IdleTimeout, c.IdleTimeout <= 0),
 		checkTimeout("ConsumerConfig.ProcessTimeout", c.ProcessTimeout, c.ProcessTimeout == 0),
 	)
 }

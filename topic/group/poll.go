@@ -77,7 +77,7 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	if err := c.takeTurn(ctx); err != nil {
 		return nil, wrap(err, "poll", c.cfg.Group)
 	}
-	patience := c.cfg.IdleTimeout
+	patience := c.cfg.idleTimeout()
 	defer func() { c.endTurn(patience) }()
 	if c.cfg.AutoCommit {
 		c.mu.Lock()
@@ -88,6 +88,9 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	}
 	var r Record
 	if err := c.next(ctx, &r); err != nil {
+		if c.endsBatch(err) {
+			patience = c.cfg.ProcessTimeout
+		}
 		return nil, wrap(err, "poll", c.cfg.Group)
 	}
 	records := append(make([]Record, 0, c.poller.size), r)

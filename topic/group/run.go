@@ -26,7 +26,7 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record
 	if err := c.takeTurn(ctx); err != nil {
 		return wrap(err, "run", c.cfg.Group)
 	}
-	defer c.endTurn(c.cfg.IdleTimeout)
+	defer c.endTurn(c.cfg.idleTimeout())
 	c.setInRun(true)
 	defer c.setInRun(false)
 	run := runner{c, hostcall.NewSite(c.log, "handler"), handler}

@@ -1,7 +1,9 @@
 package group
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"math"
 	"time"
 
@@ -17,6 +19,24 @@ import (
 
 // An idleTimer runs between two calls. Its address tells a late callback that it is stale.
 type idleTimer struct{ clock.Stopper }
+
+func (c *Config) idleTimeout() time.Duration { return cmp.Or(c.IdleTimeout, 5*time.Minute) }
+
+// endsBatch reports whether a Poll that failed with err merely ends a batch which the
+// application collects from several, and has yet to process and commit.
+func (c *Consumer) endsBatch(err error) bool {
+	if c.cfg.IdleTimeout != 0 || !errors.Is(err, context.DeadlineExceeded) {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, k := range c.mu.claims {
+		if k.owned() && k.processed.Before(k.delivered) {
+			return true
+		}
+	}
+	return false
+}
 
 // expectCall makes the consumer leave unless Poll or Run is called within d, if that is
 // positive.
@@ -128,7 +148,7 @@ func (d driver) Stop() {
 	d.c.mu.Unlock()
 	select {
 	case d.c.poller.turn <- struct{}{}:
-		d.c.endTurn(d.c.cfg.IdleTimeout)
+		d.c.endTurn(d.c.cfg.idleTimeout())
 	default: // another call is in progress
 	}
 }
