@@ -2,7 +2,7 @@
 // released versions still open.
 //
 // Each archive in testdata holds the three directories of a small cluster and,
-// since 0.2.0, two backups of it. To add a release, copy this package into a
+// since 0.2.0, backups of it. To add a release, copy this package into a
 // checkout of it and run:
 //
 //	go run ./internal/suite/release/mkfixture -dir closed
@@ -34,7 +34,7 @@ const (
 var Retention = stele.Retention{Bytes: 1 << 30}
 
 // Configs returns the configurations of a fixture's nodes, on a new network.
-// Files are small so that journals rotate and logs span several segments.
+// Journal files are small so that they rotate. The segment size is the one stored.
 func Configs(dir string) []stele.Config {
 	net := transport.NewNetwork(1, nil)
 	peers := []stele.Peer{{Name: "c", Addr: "c:1"}, {Name: "b", Addr: "b:1"}, {Name: "a", Addr: "a:1"}}
@@ -42,7 +42,7 @@ func Configs(dir string) []stele.Config {
 	for _, p := range peers {
 		configs = append(configs, stele.Config{
 			Cluster: "fixture", Name: p.Name, Dir: filepath.Join(dir, p.Name), InitialMembers: peers,
-			Transport: net.Transport(p.Addr), JournalBytes: 64 << 10, SegmentBytes: 4 << 10, DiskReserve: -1,
+			Transport: net.Transport(p.Addr), JournalBytes: 64 << 10, DiskReserve: -1,
 		})
 	}
 	return configs

@@ -92,11 +92,17 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 			}
 		}
 	}
-	if _, err := os.Stat(filepath.Join(dir, ReceiptFile)); err == nil {
+	if has(dir, ReceiptFile) {
 		if n == Records {
 			resumeFeatures(ctx, t, nodes[0], dir)
 		}
 		checkFeatures(ctx, t, nodes)
+	}
+	if has(dir, WholeBackup) {
+		if n == Records {
+			resumeVersion5(ctx, t, nodes[0])
+		}
+		checkVersion5(ctx, t, nodes[n-Records])
 	}
 	virtual.Sleep(5 * time.Second)
 	for _, node := range nodes {

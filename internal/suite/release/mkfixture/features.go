@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/backup"
 )
 
-// A writer adds the state that package release describes in features.go.
+// A writer adds the state that package release describes in features.go and version5.go.
 type writer struct {
 	ctx      context.Context
 	dir      string
@@ -37,13 +37,18 @@ func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
 
 	w.produce(release.ParentTopic, 0, 1)
 	must(w.producer.Produce(ctx, release.CompactedTopic, release.CompactedRecord(0)))
-	cursor := w.backup(release.FullBackup, "")
+	topics := []string{release.LiveTopic, release.ParentTopic, release.CompactedTopic}
+	cursor := w.backup(release.FullBackup, backup.Config{Topics: topics})
 	w.attachments()
 	w.compaction()
 	w.groups()
-	w.backup(release.PartialBackup, cursor)
+	w.backup(release.PartialBackup, backup.Config{Topics: topics, Since: cursor})
 	w.queue()
+	w.version5()
+	w.hold()
 	w.deliveries(spare)
+	w.awaitStuckMove()
+	w.largeBatches()
 }
 
 func (w writer) produce(topic string, from, to int) {
@@ -52,10 +57,9 @@ func (w writer) produce(topic string, from, to int) {
 	}
 }
 
-func (w writer) backup(name string, since backup.Cursor) backup.Cursor {
+func (w writer) backup(name string, cfg backup.Config) backup.Cursor {
 	var archive bytes.Buffer
-	topics := []string{release.LiveTopic, release.ParentTopic, release.CompactedTopic}
-	summary := must(backup.Write(w.ctx, w.node, &archive, backup.Config{Topics: topics, Since: since}))
+	summary := must(backup.Write(w.ctx, w.node, &archive, cfg))
 	check(os.WriteFile(filepath.Join(w.dir, name), archive.Bytes(), 0o644))
 	return summary.Cursor
 }
@@ -65,9 +69,7 @@ func (w writer) attachments() {
 	check(w.node.Attach(w.ctx, release.ParentTopic, release.DueTopic, stele.AttachConfig{Delay: release.DueDelay}))
 	check(w.node.Attach(w.ctx, release.ParentTopic, release.WaitingTopic, stele.AttachConfig{Delay: release.WaitingDelay}))
 	w.produce(release.ParentTopic, 1, release.Few)
-	for must(w.node.Offsets(w.ctx, release.ChildTopic))[0].End < release.Few-1 {
-		time.Sleep(10 * time.Millisecond)
-	}
+	await(func() bool { return must(w.node.Offsets(w.ctx, release.ChildTopic))[0].End == release.Few-1 })
 }
 
 func (w writer) compaction() {
@@ -114,9 +116,7 @@ func (w writer) queue() {
 	check(os.WriteFile(filepath.Join(w.dir, release.ReceiptFile), must(m[1].Receipt.MarshalText()), 0o644))
 	check(q.Nack(w.ctx, release.QueueConfig.Visibility, m[4]))
 	check(q.Reject(w.ctx, m[5]))
-	for must(q.Status(w.ctx)).DeadLettered == 0 {
-		time.Sleep(10 * time.Millisecond)
-	}
+	await(func() bool { return must(q.Status(w.ctx)).DeadLettered > 0 })
 }
 
 func (w writer) deliveries(spare *stele.Node) {
@@ -124,7 +124,7 @@ func (w writer) deliveries(spare *stele.Node) {
 	for offset := range release.Few {
 		if offset == release.Few/2 {
 			check(w.node.FlushIngress(w.ctx))
-			check(spare.Close(w.ctx))
+			w.stopDuringMove(spare)
 		}
 		tx := transactor.Begin()
 		for part := range uint32(release.Spread) {

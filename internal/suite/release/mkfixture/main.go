@@ -23,11 +23,12 @@ func main() {
 }
 
 func run(dir string, crash bool) (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	var node, spare *stele.Node
 	for _, cfg := range release.Configs(dir) {
-		spare = node
+		spare, cfg.NoRebalance = node, true
+		cfg.SegmentBytes = 32 << 10 // small, yet with room for large batches to be written once
 		if node, err = stele.Open(ctx, cfg); err != nil {
 			return err
 		}
