@@ -287,10 +287,10 @@ func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topi
 // outcome is Unknown. The call is idempotent.
 func (n *Node) SetDeduplicationWindow(ctx context.Context, name string, window time.Duration) (Topic, error) {
 	return request(ctx, n, "Node.SetDeduplicationWindow", func(p *parts) (Topic, error) {
-		if reserved.Is(name) {
-			return Topic{}, &InvalidError{Field: "topic", Value: name, Allowed: reserved.Allowed}
-		}
 		t, err := p.meta.FindTopic(ctx, name)
+		if reserved.HoldsMachine(&t) {
+			err = &InvalidError{Field: "topic", Value: name, Allowed: reserved.Allowed}
+		}
 		if err != nil {
 			return Topic{}, err
 		}

@@ -98,9 +98,9 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 	return calls.Wait()
 }
 
-// cleanupTarget looks a topic up linearizably.
-func (m *Manager) cleanupTarget(ctx context.Context, name string) (metastore.Topic, error) {
-	if err := cmp.Or(admit.Ordinary(ctx, name), m.barrier(ctx)); err != nil {
+// cleanupTarget looks a topic up linearizably. The changes are those of [admit.Ordinary].
+func (m *Manager) cleanupTarget(ctx context.Context, name string, changes ...func(*metastore.TopicConfig)) (metastore.Topic, error) {
+	if err := cmp.Or(admit.Ordinary(ctx, m.cfg.Meta, name, changes...), m.barrier(ctx)); err != nil {
 		return metastore.Topic{}, err
 	}
 	return m.active(ctx, name)

@@ -272,7 +272,7 @@ func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	r := &replica{m: rc.m, Replica: local.Replica{Address: addressOf(a), Name: a.Topic.Name, ID: a.Replica}}
 	var stamps clock.Clock = &rc.m.stampClock
-	if reserved.Is(a.Topic.Name) {
+	if reserved.Kind(a.Topic.Name, a.Topic.Config) != "" {
 		stamps = rc.m.stampClock.Steady()
 	}
 	part, err := partition.New(partition.Config{

@@ -22,7 +22,7 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
-	if err = cmp.Or(err, admit.Ordinary(ctx, name)); err == nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Partitions = total })); err == nil {
 		t, err = m.findNow(ctx, name)
 	}
 	before := len(t.Partitions)

@@ -29,7 +29,7 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
-	if err = cmp.Or(err, admit.Ordinary(ctx, name)); err == nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Retention = r })); err == nil {
 		t, err = m.active(ctx, name)
 	}
 	if err == nil {
@@ -41,7 +41,7 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 // UpdateTopic changes the configuration of the named topic; see [metastore.Store.UpdateTopic].
 func (m *Manager) UpdateTopic(ctx context.Context, name string, change func(*metastore.TopicConfig)) (t metastore.Topic, err error) {
 	err = m.perform(ctx, func(ctx context.Context) error {
-		if t, err = m.cleanupTarget(ctx, name); err == nil {
+		if t, err = m.cleanupTarget(ctx, name, change); err == nil {
 			t, err = m.cfg.Meta.UpdateTopic(ctx, t.Incarnation, change)
 		}
 		return err

@@ -39,7 +39,7 @@ func (m *Manager) createTopic(ctx context.Context, name string, config metastore
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
-	if err = cmp.Or(err, admit.Ordinary(ctx, name)); err == nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name)); err == nil {
 		t, err = m.cfg.Meta.CreateTopic(ctx, metastore.TopicSpec{Name: name, Config: config})
 	}
 	if err != nil {

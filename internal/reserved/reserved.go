@@ -1,29 +1,55 @@
 // Package reserved names the topics that hold replicated state machines. They are listed,
 // replicated, backed up and deleted like other topics, but only the library writes to them.
+//
+// Releases up to 0.2.0 let users create topics with any name, and those stay ordinary. Nothing
+// stored says who created a topic, so a machine's is one with both the name and the
+// configuration that the library gives it.
 package reserved
 
 import (
 	"context"
 	"strings"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
 )
 
 // Prefix starts the name of each such topic.
 const Prefix = "_stele."
 
+// Partitions is the number of partitions of each such topic.
+const Partitions = 2
+
 // Allowed describes the other names, for errors.
 const Allowed = `a name that does not start with "` + Prefix + `"; such topics hold state machines`
 
-// Is reports whether a topic's name is reserved.
-func Is(topic string) bool { return strings.HasPrefix(topic, Prefix) }
+// Is reports whether a name is reserved, so that callers cannot create a topic with it. For a
+// topic that exists, ask [Kind].
+func Is(name string) bool { return strings.HasPrefix(name, Prefix) }
 
-// Kind returns the start of a reserved name, such as "_stele.kv.", or "" for another name.
-func Kind(topic string) string {
-	rest, ok := strings.CutPrefix(topic, Prefix)
-	if !ok {
+// kinds must not grow: users may have topics under any other name, so a new kind of machine needs
+// a mark in the metadata.
+var kinds = [...]string{Prefix + "state.", Prefix + "kv.", Prefix + "lease.", Prefix + "schedule."}
+
+// Kind returns the start of the name of a machine's topic, such as "_stele.kv.". It returns ""
+// for an ordinary topic.
+func Kind(name string, c metastore.TopicConfig) string {
+	if c.Partitions != Partitions || c.Compact || !c.Retention.IsZero() {
 		return ""
 	}
-	return topic[:len(Prefix)+strings.Index(rest, ".")+1]
+	if IsHidden(name) {
+		return PostponedPrefix
+	}
+	for _, kind := range kinds {
+		if len(name) > len(kind) && strings.HasPrefix(name, kind) {
+			return kind
+		}
+	}
+	return ""
 }
+
+// HoldsMachine reports whether t is a machine's topic.
+func HoldsMachine(t *metastore.Topic) bool { return Kind(t.Name, t.Config) != "" }
 
 // Postponed is the kind of store that holds the postponed tasks of a topic's queues, and
 // PostponedPrefix starts the name of its topic.
@@ -32,8 +58,12 @@ const (
 	PostponedPrefix = Prefix + Postponed + "."
 )
 
-// IsHidden reports whether lists leave a topic out, because it is a part of another.
-func IsHidden(topic string) bool { return strings.HasPrefix(topic, PostponedPrefix) }
+// IsHidden reports whether lists leave a topic out, because it is a part of another. Its name ends
+// with the other's incarnation.
+func IsHidden(topic string) bool {
+	owner, ok := strings.CutPrefix(topic, PostponedPrefix)
+	return ok && len(owner) == 2*len(storage.Incarnation{}) && strings.Trim(owner, "0123456789abcdef") == ""
+}
 
 type key struct{}
 

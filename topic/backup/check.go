@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 )
@@ -99,7 +100,7 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 		if !r.wants(t.name) {
 			continue
 		}
-		if err := checkRename(t.name, r.nameOf(t.name)); err != nil {
+		if err := r.checkKind(t); err != nil {
 			return nil, err
 		}
 		name := strings.ToLower(r.nameOf(t.name))
@@ -111,13 +112,20 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	return wanted, nil
 }
 
-// checkRename checks that a topic keeps its kind, since the name decides what applies its log.
-func checkRename(from, to string) error {
-	kind, allowed := reserved.Kind(from), reserved.Allowed
-	if to == from || reserved.Kind(to) == kind && (kind == "" || len(to) > len(kind) && len(to) <= len(kind)+rsm.MaxName) {
-		return nil
+// checkKind checks that a topic keeps its kind, which decides what applies its log.
+func (r *restore) checkKind(t topicHeader) error {
+	from, to, config := t.name, r.nameOf(t.name), t.config
+	kind, allowed := reserved.Kind(from, config), reserved.Allowed
+	if r.cfg.NoRetention {
+		config.Retention = metastore.Retention{}
 	}
-	if kind != "" {
+	switch {
+	case kind == "" && (to == from || !reserved.Is(to)):
+		return admit.StaysOrdinary(to, config)
+	case kind == "":
+	case reserved.Kind(to, config) == kind && (to == from || len(to) <= len(kind)+rsm.MaxName):
+		return nil
+	default:
 		allowed = fmt.Sprintf("%q and 1 to %d more characters", kind, rsm.MaxName)
 	}
 	return &metastore.InvalidError{Field: fmt.Sprintf("RestoreConfig.Rename[%q]", from), Value: fmt.Sprintf("%.200q", to), Allowed: allowed}

@@ -62,7 +62,7 @@ func (p *partitionCopy) begin(ctx context.Context, start, end storage.Offset) er
 
 // snapshotted reports whether the partition belongs to a state machine, whose snapshots
 // replace the records that were trimmed before the backup began.
-func (p *partitionCopy) snapshotted() bool { return reserved.Is(p.w.topics[p.topic].Name) }
+func (p *partitionCopy) snapshotted() bool { return reserved.HoldsMachine(&p.w.topics[p.topic]) }
 
 // removed handles the removal of records below start that have not been copied. A topic
 // has no holes, so a restore also loses those that were copied before.

@@ -41,7 +41,7 @@ func (c *cutter) lacksStore(t *metastore.Topic) bool {
 func (r *restore) noteOwners(h *header) {
 	r.owners = map[string]string{}
 	for _, t := range h.topics {
-		if !reserved.Is(t.name) {
+		if reserved.Kind(t.name, t.config) == "" {
 			r.owners[postponed.TopicOf(t.incarnation)] = t.name
 		}
 	}

@@ -41,7 +41,8 @@ func readScheduled(d *codec.Decoder) (all []scheduled) {
 
 // schedules reports whether the partition holds the commands of a scheduler.
 func (p *partitionCopy) schedules() bool {
-	return p.Index == 0 && schedulestate.Holds(p.w.topics[p.topic].Name)
+	t := &p.w.topics[p.topic]
+	return p.Index == 0 && schedulestate.Holds(t.Name, t.Config)
 }
 
 func (c *cutter) writeScheduled(context.Context) error {
@@ -78,7 +79,7 @@ func (r *restore) restoreSchedulers(ctx context.Context) error {
 		}
 	}
 	for i, h := range topics {
-		if t := r.stagedAt(i); t != nil && schedulestate.Holds(h.name) {
+		if t := r.stagedAt(i); t != nil && schedulestate.Holds(h.name, h.config) {
 			if err := r.appendCommands(ctx, t, schedulestate.Rebind(delivered[i], moves)); err != nil {
 				return err
 			}

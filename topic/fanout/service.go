@@ -68,7 +68,7 @@ func NewService(topics *topic.Manager, bufferBytes int) *Service {
 func (s *Service) Attach(ctx context.Context, parent, child string, cfg Config) (err error) {
 	defer annotate(&err, "attach %.80q to %.80q", child, parent)
 	ids, err := s.resolve(ctx, parent, child)
-	if err = cmp.Or(err, admit.Ordinary(ctx, parent), admit.Ordinary(ctx, child)); err != nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, s.env.Meta, parent), admit.Ordinary(ctx, s.env.Meta, child)); err != nil {
 		return err
 	}
 	if err := s.env.Meta.Attach(ctx, ids[0], ids[1], cfg.Delay); err != nil {

@@ -45,7 +45,7 @@ var (
 // authorizedOperations returns what the client may do with a topic or a group.
 func (c *call) authorizedOperations(ctx context.Context, of []permission, topic, group string) (set operations) {
 	for _, p := range of {
-		if checkInternal(p.op, topic) == nil && c.allowed(ctx, p.op, topic, group) {
+		if c.checkInternal(p.op, topic) == nil && c.allowed(ctx, p.op, topic, group) {
 			set |= p.grants
 		}
 	}

@@ -8,11 +8,20 @@ import (
 
 // checkInternal refuses to change the topic of a state machine, which only the library may do.
 // One that native lists leave out cannot be read either.
-func checkInternal(op Operation, name string) error {
-	if reserved.IsHidden(name) || reserved.Is(name) && op != Describe && op != Read {
+func (c *call) checkInternal(op Operation, name string) error {
+	if reserved.IsHidden(name) || op != Describe && op != Read && c.isReserved(name) {
 		return refuse(errInvalidTopic, "%s is an internal topic", name)
 	}
 	return nil
+}
+
+// isReserved reports whether a name is reserved, and no ordinary topic has it.
+func (c *call) isReserved(name string) bool {
+	if !reserved.Is(name) {
+		return false
+	}
+	t, err := c.env.Meta.Topic(name)
+	return err != nil || reserved.HoldsMachine(&t)
 }
 
 // offsetsTopic is where Kafka keeps committed offsets, and clients expect to see it. Unless

@@ -21,7 +21,7 @@ func (c *call) checkTopic(ctx context.Context, op Operation, name string) error 
 	if !c.allowed(ctx, op, name, "") {
 		return errTopicDenied
 	}
-	return checkInternal(op, name)
+	return c.checkInternal(op, name)
 }
 
 func (c *call) checkGroup(ctx context.Context, op Operation, name string) error {

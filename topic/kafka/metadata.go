@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
@@ -43,7 +42,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	notCreated := c.createMissing(ctx, req)
 	for _, name := range distinct(names) {
 		t, err := c.topic(ctx, Describe, name)
-		internal := err == errOffsetsTopic || err == nil && reserved.Is(name)
+		internal := err == errOffsetsTopic || err == nil && c.isReserved(name)
 		if internal {
 			err = nil
 		}

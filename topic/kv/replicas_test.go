@@ -136,7 +136,7 @@ func TestRevisionsRiseAcrossAForcedRecovery(t *testing.T) {
 func TestAnIdleCopyThatFailsIsRebuilt(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, c *testcluster.Cluster) {
 		opened := make(chan stores.Env, 2)
-		kind := stores.Kind{Name: "failing", Open: func(env stores.Env) (stores.Store, error) {
+		kind := stores.Kind{Name: "state", Open: func(env stores.Env) (stores.Store, error) {
 			opened <- env
 			return kvstate.Kind(pebblestore.NewMemory(128 << 20)).Open(env)
 		}}

@@ -25,7 +25,7 @@ const relayRecords = 512
 func (s *Service) deadLetterTarget(ctx context.Context, name string) (ext.Partition, error) {
 	t, err := s.topics.DescribeTopic(ctx, name)
 	if err == nil {
-		err = cmp.Or(admit.Topic(&t), admit.Ordinary(ctx, name))
+		err = cmp.Or(admit.Topic(&t), admit.Ordinary(ctx, s.env.Meta, name))
 	}
 	return letterPartition(t, err)
 }

@@ -83,7 +83,7 @@ func (s *Service) Stats() Stats {
 func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config) (q *Queue, err error) {
 	defer annotate(&err, "create", topicName, name)
 	settings, err := cfg.settings(topicName, name)
-	if err = cmp.Or(err, admit.Ordinary(ctx, topicName)); err != nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, s.env.Meta, topicName)); err != nil {
 		return nil, err
 	}
 	t, found, err := s.open(ctx, topicName, name)

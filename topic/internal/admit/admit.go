@@ -29,8 +29,8 @@ func (r Rules) Check(ctx context.Context, t *metastore.Topic, records ...record.
 	if err := Size(records, int(t.Config.MaxRecordBytes)); err != nil {
 		return err
 	}
-	if reserved.Is(t.Name) {
-		return Ordinary(ctx, t.Name)
+	if reserved.HoldsMachine(t) {
+		return libraryOnly(ctx, t.Name)
 	}
 	for i := 0; t.Config.Compact && i < len(records); i++ {
 		if records[i].Key == nil {
@@ -48,13 +48,48 @@ func Topic(t *metastore.Topic) error {
 	return t.CheckWritable()
 }
 
-// Ordinary returns a *metastore.InvalidError if a topic is reserved for state machines,
-// unless the library itself makes the call.
-func Ordinary(ctx context.Context, topic string) error {
-	if reserved.Is(topic) && !reserved.Permitted(ctx) {
-		return &metastore.InvalidError{Field: "topic", Value: topic, Allowed: reserved.Allowed}
+// Ordinary returns a *metastore.InvalidError if a name is reserved for state machines, unless
+// the library itself makes the call, or it names an ordinary topic that stays so after the
+// changes. Only a reserved name is looked up.
+func Ordinary(ctx context.Context, meta *metastore.Store, name string, changes ...func(*metastore.TopicConfig)) error {
+	if !reserved.Is(name) || reserved.Permitted(ctx) {
+		return nil
 	}
-	return nil
+	if ctx == nil {
+		return libraryOnly(ctx, name)
+	}
+	t, err := meta.FindTopic(ctx, name)
+	switch {
+	case errors.Is(err, metastore.ErrTopicNotFound), err == nil && reserved.HoldsMachine(&t):
+		return libraryOnly(ctx, name)
+	case err != nil:
+		return err
+	}
+	for _, change := range changes {
+		if change != nil {
+			change(&t.Config)
+		}
+	}
+	return StaysOrdinary(name, t.Config)
+}
+
+// StaysOrdinary returns a *metastore.InvalidError if an ordinary topic would be taken for a state
+// machine's with the configuration c.
+func StaysOrdinary(name string, c metastore.TopicConfig) error {
+	if reserved.Kind(name, c) == "" {
+		return nil
+	}
+	return &metastore.InvalidError{
+		Field: "topic", Value: name + " with two partitions, no retention and no compaction",
+		Allowed: "any other configuration, because with this name that is a state machine's",
+	}
+}
+
+func libraryOnly(ctx context.Context, name string) error {
+	if reserved.Permitted(ctx) {
+		return nil
+	}
+	return &metastore.InvalidError{Field: "topic", Value: name, Allowed: reserved.Allowed}
 }
 
 // Size returns a *record.TooLargeError if a record exceeds limit bytes.

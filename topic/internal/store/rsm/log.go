@@ -51,7 +51,7 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 	}
 	found, err := host.Topics(ctx, name)
 	if errors.Is(err, metastore.ErrTopicNotFound) {
-		_, err = m.CreateTopic(reserved.Permit(ctx), name, metastore.TopicConfig{Partitions: 2, Replicas: replicas})
+		_, err = m.CreateTopic(reserved.Permit(ctx), name, metastore.TopicConfig{Partitions: reserved.Partitions, Replicas: replicas})
 		if err == nil || errors.Is(err, metastore.ErrTopicExists) {
 			exists := err
 			if found, err = host.Topics(ctx, name); exists != nil && errors.Is(err, metastore.ErrTopicNotFound) {
@@ -62,15 +62,10 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 	switch {
 	case err != nil:
 		return metastore.Topic{}, err
-	case !Fits(&found[0]):
+	case !reserved.HoldsMachine(&found[0]):
 		return metastore.Topic{}, fmt.Errorf("%w: %q does not hold a state machine", metastore.ErrTopicExists, name)
 	}
 	return found[0], nil
-}
-
-// Fits reports whether t is configured like a state machine's topic.
-func Fits(t *metastore.Topic) bool {
-	return reserved.Is(t.Name) && len(t.Partitions) == 2 && !t.Config.Compact && t.Config.Retention.IsZero()
 }
 
 // A Log is one incarnation of a machine's topic. It is safe for concurrent use.
@@ -82,7 +77,7 @@ type Log struct {
 	producer *topic.Producer
 }
 
-// OpenLog returns the log in t, for which Fits must be true. It does no I/O. The caller must close
+// OpenLog returns the log in t, which must hold a machine. It does no I/O. The caller must close
 // it.
 func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
 	producer, err := m.NewProducer(topic.ProducerConfig{})

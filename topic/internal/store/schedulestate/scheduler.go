@@ -17,13 +17,13 @@ package schedulestate
 import (
 	"context"
 	"encoding/binary"
-	"strings"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
@@ -48,8 +48,10 @@ const (
 	markShift = 16
 )
 
-// Holds reports whether a topic with this name holds a scheduler.
-func Holds(topic string) bool { return strings.HasPrefix(topic, reserved.Prefix+Name+".") }
+// Holds reports whether a topic with this name and configuration holds a scheduler.
+func Holds(topic string, c metastore.TopicConfig) bool {
+	return reserved.Kind(topic, c) == reserved.Prefix+Name+"."
+}
 
 // FiredAt returns the offset of the fire command that assigned a record its stream position m.
 func FiredAt(m copystate.Mark) storage.Offset { return storage.Offset(m.Sequence >> markShift) }
