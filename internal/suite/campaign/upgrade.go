@@ -15,8 +15,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "5b78e14"
-	oldVersion = 4
+	oldCommit  = "6f787a1"
+	oldVersion = 5
 )
 
 // buildOld builds the program of an earlier release from the history of the
