@@ -21,8 +21,7 @@ import (
 //
 // Commits do not sync the write-ahead log (see write).
 type database struct {
-	guard  *pebbledb.Guard
-	pebble *pebble.DB
+	engine any // *engine; see engineOf
 	failed <-chan struct{}
 
 	mu struct {
@@ -30,6 +29,19 @@ type database struct {
 		generation uint32
 	}
 }
+
+// engine holds the parts of a database that have Pebble's types.
+type engine struct {
+	guard *pebbledb.Guard
+	*pebble.DB
+}
+
+// engineOf returns the engine of d.
+//
+// No field or method that can be reached from a Store may name one of Pebble's types. The
+// compiler would instantiate Pebble's generics again in every package that uses a Store or a
+// stele.Node, which takes over a second each.
+func engineOf(d *database) *engine { return d.engine.(*engine) }
 
 const (
 	prefixState = 'S'
@@ -40,7 +52,13 @@ func newDatabase(fs vfs.FS, log *zap.Logger) *database {
 	g := pebbledb.NewGuard(pebbledb.Config{
 		Name: "metastore", What: "metadata database", FS: fs, Logger: log, ErrClosed: ErrClosed, Corrupt: corruptionError,
 	})
-	return &database{guard: g, failed: g.Failed()}
+	return &database{engine: &engine{guard: g}, failed: g.Failed()}
+}
+
+// open must be called inside database.run.
+func (e *engine) open(dir string, opts *pebble.Options) (err error) {
+	e.DB, err = e.guard.Open(dir, opts)
+	return err
 }
 
 // openDatabase opens or creates the database in dir. It closes it again if ctx has ended
@@ -54,8 +72,8 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 		MemTableSize: 1 << 20, // small, because metadata is small and the process belongs to the host
 		MaxOpenFiles: 64,
 	}
-	err := d.run(func() (err error) {
-		if d.pebble, err = d.guard.Open(dir, opts); err != nil {
+	err := d.run(func() error {
+		if err := engineOf(d).open(dir, opts); err != nil {
 			return err
 		}
 		if err := syncParents(fs, dir); err != nil {
@@ -87,19 +105,21 @@ func syncParents(fs vfs.FS, dir string) error {
 
 // run and query call into Pebble through pebbledb.Guard, so that a failure of Pebble cannot end
 // the process or block the caller.
-func (d *database) run(f func() error) error { return d.guard.Run(f) }
+func (d *database) run(f func() error) error { return engineOf(d).guard.Run(f) }
 
-func query[T any](d *database, f func() (T, error)) (T, error) { return pebbledb.Query(d.guard, f) }
+func query[T any](d *database, f func() (T, error)) (T, error) {
+	return pebbledb.Query(engineOf(d).guard, f)
+}
 
 // failure returns the error that failed the database, or nil.
-func (d *database) failure() error { return d.guard.Err() }
+func (d *database) failure() error { return engineOf(d).guard.Err() }
 
-func (d *database) close() error { return d.guard.Close() }
+func (d *database) close() error { return engineOf(d).guard.Close() }
 
 // The functions below must be called inside run.
 
 // newest returns a view of the current state.
-func (d *database) newest() view { return stateView{d.pebble, d.generation()} }
+func (d *database) newest() view { return stateView{engineOf(d), d.generation()} }
 
 // stateView reads one copy (generation) of the state, in the database or in a Pebble snapshot.
 // Each received raft snapshot is stored as a new generation.
@@ -183,7 +203,7 @@ func prefixEnd(prefix []byte) []byte {
 // applied index. Raft then replays the lost entries, which were durable before they were
 // applied.
 func (d *database) write(t *tx) error {
-	b := d.pebble.NewBatch()
+	b := engineOf(d).NewBatch()
 	defer b.Close()
 	for _, key := range t.written("") {
 		k := stateKey(d.generation(), []byte(key))

@@ -82,7 +82,7 @@ func TestFatalChild(t *testing.T) {
 		_ = n.catchUp()
 		if i%10 == 0 {
 			_, _, _ = n.store.Setting("key-1")
-			_ = m.db.run(m.db.pebble.Flush)
+			_ = m.db.run(engineOf(m.db).Flush)
 		}
 	}
 	t.Log("failed as it should:", n.store.Failed())
@@ -112,7 +112,7 @@ func reopenDamaged(t *testing.T, c *fakeCluster, n *fakeNode, fs *simfs.FS) (*fa
 		c.append(setSetting{fmt.Sprint("key-", i), big + fmt.Sprint(i)})
 	}
 	require.NoError(t, n.catchUp())
-	require.NoError(t, n.store.machine.db.run(n.store.machine.db.pebble.Flush))
+	require.NoError(t, n.store.machine.db.run(engineOf(n.store.machine.db).Flush))
 	require.NoError(t, n.store.Close())
 	fs = fs.Image(simfs.Kill)
 	files, err := fs.List("db")
@@ -171,13 +171,13 @@ func TestFailedCallSharesNoDataWithItsGoroutine(t *testing.T) {
 				db := s.machine.db
 				err := call(s)
 				require.NoError(t, err)
-				go db.guard.Fail(syscall.EIO)
+				go engineOf(db).guard.Fail(syscall.EIO)
 				for err == nil {
 					err = call(s)
 				}
 				require.ErrorIs(t, err, syscall.EIO)
 				require.ErrorIs(t, s.Close(), syscall.EIO)
-				db.guard.Wait()
+				engineOf(db).guard.Wait()
 			}
 		})
 	}

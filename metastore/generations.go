@@ -78,7 +78,7 @@ func (d *database) setGeneration(g uint32) {
 }
 
 func (d *database) readGeneration() error {
-	v, err := getPebble(d.pebble, []byte(generationKey))
+	v, err := getPebble(engineOf(d), []byte(generationKey))
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (d *database) finishInstall(reset uint64, newest CommandType) error {
 		if err := checkReadable(d.newest(), newest); err != nil {
 			return err
 		}
-		v, err := getPebble(d.pebble, []byte(markKey))
+		v, err := getPebble(engineOf(d), []byte(markKey))
 		if v == nil || err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func (d *database) finishInstall(reset uint64, newest CommandType) error {
 		if err != nil || !m.switches(d.generation(), reset) {
 			return err
 		}
-		if err := checkReadable(stateView{d.pebble, m.generation}, newest); err != nil {
+		if err := checkReadable(stateView{engineOf(d), m.generation}, newest); err != nil {
 			return err
 		}
 		return d.use(m.generation)
@@ -120,7 +120,7 @@ func (d *database) finishInstall(reset uint64, newest CommandType) error {
 // opened on the current state, so that a failed Open deletes nothing.
 func (d *database) removeStale() error {
 	return d.run(func() error {
-		if err := d.commit(pebble.NoSync, func(b *pebble.Batch) error { return b.Delete([]byte(markKey), nil) }); err != nil {
+		if err := engineOf(d).commit(pebble.NoSync, func(b *pebble.Batch) error { return b.Delete([]byte(markKey), nil) }); err != nil {
 			return err
 		}
 		return d.removeOthers()
@@ -135,14 +135,14 @@ func (d *database) removeOthers() error {
 		{prefixEnd(stateKey(g, nil)), []byte{prefixState + 1}},
 	} {
 		found := false
-		err := scanRange(d.pebble, r[0], r[1], func([]byte, []byte) error { found = true; return errStopScan })
+		err := scanRange(engineOf(d), r[0], r[1], func([]byte, []byte) error { found = true; return errStopScan })
 		if err != nil && err != errStopScan {
 			return err
 		}
 		if !found {
 			continue
 		}
-		if err := d.commit(pebble.NoSync, func(b *pebble.Batch) error { return b.DeleteRange(r[0], r[1], nil) }); err != nil {
+		if err := engineOf(d).commit(pebble.NoSync, func(b *pebble.Batch) error { return b.DeleteRange(r[0], r[1], nil) }); err != nil {
 			return err
 		}
 	}
@@ -152,7 +152,7 @@ func (d *database) removeOthers() error {
 // clear deletes an unused copy of the state and the record of a pending snapshot.
 func (d *database) clear(generation uint32) error {
 	first := stateKey(generation, nil)
-	return d.commit(pebble.NoSync, func(b *pebble.Batch) error {
+	return engineOf(d).commit(pebble.NoSync, func(b *pebble.Batch) error {
 		if err := b.DeleteRange(first, prefixEnd(first), nil); err != nil {
 			return err
 		}
@@ -162,12 +162,12 @@ func (d *database) clear(generation uint32) error {
 
 // setMark records m as the pending snapshot, and syncs it together with all earlier writes.
 func (d *database) setMark(m mark) error {
-	return d.commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(markKey), m.encode(), nil) })
+	return engineOf(d).commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(markKey), m.encode(), nil) })
 }
 
 // use durably switches to the given copy of the state and deletes the previous one.
 func (d *database) use(generation uint32) error {
-	err := d.commit(pebble.Sync, func(b *pebble.Batch) error {
+	err := engineOf(d).commit(pebble.Sync, func(b *pebble.Batch) error {
 		if err := b.Set([]byte(generationKey), binary.BigEndian.AppendUint32(nil, generation), nil); err != nil {
 			return err
 		}
@@ -181,8 +181,8 @@ func (d *database) use(generation uint32) error {
 }
 
 // commit commits a batch populated by fill.
-func (d *database) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) error) error {
-	b := d.pebble.NewBatch()
+func (e *engine) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) error) error {
+	b := e.NewBatch()
 	defer b.Close()
 	err := fill(b)
 	if err == nil {
@@ -203,7 +203,7 @@ func readCurrent[T any](d *database, f func(*tx) T) (T, error) {
 	found, err := query(d, func() (T, error) {
 		for {
 			g := d.generation()
-			t := newTx(stateView{d.pebble, g})
+			t := newTx(stateView{engineOf(d), g})
 			if found := f(t); d.generation() == g {
 				return found, t.err
 			}
@@ -218,7 +218,7 @@ func readCurrent[T any](d *database, f func(*tx) T) (T, error) {
 // sync makes all earlier writes durable.
 func (d *database) sync() error {
 	return d.run(func() error {
-		if err := d.pebble.LogData(nil, pebble.Sync); err != nil {
+		if err := engineOf(d).LogData(nil, pebble.Sync); err != nil {
 			return fmt.Errorf("metastore: write: %w", err)
 		}
 		return nil
@@ -245,14 +245,14 @@ func decodeDiverged(b []byte) (*StateDivergedError, error) {
 // noteDiverged durably records that the state has diverged.
 func (d *database) noteDiverged(e *StateDivergedError) error {
 	return d.run(func() error {
-		return d.commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(divergedKey), encodeDiverged(e), nil) })
+		return engineOf(d).commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(divergedKey), encodeDiverged(e), nil) })
 	})
 }
 
 // checkNotDiverged returns the *StateDivergedError recorded by noteDiverged, if any.
 func (d *database) checkNotDiverged() error {
 	return d.run(func() error {
-		v, err := getPebble(d.pebble, []byte(divergedKey))
+		v, err := getPebble(engineOf(d), []byte(divergedKey))
 		if v == nil || err != nil {
 			return err
 		}

@@ -116,9 +116,9 @@ func TestACrashAtAnyOperationAppliesNothingTwice(t *testing.T) {
 	for i := 0; i < len(log); i += 4 {
 		require.NoError(t, m.Apply(log[i:i+4], make([]raftlog.Result, 4)))
 		if i%16 == 8 { // also crash with tables and a manifest in use
-			require.NoError(t, m.db.run(m.db.pebble.Flush))
+			require.NoError(t, m.db.run(engineOf(m.db).Flush))
 		} else { // and at every state of the write-ahead log
-			require.NoError(t, m.db.run(func() error { return m.db.pebble.LogData(nil, pebble.Sync) }))
+			require.NoError(t, m.db.run(func() error { return engineOf(m.db).LogData(nil, pebble.Sync) }))
 		}
 	}
 	require.NoError(t, m.db.close())
@@ -198,7 +198,7 @@ func TestACrashDuringRestoreLeavesTheOldStateOrTheNew(t *testing.T) {
 	fs := simfs.New(5)
 	m := mustOpenMachine(t, fs, g)
 	applyTo(t, m, r, log, 20)
-	require.NoError(t, m.db.run(m.db.pebble.Flush))
+	require.NoError(t, m.db.run(engineOf(m.db).Flush))
 	var images []*simfs.FS
 	fs.SetHook(imagesOf(fs, &images))
 	require.NoError(t, m.restore(bytes.NewReader(snapshot.Bytes())))

@@ -53,7 +53,7 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 	}
 	d := newDatabase(config.FS, zap.NewNop())
 	o, err := query(d, func() (_ *Offline, err error) {
-		if d.pebble, err = d.guard.Open(config.Dir, &pebble.Options{ReadOnly: true, MaxOpenFiles: 64}); err != nil {
+		if err := engineOf(d).open(config.Dir, &pebble.Options{ReadOnly: true, MaxOpenFiles: 64}); err != nil {
 			return nil, err
 		}
 		if err := d.checkNotDiverged(); err != nil {
@@ -66,7 +66,7 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 		if err != nil {
 			return nil, err
 		}
-		return offlineOver(config, stateView{d.pebble, generation}, nil)
+		return offlineOver(config, stateView{engineOf(d), generation}, nil)
 	})
 	return o, errors.Join(err, d.close())
 }
@@ -95,7 +95,7 @@ func generationOf(d *database, reset uint64) (uint32, error) {
 	if err := d.readGeneration(); err != nil {
 		return 0, err
 	}
-	v, err := getPebble(d.pebble, []byte(markKey))
+	v, err := getPebble(engineOf(d), []byte(markKey))
 	if err != nil || v == nil {
 		return d.generation(), err
 	}

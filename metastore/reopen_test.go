@@ -22,21 +22,21 @@ import (
 
 func flushKey(d *database) error {
 	return d.run(func() error {
-		if err := d.pebble.Set([]byte("key"), []byte("value"), pebble.Sync); err != nil {
+		if err := engineOf(d).Set([]byte("key"), []byte("value"), pebble.Sync); err != nil {
 			return err
 		}
-		return d.pebble.Flush()
+		return engineOf(d).Flush()
 	})
 }
 
 func readKey(d *database) ([]byte, error) {
-	return query(d, func() ([]byte, error) { return getPebble(d.pebble, []byte("key")) })
+	return query(d, func() ([]byte, error) { return getPebble(engineOf(d), []byte("key")) })
 }
 
 func TestPebbleFormatIsPinned(t *testing.T) {
 	d, err := openDatabase(t.Context(), simfs.New(1), "db", zap.NewNop())
 	require.NoError(t, err)
-	require.EqualValues(t, 24, d.pebble.FormatMajorVersion(), "the format of the first release")
+	require.EqualValues(t, 24, engineOf(d).FormatMajorVersion(), "the format of the first release")
 	require.NoError(t, d.close())
 }
 

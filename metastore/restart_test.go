@@ -169,7 +169,7 @@ func (r *restart) newerType(fs *simfs.FS, which uint32) {
 	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop())
 	require.NoError(r.t, err)
 	require.NoError(r.t, db.run(func() error {
-		return db.commit(pebble.NoSync, func(b *pebble.Batch) error {
+		return engineOf(db).commit(pebble.NoSync, func(b *pebble.Batch) error {
 			return b.Set(stateKey(db.generation()+which, []byte{tableFormat}), format{layoutVersion, NewestCommand + 1}.encode(), nil)
 		})
 	}))
@@ -181,7 +181,7 @@ func (r *restart) stage(db *database, from *simfs.FS, reset uint64) error {
 	other, err := openDatabase(r.t.Context(), from.Image(simfs.Kill), "data/meta/db", zap.NewNop())
 	require.NoError(r.t, err)
 	generation := db.generation() + 1
-	require.NoError(r.t, db.commit(pebble.NoSync, func(b *pebble.Batch) error {
+	require.NoError(r.t, engineOf(db).commit(pebble.NoSync, func(b *pebble.Batch) error {
 		return other.newest().scan(nil, func(key, value []byte) error { return b.Set(stateKey(generation, key), value, nil) })
 	}))
 	require.NoError(r.t, other.close())
@@ -194,7 +194,7 @@ func (r *restart) content(fs *simfs.FS) map[string]string {
 	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop())
 	require.NoError(r.t, err)
 	require.NoError(r.t, db.run(func() error {
-		it, err := db.pebble.NewIter(nil)
+		it, err := engineOf(db).NewIter(nil)
 		require.NoError(r.t, err)
 		for it.First(); it.Valid(); it.Next() {
 			all[string(it.Key())] = string(it.Value())

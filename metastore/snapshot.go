@@ -37,11 +37,15 @@ var errStopScan = errors.New("metastore: stop scan")
 // database retains overwritten data.
 type source struct {
 	db         *database
-	held       *pebble.Snapshot
+	held       io.Closer // see snapshotOf
 	generation uint32
 	format     format
 	at         applied
 }
+
+// snapshotOf returns the snapshot that s holds. It is no field or method, for the reason given at
+// engineOf.
+func snapshotOf(s *source) *pebble.Snapshot { return s.held.(*pebble.Snapshot) }
 
 // source pins the current state. It may run concurrently with Apply, and excludes later
 // changes.
@@ -54,14 +58,14 @@ func (m *machine) sourceInRun() (*source, error) {
 		// An old copy of the state is deleted only after the current copy's number (generation)
 		// changes. If that number is unchanged, the Pebble snapshot is complete.
 		g := m.db.generation()
-		held := m.db.pebble.NewSnapshot()
+		held := engineOf(m.db).NewSnapshot()
 		if m.db.generation() == g {
 			s = &source{db: m.db, held: held, generation: g}
 		} else if err := held.Close(); err != nil {
 			return nil, err
 		}
 	}
-	t := newTx(stateView{s.held, s.generation})
+	t := newTx(stateView{snapshotOf(s), s.generation})
 	var ok bool
 	s.at, ok = t.applied()
 	if !ok && t.err == nil {
@@ -92,7 +96,7 @@ func (s *source) next(behind []byte) (*chunk, error) {
 		if c.last != nil {
 			first = append(first, 0)
 		}
-		err := scanRange(s.held, first, prefixEnd(stateKey(s.generation, nil)), func(key, value []byte) error {
+		err := scanRange(snapshotOf(s), first, prefixEnd(stateKey(s.generation, nil)), func(key, value []byte) error {
 			if inHeader(key) {
 				return nil
 			}

@@ -213,7 +213,7 @@ func (st *staging) checkHash(c *catalog, own bool) error {
 		}
 		return nil
 	}
-	sum, err := digestOf(st.m.db, st.m.db.pebble, st.generation, func(int) error { return nil })
+	sum, err := digestOf(st.m.db, engineOf(st.m.db), st.generation, func(int) error { return nil })
 	if err == nil && sum != *st.hash {
 		err = errHashMismatch
 	}

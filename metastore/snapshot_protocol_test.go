@@ -202,7 +202,7 @@ func TestOpenFinishesOrRemovesASnapshot(t *testing.T) {
 	m := mustOpenMachine(t, fs, g)
 	r := rand.New(rand.NewPCG(1, 1))
 	applyTo(t, m, r, log, 20)
-	require.NoError(t, m.db.run(m.db.pebble.Flush))
+	require.NoError(t, m.db.run(engineOf(m.db).Flush))
 	var images []*simfs.FS
 	fs.SetHook(imagesOf(fs, &images))
 	st, err := m.stage()
@@ -239,7 +239,7 @@ func TestOpenFinishesOrRemovesASnapshot(t *testing.T) {
 			require.Equal(t, want[at], m.hash(t), "crash %d, reset %d", i, reset)
 			require.NoError(t, m.db.run(func() error {
 				others := 0
-				err := scanRange(m.db.pebble, []byte{prefixState}, []byte{prefixState + 1}, func([]byte, []byte) error { others++; return nil })
+				err := scanRange(engineOf(m.db), []byte{prefixState}, []byte{prefixState + 1}, func([]byte, []byte) error { others++; return nil })
 				mine := 0
 				_ = m.db.newest().scan(nil, func([]byte, []byte) error { mine++; return nil })
 				require.Equal(t, mine, others, "only one state is left")

@@ -77,7 +77,7 @@ func (st *staging) flush() error {
 		return nil
 	}
 	err := st.m.db.run(func() error {
-		return st.m.db.commit(pebble.NoSync, func(b *pebble.Batch) error {
+		return engineOf(st.m.db).commit(pebble.NoSync, func(b *pebble.Batch) error {
 			for _, p := range pairs {
 				if err := b.Set(stateKey(generation, p.key), p.value, nil); err != nil {
 					return err
@@ -96,7 +96,7 @@ func (st *staging) flush() error {
 func (st *staging) check() (*catalog, error) {
 	generation, index := st.generation, st.at.Index
 	return query(st.m.db, func() (*catalog, error) {
-		v := stateView{st.m.db.pebble, generation}
+		v := stateView{engineOf(st.m.db), generation}
 		at, loaded, err := loadState(v, st.m.newest)
 		if err == nil {
 			err = checkInvariants(v)
@@ -144,7 +144,7 @@ func (st *staging) use(c *catalog) error {
 func (st *staging) checkCluster(g Genesis) error {
 	generation := st.generation
 	return st.m.db.run(func() error {
-		t := newTx(stateView{st.m.db.pebble, generation})
+		t := newTx(stateView{engineOf(st.m.db), generation})
 		c := t.cluster()
 		if t.err == nil && (c.ID != g.ClusterID || c.Epoch != g.epoch()) {
 			t.err = raftlog.Refused(corrupt("snapshot belongs to cluster %v epoch %d", c.ID, c.Epoch))

@@ -283,7 +283,7 @@ func (h *hashes) run() {
 			}
 			continue
 		}
-		sum, err := digestOf(c.held.db, c.held.held, c.held.generation, func(bytes int) error { return h.pace(c, bytes) })
+		sum, err := digestOf(c.held.db, snapshotOf(c.held.source), c.held.generation, func(bytes int) error { return h.pace(c, bytes) })
 		h.hashed(c, sum, err)
 	}
 }

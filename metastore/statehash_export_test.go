@@ -44,7 +44,7 @@ func Dump(s *Store) (state map[string][]byte, at raftlog.Index, err error) {
 		return nil, 0, err
 	}
 	err = s.machine.db.run(func() error {
-		return dump(stateView{src.held, src.generation}, func(key, value []byte) error {
+		return dump(stateView{snapshotOf(src), src.generation}, func(key, value []byte) error {
 			state[string(key)] = slices.Clone(value)
 			return nil
 		})

@@ -86,7 +86,7 @@ func TestStateHashInput(t *testing.T) {
 		src, err := m.source()
 		require.NoError(t, err)
 		defer func() { require.NoError(t, src.close()) }()
-		sum, err = digestOf(m.db, src.held, src.generation, func(int) error { slices++; return nil })
+		sum, err = digestOf(m.db, snapshotOf(src), src.generation, func(int) error { slices++; return nil })
 		require.NoError(t, err)
 		return sum, slices
 	}
@@ -134,7 +134,7 @@ func TestStateHashInput(t *testing.T) {
 	// Hashing can be aborted.
 	src, err := m.source()
 	require.NoError(t, err)
-	_, err = digestOf(m.db, src.held, src.generation, func(int) error { return errHashAbandoned })
+	_, err = digestOf(m.db, snapshotOf(src), src.generation, func(int) error { return errHashAbandoned })
 	require.ErrorIs(t, err, errHashAbandoned)
 	require.NoError(t, src.close())
 }
@@ -426,7 +426,7 @@ func TestInstalledSnapshotIsCheckedAgainstTheLog(t *testing.T) {
 		}
 		src, err := got.store.machine.source()
 		require.NoError(t, err)
-		has, err := digestOf(src.db, src.held, src.generation, func(int) error { return nil })
+		has, err := digestOf(src.db, snapshotOf(src), src.generation, func(int) error { return nil })
 		require.NoError(t, err)
 		require.NoError(t, src.close())
 		got.store.hashes.reset(got.store.machine.applied(), &has) // as install does
@@ -462,7 +462,7 @@ func TestSnapshotHashIsVerified(t *testing.T) {
 		require.NoError(t, from.Apply([]raftlog.Entry{e}, make([]raftlog.Result, 1)))
 		src, err := from.source()
 		require.NoError(t, err)
-		sum, err := digestOf(src.db, src.held, src.generation, func(int) error { return nil })
+		sum, err := digestOf(src.db, snapshotOf(src), src.generation, func(int) error { return nil })
 		require.NoError(t, err)
 		var b bytes.Buffer
 		require.NoError(t, src.write(&chunkWriter{w: &b}, nil, func(int) error { return nil }))
