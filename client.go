@@ -27,8 +27,8 @@ import (
 // [Config] also has mean the same, and have the same defaults and ranges.
 type ClientConfig struct {
 	// Addrs lists 1 to 64 addresses of members, or of load balancers in front of them. The
-	// client learns the members' own addresses there, and must be able to dial those. It
-	// returns to Addrs if none of them responds.
+	// client learns the members' own addresses there, and dials those. If none of them responds,
+	// as behind a forwarded port, all of its requests go through the one of Addrs that does.
 	Addrs []string
 	// Cluster is the name of the cluster. The default is "stele".
 	Cluster string
@@ -202,6 +202,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 			n.fail(n.net.Fenced())
 		}
 	})
+	client.AwaitPath(ctx)
 	n.log.Info("connected as a client", zap.Stringer("cluster_id", n.client.ClusterID))
 	return nil
 }
@@ -256,8 +257,11 @@ func (n *Node) requireMember(call string) error {
 // clientReadiness reports whether a client is in contact with a member that knows the
 // metadata leader.
 func (n *Node) clientReadiness(meta *metastore.Store, leader raftlog.NodeID) Readiness {
-	if leader != 0 {
-		return Readiness{Ready, strings.Join(n.net.BrokenLinks(), "; ")}
+	switch unreached, all := n.net.Unreached(); {
+	case leader != 0 && all:
+		return Readiness{LeaderSilent, "no member can be reached at the address that it advertises: " + strings.Join(unreached, "; ")}
+	case leader != 0:
+		return Readiness{Ready, strings.Join(append(n.net.BrokenLinks(), unreached...), "; ")}
 	}
 	reason := "no member that knows the metadata leader has responded lately"
 	if _, err := meta.Mirrored(); err != nil {

@@ -23,7 +23,7 @@ const (
 	WaitingForMembers ReadinessCode = "waiting-for-members" // the cluster has not been bootstrapped yet
 	Joining           ReadinessCode = "joining"             // the node has not been admitted yet
 	NoLeader          ReadinessCode = "no-leader"           // no metadata leader is known
-	LeaderSilent      ReadinessCode = "leader-silent"       // no message from the metadata leader for ContactTimeout
+	LeaderSilent      ReadinessCode = "leader-silent"       // no message from the metadata leader for ContactTimeout, or a client reaches no member
 	CatchingUp        ReadinessCode = "catching-up"         // the local metadata may be stale
 	DiskStalled       ReadinessCode = "disk-stalled"        // the disk is unresponsive, or file descriptors or space ran out
 	Removed           ReadinessCode = "removed"             // no longer a member; see RemovedError

@@ -3,6 +3,7 @@ package backoff
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -28,8 +29,17 @@ func Nth(n int, first, limit time.Duration) time.Duration {
 // MaxRequest is the longest delay of a Request.
 const MaxRequest = 500 * time.Millisecond
 
+// ErrSilent matches the error of a call that was not sent, because its node is known not to answer.
+var ErrSilent = errors.New("the link is broken")
+
+// maxSkipped is the number of silent nodes that a majority of five replicas survives.
+const maxSkipped = 2
+
 // Request spaces the attempts of one request. The zero value is ready to use.
-type Request struct{ last time.Duration }
+type Request struct {
+	last    time.Duration
+	skipped int // silent nodes since the last delay
+}
 
 // Next returns the next delay, starting at 10 ms.
 func (r *Request) Next() time.Duration {
@@ -40,4 +50,15 @@ func (r *Request) Next() time.Duration {
 // Wait sleeps for the next delay, or until ctx ends or wake, if not nil, is closed.
 func (r *Request) Wait(ctx context.Context, c clock.Clock, wake <-chan struct{}) {
 	_ = clock.Sleep(ctx, c, r.Next(), wake)
+}
+
+// WaitAfter is Wait after an attempt that failed with err. Passing over a silent node is no reason
+// to wait, unless the request meets nothing else.
+func (r *Request) WaitAfter(ctx context.Context, c clock.Clock, err error) {
+	if r.skipped < maxSkipped && errors.Is(err, ErrSilent) {
+		r.skipped++
+		return
+	}
+	r.skipped = 0
+	r.Wait(ctx, c, nil)
 }

@@ -8,7 +8,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -19,6 +23,10 @@ import (
 // members never reach, and only dials. It probes the members like a member, which lets it
 // abandon calls to a dead one and use a relay, and lets them count it. They store nothing
 // else about it.
+//
+// A client may reach one of its configured addresses but no member's own, as through a forwarded
+// port. That address is its entrance, and serves as the relay to every member. A relayed call
+// names its target, so it does not matter which member answers there.
 
 const (
 	// clientMethod is metastore.MethodMirror for a client that knows only an address.
@@ -32,6 +40,13 @@ const (
 	clientRounds = 5
 	// maxClients bounds the clients that a member counts. Further ones are served too.
 	maxClients = 1 << 16
+	// entrance takes the place of a relay's node ID.
+	entrance raftlog.NodeID = clientPrefix
+	// entranceRounds is the number of rounds that a new client needs to find its paths.
+	entranceRounds = 2
+	// firstHedge is how long an address has to respond before the next is asked too. It doubles
+	// with each address, because the response may be large.
+	firstHedge = 100 * time.Millisecond
 )
 
 // NewClientID returns a node ID for a client.
@@ -96,16 +111,19 @@ func (n *Network) Clients() int {
 // The client's side.
 
 // A Client is the metastore.Caller of a client. It sends the calls for node 0 to the
-// configured addresses in turn, since a member that responds may be cut off from the others. It is
-// also the client's transport.Handler, for transports that accept connections, and rejects
-// everything.
+// configured addresses in turn, since a member that responds may be cut off from the others, and
+// does not wait long for one. It is also the client's transport.Handler, for transports that accept
+// connections, and rejects everything.
 type Client struct {
 	net   *Network
 	addrs []string
 
 	mu   sync.Mutex
 	next int
-	errs []error // of the last call to each address
+	// unusable counts the responses that did not let the client join. Each makes it more patient,
+	// so that a nearby member that is cut off does not hide a distant one.
+	unusable int
+	errs     []error // of the last call to each address
 }
 
 // NewClient returns a Client that tries addrs in random order, so that clients spread over
@@ -127,7 +145,28 @@ func (c *Client) Join(self raftlog.NodeID, meta *metastore.Store) (planTag uint6
 		}
 	}
 	c.net.roster.Load().planTag.Store(planTag)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.unusable = 0
 	return planTag
+}
+
+// AwaitPath waits until the client knows how to reach the members, is unlikely to find out, or ctx
+// ends. Calls made earlier might be lost on the direct path. Probe must run.
+func (c *Client) AwaitPath(ctx context.Context) {
+	addr, _ := c.net.relayAddr(entrance)
+	if c.net.roster.Load().nodeAt(addr) != 0 {
+		return // a member has just answered at its own address
+	}
+	for p := c.net.prober; ; {
+		p.mu.Lock()
+		probed, done := p.mu.probed.Wait(), p.mu.round >= entranceRounds || p.mu.links.settled()
+		p.mu.Unlock()
+		// Without a signal, the client was fenced and has stopped probing.
+		if done || clock.Sleep(ctx, clock.System(), 2*probeInterval, probed) != nil || !notify.Closed(probed) {
+			return
+		}
+	}
 }
 
 // Call implements metastore.Caller.
@@ -135,21 +174,70 @@ func (c *Client) Call(ctx context.Context, to raftlog.NodeID, method string, req
 	if to != 0 || method != metastore.MethodMirror {
 		return c.net.Call(ctx, to, method, req)
 	}
-	c.mu.Lock()
-	i := c.next
-	c.mu.Unlock()
-	response, err := c.net.CallAddr(ctx, c.addrs[i], clientMethod, req)
+	a := c.askFirst(ctx, req)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.next = (i + 1) % len(c.addrs)
-	if c.errs[i] = err; err == nil {
-		return response, nil
+	if a.err == nil {
+		c.net.entrance.Store(&c.addrs[a.index])
+		if c.net.roster.Load() == nil {
+			c.unusable++
+		}
+		return a.response, nil
 	}
-	if errors.As(err, new(*metastore.UnsupportedError)) {
-		low := &metastore.ClusterVersionError{Needs: 5, Has: 4, Behind: []string{c.addrs[i]}}
-		return nil, fmt.Errorf("%s runs release 0.2.0 or older, which serves no clients: %w", c.addrs[i], low)
+	if a.unsupported() {
+		low := &metastore.ClusterVersionError{Needs: 5, Has: 4, Behind: []string{c.addrs[a.index]}}
+		return nil, fmt.Errorf("%s runs release 0.2.0 or older, which serves no clients: %w", c.addrs[a.index], low)
 	}
 	return nil, summarize(c.addrs, c.errs)
+}
+
+// An answer is the result of a call to one of the configured addresses.
+type answer struct {
+	index    int
+	response []byte
+	err      error
+}
+
+func (a answer) unsupported() bool { return errors.As(a.err, new(*metastore.UnsupportedError)) }
+
+// askFirst asks the next address, and further ones while it has no response. It returns the
+// first response, or else the last failure. The request only reads.
+func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
+	c.mu.Lock()
+	first, patience := c.next, backoff.Nth(min(c.unusable, 8), firstHedge, probeTimeout)
+	c.mu.Unlock()
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answers, asked, waiting := make(chan answer, len(c.addrs)), 0, 0
+	hedge := clock.System().NewTimer(firstHedge)
+	defer hedge.Stop()
+	for due := true; due || waiting > 0; {
+		if due && asked < len(c.addrs) && (asked == 0 || ctx.Err() == nil) {
+			i := (first + asked) % len(c.addrs)
+			calls.Go(func() {
+				response, err := c.net.CallAddr(ctx, c.addrs[i], clientMethod, slices.Clone(req))
+				answers <- answer{i, response, err}
+			})
+			hedge.Reset(backoff.Nth(asked, patience, probeTimeout))
+			asked, waiting = asked+1, waiting+1
+		}
+		select {
+		case <-hedge.C():
+			due = true
+		case a = <-answers:
+			c.mu.Lock()
+			c.next, c.errs[a.index] = (first+asked)%len(c.addrs), a.err
+			c.mu.Unlock()
+			if a.err == nil || a.unsupported() {
+				return a
+			}
+			waiting--
+			due = waiting > 0 // do not wait longer for an address that is slow
+		}
+	}
+	return a
 }
 
 // summarize returns one error for the last calls to addrs. It is Refused, and matches

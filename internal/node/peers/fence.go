@@ -220,6 +220,9 @@ func (n *Network) handleFenceCode(addr, code string) {
 
 // handleFence handles fenceMethod.
 func (n *Network) handleFence(from transport.Peer, req []byte) ([]byte, error) {
+	if isClient(from.Node) {
+		return nil, raftlog.Refused(fmt.Errorf("stele: %q is a client, and may not call %s", from.Name, fenceMethod))
+	}
 	r := n.roster.Load()
 	if len(req) != 8 || r == nil || from.ClusterID != [16]byte(r.cluster) {
 		return nil, raftlog.Refused(fmt.Errorf("stele: malformed %s request from %q", fenceMethod, from.Name))

@@ -3,6 +3,7 @@ package peers
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -28,6 +29,9 @@ type link struct {
 	relays  bool                 // the peer's release takes part in relaying
 	reaches []raftlog.NodeID     // the nodes that the peer can relay to
 	disk    metastore.Impairment // as the peer last reported it
+	down    bool                 // the metadata list the peer as down
+	failure error                // of the last direct probe, unless it was answered
+	checked time.Time            // when a caller last probed the silent peer
 
 	via       raftlog.NodeID // the relay in use; 0 for the direct path
 	viaMissed int            // probes through via since the last answer
@@ -36,16 +40,22 @@ type link struct {
 // up reports whether the direct path works.
 func (l *link) up() bool { return l.seen && l.missed < brokenAfter }
 
+// silent reports whether the peer is known not to answer: no path has worked for more than patience
+// rounds, or none ever has and the metadata agree. The latter spares a new node the wait.
+func (l *link) silent(patience int) bool {
+	return l.via == 0 && (l.missed > patience || !l.seen && l.down)
+}
+
 // answered records that the peer responded through via, or directly if via is 0.
 func (l *link) answered(via raftlog.NodeID) {
 	noDetour := l.via == 0 || l.viaMissed >= brokenAfter
 	switch {
 	case via == 0:
-		l.seen, l.missed = true, 0
+		l.seen, l.missed, l.failure = true, 0, nil
 		if l.streak++; noDetour || l.streak >= healedAfter {
 			l.via = 0
 		}
-	case via == l.via || noDetour && l.missed >= brokenAfter:
+	case via == l.via || noDetour && !l.up():
 		l.via, l.viaMissed = via, 0
 	}
 }
@@ -86,6 +96,32 @@ func (ls links) nextRound(turn uint64) (probes []path) {
 		}
 	}
 	return probes
+}
+
+// entranceProbes returns the paths through a client's entrance that are worth a probe. There are
+// none while a member answers directly, since that one can relay.
+func (ls links) entranceProbes() (probes []path) {
+	for to, l := range ls {
+		if l.up() {
+			return nil
+		}
+		if l.via == 0 {
+			probes = append(probes, path{to, entrance})
+		}
+	}
+	return probes
+}
+
+// settled reports whether a peer answers directly, or all that are not down answer through a relay.
+func (ls links) settled() bool {
+	relayed := len(ls) > 0
+	for _, l := range ls {
+		if l.up() {
+			return true
+		}
+		relayed = relayed && (l.via != 0 || l.down)
+	}
+	return relayed
 }
 
 // canRelay reports whether this node can pass traffic on to a peer.

@@ -21,6 +21,12 @@
 // identity as its transport authenticated it, and both relay and target apply the fence.
 // A node of an older release refuses probes, so it is neither a relay nor a target.
 //
+// # Silent peers
+//
+// A peer that has answered on no path for half of CallTimeout is silent, and so is one that has
+// never answered and that the metadata list as down. Calls in flight to it are abandoned, and new
+// ones fail unsent, so their callers go on to another node. This is the only place that knows.
+//
 // Probe runs one goroutine per probe in flight, and a relayed stream has one more than
 // its handler. Close waits for the latter.
 package peers
@@ -89,6 +95,7 @@ type Network struct {
 	prober        *prober
 	relay         relay
 	joins         joinPaths
+	entrance      atomic.Pointer[string] // nil unless a client has one
 }
 
 // New returns the Network of a node that is not yet in a cluster.

@@ -1,6 +1,7 @@
 package peers
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +35,7 @@ type route struct {
 	ctx      context.Context // ends the calls on an abandoned route
 	abandon  context.CancelFunc
 	answered atomic.Bool // a call succeeded in this round, which is as good as a probe
+	silent   atomic.Bool // see link.silent
 }
 
 func newRoute(via raftlog.NodeID) *route {
@@ -53,6 +55,7 @@ type prober struct {
 	mu struct {
 		sync.Mutex
 		round    uint64
+		probed   notify.Signal // a probe has been answered, or a round has begun
 		links    links
 		contacts map[raftlog.NodeID]contact
 		clients  map[raftlog.NodeID]uint64 // the round of each one's last probe
@@ -102,7 +105,7 @@ func (n *Network) Probe(ctx context.Context) {
 // dueProbes matches the links to the roster and returns the paths to probe now.
 func (n *Network) dueProbes(newRound bool) (due []path) {
 	r, p := n.roster.Load(), n.prober
-	members := *r.peers.Load()
+	members, down := *r.peers.Load(), r.down()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for node := range p.mu.links {
@@ -116,6 +119,9 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 			p.mu.links[node], p.mu.early[node] = &link{}, true
 		}
 	}
+	for node, l := range p.mu.links {
+		l.down = slices.Contains(down, node)
+	}
 	if newRound {
 		for node, l := range p.mu.links {
 			if rt := p.route(node); rt != nil && rt.answered.Swap(false) {
@@ -124,6 +130,10 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 		}
 		p.mu.round++
 		due = p.mu.links.nextRound(p.mu.round + uint64(r.self))
+		if addr, ok := n.relayAddr(entrance); ok && r.nodeAt(addr) == 0 {
+			due = append(due, p.mu.links.entranceProbes()...)
+		}
+		p.mu.probed.Broadcast()
 		clear(p.mu.early)
 		p.forgetClientsLocked()
 		n.abandonSilentLocked()
@@ -150,12 +160,14 @@ func (n *Network) probe(ctx context.Context, along path) {
 	switch remote, _ := errors.AsType[*transport.RemoteError](err); {
 	case err == nil:
 		if reply, err = decodeProbeReply(b); err != nil || reply.node != along.to {
-			return // another node has that address
+			n.prober.noteFailure(ctx, along, cmp.Or(err, errOtherNode))
+			return
 		}
 	case remote != nil && strings.HasPrefix(remote.Code, fenceCode):
 		n.handleFenceCode(addr, remote.Code)
 		return
 	case remote == nil || along.via != 0 || remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String():
+		n.prober.noteFailure(ctx, along, err)
 		return
 	} // otherwise an older release has answered
 	p := n.prober
@@ -168,11 +180,12 @@ func (n *Network) probe(ctx context.Context, along path) {
 	if along.via == 0 {
 		l.relays, l.reaches = err == nil, reply.reaches
 	}
-	via, before := l.via, l.impairment(metastore.NeverReached)
+	via, silent, before := l.via, l.silent(n.patience()), l.impairment(metastore.NeverReached)
 	l.disk = reply.disk
-	if l.answered(along.via); l.via != via {
+	if l.answered(along.via); l.via != via || silent {
 		n.publishLocked()
 	}
+	p.mu.probed.Broadcast()
 	if l.impairment(metastore.NeverReached) != before {
 		notify.Wake(p.news)
 	}
@@ -181,8 +194,8 @@ func (n *Network) probe(ctx context.Context, along path) {
 // publishLocked brings the routes up to date with the links.
 func (n *Network) publishLocked() {
 	p := n.prober
-	old := *p.routes.Load()
-	if maps.EqualFunc(old, p.mu.links, func(rt *route, l *link) bool { return rt.via == l.via }) {
+	old, patience := *p.routes.Load(), n.patience()
+	if maps.EqualFunc(old, p.mu.links, func(rt *route, l *link) bool { return rt.via == l.via && rt.silent.Load() == l.silent(patience) }) {
 		return
 	}
 	routes := make(map[raftlog.NodeID]*route, len(p.mu.links))
@@ -203,27 +216,17 @@ func (n *Network) publishLocked() {
 		if rt == nil {
 			rt = newRoute(l.via)
 		}
+		rt.silent.Store(l.silent(patience))
 		routes[node] = rt
 	}
 	p.routes.Store(&routes)
 }
 
-// abandonSilentLocked gives the calls to a peer that has not answered on any path for half
-// of CallTimeout one more round. Otherwise an operation that tries a dead node for several
-// partitions would wait out a whole timeout for each.
-func (n *Network) abandonSilentLocked() {
-	p, patience := n.prober, max(int(n.cfg.CallTimeout/2/probeInterval), brokenAfter+2)
-	routes := maps.Clone(*p.routes.Load())
-	for node, l := range p.mu.links {
-		if rt := routes[node]; rt != nil && rt.via == 0 && l.missed > patience {
-			clock.System().AfterFunc(probeInterval, rt.abandon)
-			routes[node] = newRoute(0)
-		}
-	}
-	p.routes.Store(&routes)
-}
-
 func (n *Network) nameOf(node raftlog.NodeID) string {
+	if node == entrance {
+		addr, _ := n.relayAddr(node)
+		return addr
+	}
 	peer, _ := n.roster.Load().peer(node)
 	return peer.Name
 }

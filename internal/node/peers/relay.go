@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -31,6 +32,12 @@ func (n *Network) call(ctx context.Context, to raftlog.NodeID, addr, method stri
 	if method == membership.MethodJoin {
 		return n.callJoin(ctx, addr, req)
 	}
+	// A node that is in no cluster answers no probes, but does answer membership calls.
+	if !strings.HasPrefix(method, "member.") {
+		if err := n.refuseSilent(ctx, to); err != nil {
+			return nil, err
+		}
+	}
 	rt := n.prober.route(to)
 	if rt == nil {
 		return n.Transport.Call(ctx, addr, method, req)
@@ -47,7 +54,7 @@ func (n *Network) call(ctx context.Context, to raftlog.NodeID, addr, method stri
 		if errors.Is(err, transport.ErrUnreachable) {
 			kind = transport.ErrUnreachable
 		}
-		err = fmt.Errorf("call %s of %s: %w: the link is broken", method, addr, kind)
+		err = fmt.Errorf("call %s of %s: %w: %v", method, addr, kind, backoff.ErrSilent)
 	}
 	return resp, err
 }
@@ -56,11 +63,22 @@ func (n *Network) callVia(ctx context.Context, along path, addr, method string, 
 	if along.via == 0 {
 		return n.Transport.Call(ctx, addr, method, req)
 	}
-	relay, ok := n.Addr(along.via)
+	relay, ok := n.relayAddr(along.via)
 	if !ok {
 		return nil, fmt.Errorf("call %s of %s: %w: the relay is not a member", method, addr, transport.ErrUnreachable)
 	}
 	return n.callRelay(ctx, relay, envelope{hop: toRelay, to: along.to, method: method}, req)
+}
+
+// relayAddr returns the address of a member, or of the entrance.
+func (n *Network) relayAddr(via raftlog.NodeID) (string, bool) {
+	if via != entrance {
+		return n.Addr(via)
+	}
+	if addr := n.entrance.Load(); addr != nil {
+		return *addr, true
+	}
+	return "", false
 }
 
 // callRelay makes a call through the relay at an address. Its errors mean the same
@@ -124,7 +142,7 @@ func (n *Network) open(ctx context.Context, to raftlog.NodeID, method string) (t
 	if relayed {
 		next = rt.via
 	}
-	addr, ok := n.Addr(next)
+	addr, ok := n.relayAddr(next)
 	switch {
 	case !ok:
 		return nil, fmt.Errorf("stele: no known address for %v", next)
@@ -236,7 +254,14 @@ func (n *Network) relayCall(ctx context.Context, from transport.Peer, req []byte
 		return nil, err
 	}
 	if e.hop == toTarget {
-		return n.deliverCall(ctx, from, e, body)
+		origin, err := n.accept(from, e)
+		if err != nil {
+			return nil, err
+		}
+		return n.deliverCall(ctx, origin, e.method, body)
+	}
+	if r := n.roster.Load(); r != nil && e.to == r.self && e.method != relayMethod { // this node is a client's entrance
+		return n.deliverCall(ctx, from, e.method, body)
 	}
 	e, addr, err := n.readdress(from, e)
 	if err != nil {
@@ -316,12 +341,8 @@ func (n *Network) accept(relay transport.Peer, e envelope) (transport.Peer, erro
 	return origin, nil
 }
 
-func (n *Network) deliverCall(ctx context.Context, relay transport.Peer, e envelope, req []byte) ([]byte, error) {
-	origin, err := n.accept(relay, e)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := n.route(ctx, origin, false, e.method, req)
+func (n *Network) deliverCall(ctx context.Context, origin transport.Peer, method string, req []byte) ([]byte, error) {
+	resp, err := n.route(ctx, origin, false, method, req)
 	if err != nil {
 		return nil, codedError{err, relayedCode + n.coded(err).code}
 	}

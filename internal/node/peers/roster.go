@@ -75,10 +75,22 @@ func (n *Network) Join(place membership.Joined, state membership.State, history 
 // SetMembers records the members in the metadata. Join must have been called.
 func (n *Network) SetMembers(members []metastore.Member) {
 	r := n.roster.Load()
-	before := r.peers.Load()
-	if r.setMembers(members); !maps.Equal(*before, *r.peers.Load()) {
+	before, down := r.peers.Load(), r.down()
+	if r.setMembers(members); !maps.Equal(*before, *r.peers.Load()) || !slices.Equal(down, r.down()) {
 		notify.Wake(n.prober.wake)
 	}
+}
+
+// down returns the members that the metadata list as down.
+func (r *roster) down() (nodes []raftlog.NodeID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, m := range r.mu.members {
+		if m.Liveness.Down() {
+			nodes = append(nodes, m.Node)
+		}
+	}
+	return nodes
 }
 
 // peer returns a member, if it is known.

@@ -69,7 +69,7 @@ func TestSilentNodeCostsOneTimeout(t *testing.T) {
 		lost := slices.IndexFunc(created.Partitions, func(p metastore.Partition) bool { return p.Replicas[0].Node == c.Node(2).Status().Node })
 		c.Isolate(2)
 		c.Sleep(7 * time.Second)
-		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second) // the first attempts have short timeouts of their own
+		ctx, cancel := context.WithTimeout(t.Context(), 2100*time.Millisecond)
 		defer cancel()
 		_, err = c.Node(0).NewReader(ctx, stele.TopicPartition{Topic: "orders", Partition: uint32(lost)}, stele.FromEnd())
 		require.ErrorContains(t, err, "the link is broken")
