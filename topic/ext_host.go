@@ -8,8 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -85,35 +83,23 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err := m.cfg.Meta.Require(ext.Version); err != nil {
 		return nil, err
 	}
-	_, patient := ctx.Deadline()
-	var (
-		began = clock.System().Now()
-		mark  = raftlog.Retry
-		pause backoff.Request
-	)
-	for {
-		response, err := h.attempt(ctx, q)
-		switch {
-		case errors.Is(err, ErrSealed), errors.Is(err, ErrRetired):
-			return nil, ErrTopicDeleted
-		case err == nil, raftlog.OutcomeOf(err) == raftlog.OutcomeRefused, errors.Is(err, ErrLost):
-			return response, err
-		case request.IsUnknown(err):
-			mark = raftlog.Unknown
-		}
-		again := !q.Once && (q.Idempotent || !request.IsUnknown(err)) && (patient || clock.System().Now().Sub(began) < m.cfg.CallTimeout+q.Timeout)
-		if again {
-			pause.Wait(ctx, m.cfg.Clock, nil)
-		}
-		switch {
-		case m.life.Err() != nil:
-			return nil, mark(ext.Ended(m.life))
-		case ctx.Err() != nil:
-			return nil, mark(request.WithReason(ctx.Err(), err))
-		case !again:
-			return nil, mark(err)
-		}
+	retrier := request.Retrier{Clock: m.cfg.Clock, Again: request.NoEffect, Life: m.life, Patience: m.cfg.CallTimeout + q.Timeout}
+	if q.Once {
+		retrier.Again = request.Never
+	} else if q.Idempotent {
+		retrier.Again = request.Transient
 	}
+	var response []byte
+	err = retrier.Do(ctx, func() (err error) {
+		if response, err = h.attempt(ctx, q); errors.Is(err, ErrSealed) || errors.Is(err, ErrRetired) {
+			return ErrTopicDeleted
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return response, nil
 }
 
 // locate returns the metadata of a partition. It reports a missing one only after
@@ -163,8 +149,13 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err == nil {
 		response, err = request.DecodeResponse(response)
 	}
-	if ctx.Err() == nil && q.Node == 0 {
+	switch {
+	case q.Node != 0:
+	case ctx.Err() == nil:
 		m.noteRoute(a, p, to.node, err)
+	case err != nil && ctx.Err() == context.DeadlineExceeded:
+		// The deadline may merely be short, so the next call asks another replica, and returns if that says so.
+		m.noteRoute(a, p, to.node, raftlog.Retry(err))
 	}
 	switch {
 	case err != nil && ctx.Err() == nil && errors.Is(err, context.Canceled):

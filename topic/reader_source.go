@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -40,46 +41,55 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 	return f, err
 }
 
-func (r *Reader) await(ctx context.Context, maxBytes int) (partition.Fetched, error) {
-	var b backoff.Request
-	var last error
-	for {
+// retry repeats attempt until it succeeds or its error is final, ctx ends, or the reader or its
+// topic is closed.
+func (r *Reader) retry(ctx context.Context, attempt func() error) error {
+	retrier := request.Retrier{Clock: r.m.cfg.Clock, Again: func(err error) bool { return !final(err) }, Life: r.life}
+	return retrier.Do(ctx, func() error {
 		if err := r.closed(ctx); err != nil {
-			return partition.Fetched{}, request.WithReason(err, last)
+			return err
 		}
-		req := partition.FetchRequest{From: r.next, MaxBytes: maxBytes, Seen: r.HighWatermark()}
-		f, err := r.fetchLocal(ctx, req)
-		switch {
-		case err == nil && len(f.Data) == 0 && r.closed(ctx) == nil:
-			f, err = r.compare(ctx, req)
-		case err != nil && !final(err):
-			f, err = r.fetchRemote(ctx, req)
+		err := attempt()
+		if err == nil || final(err) {
+			return err
 		}
-		if err == nil {
-			err = checkFetched(f, r.next)
-		}
-		if err == nil {
-			err = batch.CheckDeletes(&r.deletes, r.next, f.Data)
-		}
-		switch {
-		case err == nil:
-			r.seen.Store(int64(max(r.HighWatermark(), f.HighWatermark)))
-			if len(f.Data) > 0 {
-				return f, nil
-			}
-		case final(err):
-			var out *OutOfRangeError
-			if errors.As(err, &out) { // a remote error lacks the topic's name
-				err = r.outOfRange(out.Offset, out.Start, out.End)
-			}
-			return partition.Fetched{}, err
-		default:
-			if ctx.Err() == nil {
-				last = r.m.orLost(r.place, err)
-			}
-			b.Wait(ctx, r.m.cfg.Clock, nil)
-		}
+		return cmp.Or(r.closed(ctx), request.ReadError(r.m.orLost(r.place, err)))
+	})
+}
+
+func (r *Reader) await(ctx context.Context, maxBytes int) (f partition.Fetched, err error) {
+	for err == nil && len(f.Data) == 0 {
+		err = r.retry(ctx, func() (err error) { f, err = r.poll(ctx, maxBytes); return err })
 	}
+	if err == nil {
+		return f, nil
+	}
+	if out, ok := errors.AsType[*OutOfRangeError](err); ok { // a remote error lacks the topic's name
+		err = r.outOfRange(out.Offset, out.Start, out.End)
+	}
+	return partition.Fetched{}, err
+}
+
+// poll makes one long poll, which may return no records.
+func (r *Reader) poll(ctx context.Context, maxBytes int) (partition.Fetched, error) {
+	req := partition.FetchRequest{From: r.next, MaxBytes: maxBytes, Seen: r.HighWatermark()}
+	f, err := r.fetchLocal(ctx, req)
+	switch {
+	case err == nil && len(f.Data) == 0 && r.closed(ctx) == nil:
+		f, err = r.compare(ctx, req)
+	case err != nil && !final(err):
+		f, err = r.fetchRemote(ctx, req)
+	}
+	if err == nil {
+		err = checkFetched(f, r.next)
+	}
+	if err == nil {
+		err = batch.CheckDeletes(&r.deletes, r.next, f.Data)
+	}
+	if err == nil {
+		r.seen.Store(int64(max(r.HighWatermark(), f.HighWatermark)))
+	}
+	return f, err
 }
 
 // compare checks another node after an empty local poll, because a replica with a stalled disk
@@ -233,37 +243,34 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()
-	var b backoff.Request
-	var last error
-	for round := 0; ; round++ {
-		if err := r.closed(ctx); err != nil {
-			return offsets{}, request.WithReason(err, last)
-		}
-		wait := backoff.Nth(round, firstQueryWait, r.m.cfg.CallTimeout)
-		o, err := r.offsetsLocal(ctx, q, wait)
-		if err == nil {
-			return o, nil
+	var o offsets
+	var wait time.Duration
+	err := r.retry(ctx, func() (err error) {
+		wait = backoff.Next(wait, firstQueryWait, r.m.cfg.CallTimeout)
+		if o, err = r.offsetsLocal(ctx, q, wait); err == nil {
+			return nil
 		}
 		if node := r.remoteNode(); node != 0 {
-			method, req, decode := q.request(r.address)
-			var response []byte
-			response, err = r.m.call(ctx, node, method, req, wait-r.m.cfg.CallTimeout)
-			if err == nil {
-				o, err = request.DecodeWith(decode, response)
-			}
-			if err == nil {
-				return o, nil
-			}
-			r.remoteIndex++
+			o, err = r.offsetsRemote(ctx, node, q, wait)
 		}
-		if final(err) {
-			return offsets{}, err
-		}
-		if ctx.Err() == nil {
-			last = r.m.orLost(r.place, err)
-		}
-		b.Wait(ctx, r.m.cfg.Clock, nil)
+		return err
+	})
+	if err != nil {
+		return offsets{}, err
 	}
+	return o, nil
+}
+
+func (r *Reader) offsetsRemote(ctx context.Context, node storage.NodeID, q query, wait time.Duration) (o offsets, err error) {
+	method, req, decode := q.request(r.address)
+	response, err := r.m.call(ctx, node, method, req, wait-r.m.cfg.CallTimeout)
+	if err == nil {
+		o, err = request.DecodeWith(decode, response)
+	}
+	if err != nil {
+		r.remoteIndex++
+	}
+	return o, err
 }
 
 func (r *Reader) offsetsLocal(ctx context.Context, q query, wait time.Duration) (offsets, error) {

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -74,45 +73,47 @@ func (l *tapLog) Bounds(ctx context.Context) (start, end storage.Offset, err err
 	return o.Start, o.End, request.Explain(ctx, err, "get the offsets of %v", &l.r)
 }
 
-func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (storage.NodeID, error) {
+func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (node storage.NodeID, err error) {
+	for node == 0 && err == nil {
+		err = l.r.retry(ctx, func() (err error) { node, err = l.poll(ctx, offset); return err })
+	}
+	return node, err
+}
+
+// poll makes one long poll, and returns the node that has records after offset, or 0.
+func (l *tapLog) poll(ctx context.Context, offset storage.Offset) (storage.NodeID, error) {
 	r := &l.r
-	var pause backoff.Request
-	for {
-		if err := r.closed(ctx); err != nil {
-			return 0, err
+	local, remoteWait := r.m.replica(r.address), r.m.cfg.FetchWait
+	if r.HighWatermark() > offset {
+		remoteWait = localReplicaWait // a replica that lacks the records is behind
+	}
+	if l.skipLocal {
+		local, l.skipLocal = nil, false
+	}
+	if local != nil {
+		o, err := r.m.awaitEnd(ctx, local, offset, l.localWait(offset))
+		if o.End > offset {
+			return r.m.cfg.Node, nil
 		}
-		local, remoteWait := r.m.replica(r.address), r.m.cfg.FetchWait
-		if r.HighWatermark() > offset {
-			remoteWait = localReplicaWait // a replica that lacks the records is behind
-		}
-		if l.skipLocal {
-			local, l.skipLocal = nil, false
-		}
-		if local != nil {
-			o, err := r.m.awaitEnd(ctx, local, offset, l.localWait(offset))
-			if o.End > offset {
-				return r.m.cfg.Node, nil
-			}
-			if err == nil && l.remote == 0 {
-				remoteWait = 0 // only check that the local replica is not cut off
-			}
-		}
-		if l.remote != 0 && l.remoteEnd > offset {
-			return l.remote, nil
-		}
-		node, err := l.awaitRemote(ctx, local, offset, remoteWait)
-		if node != 0 || final(err) {
-			return node, err
-		}
-		l.remote = 0
-		r.remoteIndex++
-		if err == nil {
-			r.skipDownNodes()
-		}
-		if err != nil && remoteWait > 0 {
-			pause.Wait(ctx, r.m.cfg.Clock, nil)
+		if err == nil && l.remote == 0 {
+			remoteWait = 0 // only check that the local replica is not cut off
 		}
 	}
+	if l.remote != 0 && l.remoteEnd > offset {
+		return l.remote, nil
+	}
+	node, err := l.awaitRemote(ctx, local, offset, remoteWait)
+	if node != 0 || final(err) {
+		return node, err
+	}
+	l.remote = 0
+	r.remoteIndex++
+	if err == nil {
+		r.skipDownNodes()
+	} else if remoteWait == 0 {
+		return 0, nil // the local replica is still worth waiting for
+	}
+	return 0, err
 }
 
 // localWait returns how long to wait for the local replica before asking another.

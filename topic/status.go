@@ -3,7 +3,6 @@ package topic
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // PartitionStatus describes a replica that is assigned to this node.
@@ -259,7 +259,7 @@ func (m *Manager) HasFailedReplicas() bool {
 // ErrLost reports that a forced recovery left no replica of a partition, so its records are
 // gone. The topic's other partitions still work. Copy what you need from them to another topic,
 // then delete this one. The outcome is Retry, because the topic may be recreated.
-var ErrLost = errors.New("topic: a forced recovery left no replica of the partition: copy the other partitions of its topic elsewhere, then delete the topic")
+var ErrLost = record.ErrLost
 
 // orLost returns ErrLost if a forced recovery lost p, and otherwise err.
 func (m *Manager) orLost(p metastore.Partition, err error) error {

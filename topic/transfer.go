@@ -57,10 +57,10 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 	for {
 		err := m.tryTransfer(bounded, a, p, r)
 		var notLeader *raftlog.NotLeaderError
-		if err == nil || !errors.As(err, &notLeader) && !errors.Is(err, ErrNoReplica) {
+		if err == nil || !errors.As(err, &notLeader) && !errors.Is(err, ErrNoReplica) && !errors.Is(err, backoff.ErrSilent) {
 			return err
 		}
-		if b.Wait(bounded, m.cfg.Clock, nil); bounded.Err() != nil {
+		if b.WaitAfter(bounded, m.cfg.Clock, err); bounded.Err() != nil {
 			return raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("no leader of %v: %w (%w)", at, context.Cause(bounded), err)))
 		}
 	}

@@ -68,6 +68,10 @@ var ErrKeyRequired = raftlog.Refused(errors.New("topic: a compacted topic requir
 // and read again from the start. The outcome is Refused.
 var ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tombstones that the reader has not read"))
 
+// ErrLost reports that a forced recovery left no replica of a partition. The outcome is Retry,
+// because the topic may be recreated.
+var ErrLost = errors.New("topic: a forced recovery left no replica of the partition: copy the other partitions of its topic elsewhere, then delete the topic")
+
 // ErrDraining rejects new records on a node that is being decommissioned. Records that it
 // accepted earlier are still delivered. Retry on another node.
 var ErrDraining = raftlog.Retry(errors.New("topic: the node is leaving its cluster and accepts no more records"))

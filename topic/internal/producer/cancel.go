@@ -34,7 +34,7 @@ func (q *queue) cancelLocked(out []completion, ctx context.Context, c *call) []c
 			err = q.notTakenLocked(ctx.Err())
 			break
 		}
-		err = request.Wrap(fmt.Sprintf("the records for %v were sent but not acknowledged", q.at()), q.withDiskFullLocked(raftlog.UnknownCause(ctx)))
+		err = request.Wrap(fmt.Sprintf("the records for %v were sent but not acknowledged", q.at()), q.withReasonLocked(raftlog.UnknownCause(ctx)))
 	default:
 		return out
 	}
@@ -164,6 +164,14 @@ func (q *queue) noteDiskFullLocked(err error) {
 func (q *queue) diskFullLocked() bool {
 	r := q.mu.rejection
 	return r.err != nil && q.p.env.Clock.Now().Sub(r.at) < max(q.p.env.CallTimeout, 2*backoff.MaxRequest)
+}
+
+// withReasonLocked adds to err why the last attempt failed, if one has.
+func (q *queue) withReasonLocked(err error) error {
+	if q.diskFullLocked() {
+		return q.withDiskFullLocked(err)
+	}
+	return request.WithReason(err, q.mu.last)
 }
 
 // withDiskFullLocked adds the queue's *DiskFullError, if any, to err without

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -43,7 +42,7 @@ type Handle struct {
 	worker  atomic.Pointer[worker] // nil unless the store runs here
 }
 
-// A detour names the replica that responded when the first choice did not.
+// A detour names the replica to try when the first choice did not respond.
 type detour struct {
 	node  storage.NodeID
 	since time.Time // monotonic
@@ -99,49 +98,74 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 }
 
 // call tries the replicas in turn until one responds.
-func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
+func (h *Handle) call(ctx context.Context, q request, r Read) (response []byte, _ error) {
 	env, began := &h.service.env, clock.System().Now()
 	_, hasDeadline := ctx.Deadline()
-	wait, patient := r.Wait, r.Patient || hasDeadline
-	var pause backoff.Request
-	reason := errNoResponse // why the last attempt failed, unless ctx ended it
-	for timeout := firstAttempt; ; pause.Wait(ctx, env.Clock, nil) {
+	s, again := search{request: q, wait: r.Wait, timeout: firstAttempt, reason: errNoResponse}, false
+	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
+	err := retrier.Do(ctx, func() error {
+		again = false
 		nodes, err := h.replicas()
 		if err != nil {
-			return nil, err
+			return err
 		}
-		lost, slow, avoid := 0, false, false
-		for _, node := range nodes {
-			var response []byte
-			switch response, err = h.attempt(ctx, node, q, timeout+wait); {
-			case err == nil:
-				if avoid {
-					h.detour.Store(&detour{node, clock.System().Now()})
-				}
-				return response, nil
-			case env.Life.Err() != nil:
-				return nil, raftlog.Retry(ext.Ended(env.Life))
-			case ctx.Err() != nil:
-				return nil, raftlog.Retry(calls.WithReason(ctx.Err(), reason))
-			case errors.Is(err, errNoResult):
-				lost, reason = lost+1, err
-			case errors.Is(err, context.DeadlineExceeded):
-				slow, reason = true, errNoResponse
-			default:
-				reason = err
+		var ok bool
+		response, ok = h.tryEach(ctx, nodes, &s)
+		switch late := clock.System().Now().Sub(began) > patience+r.Wait; {
+		case ok:
+			return nil
+		case s.lost == len(nodes), s.lost > 0 && late:
+			return rsm.ErrResultLost
+		case late && !r.Patient && !hasDeadline:
+			return raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w", h.topic.Name, wire.WithoutOutcome(s.reason)))
+		}
+		again = true
+		return raftlog.Retry(s.reason)
+	})
+	return response, err
+}
+
+// A search is the state of a call between its passes over the replicas.
+type search struct {
+	request
+	wait    time.Duration // see Read.Wait
+	timeout time.Duration // of an attempt, on top of wait
+	reason  error         // why the last attempt failed, unless the context ended it
+	lost    int           // replicas that no longer have the result, in the last pass
+}
+
+// tryEach returns the first response of the nodes, or reports false.
+func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search) ([]byte, bool) {
+	env := &h.service.env
+	s.lost = 0
+	slow, avoid := false, false
+	for i, node := range nodes {
+		switch response, err := h.attempt(ctx, node, s.request, s.timeout+s.wait); {
+		case err == nil:
+			if avoid {
+				h.detour.Store(&detour{node, clock.System().Now()})
 			}
-			// A local copy that has not caught up fails at once, so it need not be avoided.
-			avoid = avoid || slow || node != env.Node
+			return response, true
+		case ctx.Err() != nil, env.Life.Err() != nil:
+			// Otherwise callers with short deadlines would never get past this replica.
+			if ctx.Err() == context.DeadlineExceeded && s.wait == 0 && node != env.Node {
+				h.detour.Store(&detour{nodes[(i+1)%len(nodes)], clock.System().Now()})
+			}
+			return nil, false
+		case errors.Is(err, errNoResult):
+			s.lost, s.reason = s.lost+1, err
+		case errors.Is(err, context.DeadlineExceeded):
+			slow, s.reason = true, errNoResponse
+		default:
+			s.reason = err
 		}
-		switch late := clock.System().Now().Sub(began) > patience+wait; {
-		case lost == len(nodes), lost > 0 && late:
-			return nil, rsm.ErrResultLost
-		case late && !patient:
-			return nil, raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w", h.topic.Name, wire.WithoutOutcome(err)))
-		case slow:
-			timeout = min(timeout+time.Second, max(env.CallTimeout, firstAttempt))
-		}
+		// A local copy that has not caught up fails at once, so it need not be avoided.
+		avoid = avoid || slow || node != env.Node
 	}
+	if slow {
+		s.timeout = min(s.timeout+time.Second, max(env.CallTimeout, firstAttempt))
+	}
+	return nil, false
 }
 
 // replicas returns the nodes that run the store, the best first.
@@ -164,9 +188,19 @@ func (h *Handle) replicas() ([]storage.NodeID, error) {
 		first = d.node
 	}
 	if i := slices.Index(nodes, first); i > 0 {
-		nodes[0], nodes[i] = nodes[i], nodes[0]
+		nodes = slices.Concat(nodes[i:], nodes[:i])
 	}
+	slices.SortStableFunc(nodes, func(a, b storage.NodeID) int { return h.rank(a) - h.rank(b) })
 	return nodes, nil
+}
+
+// rank returns 1 for another node that the metadata list as dead or impaired, and otherwise 0.
+func (h *Handle) rank(node storage.NodeID) int {
+	env := &h.service.env
+	if m, ok := env.Meta.Member(node); ok && node != env.Node && (m.Liveness.Dead || m.Liveness.Impairment != metastore.NotImpaired) {
+		return 1
+	}
+	return 0
 }
 
 func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, timeout time.Duration) ([]byte, error) {

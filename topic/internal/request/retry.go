@@ -1,0 +1,91 @@
+package request
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// A Retrier repeats the attempts of a request. Each attempt chooses its own node. One that chooses
+// a node known to be silent fails unsent, and the next follows without a delay.
+type Retrier struct {
+	Clock clock.Clock
+	// Again reports whether an error calls for another attempt, as Transient and NoEffect do.
+	Again func(error) bool
+	// Life, if not nil, ends the request with the error ext.Ended(Life).
+	Life context.Context
+	// Patience, if not 0, is how long attempts are started if the context has no deadline.
+	Patience time.Duration
+}
+
+// Transient reports whether an idempotent request may succeed after err.
+func Transient(err error) bool {
+	return raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, record.ErrLost)
+}
+
+// NoEffect is Transient for a request that must not take effect twice.
+func NoEffect(err error) bool { return Transient(err) && !IsUnknown(err) }
+
+// Never allows a single attempt.
+func Never(error) bool { return false }
+
+// Do calls attempt, at least once, until it returns nil or an error that r.Again rejects, and
+// returns that. If the request runs out of time first, the error names the last reason. A transient
+// error has the outcome Unknown if any attempt had, and otherwise Retry.
+func (r Retrier) Do(ctx context.Context, attempt func() error) error {
+	var (
+		began  = clock.System().Now()
+		mark   = raftlog.Retry
+		pause  backoff.Request
+		reason error
+	)
+	for {
+		err := attempt()
+		if err == nil {
+			return nil
+		}
+		if IsUnknown(err) {
+			mark = raftlog.Unknown
+		}
+		again, end := r.Again(err), r.ended(ctx)
+		// An attempt that was cut short says less than the one before it.
+		if reason == nil || end == nil || !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded) {
+			reason = err
+		}
+		_, patient := ctx.Deadline()
+		switch {
+		case !again && !Transient(err):
+			return err
+		case end != nil:
+		case !again, !patient && r.Patience > 0 && clock.System().Now().Sub(began) >= r.Patience:
+			return mark(err)
+		default:
+			pause.WaitAfter(ctx, r.Clock, err)
+			end = r.ended(ctx)
+		}
+		switch {
+		case end == nil:
+		case errors.Is(end, record.ErrClosed), reason.Error() == end.Error():
+			return mark(end)
+		default:
+			return mark(WithReason(end, reason))
+		}
+	}
+}
+
+// ended returns why the request must end, or nil.
+func (r Retrier) ended(ctx context.Context) error {
+	switch {
+	case r.Life != nil && r.Life.Err() != nil:
+		return ext.Ended(r.Life)
+	case context.Cause(ctx) == context.DeadlineExceeded: // also of clock.WithTimeout
+		return context.DeadlineExceeded
+	}
+	return ctx.Err()
+}
