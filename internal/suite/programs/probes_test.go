@@ -36,6 +36,7 @@ var probes = map[string]func(*round){
 	"schedule":   (*round).probeSchedule,
 	"client":     (*round).probeClient,
 	"backup":     (*round).probeBackup,
+	"impatient":  (*round).probeImpatient,
 }
 
 // A round is one run of a probe. All probes run at once, and the faults do not change meanwhile.
