@@ -11,7 +11,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -465,18 +464,17 @@ func sameRecord(a, b *Record) bool {
 
 // append appends one batch of records, retrying while the outcome is Retry.
 func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []Record) error {
-	var pause backoff.Request
-	for {
-		at, err := rs.copier.Append(ctx, p.Partition, records)
-		switch {
-		case err == nil && at[0].Offset != storage.Offset(p.Restored):
-			return rs.fail(RestoreDiffers, int(p.Partition), nil, "records were appended at offset %d instead of %d: another producer is writing to the topic", at[0].Offset, p.Restored)
-		case err == nil:
-			p.Restored += uint64(len(records))
-			return nil
-		case raftlog.OutcomeOf(err) != raftlog.OutcomeRetry || ctx.Err() != nil || rs.m.life.Err() != nil:
-			return err
-		}
-		pause.Wait(ctx, rs.m.cfg.Clock, nil)
+	var at []Position
+	err := request.Retrier{Clock: rs.m.cfg.Clock, Again: request.NoEffect, Life: rs.m.life}.Do(ctx, func() (err error) {
+		at, err = rs.copier.Append(ctx, p.Partition, records)
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case at[0].Offset != storage.Offset(p.Restored):
+		return rs.fail(RestoreDiffers, int(p.Partition), nil, "records were appended at offset %d instead of %d: another producer is writing to the topic", at[0].Offset, p.Restored)
 	}
+	p.Restored += uint64(len(records))
+	return nil
 }

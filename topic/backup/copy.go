@@ -8,7 +8,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -17,6 +16,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // readBytes is the size of a read, and so of most frames.
@@ -105,16 +105,13 @@ func (p *partitionCopy) run(ctx context.Context) error {
 // read returns the next batches from any replica.
 func (p *partitionCopy) read(ctx context.Context, log tap.Log) (got tap.Read, err error) {
 	err = p.w.bounded(ctx, func(ctx context.Context) error {
-		for pause := new(backoff.Request); ; pause.Wait(ctx, p.w.Clock, nil) {
+		return request.Retrier{Clock: p.w.Clock, Again: request.NotRefused, Life: p.w.Life}.Do(ctx, func() error {
 			node, err := log.Await(ctx, p.end.Offset)
-			if err != nil {
-				return err
+			if err == nil {
+				got, err = log.Read(ctx, node, p.end, readBytes)
 			}
-			got, err = log.Read(ctx, node, p.end, readBytes)
-			if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
-				return err
-			}
-		}
+			return err
+		})
 	})
 	return got, err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Config configures a Transactor. All fields are optional.
@@ -134,21 +135,12 @@ func (t *Transactor) call(ctx context.Context, request []byte) (txnstate.Respons
 
 // insist repeats a request until it has a final response, is refused, or ctx or the
 // node ends.
-func (t *Transactor) insist(ctx context.Context, request []byte) (txnstate.Response, error) {
-	env := &t.service.env
-	for pause := new(backoff.Request); ; {
-		r, err := t.call(ctx, request)
-		switch {
-		case err == nil && r.Status != txnstate.Again:
-			return r, nil
-		case ctx.Err() != nil:
-			return r, ctx.Err()
-		case env.Life.Err() != nil:
-			return r, ext.Ended(env.Life)
-		case err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
+func (t *Transactor) insist(ctx context.Context, body []byte) (r txnstate.Response, _ error) {
+	retrier := request.Retrier{Clock: t.service.env.Clock, Again: request.NotRefused, Life: t.service.env.Life}
+	for {
+		err := retrier.Do(ctx, func() (err error) { r, err = t.call(ctx, body); return err })
+		if err != nil || r.Status != txnstate.Again {
 			return r, err
-		case err != nil:
-			pause.Wait(ctx, env.Clock, nil)
 		}
 	}
 }

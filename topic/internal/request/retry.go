@@ -24,10 +24,11 @@ type Retrier struct {
 	Patience time.Duration
 }
 
+// NotRefused reports whether the outcome of err is Retry or Unknown.
+func NotRefused(err error) bool { return raftlog.OutcomeOf(err) != raftlog.OutcomeRefused }
+
 // Transient reports whether an idempotent request may succeed after err.
-func Transient(err error) bool {
-	return raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, record.ErrLost)
-}
+func Transient(err error) bool { return NotRefused(err) && !errors.Is(err, record.ErrLost) }
 
 // NoEffect is Transient for a request that must not take effect twice.
 func NoEffect(err error) bool { return Transient(err) && !IsUnknown(err) }

@@ -11,7 +11,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/status"
@@ -142,11 +141,7 @@ func (r *Replica[R]) Err() error {
 
 // retry repeats f until it succeeds, is refused or ctx ends.
 func (r *Replica[R]) retry(ctx context.Context, f func() error) error {
-	for pause := new(backoff.Request); ; pause.Wait(ctx, r.log.env.Clock, nil) {
-		if err := f(); err == nil || ctx.Err() != nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
-			return err
-		}
-	}
+	return request.Retrier{Clock: r.log.env.Clock, Again: request.NotRefused}.Do(ctx, f)
 }
 
 // beginService admits reads and starts the background work. The result ends both.
