@@ -224,9 +224,7 @@ func (n *Node) Topics() []Topic {
 // with its name fail with a *TopicRetiredError. Deleting it again never shortens the period,
 // except that a deletion without a grace period is immediate.
 //
-// A soft deletion fails with the outcome Retry if this node's clock differs from the other
-// members' by more than a minute, or with a *ClusterVersionError if a member does not support
-// it.
+// A soft deletion fails with a *ClusterVersionError if a member does not support it.
 func (n *Node) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	return n.perform(ctx, "Node.DeleteTopic", func(p *parts) error { return p.topics.DeleteTopic(ctx, name, opts...) })
 }

@@ -117,6 +117,9 @@ func (n *Node) degraded(p *parts) string {
 				len(failed), failed[0].Topic, failed[0].Partition, failed[0].Err))
 		}
 	}
+	if why := p.topics.Internals().Clocks(); why != "" {
+		problems = append(problems, why)
+	}
 	return strings.Join(append(problems, n.net.BrokenLinks()...), "; ")
 }
 

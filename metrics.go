@@ -77,8 +77,10 @@ func (n *Node) nodeStats() (metrics.NodeStats, bool) {
 		events[name] = n.events.calls[e].Load()
 	}
 	older, rivals := n.net.Rejected()
+	p := n.parts.Load()
 	return metrics.NodeStats{
-		Ready: ready, JoinAttempts: n.joinRequests.Load(), Fenced: n.net.Fenced() != nil, FencedPeers: older, RivalPeers: rivals,
+		ClocksDisagree: p != nil && p.topics.Internals().Clocks() != "",
+		Ready:          ready, JoinAttempts: n.joinRequests.Load(), Fenced: n.net.Fenced() != nil, FencedPeers: older, RivalPeers: rivals,
 		DiskFree: disk.Free, DiskBallast: disk.Ballast, DiskFull: disk.Full, DiskStalled: disk.Stalled > 0,
 		Events: events, EventsSuperseded: n.events.superseded.Load(), EventsPanicked: n.events.panics.Load(), EventRunning: n.events.busy(),
 	}, true

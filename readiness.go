@@ -37,7 +37,8 @@ const (
 type Readiness struct {
 	Code ReadinessCode
 	// Reason is a readable explanation, empty if the node is ready and healthy. A ready node
-	// reports a full disk, failed replicas and relayed links here, because it can still serve.
+	// reports a full disk, failed replicas, clocks that disagree and relayed links here, because
+	// it can still serve.
 	Reason string
 }
 

@@ -132,7 +132,13 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} cannot apply retention, usually because of clock skew. See Status().Partitions."
+          summary: "Node {{ $labels.node }} cannot apply retention. See Status().Partitions."
+      - alert: SteleClocksDisagree
+        expr: stele_clocks_disagree == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} has a wrong clock, or no majority of the clocks agrees. Check their synchronization."
       - alert: SteleDiskFull
         expr: stele_disk_full == 1
         labels: {severity: critical}

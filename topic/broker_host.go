@@ -140,6 +140,6 @@ func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partit
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (m *Manager) Internals() access.Topics {
-	return access.Topics{Broker: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report, Fail: m.fail, ReadIndex: m.readIndex,
+	return access.Topics{Broker: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report, Clocks: m.time.Disagreement, Fail: m.fail, ReadIndex: m.readIndex,
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) }}
 }

@@ -42,8 +42,8 @@ type deleter struct {
 //
 // It returns metastore.ErrTopicNotFound only after a linearizable read. With a grace period it
 // may also return *metastore.InvalidError, *metastore.ClusterVersionError before version 3,
-// metastore.ErrTopicDeleting, or a Retry error while this node's clock disagrees with the
-// others. If ctx ends or a partition has no quorum, the outcome is unknown, and a deletion that
+// metastore.ErrTopicDeleting, or a Retry error while this node cannot learn the cluster's
+// time. If ctx ends or a partition has no quorum, the outcome is unknown, and a deletion that
 // has begun finishes in the background.
 func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpDeleteTopic, Topic: name, Partition: -1})

@@ -72,13 +72,12 @@
 //
 // # Append times
 //
-// Every batch carries its append time, from the clock of the leader that proposed it. Append
+// Every batch carries its append time, by the cluster's time of day at the leader. Append
 // times never decrease within a partition: a batch with an earlier time is refused at apply
 // and resent. [FromTime] is therefore a binary search with the same result on all replicas.
 //
-// From cluster version 4, a leader adjusts its clock to that of the majority, and a
-// [KindRewind] entry corrects an append time that is in the future. Records before that
-// entry count as appended no later than it.
+// From cluster version 4, a [KindRewind] entry corrects an append time that is in the
+// future. Records before that entry count as appended no later than it.
 //
 // # Retention
 //

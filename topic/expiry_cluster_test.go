@@ -145,6 +145,7 @@ func TestExpiryAfterFutureStamp(t *testing.T) {
 				pass(time.Second)
 				jumped := time.Now()
 				c.skew(year)
+				pass(3 * time.Second) // a single node follows its clock
 				c.writeRecords(1)
 				pass(5 * time.Second)
 				c.skew(0)
@@ -232,15 +233,16 @@ func TestExpiryPassesCorruptSegment(t *testing.T) {
 	})
 }
 
-func TestExpiryWaitsWithoutClockMajority(t *testing.T) {
+func TestExpiryGoesOnWithoutClockMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 3, 4, time.Hour)
+		c := newAgingCluster(t, 3, 4, 20*time.Second)
 		c.writeRecords(1)
 		c.crash(3, simfs.Kill)
 		c.skew(year)
-		pass(10 * time.Second)
+		pass(19 * time.Second)
 		c.requireOffset(topic.FromStart(), 0)
-		require.Contains(t, c.node(1).status().RetentionWaits, "no majority agrees")
+		pass(6 * time.Second)
+		c.requireOffset(topic.FromStart(), 1)
 	})
 }
 

@@ -66,6 +66,9 @@ func (m *Manager) expireLeases(r *replica) {
 	now := r.now()
 	_ = r.part.ViewState(func(s *partition.State) { expired = s.Holds().Expired(now) }) // already loaded
 	for _, l := range expired {
+		if l.Renewed >= r.part.Cutoff(hold.TTL) && l.Renewed <= now.UnixMilli() { // the clocks were set forward
+			continue
+		}
 		_ = r.part.Enqueue(batch.NewCommand(r.Incarnation, ext.Holds, hold.Release(l.ID), now), func(err error) {
 			if err == nil {
 				r.Logger(m.cfg.Logger).Info("released the hold of a backup that has stopped", zap.String("backup", l.Name))

@@ -44,6 +44,7 @@ import (
 //	planner       Open                starts moves, on the metadata leader
 //	scrubber      Open                finds and repairs corruption
 //	collector     Open                frees disk space
+//	timekeeper    Open                keeps the cluster's time
 //	retainer      Open                enforces retention
 //	compactor     reconciler          compacts topics, once there is a compacted one
 //	log repair    reconciler          repairs a log that is too corrupt to open
@@ -69,9 +70,8 @@ type Manager struct {
 	scanned   chan struct{} // closed after the reconciler's startup scan
 	led       notify.Signal // a replica began to lead, or its group's configuration changed
 	stats     counters
-	// stampClock supplies append times.
-	stampClock clustertime.Clock
-	fetchers   atomic.Int64 // number of readers that share the read-ahead budget
+	time      *clustertime.Clock
+	fetchers  atomic.Int64 // number of readers that share the read-ahead budget
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
 	moves       moveTracker
@@ -82,7 +82,6 @@ type Manager struct {
 
 	env       *local.Env
 	mover     *move.Mover
-	retainer  *retention.Retainer
 	bootstrap *logcopy.Service
 	repairer  *repair.Repairer
 	forwarded *forward.Server
@@ -113,7 +112,6 @@ func Open(cfg Config) (*Manager, error) {
 		copySlots: make(chan struct{}, fillsServed),
 	}
 	m.buffers.MaxBytes = 2 * maxFetchBytes
-	m.stampClock.Clock = cfg.Clock
 	m.life, m.stop = context.WithCancelCause(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
@@ -286,8 +284,8 @@ func (m *Manager) startWorkers() {
 		Meta: c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
 		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
 	}
+	m.time = clustertime.New(m.env)
 	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.moves.noteProgress, OnPass: m.moves.keep}
-	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
 	m.bootstrap = &logcopy.Service{
 		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
 		In:  &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
@@ -303,7 +301,8 @@ func (m *Manager) startWorkers() {
 	collector := &gc.Collector{Env: m.env, Owner: &m.quarantined, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Scanned: m.scanned, Detached: &m.detached}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
-	m.running.Go(m.retainer.Run)
+	m.running.Go(m.time.Run)
+	m.running.Go((&retention.Retainer{Env: m.env, Time: m.time, Partitions: m.retained}).Run)
 	m.running.Go(func() { m.repairer.Scrub(c.VerifyInterval, c.VerifyBytesPerSecond) })
 	m.running.Go(collector.Run)
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -271,10 +270,11 @@ func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 // open opens one replica.
 func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	r := &replica{m: rc.m, Replica: local.Replica{Address: addressOf(a), Name: a.Topic.Name, ID: a.Replica}}
-	var stamps clock.Clock = &rc.m.stampClock
-	if reserved.Kind(a.Topic.Name, a.Topic.Config) != "" {
-		stamps = rc.m.stampClock.Steady()
+	stamps, err := rc.m.time.Stamps(a.Topic.Name, a.Topic.Config)
+	if err != nil {
+		return err
 	}
+	rc.m.time.Await(rc.m.life) // or the replica might stamp records with a wrong clock
 	part, err := partition.New(partition.Config{
 		Topic: a.Topic.Name, Partition: a.Partition.Index, Incarnation: a.Topic.Incarnation,
 		MaxPendingBytes: rc.m.cfg.MaxPendingBytes, Clock: stamps, Builders: &rc.m.builders,

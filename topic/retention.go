@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/upkeep/retention"
@@ -113,13 +112,8 @@ func (p retained) CommandBytes(from, to storage.Index) (int64, error) {
 	return p.r.part.CommandBytes(from, to)
 }
 
-func (p retained) RewindDue(clocks *clustertime.Reading, mono time.Time) ([]byte, error) {
-	return p.r.part.RewindDue(clocks, mono)
-}
-
-func (p retained) ExpireDue(age time.Duration, clocks *clustertime.Reading, mono time.Time) ([]byte, error) {
-	return p.r.part.ExpireDue(age, clocks, mono)
-}
+func (p retained) RewindDue(provisional bool) ([]byte, error)  { return p.r.part.RewindDue(provisional) }
+func (p retained) ExpireDue(age time.Duration) ([]byte, error) { return p.r.part.ExpireDue(age) }
 
 func (p retained) LogStartEntry(start storage.LogStart) []byte {
 	return batch.NewLogStart(p.r.Incarnation, start, p.r.now())

@@ -254,11 +254,11 @@ func TestLogCopyResumesAfterTrim(t *testing.T) {
 	})
 }
 
-// Retention.Age is 90 s. A leader whose clock is an hour ahead removes nothing, and retention
-// resumes under the next leader.
+// Retention.Age is 90 s. A leader whose clock is an hour ahead removes nothing early, and retention
+// goes on under the next leader.
 //
 // Property: S9, P8
-func TestRetentionByAgeWaitsForTheClock(t *testing.T) {
+func TestRetentionByAgeIgnoresAWrongClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		off := map[raftlog.NodeID]time.Duration{}
 		c := newRetaining(t, 3, 2, off)
@@ -285,7 +285,7 @@ func TestRetentionByAgeWaitsForTheClock(t *testing.T) {
 		require.Equal(t, age, changed.Config.Retention.Age)
 		c.transfer(top, ahead)
 		pass(30 * time.Second)
-		require.Contains(t, c.node(ahead).status().RetentionWaits, "this node's clock is 1h0m0s off")
+		require.Empty(t, c.node(ahead).status().RetentionWaits)
 		require.Zero(t, c.awaitStart(top, 0).Offset)
 		requireFrom(t, c.node(ahead), top, 0, want)
 

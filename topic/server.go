@@ -95,7 +95,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return nil, fmt.Errorf("call of %v: %w", from, err)
 	}
 	if method == wire.MethodTime {
-		return wire.EncodeClock(m.cfg.Clock.Now()), nil
+		return m.time.Serve(body)
 	}
 	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()

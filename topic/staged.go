@@ -2,12 +2,14 @@ package topic
 
 import (
 	"context"
+	"math"
 	"slices"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/hold"
 	"github.com/stelelog/stele/topic/internal/partition"
@@ -122,7 +124,11 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 		}
 	}
 	records := m.builders.GetRecords()
-	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), r.now().UnixMilli(), records)
+	now := r.now().UnixMilli()
+	if _, steady := r.part.Config().Clock.(clustertime.Steady); steady {
+		now = math.MaxInt64 // an earlier append time would shorten them
+	}
+	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), now, records)
 	m.builders.PutRecords(records)
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -15,10 +14,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -54,10 +51,7 @@ import (
 //     Partitions sealed by a lost deletion without a grace period stay sealed
 //     (errSealedForever), but can be read and deleted.
 //
-// The deadline comes from the clock of DeleteTopic's node, and the metadata leader purges by
-// its own. Each first polls the live members for up to two seconds, and stops if its clock is
-// over a minute from their median or no majority responds (retention.ClockDoubt). Setting a
-// clock back later only lengthens the period.
+// The period is measured with the cluster's time, by the metadata leader.
 
 // DeleteOption is an option of DeleteTopic.
 type DeleteOption struct{ grace time.Duration }
@@ -107,13 +101,13 @@ func (d *deleter) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	if err := d.cfg.Meta.MayRetire(grace); err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
-	now, err := d.verifiedTime(ctx)
+	now, err := d.m.time.Fetch(ctx)
 	if err != nil {
-		return request.Explain(ctx, raftlog.Retry(err), "delete %q", name)
+		return request.Explain(ctx, err, "delete %q", name)
 	}
 	var got metastore.Topic
 	for {
-		got, err = d.cfg.Meta.RetireTopic(ctx, t, now, grace)
+		got, err = d.cfg.Meta.RetireTopic(ctx, t, now.Stamp(), grace)
 		if !errors.Is(err, metastore.ErrStale) || raftlog.OutcomeOf(err) != raftlog.OutcomeRefused {
 			break
 		}
@@ -379,64 +373,24 @@ func decodeClose(body []byte) (Kind, uint64, error) {
 	return Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
 }
 
-// verifiedTime returns the local time, or an error if it disagrees with the other members'
-// clocks.
-func (d *deleter) verifiedTime(ctx context.Context) (time.Time, error) {
-	bounded, cancel := clock.WithTimeout(ctx, d.cfg.Clock, clustertime.Wait)
-	defer cancel()
-	began := d.cfg.Clock.Now().Round(0) // wall clock, like the responses
-	var (
-		asked sync.WaitGroup
-		mu    sync.Mutex
-		ahead []time.Duration
-		nodes = 1
-	)
-	for _, member := range d.cfg.Meta.Members() {
-		if member.Node == d.cfg.Node || member.Liveness.Dead {
-			continue
-		}
-		nodes++
-		asked.Go(func() {
-			if offset, err := d.m.retainer.MeasureOffset(bounded, member.Node, wire.MethodTime, address{}); err == nil {
-				mu.Lock()
-				ahead = append(ahead, offset)
-				mu.Unlock()
-			}
-		})
-	}
-	asked.Wait()
-	if ctx.Err() != nil {
-		return time.Time{}, ctx.Err()
-	}
-	if why := retention.ClockDoubt(ahead, nodes); why != "" {
-		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: " + why)
-	}
-	now := d.cfg.Clock.Now().Round(0)
-	if took := now.Sub(began); took < -clustertime.MaxOffset || took > clustertime.Wait+clustertime.MaxOffset {
-		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: this node's clock was set during the comparison with other nodes")
-	}
-	return now, nil
-}
-
 // purgeRetired starts the final deletion of a topic whose grace period has ended, if this node
 // leads the metadata.
 func (d *deleter) purgeRetired(ctx context.Context, t *metastore.Topic) error {
 	if leader, _ := d.cfg.Meta.Leader(); leader != d.cfg.Node || !d.graceOver(t) {
 		return nil
 	}
-	now, err := d.verifiedTime(ctx)
-	if err == nil {
-		err = d.cfg.Meta.PurgeTopic(ctx, t.Incarnation, t.Deletion.Number, now)
-	}
+	err := d.cfg.Meta.PurgeTopic(ctx, t.Incarnation, t.Deletion.Number, t.Deletion.Until.Time())
 	if err == nil {
 		d.cfg.Logger.Info("grace period of deleted topic has ended", zap.String("topic", t.Name), zap.Stringer("incarnation", t.Incarnation))
 	}
 	return err
 }
 
-// graceOver reports whether a topic's grace period has ended by the local clock.
+// graceOver reports whether a topic's grace period has ended.
 func (d *deleter) graceOver(t *metastore.Topic) bool {
-	return (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && t.Deletion.Until.Time().Before(d.cfg.Clock.Now())
+	now, known := d.m.time.Read()
+	from, until := t.Deletion.At.Time(), t.Deletion.Until.Time()
+	return known && (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && now.Since(from) > until.Sub(from)
 }
 
 // unfinished is the backoff key of a pending deletion or undelete. It omits the deletion's number,

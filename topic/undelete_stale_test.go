@@ -198,8 +198,8 @@ func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 	}
 }
 
-// An invalid or unsupported grace period is refused before clocks are compared, which older
-// clusters cannot do.
+// An invalid or unsupported grace period is refused before the cluster's time is needed, which
+// older clusters do not have.
 //
 // Property: P9, C9
 func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
@@ -217,37 +217,4 @@ func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
 		require.Equal(t, "DeleteGrace", invalid.Field)
 		require.Equal(t, metastore.TopicActive, n.describe(t, "orders").State)
 	})
-}
-
-// A deletion fails if the node's clock is set while it is being compared with the others.
-//
-// Property: S9, X1
-func TestAClockThatIsSetWhileTheOthersAreAsked(t *testing.T) {
-	for _, by := range []time.Duration{2 * time.Hour, -2 * time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
-			c, clocks := newUndeletes(t, 5, 1)
-			c.create("orders", 1)
-			n := c.node(1)
-			var asked atomic.Int64
-			c.mu.Lock()
-			c.onCall = func(from, to raftlog.NodeID, method string) error {
-				if from == n.id && method == "topic.time" && asked.Add(1) == 4 {
-					pass(time.Second)
-					clocks[n.id].Store(int64(by))
-					return raftlog.Retry(errors.New("the last one says nothing"))
-				}
-				return nil
-			}
-			c.mu.Unlock()
-			err := n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute))
-			require.ErrorContains(t, err, "clock was set")
-			require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
-			require.Equal(t, metastore.TopicActive, n.describe(t, "orders").State)
-			clocks[n.id].Store(0)
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			require.NoError(t, n.topics.DeleteTopic(ctx, "orders", topic.WithGrace(time.Minute)))
-			require.Less(t, time.Since(n.describe(t, "orders").Deletion.At.Time()).Abs(), time.Minute)
-		})
-	}
 }

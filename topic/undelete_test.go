@@ -304,9 +304,7 @@ func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 	})
 }
 
-// While the leader's clock is past the deadline by mistake, it neither purges nor soft-deletes.
-// A slow clock lengthens the grace period. With a correct clock the topic is purged, and never
-// early.
+// A leader whose clock is wrong purges neither early nor late, and deletes by the cluster's time.
 //
 // Property: S9, X1, I11, P9
 func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
@@ -330,17 +328,16 @@ func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
 		pass(30 * time.Second)
 		require.Equal(t, l, leads())
 		require.Equal(t, metastore.TopicRetired, other.describe(t, "orders").State)
-		err := l.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(time.Minute))
-		require.ErrorContains(t, err, "this node's clock is 2h0m0s off that of the others")
-		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
-		require.Equal(t, metastore.TopicActive, other.describe(t, "other").State)
+		c.create("third", 1)
+		require.NoError(t, l.topics.DeleteTopic(t.Context(), "third", topic.WithGrace(time.Second)))
+		require.WithinDuration(t, time.Now(), l.describe(t, "third").Deletion.At.Time(), time.Second)
 
 		clocks[l.id].Store(-int64(2 * time.Hour))
-		pass(time.Until(until) + 30*time.Second)
+		pass(time.Until(until) + 20*time.Second)
 		require.Equal(t, l, leads())
-		require.Equal(t, metastore.TopicRetired, other.describe(t, "orders").State, "nobody else purges")
+		_, err := l.meta.Topic("orders")
+		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
 		clocks[l.id].Store(0)
-		settle(t, "gone", func() bool { _, err := l.meta.Topic("orders"); return errors.Is(err, metastore.ErrTopicNotFound) })
 
 		// A leader with a correct clock purges on time.
 		require.NoError(t, other.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(20*time.Second)))

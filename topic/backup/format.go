@@ -38,7 +38,8 @@ import (
 //	           tombstone age | list of each partition's end in the parent, or 0
 //	  setting  topic | key | value, not 0 or empty. The keys are 9 min compaction lag,
 //	           10 max compaction lag, 11 properties (a string), 12 was compacted (1),
-//	           16 deduplication window
+//	           16 deduplication window, 17 how far the time of day is ahead of a store's
+//	           append times (a signed varint; only from cluster version 6)
 //	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record) |
 //	           each partition's commit metadata, unless all are empty; none in version 1
 //	3 batches  topic | partition | batches, as readers get them; see topic/internal/batch
@@ -101,7 +102,8 @@ type topicHeader struct {
 	config      metastore.TopicConfig
 	from        []storage.Offset // by partition
 
-	wasCompacted bool // and is not any more
+	wasCompacted bool  // and is not any more
+	lag          int64 // ms; see clustertime.Steady.Lag
 }
 
 // hasGaps reports whether offsets may be missing between the topic's records.
@@ -236,6 +238,7 @@ const (
 	settingProperties    = 11
 	settingWasCompacted  = 12
 	settingDeduplication = 16
+	settingLag           = 17
 )
 
 // appendSettings appends the settings that version 1 lacks, of the topic with index i.
@@ -254,6 +257,9 @@ func (h *topicHeader) appendSettings(b []byte, i int) []byte {
 		b = codec.AppendBool(appendNumbers(b, i, settingWasCompacted), true)
 	}
 	age(settingDeduplication, h.config.DeduplicationWindow)
+	if h.lag != 0 {
+		b = binary.AppendVarint(appendNumbers(b, i, settingLag), h.lag)
+	}
 	return b
 }
 
@@ -281,6 +287,10 @@ func (h *header) readSettings(d *codec.Decoder) {
 			}
 		case settingDeduplication:
 			c.DeduplicationWindow = readAge(d)
+		case settingLag:
+			if h.topics[i].lag = d.Varint(); h.topics[i].lag != 0 {
+				continue
+			}
 		}
 		if *c == before {
 			d.Failf("setting %d is unknown or zero", key)

@@ -64,8 +64,8 @@ func goldenFrames() []frame {
 		return ext.Position{Mark: ext.Mark{Epoch: 1, Offset: offset}, Guard: 3}
 	}
 	h := header{id: archiveID{7}, time: time.UnixMilli(9000), topics: []topicHeader{
-		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}, false},
-		{"table", storage.Incarnation{2}, stele.TopicConfig{Compact: true, TombstoneAge: time.Hour}, []storage.Offset{0}, false},
+		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}, false, 0},
+		{"table", storage.Incarnation{2}, stele.TopicConfig{Compact: true, TombstoneAge: time.Hour}, []storage.Offset{0}, false, 0},
 	}}
 	g := groupOffsets{"g", 0, []storage.Offset{far + 1, 2}, nil}
 	end := trailer{archiveID{7}, []topicEnd{
@@ -84,7 +84,7 @@ func stateFrames() []frame {
 	end := trailer{id: h.id}
 	for i, name := range []string{"child", "parent"} {
 		id := storage.Incarnation{byte(i + 1)}
-		h.topics = append(h.topics, topicHeader{name, id, stele.TopicConfig{}, []storage.Offset{0}, false})
+		h.topics = append(h.topics, topicHeader{name, id, stele.TopicConfig{}, []storage.Offset{0}, false, 0})
 		end.topics = append(end.topics, topicEnd{name, id, []span{{0, ext.Position{Mark: ext.Mark{Offset: storage.Offset(2*i + 1)}}}}})
 	}
 	var queues queuestate.State
@@ -337,4 +337,8 @@ func TestGroupFrameWithMetadata(t *testing.T) {
 	d := codec.NewDecoder([]byte(golden), io.ErrUnexpectedEOF)
 	require.Equal(t, want, readGroup(&d))
 	require.NoError(t, d.End())
+}
+
+func TestGoldenLag(t *testing.T) {
+	require.Equal(t, []byte{2, settingLag, 0xd7, 0x04}, (&topicHeader{lag: -300}).appendSettings(nil, 2))
 }

@@ -226,6 +226,9 @@ func (r *restore) discard(t *stagedTopic) error {
 
 // stage creates a topic or adds partitions to it.
 func (r *restore) stage(ctx context.Context, h topicHeader) error {
+	if err := r.Time.SetLag(ctx, r.nameOf(h.name), h.config, h.lag); err != nil {
+		return err
+	}
 	t := r.staged[h.name]
 	if t == nil {
 		if err := r.discardLeftStore(ctx, r.nameOf(h.name)); err != nil {

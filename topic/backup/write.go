@@ -127,6 +127,9 @@ func (b *writer) plan(ctx context.Context) error {
 			return err
 		}
 		h := topicHeader{name: t.Name, incarnation: t.Incarnation, config: portable(t), wasCompacted: t.HasGaps() && !t.Config.Compact}
+		if h.lag, err = b.Time.LagOf(ctx, t.Name, t.Config); err != nil {
+			return wrap(err, "read the cluster's time")
+		}
 		for p := range spans {
 			h.from = append(h.from, spans[p].end.Offset)
 			b.copies = append(b.copies, &partitionCopy{

@@ -1,18 +1,16 @@
 package fanout
 
 import (
-	"errors"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 )
 
 // batchMargin exceeds a batch's header and clause plus one record's framing, in bytes.
 const batchMargin = 256
-
-var errNoClusterTime = errors.New("the time is not confirmed by a majority of the nodes")
 
 // A batch holds the next records for a child.
 type batch struct {
@@ -31,9 +29,9 @@ type encoder struct {
 // read merges the parent's due batches from an offset. The first is never split, and
 // sets the codec.
 func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
-	now, confirmed := s.env.MajorityTime()
+	now, confirmed := s.env.Time.Read()
 	if !confirmed && s.link.Delay > 0 {
-		return batch{}, errNoClusterTime
+		return batch{}, clustertime.ErrUnknown
 	}
 	data, err := s.leader.Fetch(from, min(s.readBytes, maxBytes))
 	if err != nil {
@@ -43,7 +41,7 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	if err != nil {
 		return batch{}, err
 	}
-	at := moment{now, clock.System().Now(), end}
+	at := moment{time.UnixMilli(now.Cutoff(s.link.Delay)).Add(s.link.Delay), clock.System().Now(), end}
 	if wait := s.schedule.wait(source.BaseOffset(), source.Stamp(), at); wait > 0 {
 		s.readBytes = minRead
 		return batch{wait: wait}, nil

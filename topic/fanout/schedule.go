@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/clustertime"
 )
 
 // maxWait bounds one wait for a delayed record, because clocks may be set meanwhile.
@@ -12,15 +11,16 @@ const maxWait = time.Minute
 
 // A moment is a reading of the clocks and, before them, of a partition's end.
 type moment struct {
-	wall, monotonic time.Time
-	end             storage.Offset
+	wall      time.Time // without what the clocks have skipped within the delay
+	monotonic time.Time
+	end       storage.Offset
 }
 
 // A schedule decides when the batches of a partition are due.
 type schedule struct {
 	delay time.Duration
-	// seen is when a stamp from a wrong clock was found far in the future. The batches
-	// that existed then are due one delay later at most, so they cannot block a child.
+	// seen is when the sender last passed the end that it knew. The batches that existed then
+	// are due one delay later at most, whatever their stamps and the clocks say.
 	seen moment
 }
 
@@ -30,7 +30,7 @@ func (s *schedule) wait(base storage.Offset, stamp int64, now moment) time.Durat
 		return 0
 	}
 	appended := time.UnixMilli(stamp + 1) // stamps are rounded down
-	if appended.Sub(now.wall) > clustertime.MaxOffset && base >= s.seen.end {
+	if base >= s.seen.end {
 		s.seen = now
 	}
 	left := appended.Add(s.delay).Sub(now.wall)

@@ -14,6 +14,7 @@ func TestSchedule(t *testing.T) {
 	require.Zero(t, s.wait(0, 5000, at(6001)))
 
 	const future = 1e12
+	s = schedule{delay: time.Second}
 	require.Equal(t, time.Second, s.wait(1, future, at(7000)))
 	require.Equal(t, time.Millisecond, s.wait(1, future, at(7999)))
 	require.Zero(t, s.wait(9, future, at(8000)))

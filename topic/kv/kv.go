@@ -51,7 +51,7 @@ type Entry struct {
 	Key      string
 	Value    []byte // belongs to the caller
 	Revision Revision
-	Expires  time.Time // by the cluster's clock; zero without a TTL
+	Expires  time.Time // by the cluster's clock, so it moves if that is set; zero without a TTL
 }
 
 func entryOf(it kvstate.Item) Entry {

@@ -62,8 +62,8 @@ func (o Op) If(revision Revision) Op {
 // WithTTL returns a Put whose key expires after ttl, unless it is written again. ttl is at
 // most MaxTTL, and is rounded up to milliseconds. Zero means never.
 //
-// The key exists until the store commits its removal, which it does once the cluster's clock
-// has passed Entry.Expires.
+// The key exists until the store commits its removal, which it does once ttl has passed.
+// Setting the nodes' clocks does not change that.
 func (o Op) WithTTL(ttl time.Duration) Op {
 	o.ttl = ttl
 	return o

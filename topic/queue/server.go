@@ -142,7 +142,7 @@ func (s *server) status(ctx context.Context, format queuestate.Format, id queues
 		if err != nil {
 			return nil, raftlog.Retry(cmp.Or(fetchErr, err))
 		}
-		age = max(s.env.Clock.Now().UnixMilli()-b.Stamp(), 0)
+		age = max(s.env.Time.Now().UnixMilli()-b.Stamp(), 0)
 	}
 	return append(queuestate.AppendUints(response, uint64(age)), more...), err
 }

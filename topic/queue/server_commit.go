@@ -8,10 +8,10 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
@@ -25,12 +25,8 @@ const (
 	// It bounds the time that an election takes off the state's clock if the cluster's
 	// time is unknown, and the time in which a step of that can be taken for downtime.
 	saveClock queuestate.Millis = 10_000
-	// clockError is taken off a measured downtime, so that no timer ends early.
-	clockError queuestate.Millis = 500
 	// leaseGrace is the time that workers get, after a downtime, to extend their leases.
 	leaseGrace queuestate.Millis = 1000
-	// clockWait bounds the wait for the cluster's time on a node that has just started.
-	clockWait = 3 * time.Second
 	// retryTimers is the pause after a failed command.
 	retryTimers = 100 * time.Millisecond
 )
@@ -96,57 +92,38 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 // requests that arrive meanwhile share the next.
 type committer struct {
 	*server
-	began      time.Time                                 // monotonic
-	base       queuestate.Millis                         // the state's clock at that time
-	guessUntil queuestate.Millis                         // see stamp
-	grace      queuestate.Millis                         // for the first command
-	format     queuestate.Format                         // of the next command
-	schedules  map[queuestate.Token]*queuestate.Schedule // by queue
-	revision   queuestate.Token
-	depth      uint64 // this partition's share of Stats.Depth
+	began     time.Time                                 // monotonic
+	base      queuestate.Millis                         // the state's clock at that time
+	grace     queuestate.Millis                         // for the first command
+	format    queuestate.Format                         // of the next command
+	schedules map[queuestate.Token]*queuestate.Schedule // by queue
+	revision  queuestate.Token
+	depth     uint64 // this partition's share of Stats.Depth
 }
 
 func (c *committer) now() queuestate.Millis {
 	return c.base + queuestate.Millis(clock.System().Now().Sub(c.began).Milliseconds())
 }
 
-// wall returns the cluster's Unix time, or 0 if it is unknown.
-func (c *committer) wall() queuestate.Millis {
-	if t, ok := c.env.MajorityTime(); ok {
-		return queuestate.Millis(max(t.UnixMilli(), 0))
+// stamp returns the time of day for a command to note, or 0 if it is unknown.
+func (c *committer) stamp() queuestate.Millis {
+	if now, ok := c.env.Time.Read(); ok {
+		return queuestate.Millis(now.Stamp().UnixMilli())
 	}
 	return 0
 }
 
-// stamp returns the time for a command to note, or 0. It errs on the late side, so that the next
-// leader never overestimates its downtime. A node that has just started has not compared its clock
-// yet; it uses its own, and a later command corrects that.
-func (c *committer) stamp() queuestate.Millis {
-	t, known := c.env.LatestTime()
-	if !known && c.now() < c.guessUntil {
-		t = c.env.Clock.Now()
-	}
-	return queuestate.Millis(max(t.UnixMilli(), 0))
-}
-
 // startClock continues the state's clock, adding the time since the last command.
-func (c *committer) startClock(ctx context.Context) {
+func (c *committer) startClock() {
 	var then queuestate.Millis
 	c.view(func(st *queuestate.State) {
 		if c.base = st.Now; st.Due(0) != queuestate.Never {
 			then = st.Wall
 		}
 	})
-	if then == 0 {
-		c.guessUntil = c.base + millis(clockWait)
-	} else {
-		ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, clockWait)
-		defer cancel()
-		for pause := new(backoff.Request); c.wall() == 0 && ctx.Err() == nil; {
-			pause.Wait(ctx, c.env.Clock, nil)
-		}
-		if now := c.wall(); now > then+clockError {
-			c.base += now - then - clockError
+	if now, ok := c.env.Time.Read(); ok && then != 0 {
+		if idle := now.Trusting().Since(time.UnixMilli(int64(then))) - clustertime.Tolerance; idle > 0 {
+			c.base += millis(idle)
 			c.grace = c.base + leaseGrace
 		}
 	}
@@ -156,7 +133,7 @@ func (c *committer) startClock(ctx context.Context) {
 func (c *committer) run(ctx context.Context) {
 	defer c.setDepth(0)
 	c.schedules = map[queuestate.Token]*queuestate.Schedule{}
-	c.startClock(ctx)
+	c.startClock()
 	var pause time.Duration
 	for ctx.Err() == nil {
 		due, now := c.observe(), c.now()

@@ -5,8 +5,8 @@
 //	err = s.Add(ctx, schedule.Item{ID: "order-17", Topic: "unpaid", After: time.Hour, Record: r})
 //	canceled, err := s.Cancel(ctx, "order-17")
 //
-// Each record is appended exactly once, and not before the clocks of a majority of the nodes
-// have reached its time. The cluster does that by itself: the caller need not keep running.
+// Each record is appended exactly once, and not before its time. The cluster does that by
+// itself: the caller need not keep running.
 //
 // A scheduler is stored in the topic "_stele.schedule.NAME", which is replicated, backed up
 // and deleted like any other. Its records are on disk, so they can exceed memory.
@@ -15,6 +15,7 @@ package schedule
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -56,6 +57,7 @@ type Item struct {
 
 	// At is when the record is due: from 1970 to MaxDelay ahead, rounded up to a millisecond.
 	// After is the same as a delay, from 0 to MaxDelay, that starts when the item is stored.
+	// At follows the clocks of a majority of the nodes, while setting them does not affect After.
 	// Set at most one. Without either, or if At has passed, the record is due at once.
 	At    time.Time
 	After time.Duration
@@ -105,10 +107,11 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 	if len(items) == 0 {
 		return nil
 	}
-	now, majority := s.env.Clock.Now(), uint64(0)
-	if t, ok := s.env.MajorityTime(); ok {
-		now, majority = t, uint64(max(t.UnixMilli(), 0))
+	now, err := s.now(ctx, items)
+	if err != nil {
+		return err
 	}
+	onWall := s.env.Meta.ClusterVersion() >= ext.Version6
 	all, size := make([]schedulestate.Item, len(items)), 0
 	var t metastore.Topic
 	for i, it := range items {
@@ -123,13 +126,26 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 			return admit.At(i, err)
 		}
 		size += it.Record.Size() + len(it.ID) + itemOverhead
-		all[i] = it.stored(&t)
+		if all[i] = it.stored(&t); onWall && it.At.After(now) {
+			all[i].At = schedulestate.OnWall(all[i].At)
+		} else if onWall {
+			all[i].At = 0 // it has passed, or is not set
+		}
 	}
 	if size > MaxAddSize {
 		return &stele.TooLargeError{Record: -1, Size: size, Max: MaxAddSize}
 	}
-	_, err := s.propose(ctx, schedulestate.Add(majority, all))
+	_, err = s.propose(ctx, schedulestate.Add(all))
 	return err
+}
+
+// now returns the cluster's time of day, if any item has one to compare with it.
+func (s *Scheduler) now(ctx context.Context, items []Item) (time.Time, error) {
+	if !slices.ContainsFunc(items, func(it Item) bool { return !it.At.IsZero() }) {
+		return time.Time{}, nil
+	}
+	r, err := s.env.Time.Fetch(ctx)
+	return r.Wall(), err
 }
 
 // check validates the item at index i of a call.

@@ -10,6 +10,7 @@ import (
 // NodeStats is the state that a node has even before it joins a cluster.
 type NodeStats struct {
 	Ready, Fenced, DiskFull, DiskStalled  bool
+	ClocksDisagree                        bool
 	DiskFree, DiskBallast                 int64
 	JoinAttempts, FencedPeers, RivalPeers uint64
 	Events                                map[string]uint64 // calls by event name
@@ -24,6 +25,7 @@ var Node = Table[NodeStats]{
 	Gauge("disk_ballast_bytes", "Bytes preallocated for the disk reserve.", func(s NodeStats) int64 { return s.DiskBallast }),
 	Flag("disk_full", "1 if writes are rejected because less than the reserve is left.", func(s NodeStats) bool { return s.DiskFull }),
 	Flag("disk_stalled", "1 if the journal's disk is stalled; the node then leads nothing.", func(s NodeStats) bool { return s.DiskStalled }),
+	Flag("clocks_disagree", "1 if the node's clock is over a minute off the cluster's, or no majority of the clocks agrees.", func(s NodeStats) bool { return s.ClocksDisagree }),
 	Flag("fenced", "1 if the cluster is in a different recovery epoch than the node.", func(s NodeStats) bool { return s.Fenced }),
 	Counter("rival_peers_total", "Contacts from nodes of a different recovery to the same epoch, once a minute per peer.", func(s NodeStats) uint64 { return s.RivalPeers }),
 	Counter("fenced_peers_total", "Contacts from nodes of an older recovery epoch, once a minute per peer.", func(s NodeStats) uint64 { return s.FencedPeers }),

@@ -90,7 +90,7 @@ func (d *dedupWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
-	if d.p.clocks.farOff {
+	if d.p.clocks.excess >= programWindow {
 		return d.inspect(func() error { return d.checkPositions(logs[0]) })
 	}
 	stored, err := logs[0].positions()

@@ -163,17 +163,17 @@ func (f *fanoutWorkload) check(ctx context.Context, n *stele.Node) error {
 	return f.inspect(func() error {
 		return errors.Join(
 			checkWrites(f.writes, logs[0]),
-			checkDelay(f.writes, f.arrivals, f.p.clocks.unreliable),
+			checkDelay(f.writes, f.arrivals, &f.p.clocks),
 			checkAttachments(f.attachments, f.writes, logs[0], logs[2]),
 		)
 	})
 }
 
 // checkDelay checks that no record arrived early while the clocks were reliable.
-func checkDelay(writes []*write, arrivals map[string]time.Time, unreliable time.Time) error {
+func checkDelay(writes []*write, arrivals map[string]time.Time, clocks *clockFaults) error {
 	for _, w := range writes {
 		at, arrived := arrivals[w.value]
-		if arrived && at.Sub(w.sent) < childDelay && (unreliable.IsZero() || at.Before(unreliable)) {
+		if arrived && at.Sub(w.sent) < childDelay && clocks.reliable(at) {
 			return fmt.Errorf("%+v arrived after %v", *w, at.Sub(w.sent))
 		}
 	}

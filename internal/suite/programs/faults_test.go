@@ -1,6 +1,7 @@
 package programs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,20 +60,17 @@ func (p *program) failOpens() {
 	require.NotEqual(p.c.T, stele.Failed, r.Code, "seed %d: %s", p.seed, r.Reason)
 }
 
-// clockFaults tracks whether delays can be trusted. They cannot once a clock was set
-// back, which makes stamps too old, or two were set forward, which may be a majority.
+// clockFaults tracks the one case in which wrong clocks may end a duration early: the whole cluster
+// was down, and a majority of the clocks says that it was for longer.
 type clockFaults struct {
-	forward    []int     // members
-	unreliable time.Time // since when; zero if still reliable
-
 	offsets map[int]time.Duration // by member
-	// farOff is set once two clocks were at the same time off by programWindow or more, in the
-	// same direction. They may be a majority, whose jumps end a deduplication window.
-	farOff bool
-	// startedAhead is set once a node has started with a fast clock, which it uses for append
-	// times until a majority agrees.
-	startedAhead bool
-	// pastExpiry is set once a clock has jumped by more than topic.ProducerExpiry. Clients read it.
+	wasSlow map[int]bool
+	largest time.Duration // offset so far
+	fooled  time.Time     // when that may first have happened; zero if never
+	excess  time.Duration // bounds the downtime that the clocks may have made up
+
+	farJumps map[int]bool // members whose clocks have jumped by more than topic.ProducerExpiry
+	// pastExpiry is set once there are two, which may be a majority. Clients read it.
 	pastExpiry atomic.Bool
 }
 
@@ -80,41 +78,57 @@ type clockFaults struct {
 func (p *program) jump(member int, by time.Duration) {
 	f := &p.clocks
 	if f.offsets == nil {
-		f.offsets = map[int]time.Duration{}
+		f.offsets, f.wasSlow, f.farJumps = map[int]time.Duration{}, map[int]bool{}, map[int]bool{}
 	}
 	if by.Abs() > topic.ProducerExpiry {
-		f.pastExpiry.Store(true)
+		f.farJumps[member] = true
+		f.pastExpiry.Store(len(f.farJumps) >= 2)
 	}
-	f.offsets[member] += by
-	mine := f.offsets[member]
-	for other, off := range f.offsets {
-		if other != member && (min(mine, off) >= programWindow || max(mine, off) <= -programWindow) {
-			f.farOff = true
-		}
+	if f.offsets[member] += by; f.offsets[member] < 0 {
+		f.wasSlow[member] = true
 	}
+	f.largest = max(f.largest, f.offsets[member].Abs())
 	p.c.Jump(member, by)
 }
 
-func (f *clockFaults) note(member int, by time.Duration) {
-	if by > 0 && !slices.Contains(f.forward, member) {
-		f.forward = append(f.forward, member)
+// noteStart is called when member i has started.
+func (p *program) noteStart(i int) {
+	f, fast := &p.clocks, 0
+	for j := range p.c.Size() {
+		if j != i && p.c.Node(j) != nil {
+			return
+		}
+		if f.offsets[j] > 0 {
+			fast++
+		}
 	}
-	if f.unreliable.IsZero() && (by < 0 || len(f.forward) > 1) {
-		f.unreliable = time.Now()
+	if fast >= 2 || len(f.wasSlow) >= 2 {
+		p.note("    a majority of the clocks may overstate the downtime")
+		f.fooled, f.excess = cmp.Or(f.fooled, time.Now()), f.excess+2*f.largest
 	}
 }
 
-// jumpClock moves one member's wall clock, and sometimes corrects it later.
+// reliable reports whether durations had to be exact at a time.
+func (f *clockFaults) reliable(at time.Time) bool { return f.fooled.IsZero() || at.Before(f.fooled) }
+
+// jumpClock moves the wall clock of one member or of all, and sometimes corrects it later.
 func (p *program) jumpClock() {
-	i := pick(p.rng, p.members(p.any))
+	members := []int{pick(p.rng, p.members(p.any))}
 	by := drawFrom(p.rng, 2*time.Second, time.Hour, 365*24*time.Hour) * drawFrom[time.Duration](p.rng, 1, -1)
-	p.note("    the clock of %s jumps by %v", p.name(i), by)
-	p.clocks.note(i, by)
-	p.jump(i, by)
-	if p.rng.IntN(2) == 0 {
+	back := p.rng.IntN(2) == 0
+	if p.rng.IntN(3) == 0 {
+		members = p.members(p.any)
+	}
+	for _, i := range members {
+		p.note("    the clock of %s jumps by %v", p.name(i), by)
+		p.jump(i, by)
+	}
+	if back {
 		p.c.Sleep(shortOrLong(p.rng))
 		p.note("    and back")
-		p.jump(i, -by)
+		for _, i := range members {
+			p.jump(i, -by)
+		}
 	}
 }
 

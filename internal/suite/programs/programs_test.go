@@ -305,7 +305,7 @@ func (p *program) start(i int) {
 }
 
 func (p *program) startLoad(i int) {
-	p.clocks.startedAhead = p.clocks.startedAhead || p.clocks.offsets[i] > time.Minute
+	p.noteStart(i)
 	p.load[i] = p.l.StartLoadOn(i, 1, partitionsUnderLoad, thinkTime)
 	for _, r := range p.trials {
 		r.startClients(i)

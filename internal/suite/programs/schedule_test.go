@@ -106,7 +106,7 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 	var missing []string
 	err = w.inspect(func() error {
 		for _, e := range w.early {
-			if unreliable := w.p.clocks.unreliable; unreliable.IsZero() || e.at.Before(unreliable) {
+			if w.p.clocks.reliable(e.at) {
 				return fmt.Errorf("%s arrived %v early", e.id, w.alarms[e.id].due.Sub(e.at))
 			}
 		}
@@ -128,23 +128,18 @@ func (w *scheduleWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil || len(missing) == 0 {
 		return err
 	}
-	return w.checkMissing(ctx, n, missing)
+	return describeMissing(ctx, n, missing[0])
 }
 
-// checkMissing accepts undelivered records only if a fast clock has postponed them.
-func (w *scheduleWorkload) checkMissing(ctx context.Context, n *stele.Node, ids []string) error {
+// describeMissing returns the error for a record that was not delivered.
+func describeMissing(ctx context.Context, n *stele.Node, id string) error {
 	s, err := openScheduler(ctx, n)
 	if err != nil {
 		return err
 	}
-	for _, id := range ids {
-		item, waits, err := s.Get(ctx, id)
-		if err != nil || !waits || !w.p.clocks.startedAhead || time.Until(item.At) < time.Minute {
-			status, _ := s.Status(ctx)
-			return fmt.Errorf("%s is not stored; waiting: %v, until %v (%v); in all %+v", id, waits, item.At, err, status)
-		}
-	}
-	return nil
+	item, waits, err := s.Get(ctx, id)
+	status, _ := s.Status(ctx)
+	return fmt.Errorf("%s is not stored; waiting: %v, until %v (%v); in all %+v", id, waits, item.At, err, status)
 }
 
 const alarmDelay = 2 * time.Second

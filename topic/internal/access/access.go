@@ -17,6 +17,8 @@ import (
 type Topics struct {
 	Broker
 	Loader Loader
+	// Clocks describes how the clocks disagree, or returns "".
+	Clocks func() string
 	// Status describes the local replicas.
 	Status func() status.Report
 	// Fail cancels the node's lifetime context (Env.Life), and with it all calls and background

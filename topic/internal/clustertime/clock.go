@@ -1,225 +1,177 @@
-// Package clustertime derives the cluster's time from the clocks of a majority of its members.
 package clustertime
 
 import (
 	"context"
-	"fmt"
-	"slices"
-	"sync"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
+// The cluster versions from which nodes tell each other the time, and share one line.
 const (
-	// clockSyncEvery is how often a node reads the clocks of the other members.
-	clockSyncEvery = 30 * time.Second
-	// clockToleranceMs is the error up to which the local clock is used unadjusted.
-	clockToleranceMs = 500
-	// maxClockSteps bounds the clock jumps that a Reading remembers separately.
-	maxClockSteps = 16
+	versionOfClocks  = 3
+	versionOfSharing = 6
 )
 
-// Wait bounds the wait for the other members' clock readings.
-const Wait = 2 * time.Second
+// ErrUnknown means that the node has not learned the cluster's time yet.
+var ErrUnknown = raftlog.Retry(errors.New("topic: the cluster's time is not known yet"))
 
-// MaxOffset is how far a clock may differ from those of the majority.
-const MaxOffset = time.Minute
+// monotonic returns a time that is only used to measure intervals.
+func monotonic() time.Time { return clock.System().Now() }
 
-// A TimeRange bounds a time, in Unix ms.
-type TimeRange struct{ Earliest, Latest int64 }
-
-func (r TimeRange) add(d time.Duration) TimeRange {
-	return TimeRange{r.Earliest + d.Milliseconds(), r.Latest + d.Milliseconds()}
+// An anchor ties a line to the monotonic clock. It is immutable.
+type anchor struct {
+	line line
+	at   time.Time
 }
 
-// majorityTime returns the time that a majority of nodes has reached and the time
-// that a majority has not passed. The true time is between them if a majority of
-// the clocks is correct.
-func majorityTime(clocks []TimeRange, nodes int) (TimeRange, error) {
-	majority := nodes/2 + 1
-	if len(clocks) < majority {
-		return TimeRange{}, fmt.Errorf("the clocks of %d of %d nodes are known", len(clocks), nodes)
+// lineAt returns the line at a monotonic time, or nil if a is nil.
+func (a *anchor) lineAt(t time.Time) *line {
+	if a == nil {
+		return nil
 	}
-	var earliest, latest []int64
-	for _, c := range clocks {
-		earliest, latest = append(earliest, c.Earliest), append(latest, c.Latest)
-	}
-	slices.Sort(earliest)
-	slices.Sort(latest)
-	r := TimeRange{earliest[len(clocks)-majority], latest[majority-1]}
-	if spread := r.Latest - r.Earliest; spread > MaxOffset.Milliseconds() {
-		return TimeRange{}, fmt.Errorf("the clocks of the nodes differ by %d s and no majority agrees", spread/1000)
-	}
-	return r, nil
+	l := a.line
+	l.steady = l.steady.add(t.Sub(a.at))
+	return &l
 }
 
-// A Reading is an immutable measurement of the majority's time. It is
-// extrapolated with the monotonic clock, so setting the wall clock cannot move it.
-type Reading struct {
-	at       time.Time // monotonic
-	majority TimeRange
-	local    int64       // the local wall clock, Unix ms
-	Alone    bool        // there was no other clock to read
-	steps    []clockStep // oldest first
-}
-
-// A clockStep is a jump of the majority's time relative to the monotonic clock.
-type clockStep struct {
-	at time.Time // monotonic
-	ms int64
-}
-
-func (r *Reading) TimeAt(mono time.Time) TimeRange { return r.majority.add(mono.Sub(r.at)) }
-
-// stepsUntil returns the clock jumps that r knows, including any between r and next.
-func (r *Reading) stepsUntil(next *Reading) []clockStep {
-	ms := next.majority.Earliest - r.TimeAt(next.at).Earliest
-	if max(ms, -ms) <= clockToleranceMs {
-		return r.steps
-	}
-	steps := append(slices.Clone(r.steps), clockStep{next.at, ms})
-	if len(steps) > maxClockSteps {
-		steps[1].ms += max(steps[0].ms, 0)
-		steps = steps[1:]
-	}
-	return steps
-}
-
-// Cutoff returns the append time below which records are at least age old. Time that the clocks
-// skipped within the last age does not count: it may not have passed.
-func (r *Reading) Cutoff(mono time.Time, age time.Duration) int64 {
-	var skipped int64
-	for _, s := range r.steps {
-		if mono.Sub(s.at) < age {
-			skipped = max(skipped+s.ms, 0)
-		}
-	}
-	return r.TimeAt(mono).Earliest - skipped - age.Milliseconds() - clockToleranceMs
-}
-
-// adjust corrects a value of the local clock. When in doubt the result is late: a late append time
-// can be corrected, while an early one would expire its records early.
-func (r *Reading) adjust(wall, mono time.Time) time.Time {
-	if ahead := r.local - r.majority.Latest; ahead > clockToleranceMs {
-		wall = time.UnixMilli(wall.UnixMilli() - ahead)
-	}
-	if now := r.TimeAt(mono); wall.UnixMilli() < now.Earliest-clockToleranceMs {
-		return time.UnixMilli(now.Latest)
-	}
-	return wall
-}
-
-// A Clock supplies the append times of batches. It is the local clock, adjusted if that
-// disagrees with the majority of the members. It is safe for concurrent use.
+// A Clock is a node's view of the cluster's time. Its timers are those of the node. It is safe
+// for concurrent use.
 type Clock struct {
 	clock.Clock
-	reading atomic.Pointer[Reading] // nil before the first
+	env     *local.Env
+	current atomic.Pointer[anchor] // nil until the time is known
+	asked   atomic.Pointer[anchor] // on a client, the last result of ask
+	tried   chan struct{}          // closed when the time is known, or has not been for patience
 }
 
-// monotonicNow returns a time that is only used to measure intervals.
-func monotonicNow() time.Time { return clock.System().Now() }
+// New returns a node's clock. A member must call Run.
+func New(env *local.Env) *Clock {
+	return &Clock{Clock: env.Clock, env: env, tried: make(chan struct{})}
+}
 
+// Read returns the time. The result is false on a client, below cluster version 3, and for a
+// moment after a start. c may be nil.
+func (c *Clock) Read() (Reading, bool) {
+	if c == nil {
+		return Reading{}, false
+	}
+	a := c.current.Load()
+	if a == nil {
+		return Reading{}, false
+	}
+	return Reading{*a.lineAt(monotonic()), instantOf(c.Clock.Now())}, true
+}
+
+// Now returns the append time for a batch: Reading.Stamp, or the local time if there is no reading.
 func (c *Clock) Now() time.Time {
-	if r := c.reading.Load(); r != nil {
-		return r.adjust(c.Clock.Now(), monotonicNow())
+	if r, ok := c.Read(); ok {
+		return r.Stamp()
 	}
 	return c.Clock.Now()
 }
 
-// Reached is Now, but never ahead of the majority, even just after the local clock has
-// jumped. It reports false before the first reading.
-func (c *Clock) Reached() (time.Time, bool) {
-	r := c.reading.Load()
-	if r == nil {
-		return time.Time{}, false
+// Cutoff is Reading.Cutoff. Without a reading, no record is old enough.
+func (c *Clock) Cutoff(age time.Duration) int64 {
+	if r, ok := c.Read(); ok {
+		return r.Cutoff(age)
 	}
-	return time.UnixMilli(min(c.Now().UnixMilli(), r.TimeAt(monotonicNow()).Earliest)), true
+	return -age.Milliseconds()
 }
 
-// NotPassed returns a time that a majority of the clocks has not passed. It reports false before the
-// first reading.
-func (c *Clock) NotPassed() (time.Time, bool) {
-	r := c.reading.Load()
-	if r == nil {
-		return time.Time{}, false
+// Disagreement is Reading.Disagreement, or "" without a reading.
+func (c *Clock) Disagreement() string {
+	if r, ok := c.Read(); ok {
+		return r.Disagreement()
 	}
-	return time.UnixMilli(r.TimeAt(monotonicNow()).Latest), true
+	return ""
 }
 
-// Steady returns a clock that follows a forward jump of the local clock only once a majority has
-// confirmed it, which takes a few seconds. State machines need it, because they count delays from
-// append times and never see a correction.
-func (c *Clock) Steady() clock.Clock { return steadyClock{c} }
+// Await waits until the node has had its chance to learn the time, which normally takes a round
+// trip after its metadata has caught up, and at most a few seconds. It is for members only.
+func (c *Clock) Await(ctx context.Context) {
+	if c.env.Meta.ClusterVersion() < versionOfClocks {
+		return
+	}
+	select {
+	case <-c.tried:
+	case <-ctx.Done():
+	}
+}
 
-type steadyClock struct{ *Clock }
+// Fetch is like Read, but also works on a client, which asks the members. It returns ErrUnknown
+// or the error of ctx.
+func (c *Clock) Fetch(ctx context.Context) (Reading, error) { return c.fetch(ctx, "") }
 
-func (c steadyClock) Now() time.Time {
-	now := c.Clock.Now()
-	if r := c.reading.Load(); r != nil && !r.Alone {
-		if latest := r.TimeAt(monotonicNow()).Latest; now.UnixMilli() > latest+clockToleranceMs {
-			return time.UnixMilli(latest)
+// fetch returns the time of a topic's store, or of the cluster if topic is empty.
+func (c *Clock) fetch(ctx context.Context, topic string) (Reading, error) {
+	var l *line
+	if c.env.Meta.IsMirror() {
+		l = c.ask(ctx, topic)
+	} else {
+		c.Await(ctx)
+		l = c.lineOf(topic)
+	}
+	switch {
+	case l != nil:
+		return Reading{*l, instantOf(c.Clock.Now())}, nil
+	case ctx.Err() != nil:
+		return Reading{}, raftlog.Retry(ctx.Err())
+	}
+	return Reading{}, ErrUnknown
+}
+
+// ask returns a member's line, or what the members' clocks say if they are of an older release.
+func (c *Clock) ask(ctx context.Context, topic string) *line {
+	if a := c.asked.Load(); a != nil && topic == "" && monotonic().Sub(a.at) < tickEvery {
+		return a.lineAt(monotonic())
+	}
+	p := c.poll(ctx, c.others(), topic, true)
+	if p.newest == nil && !c.shares() && len(p.clocks) > 1 {
+		if v := (vote{p.clocks[1:], p.nodes - 1}); 2*len(v.clocks) > v.nodes {
+			p.newest = new(begin(v).correct(v))
 		}
 	}
-	return now
+	if p.newest != nil && topic == "" {
+		c.asked.Store(&anchor{*p.newest, p.at})
+	}
+	return p.newest
 }
 
-// Sync returns a recent reading of the majority's time. It takes a new one if the last is old
-// or the local clock has been set since. Calls must not overlap.
-func (c *Clock) Sync(env *local.Env) (*Reading, error) {
-	last := c.reading.Load()
-	if last != nil {
-		age := monotonicNow().Sub(last.at)
-		step := env.Clock.Now().UnixMilli() - last.local - age.Milliseconds()
-		if age < clockSyncEvery && max(step, -step) <= clockToleranceMs {
-			return last, nil
-		}
+func (c *Clock) shares() bool { return c.env.Meta.ClusterVersion() >= versionOfSharing }
+
+// lineOf returns the current line of a topic's store, or of the cluster if topic is empty. It
+// returns nil if that is not known.
+func (c *Clock) lineOf(topic string) *line {
+	l := c.current.Load().lineAt(monotonic())
+	if l == nil || topic == "" {
+		return l
 	}
-	ctx, cancel := clock.WithTimeout(env.Life, env.Clock, Wait)
-	defer cancel()
-	next, err := readClocks(ctx, env)
+	ahead, err := c.ahead(topic)
 	if err != nil {
-		return nil, err
+		return nil
 	}
-	if last != nil {
-		next.steps = last.stepsUntil(next)
-	}
-	c.reading.Store(next)
-	return next, nil
+	l.count(len(l.steps), ahead)
+	return l
 }
 
-// readClocks reads the clocks of all members that are not dead.
-func readClocks(ctx context.Context, env *local.Env) (*Reading, error) {
-	r := &Reading{local: env.Clock.Now().UnixMilli(), at: monotonicNow()}
-	var (
-		calls  sync.WaitGroup
-		mu     sync.Mutex
-		clocks = []TimeRange{{r.local, r.local}} // as of r.at
-		nodes  = 1
-	)
-	for _, member := range env.Meta.Members() {
-		if member.Node == env.Node || member.Liveness.Dead {
-			continue
-		}
-		nodes++
-		calls.Go(func() {
-			response, err := env.Peers.Call(ctx, member.Node, wire.MethodTime, wire.Address{}.Append(nil, 0))
-			if err != nil {
-				return
-			}
-			if remote, err := wire.DecodeClock(response); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				clocks = append(clocks, TimeRange{remote.Add(r.at.Sub(monotonicNow())).UnixMilli(), remote.UnixMilli()})
-			}
-		})
+// Serve responds to wire.MethodTime. request is what follows the address.
+func (c *Clock) Serve(request []byte) ([]byte, error) {
+	response := wire.EncodeClock(c.Clock.Now())
+	if len(request) == 0 {
+		return response, nil
 	}
-	calls.Wait()
-	var err error
-	r.Alone = nodes == 1
-	r.majority, err = majorityTime(clocks, nodes)
-	return r, err
+	topic, err := decodeRequest(request)
+	if err != nil {
+		return nil, raftlog.Refused(err)
+	}
+	if l := c.lineOf(topic); l != nil {
+		response = l.append(response)
+	}
+	return response, nil
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/send"
 )
 
@@ -208,12 +209,8 @@ type Env struct {
 	Sender      *send.Sender // copies stored records to other partitions
 	Admit       admit.Rules  // checks the records of callers
 
-	// MajorityTime returns a time that the local clock and those of a majority of the nodes have
-	// reached, or false if the clocks have not been compared yet.
-	MajorityTime func() (time.Time, bool)
-	// LatestTime is like MajorityTime, but returns a time that a majority has not passed. An
-	// interval from LatestTime to a later MajorityTime has certainly elapsed.
-	LatestTime func() (time.Time, bool)
+	// Time is the cluster's time, for durations that outlive a call.
+	Time *clustertime.Clock
 }
 
 // A Host connects features to a node's partitions. It is safe for concurrent use.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/clustertime"
@@ -46,6 +47,15 @@ type expiryState struct {
 	firstEnd   storage.Offset // end offset of that batch; 0 if unknown
 }
 
+// Cutoff returns the append time, in Unix ms, below which entries are at least age old. Everything
+// that depends on an entry's age uses it, so that setting a clock shortens nothing.
+func (p *Partition) Cutoff(age time.Duration) int64 {
+	if cluster, ok := p.cfg.Clock.(interface{ Cutoff(time.Duration) int64 }); ok {
+		return cluster.Cutoff(age)
+	}
+	return p.cfg.Clock.Now().UnixMilli() - age.Milliseconds()
+}
+
 // Inspect reads the expiry state and last append time of a partition that has applied no records
 // since it was opened. After a read error the next retention pass tries again. It reports whether
 // it read from the log.
@@ -62,9 +72,9 @@ func (p *Partition) Inspect() bool {
 }
 
 // RewindDue returns an entry that sets the partition's append time back if that is in the future,
-// and otherwise nil.
-func (p *Partition) RewindDue(clocks *clustertime.Reading, mono time.Time) ([]byte, error) {
-	now, latest := clocks.TimeAt(mono).Latest, p.batches.latest.Load()
+// and otherwise nil. The correction is provisional if no second clock has confirmed it.
+func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
+	now, latest := p.cfg.Clock.Now().UnixMilli(), p.batches.latest.Load()
 	if latest == 0 {
 		latest = p.expiry.lastStamp
 	}
@@ -78,21 +88,21 @@ func (p *Partition) RewindDue(clocks *clustertime.Reading, mono time.Time) ([]by
 	if len(t.corrections) >= maxCorrections {
 		return nil, fmt.Errorf("the append time is in the future and has already been corrected %d times", maxCorrections)
 	}
-	return batch.NewRewind(p.cfg.Incarnation, clocks.Alone, time.UnixMilli(now)), nil
+	return batch.NewRewind(p.cfg.Incarnation, provisional, time.UnixMilli(now)), nil
 }
 
 // ExpireDue returns an expire entry if records have expired or the active segment
 // is to be rolled, else nil. It may return an entry together with the read error
 // that kept it from expiring more.
-func (p *Partition) ExpireDue(age time.Duration, clocks *clustertime.Reading, mono time.Time) (entry []byte, err error) {
-	e := &p.expiry
+func (p *Partition) ExpireDue(age time.Duration) (entry []byte, err error) {
+	e, mono := &p.expiry, clock.System().Now()
 	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
 		return nil, nil
 	}
 	var start storage.Offset
 	served, held := p.KnownStart(), p.KnownHold().Offset
 	if age > 0 && held > served {
-		start, err = p.firstUnexpired(clocks.Cutoff(mono, age), clocks.TimeAt(mono).Latest, held)
+		start, err = p.firstUnexpired(p.Cutoff(age+clustertime.Tolerance), p.cfg.Clock.Now().UnixMilli(), held)
 	}
 	start = max(min(max(start, p.finished()), held), served)
 	active := p.group.Log().Position()

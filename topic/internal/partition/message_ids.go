@@ -83,17 +83,9 @@ func (p *Partition) publishMessageIDs() {
 	p.heldIDs.Store(int64(held))
 }
 
-// expiryTime returns the time by which message IDs expire, in Unix ms. None expires until the node
-// has compared its clock with the others.
-func (p *Partition) expiryTime() int64 {
-	if cluster, ok := p.cfg.Clock.(interface{ Reached() (time.Time, bool) }); ok {
-		now, known := cluster.Reached()
-		if !known {
-			return 0
-		}
-		return max(now.UnixMilli(), 0)
-	}
-	return max(p.cfg.Clock.Now().UnixMilli(), 0)
+// expiryTime returns the time by which message IDs with a window expire. Both are in ms.
+func (p *Partition) expiryTime(window uint32) int64 {
+	return max(p.Cutoff(time.Duration(window)*time.Millisecond)+int64(window), 0)
 }
 
 // forgetDue returns an entry that frees expired message IDs, or nil.
@@ -103,7 +95,7 @@ func (p *Partition) forgetDue() []byte {
 	if held > 0 {
 		_ = p.ViewState(func(s *State) { // already loaded
 			if m := s.messageIDs(); m != nil {
-				command = m.ExpireDue(p.expiryTime(), limit)
+				command = m.ExpireDue(p.expiryTime(m.Window()), limit)
 			}
 		})
 	}
@@ -136,7 +128,7 @@ func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 		return batch.Corrupt("a producer sent a batch that is marked as restored from a backup")
 	}
 	_, limit := p.MessageIDs()
-	terms.Limit, terms.Now = uint32(limit), p.expiryTime()
+	terms.Limit, terms.Now = uint32(limit), p.expiryTime(terms.Window)
 	a := &idAppend{p: p, done: done, terms: terms, batch: b}
 	return a.propose(p.checkMessageIDs(terms, ids))
 }

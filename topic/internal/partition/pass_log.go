@@ -50,7 +50,7 @@ func (p *Partition) FirstYoung(lag time.Duration, end storage.Offset) (storage.O
 	start, err := p.firstOffset()
 	o := wire.Offsets{Start: min(start, end), End: end}
 	if err == nil {
-		err = p.Since(&o, p.cfg.Clock.Now().Add(-lag).UnixMilli())
+		err = p.Since(&o, p.Cutoff(lag))
 	}
 	return o.At, err
 }
@@ -59,7 +59,7 @@ func (p *Partition) FirstYoung(lag time.Duration, end storage.Offset) (storage.O
 // under a policy.
 func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.Facts, error) {
 	log := l.p.group.Log()
-	f := compact.Facts{Policy: policy, Wanted: wanted, Now: l.p.cfg.Clock.Now().UnixMilli()}
+	f := compact.Facts{Policy: policy, Wanted: wanted, Now: l.p.Cutoff(policy.TombstoneAge) + policy.TombstoneAge.Milliseconds()}
 	err := l.p.ViewState(func(s *State) {
 		f.State, f.Active, f.End, f.Hold = *s.Compaction(), s.machines[ext.Compaction] != nil, s.next, s.HoldOffset()
 		f.Start = s.timeline.first(log.StartOffset())

@@ -18,8 +18,8 @@
 // # Time
 //
 // An ID is stamped with its batch's append time. It expires by a time that the leader puts
-// in later entries, and that a majority of the clocks has reached. A leader whose clock
-// jumps ahead therefore cannot shorten the window.
+// in later entries, and from which it leaves out what the clocks have skipped within the
+// window. Setting them therefore cannot shorten it.
 package messageid
 
 import (
@@ -110,6 +110,9 @@ type State struct {
 
 // Len returns the number of IDs held, including those that await expiry.
 func (s *State) Len() int { return s.ids.len() }
+
+// Window returns how long IDs are remembered, in ms.
+func (s *State) Window() uint32 { return s.window }
 
 // Indexed reports whether Check is quick. After Decode, the first check indexes all IDs.
 func (s *State) Indexed() bool { return s.ids.slots != nil || s.Len() < blockEntries }

@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 const (
 	// expiryPause is the wait after an expiry command, unless more keys are already due.
 	expiryPause = 100 * time.Millisecond
-	// clockCheck bounds the sleep until the next expiry, because the clock may be changed
+	// clockCheck bounds the sleep until the next expiry, because downtime may come to count
 	// meanwhile.
 	clockCheck = 10 * time.Second
 )
@@ -26,26 +27,34 @@ func (s *store) Run(ctx context.Context) {
 			}
 			continue
 		}
-		now, ok := s.env.MajorityTime()
-		if !ok {
-			now = s.env.Clock.Now()
-		}
+		standby := s.env.Standby()
+		named, wait := s.timers.Take(maxExpired, standby, clockCheck)
+		now, known := s.time.Reached()
 		switch late := now.Sub(time.UnixMilli(next)); {
-		case late < 0:
-			_ = clock.Sleep(ctx, s.env.Clock, min(-late, clockCheck), s.expiryWake)
-		case late < s.env.Standby() || !s.proposeExpiry(ctx):
+		case len(named) > 0 || known && late >= standby:
+			if !s.proposeExpiry(ctx, now, named) {
+				_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
+			}
+		case known && late < 0:
+			_ = clock.Sleep(ctx, s.env.Clock, min(-late, wait), s.expiryWake)
+		default:
 			_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
 		}
 	}
 }
 
-// proposeExpiry proposes to delete the expired keys, and reports whether more are due. After an
-// error, Run tries again.
-func (s *store) proposeExpiry(ctx context.Context) (more bool) {
-	result, err := s.env.Handle.Propose(ctx, Command{Type: CommandExpire}.Encode())
+// proposeExpiry proposes to delete the named keys and those that are due, and reports whether there
+// may be more. After an error, Run tries again.
+func (s *store) proposeExpiry(ctx context.Context, now time.Time, named []Op) (more bool) {
+	c := Command{Type: CommandExpire}
+	if s.env.Meta.ClusterVersion() >= ext.Version6 {
+		c = Command{Type: CommandExpireBy, Ops: named, Now: max(now.UnixMilli(), 0)}
+	}
+	result, err := s.env.Handle.Propose(ctx, c.Encode())
 	if err != nil {
+		s.timers.Add(0, named...)
 		return false
 	}
 	r, err := DecodeResponse(result)
-	return err == nil && r.Status == StatusMore
+	return err == nil && (r.Status == StatusMore || len(named) == maxExpired)
 }

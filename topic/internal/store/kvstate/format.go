@@ -10,9 +10,10 @@ import (
 )
 
 // Integers are uvarints unless their size is given. Strings and lists begin with their length.
-// Times are Unix milliseconds, and durations are milliseconds.
+// Times and durations are milliseconds. A stored expiry is in the steady time of package
+// clustertime, and one in a response is a Unix time.
 //
-//	command   version(1) | type(1) | history bytes | ops
+//	command   version(1) | type(1) | history bytes | ops | for type 4, a time
 //	op        action(1) | conditional(1) | revision | TTL | key | value
 //	request   version(1) | type(1) | first | end | limit | after | wait
 //	response  status(1) | revision | index | items
@@ -75,6 +76,9 @@ const (
 	CommandCommit    CommandType = 1 // applies Ops if all their conditions hold
 	CommandExpire    CommandType = 2 // deletes keys that are due at the command's time
 	CommandConfigure CommandType = 3 // sets HistoryBytes
+	// CommandExpireBy deletes keys that are due at Now, and the keys of Ops that still have their
+	// Revision. It needs cluster version 6.
+	CommandExpireBy CommandType = 4
 )
 
 // A Command is an entry of a store's log.
@@ -82,6 +86,7 @@ type Command struct {
 	Type         CommandType
 	HistoryBytes uint64
 	Ops          []Op
+	Now          int64
 }
 
 // Encode returns the command's bytes.
@@ -95,6 +100,9 @@ func (c Command) Encode() []byte {
 		b = appendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
 		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
 	}
+	if c.Type == CommandExpireBy {
+		b = appendUvarints(b, uint64(c.Now))
+	}
 	return b
 }
 
@@ -102,7 +110,7 @@ func decodeCommand(b []byte) (Command, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	c := Command{Type: CommandType(d.Byte()), HistoryBytes: d.UvarintMax(MaxHistory)}
-	if c.Type < CommandCommit || c.Type > CommandConfigure || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
+	if c.Type < CommandCommit || c.Type > CommandExpireBy || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
 		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
 	}
 	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
@@ -111,6 +119,9 @@ func decodeCommand(b []byte) (Command, error) {
 		if c.Ops[i] = op; op.Action > ActionDelete || op.Key == "" {
 			d.Failf("op %d", i)
 		}
+	}
+	if c.Type == CommandExpireBy {
+		c.Now = int64(d.UvarintMax(math.MaxInt64))
 	}
 	return c, d.End()
 }

@@ -30,6 +30,12 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	default:
 		r, err = pebblestore.View(s.DB, q.list)
 	}
+	lag := s.time.Lag()
+	for i, it := range r.Items {
+		if it.Expiry != 0 {
+			r.Items[i].Expiry = max(it.Expiry+lag, 1)
+		}
+	}
 	return r.encode(), err
 }
 

@@ -1,7 +1,7 @@
 // Package kvstate is the state machine behind package topic/kv.
 //
 // A command that changes keys gives them its revision, and adds the change to a history of
-// bounded size, which watchers poll. Keys expire only through a command, by its append time.
+// bounded size, which watchers poll. Keys expire only through a command.
 package kvstate
 
 import (
@@ -9,9 +9,11 @@ import (
 	"io"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/store/stores"
@@ -82,7 +84,8 @@ func damaged(err error) error {
 // A store is the local replica of a key-value store.
 type store struct {
 	*pebblestore.DB
-	env stores.Env
+	env  stores.Env
+	time clustertime.Steady
 
 	// These fields include the commands since the last Commit.
 	meta     meta
@@ -93,17 +96,22 @@ type store struct {
 	watchers   watchers
 	nextExpiry atomic.Int64 // as committed
 	expiryWake chan struct{}
+	timers     clustertime.Timers[Op]
 	keys       atomic.Uint64 // as committed
 }
 
 // Kind returns the state machine type of key-value stores.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
+		steady, err := env.Time.Steady(env.Topic.Name)
+		if err != nil {
+			return nil, err
+		}
 		db, err := pebblestore.Open(env, memory)
 		if err != nil {
 			return nil, err
 		}
-		s := &store{DB: db, env: env, expiryWake: make(chan struct{}, 1)}
+		s := &store{DB: db, env: env, time: steady, expiryWake: make(chan struct{}, 1)}
 		if err := s.load(); err != nil {
 			_ = db.Close() // err is the cause
 			return nil, err
@@ -168,6 +176,15 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 		err = s.Write(func(w pebblestore.Writer) { t.write(w, c.Ops) })
 	case CommandExpire:
 		r.Status, err = pebblestore.Update(s.DB, t.expire)
+	case CommandExpireBy:
+		if err = s.versions.load(s.DB, c.Ops); err != nil {
+			return nil, err
+		}
+		t.now = c.Now
+		r.Status, err = pebblestore.Update(s.DB, func(b *pebblestore.Batch) (Status, error) {
+			t.expireNamed(b, c.Ops)
+			return t.expire(b)
+		})
 	case CommandConfigure:
 		s.meta.historyBytes = c.HistoryBytes
 	}
@@ -228,6 +245,9 @@ func (t *change) put(op Op) {
 		if m.nextExpiry == 0 || it.Expiry < m.nextExpiry {
 			m.nextExpiry = it.Expiry
 		}
+		if t.s.timers.Watch(t.s.time, time.UnixMilli(t.now), time.Duration(op.TTL)*time.Millisecond, Op{Key: op.Key, Revision: t.revision}) {
+			notify.Wake(t.s.expiryWake)
+		}
 	}
 	t.s.buf = appendItem(t.s.buf[:0], it)
 	t.b.Set(itemKey(op.Key), t.s.buf)
@@ -243,6 +263,17 @@ func (t *change) remove(key string, why Action) {
 	t.items = append(t.items, Item{Action: why, Revision: t.revision, Key: key})
 }
 
+// expireNamed deletes the keys of ops that have a TTL and the op's revision. Their versions are cached.
+func (t *change) expireNamed(b *pebblestore.Batch, ops []Op) {
+	t.b = b
+	for _, op := range ops {
+		if v := t.s.versions.byKey[op.Key]; v.expiry != 0 && v.revision == op.Revision {
+			t.b.Delete(expiryKey(v.expiry, op.Key))
+			t.remove(op.Key, ActionExpire)
+		}
+	}
+}
+
 // expire deletes the keys that are due, or some of them.
 func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
 	t.b = b
@@ -255,7 +286,7 @@ func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
 			return false
 		}
 		expiry := int64(binary.BigEndian.Uint64(key[1:]))
-		if expiry > t.now || len(t.items) == maxExpired {
+		if expiry > t.now || len(t.items) >= maxExpired {
 			if m.nextExpiry = expiry; expiry <= t.now {
 				result = StatusMore
 			}

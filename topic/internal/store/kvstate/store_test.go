@@ -149,7 +149,9 @@ func FuzzFormats(f *testing.F) {
 	golden, err := os.ReadFile("testdata/version1.golden")
 	require.NoError(f, err)
 	require.Equal(f, string(golden), fmt.Sprintf("command %x\nrequest %x\nresponse %x\nsnapshot %s\n", command, request, response, hex.EncodeToString(state)))
-	for _, data := range [][]byte{command, request, response, s.(*store).meta.encode()} {
+	expire := Command{Type: CommandExpireBy, Ops: []Op{{Key: "a", Revision: 5}}, Now: 300}.Encode()
+	require.Equal(f, "0104000100000500016100ac02", hex.EncodeToString(expire))
+	for _, data := range [][]byte{command, expire, request, response, s.(*store).meta.encode()} {
 		f.Add(data)
 	}
 	offset := storage.Offset(4)

@@ -17,6 +17,7 @@ import (
 //	request   version(1) | name | wait
 //	response  status(1) | token | value
 //	snapshot  version(1) | epoch bias | count | { name | lease }...
+//	          after the first OpTick (cluster version 6): | tick | { age }..., one for each lease
 //	lease     owner(16) | token | renewal | TTL | value
 //
 // A command's result is a response.
@@ -42,6 +43,8 @@ type Lease struct {
 	Renewal uint64 // revision of the command that last granted or renewed it
 	TTL     time.Duration
 	Value   []byte
+
+	age time.Duration // at least this much has passed since the renewal; at most TTL
 }
 
 func appendLease(b []byte, name string, l Lease) []byte {
@@ -73,6 +76,9 @@ const (
 	OpRelease Op = 3 // frees the name if Owner has it
 	OpExpire  Op = 4 // frees the name if it was last renewed at Renewal
 	OpAdvance Op = 5 // makes later tokens greater than Token
+	// OpTick says that TTL has passed since the tick with the revision Renewal, and is ignored unless
+	// that is the last one. It needs cluster version 6.
+	OpTick Op = 6
 )
 
 // A Command is an entry in the log of a set of leases.
@@ -90,7 +96,7 @@ func decodeCommand(b []byte) (c Command, _ error) {
 	d.Version(version)
 	c.Op = Op(d.Byte())
 	c.Name, c.Lease = readLease(&d)
-	if c.Op < OpAcquire || c.Op > OpAdvance || c.Op == OpAcquire && c.TTL < MinTTL || c.Op == OpAdvance && c.Token > MaxToken {
+	if c.Op < OpAcquire || c.Op > OpTick || c.Op == OpAcquire && c.TTL < MinTTL || c.Op == OpAdvance && c.Token > MaxToken {
 		d.Failf("operation %d", c.Op)
 	}
 	return c, d.End()
@@ -149,8 +155,15 @@ func DecodeResponse(b []byte) (Response, error) {
 
 func (t *table) encode() []byte {
 	b := binary.AppendUvarint(binary.AppendUvarint([]byte{version}, uint64(t.bias)), uint64(len(t.leases)))
-	for _, name := range slices.Sorted(maps.Keys(t.leases)) {
+	names := slices.Sorted(maps.Keys(t.leases))
+	for _, name := range names {
 		b = appendLease(b, name, t.leases[name])
+	}
+	if t.tick != 0 {
+		b = binary.AppendUvarint(b, t.tick)
+		for _, name := range names {
+			b = binary.AppendUvarint(b, uint64(t.leases[name].age.Milliseconds()))
+		}
 	}
 	return b
 }
@@ -158,10 +171,20 @@ func (t *table) encode() []byte {
 func decodeTable(b []byte) (table, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	t := table{d.Uvarint32(), map[string]Lease{}}
+	t := table{bias: d.Uvarint32(), leases: map[string]Lease{}}
 	for range d.CountMax(MaxLeases, 21) {
 		name, l := readLease(&d)
 		t.leases[name] = l
+	}
+	if d.Len() > 0 {
+		if t.tick = d.Uvarint(); t.tick == 0 {
+			d.Failf("tick 0")
+		}
+		for _, name := range slices.Sorted(maps.Keys(t.leases)) {
+			l := t.leases[name]
+			l.age = readDuration(&d, l.TTL)
+			t.leases[name] = l
+		}
 	}
 	return t, d.End()
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -22,6 +23,10 @@ const (
 	scanPause = 50 * time.Millisecond
 	// maxExpiring bounds the expiries that are proposed at once.
 	maxExpiring = 1024
+	// tickEvery is the interval of ticks. A restart adds at most twice that to a lease.
+	tickEvery = 2 * time.Second
+	// shortTTL is the longest TTL that needs no ticks, because all of it is a few seconds.
+	shortTTL = 5 * tickEvery
 )
 
 // monotonic is the clock that times leases. The node's own clock is not used, because it may be
@@ -36,6 +41,7 @@ type store struct {
 	mu     sync.Mutex
 	table  table
 	timers map[string]*timer // one for each lease
+	ticked time.Time         // not before table.tick was committed
 }
 
 // A timer is the local state of a lease.
@@ -47,7 +53,7 @@ type timer struct {
 // Kind returns the state machine type of lease sets.
 func Kind() stores.Kind {
 	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
-		return &store{env: env, granted: make(chan struct{}, 1), table: table{leases: map[string]Lease{}}, timers: map[string]*timer{}}, nil
+		return &store{env: env, granted: make(chan struct{}, 1), table: table{leases: map[string]Lease{}}, timers: map[string]*timer{}, ticked: monotonic.Now()}, nil
 	}}
 }
 
@@ -70,8 +76,16 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	tick := s.table.tick
 	r, t := s.table.apply(c, e.Epoch, e.Offset), s.timers[c.Name]
 	switch {
+	case s.table.tick != tick:
+		s.ticked = monotonic.Now()
+		for name, t := range s.timers {
+			if l := s.table.leases[name]; l.TTL-l.age < t.due.Sub(s.ticked) {
+				t.due = s.ticked.Add(l.TTL - l.age)
+			}
+		}
 	case r.Status == StatusGranted:
 		if t == nil {
 			t = new(timer)
@@ -103,9 +117,9 @@ func (s *store) Restore(r io.Reader) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.table, s.timers = t, map[string]*timer{}
+	s.table, s.timers, s.ticked = t, map[string]*timer{}, monotonic.Now()
 	for name, l := range t.leases {
-		s.timers[name] = &timer{due: monotonic.Now().Add(l.TTL)}
+		s.timers[name] = &timer{due: s.ticked.Add(l.TTL - l.age)}
 	}
 	return nil
 }
@@ -126,10 +140,15 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	return s.table.describe(q.Name, StatusHeld).encode(), err
 }
 
-// Run proposes the expiry of leases that were not renewed. It repeats what fails.
+// Run proposes ticks, and the expiry of leases that were not renewed. It repeats what fails.
 func (s *store) Run(ctx context.Context) {
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
-		expiries, wait := s.overdue(s.env.Standby())
+		standby := s.env.Standby()
+		expiries, wait := s.overdue(standby)
+		if s.env.Meta.ClusterVersion() >= ext.Version6 {
+			tick, next := s.tickDue(standby)
+			expiries, wait = append(expiries, tick...), min(wait, next)
+		}
 		var proposals sync.WaitGroup
 		for _, c := range expiries {
 			proposals.Go(func() { _, _ = s.env.Handle.Propose(ctx, c.Encode()) })
@@ -155,4 +174,21 @@ func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Du
 		}
 	}
 	return expiries, wait
+}
+
+// tickDue returns a tick if one was due at least standby ago, and the time until it is to be asked again.
+func (s *store) tickDue(standby time.Duration) (tick []Command, wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.table.leases {
+		if l.TTL <= shortTTL {
+			continue
+		}
+		passed := monotonic.Now().Sub(s.ticked)
+		if passed < tickEvery+standby {
+			return nil, min(tickEvery+standby-passed, tickEvery)
+		}
+		return []Command{{Op: OpTick, Lease: Lease{Renewal: s.table.tick, TTL: min(passed, MaxTTL)}}}, tickEvery
+	}
+	return nil, MaxTTL
 }

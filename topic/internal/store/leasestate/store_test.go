@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -80,6 +81,8 @@ func FuzzFormats(f *testing.F) {
 		require.Equal(f, golden, hex.EncodeToString(data))
 		f.Add(data)
 	}
+	apply(f, s, 5, Command{Op: OpTick})
+	f.Add(s.table.encode())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s := newStore(t)
 		_ = s.Restore(bytes.NewReader(data))
@@ -95,5 +98,34 @@ func FuzzFormats(f *testing.F) {
 		if r, err := DecodeResponse(data); err == nil {
 			require.Equal(t, data, r.encode())
 		}
+	})
+}
+
+func TestTicksCarryTheAgeOverARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, long := newStore(t), acquire
+		long.TTL = time.Minute
+		apply(t, s, 0, long)
+		var ticks []Command
+		for offset := range storage.Offset(3) {
+			time.Sleep(10 * time.Second)
+			ticks, _ = s.tickDue(0)
+			apply(t, s, 1+2*offset, ticks[0])
+			apply(t, s, 2+2*offset, ticks[0]) // another replica has measured the same time
+		}
+		const owner = "07000000000000000000000000000000"
+		require.Equal(t, "010600"+strings.Repeat("00", 17)+"04904e00", hex.EncodeToString(ticks[0].Encode()))
+		require.Equal(t, "0100010161"+owner+"0101e0d4030176"+"06a09c01", hex.EncodeToString(s.table.encode()))
+
+		restored := newStore(t)
+		require.NoError(t, restored.Restore(bytes.NewReader(s.table.encode())))
+		_, wait := restored.overdue(0)
+		require.Equal(t, 40*time.Second, wait, "the time before the first tick is not known")
+
+		apply(t, restored, 7, Command{OpRenew, "a", Lease{Token: 1}})
+		time.Sleep(10 * time.Second)
+		ticks, _ = restored.tickDue(0)
+		apply(t, restored, 8, ticks[0])
+		require.Zero(t, restored.table.leases["a"].age, "it was renewed after the tick before")
 	})
 }

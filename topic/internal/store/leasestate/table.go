@@ -1,14 +1,20 @@
 // Package leasestate is the state machine behind package topic/lease.
 //
-// The replicated state has no times. Each replica measures a lease's TTL on its own monotonic
+// The replicated state has no times of day. Each replica measures a lease's TTL on its own monotonic
 // clock, from when it applied the last renewal, and then proposes the expiry of that renewal.
 // The holder measures from before it sent the renewal. It therefore gives up first, whichever
-// replica proposes, and whatever the wall clocks say. A restart only lengthens a lease.
+// replica proposes, and whatever the wall clocks say.
+//
+// So that a restart does not start the TTL again, the leader logs ticks while there are long leases.
+// Each says how much time its proposer has seen pass since the last, which adds to the age of the
+// leases that were renewed before that one. Time in which no replica runs does not count.
 //
 // The state is small, so it is kept in memory and restored from a snapshot at each start.
 package leasestate
 
 import (
+	"time"
+
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -19,6 +25,7 @@ type table struct {
 	// lower bound for tokens, it lets a later forced recovery raise them too.
 	bias   uint32
 	leases map[string]Lease
+	tick   uint64 // revision of the last OpTick, or 0
 }
 
 func (t *table) describe(name string, held Status) Response {
@@ -29,6 +36,16 @@ func (t *table) describe(name string, held Status) Response {
 	return Response{held, l.Token, l.Value}
 }
 
+// age adds d to the age of the leases that were renewed before the last tick.
+func (t *table) age(d time.Duration) {
+	for name, l := range t.leases {
+		if l.Renewal < t.tick {
+			l.age = min(l.age+d, l.TTL)
+			t.leases[name] = l
+		}
+	}
+}
+
 func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 	l, held := t.leases[c.Name]
 	switch {
@@ -36,6 +53,12 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		if above := stores.EpochOf(c.Token) + 1; above > epoch+t.bias {
 			t.bias = above - epoch
 		}
+	case c.Op == OpTick:
+		if c.Renewal == t.tick {
+			t.age(c.TTL)
+			t.tick = stores.Revision(epoch, offset)
+		}
+		return Response{Status: StatusHeld}
 	case !held && c.Op == OpAcquire:
 		if len(t.leases) >= MaxLeases {
 			return Response{Status: StatusFull}
@@ -44,7 +67,7 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		l.Token = stores.Revision(epoch+t.bias, offset)
 		fallthrough
 	case held && (c.Op == OpAcquire && c.Owner == l.Owner || c.Op == OpRenew && c.Token == l.Token):
-		l.Renewal = stores.Revision(epoch, offset)
+		l.Renewal, l.age = stores.Revision(epoch, offset), 0
 		t.leases[c.Name] = l
 		return Response{Status: StatusGranted, Token: l.Token}
 	case c.Op == OpRelease && c.Owner == l.Owner, c.Op == OpExpire && c.Renewal == l.Renewal:

@@ -3,6 +3,7 @@ package schedulestate
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,6 +26,8 @@ const (
 	gather = 10 * time.Millisecond
 	// poll is the longest pause while there are records. Clocks and leaders may change.
 	poll = 250 * time.Millisecond
+	// namedRecords bounds the timers that one command names, each of which may be a large record.
+	namedRecords = 16
 )
 
 // A courier fires timers and delivers the due records. On the leader it does so at once, and on
@@ -88,41 +91,55 @@ func (s *store) Run(ctx context.Context) {
 // fire proposes a command if timers are due, and returns how long to wait until the next call. Its
 // errors are those of the database.
 func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (time.Duration, error) {
-	reached, ok := c.env.MajorityTime()
-	if !ok {
+	reading, _ := c.env.Time.Read()
+	reached, known := c.time.Reached()
+	if !known {
 		return poll, nil
 	}
-	now := uint64(max(reached.UnixMilli(), 0))
-	if now < h.floor.due {
-		return time.Duration(min(h.floor.due-now, uint64(poll.Milliseconds()))) * time.Millisecond, nil
+	fire := command{op: opFire, now: uint64(max(reached.UnixMilli(), 0))}
+	first, left := h.floor, int64(h.floor.due-fire.now) // ms
+	wait := poll
+	if c.env.Meta.ClusterVersion() >= ext.Version6 {
+		fire.op, fire.wall = opFireAll, OnWall(uint64(reading.Wall().UnixMilli()))
+		if onWall := int64(h.wallFloor.due - fire.wall); h.wallFloor != (slot{}) && onWall < left {
+			first, left = h.wallFloor, onWall
+		}
+		fire.named, wait = c.local.Take(namedRecords, standby, poll)
+		slices.SortFunc(fire.named, slot.compare)
+		fire.named = slices.Compact(fire.named)
 	}
-	if c.timers.observe(h.floor) < standby {
+	switch {
+	case len(fire.named) > 0:
+	case left > 0:
+		return max(min(time.Duration(min(left, poll.Milliseconds()))*time.Millisecond, wait), time.Millisecond), nil
+	case c.timers.observe(first) < standby:
 		return poll, nil
-	}
-	if behind := h.floor.due <= h.fired; !behind && now-h.fired < uint64(gather.Milliseconds()) {
+	case fire.now-h.fired < uint64(gather.Milliseconds()) && uint64(-left) < fire.now-h.fired: // the last command left none behind
 		return gather, nil
 	}
-	grown, err := c.grownTopics(h.floor, now)
+	var err error
+	fire.topics, err = c.grownTopics(h, fire)
 	if err != nil {
 		return 0, err
 	}
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
 	defer cancel()
-	if _, err := c.env.Handle.Propose(ctx, command{op: opFire, now: now, topics: grown}.encode()); err != nil {
+	if _, err := c.env.Handle.Propose(ctx, fire.encode()); err != nil {
+		c.local.Add(0, fire.named...)
 		return poll, nil // the log is unavailable, which its partition reports
 	}
 	return 0, nil
 }
 
 // grownTopics returns the destination topics of due timers whose partition count has grown.
-func (c *courier) grownTopics(floor slot, now uint64) (grown []Topic, _ error) {
+func (c *courier) grownTopics(h header, fire command) (grown []Topic, _ error) {
 	stored, err := view(c.DB, func(t *tables) map[uint64]Topic {
 		all := map[uint64]Topic{}
-		t.dueTimers(floor, now, func(_ slot, tm timer) {
+		for _, tm := range t.due(&h, fire) {
 			if _, ok := all[tm.destination]; !ok {
 				all[tm.destination] = t.destination(tm.destination).Topic
 			}
-		})
+		}
 		return all
 	})
 	for _, to := range stored {

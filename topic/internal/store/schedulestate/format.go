@@ -1,6 +1,7 @@
 package schedulestate
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -16,7 +17,7 @@ import (
 
 // Formats, from cluster version 5. A size in parentheses is in bytes, and such a number is
 // big-endian. Other numbers are uvarints, and IDs and [lists] start with their length. Times
-// are Unix ms. Package flat defines records, and package relay marks.
+// are ms of the steady time of package clustertime, or Unix ms plus wallBase. Package flat defines records, and package relay marks.
 //
 //	command   version(1) | op(1) | fields                             result
 //	1 add     now | [id | topic | at | delay | record]                1
@@ -24,6 +25,7 @@ import (
 //	3 fire    now | [topic]                                           1
 //	4 settle  discarded(1) | progress                                 1
 //	5 rebind  [progress] | [old incarnation(16) | new incarnation(16)]  1
+//	6 fire    now | [topic] | wall | [due | serial]                   1    (cluster version 6)
 //	topic     incarnation(16) | partitions
 //	progress  incarnation(16) | partition | mark
 //
@@ -36,7 +38,8 @@ import (
 //
 //	'c' | incarnation(16)                              destination(8)
 //	'd' | destination(8)                               topic | records
-//	'h'                                                totals | serial | fired | floor due | floor serial
+//	'h'                                                totals | serial | fired | floor due | floor serial |
+//	                                                   wall floor due | wall floor serial, unless 0
 //	'i' | id                                           due(8) | serial(8)
 //	'o' | destination(8) | partition(4) | epoch(4) | sequence(8)  record
 //	's' | destination(8) | partition(4)                records | floor mark
@@ -48,6 +51,9 @@ const (
 	MaxID = 256
 	// maxMillis bounds times and delays, so that sums do not overflow.
 	maxMillis = 1 << 52
+	// wallBase is added to a time of day, from cluster version 6. The timers that follow the wall
+	// time thus sort after all others.
+	wallBase = 1 << 51
 )
 
 // ErrMalformed reports a command or response that cannot be decoded.
@@ -56,11 +62,12 @@ var ErrMalformed = raftlog.Refused(errors.New("schedule: malformed data, or data
 type op uint8
 
 const (
-	opAdd    op = 1
-	opCancel op = 2
-	opFire   op = 3
-	opSettle op = 4
-	opRebind op = 5
+	opAdd     op = 1
+	opCancel  op = 2
+	opFire    op = 3
+	opSettle  op = 4
+	opRebind  op = 5
+	opFireAll op = 6
 )
 
 // A Topic is a destination topic, with a lower bound of its partition count.
@@ -91,6 +98,8 @@ type Move struct{ From, To storage.Incarnation }
 type command struct {
 	op        op
 	now       uint64
+	wall      uint64 // includes wallBase
+	named     []slot // ascending; timers to fire whatever their times
 	items     []Item
 	id        string
 	topics    []Topic
@@ -99,8 +108,11 @@ type command struct {
 	moves     []Move
 }
 
-// Add returns the command that schedules items. now is the majority's time, or 0.
-func Add(now uint64, items []Item) []byte { return command{op: opAdd, now: now, items: items}.encode() }
+// Add returns the command that schedules items.
+func Add(items []Item) []byte { return command{op: opAdd, items: items}.encode() }
+
+// OnWall returns the Item.At that follows the wall time if that is set. It needs cluster version 6.
+func OnWall(unixMilli uint64) uint64 { return wallBase + unixMilli }
 
 // Cancel returns the command that removes a record unless it is being delivered.
 func Cancel(id string) []byte { return command{op: opCancel, id: id}.encode() }
@@ -188,6 +200,9 @@ func (c command) encode() []byte {
 		return codec.AppendBytes(b, c.id)
 	case opFire:
 		return appendList(appendUints(b, c.now), c.topics, Topic.append)
+	case opFireAll:
+		b = appendList(appendUints(b, c.now), c.topics, Topic.append)
+		return appendList(appendUints(b, c.wall), c.named, func(s slot, b []byte) []byte { return appendUints(b, s.due, s.serial) })
 	case opSettle:
 		return c.progress[0].append(codec.AppendBool(b, c.discarded))
 	}
@@ -204,6 +219,13 @@ func decodeCommand(b []byte) (c command, _ error) {
 		c.id = d.String(MaxID)
 	case opFire:
 		c.now, c.topics = d.UvarintMax(maxMillis), readList(&d, readTopic)
+	case opFireAll:
+		c.now, c.topics, c.wall = d.UvarintMax(wallBase-horizon), readList(&d, readTopic), d.UvarintMax(maxMillis)
+		for i := range d.CountMax(fireRecords, 2) {
+			if c.named = append(c.named, slot{d.UvarintMax(wallBase - 1), d.Uvarint()}); i > 0 && c.named[i-1].compare(c.named[i]) >= 0 {
+				d.Failf("timers out of order")
+			}
+		}
 	case opSettle:
 		c.discarded, c.progress = d.Bool(), []Progress{readProgress(&d)}
 	case opRebind:
@@ -264,6 +286,18 @@ func idKey(id string) []byte { return append([]byte{tableIDs}, id...) }
 
 // A slot is the sort key of a timer: its due time, then a serial number.
 type slot struct{ due, serial uint64 }
+
+func (s slot) compare(t slot) int {
+	return cmp.Or(cmp.Compare(s.due, t.due), cmp.Compare(s.serial, t.serial))
+}
+
+// timeOfDay returns when the timer is due in Unix ms, given the lag of steady time.
+func (s slot) timeOfDay(lag int64) uint64 {
+	if s.due >= wallBase {
+		return s.due - wallBase
+	}
+	return uint64(max(int64(s.due)+lag, 0))
+}
 
 func (s slot) key() []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{tableTimers}, s.due), s.serial)

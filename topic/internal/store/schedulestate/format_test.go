@@ -28,8 +28,8 @@ func samples() [][]byte {
 	a, b := storage.Incarnation{1}, storage.Incarnation{2}
 	r := topic.Record{Key: []byte("k"), Headers: []topic.Header{{Key: "h", Value: []byte("v")}}, Timestamp: time.UnixMilli(7)}
 	return [][]byte{
-		Add(1000, []Item{{"a", Topic{a, 1}, 1500, 0, r}, {"b", Topic{a, 1}, 0, 600, r}, {"", Topic{a, 1}, 1700, 0, r}}),
-		Add(0, []Item{{"c", Topic{a, 1}, 9000, 0, r}, {"d", Topic{a, 1}, 9000, 0, r}}),
+		command{op: opAdd, now: 1000, items: []Item{{"a", Topic{a, 1}, 1500, 0, r}, {"b", Topic{a, 1}, 0, 600, r}, {"", Topic{a, 1}, 1700, 0, r}}}.encode(),
+		Add([]Item{{"c", Topic{a, 1}, 9000, 0, r}, {"d", Topic{a, 1}, 9000, 0, r}}),
 		Cancel("c"),
 		command{op: opFire, now: 2000, topics: []Topic{{a, 2}}}.encode(),
 		Cancel("a"),
@@ -82,9 +82,34 @@ func TestGoldenFormats(t *testing.T) {
 	require.Equal(t, string(want), got.String(), "a changed format needs a new version")
 }
 
+var fireAll = command{op: opFireAll, now: 2000, wall: OnWall(7000), named: []slot{{5901, 7}}}
+
+func TestOneCommandFiresBothKindsOfTimerInOrder(t *testing.T) {
+	require.Equal(t, "0106d00f00d8b6808080808004018d2e07", fmt.Sprintf("%x", fireAll.encode()))
+	s, to := open(t), Topic{storage.Incarnation{1}, 1}
+	apply(t, s, 0, Add([]Item{
+		{ID: "1", Topic: to, Delay: 100}, {ID: "3", Topic: to, Delay: 300}, {ID: "2", Topic: to, At: OnWall(6101)},
+		{ID: "0", Topic: to, At: OnWall(10)}, {ID: "late", Topic: to, At: OnWall(7001)}, {ID: "4", Topic: to, Delay: 5000},
+		{ID: "later", Topic: to, Delay: 5000},
+	}))
+	var order string
+	_, err := view(s.(*store).DB, func(t *tables) bool {
+		for _, tm := range t.due(new(t.header()), fireAll) {
+			order += tm.id
+		}
+		return true
+	})
+	require.NoError(t, err)
+	require.Equal(t, "01234", order)
+	apply(t, s, 1, fireAll.encode())
+	h, err := view(s.(*store).DB, (*tables).header)
+	require.NoError(t, err)
+	require.Equal(t, "020500000008d00f8d2e07d9b680808080800406", fmt.Sprintf("%x", h.encode()))
+}
+
 func FuzzCommand(f *testing.F) {
 	s, offset := open(f), 0
-	for _, command := range samples() {
+	for _, command := range append(samples(), fireAll.encode()) {
 		f.Add(command)
 		f.Add(command[:len(command)-1])
 	}

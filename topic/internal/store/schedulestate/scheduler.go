@@ -6,7 +6,7 @@
 //	          |                 |
 //	        cancel            relay to its partition
 //
-// The leader proposes a fire command when the majority's clock reaches a timer. The command
+// The leader proposes a fire command when the cluster's time reaches a timer. The command
 // chooses each record's partition and relay mark, so any replica can deliver the outbox, and
 // the partition appends a record once. Each partition has its own stream, and the outbox is
 // on disk, so an unavailable one delays no other.
@@ -17,7 +17,9 @@ package schedulestate
 import (
 	"context"
 	"encoding/binary"
+	"math"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/notify"
@@ -26,6 +28,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
@@ -59,17 +62,23 @@ func FiredAt(m copystate.Mark) storage.Offset { return storage.Offset(m.Sequence
 // Kind returns the kind of store that holds scheduled records.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{Name: Name, Open: func(env stores.Env) (stores.Store, error) {
+		steady, err := env.Time.Steady(env.Topic.Name)
+		if err != nil {
+			return nil, err
+		}
 		db, err := pebblestore.Open(env, memory)
 		if err != nil {
 			return nil, err
 		}
-		return &store{DB: db, env: env, committed: make(chan struct{}, 1)}, nil
+		return &store{DB: db, env: env, time: steady, committed: make(chan struct{}, 1)}, nil
 	}}
 }
 
 type store struct {
 	*pebblestore.DB
 	env       stores.Env
+	time      clustertime.Steady
+	local     clustertime.Timers[slot]
 	committed chan struct{}
 	totals    atomic.Pointer[Totals] // as of Run's last pass
 }
@@ -96,7 +105,7 @@ func (s *store) Query(_ context.Context, id []byte) ([]byte, error) {
 			return nil
 		}
 		to := t.destination(tm.destination)
-		return append(appendUints(to.Incarnation[:], slotOf(key).due), tm.record...)
+		return append(appendUints(to.Incarnation[:], slotOf(key).timeOfDay(s.time.Lag())), tm.record...)
 	})
 }
 
@@ -106,7 +115,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 		return nil, nil
 	}
 	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
-		st := step{tables: tables{Reader: &b.Reader}, writes: b, entry: e, destinations: map[uint64]*destination{}}
+		st := step{tables: tables{Reader: &b.Reader}, store: s, writes: b, entry: e, destinations: map[uint64]*destination{}}
 		st.head = st.header()
 		ok := st.apply(c)
 		st.finish()
@@ -117,6 +126,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 // A step is the application of one command.
 type step struct {
 	tables
+	store  *store
 	writes *pebblestore.Batch
 	entry  rsm.Entry
 
@@ -136,8 +146,8 @@ func (s *step) apply(c command) bool {
 			return false
 		}
 		s.head.Canceled++
-	case opFire:
-		s.fire(c.now, c.topics)
+	case opFire, opFireAll:
+		s.fire(c)
 	case opSettle, opRebind:
 		for _, p := range c.progress {
 			s.settle(p, c.discarded)
@@ -199,8 +209,9 @@ func (s *step) add(it *Item, now uint64) {
 	to := s.edit(n)
 	to.Partitions, to.records = max(to.Partitions, it.Topic.Partitions), to.records+1
 	s.writes.Set(at.key(), timer{n, it.ID, flat.Append(nil, &it.Record)}.encode())
-	if s.head.Waiting++; s.head.Waiting == 1 || at.due < s.head.floor.due {
-		s.head.floor = at
+	s.head.admit(at)
+	if it.Delay > 0 {
+		s.store.local.Watch(s.store.time, s.entry.Time, time.Duration(min(it.Delay, math.MaxInt64/uint64(time.Millisecond)))*time.Millisecond, at)
 	}
 }
 
@@ -217,16 +228,17 @@ func (s *step) remove(id string) bool {
 }
 
 // fire moves the timers that are due to the outbox.
-func (s *step) fire(now uint64, topics []Topic) {
-	for _, t := range topics {
+func (s *step) fire(c command) {
+	for _, t := range c.topics {
 		if n := s.numberOf(t.Incarnation); n != 0 {
 			s.edit(n).Partitions = max(s.edit(n).Partitions, t.Partitions)
 		}
 	}
 	mark := copystate.Mark{Epoch: s.entry.Epoch, Sequence: uint64(s.entry.Offset) << markShift}
 	streams := map[lane]stream{}
-	s.head.fired = now
-	s.head.floor = s.dueTimers(s.head.floor, now, func(at slot, tm timer) {
+	s.head.fired = c.now
+	for _, due := range s.due(&s.head, c) {
+		at, tm := due.slot, due.timer
 		mark.Sequence++
 		l := lane{tm.destination, s.partition(at, tm)}
 		st, ok := streams[l]
@@ -243,7 +255,7 @@ func (s *step) fire(now uint64, topics []Topic) {
 		}
 		s.head.Waiting--
 		s.head.Due++
-	})
+	}
 	for l, st := range streams {
 		s.writes.Set(l.key(tableStreams), st.encode())
 	}

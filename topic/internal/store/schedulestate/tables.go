@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
@@ -18,10 +19,29 @@ type header struct {
 	serial uint64 // last number given to a timer or a destination
 	fired  uint64 // time of the last fire command
 	floor  slot   // no timer is earlier; scans start here, behind the deleted ones
+	// wallFloor is the floor of the timers from wallBase on, or zero if there are none.
+	wallFloor slot
 }
 
 func (h header) encode() []byte {
-	return appendUints(h.Totals.append(nil), h.serial, h.fired, h.floor.due, h.floor.serial)
+	b := appendUints(h.Totals.append(nil), h.serial, h.fired, h.floor.due, h.floor.serial)
+	if h.wallFloor != (slot{}) {
+		b = appendUints(b, h.wallFloor.due, h.wallFloor.serial)
+	}
+	return b
+}
+
+// admit accounts for a new timer.
+func (h *header) admit(at slot) {
+	if h.Waiting++; h.Waiting == 1 {
+		h.floor, h.wallFloor = slot{due: wallBase}, slot{}
+	}
+	switch {
+	case at.due < wallBase && at.due < h.floor.due:
+		h.floor = at
+	case at.due >= wallBase && (at.due < h.wallFloor.due || h.wallFloor == slot{}):
+		h.wallFloor = at
+	}
 }
 
 // A destination is a topic that has records in the scheduler. They refer to it by a
@@ -76,7 +96,10 @@ func (t *tables) row(key []byte, f func(*codec.Decoder)) {
 
 func (t *tables) header() (h header) {
 	t.row([]byte{tableHeader}, func(d *codec.Decoder) {
-		h = header{readTotals(d), d.Uvarint(), d.Uvarint(), slot{d.Uvarint(), d.Uvarint()}}
+		h = header{readTotals(d), d.Uvarint(), d.Uvarint(), slot{d.Uvarint(), d.Uvarint()}, slot{}}
+		if d.Len() > 0 {
+			h.wallFloor = slot{d.Uvarint(), d.Uvarint()}
+		}
 	})
 	return h
 }
@@ -106,9 +129,47 @@ func (t *tables) find(id string) (key []byte, tm timer) {
 	return key, tm
 }
 
-// dueTimers calls f for the timers from floor on that are due at now, up to the limits of one fire
-// command. It returns where the next scan starts.
-func (t *tables) dueTimers(floor slot, now uint64, f func(slot, timer)) slot {
+// A dueTimer is a timer that a command fires.
+type dueTimer struct {
+	slot
+	timer
+	late uint64 // ms
+	size int
+}
+
+// due returns the timers that a fire command takes, in order, and moves h's floors past them.
+func (t *tables) due(h *header, c command) (all []dueTimer) {
+	all, h.floor = t.scanDue(nil, h.floor, c.now)
+	if c.op == opFire {
+		return all
+	}
+	if h.wallFloor != (slot{}) {
+		all, h.wallFloor = t.scanDue(all, h.wallFloor, c.wall)
+	}
+	slices.SortStableFunc(all, func(a, b dueTimer) int { return cmp.Or(cmp.Compare(b.late, a.late), cmp.Compare(a.serial, b.serial)) })
+	n, size := 0, 0
+	for ; n < len(all) && n < fireRecords && size < fireBytes; n++ {
+		size += all[n].size
+	}
+	for _, left := range slices.Backward(all[n:]) {
+		if left.due < wallBase {
+			h.floor = left.slot
+		} else {
+			h.wallFloor = left.slot
+		}
+	}
+	all = all[:n]
+	for _, at := range c.named {
+		if at.due > c.now { // otherwise the scan finds it
+			t.Peek(at.key(), func(value []byte) { all = append(all, dueTimer{slot: at, timer: t.readTimer(bytes.Clone(value))}) })
+		}
+	}
+	return all
+}
+
+// scanDue appends the timers from floor on that are due at now, up to the limits of one fire
+// command. It also returns where the next scan starts.
+func (t *tables) scanDue(all []dueTimer, floor slot, now uint64) ([]dueTimer, slot) {
 	next, n, size := slot{due: max(now+horizon, floor.due)}, 0, 0
 	t.Scan(floor.key(), next.key(), func(key, value []byte) bool {
 		at := slotOf(key)
@@ -117,10 +178,10 @@ func (t *tables) dueTimers(floor slot, now uint64, f func(slot, timer)) slot {
 			return false
 		}
 		n, size = n+1, size+len(value)
-		f(at, t.readTimer(value))
+		all = append(all, dueTimer{at, t.readTimer(bytes.Clone(value)), now - at.due, len(value)})
 		return true
 	})
-	return next
+	return all, next
 }
 
 func (t *tables) readStream(value []byte) (s stream) {

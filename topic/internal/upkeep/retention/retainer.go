@@ -12,11 +12,9 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// versionOfRetention is the cluster version that introduced log start entries and clock
-// requests.
+// versionOfRetention is the cluster version that introduced log start entries.
 const versionOfRetention = 3
 
 // Partition is the state machine of a local replica.
@@ -33,8 +31,8 @@ type Partition interface {
 	Inspect() bool
 	// RewindDue and ExpireDue return an entry that sets back a future append time or expires
 	// records, or nil if none is due.
-	RewindDue(clocks *clustertime.Reading, mono time.Time) ([]byte, error)
-	ExpireDue(age time.Duration, clocks *clustertime.Reading, mono time.Time) ([]byte, error)
+	RewindDue(provisional bool) ([]byte, error)
+	ExpireDue(age time.Duration) ([]byte, error)
 	// Queues reports whether the partition has ever had a queue. If so, it returns the first offset
 	// that a queue, child topic or backup still needs.
 	Queues() (held storage.Offset, ok bool, err error)
@@ -49,23 +47,16 @@ type Partition interface {
 // checkpoints that delete trimmed files. Its goroutine owns its fields.
 type Retainer struct {
 	Env        *local.Env
-	StampClock *clustertime.Clock // kept synchronized by Run
+	Time       *clustertime.Clock
 	Partitions func() []Partition // returns the open replicas
 
 	rota     local.Rota[Partition]
-	clocks   map[storage.NodeID]clockOffset
 	stamps   map[segmentKey]int64       // cached append time of each segment's last record
 	sizes    map[segmentKey]commandSize // cached sizes of commands
 	waiting  time.Time                  // when trimmed files appeared or a checkpoint was last requested, or zero
 	bytes    int64                      // trimmed bytes at that time
 	requests int                        // requests without effect; a failed replica may keep its trimmed files
 	repaid   time.Time                  // rate limit: when past checkpoint requests will average one per freeEvery
-}
-
-// clockOffset is how far a node's clock was ahead of the local one, and when that was measured.
-type clockOffset struct {
-	ahead time.Duration
-	at    time.Time
 }
 
 // segmentKey names a segment of a replica.
@@ -76,7 +67,6 @@ type segmentKey struct {
 
 // Run runs until the manager is closed.
 func (rt *Retainer) Run() {
-	rt.clocks = map[storage.NodeID]clockOffset{}
 	var tick time.Duration
 	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
 		began, expires := clock.System().Now(), rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
@@ -85,8 +75,6 @@ func (rt *Retainer) Run() {
 				rt.pass(full)
 			}
 			rt.free()
-		} else if expires {
-			_, _ = rt.StampClock.Sync(rt.Env) // before any batch needs an append time; each pass retries and reports errors
 		}
 		tick++
 		return clock.Wake{After: max(expireEvery-clock.System().Now().Sub(began), 1)}
@@ -95,22 +83,20 @@ func (rt *Retainer) Run() {
 
 // retentionPass is the state of one pass over the replicas.
 type retentionPass struct {
-	full     bool // whole segments are checked too
-	expires  bool // the cluster version allows single records to expire
-	clocks   *clustertime.Reading
-	clockErr error // why clocks is nil although expires is set
-	seen     map[segmentKey]int64
-	sizes    map[segmentKey]commandSize
-	scanned  int64 // bytes read to fill sizes
+	full    bool // whole segments are checked too
+	expires bool // the cluster version allows single records to expire
+	now     clustertime.Reading
+	known   bool // now is set
+	seen    map[segmentKey]int64
+	sizes   map[segmentKey]commandSize
+	scanned int64 // bytes read to fill sizes
 }
 
 // pass looks at the partitions that this node leads. Between full passes it may skip
 // those whose retention age is long compared with Interval.
 func (rt *Retainer) pass(full bool) {
 	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}, sizes: map[segmentKey]commandSize{}}
-	if p.expires {
-		p.clocks, p.clockErr = rt.StampClock.Sync(rt.Env)
-	}
+	p.now, p.known = rt.Time.Read()
 	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
 	defer cancel()
 	var calls sync.WaitGroup
@@ -131,7 +117,7 @@ func (rt *Retainer) pass(full bool) {
 			r.Retains.Store(nil)
 			return urgent
 		}
-		entries, why := rt.entriesDue(ctx, part, t.Config.Retention, &p)
+		entries, why := rt.entriesDue(part, t.Config.Retention, &p)
 		if why != "" || full {
 			r.NoteRetention(why)
 		}
@@ -148,7 +134,7 @@ func (rt *Retainer) pass(full bool) {
 
 // entriesDue returns the entries that a leader should propose, in any order, and
 // the reason if retention is held up.
-func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string) {
+func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string) {
 	add := func(entry []byte, err error) {
 		if entry != nil {
 			entries = append(entries, entry)
@@ -157,19 +143,19 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 			why = err.Error()
 		}
 	}
-	now := clock.System().Now()
-	if p.clocks != nil {
-		add(part.RewindDue(p.clocks, now))
-		add(part.ExpireDue(keep.Age, p.clocks, now))
-	} else if keep.Age > 0 {
-		add(nil, p.clockErr)
+	if !p.known && keep.Age > 0 {
+		add(nil, clustertime.ErrUnknown)
 	}
 	if p.expires {
+		if p.now.Agreed() {
+			add(part.RewindDue(p.now.Alone()))
+		}
+		add(part.ExpireDue(keep.Age))
 		keep.Age = 0 // segments are removed once their records have expired
 	}
 	compacted, survivors := part.Compaction()
 	if p.full && !survivors && (!keep.IsZero() || compacted && part.Start() > 0 || part.Start() > part.Replica().Group.Log().StartOffset()) {
-		start, doubt, err := rt.due(ctx, part, keep, p)
+		start, doubt, err := rt.due(part, keep, p)
 		why = cmp.Or(doubt, why)
 		if add(nil, err); err == nil && start.Index != 0 {
 			add(part.LogStartEntry(start), nil)
@@ -180,7 +166,7 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 
 // due returns the log's new start, or zero if nothing is removed, and the reason if retention
 // is paused.
-func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (start storage.LogStart, why string, err error) {
+func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPass) (start storage.LogStart, why string, err error) {
 	r := part.Replica()
 	log := r.Group.Log()
 	segments, err := log.Segments()
@@ -194,9 +180,8 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 			n++
 		}
 	}
-	if keep.Age > 0 {
-		now := rt.Env.Clock.Now()
-		old := passed(segments, now.Add(-keep.Age).UnixMilli(), func(i int) (int64, bool) {
+	if keep.Age > 0 && p.known {
+		old := passed(segments, p.now.Cutoff(keep.Age+clustertime.Tolerance), func(i int) (int64, bool) {
 			key := segmentKey{r.ID, segments[i].First}
 			stamp, known := rt.stamps[key]
 			if !known {
@@ -207,11 +192,7 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 			}
 			return stamp, known
 		})
-		if old > n {
-			if why = rt.clockDoubt(ctx, r, now); why == "" {
-				n = old
-			}
-		}
+		n = max(n, old)
 	}
 	if n == 0 {
 		return start, why, nil
@@ -221,58 +202,6 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 	}
 	start, err = log.SegmentStart(segments[n])
 	return start, why, err
-}
-
-// clockDoubt returns why the local clock is unreliable compared with those of a partition's nodes,
-// or "". It first refreshes outdated measurements.
-func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.Time) string {
-	var (
-		others  = r.Where().Replicas
-		offsets = make([]clockOffset, len(others))
-		calls   sync.WaitGroup
-		nodes   = 0
-	)
-	// Use the wall clock, so that setting it invalidates earlier offsets.
-	now = now.Round(0)
-	for i, a := range others {
-		nodes++
-		offsets[i] = rt.clocks[a.Node]
-		age := now.Sub(offsets[i].at)
-		if a.Node != rt.Env.Node && (offsets[i].at.IsZero() || age < 0 || age >= clockGood) {
-			offsets[i] = clockOffset{}
-			calls.Go(func() {
-				if ahead, err := rt.MeasureOffset(ctx, a.Node, wire.MethodClock, r.Address); err == nil {
-					offsets[i] = clockOffset{ahead, now}
-				}
-			})
-		}
-	}
-	calls.Wait()
-	var known []time.Duration
-	for i, a := range others {
-		if a.Node == rt.Env.Node || offsets[i].at.IsZero() {
-			continue
-		}
-		rt.clocks[a.Node] = offsets[i]
-		known = append(known, offsets[i].ahead)
-	}
-	return ClockDoubt(known, nodes)
-}
-
-// MeasureOffset returns how far a node's clock is ahead of the local one, assuming that the
-// node read it halfway through the call.
-func (rt *Retainer) MeasureOffset(ctx context.Context, node storage.NodeID, method string, a wire.Address) (time.Duration, error) {
-	before := rt.Env.Clock.Now()
-	response, err := rt.Env.Peers.Call(ctx, node, method, a.Append(nil, 0))
-	if err != nil {
-		return 0, err
-	}
-	there, err := wire.DecodeClock(response)
-	if err != nil {
-		return 0, err
-	}
-	took := rt.Env.Clock.Now().Sub(before)
-	return there.Sub(before.Add(took / 2)), nil
 }
 
 // free requests a checkpoint while trimmed files await deletion.

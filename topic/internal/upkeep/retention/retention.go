@@ -1,14 +1,10 @@
-// Package retention removes old records from the partitions that this node leads,
-// and keeps the clock that their age is measured with.
+// Package retention removes old records from the partitions that this node leads.
 package retention
 
 import (
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/clustertime"
 )
 
 // Retention trims the front of a log that exceeds Retention.Age or Retention.Bytes. The leader
@@ -48,10 +44,6 @@ import (
 // the future would retain everything, and one in 1970 would lose new records. A slowly written
 // partition keeps up to one segment of older records.
 //
-// Removal by age pauses while the leader's clock is over a minute from the median of the
-// partition's nodes, or no majority responds. They are polled (topic.clock) when something is
-// due, at most once a minute. Records stamped by a slow clock count as older than they are.
-//
 // For version 4 and later, see partition/expiry.go.
 
 const (
@@ -64,8 +56,6 @@ const (
 	inspectPerPass = 128
 	// Interval is how often leaders check for segments to remove.
 	Interval = 10 * time.Second
-	// clockGood is how long a measured clock offset stays valid.
-	clockGood = time.Minute
 	// freeAfter is how long trimmed files wait for a regular checkpoint.
 	freeAfter = 3 * time.Second
 	// freeEvery limits requests for a checkpoint to one per interval on average, in bursts of
@@ -107,22 +97,6 @@ func passed(segments []storage.SegmentInfo, since int64, stampOf func(i int) (st
 		n = i + 1
 	}
 	return n
-}
-
-// ClockDoubt returns why the local clock is unreliable, or "". offsets are the known offsets of
-// other clocks, and nodes is the total including this node. For an even count, both middle
-// values must be within clustertime.MaxOffset.
-func ClockDoubt(offsets []time.Duration, nodes int) string {
-	if known := len(offsets) + 1; 2*known <= nodes {
-		return fmt.Sprintf("the clocks of %d of %d nodes are known", known, nodes)
-	}
-	all := slices.Sorted(slices.Values(append(slices.Clone(offsets), 0)))
-	for _, middle := range []time.Duration{all[(len(all)-1)/2], all[len(all)/2]} {
-		if middle.Abs() > clustertime.MaxOffset {
-			return fmt.Sprintf("this node's clock is %v off that of the others", middle.Abs().Round(time.Second))
-		}
-	}
-	return ""
 }
 
 // expiredSegments returns how many leading segments can be removed when records

@@ -2,7 +2,6 @@ package retention
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -92,38 +91,5 @@ func TestPassed(t *testing.T) {
 		}
 		got := passed(segmentsOf(sizes...), 100, func(i int) (int64, bool) { return c.stamps[i], c.stamps[i] != unknown })
 		require.Equal(t, c.want, got, "%+v", c)
-	}
-}
-
-// Property: S9
-func TestClockDoubt(t *testing.T) {
-	const ok, far = 59 * time.Second, 61 * time.Second
-	for _, c := range []struct {
-		offsets []time.Duration
-		nodes   int
-		want    string
-	}{
-		{nil, 1, ""},
-		{nil, 2, "1 of 2 nodes are known"},
-		{nil, 3, "1 of 3 nodes are known"},
-		{[]time.Duration{0}, 3, ""},
-		{[]time.Duration{0}, 4, "2 of 4 nodes are known"},
-		{[]time.Duration{far}, 2, "off that of the others"},
-		{[]time.Duration{ok}, 2, ""},
-		{[]time.Duration{-ok}, 2, ""},
-		{[]time.Duration{far}, 3, "off that of the others"}, // one of the two is wrong
-		{[]time.Duration{far, 0}, 3, ""},                    // and it is that one
-		{[]time.Duration{far, far}, 3, "off that of the others"},
-		{[]time.Duration{-far, -far}, 3, "off that of the others"},
-		{[]time.Duration{-time.Hour, time.Hour}, 3, ""},
-		{[]time.Duration{ok, far, far}, 4, "off that of the others"},
-		{[]time.Duration{0, 0, time.Hour}, 5, ""},
-	} {
-		got := ClockDoubt(c.offsets, c.nodes)
-		if c.want == "" {
-			require.Empty(t, got, "%+v", c)
-		} else {
-			require.Contains(t, got, c.want, "%+v", c)
-		}
 	}
 }

@@ -1,0 +1,36 @@
+// Package clustertime keeps the cluster's time. Every duration that outlives a call is measured
+// with it: TTLs, delays, retention ages, deduplication windows and grace periods. Leases are not;
+// they trust no wall clock at all.
+//
+// The cluster has two times:
+//
+//	steady  advances with the monotonic clocks, and by the time that the whole cluster was down
+//	wall    the time of day by a majority of the members; steady time plus a lag
+//
+// When the majority's clocks are set, the lag changes and steady time does not. While no majority
+// agrees, both run on. In a cluster whose clocks were never set, both equal the local clock.
+//
+// Records are stamped with the wall time, because people search by it. The time line remembers
+// its steps, so that [Reading.Cutoff] can tell a record's age from its stamp. Stores that keep
+// deadlines on disk are stamped with the steady time instead; see [Steady].
+//
+// # Sharing
+//
+// The metadata leader compares the members' clocks, corrects the line, and saves it in the
+// metadata every pollEvery. The other nodes copy it from the leader. A node that starts takes the
+// line of any node that runs, and opens no replica before that. If none runs, the leader resumes
+// from the checkpoint.
+//
+// Below cluster version 6, each node keeps a line of its own in memory, on which steady time
+// follows the wall time, as older releases expect. Below version 3 there is none.
+//
+// # Downtime
+//
+// Only the wall clocks can say how long the whole cluster was down. If a majority of at least two
+// agrees, that time counts at once. Otherwise more than MaxOffset of it is in doubt for Probation,
+// and what a correction takes back meanwhile never counts. New deadlines are set as if it counted,
+// since it nearly always will, but none is reached as if it did. [Timers] ends the new ones on
+// time in either case.
+//
+// Run is the package's only lasting goroutine.
+package clustertime

@@ -1,0 +1,232 @@
+package clustertime
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+const (
+	// tickEvery is how often a node checks whether its clock was set or the checkpoint has news.
+	tickEvery = 2 * time.Second
+	// pollEvery is how often it asks other nodes in any case.
+	pollEvery = 10 * time.Second
+	// callTimeout bounds the wait for their responses.
+	callTimeout = 2 * time.Second
+	// stragglers is how long a node without the time waits for more responses, once a majority
+	// of the clocks agrees.
+	stragglers = 100 * time.Millisecond
+	// patience is how long a node without the time waits for the leader's, or for a majority of
+	// the clocks, before it makes do with what it has.
+	patience = 3 * time.Second
+)
+
+// A keeper is the state of Run.
+type keeper struct {
+	*Clock
+	began  time.Time     // monotonic; when the time was first needed
+	polled time.Time     // monotonic; zero if the last attempt failed
+	own    instant       // the local clock at that time
+	pause  time.Duration // after the last failure
+	ready  func()        // closes Clock.tried
+	warned bool          // of the present disagreement
+}
+
+// Run keeps the time until the node is closed.
+func (c *Clock) Run() {
+	k := &keeper{Clock: c, ready: sync.OnceFunc(func() { close(c.tried) })}
+	clock.Loop(c.env.Life, c.Clock, c.env.Meta.CaughtUp(), func() (next clock.Wake) {
+		_, changed := c.env.Meta.Watch()
+		if !c.shares() {
+			next.On = changed
+		}
+		if c.env.Meta.ClusterVersion() >= versionOfClocks {
+			next.After = k.tick()
+		}
+		return next
+	})
+}
+
+// tick updates the line if that is due, and returns the time until the next call.
+func (k *keeper) tick() time.Duration {
+	if k.began.IsZero() {
+		k.began = monotonic()
+	}
+	leader, _ := k.env.Meta.Leader()
+	saved := k.checkpoint()
+	if k.due(saved) {
+		started, own := monotonic(), instantOf(k.env.Clock.Now())
+		if k.polled = (time.Time{}); k.update(leader, saved) {
+			k.polled, k.own = started, own
+		}
+	}
+	r, known := k.Read()
+	if known || k.impatient() {
+		k.ready()
+	}
+	if !known {
+		k.pause = backoff.Next(k.pause, 5*time.Millisecond, tickEvery/4)
+		return k.pause
+	}
+	why := r.Disagreement()
+	if why != "" && !k.warned {
+		k.env.Logger.Warn("clocks disagree; check their synchronization", zap.String("reason", why))
+	}
+	k.warned = why != ""
+	return tickEvery
+}
+
+func (k *keeper) impatient() bool { return monotonic().Sub(k.began) >= patience }
+
+// due reports whether the line needs an update. saved may be nil.
+func (k *keeper) due(saved *line) bool {
+	a, age := k.current.Load(), monotonic().Sub(k.polled)
+	return a == nil || k.polled.IsZero() || age >= pollEvery ||
+		(instantOf(k.env.Clock.Now())-k.own-age).Abs() > Tolerance ||
+		a.line.shared != k.shares() || saved != nil && saved.revision > a.line.revision
+}
+
+// checkpoint returns the saved line, or nil. One that cannot be read must not stop the time.
+func (k *keeper) checkpoint() *line {
+	if !k.shares() {
+		return nil
+	}
+	value, ok, err := k.env.Meta.Setting(settingKey)
+	if err != nil || !ok {
+		return nil
+	}
+	l, err := decodeLine([]byte(value))
+	if err != nil {
+		return nil
+	}
+	return l
+}
+
+// update copies or corrects the line, and reports whether it got what it asked for.
+func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
+	shares, leads, known := k.shares(), leader == k.env.Node, k.current.Load() != nil
+	nodes := k.others()
+	if shares && !leads && known {
+		nodes = slices.DeleteFunc(nodes, func(n raftlog.NodeID) bool { return n != leader })
+	}
+	p := k.poll(k.env.Life, nodes, "", !known)
+	own := k.current.Load().lineAt(p.at)
+	l, copied := own, shares && p.newest != nil && p.newest.shared &&
+		(own == nil || p.newest.revision > own.revision || p.newest.revision == own.revision && !leads)
+	if copied {
+		l = new(p.newest.narrow(own, p.clocks[0].earliest))
+	}
+	if shares && !leads && (l != nil || !k.impatient()) {
+		if copied {
+			k.current.Store(&anchor{*l, p.at})
+		}
+		return copied
+	}
+	if _, enough := p.majority(); !enough && l == nil && (saved == nil || !k.impatient()) {
+		return false
+	}
+	next := advance(l, saved, p.vote, shares, leads)
+	if l != nil && (next.wall().earliest-l.wall().earliest).Abs() > Tolerance {
+		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected", zap.Duration("by", next.wall().earliest-l.wall().earliest))
+	}
+	k.current.Store(&anchor{next, p.at})
+	voted := next.agreed || next.spread > 0
+	if k.ready(); !shares || !leads {
+		return voted
+	}
+	ctx, cancel := clock.WithTimeout(k.env.Life, k.env.Clock, callTimeout)
+	defer cancel()
+	return k.env.Meta.SetSetting(ctx, settingKey, string(next.append(nil))) == nil && voted
+}
+
+// advance returns the line that follows from a vote. The running line and the saved one may be nil.
+func advance(running, saved *line, v vote, shares, leads bool) (next line) {
+	switch {
+	case running != nil && (running.shared || saved == nil):
+		next = *running
+	case saved != nil:
+		next, running = saved.resume(v), nil
+	default:
+		next = begin(v)
+	}
+	next.shared = shares
+	next = next.correct(v)
+	if !shares || !leads {
+		return next
+	}
+	if running == nil || next.differs(running) {
+		next.revision++
+	}
+	if saved != nil && saved.revision > next.revision { // no node that runs has that line
+		next.revision = saved.revision + 1
+	}
+	return next
+}
+
+// others returns the other members that are not dead.
+func (c *Clock) others() (nodes []raftlog.NodeID) {
+	for _, m := range c.env.Meta.Members() {
+		if m.Node != c.env.Node && !m.Liveness.Dead {
+			nodes = append(nodes, m.Node)
+		}
+	}
+	return nodes
+}
+
+// A poll holds what the nodes said, as of a moment before they were asked.
+type poll struct {
+	vote
+	at     time.Time // monotonic
+	newest *line     // with the highest revision, or nil
+}
+
+// poll asks nodes for their clocks and lines. In a hurry, it ends with the first shared line, or
+// shortly after a majority of the clocks has agreed.
+func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, hurry bool) poll {
+	own := instantOf(c.Clock.Now())
+	p := poll{vote: vote{[]span{{own, own}}, len(nodes) + 1}, at: monotonic()}
+	ctx, cancel := clock.WithTimeout(ctx, c.Clock, callTimeout)
+	defer cancel()
+	var (
+		calls sync.WaitGroup
+		mu    sync.Mutex
+		last  clock.Stopper // ends the wait for stragglers
+	)
+	for _, node := range nodes {
+		calls.Go(func() {
+			response, err := c.env.Peers.Call(ctx, node, wire.MethodTime, encodeRequest(topic))
+			if err != nil {
+				return
+			}
+			took := monotonic().Sub(p.at)
+			there, l, err := decodeResponse(response)
+			if err != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			p.clocks = append(p.clocks, span{instantOf(there) - took, instantOf(there) + time.Millisecond})
+			if l != nil && (p.newest == nil || l.revision > p.newest.revision) {
+				l.steady.earliest -= took
+				p.newest = l
+			}
+			if s, ok := p.majority(); hurry && l != nil && l.shared {
+				cancel()
+			} else if hurry && ok && s.width() <= Tolerance && last == nil {
+				last = c.AfterFunc(stragglers, cancel)
+			}
+		})
+	}
+	if calls.Wait(); last != nil {
+		last.Stop()
+	}
+	return p
+}

@@ -1,0 +1,91 @@
+package clustertime
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// A Reading is the cluster's time at one moment.
+type Reading struct {
+	line line
+	own  instant // the local clock
+}
+
+// wall returns the bounds of the wall time, which include the local clock if that is about right.
+func (r Reading) wall() span {
+	wall := r.line.wall()
+	if wall.near(span{r.own, r.own}, Tolerance) {
+		return span{min(r.own, wall.earliest), r.own}
+	}
+	return wall
+}
+
+// Wall returns a time of day that the cluster has reached.
+func (r Reading) Wall() time.Time { return timeOf(r.wall().earliest) }
+
+// Stamp returns the time of day to note for an event. It errs on the late side, so that the event's
+// age is never overestimated.
+func (r Reading) Stamp() time.Time { return timeOf(r.wall().latest) }
+
+// Cutoff returns the append time, in Unix ms, below which records are at least age old. Time that
+// the wall time skipped within the last age does not count.
+func (r Reading) Cutoff(age time.Duration) int64 {
+	var skipped time.Duration
+	for _, s := range r.line.steps {
+		if ago := r.line.steady.earliest - s.at; ago < age || s.by > 0 && ago-stepSpread < age {
+			skipped = max(skipped+s.by, 0)
+		}
+	}
+	return (r.wall().earliest - skipped).Milliseconds() - age.Milliseconds()
+}
+
+// Since returns the time that has passed since Stamp last returned t. It is negative if t is yet
+// to come. Append times need Cutoff, because a partition never lets them decrease.
+func (r Reading) Since(t time.Time) time.Duration {
+	then, wall := instantOf(t), r.wall().earliest
+	end, passed := r.line.steady.earliest, time.Duration(0) // wall was the time at end, passed ago
+	otherwise := min(wall-then, 0)
+	for _, s := range slices.Backward(r.line.steps) {
+		length := max(end-s.at, 0)
+		if then <= wall+Tolerance && then >= wall-length-Tolerance {
+			return passed + wall - then
+		}
+		end, passed, wall = s.at, passed+length, wall-length-s.by
+		if then > wall && then <= wall+s.by && otherwise <= 0 {
+			otherwise = passed - stepSpread // a node had not heard of the step
+		}
+	}
+	if then > wall+Tolerance {
+		return otherwise
+	}
+	return passed + wall - then
+}
+
+// Trusting returns the reading as it will be if the downtime that is in doubt comes to count. It is
+// for those who can add downtime only once, and delete nothing by it.
+func (r Reading) Trusting() Reading {
+	r.line.steps, r.line.agreed, r.line.alone = slices.Clone(r.line.steps), true, false
+	r.line.settle()
+	return r
+}
+
+// Agreed reports whether a majority of the clocks has confirmed the wall time lately.
+func (r Reading) Agreed() bool { return r.line.agreed }
+
+// Alone reports whether there is no second clock to compare with.
+func (r Reading) Alone() bool { return r.line.alone }
+
+// Disagreement describes how the clocks disagree, or returns "" if they do not.
+func (r Reading) Disagreement() string {
+	const prefix = "clocks disagree: "
+	switch wall := r.line.wall(); {
+	case r.line.spread > 0:
+		return fmt.Sprintf(prefix+"they differ by %v and no majority agrees", r.line.spread.Round(time.Second))
+	case r.own > wall.latest+MaxOffset:
+		return fmt.Sprintf(prefix+"this node's is %v ahead of the cluster's", (r.own - wall.latest).Round(time.Second))
+	case r.own < wall.earliest-MaxOffset:
+		return fmt.Sprintf(prefix+"this node's is %v behind the cluster's", (wall.earliest - r.own).Round(time.Second))
+	}
+	return ""
+}
