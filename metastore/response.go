@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -316,9 +317,8 @@ func (e *peerError) Unwrap() error { return e.is }
 // returns nil. The error has no code on the wire: nodes of the first release
 // would take a new code for an unknown outcome.
 func parseDiskFull(text string) *raftlog.DiskFullError {
-	const format = "raftlog: the disk is full: %d bytes are left, fewer than the reserve of %d"
 	var full raftlog.DiskFullError
-	if _, err := fmt.Sscanf(text, format, &full.Left, &full.Reserve); err != nil {
+	if _, err := fmt.Sscanf(text, shortage.DiskFullFormat, &full.Left, &full.Reserve); err != nil {
 		return nil
 	}
 	return &full

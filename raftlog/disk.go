@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/shortage"
 )
 
 // DiskFullError rejects a proposal because the leader's free disk space is below the reserve.
@@ -14,9 +16,8 @@ type DiskFullError struct {
 	Reserve int64 // free bytes below which proposals are rejected
 }
 
-// Error returns the message. Package metastore parses it, so the format must not change.
 func (e *DiskFullError) Error() string {
-	return fmt.Sprintf("raftlog: the disk is full: %d bytes are left, fewer than the reserve of %d", e.Left, e.Reserve)
+	return fmt.Sprintf(shortage.DiskFullFormat, e.Left, e.Reserve)
 }
 
 // Unwrap returns ErrRetry.

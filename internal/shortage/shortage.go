@@ -34,3 +34,7 @@ func OfSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
 		runtime.GOOS == "windows" && (errors.Is(err, windowsDiskFull) || errors.Is(err, windowsHandleDiskFull))
 }
+
+// DiskFullFormat is the text of a raftlog.DiskFullError, given the bytes left and the reserve. The
+// first release sends that error to other nodes only as its text, so the format must not change.
+const DiskFullFormat = "raftlog: the disk is full: %d bytes are left, fewer than the reserve of %d"
