@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/node/declare"
 	"github.com/stelelog/stele/internal/node/electionlog"
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/node/peers"
@@ -88,6 +89,7 @@ type parts struct {
 	groups     *group.Service
 	states     *statehost.Service
 	queues     *queue.Service
+	declarer   declare.Declarer
 	fanout     *fanout.Service
 	txns       *txn.Service
 	ingress    *ingress.Service
@@ -447,6 +449,7 @@ func (n *Node) openServices(p *parts) {
 	}
 	p.states = statehost.NewService(p.topics, states)
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
+	p.declarer.Topics, p.declarer.Queues = p.topics, p.queues
 	p.queues.UseStores(p.states)
 	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
 	p.groups = group.NewService(p.topics)

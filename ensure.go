@@ -1,0 +1,33 @@
+package stele
+
+import "context"
+
+// EnsureTopic declares a topic: it creates the topic if it is missing, and returns it. Every node
+// can call it at every start, also while older and newer builds run side by side.
+//
+// For an existing topic, it applies the settings that differ from cfg, and logs those that it keeps:
+//
+//   - It keeps a setting that was changed by other means, as by an operator.
+//   - It never lowers a limit, shortens retention or a window, or changes Compact, Partitions or
+//     Replicas. Use UpdateTopic, AddPartitions or SetReplicas for that.
+//   - On a client it changes nothing.
+//
+// It does not wait for a rolling upgrade. Settings that cannot be applied within a few seconds, or
+// below cluster version 6, are applied in the background while the node runs.
+//
+// Errors are those of [Node.CreateTopic]. ErrTopicExists means that another spelling of the name,
+// or an unfinished restore, has it. A topic that is being deleted is an error too.
+func (n *Node) EnsureTopic(ctx context.Context, name string, cfg TopicConfig) (Topic, error) {
+	return request(ctx, n, "Node.EnsureTopic", func(p *parts) (Topic, error) {
+		n.awaitPlacement(ctx, p, cfg)
+		return p.declarer.Topic(ctx, name, cfg)
+	})
+}
+
+// EnsureQueue declares a work queue on a topic, as [Node.EnsureTopic] does a topic. It never turns
+// on DeleteFinished for an existing queue, and uses cfg.Start only for a new one.
+//
+// Errors are those of [Node.CreateQueue], except ErrQueueExists.
+func (n *Node) EnsureQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {
+	return request(ctx, n, "Node.EnsureQueue", func(p *parts) (*Queue, error) { return p.declarer.Queue(ctx, topic, name, cfg) })
+}

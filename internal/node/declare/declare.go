@@ -1,0 +1,275 @@
+// Package declare creates the topics and queues that a program declares, and keeps their settings in
+// line with the declarations without undoing what an operator has set.
+//
+// A change that cannot be made at once, as during a rolling upgrade, continues in a goroutine that
+// ends with the node. There is at most one for each topic and queue.
+package declare
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/queue"
+)
+
+const (
+	// version is the cluster version from which settings follow declarations. Builds without it
+	// declare with CreateQueue, which fails once the settings have changed.
+	version = 6
+	// versionWait is how long a new node waits for a new cluster to agree on its version.
+	versionWait = 3 * time.Second
+	// attemptTime bounds an attempt to change settings, and so how long the caller waits for it.
+	attemptTime = 3 * time.Second
+)
+
+// A Declarer serves one node. It is safe for concurrent use.
+type Declarer struct {
+	Topics *topic.Manager
+	Queues *queue.Service
+
+	settled sync.Once
+	pending sync.Map // setting key to the *context.CancelFunc of its background change
+}
+
+// A target is a declared topic or queue.
+type target[C any] struct {
+	topic, queue string
+	incarnation  storage.Incarnation
+	declared     C
+	isNew        bool // this node created it without some of the declared settings
+	fields       []field[C]
+	stored       func(c, current C) C
+	read         func(context.Context) (C, error)
+	// write replaces the configuration from with to. It may return errChanged.
+	write func(ctx context.Context, from, to C) error
+}
+
+var errChanged = raftlog.Retry(errors.New("the settings were changed concurrently"))
+
+// awaitVersion gives a new cluster time to agree on its version, once.
+func (d *Declarer) awaitVersion(ctx context.Context) {
+	d.settled.Do(func() {
+		env := d.Topics.Internals().Env()
+		ctx, cancel := clock.WithTimeout(ctx, env.Clock, versionWait)
+		defer cancel()
+		for ctx.Err() == nil {
+			_, changed := env.Meta.Watch()
+			if env.Meta.ClusterVersion() > 1 {
+				return
+			}
+			_ = clock.Sleep(ctx, env.Clock, versionWait, changed)
+		}
+	})
+}
+
+func needsVersion5(err error) bool {
+	low, ok := errors.AsType[*metastore.ClusterVersionError](err)
+	return ok && low.Needs >= 5
+}
+
+// Topic implements stele.Node.EnsureTopic.
+func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (metastore.Topic, error) {
+	d.awaitVersion(ctx)
+	t, err := d.Topics.CreateTopic(ctx, name, cfg)
+	isNew := false
+	if needsVersion5(err) {
+		basic := cfg
+		basic.DeduplicationWindow, basic.MinCompactionLag, basic.MaxCompactionLag, basic.Properties = 0, 0, 0, ""
+		if cfg.Compact {
+			basic.Retention = metastore.Retention{}
+		}
+		t, err = d.Topics.CreateTopic(ctx, name, basic)
+		isNew = err == nil
+	}
+	if exists := err; errors.Is(exists, metastore.ErrTopicExists) {
+		switch t, err = d.describe(ctx, name); {
+		case errors.Is(err, metastore.ErrTopicNotFound): // another spelling, or a restore, has the name
+			err = exists
+		case err == nil && t.State != metastore.TopicActive:
+			err = t.Refusal()
+		}
+	}
+	if err != nil {
+		return metastore.Topic{}, err
+	}
+	meta := d.Topics.Internals().Env().Meta
+	_ = follow(ctx, d, target[topicConfig]{ // CreateTopic has validated cfg
+		topic: name, incarnation: t.Incarnation, declared: cfg, isNew: isNew, fields: topicFields, stored: storedTopic,
+		read: func(context.Context) (topicConfig, error) {
+			now, err := meta.TopicByIncarnation(t.Incarnation)
+			if err == nil && now.State != metastore.TopicActive {
+				err = metastore.ErrTopicNotFound
+			}
+			return now.Config, err
+		},
+		write: func(ctx context.Context, from, to topicConfig) error {
+			var changed error
+			_, err := meta.UpdateTopic(ctx, t.Incarnation, func(c *topicConfig) {
+				if changed = errChanged; *c == from {
+					*c, changed = to, nil
+				}
+			})
+			if err != nil {
+				return err
+			}
+			return changed
+		},
+	})
+	if now, err := meta.TopicByIncarnation(t.Incarnation); err == nil && now.State == metastore.TopicActive {
+		t = now
+	}
+	return t, nil
+}
+
+// describe looks a topic up linearizably.
+func (d *Declarer) describe(ctx context.Context, name string) (metastore.Topic, error) {
+	if err := d.Topics.Internals().Env().Meta.Barrier(ctx); err != nil {
+		return metastore.Topic{}, err
+	}
+	return d.Topics.DescribeTopic(ctx, name)
+}
+
+// Queue implements stele.Node.EnsureQueue.
+func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.Config) (*queue.Queue, error) {
+	d.awaitVersion(ctx)
+	t, err := d.describe(ctx, topicName)
+	if err != nil {
+		return nil, err
+	}
+	q, err := d.Queues.Open(ctx, topicName, name)
+	isNew := false
+	if errors.Is(err, queue.ErrNotFound) {
+		if q, err = d.Queues.Create(ctx, topicName, name, cfg); needsVersion5(err) {
+			basic := queue.Config{Start: cfg.Start, Visibility: cfg.Visibility, DeadLetter: cfg.DeadLetter, MaxAttempts: cfg.MaxAttempts}
+			q, err = d.Queues.Create(ctx, topicName, name, basic)
+			isNew = err == nil
+		}
+		if errors.Is(err, queue.ErrExists) { // another build was faster
+			q, err = d.Queues.Open(ctx, topicName, name)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	err = follow(ctx, d, target[queue.Config]{
+		topic: topicName, queue: name, incarnation: t.Incarnation, declared: cfg, isNew: isNew, fields: queueFields, stored: storedQueue,
+		read: func(ctx context.Context) (queue.Config, error) {
+			s, err := q.Status(ctx)
+			return s.Config, err
+		},
+		write: func(ctx context.Context, _, to queue.Config) error { return q.SetConfig(ctx, to) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return q, nil
+}
+
+// follow applies a declaration, now or in the background. It returns an error only if the declared
+// configuration itself is refused.
+func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
+	host := d.Topics.Internals()
+	env, key := host.Env(), settingKey(t.topic, t.queue)
+	log := env.Logger.With(zap.String("topic", t.topic))
+	if t.queue != "" {
+		log = log.With(zap.String("queue", t.queue))
+	}
+	if stop, ok := d.pending.LoadAndDelete(key); ok {
+		(*stop.(*context.CancelFunc))()
+	}
+	// attempt reports whether another attempt is needed.
+	attempt := func(ctx context.Context, log *zap.Logger) (again bool, refusal error) {
+		ctx, cancel := clock.WithTimeout(ctx, env.Clock, attemptTime)
+		defer cancel()
+		p, err := t.apply(ctx, env.Meta, log)
+		if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+			log.Warn("cannot apply the declared settings", zap.Strings("settings", p.changed), zap.Error(err))
+			if len(p.changed) > 0 && len(p.kept) == 0 {
+				return false, err
+			}
+			return false, nil
+		}
+		if err != nil && len(p.changed) > 0 {
+			log.Info("the declared settings will be applied later", zap.Strings("settings", p.changed), zap.Error(err))
+		}
+		return err != nil, nil
+	}
+	again, err := attempt(ctx, log)
+	if !again {
+		return err
+	}
+	life, stop := context.WithCancel(env.Life)
+	if earlier, ok := d.pending.Swap(key, &stop); ok {
+		(*earlier.(*context.CancelFunc))()
+	}
+	host.Go(func() {
+		defer d.pending.CompareAndDelete(key, &stop)
+		defer stop()
+		for n := 0; again && clock.Sleep(life, env.Clock, backoff.Nth(n, time.Second, 5*time.Second), nil) == nil; n++ {
+			if env.Meta.Require(version) == nil {
+				again, _ = attempt(life, log)
+			}
+		}
+	})
+	return nil
+}
+
+// apply makes one attempt to bring the settings in line with the declaration.
+func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.Logger) (p plan[C], err error) {
+	if err := meta.Barrier(ctx); err != nil {
+		return p, err
+	}
+	current, err := t.read(ctx)
+	if err != nil {
+		return p, err
+	}
+	var last owned
+	key, setting := settingKey(t.topic, t.queue), ""
+	if !meta.IsMirror() {
+		if setting, _, err = meta.Setting(key); err != nil {
+			return p, err
+		}
+		if of, values, err := decode(setting); err == nil && of == t.incarnation {
+			last = values
+		}
+	}
+	var zero C
+	p = merge(t.fields, current, t.stored(t.declared, current), t.stored(zero, current), last, t.isNew)
+	for _, k := range p.kept {
+		log.Warn("a setting differs from its declaration and is kept", zap.String("setting", k.field),
+			zap.String("current", k.current), zap.String("declared", k.declared), zap.String("why", k.why))
+	}
+	if meta.IsMirror() { // it cannot read who set what
+		if len(p.changed) > 0 {
+			log.Warn("a client does not change settings; declare them on a member", zap.Strings("settings", p.changed))
+		}
+		return p, nil
+	}
+	if err := meta.Require(version); err != nil {
+		return p, err
+	}
+	if len(p.changed) > 0 {
+		setting = p.during.encode(t.incarnation)
+		if err := meta.SetSetting(ctx, key, setting); err != nil {
+			return p, err
+		}
+		if err := t.write(ctx, current, p.config); err != nil {
+			return p, err
+		}
+		log.Info("applied the declared settings", zap.Strings("settings", p.changed))
+	}
+	if after := p.after.encode(t.incarnation); after != setting {
+		err = meta.SetSetting(ctx, key, after)
+	}
+	return p, err
+}

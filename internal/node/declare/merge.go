@@ -1,0 +1,142 @@
+package declare
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/queue"
+)
+
+// A field is one setting of a configuration C.
+type field[C any] struct {
+	name string
+	text func(*C) string
+	copy func(to, from *C)
+	// safe reports whether a program may make the change by itself.
+	safe func(from, to *C) bool
+}
+
+func newField[C any, V comparable](name string, of func(*C) *V, safe func(from, to V) bool) field[C] {
+	return field[C]{
+		name: name,
+		text: func(c *C) string { return fmt.Sprint(*of(c)) },
+		copy: func(to, from *C) { *of(to) = *of(from) },
+		safe: func(from, to *C) bool { return safe(*of(from), *of(to)) },
+	}
+}
+
+func always[V any](_, _ V) bool             { return true }
+func never[V any](_, _ V) bool              { return false }
+func raised[V cmp.Ordered](from, to V) bool { return to > from }
+func turnedOff(_, to bool) bool             { return !to }
+
+// extended is raised for a limit whose zero value means no limit.
+func extended[V ~int64](from, to V) bool { return to == 0 || from != 0 && to > from }
+
+type topicConfig = metastore.TopicConfig
+
+var topicFields = []field[topicConfig]{
+	newField("Partitions", func(c *topicConfig) *uint32 { return &c.Partitions }, never),
+	newField("Replicas", func(c *topicConfig) *uint32 { return &c.Replicas }, never),
+	newField("MaxBatchBytes", func(c *topicConfig) *uint32 { return &c.MaxBatchBytes }, raised),
+	newField("MaxRecordBytes", func(c *topicConfig) *uint32 { return &c.MaxRecordBytes }, raised),
+	newField("Retention.Age", func(c *topicConfig) *time.Duration { return &c.Retention.Age }, extended),
+	newField("Retention.Bytes", func(c *topicConfig) *int64 { return &c.Retention.Bytes }, extended),
+	newField("Compact", func(c *topicConfig) *bool { return &c.Compact }, never),
+	newField("TombstoneAge", func(c *topicConfig) *time.Duration { return &c.TombstoneAge }, raised),
+	newField("DeduplicationWindow", func(c *topicConfig) *time.Duration { return &c.DeduplicationWindow }, raised),
+	newField("MinCompactionLag", func(c *topicConfig) *time.Duration { return &c.MinCompactionLag }, raised),
+	newField("MaxCompactionLag", func(c *topicConfig) *time.Duration { return &c.MaxCompactionLag }, always),
+	newField("Properties", func(c *topicConfig) *string { return &c.Properties }, always),
+}
+
+var queueFields = []field[queue.Config]{
+	newField("Visibility", func(c *queue.Config) *time.Duration { return &c.Visibility }, always),
+	newField("DeadLetter", func(c *queue.Config) *string { return &c.DeadLetter }, always),
+	newField("MaxAttempts", func(c *queue.Config) *int { return &c.MaxAttempts }, always),
+	newField("RetryDelay", func(c *queue.Config) *time.Duration { return &c.RetryDelay }, always),
+	newField("MaxRetryDelay", func(c *queue.Config) *time.Duration { return &c.MaxRetryDelay }, always),
+	newField("Timeout", func(c *queue.Config) *time.Duration { return &c.Timeout }, always),
+	newField("DeleteFinished", func(c *queue.Config) *bool { return &c.DeleteFinished }, turnedOff),
+}
+
+// storedTopic returns c as it would be stored for a topic that now has the configuration current.
+func storedTopic(c, current topicConfig) topicConfig {
+	c.Partitions, c.Replicas = cmp.Or(c.Partitions, current.Partitions), cmp.Or(c.Replicas, current.Replicas)
+	c.MaxBatchBytes, c.MaxRecordBytes = cmp.Or(c.MaxBatchBytes, 1<<20), cmp.Or(c.MaxRecordBytes, metastore.MaxRecordBytes)
+	if current.Compact {
+		c.TombstoneAge = cmp.Or(c.TombstoneAge, 24*time.Hour)
+	} else {
+		c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = 0, 0, 0
+	}
+	roundUp(&c.Retention.Age, &c.TombstoneAge, &c.DeduplicationWindow, &c.MinCompactionLag, &c.MaxCompactionLag)
+	return c
+}
+
+// storedQueue returns c as queue.Status would report it, given the configuration current.
+func storedQueue(c, current queue.Config) queue.Config {
+	c.Start, c.Visibility = current.Start, cmp.Or(c.Visibility, 30*time.Second)
+	if c.DeadLetter != "" {
+		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
+	}
+	if c.RetryDelay == time.Second {
+		c.RetryDelay = 0
+	}
+	if c.MaxRetryDelay == max(c.RetryDelay, time.Minute) {
+		c.MaxRetryDelay = 0
+	}
+	roundUp(&c.Visibility, &c.RetryDelay, &c.MaxRetryDelay, &c.Timeout)
+	return c
+}
+
+func roundUp(all ...*time.Duration) {
+	for _, d := range all {
+		*d = (*d + time.Millisecond - 1).Truncate(time.Millisecond)
+	}
+}
+
+// A difference is a declared value that is not in effect.
+type difference struct{ field, current, declared, why string }
+
+// A plan is the result of merge.
+type plan[C any] struct {
+	config  C
+	changed []string // names of the fields in which config differs from the current one
+	kept    []difference
+	// during is stored before config is applied, and after afterwards, so that an interrupted
+	// change is not taken for an operator's.
+	during, after owned
+}
+
+// merge decides which declared values to apply. A field belongs to the program while it has a value
+// that a declaration gave it. Without a record of that, it does if it has its default or the
+// declared value. isNew allows the changes that are unsafe for existing records.
+func merge[C any](fields []field[C], current, declared, defaults C, last owned, isNew bool) plan[C] {
+	p := plan[C]{config: current, during: owned{}, after: owned{}}
+	for _, f := range fields {
+		has, wants := f.text(&current), f.text(&declared)
+		values, known := last[f.name]
+		if !known {
+			values = []string{f.text(&defaults)}
+		}
+		ours := slices.Contains(values, has) || !known && has == wants
+		p.during[f.name], p.after[f.name] = values, values
+		switch {
+		case has == wants && ours:
+			p.during[f.name], p.after[f.name] = []string{has}, []string{has}
+		case has == wants:
+		case !isNew && !f.safe(&current, &declared):
+			p.kept = append(p.kept, difference{f.name, has, wants, "only an operator makes this change"})
+		case !ours:
+			p.kept = append(p.kept, difference{f.name, has, wants, "the current value was not set by a declaration"})
+		default:
+			f.copy(&p.config, &declared)
+			p.changed = append(p.changed, f.name)
+			p.during[f.name], p.after[f.name] = []string{has, wants}, []string{wants}
+		}
+	}
+	return p
+}
