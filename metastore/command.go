@@ -143,6 +143,8 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return growTopic{addPartitions{d.id16(), d.Uvarint32()}}
 	case typeSettleTopics:
 		return d.settleTopics()
+	case typeSwapSetting:
+		return swapSetting{d.setSetting(), d.String(maxSettingValue), d.settleTopics()}
 	case typeSetImpairment:
 		return setImpairment{raftlog.NodeID(d.Uvarint()), Impairment(d.Byte())}
 	case typeAdmitUnreached:

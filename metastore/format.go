@@ -83,6 +83,7 @@ import (
 //	59 create topic    as 31, with a field of config above 8, or both compaction and retention
 //	60 seed            as 32, with some config as in 59
 //	61 set deduplication  incarnation:id window         as field 16; 0: none
+//	64 swap setting    key:str value:str old:str, then as 40      only if the setting is old
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -299,12 +300,13 @@ const (
 	typeSeedVersion5      CommandType = 60
 	typeSetDeduplication  CommandType = 61
 	// typeVersion6 is not a command. The types above it require version 6.
-	typeVersion6 CommandType = 62
+	typeVersion6    CommandType = 62
+	typeSwapSetting CommandType = 64
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeVersion6
+const NewestCommand = typeSwapSetting
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

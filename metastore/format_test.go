@@ -88,6 +88,7 @@ func goldenCommands() []command {
 		createTopic{inc(7), "window", TopicConfig{Compact: true, Retention: Retention{Age: time.Hour}, MinCompactionLag: time.Second, MaxCompactionLag: time.Minute, Properties: "a=b\n"}},
 		updateTopic{inc(7), TopicConfig{MaxBatchBytes: 1 << 20}, TopicConfig{MaxBatchBytes: 1 << 10, Compact: true, TombstoneAge: time.Hour}},
 		growTopic{addPartitions{inc(7), 300}},
+		swapSetting{setSetting{"k", "new"}, "old", settleTopics{true, []raftlog.Incarnation{inc(7)}}},
 	}
 }
 

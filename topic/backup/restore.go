@@ -73,10 +73,17 @@ func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives 
 	if err != nil {
 		return Summary{}, err
 	}
+	return c.restore(ctx, cfg, archives, func(ctx context.Context, topics ...storage.Incarnation) error {
+		return wrap(c.Meta.PublishTopics(ctx, topics...), "publish the restored topics")
+	})
+}
+
+// restore loads the archives into staged topics, and calls publish with those.
+func (c *cluster) restore(ctx context.Context, cfg RestoreConfig, archives []io.Reader, publish func(context.Context, ...storage.Incarnation) error) (_ Summary, err error) {
 	r := &restore{cluster: c, cfg: cfg, staged: map[string]*stagedTopic{}}
 	r.chain.sink, r.chain.keep = r, true
 	if err = withoutEffect(r.fill(ctx, archives)); err == nil {
-		err = r.publish(ctx)
+		err = publish(ctx, r.incarnations()...)
 	}
 	if err != nil {
 		r.abandon(ctx)
@@ -389,10 +396,6 @@ func (r *restore) incarnations() (all []storage.Incarnation) {
 		all = append(all, t.Incarnation)
 	}
 	return all
-}
-
-func (r *restore) publish(ctx context.Context) error {
-	return wrap(r.Meta.PublishTopics(ctx, r.incarnations()...), "publish the restored topics")
 }
 
 // abandon tries briefly to delete the topics that are still staged, even if ctx has ended.

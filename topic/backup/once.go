@@ -1,0 +1,170 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// ErrNotEmpty refuses [RestoreOnce] in a cluster that has topics but was not restored by it.
+var ErrNotEmpty = raftlog.Refused(errors.New("backup: the cluster has topics and was not restored at its start"))
+
+// From cluster version 6, two cluster settings coordinate RestoreOnce. Both are text:
+//
+//	_stele.restore        state " " attempt     running, failed or done; 16 random hexadecimal digits
+//	_stele.restore.beat   attempt " " count     rewritten by the running attempt every beatEvery
+//
+// The first changes only by compare-and-swap, and becomes done in the command that publishes the
+// topics. So an attempt that was taken over publishes nothing.
+const (
+	claimKey = "_stele.restore"
+	beatKey  = "_stele.restore.beat"
+
+	claimRunning = "running "
+	claimFailed  = "failed "
+	claimDone    = "done "
+
+	beatEvery = 2 * time.Second
+	// takeOverAfter is how long a running attempt may be silent before another replaces it.
+	takeOverAfter = 15 * time.Second
+)
+
+// RestoreOnce restores a new cluster before the application uses it. Call it on every member, at
+// every start, before creating or opening anything. One of the calls runs [Restore], and all
+// return nil once the topics are there. In a cluster that was restored like this, it returns nil
+// at once, without calling open.
+//
+// open returns the archives. RestoreOnce closes those that implement io.Closer. It is enough if
+// open succeeds on one node. If the restoring node dies, another call starts over after 15 seconds.
+//
+// After an error the cluster is not known to be restored: do not start the application, and call
+// RestoreOnce again. Errors are those of open and Restore, ErrNotEmpty, and *stele.MemberOnlyError.
+// It needs cluster version 6.
+func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open func(context.Context) ([]io.Reader, error)) error {
+	const call = "backup.RestoreOnce"
+	c, err := connect(ctx, node, call)
+	if err != nil {
+		return err
+	}
+	if open == nil {
+		return &metastore.InvalidError{Field: "open", Value: "nil", Allowed: "a function"}
+	}
+	if err := node.Internals().RequireMember(call); err != nil {
+		return err
+	}
+	if _, err := node.Internals().Await(ctx, call, ext.Version6); err != nil {
+		return err
+	}
+	for {
+		last, err := c.awaitTurn(ctx)
+		if err != nil || strings.HasPrefix(last, claimDone) {
+			return err
+		}
+		if err := c.attempt(ctx, last, cfg, open); !errors.Is(err, errTakenOver) {
+			return err
+		}
+	}
+}
+
+// awaitTurn waits until the restore is done or no attempt is running, and returns the claim.
+func (c *cluster) awaitTurn(ctx context.Context) (string, error) {
+	var seen string
+	for silent := time.Duration(0); ; silent += beatEvery / 4 {
+		topics, err := c.node.ListTopics(ctx) // linearizable, and no newer than the settings
+		if err != nil {
+			return "", err
+		}
+		claim, _, claimErr := c.Meta.Setting(claimKey)
+		beat, _, beatErr := c.Meta.Setting(beatKey)
+		if claim+beat != seen {
+			seen, silent = claim+beat, 0
+		}
+		switch err := errors.Join(claimErr, beatErr); {
+		case err != nil || strings.HasPrefix(claim, claimDone):
+			return claim, err
+		case len(topics) > 0:
+			return "", fmt.Errorf("%w: %d, such as %q", ErrNotEmpty, len(topics), topics[0].Name)
+		case !strings.HasPrefix(claim, claimRunning) || silent >= takeOverAfter:
+			return claim, nil
+		}
+		if err := clock.Sleep(ctx, c.Clock, beatEvery/4, nil); err != nil {
+			return "", raftlog.Retry(err)
+		}
+	}
+}
+
+var errTakenOver = errors.New("another node runs the restore")
+
+// attempt replaces the claim last with its own, and restores.
+func (c *cluster) attempt(ctx context.Context, last string, cfg RestoreConfig, open func(context.Context) ([]io.Reader, error)) error {
+	archives, err := open(ctx)
+	defer func() {
+		for _, a := range archives {
+			if a, ok := a.(io.Closer); ok {
+				_ = a.Close() // it was only read
+			}
+		}
+	}()
+	if err != nil {
+		return wrap(err, "open the archives")
+	}
+	id := fmt.Sprintf("%016x", c.Rand())
+	swap := func(ctx context.Context, from, to string, publish ...raftlog.Incarnation) error {
+		err := c.Meta.SwapSetting(ctx, claimKey, from, to, publish...)
+		if errors.Is(err, metastore.ErrStale) {
+			return errTakenOver
+		}
+		return wrap(err, "record the state of the restore")
+	}
+	if err := swap(ctx, last, claimRunning+id); err != nil {
+		return err
+	}
+	c.Logger.Info("restoring the cluster from a backup")
+	running, cancel := context.WithCancelCause(ctx)
+	var beating sync.WaitGroup
+	beating.Go(func() { cancel(c.beat(running, id)) })
+	s, err := c.restore(running, cfg, archives, func(ctx context.Context, topics ...raftlog.Incarnation) error {
+		return swap(ctx, claimRunning+id, claimDone+id, topics...)
+	})
+	cancel(nil)
+	beating.Wait()
+	switch {
+	case err == nil:
+		c.Logger.Info("restored the cluster from a backup", zap.Int("topics", len(s.Topics)), zap.Time("taken", s.Time))
+		return nil
+	case errors.Is(context.Cause(running), errTakenOver):
+		return errTakenOver
+	}
+	brief, stop := clock.WithTimeout(context.WithoutCancel(ctx), c.Clock, beatEvery)
+	defer stop()
+	if errors.Is(swap(brief, claimRunning+id, claimFailed+id), errTakenOver) { // otherwise the others wait for takeOverAfter
+		return errTakenOver // or it is done after all
+	}
+	return err
+}
+
+// beat shows that an attempt is alive, until ctx ends or the attempt is replaced.
+func (c *cluster) beat(ctx context.Context, id string) error {
+	for count := 0; clock.Sleep(ctx, c.Clock, beatEvery, nil) == nil; count++ {
+		if c.Meta.Barrier(ctx) != nil {
+			continue
+		}
+		if claim, _, err := c.Meta.Setting(claimKey); err == nil && !strings.HasSuffix(claim, id) {
+			return errTakenOver
+		}
+		_ = c.Meta.SetSetting(ctx, beatKey, fmt.Sprint(id, " ", count)) // the next one may succeed
+	}
+	return nil
+}
