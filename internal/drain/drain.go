@@ -1,0 +1,59 @@
+// Package drain stops a loop that calls handlers without interrupting the calls in progress.
+package drain
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+// A Gate admits calls of handlers. It is safe for concurrent use.
+type Gate struct {
+	stop   context.Context
+	cancel context.CancelFunc
+
+	mu      sync.Mutex
+	running int
+}
+
+// Run calls loop, which must call its handlers through the gate. Once stop has ended, no more calls
+// begin. The loop's context ends when none is running any more, or after grace.
+func Run(stop context.Context, c clock.Clock, grace time.Duration, loop func(context.Context, *Gate) error) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
+	defer cancel()
+	g := &Gate{stop: stop, cancel: cancel}
+	defer context.AfterFunc(stop, func() {
+		g.add(0)
+		_ = clock.Sleep(ctx, c, grace, nil)
+		cancel()
+	})()
+	return loop(ctx, g)
+}
+
+// Call calls handler and returns its error. If the loop is stopping, it instead waits for ctx,
+// which must derive from the loop's context, and returns its error.
+func (g *Gate) Call(ctx context.Context, handler func() error) error {
+	if !g.add(1) {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	defer g.add(-1)
+	return handler()
+}
+
+// add changes the number of running calls and reports whether the loop goes on. The number does not
+// rise once it is stopping.
+func (g *Gate) add(n int) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	open := g.stop.Err() == nil
+	if open || n < 0 {
+		g.running += n
+	}
+	if !open && g.running == 0 {
+		g.cancel()
+	}
+	return open
+}

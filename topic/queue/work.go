@@ -1,0 +1,55 @@
+package queue
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/drain"
+)
+
+// WorkConfig configures [Queue.Work]. The zero value is valid.
+type WorkConfig struct {
+	// Workers is the number of messages handled at a time, from 1 to 100,000. The default is 1.
+	Workers int
+	// Drain is how long running handlers may continue after the context has ended, from 1 ms to
+	// 7 days. The default is 10 seconds.
+	Drain time.Duration
+}
+
+// Work runs several workers, each as [Queue.Run] does, and stops them gently. When ctx ends, it
+// takes no more messages, and the contexts of running handlers last for another cfg.Drain. It
+// returns once those have finished and their results are stored.
+//
+// It returns nil if it stopped because ctx ended. Otherwise it stops all workers in the same way
+// and returns the first error of Run. An invalid cfg gives a *metastore.InvalidError.
+func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Context, Message) error) error {
+	workers, grace := cmp.Or(cfg.Workers, 1), cmp.Or(cfg.Drain, 10*time.Second)
+	switch err := checkWait("WorkConfig.Drain", grace, time.Millisecond); {
+	case err != nil:
+		return err
+	case workers < 1 || workers > 100_000:
+		return invalid("WorkConfig.Workers", workers, "1 to 100000")
+	case handle == nil:
+		return invalid("handle", nil, "a function")
+	case ctx == nil:
+		return q.service.check(ctx)
+	}
+	all, stop := errgroup.WithContext(ctx)
+	for range workers {
+		all.Go(func() error {
+			return drain.Run(stop, q.service.env.Clock, grace, func(ctx context.Context, gate *drain.Gate) error {
+				err := q.Run(ctx, func(ctx context.Context, m Message) error {
+					return gate.Call(ctx, func() error { return handle(ctx, m) })
+				})
+				if ctx.Err() != nil {
+					return nil
+				}
+				return err
+			})
+		})
+	}
+	return all.Wait()
+}
