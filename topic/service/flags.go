@@ -1,0 +1,121 @@
+package service
+
+import (
+	"cmp"
+	"flag"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/topic/admin"
+)
+
+// alonePeers is the cluster of a service that is started without a name, peers or a cluster to join.
+const alonePeers = "a=127.0.0.1:7101@127.0.0.1:8101"
+
+// options is a service's command line.
+type options struct {
+	node    daemon.Flags
+	serve   string
+	restore []string // paths of archives
+	drain   time.Duration
+}
+
+// parse defines the service's flags in f, and parses them with those that f already has.
+func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg stele.Config) (*options, error) {
+	if cfg.MemoryBytes == 0 {
+		cfg.MemoryPercent = cmp.Or(cfg.MemoryPercent, 50)
+	}
+	token, _ := env("STELE_TOKEN")
+	o := &options{node: daemon.Flags{
+		Config: cfg, Admin: admin.Config{Token: strings.TrimSpace(token)}, Peers: daemon.LocalPeers,
+		DataRoot: cmp.Or(cfg.Cluster, "stele") + "-data", Audit: true,
+	}}
+	own := flag.NewFlagSet("", flag.ContinueOnError)
+	finish := o.node.Define(own)
+	own.StringVar(&o.serve, "serve", "127.0.0.1:8080", "`address` of the application's HTTP server; empty for none")
+	restore := own.String("restore", "", "backup `files` that a new cluster is restored from, the full one first: path,...")
+	cmdline.DurationVar(own, &o.drain, "drain", defaultDrain, "how long requests, and then handlers, may continue once the service stops")
+	if err := parseBoth(f, own, args, env); err != nil {
+		return nil, err
+	}
+	o.restore = cmdline.Split(*restore)
+	switch {
+	case o.drain < time.Millisecond || o.drain > 7*24*time.Hour:
+		return nil, cmdline.Usagef("-drain %v: want 1ms to 7 days", o.drain)
+	case len(o.restore) > 0 && len(cfg.InitialState.Topics) > 0:
+		return nil, cmdline.Usagef("-restore: the program creates topics with Config.InitialState; use EnsureTopic instead")
+	}
+	if c := &o.node.Config; c.Name == "" {
+		if cmdline.Given(own, "peers") || own.Lookup("join").Value.String() != "" || len(c.InitialMembers) > 0 {
+			host, _ := os.Hostname() // finish reports an empty name
+			c.Name, _, _ = strings.Cut(host, ".")
+		} else {
+			c.Name, o.node.Peers = "a", alonePeers
+			c.Dir = cmp.Or(c.Dir, o.node.DataRoot+"/alone")
+		}
+	}
+	return o, finish()
+}
+
+// parseBoth adds the flags of own to f and parses args. A flag of own that is not in args is taken
+// from its variable.
+func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bool)) (err error) {
+	own.VisitAll(func(o *flag.Flag) {
+		if f.Lookup(o.Name) != nil {
+			err = cmdline.Usagef("the program defines -%s, which is a flag of package service", o.Name)
+			return
+		}
+		f.Var(forwarded{o.Value, own, o.Name}, o.Name, strings.TrimSpace(o.Usage)+" ["+variableOf(o.Name)+"]")
+	})
+	if err != nil {
+		return err
+	}
+	if err := f.Parse(args); err == flag.ErrHelp {
+		return err
+	} else if err != nil {
+		return cmdline.Usagef("%v", err)
+	}
+	if f.NArg() > 0 {
+		return cmdline.Usagef("unexpected argument %q", f.Arg(0))
+	}
+	own.VisitAll(func(o *flag.Flag) {
+		value, ok := env(variableOf(o.Name))
+		// A node that joins may share its variables with the initial members.
+		joins := o.Name == "peers" && (value == "" || own.Lookup("join").Value.String() != "")
+		if ok && !joins && !cmdline.Given(own, o.Name) && err == nil {
+			if failed := own.Set(o.Name, value); failed != nil {
+				err = cmdline.Usagef("%s=%q: %v", variableOf(o.Name), value, failed)
+			}
+		}
+	})
+	return err
+}
+
+func variableOf(name string) string {
+	return "STELE_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+}
+
+// forwarded is a flag that belongs to another FlagSet.
+type forwarded struct {
+	value flag.Value
+	set   *flag.FlagSet
+	name  string
+}
+
+func (f forwarded) Set(s string) error { return f.set.Set(f.name, s) }
+
+func (f forwarded) String() string {
+	if f.value == nil || f.value.String() == "false" {
+		return ""
+	}
+	return f.value.String()
+}
+
+func (f forwarded) IsBoolFlag() bool {
+	b, ok := f.value.(interface{ IsBoolFlag() bool })
+	return ok && b.IsBoolFlag()
+}

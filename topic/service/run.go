@@ -1,0 +1,207 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+// Main is [Run] for a main function. It parses the command line with flag.CommandLine, so the
+// program can define flags of its own, stops on SIGTERM or Ctrl-C, and exits the process:
+//
+//	0  after a clean stop
+//	1  if setup or the node failed, or a second signal aborted the stop
+//	2  for an invalid command line
+//	3  if the node is no longer a member
+//	4  if a forced recovery left it behind
+//	6  if the plan of a forced recovery must be applied to its directory
+func Main(cfg stele.Config, setup Setup) {
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	err := run(context.Background(), signals, flag.CommandLine, os.Args[1:], cfg, setup)
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "%s: %v\n", flag.CommandLine.Name(), err)
+	}
+	os.Exit(cmdline.ExitCode(err))
+}
+
+// Run runs a service until ctx ends, and returns nil after a clean stop. It handles no signals.
+//
+// It adds the service's flags to f and parses args. A flag that is not given is read from its
+// variable, such as STELE_PEERS for -peers, and otherwise from cfg. STELE_TOKEN holds the admin
+// API's token. Without a name, peers or a cluster to join, the service is a single node on loopback.
+// Unless cfg sets a memory budget, it is half of the process's memory limit.
+//
+// While the restore fails, or setup fails with an error of Stele whose outcome is Retry or Unknown,
+// the node keeps voting and reports the reason at /ready, and the step is repeated. Any other error
+// of setup stops the service.
+func Run(ctx context.Context, f *flag.FlagSet, args []string, cfg stele.Config, setup Setup) error {
+	return run(ctx, nil, f, args, cfg, setup)
+}
+
+// A process is one call of run.
+type process struct {
+	*options
+	*daemon.Daemon
+	service atomic.Pointer[Service] // nil until it has started
+}
+
+func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []string, cfg stele.Config, setup Setup) (err error) {
+	p := new(process)
+	if p.options, err = parse(f, args, os.LookupEnv, cfg); err != nil {
+		return err
+	}
+	var listener net.Listener
+	if p.serve != "" {
+		if listener, err = net.Listen("tcp", p.serve); err != nil {
+			return fmt.Errorf("-serve: %w", err)
+		}
+		defer listener.Close()
+	}
+	if p.Daemon, err = daemon.Start(ctx, &p.node, f.Output(), &daemon.Unready{Code: "starting", Reason: "the application is starting"}); err != nil {
+		return err
+	}
+	life, fail := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, func() { fail(nil) })()
+	web := &http.Server{Handler: p, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
+	var starting sync.WaitGroup
+	if listener != nil {
+		go func() { fail(fmt.Errorf("-serve: %w", web.Serve(listener))) }()
+	}
+	starting.Go(func() {
+		if err := p.start(life, setup); err != nil {
+			fail(err)
+		}
+	})
+	err = p.Watch(life, signals)
+	if fail(nil); err == nil && context.Cause(life) != context.Canceled {
+		err = context.Cause(life)
+	}
+	return errors.Join(err, p.stop(signals, web, &starting))
+}
+
+// ServeHTTP serves the application's routes, once it has started.
+func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if s := p.service.Load(); s != nil {
+		s.Mux.ServeHTTP(w, r)
+		return
+	}
+	w.Header().Set("Retry-After", "1")
+	http.Error(w, "the service is starting", http.StatusServiceUnavailable)
+}
+
+// start restores the cluster, if asked to, and starts the application.
+func (p *process) start(ctx context.Context, setup Setup) error {
+	if len(p.restore) > 0 {
+		p.SetUnready(&daemon.Unready{Code: "restoring", Reason: "the cluster is being restored from a backup"})
+		if err := p.repeat(ctx, "restore_failed", func(error) bool { return true }, p.restoreOnce); err != nil {
+			return err
+		}
+		p.SetUnready(&daemon.Unready{Code: "starting", Reason: "the application is starting"})
+	}
+	mayPass := func(err error) bool {
+		return errors.Is(err, raftlog.ErrRetry) || errors.Is(err, raftlog.ErrOutcomeUnknown)
+	}
+	return p.repeat(ctx, "starting", mayPass, func(ctx context.Context) error {
+		s, err := Start(ctx, p.Node, Config{Drain: p.drain, Metrics: p.Metrics}, setup)
+		if err == nil {
+			p.service.Store(s)
+			if ctx.Err() == nil {
+				p.SetUnready(nil)
+				p.Log.Info("the application has started", zap.String("serve", p.serve))
+			}
+		}
+		return err
+	})
+}
+
+// repeat calls step while it fails with an error that may pass, and reports that as the reason for
+// not being ready.
+func (p *process) repeat(ctx context.Context, code string, mayPass func(error) bool, step func(context.Context) error) error {
+	for n, last := 0, ""; ; n++ {
+		err := step(ctx)
+		if err == nil || ctx.Err() != nil || !mayPass(err) {
+			return err
+		}
+		p.SetUnready(&daemon.Unready{Code: code, Reason: err.Error()})
+		if err.Error() != last {
+			p.Log.Warn("the application cannot start yet", zap.Error(err))
+		}
+		last = err.Error()
+		if err := clock.Sleep(ctx, clock.System(), backoff.Nth(n, firstPause, 10*time.Second), nil); err != nil {
+			return err
+		}
+	}
+}
+
+func (p *process) restoreOnce(ctx context.Context) error {
+	err := backup.RestoreOnce(ctx, p.Node, backup.RestoreConfig{}, func(context.Context) (archives []io.Reader, err error) {
+		for _, path := range p.restore {
+			file, err := os.Open(path)
+			if err != nil {
+				return archives, err
+			}
+			archives = append(archives, file)
+		}
+		return archives, nil
+	})
+	if errors.Is(err, backup.ErrNotEmpty) {
+		return fmt.Errorf("%w; to keep them start without -restore, and to replace them empty all data directories", err)
+	}
+	return err
+}
+
+// stop drains the requests and then the workers, and closes the node. A signal aborts it.
+func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *sync.WaitGroup) error {
+	p.SetUnready(&daemon.Unready{Code: "stopping", Reason: "the application is stopping"})
+	drained := make(chan error, 1)
+	// Handlers get p.drain after the requests have had it, and their results must then be stored.
+	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), 2*(p.drain+closeTime)+time.Second)
+	defer cancel()
+	go func() {
+		requests, enough := clock.WithTimeout(ctx, clock.System(), p.drain)
+		defer enough()
+		if err := web.Shutdown(requests); err != nil {
+			p.Log.Warn("some requests of the application were not completed", zap.Error(err))
+		}
+		_ = web.Close()
+		starting.Wait()
+		var err error
+		if s := p.service.Load(); s != nil {
+			workers, enough := clock.WithTimeout(ctx, clock.System(), p.drain+2*closeTime)
+			defer enough()
+			err = s.Stop(workers)
+		}
+		drained <- err
+	}()
+	var err error
+	select {
+	case err = <-drained:
+	case <-ctx.Done():
+		err = errors.New("service: setup ignores the end of its context")
+	case <-signals:
+		p.Node.Abort()
+		err = errors.New("aborted by a second signal")
+	}
+	return errors.Join(err, p.Stop(signals))
+}

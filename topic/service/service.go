@@ -1,0 +1,222 @@
+// Package service runs an application and its node as one process that can be operated with the
+// stele command.
+//
+// [Main] reads flags and STELE_* variables, and starts in this order: the node with its probes,
+// metrics and admin API; a restore, if one is asked for; the application's setup; its workers and
+// HTTP server. It then reports ready. On SIGTERM or Ctrl-C it reports unready, lets requests and
+// handlers finish, and closes the node.
+//
+// A program with a main of its own calls [Run], or [Start] with a node that it has opened.
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/queue"
+)
+
+const (
+	defaultDrain = 10 * time.Second
+	// A failed worker restarts after firstPause, and after up to longestPause if it keeps failing.
+	firstPause   = 250 * time.Millisecond
+	longestPause = 30 * time.Second
+	// closeTime bounds the last commit of a consumer, and its leaving the group.
+	closeTime = 2 * time.Second
+)
+
+// Config configures [Start]. The zero value is valid.
+type Config struct {
+	// Drain is how long running handlers may continue once the service stops, from 1 ms to 7 days.
+	// The default is 10 seconds.
+	Drain time.Duration
+	// Metrics, if not nil, gets the counter stele_service_worker_failures_total.
+	Metrics prometheus.Registerer
+}
+
+// A Setup declares an application's topics and queues, and registers its workers and routes. Its
+// context ends if the service is stopped first, and must not be kept.
+type Setup func(context.Context, *Service) error
+
+// A Service supervises an application's workers. Its methods are safe for concurrent use.
+type Service struct {
+	// Node is the service's node.
+	Node *stele.Node
+	// Mux holds the application's routes. Main and Run serve it at the address of -serve.
+	Mux *http.ServeMux
+
+	drain       time.Duration
+	log         *zap.Logger
+	failures    *prometheus.CounterVec
+	transactors transactors
+
+	started chan struct{} // closed when setup has succeeded
+	life    context.Context
+	stop    context.CancelFunc
+	workers sync.WaitGroup
+
+	mu      sync.Mutex
+	running map[string]int // workers by name
+}
+
+// Start calls setup and then starts the workers that it registered. If setup fails, none runs, and
+// Start returns its error. Otherwise the caller must call Stop before it closes the node.
+func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Service, error) {
+	switch {
+	case node == nil:
+		return nil, &stele.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
+	case setup == nil:
+		return nil, &stele.InvalidError{Field: "setup", Value: "nil", Allowed: "a function"}
+	case cfg.Drain != 0 && (cfg.Drain < time.Millisecond || cfg.Drain > 7*24*time.Hour):
+		return nil, &stele.InvalidError{Field: "Config.Drain", Value: cfg.Drain.String(), Allowed: "1ms to 7 days"}
+	}
+	failures, err := failureCounter(cfg.Metrics)
+	if err != nil {
+		return nil, err
+	}
+	s := &Service{
+		Node: node, Mux: http.NewServeMux(), drain: cmp.Or(cfg.Drain, defaultDrain), log: node.Internals().Logger, failures: failures,
+		transactors: transactors{slots: make(chan struct{}, maxTransactors)}, started: make(chan struct{}), running: map[string]int{},
+	}
+	s.life, s.stop = context.WithCancel(context.Background())
+	if err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) }); err != nil {
+		_ = s.Stop(context.Background()) // no worker has begun
+		return nil, fmt.Errorf("service: setup: %w", err)
+	}
+	close(s.started)
+	return s, nil
+}
+
+func failureCounter(metrics prometheus.Registerer) (*prometheus.CounterVec, error) {
+	c := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "stele_service_worker_failures_total", Help: "Failures of supervised workers, each followed by a restart.",
+	}, []string{"worker"})
+	if metrics == nil {
+		return c, nil
+	}
+	err := metrics.Register(c)
+	if again, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
+		if earlier, ok := again.ExistingCollector.(*prometheus.CounterVec); ok {
+			return earlier, nil
+		}
+	}
+	return c, err
+}
+
+// Stop ends the workers' contexts and waits for them. Handlers given to Work and Consume first get
+// Config.Drain to finish. If ctx ends earlier, the error names the workers that still run. Stop does
+// not close the node, and may be repeated.
+func (s *Service) Stop(ctx context.Context) error {
+	s.mu.Lock()
+	s.stop()
+	s.mu.Unlock()
+	done := make(chan struct{})
+	go func() {
+		s.workers.Wait()
+		s.transactors.close()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return fmt.Errorf("service: workers %q have not stopped: %w", slices.Sorted(maps.Keys(s.running)), raftlog.UnknownCause(ctx))
+}
+
+// Go runs a worker, once setup has returned. Its context ends when the service stops. If it returns
+// an error or panics before that, this is logged and counted under name, and it runs again after a
+// pause that grows from 250 ms to 30 s. After Stop, Go does nothing.
+func (s *Service) Go(name string, worker func(context.Context) error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.life.Err() != nil {
+		return
+	}
+	s.running[name]++
+	s.workers.Go(func() {
+		defer s.ended(name)
+		select {
+		case <-s.started:
+			s.supervise(name, worker)
+		case <-s.life.Done():
+		}
+	})
+}
+
+func (s *Service) ended(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running[name]--; s.running[name] == 0 {
+		delete(s.running, name)
+	}
+}
+
+func (s *Service) supervise(name string, worker func(context.Context) error) {
+	c, site := clock.System(), hostcall.NewSite(s.log, name)
+	failures := s.failures.WithLabelValues(strings.ToValidUTF8(name, "?"))
+	for pause := time.Duration(0); clock.Sleep(s.life, c, pause, nil) == nil; {
+		began := c.Now()
+		err := site.Do(func() error { return worker(s.life) })
+		if err == nil || s.life.Err() != nil {
+			return
+		}
+		if c.Now().Sub(began) > longestPause {
+			pause = 0
+		}
+		pause = backoff.Next(pause, firstPause, longestPause)
+		failures.Inc()
+		s.log.Warn("worker failed and will restart", zap.String("worker", name), zap.Duration("after", pause), zap.Error(err))
+	}
+}
+
+// Work handles the messages of a topic's queue with a number of workers, as [queue.Queue.Work] does,
+// under the supervision of Go. It opens the queue anew at each restart, so it follows a topic that
+// is restored from a backup.
+func (s *Service) Work(topic, name string, workers int, handle func(context.Context, stele.QueueMessage) error) {
+	s.Go("queue "+topic+"/"+name, func(ctx context.Context) error {
+		q, err := s.Node.OpenQueue(ctx, topic, name)
+		if err != nil {
+			return err
+		}
+		return q.Work(ctx, queue.WorkConfig{Workers: workers, Drain: s.drain}, handle)
+	})
+}
+
+// Consume joins a consumer group and handles its records, as [stele.Consumer.Run] does, under the
+// supervision of Go. A record whose handler fails is therefore delivered again.
+func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context, stele.ConsumerRecord) error) {
+	s.Go("group "+cfg.Group, func(ctx context.Context) error {
+		consumer, err := s.Node.NewConsumer(ctx, cfg)
+		if err != nil {
+			return err
+		}
+		err = drain.Run(ctx, clock.System(), s.drain, func(ctx context.Context, gate *drain.Gate) error {
+			return consumer.Run(ctx, func(ctx context.Context, r stele.ConsumerRecord) error {
+				return gate.Call(ctx, func() error { return handle(ctx, r) })
+			})
+		})
+		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), closeTime)
+		defer cancel()
+		return errors.Join(err, consumer.Close(closing))
+	})
+}
