@@ -11,8 +11,9 @@ type (
 	// for each record. Receive, Ack and Nack give manual control. A Queue is safe for
 	// concurrent use and needs no closing.
 	//
-	// Methods: [queue.Queue.Ack], [queue.Queue.Extend], [queue.Queue.Nack], [queue.Queue.Receive],
-	// [queue.Queue.Redrive], [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run],
+	// Methods: [queue.Queue.Ack], [queue.Queue.DeadLetters], [queue.Queue.Extend], [queue.Queue.Jobs],
+	// [queue.Queue.Nack], [queue.Queue.Receive], [queue.Queue.Redrive], [queue.Queue.RedriveLetter],
+	// [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run],
 	// [queue.Queue.SetConfig], [queue.Queue.Status].
 	Queue = queue.Queue
 	// QueueConfig configures a Queue. The zero value is valid.
@@ -39,6 +40,28 @@ type (
 	// are Leased, Delayed or Failed, and OldestAge is the age of the oldest. Acked,
 	// DeadLettered, Removed and Discarded are totals since its creation.
 	QueueStatus = queue.Status
+	// QueueJob is a record that a Queue has not settled. It embeds the Record and adds its
+	// Partition, Offset, Attempts, the end of its lease or delay (Until) and, if it has
+	// failed, its Error.
+	//
+	// Methods: [record.Record.Size].
+	QueueJob = queue.Job
+	// QueueDeadLetter is a record that a Queue gave up on. It embeds the Record and adds its
+	// Offset in the dead-letter topic, its Origin, Attempts and Error, and whether it was
+	// Rejected and has been Redriven.
+	//
+	// Methods: [record.Record.Size].
+	QueueDeadLetter = queue.DeadLetter
+	// JobState selects the jobs that Queue.Jobs lists.
+	JobState = queue.JobState
+)
+
+// The states of a QueueJob.
+const (
+	JobWaiting = queue.JobWaiting // for a worker
+	JobLeased  = queue.JobLeased  // held by a worker
+	JobDelayed = queue.JobDelayed // for a retry
+	JobFailed  = queue.JobFailed  // to be copied to the dead-letter topic
 )
 
 // Errors of queues. Their outcome is Refused.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
-	"strconv"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -136,7 +135,7 @@ func (q *Queue) Redrive(ctx context.Context) (n int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	err = d.scan(ctx)
+	err = d.scan(ctx, topic.FromStart(), func(letter topic.ReadRecord) bool { d.add(ctx, letter); return true })
 	d.flush(ctx)
 	for _, t := range d.targets {
 		if n += t.sent; err == nil {
@@ -196,15 +195,15 @@ func (q *Queue) newRedrive(ctx context.Context) (*redrive, error) {
 	}, err
 }
 
-// scan reads the dead-letter topic up to its present end.
-func (d *redrive) scan(ctx context.Context) error {
+// scan reads the dead-letter topic up to its present end, or until yield returns false.
+func (d *redrive) scan(ctx context.Context, from topic.Start, yield func(topic.ReadRecord) bool) error {
 	r, err := d.service.topics.NewReader(ctx, d.letters, topic.FromEnd())
 	if err != nil {
 		return err
 	}
 	end := r.Offset()
 	r.Close()
-	if r, err = d.service.topics.NewReader(ctx, d.letters, topic.FromStart()); err != nil {
+	if r, err = d.service.topics.NewReader(ctx, d.letters, from); err != nil {
 		return err
 	}
 	defer r.Close()
@@ -215,7 +214,7 @@ func (d *redrive) scan(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if d.add(ctx, letter); letter.Offset+1 >= end {
+		if !yield(letter) || letter.Offset+1 >= end {
 			break
 		}
 	}
@@ -224,12 +223,9 @@ func (d *redrive) scan(ctx context.Context) error {
 
 func (d *redrive) add(ctx context.Context, letter topic.ReadRecord) {
 	r := &letter.Record
-	if lastHeader(r, headerTopic) != d.topic || lastHeader(r, headerQueue) != d.settings.Name {
+	p, ours := d.targetOf(r)
+	if !ours {
 		return
-	}
-	p, err := strconv.Atoi(lastHeader(r, headerPartition))
-	if err != nil || p < 0 || p >= len(d.targets) { // of an earlier topic with this name
-		p = 0
 	}
 	if d.size > 0 && d.size+r.Size() > letterBytes {
 		d.flush(ctx)
@@ -239,8 +235,7 @@ func (d *redrive) add(ctx context.Context, letter topic.ReadRecord) {
 		return
 	}
 	d.size += r.Size()
-	*r = withoutOrigin(*r)
-	r.Headers = append(r.Headers, topic.Header{Key: headerRedrive, Value: []byte(d.topic + "/" + d.settings.Name)})
+	*r = d.addressed(*r)
 	t.pending = append(t.pending, letter)
 }
 

@@ -78,6 +78,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return s.watch(ctx, op.Queue)
 	case kindStatus:
 		return s.status(ctx, format, op.Queue)
+	case kindJobs:
+		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case kindSynced:
 		return nil, s.awaitSpread(ctx)
 	case kindCover:

@@ -27,6 +27,7 @@ import (
 //	kindList    [definition]
 //	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms |
 //	            discarded, [the definition]
+//	kindJobs    see jobPage
 //	others      one verdict byte per item
 const version = 1
 
@@ -37,6 +38,7 @@ const (
 	kindStatus queuestate.Kind = 130
 	kindSynced queuestate.Kind = 131 // wait until every partition has the catalog
 	kindCover  queuestate.Kind = 132 // like kindSynced, including partitions that were just added
+	kindJobs   queuestate.Kind = 133 // from cluster version 6; max messages is a queuestate.Stage
 )
 
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {

@@ -219,6 +219,12 @@ func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
 	if err != nil {
 		return Item{}, false, err
 	}
+	it.ID = id
+	return s.item(ctx, it), true, nil
+}
+
+// item converts a stored item.
+func (s *Scheduler) item(ctx context.Context, it schedulestate.Item) Item {
 	t, err := s.env.Meta.TopicByIncarnation(it.Topic.Incarnation)
 	if err != nil && s.env.Meta.Barrier(ctx) == nil {
 		t, _ = s.env.Meta.TopicByIncarnation(it.Topic.Incarnation) // a topic that was not restored has no name
@@ -226,7 +232,7 @@ func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
 	if it.Record.Timestamp.IsZero() {
 		it.Record.Timestamp = time.Time{}
 	}
-	return Item{ID: id, Topic: t.Name, Record: it.Record, At: time.UnixMilli(int64(it.At)).UTC()}, true, nil
+	return Item{ID: it.ID, Topic: t.Name, Record: it.Record, At: time.UnixMilli(int64(it.At)).UTC()}
 }
 
 // Status counts a scheduler's records.

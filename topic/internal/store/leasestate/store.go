@@ -125,6 +125,9 @@ func (s *store) Restore(r io.Reader) error {
 }
 
 func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
+	if len(request) > 0 && request[0] == listRequest {
+		return s.list(request), nil
+	}
 	q, err := decodeRequest(request)
 	if err != nil {
 		return Response{Status: StatusMalformed}.encode(), nil

@@ -100,6 +100,9 @@ func (s *store) Query(_ context.Context, id []byte) ([]byte, error) {
 		if len(id) == 0 {
 			return t.header().Totals.append(nil)
 		}
+		if len(id) > MaxID {
+			return t.list(id[MaxID+1:])
+		}
 		key, tm := t.find(string(id))
 		if key == nil {
 			return nil

@@ -1,0 +1,63 @@
+package schedulestate
+
+import (
+	"bytes"
+	"math"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+)
+
+// From cluster version 6, a query that is longer than an ID lists the waiting records by due time:
+//
+//	query     zeros(MaxID+1) | cursor
+//	response  next cursor | [id | incarnation(16) | due | record]
+//
+// A cursor is the key of a timer. It is empty in the first query and in the last response.
+const (
+	pageItems = 1000
+	pageBytes = 1 << 20
+)
+
+// List returns the query for a page.
+func List(cursor string) []byte { return append(make([]byte, MaxID+1), cursor...) }
+
+// ReadPage decodes the response to List.
+func ReadPage(b []byte) (items []Item, cursor string, _ error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	cursor, items = d.String(len(slot{}.key())), make([]Item, d.CountMax(pageItems, 18))
+	for i := range items {
+		it := &items[i]
+		it.ID = d.String(MaxID)
+		d.Fill(it.Topic.Incarnation[:])
+		it.At, it.Record = d.UvarintMax(math.MaxInt64), flat.Read(&d)
+	}
+	return items, cursor, d.End()
+}
+
+func (t *tables) list(from []byte) []byte {
+	if floor := t.header().floor.key(); bytes.Compare(from, floor) < 0 {
+		from = floor
+	}
+	var (
+		slots  []slot
+		timers []timer
+		next   string
+		size   int
+	)
+	t.Scan(from, pebblestore.PrefixEnd([]byte{tableTimers}), func(key, value []byte) bool {
+		if len(timers) == pageItems || size > 0 && size+len(value) > pageBytes {
+			next = string(key)
+			return false
+		}
+		slots, timers, size = append(slots, slotOf(key)), append(timers, t.readTimer(bytes.Clone(value))), size+len(value)
+		return true
+	})
+	b := appendUints(codec.AppendBytes(nil, next), uint64(len(timers)))
+	for i, tm := range timers {
+		to := t.destination(tm.destination)
+		b = append(appendUints(append(codec.AppendBytes(b, tm.id), to.Incarnation[:]...), slots[i].due), tm.record...)
+	}
+	return b
+}

@@ -1,0 +1,24 @@
+package stores
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/topic"
+	calls "github.com/stelelog/stele/topic/internal/request"
+)
+
+// Require returns a *metastore.ClusterVersionError unless every replica knows the queries of a
+// cluster version.
+func (h *Handle) Require(ctx context.Context, version uint64) error {
+	meta := h.service.env.Meta
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case meta.ClusterVersion() >= version:
+		return nil
+	}
+	if err := meta.Barrier(ctx); err != nil {
+		return calls.ReadError(err)
+	}
+	return meta.Require(version)
+}

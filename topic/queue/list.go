@@ -1,0 +1,232 @@
+package queue
+
+import (
+	"context"
+	"iter"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/flat"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+// A JobState says what an unsettled record waits for.
+type JobState string
+
+// The states of jobs. Status counts them.
+const (
+	JobWaiting JobState = "waiting" // for a worker
+	JobLeased  JobState = "leased"  // held by a worker
+	JobDelayed JobState = "delayed" // for a retry
+	JobFailed  JobState = "failed"  // to be copied to the dead-letter topic
+)
+
+// stages holds the JobState of each queuestate.Stage.
+var stages = []JobState{JobWaiting, JobLeased, JobDelayed, JobFailed}
+
+// A Job is a record that a queue has not settled. The caller owns it.
+type Job struct {
+	topic.Record // zero if it was deleted from the topic during a lease
+	Partition    uint32
+	Offset       storage.Offset
+	Attempts     int       // deliveries so far
+	Until        time.Time // the end of its lease or delay, approximately; zero without one
+	Error        string    // of the last attempt, for JobFailed only
+}
+
+// Jobs iterates over the jobs in a state without leasing them, by partition and offset. Jobs with
+// long delays follow the others of their partition, by time. It reads a page at a time, so it may
+// miss or repeat a job whose state changes meanwhile. An error ends the iteration.
+//
+// It needs cluster version 6. Errors include ErrNotFound, *metastore.InvalidError and
+// *metastore.ClusterVersionError.
+func (q *Queue) Jobs(ctx context.Context, state JobState) iter.Seq2[Job, error] {
+	return func(yield func(Job, error) bool) {
+		if err := q.jobs(ctx, state, yield); err != nil {
+			q.annotate(&err, "list")
+			yield(Job{}, unchanged(err))
+		}
+	}
+}
+
+func (q *Queue) jobs(ctx context.Context, state JobState, yield func(Job, error) bool) error {
+	stage, s := slices.Index(stages, state), q.service
+	if stage < 0 {
+		return invalid("state", state, "waiting, leased, delayed or failed")
+	}
+	n, err := s.partitions(ctx, q.home)
+	if err != nil {
+		return err
+	}
+	if err := s.env.Meta.Require(ext.Version6); err != nil {
+		return err
+	}
+	for p := range uint32(n) {
+		for page := (jobPage{more: true}); page.more; {
+			from := queuestate.Item{Offset: page.next.Offset, Lease: queuestate.Token{Sequence: uint64(page.next.Due)}}
+			request := newRequest(queuestate.V2, q.partition(p), stage, queuestate.Op{Kind: kindJobs, Queue: q.id, Items: []queuestate.Item{from}})
+			request.Idempotent = true
+			response, err := s.host.Call(ctx, request)
+			if err != nil {
+				return err
+			}
+			if page, err = decodeJobPage(response); err != nil {
+				return err
+			}
+			for _, job := range page.jobs {
+				if job.Partition = p; !yield(job, nil) {
+					return nil
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// A page of jobs ends at either limit.
+const (
+	pageJobs  = 128
+	pageBytes = 1 << 20
+)
+
+// A jobPage is the response to kindJobs:
+//
+//	more (byte), next due, next offset, [offset, attempts, until in Unix ms or 0, error, record]
+//
+// While next.Due is 0, the listing continues in the state, at next.Offset. Otherwise it
+// continues on disk, after next.
+type jobPage struct {
+	more bool
+	next queuestate.Slot
+	jobs []Job
+}
+
+func (p jobPage) encode() []byte {
+	b := queuestate.AppendUints(p.next.Append(codec.AppendBool(nil, p.more)), uint64(len(p.jobs)))
+	for _, j := range p.jobs {
+		b = queuestate.AppendUints(b, uint64(j.Offset), uint64(j.Attempts), uint64(max(j.Until.UnixMilli(), 0)))
+		b = flat.Append(codec.AppendBytes(b, j.Error), &j.Record)
+	}
+	return b
+}
+
+func decodeJobPage(b []byte) (jobPage, error) {
+	d := newDecoder(b)
+	p := jobPage{d.Bool(), queuestate.ReadSlot(d), make([]Job, d.CountMax(pageJobs, 5))}
+	for i := range p.jobs {
+		j := &p.jobs[i]
+		j.Offset, j.Attempts = queuestate.ReadOffset(d), int(d.UvarintMax(math.MaxInt32))
+		if until := d.UvarintMax(math.MaxInt64); until != 0 {
+			j.Until = time.UnixMilli(int64(until)).UTC()
+		}
+		j.Error, j.Record = d.String(queuestate.MaxCause), flat.Read(d)
+	}
+	return p, d.End()
+}
+
+// A jobView is what the leader copies from its state for a page.
+type jobView struct {
+	name    string
+	start   storage.Offset // of the log
+	origin  time.Time      // when the state's clock was 0
+	entries []queuestate.Entry
+	shelf   queuestate.Shelf
+	parking []queuestate.Task // these may already be on disk too
+}
+
+// listJobs serves kindJobs.
+func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queuestate.Op) ([]byte, error) {
+	if len(op.Items) != 1 {
+		return nil, queuestate.ErrMalformed
+	}
+	if err := s.leader.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	from := queuestate.Slot{Due: queuestate.Millis(op.Items[0].Lease.Sequence), Offset: op.Items[0].Offset}
+	var v jobView
+	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
+		v = jobView{name: q.Name, start: start, entries: q.List(stage, from.Offset, start, end, pageJobs), shelf: q.Shelf, parking: q.Parking()}
+	})
+	s.view(func(st *queuestate.State) {
+		if v.origin = time.UnixMilli(int64(st.Wall)); st.Wall == 0 {
+			v.origin = s.env.Clock.Now()
+		}
+		v.origin = v.origin.Add(-duration(st.Now))
+	})
+	onDisk := stage == queuestate.StageDelayed && (from.Due != 0 || len(v.entries) == 0)
+	if err == nil && onDisk {
+		v.entries, err = s.readShelf(ctx, v.shelf, from)
+	}
+	if err != nil {
+		return nil, err
+	}
+	page, err := s.buildJobPage(v, onDisk)
+	return page.encode(), err
+}
+
+// readShelf returns a page of the delayed records on disk that follow a slot.
+func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after queuestate.Slot) (entries []queuestate.Entry, _ error) {
+	if shelf.Count == 0 {
+		return nil, nil
+	}
+	if after.Compare(shelf.Cursor) > 0 {
+		shelf.Cursor = after
+	}
+	p := parker{server: s}
+	if err := p.open(ctx); err != nil {
+		return nil, err
+	}
+	query := postponed.Query{Partition: s.leader.Partition().Index, Shelf: shelf, Now: 1 << 52, Tasks: pageJobs, Bytes: pageBytes}
+	response, err := p.store.Query(ctx, stores.Read{Request: query.Encode()})
+	if err != nil {
+		return nil, err
+	}
+	tasks, _, err := postponed.ReadResponse(response)
+	for _, t := range tasks {
+		entries = append(entries, queuestate.Entry{Task: t})
+	}
+	return entries, err
+}
+
+// buildJobPage adds their records to v's entries.
+func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) {
+	var read *chunk
+	size := 0
+	for _, e := range v.entries {
+		if size >= pageBytes {
+			break
+		}
+		if page.more, page.next = true, (queuestate.Slot{Offset: e.Offset + 1}); onDisk {
+			page.next = e.Slot
+		}
+		job := Job{Offset: e.Offset, Attempts: int(e.Attempts), Error: e.Cause}
+		switch {
+		case onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
+			continue
+		case e.Body != "":
+			job.Record = flat.Read(newDecoder([]byte(e.Body)))
+		case e.Offset >= v.start:
+			if read.record(e.Offset) == nil {
+				if read, err = s.readChunk(e.Offset, 64<<10); err != nil {
+					return page, err
+				}
+			}
+			if queue, redriven := read.only[e.Offset]; redriven && queue != v.name {
+				continue
+			}
+			job.Record = flat.Read(newDecoder(read.record(e.Offset)))
+		}
+		if e.Due != 0 {
+			job.Until = v.origin.Add(duration(e.Due))
+		}
+		page.jobs, size = append(page.jobs, job), size+job.Size()
+	}
+	return page, nil
+}

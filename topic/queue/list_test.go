@@ -1,0 +1,130 @@
+package queue_test
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"log"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+func ExampleQueue_Jobs() {
+	var q *stele.Queue // from Node.OpenQueue
+	for job, err := range q.Jobs(context.Background(), stele.JobDelayed) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%s: attempt %d at %v\n", job.Value, job.Attempts+1, job.Until)
+	}
+}
+
+func ExampleQueue_DeadLetters() {
+	var q *stele.Queue // from Node.OpenQueue
+	ctx := context.Background()
+	for letter, err := range q.DeadLetters(ctx, stele.FromStart()) {
+		if err == nil && !letter.Redriven && strings.Contains(letter.Error, "timeout") {
+			_, err = q.RedriveLetter(ctx, letter.Offset)
+		}
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+func collect[T any](f *fixture, seq iter.Seq2[T, error]) (all []T) {
+	f.Helper()
+	for v, err := range seq {
+		require.NoError(f, err)
+		all = append(all, v)
+	}
+	return all
+}
+
+func TestJobsListsEveryStateWithoutLeasing(t *testing.T) {
+	withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{Visibility: time.Hour, DeadLetter: "dead", DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+		f.produce(0, numbered(0, 300)...)
+		m := f.receive(300)
+		require.NoError(f, f.q.Nack(f.ctx, 24*time.Hour, m[:290]...)) // these move to disk
+		require.NoError(f, f.q.Ack(f.ctx, m[290:296]...))
+		retry := time.Now().Add(24 * time.Hour)
+		time.Sleep(3 * time.Minute)
+		require.NoError(f, f.node.DeleteRecords(f.ctx, stele.TopicPartition{Topic: "tasks"}, 290)) // refused unless they have moved
+		require.NoError(f, f.q.Nack(f.ctx, 50*time.Second, m[296]))
+		require.NoError(f, f.node.DeleteTopic(f.ctx, "dead")) // so that the failure stays
+		require.NoError(f, f.q.Reject(f.ctx, m[297]))
+		f.produce(1, numbered(300, 200)...)
+
+		before := f.status()
+		for state, want := range map[stele.JobState][]stele.Record{
+			stele.JobWaiting: numbered(300, 200), stele.JobLeased: numbered(298, 2),
+			stele.JobDelayed: append(numbered(296, 1), numbered(0, 290)...), stele.JobFailed: numbered(297, 1),
+		} {
+			jobs := collect(f, f.q.Jobs(f.ctx, state))
+			require.Len(f, jobs, len(want), state)
+			for i, job := range jobs {
+				require.Equal(f, string(want[i].Value), string(job.Value), state)
+				require.Equal(f, state == stele.JobWaiting, job.Attempts == 0 && job.Partition == 1, state)
+				require.Equal(f, state == stele.JobWaiting || state == stele.JobFailed, job.Until.IsZero(), state)
+			}
+		}
+		require.WithinDuration(f, retry, collect(f, f.q.Jobs(f.ctx, stele.JobDelayed))[1].Until, 5*time.Second)
+		after := f.status()
+		after.OldestAge = before.OldestAge
+		require.Equal(f, before, after)
+
+		var failure error
+		for _, failure = range f.q.Jobs(f.ctx, "lost") {
+		}
+		require.ErrorAs(f, failure, new(*stele.InvalidError))
+	})
+}
+
+func TestRedriveLetter(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeadLetter: "dead"}, func(f *fixture, _ *topictest.Cluster) {
+		other, err := f.node.CreateQueue(f.ctx, "tasks", "other", stele.QueueConfig{DeadLetter: "dead"})
+		require.NoError(f, err)
+		f.produce(0, numbered(0, 3)...)
+		require.NoError(f, f.q.Reject(f.ctx, f.receive(3)...))
+		f.drained()
+		state := func() (text string) {
+			for _, l := range collect(f, f.q.DeadLetters(f.ctx, stele.FromStart())) {
+				require.True(f, l.Rejected && l.Attempts == 1 && l.Origin.Offset == l.Offset && len(l.Headers) == 0, "%+v", l)
+				text += fmt.Sprintf("%s:%v ", l.Value, l.Redriven)
+			}
+			text += "waiting:"
+			for _, job := range collect(f, f.q.Jobs(f.ctx, stele.JobWaiting)) {
+				text += string(job.Value)
+			}
+			return text
+		}
+		require.Equal(f, "0:false 1:false 2:false waiting:", state())
+		for _, step := range []struct {
+			offset   stele.Offset
+			redriven bool
+			want     string
+		}{
+			{0, true, "0:true 1:false 2:false waiting:0"},
+			{0, true, "0:true 1:false 2:false waiting:0"},
+			{2, false, "0:true 1:false 2:false waiting:02"},
+		} {
+			redriven, err := f.q.RedriveLetter(f.ctx, step.offset)
+			require.NoError(f, err)
+			require.Equal(f, step.redriven, redriven)
+			require.Equal(f, step.want, state())
+		}
+		f.ok(f.q.Redrive(f.ctx))
+		require.Equal(f, "0:true 1:true 2:true waiting:0212", state())
+
+		require.ErrorAs(f, errOf(f.q.RedriveLetter(f.ctx, 3)), new(*stele.InvalidError))
+		require.ErrorAs(f, errOf(other.RedriveLetter(f.ctx, 0)), new(*stele.InvalidError))
+		require.Empty(f, collect(f, other.DeadLetters(f.ctx, stele.FromStart())))
+		require.Len(f, collect(f, other.Jobs(f.ctx, stele.JobWaiting)), 3, "it skips what was redriven")
+	})
+}
