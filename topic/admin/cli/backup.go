@@ -33,8 +33,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 	f := newFlags("backup", backupAbout, con)
 	out := f.String("out", "", "`file` to create")
 	since := f.String("since", "", "`file` of the backup to continue (default: a full backup)")
-	f.String("topics", "", "`names` of the topics, a,b,c (default all)")
-	f.Bool("accept-loss", false, "continue after records that were removed before they were copied")
+	query := f.params(operation("backup"))
 	return f.ask(args, func() string { return missing("-out", *out == "") }, func(c *client.Client) error {
 		if _, err := os.Lstat(*out); !errors.Is(err, fs.ErrNotExist) {
 			return cmp.Or(err, fmt.Errorf("%s exists", *out))
@@ -50,7 +49,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 				return err
 			}
 		}
-		response, err := post(ctx, c, "/backup", f.query("topics", "accept-loss"), strings.NewReader(string(previous.Cursor)))
+		response, err := post(ctx, c, "/backup", query(), strings.NewReader(string(previous.Cursor)))
 		if err != nil {
 			return err
 		}
@@ -65,13 +64,21 @@ func runBackup(ctx context.Context, args []string, con console) error {
 			return err
 		})
 		if err == nil {
-			fmt.Fprintf(con.out, "wrote %s to %s (%d bytes)\n", api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
+			err = f.show(written{*out, append([]string{}, s.Topics...), s.Bytes, uint64(s.Lost)}, "wrote %s to %s (%d bytes)\n", api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
 		}
 		if s.Lost > 0 {
 			fmt.Fprintf(con.err, "%d records were removed before they were copied\n", s.Lost)
 		}
 		return err
 	})
+}
+
+// written is the result of backup.
+type written struct {
+	File   string   `json:"file"`
+	Topics []string `json:"topics"`
+	Bytes  int64    `json:"bytes"`
+	Lost   uint64   `json:"lost"` // records that were removed before they were copied
 }
 
 const restoreAbout = `
@@ -86,13 +93,7 @@ for a node.
 
 func runRestore(ctx context.Context, args []string, con console) error {
 	f := newFlags("restore", restoreAbout, con)
-	f.String("topics", "", "`names` of the topics, a,b,c (default all)")
-	f.String("rename", "", "other names for topics, as `OLD=NEW,...`")
-	f.Uint("replicas", 0, "`number` of replicas of each topic (default: as backed up)")
-	f.Bool("no-retention", false, "remove the topics' retention limits, so that old records stay")
-	f.Bool("no-groups", false, "leave consumer groups unchanged")
-	f.Bool("no-queues", false, "leave work queues out")
-	f.Bool("no-attachments", false, "restore parents and children as separate topics")
+	query := f.params(operation("restore"))
 	connect := clientFlags(f)
 	if err := f.parse(args, true); err != nil {
 		return err
@@ -115,7 +116,7 @@ func runRestore(ctx context.Context, args []string, con console) error {
 		return err
 	}
 	m := startMeter(con.err, "sent", archives.reader(), s.Bytes)
-	response, err := post(ctx, c, "/restore", f.query("topics", "rename", "replicas", "no-retention", "no-groups", "no-queues", "no-attachments"), m)
+	response, err := post(ctx, c, "/restore", query(), m)
 	if m.stop(); err != nil {
 		return err
 	}
@@ -124,19 +125,7 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	if err := json.NewDecoder(response.Body).Decode(&restored); err != nil {
 		return fmt.Errorf("read the response: %w", err)
 	}
-	fmt.Fprintf(con.out, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), s.Time.Format(time.RFC3339), strings.Join(restored.Topics, " "))
-	return nil
-}
-
-// query returns those of the named flags that were given, as URL parameters.
-func (f *flags) query(names ...string) url.Values {
-	query := url.Values{}
-	for _, name := range names {
-		if f.given(name) {
-			query.Set(name, f.Lookup(name).Value.String())
-		}
-	}
-	return query
+	return f.show(restored, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), s.Time.Format(time.RFC3339), strings.Join(restored.Topics, " "))
 }
 
 // post finds a node that serves, and sends it a request without a time limit.

@@ -15,8 +15,14 @@ import (
 func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 	addrs := f.String("http", f.io.http, "HTTP `addresses` of nodes, as host:port[/prefix],...: if one cannot serve the next one is asked\n")
 	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
+	if f.Lookup("json") == nil {
+		f.Bool("json", false, "print JSON, and end standard error with any error as JSON")
+	}
 	secure := clientSecurityFlags(f)
 	return func() (*client.Client, error) {
+		if f.io.json != nil {
+			*f.io.json = f.json()
+		}
 		creds, err := secure()
 		if err != nil {
 			return nil, err

@@ -14,6 +14,8 @@ import (
 
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
 )
 
 // Config configures [Run]. The zero value is valid.
@@ -38,6 +40,7 @@ type console struct {
 	out, err          io.Writer
 	name, http, token string
 	insecure          bool
+	json              *bool // set by -json
 }
 
 // named puts the program's name into a help text or message.
@@ -50,43 +53,36 @@ type command struct {
 }
 
 func commands() []command {
-	return []command{
+	all := append(generated(""), []command{
+		family("kv", "read key-value stores"), family("lease", "show leases"), family("schedule", "show scheduled records"),
 		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
 		{"join", "-name NAME -join ADDR,...", "the same as node, for one that joins a running cluster", runJoin},
 		{"create", "-topic T [-partitions N]", "create a topic", runCreate},
 		{"resize", "-topic T -partitions N | -replicas N", "add partitions or change the replica count", runResize},
-		{"attach", "-topic T -child C [-delay D]", "copy new records to a child topic", runAttach},
-		{"detach", "-topic T -child C", "stop copying to a child topic", runDetach},
-		{"attachments", "-topic T", "list attachments with their lag", runAttachments},
 		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "change what a topic keeps", runRetain},
 		{"delete", "-topic T [-grace D]", "delete a topic", runDelete},
-		{"undelete", "-topic T", "bring back a topic that was deleted with a grace", runUndelete},
-		{"topics", "", "list the topics", runTopics},
 		{"produce", "-topic T", "append the lines of standard input", runProduce},
 		{"put", "-topic T -key K -value V|-delete", "append one keyed record, optionally at a given offset only", runPut},
-		{"compact", "-topic T", "remove superseded records now", runCompact},
-		{"trim", "-topic T -partition N -before X", "delete the records below an offset", runTrim},
 		{"consume", "-topic T [-from X] [-follow]", "print records", runConsume},
-		{"queue", "ACTION -topic T -name Q", "manage and consume work queues", runQueue},
+		{"queue", "ACTION -topic T -name Q", "manage and consume work queues, and redrive dead letters", runQueue},
 		{"scan", "-topic T [-cursor C]", "print a whole topic, resumably", runScan},
-		{"offsets", "-topic T", "print each partition's start and end", runOffsets},
 		{"group", "consume|transform|list|describe|...", "use and manage consumer groups", runGroup},
 		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
 		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
-		{"flush", "", "wait for the delivery of accepted records", runFlush},
 		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup", runBackup},
 		{"restore", "FILE...", "create the topics of a backup", runRestore},
 		{"status", "", "who leads what, and who is behind", runStatus},
 		{"members", "", "who is in the cluster, and how it is", runMembers},
 		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
 		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
-		{"promote", "-name NAME", "give a node its vote, or say why it has none yet", runPromote},
 		{"transfer", "-to NAME [-topic T]", "have another node lead a partition, or the metadata", runTransfer},
 		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},
 		{"inspect", "DIR...", "read the directories of stopped nodes, verify and compare them", runInspect},
 		{"quarantine", "list|show|restore|reclaim|adopt ...", "what nodes have set aside: list, look, restore, give up", runQuarantine},
 		{"recover", "-dirs DIR,... [-yes] | STEP ...", "make a cluster again whose majority is lost", runRecover},
-	}
+	}...)
+	slices.SortFunc(all, func(a, b command) int { return cmp.Compare(a.name, b.name) })
+	return all
 }
 
 // runStep runs the step of a command that the first argument names.
@@ -125,6 +121,7 @@ func run(ctx context.Context, args []string, io console) int {
 		fmt.Fprintf(io.err, "%s: unknown command %q; `%[1]s -h` lists them\n", io.name, args[0])
 		return cmdline.ExitUsage
 	}
+	io.json = new(bool)
 	err := all[i].run(ctx, args[1:], io)
 	code := cmdline.ExitCode(err)
 	switch {
@@ -134,13 +131,33 @@ func run(ctx context.Context, args []string, io console) int {
 	default:
 		fmt.Fprintf(io.err, "%s %s: %s\n", io.name, args[0], io.named(err.Error()))
 	}
+	if code != cmdline.ExitOK && *io.json {
+		_ = writeLine(io.err, errorOf(err, io)) // there is nowhere to report it
+	}
 	return code
+}
+
+// errorOf returns an error for -json.
+func errorOf(err error, io console) api.AnswerError {
+	e := api.AnswerError{Error: io.named(err.Error()), Outcome: client.RemoteOutcome(err).String(), Code: "unknown"}
+	if remote, ok := errors.AsType[*client.RemoteError](err); ok {
+		if e.Code = cmp.Or(remote.Code, e.Code); !remote.Answered {
+			e.Code = "unreachable"
+		}
+	}
+	switch cmdline.ExitCode(err) {
+	case cmdline.ExitUsage:
+		e.Outcome, e.Code = "refused", "usage"
+	case cmdline.ExitBlocked:
+		e.Outcome, e.Code = "retry", "blocked"
+	case cmdline.ExitLocal:
+		e.Outcome, e.Code = "retry", "unavailable"
+	}
+	return e
 }
 
 func usage(io console) {
 	fmt.Fprintf(io.err, "%s operates a Stele cluster through the admin API of its nodes, or runs a node.\n\nUsage:\n\n", io.name)
-	for _, c := range commands() {
-		fmt.Fprintf(io.err, "  %s %-42s %s\n", io.name, c.name+" "+c.args, c.about)
-	}
+	fmt.Fprint(io.err, synopsis(io.name, commands()))
 	fmt.Fprintf(io.err, "\n`%s COMMAND -h` explains the flags of a command.\n", io.name)
 }

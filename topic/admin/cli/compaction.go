@@ -3,9 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/http"
-	"net/url"
 	"unicode/utf8"
 
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -17,34 +15,6 @@ func compactionFlags(f *flags) *api.Compaction {
 	f.BoolVar(&c.Compact, "compact", false, "keep only the latest record of each key")
 	f.StringVar(&c.TombstoneAge, "tombstone-age", "", "with -compact, keep tombstones for at least this `duration` (default 24h)")
 	return &c
-}
-
-func runCompact(ctx context.Context, args []string, io console) error {
-	f := newFlags("compact", "Compact removes superseded records now from a topic created with -compact.", io)
-	return f.askTopic(args, func(c *client.Client, topic string) error {
-		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(topic, "/compact"), nil, nil, nil); err != nil {
-			return err
-		}
-		fmt.Fprintf(io.out, "compacted %s\n", topic)
-		return nil
-	})
-}
-
-func runTrim(ctx context.Context, args []string, io console) error {
-	f := newFlags("trim", "Trim permanently deletes the records of a partition below an offset.", io)
-	topic := f.String("topic", "", "`name` of the topic")
-	partition := f.Int64("partition", 0, "`number` of the partition")
-	before := f.Int64("before", 0, "first `offset` to keep")
-	return f.ask(args, func() string {
-		return cmp.Or(missing("-topic", *topic == ""), missing("-partition", !f.given("partition")), missing("-before", !f.given("before")))
-	}, func(c *client.Client) error {
-		q := url.Values{"partition": {api.Itoa(*partition)}, "before": {api.Itoa(*before)}}
-		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(*topic, "/records"), q, nil, nil); err != nil {
-			return err
-		}
-		fmt.Fprintf(io.out, "deleted the records of %s/%d before offset %d\n", *topic, *partition, *before)
-		return nil
-	})
 }
 
 func runPut(ctx context.Context, args []string, io console) error {
@@ -74,7 +44,6 @@ func runPut(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, "/put"), nil, request, &at); err != nil {
 			return err
 		}
-		fmt.Fprintf(io.out, "appended to %s/%d at offset %d\n", *topic, at.Partition, at.Offset)
-		return nil
+		return f.show(at, "appended to %s/%d at offset %d\n", *topic, at.Partition, at.Offset)
 	})
 }

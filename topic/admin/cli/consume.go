@@ -49,7 +49,7 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	c := consuming{out: bufio.NewWriterSize(io.out, 64<<10), errs: io.err, name: io.name}
 	f.StringVar(&c.topic, "topic", "", "`name` of the topic")
 	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
-	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end or an `offset`")
+	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end, an `offset` or an RFC 3339 time")
 	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
 	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
@@ -211,7 +211,7 @@ func (c *consuming) stream(ctx, opening context.Context, remote *client.Client, 
 		}
 		switch {
 		case line.Error != "":
-			return got, &client.RemoteError{Outcome: client.ParseOutcome(line.Outcome), Text: line.Error, Answered: true}
+			return got, &client.RemoteError{Outcome: client.ParseOutcome(line.Outcome), Text: line.Error, Answered: true, Code: line.Code}
 		case line.Next != nil:
 			return piece{api.Itoa(*line.Next), true}, nil
 		}

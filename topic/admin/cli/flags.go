@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
 // flags are the flags of a command, with the sentence that its -h begins with.
@@ -73,4 +75,38 @@ func (f *flags) parse(args []string, positional bool) error {
 func isTopicFlag(arg string) bool {
 	name, _, _ := strings.Cut(arg, "=")
 	return name == "-topic" || name == "--topic"
+}
+
+// json reports whether a client was given -json.
+func (f *flags) json() bool { return f.Lookup("json").Value.String() == "true" }
+
+// show prints a result: v with -json, and otherwise the formatted text.
+func (f *flags) show(v any, format string, args ...any) error {
+	if f.json() {
+		return writeLine(f.io.out, v)
+	}
+	_, err := fmt.Fprintf(f.io.out, format, args...)
+	return err
+}
+
+// showAs is show with a function that formats the text.
+func (f *flags) showAs(v any, print func(io.Writer)) error {
+	var text strings.Builder
+	print(&text)
+	return f.show(v, "%s", &text)
+}
+
+// showRecord prints a record's value, or with -json the record.
+func (f *flags) showRecord(w io.Writer, r api.RecordLine) error {
+	if f.json() {
+		return writeLine(w, r)
+	}
+	_, err := fmt.Fprintln(w, recordValue(r))
+	return err
+}
+
+func writeLine(w io.Writer, v any) error {
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	return enc.Encode(v)
 }

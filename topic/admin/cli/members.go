@@ -183,8 +183,7 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 			if err := c.CallJSON(ctx, http.MethodDelete, path, nil, nil, &a); err != nil {
 				return err
 			}
-			fmt.Fprintf(io.out, "%s stays\n", a.Name)
-			return nil
+			return f.show(a, "%s stays\n", a.Name)
 		}
 		q := url.Values{}
 		if *force {
@@ -195,7 +194,9 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 			if err := c.CallJSON(ctx, http.MethodGet, path, q, nil, &a); err != nil {
 				return err
 			}
-			printDecommissionPlan(&a, io.out)
+			if err := f.showPlan(&a); err != nil {
+				return err
+			}
 			if len(a.Blocked) > 0 && !*whenPossible {
 				return cmdline.Exit(cmdline.ExitBlocked, a.Name+" cannot leave as things are")
 			}
@@ -207,18 +208,17 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodPost, path, q, nil, &a); err != nil {
 			return err
 		}
-		printDeparture(&a, io.out)
-		if !*wait {
-			return nil
+		if err := f.showDeparture(&a); err != nil || !*wait {
+			return err
 		}
-		return watchOut(c, ctx, a, io.out)
+		return f.watchOut(ctx, c, a)
 	})
 }
 
 // watchOut tells how a node leaves, until it is no member any more. It asks the
 // nodes in turn: the one that leaves ends, and who cannot answer is passed over
 // for as long as another one can.
-func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, out io.Writer) error {
+func (f *flags) watchOut(ctx context.Context, c *client.Client, last api.DepartureAnswer) error {
 	for {
 		var a api.ClusterAnswer
 		if err := c.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a); err != nil {
@@ -227,18 +227,27 @@ func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, o
 		m, ok := memberByID(&a, last.ID)
 		switch {
 		case !ok:
-			fmt.Fprintf(out, "%s is out\n", last.Name)
-			return nil
+			return f.show(api.DepartureAnswer{Name: last.Name, ID: last.ID, Departure: last.Departure, Done: true}, "%s is out\n", last.Name)
 		case m.Departure == "":
 			return fmt.Errorf("the decommission of %s was taken back", last.Name)
 		case m.Departure != last.Departure || uint64(m.Replicas) != last.Replicas || m.Next != last.Next || !slices.Equal(m.Blocked, last.Blocked):
 			last.Departure, last.Replicas, last.Next, last.Blocked = m.Departure, uint64(m.Replicas), m.Next, m.Blocked
-			printDeparture(&last, out)
+			if err := f.showDeparture(&last); err != nil {
+				return err
+			}
 		}
 		if clock.Sleep(ctx, clock.System(), 500*time.Millisecond, nil) != nil {
 			return ctx.Err()
 		}
 	}
+}
+
+func (f *flags) showDeparture(a *api.DepartureAnswer) error {
+	return f.showAs(a, func(w io.Writer) { printDeparture(a, w) })
+}
+
+func (f *flags) showPlan(a *api.PlanAnswer) error {
+	return f.showAs(a, func(w io.Writer) { printDecommissionPlan(a, w) })
 }
 
 func printDeparture(a *api.DepartureAnswer, out io.Writer) {

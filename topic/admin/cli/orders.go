@@ -2,10 +2,10 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -13,27 +13,12 @@ import (
 )
 
 // give sends an order, and prints what became of it.
-func give(c *client.Client, ctx context.Context, io console, method, path string, q url.Values, body any) error {
+func (f *flags) give(ctx context.Context, c *client.Client, method, path string, q url.Values, body any) error {
 	var a api.OrderAnswer
 	if err := c.CallJSON(ctx, method, path, q, body, &a); err != nil {
 		return err
 	}
-	fmt.Fprintln(io.out, a.Done)
-	return nil
-}
-
-const promoteAbout = `
-Promote gives a node a vote on the metadata, if it may have one now, and else says
-why not. A node asks for its vote itself, every two seconds, unless it was started
-with -observer: so this is to learn why it has none yet.
-`
-
-func runPromote(ctx context.Context, args []string, io console) error {
-	f := newFlags("promote", promoteAbout, io)
-	name := f.String("name", "", "`name` of the node")
-	return f.ask(args, func() string { return missing("-name", *name == "") }, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodPost, "/members/"+url.PathEscape(*name)+"/promote", nil, nil)
-	})
+	return f.show(a, "%s\n", a.Done)
 }
 
 const canStopAbout = `
@@ -50,11 +35,10 @@ func runCanStop(ctx context.Context, args []string, io console) error {
 			return err
 		}
 		if a.Safe {
-			fmt.Fprintln(io.out, a.Reason)
-			return nil
+			return f.show(a, "%s\n", a.Reason)
 		}
-		for _, at := range a.Partitions {
-			fmt.Fprintln(io.out, at)
+		if err := f.show(a, "%s", strings.Join(append(a.Partitions, ""), "\n")); err != nil {
+			return err
 		}
 		return cmdline.Exit(cmdline.ExitBlocked, a.Reason)
 	})
@@ -70,7 +54,7 @@ func runForget(ctx context.Context, args []string, io console) error {
 	f := newFlags("forget", forgetAbout, io)
 	replica := f.Uint64("replica", 0, "`number` of the replica, as members shows it")
 	return f.ask(args, func() string { return missing("-replica", *replica == 0) }, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodDelete, "/strays/"+strconv.FormatUint(*replica, 10), nil, nil)
+		return f.give(ctx, c, http.MethodDelete, "/strays/"+strconv.FormatUint(*replica, 10), nil, nil)
 	})
 }
 
@@ -96,9 +80,9 @@ func runTransfer(ctx context.Context, args []string, io console) error {
 	}, func(c *client.Client) error {
 		q := url.Values{"to": {*to}}
 		if *topic == "" {
-			return give(c, ctx, io, http.MethodPost, "/metadata/leader", q, nil)
+			return f.give(ctx, c, http.MethodPost, "/metadata/leader", q, nil)
 		}
 		q.Set("partition", strconv.FormatUint(uint64(*partition), 10))
-		return give(c, ctx, io, http.MethodPost, "/topics/"+url.PathEscape(*topic)+"/leader", q, nil)
+		return f.give(ctx, c, http.MethodPost, "/topics/"+url.PathEscape(*topic)+"/leader", q, nil)
 	})
 }

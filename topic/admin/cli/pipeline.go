@@ -21,13 +21,6 @@ func runAccept(ctx context.Context, args []string, io console) error {
 	return postRecords(ctx, f, args, io, "/ingress")
 }
 
-func runFlush(ctx context.Context, args []string, io console) error {
-	f := newFlags("flush", "Flush waits until a node has delivered the records that it accepted.", io)
-	return f.ask(args, nothing, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodPost, "/ingress/flush", nil, nil)
-	})
-}
-
 func postRecords(ctx context.Context, f *flags, args []string, io console, path string) error {
 	var request api.WriteRequest
 	f.BoolVar(&request.Wait, "wait", false, "wait until the records are readable")
@@ -41,6 +34,6 @@ func postRecords(ctx context.Context, f *flags, args []string, io console, path 
 		return nil
 	})
 	return f.ask(args, func() string { return missing("-record", len(request.Records) == 0) }, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodPost, path, nil, request)
+		return f.give(ctx, c, http.MethodPost, path, nil, request)
 	})
 }

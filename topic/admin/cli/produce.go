@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,10 +84,11 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		start := time.Now()
 		err := p.run(ctx, io.in)
 		seconds := max(time.Since(start).Seconds(), 1e-9)
-		fmt.Fprintf(io.out, "%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n", p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
+		text := fmt.Sprintf("%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n", p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
 		if p.repeats > 0 {
-			fmt.Fprintf(io.out, "%d of them were sent again and may be there twice\n", p.repeats)
+			text += fmt.Sprintf("%d of them were sent again and may be there twice\n", p.repeats)
 		}
+		err = cmp.Or(err, f.show(map[string]int64{"records": p.acked, "bytes": p.bytes, "repeated": p.repeats}, "%s", text))
 		return err
 	})
 }

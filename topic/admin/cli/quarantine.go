@@ -392,7 +392,7 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 		}
 		var a api.RestoreAnswer
 		if err := c.CallJSON(ctx, http.MethodPost, "/quarantine/restore", nil, request, &a); err != nil {
-			return errors.New(withRestoreFlags(err.Error()))
+			return withRestoreFlags(err)
 		}
 		if *asJSON {
 			if err := writeIndented(io.out, a); err != nil {
@@ -409,8 +409,14 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 }
 
 // withRestoreFlags names flags where the library names the fields that they fill.
-func withRestoreFlags(text string) string {
-	return strings.NewReplacer("(Partial)", "(-partial)", "(Config.Partitions)", "(-partitions)").Replace(text)
+func withRestoreFlags(err error) error {
+	remote, ok := errors.AsType[*client.RemoteError](err)
+	if !ok {
+		return err
+	}
+	renamed := *remote
+	renamed.Text = strings.NewReplacer("(Partial)", "(-partial)", "(Config.Partitions)", "(-partitions)").Replace(err.Error())
+	return &renamed
 }
 
 func printRestore(a *api.RestoreAnswer, out io.Writer) {
@@ -437,6 +443,8 @@ func runQuarantineReclaim(ctx context.Context, args []string, io console) error 
 		switch {
 		case *entry == "":
 			return "-entry is missing: list prints the names"
+		case *dir != "" && f.json():
+			return "-json does not go with -dir"
 		case *yes && *dir == "":
 			return "-yes goes with -dir: a running node asks the cluster"
 		}
@@ -448,6 +456,6 @@ func runQuarantineReclaim(ctx context.Context, args []string, io console) error 
 		if err := oneNode(c); err != nil {
 			return err
 		}
-		return give(c, ctx, io, http.MethodDelete, quarantinePath(*entry, ""), nil, nil)
+		return f.give(ctx, c, http.MethodDelete, quarantinePath(*entry, ""), nil, nil)
 	})
 }

@@ -85,6 +85,8 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 	return f.ask(args, func() string {
 		id, err := storage.ParseIncarnation(*life)
 		switch {
+		case f.json():
+			return "-json does not go with adopt"
 		case cfg.Dir == "":
 			return "-dir is missing: the node's data directory"
 		case *entry == "":

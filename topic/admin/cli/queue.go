@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -29,16 +30,18 @@ Queue manages and consumes the work queues of a topic. The first argument is one
   delete
 `
 
-// queueFlags are sent as parameters of the same name; the node validates them.
-var queueFlags = map[string]string{
-	"from":         "`position` to start at: start (default), end or an offset",
-	"visibility":   "`duration` of a lease (default 30s)",
-	"dead-letter":  "`topic` for rejected and exhausted records",
-	"max-attempts": "`number` of deliveries before a record is dead-lettered (default 5)",
-	"max":          "largest `number` of records to receive, up to 1000 (default 1)",
-	"wait":         "`duration` to wait for records, within -timeout (default 1s)",
-	"receipts":     "comma-separated `receipts` from receive",
-	"for":          "`duration` of the delay or extension",
+// queueFlags returns the help of the actions' parameters, by name. Any action takes them all as
+// flags, and the node validates them.
+func queueFlags() map[string]string {
+	all := map[string]string{}
+	for _, name := range []string{"createQueue", "receiveJobs", "nackJobs"} {
+		for _, p := range operation(name).Params {
+			if !p.InPath {
+				all[p.Name] = p.Help
+			}
+		}
+	}
+	return all
 }
 
 func runQueue(ctx context.Context, args []string, io console) error {
@@ -46,25 +49,35 @@ func runQueue(ctx context.Context, args []string, io console) error {
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		action, args = args[0], args[1:]
 	}
-	f := newFlags("queue", queueAbout, io)
+	steps := generated("queue")
+	if i := slices.Index(namesOf(steps), action); i >= 0 {
+		return steps[i].run(ctx, args, io)
+	}
+	f := newFlags("queue", queueAbout+"\nThese explain their own flags with -h:\n\n"+synopsis("queue", steps), io)
 	topic, name := f.String("topic", "", "`name` of the topic"), f.String("name", "", "`name` of the queue")
 	query := url.Values{}
-	for flag, usage := range queueFlags {
+	for flag, usage := range queueFlags() {
 		f.Func(flag, usage, func(value string) error { query.Add(flag, value); return nil })
 	}
 	return f.ask(args, func() string {
 		return cmp.Or(missing("the action", action == ""), missing("-topic", *topic == ""), missing("-name", *name == "" && action != "list"))
 	}, func(c *client.Client) error {
 		path := client.TopicPath(*topic, "/queues/"+url.PathEscape(*name))
+		change := func(method, path string) error {
+			if err := c.CallJSON(ctx, method, path, query, nil, nil); err != nil {
+				return err
+			}
+			return f.show(struct{}{}, "")
+		}
 		switch action {
 		case "list":
-			return listQueues(ctx, c, *topic, query, io)
+			return f.listQueues(ctx, c, *topic, query)
 		case "create":
-			return c.CallJSON(ctx, http.MethodPost, path, query, nil, nil)
+			return change(http.MethodPost, path)
 		case "delete":
-			return c.CallJSON(ctx, http.MethodDelete, path, query, nil, nil)
+			return change(http.MethodDelete, path)
 		case "ack", "nack", "extend", "reject", "replay":
-			return c.CallJSON(ctx, http.MethodPost, path+"/"+action, query, nil, nil)
+			return change(http.MethodPost, path+"/"+action)
 		case "receive":
 			var messages []json.RawMessage
 			err := c.CallJSON(ctx, http.MethodPost, path+"/receive", query, nil, &messages)
@@ -77,12 +90,15 @@ func runQueue(ctx context.Context, args []string, io console) error {
 	})
 }
 
-func listQueues(ctx context.Context, c *client.Client, topic string, query url.Values, io console) error {
+func (f *flags) listQueues(ctx context.Context, c *client.Client, topic string, query url.Values) error {
 	var all []api.QueueStatus
 	if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/queues"), query, nil, &all); err != nil {
 		return err
 	}
-	w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)
+	if f.json() {
+		return writeLine(f.io.out, all)
+	}
+	w := tabwriter.NewWriter(f.io.out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "QUEUE\tDEPTH\tLEASED\tDELAYED\tFAILED\tOLDEST\tACKED\tDEAD-LETTERED\tREMOVED")
 	for _, q := range all {
 		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\n", q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed)

@@ -228,7 +228,7 @@ func runEndHold(ctx context.Context, args []string, io console) error {
 		}
 		return ""
 	}, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodDelete, "/recoveries/"+url.PathEscape(strconv.FormatUint(*epoch, 10))+"/hold", nil, nil)
+		return f.give(ctx, c, http.MethodDelete, "/recoveries/"+url.PathEscape(strconv.FormatUint(*epoch, 10))+"/hold", nil, nil)
 	})
 }
 

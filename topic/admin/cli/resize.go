@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"strconv"
 
@@ -31,9 +30,8 @@ func runResize(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(*topic, "/size"), nil, size, &t); err != nil {
 			return err
 		}
-		fmt.Fprintf(io.out, "resized %s: %s, %s\n", t.Name,
+		return f.show(t, "resized %s: %s, %s\n", t.Name,
 			api.Plural(t.Partitions, "partition", "partitions"), api.Plural(t.Replicas, "replica", "replicas"))
-		return nil
 	})
 }
 

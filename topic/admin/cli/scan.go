@@ -6,27 +6,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"text/tabwriter"
 
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )
-
-func runOffsets(ctx context.Context, args []string, io console) error {
-	f := newFlags("offsets", "Offsets prints the start and end offset of each partition.", io)
-	return f.askTopic(args, func(c *client.Client, topic string) error {
-		var ranges []api.OffsetRange
-		if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/offsets"), nil, nil, &ranges); err != nil {
-			return err
-		}
-		w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "PARTITION\tSTART\tEND")
-		for i, r := range ranges {
-			fmt.Fprintf(w, "%d\t%d\t%d\n", i, r.Start, r.End)
-		}
-		return w.Flush()
-	})
-}
 
 func runScan(ctx context.Context, args []string, io console) error {
 	f := newFlags("scan", "Scan prints a topic's values until it has caught up, then a cursor on standard error.", io)
@@ -44,7 +27,7 @@ func runScan(ctx context.Context, args []string, io console) error {
 			}
 			var lines bytes.Buffer
 			for _, r := range page.Records {
-				fmt.Fprintln(&lines, recordValue(r))
+				_ = f.showRecord(&lines, r) // a buffer does not fail
 			}
 			if _, err := lines.WriteTo(io.out); err != nil {
 				return err

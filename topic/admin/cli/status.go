@@ -43,8 +43,29 @@ func runStatus(ctx context.Context, args []string, io console) error {
 		if err := v.mixed(); err != nil {
 			return err
 		}
+		if f.json() {
+			return writeLine(io.out, v.reports())
+		}
 		return v.print(io.out)
 	})
+}
+
+// A report is a nodeView for -json.
+type report struct {
+	HTTP  string `json:"http"`
+	Error string `json:"error,omitempty"`
+	*api.StatusAnswer
+}
+
+func (v *view) reports() (all []report) {
+	for _, addr := range slices.Sorted(maps.Keys(v.nodes)) {
+		if n := v.nodes[addr]; n.err != nil {
+			all = append(all, report{HTTP: addr, Error: n.err.Error()})
+		} else {
+			all = append(all, report{HTTP: addr, StatusAnswer: &n.StatusAnswer})
+		}
+	}
+	return all
 }
 
 // nodeView is what a node says of itself, or why it says nothing.

@@ -6,7 +6,6 @@ import (
 	"math"
 	"net/http"
 	"net/url"
-	"text/tabwriter"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
@@ -40,9 +39,8 @@ func runCreate(ctx context.Context, args []string, io console) error {
 		if t.Partitions > 1 {
 			each = " each"
 		}
-		fmt.Fprintf(io.out, "created %s: %s on %s%s\n", t.Name,
+		return f.show(t, "created %s: %s on %s%s\n", t.Name,
 			api.Plural(t.Partitions, "partition", "partitions"), api.Plural(t.Replicas, "node", "nodes"), each)
-		return nil
 	})
 }
 
@@ -67,8 +65,7 @@ func runRetain(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(topic, "/retention"), nil, keep(), &t); err != nil {
 			return err
 		}
-		fmt.Fprintf(io.out, "%s keeps %s\n", t.Name, t.KeepRequest)
-		return nil
+		return f.show(t, "%s keeps %s\n", t.Name, t.KeepRequest)
 	})
 }
 
@@ -91,9 +88,14 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		case err != nil && client.RemoteOutcome(err) != stele.OutcomeRefused:
 			back = "; `{cli} topics` says whether it can be brought back"
 		}
-		fmt.Fprintf(io.out, "deleted %s%s\n", topic, io.named(back))
-		return nil
+		return f.show(deletion{topic, t.Until}, "deleted %s%s\n", topic, io.named(back))
 	})
+}
+
+// A deletion is the result of delete.
+type deletion struct {
+	Name  string `json:"name"`
+	Until string `json:"until,omitempty"` // the end of the grace period
 }
 
 const deleteAbout = `
@@ -101,46 +103,3 @@ Delete ends a topic. When it returns, nothing is ever appended to it again. With
 grace it keeps its name and its records until that is over, and undelete brings it
 back; to delete it again without one ends that at once.
 `
-
-func runUndelete(ctx context.Context, args []string, io console) error {
-	f := newFlags("undelete", "Undelete brings back a topic that was deleted with a grace, as it was.", io)
-	return f.askTopic(args, func(c *client.Client, topic string) error {
-		var t api.UndeleteAnswer
-		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(topic, "/undelete"), nil, nil, &t); err != nil {
-			return err
-		}
-		if t.Idle {
-			fmt.Fprintf(io.out, "%s was not deleted: %s\n", t.Name, t.Incarnation)
-			return nil
-		}
-		fmt.Fprintf(io.out, "%s is back: %s\n", t.Name, t.Incarnation)
-		return nil
-	})
-}
-
-func runTopics(ctx context.Context, args []string, io console) error {
-	f := newFlags("topics", "Topics lists the topics.", io)
-	return f.ask(args, nothing, func(c *client.Client) error {
-		var topics []api.TopicAnswer
-		if err := c.CallJSON(ctx, http.MethodGet, "/topics", nil, nil, &topics); err != nil {
-			return err
-		}
-		if len(topics) == 0 {
-			fmt.Fprintln(io.out, "no topics")
-			return nil
-		}
-		w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "TOPIC\tPARTITIONS\tREPLICAS\tSTATE\tKEEPS\tINCARNATION")
-		for _, t := range topics {
-			state, keeps := t.State, t.KeepRequest.String()
-			if t.Compact {
-				keeps = "latest per key"
-			}
-			if t.Until != "" {
-				state += " until " + t.Until
-			}
-			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, t.Replicas, state, keeps, t.Incarnation)
-		}
-		return w.Flush()
-	})
-}

@@ -28,5 +28,6 @@ const (
 // AnswerError is an error as it travels.
 type AnswerError struct {
 	Error   string `json:"error"`
-	Outcome string `json:"outcome"` // retry, refused or unknown
+	Outcome string `json:"outcome"`        // retry, refused or unknown
+	Code    string `json:"code,omitempty"` // stable, such as topic_not_found
 }

@@ -2,7 +2,6 @@ package api
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/stelelog/stele"
 )
@@ -34,14 +33,12 @@ type GroupPartition struct {
 	Lag       int64        `json:"lag"`
 }
 
-// ParsePosition is like ParseFrom, but also accepts a time and has no default.
-func ParsePosition(s string) (stele.Start, error) {
-	if t, err := time.Parse(time.RFC3339, s); err == nil {
-		return stele.FromTime(t), nil
+// Owner names the member that has a partition, or returns "-".
+func (g Group) Owner(p GroupPartition) string {
+	for _, m := range g.Members {
+		if m.ID == p.Member {
+			return fmt.Sprintf("%s/%d", m.Name, m.ID)
+		}
 	}
-	start, err := ParseFrom(s)
-	if err != nil || s == "" {
-		return start, fmt.Errorf("position %q: want start, end, an offset or an RFC 3339 time", s)
-	}
-	return start, nil
+	return "-"
 }

@@ -56,6 +56,7 @@ type RestoreAnswer struct {
 	Partitions  []restoredPartition `json:"partitions"`
 	Error       string              `json:"error,omitempty"`
 	Outcome     string              `json:"outcome,omitempty"`
+	Code        string              `json:"code,omitempty"`
 }
 
 func QuarantinedOf(q *stele.Quarantined) QuarantinedInfo {

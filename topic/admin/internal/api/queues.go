@@ -1,6 +1,11 @@
 package api
 
-import "github.com/stelelog/stele"
+import (
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+)
 
 // QueueMessage is a leased record.
 type QueueMessage struct {
@@ -20,4 +25,77 @@ type QueueStatus struct {
 	Acked        int64  `json:"acked"`
 	DeadLettered int64  `json:"dead_lettered"`
 	Removed      int64  `json:"removed"`
+}
+
+// A Queue is a queue's status with its settings.
+type Queue struct {
+	QueueStatus
+	Visibility     string `json:"visibility"`
+	DeadLetter     string `json:"dead_letter"`
+	MaxAttempts    int    `json:"max_attempts"`
+	RetryDelay     string `json:"retry_delay"` // 0s stands for the default, as in the next field
+	MaxRetryDelay  string `json:"max_retry_delay"`
+	HandlerTimeout string `json:"handler_timeout"`
+	DeleteFinished bool   `json:"delete_finished"`
+}
+
+func QueueOf(name string, s stele.QueueStatus) Queue {
+	c := s.Config
+	return Queue{
+		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed},
+		c.Visibility.String(), c.DeadLetter, c.MaxAttempts, c.RetryDelay.String(), c.MaxRetryDelay.String(), c.Timeout.String(), c.DeleteFinished,
+	}
+}
+
+// A QueueList lists the queues of all topics.
+type QueueList struct {
+	Queues []QueueSummary `json:"queues"`
+	Silent []string       `json:"silent,omitempty"` // members that did not report
+}
+
+// A QueueSummary holds a queue's counts, as its partitions' leaders report them.
+type QueueSummary struct {
+	Topic        string `json:"topic"`
+	Name         string `json:"name"`
+	Depth        uint64 `json:"depth"`
+	Leased       uint64 `json:"leased"`
+	Delayed      uint64 `json:"delayed"`
+	DeadLettered uint64 `json:"dead_lettered"`
+	Partial      bool   `json:"partial,omitempty"` // some partitions are not counted
+}
+
+// A Job is a record that a queue has not settled.
+type Job struct {
+	Record
+	Attempts int       `json:"attempts"`
+	Until    time.Time `json:"until,omitzero"` // the end of its lease or delay
+	Error    string    `json:"error,omitempty"`
+}
+
+// A DeadLetter is a record that a queue gave up on.
+type DeadLetter struct {
+	Offset int64 `json:"offset"` // in the dead-letter topic
+	Content
+	OriginPartition uint32 `json:"origin_partition"`
+	OriginOffset    int64  `json:"origin_offset"`
+	State           string `json:"state"` // exhausted, rejected or redriven
+	Attempts        int    `json:"attempts"`
+	Error           string `json:"error,omitempty"`
+}
+
+func DeadLetterOf(l *stele.QueueDeadLetter, c Content) DeadLetter {
+	state := "exhausted"
+	if l.Redriven {
+		state = "redriven"
+	} else if l.Rejected {
+		state = "rejected"
+	}
+	// Anyone who may write to the dead-letter topic can make up a long error.
+	return DeadLetter{int64(l.Offset), c, l.Origin.Partition, int64(l.Origin.Offset), state, l.Attempts, fmt.Sprintf("%.1024s", l.Error)}
+}
+
+// Redriven is the result of a redrive.
+type Redriven struct {
+	Letters     int  `json:"letters"`
+	StillListed bool `json:"still_listed,omitempty"` // a later redrive sends the letter again
 }

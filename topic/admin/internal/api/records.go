@@ -3,6 +3,7 @@ package api
 import (
 	"fmt"
 	"strconv"
+	"time"
 	"unicode/utf8"
 
 	"github.com/stelelog/stele"
@@ -33,6 +34,7 @@ type LastLine struct {
 	Next    *int64 `json:"next"` // the offset to go on from
 	Error   string `json:"error,omitempty"`
 	Outcome string `json:"outcome,omitempty"`
+	Code    string `json:"code,omitempty"`
 }
 
 // Result is what became of one record.
@@ -54,7 +56,7 @@ func TextOrBytes(b []byte) (*string, []byte) {
 // OffsetHeader says where an answer of records begins.
 const OffsetHeader = "Stele-Offset"
 
-// ParseFrom reads start, end or an offset.
+// ParseFrom reads start, end, an offset or a time.
 func ParseFrom(s string) (stele.Start, error) {
 	switch s {
 	case "", "start":
@@ -62,9 +64,12 @@ func ParseFrom(s string) (stele.Start, error) {
 	case "end":
 		return stele.FromEnd(), nil
 	}
+	if t, err := time.Parse(time.RFC3339, s); err == nil {
+		return stele.FromTime(t), nil
+	}
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || n < 0 {
-		return stele.Start{}, fmt.Errorf("from %q: want start, end or an offset from 0", s)
+		return stele.Start{}, fmt.Errorf("from %q: want start, end or an offset from 0, or an RFC 3339 time", s)
 	}
 	return stele.FromOffset(stele.Offset(n)), nil
 }

@@ -70,3 +70,34 @@ func (k KeepRequest) String() string {
 	}
 	return fmt.Sprintf("%s, %d bytes", k.KeepAge, k.KeepBytes)
 }
+
+// Keeps describes which records a topic keeps.
+func (t TopicAnswer) Keeps() string {
+	if t.Compact {
+		return "latest per key"
+	}
+	return t.KeepRequest.String()
+}
+
+// TopicSettings are a topic's settings. Zero means none.
+type TopicSettings struct {
+	Name                string `json:"name"`
+	Partitions          uint32 `json:"partitions"`
+	Replicas            uint32 `json:"replicas"`
+	KeepAge             string `json:"keep_age"`
+	KeepBytes           int64  `json:"keep_bytes"`
+	Compact             bool   `json:"compact"`
+	TombstoneAge        string `json:"tombstone_age"`
+	MinCompactionLag    string `json:"min_compaction_lag"`
+	MaxCompactionLag    string `json:"max_compaction_lag"`
+	DeduplicationWindow string `json:"deduplication_window"`
+	MaxBatchBytes       uint32 `json:"max_batch_bytes"`
+	MaxRecordBytes      uint32 `json:"max_record_bytes"`
+}
+
+// A Placement lists the nodes that hold a partition.
+type Placement struct {
+	Partition uint32   `json:"partition"`
+	Nodes     []string `json:"nodes"`
+	MovingTo  string   `json:"moving_to,omitempty"`
+}

@@ -39,12 +39,15 @@ type Credentials struct {
 
 // New returns a client for the nodes at addrs, each host:port[/prefix].
 func New(addrs []string, timeout time.Duration, creds Credentials) *Client {
-	return &Client{Addrs: addrs, Timeout: timeout, creds: creds, http: &http.Client{Transport: &http.Transport{
+	return &Client{Addrs: addrs, Timeout: timeout, creds: creds, http: &http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
 		DialContext:     (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
 		TLSClientConfig: creds.TLS, TLSHandshakeTimeout: 5 * time.Second,
 		MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true,
 	}}}
 }
+
+// noRedirect keeps a change from becoming a GET, as of a login page.
+func noRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // Close lets go of idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
@@ -53,7 +56,8 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 type RemoteError struct {
 	Outcome  stele.Outcome
 	Text     string
-	Answered bool // by a node
+	Answered bool   // by a node
+	Code     string // empty if the node sent none
 }
 
 func (e *RemoteError) Error() string { return e.Text }
@@ -154,7 +158,7 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	}
 	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, trace), method, u.String(), content)
 	if err != nil {
-		return nil, &RemoteError{stele.OutcomeRefused, err.Error(), false}
+		return nil, &RemoteError{stele.OutcomeRefused, err.Error(), false, ""}
 	}
 	if c.creds.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.creds.Token)
@@ -168,7 +172,7 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		if errors.As(err, new(*tls.CertificateVerificationError)) && len(c.Addrs) == 1 {
 			outcome = stele.OutcomeRefused // there is no other node to try
 		}
-		return nil, &RemoteError{outcome, describeError(ctx, addr, err), false}
+		return nil, &RemoteError{outcome, describeError(ctx, addr, err), false, ""}
 	}
 	if answer.StatusCode < 300 {
 		return answer, nil
@@ -180,16 +184,21 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		err = json.Unmarshal(text, &told)
 	}
 	if c.creds.TLS == nil && bytes.HasPrefix(text, []byte("Client sent an HTTP request to an HTTPS server")) { // from net/http
-		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https", true}
+		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https", true, ""}
+	}
+	if code := answer.StatusCode; told.Error == "" && (code < 400 || code == http.StatusNotFound || code == http.StatusMethodNotAllowed) {
+		return nil, &RemoteError{stele.OutcomeRefused, fmt.Sprintf("%s answered %s: %s", addr, answer.Status, notAnAPI), true, ""}
 	}
 	if err != nil || told.Error == "" {
-		return nil, &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text), true}
+		return nil, &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text), true, ""}
 	}
 	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // an answer; whoever wants another one asks again later
-		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true}
+		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true, told.Code}
 	}
-	return nil, &RemoteError{ParseOutcome(told.Outcome), told.Error, true}
+	return nil, &RemoteError{ParseOutcome(told.Outcome), told.Error, true, told.Code}
 }
+
+const notAnAPI = "check the prefix in -http, and that the node's release has this operation"
 
 // describeError says why a node did not answer.
 func describeError(ctx context.Context, addr string, err error) string {
@@ -242,11 +251,14 @@ func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query 
 		return err
 	}
 	defer answer.Body.Close()
-	if v == nil {
+	switch {
+	case answer.StatusCode == http.StatusNoContent:
 		return nil
+	case v == nil: // a host's catch-all page is not a success
+		v = new(json.RawMessage)
 	}
 	if err := json.NewDecoder(io.LimitReader(answer.Body, 64<<20)).Decode(v); err != nil {
-		return &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("the answer of %s: %v", addr, err), true}
+		return &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("the answer of %s: %v; %s", addr, err, notAnAPI), true, ""}
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 // is given, it takes nothing for acknowledged: the error is unknown.
 func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 	broken := func(format string, args ...any) error {
-		return &RemoteError{stele.OutcomeUnknown, "the answer: " + fmt.Sprintf(format, args...), true}
+		return &RemoteError{stele.OutcomeUnknown, "the answer: " + fmt.Sprintf(format, args...), true, ""}
 	}
 	var results []api.Result
 	lines := bufio.NewScanner(r)
@@ -44,7 +44,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 				}
 			}
 		default:
-			err := &RemoteError{ParseOutcome(string(word)), string(rest), true}
+			err := &RemoteError{ParseOutcome(string(word)), string(rest), true, ""}
 			for range count {
 				results = append(results, api.Result{Err: err})
 			}

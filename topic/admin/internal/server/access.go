@@ -27,6 +27,8 @@ const (
 	Change
 )
 
+func (a Access) String() string { return [...]string{"describe", "read", "change"}[min(a, Change)] }
+
 // A User is the sender of a request.
 type User struct {
 	Name   string
@@ -69,8 +71,6 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			reject(http.StatusUnauthorized, "missing or wrong API token: use -api-token-file, or send Authorization: Bearer TOKEN", err)
 		case !s.config.Insecure && mayBeForged(r):
 			reject(http.StatusForbidden, "a change without a bearer token needs an Origin header that matches its host", nil)
-		case user.Access < Change && (r.Method != http.MethodGet || user.Access < Read && r.URL.Path != "/ready" && r.URL.Path != "/in-sync"):
-			reject(http.StatusForbidden, "the user may not do this", nil)
 		default:
 			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), userKey{}, user)))
 		}
@@ -81,12 +81,16 @@ func (s *Server) authenticate(r *http.Request) (User, error) {
 	switch {
 	case s.config.Insecure:
 		return User{"anonymous", Change}, nil
-	case r.URL.Path == "/ready", r.URL.Path == "/in-sync":
+	case isProbe(r.URL.Path):
 		return User{"anonymous", Describe}, nil
 	case s.config.Token != "" && hasToken(r, s.config.Token):
 		return User{"token", Change}, nil
 	case s.config.Authenticate != nil:
-		return s.config.Authenticate(r)
+		user, err := s.config.Authenticate(r)
+		if err == nil && user.Access > Change {
+			err = fmt.Errorf("admin: User.Access is %d: want Describe, Read or Change", user.Access)
+		}
+		return user, err
 	}
 	return User{}, errors.New("no valid token")
 }
@@ -106,7 +110,12 @@ func hasToken(r *http.Request, token string) bool {
 }
 
 // isPage reports whether a request is for a page that browsers open.
-func isPage(r *http.Request) bool { return r.URL.Path == pagePath }
+func isPage(r *http.Request) bool {
+	path := r.URL.Path
+	return path == "/" || path == pagePath || path == "/console" || strings.HasPrefix(path, "/console/")
+}
+
+func isProbe(path string) bool { return path == "/ready" || path == "/in-sync" }
 
 // mayBeForged reports whether a request can change something, has credentials that a browser
 // sends unasked, and does not say where it comes from. http.CrossOriginProtection lets those pass.

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"math"
 	"net/http"
 	"strings"
 	"time"
@@ -10,6 +9,17 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/backup"
 )
+
+const archiveType = "application/octet-stream"
+
+func backupOps() []declaration {
+	return []declaration{
+		streaming("backup", "POST /backup", Read, archiveType, (*Server).backup,
+			"write a backup\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(archiveType),
+		yields[api.RestoredBackup](streaming("restore", "POST /restore", Change, "", (*Server).restore,
+			"create the topics of the archives in the body")).consumes(archiveType),
+	}
+}
 
 // maxCursor bounds the body of a backup request, in bytes.
 const maxCursor = 44 << 20
@@ -30,7 +40,7 @@ func (t *transfer) Read(p []byte) (int, error) {
 
 func (t *transfer) Write(p []byte) (int, error) {
 	if !t.written {
-		t.w.Header().Set("Content-Type", "application/octet-stream")
+		t.w.Header().Set("Content-Type", archiveType)
 		t.w.Header().Set("Trailer", api.BackupError)
 		t.written = true
 	}
@@ -45,16 +55,12 @@ func (s *Server) untilStop(r *http.Request) (context.Context, func()) {
 	return ctx, func() { stop(); cancel() }
 }
 
-func (p *params) list(name string) []string {
-	return strings.FieldsFunc(p.values.Get(name), func(r rune) bool { return r == ',' })
+type backupIn struct {
+	Topics     list `param:"topics" help:"<names> of the topics, a,b,c (default all)"`
+	AcceptLoss bool `param:"accept-loss" help:"continue after records that were removed before they were copied"`
 }
 
-func (s *Server) backup(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topics", "accept-loss")
-	cfg := backup.Config{Topics: p.list("topics"), AcceptLoss: p.flag("accept-loss")}
-	if p.err != nil {
-		return p.err
-	}
+func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Request, in backupIn) error {
 	since, err := readAll(w, r, maxCursor)
 	if err != nil {
 		return err
@@ -62,32 +68,36 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := s.untilStop(r)
 	defer cancel()
 	out := &transfer{w: w}
-	cfg.Since = backup.Cursor(since)
-	_, err = backup.Write(ctx, s.node, out, cfg)
+	_, err = backup.Write(ctx, s.node, out, backup.Config{Topics: in.Topics, AcceptLoss: in.AcceptLoss, Since: backup.Cursor(since)})
 	if err != nil && out.written {
 		_, _ = out.Write(nil) // renews the deadline
 		w.Header().Set(api.BackupError, err.Error())
-		return nil
+		return sent(err)
 	}
 	return err
 }
 
-func (s *Server) restore(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topics", "rename", "replicas", "no-retention", "no-groups", "no-queues", "no-attachments")
+type restoreIn struct {
+	Topics        list   `param:"topics" help:"<names> of the topics, a,b,c (default all)"`
+	Rename        list   `param:"rename" help:"other names for topics, as <OLD=NEW,...>"`
+	Replicas      uint32 `param:"replicas" help:"<number> of replicas of each topic (default: as backed up)"`
+	NoRetention   bool   `param:"no-retention" help:"remove the topics' retention limits, so that old records stay"`
+	NoGroups      bool   `param:"no-groups" help:"leave consumer groups unchanged"`
+	NoQueues      bool   `param:"no-queues" help:"leave work queues out"`
+	NoAttachments bool   `param:"no-attachments" help:"restore parents and children as separate topics"`
+}
+
+func (s *Server) restore(_ context.Context, w http.ResponseWriter, r *http.Request, in restoreIn) error {
 	cfg := backup.RestoreConfig{
-		Topics: p.list("topics"), Rename: map[string]string{}, Replicas: uint32(p.number("replicas", math.MaxUint32, 0)),
-		NoRetention: p.flag("no-retention"), NoGroups: p.flag("no-groups"),
-		NoQueues: p.flag("no-queues"), NoAttachments: p.flag("no-attachments"),
+		Topics: in.Topics, Rename: map[string]string{}, Replicas: in.Replicas,
+		NoRetention: in.NoRetention, NoGroups: in.NoGroups, NoQueues: in.NoQueues, NoAttachments: in.NoAttachments,
 	}
-	for _, pair := range p.list("rename") {
+	for _, pair := range in.Rename {
 		from, to, ok := strings.Cut(pair, "=")
 		if _, repeated := cfg.Rename[from]; !ok || repeated {
-			p.fail("rename=%q: want OLD=NEW, once for each topic", pair)
+			return badRequest("rename=%q: want OLD=NEW, once for each topic", pair)
 		}
 		cfg.Rename[from] = to
-	}
-	if p.err != nil {
-		return p.err
 	}
 	ctx, cancel := s.untilStop(r)
 	defer cancel()

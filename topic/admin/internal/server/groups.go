@@ -1,26 +1,50 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math"
+	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-func (s *Server) listGroups(ctx context.Context, _ *http.Request, _ *params) ([]string, error) {
+type groupRef struct {
+	Group string `param:"group" help:"<name> of the consumer group"`
+}
+
+func groupOps() []declaration {
+	return []declaration{
+		unary("listGroups", "GET /groups", Describe, (*Server).listGroups, "list the names of all consumer groups").
+			command("group list", func(w io.Writer, _ none, names []string) {
+				for _, name := range names {
+					fmt.Fprintln(w, name)
+				}
+			}),
+		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").command("group describe", printGroup),
+		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
+			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped.").command("group reset", nil).confirm("group"),
+		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
+			"delete a group that has no members, and its offsets").command("group delete", nil).confirm("group"),
+		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
+			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")),
+		yields[api.AnswerError](streaming("transformGroup", "POST /groups/{group}/transform", Change, ndjson, (*Server).transformGroup,
+			"copy records to other topics exactly once, as a member")),
+	}
+}
+
+func (s *Server) listGroups(ctx context.Context, _ none) ([]string, error) {
 	names, err := s.node.ListGroups(ctx)
 	return append([]string{}, names...), err
 }
 
-func (s *Server) describeGroup(ctx context.Context, r *http.Request, _ *params) (api.Group, error) {
-	info, err := s.node.DescribeGroup(ctx, r.PathValue("group"))
+func (s *Server) describeGroup(ctx context.Context, in groupRef) (api.Group, error) {
+	info, err := s.node.DescribeGroup(ctx, in.Group)
 	g := api.Group{Name: info.Name, Lag: info.Lag, Rebalancing: info.Rebalancing, Members: []api.GroupMember{}, Partitions: []api.GroupPartition{}}
 	for _, m := range info.Members {
 		g.Members = append(g.Members, api.GroupMember(m))
@@ -31,73 +55,87 @@ func (s *Server) describeGroup(ctx context.Context, r *http.Request, _ *params) 
 	return g, err
 }
 
-func (s *Server) deleteGroup(ctx context.Context, r *http.Request, _ *params) (string, error) {
-	name := r.PathValue("group")
-	return "deleted " + name, s.node.DeleteGroup(ctx, name)
+func printGroup(w io.Writer, _ groupRef, g api.Group) {
+	fmt.Fprintf(w, "%s: %s, lag %d\n", g.Name, api.Plural(len(g.Members), "member", "members"), g.Lag)
+	table(w, "PARTITION OFFSET END LAG OWNER", g.Partitions, func(p api.GroupPartition) []any {
+		var offset, end, lag any = p.Offset, p.End, p.Lag
+		if p.Offset == stele.NoOffset {
+			offset = "start"
+		}
+		if p.End == stele.NoOffset {
+			end, lag = "unavailable", "?"
+		}
+		return []any{fmt.Sprintf("%s/%d", p.Topic, p.Partition), offset, end, lag, g.Owner(p)}
+	})
 }
 
-func (s *Server) resetGroup(ctx context.Context, r *http.Request, p *params) (string, error) {
+func (s *Server) deleteGroup(ctx context.Context, in groupRef) (api.OrderAnswer, error) {
+	return done(s.node.DeleteGroup(ctx, in.Group), "deleted %s", in.Group)
+}
+
+type resetIn struct {
+	groupRef
+	Topic     string  `param:"topic,required" help:"<name> of the topic"`
+	To        string  `param:"to,required" help:"<position>: start, end, an offset or an RFC 3339 time"`
+	Partition *uint32 `param:"partition" help:"<number> of the partition (default all)"`
+}
+
+func (s *Server) resetGroup(ctx context.Context, in resetIn) (api.OrderAnswer, error) {
 	var partitions []uint32
-	if n := p.number("partition", math.MaxUint32, -1); n >= 0 {
-		partitions = []uint32{uint32(n)}
+	if in.Partition != nil {
+		partitions = []uint32{*in.Partition}
 	}
-	to, err := api.ParsePosition(p.values.Get("to"))
+	to, err := api.ParseFrom(in.To)
 	if err != nil {
-		p.fail("to: %v", err)
+		return api.OrderAnswer{}, badRequest("to: position %q: want start, end, an offset or an RFC 3339 time", in.To)
 	}
-	if p.err != nil {
-		return "", p.err
-	}
-	name := r.PathValue("group")
-	return "reset " + name, s.node.ResetGroup(ctx, name, p.values.Get("topic"), to, partitions...)
+	return done(s.node.ResetGroup(ctx, in.Group, in.Topic, to, partitions...), "reset %s", in.Group)
 }
 
-// memberConfig returns the configuration of a request that joins a group.
-func memberConfig(r *http.Request, p *params) stele.ConsumerConfig {
-	timeout, err := units.ParseDuration(cmp.Or(p.values.Get("session-timeout"), "0"))
-	if err != nil {
-		p.fail("session-timeout=%q: want a duration such as 10s", p.values.Get("session-timeout"))
-	}
-	return stele.ConsumerConfig{Group: r.PathValue("group"), Topics: []string{p.values.Get("topic")}, SessionTimeout: timeout}
+// memberIn is the input of a request that joins a group.
+type memberIn struct {
+	groupRef
+	Topic          string        `param:"topic,required" help:"<name> of the topic to consume"`
+	SessionTimeout time.Duration `param:"session-timeout" help:"<duration> after which a silent member is removed"`
+}
+
+func (in memberIn) config() stele.ConsumerConfig {
+	return stele.ConsumerConfig{Group: in.Group, Topics: []string{in.Topic}, SessionTimeout: in.SessionTimeout}
+}
+
+type consumeGroupIn struct {
+	memberIn
+	limit
 }
 
 // consumeGroup is a member of the group for the duration of the request.
-func (s *Server) consumeGroup(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topic", "n", "session-timeout")
-	limit, config := p.number("n", math.MaxInt64, math.MaxInt64), memberConfig(r, p)
-	joining, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	consumer, err := s.node.NewConsumer(joining, config)
+func (s *Server) consumeGroup(joining context.Context, w http.ResponseWriter, r *http.Request, in consumeGroupIn) error {
+	consumer, err := s.node.NewConsumer(joining, in.config())
 	if err != nil {
 		return err
 	}
-	s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
-		return errors.Join(out.forward(ctx, consumer, limit), consumer.Close(ctx))
+	return s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
+		return errors.Join(out.forward(ctx, consumer, in.records()), consumer.Close(ctx))
 	})
-	return nil
+}
+
+type transformIn struct {
+	memberIn
+	To string `param:"to,required" help:"<names> of the output topics, separated by commas"`
 }
 
 // transformGroup copies records to other topics exactly once, for the duration of the request.
-func (s *Server) transformGroup(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topic", "to", "session-timeout")
-	config, targets := memberConfig(r, p), strings.Split(p.values.Get("to"), ",")
-	if slices.Contains(targets, "") || slices.Contains(targets, config.Topics[0]) {
-		p.fail("to=%q: want topics other than the input, separated by commas", p.values.Get("to"))
-	}
-	joining, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
+func (s *Server) transformGroup(joining context.Context, w http.ResponseWriter, r *http.Request, in transformIn) error {
+	config, targets := in.config(), strings.Split(in.To, ",")
+	if slices.Contains(targets, "") || slices.Contains(targets, in.Topic) {
+		return badRequest("to=%q: want topics other than the input, separated by commas", in.To)
 	}
 	for _, name := range slices.Concat(config.Topics, targets) {
 		if _, err := s.node.DescribeTopic(joining, name); err != nil {
 			return err
 		}
 	}
-	s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
+	return s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
 		if err := out.flush(); err != nil {
 			return err
 		}
@@ -110,26 +148,27 @@ func (s *Server) transformGroup(w http.ResponseWriter, r *http.Request) error {
 			return nil
 		})
 	})
-	return nil
 }
 
 // stream runs f until the request ends or the server stops. The last line of the
 // response is an api.AnswerError, which is empty on success.
-func (s *Server) stream(w http.ResponseWriter, r *http.Request, f func(context.Context, *recordWriter) error) {
+func (s *Server) stream(w http.ResponseWriter, r *http.Request, f func(context.Context, *recordWriter) error) error {
 	ctx, stop := s.untilStop(r)
 	defer stop()
 
-	w.Header().Set("Content-Type", "application/x-ndjson")
+	w.Header().Set("Content-Type", ndjson)
 	out := &recordWriter{w: w, control: http.NewResponseController(w)}
 	var last api.AnswerError
-	if err := f(ctx, out); err != nil {
+	err := f(ctx, out)
+	if err != nil {
 		if s.life.Err() != nil {
 			err = errStopping
 		}
-		last = api.AnswerError{Error: err.Error(), Outcome: outcomeOf(err).String()}
+		last = ErrorOf(err)
 	}
 	out.line(last)
 	_ = out.flush() // the client may be gone
+	return sent(err)
 }
 
 // forward sends up to limit records, and commits those that it has sent.

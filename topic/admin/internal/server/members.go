@@ -4,14 +4,38 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strconv"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-func (s *Server) members(ctx context.Context, _ *http.Request, p *params) (a api.ClusterAnswer, err error) {
-	if p.flag("local") || p.err != nil {
-		return s.localMembers(), p.err
+type memberRef struct {
+	Name string `param:"member" flag:"name" help:"<name> of the node"`
+}
+
+func memberOps() []declaration {
+	const leave = " /members/{member}/decommission"
+	return []declaration{
+		unary("listMembers", "GET /members", Describe, (*Server).members, "list the members and the replica moves in progress"),
+		unary("planStop", "GET /members/{member}/stop", Describe, (*Server).planStop, "say whether a node can stop now, and what would go offline"),
+		unary("planDecommission", "GET"+leave, Describe, (*Server).planDecommission, "show the steps of a decommission, and what blocks them"),
+		unary("decommission", "POST"+leave, Change, (*Server).decommission,
+			"remove a node from the cluster\nIts replicas move to the others, and its directory can never return. If repeated, it returns the progress.").
+			status(http.StatusAccepted).confirm("member"),
+		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission"),
+		unary("promote", "POST /members/{member}/promote", Change, (*Server).promote, "give a node its vote, or say why it has none yet\n"+
+			"A node asks for its vote itself, every two seconds, unless it is an observer.").command("promote", printDone),
+		unary("transferMetadata", "POST /metadata/leader", Change, (*Server).transferMetadata, "transfer the metadata's leadership"),
+		unary("transferPartition", "POST /topics/{topic}/leader", Change, (*Server).transferPartition, "transfer a partition's leadership, temporarily"),
+		unary("forgetReplica", "DELETE /strays/{replica}", Change, (*Server).forget, "remove a metadata replica that belongs to no member"),
+		unary("endHold", "DELETE /recoveries/{epoch}/hold", Change, (*Server).endHold, "release the data that forced recoveries up to an epoch have kept"),
+	}
+}
+
+func (s *Server) members(ctx context.Context, in listIn) (a api.ClusterAnswer, err error) {
+	if in.Local {
+		return s.localMembers(), nil
 	}
 	c, err := s.node.DescribeCluster(ctx)
 	if err != nil {
@@ -32,13 +56,19 @@ func (s *Server) localMembers() api.ClusterAnswer {
 	return a
 }
 
+type planIn struct {
+	memberRef
+	Force bool `param:"force" help:"go on with fewer than three voters, and without a node that is dead"`
+}
+
+type decommissionIn struct {
+	planIn
+	WhenPossible bool `param:"when-possible" help:"begin even if something is in the way, and go on when that is gone"`
+}
+
 // decommission begins one, or looks at the one that is under way.
-func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (a api.DepartureAnswer, err error) {
-	opts := stele.DecommissionOptions{Force: p.flag("force"), WhenPossible: p.flag("when-possible")}
-	if p.err != nil {
-		return a, p.err
-	}
-	d, err := s.node.Decommission(ctx, r.PathValue("member"), opts)
+func (s *Server) decommission(ctx context.Context, in decommissionIn) (a api.DepartureAnswer, err error) {
+	d, err := s.node.Decommission(ctx, in.Name, stele.DecommissionOptions{Force: in.Force, WhenPossible: in.WhenPossible})
 	if err != nil {
 		return a, err
 	}
@@ -46,12 +76,8 @@ func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (
 }
 
 // planDecommission says what one would do.
-func (s *Server) planDecommission(ctx context.Context, r *http.Request, p *params) (a api.PlanAnswer, err error) {
-	opts := stele.DecommissionOptions{Force: p.flag("force")}
-	if p.err != nil {
-		return a, p.err
-	}
-	plan, err := s.node.PlanDecommission(ctx, r.PathValue("member"), opts)
+func (s *Server) planDecommission(ctx context.Context, in planIn) (a api.PlanAnswer, err error) {
+	plan, err := s.node.PlanDecommission(ctx, in.Name, stele.DecommissionOptions{Force: in.Force})
 	if err != nil {
 		return a, err
 	}
@@ -66,8 +92,8 @@ func (s *Server) planDecommission(ctx context.Context, r *http.Request, p *param
 	return a, nil
 }
 
-func (s *Server) planStop(ctx context.Context, r *http.Request, _ *params) (api.StopAnswer, error) {
-	plan, err := s.node.PlanStop(ctx, r.PathValue("member"))
+func (s *Server) planStop(ctx context.Context, in memberRef) (api.StopAnswer, error) {
+	plan, err := s.node.PlanStop(ctx, in.Name)
 	a := api.StopAnswer{Safe: plan.Safe(), Reason: plan.String(), Metadata: plan.Metadata, Partitions: []string{}}
 	for _, at := range plan.Partitions {
 		a.Partitions = append(a.Partitions, at.String())
@@ -76,8 +102,8 @@ func (s *Server) planStop(ctx context.Context, r *http.Request, _ *params) (api.
 }
 
 // cancelDecommission takes it back. A member that is not leaving stays.
-func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *params) (a api.DepartureAnswer, err error) {
-	name := r.PathValue("member")
+func (s *Server) cancelDecommission(ctx context.Context, in memberRef) (a api.DepartureAnswer, err error) {
+	name := in.Name
 	m, err := s.newestLife(ctx, name)
 	if err != nil {
 		return a, err
@@ -121,4 +147,63 @@ func departureOf(d *stele.Decommission) (api.DepartureAnswer, error) {
 		Replicas: at.Replicas, Done: at.Done, Next: at.Next(),
 		Blocked: api.BlocksOf(at.Blocked),
 	}, nil
+}
+
+func (s *Server) promote(ctx context.Context, in memberRef) (api.OrderAnswer, error) {
+	return done(s.node.Promote(ctx, in.Name), "%s has a vote", in.Name)
+}
+
+type transferIn struct {
+	To string `param:"to" help:"<name> of the node that is to lead"`
+}
+
+func (s *Server) transferMetadata(ctx context.Context, in transferIn) (api.OrderAnswer, error) {
+	return done(s.node.TransferLeadership(ctx, stele.TopicPartition{}, in.To), "%s leads the metadata", in.To)
+}
+
+type transferPartitionIn struct {
+	topicRef
+	transferIn
+	Partition uint32 `param:"partition" help:"<number> of the partition"`
+}
+
+func (s *Server) transferPartition(ctx context.Context, in transferPartitionIn) (api.OrderAnswer, error) {
+	tp := stele.TopicPartition{Topic: in.Topic, Partition: in.Partition}
+	return done(s.node.TransferLeadership(ctx, tp, in.To), "%s leads %v", in.To, tp)
+}
+
+func positive(name, text string) (uint64, error) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	if err != nil || n == 0 {
+		return 0, badRequest("%s %q: want a number above 0", name, text)
+	}
+	return n, nil
+}
+
+type forgetIn struct {
+	Replica string `param:"replica" help:"<number> of the replica"`
+}
+
+func (s *Server) forget(ctx context.Context, in forgetIn) (api.OrderAnswer, error) {
+	id, err := positive("replica", in.Replica)
+	if err == nil {
+		err = s.node.Forget(ctx, stele.ReplicaID(id))
+	}
+	return done(err, "replica %d is out of the metadata's group", id)
+}
+
+type endHoldIn struct {
+	Epoch string `param:"epoch" help:"the newest recovery <epoch> that you know of"`
+}
+
+func (s *Server) endHold(ctx context.Context, in endHoldIn) (a api.OrderAnswer, _ error) {
+	epoch, err := positive("epoch", in.Epoch)
+	if err != nil {
+		return a, err
+	}
+	before, err := s.node.DescribeCluster(ctx)
+	if err != nil {
+		return a, err
+	}
+	return done(s.node.EndHold(ctx, epoch), "%s", api.HoldEnded(api.RecoveriesOf(before.Recoveries), epoch))
 }

@@ -12,27 +12,31 @@ import (
 // A waiter waits for the delivery of stored records.
 type waiter interface{ Wait(context.Context) error }
 
-// storeRecords returns a handler that stores the records of an api.WriteRequest.
-func storeRecords(verb string, store func(context.Context, []api.TextRecord) (waiter, error)) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		var request api.WriteRequest
-		if err := readJSON(w, r, &request); err != nil {
-			return err
+func pipelineOps() []declaration {
+	return []declaration{
+		unary("transact", "POST /transactions", Change, storing("committed", (*Server).transact), "write to several topics atomically"),
+		unary("accept", "POST /ingress", Change, storing("accepted", (*Server).acceptRecords), "store records for one topic on this node, which delivers them later"),
+		unary("flushIngress", "POST /ingress/flush", Change, (*Server).flushIngress, "wait until a node has delivered the records that it accepted").command("flush", printDone),
+	}
+}
+
+type writeIn struct{ Body api.WriteRequest }
+
+// storing returns an operation that stores the records of an api.WriteRequest.
+func storing(verb string, store func(*Server, context.Context, []api.TextRecord) (waiter, error)) func(*Server, context.Context, writeIn) (api.OrderAnswer, error) {
+	return func(s *Server, ctx context.Context, in writeIn) (a api.OrderAnswer, _ error) {
+		if len(in.Body.Records) == 0 {
+			return a, badRequest("records are missing")
 		}
-		if len(request.Records) == 0 {
-			return badRequest("records are missing")
+		a.Done = fmt.Sprintf("%s %d record(s)", verb, len(in.Body.Records))
+		delivery, err := store(s, ctx, in.Body.Records)
+		if err != nil || !in.Body.Wait {
+			return a, err
 		}
-		return order(func(ctx context.Context, _ *http.Request, _ *params) (string, error) {
-			done := fmt.Sprintf("%s %d record(s)", verb, len(request.Records))
-			delivery, err := store(ctx, request.Records)
-			if err != nil || !request.Wait {
-				return done, err
-			}
-			if err := delivery.Wait(ctx); err != nil { // never Retry: the records are stored
-				return "", &requestError{http.StatusInternalServerError, stele.OutcomeUnknown, fmt.Sprintf("%s, but: %v", done, err)}
-			}
-			return done + ", delivered", nil
-		})(w, r)
+		if err := delivery.Wait(ctx); err != nil { // never Retry: the records are stored
+			return a, &requestError{http.StatusInternalServerError, stele.OutcomeUnknown, fmt.Sprintf("%s, but: %v", a.Done, err)}
+		}
+		return done(nil, "%s, delivered", a.Done)
 	}
 }
 
@@ -67,6 +71,6 @@ func (s *Server) acceptRecords(ctx context.Context, texts []api.TextRecord) (wai
 	return s.node.Accept(ctx, texts[0].Topic, records...)
 }
 
-func (s *Server) flushIngress(ctx context.Context, _ *http.Request, _ *params) (string, error) {
-	return "flushed the backlog of " + s.node.Name(), s.node.FlushIngress(ctx)
+func (s *Server) flushIngress(ctx context.Context, _ none) (api.OrderAnswer, error) {
+	return done(s.node.FlushIngress(ctx), "flushed the backlog of %s", s.node.Name())
 }

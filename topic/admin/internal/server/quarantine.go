@@ -3,8 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math"
 	"net/http"
 	"strings"
 
@@ -14,7 +12,20 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-func (s *Server) listQuarantine(ctx context.Context, _ *http.Request, _ *params) (api.QuarantineAnswer, error) {
+type quarantineRef struct {
+	Dir string `param:"dir" help:"<name> of the quarantined directory"`
+}
+
+func quarantineOps() []declaration {
+	return []declaration{
+		unary("listQuarantine", "GET /quarantine", Describe, (*Server).listQuarantine, "list what is in quarantine on this node"),
+		yields[api.RecordLine](streaming("readQuarantined", "GET /quarantine/{dir}/records", Read, ndjson, (*Server).readQuarantined, "stream the records of a quarantined log, like consume")),
+		unary("restoreQuarantined", "POST /quarantine/restore", Change, (*Server).restoreQuarantined, "copy quarantined records to a new topic"),
+		unary("reclaimQuarantined", "DELETE /quarantine/{dir}", Change, (*Server).reclaimQuarantined, "remove a quarantined directory, if the cluster confirms that it is obsolete"),
+	}
+}
+
+func (s *Server) listQuarantine(ctx context.Context, _ none) (api.QuarantineAnswer, error) {
 	all, err := s.node.Quarantine(ctx)
 	answer := api.QuarantineAnswer{Node: s.node.Name(), Quarantined: []api.QuarantinedInfo{}}
 	for i := range all {
@@ -23,27 +34,26 @@ func (s *Server) listQuarantine(ctx context.Context, _ *http.Request, _ *params)
 	return answer, err
 }
 
+type readQuarantinedIn struct {
+	quarantineRef
+	Partition uint32            `param:"partition" help:"<number> of the partition"`
+	Replica   storage.ReplicaID `param:"replica" help:"<number> of the replica (default: that with the longest log)"`
+	From      stele.Offset      `param:"from" help:"first <offset>"`
+	limit
+}
+
 // readQuarantined answers records as consume does.
-func (s *Server) readQuarantined(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "partition", "replica", "from", "n")
-	from := stele.QuarantineSource{
-		Dir: r.PathValue("dir"), Partition: uint32(p.number("partition", math.MaxUint32, 0)),
-		Replica: storage.ReplicaID(p.number("replica", math.MaxInt64, 0)), From: stele.Offset(p.number("from", math.MaxInt64, 0)),
-	}
-	limit := p.number("n", math.MaxInt64, math.MaxInt64)
-	if p.err != nil {
-		return p.err
-	}
+func (s *Server) readQuarantined(_ context.Context, w http.ResponseWriter, r *http.Request, in readQuarantinedIn) error {
+	from := stele.QuarantineSource{Dir: in.Dir, Partition: in.Partition, Replica: in.Replica, From: in.From}
 	reader, err := s.node.ReadQuarantined(r.Context(), from)
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
-	s.sendRecords(w, r, from.Partition, reader.Offset(), func(ctx context.Context, out *recordWriter) (stele.Offset, error) {
-		err := out.quarantined(ctx, reader, limit)
+	return s.sendRecords(w, r, from.Partition, reader.Offset(), func(ctx context.Context, out *recordWriter) (stele.Offset, error) {
+		err := out.quarantined(ctx, reader, in.records())
 		return reader.Offset(), err
 	})
-	return nil
 }
 
 // quarantined writes records, at most limit.
@@ -64,7 +74,8 @@ func (o *recordWriter) quarantined(ctx context.Context, reader *topic.Quarantine
 }
 
 // restoreQuarantined answers 200 as soon as a topic is there, with how far it came.
-func (s *Server) restoreQuarantined(ctx context.Context, _ *http.Request, q api.RestoreRequest) (api.RestoreAnswer, error) {
+func (s *Server) restoreQuarantined(ctx context.Context, in struct{ Body api.RestoreRequest }) (api.RestoreAnswer, error) {
+	q := in.Body
 	done, err := s.node.RestoreQuarantined(ctx, stele.RestoreConfig{
 		Dirs: q.Dirs, Topic: q.Topic, Partial: q.Partial, Resume: q.Resume,
 		Config: stele.TopicConfig{Partitions: q.Partitions, Replicas: q.Replicas},
@@ -72,16 +83,16 @@ func (s *Server) restoreQuarantined(ctx context.Context, _ *http.Request, q api.
 	answer := api.RestoredOf(&done)
 	var failed *stele.RestoreError
 	if errors.As(err, &failed) && done.Topic.Name != "" {
-		answer.Error, answer.Outcome = err.Error(), outcomeOf(err).String()
+		answer.Error, answer.Outcome, answer.Code = err.Error(), outcomeOf(err).String(), classOf(err).code
 		return answer, nil
 	}
 	return answer, err
 }
 
-func (s *Server) reclaimQuarantined(ctx context.Context, r *http.Request, _ *params) (string, error) {
-	got, err := s.node.ReclaimQuarantined(ctx, r.PathValue("dir"))
+func (s *Server) reclaimQuarantined(ctx context.Context, in quarantineRef) (api.OrderAnswer, error) {
+	got, err := s.node.ReclaimQuarantined(ctx, in.Dir)
 	if epoch := api.HeldBy(api.RecoveriesOf(s.node.Status().Recoveries)); epoch != 0 && api.IsHeld(err) {
-		return "", &requestError{http.StatusConflict, outcomeOf(err), r.PathValue("dir") + " was not reclaimed: " + api.HeldUntil(epoch)}
+		return api.OrderAnswer{}, &requestError{http.StatusConflict, outcomeOf(err), in.Dir + " was not reclaimed: " + api.HeldUntil(epoch)}
 	}
-	return fmt.Sprintf("%s is gone: %d bytes", strings.Join(got.Dirs, ", "), got.Bytes), err
+	return done(err, "%s is gone: %d bytes", strings.Join(got.Dirs, ", "), got.Bytes)
 }

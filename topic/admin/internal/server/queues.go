@@ -1,144 +1,208 @@
 package server
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
-	"math"
-	"net/http"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-// A queueRequest holds the parsed parameters of any queue route.
-type queueRequest struct {
-	topic, name    string
-	config         stele.QueueConfig
-	limit          int
-	wait, duration time.Duration
-	messages       []stele.QueueMessage
+type queueRef struct {
+	topicRef
+	Queue string `param:"queue" flag:"name" help:"<name> of the queue"`
 }
 
-func parseQueueRequest(r *http.Request, p *params) (q queueRequest) {
-	duration := func(name string, absent time.Duration) time.Duration {
-		if !p.values.Has(name) {
-			return absent
-		}
-		d, err := units.ParseDuration(p.values.Get(name))
-		if err != nil || d < 0 {
-			p.fail("%s=%q: want a duration such as 30s", name, p.values.Get(name))
-		}
-		return d
+const queuePath = "/topics/{topic}/queues/{queue}"
+
+// empty is the result of an operation that responds with {}.
+type empty struct{}
+
+func queueOps() []declaration {
+	return []declaration{
+		unary("listAllQueues", "GET /queues", Describe, (*Server).listAllQueues,
+			"list the work queues of all topics\nIt needs no quorum: it adds up what the reachable members report.").command("queues", printAllQueues),
+		unary("listQueues", "GET /topics/{topic}/queues", Describe, (*Server).listQueues, "show the status of a topic's queues"),
+		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").command("queue describe", printFields),
+		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue"),
+		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
+			"change some of a queue's settings\nThe others are written back as they were read, and 0 selects the default.").command("queue configure", printFields).confirm("queue"),
+		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").confirm("queue"),
+		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs"),
+		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs"),
+		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject), "send leased jobs to the dead-letter topic"),
+		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue"),
+		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases"),
+		unary("replayQueue", "POST "+queuePath+"/replay", Change, (*Server).replay,
+			"restart a queue at a position\nLater records are delivered again, and earlier ones are skipped.").confirm("queue"),
 	}
-	start, err := api.ParseFrom(p.values.Get("from"))
+}
+
+type createQueueIn struct {
+	queueRef
+	From        position      `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time"`
+	Visibility  time.Duration `param:"visibility" help:"<duration> of a lease (default 30s)"`
+	DeadLetter  string        `param:"dead-letter" help:"<topic> for rejected and exhausted records"`
+	MaxAttempts int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a record is dead-lettered (default 5)"`
+}
+
+func (s *Server) createQueue(ctx context.Context, in createQueueIn) (empty, error) {
+	config := stele.QueueConfig{Start: in.From.Start, Visibility: in.Visibility, DeadLetter: in.DeadLetter, MaxAttempts: in.MaxAttempts}
+	_, err := s.node.CreateQueue(ctx, in.Topic, in.Queue, config)
+	return empty{}, err
+}
+
+type configureQueueIn struct {
+	queueRef
+	Visibility     *time.Duration `param:"visibility" help:"<duration> of a lease"`
+	DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for rejected and exhausted records; empty: none"`
+	MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a record is dead-lettered"`
+	RetryDelay     *time.Duration `param:"retry-delay" help:"<duration> before the first retry"`
+	MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
+	HandlerTimeout *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: none"`
+	DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have settled them"`
+}
+
+func (s *Server) configureQueue(ctx context.Context, in configureQueueIn) (api.Queue, error) {
+	q, status, err := s.queueStatus(ctx, in.queueRef)
 	if err != nil {
-		p.fail("%v", err)
+		return api.Queue{}, err
 	}
-	q.topic, q.name = r.PathValue("topic"), r.PathValue("queue")
-	q.config = stele.QueueConfig{
-		Start: start, Visibility: duration("visibility", 0), DeadLetter: p.values.Get("dead-letter"),
-		MaxAttempts: int(p.number("max-attempts", math.MaxInt32, 0)),
+	c := status.Config
+	if c.DeadLetter = or(in.DeadLetter, c.DeadLetter); c.DeadLetter == "" {
+		c.MaxAttempts = 0
 	}
-	q.limit, q.wait, q.duration = int(p.number("max", 1000, 1)), duration("wait", time.Second), duration("for", 0)
-	if q.wait == 0 {
-		p.fail("wait=0: want a positive duration")
+	c.Visibility = or(in.Visibility, c.Visibility)
+	c.MaxAttempts = or(in.MaxAttempts, c.MaxAttempts)
+	c.RetryDelay = or(in.RetryDelay, c.RetryDelay)
+	c.MaxRetryDelay = or(in.MaxRetryDelay, c.MaxRetryDelay)
+	c.Timeout = or(in.HandlerTimeout, c.Timeout)
+	c.DeleteFinished = or(in.DeleteFinished, c.DeleteFinished)
+	if err := q.SetConfig(ctx, c); err != nil {
+		return api.Queue{}, err
 	}
-	for text := range strings.FieldsFuncSeq(p.values.Get("receipts"), func(c rune) bool { return c == ',' }) {
-		var m stele.QueueMessage
-		if err := m.Receipt.UnmarshalText([]byte(text)); err != nil {
-			p.fail("%v", err)
-		}
-		q.messages = append(q.messages, m)
+	if _, status, err = s.queueStatus(ctx, in.queueRef); err != nil {
+		status.Config = c // the change stands, without its defaults and counts
 	}
-	return q
+	return api.QueueOf(in.Queue, status), nil
 }
 
-// queueRoute adapts f to a route with the given parameters.
-func queueRoute(f func(context.Context, queueRequest) (any, error), known ...string) handler {
-	return lookup(func(ctx context.Context, r *http.Request, p *params) (any, error) {
-		request := parseQueueRequest(r, p)
-		if p.err != nil {
-			return nil, p.err
-		}
-		return f(ctx, request)
-	}, known...)
+func (s *Server) deleteQueue(ctx context.Context, in queueRef) (empty, error) {
+	return empty{}, s.node.DeleteQueue(ctx, in.Topic, in.Queue)
 }
 
-func (s *Server) createQueue(ctx context.Context, r queueRequest) (any, error) {
-	_, err := s.node.CreateQueue(ctx, r.topic, r.name, r.config)
-	return struct{}{}, err
+func (s *Server) queueStatus(ctx context.Context, in queueRef) (q *stele.Queue, status stele.QueueStatus, err error) {
+	if q, err = s.node.OpenQueue(ctx, in.Topic, in.Queue); err == nil {
+		status, err = q.Status(ctx)
+	}
+	return q, status, err
 }
 
-func (s *Server) deleteQueue(ctx context.Context, r queueRequest) (any, error) {
-	return struct{}{}, s.node.DeleteQueue(ctx, r.topic, r.name)
+func (s *Server) describeQueue(ctx context.Context, in queueRef) (api.Queue, error) {
+	_, status, err := s.queueStatus(ctx, in)
+	return api.QueueOf(in.Queue, status), err
 }
 
-func (s *Server) listQueues(ctx context.Context, r queueRequest) (any, error) {
-	names, err := s.node.ListQueues(ctx, r.topic)
+func (s *Server) listQueues(ctx context.Context, in topicRef) ([]api.QueueStatus, error) {
+	names, err := s.node.ListQueues(ctx, in.Topic)
 	all := []api.QueueStatus{}
 	for _, name := range names {
-		var st stele.QueueStatus
-		q, err := s.node.OpenQueue(ctx, r.topic, name)
-		if err == nil {
-			st, err = q.Status(ctx)
-		}
-		if errors.Is(err, stele.ErrQueueNotFound) {
-			continue
-		}
-		if err != nil {
+		switch q, err := s.describeQueue(ctx, queueRef{in, name}); {
+		case err == nil:
+			all = append(all, q.QueueStatus)
+		case !errors.Is(err, stele.ErrQueueNotFound):
 			return nil, err
 		}
-		all = append(all, api.QueueStatus{
-			Name: name, Depth: st.Depth, Leased: st.Leased, Delayed: st.Delayed, Failed: st.Failed,
-			OldestAge: st.OldestAge.String(), Acked: st.Acked, DeadLettered: st.DeadLettered, Removed: st.Removed,
-		})
 	}
 	return all, err
 }
 
-// queueActions lists the parameters of each action on an existing queue.
-var queueActions = map[string][]string{
-	"receive": {"max", "wait"}, "replay": {"from"},
-	"ack": {"receipts"}, "reject": {"receipts"}, "nack": {"receipts", "for"}, "extend": {"receipts", "for"},
+// reportTimeout bounds the wait for another member's report.
+const reportTimeout = 1500 * time.Millisecond
+
+func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, error) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	source, members := s.node.Internals().Status(), s.node.Members()
+	reports, failures := make([]status.Report, len(members)), make([]error, len(members))
+	var calls sync.WaitGroup
+	for i, m := range members {
+		calls.Go(func() { reports[i], failures[i] = source.Ask(ctx, m.Node) })
+	}
+	calls.Wait()
+	list, leaders := api.QueueList{Queues: []api.QueueSummary{}}, map[uint64]status.Leader{}
+	for i, r := range reports {
+		if failures[i] != nil {
+			list.Silent = append(list.Silent, members[i].Name)
+		}
+		for _, l := range r.Leaders {
+			if l.Term >= leaders[uint64(l.Group)].Term {
+				leaders[uint64(l.Group)] = l
+			}
+		}
+	}
+	for _, t := range source.Topics {
+		sums, counted := map[string]api.QueueSummary{}, map[string]int{}
+		for _, p := range t.Partitions {
+			for _, q := range leaders[uint64(p.Group)].Queues {
+				sum := sums[q.Name]
+				counted[q.Name]++
+				sums[q.Name] = api.QueueSummary{
+					Topic: t.Name, Name: q.Name, Depth: sum.Depth + q.Depth, Leased: sum.Leased + q.Leased, Delayed: sum.Delayed + q.Delayed,
+					DeadLettered: sum.DeadLettered + q.DeadLettered, Partial: counted[q.Name] < len(t.Partitions),
+				}
+			}
+		}
+		list.Queues = slices.AppendSeq(list.Queues, maps.Values(sums))
+	}
+	slices.SortFunc(list.Queues, func(a, b api.QueueSummary) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Name, b.Name))
+	})
+	return list, nil
 }
 
-func (s *Server) useQueue(w http.ResponseWriter, r *http.Request) error {
-	action := r.PathValue("action")
-	if queueActions[action] == nil {
-		return badRequest("action %q: want receive, ack, nack, extend, reject or replay", action)
-	}
-	return queueRoute(func(ctx context.Context, r queueRequest) (any, error) {
-		q, err := s.node.OpenQueue(ctx, r.topic, r.name)
-		switch {
-		case err != nil:
-		case action == "receive":
-			return s.receive(ctx, q, r)
-		case action == "replay":
-			err = q.Replay(ctx, r.config.Start)
-		case len(r.messages) == 0:
-			err = badRequest("receipts is missing")
-		case action == "ack":
-			err = q.Ack(ctx, r.messages...)
-		case action == "nack":
-			err = q.Nack(ctx, r.duration, r.messages...)
-		case action == "extend":
-			err = q.Extend(ctx, r.duration, r.messages...)
-		default:
-			err = q.Reject(ctx, r.messages...)
+func printAllQueues(w io.Writer, _ none, list api.QueueList) {
+	table(w, "TOPIC QUEUE DEPTH LEASED DELAYED DEAD-LETTERED", list.Queues, func(q api.QueueSummary) []any {
+		if q.Partial {
+			q.Name += " (some partitions are not counted)"
 		}
-		return struct{}{}, err
-	}, queueActions[action]...)(w, r)
+		return []any{q.Topic, q.Name, q.Depth, q.Leased, q.Delayed, q.DeadLettered}
+	})
+	if len(list.Silent) > 0 {
+		fmt.Fprintf(w, "queues may be missing: no report from %s\n", strings.Join(list.Silent, ", "))
+	}
+}
+
+type receiveIn struct {
+	queueRef
+	Max  *int           `param:"max" max:"1000" help:"largest <number> of records to receive, up to 1000 (default 1)"`
+	Wait *time.Duration `param:"wait" help:"<duration> to wait for records, within the timeout (default 1s)"`
 }
 
 // receive returns an empty list if the wait ends or the server stops.
-func (s *Server) receive(ctx context.Context, q *stele.Queue, r queueRequest) ([]api.QueueMessage, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.wait)
+func (s *Server) receive(ctx context.Context, in receiveIn) ([]api.QueueMessage, error) {
+	wait := or(in.Wait, time.Second)
+	if wait == 0 {
+		return nil, badRequest("wait=0: want a positive duration")
+	}
+	q, err := s.node.OpenQueue(ctx, in.Topic, in.Queue)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
-	messages, err := q.Receive(ctx, r.limit)
+	messages, err := q.Receive(ctx, or(in.Max, 1))
 	if err != nil && ctx.Err() == nil {
 		return nil, err
 	}
@@ -147,4 +211,60 @@ func (s *Server) receive(ctx context.Context, q *stele.Queue, r queueRequest) ([
 		all[i] = api.QueueMessage{RecordLine: api.LineOf(m.Partition, m.Offset, &m.Record), Attempt: m.Attempt, Receipt: m.Receipt}
 	}
 	return all, nil
+}
+
+// receipts is a comma-separated list of receipts.
+type receipts []stele.QueueMessage
+
+func (r *receipts) UnmarshalText(text []byte) error {
+	for text := range bytes.FieldsFuncSeq(text, func(c rune) bool { return c == ',' }) {
+		var m stele.QueueMessage
+		if err := m.Receipt.UnmarshalText(text); err != nil {
+			return err
+		}
+		*r = append(*r, m)
+	}
+	if len(*r) == 0 {
+		return errors.New("receipts is missing")
+	}
+	return nil
+}
+
+type settleIn struct {
+	queueRef
+	Receipts receipts `param:"receipts,required,private" help:"comma-separated <receipts> from receive"`
+}
+
+func settling(settle func(*stele.Queue, context.Context, ...stele.QueueMessage) error) func(*Server, context.Context, settleIn) (empty, error) {
+	return func(s *Server, ctx context.Context, in settleIn) (empty, error) {
+		return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error { return settle(q, ctx, in.Receipts...) })
+	}
+}
+
+type delayIn struct {
+	settleIn
+	For time.Duration `param:"for" help:"<duration> of the delay or extension"`
+}
+
+func delaying(delay func(*stele.Queue, context.Context, time.Duration, ...stele.QueueMessage) error) func(*Server, context.Context, delayIn) (empty, error) {
+	return func(s *Server, ctx context.Context, in delayIn) (empty, error) {
+		return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error { return delay(q, ctx, in.For, in.Receipts...) })
+	}
+}
+
+type replayIn struct {
+	queueRef
+	From position `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time"`
+}
+
+func (s *Server) replay(ctx context.Context, in replayIn) (empty, error) {
+	return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error { return q.Replay(ctx, in.From.Start) })
+}
+
+func (s *Server) withQueue(ctx context.Context, in queueRef, f func(*stele.Queue) error) (empty, error) {
+	q, err := s.node.OpenQueue(ctx, in.Topic, in.Queue)
+	if err == nil {
+		err = f(q)
+	}
+	return empty{}, err
 }

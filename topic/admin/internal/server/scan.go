@@ -2,30 +2,40 @@ package server
 
 import (
 	"context"
-	"net/http"
+	"io"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-// The size at which a page of a scan ends.
+// The size at which a page ends.
 const (
 	pageRecords = 10_000
 	pageBytes   = 1 << 20
 )
 
-func (s *Server) offsets(ctx context.Context, r *http.Request, _ *params) (out []api.OffsetRange, err error) {
-	ranges, err := s.node.Offsets(ctx, r.PathValue("topic"))
+func (s *Server) offsets(ctx context.Context, in topicRef) (out []api.OffsetRange, err error) {
+	ranges, err := s.node.Offsets(ctx, in.Topic)
 	for _, o := range ranges {
 		out = append(out, api.OffsetRange(o))
 	}
 	return out, err
 }
 
-func (s *Server) scan(ctx context.Context, r *http.Request, p *params) (api.ScanPage, error) {
+func printOffsets(w io.Writer, _ topicRef, ranges []api.OffsetRange) {
+	partition := -1
+	table(w, "PARTITION START END", ranges, func(r api.OffsetRange) []any { partition++; return []any{partition, r.Start, r.End} })
+}
+
+type scanIn struct {
+	topicRef
+	Cursor string `param:"cursor" help:"continue from the <cursor> of an earlier page"`
+}
+
+func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
 	page, size := api.ScanPage{Records: []api.RecordLine{}}, 0
 	reader, err := s.node.NewTopicReader(ctx, stele.TopicReaderConfig{
-		Topics: []string{r.PathValue("topic")}, Cursor: stele.Cursor(p.values.Get("cursor")), StopAtEnd: true,
+		Topics: []string{in.Topic}, Cursor: stele.Cursor(in.Cursor), StopAtEnd: true,
 	})
 	if err != nil {
 		return page, err

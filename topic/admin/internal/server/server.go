@@ -9,10 +9,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
@@ -32,7 +33,9 @@ type Server struct {
 	config   Config
 	cluster  string
 	log      *zap.Logger
-	handler  http.Handler
+	mux      *http.ServeMux
+	handler  http.Handler    // mux behind the guard
+	requests atomic.Uint64   // numbers the entries of the audit log
 	life     context.Context // ends when the node is to stop
 	endLife  context.CancelFunc
 	bodies   budget
@@ -49,115 +52,54 @@ func New(node *stele.Node, config Config) *Server {
 	s := &Server{node: node, config: config, cluster: parts.Status().Cluster, log: cmp.Or(config.Logger, parts.Logger.Named("admin"))}
 	s.bodies.left = maxBodies
 	s.life, s.endLife = context.WithCancel(context.Background())
-	mux := http.NewServeMux()
-	metrics := http.NotFoundHandler()
-	if config.Metrics != nil {
-		metrics = promhttp.HandlerFor(config.Metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	s.mux = http.NewServeMux()
+	s.handler = s.guard(s.mux)
+	for _, o := range Operations() {
+		if o.plain == nil {
+			s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error { return s.serve(o, w, r) })
+			continue
+		}
+		h := o.plain(s)
+		s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error { h.ServeHTTP(w, r); return nil })
 	}
-	inSync := node.InSyncHandler()
-	for pattern, handle := range map[string]handler{
-		"GET /metrics":                          func(w http.ResponseWriter, r *http.Request) error { metrics.ServeHTTP(w, r); return nil },
-		"GET /ready":                            s.ready,
-		"GET /in-sync":                          func(w http.ResponseWriter, r *http.Request) error { inSync.ServeHTTP(w, r); return nil },
-		"GET /members/{member}/stop":            lookup(s.planStop),
-		"GET /status":                           s.status,
-		"GET /topics":                           lookup(s.listTopics),
-		"GET /topics/{topic}":                   lookup(s.describeTopic),
-		"POST /topics/{topic}":                  withBody(http.StatusCreated, s.createTopic),
-		"DELETE /topics/{topic}":                noContent(s.deleteTopic, "grace"),
-		"POST /topics/{topic}/undelete":         lookup(s.undeleteTopic),
-		"PUT /topics/{topic}/size":              withBody(http.StatusOK, s.resizeTopic),
-		"PUT /topics/{topic}/retention":         withBody(http.StatusOK, s.setRetention),
-		"GET /topics/{topic}/offsets":           lookup(s.offsets),
-		"GET /topics/{topic}/scan":              lookup(s.scan, "cursor"),
-		"GET /groups":                           lookup(s.listGroups),
-		"GET /groups/{group}":                   lookup(s.describeGroup),
-		"DELETE /groups/{group}":                order(s.deleteGroup),
-		"POST /groups/{group}/reset":            order(s.resetGroup, "topic", "to", "partition"),
-		"POST /groups/{group}/records":          s.consumeGroup,
-		"POST /groups/{group}/transform":        s.transformGroup,
-		"POST /transactions":                    storeRecords("committed", s.transact),
-		"POST /ingress":                         storeRecords("accepted", s.acceptRecords),
-		"POST /ingress/flush":                   order(s.flushIngress),
-		"POST /backup":                          s.backup,
-		"POST /restore":                         s.restore,
-		"GET /members":                          lookup(s.members, "local"),
-		"POST /members/{member}/decommission":   respond(http.StatusAccepted, s.decommission, "force", "when-possible"),
-		"DELETE /members/{member}/decommission": lookup(s.cancelDecommission),
-		"GET /members/{member}/decommission":    lookup(s.planDecommission, "force"),
-		"POST /members/{member}/promote":        order(s.promote),
-		"DELETE /strays/{replica}":              order(s.forget),
-		"DELETE /recoveries/{epoch}/hold":       order(s.endHold),
-		"GET /quarantine":                       lookup(s.listQuarantine),
-		"GET /quarantine/{dir}/records":         s.readQuarantined,
-		"DELETE /quarantine/{dir}":              order(s.reclaimQuarantined),
-		"POST /quarantine/restore":              withBody(http.StatusOK, s.restoreQuarantined),
-		"POST /metadata/leader":                 order(s.transferMetadata, "to"),
-		"POST /topics/{topic}/leader":           order(s.transferPartition, "to", "partition"),
-		"POST /topics/{topic}/records":          s.produce,
-		"GET /topics/{topic}/records":           s.consume,
-		"DELETE /topics/{topic}/records":        noContent(s.deleteRecords, "partition", "before"),
-		"POST /topics/{topic}/compact":          noContent(s.compactTopic),
-		"POST /topics/{topic}/put":              withBody(http.StatusOK, s.put),
-
-		"GET /topics/{topic}/attachments":            lookup(s.listAttachments),
-		"PUT /topics/{topic}/attachments/{child}":    order(s.attach, "delay"),
-		"DELETE /topics/{topic}/attachments/{child}": order(s.detach),
-
-		"GET /topics/{topic}/queues":                   queueRoute(s.listQueues),
-		"POST /topics/{topic}/queues/{queue}":          queueRoute(s.createQueue, "from", "visibility", "dead-letter", "max-attempts"),
-		"DELETE /topics/{topic}/queues/{queue}":        queueRoute(s.deleteQueue),
-		"POST /topics/{topic}/queues/{queue}/{action}": s.useQueue,
-	} {
-		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			limitTime(w, r)
-			s.lastOfConnection(w)
-			if pattern != "GET /ready" { // which says that the node stops
-				if !s.desk.enter() {
-					writeError(w, errStopping)
-					return
-				}
-				defer s.desk.leave()
-			}
-			err := s.precheck(w, r)
-			if err == nil {
-				err = handle(w, r)
-			}
-			if err != nil {
-				s.lastOfConnection(w)
-				if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
-					err = noted(err, leaderless(s.node.Status(), r.PathValue("topic")))
-				}
-				writeError(w, err)
-			}
-		})
-	}
-	mux.Handle("GET "+pagePath, s.statusPage())
-	s.handler = s.guard(mux)
+	s.Handle("POST "+queuePath+"/{action}", func(_ http.ResponseWriter, r *http.Request) error {
+		return badRequest("action %q: want receive, ack, nack, extend, reject or replay", r.PathValue("action"))
+	})
 	return s
 }
 
-func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.handler.ServeHTTP(w, r) }
+// Handle adds a route behind the guard, before the Server is used. An error of handle becomes the
+// response, unless it WasSent.
+func (s *Server) Handle(pattern string, handle func(http.ResponseWriter, *http.Request) error) {
+	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		limitTime(w, r)
+		s.lastOfConnection(w)
+		if pattern != "GET /ready" { // which says that the node stops
+			if !s.desk.enter() {
+				writeError(w, errStopping)
+				return
+			}
+			defer s.desk.leave()
+		}
+		if err := handle(w, r); err != nil && !WasSent(err) {
+			s.lastOfConnection(w)
+			writeError(w, err)
+		}
+	})
+}
 
-// precheck rejects a request before its handler runs.
-func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
-	switch r.Pattern {
-	case "GET /ready", "GET /in-sync", "GET /metrics", "GET /status":
-		return nil
-	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/size", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
-	case "POST /transactions", "POST /ingress", "POST /backup", "POST /restore":
-	default:
-		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
-		if readJSON(w, r, &struct{}{}) != nil {
-			return badRequest("%s takes no body: put parameters in the URL", r.Pattern)
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ended with a slash
+		r = r.Clone(r.Context())
+		if r.URL.Path = "/" + r.URL.Path; r.URL.RawPath != "" {
+			r.URL.RawPath = "/" + r.URL.RawPath
 		}
 	}
-	// The library would wait for the node to join; the client can try another node.
-	if at := s.node.Readiness(); (at.Code == stele.Joining || at.Code == stele.WaitingForMembers) && !r.URL.Query().Has("local") {
-		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, fmt.Sprintf("%v: %s", stele.ErrNotReady, at.Reason)}
-	}
-	return nil
+	s.handler.ServeHTTP(w, r)
 }
+
+// Names returns those of the cluster and the node.
+func (s *Server) Names() (cluster, node string) { return s.cluster, s.node.Name() }
 
 // limitTime bounds how long a client may take to send a body and to take an
 // answer. Handlers that wait in between move the second limit.
@@ -243,27 +185,10 @@ func (s *Server) closeProducers(ctx context.Context) error {
 
 func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	w.WriteHeader(status)
 	enc := json.NewEncoder(w)
 	enc.SetEscapeHTML(false)
 	_ = enc.Encode(v) // a client that went away needs no answer
-}
-
-// ready answers 200 if the node can serve, else 503, and why.
-func (s *Server) ready(w http.ResponseWriter, _ *http.Request) error {
-	r := s.node.Readiness()
-	answer := struct {
-		Code   stele.ReadinessCode `json:"code"`
-		Reason string              `json:"reason,omitempty"`
-	}{r.Code, r.Reason}
-	status := http.StatusOK
-	if !r.Ready() {
-		status = http.StatusServiceUnavailable
-	}
-	if s.life.Err() != nil {
-		status, answer.Code, answer.Reason = http.StatusServiceUnavailable, stele.Closed, "the node is stopping"
-	}
-	writeJSON(w, status, answer)
-	return nil
 }

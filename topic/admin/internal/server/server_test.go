@@ -175,7 +175,7 @@ func TestFollow(t *testing.T) {
 	l.endLife()
 	rest, err := io.ReadAll(stays)
 	require.NoError(t, err)
-	require.Equal(t, `{"next":2,"error":"the node is stopping","outcome":"retry"}`+"\n", string(rest))
+	require.Equal(t, `{"next":2,"error":"the node is stopping","outcome":"retry","code":"stopping"}`+"\n", string(rest))
 }
 
 // A body that stops arriving appends nothing, and one that is not whole neither.

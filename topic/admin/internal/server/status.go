@@ -1,11 +1,67 @@
 package server
 
 import (
+	"context"
 	"net/http"
+
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/statuspage"
 )
+
+const pagePath = "/ui"
+
+func nodeOps() []declaration {
+	plain := func(name, route, media string, handler func(*Server) http.Handler, text string) *Op {
+		o := newOp[none](name, route, Describe, text)
+		o.Produces, o.plain = media, handler
+		return o
+	}
+	const jsonType = "application/json"
+	local := unary("nodeStatus", "GET /status", Describe, (*Server).status, "describe this node and its replicas")
+	local.local = true
+	return []declaration{
+		local,
+		plain("ready", "GET /ready", jsonType, func(s *Server) http.Handler { return http.HandlerFunc(s.ready) },
+			"report whether the node can serve\nThe status is 200 or 503, and the body has a code and a reason."),
+		plain("inSync", "GET /in-sync", jsonType, func(s *Server) http.Handler { return s.node.InSyncHandler() },
+			"report whether the node has caught up, so that another may stop\nThe status is 200 or 503."),
+		plain("metrics", "GET /metrics", "text/plain", (*Server).metrics, "serve Prometheus metrics, if they are configured"),
+		plain("statusPage", "GET "+pagePath, "text/html", func(s *Server) http.Handler { return statuspage.Handler(s.node) }, "serve the status page"),
+		plain("openAPI", "GET /openapi.json", jsonType, func(*Server) http.Handler { return http.HandlerFunc(serveOpenAPI) }, "serve this description"),
+	}
+}
+
+func (s *Server) metrics() http.Handler {
+	if s.config.Metrics == nil {
+		return http.NotFoundHandler()
+	}
+	return promhttp.HandlerFor(s.config.Metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+}
+
+func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_, _ = w.Write(OpenAPI()) // the client may have gone
+}
+
+// ready answers 200 if the node can serve, else 503, and why.
+func (s *Server) ready(w http.ResponseWriter, _ *http.Request) {
+	r := s.node.Readiness()
+	answer := struct {
+		Code   stele.ReadinessCode `json:"code"`
+		Reason string              `json:"reason,omitempty"`
+	}{r.Code, r.Reason}
+	status := http.StatusOK
+	if !r.Ready() {
+		status = http.StatusServiceUnavailable
+	}
+	if s.life.Err() != nil {
+		status, answer.Code, answer.Reason = http.StatusServiceUnavailable, stele.Closed, "the node is stopping"
+	}
+	writeJSON(w, status, answer)
+}
 
 // members are the cluster's, or before there is one those of the flags. Only the
 // flags know where an HTTP API is.
@@ -30,11 +86,11 @@ func (n *Config) members(known []stele.Member) []api.MemberAnswer {
 	return all
 }
 
-func (s *Server) status(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topic")
-	if p.err != nil {
-		return p.err
-	}
+type statusIn struct {
+	Topic string `param:"topic" help:"show the partitions of this <topic> only"`
+}
+
+func (s *Server) status(_ context.Context, in statusIn) (api.StatusAnswer, error) {
 	st := s.node.Status()
 	names := map[stele.NodeID]string{}
 	replicas := map[uint64]string{} // of the metadata
@@ -48,7 +104,7 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) error {
 		Code: st.Readiness.Code, Reason: st.Readiness.Reason, Members: s.config.members(members), Groups: []api.GroupAnswer{},
 	}
 	a.Recoveries = api.RecoveriesOf(st.Recoveries)
-	only := p.values.Get("topic")
+	only := in.Topic
 	if g := st.Metadata; g.Group != 0 {
 		line := api.GroupAnswer{
 			Group: uint64(g.Group), Replica: uint64(g.Replica), Role: g.Role.String(), Term: uint64(g.Term),
@@ -66,6 +122,5 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) error {
 	}
 	a.Known = api.KnownPartitions(s.node.Topics(), st.Lost, names, only)
 	a.Leaving = api.LeavingOf(s.node.Decommissions())
-	writeJSON(w, http.StatusOK, a)
-	return nil
+	return a, nil
 }

@@ -67,7 +67,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 		send(c, "c\n")
 		a, text := answer(c)
 		require.Equal(t, http.StatusServiceUnavailable, a.StatusCode)
-		require.JSONEq(t, `{"error":"the node is stopping","outcome":"retry"}`, text)
+		require.JSONEq(t, `{"error":"the node is stopping","outcome":"retry","code":"stopping"}`, text)
 		require.True(t, a.Close, "nothing more is to be sent here")
 	}
 	ready := dial()
@@ -78,7 +78,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 	_, err = io.Copy(inFlight.Conn, strings.NewReader("\n"))
 	require.NoError(t, err)
 	a, text = answer(inFlight)
-	require.JSONEq(t, `{"error":"the node is stopping","outcome":"retry"}`, text)
+	require.JSONEq(t, `{"error":"the node is stopping","outcome":"retry","code":"stopping"}`, text)
 	require.True(t, a.Close)
 	require.NoError(t, <-stopped)
 	require.ErrorIs(t, <-served, http.ErrServerClosed)

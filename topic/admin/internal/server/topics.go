@@ -1,28 +1,70 @@
 package server
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"io"
 	"net/http"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-func retentionOf(k api.KeepRequest) (r stele.Retention, err error) {
-	if r.Bytes = k.KeepBytes; k.KeepAge != "" {
-		if r.Age, err = units.ParseDuration(k.KeepAge); err != nil {
-			return r, badRequest("keep_age %q: want a duration such as 168h", k.KeepAge)
-		}
+type topicRef struct {
+	Topic string `param:"topic" help:"<name> of the topic"`
+}
+
+// topicWith is the input of an operation on a topic that has a JSON body.
+type topicWith[B any] struct {
+	topicRef
+	Body B
+}
+
+func topicOps() []declaration {
+	return []declaration{
+		unary("listTopics", "GET /topics", Describe, (*Server).listTopics, "list the topics").command("topics", printTopics),
+		unary("describeTopic", "GET /topics/{topic}", Describe, (*Server).describeTopic, "describe a topic"),
+		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic, "create a topic\nThe body and all its fields are optional.").status(http.StatusCreated),
+		unary("deleteTopic", "DELETE /topics/{topic}", Change, (*Server).deleteTopic,
+			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").confirm("topic"),
+		unary("undeleteTopic", "POST /topics/{topic}/undelete", Change, (*Server).undeleteTopic,
+			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted),
+		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count"),
+		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits"),
+		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic, "remove superseded records from a compacted topic now").
+			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }),
 	}
-	return r, nil
+}
+
+// durationOf parses an optional duration in a body.
+func durationOf(field, text, example string) (time.Duration, error) {
+	d, err := units.ParseDuration(cmp.Or(text, "0"))
+	if err != nil {
+		return 0, badRequest("%s %q: want a duration such as %s", field, text, example)
+	}
+	return d, nil
+}
+
+func retentionOf(k api.KeepRequest) (stele.Retention, error) {
+	age, err := durationOf("keep_age", k.KeepAge, "168h")
+	return stele.Retention{Age: age, Bytes: k.KeepBytes}, err
 }
 
 // topicAnswer converts the result of a call that returns a topic.
 func topicAnswer(t stele.Topic, err error) (api.TopicAnswer, error) { return api.AnswerOf(t), err }
 
-func (s *Server) listTopics(ctx context.Context, _ *http.Request, _ *params) ([]api.TopicAnswer, error) {
-	topics, err := s.node.ListTopics(ctx)
+type listIn struct {
+	Local bool `param:"local" help:"show this node's view, which needs no quorum and may be stale"`
+}
+
+func (s *Server) listTopics(ctx context.Context, in listIn) (_ []api.TopicAnswer, err error) {
+	topics := s.node.Topics()
+	if !in.Local {
+		topics, err = s.node.ListTopics(ctx)
+	}
 	answer := make([]api.TopicAnswer, len(topics))
 	for i, t := range topics {
 		answer[i] = api.AnswerOf(t)
@@ -30,48 +72,81 @@ func (s *Server) listTopics(ctx context.Context, _ *http.Request, _ *params) ([]
 	return answer, err
 }
 
-func (s *Server) describeTopic(ctx context.Context, r *http.Request, _ *params) (api.TopicAnswer, error) {
-	return topicAnswer(s.node.DescribeTopic(ctx, r.PathValue("topic")))
+func printTopics(w io.Writer, _ listIn, topics []api.TopicAnswer) {
+	if len(topics) == 0 {
+		fmt.Fprintln(w, "no topics")
+		return
+	}
+	table(w, "TOPIC PARTITIONS REPLICAS STATE KEEPS INCARNATION", topics, func(t api.TopicAnswer) []any {
+		if t.Until != "" {
+			t.State += " until " + t.Until
+		}
+		return []any{t.Name, t.Partitions, t.Replicas, t.State, t.Keeps(), t.Incarnation}
+	})
 }
 
-func (s *Server) createTopic(ctx context.Context, r *http.Request, c api.CreateRequest) (api.TopicAnswer, error) {
-	keep, err := retentionOf(c.KeepRequest)
-	if err != nil {
+func (s *Server) describeTopic(ctx context.Context, in topicRef) (api.TopicAnswer, error) {
+	return topicAnswer(s.node.DescribeTopic(ctx, in.Topic))
+}
+
+func (s *Server) createTopic(ctx context.Context, in topicWith[api.CreateRequest]) (api.TopicAnswer, error) {
+	c := in.Body
+	keep, keepErr := retentionOf(c.KeepRequest)
+	tombstoneAge, err := durationOf("tombstone_age", c.TombstoneAge, "24h")
+	if err := cmp.Or(keepErr, err); err != nil {
 		return api.TopicAnswer{}, err
 	}
-	tombstoneAge, err := tombstoneAgeOf(c.Compaction)
-	if err != nil {
-		return api.TopicAnswer{}, err
-	}
-	return topicAnswer(s.node.CreateTopic(ctx, r.PathValue("topic"), stele.TopicConfig{
+	return topicAnswer(s.node.CreateTopic(ctx, in.Topic, stele.TopicConfig{
 		Partitions: c.Partitions, Replicas: c.Replicas, MaxBatchBytes: c.MaxBatchBytes, Retention: keep,
 		Compact: c.Compact, TombstoneAge: tombstoneAge,
 	}))
 }
 
-func (s *Server) setRetention(ctx context.Context, r *http.Request, k api.KeepRequest) (api.TopicAnswer, error) {
-	keep, err := retentionOf(k)
+func (s *Server) setRetention(ctx context.Context, in topicWith[api.KeepRequest]) (api.TopicAnswer, error) {
+	keep, err := retentionOf(in.Body)
 	if err != nil {
 		return api.TopicAnswer{}, err
 	}
-	return topicAnswer(s.node.SetRetention(ctx, r.PathValue("topic"), keep))
+	return topicAnswer(s.node.SetRetention(ctx, in.Topic, keep))
 }
 
-func (s *Server) undeleteTopic(ctx context.Context, r *http.Request, _ *params) (api.UndeleteAnswer, error) {
-	name := r.PathValue("topic")
-	was, _ := s.node.DescribeTopic(ctx, name) // what is wrong is found below
-	t, err := s.node.UndeleteTopic(ctx, name)
+func (s *Server) resizeTopic(ctx context.Context, in topicWith[api.ResizeRequest]) (api.TopicAnswer, error) {
+	switch size := in.Body; {
+	case (size.Partitions == nil) == (size.Replicas == nil):
+		return api.TopicAnswer{}, badRequest("want either partitions or replicas")
+	case size.Partitions != nil:
+		return topicAnswer(s.node.AddPartitions(ctx, in.Topic, *size.Partitions))
+	}
+	return topicAnswer(s.node.SetReplicas(ctx, in.Topic, *in.Body.Replicas))
+}
+
+func (s *Server) compactTopic(ctx context.Context, in topicRef) (none, error) {
+	return none{}, s.node.CompactTopic(ctx, in.Topic)
+}
+
+type deleteTopicIn struct {
+	topicRef
+	Grace *time.Duration `param:"grace" help:"<duration> for which it can be undeleted, such as 7d (default: the node's setting)"`
+}
+
+func (s *Server) deleteTopic(ctx context.Context, in deleteTopicIn) (none, error) {
+	var opts []stele.DeleteOption
+	if in.Grace != nil {
+		opts = append(opts, stele.WithGrace(*in.Grace))
+	}
+	return none{}, s.node.DeleteTopic(ctx, in.Topic, opts...)
+}
+
+func (s *Server) undeleteTopic(ctx context.Context, in topicRef) (api.UndeleteAnswer, error) {
+	was, _ := s.node.DescribeTopic(ctx, in.Topic) // what is wrong is found below
+	t, err := s.node.UndeleteTopic(ctx, in.Topic)
 	return api.UndeleteAnswer{TopicAnswer: api.AnswerOf(t), Idle: was.Incarnation == t.Incarnation && was.State == stele.TopicActive}, err
 }
 
-func (s *Server) deleteTopic(ctx context.Context, r *http.Request, p *params) error {
-	var opts []stele.DeleteOption
-	if text := p.values.Get("grace"); text != "" {
-		grace, err := units.ParseDuration(text)
-		if err != nil {
-			return badRequest("grace=%q: want a duration such as 168h", text)
-		}
-		opts = append(opts, stele.WithGrace(grace))
+func printUndeleted(w io.Writer, _ topicRef, t api.UndeleteAnswer) {
+	state := "is back"
+	if t.Idle {
+		state = "was not deleted"
 	}
-	return s.node.DeleteTopic(ctx, r.PathValue("topic"), opts...)
+	fmt.Fprintf(w, "%s %s: %s\n", t.Name, state, t.Incarnation)
 }

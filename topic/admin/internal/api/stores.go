@@ -1,0 +1,32 @@
+package api
+
+import "time"
+
+// A Store is a key-value store, a set of leases or a scheduler.
+type Store struct {
+	Kind  string `json:"kind"` // kv, lease or schedule
+	Name  string `json:"name"`
+	Topic string `json:"topic"`
+}
+
+// An Entry is a key with its value.
+type Entry struct {
+	Content
+	Revision uint64    `json:"revision"`
+	Expires  time.Time `json:"expires,omitzero"`
+}
+
+// A Lease has its name as the key, and its holder's description as the value.
+type Lease struct {
+	Content
+	Token uint64 `json:"token"`
+	TTL   string `json:"ttl"`
+}
+
+// Scheduled is a record that waits for its time.
+type Scheduled struct {
+	ID    string    `json:"id,omitempty"`
+	Topic string    `json:"topic"`
+	At    time.Time `json:"at"`
+	Content
+}

@@ -1,0 +1,220 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"reflect"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+)
+
+// An Op declares an operation. Its route, access check, audit entry, command, console form and
+// OpenAPI description all follow from the declaration.
+type Op struct {
+	Name    string // unique; the OpenAPI operation ID and the name in the audit log
+	Route   string // a pattern of http.ServeMux, with a method
+	Access  Access
+	Summary string // in the imperative, without a period
+	About   string // further sentences
+
+	Params             []Param
+	Status             int          // of a successful response
+	Body, Result       reflect.Type // of the JSON in the request and response; nil if there is none
+	Consumes, Produces string       // media types, if they are not JSON
+
+	// Command is set if the command line generates its command, such as "group reset".
+	Command string
+	// Print formats a Result. in is the result of Parse.
+	Print func(w io.Writer, in, out any)
+	// Confirm names the parameter that the console asks the operator to type.
+	Confirm string
+
+	local  bool // it is served before the node has joined
+	in     reflect.Type
+	call   func(*Server, context.Context, any) (any, error)
+	stream func(*Server, context.Context, http.ResponseWriter, *http.Request, any) error
+	plain  func(*Server) http.Handler // takes any parameters
+}
+
+// Operations returns all declarations.
+func Operations() (all []*Op) {
+	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), queueOps(), jobOps(), storeOps(),
+		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps()) {
+		all = append(all, d.op())
+	}
+	return all
+}
+
+type declaration interface{ op() *Op }
+
+func (o *Op) op() *Op { return o }
+
+// Method and Path return the parts of the route.
+func (o *Op) Method() string { return strings.Fields(o.Route)[0] }
+func (o *Op) Path() string   { return strings.Fields(o.Route)[1] }
+
+// newOp declares an operation whose input is the struct In. See Param for its fields. A field
+// named Body is read from the request's JSON.
+func newOp[In any](name, route string, access Access, text string) *Op {
+	o := &Op{Name: name, Route: route, Access: access, Status: http.StatusOK, in: reflect.TypeFor[In]()}
+	o.Summary, o.About, _ = strings.Cut(text, "\n")
+	o.Params = paramsOf(o.in, route)
+	if body, ok := o.in.FieldByName("Body"); ok {
+		o.Body = body.Type
+	}
+	return o
+}
+
+// none is the input of an operation without parameters, or its result if it responds with 204.
+type none struct{}
+
+// A typed is an Op with one result.
+type typed[In, Out any] struct{ *Op }
+
+// unary declares an operation with one result. The first line of text is its summary.
+func unary[In, Out any](name, route string, access Access, call func(*Server, context.Context, In) (Out, error), text string) typed[In, Out] {
+	o := newOp[In](name, route, access, text)
+	o.call = func(s *Server, ctx context.Context, in any) (any, error) { return call(s, ctx, *in.(*In)) }
+	if o.Result = reflect.TypeFor[Out](); o.Result == reflect.TypeFor[none]() {
+		o.Result, o.Status = nil, http.StatusNoContent
+	}
+	return typed[In, Out]{o}
+}
+
+// command generates a command. print may be nil.
+func (t typed[In, Out]) command(name string, print func(io.Writer, In, Out)) typed[In, Out] {
+	t.Command, t.Print = name, func(w io.Writer, in, out any) {
+		if result, _ := out.(Out); print != nil { // out is nil for none
+			print(w, *in.(*In), result)
+		}
+	}
+	return t
+}
+
+func (o *Op) status(code int) *Op       { o.Status = code; return o }
+func (o *Op) confirm(param string) *Op  { o.Confirm = param; return o }
+func (o *Op) consumes(media string) *Op { o.Consumes = media; return o }
+
+// streaming declares an operation that writes its own response, of the given media type. Its
+// context ends with the request's timeout, and the request's own context does not.
+func streaming[In any](name, route string, access Access, media string, serve func(*Server, context.Context, http.ResponseWriter, *http.Request, In) error, text string) *Op {
+	o := newOp[In](name, route, access, text)
+	o.Produces, o.stream = media, func(s *Server, ctx context.Context, w http.ResponseWriter, r *http.Request, in any) error {
+		return serve(s, ctx, w, r, *in.(*In))
+	}
+	return o
+}
+
+// yields declares the type of the JSON values that a streaming operation writes.
+func yields[Out any](o *Op) *Op { o.Result = reflect.TypeFor[Out](); return o }
+
+// A sentError is a failure that the response has already reported in its own format.
+type sentError struct{ error }
+
+func (e sentError) Unwrap() error { return e.error }
+
+// sent marks err, which may be nil, as reported.
+func sent(err error) error {
+	if err == nil {
+		return nil
+	}
+	return sentError{err}
+}
+
+// WasSent reports whether an error of Stream occurred after the response had begun.
+func WasSent(err error) bool { return errors.As(err, new(sentError)) }
+
+// serve handles a request on an operation's route.
+func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
+	// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
+	if o.Body == nil && o.Consumes == "" && readJSON(w, r, &struct{}{}) != nil {
+		return badRequest("%s takes no body: put parameters in the URL", o.Route)
+	}
+	values, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return badRequest("malformed query: %v; separate parameters with & and percent-encode their values", err)
+	}
+	for _, p := range o.Params {
+		if p.InPath {
+			values.Add(p.Name, r.PathValue(p.Name))
+		}
+	}
+	if o.stream != nil {
+		return s.Stream(w, r, o, values)
+	}
+	result, err := s.Call(w, r, o, values)
+	switch {
+	case err != nil:
+	case o.Result == nil:
+		w.WriteHeader(o.Status)
+	default:
+		writeJSON(w, o.Status, result)
+	}
+	return err
+}
+
+// Call performs an operation with one result for the user of r. It uses w only to read a Body.
+func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (result any, err error) {
+	err = s.perform(w, r, o, values, func(ctx context.Context, in any) (err error) {
+		result, err = o.call(s, ctx, in)
+		if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" { // a failure with status 200
+			return sent(&requestError{http.StatusOK, stele.OutcomeUnknown, a.Error})
+		}
+		return err
+	})
+	if WasSent(err) {
+		err = nil
+	}
+	return result, err
+}
+
+// Stream performs a streaming operation for the user of r.
+func (s *Server) Stream(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) error {
+	return s.perform(w, r, o, values, func(ctx context.Context, in any) error { return o.stream(s, ctx, w, r, in) })
+}
+
+// perform checks access and input, and calls do between two audit entries.
+func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values url.Values, do func(context.Context, any) error) error {
+	user := UserOf(r.Context())
+	fields := []zap.Field{zap.String("user", user.Name), zap.String("from", r.RemoteAddr), zap.String("operation", o.Name)}
+	if user.Access < o.Access {
+		err := &requestError{http.StatusForbidden, stele.OutcomeRefused, fmt.Sprintf("%s needs %v access, and the user has %v", o.Name, o.Access, user.Access)}
+		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, nil)), zap.String("reason", err.text))...)
+		return err
+	}
+	// The library would wait for the node to join; the client can try another node.
+	if at := s.node.Readiness(); (at.Code == stele.Joining || at.Code == stele.WaitingForMembers) && !o.local && !values.Has("local") {
+		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, fmt.Sprintf("%v: %s", stele.ErrNotReady, at.Reason)}
+	}
+	in, timeout, err := o.Parse(values)
+	if err != nil {
+		return err
+	}
+	var body any
+	if o.Body != nil {
+		body = reflect.ValueOf(in).Elem().FieldByName("Body").Addr().Interface()
+		if err := readJSON(w, r, body); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	if o.Access > Describe {
+		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
+		s.log.Info("request started", fields...)
+		defer func() { s.log.Info("request ended", append(fields, outcomeFields(err)...)...) }()
+	}
+	if err = do(ctx, in); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
+		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))
+	}
+	return err
+}

@@ -1,0 +1,99 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+)
+
+func settingsOps() []declaration {
+	return []declaration{
+		unary("topicSettings", "GET /topics/{topic}/settings", Describe, (*Server).topicSettings, "show a topic's settings").command("settings", printFields),
+		unary("configureTopic", "PATCH /topics/{topic}/settings", Change, (*Server).configureTopic,
+			"change some of a topic's settings\nThe others stay, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
+			command("configure", printFields).confirm("topic"),
+		unary("listPartitions", "GET /topics/{topic}/partitions", Describe, (*Server).listPartitions,
+			"show which nodes hold each partition").command("partitions", printPartitions),
+		unary("moveReplica", "POST /topics/{topic}/moves", Change, (*Server).moveReplica,
+			"move a partition's replica to another node\nIt returns when the move has begun. The balancer may follow with another move.").command("move", printDone),
+	}
+}
+
+func settingsOf(t stele.Topic, err error) (api.TopicSettings, error) {
+	c := t.Config
+	return api.TopicSettings{
+		Name: t.Name, Partitions: c.Partitions, Replicas: c.Replicas, KeepAge: c.Retention.Age.String(), KeepBytes: c.Retention.Bytes,
+		Compact: c.Compact, TombstoneAge: c.TombstoneAge.String(), MinCompactionLag: c.MinCompactionLag.String(), MaxCompactionLag: c.MaxCompactionLag.String(),
+		DeduplicationWindow: c.DeduplicationWindow.String(), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes,
+	}, err
+}
+
+func (s *Server) topicSettings(ctx context.Context, in topicRef) (api.TopicSettings, error) {
+	return settingsOf(s.node.DescribeTopic(ctx, in.Topic))
+}
+
+type configureTopicIn struct {
+	topicRef
+	KeepAge             *time.Duration `param:"keep-age" help:"remove records older than this <duration>; 0: none"`
+	KeepBytes           *Bytes         `param:"keep-bytes" help:"remove a partition's oldest records beyond this <size>; 0: none"`
+	Compact             *bool          `param:"compact" help:"keep only the latest record of each key"`
+	TombstoneAge        *time.Duration `param:"tombstone-age" help:"<duration> for which compaction keeps tombstones"`
+	MinCompactionLag    *time.Duration `param:"min-compaction-lag" help:"<duration> for which compaction keeps every record"`
+	MaxCompactionLag    *time.Duration `param:"max-compaction-lag" help:"longest <duration> until new records are compacted"`
+	DeduplicationWindow *time.Duration `param:"deduplication-window" help:"<duration> for which message IDs are remembered"`
+	MaxBatchBytes       *Bytes         `param:"max-batch-bytes" max:"16777216" help:"largest <size> of a batch"`
+	MaxRecordBytes      *Bytes         `param:"max-record-bytes" max:"16777216" help:"largest <size> of a record"`
+}
+
+func (s *Server) configureTopic(ctx context.Context, in configureTopicIn) (api.TopicSettings, error) {
+	return settingsOf(s.node.UpdateTopic(ctx, in.Topic, func(c *stele.TopicConfig) {
+		c.Retention.Age = or(in.KeepAge, c.Retention.Age)
+		c.Retention.Bytes = int64(or(in.KeepBytes, Bytes(c.Retention.Bytes)))
+		c.Compact = or(in.Compact, c.Compact)
+		c.TombstoneAge = or(in.TombstoneAge, c.TombstoneAge)
+		c.MinCompactionLag = or(in.MinCompactionLag, c.MinCompactionLag)
+		c.MaxCompactionLag = or(in.MaxCompactionLag, c.MaxCompactionLag)
+		c.DeduplicationWindow = or(in.DeduplicationWindow, c.DeduplicationWindow)
+		c.MaxBatchBytes = uint32(or(in.MaxBatchBytes, Bytes(c.MaxBatchBytes)))
+		c.MaxRecordBytes = uint32(or(in.MaxRecordBytes, Bytes(c.MaxRecordBytes)))
+	}))
+}
+
+func (s *Server) listPartitions(ctx context.Context, in topicRef) ([]api.Placement, error) {
+	t, err := s.node.DescribeTopic(ctx, in.Topic)
+	names, all := api.NamesOfMembers(s.node.Members()), []api.Placement{}
+	for _, p := range t.Partitions {
+		at := api.Placement{Partition: p.Index}
+		for _, r := range p.Replicas {
+			at.Nodes = append(at.Nodes, cmp.Or(names[r.Node], r.Node.String()))
+		}
+		if p.Target != nil {
+			at.MovingTo = names[p.Target.Add.Node]
+		}
+		all = append(all, at)
+	}
+	return all, err
+}
+
+func printPartitions(w io.Writer, _ topicRef, all []api.Placement) {
+	table(w, "PARTITION NODES MOVING-TO", all, func(p api.Placement) []any {
+		return []any{p.Partition, strings.Join(p.Nodes, ","), cmp.Or(p.MovingTo, "-")}
+	})
+}
+
+type moveIn struct {
+	topicRef
+	Partition uint32 `param:"partition,required" help:"<number> of the partition"`
+	From      string `param:"from,required" help:"<name> of the node that has the replica"`
+	To        string `param:"to,required" help:"<name> of the node that gets it"`
+}
+
+func (s *Server) moveReplica(ctx context.Context, in moveIn) (api.OrderAnswer, error) {
+	tp := stele.TopicPartition{Topic: in.Topic, Partition: in.Partition}
+	return done(s.node.MoveReplica(ctx, tp, in.From, in.To), "%v is moving from %s to %s", tp, in.From, in.To)
+}

@@ -1,0 +1,181 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/lease"
+	"github.com/stelelog/stele/topic/schedule"
+)
+
+type storeRef struct {
+	Store string `param:"store" help:"<name> of the store, as it was opened"`
+}
+
+func storeOps() []declaration {
+	return []declaration{
+		unary("listStores", "GET /stores", Describe, (*Server).listStores, "list the key-value stores, lease sets and schedulers").
+			command("stores", func(w io.Writer, _ none, all []api.Store) {
+				table(w, "KIND NAME TOPIC", all, func(s api.Store) []any { return []any{s.Kind, s.Name, s.Topic} })
+			}),
+		unary("listKeys", "GET /kv/{store}/entries", Read, (*Server).listKeys, "list the keys and values of a key-value store").
+			command("kv list", printPage[prefixIn]("KEY REVISION EXPIRES VALUE", func(e api.Entry) []any {
+				return []any{e.KeyText(), e.Revision, when(e.Expires), e.ValueText()}
+			})),
+		unary("getKey", "GET /kv/{store}/entry", Read, (*Server).getKey, "read the value of a key").
+			command("kv get", func(w io.Writer, _ keyIn, e api.Entry) { fmt.Fprintf(w, "%s%s\n", or(e.Value, ""), e.Value64) }),
+		unary("listLeases", "GET /leases/{store}/entries", Read, (*Server).listLeases, "list the leases that are held").
+			command("lease list", printPage[prefixIn](leaseColumns, leaseRow)),
+		unary("getLease", "GET /leases/{store}/entry", Read, (*Server).getLease, "show who holds a lease").
+			command("lease get", func(w io.Writer, _ leaseIn, l api.Lease) { table(w, leaseColumns, []api.Lease{l}, leaseRow) }),
+		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled, "list the scheduled records, the earliest first").
+			command("schedule list", printPage[scheduledIn](scheduledColumns, scheduledRow)),
+		unary("getScheduled", "GET /schedules/{store}/entry", Read, (*Server).getScheduled, "show a scheduled record").
+			command("schedule get", func(w io.Writer, _ idIn, it api.Scheduled) {
+				table(w, scheduledColumns, []api.Scheduled{it}, scheduledRow)
+			}),
+	}
+}
+
+var errNoEntry = &requestError{http.StatusNotFound, stele.OutcomeRefused, "the store has no such entry"}
+
+func (s *Server) listStores(context.Context, none) ([]api.Store, error) {
+	all := []api.Store{}
+	for _, t := range s.node.Topics() {
+		kind, name, _ := strings.Cut(strings.TrimPrefix(t.Name, reserved.Prefix), ".")
+		if reserved.Is(t.Name) && t.State == stele.TopicActive && (kind == "kv" || kind == "lease" || kind == "schedule") {
+			all = append(all, api.Store{Kind: kind, Name: name, Topic: t.Name})
+		}
+	}
+	return all, nil
+}
+
+// openStore calls open, which would create a missing store, only for one that exists.
+func openStore[S, C any](ctx context.Context, s *Server, kind string, in storeRef, open func(context.Context, *stele.Node, string, C) (*S, error)) (*S, error) {
+	if _, err := s.node.DescribeTopic(ctx, reserved.Prefix+kind+"."+in.Store); err != nil {
+		return nil, err
+	}
+	return open(ctx, s.node, in.Store, *new(C))
+}
+
+type prefixIn struct {
+	storeRef
+	Prefix string `param:"prefix,private" help:"show only the entries that begin with this <text>"`
+	paging
+}
+
+func entryOf(e kv.Entry, c api.Content) api.Entry {
+	return api.Entry{Content: c, Revision: uint64(e.Revision), Expires: e.Expires}
+}
+
+// listKeys has the last key as its cursor.
+func (s *Server) listKeys(ctx context.Context, in prefixIn) (api.Page[api.Entry], error) {
+	p := newPager[api.Entry](in.paging)
+	after, err := base64.RawURLEncoding.DecodeString(in.Cursor)
+	if err != nil {
+		return p.page, errCursor
+	}
+	store, err := openStore(ctx, s, "kv", in.storeRef, kv.Open)
+	if err != nil {
+		return p.page, err
+	}
+	page, err := store.List(ctx, in.Prefix, kv.ListConfig{After: string(after), Limit: in.limit()})
+	for _, e := range page.Entries {
+		p.add(entryOf(e, p.content(&stele.Record{Key: []byte(e.Key), Value: e.Value})))
+	}
+	p.page.Cursor = base64.RawURLEncoding.EncodeToString([]byte(page.Next))
+	return p.page, err
+}
+
+type keyIn struct {
+	storeRef
+	Key string `param:"key,required,private" help:"the <key>"`
+}
+
+func (s *Server) getKey(ctx context.Context, in keyIn) (api.Entry, error) {
+	store, err := openStore(ctx, s, "kv", in.storeRef, kv.Open)
+	if err != nil {
+		return api.Entry{}, err
+	}
+	e, err := store.Get(ctx, in.Key)
+	content, _ := api.ContentOf(&stele.Record{Key: []byte(e.Key), Value: e.Value}, 0)
+	return entryOf(e, content), err
+}
+
+const leaseColumns = "NAME TOKEN TTL HOLDER"
+
+func leaseRow(l api.Lease) []any { return []any{l.KeyText(), l.Token, l.TTL, l.ValueText()} }
+
+func (s *Server) listLeases(ctx context.Context, in prefixIn) (page api.Page[api.Lease], _ error) {
+	set, err := openStore(ctx, s, "lease", in.storeRef, lease.Open)
+	if err != nil {
+		return page, err
+	}
+	return pageOf(in.paging, set.All(ctx, in.Prefix), func(p *pager[api.Lease], e lease.Entry) api.Lease {
+		return api.Lease{Content: p.content(&stele.Record{Key: []byte(e.Name), Value: e.Value}), Token: uint64(e.Token), TTL: e.TTL.String()}
+	})
+}
+
+type leaseIn struct {
+	storeRef
+	Name string `param:"name,required,private" help:"<name> of the lease"`
+}
+
+func (s *Server) getLease(ctx context.Context, in leaseIn) (api.Lease, error) {
+	page, err := s.listLeases(ctx, prefixIn{in.storeRef, in.Name, paging{N: 1}})
+	if err != nil {
+		return api.Lease{}, err
+	}
+	if len(page.Items) == 0 || or(page.Items[0].Key, string(page.Items[0].Key64)) != in.Name {
+		return api.Lease{}, errNoEntry
+	}
+	return page.Items[0], nil
+}
+
+const scheduledColumns = "ID DUE TOPIC KEY VALUE"
+
+func scheduledRow(it api.Scheduled) []any {
+	return []any{cmp.Or(it.ID, "-"), when(it.At), it.Topic, it.KeyText(), it.ValueText()}
+}
+
+type scheduledIn struct {
+	storeRef
+	paging
+}
+
+func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Page[api.Scheduled], _ error) {
+	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	if err != nil {
+		return page, err
+	}
+	return pageOf(in.paging, scheduler.All(ctx), func(p *pager[api.Scheduled], it schedule.Item) api.Scheduled {
+		return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Content: p.content(&it.Record)}
+	})
+}
+
+type idIn struct {
+	storeRef
+	ID string `param:"id,required,private" help:"<ID> of the scheduled record"`
+}
+
+func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, error) {
+	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	if err != nil {
+		return api.Scheduled{}, err
+	}
+	it, found, err := scheduler.Get(ctx, in.ID)
+	if err == nil && !found {
+		err = errNoEntry
+	}
+	content, _ := api.ContentOf(&it.Record, 0)
+	return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Content: content}, err
+}
