@@ -1,12 +1,12 @@
-// Package admin serves an HTTP API with which operators manage a Stele cluster from outside the
+// Package admin serves an HTTP API and a web console with which operators manage a Stele cluster from outside the
 // program that embeds it.
 //
 //	h, err := admin.New(node, admin.Config{Token: os.Getenv("STELE_TOKEN")})
 //	...
 //	mux.Handle("/admin/", http.StripPrefix("/admin", h))
 //
-// The command github.com/stelelog/stele/topic/admin/cmd/stele is a client for it. The routes are
-// described in docs/admin.md and docs/openapi.json.
+// The command github.com/stelelog/stele/topic/admin/cmd/stele is a client for it. In a browser,
+// the prefix leads to the console. See docs/admin.md and docs/openapi.json.
 //
 // The handler owns neither the node nor a listener, and has no goroutines between requests, except
 // for producers that it opens on first use.
@@ -22,6 +22,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/console"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 )
 
@@ -98,7 +99,9 @@ func New(node *stele.Node, cfg Config) (*Handler, error) {
 			return server.User{Name: u.Name, Access: server.Access(u.Access)}, err
 		}
 	}
-	return &Handler{server.New(node, config)}, nil
+	s := server.New(node, config)
+	console.Mount(s)
+	return &Handler{s}, nil
 }
 
 func (c *Config) validate() error {

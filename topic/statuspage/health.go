@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/webpage"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -158,7 +159,7 @@ func (s *snapshot) diagnose() {
 		}
 	}
 	if stuck > 0 {
-		text := fmt.Sprintf("%s of %s replica moves stuck", number(stuck), number(len(s.Moves)))
+		text := fmt.Sprintf("%s of %s replica moves stuck", webpage.Number(stuck), webpage.Number(len(s.Moves)))
 		s.Problems = append(s.Problems, problem{warning, text, "A stuck move is planned again once its partition can cancel it.", "#moves"})
 	}
 	for _, m := range s.Machines {
@@ -168,13 +169,13 @@ func (s *snapshot) diagnose() {
 	}
 	for _, t := range s.Topics {
 		if t.Crowded > 0 {
-			detail := fmt.Sprintf("%s of %s partitions are above 90%% of their limit. Shorten the deduplication window or add partitions.", number(t.Crowded), number(len(t.Partitions)))
+			detail := fmt.Sprintf("%s of %s partitions are above 90%% of their limit. Shorten the deduplication window or add partitions.", webpage.Number(t.Crowded), webpage.Number(len(t.Partitions)))
 			s.Problems = append(s.Problems, problem{warning, "Topic " + t.Name + ": little room for message IDs", detail, "#topics"})
 		}
 	}
 	for _, q := range s.Quarantine {
 		if q.Held() {
-			detail := fmt.Sprintf("%s of %s data needs a decision.", size(q.Bytes), q.Kind)
+			detail := fmt.Sprintf("%s of %s data needs a decision.", webpage.Size(q.Bytes), q.Kind)
 			s.Problems = append(s.Problems, problem{warning, "Node " + q.Node + ": data in quarantine", detail, "#quarantine"})
 		}
 	}
@@ -196,14 +197,14 @@ func (s *snapshot) diagnosePartitions(state condition) {
 	if len(topics) == 0 {
 		return
 	}
-	text := number(len(topics)) + " partitions " + state.Label
+	text := webpage.Number(len(topics)) + " partitions " + state.Label
 	if len(topics) == 1 {
 		text = "1 partition " + state.Label
 	}
 	topics = slices.Compact(topics)
 	detail := "In " + strings.Join(topics[:min(len(topics), maxNamed)], ", ")
 	if len(topics) > maxNamed {
-		detail += " and " + number(len(topics)-maxNamed) + " more"
+		detail += " and " + webpage.Number(len(topics)-maxNamed) + " more"
 	}
 	s.Problems = append(s.Problems, problem{state.Level, text, detail + ".", query{State: state.Label}.link("partitions", 1)})
 }

@@ -1,0 +1,128 @@
+//go:build unix
+
+package admin_test
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+var screenshots = flag.String("screenshots", "", "`directory` in which TestBrowser saves its pages")
+
+// TestBrowser operates a healthy, a large and a failing cluster in Chromium.
+func TestBrowser(t *testing.T) {
+	b := browser.Start(t)
+	h := newHost(t, 4)
+	h.populate()
+	web := httptest.NewServer(h.mux)
+	t.Cleanup(func() { web.CloseClientConnections(); web.Close() })
+	home := func() { b.Open(strings.Replace(web.URL, "//", "//any:"+token+"@", 1) + "/ops/stele/") }
+	look := func(name string, texts ...string) {
+		t.Helper()
+		for _, text := range texts {
+			require.Contains(t, b.Text(), text, name)
+		}
+		require.Equal(t, "0 grid", b.Eval(`document.querySelectorAll('script, img').length + ' ' + getComputedStyle(document.querySelector('main')).display`), name)
+		for _, width := range []int{375, 1280} {
+			b.Resize(width)
+			require.Equal(t, "true", b.Eval(`[document.documentElement, ...document.querySelectorAll('section')].every(e => e.scrollWidth <= e.clientWidth)`), "%s fits %d pixels", name, width)
+			if *screenshots != "" {
+				b.Screenshot(filepath.Join(*screenshots, fmt.Sprintf("%s-%d.png", name, width)))
+			}
+		}
+	}
+	confirm := func(name string) {
+		t.Helper()
+		b.Fill("confirm", name)
+		b.Click("Confirm")
+	}
+
+	home()
+	look("healthy", "orders", "sender", "totals", "reminders")
+	b.Click("orders")
+	look("topic", markup, "cut short", `\x1b[2J`)
+	b.Fill("key", "order-17")
+	b.Click("Show")
+	require.Equal(t, "1", b.Eval(`document.querySelectorAll('article').length`))
+	require.Contains(t, b.Text(), "u17@example.com")
+
+	home()
+	b.Click("archiver")
+	b.Click("Dead letters")
+	look("dead-letters", "550 "+markup)
+	b.Click("Redrive")
+	confirm("sender")
+	look("form", "The name does not match")
+	confirm("archiver")
+	look("result", "redrove 1 dead letter to archiver")
+	b.Click("Back")
+	b.Click("Redrive all")
+	confirm("archiver")
+	require.Contains(t, b.Text(), "redrove 8 dead letters")
+	home()
+	b.Click("sender")
+	for tab, text := range map[string]string{"Waiting": "u3@", "Running": "u2@", "Retrying": "u1@"} {
+		b.Click(tab)
+		look(tab, text)
+	}
+
+	home()
+	b.Click("totals")
+	look("group", "Lag\n30")
+	b.Click("Reset offsets")
+	b.Fill("topic", "orders")
+	b.Fill("to", "end")
+	confirm("totals")
+	b.Click("Back")
+	require.Contains(t, b.Text(), "Lag\n0")
+
+	home()
+	b.Click("config")
+	look("store", markup)
+	home()
+	b.Click("Download a backup")
+	archive, err := os.ReadFile(b.Download("Download"))
+	require.NoError(t, err)
+	summary, err := backup.Verify(bytes.NewReader(archive))
+	require.NoError(t, err)
+	require.Contains(t, summary.Topics, "orders")
+
+	b.Open(web.URL + "/ops/stele/console/do?op=decommission&member=" + h.Node(3).Name())
+	look("decommission", "move its partitions")
+	confirm(h.Node(3).Name())
+	require.Contains(t, b.Text(), "partitions still to move")
+	require.Eventually(t, func() bool { return len(h.Node(0).Members()) == 3 }, 3*time.Minute, 100*time.Millisecond)
+
+	h.Create("clicks", stele.TopicConfig{Partitions: 200})
+	for i := range 60 {
+		h.Create(fmt.Sprintf("tenant-%02d.%s", i, strings.Repeat("long-name", i%7*i%13)), stele.TopicConfig{})
+	}
+	home()
+	look("large", "1–25 of 64")
+	b.Click("Next")
+	require.Contains(t, b.Text(), "26–50 of 64")
+	b.Open(web.URL + "/ops/stele/console/?q=CLICK")
+	b.Click("clicks")
+	look("large-topic", "1–25 of 200")
+
+	h.Kill(1)
+	h.Kill(2)
+	require.Eventually(t, func() bool { return h.Node(0).Status().MetadataLeader == 0 }, time.Minute, 100*time.Millisecond)
+	home()
+	look("failing", "The metadata has no leader", "Not responding: "+h.Node(1).Name(), "orders")
+	b.Click("orders")
+	look("failing-topic", "are a majority of the nodes up?")
+}
