@@ -1,5 +1,6 @@
 // Cluster runs one node of a replicated topic log per process, over TCP. It is also a
-// client for the nodes, through the HTTP API of package topic/admin.
+// client for the nodes. It is the stele command of package topic/admin under another name, with
+// an API that is open by default, and without the variables STELE_HTTP and STELE_TOKEN.
 //
 // # Three nodes in three terminals
 //
@@ -237,119 +238,8 @@
 // one of its partition. A partition that is in only one directory is not compared, and the
 // last line does not count it as equal.
 //
-// # The HTTP API
+// # The HTTP API and the console
 //
-//	GET    /ready                           200 or 503, and why: {"code": ..., "reason": ...}
-//	GET    /in-sync                         200 once the node has caught up, so that another may stop
-//	GET    /metrics                         for Prometheus
-//	GET    /ui                              the status page; the API token is its password
-//	GET    /status[?topic=T]                the state of this node and its replicas
-//	GET    /members[?local=true]            the members and the replica moves in progress;
-//	                                        local: this node's view, which needs no quorum
-//	GET    /members/NAME/stop               whether it can stop now, and what would go offline
-//	GET    /members/NAME/decommission       the steps, and what blocks them: [?force=true]
-//	POST   /members/NAME/decommission       remove a node: [?force=true][?when-possible=true];
-//	                                        if repeated, returns the progress
-//	DELETE /members/NAME/decommission       cancel the decommission
-//	POST   /members/NAME/promote            make it a voter, or explain why it cannot be one
-//	POST   /metadata/leader?to=NAME         transfer the metadata leadership
-//	DELETE /strays/REPLICA                  remove a metadata replica that belongs to no member
-//	DELETE /recoveries/EPOCH/hold           release the data kept by forced recoveries up to an epoch
-//	GET    /quarantine                      what is in quarantine on this node
-//	GET    /quarantine/NAME/records?partition=N    the records of one of its logs, as for consume:
-//	                                        [&replica=R][&from=OFFSET][&n=MAX]
-//	POST   /quarantine/restore              copy records to a new topic: {"dirs": [NAME, ...], "topic": T,
-//	                                        "partitions": 6, "replicas": 3, "partial": true, "resume": true}
-//	DELETE /quarantine/NAME                 remove it, if the cluster confirms that it is obsolete
-//	GET    /topics                          all topics
-//	GET    /topics/T                        one topic
-//	POST   /topics/T                        create: {"partitions": 6, "replicas": 3, "keep_age": "168h",
-//	                                        "keep_bytes": 1073741824}, all optional; instead of keep_*:
-//	                                        "compact": true, "tombstone_age": "24h"
-//	PUT    /topics/T/size                   resize it: {"partitions": 12} or {"replicas": 3}
-//	GET    /topics/T/attachments            its parent or children, with lag
-//	PUT    /topics/T/attachments/C          attach child C; optionally ?delay=1m
-//	DELETE /topics/T/attachments/C          detach child C
-//	PUT    /topics/T/retention              set the limits: {"keep_age": "168h", "keep_bytes": 0}; default none
-//	DELETE /topics/T                        delete, optionally with a grace period: [?grace=168h]
-//	POST   /topics/T/undelete               undelete during the grace period
-//	POST   /topics/T/leader?to=NAME         transfer a partition's leadership: [&partition=N]
-//	POST   /topics/T/records                produce
-//	GET    /topics/T/records?partition=N    consume
-//	DELETE /topics/T/records?partition=N    delete the records below an offset: &before=X
-//	POST   /topics/T/put                    append one record: {"key": "k", "value": "v", "if_next": 7};
-//	                                        a null value is a tombstone, and if_next is optional
-//	POST   /topics/T/compact                compact now
-//	GET    /topics/T/offsets                start and end of each partition
-//	GET    /topics/T/scan[?cursor=C]        a page of all partitions: records, cursor and more
-//	POST   /transactions                    {"records": [{"topic": T, "key": K, "value": V}], "wait": true}
-//	POST   /ingress                         the same for one topic, stored on this node
-//	POST   /ingress/flush                   wait until this node has delivered them
-//	POST   /backup[?topics=T,...]           an archive; the body is empty or the cursor to continue.
-//	                                        [&accept-loss=true] continues after removed records.
-//	                                        A late error is in the trailer Backup-Error
-//	POST   /restore                         restore the archives in the body: [?topics=T,...]
-//	                                        [&rename=OLD=NEW,...][&replicas=N][&no-retention=true][&no-groups=true]
-//	                                        [&no-queues=true][&no-attachments=true]
-//	GET    /groups                          the names of all consumer groups
-//	GET    /groups/G                        members, offsets and lag
-//	DELETE /groups/G                        delete a group
-//	POST   /groups/G/reset?topic=T&to=X     to start, end, an offset or a time: [&partition=N]
-//	POST   /groups/G/records?topic=T        consume as a member, committing what was sent: [&n=MAX]
-//	POST   /groups/G/transform?topic=T&to=A,B  copy exactly once as a member; both take [&session-timeout=D]
-//	GET    /topics/T/queues                 the status of each work queue
-//	POST   /topics/T/queues/Q               create a queue
-//	DELETE /topics/T/queues/Q               delete it
-//	POST   /topics/T/queues/Q/ACTION        receive, ack, nack, extend, reject or replay
-//
-// A request that waits for other nodes takes ?timeout=, 10s if it is not given, 5m
-// at most. Except on the probes, /metrics and /ui, malformed, unknown and repeated parameters
-// are rejected with status 400. So are empty ones in a request that changes anything.
-//
-// An error has a status of 400 or more and the body {"error": ..., "outcome": ...}. The
-// outcome is retry (no effect; the request may succeed later or on another node), refused
-// (no effect, and it will never succeed) or unknown (it may have taken effect, or still
-// may). Status 409 is a definite response of the cluster, whatever its outcome: a name is
-// taken, a decommission is blocked, or a promotion is deferred. A missing or incomplete
-// response means unknown.
-//
-// A stopping node completes the requests that it has accepted. Until it has transferred
-// its leaderships, it responds to new ones with 503, retry and Connection: close.
-//
-// # Produce
-//
-//	POST /topics/T/records[?partition=N][&key-separator=S][&acks=quorum|leader|none]
-//
-// Each line of the body is a record, and may contain any byte but the line feed. The last
-// line feed is optional. The body is limited to 17 MiB and 100,000 lines. With
-// key-separator, the text before the first separator is the record's key, and a line
-// without one has no key. The key selects the partition, unless one is given. Lines
-// without keys go to any partition, in groups of about 1 MiB.
-//
-// The response has status 200 and one line for each run of records with the same result,
-// in the order of the records. The last line gives their number:
-//
-//	ok COUNT PARTITION OFFSET     COUNT records at OFFSET, OFFSET+1, ...
-//	retry COUNT SENTENCE          not appended; it may succeed later
-//	refused COUNT SENTENCE        not appended, and never will be
-//	unknown COUNT SENTENCE        perhaps appended, now or later
-//	end TOTAL
-//
-// ok means synced by a majority of the replicas. With acks=leader it means synced by the
-// leader, with acks=none buffered, and OFFSET is -1. The response is sent once all records
-// have a result. The records of one request for one partition are appended in order.
-// Records without keys are not sent after one that failed. All requests to a node with the
-// same acks share one idempotent producer, so the node's retries create no duplicates, but
-// a client's do.
-//
-// # Consume
-//
-//	GET /topics/T/records?partition=N[&from=start|end|OFFSET][&n=MAX][&follow=true]
-//
-// The header Stele-Offset gives the first offset. Each line of the response is a JSON
-// object with partition, offset, timestamp (ms), key and value. A null key or value is
-// omitted, and one that is not UTF-8 is sent in base64 as key64 or value64. The last line
-// is {"next": OFFSET}, the offset at which to continue, with error and outcome if an error
-// ended the response. Without follow, the response ends with the last record acknowledged
-// before the request. With follow, it waits for new records.
+// docs/admin.md describes the API, the remaining commands and the console, which the first node
+// serves at http://127.0.0.1:8101. With -audit, a node logs who changes or reads data.
 package main

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -38,7 +39,7 @@ func TestBrowser(t *testing.T) {
 		require.Equal(t, "0 grid", b.Eval(`document.querySelectorAll('script, img').length + ' ' + getComputedStyle(document.querySelector('main')).display`), name)
 		for _, width := range []int{375, 1280} {
 			b.Resize(width)
-			require.Equal(t, "true", b.Eval(`[document.documentElement, ...document.querySelectorAll('section')].every(e => e.scrollWidth <= e.clientWidth)`), "%s fits %d pixels", name, width)
+			assert.Equal(t, "true", b.Eval(`[document.documentElement, ...document.querySelectorAll('section')].every(e => e.scrollWidth <= e.clientWidth)`), "%s fits %d pixels", name, width)
 			if *screenshots != "" {
 				b.Screenshot(filepath.Join(*screenshots, fmt.Sprintf("%s-%d.png", name, width)))
 			}

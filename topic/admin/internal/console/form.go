@@ -112,6 +112,7 @@ func (p *page) submit() {
 func (p *page) perform(values url.Values) error {
 	o := p.Form.Op
 	if o.Name != "backup" {
+		values.Set("timeout", "25s") // less than the server's limit for writing the response
 		result, err := p.server.Call(p.w, p.r, o, values)
 		if err == nil {
 			p.Form.Result = cmp.Or(describe(o, values, result), "Done.")

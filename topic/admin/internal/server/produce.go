@@ -217,7 +217,7 @@ func (e *notedError) Unwrap() error { return e.error }
 
 var errBehind = &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "not sent: a record before it failed"}
 
-// encodeResults writes runs of equal results; doc.go has the form.
+// encodeResults writes runs of equal results; docs/admin.md has the form.
 func encodeResults(results []api.Result) []byte {
 	var b []byte
 	for i := 0; i < len(results); {
