@@ -47,20 +47,21 @@ type server struct {
 	m   *Manager
 }
 
-func (s *server) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
+// calls returns the handlers of requests to a replica.
+func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
 	return map[string]func(context.Context, *replica, byte, []byte) ([]byte, error){
-		wire.MethodProduce:  s.serveProduce,
-		wire.MethodFetch:    s.serveFetch,
-		wire.MethodOffsets:  s.serveOffsets,
-		wire.MethodSince:    s.serveSince,
-		wire.MethodSeal:     s.m.deleter.serveSeal,
-		wire.MethodTransfer: s.m.serveTransfer,
-		wire.MethodLeft:     s.m.removals.serveLeft,
-		wire.MethodClock:    s.m.serveClock,
-		wire.MethodSums:     s.serveSums,
-		wire.MethodClose:    s.m.deleter.serveClose,
-		methodFeature:       s.m.serveFeature,
-		methodAwait:         s.m.serveAwait,
+		wire.MethodProduce:  m.server.serveProduce,
+		wire.MethodFetch:    m.server.serveFetch,
+		wire.MethodOffsets:  m.server.serveOffsets,
+		wire.MethodSince:    m.server.serveSince,
+		wire.MethodSeal:     m.deleter.serveSeal,
+		wire.MethodTransfer: m.serveTransfer,
+		wire.MethodLeft:     m.removals.serveLeft,
+		wire.MethodClock:    m.serveClock,
+		wire.MethodSums:     m.server.serveSums,
+		wire.MethodClose:    m.deleter.serveClose,
+		methodFeature:       m.serveFeature,
+		methodAwait:         m.serveAwait,
 	}
 }
 
@@ -86,7 +87,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	case method == access.BrokerMethod:
 		return m.brokerReport().Encode(), nil
 	}
-	serve := m.server.calls()[method]
+	serve := m.calls()[method]
 	if serve == nil && method != wire.MethodTime {
 		return nil, &metastore.UnsupportedError{Call: method}
 	}

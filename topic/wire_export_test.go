@@ -128,7 +128,7 @@ func RefusedFill(r io.Reader) error {
 
 // CallsHandled returns the RPC and stream methods that a manager serves.
 func CallsHandled() (names []string) {
-	for name := range (&server{m: &Manager{}}).calls() {
+	for name := range (&Manager{}).calls() {
 		names = append(names, name)
 	}
 	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect", "topic.broker", "topic.moves")
