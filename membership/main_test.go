@@ -3,7 +3,7 @@ package membership
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Virtual(m) }

@@ -5,9 +5,8 @@ import (
 	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
@@ -17,7 +16,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(fatalChild) != "" {
 		os.Exit(m.Run()) // a child process that leaks an abandoned database
 	}
-	goleak.VerifyTestMain(m)
+	testmain.Virtual(m)
 }
 
 // seeds returns the number of seeds for a randomized test.

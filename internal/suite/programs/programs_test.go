@@ -21,10 +21,11 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/transport"
 )
 
-func TestMain(m *testing.M) { testcluster.Main(m) }
+func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 var (
 	programs      = flag.Uint64("programs", longtest.Pick[uint64](2, 12), "random membership programs to run")

@@ -6,9 +6,9 @@ import (
 	"testing/cryptotest"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 )
 
 var (
@@ -17,7 +17,7 @@ var (
 	seconds = flag.Int("sim.seconds", longtest.Pick(20, 60), "virtual seconds per seed")
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // run runs one seed, which also seeds raft's randomness.
 func run(t *testing.T, seed uint64, opts Options) Result {

@@ -1,6 +1,7 @@
-// Package longtest selects between the quick test suite and the long one.
+// Package longtest selects among the three sizes of the test suite.
 //
-// Setting STELE_LONG=1 enables seed sweeps and slow scenarios.
+// The quick suite is the default. STELE_SLOW=1 adds the cases that take seconds each, but that
+// every change must pass. STELE_LONG=1 adds those too, and seed sweeps and long scenarios.
 package longtest
 
 import (
@@ -20,6 +21,17 @@ func Skip(t testing.TB) {
 	t.Helper()
 	if !Enabled() {
 		t.Skip("long test: set STELE_LONG=1")
+	}
+}
+
+// Slow reports whether slow tests run.
+func Slow() bool { return Enabled() || os.Getenv("STELE_SLOW") == "1" }
+
+// SkipSlow skips the test unless slow tests run.
+func SkipSlow(t testing.TB) {
+	t.Helper()
+	if !Slow() {
+		t.Skip("slow test: set STELE_SLOW=1")
 	}
 }
 
