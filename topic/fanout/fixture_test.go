@@ -2,47 +2,47 @@ package fanout_test
 
 import (
 	"context"
-	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Run(m) }
 
 // A fixture has the topics "parent" and "child", not yet attached.
 type fixture struct {
-	testing.TB
+	*feature.Fixture
 	ctx     context.Context
 	node    *stele.Node
 	metrics *prometheus.Registry // of the node that started last
 }
 
 func (f *fixture) init(t testing.TB, node *stele.Node, cfg stele.TopicConfig) *fixture {
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-	t.Cleanup(cancel)
-	f.TB, f.ctx, f.node = t, ctx, node
-	f.ok(node.CreateTopic(ctx, "parent", cfg))
+	f.Fixture = feature.On(t, node)
+	f.ctx, f.node = f.Ctx, node
+	f.Create("parent", cfg)
 	cfg.Retention = stele.Retention{}
-	f.ok(node.CreateTopic(ctx, "child", cfg))
+	f.Create("child", cfg)
 	return f
 }
 
 func withCluster(t *testing.T, nodes int, cfg stele.TopicConfig, test func(*fixture, *topictest.Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := new(fixture)
-		c := topictest.Start(t, nodes, func(cfg *stele.Config) {
+		c := feature.Start(t, nodes, func(cfg *stele.Config) {
 			f.metrics = prometheus.NewRegistry()
-			cfg.Tick, cfg.Metrics = 100*time.Millisecond, f.metrics
+			cfg.Metrics = f.metrics
 		})
-		test(f.init(t, c.Node(0), cfg), c)
+		test(f.init(t, c.Node(0), cfg), c.Cluster)
 	})
 }
 
@@ -73,12 +73,7 @@ func (f *fixture) produce(partition uint32, values ...string) {
 	require.NoError(f, f.write("parent", partition, records...))
 }
 
-func numbered(from, n int) (values []string) {
-	for i := range n {
-		values = append(values, fmt.Sprint(from+i))
-	}
-	return values
-}
+func numbered(from, n int) []string { return strings.Fields(feature.Count(from, n)) }
 
 // each visits the records that a partition has now.
 func (f *fixture) each(topic string, partition uint32, visit func(stele.Record)) {
@@ -116,10 +111,7 @@ func (f *fixture) list(topic string) []stele.Attachment {
 
 func (f *fixture) until(condition func() bool) {
 	f.Helper()
-	for !condition() {
-		require.NoError(f, f.ctx.Err())
-		time.Sleep(200 * time.Millisecond)
-	}
+	f.Until("the condition holds", condition)
 }
 
 // copied waits until a child has no lag and returns the values of a partition.

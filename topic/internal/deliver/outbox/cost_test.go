@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/internal/send"
 )
@@ -17,25 +18,16 @@ import (
 // A job prepares work of size n, and returns a function that does it.
 type job func(f *fixture, n int) (work func())
 
-// keyed returns n records with different keys.
-func keyed(n int) []stele.Record {
-	records := words(numbers(n))
-	for i := range records {
-		records[i].Key = records[i].Value
-	}
-	return records
-}
-
 func (f *fixture) produce(topic string, records ...stele.Record) {
-	p, err := f.node().NewProducer(stele.ProducerConfig{})
+	p, err := f.Current().NewProducer(stele.ProducerConfig{})
 	f.NoError(err)
-	f.ok(p.Produce(f.ctx, topic, records...))
-	f.NoError(p.Close(f.ctx))
+	f.OK(p.Produce(f.Ctx, topic, records...))
+	f.NoError(p.Close(f.Ctx))
 }
 
 func (f *fixture) awaitCount(topic string, n int) {
-	f.await(func() bool {
-		ranges, err := f.node().Offsets(f.ctx, topic)
+	f.Until("the records have arrived", func() bool {
+		ranges, err := f.Current().Offsets(f.Ctx, topic)
 		f.NoError(err)
 		sum := 0
 		for _, r := range ranges {
@@ -48,7 +40,7 @@ func (f *fixture) awaitCount(topic string, n int) {
 // series returns a job of many small writes to the topic "out".
 func series(prepare func(*fixture) (write func())) job {
 	return func(f *fixture, n int) func() {
-		f.create("out", stele.TopicConfig{})
+		f.Create("out", stele.TopicConfig{})
 		write := prepare(f)
 		return func() {
 			for range 10 * n {
@@ -63,12 +55,12 @@ func series(prepare func(*fixture) (write func())) job {
 // delayed returns the work of copying n records to a child, whose delay keeps some of them waiting.
 func (f *fixture) delayed(n, waiting int, value string) func() {
 	const interval = 5 * time.Millisecond
-	f.NoError(f.node().Attach(f.ctx, "in", "a", stele.AttachConfig{Delay: time.Duration(waiting) * interval}))
-	f.produce("in", words("first")...) // waits for the copying to start
+	f.NoError(f.Current().Attach(f.Ctx, "in", "a", stele.AttachConfig{Delay: time.Duration(waiting) * interval}))
+	f.produce("in", feature.Words("first")...) // waits for the copying to start
 	f.awaitCount("a", 1)
 	return func() {
 		for range n {
-			f.produce("in", words(value)...)
+			f.produce("in", feature.Words(value)...)
 			time.Sleep(interval)
 		}
 		f.awaitCount("a", 1+n)
@@ -80,8 +72,8 @@ var jobs = map[string]job{
 		t := f.transactor(stele.TransactorConfig{})
 		return func() {
 			tx := t.Begin()
-			f.NoError(tx.Produce(f.ctx, "out", words("x")...))
-			f.NoError(tx.Commit(f.ctx))
+			f.NoError(tx.Produce(f.Ctx, "out", feature.Words("x")...))
+			f.NoError(tx.Commit(f.Ctx))
 		}
 	}),
 	"transactors": func(f *fixture, n int) func() {
@@ -92,24 +84,24 @@ var jobs = map[string]job{
 		}
 	},
 	"partitions of a transaction": func(f *fixture, n int) func() {
-		f.create("wide", stele.TopicConfig{Partitions: uint32(n)})
+		f.Create("wide", stele.TopicConfig{Partitions: uint32(n)})
 		t := f.transactor(stele.TransactorConfig{})
 		return func() {
 			for range 3 {
 				tx := t.Begin()
-				f.NoError(tx.Produce(f.ctx, "wide", keyed(10*n)...))
+				f.NoError(tx.Produce(f.Ctx, "wide", feature.Keyed(feature.Count(0, 10*n))...))
 				f.finish(tx)
 			}
 		}
 	},
 	"accepted records": series(func(f *fixture) func() { return func() { f.accept("out", "x") } }),
 	"partitions of ingress": func(f *fixture, n int) func() {
-		f.create("wide", stele.TopicConfig{Partitions: uint32(n)})
+		f.Create("wide", stele.TopicConfig{Partitions: uint32(n)})
 		return func() {
-			for _, r := range keyed(10 * n) {
-				d, err := f.node().Accept(f.ctx, "wide", r)
+			for _, r := range feature.Keyed(feature.Count(0, 10*n)) {
+				d, err := f.Current().Accept(f.Ctx, "wide", r)
 				f.NoError(err)
-				f.NoError(d.Wait(f.ctx)) // or scheduling would decide how many share a request
+				f.NoError(d.Wait(f.Ctx)) // or scheduling would decide how many share a request
 			}
 		}
 	},
@@ -120,23 +112,23 @@ var jobs = map[string]job{
 		return f.delayed(10*n, 2*n, strings.Repeat("x", send.SmallRequest/8))
 	},
 	"partitions of a child": func(f *fixture, n int) func() {
-		f.create("parent", stele.TopicConfig{Partitions: uint32(n)})
-		f.create("child", stele.TopicConfig{Partitions: uint32(n)})
+		f.Create("parent", stele.TopicConfig{Partitions: uint32(n)})
+		f.Create("child", stele.TopicConfig{Partitions: uint32(n)})
 		return func() {
-			f.NoError(f.node().Attach(f.ctx, "parent", "child", stele.AttachConfig{}))
-			f.produce("parent", keyed(10*n)...)
+			f.NoError(f.Current().Attach(f.Ctx, "parent", "child", stele.AttachConfig{}))
+			f.produce("parent", feature.Keyed(feature.Count(0, 10*n))...)
 			f.awaitCount("child", 10*n)
 		}
 	},
 	"children": func(f *fixture, n int) func() {
-		children := strings.Fields(numbers(n / 5))
+		children := strings.Fields(feature.Count(0, n/5))
 		for _, child := range children {
-			f.create(child, stele.TopicConfig{})
-			f.NoError(f.node().Attach(f.ctx, "in", child, stele.AttachConfig{}))
+			f.Create(child, stele.TopicConfig{})
+			f.NoError(f.Current().Attach(f.Ctx, "in", child, stele.AttachConfig{}))
 		}
 		return func() {
 			for range 20 {
-				f.produce("in", words("x")...)
+				f.produce("in", feature.Words("x")...)
 				time.Sleep(20 * time.Millisecond)
 			}
 			for _, child := range children {

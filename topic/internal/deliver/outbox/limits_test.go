@@ -5,15 +5,17 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 func TestPipelinesNeedVersion4(t *testing.T) {
 	run(t, 1, func(f *fixture) {
-		_, err := f.node().Accept(f.ctx, "a", words("x")...)
+		_, err := f.Current().Accept(f.Ctx, "a", feature.Words("x")...)
 		f.ErrorAs(err, new(*stele.ClusterVersionError))
-		_, err = f.node().NewTransactor(f.ctx, stele.TransactorConfig{})
+		_, err = f.Current().NewTransactor(f.Ctx, stele.TransactorConfig{})
 		f.ErrorAs(err, new(*stele.ClusterVersionError))
 	}, func(cfg *stele.Config) { cfg.MaxVersion = 3 })
 }
@@ -26,8 +28,8 @@ func TestFullDiskRefusesWithRetry(t *testing.T) {
 		f.NoError(err)
 		disk.SetSize(int64(usage.UsedBytes) + 1<<20)
 		time.Sleep(2 * time.Second)
-		f.ErrorIs(tx.Commit(f.ctx), stele.ErrBacklogFull)
-		_, err = f.node().Accept(f.ctx, "a", words("x")...)
+		f.ErrorIs(tx.Commit(f.Ctx), stele.ErrBacklogFull)
+		_, err = f.Current().Accept(f.Ctx, "a", feature.Words("x")...)
 		f.ErrorAs(err, new(*stele.DiskFullError))
 		disk.SetSize(1 << 30)
 		time.Sleep(2 * time.Second)
@@ -36,20 +38,24 @@ func TestFullDiskRefusesWithRetry(t *testing.T) {
 	}, func(cfg *stele.Config) { disk, cfg.DiskReserve = cfg.FS.(*simfs.FS), 4<<20 })
 }
 
-func TestCommitInAGrowingClusterSurvivesItsFirstNode(t *testing.T) {
+func TestPipelinesContinueAfterForcedRecovery(t *testing.T) {
 	longtest.Skip(t)
-	run(t, 1, func(f *fixture) {
-		tx := f.transactor(stele.TransactorConfig{Name: "t"}).Begin()
-		f.Add()
-		f.Add()
-		f.await(func() bool { return len(f.node().Status().Metadata.Conf.Voters) == 3 })
-		f.create("wide", stele.TopicConfig{Replicas: 3})
-		f.NoError(tx.Produce(f.ctx, "wide", words("1")...))
-		f.NoError(f.node().DeleteTopic(f.ctx, "wide", stele.WithGrace(time.Hour))) // holds the delivery back
-		f.NoError(tx.Commit(f.ctx))
-		f.Kill(0)
-		f.via = 1
-		f.ok(f.node().UndeleteTopic(f.ctx, "wide"))
-		f.await(func() bool { return f.read("wide") == "1" })
+	var beforeStart func(stele.Config)
+	run(t, 3, func(f *fixture) {
+		f.finish(f.begin(f.transactor(stele.TransactorConfig{Name: "t"}), "1"))
+		time.Sleep(2 * time.Second)
+		f.Kill(1)
+		f.Kill(2)
+		f.accept("in", "accepted")
+		beforeStart = func(cfg stele.Config) { testcluster.RecoverDir(t, cfg) }
+		f.Restart(0)
+		f.finish(f.begin(f.transactor(stele.TransactorConfig{Name: "t"}), "2"))
+		f.NoError(f.Current().FlushIngress(f.Ctx))
+		f.requireOutput("1 2")
+		f.Equal("accepted", f.Text("in"))
+	}, func(cfg *stele.Config) {
+		if beforeStart != nil {
+			beforeStart(*cfg)
+		}
 	})
 }

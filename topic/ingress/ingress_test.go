@@ -1,4 +1,4 @@
-package outbox_test
+package ingress_test
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/internal/deliver/spool"
 )
@@ -20,20 +21,20 @@ func TestAcceptWhileCutOff(t *testing.T) {
 	run(t, 3, func(f *fixture) {
 		f.Partition(0)
 		d := f.accept("b", "1 2")
-		f.ErrorIs(d.Wait(f.within(time.Second)), context.DeadlineExceeded)
+		f.ErrorIs(d.Wait(f.Within(time.Second)), context.DeadlineExceeded)
 		f.accept("a", "1 2 3 4")
 		f.Restart(0)
 		f.accept("b", "3")
-		f.ok(f.node().Accept(f.ctx, "b", padded("4", 300<<10)))
-		_, err := f.node().Accept(f.ctx, "b", words("full")...)
+		f.OK(f.Current().Accept(f.Ctx, "b", feature.Padded("4", 300<<10)))
+		_, err := f.Current().Accept(f.Ctx, "b", feature.Words("full")...)
 		f.ErrorIs(err, stele.ErrBacklogFull)
 		f.accept("in", "room")
-		_, err = f.node().Accept(f.within(time.Second), "unknown", words("x")...)
+		_, err = f.Current().Accept(f.Within(time.Second), "unknown", feature.Words("x")...)
 		f.ErrorIs(err, stele.ErrRetry)
 		f.Heal()
-		f.NoError(f.node().FlushIngress(f.ctx))
+		f.NoError(f.Current().FlushIngress(f.Ctx))
 		f.Restart(0) // before it has recorded the delivery
-		f.NoError(f.node().FlushIngress(f.ctx))
+		f.NoError(f.Current().FlushIngress(f.Ctx))
 		f.requireOutput("1 2 3 4")
 	})
 }
@@ -49,22 +50,22 @@ func TestDispatcherWithOldMetadataDiscardsNothing(t *testing.T) {
 		f.accept("a", "kept")
 		dead := f.accept("in", "dead")
 		time.Sleep(2 * time.Second)
-		f.NoError(other.DeleteTopic(f.ctx, "a", stele.WithGrace(time.Hour)))
-		f.NoError(other.DeleteTopic(f.ctx, "in"))
-		f.ok(other.CreateTopic(f.ctx, "in", stele.TopicConfig{}))
+		f.NoError(other.DeleteTopic(f.Ctx, "a", stele.WithGrace(time.Hour)))
+		f.NoError(other.DeleteTopic(f.Ctx, "in"))
+		f.OK(other.CreateTopic(f.Ctx, "in", stele.TopicConfig{}))
 		f.Heal()
-		f.ErrorIs(dead.Wait(f.ctx), stele.ErrTopicDeleted)
-		f.ErrorIs(f.node().FlushIngress(f.within(12*time.Second)), context.DeadlineExceeded) // outlasts a lost request
+		f.ErrorIs(dead.Wait(f.Ctx), stele.ErrTopicDeleted)
+		f.ErrorIs(f.Current().FlushIngress(f.Within(12*time.Second)), context.DeadlineExceeded) // outlasts a lost request
 
 		f.Kill(0)
-		f.ok(other.UndeleteTopic(f.ctx, "a"))
-		f.NoError(other.DeleteTopic(f.ctx, "b"))
-		f.ok(other.CreateTopic(f.ctx, "b", stele.TopicConfig{}))
+		f.OK(other.UndeleteTopic(f.Ctx, "a"))
+		f.NoError(other.DeleteTopic(f.Ctx, "b"))
+		f.OK(other.CreateTopic(f.Ctx, "b", stele.TopicConfig{}))
 		f.Restart(0)
 		f.accept("b", "kept")
-		f.NoError(f.node().FlushIngress(f.ctx))
+		f.NoError(f.Current().FlushIngress(f.Ctx))
 		f.requireOutput("kept")
-		f.Empty(f.read("in"))
+		f.Empty(f.Text("in"))
 	})
 }
 
@@ -75,18 +76,18 @@ func TestDecommissionWaitsForTheBacklog(t *testing.T) {
 	run(t, 3, func(f *fixture) {
 		leaving := f.Node(f.Add())
 		f.Partition(3)
-		f.ok(leaving.Accept(f.ctx, "a", words("1")...))
-		f.NoError(f.node().DeleteTopic(f.ctx, "a", stele.WithGrace(time.Hour)))
+		f.OK(leaving.Accept(f.Ctx, "a", feature.Words("1")...))
+		f.NoError(f.Current().DeleteTopic(f.Ctx, "a", stele.WithGrace(time.Hour)))
 		f.Heal()
-		d, err := f.node().Decommission(f.ctx, "node-3", stele.DecommissionOptions{})
+		d, err := f.Current().Decommission(f.Ctx, "node-3", stele.DecommissionOptions{})
 		f.NoError(err)
-		f.ErrorIs(d.Wait(f.within(30*time.Second)), context.DeadlineExceeded)
-		f.ok(last.FS.Stat(last.Dir + "/ingress/DRAINING"))
-		_, err = leaving.Accept(f.ctx, "b", words("late")...)
+		f.ErrorIs(d.Wait(f.Within(30*time.Second)), context.DeadlineExceeded)
+		f.OK(last.FS.Stat(last.Dir + "/ingress/DRAINING"))
+		_, err = leaving.Accept(f.Ctx, "b", feature.Words("late")...)
 		f.ErrorIs(err, stele.ErrDraining)
-		f.ok(f.node().UndeleteTopic(f.ctx, "a"))
-		f.NoError(d.Wait(f.ctx))
-		f.Equal("1", f.read("a"))
+		f.OK(f.Current().UndeleteTopic(f.Ctx, "a"))
+		f.NoError(d.Wait(f.Ctx))
+		f.Equal("1", f.Text("a"))
 	}, func(cfg *stele.Config) { cfg.NoRebalance = true; last = *cfg })
 }
 
@@ -95,36 +96,36 @@ func TestDrainedNodeDistrustsItsMetadata(t *testing.T) {
 	run(t, 3, func(f *fixture) {
 		_, err := last.FS.Stat(last.Dir + "/ingress")
 		f.ErrorIs(err, fs.ErrNotExist, "unused ingress has no files")
-		f.ok(spool.Create(last.FS, last.Dir+"/ingress/DRAINING"))
+		f.OK(spool.Create(last.FS, last.Dir+"/ingress/DRAINING"))
 		f.Partition(0)
 		f.Restart(0)
-		_, err = f.node().Accept(f.ctx, "a", words("x")...)
+		_, err = f.Current().Accept(f.Ctx, "a", feature.Words("x")...)
 		f.ErrorIs(err, stele.ErrDraining)
 		f.Heal()
-		f.await(func() bool { _, err := last.FS.Stat(last.Dir + "/ingress/DRAINING"); return err != nil })
-		f.NoError(f.accept("a", "1").Wait(f.ctx))
+		f.Until("the marker is gone", func() bool { _, err := last.FS.Stat(last.Dir + "/ingress/DRAINING"); return err != nil })
+		f.NoError(f.accept("a", "1").Wait(f.Ctx))
 	}, func(cfg *stele.Config) { last = *cfg })
 }
 
 func TestConcurrentAcceptsKeepKeysInOrder(t *testing.T) {
 	run(t, 1, func(f *fixture) {
-		f.create("keyed", stele.TopicConfig{Partitions: 4})
+		f.Create("keyed", stele.TopicConfig{Partitions: 4})
 		var writers sync.WaitGroup
 		for key := range byte(8) {
 			writers.Go(func() {
 				for i := range 30 {
-					_, err := f.node().Accept(f.ctx, "keyed", stele.Record{Key: []byte{key}, Value: fmt.Append(nil, i), Timestamp: time.UnixMilli(int64(i))})
+					_, err := f.Current().Accept(f.Ctx, "keyed", stele.Record{Key: []byte{key}, Value: fmt.Append(nil, i), Timestamp: time.UnixMilli(int64(i))})
 					assert.NoError(t, err)
 				}
 			})
 		}
 		writers.Wait()
-		f.NoError(f.node().FlushIngress(f.ctx))
-		reader, err := f.node().NewTopicReader(f.ctx, stele.TopicReaderConfig{Topics: []string{"keyed"}, StopAtEnd: true})
+		f.NoError(f.Current().FlushIngress(f.Ctx))
+		reader, err := f.Current().NewTopicReader(f.Ctx, stele.TopicReaderConfig{Topics: []string{"keyed"}, StopAtEnd: true})
 		f.NoError(err)
 		defer reader.Close()
 		var next [8]int64
-		for r, err := range reader.Records(f.ctx) {
+		for r, err := range reader.Records(f.Ctx) {
 			f.NoError(err)
 			f.Equal(stele.PartitionOf(r.Key, 4), r.Partition)
 			f.Equal(fmt.Sprint(next[r.Key[0]]), string(r.Value))
