@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // An unmarked directory is adopted only on a stopped node, and only for the incarnation of its
@@ -22,25 +23,25 @@ import (
 func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 1, 91, nil)
-		n := c.node(1)
-		settle(t, "caught up", func() bool { return n.meta.Barrier(t.Context()) == nil })
+		n := c.Node(1)
+		rig.Settle(t, "caught up", func() bool { return n.Meta.Barrier(t.Context()) == nil })
 		zero, one := variedBatches("zero", 8), variedBatches("one", 3)
-		left := n.leave("orders", strange, leftover{0, 7, zero}, leftover{1, 8, one})
-		top := c.create("bills", 1)
-		p := producer(t, n, topic.ProducerConfig{})
+		left := leave(n, "orders", strange, leftover{0, 7, zero}, leftover{1, 8, one})
+		top := c.Create("bills", 1)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
 		var mine []topic.Record
 		for i := range 5 {
-			mine = append(mine, record(fmt.Sprint("mine ", i)))
+			mine = append(mine, rig.Record(fmt.Sprint("mine ", i)))
 			_, err := p.Produce(t.Context(), "bills", clone(&mine[i]))
 			require.NoError(t, err)
 		}
-		cfg := topic.AdoptConfig{FS: c.disks[1], Dir: "data", Entry: left, Topic: "orders", Incarnation: strange}
+		cfg := topic.AdoptConfig{FS: c.Disks[1], Dir: "data", Entry: left, Topic: "orders", Incarnation: strange}
 		_, err := topic.Adopt(t.Context(), cfg)
 		require.ErrorIs(t, err, storage.ErrLocked)
 		require.ErrorIs(t, err, raftlog.ErrRetry)
 
-		c.crash(1, simfs.Kill)
-		disk := c.disks[1]
+		c.Crash(1, simfs.Kill)
+		disk := c.Disks[1]
 		cfg.FS = disk
 		place := "topics/bills@" + top.Incarnation.String()
 		require.NoError(t, disk.Remove("data/"+left+"/INCARNATION"))
@@ -58,14 +59,14 @@ func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 			_, err := topic.Adopt(t.Context(), again)
 			var refused *storage.AdoptError
 			require.ErrorAs(t, err, &refused, what)
-			oneOutcome(t, err)
+			rig.OneOutcome(t, err)
 			require.ErrorIs(t, err, raftlog.ErrRefused, what)
 		}
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err = topic.Adopt(ended, cfg)
 		require.ErrorIs(t, err, context.Canceled)
-		oneOutcome(t, err)
+		rig.OneOutcome(t, err)
 
 		lost, err := topic.Adopt(t.Context(), cfg)
 		require.NoError(t, err)
@@ -75,9 +76,9 @@ func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "quarantine/bills@"+top.Incarnation.String()+"~1", found.Dir)
 
-		n = c.start(1)
-		<-n.meta.CaughtUp()
-		all, err := n.topics.Quarantine(t.Context())
+		n = c.Start(1)
+		<-n.Meta.CaughtUp()
+		all, err := n.Topics.Quarantine(t.Context())
 		require.NoError(t, err)
 		require.Len(t, all, 2)
 		for _, q := range all {
@@ -95,18 +96,18 @@ func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 			if want.dir == lost.Dir { // the metadata knows the other one's partition count
 				restore.Config.Partitions = 2
 			}
-			done, err := n.topics.RestoreQuarantined(t.Context(), restore)
+			done, err := n.Topics.RestoreQuarantined(t.Context(), restore)
 			require.NoError(t, err, name)
 			require.NotEqual(t, top.Incarnation, done.Topic.Incarnation)
-			got := n.records(name, want.part)
+			got := recordsOf(n, name, want.part)
 			require.Len(t, got, len(want.all), name)
 			for i := range got {
 				require.Equal(t, want.all[i].Value, got[i].Value, name)
 			}
 		}
-		_, err = n.topics.ReclaimQuarantined(t.Context(), found.Dir)
+		_, err = n.Topics.ReclaimQuarantined(t.Context(), found.Dir)
 		require.Error(t, err, "its topic lives")
-		still, err := n.topics.Quarantine(t.Context())
+		still, err := n.Topics.Quarantine(t.Context())
 		require.NoError(t, err)
 		require.Len(t, still, 2, "what was adopted stays")
 	})

@@ -1,9 +1,6 @@
 package topic_test
 
 import (
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/partition"
-
 	"bytes"
 	"encoding/binary"
 	"flag"
@@ -21,6 +18,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
@@ -30,16 +30,6 @@ var (
 	otherIncarnation = storage.Incarnation{0: 0xb2, 15: 0xf0}
 	someTime         = time.UnixMilli(1_700_000_000_123)
 )
-
-// encode makes one batch of the records.
-func encode(info topic.BatchInfo, now time.Time, records ...topic.Record) []byte {
-	var b topic.BatchBuilder
-	b.Reset(now)
-	for i := range records {
-		b.Append(&records[i])
-	}
-	return b.Build(info)
-}
 
 // decode returns copies of the records of a valid batch.
 func decode(b topic.Batch) ([]topic.Record, error) {
@@ -95,7 +85,7 @@ func TestBatchRoundTrip(t *testing.T) {
 				First: topic.Sequence(rapid.Uint64Range(0, 1<<62).Draw(t, "first")),
 			},
 		}
-		data := encode(info, someTime, records...)
+		data := rig.Encode(info, someTime, records...)
 		b, rest, err := topic.ReadBatch(append(data, "more"...))
 		require.NoError(t, err)
 		require.Equal(t, "more", string(rest))
@@ -127,7 +117,7 @@ func TestBatchRoundTrip(t *testing.T) {
 }
 
 func TestBatchOffsets(t *testing.T) {
-	data := encode(topic.BatchInfo{}, someTime, make([]topic.Record, 300)...)
+	data := rig.Encode(topic.BatchInfo{}, someTime, make([]topic.Record, 300)...)
 	b, _, err := topic.ReadBatch(data)
 	require.NoError(t, err)
 	batch.Batch(b).SetBaseOffset(77)
@@ -155,7 +145,7 @@ func TestBatchGolden(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		t.Run(codec.String(), func(t *testing.T) {
 			info.Codec = codec
-			data := encode(info, someTime, goldenRecords()...)
+			data := rig.Encode(info, someTime, goldenRecords()...)
 			golden := golden(t, "batch-v1-"+codec.String()+".golden", data)
 			if codec == topic.CodecNone { // another release of a compressor may choose other bytes
 				require.Equal(t, golden, data)
@@ -234,7 +224,7 @@ func TestReadBatchRefuses(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			data := encode(topic.BatchInfo{}, someTime, goldenRecords()...)
+			data := rig.Encode(topic.BatchInfo{}, someTime, goldenRecords()...)
 			b, _, err := topic.ReadBatch(data)
 			require.NoError(t, err)
 			test.change(data)
@@ -324,7 +314,7 @@ func TestLargestRecordTravels(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		r := topic.Record{Key: make([]byte, 1<<20), Value: make([]byte, 15<<20-2*12-5), Headers: []topic.Header{{Key: "hdr"}, {Value: []byte("ab")}}}
 		require.Equal(t, topic.MaxRecordSize, r.Size())
-		data := encode(topic.BatchInfo{Codec: codec}, someTime, r)
+		data := rig.Encode(topic.BatchInfo{Codec: codec}, someTime, r)
 		require.LessOrEqual(t, len(data), topic.MaxBatchSize)
 		b, _, err := topic.ReadBatch(data)
 		require.NoError(t, err)
@@ -338,7 +328,7 @@ func TestLargestRecordTravels(t *testing.T) {
 //
 // Property: S11
 func TestHeadersAreBounded(t *testing.T) {
-	data := encode(topic.BatchInfo{}, someTime, topic.Record{Value: make([]byte, 300)})
+	data := rig.Encode(topic.BatchInfo{}, someTime, topic.Record{Value: make([]byte, 300)})
 	at := bytes.Index(data[80:], []byte{0xad, 0x02}) + 80 // the value's length, which becomes 0
 	copy(data[at:], []byte{0x81, 0x00, 0xff, 0xff, 0xff, 0x7f})
 	fixChecksum(data)
@@ -372,8 +362,8 @@ func addMutations(f *testing.F, data []byte) {
 // Property: S11
 func FuzzBatch(f *testing.F) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
-		addMutations(f, encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
-		f.Add(encode(topic.BatchInfo{Codec: codec}, someTime, make([]topic.Record, 100)...))
+		addMutations(f, rig.Encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
+		f.Add(rig.Encode(topic.BatchInfo{Codec: codec}, someTime, make([]topic.Record, 100)...))
 	}
 	f.Add(batch.NewSeal(someIncarnation, someTime))
 	addMutations(f, batch.NewExpire(someIncarnation, 9, true, someTime))
@@ -463,7 +453,7 @@ func BenchmarkDecode(b *testing.B) {
 			for i := range records {
 				records[i] = r
 			}
-			data := encode(topic.BatchInfo{Codec: codec}, someTime, records...)
+			data := rig.Encode(topic.BatchInfo{Codec: codec}, someTime, records...)
 			var it topic.BatchRecords
 			b.ReportAllocs()
 			b.SetBytes(int64(r.Size()))

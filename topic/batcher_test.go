@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var anonymous topic.ProducerBatch
@@ -246,7 +247,7 @@ func TestAppendBatch(t *testing.T) {
 	)
 	build := func(info topic.BatchInfo, n, size int) []byte {
 		info.Incarnation = someIncarnation
-		return encode(info, someTime, values(n, size)...)
+		return rig.Encode(info, someTime, values(n, size)...)
 	}
 	own := topic.ProducerBatch{ID: 9, Epoch: 1}
 	for _, data := range [][]byte{
@@ -272,7 +273,7 @@ func TestAppendBatch(t *testing.T) {
 		require.Equal(t, someTime, rec.Timestamp)
 	}
 
-	foreign := encode(topic.BatchInfo{Incarnation: otherIncarnation}, someTime, values(1, 1)...)
+	foreign := rig.Encode(topic.BatchInfo{Incarnation: otherIncarnation}, someTime, values(1, 1)...)
 	require.ErrorIs(t, r.partition.AppendBatch(foreign, a.done), topic.ErrTopicIncarnationMismatch)
 	for _, bad := range [][]byte{
 		nil,
@@ -349,11 +350,11 @@ func BenchmarkAppend(b *testing.B) {
 func TestTimelineRewindHoldsBackLaterBatches(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
-	future := encode(topic.BatchInfo{Incarnation: someIncarnation}, time.Now().Add(year), record("future"))
+	future := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, time.Now().Add(year), rig.Record("future"))
 	_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, future)})
 	require.NoError(t, err)
 	require.NoError(t, r.partition.Enqueue(batch.NewRewind(someIncarnation, false, time.Now())))
-	require.NoError(t, r.partition.Append(topic.ProducerBatch{}, []topic.Record{record("next")}, func(topic.Ack) {}))
+	require.NoError(t, r.partition.Append(topic.ProducerBatch{}, []topic.Record{rig.Record("next")}, func(topic.Ack) {}))
 	r.commit(t, &h, 1)
 	require.Less(t, batch.Of(r.waiting()[0]).Stamp(), time.Now().Add(year/2).UnixMilli())
 	require.Equal(t, storage.VerdictData, r.commit(t, &h, 1)[0].Verdict)

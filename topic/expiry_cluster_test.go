@@ -13,89 +13,90 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 const year = 365 * 24 * time.Hour
 
 // agingCluster has one partition, led by node 1, and a settable clock per node.
 type agingCluster struct {
-	*cluster
+	*rig.Cluster
 	top    metastore.Topic
-	clocks map[raftlog.NodeID]*lateClock
+	clocks map[raftlog.NodeID]*rig.LateClock
 }
 
 func newAgingCluster(t *testing.T, nodes int, version uint64, age time.Duration) *agingCluster {
-	c := &agingCluster{clocks: map[raftlog.NodeID]*lateClock{}}
+	c := &agingCluster{clocks: map[raftlog.NodeID]*rig.LateClock{}}
 	for i := range nodes {
-		c.clocks[raftlog.NodeID(i+1)] = &lateClock{Clock: clock.System()}
+		c.clocks[raftlog.NodeID(i+1)] = &rig.LateClock{Clock: clock.System()}
 	}
-	c.cluster = newMoves(t, nodes, 1, func(cfg *topic.Config) { cfg.Clock = c.clocks[cfg.Node] })
-	c.upgradeTo(version)
+	c.Cluster = rig.StartForMoves(t, nodes, 1, func(cfg *topic.Config) { cfg.Clock = c.clocks[cfg.Node] })
+	c.UpgradeTo(version)
 	var err error
-	c.top, err = c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Retention: metastore.Retention{Age: age}})
+	c.top, err = c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Retention: metastore.Retention{Age: age}})
 	require.NoError(t, err)
-	c.transfer(c.top, 1)
-	pass(3 * time.Second)
+	c.Transfer(c.top, 1)
+	rig.Pass(3 * time.Second)
 	return c
 }
 
 // skew sets the error of node 1's clock.
-func (c *agingCluster) skew(by time.Duration) { c.clocks[1].by.Store(int64(by)) }
+func (c *agingCluster) skew(by time.Duration) { c.clocks[1].By.Store(int64(by)) }
 
 func (c *agingCluster) writeRecords(n int) {
-	c.t.Helper()
-	p := producer(c.t, c.node(1), topic.ProducerConfig{})
+	c.T.Helper()
+	p := rig.NewProducer(c.T, c.Node(1), topic.ProducerConfig{})
 	for range n {
-		_, err := p.Produce(c.t.Context(), "orders", topic.Record{Value: make([]byte, 2000)})
-		require.NoError(c.t, err)
+		_, err := p.Produce(c.T.Context(), "orders", topic.Record{Value: make([]byte, 2000)})
+		require.NoError(c.T, err)
 	}
-	require.NoError(c.t, p.Close(c.t.Context()))
+	require.NoError(c.T, p.Close(c.T.Context()))
 }
 
-func (c *agingCluster) offsetAt(n *node, from topic.Start) storage.Offset {
-	c.t.Helper()
-	r, err := n.topics.NewReader(c.t.Context(), at("orders", 0), from)
-	require.NoError(c.t, err)
+func (c *agingCluster) offsetAt(n *rig.Node, from topic.Start) storage.Offset {
+	c.T.Helper()
+	r, err := n.Topics.NewReader(c.T.Context(), rig.At("orders", 0), from)
+	require.NoError(c.T, err)
 	defer r.Close()
 	return r.Offset()
 }
 
 func (c *agingCluster) requireOffset(from topic.Start, want storage.Offset) {
-	c.t.Helper()
-	for _, n := range c.running() {
-		require.Equal(c.t, want, c.offsetAt(n, from), "node %v", n.id)
+	c.T.Helper()
+	for _, n := range c.Running() {
+		require.Equal(c.T, want, c.offsetAt(n, from), "node %v", n.ID)
 	}
 }
 
 func (c *agingCluster) logAt(id raftlog.NodeID) *storage.Log {
-	return c.node(id).topics.Group(c.top.Incarnation, 0).Log()
+	return c.Node(id).Group(c.top.Incarnation, 0).Log()
 }
 
 func (c *agingCluster) powerCycle() {
 	var ids []raftlog.NodeID
-	for _, n := range c.running() {
-		ids = append(ids, n.id)
-		n.host.CutJournal() // checkpoint, so that the restart does not replay the entries
+	for _, n := range c.Running() {
+		ids = append(ids, n.ID)
+		n.Host.CutJournal() // checkpoint, so that the restart does not replay the entries
 	}
-	pass(time.Second)
-	c.crashAll(simfs.Strict, ids...)
-	c.startAll()
-	c.leader("orders", 0)
+	rig.Pass(time.Second)
+	c.CrashAll(simfs.Strict, ids...)
+	c.StartAll()
+	c.Leader("orders", 0)
 }
 
 func TestExpiryOfQuietTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 4, time.Second)
-		c.crash(3, simfs.Strict)
+		c.Crash(3, simfs.Strict)
 		c.writeRecords(10)
-		pass(5 * time.Second)
+		rig.Pass(5 * time.Second)
 		c.requireOffset(topic.FromStart(), 10)
-		pass(25 * time.Second)
-		require.Less(t, c.bytesOf(1, c.top), int64(1000))
-		c.start(3)
-		c.awaitStart(c.top, 10)
+		rig.Pass(25 * time.Second)
+		require.Less(t, bytesOf(c.Cluster, 1, c.top), int64(1000))
+		c.Start(3)
+		awaitStart(c.Cluster, c.top, 10)
 		before := c.logAt(1).Position()
-		pass(70 * time.Second)
+		rig.Pass(70 * time.Second)
 		require.Equal(t, before, c.logAt(1).Position(), "an empty partition gets no more entries")
 		c.powerCycle()
 		c.requireOffset(topic.FromStart(), 10)
@@ -110,25 +111,25 @@ func TestExpiryOfSlowTopic(t *testing.T) {
 		created := map[storage.Index]bool{}
 		for i := range storage.Offset(100) {
 			c.writeRecords(1)
-			pass(time.Second)
-			start := c.offsetAt(c.node(2), topic.FromStart())
+			rig.Pass(time.Second)
+			start := c.offsetAt(c.Node(2), topic.FromStart())
 			require.LessOrEqual(t, start, max(i-8, 0), "expired early")
 			require.GreaterOrEqual(t, start, i-13, "expired late")
 			created[c.logAt(1).Position().SegIndex] = true
 		}
 		require.Len(t, created, 3)
-		require.Greater(t, c.awaitStart(c.top, 1).Offset, storage.Offset(60))
+		require.Greater(t, awaitStart(c.Cluster, c.top, 1).Offset, storage.Offset(60))
 
-		_, err := c.node(1).topics.SetRetention(t.Context(), "orders", metastore.Retention{})
+		_, err := c.Node(1).Topics.SetRetention(t.Context(), "orders", metastore.Retention{})
 		require.NoError(t, err)
-		pass(3 * time.Second)
-		start := c.offsetAt(c.node(1), topic.FromStart())
+		rig.Pass(3 * time.Second)
+		start := c.offsetAt(c.Node(1), topic.FromStart())
 		require.Greater(t, start, c.logAt(1).StartOffset())
 		c.powerCycle()
 		c.requireOffset(topic.FromStart(), start)
 		c.requireOffset(topic.FromTime(time.Time{}), start)
-		require.Equal(t, start, c.node(2).status().Start)
-		_, err = c.node(2).topics.NewReader(t.Context(), at("orders", 0), topic.FromOffset(start-1))
+		require.Equal(t, start, statusOf(c.Node(2)).Start)
+		_, err = c.Node(2).Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromOffset(start-1))
 		require.ErrorAs(t, err, new(*topic.OutOfRangeError))
 	})
 }
@@ -142,23 +143,23 @@ func TestExpiryAfterFutureStamp(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newAgingCluster(t, tc.nodes, tc.version, time.Minute)
 				c.writeRecords(1)
-				pass(time.Second)
+				rig.Pass(time.Second)
 				jumped := time.Now()
 				c.skew(year)
-				pass(3 * time.Second) // a single node follows its clock
+				rig.Pass(3 * time.Second) // a single node follows its clock
 				c.writeRecords(1)
-				pass(5 * time.Second)
+				rig.Pass(5 * time.Second)
 				c.skew(0)
 				c.writeRecords(1)
 				if tc.version == 3 {
 					c.powerCycle()
-					pass(time.Second)
+					rig.Pass(time.Second)
 					before := c.logAt(1).Position()
-					pass(5 * time.Second)
+					rig.Pass(5 * time.Second)
 					require.Equal(t, before, c.logAt(1).Position(), "no new entries below version 4")
-					c.upgradeTo(4)
+					c.UpgradeTo(4)
 				}
-				pass(20 * time.Second)
+				rig.Pass(20 * time.Second)
 				later := time.Now().Truncate(time.Millisecond)
 				c.requireOffset(topic.FromTime(later), 3)
 				c.writeRecords(1)
@@ -167,9 +168,9 @@ func TestExpiryAfterFutureStamp(t *testing.T) {
 				c.requireOffset(topic.FromTime(jumped), 1)
 				c.requireOffset(topic.FromTime(later), 3)
 				c.requireOffset(topic.FromTime(time.Now()), 4)
-				pass(time.Until(later.Add(59 * time.Second)))
+				rig.Pass(time.Until(later.Add(59 * time.Second)))
 				c.requireOffset(topic.FromStart(), 3)
-				pass(12 * time.Second)
+				rig.Pass(12 * time.Second)
 				c.requireOffset(topic.FromStart(), 4)
 			})
 		})
@@ -193,12 +194,12 @@ func TestExpiryIsNeverEarly(t *testing.T) {
 				c := newAgingCluster(t, tc.nodes, 4, 20*time.Second)
 				c.skew(tc.writing)
 				c.writeRecords(150) // more than a segment
-				pass(3 * time.Second)
+				rig.Pass(3 * time.Second)
 				c.writeRecords(1)
 				c.skew(tc.waiting)
-				pass(15 * time.Second)
+				rig.Pass(15 * time.Second)
 				c.requireOffset(topic.FromStart(), 0)
-				pass(15 * time.Second)
+				rig.Pass(15 * time.Second)
 				c.requireOffset(topic.FromStart(), 151)
 			})
 		})
@@ -212,10 +213,10 @@ func TestExpiryAfterMistakenCorrection(t *testing.T) {
 		written := time.Now()
 		c.writeRecords(2)
 		for _, skew := range []time.Duration{-year, 0} {
-			c.crash(1, simfs.Kill)
+			c.Crash(1, simfs.Kill)
 			c.skew(skew)
-			c.start(1)
-			pass(15 * time.Second)
+			c.Start(1)
+			rig.Pass(15 * time.Second)
 		}
 		c.requireOffset(topic.FromStart(), 0)
 		c.requireOffset(topic.FromTime(written.Add(-time.Second)), 0)
@@ -226,9 +227,9 @@ func TestExpiryPassesCorruptSegment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 1, 4, 5*time.Second)
 		c.writeRecords(150)
-		first := (&repairCluster{cluster: c.cluster, top: c.top}).segments(1)[0]
-		require.NoError(t, c.disks[1].Truncate(first, 10))
-		pass(10 * time.Second)
+		first := c.Segments(1)[0]
+		require.NoError(t, c.Disks[1].Truncate(first, 10))
+		rig.Pass(10 * time.Second)
 		c.requireOffset(topic.FromStart(), 150)
 	})
 }
@@ -237,11 +238,11 @@ func TestExpiryGoesOnWithoutClockMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 4, 20*time.Second)
 		c.writeRecords(1)
-		c.crash(3, simfs.Kill)
+		c.Crash(3, simfs.Kill)
 		c.skew(year)
-		pass(19 * time.Second)
+		rig.Pass(19 * time.Second)
 		c.requireOffset(topic.FromStart(), 0)
-		pass(6 * time.Second)
+		rig.Pass(6 * time.Second)
 		c.requireOffset(topic.FromStart(), 1)
 	})
 }
@@ -251,15 +252,15 @@ func TestExpiryAfterRestartWithSlowClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 3, 2*time.Minute)
 		c.writeRecords(1)
-		pass(80 * time.Second)
+		rig.Pass(80 * time.Second)
 		c.writeRecords(10)
 		c.powerCycle()
-		c.transfer(c.top, 1)
+		c.Transfer(c.top, 1)
 		c.skew(-year)
 		c.writeRecords(1)
 		c.skew(0)
-		c.upgradeTo(4)
-		pass(55 * time.Second)
+		c.UpgradeTo(4)
+		rig.Pass(55 * time.Second)
 		c.requireOffset(topic.FromStart(), 1)
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // foreignTopicDir creates, on a separate disk, a directory for a topic with different logs for
@@ -126,18 +127,18 @@ func TestForeignDirectoryIsReplaced(t *testing.T) {
 }
 
 func replaced(t *testing.T, kinds map[string]storage.ReasonKind, do func(*testing.T, *simfs.FS, metastore.Topic, metastore.Topic), open bool) {
-	c := newCluster(t, 3, 5)
-	c.segment = 16 << 10
-	c.config = func(cfg *topic.Config) { cfg.NoBalance, cfg.NoHandBack = true, true }
-	c.startAll()
-	orders, bills := c.create("orders", 2), c.create("bills", 1)
+	c := rig.New(t, 3, 5)
+	c.Segment = 16 << 10
+	c.Config = func(cfg *topic.Config) { cfg.NoBalance, cfg.NoHandBack = true, true }
+	c.StartAll()
+	orders, bills := c.Create("orders", 2), c.Create("bills", 1)
 	want := map[topic.TopicPartition][]string{}
 	produce := func(n int) {
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		for i := range n {
-			for _, to := range []topic.TopicPartition{at("orders", 0), at("orders", 1), at("bills", 0)} {
+			for _, to := range []topic.TopicPartition{rig.At("orders", 0), rig.At("orders", 1), rig.At("bills", 0)} {
 				value := fmt.Sprintf("%v %d %s", to, len(want[to]), strings.Repeat("x", 900))
-				_, err := p.ProduceTo(t.Context(), to.Topic, to.Partition, record(value))
+				_, err := p.ProduceTo(t.Context(), to.Topic, to.Partition, rig.Record(value))
 				require.NoError(t, err, "%d", i)
 				want[to] = append(want[to], value)
 			}
@@ -145,72 +146,72 @@ func replaced(t *testing.T, kinds map[string]storage.ReasonKind, do func(*testin
 		require.NoError(t, p.Close(t.Context()))
 	}
 	produce(60)
-	opened := func(n *node) bool {
+	opened := func(n *rig.Node) bool {
 		for _, tp := range []metastore.Topic{orders, bills} {
 			for i := range tp.Partitions {
-				g := n.topics.OpenGroup(tp.Incarnation, uint32(i))
-				if g == nil || g.Log().NextOffset() < storage.Offset(len(want[at(tp.Name, uint32(i))])) {
+				g := n.Group(tp.Incarnation, uint32(i))
+				if g == nil || g.Log().NextOffset() < storage.Offset(len(want[rig.At(tp.Name, uint32(i))])) {
 					return false
 				}
 			}
 		}
 		return true
 	}
-	settle(t, "all have all", func() bool { return opened(c.node(1)) && opened(c.node(2)) && opened(c.node(3)) })
+	rig.Settle(t, "all have all", func() bool { return opened(c.Node(1)) && opened(c.Node(2)) && opened(c.Node(3)) })
 	for id := raftlog.NodeID(1); id <= 3; id++ { // checkpoint
-		_ = c.node(id).host.Close(t.Context())
-		c.crash(id, simfs.Kill)
+		_ = c.Node(id).Host.Close(t.Context())
+		c.Crash(id, simfs.Kill)
 	}
 	for _, id := range []raftlog.NodeID{1, 3} {
-		c.start(id)
+		c.Start(id)
 	}
 	found := map[string]map[string]string{}
 	swap := func() {
-		do(t, c.disks[2], orders, bills)
+		do(t, c.Disks[2], orders, bills)
 		for _, tp := range []metastore.Topic{orders, bills} {
-			found[tp.Name] = contents(t, c.disks[2], dirOf(tp))
+			found[tp.Name] = contents(t, c.Disks[2], dirOf(tp))
 		}
 	}
 	if open {
-		settle(t, "it is open", func() bool { return c.node(2) != nil && opened(c.node(2)) || c.node(2) == nil && c.start(2) == nil })
+		rig.Settle(t, "it is open", func() bool { return c.Node(2) != nil && opened(c.Node(2)) || c.Node(2) == nil && c.Start(2) == nil })
 	}
 	swap()
 	if !open {
-		c.start(2)
+		c.Start(2)
 		produce(5) // otherwise the copy has nothing beyond the journal
 	}
-	show := func(n *node) {
+	show := func(n *rig.Node) {
 		for to, values := range want {
-			require.Equal(t, values, n.dump(to.Topic, to.Partition), "%v", to)
+			require.Equal(t, values, n.Dump(to.Topic, to.Partition), "%v", to)
 		}
 	}
-	show(c.node(2))
-	pass(2 * time.Minute) // verification reads the rest
-	settle(t, "replaced", func() bool {
-		all, err := c.node(2).store.Quarantined()
+	show(c.Node(2))
+	rig.Pass(2 * time.Minute) // verification reads the rest
+	rig.Settle(t, "replaced", func() bool {
+		all, err := c.Node(2).Store.Quarantined()
 		require.NoError(t, err)
-		return len(all) == len(kinds) && opened(c.node(2))
+		return len(all) == len(kinds) && opened(c.Node(2))
 	})
 	produce(5)
-	settle(t, "all have all again", func() bool { return opened(c.node(1)) && opened(c.node(2)) && opened(c.node(3)) })
-	show(c.node(2))
-	one := c.read(1, c.segments(1))
-	require.Equal(t, one, c.read(3, c.segments(3)))
-	require.Equal(t, one, c.read(2, c.segments(2)))
+	rig.Settle(t, "all have all again", func() bool { return opened(c.Node(1)) && opened(c.Node(2)) && opened(c.Node(3)) })
+	show(c.Node(2))
+	one := c.ReadFiles(1, c.Segments(1))
+	require.Equal(t, one, c.ReadFiles(3, c.Segments(3)))
+	require.Equal(t, one, c.ReadFiles(2, c.Segments(2)))
 
-	all, err := c.node(2).store.Quarantined()
+	all, err := c.Node(2).Store.Quarantined()
 	require.NoError(t, err)
 	for _, d := range all {
 		name, _, _ := strings.Cut(d.From, "@")
 		require.Equal(t, kinds[name], d.Reason.Kind, d.Dir)
 		require.True(t, d.Reason.Kind.HeldForPerson())
 		require.False(t, d.Reason.At.IsZero())
-		have := contents(t, c.disks[2], "data/"+d.Dir)
+		have := contents(t, c.Disks[2], "data/"+d.Dir)
 		delete(have, "REASON")
 		require.Equal(t, found[name], have, "as it was found")
 	}
 	// The replica counts toward the quorum again.
-	c.crash(3, simfs.Strict)
+	c.Crash(3, simfs.Strict)
 	produce(5)
-	show(c.node(2))
+	show(c.Node(2))
 }

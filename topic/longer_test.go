@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A moved replica with committed entries that its group lacks is flushed and held in
@@ -27,30 +28,30 @@ func TestALongerCopyIsHeld(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 4, 66, nil)
-		made := c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		made := c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		var want []string
 		for i := range 5 {
 			want = append(want, fmt.Sprint(i))
-			_, err := p.ProduceTo(t.Context(), "orders", 0, record(want[i]))
+			_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record(want[i]))
 			require.NoError(t, err)
 		}
 		require.NoError(t, p.Close(t.Context()))
-		before := c.partition("orders", 0)
-		from, to := before.Replicas[2].Node, c.off("orders", 0)
+		before := c.Partition("orders", 0)
+		from, to := before.Replicas[2].Node, c.Off("orders", 0)
 		old := before.Replicas[2].Replica
-		settle(t, "it has all", func() bool {
-			g := c.node(from).topics.OpenGroup(made.Incarnation, 0)
+		rig.Settle(t, "it has all", func() bool {
+			g := c.Node(from).Group(made.Incarnation, 0)
 			return g != nil && g.Log().NextOffset() == 5
 		})
-		c.crash(from, simfs.Kill)
-		require.NoError(t, c.running()[0].topics.MoveReplica(t.Context(), at("orders", 0), from, to))
-		c.moved("orders", 0)
+		c.Crash(from, simfs.Kill)
+		require.NoError(t, c.Running()[0].Topics.MoveReplica(t.Context(), rig.At("orders", 0), from, to))
+		c.Moved("orders", 0)
 
 		// Records that the others acknowledged and then lost. Only this node's journal has
 		// them.
 		var lost []string
-		fs := c.disks[from]
+		fs := c.Disks[from]
 		s, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: fmt.Sprint("node-", from), Cluster: "test", JournalFileSize: 256 << 10, SegmentSize: 256 << 10})
 		require.NoError(t, err)
 		for _, st := range s.Replicas() {
@@ -63,7 +64,7 @@ func TestALongerCopyIsHeld(t *testing.T) {
 			for i := range storage.Index(100) {
 				b.Reset(time.Now())
 				lost = append(lost, fmt.Sprint("lost ", i))
-				r := record(lost[i])
+				r := rig.Record(lost[i])
 				b.Append(&r)
 				batch := b.Build(topic.BatchInfo{Incarnation: made.Incarnation})
 				f.Entries = append(f.Entries, storage.Entry{Index: last + 1 + i, Term: st.Hard.Term, Data: batch})
@@ -80,24 +81,24 @@ func TestALongerCopyIsHeld(t *testing.T) {
 			}
 			return nil
 		})
-		c.start(from)
-		settle(t, "it was to be written out", func() bool { return failed.Load() > 0 })
-		pass(time.Minute)
-		require.True(t, slices.ContainsFunc(c.node(from).host.Replicas(), func(st storage.ReplicaState) bool {
+		c.Start(from)
+		rig.Settle(t, "it was to be written out", func() bool { return failed.Load() > 0 })
+		rig.Pass(time.Minute)
+		require.True(t, slices.ContainsFunc(c.Node(from).Host.Replicas(), func(st storage.ReplicaState) bool {
 			return st.Replica == old && st.Status == storage.ReplicaLive
 		}), "the journal keeps it while syncs fail")
 		// A retried sync would succeed without the bytes, which the power loss would show.
 		fs.SetHook(nil)
-		pass(5 * time.Minute)
-		require.False(t, c.node(from).keepsLive(old), "it is rebuilt from the journal and set aside")
-		c.crash(from, simfs.Strict)
-		c.start(from)
+		rig.Pass(5 * time.Minute)
+		require.False(t, keepsLive(c.Node(from), old), "it is rebuilt from the journal and set aside")
+		c.Crash(from, simfs.Strict)
+		c.Start(from)
 		held := func() []storage.QuarantinedDir {
-			all, err := c.node(from).store.Quarantined()
+			all, err := c.Node(from).Store.Quarantined()
 			require.NoError(t, err)
 			return all
 		}
-		settle(t, "it is in quarantine", func() bool { return len(held()) == 1 })
+		rig.Settle(t, "it is in quarantine", func() bool { return len(held()) == 1 })
 		d := held()[0]
 		require.Equal(t, storage.ReasonLonger, d.Reason.Kind)
 		require.True(t, d.Held())
@@ -108,11 +109,11 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		_, refused := checked.events()
 		require.NotEmpty(t, refused)
 		require.ErrorAs(t, refused[len(refused)-1].Err, &longer)
-		oneOutcome(t, longer)
+		rig.OneOutcome(t, longer)
 		require.Equal(t, old, longer.Replica)
 		require.Contains(t, d.Reason.Text, longer.Error())
-		files := contents(t, c.disks[from], "data/"+d.Dir)
-		records, err := c.node(from).read(topic.QuarantineSource{Dir: d.Dir})
+		files := contents(t, c.Disks[from], "data/"+d.Dir)
+		records, err := readQuarantined(c.Node(from), topic.QuarantineSource{Dir: d.Dir})
 		require.NoError(t, err)
 		require.Len(t, records, len(want)+len(lost))
 		for i, v := range append(slices.Clone(want), lost...) {
@@ -120,22 +121,22 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		}
 
 		for _, kind := range []simfs.Survival{simfs.Strict, simfs.Kill} { // nor does a restart remove it
-			pass(11 * time.Minute)
-			require.Equal(t, files, contents(t, c.disks[from], "data/"+d.Dir))
-			require.Empty(t, c.node(from).replicaDir(old))
-			c.crash(from, kind)
-			c.start(from)
+			rig.Pass(11 * time.Minute)
+			require.Equal(t, files, contents(t, c.Disks[from], "data/"+d.Dir))
+			require.Empty(t, replicaDir(c.Node(from), old))
+			c.Crash(from, kind)
+			c.Start(from)
 		}
-		require.Equal(t, want, c.node(from).dump("orders", 0), "from the others")
-		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
-		for _, n := range c.running() {
-			settle(t, "reclaimed", func() bool {
-				dirs, aside := n.quarantined()
-				return aside == 0 && (len(dirs) == 0 || n.id == from && len(dirs) == 1)
+		require.Equal(t, want, c.Node(from).Dump("orders", 0), "from the others")
+		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
+		for _, n := range c.Running() {
+			rig.Settle(t, "reclaimed", func() bool {
+				dirs, aside := quarantinedOn(n)
+				return aside == 0 && (len(dirs) == 0 || n.ID == from && len(dirs) == 1)
 			})
 		}
-		pass(11 * time.Minute)
-		require.Equal(t, files, contents(t, c.disks[from], "data/"+d.Dir))
+		rig.Pass(11 * time.Minute)
+		require.Equal(t, files, contents(t, c.Disks[from], "data/"+d.Dir))
 	})
 }
 
@@ -145,18 +146,18 @@ func TestALongerCopyIsHeld(t *testing.T) {
 func TestACopyIsComparedWithItsGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 67, nil)
-		made := c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		made := c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		for range 5 {
-			_, err := p.ProduceTo(t.Context(), "orders", 0, record("x"))
+			_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record("x"))
 			require.NoError(t, err)
 		}
 		g := made.Partitions[0].Group
-		log := c.leader("orders", 0).topics.OpenGroup(made.Incarnation, 0).Log()
+		log := c.Leader("orders", 0).Group(made.Incarnation, 0).Log()
 		end := log.Position()
-		for _, n := range c.running() {
+		for _, n := range c.Running() {
 			ask := func(last storage.Index, term storage.Term, commit storage.Index) error {
-				return n.topics.HasLeftWith(t.Context(), made.Incarnation, g, last, term, commit)
+				return n.Topics.HasLeftWith(t.Context(), made.Incarnation, g, last, term, commit)
 			}
 			require.NoError(t, ask(0, 0, 0), "it never had any")
 			require.NoError(t, ask(0, 0, end.LastIndex), "committed, and not applied")

@@ -1,13 +1,9 @@
 package topic_test
 
 import (
-	"runtime/debug"
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 )
 
-func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // heaps are small, so the default collects too often
-	goleak.VerifyTestMain(m)
-}
+func TestMain(m *testing.M) { testmain.Virtual(m) }

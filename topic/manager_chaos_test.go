@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // ledger records the results of producers and the records that readers saw.
@@ -55,7 +56,7 @@ func (l *ledger) fail(format string, args ...any) {
 
 // chaos runs load on every node while nodes fail.
 type chaos struct {
-	*cluster
+	*rig.Cluster
 	ledger
 	partitions int
 	stop       context.CancelFunc
@@ -67,24 +68,24 @@ type chaos struct {
 func newChaos(t *testing.T, seed uint64) *chaos { return newChaosWith(t, seed, func(*topic.Config) {}) }
 
 func newChaosWith(t *testing.T, seed uint64, config func(*topic.Config)) *chaos {
-	x := &chaos{cluster: newCluster(t, 3, seed), partitions: 2}
+	x := &chaos{Cluster: rig.New(t, 3, seed), partitions: 2}
 	x.acked, x.shown = map[topic.Position]string{}, map[topic.Position]string{}
-	x.config = func(cfg *topic.Config) {
+	x.Config = func(cfg *topic.Config) {
 		cfg.CallTimeout, cfg.FetchWait = 2*time.Second, time.Second
 		config(cfg)
 	}
 	x.ctx, x.stop = context.WithCancel(t.Context())
-	x.startAll()
-	x.create("orders", uint32(x.partitions))
+	x.StartAll()
+	x.Create("orders", uint32(x.partitions))
 	return x
 }
 
 // load starts producers and a reader that run until the node stops.
-func (x *chaos) load(n *node, seed uint64) {
+func (x *chaos) load(n *rig.Node, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, uint64(x.made)))
 	for part := range uint32(x.partitions) {
 		x.made++
-		p := producer(x.t, n, topic.ProducerConfig{MaxInFlight: 1 + rng.IntN(5), Codec: topic.Codec(rng.IntN(3)), MaxBatchBytes: 1 << (10 + rng.IntN(4))})
+		p := rig.NewProducer(x.T, n, topic.ProducerConfig{MaxInFlight: 1 + rng.IntN(5), Codec: topic.Codec(rng.IntN(3)), MaxBatchBytes: 1 << (10 + rng.IntN(4))})
 		who, pace := x.made, time.Duration(1+rng.IntN(20))*time.Millisecond
 		x.work.Go(func() { x.produce(p, who, part, pace) })
 		x.work.Go(func() { x.read(n, part) })
@@ -106,7 +107,7 @@ func (x *chaos) produce(p *topic.Producer, who int, partition uint32, pace time.
 		ended := make(chan bool, 1)
 		var returned atomic.Bool
 		// Use one key, so that a producer's records are ordered in one partition.
-		p.ProduceAsync(x.ctx, "orders", topic.Record{Key: keyFor(partition, x.partitions), Value: []byte(value)}, func(at topic.Position, err error) {
+		p.ProduceAsync(x.ctx, "orders", topic.Record{Key: rig.KeyFor(partition, x.partitions), Value: []byte(value)}, func(at topic.Position, err error) {
 			<-window
 			// A record that is not accepted, or whose ctx ends, is reported at once.
 			if inOrder := (err == nil || returned.Load()) && x.ctx.Err() == nil && !errors.Is(err, topic.ErrClosed); inOrder {
@@ -130,7 +131,7 @@ func (x *chaos) produce(p *topic.Producer, who int, partition uint32, pace time.
 		case <-ended:
 			return
 		default:
-			pass(pace)
+			rig.Pass(pace)
 		}
 	}
 }
@@ -148,17 +149,9 @@ func outcomes(err error) error {
 	return nil
 }
 
-func keyFor(partition uint32, n int) []byte {
-	for i := 0; ; i++ {
-		if key := fmt.Append(nil, "key ", i); topic.PartitionOf(key, uint32(n)) == partition {
-			return key
-		}
-	}
-}
-
 // read follows a partition in one session.
-func (x *chaos) read(n *node, partition uint32) {
-	r, err := n.topics.NewReader(x.ctx, topic.TopicPartition{Topic: "orders", Partition: partition}, topic.FromStart())
+func (x *chaos) read(n *rig.Node, partition uint32) {
+	r, err := n.Topics.NewReader(x.ctx, topic.TopicPartition{Topic: "orders", Partition: partition}, topic.FromStart())
 	if err != nil {
 		return
 	}
@@ -192,24 +185,22 @@ func (x *chaos) read(n *node, partition uint32) {
 
 // verify reads everything, from every node, and compares.
 func (x *chaos) verify() int {
-	t := x.t
-	x.cluster.mu.Lock()
-	x.cluster.loss = 0
-	x.cluster.mu.Unlock()
-	x.startAll()
+	t := x.T
+	x.SetLoss(0)
+	x.StartAll()
 	for part := range uint32(x.partitions) {
-		p := producer(t, x.node(1), topic.ProducerConfig{})
+		p := rig.NewProducer(t, x.Node(1), topic.ProducerConfig{})
 		var err error
 		for range 10 { // allow for elections
-			if _, err = p.ProduceTo(t.Context(), "orders", part, record("last/0")); !errors.Is(err, raftlog.ErrRetry) {
+			if _, err = p.ProduceTo(t.Context(), "orders", part, rig.Record("last/0")); !errors.Is(err, raftlog.ErrRetry) {
 				break
 			}
 		}
 		require.NoError(t, err)
 		require.NoError(t, p.Close(t.Context()))
-		want := x.node(1).dump("orders", part)
-		for _, n := range x.running() {
-			require.Equal(t, want, n.dump("orders", part))
+		want := x.Node(1).Dump("orders", part)
+		for _, n := range x.Running() {
+			require.Equal(t, want, n.Dump("orders", part))
 		}
 		order := map[string]int{}
 		for i, value := range want {
@@ -252,18 +243,18 @@ func TestNodesFailUnderLoad(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				x := newChaos(t, seed)
 				if seed%2 == 1 {
-					x.upgradeTo(4) // forward requests instead of a call per batch
+					x.UpgradeTo(4) // forward requests instead of a call per batch
 				}
 				rng := rand.New(rand.NewPCG(seed, 3))
-				x.loss = 0.02
-				for _, n := range x.running() {
+				x.SetLoss(0.02)
+				for _, n := range x.Running() {
 					x.load(n, seed)
 				}
 				for range 8 {
-					pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
+					rig.Pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
 					x.disturb(rng, seed)
 				}
-				pass(time.Duration(rng.IntN(1000)) * time.Millisecond)
+				rig.Pass(time.Duration(rng.IntN(1000)) * time.Millisecond)
 				x.stop()
 				x.work.Wait()
 				t.Log("acknowledged:", x.verify())
@@ -282,24 +273,24 @@ func (x *chaos) disturbAmong(rng *rand.Rand, seed uint64, nodes int) {
 	survival := survivals[rng.IntN(len(survivals))]
 	switch rng.IntN(4) {
 	case 0:
-		x.isolate(id, true)
-		pass(pause)
-		x.isolate(id, false)
+		x.Isolate(id, true)
+		rig.Pass(pause)
+		x.Isolate(id, false)
 	case 1:
-		x.crashAll(survival, 1, 2, 3, 4)
-		x.startAll()
-		for _, n := range x.running() {
+		x.CrashAll(survival, 1, 2, 3, 4)
+		x.StartAll()
+		for _, n := range x.Running() {
 			x.load(n, seed)
 		}
 	case 2: // a graceful leadership transfer
-		n := x.leader("orders", uint32(rng.IntN(x.partitions)))
-		require.NoError(x.t, n.host.Close(x.t.Context()))
-		x.crash(n.id, simfs.Kill)
-		pass(pause)
-		x.load(x.start(n.id), seed)
+		n := x.Leader("orders", uint32(rng.IntN(x.partitions)))
+		require.NoError(x.T, n.Host.Close(x.T.Context()))
+		x.Crash(n.ID, simfs.Kill)
+		rig.Pass(pause)
+		x.load(x.Start(n.ID), seed)
 	default:
-		x.crash(id, survival)
-		pass(pause)
-		x.load(x.start(id), seed)
+		x.Crash(id, survival)
+		rig.Pass(pause)
+		x.load(x.Start(id), seed)
 	}
 }

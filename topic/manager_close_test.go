@@ -11,16 +11,17 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // calls returns every client call of a node's manager.
-func calls(n *node, p *topic.Producer, r *topic.Reader) map[string]func(context.Context) error {
+func calls(n *rig.Node, p *topic.Producer, r *topic.Reader) map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
-		"produce":    func(ctx context.Context) error { _, err := p.Produce(ctx, "orders", record("x")); return err },
-		"produce to": func(ctx context.Context) error { _, err := p.ProduceTo(ctx, "orders", 0, record("x")); return err },
+		"produce":    func(ctx context.Context) error { _, err := p.Produce(ctx, "orders", rig.Record("x")); return err },
+		"produce to": func(ctx context.Context) error { _, err := p.ProduceTo(ctx, "orders", 0, rig.Record("x")); return err },
 		"produce async": func(ctx context.Context) error {
 			done := make(chan error, 1)
-			p.ProduceAsync(ctx, "orders", record("x"), func(_ topic.Position, err error) { done <- err })
+			p.ProduceAsync(ctx, "orders", rig.Record("x"), func(_ topic.Position, err error) { done <- err })
 			return <-done
 		},
 		"flush": func(ctx context.Context) error { return p.Flush(ctx) },
@@ -32,28 +33,28 @@ func calls(n *node, p *topic.Producer, r *topic.Reader) map[string]func(context.
 			return nil
 		},
 		"open": func(ctx context.Context) error {
-			_, err := n.topics.NewReader(ctx, at("orders", 0), topic.FromStart())
+			_, err := n.Topics.NewReader(ctx, rig.At("orders", 0), topic.FromStart())
 			return err
 		},
 		"create": func(ctx context.Context) error {
-			_, err := n.topics.CreateTopic(ctx, "more", metastore.TopicConfig{})
+			_, err := n.Topics.CreateTopic(ctx, "more", metastore.TopicConfig{})
 			return err
 		},
-		"delete":   func(ctx context.Context) error { return n.topics.DeleteTopic(ctx, "orders") },
-		"describe": func(ctx context.Context) error { _, err := n.topics.DescribeTopic(ctx, "orders"); return err },
-		"list":     func(ctx context.Context) error { _, err := n.topics.ListTopics(ctx); return err },
+		"delete":   func(ctx context.Context) error { return n.Topics.DeleteTopic(ctx, "orders") },
+		"describe": func(ctx context.Context) error { _, err := n.Topics.DescribeTopic(ctx, "orders"); return err },
+		"list":     func(ctx context.Context) error { _, err := n.Topics.ListTopics(ctx); return err },
 	}
 }
 
 // startCalls makes a topic with one record, and a producer and reader of it.
-func startCalls(t *testing.T) (*cluster, *node, map[string]func(context.Context) error) {
-	c := startCluster(t, 3, 1)
-	c.create("orders", 1)
-	n := c.node(2)
-	p := producer(t, n, topic.ProducerConfig{})
-	_, err := p.Produce(t.Context(), "orders", record("first"))
+func startCalls(t *testing.T) (*rig.Cluster, *rig.Node, map[string]func(context.Context) error) {
+	c := rig.Start(t, 3, 1)
+	c.Create("orders", 1)
+	n := c.Node(2)
+	p := rig.NewProducer(t, n, topic.ProducerConfig{})
+	_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 	require.NoError(t, err)
-	r, err := n.topics.NewReader(t.Context(), at("orders", 0), topic.FromStart())
+	r, err := n.Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromStart())
 	require.NoError(t, err)
 	t.Cleanup(r.Close)
 	return c, n, calls(n, p, r)
@@ -72,31 +73,31 @@ func TestAContextThatHasEndedDoesNothing(t *testing.T) {
 				err := call(ctx)
 				require.ErrorIs(t, err, ctx.Err(), name)
 				require.ErrorIs(t, err, raftlog.ErrRetry, name)
-				oneOutcome(t, err)
+				rig.OneOutcome(t, err)
 				require.Zero(t, time.Since(begun), name)
 			}
 		}
-		pass(10 * time.Second)
-		all, err := n.topics.ListTopics(t.Context())
+		rig.Pass(10 * time.Second)
+		all, err := n.Topics.ListTopics(t.Context())
 		require.NoError(t, err)
 		require.Len(t, all, 1)
 		require.Equal(t, metastore.TopicActive, all[0].State)
-		require.Equal(t, []string{"first"}, c.node(1).dump("orders", 0))
+		require.Equal(t, []string{"first"}, c.Node(1).Dump("orders", 0))
 	})
 }
 
 func TestCallsOfWhatIsClosedSaySo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, n, calls := startCalls(t)
-		require.NoError(t, n.topics.Close())
-		calls["new producer"] = func(context.Context) error { _, err := n.topics.NewProducer(topic.ProducerConfig{}); return err }
+		require.NoError(t, n.Topics.Close())
+		calls["new producer"] = func(context.Context) error { _, err := n.Topics.NewProducer(topic.ProducerConfig{}); return err }
 		for name, call := range calls {
 			err := call(t.Context())
 			require.ErrorIs(t, err, topic.ErrClosed, name)
 			require.ErrorIs(t, err, raftlog.ErrClosed, name)
 			require.NotErrorIs(t, err, context.Canceled, name) // the caller's context has not ended
 			require.ErrorIs(t, err, raftlog.ErrRetry, name)
-			oneOutcome(t, err)
+			rig.OneOutcome(t, err)
 		}
 	})
 }
@@ -109,8 +110,8 @@ func TestCallsThatWaitEndWithTheManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, n, calls := startCalls(t)
 		require.NoError(t, calls["fetch"](t.Context()))
-		c.isolate(n.id, true)
-		pass(5 * time.Second)
+		c.Isolate(n.ID, true)
+		rig.Pass(5 * time.Second)
 		delete(calls, "records") // a reader is for one goroutine
 		delete(calls, "describe")
 		delete(calls, "flush") // nothing is pending by then
@@ -121,14 +122,14 @@ func TestCallsThatWaitEndWithTheManager(t *testing.T) {
 			go func() { ended <- call(t.Context()) }()
 			errs[name] = ended
 		}
-		pass(time.Second)
-		require.NoError(t, n.topics.Close())
+		rig.Pass(time.Second)
+		require.NoError(t, n.Topics.Close())
 		for name, err := range errs {
 			err := <-err
 			require.ErrorIs(t, err, topic.ErrClosed, name)
 			require.ErrorIs(t, err, raftlog.ErrClosed, name)
 			require.NotErrorIs(t, err, context.Canceled, name)
-			oneOutcome(t, err)
+			rig.OneOutcome(t, err)
 		}
 	})
 }

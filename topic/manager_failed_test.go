@@ -16,31 +16,32 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A failed replica reports its cause in the status and to producers.
 func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 2, 1)
-		c.config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
-		c.startAll()
-		_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
+		c := rig.New(t, 2, 1)
+		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
+		c.StartAll()
+		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
 		require.NoError(t, err)
-		holder := c.leader("orders", 0)
+		holder := c.Leader("orders", 0)
 		broken := errors.New("the disk is full")
-		c.disks[holder.id].SetHook(func(op simfs.Op) error {
+		c.Disks[holder.ID].SetHook(func(op simfs.Op) error {
 			if strings.Contains(op.Path, "topics/orders@") {
 				return broken
 			}
 			return nil
 		})
-		for _, n := range c.running() {
-			p := producer(t, n, topic.ProducerConfig{Anonymous: true})
+		for _, n := range c.Running() {
+			p := rig.NewProducer(t, n, topic.ProducerConfig{Anonymous: true})
 			var noLeader *topic.NoLeaderError
-			settle(t, "without a leader", func() bool {
+			rig.Settle(t, "without a leader", func() bool {
 				// A write that reached the log before a failure has an unknown outcome, after
 				// each reopening too.
-				_, err := p.Produce(t.Context(), "orders", record("x"))
+				_, err := p.Produce(t.Context(), "orders", rig.Record("x"))
 				require.Error(t, err)
 				require.NoError(t, outcomes(err))
 				require.ErrorContains(t, err, "orders/0")
@@ -49,7 +50,7 @@ func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 			})
 			require.ErrorIs(t, noLeader, raftlog.ErrRetry)
 		}
-		s := holder.topics.Status()
+		s := holder.Topics.Status()
 		require.Len(t, s, 1)
 		require.Zero(t, s[0].Role, "it is to be opened again")
 		require.ErrorContains(t, s[0].Err, broken.Error())
@@ -61,37 +62,37 @@ func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 // Property: P7
 func TestAReplicaThatFailedIsOpenedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 1)
+		c := rig.New(t, 1, 1)
 		logger, logged := observer.New(zap.ErrorLevel)
-		c.config = func(cfg *topic.Config) { cfg.Logger = zap.New(logger) }
-		c.startAll()
-		c.create("orders", 1)
-		_, err := producer(t, c.node(1), topic.ProducerConfig{}).Produce(t.Context(), "orders", record("before"))
+		c.Config = func(cfg *topic.Config) { cfg.Logger = zap.New(logger) }
+		c.StartAll()
+		c.Create("orders", 1)
+		_, err := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("before"))
 		require.NoError(t, err)
-		c.crash(1, simfs.Strict)
-		n := c.start(1)
-		for len(n.topics.Status()) == 0 || n.topics.Status()[0].Role == 0 {
-			pass(time.Millisecond)
+		c.Crash(1, simfs.Strict)
+		n := c.Start(1)
+		for len(n.Topics.Status()) == 0 || n.Topics.Status()[0].Role == 0 {
+			rig.Pass(time.Millisecond)
 		}
-		p := producer(t, n, topic.ProducerConfig{})
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
 		var broken atomic.Bool
-		c.disks[1].SetHook(func(op simfs.Op) error {
+		c.Disks[1].SetHook(func(op simfs.Op) error {
 			if broken.Load() && op.Kind == simfs.OpRead && strings.Contains(op.Path, "topics/orders@") {
 				return errors.New("a bad sector")
 			}
 			return nil
 		})
 		broken.Store(true)
-		settle(t, "failed", func() bool {
-			s := n.topics.Status()
+		rig.Settle(t, "failed", func() bool {
+			s := n.Topics.Status()
 			return len(s) == 1 && s[0].Err != nil && strings.Contains(s[0].Err.Error(), "a bad sector")
 		})
-		pass(time.Minute)
+		rig.Pass(time.Minute)
 		require.Less(t, logged.Len(), 30)
 		broken.Store(false)
-		_, err = p.Produce(t.Context(), "orders", record("after"))
+		_, err = p.Produce(t.Context(), "orders", rig.Record("after"))
 		require.NoError(t, err)
-		require.NoError(t, n.topics.Status()[0].Err)
-		require.Equal(t, []string{"before", "after"}, n.dump("orders", 0))
+		require.NoError(t, n.Topics.Status()[0].Err)
+		require.Equal(t, []string{"before", "after"}, n.Dump("orders", 0))
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // pausedClock is the clock of a process that can be paused.
@@ -30,35 +31,35 @@ func (l *pausedClock) Now() time.Time { return l.Clock.Now().Add(time.Duration(l
 func TestPauseRestartsDeadDestinationTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*pausedClock{}
-		c := newMoves(t, 4, 1, func(cfg *topic.Config) {
+		c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
 			clocks[cfg.Node] = &pausedClock{Clock: clock.System()}
 			cfg.Clock = clocks[cfg.Node]
 		})
-		top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)
-		to := c.off("orders", 0)
-		c.crash(to, simfs.Strict)
-		before := c.partition("orders", 0)
-		require.NoError(t, c.running()[0].topics.MoveReplica(t.Context(), at("orders", 0), before.Replicas[0].Node, to))
-		c.markDead(to)
-		pass(90 * time.Second)
-		first := c.leader("orders", 0)
+		to := c.Off("orders", 0)
+		c.Crash(to, simfs.Strict)
+		before := c.Partition("orders", 0)
+		require.NoError(t, c.Running()[0].Topics.MoveReplica(t.Context(), rig.At("orders", 0), before.Replicas[0].Node, to))
+		c.MarkDead(to)
+		rig.Pass(90 * time.Second)
+		first := c.Leader("orders", 0)
 		for _, a := range before.Replicas {
-			if a.Node != first.id {
-				require.NoError(t, first.topics.OpenGroup(top.Incarnation, 0).TransferLeadership(t.Context(), a.Replica))
+			if a.Node != first.ID {
+				require.NoError(t, first.Group(top.Incarnation, 0).TransferLeadership(t.Context(), a.Replica))
 				break
 			}
 		}
-		settle(t, "another one leads", func() bool { return c.leader("orders", 0).id != first.id })
-		pass(25 * time.Second)
-		require.NotNil(t, c.partition("orders", 0).Target, "not dead for two minutes")
-		clocks[c.leader("orders", 0).id].by.Add(int64(time.Hour))
-		pass(115 * time.Second)
-		require.NotNil(t, c.partition("orders", 0).Target, "not dead for two minutes that were seen")
+		rig.Settle(t, "another one leads", func() bool { return c.Leader("orders", 0).ID != first.ID })
+		rig.Pass(25 * time.Second)
+		require.NotNil(t, c.Partition("orders", 0).Target, "not dead for two minutes")
+		clocks[c.Leader("orders", 0).ID].by.Add(int64(time.Hour))
+		rig.Pass(115 * time.Second)
+		require.NotNil(t, c.Partition("orders", 0).Target, "not dead for two minutes that were seen")
 		begun := time.Now()
-		c.moved("orders", 0)
+		c.Moved("orders", 0)
 		require.Less(t, time.Since(begun), 10*time.Second)
-		require.Equal(t, before.Replicas, c.partition("orders", 0).Replicas)
-		c.awaitConf(t, top, 0)
+		require.Equal(t, before.Replicas, c.Partition("orders", 0).Replicas)
+		c.AwaitConf(t, top, 0)
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var allLives = flag.Bool("move.lives", false, "delete a topic at each step of a move, with each node down")
@@ -56,7 +57,7 @@ func deleteAt(t *testing.T, m movePoint, down string) {
 	reach := sync.OnceFunc(func() { close(reached) })
 	filling := make(chan struct{})
 	fills := sync.OnceFunc(func() { close(filling) })
-	c := newMoves(t, 4, 1, func(cfg *topic.Config) {
+	c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
 		cfg.FillBytesPerSecond = 1 << 20
 		cfg.OnMove = func(p topic.MoveProgress) {
 			if p.Phase == m.phase {
@@ -64,17 +65,18 @@ func deleteAt(t *testing.T, m movePoint, down string) {
 			}
 		}
 	})
-	old, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+	old, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 	require.NoError(t, err)
-	p := producer(t, c.node(2), topic.ProducerConfig{})
+	p := rig.NewProducer(t, c.Node(2), topic.ProducerConfig{})
 	for i := range 400 {
-		_, err := p.Produce(t.Context(), "orders", record(fmt.Sprintf("old %d %s", i, strings.Repeat("x", 4000))))
+		_, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprintf("old %d %s", i, strings.Repeat("x", 4000))))
 		require.NoError(t, err)
 	}
 	var came int64
-	c.onFlow(func(_, _ raftlog.NodeID, b []byte) error {
-		c.mu.Lock()
-		defer c.mu.Unlock()
+	var mu sync.Mutex
+	c.OnFlow(func(_, _ raftlog.NodeID, b []byte) error {
+		mu.Lock()
+		defer mu.Unlock()
 		if came += int64(len(b)); m.bytes > 0 && came >= m.bytes {
 			reach()
 		}
@@ -83,49 +85,49 @@ func deleteAt(t *testing.T, m movePoint, down string) {
 		}
 		return nil
 	})
-	from, to := c.on("orders", 0)[1], c.off("orders", 0)
-	require.NoError(t, c.node(2).topics.MoveReplica(t.Context(), at("orders", 0), from, to))
+	from, to := c.On("orders", 0)[1], c.Off("orders", 0)
+	require.NoError(t, c.Node(2).Topics.MoveReplica(t.Context(), rig.At("orders", 0), from, to))
 	cancelled := m.phase == topic.MoveCancelled
 	if cancelled {
 		<-filling
-		c.depart(to, metastore.Drains)
+		c.Depart(to, metastore.Drains)
 	}
 	<-reached
-	added := c.partition("orders", 0)
+	added := c.Partition("orders", 0)
 	victim := map[string]raftlog.NodeID{"the new one": to, "the old one": from}[down]
 	if victim != 0 {
-		c.crash(victim, simfs.Strict)
+		c.Crash(victim, simfs.Strict)
 	}
-	require.NoError(t, c.running()[0].topics.DeleteTopic(t.Context(), "orders"))
-	made := c.create("orders", 1)
+	require.NoError(t, c.Running()[0].Topics.DeleteTopic(t.Context(), "orders"))
+	made := c.Create("orders", 1)
 	require.NotEqual(t, old.Incarnation, made.Incarnation)
-	at0, err := producer(t, c.running()[1], topic.ProducerConfig{}).Produce(t.Context(), "orders", record("new"))
+	at0, err := rig.NewProducer(t, c.Running()[1], topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("new"))
 	require.NoError(t, err)
 	require.Zero(t, at0[0].Offset)
-	c.startAll()
-	require.Empty(t, c.node(1).meta.Moves())
+	c.StartAll()
+	require.Empty(t, c.Node(1).Meta.Moves())
 
 	// No node holds, serves or sends the old incarnation.
-	for _, n := range c.running() {
-		settle(t, "quarantined", func() bool {
-			return !slices.ContainsFunc(n.dirs(), func(d string) bool { return strings.Contains(d, old.Incarnation.String()) })
+	for _, n := range c.Running() {
+		rig.Settle(t, "quarantined", func() bool {
+			return !slices.ContainsFunc(dirsOf(n), func(d string) bool { return strings.Contains(d, old.Incarnation.String()) })
 		})
-		require.Nil(t, n.topics.OpenGroup(old.Incarnation, 0))
+		require.Nil(t, n.Group(old.Incarnation, 0))
 		for _, a := range append(added.Replicas, targetOf(added)...) {
-			require.Error(t, n.fillRefused(old.Partitions[0].Group, old.Incarnation, a), "%v fills %v", n.id, a)
-			require.Error(t, n.fillRefused(made.Partitions[0].Group, made.Incarnation, a), "%v fills %v", n.id, a)
+			require.Error(t, fillRefused(n, old.Partitions[0].Group, old.Incarnation, a), "%v fills %v", n.ID, a)
+			require.Error(t, fillRefused(n, made.Partitions[0].Group, made.Incarnation, a), "%v fills %v", n.ID, a)
 		}
-		require.Equal(t, []string{"new"}, n.dump("orders", 0))
+		require.Equal(t, []string{"new"}, n.Dump("orders", 0))
 	}
 	// The new incarnation moves normally.
 	if cancelled {
-		c.depart(to, metastore.Stays)
+		c.Depart(to, metastore.Stays)
 	}
-	to = c.off("orders", 0)
-	require.NoError(t, c.node(2).topics.MoveReplica(t.Context(), at("orders", 0), c.on("orders", 0)[1], to))
-	c.moved("orders", 0)
-	c.awaitConf(t, made, 0)
-	requireOn(t, c.node(to), made, 0, map[storage.Offset]string{0: "new"})
+	to = c.Off("orders", 0)
+	require.NoError(t, c.Node(2).Topics.MoveReplica(t.Context(), rig.At("orders", 0), c.On("orders", 0)[1], to))
+	c.Moved("orders", 0)
+	c.AwaitConf(t, made, 0)
+	rig.RequireOn(t, c.Node(to), made, 0, map[storage.Offset]string{0: "new"})
 }
 
 func targetOf(p metastore.Partition) (all []metastore.Assignment) {
@@ -136,8 +138,8 @@ func targetOf(p metastore.Partition) (all []metastore.Assignment) {
 }
 
 // fillRefused requests a log copy from n on behalf of a replica.
-func (n *node) fillRefused(g raftlog.GroupID, i raftlog.Incarnation, a metastore.Assignment) error {
-	s, err := n.cluster.node(a.Node).OpenStream(n.cluster.t.Context(), n.id, "topic.fill")
+func fillRefused(n *rig.Node, g raftlog.GroupID, i raftlog.Incarnation, a metastore.Assignment) error {
+	s, err := n.Cluster.Node(a.Node).OpenStream(n.Cluster.T.Context(), n.ID, "topic.fill")
 	if err != nil {
 		return err
 	}

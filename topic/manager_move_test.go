@@ -1,7 +1,6 @@
 package topic_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -13,206 +12,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
-// newMoves starts a cluster in which only the first three nodes hold replicas.
-func newMoves(t *testing.T, n int, seed uint64, config func(*topic.Config)) *cluster {
-	c := newCluster(t, n, seed)
-	c.config = func(cfg *topic.Config) {
-		cfg.NoBalance, cfg.NoHandBack = true, true
-		if config != nil {
-			config(cfg)
-		}
-	}
-	c.startAll()
-	c.upgrade()
-	return c
-}
-
-// upgrade raises the cluster version to one that supports moves.
-func (c *cluster) upgrade() { c.upgradeTo(2) }
-
-// upgradeTo raises the version of the cluster.
-func (c *cluster) upgradeTo(version uint64) {
-	c.t.Helper()
-	settle(c.t, "the version", func() bool {
-		all := true
-		for _, n := range c.running() {
-			if leader, _ := n.meta.Leader(); leader == n.id {
-				all = n.meta.SetVersion(c.t.Context(), version) == nil && all
-			}
-			all = n.meta.ClusterVersion() >= version && notify.Closed(n.meta.CaughtUp()) && all
-		}
-		return all
-	})
-}
-
-// partition returns a partition's metadata.
-func (c *cluster) partition(name string, index uint32) metastore.Partition {
-	c.t.Helper()
-	n := c.running()[0]
-	require.NoError(c.t, n.meta.Barrier(c.t.Context()))
-	t, err := n.meta.Topic(name)
-	require.NoError(c.t, err)
-	return t.Partitions[index]
-}
-
-// on returns the nodes of a partition's replicas, in the metadata's order.
-func (c *cluster) on(name string, index uint32) (nodes []raftlog.NodeID) {
-	for _, a := range c.partition(name, index).Replicas {
-		nodes = append(nodes, a.Node)
-	}
-	return nodes
-}
-
-// off returns a node that holds no replica of the partition.
-func (c *cluster) off(name string, index uint32) raftlog.NodeID {
-	on := c.on(name, index)
-	for id := raftlog.NodeID(1); int(id) <= len(c.disks); id++ {
-		if !slices.Contains(on, id) {
-			return id
-		}
-	}
-	c.t.Fatal("all nodes hold it")
-	return 0
-}
-
-// moved waits until the partition has no move in progress.
-func (c *cluster) moved(name string, index uint32) {
-	c.t.Helper()
-	settle(c.t, "moved", func() bool {
-		p := c.partition(name, index)
-		return p.Target == nil
-	})
-}
-
-// awaitConf waits until all replicas have a configuration of exactly the assigned replicas as
-// voters.
-func (c *cluster) awaitConf(t *testing.T, top metastore.Topic, index uint32) {
-	t.Helper()
-	settle(t, "the group is what the metadata say", func() bool {
-		var want []raftlog.ReplicaID
-		for _, a := range c.partition(top.Name, index).Replicas {
-			want = append(want, a.Replica)
-		}
-		slices.Sort(want)
-		for _, a := range c.partition(top.Name, index).Replicas {
-			n := c.node(a.Node)
-			if n == nil {
-				continue
-			}
-			g := n.topics.OpenGroup(top.Incarnation, index)
-			if g == nil {
-				return false
-			}
-			conf := g.Status().Conf
-			have := slices.Clone(conf.Voters)
-			slices.Sort(have)
-			if !slices.Equal(want, have) || len(conf.Learners)+len(conf.VotersOutgoing) > 0 {
-				return false
-			}
-		}
-		return true
-	})
-}
-
-// steady is a background producer. It records what was acknowledged, and the longest wait for
-// an acknowledgement.
-type steady struct {
-	stop    context.CancelFunc
-	work    sync.WaitGroup
-	values  map[storage.Offset]string
-	longest time.Duration
-	err     error
-}
-
-func (n *node) produceSteadily(t *testing.T, name string, partition uint32, size int) *steady {
-	return n.produceEvery(t, 2*time.Millisecond, name, partition, size)
-}
-
-// produceEvery is produceSteadily with a pause between two records.
-func (n *node) produceEvery(t *testing.T, pause time.Duration, name string, partition uint32, size int) *steady {
-	p := producer(t, n, topic.ProducerConfig{})
-	ctx, stop := context.WithCancel(t.Context())
-	s := &steady{stop: stop, values: map[storage.Offset]string{}}
-	s.work.Go(func() {
-		last := time.Now()
-		for i := 0; ctx.Err() == nil; i++ {
-			value := fmt.Sprintf("%d-%s", i, bytes.Repeat([]byte("x"), size))
-			at, err := p.ProduceTo(t.Context(), name, partition, record(value))
-			if err != nil {
-				s.err = err
-				return
-			}
-			s.values[at[0].Offset] = value
-			s.longest = max(s.longest, time.Since(last))
-			last = time.Now()
-			pass(pause)
-		}
-	})
-	return s
-}
-
-// end returns what was acknowledged.
-func (s *steady) end(t *testing.T) map[storage.Offset]string {
-	t.Helper()
-	s.stop()
-	s.work.Wait()
-	require.NoError(t, s.err)
-	return s.values
-}
-
-// requireOn reads the partition from the replica on a node alone.
-func requireOn(t *testing.T, n *node, top metastore.Topic, index uint32, want map[storage.Offset]string) {
-	t.Helper()
-	requireRange(t, n, top, index, 0, want)
-}
-
 // requireFrom is requireOn for a partition 0 that starts at the given offset.
-func requireFrom(t *testing.T, n *node, top metastore.Topic, start storage.Offset, want map[storage.Offset]string) {
+func requireFrom(t *testing.T, n *rig.Node, top metastore.Topic, start storage.Offset, want map[storage.Offset]string) {
 	t.Helper()
-	requireRange(t, n, top, 0, start, want)
-}
-
-func requireRange(t *testing.T, n *node, top metastore.Topic, index uint32, start storage.Offset, want map[storage.Offset]string) {
-	t.Helper()
-	end := storage.Offset(0)
-	for at := range want {
-		end = max(end, at+1)
-	}
-	settle(t, "it has all", func() bool {
-		g := n.topics.OpenGroup(top.Incarnation, index)
-		if g == nil {
-			return false
-		}
-		_, readable := g.Readable()
-		return readable && g.Log().NextOffset() >= end
-	})
-	for at := start; at < end; {
-		response, err := n.topics.HandleCall(t.Context(), 99, "topic.fetch", topic.EncodeFetch(top.Incarnation, index, at))
-		require.NoError(t, err)
-		data, err := topic.DecodeFetched(response)
-		require.NoError(t, err)
-		require.NotEmpty(t, data)
-		for len(data) > 0 {
-			var b topic.Batch
-			b, data, err = topic.ReadBatch(data)
-			require.NoError(t, err)
-			var it topic.BatchRecords
-			for it.Reset(b); it.Next(); at = it.Offset() + 1 {
-				if value, ok := want[it.Offset()]; ok {
-					require.Equal(t, value, string(it.Record().Value), "offset %d", it.Offset())
-				}
-			}
-			require.NoError(t, it.Err())
-		}
-	}
+	rig.RequireRange(t, n, top, 0, start, want)
 }
 
 // A follower or leader moves to an empty node under load. The new replica has all records and
@@ -225,7 +36,7 @@ func TestAReplicaMoves(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
 				var phases []topic.MovePhase
-				c := newMoves(t, 4, 1, func(cfg *topic.Config) {
+				c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
 					cfg.OnMove = func(p topic.MoveProgress) {
 						mu.Lock()
 						defer mu.Unlock()
@@ -238,44 +49,44 @@ func TestAReplicaMoves(t *testing.T) {
 				if what == "the only one" {
 					replicas = 1
 				}
-				top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: replicas})
+				top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: replicas})
 				require.NoError(t, err)
-				leader := c.leader("orders", 0)
-				to := c.off("orders", 0)
-				from := leader.id
+				leader := c.Leader("orders", 0)
+				to := c.Off("orders", 0)
+				from := leader.ID
 				if what == "a follower" {
-					from = c.on("orders", 0)[0]
-					if from == leader.id {
-						from = c.on("orders", 0)[1]
+					from = c.On("orders", 0)[0]
+					if from == leader.ID {
+						from = c.On("orders", 0)[1]
 					}
 				}
 				// This batch is resent later, to check that the copy deduplicates it.
 				batch := func() []byte {
 					info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: 0}}
-					return encode(info, time.Now(), record("once"))
+					return rig.Encode(info, time.Now(), rig.Record("once"))
 				}
-				send := func(n *node) (storage.Offset, error) {
-					response, err := n.topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, batch()))
+				send := func(n *rig.Node) (storage.Offset, error) {
+					response, err := n.Topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, batch()))
 					require.NoError(t, err)
 					return topic.DecodeProduced(response)
 				}
 				first, err := send(leader)
 				require.NoError(t, err)
-				load := c.node(2).produceSteadily(t, "orders", 0, 4000)
-				pass(2 * time.Second) // four segments
+				load := c.Node(2).ProduceSteadily(t, "orders", 0, 4000)
+				rig.Pass(2 * time.Second) // four segments
 
-				require.NoError(t, c.node(3).topics.MoveReplica(t.Context(), at("orders", 0), from, to))
-				c.moved("orders", 0)
-				require.Contains(t, c.on("orders", 0), to)
-				require.NotContains(t, c.on("orders", 0), from)
-				require.Len(t, c.on("orders", 0), int(replicas))
-				want := load.end(t)
+				require.NoError(t, c.Node(3).Topics.MoveReplica(t.Context(), rig.At("orders", 0), from, to))
+				c.Moved("orders", 0)
+				require.Contains(t, c.On("orders", 0), to)
+				require.NotContains(t, c.On("orders", 0), from)
+				require.Len(t, c.On("orders", 0), int(replicas))
+				want := load.End(t)
 				require.Greater(t, len(want), 300)
-				require.Less(t, load.longest, 3*time.Second)
-				c.awaitConf(t, top, 0)
-				requireOn(t, c.node(to), top, 0, want)
-				require.Positive(t, c.node(to).topics.Stats().FilledIn)
-				require.EqualValues(t, 1, c.node(to).topics.Stats().Fills)
+				require.Less(t, load.Longest, 3*time.Second)
+				c.AwaitConf(t, top, 0)
+				rig.RequireOn(t, c.Node(to), top, 0, want)
+				require.Positive(t, c.Node(to).Topics.Stats().FilledIn)
+				require.EqualValues(t, 1, c.Node(to).Topics.Stats().Fills)
 				require.GreaterOrEqual(t, len(phases), 4)
 				require.Equal(t, topic.MoveFinished, phases[len(phases)-1])
 				if what != "the leader" { // a new leader reports the phases again
@@ -283,36 +94,36 @@ func TestAReplicaMoves(t *testing.T) {
 				}
 
 				// The old replica is detached, but its files remain.
-				settle(t, "set aside", func() bool { return c.node(from).topics.OpenGroup(top.Incarnation, 0) == nil })
-				settle(t, "set aside durably", func() bool {
-					states := c.node(from).host.Replicas()
+				rig.Settle(t, "set aside", func() bool { return c.Node(from).Group(top.Incarnation, 0) == nil })
+				rig.Settle(t, "set aside durably", func() bool {
+					states := c.Node(from).Host.Replicas()
 					return slices.ContainsFunc(states, func(st storage.ReplicaState) bool {
 						return st.Group == top.Partitions[0].Group && st.Status == storage.ReplicaSetAside
 					})
 				})
-				for _, s := range c.node(from).topics.Status() {
+				for _, s := range c.Node(from).Topics.Status() {
 					require.NotEqual(t, "orders", s.Topic)
 				}
 
 				// The new replica leads and recognizes the duplicate.
-				settle(t, "the new one leads", func() bool {
-					l := c.leader("orders", 0)
-					if l.id == to {
+				rig.Settle(t, "the new one leads", func() bool {
+					l := c.Leader("orders", 0)
+					if l.ID == to {
 						return true
 					}
-					id, _ := c.partition("orders", 0).On(to)
-					_ = l.topics.OpenGroup(top.Incarnation, 0).TransferLeadership(t.Context(), id)
+					id, _ := c.Partition("orders", 0).On(to)
+					_ = l.Group(top.Incarnation, 0).TransferLeadership(t.Context(), id)
 					return false
 				})
-				again, err := send(c.node(to))
+				again, err := send(c.Node(to))
 				require.NoError(t, err)
 				require.Equal(t, first, again)
 
 				// The same holds after a restart.
-				c.crash(to, simfs.Strict)
-				c.start(to)
-				requireOn(t, c.node(to), top, 0, want)
-				require.EqualValues(t, 0, c.node(to).topics.Stats().Fills)
+				c.Crash(to, simfs.Strict)
+				c.Start(to)
+				rig.RequireOn(t, c.Node(to), top, 0, want)
+				require.EqualValues(t, 0, c.Node(to).Topics.Stats().Fills)
 			})
 		})
 	}
@@ -324,29 +135,29 @@ func TestAReplicaMoves(t *testing.T) {
 // Property: M3
 func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newMoves(t, 4, 1, nil)
-		top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+		c := rig.StartForMoves(t, 4, 1, nil)
+		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)
-		to := c.off("orders", 0)
-		c.crash(to, simfs.Strict)
-		before := c.partition("orders", 0)
-		require.NoError(t, c.running()[0].topics.MoveReplica(t.Context(), at("orders", 0), before.Replicas[0].Node, to))
-		settle(t, "it learns", func() bool {
-			s := c.leader("orders", 0).topics.OpenGroup(top.Incarnation, 0).Status()
+		to := c.Off("orders", 0)
+		c.Crash(to, simfs.Strict)
+		before := c.Partition("orders", 0)
+		require.NoError(t, c.Running()[0].Topics.MoveReplica(t.Context(), rig.At("orders", 0), before.Replicas[0].Node, to))
+		rig.Settle(t, "it learns", func() bool {
+			s := c.Leader("orders", 0).Group(top.Incarnation, 0).Status()
 			return len(s.Conf.Learners) == 1
 		})
-		c.markDead(to)
-		pass(119 * time.Second)
-		require.NotNil(t, c.partition("orders", 0).Target)
+		c.MarkDead(to)
+		rig.Pass(119 * time.Second)
+		require.NotNil(t, c.Partition("orders", 0).Target)
 		begun := time.Now()
-		c.moved("orders", 0)
+		c.Moved("orders", 0)
 		require.Less(t, time.Since(begun), 10*time.Second)
-		require.Equal(t, before.Replicas, c.partition("orders", 0).Replicas)
-		c.awaitConf(t, top, 0)
+		require.Equal(t, before.Replicas, c.Partition("orders", 0).Replicas)
+		c.AwaitConf(t, top, 0)
 		// The node returns and drops the replica.
-		c.start(to)
-		settle(t, "nothing is left", func() bool { return c.node(to).topics.OpenGroup(top.Incarnation, 0) == nil })
-		_, err = producer(t, c.running()[0], topic.ProducerConfig{}).Produce(t.Context(), "orders", record("x"))
+		c.Start(to)
+		rig.Settle(t, "nothing is left", func() bool { return c.Node(to).Group(top.Incarnation, 0) == nil })
+		_, err = rig.NewProducer(t, c.Running()[0], topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("x"))
 		require.NoError(t, err)
 	})
 }
@@ -354,40 +165,15 @@ func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
 // MoveReplica cannot exceed the topic's replica count.
 func TestAPartitionHasEnoughReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newMoves(t, 4, 1, nil)
-		_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 2})
+		c := rig.StartForMoves(t, 4, 1, nil)
+		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 2})
 		require.NoError(t, err)
-		before := c.partition("orders", 0)
-		err = c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), 0, c.off("orders", 0))
+		before := c.Partition("orders", 0)
+		err = c.Node(1).Topics.MoveReplica(t.Context(), rig.At("orders", 0), 0, c.Off("orders", 0))
 		require.ErrorIs(t, err, topic.ErrEnoughReplicas)
 		require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
-		saysWhere(t, err, "orders/0", "2")
-		require.Equal(t, before, c.partition("orders", 0))
-	})
-}
-
-// markDead marks a node dead in the metadata.
-func (c *cluster) markDead(id raftlog.NodeID) {
-	c.t.Helper()
-	settle(c.t, "marked dead", func() bool {
-		for _, n := range c.running() {
-			m, ok := n.meta.Member(id)
-			if leader, _ := n.meta.Leader(); leader == n.id && ok {
-				errs, err := n.meta.MarkDead(c.t.Context(), []metastore.DeadMark{{Node: id, Judged: m.Liveness.Stamp}})
-				return err == nil && errs[0] == nil
-			}
-		}
-		return false
-	})
-}
-
-// depart starts or cancels a node's drain.
-func (c *cluster) depart(id raftlog.NodeID, d metastore.Departure) {
-	c.t.Helper()
-	settle(c.t, "departure", func() bool {
-		n := c.running()[0]
-		m, ok := n.meta.Member(id)
-		return ok && n.meta.SetDeparture(c.t.Context(), id, m.Nonce, d) == nil
+		rig.SaysWhere(t, err, "orders/0", "2")
+		require.Equal(t, before, c.Partition("orders", 0))
 	})
 }
 
@@ -397,48 +183,48 @@ func (c *cluster) depart(id raftlog.NodeID, d metastore.Departure) {
 // Property: M1, M2
 func TestANodeIsEmptiedAndFilled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 4, 1)
-		c.config = func(cfg *topic.Config) { cfg.NoHandBack = true }
-		c.startAll()
-		c.upgrade()
-		top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 8})
+		c := rig.New(t, 4, 1)
+		c.Config = func(cfg *topic.Config) { cfg.NoHandBack = true }
+		c.StartAll()
+		c.Upgrade()
+		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 8})
 		require.NoError(t, err)
-		load := c.node(2).produceSteadily(t, "orders", 3, 500)
+		load := c.Node(2).ProduceSteadily(t, "orders", 3, 500)
 		most := 0
-		watch := func() { most = max(most, len(c.node(1).meta.Moves())) }
+		watch := func() { most = max(most, len(c.Node(1).Meta.Moves())) }
 		holds := func(id raftlog.NodeID) (n int) {
 			for i := range top.Partitions {
-				if slices.Contains(c.on("orders", uint32(i)), id) {
+				if slices.Contains(c.On("orders", uint32(i)), id) {
 					n++
 				}
 			}
 			return n
 		}
 		require.Equal(t, 6, holds(4))
-		c.depart(4, metastore.Drains)
-		settle(t, "it is empty", func() bool { watch(); return holds(4) == 0 })
+		c.Depart(4, metastore.Drains)
+		rig.Settle(t, "it is empty", func() bool { watch(); return holds(4) == 0 })
 		require.Greater(t, most, 1)
 		require.LessOrEqual(t, most, metastore.MaxMoves)
-		settle(t, "nothing is open on it", func() bool { return len(c.node(4).topics.Status()) == 0 })
+		rig.Settle(t, "nothing is open on it", func() bool { return len(c.Node(4).Topics.Status()) == 0 })
 
-		c.depart(4, metastore.Stays)
-		settle(t, "it has its share", func() bool { return holds(4) == 6 && len(c.node(1).meta.Moves()) == 0 })
-		pass(2 * time.Second)
+		c.Depart(4, metastore.Stays)
+		rig.Settle(t, "it has its share", func() bool { return holds(4) == 6 && len(c.Node(1).Meta.Moves()) == 0 })
+		rig.Pass(2 * time.Second)
 		require.Equal(t, 6, holds(4), "and no more")
-		want := load.end(t)
-		require.Less(t, load.longest, 3*time.Second)
-		for _, id := range c.on("orders", 3) {
-			requireOn(t, c.node(id), top, 3, want)
+		want := load.End(t)
+		require.Less(t, load.Longest, 3*time.Second)
+		for _, id := range c.On("orders", 3) {
+			rig.RequireOn(t, c.Node(id), top, 3, want)
 		}
 
-		c.crash(4, simfs.Strict)
-		c.markDead(4)
-		pass(30 * time.Second)
+		c.Crash(4, simfs.Strict)
+		c.MarkDead(4)
+		rig.Pass(30 * time.Second)
 		require.Equal(t, 6, holds(4))
-		settle(t, "six lack a copy", func() bool {
+		rig.Settle(t, "six lack a copy", func() bool {
 			lacking := 0
-			for _, n := range c.running() {
-				for _, s := range n.topics.Status() {
+			for _, n := range c.Running() {
+				for _, s := range n.Topics.Status() {
 					if slices.Equal(s.Silent, []raftlog.NodeID{4}) {
 						lacking++
 					}
@@ -454,34 +240,34 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				x := &chaos{cluster: newCluster(t, 4, 100+seed), partitions: 2}
+				x := &chaos{Cluster: rig.New(t, 4, 100+seed), partitions: 2}
 				x.acked, x.shown = map[topic.Position]string{}, map[topic.Position]string{}
-				x.config = func(cfg *topic.Config) {
+				x.Config = func(cfg *topic.Config) {
 					cfg.CallTimeout, cfg.FetchWait = 2*time.Second, time.Second
 					cfg.NoBalance = true
 				}
 				x.ctx, x.stop = context.WithCancel(t.Context())
-				x.startAll()
-				x.upgrade()
-				x.create("orders", uint32(x.partitions))
+				x.StartAll()
+				x.Upgrade()
+				x.Create("orders", uint32(x.partitions))
 				rng := rand.New(rand.NewPCG(seed, 5))
-				x.loss = 0.02
-				for _, n := range x.running()[:2] {
+				x.SetLoss(0.02)
+				for _, n := range x.Running()[:2] {
 					x.load(n, seed)
 				}
 				moves := 0
 				for range 7 {
-					pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
+					rig.Pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
 					part := uint32(rng.IntN(x.partitions))
 					ctx, cancel := context.WithTimeout(x.ctx, 3*time.Second)
-					n := x.running()[rng.IntN(len(x.running()))]
-					if top, err := n.meta.Topic("orders"); err == nil {
+					n := x.Running()[rng.IntN(len(x.Running()))]
+					if top, err := n.Meta.Topic("orders"); err == nil {
 						p := top.Partitions[part]
 						to := raftlog.NodeID(1)
 						for _, busy := p.On(to); busy; _, busy = p.On(to) {
 							to++
 						}
-						if n.topics.MoveReplica(ctx, at("orders", part), p.Replicas[rng.IntN(len(p.Replicas))].Node, to) == nil {
+						if n.Topics.MoveReplica(ctx, rig.At("orders", part), p.Replicas[rng.IntN(len(p.Replicas))].Node, to) == nil {
 							moves++
 						}
 					}
@@ -492,15 +278,13 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 				}
 				x.stop()
 				x.work.Wait()
-				x.cluster.mu.Lock()
-				x.cluster.loss = 0
-				x.cluster.mu.Unlock()
-				x.startAll()
+				x.SetLoss(0)
+				x.StartAll()
 				for part := range uint32(x.partitions) {
-					x.moved("orders", part)
-					top, err := x.node(1).meta.Topic("orders")
+					x.Moved("orders", part)
+					top, err := x.Node(1).Meta.Topic("orders")
 					require.NoError(t, err)
-					x.awaitConf(t, top, part)
+					x.AwaitConf(t, top, part)
 				}
 				t.Log("moves:", moves, "acknowledged:", x.verify())
 			})
@@ -511,14 +295,14 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 // A node regains its leaderships gradually after an outage, but not while it drains.
 func TestLeadershipsAreHandedBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 9)
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 9)
 		leads := func() map[raftlog.NodeID]int {
 			m := map[raftlog.NodeID]int{}
-			for _, n := range c.running() {
-				for _, s := range n.topics.Status() {
+			for _, n := range c.Running() {
+				for _, s := range n.Topics.Status() {
 					if s.Role == raftlog.RoleLeaderActive {
-						m[n.id]++
+						m[n.ID]++
 					}
 				}
 			}
@@ -527,37 +311,37 @@ func TestLeadershipsAreHandedBack(t *testing.T) {
 		// Check each partition, not only the count: a leadership that was misplaced before the
 		// crash may transfer at once.
 		asPreferred := func() bool {
-			top, err := c.node(1).meta.Topic("orders")
+			top, err := c.Node(1).Meta.Topic("orders")
 			require.NoError(t, err)
 			led := 0
-			for _, n := range c.running() {
-				for _, s := range n.topics.Status() {
-					if s.Role == raftlog.RoleLeaderActive && top.Partitions[s.Partition].Replicas[0].Node == n.id {
+			for _, n := range c.Running() {
+				for _, s := range n.Topics.Status() {
+					if s.Role == raftlog.RoleLeaderActive && top.Partitions[s.Partition].Replicas[0].Node == n.ID {
 						led++
 					}
 				}
 			}
 			return led == 9
 		}
-		settle(t, "all lead where they should", asPreferred)
-		c.crash(2, simfs.Strict)
-		settle(t, "others lead", func() bool { m := leads(); return m[1]+m[3] == 9 })
-		c.start(2)
-		pass(ledForTest)
+		rig.Settle(t, "all lead where they should", asPreferred)
+		c.Crash(2, simfs.Strict)
+		rig.Settle(t, "others lead", func() bool { m := leads(); return m[1]+m[3] == 9 })
+		c.Start(2)
+		rig.Pass(ledForTest)
 		require.Zero(t, leads()[2], "not at once")
-		settle(t, "handed back", asPreferred)
+		rig.Settle(t, "handed back", asPreferred)
 		var handed uint64
-		for _, n := range c.running() {
-			handed += n.topics.Stats().HandedBack
+		for _, n := range c.Running() {
+			handed += n.Topics.Stats().HandedBack
 		}
 		require.GreaterOrEqual(t, handed, uint64(3))
 
-		c.upgrade()
-		c.crash(3, simfs.Strict)
-		settle(t, "others lead", func() bool { m := leads(); return m[1]+m[2] == 9 })
-		c.depart(3, metastore.Drains)
-		c.start(3)
-		pass(30 * time.Second)
+		c.Upgrade()
+		c.Crash(3, simfs.Strict)
+		rig.Settle(t, "others lead", func() bool { m := leads(); return m[1]+m[2] == 9 })
+		c.Depart(3, metastore.Drains)
+		c.Start(3)
+		rig.Pass(30 * time.Second)
 		require.Zero(t, leads()[3])
 	})
 }

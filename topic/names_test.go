@@ -10,27 +10,28 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Every call rejects an invalid name as invalid.
 func TestNamesThatNoTopicHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, 1)
-		n := c.node(1)
-		p := producer(t, n, topic.ProducerConfig{})
+		c := rig.Start(t, 1, 1)
+		n := c.Node(1)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
 		for _, name := range []string{"", ".", "..", "a b", "a/b", "é", strings.Repeat("x", 180)} {
 			var want, got *metastore.InvalidError
-			_, err := n.topics.CreateTopic(t.Context(), name, metastore.TopicConfig{})
+			_, err := n.Topics.CreateTopic(t.Context(), name, metastore.TopicConfig{})
 			require.ErrorAs(t, err, &want)
 			for what, f := range map[string]func() error{
-				"produce": func() error { _, err := p.Produce(t.Context(), name, record("x")); return err },
-				"delete":  func() error { return n.topics.DeleteTopic(t.Context(), name) },
+				"produce": func() error { _, err := p.Produce(t.Context(), name, rig.Record("x")); return err },
+				"delete":  func() error { return n.Topics.DeleteTopic(t.Context(), name) },
 				"describe": func() error {
-					_, err := n.topics.DescribeTopic(t.Context(), name)
+					_, err := n.Topics.DescribeTopic(t.Context(), name)
 					return err
 				},
 				"read": func() error {
-					_, err := n.topics.NewReader(t.Context(), at(name, 0), topic.FromStart())
+					_, err := n.Topics.NewReader(t.Context(), rig.At(name, 0), topic.FromStart())
 					return err
 				},
 			} {
@@ -39,14 +40,14 @@ func TestNamesThatNoTopicHas(t *testing.T) {
 				require.Equal(t, want, got)
 				require.NotErrorIs(t, err, metastore.ErrTopicNotFound)
 				require.ErrorIs(t, err, raftlog.ErrRefused)
-				oneOutcome(t, err)
+				rig.OneOutcome(t, err)
 			}
 		}
 		// Names are case-sensitive, but two that differ only in case cannot coexist.
-		c.create("orders", 1)
-		_, err := p.Produce(t.Context(), "Orders", record("x"))
+		c.Create("orders", 1)
+		_, err := p.Produce(t.Context(), "Orders", rig.Record("x"))
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
-		_, err = n.topics.CreateTopic(t.Context(), "Orders", metastore.TopicConfig{})
+		_, err = n.Topics.CreateTopic(t.Context(), "Orders", metastore.TopicConfig{})
 		require.ErrorIs(t, err, metastore.ErrTopicExists)
 	})
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A closed partition keeps applying until its group is closed, since an error would fail the
@@ -16,7 +17,7 @@ func TestClosingFailsNoGroup(t *testing.T) {
 		r := open(t, topic.PartitionConfig{})
 		r.partition.Close()
 		var h history
-		h.commit(storage.EntryNormal, encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, record("x")))
+		h.commit(storage.EntryNormal, rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, rig.Record("x")))
 		_, err := r.apply(h.after(1))
 		require.NoError(t, err)
 	}

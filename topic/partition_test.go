@@ -1,8 +1,6 @@
 package topic_test
 
 import (
-	"github.com/stelelog/stele/topic/internal/batch"
-
 	"bytes"
 	"fmt"
 	"math/rand/v2"
@@ -15,6 +13,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func seeds(n int) int {
@@ -59,7 +59,7 @@ func randomEntries(rng *rand.Rand, h *history) {
 				h.commit(storage.EntryNormal, sent[rng.IntN(len(sent))])
 			}
 		}
-		sent = append(sent, encode(info, now, records...))
+		sent = append(sent, rig.Encode(info, now, records...))
 		h.commit(storage.EntryNormal, sent[len(sent)-1])
 		if i == 70 {
 			h.commit(storage.EntryNormal, batch.NewSeal(someIncarnation, now))
@@ -131,8 +131,8 @@ func TestRefusedAtApply(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
 	now := someTime
-	good := encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: []byte("v")})
-	stale := encode(topic.BatchInfo{Incarnation: otherIncarnation}, now, topic.Record{Value: []byte("v")})
+	good := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: []byte("v")})
+	stale := rig.Encode(topic.BatchInfo{Incarnation: otherIncarnation}, now, topic.Record{Value: []byte("v")})
 	two := append(bytes.Clone(good), good...)
 	send := func(data []byte) raftlog.Result {
 		results, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
@@ -158,7 +158,7 @@ func TestRefusedAtApply(t *testing.T) {
 	require.Equal(t, r.log.Position().LastIndex, r.restart(t))
 	refused(good, topic.ErrSealed, raftlog.OutcomeRefused)
 	require.Equal(t, storage.VerdictControl, send(batch.NewSeal(someIncarnation, now)).Verdict, "sealing again is harmless")
-	filler := encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: make([]byte, 5<<20)})
+	filler := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: make([]byte, 5<<20)})
 	refused(filler, topic.ErrSealed, raftlog.OutcomeRefused)
 	r.checkpoint(t)
 	require.Equal(t, r.state.Log.LastIndex, r.state.Log.AuxIndex)
@@ -175,7 +175,7 @@ func TestReopenReadsBounded(t *testing.T) {
 		r := open(t, topic.PartitionConfig{})
 		var h history
 		for range batches {
-			data := encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1<<20)})
+			data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1<<20)})
 			_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 			require.NoError(t, err)
 		}
@@ -189,7 +189,7 @@ func TestReopenReadsBounded(t *testing.T) {
 		_, err = r.partition.HighWatermark()
 		require.NoError(t, err)
 		opened = bytesRead() - before
-		data := encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: []byte("v")})
+		data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: []byte("v")})
 		results, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 		require.NoError(t, err)
 		require.Equal(t, storage.Offset(batches), results[0].BaseOffset)
@@ -213,7 +213,7 @@ func TestFetch(t *testing.T) {
 			records = append(records, topic.Record{Value: fmt.Append(nil, i*10+j)})
 		}
 		_, err := r.apply([]raftlog.Entry{
-			h.commit(storage.EntryNormal, encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, records...)),
+			h.commit(storage.EntryNormal, rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, records...)),
 			h.commit(storage.EntryNormal, nil),
 			h.commit(storage.EntryNormal, []byte("refused")),
 		})
@@ -261,7 +261,7 @@ func TestFetchStopsAtTheWatermark(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
 	next := func() []raftlog.Entry {
-		data := encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, make([]topic.Record, 10)...)
+		data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, make([]topic.Record, 10)...)
 		return []raftlog.Entry{h.commit(storage.EntryNormal, data)}
 	}
 	_, err := r.apply(next())
@@ -298,7 +298,7 @@ func TestFetchStopsAtTheWatermark(t *testing.T) {
 func TestFetchOfDamage(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
-	data := encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1000)})
+	data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1000)})
 	_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 	require.NoError(t, err)
 	names, err := r.fs.List("/node/" + r.state.Dir)
@@ -328,7 +328,7 @@ func TestPartitionConfig(t *testing.T) {
 func TestClosedBeforeBound(t *testing.T) {
 	p, err := topic.NewPartition(topic.PartitionConfig{Incarnation: someIncarnation})
 	require.NoError(t, err)
-	data := encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{})
+	data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{})
 	applied := make(chan error)
 	go func() {
 		applied <- p.Apply([]raftlog.Entry{{Index: 2, Data: data}}, make([]raftlog.Result, 1))

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var strange = storage.Incarnation{0xaa, 0xbb}
@@ -32,14 +33,14 @@ type leftover struct {
 
 // leave creates a quarantined topic directory on a node and returns it. Empty, configuration,
 // duplicate and refused entries lie between the batches.
-func (n *node) leave(name string, inc storage.Incarnation, logs ...leftover) string {
-	pass(time.Minute) // wait for the startup scan, which would also move the directory
-	t := n.cluster.t
+func leave(n *rig.Node, name string, inc storage.Incarnation, logs ...leftover) string {
+	rig.Pass(time.Minute) // wait for the startup scan, which would also move the directory
+	t := n.Cluster.T
 	t.Helper()
-	dir, err := n.store.CreateTopicDir(name, inc)
+	dir, err := n.Store.CreateTopicDir(name, inc)
 	require.NoError(t, err)
 	for _, l := range logs {
-		log, err := n.store.OpenLog(storage.ReplicaState{
+		log, err := n.Store.OpenLog(storage.ReplicaState{
 			Group: storage.GroupID(1000 + l.partition), Replica: l.replica, Status: storage.ReplicaLive, Dir: storage.ReplicaDir(dir, l.partition, l.replica),
 			Log: storage.LogPosition{StartIndex: 1, StartTerm: 1, LastIndex: 1, LastTerm: 1},
 		})
@@ -51,18 +52,18 @@ func (n *node) leave(name string, inc storage.Incarnation, logs ...leftover) str
 			index, next = index+1, next+storage.Offset(count)
 		}
 		for i, records := range l.batches {
-			data := encode(topic.BatchInfo{Incarnation: inc, Codec: topic.Codec(i % 3)}, someTime, records...)
+			data := rig.Encode(topic.BatchInfo{Incarnation: inc, Codec: topic.Codec(i % 3)}, someTime, records...)
 			add(storage.VerdictEmpty, storage.EntryNormal, nil, 0)
 			add(storage.VerdictData, storage.EntryNormal, data, uint32(len(records)))
 			add(storage.VerdictDuplicate, storage.EntryNormal, data, 0)
 			add(storage.VerdictConfig, storage.EntryConfChangeV2, []byte("x"), 0)
-			add(storage.VerdictRefused, storage.EntryNormal, encode(topic.BatchInfo{Incarnation: storage.Incarnation{1}}, someTime, record("refused")), 0)
+			add(storage.VerdictRefused, storage.EntryNormal, rig.Encode(topic.BatchInfo{Incarnation: storage.Incarnation{1}}, someTime, rig.Record("refused")), 0)
 		}
 		require.NoError(t, log.Close())
 	}
-	before, _ := n.quarantined()
-	require.NoError(t, n.store.QuarantineTopic(storage.TopicDir{Dir: dir}, storage.Reason{Kind: storage.ReasonForeign, Text: "a test left it"}))
-	after, _ := n.quarantined()
+	before, _ := quarantinedOn(n)
+	require.NoError(t, n.Store.QuarantineTopic(storage.TopicDir{Dir: dir}, storage.Reason{Kind: storage.ReasonForeign, Text: "a test left it"}))
+	after, _ := quarantinedOn(n)
 	for _, d := range after {
 		if !slices.Contains(before, d) {
 			return d
@@ -94,15 +95,15 @@ func copies(batches [][]topic.Record) (all []topic.Record) {
 	return all
 }
 
-// records reads a whole partition through a node.
-func (n *node) records(name string, partition uint32) (all []topic.Record) {
-	t := n.cluster.t
+// recordsOf reads a whole partition through a node.
+func recordsOf(n *rig.Node, name string, partition uint32) (all []topic.Record) {
+	t := n.Cluster.T
 	t.Helper()
 	at := topic.TopicPartition{Topic: name, Partition: partition}
-	end, err := n.topics.NewReader(t.Context(), at, topic.FromEnd())
+	end, err := n.Topics.NewReader(t.Context(), at, topic.FromEnd())
 	require.NoError(t, err)
 	defer end.Close()
-	r, err := n.topics.NewReader(t.Context(), at, topic.FromStart())
+	r, err := n.Topics.NewReader(t.Context(), at, topic.FromStart())
 	require.NoError(t, err)
 	defer r.Close()
 	for r.Offset() < end.Offset() {
@@ -117,11 +118,11 @@ func (n *node) records(name string, partition uint32) (all []topic.Record) {
 	return all
 }
 
-// read reads a log in quarantine to its end or to the first error.
-func (n *node) read(from topic.QuarantineSource) (all []topic.Record, err error) {
-	t := n.cluster.t
+// readQuarantined reads a log in quarantine to its end or to the first error.
+func readQuarantined(n *rig.Node, from topic.QuarantineSource) (all []topic.Record, err error) {
+	t := n.Cluster.T
 	t.Helper()
-	r, err := n.topics.ReadQuarantined(t.Context(), from)
+	r, err := n.Topics.ReadQuarantined(t.Context(), from)
 	require.NoError(t, err)
 	defer r.Close()
 	next := from.From
@@ -144,12 +145,12 @@ func (n *node) read(from topic.QuarantineSource) (all []topic.Record, err error)
 func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 1, 71, nil)
-		n := c.node(1)
-		settle(t, "caught up", func() bool { return n.meta.Barrier(t.Context()) == nil })
+		n := c.Node(1)
+		rig.Settle(t, "caught up", func() bool { return n.Meta.Barrier(t.Context()) == nil })
 		zero, two := variedBatches("zero", 40), variedBatches("two", 3)
-		dir := n.leave("orders", strange, leftover{0, 7, zero}, leftover{2, 8, two}, leftover{2, 9, two[:2]})
+		dir := leave(n, "orders", strange, leftover{0, 7, zero}, leftover{2, 8, two}, leftover{2, 9, two[:2]})
 
-		all, err := n.topics.Quarantine(t.Context())
+		all, err := n.Topics.Quarantine(t.Context())
 		require.NoError(t, err)
 		require.Len(t, all, 1)
 		require.Equal(t, topic.FateUnknown, all[0].Fate)
@@ -157,16 +158,16 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 		require.Len(t, all[0].Logs, 3)
 		require.NoError(t, all[0].Kept)
 
-		got, err := n.read(topic.QuarantineSource{Dir: dir})
+		got, err := readQuarantined(n, topic.QuarantineSource{Dir: dir})
 		require.NoError(t, err)
 		require.Equal(t, copies(zero), got)
-		got, err = n.read(topic.QuarantineSource{Dir: dir, From: 100})
+		got, err = readQuarantined(n, topic.QuarantineSource{Dir: dir, From: 100})
 		require.NoError(t, err)
 		require.Equal(t, copies(zero)[100:], got)
-		got, err = n.read(topic.QuarantineSource{Dir: dir, Partition: 2, Replica: 9})
+		got, err = readQuarantined(n, topic.QuarantineSource{Dir: dir, Partition: 2, Replica: 9})
 		require.NoError(t, err)
 		require.Equal(t, copies(two[:2]), got)
-		r, err := n.topics.ReadQuarantined(t.Context(), topic.QuarantineSource{Dir: dir, Partition: 2})
+		r, err := n.Topics.ReadQuarantined(t.Context(), topic.QuarantineSource{Dir: dir, Partition: 2})
 		require.NoError(t, err)
 		require.EqualValues(t, 8, r.Source().Replica, "the longer one")
 		for i, want := range copies(two) { // one at a time
@@ -182,10 +183,10 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 
 		restore := func(cfg topic.RestoreConfig) (topic.Restored, *topic.RestoreError) {
 			t.Helper()
-			got, err := n.topics.RestoreQuarantined(t.Context(), cfg)
+			got, err := n.Topics.RestoreQuarantined(t.Context(), cfg)
 			var failed *topic.RestoreError
 			if err != nil {
-				oneOutcome(t, err)
+				rig.OneOutcome(t, err)
 				require.ErrorAs(t, err, &failed)
 			}
 			return got, failed
@@ -195,15 +196,15 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 		require.Equal(t, 1, failed.Partition)
 		_, failed = restore(topic.RestoreConfig{Topic: "back"})
 		require.Equal(t, topic.RestoreNothing, failed.Reason)
-		_, err = n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "b/ck"})
+		_, err = n.Topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "b/ck"})
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		_, err = n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{"../topics/x~1"}, Topic: "back"})
+		_, err = n.Topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{"../topics/x~1"}, Topic: "back"})
 		require.ErrorIs(t, err, storage.ErrNotQuarantined)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 		var invalid *metastore.InvalidError
-		_, err = n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true, Config: metastore.TopicConfig{Partitions: 2}})
+		_, err = n.Topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true, Config: metastore.TopicConfig{Partitions: 2}})
 		require.ErrorAs(t, err, &invalid)
-		topics, err := n.topics.ListTopics(t.Context())
+		topics, err := n.Topics.ListTopics(t.Context())
 		require.NoError(t, err)
 		require.Empty(t, topics, "nothing was made")
 
@@ -215,32 +216,32 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 		require.Len(t, done.Partitions, 4)
 		require.Equal(t, topic.RestoredPartition{Partition: 2, Dir: dir + "/2.8", End: 9, Records: 9, Restored: 9}, done.Partitions[2])
 		require.Empty(t, done.Partitions[1].Dir)
-		require.Equal(t, copies(zero), n.records("back", 0))
-		require.Empty(t, n.records("back", 1))
-		require.Equal(t, copies(two), n.records("back", 2))
-		require.EqualValues(t, 129, n.topics.Stats().Restored)
+		require.Equal(t, copies(zero), recordsOf(n, "back", 0))
+		require.Empty(t, recordsOf(n, "back", 1))
+		require.Equal(t, copies(two), recordsOf(n, "back", 2))
+		require.EqualValues(t, 129, n.Topics.Stats().Restored)
 
-		_, err = n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true})
+		_, err = n.Topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true})
 		require.ErrorIs(t, err, metastore.ErrTopicExists)
 		again, failed := restore(topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true, Resume: true, Config: metastore.TopicConfig{Partitions: 4}})
 		require.Nil(t, failed)
 		require.Equal(t, done.Topic.Incarnation, again.Topic.Incarnation)
 		require.EqualValues(t, 120, again.Partitions[0].Found)
-		require.Equal(t, copies(zero), n.records("back", 0))
+		require.Equal(t, copies(zero), recordsOf(n, "back", 0))
 		_, failed = restore(topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true, Resume: true})
 		require.Equal(t, topic.RestoreDiffers, failed.Reason, "another number of partitions")
 
-		other := n.leave("orders", storage.Incarnation{0xcc}, leftover{1, 905, variedBatches("one", 1)})
+		other := leave(n, "orders", storage.Incarnation{0xcc}, leftover{1, 905, variedBatches("one", 1)})
 		_, failed = restore(topic.RestoreConfig{Dirs: []string{dir, other}, Topic: "mixed"})
 		require.Equal(t, topic.RestoreMixed, failed.Reason)
 		for _, d := range []string{dir, other} {
-			_, err = n.topics.ReclaimQuarantined(t.Context(), d)
+			_, err = n.Topics.ReclaimQuarantined(t.Context(), d)
 			var refused *topic.ReclaimError
 			require.ErrorAs(t, err, &refused)
 			require.Equal(t, topic.QuarantineUnknown, refused.Reason)
 			require.ErrorIs(t, err, raftlog.ErrRefused)
 		}
-		dirs, _ := n.quarantined()
+		dirs, _ := quarantinedOn(n)
 		require.Len(t, dirs, 2)
 	})
 }
@@ -249,14 +250,14 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 // lists the loss.
 func TestPartialRestoreSkipsCorruption(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 72)
-		c.segment = 8 << 10
-		c.startAll()
-		n := c.node(1)
-		settle(t, "caught up", func() bool { return n.meta.Barrier(t.Context()) == nil })
+		c := rig.New(t, 1, 72)
+		c.Segment = 8 << 10
+		c.StartAll()
+		n := c.Node(1)
+		rig.Settle(t, "caught up", func() bool { return n.Meta.Barrier(t.Context()) == nil })
 		want := variedBatches("zero", 40)
-		dir := n.leave("orders", strange, leftover{0, 7, want})
-		fs, path := c.disks[1], "data/"+dir+"/0.7/"
+		dir := leave(n, "orders", strange, leftover{0, 7, want})
+		fs, path := c.Disks[1], "data/"+dir+"/0.7/"
 		names, err := fs.List(path)
 		require.NoError(t, err)
 		names = slices.DeleteFunc(names, func(s string) bool { return !strings.HasSuffix(s, ".seg") })
@@ -268,7 +269,7 @@ func TestPartialRestoreSkipsCorruption(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, fs.Truncate(path+last, info.Size()-1))
 
-		got, err := n.read(topic.QuarantineSource{Dir: dir})
+		got, err := readQuarantined(n, topic.QuarantineSource{Dir: dir})
 		var damage *topic.QuarantineDamageError
 		require.ErrorAs(t, err, &damage)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
@@ -280,21 +281,21 @@ func TestPartialRestoreSkipsCorruption(t *testing.T) {
 		require.True(t, strings.HasSuffix(bytes.Path, names[1]))
 
 		cfg := topic.RestoreConfig{Dirs: []string{dir}, Topic: "back"}
-		_, err = n.topics.RestoreQuarantined(t.Context(), cfg)
+		_, err = n.Topics.RestoreQuarantined(t.Context(), cfg)
 		var failed *topic.RestoreError
 		require.ErrorAs(t, err, &failed)
 		require.Equal(t, topic.RestoreLost, failed.Reason)
 		require.ErrorAs(t, err, &damage)
 		require.Equal(t, 1, strings.Count(err.Error(), "restore to"), err)
 		cfg.Partial = true
-		done, err := n.topics.RestoreQuarantined(t.Context(), cfg)
+		done, err := n.Topics.RestoreQuarantined(t.Context(), cfg)
 		require.NoError(t, err)
 		p := done.Partitions[0]
 		require.Len(t, p.Lost, 2)
 		require.EqualValues(t, len(got), p.Lost[0].From)
 		require.Equal(t, topic.NoOffset, p.Lost[1].To)
 		readable := append(copies(want)[:p.Lost[0].From:p.Lost[0].From], copies(want)[p.Lost[0].To:p.Lost[1].From]...)
-		require.Equal(t, readable, n.records("back", 0))
+		require.Equal(t, readable, recordsOf(n, "back", 0))
 		require.EqualValues(t, len(readable), p.Records)
 	})
 }
@@ -305,53 +306,53 @@ func TestPartialRestoreSkipsCorruption(t *testing.T) {
 // Property: P4
 func TestRestoreResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newMoves(t, 3, 73, nil)
-		n := c.node(1)
+		c := rig.StartForMoves(t, 3, 73, nil)
+		n := c.Node(1)
 		want := variedBatches("zero", 60)
 		for i := range want { // batches of their own
 			want[i][0].Value = slices.Repeat([]byte("large "), 4_000)
 		}
-		dir := n.leave("orders", strange, leftover{0, 7, want})
+		dir := leave(n, "orders", strange, leftover{0, 7, want})
 		cfg := topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Config: metastore.TopicConfig{Partitions: 1, MaxBatchBytes: 64 << 10}}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		stop := make(chan struct{})
 		go func() {
 			defer close(stop)
-			for ctx.Err() == nil && n.topics.Stats().Records < 20 {
-				pass(time.Millisecond)
+			for ctx.Err() == nil && n.Topics.Stats().Records < 20 {
+				rig.Pass(time.Millisecond)
 			}
-			c.isolate(2, true)
-			c.isolate(3, true)
-			pass(5 * time.Second)
+			c.Isolate(2, true)
+			c.Isolate(3, true)
+			rig.Pass(5 * time.Second)
 			cancel()
 		}()
-		done, err := n.topics.RestoreQuarantined(ctx, cfg)
+		done, err := n.Topics.RestoreQuarantined(ctx, cfg)
 		<-stop
 		var failed *topic.RestoreError
 		require.ErrorAs(t, err, &failed)
 		require.Equal(t, topic.RestoreInterrupted, failed.Reason)
 		require.ErrorIs(t, err, context.Canceled)
-		oneOutcome(t, err)
+		rig.OneOutcome(t, err)
 		require.ErrorIs(t, err, raftlog.ErrOutcomeUnknown)
 		require.EqualValues(t, 180, done.Partitions[0].Records)
 		require.Less(t, done.Records, uint64(180))
 		require.Positive(t, done.Records)
-		c.isolate(2, false)
-		c.isolate(3, false)
-		c.leader("back", 0)
+		c.Isolate(2, false)
+		c.Isolate(3, false)
+		c.Leader("back", 0)
 		cfg.Resume = true
-		again, err := n.topics.RestoreQuarantined(t.Context(), cfg)
+		again, err := n.Topics.RestoreQuarantined(t.Context(), cfg)
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, again.Partitions[0].Found, done.Records)
 		require.EqualValues(t, 180, again.Records)
-		for _, n := range c.running() {
-			require.Equal(t, copies(want), n.records("back", 0))
+		for _, n := range c.Running() {
+			require.Equal(t, copies(want), recordsOf(n, "back", 0))
 		}
-		p := producer(t, n, topic.ProducerConfig{})
-		_, err = p.Produce(t.Context(), "back", record("mine"))
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
+		_, err = p.Produce(t.Context(), "back", rig.Record("mine"))
 		require.NoError(t, err)
-		_, err = n.topics.RestoreQuarantined(t.Context(), cfg)
+		_, err = n.Topics.RestoreQuarantined(t.Context(), cfg)
 		require.ErrorAs(t, err, &failed)
 		require.Equal(t, topic.RestoreDiffers, failed.Reason)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
@@ -360,15 +361,15 @@ func TestRestoreResumes(t *testing.T) {
 		meddled := make(chan error, 1)
 		go func() {
 			for {
-				_, err := p.Produce(t.Context(), "meddled", record("mine"))
+				_, err := p.Produce(t.Context(), "meddled", rig.Record("mine"))
 				if !errors.Is(err, metastore.ErrTopicNotFound) {
 					meddled <- err
 					return
 				}
-				pass(time.Millisecond)
+				rig.Pass(time.Millisecond)
 			}
 		}()
-		_, err = n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "meddled", Config: cfg.Config})
+		_, err = n.Topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{dir}, Topic: "meddled", Config: cfg.Config})
 		require.NoError(t, <-meddled)
 		require.ErrorAs(t, err, &failed)
 		require.Equal(t, topic.RestoreDiffers, failed.Reason)
@@ -382,18 +383,18 @@ func TestRestoreResumes(t *testing.T) {
 func TestReclaimNamesOneDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 4, 74, nil)
-		made := c.create("orders", 1)
-		from, to := c.on("orders", 0)[2], c.off("orders", 0)
-		old := c.partition("orders", 0).Replicas[2].Replica
-		stays := c.partition("orders", 0).Replicas[1].Replica
-		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), from, to))
-		c.moved("orders", 0)
-		n := c.node(from)
-		settle(t, "its copy is reclaimed", n.clean)
+		made := c.Create("orders", 1)
+		from, to := c.On("orders", 0)[2], c.Off("orders", 0)
+		old := c.Partition("orders", 0).Replicas[2].Replica
+		stays := c.Partition("orders", 0).Replicas[1].Replica
+		require.NoError(t, c.Node(1).Topics.MoveReplica(t.Context(), rig.At("orders", 0), from, to))
+		c.Moved("orders", 0)
+		n := c.Node(from)
+		rig.Settle(t, "its copy is reclaimed", func() bool { return isClean(n) })
 
 		// Directories of single replicas of an existing topic: one was removed, one is still
 		// assigned.
-		fs := c.disks[from]
+		fs := c.Disks[from]
 		marker := fileOf(t, fs, "data/topics/orders@"+made.Incarnation.String()+"/INCARNATION")
 		byHand := func(name string, marker []byte) string {
 			path := "data/quarantine/" + name
@@ -410,13 +411,13 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 		lives, unmarked, meta := byHand(base+"~1", marker), byHand(base+"~2", nil), byHand("meta~1", nil)
 		reclaim := func(dir string) (topic.Reclaimed, *topic.ReclaimError) {
 			t.Helper()
-			got, err := n.topics.ReclaimQuarantined(t.Context(), dir)
+			got, err := n.Topics.ReclaimQuarantined(t.Context(), dir)
 			var refused *topic.ReclaimError
 			if dir == gone && errors.Is(err, storage.ErrNotQuarantined) {
 				return got, nil // the collector was faster
 			}
 			if err != nil {
-				oneOutcome(t, err)
+				rig.OneOutcome(t, err)
 				require.ErrorAs(t, err, &refused)
 				require.Equal(t, refused.Reason == topic.QuarantineUnconfirmed || refused.Reason == topic.QuarantineBusy, errors.Is(err, raftlog.ErrRetry))
 				require.Empty(t, got.Dirs)
@@ -424,14 +425,12 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 			return got, refused
 		}
 		meet := func(broken string) {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.onCall = func(_, _ raftlog.NodeID, method string) error {
+			c.OnCall(func(_, _ raftlog.NodeID, method string) error {
 				if broken != "" && strings.HasSuffix(method, broken) {
 					return errors.New("the connection broke")
 				}
 				return nil
-			}
+			})
 		}
 		for dir, why := range map[string]topic.QuarantineReason{
 			there: topic.QuarantineUnconfirmed, lives: topic.QuarantineLives, unmarked: topic.QuarantineForeign, meta: topic.QuarantineNameless,
@@ -452,27 +451,27 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 			require.Equal(t, []string{gone}, got.Dirs)
 			require.Equal(t, old, got.Replica)
 		}
-		dirs, _ := n.quarantined()
+		dirs, _ := quarantinedOn(n)
 		require.Len(t, dirs, 4)
 
 		// The topic is deleted.
 		meet(metastore.MethodConfirm)
-		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
+		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
 		own := "quarantine/" + base + "~3"
-		settle(t, "moved aside", func() bool { dirs, _ := n.quarantined(); return slices.Contains(dirs, own) })
+		rig.Settle(t, "moved aside", func() bool { dirs, _ := quarantinedOn(n); return slices.Contains(dirs, own) })
 		var noMajority *metastore.ConfirmError
 		_, refused = reclaim(own)
 		require.ErrorAs(t, refused, &noMajority)
 		require.Equal(t, metastore.ConfirmNoMajority, noMajority.Reason)
-		settle(t, "the sweeper says so, too", func() bool {
-			all, err := n.topics.Quarantine(t.Context())
+		rig.Settle(t, "the sweeper says so, too", func() bool {
+			all, err := n.Topics.Quarantine(t.Context())
 			require.NoError(t, err)
 			i := slices.IndexFunc(all, func(q topic.Quarantined) bool { return q.Dir == own })
 			return all[i].Fate == topic.FateDeleted && errors.As(all[i].Kept, &noMajority)
 		})
 		require.NoError(t, fs.MkdirAll("data/"+own+"/0.5", 0o755))
-		pass(3*time.Minute + 10*time.Millisecond) // the collector's backoff is one minute by now
-		r, err := n.topics.ReadQuarantined(t.Context(), topic.QuarantineSource{Dir: own})
+		rig.Pass(3*time.Minute + 10*time.Millisecond) // the collector's backoff is one minute by now
+		r, err := n.Topics.ReadQuarantined(t.Context(), topic.QuarantineSource{Dir: own})
 		require.NoError(t, err)
 		meet("")
 		_, refused = reclaim(own)
@@ -480,13 +479,13 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 		got, refused = reclaim(there)
 		require.Nil(t, refused)
 		require.Equal(t, []string{there}, got.Dirs, "and no other")
-		dirs, _ = n.quarantined()
+		dirs, _ = quarantinedOn(n)
 		require.Subset(t, dirs, []string{own, unmarked, meta})
 		r.Close()
-		settle(t, "what waits for nobody goes", func() bool { dirs, aside := n.quarantined(); return len(dirs) == 2 && aside == 0 })
-		dirs, _ = n.quarantined()
+		rig.Settle(t, "what waits for nobody goes", func() bool { dirs, aside := quarantinedOn(n); return len(dirs) == 2 && aside == 0 })
+		dirs, _ = quarantinedOn(n)
 		require.ElementsMatch(t, []string{unmarked, meta}, dirs)
-		_, err = n.topics.ReclaimQuarantined(t.Context(), own)
+		_, err = n.Topics.ReclaimQuarantined(t.Context(), own)
 		require.ErrorIs(t, err, storage.ErrNotQuarantined)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 		reclaimed, _ := checked.events()
@@ -519,9 +518,9 @@ func putFile(t *testing.T, fs storage.FS, path string, b []byte) {
 }
 
 // reclaimedBut reports whether dir is the only directory in quarantine.
-func (n *node) reclaimedBut(dir string) func() bool {
+func reclaimedBut(n *rig.Node, dir string) func() bool {
 	return func() bool {
-		dirs, aside := n.quarantined()
+		dirs, aside := quarantinedOn(n)
 		return slices.Equal(dirs, []string{dir}) && aside == 0
 	}
 }
@@ -545,7 +544,7 @@ func TestQuarantineIsReportedAndCounted(t *testing.T) {
 				restored = append(restored, r)
 			}
 		})
-		n := c.node(1)
+		n := c.Node(1)
 		checked := func(want ...string) {
 			t.Helper()
 			mu.Lock()
@@ -559,22 +558,22 @@ func TestQuarantineIsReportedAndCounted(t *testing.T) {
 			require.Equal(t, want, dirs)
 			seen = nil
 		}
-		first := n.leave("orders", strange, leftover{0, 7, variedBatches("zero", 3)})
-		pass(11 * time.Minute) // the collector runs every ten minutes
+		first := leave(n, "orders", strange, leftover{0, 7, variedBatches("zero", 3)})
+		rig.Pass(11 * time.Minute) // the collector runs every ten minutes
 		checked(first)
-		total := n.topics.QuarantineTotals()
+		total := n.Topics.QuarantineTotals()
 		require.Len(t, total, 1)
 		require.Equal(t, 1, total[storage.ReasonForeign].Dirs)
 		require.Positive(t, total[storage.ReasonForeign].Bytes)
-		c.create("payments", 1)
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), "payments"))
-		settle(t, "reclaimed", n.reclaimedBut(first))
-		c.crash(1, simfs.Strict)
-		n = c.start(1)
-		pass(11 * time.Minute)
+		c.Create("payments", 1)
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), "payments"))
+		rig.Settle(t, "reclaimed", reclaimedBut(n, first))
+		c.Crash(1, simfs.Strict)
+		n = c.Start(1)
+		rig.Pass(11 * time.Minute)
 		checked(first)
-		require.Equal(t, total, n.topics.QuarantineTotals())
-		_, err := n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{first}, Topic: "back", Partial: true})
+		require.Equal(t, total, n.Topics.QuarantineTotals())
+		_, err := n.Topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{first}, Topic: "back", Partial: true})
 		require.NoError(t, err)
 		require.Len(t, restored, 1)
 		require.EqualValues(t, 9, restored[0].Records)

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // session is a long-lived reader with checks of its guarantees.
@@ -58,22 +59,22 @@ func (s *session) fetch(t *testing.T) {
 // Property: P3, P6
 func TestSessionsWhileALearnerTakesOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newMoves(t, 4, 1, func(cfg *topic.Config) {
+		c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
 			cfg.FillBytesPerSecond = 1 << 20
 			cfg.CallTimeout, cfg.FetchWait = time.Second, 200*time.Millisecond
 		})
-		top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)
-		leader, to := c.leader("orders", 0), c.off("orders", 0)
-		load := c.node(2).produceEvery(t, 10*time.Millisecond, "orders", 0, 4000)
-		pass(10 * time.Second)
+		leader, to := c.Leader("orders", 0), c.Off("orders", 0)
+		load := c.Node(2).ProduceEvery(t, 10*time.Millisecond, "orders", 0, 4000)
+		rig.Pass(10 * time.Second)
 		var sessions []*session
 		for _, through := range []struct {
 			id    raftlog.NodeID
 			start topic.Start
 			bytes int // the last reader lags
-		}{{leader.id, topic.FromEnd(), 64 << 10}, {to, topic.FromEnd(), 64 << 10}, {to, topic.FromStart(), 1}} {
-			r, err := c.node(through.id).topics.NewReader(t.Context(), at("orders", 0), through.start)
+		}{{leader.ID, topic.FromEnd(), 64 << 10}, {to, topic.FromEnd(), 64 << 10}, {to, topic.FromStart(), 1}} {
+			r, err := c.Node(through.id).Topics.NewReader(t.Context(), rig.At("orders", 0), through.start)
 			require.NoError(t, err)
 			defer r.Close()
 			s := &session{r: r, bytes: through.bytes, next: int64(r.Offset())}
@@ -90,30 +91,30 @@ func TestSessionsWhileALearnerTakesOver(t *testing.T) {
 				require.Empty(t, s.wrong)
 			}
 			role := raftlog.Role(0)
-			if g := c.node(to).topics.OpenGroup(top.Incarnation, 0); g != nil {
+			if g := c.Node(to).Group(top.Incarnation, 0); g != nil {
 				role = g.Status().Role
 			}
 			roles[role] += sessions[1].next - before
 		}
-		require.NoError(t, c.node(3).topics.MoveReplica(t.Context(), at("orders", 0), leader.id, to))
-		for begun := time.Now(); c.partition("orders", 0).Target != nil; read() {
+		require.NoError(t, c.Node(3).Topics.MoveReplica(t.Context(), rig.At("orders", 0), leader.ID, to))
+		for begun := time.Now(); c.Partition("orders", 0).Target != nil; read() {
 			require.Less(t, time.Since(begun), 3*time.Minute)
 		}
-		require.NotContains(t, c.on("orders", 0), leader.id, "it leads no more")
+		require.NotContains(t, c.On("orders", 0), leader.ID, "it leads no more")
 		require.Positive(t, roles[raftlog.RoleObserver], "%v", roles)
 		require.Positive(t, roles[raftlog.RoleFollower]+roles[raftlog.RoleLeaderActive], "%v", roles)
-		c.makeLeader(top, to)
+		c.MakeLeader(top, to)
 		for range 20 {
 			read()
 		}
 		require.Positive(t, roles[raftlog.RoleLeaderActive], "%v", roles)
-		want := load.end(t)
+		want := load.End(t)
 		for _, s := range sessions {
 			for int(s.next) < len(want) {
 				s.fetch(t)
 				require.Empty(t, s.wrong)
 			}
 		}
-		require.True(t, slices.Contains(c.on("orders", 0), to))
+		require.True(t, slices.Contains(c.On("orders", 0), to))
 	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A reader leaves a local replica whose disk hangs, and returns once it has caught up.
@@ -19,19 +20,19 @@ import (
 // Property: P7
 func TestReadersLeaveAStalledReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		made := c.create("orders", 1)
-		leader := c.leader("orders", 0)
-		n := c.follower(made.Partitions[0], leader)
-		p := producer(t, leader, topic.ProducerConfig{})
-		r, err := n.topics.NewReader(t.Context(), at("orders", 0), topic.FromStart())
+		c := rig.Start(t, 3, 1)
+		made := c.Create("orders", 1)
+		leader := c.Leader("orders", 0)
+		n := c.Follower(made.Partitions[0], leader)
+		p := rig.NewProducer(t, leader, topic.ProducerConfig{})
+		r, err := n.Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromStart())
 		require.NoError(t, err)
 		defer r.Close()
 		next := 0
 		exchange := func(within time.Duration) {
 			t.Helper()
 			value := fmt.Sprint(next)
-			_, err := p.Produce(t.Context(), "orders", record(value))
+			_, err := p.Produce(t.Context(), "orders", rig.Record(value))
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), within) // virtual
 			defer cancel()
@@ -43,29 +44,29 @@ func TestReadersLeaveAStalledReplica(t *testing.T) {
 			next++
 		}
 		exchange(time.Second)
-		pass(time.Minute) // an idle reader sends no requests
+		rig.Pass(time.Minute) // an idle reader sends no requests
 
 		healed := make(chan struct{})
 		heal := sync.OnceFunc(func() { close(healed) })
 		defer heal()
-		c.disks[n.id].SetHook(func(op simfs.Op) error {
+		c.Disks[n.ID].SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync || op.Kind == simfs.OpWrite {
 				<-healed
 			}
 			return nil
 		})
 		exchange(15 * time.Second)
-		away := n.topics.Stats().FetchedAway
+		away := n.Topics.Stats().FetchedAway
 		require.NotZero(t, away)
 		for range 5 {
 			exchange(time.Second)
 		}
 		heal()
-		pass(5 * time.Second)
-		away = n.topics.Stats().FetchedAway
+		rig.Pass(5 * time.Second)
+		away = n.Topics.Stats().FetchedAway
 		for range 5 {
 			exchange(time.Second)
 		}
-		require.Equal(t, away, n.topics.Stats().FetchedAway)
+		require.Equal(t, away, n.Topics.Stats().FetchedAway)
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // stamped is a batch of a partition.
@@ -24,15 +25,15 @@ type stamped struct {
 	stamp time.Time
 }
 
-// batches returns all batches of a partition, read through a node.
-func (n *node) batches(at topic.TopicPartition) (all []stamped, end storage.Offset) {
-	t := n.cluster.t
+// batchesOf returns all batches of a partition, read through a node.
+func batchesOf(n *rig.Node, at topic.TopicPartition) (all []stamped, end storage.Offset) {
+	t := n.Cluster.T
 	t.Helper()
-	r, err := n.topics.NewReader(t.Context(), at, topic.FromEnd())
+	r, err := n.Topics.NewReader(t.Context(), at, topic.FromEnd())
 	require.NoError(t, err)
 	end = r.Offset()
 	r.Close()
-	r, err = n.topics.NewReader(t.Context(), at, topic.FromStart())
+	r, err = n.Topics.NewReader(t.Context(), at, topic.FromStart())
 	require.NoError(t, err)
 	defer r.Close()
 	for r.Offset() < end {
@@ -54,19 +55,19 @@ func (n *node) batches(at topic.TopicPartition) (all []stamped, end storage.Offs
 // Property: P1, P8
 func TestReadersBeginAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 4, 1)
-		c.config = func(cfg *topic.Config) {
-			late := &lateClock{Clock: clock.System()}
-			late.by.Store(int64(cfg.Node%3) * int64(40*time.Second))
+		c := rig.New(t, 4, 1)
+		c.Config = func(cfg *topic.Config) {
+			late := &rig.LateClock{Clock: clock.System()}
+			late.By.Store(int64(cfg.Node%3) * int64(40*time.Second))
 			cfg.Clock = late
 		}
-		c.startAll()
-		made, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 3})
+		c.StartAll()
+		made, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 3})
 		require.NoError(t, err)
-		where := at("orders", 0)
-		outside := c.outside(made.Partitions[0])
-		begun := func(n *node, when time.Time) storage.Offset {
-			r, err := n.topics.NewReader(t.Context(), where, topic.FromTime(when))
+		where := rig.At("orders", 0)
+		outside := c.Outside(made.Partitions[0])
+		begun := func(n *rig.Node, when time.Time) storage.Offset {
+			r, err := n.Topics.NewReader(t.Context(), where, topic.FromTime(when))
 			require.NoError(t, err)
 			defer r.Close()
 			return r.Offset()
@@ -74,55 +75,55 @@ func TestReadersBeginAtATime(t *testing.T) {
 		require.Zero(t, begun(outside, time.Time{}), "an empty partition")
 		require.Zero(t, begun(outside, time.Now().Add(time.Hour)))
 
-		p := producer(t, outside, topic.ProducerConfig{MaxBatchBytes: 1 << 10})
+		p := rig.NewProducer(t, outside, topic.ProducerConfig{MaxBatchBytes: 1 << 10})
 		leaders := map[raftlog.NodeID]bool{}
 		for round := range 12 {
 			for i := range 20 {
 				records := make([]topic.Record, 1+i%4)
 				for j := range records {
-					records[j] = record(fmt.Sprint(round, " ", i))
+					records[j] = rig.Record(fmt.Sprint(round, " ", i))
 				}
 				_, err := p.ProduceTo(t.Context(), "orders", 0, records...)
 				require.NoError(t, err)
-				pass(time.Duration(i*37) * time.Millisecond)
+				rig.Pass(time.Duration(i*37) * time.Millisecond)
 			}
-			lead := c.leader("orders", 0)
-			leaders[lead.id] = true
-			require.NoError(t, lead.host.Close(t.Context()))
-			c.crash(lead.id, simfs.Strict)
-			c.start(lead.id)
+			lead := c.Leader("orders", 0)
+			leaders[lead.ID] = true
+			require.NoError(t, lead.Host.Close(t.Context()))
+			c.Crash(lead.ID, simfs.Strict)
+			c.Start(lead.ID)
 		}
 		require.Greater(t, len(leaders), 1)
 		// This follower misses acknowledged records.
-		cut := c.follower(made.Partitions[0], c.leader("orders", 0))
-		settle(t, "readable", func() bool { s := cut.topics.Status(); return len(s) == 1 && s[0].Readable })
-		c.isolate(cut.id, true)
-		_, err = p.ProduceTo(t.Context(), "orders", 0, record("behind"))
+		cut := c.Follower(made.Partitions[0], c.Leader("orders", 0))
+		rig.Settle(t, "readable", func() bool { s := cut.Topics.Status(); return len(s) == 1 && s[0].Readable })
+		c.Isolate(cut.ID, true)
+		_, err = p.ProduceTo(t.Context(), "orders", 0, rig.Record("behind"))
 		require.NoError(t, err)
-		newest, end := outside.batches(where)
+		newest, end := batchesOf(outside, where)
 		opened := make(chan storage.Offset, 1)
 		go func() { opened <- begun(cut, newest[len(newest)-1].stamp.Add(time.Millisecond)) }()
-		pass(500 * time.Millisecond)
-		c.isolate(cut.id, false)
+		rig.Pass(500 * time.Millisecond)
+		c.Isolate(cut.ID, false)
 		require.Equal(t, end, <-opened)
 
-		all, end := outside.batches(where)
+		all, end := batchesOf(outside, where)
 		require.Greater(t, len(all), 200)
 		require.True(t, sort.SliceIsSorted(all, func(i, j int) bool { return all[i].stamp.Before(all[j].stamp) }))
-		for _, n := range c.running() {
+		for _, n := range c.Running() {
 			for i := 0; i < len(all); i += 7 {
 				for _, when := range []time.Time{all[i].stamp, all[i].stamp.Add(-time.Microsecond), all[i].stamp.Add(time.Microsecond)} {
 					want := end
 					if k := sort.Search(len(all), func(k int) bool { return !all[k].stamp.Before(when) }); k < len(all) {
 						want = all[k].base
 					}
-					require.Equal(t, want, begun(n, when), "%v of batch %d at node %v", when, i, n.id)
+					require.Equal(t, want, begun(n, when), "%v of batch %d at node %v", when, i, n.ID)
 				}
 			}
 			require.Zero(t, begun(n, time.Unix(0, 0)))
 			require.Equal(t, end, begun(n, time.Now().Add(time.Hour)))
 		}
-		r, err := outside.topics.NewReader(t.Context(), where, topic.FromTime(all[100].stamp))
+		r, err := outside.Topics.NewReader(t.Context(), where, topic.FromTime(all[100].stamp))
 		require.NoError(t, err)
 		defer r.Close()
 		for got, err := range r.Records(t.Context()) {
@@ -139,8 +140,8 @@ func TestReadersBeginAtATime(t *testing.T) {
 // Property: S10
 func TestASearchForATimeReadsLittle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, 1)
-		c.create("orders", 1)
+		c := rig.Start(t, 1, 1)
+		c.Create("orders", 1)
 		var read atomic.Int64
 		counts := func(op simfs.Op) error {
 			if op.Kind == simfs.OpRead {
@@ -149,21 +150,21 @@ func TestASearchForATimeReadsLittle(t *testing.T) {
 			return nil
 		}
 		searched := func(batches int) (most, whole int64) {
-			p := producer(t, c.node(1), topic.ProducerConfig{})
+			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 			for range batches {
 				_, err := p.Produce(t.Context(), "orders", topic.Record{Value: make([]byte, 5000)})
 				require.NoError(t, err)
-				pass(time.Second)
+				rig.Pass(time.Second)
 			}
-			c.crash(1, simfs.Strict)
-			n := c.start(1)
-			settle(t, "readable", func() bool { s := n.topics.Status(); return len(s) == 1 && s[0].Readable })
-			c.disks[1].SetHook(counts)
-			defer c.disks[1].SetHook(nil)
-			all, _ := n.batches(at("orders", 0))
+			c.Crash(1, simfs.Strict)
+			n := c.Start(1)
+			rig.Settle(t, "readable", func() bool { s := n.Topics.Status(); return len(s) == 1 && s[0].Readable })
+			c.Disks[1].SetHook(counts)
+			defer c.Disks[1].SetHook(nil)
+			all, _ := batchesOf(n, rig.At("orders", 0))
 			whole = read.Swap(0)
 			for _, i := range []int{len(all) / 7, len(all) / 3, len(all) - 10} {
-				r, err := n.topics.NewReader(t.Context(), at("orders", 0), topic.FromTime(all[i].stamp))
+				r, err := n.Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromTime(all[i].stamp))
 				require.NoError(t, err)
 				require.Equal(t, all[i].base, r.Offset())
 				r.Close()

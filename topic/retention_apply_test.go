@@ -1,8 +1,6 @@
 package topic_test
 
 import (
-	"github.com/stelelog/stele/topic/internal/batch"
-
 	"bytes"
 	"fmt"
 	"math/rand/v2"
@@ -13,6 +11,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // startSomewhere proposes a log start at one of the segments and returns the entry, or nil if
@@ -47,7 +47,7 @@ func TestReplicasRemoveTheSame(t *testing.T) {
 				}
 				entries := []raftlog.Entry{h.commit(e.Kind, e.Data)}
 				if rng.IntN(2) == 0 {
-					filler := encode(topic.BatchInfo{Incarnation: otherIncarnation}, someTime, topic.Record{Value: bytes.Repeat([]byte("."), 1+rng.IntN(8<<10))})
+					filler := rig.Encode(topic.BatchInfo{Incarnation: otherIncarnation}, someTime, topic.Record{Value: bytes.Repeat([]byte("."), 1+rng.IntN(8<<10))})
 					entries = append(entries, h.commit(storage.EntryNormal, filler))
 				}
 				if rng.IntN(8) == 0 {

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Every request and stream is refused without effect if it names another incarnation, a missing
@@ -22,30 +23,30 @@ import (
 func TestRequestsForOthersAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 92, nil)
-		old := c.create("orders", 1)
-		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
-		made := c.create("orders", 1)
-		n := c.leader("orders", 0)
-		p := producer(t, n, topic.ProducerConfig{})
-		_, err := p.Produce(t.Context(), "orders", record("mine"))
+		old := c.Create("orders", 1)
+		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
+		made := c.Create("orders", 1)
+		n := c.Leader("orders", 0)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("mine"))
 		require.NoError(t, err)
 		part := made.Partitions[0]
-		asker := part.Replicas[slices.IndexFunc(part.Replicas, func(r metastore.Assignment) bool { return r.Node != n.id })]
-		before := n.topics.Group(made.Incarnation, 0).Status()
+		asker := part.Replicas[slices.IndexFunc(part.Replicas, func(r metastore.Assignment) bool { return r.Node != n.ID })]
+		before := n.Group(made.Incarnation, 0).Status()
 		ask := func(method string, request []byte) error {
 			if method == "topic.forward" {
-				resp, err := n.topics.HandleCall(t.Context(), asker.Node, method, request)
+				resp, err := n.Topics.HandleCall(t.Context(), asker.Node, method, request)
 				require.NoError(t, err)
 				return topic.DecodeForwarded(resp)
 			}
 			if !strings.HasPrefix(method, "topic.f") && method != "topic.aside" || method == "topic.fetch" {
-				resp, err := n.topics.HandleCall(t.Context(), asker.Node, method, request)
+				resp, err := n.Topics.HandleCall(t.Context(), asker.Node, method, request)
 				if err != nil {
 					return err
 				}
 				return topic.DecodeResponse(resp)
 			}
-			s, err := c.node(asker.Node).OpenStream(t.Context(), n.id, method)
+			s, err := c.Node(asker.Node).OpenStream(t.Context(), n.ID, method)
 			require.NoError(t, err)
 			defer s.Close()
 			_, err = s.Write(request)
@@ -67,14 +68,14 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 			"no partition":             {made.Incarnation, 1, part.Group, asker.Replica, nil},
 			"the older group":          {made.Incarnation, 0, old.Partitions[0].Group, asker.Replica, append([]string{"topic.left"}, streams...)},
 			"an older stint":           {made.Incarnation, 0, part.Group, old.Partitions[0].Replicas[0].Replica, append([]string{"topic.transfer"}, streams...)},
-			"another node's replica":   {made.Incarnation, 0, part.Group, n.topics.Group(made.Incarnation, 0).Replica(), streams},
+			"another node's replica":   {made.Incarnation, 0, part.Group, n.Group(made.Incarnation, 0).Replica(), streams},
 		} {
 			asked := 0
 			for _, method := range topic.CallsHandled() {
 				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || method == "topic.moves" || f.only != nil && !slices.Contains(f.only, method) {
 					continue // those name no partition
 				}
-				batch := encode(topic.BatchInfo{Incarnation: f.life}, someTime, record("strange"))
+				batch := rig.Encode(topic.BatchInfo{Incarnation: f.life}, someTime, rig.Record("strange"))
 				request, err := topic.ForeignRequest(method, f.life, f.partition, f.group, f.replica, batch)
 				require.NoError(t, err)
 				require.Error(t, ask(method, request), "%s: %s", what, method)
@@ -82,13 +83,13 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 			}
 			require.GreaterOrEqual(t, asked, 3)
 		}
-		pass(3 * time.Second)
-		after := n.topics.Group(made.Incarnation, 0).Status()
+		rig.Pass(3 * time.Second)
+		after := n.Group(made.Incarnation, 0).Status()
 		require.Equal(t, before.Term, after.Term)
 		require.Equal(t, before.Last, after.Last, "nothing was appended, nor closed")
-		_, err = p.Produce(t.Context(), "orders", record("mine, too"))
+		_, err = p.Produce(t.Context(), "orders", rig.Record("mine, too"))
 		require.NoError(t, err)
-		require.Equal(t, []string{"mine", "mine, too"}, n.dump("orders", 0))
+		require.Equal(t, []string{"mine", "mine, too"}, n.Dump("orders", 0))
 
 		// Correctly addressed requests are served.
 		for _, method := range []string{"topic.fetch", "topic.offsets", "topic.sums", "topic.fill"} {

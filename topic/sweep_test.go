@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // reclaimLog records the reclaim events of a cluster.
@@ -47,39 +48,39 @@ func (s *reclaimLog) events() ([]topic.Reclaimed, []topic.ReclaimRefusal) {
 }
 
 // startReclaiming starts a cluster whose version supports garbage collection.
-func startReclaiming(t *testing.T, n int, seed uint64, config func(*topic.Config)) (*cluster, *reclaimLog) {
+func startReclaiming(t *testing.T, n int, seed uint64, config func(*topic.Config)) (*rig.Cluster, *reclaimLog) {
 	s := &reclaimLog{}
-	c := newMoves(t, n, seed, func(cfg *topic.Config) {
+	c := rig.StartForMoves(t, n, seed, func(cfg *topic.Config) {
 		s.config(cfg)
 		if config != nil {
 			config(cfg)
 		}
 	})
-	c.raise(3)
+	raiseVersion(c, 3)
 	return c, s
 }
 
-// raise raises the version of the cluster.
-func (c *cluster) raise(version uint64) {
-	c.t.Helper()
-	settle(c.t, "the version", func() bool {
-		for _, n := range c.running() {
-			if leader, _ := n.meta.Leader(); leader == n.id {
-				return n.meta.SetVersion(c.t.Context(), version) == nil
+// raiseVersion raises the version of the cluster.
+func raiseVersion(c *rig.Cluster, version uint64) {
+	c.T.Helper()
+	rig.Settle(c.T, "the version", func() bool {
+		for _, n := range c.Running() {
+			if leader, _ := n.Meta.Leader(); leader == n.ID {
+				return n.Meta.SetVersion(c.T.Context(), version) == nil
 			}
 		}
 		return false
 	})
 }
 
-// quarantined returns a node's quarantined directories and its number of detached replicas.
-func (n *node) quarantined() (dirs []string, aside int) {
-	all, err := n.store.Quarantined()
-	require.NoError(n.cluster.t, err)
+// quarantinedOn returns a node's quarantined directories and its number of detached replicas.
+func quarantinedOn(n *rig.Node) (dirs []string, aside int) {
+	all, err := n.Store.Quarantined()
+	require.NoError(n.Cluster.T, err)
 	for _, d := range all {
 		dirs = append(dirs, d.Dir)
 	}
-	for _, st := range n.host.Replicas() {
+	for _, st := range n.Host.Replicas() {
 		if st.Status == storage.ReplicaSetAside {
 			aside++
 		}
@@ -87,8 +88,8 @@ func (n *node) quarantined() (dirs []string, aside int) {
 	return dirs, aside
 }
 
-func (n *node) clean() bool {
-	dirs, aside := n.quarantined()
+func isClean(n *rig.Node) bool {
+	dirs, aside := quarantinedOn(n)
 	return len(dirs) == 0 && aside == 0
 }
 
@@ -102,12 +103,12 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 		var lives []storage.Incarnation
 		var want []string
 		for life := range 3 {
-			made := c.create("orders", 2)
+			made := c.Create("orders", 2)
 			lives = append(lives, made.Incarnation)
-			p := producer(t, c.node(1), topic.ProducerConfig{})
+			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 			for i := range 6 {
 				value := fmt.Sprint(life, " ", i)
-				_, err := p.ProduceTo(t.Context(), "orders", 0, record(value))
+				_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record(value))
 				require.NoError(t, err)
 				if life == 2 {
 					want = append(want, value)
@@ -115,22 +116,22 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 			}
 			require.NoError(t, p.Close(t.Context()))
 			if life == 0 {
-				settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 2 })
-				c.crash(3, simfs.Strict)
+				rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 2 })
+				c.Crash(3, simfs.Strict)
 			}
 			if life < 2 {
-				require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
+				require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
 			}
 		}
 		for id := raftlog.NodeID(1); id <= 2; id++ {
-			settle(t, "reclaimed where it was seen", c.node(id).clean)
+			rig.Settle(t, "reclaimed where it was seen", func() bool { return isClean(c.Node(id)) })
 		}
-		c.start(3)
-		settle(t, "reclaimed where it was missed", c.node(3).clean)
-		settle(t, "opened", func() bool { return len(c.node(3).topics.Status()) == 2 })
-		require.Equal(t, want, c.node(3).dump("orders", 0))
-		for _, n := range c.running() {
-			require.Equal(t, []string{"topics/orders@" + lives[2].String()}, n.dirs())
+		c.Start(3)
+		rig.Settle(t, "reclaimed where it was missed", func() bool { return isClean(c.Node(3)) })
+		rig.Settle(t, "opened", func() bool { return len(c.Node(3).Topics.Status()) == 2 })
+		require.Equal(t, want, c.Node(3).Dump("orders", 0))
+		for _, n := range c.Running() {
+			require.Equal(t, []string{"topics/orders@" + lives[2].String()}, dirsOf(n))
 		}
 		got, refused := checked.events()
 		require.Empty(t, refused)
@@ -141,12 +142,12 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 			reclaimed[r.Incarnation]++
 		}
 		require.Equal(t, map[storage.Incarnation]int{lives[0]: 3, lives[1]: 2}, reclaimed)
-		require.EqualValues(t, 1, c.node(3).topics.Stats().ReclaimedDirs)
-		require.Positive(t, c.node(3).topics.Stats().ReclaimedBytes)
-		c.crash(3, simfs.Strict)
-		c.start(3)
-		settle(t, "opened again", func() bool { return len(c.node(3).topics.Status()) == 2 })
-		require.Equal(t, want, c.node(3).dump("orders", 0))
+		require.EqualValues(t, 1, c.Node(3).Topics.Stats().ReclaimedDirs)
+		require.Positive(t, c.Node(3).Topics.Stats().ReclaimedBytes)
+		c.Crash(3, simfs.Strict)
+		c.Start(3)
+		rig.Settle(t, "opened again", func() bool { return len(c.Node(3).Topics.Status()) == 2 })
+		require.Equal(t, want, c.Node(3).Dump("orders", 0))
 	})
 }
 
@@ -157,23 +158,21 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 func TestWhatIsNotConfirmedStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 3, 62, nil)
-		c.create("orders", 1)
-		settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
-		c.mu.Lock()
-		c.onCall = func(_, _ raftlog.NodeID, method string) error {
+		c.Create("orders", 1)
+		rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 1 })
+		c.OnCall(func(_, _ raftlog.NodeID, method string) error {
 			if method == metastore.MethodConfirm {
 				return errors.New("the connection broke")
 			}
 			return nil
-		}
-		c.mu.Unlock()
-		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
-		pass(5 * time.Minute)
-		for _, n := range c.running() {
-			dirs, aside := n.quarantined()
+		})
+		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
+		rig.Pass(5 * time.Minute)
+		for _, n := range c.Running() {
+			dirs, aside := quarantinedOn(n)
 			require.Len(t, dirs, 1)
 			require.Equal(t, 1, aside)
-			require.Zero(t, n.topics.Stats().ReclaimedDirs)
+			require.Zero(t, n.Topics.Stats().ReclaimedDirs)
 		}
 		got, refused := checked.events()
 		require.Empty(t, got)
@@ -183,16 +182,14 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 			require.Error(t, r.Err)
 		}
 		// A node that is cut off has no linearizable read.
-		c.mu.Lock()
-		c.onCall = nil
-		c.mu.Unlock()
-		c.isolate(3, true)
-		pass(3 * time.Minute)
-		require.True(t, c.node(1).clean() && c.node(2).clean())
-		dirs, _ := c.node(3).quarantined()
+		c.OnCall(nil)
+		c.Isolate(3, true)
+		rig.Pass(3 * time.Minute)
+		require.True(t, isClean(c.Node(1)) && isClean(c.Node(2)))
+		dirs, _ := quarantinedOn(c.Node(3))
 		require.Len(t, dirs, 1)
-		c.isolate(3, false)
-		settle(t, "reclaimed", c.node(3).clean)
+		c.Isolate(3, false)
+		rig.Settle(t, "reclaimed", func() bool { return isClean(c.Node(3)) })
 	})
 }
 
@@ -200,20 +197,20 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		checked := &reclaimLog{}
-		c := newMoves(t, 3, 63, checked.config)
-		c.create("orders", 1)
-		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
-		pass(3 * time.Minute)
-		for _, n := range c.running() {
-			require.False(t, n.clean())
+		c := rig.StartForMoves(t, 3, 63, checked.config)
+		c.Create("orders", 1)
+		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
+		rig.Pass(3 * time.Minute)
+		for _, n := range c.Running() {
+			require.False(t, isClean(n))
 		}
 		_, refused := checked.events()
 		require.Len(t, refused, 3)
 		var version *metastore.ClusterVersionError
 		require.ErrorAs(t, refused[0].Err, &version)
-		c.raise(3)
-		for _, n := range c.running() {
-			settle(t, "reclaimed", n.clean)
+		raiseVersion(c, 3)
+		for _, n := range c.Running() {
+			rig.Settle(t, "reclaimed", func() bool { return isClean(n) })
 		}
 	})
 }
@@ -225,22 +222,21 @@ func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 4, 64, nil)
-		made := c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		made := c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		var want []string
 		for i := range 5 {
 			want = append(want, fmt.Sprint(i))
-			_, err := p.ProduceTo(t.Context(), "orders", 0, record(want[i]))
+			_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record(want[i]))
 			require.NoError(t, err)
 		}
 		require.NoError(t, p.Close(t.Context()))
-		before := c.partition("orders", 0)
-		from, to := before.Replicas[2].Node, c.off("orders", 0)
+		before := c.Partition("orders", 0)
+		from, to := before.Replicas[2].Node, c.Off("orders", 0)
 		old := before.Replicas[2].Replica
 		var mu sync.Mutex
 		asked := map[raftlog.NodeID]bool{}
-		c.mu.Lock()
-		c.onCall = func(_, to raftlog.NodeID, method string) error {
+		c.OnCall(func(_, to raftlog.NodeID, method string) error {
 			if strings.HasSuffix(method, ".left") {
 				mu.Lock()
 				defer mu.Unlock()
@@ -248,14 +244,13 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 				return errors.New("the connection broke")
 			}
 			return nil
-		}
-		c.mu.Unlock()
-		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), from, to))
-		c.moved("orders", 0)
-		pass(2 * time.Minute)
-		_, aside := c.node(from).quarantined()
+		})
+		require.NoError(t, c.Node(1).Topics.MoveReplica(t.Context(), rig.At("orders", 0), from, to))
+		c.Moved("orders", 0)
+		rig.Pass(2 * time.Minute)
+		_, aside := quarantinedOn(c.Node(from))
 		require.Equal(t, 1, aside, "its group was not heard")
-		require.NotEmpty(t, c.node(from).replicaDir(old), "its files are where they were")
+		require.NotEmpty(t, replicaDir(c.Node(from), old), "its files are where they were")
 		mu.Lock()
 		require.Len(t, asked, 3, "each that holds it")
 		mu.Unlock()
@@ -265,16 +260,14 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		require.Empty(t, refused[0].Reason)
 
 		// The partition returns while the old copy still exists.
-		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), to, from))
-		c.moved("orders", 0)
-		c.mu.Lock()
-		c.onCall = nil
-		c.mu.Unlock()
-		settle(t, "reclaimed", func() bool { return c.node(from).clean() && c.node(to).clean() })
-		require.Empty(t, c.node(from).replicaDir(old))
-		again, _ := c.partition("orders", 0).On(from)
-		require.NotEmpty(t, c.node(from).replicaDir(again))
-		require.Equal(t, want, c.node(from).dump("orders", 0))
+		require.NoError(t, c.Node(1).Topics.MoveReplica(t.Context(), rig.At("orders", 0), to, from))
+		c.Moved("orders", 0)
+		c.OnCall(nil)
+		rig.Settle(t, "reclaimed", func() bool { return isClean(c.Node(from)) && isClean(c.Node(to)) })
+		require.Empty(t, replicaDir(c.Node(from), old))
+		again, _ := c.Partition("orders", 0).On(from)
+		require.NotEmpty(t, replicaDir(c.Node(from), again))
+		require.Equal(t, want, c.Node(from).Dump("orders", 0))
 		got, _ := checked.events()
 		require.Len(t, got, 2)
 		for _, r := range got {
@@ -285,10 +278,10 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 }
 
 // replicaDir returns a replica's directory under topics/, or "".
-func (n *node) replicaDir(id storage.ReplicaID) string {
-	for _, dir := range n.dirs() {
-		names, err := n.cluster.disks[n.id].List("data/" + dir)
-		require.NoError(n.cluster.t, err)
+func replicaDir(n *rig.Node, id storage.ReplicaID) string {
+	for _, dir := range dirsOf(n) {
+		names, err := n.Cluster.Disks[n.ID].List("data/" + dir)
+		require.NoError(n.Cluster.T, err)
 		for _, name := range names {
 			if strings.HasSuffix(name, fmt.Sprint(".", uint64(id))) {
 				return name
@@ -305,23 +298,23 @@ func (n *node) replicaDir(id storage.ReplicaID) string {
 func TestAListedReplicaHasNotLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 65, nil)
-		made := c.create("orders", 1)
-		c.leader("orders", 0)
+		made := c.Create("orders", 1)
+		c.Leader("orders", 0)
 		p := made.Partitions[0]
-		for _, n := range c.running() {
+		for _, n := range c.Running() {
 			for _, a := range p.Replicas {
-				require.ErrorContains(t, n.topics.HasLeft(t.Context(), made.Incarnation, 0, p.Group, a.Replica), "still lists")
+				require.ErrorContains(t, n.Topics.HasLeft(t.Context(), made.Incarnation, 0, p.Group, a.Replica), "still lists")
 			}
-			require.NoError(t, n.topics.HasLeft(t.Context(), made.Incarnation, 0, p.Group, 999))
-			require.Error(t, n.topics.HasLeft(t.Context(), made.Incarnation, 0, p.Group+1, 999), "another group")
-			require.Error(t, n.topics.HasLeft(t.Context(), made.Incarnation, 7, p.Group, 999), "no partition")
+			require.NoError(t, n.Topics.HasLeft(t.Context(), made.Incarnation, 0, p.Group, 999))
+			require.Error(t, n.Topics.HasLeft(t.Context(), made.Incarnation, 0, p.Group+1, 999), "another group")
+			require.Error(t, n.Topics.HasLeft(t.Context(), made.Incarnation, 7, p.Group, 999), "no partition")
 		}
-		c.isolate(1, true)
+		c.Isolate(1, true)
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		err := c.node(1).topics.HasLeft(ctx, made.Incarnation, 0, p.Group, 999)
+		err := c.Node(1).Topics.HasLeft(ctx, made.Incarnation, 0, p.Group, 999)
 		require.Error(t, err, "it cannot read")
-		oneOutcome(t, err)
+		rig.OneOutcome(t, err)
 	})
 }
 
@@ -333,12 +326,12 @@ func TestNothingIsOpenedBeforeStartupScan(t *testing.T) {
 	for _, heals := range []time.Duration{30 * time.Second, 90 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			c, _ := startReclaiming(t, 3, 66, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
-			c.create("gone", 1)
-			settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
-			c.crash(3, simfs.Strict)
-			require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "gone"))
-			c.create("orders", 1)
-			fs := c.disks[3]
+			c.Create("gone", 1)
+			rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 1 })
+			c.Crash(3, simfs.Strict)
+			require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "gone"))
+			c.Create("orders", 1)
+			fs := c.Disks[3]
 			require.NoError(t, fs.MkdirAll("data/topics/a-stray", 0o755))
 			var mu sync.Mutex
 			broken := true
@@ -350,29 +343,29 @@ func TestNothingIsOpenedBeforeStartupScan(t *testing.T) {
 				}
 				return nil
 			})
-			n := c.start(3)
-			<-n.meta.CaughtUp()
-			open := func() bool { s := n.topics.Status(); return len(s) == 1 && s[0].Role != 0 }
-			pass(min(heals, 50*time.Second))
+			n := c.Start(3)
+			<-n.Meta.CaughtUp()
+			open := func() bool { s := n.Topics.Status(); return len(s) == 1 && s[0].Role != 0 }
+			rig.Pass(min(heals, 50*time.Second))
 			require.False(t, open(), "creates wait")
-			require.Len(t, n.dirs(), 2)
+			require.Len(t, dirsOf(n), 2)
 			if heals > time.Minute {
-				settle(t, "opened without", open)
-				pass(heals)
-				require.Len(t, n.dirs(), 3, "the life that is gone is not looked at yet")
+				rig.Settle(t, "opened without", open)
+				rig.Pass(heals)
+				require.Len(t, dirsOf(n), 3, "the life that is gone is not looked at yet")
 			}
 			mu.Lock()
 			broken = false
 			mu.Unlock()
 			if heals > time.Minute {
-				pass(2 * time.Minute)
+				rig.Pass(2 * time.Minute)
 			}
-			settle(t, "opened", open)
-			settle(t, "the life that is gone is reclaimed", func() bool {
-				dirs, _ := n.quarantined() // on its way to removal
-				return len(n.dirs()) == 1 && len(dirs) <= 1
+			rig.Settle(t, "opened", open)
+			rig.Settle(t, "the life that is gone is reclaimed", func() bool {
+				dirs, _ := quarantinedOn(n) // on its way to removal
+				return len(dirsOf(n)) == 1 && len(dirs) <= 1
 			})
-			dirs, _ := n.quarantined()
+			dirs, _ := quarantinedOn(n)
 			require.Equal(t, []string{"quarantine/a-stray~1"}, dirs, "the stray needs a person")
 		})
 	}
@@ -384,21 +377,21 @@ func TestNothingIsOpenedBeforeStartupScan(t *testing.T) {
 func TestLateNodePostponesStartupScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 67, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
-		c.create("gone", 1)
-		settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
-		c.crash(3, simfs.Strict)
-		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "gone"))
-		c.create("orders", 1)
-		c.isolate(3, true)
-		n := c.start(3)
-		pass(61 * time.Second)
-		require.Len(t, n.dirs(), 1, "nothing is known, and nothing done")
-		c.isolate(3, false)
-		settle(t, "opened", func() bool { s := n.topics.Status(); return len(s) == 1 && s[0].Role != 0 })
-		pass(90 * time.Second)
-		require.Len(t, n.dirs(), 2)
-		pass(2 * time.Minute)
-		require.Len(t, n.dirs(), 1)
-		settle(t, "reclaimed", n.clean)
+		c.Create("gone", 1)
+		rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 1 })
+		c.Crash(3, simfs.Strict)
+		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "gone"))
+		c.Create("orders", 1)
+		c.Isolate(3, true)
+		n := c.Start(3)
+		rig.Pass(61 * time.Second)
+		require.Len(t, dirsOf(n), 1, "nothing is known, and nothing done")
+		c.Isolate(3, false)
+		rig.Settle(t, "opened", func() bool { s := n.Topics.Status(); return len(s) == 1 && s[0].Role != 0 })
+		rig.Pass(90 * time.Second)
+		require.Len(t, dirsOf(n), 2)
+		rig.Pass(2 * time.Minute)
+		require.Len(t, dirsOf(n), 1)
+		rig.Settle(t, "reclaimed", func() bool { return isClean(n) })
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // span is one traced operation.
@@ -90,20 +91,20 @@ func TestSpansAreBalanced(t *testing.T) {
 				var s spans
 				x := newChaosWith(t, 2000+seed, func(cfg *topic.Config) { cfg.Trace = s.trace })
 				rng := rand.New(rand.NewPCG(seed, 3))
-				x.loss = 0.02
-				for _, n := range x.running() {
+				x.SetLoss(0.02)
+				for _, n := range x.Running() {
 					x.load(n, seed)
 				}
 				for range 4 {
-					pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
+					rig.Pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
 					x.disturb(rng, seed)
 				}
 				x.stop()
 				x.work.Wait()
 				x.verify()
-				require.NoError(t, x.node(1).topics.DeleteTopic(t.Context(), "orders"))
-				for _, n := range x.running() {
-					x.crash(n.id, 0)
+				require.NoError(t, x.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
+				for _, n := range x.Running() {
+					x.Crash(n.ID, 0)
 				}
 				synctest.Wait()
 				names := s.check(t)
@@ -118,18 +119,18 @@ func TestSpansAreBalanced(t *testing.T) {
 func TestSpansSayWhatHappens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s spans
-		c := newCluster(t, 4, 1)
-		c.config = func(cfg *topic.Config) { cfg.Trace = s.trace }
-		c.startAll()
-		made, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 3})
+		c := rig.New(t, 4, 1)
+		c.Config = func(cfg *topic.Config) { cfg.Trace = s.trace }
+		c.StartAll()
+		made, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 3})
 		require.NoError(t, err)
-		leader := c.leader("orders", 0)
-		p := producer(t, c.outside(made.Partitions[0]), topic.ProducerConfig{})
-		_, err = p.ProduceTo(t.Context(), "orders", 0, record("1"), record("22"))
+		leader := c.Leader("orders", 0)
+		p := rig.NewProducer(t, c.Outside(made.Partitions[0]), topic.ProducerConfig{})
+		_, err = p.ProduceTo(t.Context(), "orders", 0, rig.Record("1"), rig.Record("22"))
 		require.NoError(t, err)
-		_, err = p.ProduceTo(t.Context(), "orders", 7, record("1"))
+		_, err = p.ProduceTo(t.Context(), "orders", 7, rig.Record("1"))
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		pass(time.Second)
+		rig.Pass(time.Second)
 		s.check(t)
 		find := func(name string) *span {
 			i := slices.IndexFunc(s.all, func(x *span) bool { return x.Name == name && x.err == nil })
@@ -140,8 +141,8 @@ func TestSpansSayWhatHappens(t *testing.T) {
 		commit := find(topic.OpCommit)
 		forward := commit.inside // an earlier attempt may have reached a follower
 		require.Equal(t, topic.OpForward, forward.Name)
-		require.Equal(t, topic.Operation{Name: topic.OpForward, Topic: "orders", Records: 2, Bytes: forward.Bytes, Leader: leader.id}, forward.Operation)
-		require.Equal(t, topic.Operation{Name: topic.OpCommit, Topic: "orders", Records: 2, Bytes: forward.Bytes, Leader: leader.id}, commit.Operation)
+		require.Equal(t, topic.Operation{Name: topic.OpForward, Topic: "orders", Records: 2, Bytes: forward.Bytes, Leader: leader.ID}, forward.Operation)
+		require.Equal(t, topic.Operation{Name: topic.OpCommit, Topic: "orders", Records: 2, Bytes: forward.Bytes, Leader: leader.ID}, commit.Operation)
 		require.Same(t, find(topic.OpProduce), forward.inside)
 		require.Equal(t, topic.Operation{Name: topic.OpCreateTopic, Topic: "orders", Partition: -1}, find(topic.OpCreateTopic).Operation)
 		last := s.all[len(s.all)-1]

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A node misses a topic's deletion and recreation. DeleteTopic on that node deletes the current
@@ -25,29 +26,29 @@ func TestDeleteUsesCurrentIncarnation(t *testing.T) {
 	for _, grace := range []time.Duration{0, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
 			c, _ := newUndeletes(t, 3, 1)
-			old := c.create("orders", 1)
-			lead, _ := c.node(1).meta.Leader()
-			var n, late *node
-			for _, other := range c.running() {
+			old := c.Create("orders", 1)
+			lead, _ := c.Node(1).Meta.Leader()
+			var n, late *rig.Node
+			for _, other := range c.Running() {
 				switch {
-				case other.id != lead && other != c.leader("orders", 0):
+				case other.ID != lead && other != c.Leader("orders", 0):
 					late = other
 				default:
 					n = other
 				}
 			}
-			c.isolate(late.id, true)
-			require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders"))
-			top := c.createAt(n, "orders")
-			c.isolate(late.id, false)
-			known, err := late.meta.Topic("orders")
+			c.Isolate(late.ID, true)
+			require.NoError(t, n.Topics.DeleteTopic(t.Context(), "orders"))
+			top := createAt(c, n, "orders")
+			c.Isolate(late.ID, false)
+			known, err := late.Meta.Topic("orders")
 			require.NoError(t, err)
 			require.Equal(t, old.Incarnation, known.Incarnation, "it does not know")
-			require.NoError(t, late.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(grace)))
-			now, err := late.topics.DescribeTopic(t.Context(), "orders")
+			require.NoError(t, late.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(grace)))
+			now, err := late.Topics.DescribeTopic(t.Context(), "orders")
 			if grace == 0 {
 				require.ErrorIs(t, err, metastore.ErrTopicNotFound)
-				c.createAt(late, "orders")
+				createAt(c, late, "orders")
 				return
 			}
 			require.NoError(t, err)
@@ -58,10 +59,10 @@ func TestDeleteUsesCurrentIncarnation(t *testing.T) {
 }
 
 // createAt creates a topic of one partition from a node.
-func (c *cluster) createAt(n *node, name string) metastore.Topic {
-	c.t.Helper()
-	top, err := n.topics.CreateTopic(c.t.Context(), name, metastore.TopicConfig{Partitions: 1})
-	require.NoError(c.t, err)
+func createAt(c *rig.Cluster, n *rig.Node, name string) metastore.Topic {
+	c.T.Helper()
+	top, err := n.Topics.CreateTopic(c.T.Context(), name, metastore.TopicConfig{Partitions: 1})
+	require.NoError(c.T, err)
 	return top
 }
 
@@ -72,32 +73,32 @@ func (c *cluster) createAt(n *node, name string) metastore.Topic {
 func TestALateUndeleteOfARetiredTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
-		top := c.create("orders", 1)
-		n := c.node(1)
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
-		first := n.describe(t, "orders").Deletion
-		require.NoError(t, c.node(2).topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Second)))
-		require.ErrorIs(t, n.meta.RestoreTopic(t.Context(), top.Incarnation, first.Number), metastore.ErrStale)
-		now := c.node(2).describe(t, "orders")
+		top := c.Create("orders", 1)
+		n := c.Node(1)
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
+		first := describeOn(n, t, "orders").Deletion
+		require.NoError(t, c.Node(2).Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Second)))
+		require.ErrorIs(t, n.Meta.RestoreTopic(t.Context(), top.Incarnation, first.Number), metastore.ErrStale)
+		now := describeOn(c.Node(2), t, "orders")
 		require.Equal(t, metastore.TopicRetired, now.State)
 		require.Equal(t, metastore.Deletion{Number: first.Number + 1, First: first.Number, At: first.At, Until: first.Until}, now.Deletion)
-		_, err := n.topics.UndeleteTopic(t.Context(), "orders")
+		_, err := n.Topics.UndeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		_, err = producer(t, n, topic.ProducerConfig{}).Produce(t.Context(), "orders", record("new"))
+		_, err = rig.NewProducer(t, n, topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("new"))
 		require.NoError(t, err)
 
 		ended := make(chan error, 9)
 		for i := range cap(ended) {
 			go func() {
-				pass(time.Duration(i) * time.Millisecond)
-				ended <- c.running()[i%3].topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute))
+				rig.Pass(time.Duration(i) * time.Millisecond)
+				ended <- c.Running()[i%3].Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute))
 			}()
 		}
 		for range cap(ended) {
 			require.NoError(t, <-ended)
 		}
-		require.Equal(t, metastore.TopicRetired, n.describe(t, "orders").State)
-		require.Greater(t, n.describe(t, "orders").Deletion.Number, now.Deletion.Number+1, "one overtook another one")
+		require.Equal(t, metastore.TopicRetired, describeOn(n, t, "orders").State)
+		require.Greater(t, describeOn(n, t, "orders").Deletion.Number, now.Deletion.Number+1, "one overtook another one")
 	})
 }
 
@@ -111,39 +112,37 @@ func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
 		var top metastore.Topic
 		for i, alone := 0, true; alone; i++ { // no node may close all partitions by itself
 			require.Less(t, i, 20)
-			top = c.create(fmt.Sprint("orders-", i), 3)
-			alone = c.leader(top.Name, 0) == c.leader(top.Name, 1) && c.leader(top.Name, 0) == c.leader(top.Name, 2)
+			top = c.Create(fmt.Sprint("orders-", i), 3)
+			alone = c.Leader(top.Name, 0) == c.Leader(top.Name, 1) && c.Leader(top.Name, 0) == c.Leader(top.Name, 2)
 		}
-		n := c.node(1)
-		c.mu.Lock()
-		c.onCall = func(from, _ raftlog.NodeID, method string) error {
+		n := c.Node(1)
+		c.OnCall(func(from, _ raftlog.NodeID, method string) error {
 			switch {
-			case method == "topic.close" && from == n.id:
+			case method == "topic.close" && from == n.ID:
 				return raftlog.Retry(errors.New("it takes longer than the caller waits"))
 			case method == "topic.close":
-				pass(3 * time.Second)
+				rig.Pass(3 * time.Second)
 			}
 			return nil
-		}
-		c.mu.Unlock()
+		})
 		began := time.Now()
 		for err := error(raftlog.ErrOutcomeUnknown); err != nil; {
 			require.Less(t, time.Since(began), 30*time.Second)
 			require.ErrorIs(t, err, raftlog.ErrOutcomeUnknown)
 			ctx, cancel := context.WithTimeout(t.Context(), 700*time.Millisecond)
-			err = n.topics.DeleteTopic(ctx, top.Name, topic.WithGrace(time.Hour))
+			err = n.Topics.DeleteTopic(ctx, top.Name, topic.WithGrace(time.Hour))
 			cancel()
 		}
-		now := n.describe(t, top.Name)
+		now := describeOn(n, t, top.Name)
 		require.Equal(t, metastore.TopicRetired, now.State)
 		require.Greater(t, now.Deletion.Number, now.Deletion.First+3)
 		for late := now.Deletion.First; late < now.Deletion.Number; late++ {
-			require.ErrorIs(t, n.meta.RestoreTopic(t.Context(), top.Incarnation, late), metastore.ErrStale)
+			require.ErrorIs(t, n.Meta.RestoreTopic(t.Context(), top.Incarnation, late), metastore.ErrStale)
 		}
-		_, err := n.topics.UndeleteTopic(t.Context(), top.Name)
+		_, err := n.Topics.UndeleteTopic(t.Context(), top.Name)
 		require.NoError(t, err)
 		for part := range uint32(3) {
-			_, err = producer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, part, record("new"))
+			_, err = rig.NewProducer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, part, rig.Record("new"))
 			require.NoError(t, err)
 		}
 	})
@@ -158,31 +157,29 @@ func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 	for _, deleting := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			c, _ := newUndeletes(t, 3, 1)
-			top := c.create("orders", 2)
-			lead := c.leader("orders", 1)
-			n := c.node(lead.id%3 + 1)
-			require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Hour)))
+			top := c.Create("orders", 2)
+			lead := c.Leader("orders", 1)
+			n := c.Node(lead.ID%3 + 1)
+			require.NoError(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Hour)))
 			seal := func() {
-				response, err := lead.topics.HandleCall(t.Context(), 99, "topic.seal", topic.EncodeSeal(top.Incarnation, 1))
+				response, err := lead.Topics.HandleCall(t.Context(), 99, "topic.seal", topic.EncodeSeal(top.Incarnation, 1))
 				require.NoError(t, err)
 				require.NoError(t, topic.DecodeResponse(response))
 			}
 			if deleting {
-				c.mu.Lock()
-				c.onCall = func(from, to raftlog.NodeID, method string) error {
-					if from == n.id && to == lead.id && method == "topic.close" {
-						require.NoError(t, lead.meta.SetTopicDeleting(t.Context(), top.Incarnation))
+				c.OnCall(func(from, to raftlog.NodeID, method string) error {
+					if from == n.ID && to == lead.ID && method == "topic.close" {
+						require.NoError(t, lead.Meta.SetTopicDeleting(t.Context(), top.Incarnation))
 						seal()
 					}
 					return nil
-				}
-				c.mu.Unlock()
+				})
 			} else {
 				seal()
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			_, err := n.topics.UndeleteTopic(ctx, "orders")
+			_, err := n.Topics.UndeleteTopic(ctx, "orders")
 			require.NoError(t, ctx.Err())
 			if deleting {
 				require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err), "%v", err)
@@ -191,9 +188,9 @@ func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 			}
 			require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err), "%v", err)
 			require.ErrorContains(t, err, "delete the topic")
-			require.Equal(t, metastore.TopicRestoring, n.describe(t, "orders").State)
-			require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders"))
-			c.createAt(n, "orders")
+			require.Equal(t, metastore.TopicRestoring, describeOn(n, t, "orders").State)
+			require.NoError(t, n.Topics.DeleteTopic(t.Context(), "orders"))
+			createAt(c, n, "orders")
 		})
 	}
 }
@@ -205,16 +202,16 @@ func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*atomic.Int64{1: {}, 2: {}, 3: {}}
-		c := newMoves(t, 3, 1, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
-		c.create("orders", 1)
-		n := c.node(1)
+		c := rig.StartForMoves(t, 3, 1, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
+		c.Create("orders", 1)
+		n := c.Node(1)
 		clocks[1].Store(int64(2 * time.Hour))
 		var version *metastore.ClusterVersionError
-		require.ErrorAs(t, n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)), &version)
+		require.ErrorAs(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)), &version)
 		require.Equal(t, metastore.ClusterVersionError{Needs: 3, Has: 2}, *version)
 		var invalid *metastore.InvalidError
-		require.ErrorAs(t, n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Millisecond)), &invalid)
+		require.ErrorAs(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Millisecond)), &invalid)
 		require.Equal(t, "DeleteGrace", invalid.Field)
-		require.Equal(t, metastore.TopicActive, n.describe(t, "orders").State)
+		require.Equal(t, metastore.TopicActive, describeOn(n, t, "orders").State)
 	})
 }

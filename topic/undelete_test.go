@@ -1,9 +1,6 @@
 package topic_test
 
 import (
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/request"
-
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +21,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // setClock is a clock that can be set.
@@ -35,28 +35,28 @@ type setClock struct {
 func (c setClock) Now() time.Time { return c.Clock.Now().Add(time.Duration(c.by.Load())) }
 
 // newUndeletes starts a cluster that supports undeleting, with settable clocks.
-func newUndeletes(t *testing.T, n int, seed uint64) (*cluster, map[raftlog.NodeID]*atomic.Int64) {
+func newUndeletes(t *testing.T, n int, seed uint64) (*rig.Cluster, map[raftlog.NodeID]*atomic.Int64) {
 	clocks := map[raftlog.NodeID]*atomic.Int64{}
 	for i := 1; i <= n; i++ {
 		clocks[raftlog.NodeID(i)] = new(atomic.Int64)
 	}
-	c := newMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
-	c.upgradeTo(3)
+	c := rig.StartForMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
+	c.UpgradeTo(3)
 	return c, clocks
 }
 
 // batchOf returns a batch of producer 77 with the given sequence.
-func (n *node) batchOf(t *testing.T, top metastore.Topic, first int, value string) (storage.Offset, error) {
+func batchOf(n *rig.Node, t *testing.T, top metastore.Topic, first int, value string) (storage.Offset, error) {
 	info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: topic.Sequence(first)}}
-	response, err := n.topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, encode(info, time.Now(), record(value))))
+	response, err := n.Topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, rig.Encode(info, time.Now(), rig.Record(value))))
 	require.NoError(t, err)
 	return topic.DecodeProduced(response)
 }
 
-// describe returns a topic as seen by a node.
-func (n *node) describe(t *testing.T, name string) metastore.Topic {
+// describeOn returns a topic as seen by a node.
+func describeOn(n *rig.Node, t *testing.T, name string) metastore.Topic {
 	t.Helper()
-	top, err := n.topics.DescribeTopic(t.Context(), name)
+	top, err := n.Topics.DescribeTopic(t.Context(), name)
 	require.NoError(t, err)
 	return top
 }
@@ -69,9 +69,9 @@ func (n *node) describe(t *testing.T, name string) metastore.Topic {
 func TestDeleteAndUndelete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
-		top := c.create("orders", 1)
+		top := c.Create("orders", 1)
 		var want []string
-		first, err := c.leader("orders", 0).batchOf(t, top, 0, "once")
+		first, err := batchOf(c.Leader("orders", 0), t, top, 0, "once")
 		require.NoError(t, err)
 		want = append(want, "once")
 		for round := range 2 {
@@ -79,12 +79,12 @@ func TestDeleteAndUndelete(t *testing.T) {
 			var last time.Time
 			var work sync.WaitGroup
 			got := map[storage.Offset]string{}
-			for _, n := range c.running() {
-				p := producer(t, n, topic.ProducerConfig{})
+			for _, n := range c.Running() {
+				p := rig.NewProducer(t, n, topic.ProducerConfig{})
 				work.Go(func() {
 					for i := 0; i < 10_000; i++ {
-						value := fmt.Sprint(round, " ", n.id, " ", i)
-						at, err := p.Produce(t.Context(), "orders", record(value))
+						value := fmt.Sprint(round, " ", n.ID, " ", i)
+						at, err := p.Produce(t.Context(), "orders", rig.Record(value))
 						mu.Lock()
 						if err == nil {
 							got[at[0].Offset], last = value, time.Now()
@@ -94,7 +94,7 @@ func TestDeleteAndUndelete(t *testing.T) {
 						mu.Unlock()
 						require.NoError(t, outcomes(err))
 						require.NotErrorIs(t, err, raftlog.ErrOutcomeUnknown)
-						_, err = p.Produce(t.Context(), "orders", record("refused"))
+						_, err = p.Produce(t.Context(), "orders", rig.Record("refused"))
 						var retired *metastore.TopicRetiredError
 						require.ErrorAs(t, err, &retired)
 						require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
@@ -102,12 +102,12 @@ func TestDeleteAndUndelete(t *testing.T) {
 					}
 				})
 			}
-			reader, err := c.node(1).topics.NewReader(t.Context(), at("orders", 0), topic.FromStart())
+			reader, err := c.Node(1).Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromStart())
 			require.NoError(t, err)
-			pass(200 * time.Millisecond)
-			by := c.running()[round]
+			rig.Pass(200 * time.Millisecond)
+			by := c.Running()[round]
 			began := time.Now()
-			require.NoError(t, by.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
+			require.NoError(t, by.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
 			deleted := time.Now()
 			work.Wait()
 			require.False(t, last.After(deleted), "acknowledged %v after the deletion", last.Sub(deleted))
@@ -129,69 +129,69 @@ func TestDeleteAndUndelete(t *testing.T) {
 			next := reader.Offset()
 
 			if round == 1 {
-				c.crashAll(simfs.Strict, 1, 2, 3)
-				c.startAll()
+				c.CrashAll(simfs.Strict, 1, 2, 3)
+				c.StartAll()
 			}
-			for _, n := range c.running() {
-				settle(t, "it has caught up", n.meta.AppliedCaughtUp)
-				shown := n.describe(t, "orders")
+			for _, n := range c.Running() {
+				rig.Settle(t, "it has caught up", n.Meta.AppliedCaughtUp)
+				shown := describeOn(n, t, "orders")
 				require.Equal(t, metastore.TopicRetired, shown.State)
 				require.Equal(t, top.Incarnation, shown.Incarnation)
 				require.Less(t, began.Sub(shown.Deletion.At.Time()).Abs(), time.Second)
 				require.Equal(t, time.Minute, shown.Deletion.Until.Time().Sub(shown.Deletion.At.Time()))
-				listed, err := n.topics.ListTopics(t.Context())
+				listed, err := n.Topics.ListTopics(t.Context())
 				require.NoError(t, err)
 				require.Equal(t, []metastore.Topic{shown}, listed)
 				var retired *metastore.TopicRetiredError
-				_, err = n.topics.NewReader(t.Context(), at("orders", 0), topic.FromStart())
+				_, err = n.Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromStart())
 				require.ErrorAs(t, err, &retired)
-				_, err = n.topics.CreateTopic(t.Context(), "ORDERS", metastore.TopicConfig{})
+				_, err = n.Topics.CreateTopic(t.Context(), "ORDERS", metastore.TopicConfig{})
 				require.ErrorAs(t, err, &retired)
 				require.Equal(t, shown.Deletion.Until, retired.Until)
 			}
-			l := c.leader("orders", 0)
-			_, err = l.batchOf(t, top, 0, "once")
+			l := c.Leader("orders", 0)
+			_, err = batchOf(l, t, top, 0, "once")
 			require.ErrorIs(t, err, topic.ErrTopicDeleted)
-			response, err := l.topics.HandleCall(t.Context(), 99, "topic.fetch", topic.EncodeFetch(top.Incarnation, 0, 0))
+			response, err := l.Topics.HandleCall(t.Context(), 99, "topic.fetch", topic.EncodeFetch(top.Incarnation, 0, 0))
 			require.NoError(t, err)
 			_, err = topic.DecodeFetched(response)
 			require.ErrorIs(t, err, topic.ErrTopicDeleted)
 
-			pass(20 * time.Second)
-			back, err := c.running()[2-round].topics.UndeleteTopic(t.Context(), "orders")
+			rig.Pass(20 * time.Second)
+			back, err := c.Running()[2-round].Topics.UndeleteTopic(t.Context(), "orders")
 			require.NoError(t, err)
 			require.Equal(t, metastore.TopicActive, back.State)
 			require.Equal(t, top.Incarnation, back.Incarnation)
 			require.Equal(t, metastore.Deletion{Number: uint64(round + 1)}, back.Deletion)
-			again, err := c.running()[round].topics.UndeleteTopic(t.Context(), "orders")
+			again, err := c.Running()[round].Topics.UndeleteTopic(t.Context(), "orders")
 			require.NoError(t, err, "once more changes nothing")
 			require.Equal(t, back, again)
-			for _, n := range c.running() {
-				settle(t, "it shows", func() bool {
+			for _, n := range c.Running() {
+				rig.Settle(t, "it shows", func() bool {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 					defer cancel()
-					r, err := n.topics.NewReader(ctx, at("orders", 0), topic.FromEnd())
+					r, err := n.Topics.NewReader(ctx, rig.At("orders", 0), topic.FromEnd())
 					if err == nil {
 						r.Close()
 					}
 					return err == nil
 				})
-				require.Equal(t, want, n.dump("orders", 0))
+				require.Equal(t, want, n.Dump("orders", 0))
 				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-				at, err := producer(t, n, topic.ProducerConfig{}).Produce(ctx, "orders", record("more"))
+				at, err := rig.NewProducer(t, n, topic.ProducerConfig{}).Produce(ctx, "orders", rig.Record("more"))
 				cancel()
 				require.NoError(t, err)
 				require.Equal(t, storage.Offset(len(want)), at[0].Offset)
 				want = append(want, "more")
 			}
-			r, err := c.node(1).topics.NewReader(t.Context(), at("orders", 0), topic.FromOffset(next))
+			r, err := c.Node(1).Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromOffset(next))
 			require.NoError(t, err)
 			r.Close()
-			settle(t, "all take records", func() bool {
-				offset, err := c.leader("orders", 0).batchOf(t, top, 0, "once")
+			rig.Settle(t, "all take records", func() bool {
+				offset, err := batchOf(c.Leader("orders", 0), t, top, 0, "once")
 				return err == nil && offset == first
 			})
-			require.Len(t, c.node(1).dump("orders", 0), len(want), "it was a repetition")
+			require.Len(t, c.Node(1).Dump("orders", 0), len(want), "it was a repetition")
 		}
 	})
 }
@@ -203,14 +203,14 @@ func TestDeleteAndUndelete(t *testing.T) {
 func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
-		top := c.create("orders", 1)
-		deaf := c.leader("orders", 0)
-		others := slices.DeleteFunc(c.running(), func(n *node) bool { return n == deaf })
-		_, err := deaf.batchOf(t, top, 0, "x")
+		top := c.Create("orders", 1)
+		deaf := c.Leader("orders", 0)
+		others := slices.DeleteFunc(c.Running(), func(n *rig.Node) bool { return n == deaf })
+		_, err := batchOf(deaf, t, top, 0, "x")
 		require.NoError(t, err)
 		busy := func(name string) (release func()) {
 			blocked := make(chan struct{})
-			for _, disk := range c.disks {
+			for _, disk := range c.Disks {
 				disk.SetHook(func(op simfs.Op) error {
 					if strings.Contains(op.Path, name+"@") {
 						<-blocked
@@ -220,38 +220,38 @@ func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 			defer cancel()
-			_, err := others[0].topics.CreateTopic(ctx, name, metastore.TopicConfig{})
+			_, err := others[0].Topics.CreateTopic(ctx, name, metastore.TopicConfig{})
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			return sync.OnceFunc(func() { close(blocked) })
 		}
 		release := busy("one")
 		defer release()
-		require.NoError(t, others[0].topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
-		_, err = deaf.batchOf(t, top, 1, "y")
+		require.NoError(t, others[0].Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
+		_, err = batchOf(deaf, t, top, 1, "y")
 		require.ErrorIs(t, err, topic.ErrRetired)
 		release()
-		settle(t, "it knows", func() bool {
-			_, err = deaf.batchOf(t, top, 1, "y")
+		rig.Settle(t, "it knows", func() bool {
+			_, err = batchOf(deaf, t, top, 1, "y")
 			return errors.Is(err, topic.ErrTopicDeleted)
 		})
 
 		release = busy("two")
 		defer release()
-		_, err = others[0].topics.UndeleteTopic(t.Context(), "orders")
+		_, err = others[0].Topics.UndeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		_, err = deaf.batchOf(t, top, 1, "y")
+		_, err = batchOf(deaf, t, top, 1, "y")
 		require.ErrorIs(t, err, request.ErrUndeleting)
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
-		p := producer(t, others[1], topic.ProducerConfig{})
+		p := rig.NewProducer(t, others[1], topic.ProducerConfig{})
 		produced := make(chan error, 1)
 		go func() {
-			_, err := p.Produce(t.Context(), "orders", record("waits"))
+			_, err := p.Produce(t.Context(), "orders", rig.Record("waits"))
 			produced <- err
 		}()
-		pass(time.Second)
+		rig.Pass(time.Second)
 		release()
 		require.NoError(t, <-produced)
-		require.Equal(t, []string{"x", "waits"}, others[0].dump("orders", 0))
+		require.Equal(t, []string{"x", "waits"}, others[0].Dump("orders", 0))
 	})
 }
 
@@ -262,45 +262,45 @@ func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
-		kept, lost := c.create("kept", 1), c.create("lost", 1)
-		send := func(n *node, name, value string) {
-			_, err := producer(t, n, topic.ProducerConfig{}).Produce(t.Context(), name, record(value))
+		kept, lost := c.Create("kept", 1), c.Create("lost", 1)
+		send := func(n *rig.Node, name, value string) {
+			_, err := rig.NewProducer(t, n, topic.ProducerConfig{}).Produce(t.Context(), name, rig.Record(value))
 			require.NoError(t, err)
 		}
 		for _, name := range []string{"kept", "lost"} {
-			send(c.node(1), name, "old")
+			send(c.Node(1), name, "old")
 		}
-		c.crash(3, simfs.Strict)
-		n := c.node(1)
+		c.Crash(3, simfs.Strict)
+		n := c.Node(1)
 		for _, name := range []string{"kept", "lost"} {
-			require.NoError(t, n.topics.DeleteTopic(t.Context(), name, topic.WithGrace(30*time.Second)))
+			require.NoError(t, n.Topics.DeleteTopic(t.Context(), name, topic.WithGrace(30*time.Second)))
 		}
-		_, err := n.topics.UndeleteTopic(t.Context(), "kept")
+		_, err := n.Topics.UndeleteTopic(t.Context(), "kept")
 		require.NoError(t, err)
 		send(n, "kept", "new")
-		pass(50 * time.Second)
-		_, err = n.topics.UndeleteTopic(t.Context(), "lost")
+		rig.Pass(50 * time.Second)
+		_, err = n.Topics.UndeleteTopic(t.Context(), "lost")
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
-		again := c.create("lost", 1)
+		again := c.Create("lost", 1)
 		require.NotEqual(t, lost.Incarnation, again.Incarnation)
 		send(n, "lost", "young")
 
-		c.start(3)
-		require.Equal(t, []string{"old", "new"}, c.node(3).dump("kept", 0))
-		require.Equal(t, []string{"young"}, c.node(3).dump("lost", 0))
-		settle(t, "what it had of it is gone", func() bool { return c.node(3).clean() && len(c.node(3).dirs()) == 2 })
-		require.Equal(t, kept.Incarnation, c.node(3).describe(t, "kept").Incarnation)
+		c.Start(3)
+		require.Equal(t, []string{"old", "new"}, c.Node(3).Dump("kept", 0))
+		require.Equal(t, []string{"young"}, c.Node(3).Dump("lost", 0))
+		rig.Settle(t, "what it had of it is gone", func() bool { return isClean(c.Node(3)) && len(dirsOf(c.Node(3))) == 2 })
+		require.Equal(t, kept.Incarnation, describeOn(c.Node(3), t, "kept").Incarnation)
 
 		// The node is down at the deletion and returns during the grace period.
-		c.crash(3, simfs.Strict)
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), "kept", topic.WithGrace(time.Minute)))
-		c.start(3)
-		settle(t, "it holds it", func() bool { return c.node(3).topics.OpenGroup(kept.Incarnation, 0) != nil })
-		pass(5 * time.Second)
-		require.True(t, c.node(3).clean())
-		_, err = c.node(3).topics.UndeleteTopic(t.Context(), "kept")
+		c.Crash(3, simfs.Strict)
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), "kept", topic.WithGrace(time.Minute)))
+		c.Start(3)
+		rig.Settle(t, "it holds it", func() bool { return c.Node(3).Group(kept.Incarnation, 0) != nil })
+		rig.Pass(5 * time.Second)
+		require.True(t, isClean(c.Node(3)))
+		_, err = c.Node(3).Topics.UndeleteTopic(t.Context(), "kept")
 		require.NoError(t, err)
-		require.Equal(t, []string{"old", "new"}, c.node(3).dump("kept", 0))
+		require.Equal(t, []string{"old", "new"}, c.Node(3).Dump("kept", 0))
 	})
 }
 
@@ -310,51 +310,51 @@ func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, clocks := newUndeletes(t, 3, 1)
-		top := c.create("orders", 1)
-		c.create("other", 1)
-		leads := func() *node {
-			for _, n := range c.running() {
-				if leader, _ := n.meta.Leader(); leader == n.id {
+		top := c.Create("orders", 1)
+		c.Create("other", 1)
+		leads := func() *rig.Node {
+			for _, n := range c.Running() {
+				if leader, _ := n.Meta.Leader(); leader == n.ID {
 					return n
 				}
 			}
 			return nil
 		}
 		l := leads()
-		other := c.running()[int(l.id)%3]
-		require.NoError(t, other.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
-		until := other.describe(t, "orders").Deletion.Until.Time()
-		clocks[l.id].Store(int64(2 * time.Hour))
-		pass(30 * time.Second)
+		other := c.Running()[int(l.ID)%3]
+		require.NoError(t, other.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)))
+		until := describeOn(other, t, "orders").Deletion.Until.Time()
+		clocks[l.ID].Store(int64(2 * time.Hour))
+		rig.Pass(30 * time.Second)
 		require.Equal(t, l, leads())
-		require.Equal(t, metastore.TopicRetired, other.describe(t, "orders").State)
-		c.create("third", 1)
-		require.NoError(t, l.topics.DeleteTopic(t.Context(), "third", topic.WithGrace(time.Second)))
-		require.WithinDuration(t, time.Now(), l.describe(t, "third").Deletion.At.Time(), time.Second)
+		require.Equal(t, metastore.TopicRetired, describeOn(other, t, "orders").State)
+		c.Create("third", 1)
+		require.NoError(t, l.Topics.DeleteTopic(t.Context(), "third", topic.WithGrace(time.Second)))
+		require.WithinDuration(t, time.Now(), describeOn(l, t, "third").Deletion.At.Time(), time.Second)
 
-		clocks[l.id].Store(-int64(2 * time.Hour))
-		pass(time.Until(until) + 20*time.Second)
+		clocks[l.ID].Store(-int64(2 * time.Hour))
+		rig.Pass(time.Until(until) + 20*time.Second)
 		require.Equal(t, l, leads())
-		_, err := l.meta.Topic("orders")
+		_, err := l.Meta.Topic("orders")
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
-		clocks[l.id].Store(0)
+		clocks[l.ID].Store(0)
 
 		// A leader with a correct clock purges on time.
-		require.NoError(t, other.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(20*time.Second)))
-		require.NoError(t, other.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(40*time.Second)), "the later end counts")
-		require.NoError(t, l.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(time.Second)))
-		until = other.describe(t, "other").Deletion.Until.Time()
+		require.NoError(t, other.Topics.DeleteTopic(t.Context(), "other", topic.WithGrace(20*time.Second)))
+		require.NoError(t, other.Topics.DeleteTopic(t.Context(), "other", topic.WithGrace(40*time.Second)), "the later end counts")
+		require.NoError(t, l.Topics.DeleteTopic(t.Context(), "other", topic.WithGrace(time.Second)))
+		until = describeOn(other, t, "other").Deletion.Until.Time()
 		require.Greater(t, time.Until(until), 35*time.Second)
-		pass(time.Until(until) - time.Second)
-		require.Equal(t, metastore.TopicRetired, l.describe(t, "other").State)
-		pass(20 * time.Second)
-		_, err = other.topics.DescribeTopic(t.Context(), "other")
+		rig.Pass(time.Until(until) - time.Second)
+		require.Equal(t, metastore.TopicRetired, describeOn(l, t, "other").State)
+		rig.Pass(20 * time.Second)
+		_, err = other.Topics.DescribeTopic(t.Context(), "other")
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
-		_, err = other.topics.UndeleteTopic(t.Context(), "other")
+		_, err = other.Topics.UndeleteTopic(t.Context(), "other")
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
-		for _, n := range c.running() {
-			settle(t, "the files are gone", n.clean)
-			require.Empty(t, n.dirs())
+		for _, n := range c.Running() {
+			rig.Settle(t, "the files are gone", func() bool { return isClean(n) })
+			require.Empty(t, dirsOf(n))
 		}
 		_ = top
 	})
@@ -369,29 +369,29 @@ func TestUndeleteAgainstPurge(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		const topics = 24
 		name := func(i int) string { return fmt.Sprintf("topic-%02d", i) }
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		for i := range topics {
-			c.create(name(i), 1)
-			_, err := p.Produce(t.Context(), name(i), record("kept"))
+			c.Create(name(i), 1)
+			_, err := p.Produce(t.Context(), name(i), rig.Record("kept"))
 			require.NoError(t, err)
 		}
 		var work sync.WaitGroup
 		var back, gone atomic.Int64
 		for i := range topics {
-			require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), name(i), topic.WithGrace(10*time.Second)))
+			require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), name(i), topic.WithGrace(10*time.Second)))
 		}
 		until := time.Now().Add(10 * time.Second)
 		for i := range topics {
 			work.Go(func() {
-				pass(time.Until(until) + time.Duration(i)*620*time.Millisecond)
+				rig.Pass(time.Until(until) + time.Duration(i)*620*time.Millisecond)
 				var calls sync.WaitGroup
-				for _, n := range c.running() {
+				for _, n := range c.Running() {
 					calls.Go(func() {
-						_, err := n.topics.UndeleteTopic(t.Context(), name(i))
+						_, err := n.Topics.UndeleteTopic(t.Context(), name(i))
 						switch {
 						case err == nil:
 							back.Add(1)
-							_, err = producer(t, n, topic.ProducerConfig{}).Produce(t.Context(), name(i), record("more"))
+							_, err = rig.NewProducer(t, n, topic.ProducerConfig{}).Produce(t.Context(), name(i), rig.Record("more"))
 							require.NoError(t, err)
 						case errors.Is(err, topic.ErrTopicDeleted), errors.Is(err, metastore.ErrTopicNotFound):
 							require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
@@ -405,15 +405,15 @@ func TestUndeleteAgainstPurge(t *testing.T) {
 			})
 		}
 		work.Wait()
-		pass(20 * time.Second)
+		rig.Pass(20 * time.Second)
 		require.EqualValues(t, 3*topics, back.Load()+gone.Load())
 		require.Positive(t, back.Load())
 		require.Positive(t, gone.Load())
 		t.Log("brought back:", back.Load()/3, "gone:", gone.Load()/3)
 		lives := 0
 		for i := range topics {
-			if _, err := c.node(1).meta.Topic(name(i)); err == nil {
-				require.Equal(t, []string{"kept", "more", "more", "more"}, c.node(2).dump(name(i), 0))
+			if _, err := c.Node(1).Meta.Topic(name(i)); err == nil {
+				require.Equal(t, []string{"kept", "more", "more", "more"}, c.Node(2).Dump(name(i), 0))
 				lives++
 			}
 		}
@@ -428,36 +428,36 @@ func TestUndeleteAgainstPurge(t *testing.T) {
 func TestANodeIsEmptiedOfATopicInItsGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 4, 1)
-		top := c.create("orders", 2)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		top := c.Create("orders", 2)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		var want [2][]string
 		for i := range 40 {
 			value := fmt.Sprint(i, strings.Repeat("x", 20_000))
-			_, err := p.ProduceTo(t.Context(), "orders", uint32(i%2), record(value))
+			_, err := p.ProduceTo(t.Context(), "orders", uint32(i%2), rig.Record(value))
 			require.NoError(t, err)
 			want[i%2] = append(want[i%2], value)
 		}
-		require.NoError(t, c.node(2).topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(5*time.Minute)))
-		leaving := c.leader("orders", 0).id
-		c.depart(leaving, metastore.Drains)
-		settle(t, "it is empty", func() bool {
-			replicas, _, err := c.node(leaving).meta.Load(leaving)
+		require.NoError(t, c.Node(2).Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(5*time.Minute)))
+		leaving := c.Leader("orders", 0).ID
+		c.Depart(leaving, metastore.Drains)
+		rig.Settle(t, "it is empty", func() bool {
+			replicas, _, err := c.Node(leaving).Meta.Load(leaving)
 			return err == nil && replicas == 0
 		})
 		for i := range want {
-			c.awaitConf(t, top, uint32(i))
-			require.NotContains(t, c.on("orders", uint32(i)), leaving)
+			c.AwaitConf(t, top, uint32(i))
+			require.NotContains(t, c.On("orders", uint32(i)), leaving)
 		}
-		require.Equal(t, metastore.TopicRetired, c.node(2).describe(t, "orders").State)
-		c.crash(leaving, simfs.Strict)
-		_, err := c.running()[0].topics.UndeleteTopic(t.Context(), "orders")
+		require.Equal(t, metastore.TopicRetired, describeOn(c.Node(2), t, "orders").State)
+		c.Crash(leaving, simfs.Strict)
+		_, err := c.Running()[0].Topics.UndeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
 		for i := range want {
-			for _, n := range c.running() {
-				require.Equal(t, want[i], n.dump("orders", uint32(i)))
+			for _, n := range c.Running() {
+				require.Equal(t, want[i], n.Dump("orders", uint32(i)))
 			}
 		}
-		_, err = producer(t, c.running()[0], topic.ProducerConfig{}).ProduceTo(t.Context(), "orders", 0, record("more"))
+		_, err = rig.NewProducer(t, c.Running()[0], topic.ProducerConfig{}).ProduceTo(t.Context(), "orders", 0, rig.Record("more"))
 		require.NoError(t, err)
 	})
 }
@@ -472,8 +472,8 @@ func TestUndeleteWithoutAQuorum(t *testing.T) {
 		var top metastore.Topic
 		var down []raftlog.NodeID
 		for i := 0; down == nil; i++ {
-			top = c.create(fmt.Sprint("orders-", i), 2)
-			a, b := c.on(top.Name, 0), c.on(top.Name, 1)
+			top = c.Create(fmt.Sprint("orders-", i), 2)
+			a, b := c.On(top.Name, 0), c.On(top.Name, 1)
 			for x := range a {
 				for _, y := range a[x+1:] {
 					if !slices.Contains(b, a[x]) || !slices.Contains(b, y) {
@@ -482,49 +482,49 @@ func TestUndeleteWithoutAQuorum(t *testing.T) {
 				}
 			}
 		}
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		for part := range uint32(2) {
-			_, err := p.ProduceTo(t.Context(), top.Name, part, record("old"))
+			_, err := p.ProduceTo(t.Context(), top.Name, part, rig.Record("old"))
 			require.NoError(t, err)
 		}
-		c.crashAll(simfs.Strict, down...)
-		n := c.running()[0]
-		settle(t, "the metadata have a leader", func() bool { leader, _ := n.meta.Leader(); return c.node(leader) != nil })
+		c.CrashAll(simfs.Strict, down...)
+		n := c.Running()[0]
+		rig.Settle(t, "the metadata have a leader", func() bool { leader, _ := n.Meta.Leader(); return c.Node(leader) != nil })
 		within := func(d time.Duration) context.Context {
 			ctx, cancel := context.WithTimeout(t.Context(), d)
 			t.Cleanup(cancel)
 			return ctx
 		}
-		err := n.topics.DeleteTopic(within(20*time.Second), top.Name, topic.WithGrace(5*time.Minute))
+		err := n.Topics.DeleteTopic(within(20*time.Second), top.Name, topic.WithGrace(5*time.Minute))
 		require.ErrorIs(t, err, raftlog.ErrOutcomeUnknown)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, metastore.TopicRetiring, n.describe(t, top.Name).State)
-		_, err = n.topics.UndeleteTopic(within(5*time.Second), top.Name)
+		require.Equal(t, metastore.TopicRetiring, describeOn(n, t, top.Name).State)
+		_, err = n.Topics.UndeleteTopic(within(5*time.Second), top.Name)
 		require.ErrorIs(t, err, raftlog.ErrOutcomeUnknown)
-		require.Equal(t, metastore.TopicRestoring, n.describe(t, top.Name).State)
-		_, err = producer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, 1, record("early"))
+		require.Equal(t, metastore.TopicRestoring, describeOn(n, t, top.Name).State)
+		_, err = rig.NewProducer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, 1, rig.Record("early"))
 		require.ErrorIs(t, err, metastore.ErrTopicRestoring)
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
-		_, err = n.topics.CreateTopic(t.Context(), top.Name, metastore.TopicConfig{})
+		_, err = n.Topics.CreateTopic(t.Context(), top.Name, metastore.TopicConfig{})
 		require.ErrorIs(t, err, metastore.ErrTopicExists)
 
-		c.startAll()
-		settle(t, "it is back", func() bool { return n.describe(t, top.Name).State == metastore.TopicActive })
-		pass(20 * time.Second)
+		c.StartAll()
+		rig.Settle(t, "it is back", func() bool { return describeOn(n, t, top.Name).State == metastore.TopicActive })
+		rig.Pass(20 * time.Second)
 		for part := range uint32(2) {
-			l := c.leader(top.Name, part)
-			late, err := l.topics.HandleCall(t.Context(), 99, "topic.close", topic.EncodeClose(top.Incarnation, part, topic.KindRetire, 1))
+			l := c.Leader(top.Name, part)
+			late, err := l.Topics.HandleCall(t.Context(), 99, "topic.close", topic.EncodeClose(top.Incarnation, part, topic.KindRetire, 1))
 			require.NoError(t, err)
 			require.ErrorIs(t, topic.DecodeResponse(late), partition.ErrSuperseded)
-			_, err = producer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, part, record("new"))
+			_, err = rig.NewProducer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, part, rig.Record("new"))
 			require.NoError(t, err)
-			require.Equal(t, []string{"old", "new"}, n.dump(top.Name, part))
+			require.Equal(t, []string{"old", "new"}, n.Dump(top.Name, part))
 		}
 
 		// A topic that cannot be undeleted without a quorum can still be deleted permanently.
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), top.Name, topic.WithGrace(5*time.Minute)))
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), top.Name))
-		_, err = n.topics.DescribeTopic(t.Context(), top.Name)
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), top.Name, topic.WithGrace(5*time.Minute)))
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), top.Name))
+		_, err = n.Topics.DescribeTopic(t.Context(), top.Name)
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
 	})
 }
@@ -534,24 +534,24 @@ func TestUndeleteWithoutAQuorum(t *testing.T) {
 // Property: C9, P9
 func TestInvalidGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newMoves(t, 1, 1, func(cfg *topic.Config) { cfg.DeleteGrace = 10 * time.Second })
-		c.create("orders", 1)
-		n := c.node(1)
+		c := rig.StartForMoves(t, 1, 1, func(cfg *topic.Config) { cfg.DeleteGrace = 10 * time.Second })
+		c.Create("orders", 1)
+		n := c.Node(1)
 		var version *metastore.ClusterVersionError
-		require.ErrorAs(t, n.topics.DeleteTopic(t.Context(), "orders"), &version)
+		require.ErrorAs(t, n.Topics.DeleteTopic(t.Context(), "orders"), &version)
 		require.EqualValues(t, 3, version.Needs)
-		c.upgradeTo(3)
+		c.UpgradeTo(3)
 		for _, grace := range []time.Duration{-1, time.Second - 1, metastore.MaxDeleteGrace + 1} {
-			err := n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(grace))
+			err := n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(grace))
 			var invalid *metastore.InvalidError
 			require.ErrorAs(t, err, &invalid)
 			require.Equal(t, "DeleteGrace", invalid.Field)
 		}
-		require.Equal(t, metastore.TopicActive, n.describe(t, "orders").State)
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders"), "with that of Config")
-		require.Equal(t, 10*time.Second, n.describe(t, "orders").Deletion.Until.Time().Sub(n.describe(t, "orders").Deletion.At.Time()))
-		require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(0)))
-		require.ErrorIs(t, n.topics.DeleteTopic(t.Context(), "orders"), metastore.ErrTopicNotFound)
+		require.Equal(t, metastore.TopicActive, describeOn(n, t, "orders").State)
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), "orders"), "with that of Config")
+		require.Equal(t, 10*time.Second, describeOn(n, t, "orders").Deletion.Until.Time().Sub(describeOn(n, t, "orders").Deletion.At.Time()))
+		require.NoError(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(0)))
+		require.ErrorIs(t, n.Topics.DeleteTopic(t.Context(), "orders"), metastore.ErrTopicNotFound)
 	})
 	for _, grace := range []time.Duration{-1, time.Millisecond, metastore.MaxDeleteGrace + 1} {
 		_, err := topic.Open(topic.Config{DeleteGrace: grace})
@@ -574,10 +574,8 @@ func TestUndeleteUnderFaults(t *testing.T) {
 
 func deletionsInTrouble(t *testing.T, seed uint64) {
 	c, _ := newUndeletes(t, 3, seed)
-	c.mu.Lock()
-	c.loss = 0.02
-	c.mu.Unlock()
-	top := c.create("orders", 1)
+	c.SetLoss(0.02)
+	top := c.Create("orders", 1)
 	rng := rand.New(rand.NewPCG(seed, 11))
 	ctx, stop := context.WithCancel(t.Context())
 	var (
@@ -586,15 +584,15 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 		closed bool // a deletion returned, and no undelete has begun
 		work   sync.WaitGroup
 	)
-	load := func(n *node) {
-		p, err := n.topics.NewProducer(topic.ProducerConfig{})
+	load := func(n *rig.Node) {
+		p, err := n.Topics.NewProducer(topic.ProducerConfig{})
 		require.NoError(t, err)
 		work.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
-				value := fmt.Sprint(n.id, "/", time.Now().UnixMilli(), "/", i)
+				value := fmt.Sprint(n.ID, "/", time.Now().UnixMilli(), "/", i)
 				// Do not use ctx: a canceled record could be appended while the logs are
 				// compared.
-				at, err := p.Produce(t.Context(), "orders", record(value))
+				at, err := p.Produce(t.Context(), "orders", rig.Record(value))
 				if errors.Is(err, raftlog.ErrClosed) {
 					return
 				}
@@ -607,18 +605,18 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 					require.NoError(t, outcomes(err))
 				}
 				mu.Unlock()
-				pass(time.Duration(5+len(value)%7) * time.Millisecond)
+				rig.Pass(time.Duration(5+len(value)%7) * time.Millisecond)
 			}
 		})
 	}
-	for _, n := range c.running() {
+	for _, n := range c.Running() {
 		load(n)
 	}
 	// An undelete with an unknown outcome may take effect at any time until a later deletion.
 	var doubt uint64
 	number := func() (highest uint64) {
-		for _, n := range c.running() {
-			for _, top := range n.meta.Topics() {
+		for _, n := range c.Running() {
+			for _, top := range n.Meta.Topics() {
 				highest = max(highest, top.Deletion.Number)
 			}
 		}
@@ -626,14 +624,14 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 	}
 	var deleted, back int
 	for range 14 {
-		pass(time.Duration(100+rng.IntN(900)) * time.Millisecond)
-		n := c.running()[rng.IntN(len(c.running()))]
+		rig.Pass(time.Duration(100+rng.IntN(900)) * time.Millisecond)
+		n := c.Running()[rng.IntN(len(c.Running()))]
 		call, cancel := context.WithTimeout(ctx, time.Duration(200+rng.IntN(6000))*time.Millisecond)
 		switch rng.IntN(8) {
 		case 0, 1, 2:
-			if err := n.topics.DeleteTopic(call, "orders", topic.WithGrace(10*time.Minute)); err == nil {
+			if err := n.Topics.DeleteTopic(call, "orders", topic.WithGrace(10*time.Minute)); err == nil {
 				mu.Lock()
-				closed = n.meta.Topics()[0].State == metastore.TopicRetired && number() > doubt
+				closed = n.Meta.Topics()[0].State == metastore.TopicRetired && number() > doubt
 				mu.Unlock()
 				deleted++
 			} else {
@@ -643,36 +641,34 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 			mu.Lock()
 			closed = false
 			mu.Unlock()
-			if _, err := n.topics.UndeleteTopic(call, "orders"); err == nil {
+			if _, err := n.Topics.UndeleteTopic(call, "orders"); err == nil {
 				back++
 			} else {
 				require.NoError(t, outcomes(err))
 				doubt = number()
 			}
 		default:
-			c.crash(n.id, []simfs.Survival{simfs.Kill, simfs.Strict, simfs.Random}[rng.IntN(3)])
-			pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
-			load(c.start(n.id))
+			c.Crash(n.ID, []simfs.Survival{simfs.Kill, simfs.Strict, simfs.Random}[rng.IntN(3)])
+			rig.Pass(time.Duration(rng.IntN(1500)) * time.Millisecond)
+			load(c.Start(n.ID))
 		}
 		cancel()
 	}
-	c.mu.Lock()
-	c.loss = 0
-	c.mu.Unlock()
+	c.SetLoss(0)
 	mu.Lock()
 	closed = false
 	mu.Unlock()
-	settle(t, "it is back", func() bool {
-		got, err := c.node(1).topics.UndeleteTopic(t.Context(), "orders")
+	rig.Settle(t, "it is back", func() bool {
+		got, err := c.Node(1).Topics.UndeleteTopic(t.Context(), "orders")
 		return err == nil && got.Incarnation == top.Incarnation
 	})
-	_, err := producer(t, c.node(2), topic.ProducerConfig{}).Produce(t.Context(), "orders", record("last"))
+	_, err := rig.NewProducer(t, c.Node(2), topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("last"))
 	require.NoError(t, err)
 	stop()
 	work.Wait()
 	t.Log("deleted:", deleted, "brought back:", back, "acknowledged:", len(acked))
-	all := c.node(1).dump("orders", 0)
-	require.Equal(t, all, c.node(3).dump("orders", 0))
+	all := c.Node(1).Dump("orders", 0)
+	require.Equal(t, all, c.Node(3).Dump("orders", 0))
 	seen := map[string]bool{}
 	for i, value := range all {
 		require.False(t, seen[value], "%q twice", value)

@@ -1,10 +1,6 @@
 package topic_test
 
 import (
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/wire"
-
 	"context"
 	"encoding/hex"
 	"errors"
@@ -22,6 +18,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/rig"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 var rewriteWire = flag.Bool("rewrite-wire", false, "write the golden file of the calls anew")
@@ -54,7 +54,7 @@ func TestErrorsSurviveTheTrip(t *testing.T) {
 		got := topic.DecodeResponse(topic.EncodeError(want))
 		require.Equal(t, want.Error(), got.Error())
 		require.Equal(t, raftlog.OutcomeOf(want), raftlog.OutcomeOf(got), "%v", want)
-		oneOutcome(t, got)
+		rig.OneOutcome(t, got)
 	}
 	var order *topic.OutOfOrderError
 	require.ErrorAs(t, topic.DecodeResponse(topic.EncodeError(&topic.OutOfOrderError{First: 7, Next: 8, Producer: 5})), &order)
@@ -88,6 +88,7 @@ type textError struct {
 }
 
 func (e textError) Error() string { return e.text }
+
 func (e textError) Unwrap() error { return e.err }
 
 // wireGolden returns every request and response, for comparison with the released encoding.
@@ -126,7 +127,7 @@ func FuzzCalls(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, err := range topic.DecodeAll(data) {
 			if err != nil {
-				oneOutcome(t, err)
+				rig.OneOutcome(t, err)
 			}
 		}
 	})

@@ -42,7 +42,7 @@ func sources(t *testing.T, root, pkg string) (files []string) {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && path != top && (pkg == "" || d.Name() == pkg+"test" || d.Name() == "testdata"):
+		case d.IsDir() && path != top && (pkg == "" || d.Name() == pkg+"test" || d.Name() == "rig" || d.Name() == "testdata"):
 			return filepath.SkipDir
 		case strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go"):
 			files = append(files, path)
@@ -132,7 +132,7 @@ func TestTopicLayers(t *testing.T) {
 func TestLibraryImportsNeitherRootNorRigs(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
 	optional := []string{"internal/daemon", "topic/admin", "topic/backup", "topic/kafka", "topic/kv", "topic/lease", "topic/schedule", "topic/service", "topic/state", "topic/statuspage", "topic/typed"}
-	rig := regexp.MustCompile(`^internal/(testkit|suite|bench)/`)
+	rig := regexp.MustCompile(`^internal/(testkit|suite|bench)/|/rig$`)
 	for _, pkg := range append(slices.Collect(maps.Keys(allowed)), "internal") {
 		for _, file := range sources(t, root, pkg) {
 			dir := filepath.ToSlash(strings.TrimPrefix(filepath.Dir(file), root+string(filepath.Separator)))
@@ -163,7 +163,7 @@ func TestTopLevel(t *testing.T) {
 
 // beyondTheClock are the directories that are no part of a node: programs that
 // watch real ones, tests, and the clock itself.
-var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "topic/admin/", "internal/daemon/", "examples/"}
+var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "topic/internal/rig/", "topic/admin/", "internal/daemon/", "examples/"}
 
 // TestClock keeps the wall clock behind its seam.
 func TestClock(t *testing.T) {

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -10,19 +10,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestCallbackBacklogIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 16 << 10})
+		c := rig.Start(t, 1, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 16 << 10})
 		var pending atomic.Int64
 		var peak int64
 		for range 200 {
 			p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 1<<10)}, func(topic.Position, error) {
 				pending.Add(-1)
-				pass(5 * time.Millisecond)
+				rig.Pass(5 * time.Millisecond)
 			})
 			peak = max(peak, pending.Add(1))
 		}
@@ -34,13 +35,13 @@ func TestCallbackBacklogIsBounded(t *testing.T) {
 func TestCallbackBacklogRejectsOnlyAsyncCalls(t *testing.T) {
 	for _, failWhenFull := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			c := startCluster(t, 1, 1)
-			c.create("orders", 1)
-			p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: failWhenFull})
+			c := rig.Start(t, 1, 1)
+			c.Create("orders", 1)
+			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: failWhenFull})
 			large := topic.Record{Value: make([]byte, 900)}
 			for range 2 { // one callback runs, one is pending
 				p.ProduceAsync(t.Context(), "orders", large, func(topic.Position, error) { <-t.Context().Done() })
-				pass(time.Second)
+				rig.Pass(time.Second)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -10,13 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // remoteAndLocal returns a producer, a partition that it forwards to, and one that
 // its own node leads.
 func remoteAndLocal(c *forwardCluster, cfg topic.ProducerConfig) (p *topic.Producer, remote, local uint32) {
-	n := c.leader("orders", 1)
-	require.NotSame(c.t, n, c.leader("orders", 0))
+	n := c.Leader("orders", 1)
+	require.NotSame(c.T, n, c.Leader("orders", 0))
 	return c.claimedProducer(n, cfg), 0, 1
 }
 
@@ -27,7 +28,7 @@ func TestSlowPartitionDoesNotExpireItsQueue(t *testing.T) {
 		var calls atomic.Int64
 		c.intercept(func(_ context.Context, _ string, next func() ([]byte, error)) ([]byte, error) {
 			if calls.Add(1)%2 == 0 {
-				pass(time.Second)
+				rig.Pass(time.Second)
 				return nil, topic.ErrOverloaded
 			}
 			return next()
@@ -51,7 +52,7 @@ func TestOverloadedPartitionWaitsWhileOthersAdvance(t *testing.T) {
 		result := make(chan error, 1)
 		p.ProduceToAsync(t.Context(), "orders", remote, topic.Record{Value: []byte("waits")}, func(_ topic.Position, err error) { result <- err })
 		for range 3 {
-			pass(5 * time.Second)
+			rig.Pass(5 * time.Second)
 			_, err := p.ProduceTo(t.Context(), "orders", local, topic.Record{Value: []byte("advances")})
 			require.NoError(t, err)
 		}

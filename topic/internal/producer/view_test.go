@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"testing"
@@ -9,6 +9,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Heartbeats do not invalidate producers' cached topics. A member that moves, dies, returns or
@@ -17,23 +19,23 @@ import (
 // Property: H7
 func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newMoves(t, 3, 1, nil)
-		c.create("orders", 2)
+		c := rig.StartForMoves(t, 3, 1, nil)
+		c.Create("orders", 2)
 		var producers []*topic.Producer
-		for _, n := range c.running() {
-			producers = append(producers, producer(t, n, topic.ProducerConfig{}))
+		for _, n := range c.Running() {
+			producers = append(producers, rig.NewProducer(t, n, topic.ProducerConfig{}))
 		}
 		learn := func() {
 			t.Helper()
 			for _, p := range producers {
-				_, err := p.Produce(t.Context(), "orders", record("a"))
+				_, err := p.Produce(t.Context(), "orders", rig.Record("a"))
 				require.NoError(t, err)
 			}
 		}
 		know := func() (n int) {
 			synctest.Wait()
 			for _, p := range producers {
-				if p.Internal().IsCached("orders") {
+				if (*producer.Producer)(p).IsCached("orders") {
 					n++
 				}
 			}
@@ -41,10 +43,10 @@ func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 		}
 		leader := func() *metastore.Store {
 			var found *metastore.Store
-			settle(t, "who leads", func() bool {
-				for _, n := range c.running() {
-					if id, _ := n.meta.Leader(); id == n.id {
-						found = n.meta
+			rig.Settle(t, "who leads", func() bool {
+				for _, n := range c.Running() {
+					if id, _ := n.Meta.Leader(); id == n.ID {
+						found = n.Meta
 					}
 				}
 				return found != nil
@@ -62,9 +64,9 @@ func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 			errs, err := leader().RecordHeartbeats(t.Context(), []metastore.Heartbeat{{Node: id, Nonce: m.Nonce, Newest: metastore.NewestOf(2)}})
 			require.NoError(t, err)
 			require.NoError(t, errs[0])
-			for _, n := range c.running() { // everywhere
-				require.NoError(t, n.meta.Barrier(t.Context()))
-				now, _ := n.meta.Member(id)
+			for _, n := range c.Running() { // everywhere
+				require.NoError(t, n.Meta.Barrier(t.Context()))
+				now, _ := n.Meta.Member(id)
 				require.Greater(t, now.Liveness.Stamp, m.Liveness.Stamp)
 			}
 		}
@@ -81,15 +83,15 @@ func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 			do   func()
 		}{
 			{"it moved", func() { require.NoError(t, leader().SetAddress(t.Context(), 2, member(2).Nonce, "moved:1")) }},
-			{"it is dead", func() { c.markDead(2) }},
+			{"it is dead", func() { c.MarkDead(2) }},
 			{"it lives", func() { hear(2) }},
-			{"it drains", func() { c.depart(2, metastore.Drains) }},
+			{"it drains", func() { c.Depart(2, metastore.Drains) }},
 		} {
 			learn()
 			require.Equal(t, 3, know())
 			change.do()
-			for _, n := range c.running() {
-				require.NoError(t, n.meta.Barrier(t.Context()))
+			for _, n := range c.Running() {
+				require.NoError(t, n.Meta.Barrier(t.Context()))
 			}
 			require.Zero(t, know(), change.what)
 		}

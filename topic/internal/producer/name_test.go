@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"testing"
@@ -7,27 +7,28 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func produceOne(t *testing.T, p *topic.Producer) error {
-	_, err := p.Produce(t.Context(), "orders", record("x"))
+	_, err := p.Produce(t.Context(), "orders", rig.Record("x"))
 	return err
 }
 
 func TestProducerNameFollowsCreationOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
 		for name, first := range map[string]func(older, newer *topic.Producer){
 			"newer first": func(_, _ *topic.Producer) {},
 			"older first": func(older, _ *topic.Producer) { require.NoError(t, produceOne(t, older)) },
 			"concurrent": func(older, newer *topic.Producer) {
-				newer.ProduceAsync(t.Context(), "orders", record("x"), nil)
-				older.ProduceAsync(t.Context(), "orders", record("x"), nil)
+				newer.ProduceAsync(t.Context(), "orders", rig.Record("x"), nil)
+				older.ProduceAsync(t.Context(), "orders", rig.Record("x"), nil)
 			},
 		} {
 			cfg := topic.ProducerConfig{Name: name}
-			older, newer := producer(t, c.node(1), cfg), producer(t, c.node(1), cfg)
+			older, newer := rig.NewProducer(t, c.Node(1), cfg), rig.NewProducer(t, c.Node(1), cfg)
 			first(older, newer)
 			require.NoError(t, produceOne(t, newer), name)
 			require.ErrorAs(t, produceOne(t, older), new(*topic.FencedError), name)
@@ -38,10 +39,10 @@ func TestProducerNameFollowsCreationOrder(t *testing.T) {
 
 func TestProducerNameClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
 		cfg := topic.ProducerConfig{Name: "biller"}
-		remote, winner := producer(t, c.node(1), cfg), producer(t, c.node(2), cfg)
+		remote, winner := rig.NewProducer(t, c.Node(1), cfg), rig.NewProducer(t, c.Node(2), cfg)
 		require.NoError(t, remote.Claim(t.Context()))
 		require.NoError(t, winner.Claim(t.Context()))
 		require.NoError(t, produceOne(t, winner))
@@ -50,8 +51,8 @@ func TestProducerNameClaim(t *testing.T) {
 		require.NoError(t, winner.Claim(t.Context()))
 		require.NoError(t, produceOne(t, winner))
 
-		require.NoError(t, producer(t, c.node(2), cfg).Claim(t.Context()))
+		require.NoError(t, rig.NewProducer(t, c.Node(2), cfg).Claim(t.Context()))
 		require.ErrorAs(t, produceOne(t, winner), new(*topic.FencedError), "fenced without a write")
-		require.NoError(t, producer(t, c.node(2), topic.ProducerConfig{Anonymous: true}).Claim(t.Context()))
+		require.NoError(t, rig.NewProducer(t, c.Node(2), topic.ProducerConfig{Anonymous: true}).Claim(t.Context()))
 	})
 }

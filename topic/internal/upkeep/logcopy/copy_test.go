@@ -1,10 +1,10 @@
-package topic_test
+package logcopy_test
 
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -19,31 +19,25 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // filledPartition starts four nodes and writes a few megabytes to a partition with three
 // replicas. to is the spare node. Log copies run at 1 MiB/s.
-func filledPartition(t *testing.T) (c *cluster, top metastore.Topic, to raftlog.NodeID, want map[storage.Offset]string) {
-	c = newMoves(t, 4, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
-	top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+func filledPartition(t *testing.T) (c *rig.Cluster, top metastore.Topic, to raftlog.NodeID, want map[storage.Offset]string) {
+	c = rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
+	top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 	require.NoError(t, err)
-	load := c.node(2).produceSteadily(t, "orders", 0, 20_000)
-	pass(time.Second)
-	return c, top, c.off("orders", 0), load.end(t)
-}
-
-// onFlow installs an observer of stream data.
-func (c *cluster) onFlow(f func(to, from raftlog.NodeID, b []byte) error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.flow = f
+	load := c.Node(2).ProduceSteadily(t, "orders", 0, 20_000)
+	rig.Pass(time.Second)
+	return c, top, c.Off("orders", 0), load.End(t)
 }
 
 // stagedDirs returns the staged logs on a node's disk.
-func (c *cluster) stagedDirs(id raftlog.NodeID) (dirs []string) {
+func stagedDirs(c *rig.Cluster, id raftlog.NodeID) (dirs []string) {
 	var walk func(dir string)
 	walk = func(dir string) {
-		names, err := c.disks[id].List(dir)
+		names, err := c.Disks[id].List(dir)
 		if err != nil {
 			return // a file
 		}
@@ -67,21 +61,22 @@ func TestLogCopyResumesFromAnotherSender(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var got atomic.Int64
 		broken := map[raftlog.NodeID]bool{}
-		c.onFlow(func(_, from raftlog.NodeID, b []byte) error {
-			c.mu.Lock()
-			defer c.mu.Unlock()
+		var mu sync.Mutex
+		c.OnFlow(func(_, from raftlog.NodeID, b []byte) error {
+			mu.Lock()
+			defer mu.Unlock()
 			if got.Add(int64(len(b))) > int64(len(broken)+1)*1_200_000 && !broken[from] {
 				broken[from] = true
 				return errors.New("the stream broke")
 			}
 			return nil
 		})
-		require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), at("orders", 0), c.on("orders", 0)[2], to))
-		c.moved("orders", 0)
+		require.NoError(t, c.Node(to).Topics.MoveReplica(t.Context(), rig.At("orders", 0), c.On("orders", 0)[2], to))
+		c.Moved("orders", 0)
 		require.GreaterOrEqual(t, len(broken), 2, "it was interrupted")
-		size := int64(c.node(to).topics.OpenGroup(top.Incarnation, 0).Log().Position().NextOffset) * 20_000
+		size := int64(c.Node(to).Group(top.Incarnation, 0).Log().Position().NextOffset) * 20_000
 		require.Less(t, got.Load(), size*3/2, "nothing came twice")
-		requireOn(t, c.node(to), top, 0, want)
+		rig.RequireOn(t, c.Node(to), top, 0, want)
 	})
 }
 
@@ -90,24 +85,24 @@ func TestLogCopyBacksOffOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var refused atomic.Int64
-		c.disks[to].SetHook(func(op simfs.Op) error {
+		c.Disks[to].SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpWrite && strings.Contains(op.Path, ".reset/") && refused.Add(1) > 2 {
 				return syscall.ENOSPC
 			}
 			return nil
 		})
 		var got atomic.Int64
-		c.onFlow(func(_, _ raftlog.NodeID, b []byte) error {
+		c.OnFlow(func(_, _ raftlog.NodeID, b []byte) error {
 			got.Add(int64(len(b)))
 			return nil
 		})
-		require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), at("orders", 0), c.on("orders", 0)[2], to))
-		pass(30 * time.Second)
+		require.NoError(t, c.Node(to).Topics.MoveReplica(t.Context(), rig.At("orders", 0), c.On("orders", 0)[2], to))
+		rig.Pass(30 * time.Second)
 		require.Greater(t, refused.Load(), int64(2))
 		require.Less(t, got.Load(), int64(4<<20))
-		c.disks[to].SetHook(nil)
-		c.moved("orders", 0)
-		requireOn(t, c.node(to), top, 0, want)
+		c.Disks[to].SetHook(nil)
+		c.Moved("orders", 0)
+		rig.RequireOn(t, c.Node(to), top, 0, want)
 	})
 }
 
@@ -117,7 +112,7 @@ func TestLogCopyIsInstalledAfterADiskStall(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var copying atomic.Bool
 		var stalls atomic.Int64
-		c.disks[to].SetHook(func(op simfs.Op) error {
+		c.Disks[to].SetHook(func(op simfs.Op) error {
 			if strings.Contains(op.Path, ".reset/") {
 				copying.Store(true)
 			} else if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") && copying.Load() && stalls.Add(1) == 1 {
@@ -125,11 +120,11 @@ func TestLogCopyIsInstalledAfterADiskStall(t *testing.T) {
 			}
 			return nil
 		})
-		require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), at("orders", 0), c.on("orders", 0)[2], to))
-		c.moved("orders", 0)
+		require.NoError(t, c.Node(to).Topics.MoveReplica(t.Context(), rig.At("orders", 0), c.On("orders", 0)[2], to))
+		c.Moved("orders", 0)
 		require.NotZero(t, stalls.Load())
-		requireOn(t, c.node(to), top, 0, want)
-		require.Len(t, c.stagedDirs(to), 1)
+		rig.RequireOn(t, c.Node(to), top, 0, want)
+		require.Len(t, stagedDirs(c, to), 1)
 	})
 }
 
@@ -145,24 +140,24 @@ func TestAFillOfANodeThatLosesPower(t *testing.T) {
 				c, top, to, want := filledPartition(t)
 				var got atomic.Int64
 				reached := make(chan struct{})
-				c.onFlow(func(_, _ raftlog.NodeID, b []byte) error {
+				c.OnFlow(func(_, _ raftlog.NodeID, b []byte) error {
 					if n := got.Add(int64(len(b))); at > 0 && n >= at && n-int64(len(b)) < at {
 						close(reached)
 					}
 					return nil
 				})
-				require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), topic.TopicPartition{Topic: "orders"}, c.on("orders", 0)[2], to))
+				require.NoError(t, c.Node(to).Topics.MoveReplica(t.Context(), topic.TopicPartition{Topic: "orders"}, c.On("orders", 0)[2], to))
 				if at > 0 {
 					<-reached
 				} else {
-					settle(t, "filled", func() bool { return c.node(to).topics.Stats().Fills == 1 })
+					rig.Settle(t, "filled", func() bool { return c.Node(to).Topics.Stats().Fills == 1 })
 				}
-				c.crash(to, simfs.Strict)
-				c.start(to)
-				c.moved("orders", 0)
-				c.awaitConf(t, top, 0)
-				requireOn(t, c.node(to), top, 0, want)
-				require.LessOrEqual(t, len(c.stagedDirs(to)), 1, "%v", c.stagedDirs(to))
+				c.Crash(to, simfs.Strict)
+				c.Start(to)
+				c.Moved("orders", 0)
+				c.AwaitConf(t, top, 0)
+				rig.RequireOn(t, c.Node(to), top, 0, want)
+				require.LessOrEqual(t, len(stagedDirs(c, to)), 1, "%v", stagedDirs(c, to))
 			})
 		})
 	}
@@ -177,10 +172,10 @@ func TestAFillPassesOverDamage(t *testing.T) {
 		t.Run(where, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c, top, to, want := filledPartition(t)
-				leader := c.leader("orders", 0)
+				leader := c.Leader("orders", 0)
 				var fromLeader, fromOthers, damaged atomic.Int64
-				c.onFlow(func(_, from raftlog.NodeID, b []byte) error {
-					if from != leader.id {
+				c.OnFlow(func(_, from raftlog.NodeID, b []byte) error {
+					if from != leader.ID {
 						fromOthers.Add(int64(len(b)))
 						return nil
 					}
@@ -192,63 +187,23 @@ func TestAFillPassesOverDamage(t *testing.T) {
 					return nil
 				})
 				if where == "on the disk" {
-					segments := c.segments(leader.id)
+					segments := c.Segments(leader.ID)
 					require.Greater(t, len(segments), 8)
-					require.NoError(t, c.disks[leader.id].Flip(segments[len(segments)/2], 100_000, 3))
+					require.NoError(t, c.Disks[leader.ID].Flip(segments[len(segments)/2], 100_000, 3))
 					damaged.Add(1)
 				}
-				old := c.on("orders", 0)[2]
-				require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), topic.TopicPartition{Topic: "orders"}, old, to))
-				c.moved("orders", 0)
-				c.awaitConf(t, top, 0)
-				requireOn(t, c.node(to), top, 0, want)
+				old := c.On("orders", 0)[2]
+				require.NoError(t, c.Node(to).Topics.MoveReplica(t.Context(), topic.TopicPartition{Topic: "orders"}, old, to))
+				c.Moved("orders", 0)
+				c.AwaitConf(t, top, 0)
+				rig.RequireOn(t, c.Node(to), top, 0, want)
 				require.EqualValues(t, 1, damaged.Load())
 				require.Greater(t, fromLeader.Load(), int64(1_000_000), "the leader was asked first")
 				require.Greater(t, fromOthers.Load(), int64(1_000_000), "and others for the rest")
-				require.EqualValues(t, 1, c.node(to).topics.Stats().Fills)
+				require.EqualValues(t, 1, c.Node(to).Topics.Stats().Fills)
 				sent := fromLeader.Load() + fromOthers.Load()
 				require.Less(t, sent, int64(len(want)*20_000*3/2), "what had come was not sent again")
 			})
 		})
 	}
-}
-
-// segments returns the partition's segment files on a node, in order.
-func (c *cluster) segments(id raftlog.NodeID) []string { return c.files(id, ".seg") }
-
-// files returns a node's topic files with the given suffix, in order.
-func (c *cluster) files(id raftlog.NodeID, suffix string) (paths []string) {
-	var walk func(dir string)
-	walk = func(dir string) {
-		names, err := c.disks[id].List(dir)
-		if err != nil {
-			return // a file
-		}
-		for _, name := range names {
-			if path := dir + "/" + name; strings.HasSuffix(name, suffix) {
-				paths = append(paths, path)
-			} else {
-				walk(path)
-			}
-		}
-	}
-	walk("data/topics")
-	slices.Sort(paths)
-	return paths
-}
-
-// read returns the name and contents of each file.
-func (c *cluster) read(id raftlog.NodeID, paths []string) (all []string) {
-	for _, path := range paths {
-		f, err := c.disks[id].Open(path)
-		require.NoError(c.t, err)
-		info, err := f.Stat()
-		require.NoError(c.t, err)
-		b := make([]byte, info.Size())
-		_, err = f.ReadAt(b, 0)
-		require.NoError(c.t, err)
-		require.NoError(c.t, f.Close())
-		all = append(all, path[strings.LastIndex(path, "/"):]+string(b))
-	}
-	return all
 }

@@ -1,4 +1,4 @@
-package topic_test
+package logcopy_test
 
 import (
 	"sync"
@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Concurrent log copies share a node's rate limit, both when it receives and when it sends.
@@ -21,10 +22,10 @@ func TestLogCopiesShareTheRateLimit(t *testing.T) {
 	for _, what := range []string{"of two senders", "of one sender"} {
 		t.Run(what, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newMoves(t, 5, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = rate })
-				_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 12, Replicas: 1})
+				c := rig.StartForMoves(t, 5, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = rate })
+				_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 12, Replicas: 1})
 				require.NoError(t, err)
-				home := func(p uint32) raftlog.NodeID { return c.on("orders", p)[0] }
+				home := func(p uint32) raftlog.NodeID { return c.On("orders", p)[0] }
 				other := uint32(1) // moved concurrently with the first
 				for (home(other) == home(0)) != (what == "of one sender") {
 					other++
@@ -43,19 +44,19 @@ func TestLogCopiesShareTheRateLimit(t *testing.T) {
 						to[other] = id
 					}
 				}
-				loads := map[uint32]*steady{}
+				loads := map[uint32]*rig.Steady{}
 				for p := range to {
-					loads[p] = c.node(home(p)).produceSteadily(t, "orders", p, 20_000)
+					loads[p] = c.Node(home(p)).ProduceSteadily(t, "orders", p, 20_000)
 				}
-				pass(300 * time.Millisecond)
+				rig.Pass(300 * time.Millisecond)
 				for _, load := range loads {
-					load.end(t)
+					load.End(t)
 				}
 
 				var mu sync.Mutex
 				var begun, ended time.Time
 				var got, first int64 // total bytes, and those of the initial burst
-				c.onFlow(func(_, _ raftlog.NodeID, b []byte) error {
+				c.OnFlow(func(_, _ raftlog.NodeID, b []byte) error {
 					mu.Lock()
 					defer mu.Unlock()
 					ended = time.Now()
@@ -69,10 +70,10 @@ func TestLogCopiesShareTheRateLimit(t *testing.T) {
 					return nil
 				})
 				for p, id := range to {
-					require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", p), home(p), id))
+					require.NoError(t, c.Node(1).Topics.MoveReplica(t.Context(), rig.At("orders", p), home(p), id))
 				}
 				for p, id := range to {
-					c.moved("orders", p)
+					c.Moved("orders", p)
 					require.Equal(t, id, home(p))
 				}
 				require.Greater(t, got, int64(4*rate))

@@ -1,11 +1,10 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // The key hashes match those published by other Kafka clients.
@@ -37,9 +37,9 @@ func TestKeysGoWhereKafkaPutsThem(t *testing.T) {
 
 func TestRecordsOfOneCallGoToTheirPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 5)
-		p := producer(t, c.node(2), topic.ProducerConfig{MaxBatchBytes: 1 << 10, Codec: topic.CodecS2})
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 5)
+		p := rig.NewProducer(t, c.Node(2), topic.ProducerConfig{MaxBatchBytes: 1 << 10, Codec: topic.CodecS2})
 		var records []topic.Record
 		for i := range 200 {
 			r := topic.Record{Value: fmt.Append(nil, "value ", i)}
@@ -53,7 +53,7 @@ func TestRecordsOfOneCallGoToTheirPartitions(t *testing.T) {
 		require.Len(t, positions, len(records))
 		var all [5][]string
 		for i := range all {
-			all[i] = c.node(1).dump("orders", uint32(i))
+			all[i] = c.Node(1).Dump("orders", uint32(i))
 		}
 		keyless := map[uint32]bool{}
 		last := map[uint32]storage.Offset{}
@@ -70,10 +70,10 @@ func TestRecordsOfOneCallGoToTheirPartitions(t *testing.T) {
 			last[at.Partition] = at.Offset
 		}
 		require.Len(t, keyless, 1)
-		_, err = p.ProduceTo(t.Context(), "orders", 5, record("x"))
+		_, err = p.ProduceTo(t.Context(), "orders", 5, rig.Record("x"))
 		var none *topic.NoPartitionError
 		require.ErrorAs(t, err, &none)
-		_, err = p.Produce(t.Context(), "orders", record("fits"), topic.Record{Value: make([]byte, topic.MaxRecordSize+1)})
+		_, err = p.Produce(t.Context(), "orders", rig.Record("fits"), topic.Record{Value: make([]byte, topic.MaxRecordSize+1)})
 		var large *topic.TooLargeError
 		require.ErrorAs(t, err, &large)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
@@ -85,22 +85,22 @@ func TestRecordsOfOneCallGoToTheirPartitions(t *testing.T) {
 
 func TestCallsShareBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		for _, n := range c.running() {
-			p := producer(t, n, topic.ProducerConfig{})
-			_, err := p.Produce(t.Context(), "orders", record("first"))
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		for _, n := range c.Running() {
+			p := rig.NewProducer(t, n, topic.ProducerConfig{})
+			_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 			require.NoError(t, err)
-			before := n.topics.Stats()
+			before := n.Topics.Stats()
 			var work sync.WaitGroup
 			for i := range 400 {
 				work.Go(func() {
-					_, err := p.Produce(t.Context(), "orders", record(fmt.Sprint(i)))
+					_, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprint(i)))
 					require.NoError(t, err)
 				})
 			}
 			work.Wait()
-			after := n.topics.Stats()
+			after := n.Topics.Stats()
 			require.Equal(t, uint64(400), after.Records-before.Records)
 			require.LessOrEqual(t, after.Batches-before.Batches, uint64(12))
 		}
@@ -110,40 +110,40 @@ func TestCallsShareBatches(t *testing.T) {
 // Property: M2
 func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1)
-		c.config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
-		c.startAll()
+		c := rig.New(t, 3, 1)
+		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
+		c.StartAll()
 		// One replica each, so that a partition goes with its node.
-		_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 3, Replicas: 1})
+		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 3, Replicas: 1})
 		require.NoError(t, err)
-		lost := c.leader("orders", 0)
-		n := c.running()[int(lost.id)%3]
-		p := producer(t, n, topic.ProducerConfig{})
+		lost := c.Leader("orders", 0)
+		n := c.Running()[int(lost.ID)%3]
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
 		for range 6 {
-			_, err := p.Produce(t.Context(), "orders", record("before"))
+			_, err := p.Produce(t.Context(), "orders", rig.Record("before"))
 			require.NoError(t, err)
 		}
-		c.crash(lost.id, simfs.Strict)
+		c.Crash(lost.ID, simfs.Strict)
 		begun := time.Now()
-		_, err = p.Produce(t.Context(), "orders", topic.Record{Key: keyFor(0, 3)})
+		_, err = p.Produce(t.Context(), "orders", topic.Record{Key: rig.KeyFor(0, 3)})
 		var noLeader *topic.NoLeaderError
 		require.ErrorAs(t, err, &noLeader)
-		require.Equal(t, at("orders", 0), noLeader.TopicPartition)
-		oneOutcome(t, err)
+		require.Equal(t, rig.At("orders", 0), noLeader.TopicPartition)
+		rig.OneOutcome(t, err)
 		require.ErrorIs(t, err, raftlog.ErrRetry)
 		require.Less(t, time.Since(begun), 2*time.Second)
-		go p.Produce(t.Context(), "orders", topic.Record{Key: keyFor(0, 3)}) // keeps retrying
-		pass(50 * time.Millisecond)
+		go p.Produce(t.Context(), "orders", topic.Record{Key: rig.KeyFor(0, 3)}) // keeps retrying
+		rig.Pass(50 * time.Millisecond)
 		for range 20 {
 			begun := time.Now()
-			at, err := p.Produce(t.Context(), "orders", record("after"))
+			at, err := p.Produce(t.Context(), "orders", rig.Record("after"))
 			require.NoError(t, err)
 			require.NotZero(t, at[0].Partition)
 			require.Less(t, time.Since(begun), 200*time.Millisecond)
 		}
-		c.start(lost.id)
-		c.leader("orders", 0)
-		at, err := p.Produce(t.Context(), "orders", topic.Record{Key: keyFor(0, 3)})
+		c.Start(lost.ID)
+		c.Leader("orders", 0)
+		at, err := p.Produce(t.Context(), "orders", topic.Record{Key: rig.KeyFor(0, 3)})
 		require.NoError(t, err)
 		require.Equal(t, uint32(0), at[0].Partition)
 	})
@@ -152,115 +152,99 @@ func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 // Property: P4
 func TestLostResponsesCauseNoDuplicates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1)
-		c.config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }
-		c.startAll()
-		c.create("orders", 1)
-		leader := c.leader("orders", 0)
-		n := c.running()[int(leader.id)%3]
-		p := producer(t, n, topic.ProducerConfig{})
-		_, err := p.Produce(t.Context(), "orders", record("0"))
+		c := rig.New(t, 3, 1)
+		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }
+		c.StartAll()
+		c.Create("orders", 1)
+		leader := c.Leader("orders", 0)
+		n := c.Running()[int(leader.ID)%3]
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("0"))
 		require.NoError(t, err)
-		c.mu.Lock()
-		c.loss = 0.3
-		c.mu.Unlock()
+		c.SetLoss(0.3)
 		want := []string{"0"}
 		for i := 1; i < 60; i++ {
-			at, err := p.Produce(t.Context(), "orders", record(fmt.Sprint(i)))
+			at, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprint(i)))
 			require.NoError(t, err)
 			require.Equal(t, storage.Offset(i), at[0].Offset)
 			want = append(want, fmt.Sprint(i))
 		}
-		require.NotZero(t, n.topics.Stats().Retries)
-		c.mu.Lock()
-		c.loss = 0
-		c.mu.Unlock()
-		require.Equal(t, want, n.dump("orders", 0))
+		require.NotZero(t, n.Topics.Stats().Retries)
+		c.SetLoss(0)
+		require.Equal(t, want, n.Dump("orders", 0))
 	})
 }
 
 func TestNewerProducersOfANameFenceOlderOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 2)
-		old := producer(t, c.node(1), topic.ProducerConfig{Name: "biller"})
-		_, err := old.ProduceTo(t.Context(), "orders", 0, record("1"))
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 2)
+		old := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Name: "biller"})
+		_, err := old.ProduceTo(t.Context(), "orders", 0, rig.Record("1"))
 		require.NoError(t, err)
-		now := producer(t, c.node(2), topic.ProducerConfig{Name: "biller"})
-		_, err = now.ProduceTo(t.Context(), "orders", 0, record("2"))
+		now := rig.NewProducer(t, c.Node(2), topic.ProducerConfig{Name: "biller"})
+		_, err = now.ProduceTo(t.Context(), "orders", 0, rig.Record("2"))
 		require.NoError(t, err)
-		_, err = old.ProduceTo(t.Context(), "orders", 0, record("3"))
+		_, err = old.ProduceTo(t.Context(), "orders", 0, rig.Record("3"))
 		var fenced *topic.FencedError
 		require.ErrorAs(t, err, &fenced)
-		oneOutcome(t, err)
-		_, err = old.ProduceTo(t.Context(), "orders", 1, record("4"))
+		rig.OneOutcome(t, err)
+		_, err = old.ProduceTo(t.Context(), "orders", 1, rig.Record("4"))
 		require.ErrorAs(t, err, &fenced)
-		require.Equal(t, []string{"1", "2"}, c.node(3).dump("orders", 0))
-		require.Empty(t, c.node(3).dump("orders", 1))
-		_, err = c.node(1).topics.NewProducer(topic.ProducerConfig{Name: "x", Anonymous: true})
+		require.Equal(t, []string{"1", "2"}, c.Node(3).Dump("orders", 0))
+		require.Empty(t, c.Node(3).Dump("orders", 1))
+		_, err = c.Node(1).Topics.NewProducer(topic.ProducerConfig{Name: "x", Anonymous: true})
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 	})
 }
 
-// lateClock is ahead of the others.
-type lateClock struct {
-	clock.Clock
-	by atomic.Int64
-}
-
-func (c *lateClock) Now() time.Time { return c.Clock.Now().Add(time.Duration(c.by.Load())) }
-
 func TestProducersSurviveBeingForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 1)
-		late := &lateClock{Clock: clock.System()}
-		c.config = func(cfg *topic.Config) { cfg.Clock = late }
-		c.startAll()
-		c.create("orders", 1)
+		c := rig.New(t, 1, 1)
+		late := &rig.LateClock{Clock: clock.System()}
+		c.Config = func(cfg *topic.Config) { cfg.Clock = late }
+		c.StartAll()
+		c.Create("orders", 1)
 		for _, name := range []string{"", "biller"} {
-			p := producer(t, c.node(1), topic.ProducerConfig{Name: name})
-			other := producer(t, c.node(1), topic.ProducerConfig{})
-			_, err := p.Produce(t.Context(), "orders", record("before"))
+			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Name: name})
+			other := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
+			_, err := p.Produce(t.Context(), "orders", rig.Record("before"))
 			require.NoError(t, err)
-			late.by.Add(int64(topic.ProducerExpiry + time.Hour))
-			_, err = other.Produce(t.Context(), "orders", record("later"))
+			late.By.Add(int64(topic.ProducerExpiry + time.Hour))
+			_, err = other.Produce(t.Context(), "orders", rig.Record("later"))
 			require.NoError(t, err)
-			_, err = p.Produce(t.Context(), "orders", record("after"))
+			_, err = p.Produce(t.Context(), "orders", rig.Record("after"))
 			require.NoError(t, err)
 		}
-		require.Equal(t, []string{"before", "later", "after", "before", "later", "after"}, c.node(1).dump("orders", 0))
+		require.Equal(t, []string{"before", "later", "after", "before", "later", "after"}, c.Node(1).Dump("orders", 0))
 	})
 }
 
 func TestAnonymousProducersAreNotRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1)
-		c.config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }
-		c.startAll()
-		c.create("orders", 1)
-		leader := c.leader("orders", 0)
-		n := c.running()[int(leader.id)%3]
-		p := producer(t, n, topic.ProducerConfig{Anonymous: true})
-		c.mu.Lock()
-		c.loss = 0.3
-		c.mu.Unlock()
+		c := rig.New(t, 3, 1)
+		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }
+		c.StartAll()
+		c.Create("orders", 1)
+		leader := c.Leader("orders", 0)
+		n := c.Running()[int(leader.ID)%3]
+		p := rig.NewProducer(t, n, topic.ProducerConfig{Anonymous: true})
+		c.SetLoss(0.3)
 		checked, maybe := map[string]bool{}, 0
 		for i := range 60 {
-			_, err := p.Produce(t.Context(), "orders", record(fmt.Sprint(i)))
+			_, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprint(i)))
 			if err != nil {
 				require.ErrorIs(t, err, raftlog.ErrOutcomeUnknown)
-				oneOutcome(t, err)
+				rig.OneOutcome(t, err)
 				maybe++
 				continue
 			}
 			checked[fmt.Sprint(i)] = true
 		}
-		c.mu.Lock()
-		c.loss = 0
-		c.mu.Unlock()
+		c.SetLoss(0)
 		require.NotZero(t, maybe)
 		seen := map[string]bool{}
-		for _, v := range n.dump("orders", 0) {
+		for _, v := range n.Dump("orders", 0) {
 			require.False(t, seen[v])
 			seen[v] = true
 			delete(checked, v)
@@ -271,13 +255,13 @@ func TestAnonymousProducersAreNotRepeated(t *testing.T) {
 
 func TestCloseFlushes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		var acked sync.WaitGroup
 		for i := range 100 {
 			acked.Add(1)
-			p.ProduceAsync(t.Context(), "orders", record(fmt.Sprint(i)), func(at topic.Position, err error) {
+			p.ProduceAsync(t.Context(), "orders", rig.Record(fmt.Sprint(i)), func(at topic.Position, err error) {
 				defer acked.Done()
 				require.NoError(t, err)
 				require.Equal(t, storage.Offset(i), at.Offset)
@@ -285,34 +269,34 @@ func TestCloseFlushes(t *testing.T) {
 		}
 		require.NoError(t, p.Close(t.Context()))
 		acked.Wait()
-		_, err := p.Produce(t.Context(), "orders", record("late"))
+		_, err := p.Produce(t.Context(), "orders", rig.Record("late"))
 		require.ErrorIs(t, err, topic.ErrClosed)
-		oneOutcome(t, err)
-		require.Len(t, c.node(2).dump("orders", 0), 100)
+		rig.OneOutcome(t, err)
+		require.Len(t, c.Node(2).Dump("orders", 0), 100)
 
 		// Without a quorum, the call ends with its context's error.
-		p = producer(t, c.node(1), topic.ProducerConfig{})
-		c.isolate(1, true)
-		pass(3 * time.Second)
+		p = rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
+		c.Isolate(1, true)
+		rig.Pass(3 * time.Second)
 		failed := make(chan error, 1)
-		p.ProduceAsync(t.Context(), "orders", record("never"), func(_ topic.Position, err error) { failed <- err })
+		p.ProduceAsync(t.Context(), "orders", rig.Record("never"), func(_ topic.Position, err error) { failed <- err })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.ErrorIs(t, p.Close(ctx), context.DeadlineExceeded)
 		err = <-failed
 		require.ErrorIs(t, err, topic.ErrClosed)
-		oneOutcome(t, err)
-		c.isolate(1, false)
+		rig.OneOutcome(t, err)
+		c.Isolate(1, false)
 	})
 }
 
 func TestAFullBufferHoldsCallsBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10})
-		c.isolate(1, true)
-		pass(3 * time.Second)
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10})
+		c.Isolate(1, true)
+		rig.Pass(3 * time.Second)
 		answered := make(chan error, 1)
 		p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 900)}, func(_ topic.Position, err error) { answered <- err })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -320,7 +304,7 @@ func TestAFullBufferHoldsCallsBack(t *testing.T) {
 		_, err := p.Produce(ctx, "orders", topic.Record{Value: make([]byte, 900)})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorIs(t, err, raftlog.ErrRetry)
-		c.isolate(1, false)
+		c.Isolate(1, false)
 		require.NoError(t, <-answered)
 		_, err = p.Produce(t.Context(), "orders", topic.Record{Value: make([]byte, 900)})
 		require.NoError(t, err)
@@ -330,19 +314,19 @@ func TestAFullBufferHoldsCallsBack(t *testing.T) {
 // A canceled call withdraws its unsent records. Records already sent have an unknown outcome.
 func TestGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		leader := c.leader("orders", 0)
-		p := producer(t, leader, topic.ProducerConfig{MaxInFlight: 1})
-		_, err := p.Produce(t.Context(), "orders", record("first"))
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		leader := c.Leader("orders", 0)
+		p := rig.NewProducer(t, leader, topic.ProducerConfig{MaxInFlight: 1})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 		require.NoError(t, err)
-		c.isolate(leader.id, true)
+		c.Isolate(leader.ID, true)
 		results := make(chan error, 2)
 		for i := range 2 {
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			go func() {
-				_, err := p.Produce(ctx, "orders", record(fmt.Sprint("given up ", i)))
+				_, err := p.Produce(ctx, "orders", rig.Record(fmt.Sprint("given up ", i)))
 				results <- err
 			}()
 			synctest.Wait()
@@ -351,7 +335,7 @@ func TestGivingUp(t *testing.T) {
 		for range 2 {
 			err := <-results
 			require.ErrorIs(t, err, context.DeadlineExceeded)
-			oneOutcome(t, err)
+			rig.OneOutcome(t, err)
 			if errors.Is(err, raftlog.ErrRetry) {
 				retry++
 			} else {
@@ -360,10 +344,10 @@ func TestGivingUp(t *testing.T) {
 		}
 		require.Equal(t, 1, unknown)
 		require.Equal(t, 1, retry)
-		c.isolate(leader.id, false)
-		_, err = p.Produce(t.Context(), "orders", record("last"))
+		c.Isolate(leader.ID, false)
+		_, err = p.Produce(t.Context(), "orders", rig.Record("last"))
 		require.NoError(t, err)
-		got := c.running()[0].dump("orders", 0)
+		got := c.Running()[0].Dump("orders", 0)
 		require.NotContains(t, got, "given up 1")
 		require.Equal(t, "last", got[len(got)-1])
 	})
@@ -373,25 +357,25 @@ func TestGivingUp(t *testing.T) {
 func TestCallbacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.ErrorLevel)
-		c := newCluster(t, 3, 1)
-		c.config = func(cfg *topic.Config) { cfg.Logger = zap.New(core) }
-		c.startAll()
-		c.create("orders", 1)
-		leader := c.leader("orders", 0)
-		for _, n := range c.running() {
-			p := producer(t, n, topic.ProducerConfig{})
-			p.ProduceAsync(t.Context(), "orders", record("ignored"), nil)
-			p.ProduceAsync(t.Context(), "nothing", record("ignored"), nil)
+		c := rig.New(t, 3, 1)
+		c.Config = func(cfg *topic.Config) { cfg.Logger = zap.New(core) }
+		c.StartAll()
+		c.Create("orders", 1)
+		leader := c.Leader("orders", 0)
+		for _, n := range c.Running() {
+			p := rig.NewProducer(t, n, topic.ProducerConfig{})
+			p.ProduceAsync(t.Context(), "orders", rig.Record("ignored"), nil)
+			p.ProduceAsync(t.Context(), "nothing", rig.Record("ignored"), nil)
 			for _, name := range []string{"orders", "nothing"} {
 				checked := make(chan error, 1)
-				p.ProduceAsync(t.Context(), name, record("panics"), func(_ topic.Position, err error) {
+				p.ProduceAsync(t.Context(), name, rig.Record("panics"), func(_ topic.Position, err error) {
 					checked <- err
 					panic("in the host's callback")
 				})
 				require.Equal(t, name == "orders", <-checked == nil)
 			}
 			synctest.Wait()
-			_, err := p.Produce(t.Context(), "orders", record("after"))
+			_, err := p.Produce(t.Context(), "orders", rig.Record("after"))
 			require.NoError(t, err)
 			require.NoError(t, p.Close(t.Context()))
 		}
@@ -400,7 +384,7 @@ func TestCallbacks(t *testing.T) {
 			require.Equal(t, "in the host's callback", l.ContextMap()["panic"])
 			require.Contains(t, l.ContextMap()["stack"], "producer_test.go")
 		}
-		require.True(t, leader == c.leader("orders", 0))
-		require.Len(t, leader.dump("orders", 0), 9)
+		require.True(t, leader == c.Leader("orders", 0))
+		require.Len(t, leader.Dump("orders", 0), 9)
 	})
 }

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Records produced before the raft loop takes proposals share a batch, which excludes calls
@@ -17,16 +18,16 @@ import (
 func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2} {
 		synctest.Test(t, func(t *testing.T) {
-			c := startCluster(t, 3, 1)
-			orders := c.create("orders", 1)
-			n := c.leader("orders", 0)
-			p := producer(t, n, topic.ProducerConfig{Codec: codec})
-			_, err := p.Produce(t.Context(), "orders", record("first"))
+			c := rig.Start(t, 3, 1)
+			orders := c.Create("orders", 1)
+			n := c.Leader("orders", 0)
+			p := rig.NewProducer(t, n, topic.ProducerConfig{Codec: codec})
+			_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 			require.NoError(t, err)
-			before := n.topics.Stats()
+			before := n.Topics.Stats()
 
 			held, release := make(chan struct{}), make(chan struct{})
-			require.True(t, n.topics.Group(orders.Incarnation, 0).OnTurn(func() { close(held); <-release }))
+			require.True(t, n.Group(orders.Incarnation, 0).OnTurn(func() { close(held); <-release }))
 			<-held
 			ctx, cancel := context.WithCancel(t.Context())
 			gone := make(chan error, 1)
@@ -34,10 +35,10 @@ func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 			var want []string
 			for i := range 100 {
 				if i == 50 {
-					p.ProduceAsync(ctx, "orders", record("given up"), func(_ topic.Position, err error) { gone <- err })
+					p.ProduceAsync(ctx, "orders", rig.Record("given up"), func(_ topic.Position, err error) { gone <- err })
 				}
 				want = append(want, fmt.Sprint(i))
-				p.ProduceAsync(t.Context(), "orders", record(want[i]), func(at topic.Position, err error) {
+				p.ProduceAsync(t.Context(), "orders", rig.Record(want[i]), func(at topic.Position, err error) {
 					require.NoError(t, err)
 					offsets = append(offsets, at.Offset)
 				})
@@ -52,8 +53,8 @@ func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 			for i, at := range offsets {
 				require.EqualValues(t, i+1, at)
 			}
-			require.Equal(t, append([]string{"first"}, want...), n.dump("orders", 0))
-			after := n.topics.Stats()
+			require.Equal(t, append([]string{"first"}, want...), n.Dump("orders", 0))
+			after := n.Topics.Stats()
 			require.EqualValues(t, 1, after.Batches-before.Batches)
 		})
 	}

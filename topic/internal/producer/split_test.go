@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // sequentialRecords returns n records with one key, and their values.
@@ -26,30 +27,30 @@ func sequentialRecords(n, size int) (records []topic.Record, values []string) {
 
 func TestSplitCallIsAdmittedWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 4_000_000, FailWhenFull: true})
+		c := rig.Start(t, 1, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 4_000_000, FailWhenFull: true})
 		records, values := sequentialRecords(6000, 1<<10)
 		positions, err := p.Produce(t.Context(), "orders", records...)
 		require.NoError(t, err)
 		require.EqualValues(t, 5999, positions[5999].Offset)
-		require.Equal(t, values, c.node(1).dump("orders", 0))
+		require.Equal(t, values, c.Node(1).Dump("orders", 0))
 	})
 }
 
 func TestSplitCallIsRejectedWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		n := c.node(c.leader("orders", 0).id%3 + 1)
-		p := producer(t, n, topic.ProducerConfig{MaxBufferedBytes: 4 << 10, MaxBatchBytes: 1 << 10, FailWhenFull: true})
-		p.ProduceAsync(t.Context(), "orders", record("first"), nil)
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		n := c.Node(c.Leader("orders", 0).ID%3 + 1)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBufferedBytes: 4 << 10, MaxBatchBytes: 1 << 10, FailWhenFull: true})
+		p.ProduceAsync(t.Context(), "orders", rig.Record("first"), nil)
 		records, _ := sequentialRecords(10, 900)
 		_, err := p.Produce(t.Context(), "orders", records...)
 		require.ErrorAs(t, err, new(*topic.BufferFullError))
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
 		require.NoError(t, p.Close(t.Context()))
-		require.Equal(t, []string{"first"}, n.dump("orders", 0))
+		require.Equal(t, []string{"first"}, n.Dump("orders", 0))
 	})
 }
 
@@ -69,15 +70,14 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := startCluster(t, 3, 1)
-				c.create("orders", 1)
-				n := c.node(c.leader("orders", 0).id%3 + 1)
-				pass(time.Second)
+				c := rig.Start(t, 3, 1)
+				c.Create("orders", 1)
+				n := c.Node(c.Leader("orders", 0).ID%3 + 1)
+				rig.Pass(time.Second)
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				var requests atomic.Int64
-				c.mu.Lock()
-				c.onCall = func(_, _ raftlog.NodeID, method string) error {
+				c.OnCall(func(_, _ raftlog.NodeID, method string) error {
 					if method != "topic.produce" || requests.Add(1) != 3 {
 						return nil
 					}
@@ -85,18 +85,17 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 						cancel()
 					}
 					return tc.err
-				}
-				c.mu.Unlock()
-				p := producer(t, n, topic.ProducerConfig{MaxBatchBytes: 1 << 10, Anonymous: tc.anonymous})
+				})
+				p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBatchBytes: 1 << 10, Anonymous: tc.anonymous})
 				records, values := sequentialRecords(10, 900)
 				_, err := p.Produce(ctx, "orders", records...)
 				var partial *topic.PartialError
 				require.ErrorAs(t, err, &partial)
 				require.Equal(t, 8, partial.Failed)
-				_, err = p.Produce(t.Context(), "orders", record("next"))
+				_, err = p.Produce(t.Context(), "orders", rig.Record("next"))
 				require.NoError(t, err)
 				require.NoError(t, p.Close(t.Context()))
-				require.Equal(t, append(values[:tc.appended], "next"), n.dump("orders", 0))
+				require.Equal(t, append(values[:tc.appended], "next"), n.Dump("orders", 0))
 			})
 		})
 	}
@@ -106,39 +105,37 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 // by the next leader, so the others must not be renumbered and sent again.
 func TestSplitCallDropsPipelinedBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1)
+		c := rig.New(t, 3, 1)
 		// The leader admits one batch and rejects the second as overload.
-		c.config = func(cfg *topic.Config) { cfg.MaxPendingBytes, cfg.NoHandBack = 1500, true }
-		c.startAll()
-		c.create("orders", 1)
-		n := c.leader("orders", 0)
-		p := producer(t, n, topic.ProducerConfig{MaxBatchBytes: 1 << 10})
-		_, err := p.Produce(t.Context(), "orders", record("first"))
+		c.Config = func(cfg *topic.Config) { cfg.MaxPendingBytes, cfg.NoHandBack = 1500, true }
+		c.StartAll()
+		c.Create("orders", 1)
+		n := c.Leader("orders", 0)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBatchBytes: 1 << 10})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 		require.NoError(t, err)
-		pass(time.Second)
+		rig.Pass(time.Second)
 		var refused atomic.Bool
-		c.mu.Lock()
-		c.onCall = func(_, _ raftlog.NodeID, method string) error {
+		c.OnCall(func(_, _ raftlog.NodeID, method string) error {
 			if method == "topic.produce" && !refused.Swap(true) {
 				return raftlog.Refused(errors.New("injected"))
 			}
 			return nil
-		}
-		c.mu.Unlock()
-		c.isolate(n.id, true)
+		})
+		c.Isolate(n.ID, true)
 		records, _ := sequentialRecords(4, 900)
 		result := make(chan error, 1)
 		go func() {
 			_, err := p.Produce(t.Context(), "orders", records...)
 			result <- err
 		}()
-		for !c.leadsBut(n, "orders") {
-			pass(100 * time.Millisecond)
+		for !leadsBut(c, n, "orders") {
+			rig.Pass(100 * time.Millisecond)
 		}
-		pass(time.Second)
-		c.isolate(n.id, false)
+		rig.Pass(time.Second)
+		c.Isolate(n.ID, false)
 		require.Error(t, <-result)
 		require.NoError(t, p.Close(t.Context()))
-		require.Equal(t, 1, len(n.dump("orders", 0)))
+		require.Equal(t, 1, len(n.Dump("orders", 0)))
 	})
 }

@@ -1,4 +1,4 @@
-package topic_test
+package repair_test
 
 import (
 	"encoding/binary"
@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var damageFlips = flag.Int("damage.flips", 5, "how many bits are flipped one by one")
@@ -31,7 +32,7 @@ var damageMiB = flag.Int("damage.mib", 2, "size of the log that is damaged, in M
 // repairCluster has three nodes with one partition of a few MiB, and records their corruption
 // events.
 type repairCluster struct {
-	*cluster
+	*rig.Cluster
 	top  metastore.Topic
 	want []string
 
@@ -41,9 +42,9 @@ type repairCluster struct {
 
 func newRepairCluster(t *testing.T, seed uint64, mib int) *repairCluster {
 	d := &repairCluster{told: map[raftlog.NodeID][]topic.DamageChange{}}
-	d.cluster = newCluster(t, 3, seed)
-	d.segment = int64(mib) << 18 // a little over four segments
-	d.config = func(cfg *topic.Config) {
+	d.Cluster = rig.New(t, 3, seed)
+	d.Segment = int64(mib) << 18 // a little over four segments
+	d.Config = func(cfg *topic.Config) {
 		node := cfg.Node
 		cfg.NoBalance, cfg.NoHandBack = true, true
 		cfg.VerifyInterval, cfg.VerifyBytesPerSecond = 5*time.Minute, 1<<30
@@ -53,32 +54,32 @@ func newRepairCluster(t *testing.T, seed uint64, mib int) *repairCluster {
 			d.told[node] = append(d.told[node], c)
 		}
 	}
-	d.startAll()
+	d.StartAll()
 	var err error
-	d.top, err = d.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+	d.top, err = d.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 	require.NoError(t, err)
-	p := producer(t, d.node(1), topic.ProducerConfig{})
+	p := rig.NewProducer(t, d.Node(1), topic.ProducerConfig{})
 	for i := range mib << 20 / 10_000 {
 		d.want = append(d.want, fmt.Sprintf("%d-%s", i, strings.Repeat("x", 10_000)))
-		_, err := p.ProduceTo(t.Context(), "orders", 0, record(d.want[i]))
+		_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record(d.want[i]))
 		require.NoError(t, err)
 	}
 	require.NoError(t, p.Close(t.Context()))
-	settle(t, "all have all", func() bool {
-		for _, n := range d.running() {
-			g := n.topics.OpenGroup(d.top.Incarnation, 0)
+	rig.Settle(t, "all have all", func() bool {
+		for _, n := range d.Running() {
+			g := n.Group(d.top.Incarnation, 0)
 			if g == nil || g.Log().NextOffset() < storage.Offset(len(d.want)) {
 				return false
 			}
 		}
 		return true
 	})
-	pass(2 * time.Minute) // the first round
+	rig.Pass(2 * time.Minute) // the first round
 	return d
 }
 
 // content returns the segments of the partition's log on a node, with their names.
-func (d *repairCluster) content(id raftlog.NodeID) []string { return d.read(id, d.segments(id)) }
+func (d *repairCluster) content(id raftlog.NodeID) []string { return d.ReadFiles(id, d.Segments(id)) }
 
 // equal reports whether the logs are identical.
 func (d *repairCluster) equal() bool {
@@ -88,11 +89,11 @@ func (d *repairCluster) equal() bool {
 
 // flipEvery flips one bit per distance bytes of a node's log.
 func (d *repairCluster) flipEvery(id raftlog.NodeID, distance int64, rng *rand.Rand) (flips int) {
-	for _, path := range d.segments(id) {
-		info, err := d.disks[id].Stat(path)
-		require.NoError(d.t, err)
+	for _, path := range d.Segments(id) {
+		info, err := d.Disks[id].Stat(path)
+		require.NoError(d.T, err)
 		for at := rng.Int64N(distance); at < info.Size(); at += distance {
-			require.NoError(d.t, d.disks[id].Flip(path, at, uint(rng.IntN(8))))
+			require.NoError(d.T, d.Disks[id].Flip(path, at, uint(rng.IntN(8))))
 			flips++
 		}
 	}
@@ -101,21 +102,21 @@ func (d *repairCluster) flipEvery(id raftlog.NodeID, distance int64, rng *rand.R
 
 // status returns the partition's status on a node.
 func (d *repairCluster) status(id raftlog.NodeID) topic.PartitionStatus {
-	all := d.node(id).topics.Status()
-	require.Len(d.t, all, 1)
+	all := d.Node(id).Topics.Status()
+	require.Len(d.T, all, 1)
 	return all[0]
 }
 
 // readHere reads and checks the partition from one node's replica, and returns the number of
 // failed reads.
 func (d *repairCluster) readHere(id raftlog.NodeID) (refused int) {
-	g := d.node(id).topics.OpenGroup(d.top.Incarnation, 0)
-	require.NotNil(d.t, g)
+	g := d.Node(id).Group(d.top.Incarnation, 0)
+	require.NotNil(d.T, g)
 	at := 0
 	for at < len(d.want) {
 		read, err := g.Log().ReadAt(storage.Offset(at), 64<<10, nil)
 		if err != nil {
-			require.ErrorAs(d.t, err, new(*storage.DamageError))
+			require.ErrorAs(d.T, err, new(*storage.DamageError))
 			refused++
 			at++
 			continue
@@ -124,8 +125,8 @@ func (d *repairCluster) readHere(id raftlog.NodeID) (refused int) {
 			if f.Count == 0 {
 				continue
 			}
-			require.EqualValues(d.t, 1, f.Count)
-			require.Contains(d.t, string(f.Payload), d.want[f.BaseOffset])
+			require.EqualValues(d.T, 1, f.Count)
+			require.Contains(d.T, string(f.Payload), d.want[f.BaseOffset])
 			at = int(f.BaseOffset) + 1
 		}
 	}
@@ -144,8 +145,8 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 			require.True(t, d.equal(), "node %v", id)
 			flips := d.flipEvery(id, 4096, rng)
 			t.Logf("node %v: %d bits", id, flips)
-			require.Equal(t, d.want, d.node(id).dump("orders", 0), "from whoever has it")
-			settle(t, "it is repaired", func() bool { return d.status(id).Damage == nil && d.equal() })
+			require.Equal(t, d.want, d.Node(id).Dump("orders", 0), "from whoever has it")
+			rig.Settle(t, "it is repaired", func() bool { return d.status(id).Damage == nil && d.equal() })
 			require.Zero(t, d.readHere(id))
 			d.telling.Lock()
 			checked := d.told[id]
@@ -155,7 +156,7 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 			require.NoError(t, checked[len(checked)-1].Reason)
 			require.Positive(t, checked[len(checked)-1].Repaired)
 		}
-		_, err := producer(t, d.node(1), topic.ProducerConfig{}).ProduceTo(t.Context(), "orders", 0, record("after"))
+		_, err := rig.NewProducer(t, d.Node(1), topic.ProducerConfig{}).ProduceTo(t.Context(), "orders", 0, rig.Record("after"))
 		require.NoError(t, err)
 	})
 }
@@ -167,7 +168,7 @@ func TestVerificationFindsUnreadCorruption(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 2, 1)
-		disk, paths := d.disks[2], d.segments(2)
+		disk, paths := d.Disks[2], d.Segments(2)
 		require.Greater(t, len(paths), 3)
 		remove := func(path string) error {
 			dir, err := disk.OpenDir(disk.PathDir(path))
@@ -181,8 +182,8 @@ func TestVerificationFindsUnreadCorruption(t *testing.T) {
 			"the last": func() error { return disk.Flip(paths[len(paths)-1], 30_000, 3) },
 		} {
 			require.NoError(t, spoil(), what)
-			pass(6 * time.Minute)
-			settle(t, what+" is repaired", d.equal)
+			rig.Pass(6 * time.Minute)
+			rig.Settle(t, what+" is repaired", d.equal)
 			require.NoError(t, d.status(2).Damage, what)
 			require.Zero(t, d.readHere(2), what)
 		}
@@ -198,15 +199,15 @@ func TestOneBitAtATime(t *testing.T) {
 		for k := range *damageFlips {
 			rng := rand.New(rand.NewPCG(uint64(k), 6))
 			id := raftlog.NodeID(1 + rng.IntN(3))
-			paths := d.segments(id)
+			paths := d.Segments(id)
 			path := paths[rng.IntN(len(paths))]
-			info, err := d.disks[id].Stat(path)
+			info, err := d.Disks[id].Stat(path)
 			require.NoError(t, err)
 			at, bit := rng.Int64N(info.Size()), uint(rng.IntN(8))
-			require.NoError(t, d.disks[id].Flip(path, at, bit))
+			require.NoError(t, d.Disks[id].Flip(path, at, bit))
 			d.readHere(id)
-			settle(t, fmt.Sprintf("bit %d of byte %d of %s on %v is repaired", bit, at, path, id), func() bool {
-				pass(time.Minute)
+			rig.Settle(t, fmt.Sprintf("bit %d of byte %d of %s on %v is repaired", bit, at, path, id), func() bool {
+				rig.Pass(time.Minute)
 				return d.equal()
 			})
 			require.NoError(t, d.status(id).Damage)
@@ -224,39 +225,39 @@ func TestRepairWaitsForASource(t *testing.T) {
 		d := newRepairCluster(t, 3, 1)
 		var cut sync.Map
 		cut.Store("all", true)
-		d.onFlow(func(_, _ raftlog.NodeID, _ []byte) error {
+		d.OnFlow(func(_, _ raftlog.NodeID, _ []byte) error {
 			if _, is := cut.Load("all"); is {
 				return errors.New("the stream broke")
 			}
 			return nil
 		})
-		leader := d.leader("orders", 0)
-		d.flipEvery(leader.id, 4096, rand.New(rand.NewPCG(3, 3)))
-		require.Equal(t, len(d.want), d.readHere(leader.id))
-		settle(t, "the leader hands over", func() bool { return d.leader("orders", 0).id != leader.id })
-		settle(t, "it is shown", func() bool { return d.status(leader.id).Damage != nil })
-		require.ErrorAs(t, d.status(leader.id).Damage, new(*storage.DamageError))
+		leader := d.Leader("orders", 0)
+		d.flipEvery(leader.ID, 4096, rand.New(rand.NewPCG(3, 3)))
+		require.Equal(t, len(d.want), d.readHere(leader.ID))
+		rig.Settle(t, "the leader hands over", func() bool { return d.Leader("orders", 0).ID != leader.ID })
+		rig.Settle(t, "it is shown", func() bool { return d.status(leader.ID).Damage != nil })
+		require.ErrorAs(t, d.status(leader.ID).Damage, new(*storage.DamageError))
 
-		other := d.leader("orders", 0)
+		other := d.Leader("orders", 0)
 		for id := raftlog.NodeID(1); id <= 3; id++ { // a quorum needs two of the three
-			if id != leader.id && id != other.id {
-				d.isolate(id, true)
+			if id != leader.ID && id != other.ID {
+				d.Isolate(id, true)
 			}
 		}
-		p := producer(t, other, topic.ProducerConfig{})
+		p := rig.NewProducer(t, other, topic.ProducerConfig{})
 		for i := range 20 {
 			d.want = append(d.want, fmt.Sprint("damaged ", i))
-			_, err := p.ProduceTo(t.Context(), "orders", 0, record(d.want[len(d.want)-1]))
+			_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record(d.want[len(d.want)-1]))
 			require.NoError(t, err)
 		}
-		require.Equal(t, other.id, d.leader("orders", 0).id, "it does not lead")
-		pass(time.Minute)
-		require.Error(t, d.status(leader.id).Damage)
+		require.Equal(t, other.ID, d.Leader("orders", 0).ID, "it does not lead")
+		rig.Pass(time.Minute)
+		require.Error(t, d.status(leader.ID).Damage)
 		cut.Delete("all")
-		settle(t, "it is repaired", func() bool { return d.status(leader.id).Damage == nil })
-		require.Zero(t, d.readHere(leader.id))
+		rig.Settle(t, "it is repaired", func() bool { return d.status(leader.ID).Damage == nil })
+		require.Zero(t, d.readHere(leader.ID))
 		for id := raftlog.NodeID(1); id <= 3; id++ {
-			d.isolate(id, false)
+			d.Isolate(id, false)
 		}
 	})
 }
@@ -267,20 +268,20 @@ func TestRepairWaitsForASource(t *testing.T) {
 func TestReplicasRepairEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 4, 1)
-		for k := range d.segments(1) {
+		for k := range d.Segments(1) {
 			for id := raftlog.NodeID(1); id <= 3; id++ {
-				path := d.segments(id)[k]
-				info, err := d.disks[id].Stat(path)
+				path := d.Segments(id)[k]
+				info, err := d.Disks[id].Stat(path)
 				require.NoError(t, err)
 				for at := int64(0); at < info.Size(); at += 1 << 10 {
 					if (at/(32<<10)+int64(id))%3 == 0 {
-						require.NoError(t, d.disks[id].Flip(path, at, 5))
+						require.NoError(t, d.Disks[id].Flip(path, at, 5))
 					}
 				}
 			}
 		}
-		pass(6 * time.Minute)
-		settle(t, "all is repaired", func() bool {
+		rig.Pass(6 * time.Minute)
+		rig.Settle(t, "all is repaired", func() bool {
 			for id := raftlog.NodeID(1); id <= 3; id++ {
 				if d.status(id).Damage != nil {
 					return false
@@ -288,10 +289,10 @@ func TestReplicasRepairEachOther(t *testing.T) {
 			}
 			return d.equal()
 		})
-		require.Equal(t, d.want, d.node(1).dump("orders", 0))
-		d.crash(2, simfs.Strict)
-		d.start(2)
-		settle(t, "it is durable", d.equal)
+		require.Equal(t, d.want, d.Node(1).Dump("orders", 0))
+		d.Crash(2, simfs.Strict)
+		d.Start(2)
+		rig.Settle(t, "it is durable", d.equal)
 	})
 }
 
@@ -307,23 +308,23 @@ func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 			"an end": func(disk *simfs.FS, last string) error { return disk.Truncate(last, 1_001) },
 			"a file": func(disk *simfs.FS, last string) error { return disk.Remove(last) },
 		} {
-			for d.node(2).topics.OpenGroup(d.top.Incarnation, 0) == nil {
-				pass(100 * time.Millisecond)
+			for d.Node(2).Group(d.top.Incarnation, 0) == nil {
+				rig.Pass(100 * time.Millisecond)
 			}
-			d.node(2).host.Close(t.Context()) // checkpoint the applied state
-			d.crash(2, simfs.Kill)
-			paths := d.segments(2)
-			require.NoError(t, spoil(d.disks[2], paths[len(paths)-1]), what)
-			d.start(2)
-			p := producer(t, d.node(1), topic.ProducerConfig{})
+			d.Node(2).Host.Close(t.Context()) // checkpoint the applied state
+			d.Crash(2, simfs.Kill)
+			paths := d.Segments(2)
+			require.NoError(t, spoil(d.Disks[2], paths[len(paths)-1]), what)
+			d.Start(2)
+			p := rig.NewProducer(t, d.Node(1), topic.ProducerConfig{})
 			d.want = append(d.want, what)
-			_, err := p.ProduceTo(t.Context(), "orders", 0, record(what))
+			_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record(what))
 			require.NoError(t, err)
-			settle(t, what+" is repaired", func() bool {
-				return d.node(2).topics.OpenGroup(d.top.Incarnation, 0) != nil && d.status(2).Err == nil && d.equal()
+			rig.Settle(t, what+" is repaired", func() bool {
+				return d.Node(2).Group(d.top.Incarnation, 0) != nil && d.status(2).Err == nil && d.equal()
 			})
 			require.Zero(t, d.readHere(2))
-			require.Positive(t, d.node(2).topics.Stats().Repaired, what)
+			require.Positive(t, d.Node(2).Topics.Stats().Repaired, what)
 		}
 	})
 }
@@ -331,9 +332,9 @@ func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 // forge changes every record of a segment and fixes the checksums, simulating a diverged
 // replica.
 func (d *repairCluster) forge(id raftlog.NodeID, k int, bit byte) {
-	t := d.t
-	path := d.segments(id)[k]
-	f, err := d.disks[id].OpenReadWrite(path, "")
+	t := d.T
+	path := d.Segments(id)[k]
+	f, err := d.Disks[id].OpenReadWrite(path, "")
 	require.NoError(t, err)
 	info, err := f.Stat()
 	require.NoError(t, err)
@@ -370,28 +371,28 @@ func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 			d.forge(id, 1, 4)
 			forged := d.content(id)[1][1:] // name and bytes
 			require.False(t, d.equal())
-			pass(11 * time.Minute) // each has verified twice
-			settle(t, "it is what the others have", d.equal)
+			rig.Pass(11 * time.Minute) // each has verified twice
+			rig.Settle(t, "it is what the others have", d.equal)
 			require.True(t, slices.Equal(want, d.content(id)), "not the other way round")
-			conflicts := d.disks[id].PathJoin(d.segments(id)[1], "../../../../conflicts")
-			kept, err := d.disks[id].List(conflicts)
+			conflicts := d.Disks[id].PathJoin(d.Segments(id)[1], "../../../../conflicts")
+			kept, err := d.Disks[id].List(conflicts)
 			require.NoError(t, err)
 			require.Len(t, kept, 1)
-			require.True(t, strings.HasSuffix(d.read(id, []string{conflicts + "/" + kept[0]})[0], forged), "the replaced segment is kept")
+			require.True(t, strings.HasSuffix(d.ReadFiles(id, []string{conflicts + "/" + kept[0]})[0], forged), "the replaced segment is kept")
 			require.NoError(t, d.status(id).Damage)
-			require.Positive(t, d.node(id).topics.Stats().Repaired)
+			require.Positive(t, d.Node(id).Topics.Stats().Repaired)
 		}
 		d.forge(1, 2, 1)
 		d.forge(2, 2, 2)
 		before := [][]string{d.content(1), d.content(2), d.content(3)}
-		pass(11 * time.Minute)
+		rig.Pass(11 * time.Minute)
 		for id := raftlog.NodeID(1); id <= 3; id++ {
 			require.ErrorContains(t, d.status(id).Damage, "no majority agrees")
 			require.True(t, slices.Equal(before[id-1], d.content(id)), "nothing was changed")
 		}
 		d.forge(1, 2, 1)
-		pass(21 * time.Minute)
-		settle(t, "a majority agrees again", d.equal)
+		rig.Pass(21 * time.Minute)
+		rig.Settle(t, "a majority agrees again", d.equal)
 		for id := raftlog.NodeID(1); id <= 3; id++ {
 			require.NoError(t, d.status(id).Damage)
 		}
@@ -406,17 +407,17 @@ func TestRepairNeedsTwoAgreeingSources(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 8, 1)
 		want := d.content(1)
-		leader := d.leader("orders", 0).id
+		leader := d.Leader("orders", 0).ID
 		ill := leader%3 + 1
 		d.forge(leader, 1, 4)
-		require.NoError(t, d.disks[ill].Flip(d.segments(ill)[1], 2_000, 3))
+		require.NoError(t, d.Disks[ill].Flip(d.Segments(ill)[1], 2_000, 3))
 		require.Equal(t, 1, d.readHere(ill))
-		settle(t, "it is told", func() bool {
+		rig.Settle(t, "it is told", func() bool {
 			damage := d.status(ill).Damage
 			return damage != nil && strings.Contains(damage.Error(), "disagree")
 		})
-		pass(11 * time.Minute) // the audit finds which of them is wrong
-		settle(t, "all have what was written", d.equal)
+		rig.Pass(11 * time.Minute) // the audit finds which of them is wrong
+		rig.Settle(t, "all have what was written", d.equal)
 		require.True(t, slices.Equal(want, d.content(ill)))
 		require.NoError(t, d.status(ill).Damage)
 	})

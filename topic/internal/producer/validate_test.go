@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestValidateRejectsTheWholeCall(t *testing.T) {
@@ -17,8 +18,8 @@ func TestValidateRejectsTheWholeCall(t *testing.T) {
 		ctx, errSchema := t.Context(), errors.New("wrong schema")
 		interrupted, interrupt := context.WithCancel(ctx)
 		defer interrupt()
-		c := newCluster(t, 1, 1)
-		c.config = func(cfg *topic.Config) {
+		c := rig.New(t, 1, 1)
+		c.Config = func(cfg *topic.Config) {
 			cfg.Validate = func(ctx context.Context, _ string, r topic.Record) error {
 				switch string(r.Value) {
 				case "bad":
@@ -32,9 +33,9 @@ func TestValidateRejectsTheWholeCall(t *testing.T) {
 				return nil
 			}
 		}
-		c.startAll()
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		c.StartAll()
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		rejected := func(err error, index int) {
 			t.Helper()
 			var invalid *topic.ValidationError
@@ -42,24 +43,24 @@ func TestValidateRejectsTheWholeCall(t *testing.T) {
 			require.Equal(t, "orders", invalid.Topic)
 			require.Equal(t, index, invalid.Record)
 			require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
-			oneOutcome(t, err)
+			rig.OneOutcome(t, err)
 		}
 
-		_, err := p.Produce(ctx, "orders", record("a"), record("bad"))
+		_, err := p.Produce(ctx, "orders", rig.Record("a"), rig.Record("bad"))
 		rejected(err, 1)
 		require.ErrorIs(t, err, errSchema)
-		_, err = p.ProduceTo(ctx, "orders", 0, record("b"), record("c"), record("panic"))
+		_, err = p.ProduceTo(ctx, "orders", 0, rig.Record("b"), rig.Record("c"), rig.Record("panic"))
 		rejected(err, 2)
-		p.ProduceAsync(ctx, "orders", record("bad"), func(_ topic.Position, e error) { err = e })
+		p.ProduceAsync(ctx, "orders", rig.Record("bad"), func(_ topic.Position, e error) { err = e })
 		rejected(err, 0)
-		rejected(p.ProduceIf(ctx, topic.TopicPartition{Topic: "orders"}, 0, record("bad")), 0)
-		_, err = p.Produce(interrupted, "orders", record("slow"))
+		rejected(p.ProduceIf(ctx, topic.TopicPartition{Topic: "orders"}, 0, rig.Record("bad")), 0)
+		_, err = p.Produce(interrupted, "orders", rig.Record("slow"))
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorIs(t, err, raftlog.ErrRetry)
 
-		_, err = p.Produce(ctx, "orders", record("good"))
+		_, err = p.Produce(ctx, "orders", rig.Record("good"))
 		require.NoError(t, err)
-		require.Equal(t, []string{"good"}, c.node(1).dump("orders", 0))
-		require.EqualValues(t, 4, c.node(1).topics.Stats().Invalid)
+		require.Equal(t, []string{"good"}, c.Node(1).Dump("orders", 0))
+		require.EqualValues(t, 4, c.Node(1).Topics.Stats().Invalid)
 	})
 }

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Calls are canceled at the front, middle and end of the queue, and after being claimed for a
@@ -21,16 +22,16 @@ import (
 // Property: P6
 func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		p := producer(t, c.leader("orders", 0), topic.ProducerConfig{MaxBatchBytes: 1 << 10})
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Leader("orders", 0), topic.ProducerConfig{MaxBatchBytes: 1 << 10})
 		isolate := func(cut bool) {
 			for id := raftlog.NodeID(1); id <= 3; id++ {
-				c.isolate(id, cut)
+				c.Isolate(id, cut)
 			}
 		}
 		isolate(true)
-		pass(3 * time.Second)
+		rig.Pass(3 * time.Second)
 		impatient, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var waiting sync.WaitGroup
@@ -42,7 +43,7 @@ func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
 				ctx, want = t.Context(), append(want, fmt.Sprint(i))
 			}
 			waiting.Add(1)
-			p.ProduceAsync(ctx, "orders", record(fmt.Sprint(i)), func(_ topic.Position, err error) {
+			p.ProduceAsync(ctx, "orders", rig.Record(fmt.Sprint(i)), func(_ topic.Position, err error) {
 				defer waiting.Done()
 				if err != nil {
 					failed.Add(1)
@@ -54,6 +55,6 @@ func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
 		isolate(false)
 		waiting.Wait()
 		require.EqualValues(t, 500-len(want), failed.Load())
-		require.Equal(t, want, c.node(1).dump("orders", 0))
+		require.Equal(t, want, c.Node(1).Dump("orders", 0))
 	})
 }

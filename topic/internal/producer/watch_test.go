@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // hold blocks the raft loop of a partition's leader until it is released.
@@ -53,12 +54,12 @@ func countedContext(parent context.Context) (counted, context.CancelFunc) {
 // Property: L4
 func TestCallsOfAContextEndWithIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		orders := c.create("orders", 1)
-		n := c.leader("orders", 0)
-		group := n.topics.Group(orders.Incarnation, 0)
-		p := producer(t, n, topic.ProducerConfig{MaxInFlight: 1})
-		_, err := p.Produce(t.Context(), "orders", record("kept")) // also caches the topic
+		c := rig.Start(t, 3, 1)
+		orders := c.Create("orders", 1)
+		n := c.Leader("orders", 0)
+		group := n.Group(orders.Incarnation, 0)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{MaxInFlight: 1})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("kept")) // also caches the topic
 		require.NoError(t, err)
 		stays, cancel := countedContext(t.Context())
 		defer cancel()
@@ -67,7 +68,7 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		checked := make(chan error, 1000)
 		kept := 1
 		produce := func(ctx context.Context, value string) {
-			p.ProduceAsync(ctx, "orders", record(value), func(_ topic.Position, err error) { checked <- err })
+			p.ProduceAsync(ctx, "orders", rig.Record(value), func(_ topic.Position, err error) { checked <- err })
 		}
 		for range 20 { // sequentially
 			produce(stays, "kept")
@@ -106,17 +107,17 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		produce(late, "gone")
 		require.ErrorIs(t, <-checked, context.Canceled)
 		release()
-		require.Len(t, n.dump("orders", 0), kept)
-		require.NotContains(t, n.dump("orders", 0), "gone")
+		require.Len(t, n.Dump("orders", 0), kept)
+		require.NotContains(t, n.Dump("orders", 0), "gone")
 
-		c.isolate(n.id, true)
+		c.Isolate(n.ID, true)
 		sent, end := countedContext(t.Context())
 		produce(sent, "sent")
 		produce(stays, "kept")
 		synctest.Wait()
 		end()
 		require.ErrorIs(t, <-checked, raftlog.ErrOutcomeUnknown)
-		c.isolate(n.id, false)
+		c.Isolate(n.ID, false)
 		require.NoError(t, <-checked)
 		require.NoError(t, p.Flush(t.Context()))
 		require.Empty(t, checked)
@@ -126,10 +127,10 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 // ProduceToAsync uses the given partition regardless of the key.
 func TestProduceToAsync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 3)
-		n := c.node(1)
-		p := producer(t, n, topic.ProducerConfig{})
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 3)
+		n := c.Node(1)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
 		type answer struct {
 			at  topic.Position
 			err error
@@ -148,8 +149,8 @@ func TestProduceToAsync(t *testing.T) {
 		var none *topic.NoPartitionError
 		require.ErrorAs(t, a.err, &none)
 		require.Equal(t, topic.Position{Partition: 3, Offset: topic.NoOffset}, a.at)
-		p.ProduceToAsync(t.Context(), "orders", 0, record("v"), nil)
+		p.ProduceToAsync(t.Context(), "orders", 0, rig.Record("v"), nil)
 		require.NoError(t, p.Flush(t.Context()))
-		require.Len(t, n.dump("orders", 0), 2)
+		require.Len(t, n.Dump("orders", 0), 2)
 	})
 }

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // callbackLog collects callbacks and checks their order.
@@ -38,7 +39,7 @@ func (a *callbackLog) next(wait time.Duration) func(topic.Position, error) {
 			}
 		}
 		assert(!a.inUse.Swap(true), "callback %d runs beside another one", n)
-		pass(wait)
+		rig.Pass(wait)
 		assert(int(a.told.Add(1)) == n+1, "callback %d overtook another one", n)
 		if err == nil {
 			assert(a.errs > 0 && at.Offset == 0 || at.Offset >= a.last, "offset %d after %d", at.Offset, a.last)
@@ -56,28 +57,26 @@ func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 		t.Run(from, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				rng := rand.New(rand.NewPCG(1, 1))
-				c := newCluster(t, 4, 1)
-				c.config = func(cfg *topic.Config) { cfg.CallTimeout = 2 * time.Second }
-				c.startAll()
-				made, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 1, Replicas: 3})
+				c := rig.New(t, 4, 1)
+				c.Config = func(cfg *topic.Config) { cfg.CallTimeout = 2 * time.Second }
+				c.StartAll()
+				made, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 1, Replicas: 3})
 				require.NoError(t, err)
-				leader := c.leader("orders", 0)
-				n := map[string]*node{"the leader": leader, "a follower": c.follower(made.Partitions[0], leader), "a node without a replica": c.outside(made.Partitions[0])}[from]
-				p := producer(t, n, topic.ProducerConfig{MaxInFlight: 5, MaxBatchBytes: 1 << 10})
+				leader := c.Leader("orders", 0)
+				n := map[string]*rig.Node{"the leader": leader, "a follower": c.Follower(made.Partitions[0], leader), "a node without a replica": c.Outside(made.Partitions[0])}[from]
+				p := rig.NewProducer(t, n, topic.ProducerConfig{MaxInFlight: 5, MaxBatchBytes: 1 << 10})
 				a := &callbackLog{t: t}
-				c.mu.Lock()
-				c.loss = 0.1
-				c.mu.Unlock()
+				c.SetLoss(0.1)
 				for i := range 600 {
-					p.ProduceAsync(t.Context(), "orders", record(fmt.Sprint(i)), a.next(time.Duration(rng.IntN(4))*time.Millisecond))
+					p.ProduceAsync(t.Context(), "orders", rig.Record(fmt.Sprint(i)), a.next(time.Duration(rng.IntN(4))*time.Millisecond))
 					if i%7 == 0 {
-						pass(time.Duration(rng.IntN(5)) * time.Millisecond)
+						rig.Pass(time.Duration(rng.IntN(5)) * time.Millisecond)
 					}
 					if i%200 == 100 {
-						lead := c.leader("orders", 0).id
-						c.isolate(lead, true)
-						pass(time.Duration(rng.IntN(3)) * time.Second)
-						c.isolate(lead, false)
+						lead := c.Leader("orders", 0).ID
+						c.Isolate(lead, true)
+						rig.Pass(time.Duration(rng.IntN(3)) * time.Second)
+						c.Isolate(lead, false)
 					}
 				}
 				require.NoError(t, p.Close(t.Context()))
@@ -93,33 +92,33 @@ func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 // Property: P6
 func TestExpiredRecordKeepsCallbackOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1)
-		c.config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
-		c.startAll()
-		c.create("orders", 1)
-		leader := c.leader("orders", 0)
-		p := producer(t, leader, topic.ProducerConfig{MaxInFlight: 1})
-		_, err := p.Produce(t.Context(), "orders", record("first"))
+		c := rig.New(t, 3, 1)
+		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
+		c.StartAll()
+		c.Create("orders", 1)
+		leader := c.Leader("orders", 0)
+		p := rig.NewProducer(t, leader, topic.ProducerConfig{MaxInFlight: 1})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 		require.NoError(t, err)
-		c.isolate(leader.id, true)
+		c.Isolate(leader.ID, true)
 		a := &callbackLog{t: t}
 		for range 3 { // one in flight, two queued
-			p.ProduceAsync(t.Context(), "orders", record("async"), a.next(0))
+			p.ProduceAsync(t.Context(), "orders", rig.Record("async"), a.next(0))
 			synctest.Wait()
 		}
-		_, err = p.Produce(t.Context(), "orders", record("never"))
+		_, err = p.Produce(t.Context(), "orders", rig.Record("never"))
 		require.ErrorIs(t, err, raftlog.ErrRetry, "one that waits is told")
-		pass(5 * time.Second)
+		rig.Pass(5 * time.Second)
 		require.Zero(t, a.told.Load())
 		hurried, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		gone := make(chan error, 1)
-		p.ProduceAsync(hurried, "orders", record("never"), func(_ topic.Position, err error) { gone <- err })
+		p.ProduceAsync(hurried, "orders", rig.Record("never"), func(_ topic.Position, err error) { gone <- err })
 		require.ErrorIs(t, <-gone, context.DeadlineExceeded, "and one whose context ended")
-		c.isolate(leader.id, false)
+		c.Isolate(leader.ID, false)
 		require.NoError(t, p.Flush(t.Context()))
 		require.EqualValues(t, 3, a.told.Load())
-		require.NotContains(t, c.running()[0].dump("orders", 0), "never")
+		require.NotContains(t, c.Running()[0].Dump("orders", 0), "never")
 	})
 }
 
@@ -128,10 +127,10 @@ func TestExpiredRecordKeepsCallbackOrder(t *testing.T) {
 // Property: L4
 func TestCallbacksMayProduce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 2)
-		for _, n := range c.running() {
-			p := producer(t, n, topic.ProducerConfig{MaxBufferedBytes: 1 << 10})
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 2)
+		for _, n := range c.Running() {
+			p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBufferedBytes: 1 << 10})
 			ended := make(chan error)
 			var chain func(left int) func(topic.Position, error)
 			chain = func(left int) func(topic.Position, error) {
@@ -140,7 +139,7 @@ func TestCallbacksMayProduce(t *testing.T) {
 						ended <- err
 						return
 					}
-					p.ProduceAsync(t.Context(), "orders", topic.Record{Key: keyFor(uint32(left%2), 2), Value: make([]byte, 300)}, chain(left-1))
+					p.ProduceAsync(t.Context(), "orders", topic.Record{Key: rig.KeyFor(uint32(left%2), 2), Value: make([]byte, 300)}, chain(left-1))
 				}
 			}
 			const chains = 8
@@ -160,10 +159,10 @@ func TestCallbacksMayProduce(t *testing.T) {
 // Property: P6
 func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 4)
-		for _, n := range c.running() {
-			p := producer(t, n, topic.ProducerConfig{})
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 4)
+		for _, n := range c.Running() {
+			p := rig.NewProducer(t, n, topic.ProducerConfig{})
 			require.NoError(t, p.Flush(t.Context()), "of nothing")
 			ctx, stop := context.WithCancel(t.Context())
 			ended := make(chan bool)
@@ -171,14 +170,14 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 				defer close(ended)
 				for ctx.Err() == nil {
 					p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 700)}, nil)
-					pass(500 * time.Microsecond)
+					rig.Pass(500 * time.Microsecond)
 				}
 			}()
 			for range 20 {
 				var checked atomic.Int64
 				for i := range 40 {
-					p.ProduceAsync(t.Context(), "orders", topic.Record{Key: keyFor(uint32(i%4), 4), Value: make([]byte, 100)}, func(_ topic.Position, err error) {
-						pass(time.Millisecond)
+					p.ProduceAsync(t.Context(), "orders", topic.Record{Key: rig.KeyFor(uint32(i%4), 4), Value: make([]byte, 100)}, func(_ topic.Position, err error) {
+						rig.Pass(time.Millisecond)
 						checked.Add(1)
 					})
 				}
@@ -192,38 +191,38 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 		}
 		// Without a quorum, Flush ends with its context. Canceled calls neither delay it nor
 		// cause repeated callbacks.
-		n := c.node(1)
-		p := producer(t, n, topic.ProducerConfig{})
-		_, err := p.ProduceTo(t.Context(), "orders", 0, record("first"))
+		n := c.Node(1)
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
+		_, err := p.ProduceTo(t.Context(), "orders", 0, rig.Record("first"))
 		require.NoError(t, err)
-		c.isolate(1, true)
-		pass(3 * time.Second)
+		c.Isolate(1, true)
+		rig.Pass(3 * time.Second)
 		impatient, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		var checked atomic.Int64
 		for range 10 {
-			p.ProduceAsync(impatient, "orders", topic.Record{Key: keyFor(0, 4)}, func(topic.Position, error) { checked.Add(1) })
+			p.ProduceAsync(impatient, "orders", topic.Record{Key: rig.KeyFor(0, 4)}, func(topic.Position, error) { checked.Add(1) })
 		}
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err = p.Flush(short)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		oneOutcome(t, err)
+		rig.OneOutcome(t, err)
 		require.Zero(t, checked.Load())
 		require.NoError(t, p.Flush(t.Context()))
 		require.EqualValues(t, 10, checked.Load())
-		c.isolate(1, false)
+		c.Isolate(1, false)
 	})
 }
 
 // A full buffer gives a typed error at once.
 func TestFailWhenFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: true})
-		c.isolate(1, true)
-		pass(3 * time.Second)
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: true})
+		c.Isolate(1, true)
+		rig.Pass(3 * time.Second)
 		answered := make(chan error, 1)
 		p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 900)}, func(_ topic.Position, err error) { answered <- err })
 		begun := time.Now()
@@ -242,13 +241,13 @@ func TestFailWhenFull(t *testing.T) {
 			require.ErrorAs(t, err, &full)
 			require.Equal(t, topic.BufferFullError{Size: 240, Used: 940, Max: 1024}, *full)
 			require.ErrorIs(t, err, raftlog.ErrRetry)
-			oneOutcome(t, err)
-			saysWhere(t, err, "orders/0", "240", "940", "1024", "MaxBufferedBytes")
+			rig.OneOutcome(t, err)
+			rig.SaysWhere(t, err, "orders/0", "240", "940", "1024", "MaxBufferedBytes")
 		}
 		require.Zero(t, time.Since(begun))
 		p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 30)}, func(_ topic.Position, err error) { answered <- err })
 		require.Empty(t, answered, "a small one has room, and waits for its leader")
-		c.isolate(1, false)
+		c.Isolate(1, false)
 		require.NoError(t, <-answered)
 		require.NoError(t, <-answered)
 	})
@@ -259,10 +258,10 @@ func TestFailWhenFull(t *testing.T) {
 // Property: L4
 func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 4 << 10})
-		_, err := p.Produce(t.Context(), "orders", record("first"))
+		c := rig.Start(t, 3, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 4 << 10})
+		_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 		require.NoError(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		for range 8 {
@@ -272,14 +271,14 @@ func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 				}
 			}()
 		}
-		pass(50 * time.Millisecond)
+		rig.Pass(50 * time.Millisecond)
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err = p.Produce(short, "orders", topic.Record{Value: make([]byte, 100<<10)})
 		require.NoError(t, err)
 		given, cancel := context.WithCancel(t.Context())
 		go p.Produce(given, "orders", topic.Record{Value: make([]byte, 100<<10)})
-		pass(time.Millisecond)
+		rig.Pass(time.Millisecond)
 		cancel() // a canceled call does not block later ones
 		_, err = p.Produce(short, "orders", topic.Record{Value: make([]byte, 100<<10)})
 		require.NoError(t, err)
@@ -294,12 +293,12 @@ func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 // Property: L4
 func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		c := rig.Start(t, 1, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		var checked atomic.Int64
 		for range 100 {
-			p.ProduceAsync(t.Context(), "orders", record("x"), func(topic.Position, error) {
+			p.ProduceAsync(t.Context(), "orders", rig.Record("x"), func(topic.Position, error) {
 				checked.Add(1)
 				runtime.Goexit()
 			})
@@ -314,21 +313,21 @@ func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
 // Property: L2
 func TestCloseWaitsForCallbacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, 1)
-		c.create("orders", 1)
-		p := producer(t, c.node(1), topic.ProducerConfig{})
+		c := rig.Start(t, 1, 1)
+		c.Create("orders", 1)
+		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		var checked atomic.Bool
-		p.ProduceAsync(t.Context(), "orders", record("x"), func(topic.Position, error) {
-			pass(5 * time.Second)
+		p.ProduceAsync(t.Context(), "orders", rig.Record("x"), func(topic.Position, error) {
+			rig.Pass(5 * time.Second)
 			checked.Store(true)
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err := p.Close(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		oneOutcome(t, err)
+		rig.OneOutcome(t, err)
 		require.False(t, checked.Load())
-		require.NoError(t, c.node(1).topics.Close())
+		require.NoError(t, c.Node(1).Topics.Close())
 		require.True(t, checked.Load())
 		require.NoError(t, p.Close(t.Context()))
 	})

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Property: P8
@@ -25,20 +26,20 @@ func TestAcksLeaderSurvivesPowerLossOfTheLeader(t *testing.T) {
 				n = leader
 			}
 			p := c.claimedProducer(n, topic.ProducerConfig{Acks: topic.AcksLeader})
-			c.isolate(follower.id, true)
+			c.Isolate(follower.ID, true)
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
 			want := []string{"a", "b", "c"}
 			for _, value := range want {
-				at, err := p.Produce(ctx, "orders", record(value))
+				at, err := p.Produce(ctx, "orders", rig.Record(value))
 				require.NoError(t, err)
 				require.Equal(t, []topic.Position{{Offset: topic.NoOffset}}, at)
 			}
-			c.crashAll(simfs.Strict, 1, 2, 3)
-			require.EqualValues(t, 3, n.topics.Stats().Lost, "no quorum had confirmed them")
-			c.isolate(follower.id, false)
-			c.startAll()
-			require.Equal(t, want, c.leader("orders", 0).dump("orders", 0))
+			c.CrashAll(simfs.Strict, 1, 2, 3)
+			require.EqualValues(t, 3, n.Topics.Stats().Lost, "no quorum had confirmed them")
+			c.Isolate(follower.ID, false)
+			c.StartAll()
+			require.Equal(t, want, c.Leader("orders", 0).Dump("orders", 0))
 		})
 	}
 }
@@ -50,22 +51,22 @@ func TestFlushAndProduceIfWaitForAQuorum(t *testing.T) {
 			c := newForwardCluster(t, 1, 2)
 			_, follower, n := c.roles()
 			p := c.claimedProducer(n, topic.ProducerConfig{Acks: acks})
-			c.isolate(follower.id, true)
+			c.Isolate(follower.ID, true)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			r := record("a")
+			r := rig.Record("a")
 			_, err := p.Produce(ctx, "orders", r)
 			require.NoError(t, err)
 			r.Value[0] = 'x' // the caller owns it again
 			ended := make(chan error, 2)
 			go func() { ended <- p.Flush(t.Context()) }()
 			synctest.Wait()
-			go func() { ended <- p.ProduceIf(t.Context(), topic.TopicPartition{Topic: "orders"}, 1, record("b")) }()
-			pass(100 * time.Millisecond)
+			go func() { ended <- p.ProduceIf(t.Context(), topic.TopicPartition{Topic: "orders"}, 1, rig.Record("b")) }()
+			rig.Pass(100 * time.Millisecond)
 			require.Empty(t, ended)
-			c.isolate(follower.id, false)
+			c.Isolate(follower.ID, false)
 			require.NoError(t, errors.Join(<-ended, <-ended))
-			require.Equal(t, []string{"a", "b"}, n.dump("orders", 0))
+			require.Equal(t, []string{"a", "b"}, n.Dump("orders", 0))
 		})
 	}
 }
@@ -74,18 +75,18 @@ func TestAcksNoneCountsLostRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 2)
 		_, _, n := c.roles()
-		_, err := n.topics.NewProducer(topic.ProducerConfig{Acks: 3})
+		_, err := n.Topics.NewProducer(topic.ProducerConfig{Acks: 3})
 		require.ErrorAs(t, err, new(*metastore.InvalidError))
 		c.intercept(func(context.Context, string, func() ([]byte, error)) ([]byte, error) {
 			return nil, raftlog.Retry(errors.New("unreachable"))
 		})
-		p := producer(t, n, topic.ProducerConfig{Acks: topic.AcksNone, MaxBatchBytes: 1024, MaxBufferedBytes: 1024, FailWhenFull: true})
+		p := rig.NewProducer(t, n, topic.ProducerConfig{Acks: topic.AcksNone, MaxBatchBytes: 1024, MaxBufferedBytes: 1024, FailWhenFull: true})
 		r := topic.Record{Value: make([]byte, 700)}
 		_, err = p.Produce(t.Context(), "orders", r, r, r)
 		require.NoError(t, err)
 		_, err = p.Produce(t.Context(), "orders", r)
 		require.ErrorAs(t, err, new(*topic.BufferFullError))
 		require.NoError(t, p.Close(t.Context()))
-		require.EqualValues(t, 3, n.topics.Stats().Lost)
+		require.EqualValues(t, 3, n.Topics.Stats().Lost)
 	})
 }

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"testing"
@@ -9,26 +9,27 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A replaced producer gets no new epoch, so it cannot fence its successor.
 func TestAReplacedProducerDoesNotFenceTheNewerOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1)
-		late := &lateClock{Clock: clock.System()}
-		c.config = func(cfg *topic.Config) { cfg.Clock = late }
-		c.startAll()
-		c.create("orders", 1)
+		c := rig.New(t, 3, 1)
+		late := &rig.LateClock{Clock: clock.System()}
+		c.Config = func(cfg *topic.Config) { cfg.Clock = late }
+		c.StartAll()
+		c.Create("orders", 1)
 		produce := func(p *topic.Producer) error {
-			_, err := p.Produce(t.Context(), "orders", record("x"))
+			_, err := p.Produce(t.Context(), "orders", rig.Record("x"))
 			return err
 		}
-		other := producer(t, c.node(1), topic.ProducerConfig{})
-		first := producer(t, c.node(1), topic.ProducerConfig{Name: "biller"})
+		other := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
+		first := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Name: "biller"})
 		require.NoError(t, produce(first))
-		second := producer(t, c.node(1), topic.ProducerConfig{Name: "biller"})
+		second := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Name: "biller"})
 		require.NoError(t, produce(second))
-		late.by.Add(int64(topic.ProducerExpiry + time.Hour)) // the partition forgets both
+		late.By.Add(int64(topic.ProducerExpiry + time.Hour)) // the partition forgets both
 		require.NoError(t, produce(other))
 		var fenced *topic.FencedError
 		require.ErrorAs(t, produce(first), &fenced)

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var forwardSeeds = flag.Uint64("forward-seeds", 3, "seeds of TestForwardingKeepsOrderUnderFaults")
@@ -39,39 +40,39 @@ func (c interceptedCaller) Call(ctx context.Context, to raftlog.NodeID, method s
 
 // forwardCluster has three nodes at version 4 and the topic "orders".
 type forwardCluster struct {
-	*cluster
+	*rig.Cluster
 	orders metastore.Topic
 	with   atomic.Pointer[interceptor]
 }
 
 func newForwardCluster(t *testing.T, partitions, replicas uint32, configure ...func(*topic.Config)) *forwardCluster {
 	c := new(forwardCluster)
-	c.cluster = newMoves(t, 3, 1, func(cfg *topic.Config) {
+	c.Cluster = rig.StartForMoves(t, 3, 1, func(cfg *topic.Config) {
 		cfg.Caller = interceptedCaller{cfg.Caller, &c.with}
 		for _, f := range configure {
 			f(cfg)
 		}
 	})
-	c.upgradeTo(4)
+	c.UpgradeTo(4)
 	var err error
-	c.orders, err = c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: partitions, Replicas: replicas})
+	c.orders, err = c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: partitions, Replicas: replicas})
 	require.NoError(t, err)
-	c.transfer(c.orders, c.orders.Partitions[0].Replicas[0].Node) // where nodes without a replica try first
+	c.Transfer(c.orders, c.orders.Partitions[0].Replicas[0].Node) // where nodes without a replica try first
 	return c
 }
 
 func (c *forwardCluster) intercept(f interceptor) { c.with.Store(&f) }
 
 // roles returns the nodes by their part in partition 0, which must have two replicas.
-func (c *forwardCluster) roles() (leader, follower, outside *node) {
-	leader = c.leader("orders", 0)
-	return leader, c.follower(c.orders.Partitions[0], leader), c.outside(c.orders.Partitions[0])
+func (c *forwardCluster) roles() (leader, follower, outside *rig.Node) {
+	leader = c.Leader("orders", 0)
+	return leader, c.Follower(c.orders.Partitions[0], leader), c.Outside(c.orders.Partitions[0])
 }
 
-func (c *forwardCluster) claimedProducer(n *node, cfg topic.ProducerConfig) *topic.Producer {
+func (c *forwardCluster) claimedProducer(n *rig.Node, cfg topic.ProducerConfig) *topic.Producer {
 	cfg.Name = "writer"
-	p := producer(c.t, n, cfg)
-	require.NoError(c.t, p.Claim(c.t.Context()))
+	p := rig.NewProducer(c.T, n, cfg)
+	require.NoError(c.T, p.Claim(c.T.Context()))
 	return p
 }
 
@@ -96,23 +97,23 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 					case 0:
 						return nil, raftlog.Retry(errors.New("not sent"))
 					case 1: // overtaken
-						pass(time.Duration(rng.IntN(30)) * time.Millisecond)
+						rig.Pass(time.Duration(rng.IntN(30)) * time.Millisecond)
 					case 2: // delayed response
-						defer pass(20 * time.Millisecond)
+						defer rig.Pass(20 * time.Millisecond)
 					case 3:
 						_, _ = next()
-						pass(100 * time.Millisecond)
+						rig.Pass(100 * time.Millisecond)
 						return nil, raftlog.Unknown(errors.New("response lost"))
 					}
 					return next()
 				})
-				n := c.node(1)
-				p := producer(t, n, topic.ProducerConfig{Acks: topic.Acks(seed % 3), MaxBatchBytes: 1024, MaxInFlight: 3})
+				n := c.Node(1)
+				p := rig.NewProducer(t, n, topic.ProducerConfig{Acks: topic.Acks(seed % 3), MaxBatchBytes: 1024, MaxInFlight: 3})
 				var want, checked [4][]string
 				for i := range 400 {
 					part, value := i%4, fmt.Sprintf("%0200d", i)
 					want[part] = append(want[part], value)
-					p.ProduceToAsync(t.Context(), "orders", uint32(part), record(value), func(at topic.Position, err error) {
+					p.ProduceToAsync(t.Context(), "orders", uint32(part), rig.Record(value), func(at topic.Position, err error) {
 						noError(t)(at, err)
 						if at.Offset != topic.NoOffset && int(at.Offset) != i/4 {
 							t.Errorf("record %d is at %v", i, at)
@@ -120,17 +121,17 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 						checked[part] = append(checked[part], value)
 					})
 					if i == 200 {
-						c.transfer(c.orders, c.follower(c.orders.Partitions[0], c.leader("orders", 0)).id)
+						c.Transfer(c.orders, c.Follower(c.orders.Partitions[0], c.Leader("orders", 0)).ID)
 					}
-					pass(200 * time.Microsecond)
+					rig.Pass(200 * time.Microsecond)
 				}
 				require.NoError(t, p.Close(t.Context()))
 				require.Equal(t, want, checked)
 				for part := range want {
-					require.Equal(t, want[part], n.dump("orders", uint32(part)))
+					require.Equal(t, want[part], n.Dump("orders", uint32(part)))
 				}
-				require.Positive(t, n.topics.Stats().Retries)
-				require.Zero(t, n.topics.Stats().Lost)
+				require.Positive(t, n.Topics.Stats().Retries)
+				require.Zero(t, n.Topics.Stats().Lost)
 			})
 		})
 	}
@@ -140,39 +141,39 @@ func TestStuckPartitionsDoNotHoldUpOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 9, 2)
 		_, follower, n := c.roles()
-		healthy, err := n.topics.CreateTopic(t.Context(), "healthy", metastore.TopicConfig{Partitions: 3, Replicas: 1})
+		healthy, err := n.Topics.CreateTopic(t.Context(), "healthy", metastore.TopicConfig{Partitions: 3, Replicas: 1})
 		require.NoError(t, err)
 		p := c.claimedProducer(n, topic.ProducerConfig{})
-		c.isolate(follower.id, true)
+		c.Isolate(follower.ID, true)
 		for i := range uint32(9) {
-			p.ProduceToAsync(t.Context(), "orders", i, record("stuck"), noError(t))
+			p.ProduceToAsync(t.Context(), "orders", i, rig.Record("stuck"), noError(t))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // virtual; ends before any election
 		defer cancel()
 		for range 10 {
 			for i, part := range healthy.Partitions {
-				if _, cut := part.On(follower.id); !cut {
-					_, err := p.ProduceTo(ctx, "healthy", uint32(i), record("x"))
+				if _, cut := part.On(follower.ID); !cut {
+					_, err := p.ProduceTo(ctx, "healthy", uint32(i), rig.Record("x"))
 					require.NoError(t, err)
 				}
 			}
 		}
-		c.isolate(follower.id, false)
+		c.Isolate(follower.ID, false)
 		require.NoError(t, p.Close(t.Context()))
-		require.Equal(t, []string{"stuck"}, n.dump("orders", 0))
+		require.Equal(t, []string{"stuck"}, n.Dump("orders", 0))
 	})
 }
 
 func TestForwardingLeavesASilentLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 3)
-		leader := c.leader("orders", 0)
-		n := c.follower(c.orders.Partitions[0], leader)
+		leader := c.Leader("orders", 0)
+		n := c.Follower(c.orders.Partitions[0], leader)
 		p := c.claimedProducer(n, topic.ProducerConfig{})
-		c.isolate(leader.id, true)
+		c.Isolate(leader.ID, true)
 		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second) // virtual; less than CallTimeout
 		defer cancel()
-		_, err := p.Produce(ctx, "orders", record("x"))
+		_, err := p.Produce(ctx, "orders", rig.Record("x"))
 		require.NoError(t, err)
 	})
 }
@@ -182,19 +183,19 @@ func TestProducerFollowsLeaderTransfer(t *testing.T) {
 		c := newForwardCluster(t, 1, 2)
 		for role := range 3 {
 			leader, follower, outside := c.roles()
-			p := c.claimedProducer([]*node{leader, follower, outside}[role], topic.ProducerConfig{})
-			_, err := p.Produce(t.Context(), "orders", record("a first write may wait for metadata"))
+			p := c.claimedProducer([]*rig.Node{leader, follower, outside}[role], topic.ProducerConfig{})
+			_, err := p.Produce(t.Context(), "orders", rig.Record("a first write may wait for metadata"))
 			require.NoError(t, err)
-			pass(time.Second)
-			id, _ := c.orders.Partitions[0].On(follower.id)
-			go leader.topics.OpenGroup(c.orders.Incarnation, 0).TransferLeadership(t.Context(), id)
+			rig.Pass(time.Second)
+			id, _ := c.orders.Partitions[0].On(follower.ID)
+			go leader.Group(c.orders.Incarnation, 0).TransferLeadership(t.Context(), id)
 			synctest.Wait()
 			began := time.Now()
-			_, err = p.Produce(t.Context(), "orders", record("x"))
+			_, err = p.Produce(t.Context(), "orders", rig.Record("x"))
 			require.NoError(t, err)
 			hops := int(time.Since(began) / time.Millisecond) // virtual: a hop takes 1 ms
 			require.Less(t, hops, 12, "role %d", role)
-			require.Same(t, follower, c.leader("orders", 0))
+			require.Same(t, follower, c.Leader("orders", 0))
 		}
 	})
 }
@@ -204,7 +205,7 @@ func TestKeyedProductionCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const records = 8192
 		c := newForwardCluster(t, 32, 3)
-		n := c.node(1)
+		n := c.Node(1)
 		p := c.claimedProducer(n, topic.ProducerConfig{})
 		window, check := make(chan struct{}, 512), noError(t)
 		done := func(at topic.Position, err error) { check(at, err); <-window }
@@ -216,7 +217,7 @@ func TestKeyedProductionCounts(t *testing.T) {
 		}
 		require.NoError(t, p.Flush(t.Context()))
 		runtime.ReadMemStats(&after)
-		s, allocs := n.topics.Stats(), int(after.Mallocs-before.Mallocs)/records
+		s, allocs := n.Topics.Stats(), int(after.Mallocs-before.Mallocs)/records
 		t.Logf("%d batches, %d forwarded in %d calls, %d allocations per record", s.Batches, s.Forwarded, s.ForwardCalls, allocs)
 		require.Less(t, int(s.Batches), records/7)
 		// Sharing depends on scheduling: a tenth normally, two thirds if goroutines yield often.
@@ -233,7 +234,7 @@ func TestPipelinedCallLeavesNoHole(t *testing.T) {
 		_, n, _ := c.roles()
 		records, values := sequentialRecords(20, 900)
 		for round := range int64(12) {
-			start := len(n.dump("orders", 0))
+			start := len(n.Dump("orders", 0))
 			ctx, cancel := context.WithCancel(t.Context())
 			var requests atomic.Int64
 			c.intercept(func(_ context.Context, _ string, next func() ([]byte, error)) ([]byte, error) {
@@ -245,12 +246,12 @@ func TestPipelinedCallLeavesNoHole(t *testing.T) {
 				}
 				return next()
 			})
-			p := producer(t, n, topic.ProducerConfig{MaxBatchBytes: 1024, MaxInFlight: 3})
+			p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBatchBytes: 1024, MaxInFlight: 3})
 			positions, err := p.Produce(ctx, "orders", records...)
 			cancel()
 			require.Error(t, err)
 			require.NoError(t, p.Close(t.Context()))
-			got := append([]string{}, n.dump("orders", 0)[start:]...)
+			got := append([]string{}, n.Dump("orders", 0)[start:]...)
 			require.Equal(t, values[:len(got)], got)
 			for i := 0; round%2 == 0 && i < len(positions); i++ {
 				require.Equal(t, i < len(got), positions[i].Offset != topic.NoOffset)
@@ -272,11 +273,11 @@ func TestFailedCollectIsUnknown(t *testing.T) {
 			}
 			return next()
 		})
-		p := producer(t, n, topic.ProducerConfig{Anonymous: true, Acks: topic.AcksLeader})
-		p.ProduceAsync(t.Context(), "orders", record("once"), noError(t))
+		p := rig.NewProducer(t, n, topic.ProducerConfig{Anonymous: true, Acks: topic.AcksLeader})
+		p.ProduceAsync(t.Context(), "orders", rig.Record("once"), noError(t))
 		require.NoError(t, p.Close(t.Context()))
-		pass(100 * time.Millisecond)
-		require.Equal(t, []string{"once"}, n.dump("orders", 0))
-		require.EqualValues(t, 1, n.topics.Stats().Lost)
+		rig.Pass(100 * time.Millisecond)
+		require.Equal(t, []string{"once"}, n.Dump("orders", 0))
+		require.EqualValues(t, 1, n.Topics.Stats().Lost)
 	})
 }

@@ -1,4 +1,4 @@
-package topic_test
+package producer_test
 
 import (
 	"testing"
@@ -9,18 +9,19 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestShortLivedProducersSpreadRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1)
-		_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 6, Replicas: 1})
+		c := rig.Start(t, 3, 1)
+		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 6, Replicas: 1})
 		require.NoError(t, err)
-		pass(time.Second)
+		rig.Pass(time.Second)
 		var counts [6]int
 		for range 300 {
-			p := producer(t, c.node(2), topic.ProducerConfig{Anonymous: true})
-			at, err := p.Produce(t.Context(), "orders", record("x"))
+			p := rig.NewProducer(t, c.Node(2), topic.ProducerConfig{Anonymous: true})
+			at, err := p.Produce(t.Context(), "orders", rig.Record("x"))
 			require.NoError(t, err)
 			require.NoError(t, p.Close(t.Context()))
 			counts[at[0].Partition]++
