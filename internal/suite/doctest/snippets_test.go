@@ -112,6 +112,9 @@ func newImporter() types.Importer {
 		if exports[path] == "" {
 			var stderr strings.Builder
 			cmd := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}} {{.Export}}", path)
+			if len(exports) == 0 { // each run loads all dependencies again, so ask for the usual ones at once
+				cmd.Args = append(cmd.Args, "github.com/stelelog/stele/topic/...")
+			}
 			cmd.Stderr = &stderr
 			out, err := cmd.Output()
 			if err != nil {

@@ -137,6 +137,7 @@ func TestWholeClusterPowerLoss(t *testing.T) {
 }
 
 func TestLeadersDieOneAfterTheOther(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Seed: 5}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
@@ -30,6 +31,7 @@ func startFourVoters(c *testcluster.Cluster) (fourth int, l *testcluster.Ledger,
 //
 // Property: D4, D5
 func TestANodeIsDecommissioned(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, leads := range map[string]bool{"one that leads the metadata": true, "one that does not": false} {
 		t.Run(name, func(t *testing.T) {
 			testcluster.Run(t, testcluster.Options{Seed: 31}, func(c *testcluster.Cluster) {

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
@@ -163,6 +164,7 @@ func checkEventLog(t *testing.T, name string, lines []string) {
 }
 
 func TestEventsOfASlowHost(t *testing.T) {
+	longtest.SkipSlow(t)
 	var release, held chan struct{}
 	registry := prometheus.NewRegistry()
 	eventLogs, opts := withEventLogs(3, func(cfg *stele.Config) {

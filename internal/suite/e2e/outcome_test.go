@@ -116,6 +116,7 @@ func pause(ctx context.Context, d time.Duration) {
 
 // Property: P9
 func TestEveryErrorHasOneOutcome(t *testing.T) {
+	longtest.SkipSlow(t)
 	var seen errorsSeen
 	runs := uint64(6)
 	if longtest.Quick() {
@@ -180,6 +181,7 @@ func TestEveryErrorHasOneOutcome(t *testing.T) {
 //
 // Property: L3, P9
 func TestCloseDuringEverything(t *testing.T) {
+	longtest.SkipSlow(t)
 	var seen errorsSeen
 	step := 130 * time.Millisecond
 	if testing.Short() {

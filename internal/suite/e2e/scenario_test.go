@@ -21,6 +21,7 @@ var grows = flag.Uint64("grows", 1, "how often three nodes become five and three
 //
 //	go test ./internal/suite/e2e -run TestThreeFiveThree -grows=20
 func TestThreeFiveThree(t *testing.T) {
+	longtest.SkipSlow(t)
 	for i := range *grows {
 		seed := 41 + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { threeFiveThree(t, seed) })

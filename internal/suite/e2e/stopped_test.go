@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/backup"
@@ -272,6 +273,7 @@ func requireInterrupted(c *testcluster.Cluster, n *stele.Node, calls blockingCal
 func isRemoved(err error) bool { return errors.As(err, new(*stele.RemovedError)) }
 
 func TestStoppedNodeInterruptsCalls(t *testing.T) {
+	longtest.SkipSlow(t)
 	run := func(name string, f func(c *testcluster.Cluster, n *stele.Node, idle, all blockingCalls)) {
 		t.Run(name, func(t *testing.T) {
 			testcluster.Run(t, testcluster.Options{Nodes: 4}, func(c *testcluster.Cluster) {

@@ -176,7 +176,7 @@ func (r *runner) test(binary string, m *mutant, change string, count int) (out s
 	if m.long {
 		long = "1"
 	}
-	cmd.Env = append(cmd.Environ(), selector+"="+change, "STELE_LONG="+long)
+	cmd.Env = append(cmd.Environ(), selector+"="+change, "STELE_SLOW=1", "STELE_LONG="+long)
 	b, err := cmd.CombinedOutput()
 	if s := cmd.ProcessState; s != nil {
 		cpu = s.UserTime() + s.SystemTime()

@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	seeds   = flag.Int("sim.seeds", longtest.Pick(15, 30), "how many seeds to run; with -short a few, of less time")
+	seeds   = flag.Int("sim.seeds", longtest.Sizes(5, 15, 30), "how many seeds to run; with -short a few, of less time")
 	from    = flag.Uint64("sim.from", 1, "the first seed")
 	seconds = flag.Int("sim.seconds", longtest.Pick(20, 60), "virtual seconds per seed")
 )

@@ -35,6 +35,14 @@ func SkipSlow(t testing.TB) {
 	}
 }
 
+// Sizes is like Pick, with a size of its own for slow tests.
+func Sizes[T any](quick, slow, long T) T {
+	if Slow() {
+		return Pick(slow, long)
+	}
+	return quick
+}
+
 // Pick returns full if long tests are enabled, and quick otherwise.
 //
 // The go command's test cache does not see calls made during package
