@@ -1,4 +1,4 @@
-package hold
+package hold_test
 
 import (
 	"flag"
@@ -10,21 +10,22 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
 func commands() [][]byte {
 	return [][]byte{
-		Acquire(Lease{ID: 300, Name: "a", Offset: 5}), Acquire(Lease{ID: 2, Name: "b", Offset: 9}),
-		Acquire(Lease{ID: 300, Name: "a", Offset: 7}), Release(2),
-		EndEpoch(ext.Mark{Epoch: 1, Offset: 50}), EndEpoch(ext.Mark{Epoch: 1, Offset: 60}),
-		Import{ext.Queues, []byte{1}}.Command(),
+		hold.Acquire(hold.Lease{ID: 300, Name: "a", Offset: 5}), hold.Acquire(hold.Lease{ID: 2, Name: "b", Offset: 9}),
+		hold.Acquire(hold.Lease{ID: 300, Name: "a", Offset: 7}), hold.Release(2),
+		hold.EndEpoch(ext.Mark{Epoch: 1, Offset: 50}), hold.EndEpoch(ext.Mark{Epoch: 1, Offset: 60}),
+		hold.Import{Feature: ext.Queues, State: []byte{1}}.Command(),
 	}
 }
 
 func TestCommands(t *testing.T) {
-	var s State
+	var s hold.State
 	var got []byte
 	for _, c := range commands() {
 		_, err := s.Apply(ext.Entry{Stamp: 1000}, c)
@@ -42,24 +43,24 @@ func TestCommands(t *testing.T) {
 	boundary, _ := s.Boundary(1)
 	require.EqualValues(t, 50, boundary)
 	renewed := time.UnixMilli(1000)
-	require.Empty(t, s.Expired(renewed.Add(TTL)))
-	require.Len(t, s.Expired(renewed.Add(TTL+1)), 1)
-	require.Len(t, s.Expired(renewed.Add(-TTL-1)), 1)
+	require.Empty(t, s.Expired(renewed.Add(hold.TTL)))
+	require.Len(t, s.Expired(renewed.Add(hold.TTL+1)), 1)
+	require.Len(t, s.Expired(renewed.Add(-hold.TTL-1)), 1)
 }
 
 func FuzzState(f *testing.F) {
-	var s State
+	var s hold.State
 	for _, c := range commands() {
 		f.Add(s.Append(nil), c)
 		_, _ = s.Apply(ext.Entry{}, c)
 	}
 	f.Fuzz(func(t *testing.T, state, command []byte) {
-		m, err := Decode(state)
+		m, err := hold.Decode(state)
 		if err != nil {
 			return
 		}
 		_, _ = m.Apply(ext.Entry{}, command)
-		again, err := Decode(m.Append(nil))
+		again, err := hold.Decode(m.Append(nil))
 		require.NoError(t, err)
 		require.Equal(t, m.Append(nil), again.Append(nil))
 	})

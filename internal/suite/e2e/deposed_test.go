@@ -1,4 +1,4 @@
-package move_test
+package e2e
 
 import (
 	"slices"

@@ -1,0 +1,9 @@
+package clustertest
+
+import (
+	"testing"
+
+	"github.com/stelelog/stele/internal/testkit/testmain"
+)
+
+func TestMain(m *testing.M) { testmain.Virtual(m) }
