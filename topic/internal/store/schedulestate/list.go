@@ -9,7 +9,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
-// From cluster version 6, a query that is longer than an ID lists the waiting records by due time:
+// From cluster version 6, a query that is longer than an ID lists the waiting records in the order of
+// their timers:
 //
 //	query     zeros(MaxID+1) | cursor
 //	response  next cursor | [id | incarnation(16) | due | record]
@@ -36,7 +37,7 @@ func ReadPage(b []byte) (items []Item, cursor string, _ error) {
 	return items, cursor, d.End()
 }
 
-func (t *tables) list(from []byte) []byte {
+func (t *tables) list(from []byte, lag int64) []byte {
 	if floor := t.header().floor.key(); bytes.Compare(from, floor) < 0 {
 		from = floor
 	}
@@ -57,7 +58,7 @@ func (t *tables) list(from []byte) []byte {
 	b := appendUints(codec.AppendBytes(nil, next), uint64(len(timers)))
 	for i, tm := range timers {
 		to := t.destination(tm.destination)
-		b = append(appendUints(append(codec.AppendBytes(b, tm.id), to.Incarnation[:]...), slots[i].due), tm.record...)
+		b = append(appendUints(append(codec.AppendBytes(b, tm.id), to.Incarnation[:]...), slots[i].timeOfDay(lag)), tm.record...)
 	}
 	return b
 }

@@ -101,7 +101,7 @@ func (s *store) Query(_ context.Context, id []byte) ([]byte, error) {
 			return t.header().Totals.append(nil)
 		}
 		if len(id) > MaxID {
-			return t.list(id[MaxID+1:])
+			return t.list(id[MaxID+1:], s.time.Lag())
 		}
 		key, tm := t.find(string(id))
 		if key == nil {
