@@ -14,7 +14,7 @@ type (
 	// Methods: [queue.Queue.Ack], [queue.Queue.DeadLetters], [queue.Queue.Extend], [queue.Queue.Jobs],
 	// [queue.Queue.Nack], [queue.Queue.Receive], [queue.Queue.Redrive], [queue.Queue.RedriveLetter],
 	// [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run],
-	// [queue.Queue.SetConfig], [queue.Queue.Status].
+	// [queue.Queue.SetConfig], [queue.Queue.Status], [queue.Queue.Work].
 	Queue = queue.Queue
 	// QueueConfig configures a Queue. The zero value is valid.
 	//

@@ -3,7 +3,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 
@@ -15,9 +14,8 @@ func main() {
 	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data"})
 	check(err)
 	defer node.Close(ctx)
-	if _, err := node.CreateTopic(ctx, "greetings", stele.TopicConfig{}); !errors.Is(err, stele.ErrTopicExists) {
-		check(err)
-	}
+	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{})
+	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)
 	pos, err := producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")}) // synced on return

@@ -85,8 +85,8 @@ func run(ctx context.Context) error {
 // setUp is idempotent, so every node can run it at startup.
 func setUp(ctx context.Context, node *stele.Node) error {
 	for _, name := range []string{"orders", "invoices", "shipments", "reminders"} {
-		_, err := node.CreateTopic(ctx, name, stele.TopicConfig{Partitions: 3})
-		if err != nil && !errors.Is(err, stele.ErrTopicExists) {
+		_, err := node.EnsureTopic(ctx, name, stele.TopicConfig{Partitions: 3})
+		if err != nil {
 			return err
 		}
 	}
