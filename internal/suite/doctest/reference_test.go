@@ -1,6 +1,7 @@
 package doctest
 
 import (
+	"context"
 	"reflect"
 	"regexp"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/state"
 )
 
@@ -28,6 +30,7 @@ func TestMetricsTable(t *testing.T) {
 	}
 	registry := prometheus.NewRegistry()
 	var gathered, events []string
+	known := map[string]bool{}
 	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: func(cfg *stele.Config) { cfg.Metrics = registry }}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		_, err := state.Open(c.T.Context(), c.Node(0), "m", stateless{}, state.Config{})
@@ -38,6 +41,7 @@ func TestMetricsTable(t *testing.T) {
 		require.NoError(c.T, err)
 		defer client.Abort()
 		c.Sleep(time.Second) // for its first probe
+		known[serviceMetric(c)] = true
 		families, err := registry.Gather()
 		require.NoError(c.T, err)
 		for _, f := range families {
@@ -71,7 +75,6 @@ func TestMetricsTable(t *testing.T) {
 	require.Equal(t, gathered, documented, "docs/metrics.md and what a registry gathers")
 	require.ElementsMatch(t, fieldsOf(stele.Events{}), events)
 
-	known := map[string]bool{}
 	for _, d := range documented {
 		known[strings.Fields(d)[0]] = true
 	}
@@ -80,6 +83,22 @@ func TestMetricsTable(t *testing.T) {
 			require.True(t, known[strings.TrimSuffix(name, "_bucket")], "%s mentions unknown metric %s", page, name)
 		}
 	}
+}
+
+// serviceMetric returns the name of the metric that package service adds to those of its node.
+func serviceMetric(c *testcluster.Cluster) string {
+	registry, ran := prometheus.NewRegistry(), make(chan struct{})
+	s, err := service.Start(c.T.Context(), c.Node(0), service.Config{Metrics: registry}, func(_ context.Context, s *service.Service) error {
+		s.Go("w", func(context.Context) error { close(ran); return nil })
+		return nil
+	})
+	require.NoError(c.T, err)
+	<-ran
+	require.NoError(c.T, s.Stop(c.T.Context()))
+	families, err := registry.Gather()
+	require.NoError(c.T, err)
+	require.Len(c.T, families, 1)
+	return families[0].GetName()
 }
 
 func TestEventsTable(t *testing.T) {

@@ -29,6 +29,7 @@ var imports = map[string]string{
 	"queue":      module + "/topic/queue",
 	"schedule":   module + "/topic/schedule",
 	"state":      module + "/topic/state",
+	"admin":      module + "/topic/admin",
 	"backup":     module + "/topic/backup",
 	"kafka":      module + "/topic/kafka",
 	"prometheus": "github.com/prometheus/client_golang/prometheus",

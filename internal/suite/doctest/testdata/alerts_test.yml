@@ -51,6 +51,8 @@ tests:
       - {series: 'stele_replication_lag_entries{cluster="good"}', values: 100000x70}
       - {series: 'stele_retention_waits{cluster="bad"}', values: 1x70}
       - {series: 'stele_retention_waits{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_clocks_disagree{cluster="bad"}', values: 1x70}
+      - {series: 'stele_clocks_disagree{cluster="good"}', values: 0x69 1}
       - {series: 'stele_disk_full{cluster="bad"}', values: 1x70}
       - {series: 'stele_disk_full{cluster="good"}', values: 0x70}
       - {series: 'stele_history_errors_total{cluster="bad"}', values: 1x70}
@@ -119,6 +121,7 @@ tests:
           - {labels: '{alertname="SteleMetadataLeaderless",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleReplicaLagging",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleRetentionPaused",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleClocksDisagree",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleDiskFull",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleSyncedDataLost",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleDiskStalls",cluster="bad"}', value: 1}
