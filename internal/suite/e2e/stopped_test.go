@@ -202,6 +202,10 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Node.DeleteGroup":        func(ctx context.Context) error { return n.DeleteGroup(ctx, "g") },
 		"Node.DeleteGroupOffsets": func(ctx context.Context) error { return n.DeleteGroupOffsets(ctx, "g", "orders") },
 		"Node.NewTransactor":      func(ctx context.Context) error { return errOf(n.NewTransactor(ctx, stele.TransactorConfig{})) },
+		"Node.EnsureTopic":        func(ctx context.Context) error { return errOf(n.EnsureTopic(ctx, "declared", stele.TopicConfig{})) },
+		"Node.EnsureQueue": func(ctx context.Context) error {
+			return errOf(n.EnsureQueue(ctx, "orders", "declared", stele.QueueConfig{}))
+		},
 		"Node.CreateQueue": func(ctx context.Context) error {
 			return errOf(n.CreateQueue(ctx, "orders", "new", stele.QueueConfig{}))
 		},
