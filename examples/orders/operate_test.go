@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/browser"
 )
 
-const token = "operator-token"
+const token = "the-operators-token"
 
 // A site is a directory in which the installed programs run.
 type site struct {
