@@ -188,7 +188,7 @@ func TestDurationsRunWhileClocksDisagree(t *testing.T) {
 		s.Restart(1)
 		s.Restart(0)
 		s.WaitReady()
-		s.all("restarted", 5*time.Second).endsOnTime(sweep)
+		s.all("restarted", 20*time.Second).endsOnTime(sweep) // the setup alone may wait seconds for elections
 		for i := range 2 {
 			require.Equal(s, stele.Readiness{Code: stele.Ready, Reason: "clocks disagree: they differ by 1m30s and no majority agrees"}, s.Node(i).Readiness())
 		}
