@@ -170,7 +170,10 @@ func TestIdleHoldReadsNothing(t *testing.T) {
 		status := c.Replica("jobs")
 		require.Equal(c, []any{`queue "work"`, stele.Offset(5), stele.Offset(5)}, []any{status.HeldBy, status.HeldFrom, status.Start})
 
-		read := func() int64 { return cluster.Member(0).FS.Counts("/" + testcluster.Dir + "/topics").BytesRead }
+		read := func() int64 { // but for the marker, which the garbage collector reads at random times
+			fs, dir := cluster.Member(0).FS, "/"+testcluster.Dir+"/topics"
+			return fs.Counts(dir).BytesRead - fs.Counts(dir+"/jobs@"+status.Incarnation.String()+"/INCARNATION").BytesRead
+		}
 		before := read()
 		require.NotZero(c, before)
 		time.Sleep(20 * time.Second)
