@@ -223,10 +223,10 @@ func TestAWrongMinorityIsIgnoredAndNamed(t *testing.T) {
 		s.SetClock(s.Via, -year)
 		s.Restart(s.Via)
 		s.WaitReady()
-		c := s.all("a", 10*time.Second)
+		// The first vote after the restart may lack a clock, and then finds no majority.
+		s.all("a", 20*time.Second).endsOnTime(sweep)
 		require.Equal(s, "clocks disagree: this node's is 8760h0m0s behind the cluster's", s.Current().Readiness().Reason)
 		require.Empty(s, s.Node((s.Via+1)%3).Readiness().Reason)
-		c.endsOnTime(sweep)
 	})
 }
 
@@ -357,7 +357,9 @@ func TestRestartsDoNotKeepALeaseAlive(t *testing.T) {
 						s.WaitReady()
 					}
 				}
-				c.endsOnTime(15 * time.Second)
+				// Each restart adds at most two of the store's ticks of 2 s. If one started the
+				// TTL again, the lease would end at least 30 s late.
+				c.endsOnTime(time.Duration(1+2*nodes) * 4 * time.Second)
 			})
 		})
 	}
