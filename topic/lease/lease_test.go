@@ -80,10 +80,11 @@ func TestALeaseIsHeldUntilItIsReleased(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, lease.Holder{Token: first.Token(), Value: []byte("value")}, holder)
 
-		began := time.Now()
-		time.AfterFunc(time.Second, func() { assert.NoError(t, first.Release(s.ctx)) })
+		began, released := time.Now(), make(chan error, 1)
+		time.AfterFunc(time.Second, func() { released <- first.Release(s.ctx) })
 		second := s.acquire("a")
 		require.Less(t, time.Since(began), 2*time.Second, "a waiter is woken")
+		require.NoError(t, <-released)
 		require.ErrorIs(t, context.Cause(first.Context()), lease.ErrReleased)
 		require.Greater(t, second.Token(), other.Token())
 		require.NoError(t, first.Release(s.ctx))
