@@ -70,6 +70,8 @@ type (
 	//	AutoCommit      makes Poll commit the records of earlier polls; Run always commits
 	//	MaxPollRecords  default 1,000
 	//	Concurrency     records that Run handles at a time, in order for each key; default 1
+	//	RetryDelay      makes Run retry a failed record after this delay, which then doubles
+	//	DeadLetter      makes Run retry, and move a record to this topic after MaxAttempts
 	//	SessionTimeout  how long a crashed member keeps its partitions; default 10 s
 	//	ProcessTimeout  limits one call of the handler; default none
 	ConsumerConfig = group.Config
@@ -130,6 +132,15 @@ func (n *Node) DescribeGroup(ctx context.Context, name string) (GroupInfo, error
 // Errors include ErrGroupActive, ErrTopicNotFound, *NoPartitionError and *OutOfRangeError.
 func (n *Node) ResetGroup(ctx context.Context, name, topic string, to Start, partitions ...uint32) error {
 	return n.perform(ctx, "Node.ResetGroup", func(p *parts) error { return p.groups.Reset(ctx, name, topic, to, partitions...) })
+}
+
+// SeekGroup is like ResetGroup, but also moves a group whose consumers are running. Once it has
+// returned, their commits for earlier deliveries from those partitions fail with ErrRevoked. They
+// continue at the new offsets by themselves. It needs cluster version 6.
+//
+// A group with Kafka clients as members gives ErrGroupActive.
+func (n *Node) SeekGroup(ctx context.Context, name, topic string, to Start, partitions ...uint32) error {
+	return n.perform(ctx, "Node.SeekGroup", func(p *parts) error { return p.groups.Seek(ctx, name, topic, to, partitions...) })
 }
 
 // DeleteGroup removes a consumer group and its offsets. Errors include ErrGroupNotFound

@@ -26,6 +26,13 @@ func Nth(n int, first, limit time.Duration) time.Duration {
 	return first << n
 }
 
+// Attempt returns the delay after a handler's nth failure, counted from 1: that of Nth, shortened
+// by up to a quarter, given a random number.
+func Attempt(n int, first, limit time.Duration, random uint64) time.Duration {
+	d := Nth(max(n-1, 0), first, limit)
+	return d - time.Duration(random%uint64(d/4+1))
+}
+
 // MaxRequest is the longest delay of a Request.
 const MaxRequest = 500 * time.Millisecond
 

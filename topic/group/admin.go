@@ -156,9 +156,25 @@ func (s *Service) progress(ctx context.Context, t *metastore.Topic, slot groupst
 //
 // Errors include ErrActive, metastore.ErrTopicNotFound, *topic.NoPartitionError and
 // *topic.OutOfRangeError.
-func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) (err error) {
-	defer func() { err = wrap(err, "reset", group) }()
+func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) error {
+	return wrap(s.move(ctx, groupstate.OpReset, group, name, to, partitions), "reset", group)
+}
+
+// Seek is like Reset, but also moves a group whose consumers are running. Once it has returned,
+// their commits and transactions for earlier deliveries from those partitions fail with
+// ErrRevoked. Within a round trip, the owners lose the partitions as after a timeout, and get
+// them back at the new offsets. It needs cluster version 6.
+//
+// A group with Kafka clients as members gives ErrActive.
+func (s *Service) Seek(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) error {
+	return wrap(s.move(ctx, groupstate.OpSeek, group, name, to, partitions), "seek", group)
+}
+
+func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string, to topic.Start, partitions []uint32) error {
 	topics, err := s.source.Topics(ctx, name)
+	if err == nil && op == groupstate.OpSeek {
+		err = s.env.Meta.Require(ext.Version6)
+	}
 	if err != nil {
 		return err
 	}
@@ -171,7 +187,7 @@ func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start,
 		return err
 	}
 	return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
-		return groupstate.Request{Op: groupstate.OpReset, Topics: []groupstate.Topic{positions}}, s.evictCrashed(ctx, c, g)
+		return groupstate.Request{Op: op, Topics: []groupstate.Topic{positions}}, s.evictCrashed(ctx, c, g)
 	})
 }
 

@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -23,6 +25,7 @@ type claim struct {
 	grant    groupstate.Revision
 	life     context.Context // ends with the ownership
 	endLife  context.CancelFunc
+	handled  *status.Handled
 
 	// Guarded by consumer.mu.
 	revoking   bool          // delivers nothing more
@@ -99,6 +102,10 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 					committed: s.Position, processed: s.Position, delivered: s.Position, last: -1,
 				}
 				k.life, k.endLife = context.WithCancel(c.life)
+				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
+				if c.cfg.ResumeOnRevoke && !c.mu.pausedAll {
+					delete(c.mu.except, k.name())
+				}
 			}
 			c.mu.claims[id] = k
 			if s.Target != s.Owner {

@@ -22,7 +22,7 @@ const (
 
 var errGoexit = errors.New("the handler ended its goroutine")
 
-// A dispatcher is a Run with several handlers. It takes a record only when a handler is
+// A dispatcher is a Run with several handlers or with retries. It takes a record only when a handler is
 // free. If the record's key is in a handler, it waits in that key's queue. The goroutine
 // that called Run owns all fields.
 type dispatcher struct {
@@ -34,6 +34,10 @@ type dispatcher struct {
 	queued   int // bytes
 	finished chan *task
 	err      error // why Run is ending
+
+	waiting   int // postponed tasks that are yet to arrive on recovered
+	recovered chan *task
+	due       []*task // have arrived, and wait for a free handler
 }
 
 // A window is the records of a claim from the first unfinished one on. It exists while
@@ -46,6 +50,10 @@ type window struct {
 	queued  int            // bytes
 	started storage.Offset // the highest that was given to a handler
 	limit   storage.Offset // no task starts at or above it
+
+	retrying int             // active tasks that have been postponed
+	patience context.Context // of their waits; nil before the first
+	giveUp   context.CancelFunc
 }
 
 type taskKey struct {
@@ -63,12 +71,20 @@ type task struct {
 	processed bool
 	err       error
 
-	done bool // processed, as the dispatcher has seen
+	done     bool // processed, as the dispatcher has seen
+	attempts int  // that failed
+	retrying bool // counted in its window
 }
 
 func (run runner) concurrently(ctx context.Context) error {
-	d := dispatcher{runner: run, ctx: ctx, windows: map[*claim]*window{}, tails: map[taskKey]*task{}, finished: make(chan *task, run.cfg.Concurrency)}
-	for d.err == nil || d.running > 0 {
+	d := dispatcher{
+		runner: run, ctx: ctx, windows: map[*claim]*window{}, tails: map[taskKey]*task{},
+		finished: make(chan *task, run.cfg.Concurrency), recovered: make(chan *task),
+	}
+	for d.err == nil {
+		d.step()
+	}
+	for d.endRetries(); d.running+d.waiting+len(d.due) > 0; {
 		d.step()
 	}
 	return d.err
@@ -76,7 +92,16 @@ func (run runner) concurrently(ctx context.Context) error {
 
 // step takes a record, or waits for an event.
 func (d *dispatcher) step() {
-	var ready, canceled, closed <-chan struct{}
+	if len(d.due) > 0 && d.running < d.cfg.Concurrency {
+		t := d.due[0]
+		d.due = d.due[1:]
+		d.resume(t)
+		return
+	}
+	var ready, canceled, closed, revoke <-chan struct{}
+	if d.cfg.Concurrency > 1 || d.running == 0 { // a single handler never overlaps with OnRevoke
+		revoke = d.poller.revoke
+	}
 	if d.err == nil {
 		canceled, closed = d.ctx.Done(), d.open.Done()
 	}
@@ -94,7 +119,10 @@ func (d *dispatcher) step() {
 	select {
 	case t := <-d.finished:
 		d.finish(t)
-	case <-d.poller.revoke:
+	case t := <-d.recovered:
+		d.waiting, d.due = d.waiting-1, append(d.due, t)
+	case <-revoke:
+		d.endRetries()
 		d.err = cmp.Or(d.err, d.revoke(d.ctx))
 	case <-ready:
 	case <-canceled:
@@ -169,7 +197,13 @@ func (d *dispatcher) work(t *task) {
 }
 
 func (d *dispatcher) finish(t *task) {
-	d.running--
+	if d.running--; !d.postpone(t) {
+		d.settle(t)
+	}
+}
+
+// settle accounts for the last attempt of a task, and starts the next one with its key.
+func (d *dispatcher) settle(t *task) {
 	d.err = cmp.Or(d.err, t.err)
 	if t.done = t.processed; !t.done {
 		t.window.limit = min(t.window.limit, t.record.Offset)
@@ -184,6 +218,9 @@ func (d *dispatcher) finish(t *task) {
 func (d *dispatcher) retireLocked(t *task) *task {
 	k, w := t.record.claim, t.window
 	t.record.Record = topic.Record{}
+	if t.retrying {
+		w.retrying--
+	}
 	if t.next == nil && t.key != nil {
 		delete(d.tails, *t.key)
 	}
@@ -214,7 +251,7 @@ func (d *dispatcher) updateLocked(k *claim, w *window) {
 	if k.throttled {
 		scale = 2
 	}
-	if full := k.busy && (scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued); full != k.throttled {
+	if full := k.busy && (scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued || w.retrying >= d.cfg.Concurrency); full != k.throttled {
 		k.throttled = full
 		d.updateStreamLocked(k)
 	}

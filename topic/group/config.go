@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
@@ -51,6 +52,29 @@ type Config struct {
 	// order. Records with a nil key have no order.
 	Concurrency int
 
+	// RetryDelay is how long Run waits before it handles a failed record again, from 1 ms to
+	// 7 days. The delay doubles with each attempt up to MaxRetryDelay, and is shortened at
+	// random by up to a quarter. Later records of the partition wait, or with Concurrency
+	// those with the same key; other partitions continue.
+	//
+	// Run retries only if this or one of the next three fields is set. The default is then 1 s.
+	RetryDelay time.Duration
+	// MaxRetryDelay is from RetryDelay to 7 days. The default is 1 minute or RetryDelay,
+	// whichever is longer.
+	MaxRetryDelay time.Duration
+	// MaxAttempts is the number of failures after which a record is dead-lettered or, without
+	// DeadLetter, ends Run, from 1 to 1,000,000. The default is 5 with DeadLetter, and otherwise
+	// no limit. The count starts again when the partition moves or Run is called again.
+	MaxAttempts int
+	// DeadLetter names another existing topic that is not compacted. Its partition 0 receives
+	// each exhausted record at least once, as from a producer, and the group then moves on.
+	// If the topic refuses the record, Run fails.
+	DeadLetter string
+	// ResumeOnRevoke ends the pause of a single partition when the consumer loses it, as Kafka's
+	// clients do. Pausing a partition that the consumer does not own then has no effect. By
+	// default, a partition that returns is still paused.
+	ResumeOnRevoke bool
+
 	// SessionTimeout is how long a member that has crashed or is cut off keeps its
 	// partitions, from 1 s to 1 h. The default is 10 s. Slow processing does not count.
 	SessionTimeout time.Duration
@@ -82,7 +106,35 @@ func (c Config) withDefaults() Config {
 	c.RevokeTimeout = cmp.Or(c.RevokeTimeout, 30*time.Second)
 	c.Concurrency = cmp.Or(c.Concurrency, 1)
 	c.Topics = slices.Clone(c.Topics)
+	if c.DeadLetter != "" {
+		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
+	}
+	if c.RetryDelay != 0 || c.MaxRetryDelay != 0 || c.MaxAttempts != 0 {
+		c.RetryDelay = cmp.Or(c.RetryDelay, time.Second)
+		c.MaxRetryDelay = cmp.Or(c.MaxRetryDelay, max(c.RetryDelay, time.Minute))
+	}
 	return c
+}
+
+func (c *Config) retries() bool { return c.RetryDelay != 0 }
+
+func (c *Config) exhausted(attempts int) bool { return c.MaxAttempts != 0 && attempts >= c.MaxAttempts }
+
+func (c *Config) checkRetries() error {
+	const week = 7 * 24 * time.Hour
+	switch {
+	case !c.retries():
+		return nil
+	case slices.Contains(c.Topics, c.DeadLetter):
+		return invalid("ConsumerConfig.DeadLetter", c.DeadLetter, "a topic that the consumer does not read")
+	case c.DeadLetter != "" && storage.ValidateName(c.DeadLetter) != nil:
+		return checkName("ConsumerConfig.DeadLetter", c.DeadLetter)
+	}
+	return cmp.Or(
+		checkRange("ConsumerConfig.RetryDelay", c.RetryDelay, time.Millisecond, week),
+		checkRange("ConsumerConfig.MaxRetryDelay", c.MaxRetryDelay, c.RetryDelay, week),
+		checkRange("ConsumerConfig.MaxAttempts", cmp.Or(c.MaxAttempts, 1), 1, 1_000_000),
+	)
 }
 
 func (c Config) validate() error {
@@ -97,6 +149,7 @@ func (c Config) validate() error {
 		checkRange("ConsumerConfig.Concurrency", c.Concurrency, 1, 1000),
 		checkTimeout("ConsumerConfig.IdleTimeout", c.IdleTimeout, c.IdleTimeout <= 0),
 		checkTimeout("ConsumerConfig.ProcessTimeout", c.ProcessTimeout, c.ProcessTimeout == 0),
+		c.checkRetries(),
 	)
 }
 

@@ -32,6 +32,7 @@ type Consumer struct {
 	client  client
 	topics  []metastore.Topic // that existed when it was opened
 	fetcher *fetch.Fetcher
+	letters *topic.Producer // nil without Config.DeadLetter
 	log     *zap.Logger
 
 	life    context.Context // of the membership
@@ -92,11 +93,17 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 	}
 	c.client.timeout = min(2*cfg.SessionTimeout/heartbeatsPerSession, s.env.CallTimeout)
 	c.mu.claims, c.mu.lost, c.mu.except = map[ext.Partition]*claim{}, map[topic.TopicPartition]bool{}, map[topic.TopicPartition]bool{}
+	if cfg.DeadLetter != "" {
+		if c.letters, err = s.openDeadLetter(ctx, cfg.DeadLetter); err != nil {
+			return nil, err
+		}
+	}
 	c.life, c.endLife = context.WithCancel(s.env.Life)
 	c.open, c.fail = context.WithCancelCause(c.life)
 	c.fetcher = fetch.New(c.life, s.source, cfg.MaxPollRecords)
 	if err := c.join(ctx); err != nil {
 		c.endLife()
+		c.closeDeadLetter()
 		s.source.Go(func() { _ = c.leave(s.env.Life) }) // in case the join took effect
 		return nil, err
 	}
@@ -123,8 +130,8 @@ func (c *Consumer) Assignment() []topic.TopicPartition {
 }
 
 // Pause stops deliveries from the given partitions, or from all if none are given.
-// The consumer keeps them. The setting also applies to partitions assigned later. It is
-// an error to name a partition that the consumer's topics do not have.
+// The consumer keeps them. The setting also applies to partitions assigned later, but see
+// Config.ResumeOnRevoke. It is an error to name a partition that the consumer's topics do not have.
 func (c *Consumer) Pause(partitions ...topic.TopicPartition) error {
 	return c.setPaused(true, partitions)
 }
@@ -191,6 +198,7 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 	err = cmp.Or(err, c.flush(ctx))
 	c.endLife()
 	c.running.Wait()
+	c.closeDeadLetter()
 	return wrap(cmp.Or(err, c.leave(ctx)), "close", c.cfg.Group)
 }
 

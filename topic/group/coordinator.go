@@ -50,12 +50,10 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	if err != nil {
 		return nil, err
 	}
-	if r.NeedsVersion5() && !r.Op.IsQuery() {
-		if err := c.env.Meta.Require(ext.Version5); err != nil {
+	if !r.Op.IsQuery() {
+		if err := c.env.Meta.Require(r.Needs()); err != nil {
 			return nil, raftlog.Retry(err) // the caller's metadata are ahead
 		}
-	}
-	if !r.Op.IsQuery() {
 		return c.propose(ctx, r)
 	}
 	if err := c.leader.Barrier(ctx); err != nil {

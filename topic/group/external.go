@@ -15,7 +15,9 @@ const externalAttempt = 3 * time.Second
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (s *Service) Internals() access.Groups[Consumer, Record] {
-	return access.Groups[Consumer, Record]{Call: s.callExternal, Home: s.homeOf, NewInput: newInput, Drive: drive, Restore: s.restore}
+	return access.Groups[Consumer, Record]{
+		Call: s.callExternal, Home: s.homeOf, NewInput: newInput, Drive: drive, Restore: s.restore, Handled: &s.handled,
+	}
 }
 
 func (s *Service) callExternal(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {

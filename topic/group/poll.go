@@ -223,7 +223,7 @@ func (c *Consumer) reportLost(ctx context.Context) error {
 	lost := slices.SortedFunc(maps.Keys(c.mu.lost), comparePartitions)
 	c.mu.Unlock()
 	if len(lost) > 0 {
-		c.log.Warn("consumer lost partitions after a timeout", zap.Int("partitions", len(lost)))
+		c.log.Warn("consumer lost partitions after a timeout or a seek", zap.Int("partitions", len(lost)))
 	}
 	err := c.onRevoke(ctx, slices.Clone(lost), true)
 	c.mu.Lock()

@@ -14,11 +14,13 @@ import (
 // Run handles one record at a time unless Config.Concurrency is above 1. It then keeps
 // the order of each key, and commits a partition up to its first unfinished record.
 //
-// Run always returns an error: one of Poll, or one that wraps a *RecordError if the
-// handler fails or panics. It first waits for running handlers and commits the processed
-// records, for up to two seconds if ctx has ended. A failed record and those after it
-// are delivered again, to the next Run or the next owner. The consumer stays in the group
-// until Close, or for Config.IdleTimeout.
+// If the handler fails or panics, its record is retried as Config.RetryDelay describes. By
+// default it is not, and Run returns an error that wraps a *RecordError.
+//
+// Run always returns an error: that one, or one of Poll. It first waits for running handlers
+// and commits the processed records, for up to two seconds if ctx has ended. A failed record
+// and those after it are delivered again, to the next Run or the next owner. The consumer
+// stays in the group until Close, or for Config.IdleTimeout.
 func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record) error) error {
 	if handler == nil {
 		return invalid("handler", "nil", "a function")
@@ -31,7 +33,7 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record
 	defer c.setInRun(false)
 	run := runner{c, hostcall.NewSite(c.log, "handler"), handler}
 	var err error
-	if c.cfg.Concurrency > 1 {
+	if c.cfg.Concurrency > 1 || c.cfg.retries() {
 		err = run.concurrently(ctx)
 	} else {
 		err = run.inOrder(ctx)

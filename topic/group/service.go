@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -18,19 +20,22 @@ import (
 // A Service is a node's part in consumer groups. Its methods are safe for
 // concurrent use and need cluster version 4.
 type Service struct {
+	topics  *topic.Manager
 	source  tap.Source
 	env     ext.Env
 	process uint64
 
 	consumers                                          atomic.Int64
 	records, commits, skipped, revoked, lost, expelled atomic.Uint64
+
+	handled labeled.Set[status.Handled]
 }
 
 // NewService returns the Service of a manager, which ends when the manager is
 // closed. Every node of the cluster must have exactly one.
 func NewService(m *topic.Manager) *Service {
 	source := m.Internals()
-	s := &Service{source: source, env: source.Env(), process: source.Env().Rand()}
+	s := &Service{topics: m, source: source, env: source.Env(), process: source.Env().Rand()}
 	source.Serve(ext.Groups, func(l ext.Leader) ext.Server {
 		return &coordinator{Service: s, leader: l, rosters: map[string]*roster{}}
 	})
@@ -44,7 +49,7 @@ type Stats struct {
 	Commits   uint64 // commit requests answered
 	Skipped   uint64 // offsets passed over under Config.SkipRemoved
 	Revoked   uint64 // partitions handed over in a rebalance
-	Lost      uint64 // partitions taken away after a timeout
+	Lost      uint64 // partitions taken away by a timeout or a seek
 	Expelled  uint64 // members whose session this node ended as coordinator
 }
 

@@ -93,8 +93,18 @@ func (c *Consumer) comeBack() {
 	}
 }
 
-// process calls a handler for r under ProcessTimeout.
+// process calls a handler for r, and counts the result.
 func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, f func(context.Context) error) (timedOut bool, err error) {
+	if timedOut, err = c.limit(ctx, site, r, f); err == nil {
+		r.claim.handled.Processed.Add(1)
+	} else if ctx.Err() == nil || timedOut {
+		r.claim.handled.Failed.Add(1)
+	}
+	return timedOut, err
+}
+
+// limit calls a handler for r under ProcessTimeout.
+func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f func(context.Context) error) (timedOut bool, err error) {
 	if c.cfg.ProcessTimeout == 0 {
 		return false, site.Do(func() error { return f(ctx) })
 	}

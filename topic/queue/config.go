@@ -124,8 +124,7 @@ func timingOf(s queuestate.Settings) timing {
 // delay returns the delay after a failed attempt, given a random number.
 func (t timing) delay(attempt int, random uint64) time.Duration {
 	first := cmp.Or(duration(t.retryDelay), defaultRetryDelay)
-	d := backoff.Nth(max(attempt-1, 0), first, cmp.Or(duration(t.maxRetryDelay), max(first, defaultMaxRetryDelay)))
-	return d - time.Duration(random%uint64(d/4+1))
+	return backoff.Attempt(attempt, first, cmp.Or(duration(t.maxRetryDelay), max(first, defaultMaxRetryDelay)), random)
 }
 
 func errNoDeadLetter() error {

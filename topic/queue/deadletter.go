@@ -14,58 +14,15 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
-// The headers that queues add to records.
-const (
-	headerTopic     = "stele-topic"
-	headerQueue     = "stele-queue"
-	headerPartition = "stele-partition"
-	headerOffset    = "stele-offset"
-	headerAttempts  = "stele-attempts"
-	headerReason    = "stele-reason"
-	headerError     = "stele-error"
-	headerRedrive   = "stele-redrive" // topic/queue; that topic's other queues skip the record
-)
-
 // letterBytes is the size after which a batch of dead letters is closed.
 const letterBytes = topic.TargetBatchSize / 2
-
-// withoutOrigin returns r with a copy of its headers, less those that queues add.
-func withoutOrigin(r topic.Record) topic.Record {
-	r.Headers = slices.DeleteFunc(slices.Clone(r.Headers), func(h topic.Header) bool {
-		switch h.Key {
-		case headerTopic, headerQueue, headerPartition, headerOffset, headerAttempts, headerReason, headerError, headerRedrive:
-			return true
-		}
-		return false
-	})
-	return r
-}
-
-// withOrigin sets the headers of a dead letter, unless that makes it too large.
-func withOrigin(r topic.Record, from topic.TopicPartition, queue string, f queuestate.Failure) topic.Record {
-	reason := "exhausted"
-	if f.Rejected {
-		reason = "rejected"
-	}
-	header := func(key string, value any) topic.Header { return topic.Header{Key: key, Value: fmt.Append(nil, value)} }
-	r = withoutOrigin(r)
-	letter := r
-	letter.Headers = append(letter.Headers, header(headerTopic, from.Topic), header(headerQueue, queue), header(headerPartition, from.Partition),
-		header(headerOffset, int64(f.Offset)), header(headerAttempts, f.Attempts), header(headerReason, reason))
-	if f.Cause != "" {
-		letter.Headers = append(letter.Headers, header(headerError, f.Cause))
-	}
-	if letter.Size() > topic.MaxRecordSize {
-		return r
-	}
-	return letter
-}
 
 // lastHeader returns the value of r's last header with a key.
 func lastHeader(r *topic.Record, key string) string {
@@ -81,7 +38,7 @@ func lastHeader(r *topic.Record, key string) string {
 // queue that r is meant for, and the record as that queue delivers it.
 func redriven(r *topic.Record, topicName string) (queue string, original *topic.Record, ok bool) {
 	n := len(r.Headers) - 1
-	if n < 0 || r.Headers[n].Key != headerRedrive {
+	if n < 0 || r.Headers[n].Key != deadletter.Redrive {
 		return "", nil, false
 	}
 	name, ok := bytes.CutPrefix(r.Headers[n].Value, []byte(topicName+"/"))
@@ -108,7 +65,8 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 			}
 			record = read.record(f.Offset)
 		}
-		r := withOrigin(flat.Read(newDecoder(record)), from, letters.Name, f)
+		origin := deadletter.Origin{TopicPartition: from, Offset: f.Offset, Queue: letters.Name, Attempts: int(f.Attempts), Rejected: f.Rejected, Cause: f.Cause}
+		r := deadletter.New(flat.Read(newDecoder(record)), origin, topic.MaxRecordSize)
 		if batch.Count() > 0 && batch.Size()+r.Size() > maxBytes {
 			break
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 )
 
 // A DeadLetter is a record that a queue has copied to its dead-letter topic. The caller owns it.
@@ -56,9 +57,9 @@ func (d *redrive) list(ctx context.Context, from topic.Start, yield func(DeadLet
 			return n
 		}
 		return yield(DeadLetter{
-			Record: withoutOrigin(r.Record), Offset: r.Offset, Origin: topic.Position{Partition: p, Offset: storage.Offset(number(headerOffset))},
-			Attempts: int(number(headerAttempts)), Rejected: lastHeader(&r.Record, headerReason) == "rejected",
-			Error: lastHeader(&r.Record, headerError), Redriven: r.Offset < t.next,
+			Record: deadletter.Strip(r.Record), Offset: r.Offset, Origin: topic.Position{Partition: p, Offset: storage.Offset(number(deadletter.Offset))},
+			Attempts: int(number(deadletter.Attempts)), Rejected: lastHeader(&r.Record, deadletter.Reason) == "rejected",
+			Error: lastHeader(&r.Record, deadletter.Error), Redriven: r.Offset < t.next,
 		})
 	})
 	if err != nil {
@@ -117,16 +118,16 @@ func (q *Queue) RedriveLetter(ctx context.Context, offset storage.Offset) (redri
 
 // targetOf returns the partition that a letter returns to, and whether it is one of this queue.
 func (d *redrive) targetOf(r *topic.Record) (partition uint32, ours bool) {
-	p, err := strconv.Atoi(lastHeader(r, headerPartition))
+	p, err := strconv.Atoi(lastHeader(r, deadletter.Partition))
 	if err != nil || p < 0 || p >= len(d.targets) { // of an earlier topic with this name
 		p = 0
 	}
-	return uint32(p), lastHeader(r, headerTopic) == d.topic && lastHeader(r, headerQueue) == d.settings.Name
+	return uint32(p), lastHeader(r, deadletter.Topic) == d.topic && lastHeader(r, deadletter.Queue) == d.settings.Name
 }
 
 // addressed returns a letter as it is appended to the queue's topic.
 func (d *redrive) addressed(r topic.Record) topic.Record {
-	r = withoutOrigin(r)
-	r.Headers = append(slices.Clip(r.Headers), topic.Header{Key: headerRedrive, Value: []byte(d.topic + "/" + d.settings.Name)})
+	r = deadletter.Strip(r)
+	r.Headers = append(slices.Clip(r.Headers), topic.Header{Key: deadletter.Redrive, Value: []byte(d.topic + "/" + d.settings.Name)})
 	return r
 }

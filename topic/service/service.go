@@ -203,8 +203,9 @@ func (s *Service) Work(topic, name string, workers int, handle func(context.Cont
 }
 
 // Consume joins a consumer group and handles its records, as [stele.Consumer.Run] does, under the
-// supervision of Go. A record whose handler fails is therefore delivered again.
+// supervision of Go. A record whose handler fails is retried in place: cfg.RetryDelay defaults to 1 s.
 func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context, stele.ConsumerRecord) error) {
+	cfg.RetryDelay = cmp.Or(cfg.RetryDelay, time.Second)
 	s.Go("group "+cfg.Group, func(ctx context.Context) error {
 		consumer, err := s.Node.NewConsumer(ctx, cfg)
 		if err != nil {

@@ -198,6 +198,7 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Node.NewConsumer":        func(ctx context.Context) error { return errOf(n.NewConsumer(ctx, group("f", "orders"))) },
 		"Node.ListGroups":         func(ctx context.Context) error { return errOf(n.ListGroups(ctx)) },
 		"Node.DescribeGroup":      func(ctx context.Context) error { return errOf(n.DescribeGroup(ctx, "a")) },
+		"Node.SeekGroup":          func(ctx context.Context) error { return n.SeekGroup(ctx, "g", "orders", stele.FromStart()) },
 		"Node.ResetGroup":         func(ctx context.Context) error { return n.ResetGroup(ctx, "g", "orders", stele.FromStart()) },
 		"Node.DeleteGroup":        func(ctx context.Context) error { return n.DeleteGroup(ctx, "g") },
 		"Node.DeleteGroupOffsets": func(ctx context.Context) error { return n.DeleteGroupOffsets(ctx, "g", "orders") },

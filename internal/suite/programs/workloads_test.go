@@ -52,6 +52,7 @@ var workloads = map[string]func(*trial) workload{
 	"schedule":   newScheduleWorkload,
 	"state":      newStateWorkload,
 	"queue":      newQueueWorkload,
+	"retry":      newRetryWorkload,
 	"transform":  newTransformWorkload,
 	"txn":        newTxnWorkload,
 }

@@ -5,6 +5,7 @@ package access
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -50,6 +51,8 @@ type Groups[Consumer, Record any] struct {
 	// Drive declares that the caller polls c in a loop, as Consumer.Run does, until it calls Stop
 	// on the result.
 	Drive func(c *Consumer) Driver[Record]
+	// Handled counts the results of this node's handlers, by topic and group.
+	Handled *labeled.Set[status.Handled]
 }
 
 // A Driver lets another package's loop handle records as a consumer's Run does.

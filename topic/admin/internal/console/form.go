@@ -19,7 +19,7 @@ import (
 var actions = map[string]string{
 	"configureTopic": "topicSettings", "deleteTopic": "", "undeleteTopic": "", "moveReplica": "",
 	"configureQueue": "describeQueue", "redrive": "", "replayQueue": "",
-	"resetGroup": "", "deleteGroup": "",
+	"resetGroup": "", "seekGroup": "", "deleteGroup": "",
 	"decommission": "planDecommission", "cancelDecommission": "", "backup": "",
 }
 

@@ -28,7 +28,9 @@ func groupOps() []declaration {
 			}),
 		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").command("group describe", printGroup),
 		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
-			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped.").command("group reset", nil).confirm("group"),
+			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped. For a running group, use group seek.").command("group reset", nil).confirm("group"),
+		unary("seekGroup", "POST /groups/{group}/seek", Change, (*Server).seekGroup,
+			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").command("group seek", nil).confirm("group"),
 		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
 			"delete a group that has no members, and its offsets").command("group delete", nil).confirm("group"),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
@@ -81,6 +83,14 @@ type resetIn struct {
 }
 
 func (s *Server) resetGroup(ctx context.Context, in resetIn) (api.OrderAnswer, error) {
+	return in.apply(ctx, s.node.ResetGroup)
+}
+
+func (s *Server) seekGroup(ctx context.Context, in resetIn) (api.OrderAnswer, error) {
+	return in.apply(ctx, s.node.SeekGroup)
+}
+
+func (in resetIn) apply(ctx context.Context, move func(context.Context, string, string, stele.Start, ...uint32) error) (api.OrderAnswer, error) {
 	var partitions []uint32
 	if in.Partition != nil {
 		partitions = []uint32{*in.Partition}
@@ -89,7 +99,7 @@ func (s *Server) resetGroup(ctx context.Context, in resetIn) (api.OrderAnswer, e
 	if err != nil {
 		return api.OrderAnswer{}, badRequest("to: position %q: want start, end, an offset or an RFC 3339 time", in.To)
 	}
-	return done(s.node.ResetGroup(ctx, in.Group, in.Topic, to, partitions...), "reset %s", in.Group)
+	return done(move(ctx, in.Group, in.Topic, to, partitions...), "reset %s", in.Group)
 }
 
 // memberIn is the input of a request that joins a group.

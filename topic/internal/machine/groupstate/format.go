@@ -38,6 +38,7 @@ import (
 //	  restore    revision | [topic | metadata of each slot]
 //	  erase      revision | [topic]
 //	  publish    id or 0 | member | roster | [incarnation(16)]
+//	  seek       revision | [topic]
 //
 //	response   version(1) | has group(1) | group, if so | [fenced] | [name]
 //
@@ -271,7 +272,7 @@ func (r Request) Encode() []byte {
 		b = appendList(appendUint(b, r.Revision), r.Topics, appendAnnotated)
 	case OpPublish:
 		b = appendList(appendRoster(appendMember(appendUint(b, r.ID), r.Member), r.Roster), r.Unlisted, appendIncarnation)
-	case OpReset, OpErase:
+	case OpReset, OpErase, OpSeek:
 		b = appendList(appendUint(b, r.Revision), r.Topics, appendTopic)
 	case OpDelete:
 		b = appendUint(b, r.Revision)
@@ -309,7 +310,7 @@ func DecodeRequest(b []byte) (Request, error) {
 		r.Revision, r.Topics = Revision(d.Uvarint()), readList(&d, readAnnotated)
 	case OpPublish:
 		r.ID, r.Member, r.Roster, r.Unlisted = MemberID(d.Uvarint()), readMember(&d), readRoster(&d), readList(&d, readIncarnation)
-	case OpReset, OpErase:
+	case OpReset, OpErase, OpSeek:
 		r.Revision, r.Topics = Revision(d.Uvarint()), readList(&d, readTopic)
 	case OpDelete:
 		r.Revision = Revision(d.Uvarint())

@@ -47,16 +47,25 @@ const (
 	OpErase   Op = 16 // remove the positions of the partitions in Topics, if the group is at Revision
 	OpPublish Op = 17 // OpHold with Roster and Unlisted, if the holder is ID, or there is none and ID is 0
 	OpLoad    Op = 18 // return the group with its Kafka clients, and its topics without partitions
+
+	// This needs cluster version 6.
+	OpSeek Op = 19 // OpReset that keeps native members, and renews their grants
 )
 
-// NeedsVersion5 reports whether release 0.2.0 might refuse r.
-func (r Request) NeedsVersion5() bool {
-	return r.Op >= OpForget || r.Op != OpList && storage.ValidateName(r.Group) != nil
+// Needs returns the cluster version from which all members accept r, or 0 if all with groups do.
+func (r Request) Needs() uint64 {
+	switch {
+	case r.Op >= OpSeek:
+		return ext.Version6
+	case r.Op >= OpForget || r.Op != OpList && storage.ValidateName(r.Group) != nil:
+		return ext.Version5
+	}
+	return 0
 }
 
 // MaxTopics returns the number of topics that op may carry, and let a group grow to.
 func (op Op) MaxTopics() int {
-	if op >= OpStore {
+	if op >= OpStore && op != OpSeek {
 		return MaxHeldTopics
 	}
 	return MaxTopics
@@ -148,6 +157,8 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 		err = s.leave(r)
 	case OpReset, OpRestore:
 		err = s.reset(r)
+	case OpSeek:
+		err = s.seek(r)
 	case OpDelete:
 		err = s.delete(r)
 	case OpResize:
@@ -309,6 +320,32 @@ func (s *State) reset(r Request) error {
 		g.setPositions(t)
 	}
 	return s.storeUpTo(g, maxSize, r.Op.MaxTopics())
+}
+
+// seek renews the grants of the partitions that it moves, which fences what their owners have read.
+func (s *State) seek(r Request) error {
+	g := s.draft(r.Group)
+	switch {
+	case g.Holder() != nil:
+		return ErrActive
+	case g.Revision != r.Revision:
+		return ErrChanged
+	}
+	for _, t := range r.Topics {
+		g.setPositions(t)
+	}
+	if err := s.store(g, maxSize); err != nil {
+		return err
+	}
+	for _, t := range r.Topics {
+		slots := g.Topic(t.Incarnation).Slots
+		for _, moved := range t.Slots {
+			if slot := &slots[moved.Index]; slot.Owner != 0 {
+				slot.Grant = g.Revision
+			}
+		}
+	}
+	return nil
 }
 
 func (s *State) delete(r Request) error {

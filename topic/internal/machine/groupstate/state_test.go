@@ -58,6 +58,10 @@ func commit(p ext.Partition, s Slot, offset int, release bool) Request {
 	return Request{Op: OpCommit, Group: "g", ID: max(s.Owner, 1), Commits: []Commit{{p, s.Grant, at(offset), release}}}
 }
 
+func seek(revision Revision, p ext.Partition, offset int) Request {
+	return Request{Op: OpSeek, Group: "g", Revision: revision, Topics: []Topic{{Incarnation: p.Incarnation, Slots: []Slot{{Index: p.Index, Position: at(offset)}}}}}
+}
+
 func (s *State) settle() {
 	for p, slot := range s.slots() {
 		if slot.Owner != slot.Target {
@@ -92,6 +96,9 @@ func TestRandomCommands(t *testing.T) {
 		var history []Request
 		for range 300 {
 			r := randomCommand(rng, s, history)
+			if rng.IntN(20) == 0 {
+				r = seek(s.draft("g").Revision, ext.Partition{Incarnation: storage.Incarnation{byte(rng.IntN(2))}, Index: rng.Uint32N(4)}, rng.IntN(9))
+			}
 			history = append(history, r)
 			checkStep(t, s, r, fmt.Sprint("seed ", seed, " step ", len(history)))
 		}
@@ -138,6 +145,13 @@ func checkStep(t *testing.T, s *State, r Request, step string) {
 	}
 	for p, now := range s.slots() {
 		was, existed := before[p]
+		if r.Op == OpSeek && err == nil && p == (ext.Partition{Incarnation: r.Topics[0].Incarnation, Index: r.Topics[0].Slots[0].Index}) {
+			require.Equal(t, old.Revision, r.Revision, step)
+			require.Equal(t, r.Topics[0].Slots[0].Position, now.Position, step)
+			require.True(t, was.Owner == 0 || now.Owner == was.Owner, step)
+			require.Equal(t, now.Owner != 0, now.Grant > revision, step)
+			continue
+		}
 		if was.Owner != 0 && s.Group("g").Member(was.Owner) != nil && (released == nil || *released != p) {
 			require.True(t, now.Owner == was.Owner && now.Grant == was.Grant, step)
 		} else if now.Owner != 0 {
@@ -225,7 +239,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzFormat(f *testing.F) {
-	for _, b := range append(slices.Concat(transcript(), annexTranscript()), forget(1).Encode(), summary.Encode()) {
+	for _, b := range append(slices.Concat(transcript(), annexTranscript()), forget(1).Encode(), seek(1, ext.Partition{}, 7).Encode(), summary.Encode()) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -292,4 +306,18 @@ func TestForget(t *testing.T) {
 func TestFormatOfVersion5(t *testing.T) {
 	require.Equal(t, "010c01670501000000000000000000000000000000", fmt.Sprintf("%x", forget(5).Encode()))
 	require.Equal(t, "010d01670107", fmt.Sprintf("%x", summary.Encode()))
+}
+
+func TestFormatOfVersion6(t *testing.T) {
+	r := seek(5, ext.Partition{Incarnation: storage.Incarnation{9}, Index: 2}, 7)
+	require.Equal(t, "011301670501090000000000000000000000000000000102000000080000", fmt.Sprintf("%x", r.Encode()))
+	require.EqualValues(t, 6, r.Needs())
+}
+
+func TestSeekRefusesKafkaMembers(t *testing.T) {
+	s := newState()
+	_, err := s.do(hold("g", 3))
+	require.NoError(t, err)
+	_, err = s.do(seek(s.revision, ext.Partition{}, 1))
+	require.ErrorIs(t, err, ErrActive)
 }

@@ -1,0 +1,127 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
+)
+
+// A record that waits for another attempt keeps its key busy, but no handler. Its partition is not
+// fetched while Config.Concurrency of its records wait. That keeps the order of a consumer without
+// concurrency, and bounds the records that an outage exhausts at a time.
+
+// openDeadLetter checks the dead-letter topic and returns a producer for it.
+func (s *Service) openDeadLetter(ctx context.Context, name string) (*topic.Producer, error) {
+	found, err := s.source.Topics(ctx, name)
+	if err == nil {
+		err = cmp.Or(admit.Topic(&found[0]), admit.Ordinary(ctx, s.env.Meta, name))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("dead-letter topic: %w", err)
+	}
+	if found[0].Config.Compact { // it would drop letters with equal keys
+		return nil, invalid("ConsumerConfig.DeadLetter", name, "a topic that is not compacted")
+	}
+	return s.topics.NewProducer(topic.ProducerConfig{})
+}
+
+// closeDeadLetter abandons the letters in flight. Their records are not committed.
+func (c *Consumer) closeDeadLetter() {
+	if c.letters != nil {
+		_ = c.letters.Close(c.life)
+	}
+}
+
+// postpone takes over a task whose handler has returned, if it is to be retried or dead-lettered.
+func (d *dispatcher) postpone(t *task) bool {
+	failed, ok := errors.AsType[*RecordError](t.err)
+	if !ok || !d.cfg.retries() || d.err != nil || d.ctx.Err() != nil || failed.Err == ErrProcessTimeout || failed.Err == errGoexit {
+		return false
+	}
+	if t.attempts++; d.cfg.exhausted(t.attempts) && d.letters == nil {
+		return false
+	}
+	k, w := t.record.claim, t.window
+	if w.patience == nil {
+		w.patience, w.giveUp = context.WithCancel(w.ctx)
+	}
+	if !t.retrying {
+		t.retrying = true
+		w.retrying++
+	}
+	d.mu.Lock()
+	if d.updateLocked(k, w); k.revoking {
+		w.giveUp()
+	}
+	d.mu.Unlock()
+	d.waiting++
+	go func(ctx context.Context) {
+		t.processed, t.err = d.afterFailure(ctx, &t.record, t.attempts, failed.Err)
+		d.recovered <- t
+	}(w.patience)
+	return true
+}
+
+// afterFailure appends the dead letter of r and reports true, or waits until the next attempt is due. It
+// returns an error if Run has to end.
+func (run runner) afterFailure(ctx context.Context, r *Record, attempts int, cause error) (processed bool, err error) {
+	env := &run.service.env
+	log := run.log.With(zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)), zap.Int("attempt", attempts))
+	if !run.cfg.exhausted(attempts) {
+		log.Warn("consumer handler failed; retrying", zap.Error(cause))
+	} else if err := run.deadLetter(ctx, r, attempts, cause); err == nil {
+		r.claim.handled.DeadLettered.Add(1)
+		log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(cause))
+		return true, nil
+	} else if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+		return false, r.failed(fmt.Errorf("%w (the dead letter was refused: %v)", cause, err))
+	} else if ctx.Err() == nil {
+		log.Warn("cannot append a dead letter; retrying", zap.Error(err))
+	}
+	_ = clock.Sleep(ctx, env.Clock, backoff.Attempt(attempts, run.cfg.RetryDelay, run.cfg.MaxRetryDelay, env.Rand()), nil)
+	return false, nil
+}
+
+func (run runner) deadLetter(ctx context.Context, r *Record, attempts int, cause error) error {
+	from := deadletter.Origin{TopicPartition: r.claim.name(), Offset: r.Offset, Group: run.cfg.Group, Attempts: attempts}
+	run.site.Run(func() { from.Cause = deadletter.Cause(cause) }) // the error's methods are the host's code
+	limit := topic.MaxRecordSize
+	if t, err := run.service.env.Meta.Topic(run.cfg.DeadLetter); err == nil {
+		limit = int(t.Config.MaxRecordBytes)
+	}
+	_, err := run.letters.ProduceTo(ctx, run.cfg.DeadLetter, 0, deadletter.New(r.Record, from, limit))
+	return err
+}
+
+// resume continues with a postponed task. A handler must be free.
+func (d *dispatcher) resume(t *task) {
+	if t.processed || t.err != nil || t.window.patience.Err() != nil {
+		d.settle(t)
+		return
+	}
+	d.countQueued(t, 1)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.startLocked(t)
+}
+
+// endRetries cuts short the waits in partitions that must move, or in all if Run is ending.
+func (d *dispatcher) endRetries() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for k, w := range d.windows {
+		if w.patience != nil && (k.revoking || d.err != nil) {
+			w.giveUp()
+		}
+	}
+}

@@ -1,0 +1,81 @@
+// Package deadletter defines the dead letters of queues and consumer groups: copies of failed records
+// whose headers say where they came from.
+package deadletter
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// The keys of the headers.
+const (
+	Topic     = "stele-topic"
+	Queue     = "stele-queue"
+	Group     = "stele-group"
+	Partition = "stele-partition"
+	Offset    = "stele-offset"
+	Attempts  = "stele-attempts"
+	Reason    = "stele-reason"
+	Error     = "stele-error"
+	Redrive   = "stele-redrive" // topic/queue; that topic's other queues skip the record
+)
+
+// An Origin describes the failure of a record.
+type Origin struct {
+	record.TopicPartition
+	Offset       storage.Offset
+	Queue, Group string // one of them is set
+	Attempts     int
+	Rejected     bool   // given up before its attempts were exhausted
+	Cause        string // the handler's error, if any
+}
+
+// Strip returns r with a copy of its headers, less those of this package.
+func Strip(r record.Record) record.Record {
+	r.Headers = slices.DeleteFunc(slices.Clone(r.Headers), func(h record.Header) bool {
+		switch h.Key {
+		case Topic, Queue, Group, Partition, Offset, Attempts, Reason, Error, Redrive:
+			return true
+		}
+		return false
+	})
+	return r
+}
+
+// New returns the dead letter for r. It goes without headers that would take it above limit bytes.
+func New(r record.Record, from Origin, limit int) record.Record {
+	r = Strip(r)
+	letter := r
+	add := func(key, value string) {
+		if value != "" {
+			letter.Headers = append(letter.Headers, record.Header{Key: key, Value: []byte(value)})
+		}
+	}
+	reason := "exhausted"
+	if from.Rejected {
+		reason = "rejected"
+	}
+	add(Topic, from.Topic)
+	add(Queue, from.Queue)
+	add(Group, from.Group)
+	add(Partition, fmt.Sprint(from.Partition))
+	add(Offset, fmt.Sprint(int64(from.Offset)))
+	add(Attempts, fmt.Sprint(from.Attempts))
+	add(Reason, reason)
+	add(Error, from.Cause)
+	if letter.Size() > limit {
+		return r
+	}
+	return letter
+}
+
+// Cause returns the text of err as valid UTF-8 of a bounded length.
+func Cause(err error) string {
+	text := err.Error()
+	return strings.ToValidUTF8(text[:min(len(text), queuestate.MaxCause)], "")
+}
