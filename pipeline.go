@@ -78,7 +78,7 @@ type Delivery = ingress.Delivery
 // records are copied. Accept needs cluster version 4.
 //
 //	Refused  ErrTopicNotFound, *TooLargeError, *ValidationError, ErrKeyRequired
-//	Retry    ErrBacklogFull, ErrDraining, *DiskFullError, or an unknown topic while cut off
+//	Retry    ErrBacklogFull, ErrDraining, ErrPartitionLost, *DiskFullError, or an unknown topic while cut off
 //	Unknown  ctx ended, the node closed or the disk failed; a repeated call may duplicate
 func (n *Node) Accept(ctx context.Context, topic string, records ...Record) (Delivery, error) {
 	return n.accept(ctx, "Node.Accept", func(s *ingress.Service) (Delivery, error) { return s.Accept(ctx, topic, records...) })

@@ -13,6 +13,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -20,6 +21,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -97,7 +99,7 @@ func (s *Scheduler) Topic() string { return s.store.Topic() }
 // item replaces the waiting one with the same ID. Add does not retain the items. Records are
 // checked now, as Produce checks them, and not again on delivery.
 //
-// Errors include stele.ErrTopicNotFound, *stele.InvalidError, *stele.TooLargeError and
+// Errors include stele.ErrTopicNotFound, stele.ErrPartitionLost, *stele.InvalidError, *stele.TooLargeError and
 // *stele.ValidationError. If the outcome is Unknown, the items may have been scheduled;
 // repeating the call adds no duplicate of an item that has an ID and is not yet due.
 func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
@@ -120,7 +122,7 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 			t, err = s.router.Topic(ctx, it.Topic)
 		}
 		if err == nil {
-			err = s.env.Admit.Check(ctx, &t, it.Record)
+			err = cmp.Or(s.env.Admit.Check(ctx, &t, it.Record), outbox.CheckLost(&t, it.partitions(&t)...))
 		}
 		if err != nil {
 			return admit.At(i, err)
@@ -165,6 +167,14 @@ func (it *Item) check(i int, now time.Time) error {
 		return invalid("At", it.At.UTC().Format(time.RFC3339), "a time from 1970 to 3,660 days ahead")
 	}
 	return nil
+}
+
+// partitions returns those of t to which the item may go. Without a key, that is decided when it is due.
+func (it *Item) partitions(t *metastore.Topic) []metastore.Partition {
+	if it.Record.Key == nil {
+		return t.Partitions
+	}
+	return t.Partitions[topic.PartitionOf(it.Record.Key, uint32(len(t.Partitions))):][:1]
 }
 
 func (it *Item) stored(t *metastore.Topic) schedulestate.Item {

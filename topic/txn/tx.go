@@ -45,7 +45,7 @@ type attempt struct {
 //
 // After an error nothing was added and the transaction remains usable. Errors include
 // metastore.ErrTopicNotFound, *topic.TooLargeError, *topic.ValidationError,
-// topic.ErrKeyRequired and ErrDone.
+// topic.ErrKeyRequired, topic.ErrLost and ErrDone.
 func (tx *Tx) Produce(ctx context.Context, topic string, records ...topic.Record) error {
 	return tx.produce(ctx, topic, nil, records)
 }

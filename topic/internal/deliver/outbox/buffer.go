@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/metastore"
@@ -98,16 +99,41 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 	if size > b.limit {
 		return &topic.TooLargeError{Record: -1, Size: size, Max: b.limit}
 	}
-	b.size = size
-	n := uint32(len(t.Partitions))
 	for i := range records {
-		to := ext.Partition{Incarnation: t.Incarnation, Index: b.keyless % n}
-		if partition != nil {
-			to.Index = *partition
-		} else if key := records[i].Key; key != nil {
-			to.Index = topic.PartitionOf(key, n)
+		if err := CheckLost(&t, t.Partitions[b.choose(&t, partition, records[i].Key)]); err != nil {
+			return err
 		}
-		b.batch(to).Append(&records[i])
+	}
+	b.size = size
+	for i := range records {
+		b.batch(ext.Partition{Incarnation: t.Incarnation, Index: b.choose(&t, partition, records[i].Key)}).Append(&records[i])
+	}
+	return nil
+}
+
+// choose returns a record's partition. One without a key avoids lost partitions.
+func (b *Buffer) choose(t *metastore.Topic, partition *uint32, key []byte) uint32 {
+	n := uint32(len(t.Partitions))
+	switch {
+	case partition != nil:
+		return *partition
+	case key != nil:
+		return topic.PartitionOf(key, n)
+	}
+	for i := uint32(1); i < n && isLost(t.Partitions[b.keyless%n]); i++ {
+		b.keyless++
+	}
+	return b.keyless % n
+}
+
+// isLost reports whether a forced recovery left no replica of p.
+func isLost(p metastore.Partition) bool { return len(p.Replicas) == 0 }
+
+// CheckLost returns topic.ErrLost, as a producer does, if records for one of these partitions of t
+// could never be delivered.
+func CheckLost(t *metastore.Topic, partitions ...metastore.Partition) error {
+	if i := slices.IndexFunc(partitions, isLost); i >= 0 {
+		return raftlog.Retry(fmt.Errorf("%s/%d: %w", t.Name, partitions[i].Index, topic.ErrLost))
 	}
 	return nil
 }
