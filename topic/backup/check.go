@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -63,7 +64,7 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 	}
 	wanted, err := r.selectTopics(&c)
 	if err == nil {
-		err = r.checkNames(&c.trailer)
+		err = cmp.Or(r.checkNames(&c.trailer), r.firstRefusal())
 	}
 	if err == nil {
 		err = wrap(r.bounded(ctx, r.Meta.Barrier), "list topics")
@@ -82,6 +83,9 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 
 // wants reports whether a topic is to be restored.
 func (r *restore) wants(name string) bool {
+	if r.refused[name] != nil {
+		return false
+	}
 	if reserved.IsHidden(name) {
 		owner, ok := r.owners[name]
 		return ok && !r.cfg.NoQueues && r.wants(owner)
@@ -95,19 +99,23 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 		return nil, fmt.Errorf("%w: the first archive is an increment", ErrChain)
 	}
 	r.noteOwners(&c.header)
+	maps.DeleteFunc(r.refused, func(name string, _ error) bool {
+		return !slices.ContainsFunc(c.header.topics, func(t topicHeader) bool { return t.name == name })
+	})
 	wanted, names := map[string]bool{}, map[string]bool{}
-	for _, t := range c.header.topics {
+	for _, t := range r.renamedFirst(c.header.topics) {
 		if !r.wants(t.name) {
 			continue
 		}
-		if err := r.checkKind(t); err != nil {
+		name, err := strings.ToLower(r.nameOf(t.name)), r.checkKind(t)
+		if err == nil && names[name] {
+			err = &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
+		}
+		if err == nil {
+			wanted[t.name], names[name] = true, true
+		} else if err := r.refuse(t, err); err != nil {
 			return nil, err
 		}
-		name := strings.ToLower(r.nameOf(t.name))
-		if names[name] {
-			return nil, &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
-		}
-		wanted[t.name], names[name] = true, true
 	}
 	return wanted, nil
 }

@@ -62,8 +62,9 @@ type RestoreConfig struct {
 // restores to one name, at most one succeeds. Restore fails if a partition is
 // unavailable for a minute.
 //
-// Restore checks an archive against the cluster before it loads its records. If all readers
-// are files or *bytes.Reader, it checks the whole chain first.
+// If all readers are files or *bytes.Reader, Restore checks the chain against the cluster before it
+// loads any record. Other readers give the same result, but only once they end, because a later
+// archive may drop a topic that the cluster refuses. Restore then logs a warning early.
 //
 // Errors include those of [Verify], stele.ErrTopicExists, stele.ErrGroupActive,
 // stele.ErrTopicNotFound for a name in cfg that the last archive lacks,
@@ -109,6 +110,8 @@ type restore struct {
 	owners map[string]string       // the topic of each store of postponed tasks, by names in the archive
 	last   *trailer                // of the last archive, if that is known in advance
 
+	refused map[string]error // why topics of the current archive are left out; see refusal.go
+
 	offsets, bytes int64 // given to loads so far
 	skipped        atomic.Int64
 
@@ -141,8 +144,13 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	if err := r.load(ctx, archives); err != nil {
 		return err
 	}
-	if err := r.checkNames(&r.chain.trailer); err != nil {
+	if err := cmp.Or(r.checkNames(&r.chain.trailer), r.firstRefusal()); err != nil {
 		return err
+	}
+	if r.last == nil {
+		if err := r.checkState(ctx, &r.chain); err != nil {
+			return err
+		}
 	}
 	// Retention is set last, when the holds of queues and children are in place.
 	for _, step := range []func(context.Context) error{
@@ -185,7 +193,7 @@ func (r *restore) begin(h *header) error {
 		return err
 	}
 	for name, t := range r.staged {
-		if wanted[name] {
+		if wanted[name] && r.wants(name) {
 			continue
 		}
 		if err := r.discard(t); err != nil {
@@ -194,21 +202,14 @@ func (r *restore) begin(h *header) error {
 		delete(r.staged, name)
 	}
 	for _, t := range storesLast(h.topics) {
-		if wanted[t.name] {
-			if err := r.bounded(r.loading, func(ctx context.Context) error { return r.stage(ctx, t) }); err != nil {
-				return wrap(err, "create %q", r.nameOf(t.name))
+		if wanted[t.name] && r.wants(t.name) { // a store's owner may just have been refused
+			err := r.bounded(r.loading, func(ctx context.Context) error { return r.stage(ctx, t) })
+			if err := r.refuse(t, wrap(err, "create %q", r.nameOf(t.name))); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
-}
-
-// state checks the state of an archive, unless preview has checked that of the last.
-func (r *restore) state() error {
-	if r.last != nil {
-		return nil
-	}
-	return r.checkState(r.loading, &r.chain)
 }
 
 func (r *restore) nameOf(archived string) string {
@@ -286,7 +287,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 
 // batches starts a load, which waits for the previous one of its partition.
 func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) error {
-	if t := r.staged[r.chain.header.topics[topic].name]; t != nil {
+	if t := r.stagedAt(topic); t != nil && r.wants(r.chain.header.topics[topic].name) {
 		name, to, previous, done := t.Name, t.partition(p), t.tails[p], make(chan struct{})
 		if err := r.charge(end-previous.end, len(data)); err != nil {
 			return err

@@ -325,18 +325,6 @@ func TestServiceMovesBetweenRecoveryEpochs(t *testing.T) {
 	})
 }
 
-// A counter counts what is read, and hides that its reader can seek.
-type counter struct {
-	io.Reader
-	n int
-}
-
-func (c *counter) Read(p []byte) (int, error) {
-	n, err := c.Reader.Read(p)
-	c.n += n
-	return n, err
-}
-
 func TestRestoreChecksBeforeLoading(t *testing.T) {
 	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
 		largeArchive(source)
@@ -348,10 +336,9 @@ func TestRestoreChecksBeforeLoading(t *testing.T) {
 		target.create("taken", stele.TopicConfig{})
 		consumer, err := target.node().NewConsumer(target.ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"taken"}})
 		require.NoError(t, err)
-		stream := &counter{Reader: bytes.NewReader(full)}
-		_, err = Restore(target.ctx, target.node(), RestoreConfig{}, stream)
+		_, err = Restore(target.ctx, target.node(), RestoreConfig{}, io.MultiReader(bytes.NewReader(full)))
 		require.ErrorIs(t, err, stele.ErrGroupActive)
-		require.Less(t, stream.n, len(full)*2/3, "at most one frame of batches")
+		require.Equal(t, []string{"taken"}, target.names())
 		require.NoError(t, consumer.Close(target.ctx))
 
 		// In files, even the faults of later archives are found before a topic is created.
