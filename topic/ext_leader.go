@@ -198,8 +198,11 @@ func (h extHost) supervise() {
 
 // superviseReplica reports whether r is a leader that has, or may have, feature state.
 func (h extHost) superviseReplica(r *replica) bool {
-	if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil || notify.Closed(r.part.Done()) {
+	if !r.Leads() || h.m.life.Err() != nil || notify.Closed(r.part.Done()) {
 		return false
+	}
+	if r.shut.Load() {
+		return true // an undelete changes no leadership, so it causes no full pass
 	}
 	ids, err := r.part.Features()
 	if ids = h.m.withFanout(r, ids); len(ids) == 0 {
