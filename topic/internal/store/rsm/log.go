@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/stelelog/stele/internal/backoff"
@@ -55,7 +56,7 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 		if err == nil || errors.Is(err, metastore.ErrTopicExists) {
 			exists := err
 			if found, err = host.Topics(ctx, name); exists != nil && errors.Is(err, metastore.ErrTopicNotFound) {
-				err = exists // with the name in another case, or staged by a restore
+				err = nameTaken(host.Env().Meta, name, exists)
 			}
 		}
 	}
@@ -66,6 +67,15 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 		return metastore.Topic{}, fmt.Errorf("%w: %q does not hold a state machine", metastore.ErrTopicExists, name)
 	}
 	return found[0], nil
+}
+
+// nameTaken gives err, which says that a name is taken although no topic has it, its outcome. That
+// is Refused if the name is taken in another case. Otherwise a restore has it, which will end.
+func nameTaken(meta *metastore.Store, name string, err error) error {
+	if slices.ContainsFunc(meta.Topics(), func(t metastore.Topic) bool { return t.Name != name && strings.EqualFold(t.Name, name) }) {
+		return err
+	}
+	return raftlog.Retry(fmt.Errorf("%q is being restored from a backup: %w", name, err))
 }
 
 // A Log is one incarnation of a machine's topic. It is safe for concurrent use.
