@@ -18,14 +18,15 @@ import (
 // follow brings the machine up to date and keeps it so. It returns why it stopped.
 func (r *Replica[R]) follow(ctx context.Context) error {
 	resumed, err := r.resume(ctx)
-	for ; err == nil; resumed = false {
+	for again := false; err == nil; resumed, again = false, true {
+		release := r.holdLog(ctx, again)
 		if !resumed {
 			err = r.restore(ctx)
 		}
 		if err == nil {
 			err = r.applyLog(ctx)
 		}
-		if errors.Is(err, errTrimmed) {
+		if release(); errors.Is(err, errTrimmed) {
 			err = nil
 		}
 	}

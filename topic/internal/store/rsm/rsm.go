@@ -16,8 +16,8 @@
 // forced recovery has cut the partitions at different times.
 //
 // After the marker, the writer trims both partitions to the snapshot before. The log thus
-// keeps one interval for replicas that lag, and a restore in progress outlives the next
-// snapshot. A slower replica holds nothing: it starts again from a newer snapshot.
+// keeps one interval for replicas that lag. A slower replica starts again from a newer snapshot.
+// While a replica restores and catches up, it holds the log as a backup does, for up to an hour.
 package rsm
 
 import (

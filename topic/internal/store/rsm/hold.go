@@ -1,0 +1,68 @@
+package rsm
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/cut"
+	"github.com/stelelog/stele/topic/internal/machine/hold"
+)
+
+const (
+	// holdCheck is the interval at which a replica that catches up looks at the end of the log.
+	holdCheck = time.Second
+	// maxHold bounds a hold, so that a replica that hangs or cannot keep up does not fill the disks.
+	maxHold = time.Hour
+)
+
+// holdLog keeps the part of the log that r has not applied from being trimmed, until r has caught up
+// or release is called. That keeps the snapshots too, because Log.trim begins with the commands.
+// Unless atOnce is set, the hold begins after holdCheck, so that a quick start writes nothing.
+func (r *Replica[R]) holdLog(ctx context.Context, atOnce bool) (release func()) {
+	l := r.log
+	lease := cut.Request{Backup: l.env.Rand(), Name: fmt.Sprint("for a state machine on ", l.env.Node)}
+	send := func(ctx context.Context, op cut.Op) error {
+		ctx, cancel := clock.WithTimeout(ctx, l.env.Clock, l.env.CallTimeout)
+		defer cancel()
+		lease.Op = op
+		lease.From, _ = r.applied()
+		_, err := cut.Call(ctx, l.host, l.Commands(), lease)
+		return err
+	}
+	ctx, release = clock.WithTimeout(ctx, l.env.Clock, maxHold)
+	var renewed time.Time // monotonic
+	renew := func() {
+		if now := clock.System().Now(); now.Sub(renewed) > hold.TTL/5 && send(ctx, cut.OpRenew) == nil {
+			renewed = now
+		}
+	}
+	if atOnce {
+		renew()
+	}
+	l.host.Go(func() {
+		defer release()
+		for end := storage.Offset(0); clock.Sleep(ctx, l.env.Clock, holdCheck, nil) == nil; {
+			if next, serving := r.applied(); serving && next >= end {
+				break
+			}
+			renew()
+			if _, current, err := l.bounds(ctx, commands); err == nil {
+				end = current
+			}
+		}
+		if lease.Op != 0 {
+			_ = send(l.env.Life, cut.OpRelease) // otherwise it expires
+		}
+	})
+	return release
+}
+
+// applied returns the offset of the next entry to apply, and whether r serves.
+func (r *Replica[R]) applied() (next storage.Offset, serving bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.applied, r.mu.service != nil
+}
