@@ -127,6 +127,8 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return addPartitions{d.id16(), d.Uvarint32()}
 	case typeSetReplicas:
 		return setReplicas{d.id16(), d.Uvarint32()}
+	case typeCopyReplicas:
+		return copyReplicas{d.id16(), d.id16()}
 	case typeFinishRemoval:
 		return finishRemoval{d.endMove()}
 	case typeAttach:

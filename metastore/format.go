@@ -84,6 +84,7 @@ import (
 //	60 seed            as 32, with some config as in 59
 //	61 set deduplication  incarnation:id window         as field 16; 0: none
 //	64 swap setting    key:str value:str old:str, then as 40      only if the setting is old
+//	70 copy replicas   incarnation:id from:id           the replica count of another topic, and its minimum
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -300,13 +301,14 @@ const (
 	typeSeedVersion5      CommandType = 60
 	typeSetDeduplication  CommandType = 61
 	// typeVersion6 is not a command. The types above it require version 6.
-	typeVersion6    CommandType = 62
-	typeSwapSetting CommandType = 64
+	typeVersion6     CommandType = 62
+	typeSwapSetting  CommandType = 64
+	typeCopyReplicas CommandType = 70
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeSwapSetting
+const NewestCommand = typeCopyReplicas
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

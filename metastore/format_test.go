@@ -89,6 +89,7 @@ func goldenCommands() []command {
 		updateTopic{inc(7), TopicConfig{MaxBatchBytes: 1 << 20}, TopicConfig{MaxBatchBytes: 1 << 10, Compact: true, TombstoneAge: time.Hour}},
 		growTopic{addPartitions{inc(7), 300}},
 		swapSetting{setSetting{"k", "new"}, "old", settleTopics{true, []raftlog.Incarnation{inc(7)}}},
+		copyReplicas{inc(8), inc(7)},
 	}
 }
 

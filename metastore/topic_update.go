@@ -1,6 +1,7 @@
 package metastore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -30,6 +31,26 @@ func (s *Store) AddPartitions(ctx context.Context, i raftlog.Incarnation, total 
 // and *ClusterVersionError below version 4.
 func (s *Store) SetReplicas(ctx context.Context, i raftlog.Incarnation, replicas uint32) (Topic, error) {
 	return s.proposeTopic(ctx, setReplicas{i, replicas})
+}
+
+// CopyReplicas gives topic i the Config.Replicas and MinReplicas of another, unless the local
+// metadata shows that it has them. Below cluster version 6 it copies only the former.
+//
+// Errors are those of SetReplicas, for either topic.
+func (s *Store) CopyReplicas(ctx context.Context, i, from raftlog.Incarnation) error {
+	if err := s.Session(ctx); err != nil {
+		return err
+	}
+	to, err := s.TopicByIncarnation(i)
+	source, sourceErr := s.TopicByIncarnation(from)
+	switch err = cmp.Or(err, sourceErr); {
+	case err != nil, to.Config.Replicas == source.Config.Replicas && to.MinReplicas == source.MinReplicas:
+	case s.ClusterVersion() >= typeCopyReplicas.needs():
+		_, err = s.propose(ctx, copyReplicas{i, from})
+	case to.Config.Replicas != source.Config.Replicas:
+		_, err = s.SetReplicas(ctx, i, source.Config.Replicas)
+	}
+	return err
 }
 
 func (s *Store) proposeTopic(ctx context.Context, c command) (Topic, error) {
@@ -165,6 +186,27 @@ func (c setReplicas) apply(t *tx) (any, error) {
 		t.putConfig(c.Incarnation, head)
 	}
 	return t.readPartitions(head.topic(c.Incarnation)), nil
+}
+
+// copyReplicas gives a topic the replica count of another, and tracks the cluster's size if that does.
+type copyReplicas struct{ Incarnation, From raftlog.Incarnation }
+
+func (copyReplicas) kind() CommandType { return typeCopyReplicas }
+func (copyReplicas) check() error      { return nil }
+
+func (c copyReplicas) appendBody(b []byte) []byte {
+	return append(append(b, c.Incarnation[:]...), c.From[:]...)
+}
+
+func (c copyReplicas) apply(t *tx) (any, error) {
+	head, err := t.changeable(c.Incarnation)
+	from, fromErr := t.changeable(c.From)
+	if err = cmp.Or(err, fromErr); err != nil {
+		return nil, err
+	}
+	head.Config.Replicas, head.MinReplicas = from.Config.Replicas, from.MinReplicas
+	t.putConfig(c.Incarnation, head)
+	return nil, nil
 }
 
 // applyDefaults fills in the configuration and decides whether the topic's replica count tracks

@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -93,6 +94,9 @@ func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32)
 	}
 	if err == nil {
 		t, err = m.cfg.Meta.SetReplicas(ctx, t.Incarnation, replicas)
+	}
+	if store, absent := m.cfg.Meta.Topic(reserved.HiddenPart(t.Incarnation)); err == nil && absent == nil {
+		_ = m.cfg.Meta.CopyReplicas(ctx, store.Incarnation, t.Incarnation) // the store repeats it, but a decommission may follow at once
 	}
 	return t, request.Explain(ctx, err, "set the replicas of %q", name)
 }

@@ -8,6 +8,7 @@ package reserved
 
 import (
 	"context"
+	"encoding/hex"
 	"strings"
 
 	"github.com/stelelog/stele/metastore"
@@ -57,6 +58,11 @@ const (
 	Postponed       = "postponed"
 	PostponedPrefix = Prefix + Postponed + "."
 )
+
+// HiddenPart returns the name of the topic that holds the postponed tasks of another.
+func HiddenPart(owner storage.Incarnation) string {
+	return PostponedPrefix + hex.EncodeToString(owner[:])
+}
 
 // IsHidden reports whether lists leave a topic out, because it is a part of another. Its name ends
 // with the other's incarnation.

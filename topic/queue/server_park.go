@@ -334,8 +334,7 @@ func (p *parker) propose(ctx context.Context, command []byte) error {
 	return err
 }
 
-// open finds or creates the store. It gets the default number of replicas, or the topic's
-// if that has more.
+// open finds or creates the store, which has as many replicas as the topic.
 func (p *parker) open(ctx context.Context) error {
 	if p.store != nil {
 		return nil
@@ -345,11 +344,16 @@ func (p *parker) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var replicas uint32
-	if t.Config.Replicas > defaultReplicas {
-		replicas = t.Config.Replicas
+	replicas := t.Config.Replicas
+	if replicas == defaultReplicas || t.MinReplicas != 0 {
+		replicas = 0 // which also suits a cluster that has lost members
 	}
-	name := strings.TrimPrefix(postponed.TopicOf(t.Incarnation), reserved.PostponedPrefix)
-	p.store, err = p.stores.Load().Open(ctx, reserved.Postponed, name, replicas)
-	return err
+	name := postponed.TopicOf(t.Incarnation)
+	if p.store, err = p.stores.Load().Open(ctx, reserved.Postponed, strings.TrimPrefix(name, reserved.PostponedPrefix), replicas); err != nil {
+		return err
+	}
+	if store, err := p.env.Meta.Topic(name); err == nil {
+		_ = p.env.Meta.CopyReplicas(ctx, store.Incarnation, t.Incarnation) // the store repeats it
+	}
+	return nil
 }

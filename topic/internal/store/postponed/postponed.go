@@ -37,13 +37,11 @@ const (
 	TrimDelay = 5 * time.Minute
 	// checkOwner is the interval at which a store looks at its topic.
 	checkOwner = 10 * time.Second
-	// defaultReplicas is the number up to which a store gains replicas as members join.
-	defaultReplicas = 3
 )
 
 // TopicOf returns the topic that holds the store of a topic.
 func TopicOf(owner storage.Incarnation) string {
-	return reserved.PostponedPrefix + hex.EncodeToString(owner[:])
+	return reserved.HiddenPart(owner)
 }
 
 // Put returns the command that stores tasks. It may be repeated.
@@ -146,8 +144,9 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	})
 }
 
-// Run deletes the store once its topic is permanently deleted. Until then, it raises the store's
-// replicas to the topic's if those exceed the default: it has the only copy of some records.
+// Run deletes the store once its topic is permanently deleted. Until then, it keeps the store's
+// replica count at the topic's: the store has the only copy of some records, and must not keep a
+// cluster from shrinking.
 func (s *store) Run(ctx context.Context) {
 	var owner ext.Partition
 	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
@@ -157,12 +156,8 @@ func (s *store) Run(ctx context.Context) {
 	for clock.Sleep(ctx, s.env.Clock, checkOwner+s.env.Standby(), nil) == nil {
 		if outbox.ProvenDead(ctx, s.env.Meta, owner) {
 			_ = s.env.Topics.DeleteTopic(ctx, s.env.Topic.Name, topic.WithGrace(0)) // repeated if it has not begun
-			continue
-		}
-		t, err := s.env.Meta.TopicByIncarnation(owner.Incarnation)
-		own, ownErr := s.env.Meta.TopicByIncarnation(s.env.Topic.Incarnation)
-		if err == nil && ownErr == nil && max(own.Config.Replicas, defaultReplicas) < t.Config.Replicas {
-			_, _ = s.env.Meta.SetReplicas(ctx, own.Incarnation, t.Config.Replicas) // repeated if it fails
+		} else {
+			_ = s.env.Meta.CopyReplicas(ctx, s.env.Topic.Incarnation, owner.Incarnation) // repeated if it fails
 		}
 	}
 }
