@@ -331,7 +331,12 @@ func (l *loop) countRound(r *round) {
 	s := &l.h.stats
 	s.rounds.Add(1)
 	s.roundFrames.Add(uint64(len(r.frames)))
-	s.roundBytes.Add(uint64(r.bytes))
+	var referenced int64
+	for i := range r.frames {
+		referenced += r.frames[i].Referenced()
+	}
+	s.roundBytes.Add(uint64(int64(r.bytes) - referenced))
+	s.prewrittenBytes.Add(uint64(referenced))
 	if r.rotate {
 		s.rotations.Add(1)
 	}

@@ -59,11 +59,16 @@ type Stats struct {
 	UncommittedBytes int64 // gauge: bytes of pending proposals
 	UnwrittenBytes   int64 // gauge: bytes of entries waiting for the journal
 	UnappliedBytes   int64 // gauge: bytes of committed entries waiting to be applied
+
+	// PrewrittenBytes counts the bytes of entries that were written only to their logs. The journal
+	// refers to them, and RoundBytes leaves them out.
+	PrewrittenBytes uint64
 }
 
 // counters holds the current values of Stats.
 type counters struct {
 	rounds, roundBytes, roundFrames, rotations, checkpoints atomic.Uint64
+	prewrittenBytes                                         atomic.Uint64
 	stalls, historyErrors                                   atomic.Uint64
 	proposals, proposalsFailed, overloads                   atomic.Uint64
 	reads, entriesApplied, applyBatches                     atomic.Uint64
@@ -90,7 +95,8 @@ func (c *counters) observeSync(d time.Duration) {
 func (c *counters) snapshot() Stats {
 	s := Stats{
 		Rounds: c.rounds.Load(), RoundBytes: c.roundBytes.Load(), RoundFrames: c.roundFrames.Load(),
-		Rotations: c.rotations.Load(), Checkpoints: c.checkpoints.Load(), Stalls: c.stalls.Load(),
+		PrewrittenBytes: c.prewrittenBytes.Load(),
+		Rotations:       c.rotations.Load(), Checkpoints: c.checkpoints.Load(), Stalls: c.stalls.Load(),
 		Proposals: c.proposals.Load(), ProposalsFailed: c.proposalsFailed.Load(), Overloads: c.overloads.Load(),
 		Reads: c.reads.Load(), EntriesApplied: c.entriesApplied.Load(), ApplyBatches: c.applyBatches.Load(),
 		ElectionsWon: c.electionsWon.Load(), LeadershipLost: c.leadershipLost.Load(),

@@ -77,11 +77,22 @@ func withReferences(frames []Frame) (stored []Frame, omitted int64) {
 		for k, r := range f.refs {
 			if r != nil {
 				f.Entries[k].Data, f.Entries[k].ref = nil, r
-				omitted += r.size - int64(len(r.head)+len(r.tail))
 			}
 		}
+		omitted += f.Referenced()
 	}
 	return stored, omitted
+}
+
+// Referenced returns the bytes of f's entries that the journal only refers to, because
+// [Log.Prewrite] has written them to the log.
+func (f *Frame) Referenced() (bytes int64) {
+	for _, r := range f.refs {
+		if r != nil {
+			bytes += r.size - int64(len(r.head)+len(r.tail))
+		}
+	}
+	return bytes
 }
 
 // countOmitted adds the referenced bytes of a round to the size of the current generation, and
@@ -196,7 +207,7 @@ func lostEntriesError(dir string, st *ReplicaState) error {
 		return nil
 	}
 	r := st.Tail[i].ref
-	return lostError(dir, fmt.Sprintf("synced data is missing: entry %d, at byte %d of %s, is corrupt or cannot be read",
+	return lostError(dir, fmt.Sprintf("synced data is missing: entry %d, at byte %d of %s, is corrupt or cannot be read (without another replica, see stele.Salvage)",
 		st.Tail[i].Index, r.pos, segmentName(r.segIndex, r.segOffset)), nil)
 }
 

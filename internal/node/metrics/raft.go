@@ -15,6 +15,7 @@ var Raft = Table[raftlog.Stats]{
 	Gauge("uncommitted_bytes", "Proposed bytes waiting for a quorum.", func(s raftlog.Stats) int64 { return s.UncommittedBytes }),
 	Counter("journal_rounds_total", "Journal group commits.", func(s raftlog.Stats) uint64 { return s.Rounds }),
 	Counter("journal_bytes_total", "Entry bytes written to the journal.", func(s raftlog.Stats) uint64 { return s.RoundBytes }),
+	Counter("journal_referenced_bytes_total", "Entry bytes written once, to a partition log; the journal only refers to them.", func(s raftlog.Stats) uint64 { return s.PrewrittenBytes }),
 	Counter("journal_rotations_total", "Journal file rotations.", func(s raftlog.Stats) uint64 { return s.Rotations }),
 	Counter("journal_stalls_total", "Group commits slower than DiskStallTimeout.", func(s raftlog.Stats) uint64 { return s.Stalls }),
 	Counter("checkpoints_total", "Checkpoints written.", func(s raftlog.Stats) uint64 { return s.Checkpoints }),
