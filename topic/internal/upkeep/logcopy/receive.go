@@ -59,7 +59,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
 	since := f.svc.Env.Clock.Now()
 	got, pause := int64(0), time.Duration(0)
-	for {
+	for ctx.Err() == nil {
 		var last error
 		for _, node := range f.senders(leader) {
 			err := f.from(ctx, node)
@@ -88,6 +88,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 			b.Wait(ctx, f.svc.Env.Clock, nil)
 		}
 	}
+	return raftlog.Retry(context.Cause(ctx))
 }
 
 // ErrNoFill reports that the replica does not need the copy.
