@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
 )
 
 // Types for forced recovery; see [SurveyDir].
@@ -218,10 +219,9 @@ func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	if err := plan.Check(); err != nil {
 		return err
 	}
-	store, err := storage.Open(storage.Config{
-		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,
-		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"), Recover: true,
-	})
+	offline := cfg.offlineStorage()
+	offline.Recover = true
+	store, err := storage.Open(offline)
 	if err != nil {
 		return withStartupOutcome(fmt.Errorf("stele: recover %s: %w", cfg.Dir, err))
 	}
@@ -230,6 +230,43 @@ func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 		return fmt.Errorf("stele: recover %s: %w", cfg.Dir, err)
 	}
 	return nil
+}
+
+// Salvaged describes a partition in which [Salvage] has replaced records.
+type Salvaged = topic.Salvaged
+
+// Salvage gives up the records that keep a stopped node from opening the only replica of a
+// partition: those of large batches that were written once, and are damaged. In place of each it
+// puts a record without key and value that has the header "stele-lost". All other records keep their
+// offsets, unless a lost record was, or had, a duplicate that ProduceOnce had refused. Salvage leaves
+// a partition with several replicas alone, since that repairs itself.
+//
+// Salvage uses cfg.Cluster, Name, Dir, FS and JournalBytes. It returns the partitions that it has
+// changed, durably, even if it fails for others, and may be repeated. Errors include ErrLocked,
+// *IdentityError and *DamageError. It cannot replace a batch whose header is damaged too.
+func Salvage(cfg Config) ([]Salvaged, error) {
+	cfg = cfg.withDefaults()
+	var store *storage.Store
+	_, err := cfg.FS.Stat(cfg.Dir)
+	if err == nil {
+		store, err = storage.Open(cfg.offlineStorage())
+	}
+	if err != nil {
+		return nil, withStartupOutcome(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
+	}
+	all, err := topic.Salvage(store)
+	if err = errors.Join(err, store.Close()); err != nil {
+		return all, raftlog.Unknown(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
+	}
+	return all, nil
+}
+
+// offlineStorage returns the configuration for changing a stopped node's directory.
+func (c *Config) offlineStorage() storage.Config {
+	return storage.Config{
+		FS: c.FS, Dir: c.Dir, Name: c.Name, Cluster: c.Cluster,
+		JournalFileSize: c.JournalBytes, SegmentSize: cmp.Or(c.SegmentBytes, defaultSegment), Logger: c.Logger.Named("storage"),
+	}
 }
 
 // recovery applies a plan to one directory, in the crash-safe order that package storage

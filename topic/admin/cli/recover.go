@@ -40,6 +40,7 @@ Directories on several machines, one step after the other:
   {cli} recover apply -plan plan.json -dir DIR     on each machine; then start the nodes
 
   {cli} recover end-hold -epoch N    what was set aside may be destroyed from now on
+  {cli} recover salvage -dir DIR     open the only replica of a partition without its damaged batches
 
 Exit status: 1 if it was refused or failed, and the last line says whether the same
 plan is to be applied again; 2 if the command line makes no sense.
@@ -73,7 +74,7 @@ func runRecover(ctx context.Context, args []string, io console) error {
 	if len(args) > 0 {
 		for _, step := range []command{
 			{name: "survey", run: runSurvey}, {name: "plan", run: runPlan},
-			{name: "apply", run: runApply}, {name: "end-hold", run: runEndHold},
+			{name: "apply", run: runApply}, {name: "end-hold", run: runEndHold}, {name: "salvage", run: runSalvage},
 		} {
 			if step.name != args[0] {
 				continue
@@ -90,7 +91,7 @@ func runRecover(ctx context.Context, args []string, io console) error {
 		if _, err := os.Stat(args[0]); err == nil {
 			return cmdline.Usagef("unexpected argument %q: directories go behind -dirs", args[0])
 		}
-		return cmdline.Usagef("unexpected argument %q: want -dirs, or one of survey, plan, apply and end-hold", args[0])
+		return cmdline.Usagef("unexpected argument %q: want -dirs, or one of survey, plan, apply, end-hold and salvage", args[0])
 	}
 	return runRecoverAll(args, io)
 }
@@ -107,7 +108,7 @@ func runRecoverAll(args []string, io console) error {
 	dirs := cmdline.Split(*list)
 	switch {
 	case len(dirs) == 0:
-		return cmdline.Usagef("-dirs is missing, or one of survey, plan, apply and end-hold")
+		return cmdline.Usagef("-dirs is missing, or one of survey, plan, apply, end-hold and salvage")
 	case !*yes && f.given("plan"):
 		return cmdline.Usagef("-plan goes with -yes: nothing is kept without it")
 	}

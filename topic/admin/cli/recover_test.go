@@ -91,6 +91,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
+	require.Contains(t, mustRun(t, "", "recover", "salvage", "-dir", c.dir), "nothing to salvage")
 	survey := file("c.json", mustRun(t, "", "recover", "survey", "-dir", c.dir))
 	code, other, words := runHere(t.Context(), nil, "recover", "plan", survey)
 	require.Zero(t, code, words)
