@@ -84,7 +84,7 @@ type (
 	//
 	//	Name              fences earlier producers of the same name; default none
 	//	Anonymous         disables idempotence
-	//	Codec             compression; default CodecNone
+	//	Codec             compression; default CodecNone, recommended CodecAuto
 	//	Acks              default AcksQuorum
 	//	MaxBatchBytes     1 KiB to 1 MiB (the default)
 	//	MaxBufferedBytes  records queued or in flight; default an eighth of Config.MemoryBytes
@@ -114,7 +114,7 @@ type (
 	// BufferFullError reports that a producer's buffer had no space for Size more bytes, with
 	// Used of Max bytes in use. The outcome is Retry.
 	BufferFullError = topic.BufferFullError
-	// Codec is the compression of record batches: [CodecNone], [CodecS2] or [CodecZstd].
+	// Codec is the compression of record batches: [CodecNone], [CodecS2], [CodecZstd] or [CodecAuto].
 	Codec = topic.Codec
 	// Acks selects when a producer reports success; see [AcksQuorum].
 	Acks = topic.Acks
@@ -141,6 +141,7 @@ const (
 	CodecNone Codec = topic.CodecNone
 	CodecS2   Codec = topic.CodecS2
 	CodecZstd Codec = topic.CodecZstd
+	CodecAuto Codec = topic.CodecAuto // S2 for the batches on which it pays
 )
 
 // NoOffset marks the positions returned with a [PartialError] whose records were not,

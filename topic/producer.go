@@ -20,8 +20,9 @@ type ProducerConfig struct {
 	// Anonymous disables idempotence. Each partition then has one batch in flight, and a batch
 	// whose outcome is unknown is not resent. It cannot be combined with Name.
 	Anonymous bool
-	// Codec compresses each batch that becomes smaller by it: CodecNone (the default), CodecS2
-	// or CodecZstd.
+	// Codec selects compression. CodecS2 and CodecZstd compress each batch that becomes smaller by
+	// it. CodecAuto, which is recommended, compresses only those on which that saves time. The
+	// default is CodecNone.
 	Codec Codec
 	// MaxBatchBytes limits the size of a batch's records, from 1 KiB to 1 MiB (the default).
 	// The topic's limit also applies. A larger record gets a batch of its own.

@@ -41,6 +41,9 @@ const (
 	CodecS2 = record.CodecS2
 	// CodecZstd is a zstd frame (RFC 8878). It is smaller than S2 and takes more CPU.
 	CodecZstd = record.CodecZstd
+	// CodecAuto is a setting for writers, and is never stored. It selects CodecS2 for a batch of at
+	// least 16 KiB that shrinks by an eighth or more, and otherwise CodecNone.
+	CodecAuto = record.CodecAuto
 )
 
 // A ProducerID identifies a producer and is never reused. 0 is anonymous.

@@ -35,6 +35,9 @@ const (
 	CodecS2 Codec = 1
 	// CodecZstd is a zstd frame (RFC 8878). It is smaller than S2 and takes more CPU.
 	CodecZstd Codec = 2
+	// CodecAuto is a setting for writers, and is never stored. It selects CodecS2 for a batch of at
+	// least 16 KiB that shrinks by an eighth or more, and otherwise CodecNone.
+	CodecAuto Codec = 255
 )
 
 func (c Codec) String() string {
@@ -45,6 +48,8 @@ func (c Codec) String() string {
 		return "s2"
 	case CodecZstd:
 		return "zstd"
+	case CodecAuto:
+		return "auto"
 	default:
 		return "unknown"
 	}

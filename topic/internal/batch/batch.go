@@ -82,7 +82,7 @@ func (b Batch) CheckHeader() error {
 		return b.checkCommand()
 	case b.Kind() != record.KindData:
 		return Corrupt("unknown kind %d", b.Kind())
-	case b.Codec() > NewestCodec:
+	case b.Codec() > newestCodec:
 		return Corrupt("unknown codec %d", b.Codec())
 	case size > maxRecordsSize:
 		return Corrupt("records of %d bytes, the limit is %d", size, maxRecordsSize)

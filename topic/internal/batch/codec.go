@@ -11,6 +11,25 @@ import (
 // output.
 const zstdWindow = record.TargetBatchSize
 
+// CodecRange describes the codecs that ValidSetting accepts.
+const CodecRange = "0 (none), 1 (s2), 2 (zstd) or 255 (auto)"
+
+// ValidSetting reports whether a writer may be configured with a codec.
+func ValidSetting(codec record.Codec) bool { return codec <= newestCodec || codec == record.CodecAuto }
+
+// CodecAuto compresses batches of at least autoMinSize bytes, and keeps the result if that saves
+// one part in autoMinSaving. A smaller batch costs its syncs and messages whatever its size, and a
+// smaller saving does not repay each reader for decompressing.
+const (
+	autoMinSize   = 16 << 10
+	autoMinSaving = 8
+)
+
+// Compresses reports whether building a batch with size bytes of records runs a compressor.
+func Compresses(codec record.Codec, size int) bool {
+	return codec != record.CodecNone && (codec != record.CodecAuto || size >= autoMinSize)
+}
+
 // A packer compresses with reusable buffers. The zero value is ready. It is not safe for
 // concurrent use.
 type packer struct {
@@ -18,10 +37,14 @@ type packer struct {
 	zstd    *zstd.Encoder // created on demand
 }
 
-// compress returns src compressed into the packer's buffer, or src itself and CodecNone if that
-// is no smaller.
+// compress returns src compressed into the packer's buffer and the codec to store, or src itself
+// and CodecNone if that is not enough smaller.
 func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec) {
 	var packed []byte
+	most := len(src) - 1
+	if codec == record.CodecAuto && Compresses(codec, len(src)) {
+		codec, most = record.CodecS2, len(src)-len(src)/autoMinSaving
+	}
 	switch codec {
 	case record.CodecS2:
 		if need := s2.MaxEncodedLen(len(src)); len(p.scratch) < need {
@@ -42,7 +65,7 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 	default:
 		return src, record.CodecNone
 	}
-	if len(packed) >= len(src) {
+	if len(packed) > most {
 		return src, record.CodecNone
 	}
 	return packed, codec

@@ -13,6 +13,39 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
+func TestAutoCompressesOnlyWhatPays(t *testing.T) {
+	for _, tc := range []struct {
+		zeros, random int
+		want          record.Codec
+	}{
+		{15 << 10, 0, record.CodecNone},
+		{16 << 10, 0, record.CodecS2},
+		{0, 64 << 10, record.CodecNone},
+		{4 << 10, 60 << 10, record.CodecNone},
+		{16 << 10, 48 << 10, record.CodecS2},
+	} {
+		for _, inPlace := range []bool{false, true} {
+			value := make([]byte, tc.zeros+tc.random)
+			_, _ = rand.NewChaCha8([32]byte{}).Read(value[tc.zeros:])
+			var builder Builder
+			buf := make([]byte, 0, 2*len(value))
+			if inPlace {
+				builder.EncodeInto(buf)
+			}
+			builder.Append(&record.Record{Value: value})
+			b := Of(builder.Build(Info{Codec: record.CodecAuto}))
+			require.Equal(t, tc.want, b.Codec(), tc)
+			if tc.want != record.CodecNone {
+				clear(buf[:cap(buf)]) // a producer reuses it
+			}
+			var records Records
+			records.Reset(b)
+			require.True(t, records.Next(), tc)
+			require.Equal(t, value, records.Record().Value, tc)
+		}
+	}
+}
+
 // Property: S11
 func TestDecompressIsBounded(t *testing.T) {
 	bomb := binary.AppendUvarint(nil, 1<<31)

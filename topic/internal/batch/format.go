@@ -125,7 +125,6 @@ const (
 
 	newestKind = KindCommand
 
-	// NewestCodec is the highest valid codec, and CodecRange describes the valid ones.
-	NewestCodec = record.CodecZstd
-	CodecRange  = "0 (none), 1 (s2) or 2 (zstd)"
+	// newestCodec is the highest codec that a batch may have.
+	newestCodec = record.CodecZstd
 )

@@ -57,7 +57,7 @@ func (c Config) validate() error {
 	switch {
 	case c.Incarnation.IsZero():
 		return fmt.Errorf("topic: PartitionConfig.Incarnation is zero: want an incarnation of %q", c.Topic)
-	case c.Codec > batch.NewestCodec:
+	case !batch.ValidSetting(c.Codec):
 		return fmt.Errorf("topic: PartitionConfig.Codec is %d: want %s", c.Codec, batch.CodecRange)
 	case c.MaxPendingBytes < 1 || c.MaxPendingBytes > 1<<30:
 		return fmt.Errorf("topic: PartitionConfig.MaxPendingBytes is %d: want 1 to %d", c.MaxPendingBytes, 1<<30)

@@ -65,7 +65,7 @@ func (c Config) validate() error {
 		return fmt.Errorf("topic: ProducerConfig.Name has %d bytes: want up to 249", len(c.Name))
 	case c.Acks > record.AcksNone:
 		return &metastore.InvalidError{Field: "ProducerConfig.Acks", Value: fmt.Sprint(uint8(c.Acks)), Allowed: "AcksQuorum, AcksLeader or AcksNone"}
-	case c.Codec > batch.NewestCodec:
+	case !batch.ValidSetting(c.Codec):
 		return fmt.Errorf("topic: ProducerConfig.Codec is %d: want %s", c.Codec, batch.CodecRange)
 	case c.MaxBatchBytes < 1<<10 || c.MaxBatchBytes > record.TargetBatchSize:
 		return fmt.Errorf("topic: ProducerConfig.MaxBatchBytes is %d: want 1024 to %d", c.MaxBatchBytes, record.TargetBatchSize)

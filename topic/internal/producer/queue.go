@@ -176,7 +176,7 @@ func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
 // turn sends the waiting records. It is called by the raft loop, which must not wait for
 // compression.
 func (q *queue) turn() {
-	if q.p.cfg.Codec == record.CodecNone || !q.p.spawn(q.pump) {
+	if !batch.Compresses(q.p.cfg.Codec, int(q.waiting.Load())) || !q.p.spawn(q.pump) {
 		q.pump()
 	}
 }
@@ -315,6 +315,10 @@ claiming:
 		Producer: record.ProducerBatch{ID: q.mu.identity.id, Epoch: q.mu.identity.epoch, First: q.mu.next},
 	})
 	builders.Put(builder)
+	if batch.Of(b.data).Codec() != record.CodecNone { // the result is elsewhere
+		bufpool.Put(b.pooled)
+		b.pooled = nil
+	}
 	if condition != nil {
 		b.data = batch.Of(b.data).WithCondition(*condition).Bytes()
 	}
@@ -333,7 +337,7 @@ claiming:
 // inPlaceSizeLocked bounds the size of the next batch's records if it is worth
 // building in place, and returns 0 otherwise. The bound is loose for small records.
 func (q *queue) inPlaceSizeLocked() int {
-	if q.p.cfg.Codec != record.CodecNone || q.lane != plainLane {
+	if codec := q.p.cfg.Codec; codec != record.CodecNone && codec != record.CodecAuto || q.lane != plainLane {
 		return 0
 	}
 	size, count := 0, 0

@@ -16,7 +16,7 @@ import (
 // Records produced before the raft loop takes proposals share a batch, which excludes calls
 // canceled by then.
 func TestBatchesFormOnTheRaftLoop(t *testing.T) {
-	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2} {
+	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecAuto} {
 		synctest.Test(t, func(t *testing.T) {
 			c := rig.Start(t, 3, 1)
 			orders := c.Create("orders", 1)
