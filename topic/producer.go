@@ -30,8 +30,9 @@ type ProducerConfig struct {
 	// MaxBufferedBytes limits the records that are queued or in flight, from 1 KiB to 1 GiB.
 	// Beyond it, calls wait for buffer space in order of arrival. A call is accepted or
 	// rejected as a whole, and one that exceeds the limit is accepted when the buffer is empty.
-	// For ProduceAsync, records also count until their callback starts. The default is 64 MiB
-	// or, on a stele.Node, an eighth of Config.MemoryBytes.
+	// For ProduceAsync, records also count until their callback starts, and unless FailWhenFull is
+	// set, calls wait once 32,768 are pending, or one per 2 KiB of the limit if that is more. The
+	// default is 64 MiB or, on a stele.Node, an eighth of Config.MemoryBytes.
 	MaxBufferedBytes int
 	// FailWhenFull makes calls return a *BufferFullError instead of waiting for buffer space.
 	FailWhenFull bool

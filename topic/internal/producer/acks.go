@@ -31,7 +31,7 @@ func (c *call) detach(q *queue) *call {
 func (q *queue) synced(b *pendingBatch) {
 	q.mu.Lock()
 	b.synced = b.synced || b.inFlight && q.lane == plainLane
-	q.unlock(q.pumpSoonLocked(q.ackSyncedLocked(nil)))
+	q.unlock(q.pumpSoonLocked(q.gatherLocked(q.ackSyncedLocked(nil))))
 }
 
 // ackSyncedLocked acknowledges the calls of synced batches, in order. The batches

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/topic"
@@ -30,6 +31,43 @@ func TestCallbackBacklogIsBounded(t *testing.T) {
 		require.NoError(t, p.Close(t.Context()))
 		require.LessOrEqual(t, peak, int64(16))
 	})
+}
+
+func TestSmallCallsAreBoundedByNumber(t *testing.T) {
+	const calls, most = 40_000, 32 << 10
+	for _, failWhenFull := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := rig.Start(t, 1, 1)
+			c.Create("orders", 1)
+			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{FailWhenFull: failWhenFull})
+			var accepted, failed atomic.Int64
+			release := make(chan struct{})
+			done := func(_ topic.Position, err error) {
+				if err != nil {
+					failed.Add(1)
+				} else {
+					<-release
+				}
+			}
+			go func() {
+				for range calls {
+					p.ProduceAsync(t.Context(), "orders", topic.Record{}, done)
+					accepted.Add(1)
+				}
+			}()
+			rig.Pass(time.Second)
+			if failWhenFull {
+				assert.EqualValues(t, calls, accepted.Load())
+			} else {
+				assert.EqualValues(t, most+1, accepted.Load(), "one callback has started")
+			}
+			close(release)
+			rig.Pass(time.Second)
+			require.EqualValues(t, calls, accepted.Load())
+			require.NoError(t, p.Close(t.Context()))
+			require.Zero(t, failed.Load())
+		})
+	}
 }
 
 func TestCallbackBacklogRejectsOnlyAsyncCalls(t *testing.T) {

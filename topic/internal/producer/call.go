@@ -25,16 +25,20 @@ type call struct {
 	message   *message        // see ProduceOnce
 	acked     int             // if not 0, the call stands for this many records that were acknowledged early
 
+	blocks bool // its caller waits for nothing else
+
 	// Guarded by the queue's lock:
-	state callState
-	batch *pendingBatch // the batch that holds its records
-	place int           // index in batch.calls, or among all calls ever queued
+	state  callState
+	batch  *pendingBatch // the batch that holds its records
+	place  int           // index in batch.calls, or among all calls ever queued
+	cohort *cohort       // that counts its caller, or nil
+	led    bool          // its batch went to a local leader; valid if cohort is set
 
 	// A synchronous call gets its result on ready, an asynchronous one through done.
-	ready chan result // buffered
+	ready chan result // buffered; nil until the call is first used synchronously
 	async bool
 	done  func(record.Position, error) // may be nil
-	one   [1]record.Record             // records of an async call
+	one   [1]record.Record             // the records, if there is only one and the caller has no slice
 	watch *watch                       // watches an async call's context; nil if that cannot end
 	mark  func()                       // if set, the call is a marker for Flush; called when earlier calls have ended
 }
@@ -58,17 +62,34 @@ type result struct {
 type callPool struct{ pool sync.Pool }
 
 func (p *callPool) get(records []record.Record, size int) *call {
+	c := p.take()
+	if c.ready == nil {
+		c.ready = make(chan result, 1)
+	}
+	c.records, c.size = records, size
+	return c
+}
+
+// getOne returns a synchronous call of one record, without its size.
+func (p *callPool) getOne(r record.Record) *call {
+	c := p.get(nil, 0)
+	c.records = append(c.one[:0], r)
+	return c
+}
+
+// take returns an empty call, which may lack its channel.
+func (p *callPool) take() *call {
 	c, ok := p.pool.Get().(*call)
 	if !ok {
-		c = &call{pool: p, ready: make(chan result, 1)}
+		c = &call{pool: p}
 	}
-	c.records, c.size, c.state = records, size, callNew
+	c.size, c.state = 0, callNew
 	return c
 }
 
 // getAsync returns an asynchronous call of one record.
 func (p *callPool) getAsync(record record.Record, done func(record.Position, error)) *call {
-	c := p.get(nil, 0)
+	c := p.take()
 	c.async, c.done, c.one[0] = true, done, record
 	c.records = c.one[:]
 	return c
@@ -80,6 +101,7 @@ func (c *call) free() {
 	c.queue, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
 	c.async, c.done, c.one[0], c.share = false, nil, record.Record{}, nil
 	c.condition, c.message, c.acked = nil, nil, 0
+	c.blocks, c.cohort = false, nil
 	c.pool.pool.Put(c)
 }
 

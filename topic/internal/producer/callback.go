@@ -82,7 +82,7 @@ func (q *queue) callBackOne(e completion) {
 		return
 	}
 	done := e.call.done
-	q.p.backlog.release(e.call.size)
+	q.p.backlog.release(q.p.backlogCharge(e.call.size))
 	e.call.free()
 	q.p.runCallback(done, q.position(e.base, 0), e.err)
 }
@@ -112,6 +112,23 @@ func (q *queue) passLocked(out []completion) []completion {
 		}
 	}
 	return out
+}
+
+const (
+	// backlogCalls is the number of small asynchronous calls from which a backlog no longer fills
+	// batches, and only costs cache misses and garbage collection: each call takes about 400 bytes.
+	backlogCalls = 32 << 10
+	// maxLeastCharge lets a buffer above 64 MiB hold proportionally more calls.
+	maxLeastCharge = 2 << 10
+)
+
+// backlogCharge returns the bytes that an asynchronous call of some size counts for in the backlog.
+// Callers that asked to fail instead of waiting get the whole buffer.
+func (p *Producer) backlogCharge(size int) int {
+	if p.cfg.FailWhenFull {
+		return size
+	}
+	return max(size, min(p.cfg.MaxBufferedBytes/backlogCalls, maxLeastCharge))
 }
 
 // reserveCallback charges an asynchronous call to the backlog until its callback

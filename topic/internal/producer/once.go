@@ -148,10 +148,7 @@ func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, record
 	_, size := fitting(records, q.limit())
 	c := p.calls.get(records, size)
 	c.message, at.Partition = m, q.Partition
-	if err = p.begin(ctx, q, c); err == nil {
-		at.Offset, err = c.wait(ctx)
-	}
-	switch {
+	switch at.Offset, err = p.send(ctx, q, c); {
 	case err != nil:
 	case m.status == messageid.Duplicate:
 		p.env.Stats.Duplicates.Add(1)

@@ -84,12 +84,12 @@ func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition u
 
 func (p *Producer) beginAsync(ctx context.Context, q *queue, c *call) {
 	_, c.size = fitting(c.records, q.limit())
-	if err := p.reserveCallback(ctx, c.size); err != nil {
+	if err := p.reserveCallback(ctx, p.backlogCharge(c.size)); err != nil {
 		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, q.annotate(err))
 		return
 	}
 	if err := p.begin(ctx, q, c); err != nil {
-		p.backlog.release(c.size)
+		p.backlog.release(p.backlogCharge(c.size))
 		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, err)
 	}
 }
@@ -122,9 +122,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 	}
 	c := p.calls.get(records, size)
 	c.condition = &next
-	if err = p.begin(ctx, q, c); err == nil {
-		_, err = c.wait(ctx)
-	}
+	_, err = p.send(ctx, q, c)
 	return err
 }
 
@@ -300,11 +298,7 @@ func murmur2(key []byte) uint32 {
 func (p *Producer) produce(ctx context.Context, q *queue, records []record.Record) ([]record.Position, error) {
 	n, size := fitting(records, q.limit())
 	if n == len(records) {
-		c := p.calls.get(records, size)
-		if err := p.begin(ctx, q, c); err != nil {
-			return nil, err
-		}
-		base, err := c.wait(ctx)
+		base, err := p.send(ctx, q, p.calls.get(records, size))
 		if err != nil {
 			return nil, err
 		}
@@ -351,18 +345,29 @@ func (p *Producer) reserve(ctx context.Context, size int) error {
 	return nil
 }
 
-// wait returns the call's result and frees the call.
-func (c *call) wait(ctx context.Context) (storage.Offset, error) {
-	select {
-	case e := <-c.ready:
-		c.free()
-		return e.base, e.err
-	case <-ctx.Done():
-	}
-	c.queue.cancel(ctx, c)
-	e := <-c.ready
-	c.free()
+// send queues a blocking call, waits for its result and frees it.
+func (p *Producer) send(ctx context.Context, q *queue, c *call) (storage.Offset, error) {
+	e, hold, _ := p.sendAndHold(ctx, q, c)
+	hold.Release()
 	return e.base, e.err
+}
+
+// sendAndHold is like send, but leaves the caller in its cohort. led reports whether the leader was
+// local.
+func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result, hold Hold, led bool) {
+	c.blocks = true
+	if err := p.begin(ctx, q, c); err != nil {
+		return result{record.NoOffset, err}, Hold{}, false
+	}
+	select {
+	case e = <-c.ready:
+	case <-ctx.Done():
+		q.cancel(ctx, c)
+		e = <-c.ready
+	}
+	hold, led = Hold{c.cohort}, c.led
+	c.free()
+	return e, hold, led
 }
 
 // position returns where record i of a call at base is, as reported to the caller.

@@ -7,7 +7,7 @@
 //
 // The other files handle what leaves that path: remote leaders (remote.go), failures
 // (retry.go), cancellation (cancel.go), calls of several batches (split.go), asynchronous
-// results (callback.go) and message IDs (once.go).
+// results (callback.go) and message IDs (once.go). gate.go and cohort.go make small batches grow.
 //
 // Locks are taken in the order queue, gate or link, producer. Goroutines exist only while
 // they have work: a request to another node, a retry, a request for an identity, or a

@@ -63,7 +63,8 @@ type queue struct {
 		link        *link  // last used
 		built       int    // batches so far
 		held        bool   // waiting until the producer has fewer batches in flight
-		failures    int    // since the last success
+		cohort      *cohort
+		failures    int // since the last success
 		identity    identity
 		awaitingID  bool
 		next        record.Sequence
@@ -138,8 +139,8 @@ func (q *queue) queueLocked(c *call) {
 // turn, so that records produced until then join it. An idle loop takes its turn at once, and
 // under load batches are two to four times larger than if they were built immediately.
 //
-// A batch for another node is built with the next request to it. Either may first wait until the
-// producer has fewer batches in flight.
+// A batch for another node is built with the next request to it. A small one of either kind first
+// waits for the queue's cohort, and until the producer has fewer batches in flight.
 func (q *queue) pumpSoonLocked(out []completion) []completion {
 	return q.scheduleLocked(out, !q.hasLargeBatch())
 }
@@ -157,6 +158,9 @@ func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
 	}
 	out = q.passLocked(out)
 	if q.mu.due || gated && q.mu.held || q.fullLocked() || len(q.mu.calls) == 0 && q.unsentLocked() == nil {
+		return out
+	}
+	if gated && q.awaitsCohortLocked() {
 		return out
 	}
 	switch to := q.p.env.Router.Leader(q.Address, q.place); {
@@ -421,7 +425,7 @@ func (q *queue) complete(b *pendingBatch, base storage.Offset, err error) {
 		return
 	}
 	out := q.completeLocked(nil, b, base, err)
-	q.unlock(q.pumpSoonLocked(q.ackSyncedLocked(out)))
+	q.unlock(q.pumpSoonLocked(q.gatherLocked(q.ackSyncedLocked(out))))
 	if _, fenced := errors.AsType[*record.FencedError](err); fenced {
 		q.p.fence(err)
 	}
