@@ -97,7 +97,8 @@
 //
 // Linearizable reads use ReadIndex (Raft thesis, section 6.4): the leader confirms its
 // leadership with a quorum and returns an index to wait for. One round runs at a time
-// and serves all reads that arrived before it began. Each attempt has a request ID
+// and serves all reads that arrived before it began. The next begins once their callers
+// have returned, so that those who read again share it. Each attempt has a request ID
 // that is unique across attempts, processes and replicas. A leader responds only after
 // it has committed an entry in its term. There are no lease reads.
 //

@@ -37,6 +37,7 @@ type Group struct {
 	unwritten   atomic.Int64 // bytes of entries that are in the mailbox or wait for the journal
 	unapplied   atomic.Int64 // bytes of durable, committed entries that wait for the state machine
 
+	reads   sharedReads
 	readers readers
 	applier applier
 	loop    groupLoop // owned by the loop
@@ -164,38 +165,6 @@ func (g *Group) reserve(size int64) bool {
 		return false
 	}
 	return true
-}
-
-// read is a pending call to ReadIndex.
-type read struct {
-	group     *Group
-	index     Index
-	err       error
-	done      chan struct{} // closed when index or err is set
-	abandoned atomic.Bool
-}
-
-func (r *read) end(index Index, err error) {
-	r.index, r.err = index, err
-	close(r.done)
-}
-
-// ReadIndex waits until every entry acknowledged on any node before the call is applied
-// locally, and returns an index that covers them. A leader confirms its leadership with a
-// quorum; other replicas contact the leader. The error matches ErrRetry if no leader responds
-// within a few election timeouts, or ctx.Err() if ctx ends first.
-func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
-	r := &read{group: g, done: make(chan struct{})}
-	if !g.host.mailbox.post(func(in *inbox) { in.of(g).reads = append(in.of(g).reads, r) }) {
-		return 0, Retry(ErrClosed)
-	}
-	select {
-	case <-r.done:
-		return r.index, r.err
-	case <-ctx.Done():
-		r.abandoned.Store(true)
-		return 0, UnknownCause(ctx)
-	}
 }
 
 // Status returns a snapshot of the replica's state, without waking a sleeping group. Role,

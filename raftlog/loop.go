@@ -198,6 +198,7 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	default:
 		core.Tick()
 	}
+	g.reads.pass(nil)
 	l.repeatFirstCampaign(g)
 	l.watchCommits(g)
 	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {

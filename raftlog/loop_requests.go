@@ -71,6 +71,7 @@ func (l *loop) withNode(g *Group, err error) error {
 
 func (l *loop) read(r *read) {
 	g := r.group
+	g.reads.begin()
 	if !g.loop.open(l) {
 		r.end(0, Retry(ErrClosed))
 		return
@@ -85,7 +86,7 @@ func (l *loop) readEvent(g *Group, e ReadEvent) {
 	r := g.loop.reads[e.ID]
 	delete(g.loop.reads, e.ID)
 	switch {
-	case r == nil || r.abandoned.Load():
+	case r == nil || r.abandoned():
 	case e.Err != nil:
 		r.end(0, l.withNode(g, e.Err))
 	default:
@@ -101,14 +102,15 @@ func (l *loop) completeReads(g *Group) {
 	kept := g.loop.confirmed[:0]
 	for _, r := range g.loop.confirmed {
 		switch {
-		case r.abandoned.Load():
+		case r.abandoned():
 		case r.index <= applied:
-			l.h.stats.reads.Add(1)
+			l.h.stats.reads.Add(uint64(r.callers.Load()))
 			r.end(r.index, nil)
 		case g.loop.core.retired: // it may never receive that index
 			r.end(0, Retry(ErrRemoved))
 		default:
 			kept = append(kept, r)
+			g.reads.pass(r)
 		}
 	}
 	clear(g.loop.confirmed[len(kept):])

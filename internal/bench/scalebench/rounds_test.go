@@ -1,0 +1,87 @@
+package scalebench
+
+import (
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+// leaderOf returns the node that leads partition 0 of a topic.
+func (c *counted) leaderOf(topic string) int {
+	leads := func(p stele.PartitionStatus) bool { return p.Topic == topic && p.Partition == 0 && p.Role.IsLeader() }
+	for i := range c.Size() {
+		if slices.ContainsFunc(c.Node(i).Status().Partitions, leads) {
+			return i
+		}
+	}
+	c.T.Fatalf("%s has no leader", topic)
+	return 0
+}
+
+// callsEach is the number of calls that each goroutine of callTogether makes.
+const callsEach = 30
+
+// callTogether runs goroutines that each repeat a blocking call, and returns its mean duration.
+// They start at different times.
+func (c *counted) callTogether(goroutines int, call func(goroutine int) error) time.Duration {
+	var all sync.WaitGroup
+	var total atomic.Int64
+	for g := range goroutines {
+		all.Go(func() {
+			time.Sleep(time.Duration(g) * 10 * time.Microsecond)
+			began := time.Now()
+			for range callsEach {
+				assert.NoError(c.T, call(g))
+			}
+			total.Add(int64(time.Since(began)))
+		})
+	}
+	all.Wait()
+	return time.Duration(total.Load()) / time.Duration(goroutines*callsEach)
+}
+
+// requireOneRound checks that a call among many takes about as long as one alone. Only the network
+// takes virtual time, so the ratio is the number of rounds that a call waits for.
+func (c *counted) requireOneRound(name string, call func(goroutine int) error) {
+	require.NoError(c.T, call(0))
+	alone := c.callTogether(1, call)
+	rounds := float64(c.callTogether(16, call)) / float64(alone)
+	c.T.Logf("%s: %.2f rounds per call", name, rounds)
+	assert.Less(c.T, rounds, 1.2, name)
+}
+
+// openKeys opens a store on its leader, or on the node that is after others behind it.
+func (c *counted) openKeys(after int) *kv.Store {
+	store, err := kv.Open(c.T.Context(), c.Node(0), "keys", kv.Config{})
+	require.NoError(c.T, err)
+	store, err = kv.Open(c.T.Context(), c.Node((c.leaderOf(store.Topic())+after)%c.Size()), "keys", kv.Config{})
+	require.NoError(c.T, err)
+	_, err = store.Put(c.T.Context(), "key", make([]byte, 100))
+	require.NoError(c.T, err)
+	virtual.Sleep(time.Second) // for the local copy
+	return store
+}
+
+func TestBlockingCallsWaitOneRound(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // with more, a round may begin while some callers are on their way back
+	runCounted(t, 1, func(c *counted) {
+		ctx := c.T.Context()
+		for after, role := range []string{"leader", "follower"} {
+			producer, err := c.Node((c.leaderOf("t") + after) % c.Size()).NewProducer(stele.ProducerConfig{})
+			require.NoError(c.T, err)
+			c.requireOneRound("Produce on a "+role, func(int) error { _, err := producer.Produce(ctx, "t", stele.Record{}); return err })
+			store := c.openKeys(after)
+			c.requireOneRound("Get on a "+role, func(int) error { _, err := store.Get(ctx, "key"); return err })
+		}
+	})
+}
