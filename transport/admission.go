@@ -36,10 +36,10 @@ func Admit(mine, theirs Identity) Refusal {
 }
 
 // Told returns the reason that may be disclosed to the rejected peer. It is RefusedSilently
-// unless r is a mismatch of protocol version, cluster ID or process.
+// unless r is a mismatch of protocol version, cluster ID or process, or RefusedBusy.
 func (r Refusal) Told() Refusal {
 	switch r {
-	case RefusedVersion, RefusedClusterID, RefusedClone:
+	case RefusedVersion, RefusedClusterID, RefusedClone, RefusedBusy:
 		return r
 	}
 	return RefusedSilently

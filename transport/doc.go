@@ -48,6 +48,12 @@
 // Secret and TLS are verified before identities are exchanged, and the dialer proves the secret
 // first; see secret.go. If both are set, the proof is bound to the TLS session.
 //
+// # Clients
+//
+// A peer with a certificate from TLS.ClientCAFile, or a secret from Secrets.Clients, is a client.
+// It has a Peer.User, cannot be dialed, makes only calls, and is bounded by UserLimits. What it may
+// call is up to the Handler. Another Transport marks a client by setting Peer.User.
+//
 // # Hostile peers
 //
 // A connection must finish all its handshakes within HandshakeTimeout (3 s). At most
@@ -80,6 +86,8 @@
 //	handlers    one per call being served
 //	watch       one; sends pings, and closes connections that are silent or
 //	            stuck for PeerTimeout or idle for IdleTimeout
+//	review      one with TLS or LoadSecrets; closes connections whose
+//	            credentials were withdrawn
 //
 // A lane is a kind of connection: a traffic class, calls, or a stream. Close stops all
 // goroutines and waits for them, including handlers. TCP never holds two of its locks at once.

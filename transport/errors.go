@@ -98,6 +98,9 @@ const (
 	// node ID. After a restart, the next attempt succeeds; at a new address it can take up to
 	// TCPConfig.PeerTimeout.
 	RefusedClone
+	// RefusedBusy means that the client's user has too many connections. A later attempt may
+	// succeed.
+	RefusedBusy
 )
 
 // String returns a short description of r.
@@ -121,6 +124,8 @@ func (r Refusal) String() string {
 		return "unexpected node name"
 	case RefusedClone:
 		return "another process has the same node id"
+	case RefusedBusy:
+		return "the user has too many connections"
 	}
 	return fmt.Sprintf("refusal(%d)", uint8(r))
 }

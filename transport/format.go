@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bufio"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -145,6 +146,28 @@ func readFrame(r io.Reader, h *[frameHeaderSize]byte, limit int) (frameKind, []b
 		return 0, nil, errChecksum
 	}
 	return kind, payload, nil
+}
+
+// skipRequest reads a request frame without keeping it, and returns its ID. n is the length of its
+// payload, and at least that of the ID.
+func skipRequest(r *bufio.Reader, n int) (id uint64, err error) {
+	var h [frameHeaderSize + 8]byte
+	if _, err := io.ReadFull(r, h[:]); err != nil {
+		return 0, err
+	}
+	sum := codec.UpdateChecksum(codec.Checksum(h[:5]), h[frameHeaderSize:])
+	for n -= 8; n > 0; {
+		part, err := r.Peek(min(n, r.Size()))
+		if err != nil {
+			return 0, err
+		}
+		sum, n = codec.UpdateChecksum(sum, part), n-len(part)
+		_, _ = r.Discard(len(part)) // it is buffered
+	}
+	if sum != binary.LittleEndian.Uint32(h[5:]) {
+		return 0, errChecksum
+	}
+	return binary.LittleEndian.Uint64(h[frameHeaderSize:]), nil
 }
 
 // readPayload reads n bytes. It allocates at most 1 MiB up front and then at most four times

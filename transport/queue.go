@@ -191,14 +191,19 @@ func (q *sendQueue) kick() {
 	q.filled.Broadcast()
 }
 
-// release frees the budget of items that were written or lost.
-func (q *sendQueue) release(items []item) {
-	cost := 0
+// costOf returns the cost of items that take has returned.
+func costOf(items []item) (cost int) {
 	for i := range items {
 		if items[i].kind != framePing {
 			cost += items[i].cost()
 		}
 	}
+	return cost
+}
+
+// release frees the budget of items that were written or lost.
+func (q *sendQueue) release(items []item) {
+	cost := costOf(items)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.cost -= cost

@@ -31,10 +31,11 @@ type roster struct {
 }
 
 // nodeName identifies a peer when checking for duplicate processes. It includes the name, so
-// that a peer claiming another node's ID under its own name cannot lock that node out.
+// that a peer claiming another node's ID under its own name cannot lock that node out. It includes
+// the user, because a client may have any name.
 type nodeName struct {
-	node uint64
-	name string
+	node       uint64
+	name, user string
 }
 
 // presence records the accepted process of a node.
@@ -73,7 +74,7 @@ func (r *roster) enter(c *conn) error {
 	if peer.Node == 0 || peer.Process == 0 {
 		return nil // not a member yet
 	}
-	who := nodeName{peer.Node, peer.Name}
+	who := nodeName{peer.Node, peer.Name, peer.User}
 	r.mu.Lock()
 	p := r.byNode[who]
 	if p == nil {
@@ -127,7 +128,7 @@ func (r *roster) leave(c *conn) {
 	if peer == nil {
 		return
 	}
-	who := nodeName{peer.Node, peer.Name}
+	who := nodeName{peer.Node, peer.Name, peer.User}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p := r.byNode[who]
@@ -142,7 +143,7 @@ func (r *roster) leave(c *conn) {
 
 // noteClone logs a duplicate identity, at most once a minute per node.
 func (t *TCP) noteClone(peer Peer, other uint64) {
-	if t.notices.due(fmt.Sprintf("clone of node %d", peer.Node)) {
+	if peer.User == "" && t.notices.due(fmt.Sprintf("clone of node %d", peer.Node)) {
 		t.cfg.Logger.Error("two processes run with the identity of one node; stop the copy and delete its directory",
 			zap.Uint64("node_id", peer.Node), zap.String("name", peer.Name), zap.String("addr", peer.Addr),
 			zap.Uint64("process", peer.Process), zap.Uint64("other_process", other))

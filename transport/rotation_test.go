@@ -106,7 +106,7 @@ func TestTLSRotation(t *testing.T) {
 		require.Error(t, with(old, fresh), "the old authority is no longer trusted")
 		require.NoError(t, with(fresh, fresh))
 		require.NoError(t, call())
-		require.Zero(t, a.Stats().Reconnects, "what is connected stays")
+		require.Zero(t, a.Stats().Reconnects, "what is connected stays until the next review")
 		_, err := b.Call(t.Context(), "a:1", "m", nil)
 		require.NoError(t, err, "a new connection the other way")
 	})

@@ -29,6 +29,9 @@ import (
 // earlier messages, and each side's later messages must repeat the lane and versions of its
 // first.
 //
+// An acceptor with several secrets tries each on the proof. A dialer with several tries one per
+// connection.
+//
 // The binding ties the MAC to the TLS session if the transport created one (RFC 9266).
 // Otherwise it is zero, even if the application's Dialer and Listener use TLS. A man in the
 // middle can then relay the handshake and alter the traffic after it.
@@ -64,9 +67,13 @@ type authenticator struct {
 }
 
 func newAuthenticator(secret []byte, cluster string) *authenticator {
+	return &authenticator{key: deriveKey(secret, cluster)}
+}
+
+func deriveKey(secret []byte, cluster string) []byte {
 	key := hmac.New(sha256.New, secret)
 	key.Write([]byte(labelKey + cluster))
-	return &authenticator{key: key.Sum(nil)}
+	return key.Sum(nil)
 }
 
 // note adds a received message to the transcript. It reports whether the message has the same
@@ -150,18 +157,21 @@ func (c *conn) knock() error {
 }
 
 // challenge runs the acceptor's side of the join secret handshake, after the dialer's first
-// message was received.
-func (c *conn) challenge() error {
+// message was received. It goes on with whichever of secrets the dialer has proved.
+func (c *conn) challenge(secrets []secret) error {
 	s := c.auth
 	if err := c.sendHandshake(msgChallenge, newNonce()); err != nil {
 		return err
 	}
 	proof, err := c.recvHandshakeSized(msgProof, macSize)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case !s.verify(labelProof, nil, proof):
-		return &HandshakeError{Reason: RefusedSecret, Err: errBadMAC}
 	}
-	return c.sendHandshake(msgCounterproof, s.mac(labelCounterproof, s.transcript, nil))
+	for _, candidate := range secrets {
+		if s.key = deriveKey(candidate.value, c.t.self.Load().Cluster); s.verify(labelProof, nil, proof) {
+			c.proof.secret = candidate
+			return c.sendHandshake(msgCounterproof, s.mac(labelCounterproof, s.transcript, nil))
+		}
+	}
+	return &HandshakeError{Reason: RefusedSecret, Err: errBadMAC}
 }

@@ -17,6 +17,8 @@ type Stats struct {
 	Accepted, Refused uint64
 	// Corrupt counts received frames that failed their checksum.
 	Corrupt uint64
+	// Limited counts the connections, requests and responses that met a bound of UserLimits.
+	Limited uint64
 }
 
 // ClassStats counts frames of one class and their payload bytes.
@@ -33,7 +35,7 @@ type counters struct {
 	classes                                    [NumClasses]classCounters
 	calls, callsServed, streams, streamsServed atomic.Uint64
 	dials, dialFailures, reconnects            atomic.Uint64
-	accepted, refused, corrupt                 atomic.Uint64
+	accepted, refused, corrupt, limited        atomic.Uint64
 }
 
 type classCounters struct{ sent, received, dropped pair }
@@ -51,7 +53,7 @@ func (c *counters) snapshot() Stats {
 		Calls: c.calls.Load(), CallsServed: c.callsServed.Load(),
 		Streams: c.streams.Load(), StreamsServed: c.streamsServed.Load(),
 		Dials: c.dials.Load(), DialFailures: c.dialFailures.Load(), Reconnects: c.reconnects.Load(),
-		Accepted: c.accepted.Load(), Refused: c.refused.Load(), Corrupt: c.corrupt.Load(),
+		Accepted: c.accepted.Load(), Refused: c.refused.Load(), Corrupt: c.corrupt.Load(), Limited: c.limited.Load(),
 	}
 	for i := range c.classes {
 		k := &c.classes[i]

@@ -21,7 +21,9 @@ type TCP struct {
 	refusals *refusalLog // inbound rejections
 	notices  *refusalLog // local problems; separate so that a flood cannot suppress them
 	roster   roster
-	keys     *keyring        // nil unless cfg.TLS is set; set before self
+	keys     *keyring // nil unless cfg.TLS is set; set before self
+	secrets  secretStore
+	accounts accounts
 	ctx      context.Context // canceled when Close is called
 	cancel   context.CancelFunc
 	self     atomic.Pointer[self] // nil before Start
@@ -59,6 +61,10 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.links.m = make(map[linkTo]*link)
 	t.mu.conns = make(map[*conn]struct{})
+	if cfg.Secret != nil {
+		t.secrets.current.Store(&[]secret{{value: cfg.Secret}})
+	}
+	t.accounts.byUser = make(map[string]*account)
 	addr := cfg.Advertise
 	if addr == "" && cfg.Listener != nil {
 		addr = cfg.Listener.Addr().String()
@@ -89,6 +95,9 @@ func (t *TCP) Start(id Identity, h Handler) error {
 			return err
 		}
 	}
+	if err := t.loadSecrets(); err != nil {
+		return err
+	}
 	ln := t.cfg.Listener
 	if ln == nil && t.cfg.Listen != "" {
 		var err error
@@ -107,6 +116,9 @@ func (t *TCP) Start(id Identity, h Handler) error {
 		t.wg.Go(func() { t.accept(ln) })
 	}
 	t.wg.Go(t.watch)
+	if t.keys != nil || t.cfg.LoadSecrets != nil {
+		t.wg.Go(t.review)
+	}
 	return nil
 }
 

@@ -53,6 +53,9 @@ func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
 	c, err := t.handshakeInbound(st.raw)
 	timer.Stop()
+	if c != nil {
+		defer c.quota.close()
+	}
 	if why := waiting.leave(st); why != nil {
 		err = why
 	}
@@ -120,7 +123,7 @@ func (t *TCP) serveCalls(c *conn, h guarded) {
 			if err != nil {
 				return err
 			}
-			return t.execute(c, h, running, req)
+			return t.execute(c, h, running, req, len(payload))
 		case frameCancel:
 			id, _, err := decodeID(payload)
 			running.interrupt(id)
@@ -161,21 +164,32 @@ func (r *runningCalls) end(id uint64) {
 	cancel()
 }
 
-// execute starts or rejects a call. It returns an error if the peer is not even reading
-// rejections.
-func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) error {
+// rejectCall reports that a call was not executed. It returns an error if the peer is not even
+// reading rejections.
+func (c *conn) rejectCall(id uint64) error {
+	busy := item{kind: frameFailure, prefix: appendOutcome(appendID(nil, id), outcome{status: statusNotExecuted, message: "peer is busy"})}
+	if !c.quota.hold(&busy) || !c.out.exceed(busy) {
+		return errStuck
+	}
+	return nil
+}
+
+// execute starts or rejects a call. size is what the request holds of the connection's quota.
+func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request, size int) error {
 	ctx, ok := running.begin(c.ctx, req, t.cfg.MaxCalls)
+	if ok && !c.quota.beginCall() {
+		running.end(req.id)
+		ok = false
+	}
 	if !ok {
-		busy := outcome{status: statusNotExecuted, message: "peer is busy"}
-		if !c.out.exceed(item{kind: frameFailure, prefix: appendOutcome(appendID(nil, req.id), busy)}) {
-			return errStuck
-		}
-		return nil
+		c.quota.release(size)
+		return c.rejectCall(req.id)
 	}
 	peer := *c.peer.Load()
 	running.wg.Go(func() {
 		t.stats.callsServed.Add(1)
 		resp, err := h.call(ctx, peer, req.method, req.body)
+		c.quota.release(size)
 		if err == nil {
 			err = checkResponse(resp, t.cfg.MaxFrame)
 		}
@@ -183,13 +197,19 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) er
 		if err != nil {
 			it = item{kind: frameFailure, prefix: appendOutcome(it.prefix, outcomeOf(err))}
 		}
+		for !c.quota.hold(&it) { // the second is small
+			it = item{kind: frameFailure, prefix: appendOutcome(appendID(nil, req.id), outcomeOf(responseDropped{}))}
+		}
 		// Drop the response if the caller's deadline passes before there is space. End the call
 		// before sending the response, so that it does not count against the caller's next
 		// call.
 		reserved := c.out.reserve(ctx, &it)
 		running.end(req.id)
+		c.quota.endCall()
 		if reserved {
 			c.out.fill(it)
+		} else {
+			c.quota.sent(it)
 		}
 	})
 	return nil

@@ -52,6 +52,11 @@ type TCPConfig struct {
 	// connect. To encrypt traffic and protect it from tampering, also set TLS; the proof is
 	// then bound to the TLS session.
 	Secret []byte
+	// LoadSecrets is the alternative to Secret for several secrets, which may change. Start calls
+	// it and fails with its error. It is called again, never concurrently, at most once a second
+	// for new connections and every 30 s for open ones, which end if their secret is gone. After an
+	// error, which is logged once a minute, the previous secrets stay in use.
+	LoadSecrets func() (Secrets, error)
 	// PeerName, if not nil, returns the name of the node expected at an address, or "" if it is
 	// unknown. Any other node at that address is rejected. It is called when dialing and must
 	// not block.
@@ -94,6 +99,8 @@ type TCPConfig struct {
 	// MaxCalls limits the concurrent calls from one peer. Further calls fail with
 	// ErrUnreachable. The default is 16384.
 	MaxCalls int
+	// UserLimits bounds the peers that have a client's credential.
+	UserLimits UserLimits
 }
 
 // QueueBytes holds send queue limits in bytes: one for each Class, for requests (Calls), for
@@ -135,6 +142,9 @@ func (c TCPConfig) withDefaults() TCPConfig {
 	setDefault(&c.IdleTimeout, max(5*time.Minute, c.PeerTimeout))
 	setDefault(&c.MaxHandshakes, 128)
 	setDefault(&c.MaxCalls, 16384)
+	setDefault(&c.UserLimits.Connections, 10_000)
+	setDefault(&c.UserLimits.Requests, 100_000)
+	setDefault(&c.UserLimits.Bytes, 128<<20)
 	return c
 }
 
@@ -178,6 +188,9 @@ func (c TCPConfig) validate() error {
 		{"QueueBytes.Stream", c.QueueBytes.Stream, 1, maxMaxFrame, true},
 		{"MaxHandshakes", c.MaxHandshakes, 1, 1 << 16, false},
 		{"MaxCalls", c.MaxCalls, 1, 1 << 20, false},
+		{"UserLimits.Connections", c.UserLimits.Connections, 1, 1 << 20, false},
+		{"UserLimits.Requests", c.UserLimits.Requests, 1, 1 << 24, false},
+		{"UserLimits.Bytes", c.UserLimits.Bytes, 64 << 10, 512 << 20, true},
 	} {
 		if f.v < f.lo || f.v > f.hi {
 			unit := ""
@@ -210,8 +223,14 @@ func (c TCPConfig) validateTrust(bad func(field string, value any, want string) 
 	if n := len(c.Secret); c.Secret != nil && (n < MinSecret || n > MaxSecret) {
 		return bad("Secret", fmt.Sprintf("%d bytes long", n), fmt.Sprintf("%d to %d bytes, or nil", MinSecret, MaxSecret))
 	}
+	if c.Secret != nil && c.LoadSecrets != nil {
+		return bad("Secret", "set", "nil when LoadSecrets is set")
+	}
 	if c.TLS == nil {
 		return nil
+	}
+	if textfile.IsKeyMaterial(c.TLS.ClientCAFile) {
+		return bad("TLS.ClientCAFile", "(redacted)", "a file path, not the file's contents")
 	}
 	if c.ServerTLS != nil || c.ClientTLS != nil {
 		return bad("TLS", "set", "nil when ServerTLS or ClientTLS is set")

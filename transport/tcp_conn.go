@@ -46,11 +46,11 @@ type conn struct {
 	// busy, if not nil, reports whether an idle connection is still needed.
 	busy func() bool
 	peer atomic.Pointer[Peer]
-	// auth is nil without a join secret and after the handshake. certified holds the names in
-	// the peer's certificate; it is nil unless TCPConfig.TLS is set. expected is the node name
+	// auth is nil without a join secret and after the handshake. expected is the node name
 	// for the dialed address, if known.
 	auth         *authenticator
-	certified    []string
+	proof        proof
+	quota        *quota // nil unless the peer is a client
 	expected     string
 	sentIdentity *self // the identity last sent; owned by the writer
 	header       [frameHeaderSize]byte
@@ -148,7 +148,7 @@ func stagnant(looks int, seen *uint64, counter *atomic.Uint64, counts bool) int 
 // and identity updates itself.
 func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) error) error {
 	for {
-		kind, payload, err := readFrame(c.br, &c.header, limit)
+		kind, payload, err := c.readFrame(limit)
 		switch {
 		case errors.Is(err, errChecksum):
 			c.t.stats.corrupt.Add(1)
@@ -168,6 +168,33 @@ func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) erro
 			return err
 		}
 	}
+}
+
+// readFrame reads the next frame. A client's request first needs space in its quota, which
+// execute releases. One that gets none is rejected here.
+func (c *conn) readFrame(limit int) (frameKind, []byte, error) {
+	for c.quota != nil {
+		header, err := c.br.Peek(frameHeaderSize)
+		if err != nil {
+			return 0, nil, err
+		}
+		kind, n, err := parseFrameHeader(header, limit)
+		if err != nil || kind != frameRequest {
+			limit = maxHandshakeBody // the largest other frame is an identity
+			break
+		}
+		if c.quota.admit(c.ctx, n) {
+			break
+		}
+		id, err := skipRequest(c.br, n)
+		if err == nil {
+			err = c.rejectCall(id)
+		}
+		if err != nil {
+			return 0, nil, err
+		}
+	}
+	return readFrame(c.br, &c.header, limit)
 }
 
 func (c *conn) reidentify(payload []byte) error {
@@ -203,6 +230,7 @@ func (c *conn) send() error {
 		}
 		err := w.writeAll(items)
 		c.out.release(items)
+		c.quota.sent(items...)
 		c.countWritten(items, err)
 		if err != nil {
 			c.unsent = callsWaiting(items)

@@ -51,11 +51,11 @@ func (c *conn) recvHandshakeSized(kind handshakeKind, size int) ([]byte, error) 
 
 // initAuth sets up the authenticator if there is a join secret. Any TLS handshake must be
 // complete.
-func (c *conn) initAuth() error {
-	if len(c.t.cfg.Secret) == 0 {
+func (c *conn) initAuth(secret []byte) error {
+	if secret == nil {
 		return nil
 	}
-	c.auth = newAuthenticator(c.t.cfg.Secret, c.t.self.Load().Cluster)
+	c.auth = newAuthenticator(secret, c.t.self.Load().Cluster)
 	tc, ok := c.wire.(*tls.Conn)
 	if !ok || c.wire == c.under {
 		return nil // no TLS, or the application's own, which may end before the peer
@@ -81,6 +81,11 @@ func (c *conn) readIdentity(label string, body []byte) error {
 
 // accept checks the peer's identity and records it.
 func (c *conn) accept(p Peer) error {
+	// A node that can be dialed is a member. One that has tried a former secret of the members,
+	// which is now a client's, goes on to its next.
+	if p.User = c.proof.user(p.Name); p.User != "" && (p.Addr != "" || c.lane != laneCalls) {
+		return &HandshakeError{Addr: p.Addr, Reason: RefusedName, Err: fmt.Errorf("%w: user %q", errNotMember, p.User)}
+	}
 	r := c.checkPeer(p)
 	if r == RefusedClone {
 		c.t.noteClone(p, c.t.self.Load().Process)
@@ -99,7 +104,7 @@ func (c *conn) checkPeer(p Peer) Refusal {
 	switch known := c.peer.Load(); {
 	case r != 0:
 		return r
-	case c.certified != nil && !slices.Contains(c.certified, p.Name):
+	case !c.proof.certifies(p.Name):
 		return RefusedName
 	case c.expected != "" && p.Name != c.expected:
 		return RefusedName
@@ -127,14 +132,13 @@ func (t *TCP) handshakeTLS(ctx context.Context, tc *tls.Conn) (err error) {
 // response.
 func (t *TCP) handshakeInbound(under net.Conn) (*conn, error) {
 	c := t.newConn(under, under)
-	if cfg := t.serverTLS(); cfg != nil {
+	if cfg := c.serverTLS(); cfg != nil {
 		tc := tls.Server(under, cfg)
 		if err := t.handshakeTLS(t.ctx, tc); err != nil {
 			c.cancel(err)
 			return nil, fmt.Errorf("TLS: %w", err)
 		}
 		c.wire = tc
-		c.certify(tc)
 	}
 	c.out = new(sendQueue)
 	c.out.init(t.cfg.QueueBytes.Answers)
@@ -147,8 +151,11 @@ func (t *TCP) handshakeInbound(under net.Conn) (*conn, error) {
 }
 
 func (c *conn) admitInbound() error {
-	if err := c.initAuth(); err != nil {
-		return err
+	secrets := c.t.currentSecrets()
+	if len(secrets) > 0 {
+		if err := c.initAuth(secrets[0].value); err != nil {
+			return err
+		}
 	}
 	g, body, err := c.recvHandshake(msgHello, msgKnock)
 	if err != nil {
@@ -166,7 +173,7 @@ func (c *conn) admitInbound() error {
 		if len(body) != nonceSize {
 			return fmt.Errorf("%w: nonce of %d bytes", errFormat, len(body))
 		}
-		if err := c.challenge(); err != nil {
+		if err := c.challenge(secrets); err != nil {
 			return err
 		}
 		if _, body, err = c.recvHandshake(msgHello); err != nil {
@@ -178,6 +185,11 @@ func (c *conn) admitInbound() error {
 	}
 	if err := c.readIdentity(labelHello, body); err != nil {
 		return err
+	}
+	if user := c.peer.Load().User; user != "" {
+		if c.quota = c.t.openQuota(user); c.quota == nil {
+			return &HandshakeError{Reason: RefusedBusy, Err: fmt.Errorf("user %q", user)}
+		}
 	}
 	if err := c.t.roster.enter(c); err != nil {
 		return err
@@ -193,9 +205,10 @@ var (
 )
 
 // handshakeOutbound runs the dialer's handshake.
-func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, addr string, l lane) (*conn, error) {
+func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, to linkTo, offer secret) (*conn, error) {
 	c := t.newConn(under, under)
-	c.lane, c.dialed = l, true
+	addr := to.addr
+	c.lane, c.dialed, c.proof.secret = to.lane, true, offer
 	if t.cfg.PeerName != nil {
 		c.expected = t.cfg.PeerName(addr)
 	}
@@ -207,7 +220,7 @@ func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, addr string
 }
 
 func (c *conn) admitOutbound(ctx context.Context, addr string) error {
-	if cfg := c.t.clientTLS(addr, c.expected); cfg != nil {
+	if cfg := c.clientTLS(addr); cfg != nil {
 		tc := tls.Client(c.under, cfg)
 		if err := c.t.handshakeTLS(ctx, tc); err != nil {
 			if ctx.Err() != nil || errors.Is(err, io.EOF) {
@@ -216,9 +229,8 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 			return &HandshakeError{Reason: RefusedTLS, Err: err}
 		}
 		c.wire = tc
-		c.certify(tc)
 	}
-	if err := c.initAuth(); err != nil {
+	if err := c.initAuth(c.proof.secret.value); err != nil {
 		return err
 	}
 	if c.auth != nil {

@@ -297,7 +297,7 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 	t.stats.dials.Add(1)
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.DialTimeout)
 	defer cancel()
-	c, err := t.dialAndHandshake(ctx, to.addr, to.lane)
+	c, err := t.dialWithSecrets(ctx, to)
 	if err == nil {
 		c.out, c.busy = out, busy
 		if err = t.roster.enter(c); err == nil && t.track(c) {
@@ -317,18 +317,33 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 	return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 }
 
-func (t *TCP) dialAndHandshake(ctx context.Context, addr string, l lane) (*conn, error) {
+// dialWithSecrets tries the members' secrets until the peer accepts one.
+func (t *TCP) dialWithSecrets(ctx context.Context, to linkTo) (c *conn, err error) {
+	secrets := t.currentSecrets()
+	if len(secrets) == 0 {
+		return t.dialAndHandshake(ctx, to, secret{})
+	}
+	for i := 0; i < len(secrets) && secrets[i].user == ""; i++ {
+		c, err = t.dialAndHandshake(ctx, to, secrets[i])
+		if refused, ok := errors.AsType[*HandshakeError](err); !ok || refused.Reason != RefusedSilently {
+			break
+		}
+	}
+	return c, err
+}
+
+func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, offer secret) (*conn, error) {
 	network := "tcp"
-	if netaddr.IsSocket(addr) {
+	if netaddr.IsSocket(to.addr) {
 		network = "unix"
 	}
-	under, err := t.cfg.Dialer(ctx, network, addr)
+	under, err := t.cfg.Dialer(ctx, network, to.addr)
 	if err != nil {
 		return nil, err
 	}
 	// The handshake's I/O can be interrupted only by closing the connection.
 	stop := context.AfterFunc(ctx, func() { _ = under.Close() })
-	c, err := t.handshakeOutbound(ctx, under, addr, l)
+	c, err := t.handshakeOutbound(ctx, under, to, offer)
 	if !stop() && err == nil {
 		err = ctx.Err()
 	}

@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"go.uber.org/zap"
 
@@ -22,14 +20,14 @@ import (
 // among its DNS names. The certificate thus authenticates the node name, and dialing a member's
 // address reaches that member or fails. Host names, IP addresses and wildcards in certificates
 // are ignored. If a certificate has extended key usages, they must include both server and
-// client authentication.
+// client authentication, or only the latter for a node that does not listen.
 //
 // Certificates do not contain the cluster name. To keep clusters apart, give each its own CA or
 // join secret.
 //
 // Certificates and CAs are reloaded without a restart, at most once a second, when a connection
-// is made. Existing connections are not affected; restart the node to disconnect a peer that is
-// no longer trusted.
+// is made, and every 30 s while any is open. A connection then ends if its peer's CA was removed,
+// or if its peer is a client whose certificate has expired.
 //
 // If a reload fails, the previous credentials stay in use and an error is logged once a minute.
 // It fails if a file is corrupt, the key does not match, or the certificate is for another
@@ -39,13 +37,13 @@ type TLS struct {
 	// CertFile holds the node's certificate and any intermediates, KeyFile its private key, and
 	// CAFile the CA certificates trusted for peers. The files are PEM, in UTF-8 or UTF-16.
 	CertFile, KeyFile, CAFile string
-	// Load, if set, supplies the certificate and CAs instead of the files. It is not called
+	// ClientCAFile, if set, holds the CA certificates that sign the certificates of clients. Such
+	// a peer's name is its Peer.User. The CAs must not be, or be signed by, those of the members.
+	ClientCAFile string
+	// Load, if set, replaces CertFile, KeyFile and CAFile. It is not called
 	// concurrently. The handshake that calls it waits, while others use its previous result.
 	Load func() (tls.Certificate, *x509.CertPool, error)
 }
-
-// reloadEvery is the minimum interval between certificate reloads.
-const reloadEvery = time.Second
 
 // protocolName is the ALPN protocol. A client that does not offer it is not sent a certificate.
 const protocolName = "stele/1"
@@ -69,6 +67,9 @@ type credentials struct {
 	cert  tls.Certificate
 	roots *x509.CertPool
 	files [3][]byte // file contents, for change detection
+
+	clients    *x509.CertPool // nil without ClientCAFile
+	clientFile []byte
 }
 
 // keyring holds the current credentials.
@@ -76,15 +77,13 @@ type keyring struct {
 	t       *TCP
 	cfg     TLS
 	current atomic.Pointer[credentials]
-
-	mu      sync.Mutex
-	reading bool
-	checked time.Time
+	reloads throttle
 }
 
 // newKeyring loads the initial credentials.
 func newKeyring(t *TCP, name string) (*keyring, error) {
-	k := &keyring{t: t, cfg: *t.cfg.TLS, checked: t.cfg.Clock.Now()}
+	k := &keyring{t: t, cfg: *t.cfg.TLS}
+	k.reloads.last = t.cfg.Clock.Now()
 	c, err := k.load(nil, name)
 	if err != nil {
 		return nil, err
@@ -95,21 +94,10 @@ func newKeyring(t *TCP, name string) (*keyring, error) {
 
 // get returns the credentials for a new connection, reloading them if due.
 func (k *keyring) get() *credentials {
-	now := k.t.cfg.Clock.Now()
-	k.mu.Lock()
-	due := !k.reading && now.Sub(k.checked) >= reloadEvery
-	if due {
-		k.reading, k.checked = true, now
-	}
-	k.mu.Unlock()
-	if due {
-		k.reload()
-	}
+	k.reloads.run(k.t.cfg.Clock.Now(), k.reload)
 	return k.current.Load()
 }
 
-// reload loads new credentials. It may block on the disk or on TLS.Load, but other handshakes
-// do not wait for it.
 func (k *keyring) reload() {
 	old := k.current.Load()
 	c, err := k.load(old, k.t.self.Load().Name)
@@ -122,21 +110,25 @@ func (k *keyring) reload() {
 		k.current.Store(c)
 		k.t.cfg.Logger.Info("new certificates are in use", zap.Strings("names", c.cert.Leaf.DNSNames), zap.Time("until", c.cert.Leaf.NotAfter))
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.reading = false
 }
 
 // load returns old if nothing changed. It compares contents, because modification times are too
 // coarse to detect every change.
 func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 	c := &credentials{}
+	if path := k.cfg.ClientCAFile; path != "" {
+		var err error
+		if c.clientFile, err = textfile.ReadPEM(path); err != nil {
+			return nil, &TLSError{"ClientCAFile", path, err}
+		}
+	}
+	sameClients := old != nil && bytes.Equal(old.clientFile, c.clientFile)
 	if k.cfg.Load != nil {
 		var err error
 		if c.cert, c.roots, err = k.callLoad(); err != nil {
 			return nil, &TLSError{"Load", "a function", err}
 		}
-		if old != nil && slices.EqualFunc(old.cert.Certificate, c.cert.Certificate, bytes.Equal) && old.roots.Equal(c.roots) {
+		if sameClients && slices.EqualFunc(old.cert.Certificate, c.cert.Certificate, bytes.Equal) && old.roots.Equal(c.roots) {
 			return old, nil
 		}
 		return c, k.check(c, old, "Load", "a function", name)
@@ -147,7 +139,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 			return nil, &TLSError{f.field, f.path, err}
 		}
 	}
-	if old != nil && slices.EqualFunc(old.files[:], c.files[:], bytes.Equal) {
+	if sameClients && slices.EqualFunc(old.files[:], c.files[:], bytes.Equal) {
 		return old, nil
 	}
 	var err error
@@ -196,12 +188,17 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 		return &TLSError{field, value, fmt.Errorf("the certificate expired at %v", leaf.NotAfter)}
 	}
 	now := k.t.cfg.Clock.Now()
-	err := c.checkUsage()
+	err := c.checkUsage(k.t.cfg.Listen != "" || k.t.cfg.Listener != nil)
 	if err == nil && old != nil {
 		err = c.checkRenewal(old, now)
 	}
 	if err != nil {
 		return &TLSError{field, value, err}
+	}
+	if path := k.cfg.ClientCAFile; path != "" {
+		if err := c.parseClients(now); err != nil {
+			return &TLSError{"ClientCAFile", path, err}
+		}
 	}
 	if from := c.cert.Leaf.NotBefore; now.Before(from) {
 		k.t.cfg.Logger.Warn("certificate is not valid yet; peers reject it until then", zap.Time("not_before", from))
@@ -211,39 +208,37 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 
 // server returns the TLS configuration for accepted connections. Session tickets are disabled,
 // so that each connection is verified against the current CAs.
-func (k *keyring) server() *tls.Config {
+func (k *keyring) server(of *proof) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.SupportedProtos, protocolName) {
 			return nil, errors.New("client does not offer this protocol by ALPN")
 		}
-		cfg := k.config("", x509.ExtKeyUsageClientAuth)
+		cfg := k.config(of, "", x509.ExtKeyUsageClientAuth)
 		cfg.ClientAuth = tls.RequireAnyClientCert // VerifyConnection verifies it; this way CA names are not disclosed
 		return cfg, nil
 	}}
 }
 
-func (k *keyring) client(expected string) *tls.Config {
-	cfg := k.config(expected, x509.ExtKeyUsageServerAuth)
+func (k *keyring) client(of *proof, expected string) *tls.Config {
+	cfg := k.config(of, expected, x509.ExtKeyUsageServerAuth)
 	// VerifyConnection verifies the certificate, by node name rather than host name. No server
 	// name is sent, because it would be in the clear.
 	cfg.InsecureSkipVerify = true
 	return cfg
 }
 
-func (k *keyring) config(expected string, usage x509.ExtKeyUsage) *tls.Config {
+// config returns a TLS configuration that records the peer's certificate in of.
+func (k *keyring) config(of *proof, expected string, usage x509.ExtKeyUsage) *tls.Config {
 	c, now := k.get(), k.t.cfg.Clock.Now
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{protocolName}, Time: now,
 		Certificates: []tls.Certificate{c.cert}, SessionTicketsDisabled: true,
-		VerifyConnection: func(state tls.ConnectionState) error {
-			opts := x509.VerifyOptions{Roots: c.roots, Intermediates: x509.NewCertPool(), CurrentTime: now(), KeyUsages: []x509.ExtKeyUsage{usage}}
-			for _, cert := range state.PeerCertificates[1:] {
-				opts.Intermediates.AddCert(cert)
-			}
-			leaf := state.PeerCertificates[0]
-			if _, err := leaf.Verify(opts); err != nil {
+		VerifyConnection: func(state tls.ConnectionState) (err error) {
+			of.chain, of.usage, of.at, of.verified = state.PeerCertificates, usage, now(), c
+			if of.client, err = c.verifyPeer(of.chain, usage, of.at); err != nil {
 				return err
 			}
+			leaf := of.chain[0]
 			if expected != "" && !slices.Contains(leaf.DNSNames, expected) {
 				return fmt.Errorf("reached a node whose certificate is for %q, not %q", leaf.DNSNames, expected)
 			}
@@ -253,18 +248,18 @@ func (k *keyring) config(expected string, usage x509.ExtKeyUsage) *tls.Config {
 }
 
 // serverTLS returns the TLS configuration for accepted connections, or nil for plaintext.
-func (t *TCP) serverTLS() *tls.Config {
-	if k := t.keys; k != nil {
-		return k.server()
+func (c *conn) serverTLS() *tls.Config {
+	if k := c.t.keys; k != nil {
+		return k.server(&c.proof)
 	}
-	return t.cfg.ServerTLS
+	return c.t.cfg.ServerTLS
 }
 
-func (t *TCP) clientTLS(addr, expected string) *tls.Config {
-	if k := t.keys; k != nil {
-		return k.client(expected)
+func (c *conn) clientTLS(addr string) *tls.Config {
+	if k := c.t.keys; k != nil {
+		return k.client(&c.proof, c.expected)
 	}
-	cfg := t.cfg.ClientTLS
+	cfg := c.t.cfg.ClientTLS
 	if cfg == nil || cfg.ServerName != "" {
 		return cfg
 	}
@@ -276,12 +271,4 @@ func (t *TCP) clientTLS(addr, expected string) *tls.Config {
 	cfg = cfg.Clone()
 	cfg.ServerName = host
 	return cfg
-}
-
-// certify records the names in the peer's certificate. It does nothing with ServerTLS or
-// ClientTLS, where verification is up to the application.
-func (c *conn) certify(tc *tls.Conn) {
-	if c.t.keys != nil {
-		c.certified = tc.ConnectionState().PeerCertificates[0].DNSNames
-	}
 }

@@ -58,6 +58,9 @@ type Peer struct {
 	// Addr is the peer's advertised address, or "" if it cannot be dialed.
 	Addr string
 	Identity
+	// User is set if the peer has a client's credential, and names its holder. It is empty for a
+	// peer with the rights of a member. The receiving transport sets it; the peer cannot.
+	User string
 }
 
 // Handler receives traffic from peers. The transport calls its methods concurrently, from Start
