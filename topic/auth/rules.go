@@ -1,0 +1,160 @@
+package auth
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+// Rules is a list of what users may do. All else is denied, so the zero value denies everything. It
+// is safe for concurrent use.
+type Rules struct {
+	byUser map[string][]rule // "*" holds those for all users
+}
+
+type rule struct {
+	kind       string // "" for any
+	name       string
+	prefix     bool
+	operations []Operation
+}
+
+var (
+	kinds          = []string{"topic", "queue", "group", "store", "producer"}
+	dataOperations = []Operation{Describe, Read, Write, Create, Alter, Delete}
+)
+
+// A RuleError reports an invalid rule. The outcome is Refused.
+type RuleError struct {
+	Line           int // from 1
+	Value, Allowed string
+}
+
+func (e *RuleError) Error() string {
+	return fmt.Sprintf("auth: line %d has %.80q: want %s", e.Line, e.Value, e.Allowed)
+}
+
+// Unwrap makes the error match stele.ErrRefused.
+func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
+
+// ParseRules parses one rule per line, or returns a *RuleError. A word that starts with # begins a
+// comment. A rule has three fields, each a list separated by commas without spaces:
+//
+//	# users     names                operations
+//	api         orders,emails        write
+//	mailer      queue:emails/sender  read
+//	billing     billing.*            all
+//	*           public.*             read
+//	ops,token   *                    all,manage
+//
+// The user * is every user. A name that ends with * is a prefix, and * alone also matches the
+// cluster as a whole. A name matches a topic with its queues, a group, a store and a producer,
+// unless it starts with topic:, group:, store: or producer:. queue:TOPIC/QUEUE matches only that
+// queue, and lets its users describe the topic.
+//
+// Every operation includes describe. "all" is every operation but manage, which needs the name *.
+func ParseRules(text string) (*Rules, error) {
+	r := &Rules{byUser: map[string][]rule{}}
+	for i, line := range strings.Split(text, "\n") {
+		fields := strings.Fields(line)
+		if at := slices.IndexFunc(fields, func(f string) bool { return f[0] == '#' }); at >= 0 {
+			fields = fields[:at]
+		}
+		if len(fields) == 0 {
+			continue
+		}
+		if err := r.add(fields); err != nil {
+			err.Line = i + 1
+			return nil, err
+		}
+	}
+	return r, nil
+}
+
+func (r *Rules) add(fields []string) *RuleError {
+	if len(fields) != 3 {
+		return &RuleError{Value: strings.Join(fields, " "), Allowed: "three fields: users, names and operations"}
+	}
+	operations := []Operation{Describe}
+	for op := range strings.SplitSeq(fields[2], ",") {
+		switch op := Operation(op); {
+		case op == "all":
+			operations = append(operations, dataOperations...)
+		case op == Manage && fields[1] != "*":
+			return &RuleError{Value: fields[1], Allowed: "* with manage, which concerns the whole cluster"}
+		case op == Manage || slices.Contains(dataOperations, op):
+			operations = append(operations, op)
+		default:
+			return &RuleError{Value: string(op), Allowed: "describe, read, write, create, alter, delete, all or manage"}
+		}
+	}
+	var rules []rule
+	for name := range strings.SplitSeq(fields[1], ",") {
+		one, err := parseName(name)
+		if err != nil {
+			return err
+		}
+		one.operations = operations
+		rules = append(rules, one)
+		if topic, _, exact := strings.Cut(one.name, "/"); one.kind == "queue" {
+			rules = append(rules, rule{"topic", topic, !exact, []Operation{Describe}})
+		}
+	}
+	for user := range strings.SplitSeq(fields[0], ",") {
+		if user == "" || user != "*" && strings.Contains(user, "*") {
+			return &RuleError{Value: fields[0], Allowed: "the names of users, or *"}
+		}
+		r.byUser[user] = append(r.byUser[user], rules...)
+	}
+	return nil
+}
+
+func parseName(text string) (r rule, _ *RuleError) {
+	r.name = text
+	if kind, name, ok := strings.Cut(text, ":"); ok {
+		if !slices.Contains(kinds, kind) {
+			return r, &RuleError{Value: text, Allowed: "one of " + strings.Join(kinds, ", ") + " before the colon"}
+		}
+		r.kind, r.name = kind, name
+	}
+	r.name, r.prefix = strings.CutSuffix(r.name, "*")
+	switch {
+	case r.name == "" && !r.prefix, strings.Contains(r.name, "*"):
+		return r, &RuleError{Value: text, Allowed: "a name, or a prefix followed by *"}
+	case r.kind == "queue" && !r.prefix && !strings.Contains(r.name, "/"):
+		return r, &RuleError{Value: text, Allowed: "queue:TOPIC/QUEUE"}
+	}
+	return r, nil
+}
+
+// Authorize reports whether a rule allows a. It fits stele.Config.Authorize.
+func (r *Rules) Authorize(_ context.Context, a Access) bool {
+	allows := func(one rule) bool { return one.allows(&a) }
+	return r != nil && (slices.ContainsFunc(r.byUser[a.User], allows) || slices.ContainsFunc(r.byUser["*"], allows))
+}
+
+func (r rule) allows(a *Access) bool {
+	var name string
+	switch r.kind {
+	case "":
+		name = cmp.Or(a.Topic, a.Group, a.Store, a.Producer)
+	case "topic":
+		name = a.Topic
+	case "group":
+		name = a.Group
+	case "store":
+		name = a.Store
+	case "producer":
+		name = a.Producer
+	case "queue":
+		if a.Queue != "" {
+			name = a.Topic + "/" + a.Queue
+		}
+	}
+	matches := name == r.name || r.prefix && strings.HasPrefix(name, r.name)
+	return matches && (name != "" || r.kind == "") && slices.Contains(r.operations, a.Operation)
+}
