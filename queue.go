@@ -11,10 +11,11 @@ type (
 	// for each record. Receive, Ack and Nack give manual control. A Queue is safe for
 	// concurrent use and needs no closing.
 	//
-	// Methods: [queue.Queue.Ack], [queue.Queue.DeadLetters], [queue.Queue.Extend], [queue.Queue.Jobs],
-	// [queue.Queue.Nack], [queue.Queue.Receive], [queue.Queue.Redrive], [queue.Queue.RedriveLetter],
-	// [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run],
-	// [queue.Queue.SetConfig], [queue.Queue.Status], [queue.Queue.Work].
+	// Methods: [queue.Queue.Ack], [queue.Queue.AckReceipts], [queue.Queue.Cancel], [queue.Queue.DeadLetters],
+	// [queue.Queue.Extend], [queue.Queue.Jobs], [queue.Queue.Nack], [queue.Queue.NackReceipts],
+	// [queue.Queue.Pause], [queue.Queue.Receive], [queue.Queue.ReceiveWithin], [queue.Queue.Redrive],
+	// [queue.Queue.RedriveLetter], [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Resume],
+	// [queue.Queue.Run], [queue.Queue.SetConfig], [queue.Queue.Snooze], [queue.Queue.Status], [queue.Queue.Work].
 	Queue = queue.Queue
 	// QueueConfig configures a Queue. The zero value is valid.
 	//
@@ -38,7 +39,7 @@ type (
 	QueueReceipt = queue.Receipt
 	// QueueStatus describes a Queue. Depth counts the unsettled records, including those that
 	// are Leased, Delayed or Failed, and OldestAge is the age of the oldest. Acked,
-	// DeadLettered, Removed and Discarded are totals since its creation.
+	// DeadLettered, Removed, Discarded and Canceled are totals since its creation.
 	QueueStatus = queue.Status
 	// QueueJob is a record that a Queue has not settled. It embeds the Record and adds its
 	// Partition, Offset, Attempts, the end of its lease or delay (Until) and, if it has

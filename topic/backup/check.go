@@ -152,10 +152,11 @@ func (r *restore) checkNames(last *trailer) error {
 // checkState checks that the cluster can take the state of c's current archive.
 func (r *restore) checkState(ctx context.Context, c *chain) error {
 	for q := range r.queuesOf(c) {
-		if err := r.Meta.Require(ext.Version5); err != nil {
+		state := q.decode()
+		if err := r.Meta.Require(state.Format.Version()); err != nil {
 			return wrap(err, "restore the queues of %q (see RestoreConfig.NoQueues)", q.topic)
 		}
-		for _, queue := range q.decode().Queues {
+		for _, queue := range state.Queues {
 			if name := r.nameOf(q.topic); r.nameOf(queue.DeadLetterTopic()) == name {
 				return &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: name, Allowed: fmt.Sprintf("a name other than the dead-letter topic of queue %q", queue.Name)}
 			}

@@ -24,7 +24,7 @@ var (
 	ErrTooMany = queuestate.ErrTooMany
 	// ErrStaleReceipt means that a message's receipt is no longer accepted: the
 	// record was leased again or dead-lettered, the message was already
-	// acknowledged, returned or rejected, or the queue was replayed.
+	// acknowledged, returned, rejected or canceled, or the queue was replayed.
 	ErrStaleReceipt = raftlog.Refused(errors.New("stale receipt"))
 )
 

@@ -32,6 +32,7 @@ type call struct {
 type reply struct {
 	verdicts []byte // by ack
 	messages []Message
+	more     bool // the partition had further records available
 	err      error
 }
 
@@ -177,7 +178,7 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	if r.err = err; err == nil {
 		r, available = decodeReply(format, request.To, response, len(acks), limit)
 	}
-	if limit > 0 {
+	if r.more = available > 0; limit > 0 {
 		q.poller.update(p, report{committed: r.err == nil, available: available, err: r.err})
 	}
 	return r
@@ -188,7 +189,7 @@ func (q *Queue) answer(l *lane, calls []*call, r reply) []Message {
 	q.lanes.mu.Lock()
 	defer q.lanes.mu.Unlock()
 	for _, c := range calls {
-		if c.err = r.err; r.err == nil {
+		if c.more, c.err = r.more, r.err; r.err == nil {
 			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
 		}
 		if !c.abandoned {

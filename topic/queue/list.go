@@ -36,7 +36,7 @@ type Job struct {
 	topic.Record // zero if it was deleted from the topic during a lease
 	Partition    uint32
 	Offset       storage.Offset
-	Attempts     int       // deliveries so far
+	Attempts     int       // deliveries so far, except snoozed ones
 	Until        time.Time // the end of its lease or delay, approximately; zero without one
 	Error        string    // of the last attempt, for JobFailed only
 }
@@ -139,6 +139,8 @@ type jobView struct {
 	entries []queuestate.Entry
 	shelf   queuestate.Shelf
 	parking []queuestate.Task // these may already be on disk too
+
+	canceled []storage.Offset // sorted; these may still be on disk
 }
 
 // listJobs serves kindJobs.
@@ -153,6 +155,9 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	var v jobView
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
 		v = jobView{name: q.Name, start: start, entries: q.List(stage, from.Offset, start, end, pageJobs), shelf: q.Shelf, parking: q.Parking()}
+		if stage == queuestate.StageDelayed {
+			v.canceled = slices.Clone(q.Tombstones())
+		}
 	})
 	s.view(func(st *queuestate.State) {
 		if v.origin = time.UnixMilli(int64(st.Wall)); st.Wall == 0 {
@@ -207,8 +212,8 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 			page.next = e.Slot
 		}
 		job := Job{Offset: e.Offset, Attempts: int(e.Attempts), Error: e.Cause}
-		switch {
-		case onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
+		switch _, canceled := slices.BinarySearch(v.canceled, e.Offset); {
+		case canceled, onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
 			continue
 		case e.Body != "":
 			job.Record = flat.Read(newDecoder([]byte(e.Body)))

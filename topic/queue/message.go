@@ -18,9 +18,9 @@ type Message struct {
 	Partition uint32
 	Offset    storage.Offset
 	// Attempt counts the record's deliveries from 1, including any that were lost
-	// on the way to a worker.
+	// on the way to a worker. Snoozed deliveries do not count.
 	Attempt int
-	// Receipt is the only field that Ack, Nack, Extend and Reject use.
+	// Receipt is the only field that Ack, Nack, Snooze, Extend and Reject use.
 	Receipt Receipt
 
 	timing timing // zero if the leader sent none

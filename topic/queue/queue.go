@@ -38,15 +38,17 @@ func (q *Queue) partition(p uint32) ext.Partition {
 func (q *Queue) annotate(err *error, action string) { annotate(err, action, q.topic, q.settings.Name) }
 
 // Status describes a queue. A record is settled once it is acknowledged,
-// dead-lettered, discarded or removed.
+// dead-lettered, discarded, canceled or removed.
 type Status struct {
 	// Config is the current configuration, without Start. The defaults of Visibility
 	// and MaxAttempts are filled in; default retry delays are 0.
 	Config Config
+	// Paused reports whether the queue is paused; see Queue.Pause.
+	Paused bool
 
 	Depth     int64         // unsettled records, including the next three counts
 	Leased    int64         // held by workers
-	Delayed   int64         // waiting after a Nack
+	Delayed   int64         // waiting after a Nack or Snooze
 	Failed    int64         // waiting to be copied to the dead-letter topic
 	OldestAge time.Duration // since the oldest record that the queue holds in the topic was appended
 
@@ -55,6 +57,7 @@ type Status struct {
 	DeadLettered int64
 	Removed      int64 // deleted from the topic first, as by Retention.Bytes
 	Discarded    int64 // failed with a Permanent error while there was no dead-letter topic
+	Canceled     int64
 }
 
 // Status returns the sum of a linearizable read of each partition.
@@ -65,7 +68,7 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 		return Status{}, err
 	}
 	s.Config = configOf(q.settings)
-	format := q.service.format()
+	format := q.service.newest()
 	var mu sync.Mutex
 	err = eachPartition(n, func(p uint32) error {
 		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: kindStatus, Queue: q.id})
@@ -82,8 +85,11 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 		if format >= queuestate.V2 {
 			s.Discarded += int64(d.Uvarint())
 			if defs := queuestate.ReadDefinitions(d, format); p == 0 && len(defs) == 1 {
-				s.Config = configOf(defs[0].Settings)
+				s.Config, s.Paused = configOf(defs[0].Settings), defs[0].Paused
 			}
+		}
+		if format >= queuestate.V3 {
+			s.Canceled += int64(d.Uvarint())
 		}
 		return d.End()
 	})
@@ -120,7 +126,7 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 }
 
 // Replay restarts the queue at a position in every partition. Records from there
-// on are delivered again from attempt 1, even if they were acknowledged; earlier
+// on are delivered again from attempt 1, even if they were acknowledged or canceled; earlier
 // ones are skipped, so topic.FromEnd empties the queue. All leases end.
 //
 // Postponed tasks can outlive their records in the topic. Unless from is FromEnd, a

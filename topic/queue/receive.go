@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -63,6 +64,59 @@ type report struct {
 // ends, the node closes, or the queue or its topic is deleted.
 func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error) {
 	defer q.annotate(&err, "receive from")
+	return q.receive(ctx, limit, nil)
+}
+
+// ReceiveWithin is like Receive, but waits for at most wait, from 0 to 7 days, until records are
+// available. It then asks each partition once more, and returns no messages and no error if none has
+// any, as when the queue is paused. Unlike a deadline of ctx, wait never cuts a request short, so
+// even a wait of 0 finds the records that are there.
+//
+// If it finds none and a partition does not respond within 2 seconds, it returns an error with the
+// outcome Retry.
+func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration) (messages []Message, err error) {
+	defer q.annotate(&err, "receive from")
+	if err := checkWait("wait", wait, 0); err != nil {
+		return nil, err
+	}
+	timer := q.service.env.Clock.NewTimer(wait)
+	defer timer.Stop()
+	if messages, err = q.receive(ctx, limit, timer.C()); len(messages) > 0 || err != nil {
+		return messages, err
+	}
+	var failed error
+	for p, found := range q.survey(ctx) {
+		r := reply{more: found.available > 0, err: found.err}
+		for r.more && len(r.messages) == 0 { // the first records may be canceled, or another queue's
+			r = q.exchange(ctx, uint32(p), nil, limit, patience)
+		}
+		switch {
+		case len(r.messages) > 0 || refused(r.err):
+			return r.messages, r.err
+		case r.err != nil && failed == nil:
+			failed = raftlog.Retry(fmt.Errorf("partition %d: %w", p, r.err))
+		}
+	}
+	return nil, failed
+}
+
+// survey asks each partition how many records it has available, with a Lease of none.
+func (q *Queue) survey(ctx context.Context) []report {
+	ctx, cancel := clock.WithTimeout(ctx, q.service.env.Clock, patience)
+	defer cancel()
+	format, reports := q.service.format(), make([]report, q.service.knownPartitions(q.home))
+	_ = eachPartition(len(reports), func(p uint32) error {
+		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: queuestate.Lease, Queue: q.id})
+		if reports[p].err = err; err == nil {
+			_, reports[p].available, reports[p].err = decodeMessages(format, q.partition(p), response)
+		}
+		return nil
+	})
+	return reports
+}
+
+// receive is Receive, but returns nothing once timeout has a value.
+func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time) ([]Message, error) {
 	if limit < 1 || limit > queuestate.MaxUnsettled {
 		return nil, invalid("limit", limit, "1 to 4096")
 	}
@@ -79,9 +133,16 @@ func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error)
 			if errors.Is(r.err, errStalled) {
 				wait = min(2*wait, time.Hour) // all partitions may be slow
 			}
-			continue
+			select {
+			case <-timeout:
+				return nil, nil
+			default:
+				continue
+			}
 		}
 		select {
+		case <-timeout:
+			return nil, nil
 		case <-q.poller.wake:
 		case <-ctx.Done():
 		case <-q.service.env.Life.Done():

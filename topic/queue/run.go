@@ -36,7 +36,7 @@ const (
 //
 // If handle returns nil, the message is acknowledged. If it returns an error or
 // panics, that is logged and the message is retried after Config.RetryDelay; see
-// also [Permanent] and [RetryAfter]. The error's text becomes part of a dead letter.
+// also [Permanent], [RetryAfter] and [Snooze]. The error's text becomes part of a dead letter.
 // handle may instead call Nack or Reject and return nil.
 //
 // Run extends the lease while handle runs. handle's context ends when the lease is
@@ -95,10 +95,19 @@ func RetryAfter(delay time.Duration, err error) error {
 	return &verdict{err: err, delay: delay}
 }
 
+// Snooze returns an error with which Run's handler postpones its message by delay, without using up
+// an attempt and without a log entry. delay is limited to between 0 and 7 days. Below cluster version
+// 6, it acts as [RetryAfter].
+func Snooze(delay time.Duration) error {
+	delay = min(max(delay, 0), maxWait)
+	return &verdict{err: fmt.Errorf("snoozed for %v", delay), delay: delay, snooze: true}
+}
+
 // A verdict is an error that says what is to become of its record.
 type verdict struct {
 	err       error
 	permanent bool
+	snooze    bool
 	delay     time.Duration
 }
 
@@ -242,6 +251,9 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 		return op
 	case v == nil:
 		op.Kind, op.Wait = queuestate.Nack, millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
+	case v.snooze && w.service.newest() >= queuestate.V3:
+		op.Kind, op.Wait, op.Cause = queuestate.Snooze, millis(v.delay), ""
+		return op
 	case !v.permanent:
 		op.Kind, op.Wait = queuestate.Nack, millis(v.delay)
 	case w.service.format() >= queuestate.V2:

@@ -56,12 +56,10 @@ func (s *server) Run(ctx context.Context) {
 	s.cache.drop(s)
 }
 
-// commandFormat returns the newest format that all replicas can apply.
+// commandFormat returns a format that holds the state and that all replicas can apply.
 func (s *server) commandFormat() queuestate.Format {
-	f := s.format()
-	if f < queuestate.V2 { // this node's metadata may be behind that of an earlier leader
-		s.view(func(st *queuestate.State) { f = st.Format })
-	}
+	f := s.format() // this node's metadata may be behind that of an earlier leader
+	s.view(func(st *queuestate.State) { f = max(f, st.Format) })
 	return f
 }
 
@@ -70,7 +68,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	if err != nil {
 		return nil, err
 	}
-	if format > s.commandFormat() {
+	if format > s.newest() && format > s.commandFormat() {
 		return nil, errBehind
 	}
 	switch op.Kind {
@@ -80,6 +78,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return s.status(ctx, format, op.Queue)
 	case kindJobs:
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
+	case queuestate.Cancel:
+		return s.cancel(ctx, op)
 	case kindSynced:
 		return nil, s.awaitSpread(ctx)
 	case kindCover:
@@ -131,7 +131,10 @@ func (s *server) status(ctx context.Context, format queuestate.Format, id queues
 		c := q.Counts(end)
 		response = queuestate.AppendUints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
 		if format >= queuestate.V2 {
-			more = queuestate.AppendDefinitions(queuestate.AppendUints(nil, q.Discarded), []queuestate.Definition{{Settings: q.Settings}}, format)
+			more = queuestate.AppendDefinitions(queuestate.AppendUints(nil, q.Discarded), []queuestate.Definition{{Settings: q.Settings, Paused: q.Paused}}, format)
+		}
+		if format >= queuestate.V3 {
+			more = queuestate.AppendUints(more, q.Canceled)
 		}
 		if o := max(q.Oldest(), start); o < end {
 			oldest = o

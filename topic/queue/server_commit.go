@@ -34,7 +34,7 @@ const (
 // A request is an operation that waits for a command.
 type request struct {
 	ctx     context.Context
-	format  queuestate.Format // of the response
+	format  queuestate.Format // of the response, and the least of the command
 	limit   int
 	op      queuestate.Op
 	chosen  []queuestate.Item // to be leased
@@ -301,6 +301,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= ext.Version6
 	for _, r := range batch {
+		command.Format = max(command.Format, r.format)
 		if recount && r.op.Kind.NeedsRecount() {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Recount})
 		}

@@ -120,9 +120,9 @@ func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, de
 	return plan
 }
 
-// allowParking lengthens the delay of a Nack if the parker waits for one of its records.
+// allowParking lengthens the delay of a Nack or Snooze if the parker waits for one of its records.
 func (s *server) allowParking(op queuestate.Op) queuestate.Op {
-	if leaving := s.leaving.Load(); leaving != nil && op.Kind == queuestate.Nack {
+	if leaving := s.leaving.Load(); leaving != nil && (op.Kind == queuestate.Nack || op.Kind == queuestate.Snooze) {
 		for _, item := range op.Items {
 			if _, found := slices.BinarySearch((*leaving)[op.Queue], item.Offset); found {
 				op.Wait = max(op.Wait, leaveDelay)

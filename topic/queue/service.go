@@ -128,9 +128,15 @@ func (s *Service) admit(ctx context.Context, settings queuestate.Settings) error
 	return err
 }
 
-// format returns the newest format that every node can read.
-func (s *Service) format() queuestate.Format {
-	if s.env.Meta.ClusterVersion() >= ext.Version5 {
+// format returns the format of the requests and commands that do not need V3.
+func (s *Service) format() queuestate.Format { return min(s.newest(), queuestate.V2) }
+
+// newest returns the newest format that every node can read.
+func (s *Service) newest() queuestate.Format {
+	switch version := s.env.Meta.ClusterVersion(); {
+	case version >= ext.Version6:
+		return queuestate.V3
+	case version >= ext.Version5:
 		return queuestate.V2
 	}
 	return queuestate.V1
@@ -138,13 +144,13 @@ func (s *Service) format() queuestate.Format {
 
 // require returns a *metastore.ClusterVersionError if f cannot be used yet.
 func (s *Service) require(ctx context.Context, f queuestate.Format) error {
-	if err := s.check(ctx); err != nil || f <= s.format() {
+	if err := s.check(ctx); err != nil || f <= s.newest() {
 		return err
 	}
 	if err := s.env.Meta.Barrier(ctx); err != nil {
 		return unchanged(err)
 	}
-	return s.env.Meta.Require(ext.Version5)
+	return s.env.Meta.Require(f.Version())
 }
 
 // Open returns an existing queue, or ErrNotFound.

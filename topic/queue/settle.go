@@ -17,7 +17,7 @@ import (
 // are settled, and only Replay delivers them again. If a response was lost, Ack
 // accepts a record that it then finds settled, even by another worker.
 //
-// Ack, Nack, Extend and Reject succeed even after a lease has expired, unless the
+// Ack, Nack, Snooze, Extend and Reject succeed even after a lease has expired, unless the
 // record was leased again or that was its last attempt, whose expiry dead-letters it.
 // They skip such messages, act on the others, and then return ErrStaleReceipt. They
 // retry across changes of leader until ctx ends, or for about the node's CallTimeout
@@ -35,6 +35,37 @@ func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Messa
 		return err
 	}
 	return q.settle(ctx, queuestate.Nack, delay, messages)
+}
+
+// AckReceipts is Ack for a caller that has kept only the messages' receipts.
+func (q *Queue) AckReceipts(ctx context.Context, receipts ...Receipt) error {
+	return q.Ack(ctx, messagesOf(receipts)...)
+}
+
+// NackReceipts is Nack for a caller that has kept only the messages' receipts.
+func (q *Queue) NackReceipts(ctx context.Context, delay time.Duration, receipts ...Receipt) error {
+	return q.Nack(ctx, delay, messagesOf(receipts)...)
+}
+
+func messagesOf(receipts []Receipt) []Message {
+	messages := make([]Message, len(receipts))
+	for i, r := range receipts {
+		messages[i].Receipt = r
+	}
+	return messages
+}
+
+// Snooze is like Nack, but the delivery does not count as an attempt, so it never dead-letters a
+// message. It needs cluster version 6.
+func (q *Queue) Snooze(ctx context.Context, delay time.Duration, messages ...Message) (err error) {
+	defer q.annotate(&err, "snooze in")
+	if err := checkWait("delay", delay, 0); err != nil {
+		return err
+	}
+	if err := q.service.require(ctx, queuestate.V3); err != nil {
+		return err
+	}
+	return q.settle(ctx, queuestate.Snooze, delay, messages)
 }
 
 // Extend makes the messages' leases last at least d from now, from 100 ms to 7 days.

@@ -26,7 +26,7 @@ import (
 //	kindWatch   records available
 //	kindList    [definition]
 //	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms |
-//	            discarded, [the definition]
+//	            discarded, [the definition]; in V3, also canceled
 //	kindJobs    see jobPage
 //	others      one verdict byte per item
 const version = 1
@@ -42,6 +42,7 @@ const (
 )
 
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {
+	f = max(f, op.Kind.Format())
 	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(queuestate.AppendUints(f.Append(nil), uint64(limit)), f)}
 }
 

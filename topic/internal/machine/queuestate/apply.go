@@ -48,7 +48,21 @@ const (
 
 	// Operations that require ext.Version6:
 	Recount Kind = 18 // no Queue; corrects each Shelf that counts no record although one waits
+
+	// Operations added in format V3:
+	Snooze  Kind = 19 // Items, Wait; the delivery does not count as an attempt
+	Pause   Kind = 20
+	Unpause Kind = 21
+	Cancel  Kind = 22 // one Item, without a lease; for a record on disk, Wait: its due time, and Token.Sequence: its shelf
 )
+
+// Format returns V3 for an operation that needs it, and otherwise V1.
+func (k Kind) Format() Format {
+	if k >= Snooze && k <= Cancel {
+		return V3
+	}
+	return V1
+}
 
 // An Op is one operation of a command.
 type Op struct {
@@ -150,13 +164,13 @@ func (s *step) apply(op Op) (r OpResult) {
 	if err != nil {
 		return OpResult{Err: err}
 	}
-	if s.format < V2 && op.Kind > Sync {
+	if s.format < V2 && op.Kind > Sync || s.format < op.Kind.Format() {
 		return OpResult{Err: ErrMalformed}
 	}
 	switch op.Kind {
 	case Lease:
 		return s.lease(q, op.Items)
-	case Ack, Nack, Extend, Reject, Release, GiveUp:
+	case Ack, Nack, Extend, Reject, Release, GiveUp, Snooze:
 		if op.Kind == Reject && q.DeadLetter == "" && s.format >= V2 {
 			return OpResult{Err: ErrNoDeadLetter}
 		}
@@ -166,6 +180,12 @@ func (s *step) apply(op Op) (r OpResult) {
 		}
 	case Update:
 		s.update(q, op.Definitions[0].Settings)
+	case Pause, Unpause:
+		if paused := op.Kind == Pause; q.Paused != paused {
+			s.Revision, q.Paused = s.issue(), paused
+		}
+	case Cancel:
+		return s.cancel(q, &op)
 	case Park:
 		s.park(q, op.Items)
 	case Parked:
@@ -217,6 +237,9 @@ func (q *Queue) dropFailed(drop func(Failure) bool) uint64 {
 
 func (s *step) lease(q *Queue, items []Item) OpResult {
 	result := OpResult{Token: s.issue(), Attempts: make([]uint32, len(items))}
+	if q.Paused { // since the leader chose the items
+		return result
+	}
 	for n, item := range items {
 		i := len(q.records)
 		if item.Offset == q.next && q.next < s.entry.Next && q.roomForNew() > 0 {
@@ -226,7 +249,7 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 		} else if i = q.find(item.Offset); i < 0 || q.records[i].status != ready {
 			continue
 		}
-		if item.Lease == Skip && s.format >= V2 {
+		if q.dropTombstones(item.Offset, item.Offset+1) > 0 || item.Lease == Skip && s.format >= V2 {
 			q.set(i, settled)
 			continue
 		}
@@ -242,7 +265,7 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 func (s *step) settle(q *Queue, op *Op, item Item) byte {
 	i := q.find(item.Offset)
 	switch {
-	case i < 0 && slices.ContainsFunc(q.Failed, func(f Failure) bool { return f.Offset == item.Offset }):
+	case i < 0 && q.failing(item.Offset):
 		return Failing
 	case i < 0 && item.Offset < q.next:
 		return Gone
@@ -274,6 +297,9 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 	case Release:
 		q.set(i, ready)
 		r.attempts--
+	case Snooze:
+		r.due, r.attempts, r.snoozed = s.Now+max(op.Wait, 1), max(r.attempts, 1)-1, true
+		q.set(i, delayed)
 	}
 	return Valid
 }
@@ -341,6 +367,7 @@ func (s *step) remove(q *Queue, start storage.Offset) {
 		return
 	}
 	n := q.dropFailed(func(f Failure) bool { return f.Offset < start && f.Body == "" }) + uint64(max(start-q.next, 0))
+	n -= q.dropTombstones(q.next, start)
 	q.next = max(q.next, start)
 	for i := range q.records {
 		if r := &q.records[i]; r.offset < start && r.status != leased && r.body == "" {

@@ -25,7 +25,7 @@ func (s *State) ConfirmDelivered(channel uint64, last Token) {
 // Follow copies the queue definitions of catalog, the state of partition 0, into s, the state
 // of another partition, whose log begins at start.
 func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e ext.Entry) {
-	s.Format, s.Revision = V2, Token{}
+	s.Format, s.Revision = max(s.Format, catalog.Format, V2), Token{}
 	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
 }
 
@@ -33,7 +33,7 @@ func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e
 // states with the same queues get the same queue IDs and revision. Leases end without costing an
 // attempt.
 func (s *State) Restore(epoch uint32, rename func(topic string) string) {
-	s.Format, s.issued = V2, 0
+	s.Format, s.issued = max(s.Format, V2), 0
 	issue := func() Token {
 		s.issued++
 		return Token{Epoch: epoch, Sequence: s.issued}

@@ -102,7 +102,7 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 		}
 		if s.format >= V2 {
 			q.configure(def.Settings)
-			q.Restored = def.Restored
+			q.Restored, q.Paused = def.Restored, def.Paused
 		}
 		if err != nil {
 			q.Definition = def
@@ -120,7 +120,7 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 // restart moves q to its start offset. Failed records are still dead-lettered. A start offset from
 // before a forced recovery could skip new records, so it counts as 0.
 func (s *step) restart(q *Queue) {
-	q.next, q.records, q.Shelf = 0, nil, Shelf{}
+	q.next, q.records, q.Shelf, q.tombstones = 0, nil, Shelf{}, nil
 	if len(q.Starts) > 0 && q.Starts[0].Epoch == ext.EpochOf(s.entry.Term) {
 		q.next = min(q.Starts[0].Offset, s.entry.Next)
 	}

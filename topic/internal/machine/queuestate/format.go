@@ -29,6 +29,9 @@ import (
 //	record      offset, due, attempts, status, lease token | expired (byte)
 //	failure     offset, attempts, mark token, rejected (byte) | cause
 //
+// In V3, a definition continues with paused (byte), and a queue with canceled, [tombstone offset].
+// A state stays in V2 until an operation needs V3, so that older releases can restore its backups.
+//
 // A Resume op continues with shelf ID, [task]. A state that has moved a delayed record to disk
 // continues with State.Parks and, for each queue, a Shelf and the body of each record and failure:
 //
@@ -41,13 +44,22 @@ type Format byte
 const (
 	V1 Format = iota
 	V2        // requires ext.Version5
+	V3        // requires ext.Version6
 )
+
+// Version returns the cluster version that a state in format f needs to be restored.
+func (f Format) Version() uint64 {
+	if f >= V3 {
+		return ext.Version6
+	}
+	return ext.Version5
+}
 
 // Append encodes f.
 func (f Format) Append(b []byte) []byte { return append(b, byte(f)+1) }
 
 // ReadFormat decodes a Format.
-func ReadFormat(d *codec.Decoder) Format { return Format(max(d.Version(byte(V2)+1), 1) - 1) }
+func ReadFormat(d *codec.Decoder) Format { return Format(max(d.Version(byte(V3)+1), 1) - 1) }
 
 const (
 	maxName       = 255
@@ -185,6 +197,9 @@ func (def Definition) append(b []byte, f Format) []byte {
 		b = AppendUints(b, uint64(def.RetryDelay), uint64(def.MaxRetryDelay), uint64(def.Timeout))
 		b = codec.AppendBool(codec.AppendBool(b, def.DeleteFinished), def.Restored)
 	}
+	if f >= V3 {
+		b = codec.AppendBool(b, def.Paused)
+	}
 	return b
 }
 
@@ -200,6 +215,7 @@ func readDefinition(d *codec.Decoder, f Format) (def Definition) {
 		def.RetryDelay, def.MaxRetryDelay, def.Timeout = ReadMillis(d), ReadMillis(d), ReadMillis(d)
 		def.DeleteFinished, def.Restored = d.Bool(), d.Bool()
 	}
+	def.Paused = f >= V3 && d.Bool()
 	return def
 }
 
@@ -262,6 +278,12 @@ func (q *Queue) appendState(b []byte, format Format) []byte {
 	if format >= V2 {
 		b = codec.AppendBytes(AppendUints(b, q.Discarded), q.formerDeadLetter)
 	}
+	if format >= V3 {
+		b = AppendUints(b, q.Canceled, uint64(len(q.tombstones)))
+		for _, offset := range q.tombstones {
+			b = AppendUints(b, uint64(offset))
+		}
+	}
 	return b
 }
 
@@ -312,6 +334,14 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 	}
 	if format >= V2 {
 		q.Discarded, q.formerDeadLetter = d.Uvarint(), d.String(maxName)
+	}
+	if format >= V3 {
+		q.Canceled = d.Uvarint()
+		for i := range d.CountMax(maxTombstones, 1) {
+			if q.tombstones = append(q.tombstones, ReadOffset(d)); i > 0 && q.tombstones[i] <= q.tombstones[i-1] {
+				d.Failf("tombstone %d is out of order", q.tombstones[i])
+			}
+		}
 	}
 	q.index()
 	return q

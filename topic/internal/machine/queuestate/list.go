@@ -39,7 +39,9 @@ func (q *Queue) List(stage Stage, from, start, end storage.Offset, limit int) (a
 		}
 	}
 	for o := max(q.next, from, start); stage == StageReady && o < end && len(all) < limit; o++ {
-		all = append(all, Entry{Task: Task{Slot: Slot{Offset: o}}})
+		if !q.hasTombstone(o) {
+			all = append(all, Entry{Task: Task{Slot: Slot{Offset: o}}})
+		}
 	}
 	for _, f := range q.Failed {
 		if stage == StageFailed && f.Offset >= from {

@@ -94,11 +94,13 @@ func (q *Queue) Next() storage.Offset { return q.next }
 func (q *Queue) Has(offset storage.Offset) bool { return q.find(offset) >= 0 }
 
 // Retrying reports whether the first of q's records has been delivered more than once.
-func (q *Queue) Retrying() bool { return len(q.records) > 0 && q.records[0].attempts > 1 }
+func (q *Queue) Retrying() bool { return len(q.records) > 0 && q.records[0].repeated() }
+
+func (r *record) repeated() bool { return r.attempts > 1 || r.snoozed }
 
 // Pinning returns the records below an offset that were retried and are still needed in the log.
 func (q *Queue) Pinning(below storage.Offset) []storage.Offset {
-	return q.offsets(func(r *record) bool { return r.offset < below && r.attempts > 1 && r.body == "" })
+	return q.offsets(func(r *record) bool { return r.offset < below && r.repeated() && r.body == "" })
 }
 
 // Returned returns the records that have returned from disk.
@@ -229,11 +231,12 @@ func (s *step) resume(q *Queue, op *Op) {
 		}
 		shelf.Cursor, shelf.Count = t.Slot, max(shelf.Count, 1)-1
 		// After a replay or a forced recovery, the queue may get the record from the log too.
-		if t.Offset < q.next && q.find(t.Offset) < 0 {
+		if t.Offset < q.next && q.dropTombstones(t.Offset, t.Offset+1) == 0 && q.find(t.Offset) < 0 {
 			back = append(back, record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body})
 		}
 	}
 	if shelf.Next == 0 { // any records still counted were lost from the disk store
+		shelf.Count -= min(q.dropTombstones(0, q.next), shelf.Count)
 		q.Removed += shelf.Count
 		s.result.Removed += shelf.Count
 		shelf.Count = 0
@@ -248,12 +251,12 @@ func (s *step) resume(q *Queue, op *Op) {
 // moved to disk and that the log has dropped, because nothing else would deliver them.
 func (s *step) replay(q *Queue) {
 	q.tidy()
-	records, shelf := q.records, q.Shelf
+	records, shelf, tombstones := q.records, q.Shelf, q.tombstones[:q.tombstonesBelow(s.start)]
 	if s.restart(q); q.next > 0 || s.format < V2 {
 		return
 	}
 	if q.next = s.start; shelf.Count > 0 && shelf.lowest < s.start {
-		q.Shelf = shelf
+		q.Shelf, q.tombstones = shelf, tombstones
 	}
 	for _, r := range records {
 		if r.body != "" && r.offset < s.start {

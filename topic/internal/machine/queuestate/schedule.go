@@ -27,6 +27,9 @@ type Candidate struct {
 
 // Peek returns the next n candidates in [start, end), or as many as there are.
 func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate {
+	if q.Paused {
+		return nil
+	}
 	first := max(q.next, start)
 	next, end := max(first, s.next), first+min(end-first, storage.Offset(q.roomForNew()))
 	retries := s.retries(q, start, n)

@@ -9,7 +9,8 @@
 //	  +--- delayed <---+ +------------> failed
 //	                       last attempt
 //
-// Delayed records can leave the state for a store on disk; see park.go.
+// Delayed records can leave the state for a store on disk; see park.go. A canceled record is
+// settled at once, wherever it is; see cancel.go.
 //
 // Time is a counter in the state, which each command advances by what the leader's monotonic clock
 // measured, so clock changes do not matter while a leader lasts. A command also notes the cluster's
@@ -52,7 +53,7 @@ const Never Millis = math.MaxUint64
 
 // State implements ext.Machine.
 type State struct {
-	Format   Format // V2 once a command in that format was applied
+	Format   Format // the newest of the commands that were applied
 	Now      Millis
 	Wall     Millis   // the cluster's Unix time at Now; 0 if unknown
 	Revision Token    // of the queue definitions
@@ -90,6 +91,8 @@ type Definition struct {
 	Channel    uint8 // ID of its dead-letter stream; unique among the topic's current queues
 	// Restored marks a queue from a backup. The first Create replaces its settings.
 	Restored bool
+	// Paused stops leases. It requires V3.
+	Paused bool
 	// Starts holds the queue's start positions: one per partition in partition 0, and only the
 	// local one elsewhere. A missing element means offset 0. It is never modified.
 	Starts []ext.Mark
@@ -108,6 +111,8 @@ type Queue struct {
 	next    storage.Offset
 	records []record // by rising offset, all below next
 
+	tombstones []storage.Offset // rising; of canceled records that are not in records
+
 	// The following are derived from Failed and records. Commands update them incrementally, so
 	// that their cost does not depend on unaffected records; index recomputes them.
 	causes int // bytes of all Failure.Cause strings
@@ -117,7 +122,7 @@ type Queue struct {
 }
 
 // Totals count the records that a queue has finished with, by outcome.
-type Totals struct{ Acked, DeadLettered, Removed, Discarded uint64 }
+type Totals struct{ Acked, DeadLettered, Removed, Discarded, Canceled uint64 }
 
 // A Failure is a record that waits to be copied to the dead-letter topic.
 type Failure struct {
@@ -147,6 +152,10 @@ type record struct {
 	status   status
 	expired  bool   // ready because its lease ran out; a late ack is still accepted
 	body     string // the encoded record, if it returned from disk; the log's copy is then not needed
+
+	// snoozed says that the record was delivered more often than attempts shows. It only guides the
+	// leader's choice of what to park, and is not encoded: the next Snooze sets it again.
+	snoozed bool
 }
 
 // Holds implements ext.Machine.
@@ -229,6 +238,9 @@ func (q *Queue) room() int { return MaxUnsettled - len(q.records) - len(q.Failed
 
 // Available returns how many records below end can be leased.
 func (q *Queue) Available(end storage.Offset) int {
+	if q.Paused {
+		return 0
+	}
 	return q.counts[ready] + int(min(max(end-q.next, 0), storage.Offset(q.roomForNew())))
 }
 
@@ -237,9 +249,12 @@ type Counts struct{ Depth, Leased, Delayed, Failed uint64 }
 
 // Counts returns the counts for a partition that ends at end.
 func (q *Queue) Counts(end storage.Offset) Counts {
+	canceledOnDisk := q.tombstonesBelow(q.next)
+	onDisk := q.Shelf.count() - min(uint64(canceledOnDisk), q.Shelf.count())
+	undelivered := max(end-q.next-storage.Offset(len(q.tombstones)-canceledOnDisk), 0)
 	return Counts{
-		Depth:  uint64(max(end-q.next, 0)) + uint64(len(q.records)+len(q.Failed)) + q.Shelf.count(),
-		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]+q.counts[parking]) + q.Shelf.count(), Failed: uint64(len(q.Failed)),
+		Depth:  uint64(undelivered) + uint64(len(q.records)+len(q.Failed)) + onDisk,
+		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]+q.counts[parking]) + onDisk, Failed: uint64(len(q.Failed)),
 	}
 }
 

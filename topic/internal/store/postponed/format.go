@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -114,6 +115,10 @@ func shelfKey(partition uint32, shelf uint64) []byte {
 
 func taskKey(partition uint32, shelf uint64, s queuestate.Slot) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(shelfKey(partition, shelf), uint64(s.Due)), uint64(s.Offset))
+}
+
+func slotOf(key []byte) queuestate.Slot {
+	return queuestate.Slot{Due: queuestate.Millis(binary.BigEndian.Uint64(key[13:])), Offset: storage.Offset(binary.BigEndian.Uint64(key[21:]))}
 }
 
 // afterCursor returns the least key of the tasks that a queue has not read back yet.

@@ -122,6 +122,9 @@ func trim(b *pebblestore.Batch, c command) {
 }
 
 func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
+	if q, malformed := decodeSearch(request); malformed == nil {
+		return s.search(q)
+	}
 	q, malformed := decodeQuery(request)
 	if malformed != nil {
 		return nil, nil
@@ -130,7 +133,7 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 		var tasks []queuestate.Task
 		var next queuestate.Millis
 		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, value []byte) bool {
-			at := queuestate.Slot{Due: queuestate.Millis(binary.BigEndian.Uint64(key[13:])), Offset: storage.Offset(binary.BigEndian.Uint64(key[21:]))}
+			at := slotOf(key)
 			d := codec.NewDecoder(value, stores.ErrDamaged)
 			_, attempts, body := d.Uvarint(), d.Uvarint32(), d.Rest()
 			if q.Bytes -= len(body) + queuestate.BodyOverhead; at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {

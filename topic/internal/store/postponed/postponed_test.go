@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -105,9 +106,29 @@ func TestGoldenFormats(t *testing.T) {
 	require.Equal(t, string(want), got, "a changed format needs a new version")
 }
 
+func TestSearchContinuesAtItsCursor(t *testing.T) {
+	s, q := open(t), Search{Shelf: queuestate.Shelf{ID: 2, Cursor: task(1).Slot}, Offset: searchKeys + 5}
+	require.Equal(t, "0200020a01a59c01", fmt.Sprintf("%x", q.Encode()))
+	var tasks []queuestate.Task
+	for n := range searchKeys + 10 {
+		tasks = append(tasks, task(n))
+	}
+	for batch := range slices.Chunk(tasks, queuestate.MaxUnsettled) {
+		apply(t, s, Put(0, 2, q.Shelf, batch))
+	}
+	next := func() string {
+		response, err := s.Query(t.Context(), q.Encode())
+		require.NoError(t, err)
+		_, q.Shelf.Cursor, err = ReadFound(response)
+		require.NoError(t, err)
+		return fmt.Sprintf("%x", response)
+	}
+	require.Equal(t, []string{"00ca9a0ca19c01", "01f29a0ca59c01", "000000"}, []string{next(), next(), next()})
+}
+
 func FuzzFormats(f *testing.F) {
 	s := open(f)
-	for _, data := range append(puts(), Trim(0, state), Rewind(0, state), query.Encode()) {
+	for _, data := range append(puts(), Trim(0, state), Rewind(0, state), query.Encode(), Search{Offset: 3}.Encode()) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -115,6 +136,7 @@ func FuzzFormats(f *testing.F) {
 		_, err := s.Query(t.Context(), data)
 		require.NoError(t, err)
 		_, _, _ = ReadResponse(data)
+		_, _, _ = ReadFound(data)
 		if c, err := decodeCommand(data); err == nil {
 			require.Equal(t, data, c.encode())
 		}

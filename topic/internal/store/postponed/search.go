@@ -1,0 +1,63 @@
+package postponed
+
+import (
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+)
+
+// From cluster version 6, in the notation of format.go:
+//
+//	search    2(1) | partition | shelf | cursor | offset
+//	response  found(1) | slot
+const searchTag = 2
+
+// searchKeys bounds the tasks that one Search examines.
+const searchKeys = 20_000
+
+// A Search looks for the task with an offset among those that follow a queue's read cursor.
+type Search struct {
+	Partition uint32
+	Shelf     queuestate.Shelf
+	Offset    storage.Offset
+}
+
+// Encode returns the request.
+func (q Search) Encode() []byte {
+	b := q.Shelf.Cursor.Append(queuestate.AppendUints([]byte{searchTag}, uint64(q.Partition), q.Shelf.ID))
+	return queuestate.AppendUints(b, uint64(q.Offset))
+}
+
+func decodeSearch(b []byte) (Search, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	if d.Byte() != searchTag {
+		d.Failf("not a search")
+	}
+	q := Search{readPartition(&d), queuestate.Shelf{ID: d.UvarintMax(1 << 62), Cursor: queuestate.ReadSlot(&d)}, queuestate.ReadOffset(&d)}
+	return q, d.End()
+}
+
+// ReadFound decodes the response to a Search. If the task was not found, at is the cursor with which
+// to continue, or zero if no task is left.
+func ReadFound(b []byte) (found bool, at queuestate.Slot, _ error) {
+	d := codec.NewDecoder(b, errMalformed)
+	found, at = d.Bool(), queuestate.ReadSlot(&d)
+	return found, at, d.End()
+}
+
+func (s *store) search(q Search) ([]byte, error) {
+	return pebblestore.View(s.DB, func(r *pebblestore.Reader) ([]byte, error) {
+		var stop queuestate.Slot
+		found, n := false, 0
+		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, _ []byte) bool {
+			at := slotOf(key)
+			if found, n = at.Offset == q.Offset, n+1; found || n == searchKeys {
+				stop = at
+				return false
+			}
+			return true
+		})
+		return stop.Append(codec.AppendBool(nil, found)), nil
+	})
+}

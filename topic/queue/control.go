@@ -1,0 +1,128 @@
+package queue
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/postponed"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+// Pause stops the queue from handing out jobs, on all nodes, until Resume. Once it returns nil,
+// every partition has stored that, and none grants a lease. Jobs that are leased can finish, delays
+// run on, and producers are not affected. Pausing a paused queue does nothing.
+//
+// It needs cluster version 6. Errors include ErrNotFound and *metastore.ClusterVersionError.
+func (q *Queue) Pause(ctx context.Context) (err error) {
+	defer q.annotate(&err, "pause")
+	return q.setPaused(ctx, queuestate.Pause)
+}
+
+// Resume ends a pause, if there is one. Its errors are those of Pause.
+func (q *Queue) Resume(ctx context.Context) (err error) {
+	defer q.annotate(&err, "resume")
+	return q.setPaused(ctx, queuestate.Unpause)
+}
+
+func (q *Queue) setPaused(ctx context.Context, kind queuestate.Kind) error {
+	if err := q.service.require(ctx, kind.Format()); err != nil {
+		return err
+	}
+	if _, err := q.service.call(ctx, q.home, queuestate.Op{Kind: kind, Queue: q.id}); err != nil {
+		return err
+	}
+	return q.service.awaitSynced(ctx, q.home)
+}
+
+// Cancel drops the job at an offset of a partition, whether it is waiting, leased or delayed. If it
+// returns true, a quorum has synced that, and only Replay delivers the job again. The job counts in
+// Status.Canceled and is not dead-lettered. If Run is handling it, the handler's context ends at the
+// next extension of its lease, within a third of Config.Visibility.
+//
+// It returns false if the queue has no such job: it was settled, has failed for the last time, or
+// was never produced. After an error with the outcome Unknown, the job may have been canceled.
+//
+// Finding a job that was postponed to disk takes time in proportion to the number of those. A
+// partition remembers up to 65,536 canceled jobs that are on disk or were never delivered, each
+// until its turn comes, and refuses to cancel more.
+//
+// It needs cluster version 6. Errors include ErrNotFound, *metastore.InvalidError and
+// *metastore.ClusterVersionError.
+func (q *Queue) Cancel(ctx context.Context, partition uint32, offset storage.Offset) (_ bool, err error) {
+	defer q.annotate(&err, "cancel in")
+	if offset < 0 {
+		return false, invalid("offset", offset, "0 or more")
+	}
+	if err := q.service.require(ctx, queuestate.V3); err != nil {
+		return false, err
+	}
+	if err := q.checkPartition(ctx, partition); err != nil {
+		return false, err
+	}
+	op := queuestate.Op{Kind: queuestate.Cancel, Queue: q.id, Items: []queuestate.Item{{Offset: offset}}}
+	verdicts, err := q.service.host.Call(ctx, newRequest(queuestate.V3, q.partition(partition), 0, op))
+	return err == nil && bytes.Equal(verdicts, []byte{queuestate.Valid}), err
+}
+
+// checkPartition returns an error if the queue's topic exists and lacks a partition.
+func (q *Queue) checkPartition(ctx context.Context, p uint32) error {
+	if p < uint32(q.service.knownPartitions(q.home)) {
+		return nil
+	}
+	n, err := q.service.partitions(ctx, q.home)
+	if err != nil || p < uint32(n) {
+		return err
+	}
+	if _, err := q.service.call(ctx, q.home, queuestate.Op{Kind: kindList}); err != nil { // as for a deleted topic
+		return unchanged(err)
+	}
+	return invalid("partition", p, fmt.Sprint("0 to ", n-1))
+}
+
+// cancel serves queuestate.Cancel. If the job may be on disk, it first looks for it there.
+func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
+	if len(op.Items) != 1 {
+		return nil, queuestate.ErrMalformed
+	}
+	if err := s.leader.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	search := postponed.Search{Partition: s.leader.Partition().Index, Offset: op.Items[0].Offset}
+	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
+		if q.MayBeOnDisk(search.Offset) {
+			search.Shelf = q.Shelf
+		}
+	})
+	if op.Wait, op.Token = 0, (queuestate.Token{}); err == nil && search.Shelf.ID != 0 {
+		op.Token.Sequence = search.Shelf.ID
+		if op.Wait, err = s.findOnShelf(ctx, search); err == nil && op.Wait == 0 {
+			return []byte{queuestate.Gone}, nil
+		}
+	}
+	if err != nil {
+		return nil, unchanged(err)
+	}
+	return s.answer(ctx, &request{format: queuestate.V3, op: op})
+}
+
+// findOnShelf returns when a task on disk is due, or 0 if it is not there.
+func (s *server) findOnShelf(ctx context.Context, search postponed.Search) (queuestate.Millis, error) {
+	p := parker{server: s}
+	if err := p.open(ctx); err != nil {
+		return 0, err
+	}
+	for {
+		response, err := p.store.Query(ctx, stores.Read{Request: search.Encode()})
+		if err != nil {
+			return 0, err
+		}
+		found, at, err := postponed.ReadFound(response)
+		if err != nil || found || at == (queuestate.Slot{}) {
+			return at.Due, err
+		}
+		search.Shelf.Cursor = at
+	}
+}
