@@ -6,6 +6,7 @@ import (
 	"log"
 	"os"
 	"time"
+	_ "time/tzdata" // for machines without a database of time zones
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/schedule"
@@ -44,6 +45,69 @@ func Example() {
 	// Output:
 	// canceled: true
 	// order 18 is due
+}
+
+// openScheduler starts a node with a scheduler and the topic "reports".
+func openScheduler(ctx context.Context) (s *schedule.Scheduler, closeNode func()) {
+	dir, err := os.MkdirTemp("", "stele")
+	check(err)
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	check(err)
+	_, err = node.EnsureTopic(ctx, "reports", stele.TopicConfig{})
+	check(err)
+	s, err = schedule.Open(ctx, node, "app", schedule.Config{})
+	check(err)
+	return s, func() {
+		check(node.Close(ctx))
+		check(os.RemoveAll(dir))
+	}
+}
+
+// Every instance of a service declares the same recurring job when it starts.
+func ExampleScheduler_Add_recurring() {
+	ctx := context.Background()
+	s, closeNode := openScheduler(ctx)
+	defer closeNode()
+
+	check(s.Add(ctx, schedule.Item{ID: "monthly", Topic: "reports", Repeat: "CRON_TZ=Asia/Tokyo 30 9 1 * *"}))
+	it, _, err := s.Get(ctx, "monthly")
+	check(err)
+	fmt.Println(it.At.Format("next on day 2 at 15:04 MST"))
+	// Output: next on day 1 at 00:30 UTC
+}
+
+// However often a customer's data changes within an hour, one report is built.
+func ExampleScheduler_AddIfAbsent() {
+	ctx := context.Background()
+	s, closeNode := openScheduler(ctx)
+	defer closeNode()
+
+	for range 2 {
+		added, err := s.AddIfAbsent(ctx, schedule.Item{ID: "customer-7", Topic: "reports", After: time.Hour})
+		check(err)
+		fmt.Println("added:", added)
+	}
+	// Output:
+	// added: true
+	// added: false
+}
+
+func ExampleScheduler_All() {
+	ctx := context.Background()
+	s, closeNode := openScheduler(ctx)
+	defer closeNode()
+	check(s.Add(ctx,
+		schedule.Item{ID: "customer-7", Topic: "reports", After: time.Hour},
+		schedule.Item{ID: "summary", Topic: "reports", Repeat: "@yearly"},
+	))
+
+	for it, err := range s.All(ctx) {
+		check(err)
+		fmt.Printf("%s goes to %s, repeat: %q\n", it.ID, it.Topic, it.Repeat)
+	}
+	// Output:
+	// summary goes to reports, repeat: "@yearly"
+	// customer-7 goes to reports, repeat: ""
 }
 
 func check(err error) {

@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
-// All iterates over the waiting items, as Get returns them: those added with After, then those
-// added with At, each the earliest first. It reads a page at a time, so
-// it may miss or repeat an item that is added or replaced meanwhile. An error ends the iteration.
+// All iterates over the waiting items, as Get returns them: the recurring ones, those added with
+// After, and those added with At, each the earliest first. It reads a page at a time, so it may miss
+// or repeat an item that is added, replaced or recurs meanwhile. An error ends the iteration.
 // It needs cluster version 6.
 func (s *Scheduler) All(ctx context.Context) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {

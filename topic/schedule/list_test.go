@@ -1,9 +1,6 @@
 package schedule_test
 
 import (
-	"context"
-	"fmt"
-	"log"
 	"slices"
 	"testing"
 	"time"
@@ -13,16 +10,6 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/schedule"
 )
-
-func ExampleScheduler_All() {
-	var s *schedule.Scheduler // from schedule.Open
-	for it, err := range s.All(context.Background()) {
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Printf("%s goes to %s at %v\n", it.ID, it.Topic, it.At)
-	}
-}
 
 func TestAll(t *testing.T) {
 	withCluster(t, 1, func(f fixture) {

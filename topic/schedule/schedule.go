@@ -6,7 +6,8 @@
 //	canceled, err := s.Cancel(ctx, "order-17")
 //
 // Each record is appended exactly once, and not before its time. The cluster does that by
-// itself: the caller need not keep running.
+// itself: the caller need not keep running. An item with [Item.Repeat] recurs, at an interval or by
+// a cron expression.
 //
 // A scheduler is stored in the topic "_stele.schedule.NAME", which is replicated, backed up
 // and deleted like any other. Its records are on disk, so they can exceed memory.
@@ -35,7 +36,7 @@ const (
 	// MaxIDSize is the longest ID, in bytes.
 	MaxIDSize = schedulestate.MaxID
 	// MaxAddSize (14 MiB) bounds one call of Add. An item counts with the Size of its
-	// record, the length of its ID and 64 bytes.
+	// record, the lengths of its ID and Repeat, and 64 bytes.
 	MaxAddSize = 14 << 20
 
 	itemOverhead = 64
@@ -63,6 +64,26 @@ type Item struct {
 	// Set at most one. Without either, or if At has passed, the record is due at once.
 	At    time.Time
 	After time.Duration
+
+	// Repeat, in place of At and After, makes the item recur until it is canceled. It needs an ID
+	// and cluster version 6. The text has up to 256 bytes, in one of these forms:
+	//
+	//	@every 10m                          at multiples of the interval since 1970; at least 1s
+	//	30 2 * * MON-FRI                    minute, hour, day of month, month and day of week, in UTC
+	//	@hourly, @daily, @weekly, @monthly, @yearly
+	//	CRON_TZ=Europe/Berlin 0 9 1 * *     either of the last two, in a time zone
+	//
+	// Each occurrence appends Record once, and a zero Timestamp becomes the occurrence's time. Any
+	// number of programs may add the same item at any time: that never repeats an occurrence, or
+	// drops one that is due. If occurrences are over a minute late, as after an outage, only the
+	// latest is delivered.
+	//
+	// A time of day that daylight saving skips is due at the change, and one that it repeats is due
+	// the first time. An expression that matches every hour goes on through both.
+	Repeat string
+	// Last is the latest occurrence of a recurring item, in UTC, or zero before the first. Get and
+	// All set it, and Add ignores it.
+	Last time.Time
 }
 
 // A Scheduler is a handle on a set of scheduled records. It is safe for concurrent use and
@@ -109,15 +130,53 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 	if len(items) == 0 {
 		return nil
 	}
+	_, err := s.add(ctx, items, false)
+	return err
+}
+
+// AddIfAbsent is like Add for one item, which must have an ID. But if an item with that ID is
+// waiting, it changes nothing and returns false. An ID is free again once its item is due or
+// canceled. After an error with the outcome Unknown, a repeated call may find its own item.
+//
+// It needs cluster version 6.
+func (s *Scheduler) AddIfAbsent(ctx context.Context, it Item) (bool, error) {
+	if err := checkID(ctx, "Scheduler.AddIfAbsent", it.ID); err != nil {
+		return false, err
+	}
+	return s.add(ctx, []Item{it}, true)
+}
+
+func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool, error) {
+	put := ifAbsent || slices.ContainsFunc(items, func(it Item) bool { return it.Repeat != "" })
+	if put {
+		if err := s.store.Require(ctx, ext.Version6); err != nil {
+			return false, err
+		}
+	}
 	now, err := s.now(ctx, items)
 	if err != nil {
-		return err
+		return false, err
 	}
+	all, err := s.prepare(ctx, items, now)
+	switch {
+	case err != nil:
+		return false, err
+	case put:
+		return s.propose(ctx, schedulestate.Put(all, uint64(max(now.UnixMilli(), 0)), ifAbsent))
+	}
+	return s.propose(ctx, schedulestate.Add(all))
+}
+
+// prepare checks items and converts them for the store.
+func (s *Scheduler) prepare(ctx context.Context, items []Item, now time.Time) ([]schedulestate.Item, error) {
 	onWall := s.env.Meta.ClusterVersion() >= ext.Version6
 	all, size := make([]schedulestate.Item, len(items)), 0
 	var t metastore.Topic
 	for i, it := range items {
 		err := it.check(i, now)
+		if err == nil && it.Repeat != "" {
+			it.At, err = schedulestate.FirstOccurrence(fmt.Sprintf("items[%d].Repeat", i), it.Repeat, now)
+		}
 		if err == nil && (i == 0 || it.Topic != items[i-1].Topic) {
 			t, err = s.router.Topic(ctx, it.Topic)
 		}
@@ -125,25 +184,26 @@ func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
 			err = cmp.Or(s.env.Admit.Check(ctx, &t, it.Record), outbox.CheckLost(&t, it.partitions(&t)...))
 		}
 		if err != nil {
-			return admit.At(i, err)
+			return nil, admit.At(i, err)
 		}
-		size += it.Record.Size() + len(it.ID) + itemOverhead
-		if all[i] = it.stored(&t); onWall && it.At.After(now) {
+		size += it.Record.Size() + len(it.ID) + len(it.Repeat) + itemOverhead
+		switch all[i] = it.stored(&t); {
+		case !onWall, it.Repeat != "":
+		case it.At.After(now):
 			all[i].At = schedulestate.OnWall(all[i].At)
-		} else if onWall {
+		default:
 			all[i].At = 0 // it has passed, or is not set
 		}
 	}
 	if size > MaxAddSize {
-		return &stele.TooLargeError{Record: -1, Size: size, Max: MaxAddSize}
+		return nil, &stele.TooLargeError{Record: -1, Size: size, Max: MaxAddSize}
 	}
-	_, err = s.propose(ctx, schedulestate.Add(all))
-	return err
+	return all, nil
 }
 
 // now returns the cluster's time of day, if any item has one to compare with it.
 func (s *Scheduler) now(ctx context.Context, items []Item) (time.Time, error) {
-	if !slices.ContainsFunc(items, func(it Item) bool { return !it.At.IsZero() }) {
+	if !slices.ContainsFunc(items, func(it Item) bool { return !it.At.IsZero() || it.Repeat != "" }) {
 		return time.Time{}, nil
 	}
 	r, err := s.env.Time.Fetch(ctx)
@@ -160,6 +220,10 @@ func (it *Item) check(i int, now time.Time) error {
 		return invalid("ID", fmt.Sprint(len(it.ID), " bytes"), fmt.Sprint("at most ", MaxIDSize, " bytes"))
 	case it.After < 0 || it.After > MaxDelay:
 		return invalid("After", it.After.String(), "0 to 3,660 days")
+	case it.Repeat != "" && it.ID == "":
+		return invalid("ID", "empty", "a name, since Repeat is set")
+	case it.Repeat != "" && (it.After != 0 || !it.At.IsZero()):
+		return invalid("Repeat", fmt.Sprintf("%.80q", it.Repeat), "empty if At or After is set")
 	case it.At.IsZero():
 	case it.After != 0:
 		return invalid("After", it.After.String(), "0 if At is set")
@@ -181,7 +245,7 @@ func (it *Item) stored(t *metastore.Topic) schedulestate.Item {
 	const roundUp = time.Millisecond - 1
 	return schedulestate.Item{
 		ID: it.ID, Topic: schedulestate.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))}, Record: it.Record,
-		At: uint64(max(it.At.Add(roundUp).UnixMilli(), 0)), Delay: uint64((it.After + roundUp).Milliseconds()),
+		At: uint64(max(it.At.Add(roundUp).UnixMilli(), 0)), Delay: uint64((it.After + roundUp).Milliseconds()), Repeat: it.Repeat,
 	}
 }
 
@@ -205,7 +269,8 @@ func checkID(ctx context.Context, call, id string) error {
 
 // Cancel removes the waiting item with an ID. If it returns true, the record will never be
 // appended. If it returns false, no such item was waiting: it was never added, was canceled
-// before, or has become due and is or will be appended.
+// before, or has become due and is or will be appended. A recurring item has no further
+// occurrences, but one that is due is still appended; its Last is forgotten.
 //
 // After an error with the outcome Unknown, the item may have been canceled.
 func (s *Scheduler) Cancel(ctx context.Context, id string) (bool, error) {
@@ -216,7 +281,8 @@ func (s *Scheduler) Cancel(ctx context.Context, id string) (bool, error) {
 }
 
 // Get returns the waiting item with an ID, or false if there is none. The read is
-// linearizable. The item has At set, in UTC, even if it was added with After.
+// linearizable. The item has At set, in UTC, even if it was added with After. For a
+// recurring item, that is its next occurrence.
 func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
 	if err := checkID(ctx, "Scheduler.Get", id); err != nil {
 		return Item{}, false, err
@@ -242,12 +308,16 @@ func (s *Scheduler) item(ctx context.Context, it schedulestate.Item) Item {
 	if it.Record.Timestamp.IsZero() {
 		it.Record.Timestamp = time.Time{}
 	}
-	return Item{ID: it.ID, Topic: t.Name, Record: it.Record, At: time.UnixMilli(int64(it.At)).UTC()}
+	item := Item{ID: it.ID, Topic: t.Name, Record: it.Record, At: time.UnixMilli(int64(it.At)).UTC(), Repeat: it.Repeat}
+	if it.Last != 0 {
+		item.Last = time.UnixMilli(int64(it.Last)).UTC()
+	}
+	return item
 }
 
 // Status counts a scheduler's records.
 type Status struct {
-	Waiting int64 // for their time; these can be canceled
+	Waiting int64 // for their time; these can be canceled; a recurring item counts once
 	Due     int64 // being appended, or waiting for an unavailable partition
 
 	// Totals since the scheduler was created. A replaced item counts in none.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/service"
@@ -24,6 +25,16 @@ func ExampleMain() {
 			log.Print("mail to ", to)
 			return nil
 		}))
+		return nil
+	})
+}
+
+func ExampleService_Repeat() {
+	service.Main(stele.Config{Cluster: "billing"}, func(_ context.Context, s *service.Service) error {
+		s.Repeat("invoices", "CRON_TZ=Europe/Berlin 0 9 1 * *", func(_ context.Context, due time.Time) error {
+			log.Print("sending the invoices of ", due.Month())
+			return nil
+		})
 		return nil
 	})
 }

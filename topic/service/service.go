@@ -74,6 +74,7 @@ type Service struct {
 
 	mu      sync.Mutex
 	running map[string]int // workers by name
+	invalid error          // of the registrations so far
 }
 
 // Start calls setup and then starts the workers that it registered. If setup fails, none runs, and
@@ -96,7 +97,11 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 		transactors: transactors{slots: make(chan struct{}, maxTransactors)}, started: make(chan struct{}), running: map[string]int{},
 	}
 	s.life, s.stop = context.WithCancel(context.Background())
-	if err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) }); err != nil {
+	err = hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
+	s.mu.Lock()
+	err = cmp.Or(err, s.invalid)
+	s.mu.Unlock()
+	if err != nil {
 		_ = s.Stop(context.Background()) // no worker has begun
 		return nil, fmt.Errorf("service: setup: %w", err)
 	}

@@ -37,6 +37,9 @@ type courier struct {
 	streams send.Group[ext.Partition]
 	timers  stall[slot]
 	heads   map[ext.Partition]stall[copystate.Mark]
+
+	recurring stall[slot]
+	warned    time.Time // monotonic; of a rule that cannot be evaluated
 }
 
 // A stall measures how long due work has stayed at one position.
@@ -70,7 +73,9 @@ func (s *store) Run(ctx context.Context) {
 			err = c.wakeStreams(h, standby)
 		}
 		if err == nil && h.Waiting > 0 {
-			wait, err = c.fire(ctx, h, standby)
+			untilFire, fireErr := c.fire(ctx, h, standby)
+			untilRecur, recurErr := c.recur(ctx, h, standby)
+			wait, err = min(untilFire, untilRecur), errors.Join(fireErr, recurErr)
 		}
 		switch {
 		case err != nil:

@@ -26,24 +26,31 @@ import (
 //	4 settle  discarded(1) | progress                                 1
 //	5 rebind  [progress] | [old incarnation(16) | new incarnation(16)]  1
 //	6 fire    now | [topic] | wall | [due | serial]                   1    (cluster version 6)
+//	7 put     wall | if absent(1) | [id | topic | at | delay | record | rule]  1, or 0 if an ID is taken (same)
+//	8 recur   [due | serial | occurrence | next]                      1    (same)
 //	topic     incarnation(16) | partitions
 //	progress  incarnation(16) | partition | mark
 //
+// In commands 7 and 8, wall and the times of a recurring item are plain Unix ms. Its rule is text that
+// starts with its length, and is empty for other items.
+//
 // A malformed command has an empty result. A query is an ID, or empty for the totals:
 //
-//	response  nothing if the ID is unknown, or incarnation(16) | due | record
+//	response  nothing if the ID is unknown, or incarnation(16) | due | body
 //	          waiting | due | delivered | canceled | discarded
+//	body      record | rule | last occurrence, unless the rule is empty
 //
 // The database, and so a snapshot, holds:
 //
 //	'c' | incarnation(16)                              destination(8)
 //	'd' | destination(8)                               topic | records
 //	'h'                                                totals | serial | fired | floor due | floor serial |
-//	                                                   wall floor due | wall floor serial, unless 0
+//	                                                   wall floor due | wall floor serial, unless the rest is 0 |
+//	                                                   repeat floor due | repeat floor serial, unless 0
 //	'i' | id                                           due(8) | serial(8)
 //	'o' | destination(8) | partition(4) | epoch(4) | sequence(8)  record
 //	's' | destination(8) | partition(4)                records | floor mark
-//	't' | due(8) | serial(8)                           destination | id | record
+//	't' | due(8) | serial(8)                           destination | id | body
 const version = 1
 
 const (
@@ -54,6 +61,8 @@ const (
 	// wallBase is added to a time of day, from cluster version 6. The timers that follow the wall
 	// time thus sort after all others.
 	wallBase = 1 << 51
+	// repeatBase is added to the next occurrence of a recurring item, whose timers thus sort last.
+	repeatBase = 1 << 54
 )
 
 // ErrMalformed reports a command or response that cannot be decoded.
@@ -68,6 +77,8 @@ const (
 	opSettle  op = 4
 	opRebind  op = 5
 	opFireAll op = 6
+	opPut     op = 7
+	opRecur   op = 8
 )
 
 // A Topic is a destination topic, with a lower bound of its partition count.
@@ -82,6 +93,10 @@ type Item struct {
 	Topic     Topic
 	At, Delay uint64 // if Delay is not 0, it counts from the command
 	Record    topic.Record
+
+	// A recurring item has an ID and a rule, and its next occurrence as At, in Unix ms.
+	Repeat string
+	Last   uint64 // the last occurrence, or 0; commands do not carry it
 }
 
 // Progress records the stream position up to which a partition has received a scheduler's records.
@@ -98,7 +113,7 @@ type Move struct{ From, To storage.Incarnation }
 type command struct {
 	op        op
 	now       uint64
-	wall      uint64 // includes wallBase
+	wall      uint64 // includes wallBase, in a fire command
 	named     []slot // ascending; timers to fire whatever their times
 	items     []Item
 	id        string
@@ -106,10 +121,18 @@ type command struct {
 	discarded bool
 	progress  []Progress
 	moves     []Move
+	ifAbsent  bool
+	advances  []advance
 }
 
 // Add returns the command that schedules items.
 func Add(items []Item) []byte { return command{op: opAdd, items: items}.encode() }
+
+// Put is like Add, but items may recur, and were prepared at the Unix time now. With ifAbsent, it adds
+// nothing if one of their IDs is taken. It needs cluster version 6.
+func Put(items []Item, now uint64, ifAbsent bool) []byte {
+	return command{op: opPut, items: items, wall: now, ifAbsent: ifAbsent}.encode()
+}
 
 // OnWall returns the Item.At that follows the wall time if that is set. It needs cluster version 6.
 func OnWall(unixMilli uint64) uint64 { return wallBase + unixMilli }
@@ -170,7 +193,32 @@ func (it Item) append(b []byte) []byte {
 }
 
 func readItem(d *codec.Decoder) Item {
-	return Item{d.String(MaxID), readTopic(d), d.UvarintMax(maxMillis), d.UvarintMax(maxMillis), flat.Read(d)}
+	return Item{ID: d.String(MaxID), Topic: readTopic(d), At: d.UvarintMax(maxMillis), Delay: d.UvarintMax(maxMillis), Record: flat.Read(d)}
+}
+
+func (it Item) appendWithRule(b []byte) []byte { return codec.AppendBytes(it.append(b), it.Repeat) }
+
+func readItemWithRule(d *codec.Decoder) Item {
+	it := readItem(d)
+	if it.Repeat = d.String(MaxRule); it.Repeat != "" && it.ID == "" {
+		d.Failf("a recurring item without an ID")
+	}
+	return it
+}
+
+func (it *Item) body() []byte {
+	b := flat.Append(nil, &it.Record)
+	if it.Repeat != "" {
+		b = appendUints(codec.AppendBytes(b, it.Repeat), it.Last)
+	}
+	return b
+}
+
+// readBody decodes a body, which is the rest of d's input.
+func (it *Item) readBody(d *codec.Decoder) {
+	if it.Record = flat.Read(d); d.Len() > 0 {
+		it.Repeat, it.Last = d.String(MaxRule), d.UvarintMax(maxMillis)
+	}
 }
 
 func (p Progress) append(b []byte) []byte {
@@ -203,6 +251,10 @@ func (c command) encode() []byte {
 	case opFireAll:
 		b = appendList(appendUints(b, c.now), c.topics, Topic.append)
 		return appendList(appendUints(b, c.wall), c.named, func(s slot, b []byte) []byte { return appendUints(b, s.due, s.serial) })
+	case opPut:
+		return appendList(codec.AppendBool(appendUints(b, c.wall), c.ifAbsent), c.items, Item.appendWithRule)
+	case opRecur:
+		return appendList(b, c.advances, advance.append)
 	case opSettle:
 		return c.progress[0].append(codec.AppendBool(b, c.discarded))
 	}
@@ -225,6 +277,12 @@ func decodeCommand(b []byte) (c command, _ error) {
 			if c.named = append(c.named, slot{d.UvarintMax(wallBase - 1), d.Uvarint()}); i > 0 && c.named[i-1].compare(c.named[i]) >= 0 {
 				d.Failf("timers out of order")
 			}
+		}
+	case opPut:
+		c.wall, c.ifAbsent, c.items = d.UvarintMax(maxMillis), d.Bool(), readList(&d, readItemWithRule)
+	case opRecur:
+		for range d.CountMax(fireRecords, 4) {
+			c.advances = append(c.advances, readAdvance(&d))
 		}
 	case opSettle:
 		c.discarded, c.progress = d.Bool(), []Progress{readProgress(&d)}
@@ -261,7 +319,8 @@ func ReadTotals(b []byte) (Totals, error) {
 func ReadItem(b []byte) (it Item, _ error) {
 	d := codec.NewDecoder(b, ErrMalformed)
 	d.Fill(it.Topic.Incarnation[:])
-	it.At, it.Record = d.UvarintMax(math.MaxInt64), flat.Read(&d)
+	it.At = d.UvarintMax(math.MaxInt64)
+	it.readBody(&d)
 	return it, d.End()
 }
 
@@ -293,6 +352,9 @@ func (s slot) compare(t slot) int {
 
 // timeOfDay returns when the timer is due in Unix ms, given the lag of steady time.
 func (s slot) timeOfDay(lag int64) uint64 {
+	if s.recurs() {
+		return s.due - repeatBase
+	}
 	if s.due >= wallBase {
 		return s.due - wallBase
 	}

@@ -27,9 +27,12 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the golden file")
 func samples() [][]byte {
 	a, b := storage.Incarnation{1}, storage.Incarnation{2}
 	r := topic.Record{Key: []byte("k"), Headers: []topic.Header{{Key: "h", Value: []byte("v")}}, Timestamp: time.UnixMilli(7)}
+	item := func(id string, at, delay uint64) Item {
+		return Item{ID: id, Topic: Topic{a, 1}, At: at, Delay: delay, Record: r}
+	}
 	return [][]byte{
-		command{op: opAdd, now: 1000, items: []Item{{"a", Topic{a, 1}, 1500, 0, r}, {"b", Topic{a, 1}, 0, 600, r}, {"", Topic{a, 1}, 1700, 0, r}}}.encode(),
-		Add([]Item{{"c", Topic{a, 1}, 9000, 0, r}, {"d", Topic{a, 1}, 9000, 0, r}}),
+		command{op: opAdd, now: 1000, items: []Item{item("a", 1500, 0), item("b", 0, 600), item("", 1700, 0)}}.encode(),
+		Add([]Item{item("c", 9000, 0), item("d", 9000, 0)}),
 		Cancel("c"),
 		command{op: opFire, now: 2000, topics: []Topic{{a, 2}}}.encode(),
 		Cancel("a"),
@@ -55,14 +58,20 @@ func apply(t testing.TB, s stores.Store, offset int, command []byte) []byte {
 }
 
 func TestGoldenFormats(t *testing.T) {
+	checkGolden(t, "testdata/formats-v1.golden", samples(), Totals{Waiting: 1, Due: 1, Delivered: 1, Canceled: 1, Discarded: 1})
+	checkGolden(t, "testdata/recurring-v1.golden", recurSamples(), Totals{Waiting: 2})
+}
+
+// checkGolden applies commands, which must leave an item with the ID "d".
+func checkGolden(t *testing.T, path string, commands [][]byte, counts Totals) {
 	s := open(t)
 	var got bytes.Buffer
-	for i, command := range samples() {
+	for i, command := range commands {
 		fmt.Fprintf(&got, "command %x: %x\n", command, apply(t, s, i, command))
 	}
 	totals, err := s.Query(t.Context(), nil)
 	require.NoError(t, err)
-	require.Equal(t, Totals{Waiting: 1, Due: 1, Delivered: 1, Canceled: 1, Discarded: 1}.append(nil), totals)
+	require.Equal(t, counts.append(nil), totals)
 	item, err := s.Query(t.Context(), []byte("d"))
 	require.NoError(t, err)
 	snapshot, err := s.Snapshot()
@@ -73,7 +82,6 @@ func TestGoldenFormats(t *testing.T) {
 	require.NoError(t, snapshot.(io.Closer).Close())
 	fmt.Fprintf(&got, "totals %x\nitem %x\nsnapshot %x\n", totals, item, state.Bytes())
 
-	const path = "testdata/formats-v1.golden"
 	if *rewrite {
 		require.NoError(t, os.WriteFile(path, got.Bytes(), 0o644))
 	}
@@ -109,7 +117,7 @@ func TestOneCommandFiresBothKindsOfTimerInOrder(t *testing.T) {
 
 func FuzzCommand(f *testing.F) {
 	s, offset := open(f), 0
-	for _, command := range append(samples(), fireAll.encode()) {
+	for _, command := range append(append(samples(), fireAll.encode()), recurSamples()...) {
 		f.Add(command)
 		f.Add(command[:len(command)-1])
 	}

@@ -5,15 +5,14 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
 // From cluster version 6, a query that is longer than an ID lists the waiting records in the order of
-// their timers:
+// their timers, the recurring ones first:
 //
 //	query     zeros(MaxID+1) | cursor
-//	response  next cursor | [id | incarnation(16) | due | record]
+//	response  next cursor | [id | incarnation(16) | due | length | body]
 //
 // A cursor is the key of a timer. It is empty in the first query and in the last response.
 const (
@@ -32,22 +31,30 @@ func ReadPage(b []byte) (items []Item, cursor string, _ error) {
 		it := &items[i]
 		it.ID = d.String(MaxID)
 		d.Fill(it.Topic.Incarnation[:])
-		it.At, it.Record = d.UvarintMax(math.MaxInt64), flat.Read(&d)
+		it.At = d.UvarintMax(math.MaxInt64)
+		body := codec.NewDecoder(d.Take(d.Uvarint()), ErrMalformed)
+		if it.readBody(&body); body.End() != nil {
+			d.Failf("the body of item %d", i)
+		}
 	}
 	return items, cursor, d.End()
 }
 
 func (t *tables) list(from []byte, lag int64) []byte {
-	if floor := t.header().floor.key(); bytes.Compare(from, floor) < 0 {
+	h, end, next := t.header(), slot{due: repeatBase}.key(), ""
+	floor := h.floor.key()
+	if len(from) == 0 && h.repeatFloor != (slot{}) || bytes.Compare(from, end) >= 0 {
+		floor, end, next = h.repeatFloor.key(), pebblestore.PrefixEnd([]byte{tableTimers}), string(slot{}.key())
+	}
+	if bytes.Compare(from, floor) < 0 {
 		from = floor
 	}
 	var (
 		slots  []slot
 		timers []timer
-		next   string
 		size   int
 	)
-	t.Scan(from, pebblestore.PrefixEnd([]byte{tableTimers}), func(key, value []byte) bool {
+	t.Scan(from, end, func(key, value []byte) bool {
 		if len(timers) == pageItems || size > 0 && size+len(value) > pageBytes {
 			next = string(key)
 			return false
@@ -58,7 +65,7 @@ func (t *tables) list(from []byte, lag int64) []byte {
 	b := appendUints(codec.AppendBytes(nil, next), uint64(len(timers)))
 	for i, tm := range timers {
 		to := t.destination(tm.destination)
-		b = append(appendUints(append(codec.AppendBytes(b, tm.id), to.Incarnation[:]...), slots[i].timeOfDay(lag)), tm.record...)
+		b = codec.AppendBytes(appendUints(append(codec.AppendBytes(b, tm.id), to.Incarnation[:]...), slots[i].timeOfDay(lag)), tm.record)
 	}
 	return b
 }

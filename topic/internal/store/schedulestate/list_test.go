@@ -7,7 +7,7 @@ import (
 )
 
 func FuzzReadPage(f *testing.F) {
-	seed := []byte("\x01t\x01\x02idIIIIIIIIIIIIIIII\x07\x06\x00\x02v\x00")
+	seed := []byte("\x01t\x01\x02idIIIIIIIIIIIIIIII\x07\x05\x06\x00\x02v\x00")
 	items, cursor, err := ReadPage(seed)
 	require.NoError(f, err)
 	require.Equal(f, []any{"t", "id", uint64(7), "v"}, []any{cursor, items[0].ID, items[0].At, string(items[0].Record.Value)})

@@ -9,7 +9,7 @@
 // The leader proposes a fire command when the cluster's time reaches a timer. The command
 // chooses each record's partition and relay mark, so any replica can deliver the outbox, and
 // the partition appends a record once. Each partition has its own stream, and the outbox is
-// on disk, so an unavailable one delays no other.
+// on disk, so an unavailable one delays no other. Recurring items add timers of their own; see recur.go.
 //
 // Run starts a goroutine for each stream that has records.
 package schedulestate
@@ -136,6 +136,8 @@ type step struct {
 	// Changed rows, which finish writes to the database.
 	head         header
 	destinations map[uint64]*destination
+
+	floorRemoved bool // the timer at head.repeatFloor is gone
 }
 
 func (s *step) apply(c command) bool {
@@ -143,6 +145,12 @@ func (s *step) apply(c command) bool {
 	case opAdd:
 		for i := range c.items {
 			s.add(&c.items[i], c.now)
+		}
+	case opPut:
+		return s.put(c)
+	case opRecur:
+		for _, a := range c.advances {
+			s.advance(a)
 		}
 	case opCancel:
 		if !s.remove(c.id) {
@@ -162,7 +170,30 @@ func (s *step) apply(c command) bool {
 	return true
 }
 
+func (s *step) put(c command) bool {
+	for i := 0; c.ifAbsent && i < len(c.items); i++ {
+		if s.Get(idKey(c.items[i].ID)) != nil {
+			return false
+		}
+	}
+	for i, it := range c.items {
+		if it.Repeat != "" {
+			s.declare(it, c.wall)
+		} else {
+			s.add(&c.items[i], 0)
+		}
+	}
+	return true
+}
+
 func (s *step) finish() {
+	if floor := s.head.repeatFloor; s.floorRemoved {
+		s.head.repeatFloor = slot{}
+		s.scanRecurring(floor, func(at slot, _ []byte) bool {
+			s.head.repeatFloor = at
+			return false
+		})
+	}
 	for n, to := range s.destinations {
 		if to.records > 0 {
 			s.writes.Set(destinationKey(n), appendUints(to.append(nil), to.records))
@@ -200,6 +231,13 @@ func (s *step) add(it *Item, now uint64) {
 	}
 	// A due time in the past must not make scans start before timers that were already deleted.
 	at := slot{max(due, min(s.head.fired, appended)), s.nextSerial()}
+	if s.insert(at, it); it.Delay > 0 {
+		s.store.local.Watch(s.store.time, s.entry.Time, time.Duration(min(it.Delay, math.MaxInt64/uint64(time.Millisecond)))*time.Millisecond, at)
+	}
+}
+
+// insert stores a timer, in place of any with the same ID.
+func (s *step) insert(at slot, it *Item) {
 	if it.ID != "" {
 		s.remove(it.ID)
 		s.writes.Set(idKey(it.ID), at.key()[1:])
@@ -211,11 +249,8 @@ func (s *step) add(it *Item, now uint64) {
 	}
 	to := s.edit(n)
 	to.Partitions, to.records = max(to.Partitions, it.Topic.Partitions), to.records+1
-	s.writes.Set(at.key(), timer{n, it.ID, flat.Append(nil, &it.Record)}.encode())
+	s.writes.Set(at.key(), timer{n, it.ID, it.body()}.encode())
 	s.head.admit(at)
-	if it.Delay > 0 {
-		s.store.local.Watch(s.store.time, s.entry.Time, time.Duration(min(it.Delay, math.MaxInt64/uint64(time.Millisecond)))*time.Millisecond, at)
-	}
 }
 
 // remove deletes the timer with an ID, and reports whether there was one.
@@ -226,6 +261,7 @@ func (s *step) remove(id string) bool {
 		s.writes.Delete(idKey(id))
 		s.edit(tm.destination).records--
 		s.head.Waiting--
+		s.floorRemoved = s.floorRemoved || slotOf(key) == s.head.repeatFloor
 	}
 	return key != nil
 }

@@ -21,12 +21,17 @@ type header struct {
 	floor  slot   // no timer is earlier; scans start here, behind the deleted ones
 	// wallFloor is the floor of the timers from wallBase on, or zero if there are none.
 	wallFloor slot
+	// repeatFloor is the first recurring timer, or zero if there is none.
+	repeatFloor slot
 }
 
 func (h header) encode() []byte {
 	b := appendUints(h.Totals.append(nil), h.serial, h.fired, h.floor.due, h.floor.serial)
-	if h.wallFloor != (slot{}) {
+	if h.wallFloor != (slot{}) || h.repeatFloor != (slot{}) {
 		b = appendUints(b, h.wallFloor.due, h.wallFloor.serial)
+	}
+	if h.repeatFloor != (slot{}) {
+		b = appendUints(b, h.repeatFloor.due, h.repeatFloor.serial)
 	}
 	return b
 }
@@ -37,6 +42,10 @@ func (h *header) admit(at slot) {
 		h.floor, h.wallFloor = slot{due: wallBase}, slot{}
 	}
 	switch {
+	case at.recurs():
+		if at.due < h.repeatFloor.due || h.repeatFloor == (slot{}) {
+			h.repeatFloor = at
+		}
 	case at.due < wallBase && at.due < h.floor.due:
 		h.floor = at
 	case at.due >= wallBase && (at.due < h.wallFloor.due || h.wallFloor == slot{}):
@@ -55,7 +64,7 @@ type destination struct {
 type timer struct {
 	destination uint64
 	id          string
-	record      []byte // borrowed
+	record      []byte // borrowed; of a recurring item, the whole body
 }
 
 func (t timer) encode() []byte {
@@ -96,9 +105,11 @@ func (t *tables) row(key []byte, f func(*codec.Decoder)) {
 
 func (t *tables) header() (h header) {
 	t.row([]byte{tableHeader}, func(d *codec.Decoder) {
-		h = header{readTotals(d), d.Uvarint(), d.Uvarint(), slot{d.Uvarint(), d.Uvarint()}, slot{}}
-		if d.Len() > 0 {
-			h.wallFloor = slot{d.Uvarint(), d.Uvarint()}
+		h = header{readTotals(d), d.Uvarint(), d.Uvarint(), slot{d.Uvarint(), d.Uvarint()}, slot{}, slot{}}
+		for _, floor := range []*slot{&h.wallFloor, &h.repeatFloor} {
+			if d.Len() > 0 {
+				*floor = slot{d.Uvarint(), d.Uvarint()}
+			}
 		}
 	})
 	return h

@@ -1,0 +1,150 @@
+package schedulestate
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+)
+
+// A recurring item is a timer from repeatBase on, which no fire command reaches. When it is due, the
+// leader proposes a recur command. That adds an ordinary timer for the occurrence, due at once, and
+// moves the recurring one to its next time. The command names the timer by its slot, so only the
+// first of several such commands has an effect.
+
+// An advance is the part of a recur command for one item. Its times are in Unix ms.
+type advance struct {
+	slot
+	occurrence, next uint64
+}
+
+func (s slot) recurs() bool { return s.due >= repeatBase }
+
+func (t *tables) readBody(tm timer) (it Item) {
+	t.decode(tm.record, it.readBody)
+	return it
+}
+
+// declare adds or replaces a recurring item. wall is the time from which it.At was computed.
+func (s *step) declare(it Item, wall uint64) {
+	due := repeatBase + it.At
+	if key, tm := s.find(it.ID); key != nil && slotOf(key).recurs() {
+		old, at := s.readBody(tm), slotOf(key)
+		// An occurrence that is due is not lost by a declaration that comes just before its delivery.
+		if it.Last = old.Last; old.Repeat == it.Repeat || at.timeOfDay(0) <= wall {
+			due = at.due
+		}
+	}
+	s.insert(slot{due, s.nextSerial()}, &it)
+}
+
+func (s *step) advance(a advance) {
+	var tm timer
+	if s.Peek(a.key(), func(value []byte) { tm = s.readTimer(bytes.Clone(value)) }); tm.id == "" {
+		return
+	}
+	it := s.readBody(tm)
+	it.ID, it.Topic = tm.id, s.edit(tm.destination).Topic
+	if a.occurrence > it.Last { // a delayed declaration of another rule can name an earlier time
+		once := Item{Topic: it.Topic, Record: it.Record}
+		if it.Last = a.occurrence; once.Record.Timestamp.IsZero() {
+			once.Record.Timestamp = time.UnixMilli(int64(a.occurrence))
+		}
+		s.add(&once, 0)
+	}
+	s.insert(slot{repeatBase + a.next, s.nextSerial()}, &it)
+}
+
+// scanRecurring calls f for the recurring timers from floor on, until it returns false.
+func (t *tables) scanRecurring(floor slot, f func(at slot, value []byte) bool) {
+	t.Scan(floor.key(), pebblestore.PrefixEnd([]byte{tableTimers}), func(key, value []byte) bool { return f(slotOf(key), value) })
+}
+
+// A recurPlan is what is due of the recurring items.
+type recurPlan struct {
+	advances []advance
+	skipping int   // items of which occurrences are left out
+	err      error // of an item that this node cannot evaluate, as for an unknown time zone
+}
+
+func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
+	type parsed struct {
+		rule
+		err error
+	}
+	rules, size := map[string]parsed{}, 0
+	t.scanRecurring(floor, func(at slot, value []byte) bool {
+		first := time.UnixMilli(int64(at.timeOfDay(0)))
+		if first.After(now) {
+			return false
+		}
+		text := t.readBody(t.readTimer(value)).Repeat
+		r, known := rules[text]
+		if !known {
+			r.rule, r.err = parseRule(text)
+			rules[text] = r
+		}
+		if r.err != nil {
+			p.err = r.err
+			return true
+		}
+		occurrence := r.choose(first, now)
+		next := r.next(occurrence)
+		if next.IsZero() {
+			p.err = errors.New("a rule has no next occurrence")
+			return true
+		}
+		if occurrence.After(first) {
+			p.skipping++
+		}
+		p.advances, size = append(p.advances, advance{at, uint64(occurrence.UnixMilli()), uint64(next.UnixMilli())}), size+len(value)
+		return len(p.advances) < fireRecords && size < fireBytes
+	})
+	return p
+}
+
+// recur is like fire, for the recurring items.
+func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (time.Duration, error) {
+	reading, known := c.env.Time.Read()
+	if !known || h.repeatFloor == (slot{}) || c.env.Meta.ClusterVersion() < ext.Version6 {
+		return poll, nil
+	}
+	now := reading.Wall()
+	if left := time.UnixMilli(int64(h.repeatFloor.timeOfDay(0))).Sub(now); left > 0 {
+		return min(max(left, time.Millisecond), poll), nil
+	}
+	plan, err := view(c.DB, func(t *tables) recurPlan { return t.planRecur(h.repeatFloor, now) })
+	if at := clock.System().Now(); plan.err != nil && at.Sub(c.warned) >= time.Minute {
+		c.warned = at
+		c.env.Logger.Warn("cannot compute the times of a recurring item; it waits for another replica",
+			zap.String("scheduler", c.env.Topic.Name), zap.Error(plan.err))
+	}
+	if err != nil || len(plan.advances) == 0 || c.recurring.observe(plan.advances[0].slot) < standby {
+		return poll, err
+	}
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
+	defer cancel()
+	if _, err := c.env.Handle.Propose(ctx, command{op: opRecur, advances: plan.advances}.encode()); err != nil {
+		return poll, nil // the log is unavailable, which its partition reports
+	}
+	if plan.skipping > 0 {
+		c.env.Logger.Warn("recurring items have missed several occurrences; only the latest of each is delivered",
+			zap.String("scheduler", c.env.Topic.Name), zap.Int("items", plan.skipping))
+	}
+	return 0, nil
+}
+
+func (a advance) append(b []byte) []byte {
+	return appendUints(b, a.timeOfDay(0), a.serial, a.occurrence, a.next)
+}
+
+func readAdvance(d *codec.Decoder) advance {
+	return advance{slot{repeatBase + d.UvarintMax(maxMillis), d.Uvarint()}, d.UvarintMax(maxMillis), d.UvarintMax(maxMillis)}
+}

@@ -1,0 +1,82 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/store/schedulestate"
+	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/schedule"
+)
+
+// The names of what Repeat declares.
+const (
+	repeatScheduler = "recurring"
+	repeatPrefix    = "recurring."
+	repeatFailed    = "recurring-failed"
+)
+
+// Repeat calls handle on one of the service's nodes at each occurrence of a rule, such as
+// "@every 10m" or "CRON_TZ=Europe/Berlin 0 9 1 * *"; see [schedule.Item] for the syntax and for missed
+// occurrences. handle gets the occurrence's time, in UTC. Every node makes the same call.
+//
+// Each occurrence becomes one job of the queue name in the topic "recurring.NAME", with one worker on
+// each node, as by Work. So it is handled at least once, and may overlap with an earlier one. A job
+// that fails 20 times, over 6 to 8 hours, goes to the topic "recurring-failed". The rule is the item
+// name of the scheduler "recurring", and lasts until it is canceled there.
+//
+// name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
+// *stele.InvalidError. Below cluster version 6, the worker fails and restarts until the version rises.
+func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due time.Time) error) {
+	invalid := checkRepeat(name, rule, handle != nil)
+	s.mu.Lock()
+	s.invalid = errors.Join(s.invalid, invalid)
+	s.mu.Unlock()
+	s.Go("recurring "+name, func(ctx context.Context) error {
+		if invalid != nil { // the call came after setup
+			return invalid
+		}
+		q, err := s.declareRepeat(ctx, schedule.Item{ID: name, Topic: repeatPrefix + name, Repeat: rule})
+		if err != nil {
+			return err
+		}
+		return q.Work(ctx, queue.WorkConfig{Drain: s.drain}, func(ctx context.Context, m stele.QueueMessage) error {
+			return handle(ctx, m.Timestamp.UTC())
+		})
+	})
+}
+
+func checkRepeat(name, rule string, hasHandler bool) error {
+	switch {
+	case len(name) > 128 || storage.ValidateName(name) != nil:
+		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", name), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -"}
+	case !hasHandler:
+		return &stele.InvalidError{Field: "handle", Value: "nil", Allowed: "a function"}
+	}
+	_, err := schedulestate.FirstOccurrence("rule of "+name, rule, clock.System().Now())
+	return err
+}
+
+// declareRepeat creates what a recurring job needs, and returns its queue.
+func (s *Service) declareRepeat(ctx context.Context, job schedule.Item) (*stele.Queue, error) {
+	for _, topic := range []string{repeatFailed, job.Topic} {
+		if _, err := s.Node.EnsureTopic(ctx, topic, stele.TopicConfig{Partitions: 1}); err != nil {
+			return nil, err
+		}
+	}
+	cfg := stele.QueueConfig{DeadLetter: repeatFailed, MaxAttempts: 20, MaxRetryDelay: time.Hour, DeleteFinished: true}
+	q, err := s.Node.EnsureQueue(ctx, job.Topic, job.ID, cfg)
+	if err != nil {
+		return nil, err
+	}
+	scheduler, err := schedule.Open(ctx, s.Node, repeatScheduler, schedule.Config{})
+	if err != nil {
+		return nil, err
+	}
+	return q, scheduler.Add(ctx, job)
+}

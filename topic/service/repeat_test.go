@@ -1,0 +1,62 @@
+package service
+
+import (
+	"context"
+	"io"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+)
+
+func TestRepeatRunsEachOccurrenceOnOneNode(t *testing.T) {
+	feature.Run(t, 3, func(f *feature.Fixture) {
+		var (
+			mu       sync.Mutex
+			calls    = map[time.Time]int{}
+			services [3]*Service
+		)
+		first := time.Now().Truncate(10 * time.Second).Add(10 * time.Second).UTC()
+		deploy := func(i int) {
+			f.Via = i
+			services[i] = mustStart(f, Config{}, func(s *Service) {
+				s.Repeat("report", "@every 10s", func(_ context.Context, due time.Time) error {
+					mu.Lock()
+					defer mu.Unlock()
+					if calls[due]++; due == first && calls[due] == 1 {
+						return io.EOF
+					}
+					return nil
+				})
+			})
+		}
+		for i := range services {
+			deploy(i)
+		}
+		want := map[time.Time]int{first: 1}
+		for i, s := range services {
+			due := first.Add(time.Duration(i) * 10 * time.Second)
+			want[due]++
+			time.Sleep(time.Until(due))
+			require.NoError(f, s.Stop(f.Ctx))
+			deploy(i)
+		}
+		time.Sleep(5 * time.Second)
+		for _, s := range services {
+			require.NoError(f, s.Stop(f.Ctx))
+		}
+		require.Equal(f, want, calls)
+
+		for name, rule := range map[string]string{"report": "at noon", "a/b": "@daily"} {
+			_, err := Start(f.Ctx, f.Current(), Config{}, func(_ context.Context, s *Service) error {
+				s.Repeat(name, rule, func(context.Context, time.Time) error { return nil })
+				return nil
+			})
+			require.ErrorAs(f, err, new(*stele.InvalidError))
+		}
+	})
+}
