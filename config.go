@@ -181,7 +181,7 @@ type Config struct {
 	// JournalBytes is the size of one file of the journal, the node's write-ahead log. Three
 	// files are in use, or more while checkpoints lag. A restart reads the newest into memory.
 	// The range is 16 KiB to 1 GiB. By default files start at 2 MiB and grow with the node's
-	// data to a quarter of MemoryBytes, at most 128 MiB.
+	// data to a quarter of MemoryBytes, at most 128 MiB and a 32nd of the disk space that is left.
 	JournalBytes int64
 	// SegmentBytes is the size at which a partition log starts a new segment file, 4 KiB to 1
 	// GiB. Replicas have identical files, so the value is fixed for a data directory and must

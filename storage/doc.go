@@ -53,7 +53,7 @@
 //	<dir>/topics/<name>@<incarnation>/<partition>.<replica>/<reset>.reset/   after a reset
 //	<dir>/quarantine/<name>@<incarnation>~<n>/REASON
 //	<dir>/quarantine/<name>@<incarnation>.<partition>.<replica>~<n>/REASON
-//	<dir>/reserve/<n>.ballast    deleted to free space on a full disk: reserve.go
+//	<dir>/reserve/<n>.ballast    shortened to free space on a full disk: reserve.go
 //
 // # Concurrency
 //
@@ -80,7 +80,7 @@
 //   - If the pages that the journal refers to are corrupt, OpenLog returns ErrLogLost for that
 //     replica.
 //   - A torn write at the end of the journal was never acknowledged and is discarded.
-//   - A write to a full disk deletes ballast files. Without ballast, or without a file
+//   - A write to a full disk releases ballast. Without ballast, or without a file
 //     descriptor, a writer waits ([Store.RetryShortages]) or fails. A reader gets the error.
 //
 // # Assumptions

@@ -13,11 +13,14 @@ import "sync/atomic"
 //
 // The ballast is thus at least four times the use until it is complete. That covers what a
 // checkpoint or a restart must write, which is at most the use. Neither shrinks while the store
-// is open, and Open keeps the ballast that it finds.
+// is open, and Open keeps the ballast that it finds. The exception is a small or filling disk,
+// on which a journal file takes at most a 32nd of the space that is left.
 const (
 	// smallJournal is the initial size of a journal file. Each round takes at least a page, so
 	// the journal would otherwise grow far beyond the records in it.
 	smallJournal = 2 << 20
+	// leftRatio is the disk space that is left divided by the largest growing journal file.
+	leftRatio = 32
 	// smallUse is the use up to which the journal keeps its initial size.
 	smallUse = 4 << 20
 	// pieceRatio is the size of a ballast file divided by the use that calls for one more.
@@ -33,6 +36,14 @@ type growth struct {
 	backed atomic.Int64
 	// cramped is set while the disk is full and the ballast has not reached its full size.
 	cramped atomic.Bool
+	// fits is the size of a journal file that the disk has space for, or 0 before the first poll.
+	fits atomic.Int64
+	low  atomic.Bool // Space.Low
+}
+
+// setLeft records how many bytes the store can still write.
+func (g *growth) setLeft(bytes int64) {
+	g.fits.Store(max(smallJournal, bytes/leftRatio&^(pageSize-1)))
 }
 
 // piecesFor returns the number of ballast files of the given size that use calls for.
@@ -80,9 +91,26 @@ func useOfStates(states []ReplicaState) (use int64) {
 	return use
 }
 
+// fullSize returns the size that a journal file may grow to on this disk.
+func (j *journal) fullSize() int64 {
+	if fits := j.growth.fits.Load(); j.grows && fits != 0 {
+		return min(j.target, fits)
+	}
+	return j.target
+}
+
+// largestSpare returns the size of the largest free file that is worth keeping. On a full disk
+// that is any of a regular size: another program could take its space before a smaller file does.
+func (j *journal) largestSpare() int64 {
+	if j.growth.low.Load() {
+		return 2 * j.target
+	}
+	return 2 * j.fullSize()
+}
+
 // fileSize returns the size at which the journal moves to another file.
 func (j *journal) fileSize() int64 {
-	size := j.target
+	size := j.fullSize()
 	if j.grows {
 		size = min(size, journalSizeFor(j.growth.use.Load()))
 	}

@@ -71,7 +71,7 @@ func TestBallastGrowsWithUse(t *testing.T) {
 	require.Equal(t, 4*growingPiece, sp.Ballast)
 
 	fs.SetSize(used(t, fs))
-	require.Equal(t, 3*growingPiece, space(t, g.Store).Ballast)
+	require.Equal(t, 4*growingPiece/8*7, space(t, g.Store).Ballast)
 	require.Equal(t, 8*growingPiece, g.BackedReserve(growingReserve), "released files count")
 
 	fs.SetSize(0)
@@ -121,4 +121,39 @@ func TestJournalStaysWithinASmallBallast(t *testing.T) {
 	fs.SetSize(used(t, fs))
 	require.True(t, space(t, s).Low)
 	require.True(t, s.NeedsRotation())
+}
+
+// Under churn the journal ends at three files of a 32nd of the space that is left, and gives
+// space back as the disk fills.
+func TestJournalFitsTheDisk(t *testing.T) {
+	fs := simfs.New(1)
+	cfg := testConfig(fs)
+	cfg.JournalFileSize, cfg.GrowJournal = 128*mib, true
+	s, err := storage.Open(cfg)
+	require.NoError(t, err)
+	defer s.Close()
+	var replicas storage.ReplicaID
+	churn := func(left int64, rotations int) (journal int64) {
+		for range rotations {
+			fs.SetSize(used(t, fs) + left)
+			space(t, s)
+			replicas++
+			replica := storage.Frame{Kind: storage.FrameCreated, Group: 1, Replica: replicas, Begin: &storage.Begin{Dir: "log"}}
+			require.NoError(t, s.WriteRound([]storage.Frame{replica}))
+			for index := storage.Index(1); !s.NeedsRotation(); index++ {
+				require.Less(t, index, storage.Index(100))
+				require.NoError(t, s.WriteRound([]storage.Frame{{
+					Kind: storage.FrameAppend, Group: 1, Replica: replicas, Hard: storage.HardState{Term: 1},
+					Entries: []storage.Entry{{Index: index, Term: 1, Data: make([]byte, mib/4)}},
+				}}))
+			}
+			require.NoError(t, s.WriteRound([]storage.Frame{{Kind: storage.FrameDestroyed, Group: 1, Replica: replicas}}))
+			generation, err := s.Rotate(nil, nil)
+			require.NoError(t, err)
+			require.NoError(t, s.Checkpoint(generation, nil))
+		}
+		return used(t, fs)
+	}
+	require.InDelta(t, 3*5*mib, churn(160*mib, 6), float64(mib))
+	require.InDelta(t, 3*2*mib, churn(64*mib, 6), float64(mib))
 }

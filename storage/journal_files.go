@@ -83,7 +83,7 @@ func (j *journal) surplus() []journalFile {
 	kept := 0
 	var drop []journalFile
 	for _, f := range j.freeLocked() {
-		if kept < spareFiles && f.size <= 2*j.target {
+		if kept < spareFiles && f.size <= j.largestSpare() {
 			kept++
 			continue
 		}

@@ -3,9 +3,9 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"runtime"
-	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -25,9 +25,14 @@ import (
 //	+------------------------------+--+--+--+--+--+--+--+--+     together are below Reserve
 //	                                 reserve/16 each, 8 of them
 //
-// A piece is deleted when less than one piece is free, and when a write by the journal, a log
-// or Pebble fails for lack of space. The write then resumes. That is safe because such a write
+// When a write by the journal, a log or Pebble fails for lack of space, the last file is
+// shortened by what the write needs, and the write resumes. That is safe because such a write
 // reports how many bytes it accepted and loses none. A failed sync is never retried.
+//
+// Whatever is released belongs to any program that takes it first, so little is released
+// without a write that needs it: an eighth, when the disk is nearly full, for syncs that
+// allocate. A running store waits for space rather than use the last quarter, which is for the
+// next start.
 //
 // Only rejecting producers below a threshold would not be enough: a fast writer fills the disk
 // before the next poll, and the journal fails. Releasing all ballast at the threshold would
@@ -40,12 +45,14 @@ const (
 	ballastSuffix = ".ballast"
 	ballastPieces = 8  // number of files that hold reserved disk space; together half of the reserve
 	rebuildDelay  = 10 // polls to wait before recreating those files after the disk was full
+	// maxRelease bounds the first release for a large write, which proceeds in parts.
+	maxRelease = 1 << 20
 )
 
 // Space describes the disk space available to a node.
 type Space struct {
 	Free    int64 // bytes available in the file system
-	Ballast int64 // bytes in files that the store deletes when the disk is full
+	Ballast int64 // bytes in files that the store releases when the disk is full
 	Reserve int64 // Config.Reserve
 	// Low is set when Free plus Ballast falls below Reserve, and cleared when it is an eighth
 	// above Reserve. It is also set from a write that found the disk full until the ballast is
@@ -68,11 +75,13 @@ type reserve struct {
 
 	mu struct {
 		sync.Mutex
-		pieces  []int // numbers of the files that exist
-		reached int   // the most pieces that existed at once; see resume
-		found   bool  // pieces was read from the directory
-		met     bool  // the disk was full since the ballast was last complete
-		patient int   // polls to wait before the next piece is created
+		sizes   [ballastPieces]int64 // of the files; 0 for a missing one
+		reached int                  // the most pieces that existed at once; see resume
+		found   bool                 // sizes was read from the directory
+		peak    int64                // the most ballast since Open
+		running bool                 // writes wait for space; see Store.RetryShortages
+		met     bool                 // the disk was full since the ballast was last complete
+		patient int                  // polls to wait before the next piece is created
 		low     bool
 	}
 }
@@ -102,6 +111,13 @@ func (r *reserve) resume(use int64) {
 	}
 }
 
+// keepForRestart makes the reserve keep the last quarter of its ballast.
+func (r *reserve) keepForRestart() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.running = true
+}
+
 // addUse records that the store holds more bytes. It does not block.
 func (r *reserve) addUse(bytes int64) {
 	use := r.growth.use.Add(bytes)
@@ -117,6 +133,19 @@ func (r *reserve) reachLocked(pieces int) {
 	}
 }
 
+func (r *reserve) ballastLocked() (bytes int64) {
+	for _, size := range r.mu.sizes {
+		bytes += size
+	}
+	return bytes
+}
+
+// noteBallastLocked is called when the ballast may have grown.
+func (r *reserve) noteBallastLocked() {
+	r.mu.peak = max(r.mu.peak, r.ballastLocked())
+	r.reachLocked(int((r.mu.peak + r.piece - 1) / r.piece))
+}
+
 // wantedLocked returns the number of pieces in a complete ballast.
 func (r *reserve) wantedLocked() int {
 	if !r.grows {
@@ -125,41 +154,47 @@ func (r *reserve) wantedLocked() int {
 	return max(r.mu.reached, piecesFor(r.growth.use.Load(), r.piece))
 }
 
-// poll adds or deletes files that hold reserved disk space (ballast) as needed and returns the
-// available space.
+// poll adds or releases reserved disk space (ballast) as needed and returns the available space.
 func (r *reserve) poll() (Space, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	free, err := r.free()
-	if err != nil || r.size == 0 {
-		return Space{Free: free}, err
+	if err != nil {
+		return Space{}, err
+	}
+	if r.size == 0 {
+		r.growth.setLeft(free)
+		return Space{Free: free}, nil
 	}
 	r.findLocked()
-	wanted := r.wantedLocked()
+	wanted := int64(r.wantedLocked()) * r.piece
 	for again := true; again; {
 		again = r.adjustLocked(free, wanted) && r.grows // a growing ballast must keep up with a writer
 		if free, err = r.free(); err != nil {
 			return Space{}, err
 		}
 	}
-	s := Space{Free: free, Ballast: int64(len(r.mu.pieces)) * r.piece, Reserve: r.size}
-	r.mu.met = r.mu.met && len(r.mu.pieces) < wanted
+	s := Space{Free: free, Ballast: r.ballastLocked(), Reserve: r.size}
+	r.mu.met = r.mu.met && s.Ballast < wanted
 	r.mu.low = s.Left() < s.Reserve || r.mu.met || r.mu.low && s.Left() < s.Reserve+s.Reserve/8
 	s.Low = r.mu.low
+	r.growth.setLeft(s.Left())
+	r.growth.low.Store(s.Low)
 	r.growth.cramped.Store(s.Low && r.grows && r.mu.reached < ballastPieces)
 	return s, nil
 }
 
-// adjustLocked adds or deletes at most one piece, and reports whether it added one and wants
-// another.
-func (r *reserve) adjustLocked(free int64, wanted int) (more bool) {
-	room := r.size/2 + 2*r.piece
+// adjustLocked adds or releases at most one piece, and reports whether it added one and wants
+// another. wanted is in bytes.
+func (r *reserve) adjustLocked(free, wanted int64) (more bool) {
+	room, complete := r.size/2+2*r.piece, wanted
 	if r.grows {
 		room = 3 * r.piece // it must also grow while replication fills the disk
+		complete = int64(r.mu.reached) * r.piece
 	}
-	switch have := len(r.mu.pieces); {
-	case free < r.piece && have > 0:
-		r.dropLocked()
+	switch have := r.ballastLocked(); {
+	case free < complete/8:
+		r.releaseLocked(have - complete/8*7)
 	case have >= wanted || free < room:
 	case r.mu.patient > 0:
 		r.mu.patient--
@@ -169,7 +204,7 @@ func (r *reserve) adjustLocked(free int64, wanted int) (more bool) {
 			r.logger.Warn("cannot create a ballast file for the disk reserve", zap.String("dir", r.root), zap.Error(err))
 			return false
 		}
-		return len(r.mu.pieces) < wanted
+		return r.ballastLocked() < wanted
 	}
 	return false
 }
@@ -182,16 +217,16 @@ func (r *reserve) free() (int64, error) {
 	return int64(min(usage.AvailBytes, 1<<62)), nil
 }
 
-// releaseBallast deletes one file of reserved space after a write found the disk full, and
-// reports whether there was one.
-func (r *reserve) releaseBallast() bool {
-	if r.size == 0 {
-		return false
-	}
+// releaseBallast releases up to the given bytes of reserved space after a write found the disk
+// full, and reports whether there was any.
+func (r *reserve) releaseBallast(bytes int64) bool {
 	r.mu.Lock()
 	r.findLocked()
 	r.mu.met, r.mu.patient = true, rebuildDelay
-	gave := r.dropLocked()
+	if r.mu.running {
+		bytes = min(bytes, r.ballastLocked()-pageAlign(r.mu.peak/4))
+	}
+	gave := r.releaseLocked(bytes)
 	r.mu.Unlock()
 	if r.onFull != nil {
 		r.onFull()
@@ -200,7 +235,7 @@ func (r *reserve) releaseBallast() bool {
 }
 
 // findLocked finds the files of reserved space that an earlier process left, and removes those
-// that are sparse or have the wrong size.
+// that are sparse or too large.
 func (r *reserve) findLocked() {
 	if r.mu.found {
 		return
@@ -210,22 +245,30 @@ func (r *reserve) findLocked() {
 		info, err := r.fs.Stat(r.path(i))
 		switch {
 		case err != nil:
-		case info.Size() == r.piece && !isSparse(info, r.piece):
-			r.mu.pieces = append(r.mu.pieces, i)
+		case info.Size() > 0 && info.Size() <= r.piece && !isSparse(info, info.Size()):
+			r.mu.sizes[i] = info.Size()
 		default:
 			_ = r.fs.Remove(r.path(i)) // on failure it is overwritten later
 		}
 	}
-	r.reachLocked(len(r.mu.pieces))
+	r.noteBallastLocked()
 }
 
-func (r *reserve) dropLocked() bool {
-	n := len(r.mu.pieces)
-	if n == 0 {
+// releaseLocked shortens the last file by the given bytes, or deletes it if it is no longer, and
+// reports whether that freed anything.
+func (r *reserve) releaseLocked(bytes int64) bool {
+	piece := ballastPieces - 1
+	for piece >= 0 && r.mu.sizes[piece] == 0 {
+		piece--
+	}
+	if piece < 0 || bytes <= 0 {
 		return false
 	}
-	piece := r.mu.pieces[n-1]
-	r.mu.pieces = r.mu.pieces[:n-1]
+	if rest := (r.mu.sizes[piece] - bytes) &^ (pageSize - 1); rest > 0 && r.fs.Truncate(r.path(piece), rest) == nil {
+		r.mu.sizes[piece] = rest
+		return true
+	}
+	r.mu.sizes[piece] = 0
 	if err := r.fs.Remove(r.path(piece)); err != nil && !isMissing(err) {
 		r.logger.Error("cannot delete a ballast file to free disk space", zap.String("file", r.path(piece)), zap.Error(err))
 		return false
@@ -233,21 +276,22 @@ func (r *reserve) dropLocked() bool {
 	return true
 }
 
-// addLocked creates a file of reserved space and syncs it and its name, so that a node
-// restarting on a full disk after a power loss still has that space.
+// addLocked creates the first missing or shortened file of reserved space and syncs it and its
+// name, so that a node restarting on a full disk after a power loss still has that space.
 func (r *reserve) addLocked() error {
 	dir := r.fs.PathJoin(r.root, reserveDir)
 	if err := r.fs.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 	piece := 0
-	for slices.Contains(r.mu.pieces, piece) {
+	for r.mu.sizes[piece] == r.piece {
 		piece++
 	}
 	f, err := r.fs.Create(r.path(piece), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
+	r.mu.sizes[piece] = 0
 	err = r.fill(f, piece)
 	if err == nil {
 		err = f.Sync()
@@ -255,8 +299,8 @@ func (r *reserve) addLocked() error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return errors.Join(err, r.fs.Remove(r.path(piece)))
 	}
-	r.mu.pieces = append(r.mu.pieces, piece)
-	r.reachLocked(len(r.mu.pieces))
+	r.mu.sizes[piece] = r.piece
+	r.noteBallastLocked()
 	return errors.Join(syncDir(r.fs, dir), syncDir(r.fs, r.root))
 }
 
@@ -305,7 +349,7 @@ func (r *reserve) checkRoom(size int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	free, err := r.free()
-	if left := free + int64(len(r.mu.pieces))*r.piece; err == nil && left-size < r.size {
+	if left := free + r.ballastLocked(); err == nil && left-size < r.size {
 		return fmt.Errorf("%d bytes are left and %d are reserved: %w", left, r.size, syscall.ENOSPC)
 	}
 	return nil
@@ -316,51 +360,63 @@ func isNoSpace(err error) bool {
 	return shortage.OfSpace(err)
 }
 
-// reserveFS deletes files of reserved space (ballast) when a write finds the disk full. All
+// reserveFS releases reserved space (ballast) when a write finds the disk full. All
 // writes to the data directory go through it.
 type reserveFS struct {
 	FS
 	reserve *reserve
 }
 
-// retry retries f while it fails for lack of space and reserved space can be freed.
-func (fs reserveFS) retry(f func() error) {
-	for isNoSpace(f()) && fs.reserve.releaseBallast() {
+// retry retries f, which writes about size bytes, while it fails for lack of space and reserved
+// space can be freed. The releases grow slowly, for file systems that need more than was written
+// or free space in large units.
+func (fs reserveFS) retry(size int, f func() error) {
+	need := min(pageAlign(int64(size)), maxRelease) + pageSize
+	for released := int64(0); isNoSpace(f()); {
+		bytes := max(need, released/4)
+		if released += bytes; !fs.reserve.releaseBallast(bytes) {
+			return
+		}
 	}
 }
 
+func (fs reserveFS) Lock(name string) (lock io.Closer, err error) {
+	fs.retry(0, func() error { lock, err = fs.FS.Lock(name); return err })
+	return lock, err
+}
+
 func (fs reserveFS) Create(name string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
-	fs.retry(func() error { f, err = fs.FS.Create(name, c); return err })
+	fs.retry(0, func() error { f, err = fs.FS.Create(name, c); return err })
 	return fs.file(f, err)
 }
 
 func (fs reserveFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (f vfs.File, err error) {
-	fs.retry(func() error { f, err = fs.FS.OpenReadWrite(name, c, opts...); return err })
+	fs.retry(0, func() error { f, err = fs.FS.OpenReadWrite(name, c, opts...); return err })
 	return fs.file(f, err)
 }
 
 func (fs reserveFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
-	fs.retry(func() error { f, err = fs.FS.ReuseForWrite(from, to, c); return err })
+	fs.retry(0, func() error { f, err = fs.FS.ReuseForWrite(from, to, c); return err })
 	return fs.file(f, err)
 }
 
 func (fs reserveFS) Link(from, to string) (err error) {
-	fs.retry(func() error { err = fs.FS.Link(from, to); return err })
+	fs.retry(0, func() error { err = fs.FS.Link(from, to); return err })
 	return err
 }
 
 func (fs reserveFS) Rename(from, to string) (err error) {
-	fs.retry(func() error { err = fs.FS.Rename(from, to); return err })
+	fs.retry(0, func() error { err = fs.FS.Rename(from, to); return err })
 	return err
 }
 
 func (fs reserveFS) Truncate(name string, size int64) (err error) {
-	fs.retry(func() error { err = fs.FS.Truncate(name, size); return err })
+	fs.retry(0, func() error { err = fs.FS.Truncate(name, size); return err })
 	return err
 }
 
 func (fs reserveFS) MkdirAll(dir string, perm os.FileMode) (err error) {
-	fs.retry(func() error { err = fs.FS.MkdirAll(dir, perm); return err })
+	fs.retry(0, func() error { err = fs.FS.MkdirAll(dir, perm); return err })
 	return err
 }
 
@@ -373,6 +429,7 @@ func (fs reserveFS) file(f vfs.File, err error) (vfs.File, error) {
 	return reserveFile{f, fs}, nil
 }
 
+// A reserveFile releases no reserved space for Preallocate, which no writer depends on.
 type reserveFile struct {
 	vfs.File
 	fs reserveFS
@@ -394,7 +451,7 @@ func unreserved(f vfs.File) vfs.File {
 // databases, snapshots and other files beside the logs.
 func (f reserveFile) Write(b []byte) (done int, err error) {
 	f.fs.reserve.addUse(int64(len(b)))
-	f.fs.retry(func() error {
+	f.fs.retry(len(b), func() error {
 		var n int
 		n, err = f.File.Write(b[done:])
 		done += n
@@ -404,16 +461,11 @@ func (f reserveFile) Write(b []byte) (done int, err error) {
 }
 
 func (f reserveFile) WriteAt(b []byte, off int64) (done int, err error) {
-	f.fs.retry(func() error {
+	f.fs.retry(len(b), func() error {
 		var n int
 		n, err = f.File.WriteAt(b[done:], off+int64(done))
 		done += n
 		return err
 	})
 	return done, err
-}
-
-func (f reserveFile) Preallocate(off, length int64) (err error) {
-	f.fs.retry(func() error { err = f.File.Preallocate(off, length); return err })
-	return err
 }

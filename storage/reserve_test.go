@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -227,4 +228,46 @@ func TestBallastOfAnotherSize(t *testing.T) {
 		space(t, s)
 	}
 	require.Equal(t, reserve, space(t, s).Ballast)
+}
+
+// A program that takes all free space, and wins every other race for what is released, gets
+// little of the ballast.
+//
+// Property: S6
+func TestAnotherProgramDoesNotGetTheBallast(t *testing.T) {
+	fs := simfs.New(1)
+	s := openWithReserve(t, fs, nil)
+	f, err := s.FS().Create("/node/other", vfs.WriteCategoryUnspecified)
+	require.NoError(t, err)
+	for range 20 {
+		fs.SetSize(used(t, fs))
+		require.Equal(t, reserve/2-reserve/16, space(t, s).Ballast)
+	}
+	attempts := 0
+	fs.SetHook(func(op simfs.Op) error {
+		if op.Kind == simfs.OpWrite {
+			if attempts++; attempts%3 != 0 {
+				fs.SetSize(used(t, fs))
+			}
+		}
+		return nil
+	})
+	for range 10 {
+		_, err = f.Write(make([]byte, 4096))
+		require.NoError(t, err)
+	}
+	require.Equal(t, reserve/2-reserve/16-10*2*8192, space(t, s).Ballast)
+
+	// A running store leaves a quarter for the next start.
+	stop := make(chan struct{})
+	close(stop)
+	s.RetryShortages(stop)
+	_, err = f.Write(make([]byte, reserve))
+	require.ErrorIs(t, err, syscall.ENOSPC)
+	require.Equal(t, reserve/8, space(t, s).Ballast)
+	require.NoError(t, errors.Join(f.Close(), s.Close()))
+	s = openWithReserve(t, fs, nil)
+	defer s.Close()
+	require.NoError(t, s.WriteRound(nil))
+	require.Greater(t, space(t, s).Ballast, reserve/16)
 }

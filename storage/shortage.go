@@ -15,7 +15,8 @@ import (
 // disk space, wherever the error would otherwise be final: in the journal, in
 // checkpoints, in writes to logs and to the identity, and in the file system
 // returned by FS. Reads of logs and other calls that can simply be repeated
-// still return the error. A failed sync is never retried.
+// still return the error. A failed sync is never retried. From then on, writes
+// wait rather than use the last quarter of the ballast, which the next Open may need.
 //
 // Waiting ends when stop is closed. Close it before closing the store or
 // anything that writes to it. RetryShortages is safe for concurrent use.
@@ -23,6 +24,7 @@ func (s *Store) RetryShortages(stop <-chan struct{}) {
 	log := s.journal.logger.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
 	}))
+	s.reserve.keepForRestart()
 	s.logs.retrier.Enable(shortage.Policy{Stop: stop, Relieve: func(err error) {
 		log.Warn("waiting for file descriptors or disk space", zap.Error(err))
 		if shortage.OfDescriptors(err) {

@@ -27,7 +27,7 @@ type Config struct {
 	// 1 GiB. The default is 128 MiB. A large write may exceed it.
 	JournalFileSize int64
 	// GrowJournal makes journal files start at 2 MiB, and grow to JournalFileSize with the data
-	// that the store holds.
+	// that the store holds, but not beyond a 32nd of the disk space that [Store.Space] finds left.
 	GrowJournal bool
 	// SegmentSize is the size in bytes of a partition log segment: 4 KiB to 1 GiB. The default
 	// is 64 MiB. Only nodes with the same size can compare segments.
@@ -44,7 +44,7 @@ type Config struct {
 	LogBufferSize int64
 	// Reserve is the disk space, in bytes, kept for the node's own operation: 1 MiB to 1 TiB,
 	// or 0 for none. [Store.Space] allocates half of it as ballast files in Dir, which are
-	// deleted when a write finds the disk full.
+	// shortened when a write finds the disk full.
 	Reserve int64
 	// GrowBallast makes the ballast start at a sixteenth of Reserve. It grows to half of Reserve,
 	// staying at least four times as large as the data that the store holds.
@@ -219,9 +219,9 @@ func (s *Store) SetSegmentSize(bytes int64) error {
 func (s *Store) FS() FS { return s.logs.retrying() }
 
 // Space returns the available disk space and maintains the files that hold reserved space
-// (ballast): each call may add one (several with GrowBallast), or delete one if the disk is
-// nearly full. Call it about once a second, and more often while it reports Low. Adding a file
-// blocks for a sync.
+// (ballast): each call may add one (several with GrowBallast), or release an eighth of them, once,
+// if the disk is nearly full. Call it about once a second, and more often while it reports Low.
+// Adding a file blocks for a sync.
 func (s *Store) Space() (Space, error) {
 	s.mu.Lock()
 	closed := s.mu.closed
