@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -12,32 +13,31 @@ import (
 )
 
 // failStopFS hides write errors from Pebble. The first failed write, sync or directory change
-// fails the database. That call and all later ones then block forever, so Pebble sees a hung
-// disk.
+// fails the database. That call and all later ones then block, so Pebble sees a hung disk. Once
+// the guard has been closed and the directory revoked, they report success and do nothing, so that
+// Pebble can be closed too.
 //
 // Returning the error is not safe. Pebble panics on some errors (DB.rotateWAL, if a log cannot
 // be closed or created) while a caller has deferred the Unlock of a mutex that is not held,
 // which kills the process despite recover. On others it calls Fatalf or retries forever. A
 // failed write ends the database in any case.
 //
-// Errors are returned normally while the database is being opened, and always for reads and
-// removals.
+// Errors are returned normally for reads and removals, and for files that pebble.Open finds missing.
 type failStopFS struct {
 	vfs.FS
 	g *Guard
 }
 
-// pass returns err until fs is armed. After that it returns nil, or blocks forever if the
-// database has failed.
+// pass hides the result of a call. If the database has failed, it blocks until that is abandoned.
 func (fs failStopFS) pass(what, name string, err error) error {
-	if !fs.g.armed.Load() {
+	if !fs.g.opened.Load() && errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	if err != nil {
 		fs.g.Fail(fmt.Errorf("%s: %s %s: %w", fs.g.cfg.Name, what, name, err))
 	}
 	if notify.Closed(fs.g.failed) {
-		select {}
+		<-fs.g.abandoned
 	}
 	return nil
 }
@@ -76,6 +76,9 @@ func (fs failStopFS) file(what, name string, f vfs.File, err error) (vfs.File, e
 	if err = fs.pass(what, name, err); err != nil {
 		return nil, err
 	}
+	if f == nil {
+		f = revocableFile{lease: &lease{fs: fs.g.fs}} // revoked, so it needs no file
+	}
 	return failStopFile{f, fs, name}, nil
 }
 
@@ -88,12 +91,18 @@ type failStopFile struct {
 
 func (f failStopFile) Write(b []byte) (int, error) {
 	n, err := f.File.Write(b)
-	return n, f.fs.pass("write", f.name, err)
+	if err = f.fs.pass("write", f.name, err); err != nil {
+		return n, err
+	}
+	return len(b), nil
 }
 
 func (f failStopFile) WriteAt(b []byte, off int64) (int, error) {
 	n, err := f.File.WriteAt(b, off)
-	return n, f.fs.pass("write", f.name, err)
+	if err = f.fs.pass("write", f.name, err); err != nil {
+		return n, err
+	}
+	return len(b), nil
 }
 
 func (f failStopFile) Sync() error { return f.fs.pass("sync", f.name, f.File.Sync()) }
@@ -104,6 +113,19 @@ func (f failStopFile) SyncTo(n int64) (bool, error) {
 	full, err := f.File.SyncTo(n)
 	return full, f.fs.pass("sync", f.name, err)
 }
+
+// Stat is called on a recycled log.
+func (f failStopFile) Stat() (vfs.FileInfo, error) {
+	info, failed := f.File.Stat()
+	if err := f.fs.pass("stat", f.name, failed); err != nil || failed == nil {
+		return info, err
+	}
+	return emptyFileInfo{}, nil
+}
+
+type emptyFileInfo struct{ vfs.FileInfo }
+
+func (emptyFileInfo) Size() int64 { return 0 }
 
 func (f failStopFile) Close() error { return f.fs.pass("close", f.name, f.File.Close()) }
 
@@ -146,7 +168,7 @@ func SyncDir(fs vfs.FS, dir string) error {
 
 // revocableFS lets a directory be taken away from a Pebble instance that has
 // failed and cannot be closed. After revoke, the instance holds no descriptor or
-// lock, and any attempt to use or change a file blocks forever, so it cannot
+// lock, and any attempt to use or change a file fails, so it cannot
 // disturb the next instance.
 type revocableFS struct {
 	vfs.FS
@@ -154,8 +176,9 @@ type revocableFS struct {
 
 	mu struct {
 		sync.Mutex
-		revoked bool
-		open    map[*lease]bool
+		revoked  bool
+		refusals int // calls that may still fail; later ones block forever
+		open     map[*lease]bool
 	}
 }
 
@@ -165,11 +188,13 @@ func newRevocableFS(inner vfs.FS) *revocableFS {
 	return fs
 }
 
-// revoke waits for calls in progress and closes all files and locks. It is
-// idempotent.
-func (fs *revocableFS) revoke() {
+var errRevoked = errors.New("the database was abandoned")
+
+// revoke waits for calls in progress and closes all files and locks. Only the given number of later
+// calls return, because Pebble retries some failures without a pause.
+func (fs *revocableFS) revoke(refusals int) {
 	fs.mu.Lock()
-	fs.mu.revoked = true
+	fs.mu.revoked, fs.mu.refusals = true, refusals
 	fs.mu.Unlock()
 	fs.calls.Wait()
 	fs.mu.Lock()
@@ -180,16 +205,36 @@ func (fs *revocableFS) revoke() {
 	clear(fs.mu.open)
 }
 
-// enter begins a call and returns the function that ends it.
-func (fs *revocableFS) enter() (leave func()) {
+// enter begins a call. Unless it returns an error, the caller must call fs.calls.Done.
+func (fs *revocableFS) enter() error {
 	fs.mu.Lock()
-	if fs.mu.revoked {
+	if !fs.mu.revoked {
+		fs.calls.Add(1)
 		fs.mu.Unlock()
+		return nil
+	}
+	fs.mu.refusals--
+	refuse := fs.mu.refusals >= 0
+	fs.mu.Unlock()
+	if !refuse {
 		select {}
 	}
-	fs.calls.Add(1)
-	fs.mu.Unlock()
-	return fs.calls.Done
+	return errRevoked
+}
+
+// do calls f unless fs is revoked.
+func (fs *revocableFS) do(f func() error) error {
+	if err := fs.enter(); err != nil {
+		return err
+	}
+	defer fs.calls.Done()
+	return f()
+}
+
+// get is like do for a function with a result.
+func get[T any](fs *revocableFS, f func() (T, error)) (result T, err error) {
+	err = fs.do(func() (err error) { result, err = f(); return err })
+	return result, err
 }
 
 // lease is an open file or a lock.
@@ -207,7 +252,10 @@ func (fs *revocableFS) track(resource io.Closer) *lease {
 }
 
 func (l *lease) Close() error {
-	defer l.fs.enter()()
+	if l.fs.enter() != nil {
+		return nil // revoke has closed it
+	}
+	defer l.fs.calls.Done()
 	l.fs.mu.Lock()
 	delete(l.fs.mu.open, l)
 	l.fs.mu.Unlock()
@@ -222,59 +270,51 @@ func (fs *revocableFS) file(f vfs.File, err error) (vfs.File, error) {
 }
 
 func (fs *revocableFS) Lock(name string) (io.Closer, error) {
-	defer fs.enter()()
-	lock, err := fs.FS.Lock(name)
-	if err != nil {
-		return nil, err
-	}
-	return fs.track(lock), nil
+	return get(fs, func() (io.Closer, error) {
+		lock, err := fs.FS.Lock(name)
+		if err != nil {
+			return nil, err
+		}
+		return fs.track(lock), nil
+	})
 }
 
 func (fs *revocableFS) Unwrap() vfs.FS { return fs.FS }
 
 func (fs *revocableFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
-	defer fs.enter()()
-	return fs.file(fs.FS.Create(name, c))
+	return get(fs, func() (vfs.File, error) { return fs.file(fs.FS.Create(name, c)) })
 }
 
 func (fs *revocableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
-	defer fs.enter()()
-	return fs.file(fs.FS.Open(name, opts...))
+	return get(fs, func() (vfs.File, error) { return fs.file(fs.FS.Open(name, opts...)) })
 }
 
 func (fs *revocableFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	defer fs.enter()()
-	return fs.file(fs.FS.OpenReadWrite(name, c, opts...))
+	return get(fs, func() (vfs.File, error) { return fs.file(fs.FS.OpenReadWrite(name, c, opts...)) })
 }
 
 func (fs *revocableFS) OpenDir(name string) (vfs.File, error) {
-	defer fs.enter()()
-	return fs.file(fs.FS.OpenDir(name))
+	return get(fs, func() (vfs.File, error) { return fs.file(fs.FS.OpenDir(name)) })
 }
 
 func (fs *revocableFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.File, error) {
-	defer fs.enter()()
-	return fs.file(fs.FS.ReuseForWrite(from, to, c))
+	return get(fs, func() (vfs.File, error) { return fs.file(fs.FS.ReuseForWrite(from, to, c)) })
 }
 
 func (fs *revocableFS) Link(from, to string) error {
-	defer fs.enter()()
-	return fs.FS.Link(from, to)
+	return fs.do(func() error { return fs.FS.Link(from, to) })
 }
 
 func (fs *revocableFS) Rename(from, to string) error {
-	defer fs.enter()()
-	return fs.FS.Rename(from, to)
+	return fs.do(func() error { return fs.FS.Rename(from, to) })
 }
 
 func (fs *revocableFS) Remove(name string) error {
-	defer fs.enter()()
-	return fs.FS.Remove(name)
+	return fs.do(func() error { return fs.FS.Remove(name) })
 }
 
 func (fs *revocableFS) RemoveAll(name string) error {
-	defer fs.enter()()
-	return fs.FS.RemoveAll(name)
+	return fs.do(func() error { return fs.FS.RemoveAll(name) })
 }
 
 type revocableFile struct {
@@ -288,46 +328,41 @@ func (f revocableFile) Close() error { return f.lease.Close() }
 func (revocableFile) Fd() uintptr { return vfs.InvalidFd }
 
 func (f revocableFile) Read(b []byte) (int, error) {
-	defer f.lease.fs.enter()()
-	return f.File.Read(b)
+	return get(f.lease.fs, func() (int, error) { return f.File.Read(b) })
 }
 
 func (f revocableFile) ReadAt(b []byte, off int64) (int, error) {
-	defer f.lease.fs.enter()()
-	return f.File.ReadAt(b, off)
+	return get(f.lease.fs, func() (int, error) { return f.File.ReadAt(b, off) })
 }
 
 func (f revocableFile) Write(b []byte) (int, error) {
-	defer f.lease.fs.enter()()
-	return f.File.Write(b)
+	return get(f.lease.fs, func() (int, error) { return f.File.Write(b) })
 }
 
 func (f revocableFile) WriteAt(b []byte, off int64) (int, error) {
-	defer f.lease.fs.enter()()
-	return f.File.WriteAt(b, off)
+	return get(f.lease.fs, func() (int, error) { return f.File.WriteAt(b, off) })
 }
 
 func (f revocableFile) Preallocate(off, length int64) error {
-	defer f.lease.fs.enter()()
-	return f.File.Preallocate(off, length)
+	return f.lease.fs.do(func() error { return f.File.Preallocate(off, length) })
 }
 
 func (f revocableFile) Prefetch(off, length int64) error {
-	defer f.lease.fs.enter()()
-	return f.File.Prefetch(off, length)
+	return f.lease.fs.do(func() error { return f.File.Prefetch(off, length) })
 }
 
 func (f revocableFile) Sync() error {
-	defer f.lease.fs.enter()()
-	return f.File.Sync()
+	return f.lease.fs.do(func() error { return f.File.Sync() })
 }
 
 func (f revocableFile) SyncData() error {
-	defer f.lease.fs.enter()()
-	return f.File.SyncData()
+	return f.lease.fs.do(func() error { return f.File.SyncData() })
 }
 
 func (f revocableFile) SyncTo(length int64) (bool, error) {
-	defer f.lease.fs.enter()()
-	return f.File.SyncTo(length)
+	return get(f.lease.fs, func() (bool, error) { return f.File.SyncTo(length) })
+}
+
+func (f revocableFile) Stat() (vfs.FileInfo, error) {
+	return get(f.lease.fs, func() (vfs.FileInfo, error) { return f.File.Stat() })
 }

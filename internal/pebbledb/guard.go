@@ -2,11 +2,12 @@
 //
 // Every call into Pebble goes through [Guard.Run], on its own goroutine. On an unrecoverable
 // error Pebble calls Fatalf, which must not return, so that goroutine blocks forever with its
-// locks held, and others may block behind it. A failed write blocks likewise (see failStopFS).
-// Callers are not blocked, because Run returns as soon as the database fails.
+// locks held, and others may block behind it. A failed write blocks until Close (see
+// failStopFS). Callers are not blocked, because Run returns as soon as the database fails.
 //
-// A failed database is abandoned: Pebble is not closed, and its goroutines and memory remain
-// until the process exits. Close still releases its files and directory lock (see revocableFS).
+// Close abandons a failed database: it takes its files and directory lock away (see revocableFS),
+// and closes Pebble in the background. After Fatalf or a panic Pebble cannot be closed, and its
+// goroutines and memory remain until the process exits.
 package pebbledb
 
 import (
@@ -18,6 +19,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/notify"
 )
 
 // format is part of the directory format. Pebble upgrades a database irreversibly, so
@@ -41,8 +44,13 @@ type Guard struct {
 	cfg    Config
 	fs     *revocableFS
 	db     *pebble.DB
-	armed  atomic.Bool   // db is open
+	opened atomic.Bool
 	failed chan struct{} // closed when err is set
+
+	broken    atomic.Bool // Pebble has panicked or called Fatalf
+	closing   atomic.Bool // Pebble's Close has been called
+	abandon   sync.Once
+	abandoned chan struct{} // closed when a failed database has lost its files, unless it is broken
 
 	mu struct {
 		sync.Mutex
@@ -54,7 +62,7 @@ type Guard struct {
 
 // NewGuard returns a guard without a database. The caller must close it.
 func NewGuard(cfg Config) *Guard {
-	return &Guard{cfg: cfg, fs: newRevocableFS(cfg.FS), failed: make(chan struct{})}
+	return &Guard{cfg: cfg, fs: newRevocableFS(cfg.FS), failed: make(chan struct{}), abandoned: make(chan struct{})}
 }
 
 // Open opens or creates the database. It must be called once, inside Run. It sets the file
@@ -67,7 +75,7 @@ func (g *Guard) Open(dir string, opts *pebble.Options) (db *pebble.DB, err error
 	if g.db, err = pebble.Open(dir, opts); err != nil {
 		return nil, g.openError(dir, err)
 	}
-	g.armed.Store(true)
+	g.opened.Store(true)
 	return g.db, nil
 }
 
@@ -121,6 +129,7 @@ func (g *Guard) start(f func() error) error {
 	go func() {
 		defer func() {
 			if p := recover(); p != nil {
+				g.broken.Store(true)
 				g.Fail(fmt.Errorf("%s: pebble panicked: %v", g.cfg.Name, p))
 			}
 		}()
@@ -128,10 +137,12 @@ func (g *Guard) start(f func() error) error {
 	}()
 	select {
 	case err := <-done:
-		return err
+		if !notify.Closed(g.abandoned) { // otherwise f's writes only seemed to succeed
+			return err
+		}
 	case <-g.failed:
-		return g.Err()
 	}
+	return g.Err()
 }
 
 // Fail makes all running and future calls return err. Only the first error is kept.
@@ -163,7 +174,7 @@ func (g *Guard) Wait() { g.running.Wait() }
 func (g *Guard) Close() error {
 	defer func() {
 		if g.Err() != nil {
-			g.fs.revoke()
+			g.abandon.Do(g.release)
 		}
 	}()
 	g.mu.Lock()
@@ -173,13 +184,28 @@ func (g *Guard) Close() error {
 	}
 	g.mu.closed = true
 	g.mu.Unlock()
-	return g.start(func() error {
-		g.Wait()
-		if g.db == nil {
-			return nil
-		}
-		return g.db.Close()
-	})
+	return g.start(g.closePebble)
+}
+
+func (g *Guard) closePebble() error {
+	if g.Wait(); g.db == nil || g.closing.Swap(true) {
+		return nil
+	}
+	return g.db.Close()
+}
+
+// maxRefusals is far more than the file operations that an abandoned database needs to close.
+const maxRefusals = 1 << 16
+
+// release frees what a failed database holds.
+func (g *Guard) release() {
+	if g.broken.Load() {
+		g.fs.revoke(0)
+		return
+	}
+	g.fs.revoke(maxRefusals)
+	close(g.abandoned)
+	_ = g.start(g.closePebble) // returns the failure at once
 }
 
 // logger implements pebble.Logger.
@@ -188,11 +214,14 @@ type logger struct{ g *Guard }
 func (logger) Infof(string, ...any) {}
 
 func (l logger) Errorf(format string, args ...any) {
-	l.g.cfg.Logger.Error("pebble: " + fmt.Sprintf(format, args...))
+	if l.g.Err() == nil {
+		l.g.cfg.Logger.Error("pebble: " + fmt.Sprintf(format, args...))
+	}
 }
 
 // Fatalf fails the database and blocks forever, because Pebble cannot continue.
 func (l logger) Fatalf(format string, args ...any) {
+	l.g.broken.Store(true)
 	l.g.Fail(fmt.Errorf(l.g.cfg.Name+": pebble: "+format, args...))
 	select {}
 }
@@ -202,11 +231,13 @@ func (l logger) Fatalf(format string, args ...any) {
 func (g *Guard) events() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(err error) {
-			g.cfg.Logger.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
+			if g.Err() == nil {
+				g.cfg.Logger.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
+			}
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			g.Fail(g.cfg.Corrupt(info.Path, info.Details))
-			select {} // as in Fatalf; a compaction would retry without pause
+			<-g.abandoned // a compaction would retry without pause
 		},
 	}
 }

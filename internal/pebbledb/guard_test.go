@@ -1,0 +1,62 @@
+package pebbledb_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+)
+
+// use opens a database, writes enough to recycle logs and to compact, and closes it.
+func use(fs *simfs.FS) error {
+	g := pebbledb.NewGuard(pebbledb.Config{
+		Name: "test", What: "the database", FS: fs, Logger: zap.NewNop(), ErrClosed: errors.New("closed"),
+		Corrupt: func(_ string, cause error) error { return cause },
+	})
+	db, err := pebbledb.Query(g, func() (*pebble.DB, error) {
+		return g.Open("db", &pebble.Options{MemTableSize: 64 << 10, L0CompactionThreshold: 2})
+	})
+	for i := 0; i < 8 && err == nil; i++ {
+		err = g.Run(func() error { return db.Set(fmt.Append(nil, i%3), make([]byte, 20<<10), pebble.Sync) })
+		synctest.Wait()
+	}
+	return errors.Join(err, g.Close())
+}
+
+// The disk fails for good at each step in turn. The process must survive, and synctest fails the
+// test if a goroutine of the database remains.
+func TestFailedDatabaseIsClosed(t *testing.T) {
+	var recycled atomic.Bool
+	for step, failed := int64(1), true; failed; step++ {
+		synctest.Test(t, func(t *testing.T) {
+			fs := simfs.New(1)
+			var steps atomic.Int64
+			fs.SetHook(func(op simfs.Op) error {
+				if op.Kind == simfs.OpRename && strings.HasSuffix(op.Path, ".log") {
+					recycled.Store(true)
+				}
+				if op.Seq != 0 && steps.Add(1) >= step {
+					return syscall.EIO
+				}
+				return nil
+			})
+			err := use(fs)
+			if failed = steps.Load() >= step; err != nil {
+				require.ErrorIs(t, err, syscall.EIO, "step %d", step)
+			}
+			time.Sleep(time.Minute)
+		})
+	}
+	require.True(t, recycled.Load())
+}
