@@ -1,6 +1,7 @@
 package kv_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,7 +29,7 @@ func statusOf(node *stele.Node) status.Machine {
 // copies returns the directories of the stores on member i.
 func copies(c *testcluster.Cluster, i int) []string {
 	names, _ := c.Member(i).FS.List(stateDir) // which may not exist
-	return names
+	return slices.DeleteFunc(names, func(name string) bool { return name == stores.SharedDir })
 }
 
 func withDisks(t *testing.T, nodes int, test func(*testing.T, *testcluster.Cluster)) {
@@ -65,7 +66,10 @@ func TestAStoreFollowsItsReplica(t *testing.T) {
 		expect(t, next, "a=2", "b expired")
 
 		require.NoError(t, c.Node(0).DeleteTopic(s.ctx, s.Topic()))
-		c.Eventually(func() bool { return len(copies(c, to)) == 0 }, "the copy is removed")
+		c.Eventually(func() bool {
+			names, err := c.Member(to).FS.List(stateDir)
+			return err == nil && len(names) == 0
+		}, "the copy is removed")
 	})
 }
 
@@ -97,7 +101,7 @@ func TestRestarts(t *testing.T) {
 		expect(t, pull(t, s.Watch(s.ctx, "", 0)), "a=1", "b=2")
 
 		c.Close(0)
-		fs, dir := c.Member(0).FS, stateDir+"/"+copies(c, 0)[0]
+		fs, dir := c.Member(0).FS, stateDir+"/"+stores.SharedDir
 		names, err := fs.List(dir)
 		require.NoError(t, err)
 		for _, name := range names {

@@ -38,7 +38,9 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
 	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), schedulestate.Kind(memory), postponed.Kind(memory)}
 	snapshotBytes := min(max(cfg.SegmentBytes/8, 1<<10), 8<<20)
-	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, Kinds: kinds})}
+	return &Service{stores.NewService(m, stores.Config{
+		FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, ResultBytes: min(cfg.MemoryBytes, 8<<30) / 16, Kinds: kinds, Discard: memory.Discard,
+	})}
 }
 
 // Status describes the state machines and stores that run on this node. It is reserved for

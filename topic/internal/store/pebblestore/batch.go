@@ -3,6 +3,7 @@ package pebblestore
 import (
 	"bytes"
 	"cmp"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -10,8 +11,24 @@ import (
 // A Reader reads keys during a call of View or Update, which returns its first error. After
 // an error it finds nothing.
 type Reader struct {
-	from pebble.Reader
-	err  error
+	from   pebble.Reader
+	prefix []byte // of the store's keys in from
+	buf    []byte // for stored
+	err    error
+}
+
+// stored returns key as the database has it. The result is valid until the next call.
+func (r *Reader) stored(key []byte) []byte {
+	r.buf = append(append(r.buf[:0], r.prefix...), key...)
+	return r.buf
+}
+
+// storedEnd is like stored for the end of a range, where nil is no bound. It returns a new slice.
+func (r *Reader) storedEnd(end []byte) []byte {
+	if end == nil {
+		return PrefixEnd(r.prefix)
+	}
+	return slices.Concat(r.prefix, end)
 }
 
 func (r *Reader) firstError(err error) error { return cmp.Or(r.err, err) }
@@ -29,12 +46,11 @@ func (r *Reader) Peek(key []byte, f func(value []byte)) {
 	if r.err != nil {
 		return
 	}
-	value, closer, err := r.from.Get(key)
+	value, closer, err := r.from.Get(r.stored(key))
 	if err == nil {
+		defer func() { r.fail(closer.Close()) }()
 		f(value)
-		err = closer.Close()
-	}
-	if err != pebble.ErrNotFound {
+	} else if err != pebble.ErrNotFound {
 		r.fail(err)
 	}
 }
@@ -55,8 +71,9 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 		r.fail(err)
 		return
 	}
+	defer func() { r.fail(it.Close()) }()
 	for i := 0; i < len(keys) && r.err == nil; i++ {
-		if !it.SeekPrefixGE(keys[i]) { // a key is its own prefix
+		if !it.SeekPrefixGE(r.stored(keys[i])) { // a key is its own prefix
 			r.fail(it.Error())
 		} else if value, err := it.ValueAndErr(); err != nil {
 			r.fail(err)
@@ -64,7 +81,6 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 			f(i, value)
 		}
 	}
-	r.fail(it.Close())
 }
 
 // Scan calls f for the keys in [first, end), in order, until it returns false. A nil end is
@@ -77,24 +93,28 @@ func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 	if r.err != nil || end != nil && bytes.Compare(first, end) >= 0 {
 		return
 	}
-	it, err := r.from.NewIter(&pebble.IterOptions{LowerBound: first, UpperBound: end})
+	it, err := r.from.NewIter(&pebble.IterOptions{LowerBound: r.stored(first), UpperBound: r.storedEnd(end)})
 	if err != nil {
 		r.fail(err)
 		return
 	}
+	defer func() { r.fail(it.Close()) }()
 	for it.First(); it.Valid(); it.Next() {
 		value, err := it.ValueAndErr()
-		if r.fail(err); r.err != nil || !f(it.Key(), value) {
+		if r.fail(err); r.err != nil || !f(it.Key()[len(r.prefix):], value) {
 			break
 		}
 	}
-	r.fail(it.Close())
 }
 
 // A Batch holds the writes since the last Commit. Its reads see them. It copies its arguments.
 type Batch struct {
 	Reader
 	writes *pebble.Batch
+}
+
+func newBatch(writes *pebble.Batch, prefix []byte) *Batch {
+	return &Batch{Reader{from: writes, prefix: prefix}, writes}
 }
 
 // A Writer is a Batch without its reads.
@@ -105,14 +125,16 @@ type Writer interface {
 }
 
 // Set sets a key's value.
-func (b *Batch) Set(key, value []byte) { b.fail(b.writes.Set(key, value, nil)) }
+func (b *Batch) Set(key, value []byte) { b.fail(b.writes.Set(b.stored(key), value, nil)) }
 
 // Delete deletes a key, if it exists.
-func (b *Batch) Delete(key []byte) { b.fail(b.writes.Delete(key, nil)) }
+func (b *Batch) Delete(key []byte) { b.fail(b.writes.Delete(b.stored(key), nil)) }
 
 // DeleteRange deletes the keys in [first, end). Each call slows all reads until the next
 // flush, so it is for rare and large deletions.
-func (b *Batch) DeleteRange(first, end []byte) { b.fail(b.writes.DeleteRange(first, end, nil)) }
+func (b *Batch) DeleteRange(first, end []byte) {
+	b.fail(b.writes.DeleteRange(b.stored(first), slices.Concat(b.prefix, end), nil))
+}
 
 // PrefixEnd returns the least key after all that have a prefix, or nil if there is none.
 func PrefixEnd(prefix []byte) []byte {

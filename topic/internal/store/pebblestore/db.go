@@ -3,20 +3,17 @@
 // A store embeds a [DB], which has all its methods but Apply, Query and Run. Apply calls
 // [Update] or [DB.Write], and the others call [View]. Keys that begin with a zero byte are reserved.
 //
-// The database has no write-ahead log, because the store's topic is one. A crash loses the
-// memtables, which hold the latest batches together with their positions.
+// The stores of a node share one Pebble database; see [Memory]. If that fails, they all stop and
+// are opened again. It has no write-ahead log, because each store's topic is one. A crash
+// loses the memtables, which hold the latest batches together with their positions.
 package pebblestore
 
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"sync"
-	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/bloom"
-	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/pebbledb"
@@ -32,13 +29,12 @@ var (
 
 // A DB is the local copy of a store. Its methods follow the rules of stores.Store.
 type DB struct {
-	guard    *pebbledb.Guard
-	pebble   *pebble.DB
-	memtable int
-	closing  <-chan struct{} // of the node
-	release  func()
-	done     chan struct{}
-	running  sync.WaitGroup
+	engine  *engine
+	prefix  []byte // of its keys in engine
+	memory  *Memory
+	closing <-chan struct{} // of the node
+	done    chan struct{}
+	running sync.WaitGroup
 
 	// One goroutine runs all updates, because a new one would grow its stack for each.
 	updates chan func()
@@ -46,51 +42,32 @@ type DB struct {
 	batch   *Batch // since the last Commit, or nil
 }
 
-// Open opens or creates the database of a store.
+// Open opens or creates the local copy of a store.
 func Open(env stores.Env, memory *Memory) (*DB, error) {
-	cache, memtable, release := memory.acquire()
-	db := &DB{
-		memtable: int(memtable), closing: env.Life.Done(), release: release,
-		done: make(chan struct{}), updates: make(chan func()), updated: make(chan struct{}, 1),
-	}
-	db.guard = pebbledb.NewGuard(pebbledb.Config{
-		Name: "store", What: "the database of a store", FS: env.FS, ErrClosed: errClosed,
-		Logger:  env.Logger.With(zap.String("topic", env.Topic.Name)),
-		Corrupt: func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
-	})
-	opts := &pebble.Options{Cache: cache, MemTableSize: memtable, DisableWAL: true, MaxOpenFiles: 128, LBaseMaxBytes: 16 * int64(memtable)}
-	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
-	opts.L0CompactionThreshold, opts.L0StopWritesThreshold = 12, 24
-	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
-	err := db.guard.Run(func() (err error) {
-		if db.pebble, err = db.guard.Open(env.Dir, opts); err != nil {
-			return classify(err)
-		}
-		r := Reader{from: db.pebble}
-		if position := r.Get(positionKey); position != nil || r.err != nil {
-			return r.err
-		}
-		return db.clear() // of an interrupted Restore
-	})
+	e, prefix, err := memory.attach(env, keepOwnBytes)
 	if err != nil {
-		_ = db.guard.Close() // err is the cause
-		release()
 		return nil, err
 	}
+	position, err := e.position(prefix)
+	if position == nil && err == nil {
+		// An interrupted Restore may have left keys. New ones survive a crash only if env.Dir does.
+		err = errors.Join(e.guard.Run(func() error { return e.clear(prefix) }), pebbledb.SyncDir(env.FS, env.FS.PathDir(env.Dir)))
+	}
+	if err != nil {
+		_ = memory.release(e, false) // err is the cause
+		return nil, err
+	}
+	db := &DB{
+		engine: e, prefix: prefix, memory: memory, closing: env.Life.Done(),
+		done: make(chan struct{}), updates: make(chan func()), updated: make(chan struct{}, 1),
+	}
+	memory.stores.Add(1)
 	db.running.Go(func() {
-		if err := db.guard.Run(db.runUpdates); err != nil && err != errClosed {
+		if err := e.guard.Run(db.runUpdates); err != nil {
 			env.Fail(err)
 		}
 	})
 	return db, nil
-}
-
-// classify marks an error of opening a database as damage, unless the system refused a call.
-func classify(err error) error {
-	if _, system := errors.AsType[syscall.Errno](err); system && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, stores.ErrDamaged) {
-		return err
-	}
-	return Damaged("%s", err.Error())
 }
 
 // Damaged returns an error that makes the node rebuild the store.
@@ -116,23 +93,22 @@ func (db *DB) update(f func() error) error {
 	var err error
 	select {
 	case db.updates <- func() { err = f() }:
-	case <-db.guard.Failed():
-		return db.guard.Err()
+	case <-db.engine.guard.Failed():
+		return db.engine.guard.Err()
 	}
 	select {
 	case <-db.updated:
-		if !notify.Closed(db.guard.Failed()) {
+		if !notify.Closed(db.engine.guard.Failed()) {
 			return err
 		}
-	case <-db.guard.Failed():
+	case <-db.engine.guard.Failed():
 	}
-	return db.guard.Err()
+	return db.engine.guard.Err()
 }
 
 func (db *DB) pending() *Batch {
 	if db.batch == nil {
-		b := db.pebble.NewIndexedBatch()
-		db.batch = &Batch{Reader{from: b}, b}
+		db.batch = newBatch(db.engine.pebble.NewIndexedBatch(), db.prefix)
 	}
 	return db.batch
 }
@@ -151,6 +127,7 @@ func (db *DB) discard() {
 func Update[T any](db *DB, f func(*Batch) (T, error)) (T, error) {
 	var result, none T
 	err := db.update(func() (err error) {
+		defer contain(&err)
 		b := db.pending()
 		result, err = f(b)
 		return b.firstError(err)
@@ -161,31 +138,57 @@ func Update[T any](db *DB, f func(*Batch) (T, error)) (T, error) {
 	return result, nil
 }
 
+// contain turns a panic in the code of one store into its error, so that it does not fail the
+// database of the others. That code only reads and fills a batch, which leaves Pebble intact.
+func contain(err *error) {
+	if p := recover(); p != nil {
+		*err = fmt.Errorf("store: panic: %v", p)
+	}
+}
+
 // Write is like Update for a function that reads nothing. A batch is only memory until Commit, so
 // f runs on the caller's goroutine, which is cheaper.
 func (db *DB) Write(f func(Writer)) error {
-	if notify.Closed(db.guard.Failed()) {
-		return db.guard.Err()
+	if notify.Closed(db.engine.guard.Failed()) {
+		return db.engine.guard.Err()
 	}
 	b := db.pending()
 	f(b)
 	return b.err
 }
 
-// CacheBytes returns how much memory the store may use for a cache of its own.
-func (db *DB) CacheBytes() int { return db.memtable / 4 }
+// CacheBytes returns how much memory the store may use for a cache of its own. That is less
+// while many stores are open.
+func (db *DB) CacheBytes() int {
+	return int(db.memory.memtable() / max(db.memory.stores.Load(), 8))
+}
 
 // View calls f with the state as of the last Commit, which does not change while f runs. It
 // returns the first error of the reader or f. It is safe for concurrent use. f must not wait.
 //
 // If the database fails, View returns while f may still be running.
 func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
-	return pebbledb.Query(db.guard, func() (T, error) {
-		s := db.pebble.NewSnapshot()
-		r := Reader{from: s}
-		result, err := f(&r)
-		return result, errors.Join(r.firstError(err), s.Close())
+	return pebbledb.Query(db.engine.guard, func() (result T, err error) {
+		s, err := db.capture()
+		if err != nil {
+			return result, err
+		}
+		defer func() { err = errors.Join(err, s.Close()) }()
+		defer contain(&err)
+		r := Reader{from: s, prefix: db.prefix}
+		result, err = f(&r)
+		return result, r.firstError(err)
 	})
+}
+
+// capture returns the committed state. It must be called through the guard. It fails once the store
+// is closed, because the database may stay open while the store's keys are deleted.
+func (db *DB) capture() (*pebble.Snapshot, error) {
+	s := db.engine.pebble.NewSnapshot()
+	if notify.Closed(db.done) {
+		return nil, errors.Join(errClosed, s.Close())
+	}
+	return s, nil
 }
 
 // Position returns the position that was last committed, or nil.
@@ -205,34 +208,11 @@ func (db *DB) Commit(position []byte) error {
 	})
 }
 
-// clear deletes all keys and the position at once. It must be called through db.guard.
-func (db *DB) clear() error {
-	it, err := db.pebble.NewIter(nil)
-	if err != nil {
-		return err
-	}
-	var end []byte
-	if it.Last() {
-		end = append(append(end, it.Key()...), 0)
-	}
-	if err := it.Close(); err != nil || end == nil {
-		return err
-	}
-	return db.pebble.DeleteRange([]byte{0}, end, pebble.NoSync)
-}
-
-// Close closes the database. If the node is closing, it first makes all commits durable.
+// Close closes the store. If the node is closing, the last store makes all commits durable.
 // Otherwise the copy is leaving the node or has failed, and must not wait for disk space.
 func (db *DB) Close() error {
-	defer db.release()
-	var err error
-	if notify.Closed(db.closing) {
-		err = db.guard.Run(db.pebble.Flush)
-	}
 	close(db.done)
-	if closed := db.guard.Close(); closed != nil {
-		err = closed
-	}
 	db.running.Wait()
-	return err
+	db.memory.stores.Add(-1)
+	return db.memory.release(db.engine, notify.Closed(db.closing))
 }

@@ -24,11 +24,16 @@ type fixture struct {
 	failures chan error
 }
 
-func tryOpen(t testing.TB, fs *simfs.FS) (f fixture, err error) {
-	f = fixture{t: t, failures: make(chan error, 1)}
-	env := stores.Env{FS: fs, Dir: "db", Fail: func(err error) { f.failures <- err }}
+func envOf(t testing.TB, fs *simfs.FS, dir string) (stores.Env, fixture) {
+	f := fixture{t: t, failures: make(chan error, 1)}
+	env := stores.Env{FS: fs, Dir: dir, Fail: func(err error) { f.failures <- err }}
 	env.Logger = zap.NewNop()
 	env.Life, f.stopNode = context.WithCancel(t.Context())
+	return env, f
+}
+
+func tryOpen(t testing.TB, fs *simfs.FS) (f fixture, err error) {
+	env, f := envOf(t, fs, "db")
 	f.DB, err = Open(env, NewMemory(32<<20))
 	return f, err
 }
@@ -135,7 +140,6 @@ func TestFailedWriteStopsOnlyTheStore(t *testing.T) {
 		return nil
 	})
 	require.ErrorIs(t, db.closeWithNode(), syscall.ENOSPC)
-	require.ErrorIs(t, <-db.failures, syscall.ENOSPC)
 	fs.SetHook(nil)
 	require.NoError(t, open(t, fs).Close())
 }
@@ -147,13 +151,13 @@ func TestCorruptionIsDamage(t *testing.T) {
 		db.fill(1000, "a")
 		require.NoError(t, db.Commit([]byte("1")))
 		require.NoError(t, db.closeWithNode())
-		names, err := fs.List("db")
+		names, err := fs.List(stores.SharedDir)
 		require.NoError(t, err)
 		for _, name := range names {
 			if part == ".sst" && strings.HasSuffix(name, part) {
-				require.NoError(t, fs.ZeroPage("db/"+name, 0))
+				require.NoError(t, fs.ZeroPage(stores.SharedDir+"/"+name, 0))
 			} else if strings.HasPrefix(name, part) {
-				require.NoError(t, fs.Remove("db/"+name))
+				require.NoError(t, fs.Remove(stores.SharedDir+"/"+name))
 			}
 		}
 		if db, err = tryOpen(t, fs); err == nil {
@@ -161,24 +165,10 @@ func TestCorruptionIsDamage(t *testing.T) {
 			err = db.Close()
 		}
 		require.ErrorIs(t, err, stores.ErrDamaged, part)
+		db = open(t, fs)
+		require.Empty(t, db.mustContent(), "the damaged database was removed")
+		require.NoError(t, db.Close())
 	}
-}
-
-func TestManyDatabasesShareTheBudget(t *testing.T) {
-	const budget = 512 << 20
-	m := NewMemory(budget)
-	var memtables uint64
-	var releases []func()
-	for range 36 {
-		cache, size, release := m.acquire()
-		require.Same(t, m.cache, cache)
-		memtables, releases = memtables+2*size, append(releases, release)
-	}
-	require.Less(t, int64(memtables), m.cache.MaxSize())
-	for _, release := range releases {
-		release()
-	}
-	require.Equal(t, &Memory{budget: budget}, m)
 }
 
 func FuzzSnapshot(f *testing.F) {

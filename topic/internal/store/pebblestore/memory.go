@@ -1,49 +1,135 @@
 package pebblestore
 
 import (
-	"sync"
+	"cmp"
+	"errors"
+	"io/fs"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
-// largeStores is the number of databases on a node that get large memtables.
-const largeStores = 4
+const minMemtable = 256 << 10
 
-// Memory is the share of a node's memory budget that its databases use together. They have
-// one block cache, from which Pebble subtracts their memtables. Nothing is allocated while
-// none is open. Memory is safe for concurrent use.
+// Memory holds what the stores of a node share: a database, and with it the memtables, the
+// block cache and the file descriptors. Each store gets of these what its load calls for.
+// Nothing is allocated while none is open. Memory is safe for concurrent use.
+//
+// A database per store would isolate their failures, but takes eight descriptors and 256 KiB even
+// if the store is idle. Closing idle ones would cost a dozen syncs for each call that finds its
+// store closed.
 type Memory struct {
 	budget int64
+	stores atomic.Int64 // that are open
 
-	mu          sync.Mutex
-	cache       *pebble.Cache // nil unless open > 0
-	open, large int
+	adopting shortage.Mutex // held while a store leaves a database of its own; before mu
+
+	mu      shortage.Mutex // held while a database is opened or closed
+	shared  *engine        // nil unless it has users
+	cache   *pebble.Cache  // nil unless engines > 0
+	engines int
 }
 
 // NewMemory returns the share of a budget, in bytes. It is a sixth, and stops growing where
 // the node's other limits do.
 func NewMemory(budget int64) *Memory { return &Memory{budget: min(budget, 8<<30)} }
 
-// acquire returns the cache and the memtable size for a database. A memtable starts at 256 KiB
-// and grows only when it fills up; a busy database has two.
-func (m *Memory) acquire() (cache *pebble.Cache, memtable uint64, release func()) {
+func (m *Memory) memtable() int64 { return min(max(m.budget/64, minMemtable), 16<<20) }
+
+func sharedDir(fs storage.FS, storeDir string) string {
+	return fs.PathJoin(fs.PathDir(storeDir), stores.SharedDir)
+}
+
+// openLocked opens a database with one user.
+func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memtable int64) (*engine, error) {
+	if m.engines++; m.engines == 1 {
+		m.cache = pebble.NewCache(m.budget / 6) // Pebble subtracts the memtables
+	}
+	e, err := openEngine(fs, dir, logger, m.cache, memtable)
+	if err != nil {
+		m.noteClosedLocked()
+		return nil, err
+	}
+	e.users = 1
+	return e, nil
+}
+
+func (m *Memory) noteClosedLocked() {
+	if m.engines--; m.engines == 0 {
+		m.cache.Unref()
+		m.cache = nil
+	}
+}
+
+// acquire returns the shared database in dir. The caller must release it. A damaged database is
+// removed, so that the next call creates an empty one.
+func (m *Memory) acquire(fs storage.FS, dir string, logger *zap.Logger) (*engine, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.open++; m.open == 1 {
-		m.cache = pebble.NewCache(m.budget / 6)
+	if m.shared != nil && m.shared.guard.Err() != nil {
+		_ = m.closeSharedLocked(false) // its users report the failure
 	}
-	size, large := m.budget/1024, 0
-	if m.large < largeStores {
-		size, large = m.budget/128, 1
+	if m.shared != nil {
+		m.shared.users++
+		return m.shared, nil
 	}
-	m.large += large
-	return m.cache, uint64(min(max(size, 256<<10), 16<<20)), sync.OnceFunc(func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.large -= large
-		if m.open--; m.open == 0 {
-			m.cache.Unref()
-			m.cache = nil
+	e, err := m.openLocked(fs, dir, logger, m.memtable())
+	if err == nil {
+		if err = e.guard.Run(e.clearOrphans); err == nil {
+			m.shared = e
+			return e, nil
 		}
-	})
+		_ = e.close(false) // err is the cause
+		m.noteClosedLocked()
+	}
+	if errors.Is(err, stores.ErrDamaged) {
+		err = errors.Join(err, stores.RemoveDir(fs, dir))
+	}
+	return nil, err
+}
+
+// release ends a use of e, and returns its failure, if any. The last user closes it, and makes its
+// commits durable if flush is set.
+func (m *Memory) release(e *engine, flush bool) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e.users--; e.users > 0 {
+		return e.guard.Err()
+	}
+	defer m.noteClosedLocked()
+	if e == m.shared {
+		return m.closeSharedLocked(flush)
+	}
+	return e.close(flush)
+}
+
+// closeSharedLocked closes the shared database, and removes it if it is empty or damaged.
+func (m *Memory) closeSharedLocked(flush bool) error {
+	e := m.shared
+	m.shared = nil
+	key, err := pebbledb.Query(e.guard, func() ([]byte, error) { return e.first(nil) })
+	empty := key == nil && err == nil
+	if err = cmp.Or(e.close(flush && !empty), err); empty || errors.Is(err, stores.ErrDamaged) {
+		err = errors.Join(err, stores.RemoveDir(e.fs, e.dir))
+	}
+	return err
+}
+
+// Discard deletes the keys of the store whose directory was dir. The store must be closed.
+func (m *Memory) Discard(fsys storage.FS, dir string, logger *zap.Logger) error {
+	if _, err := fsys.Stat(sharedDir(fsys, dir)); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	e, err := m.acquire(fsys, sharedDir(fsys, dir), logger)
+	if err != nil {
+		return err
+	}
+	err = e.guard.Run(func() error { return e.clear(prefixOf(fsys.PathBase(dir))) })
+	return cmp.Or(err, m.release(e, false))
 }

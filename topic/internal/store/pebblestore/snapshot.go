@@ -29,23 +29,27 @@ const (
 var errMalformed = errors.New("store: malformed snapshot")
 
 type snapshot struct {
-	guard *pebbledb.Guard
-	state *pebble.Snapshot
+	guard  *pebbledb.Guard
+	state  *pebble.Snapshot
+	prefix []byte
 }
 
 // Snapshot captures the committed state. The caller must close the result.
 func (db *DB) Snapshot() (io.WriterTo, error) {
-	return pebbledb.Query(db.guard, func() (io.WriterTo, error) { return snapshot{db.guard, db.pebble.NewSnapshot()}, nil })
+	return pebbledb.Query(db.engine.guard, func() (io.WriterTo, error) {
+		state, err := db.capture()
+		return snapshot{db.engine.guard, state, db.prefix}, err
+	})
 }
 
 func (s snapshot) Close() error { return s.guard.Run(s.state.Close) }
 
-// WriteTo writes the snapshot. It calls w outside db.guard, whose calls may outlive a database
+// WriteTo writes the snapshot. It calls w outside s.guard, whose calls may outlive a database
 // failure, so that w is not used after WriteTo returns.
 func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 	for chunk, next := []byte{snapshotVersion}, firstKey; next != nil; chunk = chunk[:0] {
 		err := s.guard.Run(func() error {
-			r, first := Reader{from: s.state}, next
+			r, first := Reader{from: s.state, prefix: s.prefix}, next
 			next = nil
 			r.Scan(first, nil, func(key, value []byte) bool {
 				if len(chunk) >= chunkBytes {
@@ -72,9 +76,9 @@ func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 }
 
 // Restore replaces the state with a snapshot. The database has no position until the next
-// Commit, and Open empties a database without one.
+// Commit, and Open empties a store without one.
 func (db *DB) Restore(from io.Reader) error {
-	if err := db.update(func() error { db.discard(); return db.clear() }); err != nil {
+	if err := db.update(func() error { db.discard(); return db.engine.clear(db.prefix) }); err != nil {
 		return err
 	}
 	r := bufio.NewReader(from)
@@ -85,8 +89,8 @@ func (db *DB) Restore(from io.Reader) error {
 	}
 	var key, value []byte
 	for done := false; !done; {
-		b := new(pebble.Batch)
-		for b.Len() < db.memtable/8 {
+		b := newBatch(new(pebble.Batch), db.prefix)
+		for b.writes.Len() < chunkBytes {
 			var err error
 			if key, err = readField(r, key); err != nil {
 				return err
@@ -97,14 +101,14 @@ func (db *DB) Restore(from io.Reader) error {
 			if key[0] == 0 {
 				return fmt.Errorf("%w: reserved key", errMalformed)
 			}
-			if value, err = readField(r, value); err == nil {
-				err = b.Set(key, value, nil)
-			}
-			if err != nil {
+			if value, err = readField(r, value); err != nil {
 				return err
 			}
+			if b.Set(key, value); b.err != nil {
+				return b.err
+			}
 		}
-		if err := db.update(func() error { return db.pebble.Apply(b, pebble.NoSync) }); err != nil {
+		if err := db.update(func() error { return db.engine.pebble.Apply(b.writes, pebble.NoSync) }); err != nil {
 			return err
 		}
 	}

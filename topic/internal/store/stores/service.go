@@ -29,20 +29,27 @@ type Config struct {
 	// FS and Dir hold a directory per local store. FS is nil on a node without replicas.
 	FS  storage.FS
 	Dir string
+	// ResultBytes bounds the results that all stores together remember for their proposers. A
+	// lower value than one store may use counts as that.
+	ResultBytes int64
 	// SnapshotBytes is that of rsm.Config.
 	SnapshotBytes int64
 	Kinds         []Kind
+	// Discard, if not nil, deletes what a store kept in SharedDir, after its own directory was
+	// removed.
+	Discard func(fs storage.FS, dir string, logger *zap.Logger) error
 }
 
 // A Service runs the stores of a node, and keeps track of the host program's own state machines. It
 // is safe for concurrent use, and ends with its manager.
 type Service struct {
-	cfg    Config
-	topics *topic.Manager
-	host   access.Topics
-	env    ext.Env
-	site   *hostcall.Site
-	spread int // varies the order in which nodes try replicas
+	cfg     Config
+	topics  *topic.Manager
+	host    access.Topics
+	env     ext.Env
+	site    *hostcall.Site
+	results *resultBudget
+	spread  int // varies the order in which nodes try replicas
 
 	mu      sync.Mutex
 	handles map[storage.Incarnation]*Handle
@@ -55,7 +62,7 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	env := host.Env()
 	s := &Service{
 		cfg: cfg, topics: m, host: host, env: env, site: hostcall.NewSite(env.Logger, "store"), spread: int(env.Rand() % 1024),
-		handles: map[storage.Incarnation]*Handle{}, tracked: map[*func() status.Machine]bool{},
+		results: newResultBudget(cfg.ResultBytes), handles: map[storage.Incarnation]*Handle{}, tracked: map[*func() status.Machine]bool{},
 	}
 	host.ServeStores(s.handleRequest)
 	host.Go(s.run)
@@ -172,6 +179,7 @@ func dirName(id storage.Incarnation) string { return fmt.Sprintf("%x", id[:]) }
 // removeOrphans removes the stores that left this node while it was down.
 func (s *Service) removeOrphans() {
 	names, err := s.cfg.FS.List(s.cfg.Dir)
+	names = slices.DeleteFunc(names, func(name string) bool { return name == SharedDir })
 	s.mu.Lock()
 	for id, h := range s.handles {
 		if h.worker.Load() != nil {

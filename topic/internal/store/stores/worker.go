@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 )
 
@@ -103,7 +104,8 @@ func (w *worker) runCopy() error {
 		s.env.Logger.Error("cannot open the local copy of a store", zap.String("topic", w.topic.Name), zap.Error(err))
 		return err
 	}
-	c := &localCopy{store: &recorder{Store: store}}
+	c := &localCopy{store: s.results.newRecorder(store)}
+	defer s.results.forget(c.store)
 	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
 	w.current.Store(c)
 	defer w.current.Store(nil)
@@ -125,10 +127,21 @@ func (w *worker) status() status.Machine {
 	return m
 }
 
-// removeDir removes a store's directory. It renames it first, so that a crash cannot leave
-// a part of it to be opened.
+// removeDir removes the local copy of a store.
 func (s *Service) removeDir(dir string) error {
-	fs, removed := s.cfg.FS, strings.TrimSuffix(dir, removedSuffix)+removedSuffix
+	if err := RemoveDir(s.cfg.FS, dir); err != nil || s.cfg.Discard == nil {
+		return err
+	}
+	return s.cfg.Discard(s.cfg.FS, dir, s.env.Logger)
+}
+
+// SharedDir names a directory, next to those of the stores, for files that they share.
+const SharedDir = "shared"
+
+// RemoveDir removes a store's directory or SharedDir. It renames it first, so that a crash cannot
+// leave a part of it to be opened.
+func RemoveDir(fs storage.FS, dir string) error {
+	removed := strings.TrimSuffix(dir, removedSuffix) + removedSuffix
 	if dir != removed {
 		if err := fs.RemoveAll(removed); err != nil {
 			return err
@@ -138,7 +151,7 @@ func (s *Service) removeDir(dir string) error {
 		} else if err != nil {
 			return err
 		}
-		parent, err := fs.OpenDir(s.cfg.Dir)
+		parent, err := fs.OpenDir(fs.PathDir(dir))
 		if err != nil {
 			return err
 		}

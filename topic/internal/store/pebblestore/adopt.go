@@ -1,0 +1,120 @@
+package pebblestore
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/topic/internal/store/stores"
+)
+
+// Earlier releases gave each store a database in its own directory, with keys that have no
+// prefix. One of keepOwnBytes or more stays there, because copying it would delay a rolling upgrade.
+// The others move to the shared database.
+const keepOwnBytes = 64 << 20
+
+// attach returns the database that holds a store's keys, and their prefix. The caller must
+// release it.
+func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte, _ error) {
+	if err := env.FS.MkdirAll(env.Dir, 0o755); err != nil {
+		return nil, nil, err
+	}
+	files, size, err := filesOf(env)
+	if err != nil {
+		return nil, nil, err
+	}
+	if size >= keepOwn {
+		own, err := m.openOwn(env)
+		return own, []byte{}, err
+	}
+	shared, err := m.acquire(env.FS, sharedDir(env.FS, env.Dir), env.Logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	prefix = prefixOf(env.FS.PathBase(env.Dir))
+	if len(files) > 0 {
+		if err = m.adopt(env, shared, prefix); err == nil {
+			files, _, err = filesOf(env) // opening the database has changed them
+		}
+		for i := 0; i < len(files) && err == nil; i++ {
+			err = env.FS.Remove(files[i])
+		}
+	}
+	if err != nil {
+		_ = m.release(shared, false) // err is the cause
+		return nil, nil, err
+	}
+	return shared, prefix, nil
+}
+
+// filesOf returns the paths and the total size of the files in a store's directory.
+func filesOf(env stores.Env) (files []string, size int64, _ error) {
+	names, err := env.FS.List(env.Dir)
+	for _, name := range names {
+		path := env.FS.PathJoin(env.Dir, name)
+		info, err := env.FS.Stat(path)
+		if err != nil {
+			return nil, 0, err
+		}
+		files, size = append(files, path), size+info.Size()
+	}
+	return files, size, err
+}
+
+// openOwn opens a store's own database. Its memtables are smaller the more are open.
+func (m *Memory) openOwn(env stores.Env) (*engine, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.openLocked(env.FS, env.Dir, env.Logger, max(m.memtable()/int64(m.engines+1), minMemtable))
+}
+
+// adopt durably copies a store's own database to the shared one, unless that has been done.
+func (m *Memory) adopt(env stores.Env, shared *engine, prefix []byte) error {
+	m.adopting.Lock()
+	defer m.adopting.Unlock()
+	if position, err := shared.position(prefix); err != nil {
+		return err
+	} else if position == nil {
+		own, err := m.openOwn(env)
+		if err != nil {
+			return err
+		}
+		if err := cmp.Or(copyKeys(own, shared, prefix), m.release(own, false)); err != nil {
+			return err
+		}
+	}
+	return shared.guard.Run(shared.pebble.Flush)
+}
+
+// copyKeys replaces the keys with a prefix in one database by all keys of another. The position
+// goes last, so that an incomplete copy has none.
+func copyKeys(from, to *engine, prefix []byte) error {
+	position, err := from.position(nil)
+	if err == nil {
+		err = to.guard.Run(func() error { return to.clear(prefix) })
+	}
+	for next := firstKey; next != nil && position != nil && err == nil; {
+		b := newBatch(new(pebble.Batch), prefix)
+		next, err = pebbledb.Query(from.guard, func() (rest []byte, _ error) {
+			r := Reader{from: from.pebble}
+			r.Scan(next, nil, func(key, value []byte) bool {
+				if b.writes.Len() >= chunkBytes {
+					rest = append(rest, key...)
+					return false
+				}
+				b.Set(key, value)
+				return true
+			})
+			if rest == nil {
+				b.Set(positionKey, position)
+			}
+			return rest, errors.Join(r.err, b.err)
+		})
+		if err == nil {
+			err = to.guard.Run(func() error { return to.pebble.Apply(b.writes, pebble.NoSync) })
+		}
+	}
+	return err
+}
