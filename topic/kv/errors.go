@@ -16,7 +16,7 @@ var (
 	// ErrConflict matches every *ConflictError.
 	ErrConflict = raftlog.Refused(errors.New("kv: key has another revision"))
 	// ErrCompacted means that changes that a watcher needs have left the history. List the
-	// keys again, and watch from there.
+	// keys again and watch from there, as Store.Follow does.
 	ErrCompacted = raftlog.Refused(errors.New("kv: the history no longer has the revision"))
 	// ErrUnknownRevision means that a watcher's revision is in the future, or was lost in a
 	// forced recovery or a restore. List the keys again, and watch from there.

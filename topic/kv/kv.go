@@ -21,6 +21,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -65,6 +66,14 @@ func entryOf(it kvstate.Item) Entry {
 	return e
 }
 
+func entriesOf(items []kvstate.Item) []Entry {
+	entries := make([]Entry, len(items))
+	for i, it := range items {
+		entries[i] = entryOf(it)
+	}
+	return entries
+}
+
 // Config configures [Open]. The zero value is valid.
 type Config struct {
 	// Replicas is the replication factor of a new store's topic, as in stele.TopicConfig.
@@ -73,7 +82,7 @@ type Config struct {
 	// from 1 KiB to 1 TiB. It applies to all nodes. Zero keeps the store's setting, which is
 	// 32 MiB at first.
 	HistoryBytes int64
-	// StaleReads lets Get and List ask one replica instead of a quorum. They then see the
+	// StaleReads lets Get, GetMany, List and All ask one replica instead of a quorum. They then see the
 	// writes of this node, and may miss recent ones of others.
 	StaleReads bool
 }
@@ -118,10 +127,14 @@ func (s *Store) Topic() string { return s.handle.Topic() }
 
 // Get returns a key's entry. If there is none, it returns the zero Entry and [ErrNotFound].
 func (s *Store) Get(ctx context.Context, key string) (Entry, error) {
+	return s.get(ctx, key, s.stale)
+}
+
+func (s *Store) get(ctx context.Context, key string, stale bool) (Entry, error) {
 	if err := checkKey("key", key, 1); err != nil {
 		return Entry{}, err
 	}
-	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGet, First: key}, s.stale)
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGet, First: key}, stale)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -129,6 +142,31 @@ func (s *Store) Get(ctx context.Context, key string) (Entry, error) {
 		return Entry{}, ErrNotFound
 	}
 	return entryOf(r.Items[0]), nil
+}
+
+// GetMany returns the entries of up to MaxOps keys, in the same order, and the revision at which it
+// read them all. The entry of an absent key has revision 0 and a nil value. If the keys and values
+// exceed MaxCommitSize, it returns a *stele.InvalidError. It needs cluster version 6.
+func (s *Store) GetMany(ctx context.Context, keys ...string) ([]Entry, Revision, error) {
+	if len(keys) > MaxOps {
+		return nil, 0, invalid("the number of keys", len(keys), fmt.Sprint("at most ", MaxOps))
+	}
+	for _, key := range keys {
+		if err := checkKey("key", key, 1); err != nil {
+			return nil, 0, err
+		}
+	}
+	if err := s.handle.Require(ctx, ext.Version6); err != nil {
+		return nil, 0, err
+	}
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGetMany, Keys: keys}, s.stale)
+	switch {
+	case err != nil:
+		return nil, 0, err
+	case r.Status == kvstate.StatusMore:
+		return nil, 0, invalid("the size of the entries", "too large", fmt.Sprint("at most ", MaxCommitSize, " bytes"))
+	}
+	return entriesOf(r.Items), Revision(r.Revision), nil
 }
 
 // Revision returns the revision of the store's last change.
@@ -158,6 +196,32 @@ type Page struct {
 
 // List returns a page of the keys that begin with prefix, which may be empty.
 func (s *Store) List(ctx context.Context, prefix string, cfg ListConfig) (Page, error) {
+	return s.list(ctx, prefix, cfg, stores.Read{Stale: s.stale})
+}
+
+// All iterates over the keys that begin with prefix, which may be empty, in byte order. It reads a
+// [Page] at a time, so it yields a key that exists throughout exactly once, and may miss one that
+// is added meanwhile. An error ends the iteration.
+func (s *Store) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
+	return func(yield func(Entry, error) bool) {
+		for after, more := "", true; more; more = after != "" {
+			page, err := s.List(ctx, prefix, ListConfig{After: after})
+			if err != nil {
+				yield(Entry{}, err)
+				return
+			}
+			for _, e := range page.Entries {
+				if !yield(e, nil) {
+					return
+				}
+			}
+			after = page.Next
+		}
+	}
+}
+
+// list is List, with the options of read.
+func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read stores.Read) (Page, error) {
 	if err := cmp.Or(checkKey("prefix", prefix, 0), checkKey("ListConfig.After", cfg.After, 0)); err != nil {
 		return Page{}, err
 	}
@@ -165,15 +229,14 @@ func (s *Store) List(ctx context.Context, prefix string, cfg ListConfig) (Page, 
 		return Page{}, invalid("ListConfig.Limit", cfg.Limit, "0 to 10000")
 	}
 	q := kvstate.Request{Type: kvstate.RequestList, First: max(prefix, cfg.After+"\x00"), End: prefixEnd(prefix), Limit: cmp.Or(cfg.Limit, 1000)}
-	r, err := s.query(ctx, q, s.stale)
+	read.Request = q.Encode()
+	r, err := decode(s.handle.Query(ctx, read))
 	if err != nil {
 		return Page{}, err
 	}
-	page := Page{Entries: make([]Entry, len(r.Items)), Revision: Revision(r.Revision)}
-	for i, it := range r.Items {
-		if page.Entries[i] = entryOf(it); r.Status == kvstate.StatusMore {
-			page.Next = it.Key
-		}
+	page := Page{Entries: entriesOf(r.Items), Revision: Revision(r.Revision)}
+	if n := len(r.Items); n > 0 && r.Status == kvstate.StatusMore {
+		page.Next = r.Items[n-1].Key
 	}
 	return page, nil
 }

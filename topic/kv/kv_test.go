@@ -183,6 +183,8 @@ func TestBadInputChangesNothing(t *testing.T) {
 			"After":           errOf(s.List(s.ctx, "", kv.ListConfig{After: long})),
 			"Limit":           errOf(s.List(s.ctx, "", kv.ListConfig{Limit: 10_001})),
 			"Watch":           errOf(pull(t, s.Watch(s.ctx, long, 0))()),
+			"Follow":          errOf(pull(t, s.Follow(s.ctx, long))()),
+			"DeletePrefix":    errOf(s.DeletePrefix(s.ctx, long)),
 			"WatchKey":        errOf(pull(t, s.WatchKey(s.ctx, "", 0))()),
 			"name":            errOf(kv.Open(s.ctx, c.Node(0), "a/b", kv.Config{})),
 			"HistoryBytes":    errOf(kv.Open(s.ctx, c.Node(0), "a", kv.Config{HistoryBytes: 1})),
@@ -193,6 +195,8 @@ func TestBadInputChangesNothing(t *testing.T) {
 		var none context.Context
 		require.ErrorIs(t, errOf(s.Put(none, "k", nil)), stele.ErrRefused)
 		require.ErrorIs(t, errOf(pull(t, s.Watch(none, "", 0))()), stele.ErrRefused)
+		require.ErrorIs(t, errOf(pull(t, s.Watch(none, "a", 0))()), stele.ErrRefused)
+		require.ErrorIs(t, errOf(pull(t, s.Follow(none, "a"))()), stele.ErrRefused)
 		require.ErrorIs(t, errOf(pull(t, s.Watch(s.ctx, "", 1))()), kv.ErrUnknownRevision)
 		revision, err := s.Revision(s.ctx)
 		require.NoError(t, err)
@@ -286,7 +290,9 @@ func TestAMinorityServesOnlyStaleReads(t *testing.T) {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.Equal(t, 1, strings.Count(err.Error(), context.DeadlineExceeded.Error()), err)
 		}
-		time.AfterFunc(50*time.Second, c.Heal)
+		var healing sync.WaitGroup
+		defer healing.Wait()
+		healing.Go(func() { time.Sleep(50 * time.Second); c.Heal() })
 		expect(t, next, "a=2")
 	})
 }

@@ -5,14 +5,22 @@ import (
 	"fmt"
 	"iter"
 
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/store/kvstate"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
-// A Change is what one write or expiry did to the watched keys.
+// readAhead is how many bytes of changes a watch holds for its loop before it stops reading.
+const readAhead = 1 << 20
+
+// A Change is what one write or expiry did to the watched keys. From [Store.Follow], it can also
+// be a part of a listing.
 type Change struct {
 	Revision Revision
-	Events   []Event // at least one, in order
+	Events   []Event // in order; at least one, except at the end of a listing
+	// CaughtUp is set only by Follow. It reports that the events so far add up to exactly the
+	// entries at Revision.
+	CaughtUp bool
 }
 
 // An Event is a key's new entry, or its removal.
@@ -26,8 +34,10 @@ type Event struct {
 
 // Watch yields every change after a revision to the keys that begin with prefix, once and in
 // order, and waits for more. Take the revision from a [Page], a write, [Store.Revision] or the
-// last Change that you processed. The store keeps nothing for a watcher, so a slow one delays
-// nobody.
+// last Change that you processed. To begin with the current entries, use [Store.Follow].
+//
+// A slow watcher delays nobody. While its loop is busy, the watch reads up to 1 MiB of its
+// changes ahead, so that writes to other keys do not push them out of the history.
 //
 // The watch continues through failures of other nodes. It ends when the loop does, or with an
 // error: [ErrCompacted], [ErrUnknownRevision], that of ctx, stele.ErrTopicDeleted or
@@ -43,29 +53,99 @@ func (s *Store) WatchKey(ctx context.Context, key string, after Revision) iter.S
 }
 
 func (s *Store) watch(ctx context.Context, first, end string, after Revision, refusal error) iter.Seq2[Change, error] {
-	return func(yield func(Change, error) bool) {
-		q := kvstate.Request{Type: kvstate.RequestWatch, First: first, End: end, After: uint64(after), Wait: kvstate.MaxWait}
-		err := refusal
-		for err == nil {
-			var r kvstate.Response
-			switch r, err = decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true})); r.Status {
-			case kvstate.StatusCompacted:
-				err = fmt.Errorf("%w: it begins after %d, and the watcher is at %d", ErrCompacted, r.Revision, q.After)
-			case kvstate.StatusUnknown:
-				err = fmt.Errorf("%w %d: the store is at %d", ErrUnknownRevision, q.After, r.Revision)
-			}
-			for items := r.Items; len(items) > 0; {
-				c := Change{Revision: Revision(items[0].Revision)}
-				for ; len(items) > 0 && items[0].Revision == uint64(c.Revision); items = items[1:] {
-					action := items[0].Action
-					c.Events = append(c.Events, Event{entryOf(items[0]), action != kvstate.ActionPut, action == kvstate.ActionExpire})
-				}
-				if !yield(c, nil) {
-					return
-				}
-			}
-			q.After = r.Revision
-		}
-		yield(Change{}, err)
+	if refusal == nil && ctx == nil {
+		refusal = topic.ErrNoContext
 	}
+	q := kvstate.Request{First: first, End: end, After: uint64(after), Wait: kvstate.MaxWait}
+	return func(yield func(Change, error) bool) {
+		err := refusal
+		switch deliver := func(items []kvstate.Item) bool { return yieldChanges(items, yield) }; {
+		case err != nil:
+		case first == "": // there are no other keys
+			err = s.pollAll(ctx, q, deliver)
+		default:
+			err = s.pollAhead(ctx, q, deliver)
+		}
+		if err != nil {
+			yield(Change{}, err)
+		}
+	}
+}
+
+// yieldChanges groups items by revision. It returns false as soon as yield does.
+func yieldChanges(items []kvstate.Item, yield func(Change, error) bool) bool {
+	for len(items) > 0 {
+		c := Change{Revision: Revision(items[0].Revision)}
+		for ; len(items) > 0 && items[0].Revision == uint64(c.Revision); items = items[1:] {
+			action := items[0].Action
+			c.Events = append(c.Events, Event{entryOf(items[0]), action != kvstate.ActionPut, action == kvstate.ActionExpire})
+		}
+		if !yield(c, nil) {
+			return false
+		}
+	}
+	return true
+}
+
+// poll returns the next changes that q selects, if any.
+func (s *Store) poll(ctx context.Context, q kvstate.Request) (kvstate.Response, error) {
+	q.Type = kvstate.RequestWatch
+	r, err := decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true}))
+	switch r.Status {
+	case kvstate.StatusCompacted:
+		err = fmt.Errorf("%w: it begins after %d, and the watcher is at %d", ErrCompacted, r.Revision, q.After)
+	case kvstate.StatusUnknown:
+		err = fmt.Errorf("%w %d: the store is at %d", ErrUnknownRevision, q.After, r.Revision)
+	}
+	return r, err
+}
+
+// pollAll passes changes to deliver until a poll fails, or returns nil once deliver returns false.
+func (s *Store) pollAll(ctx context.Context, q kvstate.Request, deliver func([]kvstate.Item) bool) error {
+	for {
+		r, err := s.poll(ctx, q)
+		if err != nil || len(r.Items) > 0 && !deliver(r.Items) {
+			return err
+		}
+		q.After = r.Revision
+	}
+}
+
+// pollAhead is like pollAll, but goes on polling while deliver runs.
+func (s *Store) pollAhead(ctx context.Context, q kvstate.Request, deliver func([]kvstate.Item) bool) error {
+	ctx, cancel := context.WithCancel(ctx)
+	pending := make(chan []kvstate.Item, 1)
+	var err error
+	go func() {
+		defer close(pending)
+		size := 0 // of the last items sent
+		err = s.pollAll(ctx, q, func(items []kvstate.Item) bool {
+			var earlier []kvstate.Item
+			if size < readAhead {
+				select {
+				case earlier = <-pending:
+				default:
+				}
+			}
+			if earlier == nil {
+				size = 0
+			}
+			for _, it := range items {
+				size += it.Size()
+			}
+			pending <- append(earlier, items...)
+			return true
+		})
+	}()
+	defer func() {
+		cancel()
+		for range pending {
+		}
+	}()
+	for items := range pending {
+		if !deliver(items) {
+			return nil
+		}
+	}
+	return err
 }

@@ -2,10 +2,17 @@ package kv
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/kvstate"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Put sets a key's value, removes any TTL, and returns the key's new revision.
@@ -34,6 +41,62 @@ func (s *Store) Delete(ctx context.Context, key string) error {
 func (s *Store) DeleteIf(ctx context.Context, key string, revision Revision) error {
 	_, err := s.Commit(ctx, Delete(key).If(revision))
 	return err
+}
+
+// DeletePrefix removes the keys that begin with prefix, or all keys if it is empty, and returns
+// their number. That is one atomic change for up to 10,000 keys and MaxCommitSize of keys and
+// values. More take several changes, in key order, and an error after the first has the outcome
+// Unknown. It needs cluster version 6.
+func (s *Store) DeletePrefix(ctx context.Context, prefix string) (deleted int, _ error) {
+	if err := checkKey("prefix", prefix, 0); err != nil {
+		return 0, err
+	}
+	if err := s.handle.Require(ctx, ext.Version6); err != nil {
+		return 0, err
+	}
+	for c := (kvstate.Command{Type: kvstate.CommandDeleteRange, First: prefix, End: prefixEnd(prefix)}); ; {
+		r, err := s.propose(ctx, c)
+		if err != nil && deleted > 0 {
+			err = raftlog.Unknown(wire.WithoutOutcome(err))
+		}
+		if deleted += r.Index; len(r.Items) == 0 {
+			return deleted, err
+		}
+		c.First = r.Items[0].Key
+	}
+}
+
+// Modify reads a key and commits the Op that f returns for it, on the condition that the key has
+// not changed. After a conflict it pauses and starts again, until ctx ends, so f should have no
+// other effects. It returns the result of [Store.Commit], or the error of f.
+//
+// The entry of an absent key has revision 0 and a nil value. The Op must name the key. It is a [Put],
+// with a TTL if the key is to have one, a [Delete], or a [Check] to change nothing.
+func (s *Store) Modify(ctx context.Context, key string, f func(Entry) (Op, error)) (Revision, error) {
+	if f == nil {
+		return 0, invalid("f", "nil", "a function")
+	}
+	for pause := new(backoff.Request); ; {
+		e, err := s.get(ctx, key, false) // f may refuse, which a stale value would not justify
+		if err != nil && err != ErrNotFound {
+			return 0, err
+		}
+		e.Key = key
+		op, err := f(e)
+		switch {
+		case err != nil:
+			return 0, err
+		case op.op.Key != key:
+			return 0, invalid("the key of the Op", "another key", "the key that is modified")
+		}
+		if revision, err := s.Commit(ctx, op.If(e.Revision)); !errors.Is(err, ErrConflict) {
+			return revision, err
+		}
+		// With equal pauses, the same callers would collide again.
+		if clock.Sleep(ctx, clock.System(), rand.N(pause.Next()), nil) != nil {
+			return 0, raftlog.Retry(ctx.Err())
+		}
+	}
 }
 
 // An Op is a part of [Store.Commit]. Make one with [Put], [Delete] or [Check].

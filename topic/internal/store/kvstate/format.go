@@ -13,9 +13,9 @@ import (
 // Times and durations are milliseconds. A stored expiry is in the steady time of package
 // clustertime, and one in a response is a Unix time.
 //
-//	command   version(1) | type(1) | history bytes | ops | for type 4, a time
+//	command   version(1) | type(1) | history bytes | ops | for type 4, a time | for type 5, first | end
 //	op        action(1) | conditional(1) | revision | TTL | key | value
-//	request   version(1) | type(1) | first | end | limit | after | wait
+//	request   version(1) | type(1) | first | end | limit | after | wait | for type 5, keys
 //	response  status(1) | revision | index | items
 //	item      action(1) | revision | expiry | key | value
 //
@@ -37,6 +37,7 @@ const (
 	MaxTTL     = 10 * 365 * 24 * time.Hour
 	MinHistory = 1 << 10
 	MaxHistory = 1 << 40
+	MaxDeleted = 10_000 // keys in one CommandDeleteRange
 )
 
 // Limits of a request.
@@ -79,6 +80,10 @@ const (
 	// CommandExpireBy deletes keys that are due at Now, and the keys of Ops that still have their
 	// Revision. It needs cluster version 6.
 	CommandExpireBy CommandType = 4
+	// CommandDeleteRange deletes the first keys in [First, End): at most MaxDeleted, and none after
+	// MaxBytes of keys and values. The result's Index is their number. With StatusMore, its item has
+	// the next key. It needs cluster version 6.
+	CommandDeleteRange CommandType = 5
 )
 
 // A Command is an entry of a store's log.
@@ -87,6 +92,7 @@ type Command struct {
 	HistoryBytes uint64
 	Ops          []Op
 	Now          int64
+	First, End   string // an empty End is no bound
 }
 
 // Encode returns the command's bytes.
@@ -100,8 +106,11 @@ func (c Command) Encode() []byte {
 		b = appendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
 		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
 	}
-	if c.Type == CommandExpireBy {
+	switch c.Type {
+	case CommandExpireBy:
 		b = appendUvarints(b, uint64(c.Now))
+	case CommandDeleteRange:
+		b = codec.AppendBytes(codec.AppendBytes(b, c.First), c.End)
 	}
 	return b
 }
@@ -110,7 +119,7 @@ func decodeCommand(b []byte) (Command, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	c := Command{Type: CommandType(d.Byte()), HistoryBytes: d.UvarintMax(MaxHistory)}
-	if c.Type < CommandCommit || c.Type > CommandExpireBy || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
+	if c.Type < CommandCommit || c.Type > CommandDeleteRange || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
 		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
 	}
 	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
@@ -120,8 +129,11 @@ func decodeCommand(b []byte) (Command, error) {
 			d.Failf("op %d", i)
 		}
 	}
-	if c.Type == CommandExpireBy {
+	switch c.Type {
+	case CommandExpireBy:
 		c.Now = int64(d.UvarintMax(math.MaxInt64))
+	case CommandDeleteRange:
+		c.First, c.End = d.String(MaxKey), d.String(MaxKey)
 	}
 	return c, d.End()
 }
@@ -135,6 +147,9 @@ const (
 	RequestGet      RequestType = 2 // the key First
 	RequestList     RequestType = 3 // up to Limit keys
 	RequestWatch    RequestType = 4 // whole changes after a revision, waiting for up to Wait
+	// RequestGetMany has an item for each of Keys, with revision 0 if the key is absent. It has none,
+	// and StatusMore, if their keys and values exceed MaxBytes. It needs cluster version 6.
+	RequestGetMany RequestType = 5
 )
 
 // A Request reads the keys in [First, End). An empty End is no bound.
@@ -144,12 +159,20 @@ type Request struct {
 	Limit      int
 	After      uint64
 	Wait       time.Duration
+	Keys       []string
 }
 
 // Encode returns the request's bytes.
 func (r Request) Encode() []byte {
 	b := codec.AppendBytes(codec.AppendBytes([]byte{version, byte(r.Type)}, r.First), r.End)
-	return appendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
+	b = appendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
+	if r.Type == RequestGetMany {
+		b = appendUvarints(b, uint64(len(r.Keys)))
+		for _, key := range r.Keys {
+			b = codec.AppendBytes(b, key)
+		}
+	}
+	return b
 }
 
 func decodeRequest(b []byte) (Request, error) {
@@ -157,10 +180,15 @@ func decodeRequest(b []byte) (Request, error) {
 	d.Version(version)
 	r := Request{
 		RequestType(d.Byte()), d.String(MaxKey + 1), d.String(MaxKey + 1), int(d.UvarintMax(MaxLimit)), d.Uvarint(),
-		time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond,
+		time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond, nil,
 	}
-	if r.Type < RequestRevision || r.Type > RequestWatch {
+	switch {
+	case r.Type < RequestRevision || r.Type > RequestGetMany:
 		d.Failf("request %d", r.Type)
+	case r.Type == RequestGetMany:
+		for range d.CountMax(MaxOps, 1) {
+			r.Keys = append(r.Keys, d.String(MaxKey))
+		}
 	}
 	return r, d.End()
 }
@@ -173,7 +201,7 @@ type Status uint8
 // The statuses.
 const (
 	StatusOK        Status = iota // Revision is the store's, or the one to continue a watch after
-	StatusMore                    // like StatusOK, and there are more keys to list or expire
+	StatusMore                    // like StatusOK, and there are more keys to list, expire or delete
 	StatusConflict                // a condition failed; Revision is that of the key of op Index
 	StatusCompacted               // Revision is the oldest that a watch can start after
 	StatusUnknown                 // the store never had the requested revision; Revision is its current one
@@ -197,8 +225,8 @@ type Item struct {
 	Value    []byte
 }
 
-// size is about what an item adds to a response.
-func (it *Item) size() int { return 20 + len(it.Key) + len(it.Value) }
+// Size is about what an item adds to a response.
+func (it *Item) Size() int { return 20 + len(it.Key) + len(it.Value) }
 
 func (r Response) encode() []byte {
 	return appendItems(appendUvarints(append(make([]byte, 0, 16), byte(r.Status)), r.Revision, uint64(r.Index)), r.Items)
@@ -207,7 +235,7 @@ func (r Response) encode() []byte {
 // DecodeResponse decodes a response, whose values share b.
 func DecodeResponse(b []byte) (Response, error) {
 	d := codec.NewDecoder(b, errMalformed)
-	r := Response{Status(d.Byte()), d.Uvarint(), int(d.UvarintMax(MaxOps - 1)), readItems(&d)}
+	r := Response{Status(d.Byte()), d.Uvarint(), int(d.UvarintMax(MaxDeleted)), readItems(&d)}
 	if r.Status > StatusMalformed {
 		d.Failf("status %d", r.Status)
 	}
@@ -248,6 +276,14 @@ const (
 )
 
 func itemKey(key string) []byte { return append([]byte{tableKeys}, key...) }
+
+// itemsEnd returns the database's bound for the keys below end, or for all if end is empty.
+func itemsEnd(end string) []byte {
+	if end == "" {
+		return []byte{tableKeys + 1}
+	}
+	return itemKey(end)
+}
 
 func historyKey(revision uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{tableHistory}, revision)

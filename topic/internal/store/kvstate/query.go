@@ -27,6 +27,8 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 		r, err = s.watch(ctx, q)
 	case q.Type == RequestGet:
 		r, err = pebblestore.View(s.DB, q.get)
+	case q.Type == RequestGetMany:
+		r, err = pebblestore.View(s.DB, q.getMany)
 	default:
 		r, err = pebblestore.View(s.DB, q.list)
 	}
@@ -56,30 +58,43 @@ func (q Request) get(r *pebblestore.Reader) (Response, error) {
 	return Response{Items: []Item{it}}, err
 }
 
+func (q Request) getMany(r *pebblestore.Reader) (Response, error) {
+	m, err := readMeta(r)
+	all, size := Response{Revision: m.revision}, 0
+	for i := 0; i < len(q.Keys) && err == nil; i++ {
+		it := Item{Key: q.Keys[i]}
+		if stored := r.Get(itemKey(it.Key)); stored != nil {
+			it, err = storedItem(it.Key, stored)
+		}
+		if size += len(it.Key) + len(it.Value); size > MaxBytes {
+			return Response{Status: StatusMore}, err
+		}
+		all.Items = append(all.Items, it)
+	}
+	return all, err
+}
+
 func (q Request) list(r *pebblestore.Reader) (Response, error) {
 	m, err := readMeta(r)
-	page, size, end := Response{Revision: m.revision}, 0, []byte{tableKeys + 1}
+	page, size := Response{Revision: m.revision}, 0
 	if err != nil || q.Type == RequestRevision {
 		return page, err
 	}
-	if q.End != "" {
-		end = itemKey(q.End)
-	}
-	r.Scan(itemKey(q.First), end, func(key, stored []byte) bool {
+	r.Scan(itemKey(q.First), itemsEnd(q.End), func(key, stored []byte) bool {
 		if len(page.Items) == max(q.Limit, 1) || size >= pageBytes {
 			page.Status = StatusMore
 			return false
 		}
 		var it Item
 		it, err = storedItem(string(key[1:]), bytes.Clone(stored))
-		page.Items, size = append(page.Items, it), size+it.size()
+		page.Items, size = append(page.Items, it), size+it.Size()
 		return err == nil
 	})
 	return page, err
 }
 
 // history returns the next changes. Its status is StatusMore if it has not read to the end.
-func (q Request) history(r *pebblestore.Reader) (Response, error) {
+func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
 	m, err := readMeta(r)
 	switch {
 	case err != nil:
@@ -87,7 +102,10 @@ func (q Request) history(r *pebblestore.Reader) (Response, error) {
 	case !m.knows(q.After):
 		return Response{Status: StatusUnknown, Revision: m.revision}, nil
 	case q.After < m.floor:
-		return Response{Status: StatusCompacted, Revision: m.floor}, nil
+		if !t.untouched(q) {
+			return Response{Status: StatusCompacted, Revision: m.floor}, nil
+		}
+		q.After = m.floor
 	}
 	page, size, scanned := Response{Revision: q.After}, 0, 0
 	r.Scan(historyKey(q.After+1), []byte{tableHistory + 1}, func(_, stored []byte) bool {
@@ -99,7 +117,7 @@ func (q Request) history(r *pebblestore.Reader) (Response, error) {
 		for _, it := range readItems(&d) {
 			if page.Revision = it.Revision; q.contains(it.Key) {
 				it.Value = bytes.Clone(it.Value)
-				page.Items, size = append(page.Items, it), size+it.size()
+				page.Items, size = append(page.Items, it), size+it.Size()
 			}
 		}
 		scanned, err = scanned+len(stored), damaged(d.End())
@@ -115,7 +133,7 @@ func (s *store) watch(ctx context.Context, q Request) (Response, error) {
 	defer timer.Stop()
 	for late := false; ; {
 		w := s.watchers.add(q) // before the read, to miss no commit
-		page, err := pebblestore.View(s.DB, q.history)
+		page, err := pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return q.history(r, &s.traces) })
 		idle := err == nil && page.Status == StatusOK && len(page.Items) == 0
 		if idle && !late {
 			select {

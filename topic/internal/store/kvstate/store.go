@@ -90,6 +90,7 @@ type store struct {
 	// These fields include the commands since the last Commit.
 	meta     meta
 	versions versions
+	traces   traces
 	changed  []string
 	buf      []byte
 
@@ -122,6 +123,7 @@ func Kind(memory *pebblestore.Memory) stores.Kind {
 
 func (s *store) load() (err error) {
 	if s.meta, err = pebblestore.View(s.DB, readMeta); err == nil {
+		s.traces.reset(s.meta.revision)
 		s.publish()
 	}
 	return err
@@ -185,6 +187,8 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 			t.expireNamed(b, c.Ops)
 			return t.expire(b)
 		})
+	case CommandDeleteRange:
+		r, err = pebblestore.Update(s.DB, func(b *pebblestore.Batch) (Response, error) { return t.deleteRange(b, c.First, c.End) })
 	case CommandConfigure:
 		s.meta.historyBytes = c.HistoryBytes
 	}
@@ -263,6 +267,30 @@ func (t *change) remove(key string, why Action) {
 	t.items = append(t.items, Item{Action: why, Revision: t.revision, Key: key})
 }
 
+// deleteRange deletes the keys in [first, end), or the first of them.
+func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Response, err error) {
+	t.b = b
+	size := 0
+	b.Scan(itemKey(first), itemsEnd(end), func(key, stored []byte) bool {
+		var it Item
+		if it, err = storedItem(string(key[1:]), stored); err != nil {
+			return false
+		}
+		if r.Index == MaxDeleted || size >= MaxBytes {
+			r.Status, r.Items = StatusMore, []Item{{Key: it.Key}}
+			return false
+		}
+		if it.Expiry != 0 {
+			b.Delete(expiryKey(it.Expiry, it.Key))
+		}
+		t.remove(it.Key, ActionDelete)
+		r.Index, size = r.Index+1, size+len(it.Key)+len(it.Value)
+		return true
+	})
+	t.record()
+	return r, err
+}
+
 // expireNamed deletes the keys of ops that have a TTL and the op's revision. Their versions are cached.
 func (t *change) expireNamed(b *pebblestore.Batch, ops []Op) {
 	t.b = b
@@ -313,6 +341,10 @@ func (t *change) record() {
 	}
 	for _, it := range t.items {
 		s.changed = append(s.changed, it.Key)
+		s.traces.add(it.Key, t.revision)
+	}
+	if s.meta.unmarked == 0 {
+		s.traces.endPart(t.revision, s.meta.floor)
 	}
 	if cap(s.buf) > 64<<10 {
 		s.buf = nil

@@ -56,6 +56,9 @@ func TestCopiesAgreeWithAModel(t *testing.T) {
 		case rng.IntN(5) == 0:
 			c.Type = CommandExpire
 			maps.DeleteFunc(next, func(_ string, it Item) bool { return it.Expiry != 0 && it.Expiry <= e.Time.UnixMilli() })
+		case rng.IntN(20) == 0:
+			c = Command{Type: CommandDeleteRange, First: fmt.Sprint(rng.IntN(8)), End: fmt.Sprint(rng.IntN(9))}
+			maps.DeleteFunc(next, func(key string, _ Item) bool { return key >= c.First && key < c.End })
 		default:
 			for range 1 + rng.IntN(3) {
 				op := Op{Action: Action(rng.IntN(3)), Conditional: rng.IntN(3) == 0, Key: fmt.Sprint(rng.IntN(8)), Value: fmt.Append(nil, offset)}
@@ -140,7 +143,7 @@ func TestRevisionsOutliveTheirCache(t *testing.T) {
 func FuzzFormats(f *testing.F) {
 	s := openStore(f, simfs.New(1), "db")
 	command := Command{Type: CommandCommit, Ops: []Op{{ActionPut, true, 0, 2, "a", []byte("v")}}}.Encode()
-	request := Request{RequestWatch, "a", "b", 3, 0, time.Millisecond}.Encode()
+	request := Request{RequestWatch, "a", "b", 3, 0, time.Millisecond, nil}.Encode()
 	_, err := s.Apply(rsm.Entry{Command: command, Offset: 4, Time: time.UnixMilli(7)})
 	require.NoError(f, err)
 	state := snapshotOf(f, s)
@@ -151,7 +154,11 @@ func FuzzFormats(f *testing.F) {
 	require.Equal(f, string(golden), fmt.Sprintf("command %x\nrequest %x\nresponse %x\nsnapshot %s\n", command, request, response, hex.EncodeToString(state)))
 	expire := Command{Type: CommandExpireBy, Ops: []Op{{Key: "a", Revision: 5}}, Now: 300}.Encode()
 	require.Equal(f, "0104000100000500016100ac02", hex.EncodeToString(expire))
-	for _, data := range [][]byte{command, expire, request, response, s.(*store).meta.encode()} {
+	deleteRange := Command{Type: CommandDeleteRange, First: "a", End: "b"}.Encode()
+	require.Equal(f, "0105000001610162", hex.EncodeToString(deleteRange))
+	getMany := Request{Type: RequestGetMany, Keys: []string{"a", "bc"}}.Encode()
+	require.Equal(f, "01050000000000020161026263", hex.EncodeToString(getMany))
+	for _, data := range [][]byte{command, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
 		f.Add(data)
 	}
 	offset := storage.Offset(4)
