@@ -46,7 +46,7 @@ func (l *Lease) free(ctx context.Context) error {
 	return err
 }
 
-// abandon frees a lease that nothing uses, if that is possible soon.
+// abandon frees a lease that nothing uses, or leaves its queue, if that is possible soon.
 func (l *Lease) abandon() {
 	ctx, cancel := clock.WithTimeout(l.set.handle.Life(), monotonic, min(l.ttl, releaseTime))
 	defer cancel()

@@ -106,6 +106,7 @@ func TestBadInput(t *testing.T) {
 			"short TTL":  errOf(s.Acquire(s.ctx, "a", lease.Options{TTL: time.Second - 1})),
 			"long TTL":   errOf(s.TryAcquire(s.ctx, "a", lease.Options{TTL: 25 * time.Hour})),
 			"value":      errOf(s.Acquire(s.ctx, "a", lease.Options{Value: make([]byte, 1025)})),
+			"Break":      errOf(s.Break(s.ctx, "", lease.BreakOptions{})),
 			"function":   s.Run(s.ctx, "a", lease.Options{}, nil),
 			"token":      s.Advance(s.ctx, 1<<62+1),
 			"set":        errOf(lease.Open(s.ctx, c.Node(0), "", lease.Config{})),

@@ -4,11 +4,8 @@ import (
 	"cmp"
 	"context"
 	"iter"
-	"maps"
-	"slices"
 	"time"
 
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -18,6 +15,10 @@ type Entry struct {
 	Name string
 	Holder
 	TTL time.Duration
+	// Broken reports that the lease cannot be renewed. See [Set.Break].
+	Broken bool
+	// Waiters is the length of the lease's queue. One that has died counts until its turn.
+	Waiters int
 }
 
 // All iterates over the held leases whose names begin with prefix, which may be empty, in byte
@@ -31,8 +32,8 @@ func (s *Set) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 				yield(Entry{}, err)
 				return
 			}
-			for _, after = range slices.Sorted(maps.Keys(page)) {
-				if l := page[after]; !yield(Entry{after, Holder{Token(l.Token), l.Value}, l.TTL}, nil) {
+			for _, l := range page {
+				if after = l.Name; !yield(Entry{l.Name, Holder{Token(l.Token), l.Value}, l.TTL, l.Broken, l.Waiters}, nil) {
 					return
 				}
 			}
@@ -41,11 +42,8 @@ func (s *Set) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	}
 }
 
-func (s *Set) page(ctx context.Context, prefix, after string) (map[string]leasestate.Lease, error) {
-	if err := checkCall(ctx, cmp.Or(prefix, "any")); err != nil {
-		return nil, err
-	}
-	if err := s.handle.Require(ctx, ext.Version6); err != nil {
+func (s *Set) page(ctx context.Context, prefix, after string) ([]leasestate.Listed, error) {
+	if err := s.checkNewCall(ctx, cmp.Or(prefix, "any")); err != nil {
 		return nil, err
 	}
 	response, err := s.handle.Query(ctx, stores.Read{Request: leasestate.List(prefix, after)})

@@ -20,13 +20,12 @@ package lease
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
+	"iter"
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -39,11 +38,11 @@ import (
 var (
 	// ErrHeld means that the lease has another holder.
 	ErrHeld = raftlog.Refused(errors.New("lease: held by another"))
-	// ErrNotHeld means that the lease has no holder.
+	// ErrNotHeld means that the lease has no holder, or not the one that the call names.
 	ErrNotHeld = raftlog.Refused(errors.New("lease: not held"))
 	// ErrTooMany means that 100,000 leases of the set are held.
 	ErrTooMany = raftlog.Refused(errors.New("lease: the set has too many leases"))
-	// ErrLost is the cause of a lease's context if it could not be renewed in time.
+	// ErrLost is the cause of a lease's context if it could not be renewed in time, or was broken.
 	ErrLost = raftlog.Refused(errors.New("lease: lost"))
 	// ErrReleased is the cause of a lease's context after Release.
 	ErrReleased = raftlog.Refused(errors.New("lease: released"))
@@ -74,7 +73,10 @@ type Options struct {
 
 // A Set holds leases with names of 1 to 512 bytes. It is safe for concurrent use, and needs no
 // closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted.
-type Set struct{ handle *stores.Handle }
+type Set struct {
+	handle *stores.Handle
+	meta   *metastore.Store
+}
 
 // Open returns the set with the given name, and creates it if it does not exist. The name has
 // 1 to 128 of A-Z a-z 0-9 . _ -. ctx bounds only the call.
@@ -92,75 +94,11 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Set,
 	if err != nil {
 		return nil, err
 	}
-	return &Set{handle}, nil
+	return &Set{handle, parts.Meta}, nil
 }
 
 // Topic returns the name of the set's topic, for calls such as DeleteTopic and SetReplicas.
 func (s *Set) Topic() string { return s.handle.Topic() }
-
-// Acquire waits until it holds a lease, through any outage. Waiters are served in no
-// particular order. ctx bounds only the call: the caller must release the lease.
-func (s *Set) Acquire(ctx context.Context, name string, opts Options) (*Lease, error) {
-	return s.acquire(ctx, name, opts, true)
-}
-
-// TryAcquire is like Acquire, but returns [ErrHeld] if the lease is held, and gives up in an
-// outage as a write does. After an error, the caller does not hold the lease.
-func (s *Set) TryAcquire(ctx context.Context, name string, opts Options) (*Lease, error) {
-	return s.acquire(ctx, name, opts, false)
-}
-
-func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool) (_ *Lease, err error) {
-	if err := cmp.Or(checkCall(ctx, name), opts.check()); err != nil {
-		return nil, err
-	}
-	c := leasestate.Command{Op: leasestate.OpAcquire, Name: name}
-	c.TTL, c.Value = cmp.Or(opts.TTL, 10*time.Second).Truncate(time.Millisecond), opts.Value
-	rand.Read(c.Owner[:])
-	l := &Lease{set: s, name: name, owner: c.Owner, ttl: c.TTL}
-	inDoubt := false
-	defer func() {
-		if err != nil && inDoubt { // others need not wait for the TTL
-			go l.abandon()
-		}
-	}()
-	for pause := new(backoff.Request); ; {
-		sent := monotonic.Now()
-		var r leasestate.Response
-		switch r, err = s.propose(ctx, c); {
-		case err != nil:
-			inDoubt = inDoubt || stele.OutcomeOf(err) == stele.OutcomeUnknown
-			if !wait || ctx.Err() != nil || s.isFinal(err) {
-				return nil, err
-			}
-			pause.Wait(ctx, monotonic, nil)
-		case r.Status == leasestate.StatusGranted:
-			if inDoubt = true; monotonic.Now().Sub(sent) < l.ttl/2 {
-				l.begin(Token(r.Token), sent)
-				return l, nil
-			}
-			// Little of it may be left. Repeating the command renews it.
-		case r.Status == leasestate.StatusFull:
-			return nil, ErrTooMany
-		case !wait:
-			return nil, ErrHeld
-		default:
-			if err := s.awaitFree(ctx, name); err != nil {
-				return nil, err
-			}
-		}
-	}
-}
-
-func (s *Set) awaitFree(ctx context.Context, name string) error {
-	q := leasestate.Request{Name: name, Wait: leasestate.MaxWait}
-	for {
-		r, err := decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true}))
-		if err != nil || r.Status == leasestate.StatusFree {
-			return err
-		}
-	}
-}
 
 // Run calls f while it holds a lease, so that f runs on one node at a time. The context of f
 // ends with ctx or the lease. The lease is renewed until f returns, and then released.
@@ -201,6 +139,60 @@ func (s *Set) Holder(ctx context.Context, name string) (Holder, error) {
 	return Holder{Token(r.Token), r.Value}, err
 }
 
+// Watch yields the holder of a lease, and then each new one. It yields the zero Holder while there
+// is none. It passes over tenures and vacancies that end before it looks again.
+//
+// The watch continues through failures of other nodes. It ends when the loop does, or with an
+// error: that of ctx, stele.ErrTopicDeleted or stele.ErrClosed. It needs cluster version 6.
+func (s *Set) Watch(ctx context.Context, name string) iter.Seq2[Holder, error] {
+	return func(yield func(Holder, error) bool) {
+		err := s.checkNewCall(ctx, name)
+		for seen := uint64(leasestate.NoToken); err == nil; {
+			var r leasestate.Response
+			if r, err = s.poll(ctx, leasestate.AwaitHolder(name, seen)); err != nil || r.Token == seen {
+				continue
+			}
+			if seen = r.Token; r.Status == leasestate.StatusFree {
+				r.Value = nil
+			}
+			if !yield(Holder{Token(r.Token), r.Value}, nil) {
+				return
+			}
+		}
+		yield(Holder{}, err)
+	}
+}
+
+// BreakOptions configure [Set.Break]. The zero value is valid.
+type BreakOptions struct {
+	// Token, unless it is 0, is that of the only tenure to break. With it, repeating a call whose
+	// outcome is Unknown cannot break the next tenure.
+	Token Token
+	// Force frees the lease at once. If its holder is alive, it goes on working beside the next
+	// until it tries to renew, and only their tokens tell them apart.
+	Force bool
+}
+
+// Break takes a lease from its holder, whom it returns. The lease can no longer be renewed, so the
+// holder's context ends with [ErrLost] after about a quarter of the TTL at most. The lease passes on
+// when it is released or expires. Break does not wait for that.
+//
+// It returns [ErrNotHeld] if there is no such holder. It needs cluster version 6.
+func (s *Set) Break(ctx context.Context, name string, opts BreakOptions) (Holder, error) {
+	if err := s.checkNewCall(ctx, name); err != nil {
+		return Holder{}, err
+	}
+	c := leasestate.Command{Op: leasestate.OpBreak, Name: name, Lease: leasestate.Lease{Token: uint64(opts.Token)}}
+	if opts.Force {
+		c.Op = leasestate.OpRevoke
+	}
+	r, err := s.propose(ctx, c)
+	if r.Status != leasestate.StatusBroken {
+		return Holder{}, cmp.Or(err, ErrNotHeld)
+	}
+	return Holder{Token(r.Token), r.Value}, nil
+}
+
 // Advance makes the tokens of later acquisitions greater than past, which is at most 1<<62.
 // It can be repeated. After restoring or re-creating a set, call it with the highest token that
 // anything has seen, before the first acquisition.
@@ -216,9 +208,9 @@ func (s *Set) propose(ctx context.Context, c leasestate.Command) (leasestate.Res
 	return decode(s.handle.Propose(ctx, c.Encode()))
 }
 
-// isFinal reports whether repeating a command that failed with err is useless.
-func (s *Set) isFinal(err error) bool {
-	return stele.OutcomeOf(err) == stele.OutcomeRefused || s.handle.Life().Err() != nil
+// poll sends a request that may wait for leasestate.MaxWait, through any outage.
+func (s *Set) poll(ctx context.Context, request []byte) (leasestate.Response, error) {
+	return decode(s.handle.Query(ctx, stores.Read{Request: request, Wait: leasestate.MaxWait, Patient: true}))
 }
 
 func decode(response []byte, err error) (leasestate.Response, error) {
@@ -240,6 +232,14 @@ func checkCall(ctx context.Context, name string) error {
 		return invalid("name", fmt.Sprint(len(name), " bytes"), "1 to 512 bytes")
 	}
 	return nil
+}
+
+// checkNewCall is checkCall for a call that needs cluster version 6.
+func (s *Set) checkNewCall(ctx context.Context, name string) error {
+	if err := checkCall(ctx, name); err != nil {
+		return err
+	}
+	return s.handle.Require(ctx, ext.Version6)
 }
 
 func (o Options) check() error {

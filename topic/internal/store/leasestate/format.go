@@ -17,10 +17,12 @@ import (
 //	request   version(1) | name | wait
 //	response  status(1) | token | value
 //	snapshot  version(1) | epoch bias | count | { name | lease }...
-//	          after the first OpTick (cluster version 6): | tick | { age }..., one for each lease
+//	          after the first OpTick, or if the next line applies: | tick | { age }..., one for each lease
+//	          while a lease is broken or has waiters: | count | { name }... | count | { name | queue }...
+//	queue     call | count | { owner(16) | ticket | called(1) }...
 //	lease     owner(16) | token | renewal | TTL | value
 //
-// A command's result is a response.
+// A command's result is a response. The optional parts of a snapshot need cluster version 6.
 const version = 1
 
 // These limits are part of the format.
@@ -32,6 +34,8 @@ const (
 	MaxToken  = 1 << 62 // the largest Token of an OpAdvance
 	MaxLeases = 100_000
 	MaxWait   = 3 * time.Second
+
+	maxWaiters = 100_000 // in all queues
 )
 
 var errMalformed = errors.New("lease: malformed data")
@@ -44,7 +48,8 @@ type Lease struct {
 	TTL     time.Duration
 	Value   []byte
 
-	age time.Duration // at least this much has passed since the renewal; at most TTL
+	age    time.Duration // at least this much has passed since the renewal; at most TTL
+	broken bool          // it cannot be renewed
 }
 
 func appendLease(b []byte, name string, l Lease) []byte {
@@ -73,13 +78,23 @@ type Op uint8
 const (
 	OpAcquire Op = 1 // grants a free name to Owner with TTL and Value, or renews it if Owner has it
 	OpRenew   Op = 2 // renews the lease if it has Token
-	OpRelease Op = 3 // frees the name if Owner has it
+	OpRelease Op = 3 // frees the name if Owner has it, and ends the wait of Owner
 	OpExpire  Op = 4 // frees the name if it was last renewed at Renewal
 	OpAdvance Op = 5 // makes later tokens greater than Token
 	// OpTick says that TTL has passed since the tick with the revision Renewal, and is ignored unless
 	// that is the last one. It needs cluster version 6.
 	OpTick Op = 6
+
+	// The rest need cluster version 6 too.
+
+	OpTry    Op = 7  // like OpAcquire, but leaves a free name to its waiters
+	OpQueue  Op = 8  // like OpTry, but makes Owner a waiter; Token is its ticket, or 0 for a new one
+	OpSkip   Op = 9  // drops the waiters that have not responded to the call with the revision Renewal
+	OpBreak  Op = 10 // ends the renewals of the lease if it has Token, or if that is 0
+	OpRevoke Op = 11 // like OpBreak, but frees the name
 )
+
+func (o Op) acquires() bool { return o == OpAcquire || o == OpTry || o == OpQueue }
 
 // A Command is an entry in the log of a set of leases.
 type Command struct {
@@ -96,7 +111,7 @@ func decodeCommand(b []byte) (c Command, _ error) {
 	d.Version(version)
 	c.Op = Op(d.Byte())
 	c.Name, c.Lease = readLease(&d)
-	if c.Op < OpAcquire || c.Op > OpTick || c.Op == OpAcquire && c.TTL < MinTTL || c.Op == OpAdvance && c.Token > MaxToken {
+	if c.Op < OpAcquire || c.Op > OpRevoke || c.Op.acquires() && c.TTL < MinTTL || c.Op == OpAdvance && c.Token > MaxToken {
 		d.Failf("operation %d", c.Op)
 	}
 	return c, d.End()
@@ -130,6 +145,8 @@ const (
 	StatusHeld
 	StatusFull // the name is free, but the set already has MaxLeases leases
 	StatusMalformed
+	StatusQueued // the caller waits, and Token is its ticket
+	StatusBroken // the command broke the lease, or would have renewed it if it were not broken
 )
 
 // A Response describes a name and its holder.
@@ -147,7 +164,7 @@ func (r Response) encode() []byte {
 func DecodeResponse(b []byte) (Response, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	r := Response{Status(d.Byte()), d.Uvarint(), []byte(d.String(MaxValue))}
-	if r.Status >= StatusMalformed {
+	if r.Status == StatusMalformed || r.Status > StatusBroken {
 		d.Failf("status %d", r.Status)
 	}
 	return r, d.End()
@@ -156,14 +173,29 @@ func DecodeResponse(b []byte) (Response, error) {
 func (t *table) encode() []byte {
 	b := binary.AppendUvarint(binary.AppendUvarint([]byte{version}, uint64(t.bias)), uint64(len(t.leases)))
 	names := slices.Sorted(maps.Keys(t.leases))
+	var broken []string
 	for _, name := range names {
-		b = appendLease(b, name, t.leases[name])
+		if b = appendLease(b, name, t.leases[name]); t.leases[name].broken {
+			broken = append(broken, name)
+		}
 	}
-	if t.tick != 0 {
+	more := len(broken) > 0 || len(t.queues) > 0
+	if t.tick != 0 || more {
 		b = binary.AppendUvarint(b, t.tick)
 		for _, name := range names {
 			b = binary.AppendUvarint(b, uint64(t.leases[name].age.Milliseconds()))
 		}
+	}
+	if !more {
+		return b
+	}
+	b = binary.AppendUvarint(b, uint64(len(broken)))
+	for _, name := range broken {
+		b = codec.AppendBytes(b, name)
+	}
+	b = binary.AppendUvarint(b, uint64(len(t.queues)))
+	for _, name := range slices.Sorted(maps.Keys(t.queues)) {
+		b = appendQueue(codec.AppendBytes(b, name), t.queues[name])
 	}
 	return b
 }
@@ -171,20 +203,57 @@ func (t *table) encode() []byte {
 func decodeTable(b []byte) (table, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	t := table{bias: d.Uvarint32(), leases: map[string]Lease{}}
+	t := newTable()
+	t.bias = d.Uvarint32()
 	for range d.CountMax(MaxLeases, 21) {
 		name, l := readLease(&d)
 		t.leases[name] = l
 	}
-	if d.Len() > 0 {
-		if t.tick = d.Uvarint(); t.tick == 0 {
-			d.Failf("tick 0")
+	if d.Len() == 0 {
+		return t, d.End()
+	}
+	t.tick = d.Uvarint()
+	for _, name := range slices.Sorted(maps.Keys(t.leases)) {
+		l := t.leases[name]
+		l.age = readDuration(&d, l.TTL)
+		t.leases[name] = l
+	}
+	if d.Len() == 0 && t.tick != 0 {
+		return t, d.End()
+	}
+	for range d.CountMax(len(t.leases), 1) {
+		name := d.String(MaxName)
+		l, held := t.leases[name]
+		if l.broken = true; !held {
+			d.Failf("a broken lease is not held")
 		}
-		for _, name := range slices.Sorted(maps.Keys(t.leases)) {
-			l := t.leases[name]
-			l.age = readDuration(&d, l.TTL)
-			t.leases[name] = l
-		}
+		t.leases[name] = l
+	}
+	for range d.CountMax(maxWaiters, 21) {
+		name, q := d.String(MaxName), readQueue(&d)
+		t.queues[name] = q
+		t.waiters += len(q.waiters)
 	}
 	return t, d.End()
+}
+
+func appendQueue(b []byte, q *queue) []byte {
+	b = binary.AppendUvarint(binary.AppendUvarint(b, q.call), uint64(len(q.waiters)))
+	for _, w := range q.waiters {
+		b = codec.AppendBool(binary.AppendUvarint(append(b, w.owner[:]...), w.ticket), w.called)
+	}
+	return b
+}
+
+func readQueue(d *codec.Decoder) *queue {
+	q := &queue{call: d.Uvarint(), waiters: make([]waiter, d.CountMax(maxWaiters, 18))}
+	for i := range q.waiters {
+		w := &q.waiters[i]
+		d.Fill(w.owner[:])
+		w.ticket, w.called = d.Uvarint(), d.Bool()
+	}
+	if len(q.waiters) == 0 {
+		d.Failf("an empty queue")
+	}
+	return q
 }

@@ -27,6 +27,8 @@ const (
 	tickEvery = 2 * time.Second
 	// shortTTL is the longest TTL that needs no ticks, because all of it is a few seconds.
 	shortTTL = 5 * tickEvery
+	// callTime is how long waiters have to respond to a call.
+	callTime = 2 * time.Second
 )
 
 // monotonic is the clock that times leases. The node's own clock is not used, because it may be
@@ -35,26 +37,39 @@ var monotonic = clock.System()
 
 // A store is the local replica of a set of leases.
 type store struct {
-	env     stores.Env
-	granted chan struct{} // wakes Run
+	env   stores.Env
+	timed chan struct{} // wakes Run for a new entry of timers or calls
 
 	mu     sync.Mutex
 	table  table
-	timers map[string]*timer // one for each lease
-	ticked time.Time         // not before table.tick was committed
-}
-
-// A timer is the local state of a lease.
-type timer struct {
-	due   time.Time
-	freed notify.Signal
+	timers map[string]time.Time // when each lease runs out
+	calls  map[string]time.Time // when the call of each free name's waiters runs out
+	ticked time.Time            // not before table.tick was committed
+	polls  map[subject]*poll
 }
 
 // Kind returns the state machine type of lease sets.
 func Kind() stores.Kind {
 	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
-		return &store{env: env, granted: make(chan struct{}, 1), table: table{leases: map[string]Lease{}}, timers: map[string]*timer{}, ticked: monotonic.Now()}, nil
+		s := &store{env: env, timed: make(chan struct{}, 1), polls: map[subject]*poll{}}
+		s.load(newTable())
+		return s, nil
 	}}
+}
+
+// load replaces the state, and starts its timers.
+func (s *store) load(t table) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.table, s.timers, s.calls, s.ticked = t, map[string]time.Time{}, map[string]time.Time{}, monotonic.Now()
+	for name, l := range t.leases {
+		s.timers[name] = s.ticked.Add(l.TTL - l.age)
+	}
+	for name, q := range t.queues {
+		if q.call != 0 {
+			s.calls[name] = s.ticked.Add(callTime)
+		}
+	}
 }
 
 // Position, Commit and Close do nothing: the store has no files, and each command has taken full
@@ -76,28 +91,48 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	tick := s.table.tick
-	r, t := s.table.apply(c, e.Epoch, e.Offset), s.timers[c.Name]
-	switch {
-	case s.table.tick != tick:
-		s.ticked = monotonic.Now()
-		for name, t := range s.timers {
-			if l := s.table.leases[name]; l.TTL-l.age < t.due.Sub(s.ticked) {
-				t.due = s.ticked.Add(l.TTL - l.age)
+	tick, token, call := s.table.tick, s.table.leases[c.Name].Token, s.table.callOf(c.Name)
+	r := s.table.apply(c, e.Epoch, e.Offset)
+	now := monotonic.Now()
+	if s.table.tick != tick {
+		s.ticked = now
+		for name, due := range s.timers {
+			if l := s.table.leases[name]; l.TTL-l.age < due.Sub(now) {
+				s.timers[name] = now.Add(l.TTL - l.age)
 			}
 		}
-	case r.Status == StatusGranted:
-		if t == nil {
-			t = new(timer)
-			s.timers[c.Name] = t
-			notify.Wake(s.granted)
-		}
-		t.due = monotonic.Now().Add(s.table.leases[c.Name].TTL)
-	case r.Status == StatusFree && t != nil:
+	}
+	l, held := s.table.leases[c.Name]
+	if r.Status == StatusGranted {
+		s.timers[c.Name] = now.Add(l.TTL)
+	} else if !held {
 		delete(s.timers, c.Name)
-		t.freed.Broadcast()
+	}
+	if l.Token != token {
+		if s.wake(subject{name: c.Name}); held {
+			notify.Wake(s.timed)
+		}
+	}
+	if s.table.callOf(c.Name) != call {
+		s.announce(c.Name, now)
 	}
 	return r.encode(), nil
+}
+
+// announce times the call of a name's waiters, if there is one, and wakes those that it calls.
+func (s *store) announce(name string, now time.Time) {
+	if s.table.callOf(name) == 0 {
+		delete(s.calls, name)
+		return
+	}
+	s.calls[name] = now.Add(callTime)
+	notify.Wake(s.timed)
+	for _, w := range s.table.queues[name].waiters {
+		if !w.called {
+			break
+		}
+		s.wake(subject{name, w.ticket})
+	}
 }
 
 func (s *store) Snapshot() (io.WriterTo, error) {
@@ -112,21 +147,18 @@ func (s *store) Restore(r io.Reader) error {
 		return err
 	}
 	t, err := decodeTable(data)
-	if err != nil {
-		return err
+	if err == nil {
+		s.load(t)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.table, s.timers, s.ticked = t, map[string]*timer{}, monotonic.Now()
-	for name, l := range t.leases {
-		s.timers[name] = &timer{due: s.ticked.Add(l.TTL - l.age)}
-	}
-	return nil
+	return err
 }
 
 func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
-	if len(request) > 0 && request[0] == listRequest {
+	switch {
+	case bytes.HasPrefix(request, []byte{listRequest}):
 		return s.list(request), nil
+	case bytes.HasPrefix(request, []byte{awaitRequest}):
+		return s.await(ctx, request)
 	}
 	q, err := decodeRequest(request)
 	if err != nil {
@@ -134,16 +166,14 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if t := s.timers[q.Name]; t != nil && q.Wait > 0 {
-		freed := t.freed.Wait()
-		s.mu.Unlock()
-		err = clock.Sleep(ctx, monotonic, q.Wait, freed)
-		s.mu.Lock()
+	if _, held := s.table.leases[q.Name]; held && q.Wait > 0 {
+		err = s.sleep(ctx, subject{name: q.Name}, q.Wait)
 	}
 	return s.table.describe(q.Name, StatusHeld).encode(), err
 }
 
-// Run proposes ticks, and the expiry of leases that were not renewed. It repeats what fails.
+// Run proposes ticks, the expiry of leases that were not renewed, and the skipping of waiters that
+// did not respond. It repeats what fails.
 func (s *store) Run(ctx context.Context) {
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
 		standby := s.env.Standby()
@@ -159,21 +189,30 @@ func (s *store) Run(ctx context.Context) {
 		proposals.Wait()
 		_ = clock.Sleep(ctx, monotonic, scanPause, nil)
 		if wait > scanPause {
-			_ = clock.Sleep(ctx, monotonic, wait-scanPause, s.granted)
+			_ = clock.Sleep(ctx, monotonic, wait-scanPause, s.timed)
 		}
 	}
 }
 
-// overdue returns the commands that expire the leases which ran out at least standby ago, and the
-// time until the first lease runs out.
+// overdue returns the commands that end the leases and calls which ran out at least standby ago, and
+// the time until the first runs out.
 func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, wait := monotonic.Now(), MaxTTL
-	for name, t := range s.timers {
-		left := t.due.Sub(now)
-		if wait = min(wait, left); left <= -standby && len(expiries) < maxExpiring {
+	late := func(due time.Time) bool {
+		left := due.Sub(now)
+		wait = min(wait, left)
+		return left <= -standby && len(expiries) < maxExpiring
+	}
+	for name, due := range s.timers {
+		if late(due) {
 			expiries = append(expiries, Command{OpExpire, name, Lease{Renewal: s.table.leases[name].Renewal}})
+		}
+	}
+	for name, due := range s.calls {
+		if late(due) {
+			expiries = append(expiries, Command{OpSkip, name, Lease{Renewal: s.table.callOf(name)}})
 		}
 	}
 	return expiries, wait

@@ -9,6 +9,8 @@
 // Each says how much time its proposer has seen pass since the last, which adds to the age of the
 // leases that were renewed before that one. Time in which no replica runs does not count.
 //
+// Waiters are in a replicated queue, which costs no writes while they wait. See [queue].
+//
 // The state is small, so it is kept in memory and restored from a snapshot at each start.
 package leasestate
 
@@ -26,7 +28,12 @@ type table struct {
 	bias   uint32
 	leases map[string]Lease
 	tick   uint64 // revision of the last OpTick, or 0
+
+	queues  map[string]*queue // of the names that have waiters
+	waiters int               // in all of them
 }
+
+func newTable() table { return table{leases: map[string]Lease{}, queues: map[string]*queue{}} }
 
 func (t *table) describe(name string, held Status) Response {
 	l, ok := t.leases[name]
@@ -47,6 +54,8 @@ func (t *table) age(d time.Duration) {
 }
 
 func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
+	revision := stores.Revision(epoch, offset)
+	defer t.settle(c.Name, revision)
 	l, held := t.leases[c.Name]
 	switch {
 	case c.Op == OpAdvance:
@@ -56,21 +65,40 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 	case c.Op == OpTick:
 		if c.Renewal == t.tick {
 			t.age(c.TTL)
-			t.tick = stores.Revision(epoch, offset)
+			t.tick = revision
 		}
 		return Response{Status: StatusHeld}
-	case !held && c.Op == OpAcquire:
-		if len(t.leases) >= MaxLeases {
+	case !held && (c.Op == OpAcquire || c.Op.acquires() && t.queues[c.Name].admits(c)):
+		if t.leave(c); len(t.leases) >= MaxLeases {
 			return Response{Status: StatusFull}
 		}
 		l = c.Lease
 		l.Token = stores.Revision(epoch+t.bias, offset)
 		fallthrough
-	case held && (c.Op == OpAcquire && c.Owner == l.Owner || c.Op == OpRenew && c.Token == l.Token):
-		l.Renewal, l.age = stores.Revision(epoch, offset), 0
-		t.leases[c.Name] = l
-		return Response{Status: StatusGranted, Token: l.Token}
-	case c.Op == OpRelease && c.Owner == l.Owner, c.Op == OpExpire && c.Renewal == l.Renewal:
+	case held && (c.Op.acquires() && c.Owner == l.Owner || c.Op == OpRenew && c.Token == l.Token):
+		if !l.broken {
+			l.Renewal, l.age = revision, 0
+			t.leases[c.Name] = l
+			return Response{Status: StatusGranted, Token: l.Token}
+		}
+		if c.Op > OpTick { // older callers do not know the status
+			return t.describe(c.Name, StatusBroken)
+		}
+	case c.Op == OpQueue:
+		if ticket, ok := t.join(c, revision); ok {
+			return Response{Status: StatusQueued, Token: ticket}
+		}
+	case c.Op == OpSkip:
+		t.skip(c, revision)
+	case held && (c.Op == OpBreak || c.Op == OpRevoke) && (c.Token == 0 || c.Token == l.Token):
+		l.broken = true
+		if t.leases[c.Name] = l; c.Op == OpRevoke {
+			delete(t.leases, c.Name)
+		}
+		return Response{StatusBroken, l.Token, l.Value}
+	case c.Op == OpRelease && c.Owner != l.Owner:
+		t.leave(c)
+	case c.Op == OpRelease, c.Op == OpExpire && c.Renewal == l.Renewal:
 		delete(t.leases, c.Name)
 	}
 	return t.describe(c.Name, StatusHeld)
