@@ -133,6 +133,7 @@ func TestConsoleAsksForTheName(t *testing.T) {
 		for _, form := range []string{
 			"op=deleteTopic&topic=orders", "op=configureTopic&topic=orders&keep-age=1s", "op=resetGroup&group=totals&topic=orders&to=end", "op=deleteGroup&group=totals",
 			"op=redrive&topic=emails&queue=sender", "op=replayQueue&topic=emails&queue=sender", "op=decommission&member=" + h.Node(0).Name(),
+			"op=deleteKeys&store=config&prefix=a", "op=breakLease&store=locks&name=a",
 		} {
 			for _, typed := range []string{"", "&confirm=", "&confirm=yes"} {
 				status, page := submit("change", form+typed)
@@ -148,6 +149,12 @@ func TestConsoleAsksForTheName(t *testing.T) {
 		status, page := submit("change", "op=redrive&topic=emails&queue=sender&offset=&confirm=sender")
 		require.Equal(h, 200, status)
 		require.Contains(h, page, "redrove 4 dead letters")
+		_, page = submit("change", "op=deleteKeys&store=config&confirm=config&prefix="+url.QueryEscape(markup[:1]))
+		require.Contains(h, page, "keys deleted: 1")
+		_, page = h.do("GET /console/store?kind=lease&store=locks", "Cookie: user=change")
+		form := html.UnescapeString(regexp.MustCompile(`"do\?([^"]*breakLease[^"]*)"`).FindStringSubmatch(page)[1])
+		_, page = submit("change", form+"&force=&confirm=locks")
+		require.Contains(h, page, "broke the lease")
 		require.Equal(h, 2, h.audit.FilterField(zap.String("operation", "redrive")).FilterField(zap.String("user", "change")).Len())
 	})
 }

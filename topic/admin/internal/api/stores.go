@@ -16,11 +16,23 @@ type Entry struct {
 	Expires  time.Time `json:"expires,omitzero"`
 }
 
+// DeletedKeys counts the keys that had a prefix.
+type DeletedKeys struct {
+	Deleted int `json:"deleted"`
+}
+
 // A Lease has its name as the key, and its holder's description as the value.
 type Lease struct {
 	Content
+	Token   uint64 `json:"token"`
+	TTL     string `json:"ttl"`
+	Broken  bool   `json:"broken"` // it cannot be renewed
+	Waiters int    `json:"waiters"`
+}
+
+// A BrokenLease names the tenure that was ended.
+type BrokenLease struct {
 	Token uint64 `json:"token"`
-	TTL   string `json:"ttl"`
 }
 
 // Scheduled is a record that waits for its time.

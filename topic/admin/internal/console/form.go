@@ -20,6 +20,7 @@ var actions = map[string]string{
 	"configureTopic": "topicSettings", "deleteTopic": "", "undeleteTopic": "", "moveReplica": "",
 	"configureQueue": "describeQueue", "redrive": "", "replayQueue": "",
 	"resetGroup": "", "seekGroup": "", "deleteGroup": "",
+	"deleteKeys": "", "breakLease": "",
 	"decommission": "planDecommission", "cancelDecommission": "", "backup": "",
 }
 
@@ -79,6 +80,10 @@ func (p *page) newForm() bool {
 		f.Back = link("queue", "topic", get("topic"), "queue", get("queue"))
 	case get("group") != "" && o.Name != "deleteGroup":
 		f.Back = link("group", "group", get("group"))
+	case o.Name == "deleteKeys":
+		f.Back = link("store", "kind", "kv", "store", get("store"))
+	case o.Name == "breakLease":
+		f.Back = link("store", "kind", "lease", "store", get("store"))
 	case get("topic") != "" && o.Name != "deleteTopic":
 		f.Back = link("topic", "topic", get("topic"))
 	}

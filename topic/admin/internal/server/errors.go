@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/lease"
 )
 
 // requestError refuses a request that the library was not asked about.
@@ -83,7 +84,7 @@ var errorClasses = []errorClass{
 	{"group_not_found", 404, is(stele.ErrGroupNotFound)},
 	{"queue_not_found", 404, is(stele.ErrQueueNotFound)},
 	{"not_attached", 404, is(stele.ErrNotAttached)},
-	{"entry_not_found", 404, is(kv.ErrNotFound, errNoEntry)},
+	{"entry_not_found", 404, is(kv.ErrNotFound, lease.ErrNotHeld, errNoEntry)},
 	{"group_active", 409, is(stele.ErrGroupActive)},
 	{"queue_exists", 409, is(stele.ErrQueueExists)},
 	{"stale_receipt", 409, is(stele.ErrStaleReceipt)},

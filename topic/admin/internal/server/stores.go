@@ -33,10 +33,16 @@ func storeOps() []declaration {
 			})),
 		unary("getKey", "GET /kv/{store}/entry", Read, (*Server).getKey, "read the value of a key").
 			command("kv get", func(w io.Writer, _ keyIn, e api.Entry) { fmt.Fprintf(w, "%s%s\n", or(e.Value, ""), e.Value64) }),
+		unary("deleteKeys", "DELETE /kv/{store}/entries", Change, (*Server).deleteKeys,
+			"delete the keys that begin with a prefix\nUp to 10,000 keys and 4 MiB go in one change, and more in several.").
+			command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) { fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted) }).confirm("store"),
 		unary("listLeases", "GET /leases/{store}/entries", Read, (*Server).listLeases, "list the leases that are held").
 			command("lease list", printPage[prefixIn](leaseColumns, leaseRow)),
 		unary("getLease", "GET /leases/{store}/entry", Read, (*Server).getLease, "show who holds a lease").
 			command("lease get", func(w io.Writer, _ leaseIn, l api.Lease) { table(w, leaseColumns, []api.Lease{l}, leaseRow) }),
+		unary("breakLease", "POST /leases/{store}/break", Change, (*Server).breakLease,
+			"take a lease from its holder\nIt can no longer be renewed, and passes on when it is released or expires.").
+			command("lease break", printBroken).confirm("store"),
 		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled, "list the scheduled records, the earliest first").
 			command("schedule list", printPage[scheduledIn](scheduledColumns, scheduledRow)),
 		unary("getScheduled", "GET /schedules/{store}/entry", Read, (*Server).getScheduled, "show a scheduled record").
@@ -111,9 +117,29 @@ func (s *Server) getKey(ctx context.Context, in keyIn) (api.Entry, error) {
 	return entryOf(e, content), err
 }
 
-const leaseColumns = "NAME TOKEN TTL HOLDER"
+type deleteKeysIn struct {
+	storeRef
+	Prefix string `param:"prefix,required,private" help:"delete the keys that begin with this <text>"`
+}
 
-func leaseRow(l api.Lease) []any { return []any{l.KeyText(), l.Token, l.TTL, l.ValueText()} }
+func (s *Server) deleteKeys(ctx context.Context, in deleteKeysIn) (api.DeletedKeys, error) {
+	store, err := openStore(ctx, s, "kv", in.storeRef, kv.Open)
+	if err != nil {
+		return api.DeletedKeys{}, err
+	}
+	n, err := store.DeletePrefix(ctx, in.Prefix)
+	return api.DeletedKeys{Deleted: n}, err
+}
+
+const leaseColumns = "NAME TOKEN TTL STATE WAITERS HOLDER"
+
+func leaseRow(l api.Lease) []any {
+	state := "held"
+	if l.Broken {
+		state = "broken"
+	}
+	return []any{l.KeyText(), l.Token, l.TTL, state, l.Waiters, l.ValueText()}
+}
 
 func (s *Server) listLeases(ctx context.Context, in prefixIn) (page api.Page[api.Lease], _ error) {
 	set, err := openStore(ctx, s, "lease", in.storeRef, lease.Open)
@@ -121,7 +147,8 @@ func (s *Server) listLeases(ctx context.Context, in prefixIn) (page api.Page[api
 		return page, err
 	}
 	return pageOf(in.paging, set.All(ctx, in.Prefix), func(p *pager[api.Lease], e lease.Entry) api.Lease {
-		return api.Lease{Content: p.content(&stele.Record{Key: []byte(e.Name), Value: e.Value}), Token: uint64(e.Token), TTL: e.TTL.String()}
+		content := p.content(&stele.Record{Key: []byte(e.Name), Value: e.Value})
+		return api.Lease{Content: content, Token: uint64(e.Token), TTL: e.TTL.String(), Broken: e.Broken, Waiters: e.Waiters}
 	})
 }
 
@@ -139,6 +166,29 @@ func (s *Server) getLease(ctx context.Context, in leaseIn) (api.Lease, error) {
 		return api.Lease{}, errNoEntry
 	}
 	return page.Items[0], nil
+}
+
+type breakIn struct {
+	leaseIn
+	Token uint64 `param:"token" help:"break it only if its holder has this fencing <token>"`
+	Force bool   `param:"force" help:"free it at once, so that a live holder may work beside the next"`
+}
+
+func (s *Server) breakLease(ctx context.Context, in breakIn) (api.BrokenLease, error) {
+	set, err := openStore(ctx, s, "lease", in.storeRef, lease.Open)
+	if err != nil {
+		return api.BrokenLease{}, err
+	}
+	h, err := set.Break(ctx, in.Name, lease.BreakOptions{Token: lease.Token(in.Token), Force: in.Force})
+	return api.BrokenLease{Token: uint64(h.Token)}, err
+}
+
+func printBroken(w io.Writer, in breakIn, l api.BrokenLease) {
+	if in.Force {
+		fmt.Fprintf(w, "freed the lease with token %d\n", l.Token)
+		return
+	}
+	fmt.Fprintf(w, "broke the lease with token %d; it passes on when it is released or expires\n", l.Token)
 }
 
 const scheduledColumns = "ID DUE TOPIC KEY VALUE"
