@@ -16,10 +16,11 @@ func openLeases(ctx context.Context, n *stele.Node) (*lease.Set, error) {
 }
 
 // leaseWorkload has all nodes compete for one lease. Each new holder checks that the last
-// one has been told to stop, and had a lower token.
+// one had a lower token, and has been told to stop unless its lease was broken by force.
 type leaseWorkload struct {
 	*trial
-	last *lease.Lease
+	last   *lease.Lease
+	forced lease.Token // of the last lease that may have been broken by force
 }
 
 func newLeaseWorkload(r *trial) workload { return &leaseWorkload{trial: r} }
@@ -47,13 +48,35 @@ func (w *leaseWorkload) write(c *client) {
 		if c.effectOf(nil) == happened {
 			w.record(func() { w.takeOver(c, l) })
 		}
+		if c.rng.IntN(3) == 0 {
+			w.watchAndBreak(c, set, l.Token())
+		}
 		c.sleep(drawFrom(c.rng, time.Second, 3*leaseTTL))
 		_ = c.call(l.Release)
 	}
 }
 
+func (w *leaseWorkload) watchAndBreak(c *client, set *lease.Set, token lease.Token) {
+	opts := lease.BreakOptions{Token: token, Force: c.rng.IntN(2) == 0}
+	if opts.Force {
+		w.record(func() { w.forced = max(w.forced, token) })
+	}
+	_ = c.call(func(ctx context.Context) error {
+		for h, err := range set.Watch(ctx, "singleton") {
+			if err == nil && h.Token != 0 && h.Token < token && c.effectOf(nil) == happened {
+				w.p.c.T.Errorf("seed %d: %s has had token %d, and watches token %d", w.p.seed, c.id, token, h.Token)
+			}
+			if err == nil {
+				_, err = set.Break(ctx, "singleton", opts)
+			}
+			return ignore(err, lease.ErrNotHeld)
+		}
+		return nil
+	})
+}
+
 func (w *leaseWorkload) takeOver(c *client, l *lease.Lease) {
-	if w.last != nil && (w.last.Context().Err() == nil || w.last.Token() >= l.Token()) {
+	if w.last != nil && (w.last.Context().Err() == nil && w.last.Token() != w.forced || w.last.Token() >= l.Token()) {
 		w.p.c.T.Errorf("seed %d: %s has token %d beside token %d, whose context has the error %v",
 			w.p.seed, c.id, l.Token(), w.last.Token(), w.last.Context().Err())
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"strings"
 	"time"
 
@@ -198,11 +199,15 @@ func (w *stateWorkload) check(ctx context.Context, n *stele.Node) error {
 	return w.checkWith(func(key string) (string, error) { return s.get(ctx, key) })
 }
 
-// kvWorkload reads, puts and updates keys. With small segments, the store takes snapshots.
-type kvWorkload struct{ registers }
+// kvWorkload reads, follows, puts, updates and deletes keys. With small segments, the store takes
+// snapshots.
+type kvWorkload struct {
+	registers
+	views map[kv.Revision]map[string]kv.Revision // the keys, as they were seen at a revision
+}
 
 func newKVWorkload(r *trial) workload {
-	return &kvWorkload{registers{r, map[string][]porcupine.Operation{}}}
+	return &kvWorkload{registers{r, map[string][]porcupine.Operation{}}, map[kv.Revision]map[string]kv.Revision{}}
 }
 
 func (w *kvWorkload) topics() []workloadTopic { return []workloadTopic{{kvTopic, machineConfig}} }
@@ -222,6 +227,15 @@ func (w *kvWorkload) write(c *client) {
 		return
 	}
 	for c.think(writeEvery) {
+		switch c.rng.IntN(10) {
+		case 0:
+			w.follow(c, store)
+		case 1:
+			a := access{key: drawKey(c), writes: true}
+			w.perform(c, &a, func(ctx context.Context) error { _, err := store.DeletePrefix(ctx, a.key); return err })
+		case 2:
+			w.modify(c, store)
+		}
 		var seen kv.Entry
 		read := access{key: drawKey(c), reads: true}
 		if !w.perform(c, &read, func(ctx context.Context) (err error) {
@@ -242,6 +256,64 @@ func (w *kvWorkload) write(c *client) {
 			return ignore(err, kv.ErrConflict)
 		})
 	}
+}
+
+func (w *kvWorkload) modify(c *client, store *kv.Store) {
+	a := access{key: drawKey(c), writes: true, conditional: true, value: newValue(c)}
+	w.perform(c, &a, func(ctx context.Context) error {
+		_, err := store.Modify(ctx, a.key, func(e kv.Entry) (kv.Op, error) {
+			a.old = string(e.Value)
+			return kv.Put(a.key, []byte(a.value)), nil
+		})
+		return err
+	})
+}
+
+// follow keeps a copy of the keys for a while. Whenever it has caught up, it must agree with
+// GetMany and with other copies.
+func (w *kvWorkload) follow(c *client, store *kv.Store) {
+	_ = c.call(func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, 3*writeEvery)
+		defer cancel()
+		copied := map[string]kv.Revision{}
+		for change, err := range store.Follow(ctx, "key-") {
+			if err != nil {
+				return err
+			}
+			for _, e := range change.Events {
+				if copied[e.Key] = e.Revision; e.Deleted {
+					delete(copied, e.Key)
+				}
+			}
+			if change.CaughtUp {
+				w.compare(c, change.Revision, maps.Clone(copied))
+			}
+			entries, revision, err := store.GetMany(ctx, "key-0", "key-1", "key-2")
+			if err != nil {
+				return err
+			}
+			read := map[string]kv.Revision{}
+			for _, e := range entries {
+				if e.Revision != 0 {
+					read[e.Key] = e.Revision
+				}
+			}
+			w.compare(c, revision, read)
+		}
+		return nil
+	})
+}
+
+func (w *kvWorkload) compare(c *client, revision kv.Revision, view map[string]kv.Revision) {
+	if c.effectOf(nil) != happened {
+		return
+	}
+	w.record(func() {
+		if first, ok := w.views[revision]; ok && !maps.Equal(first, view) {
+			w.p.c.T.Errorf("seed %d: %s sees %v at revision %d, which had %v", w.p.seed, c.id, view, revision, first)
+		}
+		w.views[revision] = view
+	})
 }
 
 func (w *kvWorkload) check(ctx context.Context, n *stele.Node) error {
