@@ -108,8 +108,9 @@ type (
 	// [FromOffset] or [FromTime].
 	Start = topic.Start
 	// Operation describes a unit of work to Config.Trace. Name is "produce", "forward",
-	// "commit", "fetch", "create topic" or "delete topic". The other fields are Topic,
-	// Partition (-1 if none), Records, Bytes and Leader.
+	// "commit", "fetch", "create topic" or "delete topic", and with Config.Propagator also
+	// "transaction" or "process". The other fields are Topic, Partition (-1 if none), Records,
+	// Bytes, Leader, Consumer and Offset.
 	Operation = topic.Operation
 	// BufferFullError reports that a producer's buffer had no space for Size more bytes, with
 	// Used of Max bytes in use. The outcome is Retry.

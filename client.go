@@ -55,6 +55,8 @@ type ClientConfig struct {
 	Events Events
 	// Trace, if not nil, is called at the start of each [Operation].
 	Trace topic.Trace
+	// Propagator, if not nil, carries trace context through records, as Config.Propagator does.
+	Propagator topic.Propagator
 	// Validate is called for each record that the client writes. The members do not apply
 	// their own Config.Validate to those records.
 	Validate topic.Validator
@@ -79,7 +81,7 @@ func (c *ClientConfig) config() (Config, error) {
 	cfg := Config{
 		Cluster: c.Cluster, Name: cmp.Or(c.Name, "client"), Join: c.Addrs,
 		Dialer: c.Dialer, TLS: c.TLS, Secret: c.Secret, ServerTLS: c.ClientTLS, ClientTLS: c.ClientTLS, Transport: c.Transport,
-		Logger: c.Logger, LogHandler: c.LogHandler, Events: c.Events, Trace: c.Trace, Validate: c.Validate, Metrics: c.Metrics,
+		Logger: c.Logger, LogHandler: c.LogHandler, Events: c.Events, Trace: c.Trace, Propagator: c.Propagator, Validate: c.Validate, Metrics: c.Metrics,
 		CallTimeout: c.CallTimeout, MemoryBytes: c.MemoryBytes, MemoryPercent: c.MemoryPercent, DeleteGrace: c.DeleteGrace,
 	}.withDefaults()
 	switch n := len(c.Addrs); {
@@ -183,7 +185,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	n.net.Transport.SetIdentity(n.identity(client.Join(n.client.Node, p.meta)))
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Node: n.client.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
-		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Validate: n.cfg.Validate,
+		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
 		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
 	}); err != nil {
 		return err

@@ -141,6 +141,9 @@ type Config struct {
 	// Trace, if not nil, is called at the start of each [Operation] and notified of its end, so
 	// that the host can record spans.
 	Trace topic.Trace
+	// Propagator, if not nil, carries trace context in the headers of records, from the calls that
+	// write them to the handlers of consumer groups and queues.
+	Propagator topic.Propagator
 	// Validate is called for each record written through this node, before it is
 	// accepted. An error fails the whole call with a *ValidationError. Set it on
 	// every node that produces. If nil, all records are valid.

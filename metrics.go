@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/status"
@@ -32,7 +33,9 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Fanout, func(p *parts) fanout.Stats { return p.fanout.Stats() }),
 		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
 		onceJoined(n, metrics.Queues, func(p *parts) queue.Stats { return p.queues.Stats() }),
+		onceJoined(n, metrics.QueueLoads, func(p *parts) status.QueueLoads { return p.queues.Internals() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
+		onceJoined(n, metrics.Handlers, (*parts).handled),
 		onceJoined(n, metrics.ConsumerLag, func(*parts) metrics.LagStats { return metrics.ReadLag(n.statusSource()) }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
 		onceJoined(n, metrics.Transactions, func(p *parts) txn.Stats { return p.txns.Stats() }),
@@ -56,10 +59,13 @@ func (n *Node) clientMetrics() []metrics.Source {
 		metrics.Transport.Only("transport_reconnects", "transport_corrupt").From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Topics.Only("produce", "validation_", "fetched_away", "append_"), func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
+		onceJoined(n, metrics.Handlers, (*parts).handled),
 		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
 		onceJoined(n, metrics.Transactions.Only("transactions_"), func(p *parts) txn.Stats { return p.txns.Stats() }),
 	}
 }
+
+func (p *parts) handled() map[labeled.Key]*status.Handled { return p.groups.Internals().Handled.All() }
 
 // onceJoined binds a table that is omitted until the node is part of a cluster.
 func onceJoined[S any](n *Node, t metrics.Table[S], snapshot func(*parts) S) metrics.Source {

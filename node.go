@@ -413,7 +413,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
-		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Validate: n.cfg.Validate,
+		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
 		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
 		DeleteGrace: n.cfg.DeleteGrace, RebuildAfter: n.cfg.RebuildAfter, MaxPendingBytes: n.cfg.limits().Pending,
 		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,

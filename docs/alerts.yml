@@ -220,6 +220,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} removed records before a queue settled them. Raise Retention.Bytes or add workers."
+      - alert: SteleQueueLagging
+        expr: max by (cluster, topic, queue) (stele_queue_oldest_job_age_seconds) > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.queue }} of {{ $labels.topic }} has a job that is over an hour old. It may be paused, failing or short of workers."
       - alert: SteleConsumerLagging
         expr: max by (cluster, consumer_group) (stele_consumer_lag{consumer_group!="+other"}) > 100000
         for: 15m

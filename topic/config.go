@@ -60,6 +60,8 @@ type Config struct {
 	OnRestored    func(Restored)
 	// Trace is called when an operation begins and ends. If nil, tracing costs nothing.
 	Trace Trace
+	// Propagator, if not nil, carries trace context through records.
+	Propagator Propagator
 	// Validate checks records before they are accepted. If nil, all are valid.
 	Validate Validator
 	// Clock measures timeouts. The default is the system clock.

@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/producer/route"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/send"
+	"github.com/stelelog/stele/topic/internal/trace"
 	"github.com/stelelog/stele/topic/internal/upkeep/gc"
 	"github.com/stelelog/stele/topic/internal/upkeep/logcopy"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
@@ -56,22 +57,23 @@ import (
 //	identity      a producer          requests a producer ID
 //	callbacks     a producer          runs a partition's callbacks in order
 type Manager struct {
-	cfg       Config
-	trace     request.Trace
-	producers *producer.Pool
-	sender    *send.Sender
-	builders  batch.Builders
-	buffers   local.Buffers
-	routes    route.Cache
-	ext       extServers
-	opened    notify.Signal // replicas or failures changed
-	needsPass notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended
-	detached  notify.Signal // the reconciler detached replicas or quarantined a directory
-	scanned   chan struct{} // closed after the reconciler's startup scan
-	led       notify.Signal // a replica began to lead, or its group's configuration changed
-	stats     counters
-	time      *clustertime.Clock
-	fetchers  atomic.Int64 // number of readers that share the read-ahead budget
+	cfg        Config
+	trace      request.Trace
+	propagator *trace.Propagator // nil without Config.Propagator
+	producers  *producer.Pool
+	sender     *send.Sender
+	builders   batch.Builders
+	buffers    local.Buffers
+	routes     route.Cache
+	ext        extServers
+	opened     notify.Signal // replicas or failures changed
+	needsPass  notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended
+	detached   notify.Signal // the reconciler detached replicas or quarantined a directory
+	scanned    chan struct{} // closed after the reconciler's startup scan
+	led        notify.Signal // a replica began to lead, or its group's configuration changed
+	stats      counters
+	time       *clustertime.Clock
+	fetchers   atomic.Int64 // number of readers that share the read-ahead budget
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
 	moves       moveTracker
@@ -121,7 +123,7 @@ func Open(cfg Config) (*Manager, error) {
 		cfg: &m.cfg, life: m.life, stats: &m.stats, detached: &m.detached,
 		barrier: m.barrier, hasLeft: m.removals.hasLeft, forget: func() { m.keep(m.alive) },
 	}
-	m.trace = m.cfg.Trace.internal()
+	m.trace, m.propagator = m.cfg.Trace.internal(), m.cfg.propagator()
 	m.producers = m.newProducers()
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
 	m.forwarded = m.server.newForwardServer()

@@ -3,8 +3,11 @@ package topic
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/trace"
 )
 
 // An Operation describes the start of a unit of work that the host can trace.
@@ -16,6 +19,10 @@ import (
 //	fetch          reader's node     the caller        records are available
 //	create topic   caller's node     the caller        the topic has leaders
 //	delete topic   caller's node     the caller        the topic is deleted
+//	transaction    caller's node     the caller        Commit returns
+//	process        handler's node    the record        the handler of a queue or group returns
+//
+// The last two are reported only if the node has a [Propagator].
 //
 // A batch shared by several calls is a child of the first. Each retry is another forward or
 // commit. A remote commit is a child of its forward if the host's transport propagates context
@@ -24,9 +31,11 @@ type Operation struct {
 	Name      string
 	Topic     string
 	Partition int            // -1 for a whole topic, or if not yet chosen
-	Records   int            // number appended; 0 for other operations
+	Records   int            // number appended or processed; 0 for other operations
 	Bytes     int            // size of the records or the encoded batch, or the limit of a fetch
 	Leader    raftlog.NodeID // destination of a batch; 0 for other operations
+	Consumer  string         // the queue or group that processes a record; empty for other operations
+	Offset    storage.Offset // of that record; 0 for other operations
 }
 
 // The names of operations.
@@ -38,6 +47,8 @@ const (
 	OpCreateTopic   = request.OpCreateTopic
 	OpDeleteTopic   = request.OpDeleteTopic
 	OpUndeleteTopic = request.OpUndeleteTopic
+	OpTransaction   = trace.OpTransaction
+	OpProcess       = trace.OpProcess
 )
 
 // A Trace is called when an operation begins, with the context of its parent. It returns the
@@ -55,5 +66,39 @@ func (t Trace) internal() request.Trace {
 	}
 	return func(ctx context.Context, op request.Operation) (context.Context, func(error)) {
 		return t(ctx, Operation(op))
+	}
+}
+
+// A Propagator carries trace context in the headers of records, from the calls that write them to
+// the handlers of consumer groups and queues. Its methods are called concurrently, on the goroutine
+// of the call or handler. A panic in either is logged, and the record goes on without its trace.
+type Propagator interface {
+	// Inject returns the headers that describe the trace of ctx, or none. Producers, transactions,
+	// ingress and schedulers add them to each record, in place of those with the same keys, unless
+	// that would make the record too large for its topic.
+	Inject(ctx context.Context) []Header
+	// Extract returns a context, derived from ctx, that continues the trace in a record's headers.
+	// It must not modify them.
+	Extract(ctx context.Context, headers []Header) context.Context
+}
+
+// propagator adapts and guards c.Propagator. It returns nil if there is none.
+func (c *Config) propagator() *trace.Propagator {
+	if c.Propagator == nil {
+		return nil
+	}
+	host, site := c.Propagator, hostcall.NewSite(c.Logger, "Propagator")
+	return &trace.Propagator{
+		Meta: c.Meta, Begin: c.Trace.internal().Begin,
+		Inject: func(ctx context.Context) (headers []Header) {
+			site.Run(func() { headers = host.Inject(ctx) })
+			return headers
+		},
+		Extract: func(ctx context.Context, headers []Header) (continued context.Context) {
+			if site.Run(func() { continued = host.Extract(ctx, headers) }); continued == nil {
+				return ctx
+			}
+			return continued
+		},
 	}
 }

@@ -32,7 +32,7 @@ func main() {
 }
 
 func run(ctx context.Context, dir string, provider trace.TracerProvider) error {
-	node, err := stele.Open(ctx, stele.Config{Dir: dir, Trace: traceHook(provider)})
+	node, err := stele.Open(ctx, stele.Config{Dir: dir, Trace: traceHook(provider), Propagator: traceContext{}})
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func checkout(ctx context.Context, node *stele.Node, tracer trace.Tracer) error 
 	defer producer.Close(ctx)
 	ctx, span := tracer.Start(ctx, "checkout")
 	defer span.End()
-	_, err = producer.Produce(ctx, "orders", stele.Record{Value: []byte("one teapot"), Headers: inject(ctx)})
+	_, err = producer.Produce(ctx, "orders", stele.Record{Value: []byte("one teapot")})
 	return err
 }
 
@@ -65,14 +65,17 @@ func ship(ctx context.Context, node *stele.Node, tracer trace.Tracer) error {
 		return err
 	}
 	defer consumer.Close(ctx)
-	records, err := consumer.Poll(ctx)
-	if err != nil {
-		return err
-	}
-	for _, r := range records {
-		_, span := tracer.Start(extract(ctx, r.Headers), "ship", trace.WithSpanKind(trace.SpanKindConsumer))
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	err = consumer.Run(running, func(ctx context.Context, r stele.ConsumerRecord) error {
+		_, span := tracer.Start(ctx, "ship") // ctx continues the trace of checkout
+		defer span.End()
 		log.Printf("shipping %s", r.Value)
-		span.End()
+		stop()
+		return nil
+	})
+	if errors.Is(err, context.Canceled) {
+		return nil
 	}
-	return consumer.Commit(ctx)
+	return err
 }

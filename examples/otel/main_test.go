@@ -21,8 +21,10 @@ func TestOneTraceFromProducerToConsumer(t *testing.T) {
 	for _, s := range exporter.GetSpans() {
 		spans[s.Name] = s
 	}
-	require.Len(t, spans, 4)
-	for child, parent := range map[string]string{"produce orders": "checkout", "commit orders": "produce orders", "ship": "checkout"} {
+	require.Len(t, spans, 5)
+	for child, parent := range map[string]string{
+		"produce orders": "checkout", "commit orders": "produce orders", "process orders": "produce orders", "ship": "process orders",
+	} {
 		require.True(t, spans[child].Parent.IsValid(), child)
 		require.Equal(t, spans[parent].SpanContext.SpanID(), spans[child].Parent.SpanID(), child)
 	}

@@ -31,6 +31,9 @@ func traceHook(provider trace.TracerProvider) topic.Trace {
 		if op.Partition >= 0 {
 			span.SetAttributes(attribute.String("messaging.destination.partition.id", strconv.Itoa(op.Partition)))
 		}
+		if op.Consumer != "" {
+			span.SetAttributes(attribute.String("messaging.consumer.group.name", op.Consumer), attribute.Int64("messaging.stele.offset", int64(op.Offset)))
+		}
 		if op.Records > 0 {
 			span.SetAttributes(attribute.Int("messaging.batch.message_count", op.Records))
 		}
@@ -43,8 +46,10 @@ func traceHook(provider trace.TracerProvider) topic.Trace {
 	}
 }
 
-// inject returns record headers that carry the trace of ctx.
-func inject(ctx context.Context) (headers []stele.Header) {
+// traceContext is a Config.Propagator that uses the headers of W3C Trace Context.
+type traceContext struct{}
+
+func (traceContext) Inject(ctx context.Context) (headers []stele.Header) {
 	carrier := propagation.MapCarrier{}
 	propagation.TraceContext{}.Inject(ctx, carrier)
 	for key, value := range carrier {
@@ -53,8 +58,7 @@ func inject(ctx context.Context) (headers []stele.Header) {
 	return headers
 }
 
-// extract continues the trace in a record's headers.
-func extract(ctx context.Context, headers []stele.Header) context.Context {
+func (traceContext) Extract(ctx context.Context, headers []stele.Header) context.Context {
 	carrier := propagation.MapCarrier{}
 	for _, h := range headers {
 		carrier[h.Key] = string(h.Value)

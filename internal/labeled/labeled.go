@@ -3,7 +3,9 @@
 package labeled
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"sync"
 )
 
@@ -47,4 +49,22 @@ func (s *Set[V]) All() map[Key]*V {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.values)
+}
+
+// Largest returns the Max largest of the values of a gauge, and the sum of any others under Other.
+func Largest[V any](values map[Key]V, size func(V) uint64, plus func(V, V) V) map[Key]V {
+	if len(values) <= Max {
+		return values
+	}
+	kept := make(map[Key]V, Max+1)
+	for i, k := range slices.SortedFunc(maps.Keys(values), func(a, b Key) int {
+		return cmp.Or(cmp.Compare(size(values[b]), size(values[a])), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Name, b.Name))
+	}) {
+		if i < Max {
+			kept[k] = values[k]
+		} else {
+			kept[Other] = plus(kept[Other], values[k])
+		}
+	}
+	return kept
 }

@@ -118,7 +118,9 @@ func (c Config) withDefaults() Config {
 
 func (c *Config) retries() bool { return c.RetryDelay != 0 }
 
-func (c *Config) exhausted(attempts int) bool { return c.MaxAttempts != 0 && attempts >= c.MaxAttempts }
+func (c *Config) exhausted(f failure) bool {
+	return f.permanent || c.MaxAttempts != 0 && f.attempts >= c.MaxAttempts
+}
 
 func (c *Config) checkRetries() error {
 	const week = 7 * 24 * time.Hour

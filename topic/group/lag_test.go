@@ -1,6 +1,7 @@
 package group_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -9,28 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
 // scrape sums a metric over the nodes, by consumer group.
 func scrape(t *testing.T, registry *prometheus.Registry, name string) map[string]float64 {
-	families, err := registry.Gather()
-	require.NoError(t, err)
-	sums := map[string]float64{}
-	for _, family := range families {
-		if family.GetName() != name {
-			continue
-		}
-		for _, m := range family.Metric {
-			group := ""
-			for _, l := range m.Label {
-				if l.GetName() == "consumer_group" {
-					group = l.GetValue()
-				}
-			}
-			sums[group] += m.GetGauge().GetValue() + m.GetCounter().GetValue()
-		}
-	}
-	return sums
+	return testcluster.Series(t, registry, name, "consumer_group")
 }
 
 func TestLagMetric(t *testing.T) {
@@ -93,4 +78,25 @@ func TestLagMetricNamesTheWorstGroups(t *testing.T) {
 		}
 		require.Equal(t, want, scrape(t, registry, "stele_consumer_lag"))
 	}, func(cfg *stele.Config) { cfg.Metrics = registry })
+}
+
+func TestMetricsByGroupAndTopic(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.createTopic("refunds", stele.TopicConfig{})
+		f.createTopic("failed", stele.TopicConfig{})
+		f.write(3, 0)
+		c := f.start(stele.ConsumerConfig{Topics: []string{"orders", "refunds"}, DeadLetter: "failed", MaxAttempts: 2}, func(_ context.Context, r stele.ConsumerRecord, _ int) error {
+			if r.Offset == 1 {
+				return errTransient
+			}
+			return nil
+		})
+		f.awaitLag(0)
+		require.NoError(t, c.Pause())
+		f.writeTo("refunds", 4, 0)
+		require.Equal(t, map[string]float64{"g orders": 0, "g refunds": 4}, testcluster.Series(t, registry, "stele_consumer_topic_lag", "consumer_group", "topic"))
+		require.Subset(t, testcluster.Series(t, registry, "stele_consumer_handled_total", "consumer_group", "topic", "result"),
+			map[string]float64{"g orders processed": 2, "g orders failed": 2, "g orders dead_lettered": 1, "g refunds processed": 0})
+	}, func(c *stele.Config) { c.Metrics = registry })
 }

@@ -20,6 +20,13 @@ import (
 // fetched while Config.Concurrency of its records wait. That keeps the order of a consumer without
 // concurrency, and bounds the records that an outage exhausts at a time.
 
+// A failure is the latest error of a record's handler.
+type failure struct {
+	cause     error
+	attempts  int
+	permanent bool
+}
+
 // openDeadLetter checks the dead-letter topic and returns a producer for it.
 func (s *Service) openDeadLetter(ctx context.Context, name string) (*topic.Producer, error) {
 	found, err := s.source.Topics(ctx, name)
@@ -48,7 +55,10 @@ func (d *dispatcher) postpone(t *task) bool {
 	if !ok || !d.cfg.retries() || d.err != nil || d.ctx.Err() != nil || failed.Err == ErrProcessTimeout || failed.Err == errGoexit {
 		return false
 	}
-	if t.attempts++; d.cfg.exhausted(t.attempts) && d.letters == nil {
+	t.attempts++
+	f := failure{cause: failed.Err, attempts: t.attempts}
+	d.site.Run(func() { f.permanent = errors.Is(f.cause, deadletter.ErrPermanent) }) // the error's methods are the host's code
+	if d.cfg.exhausted(f) && d.letters == nil {
 		return false
 	}
 	k, w := t.record.claim, t.window
@@ -66,7 +76,7 @@ func (d *dispatcher) postpone(t *task) bool {
 	d.mu.Unlock()
 	d.waiting++
 	go func(ctx context.Context) {
-		t.processed, t.err = d.afterFailure(ctx, &t.record, t.attempts, failed.Err)
+		t.processed, t.err = d.afterFailure(ctx, &t.record, f)
 		d.recovered <- t
 	}(w.patience)
 	return true
@@ -74,27 +84,27 @@ func (d *dispatcher) postpone(t *task) bool {
 
 // afterFailure appends the dead letter of r and reports true, or waits until the next attempt is due. It
 // returns an error if Run has to end.
-func (run runner) afterFailure(ctx context.Context, r *Record, attempts int, cause error) (processed bool, err error) {
+func (run runner) afterFailure(ctx context.Context, r *Record, f failure) (processed bool, err error) {
 	env := &run.service.env
-	log := run.log.With(zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)), zap.Int("attempt", attempts))
-	if !run.cfg.exhausted(attempts) {
-		log.Warn("consumer handler failed; retrying", zap.Error(cause))
-	} else if err := run.deadLetter(ctx, r, attempts, cause); err == nil {
+	log := run.log.With(zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)), zap.Int("attempt", f.attempts))
+	if !run.cfg.exhausted(f) {
+		log.Warn("consumer handler failed; retrying", zap.Error(f.cause))
+	} else if err := run.deadLetter(ctx, r, f); err == nil {
 		r.claim.handled.DeadLettered.Add(1)
-		log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(cause))
+		log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(f.cause))
 		return true, nil
 	} else if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
-		return false, r.failed(fmt.Errorf("%w (the dead letter was refused: %v)", cause, err))
+		return false, r.failed(fmt.Errorf("%w (the dead letter was refused: %v)", f.cause, err))
 	} else if ctx.Err() == nil {
 		log.Warn("cannot append a dead letter; retrying", zap.Error(err))
 	}
-	_ = clock.Sleep(ctx, env.Clock, backoff.Attempt(attempts, run.cfg.RetryDelay, run.cfg.MaxRetryDelay, env.Rand()), nil)
+	_ = clock.Sleep(ctx, env.Clock, backoff.Attempt(f.attempts, run.cfg.RetryDelay, run.cfg.MaxRetryDelay, env.Rand()), nil)
 	return false, nil
 }
 
-func (run runner) deadLetter(ctx context.Context, r *Record, attempts int, cause error) error {
-	from := deadletter.Origin{TopicPartition: r.claim.name(), Offset: r.Offset, Group: run.cfg.Group, Attempts: attempts}
-	run.site.Run(func() { from.Cause = deadletter.Cause(cause) }) // the error's methods are the host's code
+func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
+	from := deadletter.Origin{TopicPartition: r.claim.name(), Offset: r.Offset, Group: run.cfg.Group, Attempts: f.attempts, Rejected: f.permanent}
+	run.site.Run(func() { from.Cause = deadletter.Cause(f.cause) })
 	limit := topic.MaxRecordSize
 	if t, err := run.service.env.Meta.Topic(run.cfg.DeadLetter); err == nil {
 		limit = int(t.Config.MaxRecordBytes)

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/queue"
 )
 
 var errTransient = errors.New("the database is down")
@@ -142,6 +143,19 @@ func TestExhaustedRecordsAreDeadLettered(t *testing.T) {
 				"stele-reason=exhausted stele-error=the database is down ", fmt.Sprintf("%s %s %s", letters[0].Key, letters[0].Value, text))
 		})
 	}
+}
+
+func TestAPermanentErrorIsNotRetried(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.createTopic("failed", stele.TopicConfig{})
+		f.write(1, 0)
+		c := f.start(stele.ConsumerConfig{DeadLetter: "failed"}, func(context.Context, stele.ConsumerRecord, int) error {
+			return fmt.Errorf("charge: %w", queue.Permanent(errTransient))
+		})
+		f.awaitLag(0)
+		require.Len(t, c.seen(), 1)
+		require.Contains(t, f.Read("failed")[0].Headers, stele.Header{Key: "stele-reason", Value: []byte("rejected")})
+	})
 }
 
 func TestAnOutageExhaustsFewRecordsAtATime(t *testing.T) {

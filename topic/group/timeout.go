@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
 )
 
@@ -95,6 +96,11 @@ func (c *Consumer) comeBack() {
 
 // process calls a handler for r, and counts the result.
 func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, f func(context.Context) error) (timedOut bool, err error) {
+	if p, handler := c.service.env.Propagator, f; p != nil {
+		f = func(ctx context.Context) error {
+			return p.Process(ctx, c.cfg.Group, r.Topic, topic.Position{Partition: r.Partition, Offset: r.Offset}, &r.Record, handler)
+		}
+	}
 	if timedOut, err = c.limit(ctx, site, r, f); err == nil {
 		r.claim.handled.Processed.Add(1)
 	} else if ctx.Err() == nil || timedOut {

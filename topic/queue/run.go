@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -57,7 +57,7 @@ func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) e
 	if handle == nil {
 		return invalid("handle", nil, "a function")
 	}
-	w := &worker{Queue: q, handle: handle}
+	w := &worker{Queue: q, handle: q.traced(handle)}
 	defer w.settling.Wait()
 	var next []Message // leased along with the last acknowledgement
 	for w.fatal == nil {
@@ -77,7 +77,8 @@ func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) e
 
 // Permanent wraps the error of Run's handler so that the record is not retried. It
 // is dead-lettered at once or, if the queue has no dead-letter topic, discarded and
-// counted in Status.Discarded. Permanent(nil) is nil.
+// counted in Status.Discarded. A consumer group that retries treats the record as
+// exhausted. Permanent(nil) is nil.
 func Permanent(err error) error {
 	if err == nil {
 		return nil
@@ -113,6 +114,9 @@ type verdict struct {
 
 func (v *verdict) Error() string { return v.err.Error() }
 func (v *verdict) Unwrap() error { return v.err }
+
+// Is lets consumer groups recognize the result of Permanent.
+func (v *verdict) Is(target error) bool { return v.permanent && target == deadletter.ErrPermanent }
 
 // A worker is one call of Run.
 type worker struct {
@@ -241,8 +245,7 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 	}
 	var v *verdict
 	w.service.handler.Run(func() { // the error's methods are the host's code too
-		text := failure.Error()
-		op.Cause = strings.ToValidUTF8(text[:min(len(text), queuestate.MaxCause)], "")
+		op.Cause = deadletter.Cause(failure)
 		errors.As(failure, &v)
 	})
 	switch {

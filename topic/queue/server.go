@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -136,18 +135,15 @@ func (s *server) status(ctx context.Context, format queuestate.Format, id queues
 		if format >= queuestate.V3 {
 			more = queuestate.AppendUints(more, q.Canceled)
 		}
-		if o := max(q.Oldest(), start); o < end {
-			oldest = o
-		}
+		oldest = oldestOf(q, start, end)
 	})
 	var age int64
 	if oldest != topic.NoOffset {
-		data, fetchErr := s.leader.Fetch(oldest, 1)
-		b, _, err := topic.ReadBatch(data)
+		stamp, err := s.appendTime(oldest)
 		if err != nil {
-			return nil, raftlog.Retry(cmp.Or(fetchErr, err))
+			return nil, err
 		}
-		age = max(s.env.Time.Now().UnixMilli()-b.Stamp(), 0)
+		age = max(s.env.Time.Now().UnixMilli()-stamp, 0)
 	}
 	return append(queuestate.AppendUints(response, uint64(age)), more...), err
 }

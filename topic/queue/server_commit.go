@@ -99,6 +99,7 @@ type committer struct {
 	schedules map[queuestate.Token]*queuestate.Schedule // by queue
 	revision  queuestate.Token
 	depth     uint64 // this partition's share of Stats.Depth
+	sampler   sampler
 }
 
 func (c *committer) now() queuestate.Millis {
@@ -132,6 +133,7 @@ func (c *committer) startClock() {
 
 func (c *committer) run(ctx context.Context) {
 	defer c.setDepth(0)
+	defer c.publish(nil)
 	c.schedules = map[queuestate.Token]*queuestate.Schedule{}
 	c.startClock()
 	var pause time.Duration
@@ -178,6 +180,7 @@ func (c *committer) observe() (due queuestate.Millis) {
 		}
 	})
 	c.setDepth(depth)
+	c.sampler.take(c.server, start, end)
 	return due
 }
 

@@ -38,6 +38,7 @@ type Service struct {
 	env     ext.Env
 	handler *hostcall.Site
 	cache   cache
+	loads   loads
 	stores  atomic.Pointer[stores.Service] // nil before UseStores
 
 	mu     sync.Mutex

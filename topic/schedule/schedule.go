@@ -176,6 +176,8 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now time.Time) ([
 		err := it.check(i, now)
 		if err == nil && it.Repeat != "" {
 			it.At, err = schedulestate.FirstOccurrence(fmt.Sprintf("items[%d].Repeat", i), it.Repeat, now)
+		} else { // the occurrences of a recurring item belong to no caller's trace
+			it.Record = s.env.Propagator.Carry(ctx, it.Topic, []stele.Record{it.Record})[0]
 		}
 		if err == nil && (i == 0 || it.Topic != items[i-1].Topic) {
 			t, err = s.router.Topic(ctx, it.Topic)

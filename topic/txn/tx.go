@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/internal/trace"
 )
 
 // A Tx is a transaction. It is not safe for concurrent use.
@@ -113,7 +114,12 @@ func (tx *Tx) abort(cause error) {
 //	Unknown  If ctx ended, the commit continues. Call Commit again for the result.
 //
 // Repeating Commit never repeats the transaction.
-func (tx *Tx) Commit(ctx context.Context) error {
+func (tx *Tx) Commit(ctx context.Context) (err error) {
+	if p := tx.t.service.env.Propagator; p != nil && tx.output != nil {
+		var end func(error)
+		ctx, end = p.Begin(ctx, trace.Operation{Name: trace.OpTransaction, Topic: tx.output.Topic(), Partition: -1, Bytes: tx.output.Size()})
+		defer func() { end(err) }()
+	}
 	if err := tx.commit(ctx); err != nil {
 		return fmt.Errorf("txn: commit: %w", err)
 	}

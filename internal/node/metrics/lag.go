@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -18,8 +19,6 @@ import (
 const (
 	// maxLagSeries bounds the consumer groups that one node exports by name.
 	maxLagSeries = 100
-	// otherGroups labels the sum of the rest.
-	otherGroups = "+other"
 	// reportTimeout bounds how long an unresponsive node can delay a scrape.
 	reportTimeout = time.Second
 )
@@ -27,13 +26,21 @@ const (
 // ConsumerLag covers the consumer groups that a node coordinates.
 var ConsumerLag = Table[LagStats]{
 	GaugeVec("consumer_lag", "Uncommitted offsets of a consumer group that the node coordinates.", LagStats.series, "consumer_group"),
+	GaugeVec("consumer_topic_lag", "The same by topic.", LagStats.topicSeries, "consumer_group", "topic"),
 	Gauge("consumer_lag_unknown_partitions", "Partitions left out of the lag, counted once per group.", func(s LagStats) int { return s.unknown }),
 }
 
 // LagStats is the snapshot of [ConsumerLag].
 type LagStats struct {
 	groups  map[string]int64
+	topics  map[labeled.Key]uint64
 	unknown int
+}
+
+func (s LagStats) topicSeries(emit Emit) {
+	for k, lag := range labeled.Largest(s.topics, func(lag uint64) uint64 { return lag }, func(a, b uint64) uint64 { return a + b }) {
+		emit(float64(lag), k.Name, k.Topic)
+	}
 }
 
 // series emits the groups with the most lag, and the sum of the others.
@@ -43,13 +50,13 @@ func (s LagStats) series(emit Emit) {
 	})
 	var other int64
 	for i, name := range names {
-		if i < maxLagSeries && name != otherGroups {
+		if i < maxLagSeries && name != labeled.OtherName {
 			emit(float64(s.groups[name]), name)
 		} else {
 			other += s.groups[name]
 		}
 	}
-	emit(float64(other), otherGroups)
+	emit(float64(other), labeled.OtherName)
 }
 
 // ReadLag measures the groups that the node coordinates. It takes end offsets from
@@ -57,13 +64,13 @@ func (s LagStats) series(emit Emit) {
 // coordinates no group sends no request.
 func ReadLag(source status.Source) LagStats {
 	local := source.Local()
-	v := lagView{topics: map[storage.Incarnation][]metastore.Partition{}, leaders: map[storage.GroupID]*status.Leader{}}
+	v := lagView{topics: map[storage.Incarnation]metastore.Topic{}, leaders: map[storage.GroupID]*status.Leader{}}
 	for _, l := range local.Leaders {
 		v.groups = append(v.groups, l.Consumers...)
 	}
 	for _, t := range source.Topics {
 		if t.State == metastore.TopicActive {
-			v.topics[t.Incarnation] = t.Partitions
+			v.topics[t.Incarnation] = t
 		}
 	}
 	v.add(local)
@@ -95,7 +102,7 @@ func fetchReports(source status.Source, nodes []storage.NodeID) []status.Report 
 // A lagView joins the offsets of groups with the ranges of their partitions.
 type lagView struct {
 	groups  []status.ConsumerGroup
-	topics  map[storage.Incarnation][]metastore.Partition
+	topics  map[storage.Incarnation]metastore.Topic
 	leaders map[storage.GroupID]*status.Leader
 }
 
@@ -114,7 +121,7 @@ func (v lagView) missing() map[storage.NodeID]bool {
 	nodes := map[storage.NodeID]bool{}
 	for _, g := range v.groups {
 		for _, t := range g.Topics {
-			for _, p := range v.topics[t.Topic] {
+			for _, p := range v.topics[t.Topic].Partitions {
 				if v.leaders[p.Group] != nil {
 					continue
 				}
@@ -131,19 +138,25 @@ func (v lagView) missing() map[storage.NodeID]bool {
 }
 
 func (v lagView) stats() LagStats {
-	s := LagStats{groups: map[string]int64{}}
+	s := LagStats{groups: map[string]int64{}, topics: map[labeled.Key]uint64{}}
 	for _, g := range v.groups {
-		var lag storage.Offset
+		name := strings.ToValidUTF8(g.Name, "\uFFFD") // Prometheus panics on other labels
+		var sum storage.Offset
 		for _, t := range g.Topics {
-			for i, p := range v.topics[t.Topic] {
+			topic, active := v.topics[t.Topic]
+			var lag storage.Offset
+			for i, p := range topic.Partitions {
 				if l := v.leaders[p.Group]; l != nil && i < len(t.Offsets) {
 					lag += max(l.End-max(t.Offsets[i], l.Start), 0)
 				} else {
 					s.unknown++
 				}
 			}
+			if sum += lag; active {
+				s.topics[labeled.Key{Topic: topic.Name, Name: name}] += uint64(lag)
+			}
 		}
-		s.groups[strings.ToValidUTF8(g.Name, "\uFFFD")] += int64(lag) // Prometheus panics on other labels
+		s.groups[name] += int64(sum)
 	}
 	return s
 }

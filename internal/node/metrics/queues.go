@@ -1,6 +1,10 @@
 package metrics
 
-import "github.com/stelelog/stele/topic/queue"
+import (
+	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/queue"
+)
 
 // Queues covers the work queues of the partitions that a node leads.
 var Queues = Table[queue.Stats]{
@@ -10,4 +14,33 @@ var Queues = Table[queue.Stats]{
 	Counter("queue_acked_total", "Records acknowledged.", func(s queue.Stats) uint64 { return s.Acked }),
 	Counter("queue_dead_lettered_total", "Records copied to a dead-letter topic.", func(s queue.Stats) uint64 { return s.DeadLettered }),
 	Counter("queue_removed_total", "Records removed from their topic before a queue settled them.", func(s queue.Stats) uint64 { return s.Removed }),
+}
+
+// QueueLoads covers the same by queue.
+var QueueLoads = Table[status.QueueLoads]{
+	GaugeVec("queue_jobs", "Unfinished jobs in partitions led by the node.", func(s status.QueueLoads, emit Emit) {
+		for k, j := range deepest(s.Jobs) {
+			emit(float64(j.Depth-min(j.Leased+j.Delayed+j.Failed, j.Depth)), k.Topic, k.Name, "waiting")
+			emit(float64(j.Leased), k.Topic, k.Name, "running")
+			emit(float64(j.Delayed), k.Topic, k.Name, "delayed")
+			emit(float64(j.Failed), k.Topic, k.Name, "failed")
+		}
+	}, "topic", "queue", "state"),
+	GaugeVec("queue_oldest_job_age_seconds", "Age of the oldest unfinished job in partitions led by the node.", func(s status.QueueLoads, emit Emit) {
+		for k, j := range deepest(s.Jobs) {
+			emit(j.OldestAge.Seconds(), k.Topic, k.Name)
+		}
+	}, "topic", "queue"),
+	CounterVec("queue_finished_total", "Jobs that ended in partitions led by the node.", func(s status.QueueLoads, emit Emit) {
+		for k, f := range s.Finished {
+			emit(float64(f.Acked.Load()), k.Topic, k.Name, "acked")
+			emit(float64(f.DeadLettered.Load()), k.Topic, k.Name, "dead_lettered")
+			emit(float64(f.Discarded.Load()), k.Topic, k.Name, "discarded")
+			emit(float64(f.Removed.Load()), k.Topic, k.Name, "removed")
+		}
+	}, "topic", "queue", "result"),
+}
+
+func deepest(jobs map[labeled.Key]status.Jobs) map[labeled.Key]status.Jobs {
+	return labeled.Largest(jobs, func(j status.Jobs) uint64 { return j.Depth }, status.Jobs.Plus)
 }

@@ -35,6 +35,7 @@ func TestMetricsTable(t *testing.T) {
 		c.StartAll()
 		_, err := state.Open(c.T.Context(), c.Node(0), "m", stateless{}, state.Config{})
 		require.NoError(c.T, err)
+		useQueueAndGroup(c)
 		client, err := stele.Connect(c.T.Context(), stele.ClientConfig{
 			Cluster: "test", Addrs: []string{c.Member(0).Addr}, Transport: c.Net.Transport("client:0"), Metrics: registry,
 		})
@@ -125,4 +126,17 @@ func fieldsOf(v any) (names []string) {
 		names = append(names, f.Name)
 	}
 	return names
+}
+
+// useQueueAndGroup makes the metrics appear that have a series for each queue or group.
+func useQueueAndGroup(c *testcluster.Cluster) {
+	ctx, n := c.T.Context(), c.Node(0)
+	_, err := n.CreateTopic(ctx, "t", stele.TopicConfig{})
+	require.NoError(c.T, err)
+	_, err = n.CreateQueue(ctx, "t", "q", stele.QueueConfig{})
+	require.NoError(c.T, err)
+	consumer, err := n.NewConsumer(ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+	require.NoError(c.T, err)
+	require.NoError(c.T, consumer.Close(ctx))
+	c.Sleep(4 * time.Second) // for the queue's first sample
 }

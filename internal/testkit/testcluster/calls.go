@@ -3,6 +3,8 @@ package testcluster
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -94,4 +96,28 @@ func TriedAddrs(n *stele.Node) (addrs []string) {
 		}
 	}
 	return addrs
+}
+
+// Series returns the values of a metric by those of some labels, joined by spaces. It sums over
+// the other labels.
+func Series(t testing.TB, registry *prometheus.Registry, name string, labels ...string) map[string]float64 {
+	t.Helper()
+	families, err := registry.Gather()
+	require.NoError(t, err)
+	sums := map[string]float64{}
+	for _, f := range families {
+		if f.GetName() != name {
+			continue
+		}
+		for _, m := range f.GetMetric() {
+			values := make([]string, len(labels))
+			for _, l := range m.GetLabel() {
+				if i := slices.Index(labels, l.GetName()); i >= 0 {
+					values[i] = l.GetValue()
+				}
+			}
+			sums[strings.Join(values, " ")] += m.GetCounter().GetValue() + m.GetGauge().GetValue()
+		}
+	}
+	return sums
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/send"
+	"github.com/stelelog/stele/topic/internal/trace"
 )
 
 // An ID identifies a feature: a state machine inside a partition, such as consumer groups or
@@ -209,6 +210,8 @@ type Env struct {
 	Sender      *send.Sender // copies stored records to other partitions
 	Admit       admit.Rules  // checks the records of callers
 
+	// Propagator carries trace context through records. It may be nil.
+	Propagator *trace.Propagator
 	// Time is the cluster's time, for durations that outlive a call.
 	Time *clustertime.Clock
 }

@@ -62,6 +62,7 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 		ctx, end = p.traceProduce(ctx, topic, -1, m.record[:])
 		defer func() { end(err) }()
 	}
+	m.record[0] = p.env.Propagator.Carry(ctx, topic, m.record[:])[0]
 	switch {
 	case id == "" || len(id) > messageid.MaxID:
 		err = &metastore.InvalidError{Field: "id", Value: fmt.Sprintf("%d bytes", len(id)), Allowed: fmt.Sprintf("1 to %d bytes", messageid.MaxID)}

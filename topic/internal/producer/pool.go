@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/trace"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -32,6 +33,7 @@ type Env struct {
 	Rand        func() uint64
 	CallTimeout time.Duration
 	Trace       request.Trace
+	Propagator  *trace.Propagator // may be nil
 	Stats       *Stats
 	Builders    *batch.Builders
 	Admit       admit.Rules

@@ -29,6 +29,7 @@ func (p *Producer) Produce(ctx context.Context, topic string, records ...record.
 }
 
 func (p *Producer) produceAny(ctx context.Context, topic string, records []record.Record) ([]record.Position, error) {
+	records = p.env.Propagator.Carry(ctx, topic, records)
 	v, err := p.prepare(ctx, topic, records)
 	if err != nil || len(records) == 0 {
 		return nil, request.Explain(ctx, err, "produce to %q", topic)
@@ -51,6 +52,7 @@ func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32
 }
 
 func (p *Producer) produceTo(ctx context.Context, topic string, partition uint32, records []record.Record) ([]record.Position, error) {
+	records = p.env.Propagator.Carry(ctx, topic, records)
 	q, err := p.prepareTo(ctx, topic, partition, records)
 	if err != nil || len(records) == 0 {
 		return nil, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
@@ -104,6 +106,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 		ctx, end = p.traceProduce(ctx, tp.Topic, int(tp.Partition), records)
 		defer func() { end(err) }()
 	}
+	records = p.env.Propagator.Carry(ctx, tp.Topic, records)
 	_, size := fitting(records, math.MaxInt)
 	q, err := p.prepareTo(ctx, tp.Topic, tp.Partition, records)
 	switch {
@@ -156,10 +159,11 @@ func (p *Producer) traceProduce(ctx context.Context, topic string, partition int
 
 // traceAsync starts the trace of c, and ends it in c's callback.
 func (p *Producer) traceAsync(ctx context.Context, topic string, partition int, c *call) context.Context {
-	if p.env.Trace == nil {
+	if p.env.Trace == nil && p.env.Propagator == nil {
 		return ctx
 	}
 	inside, end := p.traceProduce(ctx, topic, partition, c.records)
+	copy(c.records, p.env.Propagator.Carry(inside, topic, c.records))
 	done := c.done
 	c.done = func(at record.Position, err error) {
 		end(err)

@@ -4,19 +4,12 @@ import (
 	"context"
 	"errors"
 
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/machine/messageid"
+	"github.com/stelelog/stele/topic/internal/trace"
 )
 
-// Operation is topic.Operation, which documents the fields.
-type Operation struct {
-	Name      string
-	Topic     string
-	Partition int
-	Records   int
-	Bytes     int
-	Leader    raftlog.NodeID
-}
+// Operation is topic.Operation.
+type Operation = trace.Operation
 
 // The names of operations.
 const (

@@ -86,6 +86,8 @@ tests:
       - {series: 'stele_queue_removed_total{cluster="bad"}', values: 0+1x70}
       - {series: 'stele_queue_removed_total{cluster="good"}', values: 5x70}
       # The lagging group's coordinator changes while the alert is pending.
+      - {series: 'stele_queue_oldest_job_age_seconds{cluster="bad",topic="t",queue="q"}', values: 0+60x70}
+      - {series: 'stele_queue_oldest_job_age_seconds{cluster="good",topic="t",queue="q"}', values: 3600x70}
       - {series: 'stele_consumer_lag{cluster="bad",node="a",consumer_group="g"}', values: 0x49 100001x12 stale}
       - {series: 'stele_consumer_lag{cluster="bad",node="b",consumer_group="g"}', values: _x63 100001x7}
       - {series: 'stele_consumer_lag{cluster="good",consumer_group="g"}', values: 100000x60 200000x9}
@@ -137,6 +139,7 @@ tests:
           - {labels: '{alertname="SteleTransactionsStuck",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleIngressCorrupt",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleQueueLostRecords",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleQueueLagging",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleConsumerLagging",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleStateMachineFailed",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleFanoutLostRecords",cluster="bad"}', value: 1}

@@ -3,6 +3,7 @@
 package deadletter
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,6 +25,9 @@ const (
 	Error     = "stele-error"
 	Redrive   = "stele-redrive" // topic/queue; that topic's other queues skip the record
 )
+
+// ErrPermanent matches the error of a handler whose record is not to be retried.
+var ErrPermanent = errors.New("permanent failure")
 
 // An Origin describes the failure of a record.
 type Origin struct {

@@ -66,11 +66,15 @@ type Buffer struct {
 	size, limit int
 	keyless     uint32 // selects the partition of records without a key
 	batches     map[ext.Partition]*topic.BatchBuilder
+	first       string // the topic of the first record
 	saved       savepoint
 }
 
 // Size returns the bytes that count against the limit.
 func (b *Buffer) Size() int { return b.size }
+
+// Topic returns the topic of the first record that was added, if any.
+func (b *Buffer) Topic() string { return b.first }
 
 // Add copies all of the records or none. If partition is nil, their keys choose it.
 func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, records []topic.Record) error {
@@ -84,6 +88,7 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 	if err != nil {
 		return err
 	}
+	records = b.router.env.Propagator.Carry(ctx, name, records)
 	if err := b.router.env.Admit.Check(ctx, &t, records...); err != nil {
 		return err
 	}
@@ -105,6 +110,9 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 		}
 	}
 	b.size = size
+	if len(records) > 0 && b.first == "" {
+		b.first = name
+	}
 	for i := range records {
 		b.batch(ext.Partition{Incarnation: t.Incarnation, Index: b.choose(&t, partition, records[i].Key)}).Append(&records[i])
 	}

@@ -1,0 +1,125 @@
+package queue
+
+import (
+	"cmp"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+)
+
+// sampleEvery is the shortest interval between a server's samples of its queues.
+const sampleEvery = time.Second
+
+// A sample is the state of one queue in one partition.
+type sample struct {
+	key    labeled.Key
+	counts queuestate.Counts
+	totals queuestate.Totals
+	oldest storage.Offset // the first record that the queue holds, or topic.NoOffset
+	stamp  int64          // its append time in Unix ms, or 0 if unknown
+}
+
+// loads collects the samples of the node's servers, so that a scrape reads no partition.
+type loads struct {
+	finished labeled.Set[status.Finished]
+
+	mu      sync.Mutex
+	samples map[*server]map[queuestate.Token]sample // the inner maps are immutable
+}
+
+// Internals is reserved for the packages of this module. Its result may change in any release.
+func (s *Service) Internals() status.QueueLoads {
+	all, now := status.QueueLoads{Jobs: map[labeled.Key]status.Jobs{}, Finished: s.loads.finished.All()}, s.env.Time.Now()
+	s.loads.mu.Lock()
+	defer s.loads.mu.Unlock()
+	for _, samples := range s.loads.samples {
+		for _, q := range samples {
+			jobs := status.Jobs{Depth: q.counts.Depth, Leased: q.counts.Leased, Delayed: q.counts.Delayed, Failed: q.counts.Failed}
+			if q.stamp != 0 {
+				jobs.OldestAge = max(now.Sub(time.UnixMilli(q.stamp)), 0)
+			}
+			all.Jobs[q.key] = all.Jobs[q.key].Plus(jobs)
+		}
+	}
+	return all
+}
+
+// A sampler publishes a server's samples.
+type sampler struct {
+	topic string
+	taken time.Time
+	last  map[queuestate.Token]sample
+}
+
+// take samples the queues, unless it has just done so. It reads a record only if a queue's oldest
+// has changed.
+func (p *sampler) take(s *server, start, end storage.Offset) {
+	now := clock.System().Now()
+	if now.Sub(p.taken) < sampleEvery {
+		return
+	}
+	if p.topic == "" {
+		p.topic = s.topicName()
+	}
+	next := map[queuestate.Token]sample{}
+	s.view(func(st *queuestate.State) {
+		for _, q := range st.Queues {
+			next[q.ID] = sample{key: labeled.Key{Topic: p.topic, Name: q.Name}, counts: q.Counts(end), totals: q.Totals, oldest: oldestOf(q, start, end)}
+		}
+	})
+	for id, q := range next {
+		last, known := p.last[id]
+		if known && last.oldest == q.oldest {
+			q.stamp = last.stamp
+		}
+		if q.stamp == 0 && q.oldest != topic.NoOffset {
+			q.stamp, _ = s.appendTime(q.oldest) // tried again with the next sample
+		}
+		if finished := s.loads.finished.Get(q.key); p.last != nil { // otherwise an earlier leader counted them
+			finished.Acked.Add(q.totals.Acked - last.totals.Acked)
+			finished.DeadLettered.Add(q.totals.DeadLettered - last.totals.DeadLettered)
+			finished.Discarded.Add(q.totals.Discarded - last.totals.Discarded)
+			finished.Removed.Add(q.totals.Removed - last.totals.Removed)
+		}
+		next[id] = q
+	}
+	p.last, p.taken = next, now
+	s.publish(next)
+}
+
+// publish replaces the server's samples.
+func (s *server) publish(samples map[queuestate.Token]sample) {
+	s.loads.mu.Lock()
+	defer s.loads.mu.Unlock()
+	if s.loads.samples == nil {
+		s.loads.samples = map[*server]map[queuestate.Token]sample{}
+	}
+	if delete(s.loads.samples, s); len(samples) > 0 {
+		s.loads.samples[s] = samples
+	}
+}
+
+// oldestOf returns the offset of the first record that q holds in the log, or topic.NoOffset.
+func oldestOf(q *queuestate.Queue, start, end storage.Offset) storage.Offset {
+	if o := max(q.Oldest(), start); o < end {
+		return o
+	}
+	return topic.NoOffset
+}
+
+// appendTime returns when a record was appended, in Unix ms.
+func (s *server) appendTime(at storage.Offset) (int64, error) {
+	data, fetchErr := s.leader.Fetch(at, 1)
+	b, _, err := topic.ReadBatch(data)
+	if err != nil {
+		return 0, raftlog.Retry(cmp.Or(fetchErr, err))
+	}
+	return b.Stamp(), nil
+}
