@@ -23,7 +23,7 @@ import (
 )
 
 // ErrRecordsHeld rejects the deletion or compaction of records that a work queue, a child
-// topic or a running backup still needs. The error names the holder. The outcome is Retry.
+// topic, a running backup or an archive still needs. The error names the holder. The outcome is Retry.
 var ErrRecordsHeld = raftlog.Retry(errors.New("topic: the records are still needed"))
 
 // DeleteRecords permanently deletes the records of a partition below an offset,
@@ -188,6 +188,9 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	case held.Offset < before:
 		return 0, m.heldRefusal(r, held)
 	}
+	if err := m.awaitArchived(ctx, r, before); err != nil {
+		return 0, err
+	}
 	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, r.now()))
 	if err == nil && r.part.KnownStart() < before { // a queue, child topic or backup now needs the records
 		err = raftlog.Unknown(wire.WithoutOutcome(ErrRecordsHeld))
@@ -200,6 +203,9 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 // request fails. The first starts no compaction pass meanwhile, so that one pass is enough for a
 // child that keeps up.
 func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
+	if err := m.awaitArchived(ctx, r, min(target, o.End)); err != nil {
+		return 0, err
+	}
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
 	l, first := m.enableCompaction(r), target > o.End

@@ -69,7 +69,9 @@ func (l *compactedLog) Facts() (compact.Facts, error) {
 	if err != nil || l.r.shut.Load() {
 		return compact.Facts{}, cmp.Or(err, compact.ErrStale)
 	}
-	return l.Gather(policy, storage.Offset(l.job.Wanted.Load()))
+	f, err := l.Gather(policy, storage.Offset(l.job.Wanted.Load()))
+	f.Hold = min(f.Hold, l.m.archiveHold(l.r))
+	return f, err
 }
 
 func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error {

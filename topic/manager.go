@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -73,6 +74,7 @@ type Manager struct {
 	led        notify.Signal // a replica began to lead, or its group's configuration changed
 	stats      counters
 	time       *clustertime.Clock
+	archiving  *archiving.Member
 	fetchers   atomic.Int64 // number of readers that share the read-ahead budget
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
@@ -287,6 +289,7 @@ func (m *Manager) startWorkers() {
 		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
 	}
 	m.time = clustertime.New(m.env)
+	m.archiving = &archiving.Member{Env: m.env, Time: m.time}
 	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.moves.noteProgress, OnPass: m.moves.keep}
 	m.bootstrap = &logcopy.Service{
 		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
@@ -304,6 +307,7 @@ func (m *Manager) startWorkers() {
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
 	m.running.Go(m.time.Run)
+	m.running.Go(m.archiving.Run)
 	m.running.Go((&retention.Retainer{Env: m.env, Time: m.time, Partitions: m.retained}).Run)
 	m.running.Go(func() { m.repairer.Scrub(c.VerifyInterval, c.VerifyBytesPerSecond) })
 	m.running.Go(collector.Run)

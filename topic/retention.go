@@ -106,14 +106,20 @@ func (p retained) Compaction() (enabled, survivors bool) {
 	return p.r.part.Compacted(), survivors
 }
 
-func (p retained) Queues() (storage.Offset, bool, error) { return p.r.part.QueueHold() }
+func (p retained) Queues() (storage.Offset, bool, error) {
+	held, ok, err := p.r.part.QueueHold()
+	return min(held, p.m.archiveHold(p.r)), ok, err
+}
 
 func (p retained) CommandBytes(from, to storage.Index) (int64, error) {
 	return p.r.part.CommandBytes(from, to)
 }
 
-func (p retained) RewindDue(provisional bool) ([]byte, error)  { return p.r.part.RewindDue(provisional) }
-func (p retained) ExpireDue(age time.Duration) ([]byte, error) { return p.r.part.ExpireDue(age) }
+func (p retained) RewindDue(provisional bool) ([]byte, error) { return p.r.part.RewindDue(provisional) }
+
+func (p retained) ExpireDue(age time.Duration) ([]byte, error) {
+	return p.r.part.ExpireDue(age, p.m.archiveHold(p.r))
+}
 
 func (p retained) LogStartEntry(start storage.LogStart) []byte {
 	return batch.NewLogStart(p.r.Incarnation, start, p.r.now())

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
@@ -34,7 +35,7 @@ func Calls() map[string]uint64 {
 		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
 		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
 		methodFeature: 4, methodAwait: 4, forward.MethodForward: 4, forward.MethodCollect: 4,
-		access.BrokerMethod: 4, move.MethodProgress: 5,
+		access.BrokerMethod: 4, move.MethodProgress: 5, archiving.Method: 6,
 	}
 }
 
@@ -86,6 +87,8 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return append(wire.ResponseHead(0), m.mover.Progress()...), nil
 	case method == access.BrokerMethod:
 		return m.brokerReport().Encode(), nil
+	case method == archiving.Method:
+		return m.serveArchiving(ctx, req), nil
 	}
 	serve := m.calls()[method]
 	if serve == nil && method != wire.MethodTime {

@@ -27,7 +27,6 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -75,7 +74,7 @@ const stallTimeout = time.Minute
 type cluster struct {
 	ext.Env
 	node   *stele.Node
-	source tap.Source
+	source access.Topics
 	loader access.Loader
 	groups *group.Service
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -93,6 +94,7 @@ type frameKey struct {
 
 // An extent is what has been read of a partition.
 type extent struct {
+	start    storage.Offset // in the previous archive
 	end      storage.Offset
 	minStart storage.Offset // below it, offsets are missing that compaction does not explain
 }
@@ -136,6 +138,13 @@ func (c *chain) read(readers []io.Reader) error {
 				return f.readError(err)
 			}
 		}
+		known, ok := r.(*archiving.Chain)
+		if !ok {
+			continue
+		}
+		if last, err := parseCursor(Cursor(known.Cursor)); err != nil || last.id != c.header.id {
+			return fmt.Errorf("%w: archive %d is not the expected last one", ErrChain, c.archives)
+		}
 	}
 	return nil
 }
@@ -166,7 +175,7 @@ func (c *chain) readArchive(f *frameReader) error {
 			return f.corrupt(fmt.Errorf("%w: unexpected kind %d", errMalformed, kind))
 		}
 		d := codec.NewDecoder(body, errMalformed)
-		accept := c.readFrame(kind, &d)
+		accept := c.readFrame(f.version, kind, &d)
 		if err := d.End(); err != nil {
 			return f.corrupt(err)
 		}
@@ -186,10 +195,13 @@ func (c *chain) readArchive(f *frameReader) error {
 }
 
 // readFrame validates a frame. It returns nil, or what to do if the frame is valid.
-func (c *chain) readFrame(kind frameKind, d *codec.Decoder) (accept func() error) {
+func (c *chain) readFrame(version byte, kind frameKind, d *codec.Decoder) (accept func() error) {
 	switch kind {
 	case frameHeader:
 		h := readHeader(d)
+		if h.version() == version3 && version < version3 {
+			d.Failf("a setting of version 3 in version %d", version)
+		}
 		return func() error { return c.begin(h) }
 	case frameGroup:
 		g := readGroup(d)
@@ -298,11 +310,17 @@ func (t *trailer) find(name string) *topicEnd {
 	return nil
 }
 
-// spans returns where the first n partitions of a topic ended. Unknown ones are empty.
-func (t *trailer) spans(name string, incarnation storage.Incarnation, n int) ([]span, error) {
-	spans := make([]span, n)
+// has reports whether the archive has this incarnation of a topic.
+func (t *trailer) has(h *topicHeader) bool {
+	e := t.find(h.name)
+	return e != nil && e.incarnation == h.incarnation
+}
+
+// spans returns where the first n partitions of a topic ended. Those that start anew are empty.
+func (t *trailer) spans(h *topicHeader, n int) ([]span, error) {
+	spans, name, incarnation := make([]span, n), h.name, h.incarnation
 	switch e := t.find(name); {
-	case e == nil:
+	case e == nil, h.restarts:
 	case e.incarnation != incarnation:
 		return nil, fmt.Errorf("%w: %q has incarnation %v, and had %v in the previous backup", ErrRecreated, name, incarnation, e.incarnation)
 	case len(e.partitions) > n:
@@ -322,7 +340,7 @@ func (c *chain) begin(h header) error {
 	}
 	c.header, c.state, c.previous, c.seen = h, state{}, frameKey{}, make([][]extent, len(h.topics))
 	for i, t := range h.topics {
-		spans, err := c.trailer.spans(t.name, t.incarnation, len(t.from))
+		spans, err := c.trailer.spans(&t, len(t.from))
 		if err != nil {
 			return err
 		}
@@ -330,7 +348,7 @@ func (c *chain) begin(h header) error {
 			if from != spans[p].end.Offset && (c.archives > 1 || !c.incremental) {
 				return fmt.Errorf("%w: archive %d continues %s/%d at offset %d instead of %d", ErrChain, c.archives, t.name, p, from, spans[p].end.Offset)
 			}
-			c.seen[i] = append(c.seen[i], extent{from, spans[p].start})
+			c.seen[i] = append(c.seen[i], extent{spans[p].start, from, spans[p].start})
 		}
 	}
 	return c.sink.begin(&c.header)
@@ -367,6 +385,10 @@ func (c *chain) readEnd(d *codec.Decoder) {
 			x := c.seen[i][p]
 			if c.skim {
 				x.end = s.end.Offset
+			}
+			if c.lost > 0 { // Retention.Bytes may have overtaken a base after this increment was written
+				s.start = max(s.start, x.start)
+				e.partitions[p] = s
 			}
 			if s.start < x.minStart || s.end.Offset != max(x.end, s.start) {
 				d.Failf("%s/%d should hold offsets [%d, %d), and its batches end at %d", e.name, p, s.start, s.end.Offset, x.end)

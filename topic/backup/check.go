@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
@@ -41,6 +42,15 @@ func (r *restore) charge(offsets storage.Offset, bytes int) error {
 
 // preview checks a whole chain without reading its records, if its readers seek cheaply.
 func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
+	if len(archives) == 1 {
+		if known, ok := archives[0].(*archiving.Chain); ok {
+			c, err := readHead(known)
+			if err != nil {
+				return err
+			}
+			return r.checkLast(ctx, c)
+		}
+	}
 	starts := make([]int64, len(archives))
 	for i, a := range archives {
 		switch a.(type) {
@@ -62,7 +72,12 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 			return wrap(err, "rewind an archive")
 		}
 	}
-	wanted, err := r.selectTopics(&c)
+	return r.checkLast(ctx, &c)
+}
+
+// checkLast checks c's current archive, which is the last, against the cluster.
+func (r *restore) checkLast(ctx context.Context, c *chain) error {
+	wanted, err := r.selectTopics(c)
 	if err == nil {
 		err = cmp.Or(r.checkNames(&c.trailer), r.firstRefusal())
 	}
@@ -78,7 +93,7 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 		}
 	}
 	r.last = &c.trailer
-	return r.checkState(ctx, &c)
+	return r.checkState(ctx, c)
 }
 
 // wants reports whether a topic is to be restored.
@@ -104,7 +119,7 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	})
 	wanted, names := map[string]bool{}, map[string]bool{}
 	for _, t := range r.renamedFirst(c.header.topics) {
-		if !r.wants(t.name) {
+		if !r.wants(t.name) || r.last != nil && !r.last.has(&t) {
 			continue
 		}
 		name, err := strings.ToLower(r.nameOf(t.name)), r.checkKind(t)
@@ -151,6 +166,11 @@ func (r *restore) checkNames(last *trailer) error {
 
 // checkState checks that the cluster can take the state of c's current archive.
 func (r *restore) checkState(ctx context.Context, c *chain) error {
+	for _, t := range c.header.topics {
+		if err := r.Meta.Require(t.needs); err != nil && r.wants(t.name) {
+			return wrap(err, "restore %q", t.name)
+		}
+	}
 	for q := range r.queuesOf(c) {
 		state := q.decode()
 		if err := r.Meta.Require(state.Format.Version()); err != nil {

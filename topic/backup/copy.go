@@ -69,7 +69,7 @@ func (p *partitionCopy) snapshotted() bool { return reserved.HoldsMachine(&p.w.t
 func (p *partitionCopy) removed(start storage.Offset) error {
 	start = min(start, p.target)
 	// Without holds, a full backup of a topic with retention could never succeed.
-	if !p.w.cfg.AcceptLoss && (p.continues || p.w.holds != nil) {
+	if !p.w.cfg.AcceptLoss && (p.continues || p.w.isCut()) {
 		return fmt.Errorf("%w: offsets [%d, %d) of %v were removed before they were backed up", ErrGap, p.end.Offset, start, p)
 	}
 	p.w.Logger.Warn("records were removed before they were backed up", zap.String("topic", p.w.topics[p.topic].Name),
@@ -80,10 +80,13 @@ func (p *partitionCopy) removed(start storage.Offset) error {
 }
 
 func (p *partitionCopy) run(ctx context.Context) error {
-	log := p.w.source.Open(&p.w.topics[p.topic], p.Index)
+	log := p.open()
 	for p.end.Offset < p.target {
+		if err := ctx.Err(); err != nil {
+			return wrap(err, "read %v", p)
+		}
 		p.w.holds.advance(p.Partition, p.end.Offset)
-		got, err := p.read(ctx, log)
+		got, err := p.read(ctx, log, readBytes)
 		switch out, _ := errors.AsType[*topic.OutOfRangeError](err); {
 		case out != nil && out.Start > p.end.Offset:
 			err = p.removed(out.Start)
@@ -102,13 +105,15 @@ func (p *partitionCopy) run(ctx context.Context) error {
 	return nil
 }
 
+func (p *partitionCopy) open() tap.Log { return p.w.source.Open(&p.w.topics[p.topic], p.Index) }
+
 // read returns the next batches from any replica.
-func (p *partitionCopy) read(ctx context.Context, log tap.Log) (got tap.Read, err error) {
+func (p *partitionCopy) read(ctx context.Context, log tap.Log, maxBytes int) (got tap.Read, err error) {
 	err = p.w.bounded(ctx, func(ctx context.Context) error {
 		return request.Retrier{Clock: p.w.Clock, Again: request.NotRefused, Life: p.w.Life}.Do(ctx, func() error {
 			node, err := log.Await(ctx, p.end.Offset)
 			if err == nil {
-				got, err = log.Read(ctx, node, p.end, readBytes)
+				got, err = log.Read(ctx, node, p.end, maxBytes)
 			}
 			return err
 		})
@@ -118,7 +123,7 @@ func (p *partitionCopy) read(ctx context.Context, log tap.Log) (got tap.Read, er
 
 func (p *partitionCopy) write(got tap.Read) error {
 	// Without a hold, compaction may have removed a record in favor of one beyond the target.
-	if got.Clean > p.target && p.w.holds != nil {
+	if got.Clean > p.target && p.w.isCut() {
 		return fmt.Errorf("%w: the hold on %v expired, and it was compacted beyond offset %d", ErrGap, p, p.target)
 	}
 	if got.Clean > p.end.Offset && !p.w.topics[p.topic].HasGaps() {

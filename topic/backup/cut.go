@@ -56,6 +56,22 @@ type cutter struct {
 	revisions   []uint64               // of each topic's attachments
 
 	coordinators []*coordinator
+
+	known  *snapshots    // nil unless the cut is one of a series
+	paused time.Duration // for which deliveries have waited
+	frames frames        // the state at the cut
+}
+
+// frames holds frames until they are written.
+type frames []frame
+
+type frame struct {
+	kind frameKind
+	body []byte
+}
+
+func (f *frames) add(kind frameKind, parts ...[]byte) {
+	*f = append(*f, frame{kind, slices.Concat(parts...)})
 }
 
 // A view is a partition as of its latest cut.
@@ -64,6 +80,7 @@ type view struct {
 	term       storage.Term
 	start, end storage.Offset
 	hasQueues  bool
+	paused     bool // by the current attempt
 	slipped    bool // records came and went since the cut before, when there were none to hold
 	fanout     *fanstate.State
 	delivered  *copystate.State
@@ -83,17 +100,38 @@ type coordinatorState struct {
 	transactions *txnstate.State
 }
 
-// beginAtCut starts an archive of version 2.
+// beginAtCut starts an archive of version 2 or 3.
 func (b *writer) beginAtCut(ctx context.Context) error {
 	c := cutter{writer: b}
+	if err := c.cut(ctx); err != nil {
+		return err
+	}
+	if err := c.setRanges(ctx, b); err != nil {
+		return err
+	}
+	return c.writeHead(b)
+}
+
+// setRanges makes the copies of b end at the cut.
+func (c *cutter) setRanges(ctx context.Context, b *writer) error {
+	return c.runAll(ctx, tasks(b.copies, func(ctx context.Context, p *partitionCopy) error {
+		return p.begin(ctx, c.parts[p.Partition].start, c.parts[p.Partition].end)
+	}))
+}
+
+// writeHead writes the header of b, and the state at the cut.
+func (c *cutter) writeHead(b *writer) error {
+	b.out.version = b.header.version()
+	err := b.out.write(frameHeader, b.header.encode())
+	for i := 0; i < len(c.frames) && err == nil; i++ {
+		err = b.out.write(c.frames[i].kind, c.frames[i].body)
+	}
+	return err
+}
+
+// cut finds a cut, and collects the frames of its state.
+func (c *cutter) cut(ctx context.Context) error {
 	if err := c.find(ctx); err != nil {
-		return err
-	}
-	views := slices.Concat(c.byTopic...)
-	if err := c.runAll(ctx, tasks(views, func(ctx context.Context, v *view) error { return v.begin(ctx, v.start, v.end) })); err != nil {
-		return err
-	}
-	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
 		return err
 	}
 	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeRedrives, c.writeScheduled, c.writeAttachments, c.writeUndelivered} {
@@ -114,6 +152,7 @@ func (c *cutter) find(ctx context.Context) error {
 		if err := c.attempt(ctx, pause); err != nil {
 			return err
 		}
+		c.paused += min(pause, clock.System().Now().Sub(began))
 		// A store of postponed tasks may have been trimmed past the queues of a slow attempt.
 		stale := clock.System().Now().Sub(began) >= postponed.TrimDelay &&
 			slices.ContainsFunc(c.topics, func(t metastore.Topic) bool { return reserved.IsHidden(t.Name) })
@@ -125,6 +164,7 @@ func (c *cutter) find(ctx context.Context) error {
 				err = c.acquire(ctx)
 			}
 		case len(coordinators) == len(c.coordinators) && !stale && c.consistent():
+			c.noteVersion()
 			return nil
 		}
 		if err != nil {
@@ -135,6 +175,16 @@ func (c *cutter) find(ctx context.Context) error {
 		}
 	}
 	return errMoving
+}
+
+// noteVersion keeps the library's stores from being restored into a cluster whose replicas would skip
+// their commands. The local metadata must be newer than the cut.
+func (c *cutter) noteVersion() {
+	for i, t := range c.topics {
+		if kind := reserved.Kind(t.Name, t.Config); kind != "" && kind != reserved.Prefix+"state." && c.Meta.Require(ext.Version6) == nil {
+			c.header.topics[i].needs = c.Meta.ClusterVersion()
+		}
+	}
 }
 
 // pauseAfter returns the pause that follows a failed attempt, counted from 0. It grows so
@@ -158,7 +208,7 @@ func (c *cutter) acquire(ctx context.Context) error {
 		}
 		c.revisions = append(c.revisions, revision)
 	}
-	return c.runAll(ctx, tasks(slices.Concat(c.byTopic...), c.readEnd))
+	return c.run(ctx, reading(slices.Concat(c.byTopic...), c.readEnd))
 }
 
 // topicOf returns the partitions of a topic, or nil if it is not backed up.
@@ -206,6 +256,9 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 			catalogs, queues = append(catalogs, views[0]), append(queues, views[1:]...)
 		}
 		receives := pause > 0 && slices.ContainsFunc(views, c.receives)
+		for _, v := range views {
+			v.paused = receives
+		}
 		if receives {
 			paused = append(paused, views...)
 		}
@@ -220,26 +273,66 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 			others = append(others, views...)
 		}
 	}
-	for _, step := range [][]task{
-		tasks(paused, func(ctx context.Context, v *view) error {
-			_, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpPause, Backup: c.holds.id, Pause: pause})
-			return wrap(err, "pause the deliveries to %v", v)
-		}),
-		tasks(queues, c.readQueues),
+	err = c.runAll(ctx, tasks(paused, func(ctx context.Context, v *view) error {
+		_, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpPause, Backup: c.header.id.short(), Pause: pause})
+		return wrap(err, "pause the deliveries to %v", v)
+	}))
+	if err != nil {
+		return err
+	}
+	return c.run(ctx,
+		reading(queues, c.readQueues),
 		// No partition is ahead of a catalog that is read after it.
-		append(tasks(catalogs, c.readQueues), tasks(c.coordinators, func(ctx context.Context, o *coordinator) error {
+		append(reading(catalogs, c.readQueues), reading(c.coordinators, func(ctx context.Context, o *coordinator) error {
 			return c.readCoordinator(ctx, o.Partition, &o.early)
 		})...),
-		tasks(c.coordinators, func(ctx context.Context, o *coordinator) error { return c.readCoordinator(ctx, o.Partition, &o.late) }),
-		tasks(schedulers, c.readEnd),
-		tasks(children, c.readEnd),
-		tasks(append(targets, others...), c.readEnd),
-	} {
-		if err := c.runAll(ctx, step); err != nil {
+		reading(c.coordinators, func(ctx context.Context, o *coordinator) error { return c.readCoordinator(ctx, o.Partition, &o.late) }),
+		reading(schedulers, c.readEnd),
+		reading(children, c.readEnd),
+		reading(append(targets, others...), c.readEnd),
+	)
+}
+
+// A read is a task that reads one partition.
+type read struct {
+	partition ext.Partition
+	run       task
+}
+
+func (v *view) id() ext.Partition        { return v.Partition }
+func (o *coordinator) id() ext.Partition { return o.Partition }
+
+// reading returns a read for each item.
+func reading[T interface{ id() ext.Partition }](items []T, f func(context.Context, T) error) []read {
+	all := make([]read, len(items))
+	for i, run := range tasks(items, f) {
+		all[i] = read{items[i].id(), run}
+	}
+	return all
+}
+
+// run runs steps in order, and the reads of each concurrently.
+func (c *cutter) run(ctx context.Context, steps ...[]read) error {
+	for _, step := range steps {
+		c.known.survey(ctx, step)
+		if err := c.runAll(ctx, tasks(step, func(ctx context.Context, r read) error { return r.run(ctx) })); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// call sends a request that returns a snapshot, unless that is known and the request would have no effect.
+func (c *cutter) call(ctx context.Context, p ext.Partition, r cut.Request, endsPause bool) (cut.Snapshot, error) {
+	s, ok := c.known.get(p, r.Features)
+	if takesLease := r.Op == cut.OpCut && max(r.From, s.Start) < s.End; ok && !endsPause && !takesLease {
+		return s, nil
+	}
+	s, err := cut.Call(ctx, c.source, p, r)
+	if err == nil {
+		c.known.put(p, r.Features, s)
+	}
+	return s, err
 }
 
 // decode decodes the state of a feature in a snapshot, unless there has been an error.
@@ -253,13 +346,13 @@ func decode[State ext.Machine](s *cut.Snapshot, id ext.ID, decoder ext.Decoder, 
 }
 
 func (c *cutter) readQueues(ctx context.Context, v *view) error {
-	s, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Queues)})
+	s, err := c.call(ctx, v.Partition, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Queues)}, false)
 	v.queues = decode[*queuestate.State](&s, ext.Queues, queuestate.Decode, &err)
 	return wrap(err, "read the queues of %v", v)
 }
 
 func (c *cutter) readCoordinator(ctx context.Context, p ext.Partition, into *coordinatorState) error {
-	s, err := cut.Call(ctx, c.source, p, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Groups, ext.Transactions)})
+	s, err := c.call(ctx, p, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Groups, ext.Transactions)}, false)
 	into.groups = decode[*groupstate.State](&s, ext.Groups, groupstate.Decode, &err)
 	into.transactions = decode[*txnstate.State](&s, ext.Transactions, txnstate.Decode, &err)
 	return wrap(err, "read the groups and transactions of coordinator %d", p.Index)
@@ -267,9 +360,12 @@ func (c *cutter) readCoordinator(ctx context.Context, p ext.Partition, into *coo
 
 // readEnd holds a partition's records, reads its end and resumes the deliveries to it.
 func (c *cutter) readEnd(ctx context.Context, v *view) error {
-	r := c.holds.request(cut.OpCut, v.Partition)
+	r := cut.Request{Op: cut.OpCut, Backup: c.header.id.short(), From: ext.NoHold}
+	if c.holds != nil {
+		r = c.holds.request(cut.OpCut, v.Partition)
+	}
 	r.Features = cut.SetOf(ext.Relay, ext.Fanout)
-	s, err := cut.Call(ctx, c.source, v.Partition, r)
+	s, err := c.call(ctx, v.Partition, r, v.paused)
 	// The start stays where it was when the hold began, because the queues of step 1
 	// may need those records. Until there are records to copy, there is no hold.
 	from := max(r.From, v.start)
@@ -378,9 +474,7 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 		}
 		slices.SortFunc(all, func(a, b groupOffsets) int { return a.topic - b.topic })
 		for _, g := range all {
-			if err := c.out.write(frameGroup, g.encode()); err != nil {
-				return err
-			}
+			c.frames.add(frameGroup, g.encode())
 		}
 	}
 	return nil
@@ -403,9 +497,7 @@ func (c *cutter) writeQueues(context.Context) error {
 			if v.queues != catalog {
 				v.queues.Follow(catalog, v.Index, v.start, ext.Entry{Term: v.term, Next: v.end})
 			}
-			if err := c.out.write(frameQueues, v.queues.Append(appendNumbers(nil, v.topic, int(v.Index)))); err != nil {
-				return err
-			}
+			c.frames.add(frameQueues, v.queues.Append(appendNumbers(nil, v.topic, int(v.Index))))
 		}
 	}
 	return nil
@@ -424,9 +516,7 @@ func (c *cutter) writeRedrives(ctx context.Context) error {
 			}
 		}
 		if len(all) > 0 {
-			if err := c.out.write(frameRedrive, appendRedrives(appendNumbers(nil, v.topic, int(v.Index)), all)); err != nil {
-				return err
-			}
+			c.frames.add(frameRedrive, appendRedrives(appendNumbers(nil, v.topic, int(v.Index)), all))
 		}
 	}
 	return nil
@@ -447,9 +537,7 @@ func (c *cutter) writeAttachments(ctx context.Context) error {
 			}
 			a.partitions = append(a.partitions, progress{min(anchor.Offset, next), next, at.Lost})
 		}
-		if err := c.out.write(frameAttachment, a.encode()); err != nil {
-			return err
-		}
+		c.frames.add(frameAttachment, a.encode())
 	}
 	return nil
 }
@@ -483,9 +571,7 @@ func (c *cutter) writeUndelivered(context.Context) error {
 				body = append(body, item.Batch)
 			}
 			if len(body) > 1 {
-				if err := c.out.write(frameUndelivered, body...); err != nil {
-					return err
-				}
+				c.frames.add(frameUndelivered, body...)
 			}
 		}
 	}

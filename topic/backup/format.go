@@ -17,11 +17,12 @@ import (
 
 // An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 10, 6 and 7, in
 // this order), the batches, the loss if there is any, and the end. Version 1, which is
-// written below cluster version 5, has only kinds 1 to 4. Fixed-size integers are
+// written below cluster version 5, has only kinds 1 to 4. Version 3 has setting 18 or 19, and
+// is written only from cluster version 6. Fixed-size integers are
 // little-endian.
 //
 //	preamble    0    8  "STELEBAK"
-//	            8    1  version   1 or 2
+//	            8    1  version   1, 2 or 3
 //
 //	frame       0    4  n         size of the body, at most 32 MiB
 //	            4    1  kind
@@ -39,7 +40,9 @@ import (
 //	  setting  topic | key | value, not 0 or empty. The keys are 9 min compaction lag,
 //	           10 max compaction lag, 11 properties (a string), 12 was compacted (1),
 //	           16 deduplication window, 17 how far the time of day is ahead of a store's
-//	           append times (a signed varint; only from cluster version 6)
+//	           append times (a signed varint; only from cluster version 6), 18 starts over (1),
+//	           which drops what earlier archives have under the topic's name, 19 the cluster
+//	           version that a store's commands may need, from 6
 //	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record) |
 //	           each partition's commit metadata, unless all are empty; none in version 1
 //	3 batches  topic | partition | batches, as readers get them; see topic/internal/batch
@@ -62,6 +65,7 @@ const (
 	magic    = "STELEBAK"
 	version1 = 1
 	version2 = 2
+	version3 = 3
 	maxBody  = 32 << 20
 )
 
@@ -84,11 +88,17 @@ const (
 // frameOrder lists the kinds of each version in the order in which they appear.
 var frameOrder = map[byte][]frameKind{
 	version1: {frameHeader, frameGroup, frameBatches, frameEnd},
-	version2: {frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd},
+	version2: orderWithState,
+	version3: orderWithState,
 }
+
+var orderWithState = []frameKind{frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd}
 
 // An archiveID is random and not zero.
 type archiveID [16]byte
+
+// short returns the ID of the backup's leases and pauses.
+func (id archiveID) short() uint64 { return binary.LittleEndian.Uint64(id[:]) }
 
 type header struct {
 	id, parent archiveID
@@ -102,12 +112,22 @@ type topicHeader struct {
 	config      metastore.TopicConfig
 	from        []storage.Offset // by partition
 
-	wasCompacted bool  // and is not any more
-	lag          int64 // ms; see clustertime.Steady.Lag
+	wasCompacted bool   // and is not any more
+	lag          int64  // ms; see clustertime.Steady.Lag
+	restarts     bool   // it does not continue the topic of the same name in the previous archive
+	needs        uint64 // the cluster version that a restore requires, or 0
 }
 
 // hasGaps reports whether offsets may be missing between the topic's records.
 func (h *topicHeader) hasGaps() bool { return h.config.Compact || h.wasCompacted }
+
+// version returns the version of an archive with this header and a cut.
+func (h *header) version() byte {
+	if slices.ContainsFunc(h.topics, func(t topicHeader) bool { return t.restarts || t.needs != 0 }) {
+		return version3
+	}
+	return version2
+}
 
 // groupOffsets are the offsets of one group in one topic.
 type groupOffsets struct {
@@ -239,6 +259,8 @@ const (
 	settingWasCompacted  = 12
 	settingDeduplication = 16
 	settingLag           = 17
+	settingRestarts      = 18
+	settingNeeds         = 19
 )
 
 // appendSettings appends the settings that version 1 lacks, of the topic with index i.
@@ -259,6 +281,12 @@ func (h *topicHeader) appendSettings(b []byte, i int) []byte {
 	age(settingDeduplication, h.config.DeduplicationWindow)
 	if h.lag != 0 {
 		b = binary.AppendVarint(appendNumbers(b, i, settingLag), h.lag)
+	}
+	if h.restarts {
+		b = codec.AppendBool(appendNumbers(b, i, settingRestarts), true)
+	}
+	if h.needs != 0 {
+		b = appendNumbers(appendNumbers(b, i, settingNeeds), h.needs)
 	}
 	return b
 }
@@ -289,6 +317,14 @@ func (h *header) readSettings(d *codec.Decoder) {
 			c.DeduplicationWindow = readAge(d)
 		case settingLag:
 			if h.topics[i].lag = d.Varint(); h.topics[i].lag != 0 {
+				continue
+			}
+		case settingRestarts:
+			if h.topics[i].restarts = d.Bool(); h.topics[i].restarts {
+				continue
+			}
+		case settingNeeds:
+			if h.topics[i].needs = d.Uvarint(); h.topics[i].needs != 0 {
 				continue
 			}
 		}

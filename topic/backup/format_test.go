@@ -32,11 +32,6 @@ var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
 const far = 10_000_000_000 // more offsets than one log entry can take
 
-type frame struct {
-	kind frameKind
-	body []byte
-}
-
 func encodeFrames(frames []frame) []byte { return encodeVersion(version1, frames) }
 
 func encodeVersion(version byte, frames []frame) []byte {
@@ -64,8 +59,8 @@ func goldenFrames() []frame {
 		return ext.Position{Mark: ext.Mark{Epoch: 1, Offset: offset}, Guard: 3}
 	}
 	h := header{id: archiveID{7}, time: time.UnixMilli(9000), topics: []topicHeader{
-		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}, false, 0},
-		{"table", storage.Incarnation{2}, stele.TopicConfig{Compact: true, TombstoneAge: time.Hour}, []storage.Offset{0}, false, 0},
+		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}, false, 0, false, 0},
+		{"table", storage.Incarnation{2}, stele.TopicConfig{Compact: true, TombstoneAge: time.Hour}, []storage.Offset{0}, false, 0, false, 0},
 	}}
 	g := groupOffsets{"g", 0, []storage.Offset{far + 1, 2}, nil}
 	end := trailer{archiveID{7}, []topicEnd{
@@ -84,7 +79,7 @@ func stateFrames() []frame {
 	end := trailer{id: h.id}
 	for i, name := range []string{"child", "parent"} {
 		id := storage.Incarnation{byte(i + 1)}
-		h.topics = append(h.topics, topicHeader{name, id, stele.TopicConfig{}, []storage.Offset{0}, false, 0})
+		h.topics = append(h.topics, topicHeader{name, id, stele.TopicConfig{}, []storage.Offset{0}, false, 0, false, 0})
 		end.topics = append(end.topics, topicEnd{name, id, []span{{0, ext.Position{Mark: ext.Mark{Offset: storage.Offset(2*i + 1)}}}}})
 	}
 	var queues queuestate.State
@@ -251,7 +246,7 @@ func TestDamagedArchives(t *testing.T) {
 	}
 	refused := func(t *testing.T, err error, bit int) {
 		want := ErrCorrupt
-		if bit/8 == len(magic) {
+		if bit/8 == len(magic) && frameOrder[flipped(bit)[len(magic)]] == nil { // the checksum covers a known version
 			want = errors.ErrUnsupported
 		}
 		require.ErrorIs(t, err, want, "bit %d", bit)
@@ -314,6 +309,9 @@ func FuzzArchive(f *testing.F) {
 		f.Add(uint8(i), x.body)
 	}
 	f.Add(uint8(0), encodeFrames(goldenFrames()))
+	if v3, err := os.ReadFile("testdata/archive.v3"); err == nil {
+		f.Add(uint8(0), v3)
+	}
 	f.Fuzz(func(t *testing.T, i uint8, data []byte) {
 		frames, state := goldenFrames(), scheduledFrames(0)
 		frames[int(i)%len(frames)].body, state[int(i)%len(state)].body = data, data
@@ -341,4 +339,39 @@ func TestGroupFrameWithMetadata(t *testing.T) {
 
 func TestGoldenLag(t *testing.T) {
 	require.Equal(t, []byte{2, settingLag, 0xd7, 0x04}, (&topicHeader{lag: -300}).appendSettings(nil, 2))
+}
+
+func TestGoldenSettingsOfVersion3(t *testing.T) {
+	h := header{id: archiveID{7}, topics: []topicHeader{{name: "t", from: []storage.Offset{0}, restarts: true, needs: 6}}, time: time.UnixMilli(9)}
+	end := trailer{h.id, []topicEnd{{name: "t", partitions: []span{{}}}}}
+	frames := []frame{{frameHeader, h.encode()}, {frameEnd, end.encode()}}
+	_, err := Verify(bytes.NewReader(golden(t, "archive.v3", encodeVersion(h.version(), frames))))
+	require.NoError(t, err)
+	_, err = Verify(bytes.NewReader(encodeVersion(version2, frames)))
+	require.ErrorIs(t, err, ErrCorrupt)
+}
+
+func TestGoldenRestoreSettings(t *testing.T) {
+	const attempt = 0xabc
+	var text []byte
+	for _, c := range []claim{{}, {claimRunning, attempt}, {claimFailed, attempt}, {claimDone, attempt}} {
+		text = fmt.Appendf(text, "%s=%v\n", claimKey, c)
+		again, err := parseClaim(c.String())
+		require.NoError(t, err)
+		require.Equal(t, c, again)
+	}
+	golden(t, "once.v1", fmt.Appendf(text, "%s=%s\n", beatKey, formatBeat(attempt, 7)))
+}
+
+func FuzzClaim(f *testing.F) {
+	for _, text := range []string{"", "done 0000000000000abc", "done abc", "running 0000000000000ABC", "paused 0000000000000abc", " 0000000000000000"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if c, err := parseClaim(text); err == nil {
+			require.Equal(t, text, c.String())
+		} else {
+			require.ErrorIs(t, err, errors.ErrUnsupported)
+		}
+	})
 }

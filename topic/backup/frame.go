@@ -7,13 +7,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
-// A frameWriter writes one archive.
+// A frameWriter writes one archive. Calls of write may be concurrent.
 type frameWriter struct {
+	mu      sync.Mutex
 	w       io.Writer
 	version byte
 	buf     []byte
@@ -23,6 +25,8 @@ type frameWriter struct {
 
 // write writes a frame whose body is the concatenation of parts.
 func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	b, n := f.buf[:0], 0
 	if f.size == 0 {
 		b = append(append(b, magic...), f.version)
@@ -75,7 +79,7 @@ func (f *frameReader) readPreamble() error {
 	case string(b[:len(magic)]) != magic:
 		return f.corrupt(errors.New("not a Stele backup"))
 	case frameOrder[b[len(magic)]] == nil:
-		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w", f.number, b[len(magic)], version2, errors.ErrUnsupported))
+		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w", f.number, b[len(magic)], version3, errors.ErrUnsupported))
 	}
 	f.version, f.sum, f.size = b[len(magic)], codec.Checksum(b[:]), int64(len(b))
 	return nil

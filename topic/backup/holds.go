@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
@@ -36,7 +35,7 @@ type holds struct {
 
 func (c *cluster) startHolds(ctx context.Context, archive *header) *holds {
 	h := &holds{
-		cluster: c, id: binary.LittleEndian.Uint64(archive.id[:]), from: map[ext.Partition]storage.Offset{},
+		cluster: c, id: archive.id.short(), from: map[ext.Partition]storage.Offset{},
 		name: fmt.Sprintf("begun at %s on node %d", archive.time.UTC().Format(time.RFC3339), c.Node),
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"sync"
 	"time"
 
@@ -21,21 +20,7 @@ import (
 // ErrNotEmpty refuses [RestoreOnce] in a cluster that has topics but was not restored by it.
 var ErrNotEmpty = raftlog.Refused(errors.New("backup: the cluster has topics and was not restored at its start"))
 
-// From cluster version 6, two cluster settings coordinate RestoreOnce. Both are text:
-//
-//	_stele.restore        state " " attempt     running, failed or done; 16 random hexadecimal digits
-//	_stele.restore.beat   attempt " " count     rewritten by the running attempt every beatEvery
-//
-// The first changes only by compare-and-swap, and becomes done in the command that publishes the
-// topics. So an attempt that was taken over publishes nothing.
 const (
-	claimKey = "_stele.restore"
-	beatKey  = "_stele.restore.beat"
-
-	claimRunning = "running "
-	claimFailed  = "failed "
-	claimDone    = "done "
-
 	beatEvery = 2 * time.Second
 	// takeOverAfter is how long a running attempt may be silent before another replaces it.
 	takeOverAfter = 15 * time.Second
@@ -69,7 +54,7 @@ func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open 
 	}
 	for {
 		last, err := c.awaitTurn(ctx)
-		if err != nil || strings.HasPrefix(last, claimDone) {
+		if err != nil || last.state == claimDone {
 			return err
 		}
 		if err := c.attempt(ctx, last, cfg, open); !errors.Is(err, errTakenOver) {
@@ -78,29 +63,42 @@ func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open 
 	}
 }
 
+func restored(node *stele.Node) bool {
+	c, _ := readClaim(node.Internals().Meta) // an error leaves it unknown
+	return c.state == claimDone
+}
+
+func readClaim(meta *metastore.Store) (claim, error) {
+	text, _, err := meta.Setting(claimKey)
+	if err != nil {
+		return claim{}, err
+	}
+	return parseClaim(text)
+}
+
 // awaitTurn waits until the restore is done or no attempt is running, and returns the claim.
-func (c *cluster) awaitTurn(ctx context.Context) (string, error) {
+func (c *cluster) awaitTurn(ctx context.Context) (claim, error) {
 	var seen string
 	for silent := time.Duration(0); ; silent += beatEvery / 4 {
 		topics, err := c.node.ListTopics(ctx) // linearizable, and no newer than the settings
 		if err != nil {
-			return "", err
+			return claim{}, err
 		}
-		claim, _, claimErr := c.Meta.Setting(claimKey)
+		last, claimErr := readClaim(c.Meta)
 		beat, _, beatErr := c.Meta.Setting(beatKey)
-		if claim+beat != seen {
-			seen, silent = claim+beat, 0
+		if now := last.String() + beat; now != seen {
+			seen, silent = now, 0
 		}
 		switch err := errors.Join(claimErr, beatErr); {
-		case err != nil || strings.HasPrefix(claim, claimDone):
-			return claim, err
+		case err != nil || last.state == claimDone:
+			return last, err
 		case len(topics) > 0:
-			return "", fmt.Errorf("%w: %d, such as %q", ErrNotEmpty, len(topics), topics[0].Name)
-		case !strings.HasPrefix(claim, claimRunning) || silent >= takeOverAfter:
-			return claim, nil
+			return claim{}, fmt.Errorf("%w: %d, such as %q", ErrNotEmpty, len(topics), topics[0].Name)
+		case last.state != claimRunning || silent >= takeOverAfter:
+			return last, nil
 		}
 		if err := clock.Sleep(ctx, c.Clock, beatEvery/4, nil); err != nil {
-			return "", raftlog.Retry(err)
+			return claim{}, raftlog.Retry(err)
 		}
 	}
 }
@@ -108,7 +106,7 @@ func (c *cluster) awaitTurn(ctx context.Context) (string, error) {
 var errTakenOver = errors.New("another node runs the restore")
 
 // attempt replaces the claim last with its own, and restores.
-func (c *cluster) attempt(ctx context.Context, last string, cfg RestoreConfig, open func(context.Context) ([]io.Reader, error)) error {
+func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, open func(context.Context) ([]io.Reader, error)) error {
 	archives, err := open(ctx)
 	defer func() {
 		for _, a := range archives {
@@ -120,15 +118,15 @@ func (c *cluster) attempt(ctx context.Context, last string, cfg RestoreConfig, o
 	if err != nil {
 		return wrap(err, "open the archives")
 	}
-	id := fmt.Sprintf("%016x", c.Rand())
-	swap := func(ctx context.Context, from, to string, publish ...raftlog.Incarnation) error {
-		err := c.Meta.SwapSetting(ctx, claimKey, from, to, publish...)
+	id := c.Rand()
+	swap := func(ctx context.Context, from, to claim, publish ...raftlog.Incarnation) error {
+		err := c.Meta.SwapSetting(ctx, claimKey, from.String(), to.String(), publish...)
 		if errors.Is(err, metastore.ErrStale) {
 			return errTakenOver
 		}
 		return wrap(err, "record the state of the restore")
 	}
-	if err := swap(ctx, last, claimRunning+id); err != nil {
+	if err := swap(ctx, last, claim{claimRunning, id}); err != nil {
 		return err
 	}
 	c.Logger.Info("restoring the cluster from a backup")
@@ -136,7 +134,7 @@ func (c *cluster) attempt(ctx context.Context, last string, cfg RestoreConfig, o
 	var beating sync.WaitGroup
 	beating.Go(func() { cancel(c.beat(running, id)) })
 	s, err := c.restore(running, cfg, archives, func(ctx context.Context, topics ...raftlog.Incarnation) error {
-		return swap(ctx, claimRunning+id, claimDone+id, topics...)
+		return swap(ctx, claim{claimRunning, id}, claim{claimDone, id}, topics...)
 	})
 	cancel(nil)
 	beating.Wait()
@@ -149,22 +147,22 @@ func (c *cluster) attempt(ctx context.Context, last string, cfg RestoreConfig, o
 	}
 	brief, stop := clock.WithTimeout(context.WithoutCancel(ctx), c.Clock, beatEvery)
 	defer stop()
-	if errors.Is(swap(brief, claimRunning+id, claimFailed+id), errTakenOver) { // otherwise the others wait for takeOverAfter
+	if errors.Is(swap(brief, claim{claimRunning, id}, claim{claimFailed, id}), errTakenOver) { // otherwise the others wait for takeOverAfter
 		return errTakenOver // or it is done after all
 	}
 	return err
 }
 
 // beat shows that an attempt is alive, until ctx ends or the attempt is replaced.
-func (c *cluster) beat(ctx context.Context, id string) error {
+func (c *cluster) beat(ctx context.Context, id uint64) error {
 	for count := 0; clock.Sleep(ctx, c.Clock, beatEvery, nil) == nil; count++ {
 		if c.Meta.Barrier(ctx) != nil {
 			continue
 		}
-		if claim, _, err := c.Meta.Setting(claimKey); err == nil && !strings.HasSuffix(claim, id) {
+		if current, err := readClaim(c.Meta); err == nil && current.attempt != id {
 			return errTakenOver
 		}
-		_ = c.Meta.SetSetting(ctx, beatKey, fmt.Sprint(id, " ", count)) // the next one may succeed
+		_ = c.Meta.SetSetting(ctx, beatKey, formatBeat(id, count)) // the next one may succeed
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func (r *restore) refuse(t topicHeader, err error) error {
 	if err == nil || raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, metastore.ErrTooFewNodes) {
 		return err
 	}
-	if r.last != nil && r.last.find(t.name) != nil && r.last.find(t.name).incarnation == t.incarnation {
+	if r.last != nil && r.last.has(&t) {
 		return err
 	}
 	if r.refused == nil {
@@ -40,8 +40,9 @@ func (r *restore) firstRefusal() error {
 }
 
 // state warns if the restore would fail with the current archive, unless preview has checked the last.
+// In a long chain it checks ever fewer archives.
 func (r *restore) state() error {
-	if r.last != nil {
+	if n := r.chain.archives; r.last != nil || n > 8 && n&(n-1) != 0 {
 		return nil
 	}
 	err := r.firstRefusal()

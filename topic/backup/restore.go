@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
@@ -22,9 +22,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
 )
-
-// loadsAtOnce bounds the frames that a restore holds in memory.
-const loadsAtOnce = 4
 
 // RestoreConfig configures [Restore]. The zero value restores everything as it was.
 type RestoreConfig struct {
@@ -116,20 +113,22 @@ type restore struct {
 	skipped        atomic.Int64
 
 	loads   *errgroup.Group
-	loading context.Context // ends when a load fails
+	loading context.Context     // ends when a load fails
+	sending *semaphore.Weighted // bytes of the loads in progress
+	pending int                 // bytes that wait in tails
 }
 
 type stagedTopic struct {
 	metastore.Topic
-	replicas uint32   // as requested
-	tails    []tail   // by partition
-	epochs   []uint32 // of forced recovery, by partition
+	header   topicHeader // that it was last staged for, without from
+	replicas uint32      // as requested
+	tails    []tail      // by partition
+	epochs   []uint32    // of forced recovery, by partition
 }
 
-// A tail is the last chunk sent to a partition.
-type tail struct {
-	end  storage.Offset
-	done chan struct{} // closed if it was loaded; nil if there is none
+// matches reports whether t has the settings of h.
+func (t *stagedTopic) matches(h *topicHeader) bool {
+	return t.header.config == h.config && t.header.wasCompacted == h.wasCompacted && t.header.lag == h.lag
 }
 
 func (t *stagedTopic) partition(p uint32) ext.Partition {
@@ -170,30 +169,20 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	return nil
 }
 
-// load reads the chain into staged topics, and returns the first error of either side.
-func (r *restore) load(ctx context.Context, archives []io.Reader) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	r.loads, r.loading = errgroup.WithContext(ctx)
-	r.loads.SetLimit(loadsAtOnce)
-	err := r.chain.read(archives)
-	if err != nil {
-		cancel(err)
-	}
-	if cmp.Or(r.loads.Wait(), err) != nil {
-		return context.Cause(r.loading)
-	}
-	return nil
-}
-
 // begin makes the staged topics match an archive's header.
 func (r *restore) begin(h *header) error {
 	wanted, err := r.selectTopics(&r.chain)
 	if err != nil {
 		return err
 	}
+	restarts := map[string]bool{}
+	for _, t := range h.topics {
+		if t.restarts {
+			restarts[t.name] = true
+		}
+	}
 	for name, t := range r.staged {
-		if wanted[name] && r.wants(name) {
+		if wanted[name] && r.wants(name) && !restarts[name] {
 			continue
 		}
 		if err := r.discard(t); err != nil {
@@ -202,6 +191,11 @@ func (r *restore) begin(h *header) error {
 		delete(r.staged, name)
 	}
 	for _, t := range storesLast(h.topics) {
+		if staged := r.staged[t.name]; staged != nil && staged.matches(&t) {
+			continue
+		} else if staged != nil {
+			r.sendTopic(staged) // under the settings that they were written with
+		}
 		if wanted[t.name] && r.wants(t.name) { // a store's owner may just have been refused
 			err := r.bounded(r.loading, func(ctx context.Context) error { return r.stage(ctx, t) })
 			if err := r.refuse(t, wrap(err, "create %q", r.nameOf(t.name))); err != nil {
@@ -225,7 +219,8 @@ func (r *restore) nameOf(archived string) string {
 // discard deletes a staged topic once its loads have ended.
 func (r *restore) discard(t *stagedTopic) error {
 	for _, last := range t.tails {
-		if err := r.await(last); err != nil {
+		r.pending -= len(last.waiting)
+		if err := r.await(last.done); err != nil {
 			return err
 		}
 	}
@@ -281,43 +276,9 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		}
 		t.Topic = changed
 	}
+	t.header, t.header.from = h, nil
 	t.tails = append(t.tails, make([]tail, len(h.from)-len(t.tails))...)
 	return nil
-}
-
-// batches starts a load, which waits for the previous one of its partition.
-func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) error {
-	if t := r.stagedAt(topic); t != nil && r.wants(r.chain.header.topics[topic].name) {
-		name, to, previous, done := t.Name, t.partition(p), t.tails[p], make(chan struct{})
-		if err := r.charge(end-previous.end, len(data)); err != nil {
-			return err
-		}
-		chunk := access.Chunk{From: previous.end, To: end, Batches: bytes.Clone(data)}
-		t.tails[p] = tail{end, done}
-		r.loads.Go(func() error {
-			err := r.await(previous)
-			if err == nil {
-				err = r.bounded(r.loading, func(ctx context.Context) error { return r.loader.Load(ctx, to, chunk) })
-			}
-			if err == nil {
-				close(done)
-			}
-			return wrap(err, "restore %s/%d", name, p)
-		})
-	}
-	return r.loading.Err()
-}
-
-func (r *restore) await(t tail) error {
-	if t.done == nil {
-		return nil
-	}
-	select {
-	case <-t.done:
-		return nil
-	case <-r.loading.Done():
-		return r.loading.Err()
-	}
 }
 
 // finishPartitions gives each partition its start and end, and checks them.

@@ -3,7 +3,6 @@ package backup
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"iter"
 	"slices"
@@ -33,11 +32,7 @@ func (r *restore) restoreUndelivered(ctx context.Context) error {
 		if t == nil {
 			continue
 		}
-		c := access.Chunk{From: t.tails[p].end, To: t.tails[p].end, Batches: data}
-		eachBatch(d, data, func(b topic.Batch) {
-			binary.LittleEndian.PutUint64(b.Bytes(), uint64(c.To)) // the base offset, which is outside the checksum
-			c.To += storage.Offset(b.Count())
-		})
+		c := access.Chunk{From: t.tails[p].end, To: setOffsets(data, t.tails[p].end), Batches: data}
 		t.tails[p].end, chunks[t.partition(p)] = c.To, append(chunks[t.partition(p)], c)
 	}
 	var steps []task

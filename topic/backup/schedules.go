@@ -54,9 +54,7 @@ func (c *cutter) writeScheduled(context.Context) error {
 			}
 		}
 		if len(all) > 0 {
-			if err := c.out.write(frameScheduled, appendScheduled(appendNumbers(nil, v.topic, int(v.Index)), all)); err != nil {
-				return err
-			}
+			c.frames.add(frameScheduled, appendScheduled(appendNumbers(nil, v.topic, int(v.Index)), all))
 		}
 	}
 	return nil

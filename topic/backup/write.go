@@ -11,7 +11,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -55,17 +59,29 @@ func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (Summ
 	if err := b.run(ctx); err != nil {
 		return Summary{}, withoutEffect(err)
 	}
+	c.noteSuccess(ctx, b.header.time)
 	return summarize(&b.header, &b.trailer, cfg.Since != "", b.out.size, b.lost.Load()), nil
 }
 
-// A writer is one call of Write.
+// noteSuccess records a backup for the cluster's metrics. The backup is valid without that.
+func (c *cluster) noteSuccess(ctx context.Context, began time.Time) {
+	ctx, cancel := clock.WithTimeout(ctx, c.Clock, c.CallTimeout)
+	defer cancel()
+	if err := c.source.Archiving.NoteBackup(ctx, began); err != nil {
+		c.Logger.Warn("a backup succeeded, but the cluster's metrics may not show it", zap.Error(err))
+	}
+}
+
+// A writer writes one archive.
 type writer struct {
 	*cluster
 	cfg   Config
 	out   frameWriter
 	since trailer
-	holds *holds // nil below cluster version 5
+	holds *holds // nil if it takes no leases
 	lost  atomic.Int64
+	// restarts, if not nil, lists topics that start over. So do those that were recreated.
+	restarts map[string]bool
 
 	topics  []metastore.Topic // sorted by name
 	copies  []*partitionCopy  // by topic and partition
@@ -74,8 +90,7 @@ type writer struct {
 }
 
 func (b *writer) run(ctx context.Context) error {
-	b.header = header{parent: b.since.id, time: time.UnixMilli(b.Clock.Now().UnixMilli())}
-	_, _ = rand.Read(b.header.id[:]) // never fails
+	b.header = newHeader(b.Clock.Now())
 	if err := b.plan(ctx); err != nil {
 		return err
 	}
@@ -87,15 +102,32 @@ func (b *writer) run(ctx context.Context) error {
 	if err := begin(ctx); err != nil {
 		return err
 	}
+	return b.finish(ctx, 1)
+}
+
+func newHeader(now time.Time) header {
+	h := header{time: time.UnixMilli(now.UnixMilli())}
+	_, _ = rand.Read(h.id[:]) // never fails
+	return h
+}
+
+// isCut reports whether the partitions end at one cut, which the copy must not pass.
+func (b *writer) isCut() bool { return b.out.version >= version2 }
+
+// finish copies the records, from a number of partitions at a time, and ends the archive.
+func (b *writer) finish(ctx context.Context, atOnce int) error {
 	// Retention.Bytes ignores holds, so its topics cannot wait.
 	limit := func(p *partitionCopy) int64 { return min(b.topics[p.topic].Config.Retention.Bytes, 1) }
 	slices.SortStableFunc(b.copies, func(p, q *partitionCopy) int { return cmp.Compare(limit(q), limit(p)) })
+	copies, ctx := errgroup.WithContext(ctx)
+	copies.SetLimit(atOnce)
 	for _, p := range b.copies {
-		if err := p.run(ctx); err != nil {
-			return err
-		}
+		copies.Go(func() error { return p.run(ctx) })
 	}
-	if lost := b.lost.Load(); lost > 0 && b.out.version >= version2 {
+	if err := copies.Wait(); err != nil {
+		return err
+	}
+	if lost := b.lost.Load(); lost > 0 && b.isCut() {
 		if err := b.out.write(frameLost, appendNumbers(nil, lost)); err != nil {
 			return err
 		}
@@ -119,25 +151,38 @@ func (b *writer) plan(ctx context.Context) error {
 		return wrap(err, "list topics")
 	}
 	b.addStores()
-	b.copies, b.header.topics, b.trailer = nil, nil, trailer{id: b.header.id}
+	b.header.topics = nil
 	for i := range b.topics {
 		t := &b.topics[i]
-		spans, err := b.since.spans(t.Name, t.Incarnation, len(t.Partitions))
+		lag, err := b.Time.LagOf(ctx, t.Name, t.Config)
+		if err != nil {
+			return wrap(err, "read the cluster's time")
+		}
+		b.header.topics = append(b.header.topics, topicHeader{
+			name: t.Name, incarnation: t.Incarnation, config: portable(t), wasCompacted: t.HasGaps() && !t.Config.Compact, lag: lag,
+		})
+	}
+	return b.continueTopics()
+}
+
+// continueTopics sets the starting point of each partition in the header.
+func (b *writer) continueTopics() error {
+	b.copies, b.header.parent, b.trailer = nil, b.since.id, trailer{id: b.header.id}
+	for i := range b.topics {
+		t, h := &b.topics[i], &b.header.topics[i]
+		previous := b.since.find(t.Name)
+		h.from, h.restarts = nil, b.restarts != nil && previous != nil && (b.restarts[t.Name] || previous.incarnation != t.Incarnation)
+		spans, err := b.since.spans(h, len(t.Partitions))
 		if err != nil {
 			return err
-		}
-		h := topicHeader{name: t.Name, incarnation: t.Incarnation, config: portable(t), wasCompacted: t.HasGaps() && !t.Config.Compact}
-		if h.lag, err = b.Time.LagOf(ctx, t.Name, t.Config); err != nil {
-			return wrap(err, "read the cluster's time")
 		}
 		for p := range spans {
 			h.from = append(h.from, spans[p].end.Offset)
 			b.copies = append(b.copies, &partitionCopy{
 				span: &spans[p], Partition: ext.Partition{Incarnation: t.Incarnation, Index: uint32(p)},
-				w: b, topic: i, continues: b.since.find(t.Name) != nil,
+				w: b, topic: i, continues: previous != nil && !h.restarts,
 			})
 		}
-		b.header.topics = append(b.header.topics, h)
 		b.trailer.topics = append(b.trailer.topics, topicEnd{t.Name, t.Incarnation, spans})
 	}
 	return nil

@@ -86,6 +86,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	s.dispatcher = outbox.Dispatcher{Life: s.env.Life, Host: host, Store: s.spool, Counters: new(outbox.Counters), Waiters: new(outbox.Waiters), Logger: log}
 	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
 	copystate.Serve(host)
+	host.Archiving.ServeFlush(s.Flush)
 	targets, _ := s.spool.Targets()
 	for _, to := range targets {
 		s.start()

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
@@ -18,6 +19,10 @@ import (
 type Topics struct {
 	Broker
 	Loader Loader
+	// Archiving is the node's part in a continuous archive.
+	Archiving *archiving.Member
+	// AwaitPoint waits until the archive has everything that was committed before the call.
+	AwaitPoint func(context.Context) error
 	// Clocks describes how the clocks disagree, or returns "".
 	Clocks func() string
 	// Status describes the local replicas.

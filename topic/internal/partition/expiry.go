@@ -93,14 +93,15 @@ func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
 
 // ExpireDue returns an expire entry if records have expired or the active segment
 // is to be rolled, else nil. It may return an entry together with the read error
-// that kept it from expiring more.
-func (p *Partition) ExpireDue(age time.Duration) (entry []byte, err error) {
+// that kept it from expiring more. The records from limit on stay, like held ones.
+func (p *Partition) ExpireDue(age time.Duration, limit storage.Offset) (entry []byte, err error) {
 	e, mono := &p.expiry, clock.System().Now()
 	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
 		return nil, nil
 	}
 	var start storage.Offset
 	served, held := p.KnownStart(), p.KnownHold().Offset
+	held = min(held, limit)
 	if age > 0 && held > served {
 		start, err = p.firstUnexpired(p.Cutoff(age+clustertime.Tolerance), p.cfg.Clock.Now().UnixMilli(), held)
 	}

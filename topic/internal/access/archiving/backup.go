@@ -1,0 +1,67 @@
+package archiving
+
+import (
+	"context"
+	"io"
+	"time"
+)
+
+// Backup is the result of backup.Internals. Node is *stele.Node.
+type Backup[Node any] struct {
+	NewSeries func(context.Context, Node) (Series, error)
+	// Restored reports whether backup.RestoreOnce has restored the cluster, by the local metadata.
+	Restored func(Node) bool
+	// Scan calls visit with the batches of one topic in a chain, in the order of each partition. A
+	// restart of the topic repeats offsets. The batches are borrowed.
+	Scan func(c *Chain, topic string, visit func(partition uint32, batches []byte) error) error
+}
+
+// A Series makes the cuts of successive backups of all topics. It remembers the partitions' states,
+// and does not wake those that have not changed. It is not safe for concurrent use.
+type Series interface {
+	Cut(context.Context, CutConfig) (Cut, error)
+}
+
+// CutConfig configures Series.Cut.
+type CutConfig struct {
+	Since string // the cursor of the backup to continue, or ""
+	// Lease holds the records until they are copied, and accepts the loss of those that are gone.
+	// Otherwise the cut relies on the standing hold, and Write returns backup.ErrGap for any loss.
+	Lease bool
+	Base  bool // holds all records for WriteBase; implies Lease
+}
+
+// A Cut is a consistent state of all topics. The caller must close it.
+type Cut interface {
+	Info() CutInfo
+	// Write writes the backup that continues CutConfig.Since. A topic that cannot be continued starts over.
+	Write(context.Context, io.Writer) (Written, error)
+	// WriteBase, after Write, writes a full backup that the next increment continues equally well.
+	WriteBase(context.Context, io.Writer) (Written, error)
+	Close(context.Context)
+}
+
+// CutInfo describes a Cut.
+type CutInfo struct {
+	ID           ID
+	Digest       [32]byte      // equal for cuts whose restores are equal
+	Began, Ended time.Time     // it has all that was acknowledged before Began, and nothing sent after Ended
+	Paused       time.Duration // for which it delayed deliveries
+	Ends         Offsets
+}
+
+// Written describes a backup.
+type Written struct {
+	Cursor string
+	Bytes  int64
+	Lost   int64    // records that were removed before they could be copied
+	Missed []string // topics that start over because their tombstones were removed likewise
+}
+
+// A Chain is a stream of a full backup and its increments, whose last archive is known in advance.
+// Package backup takes it as an io.Reader.
+type Chain struct {
+	io.ReadCloser
+	Head   func() io.ReadCloser // returns the last archive
+	Cursor string               // of the last archive
+}

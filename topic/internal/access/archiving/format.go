@@ -1,0 +1,190 @@
+package archiving
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// Formats. A size in parentheses is in bytes, other numbers are uvarints, and texts and [lists]
+// begin with their length. Times and durations are in ms. These are cluster-wide settings:
+//
+//	_stele.backup   the time at which the last successful backup began, as decimal text
+//	_stele.archive  version(1) | revision | every | max hold | writer | claim | verified | released(1) |
+//	                history | parent | epoch | number | last(16) | [pending(16)] |
+//	                base time | base bytes | new bytes | lost | breaks | break time | break | failure | upkeep |
+//	                paused
+//
+// A request is version(1) | op(1) | body.
+//
+//	op          body                            response
+//	1 advance   [partition | offset]
+//	2 survey    [partition]                     [replica | term | applied | [voter]]
+//	3 flush
+//	4 ping      ticket
+//	5 await     ticket                          ticket
+//
+//	partition   incarnation(16) | index
+//	ticket      claim | round | done(1)
+const (
+	version   = 1
+	stateKey  = "_stele.archive"
+	backupKey = "_stele.backup"
+
+	// MaxPending bounds State.Pending.
+	MaxPending = 256
+	maxText    = 1000
+)
+
+const (
+	opAdvance byte = iota + 1
+	opSurvey
+	opFlush
+	opPing
+	opAwait
+)
+
+var errMalformed = raftlog.Refused(errors.New("archive: malformed state or request"))
+
+func newDecoder(b []byte) *codec.Decoder { return new(codec.NewDecoder(b, errMalformed)) }
+
+func appendUints[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, values ...T) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, uint64(v))
+	}
+	return b
+}
+
+func readInt(d *codec.Decoder) int64 { return int64(d.UvarintMax(math.MaxInt64)) }
+
+func readDuration(d *codec.Decoder) time.Duration {
+	return time.Duration(d.UvarintMax(math.MaxInt64/uint64(time.Millisecond))) * time.Millisecond
+}
+
+func (s *State) encode() []byte {
+	b := appendUints(appendUints([]byte{version}, s.revision), s.Every.Milliseconds(), s.MaxHold.Milliseconds())
+	b = codec.AppendBool(appendUints(b, uint64(s.Writer), s.Claim, uint64(max(s.Verified, 0))), s.Released)
+	b = appendUints(codec.AppendBytes(codec.AppendBytes(b, s.History), s.Parent), s.Epoch, s.Number)
+	b = appendUints(append(b, s.Last[:]...), len(s.Pending))
+	for _, id := range s.Pending {
+		b = append(b, id[:]...)
+	}
+	b = appendUints(appendUints(b, max(s.BaseTime, 0), s.BaseBytes, s.NewBytes), s.Lost, s.Breaks, uint64(max(s.BreakTime, 0)))
+	return appendUints(codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, s.Break), s.Failure), s.Upkeep), s.Paused.Milliseconds())
+}
+
+func decodeState(b []byte) (s State, err error) {
+	d := newDecoder(b)
+	d.Version(version)
+	s.revision, s.Every, s.MaxHold = d.Uvarint(), readDuration(d), readDuration(d)
+	s.Writer, s.Claim, s.Verified, s.Released = storage.NodeID(d.Uvarint()), d.Uvarint(), readInt(d), d.Bool()
+	s.History, s.Parent, s.Epoch, s.Number = d.String(maxText), d.String(maxText), d.Uvarint(), d.Uvarint()
+	d.Fill(s.Last[:])
+	for range d.CountMax(MaxPending, len(ID{})) {
+		var id ID
+		d.Fill(id[:])
+		s.Pending = append(s.Pending, id)
+	}
+	s.BaseTime, s.BaseBytes, s.NewBytes = readInt(d), readInt(d), readInt(d)
+	s.Lost, s.Breaks, s.BreakTime = d.Uvarint(), d.Uvarint(), readInt(d)
+	s.Break, s.Failure, s.Upkeep, s.Paused = d.String(maxText), d.String(maxText), d.String(maxText), readDuration(d)
+	if err := d.End(); err != nil {
+		return State{}, err
+	}
+	return s, nil
+}
+
+// A request is a decoded request. Its op determines which field is used.
+type request struct {
+	op         byte
+	offsets    Offsets
+	partitions []ext.Partition
+	ticket     Ticket
+}
+
+func newRequest(op byte) []byte { return []byte{version, op} }
+
+// maxPartitions bounds the partitions of a request, which include those of system topics.
+const maxPartitions = 2 * metastore.MaxClusterPartitions
+
+func decodeRequest(b []byte) (r request, err error) {
+	d := newDecoder(b)
+	d.Version(version)
+	switch r.op = d.Byte(); r.op {
+	case opAdvance:
+		r.offsets = Offsets{}
+		for range d.CountMax(maxPartitions, 18) {
+			p := readPartition(d)
+			r.offsets[p] = storage.Offset(readInt(d))
+		}
+	case opSurvey:
+		for range d.CountMax(maxPartitions, 17) {
+			r.partitions = append(r.partitions, readPartition(d))
+		}
+	case opFlush:
+	case opPing, opAwait:
+		r.ticket = readTicket(d)
+	default:
+		d.Failf("operation %d", r.op)
+	}
+	return r, d.End()
+}
+
+func appendPartition(b []byte, p ext.Partition) []byte {
+	return appendUints(append(b, p.Incarnation[:]...), p.Index)
+}
+
+func readPartition(d *codec.Decoder) (p ext.Partition) {
+	d.Fill(p.Incarnation[:])
+	p.Index = d.Uvarint32()
+	return p
+}
+
+func appendPartitions(b []byte, all []ext.Partition) []byte {
+	b = appendUints(b, len(all))
+	for _, p := range all {
+		b = appendPartition(b, p)
+	}
+	return b
+}
+
+func (o Offsets) append(b []byte) []byte {
+	b = appendUints(b, len(o))
+	for p, offset := range o {
+		b = appendUints(appendPartition(b, p), offset)
+	}
+	return b
+}
+
+func (t Ticket) append(b []byte) []byte {
+	return codec.AppendBool(appendUints(b, t.Claim, t.Round), t.Done)
+}
+
+func readTicket(d *codec.Decoder) Ticket { return Ticket{d.Uvarint(), d.Uvarint(), d.Bool()} }
+
+func appendViews(b []byte, views []view) []byte {
+	b = appendUints(b, len(views))
+	for _, v := range views {
+		b = appendUints(appendUints(b, uint64(v.replica), uint64(v.Term), uint64(v.Index), uint64(len(v.voters))), v.voters...)
+	}
+	return b
+}
+
+func decodeViews(b []byte) (views []view, err error) {
+	d := newDecoder(b)
+	for range d.CountMax(maxPartitions, 4) {
+		v := view{replica: storage.ReplicaID(d.Uvarint()), Entry: Entry{storage.Term(d.Uvarint()), storage.Index(d.Uvarint())}}
+		for range d.Count(1) {
+			v.voters = append(v.voters, storage.ReplicaID(d.Uvarint()))
+		}
+		views = append(views, v)
+	}
+	return views, d.End()
+}
