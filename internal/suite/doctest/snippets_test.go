@@ -30,6 +30,7 @@ var imports = map[string]string{
 	"schedule":   module + "/topic/schedule",
 	"state":      module + "/topic/state",
 	"admin":      module + "/topic/admin",
+	"archive":    module + "/topic/archive",
 	"backup":     module + "/topic/backup",
 	"kafka":      module + "/topic/kafka",
 	"prometheus": "github.com/prometheus/client_golang/prometheus",

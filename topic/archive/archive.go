@@ -1,0 +1,314 @@
+// Package archive backs a cluster up continuously, to a directory or a bucket, and restores it as it
+// was at a chosen time.
+//
+// Every few seconds one member writes a point: an increment of package backup, and so one consistent
+// cut with whole transactions and matching groups, queues and stores. It also takes full backups, called
+// bases, and deletes what is no longer needed. The points of one cluster form a history. A store can
+// hold several, and no cluster changes that of another.
+//
+// Until records are archived, Retention.Age, DeleteFinished, compaction and DeleteRecords do not remove
+// them. An outage of the store stops no writes.
+//
+// # Goroutines
+//
+// [Start] runs one, which watches the writer. On the writer, a second writes points, and a third takes
+// a base or deletes objects. Each request to the store has its own, so that a store that ignores its
+// context blocks nothing else.
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
+)
+
+// These errors have the outcome Refused.
+var (
+	// ErrUnsafeStore reports a store whose Create replaces an existing object.
+	ErrUnsafeStore = raftlog.Refused(errors.New("archive: the store ignores conditional writes"))
+	// ErrOff reports that no member has started archiving, or that it was disabled.
+	ErrOff = archiving.ErrOff
+	// ErrNoPoint reports that no point matches a query.
+	ErrNoPoint = raftlog.Refused(errors.New("archive: no such point"))
+	// ErrAmbiguous reports that a store has several histories, and the query names none. The
+	// error lists them.
+	ErrAmbiguous = raftlog.Refused(errors.New("archive: the store has several histories"))
+)
+
+// Config configures [Start]. The zero value is valid. It should be equal on all members.
+type Config struct {
+	// Every is the interval between points, from 100 ms to an hour. The default is 10 seconds.
+	Every time.Duration
+	// Keep is how far back a restore can go, from a minute to 10 years. The default is 7 days.
+	Keep time.Duration
+	// MaxHold is how long records are kept for an archive that has stopped advancing, from twice
+	// Every to a year. The default is 24 hours.
+	MaxHold time.Duration
+}
+
+func (c Config) withDefaults() Config {
+	return Config{cmp.Or(c.Every, 10*time.Second), cmp.Or(c.Keep, 7*24*time.Hour), cmp.Or(c.MaxHold, 24*time.Hour)}
+}
+
+func (c Config) validate() error {
+	const year = 365 * 24 * time.Hour
+	switch {
+	case c.Every < 100*time.Millisecond || c.Every > time.Hour:
+		return &stele.InvalidError{Field: "Config.Every", Value: c.Every.String(), Allowed: "100ms to 1h"}
+	case c.Keep < time.Minute || c.Keep > 10*year:
+		return &stele.InvalidError{Field: "Config.Keep", Value: c.Keep.String(), Allowed: "1m to 10 years"}
+	case c.MaxHold < 2*c.Every || c.MaxHold > year:
+		return &stele.InvalidError{Field: "Config.MaxHold", Value: c.MaxHold.String(), Allowed: fmt.Sprintf("%v (twice Every) to a year", 2*c.Every)}
+	}
+	return nil
+}
+
+const (
+	// watchEvery is how often a member checks on the writer, and takeOverAfter how long the writer
+	// may fail that check.
+	watchEvery    = time.Second
+	takeOverAfter = 5 * time.Second
+	// probeTimeout is how long Start waits for the store.
+	probeTimeout = 3 * time.Second
+)
+
+// A member is the access to a cluster's archiving through one of its members.
+type member struct {
+	ext.Env
+	node   *stele.Node
+	topics access.Topics
+	local  *archiving.Member
+}
+
+func connect(ctx context.Context, node *stele.Node, call string, version uint64) (member, error) {
+	if node == nil {
+		return member{}, &stele.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
+	}
+	if err := node.Internals().RequireMember(call); err != nil {
+		return member{}, err
+	}
+	parts, err := node.Internals().Await(ctx, call, version)
+	if err != nil {
+		return member{}, err
+	}
+	topics := parts.Topics.Internals()
+	return member{topics.Env(), node, topics, topics.Archiving}, nil
+}
+
+// current returns the state after a linearizable read.
+func (m member) current(ctx context.Context) (archiving.State, error) {
+	if err := m.Meta.Barrier(ctx); err != nil {
+		return archiving.State{}, request.ReadError(err)
+	}
+	return m.local.State()
+}
+
+// An Archiver makes its node a candidate for writing the archive.
+type Archiver struct {
+	member
+	cfg   Config
+	store *client
+	turn  atomic.Pointer[turn] // nil unless this node is the writer
+	close func()
+}
+
+// Start archives the cluster to store until Close is called or the node closes. Call it on every member,
+// with the same store: one writes, and another takes over within seconds if it fails. The first point is a
+// full backup. Below cluster version 6, archiving waits for the upgrade.
+//
+// ctx bounds only the call, which waits until the node serves. A store that is unavailable is no error.
+// Errors include ErrUnsafeStore, *stele.InvalidError and *stele.MemberOnlyError.
+func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Archiver, error) {
+	a := &Archiver{cfg: cfg.withDefaults()}
+	err := a.cfg.validate()
+	if err == nil {
+		a.store, err = newClient(store, writePatience)
+	}
+	if err == nil {
+		a.member, err = connect(ctx, node, "archive.Start", 1)
+	}
+	if err != nil {
+		return nil, err
+	}
+	probing, cancel := clock.WithTimeout(ctx, a.Clock, probeTimeout)
+	defer cancel()
+	if err := a.store.probe(probing); errors.Is(err, ErrUnsafeStore) { // otherwise the writer probes again
+		return nil, err
+	}
+	withdraw, ok := a.local.ServeWriter(candidate{a})
+	if !ok {
+		return nil, &stele.InvalidError{Field: "node", Value: "a node with an Archiver", Allowed: "one Archiver per node"}
+	}
+	a.Logger = a.Logger.Named("archive")
+	life, stop := context.WithCancel(a.Life)
+	var running sync.WaitGroup
+	running.Go(func() { a.watch(life) })
+	a.close = sync.OnceFunc(func() { stop(); running.Wait(); withdraw() })
+	return a, nil
+}
+
+// Close stops archiving from this node, and lets another take over. It writes no last point; call [Sync]
+// for that. Records stay held for Config.MaxHold, or until [Disable] is called. Close may be repeated.
+func (a *Archiver) Close() { a.close() }
+
+// watch makes this node the writer whenever there is no healthy one.
+func (a *Archiver) watch(ctx context.Context) {
+	if err := a.Meta.Require(ext.Version6); err != nil {
+		a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(err))
+	}
+	var claim uint64
+	var heard time.Time // monotonic; when the writer of claim was last healthy
+	for ctx.Err() == nil {
+		s, err := a.local.State()
+		if err == nil && a.Meta.Require(ext.Version6) == nil {
+			if s.Claim != claim || s.Claim != 0 && a.ping(ctx, s) == nil {
+				claim, heard = s.Claim, clock.System().Now()
+			}
+			if s.Claim == 0 || s.Writer == a.Node || clock.System().Now().Sub(heard) >= takeOverAfter {
+				a.takeTurn(ctx, s.Claim)
+			}
+		}
+		_ = clock.Sleep(ctx, a.Clock, watchEvery, nil) // the loop checks ctx
+	}
+}
+
+func (a *Archiver) ping(ctx context.Context, s archiving.State) error {
+	ctx, cancel := clock.WithTimeout(ctx, a.Clock, 2*watchEvery)
+	defer cancel()
+	return a.local.Ping(ctx, s)
+}
+
+// candidate implements archiving.Writer.
+type candidate struct{ *Archiver }
+
+func (c candidate) Healthy(claim uint64) bool {
+	t := c.turn.Load()
+	return t != nil && t.claim == claim && t.healthy()
+}
+
+func (c candidate) Await(ctx context.Context, ticket archiving.Ticket) (archiving.Ticket, error) {
+	if t := c.turn.Load(); t != nil && t.claim == ticket.Claim {
+		return t.rounds.await(ctx, ticket), nil
+	}
+	return ticket, archiving.ErrNotWriter
+}
+
+// Sync returns once the store has everything that the cluster acknowledged before the call, including the
+// records that any member has accepted for ingress. It works on every member, and waits out failures of
+// the store until ctx ends. Concurrent calls share a point.
+//
+// If a member's ingress cannot be flushed within the node's CallTimeout, the error names that member.
+// Other errors are ErrOff, *stele.MemberOnlyError, and backup.ErrGap if records were removed first.
+func Sync(ctx context.Context, node *stele.Node) error {
+	m, err := connect(ctx, node, "archive.Sync", ext.Version6)
+	if err != nil {
+		return err
+	}
+	before, err := m.current(ctx)
+	if err == nil && !before.On() && !m.local.HasWriter() {
+		err = ErrOff
+	}
+	if err == nil {
+		err = m.flushIngress(ctx)
+	}
+	if err == nil {
+		err = m.topics.AwaitPoint(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	after, err := m.current(ctx)
+	if err == nil && after.Lost > before.Lost {
+		return fmt.Errorf("%w: %d records were removed before they could be archived", backup.ErrGap, after.Lost-before.Lost)
+	}
+	return err
+}
+
+func (m member) flushIngress(ctx context.Context) error {
+	ctx, cancel := clock.WithTimeout(ctx, m.Clock, m.CallTimeout)
+	defer cancel()
+	members := m.Meta.Members()
+	errs := make([]error, len(members))
+	var calls sync.WaitGroup
+	for i, other := range members {
+		calls.Go(func() {
+			retrier := request.Retrier{Clock: m.Clock, Again: request.NotRefused, Life: m.Life}
+			if err := retrier.Do(ctx, func() error { return m.local.Flush(ctx, other.Node) }); err != nil {
+				errs[i] = fmt.Errorf("archive: flush the ingress of node %q: %w", other.Name, request.ReadError(err))
+			}
+		})
+	}
+	calls.Wait()
+	return errors.Join(errs...)
+}
+
+// Disable ends archiving for the cluster: no records are held for it, and its metrics disappear. Call it
+// after every Archiver has been closed, because one that runs turns it on again. The store keeps its
+// objects, and a later Start continues the history.
+func Disable(ctx context.Context, node *stele.Node) error {
+	m, err := connect(ctx, node, "archive.Disable", ext.Version6)
+	if err != nil {
+		return err
+	}
+	_, err = m.local.Update(ctx, func(s *archiving.State) error {
+		s.Every, s.MaxHold, s.Writer, s.Claim, s.Failure, s.Upkeep = 0, 0, 0, 0, "", ""
+		return nil
+	})
+	return err
+}
+
+// Status describes a cluster's archive.
+type Status struct {
+	History string // empty before the first point
+	Point   uint64 // the number of the last point; 0 if there is none
+	Writer  string // the member that writes; empty if none does
+
+	// Verified is the time before which the store has everything. It advances while the cluster is
+	// idle. Before the first point, it is when archiving began.
+	Verified time.Time
+	Age      time.Duration // of Verified
+	Holding  bool          // records are kept until they are archived
+
+	Lost      uint64 // records that were removed before they could be archived
+	Breaks    uint64 // how often records or tombstones were missed, or a history had to be replaced
+	Break     string // what happened last
+	BreakTime time.Time
+
+	Failure string // why the last point failed; empty if it succeeded
+	Upkeep  string // the same for full backups and deletions
+}
+
+// Describe returns the status of the cluster's archive, by a linearizable read. It does not use the store.
+// Errors include ErrOff and *stele.MemberOnlyError.
+func Describe(ctx context.Context, node *stele.Node) (Status, error) {
+	m, err := connect(ctx, node, "archive.Describe", 1)
+	if err == nil {
+		_, err = m.current(ctx)
+	}
+	if err != nil {
+		return Status{}, err
+	}
+	a := m.local.Status().Archive
+	if a == nil {
+		return Status{}, ErrOff
+	}
+	return Status{
+		History: a.History, Point: a.Point, Writer: a.Writer, Verified: a.Verified, Age: a.Age, Holding: a.Holding,
+		Lost: a.Lost, Breaks: a.Breaks, Break: a.Break, BreakTime: a.BreakTime, Failure: a.Failure, Upkeep: a.Upkeep,
+	}, nil
+}

@@ -1,0 +1,138 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"iter"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+// partial is the folder of a Dir that holds files while they are written.
+const partial = ".partial"
+
+// Dir returns a store that keeps each object in a file below a directory, which it creates if necessary.
+// Create syncs the file and its folders. The file system must support hard links. For a cluster of several
+// machines, all must mount the same directory.
+func Dir(path string) Store { return &dir{root: filepath.Clean(path)} }
+
+type dir struct {
+	root  string
+	swept sync.Once
+}
+
+func (d *dir) path(op, key string) (string, error) {
+	name, err := filepath.Localize(key)
+	if err != nil || key == "." {
+		return "", &fs.PathError{Op: op, Path: key, Err: fs.ErrInvalid}
+	}
+	return filepath.Join(d.root, name), nil
+}
+
+// Create links a complete file to its name, which unlike a rename fails if that exists.
+func (d *dir) Create(_ context.Context, key string, data []byte) error {
+	path, err := d.path("create", key)
+	if err != nil {
+		return err
+	}
+	temporary, err := d.write(data, filepath.Dir(path))
+	if err != nil {
+		return errors.New(err.Error()) // it must not match fs.ErrExist
+	}
+	defer os.Remove(temporary)
+	linked := os.Link(temporary, path)
+	if linked != nil && !errors.Is(linked, fs.ErrExist) {
+		return linked
+	}
+	// An object that exists may come from a call that failed before this.
+	for folder := path; folder != filepath.Dir(d.root) && folder != filepath.Dir(folder); {
+		folder = filepath.Dir(folder)
+		if err := syncFolder(folder); err != nil && (folder != filepath.Dir(d.root) || !errors.Is(err, fs.ErrPermission)) {
+			return err
+		}
+	}
+	return linked
+}
+
+// write creates a folder, and returns the path of a new synced file elsewhere.
+func (d *dir) write(data []byte, folder string) (path string, err error) {
+	scratch := filepath.Join(d.root, partial)
+	if err := errors.Join(os.MkdirAll(scratch, 0o700), os.MkdirAll(folder, 0o700)); err != nil {
+		return "", err
+	}
+	d.swept.Do(func() { sweep(scratch) })
+	f, err := os.CreateTemp(scratch, "")
+	if err != nil {
+		return "", err
+	}
+	if _, err = f.Write(data); err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		_ = os.Remove(f.Name()) // or sweep does
+	}
+	return f.Name(), err
+}
+
+// sweep removes the files that crashed writers have left. What it misses only takes space.
+func sweep(scratch string) {
+	entries, _ := os.ReadDir(scratch)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && clock.System().Now().Sub(info.ModTime()) > 24*time.Hour {
+			_ = os.Remove(filepath.Join(scratch, e.Name()))
+		}
+	}
+}
+
+func syncFolder(path string) error {
+	if runtime.GOOS == "windows" { // which cannot sync a folder
+		return nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+func (d *dir) Get(_ context.Context, key string) ([]byte, error) {
+	path, err := d.path("read", key)
+	if err != nil {
+		return nil, err
+	}
+	return os.ReadFile(path)
+}
+
+func (d *dir) List(ctx context.Context, prefix string) iter.Seq2[string, error] {
+	return func(yield func(string, error) bool) {
+		top := strings.TrimSuffix(prefix, "/")
+		err := fs.WalkDir(os.DirFS(d.root), top, func(key string, e fs.DirEntry, err error) error {
+			switch {
+			case key == top && errors.Is(err, fs.ErrNotExist):
+			case err != nil:
+				return err
+			case !e.IsDir() && !yield(key, nil):
+				return fs.SkipAll
+			}
+			return ctx.Err()
+		})
+		if err != nil {
+			yield("", err)
+		}
+	}
+}
+
+func (d *dir) Delete(_ context.Context, key string) error {
+	path, err := d.path("delete", key)
+	if err != nil {
+		return err
+	}
+	return os.Remove(path)
+}

@@ -1,0 +1,323 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+// A Point is a consistent state of a cluster that an archive holds.
+type Point struct {
+	History string
+	Number  uint64 // from 1
+	// The point has everything that was acknowledged before Time, and nothing that was sent after Until.
+	Time, Until time.Time
+	Bytes       int64 // that it added to the archive
+	Lost        int64 // records that were removed since the previous point, and that the archive lacks
+}
+
+func (m *manifest) point() Point {
+	return Point{History: m.history, Number: m.number, Time: m.began, Until: m.ended, Bytes: m.Bytes, Lost: m.Lost}
+}
+
+// A History is the series of points of one cluster.
+type History struct {
+	Name string
+	// ReplacedBy names the history that continues this one, after a restore at start or a forced
+	// recovery. It is empty if there is none, or if this one went on afterwards.
+	ReplacedBy  string
+	First, Last Point
+}
+
+// A Query selects a point. The zero value selects the latest.
+type Query struct {
+	// History names the history. If empty, the store must have exactly one that was not replaced.
+	History string
+	// Before, if not zero, selects the last point that has nothing from this time or later. If History
+	// is empty, that may be in a replaced history.
+	Before time.Time
+	// Number, if not zero, selects a point by its number. Before must then be zero.
+	Number uint64
+}
+
+// UnmarshalText parses "latest", a number, or a time in RFC 3339 format for Before. The name of a history
+// and "@" may precede it.
+func (q *Query) UnmarshalText(text []byte) error {
+	history, point, named := strings.Cut(string(text), "@")
+	if !named {
+		history, point = "", history
+	}
+	parsed := Query{History: history}
+	if n, err := strconv.ParseUint(point, 10, 64); err == nil && n > 0 {
+		parsed.Number = n
+	} else if t, err := time.Parse(time.RFC3339, point); err == nil && !t.IsZero() {
+		parsed.Before = t
+	} else if point != "latest" {
+		return &stele.InvalidError{Field: "point", Value: fmt.Sprintf("%.100q", text), Allowed: `"latest", a number or a time such as 2030-01-02T15:04:05Z, optionally after HISTORY@`}
+	}
+	*q = parsed
+	return nil
+}
+
+// Find returns the point that q selects, after checking that the store lists the backups that it needs.
+// It needs no cluster.
+//
+// Errors include ErrNoPoint, ErrAmbiguous, backup.ErrChain if objects are missing, backup.ErrCorrupt,
+// *stele.InvalidError and those of the store.
+func Find(ctx context.Context, store Store, q Query) (Point, error) {
+	c, err := newClient(store, readPatience)
+	if err != nil {
+		return Point{}, err
+	}
+	if q.Number != 0 && !q.Before.IsZero() {
+		return Point{}, &stele.InvalidError{Field: "Query.Number", Value: fmt.Sprint(q.Number), Allowed: "0, because Before is set"}
+	}
+	h, err := c.choose(ctx, q)
+	if err != nil {
+		return Point{}, err
+	}
+	n := q.Number
+	switch {
+	case !q.Before.IsZero():
+		n, err = c.search(ctx, h, q.Before)
+	case n == 0:
+		n = h.points[len(h.points)-1]
+	}
+	if err == nil {
+		_, err = h.root(n)
+	}
+	if err != nil {
+		return Point{}, err
+	}
+	return c.point(ctx, h.history, n)
+}
+
+func (c *client) point(ctx context.Context, history string, n uint64) (Point, error) {
+	m, err := c.manifest(ctx, pointsOf(history), n)
+	if err != nil {
+		return Point{}, err
+	}
+	return m.point(), nil
+}
+
+// search returns the last point that ended by a time.
+func (c *client) search(ctx context.Context, h *inventory, before time.Time) (uint64, error) {
+	points := h.usable()
+	var after Point
+	lo, hi := 0, len(points)
+	for lo < hi {
+		middle := lo + (hi-lo)/2
+		switch p, err := c.point(ctx, h.history, points[middle]); {
+		case err != nil:
+			return 0, err
+		case p.Until.After(before):
+			hi, after = middle, p
+		default:
+			lo = middle + 1
+		}
+	}
+	switch {
+	case lo == 0:
+		return 0, fmt.Errorf("%w before %s: history %s begins at %s", ErrNoPoint, format(before), h.history, format(after.Until))
+	case lo < len(points) && points[lo] != points[lo-1]+1: // the right point may be one of those
+		return 0, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, points[lo-1]+1, points[lo]-1)
+	}
+	return points[lo-1], nil
+}
+
+func format(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
+
+// Points yields the points of a history, newest first, and stops after an error. If history is empty, it
+// is chosen as for a [Query]. Each point costs a request.
+func Points(ctx context.Context, store Store, history string) iter.Seq2[Point, error] {
+	return func(yield func(Point, error) bool) {
+		c, err := newClient(store, readPatience)
+		var h *inventory
+		if err == nil {
+			h, err = c.choose(ctx, Query{History: history})
+		}
+		if err != nil {
+			yield(Point{}, err)
+			return
+		}
+		points := h.usable()
+		prefetch(ctx, uint64(len(points)), manifestsAtOnce, func(ctx context.Context, i uint64) (Point, error) {
+			return c.point(ctx, h.history, points[len(points)-1-int(i)])
+		})(yield)
+	}
+}
+
+// Histories returns the histories in a store that have points, oldest first.
+func Histories(ctx context.Context, store Store) ([]History, error) {
+	c, err := newClient(store, readPatience)
+	if err != nil {
+		return nil, err
+	}
+	all, _, err := c.histories(ctx)
+	return all, err
+}
+
+func (c *client) histories(ctx context.Context) (all []History, inventories map[string]*inventory, err error) {
+	names, err := c.list(ctx, markersPrefix)
+	if err != nil {
+		return nil, nil, err
+	}
+	inventories, markers := map[string]*inventory{}, map[string]marker{}
+	for _, name := range names {
+		if storage.ValidateName(name) != nil {
+			continue
+		}
+		h, err := c.inventory(ctx, name)
+		if err != nil {
+			return nil, nil, err
+		}
+		if len(h.points) == 0 {
+			continue
+		}
+		x, points := History{Name: name}, h.usable()
+		if markers[name], err = c.marker(ctx, name); err == nil {
+			x.First, err = c.point(ctx, name, points[0])
+		}
+		if err == nil {
+			x.Last, err = c.point(ctx, name, points[len(points)-1])
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		all, inventories[name] = append(all, x), h
+	}
+	for i, old := range all {
+		for _, x := range all[i+1:] {
+			if m := markers[x.Name]; m.replaces == old.Name && !old.Last.Time.After(m.time) {
+				all[i].ReplacedBy = x.Name
+			}
+		}
+	}
+	return all, inventories, nil
+}
+
+func (c *client) marker(ctx context.Context, history string) (marker, error) {
+	b, err := c.get(ctx, markersPrefix+history, 0)
+	if err != nil {
+		return marker{}, err
+	}
+	return decodeMarker(markersPrefix+history, b)
+}
+
+// choose returns the history of a query. It has points.
+func (c *client) choose(ctx context.Context, q Query) (*inventory, error) {
+	if q.History != "" {
+		return c.named(ctx, q.History)
+	}
+	all, inventories, err := c.histories(ctx)
+	if err != nil {
+		return nil, err
+	}
+	current := slices.DeleteFunc(slices.Clone(all), func(h History) bool { return h.ReplacedBy != "" })
+	if len(current) == 0 {
+		return nil, fmt.Errorf("%w: the store is empty", ErrNoPoint)
+	}
+	if len(current) > 1 {
+		var list []string
+		for _, h := range current {
+			list = append(list, fmt.Sprintf("%s (until %s)", h.Name, format(h.Last.Time)))
+		}
+		return nil, fmt.Errorf("%w; name one of %s", ErrAmbiguous, strings.Join(list, ", "))
+	}
+	h := current[0]
+	for _, older := range slices.Backward(all) {
+		if older.ReplacedBy == h.Name && h.First.Number == 1 && !q.Before.IsZero() && h.First.Until.After(q.Before) {
+			h = older
+		}
+	}
+	return inventories[h.Name], nil
+}
+
+func (c *client) named(ctx context.Context, history string) (*inventory, error) {
+	if storage.ValidateName(history) != nil {
+		return nil, &stele.InvalidError{Field: "History", Value: fmt.Sprintf("%.100q", history), Allowed: "the name of a history"}
+	}
+	h, err := c.inventory(ctx, history)
+	if err == nil && len(h.points) == 0 {
+		err = fmt.Errorf("%w: the store has no history %s", ErrNoPoint, history)
+	}
+	return h, err
+}
+
+// An inventory is what a store has of a history.
+type inventory struct {
+	history     string
+	points      []uint64             // rising
+	baseNumbers []uint64             // rising; includes those that are abandoned or damaged
+	bases       map[uint64]*manifest // that have all of their parts; without their tails
+	baseParts   []part
+}
+
+func (c *client) inventory(ctx context.Context, history string) (_ *inventory, err error) {
+	h := &inventory{history: history, bases: map[uint64]*manifest{}}
+	// A base is created after its point and its parts, so it is listed before them.
+	if h.baseNumbers, err = c.numbers(ctx, basesOf(history)); err == nil {
+		h.baseParts, err = c.parts(ctx, basesOf(history))
+	}
+	if err == nil {
+		h.points, err = c.numbers(ctx, pointsOf(history))
+	}
+	if err != nil {
+		return nil, err
+	}
+	present := map[part]uint64{} // counts, at index 0
+	for _, p := range h.baseParts {
+		present[part{p.number, p.id, 0}]++
+	}
+	for m, err := range prefetch(ctx, uint64(len(h.baseNumbers)), manifestsAtOnce, func(ctx context.Context, i uint64) (*manifest, error) {
+		m, err := c.manifest(ctx, basesOf(history), h.baseNumbers[i])
+		if isDamage(err) {
+			return &manifest{}, nil // an earlier base may do
+		}
+		return m, err
+	}) {
+		if err != nil {
+			return nil, err
+		}
+		if !m.abandoned() && present[part{m.number, m.id, 0}] == m.parts {
+			h.bases[m.number], m.tail = m, nil
+		}
+	}
+	return h, nil
+}
+
+// isDamage reports whether an object is missing or corrupt.
+func isDamage(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, backup.ErrCorrupt)
+}
+
+// isRoot reports whether a point has a full backup.
+func (h *inventory) isRoot(n uint64) bool { return n == 1 || h.bases[n] != nil }
+
+// usable returns the points without the oldest ones whose full backup is gone, as during a deletion. If
+// none has one, it returns all.
+func (h *inventory) usable() []uint64 { return h.points[max(slices.IndexFunc(h.points, h.isRoot), 0):] }
+
+// root returns the point with whose full backup a restore of point n begins.
+func (h *inventory) root(n uint64) (uint64, error) {
+	i, ok := slices.BinarySearch(h.points, n)
+	if !ok {
+		return 0, fmt.Errorf("%w: history %s has no point %d", ErrNoPoint, h.history, n)
+	}
+	for ; !h.isRoot(h.points[i]); i-- {
+		if i == 0 || h.points[i-1] != h.points[i]-1 {
+			return 0, fmt.Errorf("%w: the store lacks point %d of history %s, or the full backup that replaces it, which point %d needs", backup.ErrChain, h.points[i]-1, h.history, n)
+		}
+	}
+	return h.points[i], nil
+}

@@ -1,0 +1,192 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+)
+
+const (
+	// partsAtOnce and manifestsAtOnce bound the objects of one backup or restore that are in transit.
+	partsAtOnce     = 2
+	manifestsAtOnce = 16
+)
+
+// errTaken reports that another manifest has the number.
+var errTaken = raftlog.Retry(errors.New("archive: another writer has created the object"))
+
+func (c *client) manifest(ctx context.Context, f folder, n uint64) (*manifest, error) {
+	b, err := c.get(ctx, f.manifest(n), maxTail)
+	if err != nil {
+		return nil, err
+	}
+	m, err := decodeManifest(f.manifest(n), b)
+	if err == nil && (m.history != f.history || m.number != n) {
+		err = fmt.Errorf("%w: object %s is number %d of history %.100q", backup.ErrCorrupt, f.manifest(n), m.number, m.history)
+	}
+	return m, err
+}
+
+// commit creates a manifest. It returns errTaken if another has its number.
+func (c *client) commit(ctx context.Context, f folder, m *manifest) error {
+	err := c.create(ctx, f.manifest(m.number), m.encode())
+	if !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	found, err := c.manifest(ctx, f, m.number)
+	if err == nil && found.id != m.id {
+		return fmt.Errorf("%w %s", errTaken, f.manifest(m.number))
+	}
+	return err
+}
+
+// numbers returns the numbers of the manifests in a folder, in rising order.
+func (c *client) numbers(ctx context.Context, f folder) (all []uint64, err error) {
+	names, err := c.list(ctx, f.manifests())
+	for _, name := range names {
+		if n, ok := parseNumber(name); ok {
+			all = append(all, n)
+		}
+	}
+	return all, err
+}
+
+// parts returns the parts in a folder, by rising number.
+func (c *client) parts(ctx context.Context, f folder) (all []part, err error) {
+	names, err := c.list(ctx, f.parts())
+	for _, name := range names {
+		if p, ok := parsePart(name); ok {
+			all = append(all, p)
+		}
+	}
+	return all, err
+}
+
+// upload stores the parts of the backup that write produces, and returns its manifest for commit.
+func (c *client) upload(ctx context.Context, f folder, n uint64, cut archiving.CutInfo, write func(context.Context, io.Writer) (archiving.Written, error)) (*manifest, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	u := &uploader{client: c, folder: f, m: &manifest{history: f.history, number: n, id: cut.ID, began: cut.Began, ended: cut.Ended, digest: cut.Digest}}
+	u.uploads, u.ctx = errgroup.WithContext(ctx)
+	u.uploads.SetLimit(partsAtOnce)
+	var err error
+	if u.m.Written, err = write(u.ctx, u); err != nil {
+		cancel(err)
+	} else if len(u.m.tail) > maxTail {
+		u.flush()
+	}
+	if u.uploads.Wait() != nil || err != nil {
+		return nil, context.Cause(u.ctx) // the first error of either side
+	}
+	return u.m, nil
+}
+
+// An uploader cuts a backup into parts. What follows the last part is in m.tail.
+type uploader struct {
+	*client
+	folder  folder
+	m       *manifest
+	uploads *errgroup.Group
+	ctx     context.Context // ends when an upload fails
+}
+
+func (u *uploader) Write(b []byte) (int, error) {
+	for rest := b; len(rest) > 0; {
+		if len(u.m.tail)+len(rest) > maxTail && cap(u.m.tail) < partBytes {
+			u.m.tail = append(make([]byte, 0, partBytes), u.m.tail...)
+		}
+		n := min(len(rest), partBytes-len(u.m.tail))
+		if u.m.tail, rest = append(u.m.tail, rest[:n]...), rest[n:]; len(u.m.tail) == partBytes {
+			u.flush()
+		}
+	}
+	return len(b), context.Cause(u.ctx)
+}
+
+func (u *uploader) flush() {
+	key, data := u.folder.part(part{u.m.number, u.m.id, u.m.parts}), u.m.tail
+	u.m.parts, u.m.tail = u.m.parts+1, nil
+	u.uploads.Go(func() error { return u.ensure(u.ctx, key, data) })
+}
+
+// content yields the bytes of a backup.
+func (c *client) content(ctx context.Context, f folder, m *manifest) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		for data, err := range prefetch(ctx, m.parts, partsAtOnce, func(ctx context.Context, i uint64) ([]byte, error) {
+			return c.get(ctx, f.part(part{m.number, m.id, i}), partBytes)
+		}) {
+			if !yield(data, err) || err != nil {
+				return
+			}
+		}
+		yield(m.tail, nil)
+	}
+}
+
+// prefetch yields get(0) to get(n-1), and runs a number of those calls ahead. It stops after an error.
+func prefetch[T any](ctx context.Context, n uint64, ahead int, get func(context.Context, uint64) (T, error)) iter.Seq2[T, error] {
+	type result struct {
+		value T
+		err   error
+	}
+	return func(yield func(T, error) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		var pending []chan result
+		for next := uint64(0); next < n || len(pending) > 0; pending = pending[1:] {
+			for ; next < n && len(pending) < ahead; next++ {
+				i, done := next, make(chan result, 1)
+				pending = append(pending, done)
+				go func() {
+					value, err := get(ctx, i)
+					done <- result{value, err}
+				}()
+			}
+			if r := <-pending[0]; !yield(r.value, r.err) || r.err != nil {
+				return
+			}
+		}
+	}
+}
+
+// A stream reads a sequence of byte slices.
+type stream struct {
+	next func() ([]byte, error, bool)
+	stop func()
+	data []byte
+	err  error
+}
+
+func newStream(chunks iter.Seq2[[]byte, error]) io.ReadCloser {
+	next, stop := iter.Pull2(chunks)
+	return &stream{next: next, stop: stop}
+}
+
+func (s *stream) Read(b []byte) (int, error) {
+	for len(s.data) == 0 && s.err == nil {
+		var ok bool
+		if s.data, s.err, ok = s.next(); !ok {
+			s.err = io.EOF
+		}
+	}
+	if s.err != nil {
+		return 0, s.err
+	}
+	n := copy(b, s.data)
+	s.data = s.data[n:]
+	return n, nil
+}
+
+func (s *stream) Close() error {
+	s.stop()
+	return nil
+}

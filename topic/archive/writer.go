@@ -1,0 +1,448 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+)
+
+// The writer is the node whose claim is in the cluster's state. The claim only avoids wasted work. These
+// steps keep a history whole, whoever else writes:
+//
+//  1. Cut the cluster after point n, and upload the parts under a random ID.
+//  2. Add that ID to the pending ones in the state.
+//  3. Create point n+1, which fails if it exists.
+//  4. Check that point n still exists, unless it was seen too recently to have been deleted. Deletion goes
+//     oldest first, so a writer that has reused a deleted name finds that point n is gone.
+//  5. Advance the state, if it still has the claim. Only then advance the holds.
+//
+// After any failure the writer reads points n and n+1. It continues from n+1 if that is pending, for a
+// replaced writer of this cluster has then written a valid increment. If another cluster has written it, as
+// one started from a copy of the disks would, or if point n is gone, the writer starts a new history.
+
+const (
+	// resignAfter is how long a writer fails before another node tries.
+	resignAfter = 30 * time.Second
+	// recheckEvery bounds how long step 4 may be skipped.
+	recheckEvery = 5 * time.Minute
+	// restPerPause is how much longer than it has paused deliveries a writer waits before its next cut.
+	restPerPause = 10
+	// minRest is the least time between points that callers request.
+	minRest = 50 * time.Millisecond
+)
+
+var errReplaced = raftlog.Retry(errors.New("archive: another node has become the writer"))
+
+// A turn is the time for which a node is the writer.
+type turn struct {
+	*Archiver
+	claim   uint64
+	rounds  rounds
+	failing atomic.Pointer[time.Time] // monotonic; since when, or nil
+	upkeep  upkeep
+
+	// The goroutine of write owns the rest.
+	series    archiving.Series
+	state     archiving.State // as of this writer's last change
+	resumed   bool            // last matches the state and the store
+	last      *manifest       // nil if the history has no point
+	paused    time.Duration   // that the state does not count yet
+	checked   time.Time       // monotonic; when the last point was seen in the store
+	checkedAt int64           // the same by the cluster's time, which also counts a suspended machine's
+}
+
+// takeTurn replaces a claim with a new one, and writes until ctx ends or that is replaced.
+func (a *Archiver) takeTurn(ctx context.Context, replaces uint64) {
+	t := &turn{Archiver: a, claim: a.Rand() | 1}
+	a.turn.Store(t)
+	defer a.turn.Store(nil)
+	var err error
+	t.state, err = a.update(ctx, func(s *archiving.State) error {
+		if s.Claim != replaces {
+			return errReplaced
+		}
+		if !s.On() && s.Number == 0 {
+			s.Verified, s.Released = a.Time.Now().UnixMilli(), false
+		}
+		s.Every, s.MaxHold, s.Writer, s.Claim = a.cfg.Every, a.cfg.MaxHold, a.Node, t.claim
+		return nil
+	})
+	if err != nil {
+		return // watch tries again
+	}
+	a.Logger.Info("this node now writes the archive")
+	writing, stop := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { t.write(writing) })
+	for clock.Sleep(ctx, a.Clock, watchEvery, nil) == nil && !t.replaced(ctx) {
+	}
+	stop()
+	running.Wait()
+	if ctx.Err() != nil && a.Life.Err() == nil {
+		brief, cancel := clock.WithTimeout(a.Life, a.Clock, watchEvery)
+		defer cancel()
+		_, _ = t.change(brief, func(s *archiving.State) { s.Writer, s.Claim = 0, 0 }) // otherwise the others wait for takeOverAfter
+	}
+}
+
+func (t *turn) replaced(ctx context.Context) bool {
+	if s, err := t.local.State(); err != nil || s.Claim == t.claim {
+		return false
+	}
+	ctx, cancel := clock.WithTimeout(ctx, t.Clock, t.CallTimeout)
+	defer cancel()
+	s, err := t.current(ctx)
+	return err == nil && s.Claim != t.claim
+}
+
+func (t *turn) healthy() bool {
+	since := t.failing.Load()
+	return since == nil || clock.System().Now().Sub(*since) < resignAfter
+}
+
+func (m member) update(ctx context.Context, change func(*archiving.State) error) (archiving.State, error) {
+	ctx, cancel := clock.WithTimeout(ctx, m.Clock, m.CallTimeout)
+	defer cancel()
+	return m.local.Update(ctx, change)
+}
+
+// change changes the state, unless the writer has been replaced.
+func (t *turn) change(ctx context.Context, change func(*archiving.State)) (archiving.State, error) {
+	return t.update(ctx, func(s *archiving.State) error {
+		if s.Claim != t.claim {
+			return errReplaced
+		}
+		change(s)
+		return nil
+	})
+}
+
+// set is change for the goroutine of write.
+func (t *turn) set(ctx context.Context, change func(*archiving.State)) error {
+	s, err := t.change(ctx, func(s *archiving.State) { s.Paused += t.paused; change(s) })
+	if err == nil {
+		t.state, t.paused = s, 0
+	}
+	return err
+}
+
+// write writes a point at each interval and on request, until ctx ends.
+func (t *turn) write(ctx context.Context) {
+	defer t.upkeep.running.Wait()
+	var retry time.Duration
+	for ctx.Err() == nil {
+		number, wanted := t.rounds.begin()
+		began := clock.System().Now()
+		paused, err := t.round(ctx)
+		if err != nil {
+			t.fail(ctx, began, err)
+			retry = backoff.Next(retry, min(250*time.Millisecond, t.cfg.Every), min(10*time.Second, t.cfg.Every))
+			_ = clock.Sleep(ctx, t.Clock, max(retry, restPerPause*paused), nil) // the loop checks ctx
+			continue
+		}
+		if retry = 0; t.failing.Swap(nil) != nil {
+			t.Logger.Info("archiving has resumed")
+		}
+		t.rounds.end(number)
+		_ = clock.Sleep(ctx, t.Clock, minRest, nil)
+		if rest := max(t.cfg.Every, restPerPause*paused) - clock.System().Now().Sub(began); rest > 0 {
+			_ = clock.Sleep(ctx, t.Clock, rest, wanted)
+		}
+	}
+}
+
+func (t *turn) fail(ctx context.Context, began time.Time, err error) {
+	t.resumed = false
+	first, text := t.failing.CompareAndSwap(nil, &began), archiving.Text(err.Error())
+	if ctx.Err() != nil || errors.Is(err, errReplaced) {
+		return
+	}
+	if first {
+		t.Logger.Warn("cannot write the archive; retrying", zap.Error(err))
+	}
+	if text != t.state.Failure {
+		_ = t.set(ctx, func(s *archiving.State) { s.Failure = text }) // the age of the archive shows it too
+	}
+}
+
+// round brings the archive up to date, and returns how long it has paused deliveries.
+func (t *turn) round(ctx context.Context) (paused time.Duration, err error) {
+	if !t.resumed {
+		if err := t.resume(ctx); err != nil {
+			return 0, err
+		}
+	}
+	cfg := archiving.CutConfig{Lease: t.last == nil || !t.local.Holds(t.state) || t.local.Behind(t.state), Base: t.baseDue()}
+	if t.last != nil {
+		cfg.Since = t.last.Cursor
+	}
+	paused, err = t.point(ctx, cfg)
+	if errors.Is(err, backup.ErrGap) && !cfg.Lease {
+		cfg.Lease = true
+		paused, err = t.point(ctx, cfg)
+	}
+	if err == nil {
+		t.collectIfDue(ctx)
+	}
+	return paused, err
+}
+
+// point cuts the cluster, and writes a point unless nothing has changed.
+func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.Duration, err error) {
+	cut, err := t.series.Cut(ctx, cfg)
+	if err != nil {
+		return 0, err
+	}
+	info := cut.Info()
+	t.paused += info.Paused
+	if t.last == nil && len(info.Ends) == 0 || t.last != nil && t.last.digest == info.Digest && !cfg.Base {
+		if err = t.recheck(ctx); err == nil {
+			err = t.set(ctx, func(s *archiving.State) { verify(s, info.Began) })
+		}
+	} else {
+		err = t.append(ctx, cut)
+	}
+	if err == nil {
+		t.local.Advance(ctx, info.Ends)
+	}
+	if err == nil && cfg.Base {
+		t.startBase(ctx, cut)
+	} else {
+		cut.Close(ctx)
+	}
+	return info.Paused, err
+}
+
+// verify records that the store has everything before a time.
+func verify(s *archiving.State, before time.Time) {
+	s.Verified, s.Released, s.Failure = before.UnixMilli(), false, ""
+}
+
+// append performs steps 1 to 5.
+func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
+	if t.last == nil {
+		if err := t.announce(ctx); err != nil {
+			return err
+		}
+	}
+	points := pointsOf(t.state.History)
+	m, err := t.store.upload(ctx, points, t.state.Number+1, cut.Info(), cut.Write)
+	if err == nil {
+		err = t.set(ctx, func(s *archiving.State) {
+			s.Pending = append(s.Pending[max(len(s.Pending)+1-archiving.MaxPending, 0):], m.id)
+		})
+	}
+	if err == nil {
+		err = t.store.commit(ctx, points, m)
+	}
+	if err == nil {
+		err = t.recheck(ctx)
+	}
+	if err == nil {
+		err = t.advance(ctx, m)
+	}
+	return err
+}
+
+// announce names the history, unless an earlier attempt has, and creates its marker.
+func (t *turn) announce(ctx context.Context) error {
+	now := t.Time.Now()
+	if t.state.History == "" {
+		name, restored := historyName(now, t.Rand()), backup.Internals().Restored(t.node)
+		err := t.set(ctx, func(s *archiving.State) {
+			if s.History = name; !restored {
+				s.Parent = "" // of a restore that never finished
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return t.store.ensure(ctx, markersPrefix+t.state.History, marker{t.state.Parent, now}.encode())
+}
+
+// advance makes m, which is in the store, the last point.
+func (t *turn) advance(ctx context.Context, m *manifest) error {
+	var loss string
+	switch {
+	case m.Lost > 0:
+		loss = fmt.Sprintf("%d records were removed before point %d could archive them", m.Lost, m.number)
+	case len(m.Missed) > 0:
+		loss = fmt.Sprintf("tombstones were removed before they were archived, so point %d has all of %q again", m.number, m.Missed)
+	}
+	err := t.set(ctx, func(s *archiving.State) {
+		s.Number, s.Last, s.Pending, s.NewBytes = m.number, m.id, nil, s.NewBytes+m.Bytes
+		if verify(s, m.began); m.number == 1 {
+			s.BaseTime, s.BaseBytes, s.NewBytes = s.Verified, m.Bytes, 0
+		}
+		if s.Lost += uint64(m.Lost); loss != "" {
+			t.noteBreak(s, loss)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if t.last, m.tail = m, nil; loss != "" {
+		t.Logger.Error("the archive has a gap", zap.String("reason", loss))
+	}
+	return nil
+}
+
+func (t *turn) noteBreak(s *archiving.State, what string) {
+	s.Breaks, s.BreakTime, s.Break = s.Breaks+1, t.Time.Now().UnixMilli(), archiving.Text(what)
+}
+
+// recheck performs step 4.
+func (t *turn) recheck(ctx context.Context) error {
+	every := min(recheckEvery, t.cfg.Keep)
+	if t.last == nil || clock.System().Now().Sub(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli() {
+		return nil
+	}
+	_, why, err := t.readLast(ctx)
+	if why != "" {
+		return raftlog.Retry(errors.New("archive: " + why)) // resume deals with it
+	}
+	return err
+}
+
+// readLast reads the last point of the state, or returns why the history cannot be continued.
+func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error) {
+	s, now, wall := t.state, clock.System().Now(), t.Time.Now()
+	if s.Number > 0 {
+		m, err = t.store.manifest(ctx, pointsOf(s.History), s.Number)
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Sprintf("the store lacks point %d of history %s", s.Number, s.History), nil
+	case errors.Is(err, backup.ErrCorrupt), err == nil && m != nil && m.id != s.Last:
+		return nil, fmt.Sprintf("point %d of history %s is corrupt or was replaced", s.Number, s.History), nil
+	case err == nil:
+		t.checked, t.checkedAt = now, wall.UnixMilli()
+	}
+	return m, "", err
+}
+
+// resume finds the point to continue from.
+func (t *turn) resume(ctx context.Context) (err error) {
+	if t.series == nil {
+		series, err := backup.Internals().NewSeries(ctx, t.node)
+		if err == nil {
+			t.local.Advance(ctx, nil) // so that a hold that has just begun is in force before the first cut
+			err = t.store.probe(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		t.series = series
+	}
+	if err := t.set(ctx, func(*archiving.State) {}); err != nil { // no change of unknown outcome can follow this
+		return err
+	}
+	why, err := t.findLast(ctx)
+	if why != "" {
+		err = t.startOver(ctx, why)
+	}
+	t.resumed = err == nil
+	return err
+}
+
+// findLast sets t.last, or returns why the history cannot be continued.
+func (t *turn) findLast(ctx context.Context) (why string, err error) {
+	s := t.state
+	switch t.last = nil; {
+	case s.History == "":
+		return "", t.set(ctx, func(s *archiving.State) { s.Epoch = t.Meta.Epoch() })
+	case s.Epoch != t.Meta.Epoch():
+		return "a forced recovery has ended history " + s.History, nil
+	}
+	if t.last, why, err = t.readLast(ctx); why != "" || err != nil {
+		return why, err
+	}
+	next, err := t.store.manifest(ctx, pointsOf(s.History), s.Number+1)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", nil
+	case errors.Is(err, backup.ErrCorrupt), err == nil && !slices.Contains(s.Pending, next.id):
+		return fmt.Sprintf("point %d of history %s was not written by this cluster; a copy of it may be running", s.Number+1, s.History), nil
+	case err != nil:
+		return "", err
+	}
+	return "", t.advance(ctx, next)
+}
+
+// startOver leaves the history as it is, and names a new one.
+func (t *turn) startOver(ctx context.Context, why string) error {
+	name, epoch := historyName(t.Time.Now(), t.Rand()), t.Meta.Epoch()
+	err := t.set(ctx, func(s *archiving.State) {
+		switch {
+		case s.Epoch == epoch:
+			s.Parent = "" // only an operator can tell which history is the right one
+		case s.Number > 0:
+			s.Parent = s.History
+		}
+		s.History, s.Epoch, s.Number, s.Last, s.Pending = name, epoch, 0, archiving.ID{}, nil
+		t.noteBreak(s, why+"; history "+name+" follows")
+	})
+	if t.last = nil; err == nil {
+		t.Logger.Error("the archive starts a new history", zap.String("history", name), zap.String("reason", why))
+	}
+	return err
+}
+
+// rounds lets callers wait for a round that begins after their call. It is safe for concurrent use.
+type rounds struct {
+	wanted, ended notify.Signal
+
+	mu             sync.Mutex
+	begun, success uint64 // the numbers of the last round, and of the last that succeeded
+}
+
+// begin returns the number of a new round, and a channel that is closed if a caller wants another.
+func (r *rounds) begin() (number uint64, wanted <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.begun++
+	return r.begun, r.wanted.Wait()
+}
+
+func (r *rounds) end(number uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.success = number
+	r.ended.Broadcast()
+}
+
+func (r *rounds) await(ctx context.Context, t archiving.Ticket) archiving.Ticket {
+	for {
+		r.mu.Lock()
+		if t.Round == 0 {
+			t.Round = r.begun + 1
+			r.wanted.Broadcast()
+		}
+		t.Done = r.success >= t.Round
+		ended := r.ended.Wait()
+		r.mu.Unlock()
+		if t.Done {
+			return t
+		}
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			return t
+		}
+	}
+}
