@@ -102,7 +102,7 @@ func (h brokerHost) Fetch(ctx context.Context, node storage.NodeID, p ext.Partit
 		return access.Fetched{Start: o.Start, End: o.End}, request.ReadError(err)
 	}
 	f, err := h.fetch(ctx, node, p, partition.FetchRequest{From: from, MaxBytes: maxBytes}, buf)
-	return access.Fetched{Batches: f.Data, Start: f.Start, End: f.HighWatermark}, err
+	return access.Fetched{Batches: f.Data, Start: f.Start, End: f.HighWatermark, Next: f.Next}, err
 }
 
 func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Partition) (offsets, error) {

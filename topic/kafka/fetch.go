@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -19,8 +18,6 @@ const (
 	maxFetchBytes = 4 << 20
 	// maxFetchWait bounds a long poll.
 	maxFetchWait = 30 * time.Second
-	// refills is how often a fetch reads again while it has records, but too few.
-	refills = 4
 	// maxReads bounds the partitions that are being read here, and those at other nodes.
 	maxReads = 16
 	// framing estimates the bytes of a response for a partition, besides its records.
@@ -36,9 +33,17 @@ type fetching struct {
 	route route
 	bytes [2]int // its records in the response's buffer
 	need  int    // the memory that it must wait for to send its first batch, or 0
+
+	from    storage.Offset // where a read begins: the client's offset, or after the counted records
+	next    storage.Offset // after the records of the last read
+	behind  bool           // the log continues after next
+	counted int            // the bytes from the client's offset to from
 }
 
 // fetch answers without a fetch session, so clients list all partitions each time.
+//
+// A waiting fetch holds no records, so that any number of them can wait. While there are fewer
+// than MinBytes, it counts and drops each new record, and reads them all again to respond.
 func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.FetchResponse) {
 	if req.SessionID != 0 && req.SessionEpoch > 0 {
 		resp.ErrorCode = errFetchSessionIDNotFound
@@ -51,11 +56,13 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 	parts, failed := c.planFetch(ctx, req, resp)
 	buf := c.buffers.Get()
 	c.release = func() { c.buffers.Put(buf) }
-	for {
-		urgent, need := c.readAll(ctx, parts, min(max(int(req.MaxBytes), 1), maxFetchBytes), &buf.Bytes)
+	limit := min(max(int(req.MaxBytes), 1), maxFetchBytes)
+	for due, counted := failed || len(req.Topics) == 0, 0; ; {
+		urgent, need := c.readAll(ctx, parts, limit, &buf.Bytes)
 		size, left := len(buf.Bytes), deadline.Sub(now())
-		urgent = urgent || failed || len(req.Topics) == 0 || c.charged.wanted()
-		if need == 0 && (urgent || size >= int(req.MinBytes) || left <= 0 || ctx.Err() != nil) {
+		enough := need == 0 && counted+size >= min(int(req.MinBytes), limit)
+		due = due || urgent || enough || left <= 0 || ctx.Err() != nil || c.charged.wanted()
+		if due && need == 0 && counted == 0 {
 			c.responseBytes = size + framing*(1+len(parts))
 			for _, p := range parts {
 				if p.bytes[1] > p.bytes[0] {
@@ -64,7 +71,6 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 			}
 			return
 		}
-		// A waiting fetch holds no records, so that any number of them can wait.
 		c.buffers.Put(buf)
 		if c.reserved.shrink(0); c.cost > freeBytes { // look at c.charged.wanted again
 			left = min(left, stallTimeout)
@@ -73,9 +79,16 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 		switch {
 		case need > 0:
 			err = c.reserved.grow(ctx, need)
-		case size > 0:
-			_ = clock.Sleep(ctx, clock.System(), min(left, wait/refills), nil)
+		case due:
+			counted = 0
+			for i := range parts {
+				parts[i].rewind()
+			}
 		default:
+			counted += size
+			for i := range parts {
+				parts[i].advance()
+			}
 			c.awaitRecords(ctx, parts, left)
 		}
 		if buf = c.buffers.Get(); err != nil {
@@ -86,6 +99,12 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 		}
 	}
 }
+
+// advance counts the records of the last read, and makes the next one begin after them.
+func (p *fetching) advance() { p.from, p.counted = p.next, p.counted+p.bytes[1]-p.bytes[0] }
+
+// rewind makes the next read begin at the client's offset.
+func (p *fetching) rewind() { p.from, p.counted = storage.Offset(p.in.FetchOffset), 0 }
 
 // planFetch lays out the response and returns the partitions to read. Their order
 // rotates, so that none starves when responses are full.
@@ -111,7 +130,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 				failed = true
 				continue
 			}
-			parts = append(parts, fetching{topic: t, as: as, in: &in.Partitions[j], out: out})
+			parts = append(parts, fetching{topic: t, as: as, in: &in.Partitions[j], out: out, from: storage.Offset(in.Partitions[j].FetchOffset)})
 		}
 	}
 	if len(parts) < 2 {
@@ -123,8 +142,8 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 }
 
 // readAll replaces *records with up to limit bytes from parts, or fewer if memory is
-// short. It reports whether waiting is pointless, because a partition failed or had more
-// than fits. If need is not 0, it has read nothing: the first batch needs that much.
+// short. It reports whether waiting is pointless, because a partition failed or has more
+// than one read returns. If need is not 0, it has read nothing: the first batch needs that much.
 func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records *[]byte) (urgent bool, need int) {
 	*records, limit = (*records)[:0], c.reserved.upTo(limit)
 	for i := range parts {
@@ -141,7 +160,7 @@ func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records
 			limit = 0 // the other partitions report only their range
 		}
 		p.bytes, p.out.ErrorCode = [2]int{start, len(*records)}, codeOf(err, errNotLeader)
-		urgent = urgent || full || err != nil
+		urgent = urgent || full || p.behind || err != nil || p.counted+len(*records)-start > max(int(p.in.PartitionMaxBytes), 0)
 	}
 	return urgent, 0
 }
@@ -162,7 +181,7 @@ func (c *call) read(ctx context.Context, p *fetching, room int, records *[]byte)
 }
 
 func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
-	reads, from := c.localReads, storage.Offset(p.in.FetchOffset)
+	reads, from := c.localReads, p.from
 	if p.route.changed == nil {
 		reads = c.remoteReads
 	}
@@ -179,6 +198,8 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 		return false, err
 	}
 	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)
+	p.next = max(from, f.Next)
+	p.behind = p.next > from && p.next < f.End // a read ends at a batch, so it can be short of room
 	first := len(*records) == 0
 	*records, full, err = conv.toKafka(*records, f.Batches, from, room, first, p.as)
 	if n := len(*records); err == nil && first && !c.reserved.try(n) { // a part of the batch is better than waiting
@@ -218,7 +239,7 @@ func (c *call) awaitRecords(ctx context.Context, parts []fetching, d time.Durati
 			continue
 		}
 		remote.Go(func() {
-			_, _ = c.host.Open(p.topic, p.route.Index).Await(ctx, storage.Offset(p.in.FetchOffset)) // the next read reports errors
+			_, _ = c.host.Open(p.topic, p.route.Index).Await(ctx, p.from) // the next read reports errors
 			cancel()
 		})
 	}

@@ -42,6 +42,37 @@ func TestLongPoll(t *testing.T) {
 	})
 }
 
+// A fetch waits for MinBytes only as long as the partition lacks them.
+func TestMinBytes(t *testing.T) {
+	run(t, 2, func(t *testing.T, f *fixture) {
+		f.create("single", stele.TopicConfig{Replicas: 1})
+		leader := f.Leader("single", 0)
+		for _, node := range []int{1 - leader, leader} { // forwarded, then direct
+			f.serve(Config{}, node)
+			c, producer := f.dial(node), f.dial(node)
+			// fetch appends a batch of 3 KB every 100 ms while it waits, up to n of them.
+			fetch := func(from int, minBytes, maxBytes int32, n int) []any {
+				req, began := fetchRequest("single", int64(from)), time.Now()
+				req.MaxWaitMillis, req.MinBytes, req.Topics[0].Partitions[0].PartitionMaxBytes = 10_000, minBytes, maxBytes
+				c.send(req)
+				for range n {
+					time.Sleep(100 * time.Millisecond)
+					require.Zero(t, producer.produce("single", batchOf(valuesOf(3, 1000)...)).code)
+				}
+				p := fetched(c.receive(req))[0]
+				require.Zero(t, p.ErrorCode)
+				require.EqualValues(t, from, be.Uint64(p.RecordBatches))
+				return []any{time.Since(began).Round(100 * time.Millisecond), countOf(p)}
+			}
+			start := f.end(node, "single")
+			require.Equal(t, []any{400 * time.Millisecond, 12}, fetch(start, 10_000, 1<<20, 4), "enough arrives")
+			require.Equal(t, []any{time.Duration(0), 9}, fetch(start, 10_000, 10_500, 0), "the backlog's next batch does not fit")
+			require.Equal(t, []any{200 * time.Millisecond, 3}, fetch(start+12, 10_000, 4000, 2), "more arrives than fits")
+			require.Equal(t, []any{10 * time.Second, 21}, fetch(start, 100_000, 1<<20, 1), "too little arrives")
+		}
+	})
+}
+
 func TestFetchLimits(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.serve(Config{}, 0)

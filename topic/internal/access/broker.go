@@ -39,6 +39,7 @@ type Broker interface {
 type Fetched struct {
 	Batches    []byte // the first may begin before the requested offset or, if compacted, after it
 	Start, End storage.Offset
+	Next       storage.Offset // after Batches, if there are any
 }
 
 // A Report tells other nodes where to send clients.
