@@ -29,7 +29,7 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			return out, false, err
 		}
 		size := batch.Batch(b).RecordsSize()
-		first, compress := len(w.out) == len(out), as.codec != codecNone && size >= 2*len(b.Bytes())
+		first, compress := len(w.out) == len(out), as.codec != codecNone && len(b.Bytes()) <= size-size/8
 		if (!first || compress && !force) && len(w.out)+len(b.Bytes()) > limit {
 			full = true // the next fetch would have to decode it again
 			break

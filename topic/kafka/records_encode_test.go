@@ -35,11 +35,18 @@ func TestFetchCompression(t *testing.T) {
 				require.Zero(t, outcomeOf(c.do(produceRequest("two", p, b))).code)
 			}
 		}
+		for software, codec := range map[string]int{"": codecGzip, "apache-kafka-java": codecGzip, "kgo": codecSnappy, "sarama": codecSnappy} {
+			named := f.dial(0)
+			named.do(&kmsg.ApiVersionsRequest{ClientSoftwareName: software})
+			for _, version := range []int16{apis[kmsg.Fetch].min, apis[kmsg.Fetch].max} {
+				req := fetchRequest("two", 0)
+				req.Version = version
+				require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codec}, {20, 10, codec}, {30, 20, codecNone}},
+					spansOf(t, fetched(named.do(req))[0]), software)
+			}
+		}
+		require.Zero(t, c.alterTopic("two", kmsg.IncrementalAlterConfigOpSet, "compression.type=uncompressed"))
 		require.Equal(t, []span{{0, 50, codecNone}}, spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))
-		franz := f.dial(0)
-		franz.do(&kmsg.ApiVersionsRequest{ClientSoftwareName: "kgo"})
-		require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codecSnappy}, {20, 10, codecSnappy}, {30, 20, codecNone}},
-			spansOf(t, fetched(franz.do(fetchRequest("two", 0)))[0]))
 		require.Zero(t, c.alterTopic("two", kmsg.IncrementalAlterConfigOpSet, "compression.type=lz4"))
 		require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codecGzip}, {20, 10, codecGzip}, {30, 20, codecNone}},
 			spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))
@@ -56,6 +63,15 @@ func TestFetchCompression(t *testing.T) {
 			req.MaxBytes = limit
 			require.LessOrEqual(t, len(fetched(c.do(req))[0].RecordBatches), int(limit))
 		}
+
+		// A batch that is stored in two thirds of its size is compressed too.
+		f.create("dense", stele.TopicConfig{})
+		dense := noise(10, 1000)
+		for _, r := range dense {
+			clear(r.Value[650:])
+		}
+		require.Zero(t, c.produce("dense", compressed(batchOf(dense...), codecGzip)).code)
+		require.Equal(t, []span{{0, 10, codecGzip}}, spansOf(t, fetched(c.do(fetchRequest("dense", 0)))[0]))
 
 		// Repeats beyond gzip's window make a batch small on disk, but not in a response.
 		repeats := batchOf(slices.Repeat(noise(1, 40<<10), 10)...)

@@ -378,19 +378,20 @@ func quorum(replicas int) int { return replicas/2 + 1 }
 // A presentation is how a client gets a topic's records.
 type presentation struct {
 	appendTimes bool // in place of the timestamps
-	codec       int  // for the batches that compress well
+	codec       int  // for the batches that are stored compressed
 }
 
-// presentationOf chooses gzip, which every client reads, only if the topic names a codec: it
-// takes twice the CPU of Snappy and four times that of none, for each consumer.
+// presentationOf chooses gzip, which every client reads at every version of Fetch, unless the client
+// is known to read Snappy, which takes half the CPU. A topic that names a codec asks for the smaller
+// result. Version 10 admits zstd, but kafkajs and kafka-python use it without having that codec.
 func presentationOf(t *metastore.Topic, readsSnappy bool) presentation {
 	o := storedOverrides(t.Config)
-	as := presentation{appendTimes: o.value(timestampType) == logAppendTime}
+	as := presentation{appendTimes: o.value(timestampType) == logAppendTime, codec: codecGzip}
 	switch codec := o.value(compressionType); {
+	case codec == "uncompressed":
+		as.codec = codecNone
 	case codec == "producer" && readsSnappy:
 		as.codec = codecSnappy
-	case codec != "producer" && codec != "uncompressed":
-		as.codec = codecGzip
 	}
 	return as
 }

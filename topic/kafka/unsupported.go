@@ -20,7 +20,7 @@ const firstBatchVersion = 3
 func (c *call) apiVersions(_ context.Context, req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	software := req.ClientSoftwareName + " " + req.ClientSoftwareVersion
 	c.librdkafka = strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka")
-	c.readsSnappy = c.librdkafka || req.ClientSoftwareName == "kgo"
+	c.readsSnappy = c.librdkafka || req.ClientSoftwareName == "kgo" || req.ClientSoftwareName == "sarama"
 	// librdkafka compresses only if version 0 of Produce is listed. Applications may rename it, but
 	// it asks with version 3, or in old releases gives no name but its default client ID.
 	oldProduce := c.librdkafka || req.Version == 3 || c.clientID == "rdkafka"
