@@ -68,17 +68,35 @@ func (d *deleter) deleteTopic(ctx context.Context, name string, grace time.Durat
 	if staged, ok := d.cfg.Meta.StagedTopic(name); ok && staged.Name == name && errors.Is(err, metastore.ErrTopicNotFound) {
 		return request.Explain(ctx, stager{d.m}.Discard(ctx, staged.Incarnation), "delete the unfinished restore of %q", name)
 	}
-	if err == nil && grace != 0 {
-		return d.retireTopic(ctx, &t, grace)
-	}
-	if err == nil && t.State != metastore.TopicDeleting {
-		err = d.cfg.Meta.SetTopicDeleting(ctx, t.Incarnation)
-	}
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
+	return d.deleteIncarnation(ctx, t, grace)
+}
+
+func (h brokerHost) Delete(ctx context.Context, t metastore.Topic) error {
+	ctx, end := h.m.trace.Begin(ctx, request.Operation{Name: OpDeleteTopic, Topic: t.Name, Partition: -1})
+	ctx, cancel, err := h.m.whileOpen(ctx)
+	defer cancel()
+	if err == nil {
+		err = h.m.deleter.deleteIncarnation(ctx, t, h.m.cfg.DeleteGrace)
+	}
+	end(err)
+	return err
+}
+
+// deleteIncarnation deletes t, and never a later topic of the same name.
+func (d *deleter) deleteIncarnation(ctx context.Context, t metastore.Topic, grace time.Duration) error {
+	if grace != 0 {
+		return d.retireTopic(ctx, &t, grace)
+	}
+	if t.State != metastore.TopicDeleting {
+		if err := d.cfg.Meta.SetTopicDeleting(ctx, t.Incarnation); err != nil {
+			return request.Explain(ctx, err, "delete %q", t.Name)
+		}
+	}
 	if err := d.finishDelete(ctx, &t); err != nil {
-		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", name)))
+		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", t.Name)))
 	}
 	return nil
 }

@@ -26,8 +26,8 @@ type api struct {
 	start func(*call, kmsg.Request) error
 }
 
-// apis is what supportedVersions advertises. The ranges end before topic IDs, the newer
-// consumer protocol and tiered storage.
+// apis is what supportedVersions advertises. The ranges end before the newer consumer protocol
+// and tiered storage, and before Produce and Fetch replace topic names with IDs.
 var apis map[kmsg.Key]api
 
 func init() {
@@ -35,7 +35,7 @@ func init() {
 		kmsg.Produce:         {0, 8, immediate((*call).produce)},
 		kmsg.Fetch:           {4, 12, unbounded((*call).fetch)},
 		kmsg.ListOffsets:     {1, 7, bounded((*call).listOffsets)},
-		kmsg.Metadata:        {0, 9, bounded((*call).metadata)},
+		kmsg.Metadata:        {0, 12, bounded((*call).metadata)},
 		kmsg.InitProducerID:  {0, 4, bounded((*call).initProducerID)},
 		kmsg.ApiVersions:     {0, 4, bounded((*call).apiVersions)},
 		kmsg.DescribeCluster: {0, 1, bounded((*call).describeCluster)},
@@ -57,8 +57,8 @@ func init() {
 
 		kmsg.ConsumerGroupHeartbeat: {0, 1, bounded((*call).consumerHeartbeat)},
 
-		kmsg.CreateTopics:            {0, 6, bounded((*call).createTopics)},
-		kmsg.DeleteTopics:            {0, 5, bounded((*call).deleteTopics)},
+		kmsg.CreateTopics:            {0, 7, bounded((*call).createTopics)},
+		kmsg.DeleteTopics:            {0, 6, bounded((*call).deleteTopics)},
 		kmsg.CreatePartitions:        {0, 3, bounded((*call).createPartitions)},
 		kmsg.DeleteRecords:           {0, 2, bounded((*call).deleteRecords)},
 		kmsg.DescribeConfigs:         {0, 4, bounded((*call).describeConfigs)},
@@ -206,7 +206,7 @@ func entries(req kmsg.Request) (n int) {
 	case *kmsg.CreateTopicsRequest:
 		n = len(req.Topics)
 	case *kmsg.DeleteTopicsRequest:
-		n = len(req.TopicNames)
+		n = len(req.TopicNames) + len(req.Topics)
 	case *kmsg.DescribeConfigsRequest:
 		n = len(req.Resources)
 	}

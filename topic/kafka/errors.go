@@ -67,6 +67,7 @@ const (
 	errGroupSubscribedToTopic      int16 = 86
 	errInvalidRecord               int16 = 87
 	errResourceNotFound            int16 = 91
+	errUnknownTopicID              int16 = 100
 	errMismatchedEndpointType      int16 = 114
 )
 

@@ -201,6 +201,11 @@ func produceRequest(topic string, partition int32, batch []byte) *kmsg.ProduceRe
 	}}
 }
 
+// deleteRequest names a topic in the fields of all versions.
+func deleteRequest(topic string) *kmsg.DeleteTopicsRequest {
+	return &kmsg.DeleteTopicsRequest{TopicNames: []string{topic}, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: &topic}}}
+}
+
 // An outcome is the offset of a batch, or -1 and an error code.
 type outcome struct {
 	offset int64

@@ -69,7 +69,7 @@ func TestInternalTopics(t *testing.T) {
 				c.createTopic(name, ""),
 				c.produce(name, batchOf(valuesOf(1, 1)...)).code,
 				c.alterTopic(name, kmsg.IncrementalAlterConfigOpSet, "retention.ms=1000"),
-				c.do(&kmsg.DeleteTopicsRequest{TopicNames: []string{name}}).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode,
+				c.do(deleteRequest(name)).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode,
 			}, name)
 		}
 	})

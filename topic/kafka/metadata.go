@@ -26,6 +26,7 @@ const (
 func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
 	_ = c.catchUp(ctx) // without a quorum, old metadata is better than none
 	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
+	unresolved := c.resolveIDs(ctx, req)
 	var names []string
 	if all {
 		for _, t := range c.node.Topics() {
@@ -36,7 +37,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 		}
 	}
 	for _, t := range req.Topics {
-		names = append(names, *t.Topic) // not null in the supported versions
+		names = append(names, *t.Topic)
 	}
 	var topics []*metastore.Topic
 	notCreated := c.createMissing(ctx, req)
@@ -63,12 +64,13 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	}
 	for i, t := range topics {
 		if t != nil {
-			resp.Topics[i].Partitions = v.describe(t)
+			resp.Topics[i].TopicID, resp.Topics[i].Partitions = c.idOf(t), v.describe(t)
 		} else if resp.Topics[i].IsInternal {
-			resp.Topics[i].Partitions = v.describeOffsetsTopic()
+			resp.Topics[i].TopicID, resp.Topics[i].Partitions = c.idOf(nil), v.describeOffsetsTopic()
 		}
 	}
 	c.addOperations(ctx, req, resp)
+	resp.Topics = append(resp.Topics, unresolved...)
 }
 
 // awaitLeaders returns a fresh view, if possible one in which all partitions of the

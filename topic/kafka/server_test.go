@@ -192,7 +192,7 @@ func requests() []kmsg.Request {
 		&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: topic, ResourceName: "t"}}},
 		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: topic, ResourceName: "t"}}},
 		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topic, ResourceName: "t", Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "retention.bytes"}}}}},
-		&kmsg.DeleteTopicsRequest{TopicNames: []string{"t"}},
+		deleteRequest("t"),
 		&kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
 		commitRequest("", -1, 1),
 		&kmsg.OffsetFetchRequest{Group: "g"},

@@ -26,7 +26,8 @@ func TestAuthorizedOperations(t *testing.T) {
 			return a.Topic != "secret" && (a.Operation == Describe || a.Operation == Read)
 		}}, 0)
 		c := f.dial(0)
-		req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("t")}, {Topic: new("secret")}}}
+		// Later versions leave the cluster's operations to DescribeCluster.
+		req := &kmsg.MetadataRequest{Version: 10, Topics: []kmsg.MetadataRequestTopic{{Topic: new("t")}, {Topic: new("secret")}}}
 		resp := c.do(req).(*kmsg.MetadataResponse)
 		require.EqualValues(t, math.MinInt32, resp.AuthorizedOperations)
 		require.EqualValues(t, math.MinInt32, resp.Topics[0].AuthorizedOperations)

@@ -40,42 +40,43 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		out := &resp.Topics[i]
 		out.Default()
 		out.Topic = req.Topics[i].Topic
-		cfg, err := metastore.TopicConfig{}, errRepeated
+		t, err := metastore.Topic{}, errRepeated
 		if named[out.Topic] == 1 {
-			cfg, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
+			t, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
 		}
 		if out.ErrorCode, out.ErrorMessage = adminResult(err); err != nil {
 			return
 		}
-		out.NumPartitions, out.ReplicationFactor = int32(cfg.Partitions), int16(cfg.Replicas)
-		for _, s := range describeTopic(cfg, nil, false) {
+		out.TopicID, out.NumPartitions, out.ReplicationFactor = c.idOf(&t), int32(t.Config.Partitions), int16(t.Config.Replicas)
+		for _, s := range describeTopic(t.Config, nil, false) {
 			out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: s.Name, Value: s.Value, Source: int8(s.Source)})
 		}
 	})
 }
 
-func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopic, validateOnly bool) (cfg metastore.TopicConfig, err error) {
+// createTopic returns the new topic, or with validateOnly only its Config.
+func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopic, validateOnly bool) (t metastore.Topic, err error) {
 	if err := c.checkTopic(ctx, Create, in.Topic); err != nil {
-		return cfg, err
+		return t, err
 	}
 	members := len(c.env.Meta.Members())
-	if cfg, err = c.topicConfig(in, members); err != nil {
-		return cfg, err
+	if t.Config, err = c.topicConfig(in, members); err != nil {
+		return t, err
 	}
 	if validateOnly {
 		if _, err := c.env.Meta.Topic(in.Topic); err == nil {
-			return cfg, refuse(errTopicAlreadyExists, "topic %q exists", in.Topic)
+			return t, refuse(errTopicAlreadyExists, "topic %q exists", in.Topic)
 		}
-		if cfg.Replicas == 0 {
-			cfg.Replicas = uint32(min(members, defaultReplicas))
+		if t.Config.Replicas == 0 {
+			t.Config.Replicas = uint32(min(members, defaultReplicas))
 		}
-		return cfg, nil
+		return t, nil
 	}
-	t, err := c.node.CreateTopic(ctx, in.Topic, cfg)
+	t, err = c.node.CreateTopic(ctx, in.Topic, t.Config)
 	if errors.Is(err, metastore.ErrTopicExists) || errors.Is(err, metastore.ErrTopicDeleting) || is[*metastore.TopicRetiredError](err) {
 		err = refuse(errTopicAlreadyExists, "%v", err)
 	}
-	return t.Config, asConfigError(err)
+	return t, asConfigError(err)
 }
 
 // createMissing creates the topics that a Metadata request names, if the listener and the
@@ -182,18 +183,52 @@ func (d *deletions) recent(name string) bool {
 
 func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) {
 	_ = c.catchUp(ctx)
-	names := distinct(req.TopicNames)
-	resp.Topics = make([]kmsg.DeleteTopicsResponseTopic, len(names))
-	c.each(ctx, len(names), func(i int) {
-		_, err := c.topic(ctx, Delete, names[i])
-		if err == nil {
-			err = c.node.DeleteTopic(ctx, names[i])
-			c.deletions.note(names[i])
+	for _, name := range req.TopicNames { // before version 6
+		req.Topics = append(req.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
+	}
+	type key struct {
+		name string
+		id   topicID
+	}
+	seen := map[key]bool{}
+	for _, in := range req.Topics {
+		if k := (key{*cmp.Or(in.Topic, new("")), in.TopicID}); !seen[k] {
+			seen[k] = true
+			resp.Topics = append(resp.Topics, kmsg.DeleteTopicsResponseTopic{Topic: in.Topic, TopicID: in.TopicID})
 		}
+	}
+	c.each(ctx, len(resp.Topics), func(i int) {
 		out := &resp.Topics[i]
-		out.Topic = &names[i]
-		out.ErrorCode, out.ErrorMessage = adminResult(err)
+		out.ErrorCode, out.ErrorMessage = adminResult(c.deleteTopic(ctx, out))
 	})
+}
+
+// deleteTopic deletes the topic that has the name or the ID in out, and fills in the other.
+func (c *call) deleteTopic(ctx context.Context, out *kmsg.DeleteTopicsResponseTopic) error {
+	byID := out.TopicID != topicID{}
+	if byID == (out.Topic != nil) {
+		return refuse(errInvalidRequest, "want either a topic name or a topic ID")
+	}
+	if byID {
+		name, err := c.nameOf(ctx, out.TopicID)
+		if err != nil {
+			return err
+		}
+		out.Topic = &name
+	}
+	t, err := c.topic(ctx, Delete, *out.Topic)
+	if byID && (err == errNoPartition || err == nil && t.Incarnation != out.TopicID) {
+		return errNoTopicID
+	}
+	if err != nil {
+		return err
+	}
+	defer c.deletions.note(t.Name)
+	if byID {
+		return c.host.Delete(ctx, *t)
+	}
+	out.TopicID = c.idOf(t)
+	return c.node.DeleteTopic(ctx, t.Name)
 }
 
 func (c *call) createPartitions(ctx context.Context, req *kmsg.CreatePartitionsRequest, resp *kmsg.CreatePartitionsResponse) {

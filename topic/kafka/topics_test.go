@@ -90,7 +90,7 @@ func TestTopicsAppearOnFirstUse(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, all, 3)
 
-		f.dial(0).do(&kmsg.DeleteTopicsRequest{TopicNames: []string{"new"}})
+		f.dial(0).do(deleteRequest("new"))
 		require.Equal(t, errUnknownTopicOrPartition, ask(0, 9, true, "new").ErrorCode)
 		time.Sleep(deletionMemory)
 		require.Len(t, ask(0, 9, true, "new").Partitions, 2)

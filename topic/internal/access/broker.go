@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -33,6 +34,8 @@ type Broker interface {
 	// Fetch reads about maxBytes from the replica at node, without waiting for records. It may use
 	// buf. If maxBytes is 0, it returns only the partition's start and end offsets.
 	Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (Fetched, error)
+	// Delete is like Manager.DeleteTopic, but never deletes a later topic of the same name.
+	Delete(ctx context.Context, t metastore.Topic) error
 }
 
 // Fetched is the result of Broker.Fetch.

@@ -1,0 +1,80 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// A topicID names one incarnation of a topic. The zero value is no ID.
+type topicID = [16]byte
+
+// firstVersionByID is the first version of Metadata that looks topics up by their IDs.
+// Earlier ones have the field, but cannot respond without a name.
+const firstVersionByID = 12
+
+var errNoTopicID = refuse(errUnknownTopicID, "no topic has this ID")
+
+// idOf returns the ID of t, or of offsetsTopic if t is nil. There are no IDs while a node of an
+// older release may serve clients: franz-go ignores metadata that lacks an ID which it has seen.
+func (s *server) idOf(t *metastore.Topic) topicID {
+	switch {
+	case s.env.Meta.ClusterVersion() < ext.Version6:
+		return topicID{}
+	case t == nil:
+		return s.cluster
+	}
+	return t.Incarnation
+}
+
+// nameOf returns the name of the active topic with an ID, if the client may describe it.
+func (c *call) nameOf(ctx context.Context, id topicID) (string, error) {
+	if id == topicID(c.cluster) {
+		return offsetsTopic, nil
+	}
+	stale := c.catchUp(ctx)
+	t, err := c.env.Meta.TopicByIncarnation(storage.Incarnation(id))
+	if err == nil && t.State == metastore.TopicActive {
+		if err = c.checkTopic(ctx, Describe, t.Name); err == nil {
+			return t.Name, nil
+		}
+	}
+	switch {
+	case errors.Is(err, errTopicDenied):
+		return "", err
+	case stale != nil:
+		return "", stale
+	}
+	return "", errNoTopicID
+}
+
+// resolveIDs gives each topic of the request a name. It removes those whose IDs have none,
+// and returns their results.
+func (c *call) resolveIDs(ctx context.Context, req *kmsg.MetadataRequest) (failed []kmsg.MetadataResponseTopic) {
+	named, seen := req.Topics[:0], map[topicID]bool{}
+	for _, in := range req.Topics {
+		switch byID := req.Version >= firstVersionByID && (in.Topic == nil || in.TopicID != topicID{}); {
+		case !byID && in.Topic == nil:
+			in.Topic = new("") // an invalid name
+		case byID && seen[in.TopicID]:
+			continue
+		case byID:
+			seen[in.TopicID], req.AllowAutoTopicCreation = true, false
+			name, err := c.nameOf(ctx, in.TopicID)
+			if in.Topic = &name; err != nil {
+				out := kmsg.NewMetadataResponseTopic()
+				out.TopicID, out.ErrorCode = in.TopicID, codeOf(err, errLeaderNotAvailable)
+				failed = append(failed, out)
+				continue
+			}
+		}
+		named = append(named, in)
+	}
+	req.Topics = named
+	return failed
+}
