@@ -121,19 +121,23 @@ func (d *deleter) finishDelete(ctx context.Context, t *metastore.Topic) error {
 // seal seals a partition through its leader, retrying until ctx ends. Sealing is idempotent. A
 // partition that lost all replicas in a forced recovery needs no seal.
 func (d *deleter) seal(ctx context.Context, name string, a address, p metastore.Partition) error {
-	var b backoff.Request
-	for {
+	return d.persist(ctx, "seal "+name, p, func() error {
 		if len(d.m.current(a, p).Replicas) == 0 {
 			return nil
 		}
-		err := d.trySeal(ctx, a, p)
-		if err == nil || errors.Is(err, ErrTopicDeleted) || !d.m.alive(a.Incarnation) {
-			return nil // perhaps another node has finished the deletion
+		if err := d.trySeal(ctx, a, p); !errors.Is(err, ErrTopicDeleted) && d.m.alive(a.Incarnation) {
+			return err
 		}
-		if b.Wait(ctx, d.cfg.Clock, nil); ctx.Err() != nil {
-			return fmt.Errorf("seal %s/%d: %w (%w)", name, p.Index, raftlog.UnknownCause(ctx), wire.WithoutOutcome(err))
-		}
+		return nil // perhaps another node has finished the deletion
+	})
+}
+
+// persist repeats an idempotent request to a partition until it succeeds or ctx ends.
+func (d *deleter) persist(ctx context.Context, what string, p metastore.Partition, attempt func() error) error {
+	if err := (request.Retrier{Clock: d.cfg.Clock, Again: request.Always, Life: d.m.life}).Do(ctx, attempt); err != nil {
+		return raftlog.Unknown(fmt.Errorf("%s/%d: %w", what, p.Index, err))
 	}
+	return nil
 }
 
 func (d *deleter) trySeal(ctx context.Context, a address, p metastore.Partition) error {

@@ -53,17 +53,13 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 	}
 	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
-	var b backoff.Request
-	for {
-		err := m.tryTransfer(bounded, a, p, r)
-		var notLeader *raftlog.NotLeaderError
-		if err == nil || !errors.As(err, &notLeader) && !errors.Is(err, ErrNoReplica) && !errors.Is(err, backoff.ErrSilent) {
-			return err
-		}
-		if b.WaitAfter(bounded, m.cfg.Clock, err); bounded.Err() != nil {
-			return raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("no leader of %v: %w (%w)", at, context.Cause(bounded), err)))
-		}
-	}
+	return request.Retrier{Clock: m.cfg.Clock, Again: missedLeader}.Do(bounded, func() error { return m.tryTransfer(bounded, a, p, r) })
+}
+
+// missedLeader reports whether a request did not reach the partition's leader.
+func missedLeader(err error) bool {
+	_, notLeader := errors.AsType[*raftlog.NotLeaderError](err)
+	return notLeader || errors.Is(err, ErrNoReplica) || errors.Is(err, backoff.ErrSilent)
 }
 
 // successor returns the replica on node to.

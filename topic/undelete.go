@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -9,7 +10,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -298,27 +298,27 @@ func (d *deleter) ended(ctx context.Context, i storage.Incarnation) error {
 func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
 	body := encodeClose(kind, number)
 	return eachPartition(t, func(a address, p metastore.Partition) error {
-		var b backoff.Request
-		for len(d.m.current(a, p).Replicas) > 0 {
-			err := d.m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
-			if err == nil {
+		var final error
+		err := d.persist(ctx, t.Name, p, func() error {
+			if len(d.m.current(a, p).Replicas) == 0 {
 				return nil
 			}
+			err := d.m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if errors.Is(err, ErrSealed) {
 				if err = d.ended(ctx, t.Incarnation); errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
-					return fmt.Errorf("%s/%d: %w", t.Name, p.Index, err)
+					final = fmt.Errorf("%s/%d: %w", t.Name, p.Index, err)
+					return nil
 				}
 			}
-			if now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation); e == nil {
+			if now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation); err != nil && e == nil {
 				if over, why := superseded(kind, number, &now); over {
-					return why
+					final = why
+					return nil
 				}
 			}
-			if b.Wait(ctx, d.cfg.Clock, nil); ctx.Err() != nil {
-				return fmt.Errorf("%s/%d: %w (%w)", t.Name, p.Index, raftlog.UnknownCause(ctx), wire.WithoutOutcome(err))
-			}
-		}
-		return nil
+			return err
+		})
+		return cmp.Or(final, err)
 	})
 }
 

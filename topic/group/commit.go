@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // A committer is the state of the goroutine that sends all commits and releases, one
@@ -156,9 +156,8 @@ func (c *Consumer) commitLoop() {
 		case <-c.committer.urgent:
 		case <-c.life.Done():
 		}
-		var pause backoff.Request
-		for c.life.Err() == nil && c.sendCommits() != nil {
-			pause.Wait(c.life, clk, nil)
+		if c.life.Err() == nil {
+			_ = request.Retrier{Clock: clk, Again: request.Always}.Do(c.life, c.sendCommits) // it fails only when the consumer ends
 		}
 	}
 }

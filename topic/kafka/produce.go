@@ -10,7 +10,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -18,6 +17,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
 	entry "github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Bounds on the timeout that a Produce request names.
@@ -233,13 +233,7 @@ func (c *call) forward(ctx context.Context, to route, batch []byte) (base storag
 // untilAdmitted repeats f while its partition is overloaded. Failing instead would
 // let the client's later batches overtake this one.
 func untilAdmitted(ctx context.Context, f func() error) error {
-	var pause backoff.Request
-	for {
-		if err := f(); !errors.Is(err, raftlog.ErrOverloaded) || ctx.Err() != nil {
-			return err
-		}
-		pause.Wait(ctx, clock.System(), nil)
-	}
+	return request.Retrier{Clock: clock.System(), Again: request.On(raftlog.ErrOverloaded)}.Do(ctx, f)
 }
 
 // awaitAppend fills in the response, and returns the error of the append.

@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Serve serves Kafka clients on l until ctx ends, and then returns nil. It always
@@ -61,18 +62,18 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 	return fmt.Errorf("kafka: %w", err)
 }
 
-func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
+func awaitNode(ctx context.Context, node *stele.Node) (parts adapter.Parts, err error) {
 	if err := node.Internals().RequireMember("kafka.Serve"); err != nil {
 		return adapter.Parts{}, err
 	}
-	var pause backoff.Request
-	for {
-		parts, err := node.Internals().Await(ctx, "kafka.Serve", ext.Version)
-		if err == nil || ctx.Err() != nil || errors.Is(err, stele.ErrClosed) || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry {
-			return parts, err
-		}
-		pause.Wait(ctx, clock.System(), nil)
+	again := func(err error) bool {
+		return !errors.Is(err, stele.ErrClosed) && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry
 	}
+	err = request.Retrier{Clock: clock.System(), Again: again}.Do(ctx, func() (err error) {
+		parts, err = node.Internals().Await(ctx, "kafka.Serve", ext.Version)
+		return err
+	})
+	return parts, err
 }
 
 // A server is the state that the connections of one listener share.

@@ -2,16 +2,12 @@ package queue
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"hash/fnv"
 	"slices"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
@@ -19,6 +15,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	calls "github.com/stelelog/stele/topic/internal/request"
 )
 
 // letterBytes is the size after which a batch of dead letters is closed.
@@ -244,18 +241,14 @@ func (d *redrive) send(ctx context.Context, to ext.Partition, t *redriveTarget) 
 
 // sendAgain repeats copystate.Offer for up to CallTimeout. After an attempt with an unknown
 // outcome, the batch counts as appended if the stream ends with it.
-func (s *Service) sendAgain(ctx context.Context, to ext.Partition, span copystate.Span, batch []byte) (_ copystate.Mark, appended bool, _ error) {
+func (s *Service) sendAgain(ctx context.Context, to ext.Partition, span copystate.Span, batch []byte) (last copystate.Mark, appended bool, err error) {
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
 	defer cancel()
-	var pause backoff.Request
-	for doubt := false; ; {
-		last, appended, err := copystate.Offer(ctx, s.host, to, span, batch)
-		if err == nil || refused(err) || errors.Is(err, topic.ErrLost) {
-			return last, appended || doubt && last == span.Last && last != copystate.Mark{}, err
-		}
+	doubt := false
+	err = calls.Retrier{Clock: s.env.Clock, Again: calls.Transient, Life: s.env.Life}.Do(ctx, func() (err error) {
+		last, appended, err = copystate.Offer(ctx, s.host, to, span, batch)
 		doubt = doubt || unknown(err)
-		if pause.Wait(ctx, s.env.Clock, nil); s.check(ctx) != nil {
-			return last, false, raftlog.Unknown(fmt.Errorf("%w: %v", cmp.Or(context.Cause(ctx), s.check(ctx)), err))
-		}
-	}
+		return err
+	})
+	return last, appended || doubt && last == span.Last && last != copystate.Mark{}, err
 }

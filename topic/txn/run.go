@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Run adds no more input to a transaction of this size or age.
@@ -116,11 +116,7 @@ func (t *Transactor) salvage(ctx context.Context, tx *Tx, failure error) error {
 }
 
 func (t *Transactor) commitWhenRoom(ctx context.Context, tx *Tx) error {
-	for pause := new(backoff.Request); ; pause.Wait(ctx, t.service.env.Clock, nil) {
-		if err := tx.Commit(ctx); !errors.Is(err, ErrBacklogFull) {
-			return err
-		}
-	}
+	return request.Retrier{Clock: t.service.env.Clock, Again: request.On(ErrBacklogFull)}.Do(ctx, func() error { return tx.Commit(ctx) })
 }
 
 func now() time.Time { return clock.System().Now() }

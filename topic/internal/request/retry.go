@@ -33,6 +33,12 @@ func Transient(err error) bool { return NotRefused(err) && !errors.Is(err, recor
 // NoEffect is Transient for a request that must not take effect twice.
 func NoEffect(err error) bool { return Transient(err) && !IsUnknown(err) }
 
+// Always repeats the attempts until one succeeds or the request ends.
+func Always(error) bool { return true }
+
+// On repeats the attempts that fail with target.
+func On(target error) func(error) bool { return func(err error) bool { return errors.Is(err, target) } }
+
 // Never allows a single attempt.
 func Never(error) bool { return false }
 

@@ -19,11 +19,11 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Bounds on the size of a read, in bytes. A read returns at least one batch.
@@ -160,13 +160,10 @@ func (r *run) follow(err error) {
 func (r *run) begin(ctx context.Context) (err error) {
 	r.at, r.fresh = r.From, r.From.IsOldest()
 	r.at.Offset = max(r.at.Offset, 0)
-	for {
+	err = request.Retrier{Clock: r.source.Env().Clock, Again: request.Transient}.Do(ctx, func() (err error) {
 		r.at, err = Resume(ctx, r.source, r.Partition(), r.at)
-		if !transient(err) || ctx.Err() != nil {
-			break
-		}
-		r.pause.Wait(ctx, r.source.Env().Clock, nil)
-	}
+		return err
+	})
 	if err != nil || r.Bounded == nil && !r.fresh {
 		return err
 	}
@@ -181,10 +178,6 @@ func (r *run) begin(ctx context.Context) (err error) {
 		r.at.Offset, r.fresh = end, false
 	}
 	return nil
-}
-
-func transient(err error) bool {
-	return err != nil && raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, topic.ErrLost)
 }
 
 // step waits for records and tries to add the result of one read to the partition's buffer.
@@ -212,7 +205,7 @@ func (r *run) step(ctx context.Context) error {
 		r.awaitRoom(r.lane)
 	}
 	<-g.pass
-	if !transient(err) {
+	if err == nil || !request.Transient(err) {
 		r.pause = backoff.Request{}
 		return err
 	}
