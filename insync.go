@@ -8,6 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
@@ -143,7 +146,7 @@ func (p StopPlan) String() string {
 // would take offline. It queries all members, and counts one that is not ready or does not
 // respond as down. Before it reports that stopping is unsafe, it gives replicas at least two
 // election timeouts to catch up. PlanStop reserves nothing: callers must take turns to stop
-// nodes.
+// nodes, or use [Node.WaitToStop].
 //
 // The error is a *NoMemberError, or has the outcome Retry, as when the metadata has no leader.
 // Do not stop the node after an error.
@@ -161,9 +164,54 @@ func (n *Node) PlanStop(ctx context.Context, name string) (StopPlan, error) {
 	}); err != nil {
 		return StopPlan{}, err
 	}
-	plan := StopPlan{Name: m.Name, Node: m.Node, Metadata: outage.Metadata}
+	return stopPlan(m.Name, m.Node, outage), nil
+}
+
+func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
+	plan := StopPlan{Name: name, Node: node, Metadata: outage.Metadata}
 	for _, at := range outage.Partitions {
 		plan.Partitions = append(plan.Partitions, TopicPartition{Topic: at.Topic.Name, Partition: at.Index})
 	}
-	return plan, nil
+	return plan
+}
+
+// WaitToStop waits until this node can stop without costing the metadata or a partition its
+// caught-up majority. The node serves meanwhile. Call it on SIGTERM, before Close, if the
+// orchestrator may stop one node while another is down. Nodes that wait at the same time take
+// turns. Once it has returned nil the others no longer count on this node, so it must be closed.
+//
+// It does not wait for what waiting cannot save: a group with one or two voters, a group that
+// has already lost its majority, or a cluster in which all running members wait to stop. It needs
+// no quorum, and returns nil at once on a client and on a node that has not joined, has failed or
+// is closed.
+//
+// It logs once a minute what a stop would take offline. If ctx ends first, the error says so too,
+// and has the outcome Retry.
+func (n *Node) WaitToStop(ctx context.Context) error {
+	if err := checkContext(ctx, "Node.WaitToStop"); err != nil {
+		return err
+	}
+	p := n.parts.Load()
+	if n.client != nil || p == nil || n.ended() != nil {
+		return nil
+	}
+	err := n.whileOpen(ctx, p, func(ctx context.Context) error {
+		source, why := n.statusSource(), "the other members have not been checked yet"
+		warnAt := clock.System().Now().Add(2 * n.catchUpTime())
+		err := n.turn.Wait(ctx, p.view, source, n.catchUpTime(), func(cost insync.Outage) {
+			why = stopPlan(n.Name(), source.Node, cost).String()
+			if now := clock.System().Now(); now.After(warnAt) {
+				warnAt = now.Add(time.Minute)
+				n.cfg.Logger.Warn("waiting to stop", zap.String("reason", why))
+			}
+		})
+		if err != nil {
+			return raftlog.Retry(fmt.Errorf("stele: %s: %w", why, err))
+		}
+		return nil
+	})
+	if n.ended() != nil {
+		return nil
+	}
+	return err
 }

@@ -55,6 +55,7 @@ type Node struct {
 	events  *eventLoop
 	guard   *hostcall.Guard
 	inSync  func() *insync.Check // starts the check at the first call
+	turn    insync.Turn
 
 	unregisterMetrics func()
 

@@ -79,7 +79,7 @@ func (n *Node) report() (r status.Report) {
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
-	r.Clients = n.net.Clients()
+	r.Clients, r.Stop = n.net.Clients(), n.turn.State()
 	for _, l := range n.net.Links() {
 		if l.Via != "" {
 			r.Relays = append(r.Relays, l.Via)

@@ -1,9 +1,13 @@
 # Runs this example on Kubernetes. Build an image that has sh and, on its PATH, the
-# result of `CGO_ENABLED=0 go build ./examples/cluster`. Put its name below, then:
+# result of `CGO_ENABLED=0 go build ./examples/cluster`. Put its name below, with a tag
+# that never changes or a digest, then:
 #
 #   kubectl create secret generic stele \
 #     --from-literal=secret=$(openssl rand -hex 32) --from-literal=token=$(openssl rand -hex 32)
 #   kubectl apply -f kubernetes.yaml
+#
+# For a program built on package topic/service, replace `cluster node` with its name and
+# `-serve :8080`, and give that port a Service.
 #
 # Clients use the Service stele-api. Before scaling down, decommission the pod with the
 # highest ordinal; afterwards, delete its volume claim.
@@ -50,7 +54,9 @@ spec:
     metadata:
       labels: {app: stele}
     spec:
-      terminationGracePeriodSeconds: 30
+      # A rollout deletes a pod even if another is down. The node then goes on serving until its
+      # stop costs no majority, for at most -stop-wait. This period is a minute longer.
+      terminationGracePeriodSeconds: 86460
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       affinity:
         podAntiAffinity:
@@ -60,7 +66,10 @@ spec:
                 matchLabels: {app: stele}
       containers:
         - name: stele
-          image: stele-cluster:latest
+          image: stele-cluster:1.0.0
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
           env:
             - name: POD
               valueFrom:
@@ -68,17 +77,23 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            - name: DOMAIN # of the Kubernetes cluster
+              value: cluster.local
+            - name: GOMEMLIMIT # a little below the limit
+              value: 1800MiB
           command:
             - sh
             - -c
             - |
+              at=stele.$NAMESPACE.svc.$DOMAIN:7100
               case $POD in
-              stele-[012]) set -- -peers stele-0=stele-0.stele:7100,stele-1=stele-1.stele:7100,stele-2=stele-2.stele:7100 ;;
-              *) set -- -join stele-0.stele:7100,stele-1.stele:7100,stele-2.stele:7100 ;;
+              stele-[012]) set -- -peers "stele-0=stele-0.$at,stele-1=stele-1.$at,stele-2=stele-2.$at" ;;
+              *) set -- -join "stele-0.$at,stele-1.$at,stele-2.$at" ;;
               esac
               api=stele-api.$NAMESPACE
-              exec cluster node "$@" -name "$POD" -advertise "$POD.stele:7100" -listen :7100 -dir /data/stele \
-                -http :8100 -http-hosts "$api,$api.svc,$api.svc.cluster.local" \
+              exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
+                -stop-wait 24h -memory-percent 50 \
+                -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN" \
                 -secret-file /etc/stele/secret -api-token-file /etc/stele/token
           ports:
             - {name: peers, containerPort: 7100}

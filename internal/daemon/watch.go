@@ -67,6 +67,7 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 		select {
 		case s := <-signals:
 			d.Log.Info("stopping", zap.Stringer("signal", s))
+			d.WaitToStop(ctx, signals)
 			return nil
 		case <-ctx.Done():
 			return nil
@@ -74,5 +75,28 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 			return err
 		case <-tick.C:
 		}
+	}
+}
+
+// WaitToStop returns when the node can stop without an outage, after Flags.StopWait, on a signal, or
+// when ctx ends. Watch calls it after a signal.
+func (d *Daemon) WaitToStop(ctx context.Context, signals <-chan os.Signal) {
+	if d.flags.StopWait <= 0 {
+		return
+	}
+	d.Log.Info("waiting until the stop costs no majority; another signal ends the wait", zap.Duration("limit", d.flags.StopWait))
+	ctx, cancel := context.WithTimeout(ctx, d.flags.StopWait)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- d.Node.WaitToStop(ctx) }()
+	var err error
+	select {
+	case err = <-result:
+	case <-signals:
+		cancel()
+		err = <-result
+	}
+	if err != nil {
+		d.Log.Warn("stopping without waiting any longer", zap.Error(err))
 	}
 }

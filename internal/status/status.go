@@ -25,7 +25,17 @@ type Report struct {
 	Quarantine        []Quarantine
 	Relays            []string `json:",omitempty"` // members through which it reaches others
 	Clients           int      `json:",omitempty"` // that are connected to it
+	Stop              Stop     `json:",omitempty"`
 }
+
+// Stop is the state of a node that wants to stop. It is empty for other nodes.
+type Stop string
+
+// The states of a node that wants to stop.
+const (
+	Waiting Stop = "waiting" // for its turn
+	Leaving Stop = "leaving" // others must not count on it
+)
 
 // A Leader describes a partition that the node leads.
 type Leader struct {

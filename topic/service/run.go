@@ -46,6 +46,7 @@ func Main(cfg stele.Config, setup Setup) {
 }
 
 // Run runs a service until ctx ends, and returns nil after a clean stop. It handles no signals.
+// With -stop-wait, it first goes on serving while its stop would cost a majority.
 //
 // It adds the service's flags to f and parses args. A flag that is not given is read from its
 // variable, such as STELE_PEERS for -peers, and otherwise from cfg. STELE_TOKEN holds the admin
@@ -82,7 +83,16 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 		return err
 	}
 	life, fail := context.WithCancelCause(context.WithoutCancel(ctx))
-	defer context.AfterFunc(ctx, func() { fail(nil) })()
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	waiting.Go(func() {
+		select {
+		case <-ctx.Done():
+			p.WaitToStop(life, nil)
+			fail(nil)
+		case <-life.Done():
+		}
+	})
 	web := &http.Server{Handler: p, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
 	var starting sync.WaitGroup
 	if listener != nil {
@@ -171,12 +181,15 @@ func (p *process) restoreOnce(ctx context.Context) error {
 	return err
 }
 
+// drainTime bounds the stop of the application. Handlers get o.drain after the requests have had it,
+// and their results must then be stored.
+func (o *options) drainTime() time.Duration { return 2*(o.drain+closeTime) + time.Second }
+
 // stop drains the requests and then the workers, and closes the node. A signal aborts it.
 func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *sync.WaitGroup) error {
 	p.SetUnready(&daemon.Unready{Code: "stopping", Reason: "the application is stopping"})
 	drained := make(chan error, 1)
-	// Handlers get p.drain after the requests have had it, and their results must then be stored.
-	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), 2*(p.drain+closeTime)+time.Second)
+	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), p.drainTime())
 	defer cancel()
 	go func() {
 		requests, enough := clock.WithTimeout(ctx, clock.System(), p.drain)

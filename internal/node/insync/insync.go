@@ -1,5 +1,6 @@
 // Package insync decides when a rolling restart may continue. A [Check] follows one
-// node until it is in sync, and [PlanStop] finds what stopping a node would take offline.
+// node until it is in sync, [PlanStop] finds what stopping a node would take offline, and a
+// [Turn] waits until that is nothing.
 package insync
 
 import (

@@ -18,6 +18,9 @@ type Outage struct {
 	Partitions []Partition
 }
 
+// None reports whether everything would keep its majority.
+func (o Outage) None() bool { return !o.Metadata && len(o.Partitions) == 0 }
+
 // reportTimeout is how long a node may take to report before it counts as down.
 const reportTimeout = 1500 * time.Millisecond
 
@@ -29,7 +32,7 @@ func PlanStop(ctx context.Context, v View, stop raftlog.NodeID, source status.So
 	first := gather(ctx, v, stop, source)
 	outage := outageOf(v, stop, first, first)
 	for _, wait := range []time.Duration{within / 16, within * 3 / 16, within * 3 / 4} {
-		if !outage.Metadata && len(outage.Partitions) == 0 || clock.Sleep(ctx, clock.System(), wait, nil) != nil {
+		if outage.None() || clock.Sleep(ctx, clock.System(), wait, nil) != nil {
 			break
 		}
 		outage = outageOf(v, stop, first, gather(ctx, v, stop, source))
@@ -42,6 +45,25 @@ type sample struct {
 	ready   map[raftlog.NodeID]bool
 	active  map[replica]bool // it leads or follows a leader
 	leaders map[raftlog.GroupID]leader
+	stop    map[raftlog.NodeID]status.Stop // has all that responded
+}
+
+func (s sample) responded(node raftlog.NodeID) bool {
+	_, ok := s.stop[node]
+	return ok
+}
+
+// stays reports whether a node is ready, and not about to stop.
+func (s sample) stays(node raftlog.NodeID) bool {
+	return s.ready[node] && s.stop[node] != status.Leaving
+}
+
+// voters returns the voters of a partition: one list, or two in a joint configuration.
+func (s sample) voters(p Partition) [][]raftlog.NodeID {
+	if configs := s.leaders[p.Group].Voters; configs != nil {
+		return configs
+	}
+	return [][]raftlog.NodeID{nodesOf(p.Replicas)}
 }
 
 type replica struct {
@@ -90,9 +112,9 @@ func cutOff(v View, stop raftlog.NodeID, reports map[raftlog.NodeID]status.Repor
 }
 
 func sampleOf(reports map[raftlog.NodeID]status.Report) sample {
-	s := sample{map[raftlog.NodeID]bool{}, map[replica]bool{}, map[raftlog.GroupID]leader{}}
+	s := sample{map[raftlog.NodeID]bool{}, map[replica]bool{}, map[raftlog.GroupID]leader{}, map[raftlog.NodeID]status.Stop{}}
 	for node, r := range reports {
-		s.ready[node] = r.Readiness == "ready"
+		s.ready[node], s.stop[node] = r.Readiness == "ready", r.Stop
 		for _, g := range r.Following {
 			s.active[replica{g, node}] = true
 		}
@@ -106,8 +128,8 @@ func sampleOf(reports map[raftlog.NodeID]status.Report) sample {
 	return s
 }
 
-// outageOf decides from an earlier and a later sample, which may be the same.
-func outageOf(v View, stop raftlog.NodeID, first, last sample) (o Outage) {
+// metadataVoters returns the current and the outgoing voters of the metadata group.
+func (v View) metadataVoters() (configs [][]raftlog.NodeID) {
 	for _, voters := range [][]raftlog.ReplicaID{v.Conf.Voters, v.Conf.VotersOutgoing} {
 		nodes := make([]raftlog.NodeID, len(voters)) // 0 for a voter that is no member
 		for _, m := range v.Members {
@@ -115,15 +137,17 @@ func outageOf(v View, stop raftlog.NodeID, first, last sample) (o Outage) {
 				nodes[i] = m.Node
 			}
 		}
-		o.Metadata = o.Metadata || needs(nodes, stop, func(n raftlog.NodeID) bool { return last.ready[n] })
+		configs = append(configs, nodes)
 	}
+	return configs
+}
+
+// outageOf decides from an earlier and a later sample, which may be the same.
+func outageOf(v View, stop raftlog.NodeID, first, last sample) (o Outage) {
+	o.Metadata = slices.ContainsFunc(v.metadataVoters(), func(voters []raftlog.NodeID) bool { return needs(voters, stop, last.stays) })
 	for p := range v.partitions {
-		configs := last.leaders[p.Group].Voters
-		if configs == nil {
-			configs = [][]raftlog.NodeID{nodesOf(p.Replicas)}
-		}
 		inSync := func(n raftlog.NodeID) bool { return caughtUp(replica{p.Group, n}, first, last) }
-		if slices.ContainsFunc(configs, func(voters []raftlog.NodeID) bool { return needs(voters, stop, inSync) }) {
+		if slices.ContainsFunc(last.voters(p), func(voters []raftlog.NodeID) bool { return needs(voters, stop, inSync) }) {
 			o.Partitions = append(o.Partitions, p)
 		}
 	}
@@ -139,19 +163,23 @@ func nodesOf(replicas []metastore.Assignment) (nodes []raftlog.NodeID) {
 
 // needs reports whether stop is a voter, and the others that are in sync are no majority.
 func needs(voters []raftlog.NodeID, stop raftlog.NodeID, inSync func(raftlog.NodeID) bool) bool {
-	others := 0
-	for _, n := range voters {
-		if n != stop && inSync(n) {
-			others++
+	return slices.Contains(voters, stop) && !majority(voters, func(n raftlog.NodeID) bool { return n != stop && inSync(n) })
+}
+
+func majority(voters []raftlog.NodeID, f func(raftlog.NodeID) bool) bool {
+	n := 0
+	for _, node := range voters {
+		if f(node) {
+			n++
 		}
 	}
-	return slices.Contains(voters, stop) && others <= len(voters)/2
+	return n > len(voters)/2
 }
 
 func caughtUp(r replica, first, last sample) bool {
 	before, now := first.leaders[r.group], last.leaders[r.group]
 	switch {
-	case !last.ready[r.node] || !last.active[r] || now.node == 0 || slices.Contains(now.Silent, r.node):
+	case !last.stays(r.node) || !last.active[r] || now.node == 0 || slices.Contains(now.Silent, r.node):
 		return false
 	case now.hasAll(r.node) || before.hasAll(r.node):
 		return true

@@ -33,21 +33,22 @@ type process struct {
 	http  string
 	peers string
 	join  []string // arguments in place of -peers
-	word  string   // the command, "" for node
+	flags []string
+	word  string // the command, "" for node
 	dir   string
 	cmd   *exec.Cmd
 	log   *os.File
 }
 
 // startProcesses starts nodes a, b and c.
-func startProcesses(t *testing.T) []*process {
+func startProcesses(t *testing.T, flags ...string) []*process {
 	t.Helper()
 	dir := t.TempDir()
 	var nodes []*process
 	var peers []string
 	free := freeAddrs(t, 6)
 	for i, name := range []string{"a", "b", "c"} {
-		p := &process{t: t, name: name, http: free[2*i], dir: filepath.Join(dir, name)}
+		p := &process{t: t, name: name, http: free[2*i], dir: filepath.Join(dir, name), flags: flags}
 		peers = append(peers, fmt.Sprintf("%s=%s@%s", name, free[2*i+1], p.http))
 		nodes = append(nodes, p)
 	}
@@ -98,7 +99,7 @@ func (p *process) start() {
 	} else {
 		args = append(args, "-peers", p.peers)
 	}
-	p.cmd = exec.Command(program, args...)
+	p.cmd = exec.Command(program, append(args, p.flags...)...)
 	p.cmd.Env = append(os.Environ(), asProgram+"=1")
 	p.cmd.Stderr = p.log
 	require.NoError(p.t, p.cmd.Start())

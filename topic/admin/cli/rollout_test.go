@@ -46,7 +46,7 @@ func TestManifestCommand(t *testing.T) {
 	script := strings.Replace(fromManifest(t, `(?s)- \|\n(.*?)\n +ports:`), "exec cluster node", "echo", 1)
 	for pod, joins := range map[string]bool{"stele-0": false, "stele-2": false, "stele-3": true, "stele-10": true} {
 		sh := exec.Command("sh", "-c", script)
-		sh.Env = []string{"POD=" + pod, "NAMESPACE=default"}
+		sh.Env = []string{"POD=" + pod, "NAMESPACE=default", "DOMAIN=" + fromManifest(t, `name: DOMAIN.*\s+value: (\S+)`)}
 		out, err := sh.Output()
 		require.NoError(t, err)
 		args := strings.Fields(string(out))
@@ -56,6 +56,11 @@ func TestManifestCommand(t *testing.T) {
 		n, err := parseNode(args, testConsole(nil, io.Discard, io.Discard))
 		require.NoError(t, err, pod)
 		require.Equal(t, pod, n.Config.Name)
+		require.Equal(t, pod+".stele.default.svc.cluster.local:7100", n.Config.Advertise)
+		grace, err := time.ParseDuration(fromManifest(t, `terminationGracePeriodSeconds: (\d+)`) + "s")
+		require.NoError(t, err)
+		require.Positive(t, n.StopWait)
+		require.Greater(t, grace, n.StopWait+n.StopTimeout)
 		require.Equal(t, joins, len(n.Config.Join) > 0, pod)
 	}
 }
@@ -91,6 +96,12 @@ type majorityWatch struct {
 	sync.Mutex           // held during a sample
 	history    [][]int64 // per sample and partition, the high watermark that a majority had
 	floor      int       // index of a sample that the majority must not fall below
+	last       map[replicaOf]int64
+}
+
+type replicaOf struct {
+	process   *process
+	partition uint32
 }
 
 // trail is the number of samples by which a replica that has caught up may lag.
@@ -100,13 +111,18 @@ const trail = 50
 func (w *majorityWatch) sample(partitions int) {
 	w.Lock()
 	defer w.Unlock()
-	marks := make([][]int64, partitions)
+	marks, before := make([][]int64, partitions), w.last
+	w.last = map[replicaOf]int64{}
 	for _, p := range w.nodes {
 		var status api.StatusAnswer
 		p.get("/status", &status) // a stopped process has no replicas
 		for _, g := range status.Groups {
 			if g.Topic == "lines" && g.Error == "" {
-				marks[g.Partition] = append(marks[g.Partition], g.HighWatermark)
+				r := replicaOf{p, g.Partition}
+				if w.last[r] = g.HighWatermark; g.Role == "leader" && !g.Readable {
+					w.last[r] = before[r] // a new leader reports none until it has committed an entry
+				}
+				marks[g.Partition] = append(marks[g.Partition], w.last[r])
 			}
 		}
 	}
@@ -135,8 +151,8 @@ func (w *majorityWatch) raiseFloor() {
 }
 
 // TestRollout restarts three processes under load as Kubernetes would with the manifest:
-// it stops the next one as soon as the probes of the last have passed. The second loses
-// its volume.
+// it signals the highest whatever the state of the others, and the next as soon as the
+// probes of the last have passed. The lowest is down at first. The second loses its volume.
 func TestRollout(t *testing.T) {
 	longtest.Skip(t) // about a minute: a wiped node is admitted after 30 s
 	defer http.DefaultClient.CloseIdleConnections()
@@ -150,12 +166,12 @@ func TestRollout(t *testing.T) {
 			}
 		}
 	}
-	nodes := startProcesses(t)
+	nodes := startProcesses(t, "-stop-wait", fromManifest(t, `-stop-wait (\S+)`))
 	var service atomic.Pointer[string] // the addresses of the ready pods
-	serve := func(except *process) {
+	serve := func(except ...*process) {
 		var addrs []string
 		for _, p := range nodes {
-			if p != except {
+			if !slices.Contains(except, p) {
 				addrs = append(addrs, p.http)
 			}
 		}
@@ -164,7 +180,7 @@ func TestRollout(t *testing.T) {
 	for _, p := range nodes {
 		passProbes(p)
 	}
-	serve(nil)
+	serve()
 	mustRun(t, "", "create", "-topic", "lines", "-partitions", fmt.Sprint(partitions), "-http", *service.Load())
 
 	// Each write has one attempt's outcome: produce fails rather than repeat what is in doubt.
@@ -206,9 +222,23 @@ func TestRollout(t *testing.T) {
 	})
 
 	for i, p := range slices.Backward(nodes) {
-		serve(p)
 		watch.sample(partitions) // so that none spans both the last start and this stop
-		require.Zero(t, p.end(syscall.SIGTERM))
+		if down := nodes[0]; i == 2 {
+			serve(down)
+			require.Zero(t, down.end(syscall.SIGTERM))
+			serve(down, p)
+			require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+			write(4e8, 20_000)
+			time.Sleep(10 * time.Second) // the watch and the load notice if p stops
+			require.True(t, p.get("/ready", nil), "it serves while its stop would cost the majority")
+			down.start()
+			require.NoError(t, p.cmd.Wait())
+			passProbes(down)
+			serve(p)
+		} else {
+			serve(p)
+			require.Zero(t, p.end(syscall.SIGTERM))
+		}
 		if i == 1 {
 			require.NoError(t, os.RemoveAll(p.dir))
 		}
@@ -225,7 +255,7 @@ func TestRollout(t *testing.T) {
 		watch.raiseFloor()
 		p.start()
 		passProbes(p)
-		serve(nil)
+		serve()
 
 		// The next node is about to stop, so this one must complete every majority.
 		has := p.partitions()
@@ -250,7 +280,12 @@ func TestRollout(t *testing.T) {
 	lines := strings.Count(mustRun(t, "", "consume", "-topic", "lines", "-http", *service.Load()), "\n")
 	require.EqualValues(t, acked.Load(), lines, "every write is there once")
 	t.Logf("%d records, %d samples", lines, len(watch.history))
+
+	// The set is deleted.
 	for _, p := range nodes {
-		require.Zero(t, p.end(syscall.SIGTERM))
+		require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+	}
+	for _, p := range nodes {
+		require.NoError(t, p.cmd.Wait())
 	}
 }

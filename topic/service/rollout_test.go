@@ -1,0 +1,101 @@
+package service
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+// The manifest's arguments suit a service, whose drain fits into the grace period.
+func TestManifestSuitsAService(t *testing.T) {
+	if _, err := exec.LookPath("sh"); err != nil {
+		t.Skip(err)
+	}
+	manifest, err := os.ReadFile("../../examples/cluster/kubernetes.yaml")
+	require.NoError(t, err)
+	find := func(pattern string) string { return string(regexp.MustCompile(pattern).FindSubmatch(manifest)[1]) }
+	script, secrets := find(`(?s)- \|\n(.*?)\n +ports:`), t.TempDir()
+	for _, file := range regexp.MustCompile(`/etc/stele/(\w+)`).FindAllStringSubmatch(script, -1) {
+		require.NoError(t, os.WriteFile(filepath.Join(secrets, file[1]), []byte(strings.Repeat(file[1], 8)), 0o600))
+	}
+	sh := exec.Command("sh", "-c", strings.NewReplacer("exec cluster node", "echo -serve :8080", "/etc/stele", secrets).Replace(script))
+	sh.Env = []string{"POD=stele-1", "NAMESPACE=shop", "DOMAIN=cluster.local"}
+	args, err := sh.Output()
+	require.NoError(t, err)
+	noEnv := func(string) (string, bool) { return "", false }
+	o, err := parse(flag.NewFlagSet("", flag.ContinueOnError), strings.Fields(string(args)), noEnv, stele.Config{Cluster: "shop"})
+	require.NoError(t, err)
+	require.Equal(t, "stele-1.stele.shop.svc.cluster.local:7100", o.node.Config.Advertise)
+	grace, err := time.ParseDuration(find(`terminationGracePeriodSeconds: (\d+)`) + "s")
+	require.NoError(t, err)
+	require.Positive(t, o.node.StopWait)
+	require.Greater(t, grace, o.node.StopWait+o.drainTime()+o.node.StopTimeout)
+}
+
+func TestServiceWaitsForItsTurnToStop(t *testing.T) {
+	longtest.SkipSlow(t)
+	var peers []string
+	var ports []net.Listener
+	for i := range 3 {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		peers, ports = append(peers, fmt.Sprintf("n%d=%s", i, l.Addr())), append(ports, l)
+	}
+	for _, l := range ports {
+		require.NoError(t, l.Close())
+	}
+	type pod struct {
+		stop    context.CancelFunc
+		service chan *Service
+		exit    chan error
+	}
+	dir := t.TempDir()
+	start := func(i int) (p pod) {
+		ctx, stop := context.WithCancel(t.Context())
+		p = pod{stop, make(chan *Service, 1), make(chan error, 1)}
+		f := flag.NewFlagSet("", flag.ContinueOnError)
+		f.SetOutput(io.Discard)
+		args := []string{"-name", fmt.Sprint("n", i), "-peers", strings.Join(peers, ","), "-http", "127.0.0.1:0", "-serve", "", "-stop-wait", "1m"}
+		cfg := stele.Config{Cluster: "shop", Dir: filepath.Join(dir, args[1]), DiskReserve: -1}
+		go func() {
+			p.exit <- Run(ctx, f, args, cfg, func(_ context.Context, s *Service) error { p.service <- s; return nil })
+		}()
+		return p
+	}
+	pods := []pod{start(0), start(1), start(2)}
+	var last *Service
+	for _, p := range pods {
+		select {
+		case last = <-p.service:
+			require.NoError(t, last.Node.WaitInSync(t.Context()))
+		case err := <-p.exit:
+			t.Fatal(err)
+		}
+	}
+	pods[0].stop()
+	require.NoError(t, <-pods[0].exit)
+
+	pods[2].stop()
+	require.Never(t, func() bool { return last.life.Err() != nil }, 2*time.Second, 100*time.Millisecond, "it works on while a node is down")
+	pods[0] = start(0)
+	require.NoError(t, <-pods[2].exit)
+
+	pods[0].stop()
+	pods[1].stop()
+	require.NoError(t, <-pods[0].exit)
+	require.NoError(t, <-pods[1].exit)
+}
