@@ -100,12 +100,13 @@ var removers = map[string]string{
 	"storage/reserve.go":       "ballast",
 	"storage/stage.go":         "an abandoned staged log",
 
-	"topic/admin/cli/backup.go":             "a partial archive",
-	"topic/admin/cli/quarantine_offline.go": "a quarantined directory of a stopped node, named in full by an operator",
-	"topic/archive/dir.go":                  "objects of an archive, and their partial files",
-	"topic/ingress/drain.go":                "the empty marker of a cancelled decommission",
-	"topic/internal/deliver/spool/write.go": "ingress files whose records were delivered, copied, or discarded against a proof",
-	"topic/internal/store/stores/worker.go": "the local copy of a store, which its topic rebuilds",
+	"topic/admin/cli/backup.go":                 "a partial archive",
+	"topic/admin/cli/quarantine_offline.go":     "a quarantined directory of a stopped node, named in full by an operator",
+	"topic/archive/dir.go":                      "objects of an archive, and their partial files",
+	"topic/ingress/drain.go":                    "the empty marker of a cancelled decommission",
+	"topic/internal/deliver/spool/write.go":     "ingress files whose records were delivered, copied, or discarded against a proof",
+	"topic/internal/store/pebblestore/adopt.go": "a store's own database, once it is durable in the shared one",
+	"topic/internal/store/stores/worker.go":     "the local copy of a store, which its topic rebuilds",
 }
 
 // isList reports whether it is a list in memory that something is removed from.
