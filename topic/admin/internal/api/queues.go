@@ -25,6 +25,8 @@ type QueueStatus struct {
 	Acked        int64  `json:"acked"`
 	DeadLettered int64  `json:"dead_lettered"`
 	Removed      int64  `json:"removed"`
+	Canceled     int64  `json:"canceled"`
+	Paused       bool   `json:"paused"`
 }
 
 // A Queue is a queue's status with its settings.
@@ -42,7 +44,7 @@ type Queue struct {
 func QueueOf(name string, s stele.QueueStatus) Queue {
 	c := s.Config
 	return Queue{
-		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed},
+		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed, s.Canceled, s.Paused},
 		c.Visibility.String(), c.DeadLetter, c.MaxAttempts, c.RetryDelay.String(), c.MaxRetryDelay.String(), c.Timeout.String(), c.DeleteFinished,
 	}
 }

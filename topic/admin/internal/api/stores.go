@@ -37,8 +37,15 @@ type BrokenLease struct {
 
 // Scheduled is a record that waits for its time.
 type Scheduled struct {
-	ID    string    `json:"id,omitempty"`
-	Topic string    `json:"topic"`
-	At    time.Time `json:"at"`
+	ID     string    `json:"id,omitempty"`
+	Topic  string    `json:"topic"`
+	At     time.Time `json:"at"` // of a recurring record, its next occurrence
+	Repeat string    `json:"repeat,omitempty"`
+	Last   time.Time `json:"last,omitzero"`
 	Content
+}
+
+// Added says whether a record was scheduled.
+type Added struct {
+	Added bool `json:"added"`
 }

@@ -18,7 +18,7 @@ import (
 // actions lists the operations that have a form, with the one whose result the form shows first.
 var actions = map[string]string{
 	"configureTopic": "topicSettings", "deleteTopic": "", "undeleteTopic": "", "moveReplica": "",
-	"configureQueue": "describeQueue", "redrive": "", "replayQueue": "",
+	"configureQueue": "describeQueue", "redrive": "", "replayQueue": "", "pauseQueue": "", "resumeQueue": "", "cancelJob": "", "cancelScheduled": "",
 	"resetGroup": "", "seekGroup": "", "deleteGroup": "",
 	"deleteKeys": "", "breakLease": "",
 	"decommission": "planDecommission", "cancelDecommission": "", "backup": "",
@@ -76,6 +76,8 @@ func (p *page) newForm() bool {
 	switch {
 	case get("queue") != "" && o.Name == "redrive":
 		f.Back = link("queue", "topic", get("topic"), "queue", get("queue"), "state", "dead")
+	case o.Name == "cancelScheduled":
+		f.Back = link("store", "kind", "schedule", "store", get("store"))
 	case get("queue") != "":
 		f.Back = link("queue", "topic", get("topic"), "queue", get("queue"))
 	case get("group") != "" && o.Name != "deleteGroup":

@@ -84,7 +84,7 @@ var errorClasses = []errorClass{
 	{"group_not_found", 404, is(stele.ErrGroupNotFound)},
 	{"queue_not_found", 404, is(stele.ErrQueueNotFound)},
 	{"not_attached", 404, is(stele.ErrNotAttached)},
-	{"entry_not_found", 404, is(kv.ErrNotFound, lease.ErrNotHeld, errNoEntry)},
+	{"entry_not_found", 404, is(kv.ErrNotFound, lease.ErrNotHeld, errNoEntry, errNoJob)},
 	{"group_active", 409, is(stele.ErrGroupActive)},
 	{"queue_exists", 409, is(stele.ErrQueueExists)},
 	{"stale_receipt", 409, is(stele.ErrStaleReceipt)},

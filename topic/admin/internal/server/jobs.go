@@ -12,7 +12,7 @@ import (
 )
 
 func jobOps() []declaration {
-	return []declaration{
+	return append(controlOps(),
 		unary("listJobs", "GET "+queuePath+"/jobs", Read, (*Server).listJobs, "list a queue's jobs without leasing them").
 			command("queue jobs", printPage[jobsIn]("PARTITION OFFSET ATTEMPTS UNTIL ERROR KEY VALUE", func(j api.Job) []any {
 				return []any{j.Partition, j.Offset, j.Attempts, when(j.Until), cmp.Or(j.Error, "-"), j.KeyText(), j.ValueText()}
@@ -25,7 +25,7 @@ func jobOps() []declaration {
 			"Each letter is sent once, so it is safe to repeat. The exception is a single letter that is\n"+
 			"not the oldest of its partition: it stays listed, and is sent again by a later redrive.").
 			command("queue redrive", printRedriven).confirm("queue"),
-	}
+	)
 }
 
 type jobsIn struct {

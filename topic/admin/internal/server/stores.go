@@ -43,7 +43,7 @@ func storeOps() []declaration {
 		unary("breakLease", "POST /leases/{store}/break", Change, (*Server).breakLease,
 			"take a lease from its holder\nIt can no longer be renewed, and passes on when it is released or expires.").
 			command("lease break", printBroken).confirm("store"),
-		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled, "list the scheduled records, the earliest first").
+		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled, "list the scheduled records, the recurring ones first").
 			command("schedule list", printPage[scheduledIn](scheduledColumns, scheduledRow)),
 		unary("getScheduled", "GET /schedules/{store}/entry", Read, (*Server).getScheduled, "show a scheduled record").
 			command("schedule get", func(w io.Writer, _ idIn, it api.Scheduled) {
@@ -191,10 +191,10 @@ func printBroken(w io.Writer, in breakIn, l api.BrokenLease) {
 	fmt.Fprintf(w, "broke the lease with token %d; it passes on when it is released or expires\n", l.Token)
 }
 
-const scheduledColumns = "ID DUE TOPIC KEY VALUE"
+const scheduledColumns = "ID DUE REPEAT LAST TOPIC KEY VALUE"
 
 func scheduledRow(it api.Scheduled) []any {
-	return []any{cmp.Or(it.ID, "-"), when(it.At), it.Topic, it.KeyText(), it.ValueText()}
+	return []any{cmp.Or(it.ID, "-"), when(it.At), cmp.Or(it.Repeat, "-"), when(it.Last), it.Topic, it.KeyText(), it.ValueText()}
 }
 
 type scheduledIn struct {
@@ -208,7 +208,7 @@ func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Pa
 		return page, err
 	}
 	return pageOf(in.paging, scheduler.All(ctx), func(p *pager[api.Scheduled], it schedule.Item) api.Scheduled {
-		return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Content: p.content(&it.Record)}
+		return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Repeat: it.Repeat, Last: it.Last, Content: p.content(&it.Record)}
 	})
 }
 
@@ -227,5 +227,5 @@ func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, erro
 		err = errNoEntry
 	}
 	content, _ := api.ContentOf(&it.Record, 0)
-	return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Content: content}, err
+	return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Repeat: it.Repeat, Last: it.Last, Content: content}, err
 }

@@ -1,0 +1,104 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/schedule"
+)
+
+func controlOps() []declaration {
+	return []declaration{
+		unary("pauseQueue", "POST "+queuePath+"/pause", Change, controlling((*stele.Queue).Pause),
+			"stop a queue from handing out jobs\nRunning jobs finish, and producers are not affected.").
+			command("queue pause", func(w io.Writer, in queueRef, _ empty) { fmt.Fprintf(w, "paused %s\n", in.Queue) }),
+		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "end the pause of a queue").
+			command("queue resume", func(w io.Writer, in queueRef, _ empty) { fmt.Fprintf(w, "resumed %s\n", in.Queue) }),
+		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze), "postpone leased jobs without using up an attempt").
+			command("queue snooze", nil),
+		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
+			"drop a waiting, running or retrying job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
+			command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
+				fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
+			}).confirm("queue"),
+		unary("addScheduled", "POST /schedules/{store}/entry", Change, (*Server).addScheduled,
+			"schedule a record, once or repeatedly\nIt replaces the waiting one with the same ID.").
+			command("schedule add", func(w io.Writer, in addScheduledIn, a api.Added) {
+				if a.Added {
+					fmt.Fprintf(w, "scheduled %q\n", in.ID)
+				} else {
+					fmt.Fprintf(w, "%q is already scheduled\n", in.ID)
+				}
+			}),
+		unary("cancelScheduled", "DELETE /schedules/{store}/entry", Change, (*Server).cancelScheduled,
+			"remove a scheduled or recurring record\nA program that declares a recurring one adds it again when it starts.").
+			command("schedule cancel", func(w io.Writer, in idIn, _ empty) { fmt.Fprintf(w, "canceled %q\n", in.ID) }).confirm("store"),
+	}
+}
+
+func controlling(control func(*stele.Queue, context.Context) error) func(*Server, context.Context, queueRef) (empty, error) {
+	return func(s *Server, ctx context.Context, in queueRef) (empty, error) {
+		return s.withQueue(ctx, in, func(q *stele.Queue) error { return control(q, ctx) })
+	}
+}
+
+var errNoJob = &requestError{http.StatusNotFound, stele.OutcomeRefused, "the queue has no such job, or is already done with it"}
+
+type cancelJobIn struct {
+	queueRef
+	Partition *uint32       `param:"partition,required" help:"<number> of the job's partition"`
+	Offset    *stele.Offset `param:"offset,required" help:"<offset> of the job"`
+}
+
+func (s *Server) cancelJob(ctx context.Context, in cancelJobIn) (empty, error) {
+	return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error {
+		canceled, err := q.Cancel(ctx, *in.Partition, *in.Offset)
+		if err == nil && !canceled {
+			return errNoJob
+		}
+		return err
+	})
+}
+
+type addScheduledIn struct {
+	idIn
+	Topic    string        `param:"topic,required" help:"<name> of the topic that gets the record"`
+	Key      string        `param:"key,private" help:"<text> of the record's key"`
+	Value    string        `param:"value,private" help:"<text> of the record's value"`
+	After    time.Duration `param:"after" help:"<duration> until it is due (default: at once)"`
+	Repeat   string        `param:"repeat" help:"<rule> by which it recurs, such as '@every 10m' or 'CRON_TZ=Europe/Berlin 0 9 * * *'"`
+	IfAbsent bool          `param:"if-absent" help:"change nothing if a record with the ID is waiting"`
+}
+
+func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added, error) {
+	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	if err != nil {
+		return api.Added{}, err
+	}
+	it := schedule.Item{ID: in.ID, Topic: in.Topic, After: in.After, Repeat: in.Repeat, Record: stele.Record{Value: []byte(in.Value)}}
+	if in.Key != "" {
+		it.Record.Key = []byte(in.Key)
+	}
+	if !in.IfAbsent {
+		return api.Added{Added: true}, scheduler.Add(ctx, it)
+	}
+	added, err := scheduler.AddIfAbsent(ctx, it)
+	return api.Added{Added: added}, err
+}
+
+func (s *Server) cancelScheduled(ctx context.Context, in idIn) (empty, error) {
+	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	if err != nil {
+		return empty{}, err
+	}
+	canceled, err := scheduler.Cancel(ctx, in.ID)
+	if err == nil && !canceled {
+		err = errNoEntry
+	}
+	return empty{}, err
+}
