@@ -64,6 +64,7 @@ type Leader struct {
 type Queue struct {
 	Name                                        string
 	Depth, Leased, Delayed, Acked, DeadLettered uint64 `json:",omitempty"`
+	Paused                                      bool   `json:",omitempty"`
 }
 
 // A ConsumerGroup describes a consumer group that a partition coordinates.

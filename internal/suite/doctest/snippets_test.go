@@ -28,6 +28,7 @@ var imports = map[string]string{
 	"lease":      module + "/topic/lease",
 	"queue":      module + "/topic/queue",
 	"schedule":   module + "/topic/schedule",
+	"service":    module + "/topic/service",
 	"state":      module + "/topic/state",
 	"admin":      module + "/topic/admin",
 	"archive":    module + "/topic/archive",

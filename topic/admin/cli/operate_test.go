@@ -74,6 +74,7 @@ func TestOperateAService(t *testing.T) {
 	expect("queue configure -dead-letter="+q, "0 name q depth 3 .* dead-letter - max-attempts 0 retry-delay 5s ")
 
 	expect("queue pause"+q, "0 paused q$")
+	expect("queues", `0 TOPIC .* t q \(paused\) 3 `)
 	expect("queue cancel -partition 0 -offset 2"+q, "0 canceled job 0/2 of q$")
 	expect("queue cancel -partition 0 -offset 2 -json"+q, `1 .*"entry_not_found"}$`)
 	expect("queue cancel -partition 0"+q, "2 .*offset")

@@ -63,6 +63,7 @@ type QueueSummary struct {
 	Leased       uint64 `json:"leased"`
 	Delayed      uint64 `json:"delayed"`
 	DeadLettered uint64 `json:"dead_lettered"`
+	Paused       bool   `json:"paused"`
 	Partial      bool   `json:"partial,omitempty"` // some partitions are not counted
 }
 

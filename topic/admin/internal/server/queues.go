@@ -159,7 +159,7 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 				counted[q.Name]++
 				sums[q.Name] = api.QueueSummary{
 					Topic: t.Name, Name: q.Name, Depth: sum.Depth + q.Depth, Leased: sum.Leased + q.Leased, Delayed: sum.Delayed + q.Delayed,
-					DeadLettered: sum.DeadLettered + q.DeadLettered, Partial: counted[q.Name] < len(t.Partitions),
+					DeadLettered: sum.DeadLettered + q.DeadLettered, Paused: sum.Paused || q.Paused, Partial: counted[q.Name] < len(t.Partitions),
 				}
 			}
 		}
@@ -173,6 +173,9 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 
 func printAllQueues(w io.Writer, _ none, list api.QueueList) {
 	table(w, "TOPIC QUEUE DEPTH LEASED DELAYED DEAD-LETTERED", list.Queues, func(q api.QueueSummary) []any {
+		if q.Paused {
+			q.Name += " (paused)"
+		}
 		if q.Partial {
 			q.Name += " (some partitions are not counted)"
 		}

@@ -49,10 +49,13 @@ func TestACanceledRecordIsNeverDelivered(t *testing.T) {
 				p.do(Op{Kind: Park, Queue: q.ID, Items: items(q.Delayed(0))})
 			case 2:
 				for _, task := range q.Parking() {
-					task.Body = "body"
-					store = append(store, task)
+					if task.Body = "body"; !slices.Contains(store, task) {
+						store = append(store, task)
+					}
 				}
-				p.do(Op{Kind: Parked, Queue: q.ID, Items: items(q.Parking())})
+				if rng.IntN(2) == 0 { // otherwise the store has them, and the queue does not know yet
+					p.do(Op{Kind: Parked, Queue: q.ID, Items: items(q.Parking())})
+				}
 			case 3:
 				slices.SortFunc(store, func(a, b Task) int { return a.Compare(b.Slot) })
 				p.do(Op{Kind: Resume, Queue: q.ID, Shelf: q.Shelf.ID, Tasks: store})
