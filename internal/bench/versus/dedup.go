@@ -81,10 +81,14 @@ func (p *phase) run(ctx context.Context, r *run, d Deduplicator, withIDs bool, d
 	}
 	err := sleep(ctx, duration)
 	l.stop()
-	u := meter()
+	p.add(meter(), l)
+	return errors.Join(err, l.err())
+}
+
+// add counts a round.
+func (p *phase) add(u usage, l *load) {
 	p.seconds, p.cpu, p.busy, p.steal = p.seconds+u.seconds, p.cpu+u.cpu, p.busy+u.busy, p.steal+u.steal
 	p.written, p.device, p.records = p.written+u.written, p.device+u.device, p.records+l.acked.Load()
-	return errors.Join(err, l.err())
 }
 
 func (s *steleSubject) SetWindow(ctx context.Context, window time.Duration) error {

@@ -24,6 +24,7 @@ import (
 type etcdSubject struct {
 	inProcess bool // call the server directly instead of through gRPC
 
+	network
 	routes  // of the one group
 	members []*embed.Etcd
 	clients []*clientv3.Client // by node
@@ -49,16 +50,20 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	if err != nil {
 		return err
 	}
+	public, err := s.expose(addrs[nodes:])
+	if err != nil {
+		return err
+	}
 	var cluster []string
 	for i := range nodes {
-		cluster = append(cluster, nodeName(i)+"=http://"+addrs[nodes+i])
+		cluster = append(cluster, nodeName(i)+"=http://"+public[i])
 	}
 	var starters errgroup.Group
 	for i := range nodes {
 		c := embed.NewConfig()
 		c.Name, c.Dir, c.InitialCluster = nodeName(i), filepath.Join(dir, nodeName(i)), strings.Join(cluster, ",")
 		c.ListenClientUrls, c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: addrs[i]}}, []url.URL{{Scheme: "http", Host: addrs[nodes+i]}}
-		c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, c.ListenPeerUrls
+		c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, []url.URL{{Scheme: "http", Host: public[i]}}
 		c.QuotaBackendBytes, c.MaxTxnOps, c.UnsafeNoFsync = 32<<30, 1024, !durable
 		c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 		starters.Go(func() error {
@@ -151,6 +156,7 @@ func (s *etcdSubject) CloseLeader(context.Context, int) (string, error) {
 }
 
 func (s *etcdSubject) Close() error {
+	defer s.closeRelays()
 	for _, client := range s.clients {
 		client.Close()
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"time"
@@ -20,6 +22,7 @@ import (
 type hraftSubject struct {
 	inMemory bool // use the in-memory transport instead of TCP
 
+	network
 	routes
 	replicas [][]*hraftReplica // by partition and node
 }
@@ -54,6 +57,9 @@ func (s *hraftSubject) Note(durable bool) string {
 }
 
 func (s *hraftSubject) Start(ctx context.Context, dir string, nodes, partitions int, durable bool) error {
+	if s.inMemory && s.delay > 0 {
+		return fmt.Errorf("a delay without sockets: %w", errors.ErrUnsupported)
+	}
 	s.routes, s.replicas = newRoutes(nodes, partitions), make([][]*hraftReplica, partitions)
 	addrs, err := addresses(dir, nodes*partitions)
 	if err != nil {
@@ -73,10 +79,14 @@ func (s *hraftSubject) Start(ctx context.Context, dir string, nodes, partitions 
 }
 
 func (s *hraftSubject) startGroup(dir string, p int, addrs []string, durable bool) error {
+	public, err := s.expose(addrs)
+	if err != nil {
+		return err
+	}
 	var members raft.Configuration
-	for i, addr := range addrs {
+	for i, addr := range public {
 		member := raft.Server{ID: raft.ServerID(nodeName(i)), Address: raft.ServerAddress(addr)}
-		replica, err := s.startReplica(filepath.Join(dir, nodeName(i)), member, durable)
+		replica, err := s.startReplica(filepath.Join(dir, nodeName(i)), addrs[i], member, durable)
 		if err != nil {
 			return err
 		}
@@ -95,7 +105,7 @@ func (s *hraftSubject) startGroup(dir string, p int, addrs []string, durable boo
 	return nil // the group was reopened
 }
 
-func (s *hraftSubject) startReplica(dir string, member raft.Server, durable bool) (_ *hraftReplica, err error) {
+func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, durable bool) (_ *hraftReplica, err error) {
 	logger := hclog.NewNullLogger()
 	r := &hraftReplica{store: raft.NewInmemStore()}
 	if durable {
@@ -110,7 +120,7 @@ func (s *hraftSubject) startReplica(dir string, member raft.Server, durable bool
 	}
 	if s.inMemory {
 		_, r.transport = raft.NewInmemTransportWithTimeout(member.Address, 2*time.Second)
-	} else if r.transport, err = raft.NewTCPTransportWithLogger(string(member.Address), nil, 3, 10*time.Second, logger); err != nil {
+	} else if r.transport, err = raft.NewTCPTransportWithLogger(listen, net.TCPAddrFromAddrPort(netip.MustParseAddrPort(string(member.Address))), 3, 10*time.Second, logger); err != nil {
 		return nil, err
 	}
 	cache, err := raft.NewLogCache(hraftBatch, r.store)
@@ -188,6 +198,7 @@ func (s *hraftSubject) CloseLeader(_ context.Context, p int) (string, error) {
 }
 
 func (s *hraftSubject) Close() error {
+	defer s.closeRelays()
 	var closers errgroup.Group
 	for _, group := range s.replicas {
 		for _, r := range group {

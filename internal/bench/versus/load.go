@@ -16,7 +16,7 @@ import (
 // A load generates writes and counts their outcomes.
 type load struct {
 	api     string   // the method of the subject that is called
-	values  [][]byte // random, so that compression gains nothing
+	values  [][]byte // by default random, so that compression gains nothing
 	workers sync.WaitGroup
 
 	remaining atomic.Int64              // writes that may still start
@@ -30,6 +30,9 @@ const unlimited = 1 << 62
 
 func newLoad(c result.Cell, writes int64) *load {
 	l := &load{values: randomValues(c.ValueSize, 255+c.Batch)}
+	if c.Values == "json" {
+		l.values = jsonValues(c.ValueSize, max(jsonBytes/c.ValueSize, len(l.values)))
+	}
 	l.remaining.Store(writes)
 	return l
 }
@@ -211,6 +214,20 @@ func (l *load) startOpenLoop(ctx context.Context, s AsyncProducer, c result.Cell
 	l.workers.Go(func() {
 		for w := range pending {
 			l.await(ctx, w)
+		}
+	})
+}
+
+// startArrivals makes blocking calls at exponentially distributed intervals, each on a goroutine
+// of its own, as the requests of many users do. Latency counts from when a call was due.
+func (l *load) startArrivals(ctx context.Context, perSecond int, call func(i int) error) {
+	l.workers.Go(func() {
+		random, next := mathrand.New(mathrand.NewPCG(1, 2)), time.Now()
+		for i := 0; l.next(ctx); i++ {
+			next = next.Add(time.Duration(random.ExpFloat64() * float64(time.Second) / float64(perSecond)))
+			due := next
+			time.Sleep(time.Until(due))
+			l.workers.Go(func() { l.finish(due, 1, call(i)) })
 		}
 	})
 }

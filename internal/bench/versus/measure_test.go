@@ -2,7 +2,10 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"io"
+	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -125,6 +128,46 @@ func TestOpenLoopChargesAStallToEveryDelayedRecord(t *testing.T) {
 		require.Zero(t, r.P50us)
 		require.InEpsilon(t, 90_000, r.P99us, 0.03)
 	})
+}
+
+func TestArrivalsDoNotWaitForEachOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := new(fakeSubject)
+		s.setOutage(1200*time.Millisecond, 100*time.Millisecond)
+		r := fakeRun(s)
+		r.Arrivals = 10_000
+		require.NoError(t, r.produce(t.Context()))
+		require.InEpsilon(t, 10_000, r.Ops, 0.03)
+		require.InEpsilon(t, 1000, r.P50us, 0.01)
+		require.InEpsilon(t, 91_000, r.P99us, 0.03)
+	})
+}
+
+func TestRelayDelaysEachWriteButNotTheStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sender, in := net.Pipe()
+		out, receiver := net.Pipe()
+		go relay(out, in, time.Millisecond)
+		began := time.Now()
+		for i := range byte(10) {
+			_, err := sender.Write([]byte{i})
+			require.NoError(t, err)
+		}
+		sender.Close()
+		got, err := io.ReadAll(receiver)
+		require.NoError(t, err)
+		require.Equal(t, []byte{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, got)
+		require.Equal(t, time.Millisecond, time.Since(began))
+	})
+}
+
+func TestJSONValuesHaveTheirSize(t *testing.T) {
+	for _, size := range []int{100, 1024} {
+		for _, v := range jsonValues(size, 50) {
+			require.Len(t, v, size)
+			require.True(t, json.Valid(v), "%s", v)
+		}
+	}
 }
 
 func TestFailoverReportsTheOutage(t *testing.T) {

@@ -25,6 +25,7 @@ type natsSubject struct {
 	inProcess bool // clients connect through a pipe instead of TCP
 	processes bool // each server is a process, whose CPU and memory are not counted
 
+	network
 	routes
 	servers  []*server.Server
 	commands []*exec.Cmd
@@ -60,8 +61,12 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	if err != nil {
 		return err
 	}
+	public, err := s.expose(addrs[nodes:])
+	if err != nil {
+		return err
+	}
 	for i := range nodes {
-		node := natsNode{Name: nodeName(i), Dir: filepath.Join(dir, nodeName(i)), Client: addrs[i], Cluster: addrs[nodes+i], Routes: addrs[nodes:], Sync: durable}
+		node := natsNode{Name: nodeName(i), Dir: filepath.Join(dir, nodeName(i)), Client: addrs[i], Cluster: addrs[nodes+i], Advertise: public[i], Routes: public, Sync: durable}
 		if err := s.startNode(node); err != nil {
 			return err
 		}
@@ -200,6 +205,7 @@ func (s *natsSubject) CloseLeader(_ context.Context, p int) (string, error) {
 }
 
 func (s *natsSubject) Close() error {
+	defer s.closeRelays()
 	for _, client := range s.clients {
 		client.Conn().Close()
 	}
@@ -227,7 +233,8 @@ const natsNodeVariable = "VERSUS_NATS_NODE"
 type natsNode struct {
 	Name, Dir       string
 	Client, Cluster string   // listen addresses
-	Routes          []string // cluster addresses of all servers
+	Advertise       string   // where other servers reach Cluster
+	Routes          []string // advertised addresses of all servers
 	Sync            bool
 }
 
@@ -239,7 +246,7 @@ func (n natsNode) start() (*server.Server, error) {
 	}
 	options := &server.Options{
 		ServerName: n.Name, Host: client.Addr().String(), Port: int(client.Port()), NoLog: true, NoSigs: true,
-		Cluster:   server.ClusterOpts{Name: "versus", Host: cluster.Addr().String(), Port: int(cluster.Port())},
+		Cluster:   server.ClusterOpts{Name: "versus", Host: cluster.Addr().String(), Port: int(cluster.Port()), Advertise: n.Advertise},
 		JetStream: true, StoreDir: n.Dir, SyncAlways: n.Sync, JetStreamMaxMemory: 1 << 30, JetStreamMaxStore: 60 << 30,
 	}
 	for _, addr := range n.Routes {

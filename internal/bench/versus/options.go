@@ -57,6 +57,10 @@ func (o *options) flags() *flag.FlagSet {
 	f.IntVar(&c.PeerBatch, "peer-batch", c.PeerBatch, "in produce mode, `records` per write of all subjects but Stele, with as many records in flight")
 	f.IntVar(&c.DiskLimit, "disk-limit", c.DiskLimit, "limit the disk to this many `MB/s` for all nodes together; needs root")
 	f.BoolVar(&c.Sync, "sync", c.Sync, "use blocking writes even if the subject can pipeline; in queue mode, receive and acknowledge in separate calls")
+	f.StringVar(&c.Values, "values", c.Values, "json for values that compress; by default they are random bytes")
+	f.StringVar(&c.Codec, "codec", c.Codec, "compression of Stele's producers: "+names(codecs))
+	f.IntVar(&c.Arrivals, "arrivals", c.Arrivals, "in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
+	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
 	f.IntVar(&c.Rate, "rate", c.Rate, "records per second in latency and coldread modes")
@@ -130,6 +134,14 @@ func validate(c result.Cell) error {
 	if c.PeerBatch > 0 && (c.Mode != "produce" || c.Batch != 1 || c.Inflight%c.PeerBatch != 0) {
 		return fmt.Errorf("-peer-batch is %d, want a divisor of -inflight, with -mode produce and -batch 1", c.PeerBatch)
 	}
+	switch _, known := codecs[c.Codec]; {
+	case c.Codec != "" && !known:
+		return fmt.Errorf("-codec is %q, want one of %s", c.Codec, names(codecs))
+	case c.Values != "" && c.Values != "json":
+		return fmt.Errorf("-values is %q, want json or nothing", c.Values)
+	case c.Arrivals > 0 && (!slices.Contains(arrivalModes, c.Mode) || c.Batch != 1 || c.PeerBatch > 0):
+		return fmt.Errorf("-arrivals is %d, want no batching and a -mode of %s", c.Arrivals, strings.Join(arrivalModes, ", "))
+	}
 	var forMode error
 	switch c.Mode {
 	case "latency", "coldread":
@@ -143,6 +155,7 @@ func validate(c result.Cell) error {
 		atLeast("value-size", c.ValueSize, 1), atLeast("partitions", c.Partitions, 1), atLeast("inflight", c.Inflight, 1),
 		atLeast("nodes", c.Nodes, 1), atLeast("batch", c.Batch, 1), atLeast("rate", c.Rate, 1),
 		atLeast("peer-batch", c.PeerBatch, 0), atLeast("disk-limit", c.DiskLimit, 0),
+		atLeast("arrivals", c.Arrivals, 0), atLeast("delay", c.Delay, 0),
 		atLeast("warmup", c.Warmup, 0), atLeast("duration", c.Duration, time.Millisecond))
 }
 

@@ -125,7 +125,7 @@ func (p part) estimate() (total time.Duration) {
 			total += fill + c.Warmup
 		case "group", "queue":
 			total += fill + c.Warmup + c.Duration
-		case "dedup":
+		case "dedup", "flood":
 			total += c.Warmup + 2*c.Duration
 		case "failover", "idle-failover", "handover":
 			total += c.Warmup + time.Second

@@ -65,6 +65,9 @@ func TestBadFlags(t *testing.T) {
 		"-peer-batch 64 -inflight 100": "-peer-batch is 64, want a divisor of -inflight",
 		"-peer-batch 1 -mode live":     "with -mode produce",
 		"-disk-limit -1":               "-disk-limit is -1, want at least 0",
+		"-codec gzip":                  `-codec is "gzip", want one of auto, s2, zstd`,
+		"-values xml":                  `-values is "xml"`,
+		"-arrivals 10 -mode cas":       "-arrivals is 10, want no batching and a -mode of produce",
 		"stele":                        `unexpected argument "stele"`,
 	} {
 		_, err := planOf(flags)

@@ -11,10 +11,13 @@ import (
 	"github.com/stelelog/stele/internal/bench/versus/result"
 )
 
-// produce measures closed-loop writes to the leaders.
+// produce measures writes to the leaders.
 func (r *run) produce(ctx context.Context) error {
 	if err := r.touch(ctx); err != nil {
 		return err
+	}
+	if r.Arrivals > 0 {
+		return r.blocking(ctx, "Produce", func(caller, _ int, value []byte) error { return r.subject.Produce(ctx, caller%r.Partitions, value) })
 	}
 	c := withPeerBatch(r.Cell)
 	l := newLoad(c, unlimited)

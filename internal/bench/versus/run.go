@@ -12,10 +12,12 @@ import (
 var modes = map[string]func(*run, context.Context) error{
 	"produce":       (*run).produce,
 	"keyed":         (*run).keyed,
+	"flood":         (*run).flood,
 	"dedup":         (*run).dedup,
 	"propose":       (*run).propose,
 	"put":           (*run).put,
 	"cas":           (*run).cas,
+	"get":           (*run).get,
 	"keys":          (*run).keys,
 	"snapshot":      (*run).snapshot,
 	"schedule":      (*run).schedule,
@@ -61,7 +63,17 @@ func (r *run) measure(ctx context.Context) error {
 
 func (r *run) start(ctx context.Context) error {
 	r.subject = subjects[r.Subject]()
+	if s, ok := r.subject.(*steleSubject); ok {
+		s.codec = codecs[r.Codec]
+	}
 	r.Note = r.subject.Note(r.Durable)
+	if r.Delay > 0 {
+		d, err := as[Delayer](r.subject)
+		if err != nil {
+			return err
+		}
+		d.SetDelay(r.Delay)
+	}
 	return r.subject.Start(ctx, r.dir, r.Nodes, r.Partitions, r.Durable)
 }
 

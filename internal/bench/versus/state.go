@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -19,8 +20,10 @@ type KeyValueStore interface {
 	OpenKeys(ctx context.Context) (Keys, error)
 }
 
-// Keys writes through the leader. Both methods return the key's new revision.
+// Keys calls the leader. Put and Swap return the key's new revision.
 type Keys interface {
+	// Get is linearizable.
+	Get(ctx context.Context, key string) ([]byte, error)
 	Put(ctx context.Context, key string, value []byte) (uint64, error)
 	// Swap fails unless the key has the given revision.
 	Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error)
@@ -49,11 +52,7 @@ func (r *run) put(ctx context.Context) error { return r.writeKeys(ctx, false) }
 func (r *run) cas(ctx context.Context) error { return r.writeKeys(ctx, true) }
 
 func (r *run) writeKeys(ctx context.Context, swap bool) error {
-	store, err := as[KeyValueStore](r.subject)
-	if err != nil {
-		return err
-	}
-	keys, err := store.OpenKeys(ctx)
+	keys, err := r.openKeys(ctx)
 	if err != nil {
 		return err
 	}
@@ -62,8 +61,10 @@ func (r *run) writeKeys(ctx context.Context, swap bool) error {
 		api = "Swap"
 	}
 	return r.blocking(ctx, api, func(writer, i int, value []byte) (err error) {
-		key, revision := fmt.Sprintf("key-%d-%d", writer, i%keysPerWriter), &revisions[writer][i%keysPerWriter]
-		if swap && *revision != 0 {
+		key := fmt.Sprintf("key-%d-%d", writer, i%keysPerWriter)
+		if !swap {
+			_, err = keys.Put(ctx, key, value)
+		} else if revision := &revisions[writer][i%keysPerWriter]; *revision != 0 {
 			*revision, err = keys.Swap(ctx, key, value, *revision)
 		} else {
 			*revision, err = keys.Put(ctx, key, value)
@@ -72,15 +73,59 @@ func (r *run) writeKeys(ctx context.Context, swap bool) error {
 	})
 }
 
-// blocking measures r.Inflight writers that each wait for their last call.
-func (r *run) blocking(ctx context.Context, api string, write func(writer, i int, value []byte) error) error {
+// get measures reads of keys that do not change.
+func (r *run) get(ctx context.Context) error {
+	keys, err := r.openKeys(ctx)
+	if err != nil {
+		return err
+	}
+	names, values := make([]string, keysPerWriter), randomValues(r.ValueSize, keysPerWriter)
+	for i := range names {
+		names[i] = fmt.Sprint("read-", i)
+		if _, err := keys.Put(ctx, names[i], values[i]); err != nil {
+			return err
+		}
+	}
+	if _, err := keys.Get(ctx, names[0]); err != nil {
+		return err
+	}
+	return r.blocking(ctx, "Get", func(caller, i int, _ []byte) error {
+		k := (caller + i) % len(names)
+		value, err := keys.Get(ctx, names[k])
+		if err == nil && !bytes.Equal(value, values[k]) {
+			err = fmt.Errorf("%s has the wrong value", names[k])
+		}
+		return err
+	})
+}
+
+func (r *run) openKeys(ctx context.Context) (Keys, error) {
+	store, err := as[KeyValueStore](r.subject)
+	if err != nil {
+		return nil, err
+	}
+	return store.OpenKeys(ctx)
+}
+
+// arrivalModes lists the modes that accept -arrivals.
+var arrivalModes = []string{"produce", "propose", "put", "get"}
+
+// arrivalCallers is the number of callers among which independent arrivals rotate.
+const arrivalCallers = 48
+
+// blocking measures r.Inflight callers that each wait for their last call, or independent arrivals.
+func (r *run) blocking(ctx context.Context, api string, call func(caller, i int, value []byte) error) error {
 	l := newLoad(r.Cell, unlimited)
 	l.api = api
-	for writer := range r.Inflight {
+	if r.Arrivals > 0 {
+		callers := max(arrivalCallers, r.Partitions)
+		l.startArrivals(ctx, r.Arrivals, func(i int) error { return call(i%callers, i/callers, l.value(i)) })
+	}
+	for caller := 0; caller < r.Inflight && r.Arrivals == 0; caller++ {
 		l.workers.Go(func() {
 			for i := 0; l.next(ctx); i++ {
 				start := time.Now()
-				l.finish(start, 1, write(writer, i, l.value(writer+i)))
+				l.finish(start, 1, call(caller, i, l.value(caller+i)))
 			}
 		})
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/nats-io/nats.go/jetstream"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -17,6 +18,14 @@ func (s *hraftSubject) OpenMachine(context.Context) (func(context.Context, []byt
 type etcdKeys struct{ client *clientv3.Client }
 
 func (s *etcdSubject) OpenKeys(context.Context) (Keys, error) { return etcdKeys{s.client()}, nil }
+
+func (k etcdKeys) Get(ctx context.Context, key string) ([]byte, error) {
+	response, err := k.client.Get(ctx, key)
+	if err != nil || len(response.Kvs) == 0 {
+		return nil, err
+	}
+	return response.Kvs[0].Value, nil
+}
 
 func (k etcdKeys) Put(ctx context.Context, key string, value []byte) (uint64, error) {
 	response, err := k.client.Put(ctx, key, string(value))
@@ -60,6 +69,10 @@ func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
 		return err
 	})
 	return keys, err
+}
+
+func (natsKeys) Get(context.Context, string) ([]byte, error) {
+	return nil, fmt.Errorf("JetStream's reads ask no quorum: %w", errors.ErrUnsupported)
 }
 
 func (k natsKeys) Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {

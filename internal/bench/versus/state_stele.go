@@ -74,6 +74,11 @@ func (s *steleSubject) OpenKeys(ctx context.Context) (Keys, error) {
 	return steleKeys{store}, err
 }
 
+func (k steleKeys) Get(ctx context.Context, key string) ([]byte, error) {
+	e, err := k.store.Get(ctx, key)
+	return e.Value, err
+}
+
 func (k steleKeys) Put(ctx context.Context, key string, value []byte) (uint64, error) {
 	revision, err := k.store.Put(ctx, key, value)
 	return uint64(revision), err

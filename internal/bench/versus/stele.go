@@ -13,8 +13,14 @@ import (
 
 const steleTopic = "versus"
 
+// codecs maps the names accepted by -codec to settings.
+var codecs = map[string]stele.Codec{"auto": stele.CodecAuto, "s2": stele.CodecS2, "zstd": stele.CodecZstd}
+
 // steleSubject is a Stele cluster with default settings and one topic.
 type steleSubject struct {
+	codec stele.Codec
+
+	network
 	routes
 	nodes     []*stele.Node
 	producers []*stele.Producer // by node
@@ -23,8 +29,12 @@ type steleSubject struct {
 }
 
 func (s *steleSubject) Note(bool) string {
-	return "Stele with default settings; one topic; an idempotent producer without compression " +
-		"on each node, called in process; journal synced on a quorum before the ack; loopback TCP; " +
+	compression := "without compression"
+	if s.codec != stele.CodecNone {
+		compression = "with the codec " + s.codec.String()
+	}
+	return "Stele with default settings; one topic; an idempotent producer " + compression +
+		" on each node, called in process; journal synced on a quorum before the ack; loopback TCP; " +
 		"keyed writes and the live consumer use a node that does not lead partition 0"
 }
 
@@ -37,12 +47,16 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	if err != nil {
 		return err
 	}
+	public, err := s.expose(addrs)
+	if err != nil {
+		return err
+	}
 	var peers []stele.Peer
-	for i, addr := range addrs {
+	for i, addr := range public {
 		peers = append(peers, stele.Peer{Name: nodeName(i), Addr: addr})
 	}
-	for _, peer := range peers {
-		node, err := stele.Open(ctx, stele.Config{Cluster: "versus", Name: peer.Name, Dir: filepath.Join(dir, peer.Name), InitialMembers: peers})
+	for i, peer := range peers {
+		node, err := stele.Open(ctx, stele.Config{Cluster: "versus", Name: peer.Name, Dir: filepath.Join(dir, peer.Name), Listen: addrs[i], InitialMembers: peers})
 		if err != nil {
 			return err
 		}
@@ -57,7 +71,7 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 		if _, err := node.ListGroups(ctx); err != nil {
 			return err
 		}
-		producer, err := node.NewProducer(stele.ProducerConfig{})
+		producer, err := node.NewProducer(stele.ProducerConfig{Codec: s.codec})
 		if err != nil {
 			return err
 		}
@@ -159,6 +173,7 @@ func (s *steleSubject) CloseLeader(ctx context.Context, p int) (string, error) {
 func (s *steleSubject) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+	defer s.closeRelays()
 	var errs []error
 	for _, node := range s.nodes {
 		errs = append(errs, node.Close(ctx))

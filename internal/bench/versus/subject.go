@@ -90,6 +90,11 @@ type LeaderStopper interface {
 	CloseLeader(ctx context.Context, partition int) (how string, err error)
 }
 
+// A Delayer can delay the traffic between its nodes. SetDelay is called before Start.
+type Delayer interface {
+	SetDelay(oneWay time.Duration)
+}
+
 // A CreateTimer reports the part of Start that it spent creating partitions and
 // electing their leaders.
 type CreateTimer interface {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -34,6 +35,15 @@ func printSummary(w io.Writer, results []result.Result) {
 		}
 		if s.PeerBatch > 0 {
 			fmt.Fprintf(w, " peer-batch=%d", s.PeerBatch)
+		}
+		if s.Values != "" || s.Codec != "" {
+			fmt.Fprintf(w, " values=%s codec=%s", cmp.Or(s.Values, "random"), cmp.Or(s.Codec, "none"))
+		}
+		if s.Arrivals > 0 {
+			fmt.Fprintf(w, " arrivals=%d", s.Arrivals)
+		}
+		if s.Delay > 0 {
+			fmt.Fprintf(w, " delay=%v", s.Delay)
 		}
 		if s.DiskLimit > 0 {
 			fmt.Fprintf(w, " disk-limit=%d", s.DiskLimit)

@@ -58,11 +58,11 @@ func TestCommand(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread produce keyed dedup propose put cas keys snapshot live idle failover",
+		"stele":          "group queue consume coldread produce keyed flood dedup propose put cas get keys snapshot live idle failover",
 		"nats-tcp":       "group queue consume produce live put cas",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce propose",
-		"etcd-grpc":      "consume produce put cas",
+		"etcd-grpc":      "consume produce put cas get",
 	} {
 		t.Run(subject, func(t *testing.T) {
 			if subject != "stele" {

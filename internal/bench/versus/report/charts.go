@@ -30,10 +30,11 @@ var modeTitles = map[string]string{
 	"group": "Consumer group", "queue": "Queue receive and ack",
 }
 
-// panels returns a panel for each workload that compares Stele with a peer.
+// panels returns a panel for each workload that compares Stele with a peer, except those with
+// independent arrivals or network delay.
 func panels(all []*workload, barOf func(*result.Series) bar) (list []panel) {
 	for _, w := range all {
-		if w.of(stele) == nil || len(w.series) < 2 {
+		if w.of(stele) == nil || len(w.series) < 2 || w.Arrivals > 0 || w.Delay > 0 {
 			continue
 		}
 		p := panel{title: modeTitles[w.Mode], detail: w.String()}

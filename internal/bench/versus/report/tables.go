@@ -52,14 +52,20 @@ func extra(heading, key string, scale float64) column {
 
 func markdown(all []*workload) string {
 	var text strings.Builder
+	arrivals, closed := split(inModes(all, "produce", "propose", "put", "cas", "get"), func(w *workload) bool { return w.Arrivals > 0 })
+	blocking, pipelined := split(inModes(closed, "produce"), func(w *workload) bool { return w.Sync })
 	for _, t := range []table{
 		machineTable(all),
-		rateTable("Produce, records per second", onDisk(inModes(all, "produce"), false), p50, p99, cpu, written),
-		rateTable("Produce on a limited disk, records per second", onDisk(inModes(all, "produce"), true), p50, p99, cpu, written),
+		rateTable("Blocking Produce, calls per second", blocking, p50, p99, cpu),
+		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu),
+		subjectTable("Independent arrivals", arrivals, column{"Calls/s", result.Rate}, p50, p99, cpu),
+		rateTable("Produce, records per second", onDisk(pipelined, false), p50, p99, cpu, written),
+		rateTable("Produce on a limited disk, records per second", onDisk(pipelined, true), p50, p99, cpu, written),
 		keyedTable(all),
+		subjectTable("ProduceAsync without a limit on records in flight", inModes(all, "flood"), column{"Records/s", result.Rate},
+			extra("With the limit", "throttled_ops_per_s", 1), extra("Share", "share", 1), peak),
 		subjectTable("Blocking writes through one node, with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
 			extra("Share", "share", 1), cpu, extra("CPU s/M without IDs", "plain_cpu_s_per_mop", 1)),
-		rateTable("State machines and keys, calls per second", inModes(all, "propose", "put", "cas"), p50, p99, cpu),
 		subjectTable("Large state", inModes(all, "keys", "snapshot"), column{"Seconds", func(r result.Result) float64 { return r.Seconds }}, peak),
 		subjectTable("Scheduled records", inModes(all, "schedule"), column{"Late, p50 ms", result.P50}, column{"Late, p99 ms", result.P99}, peak),
 		rateTable("Produce with a live consumer, records received per second", inModes(all, "live"), p50, p99, cpu),

@@ -52,6 +52,18 @@ func onDisk(all []*workload, limited bool) []*workload {
 	return slices.DeleteFunc(slices.Clone(all), func(w *workload) bool { return (w.DiskLimit > 0) != limited })
 }
 
+// split returns the workloads that satisfy f, and the others.
+func split(all []*workload, f func(*workload) bool) (yes, no []*workload) {
+	for _, w := range all {
+		if f(w) {
+			yes = append(yes, w)
+		} else {
+			no = append(no, w)
+		}
+	}
+	return yes, no
+}
+
 // of returns the series of a subject, or nil.
 func (w *workload) of(subject string) *result.Series {
 	if i := slices.IndexFunc(w.series, func(s *result.Series) bool { return s.Subject == subject }); i >= 0 {
@@ -72,7 +84,7 @@ func (w *workload) String() string {
 	size, partitions := byteSize(int64(w.ValueSize)), count(w.Partitions, "partition")
 	var terms []string
 	switch w.Mode {
-	case "produce", "keyed", "dedup", "live":
+	case "produce", "keyed", "dedup", "live", "flood":
 		terms = []string{size, partitions, thousands(w.Inflight) + " in flight"}
 		if w.Batch > 1 {
 			terms = append(terms, "batches of "+thousands(w.Batch))
@@ -85,6 +97,8 @@ func (w *workload) String() string {
 		}
 	case "propose", "put", "cas":
 		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
+	case "get":
+		terms = []string{w.Mode, size, count(w.Inflight, "reader")}
 	case "keys":
 		terms = []string{count(int(w.LoadBytes)/w.ValueSize, "key") + " with values of " + size}
 	case "snapshot":
@@ -111,6 +125,21 @@ func (w *workload) String() string {
 	default:
 		terms = []string{partitions}
 	}
+	if w.Arrivals > 0 {
+		terms = []string{w.Mode, size, thousands(w.Arrivals) + " calls/s"}
+		if w.Partitions > 1 {
+			terms = append(terms, partitions)
+		}
+	}
+	if w.Values == "json" {
+		terms = append(terms, "JSON")
+	}
+	if w.Codec != "" {
+		terms = append(terms, "codec "+w.Codec)
+	}
+	if w.Delay > 0 {
+		terms = append(terms, fmt.Sprintf("%g ms of delay", float64(w.Delay.Microseconds())/1e3))
+	}
 	if w.Nodes != 3 {
 		terms = append(terms, count(w.Nodes, "node"))
 	}
@@ -126,6 +155,7 @@ func (w *workload) String() string {
 func displayName(subject string) string {
 	return cmp.Or(map[string]string{
 		stele: "Stele", "nats-tcp": "NATS", "nats-procs": "NATS (processes)", "hraft-tcp": "hashicorp/raft", "etcd-grpc": "etcd",
+		"etcd-inproc":    "etcd (in process)",
 		"dragonboat-tcp": "dragonboat", "dragonboat-default": "dragonboat (default)",
 	}[subject], subject)
 }

@@ -26,6 +26,11 @@ type Cell struct {
 	Rep        int           `json:"rep"`
 	PeerBatch  int           `json:"peer_batch,omitempty"`      // records per write of all subjects but Stele; Inflight counts records
 	DiskLimit  int           `json:"disk_limit_mb_s,omitempty"` // MB/s for all nodes together, or zero
+
+	Values   string        `json:"values,omitempty"`   // "json", or empty for random bytes
+	Codec    string        `json:"codec,omitempty"`    // of Stele's producers; empty for none
+	Arrivals int           `json:"arrivals,omitempty"` // independent calls per second, instead of Inflight callers
+	Delay    time.Duration `json:"delay_ns,omitempty"` // one way, between nodes
 }
 
 // HasSubject reports whether the cell's mode measures a subject, and not the machine.
