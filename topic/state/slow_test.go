@@ -54,6 +54,23 @@ func TestABacklogOfSlowCommandsHoldsUpNoCall(t *testing.T) {
 	})
 }
 
+func TestASlowApplyDoesNotStopWrites(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		const proposals = 5
+		released, other := make(chan struct{}), new(list)
+		slow := f.open(0, &list{before: func(string) error { <-released; return nil }}, state.Config{})
+		observer := f.open(0, other, state.Config{})
+		var proposers sync.WaitGroup
+		for i := range proposals {
+			proposers.Go(func() { _, err := slow.Propose(f.ctx, nil); assert.NoError(f, err) })
+			time.Sleep(5 * time.Millisecond)
+			assert.NoError(f, observer.Read(f.ctx, func() { assert.Equal(f, i+1, other.applied) }))
+		}
+		close(released)
+		proposers.Wait()
+	})
+}
+
 // A stuck machine blocks in Snapshot until it is released.
 type stuck struct {
 	list

@@ -1,8 +1,11 @@
 package scalebench
 
 import (
+	"fmt"
+	"io"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,6 +17,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/state"
 )
 
 // leaderOf returns the node that leads partition 0 of a topic.
@@ -72,6 +76,12 @@ func (c *counted) openKeys(after int) *kv.Store {
 	return store
 }
 
+type stateless struct{}
+
+func (stateless) Apply(state.Entry) (int, error) { return 0, nil }
+func (stateless) Snapshot() (io.WriterTo, error) { return strings.NewReader(""), nil }
+func (stateless) Restore(io.Reader) error        { return nil }
+
 func TestBlockingCallsWaitOneRound(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // with more, a round may begin while some callers are on their way back
 	runCounted(t, 1, func(c *counted) {
@@ -83,5 +93,27 @@ func TestBlockingCallsWaitOneRound(t *testing.T) {
 			store := c.openKeys(after)
 			c.requireOneRound("Get on a "+role, func(int) error { _, err := store.Get(ctx, "key"); return err })
 		}
+		store := c.openKeys(0)
+		c.requireOneRound("Put", func(g int) error { _, err := store.Put(ctx, fmt.Sprint(g), nil); return err })
+
+		machine, err := state.Open(ctx, c.Node(0), "machine", stateless{}, state.Config{})
+		require.NoError(c.T, err)
+		machine, err = state.Open(ctx, c.Node(c.leaderOf(machine.Topic())), "machine", stateless{}, state.Config{})
+		require.NoError(c.T, err)
+		c.requireOneRound("Propose", func(int) error { _, err := machine.Propose(ctx, nil); return err })
+	})
+}
+
+func TestAllocationsPerGet(t *testing.T) {
+	const readers = 48
+	runCounted(t, 1, func(c *counted) {
+		store := c.openKeys(0)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		c.callTogether(readers, func(int) error { _, err := store.Get(c.T.Context(), "key"); return err })
+		runtime.ReadMemStats(&after)
+		allocs := float64(after.Mallocs-before.Mallocs) / (readers * callsEach)
+		c.T.Logf("%.1f allocations per Get", allocs)
+		require.Less(c.T, allocs, 100.0)
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/producer"
 )
 
 // The partitions of a state machine's topic.
@@ -90,9 +91,9 @@ type Log struct {
 // OpenLog returns the log in t, which must hold a machine. It does no I/O. The caller must close
 // it.
 func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
-	producer, err := m.NewProducer(topic.ProducerConfig{})
+	p, err := m.NewProducer(topic.ProducerConfig{})
 	host := m.Internals()
-	return &Log{host.Env(), m, host, t, producer}, err
+	return &Log{host.Env(), m, host, t, p}, err
 }
 
 // Close fails the appends in progress.
@@ -104,14 +105,15 @@ func abort(p *topic.Producer) {
 	_ = p.Close(ctx) // each pending call reports its own outcome
 }
 
-// Append commits a command, once, and returns its offset.
-func (l *Log) Append(ctx context.Context, command []byte) (storage.Offset, error) {
+// Append commits a command, once, and returns its offset. The caller releases the hold when it has
+// the command's result, so that its next command can share a batch with those that are waiting.
+func (l *Log) Append(ctx context.Context, command []byte) (storage.Offset, producer.Hold, error) {
 	return l.append(ctx, kindCommand, proposal{}, command)
 }
 
-func (l *Log) append(ctx context.Context, k kind, p proposal, value []byte) (storage.Offset, error) {
+func (l *Log) append(ctx context.Context, k kind, p proposal, value []byte) (storage.Offset, producer.Hold, error) {
 	if len(value) > MaxCommand {
-		return 0, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
+		return 0, producer.Hold{}, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
 	}
 	key := envelope{k, tagOf(l.topic.Incarnation), uint32(l.env.Meta.Epoch()), p}.encode()
 	return l.produce(ctx, l.producer, commands, topic.Record{Key: key, Value: value})
@@ -125,19 +127,15 @@ func CommandRecord(id storage.Incarnation, recovery uint32, command []byte) topi
 	return topic.Record{Key: envelope{kind: kindCommand, tag: tagOf(id), recovery: recovery}.encode(), Value: command}
 }
 
-func (l *Log) produce(ctx context.Context, p *topic.Producer, partition uint32, r topic.Record) (storage.Offset, error) {
+func (l *Log) produce(ctx context.Context, p *topic.Producer, partition uint32, r topic.Record) (storage.Offset, producer.Hold, error) {
 	if ctx == nil {
-		return 0, topic.ErrNoContext
+		return 0, producer.Hold{}, topic.ErrNoContext
 	}
 	// A producer finds its topic by name, which a new topic may have taken.
 	if t, err := l.env.Meta.TopicByIncarnation(l.topic.Incarnation); err == nil && t.State != metastore.TopicActive {
-		return 0, topic.ErrTopicDeleted
+		return 0, producer.Hold{}, topic.ErrTopicDeleted
 	}
-	at, err := p.ProduceTo(reserved.Permit(ctx), l.topic.Name, partition, r)
-	if err != nil {
-		return 0, err
-	}
-	return at[0].Offset, nil
+	return (*producer.Producer)(p).ProduceAndHold(reserved.Permit(ctx), l.topic.Name, partition, r)
 }
 
 // Commands returns the partition that holds the commands.

@@ -211,7 +211,8 @@ func (r *Replica[R]) Propose(ctx context.Context, command []byte) (value R, reje
 	if err != nil {
 		return value, false, err
 	}
-	offset, err := r.log.append(ctx, kindCommand, proposal{r.session, sequence}, command)
+	offset, hold, err := r.log.append(ctx, kindCommand, proposal{r.session, sequence}, command)
+	defer hold.Release()
 	switch stopped := r.Err(); {
 	case err == nil:
 		err = r.awaitResult(ctx, w, sequence, offset)

@@ -39,7 +39,9 @@ func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Write
 	if w.flush(); w.err != nil {
 		return 0, w.err
 	}
-	return l.append(ctx, kindMarker, proposal{}, w.marker.encode())
+	offset, hold, err := l.append(ctx, kindMarker, proposal{}, w.marker.encode())
+	hold.Release()
+	return offset, err
 }
 
 func (w *snapshotWriter) Write(p []byte) (n int, _ error) {
@@ -61,7 +63,9 @@ func (w *snapshotWriter) flush() {
 	}
 	m := &w.marker
 	key := chunkKey{m.id, m.next, w.chunks}.encode()
-	if m.last, w.err = w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf}); w.chunks == 0 {
+	offset, hold, err := w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf})
+	hold.Release()
+	if m.last, w.err = offset, err; w.chunks == 0 {
 		m.first = m.last
 	}
 	m.size, m.checksum = m.size+int64(len(w.buf)), codec.UpdateChecksum(m.checksum, w.buf)

@@ -57,9 +57,14 @@ func (h *Handle) Life() context.Context { return h.service.env.Life }
 // Propose commits a command, once, and returns its result, which must not be modified. An
 // error has the outcome Unknown if the command was or may yet be applied.
 func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
-	offset, err := h.log.Append(ctx, command)
+	offset, hold, err := h.log.Append(ctx, command)
 	if err != nil {
 		return nil, err
+	}
+	if h.serving() != nil {
+		defer hold.Release()
+	} else {
+		hold.Release() // the result must come from another node
 	}
 	for old := h.written.Load(); old <= int64(offset) && !h.written.CompareAndSwap(old, int64(offset)+1); {
 		old = h.written.Load()
@@ -217,13 +222,20 @@ func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, ti
 	return response, err
 }
 
+// serving returns the local copy if it has caught up, or nil.
+func (h *Handle) serving() *localCopy {
+	if w := h.worker.Load(); w != nil {
+		if c := w.current.Load(); c != nil && c.replica.Serving() {
+			return c
+		}
+	}
+	return nil
+}
+
 // serve answers a request from the local copy.
 func (h *Handle) serve(ctx context.Context, q request) (response []byte, err error) {
-	var c *localCopy
-	if w := h.worker.Load(); w != nil {
-		c = w.current.Load()
-	}
-	if c == nil || !c.replica.Serving() {
+	c := h.serving()
+	if c == nil {
 		return nil, errNotServing
 	}
 	switch q.op {
