@@ -66,6 +66,7 @@ type Service struct {
 	log         *zap.Logger
 	failures    *prometheus.CounterVec
 	transactors transactors
+	producer    sharedProducer
 
 	started chan struct{} // closed when setup has succeeded
 	life    context.Context
@@ -102,7 +103,7 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	err = cmp.Or(err, s.invalid)
 	s.mu.Unlock()
 	if err != nil {
-		_ = s.Stop(context.Background()) // no worker has begun
+		_ = s.Stop(ctx) // no worker has begun
 		return nil, fmt.Errorf("service: setup: %w", err)
 	}
 	close(s.started)
@@ -126,8 +127,8 @@ func failureCounter(metrics prometheus.Registerer) (*prometheus.CounterVec, erro
 }
 
 // Stop ends the workers' contexts and waits for them. Handlers given to Work and Consume first get
-// Config.Drain to finish. If ctx ends earlier, the error names the workers that still run. Stop does
-// not close the node, and may be repeated.
+// Config.Drain to finish. If ctx ends earlier, the error names the workers that still run. Stop then
+// closes the service's producer. It does not close the node, and may be repeated.
 func (s *Service) Stop(ctx context.Context) error {
 	s.mu.Lock()
 	s.stop()
@@ -140,7 +141,7 @@ func (s *Service) Stop(ctx context.Context) error {
 	}()
 	select {
 	case <-done:
-		return nil
+		return s.producer.close(ctx)
 	case <-ctx.Done():
 	}
 	s.mu.Lock()

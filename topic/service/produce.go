@@ -1,0 +1,43 @@
+package service
+
+import (
+	"context"
+	"sync"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// Producer returns the service's producer, which has [stele.CodecAuto] and otherwise default
+// settings. All callers get the same one, so that their records share batches. They must not close
+// it: Stop does, once the workers have returned. Errors are those of [stele.Node.NewProducer].
+func (s *Service) Producer() (_ *stele.Producer, err error) {
+	shared := &s.producer
+	shared.mu.Lock()
+	defer shared.mu.Unlock()
+	switch {
+	case shared.closed:
+		return nil, raftlog.Retry(stele.ErrClosed)
+	case shared.producer == nil:
+		shared.producer, err = s.Node.NewProducer(stele.ProducerConfig{Codec: stele.CodecAuto})
+	}
+	return shared.producer, err
+}
+
+// A sharedProducer is created at its first use, because a node that is still joining has none.
+type sharedProducer struct {
+	mu       sync.Mutex
+	producer *stele.Producer
+	closed   bool
+}
+
+func (p *sharedProducer) close(ctx context.Context) error {
+	p.mu.Lock()
+	producer := p.producer
+	p.closed = true
+	p.mu.Unlock()
+	if producer == nil {
+		return nil
+	}
+	return producer.Close(ctx)
+}
