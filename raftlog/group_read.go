@@ -11,12 +11,19 @@ import (
 // quorum; other replicas contact the leader. Concurrent calls share that exchange. The error
 // matches ErrRetry if no leader responds within a few election timeouts, or ctx.Err() if ctx ends
 // first.
-func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
+func (g *Group) ReadIndex(ctx context.Context) (Index, error) { return g.ReadIndexUntil(ctx, nil) }
+
+// ReadIndexUntil is like ReadIndex, but also gives up when stop, which may be nil, is closed. The
+// error then matches ErrRetry and context.DeadlineExceeded. Many callers can share one stop
+// channel, which costs far less than a context with a timeout for each.
+func (g *Group) ReadIndexUntil(ctx context.Context, stop <-chan struct{}) (Index, error) {
 	r := g.reads.join(g)
 	defer r.leave()
 	select {
 	case <-r.done:
 		return r.index, r.err
+	case <-stop:
+		return 0, Retry(context.DeadlineExceeded)
 	case <-ctx.Done():
 		return 0, UnknownCause(ctx)
 	}

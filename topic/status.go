@@ -247,6 +247,19 @@ func (m *Manager) readIndex(ctx context.Context, topic storage.Incarnation, part
 	return err
 }
 
+// localEnd implements access.Topics.LocalEnd.
+func (m *Manager) localEnd(ctx context.Context, stop <-chan struct{}, p ext.Partition) (storage.Offset, error) {
+	r := m.replica(address{Incarnation: p.Incarnation, Partition: p.Index})
+	if r == nil || r.Ending.Load() || r.shut.Load() {
+		return 0, ErrNoReplica
+	}
+	if _, err := r.Group.ReadIndexUntil(ctx, stop); err != nil {
+		return 0, err
+	}
+	o, err := r.offsets(ctx, false)
+	return o.End, err
+}
+
 // HasFailedReplicas reports whether Status would list a replica with an error.
 // It is much cheaper than Status and safe for concurrent use.
 func (m *Manager) HasFailedReplicas() bool {

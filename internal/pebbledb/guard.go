@@ -133,6 +133,7 @@ func (g *Guard) start(f func() error) error {
 				g.Fail(fmt.Errorf("%s: pebble panicked: %v", g.cfg.Name, p))
 			}
 		}()
+		_ = growStack(0)
 		done <- f()
 	}()
 	select {
@@ -143,6 +144,15 @@ func (g *Guard) start(f func() error) error {
 	case <-g.failed:
 	}
 	return g.Err()
+}
+
+// growStack makes a new goroutine's stack large enough for a read, while it is still cheap to copy.
+// Growing it in steps from within Pebble takes as long as the read.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [8 << 10]byte
+	return frame[i]
 }
 
 // Fail makes all running and future calls return err. Only the first error is kept.

@@ -1,6 +1,7 @@
 package scalebench
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"runtime"
@@ -15,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/state"
@@ -114,6 +116,29 @@ func TestAllocationsPerGet(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		allocs := float64(after.Mallocs-before.Mallocs) / (readers * callsEach)
 		c.T.Logf("%.1f allocations per Get", allocs)
-		require.Less(c.T, allocs, 100.0)
+		require.Less(c.T, allocs, 30.0, "about 23, with those of the simulated network")
+	})
+}
+
+func TestAStalledLocalCopyDelaysOneGet(t *testing.T) {
+	runCounted(t, 1, func(c *counted) {
+		writer, reader := c.openKeys(0), c.openKeys(1)
+		healed := make(chan struct{})
+		defer close(healed)
+		c.Member((c.leaderOf(writer.Topic()) + 1) % c.Size()).FS.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync || op.Kind == simfs.OpWrite {
+				<-healed
+			}
+			return nil
+		})
+		for i, limit := range []time.Duration{2100 * time.Millisecond, 100 * time.Millisecond} {
+			_, err := writer.Put(c.T.Context(), "key", []byte{byte(i)})
+			require.NoError(c.T, err)
+			ctx, cancel := context.WithTimeout(c.T.Context(), limit)
+			e, err := reader.Get(ctx, "key")
+			cancel()
+			require.NoError(c.T, err)
+			require.Equal(c.T, []byte{byte(i)}, e.Value)
+		}
 	})
 }

@@ -37,6 +37,9 @@ type Topics struct {
 	// ReadIndex waits until the local replica of a partition has applied everything that
 	// was committed before the call.
 	ReadIndex func(ctx context.Context, topic storage.Incarnation, partition uint32) error
+	// LocalEnd makes one attempt to get a partition's linearizable end from the local replica. It
+	// gives up when stop is closed.
+	LocalEnd func(ctx context.Context, stop <-chan struct{}, p ext.Partition) (storage.Offset, error)
 }
 
 // Groups is the result of group.Service.Internals. The type parameters are

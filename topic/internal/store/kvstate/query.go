@@ -26,16 +26,18 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	case q.Type == RequestWatch:
 		r, err = s.watch(ctx, q)
 	case q.Type == RequestGet:
-		r, err = pebblestore.View(s.DB, q.get)
+		r, err = q.get(s.DB)
 	case q.Type == RequestGetMany:
 		r, err = pebblestore.View(s.DB, q.getMany)
 	default:
 		r, err = pebblestore.View(s.DB, q.list)
 	}
-	lag := s.time.Lag()
-	for i, it := range r.Items {
-		if it.Expiry != 0 {
-			r.Items[i].Expiry = max(it.Expiry+lag, 1)
+	if slices.ContainsFunc(r.Items, func(it Item) bool { return it.Expiry != 0 }) {
+		lag := s.time.Lag()
+		for i, it := range r.Items {
+			if it.Expiry != 0 {
+				r.Items[i].Expiry = max(it.Expiry+lag, 1)
+			}
 		}
 	}
 	return r.encode(), err
@@ -49,10 +51,10 @@ func storedItem(key string, stored []byte) (Item, error) {
 	return it, damaged(d.End())
 }
 
-func (q Request) get(r *pebblestore.Reader) (Response, error) {
-	stored := r.Get(itemKey(q.First))
-	if stored == nil {
-		return Response{}, nil
+func (q Request) get(db *pebblestore.DB) (Response, error) {
+	stored, err := db.Get(itemKey(q.First))
+	if stored == nil || err != nil {
+		return Response{}, err
 	}
 	it, err := storedItem(q.First, stored)
 	return Response{Items: []Item{it}}, err

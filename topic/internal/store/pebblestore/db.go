@@ -181,6 +181,19 @@ func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 	})
 }
 
+// Get returns a copy of a key's value as of the last Commit, or nil if there is none. It is safe for
+// concurrent use, and cheaper than View, whose snapshot takes the database's lock twice.
+func (db *DB) Get(key []byte) ([]byte, error) {
+	return pebbledb.Query(db.engine.guard, func() ([]byte, error) {
+		r := Reader{from: db.engine.pebble, prefix: db.prefix}
+		value := r.Get(key)
+		if notify.Closed(db.done) { // the key may have been deleted with the store
+			return nil, errClosed
+		}
+		return value, r.err
+	})
+}
+
 // capture returns the committed state. It must be called through the guard. It fails once the store
 // is closed, because the database may stay open while the store's keys are deleted.
 func (db *DB) capture() (*pebble.Snapshot, error) {
@@ -193,7 +206,7 @@ func (db *DB) capture() (*pebble.Snapshot, error) {
 
 // Position returns the position that was last committed, or nil.
 func (db *DB) Position() ([]byte, error) {
-	return View(db, func(r *Reader) ([]byte, error) { return r.Get(positionKey), nil })
+	return db.Get(positionKey)
 }
 
 // Commit stores position with the updates since the last call, and shows them to View.

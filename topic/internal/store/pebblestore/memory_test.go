@@ -111,6 +111,8 @@ func TestClosedStoreRefusesReads(t *testing.T) {
 	n.discard("leaves")
 	_, err := View(leaves.DB, func(r *Reader) ([]byte, error) { return r.Get([]byte("k0000")), nil })
 	require.ErrorIs(t, err, errClosed)
+	_, err = leaves.Get([]byte("k0000"))
+	require.ErrorIs(t, err, errClosed)
 	_, err = leaves.Snapshot()
 	require.ErrorIs(t, err, errClosed)
 	require.NoError(t, stays.Close())

@@ -248,9 +248,9 @@ func (r *Replica[R]) awaitResult(ctx context.Context, w *waiter[R], sequence uin
 	}
 }
 
-// enter waits until the replica serves and has applied the entries below next. The caller
-// must call calls.Done on the result.
-func (r *Replica[R]) enter(ctx context.Context, next storage.Offset) (*service, error) {
+// enter waits until the replica serves and has applied the entries below next. It gives up
+// when stop, which may be nil, is closed. The caller must call calls.Done on the result.
+func (r *Replica[R]) enter(ctx context.Context, stop <-chan struct{}, next storage.Offset) (*service, error) {
 	if ctx == nil {
 		return nil, topic.ErrNoContext
 	}
@@ -269,6 +269,8 @@ func (r *Replica[R]) enter(ctx context.Context, next storage.Offset) (*service, 
 		}
 		select {
 		case <-changed:
+		case <-stop:
+			return nil, raftlog.Retry(context.DeadlineExceeded)
 		case <-ctx.Done():
 		}
 	}
@@ -277,7 +279,7 @@ func (r *Replica[R]) enter(ctx context.Context, next storage.Offset) (*service, 
 
 // Await waits until the replica serves and has applied the entries below next.
 func (r *Replica[R]) Await(ctx context.Context, next storage.Offset) error {
-	s, err := r.enter(ctx, next)
+	s, err := r.enter(ctx, nil, next)
 	if err == nil {
 		s.calls.Done()
 	}
@@ -300,7 +302,7 @@ func (r *Replica[R]) End(ctx context.Context) (storage.Offset, error) {
 // Read calls f once the entries below next are applied, while no method of the machine runs.
 func (r *Replica[R]) Read(ctx context.Context, next storage.Offset, f func()) error {
 	for {
-		s, err := r.enter(ctx, next)
+		s, err := r.enter(ctx, nil, next)
 		if err != nil {
 			return err
 		}
@@ -329,7 +331,7 @@ func (r *Replica[R]) readIn(ctx context.Context, s *service, f func()) bool {
 // Use calls f once the entries below next are applied, concurrently with Apply and Commit. Restore
 // cancels the context of f and waits for it.
 func (r *Replica[R]) Use(ctx context.Context, next storage.Offset, f func(context.Context) error) error {
-	s, err := r.enter(ctx, next)
+	s, err := r.enter(ctx, nil, next)
 	if err != nil {
 		return err
 	}
@@ -338,6 +340,17 @@ func (r *Replica[R]) Use(ctx context.Context, next storage.Offset, f func(contex
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
 	return f(ctx)
+}
+
+// UseBriefly is like Use for a function that does not wait, and so need not be canceled. It gives
+// up when stop is closed.
+func (r *Replica[R]) UseBriefly(ctx context.Context, stop <-chan struct{}, next storage.Offset, f func() error) error {
+	s, err := r.enter(ctx, stop, next)
+	if err != nil {
+		return err
+	}
+	defer s.calls.Done()
+	return f()
 }
 
 // Serving reports whether the replica has caught up and not stopped.

@@ -40,6 +40,9 @@ type Handle struct {
 	written atomic.Int64 // offset after the newest command of this node
 	detour  atomic.Pointer[detour]
 	worker  atomic.Pointer[worker] // nil unless the store runs here
+
+	// slow reports, by op, that the local copy was late and has not been prompt since.
+	slow [opLinearizableQuery + 1]atomic.Bool
 }
 
 // A detour names the replica to try when the first choice did not respond.
@@ -102,11 +105,25 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 	return response, calls.ReadError(err)
 }
 
-// call tries the replicas in turn until one responds.
-func (h *Handle) call(ctx context.Context, q request, r Read) (response []byte, _ error) {
+// call returns the response of the local copy, or else of any replica.
+func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
+	timeout := firstAttempt
+	if r.Wait == 0 {
+		switch response, ok, late := h.tryLocal(ctx, q); {
+		case ok:
+			return response, nil
+		case late:
+			timeout -= localWait + deadlineStep
+		}
+	}
+	return h.tryAll(ctx, q, r, timeout)
+}
+
+// tryAll tries the replicas in turn until one responds. timeout is that of the first attempts.
+func (h *Handle) tryAll(ctx context.Context, q request, r Read, timeout time.Duration) (response []byte, _ error) {
 	env, began := &h.service.env, clock.System().Now()
 	_, hasDeadline := ctx.Deadline()
-	s, again := search{request: q, wait: r.Wait, timeout: firstAttempt, reason: errNoResponse}, false
+	s, again := search{request: q, wait: r.Wait, timeout: timeout, reason: errNoResponse}, false
 	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
 	err := retrier.Do(ctx, func() error {
 		again = false
@@ -148,6 +165,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		switch response, err := h.attempt(ctx, node, s.request, s.timeout+s.wait); {
 		case err == nil:
 			if avoid {
+				h.slow[s.op].Store(true)
 				h.detour.Store(&detour{node, clock.System().Now()})
 			}
 			return response, true
@@ -215,47 +233,13 @@ func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, ti
 	}
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)
 	defer cancel()
+	began := clock.System().Now()
 	response, err := h.serve(ctx, q)
-	if err != nil && ctx.Err() != nil {
+	switch {
+	case err != nil && ctx.Err() != nil:
 		err = context.DeadlineExceeded
+	case err == nil && clock.System().Now().Sub(began) < localWait/2:
+		h.slow[q.op].Store(false)
 	}
 	return response, err
-}
-
-// serving returns the local copy if it has caught up, or nil.
-func (h *Handle) serving() *localCopy {
-	if w := h.worker.Load(); w != nil {
-		if c := w.current.Load(); c != nil && c.replica.Serving() {
-			return c
-		}
-	}
-	return nil
-}
-
-// serve answers a request from the local copy.
-func (h *Handle) serve(ctx context.Context, q request) (response []byte, err error) {
-	c := h.serving()
-	if c == nil {
-		return nil, errNotServing
-	}
-	switch q.op {
-	case opResult:
-		if err = c.replica.Await(ctx, q.next); err == nil {
-			var ok bool
-			if response, ok = c.store.result(q.next - 1); !ok {
-				return nil, errNoResult
-			}
-		}
-	case opLinearizableQuery:
-		q.next, err = c.replica.End(ctx)
-	}
-	if err == nil && q.op != opResult {
-		err = c.replica.Use(ctx, q.next, func(ctx context.Context) error {
-			return h.service.site.Do(func() (err error) { response, err = c.store.Query(ctx, q.body); return err })
-		})
-	}
-	if err != nil {
-		return nil, raftlog.Retry(wire.WithoutOutcome(err))
-	}
-	return response, nil
 }

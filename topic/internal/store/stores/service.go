@@ -51,6 +51,8 @@ type Service struct {
 	results *resultBudget
 	spread  int // varies the order in which nodes try replicas
 
+	deadline sharedDeadline
+
 	mu      sync.Mutex
 	handles map[storage.Incarnation]*Handle
 	tracked map[*func() status.Machine]bool

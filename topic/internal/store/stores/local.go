@@ -1,0 +1,108 @@
+package stores
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// A call waits for the local copy for between localWait and localWait+deadlineStep, before it
+// tries all replicas.
+const (
+	localWait    = 500 * time.Millisecond
+	deadlineStep = 100 * time.Millisecond
+)
+
+// A sharedDeadline gives the calls of one deadlineStep the same timer. Contexts and timers of their
+// own would cost more than the rest of a read.
+type sharedDeadline struct {
+	current atomic.Pointer[context.Context]
+}
+
+// after returns a channel that is closed after localWait, or when the node closes.
+func (d *sharedDeadline) after(env *ext.Env) <-chan struct{} {
+	if ctx := d.current.Load(); ctx != nil {
+		return (*ctx).Done()
+	}
+	ctx, _ := clock.WithTimeout(env.Life, env.Clock, localWait+deadlineStep) // its timer releases it
+	d.current.Store(&ctx)
+	env.Clock.AfterFunc(deadlineStep, func() { d.current.CompareAndSwap(&ctx, nil) })
+	return ctx.Done()
+}
+
+// tryLocal serves a request that does not wait from a local copy that has been prompt. It leaves
+// all failures to the search for a replica. late reports whether it waited in vain.
+func (h *Handle) tryLocal(ctx context.Context, q request) (response []byte, ok, late bool) {
+	s, c := h.service, h.serving()
+	if c == nil || h.slow[q.op].Load() || s.env.Life.Err() != nil {
+		return nil, false, false
+	}
+	t, err := s.env.Meta.TopicByIncarnation(h.topic.Incarnation)
+	if err != nil || t.State != metastore.TopicActive {
+		return nil, false, false
+	}
+	stop := s.deadline.after(&s.env)
+	if q.op == opLinearizableQuery {
+		q.next, err = s.host.LocalEnd(ctx, stop, h.log.Commands())
+	}
+	if err == nil {
+		err = c.replica.UseBriefly(ctx, stop, q.next, func() (err error) { response, err = h.answer(ctx, c, q); return err })
+	}
+	if late = err != nil && notify.Closed(stop); late {
+		h.slow[q.op].Store(true)
+	}
+	return response, err == nil, late
+}
+
+// serving returns the local copy if it has caught up, or nil.
+func (h *Handle) serving() *localCopy {
+	if w := h.worker.Load(); w != nil {
+		if c := w.current.Load(); c != nil && c.replica.Serving() {
+			return c
+		}
+	}
+	return nil
+}
+
+// serve answers a request from the local copy, for as long as ctx allows.
+func (h *Handle) serve(ctx context.Context, q request) (response []byte, err error) {
+	c := h.serving()
+	if c == nil {
+		return nil, errNotServing
+	}
+	switch q.op {
+	case opResult:
+		if err = c.replica.Await(ctx, q.next); err == nil {
+			return h.answer(ctx, c, q)
+		}
+	case opLinearizableQuery:
+		q.next, err = c.replica.End(ctx)
+	}
+	if err == nil {
+		err = c.replica.Use(ctx, q.next, func(ctx context.Context) (err error) { response, err = h.answer(ctx, c, q); return err })
+	}
+	if err != nil {
+		return nil, raftlog.Retry(wire.WithoutOutcome(err))
+	}
+	return response, nil
+}
+
+// answer returns the response of a copy that has applied the entries below q.next.
+func (h *Handle) answer(ctx context.Context, c *localCopy, q request) (response []byte, err error) {
+	if q.op != opResult {
+		err = h.service.site.Do(func() (err error) { response, err = c.store.Query(ctx, q.body); return err })
+		return response, err
+	}
+	response, ok := c.store.result(q.next - 1)
+	if !ok {
+		return nil, errNoResult
+	}
+	return response, nil
+}
