@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -122,6 +123,22 @@ type Config struct {
 	// authenticates the connection, and neither encrypts nor protects its traffic. Both may be
 	// set. The default is none.
 	Secret []byte
+	// LoadSecrets is the alternative to Secret for several secrets: a new and an old one for the
+	// members, and those that give only a client's rights. Open calls it and fails with its error.
+	// It is called again, never concurrently, at most once a second for new connections and every
+	// 30 s for open ones, which end if their secret is gone. An error then keeps the previous secrets.
+	LoadSecrets func() (Secrets, error)
+	// Authorize reports whether a user may perform an access; see package auth for a list of rules.
+	// It decides about clients with a client's credential, from TLS.ClientCAFile or LoadSecrets, and
+	// about the Kafka listener and the admin handler. It does not restrict this program, members, or
+	// clients with a member's credential. Give all members the same. If nil, all accesses are allowed.
+	//
+	// It is called concurrently. If it panics, or has not returned after a second, the access is
+	// denied and ctx ends. An access that it has allowed may be repeated for a second without a call.
+	Authorize func(ctx context.Context, a auth.Access) bool
+	// UserLimits bounds what the clients of one user hold on this node. The defaults are 10,000
+	// connections, 100,000 requests and a quarter of MemoryBytes, at most 512 MiB.
+	UserLimits UserLimits
 	// ServerTLS and ClientTLS are a low-level alternative to TLS. The TCP transport uses them
 	// unchanged and does not check certificates against node names. Set both or neither.
 	ServerTLS, ClientTLS *tls.Config
@@ -284,7 +301,7 @@ func (c Config) asSingle() (Config, error) {
 		if !c.checkAddr(c.Advertise) {
 			return c, &ConfigError{"Advertise", c.Advertise, dialableRule}
 		}
-	case c.TLS != nil || c.Secret != nil || c.ServerTLS != nil || c.ClientTLS != nil:
+	case c.TLS != nil || c.Secret != nil || c.LoadSecrets != nil || c.ServerTLS != nil || c.ClientTLS != nil:
 		return c, &ConfigError{"Listen", c.Listen, "host:port when TLS or Secret is set"}
 	default:
 		c.Transport = transport.NewNetwork(0, nil).Transport(localAddr)
@@ -485,10 +502,12 @@ func (c *Config) transport(nameAt func(addr string) string) (transport.Transport
 	if c.Transport != nil {
 		return c.Transport, nil
 	}
-	queue := c.limits().SendQueue
+	queue, limits := c.limits().SendQueue, c.UserLimits
+	limits.Bytes = cmp.Or(limits.Bytes, c.limits().User)
 	return transport.NewTCP(transport.TCPConfig{
 		Listen: c.Listen, Advertise: c.Advertise, Listener: c.Listener, Dialer: c.Dialer,
 		TLS: c.TLS, Secret: c.Secret, PeerName: nameAt, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
+		LoadSecrets: c.LoadSecrets, UserLimits: limits,
 		Logger:     c.Logger.Named("transport"),
 		QueueBytes: transport.QueueBytes{Control: queue / 4, Append: queue, Bulk: queue, Calls: queue, Answers: queue},
 		Release:    bufpool.Put, // the node sends each frame once and does not keep it

@@ -1,10 +1,13 @@
 package stele
 
 import (
+	"context"
 	"errors"
 
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
 )
 
 // versionOfRelay is the lowest MaxVersion at which a node relays around broken links.
@@ -17,6 +20,11 @@ func (n *Node) newNetwork() *peers.Network {
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.ids().Nonce, Initial: n.cfg.peers(),
 		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report, Disk: n.diskImpairment,
 		RelayBytes: n.cfg.limits().SendQueue, NoRelay: n.cfg.MaxVersion < versionOfRelay, CallTimeout: n.cfg.CallTimeout,
+		Gate: permit.NewGate(n.cfg.Authorize, n.log.Named("auth")),
+		Classify: func(ctx context.Context, needs *permit.Needs, method string, req []byte) {
+			p := n.parts.Load()
+			topic.Classify(ctx, needs, method, req, p.queues, p.states)
+		},
 		FencedError: func(f peers.Fencing) error {
 			if n.client != nil {
 				return &clientFencedError{EpochFencedError(f)}

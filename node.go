@@ -182,6 +182,7 @@ func (c *Config) guardHostCode() (g *hostcall.Guard) {
 	c.Dialer = wrap.Dialer(g.Site("Dialer"), c.Dialer)
 	c.Listener = wrap.Listener(g.Site("Listener"), c.Listener)
 	c.TLS = wrap.TLS(g.Site("TLS.Load"), c.TLS)
+	c.LoadSecrets = wrap.Secrets(g.Site("LoadSecrets"), c.LoadSecrets)
 	c.Transport = wrap.Transport(g.Site("Transport"), c.Transport)
 	c.Metrics = wrap.Registerer(g.Site("Metrics"), c.Metrics)
 	return g

@@ -4,18 +4,31 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/transport"
 )
 
 // TLS configures mutual TLS between nodes. CertFile, KeyFile and CAFile are the paths of PEM
 // files; alternatively, Load returns the certificate and the trusted authorities. The
-// certificate must have the node's name among its DNS names. Renewed certificates are loaded
-// without a restart.
+// certificate must have the node's name among its DNS names. ClientCAFile holds the authorities
+// whose certificates give only a client's rights. Renewed certificates are loaded without a restart.
 type TLS = transport.TLS
 
 // TLSError reports an unusable certificate, key or authority, with the Field of TLS and the
 // cause (Err). Open returns it with the outcome Refused.
 type TLSError = transport.TLSError
+
+// Secrets is the result of Config.LoadSecrets: the secrets of the Members, and those of the Clients
+// by user.
+type Secrets = transport.Secrets
+
+// UserLimits bounds the Connections, Requests and Bytes that all clients of one user hold on a
+// member.
+type UserLimits = transport.UserLimits
+
+// DeniedError reports that the user of a client may not do something: Config.Authorize denied the
+// Access, or only members may make the request. The outcome is Refused.
+type DeniedError = auth.DeniedError
 
 // validateSecurity validates the TLS and Secret settings.
 func (c *Config) validateSecurity() error {
@@ -34,8 +47,22 @@ func (c *Config) validateSecurity() error {
 		return &ConfigError{"Secret", "set", none}
 	case c.Secret != nil && (n < transport.MinSecret || n > transport.MaxSecret):
 		return &ConfigError{"Secret", fmt.Sprintf("%d bytes", n), fmt.Sprintf("%d to %d bytes, or nil", transport.MinSecret, transport.MaxSecret)}
+	case c.LoadSecrets != nil && c.Transport != nil:
+		return &ConfigError{"LoadSecrets", "set", none}
+	case c.LoadSecrets != nil && c.Secret != nil:
+		return &ConfigError{"Secret", "set", "none when LoadSecrets is set"}
+	case c.UserLimits != UserLimits{} && c.Transport != nil:
+		return &ConfigError{"UserLimits", "set", none}
+	case c.UserLimits.Connections < 0 || c.UserLimits.Connections > 1<<20:
+		return &ConfigError{"UserLimits.Connections", c.UserLimits.Connections, "1 to 1048576"}
+	case c.UserLimits.Requests < 0 || c.UserLimits.Requests > 1<<24:
+		return &ConfigError{"UserLimits.Requests", c.UserLimits.Requests, "1 to 16777216"}
+	case c.UserLimits.Bytes != 0 && c.UserLimits.Bytes < 64<<10 || c.UserLimits.Bytes > 512<<20:
+		return &ConfigError{"UserLimits.Bytes", c.UserLimits.Bytes, "64 KiB to 512 MiB"}
 	case c.TLS == nil:
 		return nil
+	case textfile.IsKeyMaterial(c.TLS.ClientCAFile):
+		return &ConfigError{"TLS.ClientCAFile", "(redacted)", "a file path, not the file's contents"}
 	case c.ServerTLS != nil:
 		return &ConfigError{"TLS", "set", "none when ServerTLS and ClientTLS are set"}
 	}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -328,5 +329,5 @@ func (r *Reader) outOfRange(at, start, end storage.Offset) error {
 // final reports whether every replica would return the same error.
 func final(err error) bool {
 	var outOfRange *OutOfRangeError
-	return errors.As(err, &outOfRange) || errors.Is(err, ErrTopicDeleted) || errors.Is(err, ErrMissedDelete)
+	return errors.As(err, &outOfRange) || errors.Is(err, ErrTopicDeleted) || errors.Is(err, ErrMissedDelete) || permit.IsDenial(err)
 }

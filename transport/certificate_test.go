@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -37,7 +38,7 @@ func TestTLSRejectsUnusableRenewal(t *testing.T) {
 				var current atomic.Pointer[tls.Certificate]
 				current.Store(new(ca.issue(t, "a")))
 				p := newPipes()
-				p.make = bufferedPipe
+				p.make = pipenet.Pipe
 				logger, logs := errorsOnly()
 				a := p.tcp(t, "a:1", func(c *transport.TCPConfig) {
 					c.Logger = logger
@@ -66,7 +67,7 @@ func TestTLSUsesRenewalOnceValid(t *testing.T) {
 		var current atomic.Pointer[tls.Certificate]
 		current.Store(new(ca.issue(t, "a", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(10 * time.Second) })))
 		p := newPipes()
-		p.make = bufferedPipe
+		p.make = pipenet.Pipe
 		start(t, p.tcp(t, "a:1", func(c *transport.TCPConfig) {
 			c.TLS = &transport.TLS{Load: func() (tls.Certificate, *x509.CertPool, error) { return *current.Load(), ca.pool, nil }}
 		}), "a", &host{})
@@ -99,7 +100,7 @@ func TestTLSFileEncodings(t *testing.T) {
 					require.NoError(t, os.WriteFile(path, []byte(save(string(text))), 0o600))
 				}
 				p := newPipes()
-				p.make = bufferedPipe
+				p.make = pipenet.Pipe
 				a := p.tcp(t, "a:1", func(c *transport.TCPConfig) { c.TLS = f })
 				start(t, a, "a", &host{})
 				_, err := a.Call(t.Context(), "a:1", "m", nil)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -48,7 +49,7 @@ type site struct {
 
 func newSite(t *testing.T, change ...option) *site {
 	s := &site{T: t, pipes: newPipes()}
-	s.make = bufferedPipe
+	s.make = pipenet.Pipe
 	s.member = s.node("m", change...)
 	return s
 }

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -140,7 +141,7 @@ func TestTCPHostilePeers(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				core, logs := observer.New(zap.WarnLevel)
 				p := newPipes()
-				p.make = bufferedPipe
+				p.make = pipenet.Pipe
 				var reached atomic.Int64
 				node := p.tcp(t, "a:1", append([]func(*transport.TCPConfig){func(cfg *transport.TCPConfig) { cfg.Logger = zap.New(core) }}, c.node...)...)
 				start(t, node, "a", &host{call: func(context.Context, transport.Peer, string, []byte) ([]byte, error) {
@@ -262,7 +263,7 @@ func TestTCPImpostors(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPipes()
-				p.make = bufferedPipe
+				p.make = pipenet.Pipe
 				core, logs := observer.New(zap.WarnLevel)
 				c.impostor(t, p)
 				var rec *recorder

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -25,7 +26,7 @@ func TestTCPSecretIsBoundToTLS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		p := newPipes()
-		p.make = bufferedPipe
+		p.make = pipenet.Pipe
 		trusting := func(c *transport.TCPConfig) {
 			withSecret(c)
 			c.ServerTLS = &tls.Config{Certificates: []tls.Certificate{ca.issue(t, "b")}, MinVersion: tls.VersionTLS13}

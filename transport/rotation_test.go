@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/transporttest"
 )
@@ -56,7 +57,7 @@ func TestTLSRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old, fresh := newAuthority(t), newAuthority(t)
 		p := newPipes()
-		p.make = bufferedPipe
+		p.make = pipenet.Pipe
 		fa, fb := files(t.TempDir()), files(t.TempDir())
 		old.write(t, fa, "a", old)
 		old.write(t, fb, "b", old)

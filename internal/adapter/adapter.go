@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -29,6 +30,8 @@ type Node struct {
 	RequireMember func(call string) error
 	// Logger is the node's logger.
 	Logger *zap.Logger
+	// Gate asks Config.Authorize.
+	Gate *permit.Gate
 }
 
 // Parts holds the components of a node.

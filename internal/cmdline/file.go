@@ -37,6 +37,12 @@ func (f *File) Given() bool { return f.Path != "" }
 // PEM returns the file's PEM text.
 func (f *File) PEM() ([]byte, error) { return f.read(textfile.ReadPEM) }
 
+// Text returns the file's text.
+func (f *File) Text() (string, error) {
+	text, err := f.read(textfile.Read)
+	return string(text), err
+}
+
 func (f *File) read(read func(string) ([]byte, error)) ([]byte, error) {
 	text, err := read(f.Path)
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {

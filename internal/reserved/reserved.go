@@ -49,6 +49,22 @@ func Kind(name string, c metastore.TopicConfig) string {
 	return ""
 }
 
+// Split returns the kind, such as "kv", and the name of the machine that a topic's name stands for.
+func Split(topic string) (kind, name string, ok bool) {
+	for _, prefix := range kinds {
+		if name, ok := strings.CutPrefix(topic, prefix); ok && name != "" {
+			return prefix[len(Prefix) : len(prefix)-1], name, true
+		}
+	}
+	return "", "", false
+}
+
+// Coordinators is the system topic whose partitions hold consumer groups and transactions.
+const (
+	Coordinators          = "+coord"
+	CoordinatorPartitions = 16
+)
+
 // HoldsMachine reports whether t is a machine's topic.
 func HoldsMachine(t *metastore.Topic) bool { return Kind(t.Name, t.Config) != "" }
 

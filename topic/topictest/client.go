@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/transport"
 )
 
 // A client is a client's place in the network.
@@ -17,13 +19,14 @@ type client struct {
 
 // Connect starts a client of the cluster, as [stele.Connect] does, and registers a cleanup that
 // stops it. The nth client, counted from 0, is named "client-<n>". Its Abort method simulates
-// a crash. It reaches both sides of a Partition.
+// a crash. It reaches both sides of a Partition. It has a client's credential, whose user is its Name,
+// so a test can try its stele.Config.Authorize.
 //
 // The configure functions must not change its Cluster or Transport.
 func (c *Cluster) Connect(configure ...func(*stele.ClientConfig)) *stele.Node {
 	c.t.Helper()
 	name := fmt.Sprint("client-", len(c.clients))
-	cl := &client{addr: name + ":0", cutFrom: map[int]bool{}}
+	cl := &client{addr: name + clientPort, cutFrom: map[int]bool{}}
 	cfg := stele.ClientConfig{Cluster: c.sim.Config(0).Cluster, Name: name, Transport: c.sim.Net.Transport(cl.addr)}
 	for i := range min(c.Len(), maxAddrs) {
 		cfg.Addrs = append(cfg.Addrs, c.sim.Member(i).Addr)
@@ -40,6 +43,26 @@ func (c *Cluster) Connect(configure ...func(*stele.ClientConfig)) *stele.Node {
 	c.t.Cleanup(cl.node.Abort)
 	c.clients = append(c.clients, cl)
 	return cl.node
+}
+
+// clientPort ends the addresses of clients.
+const clientPort = ":0"
+
+// restricting is a member's transport that takes each client for the user of its name.
+type restricting struct{ transport.Transport }
+
+func (t restricting) Start(id transport.Identity, h transport.Handler) error {
+	return t.Transport.Start(id, restricted{h})
+}
+
+// restricted handles only calls, since clients send nothing else.
+type restricted struct{ transport.Handler }
+
+func (h restricted) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
+	if strings.HasPrefix(from.Addr, "client-") && strings.HasSuffix(from.Addr, clientPort) {
+		from.User = from.Name
+	}
+	return h.Handler.HandleCall(ctx, from, method, req)
 }
 
 // maxAddrs is the limit of stele.ClientConfig.Addrs.

@@ -79,6 +79,9 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 			if cfg.MaxVersion != 0 {
 				version = min(version, cfg.MaxVersion)
 			}
+			if cfg.Transport != nil && (cfg.Authorize != nil || cfg.MaxVersion == 0) {
+				cfg.Transport = restricting{cfg.Transport}
+			}
 		},
 	})
 	t.Cleanup(func() {

@@ -48,9 +48,15 @@ func (c *coordinator) view(f func(*txnstate.State)) {
 
 func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	r, err := txnstate.DecodeRequest(request)
+	own := true
+	if err == nil && r.Nonce != 0 && r.Op != txnstate.OpOpen {
+		own, err = c.opened(ctx, &r)
+	}
 	switch {
 	case err != nil:
 		return nil, err
+	case !own:
+		return txnstate.Response{Status: txnstate.Forgotten}.Encode(), nil
 	case r.Op == txnstate.OpCommit:
 		return c.commit(ctx, &r, request)
 	case r.Op != txnstate.OpWait:
@@ -62,6 +68,17 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error
 		return out.Status != txnstate.Again
 	})
 	return out.Encode(), nil
+}
+
+// opened reports whether r has the nonce of its session. See txnstate.Classify.
+func (c *coordinator) opened(ctx context.Context, r *txnstate.Request) (ok bool, err error) {
+	check := func(s *txnstate.State) { ok = s.Opened(r.Session, r.Nonce) }
+	if c.view(check); !ok { // a newer leader may have opened it
+		if err = c.leader.Barrier(ctx); err == nil {
+			c.view(check)
+		}
+	}
+	return ok, err
 }
 
 func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request []byte) ([]byte, error) {

@@ -34,6 +34,7 @@ type Transactor struct {
 	consumer *group.Consumer
 	home     ext.Partition
 	session  txnstate.SessionID
+	nonce    uint64 // shows that the session is this transactor's
 	life     context.Context
 	endLife  context.CancelFunc
 
@@ -55,7 +56,7 @@ func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor,
 	if err != nil {
 		return nil, fmt.Errorf("txn: open transactor: %w", err)
 	}
-	t.session = response.Session
+	t.session, t.nonce = response.Session, r.Nonce
 	t.life, t.endLife = context.WithCancel(s.env.Life)
 	return t, nil
 }
@@ -85,7 +86,7 @@ func (t *Transactor) Close(ctx context.Context) error {
 	}
 	t.endLife()
 	t.service.host.Go(func() { // if this fails, the session is evicted in time
-		_, _ = t.call(t.service.env.Life, txnstate.Request{Op: txnstate.OpClose, Session: t.session}.Encode())
+		_, _ = t.call(t.service.env.Life, txnstate.Request{Op: txnstate.OpClose, Session: t.session, Nonce: t.nonce}.Encode())
 	})
 	if err != nil {
 		return fmt.Errorf("txn: close during a commit: %w", raftlog.UnknownCause(ctx))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -161,7 +162,7 @@ func (tx *Tx) commit(ctx context.Context) error {
 // start begins an attempt, which outlives ctx.
 func (tx *Tx) start(ctx context.Context) (err error) {
 	t := tx.t
-	r := txnstate.Request{Op: txnstate.OpCommit, Session: t.session, Items: tx.output.Items()}
+	r := txnstate.Request{Op: txnstate.OpCommit, Session: t.session, Nonce: t.nonce, Items: tx.output.Items()}
 	if size := txnstate.Size(r.Items...); size > txnstate.MaxBacklog { // tens of thousands of partitions
 		return &topic.TooLargeError{Record: -1, Size: size, Max: txnstate.MaxBacklog}
 	}
@@ -209,6 +210,7 @@ func (t *Transactor) decide(request []byte, targets []ext.Partition, input txnst
 	}
 	r, err := t.insist(t.life, request)
 	switch {
+	case permit.IsDenial(err) && !errors.Is(err, raftlog.ErrOutcomeUnknown): // no attempt reached the coordinator
 	case err != nil || r.Status == txnstate.Forgotten:
 		input.Abandon()
 		input.Rewind()

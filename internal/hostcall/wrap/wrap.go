@@ -40,6 +40,17 @@ func TLS(s *hostcall.Site, cfg *transport.TLS) *transport.TLS {
 	return &guarded
 }
 
+// Secrets guards load.
+func Secrets(s *hostcall.Site, load func() (transport.Secrets, error)) func() (transport.Secrets, error) {
+	if load == nil {
+		return nil
+	}
+	return func() (secrets transport.Secrets, err error) {
+		err = s.Do(func() error { secrets, err = load(); return err })
+		return secrets, err
+	}
+}
+
 // Listener guards the Accept and Close methods of l.
 func Listener(s *hostcall.Site, l net.Listener) net.Listener {
 	if l == nil {

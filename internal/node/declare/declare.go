@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -91,9 +92,9 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 		t, err = d.Topics.CreateTopic(ctx, name, basic)
 		isNew = err == nil
 	}
-	if exists := err; errors.Is(exists, metastore.ErrTopicExists) {
+	if exists := err; errors.Is(exists, metastore.ErrTopicExists) || permit.IsDenial(exists) {
 		switch t, err = d.describe(ctx, name); {
-		case errors.Is(err, metastore.ErrTopicNotFound): // another spelling, or a restore, has the name
+		case errors.Is(err, metastore.ErrTopicNotFound): // another spelling or a restore has the name, or the user may not create it
 			err = exists
 		case err == nil && t.State != metastore.TopicActive:
 			err = t.Refusal()

@@ -26,6 +26,7 @@ type Limits struct {
 	SendQueue   int   // frames or calls, per peer and traffic class
 	Producer    int   // buffered records, per producer
 	QueueCache  int   // records decoded for work queues
+	User        int   // requests and responses, per user of clients
 	Fanout      int   // stored batches in flight to one topic
 }
 
@@ -44,5 +45,6 @@ func Derive(budget int64) Limits {
 		Fanout:      int(share(64)),
 		QueueCache:  int(share(32)),
 		Producer:    int(share(8)),
+		User:        int(min(share(4), 512<<20)),
 	}
 }

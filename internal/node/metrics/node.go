@@ -72,6 +72,13 @@ var Links = Table[*peers.Network]{
 		}
 	}, "peer"),
 	Gauge("clients", "Clients that have contacted the member in the last few seconds.", (*peers.Network).Clients),
+	Gauge("clients_unrestricted", "Those of the clients that have a member's rights.", (*peers.Network).UnrestrictedClients),
+	Counter("clients_limited_total", "Connections, requests and responses that met a limit of their user.", func(n *peers.Network) uint64 { return n.Transport.Stats().Limited }),
+	CounterVec("access_denied_total", "Requests that a user may not make.", func(n *peers.Network, emit Emit) {
+		for via, count := range n.Gate().Denied() {
+			emit(float64(count), string(via))
+		}
+	}, "via"),
 	Counter("relay_bytes_total", "Bytes passed on for other members.", func(n *peers.Network) uint64 { return n.Relayed().Bytes }),
 	Counter("relay_refused_total", "Calls and streams that the node was too busy to pass on.", func(n *peers.Network) uint64 { return n.Relayed().Refused }),
 }

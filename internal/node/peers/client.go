@@ -79,20 +79,27 @@ func (n *Network) checkClientEpoch(from transport.Peer, r *roster) error {
 	return nil
 }
 
+// A clientContact is what a member knows about a client.
+type clientContact struct {
+	round        uint64 // of its last probe
+	unrestricted bool   // it has connected with a member's credential
+}
+
 // noteClientLocked records a client's probe.
-func (p *prober) noteClientLocked(node raftlog.NodeID) {
+func (p *prober) noteClientLocked(from transport.Peer, direct bool) {
 	if p.mu.clients == nil {
-		p.mu.clients = map[raftlog.NodeID]uint64{}
+		p.mu.clients = map[raftlog.NodeID]clientContact{}
 	}
-	if _, known := p.mu.clients[node]; known || len(p.mu.clients) < maxClients {
-		p.mu.clients[node] = p.mu.round
+	node := raftlog.NodeID(from.Node)
+	if c, known := p.mu.clients[node]; known || len(p.mu.clients) < maxClients {
+		p.mu.clients[node] = clientContact{p.mu.round, c.unrestricted || direct && from.User == ""}
 	}
 }
 
 // forgetClientsLocked drops the clients that have fallen silent.
 func (p *prober) forgetClientsLocked() {
-	for node, round := range p.mu.clients {
-		if p.mu.round-round > clientRounds {
+	for node, c := range p.mu.clients {
+		if p.mu.round-c.round > clientRounds {
 			delete(p.mu.clients, node)
 		}
 	}
@@ -106,6 +113,18 @@ func (n *Network) Clients() int {
 	n.prober.mu.Lock()
 	defer n.prober.mu.Unlock()
 	return len(n.prober.mu.clients)
+}
+
+// UnrestrictedClients returns how many of the Clients have a member's credential.
+func (n *Network) UnrestrictedClients() (count int) {
+	n.prober.mu.Lock()
+	defer n.prober.mu.Unlock()
+	for _, c := range n.prober.mu.clients {
+		if c.unrestricted {
+			count++
+		}
+	}
+	return count
 }
 
 // The client's side.
@@ -252,7 +271,7 @@ func summarize(addrs []string, errs []error) error {
 		} else if err != nil {
 			reasons = append(reasons, addrs[i]+": "+err.Error())
 		}
-		if errors.As(err, &handshake) {
+		if errors.As(err, &handshake) && handshake.Reason != transport.RefusedBusy {
 			rejected++
 		}
 	}

@@ -21,6 +21,11 @@
 // identity as its transport authenticated it, and both relay and target apply the fence.
 // A node of an older release refuses probes, so it is neither a relay nor a target.
 //
+// # Roles
+//
+// A peer with a transport.Peer.User has a client's credential. Its traffic passes admit.go before
+// anything else sees it.
+//
 // # Silent peers
 //
 // A peer that has answered on no path for half of CallTimeout is silent, and so is one that has
@@ -42,6 +47,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -62,6 +68,11 @@ type Config struct {
 	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target
 	NoRelay       bool                        // behave like a release that neither probes nor relays
 	CallTimeout   time.Duration               // the node's; calls to a silent peer end sooner
+
+	// Gate decides about the requests of peers with a client's credential. Classify is
+	// topic.Classify with the node's features, and is called only after Attach.
+	Gate     *permit.Gate
+	Classify func(ctx context.Context, needs *permit.Needs, method string, req []byte)
 
 	// The root package declares the public errors and events.
 	ErrNotReady  error
@@ -95,13 +106,14 @@ type Network struct {
 	prober        *prober
 	relay         relay
 	joins         joinPaths
+	queueNames    permit.Names
 	entrance      atomic.Pointer[string] // nil unless a client has one
 }
 
 // New returns the Network of a node that is not yet in a cluster.
 func New(cfg Config) *Network {
 	n := &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.OnFencedPeer), prober: newProber()}
-	n.relay.held, n.joins.silent = map[raftlog.NodeID]int{}, map[string]bool{}
+	n.relay.held, n.joins.silent = map[relayKey]int{}, map[string]bool{}
 	return n
 }
 
@@ -190,6 +202,9 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRetry.String():
 		return nil, raftlog.Retry(err)
 	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRefused.String():
+		if denied := permit.ParseDenial(remote.Message); denied != nil {
+			return nil, denied
+		}
 		return nil, raftlog.Refused(err)
 	case errors.As(err, &large):
 		return nil, raftlog.Refused(err)
@@ -222,6 +237,9 @@ func (n *Network) coded(err error) codedError {
 // HandleFrame implements transport.Handler. Every frame holds raft messages, possibly in a
 // relay envelope.
 func (n *Network) HandleFrame(from transport.Peer, class transport.Class, frame []byte) {
+	if n.requireMember(from, "send frames") != nil {
+		return
+	}
 	if n.cfg.NoRelay || !isEnvelope(frame) {
 		n.deliverFrame(from, frame)
 	} else if n.checkEpoch(from) == nil {
@@ -273,6 +291,9 @@ func (n *Network) known(from transport.Peer) bool {
 
 // HandleCall implements transport.Handler. The method's prefix selects the component.
 func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
+	if err := n.admit(ctx, from, method, req); err != nil {
+		return nil, err
+	}
 	answer, err := n.route(ctx, from, true, method, req)
 	if err != nil {
 		return nil, n.coded(err)
@@ -354,7 +375,11 @@ func (s TopicStreams) OpenStream(ctx context.Context, to raftlog.NodeID, method 
 
 // HandleStream implements transport.Handler. The method's prefix selects the component.
 func (n *Network) HandleStream(ctx context.Context, from transport.Peer, method string, s transport.Stream) error {
-	if err := n.serve(ctx, from, method, s); err != nil {
+	err := n.requireMember(from, "open streams")
+	if err == nil {
+		err = n.serve(ctx, from, method, s)
+	}
+	if err != nil {
 		return n.coded(err)
 	}
 	return nil

@@ -58,8 +58,8 @@ type prober struct {
 		probed   notify.Signal // a probe has been answered, or a round has begun
 		links    links
 		contacts map[raftlog.NodeID]contact
-		clients  map[raftlog.NodeID]uint64 // the round of each one's last probe
-		early    map[raftlog.NodeID]bool   // true: to be probed now; false: that was done in this round
+		clients  map[raftlog.NodeID]clientContact
+		early    map[raftlog.NodeID]bool // true: to be probed now; false: that was done in this round
 
 		disk         metastore.Impairment // of this node
 		stalledUntil uint64               // round
@@ -243,7 +243,7 @@ func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) 
 	defer p.mu.Unlock()
 	reply := probeReply{node: r.self, disk: p.mu.disk}
 	if isClient(from.Node) && n.serves(from) {
-		p.noteClientLocked(node)
+		p.noteClientLocked(from, direct)
 	}
 	if l := p.mu.links[node]; l != nil && member && direct {
 		p.mu.contacts[node] = contact{from.Process, p.mu.round}

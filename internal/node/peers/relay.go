@@ -177,7 +177,13 @@ type relay struct {
 	pumps          sync.WaitGroup
 
 	mu   sync.Mutex
-	held map[raftlog.NodeID]int // bytes by target, so that a slow one delays no other
+	held map[relayKey]int // bytes by target, so that a slow one delays no other
+}
+
+// A relayKey names the traffic to a target: all of it, or that of one user.
+type relayKey struct {
+	to   raftlog.NodeID
+	user string
 }
 
 // RelayStats counts the traffic that a node passes on for others.
@@ -189,8 +195,8 @@ func (n *Network) Relayed() RelayStats {
 }
 
 // reserve takes cost bytes of a target's budget. Topic traffic leaves an eighth of it
-// for probes, heartbeats and metadata, and clients leave half. One request of any size
-// always fits.
+// for probes, heartbeats and metadata, and clients leave half. A user leaves half
+// of that to the others. One request of any size always fits.
 func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error) {
 	if isClient(e.origin.Node) {
 		budget /= 2
@@ -198,18 +204,26 @@ func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error
 	if strings.HasPrefix(e.method, "topic.") {
 		budget -= budget / 8
 	}
+	keys := []relayKey{{to: e.to}, {e.to, e.origin.User}}
+	if e.origin.User == "" {
+		keys = keys[:1]
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.held[e.to] >= budget {
+	if r.held[keys[0]] >= budget || len(keys) > 1 && r.held[keys[1]] >= budget/2 {
 		r.refused.Add(1)
 		return nil, raftlog.Retry(errors.New("stele: the relay is busy"))
 	}
-	r.held[e.to] += cost
+	for _, k := range keys {
+		r.held[k] += cost
+	}
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.held[e.to] -= cost; r.held[e.to] == 0 {
-			delete(r.held, e.to)
+		for _, k := range keys {
+			if r.held[k] -= cost; r.held[k] == 0 {
+				delete(r.held, k)
+			}
 		}
 	}, nil
 }
@@ -258,10 +272,10 @@ func (n *Network) relayCall(ctx context.Context, from transport.Peer, req []byte
 		if err != nil {
 			return nil, err
 		}
-		return n.deliverCall(ctx, origin, e.method, body)
+		return n.deliverCall(ctx, origin, false, e.method, body)
 	}
 	if r := n.roster.Load(); r != nil && e.to == r.self && e.method != relayMethod { // this node is a client's entrance
-		return n.deliverCall(ctx, from, e.method, body)
+		return n.deliverCall(ctx, from, true, e.method, body)
 	}
 	e, addr, err := n.readdress(from, e)
 	if err != nil {
@@ -341,8 +355,8 @@ func (n *Network) accept(relay transport.Peer, e envelope) (transport.Peer, erro
 	return origin, nil
 }
 
-func (n *Network) deliverCall(ctx context.Context, origin transport.Peer, method string, req []byte) ([]byte, error) {
-	resp, err := n.route(ctx, origin, false, method, req)
+func (n *Network) deliverCall(ctx context.Context, origin transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
+	resp, err := n.route(ctx, origin, direct, method, req)
 	if err != nil {
 		return nil, codedError{err, relayedCode + n.coded(err).code}
 	}

@@ -80,7 +80,7 @@ type envelope struct {
 	hop    byte // toRelay or toTarget
 	to     raftlog.NodeID
 	addr   string         // toRelay only
-	origin transport.Peer // toTarget only; Cluster does not travel
+	origin transport.Peer // toTarget only; Cluster and User do not travel
 	method string
 }
 

@@ -32,6 +32,7 @@ var imports = map[string]string{
 	"state":      module + "/topic/state",
 	"admin":      module + "/topic/admin",
 	"archive":    module + "/topic/archive",
+	"auth":       module + "/topic/auth",
 	"backup":     module + "/topic/backup",
 	"kafka":      module + "/topic/kafka",
 	"prometheus": "github.com/prometheus/client_golang/prometheus",

@@ -3,6 +3,7 @@ package producer
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,8 +11,10 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -266,8 +269,22 @@ func (x *exchange) run() {
 		}
 	}
 	for i := range x.attempts {
-		x.finish(&x.attempts[i], 0, err)
+		x.finish(&x.attempts[i], 0, x.attempts[i].share(err))
 	}
+}
+
+// share returns the error that a failed request means for one of its batches. A request is denied as a
+// whole, so the batches of other topics are sent again.
+func (a *attempt) share(err error) error {
+	denied, ok := errors.AsType[*auth.DeniedError](err)
+	if !ok || a.finished {
+		return err
+	}
+	own, its := permit.Of(auth.Write, a.queue.topic), denied.Access
+	if own.Store != "" || own.Topic == its.Topic || its.Topic == "" { // a store has a producer of its own
+		return err
+	}
+	return raftlog.Retry(fmt.Errorf("topic: the batch was sent with one for %q, which was denied", its.Topic))
 }
 
 // begin starts the traces and the check for new leaders, and encodes the request.

@@ -7,8 +7,10 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -51,6 +53,7 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 		mark   = raftlog.Retry
 		pause  backoff.Request
 		reason error
+		doubt  bool
 	)
 	for {
 		err := attempt()
@@ -58,7 +61,7 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 			return nil
 		}
 		if IsUnknown(err) {
-			mark = raftlog.Unknown
+			mark, doubt = raftlog.Unknown, true
 		}
 		again, end := r.Again(err), r.ended(ctx)
 		// An attempt that was cut short says less than the one before it.
@@ -67,6 +70,8 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 		}
 		_, patient := ctx.Deadline()
 		switch {
+		case permit.IsDenial(err) && doubt: // the right was withdrawn after an attempt that may have had effect
+			return raftlog.Unknown(wire.WithoutOutcome(err))
 		case !again && !Transient(err):
 			return err
 		case end != nil:

@@ -1,7 +1,9 @@
 package groupstate
 
+import "github.com/stelelog/stele/internal/reserved"
+
 // SystemTopic is the name of the topic whose partitions hold groups and transactions.
-const SystemTopic = "+coord"
+const SystemTopic = reserved.Coordinators
 
 // SystemPartitions is the number of partitions of SystemTopic.
-const SystemPartitions = 16
+const SystemPartitions = reserved.CoordinatorPartitions

@@ -51,7 +51,7 @@ type Request struct {
 	Op          Op
 	Session     SessionID
 	Sequence    uint64
-	Nonce       uint64
+	Nonce       uint64 // in later requests, 0 or that of OpOpen; see Classify
 	Group, Name string
 	Mark        copystate.Mark
 	Ranges      []groupstate.Range

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -136,6 +137,8 @@ func (h *Handle) tryAll(ctx context.Context, q request, r Read, timeout time.Dur
 		switch late := clock.System().Now().Sub(began) > patience+r.Wait; {
 		case ok:
 			return nil
+		case permit.IsDenial(s.reason):
+			return s.reason
 		case s.lost == len(nodes), s.lost > 0 && late:
 			return rsm.ErrResultLost
 		case late && !r.Patient && !hasDeadline:
@@ -174,6 +177,9 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if ctx.Err() == context.DeadlineExceeded && s.wait == 0 && node != env.Node {
 				h.detour.Store(&detour{nodes[(i+1)%len(nodes)], clock.System().Now()})
 			}
+			return nil, false
+		case permit.IsDenial(err):
+			s.reason = err
 			return nil, false
 		case errors.Is(err, errNoResult):
 			s.lost, s.reason = s.lost+1, err

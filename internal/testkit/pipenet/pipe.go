@@ -1,4 +1,5 @@
-package transport_test
+// Package pipenet provides connections in memory, over which the TCP transport runs in virtual time.
+package pipenet
 
 import (
 	"io"
@@ -6,9 +7,9 @@ import (
 	"sync"
 )
 
-// bufferedPipe is like net.Pipe, but writes do not wait for reads. TLS needs this when both
+// Pipe is like net.Pipe, but writes do not wait for reads. TLS needs this when both
 // sides write at once.
-func bufferedPipe() (net.Conn, net.Conn) {
+func Pipe() (net.Conn, net.Conn) {
 	x, y := newHalf(), newHalf()
 	return &bufferedConn{in: x, out: y}, &bufferedConn{in: y, out: x}
 }

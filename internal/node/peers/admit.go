@@ -1,0 +1,74 @@
+package peers
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/transport"
+)
+
+// The credential decides the role, and the node ID that a peer claims decides nothing. This file is
+// all that enforces it. It comes before checkEpoch, with which a member can fence this node, and
+// before anything records a peer's address.
+
+// Gate returns the node's gate, which the Kafka listener and the admin handler ask too.
+func (n *Network) Gate() *permit.Gate { return n.cfg.Gate }
+
+// requireMember denies what only members may do.
+func (n *Network) requireMember(from transport.Peer, what string) error {
+	if from.User == "" {
+		return nil
+	}
+	return n.cfg.Gate.Deny(auth.Access{User: from.User, Via: auth.Client}, "only members may "+what)
+}
+
+// admit returns a coded error unless from may make a call.
+//
+// It judges a call for a relay by the call inside. The target takes the origin for a client without
+// a user, so it may be of any release.
+func (n *Network) admit(ctx context.Context, from transport.Peer, method string, req []byte) error {
+	if from.User == "" {
+		return nil
+	}
+	if !isClient(from.Node) {
+		return n.coded(n.requireMember(from, "use a member's node ID"))
+	}
+	codePrefix := ""
+	if method == relayMethod {
+		if e, body, err := unwrap(req); err == nil && e.hop == toRelay {
+			method, req, codePrefix = e.method, body, relayedCode
+		}
+	}
+	needs := permit.Needs{Names: &n.queueNames}
+	n.classify(ctx, &needs, method, req)
+	if err := n.cfg.Gate.Admit(ctx, from.User, method, &needs); err != nil {
+		return codedError{err, codePrefix + codeOf(err)}
+	}
+	return nil
+}
+
+func (n *Network) classify(ctx context.Context, needs *permit.Needs, method string, req []byte) {
+	switch p := n.parts.Load(); method {
+	case probeMethod, fenceReasonMethod, clientMethod, metastore.MethodMirror, status.Method:
+		needs.Anyone()
+	case relayMethod, fenceMethod, membership.Method, membership.MethodJoin, membership.MethodPromote, membership.MethodHeartbeat,
+		membership.MethodBacklog, membership.MethodOrder, metastore.MethodConfirm, metastore.MethodStateHash, metastore.MethodSnapshot:
+		needs.MembersOnly()
+	default:
+		if p == nil {
+			needs.Fail(raftlog.Retry(fmt.Errorf("%w: it is not a member yet", n.cfg.ErrNotReady)))
+			return
+		}
+		if needs.Meta = p.Meta; method == metastore.MethodPropose {
+			metastore.Classify(needs, req)
+		} else {
+			n.cfg.Classify(ctx, needs, method, req)
+		}
+	}
+}

@@ -1,0 +1,102 @@
+package deptest
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A constant is declared at the top level of a file.
+type constant struct{ dir, name, typ, literal string }
+
+func constantsOf(t *testing.T, root, file string) (all []constant) {
+	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
+	require.NoError(t, err)
+	dir, _ := filepath.Rel(root, filepath.Dir(file))
+	for _, decl := range parsed.Decls {
+		block, ok := decl.(*ast.GenDecl)
+		if !ok || block.Tok != token.CONST {
+			continue
+		}
+		c := constant{dir: filepath.ToSlash(dir)}
+		for _, spec := range block.Specs {
+			v := spec.(*ast.ValueSpec)
+			if len(v.Values) > 0 { // otherwise it repeats the one before
+				c.typ, c.literal = "", types.ExprString(v.Values[0])
+			}
+			if v.Type != nil {
+				c.typ = types.ExprString(v.Type)
+			}
+			c.name = v.Names[0].Name
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// namesIn returns the identifiers of some files.
+func namesIn(t *testing.T, root string, files []string) map[string]bool {
+	names := map[string]bool{}
+	for _, file := range files {
+		parsed, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, file), nil, parser.SkipObjectResolution)
+		require.NoError(t, err)
+		for n := range ast.Preorder(parsed) {
+			if id, ok := n.(*ast.Ident); ok {
+				names[id.Name] = true
+			}
+		}
+	}
+	return names
+}
+
+// A request that no classifier names is denied to clients. That must be a decision.
+func TestEveryRequestIsClassified(t *testing.T) {
+	const machine, store = "topic/internal/machine/", "topic/internal/store/"
+	const methods = "internal/node/peers/admit.go topic/classify.go"
+	classifiers := map[string]string{ // by the directory and type of the constants
+		"metastore CommandType":       "metastore/classify.go",
+		"topic/internal/ext ID":       "topic/classify.go",
+		"topic ext.ID":                "topic/classify.go",
+		"topic cleanupOp":             "topic/classify.go",
+		machine + "groupstate Op":     machine + "groupstate/classify.go",
+		machine + "txnstate Op":       machine + "txnstate/classify.go",
+		machine + "fanstate Kind":     machine + "fanstate/classify.go",
+		machine + "queuestate Kind":   "topic/queue/classify.go",
+		"topic/queue queuestate.Kind": "topic/queue/classify.go",
+		store + "stores op":           store + "stores/classify.go",
+		store + "schedulestate op":    store + "schedulestate/classify.go",
+		"methods":                     methods,
+	}
+	method := regexp.MustCompile(`^"((topic|meta|member|link|fence|status)\.[a-z.]+|genesis)"$`)
+	noRequest := regexp.MustCompile(`^(typeVersion\d+|typeConfirms)$`)
+
+	root, found := filepath.Join("..", "..", ".."), map[string]map[string]bool{}
+	for _, pkg := range []string{"topic", "metastore", "membership", "internal/node", "internal/status"} {
+		for _, file := range sources(t, root, pkg) {
+			for _, c := range constantsOf(t, root, file) {
+				key := c.dir + " " + c.typ
+				if c.typ == "" && method.MatchString(c.literal) {
+					key = "methods"
+				}
+				files := strings.Fields(classifiers[key])
+				if len(files) == 0 || noRequest.MatchString(c.name) {
+					continue
+				}
+				if found[key] == nil {
+					found[key] = namesIn(t, root, files)
+				}
+				if !found[key][c.name] {
+					t.Errorf("%s.%s is not classified: say in %s what a client needs for it; see internal/permit", c.dir, c.name, strings.Join(files, " or "))
+				}
+			}
+		}
+	}
+	require.Len(t, found, len(classifiers), "a type has moved")
+}

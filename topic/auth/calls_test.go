@@ -1,0 +1,363 @@
+package auth_test
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/lease"
+	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/schedule"
+	"github.com/stelelog/stele/topic/state"
+)
+
+// A call is one use of the API. needs lists the accesses that it takes, separated by commas. If it
+// lists no "describe", it may describe everything.
+type call struct {
+	name, needs string
+	do          func() error
+}
+
+// first returns the first error of a sequence, without waiting for a second element.
+func first[T any](all iter.Seq2[T, error]) error {
+	for _, err := range all {
+		return err
+	}
+	return nil
+}
+
+// then calls f with the result of a call that has succeeded.
+func then[T any](v T, err error) func(f func(T) error) error {
+	return func(f func(T) error) error {
+		if err != nil {
+			return err
+		}
+		return f(v)
+	}
+}
+
+var errEnough = errors.New("enough")
+
+// once runs a loop until its handler has been called.
+func once(ctx context.Context, run func(ctx context.Context, stop func()) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if err := run(ctx, func() { cancel(errEnough) }); context.Cause(ctx) != errEnough {
+		return cmp.Or(err, errors.New("the loop has ended"))
+	}
+	return nil
+}
+
+type nothing struct{}
+
+func (nothing) Apply(state.Entry) (int, error) { return 0, nil }
+func (nothing) Snapshot() (io.WriterTo, error) { return new(bytes.Reader), nil }
+func (nothing) Restore(io.Reader) error        { return nil }
+
+// calls returns calls that succeed if they are made in order. A name that is that of a method of
+// Node covers the method.
+func calls(ctx context.Context, n *stele.Node) []call {
+	return slices.Concat(topicCalls(ctx, n), groupCalls(ctx, n), queueCalls(ctx, n), storeCalls(ctx, n), finalCalls(ctx, n))
+}
+
+func topicCalls(ctx context.Context, n *stele.Node) []call {
+	in := stele.TopicPartition{Topic: "in"}
+	producing := func(cfg stele.ProducerConfig, f func(*stele.Producer) error) func() error {
+		return func() error { p := must(n.NewProducer(cfg)); defer p.Close(ctx); return f(p) }
+	}
+	produce := func(p *stele.Producer) error { return errOf(p.ProduceTo(ctx, "in", 0, record, record, record)) }
+	ensure := func(name string, cfg stele.TopicConfig) func() error {
+		return func() error { return errOf(n.EnsureTopic(ctx, name, cfg)) }
+	}
+	return []call{
+		{"CreateTopic", "create topic:in", func() error { return errOf(n.CreateTopic(ctx, "in", stele.TopicConfig{})) }},
+		{"EnsureTopic", "create topic:out", ensure("out", stele.TopicConfig{Partitions: 3})},
+		{"EnsureTopic that exists", "", ensure("out", stele.TopicConfig{Partitions: 3})},
+		{"EnsureTopic", "create topic:dead", ensure("dead", stele.TopicConfig{})},
+		{"EnsureTopic", "create topic:child", ensure("child", stele.TopicConfig{})},
+		{"EnsureTopic", "create topic:table", ensure("table", stele.TopicConfig{Compact: true})},
+		{"DescribeTopic", "", func() error { return errOf(n.DescribeTopic(ctx, "in")) }},
+		{"ListTopics", "", func() error { return errOf(n.ListTopics(ctx)) }},
+		{"DescribeCluster", "", func() error { return errOf(n.DescribeCluster(ctx)) }},
+		{"WaitReady", "", func() error { return n.WaitReady(ctx) }},
+		{"WaitInSync", "", func() error { return n.WaitInSync(ctx) }},
+		{"SetRetention", "alter topic:in", func() error { return errOf(n.SetRetention(ctx, "in", stele.Retention{Age: 24 * time.Hour})) }},
+		{"SetDeduplicationWindow", "alter topic:out", func() error { return errOf(n.SetDeduplicationWindow(ctx, "out", time.Hour)) }},
+		{"UpdateTopic", "alter topic:in", func() error {
+			return errOf(n.UpdateTopic(ctx, "in", func(c *stele.TopicConfig) { c.MaxBatchBytes = 1 << 20 }))
+		}},
+		{"NewProducer", "write topic:in", producing(stele.ProducerConfig{}, produce)},
+		{"anonymous producer", "write topic:in", producing(stele.ProducerConfig{Anonymous: true}, produce)},
+		{"named producer", "write producer:p", producing(stele.ProducerConfig{Name: "p"}, func(p *stele.Producer) error { return p.Claim(ctx) })},
+		{"ProduceIf", "write topic:in", producing(stele.ProducerConfig{}, func(p *stele.Producer) error { return p.ProduceIf(ctx, in, 6, record) })},
+		{"ProduceOnce", "write topic:out", producing(stele.ProducerConfig{}, func(p *stele.Producer) error {
+			_, _, err := p.ProduceOnce(ctx, "out", "id", record)
+			return err
+		})},
+		{"Offsets", "describe topic:in", func() error { return errOf(n.Offsets(ctx, "in")) }},
+		{"NewReader", "read topic:in", func() error {
+			return then(n.NewReader(ctx, in, stele.FromStart()))(func(r *stele.Reader) error { defer r.Close(); return first(r.Records(ctx)) })
+		}},
+		{"NewTopicReader", "read topic:in, describe topic:in", func() error {
+			return then(n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"in"}}))(func(r *stele.TopicReader) error {
+				defer r.Close()
+				return first(r.Records(ctx))
+			})
+		}},
+		{"DeleteRecords", "delete topic:in", func() error { return n.DeleteRecords(ctx, in, 1) }},
+		{"CompactTopic", "alter topic:table", func() error { return n.CompactTopic(ctx, "table") }},
+		{"Attach", "read topic:dead, write topic:child, alter topic:child", func() error { return n.Attach(ctx, "dead", "child", stele.AttachConfig{}) }},
+		{"ListAttachments", "describe topic:dead", func() error { return errOf(n.ListAttachments(ctx, "child")) }},
+		{"Detach", "alter topic:child", func() error { return n.Detach(ctx, "dead", "child") }},
+	}
+}
+
+func groupCalls(ctx context.Context, n *stele.Node) []call {
+	group := stele.ConsumerConfig{Group: "g", Topics: []string{"in"}}
+	transact := func(cfg stele.TransactorConfig) func() error {
+		return func() error {
+			return then(n.NewTransactor(ctx, cfg))(func(t *stele.Transactor) error {
+				defer t.Close(ctx)
+				tx := t.Begin()
+				defer tx.Abort()
+				if err := cmp.Or(tx.Produce(ctx, "in", record), tx.Produce(ctx, "out", record), tx.Commit(ctx)); err != nil {
+					return err
+				}
+				return tx.Wait(ctx)
+			})
+		}
+	}
+	return []call{
+		{"NewConsumer", "read group:g, read topic:in", func() error {
+			return then(n.NewConsumer(ctx, group))(func(c *stele.Consumer) error {
+				defer c.Close(ctx)
+				return cmp.Or(errOf(c.Poll(ctx)), c.Commit(ctx))
+			})
+		}},
+		{"DescribeGroup", "describe group:g", func() error { return errOf(n.DescribeGroup(ctx, "g")) }},
+		{"ListGroups", "", func() error { return errOf(n.ListGroups(ctx)) }},
+		{"ResetGroup", "alter group:g", func() error { return n.ResetGroup(ctx, "g", "in", stele.FromOffset(2)) }},
+		{"SeekGroup", "alter group:g", func() error { return n.SeekGroup(ctx, "g", "in", stele.FromStart()) }},
+		{"NewTransactor", "write topic:in, write topic:out", transact(stele.TransactorConfig{})},
+		{"named transactor", "write producer:t, write topic:in, write topic:out", transact(stele.TransactorConfig{Name: "t"})},
+		{"Transform", "read group:g, read topic:in, write topic:out", func() error {
+			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+			defer cancel()
+			err := n.Transform(ctx, group, func(ctx context.Context, tx *stele.Tx, _ stele.ConsumerRecord) error {
+				return tx.Produce(ctx, "out", record)
+			})
+			if ctx.Err() != nil {
+				return nil
+			}
+			return err
+		}},
+		{"DeleteGroupOffsets", "alter group:g", func() error { return n.DeleteGroupOffsets(ctx, "g", "in") }},
+		{"group for deletion", "alter group:h", func() error { return n.ResetGroup(ctx, "h", "in", stele.FromStart()) }},
+		{"DeleteGroup", "delete group:h", func() error { return n.DeleteGroup(ctx, "h") }},
+	}
+}
+
+func queueCalls(ctx context.Context, n *stele.Node) []call {
+	var q *stele.Queue
+	var held []stele.QueueMessage
+	const works, letters = "read queue:in/q", "read queue:in/q, write topic:dead"
+	cfg := stele.QueueConfig{DeadLetter: "dead", Visibility: time.Hour}
+	return []call{
+		{"CreateQueue", "create queue:in/q, " + letters, func() error { return errOf(n.CreateQueue(ctx, "in", "q", cfg)) }},
+		{"EnsureQueue that exists", "", func() error { return errOf(n.EnsureQueue(ctx, "in", "q", cfg)) }},
+		{"EnsureQueue", "create queue:dead/q, delete topic:dead", func() error {
+			return errOf(n.EnsureQueue(ctx, "dead", "q", stele.QueueConfig{DeleteFinished: true}))
+		}},
+		{"ListQueues", "describe topic:in", func() error { return errOf(n.ListQueues(ctx, "in")) }},
+		{"OpenQueue", "describe topic:in", func() (err error) { q, err = n.OpenQueue(ctx, "in", "q"); return err }},
+		{"Queue.Status", "describe queue:in/q", func() error { return errOf(q.Status(ctx)) }},
+		{"Queue.Jobs", works, func() error { return first(q.Jobs(ctx, queue.JobWaiting)) }},
+		{"Queue.Receive", works, func() (err error) { held, err = q.Receive(ctx, 4); return err }},
+		{"Queue.Extend", works, func() error { return q.Extend(ctx, time.Hour, held...) }},
+		{"Queue.Ack", works, func() error { return q.Ack(ctx, held[0]) }},
+		{"Queue.Nack", works, func() error { return q.Nack(ctx, time.Hour, held[1]) }},
+		{"Queue.Reject", works, func() error { return q.Reject(ctx, held[2]) }},
+		{"Queue.Run", works, func() error {
+			return once(ctx, func(ctx context.Context, stop func()) error {
+				return q.Run(ctx, func(context.Context, stele.QueueMessage) error { stop(); return nil })
+			})
+		}},
+		{"Queue.DeadLetters", "read topic:dead", func() error { return first(q.DeadLetters(ctx, stele.FromStart())) }},
+		{"Queue.Redrive", "read topic:dead, write topic:in", func() error { return errOf(q.Redrive(ctx)) }},
+		{"Queue.Cancel", "alter queue:in/q", func() error { return errOf(q.Cancel(ctx, 0, held[1].Offset)) }},
+		{"Queue.Pause", "alter queue:in/q", func() error { return q.Pause(ctx) }},
+		{"Queue.Resume", "alter queue:in/q", func() error { return q.Resume(ctx) }},
+		{"Queue.SetConfig", "alter queue:in/q, " + letters, func() error { return q.SetConfig(ctx, stele.QueueConfig{DeadLetter: "dead"}) }},
+		{"Queue.Replay", "alter queue:in/q", func() error { return q.Replay(ctx, stele.FromStart()) }},
+		{"DeleteQueue", "delete queue:in/q", func() error { return n.DeleteQueue(ctx, "in", "q") }},
+	}
+}
+
+func storeCalls(ctx context.Context, n *stele.Node) []call {
+	var store *kv.Store
+	var leases *lease.Set
+	var later *schedule.Scheduler
+	machine := func(f func(*state.Replica[int]) error) func() error {
+		return func() error {
+			return then(state.Open(ctx, n, "s", nothing{}, state.Config{}))(func(r *state.Replica[int]) error { defer r.Close(ctx); return f(r) })
+		}
+	}
+	return []call{
+		{"kv.Open", "create kv:s", func() (err error) { store, err = kv.Open(ctx, n, "s", kv.Config{}); return err }},
+		{"kv.Put", "write kv:s", func() error { return errOf(store.Put(ctx, "k", nil)) }},
+		{"kv.Get", "read kv:s", func() error { return errOf(store.Get(ctx, "k")) }},
+		{"kv.List", "read kv:s", func() error { return errOf(store.List(ctx, "", kv.ListConfig{})) }},
+		{"kv.Watch", "read kv:s", func() error { return first(store.Watch(ctx, "", 0)) }},
+		{"lease.Open", "create lease:s", func() (err error) { leases, err = lease.Open(ctx, n, "s", lease.Config{}); return err }},
+		{"lease.Acquire", "write lease:s", func() error {
+			return then(leases.Acquire(ctx, "l", lease.Options{}))(func(l *lease.Lease) error { return l.Release(ctx) })
+		}},
+		{"lease.All", "read lease:s", func() error { return first(leases.All(ctx, "")) }},
+		{"schedule.Open", "create schedule:s", func() (err error) { later, err = schedule.Open(ctx, n, "s", schedule.Config{}); return err }},
+		{"schedule.Add", "write schedule:s, write topic:in, write topic:out", func() error {
+			return later.Add(ctx, schedule.Item{ID: "i", Topic: "in", After: 24 * time.Hour}, schedule.Item{Topic: "out", After: 24 * time.Hour})
+		}},
+		{"schedule.AddIfAbsent", "write schedule:s, write topic:out", func() error {
+			return errOf(later.AddIfAbsent(ctx, schedule.Item{ID: "j", Topic: "out", After: 24 * time.Hour}))
+		}},
+		{"schedule.All", "read schedule:s", func() error { return first(later.All(ctx)) }},
+		{"schedule.Cancel", "write schedule:s", func() error { return errOf(later.Cancel(ctx, "i")) }},
+		{"state.Open", "create state:s, +read state:s", machine(func(*state.Replica[int]) error { return nil })},
+		{"state.Propose", "write state:s, +read state:s", machine(func(r *state.Replica[int]) error { return errOf(r.Propose(ctx, []byte("c"))) })},
+	}
+}
+
+func finalCalls(ctx context.Context, n *stele.Node) []call {
+	var archive bytes.Buffer
+	return []call{
+		{"backup.Write", "read cluster, read topic:in", func() error {
+			archive.Reset()
+			return errOf(backup.Write(ctx, n, &archive, backup.Config{Topics: []string{"in"}}))
+		}},
+		{"backup.Restore", "manage cluster", func() error {
+			return errOf(backup.Restore(ctx, n, backup.RestoreConfig{Rename: map[string]string{"in": "copy"}}, bytes.NewReader(archive.Bytes())))
+		}},
+		{"AddPartitions", "alter topic:out", func() error { return errOf(n.AddPartitions(ctx, "out", 4)) }},
+		{"SetReplicas", "alter topic:child", func() error { return errOf(n.SetReplicas(ctx, "child", 2)) }},
+		{"soft deletion", "delete topic:dead", func() error { return n.DeleteTopic(ctx, "dead", stele.WithGrace(time.Hour)) }},
+		{"UndeleteTopic", "delete topic:dead", func() error { return errOf(n.UndeleteTopic(ctx, "dead")) }},
+		{"DeleteTopic", "delete topic:out", func() error { return n.DeleteTopic(ctx, "out") }},
+		{"deleting a store", "delete kv:s", func() error { return n.DeleteTopic(ctx, "_stele.kv.s") }},
+	}
+}
+
+// The other methods of Node.
+var (
+	memberOnly = strings.Fields(`Accept AcceptTo FlushIngress Decommission PlanDecommission PlanStop Promote Forget MoveReplica
+		TransferLeadership EndHold Quarantine ReadQuarantined ReclaimQuarantined RestoreQuarantined`)
+	local = strings.Fields(`Abort Close Addr Name AppliedCaughtUp Decommissions InSyncHandler ReadyHandler Internals Members
+		Readiness ReadinessChanges WaitToStop Status Topics`)
+)
+
+func TestEveryMethodOfNodeIsTried(t *testing.T) {
+	listed := slices.Concat(memberOnly, local)
+	for _, c := range calls(t.Context(), nil) {
+		listed = append(listed, c.name)
+	}
+	for method := range reflect.TypeFor[*stele.Node]().Methods() {
+		require.Contains(t, listed, method.Name, "add it to calls, with what it needs")
+	}
+}
+
+// contents describes all that the calls change.
+func (c *cluster) contents() string {
+	var b strings.Builder
+	n := c.nodes[0]
+	for _, t := range must(n.ListTopics(c.Ctx)) {
+		if fmt.Fprintln(&b, t.Name, t.State, t.Config); t.State != stele.TopicActive {
+			continue
+		}
+		fmt.Fprintln(&b, must(n.Offsets(c.Ctx, t.Name)), len(must(n.ListAttachments(c.Ctx, t.Name))))
+		for _, name := range must(n.ListQueues(c.Ctx, t.Name)) {
+			s := must(must(n.OpenQueue(c.Ctx, t.Name, name)).Status(c.Ctx))
+			s.OldestAge = 0
+			fmt.Fprintln(&b, name, s)
+		}
+	}
+	for _, name := range must(n.ListGroups(c.Ctx)) {
+		for _, p := range must(n.DescribeGroup(c.Ctx, name)).Partitions {
+			p.Member = 0
+			fmt.Fprintln(&b, name, p)
+		}
+	}
+	return b.String()
+}
+
+// grant allows the user "worker" some accesses, and to describe everything unless describing is listed.
+func (c *cluster) grant(listed []string, without string) {
+	describes := slices.ContainsFunc(listed, func(s string) bool { return strings.HasPrefix(s, "describe") })
+	c.authorize(func(_ context.Context, a auth.Access) bool {
+		text := describe(a)
+		return a.User == "worker" && a.Via == auth.Client && text != without &&
+			(slices.Contains(listed, text) || slices.Contains(listed, "+"+text) || a.Operation == auth.Describe && !describes)
+	})
+}
+
+// Each call fails without any one of the accesses that it needs, and succeeds with just those. An
+// access marked + is needed only after the call has changed something.
+func TestCallsOfClients(t *testing.T) {
+	eachSetup(t, 1, func(c *cluster) {
+		n := c.connect(c.config("worker"))
+		for _, call := range calls(c.Ctx, n) {
+			needs := strings.FieldsFunc(strings.ReplaceAll(call.needs, ", ", ","), func(r rune) bool { return r == ',' })
+			for _, missing := range needs {
+				if missing[0] == '+' {
+					continue
+				}
+				c.grant(needs, missing)
+				time.Sleep(time.Second) // until the members have forgotten what was allowed
+				before := c.contents()
+				c.checkDenied(missing, call.do, call.name)
+				assert.Equal(c, before, c.contents(), call.name)
+			}
+			c.grant(needs, "")
+			assert.NoError(c, call.do(), call.name)
+		}
+		for _, name := range memberOnly {
+			method := reflect.ValueOf(n).MethodByName(name)
+			args := []reflect.Value{reflect.ValueOf(c.Ctx)}
+			for i := 1; i < method.Type().NumIn() && !(method.Type().IsVariadic() && i == method.Type().NumIn()-1); i++ {
+				args = append(args, reflect.Zero(method.Type().In(i)))
+			}
+			results := method.Call(args)
+			require.ErrorAs(c, results[len(results)-1].Interface().(error), new(*stele.MemberOnlyError), name)
+		}
+		require.Equal(c, c.relayed, c.metric("stele_relay_bytes_total") > 0)
+	})
+}
+
+// Authorize restricts neither a member nor a client with a member's credential.
+func TestCallsOfMembers(t *testing.T) {
+	eachSetup(t, 1, func(c *cluster) {
+		c.rules("")
+		n := c.nodes[1]
+		if c.relayed {
+			n = c.connect(c.config(""))
+		}
+		for _, call := range calls(c.Ctx, n) {
+			require.NoError(c, call.do(), call.name)
+		}
+		require.Zero(c, c.metric("stele_access_denied_total"))
+	})
+}

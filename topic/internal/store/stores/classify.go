@@ -1,0 +1,21 @@
+package stores
+
+import (
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// Classify reports to n what a client needs to send a request to a store.
+func Classify(n *permit.Needs, p ext.Partition, body []byte) {
+	q, err := decodeRequest(body)
+	if n.Fail(err) {
+		return
+	}
+	switch q.op {
+	case opResult:
+		n.Log(auth.Write, p.Incarnation)
+	case opQuery, opLinearizableQuery:
+		n.Log(auth.Read, p.Incarnation)
+	}
+}
