@@ -27,6 +27,9 @@ import (
 )
 
 // Config configures a Handler. It needs Token, Authenticate or both, or else Insecure.
+//
+// If the node has a stele.Config.Authorize, that must allow each request too. It then restricts
+// also the users "token" and, with Insecure, "anonymous".
 type Config struct {
 	// Token allows everything, as the user "token". Clients send it as a bearer token, and
 	// browsers as the password of the status page and the console. It has 16 to 1024 printable
@@ -61,7 +64,7 @@ type Peer struct {
 
 // A User is the sender of a request.
 type User struct {
-	Name   string // for the audit log
+	Name   string // for the audit log and stele.Config.Authorize
 	Access Access
 }
 

@@ -5,17 +5,37 @@ import (
 	"math"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/permit"
 )
 
-// allowed asks Config.Authorize. A panic denies the access.
-func (c *conn) allowed(ctx context.Context, op Operation, topic, group string) (ok bool) {
+// allowed asks Config.Authorize, or else the node's. A panic denies the access.
+func (c *conn) allowed(ctx context.Context, op Operation, topic, group string) bool {
 	if c.cfg.Authorize == nil {
-		return true
+		return !c.gate.Restricts() || c.gate.Check(ctx, c.access(op, topic, group)) == nil
+	}
+	return c.may(ctx, op, topic, group)
+}
+
+// may is like allowed for a response that leaves out what is denied, which is then no denial.
+func (c *conn) may(ctx context.Context, op Operation, topic, group string) (ok bool) {
+	if c.cfg.Authorize == nil {
+		return !c.gate.Restricts() || c.gate.Allows(ctx, c.access(op, topic, group))
 	}
 	a := c.identity
 	a.Operation, a.Topic, a.Group = op, topic, group
 	c.authorize.Run(func() { ok = c.cfg.Authorize(ctx, a) })
 	return ok
+}
+
+// access returns an access as the node's Authorize sees it, which names a store's topic by its store.
+func (c *conn) access(op Operation, topic, group string) Access {
+	a := Access{Operation: op, Group: group}
+	if group == "" {
+		a = permit.Of(op, topic)
+	}
+	a.User, a.Addr, a.TLS, a.Via = c.identity.User, c.identity.Addr, c.identity.TLS, c.identity.Via
+	return a
 }
 
 // An operations value is a set of Kafka's ACL operations, one bit each.
@@ -45,7 +65,7 @@ var (
 // authorizedOperations returns what the client may do with a topic or a group.
 func (c *call) authorizedOperations(ctx context.Context, of []permission, topic, group string) (set operations) {
 	for _, p := range of {
-		if c.checkInternal(p.op, topic) == nil && c.allowed(ctx, p.op, topic, group) {
+		if c.checkInternal(p.op, topic) == nil && c.may(ctx, p.op, topic, group) {
 			set |= p.grants
 		}
 	}
@@ -59,7 +79,7 @@ func (c *call) clusterOperations(asked bool) operations {
 	switch {
 	case !asked:
 		return math.MinInt32
-	case c.cfg.Authorize != nil:
+	case c.cfg.Authorize != nil, c.gate.Restricts():
 		return everyone
 	}
 	return everyone | alterOperations | 1<<kmsg.ACLOperationCreate | 1<<kmsg.ACLOperationClusterAction

@@ -285,7 +285,7 @@ func (c *call) committed(ctx context.Context, g *groupstate.Group, t *metastore.
 func (c *call) committedPartitions(ctx context.Context, g *groupstate.Group) (topics []kmsg.OffsetFetchRequestTopic) {
 	for _, stored := range g.Topics {
 		t, err := c.env.Meta.TopicByIncarnation(stored.Incarnation)
-		if err != nil || t.State != metastore.TopicActive || !c.allowed(ctx, Describe, t.Name, "") {
+		if err != nil || t.State != metastore.TopicActive || !c.may(ctx, Describe, t.Name, "") {
 			continue
 		}
 		out := kmsg.OffsetFetchRequestTopic{Topic: t.Name}

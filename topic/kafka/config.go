@@ -3,7 +3,6 @@ package kafka
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"os"
@@ -12,10 +11,12 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/access"
 )
 
-// Config configures Serve. The zero value admits every client to everything.
+// Config configures Serve. The zero value admits every client to all that the node's
+// stele.Config.Authorize allows.
 // Use the same authentication and authorization on all nodes.
 type Config struct {
 	// Advertise is the host:port at which clients reach the listener. If empty, it
@@ -35,8 +36,8 @@ type Config struct {
 	AuthenticateToken func(ctx context.Context, token string) (user string, err error)
 
 	// Authorize reports whether an access is allowed. It is called concurrently for
-	// each topic or group of each request, so it should be fast. If nil, everything
-	// is allowed.
+	// each topic or group of each request, so it should be fast. If nil, the node's
+	// stele.Config.Authorize decides, and without that everything is allowed.
 	Authorize func(ctx context.Context, a Access) bool
 
 	// AutoCreateTopics creates a missing topic when a client asks for its metadata, unless
@@ -67,28 +68,23 @@ type Config struct {
 	MinSessionTimeout time.Duration
 }
 
-// An Access is an operation that a client asks to perform on a topic or a group.
-type Access struct {
-	User      string               // empty if the listener requires no login
-	Addr      net.Addr             // the client's address
-	TLS       *tls.ConnectionState // nil unless the listener returns a *tls.Conn
-	Operation Operation
-	Topic     string // empty if Group is set
-	Group     string // empty if Topic is set
-}
+// An Access is an operation that a client asks to perform on a topic or a group. It has the User,
+// which is empty if the listener requires no login, the client's Addr, the state of its TLS, the
+// Operation, and either Topic or Group.
+type Access = auth.Access
 
 // An Operation is a kind of Access. No operation implies another: producers and
 // consumers also need Describe.
-type Operation string
+type Operation = auth.Operation
 
 // The operations.
 const (
-	Describe Operation = "describe" // see a topic or group, its settings and its offsets
-	Read     Operation = "read"     // fetch from a topic, join a group, or commit offsets (asked for both)
-	Write    Operation = "write"    // produce to a topic
-	Create   Operation = "create"   // create a topic
-	Alter    Operation = "alter"    // change a topic's settings or add partitions
-	Delete   Operation = "delete"   // delete a topic, its records, or a group
+	Describe Operation = auth.Describe // see a topic or group, its settings and its offsets
+	Read     Operation = auth.Read     // fetch from a topic, join a group, or commit offsets (asked for both)
+	Write    Operation = auth.Write    // produce to a topic
+	Create   Operation = auth.Create   // create a topic
+	Alter    Operation = auth.Alter    // change a topic's settings or add partitions
+	Delete   Operation = auth.Delete   // delete a topic, its records, or a group
 )
 
 // complete fills in the defaults and validates the result.

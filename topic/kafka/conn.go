@@ -18,6 +18,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
@@ -57,6 +59,7 @@ type conn struct {
 	login     loginState // used by the reader
 	mechanism string     // chosen by the SASL handshake
 	loginBy   time.Time
+	gate      *permit.Gate
 	identity  Access       // constant once the client has logged in
 	commits   *commitBatch // used by the reader; the batch that the next commit may join
 
@@ -106,7 +109,7 @@ func (s *server) serveConn(socket net.Conn) {
 	c := &conn{
 		server: s, socket: socket, in: bufio.NewReader(socket), ctx: ctx, calls: make(chan *call, commitDepth),
 		answered: make(chan struct{}, 1),
-		loginBy:  now().Add(loginTimeout), identity: Access{Addr: socket.RemoteAddr()},
+		loginBy:  now().Add(loginTimeout), identity: Access{Addr: socket.RemoteAddr(), Via: auth.Kafka}, gate: s.node.Internals().Gate,
 	}
 	if len(s.cfg.mechanisms()) == 0 {
 		c.login = loggedIn

@@ -126,7 +126,7 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
 		e := v.brokerOf(name)
-		return e == nil || e.node != c.env.Node || !c.allowed(ctx, Describe, "", name)
+		return e == nil || e.node != c.env.Node || !c.may(ctx, Describe, "", name)
 	})
 	groups, errs := make([]kmsg.DescribeGroupsResponseGroup, len(names)), make([]error, len(names))
 	c.each(ctx, len(names), func(i int) {

@@ -42,6 +42,9 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	var topics []*metastore.Topic
 	notCreated := c.createMissing(ctx, req)
 	for _, name := range distinct(names) {
+		if all && c.cfg.Authorize == nil && !c.may(ctx, Describe, name, "") {
+			continue // before it counts as a denial
+		}
 		t, err := c.topic(ctx, Describe, name)
 		internal := err == errOffsetsTopic || err == nil && c.isReserved(name)
 		if internal {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 // An Op declares an operation. Its route, access check, audit entry, command, console form and
@@ -208,6 +209,10 @@ func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values u
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
+	if err := s.authorize(r, func() []auth.Access { return s.needs(o, values, body) }); err != nil {
+		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, body)), zap.Error(err))...)
+		return err
+	}
 	if o.Access > Describe {
 		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
 		s.log.Info("request started", fields...)

@@ -17,6 +17,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 const (
@@ -31,6 +33,7 @@ const (
 type Server struct {
 	node     *stele.Node
 	config   Config
+	gate     *permit.Gate
 	cluster  string
 	log      *zap.Logger
 	mux      *http.ServeMux
@@ -49,7 +52,7 @@ type Server struct {
 // New returns the API of a node.
 func New(node *stele.Node, config Config) *Server {
 	parts := node.Internals()
-	s := &Server{node: node, config: config, cluster: parts.Status().Cluster, log: cmp.Or(config.Logger, parts.Logger.Named("admin"))}
+	s := &Server{node: node, config: config, gate: parts.Gate, cluster: parts.Status().Cluster, log: cmp.Or(config.Logger, parts.Logger.Named("admin"))}
 	s.bodies.left = maxBodies
 	s.life, s.endLife = context.WithCancel(context.Background())
 	s.mux = http.NewServeMux()
@@ -60,7 +63,13 @@ func New(node *stele.Node, config Config) *Server {
 			continue
 		}
 		h := o.plain(s)
-		s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error { h.ServeHTTP(w, r); return nil })
+		s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error {
+			err := s.authorize(r, func() []auth.Access { return s.needs(o, nil, nil) })
+			if err == nil {
+				h.ServeHTTP(w, r)
+			}
+			return err
+		})
 	}
 	s.Handle("POST "+queuePath+"/{action}", func(_ http.ResponseWriter, r *http.Request) error {
 		return badRequest("action %q: want receive, ack, nack, extend, reject or replay", r.PathValue("action"))

@@ -1,0 +1,91 @@
+package admin_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/admin"
+	"github.com/stelelog/stele/topic/admin/internal/server"
+	"github.com/stelelog/stele/topic/auth"
+)
+
+// authorizing returns a host whose node has an Authorize function.
+func authorizing(t *testing.T, authorize func(context.Context, auth.Access) bool) *host {
+	h := &host{Fixture: feature.Start(t, 1, func(cfg *stele.Config) { cfg.Authorize = authorize }), mux: http.NewServeMux()}
+	handler, err := admin.New(h.Node(0), admin.Config{Token: token})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, handler.Close(context.Background())) })
+	h.mux.Handle("/ops/stele/", http.StripPrefix("/ops/stele", handler))
+	return h
+}
+
+func TestEveryOperationIsAuthorized(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := authorizing(t, new(auth.Rules).Authorize)
+		for _, o := range server.Operations() {
+			request := o.Method() + " " + regexp.MustCompile(`\{\w+\}`).ReplaceAllString(o.Path(), "1") + "?timeout=1s"
+			for _, p := range o.Params {
+				if p.Required && !p.InPath && p.Name != "receipts" {
+					request += "&" + p.Name + "=" + map[bool]string{false: "1", true: "1s"}[p.Type.Name() == "Duration"]
+				} else if p.Name == "receipts" {
+					receipt, _ := stele.QueueMessage{}.Receipt.MarshalText()
+					request += "&receipts=" + string(receipt)
+				}
+			}
+			if o.Name == "transact" || o.Name == "accept" {
+				request += ` {"records":[{"topic":"t"}]}`
+			}
+			status, body := h.do(request, bearer)
+			open := strings.Contains(" ready inSync metrics openAPI ", " "+o.Name+" ")
+			assert.Equal(t, !open, status == http.StatusForbidden && strings.Contains(body, `access denied: user \"token\"`), "%s: %s", request, body)
+		}
+	})
+}
+
+func TestOperationsNeedWhatClientsNeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var asked []string
+		h := authorizing(t, func(_ context.Context, a auth.Access) bool {
+			asked = append(asked, strings.Join(strings.Fields(fmt.Sprintln(a.Operation, a.StoreKind, cmp.Or(a.Topic, a.Group, a.Store), a.Queue)), " "))
+			return a.Via == auth.Admin
+		})
+		h.Create("a", stele.TopicConfig{Replicas: 1})
+		for request, want := range map[string]string{
+			"GET /topics":                                                  "describe",
+			"GET /topics/t/records":                                        "read t",
+			"POST /topics/t/records v":                                     "write t",
+			"DELETE /topics/_stele.kv.s":                                   "delete kv s",
+			"PUT /topics/t/attachments/c":                                  "read t, write c, alter c",
+			"DELETE /topics/t/attachments/c":                               "describe t, alter c",
+			"POST /topics/t/queues/q?dead-letter=d":                        "create t q, read t q, write d",
+			"PATCH /topics/t/queues/q?delete-finished=1":                   "alter t q, delete t",
+			"POST /topics/t/queues/q/receive":                              "read t q",
+			"POST /topics/t/queues/q/redrive":                              "read t q, write t",
+			"POST /groups/g/transform?topic=t&to=u,v":                      "read g, read t, write u, write v",
+			"POST /groups/g/reset?topic=t&to=start":                        "alter g",
+			"GET /leases/s/entries":                                        "read lease s",
+			"POST /leases/s/break?name=l":                                  "write lease s",
+			"POST /backup":                                                 "read, read a",
+			"POST /restore":                                                "manage",
+			"POST /topics/t/moves?partition=0&from=x&to=y":                 "manage",
+			`POST /transactions {"records":[{"topic":"t"},{"topic":"u"}]}`: "write t, write u",
+		} {
+			asked = nil
+			time.Sleep(time.Second) // until the node has forgotten what it allowed
+			status, body := h.do(request, bearer)
+			assert.Equal(t, want, strings.Join(asked, ", "), "%s: %d %.200s", request, status, body)
+		}
+	})
+}

@@ -1,0 +1,38 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+func TestNodeAuthorizesWithoutConfigAuthorize(t *testing.T) {
+	asked := make(chan Access, 100)
+	run(t, 2, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		f.serve(Config{Authorize: func(context.Context, Access) bool { return true }}, 1)
+		f.OK(kv.Open(f.ctx, f.Node(0), "s", kv.Config{}))
+		require.NoError(t, f.Node(0).ResetGroup(f.ctx, "g", "t", stele.FromStart()))
+		c := f.dial(0)
+		for _, req := range requests() {
+			require.Regexp(t, `ErrorCode:(29|30)\b`, fmt.Sprintf("%+v", c.do(req)), "%T", req)
+			require.Equal(t, auth.Kafka, (<-asked).Via)
+		}
+		require.Empty(t, asked)
+		require.Equal(t, errTopicAuthorizationFailed, fetched(c.do(fetchRequest("_stele.kv.s", 0)))[0].ErrorCode)
+		require.Equal(t, "s", (<-asked).Store)
+
+		require.Empty(t, c.do(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Topics)
+		require.EqualValues(t, len(requests())+1, f.Node(0).Internals().Gate.Denied()[auth.Kafka], "a listing is no denial")
+		require.NotEmpty(t, f.dial(1).do(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Topics, "the listener's own function decides")
+	}, func(cfg *stele.Config) {
+		cfg.Authorize = func(_ context.Context, a auth.Access) bool { asked <- a; return false }
+	})
+}
