@@ -44,6 +44,7 @@ var programSteps = []programStep{
 	{"resize", 5, (*program).hasTrial, (*program).resize},
 	{"re-create topics", 2, func(p *program) bool { return p.hasTrial() && !p.recreated }, (*program).recreate},
 	{"stall a target", 4, func(p *program) bool { return len(p.stallers()) > 0 && len(p.members(p.ill)) == 0 }, (*program).stallTarget},
+	{"take the quorum from one group at a time", 8, (*program).always, (*program).takeQuorums},
 	{"slow the journals", 3, func(p *program) bool { return p.acksWorkload() != nil && len(p.members(p.ill)) == 0 }, (*program).probeAcks},
 }
 

@@ -49,6 +49,7 @@ var workloads = map[string]func(*trial) workload{
 	"ingress":    newIngressWorkload,
 	"kv":         newKVWorkload,
 	"lease":      newLeaseWorkload,
+	"postponed":  newPostponedWorkload,
 	"schedule":   newScheduleWorkload,
 	"state":      newStateWorkload,
 	"queue":      newQueueWorkload,
