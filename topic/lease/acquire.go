@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
 )
 
@@ -50,18 +51,18 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 			}
 		}
 	}()
+	var sent time.Time
+	var r leasestate.Response
+	attempt := func() (err error) {
+		c.Op, sent = s.acquireOp(wait), monotonic.Now()
+		r, err = s.propose(ctx, c)
+		inDoubt = inDoubt || request.IsUnknown(err)
+		return err
+	}
+	retrier := request.Retrier{Clock: monotonic, Again: func(err error) bool { return wait && !s.isFinal(err) }}
 	for pause := new(backoff.Request); ; {
-		c.Op = s.acquireOp(wait)
-		sent := monotonic.Now()
-		var r leasestate.Response
-		switch r, err = s.propose(ctx, c); {
+		switch err = retrier.Do(ctx, attempt); {
 		case err != nil:
-			inDoubt = inDoubt || stele.OutcomeOf(err) == stele.OutcomeUnknown
-			if !wait || ctx.Err() != nil || s.isFinal(err) {
-				return nil, err
-			}
-			pause.Wait(ctx, monotonic, nil)
-			continue
 		case r.Status == leasestate.StatusGranted:
 			if inDoubt = true; monotonic.Now().Sub(sent) < l.ttl/2 {
 				l.begin(Token(r.Token), sent)
@@ -106,9 +107,9 @@ func (s *Set) acquireOp(wait bool) leasestate.Op {
 }
 
 // pollWhile repeats a request for as long as its response has a status.
-func (s *Set) pollWhile(ctx context.Context, status leasestate.Status, request []byte) error {
+func (s *Set) pollWhile(ctx context.Context, status leasestate.Status, query []byte) error {
 	for {
-		if r, err := s.poll(ctx, request); err != nil || r.Status != status {
+		if r, err := s.poll(ctx, query); err != nil || r.Status != status {
 			return err
 		}
 	}

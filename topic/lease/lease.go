@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
 )
 
@@ -73,17 +73,18 @@ func (l *Lease) extend(last time.Time) (sent time.Time) {
 	until := func(d time.Duration) time.Duration { return last.Add(d).Sub(monotonic.Now()) }
 	// A timer of its own ends the lease on time, whatever the renewal waits for.
 	defer monotonic.AfterFunc(until(l.ttl-l.ttl/5), func() { l.end(ErrLost) }).Stop()
-	_ = clock.Sleep(l.ctx, monotonic, until(l.ttl/4), nil) // the loop checks l.ctx
+	if clock.Sleep(l.ctx, monotonic, until(l.ttl/4), nil) != nil {
+		return sent
+	}
 	renew := leasestate.Command{Op: leasestate.OpRenew, Name: l.name, Lease: leasestate.Lease{Token: uint64(l.token)}}
-	for pause := new(backoff.Request); l.ctx.Err() == nil; pause.Wait(l.ctx, monotonic, nil) {
+	_ = request.Retrier{Clock: monotonic, Again: request.Always}.Do(l.ctx, func() error { // it fails only once the lease has ended
 		sent = monotonic.Now()
-		switch r, err := l.set.propose(l.ctx, renew); {
-		case err == nil && r.Status == leasestate.StatusGranted:
-			return sent
-		case err == nil, errors.Is(err, stele.ErrTopicDeleted):
+		r, err := l.set.propose(l.ctx, renew)
+		if err == nil && r.Status != leasestate.StatusGranted || errors.Is(err, stele.ErrTopicDeleted) {
 			l.end(ErrLost)
 		}
-	}
+		return err
+	})
 	return sent
 }
 
