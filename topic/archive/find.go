@@ -197,8 +197,8 @@ func (c *client) histories(ctx context.Context) (all []History, inventories map[
 		all, inventories[name] = append(all, x), h
 	}
 	for i, old := range all {
-		for _, x := range all[i+1:] {
-			if m := markers[x.Name]; m.replaces == old.Name && !old.Last.Time.After(m.time) {
+		for _, x := range all {
+			if m := markers[x.Name]; m.replaces == old.Name && x.Name != old.Name && !old.Last.Time.After(m.time) {
 				all[i].ReplacedBy = x.Name
 			}
 		}
@@ -235,9 +235,10 @@ func (c *client) choose(ctx context.Context, q Query) (*inventory, error) {
 		return nil, fmt.Errorf("%w; name one of %s", ErrAmbiguous, strings.Join(list, ", "))
 	}
 	h := current[0]
-	for _, older := range slices.Backward(all) {
-		if older.ReplacedBy == h.Name && h.First.Number == 1 && !q.Before.IsZero() && h.First.Until.After(q.Before) {
-			h = older
+	for range all {
+		i := slices.IndexFunc(all, func(older History) bool { return older.ReplacedBy == h.Name })
+		if i >= 0 && h.First.Number == 1 && !q.Before.IsZero() && h.First.Until.After(q.Before) {
+			h = all[i]
 		}
 	}
 	return inventories[h.Name], nil
