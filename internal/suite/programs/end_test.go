@@ -192,6 +192,7 @@ func (p *program) finish() {
 	}
 	p.probeAcks()
 	p.checkTrials()
+	p.checkArchive()
 	p.await(15*time.Minute, "deleted topics are reclaimed", p.unreclaimed)
 	for _, i := range p.outs() {
 		if p.runs(i) {

@@ -46,7 +46,8 @@ var (
 // was acknowledged is lost on any node, and the files are equal.
 //
 // Each program also runs two workloads, whose topics are resized and re-created. Some
-// programs start with one node, have quiet stretches, or end with a forced recovery.
+// programs start with one node, have quiet stretches, or end with a forced recovery. All are
+// archived to a faulty store, and restore the last point and a random one.
 //
 // The second part of a program is an outage, which checks progress while faults last:
 // see runOutage.
@@ -96,9 +97,10 @@ type program struct {
 	topics map[string]string    // beside the one under load: "there", "gone", "unknown"
 
 	trials    []*trial
-	clients   uint64          // started so far
-	resized   map[string]bool // topics whose replica count may have changed
-	recreated bool            // the topics of a workload
+	archive   *archiveWorkload // nil until it starts
+	clients   uint64           // started so far
+	resized   map[string]bool  // topics whose replica count may have changed
+	recreated bool             // the topics of a workload
 	quiet     bool
 	wipes     map[int]int   // by member
 	abandoned map[disk]bool // wiped while a member, or removed by force
@@ -145,6 +147,9 @@ func runProgram(t *testing.T, seed uint64) {
 			for _, r := range p.trials {
 				r.end()
 			}
+			if p.archive != nil {
+				p.archive.end()
+			}
 			if c.T.Failed() {
 				c.T.Logf("the program of seed %d:\n%s", seed, strings.Join(p.script, "\n"))
 			}
@@ -165,6 +170,7 @@ func runProgram(t *testing.T, seed uint64) {
 			p.trials = append(p.trials, p.newTrial(name, trialCreating))
 		}
 		p.await(time.Minute, "the workloads start", p.advanceTrials)
+		p.startArchive()
 		c.Sleep(5 * time.Second)
 		if grows {
 			p.growAndWipeFounder()
@@ -310,6 +316,9 @@ func (p *program) startLoad(i int) {
 	p.load[i] = p.l.StartLoadOn(i, 1, partitionsUnderLoad, thinkTime)
 	for _, r := range p.trials {
 		r.startClients(i)
+	}
+	if p.archive != nil {
+		p.archive.startClients(i)
 	}
 }
 
