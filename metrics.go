@@ -40,6 +40,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
 		onceJoined(n, metrics.Transactions, func(p *parts) txn.Stats { return p.txns.Stats() }),
 		onceJoined(n, metrics.Ingress, func(p *parts) ingress.Stats { return p.ingress.Stats() }),
+		onceJoined(n, metrics.Backups, func(p *parts) status.Backups { return p.topics.Internals().Archiving.Status() }),
 		onceJoined(n, metrics.Metadata, func(p *parts) *metastore.Store { return p.meta }),
 		onceJoined(n, metrics.Replicas, func(p *parts) metrics.ReplicaStats {
 			return metrics.ReadReplicas(n.store, p.meta.GroupStatus(), p.topics)

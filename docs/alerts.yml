@@ -241,3 +241,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} removed records before they were copied to a child topic."
+      - alert: SteleArchiveBehind
+        expr: min by (cluster) (stele_archive_behind) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.cluster }} has stopped advancing. `stele archive status` has the reason."
+      - alert: SteleArchiveBroken
+        expr: max by (cluster) (increase(stele_archive_breaks_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.cluster }} has missed records or lost objects, or has started a new history."
+      - alert: SteleArchiveUpkeepFailing
+        expr: min by (cluster) (stele_archive_upkeep_failing) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.cluster }} keeps growing, because a full backup or a deletion fails."

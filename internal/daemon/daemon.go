@@ -1,7 +1,7 @@
 // Package daemon runs a node as the main job of a process: it defines the node's flags, serves its
 // probes, metrics, admin API and Kafka listener, and stops them in order.
 //
-// A program calls Flags.Define, Start, Daemon.Watch and Daemon.Stop, and exits with
+// A program calls Flags.Define, Start, Daemon.StartArchive, Daemon.Watch and Daemon.Stop, and exits with
 // cmdline.ExitCode of the result.
 package daemon
 
@@ -27,6 +27,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/topic/admin"
+	"github.com/stelelog/stele/topic/archive"
 )
 
 // A Daemon is a running node with its listeners.
@@ -42,6 +43,7 @@ type Daemon struct {
 	unready   atomic.Pointer[Unready]
 	failed    chan error // receives the errors of the listeners
 	stopKafka func()
+	archiver  atomic.Pointer[archive.Archiver]
 }
 
 // Unready is the response of /ready while the program, rather than its node, cannot serve.
@@ -181,6 +183,9 @@ func (d *Daemon) Stop(signals <-chan os.Signal) error {
 	if err := d.admin.Close(requests); err != nil {
 		d.Log.Warn("some requests were not completed", zap.Error(err))
 	}
+	enough()
+	last, enough := context.WithTimeout(ctx, timeout/5)
+	d.stopArchive(last)
 	enough()
 	err := errors.Join(d.Node.Close(ctx), d.server.Shutdown(ctx))
 	late := ctx.Err()

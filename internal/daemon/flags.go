@@ -40,6 +40,7 @@ type Flags struct {
 	Level       zapcore.Level
 	StopTimeout time.Duration
 	StopWait    time.Duration // limit of the wait for stele.Node.WaitToStop after a signal; 0 skips it
+	Archive     ArchiveFlags
 	kafka       kafkaFlags
 }
 
@@ -66,7 +67,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent, "memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0: 512 MiB")
 	defineRequireJSON(f, c)
 	n.kafka.define(f)
-	secure := n.defineSecurity(f)
+	secure, archive := n.defineSecurity(f), n.Archive.define(f)
 	return func() (err error) {
 		if c.Name == "" {
 			return cmdline.Usagef("-name is missing: one of the names in -peers, or with -join a new one")
@@ -74,7 +75,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		if n.Level, err = zapcore.ParseLevel(*level); err != nil {
 			return cmdline.Usagef("-log %q: want debug, info, warn or error", *level)
 		}
-		if err := cmp.Or(secure(), n.kafka.check()); err != nil {
+		if err := cmp.Or(secure(), n.kafka.check(), archive()); err != nil {
 			return err
 		}
 		switch c.Join = cmdline.Split(*join); {

@@ -21,6 +21,7 @@ type options struct {
 	node    daemon.Flags
 	serve   string
 	restore []string // paths of archives
+	source  archiveSource
 	drain   time.Duration
 }
 
@@ -38,16 +39,14 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 	finish := o.node.Define(own)
 	own.StringVar(&o.serve, "serve", "127.0.0.1:8080", "`address` of the application's HTTP server; empty for none")
 	restore := own.String("restore", "", "backup `files` that a new cluster is restored from, the full one first: path,...")
+	finishSource := o.source.define(own)
 	cmdline.DurationVar(own, &o.drain, "drain", defaultDrain, "how long requests, and then handlers, may continue once the service stops")
 	if err := parseBoth(f, own, args, env); err != nil {
 		return nil, err
 	}
 	o.restore = cmdline.Split(*restore)
-	switch {
-	case o.drain < time.Millisecond || o.drain > 7*24*time.Hour:
+	if o.drain < time.Millisecond || o.drain > 7*24*time.Hour {
 		return nil, cmdline.Usagef("-drain %v: want 1ms to 7 days", o.drain)
-	case len(o.restore) > 0 && len(cfg.InitialState.Topics) > 0:
-		return nil, cmdline.Usagef("-restore: the program creates topics with Config.InitialState; use EnsureTopic instead")
 	}
 	if c := &o.node.Config; c.Name == "" {
 		if cmdline.Given(own, "peers") || own.Lookup("join").Value.String() != "" || len(c.InitialMembers) > 0 {
@@ -58,8 +57,18 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 			c.Dir = cmp.Or(c.Dir, o.node.DataRoot+"/alone")
 		}
 	}
-	return o, finish()
+	switch err := cmp.Or(finish(), finishSource(o.node.Archive.Store)); {
+	case err != nil:
+		return o, err
+	case len(o.restore) > 0 && o.source.store != nil:
+		return nil, cmdline.Usagef("-restore and -restore-archive: a cluster is restored from one of them")
+	case o.restores() && len(cfg.InitialState.Topics) > 0:
+		return nil, cmdline.Usagef("-restore: the program creates topics with Config.InitialState; use EnsureTopic instead")
+	}
+	return o, nil
 }
+
+func (o *options) restores() bool { return len(o.restore) > 0 || o.source.store != nil }
 
 // parseBoth adds the flags of own to f and parses args. A flag of own that is not in args is taken
 // from its variable.

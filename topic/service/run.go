@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -120,9 +121,9 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, "the service is starting", http.StatusServiceUnavailable)
 }
 
-// start restores the cluster, if asked to, and starts the application.
+// start restores the cluster, if asked to, and starts archiving and the application.
 func (p *process) start(ctx context.Context, setup Setup) error {
-	if len(p.restore) > 0 {
+	if p.restores() {
 		p.SetUnready(&daemon.Unready{Code: "restoring", Reason: "the cluster is being restored from a backup"})
 		if err := p.repeat(ctx, "restore_failed", func(error) bool { return true }, p.restoreOnce); err != nil {
 			return err
@@ -133,6 +134,9 @@ func (p *process) start(ctx context.Context, setup Setup) error {
 		return errors.Is(err, raftlog.ErrRetry) || errors.Is(err, raftlog.ErrOutcomeUnknown)
 	}
 	return p.repeat(ctx, "starting", mayPass, func(ctx context.Context) error {
+		if err := p.StartArchive(ctx); err != nil {
+			return err
+		}
 		s, err := Start(ctx, p.Node, Config{Drain: p.drain, Metrics: p.Metrics}, setup)
 		if err == nil {
 			p.service.Store(s)
@@ -164,8 +168,21 @@ func (p *process) repeat(ctx context.Context, code string, mayPass func(error) b
 	}
 }
 
-func (p *process) restoreOnce(ctx context.Context) error {
-	err := backup.RestoreOnce(ctx, p.Node, backup.RestoreConfig{}, func(context.Context) (archives []io.Reader, err error) {
+func (p *process) restoreOnce(ctx context.Context) (err error) {
+	flag := "-restore"
+	if p.source.store != nil {
+		flag, err = "-restore-archive", archive.RestoreOnce(ctx, p.Node, p.source.store, p.source.query, backup.RestoreConfig{})
+	} else {
+		err = p.restoreFiles(ctx)
+	}
+	if errors.Is(err, backup.ErrNotEmpty) {
+		return fmt.Errorf("%w; to keep them start without %s, and to replace them empty all data directories", err, flag)
+	}
+	return err
+}
+
+func (p *process) restoreFiles(ctx context.Context) error {
+	return backup.RestoreOnce(ctx, p.Node, backup.RestoreConfig{}, func(context.Context) (archives []io.Reader, err error) {
 		for _, path := range p.restore {
 			file, err := os.Open(path)
 			if err != nil {
@@ -175,10 +192,6 @@ func (p *process) restoreOnce(ctx context.Context) error {
 		}
 		return archives, nil
 	})
-	if errors.Is(err, backup.ErrNotEmpty) {
-		return fmt.Errorf("%w; to keep them start without -restore, and to replace them empty all data directories", err)
-	}
-	return err
 }
 
 // drainTime bounds the stop of the application. Handlers get o.drain after the requests have had it,

@@ -19,6 +19,7 @@ type survey struct {
 	cluster, self string
 	topics        []stele.Topic
 	responses     []response
+	archive       *status.Archive // nil if there is none
 }
 
 type response struct {
@@ -44,5 +45,5 @@ func gather(ctx context.Context, node *stele.Node) survey {
 		calls.Go(func() { r.Report, r.err = source.Ask(ctx, m.Node) })
 	}
 	calls.Wait()
-	return survey{source.Cluster, node.Name(), source.Topics, responses}
+	return survey{source.Cluster, node.Name(), source.Topics, responses, node.Internals().Backups().Archive}
 }

@@ -179,6 +179,7 @@ func (s *snapshot) diagnose() {
 			s.Problems = append(s.Problems, problem{warning, "Node " + q.Node + ": data in quarantine", detail, "#quarantine"})
 		}
 	}
+	s.Problems = append(s.Problems, archiveProblems(s.Archive)...)
 	slices.SortStableFunc(s.Problems, func(a, b problem) int { return cmp.Compare(b.Level, a.Level) })
 	if len(s.Problems) > 0 {
 		s.Health.Level = s.Problems[0].Level

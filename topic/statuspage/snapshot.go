@@ -23,6 +23,7 @@ type snapshot struct {
 	Ready, InSync int // members and partitions
 	Clients       int // the most that a member reports; every client contacts all of them
 	Bytes         int64
+	Archive       *status.Archive // nil if there is none
 
 	Members    []*member
 	Topics     []*topicRow
@@ -134,7 +135,7 @@ type builder struct {
 
 // summarize is a pure function. It sorts each table so that trouble comes first.
 func summarize(in survey) *snapshot {
-	s := &snapshot{Cluster: in.cluster, Self: in.self}
+	s := &snapshot{Cluster: in.cluster, Self: in.self, Archive: in.archive}
 	b := builder{s, map[storage.NodeID]*member{}, map[storage.Incarnation]*topicRow{}, map[storage.GroupID]*partition{}}
 	// System topics go last.
 	for _, system := range []bool{false, true} {

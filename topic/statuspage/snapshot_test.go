@@ -137,3 +137,18 @@ func TestTextIsEscaped(t *testing.T) {
 		require.Contains(t, section(t, page, id), hostile)
 	}
 }
+
+func TestArchiveProblems(t *testing.T) {
+	now := time.Unix(1_700_000_000, 0)
+	problems := func(a status.Archive) (texts []string) {
+		a.Verified = now.Add(-a.Age)
+		for _, p := range summarize(survey{archive: &a, responses: []response{{Report: status.Report{Readiness: string(stele.Ready)}}}}).Problems {
+			texts = append(texts, p.Text+": "+p.Detail)
+		}
+		return texts
+	}
+	require.Empty(t, problems(status.Archive{Age: 5 * time.Second, Holding: true, Failure: "once", Breaks: 1, BreakTime: now.Add(-25 * time.Hour)}))
+	require.Equal(t, []string{
+		"The archive is 2m0s behind, and records are no longer held for it: 503", "The archive keeps growing: 403", "The archive has a break: lost",
+	}, problems(status.Archive{Age: 2 * time.Minute, Behind: true, Failure: "503", Upkeep: "403", Breaks: 1, Break: "lost", BreakTime: now.Add(-time.Hour)}))
+}

@@ -115,8 +115,13 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	if err != nil {
 		return err
 	}
-	m := startMeter(con.err, "sent", archives.reader(), s.Bytes)
-	response, err := post(ctx, c, "/restore", query(), m)
+	return f.sendArchives(ctx, c, query(), archives.reader(), s.Bytes, s.Time)
+}
+
+// sendArchives has a node restore the archives in r, which were taken at a time. size is 0 if it is unknown.
+func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Values, r io.Reader, size int64, taken time.Time) error {
+	m := startMeter(f.io.err, "sent", r, size)
+	response, err := post(ctx, c, "/restore", query, m)
 	if m.stop(); err != nil {
 		return err
 	}
@@ -125,7 +130,7 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	if err := json.NewDecoder(response.Body).Decode(&restored); err != nil {
 		return fmt.Errorf("read the response: %w", err)
 	}
-	return f.show(restored, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), s.Time.Format(time.RFC3339), strings.Join(restored.Topics, " "))
+	return f.show(restored, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), taken.Format(time.RFC3339), strings.Join(restored.Topics, " "))
 }
 
 // post finds a node that serves, and sends it a request without a time limit.

@@ -70,6 +70,7 @@ func commands() []command {
 		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
 		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
 		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup", runBackup},
+		{"archive", "status|points|verify|read|restore|...", "watch the continuous backup, and restore to a point in time", runArchive},
 		{"restore", "FILE...", "create the topics of a backup", runRestore},
 		{"status", "", "who leads what, and who is behind", runStatus},
 		{"members", "", "who is in the cluster, and how it is", runMembers},

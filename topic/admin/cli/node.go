@@ -71,6 +71,19 @@ func runNode(ctx context.Context, args []string, io console) error {
 	if err != nil {
 		return err
 	}
-	err = d.Watch(ctx, signals)
+	life, fail := context.WithCancel(ctx)
+	archiving := make(chan error, 1)
+	go func() {
+		err := d.StartArchive(life)
+		if life.Err() != nil {
+			err = nil
+		} else if err != nil {
+			fail()
+		}
+		archiving <- err
+	}()
+	err = d.Watch(life, signals)
+	fail()
+	err = errors.Join(err, <-archiving)
 	return errors.Join(err, d.Stop(signals))
 }

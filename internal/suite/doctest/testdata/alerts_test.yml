@@ -4,6 +4,12 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'stele_archive_behind{cluster="bad"}', values: 1x70}
+      - {series: 'stele_archive_behind{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_archive_breaks_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_archive_breaks_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_archive_upkeep_failing{cluster="bad"}', values: 1x70}
+      - {series: 'stele_archive_upkeep_failing{cluster="good"}', values: 0x69 1}
       - {series: 'stele_ready{cluster="bad"}', values: 0x70}
       - {series: 'stele_ready{cluster="good"}', values: 1x69 0}
       - {series: 'stele_ready{cluster="bad",node="b"}', values: 1x50 stale}
@@ -142,4 +148,7 @@ tests:
           - {labels: '{alertname="SteleQueueLagging",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleConsumerLagging",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleStateMachineFailed",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleArchiveBehind",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleArchiveBroken",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleArchiveUpkeepFailing",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleFanoutLostRecords",cluster="bad"}', value: 1}

@@ -33,6 +33,7 @@ func (p *page) overview() {
 	p.load("listAllQueues")
 	p.load("listGroups")
 	p.load("listStores")
+	p.load("describeArchive")
 	p.loading.Wait()
 	other := func(names ...string) bool {
 		return !strings.Contains(strings.ToLower(strings.Join(names, " ")), strings.ToLower(strings.TrimSpace(p.Query.Get("q"))))

@@ -13,12 +13,12 @@ import (
 const archiveType = "application/octet-stream"
 
 func backupOps() []declaration {
-	return []declaration{
+	return append([]declaration{
 		streaming("backup", "POST /backup", Read, archiveType, (*Server).backup,
 			"write a backup\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(archiveType),
 		yields[api.RestoredBackup](streaming("restore", "POST /restore", Change, "", (*Server).restore,
 			"create the topics of the archives in the body")).consumes(archiveType),
-	}
+	}, archiveOps()...)
 }
 
 // maxCursor bounds the body of a backup request, in bytes.

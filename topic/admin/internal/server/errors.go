@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
@@ -94,6 +95,7 @@ var errorClasses = []errorClass{
 	{"offset_out_of_range", 0, as[*stele.OutOfRangeError]},
 	{"too_large", 0, func(err error) bool { return as[*stele.TooLargeError](err) || withStatus(413)(err) }},
 	{"record_invalid", 0, as[*stele.ValidationError]},
+	{"archive_off", 0, is(archive.ErrOff)},
 	{"archive_invalid", 0, is(backup.ErrCorrupt, backup.ErrChain)},
 	{"cluster_version", 0, as[*stele.ClusterVersionError]},
 	{"disk_full", 0, as[*stele.DiskFullError]},

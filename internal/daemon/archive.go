@@ -1,0 +1,67 @@
+package daemon
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/archive"
+)
+
+// ArchiveFlags configure continuous backup.
+type ArchiveFlags struct {
+	Store  archive.Store // nil if the cluster is not archived
+	config archive.Config
+}
+
+// define defines the flags. The returned function checks them after parsing, and sets Store.
+func (a *ArchiveFlags) define(f *flag.FlagSet) func() error {
+	location := f.String("archive", "", "back up continuously to this `location`, equal on all nodes: a shared directory, or a bucket's URL")
+	cmdline.DurationVar(f, &a.config.Every, "archive-every", 10*time.Second, "interval between the points of -archive")
+	cmdline.DurationVar(f, &a.config.Keep, "archive-keep", 7*24*time.Hour, "how far back -archive can be restored")
+	return func() (err error) {
+		if *location == "" {
+			return nil
+		}
+		if a.Store, err = archive.Open(context.Background(), *location); err != nil {
+			return cmdline.Usagef("-archive: %v", err)
+		}
+		return nil
+	}
+}
+
+// StartArchive starts archiving if the flags ask for it, once the node is ready. It must have returned before
+// Stop is called. It does nothing after a call that succeeded.
+func (d *Daemon) StartArchive(ctx context.Context) error {
+	if d.flags.Archive.Store == nil || d.archiver.Load() != nil {
+		return nil
+	}
+	if err := d.Node.WaitReady(ctx); err != nil {
+		return err
+	}
+	a, err := archive.Start(ctx, d.Node, d.flags.Archive.Store, d.flags.Archive.config)
+	if err != nil {
+		return fmt.Errorf("-archive: %w", err)
+	}
+	d.archiver.Store(a)
+	return nil
+}
+
+// stopArchive has a last point written, in case the whole cluster stops, and lets another node take over.
+func (d *Daemon) stopArchive(ctx context.Context) {
+	a := d.archiver.Load()
+	if a == nil {
+		return
+	}
+	defer a.Close()
+	if d.Node.Internals().Backups().Archive == nil {
+		return
+	}
+	if err := d.Node.Internals().Topics.Internals().AwaitPoint(ctx); err != nil {
+		d.Log.Warn("the archive may lack the last writes until a node runs", zap.Error(err))
+	}
+}

@@ -1,0 +1,208 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"text/tabwriter"
+	"time"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+	"github.com/stelelog/stele/topic/archive"
+)
+
+func runArchive(ctx context.Context, args []string, con console) error {
+	return runSteps(ctx, args, con, "archive", append(generated("archive"), []command{
+		{"histories", "-store S", "list the histories in a store", runHistories},
+		{"points", "-store S [-n N]", "list the newest points of a history", runPoints},
+		{"verify", "-store S", "read and check a whole history", runVerifyArchive},
+		{"read", "-store S -topic T [-point P]", "print the archived records of a topic", runReadArchive},
+		{"restore", "-store S [-point P] [-rename ...]", "create topics as they were at a point", runRestoreArchive},
+	}...))
+}
+
+const (
+	storeUsage   = "`location` of the archive: a directory or, if the command includes cloud stores, a bucket's URL"
+	historyUsage = "`name` of the history (default: the current one)"
+	pointUsage   = "the `point`: latest, a number, or the last before a time such as 2030-01-02T15:04:05Z; HISTORY@ may precede it"
+)
+
+// withStore is ask for a command that needs a store and no cluster.
+func (f *flags) withStore(ctx context.Context, args []string, do func(archive.Store) error) error {
+	location := f.String("store", "", storeUsage)
+	f.Bool("json", false, "print JSON, and end standard error with any error as JSON")
+	if err := f.parse(args, false); err != nil {
+		return err
+	}
+	if f.io.json != nil {
+		*f.io.json = f.json()
+	}
+	store, err := openStore(ctx, *location)
+	if err != nil {
+		return err
+	}
+	return do(store)
+}
+
+func openStore(ctx context.Context, location string) (archive.Store, error) {
+	if location == "" {
+		return nil, cmdline.Usagef("-store is missing")
+	}
+	return archive.Open(ctx, location)
+}
+
+// query defines -point.
+func (f *flags) query() *archive.Query {
+	q := new(archive.Query)
+	f.Func("point", pointUsage+" (default latest)", func(text string) error { return q.UnmarshalText([]byte(text)) })
+	return q
+}
+
+// point is an archive.Point in JSON.
+type point struct {
+	History string    `json:"history"`
+	Number  uint64    `json:"number"`
+	Time    time.Time `json:"time"`  // it has all that was acknowledged before
+	Until   time.Time `json:"until"` // it has nothing that was sent later
+	Bytes   int64     `json:"bytes"`
+	Lost    int64     `json:"lost"`
+}
+
+// history is an archive.History in JSON.
+type history struct {
+	Name       string `json:"name"`
+	ReplacedBy string `json:"replaced_by,omitempty"`
+	First      point  `json:"first"`
+	Last       point  `json:"last"`
+}
+
+func timeOf(p point) string { return p.Time.UTC().Format("2006-01-02T15:04:05.000Z") }
+
+func runHistories(ctx context.Context, args []string, con console) error {
+	f := newFlags("archive histories", "Histories lists the histories in a store, oldest first. It needs no cluster.", con)
+	return f.withStore(ctx, args, func(store archive.Store) error {
+		found, err := archive.Histories(ctx, store)
+		if err != nil {
+			return err
+		}
+		all := []history{}
+		for _, h := range found {
+			all = append(all, history{h.Name, h.ReplacedBy, point(h.First), point(h.Last)})
+		}
+		return f.showAs(all, func(w io.Writer) {
+			table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+			defer table.Flush()
+			fmt.Fprintln(table, "HISTORY\tPOINTS\tFROM\tTO\tREPLACED BY")
+			for _, h := range all {
+				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s\n", h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy)
+			}
+		})
+	})
+}
+
+func runPoints(ctx context.Context, args []string, con console) error {
+	f := newFlags("archive points", "Points lists the points of a history, newest first. It needs no cluster.", con)
+	name := f.String("history", "", historyUsage)
+	n := f.Uint("n", 20, "`number` of points; 0 for all")
+	return f.withStore(ctx, args, func(store archive.Store) error {
+		var all []point
+		for p, err := range archive.Points(ctx, store, *name) {
+			if err != nil {
+				return err
+			}
+			if all = append(all, point(p)); uint(len(all)) == *n {
+				break
+			}
+		}
+		return f.showAs(all, func(w io.Writer) {
+			table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+			defer table.Flush()
+			fmt.Fprintln(table, "POINT\tTIME\tBYTES\tLOST")
+			for _, p := range all {
+				fmt.Fprintf(table, "%d\t%s\t%d\t%d\n", p.Number, timeOf(p), p.Bytes, p.Lost)
+			}
+		})
+	})
+}
+
+func runVerifyArchive(ctx context.Context, args []string, con console) error {
+	f := newFlags("archive verify", "Verify reads every point and full backup of a history, and checks them. It needs no cluster.", con)
+	name := f.String("history", "", historyUsage)
+	return f.withStore(ctx, args, func(store archive.Store) error {
+		first, last, err := archive.Verify(ctx, store, *name)
+		if err != nil {
+			return err
+		}
+		h := history{Name: last.History, First: point(first), Last: point(last)}
+		return f.show(h, "verified points %d to %d of history %s, from %s to %s\n", first.Number, last.Number, h.Name, timeOf(h.First), timeOf(h.Last))
+	})
+}
+
+const readArchiveAbout = `
+Read prints a topic's values up to a point, in the order of each partition. It
+includes those that were deleted since the last full backup before the point.
+It needs no cluster.
+`
+
+func runReadArchive(ctx context.Context, args []string, con console) error {
+	f := newFlags("archive read", readArchiveAbout, con)
+	topic, q := f.String("topic", "", "`name` of the topic"), f.query()
+	return f.withStore(ctx, args, func(store archive.Store) error {
+		if *topic == "" {
+			return cmdline.Usagef("-topic is missing")
+		}
+		p, err := archive.Find(ctx, store, *q)
+		if err != nil {
+			return err
+		}
+		out := bufio.NewWriter(con.out)
+		defer out.Flush() // what precedes an error
+		for r, err := range archive.Records(ctx, store, p, *topic) {
+			if err == nil {
+				err = f.showRecord(out, api.LineOf(r.Partition, r.Offset, &r.Record))
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return out.Flush()
+	})
+}
+
+const restoreArchiveAbout = `
+Restore creates topics in a running cluster as they were at a point, with the
+same offsets. This command reads the store, so the nodes need no access to it.
+No topic is visible until all are complete, so a failed restore can be repeated.
+-timeout bounds only the search for a node.
+`
+
+func runRestoreArchive(ctx context.Context, args []string, con console) error {
+	f := newFlags("archive restore", restoreArchiveAbout, con)
+	location, q, options := f.String("store", "", storeUsage), f.query(), f.params(operation("restore"))
+	return f.ask(args, nothing, func(c *client.Client) error {
+		store, err := openStore(ctx, *location)
+		if err != nil {
+			return err
+		}
+		p, err := archive.Find(ctx, store, *q)
+		if err != nil {
+			return err
+		}
+		chain, err := archive.NewReader(ctx, store, p)
+		if err != nil {
+			return err
+		}
+		// The request may outlast its response, so it must not read the chain itself.
+		body, pipe := io.Pipe()
+		defer body.Close()
+		go func() {
+			defer chain.Close()
+			_, err := io.Copy(pipe, chain)
+			pipe.CloseWithError(err)
+		}()
+		return f.sendArchives(ctx, c, options(), body, 0, p.Time)
+	})
+}

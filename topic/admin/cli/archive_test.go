@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/topic/archive"
+)
+
+func TestArchiveCommands(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	lone := startLone(t)
+	addr := strings.TrimPrefix(lone.url, "http://")
+	run := func(command string, want int, output string) {
+		t.Helper()
+		args := strings.Fields(strings.NewReplacer("NODE", "-http "+addr, "STORE", "-store "+dir).Replace(command))
+		code, out, errs := runHere(t.Context(), nil, args...)
+		require.Regexp(t, output, errs+out, command)
+		require.Equal(t, want, code, command)
+	}
+	run("archive status NODE", 0, "not archived")
+	archiver, err := archive.Start(t.Context(), lone.node, archive.Dir(dir), archive.Config{})
+	require.NoError(t, err)
+	defer archiver.Close()
+	run("create NODE -topic t -partitions 1", 0, "created")
+	run("put NODE -topic t -key a -value 1", 0, "at offset 0")
+	run("archive sync NODE", 0, "archived")
+	run("put NODE -topic t -key b -value 2", 0, "at offset 1")
+	run("archive sync NODE", 0, "archived")
+	run("archive status NODE", 0, `archived up to .* in point \d of history`)
+
+	run("archive points", 2, "-store is missing")
+	run("archive points -store s3://key:secret@bucket", 1, `"s3://bucket".*cloudstore`)
+	run("archive points STORE -n 1", 0, `^POINT .*\n\d .*\n$`)
+	run("archive histories STORE -json", 0, `"first":\{"history":"2`)
+	run("archive verify STORE", 0, `verified points 1 to \d`)
+	run("archive read STORE -topic t", 0, `^1\n2\n$`)
+	run("archive read STORE -topic t -point yesterday", 2, "latest")
+	run("archive read STORE -topic t -point 2001-01-01T00:00:00Z", 1, "no such point before 2001")
+	run("archive restore STORE NODE", 1, "exists")
+	run("archive restore STORE NODE -rename t=u", 0, `restored 1 topic as of .*: u\n`)
+	run("consume NODE -topic u", 0, `^1\n2\n$`)
+
+	_, page := lone.do(t, "GET", "/ui", "")
+	require.Contains(t, page, "Age of the archive")
+	_, page = lone.do(t, "GET", "/console/", "")
+	require.Contains(t, page, "Archived up to")
+	archiver.Close()
+	run("archive disable NODE", 0, "disabled")
+	run("archive sync NODE -json", 1, `"code":"archive_off"`)
+
+	points, err := filepath.Glob(dir + "/*/points/*")
+	require.NoError(t, err)
+	require.NoError(t, os.Truncate(points[0], 20))
+	run("archive verify STORE", 1, "corrupt")
+	run("archive restore STORE NODE -point "+filepath.Base(filepath.Dir(filepath.Dir(points[0])))+"@latest -topics t -rename t=v", 1, "corrupt")
+	run("consume NODE -topic v", 1, "not found|no such|does not exist")
+}
