@@ -168,14 +168,15 @@ func (a *Archiver) Close() { a.close() }
 
 // watch makes this node the writer whenever there is no healthy one.
 func (a *Archiver) watch(ctx context.Context) {
-	if err := a.Meta.Require(ext.Version6); err != nil {
-		a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(err))
+	for n := 1; a.Meta.Require(ext.Version6) != nil && clock.Sleep(ctx, a.Clock, watchEvery/10, nil) == nil; n++ {
+		if n == 300 { // a new cluster needs a moment too
+			a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(a.Meta.Require(ext.Version6)))
+		}
 	}
 	var claim uint64
 	var heard time.Time // monotonic; when the writer of claim was last healthy
 	for ctx.Err() == nil {
-		s, err := a.local.State()
-		if err == nil && a.Meta.Require(ext.Version6) == nil {
+		if s, err := a.local.State(); err == nil {
 			if s.Claim != claim || s.Claim != 0 && a.ping(ctx, s) == nil {
 				claim, heard = s.Claim, clock.System().Now()
 			}
