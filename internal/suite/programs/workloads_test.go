@@ -43,6 +43,7 @@ type workloadTopic struct {
 var workloads = map[string]func(*trial) workload{
 	"acks":       newAcksWorkload,
 	"compaction": newCompactionWorkload,
+	"controls":   newControlsWorkload,
 	"dedup":      newDedupWorkload,
 	"fanout":     newFanoutWorkload,
 	"group":      newGroupWorkload,
@@ -53,6 +54,7 @@ var workloads = map[string]func(*trial) workload{
 	"schedule":   newScheduleWorkload,
 	"state":      newStateWorkload,
 	"queue":      newQueueWorkload,
+	"recurring":  newRecurringWorkload,
 	"retry":      newRetryWorkload,
 	"transform":  newTransformWorkload,
 	"txn":        newTxnWorkload,
