@@ -118,8 +118,10 @@ func (c Config) withDefaults() Config {
 
 func (c *Config) retries() bool { return c.RetryDelay != 0 }
 
+// exhausted reports whether a record has had its last attempt. Without a limit it never has: it
+// can be neither set aside nor skipped, and ending Run would only stop the other partitions too.
 func (c *Config) exhausted(f failure) bool {
-	return f.permanent || c.MaxAttempts != 0 && f.attempts >= c.MaxAttempts
+	return c.MaxAttempts != 0 && (f.permanent || f.attempts >= c.MaxAttempts)
 }
 
 func (c *Config) checkRetries() error {

@@ -158,6 +158,24 @@ func TestAPermanentErrorIsNotRetried(t *testing.T) {
 	})
 }
 
+// Ending Run would stop the member's other partitions, and then those of each member that inherits the record.
+func TestAPermanentErrorIsRetriedIfAttemptsAreUnlimited(t *testing.T) {
+	run(t, 1, 2, func(t *testing.T, f *fixture) {
+		f.write(1, 0)
+		c := f.start(stele.ConsumerConfig{RetryDelay: time.Second}, func(_ context.Context, r stele.ConsumerRecord, _ int) error {
+			if r.Partition == 0 {
+				return queue.Permanent(errTransient)
+			}
+			return nil
+		})
+		f.await("a second attempt", func() bool { return len(c.seen()) > 1 })
+		f.write(2, 1)
+		f.awaitLag(1)
+		require.Contains(t, c.seen(), "1/1")
+		require.ErrorIs(t, c.stop(), context.Canceled)
+	})
+}
+
 func TestAnOutageExhaustsFewRecordsAtATime(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		f.Write("orders", 0, feature.Words(feature.Count(0, 100))...)

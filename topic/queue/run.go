@@ -77,8 +77,8 @@ func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) e
 
 // Permanent wraps the error of Run's handler so that the record is not retried. It
 // is dead-lettered at once or, if the queue has no dead-letter topic, discarded and
-// counted in Status.Discarded. A consumer group that retries treats the record as
-// exhausted. Permanent(nil) is nil.
+// counted in Status.Discarded. A consumer group that limits attempts treats the
+// record as exhausted. Permanent(nil) is nil.
 func Permanent(err error) error {
 	if err == nil {
 		return nil
