@@ -138,7 +138,7 @@ func (n *Node) ResetGroup(ctx context.Context, name, topic string, to Start, par
 // returned, their commits for earlier deliveries from those partitions fail with ErrRevoked. They
 // continue at the new offsets by themselves. It needs cluster version 6.
 //
-// A group with Kafka clients as members gives ErrGroupActive.
+// A missing group gives ErrGroupNotFound, and one with Kafka clients as members ErrGroupActive.
 func (n *Node) SeekGroup(ctx context.Context, name, topic string, to Start, partitions ...uint32) error {
 	return n.perform(ctx, "Node.SeekGroup", func(p *parts) error { return p.groups.Seek(ctx, name, topic, to, partitions...) })
 }

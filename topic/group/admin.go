@@ -165,7 +165,7 @@ func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start,
 // ErrRevoked. Within a round trip, the owners lose the partitions as after a timeout, and get
 // them back at the new offsets. It needs cluster version 6.
 //
-// A group with Kafka clients as members gives ErrActive.
+// A missing group gives ErrNotFound, and one with Kafka clients as members ErrActive.
 func (s *Service) Seek(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) error {
 	return wrap(s.move(ctx, groupstate.OpSeek, group, name, to, partitions), "seek", group)
 }
@@ -182,11 +182,15 @@ func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string
 	if err != nil {
 		return err
 	}
-	c, err := s.client(ctx, group, true)
+	create := op == groupstate.OpReset
+	c, err := s.client(ctx, group, create)
 	if err != nil {
 		return err
 	}
 	return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
+		if g == nil && !create {
+			return groupstate.Request{}, ErrNotFound
+		}
 		return groupstate.Request{Op: op, Topics: []groupstate.Topic{positions}}, s.evictCrashed(ctx, c, g)
 	})
 }

@@ -57,6 +57,18 @@ func TestSeekingSkipsARecordThatKeepsFailing(t *testing.T) {
 	})
 }
 
+func TestSeekingAMisspelledGroupFails(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		require.ErrorIs(t, f.node().SeekGroup(f.ctx, "gg", "orders", stele.FromEnd()), stele.ErrGroupNotFound)
+		require.NoError(t, f.node().ResetGroup(f.ctx, "g", "orders", stele.FromStart()))
+		require.ErrorIs(t, f.node().SeekGroup(f.ctx, "gg", "orders", stele.FromEnd()), stele.ErrGroupNotFound)
+		require.NoError(t, f.node().SeekGroup(f.ctx, "g", "orders", stele.FromEnd()))
+		groups, err := f.node().ListGroups(f.ctx)
+		require.NoError(t, err)
+		require.Equal(t, []string{"g"}, groups)
+	})
+}
+
 func TestCommitsFromBeforeASeekAreFenced(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		f.createTopic("out", stele.TopicConfig{})
