@@ -69,6 +69,7 @@ func TestOperateAService(t *testing.T) {
 	expect("queue dead-letters"+q, "0 OFFSET .* 0 rejected 1 - k one 1 rejected ")
 	expect("queue redrive -offset 1"+q, "0 redrove 1 dead letter to q its partition has older letters")
 	expect("queue redrive -offset 0 -json"+q, `0 {"letters":1}$`)
+	expect("queue redrive -offset 0"+q, "0 redrove 0 dead letters to q$")
 	expect("queue dead-letters -all"+q, "0 .* 0 redriven 1 - k one 1 rejected ")
 	expect("queue redrive"+q, "0 redrove 1 dead letter to q$")
 	expect("queue configure -dead-letter="+q, "0 name q depth 3 .* dead-letter - max-attempts 0 retry-delay 5s ")

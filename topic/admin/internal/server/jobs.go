@@ -88,6 +88,9 @@ type redriveIn struct {
 func (s *Server) redrive(ctx context.Context, in redriveIn) (a api.Redriven, err error) {
 	_, err = s.withQueue(ctx, in.queueRef, func(q *stele.Queue) (err error) {
 		if in.Offset != nil {
+			if wasRedriven(ctx, q, *in.Offset) {
+				return nil
+			}
 			redriven, err := q.RedriveLetter(ctx, *in.Offset)
 			a = api.Redriven{Letters: 1, StillListed: !redriven}
 			return err
@@ -98,6 +101,14 @@ func (s *Server) redrive(ctx context.Context, in redriveIn) (a api.Redriven, err
 		return err
 	})
 	return a, err
+}
+
+// wasRedriven reports whether a letter is known to have been sent back. RedriveLetter reports errors.
+func wasRedriven(ctx context.Context, q *stele.Queue, offset stele.Offset) bool {
+	for l, err := range q.DeadLetters(ctx, stele.FromOffset(offset)) {
+		return err == nil && l.Offset == offset && l.Redriven
+	}
+	return false
 }
 
 func printRedriven(w io.Writer, in redriveIn, a api.Redriven) {
