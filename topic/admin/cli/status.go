@@ -15,6 +15,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
@@ -43,6 +44,7 @@ func runStatus(ctx context.Context, args []string, io console) error {
 		if err := v.mixed(); err != nil {
 			return err
 		}
+		v.askPrograms(ctx)
 		if f.json() {
 			return writeLine(io.out, v.reports())
 		}
@@ -125,6 +127,24 @@ func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 	}
 	wg.Wait()
 	return fresh
+}
+
+// askPrograms replaces the readiness of each ready node with that of its program, which may still be
+// restoring or starting. Only the probe knows that.
+func (v *view) askPrograms(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, min(patience, v.client.Timeout))
+	defer cancel()
+	var wg sync.WaitGroup
+	for addr, n := range v.nodes {
+		if n.err == nil && n.Code == stele.Ready {
+			wg.Go(func() {
+				if code, reason := v.client.Unready(ctx, addr); code != "" {
+					n.Code, n.Reason = code, reason
+				}
+			})
+		}
+	}
+	wg.Wait()
 }
 
 // ofOneCluster refuses addresses of nodes that are of several clusters. Who does not

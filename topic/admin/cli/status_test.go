@@ -3,6 +3,8 @@ package cli
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"net/http"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,6 +14,28 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
+
+// A service whose restore or setup fails has a ready node, and gives the reason only at /ready.
+func TestStatusShowsWhyAProgramIsNotReady(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		status     int
+		body, want string
+	}{
+		{http.StatusServiceUnavailable, `{"code":"restore_failed","reason":"no such file"}`, "restore_failed: no such file"},
+		{http.StatusOK, `{"code":"ready"}`, "ready"},
+		{http.StatusServiceUnavailable, "a proxy's page", "ready"},
+	} {
+		node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/ready" {
+				http.Error(w, c.body, c.status)
+			} else {
+				fmt.Fprint(w, `{"name":"a","id":1,"code":"ready"}`)
+			}
+		})
+		require.Contains(t, mustRun(t, "", "status", "-http", node), node+"  "+c.want+"\n")
+	}
+}
 
 // What status prints when one node of three answers: partitions that it has no replica
 // of are there too, with what is wrong with them.

@@ -136,8 +136,8 @@ func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Va
 	return c.Stream(ctx, addr, method, path, query, bytes.NewReader(body))
 }
 
-// Stream is Do for a body that is read as it is sent.
-func (c *Client) Stream(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
+// send returns the response to a request, whatever its status.
+func (c *Client) send(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
 	reached := false
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { reached = true }}
 	if query == nil {
@@ -174,8 +174,14 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		}
 		return nil, &RemoteError{outcome, describeError(ctx, addr, err), false, ""}
 	}
-	if answer.StatusCode < 300 {
-		return answer, nil
+	return answer, nil
+}
+
+// Stream is Do for a body that is read as it is sent.
+func (c *Client) Stream(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
+	answer, err := c.send(ctx, addr, method, path, query, content)
+	if err != nil || answer.StatusCode < 300 {
+		return answer, err
 	}
 	defer answer.Body.Close()
 	var told api.AnswerError
@@ -261,6 +267,24 @@ func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query 
 		return &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("the answer of %s: %v; %s", addr, err, notAnAPI), true, ""}
 	}
 	return nil
+}
+
+// Unready returns the code and reason with which a node's readiness probe fails. The code is empty
+// if the probe succeeds or gives none.
+func (c *Client) Unready(ctx context.Context, addr string) (code stele.ReadinessCode, reason string) {
+	answer, err := c.send(ctx, addr, http.MethodGet, "/ready", nil, nil)
+	if err != nil {
+		return "", ""
+	}
+	defer answer.Body.Close()
+	var why struct {
+		Code   stele.ReadinessCode `json:"code"`
+		Reason string              `json:"reason"`
+	}
+	if answer.StatusCode != http.StatusServiceUnavailable || json.NewDecoder(io.LimitReader(answer.Body, 64<<10)).Decode(&why) != nil {
+		return "", ""
+	}
+	return why.Code, why.Reason
 }
 
 // TopicPath is a topic's path, or with more that of something of it.
