@@ -28,7 +28,7 @@ const (
 // Each occurrence becomes one job of the queue name in the topic "recurring.NAME", with one worker on
 // each node, as by Work. So it is handled at least once, and may overlap with an earlier one. A job
 // that fails 20 times, over 6 to 8 hours, goes to the topic "recurring-failed". The rule is the item
-// name of the scheduler "recurring", and lasts until it is canceled there.
+// name of the scheduler "recurring". It lasts until it is canceled there, and each start adds it again.
 //
 // name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
 // *stele.InvalidError. Below cluster version 6, the worker fails and restarts until the version rises.
