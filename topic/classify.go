@@ -81,7 +81,7 @@ func classifyBatch(n *permit.Needs, a address, data []byte, stores storeClassifi
 	if batch.IsCopy(data) { // it would make the partition drop the stream's true records
 		n.MembersOnly()
 	}
-	if n.Log(auth.Write, a.Incarnation).Store != "" {
+	if n.Append(a.Incarnation) {
 		stores.ClassifyBatch(n, ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}, data)
 	}
 }

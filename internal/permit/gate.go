@@ -33,15 +33,18 @@ type Gate struct {
 	site      *hostcall.Site
 	log       *zap.Logger
 	clock     clock.Clock
+	names     Names
 
-	mu      sync.Mutex
-	allowed map[auth.Access]bool
-	since   time.Time // when allowed was last cleared
-	users   map[string]*user
-	denied  map[auth.Via]uint64
-	logged  map[string]map[auth.DeniedError]bool // by user
-	lines   int
-	period  time.Time // when logged was last cleared
+	mu        sync.Mutex
+	allowed   map[auth.Access]bool
+	appenders map[appender]bool
+	round     uint64    // of allowed and appenders
+	since     time.Time // when the round began
+	users     map[string]*user
+	denied    map[auth.Via]uint64
+	logged    map[string]map[auth.DeniedError]bool // by user
+	lines     int
+	period    time.Time // when logged was last cleared
 }
 
 // A user has checks in progress.
@@ -55,26 +58,66 @@ func NewGate(authorize func(context.Context, auth.Access) bool, log *zap.Logger)
 	return &Gate{
 		authorize: authorize, site: hostcall.NewSite(log, "Authorize"), log: log, clock: clock.System(),
 		allowed: map[auth.Access]bool{}, users: map[string]*user{}, logged: map[string]map[auth.DeniedError]bool{},
-		denied: map[auth.Via]uint64{auth.Client: 0, auth.Kafka: 0, auth.Admin: 0},
+		appenders: map[appender]bool{}, denied: map[auth.Via]uint64{auth.Client: 0, auth.Kafka: 0, auth.Admin: 0},
 	}
 }
 
 // Restricts reports whether there is an Authorize function.
 func (g *Gate) Restricts() bool { return g.authorize != nil }
 
-// Admit returns nil if a client's user may make a call with these needs, and otherwise an
-// error with the outcome Refused or Retry.
-func (g *Gate) Admit(ctx context.Context, user, method string, n *Needs) error {
+// Begin returns the Needs of a client's request, to be classified and passed to Admit.
+func (g *Gate) Begin(user string) *Needs { return &Needs{Names: &g.names, gate: g, user: user} }
+
+// Admit returns nil if the user may make a call with these needs, and otherwise an error with the
+// outcome Refused or Retry.
+func (g *Gate) Admit(ctx context.Context, method string, n *Needs) error {
 	if n.err == errMembersOnly || n.err == nil && !n.classified {
-		return g.Deny(auth.Access{User: user, Via: auth.Client}, "only members may make this call of "+method)
+		return g.Deny(auth.Access{User: n.user, Via: auth.Client}, "only members may make this call of "+method)
 	}
 	err := n.err
 	for i := 0; err == nil && i < len(n.accesses); i++ {
-		a := n.accesses[i]
-		a.User, a.Via = user, auth.Client
-		err = g.Check(ctx, a)
+		a := &n.accesses[i]
+		a.User, a.Via = n.user, auth.Client
+		err = g.Check(ctx, *a)
+	}
+	if err == nil && len(n.appends) > 0 {
+		g.rememberAppends(n.appends)
 	}
 	return err
+}
+
+// An appender is a user that appends to an ordinary topic, in one round of remembered decisions.
+type appender struct {
+	user  string
+	topic raftlog.Incarnation
+	round uint64
+}
+
+// hasAppended reports whether the user was allowed to append to a topic in this round.
+func (g *Gate) hasAppended(user string, topic raftlog.Incarnation) (appender, bool) {
+	now := g.clock.Now()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	key := appender{user, topic, g.roundLocked(now)}
+	return key, g.appenders[key]
+}
+
+func (g *Gate) rememberAppends(all []appender) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, key := range all[:min(len(all), maxRemembered-len(g.appenders))] {
+		g.appenders[key] = true
+	}
+}
+
+// roundLocked returns the number of the current round, and forgets the decisions of earlier ones.
+func (g *Gate) roundLocked(now time.Time) uint64 {
+	if now.Sub(g.since) >= remembered {
+		clear(g.allowed)
+		clear(g.appenders)
+		g.round, g.since = g.round+1, now
+	}
+	return g.round
 }
 
 // Check returns nil if a is allowed, an *auth.DeniedError if not, and a Retry error if ctx ends first.
@@ -103,11 +146,8 @@ func (g *Gate) decide(ctx context.Context, a auth.Access) (bool, error) {
 	}
 	plain, now := a.Addr == nil && a.TLS == nil, g.clock.Now() // an Addr may not be comparable
 	g.mu.Lock()
-	if now.Sub(g.since) >= remembered {
-		clear(g.allowed)
-		g.since = now
-	}
-	known, since := plain && g.allowed[a], g.since
+	round := g.roundLocked(now)
+	known := plain && g.allowed[a]
 	g.mu.Unlock()
 	if known {
 		return true, nil
@@ -115,7 +155,7 @@ func (g *Gate) decide(ctx context.Context, a auth.Access) (bool, error) {
 	ok, err := g.ask(ctx, a)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if ok && plain && g.since == since && len(g.allowed) < maxRemembered {
+	if ok && plain && g.round == round && len(g.allowed) < maxRemembered {
 		g.allowed[a] = true
 	}
 	return ok, err

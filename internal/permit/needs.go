@@ -24,12 +24,15 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 )
 
-// Needs collects what one request needs. The first failure decides.
+// Needs collects what one request needs. The first failure decides. See [Gate.Begin].
 type Needs struct {
 	Meta  *metastore.Store
 	Names *Names
 
+	gate       *Gate
+	user       string
 	accesses   []auth.Access
+	appends    []appender // for the gate to remember if the request is allowed
 	classified bool
 	err        error
 }
@@ -77,6 +80,25 @@ func (n *Needs) Log(op auth.Operation, id raftlog.Incarnation) auth.Access {
 	a := n.resolve(op, id)
 	n.Add(a)
 	return a
+}
+
+// Append is Log for a write, and reports whether it goes to a store. It is on the path of every
+// batch, so it first looks whether the user has just been allowed the same.
+func (n *Needs) Append(id raftlog.Incarnation) (toStore bool) {
+	key, known := n.gate.hasAppended(n.user, id)
+	if known {
+		n.Anyone()
+		return false
+	}
+	return n.firstAppend(key)
+}
+
+func (n *Needs) firstAppend(key appender) (toStore bool) {
+	a := n.Log(auth.Write, key.topic)
+	if a.Topic != "" {
+		n.appends = append(n.appends, key)
+	}
+	return a.Store != ""
 }
 
 // Topic is like Log for an operation that is not meant for stores. It could change one in ways that

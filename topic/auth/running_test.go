@@ -51,6 +51,13 @@ func TestDeniedTopicFailsNoOtherBatch(t *testing.T) {
 		require.EqualValues(t, [2]int64{20, 20}, [2]int64{allowed.Load(), denied.Load()})
 		require.Equal(t, feature.Count(0, 20), c.Text("mine"))
 		require.Empty(t, c.Text("theirs"))
+
+		// What is remembered holds for one user, and for a second.
+		other := must(c.connect(c.config("other")).NewProducer(stele.ProducerConfig{}))
+		c.OK(p.Produce(c.Ctx, "mine", record))
+		c.checkDenied("write topic:mine", func() error { return errOf(other.Produce(c.Ctx, "mine", record)) })
+		c.rules("")
+		c.checkDenied("write topic:mine", func() error { return errOf(p.Produce(c.Ctx, "mine", record)) })
 	})
 }
 

@@ -45,9 +45,9 @@ func (n *Network) admit(ctx context.Context, from transport.Peer, method string,
 			method, req, codePrefix = e.method, body, relayedCode
 		}
 	}
-	needs := permit.Needs{Names: &n.queueNames}
-	n.classify(ctx, &needs, method, req)
-	if err := n.cfg.Gate.Admit(ctx, from.User, method, &needs); err != nil {
+	needs := n.cfg.Gate.Begin(from.User)
+	n.classify(ctx, needs, method, req)
+	if err := n.cfg.Gate.Admit(ctx, method, needs); err != nil {
 		return codedError{err, codePrefix + codeOf(err)}
 	}
 	return nil

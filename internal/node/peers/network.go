@@ -106,7 +106,6 @@ type Network struct {
 	prober        *prober
 	relay         relay
 	joins         joinPaths
-	queueNames    permit.Names
 	entrance      atomic.Pointer[string] // nil unless a client has one
 }
 
