@@ -2,15 +2,36 @@
 # result of `CGO_ENABLED=0 go build ./examples/cluster`. Put its name below, with a tag
 # that never changes or a digest, then:
 #
-#   kubectl create secret generic stele \
-#     --from-literal=secret=$(openssl rand -hex 32) --from-literal=token=$(openssl rand -hex 32)
+#   new="openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+#   $new -days 3650 -subj /CN=members -keyout ca.key -out ca.pem
+#   $new -days 3650 -subj /CN=clients -keyout clients.key -out clients.pem
+#   $new -days 365 -subj /CN=stele -CA ca.pem -CAkey ca.key -keyout node.key -out node.pem \
+#     -addext basicConstraints=CA:FALSE -addext subjectAltName=$(seq -s, -f DNS:stele-%g 0 19)
+#   kubectl create secret generic stele --from-file=cert=node.pem --from-file=key=node.key \
+#     --from-file=ca=ca.pem --from-file=clients=clients.pem --from-literal=token=$(openssl rand -hex 32)
 #   kubectl apply -f kubernetes.yaml
 #
 # For a program built on package topic/service, replace `cluster node` with its name and
 # `-serve :8080`, and give that port a Service.
 #
-# Clients use the Service stele-api. Before scaling down, decommission the pod with the
-# highest ordinal; afterwards, delete its volume claim.
+# Workers connect to stele:7100. Give them ca.pem and a certificate from clients.pem for
+# their user, never the Secret stele, and list what they may do in the rules below; see
+# docs/security.md. Changes to the certificates and rules need no restart. A cluster that
+# runs without TLS cannot turn it on by a rollout: delete all of its pods at once.
+#
+# Operators use the Service stele-api, whose token travels in clear text unless you add
+# -http-cert and -http-key. Before scaling down, decommission the pod with the highest
+# ordinal; afterwards, delete its volume claim.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: stele-rules
+data:
+  rules: |
+    # users   names   operations
+    token     *       all,manage
+    # mailer  queue:emails/sender  read
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -94,7 +115,8 @@ spec:
               exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
                 -stop-wait 24h -memory-percent 50 \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN" \
-                -secret-file /etc/stele/secret -api-token-file /etc/stele/token
+                -tls-cert /etc/stele/cert -tls-key /etc/stele/key -tls-ca /etc/stele/ca \
+                -tls-client-ca /etc/stele/clients -rules-file /etc/stele/rules -api-token-file /etc/stele/token
           ports:
             - {name: peers, containerPort: 7100}
             - {name: http, containerPort: 8100}
@@ -113,7 +135,10 @@ spec:
             - {name: credentials, mountPath: /etc/stele, readOnly: true}
       volumes:
         - name: credentials
-          secret: {secretName: stele}
+          projected:
+            sources:
+              - secret: {name: stele}
+              - configMap: {name: stele-rules}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -79,6 +79,13 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 	if config.Logger == nil && config.LogHandler == nil {
 		config.Logger = newLogger(zapcore.AddSync(stderr), n.Level)
 	}
+	log := config.Logger
+	if log == nil {
+		log = zap.New(stele.NewSlogCore(config.LogHandler))
+	}
+	if n.rules != nil {
+		n.rules.log = log
+	}
 	if config.Metrics == nil {
 		registry := prometheus.NewRegistry()
 		registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -90,10 +97,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 	} else if err != nil {
 		return nil, err
 	}
-	d := &Daemon{Node: node, Log: config.Logger, Metrics: config.Metrics, HTTP: web.Addr(), flags: n, failed: make(chan error, 2)}
-	if d.Log == nil {
-		d.Log = zap.New(stele.NewSlogCore(config.LogHandler))
-	}
+	d := &Daemon{Node: node, Log: log, Metrics: config.Metrics, HTTP: web.Addr(), flags: n, failed: make(chan error, 2)}
 	d.SetUnready(unready)
 	handler, err := d.handler()
 	if err != nil {

@@ -41,6 +41,7 @@ type Flags struct {
 	StopTimeout time.Duration
 	StopWait    time.Duration // limit of the wait for stele.Node.WaitToStop after a signal; 0 skips it
 	Archive     ArchiveFlags
+	rules       *rulesFile // nil without -rules-file
 	kafka       kafkaFlags
 }
 
@@ -68,6 +69,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	defineRequireJSON(f, c)
 	n.kafka.define(f)
 	secure, archive := n.defineSecurity(f), n.Archive.define(f)
+	restrict := n.defineRoles(f)
 	return func() (err error) {
 		if c.Name == "" {
 			return cmdline.Usagef("-name is missing: one of the names in -peers, or with -join a new one")
@@ -75,7 +77,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		if n.Level, err = zapcore.ParseLevel(*level); err != nil {
 			return cmdline.Usagef("-log %q: want debug, info, warn or error", *level)
 		}
-		if err := cmp.Or(secure(), n.kafka.check(), archive()); err != nil {
+		if err := cmp.Or(secure(), restrict(), n.kafka.check(), archive()); err != nil {
 			return err
 		}
 		switch c.Join = cmdline.Split(*join); {

@@ -77,6 +77,7 @@ func TestOperationsNeedWhatClientsNeed(t *testing.T) {
 			"POST /groups/g/reset?topic=t&to=start":                        "alter g",
 			"GET /leases/s/entries":                                        "read lease s",
 			"POST /leases/s/break?name=l":                                  "write lease s",
+			"POST /schedules/s/entry?id=i&topic=t":                         "write schedule s, write t",
 			"POST /backup":                                                 "read, read a",
 			"POST /restore":                                                "manage",
 			"POST /topics/t/moves?partition=0&from=x&to=y":                 "manage",

@@ -18,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 // The manifest's arguments suit a service, whose drain fits into the grace period.
@@ -32,6 +33,7 @@ func TestManifestSuitsAService(t *testing.T) {
 	for _, file := range regexp.MustCompile(`/etc/stele/(\w+)`).FindAllStringSubmatch(script, -1) {
 		require.NoError(t, os.WriteFile(filepath.Join(secrets, file[1]), []byte(strings.Repeat(file[1], 8)), 0o600))
 	}
+	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(find(`(?s)rules: \|\n(.*?)\n---`)), 0o600))
 	sh := exec.Command("sh", "-c", strings.NewReplacer("exec cluster node", "echo -serve :8080", "/etc/stele", secrets).Replace(script))
 	sh.Env = []string{"POD=stele-1", "NAMESPACE=shop", "DOMAIN=cluster.local"}
 	args, err := sh.Output()
@@ -40,6 +42,10 @@ func TestManifestSuitsAService(t *testing.T) {
 	o, err := parse(flag.NewFlagSet("", flag.ContinueOnError), strings.Fields(string(args)), noEnv, stele.Config{Cluster: "shop"})
 	require.NoError(t, err)
 	require.Equal(t, "stele-1.stele.shop.svc.cluster.local:7100", o.node.Config.Advertise)
+	require.NotEmpty(t, o.node.Config.TLS.ClientCAFile)
+	for user, may := range map[string]bool{"token": true, "worker": false} {
+		require.Equal(t, may, o.node.Config.Authorize(t.Context(), auth.Access{User: user, Operation: auth.Manage}))
+	}
 	grace, err := time.ParseDuration(find(`terminationGracePeriodSeconds: (\d+)`) + "s")
 	require.NoError(t, err)
 	require.Positive(t, o.node.StopWait)

@@ -40,8 +40,8 @@ func TestManifestCommand(t *testing.T) {
 		t.Skip(err)
 	}
 	secrets := t.TempDir()
-	for _, name := range []string{"secret", "token"} {
-		require.NoError(t, os.WriteFile(filepath.Join(secrets, name), []byte(strings.Repeat(name, 8)), 0o600))
+	for name, text := range map[string]string{"rules": fromManifest(t, `(?s)rules: \|\n(.*?)\n---`), "token": strings.Repeat("token", 8)} {
+		require.NoError(t, os.WriteFile(filepath.Join(secrets, name), []byte(text), 0o600))
 	}
 	script := strings.Replace(fromManifest(t, `(?s)- \|\n(.*?)\n +ports:`), "exec cluster node", "echo", 1)
 	for pod, joins := range map[string]bool{"stele-0": false, "stele-2": false, "stele-3": true, "stele-10": true} {

@@ -1,0 +1,137 @@
+package daemon
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/transport"
+)
+
+// defineRoles defines the flags that restrict clients. The result completes Config after the flags of
+// defineSecurity have.
+func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
+	c := &n.Config
+	clientCA := cmdline.FileFlag(f, "tls-client-ca", "PEM `file` with the authorities whose certificates give only a client's rights")
+	keyring := cmdline.FileFlag(f, "keyring-file", "`file` with lines of USER SECRET, instead of -secret-file; the user "+membersUser+" has the members' secrets, newest first")
+	rules := cmdline.FileFlag(f, "rules-file", "`file` with lines of USERS NAMES OPERATIONS: all that clients, Kafka clients and the API may do")
+	f.IntVar(&c.UserLimits.Connections, "user-connections", c.UserLimits.Connections, "`number` of connections that one user's clients may have to this node (default 10000)")
+	f.IntVar(&c.UserLimits.Requests, "user-requests", c.UserLimits.Requests, "`number` of requests that one user's clients may have in progress on this node (default 100000)")
+	f.Func("user-bytes", "`size` of the buffers that one user's clients may hold on this node (default a quarter of its memory budget)", func(s string) error {
+		size, err := units.ParseBytes(s)
+		c.UserLimits.Bytes = int(min(size, 1<<30)) // Open rejects that much
+		return err
+	})
+	return func() error {
+		if clientCA.Given() {
+			if c.TLS == nil {
+				return cmdline.Usagef("-tls-client-ca needs -tls-cert, -tls-key and -tls-ca")
+			}
+			c.TLS = new(*c.TLS)
+			c.TLS.ClientCAFile = clientCA.Path
+		}
+		if keyring.Given() {
+			if cmdline.Given(f, "secret-file") {
+				return cmdline.Usagef("-keyring-file and -secret-file: move the secret to the keyring, as %q", membersUser+" SECRET")
+			}
+			c.Secret, c.LoadSecrets = nil, func() (stele.Secrets, error) { return readKeyring(keyring) }
+		}
+		if !rules.Given() {
+			return nil
+		}
+		n.rules = &rulesFile{file: rules, also: c.Authorize, log: zap.NewNop(), read: time.Now()}
+		c.Authorize = n.rules.authorize
+		return n.rules.load()
+	}
+}
+
+// membersUser marks the members' secrets in a keyring.
+const membersUser = "@members"
+
+// readKeyring parses lines of a user and a secret. Its errors quote neither, since they may be swapped.
+func readKeyring(file *cmdline.File) (stele.Secrets, error) {
+	text, err := file.Text()
+	s := stele.Secrets{Clients: map[string][][]byte{}}
+	for i, line := range strings.Split(text, "\n") {
+		switch fields := strings.Fields(line); {
+		case len(fields) == 0, fields[0][0] == '#':
+		case len(fields) != 2 || len(fields[1]) < transport.MinSecret || len(fields[1]) > transport.MaxSecret || fields[0][0] == '@' && fields[0] != membersUser:
+			return s, fmt.Errorf("-keyring-file: line %d: want a user or %s, and a secret of %d to %d characters without spaces",
+				i+1, membersUser, transport.MinSecret, transport.MaxSecret)
+		case fields[0] == membersUser:
+			s.Members = append(s.Members, []byte(fields[1]))
+		default:
+			s.Clients[fields[0]] = append(s.Clients[fields[0]], []byte(fields[1]))
+		}
+	}
+	if err == nil && len(s.Members) == 0 {
+		err = fmt.Errorf("-keyring-file: want a line %q", membersUser+" SECRET")
+	}
+	return s, err
+}
+
+// rereadRules is how long the rules are used before their file is read again.
+const rereadRules = 5 * time.Second
+
+// A rulesFile is the Authorize function of -rules-file.
+type rulesFile struct {
+	file    *cmdline.File
+	also    func(context.Context, auth.Access) bool // the program's own, or nil
+	log     *zap.Logger
+	current atomic.Pointer[auth.Rules]
+
+	reading       sync.Mutex // guards the rest
+	read          time.Time
+	text, failure string
+}
+
+func (r *rulesFile) authorize(ctx context.Context, a auth.Access) bool {
+	if r.reading.TryLock() { // the others do not wait for the disk
+		r.reload()
+		r.reading.Unlock()
+	}
+	return r.current.Load().Authorize(ctx, a) && (r.also == nil || r.also(ctx, a))
+}
+
+func (r *rulesFile) reload() {
+	if time.Since(r.read) < rereadRules {
+		return
+	}
+	r.read = time.Now()
+	old, failure := r.text, ""
+	if err := r.load(); err != nil {
+		if failure = err.Error(); failure != r.failure {
+			r.log.Error("cannot use the new rules; keeping the old ones", zap.Error(err))
+		}
+	} else if r.text != old {
+		r.log.Info("new rules are in use")
+	}
+	r.failure = failure
+}
+
+func (r *rulesFile) load() error {
+	text, err := r.file.Text()
+	if err != nil {
+		return err
+	}
+	if strings.TrimSpace(text) == "" { // as while an editor writes it
+		return cmdline.Usagef("-rules-file is empty: to deny everything, leave a comment in it")
+	}
+	rules, err := auth.ParseRules(text)
+	if err != nil {
+		return cmdline.Usagef("-rules-file: %v", err)
+	}
+	r.text = text
+	r.current.Store(rules)
+	return nil
+}
