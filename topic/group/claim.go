@@ -33,6 +33,7 @@ type claim struct {
 	released   bool          // the coordinator has ended the grant
 	busy       bool          // a concurrent Run has records of it in progress
 	throttled  bool          // and too many of them
+	stalled    bool          // its next record was removed, and it waits to try again
 	stream     *fetch.Stream // nil unless fetching
 	stopStream context.CancelFunc
 	last       storage.Offset // of the last record delivered, or -1
@@ -125,7 +126,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 
 // updateStreamLocked starts or stops fetching, as the state of k requires.
 func (c *Consumer) updateStreamLocked(k *claim) {
-	if k.revoking || k.throttled || !k.owned() || c.mu.pausedAll != c.mu.except[k.name()] {
+	if k.revoking || k.throttled || k.stalled || !k.owned() || c.mu.pausedAll != c.mu.except[k.name()] {
 		k.stopFetching()
 	} else if k.stream == nil {
 		ctx, stop := context.WithCancel(k.life)

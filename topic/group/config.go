@@ -30,7 +30,8 @@ type Config struct {
 	// SkipRemoved continues at the oldest record, with a logged warning, when retention
 	// has passed the group's offset. By default Poll and Run return a
 	// *topic.OutOfRangeError until the partition is paused or the group is reset. The
-	// same applies to topic.ErrMissedDelete.
+	// same applies to topic.ErrMissedDelete. A Run that retries for ever or has a dead-letter
+	// topic instead logs the error, and continues with the other partitions.
 	SkipRemoved bool
 	// SkipDeleted continues with the other topics, with a logged warning, while some of
 	// Topics are deleted or do not exist. A topic that is undeleted continues at its
@@ -117,6 +118,9 @@ func (c Config) withDefaults() Config {
 }
 
 func (c *Config) retries() bool { return c.RetryDelay != 0 }
+
+// persists reports whether Run is to outlast any failure that concerns one partition.
+func (c *Config) persists() bool { return c.retries() && (c.MaxAttempts == 0 || c.DeadLetter != "") }
 
 // exhausted reports whether a record has had its last attempt. Without a limit it never has: it
 // can be neither set aside nor skipped, and ending Run would only stop the other partitions too.

@@ -206,6 +206,9 @@ func (c *Consumer) streamFailed() error {
 		return nil
 	case errors.Is(err, topic.ErrTopicDeleted):
 		c.fail(err)
+	case c.mu.inRun && c.cfg.persists() && isRemoval(err):
+		c.stallLocked(k, err)
+		return nil
 	default:
 		k.stopFetching()
 		c.updateStreamLocked(k)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -19,6 +20,9 @@ import (
 // A record that waits for another attempt keeps its key busy, but no handler. Its partition is not
 // fetched while Config.Concurrency of its records wait. That keeps the order of a consumer without
 // concurrency, and bounds the records that an outage exhausts at a time.
+
+// stallPause is the interval at which a partition whose records were removed is reported again.
+const stallPause = time.Minute
 
 // A failure is the latest error of a record's handler.
 type failure struct {
@@ -134,4 +138,26 @@ func (d *dispatcher) endRetries() {
 			w.giveUp()
 		}
 	}
+}
+
+// isRemoval reports whether a read failed because records that the group needs are gone.
+func isRemoval(err error) bool {
+	_, outOfRange := errors.AsType[*topic.OutOfRangeError](err)
+	return outOfRange || errors.Is(err, topic.ErrMissedDelete)
+}
+
+// stallLocked stops reading k for a while. A seek replaces it at once.
+func (c *Consumer) stallLocked(k *claim, err error) {
+	k.stalled = true
+	k.stopFetching()
+	k.handled.Failed.Add(1)
+	c.service.source.Go(func() {
+		c.log.Error("consumer cannot continue in a partition until the group is moved or SkipRemoved is set", zap.Error(err))
+		if clock.Sleep(k.life, c.service.env.Clock, stallPause, nil) == nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			k.stalled = false
+			c.updateStreamLocked(k)
+		}
+	})
 }

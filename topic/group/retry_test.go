@@ -208,6 +208,22 @@ func TestARecordThatCannotBeDeadLetteredIsNotSkipped(t *testing.T) {
 	}
 }
 
+func TestRemovedRecordsHoldUpOnlyTheirPartition(t *testing.T) {
+	run(t, 1, 2, func(t *testing.T, f *fixture) {
+		f.write(1, 0)
+		f.consume(1)
+		f.write(2, 0)
+		require.NoError(t, f.node().DeleteRecords(f.ctx, orders(0), 2))
+		c := f.start(stele.ConsumerConfig{RetryDelay: time.Second}, func(context.Context, stele.ConsumerRecord, int) error { return nil })
+		time.Sleep(90 * time.Second)
+		f.write(1, 1)
+		f.await("the other partition", func() bool { return len(c.seen()) > 0 })
+		require.NoError(t, f.node().SeekGroup(f.ctx, "g", "orders", stele.FromStart(), 0))
+		f.awaitLag(0)
+		require.Equal(t, []string{"1/0", "0/2"}, c.seen())
+	})
+}
+
 func TestBadRetrySettings(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		f.createTopic("table", stele.TopicConfig{Compact: true})
