@@ -34,7 +34,7 @@ func TestMetricsByQueue(t *testing.T) {
 		time.Sleep(5 * time.Second)
 
 		require.Subset(t, series("jobs", "state"), map[string]float64{
-			"mails audit waiting": 5, "mails sender waiting": 1, "mails sender running": 1, "mails sender delayed": 1, "mails sender failed": 0,
+			"mails audit waiting": 5, "mails sender waiting": 1, "mails sender leased": 1, "mails sender delayed": 1, "mails sender failed": 0,
 		})
 		require.InDeltaMapValues(t, map[string]float64{"mails audit": 15, "mails sender": 5}, series("oldest_job_age_seconds"), 0.5)
 		require.Subset(t, series("finished_total", "result"), map[string]float64{"mails sender acked": 1, "mails sender dead_lettered": 1, "mails audit acked": 0})

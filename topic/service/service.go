@@ -89,7 +89,7 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	case cfg.Drain != 0 && (cfg.Drain < time.Millisecond || cfg.Drain > 7*24*time.Hour):
 		return nil, &stele.InvalidError{Field: "Config.Drain", Value: cfg.Drain.String(), Allowed: "1ms to 7 days"}
 	}
-	failures, err := failureCounter(cfg.Metrics)
+	failures, err := failureCounter(cfg.Metrics, node)
 	if err != nil {
 		return nil, err
 	}
@@ -110,9 +110,10 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	return s, nil
 }
 
-func failureCounter(metrics prometheus.Registerer) (*prometheus.CounterVec, error) {
+func failureCounter(metrics prometheus.Registerer, node *stele.Node) (*prometheus.CounterVec, error) {
 	c := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "stele_service_worker_failures_total", Help: "Failures of supervised workers, each followed by a restart.",
+		ConstLabels: prometheus.Labels{"cluster": node.Internals().Status().Cluster, "node": node.Name()},
 	}, []string{"worker"})
 	if metrics == nil {
 		return c, nil

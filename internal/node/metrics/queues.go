@@ -21,7 +21,7 @@ var QueueLoads = Table[status.QueueLoads]{
 	GaugeVec("queue_jobs", "Unfinished jobs in partitions led by the node.", func(s status.QueueLoads, emit Emit) {
 		for k, j := range deepest(s.Jobs) {
 			emit(float64(j.Depth-min(j.Leased+j.Delayed+j.Failed, j.Depth)), k.Topic, k.Name, "waiting")
-			emit(float64(j.Leased), k.Topic, k.Name, "running")
+			emit(float64(j.Leased), k.Topic, k.Name, "leased")
 			emit(float64(j.Delayed), k.Topic, k.Name, "delayed")
 			emit(float64(j.Failed), k.Topic, k.Name, "failed")
 		}
