@@ -1,0 +1,5 @@
+//go:build !noazure
+
+package cloudstore
+
+import _ "gocloud.dev/blob/azureblob" // azblob://

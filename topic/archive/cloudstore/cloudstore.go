@@ -1,0 +1,119 @@
+// Package cloudstore keeps an archive in Amazon S3 or a compatible server, Google Cloud Storage or Azure
+// Blob Storage, through gocloud.dev/blob. It is a module of its own, so that Stele itself needs no cloud SDK.
+//
+// Importing it lets archive.Open, and so the flag -archive of package service, take these URLs:
+//
+//	s3://bucket?prefix=shop/&region=eu-west-1
+//	s3://bucket?prefix=shop/&endpoint=https://s3.internal&use_path_style=true&region=local
+//	gs://bucket?prefix=shop/
+//	azblob://container?prefix=shop/
+//
+// Each SDK finds its credentials in its usual places; see https://gocloud.dev/howto/blob. They must allow
+// creating, reading, listing and deleting objects. The build tags nos3, nogcs and noazure leave an SDK out.
+package cloudstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+
+	"gocloud.dev/blob"
+	"gocloud.dev/gcerrors"
+
+	"github.com/stelelog/stele/topic/archive"
+)
+
+func init() {
+	for _, scheme := range []string{"s3", "gs", "azblob"} {
+		if blob.DefaultURLMux().ValidBucketScheme(scheme) {
+			archive.Register(scheme, open)
+		}
+	}
+}
+
+// open leaves the bucket open for the life of the process.
+func open(ctx context.Context, location string) (archive.Store, error) {
+	bucket, err := blob.OpenBucket(context.WithoutCancel(ctx), location) // credentials may keep the context
+	if err != nil {
+		return nil, err
+	}
+	return New(bucket), nil
+}
+
+// New returns a store in a bucket, which must stay open while it is used. The driver must support
+// blob.WriterOptions.IfNotExist across processes. That of fileblob does not; use archive.Dir.
+func New(bucket *blob.Bucket) archive.Store { return store{bucket} }
+
+// The drivers' error codes say more than they know. S3's reports a failed precondition for a write that merely
+// raced another, which may fail too. GCS's reports a refused request as not found, Azure's a failed DNS lookup,
+// and all a missing bucket. The store therefore confirms each such result with a listing.
+type store struct{ bucket *blob.Bucket }
+
+// minPart is the smallest buffer that S3 accepts.
+const minPart = 5 << 20
+
+func (s store) Create(ctx context.Context, key string, data []byte) error {
+	options := &blob.WriterOptions{IfNotExist: true, ContentType: "application/octet-stream"}
+	if len(data) >= minPart {
+		options.BufferSize = len(data) + 1 // for a single request
+	}
+	err := s.bucket.WriteAll(ctx, key, data, options)
+	if gcerrors.Code(err) == gcerrors.FailedPrecondition {
+		return s.confirm(ctx, key, fs.ErrExist, err)
+	}
+	return opaque(err)
+}
+
+func (s store) Get(ctx context.Context, key string) ([]byte, error) {
+	data, err := s.bucket.ReadAll(ctx, key)
+	if gcerrors.Code(err) == gcerrors.NotFound {
+		return nil, s.confirm(ctx, key, fs.ErrNotExist, err)
+	}
+	return data, opaque(err)
+}
+
+func (s store) Delete(ctx context.Context, key string) error {
+	err := s.bucket.Delete(ctx, key)
+	if gcerrors.Code(err) == gcerrors.NotFound {
+		return s.confirm(ctx, key, fs.ErrNotExist, err)
+	}
+	return opaque(err)
+}
+
+// confirm returns claim, which is fs.ErrExist or fs.ErrNotExist, if a listing agrees with it. Otherwise it
+// returns the text of the driver's error.
+func (s store) confirm(ctx context.Context, key string, claim, cause error) error {
+	first, _, err := s.bucket.ListPage(ctx, blob.FirstPageToken, 1, &blob.ListOptions{Prefix: key})
+	if exists := len(first) > 0 && first[0].Key == key; err == nil && exists == (claim == fs.ErrExist) {
+		return fmt.Errorf("%s: %w", key, claim)
+	}
+	return opaque(cause)
+}
+
+// opaque returns an error that matches neither fs.ErrExist nor fs.ErrNotExist, as that of a missing file with
+// credentials would.
+func opaque(err error) error {
+	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
+		return errors.New(err.Error())
+	}
+	return err
+}
+
+func (s store) List(ctx context.Context, prefix string) iter.Seq2[string, error] {
+	return func(yield func(string, error) bool) {
+		for objects := s.bucket.List(&blob.ListOptions{Prefix: prefix}); ; {
+			switch object, err := objects.Next(ctx); {
+			case err == io.EOF:
+				return
+			case err != nil:
+				yield("", opaque(err))
+				return
+			case !yield(object.Key, nil):
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,148 @@
+//go:build !nos3 && unix
+
+package cloudstore
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/stretchr/testify/require"
+	"gocloud.dev/blob"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/admin/cli"
+	"github.com/stelelog/stele/topic/archive"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+const testSecret = "secret-of-this-test"
+
+// startS3 starts the SeaweedFS that STELE_WEED names, on loopback, and returns the URL of a bucket there.
+func startS3(t *testing.T) string {
+	weed := os.Getenv("STELE_WEED")
+	if weed == "" {
+		t.Skip("set STELE_WEED to the path of SeaweedFS's program, weed")
+	}
+	dir := t.TempDir()
+	// The SDK must use these credentials, and look for no others.
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
+			t.Setenv(name, "")
+		}
+	}
+	for name, value := range map[string]string{
+		"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": testSecret, "AWS_EC2_METADATA_DISABLED": "true",
+		"AWS_CONFIG_FILE": os.DevNull, "AWS_SHARED_CREDENTIALS_FILE": os.DevNull,
+	} {
+		t.Setenv(name, value)
+	}
+	identities := `{"identities": [{"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": "test", "secretKey": "` + testSecret + `"}]}]}`
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "s3.json"), []byte(identities), 0o600))
+	args := []string{
+		"server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-dir=.", "-master.telemetry=false", "-master.peers=none",
+		"-master.volumeSizeLimitMB=64", "-volume.max=64", "-volume.minFreeSpace=10MiB", // a bucket takes several volumes
+		"-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock",
+	}
+	var endpoint string
+	var ports []net.Listener
+	for _, flag := range strings.Fields("master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc s3.port") {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		args, ports, endpoint = append(args, fmt.Sprintf("-%s=%d", flag, l.Addr().(*net.TCPAddr).Port)), append(ports, l), l.Addr().String()
+	}
+	for _, l := range ports {
+		require.NoError(t, l.Close())
+	}
+	var log bytes.Buffer
+	server := exec.Command(weed, args...)
+	server.Dir, server.Env, server.Stdout, server.Stderr = dir, []string{"HOME=" + dir, "TMPDIR=" + dir}, &log, &log
+	require.NoError(t, server.Start())
+	t.Cleanup(func() {
+		_ = server.Process.Kill()
+		if _ = server.Wait(); t.Failed() {
+			t.Logf("the end of the server's log:\n%s", log.Bytes()[max(log.Len()-4000, 0):])
+		}
+	})
+
+	location := "s3://backups?region=local&use_path_style=true&endpoint=http://" + endpoint
+	b, err := blob.OpenBucket(t.Context(), location)
+	require.NoError(t, err)
+	defer b.Close()
+	var client *s3.Client
+	require.True(t, b.As(&client))
+	require.Eventually(t, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		_, _ = client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: new("backups")}) // it may exist by now
+		return b.WriteAll(ctx, "ready", []byte("yes"), nil) == nil
+	}, 2*time.Minute, 500*time.Millisecond, "the server starts")
+	return location
+}
+
+func startNode(t *testing.T) *feature.Fixture {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	node, err := stele.Open(t.Context(), stele.Config{
+		Cluster: "test", Name: "a", Dir: t.TempDir(), Listener: l, InitialMembers: []stele.Peer{{Name: "a", Addr: l.Addr().String()}}, DiskReserve: -1,
+	})
+	require.NoError(t, err)
+	t.Cleanup(node.Abort)
+	require.NoError(t, node.WaitReady(t.Context()))
+	return feature.On(t, node)
+}
+
+func TestS3(t *testing.T) {
+	location := startS3(t)
+	open := func(t *testing.T, location string) archive.Store {
+		store, err := archive.Open(t.Context(), location)
+		require.NoError(t, err)
+		return store
+	}
+	t.Run("contract", func(t *testing.T) {
+		for i := range 5 { // it races conditional writes
+			bucket.Check(t, open(t, fmt.Sprintf("%s&prefix=contract-%d/", location, i)), 8<<20)
+		}
+	})
+	t.Run("archive and restore", func(t *testing.T) {
+		location := location + "&prefix=shop/"
+		store, f := open(t, location), startNode(t)
+		f.Create("t", stele.TopicConfig{})
+		archiver, err := archive.Start(f.Ctx, f.Current(), store, archive.Config{})
+		require.NoError(t, err)
+		defer archiver.Close()
+		f.Write("t", 0, feature.Words("a b")...)
+		require.NoError(t, archive.Sync(f.Ctx, f.Current()))
+		for range 20 { // more than a part
+			f.WriteWith(stele.ProducerConfig{Codec: stele.CodecNone}, "t", 0, feature.Padded("c", 500_000))
+		}
+		require.NoError(t, archive.Sync(f.Ctx, f.Current()))
+
+		restored := startNode(t)
+		require.NoError(t, archive.RestoreOnce(f.Ctx, restored.Current(), store, archive.Query{}, backup.RestoreConfig{}))
+		require.Equal(t, f.Text("t"), restored.Text("t"))
+		var out bytes.Buffer
+		require.Zero(t, cli.Run(f.Ctx, cli.Config{Stdout: &out, Stderr: &out}, []string{"archive", "verify", "-store", location}), "%s", &out)
+	})
+	t.Run("a refusal is not a missing object", func(t *testing.T) {
+		_, err := open(t, strings.Replace(location, "backups", "missing", 1)).Get(t.Context(), "key")
+		require.Error(t, err)
+		require.NotErrorIs(t, err, os.ErrNotExist)
+
+		t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong-"+testSecret)
+		_, err = open(t, location).Get(t.Context(), "key")
+		require.Error(t, err)
+		require.NotErrorIs(t, err, os.ErrNotExist)
+		require.NotContains(t, err.Error(), testSecret)
+	})
+}
