@@ -60,6 +60,11 @@ func (l *link) answered(via raftlog.NodeID) {
 	}
 }
 
+// provesPath reports whether a successful call is as good as a probe. A slow one counts only if it
+// moved enough bytes to have held up the probes. Otherwise it may be a long poll, whose response
+// shows nothing about the requests that were sent since.
+func provesPath(took time.Duration, bytes int) bool { return took < probeInterval || bytes >= 16<<10 }
+
 // A path leads to a peer through via, or directly if via is 0.
 type path struct{ to, via raftlog.NodeID }
 

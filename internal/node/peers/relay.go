@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -45,10 +46,13 @@ func (n *Network) call(ctx context.Context, to raftlog.NodeID, addr, method stri
 	onRoute, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.ctx, cancel)()
+	sent := clock.System().Now()
 	resp, err := n.callVia(onRoute, path{to, rt.via}, addr, method, req)
 	switch {
 	case err == nil:
-		rt.answered.Store(true)
+		if provesPath(clock.System().Now().Sub(sent), len(req)+len(resp)) {
+			rt.answered.Store(true)
+		}
 	case ctx.Err() == nil && errors.Is(err, context.Canceled): // not by the caller
 		kind := transport.ErrInterrupted
 		if errors.Is(err, transport.ErrUnreachable) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/schedule"
@@ -110,4 +111,10 @@ func TestAClientLeavesAMemberWithAFullDisk(t *testing.T) {
 		c.Eventually(func() bool { return len(c.Node((full+1)%3).Members()) == 4 }, "the new member has joined")
 		c.Eventually(func() bool { return len(client.Members()) == 4 }, "the client learns of the new member")
 	})
+}
+
+// In this outage a node can no longer be dialed, but still answers the long polls that it has.
+func TestALateResponseDoesNotHideSilence(t *testing.T) {
+	longtest.Skip(t)
+	runOutage(t, 104)
 }
