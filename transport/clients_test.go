@@ -356,6 +356,8 @@ func TestUnreadResponsesAreLimited(t *testing.T) {
 
 		thaw := make(chan struct{})
 		frozen.Store(&thaw)
+		resume := sync.OnceFunc(func() { close(thaw) })
+		defer resume()
 		var sent, dropped atomic.Int64
 		var wg sync.WaitGroup
 		for range 20 {
@@ -373,7 +375,7 @@ func TestUnreadResponsesAreLimited(t *testing.T) {
 		wg.Go(func() { _, _ = w.Call(t.Context(), "m:1", "user", nil) })
 		pass(time.Second)
 		require.Equal(t, served, s.member.Stats().CallsServed, "its requests are not read")
-		close(thaw)
+		resume()
 		wg.Wait()
 		require.Equal(t, served+1, s.member.Stats().CallsServed)
 		require.EqualValues(t, 2, sent.Load(), "a quarter of twice the limit")

@@ -48,11 +48,11 @@ func TestDecisionIsRememberedForOneUserAndSecond(t *testing.T) {
 		for range 3 {
 			for range 10 {
 				require.True(t, g.Allows(t.Context(), auth.Access{User: "a", Topic: "t"}))
+				require.False(t, g.Allows(t.Context(), auth.Access{User: "b", Topic: "t"}))
 			}
-			require.False(t, g.Allows(t.Context(), auth.Access{User: "b", Topic: "t"}))
 			time.Sleep(remembered)
 		}
-		require.Equal(t, 6, asked)
+		require.Equal(t, 3*(1+10), asked)
 	})
 }
 

@@ -108,6 +108,7 @@ func (c *cluster) methodRequests() []request {
 		{"topic.since", wire.EncodeSince(in, 0), "describe topic:in"},
 		{"topic.await", in.Append(nil, 0), "describe topic:in"},
 		{"topic.request", in.Append(nil, 0), "describe topic:in"},
+		{"topic.request", in.Append(nil, byte(ext.Holds)), "read cluster"},
 		{"topic.close", doomed.Append(nil, 0), "delete topic:doomed"},
 		{"topic.seal", doomed.Append(nil, 0), "delete topic:doomed"},
 		{"meta.propose", []byte{0, 8, 1, 1, 'k', 1, 'v'}, "manage cluster"}, // a setting
@@ -226,6 +227,7 @@ func TestRequestsOfFeatures(t *testing.T) {
 			{"topic.produce", wire.EncodeProduce(in, 0, plain.WithClause(batch.ClauseRelay, span.Append(nil)).Bytes()), members},
 			{"meta.propose", slices.Concat([]byte{0, 70, 1}, store.Incarnation[:], in.Incarnation[:]), members}, // copy replicas
 			produce(coordinator, record, manage),
+			produce(store, command(schedulestate.Cancel("i")), served),
 			produce(store, record, members),
 			produce(store, command(schedulestate.Rebind(nil, nil)), members),
 			produce(c.address(later.Topic(), 1), command(schedulestate.Cancel("i")), members),
