@@ -1,8 +1,11 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
 	"iter"
 	"os"
@@ -10,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -21,11 +25,39 @@ const partial = ".partial"
 // Dir returns a store that keeps each object in a file below a directory, which it creates if necessary.
 // Create syncs the file and its folders. The file system must support hard links. For a cluster of several
 // machines, all must mount the same directory.
+//
+// Once the store has written to the directory, its calls fail while that is missing or empty, as after an unmount.
 func Dir(path string) Store { return &dir{root: filepath.Clean(path)} }
 
 type dir struct {
 	root  string
 	swept sync.Once
+	used  atomic.Bool // Create has put something in root, which the store never empties
+}
+
+// mounted fails if the directory has vanished. To create it again would put objects where the next mount
+// hides them, and to report its objects as missing would end their history.
+func (d *dir) mounted() error {
+	if !d.used.Load() {
+		return nil
+	}
+	f, err := os.Open(d.root)
+	if err == nil {
+		defer f.Close()
+		_, err = f.Readdirnames(1)
+	}
+	if err == io.EOF || errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s is missing or empty: check that it is mounted, or create any file in it to start a new archive there", d.root)
+	}
+	return err
+}
+
+// unlessUnmounted returns err, or the error of mounted if that is why a file is missing.
+func (d *dir) unlessUnmounted(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return cmp.Or(d.mounted(), err)
+	}
+	return err
 }
 
 func (d *dir) path(op, key string) (string, error) {
@@ -64,9 +96,13 @@ func (d *dir) Create(_ context.Context, key string, data []byte) error {
 // write creates a folder, and returns the path of a new synced file elsewhere.
 func (d *dir) write(data []byte, folder string) (path string, err error) {
 	scratch := filepath.Join(d.root, partial)
-	if err := errors.Join(os.MkdirAll(scratch, 0o700), os.MkdirAll(folder, 0o700)); err != nil {
+	if err := d.mounted(); err != nil {
 		return "", err
 	}
+	if err := cmp.Or(os.MkdirAll(scratch, 0o700), os.MkdirAll(folder, 0o700)); err != nil {
+		return "", err
+	}
+	d.used.Store(true)
 	d.swept.Do(func() { sweep(scratch) })
 	f, err := os.CreateTemp(scratch, "")
 	if err != nil {
@@ -107,7 +143,8 @@ func (d *dir) Get(_ context.Context, key string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return os.ReadFile(path)
+	data, err := os.ReadFile(path)
+	return data, d.unlessUnmounted(err)
 }
 
 func (d *dir) List(ctx context.Context, prefix string) iter.Seq2[string, error] {
@@ -116,6 +153,7 @@ func (d *dir) List(ctx context.Context, prefix string) iter.Seq2[string, error] 
 		err := fs.WalkDir(os.DirFS(d.root), top, func(key string, e fs.DirEntry, err error) error {
 			switch {
 			case key == top && errors.Is(err, fs.ErrNotExist):
+				return cmp.Or(d.mounted(), ctx.Err())
 			case err != nil:
 				return err
 			case !e.IsDir() && !yield(key, nil):
@@ -134,5 +172,5 @@ func (d *dir) Delete(_ context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	return os.Remove(path)
+	return d.unlessUnmounted(os.Remove(path))
 }

@@ -1,0 +1,38 @@
+package archive
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Points written below an empty mount point would be hidden by the next mount, and break the chain. An
+// object reported as missing would end the history.
+func TestUnmountedDirIsAnOutage(t *testing.T) {
+	for _, below := range []string{"", "shop"} {
+		ctx, mount := t.Context(), filepath.Join(t.TempDir(), "mnt")
+		store := Dir(filepath.Join(mount, below))
+		require.NoError(t, store.Create(ctx, "h/1", []byte("one")))
+		require.NoError(t, os.Rename(mount, mount+"-away"))
+		require.NoError(t, os.Mkdir(mount, 0o700))
+
+		_, read := store.Get(ctx, "h/1")
+		var list error
+		for _, list = range store.List(ctx, "h/") {
+		}
+		for _, err := range []error{store.Create(ctx, "h/2", nil), read, list, store.Delete(ctx, "h/1")} {
+			require.ErrorContains(t, err, "mounted")
+			require.NotErrorIs(t, err, fs.ErrNotExist)
+		}
+
+		require.NoError(t, os.Remove(mount), "nothing was written there")
+		require.NoError(t, os.Rename(mount+"-away", mount))
+		require.NoError(t, os.Remove(filepath.Join(mount, below, partial)), "as a copy may lack empty folders")
+		require.NoError(t, store.Create(ctx, "h/2", nil))
+		_, err := store.Get(ctx, "h/3")
+		require.ErrorIs(t, err, fs.ErrNotExist)
+	}
+}
