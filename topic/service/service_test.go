@@ -184,6 +184,12 @@ func TestFlagsAndVariables(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, o.node.Config.InitialMembers)
 
+	for _, value := range []string{"h:1,h:2", "https://h/admin", "h:1/admin"} { // as the stele command takes it
+		_, err = parseWith(map[string]string{"STELE_HTTP": value})
+		require.ErrorContains(t, err, "unset it")
+		_, err = parseWith(map[string]string{"STELE_HTTP": value}, "-http", "h:6")
+		require.NoError(t, err)
+	}
 	for name, value := range map[string]string{"STELE_DRAIN": "soon", "STELE_SECRET_FILE": ""} {
 		_, err = parseWith(map[string]string{name: value})
 		require.ErrorAs(t, err, new(*cmdline.UsageError))
