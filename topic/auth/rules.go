@@ -122,10 +122,10 @@ func parseName(text string) (r rule, _ *RuleError) {
 		r.kind, r.name = kind, name
 	}
 	r.name, r.prefix = strings.CutSuffix(r.name, "*")
-	switch {
+	switch topic, queue, _ := strings.Cut(r.name, "/"); {
 	case r.name == "" && !r.prefix, strings.Contains(r.name, "*"):
 		return r, &RuleError{Value: text, Allowed: "a name, or a prefix followed by *"}
-	case r.kind == "queue" && !r.prefix && !strings.Contains(r.name, "/"):
+	case r.kind == "queue" && !r.prefix && (topic == "" || queue == ""):
 		return r, &RuleError{Value: text, Allowed: "queue:TOPIC/QUEUE"}
 	}
 	return r, nil

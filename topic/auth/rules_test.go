@@ -91,6 +91,7 @@ func TestInvalidRules(t *testing.T) {
 		"api orders": "api orders", "api a, b read": "api a, b read", "api orders wirte": "wirte", "api orders read,": "",
 		"api orders manage": "orders", "api a*b read": "a*b", "api ,a read": "", "api table:a read": "table:a",
 		"api queue:a read": "queue:a", "api* a read": "api*", "api topic: read": "topic:",
+		"api queue:a/ read": "queue:a/", "api queue:/q read": "queue:/q",
 	} {
 		_, err := auth.ParseRules("\na b read\n" + line)
 		var bad *auth.RuleError
