@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"strings"
 
 	"github.com/stelelog/stele/internal/textfile"
 	"github.com/stelelog/stele/transport"
@@ -37,10 +38,10 @@ func (f *File) Given() bool { return f.Path != "" }
 // PEM returns the file's PEM text.
 func (f *File) PEM() ([]byte, error) { return f.read(textfile.ReadPEM) }
 
-// Text returns the file's text.
+// Text returns the file's text, in which each line ends with a line feed alone.
 func (f *File) Text() (string, error) {
 	text, err := f.read(textfile.Read)
-	return string(text), err
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text)), err
 }
 
 func (f *File) read(read func(string) ([]byte, error)) ([]byte, error) {

@@ -46,7 +46,7 @@ func TestRulesFileIsReloaded(t *testing.T) {
 		}
 		require.True(t, reads("w", "a"))
 		require.False(t, reads("banned", "a"), "the program's own function still counts")
-		write(t, path, "w b read")
+		write(t, path, "# lines may end with CR alone\rw b read\r")
 		require.False(t, reads("w", "a"))
 		for _, text := range []string{"w a raed", ""} {
 			write(t, path, text)
