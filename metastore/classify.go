@@ -10,6 +10,7 @@ type needs interface {
 	Delete(raftlog.Incarnation)
 	Copy(from, to raftlog.Incarnation)
 	Producer(name string)
+	Setting(key string)
 	Manage()
 	MembersOnly()
 }
@@ -36,7 +37,9 @@ func Classify(n needs, request []byte) {
 		n.AlterPart(subject(request), c.(copyReplicas).From)
 	case typeAllocateProducer:
 		n.Producer(c.(allocateProducer).Name)
-	case typeStageTopic, typeSettleTopics, typeRestoreAttachment, typeSetSetting, typeSwapSetting: // restores
+	case typeSetSetting:
+		n.Setting(c.(setSetting).Key)
+	case typeStageTopic, typeSettleTopics, typeRestoreAttachment, typeSwapSetting: // restores
 		n.Manage()
 	case typeGenesis, typeNoop, typeSetAddress, typeSetVersion, typeAdmit, typeAdmitUnreached, typeHeartbeats, typeMarkDead,
 		typeSetDeparture, typeRemoveMember, typeSetZone, typeSetImpairment, typeRecover, typeEndHold, typeHashState, typeStateAgreed,

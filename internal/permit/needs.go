@@ -148,6 +148,15 @@ func (n *Needs) AlterPart(part, of raftlog.Incarnation) {
 	n.Alter(of)
 }
 
+// Setting adds a change of a cluster-wide setting. Whoever may back up may record that.
+func (n *Needs) Setting(key string) {
+	if key == reserved.LastBackup {
+		n.Add(auth.Access{Operation: auth.Read})
+	} else {
+		n.Manage()
+	}
+}
+
 // Copy adds copying the records of one topic to another.
 func (n *Needs) Copy(from, to raftlog.Incarnation) {
 	n.Topic(auth.Read, from)

@@ -65,6 +65,9 @@ const (
 	CoordinatorPartitions = 16
 )
 
+// LastBackup is the key of the setting that holds the time of the last backup.
+const LastBackup = Prefix + "backup"
+
 // HoldsMachine reports whether t is a machine's topic.
 func HoldsMachine(t *metastore.Topic) bool { return Kind(t.Name, t.Config) != "" }
 

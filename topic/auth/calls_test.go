@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -150,7 +151,7 @@ func groupCalls(ctx context.Context, n *stele.Node) []call {
 				return cmp.Or(errOf(c.Poll(ctx)), c.Commit(ctx))
 			})
 		}},
-		{"DescribeGroup", "describe group:g", func() error { return errOf(n.DescribeGroup(ctx, "g")) }},
+		{"DescribeGroup", "describe group:g, +describe topic:in", func() error { return errOf(n.DescribeGroup(ctx, "g")) }},
 		{"ListGroups", "", func() error { return errOf(n.ListGroups(ctx)) }},
 		{"ResetGroup", "alter group:g", func() error { return n.ResetGroup(ctx, "g", "in", stele.FromOffset(2)) }},
 		{"SeekGroup", "alter group:g", func() error { return n.SeekGroup(ctx, "g", "in", stele.FromStart()) }},
@@ -304,6 +305,14 @@ func (c *cluster) contents() string {
 	return b.String()
 }
 
+func (c *cluster) denials() (sum uint64) {
+	synctest.Wait()
+	for _, n := range c.nodes {
+		sum += n.Internals().Gate.Denied()[auth.Client]
+	}
+	return sum
+}
+
 // grant allows the user "worker" some accesses, and to describe everything unless describing is listed.
 func (c *cluster) grant(listed []string, without string) {
 	describes := slices.ContainsFunc(listed, func(s string) bool { return strings.HasPrefix(s, "describe") })
@@ -315,7 +324,7 @@ func (c *cluster) grant(listed []string, without string) {
 }
 
 // Each call fails without any one of the accesses that it needs, and succeeds with just those. An
-// access marked + is needed only after the call has changed something.
+// access marked + is needed only after the call has changed something, or for a part of its result.
 func TestCallsOfClients(t *testing.T) {
 	eachSetup(t, 1, func(c *cluster) {
 		n := c.connect(c.config("worker"))
@@ -332,7 +341,11 @@ func TestCallsOfClients(t *testing.T) {
 				assert.Equal(c, before, c.contents(), call.name)
 			}
 			c.grant(needs, "")
+			denied := c.denials()
 			assert.NoError(c, call.do(), call.name)
+			if call.name != "EnsureTopic that exists" { // which tries to create it
+				assert.Equal(c, denied, c.denials(), "%s ignores a denial", call.name)
+			}
 		}
 		for _, name := range memberOnly {
 			method := reflect.ValueOf(n).MethodByName(name)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -36,7 +37,7 @@ import (
 const (
 	version   = 1
 	stateKey  = "_stele.archive"
-	backupKey = "_stele.backup"
+	backupKey = reserved.LastBackup
 
 	// MaxPending bounds State.Pending.
 	MaxPending = 256
