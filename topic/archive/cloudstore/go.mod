@@ -3,7 +3,6 @@ module github.com/stelelog/stele/topic/archive/cloudstore
 go 1.26.0
 
 require (
-	github.com/aws/aws-sdk-go-v2/service/s3 v1.114.3
 	github.com/stelelog/stele v0.0.0-20261227062406-f02c657bd989
 	github.com/stretchr/testify v1.12.1
 	gocloud.dev v0.51.0
@@ -43,6 +42,7 @@ require (
 	github.com/aws/aws-sdk-go-v2/service/internal/checksum v1.11.7 // indirect
 	github.com/aws/aws-sdk-go-v2/service/internal/presigned-url v1.14.6 // indirect
 	github.com/aws/aws-sdk-go-v2/service/internal/s3shared v1.20.6 // indirect
+	github.com/aws/aws-sdk-go-v2/service/s3 v1.114.3 // indirect
 	github.com/aws/aws-sdk-go-v2/service/signin v1.10.4 // indirect
 	github.com/aws/aws-sdk-go-v2/service/sso v1.38.4 // indirect
 	github.com/aws/aws-sdk-go-v2/service/ssooidc v1.43.4 // indirect

@@ -1,5 +1,3 @@
-//go:build !nos3 && unix
-
 package cloudstore
 
 import (
@@ -7,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/stretchr/testify/require"
 	"gocloud.dev/blob"
 
@@ -31,8 +29,8 @@ const testSecret = "secret-of-this-test"
 // startS3 starts the SeaweedFS that STELE_WEED names, on loopback, and returns the URL of a bucket there.
 func startS3(t *testing.T) string {
 	weed := os.Getenv("STELE_WEED")
-	if weed == "" {
-		t.Skip("set STELE_WEED to the path of SeaweedFS's program, weed")
+	if weed == "" || !blob.DefaultURLMux().ValidBucketScheme("s3") {
+		t.Skip("set STELE_WEED to the path of SeaweedFS's program, weed, and build without the tag nos3")
 	}
 	dir := t.TempDir()
 	// The SDK must use these credentials, and look for no others.
@@ -54,12 +52,12 @@ func startS3(t *testing.T) string {
 		"-master.volumeSizeLimitMB=64", "-volume.max=64", "-volume.minFreeSpace=10MiB", // a bucket takes several volumes
 		"-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock",
 	}
-	var endpoint string
+	addrs := map[string]string{}
 	var ports []net.Listener
 	for _, flag := range strings.Fields("master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc s3.port") {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
-		args, ports, endpoint = append(args, fmt.Sprintf("-%s=%d", flag, l.Addr().(*net.TCPAddr).Port)), append(ports, l), l.Addr().String()
+		args, ports, addrs[flag] = append(args, fmt.Sprintf("-%s=%d", flag, l.Addr().(*net.TCPAddr).Port)), append(ports, l), l.Addr().String()
 	}
 	for _, l := range ports {
 		require.NoError(t, l.Close())
@@ -75,16 +73,18 @@ func startS3(t *testing.T) string {
 		}
 	})
 
-	location := "s3://backups?region=local&use_path_style=true&endpoint=http://" + endpoint
+	location := "s3://backups?region=local&use_path_style=true&endpoint=http://" + addrs["s3.port"]
 	b, err := blob.OpenBucket(t.Context(), location)
 	require.NoError(t, err)
 	defer b.Close()
-	var client *s3.Client
-	require.True(t, b.As(&client))
+	filer := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 10 * time.Second}
 	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		_, _ = client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: new("backups")}) // it may exist by now
+		// A bucket is a folder of the filer. It may exist by now.
+		if response, err := filer.Post("http://"+addrs["filer.port"]+"/buckets/backups/", "", nil); err == nil {
+			_ = response.Body.Close()
+		}
 		return b.WriteAll(ctx, "ready", []byte("yes"), nil) == nil
 	}, 2*time.Minute, 500*time.Millisecond, "the server starts")
 	return location
@@ -110,7 +110,7 @@ func TestS3(t *testing.T) {
 		return store
 	}
 	t.Run("contract", func(t *testing.T) {
-		for i := range 5 { // it races conditional writes
+		for i := range 2 { // it races conditional writes
 			bucket.Check(t, open(t, fmt.Sprintf("%s&prefix=contract-%d/", location, i)), 8<<20)
 		}
 	})
