@@ -229,7 +229,11 @@ type Item struct {
 func (it *Item) Size() int { return 20 + len(it.Key) + len(it.Value) }
 
 func (r Response) encode() []byte {
-	return appendItems(appendUvarints(append(make([]byte, 0, 16), byte(r.Status)), r.Revision, uint64(r.Index)), r.Items)
+	size := 16
+	for _, it := range r.Items {
+		size += len(it.Key) + len(it.Value) + 24
+	}
+	return appendItems(appendUvarints(append(make([]byte, 0, size), byte(r.Status)), r.Revision, uint64(r.Index)), r.Items)
 }
 
 // DecodeResponse decodes a response, whose values share b.
@@ -275,7 +279,9 @@ const (
 	tableExpiry  = 'x'
 )
 
-func itemKey(key string) []byte { return append([]byte{tableKeys}, key...) }
+func itemKey(key string) []byte {
+	return append(append(make([]byte, 0, 1+len(key)), tableKeys), key...)
+}
 
 // itemsEnd returns the database's bound for the keys below end, or for all if end is empty.
 func itemsEnd(end string) []byte {

@@ -19,7 +19,7 @@ type Reader struct {
 
 // stored returns key as the database has it. The result is valid until the next call.
 func (r *Reader) stored(key []byte) []byte {
-	r.buf = append(append(r.buf[:0], r.prefix...), key...)
+	r.buf = append(append(slices.Grow(r.buf[:0], len(r.prefix)+len(key)), r.prefix...), key...)
 	return r.buf
 }
 
