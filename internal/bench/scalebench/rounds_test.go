@@ -56,8 +56,8 @@ func (c *counted) callTogether(goroutines int, call func(goroutine int) error) t
 	return time.Duration(total.Load()) / time.Duration(goroutines*callsEach)
 }
 
-// requireOneRound checks that a call among many takes about as long as one alone. Only the network
-// takes virtual time, so the ratio is the number of rounds that a call waits for.
+// requireOneRound checks that a call among many takes about as long as one alone. Little but the
+// network takes virtual time, so the ratio is the number of rounds that a call waits for.
 func (c *counted) requireOneRound(name string, call func(goroutine int) error) {
 	require.NoError(c.T, call(0))
 	alone := c.callTogether(1, call)
@@ -78,9 +78,10 @@ func (c *counted) openKeys(after int) *kv.Store {
 	return store
 }
 
+// A stateless machine takes a moment for each command, in which the next batch could leave.
 type stateless struct{}
 
-func (stateless) Apply(state.Entry) (int, error) { return 0, nil }
+func (stateless) Apply(state.Entry) (int, error) { time.Sleep(100 * time.Nanosecond); return 0, nil }
 func (stateless) Snapshot() (io.WriterTo, error) { return strings.NewReader(""), nil }
 func (stateless) Restore(io.Reader) error        { return nil }
 
