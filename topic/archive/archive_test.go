@@ -379,6 +379,7 @@ func TestEmptyReplacementDoesNotHideTheHistory(t *testing.T) {
 		_, err := Find(s.Ctx, s.store, Query{})
 		require.ErrorIs(s, err, ErrAmbiguous)
 		require.ErrorContains(s, err, history)
+		require.Contains(s, empty.status().Break, "was not restored, but the store has history "+history)
 	})
 }
 

@@ -263,9 +263,16 @@ func (t *turn) announce(ctx context.Context) error {
 	now := t.Time.Now()
 	if t.state.History == "" {
 		name, restored := historyName(now, t.Rand()), backup.Internals().Restored(t.node)
-		err := t.set(ctx, func(s *archiving.State) {
+		others, err := t.store.list(ctx, markersPrefix)
+		if err != nil {
+			return err
+		}
+		err = t.set(ctx, func(s *archiving.State) {
 			if s.History = name; !restored {
 				s.Parent = "" // of a restore that never finished
+			}
+			if !restored && len(others) > 0 { // as after the loss of all disks, if nobody asked for a restore
+				t.noteBreak(s, fmt.Sprintf("this cluster was not restored, but the store has history %.100s; history %s begins beside it", others[len(others)-1], name))
 			}
 		})
 		if err != nil {
