@@ -84,7 +84,7 @@ func timeOf(p point) string { return p.Time.UTC().Format("2006-01-02T15:04:05.00
 func runHistories(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive histories", "Histories lists the histories in a store, oldest first. It needs no cluster.", con)
 	return f.withStore(ctx, args, func(store archive.Store) error {
-		found, err := archive.Histories(ctx, store)
+		found, err := historiesOf(ctx, store)
 		if err != nil {
 			return err
 		}
@@ -129,16 +129,38 @@ func runPoints(ctx context.Context, args []string, con console) error {
 }
 
 func runVerifyArchive(ctx context.Context, args []string, con console) error {
-	f := newFlags("archive verify", "Verify reads every point and full backup of a history, and checks them. It needs no cluster.", con)
-	name := f.String("history", "", historyUsage)
-	return f.withStore(ctx, args, func(store archive.Store) error {
-		first, last, err := archive.Verify(ctx, store, *name)
-		if err != nil {
-			return err
+	f := newFlags("archive verify", "Verify reads every point and full backup in a store, and checks them. It needs no cluster.", con)
+	only := f.String("history", "", "`name` of the history (default all)")
+	return f.withStore(ctx, args, func(store archive.Store) (err error) {
+		histories := []archive.History{{Name: *only}}
+		if *only == "" {
+			if histories, err = historiesOf(ctx, store); err != nil {
+				return err
+			}
 		}
-		h := history{Name: last.History, First: point(first), Last: point(last)}
-		return f.show(h, "verified points %d to %d of history %s, from %s to %s\n", first.Number, last.Number, h.Name, timeOf(h.First), timeOf(h.Last))
+		var verified []history
+		for _, h := range histories {
+			first, last, err := archive.Verify(ctx, store, h.Name)
+			if err != nil {
+				return err
+			}
+			verified = append(verified, history{h.Name, h.ReplacedBy, point(first), point(last)})
+		}
+		return f.showAs(verified, func(w io.Writer) {
+			for _, h := range verified {
+				fmt.Fprintf(w, "verified points %d to %d of history %s, from %s to %s\n", h.First.Number, h.Last.Number, h.Name, timeOf(h.First), timeOf(h.Last))
+			}
+		})
 	})
+}
+
+// historiesOf returns the histories in a store. Finding none is an error, as a mistyped location would be.
+func historiesOf(ctx context.Context, store archive.Store) ([]archive.History, error) {
+	all, err := archive.Histories(ctx, store)
+	if err == nil && len(all) == 0 {
+		err = fmt.Errorf("%w: the store is empty", archive.ErrNoPoint)
+	}
+	return all, err
 }
 
 const readArchiveAbout = `

@@ -38,6 +38,7 @@ func TestArchiveCommands(t *testing.T) {
 	run("archive points -store s3://key:secret@bucket", 1, `"s3://bucket".*cloudstore`)
 	run("archive points STORE -n 1", 0, `^POINT .*\n\d .*\n$`)
 	run("archive histories STORE -json", 0, `"first":\{"history":"2`)
+	run("archive histories -store "+dir+"-mistyped", 1, "the store is empty")
 	run("archive verify STORE", 0, `verified points 1 to \d`)
 	run("archive read STORE -topic t", 0, `^1\n2\n$`)
 	run("archive read STORE -topic t -point yesterday", 2, "latest")
