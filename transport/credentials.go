@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -210,7 +211,7 @@ func (t *TCP) review() {
 		for _, c := range conns {
 			if !c.proof.holds(secrets, current, now) {
 				p := c.peer.Load()
-				t.notices.note("withdrawn "+p.User, "closed connections whose credential is no longer accepted", zap.String("name", p.Name), zap.String("user", p.User))
+				t.notices.note(cmp.Or(p.User, "a member")+" (withdrawn)", "closed connections whose credential is no longer accepted", zap.String("name", p.Name), zap.String("user", p.User))
 				c.close(errWithdrawn)
 			}
 		}

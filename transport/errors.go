@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -141,7 +142,7 @@ type HandshakeError struct {
 }
 
 func (e *HandshakeError) Error() string {
-	s := "transport: handshake with " + e.Addr + ": " + e.Reason.String()
+	s := "transport: handshake with " + cmp.Or(e.Addr, "a peer") + ": " + e.Reason.String()
 	if e.Err != nil {
 		s += ": " + e.Err.Error()
 	}
