@@ -62,7 +62,11 @@ func parseRule(text string) (rule, error) {
 		}
 		return rule{every: d}, err
 	}
-	parsed, err := cron.NewParser(cronSyntax).WithMaxSearchYears(9).Parse(text) // leap days can be 8 years apart
+	parser, err := cron.TryNewParser(cronSyntax)
+	if err != nil {
+		return rule{}, err
+	}
+	parsed, err := parser.WithMaxSearchYears(9).Parse(text) // leap days can be 8 years apart
 	if err != nil {
 		return rule{}, err
 	}
