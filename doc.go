@@ -40,7 +40,7 @@
 //     a time.
 //   - [github.com/stelelog/stele/topic/state] replicates a state machine of your own.
 //   - [github.com/stelelog/stele/topic/schedule] appends a record at a given time,
-//     unless it is canceled.
+//     or repeatedly, unless it is canceled.
 //
 // # Stopping
 //
@@ -60,8 +60,14 @@
 //
 // # Other packages
 //
+//   - [github.com/stelelog/stele/topic/service] runs an application with its node, and
+//     [github.com/stelelog/stele/topic/typed] gives its topics a Go type.
+//   - [github.com/stelelog/stele/topic/admin] serves the API and console with which
+//     the stele command and operators manage it.
+//   - [github.com/stelelog/stele/topic/auth] decides what each client's user may do.
 //   - [github.com/stelelog/stele/topic/topictest] runs a cluster in a test.
-//   - [github.com/stelelog/stele/topic/backup] backs up and restores a running cluster.
+//   - [github.com/stelelog/stele/topic/backup] backs up and restores a running cluster,
+//     and [github.com/stelelog/stele/topic/archive] does so continuously.
 //   - [github.com/stelelog/stele/topic/kafka] serves Kafka clients.
 //   - [github.com/stelelog/stele/topic/statuspage] shows the cluster in a browser.
 //   - [github.com/stelelog/stele/transport] defines the interface for a custom network.
