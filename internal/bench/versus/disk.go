@@ -86,7 +86,7 @@ func (known diskSpeeds) before(j job, spawn func(job) result.Result) (result.Dis
 	if speed, ok := known[key]; ok {
 		return speed, nil
 	}
-	j.cell.Mode, j.cell.Subject, j.cell.PeerBatch, j.timeout = "disk", "disk", 0, time.Minute
+	j.cell.Mode, j.cell.Subject, j.cell.PeerBatch, j.cell.Arrivals, j.timeout = "disk", "disk", 0, 0, time.Minute
 	switch probe := spawn(j); {
 	case probe.Err == "":
 		known[key] = probe.Disk
