@@ -25,7 +25,7 @@ type postponedTask struct {
 }
 
 func newPostponedWorkload(r *trial) workload {
-	return &postponedWorkload{feed: feed{trial: r, topic: "reminders"}, tasks: map[string]*postponedTask{}}
+	return &postponedWorkload{feed: feed{trial: r, topic: "callbacks"}, tasks: map[string]*postponedTask{}}
 }
 
 func (w *postponedWorkload) topics() []workloadTopic {

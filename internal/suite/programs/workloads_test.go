@@ -12,7 +12,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/reserved"
@@ -71,6 +74,17 @@ func drawWorkloads(seed uint64) []string {
 	rng := rand.New(rand.NewPCG((seed-1)/half, math.MaxUint64-1))
 	rng.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 	return append(names, names[0])[2*(seed%half):][:2]
+}
+
+// Any two workloads may run in one cluster.
+func TestWorkloadsShareNoTopic(t *testing.T) {
+	owners := map[string]string{"orders": "the ledger"}
+	for name, build := range workloads {
+		for _, topic := range build(&trial{p: &program{rng: rand.New(rand.NewPCG(1, 1))}}).topics() {
+			require.Empty(t, owners[topic.name], "%s uses %q", name, topic.name)
+			owners[topic.name] = name
+		}
+	}
 }
 
 // A trial is a workload on one incarnation of its topics. The next trial uses the same
