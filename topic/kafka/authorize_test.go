@@ -2,7 +2,9 @@ package kafka
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
+	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -35,4 +37,15 @@ func TestNodeAuthorizesWithoutConfigAuthorize(t *testing.T) {
 	}, func(cfg *stele.Config) {
 		cfg.Authorize = func(_ context.Context, a auth.Access) bool { asked <- a; return false }
 	})
+}
+
+// Release 0.3.0 declared these types here. apidiff does not compare them with their aliases.
+func TestReleasedAccess(t *testing.T) {
+	a := Access{User: "u", Addr: &net.TCPAddr{}, TLS: &tls.ConnectionState{}, Operation: Read, Topic: "t", Group: "g"}
+	for _, field := range []*string{&a.User, &a.Topic, &a.Group} {
+		require.NotEmpty(t, *field)
+	}
+	require.Equal(t, &net.TCPAddr{}, a.Addr)
+	require.True(t, map[Access]bool{a: true}[a])
+	require.Equal(t, []Operation{"describe", "read", "write", "create", "alter", "delete"}, []Operation{Describe, Read, Write, Create, Alter, Delete})
 }
