@@ -8,23 +8,33 @@ import (
 // A share is the set of one topic's partitions that one member should consume.
 type share struct {
 	member MemberID
-	slots  []*Slot
-	total  *int // the member's partitions in all topics
+	slots  *[]*Slot // nil until it has any, as most members of a large group never do
+	total  *int     // the member's partitions in all topics
+}
+
+func (h *share) size() int {
+	if h.slots == nil {
+		return 0
+	}
+	return len(*h.slots)
 }
 
 func compareShares(a, b *share) int {
-	return cmp.Or(cmp.Compare(len(a.slots), len(b.slots)), cmp.Compare(*a.total, *b.total))
+	return cmp.Or(cmp.Compare(a.size(), b.size()), cmp.Compare(*a.total, *b.total))
 }
 
 func (h *share) push(s *Slot) {
+	if h.slots == nil {
+		h.slots = new([]*Slot)
+	}
 	s.Target = h.member
-	h.slots = append(h.slots, s)
+	*h.slots = append(*h.slots, s)
 	*h.total++
 }
 
 func (h *share) pop() *Slot {
-	s := h.slots[len(h.slots)-1]
-	h.slots = h.slots[:len(h.slots)-1]
+	s := (*h.slots)[h.size()-1]
+	*h.slots = (*h.slots)[:h.size()-1]
 	*h.total--
 	return s
 }
@@ -104,14 +114,14 @@ func (g *Group) shares(t *Topic, members map[MemberID]int, totals []int) []*shar
 
 // evenTopic reassigns one partition if two members' shares of a topic differ by more than one.
 func evenTopic(shares []*share) bool {
-	return move(shares, func(from, to *share) bool { return len(from.slots) > len(to.slots)+1 })
+	return move(shares, func(from, to *share) bool { return from.size() > to.size()+1 })
 }
 
 // evenTotals reassigns one of a topic's leftover partitions if that brings two members' totals
 // closer.
 func evenTotals(shares []*share) bool {
 	return move(shares, func(from, to *share) bool {
-		return len(from.slots) > len(to.slots) && *from.total > *to.total+1
+		return from.size() > to.size() && *from.total > *to.total+1
 	})
 }
 
