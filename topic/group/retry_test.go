@@ -66,7 +66,7 @@ func (f *fixture) awaitLag(lag int64) {
 
 func TestATransientErrorIsRetriedInPlace(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
-		f.write(3, 0)
+		f.Write("orders", 0, feature.Keyed("a b c")...)
 		c := f.start(stele.ConsumerConfig{RetryDelay: time.Second, MaxRetryDelay: 3 * time.Second}, func(_ context.Context, r stele.ConsumerRecord, attempt int) error {
 			switch {
 			case r.Offset != 1 || attempt > 4:
