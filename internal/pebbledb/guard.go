@@ -1,6 +1,6 @@
 // Package pebbledb keeps the failures of a Pebble database from ending the process.
 //
-// Every call into Pebble goes through [Guard.Run], on its own goroutine. On an unrecoverable
+// Every call into Pebble goes through [Guard.Run], on another goroutine. On an unrecoverable
 // error Pebble calls Fatalf, which must not return, so that goroutine blocks forever with its
 // locks held, and others may block behind it. A failed write blocks until Close (see
 // failStopFS). Callers are not blocked, because Run returns as soon as the database fails.
@@ -56,6 +56,7 @@ type Guard struct {
 		sync.Mutex
 		err    error // why the database failed
 		closed bool
+		idle   []*worker // none once err or closed is set
 	}
 	running sync.WaitGroup // calls into Pebble; Add only under mu and before closed
 }
@@ -103,11 +104,12 @@ func (g *Guard) Run(f func() error) error {
 		return g.cfg.ErrClosed
 	}
 	g.running.Add(1)
+	var w *worker
+	if last := len(g.mu.idle) - 1; last >= 0 {
+		w, g.mu.idle = g.mu.idle[last], g.mu.idle[:last]
+	}
 	g.mu.Unlock()
-	return g.start(func() error {
-		defer g.running.Done()
-		return f()
-	})
+	return g.call(w, job{f: f, running: &g.running})
 }
 
 // Query is like Run for a function with a result. On error it returns the zero value, because f
@@ -124,21 +126,52 @@ func Query[T any](g *Guard, f func() (T, error)) (T, error) {
 	return result, nil
 }
 
-func (g *Guard) start(f func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		defer func() {
-			if p := recover(); p != nil {
-				g.broken.Store(true)
-				g.Fail(fmt.Errorf("%s: pebble panicked: %v", g.cfg.Name, p))
-			}
-		}()
-		_ = growStack(0)
-		done <- f()
+// maxIdle is the most workers that a guard keeps. A caller that blocks hands its core to its worker,
+// so short calls need about one for each core.
+const maxIdle = 16
+
+// A worker is a goroutine that runs jobs until its channel is closed. Workers are reused, because
+// starting a goroutine and growing its stack takes as long as a read.
+type worker struct {
+	jobs    chan job
+	results chan error
+}
+
+type job struct {
+	f       func() error
+	running *sync.WaitGroup // counts the job; or nil
+}
+
+func (j job) run() error {
+	if j.running != nil {
+		defer j.running.Done()
+	}
+	return j.f()
+}
+
+func (g *Guard) work(w *worker) {
+	defer func() {
+		if p := recover(); p != nil {
+			g.broken.Store(true)
+			g.Fail(fmt.Errorf("%s: pebble panicked: %v", g.cfg.Name, p))
+		}
 	}()
+	for j := range w.jobs {
+		w.results <- j.run()
+	}
+}
+
+// call runs j on w, or on a new worker if w is nil.
+func (g *Guard) call(w *worker, j job) error {
+	if w == nil {
+		w = &worker{make(chan job, 1), make(chan error, 1)}
+		go g.work(w)
+	}
+	defer g.retire(w)
+	w.jobs <- j
 	select {
-	case err := <-done:
-		if !notify.Closed(g.abandoned) { // otherwise f's writes only seemed to succeed
+	case err := <-w.results:
+		if !notify.Closed(g.abandoned) { // otherwise the job's writes only seemed to succeed
 			return err
 		}
 	case <-g.failed:
@@ -146,13 +179,22 @@ func (g *Guard) start(f func() error) error {
 	return g.Err()
 }
 
-// growStack makes a new goroutine's stack large enough for a read, while it is still cheap to copy.
-// Growing it in steps from within Pebble takes as long as the read.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [8 << 10]byte
-	return frame[i]
+// retire keeps w for the next call, or ends it. Only after a failure can it still be busy.
+func (g *Guard) retire(w *worker) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.mu.err != nil || g.mu.closed || len(g.mu.idle) == maxIdle {
+		close(w.jobs)
+		return
+	}
+	g.mu.idle = append(g.mu.idle, w)
+}
+
+func (g *Guard) endIdleLocked() {
+	for _, w := range g.mu.idle {
+		close(w.jobs)
+	}
+	g.mu.idle = nil
 }
 
 // Fail makes all running and future calls return err. Only the first error is kept.
@@ -162,6 +204,7 @@ func (g *Guard) Fail(err error) {
 	if g.mu.err == nil {
 		g.mu.err = err
 		close(g.failed)
+		g.endIdleLocked()
 		g.cfg.Logger.Error(g.cfg.What+" failed and was abandoned", zap.Error(err))
 	}
 }
@@ -193,8 +236,9 @@ func (g *Guard) Close() error {
 		return g.mu.err
 	}
 	g.mu.closed = true
+	g.endIdleLocked()
 	g.mu.Unlock()
-	return g.start(g.closePebble)
+	return g.call(nil, job{f: g.closePebble})
 }
 
 func (g *Guard) closePebble() error {
@@ -215,7 +259,7 @@ func (g *Guard) release() {
 	}
 	g.fs.revoke(maxRefusals)
 	close(g.abandoned)
-	_ = g.start(g.closePebble) // returns the failure at once
+	_ = g.call(nil, job{f: g.closePebble}) // returns the failure at once
 }
 
 // logger implements pebble.Logger.
