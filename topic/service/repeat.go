@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
@@ -41,14 +43,32 @@ func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due
 		if invalid != nil { // the call came after setup
 			return invalid
 		}
-		q, err := s.declareRepeat(ctx, schedule.Item{ID: name, Topic: repeatPrefix + name, Repeat: rule})
+		q, scheduler, err := s.declareRepeat(ctx, schedule.Item{ID: name, Topic: repeatPrefix + name, Repeat: rule})
 		if err != nil {
 			return err
 		}
-		return q.Work(ctx, queue.WorkConfig{Drain: s.drain}, func(ctx context.Context, m stele.QueueMessage) error {
-			return handle(ctx, m.Timestamp.UTC())
+		both, ctx := errgroup.WithContext(ctx)
+		both.Go(func() error { return untilDeleted(ctx, scheduler, name) })
+		both.Go(func() error {
+			return q.Work(ctx, queue.WorkConfig{Drain: s.drain}, func(ctx context.Context, m stele.QueueMessage) error {
+				return handle(ctx, m.Timestamp.UTC())
+			})
 		})
+		return both.Wait()
 	})
+}
+
+// untilDeleted fails within a minute after the scheduler is deleted, so that the worker restarts and
+// declares its job again. The queue would just stay empty.
+func untilDeleted(ctx context.Context, scheduler *schedule.Scheduler, id string) error {
+	for {
+		if err := clock.Sleep(ctx, clock.System(), time.Minute, nil); err != nil {
+			return nil
+		}
+		if _, _, err := scheduler.Get(ctx, id); errors.Is(err, stele.ErrTopicDeleted) {
+			return fmt.Errorf("%s: %w", scheduler.Topic(), err)
+		}
+	}
 }
 
 func checkRepeat(name, rule string, hasHandler bool) error {
@@ -62,21 +82,21 @@ func checkRepeat(name, rule string, hasHandler bool) error {
 	return err
 }
 
-// declareRepeat creates what a recurring job needs, and returns its queue.
-func (s *Service) declareRepeat(ctx context.Context, job schedule.Item) (*stele.Queue, error) {
+// declareRepeat creates what a recurring job needs.
+func (s *Service) declareRepeat(ctx context.Context, job schedule.Item) (*stele.Queue, *schedule.Scheduler, error) {
 	for _, topic := range []string{repeatFailed, job.Topic} {
 		if _, err := s.Node.EnsureTopic(ctx, topic, stele.TopicConfig{Partitions: 1}); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
 	cfg := stele.QueueConfig{DeadLetter: repeatFailed, MaxAttempts: 20, MaxRetryDelay: time.Hour, DeleteFinished: true}
 	q, err := s.Node.EnsureQueue(ctx, job.Topic, job.ID, cfg)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	scheduler, err := schedule.Open(ctx, s.Node, repeatScheduler, schedule.Config{})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return q, scheduler.Add(ctx, job)
+	return q, scheduler, scheduler.Add(ctx, job)
 }

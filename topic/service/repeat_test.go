@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -58,5 +59,21 @@ func TestRepeatRunsEachOccurrenceOnOneNode(t *testing.T) {
 			})
 			require.ErrorAs(f, err, new(*stele.InvalidError))
 		}
+	})
+}
+
+func TestRepeatOutlivesItsScheduler(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		var calls atomic.Int64
+		s := mustStart(f, Config{}, func(s *Service) {
+			s.Repeat("report", "@every 10s", func(context.Context, time.Time) error { calls.Add(1); return nil })
+		})
+		time.Sleep(15 * time.Second)
+		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "_stele.schedule.recurring"))
+		time.Sleep(time.Second)
+		before := calls.Load()
+		time.Sleep(80 * time.Second)
+		require.Greater(f, calls.Load(), before)
+		require.NoError(f, s.Stop(f.Ctx))
 	})
 }
