@@ -136,6 +136,8 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	switch {
 	case k.Assigned > 0:
 		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas remain to be moved", k.Assigned)}
+	case b.Known && b.Count == 1: // no record is that small
+		return Next{Step: StepBacklog, Reason: "it has not yet stopped accepting records"}
 	case b.Known && b.Count > 0:
 		return Next{Step: StepBacklog, Reason: fmt.Sprintf("it has %d bytes of accepted records that are not yet acknowledged", b.Count)}
 	case !b.Known && k.Liveness.Dead && !forced:

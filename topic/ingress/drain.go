@@ -62,8 +62,8 @@ func (s *Service) admit(items []copystate.Item) (*spool.Write, error) {
 	return s.spool.Append(items)
 }
 
-// Drain returns the size of the backlog, in bytes. Call it once the local metadata say
-// that the node is draining. After it has returned 0, no record is accepted, even after
+// Drain returns the size of the backlog, in bytes, or 1 if it is empty but may still grow. Call it once
+// the local metadata say that the node is draining. After it has returned 0, no record is accepted, even after
 // a restart, unless the decommission is cancelled. It does not block.
 func (s *Service) Drain() uint64 {
 	g := &s.gate
@@ -75,9 +75,9 @@ func (s *Service) Drain() uint64 {
 	if !g.running {
 		g.running = s.host.Go(s.keepMarker)
 	}
-	pending := g.admitting.Load() // first, since these calls add to the backlog
+	pending := min(g.admitting.Load(), 1) // first, since these calls add to the backlog
 	if !g.marked {
-		pending++
+		pending = 1
 	}
 	return uint64(max(pending, s.spool.Backlog()))
 }
