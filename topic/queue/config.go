@@ -64,9 +64,6 @@ type Config struct {
 const (
 	minVisibility = 100 * time.Millisecond
 	maxWait       = 7 * 24 * time.Hour
-
-	defaultRetryDelay    = time.Second
-	defaultMaxRetryDelay = time.Minute
 )
 
 func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
@@ -74,17 +71,16 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	if c.DeadLetter != "" {
 		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
 	}
-	first := cmp.Or(c.RetryDelay, defaultRetryDelay)
-	longest := cmp.Or(c.MaxRetryDelay, max(first, defaultMaxRetryDelay))
+	first, longest := queuestate.RetryDelays(c.RetryDelay, c.MaxRetryDelay)
 	s := queuestate.Settings{
 		Name: name, DeadLetter: c.DeadLetter, Visibility: millis(c.Visibility), MaxAttempts: uint32(c.MaxAttempts),
 		Timeout: millis(c.Timeout), DeleteFinished: c.DeleteFinished,
 	}
 	// A default is stored as 0, so that spelling it out is the same configuration.
-	if first != defaultRetryDelay {
+	if usual, _ := queuestate.RetryDelays(0, 0); first != usual {
 		s.RetryDelay = millis(first)
 	}
-	if longest != max(first, defaultMaxRetryDelay) {
+	if _, usual := queuestate.RetryDelays(first, 0); longest != usual {
 		s.MaxRetryDelay = millis(longest)
 	}
 	switch {
@@ -123,8 +119,8 @@ func timingOf(s queuestate.Settings) timing {
 
 // delay returns the delay after a failed attempt, given a random number.
 func (t timing) delay(attempt int, random uint64) time.Duration {
-	first := cmp.Or(duration(t.retryDelay), defaultRetryDelay)
-	return backoff.Attempt(attempt, first, cmp.Or(duration(t.maxRetryDelay), max(first, defaultMaxRetryDelay)), random)
+	first, longest := queuestate.RetryDelays(duration(t.retryDelay), duration(t.maxRetryDelay))
+	return backoff.Attempt(attempt, first, longest, random)
 }
 
 func errNoDeadLetter() error {

@@ -23,6 +23,7 @@ func TestQueue(t *testing.T) {
 	cluster("", "create -topic tasks -partitions 1")
 	cluster("a\nb\n", "produce -topic tasks")
 	queue("create -visibility 1h")
+	require.Regexp(t, `(?s)retry.delay\W+1s.*max.retry.delay\W+1m0s`, strings.ToLower(queue("describe")), "the defaults")
 	old := receive("a")
 	queue("extend -for 2h -receipts " + old)
 	queue("nack -receipts " + old)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // QueueMessage is a leased record.
@@ -35,7 +36,7 @@ type Queue struct {
 	Visibility     string `json:"visibility"`
 	DeadLetter     string `json:"dead_letter"`
 	MaxAttempts    int    `json:"max_attempts"`
-	RetryDelay     string `json:"retry_delay"` // 0s stands for the default, as in the next field
+	RetryDelay     string `json:"retry_delay"`
 	MaxRetryDelay  string `json:"max_retry_delay"`
 	HandlerTimeout string `json:"handler_timeout"`
 	DeleteFinished bool   `json:"delete_finished"`
@@ -43,6 +44,7 @@ type Queue struct {
 
 func QueueOf(name string, s stele.QueueStatus) Queue {
 	c := s.Config
+	c.RetryDelay, c.MaxRetryDelay = queuestate.RetryDelays(c.RetryDelay, c.MaxRetryDelay)
 	return Queue{
 		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed, s.Canceled, s.Paused},
 		c.Visibility.String(), c.DeadLetter, c.MaxAttempts, c.RetryDelay.String(), c.MaxRetryDelay.String(), c.Timeout.String(), c.DeleteFinished,

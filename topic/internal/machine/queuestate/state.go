@@ -24,6 +24,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -73,6 +74,12 @@ type Settings struct {
 	RetryDelay, MaxRetryDelay, Timeout Millis
 
 	DeleteFinished bool
+}
+
+// RetryDelays returns the first and the longest delay before a retry, with defaults in place of 0.
+func RetryDelays(first, longest time.Duration) (time.Duration, time.Duration) {
+	first = cmp.Or(first, time.Second)
+	return first, cmp.Or(longest, max(first, time.Minute))
 }
 
 // Format returns the oldest format that can hold s.
