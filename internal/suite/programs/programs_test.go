@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 var (
-	programs      = flag.Uint64("programs", longtest.Pick[uint64](2, 12), "random membership programs to run")
+	programs      = flag.Uint64("programs", longtest.Sizes[uint64](1, 2, 12), "random membership programs to run")
 	programsSeed  = flag.Uint64("programs.seed", 1, "of the first of them; the next one has the next seed")
 	programsSteps = flag.String("programs.steps", "", "run these steps alone, such as 0-4,7; a step is the same whatever runs before it")
 	programsLog   = flag.Bool("programs.log", false, "show what the nodes log")
@@ -65,7 +65,7 @@ func TestMembershipPrograms(t *testing.T) {
 	if testing.Short() {
 		n = min(n, 2)
 	}
-	outages := longtest.Pick(1, uint64(len(faultKinds))) // unless a sweep is asked for
+	outages := longtest.Sizes(0, 1, uint64(len(faultKinds))) // unless a sweep is asked for
 	flag.Visit(func(f *flag.Flag) {
 		if f.Name == "programs" {
 			outages = n
