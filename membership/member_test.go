@@ -321,6 +321,7 @@ func (w *simulation) settle() {
 
 // Property: J2
 func TestGenesisNeverMakesTwoClusters(t *testing.T) {
+	longtest.SkipSlow(t)
 	seeds := *genesisSeeds
 	if testing.Short() {
 		seeds /= 4

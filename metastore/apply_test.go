@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -159,6 +160,7 @@ func TestTheLimitsThemselvesAreAllowed(t *testing.T) {
 //
 // Property: R11
 func TestAClusterHasALimitOfPartitions(t *testing.T) {
+	longtest.SkipSlow(t)
 	v := seeded(t, testGenesis(3))
 	decided := func(c command) (any, error) { // skips the invariants, which are too slow for this state
 		x := newTx(v)

@@ -196,6 +196,7 @@ func TestOneNodeIsACluster(t *testing.T) {
 
 // Property: R25
 func TestNothingIsLostOrDoneTwiceThroughCrashes(t *testing.T) {
+	longtest.SkipSlow(t)
 	runs := uint64(8)
 	if longtest.Quick() {
 		runs = 2

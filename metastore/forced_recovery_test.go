@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -116,6 +117,7 @@ func otherThan(p Partition, n raftlog.NodeID) raftlog.NodeID {
 // After a random recovery of a random state, the invariants hold, the catalog matches, and
 // further commands apply.
 func TestRecoveryOfAnyState(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		v := seeded(t, testGenesis(3))

@@ -93,6 +93,7 @@ func TestReplicasAtOneIndexAreEqual(t *testing.T) {
 
 // Property: C6
 func TestACrashAtAnyOperationAppliesNothingTwice(t *testing.T) {
+	longtest.SkipSlow(t)
 	g := testGenesis(3)
 	log := script(4, 3, 48)
 	want := history(t, log, g)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -163,6 +164,7 @@ func (c *cluster) requireSame(ids ...raftlog.NodeID) {
 //
 // Property: X5
 func TestACorruptReplicaStops(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, bad := range []raftlog.NodeID{1, 2, 4} { // a follower, the leader, a learner
 		t.Run(fmt.Sprint("node-", bad), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -256,6 +258,7 @@ func TestACorruptLeaderSendsNoSnapshot(t *testing.T) {
 //
 // Property: X5
 func TestNoReplicaStopsWithoutAMajority(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, n := range []int{2, 4} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -161,6 +161,7 @@ func losePower(t *testing.T, seed uint64) {
 //
 // Property: R22
 func TestNodesCrashInTurn(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(seeds(6, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -225,6 +226,7 @@ func TestKilledBeforeTheSync(t *testing.T) {
 
 // What a node acknowledges after a kill and restart survives a later power loss.
 func TestKillThenPowerLoss(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(seeds(8, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			bubble(t, func(t *testing.T) {

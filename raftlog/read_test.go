@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
@@ -21,6 +22,7 @@ import (
 //
 // Property: R25
 func TestReadsSeeAcknowledgedWrites(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(seeds(6, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			bubble(t, func(t *testing.T) { readUnderFaults(t, seed) })

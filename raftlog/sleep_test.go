@@ -456,6 +456,7 @@ func TestCoastingKeepsTimeouts(t *testing.T) {
 
 // Node 1 has its own timing and leads every group, as it may in a rolling restart.
 func TestMixedTiming(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, tc := range []struct {
 		name   string
 		groups int

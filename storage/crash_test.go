@@ -330,6 +330,7 @@ func TestCrashesEverywhere(t *testing.T) {
 
 // Property: S12
 func TestCrashesInOpen(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range seeds(2) {
 		require.NoError(t, openTwice(seed, testConfig(nil)), "seed %d", seed)
 	}
@@ -337,6 +338,7 @@ func TestCrashesInOpen(t *testing.T) {
 
 // Property: S12
 func TestKilledOpensPinNoFiles(t *testing.T) {
+	longtest.SkipSlow(t)
 	require.NoError(t, killedOpens(1, testConfig(nil)))
 }
 

@@ -100,6 +100,7 @@ func verifyLog(l *storage.Log) error {
 }
 
 func TestCrashesWithPrewrites(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(longtest.Pick(12, 150)) {
 		require.NoError(t, newCrashSim(seed, prewriteConfig(nil), 2).run(200), "seed %d", seed)
 	}

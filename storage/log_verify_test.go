@@ -93,6 +93,7 @@ func damageFile(t require.TestingT, fs *simfs.FS, rng *rand.Rand, path string) s
 //
 // Property: S4
 func TestVerifyRepairsWhateverIsDamaged(t *testing.T) {
+	longtest.SkipSlow(t)
 	entries := history(5, 300, 900)
 	for i := range entries {
 		if entries[i].Count == 0 && i%3 == 0 {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -40,6 +41,7 @@ func movePoints() []movePoint {
 //
 // Property: M4, I8
 func TestATopicIsDeletedWhileAReplicaMoves(t *testing.T) {
+	longtest.SkipSlow(t)
 	for i, m := range movePoints() {
 		for k, down := range []string{"nobody", "the new one", "the old one"} {
 			if k != i%3 && !*allLives || testing.Short() && i%3 != 0 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -237,6 +238,7 @@ func TestANodeIsEmptiedAndFilled(t *testing.T) {
 
 // Replicas move all the time, while nodes crash, are cut off, and lose power.
 func TestReplicasMoveWhileNodesFail(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

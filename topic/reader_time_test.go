@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -139,6 +140,7 @@ func TestReadersBeginAtATime(t *testing.T) {
 //
 // Property: S10
 func TestASearchForATimeReadsLittle(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -92,6 +93,7 @@ func bytesOf(c *rig.Cluster, id raftlog.NodeID, top metastore.Topic) (size int64
 //
 // Property: S9, P1, P2, P4, R9, R24, X1
 func TestRetentionByBytesUnderLoad(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newRetaining(t, 4, 1, nil)
 		const keep, segment = 512 << 10, 256 << 10

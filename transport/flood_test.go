@@ -86,6 +86,7 @@ func flood(addr string) {
 //
 // Property: J16
 func TestTCPFlood(t *testing.T) {
+	longtest.SkipSlow(t)
 	ca := newAuthority(t)
 	for name, c := range map[string]struct {
 		from   string

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -39,6 +41,7 @@ func TestReadLines(t *testing.T) {
 // The whole program, with a file of awkward lines: leaders are aborted, and
 // nothing is lost.
 func TestQuickstart(t *testing.T) {
+	longtest.SkipSlow(t)
 	if testing.Short() {
 		t.Skip("real time: two crashes")
 	}

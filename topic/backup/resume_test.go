@@ -212,6 +212,7 @@ func countFrames(archive []byte, kind frameKind) (n int) {
 }
 
 func TestServiceContinuesFromBackupUnderLoad(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range longtest.Pick[uint64](1, 10) {
 		opts := testcluster.Options{Seed: seed, NoMetadataHashes: true, Faults: transport.Faults{MinLatency: time.Millisecond, MaxLatency: 8 * time.Millisecond}}
 		testcluster.Run(t, opts, func(c *testcluster.Cluster) {

@@ -87,6 +87,7 @@ func (f *fixture) backlogs(n int, apart bool) cost {
 }
 
 func TestCostOfADeliveryDoesNotGrow(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, c := range []struct {
 		name string
 		size int

@@ -9,12 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
 // The store loses its quorum, and the queue's topic keeps its own, while a task is postponed.
 func TestATaskPostponedDuringAnOutageOfTheStoreArrivesOnce(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, outage := range map[string]testcluster.Outage{"no messages": testcluster.NoMessages, "no commits": testcluster.NoCommits} {
 		t.Run(name, func(t *testing.T) {
 			opts := testcluster.Options{NoMetadataHashes: true}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
 )
@@ -64,6 +65,7 @@ func TestEachOccurrenceIsDeliveredOnce(t *testing.T) {
 }
 
 func TestAMonthlyJobSurvivesOutagesClockChangesAndRestores(t *testing.T) {
+	longtest.SkipSlow(t)
 	withCluster(t, 1, func(f fixture) {
 		const day = 24 * time.Hour
 		month := func(m time.Month) time.Time { return time.Date(2000, m, 1, 0, 0, 0, 0, time.UTC) } // virtual time starts in January

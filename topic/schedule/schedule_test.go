@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic"
@@ -265,6 +266,7 @@ func (f fixture) backup(cfg backup.Config) ([]byte, backup.Cursor) {
 }
 
 func TestRestoreDeliversEachRecordOnce(t *testing.T) {
+	longtest.SkipSlow(t)
 	withCluster(t, 3, func(f fixture) {
 		const n = 200
 		f.create("out", stele.TopicConfig{Partitions: 2})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/statuspage"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -27,6 +28,7 @@ func metric(r *prometheus.Registry, name string) (sum float64) {
 }
 
 func TestMetricsAndStatusPage(t *testing.T) {
+	longtest.SkipSlow(t)
 	members := prometheus.NewRegistry()
 	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
 		page := func(n *stele.Node) string {

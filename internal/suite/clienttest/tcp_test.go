@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
@@ -60,6 +61,7 @@ func (c deafConn) Read(p []byte) (int, error) {
 func (c deafConn) Close() error { c.close(); return c.Conn.Close() }
 
 func TestClientsOverTLS(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
@@ -111,6 +112,7 @@ func failChangesAfter(c *testcluster.Cluster, after int64, errno syscall.Errno) 
 
 // A first Open that fails at any write to a full or read-only disk does not prevent a later Open.
 func TestAFullOrReadOnlyDiskOnTheFirstDay(t *testing.T) {
+	longtest.SkipSlow(t)
 	for errno, outcome := range map[syscall.Errno]stele.Outcome{syscall.EROFS: stele.OutcomeRefused, syscall.ENOSPC: stele.OutcomeRetry} {
 		opened := false
 		for after := int64(0); !opened; after++ {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
@@ -78,6 +79,7 @@ func TestADecommissionThatIsBlocked(t *testing.T) {
 // A dead node cannot confirm that its writes have finished, so it is removed only by force. The
 // block is reported at once, and also if the node dies during the decommission.
 func TestADeadNodeWaitsForAPerson(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Seed: 62, Nodes: 4}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

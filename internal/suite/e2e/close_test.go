@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
@@ -17,6 +18,7 @@ import (
 //
 // Property: H10, R16
 func TestCloseHandsOverAllThatItLeads(t *testing.T) {
+	longtest.SkipSlow(t)
 	const election = 500 * time.Millisecond // the least that a follower waits
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 52, Config: func(c *stele.Config) { c.NoLeaderRebalance = true }}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -453,6 +453,7 @@ func TestANodeThatMoved(t *testing.T) {
 //
 // Property: S10
 func TestReopenReadsNoLog(t *testing.T) {
+	longtest.SkipSlow(t)
 	read := func(records int) (topics, journal int64) {
 		testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
 			t := c.T

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
@@ -15,6 +16,7 @@ import (
 // A cluster forms, grows and serves at the limits of Config's ranges, so the underlying packages
 // must accept them too. GiB-sized files are omitted because the file system is in memory.
 func TestAClusterWorksAtTheEndsOfItsRanges(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, config := range map[string]func(*stele.Config){
 		"lowest": func(c *stele.Config) {
 			c.CallTimeout, c.DiskStallTimeout, c.ContactTimeout = 100*time.Millisecond, 100*time.Millisecond, time.Second

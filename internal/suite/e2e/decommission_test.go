@@ -84,6 +84,7 @@ func TestANodeIsDecommissioned(t *testing.T) {
 
 // A decommission that would leave fewer than three voters waits, and can be canceled.
 func TestADecommissionIsTakenBack(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Seed: 32}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

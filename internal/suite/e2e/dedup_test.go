@@ -173,6 +173,7 @@ func TestOneMessageIDTwiceInABatch(t *testing.T) {
 
 // IDs outlive their records, and reach a replica that never had those.
 func TestMessageIDsSurviveTrimmingAndRebuilds(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, compact := range map[string]bool{"retention": false, "compaction": true} {
 		t.Run(name, func(t *testing.T) {
 			opts := testcluster.Options{Config: func(cfg *stele.Config) { cfg.SegmentBytes = 64 << 10 }}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -18,6 +19,7 @@ import (
 // A leader that has lost its quorum does not know of replicas that a successor has
 // added. It must not conclude from their absence that they were removed.
 func TestDeposedLeaderFinishesNoRemoval(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, c := t.Context(), topictest.Start(t, 3)
 		_, err := c.Node(0).CreateTopic(ctx, "orders", stele.TopicConfig{Partitions: 6, Replicas: 2})

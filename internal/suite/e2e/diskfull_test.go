@@ -120,6 +120,7 @@ func defaultJournal(cfg *stele.Config) { cfg.JournalBytes, cfg.SegmentBytes = 0,
 
 // Each write takes a page of the journal, so many small ones are the worst case.
 func TestSmallNodeTakesLittleDisk(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: defaultJournal}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -134,6 +134,7 @@ func TestJournalFailsOnTheLeader(t *testing.T) {
 //
 // Property: S5
 func TestSegmentFailsOnTheLeader(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Seed: 2}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
@@ -74,6 +75,7 @@ func TestANodeJoins(t *testing.T) {
 //
 // Property: J17, R21
 func TestAWipedMemberIsANewNode(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, wiped := range []int{0, 2} {
 		testcluster.Run(t, testcluster.Options{Seed: 9}, func(c *testcluster.Cluster) {
 			t := c.T

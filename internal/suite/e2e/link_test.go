@@ -157,6 +157,7 @@ func metricSum(c *testcluster.Cluster, registry *prometheus.Registry, name strin
 }
 
 func TestOneBrokenLink(t *testing.T) {
+	longtest.SkipSlow(t)
 	// Nodes are numbered from the metadata leader.
 	for name, cuts := range map[string][][2]int{
 		"between followers":   {{1, 2}, {2, 1}},

@@ -89,6 +89,7 @@ func electionsOnLossyLinks(t *testing.T, seed uint64, d time.Duration, electionT
 
 // The timing that the manual gives for such links keeps its leaders. The default does not.
 func TestTimingForLossyLinks(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range longtest.Pick[uint64](1, 4) {
 		elections, failed := electionsOnLossyLinks(t, seed, longtest.Pick(30*time.Second, 5*time.Minute), 50)
 		require.Zero(t, elections, "seed %d", seed)

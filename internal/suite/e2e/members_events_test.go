@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
@@ -73,6 +74,7 @@ func (c *memberEventLog) noticed(kind stele.NoticeKind) []stele.MembershipNotice
 // Every node reports that a member joins, is promoted, dies, returns, drains and is removed. The
 // leader adds its notices, and the metrics agree.
 func TestEventsOfMembers(t *testing.T) {
+	longtest.SkipSlow(t)
 	all := newMemberEventLog()
 	registry := prometheus.NewRegistry()
 	config := func(c *stele.Config) { c.Events, c.Metrics = all.events(c.Name), registry }

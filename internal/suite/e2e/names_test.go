@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
@@ -15,6 +16,7 @@ import (
 //
 // Property: J17
 func TestANameThatLooksLikeAnothersIsNotLetIn(t *testing.T) {
+	longtest.SkipSlow(t)
 	config := func(cfg *stele.Config) {
 		if cfg.Name == "node-4" {
 			cfg.Name = "NODE-1"
@@ -46,6 +48,7 @@ func TestANameThatLooksLikeAnothersIsNotLetIn(t *testing.T) {
 //
 // Property: J17
 func TestAMistypedNameEvictsNobody(t *testing.T) {
+	longtest.SkipSlow(t)
 	config := func(cfg *stele.Config) {
 		if cfg.Name == "node-4" {
 			cfg.Name = "node-3"

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -57,6 +58,7 @@ func memberMetrics(t *testing.T, all map[string]float64, node string) string {
 //
 // Property: D6, J13, J17
 func TestNoticesOfMembers(t *testing.T) {
+	longtest.SkipSlow(t)
 	all := newMemberEventLog()
 	registry := prometheus.NewRegistry()
 	config := func(c *stele.Config) {

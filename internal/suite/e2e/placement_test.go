@@ -78,6 +78,7 @@ func TestUndialableJoinerCostsNothing(t *testing.T) {
 }
 
 func TestPlacementAvoidsImpairedNodes(t *testing.T) {
+	longtest.SkipSlow(t)
 	var blocked sync.Map
 	for _, test := range []struct {
 		want   stele.Impairment

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/storage"
@@ -55,6 +56,7 @@ func startForPrewrites(c *testcluster.Cluster) (values []string) {
 
 // Below cluster version 5, the journal must stay readable for releases without references.
 func TestLargeBatchesAreWrittenOnce(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, test := range map[string]struct {
 		maxVersion  uint64
 		count       int
@@ -93,6 +95,7 @@ func TestLargeBatchesAreWrittenOnce(t *testing.T) {
 // A replica that lost the only copy of acknowledged entries must not form a majority with one
 // that lags. Its node goes on, and copies the log when it can.
 func TestLostPrewrittenRecordsDoNotVote(t *testing.T) {
+	longtest.SkipSlow(t)
 	opts := testcluster.Options{Seed: 1, Config: func(cfg *stele.Config) { cfg.JournalBytes, cfg.SegmentBytes = 8<<20, 0 }}
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		const intact, lagging, damaged = 0, 1, 2

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
@@ -18,6 +19,7 @@ import (
 //
 // Property: J10, J11
 func TestAVoteHasToWait(t *testing.T) {
+	longtest.SkipSlow(t)
 	observer := ""
 	testcluster.Run(t, testcluster.Options{Seed: 81, Config: func(c *stele.Config) { c.Observer = c.Name == observer }}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -130,6 +131,7 @@ func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 
 // A node misses the deletion and re-creation of a topic.
 func TestQuarantineAfterMissedDelete(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, grace := range []time.Duration{0, 2 * time.Minute} {
 		t.Run(grace.String(), func(t *testing.T) {
 			reported := make(chan stele.Quarantined, 8)

@@ -24,6 +24,7 @@ import (
 //
 // Property: R33
 func TestARecoveryAfterARecovery(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 5}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

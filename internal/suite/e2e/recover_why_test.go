@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/storage"
@@ -21,6 +22,7 @@ import (
 //
 // Property: R33
 func TestASurvivorThatWasNotAppliedIsToldSo(t *testing.T) {
+	longtest.SkipSlow(t)
 	var met sync.Map // whether those that came back are in the plan, by name
 	config := func(cfg *stele.Config) {
 		cfg.Events.PeerFenced = func(p stele.FencedPeer) { met.Store(p.Name, p.Included) }

@@ -97,6 +97,7 @@ func (n scenarioCounts) String() string {
 //
 // Property: I4
 func TestRecreate(t *testing.T) {
+	longtest.SkipSlow(t)
 	n := *recreate
 	if testing.Short() {
 		n = min(n, 2)

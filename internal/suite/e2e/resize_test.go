@@ -226,6 +226,7 @@ func TestZonesSpreadReplicas(t *testing.T) {
 // No acknowledged record is lost or duplicated, and the raft groups end up as the
 // metadata describes them.
 func TestResizeUnderFaults(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range *resizeSeeds {
 		testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: seed}, func(c *testcluster.Cluster) {
 			r := rand.New(rand.NewPCG(seed, 0))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -19,6 +20,7 @@ import (
 //
 // Property: S9, P2, S1
 func TestTopicsKeepWhatTheyAreTold(t *testing.T) {
+	longtest.SkipSlow(t)
 	registry := prometheus.NewRegistry()
 	testcluster.Run(t, testcluster.Options{Seed: 71, Config: func(cfg *stele.Config) {
 		cfg.SegmentBytes, cfg.Metrics = 64<<10, registry

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
@@ -20,6 +21,7 @@ import (
 //
 // Property: D1
 func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
+	longtest.SkipSlow(t)
 	all := newMemberEventLog()
 	var muted sync.Map
 	config := func(cfg *stele.Config) {

@@ -52,6 +52,7 @@ func decommission(ctx context.Context, c *testcluster.Cluster, at, i int, opts s
 
 // Two concurrent decommissions both complete, one after the other.
 func TestTwoNodesLeaveAtOnce(t *testing.T) {
+	longtest.SkipSlow(t)
 	startFiveNodes(t, 91, func(ctx context.Context, c *testcluster.Cluster) {
 		first := decommission(ctx, c, 0, 3, stele.DecommissionOptions{})
 		second := decommission(ctx, c, 1, 4, stele.DecommissionOptions{})
@@ -276,6 +277,7 @@ func TestTheLeaderRestartsAfterARemoval(t *testing.T) {
 //
 // Property: D1
 func TestLeadersDieWhileANodeLeaves(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 97}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

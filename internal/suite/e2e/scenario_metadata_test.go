@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -19,6 +20,7 @@ import (
 //
 // Property: X5
 func TestDamagedMetadataDoNotSpread(t *testing.T) {
+	longtest.SkipSlow(t)
 	s := newReclaimLog()
 	var mu sync.Mutex
 	failed := map[string]error{}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
@@ -37,6 +38,7 @@ func waitHealthy(c *testcluster.Cluster, i int) {
 func smallSegments(cfg *stele.Config) { cfg.SegmentBytes = 4 << 10 }
 
 func TestDescriptorShortageHeals(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, part := range map[string]string{
 		"everywhere": "/", "rotation": ".journal", "journal directory": "/journal", "partitions": "/topics",
 	} {
@@ -149,6 +151,7 @@ func TestCatchUpLargerThanFreeSpace(t *testing.T) {
 }
 
 func TestFailedReplicaIsRebuilt(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, tc := range map[string]struct {
 		nodes int
 		op    simfs.OpKind

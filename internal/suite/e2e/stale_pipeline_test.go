@@ -80,6 +80,7 @@ func TestDispatcherWithCorruptMetadataDiscardsNothing(t *testing.T) {
 //
 // Property: X3, X6
 func TestReplayingLeaderConfirmsNothing(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed, elected := uint64(152), false; !elected; seed++ {
 		require.Less(t, seed, uint64(184), "it was never elected")
 		testcluster.Run(t, testcluster.Options{Seed: seed}, func(c *testcluster.Cluster) {

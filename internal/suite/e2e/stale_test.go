@@ -282,6 +282,7 @@ func placeOf(t *testing.T, fs *simfs.FS, inc storage.Incarnation, say []byte) (s
 //
 // Property: I4, C1
 func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
+	longtest.SkipSlow(t)
 	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 191, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -153,6 +153,7 @@ func TestClusterWithTLS(t *testing.T) {
 
 // Property: J16
 func TestClusterWithSecret(t *testing.T) {
+	longtest.SkipSlow(t)
 	secret := func(c *stele.Config) { c.Secret = []byte("0123456789abcdef, at random") }
 	nodes := overTCP(t, secret)
 	serves(t, nodes)

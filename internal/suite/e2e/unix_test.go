@@ -11,9 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestClusterOnUnixSockets(t *testing.T) {
+	longtest.SkipSlow(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	// The path of t.TempDir can exceed the limit for sockets.

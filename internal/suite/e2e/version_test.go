@@ -159,6 +159,7 @@ func holdsBack(t *testing.T, older *firstRelease) {
 //
 // Property: C9, J13
 func TestAnOlderNodeStaysOut(t *testing.T) {
+	longtest.SkipSlow(t)
 	k := &versionLimits{versions: map[string]uint64{"node-4": 1}}
 	testcluster.Run(t, testcluster.Options{Seed: 52, Config: k.config}, func(c *testcluster.Cluster) {
 		t := c.T

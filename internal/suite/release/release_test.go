@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 )
@@ -27,6 +28,9 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 	for _, archive := range archives {
 		for _, kind := range []string{"closed", "crashed"} {
 			t.Run(filepath.Base(archive)+"/"+kind, func(t *testing.T) {
+				if kind == "closed" {
+					longtest.SkipSlow(t)
+				}
 				synctest.Test(t, func(t *testing.T) {
 					dir := unpack(t, archive, kind)
 					// The second pass opens what the first one upgraded.

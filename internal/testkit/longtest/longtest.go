@@ -1,7 +1,7 @@
 // Package longtest selects among the three sizes of the test suite.
 //
-// The quick suite is the default. STELE_SLOW=1 adds the cases that take seconds each, but that
-// every change must pass. STELE_LONG=1 adds those too, and seed sweeps and long scenarios.
+// The quick suite is the default. STELE_SLOW=1 adds the cases that take half a second or more, but
+// that every change must pass. STELE_LONG=1 adds those too, and seed sweeps and long scenarios.
 package longtest
 
 import (

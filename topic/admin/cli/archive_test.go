@@ -8,10 +8,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/archive"
 )
 
 func TestArchiveCommands(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	lone := startLone(t)

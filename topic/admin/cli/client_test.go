@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -102,6 +103,7 @@ func TestConsumeGoesOn(t *testing.T) {
 // Of several partitions one that cannot be read is named, and the others are printed;
 // what a node answered is told rather than that another one is not there.
 func TestConsumeGoesOnWithTheOthers(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {
 		switch q := r.URL.Query(); {

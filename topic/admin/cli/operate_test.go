@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 	"github.com/stelelog/stele/topic/kv"
@@ -22,6 +23,7 @@ import (
 
 // An operator reaches a service that mounts the handler below a prefix, beside its own pages.
 func TestOperateAService(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	const token = "0123456789abcdef"
 	f := feature.Start(t, 2, func(c *stele.Config) { c.Tick = 10 * time.Millisecond })

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -170,6 +171,7 @@ type producersModel struct {
 
 // Property: P1, P4
 func TestProducersModel(t *testing.T) {
+	longtest.SkipSlow(t)
 	full := newMachine() // one short of the limit, so that every new producer costs an old one
 	for id := 1; id <= MaxProducers-3; id++ {
 		full.send(id, 0, 0, 1)

@@ -266,6 +266,7 @@ func TestRepairWaitsForASource(t *testing.T) {
 //
 // Property: S4
 func TestReplicasRepairEachOther(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 4, 1)
 		for k := range d.Segments(1) {
@@ -404,6 +405,7 @@ func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 //
 // Property: S4
 func TestRepairNeedsTwoAgreeingSources(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 8, 1)
 		want := d.content(1)

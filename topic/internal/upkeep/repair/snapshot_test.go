@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -21,6 +22,7 @@ import (
 //
 // Property: S4
 func TestCorruptSnapshotIsRebuilt(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 9, 5)
 		d.closeAll() // checkpoint the applied state

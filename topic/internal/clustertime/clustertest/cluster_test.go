@@ -1,4 +1,4 @@
-package clustertime_test
+package clustertest
 
 import (
 	"bytes"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
@@ -20,7 +21,7 @@ import (
 	"github.com/stelelog/stele/topic/schedule"
 )
 
-func TestMain(m *testing.M) { testmain.Run(m) }
+func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 const (
 	day  = 24 * time.Hour
@@ -145,6 +146,7 @@ func (c *countdown) endsOnTime(late time.Duration) {
 const sweep = 20 * time.Second
 
 func TestAClockThatIsCorrectedEndsNothing(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, nodes := range []int{1, 3} {
 		for _, offset := range []time.Duration{-3 * year, day} {
 			t.Run(fmt.Sprint(nodes, " nodes boot with ", offset), func(t *testing.T) {
@@ -160,6 +162,7 @@ func TestAClockThatIsCorrectedEndsNothing(t *testing.T) {
 }
 
 func TestAPassingErrorChangesNoDuration(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, nodes := range []int{1, 3} {
 		for _, offset := range []time.Duration{day, -day} {
 			t.Run(fmt.Sprint(nodes, " nodes are off by ", offset), func(t *testing.T) {
