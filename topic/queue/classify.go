@@ -21,7 +21,7 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 	}
 	switch op.Kind {
 	case queuestate.Lease, queuestate.Ack, queuestate.Nack, queuestate.Extend, queuestate.Reject, queuestate.Release, queuestate.GiveUp,
-		queuestate.Snooze, kindWatch, kindJobs:
+		queuestate.Snooze, kindWatch, kindJobs, kindRecheck:
 		s.need(ctx, n, auth.Read, p, op.Queue)
 	case kindStatus:
 		s.need(ctx, n, auth.Describe, p, op.Queue)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -90,17 +91,18 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
-	search := postponed.Search{Partition: s.leader.Partition().Index, Offset: op.Items[0].Offset}
+	search := postponed.Search{Partition: s.leader.Partition().Index, Offsets: []storage.Offset{op.Items[0].Offset}}
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
-		if q.MayBeOnDisk(search.Offset) {
+		if q.MayBeOnDisk(op.Items[0].Offset) {
 			search.Shelf = q.Shelf
 		}
 	})
 	if op.Wait, op.Token = 0, (queuestate.Token{}); err == nil && search.Shelf.ID != 0 {
-		op.Token.Sequence = search.Shelf.ID
-		if op.Wait, err = s.findOnShelf(ctx, search); err == nil && op.Wait == 0 {
+		var at queuestate.Slot
+		if at, err = s.findOnShelf(ctx, search); err == nil && at.Due == 0 {
 			return []byte{queuestate.Gone}, nil
 		}
+		op.Token.Sequence, op.Wait = search.Shelf.ID, at.Due
 	}
 	if err != nil {
 		return nil, unchanged(err)
@@ -108,20 +110,52 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 	return s.answer(ctx, &request{format: queuestate.V3, op: op})
 }
 
-// findOnShelf returns when a task on disk is due, or 0 if it is not there.
-func (s *server) findOnShelf(ctx context.Context, search postponed.Search) (queuestate.Millis, error) {
+// recheck serves kindRecheck. Its verdicts are Gone, or Stale for a record that is yet to be delivered again.
+func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) {
+	if err := s.leader.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	search, waiting := postponed.Search{Partition: s.leader.Partition().Index}, map[storage.Offset]bool{}
+	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
+		for _, item := range op.Items {
+			if waiting[item.Offset] = q.Has(item.Offset); q.MayBeOnDisk(item.Offset) {
+				search.Shelf, search.Offsets = q.Shelf, append(search.Offsets, item.Offset)
+			}
+		}
+	})
+	slices.Sort(search.Offsets)
+	for more := len(search.Offsets) > 0; more && err == nil; {
+		search.Shelf.Cursor, err = s.findOnShelf(ctx, search)
+		if more = search.Shelf.Cursor.Due != 0; more {
+			waiting[search.Shelf.Cursor.Offset] = true
+		}
+	}
+	if err != nil {
+		return nil, unchanged(err)
+	}
+	verdicts := bytes.Repeat([]byte{queuestate.Gone}, len(op.Items))
+	for i, item := range op.Items {
+		if waiting[item.Offset] {
+			verdicts[i] = queuestate.Stale
+		}
+	}
+	return verdicts, nil
+}
+
+// findOnShelf returns the slot of the first task on disk that matches, or zero if none does.
+func (s *server) findOnShelf(ctx context.Context, search postponed.Search) (queuestate.Slot, error) {
 	p := parker{server: s}
 	if err := p.open(ctx); err != nil {
-		return 0, err
+		return queuestate.Slot{}, err
 	}
 	for {
 		response, err := p.store.Query(ctx, stores.Read{Request: search.Encode()})
 		if err != nil {
-			return 0, err
+			return queuestate.Slot{}, err
 		}
 		found, at, err := postponed.ReadFound(response)
 		if err != nil || found || at == (queuestate.Slot{}) {
-			return at.Due, err
+			return at, err
 		}
 		search.Shelf.Cursor = at
 	}

@@ -2,16 +2,21 @@ package queue_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/topictest"
+	"github.com/stelelog/stele/transport"
 )
 
 // The store loses its quorum, and the queue's topic keeps its own, while a task is postponed.
@@ -88,6 +93,46 @@ func TestATaskThatAlwaysFailsKeepsNoFinishedRecords(t *testing.T) {
 			require.NoError(f, err)
 			require.EqualValues(f, 10, ranges[0].Start, "delay %v", delay)
 			require.Equal(f, "0", string(f.receive(1)[0].Value))
+		})
+	}
+}
+
+// losesNext loses the next response of a partition's leader each time that it is armed.
+type losesNext struct {
+	transport.Transport
+	armed atomic.Bool
+}
+
+func (l *losesNext) Call(ctx context.Context, addr, method string, request []byte) ([]byte, error) {
+	response, err := l.Transport.Call(ctx, addr, method, request)
+	if method == "topic.request" && l.armed.Swap(false) {
+		return nil, errors.New("response lost")
+	}
+	return response, err
+}
+
+func TestARepeatedCallDoesNotMistakeAPostponedTaskForASettledOne(t *testing.T) {
+	for name, settle := range map[string]func(*stele.Queue, context.Context, ...stele.QueueMessage) error{
+		"Ack": (*stele.Queue).Ack, "Reject": (*stele.Queue).Reject,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, network := feature.Start(t, 1).Cluster, new(losesNext)
+			client := c.Connect(func(cfg *stele.ClientConfig) { network.Transport, cfg.Transport = cfg.Transport, network })
+			f := newFixture(t, client, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true, Visibility: time.Second, DeadLetter: "dead"})
+			f.produce(0, numbered(0, 2)...)
+			late := f.receive(2)
+			time.Sleep(2 * time.Second)
+			f.postpone(2, 80*time.Second)
+			f.awaitStart(2)
+			f.produce(0, numbered(2, 1)...)
+			late = append(late, f.receive(1)[0])
+
+			network.armed.Store(true)
+			err := settle(f.q, f.ctx, late...)
+			require.False(f, network.armed.Load())
+			require.ErrorIs(f, err, stele.ErrStaleReceipt, name)
+			require.ErrorContains(f, err, "2 of 3", name)
+			require.Equal(f, map[int]int{3: 2}, f.finish(2))
 		})
 	}
 }

@@ -79,6 +79,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
 		return s.cancel(ctx, op)
+	case kindRecheck:
+		return s.recheck(ctx, op)
 	case kindSynced:
 		return nil, s.awaitSpread(ctx)
 	case kindCover:

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +16,8 @@ import (
 
 // Ack marks messages as done. When it returns nil, a quorum has synced that they
 // are settled, and only Replay delivers them again. If a response was lost, Ack
-// accepts a record that it then finds settled, even by another worker.
+// accepts a record that it then finds settled, even by another worker; below cluster
+// version 6, also one that another worker has postponed to disk.
 //
 // Ack, Nack, Snooze, Extend and Reject succeed even after a lease has expired, unless the
 // record was leased again or that was its last attempt, whose expiry dead-letters it.
@@ -138,7 +140,7 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, limit 
 	}
 	repeated := unknown(r.err)
 	if repeated {
-		if r.verdicts, r.err = q.service.call(ctx, q.partition(p), op); r.err != nil {
+		if r.verdicts, r.err = q.repeat(ctx, p, op); r.err != nil {
 			r.err = raftlog.Unknown(r.err)
 		}
 	}
@@ -151,6 +153,26 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, limit 
 		}
 	}
 	return stale, r.messages, nil
+}
+
+// repeat sends op again after an attempt of unknown outcome. Where the verdict Gone would count as that
+// attempt's success, it makes sure that another worker has not postponed the record to disk instead.
+func (q *Queue) repeat(ctx context.Context, p uint32, op queuestate.Op) ([]byte, error) {
+	verdicts, err := q.service.call(ctx, q.partition(p), op)
+	if err != nil || achieved(op.Kind, queuestate.Gone) == achieved(op.Kind, queuestate.Stale) ||
+		!slices.Contains(verdicts, queuestate.Gone) || q.service.newest() < queuestate.V3 {
+		return verdicts, err
+	}
+	again, err := q.service.callIn(ctx, queuestate.V3, q.partition(p), queuestate.Op{Kind: kindRecheck, Queue: op.Queue, Items: op.Items})
+	if err != nil || len(again) != len(verdicts) {
+		return nil, cmp.Or(err, queuestate.ErrMalformed)
+	}
+	for i, v := range verdicts {
+		if v == queuestate.Gone {
+			verdicts[i] = again[i]
+		}
+	}
+	return verdicts, nil
 }
 
 // achieved reports whether a verdict is what an operation's own earlier attempt

@@ -39,6 +39,9 @@ const (
 	kindSynced queuestate.Kind = 131 // wait until every partition has the catalog
 	kindCover  queuestate.Kind = 132 // like kindSynced, including partitions that were just added
 	kindJobs   queuestate.Kind = 133 // from cluster version 6; max messages is a queuestate.Stage
+	// kindRecheck asks whether records with the verdict Gone are settled, for the state alone cannot
+	// tell those from the ones on disk. It needs cluster version 6.
+	kindRecheck queuestate.Kind = 134
 )
 
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {

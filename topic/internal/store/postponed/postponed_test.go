@@ -107,8 +107,8 @@ func TestGoldenFormats(t *testing.T) {
 }
 
 func TestSearchContinuesAtItsCursor(t *testing.T) {
-	s, q := open(t), Search{Shelf: queuestate.Shelf{ID: 2, Cursor: task(1).Slot}, Offset: searchKeys + 5}
-	require.Equal(t, "0200020a01a59c01", fmt.Sprintf("%x", q.Encode()))
+	s, q := open(t), Search{Shelf: queuestate.Shelf{ID: 2, Cursor: task(1).Slot}, Offsets: []storage.Offset{0, searchKeys + 5}}
+	require.Equal(t, "0200020a010200a59c01", fmt.Sprintf("%x", q.Encode()))
 	var tasks []queuestate.Task
 	for n := range searchKeys + 10 {
 		tasks = append(tasks, task(n))
@@ -128,7 +128,7 @@ func TestSearchContinuesAtItsCursor(t *testing.T) {
 
 func FuzzFormats(f *testing.F) {
 	s := open(f)
-	for _, data := range append(puts(), Trim(0, state), Rewind(0, state), query.Encode(), Search{Offset: 3}.Encode()) {
+	for _, data := range append(puts(), Trim(0, state), Rewind(0, state), query.Encode(), Search{Offsets: []storage.Offset{3}}.Encode()) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {

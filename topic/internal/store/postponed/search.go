@@ -1,6 +1,8 @@
 package postponed
 
 import (
+	"slices"
+
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -9,24 +11,28 @@ import (
 
 // From cluster version 6, in the notation of format.go:
 //
-//	search    2(1) | partition | shelf | cursor | offset
+//	search    2(1) | partition | shelf | cursor | [offset]
 //	response  found(1) | slot
 const searchTag = 2
 
 // searchKeys bounds the tasks that one Search examines.
 const searchKeys = 20_000
 
-// A Search looks for the task with an offset among those that follow a queue's read cursor.
+// A Search looks for the first task with one of some offsets among those that follow a queue's read cursor.
 type Search struct {
 	Partition uint32
 	Shelf     queuestate.Shelf
-	Offset    storage.Offset
+	Offsets   []storage.Offset // sorted; at most queuestate.MaxUnsettled
 }
 
 // Encode returns the request.
 func (q Search) Encode() []byte {
 	b := q.Shelf.Cursor.Append(queuestate.AppendUints([]byte{searchTag}, uint64(q.Partition), q.Shelf.ID))
-	return queuestate.AppendUints(b, uint64(q.Offset))
+	b = queuestate.AppendUints(b, uint64(len(q.Offsets)))
+	for _, offset := range q.Offsets {
+		b = queuestate.AppendUints(b, uint64(offset))
+	}
+	return b
 }
 
 func decodeSearch(b []byte) (Search, error) {
@@ -34,11 +40,14 @@ func decodeSearch(b []byte) (Search, error) {
 	if d.Byte() != searchTag {
 		d.Failf("not a search")
 	}
-	q := Search{readPartition(&d), queuestate.Shelf{ID: d.UvarintMax(1 << 62), Cursor: queuestate.ReadSlot(&d)}, queuestate.ReadOffset(&d)}
+	q := Search{readPartition(&d), queuestate.Shelf{ID: d.UvarintMax(1 << 62), Cursor: queuestate.ReadSlot(&d)}, nil}
+	for range d.CountMax(queuestate.MaxUnsettled, 1) {
+		q.Offsets = append(q.Offsets, queuestate.ReadOffset(&d))
+	}
 	return q, d.End()
 }
 
-// ReadFound decodes the response to a Search. If the task was not found, at is the cursor with which
+// ReadFound decodes the response to a Search. If no task was found, at is the cursor with which
 // to continue, or zero if no task is left.
 func ReadFound(b []byte) (found bool, at queuestate.Slot, _ error) {
 	d := codec.NewDecoder(b, errMalformed)
@@ -52,7 +61,8 @@ func (s *store) search(q Search) ([]byte, error) {
 		found, n := false, 0
 		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, _ []byte) bool {
 			at := slotOf(key)
-			if found, n = at.Offset == q.Offset, n+1; found || n == searchKeys {
+			_, found = slices.BinarySearch(q.Offsets, at.Offset)
+			if n++; found || n == searchKeys {
 				stop = at
 				return false
 			}
