@@ -1,6 +1,9 @@
 package producer_test
 
 import (
+	"context"
+	"math"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,7 +13,9 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/rig"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // When a remote leader is cut off, a producer switches to the new one well within CallTimeout,
@@ -63,4 +68,37 @@ func leadsBut(c *rig.Cluster, other *rig.Node, name string) bool {
 		}
 	}
 	return false
+}
+
+// The first attempt after the outage goes to a replica that does not lead.
+func TestAnOutageThatIsOverDelaysNoRetry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := rig.Start(t, 4, 1)
+		made, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 1, Replicas: 3})
+		require.NoError(t, err)
+		c.Leader("orders", 0)
+		p := rig.NewProducer(t, c.Outside(made.Partitions[0]), topic.ProducerConfig{})
+		produce := func(limit time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			_, err := p.Produce(ctx, "orders", rig.Record("r"))
+			return err
+		}
+		require.NoError(t, produce(time.Second))
+		var refusals atomic.Int64
+		c.OnCall(func(_, _ raftlog.NodeID, method string) error {
+			if method == wire.MethodProduce || method == forward.MethodForward {
+				if refusals.Add(-1) >= 0 {
+					return raftlog.Retry(&raftlog.NotLeaderError{})
+				}
+			}
+			return nil
+		})
+		refusals.Store(math.MaxInt64)
+		require.Error(t, produce(5*time.Second))
+		rig.Pass(time.Minute)
+		refusals.Store(1)
+		require.NoError(t, produce(100*time.Millisecond))
+		require.Negative(t, refusals.Load())
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -66,11 +67,17 @@ func (q *queue) needsNewIdentityLocked(b *pendingBatch, err error) bool {
 	return order.First < order.Next || q.mu.batches[0] == b && !b.behind
 }
 
+// forgetAfter is the time without a failure after which retries start over at their shortest pause. A
+// queue whose callers gave up during an outage has had no success to reset it.
+const forgetAfter = 4 * backoff.MaxRequest
+
 // recoverLocked starts recover once no batch is in flight.
 func (q *queue) recoverLocked() {
 	q.mu.recovering = true
 	now := q.p.env.Clock.Now()
-	q.failedAt.Store(&now)
+	if last := q.failedAt.Swap(&now); last != nil && now.Sub(*last) > forgetAfter {
+		q.mu.pause, q.mu.failures = backoff.Request{}, 0
+	}
 	if q.mu.inFlight > 0 || q.mu.running {
 		return
 	}
