@@ -28,16 +28,7 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 		}
 		return target{}
 	}
-	p = m.current(a, p)
-	node, sure := m.routes.Find(a, p, m.cfg.Clock.Now())
-	if node == m.cfg.Node { // the local replica is closed or failed: try another
-		for _, at := range p.Replicas {
-			if at.Node != m.cfg.Node {
-				return target{node: at.Node, sure: false}
-			}
-		}
-		return target{}
-	}
+	node, sure := m.routes.FindOther(a, m.current(a, p), m.cfg.Node, m.cfg.Clock.Now())
 	return target{node: node, sure: sure}
 }
 

@@ -53,6 +53,24 @@ func (c *Cache) Find(a wire.Address, p metastore.Partition, now time.Time) (stor
 	return p.Replicas[0].Node, true
 }
 
+// FindOther is like Find for a node whose own replica, if it has one, is closed or has failed. It
+// passes over that node as over one that does not lead, and returns 0 if there is no other.
+func (c *Cache) FindOther(a wire.Address, p metastore.Partition, self storage.NodeID, now time.Time) (storage.NodeID, bool) {
+	if node, sure := c.Find(a, p, now); node != self {
+		return node, sure
+	}
+	c.Failed(a, p, self, now, false, nil)
+	if node, _ := c.Find(a, p, now); node != self {
+		return node, false
+	}
+	for _, at := range p.Replicas { // only a silent one is left
+		if at.Node != self {
+			return at.Node, false
+		}
+	}
+	return 0, false
+}
+
 // Found notes that the leader is at node.
 func (c *Cache) Found(a wire.Address, node storage.NodeID) {
 	c.mu.Lock()

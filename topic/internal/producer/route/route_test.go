@@ -64,3 +64,21 @@ func TestAStaleReplicaDoesNotHideTheLeader(t *testing.T) {
 		require.Equal(t, []storage.NodeID{1, former, 2}, asked)
 	}
 }
+
+// The search must get past the asking node, whether it comes next or a stale replica names it.
+func TestEveryOtherReplicaIsAsked(t *testing.T) {
+	a := wire.Address{Incarnation: storage.Incarnation{1}}
+	p := metastore.Partition{Replicas: []metastore.Assignment{{Replica: 11, Node: 1}, {Replica: 12, Node: 2}, {Replica: 13, Node: 3}}}
+	for self := storage.NodeID(1); self <= 4; self++ {
+		for _, says := range []*raftlog.NotLeaderError{nil, {Node: self}} {
+			var r Cache
+			unasked := map[storage.NodeID]bool{1: true, 2: true, 3: true}
+			for delete(unasked, self); len(unasked) > 0; {
+				node, _ := r.FindOther(a, p, self, time.Unix(0, 0))
+				require.True(t, unasked[node], "%v asks %v, but not %v", self, node, unasked)
+				delete(unasked, node)
+				r.Failed(a, p, node, time.Unix(0, 0), false, says)
+			}
+		}
+	}
+}
