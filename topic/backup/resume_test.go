@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"io"
-	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -379,7 +378,7 @@ func TestRoundsLeakNoGoroutines(t *testing.T) {
 			}
 			time.Sleep(5 * time.Second)
 			synctest.Wait()
-			counts = append(counts, runtime.NumGoroutine())
+			counts = append(counts, testcluster.Goroutines())
 		}
 		require.LessOrEqual(t, counts[len(counts)-1], counts[0], counts)
 	})

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/transport"
@@ -128,7 +129,7 @@ func (c *churnCluster) turn(from, to int) {
 func (c *churnCluster) row(topics int) (r churnRow) {
 	c.until("given back", func() bool { return c.files(&churnRow{}).TopicFiles == 0 })
 	restFor(c.t.Context(), 5*time.Minute)
-	r.Topics, r.Goroutines = topics, runtime.NumGoroutine()
+	r.Topics, r.Goroutines = topics, testcluster.Goroutines()
 	c.files(&r)
 	families, err := c.registry.Gather()
 	require.NoError(c.t, err)
