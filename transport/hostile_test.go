@@ -188,7 +188,7 @@ func TestTCPHostilePeers(t *testing.T) {
 					if c.hears >= 0 {
 						require.Len(t, heard.all, c.hears)
 					}
-					for _, word := range []string{"test", "friend", "DNS"} {
+					for _, word := range []string{"test", "friend", "DNS name"} { // ciphertext has shorter words by chance
 						require.NotContains(t, string(heard.all), word)
 					}
 				}
