@@ -7,6 +7,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"os"
+	"path/filepath"
 	"runtime"
 	"runtime/metrics"
 	"strings"
@@ -27,7 +29,7 @@ import (
 )
 
 // startOnDisk starts a cluster with real files and sockets.
-func startOnDisk(b *testing.B, n int) (nodes []*stele.Node) {
+func startOnDisk(b *testing.B, dir string, n int) (nodes []*stele.Node) {
 	var peers []stele.Peer
 	var listeners []net.Listener
 	for i := range n {
@@ -36,7 +38,7 @@ func startOnDisk(b *testing.B, n int) (nodes []*stele.Node) {
 		peers, listeners = append(peers, stele.Peer{Name: fmt.Sprint("n", i), Addr: l.Addr().String()}), append(listeners, l)
 	}
 	for i, l := range listeners {
-		node, err := stele.Open(b.Context(), stele.Config{Cluster: "bench", Name: peers[i].Name, Dir: b.TempDir(), Listener: l, InitialMembers: peers, DiskReserve: -1})
+		node, err := stele.Open(b.Context(), stele.Config{Cluster: "bench", Name: peers[i].Name, Dir: filepath.Join(dir, peers[i].Name), Listener: l, InitialMembers: peers, DiskReserve: -1})
 		require.NoError(b, err)
 		b.Cleanup(node.Abort)
 		nodes = append(nodes, node)
@@ -77,54 +79,80 @@ func (e elsewhere) Create(ctx context.Context, key string, data []byte) error {
 	return e.Memory.Create(ctx, key, data)
 }
 
-// BenchmarkProduce saturates three nodes for one default interval, with calls of 1 or 100 records of 100
-// bytes. The time includes archiving all of them.
+// BenchmarkProduce measures the share of the saturated produce rate that archiving costs, with calls of 1
+// or 100 records of 100 bytes. New clusters of three nodes take short turns in random order. A second one
+// without an archive shows the noise.
 //
-//	go test ./topic/archive -run '^$' -bench Produce -benchtime 1x
+//	go test ./topic/archive -run '^$' -bench Produce -benchtime 10x
 func BenchmarkProduce(b *testing.B) {
+	turns := []struct {
+		unit  string
+		store func(dir string) Store
+	}{
+		{"records/s", nil},
+		{"%-noise", nil},
+		{"%-lost-elsewhere", func(string) Store { return elsewhere{new(bucket.Memory)} }},
+		{"%-lost-same-disk", Dir},
+	}
 	for _, perCall := range []int{1, 100} {
-		for _, name := range []string{"none", "elsewhere", "same-disk"} {
-			b.Run(fmt.Sprintf("records=%d/store=%s", perCall, name), func(b *testing.B) {
-				benchmarkProduce(b, perCall, map[string]Store{"elsewhere": elsewhere{new(bucket.Memory)}, "same-disk": Dir(b.TempDir())}[name])
-			})
-		}
+		b.Run(fmt.Sprint("records=", perCall), func(b *testing.B) {
+			sums := make([]float64, len(turns))
+			for b.Loop() {
+				for _, i := range rand.Perm(len(turns)) {
+					sums[i] += produceRate(b, perCall, turns[i].store)
+				}
+			}
+			b.ReportMetric(sums[0]/float64(b.N), turns[0].unit)
+			for i := 1; i < len(turns); i++ {
+				b.ReportMetric(100*(1-sums[i]/sums[0]), turns[i].unit)
+			}
+		})
 	}
 }
 
-func benchmarkProduce(b *testing.B, perCall int, store Store) {
-	nodes, ctx, records := startOnDisk(b, 3), b.Context(), randomRecords(perCall)
-	require.NoError(b, feature.ErrOf(nodes[0].CreateTopic(ctx, "t", stele.TopicConfig{Partitions: 6})))
-	flush := func() {
-		if store != nil {
-			require.NoError(b, Sync(ctx, nodes[0]))
-		}
+// produceRate returns the records per second of a new cluster, with an archive unless store is nil. The
+// load lasts for three intervals, and the time includes archiving all of it.
+func produceRate(b *testing.B, perCall int, store func(dir string) Store) float64 {
+	const every = time.Second
+	dir, ctx, records := b.TempDir(), b.Context(), randomRecords(perCall)
+	defer os.RemoveAll(dir)
+	nodes := startOnDisk(b, dir, 3)
+	for _, node := range nodes {
+		defer node.Abort()
 	}
-	for i := 0; i < len(nodes) && store != nil; i++ {
-		a, err := Start(ctx, nodes[i], store, Config{})
+	require.NoError(b, feature.ErrOf(nodes[0].CreateTopic(ctx, "t", stele.TopicConfig{Partitions: 6})))
+	flush := func() {}
+	if store != nil {
+		shared := store(filepath.Join(dir, "archive"))
+		for _, node := range nodes {
+			a, err := Start(ctx, node, shared, Config{Every: every})
+			require.NoError(b, err)
+			defer a.Close()
+		}
+		flush = func() { require.NoError(b, Sync(ctx, nodes[0])) }
+	}
+	var producers []*stele.Producer
+	for _, node := range nodes {
+		p, err := node.NewProducer(stele.ProducerConfig{})
 		require.NoError(b, err)
-		defer a.Close()
+		require.NoError(b, produceToAll(ctx, p, 6, records))
+		producers = append(producers, p)
 	}
 	flush()
 	var produced atomic.Int64
-	for b.Loop() {
-		var load errgroup.Group
-		end := time.Now().Add(8 * time.Second)
-		for _, node := range nodes {
-			p, err := node.NewProducer(stele.ProducerConfig{})
-			require.NoError(b, err)
-			for i := range uint32(24) {
-				load.Go(func() (err error) {
-					for ; err == nil && time.Now().Before(end); produced.Add(int64(perCall)) {
-						_, err = p.ProduceTo(ctx, "t", i%6, records...)
-					}
-					return err
-				})
+	var load errgroup.Group
+	began := time.Now()
+	for i := range uint32(72) {
+		load.Go(func() (err error) {
+			for ; err == nil && time.Since(began) < 3*every; produced.Add(int64(perCall)) {
+				_, err = producers[i/24].ProduceTo(ctx, "t", i%6, records...)
 			}
-		}
-		require.NoError(b, load.Wait())
-		flush()
+			return err
+		})
 	}
-	b.ReportMetric(float64(produced.Load())/b.Elapsed().Seconds(), "records/s")
+	require.NoError(b, load.Wait())
+	flush()
+	return float64(produced.Load()) / time.Since(began).Seconds()
 }
 
 // BenchmarkRestore restores a day of points, each with three records in each of 16 partitions, and a
@@ -181,7 +209,7 @@ func benchmarkRestore(b *testing.B, restore func(*stele.Node) error) {
 	var growth float64
 	for b.Loop() {
 		b.StopTimer()
-		node, before := startOnDisk(b, 3)[0], live()
+		node, before := startOnDisk(b, b.TempDir(), 3)[0], live()
 		ctx, stop := context.WithCancel(b.Context())
 		var sampling sync.WaitGroup
 		sampling.Go(func() {
