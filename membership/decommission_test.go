@@ -37,6 +37,7 @@ func TestNextStep(t *testing.T) {
 		{"partitions first", 4, at(4, 4, 4, metastore.Drains, func(_ *Facts, k *Known) { k.Assigned = 2 }), Backlog{}, StepMove, raftlog.Change{}, "2 partition"},
 		{"then the backlog: not asked yet", 4, at(4, 4, 4, metastore.Drains, none), Backlog{}, StepBacklog, raftlog.Change{}, "not yet confirmed"},
 		{"not zero", 4, at(4, 4, 4, metastore.Drains, none), Backlog{true, true, 7}, StepBacklog, raftlog.Change{}, "7 bytes"},
+		{"empty, but it may grow", 4, at(4, 4, 4, metastore.Drains, none), Backlog{true, true, 1}, StepBacklog, raftlog.Change{}, "not yet stopped accepting"},
 		{"then the mark", 4, at(4, 4, 4, metastore.Drains, none), zero, StepMark, raftlog.Change{}, ""},
 		{"then the configuration", 4, at(4, 4, 4, metastore.Leaves, none), Backlog{}, StepLeave, leave(4), ""},
 		{"not while a majority may need its vote", 4, at(4, 3, 4, metastore.Leaves, func(f *Facts, k *Known) {

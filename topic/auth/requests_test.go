@@ -211,6 +211,7 @@ func TestRequestsOfFeatures(t *testing.T) {
 		for i, r := range []request{
 			queues(in, queuestate.Op{Kind: queuestate.Sync}, members),
 			queues(in, queuestate.Op{Kind: 127}, members),
+			queues(in, queuestate.Op{Kind: 134}, served), // a worker's recheck after an unknown outcome
 			queues(c.address("in", 1), create(""), members),
 			queues(in, create(later.Topic()), manage),
 			queues(in, create(groupstate.SystemTopic), manage),
