@@ -46,6 +46,7 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 		Role: s.Role, Term: s.Term, Leader: s.Leader, Failed: s.Failed, Conf: s.ConfIndex,
 		Learners: len(s.Conf.VotersOutgoing)+len(s.Conf.Learners) > 0,
 	}
+	now.Heard = last.Heard || s.Leader != 0
 	if now.Since = last.Since; now.Role != last.Role || now.Term != last.Term {
 		now.Since = m.cfg.Clock.Now()
 	}

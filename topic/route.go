@@ -32,15 +32,14 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 	return target{node: node, sure: sure}
 }
 
-// informed returns the local replica if it still participates in its group, and so learns of
-// leaders.
+// informed returns the local replica if it participates in its group, and so learns of leaders.
+// A new learner does so only once a leader has added and reached it.
 func (m *Manager) informed(a address) *replica {
 	r := m.replica(a)
 	if r == nil {
 		return nil
 	}
-	switch r.Lead.Load().Role {
-	case raftlog.RoleResigned, raftlog.RoleRemoved:
+	if l := r.Lead.Load(); l.Role == raftlog.RoleResigned || l.Role == raftlog.RoleRemoved || l.Role == raftlog.RoleObserver && !l.Heard {
 		return nil
 	}
 	return r

@@ -59,6 +59,7 @@ type Leadership struct {
 	Failed error             // why the replica has stopped, or nil
 	Conf   storage.Index     // index of the configuration entry
 	Since  time.Time         // when Role or Term last changed
+	Heard  bool              // Leader has been known since the replica was opened
 	// Learners is set if the configuration is joint or has learners.
 	Learners bool
 }

@@ -69,7 +69,7 @@ type Router interface {
 	Observe(a wire.Address, p metastore.Partition, node storage.NodeID, err error)
 	// Replica returns the local replica, or nil.
 	Replica(wire.Address) *local.Replica
-	// Informed returns the local replica, or nil if there is none or it no longer follows the
+	// Informed returns the local replica, or nil if there is none or it does not follow the
 	// leader.
 	Informed(wire.Address) *local.Replica
 	// Call sends one request and returns the encoded response.

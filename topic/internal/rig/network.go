@@ -20,6 +20,13 @@ func (c *Cluster) Isolate(id raftlog.NodeID, cut bool) {
 	c.cut[id] = cut
 }
 
+// Mute drops the raft frames from one node to another, in place of the last such pair. Calls still pass.
+func (c *Cluster) Mute(from, to raftlog.NodeID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.muted = [2]raftlog.NodeID{from, to}
+}
+
 // SetLoss sets the probability of dropping a request, and again its response.
 func (c *Cluster) SetLoss(p float64) {
 	c.mu.Lock()
@@ -40,6 +47,12 @@ func (c *Cluster) connected(a, b raftlog.NodeID) bool {
 	return !c.cut[a] && !c.cut[b]
 }
 
+func (c *Cluster) mutes(from, to raftlog.NodeID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.muted == [2]raftlog.NodeID{from, to}
+}
+
 func (c *Cluster) loses() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -50,7 +63,7 @@ func (c *Cluster) loses() bool {
 func (n *Node) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 	clock.System().AfterFunc(time.Millisecond, func() {
 		target := n.Cluster.Node(to)
-		if target != nil && n.Cluster.Node(n.ID) == n && n.Cluster.connected(n.ID, to) {
+		if target != nil && n.Cluster.Node(n.ID) == n && n.Cluster.connected(n.ID, to) && !n.Cluster.mutes(n.ID, to) {
 			target.Host.HandleFrame(n.ID, frame)
 		}
 	})

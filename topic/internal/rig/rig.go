@@ -41,6 +41,7 @@ type Cluster struct {
 	Disks map[raftlog.NodeID]*simfs.FS
 	cut   map[raftlog.NodeID]bool
 	loss  float64
+	muted [2]raftlog.NodeID // raft frames from the first to the second are dropped
 	// incoming, if set, sees every incoming request, and rejects it by returning an error.
 	incoming func(from, to raftlog.NodeID, method string) error
 	// flow, if set, sees and may modify incoming stream data. An error breaks the stream.

@@ -53,7 +53,7 @@ func (c *Cache) Find(a wire.Address, p metastore.Partition, now time.Time) (stor
 	return p.Replicas[0].Node, true
 }
 
-// FindOther is like Find for a node whose own replica, if it has one, is closed or has failed. It
+// FindOther is like Find for a node whose own replica, if it has one, is new, closed or failed. It
 // passes over that node as over one that does not lead, and returns 0 if there is no other.
 func (c *Cache) FindOther(a wire.Address, p metastore.Partition, self storage.NodeID, now time.Time) (storage.NodeID, bool) {
 	if node, sure := c.Find(a, p, now); node != self {
