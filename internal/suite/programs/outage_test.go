@@ -231,7 +231,13 @@ func (o *outage) must(what string, op func(context.Context) error) {
 func (o *outage) setUp() {
 	c := o.c
 	o.note("%d founders, %d joiners, RebuildAfter %v; nodes count from 0", o.founders, o.joiners, o.rebuildAfter)
-	c.StartAll()
+	// Nodes that start in the same instant tick together, as real ones do not. With four slow ticks to draw
+	// from, over a quarter of their elections would be split, and three of those outlast silenceKnownAfter.
+	for i := range o.founders {
+		c.Start(i)
+		c.Sleep(slowTick / 8)
+	}
+	c.WaitReady()
 	c.Sleep(5 * time.Second) // the cluster's version is raised
 	o.topics = drawTopics(o.rng, o.founders)
 	for _, name := range slices.Sorted(maps.Keys(o.topics)) {
