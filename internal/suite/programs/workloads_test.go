@@ -376,18 +376,31 @@ func (p *program) restoreReplicas() {
 	}
 }
 
-// insist repeats a call, through members that stay, until it succeeds.
+// insist repeats a call, through members that stay, until it succeeds. It waits out the hold of
+// a backup, such as a base of the archive whose node has crashed.
 func (p *program) insist(what string, call func(context.Context, *stele.Node) error) {
 	p.c.T.Helper()
-	p.await(3*time.Minute, what, func() string {
+	const limit, backupHold = 3 * time.Minute, 5 * time.Minute // the latter is documented in backup.md
+	held := false
+	try := func() string {
 		ctx, cancel := context.WithTimeout(p.c.T.Context(), callWithin)
 		defer cancel()
 		at := pick(p.rng, p.members(func(i int) bool { return p.well(i) && p.stays(i) }))
-		if err := call(ctx, p.c.Node(at)); err != nil {
+		err := call(ctx, p.c.Node(at))
+		if held = errors.Is(err, stele.ErrRecordsHeld) && strings.Contains(err.Error(), "backup begun"); err != nil {
 			return fmt.Sprintf("at %s: %v", p.name(at), err)
 		}
 		return ""
+	}
+	p.await(limit, what, func() string {
+		if why := try(); !held {
+			return why
+		}
+		return ""
 	})
+	if held {
+		p.await(backupHold+time.Minute, what, try)
+	}
 }
 
 // checkTrials requires progress from every workload in the healed cluster, and then
