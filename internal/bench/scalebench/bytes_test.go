@@ -42,7 +42,7 @@ func startOnDisk(t *testing.T, nodes int) []*stele.Node {
 // bytesPerRecord returns what a cluster allocates for a record of 1 KiB. A simulated disk or
 // network would add its own copies.
 func bytesPerRecord(t *testing.T, nodes int) uint64 {
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+	if raceEnabled() {
 		t.Skip("the race detector makes pools drop buffers")
 	}
 	// Collections empty the pools, at a rate that depends on the heap of earlier tests.
@@ -125,4 +125,9 @@ func TestReusedBuffersKeepRecordsIntact(t *testing.T) {
 			require.NoError(t, view.Err())
 		}
 	}
+}
+
+func raceEnabled() bool {
+	info, ok := debug.ReadBuildInfo()
+	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }

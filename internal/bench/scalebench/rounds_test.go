@@ -63,7 +63,9 @@ func (c *counted) requireOneRound(name string, call func(goroutine int) error) {
 	alone := c.callTogether(1, call)
 	rounds := float64(c.callTogether(16, call)) / float64(alone)
 	c.T.Logf("%s: %.2f rounds per call", name, rounds)
-	assert.Less(c.T, rounds, 1.2, name)
+	if !raceEnabled() { // which shuffles the run queue, so that a round begins before all callers have run
+		assert.Less(c.T, rounds, 1.2, name)
+	}
 }
 
 // openKeys opens a store on its leader, or on the node that is after others behind it.
