@@ -133,7 +133,12 @@ func (c *cluster) finish(call *rpc.Call) error {
 
 func (c *cluster) await(what string, done func() bool) {
 	c.t.Helper()
+	c.awaitFor(patience, what, done)
+}
+
+func (c *cluster) awaitFor(limit time.Duration, what string, done func() bool) {
+	c.t.Helper()
 	for began := time.Now(); !done(); time.Sleep(50 * time.Millisecond) {
-		require.Less(c.t, time.Since(began), patience, "waiting until %s", what)
+		require.Less(c.t, time.Since(began), limit, "waiting until %s", what)
 	}
 }

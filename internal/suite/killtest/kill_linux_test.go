@@ -29,6 +29,7 @@ func TestStateUnderKillsAndPauses(t *testing.T) {
 		}
 		c.readAll(i)
 	}
+	c.awaitTrim(0) // the last one no longer holds the logs
 
 	for _, nodes := range [][]int{{0, 1, 2}, {0, 1}, {0, 1, 2}} {
 		c.kill(nodes...)
@@ -72,6 +73,7 @@ func TestStateUnderKillsAndPauses(t *testing.T) {
 // awaitTrim waits until each log has a new snapshot, and has been trimmed past its present end.
 func (c *cluster) awaitTrim(via int) {
 	const commands, snapshots = 0, 1
+	const hold = 5 * time.Minute // of a node that was killed while it caught up
 	before := map[string][]stele.OffsetRange{}
 	for _, topic := range registerTopics {
 		c.await(topic+" is available", func() bool {
@@ -82,7 +84,7 @@ func (c *cluster) awaitTrim(via int) {
 		})
 	}
 	for topic, old := range before {
-		c.await(topic+" is trimmed", func() bool {
+		c.awaitFor(patience+hold, topic+" is trimmed", func() bool {
 			var now []stele.OffsetRange
 			return c.call(via, "Offsets", topic, &now) == nil &&
 				now[snapshots].End > old[snapshots].End && now[commands].Start > old[commands].End
