@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/state"
 )
 
@@ -52,5 +53,29 @@ func TestARestoreMayOutlastManySnapshots(t *testing.T) {
 		held := f.start(0, r.Topic(), 0)
 		write(20)
 		require.Greater(f, f.start(0, r.Topic(), 0), held+10, "the log is trimmed again")
+	})
+}
+
+// The hold of each life outlasts it by five minutes, and so overlaps with the next.
+func TestANodeThatKeepsCrashingInRestoreDoesNotStopTrimming(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		f.Allow(time.Hour)
+		f.ctx = f.Ctx
+		cfg := state.Config{SnapshotBytes: 1 << 10}
+		r := f.open(0, new(tally), cfg)
+		f.add(r, 4, 1<<10)
+		var starts []stele.Offset
+		for range 13 {
+			node := f.Connect()
+			go func() { _, _ = state.Open(f.ctx, node, "list", &tally{restoreTakes: 50 * time.Second}, cfg) }()
+			for range 4 { // a snapshot each time
+				f.add(r, 1, 1<<10)
+				time.Sleep(10 * time.Second)
+			}
+			node.Abort()
+			time.Sleep(20 * time.Second)
+			starts = append(starts, f.start(0, r.Topic(), 0))
+		}
+		require.Greater(f, starts[12], starts[6], starts)
 	})
 }

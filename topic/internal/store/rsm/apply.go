@@ -19,18 +19,33 @@ import (
 func (r *Replica[R]) follow(ctx context.Context) error {
 	resumed, err := r.resume(ctx)
 	for again := false; err == nil; resumed, again = false, true {
-		release := r.holdLog(ctx, again)
-		if !resumed {
-			err = r.restore(ctx)
-		}
-		if err == nil {
-			err = r.applyLog(ctx)
-		}
-		if release(); errors.Is(err, errTrimmed) {
+		if err = r.catchUpAndApply(ctx, resumed, again); errors.Is(err, errTrimmed) {
 			err = nil
 		}
 	}
 	return err
+}
+
+// catchUpAndApply restores a snapshot, unless the machine has resumed or the log is complete and has
+// none. It then applies entries until that fails.
+func (r *Replica[R]) catchUpAndApply(ctx context.Context, resumed, again bool) (err error) {
+	var m *marker
+	from := r.progress().next
+	if !resumed {
+		if m, err = r.reader.findSnapshot(ctx); err != nil {
+			return err
+		}
+	}
+	if m != nil {
+		from = m.next
+	}
+	defer r.holdLog(ctx, from, again)()
+	if m != nil {
+		if err := r.restore(ctx, *m); err != nil {
+			return err
+		}
+	}
+	return r.applyLog(ctx)
 }
 
 // call runs code of the machine. Its error or panic stops the replica.
@@ -87,14 +102,11 @@ func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
 	return fmt.Errorf("%w: %s", ErrPosition, why)
 }
 
-// restore replaces the state with a snapshot, unless the log is complete and has none.
-func (r *Replica[R]) restore(ctx context.Context) error {
-	m, err := r.reader.findSnapshot(ctx)
-	if err != nil || m == nil {
-		return err
-	}
-	source := r.reader.readSnapshot(ctx, *m)
-	if err = r.call("Restore", func() error { return r.machine.Restore(source) }); err == nil {
+// restore replaces the state with a snapshot.
+func (r *Replica[R]) restore(ctx context.Context, m marker) error {
+	source := r.reader.readSnapshot(ctx, m)
+	err := r.call("Restore", func() error { return r.machine.Restore(source) })
+	if err == nil {
 		_, _ = io.Copy(io.Discard, source) // to verify it
 	}
 	if source.err != nil && source.err != io.EOF {

@@ -18,17 +18,19 @@ const (
 	maxHold = time.Hour
 )
 
-// holdLog keeps the part of the log that r has not applied from being trimmed, until r has caught up
-// or release is called. That keeps the snapshots too, because Log.trim begins with the commands.
+// holdLog keeps the entries from an offset on that r has not applied from being trimmed, until r has
+// caught up or release is called. That keeps the snapshots too, because Log.trim begins with the commands.
+// After a crash the hold lasts until it expires, so it must not cover what a snapshot replaces: a
+// node that keeps crashing would stop all trimming.
 // Unless atOnce is set, the hold begins after holdCheck, so that a quick start writes nothing.
-func (r *Replica[R]) holdLog(ctx context.Context, atOnce bool) (release func()) {
+func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bool) (release func()) {
 	l := r.log
 	lease := cut.Request{Backup: l.env.Rand(), Name: fmt.Sprint("for a state machine on ", l.env.Node)}
 	send := func(ctx context.Context, op cut.Op) error {
 		ctx, cancel := clock.WithTimeout(ctx, l.env.Clock, l.env.CallTimeout)
 		defer cancel()
-		lease.Op = op
-		lease.From, _ = r.applied()
+		next, _ := r.applied()
+		lease.Op, lease.From = op, max(next, from)
 		_, err := cut.Call(ctx, l.host, l.Commands(), lease)
 		return err
 	}

@@ -40,7 +40,14 @@ func (r *Replica[R]) progress() progress {
 // takeSnapshots takes the snapshots that are due, and trims the log behind them.
 func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 	var pause time.Duration
-	var untrimmed extent
+	var untrimmed, overdue extent // the newest and an older one to which the log could not be trimmed
+	trim := func() {
+		if r.log.trim(ctx, untrimmed) == nil {
+			untrimmed, overdue = extent{}, extent{}
+		} else if r.log.trim(ctx, overdue) == nil { // holds that overlap may never free the newest
+			overdue = untrimmed
+		}
+	}
 	for ctx.Err() == nil {
 		switch {
 		case r.isTurn(ctx):
@@ -52,12 +59,10 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 				pause = backoff.Next(pause, time.Second, 10*time.Minute)
 				_ = clock.Sleep(ctx, r.log.env.Clock, pause, nil) // the loop checks ctx
 			}
-			if r.log.trim(ctx, untrimmed) == nil {
-				untrimmed = extent{}
-			}
+			trim()
 		case untrimmed != extent{}:
-			if clock.Sleep(ctx, r.log.env.Clock, trimRetry, r.snapshotWake) == nil && r.log.trim(ctx, untrimmed) == nil {
-				untrimmed = extent{}
+			if clock.Sleep(ctx, r.log.env.Clock, trimRetry, r.snapshotWake) == nil {
+				trim()
 			}
 		default:
 			select {
