@@ -172,8 +172,7 @@ func (c *churnCluster) files(r *churnRow) *churnRow {
 }
 
 // Topics with distinct names are created, written and deleted. Apart from their tombstones in the
-// metadata, no goroutine, metric, file, journal row or memory remains on any node. The results
-// for 100,000 topics are in internal/testkit/testcluster/churn.jsonl.
+// metadata, no goroutine, metric, file, journal row or memory remains on any node.
 //
 //	STELE_LONG=1 go test ./internal/suite/e2e -run TestChurn -churn=100000 -churn.every=5000 -timeout 0 -v
 //
