@@ -66,9 +66,8 @@ func (l *Log) OnForeign(f func(error)) {
 // a mismatch, and returns the error for the log's caller.
 func (l *Log) verifyMarker() error {
 	err := l.logs.checkMarker(l.rel)
-	var marker *MarkerError
-	if errors.As(err, &marker) && marker.Kind != "" {
-		l.logs.disown(marker, l)
+	if marker := markerMismatch(err); marker != nil {
+		disown(l.logs.logsIn(marker.Dir, l), marker)
 	}
 	if e := l.foreign.Load(); err != nil && e != nil {
 		return e
@@ -80,35 +79,57 @@ func (l *Log) verifyMarker() error {
 // the directory's logs on a mismatch. The caller holds topics.
 func (s *logSet) verifyMarker(rel string) error {
 	err := s.checkMarker(rel)
-	var marker *MarkerError
-	if errors.As(err, &marker) && marker.Kind != "" {
-		s.disown(marker, nil)
+	marker := markerMismatch(err)
+	if marker == nil {
+		return err
+	}
+	logs := s.logsIn(marker.Dir, nil)
+	if len(logs) == 0 {
+		return err
+	}
+	// Holding topics keeps a directory in place, but a missing one may have been created
+	// meanwhile. Only a marker that is read after the logs were opened is theirs.
+	err = s.checkMarker(rel)
+	if marker := markerMismatch(err); marker != nil {
+		disown(logs, marker)
 	}
 	return err
 }
 
-// disown fails all open and staged logs in a topic directory whose marker (INCARNATION file)
-// does not match its name. It does not close them, because the caller may be inside one of their
-// methods.
+// markerMismatch returns the *MarkerError in err if it reports a mismatch, and otherwise nil.
+func markerMismatch(err error) *MarkerError {
+	var marker *MarkerError
+	if errors.As(err, &marker) && marker.Kind != "" {
+		return marker
+	}
+	return nil
+}
+
+// logsIn returns the open and staged logs in a topic directory whose marker was just read.
 //
-// The directory must be the one whose marker was read: either the caller holds topics, or by is
-// the log that read it. A directory moves only when none of its logs is open, so if by was
-// closed meanwhile, the open logs may belong to a replacement and disown does nothing.
-func (s *logSet) disown(marker *MarkerError, by *Log) {
+// Either the caller holds topics, or by is the log that read it. A directory moves only when
+// none of its logs is open, so if by was closed meanwhile, the open logs may belong to a
+// replacement and logsIn returns none.
+func (s *logSet) logsIn(dir string, by *Log) []*Log {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	if by != nil && s.mu.open[by.replica] != by && s.mu.staged[by.replica] != by {
-		s.mu.Unlock()
-		return
+		return nil
 	}
 	var logs []*Log
 	for _, all := range [...]map[ReplicaID]*Log{s.mu.open, s.mu.staged} {
 		for _, l := range all {
-			if topic, _, ok := topicOf(l.rel); ok && topic == marker.Dir {
+			if topic, _, ok := topicOf(l.rel); ok && topic == dir {
 				logs = append(logs, l)
 			}
 		}
 	}
-	s.mu.Unlock()
+	return logs
+}
+
+// disown fails the logs of a topic directory whose marker (INCARNATION file) does not match its
+// name. It does not close them, because the caller may be inside one of their methods.
+func disown(logs []*Log, marker *MarkerError) {
 	for _, l := range logs {
 		e := &LogClosedError{l.replica, marker}
 		if !l.foreign.CompareAndSwap(nil, e) {

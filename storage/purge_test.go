@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
+	"os"
 	"runtime"
 	"slices"
 	"sync"
@@ -123,6 +124,24 @@ func TestPurgeBesideOpen(t *testing.T) {
 	require.Greater(t, len(orders), runs*9/10)
 	require.Greater(t, opened, runs/4)
 	require.Positive(t, late)
+}
+
+// A check finds no directory, which is created and gets an open log before the check goes on.
+func TestCheckOfAMissingDirectorySparesItsSuccessor(t *testing.T) {
+	fs := simfs.New(1)
+	p := &purge{t: t, fs: fs, s: openMember(t, fs)}
+	var l *storage.Log
+	fs.SetHook(func(simfs.Op) error {
+		fs.SetHook(nil)
+		l = p.open(1, 1)
+		return os.ErrNotExist
+	})
+	checked := p.s.CheckTopicDir(p.dir(1))
+	require.NotNil(t, l)
+	p.holds(1, l, p.state(1, 1))
+	require.NoError(t, checked, "a mismatch would mean that the log is closed")
+	require.NoError(t, l.Close())
+	require.NoError(t, p.s.Close())
 }
 
 // purge is one interleaving.
