@@ -66,7 +66,7 @@ func (l *Log) OnForeign(f func(error)) {
 // a mismatch, and returns the error for the log's caller.
 func (l *Log) verifyMarker() error {
 	err := l.logs.checkMarker(l.rel)
-	if marker := markerMismatch(err); marker != nil {
+	if marker := asMismatch(err); marker != nil {
 		disown(l.logs.logsIn(marker.Dir, l), marker)
 	}
 	if e := l.foreign.Load(); err != nil && e != nil {
@@ -79,7 +79,7 @@ func (l *Log) verifyMarker() error {
 // the directory's logs on a mismatch. The caller holds topics.
 func (s *logSet) verifyMarker(rel string) error {
 	err := s.checkMarker(rel)
-	marker := markerMismatch(err)
+	marker := asMismatch(err)
 	if marker == nil {
 		return err
 	}
@@ -90,14 +90,14 @@ func (s *logSet) verifyMarker(rel string) error {
 	// Holding topics keeps a directory in place, but a missing one may have been created
 	// meanwhile. Only a marker that is read after the logs were opened is theirs.
 	err = s.checkMarker(rel)
-	if marker := markerMismatch(err); marker != nil {
+	if marker := asMismatch(err); marker != nil {
 		disown(logs, marker)
 	}
 	return err
 }
 
-// markerMismatch returns the *MarkerError in err if it reports a mismatch, and otherwise nil.
-func markerMismatch(err error) *MarkerError {
+// asMismatch returns the *MarkerError in err if it reports a mismatch, and otherwise nil.
+func asMismatch(err error) *MarkerError {
 	var marker *MarkerError
 	if errors.As(err, &marker) && marker.Kind != "" {
 		return marker
