@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -31,12 +32,12 @@ func fake(t *testing.T, handle http.HandlerFunc) (addr string, asked *atomic.Int
 	return strings.TrimPrefix(s.URL, "http://"), asked
 }
 
-// hangUp ends the connection in the middle of an answer.
 func writeRetry(w http.ResponseWriter, status int, text string) {
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(api.AnswerError{Error: text, Outcome: stele.OutcomeRetry.String()})
 }
 
+// hangUp ends the connection in the middle of an answer.
 func hangUp(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
 func takesTwo(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "ok 2 0 0\nend 2\n") }
@@ -76,6 +77,26 @@ func TestProduceOutcomes(t *testing.T) {
 	second, asked := fake(t, takesTwo)
 	mustRun(t, "a\nb\n", "produce", "-topic", "t", "-http", "127.0.0.1:1,"+second)
 	require.EqualValues(t, 1, asked.Load(), "nobody was there, so nothing can have been appended")
+}
+
+// A node that stops resets the connections that it has not begun to serve. It has read no body,
+// so the change is not in doubt.
+func TestUnreadBodyGoesToTheNextNode(t *testing.T) {
+	stopping := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			_ = conn.(*net.TCPConn).SetLinger(0)
+			_ = conn.Close()
+		}
+	}))
+	defer stopping.Close()
+	for command, handle := range map[string]http.HandlerFunc{
+		"produce": takesTwo,
+		"create":  func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"name":"t"}`) },
+	} {
+		second, asked := fake(t, handle)
+		mustRun(t, "a\nb\n", command, "-topic", "t", "-http", stopping.Listener.Addr().String()+","+second)
+		require.EqualValues(t, 1, asked.Load(), command)
+	}
 }
 
 // A reader goes on at the next node where it was, even if it was given nothing

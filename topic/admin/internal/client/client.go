@@ -41,7 +41,7 @@ type Credentials struct {
 func New(addrs []string, timeout time.Duration, creds Credentials) *Client {
 	return &Client{Addrs: addrs, Timeout: timeout, creds: creds, http: &http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
 		DialContext:     (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
-		TLSClientConfig: creds.TLS, TLSHandshakeTimeout: 5 * time.Second,
+		TLSClientConfig: creds.TLS, TLSHandshakeTimeout: 5 * time.Second, ExpectContinueTimeout: holdTime,
 		MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true,
 	}}}
 }
@@ -126,14 +126,14 @@ func (c *Client) attempt(ctx context.Context, each time.Duration, f func(ctx con
 }
 
 // Do sends one request to one node. The caller closes the body of an answer
-// that is not an error. Whoever was not reached at all cannot have done
-// anything: that is retry; a connection that broke later is unknown, except
-// where the request only reads.
+// that is not an error. A node that was not reached, or did not get the body,
+// has done nothing: that is retry. A connection that broke later is unknown,
+// unless the request only reads.
 func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Values, body []byte) (*http.Response, error) {
-	if body == nil {
+	if len(body) == 0 {
 		return c.Stream(ctx, addr, method, path, query, nil)
 	}
-	return c.Stream(ctx, addr, method, path, query, bytes.NewReader(body))
+	return c.Stream(ctx, addr, method, path, query, &heldBody{rest: bytes.NewReader(body)})
 }
 
 // send returns the response to a request, whatever its status.
@@ -163,10 +163,15 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 	if c.creds.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.creds.Token)
 	}
+	body, held := content.(*heldBody)
+	if held {
+		req.ContentLength = body.rest.Size()
+		req.Header.Set("Expect", "100-continue")
+	}
 	answer, err := c.http.Do(req)
 	if err != nil {
 		outcome := stele.OutcomeUnknown
-		if !reached || method == http.MethodGet {
+		if !reached || method == http.MethodGet || held && body.withdraw() {
 			outcome = stele.OutcomeRetry
 		}
 		if errors.As(err, new(*tls.CertificateVerificationError)) && len(c.Addrs) == 1 {
