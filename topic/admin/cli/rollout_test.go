@@ -119,7 +119,8 @@ func (w *majorityWatch) sample(partitions int) {
 		for _, g := range status.Groups {
 			if g.Topic == "lines" && g.Error == "" {
 				r := replicaOf{p, g.Partition}
-				if w.last[r] = g.HighWatermark; g.Role == "leader" && !g.Readable {
+				elected := isLeader(g.Role) || g.Role == "candidate" // the role is read before the watermark
+				if w.last[r] = g.HighWatermark; elected && !g.Readable {
 					w.last[r] = before[r] // a new leader reports none until it has committed an entry
 				}
 				marks[g.Partition] = append(marks[g.Partition], w.last[r])
