@@ -296,7 +296,8 @@ func (l *eventLoop) reportTopics(gone, now []Topic) {
 	}
 	for _, t := range now {
 		last, known := l.topics[t.Incarnation]
-		if l.recordTopic(t); unlisted(t) {
+		l.recordTopic(t)
+		if unlisted(t) {
 			continue
 		}
 		if f := l.events.TopicCreated; (!known || unlisted(last)) && f != nil {

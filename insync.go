@@ -69,7 +69,8 @@ func (n *Node) InSyncHandler() http.Handler {
 	}
 	check := n.inSync()
 	return probeHandler(func() (ok bool, code, reason string) {
-		if reason = check.Missing(); n.isClosed() || n.failure() != nil {
+		reason = check.Missing()
+		if n.isClosed() || n.failure() != nil {
 			reason = n.Readiness().String()
 		}
 		if reason != "" {

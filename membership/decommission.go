@@ -295,7 +295,8 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 			b.Known, b.Count = true, 0
 		case StepMark:
 			forced := k.Liveness.Departure.Forced()
-			if k.Liveness.Departure = metastore.Leaves; forced {
+			k.Liveness.Departure = metastore.Leaves
+			if forced {
 				k.force()
 			}
 		case StepTransfer:

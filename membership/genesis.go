@@ -309,7 +309,8 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		}
 	}
 	if ask.Kind == AskProbe {
-		if askInto([]Peer{self}); !round.Reached() {
+		askInto([]Peer{self})
+		if !round.Reached() {
 			return nil, g.noteSelfUnreachable(round)
 		}
 	}

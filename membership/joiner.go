@@ -356,7 +356,8 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 		if err := j.recordAttempt(ctx, Reply{}, err); err != nil {
 			return g.State(), err
 		}
-		if g.pollFounding(ctx); g.State().Belongs() {
+		g.pollFounding(ctx)
+		if g.State().Belongs() {
 			return g.State(), nil
 		}
 		if err := clock.Sleep(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {

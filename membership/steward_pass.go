@@ -116,7 +116,8 @@ func (s *Steward) markDead(ctx context.Context, f *Facts) {
 		return
 	}
 	for i, m := range j.Marks {
-		if k := f.member(m.Node); i < len(results) && results[i] == nil {
+		k := f.member(m.Node)
+		if i < len(results) && results[i] == nil {
 			s.cfg.Logger.Warn("marked a member dead", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.Duration("silent", k.Silent))
 			s.emit(Event{Kind: EventDead, Node: k.Node, Name: k.Name})
 		}

@@ -362,7 +362,8 @@ func (c *TopicCursor) advance(current map[raftlog.Incarnation]*Topic) (changes [
 		if old := c.seen[i]; old != t || t == nil {
 			changes = append(changes, TopicChange{i, old, t})
 		}
-		if c.seen[i] = t; t == nil {
+		c.seen[i] = t
+		if t == nil {
 			delete(c.seen, i)
 		}
 	}

@@ -35,7 +35,8 @@ func TestTopicChangesReproduceTheCatalog(t *testing.T) {
 			require.Equal(t, to == 5 || snapshot || overflow, rescanned)
 			for _, c := range changes {
 				require.Same(t, mirror[c.Incarnation], c.Old)
-				if mirror[c.Incarnation] = c.New; c.New == nil {
+				mirror[c.Incarnation] = c.New
+				if c.New == nil {
 					delete(mirror, c.Incarnation)
 				}
 			}

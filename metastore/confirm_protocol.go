@@ -204,7 +204,8 @@ func (q confirmRequest) encode() []byte {
 	b := append([]byte{confirmVersion}, q.Nonce[:]...)
 	b = appendUint(appendUint(appendUint(b, q.Epoch), uint64(q.Replica)), uint64(q.Index))
 	b = appendReplicas(appendReplicas(b, q.Voters), q.Outgoing)
-	if b = append(b, byte(q.Claim.Kind)); q.Claim.Kind == proof.DeadIncarnation {
+	b = append(b, byte(q.Claim.Kind))
+	if q.Claim.Kind == proof.DeadIncarnation {
 		return append(b, q.Claim.Incarnation[:]...)
 	}
 	return appendUint(appendUint(b, q.Claim.Group), q.Claim.Replica)

@@ -189,7 +189,8 @@ func scanRange(r pebble.Reader, first, end []byte, f func(key, value []byte) err
 func prefixEnd(prefix []byte) []byte {
 	b := slices.Clone(prefix)
 	for i := len(b) - 1; i >= 0; i-- {
-		if b[i]++; b[i] != 0 {
+		b[i]++
+		if b[i] != 0 {
 			return b[:i+1]
 		}
 	}

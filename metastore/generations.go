@@ -204,7 +204,8 @@ func readCurrent[T any](d *database, f func(*tx) T) (T, error) {
 		for {
 			g := d.generation()
 			t := newTx(stateView{engineOf(d), g})
-			if found := f(t); d.generation() == g {
+			found := f(t)
+			if d.generation() == g {
 				return found, t.err
 			}
 		}

@@ -82,7 +82,8 @@ func loadState(v view, newest CommandType) (applied, *catalog, error) {
 func checkReadable(v view, newest CommandType) error {
 	t := newTx(v)
 	if _, ok := t.applied(); ok {
-		if f := t.format(); t.err == nil {
+		f := t.format()
+		if t.err == nil {
 			if err := f.check(newest); err != nil {
 				return err
 			}

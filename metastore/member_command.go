@@ -170,7 +170,8 @@ func (c heartbeats) apply(t *tx) (any, error) {
 	results := make([]error, len(c))
 	for i, h := range c {
 		m, err := t.memberWithNonce(h.Node, h.Nonce)
-		if results[i] = err; err != nil {
+		results[i] = err
+		if err != nil {
 			continue
 		}
 		t.changes = append(t.changes, change{members: true, quiet: !m.Liveness.Dead})

@@ -137,7 +137,8 @@ func (m *mirror) follow() {
 		had := s.machine.applied().Index
 		index, err := m.ask(s.lifetime, q, q.wait+m.patience(failures))
 		advanced = index > had
-		if failures++; err == nil {
+		failures++
+		if err == nil {
 			failures = 1
 		}
 		if now := m.Status().Leader != 0; now != connected && s.lifetime.Err() == nil {
@@ -185,7 +186,8 @@ func (m *mirror) ask(ctx context.Context, q mirrorRequest, timeout time.Duration
 		next := nextSource(m.s.Members(), source, rand.Int())
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if m.mu.err = err; m.mu.loaded && m.mu.source == source {
+		m.mu.err = err
+		if m.mu.loaded && m.mu.source == source {
 			m.mu.source = next
 		}
 	}

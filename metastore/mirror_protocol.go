@@ -119,7 +119,8 @@ func (u *mirrorUpdate) encode() []byte {
 
 func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	d, u := newDecoder(b), &mirrorUpdate{}
-	if d.Version(mirrorVersion); d.Bool() {
+	d.Version(mirrorVersion)
+	if d.Bool() {
 		u.refusal = &ClusterVersionError{Needs: versionOfMirrors, Has: d.Uvarint()}
 		for range d.Count(1) {
 			u.refusal.Behind = append(u.refusal.Behind, d.String(maxMemberName))
@@ -216,7 +217,8 @@ func (m *machine) changesSince(since raftlog.Index) *mirrorUpdate {
 	defer m.mu.Unlock()
 	c, log := m.mu.catalog, &m.mu.changeLog
 	u := &mirrorUpdate{index: m.mu.at.Index, changedAt: m.mu.changedAt, conf: m.mu.at.Conf, summary: c.summary}
-	if u.nextReplica = 0; u.changedAt <= since {
+	u.nextReplica = 0
+	if u.changedAt <= since {
 		u.recoveries = nil
 	}
 	if u.complete = since == 0 || since < log.since; u.complete {

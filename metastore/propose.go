@@ -145,7 +145,8 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		case raftlog.OutcomeRefused:
 			return nil, unlessUnknown(maybe, a.err)
 		case raftlog.OutcomeUnknown:
-			if maybe = a.err; !idempotent(c) {
+			maybe = a.err
+			if !idempotent(c) {
 				return nil, s.finalError(ctx, a.err)
 			}
 		case raftlog.OutcomeRetry:
@@ -153,7 +154,8 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 				return nil, unlessUnknown(maybe, a.err)
 			}
 			if isDiskFull(a.err) {
-				if full = a.err; c.kind() == typeAllocateProducer { // the producer retries, and reports the cause to its callers
+				full = a.err
+				if c.kind() == typeAllocateProducer { // the producer retries, and reports the cause to its callers
 					return nil, unlessUnknown(maybe, full)
 				}
 			}

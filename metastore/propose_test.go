@@ -311,7 +311,8 @@ func TestOutcomesOfChanges(t *testing.T) {
 		times := 0
 		c.mu.Lock()
 		c.fault = func(_ raftlog.NodeID, handled bool) error {
-			if times++; times > 1 {
+			times++
+			if times > 1 {
 				return nil
 			}
 			c.append(createTopic{inc(50), "taken", TopicConfig{}})
@@ -453,7 +454,8 @@ func TestAStateWithoutItsLogIsRefused(t *testing.T) {
 	config := Config{FS: fs, Dir: "db", Node: 1, Replica: 11, Genesis: testGenesis(1), Caller: &fakeNode{}}
 	var options raftlog.GroupOptions
 	unknown := func(o raftlog.GroupOptions) (group, error) {
-		if options = o; o.Create == nil {
+		options = o
+		if o.Create == nil {
 			return nil, raftlog.Refused(raftlog.ErrUnknownReplica)
 		}
 		return nil, errors.New("created")

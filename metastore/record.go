@@ -193,7 +193,8 @@ func (d *decoder) config() (c TopicConfig) {
 		case 3:
 			c.MaxBatchBytes = uint32(v)
 		case 4:
-			if c.MaxRecordBytes = uint32(v); !c.limitsRecords() {
+			c.MaxRecordBytes = uint32(v)
+			if !c.limitsRecords() {
 				d.Failf("config field %d is its default", id)
 			}
 		case 5:
@@ -204,7 +205,8 @@ func (d *decoder) config() (c TopicConfig) {
 		case 6:
 			c.Retention.Bytes = int64(v)
 		case 7:
-			if c.Compact = true; v != 1 {
+			c.Compact = true
+			if v != 1 {
 				d.Failf("config field %d is %d", id, v)
 			}
 		case 8, 9, 10:
@@ -316,10 +318,12 @@ func (d *decoder) topicRecord() (t topicHead) {
 	if version >= 4 {
 		t.links = d.links()
 	}
-	if t.staged = version == 5; version >= 6 {
+	t.staged = version == 5
+	if version >= 6 {
 		t.staged, t.grownFrom = d.Bool(), d.grownFrom(t.Config.Partitions)
 	}
-	if t.wasCompacted = version == 7; version != t.version() {
+	t.wasCompacted = version == 7
+	if version != t.version() {
 		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)
 	}
 	if t.Deletion.Number == 0 && t.State > TopicDeleted {

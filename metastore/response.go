@@ -212,7 +212,8 @@ func (d *decoder) topic(readHead func(*decoder) topicHead) *Topic {
 func appendErrors(b []byte, each []error) []byte {
 	b = appendUint(b, uint64(len(each)))
 	for _, err := range each {
-		if b = codec.AppendBool(b, err != nil); err != nil {
+		b = codec.AppendBool(b, err != nil)
+		if err != nil {
 			b = appendError(b, err)
 		}
 	}

@@ -173,7 +173,8 @@ func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 						mu.Lock()
 						sent += len(b)
 						mu.Unlock()
-						if left -= len(b); broken && left < 0 {
+						left -= len(b)
+						if broken && left < 0 {
 							return fault(s, b)
 						}
 						return s.PipeWriter.Write(b)
@@ -231,7 +232,8 @@ func TestSnapshotSenderDies(t *testing.T) {
 		c.streams = func(to raftlog.NodeID, s *stream) *stream {
 			left := 90 << 10
 			return s.through(func(b []byte) (int, error) {
-				if left -= len(b); left < 0 && dying.CompareAndSwap(false, true) {
+				left -= len(b)
+				if left < 0 && dying.CompareAndSwap(false, true) {
 					reached <- to
 					advance(time.Second)
 				}
@@ -261,7 +263,8 @@ func TestSnapshotsBackOff(t *testing.T) {
 			opened.Add(1)
 			left := 200 << 10
 			return s.through(func(b []byte) (int, error) {
-				if left -= len(b); left < 0 && len(b) > 1<<10 && !healed.Load() {
+				left -= len(b)
+				if left < 0 && len(b) > 1<<10 && !healed.Load() {
 					b = slices.Clone(b)
 					b[len(b)/2] ^= 1
 				}

@@ -89,7 +89,8 @@ func (a snapshotResponse) encode() []byte {
 	if a.kind == responseRefused {
 		return codec.AppendBytes(b, a.reason[:min(len(a.reason), maxErrorText)])
 	}
-	if b = appendUint(b, uint64(a.term)); a.hash != nil {
+	b = appendUint(b, uint64(a.term))
+	if a.hash != nil {
 		b = append(b, a.hash[:]...)
 	}
 	return b

@@ -62,7 +62,8 @@ func (st *staging) header(f format, at applied) ([]byte, error) {
 func (st *staging) put(key, value []byte) error {
 	p := pair{append([]byte(nil), key...), append([]byte{}, value...)}
 	st.buffered = append(st.buffered, p)
-	if st.size += len(key) + len(value); st.size < chunkTarget {
+	st.size += len(key) + len(value)
+	if st.size < chunkTarget {
 		return nil
 	}
 	return st.flush()

@@ -91,7 +91,8 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 		return raftlog.Retry(err)
 	}
 	response, behind := s.response(h, rest), []byte(nil)
-	if response.term = state.Hard.Term; rest {
+	response.term = state.Hard.Term
+	if rest {
 		behind = request.behind
 	}
 	log := s.store.config.Logger.With(zap.Stringer("to", from), zap.Uint64("index", uint64(h.at.Index)))
@@ -185,7 +186,8 @@ func (s *sources) retain(h *heldSource) bool {
 }
 
 func (h *heldSource) useLocked() {
-	if h.users++; h.drop != nil {
+	h.users++
+	if h.drop != nil {
 		h.drop.Stop()
 	}
 }
@@ -222,7 +224,8 @@ func (s *sources) agreed(h *heldSource, sum digest) {
 func (s *sources) release(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h.users--; h.users == 0 && !s.mu.closed {
+	h.users--
+	if h.users == 0 && !s.mu.closed {
 		h.drop = s.clock.AfterFunc(sourceTTL, func() { s.evict(h) })
 	}
 }
@@ -232,7 +235,8 @@ func (s *sources) release(h *heldSource) {
 func (s *sources) forget(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h.users--; h.users == 0 {
+	h.users--
+	if h.users == 0 {
 		s.evictLocked(h)
 	}
 }

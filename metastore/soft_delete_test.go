@@ -73,7 +73,8 @@ func TestSoftDeletionTransitions(t *testing.T) {
 			before, _ := newTx(v).topic(inc(1))
 			got, refusal := v.exec(t, c)
 			after, live := newTx(v).topic(inc(1))
-			if w := want[i]; state == TopicDeleting && c == next {
+			w := want[i]
+			if state == TopicDeleting && c == next {
 				require.ErrorIs(t, refusal, ErrTopicDeleting, "%v, %T %+v", state, c, c)
 			} else if w.err != nil {
 				require.ErrorIs(t, refusal, w.err, "%v, %T %+v", state, c, c)

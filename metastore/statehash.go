@@ -147,7 +147,8 @@ func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes 
 		err := db.run(func() error {
 			return scanRange(r, first, end, func(key, value []byte) error {
 				d.add(key, value)
-				if size += len(key) + len(value); size < hashSlice {
+				size += len(key) + len(value)
+				if size < hashSlice {
 					return nil
 				}
 				last = slices.Clone(key)
@@ -259,7 +260,8 @@ func (h *hashes) add(c *hashedState) {
 func (h *hashes) dropLocked(i int) []*hashedState {
 	c := h.mu.candidates[i]
 	h.mu.candidates = slices.Delete(h.mu.candidates, i, i+1)
-	if c.gone = true; c.hashing {
+	c.gone = true
+	if c.hashing {
 		return nil // the hashing goroutine releases it
 	}
 	return []*hashedState{c}
@@ -501,7 +503,8 @@ func (h *hashes) trimLimit(durable raftlog.Index) raftlog.Index {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if c := h.mu.agreed; c != nil && c.at.Index < durable {
-		if h.mu.trims++; h.mu.trims <= maxHeldBack {
+		h.mu.trims++
+		if h.mu.trims <= maxHeldBack {
 			return c.at.Index
 		}
 	}

@@ -42,7 +42,8 @@ func (c swapSetting) check() error {
 
 func (c swapSetting) apply(t *tx) (any, error) {
 	value, err := t.get(keyString(tableSetting, c.To.Key))
-	switch t.fail(err); string(value) {
+	t.fail(err)
+	switch string(value) {
 	case c.To.Value:
 		return nil, nil
 	case c.From:

@@ -33,7 +33,8 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 			return Topic{}, err
 		}
 		from, to := t.Config, t.Config
-		switch change(&to); {
+		change(&to)
+		switch {
 		case to.Partitions != from.Partitions:
 			return Topic{}, invalid("TopicConfig.Partitions", to.Partitions, "%d; use AddPartitions", from.Partitions)
 		case to.Replicas != from.Replicas:

@@ -287,7 +287,8 @@ func (c setRetention) apply(t *tx) (any, error) {
 		return nil, err
 	}
 	if head.Config.Retention != c.Retention {
-		if head.Config.Retention = c.Retention; head.Config.Compact && !c.Retention.IsZero() { // only the updateTopic command may combine the two
+		head.Config.Retention = c.Retention
+		if head.Config.Compact && !c.Retention.IsZero() { // only the updateTopic command may combine the two
 			return nil, invalid("TopicConfig.Retention", c.Retention, "none in a compacted topic")
 		}
 		t.putConfig(c.Incarnation, head)

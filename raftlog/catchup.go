@@ -165,7 +165,8 @@ func (c *catchUp) afterEffects(g *Group) {
 		return
 	}
 	c.loop.exclusively(g, func() {
-		if c.update(g); g.loop.core.HasEffects() {
+		c.update(g)
+		if g.loop.core.HasEffects() {
 			c.loop.mark(g)
 		}
 	})

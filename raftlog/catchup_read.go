@@ -88,7 +88,8 @@ func readBatch(reads []logRead, limit int) []logRead {
 	for i := range reads {
 		r := &reads[i]
 		r.err = r.do()
-		if limit -= entriesSize(r.slice.entries); limit <= 0 {
+		limit -= entriesSize(r.slice.entries)
+		if limit <= 0 {
 			return reads[:i+1]
 		}
 	}

@@ -133,7 +133,8 @@ func (g *Group) SetDamaged(damaged bool) {
 	l := g.host.loop
 	g.host.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() {
-			if g.loop.damaged = damaged; g.loop.open(l) {
+			g.loop.damaged = damaged
+			if g.loop.open(l) {
 				l.setDisk(g)
 			}
 		})

@@ -93,7 +93,8 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 		if entry.Kind == storage.EntryNormal {
 			continue
 		}
-		if conf = confAfter(conf, entry); entry.Index <= e.Commit {
+		conf = confAfter(conf, entry)
+		if entry.Index <= e.Commit {
 			e.Confs = e.Confs[:0]
 		}
 		e.Confs = append(e.Confs, conf)

@@ -19,7 +19,8 @@ func survivor(id ReplicaID, voters []ReplicaID, commit Index, files int, terms .
 		Log:  storage.LogPosition{StartIndex: 1, StartTerm: 1, LastIndex: 1, LastTerm: 1},
 	}
 	for i, term := range terms {
-		if index := Index(i + 2); i < files {
+		index := Index(i + 2)
+		if i < files {
 			st.Log.LastIndex, st.Log.LastTerm = index, term
 		} else {
 			st.Tail = append(st.Tail, storage.Entry{Index: index, Term: term, Data: fmt.Append(nil, term, index)})

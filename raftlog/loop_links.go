@@ -187,7 +187,8 @@ func (l *loop) pingWhileBusy() {
 		if round := ks.lastRound.Load(); round != last {
 			last, late = round, 0
 		}
-		if late += l.lateAfter(); last == nil || late > h.cfg.StallTimeout || h.Failed() != nil {
+		late += l.lateAfter()
+		if last == nil || late > h.cfg.StallTimeout || h.Failed() != nil {
 			continue
 		}
 		ks.late.Reset(l.lateAfter())

@@ -126,7 +126,8 @@ func (m *mailbox) takeDue(shards []*shard) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, s := range shards {
-		if in := &m.mu.filled.shards[i]; len(s.due) == 0 {
+		in := &m.mu.filled.shards[i]
+		if len(s.due) == 0 {
 			s.due, in.due = in.due, s.due
 		}
 	}

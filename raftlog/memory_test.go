@@ -141,7 +141,8 @@ type lossySender struct {
 
 func (s *lossySender) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	if class == raftlog.ClassAppend && (s.from == 3 || to == 3) {
-		if s.sent++; s.sent%5 == 0 {
+		s.sent++
+		if s.sent%5 == 0 {
 			return
 		}
 	}

@@ -112,7 +112,8 @@ func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
 	}
 	prev, commit, entries := Index(m.GetIndex()), Index(m.GetCommit()), Index(len(m.GetEntries()))
 	if last := prev + entries; last > w.sent {
-		if w.sent = last; w.timed == 0 && entries > 0 {
+		w.sent = last
+		if w.timed == 0 && entries > 0 {
 			w.timed, w.timedAt = last, l.ticks
 		}
 	}

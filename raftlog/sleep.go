@@ -49,7 +49,8 @@ func (p partner) send(r sleepRecord) {
 // heartbeats.
 func (l *loop) trySleep(g *Group) bool {
 	s, core := &g.loop.sleep, g.loop.core
-	if s.quiet++; s.last != core.last {
+	s.quiet++
+	if s.last != core.last {
 		s.last, s.quiet = core.last, 0
 	}
 	if !l.links.enabled || g.id == MetadataGroup || s.quiet <= l.h.cfg.ElectionTicks/2 ||

@@ -230,7 +230,8 @@ func (c *Core) basicStatus() Status {
 		LogStart: c.tail.start, Commit: c.hard.Commit, Applied: c.applied, Durable: c.tail.last(), Last: c.last,
 		Conf: c.conf, ConfIndex: c.confIndex, ConfPending: c.confPending(), ConfSafe: c.confSafe(),
 	}
-	if s.SinceLeader = -1; c.isLeader() {
+	s.SinceLeader = -1
+	if c.isLeader() {
 		c.unsettled(func(ReplicaID) { s.unsettled++ })
 		s.SinceLeader, s.Settled = 0, s.unsettled == 0
 	} else if c.leaderHeard != 0 {

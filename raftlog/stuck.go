@@ -25,7 +25,8 @@ func (l *loop) watchCommits(g *Group) {
 		w.commit, w.ticks = core.hard.Commit, 0
 		return
 	}
-	if w.ticks++; w.ticks < stuckElections*core.opts.ElectionTicks || g.id == MetadataGroup || g.loop.isStuck() {
+	w.ticks++
+	if w.ticks < stuckElections*core.opts.ElectionTicks || g.id == MetadataGroup || g.loop.isStuck() {
 		return
 	}
 	w.term, w.until = core.hard.Term, core.last

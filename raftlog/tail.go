@@ -155,7 +155,8 @@ func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 func copyEntries(from []*pb.Entry, maxSize uint64) []*pb.Entry {
 	n, size := 1, uint64(entrySize(from[0]))
 	for ; n < len(from); n++ {
-		if size += uint64(entrySize(from[n])); size > maxSize {
+		size += uint64(entrySize(from[n]))
+		if size > maxSize {
 			break
 		}
 	}
@@ -276,7 +277,8 @@ func (t *tail) preload() (err error) {
 			return &OlderReadError{Index: next, Cause: err}
 		}
 		for _, e := range toRaftEntries(read) {
-			if size += entrySize(e); size > maxPreloadBytes {
+			size += entrySize(e)
+			if size > maxPreloadBytes {
 				return nil
 			}
 			entries = append(entries, e)

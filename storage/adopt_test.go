@@ -65,7 +65,8 @@ func TestAnUnmarkedDirectoryIsAdopted(t *testing.T) {
 	for _, entry := range []string{unmarkedBase, "lost~1", "topics/lost", "topics/orders@" + testIncarnation.String(), "quarantine/orders@" + testIncarnation.String() + "~4"} {
 		fs, cfg := stopped(t, 1)
 		cfg.Entry = entry
-		if at := "/node/" + entry; entry != "lost~1" && entry != unmarkedBase {
+		at := "/node/" + entry
+		if entry != "lost~1" && entry != unmarkedBase {
 			require.NoError(t, fs.Rename("/node/"+unmarkedBase, at))
 		}
 		before := contents(t, fs, "/node")

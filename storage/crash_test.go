@@ -189,7 +189,8 @@ func openTwice(seed uint64, cfg storage.Config) error {
 		n := 0
 		w.setFault(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "journal/checkpoint.") {
-				if n++; n == 4 { // open synced three
+				n++
+				if n == 4 { // open synced three
 					return fault
 				}
 			}

@@ -168,7 +168,8 @@ func (w *crashSim) setFault(h simfs.Hook) {
 func failNth(n int64, err error, aim func(simfs.Op) bool) simfs.Hook {
 	return func(op simfs.Op) error {
 		if aim(op) {
-			if n--; n == 0 {
+			n--
+			if n == 0 {
 				return err
 			}
 		}
@@ -340,7 +341,8 @@ func (w *crashSim) frame(m model) ([]storage.Frame, error) {
 		}
 	default:
 		w.appendFrame(r, &f)
-		if frames := []storage.Frame{f}; w.prewrites() {
+		frames := []storage.Frame{f}
+		if w.prewrites() {
 			return frames, w.prewrite(r, frames)
 		}
 	}
@@ -584,7 +586,8 @@ func (w *crashSim) checkpoint() error {
 		if !strings.HasPrefix(op.Path, "/node/journal/") {
 			return // a log that is being synced cannot be closed by a round
 		}
-		if n--; n == 0 {
+		n--
+		if n == 0 {
 			w.between = nil
 			inner = w.round(w.rng.IntN(3) == 0)
 		}

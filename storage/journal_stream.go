@@ -81,7 +81,8 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 			}
 		}
 	})
-	if flush(); err != nil {
+	flush()
+	if err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
 	return j.finishRound(h)

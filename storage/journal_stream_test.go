@@ -43,7 +43,8 @@ func TestOpenStreamsALargeTail(t *testing.T) {
 		disk.SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpWrite && strings.HasSuffix(op.Path, journalSuffix) {
 				largest = max(largest, op.Length)
-				if writes++; writes == crashAt {
+				writes++
+				if writes == crashAt {
 					return simfs.ErrCrashed
 				}
 			}

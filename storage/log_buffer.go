@@ -213,7 +213,8 @@ func (b *logBuffer) shrink(keep int) {
 		keep = 0
 	}
 	for ; n > 0 && b.mu.blocks[n-1].mem != nil; n-- {
-		if keep -= len(*b.mu.blocks[n-1].mem); keep < 0 {
+		keep -= len(*b.mu.blocks[n-1].mem)
+		if keep < 0 {
 			break
 		}
 	}

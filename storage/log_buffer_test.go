@@ -255,7 +255,8 @@ func TestBufferedLogsSurviveCrashes(t *testing.T) {
 				}))
 				var err error
 				for step := 0; step < steps && err == nil; step++ {
-					if i := rng.IntN(logs) * rng.IntN(2); rng.IntN(12) == 0 {
+					i := rng.IntN(logs) * rng.IntN(2)
+					if rng.IntN(12) == 0 {
 						err = s.checkpoint()
 					} else if err = s.commit(i); err == nil {
 						acked[i] = s.length(i)
@@ -332,7 +333,8 @@ func TestBackgroundWriteErrors(t *testing.T) {
 			s.commitToAll(t, 2)
 			synctest.Wait()
 			s.requireEntries(t, 0, 2)
-			if err := s.checkpoint(); errno == syscall.EIO {
+			err := s.checkpoint()
+			if errno == syscall.EIO {
 				require.ErrorAs(t, err, new(*storage.LogsFailedError))
 			} else {
 				require.NoError(t, err, "the write is repeated through the page cache")

@@ -109,7 +109,8 @@ func (l *Log) writeFile(s *segment, pos int64, p []byte, direct bool) error {
 	for rest := (span{pos, end}); rest.from < end; {
 		var gap span
 		gap, rest = l.prewrites.nextGap(rest)
-		if part := p[gap.from-pos : gap.to-pos]; direct {
+		part := p[gap.from-pos : gap.to-pos]
+		if direct {
 			err = l.writeDirectLocked(s, f, part, gap.from)
 		} else {
 			err = writeFull(f, part, gap.from)

@@ -105,7 +105,8 @@ func (v *Verifier) Reread() (n int64, err error) {
 	until := v.fix + 1
 	for v.at.index < until {
 		read, err := v.step(rereadChunk, until)
-		if n += read; read == 0 || err != nil {
+		n += read
+		if read == 0 || err != nil {
 			return n, err
 		}
 	}

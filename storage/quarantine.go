@@ -144,7 +144,8 @@ func readQuarantined(fsys FS, root, base string) QuarantinedDir {
 	if err == nil {
 		from, d.Reason, err = decodeReason(text)
 	}
-	if d.ReasonErr = err; err == nil {
+	d.ReasonErr = err
+	if err == nil {
 		d.From = from
 	}
 	return d

@@ -200,7 +200,8 @@ func (w *quarantineWalk) dir(path, rel string, depth int) error {
 		w.e.Files++
 		w.e.Bytes += info.Size()
 		if i, o, ok := parseSegmentName(name); ok && isLog {
-			if log.Segments++; log.Segments == 1 {
+			log.Segments++
+			if log.Segments == 1 {
 				log.First, log.Start = i, o
 			}
 			log.Bytes, log.Last = log.Bytes+info.Size(), i

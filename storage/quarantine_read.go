@@ -53,7 +53,8 @@ func (s *logSet) startReading(base string) bool {
 func (s *logSet) endReading(base string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.use.readers[base]--; s.mu.use.readers[base] == 0 {
+	s.mu.use.readers[base]--
+	if s.mu.use.readers[base] == 0 {
 		delete(s.mu.use.readers, base)
 	}
 }
@@ -279,7 +280,8 @@ func (r *QuarantineReader) read() (FrameView, error) {
 		}
 		r.closeFile()
 		r.at.pos = 0
-		if r.k++; r.k == len(r.names) {
+		r.k++
+		if r.k == len(r.names) {
 			continue
 		}
 		i, o, _ := parseSegmentName(r.names[r.k])

@@ -97,7 +97,8 @@ func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, 
 	}
 	s := &scan{fs: j.fs, dir: j.dir, key: j.key}
 	defer func() {
-		if cerr := s.close(); err == nil {
+		cerr := s.close()
+		if err == nil {
 			err = cerr
 		}
 	}()

@@ -374,7 +374,8 @@ func (fs reserveFS) retry(size int, f func() error) {
 	need := min(pageAlign(int64(size)), maxRelease) + pageSize
 	for released := int64(0); isNoSpace(f()); {
 		bytes := max(need, released/4)
-		if released += bytes; !fs.reserve.releaseBallast(bytes) {
+		released += bytes
+		if !fs.reserve.releaseBallast(bytes) {
 			return
 		}
 	}

@@ -246,7 +246,8 @@ func TestAnotherProgramDoesNotGetTheBallast(t *testing.T) {
 	attempts := 0
 	fs.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpWrite {
-			if attempts++; attempts%3 != 0 {
+			attempts++
+			if attempts%3 != 0 {
 				fs.SetSize(used(t, fs))
 			}
 		}

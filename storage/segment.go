@@ -169,7 +169,8 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 			}
 		}
 		header, size, err := decodeHeader(b, s.log.group)
-		if frame = header; err == nil {
+		frame = header
+		if err == nil {
 			err = frame.follows(p)
 		}
 		if err == nil && int64(frameHeader+size) > end-p.pos {

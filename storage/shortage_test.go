@@ -46,7 +46,8 @@ func TestShortageAtEveryOperation(t *testing.T) {
 				if time.Now().Before(until) {
 					return errs[op.Kind]
 				}
-				if ops++; ops == first {
+				ops++
+				if ops == first {
 					until = time.Now().Add(2 * time.Second)
 					return errs[op.Kind]
 				}

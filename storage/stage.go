@@ -153,7 +153,8 @@ func (g *StagedLog) Append(frames []byte) error {
 	}
 	g.reserve.addUse(int64(len(frames)))
 	g.next = next
-	if g.unsynced += len(frames); g.unsynced >= stageSyncEvery {
+	g.unsynced += len(frames)
+	if g.unsynced >= stageSyncEvery {
 		g.unsynced = 0
 		return g.log.Sync()
 	}

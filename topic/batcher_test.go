@@ -338,7 +338,8 @@ func BenchmarkAppend(b *testing.B) {
 		answered, sent := 0, 0
 		for b.Loop() {
 			_ = r.partition.Append(anonymous, record, func(topic.Ack) { answered++ })
-			if sent++; sent%512 == 0 {
+			sent++
+			if sent%512 == 0 {
 				for _, e := range r.take(1) {
 					e.done(raftlog.Proposal{})
 				}

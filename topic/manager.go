@@ -134,7 +134,8 @@ func Open(cfg Config) (*Manager, error) {
 		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, repairs: map[address]*logRepair{},
 		restores: map[address]*lostLog{},
 	}
-	if m.startWorkers(); cfg.Meta.IsMirror() {
+	m.startWorkers()
+	if cfg.Meta.IsMirror() {
 		return m, nil
 	}
 	m.running.Go(rc.run)

@@ -79,7 +79,8 @@ func deleteAt(t *testing.T, m movePoint, down string) {
 	c.OnFlow(func(_, _ raftlog.NodeID, b []byte) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if came += int64(len(b)); m.bytes > 0 && came >= m.bytes {
+		came += int64(len(b))
+		if m.bytes > 0 && came >= m.bytes {
 			reach()
 		}
 		if came >= 700_000 {

@@ -56,7 +56,8 @@ func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, er
 		case errors.Is(err, storage.ErrNotQuarantined):
 			return compact.Command{}, raftlog.Refused(err)
 		case errors.As(err, new(*storage.DamageError)):
-			if r.survivors.damage = err; !r.frames.Skip() {
+			r.survivors.damage = err
+			if !r.frames.Skip() {
 				return compact.Command{}, io.EOF
 			}
 		case err == io.EOF:
@@ -80,7 +81,8 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 	for first := r.frames.Next(); s.pass == 0; {
 		switch c, err := r.nextCommand(ctx); {
 		case err == io.EOF:
-			if s.pass = first; s.damage == nil && !s.leading { // retention trimmed the log, not compaction
+			s.pass = first
+			if s.damage == nil && !s.leading { // retention trimmed the log, not compaction
 				r.next = s.cut
 			}
 		case err != nil:
@@ -109,7 +111,8 @@ func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, erro
 		}
 		if len(s.keep.Batches) > 0 {
 			b, rest, err := batch.Read(s.keep.Batches)
-			if s.keep.Batches = rest; err == nil {
+			s.keep.Batches = rest
+			if err == nil {
 				r.of = b.Incarnation()
 				return b, nil
 			}

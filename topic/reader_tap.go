@@ -214,7 +214,8 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Positio
 	case final(err):
 		return tap.Read{}, err
 	case err != nil:
-		if l.skipLocal = local; !local {
+		l.skipLocal = local
+		if !local {
 			r.remoteIndex++
 		}
 		return tap.Read{}, raftlog.Retry(err)

@@ -47,7 +47,8 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 		Learners: len(s.Conf.VotersOutgoing)+len(s.Conf.Learners) > 0,
 	}
 	now.Heard = last.Heard || s.Leader != 0
-	if now.Since = last.Since; now.Role != last.Role || now.Term != last.Term {
+	now.Since = last.Since
+	if now.Role != last.Role || now.Term != last.Term {
 		now.Since = m.cfg.Clock.Now()
 	}
 	r.Lead.Store(now)

@@ -95,7 +95,8 @@ func (c *Config) propagator() *trace.Propagator {
 			return headers
 		},
 		Extract: func(ctx context.Context, headers []Header) (continued context.Context) {
-			if site.Run(func() { continued = host.Extract(ctx, headers) }); continued == nil {
+			site.Run(func() { continued = host.Extract(ctx, headers) })
+			if continued == nil {
 				return ctx
 			}
 			return continued

@@ -185,7 +185,8 @@ func readPayload(r io.Reader, n int) ([]byte, error) {
 			}
 			return nil, err
 		}
-		if have += m; have == n {
+		have += m
+		if have == n {
 			return b, nil
 		}
 		grown := make([]byte, min(n, 4*have))

@@ -88,7 +88,8 @@ func (q *quota) close() {
 	q.release(q.bytes)
 	q.t.accounts.mu.Lock()
 	defer q.t.accounts.mu.Unlock()
-	if q.account.conns--; q.account.conns == 0 {
+	q.account.conns--
+	if q.account.conns == 0 {
 		delete(q.t.accounts.byUser, q.account.user)
 	}
 }

@@ -168,7 +168,8 @@ func (c *conn) challenge(secrets []secret) error {
 		return err
 	}
 	for _, candidate := range secrets {
-		if s.key = deriveKey(candidate.value, c.t.self.Load().Cluster); s.verify(labelProof, nil, proof) {
+		s.key = deriveKey(candidate.value, c.t.self.Load().Cluster)
+		if s.verify(labelProof, nil, proof) {
 			c.proof.secret = candidate
 			return c.sendHandshake(msgCounterproof, s.mac(labelCounterproof, s.transcript, nil))
 		}

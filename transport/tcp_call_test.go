@@ -29,7 +29,8 @@ type failingConn struct {
 }
 
 func (s *failingConn) Write(b []byte) (int, error) {
-	switch s.writes++; s.writes {
+	s.writes++
+	switch s.writes {
 	case 1:
 		<-s.gate
 	case s.at:

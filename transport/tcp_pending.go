@@ -98,7 +98,8 @@ func (s *pendingConns) removeLocked(st *pendingConn, why error) bool {
 	}
 	s.all.Remove(st.elem)
 	st.elem, st.why = nil, why
-	if s.byHost[st.host]--; s.byHost[st.host] == 0 {
+	s.byHost[st.host]--
+	if s.byHost[st.host] == 0 {
 		delete(s.byHost, st.host)
 	}
 	return true

@@ -363,7 +363,8 @@ type flipper struct {
 }
 
 func (f *flipper) Write(b []byte) (int, error) {
-	if f.writes++; f.writes == f.at {
+	f.writes++
+	if f.writes == f.at {
 		b = append([]byte(nil), b...)
 		b[len(b)-1] ^= 0x10
 	}

@@ -208,7 +208,8 @@ func measure(ctx context.Context, c cell) (r result, err error) {
 		return r, err
 	}
 	defer func() {
-		if e := k.remove(); err == nil {
+		e := k.remove()
+		if err == nil {
 			err = e
 		}
 	}()
@@ -238,7 +239,8 @@ func profiled(o options, f func() error) (err error) {
 		}
 		defer func() {
 			runtime.GC()
-			if e := pprof.Lookup("allocs").WriteTo(out, 0); err == nil {
+			e := pprof.Lookup("allocs").WriteTo(out, 0)
+			if err == nil {
 				err = e
 			}
 			out.Close()

@@ -45,7 +45,8 @@ func (l *latencies) quantile(q float64) float64 {
 	want := uint64(q * float64(l.count))
 	seen := uint64(0)
 	for i, n := range l.buckets {
-		if seen += n; n > 0 && seen > want {
+		seen += n
+		if n > 0 && seen > want {
 			octave := max(0, i/32-1)
 			return float64(uint64(i-octave*32)<<octave) / 1e6
 		}

@@ -79,7 +79,8 @@ func verify(ctx context.Context, node *stele.Node) error {
 		if got := string(change.Events[0].Value); got != strconv.Itoa(want) {
 			return fmt.Errorf("the counter became %s instead of %d", got, want)
 		}
-		if want++; want > increments {
+		want++
+		if want > increments {
 			break
 		}
 	}

@@ -62,7 +62,8 @@ func newSite(t *testing.T) *site {
 		p := &process{raft: free(), admin: free(), serve: free()}
 		s.nodes[name], peers = p, append(peers, name+"="+p.raft+"@"+p.admin)
 		t.Cleanup(func() {
-			if s.kill(name); t.Failed() {
+			s.kill(name)
+			if t.Failed() {
 				log, _ := os.ReadFile(filepath.Join(s.dir, name+".log"))
 				t.Logf("log of %s:\n%s", name, log)
 			}

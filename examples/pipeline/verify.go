@@ -41,7 +41,8 @@ func awaitOrders(ctx context.Context, node *stele.Node, topic string) error {
 		if err != nil {
 			return fmt.Errorf("after %d of %d orders: %w", len(seen), orders, err)
 		}
-		if seen[string(record.Key)] = true; len(seen) == orders {
+		seen[string(record.Key)] = true
+		if len(seen) == orders {
 			break
 		}
 	}

@@ -82,7 +82,8 @@ func verify(ctx context.Context, node *stele.Node, expected map[string]time.Time
 		if due, ok := expected[string(r.Key)]; !ok || time.Now().Before(due) {
 			return fmt.Errorf("reminder %s is early, canceled or repeated", r.Key)
 		}
-		if delete(expected, string(r.Key)); len(expected) == total/2 {
+		delete(expected, string(r.Key))
+		if len(expected) == total/2 {
 			crash()
 		}
 		if len(expected) == 0 {

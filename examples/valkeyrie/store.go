@@ -75,7 +75,8 @@ func New(ctx context.Context, node *stele.Node, name string) (_ *Store, err erro
 
 // Close ends the store's watches, locks and keep-alives. It does not close a node given to New.
 func (s *Store) Close() error {
-	if s.close(); s.client == nil {
+	s.close()
+	if s.client == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -161,7 +162,8 @@ func (s *Store) keepAlive(stop context.Context, put kv.Op, ttl time.Duration, re
 		}
 		ctx, cancel := context.WithTimeout(s.life, ttl) // stop would leave the revision unknown
 		next, err := s.keys.Commit(ctx, put.WithTTL(ttl).If(revision))
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return revision
 		}
 		revision = next

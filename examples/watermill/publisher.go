@@ -49,7 +49,8 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	defer cancel()
 	records := make([]stele.Record, len(messages))
 	for i, m := range messages {
-		if records[i] = toRecord(m); p.cfg.Key != nil {
+		records[i] = toRecord(m)
+		if p.cfg.Key != nil {
 			records[i].Key = p.cfg.Key(m)
 		}
 	}

@@ -24,7 +24,8 @@ type File struct {
 func FileFlag(f *flag.FlagSet, name, usage string) *File {
 	file := &File{name: name}
 	f.Func(name, usage, func(path string) error {
-		if file.Path = path; path == "" {
+		file.Path = path
+		if path == "" {
 			return errors.New("the path is empty")
 		}
 		return nil

@@ -51,7 +51,8 @@ func Given(f *flag.FlagSet, name string) bool {
 // HTTPAddr parses host:port[/prefix], also as a URL. It returns that address and the scheme, if any.
 func HTTPAddr(s string) (addr, scheme string, err error) {
 	scheme, addr, isURL := strings.Cut(s, "://")
-	if scheme = strings.ToLower(scheme); !isURL {
+	scheme = strings.ToLower(scheme)
+	if !isURL {
 		scheme, addr = "", s
 	}
 	addr = strings.TrimSuffix(addr, "/")

@@ -61,7 +61,10 @@ func (g *Guard) Wait(ctx context.Context, done <-chan struct{}) error {
 		for i, s := range g.sites {
 			if s.active.Load() <= 0 {
 				samples[i] = 0
-			} else if samples[i]++; samples[i] == blockedSamples {
+				continue
+			}
+			samples[i]++
+			if samples[i] == blockedSamples {
 				return fmt.Errorf("a call to %s has not returned: %w", s.name, ctx.Err())
 			}
 		}

@@ -242,7 +242,8 @@ func (g *Guard) Close() error {
 }
 
 func (g *Guard) closePebble() error {
-	if g.Wait(); g.db == nil || g.closing.Swap(true) {
+	g.Wait()
+	if g.db == nil || g.closing.Swap(true) {
 		return nil
 	}
 	return g.db.Close()

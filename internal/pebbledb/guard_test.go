@@ -52,7 +52,8 @@ func TestFailedDatabaseIsClosed(t *testing.T) {
 				return nil
 			})
 			err := use(fs)
-			if failed = steps.Load() >= step; err != nil {
+			failed = steps.Load() >= step
+			if err != nil {
 				require.ErrorIs(t, err, syscall.EIO, "step %d", step)
 			}
 			time.Sleep(time.Minute)

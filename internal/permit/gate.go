@@ -216,7 +216,8 @@ func (g *Gate) enter(name string) *user {
 func (g *Gate) leave(name string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.users[name].checks--; g.users[name].checks == 0 {
+	g.users[name].checks--
+	if g.users[name].checks == 0 {
 		delete(g.users, name)
 	}
 }

@@ -57,7 +57,8 @@ func (n *Needs) Fail(err error) bool {
 // Add adds an access, without its user.
 func (n *Needs) Add(a auth.Access) {
 	// A request usually repeats its topics in runs. The Gate copes with other duplicates.
-	if n.classified = true; !slices.Contains(n.accesses[max(len(n.accesses)-4, 0):], a) {
+	n.classified = true
+	if !slices.Contains(n.accesses[max(len(n.accesses)-4, 0):], a) {
 		n.accesses = append(n.accesses, a)
 	}
 }
@@ -70,7 +71,8 @@ func (n *Needs) Group(op auth.Operation, name string) { n.Add(auth.Access{Operat
 
 // Producer adds the use of a producer's or transactor's name, which may be empty.
 func (n *Needs) Producer(name string) {
-	if n.Anyone(); name != "" {
+	n.Anyone()
+	if name != "" {
 		n.Add(auth.Access{Operation: auth.Write, Producer: name})
 	}
 }

@@ -80,7 +80,8 @@ func (r *Retrier) beginWait(err error) {
 func (r *Retrier) endWait() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.waiting--; r.mu.waiting == 0 {
+	r.mu.waiting--
+	if r.mu.waiting == 0 {
 		r.mu.err = nil
 	}
 }

@@ -291,7 +291,8 @@ func TestWriterThatCannotReachTheStoreResigns(t *testing.T) {
 func TestLostResponsesWriteEachPointOnce(t *testing.T) {
 	run(t, 1, Config{}, func(s *site) {
 		s.store.SetFault(func(_ context.Context, r bucket.Request, do func() error) error {
-			if err := do(); r.Op != "create" {
+			err := do()
+			if r.Op != "create" {
 				return err
 			}
 			return bucket.ErrDown
@@ -455,7 +456,8 @@ func TestVerifyFindsDamage(t *testing.T) {
 			_, _, err := Verify(s.Ctx, s.store, "")
 			require.ErrorIs(s, err, backup.ErrCorrupt, key)
 			s.store.Change(key, remove)
-			if _, _, err = Verify(s.Ctx, s.store, ""); !strings.HasSuffix(key, "/00000000000000000003") { // nothing follows the last
+			_, _, err = Verify(s.Ctx, s.store, "")
+			if !strings.HasSuffix(key, "/00000000000000000003") { // nothing follows the last
 				require.Error(s, err, key)
 			}
 			s.store.Change(key, func([]byte) []byte { return whole })

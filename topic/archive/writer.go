@@ -154,7 +154,8 @@ func (t *turn) write(ctx context.Context) {
 			_ = clock.Sleep(ctx, t.Clock, max(retry, restPerPause*paused), nil) // the loop checks ctx
 			continue
 		}
-		if retry = 0; t.failing.Swap(nil) != nil {
+		retry = 0
+		if t.failing.Swap(nil) != nil {
 			t.Logger.Info("archiving has resumed")
 		}
 		t.rounds.end(number)
@@ -268,7 +269,8 @@ func (t *turn) announce(ctx context.Context) error {
 			return err
 		}
 		err = t.set(ctx, func(s *archiving.State) {
-			if s.History = name; !restored {
+			s.History = name
+			if !restored {
 				s.Parent = "" // of a restore that never finished
 			}
 			if !restored && len(others) > 0 { // as after the loss of all disks, if nobody asked for a restore
@@ -293,17 +295,20 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 	}
 	err := t.set(ctx, func(s *archiving.State) {
 		s.Number, s.Last, s.Pending, s.NewBytes = m.number, m.id, nil, s.NewBytes+m.Bytes
-		if verify(s, m.began); m.number == 1 {
+		verify(s, m.began)
+		if m.number == 1 {
 			s.BaseTime, s.BaseBytes, s.NewBytes = s.Verified, m.Bytes, 0
 		}
-		if s.Lost += uint64(m.Lost); loss != "" {
+		s.Lost += uint64(m.Lost)
+		if loss != "" {
 			t.noteBreak(s, loss)
 		}
 	})
 	if err != nil {
 		return err
 	}
-	if t.last, m.tail = m, nil; loss != "" {
+	t.last, m.tail = m, nil
+	if loss != "" {
 		t.Logger.Error("the archive has a gap", zap.String("reason", loss))
 	}
 	return nil
@@ -404,7 +409,8 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 		s.History, s.Epoch, s.Number, s.Last, s.Pending = name, epoch, 0, archiving.ID{}, nil
 		t.noteBreak(s, why+"; history "+name+" follows")
 	})
-	if t.last = nil; err == nil {
+	t.last = nil
+	if err == nil {
 		t.Logger.Error("the archive starts a new history", zap.String("history", name), zap.String("reason", why))
 	}
 	return err

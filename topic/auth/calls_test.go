@@ -59,7 +59,8 @@ var errEnough = errors.New("enough")
 func once(ctx context.Context, run func(ctx context.Context, stop func()) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if err := run(ctx, func() { cancel(errEnough) }); context.Cause(ctx) != errEnough {
+	err := run(ctx, func() { cancel(errEnough) })
+	if context.Cause(ctx) != errEnough {
 		return cmp.Or(err, errors.New("the loop has ended"))
 	}
 	return nil
@@ -286,7 +287,8 @@ func (c *cluster) contents() string {
 	var b strings.Builder
 	n := c.nodes[0]
 	for _, t := range must(n.ListTopics(c.Ctx)) {
-		if fmt.Fprintln(&b, t.Name, t.State, t.Config); t.State != stele.TopicActive {
+		fmt.Fprintln(&b, t.Name, t.State, t.Config)
+		if t.State != stele.TopicActive {
 			continue
 		}
 		fmt.Fprintln(&b, must(n.Offsets(c.Ctx, t.Name)), len(must(n.ListAttachments(c.Ctx, t.Name))))

@@ -100,7 +100,8 @@ func (r *Rules) add(fields []string) *RuleError {
 		}
 		one.operations = operations
 		rules = append(rules, one)
-		if topic, _, exact := strings.Cut(one.name, "/"); one.kind == "queue" {
+		topic, _, exact := strings.Cut(one.name, "/")
+		if one.kind == "queue" {
 			rules = append(rules, rule{"topic", topic, !exact, []Operation{Describe}})
 		}
 	}

@@ -160,7 +160,8 @@ func TestFaultyHookDeniesAndStallsNobodyElse(t *testing.T) {
 func TestOlderMemberGivesNoRights(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 2, func(cfg *stele.Config) {
-			if cfg.MaxVersion = 5; cfg.Name == "node-1" {
+			cfg.MaxVersion = 5
+			if cfg.Name == "node-1" {
 				cfg.LoadSecrets, cfg.Authorize, cfg.Secret = nil, nil, secretOf("")
 			}
 		})
@@ -245,7 +246,8 @@ func TestMigration(t *testing.T) {
 
 func migrate(t *testing.T, s setup) {
 	c := start(t, s, 3, func(cfg *stele.Config) {
-		if cfg.Authorize, cfg.LoadSecrets = nil, nil; s.tls {
+		cfg.Authorize, cfg.LoadSecrets = nil, nil
+		if s.tls {
 			cfg.TLS.ClientCAFile = ""
 		} else {
 			cfg.Secret = secretOf("")
@@ -266,7 +268,8 @@ func migrate(t *testing.T, s setup) {
 	current.Store(&credentials{old, []*authority{old, fresh}, [][]byte{secretOf("fresh"), secretOf("")}})
 	c.restart(func(cfg *stele.Config) {
 		cfg.Authorize = must(auth.ParseRules("worker in write")).Authorize
-		if name := cfg.Name; s.tls {
+		name := cfg.Name
+		if s.tls {
 			certs := map[*authority]tls.Certificate{old: old.issue(name), fresh: fresh.issue(name)}
 			cfg.TLS = &stele.TLS{ClientCAFile: c.clients.file(t), Load: func() (tls.Certificate, *x509.CertPool, error) {
 				return certs[current.Load().signer], poolOf(current.Load().trusted...), nil

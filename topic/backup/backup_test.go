@@ -109,7 +109,8 @@ func TestRandomCompactedChains(t *testing.T) {
 					for i := range records {
 						records[i] = stele.Record{Key: []byte{byte(random.IntN(8))}, Value: [][]byte{nil, {1}, {2}}[random.IntN(3)]}
 					}
-					if source.write("table", 0, records...); random.IntN(3) == 0 {
+					source.write("table", 0, records...)
+					if random.IntN(3) == 0 {
 						source.compact("table")
 					}
 				}

@@ -152,7 +152,8 @@ func (c *chain) read(readers []io.Reader) error {
 // skip advances a buffered reader of r by n bytes.
 func skip(buffered *bufio.Reader, r io.ReadSeeker, n int64) error {
 	discarded, _ := buffered.Discard(min(buffered.Buffered(), int(n))) // they are there
-	if n -= int64(discarded); n == 0 {
+	n -= int64(discarded)
+	if n == 0 {
 		return nil
 	}
 	_, err := r.Seek(n, io.SeekCurrent)
@@ -292,7 +293,8 @@ func (c *chain) readQueues(d *codec.Decoder) {
 func eachBatch(d *codec.Decoder, data []byte, visit func(topic.Batch)) {
 	for more := true; more && !d.Failed(); more = len(data) > 0 {
 		b, rest, err := topic.ReadBatch(data)
-		if data = rest; err != nil {
+		data = rest
+		if err != nil {
 			d.Failf("%v", err)
 		} else if b.Kind() != topic.KindData {
 			d.Failf("a batch of kind %d", b.Kind())

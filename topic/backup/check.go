@@ -189,7 +189,8 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 	}
 	var names []string
 	for g := range r.groupsOf(c) {
-		if names = append(names, g.group); g.metadata == nil && storage.ValidateName(g.group) == nil {
+		names = append(names, g.group)
+		if g.metadata == nil && storage.ValidateName(g.group) == nil {
 			continue
 		}
 		if err := r.Meta.Require(ext.Version5); err != nil {

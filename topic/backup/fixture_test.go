@@ -208,7 +208,8 @@ type trigger struct {
 }
 
 func (t *trigger) count(n int, err error) (int, error) {
-	if t.after -= n; t.after <= 0 && t.f != nil {
+	t.after -= n
+	if t.after <= 0 && t.f != nil {
 		f := t.f
 		t.f = nil
 		f()

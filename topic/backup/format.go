@@ -204,7 +204,8 @@ func readName(d *codec.Decoder, previous string) string {
 // readPartitions reads a topic's number of partitions and takes it from a budget.
 func readPartitions(d *codec.Decoder, budget *int) int {
 	n := d.CountMax(min(metastore.MaxPartitions, *budget), 1)
-	if *budget -= n; n == 0 {
+	*budget -= n
+	if n == 0 {
 		d.Failf("a topic without partitions")
 	}
 	return n
@@ -228,7 +229,8 @@ func (h *header) encode() []byte {
 func readHeader(d *codec.Decoder) (h header) {
 	d.Fill(h.id[:])
 	d.Fill(h.parent[:])
-	if h.time = time.UnixMilli(int64(d.UvarintMax(math.MaxInt64))); h.id == (archiveID{}) {
+	h.time = time.UnixMilli(int64(d.UvarintMax(math.MaxInt64)))
+	if h.id == (archiveID{}) {
 		d.Failf("the archive has no id")
 	}
 	var t topicHeader

@@ -41,7 +41,8 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	f.sum = codec.UpdateChecksum(f.sum, b)
 	f.buf = binary.LittleEndian.AppendUint32(b, f.sum)
 	written, err := f.w.Write(f.buf)
-	if f.size += int64(written); err == nil && written < len(f.buf) {
+	f.size += int64(written)
+	if err == nil && written < len(f.buf) {
 		err = io.ErrShortWrite
 	}
 	return wrap(err, "write the archive")

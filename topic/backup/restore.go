@@ -331,7 +331,8 @@ func (r *restore) restoreSettings(ctx context.Context) error {
 		if t == nil {
 			continue
 		}
-		if want.Replicas, want.Retention = t.Config.Replicas, t.Config.Retention; want == t.Config {
+		want.Replicas, want.Retention = t.Config.Replicas, t.Config.Retention
+		if want == t.Config {
 			continue
 		}
 		steps = append(steps, func(ctx context.Context) (err error) {

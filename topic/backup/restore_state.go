@@ -223,7 +223,8 @@ func (r *restore) restoreGroup(ctx context.Context, all []groupOffsets) error {
 				skipped += s.start - offset
 			}
 		}
-		if topics = append(topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots}); skipped > 0 {
+		topics = append(topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots})
+		if skipped > 0 {
 			r.skipped.Add(int64(skipped))
 			r.Logger.Warn("a restored group skips records that were removed before the backup",
 				zap.String("group", g.group), zap.String("topic", t.Name), zap.Int64("offsets", int64(skipped)))

@@ -41,7 +41,8 @@ func FuzzHeader(f *testing.F) {
 	f.Add(h.encode())
 	f.Fuzz(func(t *testing.T, body []byte) {
 		d := codec.NewDecoder(body, errMalformed)
-		if h := readHeader(&d); d.End() == nil {
+		h := readHeader(&d)
+		if d.End() == nil {
 			require.Equal(t, body, h.encode())
 		}
 	})

@@ -115,7 +115,8 @@ func TestLeadersFail(t *testing.T) {
 			}
 			f.produce(0, numbered(20*round+10, 10)...)
 			require.Equal(f, numbered(0, 20*round+20), f.copied("child", 0))
-			if c.Heal(); round%4 < 2 {
+			c.Heal()
+			if round%4 < 2 {
 				c.Restart(victim)
 			}
 			c.WaitReady()

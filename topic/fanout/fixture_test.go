@@ -90,7 +90,8 @@ func (f *fixture) each(topic string, partition uint32, visit func(stele.Record))
 	}
 	for r, err := range reader.Records(f.ctx) {
 		require.NoError(f, err)
-		if visit(r.Record); r.Offset+1 == end.Offset() {
+		visit(r.Record)
+		if r.Offset+1 == end.Offset() {
 			return
 		}
 	}
@@ -125,7 +126,8 @@ func (f *fixture) metric(name string) int {
 	families, err := f.metrics.Gather()
 	require.NoError(f, err)
 	for _, family := range families {
-		if m := family.Metric[0]; family.GetName() == "stele_fanout_"+name {
+		m := family.Metric[0]
+		if family.GetName() == "stele_fanout_"+name {
 			return int(m.GetCounter().GetValue() + m.GetGauge().GetValue())
 		}
 	}

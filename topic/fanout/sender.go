@@ -37,7 +37,8 @@ func (s *sender) run(ctx context.Context) {
 
 func (s *sender) Next(maxBytes int) (send.Request, error) {
 	if s.stored == nil {
-		if _, changed := s.env.Meta.Watch(); s.describe(s.link.Child).State != metastore.TopicActive {
+		_, changed := s.env.Meta.Watch()
+		if s.describe(s.link.Child).State != metastore.TopicActive {
 			return until(changed), nil
 		}
 		// Asking for the position takes no budget, so an unavailable child holds none.

@@ -124,7 +124,8 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 	info.Partitions = make([]Partition, len(slots))
 	fetch.Gather(s.env.Clock, len(slots), func(i int) {
 		p := &info.Partitions[i]
-		if *p = s.progress(ctx, topics[i], slots[i]); unlisted[p.Topic] {
+		*p = s.progress(ctx, topics[i], slots[i])
+		if unlisted[p.Topic] {
 			p.Lag = 0
 		}
 	})

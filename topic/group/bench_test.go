@@ -98,7 +98,8 @@ func BenchmarkConsume(b *testing.B) {
 		defer cancel()
 		n := 0
 		require.ErrorIs(b, c.Run(ctx, func(context.Context, stele.ConsumerRecord) error {
-			if n++; n == total {
+			n++
+			if n == total {
 				cancel()
 			}
 			return nil

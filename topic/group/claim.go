@@ -142,7 +142,8 @@ func (c *Consumer) revokeLocked(k *claim) {
 		return
 	}
 	k.revoking = true
-	if c.releaseIfIdleLocked(k); !k.owned() {
+	c.releaseIfIdleLocked(k)
+	if !k.owned() {
 		return
 	}
 	c.poller.revoke.set()

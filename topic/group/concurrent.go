@@ -111,7 +111,8 @@ func (d *dispatcher) step() {
 		if ok {
 			d.add(t)
 		}
-		if d.err = err; ok || err != nil {
+		d.err = err
+		if ok || err != nil {
 			return
 		}
 		ready = d.fetcher.Ready()
@@ -197,7 +198,8 @@ func (d *dispatcher) work(t *task) {
 }
 
 func (d *dispatcher) finish(t *task) {
-	if d.running--; !d.postpone(t) {
+	d.running--
+	if !d.postpone(t) {
 		d.settle(t)
 	}
 }
@@ -228,7 +230,8 @@ func (d *dispatcher) retireLocked(t *task) *task {
 		d.markLocked(k, w.tasks[0].record.after)
 		w.tasks[0], w.tasks = nil, w.tasks[1:]
 	}
-	if w.active--; w.active == 0 {
+	w.active--
+	if w.active == 0 {
 		w.cancel()
 		delete(d.windows, k)
 		if len(w.tasks) == 0 {
@@ -236,7 +239,8 @@ func (d *dispatcher) retireLocked(t *task) *task {
 		} else if k.owned() {
 			d.redeliverLocked(k)
 		}
-		if d.releaseIfIdleLocked(k); k.revoking {
+		d.releaseIfIdleLocked(k)
+		if k.revoking {
 			d.poller.revoke.set()
 		}
 	}

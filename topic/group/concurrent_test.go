@@ -131,7 +131,8 @@ func TestHungHandlerHoldsUpOnlyItsPartition(t *testing.T) {
 				var handled [2]atomic.Int64
 				go func() {
 					done <- c.Run(f.ctx, func(_ context.Context, r stele.ConsumerRecord) error {
-						if handled[r.Partition].Add(1); r.Partition == 0 && r.Offset == 0 {
+						handled[r.Partition].Add(1)
+						if r.Partition == 0 && r.Offset == 0 {
 							<-release
 						}
 						return nil

@@ -212,7 +212,8 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 			}
 			for m, s := range c.rosterLocked(g).all(g) {
 				left := m.Timeout - at.Sub(s.heard)
-				if wait = min(wait, left); left >= 0 {
+				wait = min(wait, left)
+				if left >= 0 {
 					continue
 				}
 				if !s.expired {
@@ -243,7 +244,8 @@ func (c *coordinator) deletions() (commands []groupstate.Request) {
 			if !ok {
 				since = now()
 			}
-			if vacant[g.Revision] = since; now().Sub(since) >= vacantAge {
+			vacant[g.Revision] = since
+			if now().Sub(since) >= vacantAge {
 				commands = append(commands, groupstate.Request{Op: groupstate.OpDelete, Group: g.Name, Revision: g.Revision})
 			}
 		}

@@ -55,7 +55,8 @@ func (f *fixture) writeTo(topic string, n int, partitions ...uint32) {
 
 func (f *fixture) join(cfg stele.ConsumerConfig) *stele.Consumer {
 	f.t.Helper()
-	if cfg.Group = cmp.Or(cfg.Group, "g"); cfg.Topics == nil {
+	cfg.Group = cmp.Or(cfg.Group, "g")
+	if cfg.Topics == nil {
 		cfg.Topics = []string{"orders"}
 	}
 	c, err := f.node().NewConsumer(f.ctx, cfg)

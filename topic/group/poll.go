@@ -158,7 +158,8 @@ func (c *Consumer) tryNext(r *Record) bool {
 			p.failed = step
 		default:
 			idle := !k.processed.Before(k.delivered)
-			if k.delivered = step.At; idle {
+			k.delivered = step.At
+			if idle {
 				c.markLocked(k, k.delivered) // a hole needs no processing
 			}
 		}

@@ -27,7 +27,8 @@ func TestBacklogDelaysAnotherTopicByOneTurn(t *testing.T) {
 		handle := func(_ context.Context, r stele.ConsumerRecord) error {
 			switch {
 			case r.Topic == "urgent":
-				if waiting--; waiting == 0 {
+				waiting--
+				if waiting == 0 {
 					return errStop
 				}
 				return nil
@@ -244,7 +245,8 @@ func TestProcessTimeout(t *testing.T) {
 				cfg := stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}, ProcessTimeout: time.Second}
 				hung, release, done := make(chan context.Context, 1), make(chan struct{}), make(chan error)
 				handle := func(ctx context.Context, r stele.ConsumerRecord) error {
-					if time.Sleep(600 * time.Millisecond); r.Offset == 2 {
+					time.Sleep(600 * time.Millisecond)
+					if r.Offset == 2 {
 						hung <- ctx
 						<-release
 					}

@@ -74,7 +74,8 @@ func (d *dispatcher) postpone(t *task) bool {
 		w.retrying++
 	}
 	d.mu.Lock()
-	if d.updateLocked(k, w); k.revoking {
+	d.updateLocked(k, w)
+	if k.revoking {
 		w.giveUp()
 	}
 	d.mu.Unlock()

@@ -128,7 +128,8 @@ func TestExhaustedRecordsAreDeadLettered(t *testing.T) {
 				return nil
 			})
 			f.awaitLag(0)
-			if calls := c.seen(); concurrency == 1 {
+			calls := c.seen()
+			if concurrency == 1 {
 				require.Equal(t, []string{"0/0", "0/1", "0/1", "0/1", "0/1", "0/1", "0/2", "0/3"}, calls)
 			} else {
 				require.Equal(t, []string{"0/1", "0/1", "0/1", "0/1", "0/2"}, calls[3:], "only the key waits")
@@ -195,7 +196,8 @@ func TestARecordThatCannotBeDeadLetteredIsNotSkipped(t *testing.T) {
 			defer c.Close(f.ctx)
 			require.NoError(t, f.node().DeleteTopic(f.ctx, "failed"))
 			err := c.Run(f.ctx, func(_ context.Context, r stele.ConsumerRecord) error {
-				if calls++; r.Offset == 1 {
+				calls++
+				if r.Offset == 1 {
 					return errTransient
 				}
 				return nil

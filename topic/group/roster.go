@@ -91,7 +91,8 @@ func (r *roster) all(g *groupstate.Group) iter.Seq2[*groupstate.Member, *session
 		r.pass++
 		for i := range g.Members {
 			s := r.session(g.Members[i].ID)
-			if s.pass = r.pass; !yield(&g.Members[i], s) {
+			s.pass = r.pass
+			if !yield(&g.Members[i], s) {
 				return
 			}
 		}

@@ -47,7 +47,8 @@ func (c *Consumer) expectCall(d time.Duration) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stopIdleTimerLocked(); c.mu.closing || c.mu.drivers > 0 {
+	c.stopIdleTimerLocked()
+	if c.mu.closing || c.mu.drivers > 0 {
 		return
 	}
 	timer := new(idleTimer)
@@ -88,7 +89,8 @@ func (c *Consumer) stepAwayLocked() bool {
 func (c *Consumer) comeBack() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stopIdleTimerLocked(); c.mu.away {
+	c.stopIdleTimerLocked()
+	if c.mu.away {
 		c.mu.away = false
 		c.called.set()
 	}

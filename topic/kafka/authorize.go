@@ -93,7 +93,8 @@ func (c *call) addOperations(ctx context.Context, req *kmsg.MetadataRequest, res
 	}
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
-		if t.AuthorizedOperations = 0; t.ErrorCode != errTopicAuthorizationFailed && t.ErrorCode != errInvalidTopic {
+		t.AuthorizedOperations = 0
+		if t.ErrorCode != errTopicAuthorizationFailed && t.ErrorCode != errInvalidTopic {
 			t.AuthorizedOperations = c.authorizedOperations(ctx, topicPermissions, *t.Topic, "")
 		}
 	}

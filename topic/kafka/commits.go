@@ -89,7 +89,8 @@ func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) 
 				if err == nil {
 					slot, err = c.slot(ctx, t, p)
 				}
-				if out.Partition, out.ErrorCode = p.Partition, groupCodeOf(err); err == nil {
+				out.Partition, out.ErrorCode = p.Partition, groupCodeOf(err)
+				if err == nil {
 					offsets.put(t.Incarnation, slot)
 					accepted = append(accepted, &out.ErrorCode)
 				}
@@ -234,7 +235,8 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 	if err == nil { // the group may know a newer topic of the same name than this node does
 		err = c.catchUp(ctx)
 	}
-	if resp.ErrorCode = groupCodeOf(err); err != nil && req.Version >= 2 {
+	resp.ErrorCode = groupCodeOf(err)
+	if err != nil && req.Version >= 2 {
 		return
 	}
 	if req.Topics == nil && g != nil {
@@ -309,7 +311,8 @@ func (c *call) offsetDelete(ctx context.Context, req *kmsg.OffsetDeleteRequest, 
 	for again := err == nil; again; again = errors.Is(err, groupstate.ErrChanged) {
 		resp.Topics, err = c.deleteOffsets(ctx, req)
 	}
-	if resp.ErrorCode = groupCodeOf(err); err != nil {
+	resp.ErrorCode = groupCodeOf(err)
+	if err != nil {
 		resp.Topics = nil
 	}
 }
@@ -347,7 +350,8 @@ func (c *call) deleteOffsets(ctx context.Context, req *kmsg.OffsetDeleteRequest)
 	}
 	r := groupstate.Request{Op: groupstate.OpErase, Group: req.Group, Revision: g.Revision, Topics: offsets.topics}
 	if !c.atVersion5() {
-		if r.Op = groupstate.OpOverwrite; g.Holder() != nil {
+		r.Op = groupstate.OpOverwrite
+		if g.Holder() != nil {
 			r.ID = g.Holder().ID
 		}
 	}

@@ -244,7 +244,8 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 	defer func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		if close(g.done); k.ending[g.name] == g {
+		close(g.done)
+		if k.ending[g.name] == g {
 			delete(k.ending, g.name)
 		}
 	}()
@@ -307,7 +308,8 @@ func (k *coordinator) publish(name string, previous groupstate.MemberID, roster 
 	if r.Unlisted, err = k.unlisted(ctx, name, roster); err != nil {
 		return 0, err
 	}
-	if err = groupstate.ErrLimit; roster.Size() <= groupstate.MaxRoster {
+	err = groupstate.ErrLimit
+	if roster.Size() <= groupstate.MaxRoster {
 		_, err = k.call(ctx, r)
 	}
 	if errors.Is(err, groupstate.ErrLimit) && len(roster.Clients) > 0 {

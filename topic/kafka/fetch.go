@@ -72,7 +72,8 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 			return
 		}
 		c.buffers.Put(buf)
-		if c.reserved.shrink(0); c.cost > freeBytes { // look at c.charged.wanted again
+		c.reserved.shrink(0)
+		if c.cost > freeBytes { // look at c.charged.wanted again
 			left = min(left, stallTimeout)
 		}
 		var err error
@@ -91,7 +92,8 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 			}
 			c.awaitRecords(ctx, parts, left)
 		}
-		if buf = c.buffers.Get(); err != nil {
+		buf = c.buffers.Get()
+		if err != nil {
 			for _, p := range parts {
 				p.out.ErrorCode = codeOf(err, errNotLeader)
 			}
@@ -126,7 +128,8 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 				out.HighWatermark, out.LastStableOffset, out.LogStartOffset = 0, 0, 0
 				continue
 			}
-			if out.ErrorCode = codeOf(err, errNotLeader); err != nil {
+			out.ErrorCode = codeOf(err, errNotLeader)
+			if err != nil {
 				failed = true
 				continue
 			}

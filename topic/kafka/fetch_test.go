@@ -20,7 +20,8 @@ func TestLongPoll(t *testing.T) {
 			wait := func(produce bool) (time.Duration, int) {
 				began := time.Now()
 				c.send(req)
-				if time.Sleep(100 * time.Millisecond); produce {
+				time.Sleep(100 * time.Millisecond)
+				if produce {
 					require.Zero(t, f.dial(node).produce("single", batchOf(valuesOf(1, 1)...)).code)
 				}
 				p := fetched(c.receive(req))[0]

@@ -37,7 +37,8 @@ func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 			}
 			remote, err = c.describeGroup(ctx, out, true)
 		}
-		if out.ErrorCode = groupCodeOf(err); remote {
+		out.ErrorCode = groupCodeOf(err)
+		if remote {
 			out.ErrorCode = errNotCoordinator
 		}
 	})
@@ -57,7 +58,8 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 		out.State = "Dead"
 		return false, err
 	}
-	if out.ProtocolType, out.State = consumerProtocolType, "Empty"; g.Roster != nil {
+	out.ProtocolType, out.State = consumerProtocolType, "Empty"
+	if g.Roster != nil {
 		out.ProtocolType = g.Roster.ProtocolType
 	}
 	holder := g.Holder()
@@ -121,7 +123,8 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 	if err == nil {
 		v, err = c.directory.fresh(ctx)
 	}
-	if resp.ErrorCode = groupCodeOf(err); err != nil {
+	resp.ErrorCode = groupCodeOf(err)
+	if err != nil {
 		return
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {

@@ -216,7 +216,8 @@ func TestRandomRebalances(t *testing.T) {
 				for range 2 {
 					m.Protocols = append(m.Protocols, groupstate.Protocol{Name: fmt.Sprint(rng.IntN(3))})
 				}
-				if reply := m.join; g.join(at, m, "consumer") == 0 {
+				reply := m.join
+				if g.join(at, m, "consumer") == 0 {
 					answered = append(answered, func() int { return len(reply) })
 					if rng.IntN(10) == 0 {
 						g.abandon(at, reply)
@@ -227,7 +228,8 @@ func TestRandomRebalances(t *testing.T) {
 					answered = append(answered, func() int { return len(reply) })
 				}
 			case 6:
-				if g.check(at, identity{id, "", g.generation}); rng.IntN(4) == 0 {
+				g.check(at, identity{id, "", g.generation})
+				if rng.IntN(4) == 0 {
 					g.leave(at, "", id)
 				}
 			default:

@@ -77,7 +77,8 @@ func (c *call) initProducerID(ctx context.Context, req *kmsg.InitProducerIDReque
 	} else {
 		err = c.refuseTransactions()
 	}
-	if resp.ErrorCode = codeOf(err, errCoordinatorLoading); err != nil {
+	resp.ErrorCode = codeOf(err, errCoordinatorLoading)
+	if err != nil {
 		resp.ProducerEpoch = -1
 	}
 }

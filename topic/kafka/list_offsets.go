@@ -29,10 +29,12 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 		for j, p := range in.Partitions {
 			out := &resp.Topics[i].Partitions[j]
 			out.Default()
-			if out.Partition, out.ErrorCode = p.Partition, codeOf(err, errNotLeader); err == nil {
+			out.Partition, out.ErrorCode = p.Partition, codeOf(err, errNotLeader)
+			if err == nil {
 				lookups = append(lookups, func() { out.ErrorCode = codeOf(c.listOffset(ctx, t, p.Timestamp, &early, out), errNotLeader) })
 			} else if err == errOffsetsTopic {
-				if out.ErrorCode = 0; p.Timestamp == latestOffset || p.Timestamp == earliestOffset {
+				out.ErrorCode = 0
+				if p.Timestamp == latestOffset || p.Timestamp == earliestOffset {
 					out.Offset = 0
 				}
 			}

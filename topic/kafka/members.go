@@ -64,7 +64,8 @@ func (c *call) asMember(ctx context.Context, group string, f func(*liveGroup) in
 
 func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupResponse) {
 	defer func() {
-		if resp.Version = req.Version; resp.ErrorCode != 0 && resp.ErrorCode != errMemberIDRequired {
+		resp.Version = req.Version
+		if resp.ErrorCode != 0 && resp.ErrorCode != errMemberIDRequired {
 			resp.MemberID = req.MemberID
 		}
 	}()
@@ -74,7 +75,8 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 		return
 	}
 	m, code := c.newMember(req)
-	if resp.ErrorCode = code; code != 0 {
+	resp.ErrorCode = code
+	if code != 0 {
 		return
 	}
 	reply, k := m.join, c.coordinator

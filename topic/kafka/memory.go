@@ -83,7 +83,8 @@ func (m *memory) setLocked(c *claim, n int) {
 	} else if n == 0 {
 		m.over = nil
 	}
-	if c.bytes = n; n > 0 {
+	c.bytes = n
+	if n > 0 {
 		m.claims[c] = true
 	} else {
 		delete(m.claims, c)
@@ -109,7 +110,8 @@ func (m *memory) growLocked(c *claim, n int, mayLeave bool) bool {
 
 // try raises c to n bytes if the budget has room now.
 func (c *claim) try(n int) bool {
-	if n -= freeBytes; n <= c.bytes {
+	n -= freeBytes
+	if n <= c.bytes {
 		return true
 	}
 	c.on.mu.Lock()
@@ -135,7 +137,8 @@ func (c *claim) upTo(n int) int {
 
 // grow waits until c has n bytes.
 func (c *claim) grow(ctx context.Context, n int) error {
-	if n -= freeBytes; n <= c.bytes {
+	n -= freeBytes
+	if n <= c.bytes {
 		return nil
 	}
 	m := c.on

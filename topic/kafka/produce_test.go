@@ -118,7 +118,8 @@ func TestForgottenProducer(t *testing.T) {
 					require.Zero(t, first.code)
 					end := first.offset + 1
 					p := c.do(produceRequest("t", 0, sequenced(quiet, 0, 2, 1))).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
-					if require.Zero(t, p.LogStartOffset); version == 4 {
+					require.Zero(t, p.LogStartOffset)
+					if version == 4 {
 						require.Equal(t, errUnknownProducerID, p.ErrorCode)
 						return
 					}

@@ -122,7 +122,8 @@ func restore(at time.Time, r *groupstate.Roster) (g membership) {
 		g.members = append(g.members, &member{Client: c, heard: at, known: true, synced: true})
 	}
 	if len(g.members) > 0 {
-		if g.deadline, g.unsaved = at.Add(g.patience()), r; r.Stable {
+		g.deadline, g.unsaved = at.Add(g.patience()), r
+		if r.Stable {
 			g.phase = stable
 		}
 	}
@@ -144,7 +145,8 @@ func (g *membership) saved(r *groupstate.Roster) {
 	if r != g.unsaved {
 		return
 	}
-	if g.unsaved = nil; g.phase == fencing {
+	g.unsaved = nil
+	if g.phase == fencing {
 		g.phase = stable
 	}
 }
@@ -199,7 +201,8 @@ func (g *membership) vote() (winner string) {
 
 // admit checks that m may join, and returns the member that it would replace, if any.
 func (g *membership) admit(m *member, protocolType string) (old *member, code int16) {
-	if old = g.find(m.ID, m.Instance); m.known {
+	old = g.find(m.ID, m.Instance)
+	if m.known {
 		old, code = g.identify(m.ID, m.Instance)
 	}
 	switch {
@@ -217,7 +220,8 @@ func (g *membership) admit(m *member, protocolType string) (old *member, code in
 // returns an error code, m.join receives a response.
 func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 	old, code := g.admit(m, protocolType)
-	if m.heard = at; code != 0 {
+	m.heard = at
+	if code != 0 {
 		return code
 	}
 	if old == nil {
@@ -228,7 +232,8 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 	if m.ID != old.ID { // a static member has restarted, and keeps its assignment
 		old.interrupt(at, errFencedInstanceID)
 		m.replaces = old.ID
-		if *old = *m; g.phase != stable || g.vote() != g.protocol {
+		*old = *m
+		if g.phase != stable || g.vote() != g.protocol {
 			g.rebalance(at)
 		}
 		g.save()
@@ -240,7 +245,8 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 	})
 	// An unchanged member has only missed a response, unless it is the leader of a
 	// stable group, which rejoins when topics have changed.
-	if *old = *m; !unchanged || g.phase == stable && old == g.members[0] {
+	*old = *m
+	if !unchanged || g.phase == stable && old == g.members[0] {
 		g.rebalance(at)
 	}
 	return 0
@@ -248,14 +254,16 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 
 func (g *membership) add(at time.Time, m *member, protocolType string) {
 	first := len(g.members) == 0
-	if g.members = append(g.members, m); first {
+	g.members = append(g.members, m)
+	if first {
 		g.protocolType, g.deadline = protocolType, at.Add(m.RebalanceTimeout)
 	}
 	if first || at.Before(g.notBefore) {
 		g.notBefore = at.Add(min(gatherDelay, g.deadline.Sub(at)))
 	}
 	// If a successor knew an instance by an earlier ID, it would fence the member for good.
-	if g.rebalance(at); first || m.Instance != "" {
+	g.rebalance(at)
+	if first || m.Instance != "" {
 		g.save()
 	}
 }
@@ -407,7 +415,8 @@ func (g *membership) completeJoin(at time.Time) {
 	if absent && at.Before(g.deadline) {
 		return
 	}
-	if g.deadline = at.Add(g.patience()); leader < 0 {
+	g.deadline = at.Add(g.patience())
+	if leader < 0 {
 		return
 	}
 	g.members[0], g.members[leader] = g.members[leader], g.members[0]

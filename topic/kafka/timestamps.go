@@ -219,7 +219,8 @@ func (s *timeSearch) examine(read tap.Read, at storage.Offset, floor *int64, vis
 			return false, err
 		}
 		newest := b.MaxTimestamp()
-		if seen.newest = max(seen.newest, newest); s.appendTimes {
+		seen.newest = max(seen.newest, newest)
+		if s.appendTimes {
 			newest = b.Stamp()
 		}
 		if !more || newest < *floor {

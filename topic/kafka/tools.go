@@ -66,12 +66,14 @@ func (c *call) listReassignments(ctx context.Context, req *kmsg.ListPartitionRea
 func reassignmentOf(p metastore.Partition) (out kmsg.ListPartitionReassignmentsResponseTopicPartition) {
 	out.Partition = int32(p.Index)
 	for _, r := range p.Replicas {
-		if out.Replicas = append(out.Replicas, brokerID(r.Node)); r.Replica == p.Target.Remove {
+		out.Replicas = append(out.Replicas, brokerID(r.Node))
+		if r.Replica == p.Target.Remove {
 			out.RemovingReplicas = []int32{brokerID(r.Node)}
 		}
 	}
 	if node := p.Target.Add.Node; node != 0 {
-		if out.AddingReplicas = []int32{brokerID(node)}; !slices.Contains(out.Replicas, brokerID(node)) {
+		out.AddingReplicas = []int32{brokerID(node)}
+		if !slices.Contains(out.Replicas, brokerID(node)) {
 			out.Replicas = append(out.Replicas, brokerID(node))
 		}
 	}

@@ -192,7 +192,8 @@ func overridesOf(cfg metastore.TopicConfig) overrides {
 
 // adopt sets a configuration that was changed natively.
 func (o overrides) adopt(name, value string) {
-	if o[name] = value; value == settings[name].fallback {
+	o[name] = value
+	if value == settings[name].fallback {
 		delete(o, name)
 	}
 }
@@ -307,7 +308,8 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 	}
 	cfg = o.withCleanup(cfg)
 	if limit, set := o[maxMessageBytes]; limit != before[maxMessageBytes] {
-		if cfg.MaxBatchBytes = 0; set {
+		cfg.MaxBatchBytes = 0
+		if set {
 			cfg.MaxBatchBytes = uint32(max(o.number(maxMessageBytes), minBatchBytes))
 		}
 		if set && (!complete || cfg.MaxRecordBytes != 0 && cfg.MaxRecordBytes < cfg.MaxBatchBytes) {
@@ -360,7 +362,8 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 			return refuse(errInvalidConfig, "%s is not a list, and can only be set or deleted", name)
 		}
 		list, given := elements(o.value(name)), elements(*value)
-		if list = append(list, given...); op == kmsg.IncrementalAlterConfigOpSubtract {
+		list = append(list, given...)
+		if op == kmsg.IncrementalAlterConfigOpSubtract {
 			list = slices.DeleteFunc(list, func(e string) bool { return slices.Contains(given, e) })
 		}
 		value = new(strings.Join(list, ","))

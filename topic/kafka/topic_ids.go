@@ -66,7 +66,8 @@ func (c *call) resolveIDs(ctx context.Context, req *kmsg.MetadataRequest) (faile
 		case byID:
 			seen[in.TopicID], req.AllowAutoTopicCreation = true, false
 			name, err := c.nameOf(ctx, in.TopicID)
-			if in.Topic = &name; err != nil {
+			in.Topic = &name
+			if err != nil {
 				out := kmsg.NewMetadataResponseTopic()
 				out.TopicID, out.ErrorCode = in.TopicID, codeOf(err, errLeaderNotAvailable)
 				failed = append(failed, out)

@@ -44,7 +44,8 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		if named[out.Topic] == 1 {
 			t, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
 		}
-		if out.ErrorCode, out.ErrorMessage = adminResult(err); err != nil {
+		out.ErrorCode, out.ErrorMessage = adminResult(err)
+		if err != nil {
 			return
 		}
 		out.TopicID, out.NumPartitions, out.ReplicationFactor = c.idOf(&t), int32(t.Config.Partitions), int16(t.Config.Replicas)

@@ -55,7 +55,8 @@ func (f *follower) run(ctx context.Context) error {
 		return err
 	}
 	for c, err := range f.store.Watch(ctx, f.prefix, revision) {
-		if c.CaughtUp = true; err != nil {
+		c.CaughtUp = true
+		if err != nil {
 			return err
 		}
 		if !f.emit(c) {
@@ -80,7 +81,8 @@ func (f *follower) list(ctx context.Context) (Revision, error) {
 		if (c.CaughtUp || len(c.Events) > 0) && !f.emit(c) {
 			return 0, errStopped
 		}
-		if last = page; c.CaughtUp {
+		last = page
+		if c.CaughtUp {
 			return page.Revision, nil
 		}
 	}
@@ -125,7 +127,8 @@ func (f *follower) differences(page Page) Change {
 // emit yields a change, and reports whether the loop goes on.
 func (f *follower) emit(c Change) bool {
 	for _, e := range c.Events {
-		if delete(f.doubted, e.Key); e.Deleted {
+		delete(f.doubted, e.Key)
+		if e.Deleted {
 			delete(f.known, e.Key)
 		} else {
 			f.known[e.Key] = e.Revision

@@ -55,7 +55,8 @@ func (m *mirror) step() kv.Change {
 	require.NoError(m.t, err)
 	for _, e := range c.Events {
 		require.Greater(m.t, e.Revision, m.entries[e.Key].Revision, "%s is repeated", e.Key)
-		if m.entries[e.Key] = e.Entry; e.Deleted {
+		m.entries[e.Key] = e.Entry
+		if e.Deleted {
 			delete(m.entries, e.Key)
 		}
 	}

@@ -254,7 +254,8 @@ func TestCountersAndWatchesThroughFailures(t *testing.T) {
 		busy.Go(func() {
 			n := 0
 			for change, err := range s.WatchKey(s.ctx, "n", 0) {
-				if n++; !assert.NoError(t, err) || !assert.Len(t, change.Events, 1) ||
+				n++
+				if !assert.NoError(t, err) || !assert.Len(t, change.Events, 1) ||
 					!assert.Equal(t, strconv.Itoa(n), string(change.Events[0].Value)) || n == workers*each {
 					return
 				}

@@ -59,7 +59,8 @@ func (s *Store) DeletePrefix(ctx context.Context, prefix string) (deleted int, _
 		if err != nil && deleted > 0 {
 			err = raftlog.Unknown(wire.WithoutOutcome(err))
 		}
-		if deleted += r.Index; len(r.Items) == 0 {
+		deleted += r.Index
+		if len(r.Items) == 0 {
 			return deleted, err
 		}
 		c.First = r.Items[0].Key

@@ -64,7 +64,8 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 		switch err = retrier.Do(ctx, attempt); {
 		case err != nil:
 		case r.Status == leasestate.StatusGranted:
-			if inDoubt = true; monotonic.Now().Sub(sent) < l.ttl/2 {
+			inDoubt = true
+			if monotonic.Now().Sub(sent) < l.ttl/2 {
 				l.begin(Token(r.Token), sent)
 				return l, nil
 			}

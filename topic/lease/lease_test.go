@@ -144,7 +144,8 @@ func TestRunOutlastsAFullDisk(t *testing.T) {
 		done := make(chan error)
 		go func() {
 			done <- s.Run(s.ctx, "a", lease.Options{}, func(ctx context.Context, _ lease.Token) error {
-				if calls++; calls == 1 {
+				calls++
+				if calls == 1 {
 					done <- nil
 					<-ctx.Done()
 					assert.ErrorIs(t, context.Cause(ctx), lease.ErrLost)

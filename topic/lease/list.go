@@ -33,7 +33,8 @@ func (s *Set) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 				return
 			}
 			for _, l := range page {
-				if after = l.Name; !yield(Entry{l.Name, Holder{Token(l.Token), l.Value}, l.TTL, l.Broken, l.Waiters}, nil) {
+				after = l.Name
+				if !yield(Entry{l.Name, Holder{Token(l.Token), l.Value}, l.TTL, l.Broken, l.Waiters}, nil) {
 					return
 				}
 			}

@@ -56,7 +56,8 @@ func TestWaitersAreServedInOrderForThreeWritesEach(t *testing.T) {
 			var all sync.WaitGroup
 			served := make(chan int, n)
 			s.enqueue(&all, n, lease.Options{}, func(i int, l *lease.Lease, err error) {
-				if served <- i; assert.NoError(t, err) {
+				served <- i
+				if assert.NoError(t, err) {
 					assert.NoError(t, l.Release(s.ctx))
 				}
 			})
@@ -81,7 +82,8 @@ func TestDeadWaitersDelayOthersBySeconds(t *testing.T) {
 			client.Abort()
 			served := make(chan int, 3)
 			s.enqueue(&all, 3, long, func(i int, l *lease.Lease, err error) {
-				if served <- i; assert.NoError(t, err) {
+				served <- i
+				if assert.NoError(t, err) {
 					assert.NoError(t, l.Release(s.ctx))
 				}
 			})
@@ -230,7 +232,8 @@ func TestLeasesBelowClusterVersion6(t *testing.T) {
 		var all sync.WaitGroup
 		served := make(chan int, 2)
 		s.enqueue(&all, 2, long, func(i int, l *lease.Lease, err error) {
-			if served <- i; assert.NoError(t, err) {
+			served <- i
+			if assert.NoError(t, err) {
 				assert.NoError(t, l.Release(s.ctx))
 			}
 		})

@@ -152,7 +152,8 @@ func (s *Set) Watch(ctx context.Context, name string) iter.Seq2[Holder, error] {
 			if r, err = s.poll(ctx, leasestate.AwaitHolder(name, seen)); err != nil || r.Token == seen {
 				continue
 			}
-			if seen = r.Token; r.Status == leasestate.StatusFree {
+			seen = r.Token
+			if r.Status == leasestate.StatusFree {
 				r.Value = nil
 			}
 			if !yield(Holder{Token(r.Token), r.Value}, nil) {

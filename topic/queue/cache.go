@@ -170,7 +170,8 @@ func (c *cache) setLocked(e *cached, to *chunk) {
 
 // storeLocked makes room by evicting at random, first among the chunks that exceed their share.
 func (c *cache) storeLocked(e *cached, chunk *chunk) {
-	if c.setLocked(e, nil); chunk.size() > c.limit {
+	c.setLocked(e, nil)
+	if chunk.size() > c.limit {
 		return
 	}
 	defer c.setLocked(e, chunk)

@@ -97,7 +97,8 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 			search.Shelf = q.Shelf
 		}
 	})
-	if op.Wait, op.Token = 0, (queuestate.Token{}); err == nil && search.Shelf.ID != 0 {
+	op.Wait, op.Token = 0, (queuestate.Token{})
+	if err == nil && search.Shelf.ID != 0 {
 		var at queuestate.Slot
 		if at, err = s.findOnShelf(ctx, search); err == nil && at.Due == 0 {
 			return []byte{queuestate.Gone}, nil
@@ -118,7 +119,8 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 	search, waiting := postponed.Search{Partition: s.leader.Partition().Index}, map[storage.Offset]bool{}
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
 		for _, item := range op.Items {
-			if waiting[item.Offset] = q.Has(item.Offset); q.MayBeOnDisk(item.Offset) {
+			waiting[item.Offset] = q.Has(item.Offset)
+			if q.MayBeOnDisk(item.Offset) {
 				search.Shelf, search.Offsets = q.Shelf, append(search.Offsets, item.Offset)
 			}
 		}

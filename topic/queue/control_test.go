@@ -48,7 +48,8 @@ func TestSnoozeOutlastsARateLimit(t *testing.T) {
 		var calls atomic.Int32
 		defer f.work(4, func(_ context.Context, m queue.Message) error {
 			calls.Add(1)
-			if assert.Equal(f, 1, m.Attempt); time.Now().Before(lifted) {
+			assert.Equal(f, 1, m.Attempt)
+			if time.Now().Before(lifted) {
 				return queue.Snooze(time.Minute)
 			}
 			return nil

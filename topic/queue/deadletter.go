@@ -93,7 +93,8 @@ func (q *Queue) Redrive(ctx context.Context) (n int, err error) {
 	err = d.scan(ctx, topic.FromStart(), func(letter topic.ReadRecord) bool { d.add(ctx, letter); return true })
 	d.flush(ctx)
 	for _, t := range d.targets {
-		if n += t.sent; err == nil {
+		n += t.sent
+		if err == nil {
 			err = t.err
 		}
 	}

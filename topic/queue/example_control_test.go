@@ -123,7 +123,8 @@ func ExampleQueue_Cancel() {
 	defer closeNode()
 
 	for job, err := range q.Jobs(ctx, queue.JobWaiting) {
-		if check(err); string(job.Value) == "spam" {
+		check(err)
+		if string(job.Value) == "spam" {
 			canceled, err := q.Cancel(ctx, job.Partition, job.Offset)
 			check(err)
 			fmt.Println("canceled:", canceled)
@@ -140,7 +141,8 @@ func ExampleQueue_ReceiveWithin() {
 
 	for {
 		messages, err := q.ReceiveWithin(ctx, 100, 10*time.Millisecond)
-		if check(err); len(messages) == 0 {
+		check(err)
+		if len(messages) == 0 {
 			break
 		}
 		fmt.Println("sending", len(messages))

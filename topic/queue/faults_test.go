@@ -172,7 +172,8 @@ func runFaults(c *testcluster.Cluster, rng *rand.Rand) {
 		pause()
 		i, fault := rng.IntN(c.Size()), rng.IntN(4)
 		[]func(int){c.Isolate, c.Kill, c.PowerLoss, c.Close}[fault](i)
-		if pause(); fault == 0 {
+		pause()
+		if fault == 0 {
 			c.Rejoin(i)
 		} else {
 			c.Start(i)

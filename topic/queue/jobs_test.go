@@ -181,7 +181,8 @@ func TestUnavailablePartitionsDelayNoOthers(t *testing.T) {
 				f := newFixture(t, c.Node(0), stele.TopicConfig{Partitions: partitions, Replicas: 1}, stele.QueueConfig{})
 				broken, healthy := c.Leader("tasks", 0), map[uint32]bool{}
 				for p := range partitions {
-					if f.produce(p, numbered(0, each)...); c.Leader("tasks", p) != broken {
+					f.produce(p, numbered(0, each)...)
+					if c.Leader("tasks", p) != broken {
 						healthy[p] = true
 					}
 				}
@@ -266,7 +267,8 @@ func TestRetryDelays(t *testing.T) {
 				assert.True(f, waited >= want*3/4-time.Millisecond && waited <= want+20*time.Millisecond, "attempt %d after %v", m.Attempt, waited)
 				distinct[waited.Round(50*time.Millisecond)] = true
 			}
-			if failed[m.Offset] = time.Now(); m.Attempt < 4 {
+			failed[m.Offset] = time.Now()
+			if m.Attempt < 4 {
 				return errors.New("failure")
 			}
 			return nil

@@ -175,10 +175,12 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	request.Once = true
 	var available int
 	response, err := q.service.host.Call(q.service.env.Life, request)
-	if r.err = err; err == nil {
+	r.err = err
+	if err == nil {
 		r, available = decodeReply(format, request.To, response, len(acks), limit)
 	}
-	if r.more = available > 0; limit > 0 {
+	r.more = available > 0
+	if limit > 0 {
 		q.poller.update(p, report{committed: r.err == nil, available: available, err: r.err})
 	}
 	return r
@@ -189,7 +191,8 @@ func (q *Queue) answer(l *lane, calls []*call, r reply) []Message {
 	q.lanes.mu.Lock()
 	defer q.lanes.mu.Unlock()
 	for _, c := range calls {
-		if c.more, c.err = r.more, r.err; r.err == nil {
+		c.more, c.err = r.more, r.err
+		if r.err == nil {
 			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
 		}
 		if !c.abandoned {

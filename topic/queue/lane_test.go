@@ -164,7 +164,8 @@ func TestPartitionsTakeTurns(t *testing.T) {
 		var seen [2]int
 		require.ErrorIs(f, f.q.Run(ctx, func(_ context.Context, m stele.QueueMessage) error {
 			time.Sleep(100 * time.Millisecond)
-			if seen[m.Partition]++; seen[0]+seen[1] == 6 {
+			seen[m.Partition]++
+			if seen[0]+seen[1] == 6 {
 				cancel()
 			}
 			return nil

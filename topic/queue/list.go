@@ -81,7 +81,8 @@ func (q *Queue) jobs(ctx context.Context, state JobState, yield func(Job, error)
 				return err
 			}
 			for _, job := range page.jobs {
-				if job.Partition = p; !yield(job, nil) {
+				job.Partition = p
+				if !yield(job, nil) {
 					return nil
 				}
 			}
@@ -160,7 +161,8 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 		}
 	})
 	s.view(func(st *queuestate.State) {
-		if v.origin = time.UnixMilli(int64(st.Wall)); st.Wall == 0 {
+		v.origin = time.UnixMilli(int64(st.Wall))
+		if st.Wall == 0 {
 			v.origin = s.env.Clock.Now()
 		}
 		v.origin = v.origin.Add(-duration(st.Now))
@@ -208,7 +210,8 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 		if size >= pageBytes {
 			break
 		}
-		if page.more, page.next = true, (queuestate.Slot{Offset: e.Offset + 1}); onDisk {
+		page.more, page.next = true, (queuestate.Slot{Offset: e.Offset + 1})
+		if onDisk {
 			page.next = e.Slot
 		}
 		job := Job{Offset: e.Offset, Attempts: int(e.Attempts), Error: e.Cause}

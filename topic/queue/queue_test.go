@@ -112,7 +112,8 @@ func (f *fixture) deadLetters() (records []stele.Record) {
 	require.NotZero(f, end)
 	for r, err := range f.reader("dead", stele.FromStart()).Records(f.ctx) {
 		require.NoError(f, err)
-		if records = append(records, r.Record); r.Offset+1 == end {
+		records = append(records, r.Record)
+		if r.Offset+1 == end {
 			break
 		}
 	}

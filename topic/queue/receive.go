@@ -107,7 +107,8 @@ func (q *Queue) survey(ctx context.Context) []report {
 	format, reports := q.service.format(), make([]report, q.service.knownPartitions(q.home))
 	_ = eachPartition(len(reports), func(p uint32) error {
 		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: queuestate.Lease, Queue: q.id})
-		if reports[p].err = err; err == nil {
+		reports[p].err = err
+		if err == nil {
 			_, reports[p].available, reports[p].err = decodeMessages(format, q.partition(p), response)
 		}
 		return nil

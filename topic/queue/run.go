@@ -90,7 +90,8 @@ func Permanent(err error) error {
 // delay, without jitter. delay is limited to between 0 and 7 days. The attempt counts
 // towards Config.MaxAttempts. The result is an error even if err is nil.
 func RetryAfter(delay time.Duration, err error) error {
-	if delay = min(max(delay, 0), maxWait); err == nil {
+	delay = min(max(delay, 0), maxWait)
+	if err == nil {
 		err = fmt.Errorf("retry after %v", delay)
 	}
 	return &verdict{err: err, delay: delay}
@@ -210,7 +211,8 @@ func (h *hungCalls) add(at position, n int) hungCount {
 	if h.byRecord == nil {
 		h.byRecord = map[position]int{}
 	}
-	if h.byRecord[at] += n; h.byRecord[at] == 0 {
+	h.byRecord[at] += n
+	if h.byRecord[at] == 0 {
 		delete(h.byRecord, at)
 	}
 	return hungCount{h.byRecord[at], len(h.byRecord)}

@@ -91,7 +91,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return response, err
 	case queuestate.Sync:
 		var known bool
-		if s.view(func(st *queuestate.State) { known = st.Revision.Compare(op.Token) >= 0 }); known {
+		s.view(func(st *queuestate.State) { known = st.Revision.Compare(op.Token) >= 0 })
+		if known {
 			return nil, nil
 		}
 	}

@@ -89,7 +89,8 @@ func (s *server) awaitCover(ctx context.Context) error {
 		return err
 	}
 	var queues int
-	if s.view(func(st *queuestate.State) { queues = len(st.Queues) }); queues == 0 {
+	s.view(func(st *queuestate.State) { queues = len(st.Queues) })
+	if queues == 0 {
 		return nil
 	}
 	return s.awaitSpread(ctx)

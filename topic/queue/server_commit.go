@@ -118,7 +118,8 @@ func (c *committer) stamp() queuestate.Millis {
 func (c *committer) startClock() {
 	var then queuestate.Millis
 	c.view(func(st *queuestate.State) {
-		if c.base = st.Now; st.Due(0) != queuestate.Never {
+		c.base = st.Now
+		if st.Due(0) != queuestate.Never {
 			then = st.Wall
 		}
 	})
@@ -150,7 +151,8 @@ func (c *committer) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		timer.Stop()
-		if pause = 0; (len(batch) > 0 || due <= c.now()) && c.commit(ctx, batch) != nil {
+		pause = 0
+		if (len(batch) > 0 || due <= c.now()) && c.commit(ctx, batch) != nil {
 			pause = retryTimers
 		}
 	}
@@ -171,7 +173,8 @@ func (c *committer) observe() (due queuestate.Millis) {
 			c.revised.Broadcast()
 		}
 		for _, q := range st.Queues {
-			if depth += q.Counts(end).Depth; len(q.Failed) > 0 {
+			depth += q.Counts(end).Depth
+			if len(q.Failed) > 0 {
 				c.failed.Broadcast()
 			}
 			if needsParker(st, q) {
@@ -245,7 +248,8 @@ func (c *committer) choose(r *request) error {
 		def        queuestate.Definition
 	)
 	err := c.viewQueue(r.op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
-		if def = q.Definition; c.schedules[q.ID] == nil {
+		def = q.Definition
+		if c.schedules[q.ID] == nil {
 			c.schedules[q.ID] = new(queuestate.Schedule)
 		}
 		candidates = c.schedules[q.ID].Peek(q, start, end, r.limit)

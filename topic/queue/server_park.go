@@ -173,7 +173,8 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 				notes = &parkNotes{tooLarge: map[storage.Offset]bool{}}
 			}
 			p.queues[q.ID] = notes
-			if notes.update(st, q); needsParker(st, q) {
+			notes.update(st, q)
+			if needsParker(st, q) {
 				plan := planParking(st, q, notes, deletes)
 				plans, leaving[q.ID] = append(plans, plan), plan.leaving
 			}

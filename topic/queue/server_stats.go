@@ -82,7 +82,8 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		if q.stamp == 0 && q.oldest != topic.NoOffset {
 			q.stamp, _ = s.appendTime(q.oldest) // tried again with the next sample
 		}
-		if finished := s.loads.finished.Get(q.key); p.last != nil { // otherwise an earlier leader counted them
+		finished := s.loads.finished.Get(q.key)
+		if p.last != nil { // otherwise an earlier leader counted them
 			finished.Acked.Add(q.totals.Acked - last.totals.Acked)
 			finished.DeadLettered.Add(q.totals.DeadLettered - last.totals.DeadLettered)
 			finished.Discarded.Add(q.totals.Discarded - last.totals.Discarded)
@@ -101,7 +102,8 @@ func (s *server) publish(samples map[queuestate.Token]sample) {
 	if s.loads.samples == nil {
 		s.loads.samples = map[*server]map[queuestate.Token]sample{}
 	}
-	if delete(s.loads.samples, s); len(samples) > 0 {
+	delete(s.loads.samples, s)
+	if len(samples) > 0 {
 		s.loads.samples[s] = samples
 	}
 }

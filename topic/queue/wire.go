@@ -106,7 +106,8 @@ func decodeReply(f queuestate.Format, from ext.Partition, b []byte, acks, limit 
 	if len(b) < acks {
 		return reply{err: queuestate.ErrMalformed}, 0
 	}
-	if r.verdicts = b[:acks]; limit > 0 {
+	r.verdicts = b[:acks]
+	if limit > 0 {
 		r.messages, available, r.err = decodeMessages(f, from, b[acks:])
 	}
 	return r, available

@@ -161,7 +161,8 @@ func TestUnavailablePartitionDoesNotStallOthers(t *testing.T) {
 		var up, down []string
 		var healthy uint32
 		for p := range uint32(9) {
-			if values := f.write("orders", 2, p); f.Leader("orders", p) == 2 {
+			values := f.write("orders", 2, p)
+			if f.Leader("orders", p) == 2 {
 				down = append(down, values...)
 			} else {
 				up, healthy = append(up, values...), p

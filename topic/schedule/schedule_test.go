@@ -89,7 +89,8 @@ func (f fixture) read(node *stele.Node, name string) map[string]arrival {
 		r, err := node.NewReader(f.ctx, tp, stele.FromEnd())
 		require.NoError(f, err)
 		end := r.Offset()
-		if r.Close(); end == 0 {
+		r.Close()
+		if end == 0 {
 			continue
 		}
 		r, err = node.NewReader(f.ctx, tp, stele.FromStart())

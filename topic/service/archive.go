@@ -31,7 +31,8 @@ func (s *archiveSource) define(f *flag.FlagSet) func(own archive.Store) error {
 		if err := s.query.UnmarshalText([]byte(*point)); err != nil {
 			return cmdline.Usagef("-restore-archive: %v", err)
 		}
-		if s.store = own; *from != "" {
+		s.store = own
+		if *from != "" {
 			if s.store, err = archive.Open(context.Background(), *from); err != nil {
 				return cmdline.Usagef("-restore-from: %v", err)
 			}

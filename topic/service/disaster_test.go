@@ -161,7 +161,8 @@ func TestLossOfAllDisks(t *testing.T) {
 	for value, at := range b.committed.Range {
 		committed++
 		if _, found := slices.BinarySearch(debits, value.(string)); !found {
-			if missing++; at.(time.Time).Before(oldest) {
+			missing++
+			if at.(time.Time).Before(oldest) {
 				oldest = at.(time.Time)
 			}
 		}

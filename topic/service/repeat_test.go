@@ -28,7 +28,8 @@ func TestRepeatRunsEachOccurrenceOnOneNode(t *testing.T) {
 				s.Repeat("report", "@every 10s", func(_ context.Context, due time.Time) error {
 					mu.Lock()
 					defer mu.Unlock()
-					if calls[due]++; due == first && calls[due] == 1 {
+					calls[due]++
+					if due == first && calls[due] == 1 {
 						return io.EOF
 					}
 					return nil

@@ -105,7 +105,8 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 		}
 	})
 	err = p.Watch(life, signals)
-	if fail(nil); err == nil && context.Cause(life) != context.Canceled {
+	fail(nil)
+	if err == nil && context.Cause(life) != context.Canceled {
 		err = context.Cause(life)
 	}
 	return errors.Join(err, p.stop(signals, web, &starting))

@@ -173,7 +173,8 @@ func (s *Service) Go(name string, worker func(context.Context) error) {
 func (s *Service) ended(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.running[name]--; s.running[name] == 0 {
+	s.running[name]--
+	if s.running[name] == 0 {
 		delete(s.running, name)
 	}
 }

@@ -86,7 +86,8 @@ func browse(t *testing.T, chromium, url string) <-chan struct{} {
 		_ = cmd.Wait() // it is killed
 	}()
 	t.Cleanup(func() {
-		if <-exited; t.Failed() {
+		<-exited
+		if t.Failed() {
 			t.Log(log.String())
 		}
 	})

@@ -321,7 +321,8 @@ func (c *Cluster) open(i int) {
 func (c *Cluster) applyCuts() {
 	for i := range c.Len() {
 		for j := range c.Len() {
-			if from, to := c.sim.Member(i).Addr, c.sim.Member(j).Addr; c.reaches(i, j) {
+			from, to := c.sim.Member(i).Addr, c.sim.Member(j).Addr
+			if c.reaches(i, j) {
 				c.sim.Net.Heal(from, to)
 			} else {
 				c.sim.Net.Cut(from, to)

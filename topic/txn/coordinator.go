@@ -73,7 +73,8 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error
 // opened reports whether r has the nonce of its session. See txnstate.Classify.
 func (c *coordinator) opened(ctx context.Context, r *txnstate.Request) (ok bool, err error) {
 	check := func(s *txnstate.State) { ok = s.Opened(r.Session, r.Nonce) }
-	if c.view(check); !ok { // a newer leader may have opened it
+	c.view(check)
+	if !ok { // a newer leader may have opened it
 		if err = c.leader.Barrier(ctx); err == nil {
 			c.view(check)
 		}
@@ -114,7 +115,8 @@ func (c *coordinator) reserve(ctx context.Context, items []copystate.Item) (shor
 		short = c.quota.reserve(s, items, available)
 		return short == nil
 	}
-	if c.view(func(s *txnstate.State) { try(s) }); short == nil {
+	c.view(func(s *txnstate.State) { try(s) })
+	if short == nil {
 		return nil
 	}
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
@@ -153,7 +155,8 @@ func (c *coordinator) propose(ctx context.Context, command []byte) ([]byte, erro
 // is not evaluated again once it has held.
 func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State) bool) (ok bool) {
 	check := func(s *txnstate.State) { ok = ok || condition(s) }
-	if c.view(check); ok {
+	c.view(check)
+	if ok {
 		return true
 	}
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
@@ -162,7 +165,8 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 	defer c.waiters.Done()
 	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
 		changed := c.leader.Changed()
-		if c.view(check); ok {
+		c.view(check)
+		if ok {
 			cancel()
 		}
 		return clock.Wake{On: changed}
@@ -215,7 +219,8 @@ func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream copystate.S
 func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.sent[to] = through; discarded {
+	c.sent[to] = through
+	if discarded {
 		c.discarded = later(c.discarded, through)
 	}
 	c.progressed.Broadcast()

@@ -79,7 +79,8 @@ func (q *quota) addLocked(items []copystate.Item, sign int) {
 	for _, item := range items {
 		size := sign * txnstate.Size(item)
 		q.total += size
-		if q.proposed[item.To] += size; q.proposed[item.To] == 0 {
+		q.proposed[item.To] += size
+		if q.proposed[item.To] == 0 {
 			delete(q.proposed, item.To)
 		}
 	}

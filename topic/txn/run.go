@@ -90,7 +90,8 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 	for ; len(records) > 0 && output.Size() < runSize && now().Sub(began) < runTime; records = records[1:] {
 		output.Save()
 		if err := f(tx, &records[0]); err != nil {
-			if output.Restore(); len(records) < all {
+			output.Restore()
+			if len(records) < all {
 				err = t.salvage(ctx, tx, err)
 			}
 			return nil, err

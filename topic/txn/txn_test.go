@@ -112,7 +112,8 @@ func TestTransformThroughCrashes(t *testing.T) {
 		defer running.Wait()
 		defer stop()
 		for step := range 9 {
-			if i := step % 3; step >= 3 {
+			i := step % 3
+			if step >= 3 {
 				time.Sleep(1500 * time.Millisecond)
 				f.Kill(i)
 				time.Sleep(time.Second)

@@ -97,7 +97,8 @@ func streamBackPressure(t *testing.T, net Network) {
 		piece := pattern(1, 32<<10)
 		for range size / len(piece) {
 			n, err := s.Write(piece)
-			if written.Add(int64(n)); err != nil {
+			written.Add(int64(n))
+			if err != nil {
 				result <- err
 				return
 			}
@@ -354,7 +355,8 @@ func streamEndsWhileWritten(t *testing.T, net Network) {
 func writeUntilError(s transport.Stream, written *atomic.Int64) error {
 	for {
 		n, err := s.Write(pattern(1, 1000))
-		if written.Add(int64(n)); err != nil {
+		written.Add(int64(n))
+		if err != nil {
 			return err
 		}
 	}

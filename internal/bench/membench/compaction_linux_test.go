@@ -77,7 +77,8 @@ func (s *server) checkKeys(ctx context.Context) error {
 		if r.Offset != next || !slices.Equal(r.Key, keyAt(next)) {
 			return fmt.Errorf("read key %s at offset %d, want offset %d", r.Key, r.Offset, next)
 		}
-		if next++; next == 2*compactedKeys {
+		next++
+		if next == 2*compactedKeys {
 			break
 		}
 	}

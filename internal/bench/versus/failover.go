@@ -81,7 +81,8 @@ func (p *probe) awaitRecovery(ctx context.Context) error {
 func longestGap(acks []ack, from time.Time) (gap time.Duration, end time.Time) {
 	for _, a := range acks {
 		if d := a.received.Sub(from); d > 0 {
-			if from = a.received; d > gap {
+			from = a.received
+			if d > gap {
 				gap, end = d, a.received
 			}
 		}

@@ -26,7 +26,8 @@ func (h *histogram) quantile(q float64) float64 {
 	}
 	rank := min(int64(q*float64(total)), total-1)
 	for i := range h.buckets {
-		if rank -= h.buckets[i].Load(); rank < 0 {
+		rank -= h.buckets[i].Load()
+		if rank < 0 {
 			shift := max(i/64-1, 0)
 			return float64((i-shift*64)<<shift+1<<shift/2) / 1e3
 		}

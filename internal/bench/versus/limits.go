@@ -105,7 +105,8 @@ func (r *run) runDiskTest(test diskTest, blockSize int) error {
 			var offset int64
 			rates[i], err = r.repeat(&h, func() error {
 				if offset >= size {
-					if offset = 0; !test.overwrite {
+					offset = 0
+					if !test.overwrite {
 						return io.EOF
 					}
 				}

@@ -47,7 +47,8 @@ func commit() string {
 		changes, err := exec.Command("git", "--no-optional-locks", "status", "--porcelain", "--", ":/*.go", ":/*go.mod").Output()
 		revision, dirty = string(head), err != nil || len(changes) > 0
 	}
-	if revision = revision[:min(len(revision), 12)]; dirty {
+	revision = revision[:min(len(revision), 12)]
+	if dirty {
 		revision += "-dirty"
 	}
 	return revision

@@ -205,7 +205,8 @@ func (r *run) schedule(ctx context.Context) error {
 	var received, early atomic.Int64
 	deliver := func(value []byte) {
 		d := time.Since(dueTime(value))
-		if late.add(max(d, 0)); d < 0 {
+		late.add(max(d, 0))
+		if d < 0 {
 			early.Add(1)
 		}
 		received.Add(1)
@@ -219,7 +220,8 @@ func (r *run) schedule(ctx context.Context) error {
 			return fmt.Errorf("received %d of %d records: %w", received.Load(), n, err)
 		}
 		r.setUsage(meter(), int64(r.backlog()+n))
-		if r.setLatency(&late); early.Load() > 0 {
+		r.setLatency(&late)
+		if early.Load() > 0 {
 			return fmt.Errorf("%d records were early", early.Load())
 		}
 		return nil

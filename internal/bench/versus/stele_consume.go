@@ -165,7 +165,8 @@ func (q *steleRunQueue) Work(ctx context.Context, worker int, acked func(int)) e
 		if busy {
 			acked(1)
 		}
-		if busy = true; q.unhandled.Add(-1) == 0 {
+		busy = true
+		if q.unhandled.Add(-1) == 0 {
 			q.stop()
 		}
 		return nil

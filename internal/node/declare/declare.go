@@ -116,7 +116,8 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 		write: func(ctx context.Context, from, to topicConfig) error {
 			var changed error
 			_, err := meta.UpdateTopic(ctx, t.Incarnation, func(c *topicConfig) {
-				if changed = errChanged; *c == from {
+				changed = errChanged
+				if *c == from {
 					*c, changed = to, nil
 				}
 			})

@@ -31,7 +31,8 @@ func TestMergeKeepsDataAndOperatorChanges(t *testing.T) {
 				require.False(t, p.config.Compact)
 				require.True(t, from == to || !byOperator && to == declared.Retention.Age && from != 0 && (to == 0 || to > from))
 				steps := rapid.IntRange(1, 3).Draw(t, "steps")
-				if last = p.during; steps > 1 {
+				last = p.during
+				if steps > 1 {
 					current = p.config
 					again := merge(topicFields, current, declared, topicConfig{}, last, false)
 					require.Equal(t, p.after, again.after, "a crash does not change who owns a setting")

@@ -176,7 +176,8 @@ func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) 
 	reads.Wait()
 	var behind []Partition
 	for i, p := range own {
-		if caughtUp[p.Group] = errs[i] == nil; errs[i] != nil {
+		caughtUp[p.Group] = errs[i] == nil
+		if errs[i] != nil {
 			behind = append(behind, p)
 		}
 	}

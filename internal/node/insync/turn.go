@@ -78,7 +78,8 @@ func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source,
 		if ctx.Err() != nil { // which has cut the sample short
 			return ctx.Err()
 		}
-		if first = last; !v.cost.None() {
+		first = last
+		if !v.cost.None() {
 			rounds = 0
 			blocked(v.cost)
 		}

@@ -152,7 +152,8 @@ func (v lagView) stats() LagStats {
 					s.unknown++
 				}
 			}
-			if sum += lag; active {
+			sum += lag
+			if active {
 				s.topics[labeled.Key{Topic: topic.Name, Name: name}] += uint64(lag)
 			}
 		}

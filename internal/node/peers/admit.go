@@ -65,7 +65,8 @@ func (n *Network) classify(ctx context.Context, needs *permit.Needs, method stri
 			needs.Fail(raftlog.Retry(fmt.Errorf("%w: it is not a member yet", n.cfg.ErrNotReady)))
 			return
 		}
-		if needs.Meta = p.Meta; method == metastore.MethodPropose {
+		needs.Meta = p.Meta
+		if method == metastore.MethodPropose {
 			metastore.Classify(needs, req)
 		} else {
 			n.cfg.Classify(ctx, needs, method, req)

@@ -47,7 +47,8 @@ func (n *Network) sampleDisk() {
 	if disk == metastore.DiskFailing {
 		p.mu.stalledUntil = p.mu.round + stallMemory
 	}
-	if p.mu.disk = disk; p.mu.round < p.mu.stalledUntil {
+	p.mu.disk = disk
+	if p.mu.round < p.mu.stalledUntil {
 		p.mu.disk = metastore.DiskFailing
 	}
 	notify.Wake(p.news)

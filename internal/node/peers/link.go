@@ -52,7 +52,8 @@ func (l *link) answered(via raftlog.NodeID) {
 	switch {
 	case via == 0:
 		l.seen, l.missed, l.failure = true, 0, nil
-		if l.streak++; noDetour || l.streak >= healedAfter {
+		l.streak++
+		if noDetour || l.streak >= healedAfter {
 			l.via = 0
 		}
 	case via == l.via || noDetour && !l.up():
@@ -80,7 +81,8 @@ func (ls links) nextRound(turn uint64) (probes []path) {
 			l.streak = 0
 		}
 		l.missed++
-		if l.viaMissed++; l.viaMissed > brokenAfter {
+		l.viaMissed++
+		if l.viaMissed > brokenAfter {
 			l.via, l.viaMissed = 0, 0
 		}
 	}

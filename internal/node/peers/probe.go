@@ -182,7 +182,8 @@ func (n *Network) probe(ctx context.Context, along path) {
 	}
 	via, silent, before := l.via, l.silent(n.patience()), l.impairment(metastore.NeverReached)
 	l.disk = reply.disk
-	if l.answered(along.via); l.via != via || silent {
+	l.answered(along.via)
+	if l.via != via || silent {
 		n.publishLocked()
 	}
 	p.mu.probed.Broadcast()

@@ -225,7 +225,8 @@ func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		for _, k := range keys {
-			if r.held[k] -= cost; r.held[k] == 0 {
+			r.held[k] -= cost
+			if r.held[k] == 0 {
 				delete(r.held, k)
 			}
 		}

@@ -89,7 +89,8 @@ func isEnvelope(b []byte) bool { return len(b) > 0 && (b[0] == toRelay || b[0] =
 // wrap returns the encoded envelope followed by a copy of body.
 func (e envelope) wrap(body []byte) []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 128+len(body)), e.hop), uint64(e.to))
-	if o := e.origin; e.hop == toTarget {
+	o := e.origin
+	if e.hop == toTarget {
 		for _, v := range []uint64{o.Node, o.Epoch, o.Process} {
 			b = binary.AppendUvarint(b, v)
 		}
@@ -106,7 +107,8 @@ func unwrap(b []byte) (e envelope, body []byte, err error) {
 	}
 	d := codec.NewDecoder(b, errMalformed)
 	e.hop, e.to = d.Byte(), raftlog.NodeID(d.Uvarint())
-	if o := &e.origin; e.hop == toTarget {
+	o := &e.origin
+	if e.hop == toTarget {
 		o.Node, o.Epoch, o.Process = d.Uvarint(), d.Uvarint(), d.Uvarint()
 		d.Fill(o.ClusterID[:])
 		o.Name, o.Addr = d.String(maxString), d.String(maxString)

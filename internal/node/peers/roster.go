@@ -76,7 +76,8 @@ func (n *Network) Join(place membership.Joined, state membership.State, history 
 func (n *Network) SetMembers(members []metastore.Member) {
 	r := n.roster.Load()
 	before, down := r.peers.Load(), r.down()
-	if r.setMembers(members); !maps.Equal(*before, *r.peers.Load()) || !slices.Equal(down, r.down()) {
+	r.setMembers(members)
+	if !maps.Equal(*before, *r.peers.Load()) || !slices.Equal(down, r.down()) {
 		notify.Wake(n.prober.wake)
 	}
 }

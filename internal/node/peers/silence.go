@@ -111,7 +111,8 @@ func (n *Network) Unreached() (problems []string, all bool) {
 		l := p.mu.links[node]
 		// A member that has never answered gets the time to find a detour, and no more.
 		unreached := l.silent(n.patience()) || !l.seen && l.via == 0 && l.missed >= entranceRounds
-		if all = all && unreached; unreached && !l.down {
+		all = all && unreached
+		if unreached && !l.down {
 			problems = append(problems, n.describeLocked(node))
 		}
 	}

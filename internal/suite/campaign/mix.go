@@ -36,7 +36,8 @@ func mixStory(ctx context.Context, c *campaign) error {
 		h := &harm{c, rng}
 		members, outsiders := c.cluster.members(), c.cluster.outsiders()
 		var err error
-		if all := possible(len(members), len(outsiders)); rng.IntN(3) == 0 {
+		all := possible(len(members), len(outsiders))
+		if rng.IntN(3) == 0 {
 			err = all[rng.IntN(len(all))].f(h, ctx)
 		} else {
 			r := planRound(c.seed, number, len(members), c.cluster.net.tag != "")

@@ -68,7 +68,8 @@ func (s *store) record(key int, a access, began int64) {
 func (s *store) lookup(ctx context.Context, node int, key string) (value string, next int64, ok bool) {
 	page, ok := s.p.scan(ctx, node, storeTopic, "")
 	for _, r := range page.Records {
-		if next = r.Offset + 1; r.Key == key {
+		next = r.Offset + 1
+		if r.Key == key {
 			value = r.Value
 		}
 	}

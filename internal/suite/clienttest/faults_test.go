@@ -165,7 +165,8 @@ func TestClientOutlivesEveryMember(t *testing.T) {
 		f.produce(ctx, n)
 		f.consume(ctx, n)
 		for i := range 3 {
-			if c.Kill(i); i != 1 { // no connection is refused
+			c.Kill(i)
+			if i != 1 { // no connection is refused
 				c.CutClient(n, i)
 				c.Partition(i)
 			}

@@ -81,7 +81,8 @@ func (h *history) perform(ctx context.Context, s *Store, key int, c call) string
 			h.swaps.Add(1)
 		}
 	}
-	if op.Return = h.clock.Add(1); err != nil {
+	op.Return = h.clock.Add(1)
+	if err != nil {
 		if c.verb == get || stele.OutcomeOf(err) != stele.OutcomeUnknown {
 			return ""
 		}

@@ -44,7 +44,8 @@ func TestEveryReaderReportsAppendTimes(t *testing.T) {
 			t.Errorf("AppendTime before the first record = %v", got)
 		}
 		for record, err := range r.Records(ctx) {
-			if must(err); !check("Reader", record.Offset, r.AppendTime()) {
+			must(err)
+			if !check("Reader", record.Offset, r.AppendTime()) {
 				break
 			}
 		}

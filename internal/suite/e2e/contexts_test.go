@@ -183,7 +183,8 @@ func TestIteratorsEndOnCancelAndClose(t *testing.T) {
 				interrupt := map[string]func(){"cancel": cancel, "close reader": r.Close, "close node": func() { c.Close(0) }}[how]
 				yielded := 0
 				for _, err = range r.Records(ctx) {
-					if yielded++; yielded == 1 {
+					yielded++
+					if yielded == 1 {
 						interrupt()
 					}
 				}

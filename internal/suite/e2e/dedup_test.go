@@ -62,7 +62,8 @@ func (r onceRig) write(node, from, to int) (at []stele.Position, duplicates int)
 			}
 			position, duplicate, err := p.ProduceOnce(r.T.Context(), r.topic, fmt.Sprint(i), record)
 			assert.NoError(r.T, err)
-			if at[i-from] = position; duplicate {
+			at[i-from] = position
+			if duplicate {
 				found.Add(1)
 			}
 		})

@@ -294,7 +294,8 @@ func TestOlderReleaseIsNeitherRelayNorTarget(t *testing.T) {
 	for _, older := range []string{"node-1", "node-2"} {
 		registry := prometheus.NewRegistry()
 		config := func(cfg *stele.Config) {
-			if cfg.Metrics = registry; cfg.Name == older {
+			cfg.Metrics = registry
+			if cfg.Name == older {
 				cfg.MaxVersion = 4
 			}
 		}

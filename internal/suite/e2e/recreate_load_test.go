@@ -215,7 +215,8 @@ func (l *incarnationLog) sentBy(i int, values []string, positions []stele.Positi
 		defer l.mu.Unlock()
 		for k, v := range values {
 			sent := l.sent[v]
-			if sent.acked, sent.at = true, positions[k]; sent.first > sent.last {
+			sent.acked, sent.at = true, positions[k]
+			if sent.first > sent.last {
 				l.c.T.Errorf("%q was acknowledged in life %d, which was over when its call began", v, sent.last)
 			}
 		}
@@ -363,9 +364,13 @@ func (l *incarnationLog) verifySessions(t *testing.T) {
 	for _, s := range l.sessions {
 		first, last := s.first, s.last
 		for _, v := range s.values {
-			if sent := l.sent[v]; sent == nil {
+			sent := l.sent[v]
+			if sent == nil {
 				t.Errorf("a reader on member %d gave %q, which nobody sent", s.member, v)
-			} else if first = max(first, sent.first); sent.last >= 0 {
+				continue
+			}
+			first = max(first, sent.first)
+			if sent.last >= 0 {
 				last = min(last, sent.last)
 			}
 		}

@@ -64,7 +64,8 @@ func crashWhileStarting(c *testcluster.Cluster, rng *rand.Rand) {
 		mu.Lock()
 		defer mu.Unlock()
 		if op.Seq != 0 {
-			if ops++; rng.IntN(ops) == 0 {
+			ops++
+			if rng.IntN(ops) == 0 {
 				left = disk.Image(how)
 			}
 		}

@@ -36,7 +36,8 @@ func TestTickChangesInARollingRestart(t *testing.T) {
 			require.NoError(t, err)
 			terms := func() (sum, led int) {
 				for _, p := range c.Node(i).Status().Partitions {
-					if sum += int(p.Term); p.Role.IsLeader() {
+					sum += int(p.Term)
+					if p.Role.IsLeader() {
 						led++
 					}
 				}

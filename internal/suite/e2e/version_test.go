@@ -108,7 +108,8 @@ func TestAMemberHoldsTheVersionBack(t *testing.T) {
 func holdsBack(t *testing.T, older *firstRelease) {
 	k := &versionLimits{versions: map[string]uint64{"node-2": 1}}
 	config := func(cfg *stele.Config) {
-		if k.config(cfg); cfg.MaxVersion == 1 && older != nil {
+		k.config(cfg)
+		if cfg.MaxVersion == 1 && older != nil {
 			older.Transport, cfg.Transport = cfg.Transport, older
 		}
 	}

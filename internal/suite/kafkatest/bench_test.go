@@ -39,7 +39,8 @@ func BenchmarkThroughput(b *testing.B) {
 					}
 					began := time.Now()
 					step()
-					if took[i] += time.Since(began); i%2 == 1 {
+					took[i] += time.Since(began)
+					if i%2 == 1 {
 						require.NoError(b, node.DeleteTopic(b.Context(), w.topic))
 					}
 				}
@@ -109,7 +110,8 @@ func (w *workload) nativeConsume() {
 	defer r.Close()
 	n := 0
 	for _, err := range r.Records(w.Context()) {
-		if n++; err != nil || n == w.records {
+		n++
+		if err != nil || n == w.records {
 			require.NoError(w, err)
 			break
 		}

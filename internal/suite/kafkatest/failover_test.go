@@ -113,7 +113,8 @@ func failover(t *testing.T, client client) {
 	for _, r := range c.stored(survivor, topic) {
 		stored = append(stored, string(r.Value))
 	}
-	if slices.Sort(stored); !client.idempotent {
+	slices.Sort(stored)
+	if !client.idempotent {
 		stored = slices.Compact(stored)
 	}
 	require.Equal(t, want, stored)

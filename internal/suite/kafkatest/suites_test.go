@@ -218,7 +218,8 @@ var (
 func parseResults(out string) map[string]outcome {
 	results := map[string]outcome{}
 	for _, m := range resultLine.FindAllStringSubmatch(out, -1) {
-		if results[m[2]] = outcome(m[1]); m[1] == "" {
+		results[m[2]] = outcome(m[1])
+		if m[1] == "" {
 			results[m[2]] = failed
 		}
 	}

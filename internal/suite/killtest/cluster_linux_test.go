@@ -109,7 +109,8 @@ func (c *cluster) kill(nodes ...int) {
 	}
 	for _, i := range nodes {
 		if p := c.nodes[i]; p != nil {
-			if err := p.cmd.Wait(); p.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
+			err := p.cmd.Wait()
+			if p.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
 				c.t.Errorf("node %d ended by itself: %v", i, err)
 			}
 			p.workers.Wait()

@@ -77,7 +77,8 @@ func TestBroken(t *testing.T) { t.Fail() }
 	} {
 		list, err := parseList("list.txt", text)
 		require.NoError(t, err)
-		if err := run(root, list, time.Minute); want == "" {
+		err = run(root, list, time.Minute)
+		if want == "" {
 			require.NoError(t, err)
 		} else {
 			require.ErrorContains(t, err, want, text)

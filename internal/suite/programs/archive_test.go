@@ -121,7 +121,8 @@ func (x *archiveWorkload) write(c *client) {
 			effect = c.effectOf(c.call(tx.Commit, stele.ErrTransactorFenced))
 		}
 		tx.Abort()
-		if x.conclude(w, effect); effect == happened {
+		x.conclude(w, effect)
+		if effect == happened {
 			x.record(func() { x.acked[w] = time.Now() })
 		} else {
 			_ = c.call(t.Close)

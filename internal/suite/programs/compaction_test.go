@@ -66,7 +66,8 @@ func checkMap(h *mapHistory) error {
 	}
 	mayBeDeleted := map[string]bool{} // by a tombstone that nobody saw
 	for v, u := range h.updates {
-		if _, seen := placed[v]; u.effect == happened {
+		_, seen := placed[v]
+		if u.effect == happened {
 			errs = append(errs, place(u.offset, v))
 		} else if u.effect == possible && u.tombstone && !seen {
 			mayBeDeleted[u.key] = true

@@ -123,7 +123,8 @@ func (w *controlsWorkload) cancelListed(c *client, q *stele.Queue, state stele.J
 			if err != nil {
 				return err
 			}
-			if found = &job; c.rng.IntN(3) == 0 {
+			found = &job
+			if c.rng.IntN(3) == 0 {
 				break
 			}
 		}

@@ -77,7 +77,8 @@ func (d *dedupWorkload) send(c *client, producer *stele.Producer, q *idRequest) 
 		case excluded:
 			q.calls--
 		case happened:
-			if q.positions = append(q.positions, at); !duplicate {
+			q.positions = append(q.positions, at)
+			if !duplicate {
 				q.firsts++
 			}
 			d.completed.Add(1)

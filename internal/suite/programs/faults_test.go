@@ -84,7 +84,8 @@ func (p *program) jump(member int, by time.Duration) {
 		f.farJumps[member] = true
 		f.pastExpiry.Store(len(f.farJumps) >= 2)
 	}
-	if f.offsets[member] += by; f.offsets[member] < 0 {
+	f.offsets[member] += by
+	if f.offsets[member] < 0 {
 		f.wasSlow[member] = true
 	}
 	f.largest = max(f.largest, f.offsets[member].Abs())

@@ -43,7 +43,8 @@ func (r *round) probeImpatient() {
 	var addrs []string
 	own := r.app.newValue("impatient") + ":0"
 	for i := range r.founders {
-		if addrs = append(addrs, r.c.Member(i).Addr); slices.Contains(r.before.down, i) {
+		addrs = append(addrs, r.c.Member(i).Addr)
+		if slices.Contains(r.before.down, i) {
 			r.c.Net.Cut(own, addrs[i])
 		}
 	}

@@ -217,7 +217,8 @@ func (o *outage) note(format string, args ...any) {
 func (o *outage) fail(probe, format string, args ...any) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.failures[probe]++; o.failures[probe] <= 2 {
+	o.failures[probe]++
+	if o.failures[probe] <= 2 {
 		o.c.T.Errorf("seed %d at %.1fs: %s: %s", o.seed, time.Since(o.began).Seconds(), probe, fmt.Sprintf(format, args...))
 	}
 }
@@ -291,7 +292,8 @@ func (o *outage) inject(f fault) {
 			c.Net.Cut(c.Member(i).Addr, m.Addr+testcluster.BlockedSuffix)
 		}
 	case fullDisk:
-		if c.Fill(f.node, 64<<20); f.total {
+		c.Fill(f.node, 64<<20)
+		if f.total {
 			m.FS.SetSize(1)
 		}
 	case slowDisk:

@@ -99,7 +99,8 @@ func (g *retryWorkload) consume(c *client) {
 func (g *retryWorkload) seek(c *client) {
 	var began moment
 	g.record(func() {
-		if g.seeks++; g.seeks <= 2 {
+		g.seeks++
+		if g.seeks <= 2 {
 			began = g.now()
 		}
 	})

@@ -76,7 +76,8 @@ func (r *registers) perform(c *client, a *access, call func(context.Context) err
 	if a.unknown = effect == possible; a.unknown {
 		op.Return, a.failed = int64(never), false
 	}
-	if op.Input = *a; effect == happened || a.unknown && a.writes {
+	op.Input = *a
+	if effect == happened || a.unknown && a.writes {
 		r.record(func() { r.history[a.key] = append(r.history[a.key], op) })
 	}
 	if effect == happened {
@@ -281,7 +282,8 @@ func (w *kvWorkload) follow(c *client, store *kv.Store) {
 				return err
 			}
 			for _, e := range change.Events {
-				if copied[e.Key] = e.Revision; e.Deleted {
+				copied[e.Key] = e.Revision
+				if e.Deleted {
 					delete(copied, e.Key)
 				}
 			}

@@ -61,7 +61,8 @@ func (p *program) step(n int) {
 	}
 	at := p.rng.IntN(total)
 	for _, s := range possible {
-		if at -= s.weight; at < 0 {
+		at -= s.weight
+		if at < 0 {
 			p.note("step %d: %s", n, s.name)
 			s.do(p)
 			break

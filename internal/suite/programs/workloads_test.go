@@ -387,13 +387,15 @@ func (p *program) insist(what string, call func(context.Context, *stele.Node) er
 		defer cancel()
 		at := pick(p.rng, p.members(func(i int) bool { return p.well(i) && p.stays(i) }))
 		err := call(ctx, p.c.Node(at))
-		if held = errors.Is(err, stele.ErrRecordsHeld) && strings.Contains(err.Error(), "backup begun"); err != nil {
+		held = errors.Is(err, stele.ErrRecordsHeld) && strings.Contains(err.Error(), "backup begun")
+		if err != nil {
 			return fmt.Sprintf("at %s: %v", p.name(at), err)
 		}
 		return ""
 	}
 	p.await(limit, what, func() string {
-		if why := try(); !held {
+		why := try()
+		if !held {
 			return why
 		}
 		return ""
@@ -437,7 +439,8 @@ func (p *program) setQuiet(quiet bool) {
 		return
 	}
 	p.note("quiet: %v", quiet)
-	if p.quiet = quiet; quiet {
+	p.quiet = quiet
+	if quiet {
 		p.l.Pause()
 		p.c.Sleep(20 * time.Second)
 	} else {

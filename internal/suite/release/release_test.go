@@ -132,7 +132,8 @@ func checkPartition(ctx context.Context, t *testing.T, node *stele.Node, tp stel
 		got.Timestamp = got.Timestamp.Local()
 		require.EqualValues(t, offset, got.Offset)
 		require.Equal(t, Record(tp.Topic, tp.Partition, offset), got.Record)
-		if offset++; offset == n {
+		offset++
+		if offset == n {
 			return
 		}
 	}

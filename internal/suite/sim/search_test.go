@@ -130,9 +130,11 @@ func (s *search) messageID(m *pb.Message) uint16 {
 func (s *search) run(r int, l *local, in input) ([]*pb.Message, error) {
 	if l.image != nil {
 		l.image.restore()
-	} else if _, _ = s.run(r, l.parent, l.via); s.intern(r, nil, in) != l {
-		panic("sim: a replica is not deterministic, or was not restored")
 	} else {
+		_, _ = s.run(r, l.parent, l.via)
+		if s.intern(r, nil, in) != l {
+			panic("sim: a replica is not deterministic, or was not restored")
+		}
 		l.image.save(reflect.ValueOf(s.subjects[r]))
 	}
 	switch in.kind {
@@ -273,7 +275,8 @@ func (s *search) explore(level []*visit, b bound, minTerm raftlog.Term) {
 		var next []*visit
 		for _, v := range level {
 			if depth <= b.recovery {
-				if s.checkRecovery(v.state, minTerm); s.violation != nil {
+				s.checkRecovery(v.state, minTerm)
+				if s.violation != nil {
 					s.violation, s.at = fmt.Errorf("after the faults ended: %w", s.violation), v
 					return
 				}
@@ -309,7 +312,8 @@ func (s *search) nextFair(st state, pass func(*pb.Message) bool) (move, bool) {
 		}
 	}
 	for _, id := range st.network {
-		if m := s.delivery(id); pass(s.messages[id]) {
+		m := s.delivery(id)
+		if pass(s.messages[id]) {
 			m.then = endTurn
 			return m, true
 		}

@@ -322,7 +322,8 @@ func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who replicaName,
 			to = raftlog.ReplicaID(m.GetTo())
 		}
 	case pb.MsgAppResp:
-		if key := (ack{self, term}); !m.GetReject() {
+		key := (ack{self, term})
+		if !m.GetReject() {
 			g.acks[key] = max(g.acks[key], raftlog.Index(m.GetIndex()))
 		}
 	}

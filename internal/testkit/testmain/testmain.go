@@ -15,7 +15,8 @@ import (
 
 // Run runs a package's tests and exits. It fails if they leave a goroutine behind.
 func Run(m *testing.M) {
-	if flag.Parse(); !isSet("test.bench") {
+	flag.Parse()
+	if !isSet("test.bench") {
 		debug.SetGCPercent(400) // heaps are small, so the default collects too often
 	}
 	goleak.VerifyTestMain(m)
@@ -26,7 +27,8 @@ func Run(m *testing.M) {
 // gains, so the quick suite uses one thread. The long suite, benchmarks, -cpu and the variable
 // GOMAXPROCS still get what they ask for.
 func Virtual(m *testing.M) {
-	if flag.Parse(); longtest.Quick() && os.Getenv("GOMAXPROCS") == "" && !isSet("test.bench") && !isSet("test.cpu") && !isSet("test.fuzz") {
+	flag.Parse()
+	if longtest.Quick() && os.Getenv("GOMAXPROCS") == "" && !isSet("test.bench") && !isSet("test.cpu") && !isSet("test.fuzz") {
 		runtime.GOMAXPROCS(1)
 	}
 	Run(m)

@@ -58,7 +58,8 @@ func runBackup(ctx context.Context, args []string, con console) error {
 		err = createFile(*out, func(w io.Writer) (err error) {
 			m := startMeter(con.err, "received", io.TeeReader(response.Body, w), 0)
 			defer m.stop()
-			if s, err = backup.Verify(m); response.Trailer.Get(api.BackupError) != "" {
+			s, err = backup.Verify(m)
+			if response.Trailer.Get(api.BackupError) != "" {
 				return errors.New(response.Trailer.Get(api.BackupError))
 			}
 			return err
@@ -122,7 +123,8 @@ func runRestore(ctx context.Context, args []string, con console) error {
 func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Values, r io.Reader, size int64, taken time.Time) error {
 	m := startMeter(f.io.err, "sent", r, size)
 	response, err := post(ctx, c, "/restore", query, m)
-	if m.stop(); err != nil {
+	m.stop()
+	if err != nil {
 		return err
 	}
 	defer response.Body.Close()

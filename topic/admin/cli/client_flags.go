@@ -33,7 +33,8 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 			if nodes[i], scheme, err = cmdline.HTTPAddr(nodes[i]); err != nil {
 				return nil, err
 			}
-			if plain = plain || scheme == "http"; scheme == "https" && creds.TLS == nil {
+			plain = plain || scheme == "http"
+			if scheme == "https" && creds.TLS == nil {
 				creds.TLS = &tls.Config{}
 			}
 		}

@@ -142,7 +142,8 @@ func run(ctx context.Context, args []string, io console) int {
 func errorOf(err error, io console) api.AnswerError {
 	e := api.AnswerError{Error: io.named(err.Error()), Outcome: client.RemoteOutcome(err).String(), Code: "unknown"}
 	if remote, ok := errors.AsType[*client.RemoteError](err); ok {
-		if e.Code = cmp.Or(remote.Code, e.Code); !remote.Answered {
+		e.Code = cmp.Or(remote.Code, e.Code)
+		if !remote.Answered {
 			e.Code = "unreachable"
 		}
 	}

@@ -245,7 +245,8 @@ func (c *consuming) print(line *api.RecordLine, text []byte, flush bool) bool {
 	if c.err == nil && flush {
 		c.err = c.out.Flush()
 	}
-	if c.left--; c.left <= 0 || c.err != nil {
+	c.left--
+	if c.left <= 0 || c.err != nil {
 		c.left = 0
 		c.cancel()
 		return false

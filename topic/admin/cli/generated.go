@@ -26,7 +26,8 @@ func generated(parent string) (all []command) {
 		}
 		var required []string
 		for _, p := range o.Params {
-			if _, value, _ := strings.Cut(p.Help, "`"); p.Required {
+			_, value, _ := strings.Cut(p.Help, "`")
+			if p.Required {
 				value, _, _ = strings.Cut(value, "`")
 				required = append(required, "-"+p.Flag+" "+strings.ToUpper(value))
 			}

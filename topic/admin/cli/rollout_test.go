@@ -120,7 +120,8 @@ func (w *majorityWatch) sample(partitions int) {
 			if g.Topic == "lines" && g.Error == "" {
 				r := replicaOf{p, g.Partition}
 				elected := isLeader(g.Role) || g.Role == "candidate" // the role is read before the watermark
-				if w.last[r] = g.HighWatermark; elected && !g.Readable {
+				w.last[r] = g.HighWatermark
+				if elected && !g.Readable {
 					w.last[r] = before[r] // a new leader reports none until it has committed an entry
 				}
 				marks[g.Partition] = append(marks[g.Partition], w.last[r])
@@ -129,7 +130,8 @@ func (w *majorityWatch) sample(partitions int) {
 	}
 	now := make([]int64, partitions)
 	for k, m := range marks {
-		if slices.Sort(m); len(m) >= 2 {
+		slices.Sort(m)
+		if len(m) >= 2 {
 			now[k] = m[len(m)-2]
 		} else {
 			now[k] = -1
@@ -224,7 +226,8 @@ func TestRollout(t *testing.T) {
 
 	for i, p := range slices.Backward(nodes) {
 		watch.sample(partitions) // so that none spans both the last start and this stop
-		if down := nodes[0]; i == 2 {
+		down := nodes[0]
+		if i == 2 {
 			serve(down)
 			require.Zero(t, down.end(syscall.SIGTERM))
 			serve(down, p)

@@ -68,7 +68,8 @@ func startS3(t *testing.T) string {
 	require.NoError(t, server.Start())
 	t.Cleanup(func() {
 		_ = server.Process.Kill()
-		if _ = server.Wait(); t.Failed() {
+		_ = server.Wait()
+		if t.Failed() {
 			t.Logf("the end of the server's log:\n%s", log.Bytes()[max(log.Len()-4000, 0):])
 		}
 	})

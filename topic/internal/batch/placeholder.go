@@ -24,7 +24,8 @@ func Placeholder(damaged []byte, topic storage.Incarnation) (Batch, error) {
 	b.Reset(time.UnixMilli(old.Stamp()))
 	lost := record.Record{Timestamp: time.UnixMilli(old.MaxTimestamp()), Headers: []record.Header{{Key: HeaderLost}}}
 	for range old.Count() {
-		if b.Append(&lost); b.Size() > maxRecordsSize {
+		b.Append(&lost)
+		if b.Size() > maxRecordsSize {
 			return Batch{}, Corrupt("%d records are too many to replace", old.Count())
 		}
 	}

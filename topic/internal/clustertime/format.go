@@ -64,7 +64,8 @@ func decodeLine(b []byte) (*line, error) {
 	l := &line{revision: d.Uvarint(), shared: d.Bool(), agreed: d.Bool(), alone: d.Bool(), spread: next(), steady: span{next(), next()}, lag: next()}
 	for range d.CountMax(maxSteps, 3) {
 		s := step{next(), next(), next()}
-		if l.steps = append(l.steps, s); s.doubt < 0 {
+		l.steps = append(l.steps, s)
+		if s.doubt < 0 {
 			d.Failf("negative downtime")
 		}
 	}

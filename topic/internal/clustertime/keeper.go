@@ -64,7 +64,8 @@ func (k *keeper) tick() time.Duration {
 	saved := k.checkpoint()
 	if k.due(saved) {
 		started, own := monotonic(), instantOf(k.env.Clock.Now())
-		if k.polled = (time.Time{}); k.update(leader, saved) {
+		k.polled = (time.Time{})
+		if k.update(leader, saved) {
 			k.polled, k.own = started, own
 		}
 	}
@@ -139,7 +140,8 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	}
 	k.current.Store(&anchor{next, p.at})
 	voted := next.agreed || next.spread > 0
-	if k.ready(); !shares || !leads {
+	k.ready()
+	if !shares || !leads {
 		return voted
 	}
 	ctx, cancel := clock.WithTimeout(k.env.Life, k.env.Clock, callTimeout)
@@ -218,14 +220,16 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 				l.steady.earliest -= took
 				p.newest = l
 			}
-			if s, ok := p.majority(); hurry && l != nil && l.shared {
+			s, ok := p.majority()
+			if hurry && l != nil && l.shared {
 				cancel()
 			} else if hurry && ok && s.width() <= Tolerance && last == nil {
 				last = c.AfterFunc(stragglers, cancel)
 			}
 		})
 	}
-	if calls.Wait(); last != nil {
+	calls.Wait()
+	if last != nil {
 		last.Stop()
 	}
 	return p

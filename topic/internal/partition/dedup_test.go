@@ -318,7 +318,8 @@ func (m *producersModel) remembered(a attempt) bool {
 		if m.order[i] == a {
 			return true
 		}
-		if n++; n == RememberedBatches {
+		n++
+		if n == RememberedBatches {
 			break
 		}
 	}

@@ -111,7 +111,8 @@ func (p *Partition) ExpireDue(age time.Duration, limit storage.Offset) (entry []
 	if start == served && !roll {
 		return nil, err
 	}
-	if e.expired = mono; roll {
+	e.expired = mono
+	if roll {
 		e.rolled = mono
 	}
 	return batch.NewExpire(p.cfg.Incarnation, start, roll, p.cfg.Clock.Now()), err

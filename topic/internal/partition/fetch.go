@@ -70,10 +70,12 @@ func (p *Partition) readLog(f *Fetched, maxBytes int) error {
 	for {
 		from := f.Next
 		read, err := p.group.Log().ReadAt(from, maxBytes, f.Buf[:0])
-		if f.Buf = read.Buf; err != nil {
+		f.Buf = read.Buf
+		if err != nil {
 			return err
 		}
-		if f.compact(read.Frames); len(f.Data) > 0 {
+		f.compact(read.Frames)
+		if len(f.Data) > 0 {
 			return nil
 		}
 		if f.Next == from || f.Next >= f.HighWatermark {

@@ -50,7 +50,8 @@ func (s *State) Holds() *hold.State { return s.Machine(ext.Holds).(*hold.State) 
 // partition be idle again after a backup.
 func (s *State) afterHolds(d *Decision) {
 	if i, ok := d.value.(hold.Import); ok {
-		if d.value = nil; s.machines[i.Feature] == nil {
+		d.value = nil
+		if s.machines[i.Feature] == nil {
 			var m ext.Machine
 			if m, d.Err = machine.Decoder(i.Feature)(i.State); d.Err == nil {
 				s.machines[i.Feature] = m
@@ -72,8 +73,10 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 	err = p.ViewState(func(s *State) {
 		out.Start, out.End = max(out.Start, s.timeline.start), s.next
 		for i, m := range s.machines {
-			if id := ext.ID(i); m != nil {
-				if out.Features |= cut.SetOf(id); features.Has(id) {
+			id := ext.ID(i)
+			if m != nil {
+				out.Features |= cut.SetOf(id)
+				if features.Has(id) {
 					out.States[id] = m.Append(nil)
 				}
 			}

@@ -23,7 +23,8 @@ func LoadEntries(c access.Chunk, to storage.Incarnation, compacted bool, now int
 	}
 	next := c.From
 	add := func(b batch.Batch, sparse bool, terms []byte) {
-		if b = b.WithCondition(next); sparse {
+		b = b.WithCondition(next)
+		if sparse {
 			b = b.WithClause(batch.ClauseCompacted, compact.Origin{}.Encode())
 		}
 		if terms != nil && c.MessageIDs {

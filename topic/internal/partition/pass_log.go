@@ -117,14 +117,16 @@ func (l *PassLog) addTimes(f *compact.Facts) (err error) {
 		f.Young = f.End - f.Start
 		return nil
 	}
-	if o := &l.oldest; f.Current.Begin == 0 {
+	o := &l.oldest
+	if f.Current.Begin == 0 {
 		if o.stamp == 0 || o.offset != f.Start {
 			o.offset = f.Start
 			o.stamp, _, err = l.p.StampAt(f.Start)
 		}
 		f.Oldest = o.stamp
 	}
-	if y := &l.young; err == nil && f.MinLag > 0 {
+	y := &l.young
+	if err == nil && f.MinLag > 0 {
 		age := time.Duration(f.Now-y.at) * time.Millisecond
 		if y.lag != f.MinLag || y.offset < end && (y.offset < f.Wanted || age.Abs() >= min(f.MinLag/10, time.Minute)) {
 			y.lag, y.at = f.MinLag, f.Now

@@ -217,7 +217,8 @@ func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage
 	for start < end {
 		middle := start + (end-start)/2
 		read, err := p.group.Log().ReadAt(middle, 1, buf[:0])
-		if buf = read.Buf; err != nil {
+		buf = read.Buf
+		if err != nil {
 			return 0, p.fetchError(err, middle, end)
 		}
 		frame := firstData(read.Frames)

@@ -99,7 +99,8 @@ func (q *queue) unwatchLocked(c *call) {
 	}
 	c.watch = nil
 	ws := &q.mu.watches
-	if w.calls--; w.calls > 0 || ws.by[w.done] != w { // its context has ended
+	w.calls--
+	if w.calls > 0 || ws.by[w.done] != w { // its context has ended
 		return
 	}
 	ws.endIdle()

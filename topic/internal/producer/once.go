@@ -48,7 +48,8 @@ type message struct {
 
 func newMessage(id string, r record.Record) *message {
 	m := &message{record: [1]record.Record{r}, header: [1]record.Header{{Key: messageid.Header, Value: []byte(id)}}}
-	if m.record[0].Headers = m.header[:]; len(r.Headers) > 0 {
+	m.record[0].Headers = m.header[:]
+	if len(r.Headers) > 0 {
 		m.record[0].Headers = slices.Concat(r.Headers, m.header[:])
 	}
 	return m
@@ -178,7 +179,8 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 		if results != nil {
 			r = results[next]
 		}
-		if next++; r.Status == messageid.Appended {
+		next++
+		if r.Status == messageid.Appended {
 			appended++
 		}
 		if c != nil {
@@ -187,7 +189,8 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 			out = append(out, completion{c, result{base: r.Offset}})
 		}
 	}
-	if s := q.p.env.Stats; appended > 0 {
+	s := q.p.env.Stats
+	if appended > 0 {
 		s.Batches.Add(1)
 		s.Records.Add(uint64(appended))
 		s.Bytes.Add(uint64(len(b.data)) * uint64(appended) / uint64(b.count))

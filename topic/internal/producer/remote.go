@@ -353,7 +353,8 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 	x.mu.Lock()
 	b := a.batch
 	a.finished, a.batch, a.data = true, nil, nil
-	if x.open--; x.open == 0 && x.timer != nil {
+	x.open--
+	if x.open == 0 && x.timer != nil {
 		x.timer.Stop()
 	}
 	x.mu.Unlock()

@@ -41,7 +41,8 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 		return out
 	case q.needsNewIdentityLocked(b, err):
 		q.mu.recovering, q.mu.renew = true, true
-		if b.renewed++; b.renewed > maxRenewed || outcome == raftlog.OutcomeUnknown {
+		b.renewed++
+		if b.renewed > maxRenewed || outcome == raftlog.OutcomeUnknown {
 			return q.removeLocked(out, b, record.NoOffset, err)
 		}
 		return out

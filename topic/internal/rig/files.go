@@ -21,7 +21,8 @@ func (c *Cluster) Files(id raftlog.NodeID, suffix string) (paths []string) {
 			return // a file
 		}
 		for _, name := range names {
-			if path := dir + "/" + name; strings.HasSuffix(name, suffix) {
+			path := dir + "/" + name
+			if strings.HasSuffix(name, suffix) {
 				paths = append(paths, path)
 			} else {
 				walk(path)

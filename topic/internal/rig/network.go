@@ -103,7 +103,8 @@ func (n *Node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 		<-ctx.Done()
 		return nil, raftlog.UnknownCause(ctx)
 	}
-	if networkDelay(ctx); ctx.Err() != nil {
+	networkDelay(ctx)
+	if ctx.Err() != nil {
 		return nil, raftlog.UnknownCause(ctx)
 	}
 	return response, err

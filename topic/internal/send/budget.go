@@ -34,7 +34,8 @@ func (s *Sender) open(topic string) *budget {
 func (s *Sender) close(topic string, b *budget) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if b.streams--; b.streams == 0 {
+	b.streams--
+	if b.streams == 0 {
 		delete(s.budgets, topic)
 	}
 }

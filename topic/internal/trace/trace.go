@@ -60,7 +60,8 @@ func (p *Propagator) Carry(ctx context.Context, topic string, records []record.R
 	}
 	records = slices.Clone(records)
 	for i, r := range records {
-		if r.Headers = merge(r.Headers, headers); r.Size() <= limit {
+		r.Headers = merge(r.Headers, headers)
+		if r.Size() <= limit {
 			records[i] = r
 		}
 	}

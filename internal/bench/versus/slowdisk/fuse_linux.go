@@ -86,7 +86,8 @@ func (s *server) work() error {
 		body, err := s.handle(op, request[requestHeader:], data)
 		var errno unix.Errno
 		if err != nil {
-			if body = nil; !errors.As(err, &errno) {
+			body = nil
+			if !errors.As(err, &errno) {
 				errno = unix.EIO
 			}
 		}

@@ -85,7 +85,8 @@ func (w writer) groups() {
 	c := must(w.node.NewConsumer(w.ctx, stele.ConsumerConfig{Group: release.Group, Topics: []string{release.LiveTopic}}))
 	for n := 0; n < release.Partitions*release.Records; {
 		for _, r := range must(c.Poll(w.ctx)) {
-			if n++; r.Offset == release.GroupOffset-1 {
+			n++
+			if r.Offset == release.GroupOffset-1 {
 				check(c.CommitRecords(w.ctx, r))
 			}
 		}

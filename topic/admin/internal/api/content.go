@@ -61,14 +61,16 @@ func ContentOf(r *stele.Record, limit int) (c Content, size int) {
 		text, binary := TextOrBytes(b)
 		return text, bytes.Clone(binary)
 	}
-	if c.Size = len(r.Value); !r.Timestamp.IsZero() {
+	c.Size = len(r.Value)
+	if !r.Timestamp.IsZero() {
 		c.Timestamp = r.Timestamp.UnixMilli()
 	}
 	c.Key, c.Key64 = take(r.Key, limit)
 	c.Value, c.Value64 = take(r.Value, limit)
 	const overhead = 16 // so that empty headers count
 	for _, h := range r.Headers {
-		if limit -= len(h.Key) + overhead; limit < 0 {
+		limit -= len(h.Key) + overhead
+		if limit < 0 {
 			c.Cut = true
 			break
 		}

@@ -41,7 +41,8 @@ type CreateRequest struct {
 }
 
 func Keeps(r stele.Retention) (k KeepRequest) {
-	if k.KeepBytes = r.Bytes; r.Age > 0 {
+	k.KeepBytes = r.Bytes
+	if r.Age > 0 {
 		k.KeepAge = r.Age.String()
 	}
 	return k

@@ -106,7 +106,8 @@ const partTimeout = "4s"
 // load starts an operation with the given names and values. Empty values are left out.
 func (p *page) load(name string, pairs ...string) {
 	o, result := p.ops[name], new(part)
-	if p.Parts[name] = result; !p.May(name) {
+	p.Parts[name] = result
+	if !p.May(name) {
 		result.Error = fmt.Sprintf("This needs %v access.", o.Access)
 		return
 	}
@@ -134,7 +135,8 @@ func (p *page) from(names ...string) (pairs []string) {
 }
 
 func (p *page) render() error {
-	if p.loading.Wait(); p.template == "" {
+	p.loading.Wait()
+	if p.template == "" {
 		return nil
 	}
 	var body bytes.Buffer
@@ -187,7 +189,8 @@ func (p *page) Table(name string, rows any) table {
 	skip, _ := strconv.Atoi(p.Query.Get(name)) // anything else shows the start
 	skip = max(min(skip, all.Len()-1), 0)
 	t := table{First: skip + 1, Last: min(skip+tableRows, all.Len()), Total: all.Len()}
-	if t.Rows = all.Slice(skip, t.Last).Interface(); skip > 0 {
+	t.Rows = all.Slice(skip, t.Last).Interface()
+	if skip > 0 {
 		t.Previous = p.With(name, max(skip-tableRows, 0)) + "#" + name
 	}
 	if t.Last < t.Total {

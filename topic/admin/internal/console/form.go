@@ -100,7 +100,8 @@ func (p *page) submit() {
 		http.Error(p.w, "console: malformed form", http.StatusBadRequest)
 		return
 	}
-	if p.Query, p.r.Body = p.r.PostForm, http.NoBody; !p.newForm() {
+	p.Query, p.r.Body = p.r.PostForm, http.NoBody
+	if !p.newForm() {
 		return
 	}
 	f, values := p.Form, maps.Clone(p.Query)

@@ -35,7 +35,8 @@ func (r *replay) closed() bool { return r.sealed || r.deletion > 0 && !r.restore
 // control decides about an entry that is for the partition itself.
 func (r *replay) control(b topic.Batch) storage.Verdict {
 	op, _ := compactionOp(b.Bytes())
-	if r.compacted = r.compacted || op != 0; op == compactionBegin || op == compactionDrop {
+	r.compacted = r.compacted || op != 0
+	if op == compactionBegin || op == compactionDrop {
 		return storage.VerdictBoundary
 	}
 	if !r.closed() {

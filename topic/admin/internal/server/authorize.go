@@ -112,7 +112,8 @@ func (s *Server) needs(o *Op, values url.Values, body any) (all []auth.Access) {
 	case "redrive", "addScheduled":
 		topics(auth.Write, topic)
 	case "backup":
-		if topics(auth.Read, values.Get("topics")); len(all) == 1 { // all topics
+		topics(auth.Read, values.Get("topics"))
+		if len(all) == 1 { // all topics
 			for _, t := range s.node.Topics() {
 				topics(auth.Read, t.Name)
 			}

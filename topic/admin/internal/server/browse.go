@@ -84,7 +84,8 @@ func (b *browser) partition(ctx context.Context, node *stele.Node, tp stele.Topi
 				return true, nil
 			}
 			r := view.Record()
-			if b.read += r.Size() + 64; b.key == nil || string(r.Key) == *b.key {
+			b.read += r.Size() + 64
+			if b.key == nil || string(r.Key) == *b.key {
 				b.add(api.Record{Partition: tp.Partition, Offset: int64(view.Offset()), Content: b.content(r)})
 			}
 			next = view.Offset() + 1

@@ -112,7 +112,8 @@ func wasRedriven(ctx context.Context, q *stele.Queue, offset stele.Offset) bool 
 }
 
 func printRedriven(w io.Writer, in redriveIn, a api.Redriven) {
-	if fmt.Fprintf(w, "redrove %s to %s\n", api.Plural(a.Letters, "dead letter", "dead letters"), in.Queue); a.StillListed {
+	fmt.Fprintf(w, "redrove %s to %s\n", api.Plural(a.Letters, "dead letter", "dead letters"), in.Queue)
+	if a.StillListed {
 		fmt.Fprintln(w, "its partition has older letters, so it stays listed, and a later redrive sends it again")
 	}
 }

@@ -94,7 +94,8 @@ func unary[In, Out any](name, route string, access Access, call func(*Server, co
 // command generates a command. print may be nil.
 func (t typed[In, Out]) command(name string, print func(io.Writer, In, Out)) typed[In, Out] {
 	t.Command, t.Print = name, func(w io.Writer, in, out any) {
-		if result, _ := out.(Out); print != nil { // out is nil for none
+		result, _ := out.(Out)
+		if print != nil { // out is nil for none
 			print(w, *in.(*In), result)
 		}
 	}

@@ -67,7 +67,8 @@ func pageOf[V, T any](in paging, all iter.Seq2[V, error], convert func(*pager[T]
 			p.page.Cursor = api.Itoa(seen)
 			break
 		}
-		if seen++; seen > skip {
+		seen++
+		if seen > skip {
 			p.add(convert(p, v))
 		}
 	}

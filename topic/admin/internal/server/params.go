@@ -57,7 +57,8 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 			Type: f.Type, Max: math.MaxInt64, empty: strings.Contains(options, "empty"), private: strings.Contains(options, "private"), index: f.Index,
 		}
 		p.Help = strings.NewReplacer("<", "`", ">", "`").Replace(p.Help) // a tag cannot hold a backquote
-		if p.Required = p.InPath || strings.Contains(options, "required"); f.Type.Kind() == reflect.Pointer {
+		p.Required = p.InPath || strings.Contains(options, "required")
+		if f.Type.Kind() == reflect.Pointer {
 			p.Type = f.Type.Elem()
 		}
 		if limit, err := strconv.ParseUint(f.Tag.Get("max"), 10, 64); err == nil {
@@ -130,7 +131,8 @@ func (p *Param) set(field reflect.Value, text string) (err error) {
 		}
 	case *Bytes:
 		n, err := units.ParseBytes(text)
-		if *v = Bytes(n); err != nil || n < 0 || uint64(n) > p.Max {
+		*v = Bytes(n)
+		if err != nil || n < 0 || uint64(n) > p.Max {
 			return want(fmt.Sprintf("a size such as 10MB, of up to %d bytes", p.Max))
 		}
 	default:

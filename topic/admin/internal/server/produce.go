@@ -140,7 +140,8 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 				results = append(results, api.Result{Err: err})
 			}
 		}
-		if records = records[n:]; err != nil {
+		records = records[n:]
+		if err != nil {
 			for range records {
 				results = append(results, api.Result{Err: errBehind})
 			}

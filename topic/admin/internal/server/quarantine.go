@@ -66,7 +66,8 @@ func (o *recordWriter) quarantined(ctx context.Context, reader *topic.Quarantine
 			return err
 		}
 		o.record(record.Offset, &record.Record)
-		if limit--; limit == 0 {
+		limit--
+		if limit == 0 {
 			return nil
 		}
 	}

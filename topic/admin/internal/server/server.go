@@ -100,7 +100,8 @@ func (s *Server) Handle(pattern string, handle func(http.ResponseWriter, *http.R
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ended with a slash
 		r = r.Clone(r.Context())
-		if r.URL.Path = "/" + r.URL.Path; r.URL.RawPath != "" {
+		r.URL.Path = "/" + r.URL.Path
+		if r.URL.RawPath != "" {
 			r.URL.RawPath = "/" + r.URL.RawPath
 		}
 	}

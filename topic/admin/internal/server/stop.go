@@ -30,7 +30,8 @@ func (d *desk) enter() bool {
 func (d *desk) leave() {
 	d.Lock()
 	defer d.Unlock()
-	if d.busy--; d.busy == 0 && d.empty != nil {
+	d.busy--
+	if d.busy == 0 && d.empty != nil {
 		close(d.empty)
 	}
 }

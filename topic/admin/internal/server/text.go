@@ -29,7 +29,8 @@ func table[T any](out io.Writer, header string, items []T, row func(T) []any) {
 // printPage returns a formatter that prints a page as a table.
 func printPage[In, T any](header string, row func(T) []any) func(io.Writer, In, api.Page[T]) {
 	return func(w io.Writer, _ In, page api.Page[T]) {
-		if table(w, header, page.Items, row); page.Cursor != "" {
+		table(w, header, page.Items, row)
+		if page.Cursor != "" {
 			fmt.Fprintf(w, "there may be more: repeat with -cursor %s\n", page.Cursor)
 		}
 	}

@@ -122,7 +122,8 @@ func (m *Member) Behind(s State) bool {
 
 func (m *Member) refresh() State {
 	s, err := m.State()
-	if holds := m.Holds(s); err == nil {
+	holds := m.Holds(s)
+	if err == nil {
 		m.holding.Store(&holds)
 	} else {
 		m.holding.CompareAndSwap(nil, &holds)

@@ -73,7 +73,8 @@ func (m *Member) Await(ctx context.Context, s State, t Ticket) (Ticket, error) {
 		return t, err
 	}
 	d := newDecoder(response)
-	if next := readTicket(d); d.End() == nil {
+	next := readTicket(d)
+	if d.End() == nil {
 		return next, nil
 	}
 	return t, d.Err()

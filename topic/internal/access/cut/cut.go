@@ -155,7 +155,8 @@ func (g *Gate) remaining() (longest time.Duration, changed <-chan struct{}) {
 	defer g.mu.Unlock()
 	for backup, until := range g.until {
 		left := until.Sub(clock.System().Now())
-		if longest = max(longest, left); left <= 0 {
+		longest = max(longest, left)
+		if left <= 0 {
 			delete(g.until, backup)
 		}
 	}

@@ -218,7 +218,8 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	from := r.at.Offset
 	got, err := r.log.Read(ctx, node, r.at, max(min(size, r.limit), minRead))
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
-		if r.at.Offset = out.Start; !r.fresh {
+		r.at.Offset = out.Start
+		if !r.fresh {
 			r.send(chunk{to: r.at, skipped: int64(out.Start - from)})
 		} else if out.Start == out.End { // the partition is empty; see begin
 			r.fresh = false

@@ -43,7 +43,8 @@ func Gather(clk clock.Clock, n int, f func(i int)) {
 		slots <- struct{}{}
 		calls.Go(func() {
 			stalled := clk.AfterFunc(stalledAfter, func() { <-slots })
-			if f(i); stalled.Stop() {
+			f(i)
+			if stalled.Stop() {
 				<-slots
 			}
 		})

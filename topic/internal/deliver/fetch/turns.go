@@ -108,7 +108,8 @@ func (f *Fetcher) rotate() *lane {
 		}
 		l := f.mu.line[0]
 		f.mu.line[0], f.mu.line = nil, f.mu.line[1:]
-		if l.inLine = false; l.life.Err() == nil {
+		l.inLine = false
+		if l.life.Err() == nil {
 			f.current = l
 		}
 	}
@@ -176,7 +177,8 @@ func (f *Fetcher) enqueueLocked(l *lane) { f.mu.line, l.inLine = append(f.mu.lin
 
 func (f *Fetcher) resizeLocked(l *lane, delta int) {
 	l.size += delta
-	if f.mu.bytes += delta; delta < 0 {
+	f.mu.bytes += delta
+	if delta < 0 {
 		f.room.Broadcast()
 	}
 }

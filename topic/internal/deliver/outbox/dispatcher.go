@@ -136,7 +136,8 @@ func merge(items []copystate.Item) (batch []byte, counts []uint32, err error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		if counts = append(counts, b.Count()); len(items) == 1 {
+		counts = append(counts, b.Count())
+		if len(items) == 1 {
 			return item.Batch, counts, nil
 		}
 		if i == 0 {

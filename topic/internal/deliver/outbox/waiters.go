@@ -27,7 +27,8 @@ func (w *Waiters) Done() { w.n.Add(-1) }
 
 // Linger sleeps for d, or until there is a waiter or ctx ends.
 func (w *Waiters) Linger(ctx context.Context, c clock.Clock, d time.Duration) {
-	if arrived := w.arrived.Wait(); w.n.Load() == 0 {
+	arrived := w.arrived.Wait()
+	if w.n.Load() == 0 {
 		_ = clock.Sleep(ctx, c, d, arrived)
 	}
 }

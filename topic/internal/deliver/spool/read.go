@@ -38,7 +38,8 @@ func Open(cfg Config) (*Spool, error) {
 			return nil, fmt.Errorf("%s: %w", seg.path, err)
 		}
 		for _, p := range items {
-			if s.mu.issued = max(s.mu.issued, p.Mark.Sequence); len(p.Batch) == 0 {
+			s.mu.issued = max(s.mu.issued, p.Mark.Sequence)
+			if len(p.Batch) == 0 {
 				settled[p.To] = max(settled[p.To], p.Mark.Sequence)
 			} else {
 				found[p.To] = append(found[p.To], p.in(seg))

@@ -143,10 +143,12 @@ func (s *Spool) chargeLocked(to ext.Partition, size, sign int) {
 		s.mu.queues[to] = q
 	}
 	s.mu.size += n
-	if s.mu.topics[to.Incarnation] += n; s.mu.topics[to.Incarnation] == 0 {
+	s.mu.topics[to.Incarnation] += n
+	if s.mu.topics[to.Incarnation] == 0 {
 		delete(s.mu.topics, to.Incarnation)
 	}
-	if q.size += n; q.size == 0 {
+	q.size += n
+	if q.size == 0 {
 		delete(s.mu.queues, to)
 	}
 }
@@ -163,7 +165,8 @@ func (s *Spool) Oldest(to ext.Partition, maxBytes int) (copystate.Stream, []copy
 	s.mu.Lock()
 	if q := s.mu.queues[to]; q != nil {
 		for _, r := range q.refs {
-			if maxBytes -= int(r.size); maxBytes < 0 && len(refs) > 0 {
+			maxBytes -= int(r.size)
+			if maxBytes < 0 && len(refs) > 0 {
 				break
 			}
 			refs = append(refs, r)
@@ -184,7 +187,8 @@ func (s *Spool) Settle(to ext.Partition, through copystate.Mark, discarded bool)
 	for q := s.mu.queues[to]; q != nil && len(q.refs) > 0 && q.refs[0].sequence <= through.Sequence; q.refs = q.refs[1:] {
 		s.chargeLocked(to, int(q.refs[0].count(-1).size), -1)
 	}
-	if s.mu.progress[to] = through.Sequence; discarded {
+	s.mu.progress[to] = through.Sequence
+	if discarded {
 		s.mu.discarded = max(s.mu.discarded, through.Sequence)
 	}
 	s.settled.Broadcast()

@@ -85,7 +85,8 @@ func (s *Spool) flush() {
 	items = slices.DeleteFunc(items, func(it copystate.Item) bool { return len(it.Batch) == 0 })
 	s.mu.Lock()
 	for i, item := range items {
-		if q := s.mu.queues[item.To]; err == nil {
+		q := s.mu.queues[item.To]
+		if err == nil {
 			q.refs = append(q.refs, refs[i].count(1))
 		} else {
 			s.chargeLocked(item.To, len(item.Batch), -1)

@@ -93,7 +93,8 @@ func (m *model) apply(data []byte) error {
 func fold(records []Record) map[string]storage.Offset {
 	live := map[string]storage.Offset{}
 	for _, r := range records {
-		if live[string(r.Key)] = r.Offset; r.Tombstone {
+		live[string(r.Key)] = r.Offset
+		if r.Tombstone {
 			delete(live, string(r.Key))
 		}
 	}
@@ -160,7 +161,8 @@ func TestPassesUnderFaults(t *testing.T) {
 		m := &model{t: t, rand: rand.New(rand.NewPCG(seed, 0)), faults: true, index: 1, kept: map[storage.Index][]byte{}, history: []Generation{{}}}
 		var reader modelReader
 		for m.end() < 100 {
-			switch m.now++; m.rand.IntN(8) {
+			m.now++
+			switch m.rand.IntN(8) {
 			case 0, 1:
 				m.written = append(m.written, Record{m.end(), []byte{byte(m.rand.IntN(12))}, m.rand.IntN(3) == 0})
 				m.stamps = append(m.stamps, m.now)

@@ -97,7 +97,8 @@ func (s *sieve) markDirty(ctx context.Context, low, width uint64) (fits bool, er
 			s.dirtyRange.To = r.Offset
 			return false
 		}
-		if n++; r.Offset < s.resume {
+		n++
+		if r.Offset < s.resume {
 			s.dirty.next = n
 		}
 		if r.Key == nil {

@@ -35,7 +35,8 @@ func (m *meter) Facts() (Facts, error) {
 func (m *meter) Scan(_ context.Context, r Range, visit func(Record) bool) error {
 	for _, record := range m.records {
 		if record.Offset >= r.From && record.Offset < r.To {
-			if m.read++; !visit(record) {
+			m.read++
+			if !visit(record) {
 				break
 			}
 		}
@@ -95,7 +96,8 @@ func TestPassesBeyondTheBoundsOfASieve(t *testing.T) {
 	m, limits := new(meter), Limits{Keys: 1, KeepBytes: 1}
 	for _, keys := range []int{100, 200, 300, 10} {
 		m.write(keys)
-		if m.compact(t, limits); keys > 10 {
+		m.compact(t, limits)
+		if keys > 10 {
 			require.Len(t, m.records, keys)
 		}
 	}

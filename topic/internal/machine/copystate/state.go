@@ -139,7 +139,8 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 	var source storage.Incarnation
 	d := codec.NewDecoder(command, errMalformed)
 	d.Version(version)
-	if d.Fill(source[:]); d.End() == nil {
+	d.Fill(source[:])
+	if d.End() == nil {
 		maps.DeleteFunc(s.last, func(k Stream, _ Mark) bool { return k.Source.Incarnation == source })
 	}
 	return nil, d.Err()

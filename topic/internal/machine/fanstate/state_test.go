@@ -138,7 +138,8 @@ func FuzzFormats(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s := State{inbound: 3, open: true}
-		if before := s.Append(nil); apply(t, &s, ext.Entry{}, data) != nil && s.Admit(data) != nil {
+		before := s.Append(nil)
+		if apply(t, &s, ext.Entry{}, data) != nil && s.Admit(data) != nil {
 			require.Equal(t, before, s.Append(nil))
 		}
 		if m, err := Decode(data); err == nil && len(data) > 0 {

@@ -189,10 +189,12 @@ func readRoster(d *codec.Decoder) *Roster {
 
 func appendGroup(b []byte, g *Group, v byte) []byte {
 	b = appendUint(codec.AppendBytes(b, g.Name), g.Revision)
-	if b = appendList(appendList(b, g.Members, appendMember), g.Topics, appendTopic); v < versionAnnex {
+	b = appendList(appendList(b, g.Members, appendMember), g.Topics, appendTopic)
+	if v < versionAnnex {
 		return b
 	}
-	if b = codec.AppendBool(b, g.Roster != nil); g.Roster != nil {
+	b = codec.AppendBool(b, g.Roster != nil)
+	if g.Roster != nil {
 		b = appendRoster(b, g.Roster)
 	}
 	for _, t := range g.Topics {

@@ -36,7 +36,8 @@ func at(offset int) ext.Position { return ext.Position{Mark: ext.Mark{Offset: st
 func join(id MemberID, partitions ...uint32) Request {
 	r := Request{Op: OpJoin, Group: "g", Member: Member{ID: id, Name: "m", Node: 1, Process: 2, Timeout: 3}}
 	for i, n := range partitions {
-		if t := (Topic{Incarnation: storage.Incarnation{byte(i)}}); n > 0 {
+		t := (Topic{Incarnation: storage.Incarnation{byte(i)}})
+		if n > 0 {
 			t.grow(n)
 			r.Topics, r.Member.Topics = append(r.Topics, t), append(r.Member.Topics, t.Incarnation)
 		}

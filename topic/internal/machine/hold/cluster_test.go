@@ -110,7 +110,8 @@ func TestPositionsSurviveForcedRecovery(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				recovering := false
 				cluster := topictest.Start(t, 3, func(c *stele.Config) {
-					if c.SegmentBytes, c.Tick = 4<<10, 100*time.Millisecond; recovering {
+					c.SegmentBytes, c.Tick = 4<<10, 100*time.Millisecond
+					if recovering {
 						testcluster.RecoverDir(t, *c)
 					}
 				})

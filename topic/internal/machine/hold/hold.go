@@ -61,12 +61,14 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	d := newDecoder(command)
 	switch op := d.Byte(); op {
 	case opAcquire:
-		if l := readLease(d); d.End() == nil {
+		l := readLease(d)
+		if d.End() == nil {
 			l.Renewed = e.Stamp
 			return nil, s.acquire(l)
 		}
 	case opRelease:
-		if id := d.Uvarint(); d.End() == nil {
+		id := d.Uvarint()
+		if d.End() == nil {
 			s.leases = slices.DeleteFunc(s.leases, func(l Lease) bool { return l.ID == id })
 		}
 	case opBoundary:

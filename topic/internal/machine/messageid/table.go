@@ -75,7 +75,8 @@ func (t *table) push(e entry) {
 	}
 	last := &t.blocks[len(t.blocks)-1]
 	*last = append(*last, e)
-	if t.n++; t.slots == nil {
+	t.n++
+	if t.slots == nil {
 		return
 	}
 	if t.n > len(t.slots)/4*3 {

@@ -49,7 +49,8 @@ func (s *State) Restore(epoch uint32, rename func(topic string) string) {
 		}
 		for i := range q.records {
 			r := &q.records[i]
-			if r.lease, r.expired = (Token{}), false; r.status == leased {
+			r.lease, r.expired = (Token{}), false
+			if r.status == leased {
 				r.status, r.attempts = ready, max(r.attempts, 1)-1
 			}
 		}

@@ -39,7 +39,8 @@ func TestACanceledRecordIsNeverDelivered(t *testing.T) {
 					}
 					require.True(t, p.Now >= due[c.Offset] && r.Attempts[0] == 1, "seed %d", seed)
 					op := Op{Kind: Snooze, Queue: q.ID, Items: []Item{{c.Offset, r.Token}}, Wait: Millis(1 + rng.IntN(100))}
-					if due[c.Offset] = p.Now + op.Wait; rng.IntN(4) == 0 {
+					due[c.Offset] = p.Now + op.Wait
+					if rng.IntN(4) == 0 {
 						op.Kind, done[c.Offset] = Ack, true
 						want.Acked++
 					}
@@ -49,7 +50,8 @@ func TestACanceledRecordIsNeverDelivered(t *testing.T) {
 				p.do(Op{Kind: Park, Queue: q.ID, Items: items(q.Delayed(0))})
 			case 2:
 				for _, task := range q.Parking() {
-					if task.Body = "body"; !slices.Contains(store, task) {
+					task.Body = "body"
+					if !slices.Contains(store, task) {
 						store = append(store, task)
 					}
 				}
@@ -67,9 +69,12 @@ func TestACanceledRecordIsNeverDelivered(t *testing.T) {
 				r := p.cancel(q, at)
 				if r.Err != nil {
 					require.True(t, done[o] || slices.Contains(items(q.Parking()), Item{Offset: o}), "seed %d", seed)
-				} else if require.Equal(t, done[o], r.Verdicts[0] == Gone, "seed %d", seed); !done[o] {
-					done[o] = true
-					want.Canceled++
+				} else {
+					require.Equal(t, done[o], r.Verdicts[0] == Gone, "seed %d", seed)
+					if !done[o] {
+						done[o] = true
+						want.Canceled++
+					}
 				}
 			}
 			p.command.Start = q.Oldest()

@@ -71,7 +71,8 @@ func (s *step) create(def Definition) (Token, error) {
 
 // update changes q's settings in the catalog.
 func (s *step) update(q *Queue, to Settings) {
-	if to.Name = q.Name; q.Settings != to || q.Restored {
+	to.Name = q.Name
+	if q.Settings != to || q.Restored {
 		s.Revision, q.Restored = s.issue(), false
 		q.configure(to)
 	}

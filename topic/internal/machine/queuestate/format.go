@@ -115,7 +115,8 @@ func (op Op) Append(b []byte, f Format) []byte {
 		b = item.Lease.Append(binary.AppendVarint(b, int64(item.Offset-last)))
 		last = item.Offset
 	}
-	if b = AppendDefinitions(b, op.Definitions, f); f >= V2 {
+	b = AppendDefinitions(b, op.Definitions, f)
+	if f >= V2 {
 		b = codec.AppendBytes(b, op.Cause)
 	}
 	if f >= V2 && op.Kind == Resume {
@@ -133,7 +134,8 @@ func ReadOp(d *codec.Decoder, f Format) Op {
 		offset += storage.Offset(d.Varint())
 		op.Items[i] = Item{offset, copystate.ReadMark(d)}
 	}
-	if op.Definitions = ReadDefinitions(d, f); f >= V2 {
+	op.Definitions = ReadDefinitions(d, f)
+	if f >= V2 {
 		op.Cause = d.String(MaxCause)
 	}
 	if f >= V2 && op.Kind == Resume {

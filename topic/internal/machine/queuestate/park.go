@@ -131,7 +131,8 @@ func (q *Queue) Parking() []Task { return q.tasks(parking, 0) }
 func (q *Queue) tasks(with status, after Millis) (all []Task) {
 	for i, left := 0, q.counts[with]; left > 0; i++ {
 		if r := &q.records[i]; r.status == with {
-			if left--; r.due > after {
+			left--
+			if r.due > after {
 				all = append(all, Task{Slot{r.due, r.offset}, r.attempts, r.body})
 			}
 		}
@@ -162,7 +163,8 @@ func (s *State) Capacity(q *Queue) (tasks, bytes int, crowded bool) {
 	for _, other := range s.Queues {
 		free -= other.bodyBytes()
 	}
-	if bytes = share - own; own == 0 {
+	bytes = share - own
+	if own == 0 {
 		bytes = max(bytes, MaxBody+BodyOverhead)
 	}
 	return q.room(), max(min(bytes, free), 0), own > share/2
@@ -187,7 +189,8 @@ func (q *Queue) each(items []Item, with status, f func(i int)) {
 
 func (s *step) park(q *Queue, items []Item) {
 	// Using the wall time keeps a shelf ID from being reused after a forced recovery.
-	if s.Parks = max(s.Parks+1, uint64(s.Wall)); q.Shelf.ID == 0 {
+	s.Parks = max(s.Parks+1, uint64(s.Wall))
+	if q.Shelf.ID == 0 {
 		q.Shelf.ID = s.Parks
 	}
 	q.each(items, delayed, func(i int) {
@@ -201,7 +204,8 @@ func (q *Queue) parked(items []Item) {
 	shelf := &q.Shelf
 	q.each(items, parking, func(i int) {
 		r := &q.records[i]
-		if shelf.Count++; shelf.Count == 1 || r.offset < shelf.lowest {
+		shelf.Count++
+		if shelf.Count == 1 || r.offset < shelf.lowest {
 			shelf.lowest = r.offset
 		}
 		if shelf.Next == 0 || r.due < shelf.Next {
@@ -225,7 +229,8 @@ func (s *step) resume(q *Queue, op *Op) {
 		if t.Compare(shelf.Cursor) <= 0 {
 			continue
 		}
-		if bytes -= len(t.Body) + BodyOverhead; bytes < 0 || len(back) == room || t.Due > s.Now {
+		bytes -= len(t.Body) + BodyOverhead
+		if bytes < 0 || len(back) == room || t.Due > s.Now {
 			shelf.Next = t.Due
 			break
 		}
@@ -252,10 +257,12 @@ func (s *step) resume(q *Queue, op *Op) {
 func (s *step) replay(q *Queue) {
 	q.tidy()
 	records, shelf, tombstones := q.records, q.Shelf, q.tombstones[:q.tombstonesBelow(s.start)]
-	if s.restart(q); q.next > 0 || s.format < V2 {
+	s.restart(q)
+	if q.next > 0 || s.format < V2 {
 		return
 	}
-	if q.next = s.start; shelf.Count > 0 && shelf.lowest < s.start {
+	q.next = s.start
+	if shelf.Count > 0 && shelf.lowest < s.start {
 		q.Shelf, q.tombstones = shelf, tombstones
 	}
 	for _, r := range records {

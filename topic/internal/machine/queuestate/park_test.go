@@ -40,7 +40,8 @@ func TestParkedTasksReturnOnce(t *testing.T) {
 					attempts[c.Offset]++
 					require.True(t, !acked[c.Offset] && p.Now >= due[c.Offset] && r.Attempts[0] == attempts[c.Offset], "seed %d", seed)
 					op := Op{Kind: Nack, Queue: q.ID, Items: []Item{{c.Offset, r.Token}}, Wait: Millis(rng.IntN(100))}
-					if due[c.Offset] = p.Now + op.Wait; rng.IntN(3) == 0 {
+					due[c.Offset] = p.Now + op.Wait
+					if rng.IntN(3) == 0 {
 						op.Kind, acked[c.Offset] = Ack, true
 					}
 					p.do(op)
@@ -50,11 +51,13 @@ func TestParkedTasksReturnOnce(t *testing.T) {
 			case 2:
 				tasks := q.Parking()
 				for _, task := range tasks {
-					if task.Body = fmt.Sprint(task.Offset); !slices.Contains(store, task) {
+					task.Body = fmt.Sprint(task.Offset)
+					if !slices.Contains(store, task) {
 						store = append(store, task)
 					}
 				}
-				if resume = (Op{}); rng.IntN(3) > 0 { // no response from before a put is used after it
+				resume = (Op{})
+				if rng.IntN(3) > 0 { // no response from before a put is used after it
 					p.do(Op{Kind: Parked, Queue: q.ID, Items: items(tasks)})
 				}
 			case 3:

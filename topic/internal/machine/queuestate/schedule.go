@@ -81,7 +81,8 @@ func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offs
 // Take removes candidates, which are a prefix of the last result of Peek.
 func (s *Schedule) Take(candidates []Candidate) {
 	for _, c := range candidates {
-		if s.retried = c.Retry; !c.Retry {
+		s.retried = c.Retry
+		if !c.Retry {
 			s.next = c.Offset + 1
 			continue
 		}

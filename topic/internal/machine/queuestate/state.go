@@ -301,7 +301,8 @@ func (q *Queue) index() {
 	}
 	for i := range q.records {
 		r := &q.records[i]
-		if q.counts[r.status]++; r.status == leased || r.status == delayed {
+		q.counts[r.status]++
+		if r.status == leased || r.status == delayed {
 			q.due = min(q.due, r.due)
 		}
 	}

@@ -32,7 +32,8 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	n.Coordinator(p.Incarnation)
 	switch r.Op {
 	case OpOpen:
-		if n.Producer(r.Name); r.Group != "" {
+		n.Producer(r.Name)
+		if r.Group != "" {
 			n.Group(auth.Read, r.Group)
 		}
 	case OpCommit:

@@ -177,7 +177,8 @@ func (s *State) open(at copystate.Mark, r *Request) Response {
 	if len(s.sessions) >= maxSessions {
 		s.evict()
 	}
-	if s.opened++; s.opened == 1 {
+	s.opened++
+	if s.opened == 1 {
 		s.channel = r.Nonce
 	}
 	s.sessions = append(s.sessions, session{id: s.opened, nonce: r.Nonce, group: r.Group, name: r.Name, status: Forgotten, used: at})
@@ -292,7 +293,8 @@ func (s *State) Targets() iter.Seq2[ext.Partition, copystate.Mark] {
 func (s *State) Oldest(to ext.Partition, after copystate.Mark, maxBytes int) (items []copystate.Item) {
 	if q := s.queues[to]; q != nil {
 		for _, item := range q.items[q.after(after):] {
-			if maxBytes -= len(item.Batch); maxBytes < 0 && len(items) > 0 {
+			maxBytes -= len(item.Batch)
+			if maxBytes < 0 && len(items) > 0 {
 				break
 			}
 			items = append(items, item)

@@ -103,7 +103,10 @@ func TestRandomHistories(t *testing.T) {
 				got := r.do(q)
 				if first, ok := decided[q.Sequence]; ok {
 					require.Contains(t, []Response{first, {Status: Forgotten}}, got, "seed %d", seed)
-				} else if decided[q.Sequence] = got; got.Status == OK {
+					continue
+				}
+				decided[q.Sequence] = got
+				if got.Status == OK {
 					committed++
 					require.Contains(t, holders, q.Session, "seed %d", seed)
 					require.Equal(t, r.member, q.Ranges[0].Member, "seed %d", seed)

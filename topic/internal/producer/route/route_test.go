@@ -56,7 +56,8 @@ func TestAStaleReplicaDoesNotHideTheLeader(t *testing.T) {
 		for range 3 {
 			node, _ := r.Find(a, p, time.Time{})
 			var says *raftlog.NotLeaderError
-			if asked = append(asked, node); node == 1 {
+			asked = append(asked, node)
+			if node == 1 {
 				says = &raftlog.NotLeaderError{Node: former}
 			}
 			r.Failed(a, p, node, time.Unix(0, 0), false, says)

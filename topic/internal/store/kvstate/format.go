@@ -125,7 +125,8 @@ func decodeCommand(b []byte) (Command, error) {
 	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
 	for i := range c.Ops {
 		op := Op{Action(d.Byte()), d.Bool(), d.Uvarint(), int64(d.UvarintMax(uint64(MaxTTL.Milliseconds()))), d.String(MaxKey), d.Bytes(MaxValue)}
-		if c.Ops[i] = op; op.Action > ActionDelete || op.Key == "" {
+		c.Ops[i] = op
+		if op.Action > ActionDelete || op.Key == "" {
 			d.Failf("op %d", i)
 		}
 	}

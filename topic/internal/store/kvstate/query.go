@@ -68,7 +68,8 @@ func (q Request) getMany(r *pebblestore.Reader) (Response, error) {
 		if stored := r.Get(itemKey(it.Key)); stored != nil {
 			it, err = storedItem(it.Key, stored)
 		}
-		if size += len(it.Key) + len(it.Value); size > MaxBytes {
+		size += len(it.Key) + len(it.Value)
+		if size > MaxBytes {
 			return Response{Status: StatusMore}, err
 		}
 		all.Items = append(all.Items, it)
@@ -117,7 +118,8 @@ func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
 		}
 		d := codec.NewDecoder(stored, errMalformed)
 		for _, it := range readItems(&d) {
-			if page.Revision = it.Revision; q.contains(it.Key) {
+			page.Revision = it.Revision
+			if q.contains(it.Key) {
 				it.Value = bytes.Clone(it.Value)
 				page.Items, size = append(page.Items, it), size+it.Size()
 			}
@@ -150,7 +152,8 @@ func (s *store) watch(ctx context.Context, q Request) (Response, error) {
 		if !idle || err != nil {
 			return page, err
 		}
-		if page.Revision = max(page.Revision, quiet); late {
+		page.Revision = max(page.Revision, quiet)
+		if late {
 			return page, nil
 		}
 		q.After = page.Revision

@@ -57,7 +57,8 @@ func (m *meta) advance(revision uint64, size int) {
 		m.ends = append(m.ends, m.revision)
 	}
 	m.revision = revision
-	if m.unmarked += uint64(size); m.unmarked >= m.historyBytes/historyParts {
+	m.unmarked += uint64(size)
+	if m.unmarked >= m.historyBytes/historyParts {
 		m.marks, m.unmarked = append(m.marks, revision), 0
 	}
 	if len(m.marks) > historyParts {
@@ -231,7 +232,8 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 		}
 		switch {
 		case op.Action == ActionPut:
-			if t.put(op); old.revision == 0 {
+			t.put(op)
+			if old.revision == 0 {
 				t.s.meta.keys++
 			}
 		case old.revision != 0:
@@ -243,7 +245,8 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 
 func (t *change) put(op Op) {
 	it := Item{Action: ActionPut, Revision: t.revision, Value: op.Value}
-	if m := &t.s.meta; op.TTL > 0 {
+	m := &t.s.meta
+	if op.TTL > 0 {
 		it.Expiry = max(t.now, 0) + op.TTL
 		t.b.Set(expiryKey(it.Expiry, op.Key), nil)
 		if m.nextExpiry == 0 || it.Expiry < m.nextExpiry {
@@ -315,7 +318,8 @@ func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
 		}
 		expiry := int64(binary.BigEndian.Uint64(key[1:]))
 		if expiry > t.now || len(t.items) >= maxExpired {
-			if m.nextExpiry = expiry; expiry <= t.now {
+			m.nextExpiry = expiry
+			if expiry <= t.now {
 				result = StatusMore
 			}
 			return false
@@ -336,7 +340,8 @@ func (t *change) record() {
 	s, floor, key := t.s, t.s.meta.floor, historyKey(t.revision)
 	s.buf = appendItems(s.buf[:0], t.items)
 	t.b.Set(key, s.buf)
-	if s.meta.advance(t.revision, len(key)+len(s.buf)); s.meta.floor != floor {
+	s.meta.advance(t.revision, len(key)+len(s.buf))
+	if s.meta.floor != floor {
 		t.b.DeleteRange(historyKey(floor+1), historyKey(s.meta.floor+1))
 	}
 	for _, it := range t.items {

@@ -62,21 +62,24 @@ func TestCopiesAgreeWithAModel(t *testing.T) {
 		default:
 			for range 1 + rng.IntN(3) {
 				op := Op{Action: Action(rng.IntN(3)), Conditional: rng.IntN(3) == 0, Key: fmt.Sprint(rng.IntN(8)), Value: fmt.Append(nil, offset)}
-				if op.Revision = model[op.Key].Revision; op.Conditional && rng.IntN(4) == 0 {
+				op.Revision = model[op.Key].Revision
+				if op.Conditional && rng.IntN(4) == 0 {
 					op.Revision, want = op.Revision+1, StatusConflict
 				}
 				it := Item{ActionPut, stores.Revision(e.Epoch, offset), 0, op.Key, op.Value}
 				if op.TTL = max(rng.Int64N(40)-20, 0); op.TTL > 0 {
 					it.Expiry = e.Time.UnixMilli() + op.TTL
 				}
-				if c.Ops = append(c.Ops, op); op.Action == ActionPut {
+				c.Ops = append(c.Ops, op)
+				if op.Action == ActionPut {
 					next[op.Key] = it
 				} else if op.Action == ActionDelete {
 					delete(next, op.Key)
 				}
 			}
 		}
-		if e.Command = c.Encode(); want == StatusOK {
+		e.Command = c.Encode()
+		if want == StatusOK {
 			model = next
 		}
 		result, err := a.Apply(e)
@@ -124,7 +127,8 @@ func TestRevisionsOutliveTheirCache(t *testing.T) {
 		}
 		apply(offset, ops)
 		for _, op := range ops {
-			if model[op.Key] = stores.Revision(0, offset); op.Action == ActionDelete {
+			model[op.Key] = stores.Revision(0, offset)
+			if op.Action == ActionDelete {
 				delete(model, op.Key)
 			}
 		}

@@ -59,7 +59,8 @@ func (t trace) halve() trace {
 	median := slices.Sorted(slices.Values(shared))[len(shared)/2]
 	joined := t[:1]
 	for i, s := range t[1:] {
-		if last := &joined[len(joined)-1]; shared[i] >= median {
+		last := &joined[len(joined)-1]
+		if shared[i] >= median {
 			*last = last.join(s)
 		} else {
 			joined = append(joined, s)

@@ -30,7 +30,8 @@ func TestTracesHideNoChange(t *testing.T) {
 		}
 		revision := uint64(len(keys))
 		keys = append(keys, key)
-		if all.add(key, revision); revision%400 != 0 {
+		all.add(key, revision)
+		if revision%400 != 0 {
 			continue
 		}
 		floor = max(revision, 810) - 800

@@ -44,7 +44,8 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 		b.PeekAll(keys, func(i int, stored []byte) {
 			d := codec.NewDecoder(stored, errMalformed)
 			it := readItem(&d)
-			if found[i] = (keyVersion{it.Revision, it.Expiry}); d.End() != nil {
+			found[i] = (keyVersion{it.Revision, it.Expiry})
+			if d.End() != nil {
 				err = damaged(d.End())
 			}
 		})

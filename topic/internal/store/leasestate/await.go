@@ -71,7 +71,8 @@ func (s *store) sleep(ctx context.Context, on subject, d time.Duration) error {
 	s.mu.Unlock()
 	err := clock.Sleep(ctx, monotonic, d, p.woken)
 	s.mu.Lock()
-	if p.requests--; p.requests == 0 && s.polls[on] == p {
+	p.requests--
+	if p.requests == 0 && s.polls[on] == p {
 		delete(s.polls, on)
 	}
 	return err

@@ -175,7 +175,8 @@ func (t *table) encode() []byte {
 	names := slices.Sorted(maps.Keys(t.leases))
 	var broken []string
 	for _, name := range names {
-		if b = appendLease(b, name, t.leases[name]); t.leases[name].broken {
+		b = appendLease(b, name, t.leases[name])
+		if t.leases[name].broken {
 			broken = append(broken, name)
 		}
 	}
@@ -224,7 +225,8 @@ func decodeTable(b []byte) (table, error) {
 	for range d.CountMax(len(t.leases), 1) {
 		name := d.String(MaxName)
 		l, held := t.leases[name]
-		if l.broken = true; !held {
+		l.broken = true
+		if !held {
 			d.Failf("a broken lease is not held")
 		}
 		t.leases[name] = l

@@ -28,7 +28,8 @@ func TestQueuesKeepTheirInvariants(t *testing.T) {
 	for offset := range storage.Offset(2000) {
 		owner := byte(1 + rng.IntN(6))
 		c := by(owner, ops[rng.IntN(len(ops))])
-		if c.Renewal = s.table.callOf("a"); c.Op == OpQueue {
+		c.Renewal = s.table.callOf("a")
+		if c.Op == OpQueue {
 			c.Token = tickets[owner]
 		}
 		old, first := s.table.leases["a"], waiter{}

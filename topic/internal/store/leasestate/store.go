@@ -109,7 +109,8 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 		delete(s.timers, c.Name)
 	}
 	if l.Token != token {
-		if s.wake(subject{name: c.Name}); held {
+		s.wake(subject{name: c.Name})
+		if held {
 			notify.Wake(s.timed)
 		}
 	}

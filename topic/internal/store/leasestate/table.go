@@ -69,7 +69,8 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		}
 		return Response{Status: StatusHeld}
 	case !held && (c.Op == OpAcquire || c.Op.acquires() && t.queues[c.Name].admits(c)):
-		if t.leave(c); len(t.leases) >= MaxLeases {
+		t.leave(c)
+		if len(t.leases) >= MaxLeases {
 			return Response{Status: StatusFull}
 		}
 		l = c.Lease
@@ -92,7 +93,8 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		t.skip(c, revision)
 	case held && (c.Op == OpBreak || c.Op == OpRevoke) && (c.Token == 0 || c.Token == l.Token):
 		l.broken = true
-		if t.leases[c.Name] = l; c.Op == OpRevoke {
+		t.leases[c.Name] = l
+		if c.Op == OpRevoke {
 			delete(t.leases, c.Name)
 		}
 		return Response{StatusBroken, l.Token, l.Value}

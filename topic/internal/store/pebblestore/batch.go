@@ -101,7 +101,8 @@ func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 	defer func() { r.fail(it.Close()) }()
 	for it.First(); it.Valid(); it.Next() {
 		value, err := it.ValueAndErr()
-		if r.fail(err); r.err != nil || !f(it.Key()[len(r.prefix):], value) {
+		r.fail(err)
+		if r.err != nil || !f(it.Key()[len(r.prefix):], value) {
 			break
 		}
 	}
@@ -140,7 +141,8 @@ func (b *Batch) DeleteRange(first, end []byte) {
 func PrefixEnd(prefix []byte) []byte {
 	end := bytes.Clone(prefix)
 	for i := len(end) - 1; i >= 0; i-- {
-		if end[i]++; end[i] != 0 {
+		end[i]++
+		if end[i] != 0 {
 			return end[:i+1]
 		}
 	}

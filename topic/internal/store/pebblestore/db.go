@@ -214,7 +214,8 @@ func (db *DB) Commit(position []byte) error {
 	return db.update(func() error {
 		b := db.pending()
 		defer db.discard()
-		if b.Set(positionKey, position); b.err != nil {
+		b.Set(positionKey, position)
+		if b.err != nil {
 			return b.err
 		}
 		return b.writes.Commit(pebble.NoSync)

@@ -74,7 +74,8 @@ func classify(err error) error {
 
 // close closes the database, after making all commits durable if flush is set.
 func (e *engine) close(flush bool) (err error) {
-	if e.end(); flush {
+	e.end()
+	if flush {
 		err = e.guard.Run(e.pebble.Flush)
 	}
 	if closed := e.guard.Close(); closed != nil {
@@ -141,7 +142,8 @@ func (e *engine) clearOrphans() error {
 			break
 		}
 		prefix := key[:min(len(key), prefixLen)]
-		if next = PrefixEnd(prefix); !live[string(prefix)] {
+		next = PrefixEnd(prefix)
+		if !live[string(prefix)] {
 			err = e.clear(prefix)
 		}
 	}

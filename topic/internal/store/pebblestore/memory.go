@@ -48,7 +48,8 @@ func sharedDir(fs storage.FS, storeDir string) string {
 
 // openLocked opens a database with one user.
 func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memtable int64) (*engine, error) {
-	if m.engines++; m.engines == 1 {
+	m.engines++
+	if m.engines == 1 {
 		m.cache = pebble.NewCache(m.budget / 6) // Pebble subtracts the memtables
 	}
 	e, err := openEngine(fs, dir, logger, m.cache, memtable)
@@ -61,7 +62,8 @@ func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memta
 }
 
 func (m *Memory) noteClosedLocked() {
-	if m.engines--; m.engines == 0 {
+	m.engines--
+	if m.engines == 0 {
 		m.cache.Unref()
 		m.cache = nil
 	}
@@ -99,7 +101,8 @@ func (m *Memory) acquire(fs storage.FS, dir string, logger *zap.Logger) (*engine
 func (m *Memory) release(e *engine, flush bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if e.users--; e.users > 0 {
+	e.users--
+	if e.users > 0 {
 		return e.guard.Err()
 	}
 	defer m.noteClosedLocked()

@@ -68,7 +68,8 @@ func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 			chunk = append(chunk, 0)
 		}
 		n, err := w.Write(chunk)
-		if written += int64(n); err != nil {
+		written += int64(n)
+		if err != nil {
 			return written, err
 		}
 	}
@@ -104,7 +105,8 @@ func (db *DB) Restore(from io.Reader) error {
 			if value, err = readField(r, value); err != nil {
 				return err
 			}
-			if b.Set(key, value); b.err != nil {
+			b.Set(key, value)
+			if b.err != nil {
 				return b.err
 			}
 		}

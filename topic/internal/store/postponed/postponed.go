@@ -136,7 +136,8 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 			at := slotOf(key)
 			d := codec.NewDecoder(value, stores.ErrDamaged)
 			_, attempts, body := d.Uvarint(), d.Uvarint32(), d.Rest()
-			if q.Bytes -= len(body) + queuestate.BodyOverhead; at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {
+			q.Bytes -= len(body) + queuestate.BodyOverhead
+			if at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {
 				next = at.Due
 				return false
 			}

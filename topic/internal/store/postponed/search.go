@@ -62,7 +62,8 @@ func (s *store) search(q Search) ([]byte, error) {
 		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, _ []byte) bool {
 			at := slotOf(key)
 			_, found = slices.BinarySearch(q.Offsets, at.Offset)
-			if n++; found || n == searchKeys {
+			n++
+			if found || n == searchKeys {
 				stop = at
 				return false
 			}

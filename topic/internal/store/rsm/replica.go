@@ -234,7 +234,8 @@ func (r *Replica[R]) Propose(ctx context.Context, command []byte) (value R, reje
 
 func (r *Replica[R]) awaitResult(ctx context.Context, w *waiter[R], sequence uint64, offset storage.Offset) error {
 	r.mu.Lock()
-	if w.offset = offset; offset < r.mu.applied {
+	w.offset = offset
+	if offset < r.mu.applied {
 		r.resolve(result[R]{sequence: sequence, err: ErrResultLost}) // unless it has its result
 	}
 	r.mu.Unlock()
@@ -368,7 +369,8 @@ type Describer interface{ Describe(*status.Machine) }
 func (r *Replica[R]) Status() status.Machine {
 	s := status.Machine{Topic: r.log.topic.Name, Snapshots: r.snapshots.Load(), SnapshotFailures: r.snapshotFailures.Load(), Restores: r.restores.Load()}
 	r.mu.Lock()
-	if s.Applied, s.Serving = int64(r.mu.applied), r.mu.service != nil; r.mu.err != nil {
+	s.Applied, s.Serving = int64(r.mu.applied), r.mu.service != nil
+	if r.mu.err != nil {
 		s.Failure = r.mu.err.Error()
 	}
 	r.mu.Unlock()

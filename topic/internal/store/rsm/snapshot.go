@@ -88,7 +88,8 @@ func (r *Replica[R]) isTurn(ctx context.Context) bool {
 		if err == nil && end == seen {
 			return true
 		}
-		if seen = end; clock.Sleep(ctx, r.log.env.Clock, wait, nil) != nil {
+		seen = end
+		if clock.Sleep(ctx, r.log.env.Clock, wait, nil) != nil {
 			return false
 		}
 	}

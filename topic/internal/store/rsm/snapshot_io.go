@@ -36,7 +36,8 @@ func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Write
 	if err := write(w); err != nil && w.err == nil {
 		return 0, err
 	}
-	if w.flush(); w.err != nil {
+	w.flush()
+	if w.err != nil {
 		return 0, w.err
 	}
 	offset, hold, err := l.append(ctx, kindMarker, proposal{}, w.marker.encode())
@@ -65,7 +66,8 @@ func (w *snapshotWriter) flush() {
 	key := chunkKey{m.id, m.next, w.chunks}.encode()
 	offset, hold, err := w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf})
 	hold.Release()
-	if m.last, w.err = offset, err; w.chunks == 0 {
+	m.last, w.err = offset, err
+	if w.chunks == 0 {
 		m.first = m.last
 	}
 	m.size, m.checksum = m.size+int64(len(w.buf)), codec.UpdateChecksum(m.checksum, w.buf)

@@ -157,7 +157,8 @@ func (c *courier) grownTopics(h header, fire command) (grown []Topic, _ error) {
 
 func (c *courier) wakeStreams(h header, standby time.Duration) error {
 	previous := c.heads
-	if c.heads = nil; h.Due == 0 {
+	c.heads = nil
+	if h.Due == 0 {
 		return nil
 	}
 	floors, err := view(c.DB, func(t *tables) map[ext.Partition]copystate.Mark {

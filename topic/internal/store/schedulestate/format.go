@@ -216,7 +216,8 @@ func (it *Item) body() []byte {
 
 // readBody decodes a body, which is the rest of d's input.
 func (it *Item) readBody(d *codec.Decoder) {
-	if it.Record = flat.Read(d); d.Len() > 0 {
+	it.Record = flat.Read(d)
+	if d.Len() > 0 {
 		it.Repeat, it.Last = d.String(MaxRule), d.UvarintMax(maxMillis)
 	}
 }

@@ -33,7 +33,8 @@ func ReadPage(b []byte) (items []Item, cursor string, _ error) {
 		d.Fill(it.Topic.Incarnation[:])
 		it.At = d.UvarintMax(math.MaxInt64)
 		body := codec.NewDecoder(d.Take(d.Uvarint()), ErrMalformed)
-		if it.readBody(&body); body.End() != nil {
+		it.readBody(&body)
+		if body.End() != nil {
 			d.Failf("the body of item %d", i)
 		}
 	}

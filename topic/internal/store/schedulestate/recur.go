@@ -38,7 +38,8 @@ func (s *step) declare(it Item, wall uint64) {
 	if key, tm := s.find(it.ID); key != nil && slotOf(key).recurs() {
 		old, at := s.readBody(tm), slotOf(key)
 		// An occurrence that is due is not lost by a declaration that comes just before its delivery.
-		if it.Last = old.Last; old.Repeat == it.Repeat || at.timeOfDay(0) <= wall {
+		it.Last = old.Last
+		if old.Repeat == it.Repeat || at.timeOfDay(0) <= wall {
 			due = at.due
 		}
 	}
@@ -47,14 +48,16 @@ func (s *step) declare(it Item, wall uint64) {
 
 func (s *step) advance(a advance) {
 	var tm timer
-	if s.Peek(a.key(), func(value []byte) { tm = s.readTimer(bytes.Clone(value)) }); tm.id == "" {
+	s.Peek(a.key(), func(value []byte) { tm = s.readTimer(bytes.Clone(value)) })
+	if tm.id == "" {
 		return
 	}
 	it := s.readBody(tm)
 	it.ID, it.Topic = tm.id, s.edit(tm.destination).Topic
 	if a.occurrence > it.Last { // a delayed declaration of another rule can name an earlier time
 		once := Item{Topic: it.Topic, Record: it.Record}
-		if it.Last = a.occurrence; once.Record.Timestamp.IsZero() {
+		it.Last = a.occurrence
+		if once.Record.Timestamp.IsZero() {
 			once.Record.Timestamp = time.UnixMilli(int64(a.occurrence))
 		}
 		s.add(&once, 0)

@@ -75,8 +75,10 @@ func parseRule(text string) (rule, error) {
 		return rule{}, errors.New("it names no times of day")
 	}
 	r := rule{civil: spec, zone: spec.Location}
-	if spec.Location = time.UTC; r.zone == time.Local {
-		if r.zone = time.UTC; strings.Contains(text, "TZ=") {
+	spec.Location = time.UTC
+	if r.zone == time.Local {
+		r.zone = time.UTC
+		if strings.Contains(text, "TZ=") {
 			return rule{}, errors.New("nodes may differ in their local time zone")
 		}
 	}

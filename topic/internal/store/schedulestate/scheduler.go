@@ -187,7 +187,8 @@ func (s *step) put(c command) bool {
 }
 
 func (s *step) finish() {
-	if floor := s.head.repeatFloor; s.floorRemoved {
+	floor := s.head.repeatFloor
+	if s.floorRemoved {
 		s.head.repeatFloor = slot{}
 		s.scanRecurring(floor, func(at slot, _ []byte) bool {
 			s.head.repeatFloor = at
@@ -231,7 +232,8 @@ func (s *step) add(it *Item, now uint64) {
 	}
 	// A due time in the past must not make scans start before timers that were already deleted.
 	at := slot{max(due, min(s.head.fired, appended)), s.nextSerial()}
-	if s.insert(at, it); it.Delay > 0 {
+	s.insert(at, it)
+	if it.Delay > 0 {
 		s.store.local.Watch(s.store.time, s.entry.Time, time.Duration(min(it.Delay, math.MaxInt64/uint64(time.Millisecond)))*time.Millisecond, at)
 	}
 }
@@ -284,12 +286,14 @@ func (s *step) fire(c command) {
 		if !ok {
 			st = s.stream(l)
 		}
-		if st.records++; st.records == 1 {
+		st.records++
+		if st.records == 1 {
 			st.floor = mark
 		}
 		streams[l] = st
 		s.writes.Set(l.outboxKey(mark), tm.record)
-		if s.writes.Delete(at.key()); tm.id != "" {
+		s.writes.Delete(at.key())
+		if tm.id != "" {
 			s.writes.Delete(idKey(tm.id))
 		}
 		s.head.Waiting--
@@ -314,7 +318,8 @@ func (s *step) settle(p Progress, discarded bool) {
 	l := lane{s.numberOf(p.Incarnation), p.Partition}
 	st, n := s.stream(l), uint64(0)
 	s.outbox(l, st, func(m copystate.Mark, _ []byte) bool {
-		if st.floor = m; m.Compare(p.Through) > 0 {
+		st.floor = m
+		if m.Compare(p.Through) > 0 {
 			return false
 		}
 		s.writes.Delete(l.outboxKey(m))
@@ -324,13 +329,15 @@ func (s *step) settle(p Progress, discarded bool) {
 	if n == 0 {
 		return
 	}
-	if st.records -= n; st.records == 0 {
+	st.records -= n
+	if st.records == 0 {
 		s.writes.Delete(l.key(tableStreams))
 	} else {
 		s.writes.Set(l.key(tableStreams), st.encode())
 	}
 	s.edit(l.destination).records -= n
-	if s.head.Due -= n; discarded {
+	s.head.Due -= n
+	if discarded {
 		s.head.Discarded += n
 	} else {
 		s.head.Delivered += n

@@ -38,7 +38,8 @@ func (h header) encode() []byte {
 
 // admit accounts for a new timer.
 func (h *header) admit(at slot) {
-	if h.Waiting++; h.Waiting == 1 {
+	h.Waiting++
+	if h.Waiting == 1 {
 		h.floor, h.wallFloor = slot{due: wallBase}, slot{}
 	}
 	switch {

@@ -42,7 +42,8 @@ func stagedDirs(c *rig.Cluster, id raftlog.NodeID) (dirs []string) {
 			return // a file
 		}
 		for _, name := range names {
-			if path := dir + "/" + name; strings.HasSuffix(name, ".reset") {
+			path := dir + "/" + name
+			if strings.HasSuffix(name, ".reset") {
 				dirs = append(dirs, path)
 			} else {
 				walk(path)

@@ -70,7 +70,8 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 				return raftlog.Retry(context.Cause(ctx))
 			}
 			f.Log().Debug("log copy was interrupted", zap.Stringer("from", node), zap.Error(err))
-			if last = err; f.unstored && shortage.Is(err) {
+			last = err
+			if f.unstored && shortage.Is(err) {
 				break // another sender would not help
 			}
 		}

@@ -277,7 +277,8 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 	case stepTransfer:
 		began := clock.System().Now()
 		err := w.r.Group.TransferLeadership(ctx, next.to)
-		if now := clock.System().Now(); err != nil {
+		now := clock.System().Now()
+		if err != nil {
 			w.transferAt = now.Add(transferPause * now.Sub(began))
 		}
 		return err

@@ -110,7 +110,8 @@ func (b *best) observe(reports []progress) (advanced bool) {
 			b.phase, b.missing, advanced = max(b.phase, p.phase), p.missing, true
 		}
 	}
-	if b.idle++; advanced {
+	b.idle++
+	if advanced {
 		b.idle = 0
 	}
 	return advanced

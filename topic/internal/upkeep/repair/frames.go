@@ -25,7 +25,8 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	var err error
 	for _, most := range [...]int{wire.FillChunk, 1} { // later frames may be corrupt here too
 		frames, _, err = log.Frames(q.Next, log.Position().LastIndex+1, most, buf.Bytes[:0])
-		if buf.Bytes = frames; !errors.As(err, new(*storage.DamageError)) {
+		buf.Bytes = frames
+		if !errors.As(err, new(*storage.DamageError)) {
 			break
 		}
 	}

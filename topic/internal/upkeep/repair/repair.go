@@ -43,7 +43,8 @@ func (rp *Repairer) RepairLog(p Target, log *storage.Log) (got int64, err error)
 			}
 			last = v.Next()
 			n, err = rp.repair(rp.Env.Life, p, log, v)
-			if got += n; err != nil {
+			got += n
+			if err != nil {
 				return got, err
 			}
 		case err != nil || n == 0:

@@ -187,7 +187,8 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage.DamageError) error {
 	s.damaged(r, v.Next(), damage)
 	n, err := s.Repairer.repair(s.Env.Life, s.target(r), r.Group.Log(), v)
-	if r.Repaired.Add(n); err == nil || s.Env.Life.Err() != nil || errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
+	r.Repaired.Add(n)
+	if err == nil || s.Env.Life.Err() != nil || errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return err
 	}
 	reason := fmt.Errorf("%w; no other replica could supply the data: %w", damage, err)

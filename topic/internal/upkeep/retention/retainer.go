@@ -126,7 +126,8 @@ func (rt *Retainer) pass(full bool) {
 		}
 		return urgent
 	})
-	if rt.stamps = p.seen; full {
+	rt.stamps = p.seen
+	if full {
 		rt.sizes = p.sizes
 	}
 	calls.Wait()
@@ -157,7 +158,8 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 	if p.full && !survivors && (!keep.IsZero() || compacted && part.Start() > 0 || part.Start() > part.Replica().Group.Log().StartOffset()) {
 		start, doubt, err := rt.due(part, keep, p)
 		why = cmp.Or(doubt, why)
-		if add(nil, err); err == nil && start.Index != 0 {
+		add(nil, err)
+		if err == nil && start.Index != 0 {
 			add(part.LogStartEntry(start), nil)
 		}
 	}

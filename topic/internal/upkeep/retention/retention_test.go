@@ -85,7 +85,8 @@ func TestPassed(t *testing.T) {
 	} {
 		sizes := make([]int64, len(c.stamps))
 		for i, s := range c.stamps {
-			if sizes[i] = 10; s == 0 {
+			sizes[i] = 10
+			if s == 0 {
 				sizes[i] = -10
 			}
 		}

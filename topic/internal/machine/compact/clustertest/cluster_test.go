@@ -107,7 +107,8 @@ func (f *fixture) offsets(records iter.Seq2[topic.ReadRecord, error]) (offsets [
 	for r, err := range records {
 		require.NoError(f.T, err)
 		require.Equal(f.T, f.written[r.Offset], r)
-		if offsets = append(offsets, int(r.Offset)); int(r.Offset) == len(f.written)-1 {
+		offsets = append(offsets, int(r.Offset))
+		if int(r.Offset) == len(f.written)-1 {
 			break
 		}
 	}

@@ -41,7 +41,8 @@ func TestReadAcrossHoles(t *testing.T) {
 				records = f.random(5)
 				records[0].Key, records[2].Key = []byte("a"), []byte("b")
 			}
-			if f.write(f.producer(0, stele.ProducerConfig{Codec: stele.Codec(i % 3)}), records); i%10 == 9 {
+			f.write(f.producer(0, stele.ProducerConfig{Codec: stele.Codec(i % 3)}), records)
+			if i%10 == 9 {
 				f.compact(i / 10 % 2)
 			}
 		}
@@ -135,7 +136,8 @@ func TestInterruptedPasses(t *testing.T) {
 					require.Subset(t, f.read(other, stele.FromStart()), f.latest())
 					f.write(f.producer(other, smallBatches), f.random(30))
 					f.compact(other)
-					if f.Rejoin(victim); f.Node(victim) == nil {
+					f.Rejoin(victim)
+					if f.Node(victim) == nil {
 						f.Start(victim)
 					}
 					f.awaitReplica(victim, other)

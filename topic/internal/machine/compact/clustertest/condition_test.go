@@ -57,7 +57,8 @@ func TestConditionalAppendsRace(t *testing.T) {
 
 			won, end := 0, f.reader(0, stele.FromEnd()).Offset()
 			for r, err := range f.reader(0, stele.FromStart()).Records(f.ctx) {
-				if require.NoError(t, err); r.Value != nil {
+				require.NoError(t, err)
+				if r.Value != nil {
 					a, first := attempts.LoadAndDelete(string(r.Value))
 					require.True(t, first, "seed %d: duplicate", seed)
 					require.Equal(t, a.(attempt).at, r.Offset, "seed %d", seed)
