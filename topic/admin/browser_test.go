@@ -75,7 +75,7 @@ func TestBrowser(t *testing.T) {
 	require.Contains(t, b.Text(), "redrove 8 dead letters")
 	home()
 	b.Click("sender")
-	for tab, text := range map[string]string{"Waiting": "u3@", "Running": "u2@", "Retrying": "u1@"} {
+	for tab, text := range map[string]string{"Waiting": "u3@", "Leased": "u2@", "Delayed": "u1@"} {
 		b.Click(tab)
 		look(tab, text)
 	}
@@ -95,9 +95,9 @@ func TestBrowser(t *testing.T) {
 	look("store", markup)
 	home()
 	b.Click("Download a backup")
-	archive, err := os.ReadFile(b.Download("Download"))
+	file, err := os.ReadFile(b.Download("Download"))
 	require.NoError(t, err)
-	summary, err := backup.Verify(bytes.NewReader(archive))
+	summary, err := backup.Verify(bytes.NewReader(file))
 	require.NoError(t, err)
 	require.Contains(t, summary.Topics, "orders")
 

@@ -25,14 +25,14 @@ import (
 
 const backupAbout = `
 Backup writes topics with their settings, groups, queues and attachments to a new
-file while the cluster runs. The file appears once it is verified and synced.
--timeout bounds only the search for a node.
+backup file while the cluster runs. The file appears once it is verified and
+synced. -timeout bounds only the search for a node.
 `
 
 func runBackup(ctx context.Context, args []string, con console) error {
 	f := newFlags("backup", backupAbout, con)
-	out := f.String("out", "", "`file` to create")
-	since := f.String("since", "", "`file` of the backup to continue (default: a full backup)")
+	out := f.String("out", "", "backup `file` to create")
+	since := f.String("since", "", "backup `file` to continue (default: a full backup)")
 	query := f.params(operation("backup"))
 	return f.ask(args, func() string { return missing("-out", *out == "") }, func(c *client.Client) error {
 		if _, err := os.Lstat(*out); !errors.Is(err, fs.ErrNotExist) {
@@ -40,12 +40,12 @@ func runBackup(ctx context.Context, args []string, con console) error {
 		}
 		var previous backup.Summary
 		if *since != "" {
-			archives, err := openArchives([]string{*since})
+			files, err := openBackups([]string{*since})
 			if err != nil {
 				return err
 			}
-			defer archives.close()
-			if previous, err = archives.verify(con); err != nil {
+			defer files.close()
+			if previous, err = files.verify(con); err != nil {
 				return err
 			}
 		}
@@ -83,7 +83,7 @@ type written struct {
 }
 
 const restoreAbout = `
-Restore creates the topics of a backup, with the same offsets:
+Restore creates the topics that backup files hold, with the same offsets:
 
   {cli} restore [flags] FULL [INCREMENT...]
 
@@ -107,19 +107,19 @@ func runRestore(ctx context.Context, args []string, con console) error {
 		return err
 	}
 	defer c.Close()
-	archives, err := openArchives(f.Args())
+	files, err := openBackups(f.Args())
 	if err != nil {
 		return err
 	}
-	defer archives.close()
-	s, err := archives.verify(con)
+	defer files.close()
+	s, err := files.verify(con)
 	if err != nil {
 		return err
 	}
-	return f.sendArchives(ctx, c, query(), archives.reader(), s.Bytes, s.Time)
+	return f.sendArchives(ctx, c, query(), files.reader(), s.Bytes, s.Time)
 }
 
-// sendArchives has a node restore the archives in r, which were taken at a time. size is 0 if it is unknown.
+// sendArchives has a node restore the backups in r, which were taken at a time. size is 0 if it is unknown.
 func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Values, r io.Reader, size int64, taken time.Time) error {
 	m := startMeter(f.io.err, "sent", r, size)
 	response, err := post(ctx, c, "/restore", query, m)
@@ -168,15 +168,15 @@ func createFile(name string, fill func(io.Writer) error) error {
 	return cmp.Or(dir.Sync(), dir.Close())
 }
 
-// archiveFiles are open archives that can be read more than once.
-type archiveFiles struct {
+// backupFiles are open backup files that can be read more than once.
+type backupFiles struct {
 	files []*os.File
 	sizes []int64
 	total int64
 }
 
-func openArchives(names []string) (*archiveFiles, error) {
-	a := new(archiveFiles)
+func openBackups(names []string) (*backupFiles, error) {
+	a := new(backupFiles)
 	for _, name := range names {
 		if err := a.open(name); err != nil {
 			a.close()
@@ -186,7 +186,7 @@ func openArchives(names []string) (*archiveFiles, error) {
 	return a, nil
 }
 
-func (a *archiveFiles) open(name string) error {
+func (a *backupFiles) open(name string) error {
 	f, err := os.Open(name)
 	if err != nil {
 		return err
@@ -204,7 +204,7 @@ func (a *archiveFiles) open(name string) error {
 }
 
 // reader returns the files back to back, from their start.
-func (a *archiveFiles) reader() io.Reader {
+func (a *backupFiles) reader() io.Reader {
 	var parts []io.Reader
 	for i, f := range a.files {
 		parts = append(parts, io.NewSectionReader(f, 0, a.sizes[i]))
@@ -212,13 +212,13 @@ func (a *archiveFiles) reader() io.Reader {
 	return io.MultiReader(parts...)
 }
 
-func (a *archiveFiles) verify(con console) (backup.Summary, error) {
+func (a *backupFiles) verify(con console) (backup.Summary, error) {
 	m := startMeter(con.err, "verified", a.reader(), a.total)
 	defer m.stop()
 	return backup.Verify(m)
 }
 
-func (a *archiveFiles) close() {
+func (a *backupFiles) close() {
 	for _, f := range a.files {
 		f.Close()
 	}

@@ -21,7 +21,7 @@ Queue manages and consumes the work queues of a topic. The first argument is one
 
   list      show each queue's depth, oldest age and totals
   create    [-from X] [-visibility D] [-dead-letter T] [-max-attempts N]
-  receive   [-max N] [-wait D]: lease records and print them as JSON lines
+  receive   [-max N] [-wait D]: lease jobs and print them as JSON lines
   ack       -receipts R,...
   nack      -receipts R,... [-for D]
   extend    -receipts R,... -for D
@@ -79,10 +79,10 @@ func runQueue(ctx context.Context, args []string, io console) error {
 		case "ack", "nack", "extend", "reject", "replay":
 			return change(http.MethodPost, path+"/"+action)
 		case "receive":
-			var messages []json.RawMessage
-			err := c.CallJSON(ctx, http.MethodPost, path+"/receive", query, nil, &messages)
-			for _, m := range messages {
-				fmt.Fprintf(io.out, "%s\n", m)
+			var jobs []json.RawMessage
+			err := c.CallJSON(ctx, http.MethodPost, path+"/receive", query, nil, &jobs)
+			for _, job := range jobs {
+				fmt.Fprintf(io.out, "%s\n", job)
 			}
 			return err
 		}

@@ -11,7 +11,7 @@ package main
 import (
 	"context"
 	"os"
-	_ "time/tzdata" // for the recurring jobs of a node in an image without time zones
+	_ "time/tzdata" // for the recurring records of a node in an image without time zones
 
 	"github.com/stelelog/stele/topic/admin/cli"
 )

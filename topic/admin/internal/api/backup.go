@@ -1,6 +1,6 @@
 package api
 
-// BackupError is the HTTP trailer that says why an archive is incomplete.
+// BackupError is the HTTP trailer that says why a backup is incomplete.
 const BackupError = "Backup-Error"
 
 // RestoredBackup is the response to a restore.

@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
-// QueueMessage is a leased record.
+// QueueMessage is a leased job.
 type QueueMessage struct {
 	RecordLine
 	Attempt int                `json:"attempt"`
@@ -69,7 +69,7 @@ type QueueSummary struct {
 	Partial      bool   `json:"partial,omitempty"` // some partitions are not counted
 }
 
-// A Job is a record that a queue has not settled.
+// A Job is an unfinished job of a queue.
 type Job struct {
 	Record
 	Attempts int       `json:"attempts"`
@@ -77,7 +77,7 @@ type Job struct {
 	Error    string    `json:"error,omitempty"`
 }
 
-// A DeadLetter is a record that a queue gave up on.
+// A DeadLetter is a job that a queue gave up on.
 type DeadLetter struct {
 	Offset int64 `json:"offset"` // in the dead-letter topic
 	Content

@@ -107,8 +107,8 @@ type tab struct {
 func (p *page) Tabs() []tab {
 	q, known := p.Parts["describeQueue"].Data.(api.Queue)
 	all := []tab{
-		{"waiting", "Waiting", q.Depth - q.Leased - q.Delayed - q.Failed}, {"leased", "Running", q.Leased},
-		{"delayed", "Retrying", q.Delayed}, {"failed", "Failing", q.Failed}, {"dead", "Dead letters", -1},
+		{"waiting", "Waiting", q.Depth - q.Leased - q.Delayed - q.Failed}, {"leased", "Leased", q.Leased},
+		{"delayed", "Delayed", q.Delayed}, {"failed", "Failed", q.Failed}, {"dead", "Dead letters", -1},
 	}
 	for i := 0; !known && i < len(all); i++ {
 		all[i].Count = -1

@@ -10,14 +10,14 @@ import (
 	"github.com/stelelog/stele/topic/backup"
 )
 
-const archiveType = "application/octet-stream"
+const backupType = "application/octet-stream"
 
 func backupOps() []declaration {
 	return append([]declaration{
-		streaming("backup", "POST /backup", Read, archiveType, (*Server).backup,
-			"write a backup\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(archiveType),
+		streaming("backup", "POST /backup", Read, backupType, (*Server).backup,
+			"write a backup file\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(backupType),
 		yields[api.RestoredBackup](streaming("restore", "POST /restore", Change, "", (*Server).restore,
-			"create the topics of the archives in the body")).consumes(archiveType),
+			"create the topics of the backup files in the body")).consumes(backupType),
 	}, archiveOps()...)
 }
 
@@ -40,7 +40,7 @@ func (t *transfer) Read(p []byte) (int, error) {
 
 func (t *transfer) Write(p []byte) (int, error) {
 	if !t.written {
-		t.w.Header().Set("Content-Type", archiveType)
+		t.w.Header().Set("Content-Type", backupType)
 		t.w.Header().Set("Trailer", api.BackupError)
 		t.written = true
 	}

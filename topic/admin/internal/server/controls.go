@@ -15,14 +15,14 @@ import (
 func controlOps() []declaration {
 	return []declaration{
 		unary("pauseQueue", "POST "+queuePath+"/pause", Change, controlling((*stele.Queue).Pause),
-			"stop a queue from handing out jobs\nRunning jobs finish, and producers are not affected.").
+			"stop a queue from handing out jobs\nLeased jobs can finish, and producers are not affected.").
 			command("queue pause", func(w io.Writer, in queueRef, _ empty) { fmt.Fprintf(w, "paused %s\n", in.Queue) }),
 		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "end the pause of a queue").
 			command("queue resume", func(w io.Writer, in queueRef, _ empty) { fmt.Fprintf(w, "resumed %s\n", in.Queue) }),
-		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze), "postpone leased jobs without using up an attempt").
+		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze), "delay leased jobs without using up an attempt").
 			command("queue snooze", nil),
 		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
-			"drop a waiting, running or retrying job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
+			"drop a waiting, leased or delayed job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
 			command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
 				fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
 			}).confirm("queue"),

@@ -36,7 +36,8 @@ func queueOps() []declaration {
 		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").command("queue describe", printFields),
 		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue"),
 		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
-			"change some of a queue's settings\nThe others are written back as they were read, and 0 selects the default.").command("queue configure", printFields).confirm("queue"),
+			"change some of a queue's settings\nThe others are written back as they were read, and 0 selects the default.\n"+
+				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").command("queue configure", printFields).confirm("queue"),
 		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").confirm("queue"),
 		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs"),
 		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs"),
@@ -44,7 +45,7 @@ func queueOps() []declaration {
 		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue"),
 		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases"),
 		unary("replayQueue", "POST "+queuePath+"/replay", Change, (*Server).replay,
-			"restart a queue at a position\nLater records are delivered again, and earlier ones are skipped.").confirm("queue"),
+			"restart a queue at a position\nLater jobs are delivered again, and earlier ones are skipped.").confirm("queue"),
 	}
 }
 
@@ -52,8 +53,8 @@ type createQueueIn struct {
 	queueRef
 	From        position      `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time"`
 	Visibility  time.Duration `param:"visibility" help:"<duration> of a lease (default 30s)"`
-	DeadLetter  string        `param:"dead-letter" help:"<topic> for rejected and exhausted records"`
-	MaxAttempts int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a record is dead-lettered (default 5)"`
+	DeadLetter  string        `param:"dead-letter" help:"<topic> for rejected and exhausted jobs"`
+	MaxAttempts int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered (default 5)"`
 }
 
 func (s *Server) createQueue(ctx context.Context, in createQueueIn) (empty, error) {
@@ -65,12 +66,12 @@ func (s *Server) createQueue(ctx context.Context, in createQueueIn) (empty, erro
 type configureQueueIn struct {
 	queueRef
 	Visibility     *time.Duration `param:"visibility" help:"<duration> of a lease"`
-	DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for rejected and exhausted records; empty: none"`
-	MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a record is dead-lettered"`
+	DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for rejected and exhausted jobs; empty: none"`
+	MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered"`
 	RetryDelay     *time.Duration `param:"retry-delay" help:"<duration> before the first retry"`
 	MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
 	HandlerTimeout *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: none"`
-	DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have settled them"`
+	DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have finished their jobs"`
 }
 
 func (s *Server) configureQueue(ctx context.Context, in configureQueueIn) (api.Queue, error) {
@@ -188,8 +189,8 @@ func printAllQueues(w io.Writer, _ none, list api.QueueList) {
 
 type receiveIn struct {
 	queueRef
-	Max  *int           `param:"max" max:"1000" help:"largest <number> of records to receive, up to 1000 (default 1)"`
-	Wait *time.Duration `param:"wait" help:"<duration> to wait for records, within the timeout (default 1s)"`
+	Max  *int           `param:"max" max:"1000" help:"largest <number> of jobs to receive, up to 1000 (default 1)"`
+	Wait *time.Duration `param:"wait" help:"<duration> to wait for jobs, within the timeout (default 1s)"`
 }
 
 // receive returns an empty list if the wait ends or the server stops.
