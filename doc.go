@@ -2,6 +2,7 @@
 // into partitions, each partition is replicated with raft, and a record is synced
 // on a majority of replicas before it is acknowledged. Consumer groups, work queues,
 // transactions, a key-value store, leases, state machines and schedules build on it.
+// It is built on etcd's raft and on Pebble.
 //
 // # Starting
 //
@@ -13,13 +14,15 @@
 //
 // On any node of a cluster:
 //
-//   - [Node.CreateTopic], [Node.SetRetention] and [Node.DeleteTopic] manage topics.
+//   - [Node.EnsureTopic] declares a topic, and creates it if it is missing. Call it
+//     on every node at every start. [Node.CreateTopic], which fails if the topic
+//     exists, [Node.UpdateTopic] and [Node.DeleteTopic] are for one-time changes.
 //   - [Node.NewProducer] returns a [Producer]. Share it among goroutines, so that
 //     their records are batched together.
 //   - [Node.NewConsumer] joins a consumer group, which shares partitions, keeps their
 //     order and stores offsets.
-//   - [Node.CreateQueue] hands single records to any number of workers, with retries
-//     and dead letters.
+//   - [Node.EnsureQueue] declares a work queue, which hands each record of a topic
+//     as a job to one of any number of workers, with retries and dead letters.
 //   - [Node.NewReader] returns a [Reader] of one partition, for one goroutine.
 //     [Node.NewTopicReader] reads whole topics. The caller stores their positions.
 //   - [Node.NewTransactor] writes to several partitions atomically, and
@@ -36,8 +39,8 @@
 //
 //   - [github.com/stelelog/stele/topic/kv] is a linearizable key-value store with
 //     revisions, expiry and watches.
-//   - [github.com/stelelog/stele/topic/lease] has locks, and runs a job on one node at
-//     a time.
+//   - [github.com/stelelog/stele/topic/lease] has locks, and runs a function on one
+//     node at a time.
 //   - [github.com/stelelog/stele/topic/state] replicates a state machine of your own.
 //   - [github.com/stelelog/stele/topic/schedule] appends a record at a given time,
 //     or repeatedly, unless it is canceled.
@@ -61,13 +64,13 @@
 // # Other packages
 //
 //   - [github.com/stelelog/stele/topic/service] runs an application with its node, and
-//     [github.com/stelelog/stele/topic/typed] gives its topics a Go type.
+//     [github.com/stelelog/stele/topic/typed] gives its topics and key-value stores a Go type.
 //   - [github.com/stelelog/stele/topic/admin] serves the API and console with which
 //     the stele command and operators manage it.
 //   - [github.com/stelelog/stele/topic/auth] decides what each client's user may do.
 //   - [github.com/stelelog/stele/topic/topictest] runs a cluster in a test.
-//   - [github.com/stelelog/stele/topic/backup] backs up and restores a running cluster,
-//     and [github.com/stelelog/stele/topic/archive] does so continuously.
+//   - [github.com/stelelog/stele/topic/backup] writes a running cluster to a backup file
+//     and restores it. [github.com/stelelog/stele/topic/archive] backs it up continuously.
 //   - [github.com/stelelog/stele/topic/kafka] serves Kafka clients.
 //   - [github.com/stelelog/stele/topic/statuspage] shows the cluster in a browser.
 //   - [github.com/stelelog/stele/transport] defines the interface for a custom network.
@@ -87,5 +90,6 @@
 //
 // The module's docs directory has a page for each feature, and covers architecture,
 // guarantees, configuration, operations, recovery, security, metrics, events, testing and
-// performance. Start with docs/choosing.md, which compares the features.
+// performance. Start with docs/choosing.md, which compares the features, and docs/lifecycle.md,
+// which follows a cluster from bootstrap to decommission.
 package stele
