@@ -1,4 +1,4 @@
-// Package typed gives a topic, and its queues and consumers, a Go type.
+// Package typed gives a Go type to a topic with its queues and consumers, and to a key-value store.
 //
 // Declare the topic once, and use it to write and to handle values:
 //
@@ -7,16 +7,19 @@
 //	orders.Produce(ctx, producer, order)
 //	queue.Run(ctx, orders.Worker(ship))
 //
-// Records hold only the encoded value and its key, so other programs can read and write them.
+// [Topic.HandleJob] and [Topic.HandleRecord] also show a handler the offset, the headers and a job's
+// attempt. [JSONStore] gives a type to the values of a store.
+//
+// Records and entries hold only the encoded value and its key, so other programs can read and write
+// them. A value that cannot be decoded is never skipped: it is a [DecodeError]. Errors of encoding
+// and decoding wrap their cause, but their text does not quote the value.
 package typed
 
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/raftlog"
 )
 
 // A Topic describes a topic whose records hold values of type T. It does no I/O of its own, and is
@@ -34,21 +37,20 @@ type Topic[T any] struct {
 
 // JSON returns a Topic that uses package encoding/json. key may be nil.
 func JSON[T any](name string, key func(T) string) Topic[T] {
-	return Topic[T]{
-		Name: name, Key: key,
-		Marshal:   func(v T) ([]byte, error) { return json.Marshal(v) },
-		Unmarshal: func(b []byte, v *T) error { return json.Unmarshal(b, v) },
-	}
+	return Topic[T]{Name: name, Key: key, Marshal: marshalJSON[T], Unmarshal: unmarshalJSON[T]}
 }
 
-// Record returns the record for v, for calls such as Node.Accept. The outcome of an error is
-// Refused.
+func marshalJSON[T any](v T) ([]byte, error)    { return json.Marshal(v) }
+func unmarshalJSON[T any](b []byte, v *T) error { return json.Unmarshal(b, v) }
+
+// Record returns the record for v, to add headers or for calls such as Node.Accept. The outcome of
+// an error is Refused.
 func (t Topic[T]) Record(v T) (r stele.Record, err error) {
 	if t.Marshal == nil {
-		return r, &stele.InvalidError{Field: "Topic.Marshal", Value: "nil", Allowed: "a function"}
+		return r, nilFunc("Topic.Marshal")
 	}
 	if r.Value, err = t.Marshal(v); err != nil {
-		return r, raftlog.Refused(fmt.Errorf("typed: encode a %T for topic %q: %w", v, t.Name, err))
+		return r, encodeError[T](t.Name, err)
 	}
 	if t.Key != nil {
 		if key := t.Key(v); key != "" {
@@ -58,13 +60,13 @@ func (t Topic[T]) Record(v T) (r stele.Record, err error) {
 	return r, nil
 }
 
-// Decode returns the value that r holds. The outcome of an error is Refused.
+// Decode returns the value that r holds, or a *[DecodeError]. The outcome of an error is Refused.
 func (t Topic[T]) Decode(r stele.Record) (v T, err error) {
 	if t.Unmarshal == nil {
-		return v, &stele.InvalidError{Field: "Topic.Unmarshal", Value: "nil", Allowed: "a function"}
+		return v, nilFunc("Topic.Unmarshal")
 	}
 	if err := t.Unmarshal(r.Value, &v); err != nil {
-		return v, raftlog.Refused(fmt.Errorf("typed: decode a record of topic %q as %T: %w", t.Name, v, err))
+		return v, decodeError[T]("a record", t.Name, err)
 	}
 	return v, nil
 }
@@ -86,6 +88,17 @@ func (t Topic[T]) Produce(ctx context.Context, p *stele.Producer, values ...T) (
 	return p.Produce(ctx, t.Name, records...)
 }
 
+// ProduceOnce writes v unless the topic has had the message ID within its DeduplicationWindow, as
+// [stele.Producer.ProduceOnce] does. It then returns the first record's position, and duplicate is
+// true. Either record is durable on a quorum. Values with one ID must have the same key.
+func (t Topic[T]) ProduceOnce(ctx context.Context, p *stele.Producer, id string, v T) (at stele.Position, duplicate bool, err error) {
+	r, err := t.Record(v)
+	if err != nil {
+		return stele.Position{Offset: stele.NoOffset}, false, err
+	}
+	return p.ProduceOnce(ctx, t.Name, id, r)
+}
+
 // Add adds values to a transaction, as [stele.Tx.Produce] does.
 func (t Topic[T]) Add(ctx context.Context, tx *stele.Tx, values ...T) error {
 	records, err := t.records(values)
@@ -95,22 +108,38 @@ func (t Topic[T]) Add(ctx context.Context, tx *stele.Tx, values ...T) error {
 	return tx.Produce(ctx, t.Name, records...)
 }
 
-// Worker returns a handler for a queue on the topic. A record that cannot be decoded fails like any
+// Worker returns a handler for a queue on the topic. A job that cannot be decoded fails like any
 // other: it is retried, since a newer build may have written it, and then becomes a dead letter.
 func (t Topic[T]) Worker(handle func(context.Context, T) error) func(context.Context, stele.QueueMessage) error {
-	return func(ctx context.Context, m stele.QueueMessage) error { return t.call(ctx, m.Record, handle) }
+	return t.HandleJob(func(ctx context.Context, v T, _ stele.QueueMessage) error { return handle(ctx, v) })
+}
+
+// HandleJob is like [Topic.Worker], but handle also gets the job, with its Attempt, Partition, Offset,
+// Key and Headers.
+func (t Topic[T]) HandleJob(handle func(context.Context, T, stele.QueueMessage) error) func(context.Context, stele.QueueMessage) error {
+	return func(ctx context.Context, job stele.QueueMessage) error {
+		v, err := t.Decode(job.Record)
+		if err != nil {
+			return err
+		}
+		return handle(ctx, v, job)
+	}
 }
 
 // Consumer returns a handler for a consumer of the topic. A record that cannot be decoded is an
 // error of the handler. So is a tombstone, in JSON: call Decode from your own handler to see those.
 func (t Topic[T]) Consumer(handle func(context.Context, T) error) func(context.Context, stele.ConsumerRecord) error {
-	return func(ctx context.Context, r stele.ConsumerRecord) error { return t.call(ctx, r.Record, handle) }
+	return t.HandleRecord(func(ctx context.Context, v T, _ stele.ConsumerRecord) error { return handle(ctx, v) })
 }
 
-func (t Topic[T]) call(ctx context.Context, r stele.Record, handle func(context.Context, T) error) error {
-	v, err := t.Decode(r)
-	if err != nil {
-		return err
+// HandleRecord is like [Topic.Consumer], but handle also gets the record, with its Partition, Offset,
+// Key, Headers and AppendTime.
+func (t Topic[T]) HandleRecord(handle func(context.Context, T, stele.ConsumerRecord) error) func(context.Context, stele.ConsumerRecord) error {
+	return func(ctx context.Context, r stele.ConsumerRecord) error {
+		v, err := t.Decode(r.Record)
+		if err != nil {
+			return err
+		}
+		return handle(ctx, v, r)
 	}
-	return handle(ctx, v)
 }

@@ -2,10 +2,12 @@ package typed_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -54,4 +56,35 @@ func TestErrors(t *testing.T) {
 
 	_, err = typed.Topic[int]{}.Record(1)
 	require.ErrorAs(t, err, new(*stele.InvalidError))
+}
+
+func TestErrorsDoNotQuoteValues(t *testing.T) {
+	type payment struct {
+		Cents int8
+		At    time.Time
+	}
+	payments := typed.JSON[payment]("payments", nil)
+	for _, c := range []struct{ value, quoted, want string }{
+		{`{"Cents":` + secret + `}`, secret, "at byte 25 does not fit type int8"},
+		{`{"At":"` + secret + `"}`, secret, "*time.ParseError"},
+		{`{#`, "#", "invalid JSON at byte 2"},
+	} {
+		_, err := payments.Decode(stele.Record{Value: []byte(c.value)})
+		require.ErrorContains(t, err, c.want)
+		require.NotContains(t, err.Error(), c.quoted)
+		require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err))
+		var decode *typed.DecodeError
+		require.ErrorAs(t, err, &decode)
+		require.ErrorContains(t, decode.Err, c.quoted)
+		require.ErrorIs(t, err, decode.Err)
+	}
+
+	cause := errors.New("bad card " + secret)
+	cards := typed.Topic[string]{Name: "cards", Marshal: func(string) ([]byte, error) { return nil, cause }}
+	_, err := cards.Record(secret)
+	require.ErrorIs(t, err, cause)
+	require.NotContains(t, err.Error(), secret)
+
+	_, err = typed.JSON[chan int]("channels", nil).Record(nil)
+	require.ErrorContains(t, err, "unsupported type: chan int")
 }
