@@ -291,7 +291,7 @@ type Status struct {
 	BreakTime time.Time
 
 	Failure string // why the last point failed; empty if it succeeded
-	Upkeep  string // the same for full backups and deletions
+	Upkeep  string // the same for full backups and deletions; or that the history is at a bucket's root
 }
 
 // Describe returns the status of the cluster's archive, by a linearizable read. It does not use the store.

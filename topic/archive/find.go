@@ -37,6 +37,8 @@ type History struct {
 	// recovery. It is empty if there is none, or if this one went on afterwards.
 	ReplacedBy  string
 	First, Last Point
+
+	parent string // the history that its marker says it replaces
 }
 
 // A Query selects a point. The zero value selects the latest.
@@ -48,16 +50,19 @@ type Query struct {
 	Before time.Time
 	// Number, if not zero, selects a point by its number. Before must then be zero.
 	Number uint64
+	// Discard names the histories, separated by commas, whose newer data [RestoreOnce] may give up; see
+	// ErrRollback. They stay in the store. Other calls ignore it.
+	Discard string
 }
 
 // UnmarshalText parses "latest", a number, or a time in RFC 3339 format for Before. The name of a history
-// and "@" may precede it.
+// and "@" may precede it. It leaves Discard as it is.
 func (q *Query) UnmarshalText(text []byte) error {
 	history, point, named := strings.Cut(string(text), "@")
 	if !named {
 		history, point = "", history
 	}
-	parsed := Query{History: history}
+	parsed := Query{History: history, Discard: q.Discard}
 	if n, err := strconv.ParseUint(point, 10, 64); err == nil && n > 0 {
 		parsed.Number = n
 	} else if t, err := time.Parse(time.RFC3339, point); err == nil && !t.IsZero() {
@@ -194,7 +199,11 @@ func (c *client) histories(ctx context.Context) (all []History, inventories map[
 		if err != nil {
 			return nil, nil, err
 		}
+		x.parent = markers[name].replaces
 		all, inventories[name] = append(all, x), h
+	}
+	if len(all) == 0 {
+		return nil, nil, c.checkRoot(ctx)
 	}
 	for i, old := range all {
 		for _, x := range all {
@@ -249,10 +258,13 @@ func (c *client) named(ctx context.Context, history string) (*inventory, error) 
 		return nil, &stele.InvalidError{Field: "History", Value: fmt.Sprintf("%.100q", history), Allowed: "the name of a history"}
 	}
 	h, err := c.inventory(ctx, history)
-	if err == nil && len(h.points) == 0 {
-		err = fmt.Errorf("%w: the store has no history %s", ErrNoPoint, history)
+	if err != nil || len(h.points) > 0 {
+		return h, err
 	}
-	return h, err
+	if err := c.checkRoot(ctx); errors.Is(err, ErrNoPoint) {
+		return nil, err
+	}
+	return nil, fmt.Errorf("%w: the store has no history %s", ErrNoPoint, history)
 }
 
 // An inventory is what a store has of a history.

@@ -32,17 +32,23 @@ func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg ba
 // RestoreOnce restores a new cluster from the point that q selects, as [backup.RestoreOnce] does: call it on
 // every member at every start, before [Start]. In a cluster that was restored like this, it does not use
 // the store. The cluster's own history then replaces the one that it was restored from; see [History].
+//
+// A query that was left in place never undoes what the restored cluster wrote: after another loss of all
+// disks, RestoreOnce returns ErrRollback. For the same reason, a time in the future is ErrNoPoint.
 func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cfg backup.RestoreConfig) error {
 	m, err := connect(ctx, node, "archive.RestoreOnce", ext.Version6)
 	if err != nil {
 		return err
 	}
 	return backup.RestoreOnce(ctx, node, cfg, func(ctx context.Context) ([]io.Reader, error) {
-		p, err := Find(ctx, store, q)
-		if err == nil && len(cfg.Topics) == 0 {
-			err = m.noteParent(ctx, store, p, q)
+		if err := m.awaitPast(ctx, q.Before); err != nil {
+			return nil, err
 		}
+		p, err := Find(ctx, store, q)
 		if err != nil {
+			return nil, err
+		}
+		if err := m.replace(ctx, store, p, q, len(cfg.Topics) == 0); err != nil {
 			return nil, err
 		}
 		chain, err := open(ctx, store, p)
@@ -53,19 +59,25 @@ func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cf
 	})
 }
 
-// noteParent records the history that this cluster's will replace.
-func (m member) noteParent(ctx context.Context, store Store, p Point, q Query) error {
-	parent := p.History
-	if q.History == "" && !q.Before.IsZero() { // p may be in a history that is already replaced
-		all, err := Histories(ctx, store)
-		if err != nil {
-			return err
-		}
-		if i := slices.IndexFunc(all, func(h History) bool { return h.ReplacedBy == "" }); i >= 0 {
-			parent = all[i].Name
-		}
+// replace checks that restoring p is no rollback, and records the history that this cluster's will replace.
+// Only a whole restore replaces one.
+func (m member) replace(ctx context.Context, store Store, p Point, q Query, whole bool) error {
+	all, err := Histories(ctx, store)
+	if err != nil {
+		return err
 	}
-	_, err := m.update(ctx, func(s *archiving.State) error {
+	lost := discarded(all, q, p)
+	if err := refuseRollback(lost, p, q.Discard); err != nil {
+		return err
+	}
+	if !whole {
+		return nil
+	}
+	parent := p.History
+	if len(lost) > 0 {
+		parent = lost[len(lost)-1].Name
+	}
+	_, err = m.update(ctx, func(s *archiving.State) error {
 		if s.History == "" {
 			s.Parent = parent
 		}

@@ -46,7 +46,7 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 	u.running.Go(func() {
 		defer u.busy.Store(false)
 		job(u)
-		var text string
+		text := t.misplaced
 		if err := cmp.Or(u.baseErr, u.collectErr); err != nil && ctx.Err() == nil {
 			text = archiving.Text(err.Error())
 			t.Logger.Warn("the archive keeps growing until this succeeds", zap.Error(err))

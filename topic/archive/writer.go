@@ -55,6 +55,10 @@ type turn struct {
 	failing atomic.Pointer[time.Time] // monotonic; since when, or nil
 	upkeep  upkeep
 
+	// locate sets these before the first point and any upkeep.
+	store     *client
+	misplaced string // says that the history is not where the location says; see root.go
+
 	// The goroutine of write owns the rest.
 	series    archiving.Series
 	state     archiving.State // as of this writer's last change
@@ -67,7 +71,7 @@ type turn struct {
 
 // takeTurn replaces a claim with a new one, and writes until ctx ends or that is replaced.
 func (a *Archiver) takeTurn(ctx context.Context, replaces uint64) {
-	t := &turn{Archiver: a, claim: a.Rand() | 1}
+	t := &turn{Archiver: a, claim: a.Rand() | 1, store: a.store}
 	a.turn.Store(t)
 	defer a.turn.Store(nil)
 	var err error
@@ -268,6 +272,9 @@ func (t *turn) announce(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if len(others) == 0 {
+			others = t.store.historiesAtRoot(ctx)
+		}
 		err = t.set(ctx, func(s *archiving.State) {
 			s.History = name
 			if !restored {
@@ -351,6 +358,9 @@ func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error
 // resume finds the point to continue from.
 func (t *turn) resume(ctx context.Context) (err error) {
 	if t.series == nil {
+		if err := t.locate(ctx); err != nil {
+			return err
+		}
 		series, err := backup.Internals().NewSeries(ctx, t.node)
 		if err == nil {
 			t.local.Advance(ctx, nil) // so that a hold that has just begun is in force before the first cut
@@ -361,7 +371,7 @@ func (t *turn) resume(ctx context.Context) (err error) {
 		}
 		t.series = series
 	}
-	if err := t.set(ctx, func(*archiving.State) {}); err != nil { // no change of unknown outcome can follow this
+	if err := t.set(ctx, t.noteMisplaced); err != nil { // no change of unknown outcome can follow this
 		return err
 	}
 	why, err := t.findLast(ctx)

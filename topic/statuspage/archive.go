@@ -28,7 +28,7 @@ func archiveProblems(a *status.Archive) (all []problem) {
 		all = append(all, p)
 	}
 	if a.Upkeep != "" {
-		all = append(all, problem{warning, "The archive keeps growing", a.Upkeep, "#totals"})
+		all = append(all, problem{warning, "The archive needs attention", a.Upkeep, "#totals"})
 	}
 	if a.Breaks > 0 && a.Verified.Add(a.Age).Sub(a.BreakTime) < breakShown {
 		all = append(all, problem{warning, "The archive has a break", a.Break, "#totals"})

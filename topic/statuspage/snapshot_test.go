@@ -149,6 +149,6 @@ func TestArchiveProblems(t *testing.T) {
 	}
 	require.Empty(t, problems(status.Archive{Age: 5 * time.Second, Holding: true, Failure: "once", Breaks: 1, BreakTime: now.Add(-25 * time.Hour)}))
 	require.Equal(t, []string{
-		"The archive is 2m0s behind, and records are no longer held for it: 503", "The archive keeps growing: 403", "The archive has a break: lost",
+		"The archive is 2m0s behind, and records are no longer held for it: 503", "The archive needs attention: 403", "The archive has a break: lost",
 	}, problems(status.Archive{Age: 2 * time.Minute, Behind: true, Failure: "503", Upkeep: "403", Breaks: 1, Break: "lost", BreakTime: now.Add(-time.Hour)}))
 }

@@ -3,10 +3,12 @@
 //
 // Importing it lets archive.Open, and so the flag -archive of package service, take these URLs:
 //
-//	s3://bucket?prefix=shop/&region=eu-west-1
-//	s3://bucket?prefix=shop/&endpoint=https://s3.internal&use_path_style=true&region=local
-//	gs://bucket?prefix=shop/
-//	azblob://container?prefix=shop/
+//	s3://bucket/shop?region=eu-west-1
+//	s3://bucket/shop?endpoint=https://s3.internal&use_path_style=true&region=local
+//	gs://bucket/shop
+//	azblob://container/shop
+//
+// The path is the prefix of the objects' names. The parameter prefix, if any, follows it.
 //
 // Each SDK finds its credentials in its usual places; see https://gocloud.dev/howto/blob. They must allow
 // creating, reading, listing and deleting objects. The build tags nos3, nogcs and noazure leave an SDK out.
@@ -19,6 +21,9 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"net/url"
+	"path"
+	"strings"
 
 	"gocloud.dev/blob"
 	"gocloud.dev/gcerrors"
@@ -34,8 +39,40 @@ func init() {
 	}
 }
 
-// open leaves the bucket open for the life of the process.
+// open returns the store at a URL. The drivers ignore its path, so that becomes their parameter prefix.
 func open(ctx context.Context, location string) (archive.Store, error) {
+	u, err := url.Parse(location)
+	if err != nil {
+		return nil, err
+	}
+	root, err := openBucket(ctx, location)
+	folder := strings.Trim(path.Clean("/"+u.Path), "/")
+	if err != nil || folder == "" {
+		return root, err
+	}
+	u.Path, u.RawPath = "", ""
+	below := u.Query()
+	below.Set("prefix", folder+"/"+below.Get("prefix"))
+	u.RawQuery = below.Encode()
+	store, err := openBucket(ctx, u.String())
+	if err != nil {
+		return nil, err
+	}
+	return belowRoot{store, root, u.Scheme + "://" + u.Host}, nil
+}
+
+// A belowRoot is the store of a URL with a path.
+type belowRoot struct {
+	archive.Store
+	root     archive.Store
+	location string
+}
+
+// BucketRoot lets package archive find the histories of release 0.4.0, which ignored the path.
+func (s belowRoot) BucketRoot() (archive.Store, string) { return s.root, s.location }
+
+// openBucket leaves the bucket open for the life of the process.
+func openBucket(ctx context.Context, location string) (archive.Store, error) {
 	bucket, err := blob.OpenBucket(context.WithoutCancel(ctx), location) // credentials may keep the context
 	if err != nil {
 		return nil, err

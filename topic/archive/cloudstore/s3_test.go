@@ -116,7 +116,8 @@ func TestS3(t *testing.T) {
 		}
 	})
 	t.Run("archive and restore", func(t *testing.T) {
-		location := location + "&prefix=shop/"
+		staging := open(t, strings.Replace(location, "backups", "backups/staging", 1))
+		location := strings.Replace(location, "backups", "backups/production", 1)
 		store, f := open(t, location), startNode(t)
 		f.Create("t", stele.TopicConfig{})
 		archiver, err := archive.Start(f.Ctx, f.Current(), store, archive.Config{})
@@ -130,6 +131,7 @@ func TestS3(t *testing.T) {
 		require.NoError(t, archive.Sync(f.Ctx, f.Current()))
 
 		restored := startNode(t)
+		require.ErrorIs(t, archive.RestoreOnce(f.Ctx, restored.Current(), staging, archive.Query{}, backup.RestoreConfig{}), archive.ErrNoPoint)
 		require.NoError(t, archive.RestoreOnce(f.Ctx, restored.Current(), store, archive.Query{}, backup.RestoreConfig{}))
 		require.Equal(t, f.Text("t"), restored.Text("t"))
 		var out bytes.Buffer

@@ -1,0 +1,117 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// A request to restore at start stays in a service's settings, and runs again after the next loss of all
+// disks. By then the store has what the restored cluster wrote. The store does not record requests, so one
+// that was left in place looks like a new one. Either is therefore refused if it would discard a history
+// that an earlier run of the same request could have begun, unless it names that history. Such a name is
+// safe to leave in place: the restore that it allows begins a history with another.
+
+// ErrRollback refuses a restore at start that would discard newer data in the store, as a setting left from
+// an earlier restore would. The error names the histories to put in Query.Discard if that is intended. The
+// outcome is Refused.
+var ErrRollback = raftlog.Refused(errors.New("archive: the restore would roll back newer data"))
+
+// maxClockLead is how far Query.Before may be ahead of the cluster's time, for a caller that passes its own.
+const maxClockLead = time.Minute
+
+// awaitPast returns once t has passed. A time that is still to come would select the latest point now, and
+// after the next loss a point in the middle of the history that this restore begins.
+func (m member) awaitPast(ctx context.Context, t time.Time) error {
+	now := m.Time.Now()
+	if t.Sub(now) > maxClockLead {
+		return fmt.Errorf("%w: %s is in the future, for it is now %s; check the time zone and the clocks, or restore latest", ErrNoPoint, format(t), format(now))
+	}
+	if !t.After(now) {
+		return nil
+	}
+	if err := clock.Sleep(ctx, m.Clock, t.Sub(now), nil); err != nil {
+		return raftlog.Retry(err)
+	}
+	return nil
+}
+
+// CheckRollback returns ErrRollback if a new cluster that is restored to p would discard newer data in own, the
+// store that it is going to archive to. Call it before a restore at start from elsewhere; [RestoreOnce] checks
+// only the store that it reads. For backup files, p needs only their Time. discard is as Query.Discard.
+// Other errors are those of [Histories].
+func CheckRollback(ctx context.Context, own Store, p Point, discard string) error {
+	all, err := Histories(ctx, own)
+	if err != nil {
+		return err
+	}
+	lost := successors(all, p.History)
+	if !slices.ContainsFunc(all, func(h History) bool { return h.Name == p.History }) {
+		lost = slices.DeleteFunc(newest(all), func(h History) bool { return !h.Last.Time.After(p.Time) })
+	}
+	return refuseRollback(lost, p, discard)
+}
+
+// discarded returns the histories whose data is lost by restoring p, and that an earlier run of q could have
+// begun.
+func discarded(all []History, q Query, p Point) []History {
+	if later := successors(all, p.History); len(later) > 0 {
+		return later
+	}
+	// A number without a history means a point of whichever history is current.
+	return slices.DeleteFunc(slices.Clone(all), func(h History) bool {
+		renumbered := q.History == "" && q.Number != 0 && h.Name == p.History && h.parent != ""
+		return !renumbered || h.Last.Number <= p.Number
+	})
+}
+
+// newest returns the histories that no other continues. Unlike ReplacedBy, it does not depend on clocks.
+func newest(all []History) []History {
+	return slices.DeleteFunc(slices.Clone(all), func(h History) bool {
+		return slices.ContainsFunc(all, func(next History) bool { return next.parent == h.Name })
+	})
+}
+
+// successors returns the newest histories that descend from one, oldest first.
+func successors(all []History, ancestor string) []History {
+	return slices.DeleteFunc(newest(all), func(h History) bool { return !descends(all, h, ancestor) })
+}
+
+// descends reports whether h continues ancestor, directly or not. If a history in between was deleted, it
+// does so if it began later.
+func descends(all []History, h History, ancestor string) bool {
+	for range all { // a bound, in case markers form a cycle
+		if h.parent == "" || h.parent == ancestor {
+			return h.parent != ""
+		}
+		i := slices.IndexFunc(all, func(older History) bool { return older.Name == h.parent })
+		if i < 0 {
+			return h.Name > ancestor
+		}
+		h = all[i]
+	}
+	return false
+}
+
+// refuseRollback returns ErrRollback unless discard names every history in lost.
+func refuseRollback(lost []History, p Point, discard string) error {
+	allowed, confirmed := strings.Split(discard, ","), true
+	var names []string
+	for _, h := range lost {
+		names = append(names, h.Name)
+		confirmed = confirmed && slices.Contains(allowed, h.Name)
+	}
+	if confirmed {
+		return nil
+	}
+	last := lost[len(lost)-1]
+	return fmt.Errorf("%w: it would go back to %s, but history %s has data until %s; to keep that data, restore latest from the archive "+
+		"that has it (-restore-archive latest); to give it up, add -restore-discard %s (Query.Discard)",
+		ErrRollback, format(p.Time), last.Name, format(last.Last.Time), strings.Join(names, ","))
+}
