@@ -20,7 +20,7 @@ const alonePeers = "a=127.0.0.1:7101@127.0.0.1:8101"
 type options struct {
 	node    daemon.Flags
 	serve   string
-	restore []string // paths of archives
+	restore []string // paths of backup files
 	source  archiveSource
 	drain   time.Duration
 }
@@ -75,7 +75,8 @@ func (o *options) restores() bool { return len(o.restore) > 0 || o.source.store 
 func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bool)) (err error) {
 	own.VisitAll(func(o *flag.Flag) {
 		if f.Lookup(o.Name) != nil {
-			err = cmdline.Usagef("the program defines -%s, which is a flag of package service", o.Name)
+			err = cmdline.Usagef("the program defines -%s, which is a flag of package service: "+
+				"rename it, or call service.Run with a FlagSet of its own, from flag.NewFlagSet", o.Name)
 			return
 		}
 		f.Var(forwarded{o.Value, own, o.Name}, o.Name, strings.TrimSpace(o.Usage)+" ["+variableOf(o.Name)+"]")
@@ -83,9 +84,11 @@ func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bo
 	if err != nil {
 		return err
 	}
-	if err := f.Parse(args); err == flag.ErrHelp {
+	err = f.Parse(args)
+	if err == flag.ErrHelp {
 		return err
-	} else if err != nil {
+	}
+	if err != nil {
 		return cmdline.Usagef("%v", err)
 	}
 	if f.NArg() > 0 {

@@ -18,24 +18,18 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
 
 // Main is [Run] for a main function. It parses the command line with flag.CommandLine, so the
-// program can define flags of its own, stops on SIGTERM or Ctrl-C, and exits the process:
+// program can define flags of its own, under other names than the service's. It stops on SIGTERM or
+// Ctrl-C, and exits the process with one of the [exit statuses] of a node.
 //
-//	0  after a clean stop
-//	1  if setup or the node failed, or a second signal aborted the stop
-//	2  for an invalid command line
-//	3  if the node is no longer a member
-//	4  if a forced recovery left it behind
-//	6  if the plan of a forced recovery must be applied to its directory
+// [exit statuses]: https://github.com/stelelog/stele/blob/main/docs/admin.md#exit-statuses
 func Main(cfg stele.Config, setup Setup) {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
@@ -53,6 +47,9 @@ func Main(cfg stele.Config, setup Setup) {
 // variable, such as STELE_PEERS for -peers, and otherwise from cfg. STELE_TOKEN holds the admin
 // API's token. Without a name, peers or a cluster to join, the service is a single node on loopback.
 // Unless cfg sets a memory budget, it is half of the process's memory limit.
+//
+// Run fails if f already has one of the service's flags. A program that defines -name, for example,
+// parses its flags first, and passes a new FlagSet and the remaining arguments.
 //
 // While the restore fails, or setup fails with an error of Stele whose outcome is Retry or Unknown,
 // the node keeps voting and reports the reason at /ready, and the step is repeated. Any other error
@@ -131,9 +128,6 @@ func (p *process) start(ctx context.Context, setup Setup) error {
 		}
 		p.SetUnready(&daemon.Unready{Code: "starting", Reason: "the application is starting"})
 	}
-	mayPass := func(err error) bool {
-		return errors.Is(err, raftlog.ErrRetry) || errors.Is(err, raftlog.ErrOutcomeUnknown)
-	}
 	return p.repeat(ctx, "starting", mayPass, func(ctx context.Context) error {
 		if err := p.StartArchive(ctx); err != nil {
 			return err
@@ -150,23 +144,16 @@ func (p *process) start(ctx context.Context, setup Setup) error {
 	})
 }
 
-// repeat calls step while it fails with an error that may pass, and reports that as the reason for
-// not being ready.
-func (p *process) repeat(ctx context.Context, code string, mayPass func(error) bool, step func(context.Context) error) error {
-	for n, last := 0, ""; ; n++ {
-		err := step(ctx)
-		if err == nil || ctx.Err() != nil || !mayPass(err) {
-			return err
+// repeat retries step while again accepts its error, and reports that as the reason for not being ready.
+func (p *process) repeat(ctx context.Context, code string, again func(error) bool, step func(context.Context) error) error {
+	report := func(err error) bool {
+		if !again(err) {
+			return false
 		}
 		p.SetUnready(&daemon.Unready{Code: code, Reason: err.Error()})
-		if err.Error() != last {
-			p.Log.Warn("the application cannot start yet", zap.Error(err))
-		}
-		last = err.Error()
-		if err := clock.Sleep(ctx, clock.System(), backoff.Nth(n, firstPause, 10*time.Second), nil); err != nil {
-			return err
-		}
+		return true
 	}
+	return retry(ctx, p.Log, report, step)
 }
 
 func (p *process) restoreOnce(ctx context.Context) (err error) {
@@ -183,15 +170,15 @@ func (p *process) restoreOnce(ctx context.Context) (err error) {
 }
 
 func (p *process) restoreFiles(ctx context.Context) error {
-	return backup.RestoreOnce(ctx, p.Node, backup.RestoreConfig{}, func(context.Context) (archives []io.Reader, err error) {
+	return backup.RestoreOnce(ctx, p.Node, backup.RestoreConfig{}, func(context.Context) (files []io.Reader, err error) {
 		for _, path := range p.restore {
 			file, err := os.Open(path)
 			if err != nil {
-				return archives, err
+				return files, err
 			}
-			archives = append(archives, file)
+			files = append(files, file)
 		}
-		return archives, nil
+		return files, nil
 	})
 }
 

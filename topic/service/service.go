@@ -49,6 +49,14 @@ type Config struct {
 	Drain time.Duration
 	// Metrics, if not nil, gets the counter stele_service_worker_failures_total.
 	Metrics prometheus.Registerer
+	// Wait makes Start wait for the cluster, as [Run] does. While setup fails with an error of Stele
+	// whose outcome is Retry or Unknown, as when a peer is absent, Start logs the reason and calls
+	// setup again, with a new Service, after a pause that grows from 250 ms to 10 s. Whatever setup
+	// does outside its Service must be safe to repeat.
+	//
+	// The wait ends with Start's context, and the error then matches both setup's last one and
+	// ctx.Err(). It also ends if the node is closed, removed or has failed.
+	Wait bool
 }
 
 // A Setup declares an application's topics and queues, and registers its workers and routes. Its
@@ -59,7 +67,8 @@ type Setup func(context.Context, *Service) error
 type Service struct {
 	// Node is the service's node.
 	Node *stele.Node
-	// Mux holds the application's routes. Main and Run serve it at the address of -serve.
+	// Mux holds the application's routes. Main and Run serve it at the address of -serve. After
+	// Start, the caller serves it.
 	Mux *http.ServeMux
 
 	drain       time.Duration
@@ -79,7 +88,8 @@ type Service struct {
 }
 
 // Start calls setup and then starts the workers that it registered. If setup fails, none runs, and
-// Start returns its error. Otherwise the caller must call Stop before it closes the node.
+// Start returns its error, unless [Config.Wait] has it try again. After a success the caller must
+// call Stop before it closes the node.
 func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Service, error) {
 	switch {
 	case node == nil:
@@ -93,12 +103,36 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	if err != nil {
 		return nil, err
 	}
+	if !cfg.Wait {
+		return startOnce(ctx, node, cfg, failures, setup)
+	}
+	var s *Service
+	again := func(err error) bool { return mayPass(err) && !hasEnded(node) }
+	err = retry(ctx, node.Internals().Logger, again, func(ctx context.Context) (err error) {
+		s, err = startOnce(ctx, node, cfg, failures, setup)
+		return err
+	})
+	return s, err
+}
+
+// hasEnded reports whether node will never be ready again. Its errors may still have the outcome
+// Retry, because another node could serve the call.
+func hasEnded(node *stele.Node) bool {
+	switch node.Readiness().Code {
+	case stele.Closed, stele.Removed, stele.Fenced, stele.NotRecovered, stele.Failed:
+		return true
+	}
+	return false
+}
+
+// startOnce is one attempt of Start.
+func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prometheus.CounterVec, setup Setup) (*Service, error) {
 	s := &Service{
 		Node: node, Mux: http.NewServeMux(), drain: cmp.Or(cfg.Drain, defaultDrain), log: node.Internals().Logger, failures: failures,
 		transactors: transactors{slots: make(chan struct{}, maxTransactors)}, started: make(chan struct{}), running: map[string]int{},
 	}
 	s.life, s.stop = context.WithCancel(context.Background())
-	err = hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
+	err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
 	s.mu.Lock()
 	err = cmp.Or(err, s.invalid)
 	s.mu.Unlock()
@@ -197,7 +231,7 @@ func (s *Service) supervise(name string, worker func(context.Context) error) {
 	}
 }
 
-// Work handles the messages of a topic's queue with a number of workers, as [queue.Queue.Work] does,
+// Work handles the jobs of a topic's queue with a number of workers, as [queue.Queue.Work] does,
 // under the supervision of Go. It opens the queue anew at each restart, so it follows a topic that
 // is restored from a backup.
 func (s *Service) Work(topic, name string, workers int, handle func(context.Context, stele.QueueMessage) error) {

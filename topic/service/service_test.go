@@ -116,14 +116,14 @@ func TestWorkersFollowARestoredTopic(t *testing.T) {
 			require.Empty(f, handled)
 		}
 		write("before")
-		var archive bytes.Buffer
-		f.OK(backup.Write(f.Ctx, f.Current(), &archive, backup.Config{}))
+		var file bytes.Buffer
+		f.OK(backup.Write(f.Ctx, f.Current(), &file, backup.Config{}))
 		write("mistake")
 		f.Write("other", 0, feature.Words("kept")...)
 
 		restore := func(cfg backup.RestoreConfig) {
 			cfg.Topics = []string{"t"}
-			f.OK(backup.Restore(f.Ctx, f.Current(), cfg, bytes.NewReader(archive.Bytes())))
+			f.OK(backup.Restore(f.Ctx, f.Current(), cfg, bytes.NewReader(file.Bytes())))
 		}
 		restore(backup.RestoreConfig{Rename: map[string]string{"t": "copy"}, NoGroups: true, NoQueues: true, NoAttachments: true, NoRetention: true})
 		require.Equal(f, "before", f.Text("copy"))
