@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"os"
@@ -15,46 +16,105 @@ import (
 	"github.com/stelelog/stele/topic/typed"
 )
 
-type Order struct{ ID, Email, Item string }
+const (
+	senderQueue  = "sender"
+	failedEmails = "failed-emails" // the topic of the queue's dead letters
 
-var orders = typed.JSON("orders", func(o Order) string { return o.ID })
-var emails = typed.JSON[Order]("emails", nil)
+	maxBodyBytes = 4096
+	maxIDBytes   = 64
+)
 
-func main() { service.Main(stele.Config{Cluster: "orders"}, setup) }
+// An Order is the value of a record in both topics.
+type Order struct {
+	ID    string
+	Email string
+	Item  string
+}
 
+var (
+	orders = typed.JSON("orders", func(o Order) string { return o.ID })
+	emails = typed.JSON[Order]("emails", nil)
+)
+
+func main() {
+	service.Main(stele.Config{Cluster: "orders"}, setup)
+}
+
+// A shop holds what the handlers share.
+type shop struct {
+	service *service.Service
+	byID    *kv.Store
+}
+
+// setup runs on every node at every start.
 func setup(ctx context.Context, s *service.Service) error {
-	for _, name := range []string{orders.Name, emails.Name, "failed-emails"} {
+	for _, name := range []string{orders.Name, emails.Name, failedEmails} {
 		if _, err := s.Node.EnsureTopic(ctx, name, stele.TopicConfig{Partitions: 4}); err != nil {
 			return err
 		}
 	}
-	_, queueErr := s.Node.EnsureQueue(ctx, emails.Name, "sender", stele.QueueConfig{DeadLetter: "failed-emails", MaxAttempts: 3})
-	byID, storeErr := kv.Open(ctx, s.Node, "orders", kv.Config{})
-	s.Work(emails.Name, "sender", 4, emails.Worker(func(_ context.Context, o Order) error { // a directory stands in for a mail server
-		return os.WriteFile("mail/"+url.PathEscape(o.ID), []byte("To: "+o.Email+"\n\nThanks for ordering "+o.Item), 0o600)
-	}))
-	s.Consume(stele.ConsumerConfig{Group: "by-id", Topics: []string{orders.Name}}, func(ctx context.Context, r stele.ConsumerRecord) error {
-		_, err := byID.Put(ctx, string(r.Key), r.Value)
+	cfg := stele.QueueConfig{DeadLetter: failedEmails, MaxAttempts: 3}
+	if _, err := s.Node.EnsureQueue(ctx, emails.Name, senderQueue, cfg); err != nil {
 		return err
-	})
-	s.Mux.HandleFunc("POST /orders", func(w http.ResponseWriter, r *http.Request) {
-		var o Order
-		if json.NewDecoder(http.MaxBytesReader(w, r.Body, 4096)).Decode(&o) != nil || o.ID == "" || len(o.ID) > 64 {
-			http.Error(w, "want a JSON order with an ID of up to 64 bytes", http.StatusBadRequest)
-		} else if err := s.Transact(r.Context(), func(ctx context.Context, tx *stele.Tx) error {
-			return errors.Join(orders.Add(ctx, tx, o), emails.Add(ctx, tx, o))
-		}); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	}
+	byID, err := kv.Open(ctx, s.Node, "orders", kv.Config{})
+	if err != nil {
+		return err
+	}
+
+	sh := &shop{service: s, byID: byID}
+	s.Work(emails.Name, senderQueue, 4, emails.Worker(sendEmail))
+	s.Consume(stele.ConsumerConfig{Group: "by-id", Topics: []string{orders.Name}}, sh.indexOrder)
+	s.Mux.HandleFunc("POST /orders", sh.postOrder)
+	s.Mux.HandleFunc("GET /orders/{id}", sh.getOrder)
+	return nil
+}
+
+// sendEmail confirms an order. The directory "mail" stands in for a mail server.
+func sendEmail(_ context.Context, o Order) error {
+	text := fmt.Sprintf("To: %s\n\nThanks for ordering %s", o.Email, o.Item)
+	return os.WriteFile("mail/"+url.PathEscape(o.ID), []byte(text), 0o600)
+}
+
+// indexOrder copies an order into the store that getOrder reads.
+func (sh *shop) indexOrder(ctx context.Context, r stele.ConsumerRecord) error {
+	_, err := sh.byID.Put(ctx, string(r.Key), r.Value)
+	return err
+}
+
+// postOrder writes an order and the job of sending its e-mail: both, or neither.
+func (sh *shop) postOrder(w http.ResponseWriter, r *http.Request) {
+	var o Order
+	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodyBytes)).Decode(&o)
+	if err != nil || o.ID == "" || len(o.ID) > maxIDBytes {
+		http.Error(w, fmt.Sprintf("want a JSON order with an ID of up to %d bytes", maxIDBytes), http.StatusBadRequest)
+		return
+	}
+	err = sh.service.Transact(r.Context(), func(ctx context.Context, tx *stele.Tx) error {
+		if err := orders.Add(ctx, tx, o); err != nil {
+			return err
 		}
+		return emails.Add(ctx, tx, o)
 	})
-	s.Mux.HandleFunc("GET /orders/{id}", func(w http.ResponseWriter, r *http.Request) {
-		if entry, err := byID.Get(r.Context(), r.PathValue("id")); errors.Is(err, kv.ErrNotFound) {
-			http.NotFound(w, r)
-		} else if err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		} else {
-			json.NewEncoder(w).Encode(json.RawMessage(entry.Value))
-		}
-	})
-	return errors.Join(queueErr, storeErr) // after an error, nothing is started
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.WriteHeader(http.StatusOK)
+}
+
+// getOrder responds with the latest order that has the ID.
+func (sh *shop) getOrder(w http.ResponseWriter, r *http.Request) {
+	entry, err := sh.byID.Get(r.Context(), r.PathValue("id"))
+	if errors.Is(err, kv.ErrNotFound) {
+		http.NotFound(w, r)
+		return
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	if err := json.NewEncoder(w).Encode(json.RawMessage(entry.Value)); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	}
 }
