@@ -1,9 +1,12 @@
-// Lifecycle takes nodes through their life in a cluster: join, promotion, the catch-up
-// gate, quarantine, decommission and the refused return.
+// Lifecycle takes nodes through their life in a cluster: bootstrap, join, promotion, dead
+// marking, the catch-up gate, quarantine, decommission and the refused return. It is the
+// program of docs/lifecycle.md.
 //
 //	go run ./examples/lifecycle
 //
-// It takes about 20 seconds, because a new metadata leader promotes no learner for 12.
+// It takes about a minute, because a new metadata leader promotes no learner for 12 seconds,
+// and marks a node dead after 30.
+//
 // The host supplies the transport: here an in-memory network whose links it can cut.
 // See examples/httptransport for one that runs over the host's HTTP server.
 package main
@@ -37,21 +40,35 @@ type host struct {
 	quarantined chan stele.Quarantined
 }
 
+func newHost(out io.Writer, dir string) *host {
+	return &host{
+		out:         out,
+		dir:         dir,
+		network:     transport.NewNetwork(1, nil),
+		nodes:       map[string]*stele.Node{},
+		quarantined: make(chan stele.Quarantined, 16),
+	}
+}
+
+// abort stops all nodes at once, because their data is about to be removed.
+func (h *host) abort() {
+	for _, node := range h.nodes {
+		node.Abort()
+	}
+}
+
 func run(ctx context.Context, out io.Writer) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "stele-lifecycle-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	h := &host{out, dir, transport.NewNetwork(1, nil), map[string]*stele.Node{}, make(chan stele.Quarantined, 16)}
-	defer func() {
-		for _, node := range h.nodes {
-			node.Abort()
-		}
-	}()
-	for _, step := range []func(context.Context) error{h.bootstrap, h.join, h.missDeletion, h.inspectQuarantine, h.decommission} {
+	h := newHost(out, dir)
+	defer h.abort()
+	steps := []func(context.Context) error{h.bootstrap, h.join, h.markDead, h.missDeletion, h.inspectQuarantine, h.decommission}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -62,7 +79,7 @@ func run(ctx context.Context, out io.Writer) error {
 // open starts a node. Nodes a, b and c bootstrap the cluster, and others join it.
 func (h *host) open(ctx context.Context, name string) error {
 	cfg := stele.Config{
-		Cluster: "lifecycle", Name: name, Dir: filepath.Join(h.dir, name), Transport: h.network.Transport(name),
+		Cluster: "shop", Name: name, Dir: filepath.Join(h.dir, name), Transport: h.network.Transport(name),
 		InitialMembers:  []stele.Peer{{Name: "a", Addr: "a"}, {Name: "b", Addr: "b"}, {Name: "c", Addr: "c"}},
 		QuarantineGrace: time.Hour,
 		NoRebalance:     true, // c keeps its replica
@@ -75,17 +92,21 @@ func (h *host) open(ctx context.Context, name string) error {
 		cfg.InitialMembers, cfg.Join = nil, []string{"a", "b", "c"}
 	}
 	node, err := stele.Open(ctx, cfg)
-	if err == nil {
-		h.nodes[name] = node
-	}
-	return err
-}
-
-func (h *host) bootstrap(ctx context.Context) error {
-	if err := errors.Join(h.open(ctx, "c"), h.open(ctx, "b"), h.open(ctx, "a")); err != nil {
+	if err != nil {
 		return err
 	}
-	if _, err := h.nodes["a"].CreateTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
+	h.nodes[name] = node
+	return nil
+}
+
+// bootstrap forms a cluster of three, and writes a record to a topic.
+func (h *host) bootstrap(ctx context.Context) error {
+	for _, name := range []string{"c", "b", "a"} {
+		if err := h.open(ctx, name); err != nil {
+			return err
+		}
+	}
+	if _, err := h.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
 		return err
 	}
 	producer, err := h.nodes["a"].NewProducer(stele.ProducerConfig{})
@@ -95,7 +116,10 @@ func (h *host) bootstrap(ctx context.Context) error {
 	if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte("order 1")}); err != nil {
 		return err
 	}
-	return errors.Join(producer.Close(ctx), h.nodes["c"].WaitInSync(ctx))
+	if err := producer.Close(ctx); err != nil {
+		return err
+	}
+	return h.nodes["c"].WaitInSync(ctx)
 }
 
 // join adds d, which serves as a learner until the leader promotes it.
@@ -104,13 +128,46 @@ func (h *host) join(ctx context.Context) error {
 		return err
 	}
 	d := h.nodes["d"]
-	for _, wait := range []func(context.Context) error{d.WaitReady, d.WaitInSync} {
-		if err := wait(ctx); err != nil {
-			return err
-		}
-		members := d.Members()
-		fmt.Fprintln(h.out, "d is a", members[len(members)-1].Seat)
+	if err := d.WaitReady(ctx); err != nil {
+		return err
 	}
+	fmt.Fprintln(h.out, "d is a", member(d, "d").Seat)
+	if err := d.WaitInSync(ctx); err != nil {
+		return err
+	}
+	fmt.Fprintln(h.out, "d is a", member(d, "d").Seat)
+	return nil
+}
+
+// member returns what node knows about the named member, or the zero value.
+func member(node *stele.Node, name string) stele.Member {
+	for _, m := range node.Members() {
+		if m.Name == name {
+			return m
+		}
+	}
+	return stele.Member{}
+}
+
+// markDead stops c, and waits until the leader has given up on its heartbeats.
+func (h *host) markDead(ctx context.Context) error {
+	a := h.nodes["a"]
+	plan, err := a.PlanStop(ctx, "c")
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(h.out, plan)
+	if err := h.nodes["c"].Close(ctx); err != nil {
+		return err
+	}
+	for !member(a, "c").Liveness.Dead {
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	fmt.Fprintln(h.out, "c is marked dead")
 	return nil
 }
 
@@ -118,12 +175,7 @@ func (h *host) join(ctx context.Context) error {
 // keeps it from acting on its stale metadata.
 func (h *host) missDeletion(ctx context.Context) error {
 	a := h.nodes["a"]
-	plan, err := a.PlanStop(ctx, "c")
-	if err != nil {
-		return err
-	}
-	fmt.Fprintln(h.out, plan)
-	if err := errors.Join(h.nodes["c"].Close(ctx), a.DeleteTopic(ctx, "orders")); err != nil {
+	if err := a.DeleteTopic(ctx, "orders"); err != nil {
 		return err
 	}
 	orders, err := a.CreateTopic(ctx, "orders", stele.TopicConfig{})
@@ -189,7 +241,10 @@ func (h *host) decommission(ctx context.Context) error {
 	}
 	fmt.Fprintln(h.out, "d was removed, and its reader ended")
 
-	if err := errors.Join(h.nodes["d"].Close(ctx), h.open(ctx, "d")); err != nil {
+	if err := h.nodes["d"].Close(ctx); err != nil {
+		return err
+	}
+	if err := h.open(ctx, "d"); err != nil {
 		return err
 	}
 	if err := h.nodes["d"].WaitReady(ctx); !errors.As(err, &removed) {

@@ -15,6 +15,7 @@ func TestRun(t *testing.T) {
 		require.Equal(t, `d is a learner
 d is a voter
 c can stop
+c is marked dead
 c has caught up: false, knows the new topic: false
 c has caught up: true, knows the new topic: true
 c quarantined "order 1": its topic was deleted
