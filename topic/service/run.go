@@ -157,6 +157,9 @@ func (p *process) repeat(ctx context.Context, code string, again func(error) boo
 }
 
 func (p *process) restoreOnce(ctx context.Context) (err error) {
+	if err := p.checkOwnArchive(ctx); err != nil {
+		return err
+	}
 	flag := "-restore"
 	if p.source.store != nil {
 		flag, err = "-restore-archive", archive.RestoreOnce(ctx, p.Node, p.source.store, p.source.query, backup.RestoreConfig{})
