@@ -129,13 +129,13 @@ func checkFeatures(ctx context.Context, t *testing.T, nodes []*stele.Node) {
 	require.Equal(t, map[string]uint64{ChildTopic: 0, DueTopic: 1, WaitingTopic: Few}, lag)
 }
 
-func readArchives(t *testing.T, dir string, names ...string) (archives []io.Reader) {
+func readBackups(t *testing.T, dir string, names ...string) (files []io.Reader) {
 	for _, name := range names {
 		data, err := os.ReadFile(filepath.Join(dir, name))
 		require.NoError(t, err)
-		archives = append(archives, bytes.NewReader(data))
+		files = append(files, bytes.NewReader(data))
 	}
-	return archives
+	return files
 }
 
 func has(dir, name string) bool {
@@ -144,16 +144,16 @@ func has(dir, name string) bool {
 }
 
 func TestReleasedBackupsRestore(t *testing.T) {
-	for _, release := range []string{"5b78e14", "6f787a1"} {
+	for _, release := range []string{"5b78e14", "6f787a1", "50933c56"} {
 		t.Run(release, func(t *testing.T) { restoreBackups(t, "testdata/"+release+".zip") })
 	}
 }
 
-func restoreBackups(t *testing.T, archive string) {
+func restoreBackups(t *testing.T, fixture string) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		dir := unpack(t, archive, "closed")
-		chain := func() []io.Reader { return readArchives(t, dir, FullBackup, PartialBackup) }
+		dir := unpack(t, fixture, "closed")
+		chain := func() []io.Reader { return readBackups(t, dir, FullBackup, PartialBackup) }
 		summary, err := backup.Verify(chain()...)
 		require.NoError(t, err)
 		require.Equal(t, []string{LiveTopic, ParentTopic, CompactedTopic}, summary.Topics)

@@ -1,15 +1,15 @@
-// Package release checks that the data directories and backups written by
+// Package release checks that the data directories, backups and archives written by
 // released versions still open.
 //
-// Each archive in testdata holds the three directories of a small cluster and,
-// since 0.2.0, backups of it. To add a release, copy this package into a
-// checkout of it and run:
+// Each zip file in testdata is named by a release's commit. It holds the three directories
+// of a small cluster, since 0.2.0 backups of it, and since 0.4.0 its archive. To add a
+// release, copy this package into a checkout of it and run:
 //
 //	go run ./internal/suite/release/mkfixture -dir closed
 //	go run ./internal/suite/release/mkfixture -dir crashed -crash
 //	zip -r RELEASE.zip closed crashed
 //
-// Existing archives are never regenerated.
+// Existing fixtures are never regenerated.
 package release
 
 import (

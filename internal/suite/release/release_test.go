@@ -22,17 +22,17 @@ import (
 )
 
 func TestReleasedDirectoriesOpen(t *testing.T) {
-	archives, err := filepath.Glob("testdata/*.zip")
+	fixtures, err := filepath.Glob("testdata/*.zip")
 	require.NoError(t, err)
-	require.NotEmpty(t, archives)
-	for _, archive := range archives {
+	require.NotEmpty(t, fixtures)
+	for _, fixture := range fixtures {
 		for _, kind := range []string{"closed", "crashed"} {
-			t.Run(filepath.Base(archive)+"/"+kind, func(t *testing.T) {
+			t.Run(filepath.Base(fixture)+"/"+kind, func(t *testing.T) {
 				if kind == "closed" {
 					longtest.SkipSlow(t)
 				}
 				synctest.Test(t, func(t *testing.T) {
-					dir := unpack(t, archive, kind)
+					dir := unpack(t, fixture, kind)
 					// The second pass opens what the first one upgraded.
 					checkAndAppend(t, dir, Records)
 					checkAndAppend(t, dir, Records+1)
@@ -44,8 +44,8 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 
 // unpack copies a fixture to a new directory, and sets the virtual time to a day
 // after it was written.
-func unpack(t *testing.T, archive, kind string) string {
-	z, err := zip.OpenReader(archive)
+func unpack(t *testing.T, file, kind string) string {
+	z, err := zip.OpenReader(file)
 	require.NoError(t, err)
 	defer z.Close()
 	fixture, err := fs.Sub(z, kind)
@@ -96,6 +96,14 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 			}
 		}
 	}
+	if has(dir, ArchiveDir) {
+		archiver := continueArchive(ctx, t, nodes[0], dir)
+		defer archiver.Close()
+		checkStage(ctx, t, nodes[n-Records], lastStage)
+		if n > Records {
+			resumeMail(ctx, t, nodes[0])
+		}
+	}
 	if has(dir, ReceiptFile) {
 		if n == Records {
 			resumeFeatures(ctx, t, nodes[0], dir)
@@ -106,6 +114,7 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 		if n == Records {
 			resumeVersion5(ctx, t, nodes[0])
 		}
+		checkMessageIDs(ctx, t, nodes[n-Records])
 		checkVersion5(ctx, t, nodes[n-Records])
 	}
 	virtual.Sleep(5 * time.Second)

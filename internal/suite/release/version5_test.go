@@ -21,26 +21,36 @@ import (
 )
 
 func TestReleasedBackupsOfVersion5Restore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx := t.Context()
-		dir := unpack(t, "testdata/6f787a1.zip", "closed")
-		node := topictest.Start(t, 1).Node(0)
-		_, err := backup.Restore(ctx, node, backup.RestoreConfig{}, readArchives(t, dir, WholeBackup, WholeIncrement)...)
-		require.NoError(t, err)
-		checkVersion5(ctx, t, node)
-		resumeJobs(ctx, t, node)
-		committedByKafka(t, ServeKafka(ctx, node))
+	for _, release := range []string{"6f787a1", "50933c56"} {
+		t.Run(release, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx := t.Context()
+				dir := unpack(t, "testdata/"+release+".zip", "closed")
+				node := topictest.Start(t, 1).Node(0)
+				_, err := backup.Restore(ctx, node, backup.RestoreConfig{}, readBackups(t, dir, WholeBackup, WholeIncrement)...)
+				require.NoError(t, err)
+				checkMessageIDs(ctx, t, node)
+				checkRestoredVersion5(ctx, t, node)
+			})
+		})
+	}
+}
 
-		// Leased tasks are ready again.
-		q, err := node.OpenQueue(ctx, TasksTopic, Queue)
-		require.NoError(t, err)
-		status, err := q.Status(ctx)
-		require.NoError(t, err)
-		require.Equal(t, []int64{5, 0, 2, 1}, []int64{status.Depth, status.Leased, status.Acked, status.DeadLettered})
-		eventually(t, "the delayed child is served", func() bool { return len(scan(ctx, t, node, DueTopic)) >= Few-1 })
-		require.Equal(t, span(ParentTopic, 0, 1, Few), readAll(ctx, t, node, DueTopic)[0])
-		require.Empty(t, readAll(ctx, t, node, WaitingTopic))
-	})
+// checkRestoredVersion5 checks a cluster that was restored with all topics, and finishes the jobs of JobsTopic.
+func checkRestoredVersion5(ctx context.Context, t *testing.T, node *stele.Node) {
+	checkVersion5(ctx, t, node)
+	resumeJobs(ctx, t, node)
+	committedByKafka(t, ServeKafka(ctx, node))
+
+	// Leased jobs are waiting again.
+	q, err := node.OpenQueue(ctx, TasksTopic, Queue)
+	require.NoError(t, err)
+	status, err := q.Status(ctx)
+	require.NoError(t, err)
+	require.Equal(t, []int64{5, 0, 2, 1}, []int64{status.Depth, status.Leased, status.Acked, status.DeadLettered})
+	eventually(t, "the delayed child is served", func() bool { return len(scan(ctx, t, node, DueTopic)) >= Few-1 })
+	require.Equal(t, span(ParentTopic, 0, 1, Few), readAll(ctx, t, node, DueTopic)[0])
+	require.Empty(t, readAll(ctx, t, node, WaitingTopic))
 }
 
 // resumeVersion5 checks what only a data directory has, and finishes it.
@@ -88,7 +98,7 @@ func committedByKafka(t *testing.T, k Kafka) string {
 	return *p.Metadata
 }
 
-// resumeJobs finishes the two tasks of JobsTopic.
+// resumeJobs finishes the two jobs of JobsTopic.
 func resumeJobs(ctx context.Context, t *testing.T, node *stele.Node) {
 	q, err := node.OpenQueue(ctx, JobsTopic, Queue)
 	require.NoError(t, err)
@@ -120,13 +130,14 @@ func checkVersion5(ctx context.Context, t *testing.T, node *stele.Node) {
 	Update(&want)
 	require.Equal(t, want, info.Config)
 
-	p, err := node.NewProducer(stele.ProducerConfig{})
+	info, err = node.DescribeTopic(ctx, PaymentsTopic)
 	require.NoError(t, err)
-	for offset, r := range span(PaymentsTopic, 0, 0, Few) {
-		at, duplicate, err := p.ProduceOnce(ctx, PaymentsTopic, string(r.Key), r)
-		require.NoError(t, err)
-		require.Equal(t, []any{true, uint32(0), stele.Offset(offset)}, []any{duplicate, at.Partition, at.Offset})
+	require.Equal(t, 30*24*time.Hour, info.Config.DeduplicationWindow)
+	payments := span(PaymentsTopic, 0, 0, Few)
+	for i, r := range payments {
+		payments[i].Headers = append(r.Headers, stele.Header{Key: "stele-message-id", Value: r.Key})
 	}
+	require.Equal(t, payments, readAll(ctx, t, node, PaymentsTopic)[0])
 
 	var journal, commands Journal
 	replica, err := state.Open(ctx, node, Store, &journal, state.Config{})
@@ -150,6 +161,18 @@ func checkVersion5(ctx context.Context, t *testing.T, node *stele.Node) {
 	require.NoError(t, err)
 	require.True(t, ok)
 	require.Equal(t, []any{RemindersTopic, Record(RemindersTopic, 0, 2)}, []any{item.Topic, local(item.Record)})
+}
+
+// checkMessageIDs checks that PaymentsTopic recognizes its records. A full backup that was taken
+// after the topic grew does not restore those IDs; see docs/deduplication.md.
+func checkMessageIDs(ctx context.Context, t *testing.T, node *stele.Node) {
+	p, err := node.NewProducer(stele.ProducerConfig{})
+	require.NoError(t, err)
+	for offset, r := range span(PaymentsTopic, 0, 0, Few) {
+		at, duplicate, err := p.ProduceOnce(ctx, PaymentsTopic, string(r.Key), r)
+		require.NoError(t, err)
+		require.Equal(t, []any{true, uint32(0), stele.Offset(offset)}, []any{duplicate, at.Partition, at.Offset})
+	}
 }
 
 func checkKeysAndLeases(ctx context.Context, t *testing.T, node *stele.Node) {

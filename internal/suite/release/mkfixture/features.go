@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/backup"
 )
 
-// A writer adds the state that package release describes in features.go and version5.go.
+// A writer adds the state that package release describes in features.go, version5.go and version6.go.
 type writer struct {
 	ctx      context.Context
 	dir      string
@@ -45,6 +45,7 @@ func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
 	w.backup(release.PartialBackup, backup.Config{Topics: topics, Since: cursor})
 	w.queue()
 	w.version5()
+	w.version6()
 	w.hold()
 	w.deliveries(spare)
 	w.awaitStuckMove()
@@ -58,9 +59,9 @@ func (w writer) produce(topic string, from, to int) {
 }
 
 func (w writer) backup(name string, cfg backup.Config) backup.Cursor {
-	var archive bytes.Buffer
-	summary := must(backup.Write(w.ctx, w.node, &archive, cfg))
-	check(os.WriteFile(filepath.Join(w.dir, name), archive.Bytes(), 0o644))
+	var file bytes.Buffer
+	summary := must(backup.Write(w.ctx, w.node, &file, cfg))
+	check(os.WriteFile(filepath.Join(w.dir, name), file.Bytes(), 0o644))
 	return summary.Cursor
 }
 
