@@ -15,8 +15,8 @@ type needs interface {
 	MembersOnly()
 }
 
-// Classify is reserved for the packages of this module. It reports to n what a client needs to make
-// a call of MethodPropose.
+// Classify is not meant for hosts: it is exported only for the packages of this module.
+// It reports to n what a client needs to make a call of MethodPropose.
 func Classify(n needs, request []byte) {
 	c, err := decodeCommand(request, NewestCommand)
 	if err != nil {

@@ -29,8 +29,8 @@ type (
 	}
 )
 
-// Classify is reserved for the packages of this module. It reports to n what a client needs to make
-// a call of [Manager.HandleCall].
+// Classify is not meant for hosts: it is exported only for the packages of this module.
+// It reports to n what a client needs to make a call of [Manager.HandleCall].
 func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, queues queueClassifier, stores storeClassifier) {
 	switch method {
 	case wire.MethodTime, access.BrokerMethod, forward.MethodCollect:

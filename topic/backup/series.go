@@ -22,7 +22,8 @@ import (
 // copiesAtOnce is how many partitions a series copies at a time.
 const copiesAtOnce = 8
 
-// Internals is reserved for the packages of this module. Its result may change in any release.
+// Internals is not meant for hosts: it is exported only for the packages of this module.
+// Its result may change in any release.
 func Internals() archiving.Backup[*stele.Node] {
 	return archiving.Backup[*stele.Node]{NewSeries: newSeries, Restored: restored, Scan: scan}
 }
