@@ -10,13 +10,15 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+
+	"github.com/stelelog/stele/metastore"
 )
 
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "6f787a1"
-	oldVersion = 5
+	oldCommit  = "50933c56"
+	oldVersion = 6
 )
 
 // buildOld builds the program of an earlier release from the history of the
@@ -88,7 +90,7 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 			return err
 		}
 	}
-	if err := c.stepUntil(ctx, "the cluster's version rises", func(s *clusterState) bool { return s.Version > c.oldVersion }); err != nil {
+	if err := c.stepUntil(ctx, "the cluster has the newest version", func(s *clusterState) bool { return s.Version == metastore.NewestVersion }); err != nil {
 		return err
 	}
 	fourth := c.cluster.outsiders()[0]
