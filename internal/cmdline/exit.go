@@ -18,6 +18,9 @@ const (
 	ExitBlocked = 5 // a node cannot stop or leave now
 	ExitApply   = 6 // a recovery plan must be applied to the node's directory
 	ExitLocal   = 7 // there is no metadata leader, so the output is one node's view
+
+	ExitWarning  = 8 // there are problems, and none is critical
+	ExitCritical = 9 // there is a critical problem
 )
 
 // An ExitError is an error with its own exit code.

@@ -73,6 +73,7 @@ func commands() []command {
 		{"archive", "status|points|verify|read|restore|...", "watch the archive (the continuous backup), and restore to a point in time", runArchive},
 		{"restore", "FILE...", "create the topics that backup files hold", runRestore},
 		{"status", "", "who leads what, and who is behind", runStatus},
+		{"health", "", "what is wrong, and what to do", runHealth},
 		{"members", "", "who is in the cluster, and how it is", runMembers},
 		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
 		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
@@ -154,6 +155,8 @@ func errorOf(err error, io console) api.AnswerError {
 		e.Outcome, e.Code = "retry", "blocked"
 	case cmdline.ExitLocal:
 		e.Outcome, e.Code = "retry", "unavailable"
+	case cmdline.ExitWarning, cmdline.ExitCritical:
+		e.Outcome, e.Code = "retry", "problems"
 	}
 	return e
 }

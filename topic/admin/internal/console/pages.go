@@ -28,6 +28,7 @@ func (p *page) paging() []string {
 // overview needs no quorum, except for the names of groups.
 func (p *page) overview() {
 	p.template, p.Title = "overview", "Overview"
+	p.load("listProblems")
 	p.load("listMembers", "local", "true")
 	p.load("listTopics", "local", "true")
 	p.load("listAllQueues")
@@ -51,6 +52,23 @@ func (p *page) overview() {
 			part.Data = slices.DeleteFunc(all, func(s api.Store) bool { return other(s.Name) })
 		}
 	}
+}
+
+// SubjectLink returns the URL of the page that shows the subject of a problem.
+func (p *page) SubjectLink(of api.ProblemSubject) string {
+	switch {
+	case of.Partition != nil && of.Offset != nil:
+		return link("topic", "topic", of.Topic, "partition", *of.Partition, "from", *of.Offset, "n", 1)
+	case of.Topic != "" && of.Queue != "":
+		return link("queue", "topic", of.Topic, "queue", of.Queue)
+	case of.Group != "":
+		return link("group", "group", of.Group)
+	case of.Topic != "":
+		return link("topic", "topic", of.Topic)
+	case of.Node != "":
+		return "#members"
+	}
+	return "../ui"
 }
 
 // Silent returns the members that did not report for the overview.

@@ -167,7 +167,7 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 // Call performs an operation with one result for the user of r. It uses w only to read a Body.
 func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (result any, err error) {
 	err = s.perform(w, r, o, values, func(ctx context.Context, in any) (err error) {
-		result, err = o.call(s, ctx, in)
+		result, err = o.call(s, context.WithValue(ctx, requestKey{}, r), in)
 		if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" { // a failure with status 200
 			return sent(&requestError{http.StatusOK, stele.OutcomeUnknown, a.Error})
 		}

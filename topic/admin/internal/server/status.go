@@ -22,8 +22,12 @@ func nodeOps() []declaration {
 	const jsonType = "application/json"
 	local := unary("nodeStatus", "GET /status", Describe, (*Server).status, "describe this node and its replicas")
 	local.local = true
+	problems := unary("listProblems", "GET /problems", Describe, (*Server).problems,
+		"list what is wrong, the critical problems first\nIt needs no quorum. Only a user who may read a problem's subject gets its detail.")
+	problems.local = true
 	return []declaration{
 		local,
+		problems,
 		plain("ready", "GET /ready", jsonType, func(s *Server) http.Handler { return http.HandlerFunc(s.ready) },
 			"report whether the node can serve\nThe status is 200 or 503, and the body has a code and a reason."),
 		plain("inSync", "GET /in-sync", jsonType, func(s *Server) http.Handler { return s.node.InSyncHandler() },

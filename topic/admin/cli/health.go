@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+const healthAbout = `
+Health lists what is wrong with the cluster and its workers, and what to do. It
+needs one node that responds, and no quorum. The exit status is 0 if there is no
+problem, 8 if there are only warnings, and 9 if a problem is critical.
+`
+
+func runHealth(ctx context.Context, args []string, io console) error {
+	f := newFlags("health", healthAbout, io)
+	return f.ask(args, nothing, func(c *client.Client) error {
+		var list api.ProblemList
+		if err := c.CallJSON(ctx, http.MethodGet, "/problems", nil, nil, &list); err != nil {
+			return err
+		}
+		if err := f.show(list, "%s", problemsText(list.Problems)); err != nil {
+			return err
+		}
+		return verdict(list.Problems)
+	})
+}
+
+func problemsText(all []api.Problem) string {
+	if len(all) == 0 {
+		return "no problems\n"
+	}
+	var text strings.Builder
+	for _, p := range all {
+		fmt.Fprintf(&text, "%s %s, since %s: %s\n", p.Severity, p.Code, p.Since.UTC().Format(time.RFC3339), p.Title)
+		if p.Detail != "" {
+			fmt.Fprintf(&text, "  %q\n", p.Detail) // it can hold control characters from records
+		}
+		fmt.Fprintf(&text, "  %s\n", p.Advice)
+		if p.More > 0 {
+			fmt.Fprintf(&text, "  and %d more with this code\n", p.More)
+		}
+	}
+	return text.String()
+}
+
+// verdict returns the error that gives health its exit status.
+func verdict(all []api.Problem) error {
+	for _, p := range all {
+		if p.Severity == api.Critical {
+			return cmdline.Exit(cmdline.ExitCritical, "there are critical problems")
+		}
+	}
+	if len(all) > 0 {
+		return cmdline.Exit(cmdline.ExitWarning, "there are warnings")
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package server
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
+)
+
+// requestKey holds the *http.Request in the context of Server.Call.
+type requestKey struct{}
+
+func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) {
+	found, err := s.node.Problems(ctx)
+	if err != nil {
+		return api.ProblemList{}, err
+	}
+	r := ctx.Value(requestKey{}).(*http.Request).WithContext(ctx)
+	list := api.ProblemList{Problems: []api.Problem{}}
+	for _, p := range found {
+		of := p.Subject
+		out := api.Problem{
+			Code: p.Code, Severity: api.Warning, Since: p.Since, Title: p.Title, Advice: p.Advice, More: p.More,
+			Subject: api.ProblemSubject{Node: of.Node, Topic: of.Topic, Queue: of.Queue, Group: of.Group, Worker: of.Worker},
+		}
+		if p.Critical {
+			out.Severity = api.Critical
+		}
+		if of.HasRecord {
+			offset := int64(of.Offset)
+			out.Subject.Partition, out.Subject.Offset = &of.Partition, &offset
+		}
+		if p.Detail != "" && s.mayRead(r, of) {
+			out.Detail = p.Detail
+		}
+		list.Problems = append(list.Problems, out)
+	}
+	return list, nil
+}
+
+// mayRead reports whether the user of r may see the errors of a subject, which can hold records.
+func (s *Server) mayRead(r *http.Request, of stele.ProblemSubject) bool {
+	if UserOf(r.Context()).Access < Read {
+		return false
+	}
+	return s.authorize(r, func() []auth.Access { return detailNeeds(of) }) == nil
+}
+
+func detailNeeds(of stele.ProblemSubject) []auth.Access {
+	if of.Topic == "" && (of.Group == "" || of.Worker != "") { // the error may hold any topic's records
+		return []auth.Access{{Operation: auth.Manage}}
+	}
+	var all []auth.Access
+	if of.Topic != "" {
+		a := permit.Of(auth.Read, of.Topic)
+		if a.Topic != "" {
+			a.Queue = of.Queue
+		}
+		all = append(all, a)
+	}
+	if of.Group != "" {
+		all = append(all, auth.Access{Operation: auth.Read, Group: of.Group})
+	}
+	return all
+}
