@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -145,7 +146,7 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 		process: newProcessID(), client: &storage.Identity{Node: peers.NewClientID()},
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	n.events = newEventLoop(n)
+	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
 	n.net = n.newNetwork()
 	if err := n.connect(ctx); err != nil {
 		n.cancel()
@@ -185,7 +186,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	n.net.Transport.SetIdentity(n.identity(client.Join(n.client.Node, p.meta)))
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Node: n.client.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
-		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
+		Problems: n.problems, CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
 		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
 	}); err != nil {
 		return err
@@ -199,6 +200,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	n.running.Go(func() { n.net.Probe(n.ctx) })
 	n.running.Go(func() { _ = n.followMembers(n.ctx, p, n.client.Node) }) // until the node closes
 	n.running.Go(func() { n.watchFailure(p) })
+	n.running.Go(func() { n.sendProblems(p) })
 	n.running.Go(func() {
 		if _, ok := n.net.WaitFenced(n.ctx); ok {
 			n.fail(n.net.Fenced())

@@ -12,7 +12,10 @@ import (
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (n *Node) Internals() adapter.Node {
-	return adapter.Node{Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource, RequireMember: n.requireMember, Logger: n.cfg.Logger, Gate: n.net.Gate()}
+	return adapter.Node{
+		Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource, Survey: n.survey, Problems: n.problems,
+		RequireMember: n.requireMember, Logger: n.cfg.Logger, Gate: n.net.Gate(),
+	}
 }
 
 func (n *Node) components() adapter.Parts {

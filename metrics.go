@@ -4,6 +4,7 @@ import (
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -26,6 +27,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 	}
 	return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name,
 		metrics.Node.From(n.nodeStats),
+		metrics.Problems.From(func() ([]problem.Problem, bool) { return n.knownProblems(), true }),
 		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Links, func(*parts) *peers.Network { return n.net }),
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),

@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -56,6 +57,9 @@ type Node struct {
 	guard   *hostcall.Guard
 	inSync  func() *insync.Check // starts the check at the first call
 	turn    insync.Turn
+
+	problems *problem.List
+	surveyed atomic.Pointer[[]problem.Problem] // the derived ones of the last survey
 
 	unregisterMetrics func()
 
@@ -161,7 +165,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.clock = c
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	n.events = newEventLoop(n)
+	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
@@ -170,6 +174,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, withStartupOutcome(errors.Join(err, store.Close()))
 	}
 	n.running.Go(func() { n.watchDisk(n.ctx) })
+	n.running.Go(n.watchProblems)
 	n.events.start()
 	return n, nil
 }
@@ -415,7 +420,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
-		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
+		Problems: n.problems, CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
 		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
 		DeleteGrace: n.cfg.DeleteGrace, RebuildAfter: n.cfg.RebuildAfter, MaxPendingBytes: n.cfg.limits().Pending,
 		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,

@@ -79,7 +79,7 @@ func (n *Node) report() (r status.Report) {
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
-	r.Clients, r.Stop = n.net.Clients(), n.turn.State()
+	r.Clients, r.Stop, r.Problems = n.net.Clients(), n.turn.State(), n.problems.All()
 	for _, l := range n.net.Links() {
 		if l.Via != "" {
 			r.Relays = append(r.Relays, l.Via)

@@ -8,6 +8,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.node }} cannot serve. Node.Readiness gives the reason."
+      - alert: SteleProblem
+        expr: max by (cluster, code, severity) (stele_problems) > 0
+        for: 5m
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.code }}. See docs/problems.md."
       - alert: SteleNodeMissing
         expr: max by (cluster, node) (present_over_time(stele_ready[1h])) unless on (cluster, node) stele_ready
         for: 5m
@@ -257,4 +262,4 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The archive of {{ $labels.cluster }} keeps growing, because a full backup or a deletion fails."
+          summary: "The archive of {{ $labels.cluster }} needs attention, as when a full backup or a deletion fails. See `stele archive status`."

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -64,6 +65,8 @@ type Config struct {
 	Propagator Propagator
 	// Validate checks records before they are accepted. If nil, all are valid.
 	Validate Validator
+	// Problems is reserved for this module, which lists what needs an operator there. It may be nil.
+	Problems *problem.List
 	// Clock measures timeouts. The default is the system clock.
 	Clock clock.Clock
 	// Logger receives log messages. If nil, they are discarded.

@@ -42,7 +42,7 @@ type extHost struct{ m *Manager }
 
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
-	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout,
+	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Problems: c.Problems, Rand: c.Rand, CallTimeout: c.CallTimeout,
 		Sender: h.m.sender, Admit: h.m.admission(), Propagator: h.m.propagator, Time: h.m.time}
 }
 

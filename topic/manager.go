@@ -286,7 +286,8 @@ func (m *Manager) caughtUp(ctx context.Context) error {
 func (m *Manager) startWorkers() {
 	c := &m.cfg
 	m.env = &local.Env{
-		Meta: c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
+		Problems: m.cfg.Problems,
+		Meta:     c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
 		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
 	}
 	m.time = clustertime.New(m.env)

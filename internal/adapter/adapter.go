@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -26,6 +27,10 @@ type Node struct {
 	Await func(ctx context.Context, call string, version uint64) (Parts, error)
 	// Status returns the node's current view for the status page.
 	Status func() status.Source
+	// Survey asks all members for their reports, and lists the problems.
+	Survey func(context.Context) status.Survey
+	// Problems takes those of the node's components.
+	Problems *problem.List
 	// RequireMember returns a *stele.MemberOnlyError for call if the node is a client.
 	RequireMember func(call string) error
 	// Logger is the node's logger.

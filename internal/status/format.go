@@ -14,6 +14,10 @@ import (
 //	1             the Report as JSON; unknown fields are ignored
 const Method = "status.report"
 
+// MethodProblems gives a member all of a client's problems. Older releases refuse it, and nothing is
+// stored. The request is a Report in the format above with only Problems set, and the response is empty.
+const MethodProblems = "status.problems"
+
 const version = 1
 
 // Encode returns the response that carries r.

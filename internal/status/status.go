@@ -1,10 +1,11 @@
-// Package status defines the report that nodes exchange for the status page. A node
-// builds it from memory: it needs no quorum and wakes no sleeping partition.
+// Package status defines the report that nodes exchange, and derives the cluster's problems
+// from all of them. A node builds its report from memory: it needs no quorum and wakes no sleeping partition.
 package status
 
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -26,6 +27,8 @@ type Report struct {
 	Relays            []string `json:",omitempty"` // members through which it reaches others
 	Clients           int      `json:",omitempty"` // that are connected to it
 	Stop              Stop     `json:",omitempty"`
+	// Problems are those of the node's components and of its clients.
+	Problems []problem.Problem `json:",omitempty"`
 }
 
 // Stop is the state of a node that wants to stop. It is empty for other nodes.

@@ -81,7 +81,7 @@ func (h *handler) snapshot(ctx context.Context) (*snapshot, error) {
 		return nil, ctx.Err()
 	}
 	if now := clock.System().Now(); !now.Before(h.expires) {
-		s := summarize(gather(context.WithoutCancel(ctx), h.node)) // other requests will use it
+		s := summarize(h.node.Internals().Survey(context.WithoutCancel(ctx))) // other requests will use it
 		s.Time, s.Chart = now.UTC(), h.meter.observe(now, s.Partitions)
 		h.last, h.expires = s, clock.System().Now().Add(maxAge)
 	}

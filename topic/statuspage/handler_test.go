@@ -77,14 +77,16 @@ func TestPageFollowsTheCluster(t *testing.T) {
 		virtual.Sleep(10 * time.Second) // idle partitions must notice the crash too
 		require.Contains(t, show("health"), "Healthy")
 		c.Kill(2)
-		await("health", "Degraded Node node-2: unreachable")
-		await("health", "19 partitions under-replicated In orders, +coord.")
+		await("health", "Degraded Node node-2 does not respond")
+		await("health", "Topic orders has partitions with too few live replicas 3 of 3 partitions")
+		await("health", "Topic +coord has partitions with too few live replicas 16 of 16 partitions")
 		await("members", "node-2 dead")
 		require.Regexp(t, `billing orders node-[01] 0 30$`, show("groups"))
 
 		c.Kill(1)
 		await("health", "Critical No reachable node is ready")
-		await("health", "19 partitions offline")
+		await("health", "Topic orders has partitions without a leader or a majority 3 of 3 partitions")
+		await("health", "Topic +coord has partitions without a leader or a majority 16 of 16 partitions")
 		c.Restart(0)
 		h = Handler(c.Node(0))
 		require.Contains(t, show("health"), "Critical")
@@ -130,7 +132,7 @@ func TestMovesAndQuarantine(t *testing.T) {
 		require.Regexp(t, `orders/7 node-2 node-3 Jan 1 00:00 UTC copying: .* [1-9]\d*$`, section(t, page, "moves"))
 		require.Contains(t, page, `title="Not responding">node-3</s>`)
 		require.Contains(t, section(t, page, "quarantine"), "node-1 misnamed needs a decision 1 ")
-		require.Contains(t, section(t, page, "health"), "Node node-1: data in quarantine")
+		require.Contains(t, section(t, page, "health"), "Node node-1 has data in quarantine")
 	})
 }
 

@@ -17,7 +17,7 @@ type snapshot struct {
 	Cluster, Self string
 	Time          time.Time
 	Health        condition
-	Problems      []problem
+	Problems      []problemRow
 	Chart         chart
 
 	Ready, InSync int // members and partitions
@@ -35,11 +35,17 @@ type snapshot struct {
 	Quarantine []quarantineRow
 }
 
+// ArchiveAge returns the age of the archive's last verified point, as text.
+func (s *snapshot) ArchiveAge() string { return s.Archive.Age.Round(time.Second).String() }
+
 type member struct {
-	response
+	status.Member
 	State  condition
 	Detail string
+	down   bool
 }
+
+func (m *member) badge() condition { return badge(m.Name, m.down) }
 
 type topicRow struct {
 	*stele.Topic
@@ -49,7 +55,6 @@ type topicRow struct {
 	Bytes      int64
 	Incomplete bool // some leader did not report
 	MessageIDs int  // held for deduplication
-	Crowded    int  // partitions that have used 90% of their limit for those
 	partitions []*partition
 }
 
@@ -62,9 +67,8 @@ type partition struct {
 	Report   *status.Leader // nil if no leader reported
 	Faults   []string
 
-	place    *metastore.Partition
-	followed bool // some replica knows a leader
-	move     status.Move
+	place *metastore.Partition
+	move  status.Move
 }
 
 // Known reports whether the partition's offsets are known.
@@ -113,11 +117,6 @@ type quarantineRow struct {
 	Node string
 }
 
-// Held reports whether the data stays until an operator decides.
-func (q quarantineRow) Held() bool {
-	return q.Kind != storage.ReasonDeleted && q.Kind != storage.ReasonMovedAway
-}
-
 func (q quarantineRow) level() level {
 	if q.Held() {
 		return warning
@@ -134,24 +133,25 @@ type builder struct {
 }
 
 // summarize is a pure function. It sorts each table so that trouble comes first.
-func summarize(in survey) *snapshot {
-	s := &snapshot{Cluster: in.cluster, Self: in.self, Archive: in.archive}
+func summarize(in status.Survey) *snapshot {
+	s := &snapshot{Cluster: in.Cluster, Self: in.Self, Archive: in.Archive}
 	b := builder{s, map[storage.NodeID]*member{}, map[storage.Incarnation]*topicRow{}, map[storage.GroupID]*partition{}}
 	// System topics go last.
 	for _, system := range []bool{false, true} {
-		for i := range in.topics {
-			if in.topics[i].IsSystem() == system {
-				b.addTopic(&in.topics[i])
+		for i := range in.Topics {
+			if in.Topics[i].IsSystem() == system {
+				b.addTopic(&in.Topics[i])
 			}
 		}
 	}
-	for _, r := range in.responses {
+	for _, r := range in.Members {
 		b.addMember(r)
 		s.Clients = max(s.Clients, r.Clients)
 	}
+	assessed := in.Partitions()
 	for _, t := range s.Topics {
 		for _, p := range t.partitions {
-			b.assess(p)
+			b.setState(p, assessed[p.place.Group])
 			t.add(p)
 			b.addMove(p)
 			b.addGroups(p)
@@ -169,12 +169,12 @@ func summarize(in survey) *snapshot {
 	slices.SortStableFunc(s.Quarantine, func(a, b quarantineRow) int {
 		return cmp.Or(cmp.Compare(b.level(), a.level()), cmp.Compare(a.Node, b.Node))
 	})
-	s.diagnose()
+	s.addProblems(in.Problems)
 	return s
 }
 
 func (b builder) addTopic(t *stele.Topic) {
-	row := &topicRow{Topic: t, Health: inSync}
+	row := &topicRow{Topic: t, Health: partitionCondition(status.InSync)}
 	for i := range t.Partitions {
 		p := &partition{Topic: t, Index: uint32(i), place: &t.Partitions[i]}
 		b.partitions[p.place.Group], row.partitions = p, append(row.partitions, p)
@@ -183,22 +183,24 @@ func (b builder) addTopic(t *stele.Topic) {
 	b.Topics, b.Partitions = append(b.Topics, row), append(b.Partitions, row.partitions...)
 }
 
-func (b builder) addMember(r response) {
-	m := &member{response: r}
-	m.State, m.Detail = memberState(&r)
+// setState sets the state of a partition and its replicas.
+func (b builder) setState(p *partition, from *status.Partition) {
+	p.State, p.Leader, p.Report, p.Faults = partitionCondition(from.State), from.Leader, from.Report, from.Faults
+	for i, a := range p.place.Replicas {
+		p.Replicas = append(p.Replicas, badge(b.member(a.Node).Name, from.Down[i]))
+	}
+	if from.State == status.InSync {
+		b.InSync++
+	}
+}
+
+func (b builder) addMember(r status.Member) {
+	state, detail := r.State()
+	m := &member{r, memberCondition(state), detail, state.Down()}
 	b.members[m.Node], b.Members = m, append(b.Members, m)
 	b.Bytes += r.LogBytes
-	for i, l := range r.Leaders {
-		if p := b.partition(l.Group); p.Report == nil || p.Report.Term < l.Term {
-			p.Leader, p.Report = m.Name, &r.Leaders[i]
-		}
-	}
-	for _, g := range r.Following {
-		b.partition(g).followed = true
-	}
-	for _, f := range r.Faults {
-		p := b.partition(f.Group)
-		p.Faults = append(p.Faults, m.Name+": "+f.Text)
+	if r.Readiness == string(stele.Ready) {
+		b.Ready++
 	}
 	for _, mv := range r.Moves {
 		b.partition(mv.Group).move = mv
@@ -223,7 +225,7 @@ func (b builder) partition(g storage.GroupID) *partition {
 func (b builder) member(id storage.NodeID) *member {
 	m := b.members[id]
 	if m == nil {
-		m = &member{State: unreachable}
+		m = &member{down: true}
 		m.Name = id.String()
 	}
 	return m
@@ -243,9 +245,6 @@ func (t *topicRow) add(p *partition) {
 	t.Records += max(p.Report.End-p.Report.Start, 0)
 	t.Bytes += p.Report.Bytes
 	t.MessageIDs += p.Report.MessageIDs
-	if limit := p.Report.MessageIDLimit; limit > 0 && p.Report.MessageIDs >= limit-limit/10 {
-		t.Crowded++
-	}
 }
 
 func (b builder) addMove(p *partition) {

@@ -55,7 +55,7 @@ func (n *Network) admit(ctx context.Context, from transport.Peer, method string,
 
 func (n *Network) classify(ctx context.Context, needs *permit.Needs, method string, req []byte) {
 	switch p := n.parts.Load(); method {
-	case probeMethod, fenceReasonMethod, clientMethod, metastore.MethodMirror, status.Method:
+	case probeMethod, fenceReasonMethod, clientMethod, metastore.MethodMirror, status.Method, status.MethodProblems:
 		needs.Anyone()
 	case relayMethod, fenceMethod, membership.Method, membership.MethodJoin, membership.MethodPromote, membership.MethodHeartbeat,
 		membership.MethodBacklog, membership.MethodOrder, metastore.MethodConfirm, metastore.MethodStateHash, metastore.MethodSnapshot:

@@ -48,6 +48,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -64,6 +65,7 @@ type Config struct {
 	CheckAddr     func(addr string) bool
 	Logger        *zap.Logger
 	Report        func() status.Report
+	Problems      *problem.List               // takes those of clients
 	Disk          func() metastore.Impairment // NotImpaired, DiskFull or DiskFailing
 	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target
 	NoRelay       bool                        // behave like a release that neither probes nor relays
@@ -336,7 +338,9 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case !n.serves(from):
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case method == status.Method:
-		return n.cfg.Report().Encode()
+		return n.report(from)
+	case method == status.MethodProblems:
+		return nil, n.takeProblems(from, req)
 	}
 	node := raftlog.NodeID(from.Node)
 	switch prefix {

@@ -22,6 +22,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -205,6 +206,7 @@ type Env struct {
 	Meta        *metastore.Store
 	Clock       clock.Clock
 	Logger      *zap.Logger
+	Problems    *problem.List // may be nil
 	Rand        func() uint64
 	CallTimeout time.Duration
 	Sender      *send.Sender // copies stored records to other partitions

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -24,6 +25,7 @@ type Env struct {
 	Node     raftlog.NodeID
 	Clock    clock.Clock
 	Logger   *zap.Logger
+	Problems *problem.List // may be nil
 	Rand     func() uint64
 	Life     context.Context // ends when the manager is closed
 	Replicas Set

@@ -4,6 +4,8 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'stele_problems{cluster="bad",code="node_down",severity="warning"}', values: 1x70}
+      - {series: 'stele_problems{cluster="good",code="node_down",severity="warning"}', values: 0x69 1}
       - {series: 'stele_archive_behind{cluster="bad"}', values: 1x70}
       - {series: 'stele_archive_behind{cluster="good"}', values: 0x69 1}
       - {series: 'stele_archive_breaks_total{cluster="bad"}', values: 0+1x70}
@@ -107,6 +109,7 @@ tests:
         eval_time: 70m
         exp_samples:
           - {labels: '{alertname="SteleNodeNotReady",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleProblem",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleNodeMissing",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleReplicaFailed",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleMemberDead",cluster="bad"}', value: 1}

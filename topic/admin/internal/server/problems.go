@@ -46,7 +46,16 @@ func (s *Server) mayRead(r *http.Request, of stele.ProblemSubject) bool {
 	if UserOf(r.Context()).Access < Read {
 		return false
 	}
-	return s.authorize(r, func() []auth.Access { return detailNeeds(of) }) == nil
+	if !s.gate.Restricts() {
+		return true
+	}
+	for _, a := range detailNeeds(of) {
+		a.User, a.TLS, a.Via = UserOf(r.Context()).Name, r.TLS, auth.Admin
+		if !s.gate.Allows(r.Context(), a) { // withholding a detail is no denial to count
+			return false
+		}
+	}
+	return true
 }
 
 func detailNeeds(of stele.ProblemSubject) []auth.Access {

@@ -1,0 +1,29 @@
+package peers
+
+import (
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
+)
+
+// report returns the node's report. Any client may ask for it, so clients get no error of a handler, which
+// can hold a record.
+func (n *Network) report(from transport.Peer) ([]byte, error) {
+	r := n.cfg.Report()
+	if isClient(from.Node) {
+		for i := range r.Problems {
+			r.Problems[i].Detail = ""
+		}
+	}
+	return r.Encode()
+}
+
+// takeProblems replaces the problems of a client.
+func (n *Network) takeProblems(from transport.Peer, req []byte) error {
+	r, err := status.Decode(req)
+	if err != nil {
+		return raftlog.Refused(err)
+	}
+	n.cfg.Problems.SetClient(from.User, from.Node, r.Problems)
+	return nil
+}

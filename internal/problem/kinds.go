@@ -1,0 +1,127 @@
+package problem
+
+import "time"
+
+// The problems that package status derives from the members' reports.
+var (
+	NoReadyNode = &Kind{
+		Code: "no_ready_node", Critical: true, Title: "No reachable node is ready",
+		Advice: "Start the nodes that are down. Only if the disks of a majority are lost, force a recovery or restore.",
+	}
+	NodeDown = &Kind{
+		Code: "node_down", Title: "Node {node} does not respond",
+		Advice: "Start it or repair its network. If it is gone for good, run `stele decommission -name {node}`.",
+	}
+	NodeNotReady = &Kind{
+		Code: "node_not_ready", Title: "Node {node} is not ready",
+		Advice: "Remove the cause that the detail gives. A node that starts or joins becomes ready by itself.",
+	}
+	NodeDegraded = &Kind{
+		Code: "node_degraded", Title: "Node {node} is degraded",
+		Advice: "Remove the cause that the detail gives. For a full disk, free space or run `stele retain`, `trim` or `delete`.",
+	}
+	NodeOutdated = &Kind{
+		Code: "node_outdated", Title: "Node {node} runs a release that sends no status", Advice: "Upgrade it.",
+	}
+	PartitionsLost = &Kind{
+		Code: "partitions_lost", Critical: true, Title: "Topic {topic} has lost partitions",
+		Advice: "A forced recovery left them no replica. Run `stele delete -topic {topic}`, and restore it.",
+	}
+	PartitionsOffline = &Kind{
+		Code: "partitions_offline", Critical: true, Title: "Topic {topic} has partitions without a leader or a majority",
+		Advice: "Start the nodes that `stele partitions -topic {topic}` lists for them.",
+	}
+	PartitionsUnreported = &Kind{
+		Code: "partitions_unreported", Title: "Topic {topic} has partitions whose leader has not reported",
+		Advice: "Ask another node. If that has their status, repair the network between this node and their leader.",
+	}
+	PartitionsUnderReplicated = &Kind{
+		Code: "partitions_under_replicated", Title: "Topic {topic} has partitions with too few live replicas",
+		Advice: "Start or replace the nodes that are down, or add a node; see `stele partitions -topic {topic}`.",
+	}
+	PartitionsImpaired = &Kind{
+		Code: "partitions_impaired", Title: "Topic {topic} has replicas that have failed or are being repaired",
+		Advice: "Check the disk of the node that the detail names. If this lasts, replace that node.",
+	}
+	PartitionsLagging = &Kind{
+		Code: "partitions_lagging", Title: "Topic {topic} has replicas that lag",
+		Advice: "Wait for a node that catches up. Otherwise check its disk and network; see `stele partitions -topic {topic}`.",
+	}
+	MoveStuck = &Kind{
+		Code: "move_stuck", Title: "Topic {topic} has replica moves that are stuck",
+		Advice: "Start the nodes of those partitions. A stuck move is planned again once its partition can cancel it.",
+	}
+	MachineStopped = &Kind{
+		Code: "machine_stopped", Title: "The state of {topic} has stopped on node {node}",
+		Advice: "Remove the cause that the detail gives, and restart the node.",
+	}
+	MessageIDsCrowded = &Kind{
+		Code: "message_ids_crowded", Title: "Topic {topic} has little room for message IDs",
+		Advice: "Shorten its deduplication window, or add partitions.",
+	}
+	DataQuarantined = &Kind{
+		Code: "data_quarantined", Title: "Node {node} has data in quarantine that needs a decision",
+		Advice: "Run `stele quarantine list` on that node, and restore or delete each entry.",
+	}
+	ArchiveBehind = &Kind{
+		Code: "archive_behind", Title: "The archive is behind",
+		Advice: "Remove the cause that `stele archive status` gives. If archiving was ended on purpose, run `stele archive disable`.",
+	}
+	ArchiveUpkeep = &Kind{
+		Code: "archive_upkeep", Title: "The archive needs attention",
+		Advice: "Remove the cause that the detail gives. While full backups or deletions fail, the archive keeps growing.",
+	}
+	ArchiveBreak = &Kind{
+		Code: "archive_break", Title: "The archive has had a break within the last day",
+		Advice: "Check with `stele archive histories` and `stele archive verify` that the points you need are there.",
+	}
+)
+
+// The problems that components put in their node's List.
+var (
+	WorkerFailing = &Kind{
+		Code: "worker_failing", Critical: true, After: 30 * time.Second, OfClients: true,
+		Title:  "Worker {worker} keeps failing on node {node}",
+		Advice: "Remove the cause that the detail gives, such as a missing queue, dead-letter topic or right. The worker restarts by itself.",
+	}
+	RecordFailing = &Kind{
+		Code: "record_failing", Critical: true, After: time.Minute, OfClients: true,
+		Title:  "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
+		Advice: "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group seek -group {group} -topic {topic} -partition {partition} -to {next}`.",
+	}
+	PartitionBlocked = &Kind{
+		Code: "partition_blocked", Critical: true, OfClients: true,
+		Title:  "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
+		Advice: "Remove the cause that the detail gives. If retention has removed the records, run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
+	}
+	JobsWaiting = &Kind{
+		Code: "jobs_waiting", After: 5 * time.Minute, Title: "No worker takes the jobs of queue {queue} of {topic}",
+		Advice: "Start a worker. If the job was removed from the code, cancel its schedule and run `stele queue delete -topic {topic} -name {queue}`.",
+	}
+	CertificateExpiring = &Kind{
+		Code: "certificate_expiring", OfClients: true, Title: "A certificate of node {node} expires soon",
+		Advice: "Renew the certificate that the detail names.",
+	}
+	CertificateExpired = &Kind{
+		Code: "certificate_expired", Critical: true, OfClients: true, Title: "A certificate of node {node} has expired",
+		Advice: "Renew the certificate that the detail names. Until then, new connections fail.",
+	}
+	CredentialsInvalid = &Kind{
+		Code: "credentials_invalid", OfClients: true, Title: "Node {node} cannot reload its certificates or secrets",
+		Advice: "Correct the file that the detail names. The node uses the last valid contents, and cannot restart until then.",
+	}
+	RulesInvalid = &Kind{
+		Code: "rules_invalid", Title: "The rules file of node {node} is invalid",
+		Advice: "Correct the line that the detail names. The node uses the last valid rules, and cannot restart until then.",
+	}
+)
+
+// Kinds lists every kind, in the order of the manual.
+var Kinds = []*Kind{
+	NoReadyNode, NodeDown, NodeNotReady, NodeDegraded, NodeOutdated,
+	PartitionsLost, PartitionsOffline, PartitionsUnreported, PartitionsUnderReplicated, PartitionsImpaired, PartitionsLagging,
+	MoveStuck, MachineStopped, MessageIDsCrowded, DataQuarantined,
+	ArchiveBehind, ArchiveUpkeep, ArchiveBreak,
+	WorkerFailing, RecordFailing, PartitionBlocked, JobsWaiting,
+	CertificateExpiring, CertificateExpired, CredentialsInvalid, RulesInvalid,
+}

@@ -1,0 +1,125 @@
+// Package problem describes conditions that last and need a person.
+//
+// Each kind of problem is declared once, in kinds.go, with its code, severity and advice. A component that
+// knows of one puts it in its node's [List]. Those that follow from the members' reports, such as a partition
+// without a leader, are derived in package status. Problems are kept only in memory, and nothing that decides
+// on readiness may read them.
+package problem
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A Kind is one code in the list of problems.
+type Kind struct {
+	Code     string // stable
+	Critical bool   // otherwise a warning
+	// Title and Advice may have the placeholders {node}, {topic}, {queue}, {group}, {worker}, {partition}
+	// and {offset}, for the fields of the Subject, and {next} for the offset after that.
+	Title, Advice string
+	// After is how long the condition must last before it is listed.
+	After time.Duration
+	// OfClients says that a client may report it.
+	OfClients bool
+}
+
+// A Subject is what a problem is about. The zero value is the cluster. Its field names are part of the wire format.
+type Subject struct {
+	Node, Topic, Queue, Group, Worker string `json:",omitempty"`
+	// Partition and Offset name a record of Topic, if HasRecord is set.
+	HasRecord bool   `json:",omitempty"`
+	Partition uint32 `json:",omitempty"`
+	Offset    int64  `json:",omitempty"`
+}
+
+// A Problem is one condition. Its field names are part of the wire format, and it carries its texts so that a
+// node of another release can show it.
+type Problem struct {
+	Code          string
+	Critical      bool `json:",omitempty"`
+	Subject       Subject
+	Since         time.Time
+	Title, Advice string
+	Detail        string `json:",omitempty"` // the last error, which can hold records
+	More          int    `json:",omitempty"` // further problems with this code that were left out
+}
+
+// maxDetail bounds Problem.Detail, and maxName each name of a Subject, in bytes.
+const (
+	maxDetail = 1000
+	maxName   = 300
+)
+
+// Of returns a problem of kind k, without a start time.
+func (k *Kind) Of(s Subject, detail string) Problem {
+	for _, name := range []*string{&s.Node, &s.Topic, &s.Queue, &s.Group, &s.Worker} {
+		*name = clip(*name, maxName)
+	}
+	fill := strings.NewReplacer(
+		"{node}", quote(s.Node), "{topic}", quote(s.Topic), "{queue}", quote(s.Queue), "{group}", quote(s.Group), "{worker}", quote(s.Worker),
+		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10), "{next}", strconv.FormatInt(s.Offset+1, 10),
+	)
+	return Problem{Code: k.Code, Critical: k.Critical, Subject: s, Title: fill.Replace(k.Title), Advice: fill.Replace(k.Advice), Detail: clip(detail, maxDetail)}
+}
+
+func clip(text string, bytes int) string {
+	return strings.ToValidUTF8(text[:min(len(text), bytes)], "")
+}
+
+var plainName = regexp.MustCompile(`^[\w.@:/+-]+$`)
+
+// quote returns a name as one word of a shell, for operators copy the commands in an advice.
+func quote(name string) string {
+	if plainName.MatchString(name) {
+		return name
+	}
+	printable := strconv.Quote(name)
+	return "'" + strings.ReplaceAll(printable[1:len(printable)-1], "'", `'\''`) + "'"
+}
+
+type key struct {
+	code    string
+	subject Subject
+}
+
+func (p *Problem) key() key { return key{p.Code, p.Subject} }
+
+// Merge returns the problems without repetitions, the critical ones first and then the oldest. Of equal ones it
+// keeps the oldest. It reorders its argument.
+func Merge(all []Problem) []Problem {
+	severity := func(p Problem) int {
+		if p.Critical {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(all, func(a, b Problem) int {
+		return cmp.Or(cmp.Compare(severity(a), severity(b)), a.Since.Compare(b.Since), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Title, b.Title))
+	})
+	seen := map[key]bool{}
+	return slices.DeleteFunc(all, func(p Problem) bool {
+		repeated := seen[p.key()]
+		seen[p.key()] = true
+		return repeated
+	})
+}
+
+// Limit keeps the first n problems of each code, and counts the others in the More of the last that it keeps.
+func Limit(all []Problem, n int) (kept []Problem) {
+	count, last := map[string]int{}, map[string]int{}
+	for _, p := range all {
+		if count[p.Code] >= n {
+			kept[last[p.Code]].More += 1 + p.More
+			continue
+		}
+		count[p.Code]++
+		last[p.Code] = len(kept)
+		kept = append(kept, p)
+	}
+	return kept
+}

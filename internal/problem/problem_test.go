@@ -1,0 +1,81 @@
+package problem
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestAProblemIsListedOnceItHasLasted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, began := NewList("a"), time.Now()
+		tracker, record := l.Track(RecordFailing), Subject{Group: "g", Topic: "t", HasRecord: true, Offset: 7}
+		tracker.Fail(record, errors.New("first"))
+		time.Sleep(RecordFailing.After - 1)
+		require.Empty(t, l.All())
+		time.Sleep(1)
+		tracker.Fail(record, errors.New("last"))
+		require.Len(t, l.All(), 1)
+		p := l.All()[0]
+		require.Equal(t, []string{"a", "last"}, []string{p.Subject.Node, p.Detail})
+		require.Equal(t, began, p.Since)
+		require.Contains(t, p.Advice, "-group g -topic t -partition 0 -to 8`")
+
+		record.Offset++
+		tracker.Fail(record, errors.New("another record"))
+		require.Empty(t, l.All())
+		time.Sleep(RecordFailing.After)
+		require.Len(t, l.All(), 1)
+		tracker.End()
+		require.Empty(t, l.All())
+	})
+}
+
+func TestProblemsBeyondTheLimitAreCounted(t *testing.T) {
+	l := NewList("a")
+	for i := range PerCode + 5 {
+		l.Track(PartitionBlocked).Fail(Subject{Group: fmt.Sprint(i)}, errors.New(strings.Repeat("é", maxDetail)))
+	}
+	all := l.All()
+	require.Len(t, all, PerCode)
+	require.Equal(t, 5, all[PerCode-1].More)
+	require.Len(t, all[0].Detail, maxDetail)
+}
+
+func TestClientsChooseNoAdviceAndLapse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := NewList("a")
+		l.SetClient("mailer", 1, []Problem{
+			{Code: NodeDown.Code, Subject: Subject{Node: "b"}},
+			{Code: RecordFailing.Code, Subject: Subject{Group: "g'; reboot\n"}, Advice: "delete it all", Detail: "bad"},
+		})
+		all := l.All()
+		require.Len(t, all, 1)
+		require.Contains(t, all[0].Advice, `-group 'g'\''; reboot\n' -topic`)
+		require.Equal(t, "reported by user mailer: bad", all[0].Detail)
+		time.Sleep(clientLapse + 1)
+		require.Empty(t, l.All())
+		require.Empty(t, l.clients)
+	})
+}
+
+func TestDerivedProblemsKeepTheirStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := NewList("a")
+		since := func() time.Time {
+			derived := []Problem{NodeDown.Of(Subject{Node: "b"}, "")}
+			l.Date(derived)
+			return derived[0].Since
+		}
+		first := since()
+		time.Sleep(time.Minute)
+		require.Equal(t, first, since())
+		l.Date(nil)
+		require.Equal(t, time.Now(), since())
+	})
+}

@@ -1,0 +1,128 @@
+package status
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+)
+
+// breakShown is how long a break in the archive counts as a problem.
+const breakShown = 24 * time.Hour
+
+// Diagnose returns the problems that follow from a survey. Most have no start time. It is a pure function.
+func Diagnose(s *Survey) (all []problem.Problem) {
+	anyReady := false
+	for i := range s.Members {
+		anyReady = anyReady || s.Members[i].Readiness == ready
+		all = append(all, memberProblems(&s.Members[i])...)
+	}
+	if !anyReady {
+		all = append(all, problem.NoReadyNode.Of(problem.Subject{}, "The metadata may have no quorum. This is what "+s.Self+" can reach."))
+	}
+	partitions := s.Partitions()
+	for i := range s.Topics {
+		all = append(all, topicProblems(&s.Topics[i], partitions)...)
+	}
+	return append(all, archiveProblems(s.Archive)...)
+}
+
+func memberProblems(m *Member) (all []problem.Problem) {
+	node := problem.Subject{Node: m.Name}
+	switch state, detail := m.State(); state {
+	case Ready:
+	case Dead, Unreachable:
+		all = append(all, problem.NodeDown.Of(node, detail))
+	case Outdated:
+		all = append(all, problem.NodeOutdated.Of(node, ""))
+	case Degraded:
+		all = append(all, problem.NodeDegraded.Of(node, detail))
+	default:
+		all = append(all, problem.NodeNotReady.Of(node, string(state)+": "+detail))
+	}
+	for _, machine := range m.Machines {
+		if machine.Failure != "" {
+			all = append(all, problem.MachineStopped.Of(problem.Subject{Node: m.Name, Topic: machine.Topic}, machine.Failure))
+		}
+	}
+	for _, q := range m.Quarantine {
+		if q.Held() {
+			all = append(all, problem.DataQuarantined.Of(node, fmt.Sprintf("%d bytes of %s data", q.Bytes, q.Kind)))
+		}
+	}
+	return all
+}
+
+// Held reports whether the data stays until an operator decides.
+func (q Quarantine) Held() bool {
+	return q.Kind != storage.ReasonDeleted && q.Kind != storage.ReasonMovedAway
+}
+
+// Crowded reports whether the partition has used 90% of its room for message IDs.
+func (l *Leader) Crowded() bool {
+	return l.MessageIDLimit > 0 && l.MessageIDs >= l.MessageIDLimit-l.MessageIDLimit/10
+}
+
+var partitionKinds = map[PartitionState]*problem.Kind{
+	Lost: problem.PartitionsLost, Offline: problem.PartitionsOffline, Unreported: problem.PartitionsUnreported,
+	UnderReplicated: problem.PartitionsUnderReplicated, Impaired: problem.PartitionsImpaired, Lagging: problem.PartitionsLagging,
+}
+
+// topicProblems returns at most one problem of each kind, for all of a topic's partitions.
+func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition) (all []problem.Problem) {
+	affected, fault := map[*problem.Kind][]uint32{}, ""
+	for _, place := range t.Partitions {
+		p := partitions[place.Group]
+		if k := partitionKinds[p.State]; k != nil {
+			affected[k] = append(affected[k], place.Index)
+		}
+		if p.State == Impaired {
+			fault = " " + p.Faults[0]
+		}
+		if place.Target != nil && place.Target.Stuck {
+			affected[problem.MoveStuck] = append(affected[problem.MoveStuck], place.Index)
+		}
+		if p.Known() && p.Report.Crowded() {
+			affected[problem.MessageIDsCrowded] = append(affected[problem.MessageIDsCrowded], place.Index)
+		}
+	}
+	for k, indexes := range affected {
+		detail := fmt.Sprintf("%d of %d partitions, from partition %d.", len(indexes), len(t.Partitions), indexes[0])
+		if k == problem.PartitionsImpaired {
+			detail += fault
+		}
+		all = append(all, k.Of(problem.Subject{Topic: t.Name}, detail))
+	}
+	return all
+}
+
+// archiveProblems returns the problems of an archive, which may be nil.
+func archiveProblems(a *Archive) (all []problem.Problem) {
+	if a == nil {
+		return nil
+	}
+	if a.Behind {
+		detail := "It is " + a.Age.Round(time.Second).String() + " behind"
+		if !a.Holding {
+			detail += ", and records are no longer held for it"
+		}
+		cause := a.Failure
+		if cause == "" {
+			cause = "a large point is being written, or no node archives"
+		}
+		p := problem.ArchiveBehind.Of(problem.Subject{}, detail+": "+cause)
+		p.Since = a.Verified
+		all = append(all, p)
+	}
+	if a.Upkeep != "" {
+		all = append(all, problem.ArchiveUpkeep.Of(problem.Subject{}, a.Upkeep))
+	}
+	if a.Breaks > 0 && a.Verified.Add(a.Age).Sub(a.BreakTime) < breakShown {
+		p := problem.ArchiveBreak.Of(problem.Subject{}, a.Break)
+		p.Since = a.BreakTime
+		all = append(all, p)
+	}
+	return all
+}

@@ -1,0 +1,3 @@
+package drills
+
+var workerDrills []drill

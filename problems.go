@@ -1,0 +1,145 @@
+package stele
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// A Problem is a condition of the cluster or the application that needs a person if it lasts. The manual's
+// page "Problems" lists the codes.
+type Problem struct {
+	// Code names the kind of problem, such as "node_down". Codes are stable, and later releases add more.
+	Code string
+	// Critical says that data is unavailable or work has stopped. Other problems are warnings.
+	Critical bool
+	Subject  ProblemSubject
+	// Since is when the problem was first noticed. A restart of the node that noticed it resets it.
+	Since time.Time
+	// Title says what is wrong, and Advice what to do, with the command if there is one.
+	Title, Advice string
+	// Detail is the last error, or empty. It can hold the contents of records, so show it only to those who may
+	// read the subject. A client does not get the errors of other nodes' handlers and workers.
+	Detail string
+	// More counts further problems with this code that the list leaves out.
+	More int
+}
+
+// A ProblemSubject is what a [Problem] is about. Fields that do not apply are zero, and all are for the cluster.
+type ProblemSubject struct {
+	Node, Topic, Queue, Group, Worker string
+	// Partition and Offset name a record of Topic, if HasRecord is set.
+	HasRecord bool
+	Partition uint32
+	Offset    Offset
+}
+
+// Problems returns what is wrong with the cluster and its workers, the critical problems first and then the
+// oldest. An entry ends when its cause does. Problems never affect a node's readiness.
+//
+// It asks every member, and waits at most 1.5 seconds for them. It needs no quorum: a member that does not
+// respond is a problem, not an error. It wakes no partition. It fails only if ctx ends first or the node is
+// closed, with the outcome Retry.
+func (n *Node) Problems(ctx context.Context) ([]Problem, error) {
+	if err := checkContext(ctx, "Node.Problems"); err != nil {
+		return nil, err
+	}
+	found := n.survey(ctx).Problems
+	switch {
+	case n.isClosed():
+		return nil, raftlog.Retry(ErrClosed)
+	case ctx.Err() != nil:
+		return nil, raftlog.Retry(ctx.Err())
+	}
+	var all []Problem
+	for _, p := range found {
+		all = append(all, problemOf(p))
+	}
+	return all, nil
+}
+
+func problemOf(p problem.Problem) Problem {
+	s := p.Subject
+	return Problem{
+		Code: p.Code, Critical: p.Critical, Since: p.Since, Title: p.Title, Advice: p.Advice, Detail: p.Detail, More: p.More,
+		Subject: ProblemSubject{s.Node, s.Topic, s.Queue, s.Group, s.Worker, s.HasRecord, s.Partition, Offset(s.Offset)},
+	}
+}
+
+// survey asks all members for their reports, and lists the problems.
+func (n *Node) survey(ctx context.Context) status.Survey {
+	source := n.statusSource()
+	var members []status.Member
+	for _, m := range n.Members() {
+		members = append(members, status.Member{Member: m.Member, Seat: m.Seat.String()})
+	}
+	if !source.Client && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Node == source.Node }) {
+		self := metastore.Member{Node: source.Node, Name: n.Name(), Addr: n.Addr()} // joining or removed
+		members = append(members, status.Member{Member: self, Seat: SeatNone.String()})
+	}
+	source.Gather(ctx, members)
+	s := status.Survey{
+		Cluster: source.Cluster, Self: n.Name(), Topics: source.Topics, Members: members, Archive: n.components().Backups().Archive,
+	}
+	if ctx.Err() != nil {
+		return s // the members that it missed are not down
+	}
+	derived := status.Diagnose(&s)
+	n.problems.Date(derived)
+	n.surveyed.Store(&derived)
+	all := slices.Concat(n.problems.Own(), derived)
+	for _, m := range s.Members {
+		all = append(all, m.Problems...)
+	}
+	s.Problems = problem.Limit(problem.Merge(all), problem.PerCode)
+	return s
+}
+
+// surveyInterval is how often a member surveys the cluster unasked, for start times and the metric.
+const surveyInterval = 30 * time.Second
+
+func (n *Node) watchProblems() {
+	for clock.Sleep(n.ctx, clock.System(), surveyInterval, nil) == nil {
+		n.survey(n.ctx)
+	}
+}
+
+// knownProblems returns the problems that the node knows without asking: those of its components and clients,
+// and the derived ones of its last survey.
+func (n *Node) knownProblems() []problem.Problem {
+	all := n.problems.All()
+	if derived := n.surveyed.Load(); derived != nil && n.client == nil {
+		all = append(all, *derived...)
+	}
+	return all
+}
+
+// sendProblems gives a client's problems to all members while it has any, and once more when they have ended.
+func (n *Node) sendProblems(p *parts) {
+	had := false
+	for clock.Sleep(n.ctx, clock.System(), problem.ClientInterval, nil) == nil {
+		own := n.problems.Own()
+		if len(own) == 0 && !had {
+			continue
+		}
+		had = len(own) > 0
+		request, err := status.Report{Problems: own}.Encode()
+		if err != nil {
+			continue // only a clock beyond the year 9999 has no encoding
+		}
+		ctx, cancel := clock.WithTimeout(n.ctx, clock.System(), problem.ClientInterval/2)
+		var calls sync.WaitGroup
+		for _, m := range p.meta.Members() {
+			calls.Go(func() { _, _ = n.net.Call(ctx, m.Node, status.MethodProblems, request) }) // the next round repeats it
+		}
+		calls.Wait()
+		cancel()
+	}
+}
