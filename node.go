@@ -167,6 +167,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
+	credentials := n.observeCredentials()
 	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
 		n.cancel()
@@ -175,6 +176,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.running.Go(func() { n.watchDisk(n.ctx) })
 	n.running.Go(n.watchProblems)
+	n.running.Go(func() { credentials.Run(n.ctx, n.problems) })
 	n.events.start()
 	return n, nil
 }

@@ -3,6 +3,7 @@ package stele
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/textfile"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/transport"
@@ -29,6 +30,17 @@ type UserLimits = transport.UserLimits
 // DeniedError reports that the user of a client may not do something: Config.Authorize denied the
 // Access, or only members may make the request. The outcome is Refused.
 type DeniedError = auth.DeniedError
+
+// observeCredentials passes the results of TLS.Load and LoadSecrets through a watch, which the caller must run.
+// It precedes the start of the transport.
+func (n *Node) observeCredentials() *credwatch.Watch {
+	c := &n.cfg
+	w := credwatch.New(credwatch.Config{
+		Name: c.Name, Client: n.client != nil, TLS: c.TLS, LoadSecrets: c.LoadSecrets, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
+	})
+	c.TLS, c.LoadSecrets = w.TLS, w.LoadSecrets
+	return w
+}
 
 // validateSecurity validates the TLS and Secret settings.
 func (c *Config) validateSecurity() error {

@@ -43,6 +43,7 @@ type Daemon struct {
 	unready   atomic.Pointer[Unready]
 	failed    chan error // receives the errors of the listeners
 	stopKafka func()
+	stopRules func() // nil without -rules-file
 	archiver  atomic.Pointer[archive.Archiver]
 }
 
@@ -109,6 +110,11 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
 	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
 	d.stopKafka = n.kafka.serve(node, kafka, n.Admin.Token, d.failed)
+	if n.rules != nil {
+		watching, stop := context.WithCancel(context.WithoutCancel(ctx))
+		d.stopRules = stop
+		go n.rules.watch(watching, node.Internals().Problems)
+	}
 	return d, nil
 }
 
@@ -167,6 +173,9 @@ func (d *Daemon) handler() (_ http.Handler, err error) {
 // connections. It aborts after the stop timeout, or on a signal.
 func (d *Daemon) Stop(signals <-chan os.Signal) error {
 	defer d.stopKafka()
+	if d.stopRules != nil {
+		defer d.stopRules()
+	}
 	timeout := d.flags.StopTimeout
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

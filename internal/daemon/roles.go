@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"strings"
@@ -12,7 +13,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/node/credwatch"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/transport"
@@ -44,7 +48,13 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 			if cmdline.Given(f, "secret-file") {
 				return cmdline.Usagef("-keyring-file and -secret-file: move the secret to the keyring, as %q", membersUser+" SECRET")
 			}
-			c.Secret, c.LoadSecrets = nil, func() (stele.Secrets, error) { return readKeyring(keyring) }
+			c.Secret, c.LoadSecrets = nil, func() (stele.Secrets, error) {
+				secrets, err := readKeyring(keyring)
+				if err != nil {
+					return secrets, &credwatch.PublicError{Err: err}
+				}
+				return secrets, nil
+			}
 		}
 		if !rules.Given() {
 			return nil
@@ -93,6 +103,7 @@ type rulesFile struct {
 	reading       sync.Mutex // guards the rest
 	read          time.Time
 	text, failure string
+	line          int // the invalid one, or 0
 }
 
 func (r *rulesFile) authorize(ctx context.Context, a auth.Access) bool {
@@ -101,6 +112,29 @@ func (r *rulesFile) authorize(ctx context.Context, a auth.Access) bool {
 		r.reading.Unlock()
 	}
 	return r.current.Load().Authorize(ctx, a) && (r.also == nil || r.also(ctx, a))
+}
+
+// watch lists an invalid edit as a problem until ctx ends, also while nobody asks for access.
+func (r *rulesFile) watch(ctx context.Context, list *problem.List) {
+	invalid := list.Track(problem.RulesInvalid)
+	defer invalid.End()
+	for {
+		r.reading.Lock()
+		r.reload()
+		failure, line := r.failure, r.line
+		r.reading.Unlock()
+		switch {
+		case failure == "":
+			invalid.End()
+		case line > 0: // without its text, which may be a misplaced secret
+			invalid.Fail(problem.Subject{}, fmt.Errorf("-rules-file: line %d is invalid; the node's log says why", line))
+		default:
+			invalid.Fail(problem.Subject{}, errors.New(failure))
+		}
+		if clock.Sleep(ctx, clock.System(), rereadRules, nil) != nil {
+			return
+		}
+	}
 }
 
 func (r *rulesFile) reload() {
@@ -120,6 +154,7 @@ func (r *rulesFile) reload() {
 }
 
 func (r *rulesFile) load() error {
+	r.line = 0
 	text, err := r.file.Text()
 	if err != nil {
 		return err
@@ -128,6 +163,9 @@ func (r *rulesFile) load() error {
 		return cmdline.Usagef("-rules-file is empty: to deny everything, leave a comment in it")
 	}
 	rules, err := auth.ParseRules(text)
+	if invalid, ok := errors.AsType[*auth.RuleError](err); ok {
+		r.line = invalid.Line
+	}
 	if err != nil {
 		return cmdline.Usagef("-rules-file: %v", err)
 	}

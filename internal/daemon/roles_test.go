@@ -3,8 +3,10 @@ package daemon
 import (
 	"context"
 	"flag"
+	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -15,6 +17,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/auth"
 )
 
@@ -56,6 +59,44 @@ func TestRulesFileIsReloaded(t *testing.T) {
 		}
 		require.Equal(t, 2, logs.Len())
 	})
+}
+
+func TestInvalidRulesAreAProblemUntilCorrected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := write(t, filepath.Join(t.TempDir(), "rules"), "w a read")
+		n, list := new(Flags), problem.NewList("a")
+		require.NoError(t, parse(n, "-rules-file", path))
+		go n.rules.watch(t.Context(), list)
+		after := func(text string) []problem.Problem {
+			synctest.Wait()
+			write(t, path, text)
+			time.Sleep(2 * rereadRules)
+			return list.Own()
+		}
+		for text, detail := range map[string]string{"w a read\nhunter2": "line 2", "": "is empty"} {
+			all := after(text)
+			require.Len(t, all, 1)
+			require.Contains(t, all[0].Detail, detail)
+			require.NotContains(t, all[0].Detail, "hunter2")
+			require.Empty(t, after("w b read"))
+		}
+	})
+}
+
+func TestTheNodeListsInvalidRules(t *testing.T) {
+	path := write(t, filepath.Join(t.TempDir(), "rules"), "w a read")
+	var parsed Flags
+	require.NoError(t, parse(&parsed, "-rules-file", path))
+	write(t, path, "w a raed")
+	parsed.rules.read = time.Time{}
+	n := &Flags{Config: stele.Config{Name: "a", Dir: t.TempDir()}, HTTP: "127.0.0.1:0", StopTimeout: time.Minute, rules: parsed.rules}
+	d, err := Start(t.Context(), n, io.Discard, nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, d.Stop(nil)) }()
+	require.Eventually(t, func() bool {
+		all, err := d.Node.Problems(t.Context())
+		return err == nil && slices.ContainsFunc(all, func(p stele.Problem) bool { return p.Code == "rules_invalid" && p.Subject.Node == "a" })
+	}, time.Minute, 10*time.Millisecond)
 }
 
 func TestKeyringFile(t *testing.T) {

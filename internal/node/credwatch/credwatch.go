@@ -1,0 +1,252 @@
+// Package credwatch reports the problems of a node's own credentials: certificates that run out, and reloads that
+// keep failing.
+//
+// It never calls the host's TLS.Load or LoadSecrets on its own, but observes the transport's calls. It reads the
+// files of TLS itself.
+package credwatch
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/transport"
+)
+
+// interval is the time between two checks.
+const interval = 15 * time.Second
+
+// Config holds a node's settings of the same names.
+type Config struct {
+	Name                 string
+	Client               bool // the node accepts no connections
+	TLS                  *transport.TLS
+	LoadSecrets          func() (transport.Secrets, error)
+	ServerTLS, ClientTLS *tls.Config
+}
+
+// A PublicError is an error of LoadSecrets whose text holds no secret. The texts of all others stay in the log.
+type PublicError struct{ Err error }
+
+func (e *PublicError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the cause.
+func (e *PublicError) Unwrap() error { return e.Err }
+
+// A Watch follows the credentials of one node.
+type Watch struct {
+	// TLS and LoadSecrets replace those of the Config, for the transport.
+	TLS         *transport.TLS
+	LoadSecrets func() (transport.Secrets, error)
+
+	cfg     Config
+	current *bundle // in use; owned by the one caller of offer
+
+	mu             sync.Mutex // guards the rest, and is not held while host code runs
+	terms          []term
+	loading        bool // TLS.Load is running
+	certs, secrets streak
+}
+
+// New returns a Watch, which reports nothing until Run.
+func New(cfg Config) *Watch {
+	w := &Watch{cfg: cfg, TLS: cfg.TLS, terms: staticTerms(cfg, clock.System().Now())}
+	if cfg.TLS != nil && cfg.TLS.Load != nil {
+		w.TLS = new(*cfg.TLS)
+		w.TLS.Load = w.load
+	}
+	if cfg.LoadSecrets != nil {
+		w.LoadSecrets = w.loadSecrets
+	}
+	return w
+}
+
+// staticTerms returns the terms of the certificates in ServerTLS and ClientTLS, unless callbacks replace them.
+func staticTerms(cfg Config, now time.Time) (terms []term) {
+	server, client := cfg.ServerTLS, cfg.ClientTLS
+	if server == nil || client == nil {
+		return nil
+	}
+	add := func(source string, certs []tls.Certificate, roots *x509.CertPool) {
+		for _, cert := range certs {
+			b := &bundle{source: source, roots: roots}
+			if b.parse(cert) == nil { // otherwise no handshake succeeds
+				terms = append(terms, b.terms(now)...)
+			}
+		}
+	}
+	if !cfg.Client && server.GetCertificate == nil && server.GetConfigForClient == nil {
+		add("ServerTLS", server.Certificates, client.RootCAs)
+	}
+	if client.GetClientCertificate == nil {
+		add("ClientTLS", client.Certificates, cmp.Or(server.ClientCAs, client.RootCAs))
+	}
+	return terms
+}
+
+func (b *bundle) parse(cert tls.Certificate) (err error) {
+	b.chain, err = x509.ParseCertificates(slices.Concat(cert.Certificate...))
+	if err == nil && len(b.chain) == 0 {
+		err = errors.New("there is no certificate")
+	}
+	return err
+}
+
+// Run keeps the problems in the list up to date until ctx ends.
+func (w *Watch) Run(ctx context.Context, list *problem.List) {
+	if w.TLS == nil && w.LoadSecrets == nil && w.cfg.ClientTLS == nil {
+		return
+	}
+	expired, expiring, invalid := list.Track(problem.CertificateExpired), list.Track(problem.CertificateExpiring), list.Track(problem.CredentialsInvalid)
+	defer expired.End()
+	defer expiring.End()
+	defer invalid.End()
+	for {
+		if w.TLS != nil && w.TLS.Load == nil {
+			w.noteCerts(w.readFiles())
+		}
+		w.mu.Lock()
+		at := clock.System().Now()
+		if w.TLS != nil && !w.loading && w.certs.err == nil {
+			at = w.certs.last // without connections Load is not called, and its next result may be a renewed one
+		}
+		ended, ending := expiry(w.terms, at)
+		failure := errors.Join(w.certs.failure(), w.secrets.failure())
+		w.mu.Unlock()
+		report(expired, ended)
+		report(expiring, ending)
+		report(invalid, failure)
+		if clock.Sleep(ctx, clock.System(), interval, nil) != nil {
+			return
+		}
+	}
+}
+
+func report(t *problem.Tracker, err error) {
+	if err == nil {
+		t.End()
+		return
+	}
+	t.Fail(problem.Subject{}, err)
+}
+
+func (w *Watch) noteCerts(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.loading = false
+	w.certs.note(err, clock.System().Now())
+}
+
+func (w *Watch) load() (tls.Certificate, *x509.CertPool, error) {
+	w.mu.Lock()
+	w.loading = true
+	w.mu.Unlock()
+	cert, roots, err := w.cfg.TLS.Load()
+	if err != nil {
+		w.noteCerts(errors.New("TLS.Load fails; the node's log has its error"))
+	} else {
+		w.noteCerts(w.offer(&bundle{source: "TLS.Load", roots: roots}, cert))
+	}
+	return cert, roots, err
+}
+
+func (w *Watch) loadSecrets() (transport.Secrets, error) {
+	secrets, err := w.cfg.LoadSecrets()
+	var failure error
+	public, isPublic := errors.AsType[*PublicError](err)
+	switch {
+	case isPublic:
+		failure = public
+	case err != nil:
+		failure = errors.New("LoadSecrets fails; the node's log has its error")
+	case w.try(transport.TCPConfig{LoadSecrets: func() (transport.Secrets, error) { return secrets, nil }}) != nil:
+		failure = errors.New("the new secrets are invalid; the node's log says why")
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.secrets.note(failure, clock.System().Now())
+	return secrets, err
+}
+
+func (w *Watch) readFiles() error {
+	var files [3][]byte
+	for i, path := range []string{w.TLS.CertFile, w.TLS.KeyFile, w.TLS.CAFile} {
+		var err error
+		files[i], err = textfile.ReadPEM(path)
+		if err != nil {
+			return err
+		}
+	}
+	b := &bundle{source: fmt.Sprintf("TLS.CertFile %q", w.TLS.CertFile), roots: x509.NewCertPool()}
+	cert, err := tls.X509KeyPair(files[0], files[1])
+	if err != nil {
+		return fmt.Errorf("%s with KeyFile %q: %w", b.source, w.TLS.KeyFile, err)
+	}
+	for block, rest := pem.Decode(files[2]); block != nil; block, rest = pem.Decode(rest) {
+		ca, err := x509.ParseCertificate(block.Bytes)
+		if err == nil && block.Type == "CERTIFICATE" {
+			b.roots.AddCert(ca)
+			b.listed = append(b.listed, ca)
+		}
+	}
+	if len(b.listed) == 0 {
+		return fmt.Errorf("TLS.CAFile %q contains no certificate", w.TLS.CAFile)
+	}
+	return w.offer(b, cert)
+}
+
+// offer completes b with cert, and takes it as the one in use unless the transport refuses it.
+func (w *Watch) offer(b *bundle, cert tls.Certificate) error {
+	if err := b.parse(cert); err != nil {
+		return fmt.Errorf("%s: %w", b.source, err)
+	}
+	old, now := w.current, clock.System().Now()
+	same := old != nil && slices.EqualFunc(old.chain, b.chain, (*x509.Certificate).Equal) && old.roots.Equal(b.roots)
+	if same && now.After(b.chain[0].NotAfter) {
+		return nil // a problem of its own
+	}
+	load := func() (tls.Certificate, *x509.CertPool, error) { return cert, b.roots, nil }
+	err := w.try(transport.TCPConfig{TLS: &transport.TLS{Load: load, ClientCAFile: w.TLS.ClientCAFile}})
+	refusal, refused := errors.AsType[*transport.TLSError](err)
+	switch {
+	case refused && refusal.Field == "Load":
+		return fmt.Errorf("%s: %w", b.source, refusal.Err)
+	case err != nil || same:
+		return err
+	case old == nil || old.chain[0].Equal(b.chain[0]) && !old.roots.Equal(b.roots): // a change of trust always takes effect
+	case now.Before(b.chain[0].NotBefore):
+		return fmt.Errorf("%s: the certificate is not valid before %v", b.source, b.chain[0].NotBefore)
+	case old.trusted(now) && !b.trusted(now):
+		return fmt.Errorf("%s: the certificate does not verify against this node's authorities, for both server and client authentication", b.source)
+	}
+	w.current = b
+	terms := b.terms(now)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.terms = terms
+	return nil
+}
+
+func (b *bundle) trusted(now time.Time) bool {
+	return len(b.verify(now, x509.ExtKeyUsageServerAuth)) > 0 && len(b.verify(now, x509.ExtKeyUsageClientAuth)) > 0
+}
+
+// try applies the transport's own checks to credentials, by starting one that neither listens nor dials.
+func (w *Watch) try(cfg transport.TCPConfig) error {
+	t, err := transport.NewTCP(cfg)
+	if err != nil {
+		return err
+	}
+	err = t.Start(transport.Identity{Cluster: "stele", Name: w.cfg.Name}, nil)
+	return errors.Join(err, t.Close())
+}
