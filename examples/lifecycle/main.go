@@ -149,6 +149,18 @@ func member(node *stele.Node, name string) stele.Member {
 	return stele.Member{}
 }
 
+// until checks a condition every second, until it holds or ctx ends.
+func until(ctx context.Context, holds func() bool) error {
+	for !holds() {
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
 // markDead stops c, and waits until the leader has given up on its heartbeats.
 func (h *host) markDead(ctx context.Context) error {
 	a := h.nodes["a"]
@@ -160,12 +172,8 @@ func (h *host) markDead(ctx context.Context) error {
 	if err := h.nodes["c"].Close(ctx); err != nil {
 		return err
 	}
-	for !member(a, "c").Liveness.Dead {
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if err := until(ctx, func() bool { return member(a, "c").Liveness.Dead }); err != nil {
+		return err
 	}
 	fmt.Fprintln(h.out, "c is marked dead")
 	return nil
@@ -228,6 +236,14 @@ func (h *host) inspectQuarantine(ctx context.Context) error {
 
 // decommission removes d, which ends its blocked calls. Its directory can never return.
 func (h *host) decommission(ctx context.Context) error {
+	// The replica on d needs a place, and c takes none until the leader has seen it recover.
+	recovered := func() bool {
+		c := member(h.nodes["a"], "c").Liveness
+		return !c.Dead && c.Impairment == stele.NotImpaired
+	}
+	if err := until(ctx, recovered); err != nil {
+		return err
+	}
 	reader, err := h.nodes["d"].NewReader(ctx, stele.TopicPartition{Topic: "orders"}, stele.FromStart())
 	if err != nil {
 		return err
