@@ -269,7 +269,7 @@ var (
 	memberOnly = strings.Fields(`Accept AcceptTo FlushIngress Decommission PlanDecommission PlanStop Promote Forget MoveReplica
 		TransferLeadership EndHold Quarantine ReadQuarantined ReclaimQuarantined RestoreQuarantined`)
 	local = strings.Fields(`Abort Close Addr Name AppliedCaughtUp Decommissions InSyncHandler ReadyHandler Internals Members
-		Readiness ReadinessChanges WaitToStop Status Topics`)
+		Problems Readiness ReadinessChanges WaitToStop Status Topics`)
 )
 
 func TestEveryMethodOfNodeIsTried(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 // Queues covers the work queues of the partitions that a node leads.
 var Queues = Table[queue.Stats]{
-	Gauge("queue_depth", "Unsettled queue records in partitions led by the node.", func(s queue.Stats) uint64 { return s.Depth }),
+	Gauge("queue_depth", "Unsettled jobs in partitions led by the node.", func(s queue.Stats) uint64 { return s.Depth }),
 	Counter("queue_delivered_total", "Leases granted.", func(s queue.Stats) uint64 { return s.Delivered }),
 	Counter("queue_expired_total", "Leases that timed out.", func(s queue.Stats) uint64 { return s.Expired }),
 	Counter("queue_acked_total", "Jobs acknowledged.", func(s queue.Stats) uint64 { return s.Acked }),

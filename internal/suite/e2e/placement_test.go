@@ -218,7 +218,7 @@ func TestStuckMovesKeepTheirTargetAndFreeTheirSlots(t *testing.T) {
 		active, stuck := movesAt(c, stays)
 		require.Equal(t, [2]int{0, metastore.MaxMoves}, [2]int{active, stuck})
 		require.EqualValues(t, stuck, metricSum(c, registry, "stele_moves_stuck", "node", c.Member(stays).Name))
-		require.Contains(t, statusPageOf(c.Node(stays)), "8 of 8 replica moves stuck")
+		require.Regexp(t, `has replica moves that are stuck</a> 8 of \d+ partitions`, statusPageOf(c.Node(stays)))
 
 		c.Start(fails)
 		c.Eventually(func() bool { return moving(c, stays, "orders") == 0 }, "the moves end")

@@ -46,12 +46,9 @@ func (s *Server) mayRead(r *http.Request, of stele.ProblemSubject) bool {
 	if UserOf(r.Context()).Access < Read {
 		return false
 	}
-	if !s.gate.Restricts() {
-		return true
-	}
 	for _, a := range detailNeeds(of) {
 		a.User, a.TLS, a.Via = UserOf(r.Context()).Name, r.TLS, auth.Admin
-		if !s.gate.Allows(r.Context(), a) { // withholding a detail is no denial to count
+		if s.gate.Restricts() && !s.gate.Allows(r.Context(), a) { // a withheld detail is not counted as a denial
 			return false
 		}
 	}
