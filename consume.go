@@ -74,6 +74,8 @@ type (
 	//	DeadLetter      makes Run retry, and move a record to this topic after MaxAttempts
 	//	SessionTimeout  how long a crashed member keeps its partitions; default 10 s
 	//	ProcessTimeout  limits one call of the handler; default none
+	//
+	// Methods: [group.Config.Validate].
 	ConsumerConfig = group.Config
 	// ConsumerRecord is a record delivered to a Consumer. It embeds a Record and adds its
 	// Topic, Partition and Offset. The caller may keep it.

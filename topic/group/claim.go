@@ -39,6 +39,8 @@ type claim struct {
 	last       storage.Offset // of the last record delivered, or -1
 
 	committed, processed, delivered ext.Position // in ascending order
+
+	failing, blocked obstacle // a record whose handler fails, and one that was removed
 }
 
 func (k *claim) owned() bool { return k.life.Err() == nil }

@@ -113,6 +113,7 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.P
 func (c *Consumer) markLocked(k *claim, at ext.Position) {
 	if k.processed.Before(at) && k.owned() {
 		k.processed = at
+		k.endPassedLocked()
 		c.committer.dirty.set()
 		c.releaseIfIdleLocked(k)
 	}

@@ -212,6 +212,9 @@ func (d *dispatcher) settle(t *task) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if failing := &t.record.claim.failing; t.done && failing.offset == t.record.Offset {
+		failing.end() // even if earlier records are still in their handlers
+	}
 	d.startLocked(d.retireLocked(t))
 }
 

@@ -145,6 +145,9 @@ func (c *Config) checkRetries() error {
 	)
 }
 
+// Validate returns the *metastore.InvalidError that NewConsumer would return for c in any cluster, or nil.
+func (c Config) Validate() error { return c.withDefaults().validate() }
+
 func (c Config) validate() error {
 	return cmp.Or(
 		checkGroupName("ConsumerConfig.Group", c.Group),

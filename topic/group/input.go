@@ -91,6 +91,7 @@ func (in *input) Committed() {
 	for k, s := range in.spans {
 		if k.processed.Before(s.to) {
 			k.committed, k.processed = s.to, s.to
+			k.endPassedLocked()
 		}
 		if k.delivered.Before(s.to) { // rewound since the records were delivered
 			c.redeliverLocked(k)

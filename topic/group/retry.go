@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -152,6 +153,7 @@ func (c *Consumer) stallLocked(k *claim, err error) {
 	k.stalled = true
 	k.stopFetching()
 	k.handled.Failed.Add(1)
+	k.blocked.report(k, problem.PartitionBlocked, k.delivered.Offset, err)
 	c.service.source.Go(func() {
 		c.log.Error("consumer cannot continue in a partition until the group is moved or SkipRemoved is set", zap.Error(err))
 		if clock.Sleep(k.life, c.service.env.Clock, stallPause, nil) == nil {

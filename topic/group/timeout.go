@@ -107,6 +107,7 @@ func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, 
 		r.claim.handled.Processed.Add(1)
 	} else if ctx.Err() == nil || timedOut {
 		r.claim.handled.Failed.Add(1)
+		c.reportFailure(site, r, err)
 	}
 	return timedOut, err
 }

@@ -74,7 +74,12 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	case kindWatch:
 		return s.watch(ctx, op.Queue)
 	case kindStatus:
-		return s.status(ctx, format, op.Queue)
+		if limit != staleStatus {
+			if err := s.leader.Barrier(ctx); err != nil {
+				return nil, err
+			}
+		}
+		return s.status(format, op.Queue)
 	case kindJobs:
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
@@ -123,10 +128,7 @@ func (s *server) available(id queuestate.Token) (n int, err error) {
 	return n, err
 }
 
-func (s *server) status(ctx context.Context, format queuestate.Format, id queuestate.Token) (response []byte, err error) {
-	if err := s.leader.Barrier(ctx); err != nil {
-		return nil, err
-	}
+func (s *server) status(format queuestate.Format, id queuestate.Token) (response []byte, err error) {
 	oldest := topic.NoOffset
 	var more []byte
 	err = s.viewQueue(id, func(q *queuestate.Queue, start, end storage.Offset) {

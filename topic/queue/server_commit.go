@@ -135,6 +135,7 @@ func (c *committer) startClock() {
 func (c *committer) run(ctx context.Context) {
 	defer c.setDepth(0)
 	defer c.publish(nil)
+	defer c.sampler.followIdle(c.server, nil)
 	c.schedules = map[queuestate.Token]*queuestate.Schedule{}
 	c.startClock()
 	var pause time.Duration

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"cmp"
+	"context"
 	"sync"
 	"time"
 
@@ -24,6 +25,7 @@ type sample struct {
 	totals queuestate.Totals
 	oldest storage.Offset // the first record that the queue holds, or topic.NoOffset
 	stamp  int64          // its append time in Unix ms, or 0 if unknown
+	due    bool           // a worker could lease a job
 }
 
 // loads collects the samples of the node's servers, so that a scrape reads no partition.
@@ -56,6 +58,7 @@ type sampler struct {
 	topic string
 	taken time.Time
 	last  map[queuestate.Token]sample
+	idle  map[queuestate.Token]context.CancelFunc // ends reportIdle
 }
 
 // take samples the queues, unless it has just done so. It reads a record only if a queue's oldest
@@ -71,7 +74,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 	next := map[queuestate.Token]sample{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
-			next[q.ID] = sample{key: labeled.Key{Topic: p.topic, Name: q.Name}, counts: q.Counts(end), totals: q.Totals, oldest: oldestOf(q, start, end)}
+			next[q.ID] = sample{key: labeled.Key{Topic: p.topic, Name: q.Name}, counts: q.Counts(end), totals: q.Totals, oldest: oldestOf(q, start, end), due: q.Available(end) > 0}
 		}
 	})
 	for id, q := range next {
@@ -91,6 +94,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		}
 		next[id] = q
 	}
+	p.followIdle(s, next)
 	p.last, p.taken = next, now
 	s.publish(next)
 }

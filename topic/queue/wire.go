@@ -44,6 +44,10 @@ const (
 	kindRecheck queuestate.Kind = 134
 )
 
+// staleStatus, as the max messages of kindStatus, lets the leader answer without confirming its leadership,
+// which would wake the replicas. Releases up to 0.4.0 ignore it.
+const staleStatus = 1
+
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {
 	f = max(f, op.Kind.Format())
 	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(queuestate.AppendUints(f.Append(nil), uint64(limit)), f)}

@@ -19,6 +19,16 @@ type WorkConfig struct {
 	Drain time.Duration
 }
 
+const defaultDrain = 10 * time.Second
+
+// Validate returns a *metastore.InvalidError if a field is out of its range.
+func (c WorkConfig) Validate() error {
+	if c.Workers < 0 || c.Workers > 100_000 {
+		return invalid("WorkConfig.Workers", c.Workers, "1 to 100000")
+	}
+	return checkWait("WorkConfig.Drain", cmp.Or(c.Drain, defaultDrain), time.Millisecond)
+}
+
 // Work runs several workers, each as [Queue.Run] does, and stops them gently. When ctx ends, it
 // takes no more messages, and the contexts of running handlers last for another cfg.Drain. It
 // returns once those have finished and their results are stored.
@@ -26,12 +36,10 @@ type WorkConfig struct {
 // It returns nil if it stopped because ctx ended. Otherwise it stops all workers in the same way
 // and returns the first error of Run. An invalid cfg gives a *metastore.InvalidError.
 func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Context, Message) error) error {
-	workers, grace := cmp.Or(cfg.Workers, 1), cmp.Or(cfg.Drain, 10*time.Second)
-	switch err := checkWait("WorkConfig.Drain", grace, time.Millisecond); {
+	workers, grace := cmp.Or(cfg.Workers, 1), cmp.Or(cfg.Drain, defaultDrain)
+	switch err := cfg.Validate(); {
 	case err != nil:
 		return err
-	case workers < 1 || workers > 100_000:
-		return invalid("WorkConfig.Workers", workers, "1 to 100000")
 	case handle == nil:
 		return invalid("handle", nil, "a function")
 	case ctx == nil:

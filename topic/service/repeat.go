@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
 	"github.com/stelelog/stele/topic/queue"
@@ -35,15 +36,20 @@ const (
 // name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
 // *stele.InvalidError. Below cluster version 6, the worker fails and restarts until the version rises.
 func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due time.Time) error) {
-	invalid := checkRepeat(name, rule, handle != nil)
-	s.mu.Lock()
-	s.invalid = errors.Join(s.invalid, invalid)
-	s.mu.Unlock()
-	s.Go("recurring "+name, func(ctx context.Context) error {
-		if invalid != nil { // the call came after setup
-			return invalid
+	job := schedule.Item{ID: name, Topic: repeatPrefix + name, Repeat: rule}
+	w := worker{
+		subject: problem.Subject{Worker: "recurring " + name, Topic: job.Topic, Queue: name},
+		invalid: checkRepeat(name, rule, handle != nil),
+	}
+	w.probe = func(ctx context.Context) error {
+		q, _, err := s.declareRepeat(ctx, job)
+		if err != nil {
+			return err
 		}
-		q, scheduler, err := s.declareRepeat(ctx, schedule.Item{ID: name, Topic: repeatPrefix + name, Repeat: rule})
+		return probeQueue(ctx, q)
+	}
+	w.run = func(ctx context.Context) error {
+		q, scheduler, err := s.declareRepeat(ctx, job)
 		if err != nil {
 			return err
 		}
@@ -55,7 +61,8 @@ func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due
 			})
 		})
 		return both.Wait()
-	})
+	}
+	s.add(w)
 }
 
 // untilDeleted fails within a minute after the scheduler is deleted, so that the worker restarts and

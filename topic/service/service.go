@@ -29,6 +29,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/queue"
 )
@@ -38,6 +39,8 @@ const (
 	// A failed worker restarts after firstPause, and after up to longestPause if it keeps failing.
 	firstPause   = 250 * time.Millisecond
 	longestPause = 30 * time.Second
+	// steadyTime is how long a restarted worker must run for its problem to end.
+	steadyTime = 10 * time.Second
 	// closeTime bounds the last commit of a consumer, and its leaving the group.
 	closeTime = 2 * time.Second
 )
@@ -84,12 +87,18 @@ type Service struct {
 
 	mu      sync.Mutex
 	running map[string]int // workers by name
-	invalid error          // of the registrations so far
+	initial []worker       // those that setup has registered
+	isSetUp bool           // setup has returned
 }
 
 // Start calls setup and then starts the workers that it registered. If setup fails, none runs, and
 // Start returns its error, unless [Config.Wait] has it try again. After a success the caller must
 // call Stop before it closes the node.
+//
+// Start also fails, with a *stele.InvalidError, if setup has registered a worker with invalid
+// arguments. On a client it spends up to 5 seconds trying the rights of Work, Consume and Repeat, and
+// fails with a *stele.DeniedError if one is denied. Any other failure of a worker, such as a missing
+// queue or quorum, is handled as [Service.Go] describes.
 func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Service, error) {
 	switch {
 	case node == nil:
@@ -134,8 +143,19 @@ func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prom
 	s.life, s.stop = context.WithCancel(context.Background())
 	err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
 	s.mu.Lock()
-	err = cmp.Or(err, s.invalid)
+	workers := s.initial
+	s.initial, s.isSetUp = nil, true
 	s.mu.Unlock()
+	var invalid error
+	for _, w := range workers {
+		if w.invalid != nil {
+			invalid = errors.Join(invalid, w.failed(w.invalid))
+		}
+	}
+	err = cmp.Or(err, invalid)
+	if err == nil {
+		err = s.checkRights(ctx, workers)
+	}
 	if err != nil {
 		_ = s.Stop(ctx) // no worker has begun
 		return nil, fmt.Errorf("service: setup: %w", err)
@@ -186,19 +206,31 @@ func (s *Service) Stop(ctx context.Context) error {
 
 // Go runs a worker, once setup has returned. Its context ends when the service stops. If it returns
 // an error or panics before that, this is logged and counted under name, and it runs again after a
-// pause that grows from 250 ms to 30 s. After Stop, Go does nothing.
-func (s *Service) Go(name string, worker func(context.Context) error) {
+// pause that grows from 250 ms to 30 s. While it keeps failing, [stele.Node.Problems] lists it as
+// worker_failing. After Stop, Go does nothing.
+func (s *Service) Go(name string, run func(context.Context) error) {
+	s.add(worker{subject: problem.Subject{Worker: name}, invalid: checkFunc("worker", run != nil), run: run})
+}
+
+func (s *Service) add(w worker) {
+	name := w.subject.Worker
+	if w.invalid != nil { // it runs only if the call came after setup
+		w.run = func(context.Context) error { return w.invalid }
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.life.Err() != nil {
 		return
+	}
+	if !s.isSetUp {
+		s.initial = append(s.initial, w)
 	}
 	s.running[name]++
 	s.workers.Go(func() {
 		defer s.ended(name)
 		select {
 		case <-s.started:
-			s.supervise(name, worker)
+			s.supervise(w)
 		case <-s.life.Done():
 		}
 	})
@@ -213,18 +245,30 @@ func (s *Service) ended(name string) {
 	}
 }
 
-func (s *Service) supervise(name string, worker func(context.Context) error) {
+func (s *Service) supervise(w worker) {
+	name := w.subject.Worker
+	failing := s.Node.Internals().Problems.Track(problem.WorkerFailing)
+	defer failing.End()
+	steady := steadyTime
 	c, site := clock.System(), hostcall.NewSite(s.log, name)
 	failures := s.failures.WithLabelValues(strings.ToValidUTF8(name, "?"))
 	for pause := time.Duration(0); clock.Sleep(s.life, c, pause, nil) == nil; {
 		began := c.Now()
-		err := site.Do(func() error { return worker(s.life) })
+		recovered := c.AfterFunc(steady, failing.End)
+		err := site.Do(func() error { return w.run(s.life) })
+		recovered.Stop()
 		if err == nil || s.life.Err() != nil {
 			return
 		}
-		if c.Now().Sub(began) > longestPause {
+		ran := c.Now().Sub(began)
+		if ran > longestPause {
 			pause = 0
 		}
+		steady = steadyTime
+		if pause > 0 { // it fails repeatedly, and may take as long to fail again
+			steady += ran
+		}
+		site.Run(func() { failing.Fail(w.subject, err) }) // the error's methods are the host's code
 		pause = backoff.Next(pause, firstPause, longestPause)
 		failures.Inc()
 		s.log.Warn("worker failed and will restart", zap.String("worker", name), zap.Duration("after", pause), zap.Error(err))
@@ -235,20 +279,41 @@ func (s *Service) supervise(name string, worker func(context.Context) error) {
 // under the supervision of Go. It opens the queue anew at each restart, so it follows a topic that
 // is restored from a backup.
 func (s *Service) Work(topic, name string, workers int, handle func(context.Context, stele.QueueMessage) error) {
-	s.Go("queue "+topic+"/"+name, func(ctx context.Context) error {
+	cfg := queue.WorkConfig{Workers: workers, Drain: s.drain}
+	w := worker{
+		subject: problem.Subject{Worker: "queue " + topic + "/" + name, Topic: topic, Queue: name},
+		invalid: cmp.Or(checkNames("topic", topic), checkNames("name", name), cfg.Validate(), checkFunc("handle", handle != nil)),
+	}
+	w.probe = func(ctx context.Context) error {
 		q, err := s.Node.OpenQueue(ctx, topic, name)
 		if err != nil {
 			return err
 		}
-		return q.Work(ctx, queue.WorkConfig{Workers: workers, Drain: s.drain}, handle)
-	})
+		return probeQueue(ctx, q)
+	}
+	w.run = func(ctx context.Context) error {
+		q, err := s.Node.OpenQueue(ctx, topic, name)
+		if err != nil {
+			return err
+		}
+		return q.Work(ctx, cfg, handle)
+	}
+	s.add(w)
 }
 
 // Consume joins a consumer group and handles its records, as [stele.Consumer.Run] does, under the
 // supervision of Go. A record whose handler fails is retried in place: cfg.RetryDelay defaults to 1 s.
 func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context, stele.ConsumerRecord) error) {
 	cfg.RetryDelay = cmp.Or(cfg.RetryDelay, time.Second)
-	s.Go("group "+cfg.Group, func(ctx context.Context) error {
+	w := worker{
+		subject: problem.Subject{Worker: "group " + cfg.Group, Group: cfg.Group},
+		invalid: cmp.Or(cfg.Validate(), checkNames("ConsumerConfig.Topics", cfg.Topics...), checkFunc("handle", handle != nil)),
+		probe:   func(ctx context.Context) error { return s.probeGroup(ctx, cfg) },
+	}
+	if len(cfg.Topics) == 1 {
+		w.subject.Topic = cfg.Topics[0]
+	}
+	w.run = func(ctx context.Context) error {
 		consumer, err := s.Node.NewConsumer(ctx, cfg)
 		if err != nil {
 			return err
@@ -261,5 +326,6 @@ func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context,
 		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), closeTime)
 		defer cancel()
 		return errors.Join(err, consumer.Close(closing))
-	})
+	}
+	s.add(w)
 }
