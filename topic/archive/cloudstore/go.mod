@@ -3,7 +3,7 @@ module github.com/stelelog/stele/topic/archive/cloudstore
 go 1.26.0
 
 require (
-	github.com/stelelog/stele v0.0.0-20261228055745-60e5e3ce159b
+	github.com/stelelog/stele v0.0.0-20261228131947-c4cfbb6a9f8b
 	github.com/stretchr/testify v1.12.1
 	gocloud.dev v0.51.0
 )
