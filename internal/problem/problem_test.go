@@ -16,9 +16,9 @@ func TestAProblemIsListedOnceItHasLasted(t *testing.T) {
 		l, began := NewList("a"), time.Now()
 		tracker, record := l.Track(RecordFailing), Subject{Group: "g", Topic: "t", HasRecord: true, Offset: 7}
 		tracker.Fail(record, errors.New("first"))
-		time.Sleep(RecordFailing.After - 1)
+		time.Sleep(RecordFailing.After - time.Nanosecond)
 		require.Empty(t, l.All())
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		tracker.Fail(record, errors.New("last"))
 		require.Len(t, l.All(), 1)
 		p := l.All()[0]
