@@ -304,11 +304,13 @@ const (
 	typeVersion6     CommandType = 62
 	typeSwapSetting  CommandType = 64
 	typeCopyReplicas CommandType = 70
+	// typeVersion7 is not a command. The types above it require version 7.
+	typeVersion7 CommandType = 71
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeCopyReplicas
+const NewestCommand = typeVersion7
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

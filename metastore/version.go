@@ -14,7 +14,8 @@ import (
 //	4  types up to 40   partition entries that expire records and correct append times;
 //	                    system, staged and compacted topics, resizing, zones
 //	5  types up to 61   new commands of queues, groups and holds in partitions
-//	6  later types
+//	6  types up to 70   swapping settings, copying replicas; new commands in stores and queues
+//	7  later types
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -26,7 +27,7 @@ const (
 	versionOfSnapshots = 2
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 6
+	NewestVersion = 7
 )
 
 // VersionOf returns the highest cluster version supported by a build with the given newest
@@ -34,6 +35,8 @@ const (
 func VersionOf(newest CommandType) uint64 {
 	switch {
 	case newest >= NewestCommand:
+		return 7
+	case newest >= typeCopyReplicas:
 		return 6
 	case newest >= typeSetDeduplication:
 		return 5
@@ -61,6 +64,8 @@ func NewestOf(version uint64) CommandType {
 		return typeSettleTopics
 	case version == 5:
 		return typeSetDeduplication
+	case version == 6:
+		return typeCopyReplicas
 	}
 	return NewestCommand
 }
@@ -79,8 +84,10 @@ func (c CommandType) needs() uint64 {
 		return 4
 	case c <= typeSetDeduplication:
 		return 5
+	case c <= typeCopyReplicas:
+		return 6
 	}
-	return 6
+	return 7
 }
 
 // allowedAt returns a *ClusterVersionError if c requires a higher cluster version.

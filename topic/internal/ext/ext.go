@@ -68,6 +68,8 @@ const (
 	Version5 = 5
 	// Version6 is the same for what was added after release 0.3.0.
 	Version6 = 6
+	// Version7 is the same for what was added after release 0.4.0.
+	Version7 = 7
 	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
 	// whose worst case would exceed it.
 	MaxState = 16 << 20
