@@ -24,8 +24,14 @@ type drill struct {
 	cause func(t *testing.T) (ask *stele.Node, remedy func())
 }
 
+var drills = slices.Concat(
+	clusterDrills,
+	workerDrills,
+	securityDrills,
+)
+
 func TestDrills(t *testing.T) {
-	for _, d := range slices.Concat(clusterDrills, workerDrills, securityDrills) {
+	for _, d := range drills {
 		t.Run(d.code, func(t *testing.T) { synctest.Test(t, d.run) })
 	}
 }
