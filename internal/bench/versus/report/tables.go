@@ -72,7 +72,7 @@ func markdown(all []*workload) string {
 		subjectTable("Latency from producer to consumer", inModes(all, "latency"),
 			column{"Records/s", result.Rate}, p50, p99, column{"p99.9 ms", func(r result.Result) float64 { return r.P999us / 1e3 }}),
 		rateTable("Consumer groups, records committed per second", inModes(all, "group"), cpu),
-		rateTable("Queues, records acknowledged per second", inModes(all, "queue"), cpu),
+		rateTable("Queues, jobs acknowledged per second", inModes(all, "queue"), cpu),
 		rateTable("Read, records per second", inModes(all, "consume"), cpu),
 		subjectTable("Reads beside writes", inModes(all, "coldread"),
 			column{"Cold records/s", result.Rate}, extra("Warm records/s", "warm_ops_per_s", 1), extra("MiB from disk, cold", "disk_read_mib", 1),
