@@ -67,6 +67,34 @@ var (
 		Code: "archive_behind", Title: "The archive is behind",
 		Advice: "Remove the cause that `stele archive status` gives. If archiving was ended on purpose, run `stele archive disable`.",
 	}
+	ArchiveBlocked = &Kind{
+		Code: "archive_blocked", Critical: true, Title: "Topic {topic} stops the archive of all topics",
+		Advice: "Start the nodes that `stele partitions -topic {topic}` lists. If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
+	}
+	ArchiveUnprotected = &Kind{
+		Code: "archive_unprotected", Title: "The archive has no point of this cluster yet",
+		Advice: "Wait for the first full backup; `stele archive sync` returns when it is written. Until then, new writes cannot be restored.",
+	}
+	ArchiveDamaged = &Kind{
+		Code: "archive_damaged", Critical: true, Title: "The archive is damaged until a new full backup is written",
+		Advice: "The writer takes one by itself; `stele archive status` shows if that fails. Find what changed the store, such as a lifecycle rule or a bad disk.",
+	}
+	ArchiveShared = &Kind{
+		Code: "archive_shared", Critical: true, Title: "Another cluster has written to the archive's store",
+		Advice: "Give the other cluster a location of its own, and then delete its history, which the detail names. Until then, a restore must name the right history.",
+	}
+	ArchiveStoreDiffers = &Kind{
+		Code: "archive_store_differs", Critical: true, Title: "The store of node {node} lacks the archive's last point",
+		Advice: "Give all nodes the same store, and check that a shared directory is mounted. If the store that has the point is gone, run `stele archive disable` to have a new history started.",
+	}
+	ArchiveStoreUnusable = &Kind{
+		Code: "archive_store_unusable", Critical: true, Title: "The archive's store refuses node {node}",
+		Advice: "Waiting will not help. Check that the bucket exists, that the node may create, read, list and delete objects, and that the store has conditional writes or hard links.",
+	}
+	ArchiveStoreDown = &Kind{
+		Code: "archive_store_down", After: time.Minute, Title: "Node {node} cannot reach the archive's store",
+		Advice: "Repair the store, or this node's network or mount. Until then, the node cannot write the archive.",
+	}
 	ArchiveUpkeep = &Kind{
 		Code: "archive_upkeep", Title: "The archive needs attention",
 		Advice: "Remove the cause that the detail gives. While full backups or deletions fail, the archive keeps growing.",
@@ -134,6 +162,13 @@ var Kinds = []*Kind{
 	MessageIDsCrowded,
 	DataQuarantined,
 	ArchiveBehind,
+	ArchiveBlocked,
+	ArchiveUnprotected,
+	ArchiveDamaged,
+	ArchiveShared,
+	ArchiveStoreDiffers,
+	ArchiveStoreUnusable,
+	ArchiveStoreDown,
 	ArchiveUpkeep,
 	ArchiveBreak,
 	WorkerFailing,

@@ -2,15 +2,11 @@ package status
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
-
-// breakShown is how long a break in the archive counts as a problem.
-const breakShown = 24 * time.Hour
 
 // Diagnose returns the problems that follow from a survey. Most have no start time. It is a pure function.
 func Diagnose(s *Survey) (all []problem.Problem) {
@@ -26,7 +22,7 @@ func Diagnose(s *Survey) (all []problem.Problem) {
 	for i := range s.Topics {
 		all = append(all, topicProblems(&s.Topics[i], partitions)...)
 	}
-	return append(all, archiveProblems(s.Archive)...)
+	return append(all, archiveProblems(s, partitions)...)
 }
 
 func memberProblems(m *Member) (all []problem.Problem) {
@@ -94,35 +90,6 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 			detail += fault
 		}
 		all = append(all, k.Of(problem.Subject{Topic: t.Name}, detail))
-	}
-	return all
-}
-
-// archiveProblems returns the problems of an archive, which may be nil.
-func archiveProblems(a *Archive) (all []problem.Problem) {
-	if a == nil {
-		return nil
-	}
-	if a.Behind {
-		detail := "It is " + a.Age.Round(time.Second).String() + " behind"
-		if !a.Holding {
-			detail += ", and records are no longer held for it"
-		}
-		cause := a.Failure
-		if cause == "" {
-			cause = "a large point is being written, or no node archives"
-		}
-		p := problem.ArchiveBehind.Of(problem.Subject{}, detail+": "+cause)
-		p.Since = a.Verified
-		all = append(all, p)
-	}
-	if a.Upkeep != "" {
-		all = append(all, problem.ArchiveUpkeep.Of(problem.Subject{}, a.Upkeep))
-	}
-	if a.Breaks > 0 && a.Verified.Add(a.Age).Sub(a.BreakTime) < breakShown {
-		p := problem.ArchiveBreak.Of(problem.Subject{}, a.Break)
-		p.Since = a.BreakTime
-		all = append(all, p)
 	}
 	return all
 }
