@@ -38,7 +38,9 @@ type Job struct {
 	Offset       storage.Offset
 	Attempts     int       // deliveries so far, except snoozed ones
 	Until        time.Time // the end of its lease or delay, approximately; zero without one
-	Error        string    // of the last attempt, for JobFailed only
+	// Error is the last error of the job's handler, if it is known. It is stored only for JobFailed.
+	// Otherwise the partition's leader knows it until it changes, or has seen thousands of later failures.
+	Error string
 }
 
 // Jobs iterates over the jobs in a state without leasing them, by partition and offset. Jobs with
@@ -134,6 +136,7 @@ func decodeJobPage(b []byte) (jobPage, error) {
 
 // A jobView is what the leader copies from its state for a page.
 type jobView struct {
+	id      queuestate.Token
 	name    string
 	start   storage.Offset // of the log
 	origin  time.Time      // when the state's clock was 0
@@ -155,7 +158,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	from := queuestate.Slot{Due: queuestate.Millis(op.Items[0].Lease.Sequence), Offset: op.Items[0].Offset}
 	var v jobView
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
-		v = jobView{name: q.Name, start: start, entries: q.List(stage, from.Offset, start, end, pageJobs), shelf: q.Shelf, parking: q.Parking()}
+		v = jobView{id: q.ID, name: q.Name, start: start, entries: q.List(stage, from.Offset, start, end, pageJobs), shelf: q.Shelf, parking: q.Parking()}
 		if stage == queuestate.StageDelayed {
 			v.canceled = slices.Clone(q.Tombstones())
 		}
@@ -230,6 +233,9 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 				continue
 			}
 			job.Record = flat.Read(newDecoder(read.record(e.Offset)))
+		}
+		if job.Error == "" && e.Attempts > 0 {
+			job.Error = s.lastErrors.get(s.failedJob(v.id, e.Offset))
 		}
 		if e.Due != 0 {
 			job.Until = v.origin.Add(duration(e.Due))

@@ -338,6 +338,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 		}
 		if r.op.Kind != queuestate.Lease {
 			own, ops = ops[0], ops[1:]
+			c.rememberError(&r.op, own.Verdicts)
 		}
 		if len(r.chosen) > 0 {
 			ops[0].Verdicts = own.Verdicts // both fail or neither does

@@ -41,6 +41,8 @@ type Service struct {
 	loads   loads
 	stores  atomic.Pointer[stores.Service] // nil before UseStores
 
+	lastErrors lastErrors
+
 	mu     sync.Mutex
 	stats  Stats
 	shared map[identity]*Queue // so that a node polls each queue once
