@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/webpage"
 )
 
@@ -20,6 +21,7 @@ var (
 var pageTemplate = sync.OnceValues(func() (*template.Template, error) {
 	return template.New("page").Funcs(template.FuncMap{
 		"number": webpage.Number,
+		"join":   strings.Join,
 		"size":   webpage.Size,
 		"style":  func() template.CSS { return template.CSS(webpage.Style) },
 		"script": func() template.JS { return template.JS(script) },
@@ -42,14 +44,14 @@ func render(w io.Writer, s *snapshot, q query) error {
 		Query      query
 		Topics     table[*topicRow]
 		Partitions table[*partition]
-		Groups     table[groupRow]
+		Groups     table[status.GroupLag]
 		Queues     table[*queueRow]
 		Machines   table[machineRow]
 	}{
 		s, q,
 		paginate(q, "topics", s.Topics, func(t *topicRow) bool { return q.matches(t.Name) }),
 		paginate(q, "partitions", s.Partitions, q.matchesPartition),
-		paginate(q, "groups", s.Groups, func(g groupRow) bool { return q.matches(g.Name) || q.matches(strings.Split(g.TopicNames, ", ")...) }),
+		paginate(q, "groups", s.Groups, func(g status.GroupLag) bool { return q.matches(g.Name) || q.matches(g.TopicNames...) }),
 		paginate(q, "queues", s.Queues, func(r *queueRow) bool { return q.matches(r.Name, r.Topic) }),
 		paginate(q, "machines", s.Machines, func(m machineRow) bool { return q.matches(m.Topic) }),
 	})

@@ -3,7 +3,6 @@ package statuspage
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -28,7 +27,7 @@ type snapshot struct {
 	Members    []*member
 	Topics     []*topicRow
 	Partitions []*partition
-	Groups     []groupRow
+	Groups     []status.GroupLag
 	Queues     []*queueRow
 	Machines   []machineRow
 	Moves      []moveRow
@@ -73,13 +72,6 @@ type partition struct {
 
 // Known reports whether the partition's offsets are known.
 func (p *partition) Known() bool { return p.Report != nil && !p.Report.Starting }
-
-type groupRow struct {
-	status.ConsumerGroup
-	TopicNames, Coordinator string
-	Lag                     storage.Offset
-	Incomplete              bool
-}
 
 type queueRow struct {
 	status.Queue
@@ -128,14 +120,13 @@ func (q quarantineRow) level() level {
 type builder struct {
 	*snapshot
 	members    map[storage.NodeID]*member
-	topics     map[storage.Incarnation]*topicRow
 	partitions map[storage.GroupID]*partition
 }
 
 // summarize is a pure function. It sorts each table so that trouble comes first.
 func summarize(in status.Survey) *snapshot {
 	s := &snapshot{Cluster: in.Cluster, Self: in.Self, Archive: in.Archive}
-	b := builder{s, map[storage.NodeID]*member{}, map[storage.Incarnation]*topicRow{}, map[storage.GroupID]*partition{}}
+	b := builder{s, map[storage.NodeID]*member{}, map[storage.GroupID]*partition{}}
 	// System topics go last.
 	for _, system := range []bool{false, true} {
 		for i := range in.Topics {
@@ -149,19 +140,18 @@ func summarize(in status.Survey) *snapshot {
 		s.Clients = max(s.Clients, r.Clients)
 	}
 	assessed := in.Partitions()
+	s.Groups = in.Groups(assessed)
 	for _, t := range s.Topics {
 		for _, p := range t.partitions {
 			b.setState(p, assessed[p.place.Group])
 			t.add(p)
 			b.addMove(p)
-			b.addGroups(p)
 		}
 		b.addQueues(t)
 	}
 	slices.SortStableFunc(s.Members, func(a, b *member) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortStableFunc(s.Topics, func(a, b *topicRow) int { return cmp.Compare(b.Health.Level, a.Health.Level) })
 	slices.SortStableFunc(s.Partitions, func(a, b *partition) int { return cmp.Compare(b.State.Level, a.State.Level) })
-	slices.SortFunc(s.Groups, func(a, b groupRow) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Name, b.Name)) })
 	slices.SortStableFunc(s.Queues, func(a, b *queueRow) int { return cmp.Compare(b.Depth, a.Depth) })
 	slices.SortFunc(s.Machines, func(a, b machineRow) int {
 		return cmp.Or(cmp.Compare(b.State().Level, a.State().Level), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Node, b.Node))
@@ -179,7 +169,6 @@ func (b builder) addTopic(t *stele.Topic) {
 		p := &partition{Topic: t, Index: uint32(i), place: &t.Partitions[i]}
 		b.partitions[p.place.Group], row.partitions = p, append(row.partitions, p)
 	}
-	b.topics[t.Incarnation] = row
 	b.Topics, b.Partitions = append(b.Topics, row), append(b.Partitions, row.partitions...)
 }
 
@@ -262,33 +251,6 @@ func (b builder) addMove(p *partition) {
 		}
 	}
 	b.Moves = append(b.Moves, row)
-}
-
-func (b builder) addGroups(coordinator *partition) {
-	if coordinator.Report == nil {
-		return
-	}
-	for _, g := range coordinator.Report.Consumers {
-		row := groupRow{ConsumerGroup: g, Coordinator: coordinator.Leader}
-		var names []string
-		for _, positions := range g.Topics {
-			t := b.topics[positions.Topic]
-			if t == nil || t.State != stele.TopicActive {
-				continue
-			}
-			names = append(names, t.Name)
-			for i, p := range t.partitions {
-				if p.Known() && i < len(positions.Offsets) {
-					row.Lag += max(p.Report.End-max(positions.Offsets[i], p.Report.Start), 0)
-				} else {
-					row.Incomplete = true
-				}
-			}
-		}
-		slices.Sort(names)
-		row.TopicNames = strings.Join(names, ", ")
-		b.Groups = append(b.Groups, row)
-	}
 }
 
 func (b builder) addQueues(t *topicRow) {
