@@ -1,4 +1,4 @@
-// Package units parses durations and sizes as people write them.
+// Package units parses and formats durations and sizes as people write them.
 package units
 
 import (
@@ -63,4 +63,43 @@ func ParseBytes(s string) (int64, error) {
 		return 0, errors.New("want at least 1 byte and less than 8192 PiB")
 	}
 	return bytes.Int64(), nil
+}
+
+// FormatDuration returns the text that ParseDuration reads as d, without the units that are zero:
+// 14d, 1h30m or 1.5s.
+func FormatDuration(d time.Duration) string {
+	if d <= 0 {
+		return d.String()
+	}
+	var text string
+	for _, unit := range []struct {
+		name string
+		size time.Duration
+	}{{"d", 24 * time.Hour}, {"h", time.Hour}, {"m", time.Minute}} {
+		if d >= unit.size {
+			text += strconv.FormatInt(int64(d/unit.size), 10) + unit.name
+			d %= unit.size
+		}
+	}
+	if d > 0 {
+		text += d.String()
+	}
+	return text
+}
+
+// FormatBytes returns the text that ParseBytes reads as n, in the unit that gives the smallest whole number:
+// 10GB, 1MiB or 1234.
+func FormatBytes(n int64) string {
+	best, decimal, binary := strconv.FormatInt(n, 10), int64(1), int64(1)
+	count := n
+	for _, prefix := range "KMGTP" {
+		decimal, binary = decimal*1000, binary*1024
+		if n%decimal == 0 && n/decimal < count {
+			count, best = n/decimal, strconv.FormatInt(n/decimal, 10)+string(prefix)+"B"
+		}
+		if n%binary == 0 && n/binary < count {
+			count, best = n/binary, strconv.FormatInt(n/binary, 10)+string(prefix)+"iB"
+		}
+	}
+	return best
 }

@@ -35,3 +35,16 @@ func TestParseBytes(t *testing.T) {
 		require.Error(t, err, s)
 	}
 }
+
+func TestFormatsAreParsedBack(t *testing.T) {
+	for _, text := range []string{"0s", "-1s", "500ms", "1.5s", "10m", "1h30m", "14d", "1d12h", "1d1ns", "106751d23h47m16.854775807s"} {
+		d, err := ParseDuration(text)
+		require.NoError(t, err)
+		require.Equal(t, text, FormatDuration(d))
+	}
+	for _, text := range []string{"0", "1234", "1KB", "1MiB", "1500MB", "10GB", "125KiB", "4PiB"} {
+		n, err := ParseBytes(text)
+		require.NoError(t, err)
+		require.Equal(t, text, FormatBytes(n))
+	}
+}

@@ -135,3 +135,13 @@ func TestAddIfAbsentAndListing(t *testing.T) {
 		require.ErrorAs(f, feature.ErrOf(old.AddIfAbsent(f.ctx, schedule.Item{ID: "x"})), new(*stele.ClusterVersionError))
 	})
 }
+
+// Nodes of earlier releases evaluate the stored rule, and know no days.
+func TestIntervalInDaysIsStoredInHours(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		f.create("out", stele.TopicConfig{Partitions: 1})
+		s := f.open(f.Node(0), "s")
+		require.NoError(f, s.Add(f.ctx, schedule.Item{ID: "tick", Topic: "out", Repeat: "@every 14d"}))
+		require.Equal(f, "@every 336h0m0s", f.get(s, "tick").Repeat)
+	})
+}

@@ -176,6 +176,7 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now time.Time) ([
 		err := it.check(i, now)
 		if err == nil && it.Repeat != "" {
 			it.At, err = schedulestate.FirstOccurrence(fmt.Sprintf("items[%d].Repeat", i), it.Repeat, now)
+			it.Repeat = schedulestate.Portable(it.Repeat)
 		} else { // the occurrences of a recurring item belong to no caller's trace
 			it.Record = s.env.Propagator.Carry(ctx, it.Topic, []stele.Record{it.Record})[0]
 		}

@@ -50,7 +50,7 @@ func TestOccurrences(t *testing.T) {
 }
 
 var badRules = []string{
-	"", "* * * *", "0 * * * * *", "61 * * * *", "0 0 30 2 *", "@every 999ms", "@every -1h", "@every 1d", "@every 1.0001s", "@manual",
+	"", "* * * *", "0 * * * * *", "61 * * * *", "0 0 30 2 *", "@every 999ms", "@every -1h", "@every 1y", "@every 3661d", "@every 1.0001s", "@manual",
 	"CRON_TZ=Mars/Olympus @daily", "CRON_TZ=Local @daily", "CRON_TZ=UTC @every 1h", "CRON_TZ=", strings.Repeat("1,", MaxRule) + "1 * * * *",
 }
 

@@ -8,6 +8,7 @@ import (
 
 	cron "github.com/netresearch/go-cron"
 
+	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -38,7 +39,7 @@ type rule struct {
 // FirstOccurrence returns when the rule with a text is first due after now. Its error is a
 // *metastore.InvalidError for the named field.
 func FirstOccurrence(field, text string, now time.Time) (first time.Time, _ error) {
-	r, err := parseRule(text)
+	r, err := parseRule(Portable(text))
 	if err == nil {
 		if first = r.next(now); !first.IsZero() {
 			return first, nil
@@ -49,6 +50,20 @@ func FirstOccurrence(field, text string, now time.Time) (first time.Time, _ erro
 		Field: field, Value: fmt.Sprintf("%.80q (%v)", text, err),
 		Allowed: `an interval such as "@every 10m", or a cron expression such as "CRON_TZ=Europe/Berlin 0 9 * * MON-FRI"`,
 	}
+}
+
+// Portable returns the text under which a rule is stored. An interval in days or weeks is given in
+// hours, which every release reads.
+func Portable(text string) string {
+	interval, ok := strings.CutPrefix(text, "@every ")
+	if !ok || !strings.ContainsAny(interval, "dw") {
+		return text
+	}
+	d, err := units.ParseDuration(interval)
+	if err != nil {
+		return text
+	}
+	return "@every " + d.String()
 }
 
 func parseRule(text string) (rule, error) {
