@@ -126,6 +126,15 @@ var (
 		Code: "jobs_waiting", After: 5 * time.Minute, Title: "No worker takes the jobs of queue {queue} of {topic}",
 		Advice: "Start a worker. If the job was removed from the code, cancel its schedule and run `stele queue delete -topic {topic} -name {queue}`.",
 	}
+	DeadLettersWaiting = &Kind{
+		Code: "dead_letters_waiting", Title: "Queue {queue} of {topic} has dead letters",
+		Advice: "See why with `stele queue dead-letters -topic {topic} -name {queue}`. Then send them back with `stele queue redrive`, or give them up with `stele queue discard`.",
+	}
+	DeadLettersBlocked = &Kind{
+		Code: "dead_letters_blocked", Critical: true, After: 30 * time.Second, OfClients: true,
+		Title:  "Failed records of {topic} cannot be written to their dead-letter topic",
+		Advice: "Create or undelete the topic that the detail names, or remove the other cause that it gives. The records are kept until then.",
+	}
 	CertificateExpiring = &Kind{
 		Code: "certificate_expiring", OfClients: true, Title: "A certificate of node {node} expires soon",
 		Advice: "Renew the certificate that the detail names.",
@@ -175,6 +184,8 @@ var Kinds = []*Kind{
 	RecordFailing,
 	PartitionBlocked,
 	JobsWaiting,
+	DeadLettersWaiting,
+	DeadLettersBlocked,
 	CertificateExpiring,
 	CertificateExpired,
 	CredentialsInvalid,

@@ -68,6 +68,8 @@ type Queue struct {
 	Name                                        string
 	Depth, Leased, Delayed, Acked, DeadLettered uint64 `json:",omitempty"`
 	Paused                                      bool   `json:",omitempty"`
+	// Letters counts the dead letters that wait in all partitions. Only partition 0 has it, once it has counted.
+	Letters *uint64 `json:",omitempty"`
 }
 
 // A ConsumerGroup describes a consumer group that a partition coordinates.
