@@ -109,6 +109,9 @@ func (f *flags) params(o *server.Op) func() url.Values {
 func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 	f := newFlags(o.Command, strings.ToUpper(o.Summary[:1])+o.Summary[1:]+".\n"+o.About, io)
 	given := f.params(o)
+	if o.HasEffect() {
+		f.destructive()
+	}
 	return f.ask(args, func() string {
 		for _, p := range o.Params {
 			if p.Required && given().Get(p.Name) == "" {
@@ -125,7 +128,13 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 			}
 		}
 		response := json.RawMessage("{}")
-		if err := c.CallJSON(ctx, o.Method(), path, query, nil, &response); err != nil {
+		var err error
+		if o.HasEffect() {
+			err = f.change(ctx, c, o.Method(), path, query, nil, &response)
+		} else {
+			err = c.CallJSON(ctx, o.Method(), path, query, nil, &response)
+		}
+		if err != nil {
 			return err
 		}
 		var result any

@@ -163,6 +163,7 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 	if c.creds.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.creds.Token)
 	}
+	req.Header.Set("Prefer", api.PreferEffect)
 	body, held := content.(*heldBody)
 	if held {
 		req.ContentLength = body.rest.Size()
@@ -189,7 +190,7 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		return answer, err
 	}
 	defer answer.Body.Close()
-	var told api.AnswerError
+	var told failure
 	text, err := io.ReadAll(io.LimitReader(answer.Body, 64<<10))
 	if err == nil {
 		err = json.Unmarshal(text, &told)
@@ -206,7 +207,7 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // an answer; whoever wants another one asks again later
 		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true, told.Code}
 	}
-	return nil, &RemoteError{ParseOutcome(told.Outcome), told.Error, true, told.Code}
+	return nil, told.err()
 }
 
 const notAnAPI = "check the prefix in -http, and that the node's release has this operation"

@@ -15,21 +15,14 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/server"
 )
 
-// actions lists the operations that have a form, with the one whose result the form shows first.
-var actions = map[string]string{
-	"configureTopic": "topicSettings", "deleteTopic": "", "undeleteTopic": "", "moveReplica": "",
-	"configureQueue": "describeQueue", "redrive": "", "replayQueue": "", "pauseQueue": "", "resumeQueue": "", "cancelJob": "", "cancelScheduled": "",
-	"resetGroup": "", "seekGroup": "", "deleteGroup": "",
-	"deleteKeys": "", "breakLease": "",
-	"decommission": "planDecommission", "cancelDecommission": "", "backup": "",
-}
-
 // A form asks for the parameters of an operation, or shows its result.
 type form struct {
 	*server.Op
 	Fields  []field
 	Typed   string // what the operator must type; empty if nothing
 	Current string // the settings that it changes
+	Effect  string // what it does with these values
+	Shown   string // the values for which Effect was found
 	Error   *api.AnswerError
 	Result  string
 	Back    string
@@ -55,45 +48,81 @@ func (p *page) form() {
 			target = append(target, f.Name, f.Value)
 		}
 	}
-	if name := actions[p.Form.Name]; name != "" {
+	name := p.Form.Form.Shows
+	if name != "" {
 		p.load(name, target...)
+	}
+	if _, _, err := p.Form.Parse(p.formValues()); err == nil && p.Form.HasEffect() && p.May(p.Form.Name) {
+		_ = p.preview() // submitting the form reports an error
+	}
+	if name != "" {
 		p.loading.Wait()
 		p.Form.Current = describe(p.ops[name], p.Query, p.Parts[name].Data)
 	}
 }
 
+// formValues returns the parameters of the form's operation that have a value.
+func (p *page) formValues() url.Values {
+	values := maps.Clone(p.Query)
+	maps.DeleteFunc(values, func(name string, v []string) bool {
+		return name == "op" || name == "confirm" || name == "shown" || len(v) == 1 && v[0] == ""
+	})
+	return values
+}
+
+// preview puts the effect of the form's values into the form. It returns an error only if the
+// operation would be refused.
+func (p *page) preview() error {
+	values := p.formValues()
+	shown := values.Encode()
+	values.Set("timeout", partTimeout)
+	result, err := p.server.Call(p.w, p.r, p.Form.DryRun(), values)
+	effect, _ := result.(api.Effect)
+	switch {
+	case err == nil:
+	case server.ErrorOf(err).Outcome == stele.OutcomeRefused.String():
+		return err
+	default:
+		effect = api.Effect{Summary: "not known: " + err.Error()}
+	}
+	p.Form.Effect, p.Form.Shown = effect.Text(program), shown
+	return nil
+}
+
+// program is the name of the command in an effect.
+const program = "stele"
+
 // newForm sets p.Form, or responds that there is no such form.
 func (p *page) newForm() bool {
-	if _, ok := actions[p.Query.Get("op")]; !ok {
+	o, get := p.ops[p.Query.Get("op")], p.Query.Get
+	if o == nil || o.Form == nil {
 		http.NotFound(p.w, p.r)
 		return false
 	}
-	o, get := p.ops[p.Query.Get("op")], p.Query.Get
-	f := &form{Op: o, Typed: get(o.Confirm), Back: "./"}
+	f := &form{Op: o, Typed: get(o.Confirm), Back: backLink(o.Form.Back, p.Query)}
 	for _, param := range o.Params {
 		f.Fields = append(f.Fields, field{param, get(param.Name), param.InPath})
-	}
-	switch {
-	case get("queue") != "" && o.Name == "redrive":
-		f.Back = link("queue", "topic", get("topic"), "queue", get("queue"), "state", "dead")
-	case o.Name == "cancelScheduled":
-		f.Back = link("store", "kind", "schedule", "store", get("store"))
-	case get("queue") != "":
-		f.Back = link("queue", "topic", get("topic"), "queue", get("queue"))
-	case get("group") != "" && o.Name != "deleteGroup":
-		f.Back = link("group", "group", get("group"))
-	case o.Name == "deleteKeys":
-		f.Back = link("store", "kind", "kv", "store", get("store"))
-	case o.Name == "breakLease":
-		f.Back = link("store", "kind", "lease", "store", get("store"))
-	case get("topic") != "" && o.Name != "deleteTopic":
-		f.Back = link("topic", "topic", get("topic"))
 	}
 	p.template, p.Title, p.Form = "form", strings.ToUpper(o.Summary[:1])+o.Summary[1:], f
 	return true
 }
 
-// submit performs the operation of a form. After an error, it shows the form again.
+// backLink fills in the parameters of a Form's Back.
+func backLink(back string, given url.Values) string {
+	page, query, ok := strings.Cut(back, "?")
+	if !ok {
+		return page
+	}
+	var pairs []any
+	for param := range strings.SplitSeq(query, "&") {
+		name, value, _ := strings.Cut(param, "=")
+		pairs = append(pairs, name, cmp.Or(value, given.Get(name)))
+	}
+	return link(page, pairs...)
+}
+
+// submit performs the operation of a form. It shows the form again after an error, and if the
+// operator has not yet seen the effect of its values.
 func (p *page) submit() {
 	p.r.Body = http.MaxBytesReader(p.w, p.r.Body, 64<<10)
 	if err := p.r.ParseForm(); err != nil {
@@ -104,10 +133,13 @@ func (p *page) submit() {
 	if !p.newForm() {
 		return
 	}
-	f, values := p.Form, maps.Clone(p.Query)
-	maps.DeleteFunc(values, func(name string, v []string) bool {
-		return name == "op" || name == "confirm" || len(v) == 1 && v[0] == ""
-	})
+	f, values := p.Form, p.formValues()
+	if f.HasEffect() && p.Query.Has("shown") && p.Query.Get("shown") != values.Encode() {
+		if err := p.preview(); err != nil {
+			p.status, f.Error = server.StatusOf(err), new(server.ErrorOf(err))
+		}
+		return
+	}
 	if f.Confirm != "" && strings.TrimSpace(p.Query.Get("confirm")) != f.Typed {
 		p.status, f.Error = http.StatusBadRequest, &api.AnswerError{Error: "The name does not match.", Outcome: stele.OutcomeRefused.String()}
 		return
@@ -119,9 +151,12 @@ func (p *page) submit() {
 
 func (p *page) perform(values url.Values) error {
 	o := p.Form.Op
-	if o.Name != "backup" {
+	if !o.Streams() {
 		values.Set("timeout", "25s") // less than the server's limit for writing the response
-		result, err := p.server.Call(p.w, p.r, o, values)
+		result, effect, err := p.server.CallWithEffect(p.w, p.r, o, values)
+		if effect != nil {
+			p.Form.Effect = effect.Text(program)
+		}
 		if err == nil {
 			p.Form.Result = cmp.Or(describe(o, values, result), "Done.")
 		}

@@ -6,7 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -15,7 +17,8 @@ const backupType = "application/octet-stream"
 func backupOps() []declaration {
 	return append([]declaration{
 		streaming("backup", "POST /backup", Read, backupType, (*Server).backup,
-			"write a backup file\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(backupType),
+			"write a backup file\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(backupType).
+			needs(auth.Read, toReadBackedUp).form(overviewPage),
 		yields[api.RestoredBackup](streaming("restore", "POST /restore", Change, "", (*Server).restore,
 			"create the topics of the backup files in the body")).consumes(backupType),
 	}, archiveOps()...)
@@ -58,6 +61,17 @@ func (s *Server) untilStop(r *http.Request) (context.Context, func()) {
 type backupIn struct {
 	Topics     list `param:"topics" help:"<names> of the topics, a,b,c (default all)"`
 	AcceptLoss bool `param:"accept-loss" help:"continue after records that were removed before they were copied"`
+}
+
+// toReadBackedUp is the need to read the topics of a backupIn.
+func toReadBackedUp(s *Server, r request) []auth.Access {
+	all := onTopics(auth.Read, "topics")(s, r)
+	if len(all) == 0 {
+		for _, t := range s.node.Topics() {
+			all = append(all, permit.Of(auth.Read, t.Name))
+		}
+	}
+	return all
 }
 
 func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Request, in backupIn) error {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 type groupRef struct {
@@ -28,15 +29,17 @@ func groupOps() []declaration {
 			}),
 		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").command("group describe", printGroup),
 		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
-			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped. For a running group, use group seek.").command("group reset", nil).confirm("group"),
+			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped. For a running group, use group seek.").command("group reset", nil).confirm("group").needs(auth.Alter).form(groupPage),
 		unary("seekGroup", "POST /groups/{group}/seek", Change, (*Server).seekGroup,
-			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").command("group seek", nil).confirm("group"),
+			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").command("group seek", nil).confirm("group").needs(auth.Alter).form(groupPage),
 		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
-			"delete a group that has no members, and its offsets").command("group delete", nil).confirm("group"),
+			"delete a group that has no members, and its offsets").command("group delete", nil).confirm("group").needs(auth.Delete).form(overviewPage),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
-			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")),
+			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")).
+			needs(auth.Read, onTopics(auth.Read, "topic")),
 		yields[api.AnswerError](streaming("transformGroup", "POST /groups/{group}/transform", Change, ndjson, (*Server).transformGroup,
-			"copy records to other topics exactly once, as a member")),
+			"copy records to other topics exactly once, as a member")).
+			needs(auth.Read, onTopics(auth.Read, "topic"), onTopics(auth.Write, "to")),
 	}
 }
 

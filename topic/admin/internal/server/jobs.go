@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 func jobOps() []declaration {
@@ -24,7 +25,7 @@ func jobOps() []declaration {
 		unary("redrive", "POST "+queuePath+"/redrive", Change, (*Server).redrive, "send dead letters back to their queue\n"+
 			"Each letter is sent once, so it is safe to repeat. The exception is a single letter that is\n"+
 			"not the oldest of its partition: it stays listed, and is sent again by a later redrive.").
-			command("queue redrive", printRedriven).confirm("queue"),
+			command("queue redrive", printRedriven).confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(queuePage+"&state=dead"),
 	)
 }
 

@@ -22,8 +22,8 @@ func memberOps() []declaration {
 		unary("planDecommission", "GET"+leave, Describe, (*Server).planDecommission, "show the steps of a decommission, and what blocks them"),
 		unary("decommission", "POST"+leave, Change, (*Server).decommission,
 			"remove a node from the cluster\nIts replicas move to the others, and its directory can never return. If repeated, it returns the progress.").
-			status(http.StatusAccepted).confirm("member"),
-		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission"),
+			status(http.StatusAccepted).confirm("member").form(overviewPage).showing("planDecommission"),
+		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission").form(overviewPage),
 		unary("promote", "POST /members/{member}/promote", Change, (*Server).promote, "give a node its vote, or say why it has none yet\n"+
 			"A node asks for its vote itself, every two seconds, unless it is an observer.").command("promote", printDone),
 		unary("transferMetadata", "POST /metadata/leader", Change, (*Server).transferMetadata, "transfer the metadata's leadership"),

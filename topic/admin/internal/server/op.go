@@ -19,7 +19,11 @@ import (
 )
 
 // An Op declares an operation. Its route, access check, audit entry, command, console form and
-// OpenAPI description all follow from the declaration.
+// OpenAPI description all follow from the declaration:
+//
+//	unary(name, route, Change, call, text).effect(find).command("queue x", print).confirm("queue").needs(auth.Alter).form(queuePage)
+//
+// effect and command come first, since they know the types of the input and result.
 type Op struct {
 	Name    string // unique; the OpenAPI operation ID and the name in the audit log
 	Route   string // a pattern of http.ServeMux, with a method
@@ -38,19 +42,47 @@ type Op struct {
 	Print func(w io.Writer, in, out any)
 	// Confirm names the parameter that the console asks the operator to type.
 	Confirm string
+	// Form is set if the console has a form for it.
+	Form *Form
 
-	local  bool // it is served before the node has joined
+	does   auth.Operation // to the subject of its route
+	checks []need
+	find   func(*Server, context.Context, any) (api.Effect, error) // see effect
+	local  bool                                                    // it is served before the node has joined
 	in     reflect.Type
 	call   func(*Server, context.Context, any) (any, error)
 	stream func(*Server, context.Context, http.ResponseWriter, *http.Request, any) error
 	plain  func(*Server) http.Handler // takes any parameters
 }
 
-// Operations returns all declarations.
+// A Form describes the console's form for an operation.
+type Form struct {
+	// Back is the relative URL of the page to return to. A parameter without a value takes the form's.
+	Back string
+	// Shows names an operation on the same subject whose result the form shows first, if any.
+	Shows string
+}
+
+// The pages to which a form returns.
+const (
+	overviewPage = "./"
+	topicPage    = "topic?topic"
+	queuePage    = "queue?topic&queue"
+	groupPage    = "group?group"
+	kvPage       = "store?kind=kv&store"
+	leasePage    = "store?kind=lease&store"
+	schedulePage = "store?kind=schedule&store"
+)
+
+// Operations returns all declarations, and the dry runs of those with an effect.
 func Operations() (all []*Op) {
 	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), queueOps(), jobOps(), storeOps(),
 		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps()) {
-		all = append(all, d.op())
+		o := d.op()
+		all = append(all, o)
+		if o.HasEffect() {
+			all = append(all, o.DryRun())
+		}
 	}
 	return all
 }
@@ -72,7 +104,7 @@ func newOp[In any](name, route string, access Access, text string) *Op {
 	if body, ok := o.in.FieldByName("Body"); ok {
 		o.Body = body.Type
 	}
-	return o
+	return o.needs(map[Access]auth.Operation{Describe: auth.Describe, Read: auth.Read, Change: auth.Manage}[access])
 }
 
 // none is the input of an operation without parameters, or its result if it responds with 204.
@@ -104,6 +136,8 @@ func (t typed[In, Out]) command(name string, print func(io.Writer, In, Out)) typ
 
 func (o *Op) status(code int) *Op       { o.Status = code; return o }
 func (o *Op) confirm(param string) *Op  { o.Confirm = param; return o }
+func (o *Op) form(back string) *Op      { o.Form = &Form{Back: back}; return o }
+func (o *Op) showing(op string) *Op     { o.Form.Shows = op; return o }
 func (o *Op) consumes(media string) *Op { o.Consumes = media; return o }
 
 // streaming declares an operation that writes its own response, of the given media type. Its
@@ -115,6 +149,9 @@ func streaming[In any](name, route string, access Access, media string, serve fu
 	}
 	return o
 }
+
+// Streams reports whether the operation is performed with Stream, and not with Call.
+func (o *Op) Streams() bool { return o.stream != nil }
 
 // yields declares the type of the JSON values that a streaming operation writes.
 func yields[Out any](o *Op) *Op { o.Result = reflect.TypeFor[Out](); return o }
@@ -153,20 +190,34 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 	if o.stream != nil {
 		return s.Stream(w, r, o, values)
 	}
-	result, err := s.Call(w, r, o, values)
+	result, effect, err := s.CallWithEffect(w, r, o, values)
 	switch {
+	case err != nil && effect != nil:
+		s.lastOfConnection(w)
+		writeJSON(w, StatusOf(err), withEffect(ErrorOf(err), effect))
+		return sent(err)
 	case err != nil:
-	case o.Result == nil:
-		w.WriteHeader(o.Status)
+	case o.Result != nil:
+		writeJSON(w, o.Status, withEffect(result, effect))
+	case effect != nil && strings.Contains(r.Header.Get("Prefer"), api.PreferEffect):
+		writeJSON(w, http.StatusOK, api.WithEffect{Effect: effect})
 	default:
-		writeJSON(w, o.Status, result)
+		w.WriteHeader(o.Status)
 	}
 	return err
 }
 
 // Call performs an operation with one result for the user of r. It uses w only to read a Body.
-func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (result any, err error) {
-	err = s.perform(w, r, o, values, func(ctx context.Context, in any) (err error) {
+func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (any, error) {
+	result, _, err := s.CallWithEffect(w, r, o, values)
+	return result, err
+}
+
+// CallWithEffect is Call, and also returns the effect of an operation that declares one, unless it
+// is known to have done nothing.
+func (s *Server) CallWithEffect(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (result any, effect *api.Effect, err error) {
+	err = s.perform(w, r, o, values, func(ctx context.Context, in any, found *api.Effect) (err error) {
+		effect = found
 		result, err = o.call(s, context.WithValue(ctx, requestKey{}, r), in)
 		if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" { // a failure with status 200
 			return sent(&requestError{http.StatusOK, stele.OutcomeUnknown, a.Error})
@@ -176,16 +227,26 @@ func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.
 	if WasSent(err) {
 		err = nil
 	}
-	return result, err
+	if err != nil && outcomeOf(err) != stele.OutcomeUnknown {
+		effect = nil
+	}
+	subject := o.onSubject(s, request{Values: values})[0]
+	if effect != nil {
+		effect = new(s.visible(r, subject, *effect))
+	}
+	if dry, ok := result.(api.Effect); ok && err == nil {
+		result = s.visible(r, subject, dry)
+	}
+	return result, effect, err
 }
 
 // Stream performs a streaming operation for the user of r.
 func (s *Server) Stream(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) error {
-	return s.perform(w, r, o, values, func(ctx context.Context, in any) error { return o.stream(s, ctx, w, r, in) })
+	return s.perform(w, r, o, values, func(ctx context.Context, in any, _ *api.Effect) error { return o.stream(s, ctx, w, r, in) })
 }
 
 // perform checks access and input, and calls do between two audit entries.
-func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values url.Values, do func(context.Context, any) error) error {
+func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values url.Values, do func(context.Context, any, *api.Effect) error) error {
 	user := UserOf(r.Context())
 	fields := []zap.Field{zap.String("user", user.Name), zap.String("from", r.RemoteAddr), zap.String("operation", o.Name)}
 	if user.Access < o.Access {
@@ -210,16 +271,21 @@ func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values u
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	if err := s.authorize(r, func() []auth.Access { return s.needs(o, values, body) }); err != nil {
+	if err := s.authorize(r, o, request{values, body}); err != nil {
 		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, body)), zap.Error(err))...)
 		return err
+	}
+	var effect *api.Effect
+	if o.HasEffect() { // logged first, so that the old values survive a crash
+		effect = s.effectBefore(ctx, o, in, timeout)
+		fields = append(fields, effectField(effect))
 	}
 	if o.Access > Describe {
 		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
 		s.log.Info("request started", fields...)
 		defer func() { s.log.Info("request ended", append(fields, outcomeFields(err)...)...) }()
 	}
-	if err = do(ctx, in); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
+	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))
 	}
 	return err

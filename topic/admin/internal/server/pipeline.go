@@ -6,7 +6,9 @@ import (
 	"net/http"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 // A waiter waits for the delivery of stored records.
@@ -14,13 +16,26 @@ type waiter interface{ Wait(context.Context) error }
 
 func pipelineOps() []declaration {
 	return []declaration{
-		unary("transact", "POST /transactions", Change, storing("committed", (*Server).transact), "write to several topics atomically"),
-		unary("accept", "POST /ingress", Change, storing("accepted", (*Server).acceptRecords), "store records for one topic on this node, which delivers them later"),
-		unary("flushIngress", "POST /ingress/flush", Change, (*Server).flushIngress, "wait until a node has delivered the records that it accepted").command("flush", printDone),
+		unary("transact", "POST /transactions", Change, storing("committed", (*Server).transact), "write to several topics atomically").needsOnly(toWriteRecords),
+		unary("accept", "POST /ingress", Change, storing("accepted", (*Server).acceptRecords), "store records for one topic on this node, which delivers them later").
+			needsOnly(toWriteRecords),
+		unary("flushIngress", "POST /ingress/flush", Change, (*Server).flushIngress, "wait until a node has delivered the records that it accepted").command("flush", printDone).
+			needs(auth.Describe),
 	}
 }
 
 type writeIn struct{ Body api.WriteRequest }
+
+// toWriteRecords is the need to write to the topics of a writeIn.
+func toWriteRecords(_ *Server, r request) (all []auth.Access) {
+	records := r.body.(*api.WriteRequest).Records
+	for i, record := range records {
+		if i == 0 || record.Topic != records[i-1].Topic {
+			all = append(all, permit.Of(auth.Write, record.Topic))
+		}
+	}
+	return all
+}
 
 // storing returns an operation that stores the records of an api.WriteRequest.
 func storing(verb string, store func(*Server, context.Context, []api.TextRecord) (waiter, error)) func(*Server, context.Context, writeIn) (api.OrderAnswer, error) {

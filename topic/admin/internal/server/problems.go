@@ -47,8 +47,7 @@ func (s *Server) mayRead(r *http.Request, of stele.ProblemSubject) bool {
 		return false
 	}
 	for _, a := range detailNeeds(of) {
-		a.User, a.TLS, a.Via = UserOf(r.Context()).Name, r.TLS, auth.Admin
-		if s.gate.Restricts() && !s.gate.Allows(r.Context(), a) { // a withheld detail is not counted as a denial
+		if !s.allows(r, a) {
 			return false
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 type queueRef struct {
@@ -34,19 +36,32 @@ func queueOps() []declaration {
 			"list the work queues of all topics\nIt needs no quorum: it adds up what the reachable members report.").command("queues", printAllQueues),
 		unary("listQueues", "GET /topics/{topic}/queues", Describe, (*Server).listQueues, "show the status of a topic's queues"),
 		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").command("queue describe", printFields),
-		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue"),
+		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").needs(auth.Create, queueSettingNeeds),
 		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
 			"change some of a queue's settings\nThe others are written back as they were read, and 0 selects the default.\n"+
-				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").command("queue configure", printFields).confirm("queue"),
-		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").confirm("queue"),
-		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs"),
-		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs"),
-		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject), "send leased jobs to the dead-letter topic"),
-		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue"),
-		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases"),
+				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").command("queue configure", printFields).confirm("queue").
+			needs(auth.Alter, queueSettingNeeds).form(queuePage).showing("describeQueue"),
+		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").confirm("queue").needs(auth.Delete),
+		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs").needs(auth.Read),
+		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs").needs(auth.Read),
+		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject), "send leased jobs to the dead-letter topic").needs(auth.Read),
+		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue").needs(auth.Read),
+		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases").needs(auth.Read),
 		unary("replayQueue", "POST "+queuePath+"/replay", Change, (*Server).replay,
-			"restart a queue at a position\nLater jobs are delivered again, and earlier ones are skipped.").confirm("queue"),
+			"restart a queue at a position\nLater jobs are delivered again, and earlier ones are skipped.").confirm("queue").needs(auth.Alter).form(queuePage),
 	}
+}
+
+// queueSettingNeeds is the need of settings with which a queue copies or deletes records.
+func queueSettingNeeds(s *Server, r request) (all []auth.Access) {
+	if r.Get("dead-letter") != "" {
+		all = append(all, auth.Access{Operation: auth.Read, Topic: r.Get("topic"), Queue: r.Get("queue")})
+		all = append(all, onTopics(auth.Write, "dead-letter")(s, r)...)
+	}
+	if deletes, _ := strconv.ParseBool(r.Get("delete-finished")); deletes {
+		all = append(all, onTopics(auth.Delete, "topic")(s, r)...)
+	}
+	return all
 }
 
 type createQueueIn struct {

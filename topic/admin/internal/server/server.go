@@ -18,7 +18,6 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/topic/auth"
 )
 
 const (
@@ -64,7 +63,7 @@ func New(node *stele.Node, config Config) *Server {
 		}
 		h := o.plain(s)
 		s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error {
-			err := s.authorize(r, func() []auth.Access { return s.needs(o, nil, nil) })
+			err := s.authorize(r, o, request{})
 			if err == nil {
 				h.ServeHTTP(w, r)
 			}

@@ -29,12 +29,12 @@ func nodeOps() []declaration {
 		local,
 		problems,
 		plain("ready", "GET /ready", jsonType, func(s *Server) http.Handler { return http.HandlerFunc(s.ready) },
-			"report whether the node can serve\nThe status is 200 or 503, and the body has a code and a reason."),
+			"report whether the node can serve\nThe status is 200 or 503, and the body has a code and a reason.").needsOnly(),
 		plain("inSync", "GET /in-sync", jsonType, func(s *Server) http.Handler { return s.node.InSyncHandler() },
-			"report whether the node has caught up, so that another may stop\nThe status is 200 or 503."),
-		plain("metrics", "GET /metrics", "text/plain", (*Server).metrics, "serve Prometheus metrics, if they are configured"),
+			"report whether the node has caught up, so that another may stop\nThe status is 200 or 503.").needsOnly(),
+		plain("metrics", "GET /metrics", "text/plain", (*Server).metrics, "serve Prometheus metrics, if they are configured").needsOnly(),
 		plain("statusPage", "GET "+pagePath, "text/html", func(s *Server) http.Handler { return statuspage.Handler(s.node) }, "serve the status page"),
-		plain("openAPI", "GET /openapi.json", jsonType, func(*Server) http.Handler { return http.HandlerFunc(serveOpenAPI) }, "serve this description"),
+		plain("openAPI", "GET /openapi.json", jsonType, func(*Server) http.Handler { return http.HandlerFunc(serveOpenAPI) }, "serve this description").needsOnly(),
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 type topicRef struct {
@@ -27,15 +28,15 @@ func topicOps() []declaration {
 	return []declaration{
 		unary("listTopics", "GET /topics", Describe, (*Server).listTopics, "list the topics").command("topics", printTopics),
 		unary("describeTopic", "GET /topics/{topic}", Describe, (*Server).describeTopic, "describe a topic"),
-		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic, "create a topic\nThe body and all its fields are optional.").status(http.StatusCreated),
+		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic, "create a topic\nThe body and all its fields are optional.").status(http.StatusCreated).needs(auth.Create),
 		unary("deleteTopic", "DELETE /topics/{topic}", Change, (*Server).deleteTopic,
-			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").confirm("topic"),
+			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").confirm("topic").needs(auth.Delete).form(overviewPage),
 		unary("undeleteTopic", "POST /topics/{topic}/undelete", Change, (*Server).undeleteTopic,
-			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted),
-		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count"),
-		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits"),
+			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted).needs(auth.Delete).form(topicPage),
+		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count").needs(auth.Alter),
+		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").needs(auth.Alter),
 		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic, "remove superseded records from a compacted topic now").
-			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }),
+			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }).needs(auth.Alter),
 	}
 }
 

@@ -1,0 +1,112 @@
+package server
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"reflect"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/auth"
+)
+
+// effect declares that the operation deletes, skips or resets. find changes nothing, and says what
+// the operation would do now. From it follow a dry run, the question that the command and console
+// ask, and the effect in the result and the audit log. See detachEffect for an example.
+//
+// An error of find fails a dry run, but never the operation, which may be what repairs the cause.
+func (t typed[In, Out]) effect(find func(*Server, context.Context, In) (api.Effect, error)) typed[In, Out] {
+	t.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) { return find(s, ctx, *in.(*In)) }
+	return t
+}
+
+// HasEffect reports whether the operation declares an effect.
+func (o *Op) HasEffect() bool { return o.find != nil }
+
+// DryRun returns the operation that reports the effect of o. It needs the same access.
+func (o *Op) DryRun() *Op {
+	dry := *o
+	dry.Name, dry.Route = o.Name+"DryRun", o.Method()+" "+api.DryRun+o.Path()
+	dry.Summary, dry.About = "show the effect of "+o.Name+", and change nothing", ""
+	dry.Status, dry.Result = http.StatusOK, reflect.TypeFor[api.Effect]()
+	dry.Command, dry.Print, dry.Confirm, dry.Form, dry.find = "", nil, "", nil, nil
+	dry.call = func(s *Server, ctx context.Context, in any) (any, error) { return o.find(s, ctx, in) }
+	return &dry
+}
+
+// effectWait bounds the time for which finding its effect delays an operation.
+const effectWait = 3 * time.Second
+
+// effectBefore returns the effect of an operation that is about to begin. It leaves the operation
+// most of its timeout.
+func (s *Server) effectBefore(ctx context.Context, o *Op, in any, timeout time.Duration) *api.Effect {
+	ctx, cancel := context.WithTimeout(ctx, min(effectWait, timeout/3))
+	defer cancel()
+	e, err := o.find(s, ctx, in)
+	if err != nil {
+		e = api.Effect{Summary: "not known (" + classOf(err).code + ")"} // the error's text may quote a key
+	}
+	return &e
+}
+
+// withoutPrivate returns e without keys and values.
+func withoutPrivate(e api.Effect) api.Effect {
+	if e.Private {
+		e.Old, e.Undo = nil, nil
+	}
+	return e
+}
+
+func effectField(e *api.Effect) zap.Field { return zap.Reflect("effect", withoutPrivate(*e)) }
+
+// visible returns what the user of r may see of the effect of an operation on subject.
+func (s *Server) visible(r *http.Request, subject auth.Access, e api.Effect) api.Effect {
+	subject.Operation = auth.Read
+	if e.Private && !s.allows(r, subject) {
+		e = withoutPrivate(e)
+		e.Notes = append(slices.Clip(e.Notes), "the old values need read access")
+	}
+	if len(e.Dependents) > 0 && !s.allows(r, auth.Access{Operation: auth.Describe}) {
+		e.Dependents = []string{api.Plural(len(e.Dependents), "object", "objects") + ", whose names need access to describe the cluster"}
+	}
+	return e
+}
+
+// withEffect returns the JSON object of a result or error, with the field effect.
+func withEffect(v any, e *api.Effect) any {
+	if e == nil {
+		return v
+	}
+	var text bytes.Buffer
+	enc := json.NewEncoder(&text)
+	enc.SetEscapeHTML(false)
+	_ = enc.Encode(v) // results always encode
+	text.Truncate(text.Len() - len("}\n"))
+	if text.Len() > len("{") {
+		text.WriteByte(',')
+	}
+	text.WriteString(`"effect":`)
+	_ = enc.Encode(e)
+	text.WriteByte('}')
+	return json.RawMessage(text.Bytes())
+}
+
+// A refusal is the error of a dry run whose operation would be refused.
+type refusal struct {
+	*requestError
+	reason error
+}
+
+func (r refusal) Unwrap() []error { return []error{r.requestError, r.reason} }
+
+// refused returns a refusal for a reason of the library, such as stele.ErrNotAttached.
+func refused(reason error) error {
+	return refusal{&requestError{cmp.Or(classOf(reason).status, http.StatusBadRequest), stele.OutcomeRefused, reason.Error()}, reason}
+}
