@@ -18,7 +18,7 @@ var (
 	}
 	NodeDegraded = &Kind{
 		Code: "node_degraded", Title: "Node {node} is degraded",
-		Advice: "Remove the cause that the detail gives. For a full disk, free space or run `stele retain`, `trim` or `delete`.",
+		Advice: "Remove the cause that the detail gives: synchronize a wrong clock, repair a broken link, check the disk, or fix a callback that blocks.",
 	}
 	NodeOutdated = &Kind{
 		Code: "node_outdated", Title: "Node {node} runs a release that sends no status", Advice: "Upgrade it.",
@@ -57,11 +57,11 @@ var (
 	}
 	MessageIDsCrowded = &Kind{
 		Code: "message_ids_crowded", Title: "Topic {topic} has little room for message IDs",
-		Advice: "Shorten its deduplication window, or add partitions.",
+		Advice: "Shorten its deduplication window with `stele configure`, or add partitions with `stele resize`.",
 	}
 	DataQuarantined = &Kind{
 		Code: "data_quarantined", Title: "Node {node} has data in quarantine that needs a decision",
-		Advice: "Run `stele quarantine list` on that node, and restore or delete each entry.",
+		Advice: "Run `stele quarantine list` against that node, and save what you need with `stele quarantine restore`. Then run `stele quarantine reclaim`; if it refuses, stop the node and give it `-dir` and `-yes`.",
 	}
 	ArchiveBehind = &Kind{
 		Code: "archive_behind", Title: "The archive is behind",
@@ -105,6 +105,42 @@ var (
 	}
 )
 
+// The problems of a node's storage, deliveries and membership, which it puts in its List.
+var (
+	DiskLow = &Kind{
+		Code: "disk_low", After: time.Minute, Title: "The disk of node {node} is running out",
+		Advice: "Free or add space, add a node, or remove records with `stele retain`, `trim` or `delete`.",
+	}
+	DiskFull = &Kind{
+		Code: "disk_full", Critical: true, Title: "The disk of node {node} is full, so it rejects writes",
+		Advice: DiskLow.Advice,
+	}
+	RetentionHeld = &Kind{
+		Code: "retention_held", After: time.Minute, Title: "Topic {topic} must keep records that its retention would remove",
+		Advice: "Let the holder that the detail names catch up, or remove it. See `stele queues` and `stele attachments -topic {topic}`.",
+	}
+	CleanupFailing = &Kind{
+		Code: "cleanup_failing", After: time.Minute, Title: "Retention, compaction or snapshots of {topic} keep failing",
+		Advice: "Remove the cause that the detail gives. The log grows until then.",
+	}
+	DeliveryFailing = &Kind{
+		Code: "delivery_failing", After: time.Minute, Title: "Node {node} cannot deliver records to topic {topic}",
+		Advice: "Remove the cause that the detail gives; the records wait until then. If the topic was deleted by mistake, run `stele undelete -topic {topic}`.",
+	}
+	UpgradeUnfinished = &Kind{
+		Code: "upgrade_unfinished", After: time.Hour, Title: "Node {node} keeps the cluster version from rising",
+		Advice: "Upgrade it. Once you need no rollback, restart it without `MaxVersion`.",
+	}
+	DecommissionStuck = &Kind{
+		Code: "decommission_stuck", After: time.Minute, Title: "The decommission of node {node} cannot finish",
+		Advice: "Remove the cause that the detail gives, or run `stele decommission -name {node} -cancel`.",
+	}
+	JoinRefused = &Kind{
+		Code: "join_refused", Title: "The cluster refuses node {node}",
+		Advice: "Correct what the detail names and restart that node, or stop it. The entry ends ten minutes after its last attempt at the latest.",
+	}
+)
+
 // The problems that components put in their node's List.
 var (
 	WorkerFailing = &Kind{
@@ -145,7 +181,7 @@ var (
 	}
 	CredentialsInvalid = &Kind{
 		Code: "credentials_invalid", OfClients: true, Title: "Node {node} cannot reload its certificates or secrets",
-		Advice: "Correct the file that the detail names. The node uses the last valid contents, and cannot restart until then.",
+		Advice: "Remove the cause that the detail or the node's log gives. The node uses the last valid credentials, and cannot restart until then.",
 	}
 	RulesInvalid = &Kind{
 		Code: "rules_invalid", Title: "The rules file of node {node} is invalid",
@@ -160,6 +196,11 @@ var Kinds = []*Kind{
 	NodeNotReady,
 	NodeDegraded,
 	NodeOutdated,
+	DiskLow,
+	DiskFull,
+	UpgradeUnfinished,
+	DecommissionStuck,
+	JoinRefused,
 	PartitionsLost,
 	PartitionsOffline,
 	PartitionsUnreported,
@@ -167,6 +208,9 @@ var Kinds = []*Kind{
 	PartitionsImpaired,
 	PartitionsLagging,
 	MoveStuck,
+	RetentionHeld,
+	CleanupFailing,
+	DeliveryFailing,
 	MachineStopped,
 	MessageIDsCrowded,
 	DataQuarantined,

@@ -1,6 +1,7 @@
 package problem
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -11,11 +12,9 @@ import (
 const (
 	// PerCode bounds the problems of one code that a node reports.
 	PerCode = 32
-	// A client repeats its problems every ClientInterval, and a member forgets them after clientLapse.
-	ClientInterval = 10 * time.Second
-	clientLapse    = 3 * ClientInterval
-	// clientsPerUser bounds the clients of one user whose problems a member keeps.
-	clientsPerUser = 64
+	// noteLapse is how long a problem lasts after the last call of Note, and maxNotes bounds such problems.
+	noteLapse = 10 * time.Minute
+	maxNotes  = 1024
 )
 
 // A List holds the problems that a node's components and its clients have reported. It is safe for concurrent
@@ -25,8 +24,10 @@ type List struct {
 
 	mu      sync.Mutex
 	failing map[*Tracker]entry
-	clients map[string]map[uint64]fromClient // by user and node ID
-	derived map[key]time.Time                // when Date first saw each problem
+	found   map[key]entry // by the last call of SetFound
+	notes   map[key]note
+	clients map[string]*userClients
+	derived map[key]time.Time // when Date first saw each problem
 }
 
 type entry struct {
@@ -34,14 +35,14 @@ type entry struct {
 	after time.Duration
 }
 
-type fromClient struct {
-	problems []Problem
-	received time.Time
+type note struct {
+	Problem
+	last time.Time
 }
 
 // NewList returns the empty list of the node with a name.
 func NewList(node string) *List {
-	return &List{node: node, failing: map[*Tracker]entry{}, clients: map[string]map[uint64]fromClient{}}
+	return &List{node: node, failing: map[*Tracker]entry{}, notes: map[key]note{}, clients: map[string]*userClients{}}
 }
 
 // A Tracker reports at most one problem, for the loop that owns it. That must call End before it returns. The
@@ -81,15 +82,68 @@ func (t *Tracker) End() {
 	}
 }
 
+// SetFound replaces the problems that the node finds by looking at its own state. Each is listed once all calls
+// have had it for its kind's After.
+func (l *List) SetFound(all []Problem) {
+	now, found := clock.System().Now(), make(map[key]entry, len(all))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range all {
+		p.Since = now
+		if last, ok := l.found[p.key()]; ok {
+			p.Since = last.Since
+		}
+		found[p.key()] = entry{p, kindOf(p.Code).After}
+	}
+	l.found = found
+}
+
+// Note reports an event whose end the node may never see, such as a peer's attempt. The problem lasts until
+// Forget, or for ten minutes after the last event.
+func (l *List) Note(k *Kind, s Subject, detail string) {
+	if l == nil {
+		return
+	}
+	now, p := clock.System().Now(), k.Of(s, detail)
+	p.Since = now
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.forgetNotesLocked(now)
+	last, known := l.notes[p.key()]
+	if known {
+		p.Since = last.Since
+	}
+	if known || len(l.notes) < maxNotes {
+		l.notes[p.key()] = note{p, now}
+	}
+}
+
+// Forget ends a problem of Note, if there is one.
+func (l *List) Forget(k *Kind, s Subject) {
+	if l != nil {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.notes, key{k.Code, s})
+	}
+}
+
+func (l *List) forgetNotesLocked(now time.Time) {
+	maps.DeleteFunc(l.notes, func(_ key, n note) bool { return now.Sub(n.last) > noteLapse })
+}
+
 // Own returns the problems of this node's components.
 func (l *List) Own() []Problem {
 	now := clock.System().Now()
 	var all []Problem
 	l.mu.Lock()
-	for _, e := range l.failing {
+	for _, e := range slices.AppendSeq(slices.Collect(maps.Values(l.failing)), maps.Values(l.found)) {
 		if now.Sub(e.Since) >= e.after {
 			all = append(all, e.Problem)
 		}
+	}
+	l.forgetNotesLocked(now)
+	for _, n := range l.notes {
+		all = append(all, n.Problem)
 	}
 	l.mu.Unlock()
 	return Limit(Merge(all), PerCode)
@@ -97,59 +151,26 @@ func (l *List) Own() []Problem {
 
 // All returns the problems of this node's components and of its clients.
 func (l *List) All() []Problem {
-	all := l.Own()
+	all, unlisted := l.Own(), map[string]int{}
 	l.mu.Lock()
 	l.forgetClientsLocked()
-	for _, clients := range l.clients {
-		for _, c := range clients {
+	for _, u := range l.clients {
+		for _, c := range u.listed {
 			all = append(all, c.problems...)
+		}
+		for _, c := range u.counted {
+			for code, n := range c.counts {
+				unlisted[code] += n
+			}
 		}
 	}
 	l.mu.Unlock()
-	return Limit(Merge(all), PerCode)
-}
-
-// SetClient replaces the problems of a client. The severity, title and advice are this node's, so that a client
-// cannot make an operator run a command of its choice. The detail names the user, if there is one.
-func (l *List) SetClient(user string, client uint64, reported []Problem) {
-	var problems []Problem
-	for _, r := range Limit(reported, PerCode) {
-		i := slices.IndexFunc(Kinds, func(k *Kind) bool { return k.Code == r.Code && k.OfClients })
-		if i < 0 {
-			continue
-		}
-		if user != "" {
-			r.Detail = "reported by user " + quote(user) + ": " + r.Detail
-		}
-		p := Kinds[i].Of(r.Subject, r.Detail)
-		p.Since, p.More = r.Since, max(r.More, 0)
-		problems = append(problems, p)
+	all = Limit(Merge(all), PerCode)
+	for i, p := range slices.Backward(all) {
+		all[i].More += unlisted[p.Code]
+		delete(unlisted, p.Code)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.clients[user], client)
-	l.forgetClientsLocked()
-	if len(problems) == 0 || len(l.clients[user]) >= clientsPerUser {
-		return
-	}
-	if l.clients[user] == nil {
-		l.clients[user] = map[uint64]fromClient{}
-	}
-	l.clients[user][client] = fromClient{problems, clock.System().Now()}
-}
-
-func (l *List) forgetClientsLocked() {
-	now := clock.System().Now()
-	for user, clients := range l.clients {
-		for id, c := range clients {
-			if now.Sub(c.received) > clientLapse {
-				delete(clients, id)
-			}
-		}
-		if len(clients) == 0 {
-			delete(l.clients, user)
-		}
-	}
+	return all
 }
 
 // Date gives each derived problem that has no start time the one from which all calls of Date have seen it.

@@ -28,6 +28,16 @@ type Kind struct {
 	OfClients bool
 }
 
+// kindOf returns the kind with a code, or nil.
+func kindOf(code string) *Kind {
+	for _, k := range Kinds {
+		if k.Code == code {
+			return k
+		}
+	}
+	return nil
+}
+
 // A Subject is what a problem is about. The zero value is the cluster. Its field names are part of the wire format.
 type Subject struct {
 	Node, Topic, Queue, Group, Worker string `json:",omitempty"`

@@ -64,6 +64,69 @@ func TestClientsChooseNoAdviceAndLapse(t *testing.T) {
 	})
 }
 
+func TestClientsBeyondTheLimitAreCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const clients = 3 * clientsPerUser
+		a, b := NewList("a"), NewList("b")
+		send := func(l *List, id int, k *Kind) {
+			l.SetClient("mailer", uint64(id), []Problem{{Code: k.Code, Subject: Subject{Node: fmt.Sprint(id)}}})
+		}
+		counts := func() map[string]int {
+			counts := map[string]int{}
+			for _, p := range Limit(Merge(append(a.All(), b.All()...)), PerCode) {
+				counts[p.Code] += 1 + p.More
+			}
+			return counts
+		}
+		for range 2 { // the members hear of the clients in different orders, and again and again
+			for id := range clients {
+				send(a, id, WorkerFailing)
+				send(b, clients-1-id, WorkerFailing)
+			}
+			send(a, clients, CertificateExpired)
+			send(b, clients, CertificateExpired)
+		}
+		require.Equal(t, map[string]int{WorkerFailing.Code: clients, CertificateExpired.Code: 1}, counts())
+		a.SetClient("mailer", clients-1, nil)
+		b.SetClient("mailer", clients-1, nil)
+		require.Equal(t, clients-1, counts()[WorkerFailing.Code])
+		time.Sleep(clientLapse + 1)
+		require.Empty(t, counts())
+		require.Empty(t, a.clients)
+	})
+}
+
+func TestFoundProblemsAreListedOnceTheyHaveLasted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := NewList("a")
+		look := func(found ...Problem) []Problem {
+			time.Sleep(DiskLow.After / 2)
+			l.SetFound(found)
+			return l.All()
+		}
+		low := DiskLow.Of(Subject{Node: "a"}, "")
+		for range 2 {
+			require.Empty(t, look(low))
+			require.Empty(t, look(low))
+			require.Len(t, look(low), 1)
+			require.Empty(t, look())
+		}
+	})
+}
+
+func TestNotesLapse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, began := NewList("a"), time.Now()
+		for range 2 {
+			l.Note(JoinRefused, Subject{Node: "b"}, "")
+			time.Sleep(noteLapse)
+			require.Equal(t, began, l.All()[0].Since)
+		}
+		time.Sleep(1)
+		require.Empty(t, l.All())
+	})
+}
+
 func TestDerivedProblemsKeepTheirStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewList("a")

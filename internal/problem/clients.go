@@ -1,0 +1,100 @@
+package problem
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+const (
+	// A client repeats its problems every ClientInterval, and a member forgets them after clientLapse.
+	ClientInterval = 10 * time.Second
+	clientLapse    = 3 * ClientInterval
+	// A member keeps the problems of clientsPerUser clients of one user, and counts those of countedPerUser more.
+	clientsPerUser = 64
+	countedPerUser = 10_000
+)
+
+// userClients holds the clients of one user that have problems, by node ID.
+type userClients struct {
+	listed, counted map[uint64]fromClient
+}
+
+type fromClient struct {
+	problems []Problem      // nil if they are only counted
+	counts   map[string]int // by code
+	received time.Time
+}
+
+// SetClient replaces the problems of a client. The severity, title and advice are this node's, so that a client
+// cannot make an operator run a command of its choice. The detail names the user, if there is one.
+func (l *List) SetClient(user string, client uint64, reported []Problem) {
+	c := fromClient{counts: map[string]int{}, received: clock.System().Now()}
+	for _, r := range Limit(reported, PerCode) {
+		k := kindOf(r.Code)
+		if k == nil || !k.OfClients {
+			continue
+		}
+		if user != "" {
+			r.Detail = "reported by user " + quote(user) + ": " + r.Detail
+		}
+		p := k.Of(r.Subject, r.Detail)
+		p.Since, p.More = r.Since, min(max(r.More, 0), maxMore)
+		c.problems = append(c.problems, p)
+		c.counts[p.Code] += 1 + p.More
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := l.clients[user]
+	if u == nil {
+		u = &userClients{map[uint64]fromClient{}, map[uint64]fromClient{}}
+		l.clients[user] = u
+	}
+	delete(u.listed, client)
+	delete(u.counted, client)
+	if len(c.problems) > 0 {
+		u.listed[client] = c
+	}
+	if len(u.listed) > clientsPerUser {
+		u.unlistOne()
+	}
+}
+
+// maxMore bounds what a client says of the problems that it left out, so that sums do not overflow.
+const maxMore = 100_000
+
+// unlistOne keeps only the counts of one client. It takes the highest ID, so that all members list the same
+// clients, but never the only client with some code.
+func (u *userClients) unlistOne() {
+	holders := map[string]int{}
+	for _, c := range u.listed {
+		for code := range c.counts {
+			holders[code]++
+		}
+	}
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(u.listed))) {
+		c := u.listed[id]
+		if slices.ContainsFunc(c.problems, func(p Problem) bool { return holders[p.Code] == 1 }) {
+			continue
+		}
+		delete(u.listed, id)
+		if len(u.counted) < countedPerUser {
+			u.counted[id] = fromClient{counts: c.counts, received: c.received}
+		}
+		return
+	}
+}
+
+func (l *List) forgetClientsLocked() {
+	now := clock.System().Now()
+	lapsed := func(_ uint64, c fromClient) bool { return now.Sub(c.received) > clientLapse }
+	for user, u := range l.clients {
+		maps.DeleteFunc(u.listed, lapsed)
+		maps.DeleteFunc(u.counted, lapsed)
+		if len(u.listed)+len(u.counted) == 0 {
+			delete(l.clients, user)
+		}
+	}
+}
