@@ -211,7 +211,7 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // an unreachable learner must time out before it can be promoted
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // raft measures this in ticks
 		}),
-		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.moveBlock,
+		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.moveBlock, Problems: n.problems,
 		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
 		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
 	}

@@ -2,6 +2,7 @@ package stele
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -100,6 +101,34 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	}
 	s.Problems = problem.Limit(problem.Merge(all), problem.PerCode)
 	return s
+}
+
+// callbackPatience is how long a callback of Config.Events may run before its node counts as degraded.
+const callbackPatience = time.Minute
+
+// findProblems returns what a member's own state shows, given the size of its logs. Every survey asks for it.
+func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
+	p, self := n.parts.Load(), problem.Subject{Node: n.Name()}
+	if p == nil || n.client != nil {
+		return nil
+	}
+	if space := n.disk.space.Load(); space != nil {
+		all = status.DiskProblems(self, *space, logBytes)
+	}
+	if busy := n.events.busy(); busy > callbackPatience {
+		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v", busy.Round(time.Second))))
+	}
+	for _, name := range n.outdatedMembers() {
+		all = append(all, problem.UpgradeUnfinished.Of(problem.Subject{Node: name}, fmt.Sprintf("the cluster has version %d", p.meta.ClusterVersion())))
+	}
+	if p.meta.GroupStatus().Role.IsLeader() { // only it knows what a step waits for
+		for _, at := range p.decommissions() {
+			if at.Step == StepBacklog || slices.ContainsFunc(at.Blocked, func(b Block) bool { return b.Code != BlockBusy }) {
+				all = append(all, problem.DecommissionStuck.Of(problem.Subject{Node: at.Name}, at.String()))
+			}
+		}
+	}
+	return all
 }
 
 // surveyInterval is how often a member surveys the cluster unasked, for start times and the metric.

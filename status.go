@@ -78,6 +78,7 @@ func (n *Node) report() (r status.Report) {
 		r.Machines = p.states.Status()
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
+	n.problems.SetFound(append(r.Problems, n.findProblems(r.LogBytes)...))
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
 	r.Clients, r.Stop, r.Problems = n.net.Clients(), n.turn.State(), n.problems.All()
 	for _, l := range n.net.Links() {

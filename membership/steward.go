@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -34,6 +35,8 @@ type StewardConfig struct {
 	// OnEvent, if not nil, is called on the leader for each membership event. It must not
 	// block.
 	OnEvent func(Event)
+	// Problems is reserved for this module, which lists refused joins there. It may be nil.
+	Problems *problem.List
 	// Stuck, if not nil, reports whether the partition replicas of a departing node cannot be
 	// moved.
 	Stuck func(raftlog.NodeID) (Block, bool)

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -168,6 +169,9 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 	case VerdictOther:
 		s.logRejected(r, "rejected a joining node with different settings", a.Reason)
 		return Reply{Kind: ReplyOtherSettings, Reason: a.Reason, SegmentBytes: f.SegmentBytes}, nil
+	case VerdictRefused:
+		s.logRejected(r, "rejected a joining node whose name conflicts with a member's", a.Reason)
+		fallthrough
 	default: // the cause may be temporary
 		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: a.Reason}, nil
 	}
@@ -225,6 +229,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 	switch {
 	case err == nil:
 		s.noteHeartbeat(m, r.Newest)
+		s.cfg.Problems.Forget(problem.JoinRefused, problem.Subject{Node: m.Name})
 		s.Wake()
 		kind := EventAdmitted
 		if a.Replaces != 0 {
@@ -248,8 +253,10 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 	return Reply{}, err
 }
 
-// logRejected logs a rejection at most once a minute per joiner, and reports whether it logged.
+// logRejected lists a rejection as a problem. It logs it at most once a minute per joiner, and reports whether
+// it logged.
 func (s *Steward) logRejected(r JoinRequest, what, why string) bool {
+	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: r.Name}, "at "+r.Addr+": "+why)
 	s.mu.Lock()
 	last, known := s.mu.rejected[r.Nonce]
 	now := s.now()

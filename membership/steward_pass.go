@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -156,6 +157,7 @@ func (s *Steward) reportRejected(name string, nonce raftlog.Nonce, holder raftlo
 		return
 	}
 	s.cfg.Logger.Error("permanently rejected a joining node that has the name of a live member", zap.String("name", name), zap.Stringer("holder", holder))
+	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: name}, "a second node has asked to join with the name of this live member; give it another name and an empty directory")
 	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
 }
 

@@ -128,6 +128,7 @@ func Open(cfg Config) (*Manager, error) {
 	m.trace, m.propagator = m.cfg.Trace.internal(), m.cfg.propagator()
 	m.producers = m.newProducers()
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
+	m.sender.Problems = cfg.Problems
 	m.forwarded = m.server.newForwardServer()
 	rc := &reconciler{
 		m: m, retries: map[address]*retry{}, reopens: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},

@@ -156,7 +156,7 @@ var moveSteps = map[MovePhase]string{
 	MoveStarted: "starting", MoveFills: "copying", MoveSwaps: "switching", MoveFinished: "finishing", MoveCancelled: "canceling",
 }
 
-// report describes the local replicas.
+// report describes the local replicas. Its Problems are for [problem.List.SetFound].
 func (m *Manager) report() (r status.Report) {
 	if err := m.MetadataDamage(); err != nil {
 		r.Faults = append(r.Faults, status.Fault{Group: raftlog.MetadataGroup, Text: err.Error()})
@@ -166,13 +166,14 @@ func (m *Manager) report() (r status.Report) {
 		r.LogBytes += s.LogBytes
 		if err := cmp.Or(s.Err, s.Damage); err != nil {
 			r.Faults = append(r.Faults, status.Fault{Group: s.Group, Text: fmt.Sprintf("%.300s", err)})
-		} else if s.RetentionWaits != "" {
-			r.Faults = append(r.Faults, status.Fault{Group: s.Group, Text: fmt.Sprintf("retention is paused: %.300s", s.RetentionWaits)})
 		}
 		switch {
 		case s.Err != nil:
 		case s.Role.IsLeader():
 			r.Leaders = append(r.Leaders, m.reportLeader(&s))
+			if p, found := m.cleanupProblem(&s); found {
+				r.Problems = append(r.Problems, p)
+			}
 		case s.Leader != 0:
 			r.Following = append(r.Following, s.Group)
 		}

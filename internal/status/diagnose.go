@@ -51,6 +51,19 @@ func memberProblems(m *Member) (all []problem.Problem) {
 	return all
 }
 
+// DiskProblems returns the problems of a node's disk. It is running out once the room above the reserve is less
+// than an eighth of the node's logs, or half of the reserve. The volume's size says little, for others may share it.
+func DiskProblems(node problem.Subject, s storage.Space, logBytes int64) []problem.Problem {
+	detail := fmt.Sprintf("%d MiB are left, and writes end at %d MiB. The node's logs take %d MiB.", s.Left()>>20, s.Reserve>>20, logBytes>>20)
+	switch {
+	case s.Low:
+		return []problem.Problem{problem.DiskFull.Of(node, detail)}
+	case s.Left()-s.Reserve < max(logBytes/8, s.Reserve/2):
+		return []problem.Problem{problem.DiskLow.Of(node, detail)}
+	}
+	return nil
+}
+
 // Held reports whether the data stays until an operator decides.
 func (q Quarantine) Held() bool {
 	return q.Kind != storage.ReasonDeleted && q.Kind != storage.ReasonMovedAway
@@ -63,7 +76,7 @@ func (l *Leader) Crowded() bool {
 
 var partitionKinds = map[PartitionState]*problem.Kind{
 	Lost: problem.PartitionsLost, Offline: problem.PartitionsOffline, Unreported: problem.PartitionsUnreported,
-	UnderReplicated: problem.PartitionsUnderReplicated, Impaired: problem.PartitionsImpaired, Lagging: problem.PartitionsLagging,
+	UnderReplicated: problem.PartitionsUnderReplicated, Lagging: problem.PartitionsLagging,
 }
 
 // topicProblems returns at most one problem of each kind, for all of a topic's partitions.
@@ -74,7 +87,8 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 		if k := partitionKinds[p.State]; k != nil {
 			affected[k] = append(affected[k], place.Index)
 		}
-		if p.State == Impaired {
+		if len(p.Faults) > 0 { // in any state, for a failed replica is also a missing one
+			affected[problem.PartitionsImpaired] = append(affected[problem.PartitionsImpaired], place.Index)
 			fault = " " + p.Faults[0]
 		}
 		if place.Target != nil && place.Target.Stuck {

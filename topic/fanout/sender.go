@@ -32,7 +32,7 @@ func (s *server) newSender(a metastore.Attachment, anchor ext.Mark) *sender {
 }
 
 func (s *sender) run(ctx context.Context) {
-	s.env.Sender.Run(ctx, send.Stream{Source: s, Topic: s.describe(s.link.Child).Name, Logger: s.log()})
+	s.env.Sender.Run(ctx, send.Stream{Source: s, Topic: s.describe(s.link.Child).Name, What: "the records of its parent topic", Logger: s.log()})
 }
 
 func (s *sender) Next(maxBytes int) (send.Request, error) {

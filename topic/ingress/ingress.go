@@ -83,7 +83,10 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	if err = cmp.Or(err, s.openGate(cfg)); err != nil {
 		return nil, fmt.Errorf("ingress: open: %w", err)
 	}
-	s.dispatcher = outbox.Dispatcher{Life: s.env.Life, Host: host, Store: s.spool, Counters: new(outbox.Counters), Waiters: new(outbox.Waiters), Logger: log}
+	s.dispatcher = outbox.Dispatcher{
+		Life: s.env.Life, Host: host, Store: s.spool, Counters: new(outbox.Counters), Waiters: new(outbox.Waiters), Logger: log,
+		What: "accepted records, which only this node has",
+	}
 	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
 	copystate.Serve(host)
 	host.Archiving.ServeFlush(s.Flush)

@@ -177,7 +177,10 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 // Run delivers committed transactions.
 func (c *coordinator) Run(ctx context.Context) {
 	c.host.Go(func() { clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake { return c.logProgress(ctx) }) })
-	d := outbox.Dispatcher{Life: ctx, Host: c.host, Store: c, Counters: &c.deliveries, Waiters: &c.waiters, Logger: c.env.Logger.Named("txn")}
+	d := outbox.Dispatcher{
+		Life: ctx, Host: c.host, Store: c, Counters: &c.deliveries, Waiters: &c.waiters, Logger: c.env.Logger.Named("txn"),
+		What: "committed transactions",
+	}
 	var seen copystate.Mark
 	var backlog int64
 	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {

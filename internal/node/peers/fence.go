@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -49,6 +50,7 @@ type fence struct {
 	tripped     chan struct{}          // closed when fenced is set
 	toNotify    chan string            // addresses of older-epoch peers to notify
 	log         *zap.Logger
+	problems    *problem.List
 	onOlderPeer func(FencedPeer) // called whenever an older-epoch peer is logged
 	peers       atomic.Uint64    // calls of onOlderPeer
 
@@ -77,8 +79,8 @@ const (
 	fenceCall = 2 * time.Second
 )
 
-func newFence(log *zap.Logger, seen func(FencedPeer)) *fence {
-	return &fence{log: log, onOlderPeer: seen, tripped: make(chan struct{}), toNotify: make(chan string, 16), logged: map[rejection]time.Time{}}
+func newFence(log *zap.Logger, problems *problem.List, seen func(FencedPeer)) *fence {
+	return &fence{log: log, problems: problems, onOlderPeer: seen, tripped: make(chan struct{}), toNotify: make(chan string, 16), logged: map[rejection]time.Time{}}
 }
 
 // Fenced returns why this node is fenced, or nil.
@@ -185,8 +187,9 @@ func (f *fence) due(by rejection) bool {
 func (f *fence) rival(from transport.Peer, epoch uint64) {
 	if f.due(rejection{from.Node, true}) {
 		f.rivals.Add(1)
-		f.log.Error("rejected a peer from another forced recovery to the same epoch: there are two clusters, and one must be abandoned",
-			zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("epoch", epoch))
+		const what = "rejected a peer from another forced recovery to the same epoch: there are two clusters, and one must be abandoned"
+		f.log.Error(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("epoch", epoch))
+		f.problems.Note(problem.JoinRefused, problem.Subject{Node: from.Name}, what)
 	}
 }
 
@@ -202,6 +205,7 @@ func (f *fence) older(from transport.Peer, epoch uint64, included bool) {
 		what = "rejected a peer that is in the recovery plan: apply the plan to its directory, and do not empty it"
 	}
 	f.log.Warn(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("its_epoch", its), zap.Uint64("epoch", epoch))
+	f.problems.Note(problem.JoinRefused, problem.Subject{Node: from.Name}, what)
 	f.peers.Add(1)
 	f.onOlderPeer(FencedPeer{Name: from.Name, Addr: from.Addr, Node: raftlog.NodeID(from.Node), Epoch: its, Included: included})
 	select {

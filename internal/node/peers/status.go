@@ -6,13 +6,18 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// report returns the node's report. Any client may ask for it, so clients get no error of a handler, which
-// can hold a record.
+// report returns the node's report. Any client may ask for it, so clients get no error of a handler or
+// state machine, which can hold a record.
 func (n *Network) report(from transport.Peer) ([]byte, error) {
 	r := n.cfg.Report()
 	if isClient(from.Node) {
 		for i := range r.Problems {
 			r.Problems[i].Detail = ""
+		}
+		for i, m := range r.Machines {
+			if m.Failure != "" {
+				r.Machines[i].Failure = "only members get the error"
+			}
 		}
 	}
 	return r.Encode()

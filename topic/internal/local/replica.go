@@ -33,6 +33,7 @@ type Replica struct {
 	Copied   atomic.Int64           // bytes received by the latest copy of the whole log
 	Sums     Sums
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
+	HeldBack atomic.Bool            // a hold has kept records well beyond the retention, as of the last pass as leader
 
 	relocating sync.Mutex
 }

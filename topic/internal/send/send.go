@@ -13,6 +13,7 @@ package send
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 )
 
 const (
@@ -68,6 +70,8 @@ type Stream struct {
 	Source Source
 	// Topic names the destination, and selects the budget.
 	Topic string
+	// What describes the records. If it is set, attempts that keep failing are listed as a problem.
+	What string
 	// Logger receives a warning when attempts keep failing.
 	Logger *zap.Logger
 	// Failures, if not nil, counts failed attempts.
@@ -76,6 +80,9 @@ type Stream struct {
 
 // A Sender runs the streams of a node. It is safe for concurrent use.
 type Sender struct {
+	// Problems may be nil. Set it before the first stream runs.
+	Problems *problem.List
+
 	clock   clock.Clock
 	timeout time.Duration
 	reads   chan struct{}
@@ -103,13 +110,24 @@ func (s *Sender) SetBudget(bytes int) {
 func (s *Sender) Run(ctx context.Context, stream Stream) {
 	b := s.open(stream.Topic)
 	defer s.close(stream.Topic, b)
-	for failures := 0; ctx.Err() == nil; {
+	failing, failures := s.Problems.Track(problem.DeliveryFailing), 0
+	reset := func() {
+		if failures > 0 {
+			failures = 0
+			failing.End()
+		}
+	}
+	defer reset()
+	for ctx.Err() == nil {
 		r, err := s.attempt(ctx, b, stream.Source, failures == 0)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
 			if stream.Failures != nil {
 				stream.Failures.Add(1)
+			}
+			if stream.What != "" {
+				failing.Fail(problem.Subject{Topic: stream.Topic}, fmt.Errorf("%s: %w", stream.What, err))
 			}
 			if failures = min(failures+1, warnAfter); failures == warnAfter && b.warningDue(clock.System().Now()) {
 				stream.Logger.Warn("cannot deliver records; retrying", zap.String("destination", stream.Topic), zap.Error(err))
@@ -119,7 +137,7 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 			return
 		default:
 			if r.Bytes > 0 || r.Send == nil { // an empty request does not show that batches arrive
-				failures = 0
+				reset()
 			}
 			if wait := r.Wait; wait != nil {
 				r = Request{} // free the batch

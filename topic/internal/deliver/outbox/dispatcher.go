@@ -48,6 +48,7 @@ type Dispatcher struct {
 	Counters *Counters
 	Waiters  *Waiters
 	Logger   *zap.Logger
+	What     string // as in send.Stream
 
 	start   sync.Once
 	streams send.Group[ext.Partition]
@@ -64,7 +65,7 @@ func (d *Dispatcher) Wake(to ext.Partition) {
 func (d *Dispatcher) open(to ext.Partition) send.Stream {
 	t, _ := d.Host.Env().Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
 	log := d.Logger.WithLazy(zap.String("topic", t.Name), zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
-	return send.Stream{Source: target{d, to, log}, Topic: t.Name, Logger: log, Failures: &d.Counters.Failures}
+	return send.Stream{Source: target{d, to, log}, Topic: t.Name, What: d.What, Logger: log, Failures: &d.Counters.Failures}
 }
 
 // A target is the send.Source of one partition's items.

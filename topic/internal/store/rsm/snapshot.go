@@ -3,6 +3,7 @@ package rsm
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -48,13 +50,21 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 			overdue = untrimmed
 		}
 	}
+	failing := r.log.env.Problems.Track(problem.CleanupFailing)
+	defer failing.End()
 	for ctx.Err() == nil {
+		turn := r.isTurn(ctx)
+		if !turn {
+			failing.End() // some replica has taken the snapshot
+		}
 		switch {
-		case r.isTurn(ctx):
+		case turn:
 			behind, err := r.snapshot(ctx)
 			if err == nil {
 				pause, untrimmed = 0, behind
+				failing.End()
 			} else if ctx.Err() == nil {
+				failing.Fail(problem.Subject{Topic: r.log.topic.Name}, fmt.Errorf("snapshot: %w", err))
 				r.logger.Warn("cannot take a snapshot; the log grows until one succeeds", zap.Error(err))
 				pause = backoff.Next(pause, time.Second, 10*time.Minute)
 				_ = clock.Sleep(ctx, r.log.env.Clock, pause, nil) // the loop checks ctx

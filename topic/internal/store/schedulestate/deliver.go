@@ -194,7 +194,7 @@ func (s *store) openStream(life context.Context, to ext.Partition) send.Stream {
 	t, _ := s.env.Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
 	logger := s.env.Logger.WithLazy(zap.String("scheduler", s.env.Topic.Name), zap.String("topic", t.Name),
 		zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
-	return send.Stream{Source: &source{store: s, life: life, to: to, logger: logger}, Topic: t.Name, Logger: logger}
+	return send.Stream{Source: &source{store: s, life: life, to: to, logger: logger}, Topic: t.Name, What: "scheduled records", Logger: logger}
 }
 
 // A delivery is a batch of due records for one partition.

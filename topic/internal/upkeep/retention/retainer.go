@@ -27,6 +27,8 @@ type Partition interface {
 	Compaction() (enabled, survivors bool)
 	// StampBefore returns the append time of the record before end.
 	StampBefore(end storage.Offset) (stamp int64, known bool)
+	// HeldStamp returns the append time of the oldest record, if a queue, child topic or backup still needs it.
+	HeldStamp() (stamp int64, held bool)
 	// Inspect loads the state of an idle partition and reports whether it had to.
 	Inspect() bool
 	// RewindDue and ExpireDue return an entry that sets back a future append time or expires
@@ -115,11 +117,15 @@ func (rt *Retainer) pass(full bool) {
 		urgent = inspected == inspectPerPass || age > 0 && age/10 < Interval
 		if !leads {
 			r.Retains.Store(nil)
+			r.HeldBack.Store(false)
 			return urgent
 		}
-		entries, why := rt.entriesDue(part, t.Config.Retention, &p)
+		entries, why, oversized := rt.entriesDue(part, t.Config.Retention, &p)
 		if why != "" || full {
 			r.NoteRetention(why)
+		}
+		if full {
+			r.HeldBack.Store(oversized || rt.overdue(part, age, &p))
 		}
 		for _, entry := range entries {
 			calls.Go(func() { part.Propose(ctx, entry) })
@@ -133,9 +139,28 @@ func (rt *Retainer) pass(full bool) {
 	calls.Wait()
 }
 
-// entriesDue returns the entries that a leader should propose, in any order, and
-// the reason if retention is held up.
-func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string) {
+// heldGrace is how long a hold may keep a record beyond its retention age before that is a problem.
+const heldGrace = time.Hour
+
+// overdue reports whether a hold keeps a record for longer than its age, the delays of child topics and heldGrace allow.
+func (rt *Retainer) overdue(part Partition, age time.Duration, p *retentionPass) bool {
+	if age == 0 || !p.known {
+		return false
+	}
+	stamp, held := part.HeldStamp()
+	if !held {
+		return false
+	}
+	_, children := rt.Env.Meta.Attachments(part.Replica().Incarnation)
+	for _, a := range children {
+		age = max(age, a.Delay)
+	}
+	return stamp < p.now.Cutoff(age)-heldGrace.Milliseconds()
+}
+
+// entriesDue returns the entries that a leader should propose, in any order, and the reason if retention is
+// held up. oversized reports that a hold keeps the log above its size limit.
+func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string, oversized bool) {
 	add := func(entry []byte, err error) {
 		if entry != nil {
 			entries = append(entries, entry)
@@ -157,13 +182,13 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 	compacted, survivors := part.Compaction()
 	if p.full && !survivors && (!keep.IsZero() || compacted && part.Start() > 0 || part.Start() > part.Replica().Group.Log().StartOffset()) {
 		start, doubt, err := rt.due(part, keep, p)
-		why = cmp.Or(doubt, why)
+		why, oversized = cmp.Or(doubt, why), doubt != ""
 		add(nil, err)
 		if err == nil && start.Index != 0 {
 			add(part.LogStartEntry(start), nil)
 		}
 	}
-	return entries, why
+	return entries, why, oversized
 }
 
 // due returns the log's new start, or zero if nothing is removed, and the reason if retention

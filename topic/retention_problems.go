@@ -1,0 +1,28 @@
+package topic
+
+import (
+	"fmt"
+
+	"github.com/stelelog/stele/internal/problem"
+)
+
+// cleanupProblem returns what keeps a partition that this node leads from removing records, if anything does.
+func (m *Manager) cleanupProblem(s *PartitionStatus) (_ problem.Problem, found bool) {
+	r, topic := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition}), problem.Subject{Topic: s.Topic}
+	switch {
+	case s.HeldBy != "" && r != nil && r.HeldBack.Load():
+		return problem.RetentionHeld.Of(topic, fmt.Sprintf("%s holds partition %d from offset %d", s.HeldBy, s.Partition, s.HeldFrom)), true
+	case s.RetentionWaits != "":
+		return problem.CleanupFailing.Of(topic, fmt.Sprintf("partition %d: %s", s.Partition, s.RetentionWaits)), true
+	}
+	return problem.Problem{}, false
+}
+
+func (p retained) HeldStamp() (stamp int64, held bool) {
+	start := p.Start()
+	if p.r.part.KnownHold().Offset > start || start >= p.r.Group.Log().NextOffset() {
+		return 0, false
+	}
+	stamp, _, err := p.r.part.StampAt(start)
+	return stamp, err == nil // the scrubber reports a log that cannot be read
+}
