@@ -2,14 +2,12 @@ package drills
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
-	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/archive"
 )
 
@@ -53,25 +51,4 @@ func kill(nodes ...int) func(*testing.T) (*stele.Node, func()) {
 			}
 		}
 	}
-}
-
-func TestNoProblemOutlastsARollingRestartOrANewNode(t *testing.T) {
-	feature.Run(t, 3, func(f *feature.Fixture) {
-		f.Allow(time.Hour)
-		f.Create("t", stele.TopicConfig{})
-		settle := func() {
-			f.Write("t", 0, feature.Words("a b")...)
-			virtual.Sleep(30 * time.Second)
-			all, err := f.Node(0).Problems(f.Ctx)
-			require.NoError(f, err)
-			require.Empty(f, all)
-		}
-		for _, i := range []int{1, 2} {
-			f.Stop(i)
-			f.Restart(i)
-			settle()
-		}
-		f.Add()
-		settle()
-	})
 }

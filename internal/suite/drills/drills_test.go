@@ -1,6 +1,7 @@
 package drills
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
@@ -20,20 +23,48 @@ type drill struct {
 	code    string
 	subject stele.ProblemSubject // an empty Node matches any
 	longer  time.Duration        // how much longer than two minutes the code may take
+	lingers time.Duration        // the same for its end
+	detail  string               // a part of the problem's Detail
+	skip    func(testing.TB)     // longtest.SkipSlow or longtest.Skip, for a costly drill
+	real    bool                 // it needs sockets, and so runs in real time
 	// cause starts a cluster and causes the fault. It returns the node to ask, and what follows the advice.
 	cause func(t *testing.T) (ask *stele.Node, remedy func())
 }
 
 var drills = slices.Concat(
 	clusterDrills,
+	membershipDrills,
+	partitionDrills,
+	storageDrills,
+	deliveryDrills,
+	rulesDrills,
 	workerDrills,
 	securityDrills,
 )
 
 func TestDrills(t *testing.T) {
 	for _, d := range drills {
-		t.Run(d.code, func(t *testing.T) { synctest.Test(t, d.run) })
+		t.Run(d.code, func(t *testing.T) {
+			if d.skip != nil {
+				d.skip(t)
+			}
+			if d.real {
+				d.run(t)
+			} else {
+				synctest.Test(t, d.run)
+			}
+		})
 	}
+}
+
+func TestEveryCodeHasADrill(t *testing.T) {
+	var missing []string
+	for _, k := range problem.Kinds {
+		if !slices.ContainsFunc(drills, func(d drill) bool { return d.code == k.Code }) {
+			missing = append(missing, k.Code)
+		}
+	}
+	require.Empty(t, missing)
 }
 
 func (d drill) run(t *testing.T) {
@@ -47,8 +78,9 @@ func (d drill) run(t *testing.T) {
 	}
 	virtual.Until(2*time.Minute+d.longer, 5*time.Second, listed)
 	require.True(t, listed(), "the problems are %+v", all)
+	require.Contains(t, all[slices.IndexFunc(all, d.matches)].Detail, d.detail)
 	remedy()
-	virtual.Until(2*time.Minute, 5*time.Second, func() bool { return !listed() })
+	virtual.Until(2*time.Minute+d.lingers, 5*time.Second, func() bool { return !listed() })
 	require.False(t, listed(), "the problems are %+v", all)
 }
 
@@ -57,4 +89,20 @@ func (d drill) matches(p stele.Problem) bool {
 		p.Subject.Node = ""
 	}
 	return p.Code == d.code && p.Subject == d.subject && !p.Since.IsZero()
+}
+
+// startSimulated starts a cluster whose disks and transports a drill can reach. Its nodes have the names of topictest's.
+func startSimulated(t *testing.T, nodes int, configure func(*stele.Config)) *testcluster.Cluster {
+	c := testcluster.New(testcluster.Options{Nodes: nodes, Config: configure, Name: func(i int) string { return fmt.Sprint("node-", i) }})
+	c.T = t
+	t.Cleanup(func() {
+		for i := range c.Size() {
+			if c.Node(i) != nil {
+				c.Kill(i)
+			}
+		}
+	})
+	c.StartAll()
+	c.Sleep(10 * time.Second) // for the cluster version
+	return c
 }

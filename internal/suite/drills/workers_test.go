@@ -3,6 +3,7 @@ package drills
 import (
 	"context"
 	"io"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/topictest"
@@ -25,6 +27,18 @@ var workerDrills = []drill{{
 		runWorkers(t, c.Connect(), func(s *service.Service) { s.Work("t", "q", 1, finishJob) })
 		return c.Node(0), func() { createWorkQueue(t, c.Node(0), "q") }
 	},
+}, {
+	code:    "worker_failing",
+	subject: stele.ProblemSubject{Node: "client-0", Worker: "queue t/q", Topic: "t", Queue: "q"},
+	detail:  "access denied",
+	cause:   withdrawRights(func(s *service.Service) { s.Work("t", "q", 1, finishJob) }),
+}, {
+	code:    "worker_failing",
+	subject: stele.ProblemSubject{Node: "client-0", Worker: "group g", Topic: "t", Group: "g"},
+	detail:  "access denied",
+	cause: withdrawRights(func(s *service.Service) {
+		s.Consume(stele.ConsumerConfig{Group: "g", Topics: []string{"t"}}, func(context.Context, stele.ConsumerRecord) error { return nil })
+	}),
 }, {
 	code:    "record_failing",
 	subject: stele.ProblemSubject{Group: "g", Topic: "t", HasRecord: true, Partition: 1, Offset: 1},
@@ -98,6 +112,22 @@ func TestHealthyWorkersAreNoProblem(t *testing.T) {
 			require.Empty(t, problems)
 		}
 	})
+}
+
+// withdrawRights denies everything to a client whose workers run and are idle.
+func withdrawRights(register func(*service.Service)) func(*testing.T) (*stele.Node, func()) {
+	return func(t *testing.T) (*stele.Node, func()) {
+		var denied atomic.Bool
+		f := feature.Start(t, 1, func(cfg *stele.Config) {
+			cfg.Authorize = func(context.Context, auth.Access) bool { return !denied.Load() }
+		})
+		f.Create("t", stele.TopicConfig{})
+		createWorkQueue(t, f.Node(0), "q")
+		runWorkers(t, f.Connect(), register)
+		time.Sleep(10 * time.Second)
+		denied.Store(true)
+		return f.Node(0), func() { denied.Store(false) }
+	}
 }
 
 // startWithRecords starts a node whose topic t has the record "bad" at offset 1 of partition 1.

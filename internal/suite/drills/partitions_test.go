@@ -1,0 +1,114 @@
+package drills
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/transport"
+)
+
+var topicT = stele.ProblemSubject{Topic: "t"}
+
+var partitionDrills = []drill{{
+	code: "partitions_lost", subject: topicT,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		node := recoverAlone(t).Node(0)
+		return node, func() { require.NoError(t, node.DeleteTopic(t.Context(), "t")) }
+	},
+}, {
+	code: "partitions_unreported", subject: topicT, cause: failReports(transport.ErrUnreachable),
+}, {
+	code: "partitions_impaired", subject: topicT, detail: "node-1: ",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		c := startSimulated(t, 3, nil)
+		disk := c.Member(1).FS
+		disk.SetHook(func(op simfs.Op) error {
+			if strings.Contains(op.Path, "/topics/") {
+				return syscall.EACCES
+			}
+			return nil
+		})
+		c.MustCreate(0, "t", 1)
+		return c.Node(0), func() { disk.SetHook(nil) }
+	},
+}, {
+	code: "partitions_lagging", subject: topicT, skip: longtest.SkipSlow,
+	cause: func(t *testing.T) (*stele.Node, func()) { // a follower responds, but has no room for entries
+		c := startSimulated(t, 3, func(cfg *stele.Config) {
+			cfg.DiskReserve, cfg.JournalBytes, cfg.SegmentBytes = 1<<20, 1<<20, 1<<20
+		})
+		c.MustCreate(0, "t", 1)
+		c.Fill(2, 0)
+		p, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		for range status.MaxLag + 1000 {
+			_, err := p.Produce(t.Context(), "t", feature.Padded("a", 1000))
+			require.NoError(t, err)
+		}
+		return c.Node(0), func() { c.Member(2).FS.SetSize(0) }
+	},
+}, {
+	code: "move_stuck", subject: topicT,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 3, func(cfg *stele.Config) { cfg.NoRebalance = true })
+		f.Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
+		source := stele.TopicPartition{Topic: "t", Partition: ledBy(f, "t", 1)}
+		f.Kill(1)
+		require.NoError(t, f.Node(0).MoveReplica(f.Ctx, source, "node-1", "node-2"))
+		return f.Node(0), func() { f.Restart(1) }
+	},
+}, {
+	code: "message_ids_crowded", subject: topicT, skip: longtest.Skip,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		const memory, callers = 128 << 20, 1000
+		f := feature.Start(t, 1, func(cfg *stele.Config) { cfg.MemoryBytes = memory })
+		f.Create("t", stele.TopicConfig{DeduplicationWindow: 24 * time.Hour})
+		p, err := f.Node(0).NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		var next atomic.Int64
+		all, ctx := errgroup.WithContext(f.Ctx)
+		for range callers {
+			all.Go(func() error { return produceIDs(ctx, p, &next, memory/128*91/100) })
+		}
+		require.NoError(t, all.Wait())
+		return f.Node(0), func() { f.OK(f.Node(0).SetDeduplicationWindow(f.Ctx, "t", time.Second)) }
+	},
+}}
+
+// produceIDs writes a record to topic "t" for each next ID, up to last.
+func produceIDs(ctx context.Context, p *stele.Producer, next *atomic.Int64, last int64) error {
+	for id := next.Add(1); id <= last; id = next.Add(1) {
+		if _, _, err := p.ProduceOnce(ctx, "t", strconv.FormatInt(id, 10), stele.Record{}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recoverAlone forces the recovery of node 0 of three, which loses two partitions of a topic "t".
+func recoverAlone(t *testing.T) *testcluster.Cluster {
+	c := startSimulated(t, 3, nil)
+	feature.On(t, c.Node(0)).Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
+	c.Sleep(time.Second)
+	for i := range c.Size() {
+		c.Kill(i)
+	}
+	c.RecoverAlone(0)
+	c.Start(0)
+	c.WaitReady()
+	return c
+}

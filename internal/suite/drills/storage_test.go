@@ -1,0 +1,127 @@
+package drills
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"path"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/state"
+)
+
+var storageDrills = []drill{{
+	code: "disk_low", subject: stele.ProblemSubject{Node: "node-0"}, detail: "80 MiB are left, and writes end at 64 MiB",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		c := startSimulated(t, 1, func(cfg *stele.Config) { cfg.DiskReserve = 64 << 20 })
+		c.Fill(0, 97<<19) // besides the ballast of 32 MiB
+		return c.Node(0), func() { c.Fill(0, 1<<30) }
+	},
+}, {
+	code: "disk_full", subject: stele.ProblemSubject{Node: "node-0"},
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		f.FillDisk(0)
+		return f.Node(0), func() { f.FreeDisk(0) }
+	},
+}, {
+	code: "retention_held", subject: topicT, detail: `queue "q" holds partition 0 from offset 0`, longer: time.Hour + time.Minute, skip: longtest.SkipSlow,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		f.Create("t", stele.TopicConfig{Retention: stele.Retention{Age: time.Second}})
+		require.NoError(t, createWorkQueue(t, f.Node(0), "q").Pause(f.Ctx))
+		f.Write("t", 0, feature.Words("a")...)
+		return f.Node(0), func() { require.NoError(t, f.Node(0).DeleteQueue(t.Context(), "t", "q")) }
+	},
+}, {
+	code: "cleanup_failing", subject: topicT, detail: "compaction",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		f.Create("t", stele.TopicConfig{Compact: true})
+		f.Write("t", 0, feature.Keyed("a a")...)
+		f.FillDisk(0)
+		require.Error(t, f.Node(0).CompactTopic(f.Within(5*time.Second), "t"))
+		return f.Node(0), func() { f.FreeDisk(0) }
+	},
+}, {
+	code: "cleanup_failing", subject: stele.ProblemSubject{Node: "node-0", Topic: "_stele.state.m"}, detail: errBroken.Error(),
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f, m := feature.Start(t, 1), new(machine)
+		m.failsSnapshots.Store(true)
+		f.OK(m.open(f, 0).Propose(f.Ctx, make([]byte, 2<<10)))
+		return f.Node(0), func() { m.failsSnapshots.Store(false) }
+	},
+}, {
+	code: "machine_stopped", subject: stele.ProblemSubject{Node: "node-1", Topic: "_stele.state.m"}, detail: errBroken.Error(),
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := startWithStoppedMachine(t)
+		return f.Node(0), func() {
+			f.Restart(1)
+			require.NoError(t, new(machine).open(f, 1).Read(f.Ctx, func() {}))
+		}
+	},
+}, {
+	code: "data_quarantined", subject: stele.ProblemSubject{Node: "node-1"}, detail: "misnamed",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		c := startSimulated(t, 3, nil)
+		disk := c.Member(1).FS
+		c.Close(1)
+		require.NoError(t, disk.MkdirAll(path.Join(testcluster.Dir, "topics", "copied by hand", "0"), 0o755))
+		c.Start(1)
+		return c.Node(0), func() {
+			entries, err := c.Node(1).Quarantine(t.Context())
+			require.NoError(t, err)
+			require.Len(t, entries, 1)
+			_, err = c.Node(1).ReclaimQuarantined(t.Context(), entries[0].Dir)
+			require.Error(t, err)
+			c.Close(1)
+			require.NoError(t, disk.RemoveAll(path.Join(testcluster.Dir, "quarantine", path.Base(entries[0].Dir)))) // as -dir with -yes does
+			c.StartAll()
+		}
+	},
+}}
+
+var errBroken = errors.New("broken by the drill")
+
+// A machine has no state.
+type machine struct{ failsCommands, failsSnapshots atomic.Bool }
+
+func (m *machine) Apply(state.Entry) (struct{}, error) {
+	if m.failsCommands.Load() {
+		return struct{}{}, state.Fail(errBroken)
+	}
+	return struct{}{}, nil
+}
+
+func (m *machine) Snapshot() (io.WriterTo, error) {
+	if m.failsSnapshots.Load() {
+		return nil, errBroken
+	}
+	return bytes.NewReader(nil), nil
+}
+
+func (m *machine) Restore(io.Reader) error { return nil }
+
+func (m *machine) open(f *feature.Fixture, node int) *state.Replica[struct{}] {
+	r, err := state.Open(f.Ctx, f.Node(node), "m", m, state.Config{SnapshotBytes: 1 << 10})
+	require.NoError(f, err)
+	return r
+}
+
+// startWithStoppedMachine starts three nodes. The state machine "m" has failed on node 1.
+func startWithStoppedMachine(t *testing.T) *feature.Fixture {
+	f, m := feature.Start(t, 3), new(machine)
+	r := m.open(f, 1)
+	m.failsCommands.Store(true)
+	_, err := r.Propose(f.Ctx, []byte("a"))
+	require.Error(t, err)
+	return f
+}
