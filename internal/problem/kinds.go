@@ -171,6 +171,18 @@ var (
 		Title:  "Failed records of {topic} cannot be written to their dead-letter topic",
 		Advice: "Create or undelete the topic that the detail names, or remove the other cause that it gives. The records are kept until then.",
 	}
+	RestoreFailed = &Kind{
+		Code: "restore_failed", Critical: true, After: 5 * time.Second, Title: "Node {node} cannot restore the cluster, so it is not ready",
+		Advice: "Remove the cause that the detail gives. The node keeps trying.",
+	}
+	ArchiveRefused = &Kind{
+		Code: "archive_refused", Critical: true, Title: "The archive's store on node {node} lacks this cluster's label",
+		Advice: "Mount the store, or give this cluster one of its own. If it is new, label it with `stele archive init`.",
+	}
+	ArchiveAmbiguous = &Kind{
+		Code: "archive_ambiguous", Critical: true, Title: "The archive has a history that this cluster does not continue",
+		Advice: "If that history has the right data, empty all data directories and start with `-restore-archive HISTORY@latest`. Remove the wrong one with `stele archive delete`.",
+	}
 	CertificateExpiring = &Kind{
 		Code: "certificate_expiring", OfClients: true, Title: "A certificate of node {node} expires soon",
 		Advice: "Renew the certificate that the detail names.",
@@ -230,6 +242,9 @@ var Kinds = []*Kind{
 	JobsWaiting,
 	DeadLettersWaiting,
 	DeadLettersBlocked,
+	RestoreFailed,
+	ArchiveRefused,
+	ArchiveAmbiguous,
 	CertificateExpiring,
 	CertificateExpired,
 	CredentialsInvalid,
