@@ -227,6 +227,9 @@ func (n *Node) Topics() []Topic {
 // except that a deletion without a grace period is immediate.
 //
 // A soft deletion fails with a *ClusterVersionError if a member does not support it.
+//
+// If the cluster is archived, it first waits for a point with the topic's last records: for up
+// to 5 s, or a third of the time that ctx has left. Without one, it logs a warning and deletes.
 func (n *Node) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	return n.perform(ctx, "Node.DeleteTopic", func(p *parts) error { return p.topics.DeleteTopic(ctx, name, opts...) })
 }

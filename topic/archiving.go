@@ -1,11 +1,18 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
@@ -13,6 +20,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
+
+// maxSaveWait bounds how long the deletion of a topic waits for a point.
+const maxSaveWait = 5 * time.Second
 
 var (
 	errNoPoint  = raftlog.Retry(errors.New("archive: the point has not been written yet"))
@@ -39,6 +49,74 @@ func (m *Manager) awaitArchived(ctx context.Context, r *replica, before storage.
 		return &ext.Refusal{Code: refusedHeld, Text: fmt.Sprintf("the archive holds partition %d from offset %d", r.Partition, held)}
 	}
 	return nil
+}
+
+// saveBefore waits briefly for a point before t is deleted or gets a size limit, which no hold delays. It
+// logs a failure, since an archive must not keep anyone from freeing a disk.
+func (m *Manager) saveBefore(ctx context.Context, t *metastore.Topic, deletes bool) {
+	if t.State != metastore.TopicActive || reserved.IsHidden(t.Name) { // a hidden part is deleted after its topic
+		return
+	}
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, archiving.Patience(ctx, min(m.cfg.CallTimeout/2, maxSaveWait)))
+	defer cancel()
+	save := m.save
+	if m.cfg.Meta.IsMirror() {
+		save = m.askToSave
+	}
+	if err := save(ctx, archiving.Save{Topic: t.Incarnation, Deletes: deletes}); err != nil {
+		m.cfg.Logger.Warn("going ahead without a new point, so the archive may lack the topic's last records",
+			zap.String("topic", t.Name), zap.Bool("deleting", deletes), zap.Error(err))
+	}
+}
+
+// saveBeforeLimit calls saveBefore if r lowers the size limit of t.
+func (m *Manager) saveBeforeLimit(ctx context.Context, t *metastore.Topic, r metastore.Retention) {
+	if limit := t.Config.Retention.Bytes; r.Bytes > 0 && (limit == 0 || r.Bytes < limit) {
+		m.saveBefore(ctx, t, false)
+	}
+}
+
+// save has a point written, if the topic is archived. It does not wait for an archive that is behind.
+func (m *Manager) save(ctx context.Context, r archiving.Save) error {
+	s, err := m.archiving.State()
+	if err != nil || !s.On() {
+		return err
+	}
+	t, err := m.cfg.Meta.TopicByIncarnation(r.Topic)
+	switch {
+	case err == nil && s.Exclude.Has(t.Name):
+		return nil
+	case m.archiving.Behind(s):
+		return fmt.Errorf("%w: %s", errNoPoint, cmp.Or(s.Failure, "the archive is behind"))
+	}
+	return m.awaitPoint(ctx)
+}
+
+// askToSave is save for a client. It asks all members at once, so that a dead one costs no time.
+func (m *Manager) askToSave(ctx context.Context, r archiving.Save) (err error) {
+	if m.cfg.Meta.Require(ext.Version7) != nil {
+		return nil
+	}
+	members := m.cfg.Meta.Members()
+	results := make(chan error, len(members))
+	ctx, cancel := context.WithCancel(ctx)
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer cancel()
+	for _, member := range members {
+		calls.Go(func() {
+			_, err := m.archiving.Env.Peers.Call(ctx, member.Node, archiving.Method, r.Encode())
+			results <- err
+		})
+	}
+	for range members {
+		failure := <-results
+		if failure == nil {
+			return nil
+		}
+		err = cmp.Or(err, failure)
+	}
+	return err
 }
 
 // awaitPoint implements access.Topics.AwaitPoint.
@@ -70,7 +148,15 @@ func (m *Manager) awaitPoint(ctx context.Context) error {
 func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
 	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
-	response, err := m.archiving.Serve(ctx, req)
+	var response []byte
+	var err error
+	if r, ok := archiving.DecodeSave(req); ok {
+		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, maxSaveWait)
+		defer cancel()
+		err = m.save(ctx, r)
+	} else {
+		response, err = m.archiving.Serve(ctx, req)
+	}
 	if err != nil {
 		return request.EncodeError(err)
 	}

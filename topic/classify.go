@@ -64,7 +64,9 @@ func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, q
 				classifyFeature(n, id, p, body)
 			}
 		}
-	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress, archiving.Method,
+	case archiving.Method:
+		archiving.Classify(n, req)
+	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress,
 		wire.MethodFill, wire.MethodFrames, wire.MethodAside:
 		n.MembersOnly()
 	}

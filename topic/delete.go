@@ -87,6 +87,7 @@ func (h brokerHost) Delete(ctx context.Context, t metastore.Topic) error {
 
 // deleteIncarnation deletes t, and never a later topic of the same name.
 func (d *deleter) deleteIncarnation(ctx context.Context, t metastore.Topic, grace time.Duration) error {
+	d.m.saveBefore(ctx, &t, true)
 	if grace != 0 {
 		return d.retireTopic(ctx, &t, grace)
 	}

@@ -32,6 +32,7 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 		t, err = m.active(ctx, name)
 	}
 	if err == nil {
+		m.saveBeforeLimit(ctx, &t, r)
 		t, err = m.cfg.Meta.SetRetention(ctx, t.Incarnation, r)
 	}
 	return t, request.Explain(ctx, err, "set the retention of %q", name)
@@ -40,9 +41,18 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 // UpdateTopic changes the configuration of the named topic; see [metastore.Store.UpdateTopic].
 func (m *Manager) UpdateTopic(ctx context.Context, name string, change func(*metastore.TopicConfig)) (t metastore.Topic, err error) {
 	err = m.perform(ctx, func(ctx context.Context) error {
-		if t, err = m.cleanupTarget(ctx, name, change); err == nil {
-			t, err = m.cfg.Meta.UpdateTopic(ctx, t.Incarnation, change)
+		before, err := m.cleanupTarget(ctx, name, change)
+		if err != nil {
+			return err
 		}
+		saving := change
+		if change != nil { // the metadata refuses nil
+			saving = func(c *metastore.TopicConfig) {
+				change(c)
+				m.saveBeforeLimit(ctx, &before, c.Retention)
+			}
+		}
+		t, err = m.cfg.Meta.UpdateTopic(ctx, before.Incarnation, saving)
 		return err
 	}, "update %q", name)
 	return t, err

@@ -11,9 +11,9 @@
 //
 // # Goroutines
 //
-// [Start] runs one, which watches the writer. On the writer, a second writes points, and a third takes
-// a base or deletes objects. Each request to the store has its own, so that a store that ignores its
-// context blocks nothing else.
+// [Start] runs two, which watch the writer and the store. On the writer, a third writes points, a fourth takes
+// a base or reads back and deletes objects, and a fifth looks for other clusters. Each request to the store has
+// its own, so that a store that ignores its context blocks nothing else.
 package archive
 
 import (
@@ -21,15 +21,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"go.uber.org/zap"
-
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
@@ -59,10 +60,19 @@ type Config struct {
 	// MaxHold is how long records are kept for an archive that has stopped advancing, from twice
 	// Every to a year. The default is 24 hours.
 	MaxHold time.Duration
+	// Exclude lists up to 100 expendable topics, separated by commas. A name that ends in "*" is a prefix.
+	// Points lack them and their queues and group offsets, so a restore does not create them. No records
+	// are held for them, and they may be unavailable. Below cluster version 7, all topics are archived.
+	Exclude string
 }
 
 func (c Config) withDefaults() Config {
-	return Config{cmp.Or(c.Every, 10*time.Second), cmp.Or(c.Keep, 7*24*time.Hour), cmp.Or(c.MaxHold, 24*time.Hour)}
+	c.Every, c.Keep, c.MaxHold = cmp.Or(c.Every, 10*time.Second), cmp.Or(c.Keep, 7*24*time.Hour), cmp.Or(c.MaxHold, 24*time.Hour)
+	return c
+}
+
+func (c Config) exclusions() status.Exclusions {
+	return strings.FieldsFunc(c.Exclude, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
 func (c Config) validate() error {
@@ -74,18 +84,19 @@ func (c Config) validate() error {
 		return &stele.InvalidError{Field: "Config.Keep", Value: c.Keep.String(), Allowed: "1m to 10 years"}
 	case c.MaxHold < 2*c.Every || c.MaxHold > year:
 		return &stele.InvalidError{Field: "Config.MaxHold", Value: c.MaxHold.String(), Allowed: fmt.Sprintf("%v (twice Every) to a year", 2*c.Every)}
+	case len(c.exclusions()) > archiving.MaxExclude:
+		return &stele.InvalidError{Field: "Config.Exclude", Value: fmt.Sprint(len(c.exclusions()), " names"), Allowed: fmt.Sprint("up to ", archiving.MaxExclude)}
+	}
+	for _, name := range c.exclusions() {
+		if storage.ValidateName(strings.TrimSuffix(name, "*")) != nil {
+			return &stele.InvalidError{Field: "Config.Exclude", Value: fmt.Sprintf("%.300q", name), Allowed: `the name of a topic, or its start followed by "*"`}
+		}
 	}
 	return nil
 }
 
-const (
-	// watchEvery is how often a member checks on the writer, and takeOverAfter how long the writer
-	// may fail that check.
-	watchEvery    = time.Second
-	takeOverAfter = 5 * time.Second
-	// probeTimeout is how long Start waits for the store.
-	probeTimeout = 3 * time.Second
-)
+// probeTimeout is how long Start waits for the store.
+const probeTimeout = 3 * time.Second
 
 // A member is the access to a cluster's archiving through one of its members.
 type member struct {
@@ -131,7 +142,8 @@ type Archiver struct {
 // with the same store: one writes, and another takes over within seconds if it fails. The first point is a
 // full backup. Below cluster version 6, archiving waits for the upgrade.
 //
-// ctx bounds only the call, which waits until the node serves. A store that is unavailable is no error.
+// ctx bounds only the call, which waits until the node serves. A store that is unavailable or refuses
+// this node is no error, but an entry in the node's problems.
 // Errors include ErrUnsafeStore, *stele.InvalidError and *stele.MemberOnlyError.
 func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Archiver, error) {
 	a := &Archiver{cfg: cfg.withDefaults()}
@@ -147,8 +159,9 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 	}
 	probing, cancel := clock.WithTimeout(ctx, a.Clock, probeTimeout)
 	defer cancel()
-	if err := a.store.probe(probing); errors.Is(err, ErrUnsafeStore) { // otherwise the writer probes again
-		return nil, err
+	probed := a.store.probe(probing)
+	if errors.Is(probed, ErrUnsafeStore) { // otherwise the writer probes again
+		return nil, probed
 	}
 	withdraw, ok := a.local.ServeWriter(candidate{a})
 	if !ok {
@@ -158,6 +171,7 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 	life, stop := context.WithCancel(a.Life)
 	var running sync.WaitGroup
 	running.Go(func() { a.watch(life) })
+	running.Go(func() { a.inspect(life, probed) })
 	a.close = sync.OnceFunc(func() { stop(); running.Wait(); withdraw() })
 	return a, nil
 }
@@ -165,34 +179,6 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 // Close stops archiving from this node, and lets another take over. It writes no last point; call [Sync]
 // for that. Records stay held for Config.MaxHold, or until [Disable] is called. Close may be repeated.
 func (a *Archiver) Close() { a.close() }
-
-// watch makes this node the writer whenever there is no healthy one.
-func (a *Archiver) watch(ctx context.Context) {
-	for n := 1; a.Meta.Require(ext.Version6) != nil && clock.Sleep(ctx, a.Clock, watchEvery/10, nil) == nil; n++ {
-		if n == 300 { // a new cluster needs a moment too
-			a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(a.Meta.Require(ext.Version6)))
-		}
-	}
-	var claim uint64
-	var heard time.Time // monotonic; when the writer of claim was last healthy
-	for ctx.Err() == nil {
-		if s, err := a.local.State(); err == nil {
-			if s.Claim != claim || s.Claim != 0 && a.ping(ctx, s) == nil {
-				claim, heard = s.Claim, clock.System().Now()
-			}
-			if s.Claim == 0 || s.Writer == a.Node || clock.System().Now().Sub(heard) >= takeOverAfter {
-				a.takeTurn(ctx, s.Claim)
-			}
-		}
-		_ = clock.Sleep(ctx, a.Clock, watchEvery, nil) // the loop checks ctx
-	}
-}
-
-func (a *Archiver) ping(ctx context.Context, s archiving.State) error {
-	ctx, cancel := clock.WithTimeout(ctx, a.Clock, 2*watchEvery)
-	defer cancel()
-	return a.local.Ping(ctx, s)
-}
 
 // candidate implements archiving.Writer.
 type candidate struct{ *Archiver }
@@ -268,6 +254,7 @@ func Disable(ctx context.Context, node *stele.Node) error {
 	}
 	_, err = m.local.Update(ctx, func(s *archiving.State) error {
 		s.Every, s.MaxHold, s.Writer, s.Claim, s.Failure, s.Upkeep = 0, 0, 0, 0, "", ""
+		s.Exclude = nil
 		return nil
 	})
 	return err
@@ -284,6 +271,8 @@ type Status struct {
 	Verified time.Time
 	Age      time.Duration // of Verified
 	Holding  bool          // records are kept until they are archived
+	Damaged  bool          // the latest point needs a new full backup, which is under way; Break says why
+	Exclude  string        // the Config.Exclude that is in force
 
 	Lost      uint64 // records that were removed before they could be archived
 	Breaks    uint64 // how often records or tombstones were missed, or a history had to be replaced
@@ -311,5 +300,6 @@ func Describe(ctx context.Context, node *stele.Node) (Status, error) {
 	return Status{
 		History: a.History, Point: a.Point, Writer: a.Writer, Verified: a.Verified, Age: a.Age, Holding: a.Holding,
 		Lost: a.Lost, Breaks: a.Breaks, Break: a.Break, BreakTime: a.BreakTime, Failure: a.Failure, Upkeep: a.Upkeep,
+		Damaged: a.Damaged, Exclude: strings.Join(a.Exclude, ","),
 	}, nil
 }

@@ -33,12 +33,12 @@ func TestRestoreBeforeAMistake(t *testing.T) {
 		s.Create("t", stele.TopicConfig{Partitions: 2})
 		s.put("c")
 		s.sync()
+		require.Len(s, s.store.Keys("point-parts"), 1)
 
 		require.Equal(s, "c", s.restored(Query{}, "t"))
 		require.Equal(s, "a b large large large", s.restored(Query{Before: mistake}, "t"))
 		require.Equal(s, "c", s.scanned(Query{}, "t"))
 		require.Equal(s, "a b large large large", s.scanned(Query{Number: 2}, "t"))
-		require.Len(s, s.store.Keys("point-parts"), 1)
 		require.Zero(s, s.status().Breaks, "a recreated topic is no loss")
 		_, err := Find(s.Ctx, s.store, Query{Before: began.Add(-time.Minute)})
 		require.ErrorIs(s, err, ErrNoPoint)

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -24,7 +25,7 @@ const partial = ".partial"
 
 // Dir returns a store that keeps each object in a file below a directory, which it creates if necessary.
 // Create syncs the file and its folders. The file system must support hard links. For a cluster of several
-// machines, all must mount the same directory.
+// machines, all must mount the same directory, and run as the same user, who alone may read the files.
 //
 // Once the store has written to the directory, its calls fail while that is missing or empty, as after an unmount.
 func Dir(path string) Store { return &dir{root: filepath.Clean(path)} }
@@ -76,12 +77,12 @@ func (d *dir) Create(_ context.Context, key string, data []byte) error {
 	}
 	temporary, err := d.write(data, filepath.Dir(path))
 	if err != nil {
-		return errors.New(err.Error()) // it must not match fs.ErrExist
+		return unwritable(err)
 	}
 	defer os.Remove(temporary)
 	linked := os.Link(temporary, path)
 	if linked != nil && !errors.Is(linked, fs.ErrExist) {
-		return linked
+		return unwritable(linked)
 	}
 	// An object that exists may come from a call that failed before this.
 	for folder := path; folder != filepath.Dir(d.root) && folder != filepath.Dir(folder); {
@@ -91,6 +92,20 @@ func (d *dir) Create(_ context.Context, key string, data []byte) error {
 		}
 	}
 	return linked
+}
+
+// unwritable returns the error of Create for a file that could not be written. It matches neither fs.ErrExist nor
+// fs.ErrNotExist, and tells what only a person can end; see [Store].
+func unwritable(err error) error {
+	switch {
+	case errors.Is(err, fs.ErrPermission), errors.Is(err, errors.ErrUnsupported): // either may mean no hard links
+		return err
+	case errors.Is(err, syscall.EROFS):
+		return fmt.Errorf("%w: %w", fs.ErrPermission, err)
+	case errors.Is(err, syscall.ENOTDIR):
+		return fmt.Errorf("%w: %v", fs.ErrInvalid, err)
+	}
+	return errors.New(err.Error())
 }
 
 // write creates a folder, and returns the path of a new synced file elsewhere.

@@ -25,6 +25,9 @@ import (
 // A Store holds immutable objects of up to 16 MiB. A key is a path of letters, digits and hyphens,
 // separated by slashes. Its methods are called concurrently, and each must see the effects of the calls
 // that have returned, from any node. A call that fails may still take effect.
+//
+// An error that only a person can end should match fs.ErrPermission if access is denied, fs.ErrInvalid if the
+// bucket does not exist, and errors.ErrUnsupported if there are no conditional writes.
 type Store interface {
 	// Create stores an object durably, whole or not at all. If the key exists, it changes nothing and
 	// returns an error that matches fs.ErrExist. It must not modify data.
@@ -88,6 +91,15 @@ func (e *storeError) Error() string {
 
 func (e *storeError) Unwrap() error { return e.err }
 
+// isUnusable reports whether an error shows that the store cannot work as it is set up.
+func isUnusable(err error) bool {
+	e, ok := errors.AsType[*storeError](err)
+	if !ok {
+		return errors.Is(err, ErrUnsafeStore)
+	}
+	return errors.Is(e, fs.ErrPermission) || errors.Is(e, fs.ErrInvalid) || errors.Is(e, errors.ErrUnsupported)
+}
+
 var (
 	urlUser  = regexp.MustCompile(`://[^\s"@?]*@`)
 	urlQuery = regexp.MustCompile(`(://[^\s"?]*)\?[^\s"]*`)
@@ -102,6 +114,8 @@ const (
 	// writePatience and readPatience are how long the writer and a restore repeat a failed request.
 	writePatience = 3 * time.Second
 	readPatience  = 30 * time.Second
+	// longPatience replaces writePatience where a failure would waste the work on a large backup.
+	longPatience = 5 * time.Minute
 	// A request may take requestTimeout, and a second more for each slowestRate bytes.
 	requestTimeout = 15 * time.Second
 	slowestRate    = 64 << 10
@@ -117,13 +131,23 @@ type client struct {
 	patience time.Duration
 	site     *hostcall.Site
 	slots    chan struct{}
+	// stalled, if not nil, gets the error of a request that has failed since a time, for longer than
+	// writePatience. If the request then succeeds, it gets nil. Calls are concurrent.
+	stalled func(since time.Time, err error)
+}
+
+// patient returns a client that waits out an outage.
+func (c *client) patient(stalled func(since time.Time, err error)) *client {
+	p := *c
+	p.patience, p.stalled = longPatience, stalled
+	return &p
 }
 
 func newClient(store Store, patience time.Duration) (*client, error) {
 	if store == nil {
 		return nil, &stele.InvalidError{Field: "store", Value: "nil", Allowed: "a Store"}
 	}
-	return &client{store, patience, hostcall.NewSite(zap.NewNop(), "archive.Store"), make(chan struct{}, maxRequests)}, nil
+	return &client{store: store, patience: patience, site: hostcall.NewSite(zap.NewNop(), "archive.Store"), slots: make(chan struct{}, maxRequests)}, nil
 }
 
 func timeoutFor(bytes int) time.Duration {
@@ -133,11 +157,20 @@ func timeoutFor(bytes int) time.Duration {
 // call repeats f until it succeeds or is refused. An attempt that times out is repeated at least once.
 func call[T any](ctx context.Context, c *client, op, key string, timeout time.Duration, f func(context.Context) (T, error)) (result T, err error) {
 	var failing time.Time // monotonic
+	reported := false
 	again := func(err error) bool {
+		if !request.NotRefused(err) {
+			return false
+		}
 		if failing.IsZero() {
 			failing = clock.System().Now()
 		}
-		return request.NotRefused(err) && clock.System().Now().Sub(failing) < c.patience
+		lasted := clock.System().Now().Sub(failing)
+		if c.stalled != nil && !reported && lasted >= writePatience {
+			reported = true
+			c.stalled(failing, err)
+		}
+		return lasted < c.patience
 	}
 	err = request.Retrier{Clock: clock.System(), Again: again}.Do(ctx, func() (err error) {
 		switch result, err = attempt(ctx, c, timeout, f); {
@@ -148,6 +181,9 @@ func call[T any](ctx context.Context, c *client, op, key string, timeout time.Du
 		}
 		return raftlog.Retry(&storeError{op, key, err})
 	})
+	if reported && (err == nil || !request.NotRefused(err)) {
+		c.stalled(failing, nil)
+	}
 	return result, err
 }
 

@@ -139,11 +139,20 @@ func TestCleanupSparesARunningRestoreOrFailsIt(t *testing.T) {
 // litestream#234 and #1172: listing dominated the bill.
 func TestAPointCostsOneRequest(t *testing.T) {
 	run(t, 1, Config{}, func(s *site) {
-		time.Sleep(time.Second)
-		lists, all := s.store.Requests("list"), s.store.Requests("")
+		time.Sleep(15 * time.Second)
+		var lists atomic.Int32
+		s.store.SetFault(func(_ context.Context, r bucket.Request, do func() error) error {
+			if r.Op == "list" && r.Key != markersPrefix {
+				lists.Add(1)
+			}
+			return do()
+		})
+		creates, all := s.store.Requests("create"), s.store.Requests("")
 		s.busy(2 * time.Minute)
-		require.Equal(s, lists, s.store.Requests("list"))
-		require.Equal(s, all+12, s.store.Requests(""))
+		require.Zero(s, lists.Load(), "no listing grows with the points")
+		require.Equal(s, creates+12, s.store.Requests("create"))
+		// Each minute, the writer reads its marker and lists the others, and each member reads the last point.
+		require.Equal(s, all+12+2*3, s.store.Requests(""))
 	})
 }
 

@@ -26,8 +26,8 @@ const (
 	maxCollectEvery = time.Hour
 )
 
-// upkeep runs one job at a time, concurrently with the points: a base, or a collection of the objects that
-// are no longer needed.
+// upkeep runs one job at a time, concurrently with the points: a base, or a pass that checks the objects that
+// are needed and deletes the others.
 type upkeep struct {
 	running sync.WaitGroup
 	busy    atomic.Bool
@@ -36,7 +36,8 @@ type upkeep struct {
 	nextCollect, nextBase time.Time // monotonic
 	basePause             time.Duration
 	baseErr, collectErr   error
-	broken                bool // the last point cannot be restored without a new base
+	broken                bool // State.Damaged, before the writer's copy of the state shows it
+	reader                reader
 }
 
 // start runs a job, and then records what fails.
@@ -44,7 +45,6 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 	u, recorded := &t.upkeep, t.state.Upkeep
 	u.busy.Store(true)
 	u.running.Go(func() {
-		defer u.busy.Store(false)
 		job(u)
 		text := t.misplaced
 		if err := cmp.Or(u.baseErr, u.collectErr); err != nil && ctx.Err() == nil {
@@ -53,6 +53,11 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 		}
 		if text != recorded {
 			_, _ = t.change(ctx, func(s *archiving.State) { s.Upkeep = text }) // the next job repeats it
+		}
+		urgent := u.broken && u.basePause == 0
+		u.busy.Store(false)
+		if urgent {
+			t.rounds.wanted.Broadcast()
 		}
 	})
 }
@@ -64,17 +69,16 @@ func (t *turn) baseDue() bool {
 	if t.last == nil || u.busy.Load() || clock.System().Now().Before(u.nextBase) {
 		return false
 	}
-	return u.broken || s.NewBytes >= max(s.BaseBytes, minChainBytes) || s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep)
+	return u.broken || s.Damaged() || s.NewBytes >= max(s.BaseBytes, minChainBytes) || s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep)
 }
 
 // startBase writes the base of the last point, and closes its cut.
 func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 	at := t.state
 	t.start(ctx, func(u *upkeep) {
-		defer cut.Close(ctx)
-		m, err := t.store.upload(ctx, basesOf(at.History), at.Number, cut.Info(), cut.WriteBase)
-		if err == nil {
-			err = t.store.commit(ctx, basesOf(at.History), m)
+		m, err := t.writeBase(ctx, at, cut)
+		if isDamage(err) {
+			t.reportDamage(ctx, at, err)
 		}
 		if err == nil {
 			_, err = t.change(ctx, func(s *archiving.State) {
@@ -93,43 +97,112 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 	})
 }
 
+// writeBase closes the cut, and returns the manifest of a base that has been read back.
+func (t *turn) writeBase(ctx context.Context, at archiving.State, cut archiving.Cut) (*manifest, error) {
+	bases, store := basesOf(at.History), t.store.patient(nil)
+	m, err := store.upload(ctx, bases, at.Number, cut.Info(), cut.WriteBase)
+	cut.Close(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := store.commit(ctx, bases, m); err != nil {
+		return nil, err
+	}
+	if m, err = store.manifest(ctx, bases, at.Number); err != nil {
+		return nil, err
+	}
+	return m, store.checkAll(ctx, bases, m)
+}
+
 func (t *turn) collectIfDue(ctx context.Context) {
 	at := t.state
 	if t.last == nil || t.upkeep.busy.Load() || clock.System().Now().Before(t.upkeep.nextCollect) {
 		return
 	}
 	t.start(ctx, func(u *upkeep) {
-		u.nextCollect = clock.System().Now().Add(min(t.cfg.Keep/4, maxCollectEvery))
-		u.collectErr = nil
-		h, err := t.store.inventory(ctx, at.History)
-		if err == nil {
-			t.noteDamage(ctx, u, h, at.Number)
-			err = t.store.collect(ctx, h, at.Number, t.Time.Cutoff(t.cfg.Keep+min(t.cfg.Keep, maxGrace)))
-		}
-		if err != nil {
-			u.collectErr = fmt.Errorf("delete old objects: %w", err)
-		}
+		every := min(t.cfg.Keep/4, maxCollectEvery)
+		u.nextCollect = clock.System().Now().Add(every)
+		u.collectErr = t.pass(ctx, at, every)
 	})
 }
 
-// noteDamage makes a base due if something else has deleted objects that a point needs.
-func (t *turn) noteDamage(ctx context.Context, u *upkeep, h *inventory, n uint64) {
-	_, err := h.root(n)
-	if err != nil && !u.broken {
-		t.Logger.Error("the archive cannot be restored until a full backup has been taken", zap.Error(err))
-		_, _ = t.change(ctx, func(s *archiving.State) { t.noteBreak(s, err.Error()) }) // it is logged
+// pass checks what a restore of the last point of a state needs, and deletes what no restore does.
+func (t *turn) pass(ctx context.Context, at archiving.State, every time.Duration) error {
+	h, err := t.store.inventory(ctx, at.History)
+	if err != nil {
+		return fmt.Errorf("list the objects: %w", err)
 	}
-	u.broken = err != nil
+	pointParts, err := t.store.parts(ctx, pointsOf(at.History))
+	if err != nil {
+		return fmt.Errorf("list the objects: %w", err)
+	}
+	var unread error
+	if !t.upkeep.broken && !at.Damaged() {
+		unread = t.upkeep.reader.pass(ctx, t.store.patient(nil), h, pointParts, at, every)
+	}
+	if isDamage(unread) {
+		t.reportDamage(ctx, at, unread)
+		unread = nil
+	}
+	cutoff := t.Time.Cutoff(t.cfg.Keep + min(t.cfg.Keep, maxGrace))
+	if t.upkeep.broken || at.Damaged() {
+		cutoff = 0 // an older chain may be the only intact one
+	}
+	if err := t.store.collect(ctx, h, pointParts, at.Number, cutoff); err != nil {
+		return fmt.Errorf("delete old objects: %w", err)
+	}
+	if unread != nil {
+		return fmt.Errorf("read the archive back: %w", unread)
+	}
+	return nil
+}
+
+// reportDamage makes a base due at once, unless the history of a state has ended. Only a job may call it.
+func (t *turn) reportDamage(ctx context.Context, at archiving.State, damage error) {
+	t.Logger.Error("the archive is damaged until a full backup has been taken", zap.Error(damage))
+	s, err := t.change(ctx, func(s *archiving.State) {
+		if s.History == at.History {
+			t.noteDamage(s, damage)
+		}
+	})
+	u := &t.upkeep
+	u.broken = err != nil || s.History == at.History
+	if u.basePause == 0 {
+		u.nextBase = time.Time{}
+	}
+}
+
+// noteDamage records damage, so that any writer takes a base.
+func (t *turn) noteDamage(s *archiving.State, damage error) {
+	if !s.Damaged() {
+		s.BaseTime = 0
+		t.noteBreak(s, damage.Error())
+	}
+}
+
+// dropFailedAttempts deletes the parts that earlier attempts at the first point have left, since collection needs
+// a point. Only a pending one can still be committed. What it misses is collected later.
+func (t *turn) dropFailedAttempts(ctx context.Context) {
+	points := pointsOf(t.state.History)
+	parts, _ := t.store.parts(ctx, points)
+	// If the claim holds after the listing, none of them is a later writer's.
+	if len(parts) == 0 || t.set(ctx, func(*archiving.State) {}) != nil {
+		return
+	}
+	for _, p := range parts {
+		if p.number != 1 || slices.Contains(t.state.Pending, p.id) {
+			continue
+		}
+		if t.store.delete(ctx, points.part(p)) != nil {
+			return
+		}
+	}
 }
 
 // collect deletes what no restore after cutoff, in Unix ms, needs. No backup up to point last may be in
 // progress, except by writers that have been replaced.
-func (c *client) collect(ctx context.Context, h *inventory, last uint64, cutoff int64) error {
+func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, last uint64, cutoff int64) error {
 	points, bases := pointsOf(h.history), basesOf(h.history)
-	pointParts, err := c.parts(ctx, points)
-	if err != nil {
-		return err
-	}
 	first := h.firstNeeded(last, cutoff)
 	var keys []string
 	for _, n := range h.points[:count(h.points, first)] { // oldest first, and before what they need
@@ -145,6 +218,7 @@ func (c *client) collect(ctx context.Context, h *inventory, last uint64, cutoff 
 			parts = parts[len(same):]
 			var owner archiving.ID // none, below first
 			if n >= first {
+				var err error
 				if owner, err = c.ownerOf(ctx, h, f, same); isDamage(err) {
 					continue // they expire in time
 				} else if err != nil {

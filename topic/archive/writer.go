@@ -15,9 +15,11 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // The writer is the node whose claim is in the cluster's state. The claim only avoids wasted work. These
@@ -33,14 +35,19 @@ import (
 // After any failure the writer reads points n and n+1. It continues from n+1 if that is pending, for a
 // replaced writer of this cluster has then written a valid increment. If another cluster has written it, as
 // one started from a copy of the disks would, or if point n is gone, the writer starts a new history.
+// That replaces the old one unless another cluster has continued it.
 
 const (
 	// resignAfter is how long a writer fails before another node tries.
 	resignAfter = 30 * time.Second
+	// maxRetry bounds the pause after a point has failed.
+	maxRetry = 10 * time.Second
 	// recheckEvery bounds how long step 4 may be skipped.
 	recheckEvery = 5 * time.Minute
 	// restPerPause is how much longer than it has paused deliveries a writer waits before its next cut.
 	restPerPause = 10
+	// firstPointEvery bounds the interval of rounds while there is nothing to archive.
+	firstPointEvery = 10 * time.Second
 	// minRest is the least time between points that callers request.
 	minRest = 50 * time.Millisecond
 )
@@ -54,6 +61,9 @@ type turn struct {
 	rounds  rounds
 	failing atomic.Pointer[time.Time] // monotonic; since when, or nil
 	upkeep  upkeep
+	refused *problem.Tracker
+	doubt   atomic.Bool // the store may lack the last point
+	outdo   atomic.Bool // a point is wanted even if nothing has changed
 
 	// locate sets these before the first point and any upkeep.
 	store     *client
@@ -69,25 +79,28 @@ type turn struct {
 	checkedAt int64           // the same by the cluster's time, which also counts a suspended machine's
 }
 
-// takeTurn replaces a claim with a new one, and writes until ctx ends or that is replaced.
-func (a *Archiver) takeTurn(ctx context.Context, replaces uint64) {
-	t := &turn{Archiver: a, claim: a.Rand() | 1, store: a.store}
+// takeTurn replaces the claim of a state with a new one, and writes until ctx ends or that is replaced.
+func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
+	t := &turn{Archiver: a, claim: a.Rand() | 1, store: a.store, refused: a.Problems.Track(problem.ArchiveStoreUnusable)}
+	defer t.refused.End()
 	a.turn.Store(t)
 	defer a.turn.Store(nil)
 	var err error
 	t.state, err = a.update(ctx, func(s *archiving.State) error {
-		if s.Claim != replaces {
+		if s.Claim != seen.Claim || s.Last != seen.Last {
 			return errReplaced
 		}
 		if !s.On() && s.Number == 0 {
 			s.Verified, s.Released = a.Time.Now().UnixMilli(), false
 		}
 		s.Every, s.MaxHold, s.Writer, s.Claim = a.cfg.Every, a.cfg.MaxHold, a.Node, t.claim
+		a.noteExclusions(s)
 		return nil
 	})
 	if err != nil {
 		return // watch tries again
 	}
+	t.upkeep.reader = reader{history: t.state.History, fresh: t.state.Number + 1, next: a.Rand()}
 	a.Logger.Info("this node now writes the archive")
 	writing, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -99,7 +112,14 @@ func (a *Archiver) takeTurn(ctx context.Context, replaces uint64) {
 	if ctx.Err() != nil && a.Life.Err() == nil {
 		brief, cancel := clock.WithTimeout(a.Life, a.Clock, watchEvery)
 		defer cancel()
-		_, _ = t.change(brief, func(s *archiving.State) { s.Writer, s.Claim = 0, 0 }) // otherwise the others wait for takeOverAfter
+		_, _ = t.change(brief, func(s *archiving.State) { s.Claim = 0 }) // otherwise the others wait for takeOverAfter
+	}
+}
+
+// noteExclusions puts Config.Exclude in force, once all members can read it.
+func (a *Archiver) noteExclusions(s *archiving.State) {
+	if a.Meta.Require(ext.Version7) == nil {
+		s.Exclude = a.cfg.exclusions()
 	}
 }
 
@@ -137,7 +157,11 @@ func (t *turn) change(ctx context.Context, change func(*archiving.State)) (archi
 
 // set is change for the goroutine of write.
 func (t *turn) set(ctx context.Context, change func(*archiving.State)) error {
-	s, err := t.change(ctx, func(s *archiving.State) { s.Paused += t.paused; change(s) })
+	s, err := t.change(ctx, func(s *archiving.State) {
+		s.Paused += t.paused
+		t.noteExclusions(s)
+		change(s)
+	})
 	if err == nil {
 		t.state, t.paused = s, 0
 	}
@@ -146,32 +170,45 @@ func (t *turn) set(ctx context.Context, change func(*archiving.State)) error {
 
 // write writes a point at each interval and on request, until ctx ends.
 func (t *turn) write(ctx context.Context) {
+	defer t.upkeep.reader.abandon()
 	defer t.upkeep.running.Wait()
+	var guarding sync.WaitGroup
+	defer guarding.Wait()
+	startGuard := sync.OnceFunc(func() { guarding.Go(func() { t.guard(ctx) }) })
 	var retry time.Duration
 	for ctx.Err() == nil {
 		number, wanted := t.rounds.begin()
 		began := clock.System().Now()
 		paused, err := t.round(ctx)
+		if t.series != nil { // the store has been located
+			startGuard()
+		}
 		if err != nil {
+			t.resumed = false
 			t.fail(ctx, began, err)
-			retry = backoff.Next(retry, min(250*time.Millisecond, t.cfg.Every), min(10*time.Second, t.cfg.Every))
+			retry = backoff.Next(retry, min(250*time.Millisecond, t.cfg.Every), min(maxRetry, t.cfg.Every))
 			_ = clock.Sleep(ctx, t.Clock, max(retry, restPerPause*paused), nil) // the loop checks ctx
 			continue
 		}
 		retry = 0
+		t.refused.End()
 		if t.failing.Swap(nil) != nil {
 			t.Logger.Info("archiving has resumed")
 		}
 		t.rounds.end(number)
 		_ = clock.Sleep(ctx, t.Clock, minRest, nil)
-		if rest := max(t.cfg.Every, restPerPause*paused) - clock.System().Now().Sub(began); rest > 0 {
+		every := t.cfg.Every
+		if t.last == nil { // the first topic must not wait long
+			every = min(every, firstPointEvery)
+		}
+		if rest := max(every, restPerPause*paused) - clock.System().Now().Sub(began); rest > 0 {
 			_ = clock.Sleep(ctx, t.Clock, rest, wanted)
 		}
 	}
 }
 
+// fail reports that points have failed since a time. It is safe for concurrent use.
 func (t *turn) fail(ctx context.Context, began time.Time, err error) {
-	t.resumed = false
 	first, text := t.failing.CompareAndSwap(nil, &began), archiving.Text(err.Error())
 	if ctx.Err() != nil || errors.Is(err, errReplaced) {
 		return
@@ -179,9 +216,32 @@ func (t *turn) fail(ctx context.Context, began time.Time, err error) {
 	if first {
 		t.Logger.Warn("cannot write the archive; retrying", zap.Error(err))
 	}
-	if text != t.state.Failure {
-		_ = t.set(ctx, func(s *archiving.State) { s.Failure = text }) // the age of the archive shows it too
+	if isUnusable(err) {
+		t.refused.Fail(problem.Subject{}, err)
+	} else {
+		t.refused.End()
 	}
+	t.noteFailure(ctx, text)
+}
+
+func (t *turn) noteFailure(ctx context.Context, text string) {
+	if s, err := t.local.State(); err != nil || s.Failure != text {
+		_, _ = t.change(ctx, func(s *archiving.State) { s.Failure = text }) // the age of the archive shows it too
+	}
+}
+
+// patient returns a client for the parts of a point. It waits out an outage, and meanwhile reports it as a failure,
+// so that a member that can reach the store takes over.
+func (t *turn) patient(ctx context.Context) *client {
+	return t.store.patient(func(since time.Time, err error) {
+		if err != nil {
+			t.fail(ctx, since, err)
+			return
+		}
+		t.failing.Store(nil)
+		t.refused.End()
+		t.noteFailure(ctx, "")
+	})
 }
 
 // round brings the archive up to date, and returns how long it has paused deliveries.
@@ -192,6 +252,7 @@ func (t *turn) round(ctx context.Context) (paused time.Duration, err error) {
 		}
 	}
 	cfg := archiving.CutConfig{Lease: t.last == nil || !t.local.Holds(t.state) || t.local.Behind(t.state), Base: t.baseDue()}
+	cfg.Exclude = t.state.Exclude
 	if t.last != nil {
 		cfg.Since = t.last.Cursor
 	}
@@ -214,7 +275,8 @@ func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.
 	}
 	info := cut.Info()
 	t.paused += info.Paused
-	if t.last == nil && len(info.Ends) == 0 || t.last != nil && t.last.digest == info.Digest && !cfg.Base {
+	forced := t.outdo.Swap(false) || cfg.Base
+	if t.last == nil && len(info.Ends) == 0 || t.last != nil && t.last.digest == info.Digest && !forced {
 		if err = t.recheck(ctx); err == nil {
 			err = t.set(ctx, func(s *archiving.State) { verify(s, info.Began) })
 		}
@@ -243,16 +305,20 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 		if err := t.announce(ctx); err != nil {
 			return err
 		}
+		t.dropFailedAttempts(ctx)
 	}
-	points := pointsOf(t.state.History)
-	m, err := t.store.upload(ctx, points, t.state.Number+1, cut.Info(), cut.Write)
+	points, store := pointsOf(t.state.History), t.patient(ctx)
+	m, err := store.upload(ctx, points, t.state.Number+1, cut.Info(), cut.Write)
+	if err == nil && m.parts == 0 {
+		store = t.store // a later cut is better, and costs no more
+	}
 	if err == nil {
 		err = t.set(ctx, func(s *archiving.State) {
 			s.Pending = append(s.Pending[max(len(s.Pending)+1-archiving.MaxPending, 0):], m.id)
 		})
 	}
 	if err == nil {
-		err = t.store.commit(ctx, points, m)
+		err = store.commit(ctx, points, m)
 	}
 	if err == nil {
 		err = t.recheck(ctx)
@@ -328,7 +394,8 @@ func (t *turn) noteBreak(s *archiving.State, what string) {
 // recheck performs step 4.
 func (t *turn) recheck(ctx context.Context) error {
 	every := min(recheckEvery, t.cfg.Keep)
-	if t.last == nil || clock.System().Now().Sub(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli() {
+	doubt := t.doubt.Swap(false)
+	if t.last == nil || !doubt && clock.System().Now().Sub(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli() {
 		return nil
 	}
 	_, why, err := t.readLast(ctx)
@@ -343,6 +410,10 @@ func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error
 	s, now, wall := t.state, clock.System().Now(), t.Time.Now()
 	if s.Number > 0 {
 		m, err = t.store.manifest(ctx, pointsOf(s.History), s.Number)
+	}
+	if errors.Is(err, backup.ErrCorrupt) && t.last != nil && t.last.id == s.Last { // this writer knows how to continue it
+		damage := err
+		m, err = t.last, t.set(ctx, func(s *archiving.State) { t.noteDamage(s, damage) })
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -385,15 +456,17 @@ func (t *turn) resume(ctx context.Context) (err error) {
 // findLast sets t.last, or returns why the history cannot be continued.
 func (t *turn) findLast(ctx context.Context) (why string, err error) {
 	s := t.state
-	switch t.last = nil; {
+	switch {
 	case s.History == "":
 		return "", t.set(ctx, func(s *archiving.State) { s.Epoch = t.Meta.Epoch() })
 	case s.Epoch != t.Meta.Epoch():
 		return "a forced recovery has ended history " + s.History, nil
 	}
-	if t.last, why, err = t.readLast(ctx); why != "" || err != nil {
+	last, why, err := t.readLast(ctx)
+	if why != "" || err != nil {
 		return why, err
 	}
+	t.last = last
 	next, err := t.store.manifest(ctx, pointsOf(s.History), s.Number+1)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -406,12 +479,33 @@ func (t *turn) findLast(ctx context.Context) (why string, err error) {
 	return "", t.advance(ctx, next)
 }
 
+// continuedByOther reports whether the store has points after the last that this cluster has not written.
+func (t *turn) continuedByOther(ctx context.Context) (bool, error) {
+	s := t.state
+	numbers, err := t.store.numbers(ctx, pointsOf(s.History))
+	if err != nil || len(numbers) == 0 {
+		return false, err
+	}
+	if newest := numbers[len(numbers)-1]; newest != s.Number+1 {
+		return newest > s.Number, nil
+	}
+	next, err := t.store.manifest(ctx, pointsOf(s.History), s.Number+1)
+	if isDamage(err) {
+		return true, nil
+	}
+	return err == nil && !slices.Contains(s.Pending, next.id), err
+}
+
 // startOver leaves the history as it is, and names a new one.
 func (t *turn) startOver(ctx context.Context, why string) error {
+	other, err := t.continuedByOther(ctx)
+	if err != nil {
+		return err
+	}
 	name, epoch := historyName(t.Time.Now(), t.Rand()), t.Meta.Epoch()
-	err := t.set(ctx, func(s *archiving.State) {
+	err = t.set(ctx, func(s *archiving.State) {
 		switch {
-		case s.Epoch == epoch:
+		case s.Epoch == epoch && other:
 			s.Parent = "" // only an operator can tell which history is the right one
 		case s.Number > 0:
 			s.Parent = s.History

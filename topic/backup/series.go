@@ -55,7 +55,7 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 	if c.since, err = parseCursor(Cursor(cfg.Since)); err != nil {
 		return nil, err
 	}
-	c.writer = &writer{cluster: s.cluster, header: newHeader(s.Time.Now()), restarts: map[string]bool{}}
+	c.writer = &writer{cluster: s.cluster, header: newHeader(s.Time.Now()), restarts: map[string]bool{}, exclude: cfg.Exclude}
 	if !cfg.Base {
 		c.writer.since = c.since
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -82,6 +83,7 @@ type writer struct {
 	lost  atomic.Int64
 	// restarts, if not nil, lists topics that start over. So do those that were recreated.
 	restarts map[string]bool
+	exclude  status.Exclusions
 
 	topics  []metastore.Topic // sorted by name
 	copies  []*partitionCopy  // by topic and partition
@@ -141,7 +143,7 @@ func (b *writer) list(ctx context.Context, names []string) (err error) {
 		return err
 	}
 	all, err := b.node.ListTopics(ctx)
-	b.topics = slices.DeleteFunc(all, func(t metastore.Topic) bool { return t.State != metastore.TopicActive })
+	b.topics = slices.DeleteFunc(all, func(t metastore.Topic) bool { return t.State != metastore.TopicActive || b.exclude.Has(t.Name) })
 	return err
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
 
 var (
@@ -198,6 +199,11 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 			resp.Topics = append(resp.Topics, kmsg.DeleteTopicsResponseTopic{Topic: in.Topic, TopicID: in.TopicID})
 		}
 	}
+	patience := requestTimeout / 2 // for the archive, in all
+	if req.TimeoutMillis > 0 {
+		patience = min(patience, millis(req.TimeoutMillis))
+	}
+	ctx = archiving.WithDeadline(ctx, now().Add(patience))
 	c.each(ctx, len(resp.Topics), func(i int) {
 		out := &resp.Topics[i]
 		out.ErrorCode, out.ErrorMessage = adminResult(c.deleteTopic(ctx, out))

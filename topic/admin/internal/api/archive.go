@@ -13,6 +13,8 @@ type Archive struct {
 	Age      string    `json:"age,omitempty"`     // of Verified
 	Behind   bool      `json:"behind,omitempty"`
 	Holding  bool      `json:"holding,omitempty"` // records are kept until they are archived
+	Damaged  bool      `json:"damaged,omitempty"` // until a new full backup is written; Break says why
+	Exclude  []string  `json:"exclude,omitempty"` // topics, and prefixes followed by *
 
 	Lost      uint64    `json:"lost,omitempty"` // records
 	Breaks    uint64    `json:"breaks,omitempty"`

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -34,6 +35,7 @@ func (s *Server) describeArchive(context.Context, none) (api.Archive, error) {
 	return api.Archive{
 		Enabled: true, History: a.History, Point: a.Point, Writer: a.Writer, Verified: a.Verified.UTC(), Age: a.Age.Round(time.Second).String(),
 		Behind: a.Behind, Holding: a.Holding, Lost: a.Lost, Breaks: a.Breaks, Break: a.Break, BreakTime: a.BreakTime.UTC(), Failure: a.Failure, Upkeep: a.Upkeep,
+		Damaged: a.Damaged, Exclude: a.Exclude,
 	}, nil
 }
 
@@ -48,6 +50,12 @@ func printArchive(w io.Writer, _ none, a api.Archive) {
 		fmt.Fprintf(w, "archived up to %s (%s ago), in point %d of history %s\n", a.Verified.Format(time.RFC3339), a.Age, a.Point, a.History)
 	}
 	fmt.Fprintln(w, "writer:", cmp.Or(a.Writer, "none"))
+	if len(a.Exclude) > 0 {
+		fmt.Fprintln(w, "excluded:", strings.Join(a.Exclude, ","))
+	}
+	if a.Damaged {
+		fmt.Fprintln(w, "damaged, until a new full backup is written")
+	}
 	if !a.Holding {
 		fmt.Fprintln(w, "records are not held for it any more")
 	}

@@ -19,13 +19,17 @@ package archiving
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -50,6 +54,7 @@ type Member struct {
 	Time *clustertime.Clock
 
 	holding  atomic.Pointer[bool] // nil until the State has been read
+	excluded atomic.Pointer[status.Exclusions]
 	archived atomic.Pointer[Offsets]
 	flush    atomic.Pointer[func(context.Context) error]
 	writer   atomic.Pointer[Writer]
@@ -101,13 +106,27 @@ func (m *Member) Hold(p ext.Partition) storage.Offset {
 	if !*m.holding.Load() {
 		return ext.NoHold
 	}
-	if t, err := m.Env.Meta.TopicByIncarnation(p.Incarnation); err == nil && t.IsSystem() {
+	if t, err := m.Env.Meta.TopicByIncarnation(p.Incarnation); err == nil && (t.IsSystem() || m.excludes(t.Name)) {
 		return ext.NoHold
 	}
 	if archived := m.archived.Load(); archived != nil {
 		return (*archived)[p]
 	}
 	return 0
+}
+
+// excludes reports whether the archive leaves out a topic, or the one that it is a hidden part of.
+func (m *Member) excludes(topic string) bool {
+	excluded := m.excluded.Load()
+	if excluded == nil || len(*excluded) == 0 {
+		return false
+	}
+	if !reserved.IsHidden(topic) {
+		return excluded.Has(topic)
+	}
+	id, _ := hex.DecodeString(strings.TrimPrefix(topic, reserved.PostponedPrefix)) // IsHidden has checked it
+	owner, err := m.Env.Meta.TopicByIncarnation(storage.Incarnation(id))
+	return err == nil && excluded.Has(owner.Name)
 }
 
 // Holds reports whether the standing hold is in force.
@@ -124,6 +143,7 @@ func (m *Member) refresh() State {
 	s, err := m.State()
 	holds := m.Holds(s)
 	if err == nil {
+		m.excluded.Store(&s.Exclude)
 		m.holding.Store(&holds)
 	} else {
 		m.holding.CompareAndSwap(nil, &holds)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"time"
+
+	"github.com/stelelog/stele/internal/status"
 )
 
 // Backup is the result of backup.Internals. Node is *stele.Node.
@@ -27,8 +29,9 @@ type CutConfig struct {
 	Since string // the cursor of the backup to continue, or ""
 	// Lease holds the records until they are copied, and accepts the loss of those that are gone.
 	// Otherwise the cut relies on the standing hold, and Write returns backup.ErrGap for any loss.
-	Lease bool
-	Base  bool // holds all records for WriteBase; implies Lease
+	Lease   bool
+	Base    bool // holds all records for WriteBase; implies Lease
+	Exclude status.Exclusions
 }
 
 // A Cut is a consistent state of all topics. The caller must close it.

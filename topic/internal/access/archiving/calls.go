@@ -107,7 +107,7 @@ func (m *Member) callAll(ctx context.Context, requests map[storage.NodeID][]byte
 	return responses
 }
 
-// Serve responds to a request of Method.
+// Serve responds to a request of Method other than a [Save].
 func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 	r, err := decodeRequest(b)
 	if err != nil {
@@ -118,6 +118,8 @@ func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 		return nil, m.serveAdvance(ctx, r.offsets)
 	case opSurvey:
 		return appendViews(nil, m.views(r.partitions)), nil
+	case opSave:
+		return nil, errMalformed
 	case opFlush:
 		if flush := m.flush.Load(); flush != nil {
 			return nil, (*flush)(ctx)

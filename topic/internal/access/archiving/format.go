@@ -1,6 +1,7 @@
 package archiving
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -21,7 +22,10 @@ import (
 //	_stele.archive  version(1) | revision | every | max hold | writer | claim | verified | released(1) |
 //	                history | parent | epoch | number | last(16) | [pending(16)] |
 //	                base time | base bytes | new bytes | lost | breaks | break time | break | failure | upkeep |
-//	                paused
+//	                paused | [excluded topic]
+//
+// A state without exclusions has version 1 and ends before their list. One with them has version 2, and needs
+// cluster version 7, as operation 6 does.
 //
 // A request is version(1) | op(1) | body.
 //
@@ -31,16 +35,20 @@ import (
 //	3 flush
 //	4 ping      ticket
 //	5 await     ticket                          ticket
+//	6 save      incarnation(16) | deletes(1)
 //
 //	partition   incarnation(16) | index
 //	ticket      claim | round | done(1)
 const (
-	version   = 1
-	stateKey  = "_stele.archive"
-	backupKey = reserved.LastBackup
+	version          = 1
+	versionExcluding = 2
+	stateKey         = "_stele.archive"
+	backupKey        = reserved.LastBackup
 
 	// MaxPending bounds State.Pending.
 	MaxPending = 256
+	// MaxExclude bounds State.Exclude.
+	MaxExclude = 100
 	maxText    = 1000
 )
 
@@ -50,6 +58,7 @@ const (
 	opFlush
 	opPing
 	opAwait
+	opSave
 )
 
 var errMalformed = raftlog.Refused(errors.New("archive: malformed state or request"))
@@ -78,12 +87,21 @@ func (s *State) encode() []byte {
 		b = append(b, id[:]...)
 	}
 	b = appendUints(appendUints(b, max(s.BaseTime, 0), s.BaseBytes, s.NewBytes), s.Lost, s.Breaks, uint64(max(s.BreakTime, 0)))
-	return appendUints(codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, s.Break), s.Failure), s.Upkeep), s.Paused.Milliseconds())
+	b = appendUints(codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, s.Break), s.Failure), s.Upkeep), s.Paused.Milliseconds())
+	if len(s.Exclude) == 0 {
+		return b
+	}
+	b[0] = versionExcluding
+	b = appendUints(b, len(s.Exclude))
+	for _, name := range s.Exclude {
+		b = codec.AppendBytes(b, name)
+	}
+	return b
 }
 
 func decodeState(b []byte) (s State, err error) {
 	d := newDecoder(b)
-	d.Version(version)
+	excludes := d.Version(versionExcluding) == versionExcluding
 	s.revision, s.Every, s.MaxHold = d.Uvarint(), readDuration(d), readDuration(d)
 	s.Writer, s.Claim, s.Verified, s.Released = storage.NodeID(d.Uvarint()), d.Uvarint(), readInt(d), d.Bool()
 	s.History, s.Parent, s.Epoch, s.Number = d.String(maxText), d.String(maxText), d.Uvarint(), d.Uvarint()
@@ -96,6 +114,11 @@ func decodeState(b []byte) (s State, err error) {
 	s.BaseTime, s.BaseBytes, s.NewBytes = readInt(d), readInt(d), readInt(d)
 	s.Lost, s.Breaks, s.BreakTime = d.Uvarint(), d.Uvarint(), readInt(d)
 	s.Break, s.Failure, s.Upkeep, s.Paused = d.String(maxText), d.String(maxText), d.String(maxText), readDuration(d)
+	if excludes {
+		for range d.CountMax(MaxExclude, 1) {
+			s.Exclude = append(s.Exclude, d.String(maxText))
+		}
+	}
 	if err := d.End(); err != nil {
 		return State{}, err
 	}
@@ -108,6 +131,7 @@ type request struct {
 	offsets    Offsets
 	partitions []ext.Partition
 	ticket     Ticket
+	save       Save
 }
 
 func newRequest(op byte) []byte { return []byte{version, op} }
@@ -132,10 +156,27 @@ func decodeRequest(b []byte) (r request, err error) {
 	case opFlush:
 	case opPing, opAwait:
 		r.ticket = readTicket(d)
+	case opSave:
+		d.Fill(r.save.Topic[:])
+		r.save.Deletes = d.Bool()
 	default:
 		d.Failf("operation %d", r.op)
 	}
 	return r, d.End()
+}
+
+// Encode returns a request of Method.
+func (s Save) Encode() []byte {
+	return codec.AppendBool(append(newRequest(opSave), s.Topic[:]...), s.Deletes)
+}
+
+// DecodeSave reports whether a request of Method is a Save.
+func DecodeSave(b []byte) (Save, bool) {
+	if !bytes.HasPrefix(b, newRequest(opSave)) {
+		return Save{}, false
+	}
+	r, err := decodeRequest(b)
+	return r.save, err == nil
 }
 
 func appendPartition(b []byte, p ext.Partition) []byte {

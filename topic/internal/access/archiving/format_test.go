@@ -27,6 +27,24 @@ func samples() [][]byte {
 	}
 }
 
+// samples7 need cluster version 7.
+func samples7() [][]byte {
+	s := State{revision: 1, Every: time.Second, History: "h", Exclude: []string{"cache", "tmp-*"}}
+	return [][]byte{s.encode(), Save{Topic: storage.Incarnation{7}, Deletes: true}.Encode()}
+}
+
+func TestGoldenFormatsOfVersion7(t *testing.T) {
+	want, err := os.ReadFile("testdata/formats-v2.golden")
+	require.NoError(t, err)
+	require.Equal(t, string(want), fmt.Sprintf("%x\n%x\n", samples7()[0], samples7()[1]), "a changed format needs a new version")
+	s, err := decodeState(samples7()[0])
+	require.NoError(t, err)
+	require.EqualValues(t, []string{"cache", "tmp-*"}, s.Exclude)
+	save, ok := DecodeSave(samples7()[1])
+	require.True(t, ok)
+	require.Equal(t, Save{Topic: storage.Incarnation{7}, Deletes: true}, save)
+}
+
 func TestGoldenFormats(t *testing.T) {
 	var got strings.Builder
 	for _, b := range samples() {
@@ -41,7 +59,7 @@ func TestGoldenFormats(t *testing.T) {
 }
 
 func FuzzFormats(f *testing.F) {
-	for _, b := range samples() {
+	for _, b := range append(samples(), samples7()...) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -18,9 +19,10 @@ type ID = [16]byte
 type State struct {
 	revision uint64 // rises with each change, so that no value returns
 
-	Every, MaxHold time.Duration // the writer's settings; zero while archiving is off
-	Writer         storage.NodeID
-	Claim          uint64 // random; identifies the writer's turn
+	Every, MaxHold time.Duration     // the writer's settings; zero while archiving is off
+	Exclude        status.Exclusions // the writer's too
+	Writer         storage.NodeID    // the present one, or the last if Claim is 0
+	Claim          uint64            // random; identifies the writer's turn
 
 	// Verified is the time before which the archive has everything, or when archiving began.
 	Verified int64
@@ -35,7 +37,7 @@ type State struct {
 	// its cut, so a copy of the cluster that knows an ID also has that point's records.
 	Pending []ID
 
-	BaseTime            int64 // of the last full backup
+	BaseTime            int64 // of the last full backup; 0 once the store is known to be damaged
 	BaseBytes, NewBytes int64 // its size, and that of the increments since
 
 	Lost, Breaks uint64 // records that the archive missed, and how often it missed anything
@@ -50,6 +52,9 @@ type State struct {
 
 // On reports whether archiving is turned on.
 func (s State) On() bool { return s.Every > 0 }
+
+// Damaged reports whether the last point cannot be restored until there is a new full backup.
+func (s State) Damaged() bool { return s.Number > 0 && s.BaseTime == 0 }
 
 // Text shortens a message to the length that a State holds.
 func Text(message string) string {
@@ -77,10 +82,13 @@ func (m *Member) Status() (b status.Backups) {
 	if err != nil || !s.On() {
 		return b
 	}
-	writer, _ := m.Env.Meta.Member(s.Writer)
+	var writer metastore.Member
+	if s.Claim != 0 {
+		writer, _ = m.Env.Meta.Member(s.Writer)
+	}
 	b.Archive = &status.Archive{
-		History: s.History, Point: s.Number, Writer: writer.Name, Every: s.Every,
-		Verified: time.UnixMilli(s.Verified), Behind: m.Behind(s), Holding: m.Holds(s),
+		History: s.History, Point: s.Number, Writer: writer.Name, Every: s.Every, Exclude: s.Exclude,
+		Verified: time.UnixMilli(s.Verified), Behind: m.Behind(s), Holding: m.Holds(s), Damaged: s.Damaged(),
 		Lost: s.Lost, Breaks: s.Breaks, Break: s.Break, Failure: s.Failure, Upkeep: s.Upkeep, Paused: s.Paused,
 	}
 	if s.Breaks > 0 {

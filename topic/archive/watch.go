@@ -1,0 +1,203 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// Every member watches the writer, and checks that its own store is the writer's.
+
+const (
+	// watchEvery is how often a member checks on the writer, and takeOverAfter how long the writer
+	// may fail that check.
+	watchEvery    = time.Second
+	takeOverAfter = 5 * time.Second
+	// inspectEvery is how often a member checks the store, and reinspectEvery how often after a failure
+	// or until it has seen a point there.
+	inspectEvery   = time.Minute
+	reinspectEvery = 10 * time.Second
+	// probeEvery is how often it also checks that it can write.
+	probeEvery = time.Hour
+)
+
+// watch makes this node the writer whenever there is no healthy one.
+func (a *Archiver) watch(ctx context.Context) {
+	a.awaitVersion(ctx)
+	var claim uint64
+	var heard time.Time // monotonic; when the writer of claim was last healthy
+	for ctx.Err() == nil {
+		pause := watchEvery
+		if s, err := a.local.State(); err == nil {
+			if s.Claim != claim || s.Claim != 0 && a.ping(ctx, s) == nil {
+				claim, heard = s.Claim, clock.System().Now()
+			}
+			switch {
+			case s.Claim != 0 && s.Writer != a.Node && clock.System().Now().Sub(heard) < takeOverAfter:
+			case a.mayTakeOver(ctx, s):
+				a.takeTurn(ctx, s)
+			default:
+				pause = takeOverAfter
+			}
+		}
+		_ = clock.Sleep(ctx, a.Clock, pause, nil) // the loop checks ctx
+	}
+}
+
+func (a *Archiver) awaitVersion(ctx context.Context) {
+	waiting := a.Problems.Track(problem.ArchiveUnprotected)
+	defer waiting.End()
+	for n := 1; ctx.Err() == nil; n++ {
+		err := a.Meta.Require(ext.Version6)
+		if err == nil {
+			return
+		}
+		if n == 300 { // a new cluster needs a moment too
+			a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(err))
+			waiting.Fail(problem.Subject{}, fmt.Errorf("archiving starts when all nodes have been upgraded: %w", err))
+		}
+		_ = clock.Sleep(ctx, a.Clock, watchEvery/10, nil) // the loop checks ctx
+	}
+}
+
+func (a *Archiver) ping(ctx context.Context, s archiving.State) error {
+	ctx, cancel := clock.WithTimeout(ctx, a.Clock, 2*watchEvery)
+	defer cancel()
+	return a.local.Ping(ctx, s)
+}
+
+// mayTakeOver reports whether this node should replace the writer of s, which is not healthy. Its store must have
+// the last point. Otherwise members with different stores would each keep a piece of the data, and an outage would
+// move the work from one to the next.
+//
+// The last writer is the exception, for its store did have the point. If that is gone, so that nobody can continue
+// the history, it starts a new one. Any member does if the last writer has left the cluster.
+func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State) bool {
+	vacant := s.Claim == 0 || s.Writer == a.Node
+	if vacant && s.Number == 0 {
+		return true
+	}
+	key := probeKey
+	if s.Number > 0 {
+		key = pointsOf(s.History).manifest(s.Number)
+	}
+	err := a.store.has(ctx, key)
+	if err == nil || errors.Is(err, fs.ErrNotExist) && (s.Number == 0 || s.Epoch != a.Meta.Epoch()) {
+		if vacant || s.Failure == "" {
+			return true
+		}
+		// The store may have just returned for the writer too, whose full backup would then start over.
+		return clock.Sleep(ctx, a.Clock, maxRetry+takeOverAfter, nil) == nil && a.ping(ctx, s) != nil
+	}
+	if _, isMember := a.Meta.Member(s.Writer); isMember && s.Writer != a.Node {
+		return false
+	}
+	return len(a.Meta.Members()) == 1 || clock.Sleep(ctx, a.Clock, 3*takeOverAfter, nil) == nil // those that have it go first
+}
+
+// has returns nil if an object is in the store, or at its bucket's root; see root.go.
+func (c *client) has(ctx context.Context, key string) error {
+	_, err := c.get(ctx, key, maxTail)
+	if root, _ := c.root(); root != nil && errors.Is(err, fs.ErrNotExist) {
+		if _, err := root.get(ctx, key, maxTail); err == nil {
+			return nil
+		}
+	}
+	return err
+}
+
+// inspect reports what keeps this node's store from being the cluster's, until ctx ends. err is that of a probe.
+func (a *Archiver) inspect(ctx context.Context, err error) {
+	trackers := map[*problem.Kind]*problem.Tracker{}
+	for _, k := range []*problem.Kind{problem.ArchiveStoreDiffers, problem.ArchiveStoreUnusable, problem.ArchiveStoreDown} {
+		trackers[k] = a.Problems.Track(k)
+		defer trackers[k].End()
+	}
+	probed := clock.System().Now()
+	var s archiving.State
+	for {
+		for k, tracker := range trackers {
+			if k == kindOf(err) {
+				tracker.Fail(problem.Subject{}, err)
+			} else {
+				tracker.End()
+			}
+		}
+		pause := inspectEvery
+		if err != nil || s.Number == 0 {
+			pause = reinspectEvery
+		}
+		if clock.Sleep(ctx, a.Clock, pause, nil) != nil {
+			return
+		}
+		s, _ = a.local.State() // without it, there is no point to look for
+		probes := err != nil || s.Failure != "" || clock.System().Now().Sub(probed) >= probeEvery
+		err = a.compare(ctx, s)
+		if err == nil && probes {
+			probed, err = clock.System().Now(), a.store.probe(ctx)
+		}
+	}
+}
+
+var errDiffers = errors.New("the cluster has written an object that this node's store lacks")
+
+// kindOf returns the problem that an error of inspect stands for, or nil.
+func kindOf(err error) *problem.Kind {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, errDiffers):
+		return problem.ArchiveStoreDiffers
+	case isUnusable(err):
+		return problem.ArchiveStoreUnusable
+	}
+	return problem.ArchiveStoreDown
+}
+
+// compare returns errDiffers if the store lacks what the writer of s has written last.
+func (a *Archiver) compare(ctx context.Context, s archiving.State) error {
+	if err := a.hasWitness(ctx, s); !errors.Is(err, errDiffers) {
+		return err
+	}
+	if t := a.turn.Load(); t != nil {
+		t.doubt.Store(true)
+		t.rounds.wanted.Broadcast()
+	}
+	// The state may be stale, or ahead of the marker.
+	if clock.Sleep(ctx, a.Clock, takeOverAfter, nil) != nil {
+		return nil
+	}
+	reading, cancel := clock.WithTimeout(ctx, a.Clock, a.CallTimeout)
+	defer cancel()
+	s, err := a.current(reading)
+	if err != nil {
+		return nil // a node without a quorum is reported as that
+	}
+	return a.hasWitness(ctx, s)
+}
+
+func (a *Archiver) hasWitness(ctx context.Context, s archiving.State) error {
+	var key string
+	switch {
+	case s.Number > 0:
+		key = pointsOf(s.History).manifest(s.Number)
+	case s.History != "" && s.Failure == "" && s.Claim != 0:
+		key = markersPrefix + s.History
+	default:
+		return nil
+	}
+	err := a.store.has(ctx, key)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %s", errDiffers, key)
+	}
+	return err
+}
