@@ -147,13 +147,13 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
-	credentials := n.observeCredentials()
+	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
 	if err := n.connect(ctx); err != nil {
 		n.cancel()
 		return nil, withStartupOutcome(err)
 	}
-	n.running.Go(func() { credentials.Run(n.ctx, n.problems) })
+	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
 	n.events.start()
 	return n, nil
 }

@@ -14,7 +14,7 @@ import (
 func (n *Node) Internals() adapter.Node {
 	return adapter.Node{
 		Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource, Survey: n.survey, Problems: n.problems,
-		RequireMember: n.requireMember, Logger: n.cfg.Logger, Gate: n.net.Gate(),
+		RequireMember: n.requireMember, Logger: n.cfg.Logger, Gate: n.net.Gate(), Credentials: n.credentials,
 	}
 }
 

@@ -1,6 +1,8 @@
 package stele
 
 import (
+	"time"
+
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/node/peers"
@@ -28,6 +30,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 	return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name,
 		metrics.Node.From(n.nodeStats),
 		metrics.Problems.From(func() ([]problem.Problem, bool) { return n.knownProblems(), true }),
+		n.certificateMetrics(),
 		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Links, func(*parts) *peers.Network { return n.net }),
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),
@@ -59,6 +62,7 @@ func (n *Node) clientMetrics() []metrics.Source {
 			return metrics.ClientStats{Ready: n.Readiness().Ready(), Links: n.net.Links()}, true
 		}),
 		metrics.Node.Only("events_").From(n.nodeStats),
+		n.certificateMetrics(),
 		metrics.Transport.Only("transport_reconnects", "transport_corrupt").From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Topics.Only("produce", "validation_", "fetched_away", "append_"), func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
@@ -66,6 +70,10 @@ func (n *Node) clientMetrics() []metrics.Source {
 		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
 		onceJoined(n, metrics.Transactions.Only("transactions_"), func(p *parts) txn.Stats { return p.txns.Stats() }),
 	}
+}
+
+func (n *Node) certificateMetrics() metrics.Source {
+	return metrics.Certificates.From(func() (map[string]time.Time, bool) { return n.credentials.Ends(), true })
 }
 
 func (p *parts) handled() map[labeled.Key]*status.Handled { return p.groups.Internals().Handled.All() }

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/node/declare"
 	"github.com/stelelog/stele/internal/node/electionlog"
 	"github.com/stelelog/stele/internal/node/insync"
@@ -58,8 +59,9 @@ type Node struct {
 	inSync  func() *insync.Check // starts the check at the first call
 	turn    insync.Turn
 
-	problems *problem.List
-	surveyed atomic.Pointer[[]problem.Problem] // the derived ones of the last survey
+	problems    *problem.List
+	credentials *credwatch.Watch
+	surveyed    atomic.Pointer[[]problem.Problem] // the derived ones of the last survey
 
 	unregisterMetrics func()
 
@@ -167,7 +169,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
-	credentials := n.observeCredentials()
+	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
 		n.cancel()
@@ -176,7 +178,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.running.Go(func() { n.watchDisk(n.ctx) })
 	n.running.Go(n.watchProblems)
-	n.running.Go(func() { credentials.Run(n.ctx, n.problems) })
+	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
 	n.events.start()
 	return n, nil
 }

@@ -99,16 +99,13 @@
 // # Security
 //
 // By default nothing is authenticated or encrypted. Outside a private network,
-// give the nodes these flags:
+// create certificates, and give each node and the command their directories:
 //
-//	-tls-cert F -tls-key F -tls-ca F   mutual TLS between nodes
-//	-secret-file F                     a secret that connecting nodes must prove
-//	-http-cert F -http-key F           HTTPS for the API
-//	-api-token-file F                  a bearer token for all routes but /ready and /in-sync
+//	cluster cert init -members a,b,c
+//	cluster node -name a -cert-dir certs/members/a
+//	cluster status -cert-dir certs/operator
 //
-// Clients take -api-token-file, and -https or -http-ca. A secret or token is one
-// line of 16 to 1024 ASCII characters. Only the -tls files are reloaded without a
-// restart.
+// docs/security.md has the other flags.
 //
 // The API rejects cross-origin browser requests that change anything. The Host
 // header must be an IP address, a name without a dot, the machine's name, or a

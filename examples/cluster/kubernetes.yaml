@@ -2,25 +2,20 @@
 # result of `CGO_ENABLED=0 go build ./examples/cluster`. Put its name below, with a tag
 # that never changes or a digest, then:
 #
-#   new="openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-#   $new -days 3650 -subj /CN=members -keyout ca.key -out ca.pem
-#   $new -days 3650 -subj /CN=clients -keyout clients.key -out clients.pem
-#   $new -days 365 -subj /CN=stele -CA ca.pem -CAkey ca.key -keyout node.key -out node.pem \
-#     -addext basicConstraints=CA:FALSE -addext subjectAltName=$(seq -s, -f DNS:stele-%g 0 19)
-#   kubectl create secret generic stele --from-file=cert=node.pem --from-file=key=node.key \
-#     --from-file=ca=ca.pem --from-file=clients=clients.pem --from-literal=token=$(openssl rand -hex 32)
+#   stele cert init -shared -members $(seq -s, -f stele-%g 0 19) -hosts stele-api,stele-api.NAMESPACE.svc
+#   kubectl create secret generic stele --from-file=certs/members/shared
 #   kubectl apply -f kubernetes.yaml
 #
 # For a program built on package topic/service, replace `cluster node` with its name and
 # `-serve :8080`, and give that port a Service.
 #
-# Workers connect to stele:7100. Give them ca.pem and a certificate from clients.pem for
-# their user, never the Secret stele, and list what they may do in the rules below; see
+# Workers connect to stele:7100. Give them a directory from `stele cert add -clients
+# USER`, never the Secret stele, and list what they may do in the rules below; see
 # docs/security.md. Changes to the certificates and rules need no restart. A cluster that
 # runs without TLS cannot turn it on by a rollout: delete all of its pods at once.
 #
-# Operators use the Service stele-api, whose token travels in clear text unless you add
-# -http-cert and -http-key. Before scaling down, decommission the pod with the highest
+# Operators use the Service stele-api, over HTTPS, with `-cert-dir
+# certs/operator`. Before scaling down, decommission the pod with the highest
 # ordinal; afterwards, delete its volume claim.
 apiVersion: v1
 kind: ConfigMap
@@ -115,19 +110,18 @@ spec:
               exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
                 -stop-wait 24h -memory-percent 50 \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN" \
-                -tls-cert /etc/stele/cert -tls-key /etc/stele/key -tls-ca /etc/stele/ca \
-                -tls-client-ca /etc/stele/clients -rules-file /etc/stele/rules -api-token-file /etc/stele/token
+                -cert-dir /etc/stele -rules-file /etc/stele/rules
           ports:
             - {name: peers, containerPort: 7100}
             - {name: http, containerPort: 8100}
           # A pod is not ready until its startup probe has passed, so a rollout or a drain
           # waits here. A copy takes as long as it takes: the probe must never give up.
           startupProbe:
-            httpGet: {path: /in-sync, port: http}
+            httpGet: {path: /in-sync, port: http, scheme: HTTPS}
             periodSeconds: 2
             failureThreshold: 1000000
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: /ready, port: http, scheme: HTTPS}
             periodSeconds: 2
           # There is no liveness probe: the process exits when its node has failed.
           volumeMounts:

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
@@ -37,6 +38,8 @@ type Node struct {
 	Logger *zap.Logger
 	// Gate asks Config.Authorize.
 	Gate *permit.Gate
+	// Credentials reloads credentials, and reports their problems.
+	Credentials *credwatch.Watch
 }
 
 // Parts holds the components of a node.

@@ -6,6 +6,8 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/stelelog/stele/internal/textfile"
@@ -35,6 +37,20 @@ func FileFlag(f *flag.FlagSet, name, usage string) *File {
 
 // Given reports whether the flag was set.
 func (f *File) Given() bool { return f.Path != "" }
+
+// Name returns the flag, as messages name it.
+func (f *File) Name() string { return "-" + f.name }
+
+// In returns a file in the directory that f names.
+func (f *File) In(name string) *File {
+	return &File{Path: filepath.Join(f.Path, name), name: f.name + "'s " + name}
+}
+
+// Exists reports whether the file exists, or may.
+func (f *File) Exists() bool {
+	_, err := os.Stat(f.Path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
 
 // PEM returns the file's PEM text.
 func (f *File) PEM() ([]byte, error) { return f.read(textfile.ReadPEM) }

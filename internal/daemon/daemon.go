@@ -44,6 +44,7 @@ type Daemon struct {
 	failed    chan error // receives the errors of the listeners
 	stopKafka func()
 	stopRules func() // nil without -rules-file
+	token     atomic.Pointer[string]
 	archiver  atomic.Pointer[archive.Archiver]
 }
 
@@ -100,6 +101,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 	}
 	d := &Daemon{Node: node, Log: log, Metrics: config.Metrics, HTTP: web.Addr(), flags: n, failed: make(chan error, 2)}
 	d.SetUnready(unready)
+	d.token.Store(&n.Admin.Token)
 	handler, err := d.handler()
 	if err != nil {
 		node.Abort()
@@ -109,7 +111,8 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 	d.Log.Info("serving", zap.String("node", node.Name()), zap.String("peers_reach_it_at", node.Addr()),
 		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
 	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
-	d.stopKafka = n.kafka.serve(node, kafka, n.Admin.Token, d.failed)
+	d.stopKafka = n.kafka.serve(node, kafka, d.currentToken, d.failed)
+	d.followCredentials(node.Internals().Credentials)
 	if n.rules != nil {
 		watching, stop := context.WithCancel(context.WithoutCancel(ctx))
 		d.stopRules = stop

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
-	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -42,6 +41,8 @@ type Flags struct {
 	StopWait    time.Duration // limit of the wait for stele.Node.WaitToStop after a signal; 0 skips it
 	Archive     ArchiveFlags
 	rules       *rulesFile // nil without -rules-file
+	apiCert     *apiCert   // nil without HTTPS
+	tokenFile   *cmdline.File
 	kafka       kafkaFlags
 }
 
@@ -182,57 +183,4 @@ func (n *Flags) complete() error {
 	}
 	n.Config.Dir = cmp.Or(n.Config.Dir, filepath.Join(n.DataRoot, n.Config.Name))
 	return nil
-}
-
-// defineSecurity defines the security flags. The returned function applies them after parsing.
-func (n *Flags) defineSecurity(f *flag.FlagSet) func() error {
-	cert := cmdline.FileFlag(f, "tls-cert", "PEM `file` with the certificate for mutual TLS between nodes; its DNS names include -name")
-	key := cmdline.FileFlag(f, "tls-key", "PEM `file` with the key of -tls-cert")
-	ca := cmdline.FileFlag(f, "tls-ca", "PEM `file` with the authorities that sign the nodes' certificates")
-	secretFile := cmdline.FileFlag(f, "secret-file", "`file` with a secret, equal on all nodes, that a connecting node must prove")
-	httpCert := cmdline.FileFlag(f, "http-cert", "PEM `file` with a certificate; serves the API over HTTPS")
-	httpKey := cmdline.FileFlag(f, "http-key", "PEM `file` with the key of -http-cert")
-	tokenFile := cmdline.FileFlag(f, "api-token-file", "`file` with the bearer token that the API requires, except for /ready and /in-sync")
-	f.BoolVar(&n.Admin.Insecure, "insecure", n.Admin.Insecure, "without a token, serve the whole API to everyone, instead of only probes and metrics")
-	hosts := f.String("http-hosts", strings.Join(n.Admin.Hosts, ","), "further domain `names` under which the API is served: name,...")
-	return func() error {
-		switch {
-		case cert.Given() != key.Given() || cert.Given() != ca.Given():
-			return cmdline.Usagef("-tls-cert, -tls-key and -tls-ca must be given together")
-		case httpCert.Given() != httpKey.Given():
-			return cmdline.Usagef("-http-cert and -http-key must be given together")
-		case cert.Given():
-			n.Config.TLS = &stele.TLS{CertFile: cert.Path, KeyFile: key.Path, CAFile: ca.Path}
-		}
-		secret, err := secretFile.Secret()
-		if err != nil {
-			return err
-		}
-		if secret != "" {
-			n.Config.Secret = []byte(secret)
-		}
-		token, err := tokenFile.Secret()
-		if err != nil {
-			return err
-		}
-		n.Admin.Token, n.Admin.Hosts = cmp.Or(token, n.Admin.Token), cmdline.Split(*hosts)
-		n.Admin.Insecure = n.Admin.Insecure && n.Admin.Token == "" && n.Admin.Authenticate == nil
-		if httpCert.Given() {
-			n.TLS, err = serverTLS(httpCert, httpKey)
-		}
-		return err
-	}
-}
-
-func serverTLS(certFile, keyFile *cmdline.File) (*tls.Config, error) {
-	cert, certErr := certFile.PEM()
-	key, keyErr := keyFile.PEM()
-	if err := errors.Join(certErr, keyErr); err != nil {
-		return nil, err
-	}
-	pair, err := tls.X509KeyPair(cert, key)
-	if err != nil {
-		return nil, fmt.Errorf("-http-cert and -http-key: %w", err)
-	}
-	return &tls.Config{Certificates: []tls.Certificate{pair}}, nil
 }

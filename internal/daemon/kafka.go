@@ -32,15 +32,15 @@ func (k *kafkaFlags) check() error {
 
 // serve serves l, unless it is nil, until stop is called or the node closes. It sends
 // an error of the listener or its flags to failed; Watch reports those of the node.
-func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, token string, failed chan<- error) (stop func()) {
+func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, token func() string, failed chan<- error) (stop func()) {
 	if l == nil {
 		return func() {}
 	}
 	cfg := kafka.Config{Advertise: k.advertise, AutoCreateTopics: true}
-	if token != "" {
-		want := sha256.Sum256([]byte(token))
+	if token() != "" {
 		cfg.Authenticate = func(_ context.Context, _, password string) error {
-			if got := sha256.Sum256([]byte(password)); subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
+			got, want := sha256.Sum256([]byte(password)), sha256.Sum256([]byte(token()))
+			if subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
 				return errors.New("wrong token")
 			}
 			return nil

@@ -3,6 +3,8 @@ package textfile
 
 import (
 	"bytes"
+	"crypto/x509"
+	"encoding/pem"
 	"os"
 	"regexp"
 
@@ -47,6 +49,17 @@ func ReadPEM(path string) ([]byte, error) {
 	}
 	text = bytes.ReplaceAll(text, []byte("----------BEGIN"), []byte("-----\n-----BEGIN"))
 	return pemPadding.ReplaceAll(text, []byte("\n")), nil
+}
+
+// Certificates returns the valid certificates in the result of ReadPEM.
+func Certificates(text []byte) (all []*x509.Certificate) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err == nil && block.Type == "CERTIFICATE" {
+			all = append(all, cert)
+		}
+	}
+	return all
 }
 
 // keyMaterial matches PEM, base64 of PEM, base64 of DER, and raw DER.

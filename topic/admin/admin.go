@@ -116,9 +116,13 @@ func (c *Config) validate() error {
 	case c.Token == "":
 		return nil
 	}
-	unprintable := strings.ContainsFunc(c.Token, func(r rune) bool { return r < ' ' || r > '~' })
-	if len(c.Token) < 16 || len(c.Token) > 1024 || unprintable || strings.TrimSpace(c.Token) != c.Token {
-		return &stele.ConfigError{Field: "admin.Config.Token", Value: fmt.Sprintf("(%d bytes)", len(c.Token)), Allowed: "16 to 1024 printable ASCII characters, without surrounding space"}
+	return validateToken(c.Token)
+}
+
+func validateToken(token string) error {
+	unprintable := strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' })
+	if len(token) < 16 || len(token) > 1024 || unprintable || strings.TrimSpace(token) != token {
+		return &stele.ConfigError{Field: "admin.Config.Token", Value: fmt.Sprintf("(%d bytes)", len(token)), Allowed: "16 to 1024 printable ASCII characters, without surrounding space"}
 	}
 	return nil
 }
@@ -126,6 +130,18 @@ func (c *Config) validate() error {
 // ServeHTTP serves the API at the root of r.URL.Path. Use [http.StripPrefix] to mount it below a
 // prefix. The probes /ready and /in-sync need no authentication.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.server.ServeHTTP(w, r) }
+
+// SetToken replaces Config.Token for later requests. It returns a *stele.ConfigError, and changes nothing, if
+// the token is invalid or the Handler was created without one.
+func (h *Handler) SetToken(token string) error {
+	if err := validateToken(token); err != nil {
+		return err
+	}
+	if !h.server.SetToken(token) {
+		return &stele.ConfigError{Field: "admin.Config.Token", Value: `""`, Allowed: "a first token, for SetToken to replace"}
+	}
+	return nil
+}
 
 // Close ends streaming responses and waits until the other requests in progress are complete, or
 // until ctx ends. Later requests get status 503, which sends the command to another node. Call it

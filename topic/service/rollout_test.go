@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/certdir"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/auth"
 )
@@ -29,10 +30,10 @@ func TestManifestSuitsAService(t *testing.T) {
 	manifest, err := os.ReadFile("../../examples/cluster/kubernetes.yaml")
 	require.NoError(t, err)
 	find := func(pattern string) string { return string(regexp.MustCompile(pattern).FindSubmatch(manifest)[1]) }
-	script, secrets := find(`(?s)- \|\n(.*?)\n +ports:`), t.TempDir()
-	for _, file := range regexp.MustCompile(`/etc/stele/(\w+)`).FindAllStringSubmatch(script, -1) {
-		require.NoError(t, os.WriteFile(filepath.Join(secrets, file[1]), []byte(strings.Repeat(file[1], 8)), 0o600))
-	}
+	certs, member := t.TempDir(), certdir.Request{Role: certdir.Members, Dir: "shared", Names: []string{"stele-1"}}
+	_, err = certdir.Apply(certs, certdir.Change{Init: true, Add: []certdir.Request{member}, Valid: time.Hour}, time.Now())
+	require.NoError(t, err)
+	script, secrets := find(`(?s)- \|\n(.*?)\n +ports:`), filepath.Join(certs, "members", "shared")
 	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(find(`(?s)rules: \|\n(.*?)\n---`)), 0o600))
 	sh := exec.Command("sh", "-c", strings.NewReplacer("exec cluster node", "echo -serve :8080", "/etc/stele", secrets).Replace(script))
 	sh.Env = []string{"POD=stele-1", "NAMESPACE=shop", "DOMAIN=cluster.local"}

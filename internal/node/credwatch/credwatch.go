@@ -2,7 +2,7 @@
 // keep failing.
 //
 // It never calls the host's TLS.Load or LoadSecrets on its own, but observes the transport's calls. It reads the
-// files of TLS itself.
+// files of TLS itself, and drives the reloads of the API's credentials.
 package credwatch
 
 import (
@@ -10,7 +10,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"slices"
@@ -50,17 +49,22 @@ type Watch struct {
 	LoadSecrets func() (transport.Secrets, error)
 
 	cfg     Config
-	current *bundle // in use; owned by the one caller of offer
+	current *bundle       // in use; owned by the one caller of offer
+	added   chan struct{} // signals a new follower
 
 	mu             sync.Mutex // guards the rest, and is not held while host code runs
 	terms          []term
 	loading        bool // TLS.Load is running
 	certs, secrets streak
+	followers      []*follower
 }
 
 // New returns a Watch, which reports nothing until Run.
 func New(cfg Config) *Watch {
-	w := &Watch{cfg: cfg, TLS: cfg.TLS, terms: staticTerms(cfg, clock.System().Now())}
+	w := &Watch{cfg: cfg, TLS: cfg.TLS, terms: staticTerms(cfg, clock.System().Now()), added: make(chan struct{}, 1)}
+	if cfg.TLS != nil && cfg.TLS.ClientCAFile != "" {
+		w.follow(func() ([]term, error) { return clientAuthority(cfg.TLS.ClientCAFile), nil })
+	}
 	if cfg.TLS != nil && cfg.TLS.Load != nil {
 		w.TLS = new(*cfg.TLS)
 		w.TLS.Load = w.load
@@ -105,7 +109,11 @@ func (b *bundle) parse(cert tls.Certificate) (err error) {
 // Run keeps the problems in the list up to date until ctx ends.
 func (w *Watch) Run(ctx context.Context, list *problem.List) {
 	if w.TLS == nil && w.LoadSecrets == nil && w.cfg.ClientTLS == nil {
-		return
+		select {
+		case <-w.added:
+		case <-ctx.Done():
+			return
+		}
 	}
 	expired, expiring, invalid := list.Track(problem.CertificateExpired), list.Track(problem.CertificateExpiring), list.Track(problem.CredentialsInvalid)
 	defer expired.End()
@@ -115,18 +123,21 @@ func (w *Watch) Run(ctx context.Context, list *problem.List) {
 		if w.TLS != nil && w.TLS.Load == nil {
 			w.noteCerts(w.readFiles())
 		}
+		followed, failure := w.reloadFollowers()
 		w.mu.Lock()
-		at := clock.System().Now()
+		now := clock.System().Now()
+		at := now
 		if w.TLS != nil && !w.loading && w.certs.err == nil {
 			at = w.certs.last // without connections Load is not called, and its next result may be a renewed one
 		}
 		ended, ending := expiry(w.terms, at)
-		failure := errors.Join(w.certs.failure(), w.secrets.failure())
+		failure = errors.Join(w.certs.failure(), w.secrets.failure(), failure)
 		w.mu.Unlock()
-		report(expired, ended)
-		report(expiring, ending)
+		alsoEnded, alsoEnding := expiry(followed, now)
+		report(expired, cmp.Or(ended, alsoEnded))
+		report(expiring, cmp.Or(ending, alsoEnding))
 		report(invalid, failure)
-		if clock.Sleep(ctx, clock.System(), interval, nil) != nil {
+		if clock.Sleep(ctx, clock.System(), interval, w.added) != nil {
 			return
 		}
 	}
@@ -192,12 +203,9 @@ func (w *Watch) readFiles() error {
 	if err != nil {
 		return fmt.Errorf("%s with KeyFile %q: %w", b.source, w.TLS.KeyFile, err)
 	}
-	for block, rest := pem.Decode(files[2]); block != nil; block, rest = pem.Decode(rest) {
-		ca, err := x509.ParseCertificate(block.Bytes)
-		if err == nil && block.Type == "CERTIFICATE" {
-			b.roots.AddCert(ca)
-			b.listed = append(b.listed, ca)
-		}
+	b.listed = textfile.Certificates(files[2])
+	for _, ca := range b.listed {
+		b.roots.AddCert(ca)
 	}
 	if len(b.listed) == 0 {
 		return fmt.Errorf("TLS.CAFile %q contains no certificate", w.TLS.CAFile)

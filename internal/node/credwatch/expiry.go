@@ -10,8 +10,17 @@ import (
 // notice is the longest warning of a certificate's end.
 const notice = 21 * 24 * time.Hour
 
+// The roles of certificates, which label the metric.
+const (
+	roleNode            = "node"
+	roleAuthority       = "authority"
+	roleClientAuthority = "client_authority"
+	roleAPI             = "api"
+)
+
 // A term is the validity of a certificate that the node depends on.
 type term struct {
+	role        string
 	name        string // for the operator
 	from, until time.Time
 }
@@ -68,9 +77,9 @@ func (b *bundle) terms(now time.Time) []term {
 	case len(b.listed) > 0:
 		authorities = append(authorities, slices.MaxFunc(b.listed, byEnd))
 	}
-	terms := []term{{"the certificate of " + b.source, leaf.NotBefore, leaf.NotAfter}}
+	terms := []term{{roleNode, "the certificate of " + b.source, leaf.NotBefore, leaf.NotAfter}}
 	for _, c := range authorities {
-		terms = append(terms, term{fmt.Sprintf("the authority %q", c.Subject), c.NotBefore, c.NotAfter})
+		terms = append(terms, term{roleAuthority, fmt.Sprintf("the authority %q", c.Subject), c.NotBefore, c.NotAfter})
 	}
 	return terms
 }

@@ -22,7 +22,7 @@ func TestExpiry(t *testing.T) {
 		{time.Hour, 0, false, true},
 		{time.Hour, -1, true, false},
 	} {
-		expired, expiring := expiry([]term{{"far", now, now.Add(year)}, {"it", now.Add(c.left - c.life), now.Add(c.left)}}, now)
+		expired, expiring := expiry([]term{{roleNode, "far", now, now.Add(year)}, {roleNode, "it", now.Add(c.left - c.life), now.Add(c.left)}}, now)
 		require.Equal(t, []bool{c.expired, c.expiring}, []bool{expired != nil, expiring != nil}, "%+v", c)
 	}
 }

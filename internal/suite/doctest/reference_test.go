@@ -2,6 +2,8 @@ package doctest
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"reflect"
 	"regexp"
 	"slices"
@@ -36,6 +38,9 @@ func TestMetricsTable(t *testing.T) {
 		_, err := state.Open(c.T.Context(), c.Node(0), "m", stateless{}, state.Config{})
 		require.NoError(c.T, err)
 		useQueueAndGroup(c)
+		c.Node(0).Internals().Credentials.Follow(func() (*tls.Certificate, error) {
+			return &tls.Certificate{Leaf: &x509.Certificate{NotAfter: time.Now().Add(time.Hour)}}, nil
+		})
 		client, err := stele.Connect(c.T.Context(), stele.ClientConfig{
 			Cluster: "test", Addrs: []string{c.Member(0).Addr}, Transport: c.Net.Transport("client:0"), Metrics: registry,
 		})

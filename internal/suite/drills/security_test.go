@@ -42,6 +42,13 @@ var securityDrills = []drill{
 			&stele.ClientConfig{TLS: &stele.TLS{Load: func() (tls.Certificate, *x509.CertPool, error) { return *current.Load(), roots, nil }}})
 		return member, func() { current.Store(&lasting) }
 	}},
+	{code: "certificate_expiring", subject: stele.ProblemSubject{Node: "a"}, detail: "the clients' authority", cause: func(t *testing.T) (*stele.Node, func()) {
+		files, _ := certificateFiles(t, 1000*time.Hour)
+		clients, renew := certificateFiles(t, time.Hour)
+		files.ClientCAFile = clients.CertFile
+		member, _ := securedPair(t, stele.Config{TLS: files}, nil)
+		return member, renew
+	}},
 	{code: "credentials_invalid", subject: stele.ProblemSubject{Node: "a"}, cause: func(t *testing.T) (*stele.Node, func()) {
 		files, renew := certificateFiles(t, 1000*time.Hour)
 		member, _ := securedPair(t, stele.Config{TLS: files}, nil)

@@ -5,8 +5,10 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"os"
 	"time"
 
+	"github.com/stelelog/stele/internal/certdir"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )
@@ -86,13 +88,27 @@ func (f *flags) askTopic(args []string, do func(c *client.Client, topic string) 
 	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error { return do(c, *topic) })
 }
 
+// certDirVariable is the default of -cert-dir. A service reads it too.
+const certDirVariable = "STELE_CERT_DIR"
+
 // clientSecurityFlags defines a client's security flags. The returned function
 // reads their files after parsing.
 func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 	https := f.Bool("https", false, "connect over HTTPS, trusting the system's authorities")
 	ca := cmdline.FileFlag(f.FlagSet, "http-ca", "connect over HTTPS, trusting the authorities in this PEM `file`")
 	token := cmdline.FileFlag(f.FlagSet, "api-token-file", "`file` with the API's bearer token")
+	dir := cmdline.FileFlag(f.FlagSet, "cert-dir", "the operator's or a member's `directory` from the command cert, for -http-ca and -api-token-file ["+certDirVariable+"]")
 	return func() (c client.Credentials, err error) {
+		dir.Path = cmp.Or(dir.Path, os.Getenv(certDirVariable))
+		if dir.Given() && certdir.IsRoot(dir.Path) {
+			dir = dir.In(certdir.OperatorDir)
+		}
+		if dir.Given() && !ca.Given() && !*https {
+			ca = dir.In(certdir.CAFile)
+		}
+		if own := dir.In(certdir.TokenFile); dir.Given() && !token.Given() && own.Exists() {
+			token = own
+		}
 		if ca.Given() {
 			text, err := ca.PEM()
 			if err != nil {
@@ -100,7 +116,7 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 			}
 			c.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 			if !c.TLS.RootCAs.AppendCertsFromPEM(text) {
-				return c, errors.New("-http-ca: the file holds no PEM certificate")
+				return c, errors.New(ca.Name() + ": the file holds no PEM certificate")
 			}
 		} else if *https {
 			c.TLS = &tls.Config{}

@@ -39,10 +39,11 @@ func TestManifestCommand(t *testing.T) {
 	if _, err := exec.LookPath("sh"); err != nil {
 		t.Skip(err)
 	}
-	secrets := t.TempDir()
-	for name, text := range map[string]string{"rules": fromManifest(t, `(?s)rules: \|\n(.*?)\n---`), "token": strings.Repeat("token", 8)} {
-		require.NoError(t, os.WriteFile(filepath.Join(secrets, name), []byte(text), 0o600))
-	}
+	certs := t.TempDir()
+	create := strings.Replace(fromManifest(t, `stele (cert init .*)`), "$(seq -s, -f stele-%g 0 19)", "stele-0,stele-2,stele-3,stele-10", 1)
+	mustRun(t, "", append(strings.Fields(create), "-dir", certs)...)
+	secrets := filepath.Join(certs, fromManifest(t, `--from-file=certs/(\S+)`))
+	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(fromManifest(t, `(?s)rules: \|\n(.*?)\n---`)), 0o600))
 	script := strings.Replace(fromManifest(t, `(?s)- \|\n(.*?)\n +ports:`), "exec cluster node", "echo", 1)
 	for pod, joins := range map[string]bool{"stele-0": false, "stele-2": false, "stele-3": true, "stele-10": true} {
 		sh := exec.Command("sh", "-c", script)
@@ -56,6 +57,11 @@ func TestManifestCommand(t *testing.T) {
 		n, err := parseNode(args, testConsole(nil, io.Discard, io.Discard))
 		require.NoError(t, err, pod)
 		require.Equal(t, pod, n.Config.Name)
+		require.NotEmpty(t, n.Admin.Token)
+		for _, probe := range []string{"/in-sync", "/ready"} {
+			overHTTPS := strings.Contains(fromManifest(t, `httpGet: \{path: `+probe+`(.*)`), "scheme: HTTPS")
+			require.Equal(t, n.TLS != nil, overHTTPS, probe)
+		}
 		require.Equal(t, pod+".stele.default.svc.cluster.local:7100", n.Config.Advertise)
 		grace, err := time.ParseDuration(fromManifest(t, `terminationGracePeriodSeconds: (\d+)`) + "s")
 		require.NoError(t, err)

@@ -43,10 +43,18 @@ func selfSigned(t *testing.T) (certFile, keyFile string) {
 func TestNodeSecurityFlags(t *testing.T) {
 	secret := rand.Text()
 	args := strings.Fields("-name a -tls-cert cert -tls-key key -tls-ca ca -http-hosts a.example,b.example -secret-file")
-	n, err := parseNode(append(args, saveUTF16(t, secret+"\n")), testConsole(nil, io.Discard, io.Discard))
+	secretFile := saveUTF16(t, secret+"\n")
+	n, err := parseNode(append(args, secretFile), testConsole(nil, io.Discard, io.Discard))
 	require.NoError(t, err)
 	require.Equal(t, &stele.TLS{CertFile: "cert", KeyFile: "key", CAFile: "ca"}, n.Config.TLS)
-	require.Equal(t, secret, string(n.Config.Secret))
+	secrets, err := n.Config.LoadSecrets()
+	require.NoError(t, err)
+	require.Equal(t, [][]byte{[]byte(secret)}, secrets.Members)
+	next := rand.Text()
+	require.NoError(t, os.WriteFile(secretFile, []byte(next), 0o600))
+	secrets, err = n.Config.LoadSecrets()
+	require.NoError(t, err)
+	require.Equal(t, [][]byte{[]byte(next), []byte(secret)}, secrets.Members)
 	require.Equal(t, []string{"a.example", "b.example"}, n.Admin.Hosts)
 
 	for _, flag := range []string{"-tls-cert", "-tls-key", "-tls-ca", "-http-cert", "-http-key"} {

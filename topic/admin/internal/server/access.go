@@ -83,7 +83,7 @@ func (s *Server) authenticate(r *http.Request) (User, error) {
 		return User{"anonymous", Change}, nil
 	case isProbe(r.URL.Path):
 		return User{"anonymous", Describe}, nil
-	case s.config.Token != "" && hasToken(r, s.config.Token):
+	case s.config.Token != "" && hasToken(r, *s.token.Load()):
 		return User{"token", Change}, nil
 	case s.config.Authenticate != nil:
 		user, err := s.config.Authenticate(r)
@@ -93,6 +93,12 @@ func (s *Server) authenticate(r *http.Request) (User, error) {
 		return user, err
 	}
 	return User{}, errors.New("no valid token")
+}
+
+// SetToken replaces the token. It reports whether the server has one.
+func (s *Server) SetToken(token string) bool {
+	s.token.Store(&token)
+	return s.config.Token != ""
 }
 
 func bearer(r *http.Request) (token string, ok bool) {

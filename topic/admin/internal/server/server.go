@@ -32,6 +32,7 @@ const (
 type Server struct {
 	node     *stele.Node
 	config   Config
+	token    atomic.Pointer[string] // replaces config.Token, unless that is empty
 	gate     *permit.Gate
 	cluster  string
 	log      *zap.Logger
@@ -52,6 +53,7 @@ type Server struct {
 func New(node *stele.Node, config Config) *Server {
 	parts := node.Internals()
 	s := &Server{node: node, config: config, gate: parts.Gate, cluster: parts.Status().Cluster, log: cmp.Or(config.Logger, parts.Logger.Named("admin"))}
+	s.token.Store(&config.Token)
 	s.bodies.left = maxBodies
 	s.life, s.endLife = context.WithCancel(context.Background())
 	s.mux = http.NewServeMux()
