@@ -11,11 +11,13 @@ type (
 	// for each record. Receive, Ack and Nack give manual control. A Queue is safe for
 	// concurrent use and needs no closing.
 	//
-	// Methods: [queue.Queue.Ack], [queue.Queue.AckReceipts], [queue.Queue.Cancel], [queue.Queue.DeadLetters],
-	// [queue.Queue.Extend], [queue.Queue.Jobs], [queue.Queue.Nack], [queue.Queue.NackReceipts],
-	// [queue.Queue.Pause], [queue.Queue.Receive], [queue.Queue.ReceiveWithin], [queue.Queue.Redrive],
+	// Methods: [queue.Queue.Ack], [queue.Queue.AckReceipts], [queue.Queue.Cancel], [queue.Queue.CountLetters],
+	// [queue.Queue.DeadLetters], [queue.Queue.DiscardIf], [queue.Queue.DiscardLetter], [queue.Queue.Extend],
+	// [queue.Queue.Jobs], [queue.Queue.Nack], [queue.Queue.NackReceipts], [queue.Queue.Pause],
+	// [queue.Queue.Receive], [queue.Queue.ReceiveWithin], [queue.Queue.Redrive], [queue.Queue.RedriveIf],
 	// [queue.Queue.RedriveLetter], [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Resume],
-	// [queue.Queue.Run], [queue.Queue.SetConfig], [queue.Queue.Snooze], [queue.Queue.Status], [queue.Queue.Work].
+	// [queue.Queue.Run], [queue.Queue.SetConfig], [queue.Queue.Snooze], [queue.Queue.Status],
+	// [queue.Queue.WaitingLetters], [queue.Queue.Work].
 	Queue = queue.Queue
 	// QueueConfig configures a Queue. The zero value is valid.
 	//
@@ -48,8 +50,8 @@ type (
 	// Methods: [record.Record.Size].
 	QueueJob = queue.Job
 	// QueueDeadLetter is a record that a Queue gave up on. It embeds the Record and adds its
-	// Offset in the dead-letter topic, its Origin, Attempts and Error, and whether it was
-	// Rejected and has been Redriven.
+	// Offset in the dead-letter topic, its Origin, Time, Attempts and Error, and whether it was
+	// Rejected and has been Redriven or Discarded.
 	//
 	// Methods: [record.Record.Size].
 	QueueDeadLetter = queue.DeadLetter

@@ -72,6 +72,9 @@ type Queue struct {
 	Letters *uint64 `json:",omitempty"`
 }
 
+// MaxLetters is the number at which a count of dead letters stops.
+const MaxLetters = 10_000
+
 // A ConsumerGroup describes a consumer group that a partition coordinates.
 type ConsumerGroup struct {
 	Name        string

@@ -201,6 +201,8 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 			})
 		}},
 		{"Queue.DeadLetters", "read topic:dead", func() error { return first(q.DeadLetters(ctx, stele.FromStart())) }},
+		{"Queue.WaitingLetters", "read topic:dead", func() error { return first(q.WaitingLetters(ctx, stele.FromStart())) }},
+		{"Queue.CountLetters", "describe queue:in/q", func() error { return errOf(q.CountLetters(ctx)) }},
 		{"Queue.Redrive", "read topic:dead, write topic:in", func() error { return errOf(q.Redrive(ctx)) }},
 		{"Queue.Cancel", "alter queue:in/q", func() error { return errOf(q.Cancel(ctx, 0, held[1].Offset)) }},
 		{"Queue.Pause", "alter queue:in/q", func() error { return q.Pause(ctx) }},

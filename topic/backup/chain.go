@@ -210,10 +210,10 @@ func (c *chain) readFrame(version byte, kind frameKind, d *codec.Decoder) (accep
 		c.expect(d, g.topic, len(g.offsets))
 	case frameQueues:
 		c.readQueues(d)
-	case frameRedrive:
+	case frameRedrive, frameLedgers:
 		t, p := c.readPartition(d)
 		c.follow(d, frameKey{kind, "", t, p})
-		if slices.ContainsFunc(readRedrives(d), func(r redrive) bool { return r.topic >= len(c.seen) }) {
+		if slices.ContainsFunc(readRedrives(d, kind), func(r redrive) bool { return r.topic >= len(c.seen) }) {
 			d.Failf("a dead-letter topic is not in the header")
 		}
 	case frameScheduled:

@@ -122,6 +122,9 @@ func (c *cutter) setRanges(ctx context.Context, b *writer) error {
 // writeHead writes the header of b, and the state at the cut.
 func (c *cutter) writeHead(b *writer) error {
 	b.out.version = b.header.version()
+	if slices.ContainsFunc(c.frames, func(f frame) bool { return f.kind == frameLedgers }) {
+		b.out.version = version4
+	}
 	err := b.out.write(frameHeader, b.header.encode())
 	for i := 0; i < len(c.frames) && err == nil; i++ {
 		err = b.out.write(c.frames[i].kind, c.frames[i].body)
@@ -402,8 +405,8 @@ func (c *cutter) consistent() bool {
 		if v.slipped && (v.queues != nil || v.snapshotted()) {
 			return false
 		}
-		for stream, mark := range v.delivered.Streams() {
-			if mark != v.previously.Last(stream) && !c.sent(stream, mark) {
+		for stream := range v.delivered.Streams() {
+			if mark := v.delivered.Reach(stream); mark != v.previously.Reach(stream) && !c.sent(stream, mark) {
 				return false
 			}
 		}
@@ -498,25 +501,6 @@ func (c *cutter) writeQueues(context.Context) error {
 				v.queues.Follow(catalog, v.Index, v.start, ext.Entry{Term: v.term, Next: v.end})
 			}
 			c.frames.add(frameQueues, v.queues.Append(appendNumbers(nil, v.topic, int(v.Index))))
-		}
-	}
-	return nil
-}
-
-func (c *cutter) writeRedrives(ctx context.Context) error {
-	for _, v := range slices.Concat(c.byTopic...) {
-		var all []redrive
-		for stream, mark := range v.delivered.Streams() {
-			if from := c.parts[stream.Source]; from != nil && isRedrive(stream) && v.queues != nil && len(v.queues.Queues) > 0 {
-				next, err := c.resume(ctx, from, ext.Position{Mark: ext.Mark{Epoch: mark.Epoch, Offset: storage.Offset(mark.Sequence)}})
-				if err != nil {
-					return err
-				}
-				all = append(all, redrive{from.topic, stream.Channel, next})
-			}
-		}
-		if len(all) > 0 {
-			c.frames.add(frameRedrive, appendRedrives(appendNumbers(nil, v.topic, int(v.Index)), all))
 		}
 	}
 	return nil

@@ -15,14 +15,14 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
-// An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 10, 6 and 7, in
+// An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 11, 10, 6 and 7, in
 // this order), the batches, the loss if there is any, and the end. Version 1, which is
 // written below cluster version 5, has only kinds 1 to 4. Version 3 has setting 18 or 19, and
-// is written only from cluster version 6. Fixed-size integers are
-// little-endian.
+// is written only from cluster version 6. Version 4 has kind 11, and is written only from
+// cluster version 7. Fixed-size integers are little-endian.
 //
 //	preamble    0    8  "STELEBAK"
-//	            8    1  version   1, 2 or 3
+//	            8    1  version   1 to 4
 //
 //	frame       0    4  n         size of the body, at most 32 MiB
 //	            4    1  kind
@@ -54,9 +54,11 @@ import (
 //	8 loss     number of records
 //	9 redrive  topic | partition | list of dead-letter topic | channel | next offset there
 //	10 marks   topic | partition | list of scheduler's topic | epoch | sequence of its last record
+//	11 ledgers topic | partition | list of dead-letter topic | channel | ledger of package copystate,
+//	           with epoch 0; in place of kind 9 if letters were discarded, or redriven out of turn
 //
 // Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
-// 6, 9 and 10 are sorted by their leading fields. Only the state of a chain's last archive is
+// 6 and 9 to 11 are sorted by their leading fields. Only the state of a chain's last archive is
 // restored. The offsets of a partition's batches rise. Offsets are missing only in a
 // topic that is or was compacted, or below the partition's start.
 //
@@ -66,6 +68,7 @@ const (
 	version1 = 1
 	version2 = 2
 	version3 = 3
+	version4 = 4
 	maxBody  = 32 << 20
 )
 
@@ -83,6 +86,7 @@ const (
 	frameLost        frameKind = 8
 	frameRedrive     frameKind = 9
 	frameScheduled   frameKind = 10
+	frameLedgers     frameKind = 11
 )
 
 // frameOrder lists the kinds of each version in the order in which they appear.
@@ -90,6 +94,7 @@ var frameOrder = map[byte][]frameKind{
 	version1: {frameHeader, frameGroup, frameBatches, frameEnd},
 	version2: orderWithState,
 	version3: orderWithState,
+	version4: slices.Insert(slices.Clone(orderWithState), slices.Index(orderWithState, frameRedrive)+1, frameLedgers),
 }
 
 var orderWithState = []frameKind{frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd}
@@ -148,13 +153,6 @@ type attachment struct {
 type progress struct {
 	anchor, next storage.Offset
 	lost         uint64
-}
-
-// A redrive says how far the dead letters of a queue have been sent back to a partition.
-type redrive struct {
-	topic   int // of the dead letters, which are in its partition 0
-	channel uint64
-	next    storage.Offset
 }
 
 // A trailer says where an archive ends.
@@ -391,21 +389,6 @@ func readAttachment(d *codec.Decoder) attachment {
 		a.partitions = append(a.partitions, progress{readOffset(d), readOffset(d), d.Uvarint()})
 	}
 	return a
-}
-
-func appendRedrives(b []byte, all []redrive) []byte {
-	b = appendNumbers(b, len(all))
-	for _, r := range all {
-		b = appendNumbers(b, uint64(r.topic), r.channel, uint64(r.next))
-	}
-	return b
-}
-
-func readRedrives(d *codec.Decoder) (all []redrive) {
-	for range d.Count(3) {
-		all = append(all, redrive{readIndex(d), d.Uvarint(), readOffset(d)})
-	}
-	return all
 }
 
 func (t *trailer) encode() []byte {

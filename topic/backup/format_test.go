@@ -90,7 +90,7 @@ func stateFrames() []frame {
 	g, a := groupOffsets{"g", 1, []storage.Offset{2}, nil}, attachment{0, 1, time.Second, []progress{{0, 1, 4}}}
 	return []frame{
 		{frameHeader, h.encode()}, {frameGroup, g.encode()}, {frameQueues, queues.Append(appendNumbers(nil, 1, 0))},
-		{frameRedrive, appendRedrives(appendNumbers(nil, 1, 0), []redrive{{0, 1 << 63, 1}})},
+		{frameRedrive, appendRedrives(appendNumbers(nil, 1, 0), frameRedrive, []redrive{{0, 1 << 63, copystate.Ledger{Settled: copystate.Ranges{{To: 1}}}}})},
 		{frameAttachment, a.encode()}, {frameUndelivered, batchFrame(1, 0, "d").body},
 		batchFrame(0, 0, "a"), batchFrame(1, 0, "abc"), {frameLost, appendNumbers(nil, 7)}, {frameEnd, end.encode()},
 	}
@@ -107,6 +107,23 @@ func TestGoldenArchiveWithMarks(t *testing.T) {
 	require.NoError(t, err)
 	_, err = Verify(bytes.NewReader(encodeVersion(version2, scheduledFrames(2))))
 	require.ErrorIs(t, err, ErrCorrupt)
+}
+
+// ledgerFrames gives stateFrames a ledger in place of its mark.
+func ledgerFrames(letters int) []frame {
+	ledger := copystate.Ledger{Settled: copystate.Ranges{{To: 1}, {From: 2, To: 300}}, Discarded: copystate.Ranges{{From: 2, To: 3}}, Picked: true}
+	frames := stateFrames()
+	frames[3] = frame{frameLedgers, appendRedrives(appendNumbers(nil, 1, 0), frameLedgers, []redrive{{letters, 1 << 63, ledger}})}
+	return frames
+}
+
+func TestGoldenArchiveWithLedgers(t *testing.T) {
+	_, err := Verify(bytes.NewReader(golden(t, "ledgers.v4", encodeVersion(version4, ledgerFrames(0)))))
+	require.NoError(t, err)
+	for _, archive := range [][]byte{encodeVersion(version4, ledgerFrames(2)), encodeVersion(version3, ledgerFrames(0))} {
+		_, err = Verify(bytes.NewReader(archive))
+		require.ErrorIs(t, err, ErrCorrupt)
+	}
 }
 
 func TestGoldenArchiveWithState(t *testing.T) {
@@ -308,6 +325,7 @@ func FuzzArchive(f *testing.F) {
 	for i, x := range scheduledFrames(0) {
 		f.Add(uint8(i), x.body)
 	}
+	f.Add(uint8(3), ledgerFrames(0)[3].body)
 	f.Add(uint8(0), encodeFrames(goldenFrames()))
 	if v3, err := os.ReadFile("testdata/archive.v3"); err == nil {
 		f.Add(uint8(0), v3)
@@ -315,7 +333,9 @@ func FuzzArchive(f *testing.F) {
 	f.Fuzz(func(t *testing.T, i uint8, data []byte) {
 		frames, state := goldenFrames(), scheduledFrames(0)
 		frames[int(i)%len(frames)].body, state[int(i)%len(state)].body = data, data
-		for _, archive := range [][]byte{data, encodeFrames(frames), encodeVersion(version2, state)} {
+		ledgers := ledgerFrames(0)
+		ledgers[int(i)%len(ledgers)].body = data
+		for _, archive := range [][]byte{data, encodeFrames(frames), encodeVersion(version2, state), encodeVersion(version4, ledgers)} {
 			s, err := Verify(bytes.NewReader(archive))
 			if err != nil {
 				require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err), err)

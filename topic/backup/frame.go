@@ -80,7 +80,7 @@ func (f *frameReader) readPreamble() error {
 	case string(b[:len(magic)]) != magic:
 		return f.corrupt(errors.New("not a Stele backup"))
 	case frameOrder[b[len(magic)]] == nil:
-		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w", f.number, b[len(magic)], version3, errors.ErrUnsupported))
+		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w", f.number, b[len(magic)], version4, errors.ErrUnsupported))
 	}
 	f.version, f.sum, f.size = b[len(magic)], codec.Checksum(b[:]), int64(len(b))
 	return nil

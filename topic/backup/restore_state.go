@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -80,25 +79,6 @@ func (r *restore) restoreQueues(ctx context.Context) error {
 		s.Restore(t.epochs[q.partition], r.nameOf)
 		return wrap(r.loader.Import(ctx, t.partition(q.partition), ext.Queues, s), "restore the queues of %s/%d", t.Name, q.partition)
 	}))
-}
-
-// restoreRedrives keeps Queue.Redrive from sending dead letters back a second time.
-func (r *restore) restoreRedrives(ctx context.Context) error {
-	var steps []task
-	for d := range r.chain.state.decoders(frameRedrive) {
-		t, p, last := r.stagedAt(readIndex(d)), uint32(readIndex(d)), map[copystate.Stream]copystate.Mark{}
-		for _, x := range readRedrives(d) {
-			if from := r.stagedAt(x.topic); from != nil {
-				last[copystate.Stream{Source: from.partition(0), Channel: x.channel}] = copystate.Mark{Epoch: from.epochs[0], Sequence: uint64(x.next)}
-			}
-		}
-		if t != nil && len(last) > 0 && !r.cfg.NoQueues {
-			steps = append(steps, func(ctx context.Context) error {
-				return wrap(r.loader.Import(ctx, t.partition(p), ext.Relay, copystate.Restored(last)), "restore the queues of %s/%d", t.Name, p)
-			})
-		}
-	}
-	return r.runAll(ctx, steps)
 }
 
 func (r *restore) warnOfDeadLetters(t *stagedTopic, s *queuestate.State) {

@@ -23,7 +23,7 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 	case queuestate.Lease, queuestate.Ack, queuestate.Nack, queuestate.Extend, queuestate.Reject, queuestate.Release, queuestate.GiveUp,
 		queuestate.Snooze, kindWatch, kindJobs, kindRecheck:
 		s.need(ctx, n, auth.Read, p, op.Queue)
-	case kindStatus:
+	case kindStatus, kindLetters:
 		s.need(ctx, n, auth.Describe, p, op.Queue)
 	case kindList:
 		n.Topic(auth.Describe, p.Incarnation)

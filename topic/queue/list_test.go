@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -86,8 +87,9 @@ func TestJobsListsEveryStateWithoutLeasing(t *testing.T) {
 	})
 }
 
-func TestRedriveLetter(t *testing.T) {
-	withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeadLetter: "dead"}, func(f *fixture, _ *topictest.Cluster) {
+func TestRedriveLetterBelowVersion7(t *testing.T) {
+	feature.Run(t, 1, func(on *feature.Fixture) {
+		f := newFixture(on.TB, on.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeadLetter: "dead"})
 		other, err := f.node.CreateQueue(f.ctx, "tasks", "other", stele.QueueConfig{DeadLetter: "dead"})
 		require.NoError(f, err)
 		f.produce(0, numbered(0, 3)...)
@@ -126,5 +128,10 @@ func TestRedriveLetter(t *testing.T) {
 		require.ErrorAs(f, errOf(other.RedriveLetter(f.ctx, 0)), new(*stele.InvalidError))
 		require.Empty(f, collect(f, other.DeadLetters(f.ctx, stele.FromStart())))
 		require.Len(f, collect(f, other.Jobs(f.ctx, stele.JobWaiting)), 3, "it skips what was redriven")
-	})
+
+		all := func(stele.QueueDeadLetter) bool { return true }
+		for _, err := range []error{f.q.DiscardLetter(f.ctx, 0), errOf(f.q.DiscardIf(f.ctx, all)), errOf(f.q.RedriveIf(f.ctx, all)), errOf(f.q.CountLetters(f.ctx))} {
+			require.ErrorAs(f, err, new(*stele.ClusterVersionError))
+		}
+	}, func(c *stele.Config) { c.MaxVersion = 6 })
 }

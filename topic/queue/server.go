@@ -29,6 +29,7 @@ type server struct {
 	leader   ext.Leader
 	requests chan *request
 	watchers watchers
+	counts   letterCounts // of partition 0
 
 	failed    notify.Signal // there are dead letters to relay
 	postponed notify.Signal // the parker may have work
@@ -49,6 +50,7 @@ func (s *server) Run(ctx context.Context) {
 	others.Go(func() { (&parker{server: s}).run(ctx) })
 	if s.leader.Partition().Index == 0 {
 		others.Go(func() { s.spreadCatalog(ctx) })
+		others.Go(func() { s.watchLetters(ctx) })
 	}
 	(&committer{server: s}).run(ctx)
 	others.Wait()
@@ -84,6 +86,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
 		return s.cancel(ctx, op)
+	case kindLetters:
+		return s.serveLetters(ctx, op.Queue)
 	case kindRecheck:
 		return s.recheck(ctx, op)
 	case kindSynced:

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -59,7 +60,11 @@ func (s *server) relayFailures(ctx context.Context) {
 		Open: func(id queuestate.Token) send.Stream {
 			source := letterSource{s, id}
 			letters := source.oldest()
-			return send.Stream{Source: source, Topic: letters.topic, Logger: s.log().With(zap.String("queue", letters.Name))}
+			return send.Stream{
+				Source: source, Topic: letters.topic, Logger: s.log().With(zap.String("queue", letters.Name)),
+				What:    fmt.Sprintf("queue %s, dead-letter topic %s", letters.Name, letters.topic),
+				Problem: problem.DeadLettersBlocked, Subject: problem.Subject{Topic: s.topicName(), Queue: letters.Name},
+			}
 		},
 	}
 	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {

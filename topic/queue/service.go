@@ -147,13 +147,21 @@ func (s *Service) newest() queuestate.Format {
 
 // require returns a *metastore.ClusterVersionError if f cannot be used yet.
 func (s *Service) require(ctx context.Context, f queuestate.Format) error {
-	if err := s.check(ctx); err != nil || f <= s.newest() {
+	if f == queuestate.V1 {
+		return s.check(ctx)
+	}
+	return s.requireVersion(ctx, f.Version())
+}
+
+// requireVersion returns a *metastore.ClusterVersionError if the cluster is below a version.
+func (s *Service) requireVersion(ctx context.Context, version uint64) error {
+	if err := s.check(ctx); err != nil || s.env.Meta.ClusterVersion() >= version {
 		return err
 	}
 	if err := s.env.Meta.Barrier(ctx); err != nil {
 		return unchanged(err)
 	}
-	return s.env.Meta.Require(f.Version())
+	return s.env.Meta.Require(version)
 }
 
 // Open returns an existing queue, or ErrNotFound.

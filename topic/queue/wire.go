@@ -28,6 +28,7 @@ import (
 //	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms |
 //	            discarded, [the definition]; in V3, also canceled
 //	kindJobs    see jobPage
+//	kindLetters their number
 //	others      one verdict byte per item
 const version = 1
 
@@ -42,6 +43,8 @@ const (
 	// kindRecheck asks whether records with the verdict Gone are settled, for the state alone cannot
 	// tell those from the ones on disk. It needs cluster version 6.
 	kindRecheck queuestate.Kind = 134
+	// kindLetters asks partition 0 for the number of waiting dead letters. It needs cluster version 7.
+	kindLetters queuestate.Kind = 135
 )
 
 // staleStatus, as the max messages of kindStatus, lets the leader answer without confirming its leadership,

@@ -39,6 +39,7 @@ var drills = slices.Concat(
 	deliveryDrills,
 	rulesDrills,
 	workerDrills,
+	letterDrills,
 	securityDrills,
 )
 

@@ -72,6 +72,9 @@ type Stream struct {
 	Topic string
 	// What describes the records. If it is set, attempts that keep failing are listed as a problem.
 	What string
+	// Problem, if not nil, replaces the kind of that problem, and Subject its subject.
+	Problem *problem.Kind
+	Subject problem.Subject
 	// Logger receives a warning when attempts keep failing.
 	Logger *zap.Logger
 	// Failures, if not nil, counts failed attempts.
@@ -110,7 +113,10 @@ func (s *Sender) SetBudget(bytes int) {
 func (s *Sender) Run(ctx context.Context, stream Stream) {
 	b := s.open(stream.Topic)
 	defer s.close(stream.Topic, b)
-	failing, failures := s.Problems.Track(problem.DeliveryFailing), 0
+	if stream.Problem == nil {
+		stream.Problem, stream.Subject = problem.DeliveryFailing, problem.Subject{Topic: stream.Topic}
+	}
+	failing, failures := s.Problems.Track(stream.Problem), 0
 	reset := func() {
 		if failures > 0 {
 			failures = 0
@@ -127,7 +133,7 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 				stream.Failures.Add(1)
 			}
 			if stream.What != "" {
-				failing.Fail(problem.Subject{Topic: stream.Topic}, fmt.Errorf("%s: %w", stream.What, err))
+				failing.Fail(stream.Subject, fmt.Errorf("%s: %w", stream.What, err))
 			}
 			if failures = min(failures+1, warnAfter); failures == warnAfter && b.warningDue(clock.System().Now()) {
 				stream.Logger.Warn("cannot deliver records; retrying", zap.String("destination", stream.Topic), zap.Error(err))

@@ -5,6 +5,8 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
 )
 
 // relayStream identifies the source of relayed batches, such as dead letters.
@@ -13,8 +15,23 @@ type relayStream struct {
 	partition, channel uint64
 }
 
-// relayMarks holds the epoch and sequence of each stream's last record.
-type relayMarks map[relayStream][]uint64
+// relayMarks follows the streams into a partition.
+type relayMarks struct {
+	last map[relayStream][]uint64 // the epoch and sequence of each stream's last record
+	// Redrives are decided by the replicas' own code, for they depend on its limits.
+	redrives *copystate.State
+}
+
+func newRelayMarks() relayMarks {
+	return relayMarks{map[relayStream][]uint64{}, copystate.Restored(nil)}
+}
+
+// command follows the commands (kind 8) of the relay.
+func (m relayMarks) command(data []byte) {
+	if len(data) > 81 && data[17] == 8 && data[80] == byte(ext.Relay) {
+		_, _ = m.redrives.Apply(ext.Entry{}, data[81:]) // a refused one changes nothing
+	}
+}
 
 // admit reports whether b is not a repetition of relayed records. A relayed batch
 // has format 2 and only clause 2.
@@ -25,10 +42,13 @@ func (m relayMarks) admit(b topic.Batch) bool {
 	}
 	d := codec.NewDecoder(data[82:], topic.ErrCorruptBatch)
 	stream := relayStream{string(d.Take(16)), d.Uvarint(), d.Uvarint()}
+	if stream.channel&copystate.Redrive != 0 {
+		return m.redrives.Admit(clause(data, 2)) == nil
+	}
 	first, last := []uint64{d.Uvarint(), d.Uvarint()}, []uint64{d.Uvarint(), d.Uvarint()}
-	if slices.Compare(first, m[stream]) <= 0 {
+	if slices.Compare(first, m.last[stream]) <= 0 {
 		return false
 	}
-	m[stream] = last
+	m.last[stream] = last
 	return true
 }

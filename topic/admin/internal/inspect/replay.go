@@ -40,6 +40,7 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 		return storage.VerdictBoundary
 	}
 	if !r.closed() {
+		r.relayed.command(b.Bytes())
 		r.attachment.command(b.Bytes())
 		r.ids.command(b.Bytes())
 	}
@@ -76,7 +77,7 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 }
 
 func newReplay(incarnation storage.Incarnation) *replay {
-	return &replay{incarnation: incarnation, producers: topic.NewProducers(), relayed: relayMarks{}}
+	return &replay{incarnation: incarnation, producers: topic.NewProducers(), relayed: newRelayMarks()}
 }
 
 // apply decides about the next entry, and returns the batch if it has offsets,

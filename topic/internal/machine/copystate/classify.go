@@ -10,9 +10,13 @@ import (
 // Redrive is set in the channels of the streams that return dead letters.
 const Redrive = 1 << 63
 
-// Classify reports to n what a client needs to make a call of Offer. It may only redrive: by
-// advancing another stream, it would make the target drop the records of other users.
+// Classify reports to n what a client needs to make a call of Offer or of a Remote. It may only
+// redrive: by advancing another stream, it would make the target drop the records of other users.
 func Classify(n *permit.Needs, p ext.Partition, request []byte) {
+	if isLedgerRequest(request) {
+		classifyLedger(n, p, request)
+		return
+	}
 	d := codec.NewDecoder(request, errMalformed)
 	v := d.Version(offerVersion)
 	switch span := readSpan(&d); {
@@ -22,9 +26,27 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	case span.First == Mark{}: // it only asks for the last mark
 		n.Topic(auth.Describe, p.Incarnation)
 	default:
-		if n.Log(auth.Read, span.Stream.Source.Incarnation).Topic == "" { // coordinators and schedulers use any channel
-			n.MembersOnly()
-		}
-		n.Topic(auth.Write, p.Incarnation)
+		classifyRedrive(n, p, span.Stream)
 	}
+}
+
+func classifyLedger(n *permit.Needs, p ext.Partition, request []byte) {
+	switch r, err := decodeLedgerRequest(request); {
+	case n.Fail(err):
+	case r.op == opRead || r.op == opPeek:
+		n.Topic(auth.Describe, p.Incarnation)
+	case r.op == opRedrive || r.op == opDiscard: // a redrive of an empty record would discard a letter too
+		classifyRedrive(n, p, r.stream)
+	case r.op == opMerge: // by a restore
+		n.Manage()
+	default:
+		n.MembersOnly()
+	}
+}
+
+func classifyRedrive(n *permit.Needs, p ext.Partition, stream Stream) {
+	if n.Log(auth.Read, stream.Source.Incarnation).Topic == "" { // coordinators and schedulers use any channel
+		n.MembersOnly()
+	}
+	n.Topic(auth.Write, p.Incarnation)
 }

@@ -55,16 +55,20 @@ func call(ctx context.Context, h ext.Host, to ext.Partition, v byte, span Span, 
 // Serve lets the partitions that a node leads receive streams.
 func Serve(h ext.Host) {
 	h.Serve(ext.Relay, func(l ext.Leader) ext.Server {
-		return &server{env: h.Env(), leader: l.(ext.Appender)}
+		return &server{host: h, env: h.Env(), leader: l.(ext.Appender)}
 	})
 }
 
 type server struct {
+	host   ext.Host
 	env    ext.Env
 	leader ext.Appender
 }
 
 func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
+	if isLedgerRequest(request) {
+		return s.handleLedger(ctx, request)
+	}
 	d := codec.NewDecoder(request, errMalformed)
 	v := d.Version(offerVersion)
 	span, batch := readSpan(&d), d.Rest()

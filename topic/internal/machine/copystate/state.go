@@ -6,13 +6,18 @@
 // the new mark in the same entry. Retries, regrouped batches and deposed leaders therefore add no
 // duplicates.
 //
+// Dead letters return to their queue in any order, so such a stream has a [Ledger] of ranges too.
+//
 // Formats, in uvarints:
 //
 //	stream   incarnation (16 bytes), partition, channel
 //	mark     epoch, sequence
 //	span     stream, first mark, last mark
-//	state    version (1 byte: 1), count, and by rising stream: stream, mark
-//	command  version (1 byte: 1), incarnation whose streams are closed (16 bytes)
+//	ranges   count, and for each: distance from the end of the one before, length
+//	ledger   epoch, settled ranges, discarded ranges, picked (1 byte)
+//	state    version (1 byte: 1), count, and by rising stream: stream, mark.
+//	         Version 2 continues with a count that is not 0, and by rising stream: stream, ledger
+//	command  version (1 byte: 1), incarnation whose streams are closed (16 bytes); or see ledgerVersion
 package copystate
 
 import (
@@ -21,6 +26,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -31,6 +37,8 @@ import (
 
 const (
 	version = 1
+	// withLedgers is the version of a state that has ledgers.
+	withLedgers = 2
 	// maxStreams bounds the streams into one partition.
 	maxStreams = 16384
 )
@@ -101,16 +109,21 @@ func readSpan(d *codec.Decoder) Span {
 }
 
 // State is the last delivered position of each stream into a partition. It implements ext.Machine.
-type State struct{ last map[Stream]Mark }
+type State struct {
+	last    map[Stream]Mark
+	ledgers map[Stream]Ledger // those that say more than their marks
+}
+
+func newState() *State { return &State{last: map[Stream]Mark{}, ledgers: map[Stream]Ledger{}} }
 
 // Decode is an ext.Decoder.
 func Decode(data []byte) (ext.Machine, error) {
-	s := &State{last: map[Stream]Mark{}}
+	s := newState()
 	if len(data) == 0 {
 		return s, nil
 	}
 	d := codec.NewDecoder(data, errMalformed)
-	d.Version(version)
+	v := d.Version(withLedgers)
 	var previous Stream
 	for i := range d.CountMax(maxStreams, 20) {
 		stream := readStream(&d)
@@ -119,14 +132,41 @@ func Decode(data []byte) (ext.Machine, error) {
 		}
 		s.last[stream], previous = ReadMark(&d), stream
 	}
+	if v == withLedgers {
+		s.readLedgers(&d)
+	}
 	return s, d.End()
+}
+
+func (s *State) readLedgers(d *codec.Decoder) {
+	n := d.CountMax(len(s.last), 20)
+	for range n {
+		stream, l := readStream(d), ReadLedger(d)
+		if last, known := s.last[stream]; !known || last != l.mark() {
+			d.Failf("a ledger does not match its mark")
+		}
+		s.store(stream, l)
+	}
+	if n == 0 || len(s.ledgers) != n {
+		d.Failf("a ledger is missing or repeated")
+	}
 }
 
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
-	b = binary.AppendUvarint(append(b, version), uint64(len(s.last)))
+	v := byte(version)
+	if len(s.ledgers) > 0 {
+		v = withLedgers
+	}
+	b = binary.AppendUvarint(append(b, v), uint64(len(s.last)))
 	for _, stream := range slices.SortedFunc(maps.Keys(s.last), Stream.compare) {
 		b = s.last[stream].Append(stream.append(b))
+	}
+	if v == withLedgers {
+		b = binary.AppendUvarint(b, uint64(len(s.ledgers)))
+	}
+	for _, stream := range slices.SortedFunc(maps.Keys(s.ledgers), Stream.compare) {
+		b = s.ledgers[stream].Append(stream.append(b))
 	}
 	return b
 }
@@ -134,14 +174,18 @@ func (s *State) Append(b []byte) []byte {
 // Holds implements ext.Machine.
 func (s *State) Holds() []ext.Hold { return nil }
 
-// Apply closes the streams of a deleted topic.
+// Apply closes the streams of a deleted topic, or changes a ledger.
 func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
+	if isLedgerRequest(command) {
+		return nil, s.applyToLedger(command)
+	}
 	var source storage.Incarnation
 	d := codec.NewDecoder(command, errMalformed)
 	d.Version(version)
 	d.Fill(source[:])
 	if d.End() == nil {
 		maps.DeleteFunc(s.last, func(k Stream, _ Mark) bool { return k.Source.Incarnation == source })
+		maps.DeleteFunc(s.ledgers, func(k Stream, _ Ledger) bool { return k.Source.Incarnation == source })
 	}
 	return nil, d.Err()
 }
@@ -151,15 +195,23 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 func (s *State) Admit(span []byte) error {
 	d := codec.NewDecoder(span, errMalformed)
 	sp := readSpan(&d)
+	exact := d.Len() > 0 // it settles its own offsets, and not those before
+	if exact && (!d.Bool() || sp.First.Epoch != sp.Last.Epoch || sp.First.Sequence == 0 || sp.Last.Sequence > math.MaxInt64) {
+		d.Failf("the span is no range of dead letters")
+	}
 	last, known := s.last[sp.Stream]
 	switch {
 	case d.End() != nil:
 		return d.Err()
+	case exact:
+		return s.settle(sp.Stream, sp.First.Epoch, Range{storage.Offset(sp.First.Sequence - 1), storage.Offset(sp.Last.Sequence)}, false)
+	case s.ledgers[sp.Stream].Picked:
+		return errPicked
 	case sp.First.Compare(last) <= 0:
 		return errDelivered
 	case !known && len(s.last) >= maxStreams:
 		return errFull
 	}
-	s.last[sp.Stream] = sp.Last
+	s.advance(sp)
 	return nil
 }

@@ -12,8 +12,6 @@ import (
 
 var stream = Stream{Source: ext.Partition{Incarnation: storage.Incarnation{7}, Index: 3}, Channel: 1}
 
-func newState() *State { return &State{last: map[Stream]Mark{}} }
-
 // Batches are regrouped, delayed and repeated, and most responses are lost.
 func TestRecordsArriveOnceInOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))

@@ -1,0 +1,48 @@
+package drills
+
+import (
+	"context"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/service"
+)
+
+var letterDrills = []drill{{
+	code: "dead_letters_waiting", subject: stele.ProblemSubject{Topic: "t", Queue: "q"}, detail: "1 waiting in dead",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f, q := startWithDeadLetters(t)
+		runWorkers(t, f.Current(), func(s *service.Service) { s.Work("t", "q", 1, rejectBadJob) })
+		return f.Current(), func() { require.NoError(t, q.DiscardLetter(f.Ctx, 0)) }
+	},
+}, {
+	code: "dead_letters_blocked", subject: stele.ProblemSubject{Topic: "t", Queue: "q"}, detail: "dead: ",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f, _ := startWithDeadLetters(t)
+		require.NoError(t, f.Current().DeleteTopic(f.Ctx, "dead", stele.WithGrace(time.Hour)))
+		runWorkers(t, f.Current(), func(s *service.Service) { s.Work("t", "q", 1, rejectBadJob) })
+		return f.Current(), func() { f.OK(f.Current().UndeleteTopic(f.Ctx, "dead")) }
+	},
+}}
+
+// startWithDeadLetters adds to startWithRecords the topic "dead", and the queue q, which uses it.
+func startWithDeadLetters(t *testing.T) (*feature.Fixture, *stele.Queue) {
+	f := feature.On(t, startWithRecords(t).Node(0))
+	f.Create("dead", stele.TopicConfig{})
+	q, err := f.Current().CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{DeadLetter: "dead"})
+	require.NoError(t, err)
+	return f, q
+}
+
+func rejectBadJob(_ context.Context, m stele.QueueMessage) error {
+	if string(m.Value) == "bad" {
+		return queue.Permanent(io.EOF)
+	}
+	return nil
+}
