@@ -228,6 +228,9 @@ func (m *model) needs() CommandType {
 	if m.version == 5 {
 		return typeSetDeduplication
 	}
+	if m.version == 6 {
+		return typeVersion7 - 1
+	}
 	return NewestCommand
 }
 
