@@ -115,7 +115,7 @@ func TestNewNeedsAuthenticationOrInsecure(t *testing.T) {
 
 func TestEveryOperationChecksAccess(t *testing.T) {
 	// Only these show names, numbers and settings, and nothing of a record.
-	const describes = "listTopics describeTopic topicSettings listPartitions offsets listGroups describeGroup listAllQueues listQueues describeQueue " +
+	const describes = "listTopics describeTopic topicSettings listPartitions offsets listGroups listGroupLags describeGroup listAllQueues listQueues describeQueue " +
 		"listStores listAttachments describeArchive listMembers planStop planDecommission listQuarantine nodeStatus listProblems ready inSync metrics statusPage openAPI"
 	withHost(t, func(h *host) {
 		for _, o := range server.Operations() {
@@ -259,6 +259,8 @@ func TestPaging(t *testing.T) {
 		for path, want := range map[string]string{
 			"/topics/t/browse?": "abcde", "/topics/t/browse?key=k": "ace", "/topics/t/browse?partition=0&from=1": "bc",
 			"/topics/t/browse?from=2": "c", "/topics/t/browse?from=99": "", "/topics/t/browse?from=" + later: "de",
+			"/topics/t/browse?newest=true": "edcba", "/topics/t/browse?newest=true&key=k": "eca", "/topics/t/browse?newest=true&partition=0&from=1": "cb",
+			"/topics/t/browse?newest=true&from=" + later: "ed", "/topics/t/browse?from=-1": "ce", "/topics/t/browse?from=-9": "abcde", "/topics/t/browse?from=30s+ago": "de",
 			"/topics/t/queues/q/jobs?": "de", "/topics/t/queues/q/dead-letters?": "abc", "/kv/s/entries?prefix=p/": "234",
 		} {
 			for n := 1; n <= 4; n++ {

@@ -49,12 +49,12 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	c := consuming{out: bufio.NewWriterSize(io.out, 64<<10), errs: io.err, name: io.name}
 	f.StringVar(&c.topic, "topic", "", "`name` of the topic")
 	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
-	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end, an `offset` or an RFC 3339 time")
+	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end, an `offset`, -N for the last N, an RFC 3339 time, or a time such as '1h ago'")
 	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
 	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
 	return f.ask(args, func() string {
-		switch _, err := api.ParseFrom(c.from); {
+		switch _, err := api.ParseOrigin(c.from); {
 		case c.topic == "":
 			return "-topic is missing"
 		case *partition < -1 || *partition > math.MaxUint32:

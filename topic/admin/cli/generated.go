@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 )
@@ -148,6 +149,10 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		in, _, err := o.Parse(given())
 		if err != nil {
 			return err
+		}
+		var with api.WithNote
+		if json.Unmarshal(response, &with) == nil && with.Note != "" { // a list has no fields
+			fmt.Fprintln(io.err, "note:", api.Printable(with.Note))
 		}
 		var text bytes.Buffer
 		o.Print(&text, in, result)

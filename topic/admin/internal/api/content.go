@@ -18,6 +18,12 @@ import (
 type Page[T any] struct {
 	Items  []T    `json:"items"`
 	Cursor string `json:"cursor,omitempty"`
+	WithNote
+}
+
+// WithNote is the field of a response that explains a result that may surprise.
+type WithNote struct {
+	Note string `json:"note,omitempty"`
 }
 
 // Content is what a record or entry holds. Keys and values are encoded as in RecordLine.

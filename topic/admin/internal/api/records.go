@@ -1,9 +1,6 @@
 package api
 
 import (
-	"fmt"
-	"strconv"
-	"time"
 	"unicode/utf8"
 
 	"github.com/stelelog/stele"
@@ -55,21 +52,3 @@ func TextOrBytes(b []byte) (*string, []byte) {
 
 // OffsetHeader says where an answer of records begins.
 const OffsetHeader = "Stele-Offset"
-
-// ParseFrom reads start, end, an offset or a time.
-func ParseFrom(s string) (stele.Start, error) {
-	switch s {
-	case "", "start":
-		return stele.FromStart(), nil
-	case "end":
-		return stele.FromEnd(), nil
-	}
-	if t, err := time.Parse(time.RFC3339, s); err == nil {
-		return stele.FromTime(t), nil
-	}
-	n, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || n < 0 {
-		return stele.Start{}, fmt.Errorf("from %q: want start, end or an offset from 0, or an RFC 3339 time", s)
-	}
-	return stele.FromOffset(stele.Offset(n)), nil
-}

@@ -76,7 +76,7 @@ const (
 
 // Operations returns all declarations, and the dry runs of those with an effect.
 func Operations() (all []*Op) {
-	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), queueOps(), jobOps(), storeOps(),
+	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), progressOps(), queueOps(), jobOps(), storeOps(),
 		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps()) {
 		o := d.op()
 		all = append(all, o)
@@ -287,6 +287,9 @@ func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values u
 	}
 	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))
+	}
+	if outside, ok := errors.AsType[*stele.OutOfRangeError](err); ok && outside.Offset > outside.End {
+		err = noted(err, api.UnixTimeNote(outside.Offset))
 	}
 	return err
 }

@@ -49,8 +49,8 @@ func (s *Server) deleteRecords(ctx context.Context, in trimIn) (none, error) {
 
 type consumeIn struct {
 	topicRef
-	Partition uint32   `param:"partition" help:"<number> of the partition"`
-	From      position `param:"from" help:"<position>: start (default), end, an offset or an RFC 3339 time"`
+	Partition uint32 `param:"partition" help:"<number> of the partition"`
+	From      origin `param:"from" help:"<position>: start (default), end, an offset, -N for the last N, an RFC 3339 time, or a time such as '1h ago'"`
 	limit
 	Follow bool `param:"follow" help:"wait for more at the end"`
 }
@@ -73,6 +73,13 @@ func (s *Server) consume(opening context.Context, w http.ResponseWriter, r *http
 		if end, err = endOf(opening, s.node, tp); err != nil {
 			return err
 		}
+	}
+	if in.From.Last > 0 {
+		first, _, err := spanOf(opening, s.node, tp, in.From.Origin)
+		if err != nil {
+			return err
+		}
+		in.From.Start = stele.FromOffset(first)
 	}
 	reader, err := s.node.NewReader(opening, tp, in.From.Start)
 	if err != nil {
