@@ -4,6 +4,7 @@ package admin_test
 
 import (
 	"bytes"
+	"errors"
 	"flag"
 	"fmt"
 	"net/http/httptest"
@@ -15,9 +16,12 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -55,6 +59,13 @@ func TestBrowser(t *testing.T) {
 	look("healthy", "orders", "sender", "totals", "reminders")
 	b.Click("orders")
 	look("topic", markup, "cut short", `\x1b[2J`)
+	b.Click("Change settings")
+	require.Equal(t, "7d", b.Eval(`document.querySelector('[name=keep-age]').value`))
+	look("settings")
+	b.Click("Back")
+	b.Fill("newest", "true")
+	b.Click("Show")
+	look("newest", "\n  \"email\": ")
 	b.Fill("key", "order-17")
 	b.Click("Show")
 	require.Equal(t, "1", b.Eval(`document.querySelectorAll('article').length`))
@@ -90,6 +101,25 @@ func TestBrowser(t *testing.T) {
 	b.Click("Back")
 	require.Contains(t, b.Text(), "Lag\n0")
 
+	h.stick("billing", "invoices")
+	h.Node(0).Internals().Problems.Track(&problem.Kind{ // as record_failing, without its minute of patience
+		Code: problem.RecordFailing.Code, Critical: true, Title: problem.RecordFailing.Title, Advice: problem.RecordFailing.Advice,
+	}).Fail(problem.Subject{Group: "billing", Topic: "invoices", HasRecord: true, Offset: 1}, errors.New("json: cannot unmarshal string into Go struct field Invoice.cents of type int"))
+	h.OK(archive.Start(h.Ctx, h.Node(0), archive.Dir(t.TempDir()), archive.Config{}))
+	home()
+	b.Click("Archive now")
+	b.Click("Confirm")
+	b.Click("Back")
+	look("problems", "Archived up to")
+	b.Click("Group billing is stuck at offset 1 of partition 0 of invoices")
+	look("stuck", `"cents": "many"`, "cannot unmarshal")
+	b.Click("Skip this record")
+	look("skip", "records skipped: 1")
+	confirm("billing")
+	b.Reload()
+	look("skipped", "skipped offset 1 of invoices/0")
+	require.Equal(t, 2, h.audit.FilterField(zap.String("operation", "skipRecord")).Len(), "it started and ended once")
+
 	home()
 	b.Click("config")
 	look("store", markup)
@@ -112,9 +142,9 @@ func TestBrowser(t *testing.T) {
 		h.Create(fmt.Sprintf("tenant-%02d.%s", i, strings.Repeat("long-name", i%7*i%13)), stele.TopicConfig{})
 	}
 	home()
-	look("large", "1–25 of 64")
+	look("large", "1–25 of 65")
 	b.Click("Next")
-	require.Contains(t, b.Text(), "26–50 of 64")
+	require.Contains(t, b.Text(), "26–50 of 65")
 	b.Open(web.URL + "/ops/stele/console/?q=CLICK")
 	b.Click("clicks")
 	look("large-topic", "1–25 of 200")
@@ -123,7 +153,7 @@ func TestBrowser(t *testing.T) {
 	h.Kill(2)
 	require.Eventually(t, func() bool { return h.Node(0).Status().MetadataLeader == 0 }, time.Minute, 100*time.Millisecond)
 	home()
-	look("failing", "The metadata has no leader", "Not responding: "+h.Node(1).Name(), "orders")
+	look("failing", "The metadata has no leader", "Node "+h.Node(1).Name()+" does not respond", "Groups whose coordinator", "orders")
 	b.Click("orders")
 	look("failing-topic", "are a majority of the nodes up?")
 }

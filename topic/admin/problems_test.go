@@ -31,7 +31,7 @@ func TestProblemDetailNeedsReadAccess(t *testing.T) {
 			}
 		}
 		_, body := h.do("GET /console/", bearer)
-		require.Contains(h, body, "topic?from=7&amp;n=1&amp;partition=0&amp;topic=t")
+		require.Contains(h, body, `<a href="group?group=g"><b>Group g is stuck`)
 	})
 }
 

@@ -136,6 +136,12 @@ func (b *Tab) Open(url string) {
 	b.await(func() { b.call("Page.navigate", params{"url": url}, nil) }, loaded)
 }
 
+// Reload loads the page again, and sends its form again if it is the response to one.
+func (b *Tab) Reload() {
+	b.t.Helper()
+	b.await(func() { b.call("Page.reload", params{}, nil) }, loaded)
+}
+
 // Eval returns the value of a JavaScript expression, as text.
 func (b *Tab) Eval(expression string) string {
 	b.t.Helper()

@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/internal/webpage"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
@@ -37,7 +38,8 @@ var style = webpage.Style + ownStyle
 var templates = sync.OnceValues(func() (*template.Template, error) {
 	return template.New("").Funcs(template.FuncMap{
 		"style": func() template.CSS { return template.CSS(style) }, "number": webpage.Number, "text": api.Printable, "link": link, "join": strings.Join,
-		"size": func(n int) string { return webpage.Size(int64(n)) },
+		"size":  func(n int) string { return webpage.Size(int64(n)) },
+		"bytes": units.FormatBytes, "duration": duration, "age": age, "keeps": keeps, "advice": advice, "value": value,
 		"time": func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") },
 	}).Parse(markup)
 })
@@ -46,11 +48,12 @@ type console struct {
 	server *server.Server
 	ops    map[string]*server.Op // by name
 	policy string
+	sent   submissions
 }
 
 // Mount adds the console's routes to s.
 func Mount(s *server.Server) {
-	c := &console{s, map[string]*server.Op{}, "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; img-src data:; style-src " + webpage.Hash(style)}
+	c := &console{server: s, ops: map[string]*server.Op{}, policy: "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; img-src data:; style-src " + webpage.Hash(style)}
 	for _, o := range server.Operations() {
 		c.ops[o.Name] = o
 	}
@@ -64,6 +67,7 @@ func Mount(s *server.Server) {
 	for pattern, fill := range map[string]func(*page){
 		"GET /console/{$}": (*page).overview, "GET /console/topic": (*page).topic, "GET /console/queue": (*page).queue,
 		"GET /console/group": (*page).group, "GET /console/store": (*page).store, "GET /console/do": (*page).form, "POST /console/do": (*page).submit,
+		"GET /console/result": (*page).result,
 	} {
 		s.Handle(pattern, func(w http.ResponseWriter, r *http.Request) error {
 			p := &page{console: c, w: w, r: r, Query: r.URL.Query(), User: server.UserOf(r.Context()), Parts: map[string]*part{}, status: http.StatusOK}
@@ -91,6 +95,7 @@ type page struct {
 	User                 server.User
 	Query                url.Values
 	Parts                map[string]*part // by operation
+	Problems             []notice
 	Form                 *form
 }
 
@@ -103,13 +108,15 @@ type part struct {
 // partTimeout bounds the wait for a part, so that a page appears although a quorum is lost.
 const partTimeout = "4s"
 
-// load starts an operation with the given names and values. Empty values are left out.
-func (p *page) load(name string, pairs ...string) {
+// load starts an operation whose result is one of the page's Parts.
+func (p *page) load(name string, pairs ...string) { p.Parts[name] = p.start(name, pairs...) }
+
+// start starts an operation with the given names and values. Empty values are left out.
+func (p *page) start(name string, pairs ...string) *part {
 	o, result := p.ops[name], new(part)
-	p.Parts[name] = result
 	if !p.May(name) {
 		result.Error = fmt.Sprintf("This needs %v access.", o.Access)
-		return
+		return result
 	}
 	values := url.Values{"timeout": {partTimeout}}
 	for pair := range slices.Chunk(pairs, 2) {
@@ -124,6 +131,7 @@ func (p *page) load(name string, pairs ...string) {
 			result.Data = data
 		}
 	})
+	return result
 }
 
 // from returns the named parameters of the page, for load.

@@ -2,6 +2,8 @@ package console
 
 import (
 	"cmp"
+	"context"
+	"crypto/rand"
 	"fmt"
 	"maps"
 	"mime"
@@ -18,20 +20,23 @@ import (
 // A form asks for the parameters of an operation, or shows its result.
 type form struct {
 	*server.Op
+	outcome
+	ID      string // identifies this copy of it when it is sent
 	Fields  []field
 	Typed   string // what the operator must type; empty if nothing
-	Current string // the settings that it changes
-	Effect  string // what it does with these values
+	Current string // what it changes, unless the fields show that
 	Shown   string // the values for which Effect was found
-	Error   *api.AnswerError
-	Result  string
 	Back    string
 }
+
+// unknown is the outcome of an error that may have had an effect.
+const unknown = "unknown"
 
 type field struct {
 	server.Param
 	Value string
-	Fixed bool // it names the target
+	Was   *string // the setting's value when the form was opened
+	Fixed bool    // it names the target
 }
 
 // About returns the field's description.
@@ -57,15 +62,31 @@ func (p *page) form() {
 	}
 	if name != "" {
 		p.loading.Wait()
-		p.Form.Current = describe(p.ops[name], p.Query, p.Parts[name].Data)
+		p.fillIn(p.ops[name], p.Parts[name].Data)
 	}
 }
 
-// formValues returns the parameters of the form's operation that have a value.
+// fillIn puts the current settings into the form, from the result of an operation.
+func (p *page) fillIn(o *server.Op, result any) {
+	settings := settingsOf(p.Form.Op, result)
+	if len(settings) == 0 {
+		p.Form.Current = describe(o, p.Query, result)
+	}
+	for i := range p.Form.Fields {
+		f := &p.Form.Fields[i]
+		if value, ok := settings[f.Name]; ok {
+			f.Value, f.Was = cmp.Or(f.Value, value), &value
+		}
+	}
+}
+
+// formValues returns the parameters of the form's operation that have a value, and the settings
+// that were changed.
 func (p *page) formValues() url.Values {
 	values := maps.Clone(p.Query)
 	maps.DeleteFunc(values, func(name string, v []string) bool {
-		return name == "op" || name == "confirm" || name == "shown" || len(v) == 1 && v[0] == ""
+		return name == "op" || name == "confirm" || name == "shown" || name == "form" || strings.HasPrefix(name, was) ||
+			len(v) == 1 && v[0] == p.Query.Get(was+name)
 	})
 	return values
 }
@@ -99,9 +120,13 @@ func (p *page) newForm() bool {
 		http.NotFound(p.w, p.r)
 		return false
 	}
-	f := &form{Op: o, Typed: get(o.Confirm), Back: backLink(o.Form.Back, p.Query)}
+	f := &form{Op: o, ID: rand.Text(), Typed: get(o.Confirm), Back: backLink(o.Form.Back, p.Query)}
 	for _, param := range o.Params {
-		f.Fields = append(f.Fields, field{param, get(param.Name), param.InPath})
+		field := field{Param: param, Value: get(param.Name), Fixed: param.InPath}
+		if p.Query.Has(was + param.Name) {
+			field.Was = new(get(was + param.Name))
+		}
+		f.Fields = append(f.Fields, field)
 	}
 	p.template, p.Title, p.Form = "form", strings.ToUpper(o.Summary[:1])+o.Summary[1:], f
 	return true
@@ -121,8 +146,8 @@ func backLink(back string, given url.Values) string {
 	return link(page, pairs...)
 }
 
-// submit performs the operation of a form. It shows the form again after an error, and if the
-// operator has not yet seen the effect of its values.
+// submit performs the operation of a form. It shows the form again after an error that has
+// changed nothing, and if the operator has not yet seen the effect of its values.
 func (p *page) submit() {
 	p.r.Body = http.MaxBytesReader(p.w, p.r.Body, 64<<10)
 	if err := p.r.ParseForm(); err != nil {
@@ -142,29 +167,54 @@ func (p *page) submit() {
 	}
 	if f.Confirm != "" && strings.TrimSpace(p.Query.Get("confirm")) != f.Typed {
 		p.status, f.Error = http.StatusBadRequest, &api.AnswerError{Error: "The name does not match.", Outcome: stele.OutcomeRefused.String()}
+		if f.HasEffect() && p.Query.Has("shown") {
+			_ = p.preview() // submitting the form reports an error
+		}
 		return
 	}
-	if err := p.perform(values); err != nil {
-		p.status, f.Error = server.StatusOf(err), new(server.ErrorOf(err))
+	if f.Streams() {
+		if err := p.download(values); err != nil {
+			p.status, f.Error = server.StatusOf(err), new(server.ErrorOf(err))
+		}
+		return
+	}
+	id := p.Query.Get("form")
+	sub := p.sent.once(p.User.Name, cmp.Or(id, f.ID), func(sub *submission) { sub.outcome, sub.status = p.perform(values) })
+	if id != "" && sub.changed() { // a script sends none, and gets the result at once
+		p.showResult(sub)
+		return
+	}
+	p.status, f.outcome = sub.status, sub.outcome
+	if sub.changed() {
+		p.template = "result"
 	}
 }
 
-func (p *page) perform(values url.Values) error {
+// perform performs the form's operation, and returns its outcome with an HTTP status.
+func (p *page) perform(values url.Values) (out outcome, status int) {
 	o := p.Form.Op
-	if !o.Streams() {
-		values.Set("timeout", "25s") // less than the server's limit for writing the response
-		result, effect, err := p.server.CallWithEffect(p.w, p.r, o, values)
-		if effect != nil {
-			p.Form.Effect = effect.Text(program)
-		}
-		if err == nil {
-			p.Form.Result = cmp.Or(describe(o, values, result), "Done.")
-		}
-		return err
+	values.Set("timeout", "25s") // less than the server's limit for writing the response
+	// A second click abandons the first request, and waits for its result.
+	result, effect, err := p.server.CallWithEffect(p.w, p.r.WithContext(context.WithoutCancel(p.r.Context())), o, values)
+	if effect != nil {
+		out.Effect = effect.Text(program)
 	}
+	if err != nil {
+		out.Error = new(server.ErrorOf(err))
+		return out, server.StatusOf(err)
+	}
+	if o.Form.Shows != "" {
+		out.Done = settingsText(o, settingsOf(o, result))
+	}
+	out.Done = cmp.Or(out.Done, describe(o, values, result), "Done.")
+	return out, http.StatusOK
+}
+
+// download sends the result of the form's streaming operation as a file.
+func (p *page) download(values url.Values) error {
 	name := p.Cluster + time.Now().UTC().Format("-20060102T150405Z.bak")
 	p.w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
-	switch err := p.server.Stream(p.w, p.r, o, values); {
+	switch err := p.server.Stream(p.w, p.r, p.Form.Op, values); {
 	case server.WasSent(err):
 		panic(http.ErrAbortHandler) // browsers ignore trailers, and would keep the partial file as complete
 	case err != nil:

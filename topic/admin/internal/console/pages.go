@@ -11,9 +11,10 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-// Keys and values are cut short: in a list, and when one is shown alone.
+// Keys and values are cut short: in a list, in a problem, and when one is shown alone.
 const (
 	listBytes   = "512"
+	stuckBytes  = "4096"
 	singleBytes = "65536"
 )
 
@@ -25,17 +26,17 @@ func (p *page) paging() []string {
 	return append(p.from("cursor"), "n", strconv.Itoa(tableRows), "max-bytes", listBytes)
 }
 
-// overview needs no quorum, except for the names of groups.
+// overview needs no quorum.
 func (p *page) overview() {
 	p.template, p.Title = "overview", "Overview"
 	p.load("listProblems")
 	p.load("listMembers", "local", "true")
 	p.load("listTopics", "local", "true")
 	p.load("listAllQueues")
-	p.load("listGroups")
+	p.load("listGroupLags")
 	p.load("listStores")
 	p.load("describeArchive")
-	p.loading.Wait()
+	p.Problems = linked(p.problems())
 	other := func(names ...string) bool {
 		return !strings.Contains(strings.ToLower(strings.Join(names, " ")), strings.ToLower(strings.TrimSpace(p.Query.Get("q"))))
 	}
@@ -46,29 +47,13 @@ func (p *page) overview() {
 		case api.QueueList:
 			all.Queues = slices.DeleteFunc(all.Queues, func(q api.QueueSummary) bool { return other(q.Topic, q.Name) })
 			part.Data = all
-		case []string:
-			part.Data = slices.DeleteFunc(all, func(name string) bool { return other(name) })
+		case api.GroupLags:
+			all.Groups = slices.DeleteFunc(all.Groups, func(g api.GroupLag) bool { return other(g.Name, strings.Join(g.Topics, " ")) })
+			part.Data = all
 		case []api.Store:
 			part.Data = slices.DeleteFunc(all, func(s api.Store) bool { return other(s.Name) })
 		}
 	}
-}
-
-// SubjectLink returns the URL of the page that shows the subject of a problem.
-func (p *page) SubjectLink(of api.ProblemSubject) string {
-	switch {
-	case of.Partition != nil && of.Offset != nil:
-		return link("topic", "topic", of.Topic, "partition", *of.Partition, "from", *of.Offset, "n", 1)
-	case of.Topic != "" && of.Queue != "":
-		return link("queue", "topic", of.Topic, "queue", of.Queue)
-	case of.Group != "":
-		return link("group", "group", of.Group)
-	case of.Topic != "":
-		return link("topic", "topic", of.Topic)
-	case of.Node != "":
-		return "#members"
-	}
-	return "../ui"
 }
 
 // Silent returns the members that did not report for the overview.
@@ -85,23 +70,16 @@ func (p *page) topic() {
 	for _, name := range []string{"topicSettings", "listPartitions", "offsets", "listQueues"} {
 		p.load(name, p.from("topic")...)
 	}
-	p.load("browse", append(p.from("topic", "partition", "from", "key"), p.paging()...)...)
-}
-
-// A span is a partition's offsets.
-type span struct {
-	api.OffsetRange
-	Latest stele.Offset // where the last page of records begins
+	p.load("browse", append(p.from("topic", "partition", "from", "key", "newest"), p.paging()...)...)
 }
 
 // Span returns the offsets of a partition of the page's topic, or nil if they are not known.
-func (p *page) Span(partition uint32) *span {
+func (p *page) Span(partition uint32) *api.OffsetRange {
 	all, _ := p.Parts["offsets"].Data.([]api.OffsetRange)
 	if int(partition) >= len(all) {
 		return nil
 	}
-	r := all[partition]
-	return &span{r, max(r.Start, r.End-tableRows)}
+	return &all[partition]
 }
 
 func (p *page) queue() {
@@ -137,6 +115,8 @@ func (p *page) Tabs() []tab {
 func (p *page) group() {
 	p.template, p.Title = "group", p.Query.Get("group")
 	p.load("describeGroup", p.from("group")...)
+	p.load("listProblems")
+	p.showGroupProblems(p.Title)
 }
 
 func (p *page) store() {
