@@ -241,9 +241,9 @@ func TestRequestsAtAThousandActivePartitions(t *testing.T) {
 		}
 		requests, creates = s.store.Requests("")-requests, s.store.Requests("create")-creates
 		require.GreaterOrEqual(s, creates, int(span/(10*time.Second))-1)
-		// In time each object is deleted, and a listing of up to 15 days of points takes a request per 1,000.
-		hourly := (requests+creates)*int(time.Hour/span) + 15*8640/1000 + 10
-		s.Logf("%d requests in %v; %d an hour with deletions and listing", requests, span, hourly)
-		require.Less(s, hourly, 1000)
+		// In time each object is read back and deleted, and a listing of up to 15 days of points takes a request per 1,000.
+		hourly := (requests+2*creates)*int(time.Hour/span) + rereadBackups + 15*8640/1000 + 10
+		s.Logf("%d requests in %v; %d an hour with reading back, deletions and listing", requests, span, hourly)
+		require.Less(s, hourly, 1000+360+rereadBackups+3*60, "writing, reading new points and old ones, and the checks of each minute")
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,5 +35,21 @@ func TestUnmountedDirIsAnOutage(t *testing.T) {
 		require.NoError(t, store.Create(ctx, "h/2", nil))
 		_, err := store.Get(ctx, "h/3")
 		require.ErrorIs(t, err, fs.ErrNotExist)
+	}
+}
+
+func TestDirTellsWhatCanNeverWork(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
+	require.ErrorIs(t, Dir(filepath.Join(file, "archive")).Create(t.Context(), "h/1", nil), fs.ErrInvalid)
+
+	for errno, never := range map[syscall.Errno]bool{
+		syscall.EACCES: true, syscall.EPERM: true, syscall.EROFS: true, syscall.ENOTSUP: true,
+		syscall.ENOSPC: false, syscall.EIO: false, syscall.EEXIST: false, syscall.ENOENT: false,
+	} {
+		err := unwritable(&fs.PathError{Op: "link", Path: "h/1", Err: errno})
+		require.Equal(t, never, isUnusable(&storeError{"create", "h/1", err}), "%v", errno)
+		require.NotErrorIs(t, err, fs.ErrExist)
+		require.NotErrorIs(t, err, fs.ErrNotExist)
 	}
 }

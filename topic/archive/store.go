@@ -131,8 +131,8 @@ type client struct {
 	patience time.Duration
 	site     *hostcall.Site
 	slots    chan struct{}
-	// stalled, if not nil, gets the error of a request that has failed since a time, for longer than
-	// writePatience. If the request then succeeds, it gets nil. Calls are concurrent.
+	// stalled, if not nil, gets the error of a request that has failed since a time: after writePatience, and
+	// then every maxRetry. If the request then succeeds, it gets nil. Calls are concurrent.
 	stalled func(since time.Time, err error)
 }
 
@@ -157,7 +157,7 @@ func timeoutFor(bytes int) time.Duration {
 // call repeats f until it succeeds or is refused. An attempt that times out is repeated at least once.
 func call[T any](ctx context.Context, c *client, op, key string, timeout time.Duration, f func(context.Context) (T, error)) (result T, err error) {
 	var failing time.Time // monotonic
-	reported := false
+	due := writePatience  // the next report
 	again := func(err error) bool {
 		if !request.NotRefused(err) {
 			return false
@@ -166,8 +166,8 @@ func call[T any](ctx context.Context, c *client, op, key string, timeout time.Du
 			failing = clock.System().Now()
 		}
 		lasted := clock.System().Now().Sub(failing)
-		if c.stalled != nil && !reported && lasted >= writePatience {
-			reported = true
+		if c.stalled != nil && lasted >= due {
+			due = lasted + maxRetry
 			c.stalled(failing, err)
 		}
 		return lasted < c.patience
@@ -181,7 +181,7 @@ func call[T any](ctx context.Context, c *client, op, key string, timeout time.Du
 		}
 		return raftlog.Retry(&storeError{op, key, err})
 	})
-	if reported && (err == nil || !request.NotRefused(err)) {
+	if due > writePatience && (err == nil || !request.NotRefused(err)) {
 		c.stalled(failing, nil)
 	}
 	return result, err

@@ -34,16 +34,18 @@ const (
 func (a *Archiver) watch(ctx context.Context) {
 	a.awaitVersion(ctx)
 	var claim uint64
-	var heard time.Time // monotonic; when the writer of claim was last healthy
+	var heard time.Time  // monotonic; when the writer of claim was last healthy
+	var spared time.Time // monotonic; until when it stays if it is alive
 	for ctx.Err() == nil {
 		pause := watchEvery
 		if s, err := a.local.State(); err == nil {
 			if s.Claim != claim || s.Claim != 0 && a.ping(ctx, s) == nil {
 				claim, heard = s.Claim, clock.System().Now()
+				spared = heard.Add(takeOverAfter + maxRetry) // an outage may end unseen
 			}
 			switch {
 			case s.Claim != 0 && s.Writer != a.Node && clock.System().Now().Sub(heard) < takeOverAfter:
-			case a.mayTakeOver(ctx, s):
+			case a.mayTakeOver(ctx, s, &spared):
 				a.takeTurn(ctx, s)
 			default:
 				pause = takeOverAfter
@@ -75,13 +77,22 @@ func (a *Archiver) ping(ctx context.Context, s archiving.State) error {
 	return a.local.Ping(ctx, s)
 }
 
+// isAlive reports whether the writer of s is still at work, healthy or not. To await its first round has no effect.
+func (a *Archiver) isAlive(ctx context.Context, s archiving.State) bool {
+	ctx, cancel := clock.WithTimeout(ctx, a.Clock, archiving.LongPoll+watchEvery)
+	defer cancel()
+	_, err := a.local.Await(ctx, s, archiving.Ticket{Claim: s.Claim, Round: 1})
+	return err == nil
+}
+
 // mayTakeOver reports whether this node should replace the writer of s, which is not healthy. Its store must have
 // the last point. Otherwise members with different stores would each keep a piece of the data, and an outage would
-// move the work from one to the next.
+// move the work from one to the next. After an outage that this node has seen too, a living writer is spared for as
+// long as its next request may take, because its full backup would start over.
 //
 // The last writer is the exception, for its store did have the point. If that is gone, so that nobody can continue
 // the history, it starts a new one. Any member does if the last writer has left the cluster.
-func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State) bool {
+func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State, spared *time.Time) bool {
 	vacant := s.Claim == 0 || s.Writer == a.Node
 	if vacant && s.Number == 0 {
 		return true
@@ -92,11 +103,10 @@ func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State) bool {
 	}
 	err := a.store.has(ctx, key)
 	if err == nil || errors.Is(err, fs.ErrNotExist) && (s.Number == 0 || s.Epoch != a.Meta.Epoch()) {
-		if vacant || s.Failure == "" {
-			return true
-		}
-		// The store may have just returned for the writer too, whose full backup would then start over.
-		return clock.Sleep(ctx, a.Clock, maxRetry+takeOverAfter, nil) == nil && a.ping(ctx, s) != nil
+		return vacant || s.Failure == "" || clock.System().Now().After(*spared) || !a.isAlive(ctx, s)
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		*spared = clock.System().Now().Add(maxRetry + timeoutFor(partBytes))
 	}
 	if _, isMember := a.Meta.Member(s.Writer); isMember && s.Writer != a.Node {
 		return false

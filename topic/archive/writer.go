@@ -38,7 +38,8 @@ import (
 // That replaces the old one unless another cluster has continued it.
 
 const (
-	// resignAfter is how long a writer fails before another node tries.
+	// resignAfter is how long a writer fails before another node tries. It counts up to the last failure,
+	// so that a short outage before a long upload moves nothing.
 	resignAfter = 30 * time.Second
 	// maxRetry bounds the pause after a point has failed.
 	maxRetry = 10 * time.Second
@@ -59,7 +60,7 @@ type turn struct {
 	*Archiver
 	claim   uint64
 	rounds  rounds
-	failing atomic.Pointer[time.Time] // monotonic; since when, or nil
+	failing atomic.Pointer[streak] // nil after a success
 	upkeep  upkeep
 	refused *problem.Tracker
 	doubt   atomic.Bool // the store may lack the last point
@@ -78,6 +79,9 @@ type turn struct {
 	checked   time.Time       // monotonic; when the last point was seen in the store
 	checkedAt int64           // the same by the cluster's time, which also counts a suspended machine's
 }
+
+// A streak is the monotonic time of the first and the last of successive failures.
+type streak struct{ first, last time.Time }
 
 // takeTurn replaces the claim of a state with a new one, and writes until ctx ends or that is replaced.
 func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
@@ -134,8 +138,8 @@ func (t *turn) replaced(ctx context.Context) bool {
 }
 
 func (t *turn) healthy() bool {
-	since := t.failing.Load()
-	return since == nil || clock.System().Now().Sub(*since) < resignAfter
+	s := t.failing.Load()
+	return s == nil || s.last.Sub(s.first) < resignAfter
 }
 
 func (m member) update(ctx context.Context, change func(*archiving.State) error) (archiving.State, error) {
@@ -209,7 +213,11 @@ func (t *turn) write(ctx context.Context) {
 
 // fail reports that points have failed since a time. It is safe for concurrent use.
 func (t *turn) fail(ctx context.Context, began time.Time, err error) {
-	first, text := t.failing.CompareAndSwap(nil, &began), archiving.Text(err.Error())
+	earlier := t.failing.Load()
+	if earlier != nil {
+		began = earlier.first
+	}
+	first := t.failing.CompareAndSwap(earlier, &streak{began, clock.System().Now()}) && earlier == nil
 	if ctx.Err() != nil || errors.Is(err, errReplaced) {
 		return
 	}
@@ -221,7 +229,7 @@ func (t *turn) fail(ctx context.Context, began time.Time, err error) {
 	} else {
 		t.refused.End()
 	}
-	t.noteFailure(ctx, text)
+	t.noteFailure(ctx, archiving.Text(err.Error()))
 }
 
 func (t *turn) noteFailure(ctx context.Context, text string) {

@@ -78,6 +78,7 @@ func TestServiceArchivesItsLastWritesAndRestoresThem(t *testing.T) {
 	}, "-archive", store))
 	require.NoError(t, runAlone(t, func(f *feature.Fixture) { require.Equal(t, "a b", f.Text("t")) }, "-archive", store, "-restore-archive", "latest"))
 	require.ErrorContains(t, runAlone(t, nil, "-archive", store, "-archive-keep", "1s"), "Config.Keep")
+	require.ErrorContains(t, runAlone(t, nil, "-archive", store, "-archive-exclude", "a,b*c"), "Config.Exclude")
 }
 
 // refusal returns the reason for which a new node does not restore.

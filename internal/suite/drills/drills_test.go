@@ -33,6 +33,7 @@ type drill struct {
 
 var drills = slices.Concat(
 	clusterDrills,
+	archiveDrills,
 	membershipDrills,
 	partitionDrills,
 	storageDrills,
