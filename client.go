@@ -160,7 +160,7 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 
 // connect starts a client's network and opens its components.
 func (n *Node) connect(ctx context.Context) (err error) {
-	if n.net.Transport, err = n.cfg.transport(n.net.NameAt); err != nil {
+	if n.net.Transport, err = n.cfg.transport(n.net.NameAt, nil); err != nil {
 		return err
 	}
 	client := peers.NewClient(n.net, n.cfg.Join)

@@ -498,7 +498,7 @@ func (c *Config) joinPeers() []string {
 
 // transport returns Config.Transport or a new TCP transport. nameAt returns the name of the
 // node expected at an address, or "" if that is unknown.
-func (c *Config) transport(nameAt func(addr string) string) (transport.Transport, error) {
+func (c *Config) transport(nameAt func(addr string) string, onClone func(transport.Peer)) (transport.Transport, error) {
 	if c.Transport != nil {
 		return c.Transport, nil
 	}
@@ -507,7 +507,7 @@ func (c *Config) transport(nameAt func(addr string) string) (transport.Transport
 	return transport.NewTCP(transport.TCPConfig{
 		Listen: c.Listen, Advertise: c.Advertise, Listener: c.Listener, Dialer: c.Dialer,
 		TLS: c.TLS, Secret: c.Secret, PeerName: nameAt, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
-		LoadSecrets: c.LoadSecrets, UserLimits: limits,
+		LoadSecrets: c.LoadSecrets, UserLimits: limits, OnClone: onClone,
 		Logger:     c.Logger.Named("transport"),
 		QueueBytes: transport.QueueBytes{Control: queue / 4, Append: queue, Bulk: queue, Calls: queue, Answers: queue},
 		Release:    bufpool.Put, // the node sends each frame once and does not keep it

@@ -62,6 +62,7 @@ type Node struct {
 	problems    *problem.List
 	credentials *credwatch.Watch
 	surveyed    atomic.Pointer[[]problem.Problem] // the derived ones of the last survey
+	split       atomic.Pointer[MetadataSplit]     // the last that this node found as the leader
 
 	unregisterMetrics func()
 
@@ -223,7 +224,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("stele: read the bootstrap state in %s: %w", n.cfg.Dir, err)
 	}
-	if n.net.Transport, err = n.cfg.transport(n.net.NameAt); err != nil {
+	if n.net.Transport, err = n.cfg.transport(n.net.NameAt, n.noteClone); err != nil {
 		return err
 	}
 	var caller membership.Caller = n.net
@@ -414,7 +415,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
 		Logger:         n.log.Named("metastore"),
 		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.outdatedMembers,
-		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit),
+		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: n.noteSplit,
 	}); err != nil {
 		return fail(err)
 	}

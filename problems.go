@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
 )
 
 // A Problem is a condition of the cluster or the application that needs a person if it lasts. The manual's
@@ -118,6 +119,9 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	if busy := n.events.busy(); busy > callbackPatience {
 		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v", busy.Round(time.Second))))
 	}
+	if split := n.split.Load(); split != nil && split.Index > p.meta.StateHashStats().AgreedIndex {
+		all = append(all, problem.MetadataSplit.Of(problem.Subject{}, split.Said))
+	}
 	for _, name := range n.outdatedMembers() {
 		all = append(all, problem.UpgradeUnfinished.Of(problem.Subject{Node: name}, fmt.Sprintf("the cluster has version %d", p.meta.ClusterVersion())))
 	}
@@ -129,6 +133,17 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 		}
 	}
 	return all
+}
+
+func (n *Node) noteSplit(s MetadataSplit) {
+	n.split.Store(&s)
+	if tell := queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit); tell != nil {
+		tell(s)
+	}
+}
+
+func (n *Node) noteClone(p transport.Peer) {
+	n.problems.Note(problem.NodeCloned, problem.Subject{Node: p.Name}, "one of them advertises "+p.Addr)
 }
 
 // surveyInterval is how often a member surveys the cluster unasked, for start times and the metric.

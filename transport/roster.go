@@ -141,11 +141,14 @@ func (r *roster) leave(c *conn) {
 	}
 }
 
-// noteClone logs a duplicate identity, at most once a minute per node.
+// noteClone reports a duplicate identity, at most once a minute per node.
 func (t *TCP) noteClone(peer Peer, other uint64) {
 	if peer.User == "" && t.notices.due(fmt.Sprintf("clone of node %d", peer.Node)) {
 		t.cfg.Logger.Error("two processes run with the identity of one node; stop the copy and delete its directory",
 			zap.Uint64("node_id", peer.Node), zap.String("name", peer.Name), zap.String("addr", peer.Addr),
 			zap.Uint64("process", peer.Process), zap.Uint64("other_process", other))
+		if t.cfg.OnClone != nil {
+			t.cfg.OnClone(peer)
+		}
 	}
 }

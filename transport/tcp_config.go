@@ -80,6 +80,9 @@ type TCPConfig struct {
 	// connection. The transport then no longer refers to that frame, so it may be reused. It is
 	// not called for dropped frames. It is called concurrently and must not block.
 	Release func(frame []byte)
+	// OnClone, if not nil, is called at most once a minute for each node of which two processes run, as
+	// from a copy of its data directory. It gets one of them. It is called concurrently and must not block.
+	OnClone func(Peer)
 
 	// DialTimeout limits dialing, including handshakes. The default is DefaultDialTimeout.
 	// HandshakeTimeout limits the handshakes of an accepted connection. The default is 3 s.

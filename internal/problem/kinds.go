@@ -57,7 +57,7 @@ var (
 	}
 	MessageIDsCrowded = &Kind{
 		Code: "message_ids_crowded", Title: "Topic {topic} has little room for message IDs",
-		Advice: "Shorten its deduplication window with `stele configure`, or add partitions with `stele resize`.",
+		Advice: "Shorten its deduplication window with `stele configure`, which frees room at the next write. Or add partitions with `stele resize`.",
 	}
 	DataQuarantined = &Kind{
 		Code: "data_quarantined", Title: "Node {node} has data in quarantine that needs a decision",
@@ -139,10 +139,30 @@ var (
 		Code: "join_refused", Title: "The cluster refuses node {node}",
 		Advice: "Correct what the detail names and restart that node, or stop it. The entry ends ten minutes after its last attempt at the latest.",
 	}
+	NodeCloned = &Kind{
+		Code: "node_cloned", Critical: true, Title: "Two processes run as node {node}",
+		Advice: "Stop the one whose data directory is a copy, and delete that directory. The entry ends ten minutes later.",
+	}
+	MetadataSplit = &Kind{
+		Code: "metadata_split", Critical: true, Title: "The voters' metadata differs and has no majority, so no node can join",
+		Advice: "Take a backup. Then stop the nodes whose metadata is corrupt, and force a recovery from the others. If you cannot tell which, restore.",
+	}
+	KafkaCrowded = &Kind{
+		Code: "kafka_crowded", Title: "Node {node} refuses Kafka clients, because it has too many connections",
+		Advice: "Stop the clients that leak connections, or raise `kafka.Config.MaxConnections`. The entry ends ten minutes after the last refusal.",
+	}
 )
 
 // The problems that components put in their node's List.
 var (
+	SetupWaiting = &Kind{
+		Code: "setup_waiting", Critical: true, After: time.Minute, OfClients: true, Title: "The application cannot start on node {node}",
+		Advice: "Remove the cause that the detail gives: start the nodes that are down, or finish the upgrade. Setup is repeated by itself.",
+	}
+	SettingsUnapplied = &Kind{
+		Code: "settings_unapplied", After: time.Minute, OfClients: true, Title: "Node {node} declares settings for {topic} that it may not apply",
+		Advice: "Make the change that the detail names with `stele configure`, `resize` or `queue configure`, or correct the program.",
+	}
 	WorkerFailing = &Kind{
 		Code: "worker_failing", Critical: true, After: 30 * time.Second, OfClients: true,
 		Title:  "Worker {worker} keeps failing on node {node}",
@@ -157,6 +177,10 @@ var (
 		Code: "partition_blocked", Critical: true, OfClients: true,
 		Title:  "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
 		Advice: "Remove the cause that the detail gives. If retention has removed the records, run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
+	}
+	RecurrenceUnknown = &Kind{
+		Code: "recurrence_unknown", After: time.Minute, Title: "Node {node} cannot compute when an item of {topic} recurs",
+		Advice: "Give the node a time zone database, as by importing `time/tzdata`, or cancel the item. It waits unless another replica has its zone.",
 	}
 	JobsWaiting = &Kind{
 		Code: "jobs_waiting", After: 5 * time.Minute, Title: "No worker takes the jobs of queue {queue} of {topic}",
@@ -213,6 +237,9 @@ var Kinds = []*Kind{
 	UpgradeUnfinished,
 	DecommissionStuck,
 	JoinRefused,
+	NodeCloned,
+	MetadataSplit,
+	KafkaCrowded,
 	PartitionsLost,
 	PartitionsOffline,
 	PartitionsUnreported,
@@ -236,9 +263,12 @@ var Kinds = []*Kind{
 	ArchiveStoreDown,
 	ArchiveUpkeep,
 	ArchiveBreak,
+	SetupWaiting,
+	SettingsUnapplied,
 	WorkerFailing,
 	RecordFailing,
 	PartitionBlocked,
+	RecurrenceUnknown,
 	JobsWaiting,
 	DeadLettersWaiting,
 	DeadLettersBlocked,

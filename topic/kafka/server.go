@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -171,6 +172,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 		pause = backoff.Request{}
 		if open.Load() >= int64(s.cfg.MaxConnections) {
 			s.log.Warn("too many connections", zap.Stringer("client", c.RemoteAddr()), zap.Int("limit", s.cfg.MaxConnections))
+			s.env.Problems.Note(problem.KafkaCrowded, problem.Subject{Node: s.node.Name()}, fmt.Sprintf("the limit is %d", s.cfg.MaxConnections))
 			_ = c.Close()
 			continue
 		}

@@ -8,8 +8,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -17,8 +19,11 @@ import (
 const longestStartPause = 10 * time.Second
 
 // retry calls step until it succeeds, again rejects its error, or ctx ends. It logs each new reason
-// for waiting. If ctx ends, the error matches both the last one of step and ctx.Err().
-func retry(ctx context.Context, log *zap.Logger, again func(error) bool, step func(context.Context) error) error {
+// for waiting, and lists the last as a problem of a kind. If ctx ends, the error matches both the last
+// one of step and ctx.Err().
+func retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
+	log, waiting := node.Internals().Logger, node.Internals().Problems.Track(kind)
+	defer waiting.End()
 	logged := ""
 	for n := 0; ; n++ {
 		err := step(ctx)
@@ -29,6 +34,7 @@ func retry(ctx context.Context, log *zap.Logger, again func(error) bool, step fu
 			if !again(err) {
 				return err
 			}
+			waiting.Fail(problem.Subject{}, err)
 			if err.Error() != logged {
 				log.Warn("the application cannot start yet", zap.Error(err))
 				logged = err.Error()

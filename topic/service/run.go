@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -123,12 +124,12 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (p *process) start(ctx context.Context, setup Setup) error {
 	if p.restores() {
 		p.SetUnready(&daemon.Unready{Code: "restoring", Reason: "the cluster is being restored from a backup"})
-		if err := p.repeat(ctx, "restore_failed", func(error) bool { return true }, p.restoreOnce); err != nil {
+		if err := p.repeat(ctx, "restore_failed", problem.RestoreFailed, func(error) bool { return true }, p.restoreOnce); err != nil {
 			return err
 		}
 		p.SetUnready(&daemon.Unready{Code: "starting", Reason: "the application is starting"})
 	}
-	return p.repeat(ctx, "starting", mayPass, func(ctx context.Context) error {
+	return p.repeat(ctx, "starting", problem.SetupWaiting, mayPass, func(ctx context.Context) error {
 		if err := p.StartArchive(ctx); err != nil {
 			return err
 		}
@@ -145,7 +146,7 @@ func (p *process) start(ctx context.Context, setup Setup) error {
 }
 
 // repeat retries step while again accepts its error, and reports that as the reason for not being ready.
-func (p *process) repeat(ctx context.Context, code string, again func(error) bool, step func(context.Context) error) error {
+func (p *process) repeat(ctx context.Context, code string, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
 	report := func(err error) bool {
 		if !again(err) {
 			return false
@@ -153,7 +154,7 @@ func (p *process) repeat(ctx context.Context, code string, again func(error) boo
 		p.SetUnready(&daemon.Unready{Code: code, Reason: err.Error()})
 		return true
 	}
-	return retry(ctx, p.Log, report, step)
+	return retry(ctx, p.Node, kind, report, step)
 }
 
 func (p *process) restoreOnce(ctx context.Context) (err error) {

@@ -117,7 +117,7 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	}
 	var s *Service
 	again := func(err error) bool { return mayPass(err) && !hasEnded(node) }
-	err = retry(ctx, node.Internals().Logger, again, func(ctx context.Context) (err error) {
+	err = retry(ctx, node, problem.SetupWaiting, again, func(ctx context.Context) (err error) {
 		s, err = startOnce(ctx, node, cfg, failures, setup)
 		return err
 	})

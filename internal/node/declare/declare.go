@@ -2,12 +2,14 @@
 // line with the declarations without undoing what an operator has set.
 //
 // A change that cannot be made at once, as during a rolling upgrade, continues in a goroutine that
-// ends with the node. There is at most one for each topic and queue.
+// ends with the node. It also lists the changes that are left to an operator as a problem. There is at
+// most one for each topic and queue.
 package declare
 
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -189,11 +191,16 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 	if stop, ok := d.pending.LoadAndDelete(key); ok {
 		(*stop.(*context.CancelFunc))()
 	}
+	var left []string // the fields that wait for an operator
 	// attempt reports whether another attempt is needed.
 	attempt := func(ctx context.Context, log *zap.Logger) (again bool, refusal error) {
 		ctx, cancel := clock.WithTimeout(ctx, env.Clock, attemptTime)
 		defer cancel()
 		p, err := t.apply(ctx, env.Meta, log)
+		left = p.pending
+		if err == nil && !env.Meta.IsMirror() {
+			left = slices.DeleteFunc(left, func(name string) bool { return slices.Contains(p.changed, name) })
+		}
 		if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 			log.Warn("cannot apply the declared settings", zap.Strings("settings", p.changed), zap.Error(err))
 			if len(p.changed) > 0 && len(p.kept) == 0 {
@@ -207,7 +214,7 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 		return err != nil, nil
 	}
 	again, err := attempt(ctx, log)
-	if !again {
+	if err != nil || !again && len(left) == 0 {
 		return err
 	}
 	life, stop := context.WithCancel(env.Life)
@@ -222,6 +229,7 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 				again, _ = attempt(life, log)
 			}
 		}
+		t.awaitOperator(life, env.Clock, env.Problems, left)
 	})
 	return nil
 }

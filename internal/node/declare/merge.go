@@ -106,6 +106,8 @@ type plan[C any] struct {
 	config  C
 	changed []string // names of the fields in which config differs from the current one
 	kept    []difference
+	// pending names the fields that differ although no operator has chosen their value. It includes changed.
+	pending []string
 	// during is stored before config is applied, and after afterwards, so that an interrupted
 	// change is not taken for an operator's.
 	during, after owned
@@ -124,6 +126,9 @@ func merge[C any](fields []field[C], current, declared, defaults C, last owned, 
 		}
 		ours := slices.Contains(values, has) || !known && has == wants
 		p.during[f.name], p.after[f.name] = values, values
+		if has != wants && ours {
+			p.pending = append(p.pending, f.name)
+		}
 		switch {
 		case has == wants && ours:
 			p.during[f.name], p.after[f.name] = []string{has}, []string{has}

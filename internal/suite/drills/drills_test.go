@@ -29,6 +29,8 @@ type drill struct {
 	real    bool                 // it needs sockets, and so runs in real time
 	// cause starts a cluster and causes the fault. It returns the node to ask, and what follows the advice.
 	cause func(t *testing.T) (ask *stele.Node, remedy func())
+	// restarting replaces cause if the advice restarts the node to ask.
+	restarting func(t *testing.T) (ask func() *stele.Node, remedy func())
 }
 
 var drills = slices.Concat(
@@ -41,6 +43,8 @@ var drills = slices.Concat(
 	rulesDrills,
 	workerDrills,
 	letterDrills,
+	applicationDrills,
+	identityDrills,
 	securityDrills,
 )
 
@@ -70,11 +74,11 @@ func TestEveryCodeHasADrill(t *testing.T) {
 }
 
 func (d drill) run(t *testing.T) {
-	node, remedy := d.cause(t)
+	ask, remedy := d.start(t)
 	var all []stele.Problem
 	listed := func() bool {
 		var err error
-		all, err = node.Problems(t.Context())
+		all, err = ask().Problems(t.Context())
 		require.NoError(t, err)
 		return slices.ContainsFunc(all, d.matches)
 	}
@@ -84,6 +88,14 @@ func (d drill) run(t *testing.T) {
 	remedy()
 	virtual.Until(2*time.Minute+d.lingers, 5*time.Second, func() bool { return !listed() })
 	require.False(t, listed(), "the problems are %+v", all)
+}
+
+func (d drill) start(t *testing.T) (ask func() *stele.Node, remedy func()) {
+	if d.restarting != nil {
+		return d.restarting(t)
+	}
+	node, remedy := d.cause(t)
+	return func() *stele.Node { return node }, remedy
 }
 
 func (d drill) matches(p stele.Problem) bool {

@@ -85,7 +85,11 @@ var partitionDrills = []drill{{
 			all.Go(func() error { return produceIDs(ctx, p, &next, memory/128*91/100) })
 		}
 		require.NoError(t, all.Wait())
-		return f.Node(0), func() { f.OK(f.Node(0).SetDeduplicationWindow(f.Ctx, "t", time.Second)) }
+		return f.Node(0), func() {
+			f.OK(f.Node(0).SetDeduplicationWindow(f.Ctx, "t", time.Second))
+			time.Sleep(time.Second)
+			require.NoError(t, produceIDs(f.Ctx, p, &next, next.Load()+1))
+		}
 	},
 }}
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
@@ -39,7 +40,8 @@ type courier struct {
 	heads   map[ext.Partition]stall[copystate.Mark]
 
 	recurring stall[slot]
-	warned    time.Time // monotonic; of a rule that cannot be evaluated
+	warned    time.Time        // monotonic; of a rule that cannot be evaluated
+	unknown   *problem.Tracker // of such a rule
 }
 
 // A stall measures how long due work has stayed at one position.
@@ -59,7 +61,8 @@ func (s *stall[P]) observe(p P) time.Duration {
 func (s *store) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	c := &courier{store: s}
+	c := &courier{store: s, unknown: s.env.Problems.Track(problem.RecurrenceUnknown)}
+	defer c.unknown.End()
 	c.streams = send.Group[ext.Partition]{
 		Life: ctx, Sender: s.env.Sender, Open: func(to ext.Partition) send.Stream { return s.openStream(ctx, to) },
 		Go: func(f func()) bool { running.Go(f); return true },
@@ -76,6 +79,8 @@ func (s *store) Run(ctx context.Context) {
 			untilFire, fireErr := c.fire(ctx, h, standby)
 			untilRecur, recurErr := c.recur(ctx, h, standby)
 			wait, err = min(untilFire, untilRecur), errors.Join(fireErr, recurErr)
+		} else {
+			c.unknown.End()
 		}
 		switch {
 		case err != nil:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
@@ -117,13 +118,20 @@ func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
 func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (time.Duration, error) {
 	reading, known := c.env.Time.Read()
 	if !known || h.repeatFloor == (slot{}) || c.env.Meta.ClusterVersion() < ext.Version6 {
+		c.unknown.End()
 		return poll, nil
 	}
 	now := reading.Wall()
 	if left := time.UnixMilli(int64(h.repeatFloor.timeOfDay(0))).Sub(now); left > 0 {
+		c.unknown.End()
 		return min(max(left, time.Millisecond), poll), nil
 	}
 	plan, err := view(c.DB, func(t *tables) recurPlan { return t.planRecur(h.repeatFloor, now) })
+	if plan.err != nil {
+		c.unknown.Fail(problem.Subject{Topic: c.env.Topic.Name}, plan.err)
+	} else {
+		c.unknown.End()
+	}
 	if at := clock.System().Now(); plan.err != nil && at.Sub(c.warned) >= time.Minute {
 		c.warned = at
 		c.env.Logger.Warn("cannot compute the times of a recurring item; it waits for another replica",
