@@ -2,4 +2,18 @@
 
 package cloudstore
 
-import _ "gocloud.dev/blob/azureblob" // azblob://
+import (
+	"errors"
+
+	"github.com/Azure/azure-sdk-for-go/sdk/azcore"
+	_ "gocloud.dev/blob/azureblob" // azblob://
+)
+
+func init() {
+	statusReaders = append(statusReaders, func(err error) int {
+		if response, ok := errors.AsType[*azcore.ResponseError](err); ok {
+			return response.StatusCode
+		}
+		return 0
+	})
+}

@@ -8,7 +8,8 @@
 //	gs://bucket/shop
 //	azblob://container/shop
 //
-// The path is the prefix of the objects' names. The parameter prefix, if any, follows it.
+// The path is the prefix of the objects' names. The parameter prefix, if any, follows it. For an S3 server that
+// refuses the SDK's checksums, add request_checksum_calculation=when_required.
 //
 // Each SDK finds its credentials in its usual places; see https://gocloud.dev/howto/blob. They must allow
 // creating, reading, listing and deleting objects. The build tags nos3, nogcs and noazure leave an SDK out.
@@ -16,7 +17,6 @@ package cloudstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -101,7 +101,7 @@ func (s store) Create(ctx context.Context, key string, data []byte) error {
 	if gcerrors.Code(err) == gcerrors.FailedPrecondition {
 		return s.confirm(ctx, key, fs.ErrExist, err)
 	}
-	return opaque(err)
+	return writeError(err)
 }
 
 func (s store) Get(ctx context.Context, key string) ([]byte, error) {
@@ -109,7 +109,7 @@ func (s store) Get(ctx context.Context, key string) ([]byte, error) {
 	if gcerrors.Code(err) == gcerrors.NotFound {
 		return nil, s.confirm(ctx, key, fs.ErrNotExist, err)
 	}
-	return data, opaque(err)
+	return data, objectError(err)
 }
 
 func (s store) Delete(ctx context.Context, key string) error {
@@ -117,26 +117,20 @@ func (s store) Delete(ctx context.Context, key string) error {
 	if gcerrors.Code(err) == gcerrors.NotFound {
 		return s.confirm(ctx, key, fs.ErrNotExist, err)
 	}
-	return opaque(err)
+	return objectError(err)
 }
 
 // confirm returns claim, which is fs.ErrExist or fs.ErrNotExist, if a listing agrees with it. Otherwise it
-// returns the text of the driver's error.
+// returns the error of the listing, or else the driver's.
 func (s store) confirm(ctx context.Context, key string, claim, cause error) error {
 	first, _, err := s.bucket.ListPage(ctx, blob.FirstPageToken, 1, &blob.ListOptions{Prefix: key})
-	if exists := len(first) > 0 && first[0].Key == key; err == nil && exists == (claim == fs.ErrExist) {
+	if err != nil {
+		return bucketError(err)
+	}
+	if exists := len(first) > 0 && first[0].Key == key; exists == (claim == fs.ErrExist) {
 		return fmt.Errorf("%s: %w", key, claim)
 	}
-	return opaque(cause)
-}
-
-// opaque returns an error that matches neither fs.ErrExist nor fs.ErrNotExist, as that of a missing file with
-// credentials would.
-func opaque(err error) error {
-	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
-		return errors.New(err.Error())
-	}
-	return err
+	return objectError(cause)
 }
 
 func (s store) List(ctx context.Context, prefix string) iter.Seq2[string, error] {
@@ -146,7 +140,7 @@ func (s store) List(ctx context.Context, prefix string) iter.Seq2[string, error]
 			case err == io.EOF:
 				return
 			case err != nil:
-				yield("", opaque(err))
+				yield("", bucketError(err))
 				return
 			case !yield(object.Key, nil):
 				return

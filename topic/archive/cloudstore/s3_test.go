@@ -3,13 +3,21 @@ package cloudstore
 import (
 	"bytes"
 	"context"
+	"encoding/pem"
+	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -91,6 +99,34 @@ func startS3(t *testing.T) string {
 	return location
 }
 
+// overHTTPS returns a location that reaches the server of another through a proxy with TLS. intercept sees each
+// request, and reports whether it has responded.
+func overHTTPS(t *testing.T, location string, intercept func(http.ResponseWriter, *http.Request) bool) string {
+	start, endpoint, _ := strings.Cut(location, "endpoint=")
+	target, err := url.Parse(endpoint)
+	require.NoError(t, err)
+	proxy := httputil.NewSingleHostReverseProxy(target) // it keeps the host, which is signed
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The server may refuse a write before it has read it, and a proxy that still sends would lose the response.
+		body, err := io.ReadAll(r.Body)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		if err == nil && !intercept(w, r) {
+			proxy.ServeHTTP(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	authority := filepath.Join(t.TempDir(), "ca.pem")
+	require.NoError(t, os.WriteFile(authority, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	t.Setenv("AWS_CA_BUNDLE", authority)
+	return start + "endpoint=" + server.URL
+}
+
+func refuse(w http.ResponseWriter, status int, code, message string) bool {
+	w.WriteHeader(status)
+	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>%s</Message></Error>", code, message)
+	return true
+}
+
 func startNode(t *testing.T) *feature.Fixture {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -115,9 +151,42 @@ func TestS3(t *testing.T) {
 			bucket.Check(t, open(t, fmt.Sprintf("%s&prefix=contract-%d/", location, i)), 8<<20)
 		}
 	})
+	t.Run("contract over HTTPS", func(t *testing.T) {
+		var trailers atomic.Int32
+		location := overHTTPS(t, location, func(_ http.ResponseWriter, r *http.Request) bool {
+			if r.Header.Get("X-Amz-Trailer") != "" {
+				trailers.Add(1)
+			}
+			return false
+		})
+		bucket.Check(t, open(t, location+"&prefix=https/"), 8<<20)
+		require.NotZero(t, trailers.Load(), "the checksum follows the body")
+	})
+	t.Run("a server that refuses checksums", func(t *testing.T) {
+		location := overHTTPS(t, location, func(w http.ResponseWriter, r *http.Request) bool {
+			for name := range r.Header {
+				if r.Method == http.MethodPut && (name == "X-Amz-Trailer" || strings.Contains(name, "Checksum")) {
+					return refuse(w, http.StatusBadRequest, "InvalidArgument", "Unsupported header 'x-amz-sdk-checksum-algorithm'")
+				}
+			}
+			return false
+		})
+		const parameter = "request_checksum_calculation=when_required"
+		err := open(t, location).Create(t.Context(), "key", []byte("x"))
+		require.ErrorIs(t, err, errors.ErrUnsupported)
+		require.ErrorContains(t, err, parameter)
+		bucket.Check(t, open(t, location+"&prefix=plain/&response_checksum_validation=when_required&"+parameter), 8<<20)
+	})
+	t.Run("a server without conditional writes", func(t *testing.T) {
+		location := overHTTPS(t, location, func(w http.ResponseWriter, r *http.Request) bool {
+			return r.Header.Get("If-None-Match") != "" && refuse(w, http.StatusNotImplemented, "NotImplemented", "A header is not implemented")
+		})
+		require.ErrorIs(t, open(t, location).Create(t.Context(), "key", []byte("x")), errors.ErrUnsupported)
+	})
 	t.Run("archive and restore", func(t *testing.T) {
+		location := overHTTPS(t, location, func(http.ResponseWriter, *http.Request) bool { return false })
 		staging := open(t, strings.Replace(location, "backups", "backups/staging", 1))
-		location := strings.Replace(location, "backups", "backups/production", 1)
+		location = strings.Replace(location, "backups", "backups/production", 1)
 		store, f := open(t, location), startNode(t)
 		f.Create("t", stele.TopicConfig{})
 		archiver, err := archive.Start(f.Ctx, f.Current(), store, archive.Config{})
@@ -139,12 +208,13 @@ func TestS3(t *testing.T) {
 	})
 	t.Run("a refusal is not a missing object", func(t *testing.T) {
 		_, err := open(t, strings.Replace(location, "backups", "missing", 1)).Get(t.Context(), "key")
-		require.Error(t, err)
+		require.ErrorIs(t, err, fs.ErrInvalid)
 		require.NotErrorIs(t, err, os.ErrNotExist)
 
 		t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong-"+testSecret)
 		_, err = open(t, location).Get(t.Context(), "key")
-		require.Error(t, err)
+		require.ErrorIs(t, open(t, location).Create(t.Context(), "key", []byte("x")), fs.ErrPermission)
+		require.ErrorIs(t, err, fs.ErrPermission)
 		require.NotErrorIs(t, err, os.ErrNotExist)
 		require.NotContains(t, err.Error(), testSecret)
 	})
