@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -153,6 +154,20 @@ func TestLastRecordsAreArchivedBeforeTheyAreDropped(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestClientThatMayDeleteGetsAPointDespiteADeadMember(t *testing.T) {
+	rules, err := auth.ParseRules("client-0 t delete")
+	require.NoError(t, err)
+	run(t, 3, Config{Every: time.Hour}, func(s *site) {
+		client := s.Connect()
+		s.Via = s.writer()
+		s.Kill((s.Via + 1) % 3)
+		s.put("a b")
+		time.Sleep(5 * time.Second)
+		require.NoError(s, client.DeleteTopic(s.Ctx, "t", stele.WithGrace(0)))
+		require.Equal(s, "a b", s.scanned(Query{}, "t"))
+	}, func(c *stele.Config) { c.Authorize = rules.Authorize })
 }
 
 func TestDeleteTopicNeverFailsBecauseOfTheArchive(t *testing.T) {
