@@ -39,13 +39,28 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 			return Topic{}, invalid("TopicConfig.Partitions", to.Partitions, "%d; use AddPartitions", from.Partitions)
 		case to.Replicas != from.Replicas:
 			return Topic{}, invalid("TopicConfig.Replicas", to.Replicas, "%d; use SetReplicas", from.Replicas)
-		case from.Compact && !to.Compact:
-			to.TombstoneAge, to.MinCompactionLag, to.MaxCompactionLag = 0, 0, 0
 		}
+		to = to.replacing(from)
 		if t, err = s.proposeTopic(ctx, updateTopic{i, from.settings(), to.settings()}); !errors.Is(err, ErrStale) {
 			return t, err
 		}
 	}
+}
+
+// replacing returns c without the settings of compaction, if it turns that off.
+func (c TopicConfig) replacing(from TopicConfig) TopicConfig {
+	if from.Compact && !c.Compact {
+		c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = 0, 0, 0
+	}
+	return c
+}
+
+// StoredConfig is not meant for hosts: it is exported only for the packages of this module.
+// It returns to as UpdateTopic would store it in place of from, and whether that is invalid.
+func StoredConfig(from, to TopicConfig) (TopicConfig, error) {
+	stored := to.replacing(from).settings()
+	stored.Partitions, stored.Replicas = to.Partitions, to.Replicas
+	return stored, stored.check()
 }
 
 // settings returns the fields that UpdateTopic can change, as they are stored.

@@ -141,6 +141,6 @@ func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partit
 // release.
 func (m *Manager) Internals() access.Topics {
 	return access.Topics{Broker: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report, Clocks: m.time.Disagreement, Fail: m.fail, ReadIndex: m.readIndex,
-		Archiving: m.archiving, AwaitPoint: m.awaitPoint, LocalEnd: m.localEnd,
+		Archiving: m.archiving, AwaitPoint: m.awaitPoint, LocalEnd: m.localEnd, DeleteGrace: m.cfg.DeleteGrace,
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) }}
 }

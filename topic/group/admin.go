@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
@@ -158,7 +160,7 @@ func (s *Service) progress(ctx context.Context, t *metastore.Topic, slot groupst
 // Errors include ErrActive, metastore.ErrTopicNotFound, *topic.NoPartitionError and
 // *topic.OutOfRangeError.
 func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) error {
-	return wrap(s.move(ctx, groupstate.OpReset, group, name, to, partitions), "reset", group)
+	return wrap(s.move(ctx, groupstate.OpReset, group, name, everywhere(to), partitions), "reset", group)
 }
 
 // Seek is like Reset, but also moves a group whose consumers are running. Once it has returned,
@@ -168,10 +170,21 @@ func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start,
 //
 // A missing group gives ErrNotFound, and one with Kafka clients as members ErrActive.
 func (s *Service) Seek(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) error {
-	return wrap(s.move(ctx, groupstate.OpSeek, group, name, to, partitions), "seek", group)
+	return wrap(s.move(ctx, groupstate.OpSeek, group, name, everywhere(to), partitions), "seek", group)
 }
 
-func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string, to topic.Start, partitions []uint32) error {
+// moveEach implements access.Groups.Move.
+func (s *Service) moveEach(ctx context.Context, op groupstate.Op, group, name string, to map[uint32]tap.Start) error {
+	each := func(partition uint32) topic.Start { return topic.Start(to[partition]) }
+	return wrap(s.move(ctx, op, group, name, each, slices.Collect(maps.Keys(to))), "move", group)
+}
+
+// starts gives a position for each partition.
+type starts func(partition uint32) topic.Start
+
+func everywhere(start topic.Start) starts { return func(uint32) topic.Start { return start } }
+
+func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string, to starts, partitions []uint32) error {
 	topics, err := s.source.Topics(ctx, name)
 	if err == nil && op == groupstate.OpSeek {
 		err = s.env.Meta.Require(ext.Version6)
@@ -197,7 +210,7 @@ func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string
 }
 
 // locate returns the position of start in some partitions of t, or in all.
-func (s *Service) locate(ctx context.Context, t *metastore.Topic, start topic.Start, partitions []uint32) (groupstate.Topic, error) {
+func (s *Service) locate(ctx context.Context, t *metastore.Topic, start starts, partitions []uint32) (groupstate.Topic, error) {
 	out, n := groupstate.Topic{Incarnation: t.Incarnation}, uint32(len(t.Partitions))
 	if len(partitions) > 0 && slices.Max(partitions) >= n {
 		return out, &topic.NoPartitionError{Topic: t.Name, Partition: slices.Max(partitions), Partitions: n}
@@ -209,7 +222,8 @@ func (s *Service) locate(ctx context.Context, t *metastore.Topic, start topic.St
 		}
 	}
 	return out, fetch.Each(ctx, len(out.Slots), func(ctx context.Context, i int) (err error) {
-		out.Slots[i].Position, err = fetch.Locate(ctx, s.source, t, out.Slots[i].Index, start)
+		slot := &out.Slots[i]
+		slot.Position, err = fetch.Locate(ctx, s.source, t, slot.Index, start(slot.Index))
 		return err
 	})
 }

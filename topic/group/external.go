@@ -16,7 +16,7 @@ const externalAttempt = 3 * time.Second
 // release.
 func (s *Service) Internals() access.Groups[Consumer, Record] {
 	return access.Groups[Consumer, Record]{
-		Call: s.callExternal, Home: s.homeOf, NewInput: newInput, Drive: drive, Restore: s.restore, Handled: &s.handled,
+		Call: s.callExternal, Home: s.homeOf, NewInput: newInput, Drive: drive, Restore: s.restore, Move: s.moveEach, Handled: &s.handled,
 	}
 }
 

@@ -28,7 +28,7 @@ func (c *Consumer) join(ctx context.Context) error {
 		for i, t := range c.listed {
 			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
 			if g.Topic(t.Incarnation) == nil {
-				start, err := s.locate(ctx, &c.listed[i], c.startOf(&t), nil)
+				start, err := s.locate(ctx, &c.listed[i], everywhere(c.startOf(&t)), nil)
 				if err != nil {
 					return r, err
 				}

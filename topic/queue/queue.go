@@ -137,6 +137,10 @@ func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 	if err != nil {
 		return err
 	}
+	return q.restart(ctx, starts)
+}
+
+func (q *Queue) restart(ctx context.Context, starts []ext.Mark) error {
 	op := queuestate.Op{Kind: queuestate.Replay, Queue: q.id, Definitions: []queuestate.Definition{{Starts: starts}}}
 	if _, err := q.service.host.Call(ctx, newRequest(q.service.format(), q.home, 0, op)); err != nil {
 		return err

@@ -81,7 +81,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 				return nil, err
 			}
 		}
-		return s.status(format, op.Queue)
+		return s.status(format, op.Queue, limit == backlogStatus)
 	case kindJobs:
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
@@ -132,7 +132,7 @@ func (s *server) available(id queuestate.Token) (n int, err error) {
 	return n, err
 }
 
-func (s *server) status(format queuestate.Format, id queuestate.Token) (response []byte, err error) {
+func (s *server) status(format queuestate.Format, id queuestate.Token, withOldest bool) (response []byte, err error) {
 	oldest := topic.NoOffset
 	var more []byte
 	err = s.viewQueue(id, func(q *queuestate.Queue, start, end storage.Offset) {
@@ -143,6 +143,9 @@ func (s *server) status(format queuestate.Format, id queuestate.Token) (response
 		}
 		if format >= queuestate.V3 {
 			more = queuestate.AppendUints(more, q.Canceled)
+		}
+		if withOldest {
+			more = queuestate.AppendUints(more, uint64(min(max(q.Oldest(), start), end)))
 		}
 		oldest = oldestOf(q, start, end)
 	})

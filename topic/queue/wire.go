@@ -51,6 +51,10 @@ const (
 // which would wake the replicas. Releases up to 0.4.0 ignore it.
 const staleStatus = 1
 
+// backlogStatus, as the max messages of kindStatus, asks for the queue's oldest offset after the other
+// fields. Releases up to 0.4.0 ignore it.
+const backlogStatus = 2
+
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {
 	f = max(f, op.Kind.Format())
 	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(queuestate.AppendUints(f.Append(nil), uint64(limit)), f)}

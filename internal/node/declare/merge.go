@@ -66,36 +66,29 @@ var queueFields = []field[queue.Config]{
 // storedTopic returns c as it would be stored for a topic that now has the configuration current.
 func storedTopic(c, current topicConfig) topicConfig {
 	c.Partitions, c.Replicas = cmp.Or(c.Partitions, current.Partitions), cmp.Or(c.Replicas, current.Replicas)
-	c.MaxBatchBytes, c.MaxRecordBytes = cmp.Or(c.MaxBatchBytes, 1<<20), cmp.Or(c.MaxRecordBytes, metastore.MaxRecordBytes)
-	if current.Compact {
-		c.TombstoneAge = cmp.Or(c.TombstoneAge, 24*time.Hour)
-	} else {
+	compact := c.Compact
+	c.Compact = current.Compact // the settings of compaction follow what is in effect
+	if !c.Compact {
 		c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = 0, 0, 0
 	}
-	roundUp(&c.Retention.Age, &c.TombstoneAge, &c.DeduplicationWindow, &c.MinCompactionLag, &c.MaxCompactionLag)
+	c, _ = metastore.StoredConfig(c, c) // writing it reports an error
+	c.Compact = compact
 	return c
 }
 
 // storedQueue returns c as queue.Status would report it, given the configuration current.
 func storedQueue(c, current queue.Config) queue.Config {
-	c.Start, c.Visibility = current.Start, cmp.Or(c.Visibility, 30*time.Second)
-	if c.DeadLetter != "" {
-		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
-	}
-	if c.RetryDelay == time.Second {
-		c.RetryDelay = 0
-	}
-	if c.MaxRetryDelay == max(c.RetryDelay, time.Minute) {
-		c.MaxRetryDelay = 0
-	}
-	roundUp(&c.Visibility, &c.RetryDelay, &c.MaxRetryDelay, &c.Timeout)
+	c, _ = queue.Internals().Stored("", c) // writing it reports an error
+	c.Start = current.Start
 	return c
 }
 
-func roundUp(all ...*time.Duration) {
-	for _, d := range all {
-		*d = (*d + time.Millisecond - 1).Truncate(time.Millisecond)
-	}
+// IsSafe reports whether a program may make a change of a topic's settings by itself: it removes
+// no record sooner, and refuses none that was accepted.
+func IsSafe(from, to metastore.TopicConfig) bool {
+	return !slices.ContainsFunc(topicFields, func(f field[topicConfig]) bool {
+		return f.text(&from) != f.text(&to) && !f.safe(&from, &to)
+	})
 }
 
 // A difference is a declared value that is not in effect.

@@ -1,14 +1,16 @@
-// Package access declares what packages topic and topic/group offer to the other
+// Package access declares what packages topic, topic/group and topic/queue offer to the other
 // packages of this module, beyond their public API.
 package access
 
 import (
 	"context"
+	"time"
 
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
@@ -19,6 +21,8 @@ import (
 type Topics struct {
 	Broker
 	Loader Loader
+	// DeleteGrace is the grace period of a deletion that names none.
+	DeleteGrace time.Duration
 	// Archiving is the node's part in a continuous archive.
 	Archiving *archiving.Member
 	// AwaitPoint waits until the archive has everything that was committed before the call.
@@ -56,6 +60,8 @@ type Groups[Consumer, Record any] struct {
 	// Restore stores the positions of a group without members, in one command. Given no
 	// topics, it only checks that there are no members.
 	Restore func(ctx context.Context, group string, topics []groupstate.Topic) error
+	// Move is Reset or Seek, as op says, with a position for each partition that moves.
+	Move func(ctx context.Context, op groupstate.Op, group, topic string, to map[uint32]tap.Start) error
 	// Drive declares that the caller polls c in a loop, as Consumer.Run does, until it calls Stop
 	// on the result.
 	Drive func(c *Consumer) Driver[Record]

@@ -1,0 +1,28 @@
+package access
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// Queues is the result of queue.Internals. The type parameters are queue.Queue and queue.Config.
+type Queues[Queue, Config any] struct {
+	// Stored returns a configuration for a queue of a topic as its status would report it, and
+	// whether it is invalid.
+	Stored func(topic string, c Config) (Config, error)
+	// Config returns the current configuration of q. It needs only partition 0.
+	Config func(q *Queue, ctx context.Context) (Config, error)
+	// Backlogs returns what q has left to do in each partition.
+	Backlogs func(q *Queue, ctx context.Context) ([]Backlog, error)
+	// ReplayAt is Replay with an offset for every partition, which must be in its range.
+	ReplayAt func(q *Queue, ctx context.Context, offsets []storage.Offset) error
+}
+
+// A Backlog describes the unsettled records of a queue in one partition.
+type Backlog struct {
+	Depth int64
+	// Oldest is the first offset that the queue needs in the log, or else the log's end. Postponed
+	// jobs may be older. It is negative if the leader's release does not report it.
+	Oldest storage.Offset
+}

@@ -1,0 +1,91 @@
+package queue
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+)
+
+// Internals is reserved for the packages of this module. Its result may change in any release.
+func Internals() access.Queues[Queue, Config] {
+	return access.Queues[Queue, Config]{Stored: stored, Config: (*Queue).config, Backlogs: (*Queue).backlogs, ReplayAt: (*Queue).replayAt}
+}
+
+func stored(topicName string, c Config) (Config, error) {
+	settings, err := c.settings(topicName, "")
+	out := configOf(settings)
+	if c.MaxAttempts != 0 { // an invalid number may not fit the settings
+		out.MaxAttempts = c.MaxAttempts
+	}
+	return out, err
+}
+
+func (q *Queue) config(ctx context.Context) (_ Config, err error) {
+	defer q.annotate(&err, "describe")
+	catalog, err := q.service.list(ctx, q.home)
+	if err != nil {
+		return Config{}, unchanged(err)
+	}
+	for _, def := range catalog {
+		if def.ID == q.id {
+			return configOf(def.Settings), nil
+		}
+	}
+	return Config{}, ErrNotFound
+}
+
+func (q *Queue) backlogs(ctx context.Context) (_ []access.Backlog, err error) {
+	defer q.annotate(&err, "describe")
+	n, err := q.service.partitions(ctx, q.home)
+	if err != nil {
+		return nil, err
+	}
+	all := make([]access.Backlog, n)
+	return all, unchanged(eachPartition(n, func(p uint32) error {
+		request := newRequest(queuestate.V1, q.partition(p), backlogStatus, queuestate.Op{Kind: kindStatus, Queue: q.id})
+		request.Idempotent = true
+		response, err := q.service.host.Call(ctx, request)
+		if err != nil {
+			return err
+		}
+		all[p], err = decodeBacklog(response)
+		return err
+	}))
+}
+
+// decodeBacklog decodes a response to kindStatus with backlogStatus, in format V1.
+func decodeBacklog(response []byte) (access.Backlog, error) {
+	d := newDecoder(response)
+	b := access.Backlog{Depth: int64(d.Uvarint()), Oldest: topic.NoOffset}
+	for range 7 { // the other counts and the age
+		d.Uvarint()
+	}
+	if d.Len() > 0 {
+		b.Oldest = queuestate.ReadOffset(d)
+	}
+	return b, d.End()
+}
+
+func (q *Queue) replayAt(ctx context.Context, offsets []storage.Offset) (err error) {
+	defer q.annotate(&err, "replay")
+	starts, err := q.service.resolve(ctx, metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}, topic.FromStart())
+	if err != nil {
+		return err
+	}
+	if len(offsets) != len(starts) {
+		return invalid("the number of positions", len(offsets), fmt.Sprint(len(starts), ", one for each partition"))
+	}
+	for p, offset := range offsets {
+		if offset > starts[p].Offset {
+			starts[p].Offset = offset
+		} else if q.service.format() >= queuestate.V2 {
+			starts[p].Offset = 0 // see replayStarts
+		}
+	}
+	return q.restart(ctx, starts)
+}
