@@ -102,7 +102,8 @@ func runStep(ctx context.Context, args []string, f *flags, want string, steps []
 }
 
 // Run runs the command that args name, without the program's own name, and returns the exit code.
-// The command ends when ctx does. Only "node" and "join" handle signals.
+// The command ends when ctx does. Only "node" and "join" handle signals. If ctx can never end, a
+// command that deletes, skips or resets prints a warning before SIGINT or SIGTERM takes its course.
 func Run(ctx context.Context, cfg Config, args []string) int {
 	return run(ctx, args, console{
 		in: cmp.Or[io.Reader](cfg.Stdin, os.Stdin), out: cmp.Or[io.Writer](cfg.Stdout, os.Stdout), err: cmp.Or[io.Writer](cfg.Stderr, os.Stderr),

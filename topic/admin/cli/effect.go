@@ -10,8 +10,10 @@ import (
 	"io"
 	"net/url"
 	"os"
+	"os/signal"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
@@ -62,11 +64,14 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		}
 	}
 	response := json.RawMessage("{}")
-	if err := c.CallJSON(ctx, method, path, query, body, &response); err != nil {
+	stop := f.warnOfSignals(ctx)
+	err := c.CallJSON(ctx, method, path, query, body, &response)
+	stop()
+	if err != nil {
 		return f.failedChange(err)
 	}
 	var with api.WithEffect
-	err := json.Unmarshal(response, &with)
+	err = json.Unmarshal(response, &with)
 	if err == nil && v != nil {
 		err = json.Unmarshal(response, v)
 	}
@@ -74,19 +79,67 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		return fmt.Errorf("read the response: %w", err)
 	}
 	if with.Effect != nil && !with.Effect.Harmless {
-		fmt.Fprint(f.io.err, with.Effect.Text(f.io.name))
+		f.report(*with.Effect)
 	}
 	return nil
 }
 
+// report prints an effect on standard error. If that is a pipe or file, as for a script's log, it
+// leaves out keys and values.
+func (f *flags) report(e api.Effect) {
+	if file, ok := f.io.err.(*os.File); ok && e.Private && len(e.Old) > 0 && isRedirected(file) {
+		e = e.WithoutPrivate()
+		e.Note("only a terminal, -dry-run and -json get the old keys and values")
+	}
+	fmt.Fprint(f.io.err, e.Text(f.io.name))
+}
+
+const (
+	mayHaveEffect = "it may have taken effect, in whole or in part"
+	effectUnknown = mayHaveEffect + ": -dry-run shows what is left to do, and the node's audit log has the old values"
+)
+
 // failedChange says what an operation may have done before it failed with err.
 func (f *flags) failedChange(err error) error {
 	if failed, ok := errors.AsType[*client.EffectError](err); ok {
-		fmt.Fprintf(f.io.err, "it may have taken effect, in whole or in part\n%s", failed.Effect.Text(f.io.name))
+		fmt.Fprintln(f.io.err, mayHaveEffect)
+		f.report(*failed.Effect)
 	} else if client.RemoteOutcome(err) == stele.OutcomeUnknown {
-		fmt.Fprintln(f.io.err, "it may have taken effect, in whole or in part: -dry-run shows what is left to do, and the node's audit log has the old values")
+		fmt.Fprintln(f.io.err, effectUnknown)
 	}
 	return err
+}
+
+// warnOfSignals reports, until stop is called, a signal that ends the process. The signal still
+// ends it, so that a shell's loop stops too. A caller whose ctx can end handles signals itself.
+func (f *flags) warnOfSignals(ctx context.Context) (stop func()) {
+	if ctx.Done() != nil {
+		return func() {}
+	}
+	signals, done := make(chan os.Signal, 1), make(chan struct{})
+	for _, sig := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
+		if !signal.Ignored(sig) {
+			signal.Notify(signals, sig)
+		}
+	}
+	go func() {
+		defer close(done)
+		sig, ok := <-signals
+		if !ok {
+			return
+		}
+		fmt.Fprintln(f.io.err, "interrupted: "+effectUnknown)
+		signal.Stop(signals)
+		self, err := os.FindProcess(os.Getpid())
+		if err == nil && self.Signal(sig) != nil { // Windows has no other way
+			_ = self.Kill()
+		}
+	}()
+	return func() {
+		signal.Stop(signals)
+		close(signals)
+		<-done
+	}
 }
 
 // asks reports whether the operator wants to be asked. A value that is not understood means yes.
@@ -108,7 +161,7 @@ func (f *flags) confirm(ctx context.Context, dryRun func() (api.Effect, error)) 
 	if e.Harmless {
 		return nil
 	}
-	fmt.Fprint(f.io.err, e.Text(f.io.name))
+	f.report(e)
 	declined := &client.RemoteError{Outcome: stele.OutcomeRefused, Answered: true, Code: "not_confirmed"}
 	if isRedirected(f.io.in) { // it may hold a script's data
 		declined.Text = "nothing was changed: " + confirmVariable + " is set, and there is no terminal to ask; -yes goes on"

@@ -158,19 +158,20 @@ It is refused while something is in the way that only a person can change; the
 answer says what helps. With -when-possible it begins all the same, and waits.
 `
 
-func runDecommission(ctx context.Context, args []string, io console) error {
-	f := newFlags("decommission", decommissionAbout, io)
+func runDecommission(ctx context.Context, args []string, con console) error {
+	f := newFlags("decommission", decommissionAbout, con)
 	name := f.String("name", "", "`name` of the node")
 	force := f.Bool("force", false, "go on with fewer than three voters, and without a node that is dead")
 	cancel := f.Bool("cancel", false, "take it back: the node stays, with what it still has")
 	plan := f.Bool("plan", false, "say what would happen and what is in the way, and do nothing")
 	whenPossible := f.Bool("when-possible", false, "begin also if something is in the way, and go on when that is gone")
 	wait := f.Bool("wait", false, "return when the node is out, however long that takes")
+	f.destructive()
 	return f.ask(args, func() string {
 		switch {
 		case *name == "":
 			return "-name is missing"
-		case *cancel && (*wait || *force || *whenPossible || *plan):
+		case *cancel && (*wait || *force || *whenPossible || *plan || f.isTrue("dry-run")):
 			return "-cancel goes with no other flag"
 		case *plan && *wait:
 			return "-plan does nothing: it goes with -force and -when-possible alone"
@@ -205,13 +206,17 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 		if *whenPossible {
 			q.Set("when-possible", "true")
 		}
-		if err := c.CallJSON(ctx, http.MethodPost, path, q, nil, &a); err != nil {
+		var begun struct {
+			api.DepartureAnswer
+			api.WithEffect
+		}
+		if err := f.change(ctx, c, http.MethodPost, path, q, nil, &begun); err != nil {
 			return err
 		}
-		if err := f.showDeparture(&a); err != nil || !*wait {
+		if err := f.showAs(begun, func(w io.Writer) { printDeparture(&begun.DepartureAnswer, w) }); err != nil || !*wait {
 			return err
 		}
-		return f.watchOut(ctx, c, a)
+		return f.watchOut(ctx, c, begun.DepartureAnswer)
 	})
 }
 

@@ -21,6 +21,18 @@ func (f *flags) give(ctx context.Context, c *client.Client, method, path string,
 	return f.show(a, "%s\n", a.Done)
 }
 
+// giveDestructive is give for an order that deletes.
+func (f *flags) giveDestructive(ctx context.Context, c *client.Client, path string) error {
+	var a struct {
+		api.OrderAnswer
+		api.WithEffect
+	}
+	if err := f.change(ctx, c, http.MethodDelete, path, nil, nil, &a); err != nil {
+		return err
+	}
+	return f.show(a, "%s\n", a.Done)
+}
+
 const canStopAbout = `
 Can-stop says whether a node can stop now. If the metadata or a partition would be
 left without a caught-up majority, it lists them and exits with status 5.
@@ -53,8 +65,9 @@ went wrong. It refuses members: those are decommissioned.
 func runForget(ctx context.Context, args []string, io console) error {
 	f := newFlags("forget", forgetAbout, io)
 	replica := f.Uint64("replica", 0, "`number` of the replica, as members shows it")
+	f.destructive()
 	return f.ask(args, func() string { return missing("-replica", *replica == 0) }, func(c *client.Client) error {
-		return f.give(ctx, c, http.MethodDelete, "/strays/"+strconv.FormatUint(*replica, 10), nil, nil)
+		return f.giveDestructive(ctx, c, "/strays/"+strconv.FormatUint(*replica, 10))
 	})
 }
 

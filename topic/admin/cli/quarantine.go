@@ -438,24 +438,23 @@ func runQuarantineReclaim(ctx context.Context, args []string, io console) error 
 	f := newFlags("quarantine reclaim", quarantineReclaimAbout, io)
 	entry := f.String("entry", "", "`name` of the directory, as list prints it")
 	dir := f.String("dir", "", "data `directory` of a stopped node: reclaim on your own word")
-	yes := f.Bool("yes", false, "with -dir: do it")
+	f.destructive()
+	f.Lookup("yes").Usage += "; with -dir: do it"
 	return f.ask(args, func() string {
 		switch {
 		case *entry == "":
 			return "-entry is missing: list prints the names"
 		case *dir != "" && f.json():
 			return "-json does not go with -dir"
-		case *yes && *dir == "":
-			return "-yes goes with -dir: a running node asks the cluster"
 		}
 		return ""
 	}, func(c *client.Client) error {
 		if *dir != "" {
-			return reclaimByHand(*dir, short(*entry), *yes, io.out)
+			return reclaimByHand(*dir, short(*entry), f.isTrue("yes") && !f.isTrue("dry-run"), io.out)
 		}
 		if err := oneNode(c); err != nil {
 			return err
 		}
-		return f.give(ctx, c, http.MethodDelete, quarantinePath(*entry, ""), nil, nil)
+		return f.giveDestructive(ctx, c, quarantinePath(*entry, ""))
 	})
 }

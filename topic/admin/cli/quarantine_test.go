@@ -65,7 +65,7 @@ func TestQuarantineCommands(t *testing.T) {
 		{"show -entry " + entry + " -partition 7 -http " + http, 1, "no log of partition 7"},
 		{"show -entry " + entry + " -http a:1,b:2", 2, "the one node"},
 		{"reclaim -entry " + entry + " -http " + http, 1, "its marker names"},
-		{"reclaim -entry x -yes -http " + http, 2, "-yes goes with -dir"},
+		{"reclaim -entry x -yes -http " + http, 1, "quarantine"},
 		{"restore -entry " + entry + " -topic lines -http " + http, 1, "exists"},
 		{"restore -entry " + entry + " -topic back -partitions 0 -http a:1,b:2", 2, "the one node"},
 		{"restore -entry " + entry + " -topic back -partitions 2 -http " + http, 1, "a partial restore (-partial)"},

@@ -20,21 +20,18 @@ const queueAbout = `
 Queue manages and consumes the work queues of a topic. The first argument is one of:
 
   list      show each queue's depth, oldest age and totals
-  create    [-from X] [-visibility D] [-dead-letter T] [-max-attempts N]
   receive   [-max N] [-wait D]: lease jobs and print them as JSON lines
   ack       -receipts R,...
   nack      -receipts R,... [-for D]
   extend    -receipts R,... -for D
   reject    -receipts R,...
-  replay    [-from X]
-  delete
 `
 
 // queueFlags returns the help of the actions' parameters, by name. Any action takes them all as
 // flags, and the node validates them.
 func queueFlags() map[string]string {
 	all := map[string]string{}
-	for _, name := range []string{"createQueue", "receiveJobs", "nackJobs"} {
+	for _, name := range []string{"receiveJobs", "nackJobs"} {
 		for _, p := range operation(name).Params {
 			if !p.InPath {
 				all[p.Name] = p.Help
@@ -63,21 +60,14 @@ func runQueue(ctx context.Context, args []string, io console) error {
 		return cmp.Or(missing("the action", action == ""), missing("-topic", *topic == ""), missing("-name", *name == "" && action != "list"))
 	}, func(c *client.Client) error {
 		path := client.TopicPath(*topic, "/queues/"+url.PathEscape(*name))
-		change := func(method, path string) error {
-			if err := c.CallJSON(ctx, method, path, query, nil, nil); err != nil {
-				return err
-			}
-			return f.show(struct{}{}, "")
-		}
 		switch action {
 		case "list":
 			return f.listQueues(ctx, c, *topic, query)
-		case "create":
-			return change(http.MethodPost, path)
-		case "delete":
-			return change(http.MethodDelete, path)
-		case "ack", "nack", "extend", "reject", "replay":
-			return change(http.MethodPost, path+"/"+action)
+		case "ack", "nack", "extend", "reject":
+			if err := c.CallJSON(ctx, http.MethodPost, path+"/"+action, query, nil, nil); err != nil {
+				return err
+			}
+			return f.show(struct{}{}, "")
 		case "receive":
 			var jobs []json.RawMessage
 			err := c.CallJSON(ctx, http.MethodPost, path+"/receive", query, nil, &jobs)

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -223,13 +222,14 @@ func runApply(_ context.Context, args []string, io console) error {
 func runEndHold(ctx context.Context, args []string, io console) error {
 	f := newFlags("recover end-hold", endHoldAbout, io)
 	epoch := f.Uint64("epoch", 0, "the newest recovery `epoch` that you know of; what later ones hold stays held")
+	f.destructive()
 	return f.ask(args, func() string {
 		if *epoch == 0 {
 			return "-epoch is missing: `{cli} members` names it"
 		}
 		return ""
 	}, func(c *client.Client) error {
-		return f.give(ctx, c, http.MethodDelete, "/recoveries/"+url.PathEscape(strconv.FormatUint(*epoch, 10))+"/hold", nil, nil)
+		return f.giveDestructive(ctx, c, "/recoveries/"+url.PathEscape(strconv.FormatUint(*epoch, 10))+"/hold")
 	})
 }
 

@@ -20,14 +20,15 @@ func runResize(ctx context.Context, args []string, io console) error {
 	var size api.ResizeRequest
 	f.Func("partitions", "new total `number` of partitions", optionalCount(&size.Partitions))
 	f.Func("replicas", "`number` of replicas; 0 follows the cluster up to three", optionalCount(&size.Replicas))
+	f.destructive()
 	return f.ask(args, func() string {
 		if *topic != "" && (size.Partitions == nil) == (size.Replicas == nil) {
 			return "want either -partitions or -replicas"
 		}
 		return missing("-topic", *topic == "")
 	}, func(c *client.Client) error {
-		var t api.TopicAnswer
-		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(*topic, "/size"), nil, size, &t); err != nil {
+		var t changedTopic
+		if err := f.change(ctx, c, http.MethodPut, client.TopicPath(*topic, "/size"), nil, size, &t); err != nil {
 			return err
 		}
 		return f.show(t, "resized %s: %s, %s\n", t.Name,

@@ -6,11 +6,13 @@ import (
 	"math"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
+	"github.com/stelelog/stele/topic/admin/internal/server"
 )
 
 func runCreate(ctx context.Context, args []string, io console) error {
@@ -19,6 +21,9 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	partitions := f.Uint("partitions", 3, "how many partitions: 1 to 10000")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
 	keep, compaction := keepFlags(f), compactionFlags(f)
+	others := *operation("createTopic") // the flags above go in the body, which older nodes understand too
+	others.Params = slices.DeleteFunc(others.Params, func(p server.Param) bool { return f.Lookup(p.Flag) != nil })
+	settings := f.params(&others)
 	return f.ask(args, func() string {
 		switch {
 		case *topic == "":
@@ -32,7 +37,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	}, func(c *client.Client) error {
 		var t api.TopicAnswer
 		request := api.CreateRequest{Partitions: uint32(*partitions), Replicas: uint32(*replicas), KeepRequest: keep(), Compaction: *compaction}
-		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), nil, request, &t); err != nil {
+		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), settings(), request, &t); err != nil {
 			return err
 		}
 		each := ""
@@ -60,24 +65,33 @@ everything. Whole segments go, within some seconds, and do not come back.
 func runRetain(ctx context.Context, args []string, io console) error {
 	f := newFlags("retain", retainAbout, io)
 	keep := keepFlags(f)
+	f.destructive()
 	return f.askTopic(args, func(c *client.Client, topic string) error {
-		var t api.TopicAnswer
-		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(topic, "/retention"), nil, keep(), &t); err != nil {
+		var t changedTopic
+		if err := f.change(ctx, c, http.MethodPut, client.TopicPath(topic, "/retention"), nil, keep(), &t); err != nil {
 			return err
 		}
 		return f.show(t, "%s keeps %s\n", t.Name, t.KeepRequest)
 	})
 }
 
+// A changedTopic is the result of a change of a topic.
+type changedTopic struct {
+	api.TopicAnswer
+	api.WithEffect
+}
+
 func runDelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("delete", deleteAbout, io)
 	grace := f.Duration("grace", 0, "keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. Without this flag the node's -delete-grace counts")
+	f.destructive()
 	return f.askTopic(args, func(c *client.Client, topic string) error {
 		q := url.Values{}
 		if f.given("grace") {
 			q.Set("grace", grace.String())
 		}
-		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(topic, ""), q, nil, nil); err != nil {
+		var deleted api.WithEffect
+		if err := f.change(ctx, c, http.MethodDelete, client.TopicPath(topic, ""), q, nil, &deleted); err != nil {
 			return err
 		}
 		var t api.TopicAnswer // is asked for, as the grace may be the node's
@@ -88,7 +102,7 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		case err != nil && client.RemoteOutcome(err) != stele.OutcomeRefused:
 			back = "; `{cli} topics` says whether it can be brought back"
 		}
-		return f.show(deletion{topic, t.Until}, "deleted %s%s\n", topic, io.named(back))
+		return f.show(deletion{topic, t.Until, deleted}, "deleted %s%s\n", topic, io.named(back))
 	})
 }
 
@@ -96,6 +110,7 @@ func runDelete(ctx context.Context, args []string, io console) error {
 type deletion struct {
 	Name  string `json:"name"`
 	Until string `json:"until,omitempty"` // the end of the grace period
+	api.WithEffect
 }
 
 const deleteAbout = `

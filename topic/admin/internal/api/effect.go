@@ -27,7 +27,7 @@ type Effect struct {
 
 	// Private is set if Old or Undo holds keys or values. They then stay out of the audit log, and
 	// need read access.
-	Private bool `json:"-"`
+	Private bool `json:"private,omitempty"`
 }
 
 // A Count is the number of some things that an operation affects.
@@ -35,6 +35,14 @@ type Count struct {
 	What    string `json:"what"` // such as "records deleted"
 	N       int64  `json:"n"`
 	AtLeast bool   `json:"at_least,omitempty"` // not all were counted
+}
+
+// Amount formats the number.
+func (c Count) Amount() string {
+	if c.AtLeast {
+		return Itoa(c.N) + " or more"
+	}
+	return Itoa(c.N)
 }
 
 // A Value is a setting or position.
@@ -46,6 +54,14 @@ type Value struct {
 // WithEffect is the field that a response or error gains from an operation's effect.
 type WithEffect struct {
 	Effect *Effect `json:"effect,omitempty"`
+}
+
+// WithoutPrivate returns e without keys and values.
+func (e Effect) WithoutPrivate() Effect {
+	if e.Private {
+		e.Old, e.Undo = nil, nil
+	}
+	return e
 }
 
 // Count adds a count.
@@ -84,11 +100,7 @@ func (e *Effect) Text(program string) string {
 	line := func(label, s string) { fmt.Fprintf(&text, "%s: %s\n", label, Printable(s)) }
 	line("effect", e.Summary)
 	for _, c := range e.Counts {
-		n := Itoa(c.N)
-		if c.AtLeast {
-			n += " or more"
-		}
-		line("  "+c.What, n)
+		line("  "+c.What, c.Amount())
 	}
 	for _, d := range e.Dependents {
 		line("  affects", d)

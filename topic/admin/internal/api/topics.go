@@ -94,6 +94,7 @@ type TopicSettings struct {
 	DeduplicationWindow string `json:"deduplication_window"`
 	MaxBatchBytes       uint32 `json:"max_batch_bytes"`
 	MaxRecordBytes      uint32 `json:"max_record_bytes"`
+	Properties          string `json:"properties,omitempty"`
 }
 
 // A Placement lists the nodes that hold a partition.

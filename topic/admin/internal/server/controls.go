@@ -24,21 +24,21 @@ func controlOps() []declaration {
 			command("queue snooze", nil).needs(auth.Read),
 		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
 			"drop a waiting, leased or delayed job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
-			command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
-				fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
-			}).confirm("queue").needs(auth.Alter).form(queuePage),
+			effect((*Server).cancelJobEffect).command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
+			fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
+		}).confirm("queue").needs(auth.Alter).form(queuePage),
 		unary("addScheduled", "POST /schedules/{store}/entry", Change, (*Server).addScheduled,
 			"schedule a record, once or repeatedly\nIt replaces the waiting one with the same ID.").
-			command("schedule add", func(w io.Writer, in addScheduledIn, a api.Added) {
-				if a.Added {
-					fmt.Fprintf(w, "scheduled %q\n", in.ID)
-				} else {
-					fmt.Fprintf(w, "%q is already scheduled\n", in.ID)
-				}
-			}).needs(auth.Write, onTopics(auth.Write, "topic")),
+			effect((*Server).addScheduledEffect).command("schedule add", func(w io.Writer, in addScheduledIn, a api.Added) {
+			if a.Added {
+				fmt.Fprintf(w, "scheduled %q\n", in.ID)
+			} else {
+				fmt.Fprintf(w, "%q is already scheduled\n", in.ID)
+			}
+		}).needs(auth.Write, onTopics(auth.Write, "topic")),
 		unary("cancelScheduled", "DELETE /schedules/{store}/entry", Change, (*Server).cancelScheduled,
 			"remove a scheduled or recurring record\nA program that declares a recurring one adds it again when it starts.").
-			command("schedule cancel", func(w io.Writer, in idIn, _ empty) { fmt.Fprintf(w, "canceled %q\n", in.ID) }).confirm("store").
+			effect((*Server).cancelScheduledEffect).command("schedule cancel", func(w io.Writer, in idIn, _ empty) { fmt.Fprintf(w, "canceled %q\n", in.ID) }).confirm("store").
 			needs(auth.Write).form(schedulePage),
 	}
 }
@@ -73,6 +73,7 @@ type addScheduledIn struct {
 	Key      string        `param:"key,private" help:"<text> of the record's key"`
 	Value    string        `param:"value,private" help:"<text> of the record's value"`
 	After    time.Duration `param:"after" help:"<duration> until it is due (default: at once)"`
+	At       time.Time     `param:"at" help:"RFC 3339 <time> at which it is due"`
 	Repeat   string        `param:"repeat" help:"<rule> by which it recurs, such as '@every 10m' or 'CRON_TZ=Europe/Berlin 0 9 * * *'"`
 	IfAbsent bool          `param:"if-absent" help:"change nothing if a record with the ID is waiting"`
 }
@@ -82,7 +83,7 @@ func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added
 	if err != nil {
 		return api.Added{}, err
 	}
-	it := schedule.Item{ID: in.ID, Topic: in.Topic, After: in.After, Repeat: in.Repeat, Record: stele.Record{Value: []byte(in.Value)}}
+	it := schedule.Item{ID: in.ID, Topic: in.Topic, After: in.After, At: in.At, Repeat: in.Repeat, Record: stele.Record{Value: []byte(in.Value)}}
 	if in.Key != "" {
 		it.Record.Key = []byte(in.Key)
 	}

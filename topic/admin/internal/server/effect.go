@@ -5,9 +5,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -23,9 +25,67 @@ import (
 //
 // An error of find fails a dry run, but never the operation, which may be what repairs the cause.
 func (t typed[In, Out]) effect(find func(*Server, context.Context, In) (api.Effect, error)) typed[In, Out] {
-	t.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) { return find(s, ctx, *in.(*In)) }
+	t.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) {
+		e, err := find(s, ctx, *in.(*In))
+		if more := len(e.Dependents) - maxDependents; more > 1 {
+			e.Dependents = append(e.Dependents[:maxDependents], fmt.Sprint(more, " more"))
+		}
+		return e, err
+	}
 	return t
 }
+
+const (
+	maxDependents = 100    // that an effect names
+	maxCounted    = 10_000 // of things that must be read to be counted
+)
+
+// A part is a part of an effect that may be unavailable. what names its subject.
+type part struct {
+	what string
+	find func(context.Context, *api.Effect) error
+}
+
+// count finds some parts at once, and adds them to e. One that fails or is slow leaves a note, so
+// that a dead partition costs neither the other parts nor the old values.
+func count(ctx context.Context, e *api.Effect, parts ...part) {
+	ctx, cancel := context.WithTimeout(ctx, effectWait)
+	defer cancel()
+	found := make([]api.Effect, len(parts))
+	var calls sync.WaitGroup
+	for i, p := range parts {
+		calls.Go(func() {
+			if err := p.find(ctx, &found[i]); err != nil {
+				noteUnknown(&found[i], p.what, err)
+			}
+		})
+	}
+	calls.Wait()
+	for _, f := range found {
+		e.Counts, e.Dependents, e.Notes = append(e.Counts, f.Counts...), append(e.Dependents, f.Dependents...), append(e.Notes, f.Notes...)
+		e.Old, e.Undo = append(e.Old, f.Old...), append(e.Undo, f.Undo...)
+	}
+}
+
+// noteUnknown omits the error's text, which may quote a key.
+func noteUnknown(e *api.Effect, what string, err error) {
+	e.Note("not known: %s (%s)", what, classOf(err).code)
+}
+
+// withoutCounts returns an effect whose records could not be counted, or err if that is a refusal.
+func withoutCounts(e api.Effect, err error) (api.Effect, error) {
+	if outcomeOf(err) == stele.OutcomeRefused {
+		return e, err
+	}
+	noteUnknown(&e, "the number of records", err)
+	return e, nil
+}
+
+// effectKey holds the *api.Effect of an operation in the context of its call.
+type effectKey struct{}
+
+// effectOf returns the effect of the operation in progress, for it to add what is known only afterwards.
+func effectOf(ctx context.Context) *api.Effect { return ctx.Value(effectKey{}).(*api.Effect) }
 
 // HasEffect reports whether the operation declares an effect.
 func (o *Op) HasEffect() bool { return o.find != nil }
@@ -56,21 +116,19 @@ func (s *Server) effectBefore(ctx context.Context, o *Op, in any, timeout time.D
 	return &e
 }
 
-// withoutPrivate returns e without keys and values.
-func withoutPrivate(e api.Effect) api.Effect {
-	if e.Private {
-		e.Old, e.Undo = nil, nil
+// withEffectField returns the fields of an audit entry, with the effect if there is one.
+func withEffectField(fields []zap.Field, e *api.Effect) []zap.Field {
+	if e == nil {
+		return fields
 	}
-	return e
+	return append(slices.Clip(fields), zap.Reflect("effect", e.WithoutPrivate()))
 }
-
-func effectField(e *api.Effect) zap.Field { return zap.Reflect("effect", withoutPrivate(*e)) }
 
 // visible returns what the user of r may see of the effect of an operation on subject.
 func (s *Server) visible(r *http.Request, subject auth.Access, e api.Effect) api.Effect {
 	subject.Operation = auth.Read
 	if e.Private && !s.allows(r, subject) {
-		e = withoutPrivate(e)
+		e = e.WithoutPrivate()
 		e.Notes = append(slices.Clip(e.Notes), "the old values need read access")
 	}
 	if len(e.Dependents) > 0 && !s.allows(r, auth.Access{Operation: auth.Describe}) {

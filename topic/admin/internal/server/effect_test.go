@@ -19,8 +19,7 @@ func TestDestructiveOperationsDeclareTheirEffect(t *testing.T) {
 		"undeleteTopic", "cancelDecommission", // they undo
 		"compactTopic", // it only hastens what the topic's settings ask for
 	}
-	pending := strings.Fields("deleteTopic setRetention configureTopic deleteRecords resetGroup seekGroup deleteGroup configureQueue deleteQueue replayQueue " +
-		"cancelJob cancelScheduled redrive deleteKeys breakLease disableArchive decommission forgetReplica endHold reclaimQuarantined")
+	pending := []string{"redrive", "disableArchive"}
 	for _, o := range Operations() {
 		if o.Access < Change || strings.HasPrefix(o.Path(), api.DryRun) || slices.Contains(losesNothing, o.Name) || slices.Contains(pending, o.Name) {
 			continue

@@ -13,6 +13,8 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 type groupRef struct {
@@ -29,11 +31,14 @@ func groupOps() []declaration {
 			}),
 		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").command("group describe", printGroup),
 		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
-			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped. For a running group, use group seek.").command("group reset", nil).confirm("group").needs(auth.Alter).form(groupPage),
+			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped. For a running group, use group seek.").
+			effect((*Server).resetEffect).command("group reset", nil).confirm("group").needs(auth.Alter).form(groupPage),
 		unary("seekGroup", "POST /groups/{group}/seek", Change, (*Server).seekGroup,
-			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").command("group seek", nil).confirm("group").needs(auth.Alter).form(groupPage),
+			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").
+			effect((*Server).seekEffect).command("group seek", nil).confirm("group").needs(auth.Alter).form(groupPage),
 		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
-			"delete a group that has no members, and its offsets").command("group delete", nil).confirm("group").needs(auth.Delete).form(overviewPage),
+			"delete a group that has no members, and its offsets").
+			effect((*Server).deleteGroupEffect).command("group delete", nil).confirm("group").needs(auth.Delete).form(overviewPage),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
 			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")).
 			needs(auth.Read, onTopics(auth.Read, "topic")),
@@ -81,28 +86,51 @@ func (s *Server) deleteGroup(ctx context.Context, in groupRef) (api.OrderAnswer,
 type resetIn struct {
 	groupRef
 	Topic     string  `param:"topic,required" help:"<name> of the topic"`
-	To        string  `param:"to,required" help:"<position>: start, end, an offset or an RFC 3339 time"`
+	To        string  `param:"to,required" help:"<position>: start, end, an offset or an RFC 3339 time; or one for each partition that moves, as in 0=12,1=15"`
 	Partition *uint32 `param:"partition" help:"<number> of the partition (default all)"`
 }
 
+// target returns the positions of To and Partition together.
+func (in resetIn) target() (to target, _ error) {
+	switch err := to.UnmarshalText([]byte(in.To)); {
+	case err != nil:
+		return to, badRequest("to: position %.80q: want start, end, an offset or an RFC 3339 time, or a list such as 0=12,1=15", in.To)
+	case in.Partition != nil && to.each != nil:
+		return to, badRequest("to lists partitions: omit partition")
+	case in.Partition != nil:
+		to.each = map[uint32]stele.Start{*in.Partition: to.all}
+	}
+	return to, nil
+}
+
 func (s *Server) resetGroup(ctx context.Context, in resetIn) (api.OrderAnswer, error) {
-	return in.apply(ctx, s.node.ResetGroup)
+	return done(s.moveGroup(ctx, in, s.node.ResetGroup, groupstate.OpReset), "reset %s", in.Group)
 }
 
 func (s *Server) seekGroup(ctx context.Context, in resetIn) (api.OrderAnswer, error) {
-	return in.apply(ctx, s.node.SeekGroup)
+	return done(s.moveGroup(ctx, in, s.node.SeekGroup, groupstate.OpSeek), "reset %s", in.Group)
 }
 
-func (in resetIn) apply(ctx context.Context, move func(context.Context, string, string, stele.Start, ...uint32) error) (api.OrderAnswer, error) {
-	var partitions []uint32
-	if in.Partition != nil {
-		partitions = []uint32{*in.Partition}
+// moveGroup moves a group with move, or, to a list of positions, with the command op. Either is atomic.
+func (s *Server) moveGroup(ctx context.Context, in resetIn, move func(context.Context, string, string, stele.Start, ...uint32) error, op groupstate.Op) error {
+	to, err := in.target()
+	switch {
+	case err != nil:
+		return err
+	case to.each == nil:
+		return move(ctx, in.Group, in.Topic, to.all)
+	case in.Partition != nil:
+		return move(ctx, in.Group, in.Topic, to.all, *in.Partition)
 	}
-	to, err := api.ParseFrom(in.To)
+	parts, err := s.node.Internals().Await(ctx, "move a group", 0)
 	if err != nil {
-		return api.OrderAnswer{}, badRequest("to: position %q: want start, end, an offset or an RFC 3339 time", in.To)
+		return err
 	}
-	return done(move(ctx, in.Group, in.Topic, to, partitions...), "reset %s", in.Group)
+	starts := map[uint32]tap.Start{}
+	for p, start := range to.each {
+		starts[p] = tap.Start(start)
+	}
+	return parts.Groups.Internals().Move(ctx, op, in.Group, in.Topic, starts)
 }
 
 // memberIn is the input of a request that joins a group.

@@ -218,7 +218,7 @@ func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.
 func (s *Server) CallWithEffect(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (result any, effect *api.Effect, err error) {
 	err = s.perform(w, r, o, values, func(ctx context.Context, in any, found *api.Effect) (err error) {
 		effect = found
-		result, err = o.call(s, context.WithValue(ctx, requestKey{}, r), in)
+		result, err = o.call(s, context.WithValue(context.WithValue(ctx, requestKey{}, r), effectKey{}, found), in)
 		if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" { // a failure with status 200
 			return sent(&requestError{http.StatusOK, stele.OutcomeUnknown, a.Error})
 		}
@@ -278,12 +278,11 @@ func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values u
 	var effect *api.Effect
 	if o.HasEffect() { // logged first, so that the old values survive a crash
 		effect = s.effectBefore(ctx, o, in, timeout)
-		fields = append(fields, effectField(effect))
 	}
 	if o.Access > Describe {
 		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
-		s.log.Info("request started", fields...)
-		defer func() { s.log.Info("request ended", append(fields, outcomeFields(err)...)...) }()
+		s.log.Info("request started", withEffectField(fields, effect)...)
+		defer func() { s.log.Info("request ended", append(withEffectField(fields, effect), outcomeFields(err)...)...) }()
 	}
 	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))

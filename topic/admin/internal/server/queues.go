@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/queue"
 )
 
 type queueRef struct {
@@ -36,19 +37,22 @@ func queueOps() []declaration {
 			"list the work queues of all topics\nIt needs no quorum: it adds up what the reachable members report.").command("queues", printAllQueues),
 		unary("listQueues", "GET /topics/{topic}/queues", Describe, (*Server).listQueues, "show the status of a topic's queues"),
 		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").command("queue describe", printFields),
-		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").needs(auth.Create, queueSettingNeeds),
+		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").command("queue create", nil).needs(auth.Create, queueSettingNeeds),
 		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
-			"change some of a queue's settings\nThe others are written back as they were read, and 0 selects the default.\n"+
-				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").command("queue configure", printFields).confirm("queue").
+			"change some of a queue's settings\nThe others are written back as they were read, and 0 or an empty text selects the default.\n"+
+				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").
+			effect((*Server).configureQueueEffect).command("queue configure", printFields).confirm("queue").
 			needs(auth.Alter, queueSettingNeeds).form(queuePage).showing("describeQueue"),
-		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").confirm("queue").needs(auth.Delete),
+		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").
+			effect((*Server).deleteQueueEffect).command("queue delete", nil).confirm("queue").needs(auth.Delete),
 		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs").needs(auth.Read),
 		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs").needs(auth.Read),
 		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject), "send leased jobs to the dead-letter topic").needs(auth.Read),
 		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue").needs(auth.Read),
 		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases").needs(auth.Read),
 		unary("replayQueue", "POST "+queuePath+"/replay", Change, (*Server).replay,
-			"restart a queue at a position\nLater jobs are delivered again, and earlier ones are skipped.").confirm("queue").needs(auth.Alter).form(queuePage),
+			"restart a queue at a position\nLater jobs are delivered again, and earlier ones are skipped.").
+			effect((*Server).replayEffect).command("queue replay", nil).confirm("queue").needs(auth.Alter).form(queuePage),
 	}
 }
 
@@ -66,27 +70,28 @@ func queueSettingNeeds(s *Server, r request) (all []auth.Access) {
 
 type createQueueIn struct {
 	queueRef
-	From        position      `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time"`
-	Visibility  time.Duration `param:"visibility" help:"<duration> of a lease (default 30s)"`
-	DeadLetter  string        `param:"dead-letter" help:"<topic> for rejected and exhausted jobs"`
-	MaxAttempts int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered (default 5)"`
+	From position `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time"`
+	queueSettings
 }
 
 func (s *Server) createQueue(ctx context.Context, in createQueueIn) (empty, error) {
-	config := stele.QueueConfig{Start: in.From.Start, Visibility: in.Visibility, DeadLetter: in.DeadLetter, MaxAttempts: in.MaxAttempts}
-	_, err := s.node.CreateQueue(ctx, in.Topic, in.Queue, config)
+	if in.DeadLetter != nil && *in.DeadLetter == "" { // as from a script's unset variable
+		return empty{}, badRequest(`parameter "dead-letter" is empty: give it a value or omit it`)
+	}
+	_, err := s.node.CreateQueue(ctx, in.Topic, in.Queue, withSettings(stele.QueueConfig{Start: in.From.Start}, in.queueSettings))
 	return empty{}, err
 }
 
 type configureQueueIn struct {
 	queueRef
-	Visibility     *time.Duration `param:"visibility" help:"<duration> of a lease"`
-	DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for rejected and exhausted jobs; empty: none"`
-	MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered"`
-	RetryDelay     *time.Duration `param:"retry-delay" help:"<duration> before the first retry"`
-	MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
-	HandlerTimeout *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: none"`
-	DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have finished their jobs"`
+	queueSettings
+}
+
+func (in configureQueueIn) applyTo(c stele.QueueConfig) stele.QueueConfig {
+	if or(in.DeadLetter, c.DeadLetter) == "" {
+		c.MaxAttempts = 0
+	}
+	return withSettings(c, in.queueSettings)
 }
 
 func (s *Server) configureQueue(ctx context.Context, in configureQueueIn) (api.Queue, error) {
@@ -94,16 +99,7 @@ func (s *Server) configureQueue(ctx context.Context, in configureQueueIn) (api.Q
 	if err != nil {
 		return api.Queue{}, err
 	}
-	c := status.Config
-	if c.DeadLetter = or(in.DeadLetter, c.DeadLetter); c.DeadLetter == "" {
-		c.MaxAttempts = 0
-	}
-	c.Visibility = or(in.Visibility, c.Visibility)
-	c.MaxAttempts = or(in.MaxAttempts, c.MaxAttempts)
-	c.RetryDelay = or(in.RetryDelay, c.RetryDelay)
-	c.MaxRetryDelay = or(in.MaxRetryDelay, c.MaxRetryDelay)
-	c.Timeout = or(in.HandlerTimeout, c.Timeout)
-	c.DeleteFinished = or(in.DeleteFinished, c.DeleteFinished)
+	c := in.applyTo(status.Config)
 	if err := q.SetConfig(ctx, c); err != nil {
 		return api.Queue{}, err
 	}
@@ -273,11 +269,41 @@ func delaying(delay func(*stele.Queue, context.Context, time.Duration, ...stele.
 
 type replayIn struct {
 	queueRef
-	From position `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time"`
+	From target `param:"from" help:"<position> to start at: start (default), end, an offset or an RFC 3339 time, or one for each partition, as in 0=12,1=15"`
 }
 
 func (s *Server) replay(ctx context.Context, in replayIn) (empty, error) {
-	return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error { return q.Replay(ctx, in.From.Start) })
+	return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error {
+		if in.From.each == nil {
+			return q.Replay(ctx, in.From.all)
+		}
+		offsets, err := s.replayOffsets(ctx, in)
+		if err != nil {
+			return err
+		}
+		return queue.Internals().ReplayAt(q, ctx, offsets)
+	})
+}
+
+// replayOffsets returns the offset at which a replay starts in each partition.
+func (s *Server) replayOffsets(ctx context.Context, in replayIn) ([]stele.Offset, error) {
+	t, err := s.node.DescribeTopic(ctx, in.Topic)
+	if err != nil {
+		return nil, err
+	}
+	found, err := s.locate(ctx, in.Topic, in.From.starts(len(t.Partitions)))
+	if err != nil {
+		return nil, err
+	}
+	offsets := make([]stele.Offset, len(t.Partitions))
+	for p := range offsets {
+		offset, ok := found[uint32(p)]
+		if !ok {
+			return nil, badRequest("from lacks partition %d: a replay needs a position for each of the %d", p, len(offsets))
+		}
+		offsets[p] = offset
+	}
+	return offsets, nil
 }
 
 func (s *Server) withQueue(ctx context.Context, in queueRef, f func(*stele.Queue) error) (empty, error) {

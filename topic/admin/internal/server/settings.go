@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -17,7 +16,7 @@ func settingsOps() []declaration {
 		unary("topicSettings", "GET /topics/{topic}/settings", Describe, (*Server).topicSettings, "show a topic's settings").command("settings", printFields),
 		unary("configureTopic", "PATCH /topics/{topic}/settings", Change, (*Server).configureTopic,
 			"change some of a topic's settings\nThe others stay, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
-			command("configure", printFields).confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
+			effect((*Server).configureTopicEffect).command("configure", printFields).confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
 		unary("listPartitions", "GET /topics/{topic}/partitions", Describe, (*Server).listPartitions,
 			"show which nodes hold each partition").command("partitions", printPartitions),
 		unary("moveReplica", "POST /topics/{topic}/moves", Change, (*Server).moveReplica,
@@ -30,7 +29,7 @@ func settingsOf(t stele.Topic, err error) (api.TopicSettings, error) {
 	return api.TopicSettings{
 		Name: t.Name, Partitions: c.Partitions, Replicas: c.Replicas, KeepAge: c.Retention.Age.String(), KeepBytes: c.Retention.Bytes,
 		Compact: c.Compact, TombstoneAge: c.TombstoneAge.String(), MinCompactionLag: c.MinCompactionLag.String(), MaxCompactionLag: c.MaxCompactionLag.String(),
-		DeduplicationWindow: c.DeduplicationWindow.String(), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes,
+		DeduplicationWindow: c.DeduplicationWindow.String(), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes, Properties: c.Properties,
 	}, err
 }
 
@@ -40,29 +39,11 @@ func (s *Server) topicSettings(ctx context.Context, in topicRef) (api.TopicSetti
 
 type configureTopicIn struct {
 	topicRef
-	KeepAge             *time.Duration `param:"keep-age" help:"remove records older than this <duration>; 0: none"`
-	KeepBytes           *Bytes         `param:"keep-bytes" help:"remove a partition's oldest records beyond this <size>; 0: none"`
-	Compact             *bool          `param:"compact" help:"keep only the latest record of each key"`
-	TombstoneAge        *time.Duration `param:"tombstone-age" help:"<duration> for which compaction keeps tombstones"`
-	MinCompactionLag    *time.Duration `param:"min-compaction-lag" help:"<duration> for which compaction keeps every record"`
-	MaxCompactionLag    *time.Duration `param:"max-compaction-lag" help:"longest <duration> until new records are compacted"`
-	DeduplicationWindow *time.Duration `param:"deduplication-window" help:"<duration> for which message IDs are remembered"`
-	MaxBatchBytes       *Bytes         `param:"max-batch-bytes" max:"16777216" help:"largest <size> of a batch"`
-	MaxRecordBytes      *Bytes         `param:"max-record-bytes" max:"16777216" help:"largest <size> of a record"`
+	topicSettings
 }
 
 func (s *Server) configureTopic(ctx context.Context, in configureTopicIn) (api.TopicSettings, error) {
-	return settingsOf(s.node.UpdateTopic(ctx, in.Topic, func(c *stele.TopicConfig) {
-		c.Retention.Age = or(in.KeepAge, c.Retention.Age)
-		c.Retention.Bytes = int64(or(in.KeepBytes, Bytes(c.Retention.Bytes)))
-		c.Compact = or(in.Compact, c.Compact)
-		c.TombstoneAge = or(in.TombstoneAge, c.TombstoneAge)
-		c.MinCompactionLag = or(in.MinCompactionLag, c.MinCompactionLag)
-		c.MaxCompactionLag = or(in.MaxCompactionLag, c.MaxCompactionLag)
-		c.DeduplicationWindow = or(in.DeduplicationWindow, c.DeduplicationWindow)
-		c.MaxBatchBytes = uint32(or(in.MaxBatchBytes, Bytes(c.MaxBatchBytes)))
-		c.MaxRecordBytes = uint32(or(in.MaxRecordBytes, Bytes(c.MaxRecordBytes)))
-	}))
+	return settingsOf(s.node.UpdateTopic(ctx, in.Topic, func(c *stele.TopicConfig) { *c = withSettings(*c, in.topicSettings) }))
 }
 
 func (s *Server) listPartitions(ctx context.Context, in topicRef) ([]api.Placement, error) {

@@ -36,7 +36,7 @@ func storeOps() []declaration {
 			command("kv get", func(w io.Writer, _ keyIn, e api.Entry) { fmt.Fprintf(w, "%s%s\n", or(e.Value, ""), e.Value64) }),
 		unary("deleteKeys", "DELETE /kv/{store}/entries", Change, (*Server).deleteKeys,
 			"delete the keys that begin with a prefix\nUp to 10,000 keys and 4 MiB go in one change, and more in several.").
-			command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) { fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted) }).confirm("store").
+			effect((*Server).deleteKeysEffect).command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) { fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted) }).confirm("store").
 			needs(auth.Write).form(kvPage),
 		unary("listLeases", "GET /leases/{store}/entries", Read, (*Server).listLeases, "list the leases that are held").
 			command("lease list", printPage[prefixIn](leaseColumns, leaseRow)),
@@ -44,7 +44,7 @@ func storeOps() []declaration {
 			command("lease get", func(w io.Writer, _ leaseIn, l api.Lease) { table(w, leaseColumns, []api.Lease{l}, leaseRow) }),
 		unary("breakLease", "POST /leases/{store}/break", Change, (*Server).breakLease,
 			"take a lease from its holder\nIt can no longer be renewed, and passes on when it is released or expires.").
-			command("lease break", printBroken).confirm("store").needs(auth.Write).form(leasePage),
+			effect((*Server).breakLeaseEffect).command("lease break", printBroken).confirm("store").needs(auth.Write).form(leasePage),
 		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled, "list the scheduled records, the recurring ones first").
 			command("schedule list", printPage[scheduledIn](scheduledColumns, scheduledRow)),
 		unary("getScheduled", "GET /schedules/{store}/entry", Read, (*Server).getScheduled, "show a scheduled record").
@@ -130,6 +130,9 @@ func (s *Server) deleteKeys(ctx context.Context, in deleteKeysIn) (api.DeletedKe
 		return api.DeletedKeys{}, err
 	}
 	n, err := store.DeletePrefix(ctx, in.Prefix)
+	if err != nil && n > 0 {
+		err = fmt.Errorf("deleted %s, then: %w; repeat it for the rest", api.Plural(n, "key", "keys"), err)
+	}
 	return api.DeletedKeys{Deleted: n}, err
 }
 

@@ -40,8 +40,9 @@ func printPage[In, T any](header string, row func(T) []any) func(io.Writer, In, 
 func printFields[In, Out any](out io.Writer, _ In, v Out) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	for _, f := range reflect.VisibleFields(reflect.TypeOf(v)) {
-		if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" {
-			text := fmt.Sprint(reflect.ValueOf(v).FieldByIndex(f.Index))
+		name, option, _ := strings.Cut(f.Tag.Get("json"), ",")
+		if value := reflect.ValueOf(v).FieldByIndex(f.Index); name != "" && (option != "omitempty" || !value.IsZero()) {
+			text := fmt.Sprint(value)
 			fmt.Fprintf(w, "%s\t%s\n", strings.ReplaceAll(name, "_", "-"), cmp.Or(api.Printable(text), "-"))
 		}
 	}

@@ -28,13 +28,17 @@ func topicOps() []declaration {
 	return []declaration{
 		unary("listTopics", "GET /topics", Describe, (*Server).listTopics, "list the topics").command("topics", printTopics),
 		unary("describeTopic", "GET /topics/{topic}", Describe, (*Server).describeTopic, "describe a topic"),
-		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic, "create a topic\nThe body and all its fields are optional.").status(http.StatusCreated).needs(auth.Create),
+		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic,
+			"create a topic\nThe body and all its fields are optional. A parameter takes precedence over a field.").status(http.StatusCreated).needs(auth.Create),
 		unary("deleteTopic", "DELETE /topics/{topic}", Change, (*Server).deleteTopic,
-			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").confirm("topic").needs(auth.Delete).form(overviewPage),
+			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").
+			effect((*Server).deleteTopicEffect).confirm("topic").needs(auth.Delete).form(overviewPage),
 		unary("undeleteTopic", "POST /topics/{topic}/undelete", Change, (*Server).undeleteTopic,
 			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted).needs(auth.Delete).form(topicPage),
-		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count").needs(auth.Alter),
-		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").needs(auth.Alter),
+		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count").
+			effect((*Server).resizeEffect).needs(auth.Alter),
+		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").
+			effect((*Server).setRetentionEffect).needs(auth.Alter),
 		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic, "remove superseded records from a compacted topic now").
 			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }).needs(auth.Alter),
 	}
@@ -90,17 +94,22 @@ func (s *Server) describeTopic(ctx context.Context, in topicRef) (api.TopicAnswe
 	return topicAnswer(s.node.DescribeTopic(ctx, in.Topic))
 }
 
-func (s *Server) createTopic(ctx context.Context, in topicWith[api.CreateRequest]) (api.TopicAnswer, error) {
+type createTopicIn struct {
+	topicWith[api.CreateRequest]
+	topicSettings
+}
+
+func (s *Server) createTopic(ctx context.Context, in createTopicIn) (api.TopicAnswer, error) {
 	c := in.Body
 	keep, keepErr := retentionOf(c.KeepRequest)
 	tombstoneAge, err := durationOf("tombstone_age", c.TombstoneAge, "24h")
 	if err := cmp.Or(keepErr, err); err != nil {
 		return api.TopicAnswer{}, err
 	}
-	return topicAnswer(s.node.CreateTopic(ctx, in.Topic, stele.TopicConfig{
+	return topicAnswer(s.node.CreateTopic(ctx, in.Topic, withSettings(stele.TopicConfig{
 		Partitions: c.Partitions, Replicas: c.Replicas, MaxBatchBytes: c.MaxBatchBytes, Retention: keep,
 		Compact: c.Compact, TombstoneAge: tombstoneAge,
-	}))
+	}, in.topicSettings)))
 }
 
 func (s *Server) setRetention(ctx context.Context, in topicWith[api.KeepRequest]) (api.TopicAnswer, error) {
@@ -111,10 +120,12 @@ func (s *Server) setRetention(ctx context.Context, in topicWith[api.KeepRequest]
 	return topicAnswer(s.node.SetRetention(ctx, in.Topic, keep))
 }
 
+var errOneSize = badRequest("want either partitions or replicas")
+
 func (s *Server) resizeTopic(ctx context.Context, in topicWith[api.ResizeRequest]) (api.TopicAnswer, error) {
 	switch size := in.Body; {
 	case (size.Partitions == nil) == (size.Replicas == nil):
-		return api.TopicAnswer{}, badRequest("want either partitions or replicas")
+		return api.TopicAnswer{}, errOneSize
 	case size.Partitions != nil:
 		return topicAnswer(s.node.AddPartitions(ctx, in.Topic, *size.Partitions))
 	}
@@ -135,7 +146,11 @@ func (s *Server) deleteTopic(ctx context.Context, in deleteTopicIn) (none, error
 	if in.Grace != nil {
 		opts = append(opts, stele.WithGrace(*in.Grace))
 	}
-	return none{}, s.node.DeleteTopic(ctx, in.Topic, opts...)
+	err := s.node.DeleteTopic(ctx, in.Topic, opts...)
+	if (err == nil || outcomeOf(err) == stele.OutcomeUnknown) && s.graceOf(in) == 0 {
+		s.undoFromArchive(effectOf(ctx), in.Topic)
+	}
+	return none{}, err
 }
 
 func (s *Server) undeleteTopic(ctx context.Context, in topicRef) (api.UndeleteAnswer, error) {

@@ -1,0 +1,208 @@
+package admin_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"html"
+	"net/url"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/archive"
+	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+// dryRun checks that the effect of a request has some texts, and returns it.
+func (h *host) dryRun(request string, texts ...string) api.Effect {
+	h.Helper()
+	e := get[api.Effect](h, strings.Replace(request, " ", " "+api.DryRun, 1))
+	for _, text := range texts {
+		require.Contains(h, e.Text("stele"), text, request)
+	}
+	return e
+}
+
+// logged returns the effect in the last audit entry with a message.
+func (h *host) logged(message string) api.Effect {
+	entries := h.audit.FilterMessage(message).All()
+	return entries[len(entries)-1].ContextMap()["effect"].(api.Effect)
+}
+
+func TestEffectsNameWhatDependsOnATopic(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.populate()
+		node := h.Node(0)
+		h.Create("copy", stele.TopicConfig{Partitions: 3})
+		require.NoError(h, node.Attach(h.Ctx, "orders", "copy", stele.AttachConfig{}))
+		h.dryRun("DELETE /topics/orders", "permanently deletes the topic orders\n", "records deleted: 33\n", "old keep-age: 168h0m0s\n",
+			"the group totals, with 0 members, which has not consumed 30 of the records\n", "its child copy", "the scheduler reminders, with records that wait for it: 1\n")
+		h.dryRun("DELETE /topics/copy", "its parent orders")
+		h.dryRun("DELETE /topics/emails", "its queue archiver, with 0 unfinished jobs\n", "its queue sender, with 5 unfinished jobs\n")
+		h.dryRun("DELETE /topics/failed", "archiver of emails, which loses its dead-letter topic and the letters that wait there: 9\n", "sender of emails")
+		h.dryRun("DELETE /topics/_stele.kv.config", "holds the kv store config")
+		h.dryRun("DELETE /topics/orders/records?partition=0&before=3", "records deleted: 3\n", "which has not consumed 2 of the records\n")
+		h.dryRun("DELETE /topics/emails/queues/sender", "the workers that hold 1 job\n", "does not keep the delays of 1 job")
+		h.dryRun("POST /leases/locks/break?force=true&name="+url.QueryEscape(markup), "works beside the next", "old holder: holder\n")
+
+		h.Create("rejected", stele.TopicConfig{})
+		consumer, err := node.NewConsumer(h.Ctx, stele.ConsumerConfig{Group: "picky", Name: "web-1", Topics: []string{"emails"}, DeadLetter: "rejected", MaxAttempts: 1})
+		require.NoError(h, err)
+		run, stop := context.WithCancel(h.Ctx)
+		done := make(chan error)
+		go func() {
+			done <- consumer.Run(run, func(context.Context, stele.ConsumerRecord) error { return errors.New("no") })
+		}()
+		h.Until("a dead letter", func() bool { return h.dryRun("DELETE /topics/rejected").Counts[0].N > 0 })
+		h.dryRun("DELETE /topics/rejected", "the group picky, whose dead letters it holds\n")
+		h.dryRun("POST /groups/picky/reset?topic=emails&to=start", "the running consumer web-1\n", "refused while the group has members")
+		stop()
+		<-done
+		require.NoError(h, consumer.Close(h.Ctx))
+	})
+}
+
+func TestEffectOfRetention(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.Create("t", stele.TopicConfig{Retention: stele.Retention{Age: time.Hour}})
+		require.NoError(h, h.Node(0).ResetGroup(h.Ctx, "g", "t", stele.FromStart()))
+		h.do("POST /topics/t/records a\nb\nc\n", bearer)
+		time.Sleep(time.Minute)
+		h.do("POST /topics/t/records d\n", bearer)
+		require.True(h, h.dryRun("PATCH /topics/t/settings?keep-age=2h", "old keep-age: 1h0m0s\n").Harmless)
+		h.dryRun("PATCH /topics/t/settings?keep-bytes=1", "estimated", "records deleted: 4\n")
+		require.False(h, h.dryRun("PATCH /topics/t/settings?compact=true", "-compact=false").Harmless)
+		e := h.dryRun("PATCH /topics/t/settings?keep-age=30s", "records deleted: 3\n", "which has not consumed 3 of", "undo: stele configure -topic t -keep-age 1h0m0s\n")
+		require.False(h, e.Harmless)
+		require.Equal(h, &e, get[api.WithEffect](h, `PUT /topics/t/retention {"keep_age":"30s"}`).Effect)
+		status, _ := h.do("PATCH /dry-run/topics/t/settings?keep-age=1ms", bearer)
+		require.Equal(h, 400, status)
+	})
+}
+
+func TestAuditLogHasOldValuesButNoKeys(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.populate()
+		e := get[api.WithEffect](h, "POST /groups/totals/seek?topic=orders&to=end").Effect
+		require.Equal(h, []string{"group seek -group totals -topic orders -to 0=1,1=1,2=1"}, e.Undo)
+		require.Equal(h, *e, h.logged("request started"), "a crash during the operation must not lose them")
+		require.Equal(h, *e, h.logged("request ended"))
+
+		h.audit.TakeAll()
+		name := url.QueryEscape(markup)
+		for _, request := range []string{"DELETE /kv/config/entries?prefix=" + name, "POST /leases/locks/break?name=" + name, "DELETE /schedules/reminders/entry?id=" + name} {
+			require.NotEmpty(h, get[api.WithEffect](h, request).Effect.Old, request)
+			require.NotEmpty(h, h.logged("request ended").Summary)
+		}
+		for _, entry := range h.audit.All() {
+			require.NotRegexp(h, "alert|holder holder", fmt.Sprint(entry.ContextMap()))
+		}
+
+		status, body := h.do("DELETE /topics/failed", bearer)
+		require.Equal(h, "204 ", fmt.Sprint(status, " ", body), "as before, unless the client prefers the effect")
+	})
+}
+
+func TestEffectShowsOnlyWhatTheUserMaySee(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := authorizing(t, func(_ context.Context, a auth.Access) bool {
+			return a.Operation != auth.Read && a.Operation != auth.Describe
+		})
+		h.Create("t", stele.TopicConfig{})
+		require.NoError(t, h.Node(0).ResetGroup(h.Ctx, "SECRET", "t", stele.FromStart()))
+		store, err := kv.Open(h.Ctx, h.Node(0), "s", kv.Config{})
+		require.NoError(t, err)
+		h.OK(store.Put(h.Ctx, "k", []byte("SECRET")))
+		for request, want := range map[string]string{"DELETE /topics/t": "1 object, whose names need access", "DELETE /kv/s/entries?prefix=k": "need read access"} {
+			require.NotContains(t, fmt.Sprint(h.dryRun(request, want)), "SECRET")
+			_, body := h.do(request, bearer, "Prefer: "+api.PreferEffect)
+			require.Contains(t, body, want)
+			require.NotContains(t, body, "SECRET")
+		}
+	})
+}
+
+func TestConsoleShowsTheEffectBeforeItActs(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.populate()
+		submit := func(form string) string {
+			_, page := h.do("POST /console/do op=seekGroup&group=totals&topic=orders&confirm=totals&"+form, "Cookie: user=change",
+				"Origin: http://localhost", "Content-Type: application/x-www-form-urlencoded")
+			return html.UnescapeString(page)
+		}
+		lag := func() int64 { return get[api.Group](h, "GET /groups/totals").Lag }
+		e := h.dryRun("POST /groups/totals/seek?topic=orders&to=end")
+		page := submit("to=end&shown=")
+		require.Contains(h, page, e.Text("stele"))
+		shown := "&shown=" + url.QueryEscape(regexp.MustCompile(`name="shown" value="([^"]+)"`).FindStringSubmatch(page)[1])
+		require.Contains(h, submit("to=start"+shown), "records consumed again: 3", "the values have changed since")
+		require.EqualValues(h, 30, lag())
+		require.Contains(h, submit("to=end"+shown), e.Text("stele"))
+		require.Zero(h, lag())
+
+		_, page = h.do("GET /console/do?op=decommission&member="+h.Node(0).Name(), "Cookie: user=change")
+		require.Contains(h, page, "in the way: ")
+	})
+}
+
+func TestEffectWithADeadPartition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t, 3)
+		h.Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1, Retention: stele.Retention{Age: time.Hour}})
+		for p := range 3 {
+			h.do(fmt.Sprintf("POST /topics/t/records?partition=%d a\nb\n", p), bearer)
+		}
+		h.dryRun("POST /members/"+h.Node(2).Name()+"/decommission?force=true", "replicas moved: 1\n", "-cancel\n")
+		h.Kill(2)
+		h.Until("a metadata leader", func() bool { status, _ := h.do("GET /topics?timeout=1s", bearer); return status == 200 })
+		began := time.Now()
+		e := get[api.WithEffect](h, "PATCH /topics/t/settings?keep-age=30m").Effect
+		require.Less(t, time.Since(began), 4*time.Second)
+		require.Contains(t, e.Text("stele"), "not known: the number of records")
+		require.Equal(t, []string{"configure -topic t -keep-age 1h0m0s"}, e.Undo)
+
+		status, body := h.do("DELETE /topics/t", bearer)
+		var failure struct {
+			api.AnswerError
+			api.WithEffect
+		}
+		require.NoError(t, json.Unmarshal([]byte(body), &failure), status)
+		require.Equal(t, "unknown", failure.Outcome)
+		require.Contains(t, failure.Effect.Text("stele"), "records deleted: 4 or more\n", "what may be half done is described")
+	})
+}
+
+func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.Create("t", stele.TopicConfig{})
+		store := archive.Dir(t.TempDir())
+		archiver, err := archive.Start(h.Ctx, h.Node(0), store, archive.Config{})
+		require.NoError(h, err)
+		defer archiver.Close()
+		require.NoError(h, archive.Sync(h.Ctx, h.Node(0)))
+		h.do("POST /topics/t/records the last record\n", bearer)
+		h.dryRun("DELETE /topics/t", "only the archive can bring it back")
+		_, body := h.do("DELETE /topics/t", bearer, "Prefer: "+api.PreferEffect)
+		undo := h.logged("request ended").Undo[0]
+		require.Contains(h, body, undo)
+		var q archive.Query
+		require.NoError(h, q.UnmarshalText([]byte(regexp.MustCompile(`-point (\S+) -topics t$`).FindStringSubmatch(undo)[1])))
+		p, err := archive.Find(h.Ctx, store, q)
+		require.NoError(h, err)
+		var values []string
+		for r, err := range archive.Records(h.Ctx, store, p, "t") {
+			require.NoError(h, err)
+			values = append(values, string(r.Value))
+		}
+		require.Equal(h, []string{"the last record"}, values)
+	})
+}

@@ -1,0 +1,128 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/schedule"
+)
+
+// An effect holds the old keys and values only up to these limits.
+const (
+	maxOldKeys  = 100
+	maxOldBytes = 16 << 10
+)
+
+// fitsCommand reports whether texts can be the arguments of an undo.
+func fitsCommand(texts ...string) bool {
+	all := strings.Join(texts, " ")
+	return len(all) <= maxOldBytes && utf8.ValidString(all) && api.Printable(all) == all
+}
+
+func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.Effect, _ error) {
+	store, err := openStore(ctx, s, "kv", in.storeRef, kv.Open)
+	if err != nil {
+		return e, err
+	}
+	keys, size := api.Count{What: "keys deleted"}, 0
+	var old []kv.Entry
+	for entry, err := range store.All(ctx, in.Prefix) {
+		if err != nil && keys.N == 0 {
+			return e, err
+		}
+		if err != nil || keys.N == maxCounted {
+			keys.AtLeast = true
+			break
+		}
+		keys.N++
+		size += len(entry.Key) + len(entry.Value)
+		if keys.N <= maxOldKeys && size <= maxOldBytes {
+			old = append(old, entry)
+		}
+	}
+	e.Summary, e.Counts, e.Harmless = "deletes keys of the store "+in.Store, []api.Count{keys}, keys.N == 0
+	if keys.AtLeast || int64(len(old)) < keys.N {
+		e.Note("they are too many or too large to show, so only a backup can bring them back")
+		return e, nil
+	}
+	e.Private = true
+	for _, entry := range old {
+		e.Was(api.Printable(entry.Key), api.Printable(string(entry.Value)))
+	}
+	return e, nil
+}
+
+func (s *Server) breakLeaseEffect(ctx context.Context, in breakIn) (e api.Effect, _ error) {
+	l, err := s.getLease(ctx, in.leaseIn)
+	if err != nil {
+		return e, err
+	}
+	if in.Token != 0 && in.Token != l.Token {
+		return e, errNoEntry
+	}
+	e.Summary, e.Private = fmt.Sprintf("takes the lease with token %d of the set %s from its holder", l.Token, in.Store), true
+	e.Count("waiters", int64(l.Waiters))
+	if in.Force {
+		e.Note("it is free at once, so a live holder works beside the next one until it tries to renew")
+	} else {
+		e.Note("it passes on when it is released, or expires within %s", l.TTL)
+	}
+	e.Was("holder", l.ValueText())
+	return e, nil
+}
+
+func (s *Server) cancelScheduledEffect(ctx context.Context, in idIn) (api.Effect, error) {
+	e, found, err := s.scheduledEffect(ctx, in, "removes")
+	if err == nil && !found {
+		err = errNoEntry
+	}
+	return e, err
+}
+
+func (s *Server) addScheduledEffect(ctx context.Context, in addScheduledIn) (api.Effect, error) {
+	e, found, err := s.scheduledEffect(ctx, in.idIn, "replaces")
+	if !found || in.IfAbsent {
+		e = api.Effect{Summary: "replaces nothing in the scheduler " + in.Store, Harmless: true}
+	}
+	return e, err
+}
+
+// scheduledEffect is the effect of an operation that does away with a scheduled record.
+func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e api.Effect, found bool, _ error) {
+	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	if err != nil {
+		return e, false, err
+	}
+	it, found, err := scheduler.Get(ctx, in.ID)
+	if err != nil || !found {
+		return e, false, err
+	}
+	e.Summary, e.Private = fmt.Sprintf("%s a record of the scheduler %s that is due at %s", verb, in.Store, when(it.At)), true
+	content, _ := api.ContentOf(&it.Record, maxOldBytes)
+	e.Was("topic", it.Topic)
+	e.Was("repeat", cmp.Or(it.Repeat, "-"))
+	e.Was("key", content.KeyText())
+	e.Was("value", content.ValueText())
+	key, value := string(it.Record.Key), string(it.Record.Value)
+	if len(it.Record.Headers) > 0 || !fitsCommand(in.ID, key, value) {
+		e.Note("the command cannot add it again: it has headers, control characters or too many bytes")
+		return e, true, nil
+	}
+	words := []string{"schedule", "add", "-store", in.Store, "-id", in.ID, "-topic", it.Topic}
+	for _, flag := range [][2]string{{"-key", key}, {"-value", value}, {"-repeat", it.Repeat}} {
+		if flag[1] != "" {
+			words = append(words, flag[:]...)
+		}
+	}
+	if it.Repeat == "" {
+		words = append(words, "-at", it.At.UTC().Format(time.RFC3339Nano))
+	}
+	e.UndoWith(words...)
+	return e, true, nil
+}

@@ -1,0 +1,211 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/node/declare"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+)
+
+func (s *Server) deleteTopicEffect(ctx context.Context, in deleteTopicIn) (e api.Effect, _ error) {
+	t, err := s.node.DescribeTopic(ctx, in.Topic)
+	if errors.Is(err, stele.ErrTopicNotFound) {
+		if staged, ok := s.node.Internals().Meta.StagedTopic(in.Topic); ok && staged.Name == in.Topic {
+			return api.Effect{Summary: "discards the unfinished restore of " + in.Topic}, nil
+		}
+	}
+	if err != nil {
+		return e, err
+	}
+	what := "the topic " + t.Name
+	if kind, name, ok := reserved.Split(t.Name); ok {
+		what += fmt.Sprintf(", which holds the %s store %s", kind, name)
+	}
+	e.Was("partitions", api.Itoa(t.Config.Partitions))
+	e.Was("replicas", api.Itoa(t.Config.Replicas))
+	defaults, _ := metastore.StoredConfig(t.Config, stele.TopicConfig{}) // they are valid
+	oldSettings[topicSettings](&e, t.Config, defaults)
+	if grace := s.graceOf(in); grace > 0 {
+		e.Summary = fmt.Sprintf("deletes, with a grace period of %v, %s", grace, what)
+		e.UndoWith("undelete", "-topic", t.Name)
+	} else {
+		e.Summary = "permanently deletes " + what
+		if _, archived := s.archiveOf(t.Name); archived {
+			e.Note("only the archive can bring it back")
+		} else {
+			e.Note("this node knows no archive with it; with a grace period it could be undeleted")
+		}
+	}
+	l := s.newLoss(ctx, t)
+	l.whole = true
+	l.describe(ctx, &e)
+	return e, nil
+}
+
+func (s *Server) graceOf(in deleteTopicIn) (grace time.Duration) {
+	if topics := s.node.Internals().Topics; topics != nil {
+		grace = topics.Internals().DeleteGrace
+	}
+	return or(in.Grace, grace)
+}
+
+// archiveOf returns the archive's state, if a point may have a topic.
+func (s *Server) archiveOf(topic string) (state archiving.State, ok bool) {
+	node := s.node.Internals()
+	if node.Topics == nil || node.RequireMember("archive") != nil {
+		return state, false
+	}
+	state, err := node.Topics.Internals().Archiving.State()
+	return state, err == nil && state.On() && state.Number > 0 && !state.Exclude.Has(topic)
+}
+
+// undoFromArchive adds the restore of a topic that has just been deleted. The deletion has waited
+// for a point, which is therefore not known before.
+func (s *Server) undoFromArchive(e *api.Effect, topic string) {
+	if state, ok := s.archiveOf(topic); ok {
+		e.Note("STORE stands for the archive's location; if the point already lacks the topic, take the one before")
+		e.UndoWith("archive", "restore", "-store", "STORE", "-point", fmt.Sprint(state.History, "@", state.Number), "-topics", topic)
+	}
+}
+
+func (s *Server) setRetentionEffect(ctx context.Context, in topicWith[api.KeepRequest]) (api.Effect, error) {
+	keep, err := retentionOf(in.Body)
+	if err != nil {
+		return api.Effect{}, err
+	}
+	var old stele.Retention
+	e, err := s.reconfigureEffect(ctx, in.Topic, func(c stele.TopicConfig) stele.TopicConfig {
+		old, c.Retention = c.Retention, keep
+		return c
+	})
+	if old.Age != 0 && keep.Age == 0 || old.Bytes != 0 && keep.Bytes == 0 {
+		e.Harmless = false
+		e.Note("it removes the limit that is not given")
+	}
+	return e, err
+}
+
+func (s *Server) configureTopicEffect(ctx context.Context, in configureTopicIn) (api.Effect, error) {
+	return s.reconfigureEffect(ctx, in.Topic, func(c stele.TopicConfig) stele.TopicConfig { return withSettings(c, in.topicSettings) })
+}
+
+// currentTopic is DescribeTopic after a linearizable read, so that old settings are not stale.
+func (s *Server) currentTopic(ctx context.Context, name string) (stele.Topic, error) {
+	parts, err := s.node.Internals().Await(ctx, "describe a topic", 0)
+	if err == nil {
+		err = parts.Meta.Barrier(ctx)
+	}
+	if err != nil {
+		return stele.Topic{}, err
+	}
+	t, err := s.node.DescribeTopic(ctx, name)
+	if err == nil && t.State != stele.TopicActive {
+		err = t.Refusal()
+	}
+	return t, err
+}
+
+// reconfigureEffect is the effect of a change of a topic's settings.
+func (s *Server) reconfigureEffect(ctx context.Context, name string, change func(stele.TopicConfig) stele.TopicConfig) (e api.Effect, _ error) {
+	t, err := s.currentTopic(ctx, name)
+	if err != nil {
+		return e, err
+	}
+	old := t.Config
+	c, err := metastore.StoredConfig(old, change(old))
+	if err != nil {
+		return e, err
+	}
+	flags := oldSettings[topicSettings](&e, old, c)
+	e.Summary = fmt.Sprintf("changes %s of the topic %s", api.Plural(len(e.Old), "setting", "settings"), name)
+	e.Harmless = declare.IsSafe(old, c)
+	if len(flags) > 0 {
+		e.UndoWith(append([]string{"configure", "-topic", name}, flags...)...)
+	}
+	if c.Compact && !old.Compact {
+		e.Note("compaction removes every record but the latest of its key, and the undo does not bring them back")
+	}
+	byAge, bySize := tightens(old.Retention.Age, c.Retention.Age), tightens(old.Retention.Bytes, c.Retention.Bytes)
+	if !byAge && !bySize {
+		return e, nil
+	}
+	e.Note("records go within seconds, and the undo does not bring them back")
+	l := s.newLoss(ctx, t)
+	if bySize {
+		e.Note("the counts are estimated from sizes; a size limit removes whole segments, even with unfinished jobs")
+		l.keepBytes(c.Retention.Bytes)
+	}
+	if byAge {
+		now := s.node.Internals().Topics.Internals().Env().Time.Now()
+		young, err := s.locate(ctx, name, target{all: stele.FromTime(now.Add(-c.Retention.Age))}.starts(len(t.Partitions)))
+		if err != nil {
+			return withoutCounts(e, err)
+		}
+		for p, offset := range young {
+			l.below[p] = max(l.below[p], offset)
+		}
+	}
+	l.describe(ctx, &e)
+	return e, nil
+}
+
+// tightens reports whether a limit, for which 0 means none, becomes lower.
+func tightens[N ~int64](from, to N) bool { return to != 0 && (from == 0 || to < from) }
+
+func (s *Server) trimEffect(ctx context.Context, in trimIn) (e api.Effect, _ error) {
+	t, err := s.currentTopic(ctx, in.Topic)
+	if err != nil {
+		return e, err
+	}
+	p := uint32(in.Partition)
+	_, err = s.locate(ctx, in.Topic, map[uint32]stele.Start{p: stele.FromOffset(in.Before)})
+	if outside, ok := errors.AsType[*stele.OutOfRangeError](err); ok && in.Before < outside.Start {
+		return api.Effect{Summary: "deletes nothing: the partition starts at offset " + api.Itoa(outside.Start), Harmless: true}, nil
+	}
+	if err != nil {
+		return e, err
+	}
+	e.Summary = fmt.Sprintf("permanently deletes the records of %s/%d before offset %d", in.Topic, p, in.Before)
+	l := s.newLoss(ctx, t)
+	l.below = map[uint32]stele.Offset{p: in.Before}
+	l.describe(ctx, &e)
+	if len(e.Dependents) > 0 {
+		e.Note("it is refused while a queue or child topic needs the records")
+	}
+	return e, nil
+}
+
+func (s *Server) resizeEffect(ctx context.Context, in topicWith[api.ResizeRequest]) (e api.Effect, _ error) {
+	t, err := s.currentTopic(ctx, in.Topic)
+	if err != nil {
+		return e, err
+	}
+	switch size, c := in.Body, t.Config; {
+	case (size.Partitions == nil) == (size.Replicas == nil):
+		return e, errOneSize
+	case size.Partitions != nil:
+		e.Summary, e.Harmless = fmt.Sprintf("gives %s %s", t.Name, api.Plural(*size.Partitions, "partition", "partitions")), *size.Partitions <= c.Partitions
+		e.Note("most keys change their partition, and partitions cannot be removed again")
+		e.Was("partitions", api.Itoa(c.Partitions))
+	default:
+		replicas, old := *size.Replicas, c.Replicas
+		if replicas == 0 {
+			replicas = uint32(min(3, len(s.node.Members())))
+		}
+		if t.MinReplicas != 0 { // it follows the cluster
+			old = 0
+		}
+		e.Summary, e.Harmless = fmt.Sprintf("gives each partition of %s %s", t.Name, api.Plural(replicas, "replica", "replicas")), replicas >= c.Replicas
+		e.Count("replicas deleted", int64(c.Replicas-min(replicas, c.Replicas))*int64(c.Partitions))
+		e.Was("replicas", api.Itoa(c.Replicas))
+		e.UndoWith("resize", "-topic", t.Name, "-replicas", api.Itoa(old))
+	}
+	return e, nil
+}

@@ -1,0 +1,260 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
+	"github.com/stelelog/stele/topic/schedule"
+)
+
+// A loss is the removal of a topic, or of its oldest records. It finds what depends on them in the
+// members' reports, which wait for no partition.
+type loss struct {
+	*Server
+	topic stele.Topic
+	whole bool                    // the topic goes
+	below map[uint32]stele.Offset // otherwise, by partition, the first offset that stays
+
+	survey  status.Survey
+	reports map[storage.GroupID]*status.Partition
+}
+
+func (s *Server) newLoss(ctx context.Context, t stele.Topic) *loss {
+	l := &loss{Server: s, topic: t, below: map[uint32]stele.Offset{}, survey: s.node.Internals().Survey(ctx)}
+	l.reports = l.survey.Partitions()
+	return l
+}
+
+// report returns what the leader of a partition reports, or nil.
+func (l *loss) report(group storage.GroupID) *status.Leader {
+	if p := l.reports[group]; p != nil && p.Known() {
+		return p.Report
+	}
+	return nil
+}
+
+// cut returns the first offset that stays in a partition.
+func (l *loss) cut(partition uint32) stele.Offset {
+	if l.whole {
+		return math.MaxInt64
+	}
+	return l.below[partition]
+}
+
+// keepBytes sets the offsets at which a size limit would cut, if all records had one size.
+func (l *loss) keepBytes(limit int64) {
+	for _, p := range l.topic.Partitions {
+		if r := l.report(p.Group); r != nil && r.Bytes > limit {
+			l.below[p.Index] = r.End - stele.Offset(float64(r.End-r.Start)*float64(limit)/float64(r.Bytes))
+		}
+	}
+}
+
+// lost counts the removed records of each partition from an offset on. Absent offsets are 0.
+func (l *loss) lost(from []stele.Offset) (c api.Count) {
+	for _, p := range l.topic.Partitions {
+		r := l.report(p.Group)
+		if r == nil {
+			c.AtLeast = c.AtLeast || l.cut(p.Index) > 0
+			continue
+		}
+		first := r.Start
+		if int(p.Index) < len(from) {
+			first = max(first, from[p.Index])
+		}
+		c.N += int64(max(min(l.cut(p.Index), r.End)-first, 0))
+	}
+	return c
+}
+
+// describe adds the count of records and the dependents to e.
+func (l *loss) describe(ctx context.Context, e *api.Effect) {
+	records := l.lost(nil)
+	records.What = "records deleted"
+	if l.topic.HasGaps() {
+		records.What = "offsets deleted, some of them without a record"
+	}
+	e.Counts = append(e.Counts, records)
+	if !l.whole && records.N == 0 && !records.AtLeast {
+		return
+	}
+	silent := 0
+	for _, t := range l.survey.Topics {
+		for _, p := range t.Partitions {
+			if t.State == stele.TopicActive && l.report(p.Group) == nil {
+				silent++
+			}
+		}
+	}
+	if silent > 0 {
+		e.Note("dependents may be missing: no leader reported for %s", api.Plural(silent, "partition", "partitions"))
+	}
+	l.queues(e)
+	l.groups(e)
+	count(ctx, e, part{"dead letters of queues", l.queueLetters}, part{"dead letters of groups", l.groupLetters},
+		part{"attached topics", l.attachments}, part{"scheduled records", l.scheduled})
+}
+
+// depths returns the unfinished jobs of a topic's queues, by their names.
+func (l *loss) depths(t stele.Topic) map[string]uint64 {
+	depths := map[string]uint64{}
+	for _, p := range t.Partitions {
+		if r := l.report(p.Group); r != nil {
+			for _, q := range r.Queues {
+				depths[q.Name] += q.Depth
+			}
+		}
+	}
+	return depths
+}
+
+func (l *loss) queues(e *api.Effect) {
+	depths := l.depths(l.topic)
+	for _, name := range slices.Sorted(maps.Keys(depths)) {
+		if l.whole || depths[name] > 0 {
+			e.Affects("its queue %s, with %s", name, api.Plural(depths[name], "unfinished job", "unfinished jobs"))
+		}
+	}
+}
+
+func (l *loss) groups(e *api.Effect) {
+	groups := l.survey.Groups(l.reports)
+	slices.SortFunc(groups, func(a, b status.GroupLag) int { return cmp.Compare(a.Name, b.Name) })
+	for _, g := range groups {
+		for _, at := range g.Topics {
+			if at.Topic != l.topic.Incarnation {
+				continue
+			}
+			if unread := l.lost(at.Offsets); l.whole || unread.N > 0 {
+				e.Affects("the group %s, with %s, which has not consumed %s of the records", g.Name, api.Plural(g.Members, "member", "members"), unread.Amount())
+			}
+		}
+	}
+}
+
+// queueLetters finds the queues whose dead-letter topic it is.
+func (l *loss) queueLetters(ctx context.Context, e *api.Effect) error {
+	var queues []queueRef
+	for _, t := range l.survey.Topics {
+		for _, name := range slices.Sorted(maps.Keys(l.depths(t))) {
+			if t.State == stele.TopicActive && t.Name != l.topic.Name && l.cut(0) > 0 {
+				queues = append(queues, queueRef{topicRef{t.Name}, name})
+			}
+		}
+	}
+	found, errs := make([]*api.Count, len(queues)), make([]error, len(queues))
+	_ = fetch.Each(ctx, len(queues), func(ctx context.Context, i int) error { // an error must not stop the others
+		q, c, err := l.queueConfig(ctx, queues[i])
+		if err == nil && c.DeadLetter == l.topic.Name {
+			found[i] = new(api.Count)
+			*found[i], err = countLetters(ctx, q, l.cut(0))
+		}
+		errs[i] = err
+		return nil
+	})
+	for i, letters := range found {
+		switch {
+		case letters == nil:
+		case l.whole:
+			e.Affects("%s, which loses its dead-letter topic and the letters that wait there: %s", queues[i].phrase(), letters.Amount())
+		case letters.N > 0 || letters.AtLeast:
+			e.Affects("%s, which loses dead letters that wait: %s", queues[i].phrase(), letters.Amount())
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// lastLetters is the number of records in which groupLetters looks.
+const lastLetters = 100
+
+// groupLetters finds the groups whose dead letters are among the last records that go. The cluster
+// does not know a consumer's dead-letter topic.
+func (l *loss) groupLetters(ctx context.Context, e *api.Effect) error {
+	if l.topic.State != stele.TopicActive {
+		return nil
+	}
+	r := l.report(l.topic.Partitions[0].Group)
+	if r == nil {
+		return nil
+	}
+	end, groups := min(l.cut(0), r.End), map[string]bool{}
+	err := visitRecords(ctx, l.node, stele.TopicPartition{Topic: l.topic.Name}, max(end-lastLetters, r.Start), end, func(_ stele.Offset, r *stele.Record) bool {
+		for _, h := range r.Headers {
+			if h.Key == deadletter.Group {
+				groups[string(h.Value)] = true
+			}
+		}
+		return true
+	})
+	for _, g := range l.survey.Groups(l.reports) { // anyone may write such a header
+		if groups[g.Name] {
+			e.Affects("the group %s, whose dead letters it holds", g.Name)
+		}
+	}
+	return err
+}
+
+func (l *loss) attachments(ctx context.Context, e *api.Effect) error {
+	if l.topic.State != stele.TopicActive {
+		return nil
+	}
+	all, err := l.node.ListAttachments(ctx, l.topic.Name)
+	for _, a := range all {
+		if a.Parent == l.topic.Name && (l.whole || a.Lag > 0) {
+			e.Affects("its child %s, which waits for %s", a.Child, api.Plural(a.Lag, "record", "records"))
+		} else if l.whole {
+			e.Affects("its parent %s, which copies records to it", a.Parent)
+		}
+	}
+	return err
+}
+
+// scheduled finds the schedulers with records for a topic that goes.
+func (l *loss) scheduled(ctx context.Context, e *api.Effect) (failed error) {
+	if !l.whole {
+		return nil
+	}
+	stores, _ := l.listStores(ctx, none{}) // it reads only memory
+	for _, store := range stores {
+		if store.Kind != "schedule" {
+			continue
+		}
+		waiting, err := l.countScheduled(ctx, store.Name)
+		if waiting.N > 0 {
+			e.Affects("the scheduler %s, with records that wait for it: %s", store.Name, waiting.Amount())
+		} else if waiting.AtLeast {
+			e.Affects("perhaps the scheduler %s, which has too many records to look at", store.Name)
+		}
+		failed = cmp.Or(failed, err)
+	}
+	return failed
+}
+
+func (l *loss) countScheduled(ctx context.Context, store string) (c api.Count, _ error) {
+	scheduler, err := openStore(ctx, l.Server, "schedule", storeRef{store}, schedule.Open)
+	if err != nil {
+		return c, err
+	}
+	seen := 0
+	for it, err := range scheduler.All(ctx) {
+		if err != nil || seen == maxCounted {
+			c.AtLeast = seen > 0
+			return c, err
+		}
+		seen++
+		if it.Topic == l.topic.Name {
+			c.N++
+		}
+	}
+	return c, nil
+}

@@ -1,0 +1,78 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/topic/admin/internal/api"
+)
+
+// topicSettings and queueSettings declare the settings that creating and configuring take. Each is an
+// optional Param. It sets the field of the library's configuration that has its name, or the one
+// in its tag "sets".
+type (
+	topicSettings struct {
+		KeepAge             *time.Duration `param:"keep-age" sets:"Retention.Age" help:"remove records older than this <duration>; 0: none"`
+		KeepBytes           *Bytes         `param:"keep-bytes" sets:"Retention.Bytes" help:"remove a partition's oldest records beyond this <size>; 0: none"`
+		Compact             *bool          `param:"compact" help:"keep only the latest record of each key"`
+		TombstoneAge        *time.Duration `param:"tombstone-age" help:"<duration> for which compaction keeps tombstones"`
+		MinCompactionLag    *time.Duration `param:"min-compaction-lag" help:"<duration> for which compaction keeps every record"`
+		MaxCompactionLag    *time.Duration `param:"max-compaction-lag" help:"longest <duration> until new records are compacted"`
+		DeduplicationWindow *time.Duration `param:"deduplication-window" help:"<duration> for which message IDs are remembered"`
+		MaxBatchBytes       *Bytes         `param:"max-batch-bytes" max:"16777216" help:"largest <size> of a batch"`
+		MaxRecordBytes      *Bytes         `param:"max-record-bytes" max:"16777216" help:"largest <size> of a record"`
+		Properties          *string        `param:"properties,empty" help:"<text> that is stored with the topic, as for Kafka's clients"`
+	}
+	queueSettings struct {
+		Visibility     *time.Duration `param:"visibility" help:"<duration> of a lease (default 30s)"`
+		DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for rejected and exhausted jobs (default none)"`
+		MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered (default 5)"`
+		RetryDelay     *time.Duration `param:"retry-delay" help:"<duration> before the first retry"`
+		MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
+		Timeout        *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: none"`
+		DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have finished their jobs"`
+	}
+)
+
+// settingIn returns the field of the configuration *c that a setting stands for.
+func settingIn[C any](c *C, setting reflect.StructField) reflect.Value {
+	v := reflect.ValueOf(c).Elem()
+	for name := range strings.SplitSeq(cmp.Or(setting.Tag.Get("sets"), setting.Name), ".") {
+		v = v.FieldByName(name)
+	}
+	return v
+}
+
+// withSettings returns the configuration c with the settings that are given.
+func withSettings[C, S any](c C, given S) C {
+	for _, setting := range reflect.VisibleFields(reflect.TypeFor[S]()) {
+		if value := reflect.ValueOf(given).FieldByIndex(setting.Index); !value.IsNil() {
+			field := settingIn(&c, setting)
+			field.Set(value.Elem().Convert(field.Type()))
+		}
+	}
+	return c
+}
+
+// oldSettings adds to e the settings of S in which two configurations differ, with their values in
+// old. It returns the flags that set those values.
+func oldSettings[S, C any](e *api.Effect, old, other C) (flags []string) {
+	for _, setting := range reflect.VisibleFields(reflect.TypeFor[S]()) {
+		value := settingIn(&old, setting)
+		if value.Equal(settingIn(&other, setting)) {
+			continue
+		}
+		name, _, _ := strings.Cut(setting.Tag.Get("param"), ",")
+		text := fmt.Sprint(value)
+		e.Was(name, text)
+		if value.Kind() == reflect.Bool {
+			flags = append(flags, "-"+name+"="+text)
+		} else {
+			flags = append(flags, "-"+name, text)
+		}
+	}
+	return flags
+}
