@@ -23,6 +23,17 @@ func (s *Store) StageTopic(ctx context.Context, name string, config TopicConfig)
 	return s.proposeTopic(ctx, stageTopic{createTopic{i, name, config}})
 }
 
+// StageHeir is not meant for hosts: it is exported only for the packages of this module.
+// It is like StageTopic, but the topic's incarnation ends with the given bytes.
+func (s *Store) StageHeir(ctx context.Context, name string, config TopicConfig, lineage [8]byte) (Topic, error) {
+	i, err := s.randomIncarnation()
+	if err != nil {
+		return Topic{}, err
+	}
+	copy(i[len(i)-len(lineage):], lineage[:])
+	return s.proposeTopic(ctx, stageTopic{createTopic{i, name, config}})
+}
+
 // StagedTopic returns the unpublished topic (see [Store.StageTopic]) that reserves a name,
 // ignoring case. The result may be stale.
 func (s *Store) StagedTopic(name string) (t Topic, ok bool) {

@@ -127,6 +127,14 @@ var (
 		Code: "delivery_failing", After: time.Minute, Title: "Node {node} cannot deliver records to topic {topic}",
 		Advice: "Remove the cause that the detail gives; the records wait until then. If the topic was deleted by mistake, run `stele undelete -topic {topic}`.",
 	}
+	ScheduledDiscarded = &Kind{
+		Code: "scheduled_discarded", Title: "Scheduled records are discarded, because topic {topic} was deleted",
+		Advice: "Restore the topic, or cancel its items with `stele schedule cancel`. A new topic with its name gets only items that are added again. The entry ends ten minutes after the last loss.",
+	}
+	AttachmentLost = &Kind{
+		Code: "attachment_lost", Title: "Topic {topic} is no longer attached, because it or its parent was restored alone",
+		Advice: "Run `stele attach -child {topic}` with the parent and delay that the detail gives. Records from before that are not copied. Otherwise the entry ends a day after the deletion.",
+	}
 	UpgradeUnfinished = &Kind{
 		Code: "upgrade_unfinished", After: time.Hour, Title: "Node {node} keeps the cluster version from rising",
 		Advice: "Upgrade it. Once you need no rollback, restart it without `MaxVersion`.",
@@ -167,6 +175,11 @@ var (
 		Code: "worker_failing", Critical: true, After: 30 * time.Second, OfClients: true,
 		Title:  "Worker {worker} keeps failing on node {node}",
 		Advice: "Remove the cause that the detail gives, such as a missing queue, dead-letter topic or right. The worker restarts by itself.",
+	}
+	HandleStale = &Kind{
+		Code: "handle_stale", Critical: true, After: 10 * time.Second, OfClients: true,
+		Title:  "The program on node {node} still uses {topic} as it was before its deletion",
+		Advice: "Restart the program, so that it opens the present one. For a set of leases, first stop all holders and advance its tokens.",
 	}
 	RecordFailing = &Kind{
 		Code: "record_failing", Critical: true, After: time.Minute, OfClients: true,
@@ -250,6 +263,8 @@ var Kinds = []*Kind{
 	RetentionHeld,
 	CleanupFailing,
 	DeliveryFailing,
+	ScheduledDiscarded,
+	AttachmentLost,
 	MachineStopped,
 	MessageIDsCrowded,
 	DataQuarantined,
@@ -266,6 +281,7 @@ var Kinds = []*Kind{
 	SetupWaiting,
 	SettingsUnapplied,
 	WorkerFailing,
+	HandleStale,
 	RecordFailing,
 	PartitionBlocked,
 	RecurrenceUnknown,

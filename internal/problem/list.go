@@ -45,6 +45,14 @@ func NewList(node string) *List {
 	return &List{node: node, failing: map[*Tracker]entry{}, notes: map[key]note{}, clients: map[string]*userClients{}}
 }
 
+// Node returns the name of the list's node.
+func (l *List) Node() string {
+	if l == nil {
+		return ""
+	}
+	return l.node
+}
+
 // A Tracker reports at most one problem, for the loop that owns it. That must call End before it returns. The
 // size of a List is therefore bounded by the loops that run. A Tracker is safe for concurrent use.
 type Tracker struct {

@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lineage"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
 )
 
@@ -53,6 +54,10 @@ type RestoreConfig struct {
 // appear together, with their group offsets, queues and attachments, and are durable on a
 // quorum. After an error none is visible and Restore may be repeated, unless the outcome is Unknown, in
 // which case all or none are.
+//
+// A restored topic takes the place of a deleted one of its name, if the backup is of that topic or
+// both were restored from backups of the same. Scheduled records then go to it, and open key-value
+// stores and schedulers use it.
 //
 // If the node crashes, the hidden topics keep their names and disk space until Restore
 // is repeated on any node or they are deleted with DeleteTopic. Of two concurrent
@@ -242,7 +247,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 			Partitions: c.Partitions, Replicas: cmp.Or(r.cfg.Replicas, c.Replicas), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes,
 			Compact: h.hasGaps(), TombstoneAge: c.TombstoneAge,
 		}
-		created, err := r.loader.Create(ctx, r.nameOf(h.name), config)
+		created, err := r.create(ctx, h, config)
 		if err != nil {
 			return err
 		}
@@ -279,6 +284,19 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	t.header, t.header.from = h, nil
 	t.tails = append(t.tails, make([]tail, len(h.from)-len(t.tails))...)
 	return nil
+}
+
+// create creates the hidden heir of an archived topic, after discarding a hidden topic of its name.
+func (r *restore) create(ctx context.Context, h topicHeader, config metastore.TopicConfig) (metastore.Topic, error) {
+	name := r.nameOf(h.name)
+	err := r.Meta.Barrier(ctx)
+	if old, ok := r.Meta.StagedTopic(name); ok && err == nil {
+		err = r.loader.Discard(ctx, old.Incarnation)
+	}
+	if err != nil {
+		return metastore.Topic{}, err
+	}
+	return r.Meta.StageHeir(ctx, name, config, lineage.Restored(h.incarnation, h.name, name))
 }
 
 // finishPartitions gives each partition its start and end, and checks them.

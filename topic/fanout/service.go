@@ -60,6 +60,7 @@ func NewService(topics *topic.Manager, bufferBytes int) *Service {
 	s.encoders.New = func() any { return new(encoder) }
 	host.Serve(ext.Fanout, s.newServer)
 	host.AfterAdd(s.cover)
+	host.Go(s.watchLinks)
 	return s
 }
 

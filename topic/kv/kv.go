@@ -88,9 +88,11 @@ type Config struct {
 }
 
 // A Store is a key-value store. It is safe for concurrent use, and needs no closing. Once its
-// topic is deleted, its methods return stele.ErrTopicDeleted.
+// topic is deleted, its methods return stele.ErrTopicDeleted. They work again when a backup of the
+// topic is restored, from cluster version 7 on, unless that would repeat revisions that they
+// have returned.
 type Store struct {
-	handle *stores.Handle
+	handle *stores.Reference
 	stale  bool
 }
 
@@ -113,7 +115,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{handle, cfg.StaleReads}
+	s := &Store{handle.Follow(), cfg.StaleReads}
 	if cfg.HistoryBytes != 0 {
 		if _, err := s.propose(ctx, kvstate.Command{Type: kvstate.CommandConfigure, HistoryBytes: uint64(cfg.HistoryBytes)}); err != nil {
 			return nil, err
@@ -230,7 +232,7 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 	}
 	q := kvstate.Request{Type: kvstate.RequestList, First: max(prefix, cfg.After+"\x00"), End: prefixEnd(prefix), Limit: cmp.Or(cfg.Limit, 1000)}
 	read.Request = q.Encode()
-	r, err := decode(s.handle.Query(ctx, read))
+	r, err := s.decode(s.handle.Query(ctx, read))
 	if err != nil {
 		return Page{}, err
 	}
@@ -244,14 +246,14 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 func prefixEnd(prefix string) string { return string(pebblestore.PrefixEnd([]byte(prefix))) }
 
 func (s *Store) query(ctx context.Context, q kvstate.Request, stale bool) (kvstate.Response, error) {
-	return decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Stale: stale}))
+	return s.decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Stale: stale}))
 }
 
 func (s *Store) propose(ctx context.Context, c kvstate.Command) (kvstate.Response, error) {
-	return decode(s.handle.Propose(ctx, c.Encode()))
+	return s.decode(s.handle.Propose(ctx, c.Encode()))
 }
 
-func decode(response []byte, err error) (kvstate.Response, error) {
+func (s *Store) decode(response []byte, err error) (kvstate.Response, error) {
 	if err != nil {
 		return kvstate.Response{}, err
 	}
@@ -262,6 +264,11 @@ func decode(response []byte, err error) (kvstate.Response, error) {
 	case r.Status == kvstate.StatusMalformed:
 		return kvstate.Response{}, errMalformed
 	}
+	newest := r.Revision
+	for i := range r.Items {
+		newest = max(newest, r.Items[i].Revision)
+	}
+	s.handle.Returned(newest)
 	return r, nil
 }
 

@@ -90,7 +90,7 @@ func yieldChanges(items []kvstate.Item, yield func(Change, error) bool) bool {
 // poll returns the next changes that q selects, if any.
 func (s *Store) poll(ctx context.Context, q kvstate.Request) (kvstate.Response, error) {
 	q.Type = kvstate.RequestWatch
-	r, err := decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true}))
+	r, err := s.decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true}))
 	switch r.Status {
 	case kvstate.StatusCompacted:
 		err = fmt.Errorf("%w: it begins after %d, and the watcher is at %d", ErrCompacted, r.Revision, q.After)

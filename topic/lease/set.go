@@ -72,9 +72,9 @@ type Options struct {
 }
 
 // A Set holds leases with names of 1 to 512 bytes. It is safe for concurrent use, and needs no
-// closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted.
+// closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted, also after a restore.
 type Set struct {
-	handle *stores.Handle
+	handle *stores.Reference
 	meta   *metastore.Store
 }
 
@@ -94,7 +94,8 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Set,
 	if err != nil {
 		return nil, err
 	}
-	return &Set{handle, parts.Meta}, nil
+	const why = "a restored set of leases does not know the latest holders and tokens"
+	return &Set{handle.Pin(why), parts.Meta}, nil
 }
 
 // Topic returns the name of the set's topic, for calls such as DeleteTopic and SetReplicas.

@@ -87,11 +87,12 @@ type Item struct {
 }
 
 // A Scheduler is a handle on a set of scheduled records. It is safe for concurrent use and
-// needs no closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted.
+// needs no closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted, until a
+// backup of that topic is restored.
 type Scheduler struct {
 	env    ext.Env
 	router *outbox.Router
-	store  *stores.Handle
+	store  *stores.Reference
 }
 
 // Open returns the scheduler with the given name, and creates it if it does not exist. The
@@ -110,7 +111,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Sche
 	if err != nil {
 		return nil, err
 	}
-	return &Scheduler{parts.Topics.Internals().Env(), outbox.NewRouter(parts.Topics), store}, nil
+	return &Scheduler{parts.Topics.Internals().Env(), outbox.NewRouter(parts.Topics), store.Follow()}, nil
 }
 
 // Topic returns the name of the scheduler's topic, for calls such as DeleteTopic and SetReplicas.
@@ -326,7 +327,7 @@ type Status struct {
 	// Totals since the scheduler was created. A replaced item counts in none.
 	Delivered int64
 	Canceled  int64
-	Discarded int64 // their topic no longer existed when they were due
+	Discarded int64 // their topic was deleted, and not restored within an hour
 }
 
 // Status returns the counts. The read is linearizable. A record is in its topic shortly

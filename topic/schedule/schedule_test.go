@@ -243,17 +243,17 @@ func TestChangedDestinations(t *testing.T) {
 		f.create("recreated", stele.TopicConfig{Partitions: 1})
 		require.NoError(f, node.DeleteTopic(f.ctx, "undeleted", stele.WithGrace(time.Hour)))
 
-		settled := func(s schedule.Status) bool { return s.Delivered+s.Discarded >= 40 }
+		settled := func(s schedule.Status) bool { return s.Delivered >= 20 }
 		f.await(s, settled)
 		time.Sleep(3 * time.Second)
-		require.Equal(f, schedule.Status{Due: 20, Delivered: 20, Discarded: 20}, f.await(s, settled))
+		require.Equal(f, schedule.Status{Due: 40, Delivered: 20}, f.await(s, settled))
 		require.Empty(f, f.read(node, "recreated"))
 		for _, a := range f.read(node, "grown") {
 			require.Equal(f, topic.PartitionOf(a.Key, 4), a.partition)
 		}
 		_, err = node.UndeleteTopic(f.ctx, "undeleted")
 		require.NoError(f, err)
-		f.await(s, drained)
+		require.Equal(f, schedule.Status{Due: 20, Delivered: 40}, f.await(s, func(s schedule.Status) bool { return s.Delivered >= 40 }))
 		require.Len(f, f.read(node, "undeleted"), 20)
 	})
 }
@@ -293,14 +293,15 @@ func TestRestoreDeliversEachRecordOnce(t *testing.T) {
 			require.Len(f, other.read(other.Node(0), name), n)
 		}
 
-		// A restored scheduler can be restored again, and counts the records of missing topics.
+		// A restored scheduler can be restored again, and holds the records of missing topics.
 		other.create("omitted", stele.TopicConfig{Partitions: 1})
 		restored, due := other.open(other.Node(0), "scopy0"), time.Now().Add(5*time.Second)
 		require.NoError(f, restored.Add(f.ctx, append(items("copy0", 3, due, 0), items("omitted", 2, due, 0)...)...))
 		archive, _ := other.backup(backup.Config{Topics: []string{"copy0", restored.Topic()}})
 		_, err := backup.Restore(f.ctx, f.Node(0), backup.RestoreConfig{}, bytes.NewReader(archive))
 		require.NoError(f, err)
-		require.Equal(f, schedule.Status{Delivered: n + 3, Discarded: 2}, f.await(f.open(f.Node(0), "scopy0"), drained))
+		delivered := func(s schedule.Status) bool { return s.Delivered >= n+3 }
+		require.Equal(f, schedule.Status{Delivered: n + 3, Due: 2}, f.await(f.open(f.Node(0), "scopy0"), delivered))
 		require.Len(f, f.read(f.Node(0), "copy0"), n+3)
 	})
 }

@@ -2,7 +2,6 @@ package service
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -54,7 +53,7 @@ func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due
 			return err
 		}
 		both, ctx := errgroup.WithContext(ctx)
-		both.Go(func() error { return untilDeleted(ctx, scheduler, name) })
+		both.Go(func() error { return s.untilDeleted(ctx, scheduler) })
 		both.Go(func() error {
 			return q.Work(ctx, queue.WorkConfig{Drain: s.drain}, func(ctx context.Context, m stele.QueueMessage) error {
 				return handle(ctx, m.Timestamp.UTC())
@@ -66,14 +65,21 @@ func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due
 }
 
 // untilDeleted fails within a minute after the scheduler is deleted, so that the worker restarts and
-// declares its job again. The queue would just stay empty.
-func untilDeleted(ctx context.Context, scheduler *schedule.Scheduler, id string) error {
+// declares its job again. The queue would just stay empty, even after a restore from an older backup.
+func (s *Service) untilDeleted(ctx context.Context, scheduler *schedule.Scheduler) error {
+	declared, err := s.Node.DescribeTopic(ctx, scheduler.Topic())
+	if err != nil {
+		return err
+	}
 	for {
 		if err := clock.Sleep(ctx, clock.System(), time.Minute, nil); err != nil {
 			return nil
 		}
-		if _, _, err := scheduler.Get(ctx, id); errors.Is(err, stele.ErrTopicDeleted) {
-			return fmt.Errorf("%s: %w", scheduler.Topic(), err)
+		switch t, err := s.Node.DescribeTopic(ctx, declared.Name); {
+		case err == nil && (t.Incarnation != declared.Incarnation || t.State != declared.State):
+			return fmt.Errorf("%s: %w", declared.Name, stele.ErrTopicDeleted)
+		case err != nil && stele.OutcomeOf(err) == stele.OutcomeRefused:
+			return err
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"sync"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/backup"
 )
 
 func TestRepeatRunsEachOccurrenceOnOneNode(t *testing.T) {
@@ -75,6 +77,25 @@ func TestRepeatOutlivesItsScheduler(t *testing.T) {
 		before := calls.Load()
 		time.Sleep(80 * time.Second)
 		require.Greater(f, calls.Load(), before)
+		require.NoError(f, s.Stop(f.Ctx))
+	})
+}
+
+func TestRepeatIsDeclaredInARestoredScheduler(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		var calls atomic.Int64
+		count := func(context.Context, time.Time) error { calls.Add(1); return nil }
+		s := mustStart(f, Config{}, func(s *Service) { s.Repeat("old", "@yearly", count) })
+		time.Sleep(time.Second)
+		var file bytes.Buffer
+		f.OK(backup.Write(f.Ctx, f.Current(), &file, backup.Config{Topics: []string{"_stele.schedule.recurring"}}))
+		s.Repeat("new", "@every 10s", count)
+		time.Sleep(15 * time.Second)
+		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "_stele.schedule.recurring"))
+		f.OK(backup.Restore(f.Ctx, f.Current(), backup.RestoreConfig{}, &file))
+		time.Sleep(time.Second)
+		before := calls.Load()
+		f.Until("the job recurs", func() bool { return calls.Load() > before })
 		require.NoError(f, s.Stop(f.Ctx))
 	})
 }

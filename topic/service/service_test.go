@@ -109,16 +109,24 @@ func TestWorkersFollowARestoredTopic(t *testing.T) {
 				return nil
 			})
 		})
-		write := func(value string) {
-			f.Write("t", 0, feature.Words(value)...)
+		producer, err := s.Producer()
+		require.NoError(f, err)
+		produce := func(records ...stele.Record) { f.OK(producer.Produce(f.Ctx, "t", records...)) }
+		accept := func(records ...stele.Record) { f.OK(s.Node.Accept(f.Ctx, "t", records...)) }
+		transact := func(records ...stele.Record) {
+			require.NoError(f, s.Transact(f.Ctx, func(ctx context.Context, tx *stele.Tx) error { return tx.Produce(ctx, "t", records...) }))
+		}
+		write := func(value string, how func(...stele.Record)) {
+			how(feature.Words(value)...)
 			require.ElementsMatch(f, []string{"job " + value, "record " + value}, []string{<-handled, <-handled})
 			time.Sleep(5 * time.Second)
 			require.Empty(f, handled)
 		}
-		write("before")
+		write("before", produce)
 		var file bytes.Buffer
 		f.OK(backup.Write(f.Ctx, f.Current(), &file, backup.Config{}))
-		write("mistake")
+		write("mistake", transact)
+		write("mistake", accept)
 		f.Write("other", 0, feature.Words("kept")...)
 
 		restore := func(cfg backup.RestoreConfig) {
@@ -130,8 +138,10 @@ func TestWorkersFollowARestoredTopic(t *testing.T) {
 		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "t"))
 		time.Sleep(5 * time.Second)
 		restore(backup.RestoreConfig{})
-		write("after")
-		require.Equal(f, "before after|kept", f.Text("t")+"|"+f.Text("other"))
+		write("after", produce)
+		write("committed", transact)
+		write("accepted", accept)
+		require.Equal(f, "before after committed accepted|kept", f.Text("t")+"|"+f.Text("other"))
 		require.NoError(f, s.Stop(f.Ctx))
 	})
 }

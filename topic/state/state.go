@@ -132,6 +132,7 @@ type Replica[R any] struct {
 	topic   string
 	engine  *rsm.Replica[R]
 	untrack func()
+	release func() // is called by Close
 }
 
 // Open starts to apply the machine with the given name to m, and creates it if it does not
@@ -166,12 +167,14 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 		return nil, err
 	}
 	engine := rsm.Start(log, adapt(m), rsm.Config{SnapshotBytes: cfg.SnapshotBytes})
-	r := &Replica[R]{topic, engine, sync.OnceFunc(parts.States.Internals().Track(engine.Status))}
+	machines, closed := parts.States.Internals(), make(chan struct{})
+	r := &Replica[R]{topic, engine, sync.OnceFunc(machines.Track(engine.Status)), sync.OnceFunc(func() { close(closed) })}
 	go func() {
 		<-engine.Done()
 		log.Close()
 		if errors.Is(engine.Err(), stele.ErrTopicDeleted) {
 			r.untrack()
+			go machines.ReportStopped(topic, closed) // without keeping the machine in memory
 		}
 	}()
 	if err := engine.Await(ctx, 0); err != nil {
@@ -256,6 +259,7 @@ func (r *Replica[R]) Close(ctx context.Context) error {
 	}
 	r.engine.Stop()
 	r.untrack()
+	r.release()
 	select {
 	case <-r.engine.Done():
 		return nil

@@ -40,6 +40,7 @@ var drills = slices.Concat(
 	partitionDrills,
 	storageDrills,
 	deliveryDrills,
+	restoredDrills,
 	rulesDrills,
 	workerDrills,
 	letterDrills,

@@ -58,3 +58,10 @@ func (p *progress) noteSnapshot(s extent, covered int64) {
 // snapshotDue reports whether the log has grown by threshold bytes and by the size of the
 // last snapshot. Snapshots therefore write about as much as commands, at most.
 func (p *progress) snapshotDue(threshold int64) bool { return p.bytes >= max(threshold, p.last.size) }
+
+// NextEpoch returns the Entry.Epoch of a command that is proposed now. The replica must serve.
+func (r *Replica[R]) NextEpoch() uint32 {
+	p := r.progress()
+	p.advance(p.next, envelope{tag: tagOf(r.log.topic.Incarnation), recovery: uint32(r.log.env.Meta.Epoch())}, 0)
+	return p.epoch
+}

@@ -17,7 +17,7 @@ func Classify(n *permit.Needs, command []byte) {
 			n.Topic(auth.Write, item.Topic.Incarnation)
 		}
 	case opCancel:
-	case opFire, opFireAll, opSettle, opRebind, opRecur:
+	case opFire, opFireAll, opSettle, opRebind, opRecur, opInherit:
 		n.MembersOnly()
 	default: // the write to the scheduler has already classified the request
 		n.MembersOnly()

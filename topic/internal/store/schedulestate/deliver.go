@@ -1,8 +1,10 @@
 package schedulestate
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
@@ -38,6 +41,9 @@ type courier struct {
 	streams send.Group[ext.Partition]
 	timers  stall[slot]
 	heads   map[ext.Partition]stall[copystate.Mark]
+
+	survey   survey
+	bequests stall[storage.Incarnation]
 
 	recurring stall[slot]
 	warned    time.Time        // monotonic; of a rule that cannot be evaluated
@@ -73,7 +79,7 @@ func (s *store) Run(ctx context.Context) {
 		wait := poll
 		if err == nil {
 			s.totals.Store(&h.Totals)
-			err = c.wakeStreams(h, standby)
+			err = errors.Join(c.inherit(ctx, h, standby), c.wakeStreams(h, standby))
 		}
 		if err == nil && h.Waiting > 0 {
 			untilFire, fireErr := c.fire(ctx, h, standby)
@@ -191,6 +197,7 @@ type source struct {
 	*store
 	life      context.Context
 	to        ext.Partition
+	topic     string // its name, or its incarnation if it is unknown
 	logger    *zap.Logger
 	overtaken bool // another replica delivers the stream
 }
@@ -199,7 +206,8 @@ func (s *store) openStream(life context.Context, to ext.Partition) send.Stream {
 	t, _ := s.env.Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
 	logger := s.env.Logger.WithLazy(zap.String("scheduler", s.env.Topic.Name), zap.String("topic", t.Name),
 		zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
-	return send.Stream{Source: &source{store: s, life: life, to: to, logger: logger}, Topic: t.Name, What: "scheduled records", Logger: logger}
+	name := cmp.Or(t.Name, to.Incarnation.String())
+	return send.Stream{Source: &source{store: s, life: life, to: to, topic: name, logger: logger}, Topic: name, What: "scheduled records", Logger: logger}
 }
 
 // A delivery is a batch of due records for one partition.
@@ -242,11 +250,12 @@ func (s *source) build(t *tables, maxBytes int) (d delivery) {
 
 func (s *source) deliver(ctx context.Context, d delivery) error {
 	last, appended, err := copystate.Offer(ctx, s.env.Topics.Internals(), s.to, d.span, d.batch)
-	discard := err != nil && s.gone()
+	discard := err != nil
 	if discard {
+		if err := s.hold(err); err != nil {
+			return err
+		}
 		last = d.span.Last
-	} else if err != nil {
-		return err
 	}
 	settle := command{op: opSettle, discarded: discard, progress: []Progress{{s.to.Incarnation, s.to.Index, last}}}
 	ctx, cancel := clock.WithTimeout(s.life, s.env.Clock, s.env.CallTimeout) // the attempt may have used up its time
@@ -256,6 +265,7 @@ func (s *source) deliver(ctx context.Context, d delivery) error {
 	}
 	if discard {
 		s.logger.Warn("discarded scheduled records, because their topic no longer exists", zap.Int("records", d.records))
+		s.env.Problems.Note(problem.ScheduledDiscarded, problem.Subject{Topic: s.topic}, fmt.Sprintf("the scheduler is %q", s.env.Topic.Name))
 	}
 	s.overtaken = !appended && s.env.Standby() > 0
 	return nil

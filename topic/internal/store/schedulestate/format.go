@@ -28,6 +28,7 @@ import (
 //	6 fire    now | [topic] | wall | [due | serial]                   1    (cluster version 6)
 //	7 put     wall | if absent(1) | [id | topic | at | delay | record | rule]  1, or 0 if an ID is taken (same)
 //	8 recur   [due | serial | occurrence | next]                      1    (same)
+//	9 inherit old incarnation(16) | topic                             1    (cluster version 7)
 //	topic     incarnation(16) | partitions
 //	progress  incarnation(16) | partition | mark
 //
@@ -43,7 +44,7 @@ import (
 // The database, and so a snapshot, holds:
 //
 //	'c' | incarnation(16)                              destination(8)
-//	'd' | destination(8)                               topic | records
+//	'd' | destination(8)                               topic | records | heir, unless 0
 //	'h'                                                totals | serial | fired | floor due | floor serial |
 //	                                                   wall floor due | wall floor serial, unless the rest is 0 |
 //	                                                   repeat floor due | repeat floor serial, unless 0
@@ -79,6 +80,7 @@ const (
 	opFireAll op = 6
 	opPut     op = 7
 	opRecur   op = 8
+	opInherit op = 9
 )
 
 // A Topic is a destination topic, with a lower bound of its partition count.
@@ -123,6 +125,7 @@ type command struct {
 	moves     []Move
 	ifAbsent  bool
 	advances  []advance
+	bequest   bequest
 }
 
 // Add returns the command that schedules items.
@@ -256,6 +259,8 @@ func (c command) encode() []byte {
 		return appendList(codec.AppendBool(appendUints(b, c.wall), c.ifAbsent), c.items, Item.appendWithRule)
 	case opRecur:
 		return appendList(b, c.advances, advance.append)
+	case opInherit:
+		return c.bequest.append(b)
 	case opSettle:
 		return c.progress[0].append(codec.AppendBool(b, c.discarded))
 	}
@@ -289,6 +294,8 @@ func decodeCommand(b []byte) (c command, _ error) {
 		c.discarded, c.progress = d.Bool(), []Progress{readProgress(&d)}
 	case opRebind:
 		c.progress, c.moves = readList(&d, readProgress), readList(&d, readMove)
+	case opInherit:
+		c.bequest = readBequest(&d)
 	default:
 		d.Failf("operation %d", c.op)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -117,7 +118,7 @@ func TestOneCommandFiresBothKindsOfTimerInOrder(t *testing.T) {
 
 func FuzzCommand(f *testing.F) {
 	s, offset := open(f), 0
-	for _, command := range append(append(samples(), fireAll.encode()), recurSamples()...) {
+	for _, command := range slices.Concat(samples(), [][]byte{fireAll.encode()}, recurSamples(), inheritSamples()) {
 		f.Add(command)
 		f.Add(command[:len(command)-1])
 	}

@@ -10,6 +10,7 @@
 // chooses each record's partition and relay mark, so any replica can deliver the outbox, and
 // the partition appends a record once. Each partition has its own stream, and the outbox is
 // on disk, so an unavailable one delays no other. Recurring items add timers of their own; see recur.go.
+// The records of a deleted topic pass to the one that is restored in its place; see inherit.go.
 //
 // Run starts a goroutine for each stream that has records.
 package schedulestate
@@ -81,6 +82,8 @@ type store struct {
 	local     clustertime.Timers[slot]
 	committed chan struct{}
 	totals    atomic.Pointer[Totals] // as of Run's last pass
+	// missing has the destinations that no topic stands for, and since when on the monotonic clock.
+	missing atomic.Pointer[map[storage.Incarnation]time.Time]
 }
 
 // Describe implements rsm.Describer.
@@ -159,6 +162,8 @@ func (s *step) apply(c command) bool {
 		s.head.Canceled++
 	case opFire, opFireAll:
 		s.fire(c)
+	case opInherit:
+		s.inherit(c.bequest)
 	case opSettle, opRebind:
 		for _, p := range c.progress {
 			s.settle(p, c.discarded)
@@ -197,21 +202,54 @@ func (s *step) finish() {
 	}
 	for n, to := range s.destinations {
 		if to.records > 0 {
-			s.writes.Set(destinationKey(n), appendUints(to.append(nil), to.records))
+			s.writes.Set(destinationKey(n), to.encode())
 			continue
 		}
 		s.writes.Delete(destinationKey(n))
-		s.writes.Delete(currentKey(to.Incarnation))
+		if to.heir == 0 {
+			s.writes.Delete(currentKey(to.Incarnation))
+		}
 	}
 	s.writes.Set([]byte{tableHeader}, s.head.encode())
 }
 
-// edit returns a destination to be changed.
-func (s *step) edit(n uint64) *destination {
+// row returns a destination to be changed.
+func (s *step) row(n uint64) *destination {
 	if s.destinations[n] == nil {
-		s.destinations[n] = new(s.destination(n))
+		s.destinations[n] = new(s.storedDestination(n))
 	}
 	return s.destinations[n]
+}
+
+// resolve returns the number of the destination for which n stands.
+func (s *step) resolve(n uint64) uint64 {
+	for s.row(n).heir != 0 {
+		n = s.row(n).heir
+	}
+	return n
+}
+
+// edit is row for the destination for which n stands.
+func (s *step) edit(n uint64) *destination { return s.row(s.resolve(n)) }
+
+// release accounts for the removal of a timer.
+func (s *step) release(n uint64) {
+	to := s.row(n)
+	to.records--
+	if to.records == 0 && to.heir != 0 {
+		s.release(to.heir)
+	}
+}
+
+// address returns the number of a topic, to which the caller adds records.
+func (s *step) address(t Topic) uint64 {
+	n := s.numberOf(t.Incarnation)
+	if n == 0 {
+		n = s.nextSerial()
+		s.bind(n, t.Incarnation)
+	}
+	s.row(n).Partitions = max(s.row(n).Partitions, t.Partitions)
+	return n
 }
 
 func (s *step) bind(n uint64, id storage.Incarnation) {
@@ -244,13 +282,8 @@ func (s *step) insert(at slot, it *Item) {
 		s.remove(it.ID)
 		s.writes.Set(idKey(it.ID), at.key()[1:])
 	}
-	n := s.numberOf(it.Topic.Incarnation)
-	if n == 0 {
-		n = s.nextSerial()
-		s.bind(n, it.Topic.Incarnation)
-	}
-	to := s.edit(n)
-	to.Partitions, to.records = max(to.Partitions, it.Topic.Partitions), to.records+1
+	n := s.address(it.Topic)
+	s.row(n).records++
 	s.writes.Set(at.key(), timer{n, it.ID, it.body()}.encode())
 	s.head.admit(at)
 }
@@ -261,7 +294,7 @@ func (s *step) remove(id string) bool {
 	if key != nil {
 		s.writes.Delete(key)
 		s.writes.Delete(idKey(id))
-		s.edit(tm.destination).records--
+		s.release(tm.destination)
 		s.head.Waiting--
 		s.floorRemoved = s.floorRemoved || slotOf(key) == s.head.repeatFloor
 	}
@@ -275,51 +308,78 @@ func (s *step) fire(c command) {
 			s.edit(n).Partitions = max(s.edit(n).Partitions, t.Partitions)
 		}
 	}
-	mark := copystate.Mark{Epoch: s.entry.Epoch, Sequence: uint64(s.entry.Offset) << markShift}
-	streams := map[lane]stream{}
+	out := s.newFiring()
 	s.head.fired = c.now
 	for _, due := range s.due(&s.head, c) {
 		at, tm := due.slot, due.timer
-		mark.Sequence++
-		l := lane{tm.destination, s.partition(at, tm)}
-		st, ok := streams[l]
-		if !ok {
-			st = s.stream(l)
-		}
-		st.records++
-		if st.records == 1 {
-			st.floor = mark
-		}
-		streams[l] = st
-		s.writes.Set(l.outboxKey(mark), tm.record)
+		out.add(s.resolve(tm.destination), at.key(), tm.record)
+		s.release(tm.destination)
 		s.writes.Delete(at.key())
 		if tm.id != "" {
 			s.writes.Delete(idKey(tm.id))
 		}
 		s.head.Waiting--
-		s.head.Due++
 	}
-	for l, st := range streams {
-		s.writes.Set(l.key(tableStreams), st.encode())
-	}
+	out.finish()
 }
 
-func (s *step) partition(at slot, tm timer) uint32 {
+// A firing adds the records of one command to the outbox.
+type firing struct {
+	step    *step
+	mark    copystate.Mark // of the last record
+	streams map[lane]stream
+}
+
+func (s *step) newFiring() *firing {
+	return &firing{s, copystate.Mark{Epoch: s.entry.Epoch, Sequence: uint64(s.entry.Offset) << markShift}, map[lane]stream{}}
+}
+
+// add chooses a record's partition and mark. seed takes the place of a missing key.
+func (f *firing) add(destination uint64, seed, record []byte) {
+	s, to := f.step, f.step.row(destination)
 	var key []byte
-	s.decode(tm.record, func(d *codec.Decoder) { key = flat.Read(d).Key })
+	s.decode(record, func(d *codec.Decoder) { key = flat.Read(d).Key })
 	if key == nil {
-		key = at.key()
+		key = seed
 	}
-	return topic.PartitionOf(key, s.edit(tm.destination).Partitions)
+	l := lane{destination, topic.PartitionOf(key, to.Partitions)}
+	st, ok := f.streams[l]
+	if !ok {
+		st = s.stream(l)
+	}
+	f.mark.Sequence++
+	st.records++
+	if st.records == 1 {
+		st.floor = f.mark
+	}
+	f.streams[l] = st
+	s.writes.Set(l.outboxKey(f.mark), record)
+	to.records++
+	s.head.Due++
+}
+
+func (f *firing) finish() {
+	for l, st := range f.streams {
+		f.step.writes.Set(l.key(tableStreams), st.encode())
+	}
 }
 
 // settle removes delivered or discarded records from the outbox.
 func (s *step) settle(p Progress, discarded bool) {
-	l := lane{s.numberOf(p.Incarnation), p.Partition}
-	st, n := s.stream(l), uint64(0)
+	n := s.drop(lane{s.numberOf(p.Incarnation), p.Partition}, p.Through)
+	if discarded {
+		s.head.Discarded += n
+	} else {
+		s.head.Delivered += n
+	}
+}
+
+// drop removes the records of a lane up to a mark, and returns their number.
+func (s *step) drop(l lane, through copystate.Mark) (n uint64) {
+	st := s.stream(l)
 	s.outbox(l, st, func(m copystate.Mark, _ []byte) bool {
 		st.floor = m
-		if m.Compare(p.Through) > 0 {
+		if m.Compare(through) > 0 {
 			return false
 		}
 		s.writes.Delete(l.outboxKey(m))
@@ -327,7 +387,7 @@ func (s *step) settle(p Progress, discarded bool) {
 		return true
 	})
 	if n == 0 {
-		return
+		return 0
 	}
 	st.records -= n
 	if st.records == 0 {
@@ -335,13 +395,9 @@ func (s *step) settle(p Progress, discarded bool) {
 	} else {
 		s.writes.Set(l.key(tableStreams), st.encode())
 	}
-	s.edit(l.destination).records -= n
+	s.row(l.destination).records -= n
 	s.head.Due -= n
-	if discarded {
-		s.head.Discarded += n
-	} else {
-		s.head.Delivered += n
-	}
+	return n
 }
 
 func (s *step) move(m Move) {

@@ -58,7 +58,18 @@ func (h *header) admit(at slot) {
 // number, so that a restore need not rewrite them.
 type destination struct {
 	Topic
-	records uint64
+	records uint64 // including one for each destination whose heir it is
+	// heir, unless it is 0, is the destination for which this one stands. It then has only timers, and
+	// no topic has its number.
+	heir uint64
+}
+
+func (to *destination) encode() []byte {
+	b := appendUints(to.append(nil), to.records)
+	if to.heir != 0 {
+		b = appendUints(b, to.heir)
+	}
+	return b
 }
 
 // A timer is a record that waits for its time.
@@ -122,8 +133,22 @@ func (t *tables) numberOf(id storage.Incarnation) (n uint64) {
 	return n
 }
 
-func (t *tables) destination(n uint64) (to destination) {
-	t.row(destinationKey(n), func(d *codec.Decoder) { to = destination{readTopic(d), d.Uvarint()} })
+// destination returns the destination for which a number stands.
+func (t *tables) destination(n uint64) destination {
+	to := t.storedDestination(n)
+	for to.heir != 0 {
+		to = t.storedDestination(to.heir)
+	}
+	return to
+}
+
+func (t *tables) storedDestination(n uint64) (to destination) {
+	t.row(destinationKey(n), func(d *codec.Decoder) {
+		to = destination{Topic: readTopic(d), records: d.Uvarint()}
+		if d.Len() > 0 {
+			to.heir = d.Uvarint()
+		}
+	})
 	return to
 }
 

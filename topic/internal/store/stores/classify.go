@@ -17,5 +17,7 @@ func Classify(n *permit.Needs, p ext.Partition, body []byte) {
 		n.Log(auth.Write, p.Incarnation)
 	case opQuery, opLinearizableQuery:
 		n.Log(auth.Read, p.Incarnation)
+	case opEpoch: // it counts restores and recoveries, which the metadata show too
+		n.Anyone()
 	}
 }

@@ -43,7 +43,7 @@ type Handle struct {
 	worker  atomic.Pointer[worker] // nil unless the store runs here
 
 	// slow reports, by op, that the local copy was late and has not been prompt since.
-	slow [opLinearizableQuery + 1]atomic.Bool
+	slow [opEpoch + 1]atomic.Bool
 }
 
 // A detour names the replica to try when the first choice did not respond.

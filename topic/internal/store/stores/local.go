@@ -2,6 +2,7 @@ package stores
 
 import (
 	"context"
+	"encoding/binary"
 	"sync/atomic"
 	"time"
 
@@ -96,6 +97,9 @@ func (h *Handle) serve(ctx context.Context, q request) (response []byte, err err
 
 // answer returns the response of a copy that has applied the entries below q.next.
 func (h *Handle) answer(ctx context.Context, c *localCopy, q request) (response []byte, err error) {
+	if q.op == opEpoch {
+		return binary.AppendUvarint(nil, uint64(c.replica.NextEpoch())), nil
+	}
 	if q.op != opResult {
 		err = h.service.site.Do(func() (err error) { response, err = c.store.Query(ctx, q.body); return err })
 		return response, err

@@ -1,6 +1,12 @@
 package stores
 
-import "github.com/stelelog/stele/storage"
+import (
+	"context"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	calls "github.com/stelelog/stele/topic/internal/request"
+)
 
 // offsetBits leaves room for a million commands a second during eight years.
 const offsetBits = 48
@@ -13,3 +19,14 @@ func Revision(epoch uint32, offset storage.Offset) uint64 {
 
 // EpochOf returns the part of a revision that rises after a forced recovery or a restore.
 func EpochOf(revision uint64) uint32 { return uint32(revision >> offsetBits) }
+
+// epoch returns the epoch of the store's next revision. It needs cluster version 7.
+func (h *Handle) epoch(ctx context.Context) (uint32, error) {
+	response, err := h.call(ctx, request{op: opEpoch}, Read{})
+	if err != nil {
+		return 0, calls.ReadError(err)
+	}
+	d := codec.NewDecoder(response, errMalformed)
+	epoch := d.Uvarint32()
+	return epoch, d.End()
+}

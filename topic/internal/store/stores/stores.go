@@ -5,7 +5,8 @@
 // the topic, and is removed with the replica.
 //
 // Any node or client reaches a store through a [Handle]. It appends a command itself, so
-// that the producer makes it happen once, and then asks any replica for the result.
+// that the producer makes it happen once, and then asks any replica for the result. A program's
+// own handles hold a [Reference], which can move on to a restored store.
 package stores
 
 import (

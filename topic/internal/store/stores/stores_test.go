@@ -57,7 +57,9 @@ func TestStoresShareTheMemoryForResults(t *testing.T) {
 func FuzzRequest(f *testing.F) {
 	golden := []byte{1, 2, 0xac, 0x02, 'q'}
 	require.Equal(f, golden, request{opQuery, 300, []byte("q")}.encode())
+	require.Equal(f, []byte{1, 4, 0}, request{op: opEpoch}.encode())
 	f.Add(golden)
+	f.Add([]byte{1, 4, 0})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if r, err := decodeRequest(data); err == nil {
 			again, err := decodeRequest(r.encode())

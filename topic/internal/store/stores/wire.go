@@ -15,7 +15,8 @@ import (
 //
 //	version(1) | op(1) | next offset (uvarint) | body
 //
-// The replica first applies the entries below the offset.
+// The replica first applies the entries below the offset. Op 4, from cluster version 7, has no
+// body, and its response is an epoch (uvarint).
 const version = 1
 
 type op uint8
@@ -24,6 +25,7 @@ const (
 	opResult            op = 1 // of the command before the offset
 	opQuery             op = 2
 	opLinearizableQuery op = 3
+	opEpoch             op = 4 // of the next command
 )
 
 var (
@@ -46,7 +48,7 @@ func decodeRequest(b []byte) (request, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	r := request{op(d.Byte()), storage.Offset(d.UvarintMax(math.MaxInt64)), d.Rest()}
-	if r.op < opResult || r.op > opLinearizableQuery {
+	if r.op < opResult || r.op > opEpoch {
 		d.Failf("operation %d", r.op)
 	}
 	return r, d.End()

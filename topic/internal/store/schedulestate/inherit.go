@@ -1,0 +1,191 @@
+package schedulestate
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lineage"
+	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+)
+
+// When a destination is deleted and restored, the leader proposes inherit commands, from cluster
+// version 7. They move its due records to the outbox of the heir, as many at a time as a fire command
+// would. Each gets a new partition and mark, because the heir may have fewer partitions, and may have
+// received later marks. The last command makes the old destination stand for the heir, so that its
+// timers need not be rewritten.
+
+const (
+	// holdTime is how long due records wait for a missing topic to be restored.
+	holdTime = time.Hour
+	// surveyEvery is the least time between two surveys of the destinations, while the metadata stay the same.
+	surveyEvery = time.Second
+)
+
+var errHeld = errors.New("the topic is missing; unless a restore of it begins, they are discarded an hour after its deletion")
+
+// A bequest names the heir of a missing destination.
+type bequest struct {
+	from storage.Incarnation
+	to   Topic
+}
+
+func (q bequest) append(b []byte) []byte { return q.to.append(append(b, q.from[:]...)) }
+
+func readBequest(d *codec.Decoder) (q bequest) {
+	d.Fill(q.from[:])
+	q.to = readTopic(d)
+	if q.from == q.to.Incarnation {
+		d.Failf("a topic that is its own heir")
+	}
+	return q
+}
+
+func (s *step) inherit(q bequest) {
+	old := s.numberOf(q.from)
+	if old == 0 {
+		return
+	}
+	heir := s.address(q.to)
+	out, moved, size := s.newFiring(), 0, 0
+	full := func() bool { return moved == fireRecords || size >= fireBytes }
+	for _, l := range s.lanesOf(old) {
+		var last copystate.Mark
+		s.outbox(l, s.stream(l), func(m copystate.Mark, record []byte) bool {
+			out.add(heir, l.outboxKey(m), record)
+			last, moved, size = m, moved+1, size+len(record)
+			return !full()
+		})
+		s.drop(l, last)
+		if full() {
+			break
+		}
+	}
+	out.finish()
+	if row := s.row(old); !full() && row.records > 0 {
+		row.heir = heir
+		s.row(heir).records++
+		s.writes.Delete(currentKey(q.from))
+	}
+}
+
+// lanesOf returns the lanes of a destination that have records.
+func (t *tables) lanesOf(n uint64) (all []lane) {
+	prefix := binary.BigEndian.AppendUint64([]byte{tableStreams}, n)
+	t.Scan(prefix, pebblestore.PrefixEnd(prefix), func(key, _ []byte) bool {
+		all = append(all, laneOf(key))
+		return true
+	})
+	return all
+}
+
+// topics returns the topics that have records in the scheduler.
+func (t *tables) topics() (all []storage.Incarnation) {
+	t.Scan([]byte{tableCurrent}, []byte{tableCurrent + 1}, func(key, _ []byte) bool {
+		all = append(all, storage.Incarnation(key[1:]))
+		return true
+	})
+	return all
+}
+
+// A survey describes the last search for missing destinations.
+type survey struct {
+	changes, serial uint64    // of the metadata, and header.serial
+	at              time.Time // monotonic; zero if it found work
+}
+
+// inherit addresses the records of missing topics to their heirs. Its errors are those of the database.
+func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) error {
+	meta, now, last := c.env.Meta, clock.System().Now(), c.survey
+	changes, _ := meta.Watch()
+	unchanged := changes == last.changes && (h.serial == last.serial || now.Sub(last.at) < surveyEvery)
+	if unchanged && !last.at.IsZero() || meta.ClusterVersion() < ext.Version7 {
+		return nil
+	}
+	topics, err := view(c.DB, (*tables).topics)
+	if err != nil {
+		return err
+	}
+	c.survey = survey{changes, h.serial, now}
+	inherited := c.sortOut(topics, now)
+	if len(inherited) == 0 {
+		return nil
+	}
+	c.survey.at = time.Time{}
+	if c.bequests.observe(inherited[0]) < standby {
+		return nil
+	}
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
+	defer cancel()
+	for _, from := range inherited {
+		if c.bequeath(ctx, from) != nil {
+			break // the log or the metadata are unavailable, which is reported elsewhere
+		}
+	}
+	return nil
+}
+
+// sortOut returns the topics that have a usable heir, and notes which are missing without any.
+func (s *store) sortOut(topics []storage.Incarnation, now time.Time) (inherited []storage.Incarnation) {
+	missing := map[storage.Incarnation]time.Time{}
+	for _, id := range topics {
+		switch heir, ok := lineage.Heir(s.env.Meta, id); {
+		case lineage.Usable(heir):
+			inherited = append(inherited, id)
+		case !ok && lineage.Missing(s.env.Meta, id):
+			missing[id] = s.missingSince(id, now)
+		}
+	}
+	s.missing.Store(&missing)
+	return inherited
+}
+
+// missingSince returns since when this replica has seen a topic missing without an heir, or else now.
+func (s *store) missingSince(id storage.Incarnation, now time.Time) time.Time {
+	if all := s.missing.Load(); all != nil && !(*all)[id].IsZero() {
+		return (*all)[id]
+	}
+	return now
+}
+
+func (s *store) bequeath(ctx context.Context, from storage.Incarnation) error {
+	meta := s.env.Meta
+	if _, unknown := meta.TopicByIncarnation(from); unknown != nil {
+		if err := meta.Barrier(ctx); err != nil {
+			return err
+		}
+	}
+	heir, _ := lineage.Heir(meta, from)
+	if !lineage.Usable(heir) {
+		return nil
+	}
+	q := bequest{from, Topic{heir.Incarnation, uint32(len(heir.Partitions))}}
+	_, err := s.env.Handle.Propose(ctx, command{op: opInherit, bequest: q}.encode())
+	return err
+}
+
+// hold returns why due records must wait after a failure to deliver them, or nil if they are to be
+// discarded.
+func (s *source) hold(failure error) error {
+	meta, id, now := s.env.Meta, s.to.Incarnation, clock.System().Now()
+	if !lineage.Missing(meta, id) {
+		return failure
+	}
+	if meta.ClusterVersion() >= ext.Version7 && now.Sub(s.missingSince(id, now)) < holdTime {
+		return errHeld
+	}
+	if !s.gone() || meta.Barrier(s.life) != nil {
+		return failure
+	}
+	if _, ok := lineage.Heir(meta, id); ok {
+		return fmt.Errorf("the topic is being restored: %w", failure)
+	}
+	return nil
+}

@@ -1,0 +1,112 @@
+package stores
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lineage"
+)
+
+// A Reference is a program's hold on a store. When that is deleted and restored, the reference may
+// move on to the restored one. If it cannot and stays in use, the node lists a problem. It is safe
+// for concurrent use and needs no closing.
+type Reference struct {
+	handle   atomic.Pointer[Handle]
+	pinned   string        // why it never moves on, or ""
+	newest   atomic.Uint64 // see Returned
+	refusals lineage.Refusals
+}
+
+// Follow returns a reference that moves on to a restored store.
+func (h *Handle) Follow() *Reference { return h.Pin("") }
+
+// Pin returns a reference that stays with h's incarnation. why tells the operator the reason.
+func (h *Handle) Pin(why string) *Reference {
+	r := &Reference{pinned: why}
+	r.handle.Store(h)
+	return r
+}
+
+// Returned notes a revision that the program has seen. The reference then moves on to no store that
+// could give it to another change.
+func (r *Reference) Returned(revision uint64) {
+	for old := r.newest.Load(); old < revision && !r.newest.CompareAndSwap(old, revision); {
+		old = r.newest.Load()
+	}
+}
+
+// Topic is like [Handle.Topic].
+func (r *Reference) Topic() string { return r.handle.Load().Topic() }
+
+// Life is like [Handle.Life].
+func (r *Reference) Life() context.Context { return r.handle.Load().Life() }
+
+// Require is like [Handle.Require].
+func (r *Reference) Require(ctx context.Context, version uint64) error {
+	return r.handle.Load().Require(ctx, version)
+}
+
+// Propose is like [Handle.Propose].
+func (r *Reference) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	return r.call(ctx, func(h *Handle) ([]byte, error) { return h.Propose(ctx, command) })
+}
+
+// Query is like [Handle.Query].
+func (r *Reference) Query(ctx context.Context, read Read) ([]byte, error) {
+	return r.call(ctx, func(h *Handle) ([]byte, error) { return h.Query(ctx, read) })
+}
+
+// call repeats f on the heirs of deleted stores, unless it may have had an effect.
+func (r *Reference) call(ctx context.Context, f func(*Handle) ([]byte, error)) ([]byte, error) {
+	for {
+		h := r.handle.Load()
+		response, deleted := f(h)
+		if !errors.Is(deleted, topic.ErrTopicDeleted) || raftlog.OutcomeOf(deleted) != raftlog.OutcomeRefused {
+			return response, deleted
+		}
+		heir, why, err := r.heirOf(ctx, h)
+		if err != nil {
+			return nil, err
+		}
+		if heir == nil {
+			r.refusals.Add(&h.service.env, h.topic.Name, h.topic.Incarnation, why)
+			return nil, deleted
+		}
+		r.handle.CompareAndSwap(h, heir)
+	}
+}
+
+// heirOf returns the store to move on to from a deleted one. If there is none, it returns nil, and
+// the reason if the store was restored.
+func (r *Reference) heirOf(ctx context.Context, h *Handle) (heir *Handle, why string, err error) {
+	if r.pinned != "" {
+		return nil, r.pinned, nil
+	}
+	meta := h.service.env.Meta
+	t, _ := lineage.Heir(meta, h.topic.Incarnation)
+	if !lineage.Usable(t) && meta.Barrier(ctx) == nil { // the restore may have returned on another node
+		t, _ = lineage.Heir(meta, h.topic.Incarnation)
+	}
+	if !lineage.Usable(t) {
+		return nil, "", nil
+	}
+	heir, err = h.service.Handle(t)
+	if err != nil || r.newest.Load() == 0 {
+		return heir, "", err
+	}
+	if meta.ClusterVersion() < ext.Version7 {
+		return nil, "following a restored store needs cluster version 7", nil
+	}
+	epoch, err := heir.epoch(ctx)
+	if err != nil {
+		return nil, "", err
+	}
+	if epoch <= EpochOf(r.newest.Load()) {
+		return nil, "the restored store would repeat revisions that the program has seen, as when a backup is restored twice", nil
+	}
+	return heir, "", nil
+}
