@@ -242,6 +242,12 @@ type Config struct {
 	// [WithGrace]. During that time, [Node.UndeleteTopic] can restore the topic. The range is 1
 	// s to 10 years. The default, 0, deletes topics permanently.
 	DeleteGrace time.Duration
+	// EraseWithin is the time within which values and headers that were deleted, have expired or were
+	// compacted away leave the files of this node. Give all members the same. Erasure never overrides
+	// a hold, and being late is a [Problem]. It shortens the history of key-value stores to as little as
+	// a sixth of this time. The manual's page "Erasure" has the exceptions. The range is 1 h to 10
+	// years. The default, 0, sets no limit.
+	EraseWithin time.Duration
 	// VerifyInterval is how often the node verifies the checksums of all its partition and
 	// metadata logs. Corrupt data is repaired from another replica; see Events.DamageChanged.
 	// Default 24 h, 1 min to 10,000 h.
@@ -641,6 +647,7 @@ func (c *Config) validateRanges() error {
 		{"IngressBytes", c.IngressBytes, c.IngressBytes >= 1<<20 && c.IngressBytes <= 16<<30, "1 MiB to 16 GiB"},
 		{"DiskStallTimeout", c.DiskStallTimeout, c.DiskStallTimeout >= 100*time.Millisecond && c.DiskStallTimeout <= time.Hour, "100ms to 1h"},
 		{"DeleteGrace", c.DeleteGrace, c.DeleteGrace == 0 || c.DeleteGrace >= metastore.MinDeleteGrace && c.DeleteGrace <= metastore.MaxDeleteGrace, "0, or 1s to 87600h"},
+		{"EraseWithin", c.EraseWithin, c.EraseWithin == 0 || c.EraseWithin >= time.Hour && c.EraseWithin <= metastore.MaxDeleteGrace, "0, or 1h to 87600h"},
 		{"VerifyInterval", c.VerifyInterval, c.VerifyInterval >= time.Minute && c.VerifyInterval <= 10_000*time.Hour, "1m to 10000h"},
 		{"VerifyBytesPerSecond", c.VerifyBytesPerSecond, c.VerifyBytesPerSecond >= 64<<10 && c.VerifyBytesPerSecond <= 64<<30, "64 KiB to 64 GiB"},
 		{"StartupSweepWait", c.StartupSweepWait, c.StartupSweepWait >= time.Second && c.StartupSweepWait <= 10*time.Minute, "1s to 10m"},

@@ -81,6 +81,7 @@ func (n *Node) report() (r status.Report) {
 	n.problems.SetFound(append(r.Problems, n.findProblems(r.LogBytes)...))
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
 	r.Clients, r.Stop, r.Problems = n.net.Clients(), n.turn.State(), n.problems.All()
+	r.EraseWithin = n.cfg.EraseWithin
 	for _, l := range n.net.Links() {
 		if l.Via != "" {
 			r.Relays = append(r.Relays, l.Via)

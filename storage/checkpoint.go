@@ -106,6 +106,7 @@ func (j *journal) writeCopy(slot int, t *tableCopy) error {
 	if err := errors.Join(err, f.Close()); err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)
 	}
+	j.cutTable(path, len(b))
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.mu.copies[slot] = tableAt{t.generation, t.salt}

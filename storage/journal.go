@@ -72,6 +72,7 @@ type journal struct {
 		failed     error // sticky
 		files      []journalFile
 		lastNumber uint64 // highest file number used
+		retired    uint64 // the files up to this number are not reused
 		copies     [2]tableAt
 		// switched lists the logs that were replaced or removed since a running checkpoint's
 		// states were captured. The value is the newest reset ID, or resetRemoved.

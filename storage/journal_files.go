@@ -38,7 +38,7 @@ func parseJournalName(name string) (number uint64, ok bool) {
 func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	free := j.freeLocked()
+	free := slices.DeleteFunc(j.freeLocked(), func(f *journalFile) bool { return f.number <= j.mu.retired })
 	if len(free) > 0 {
 		f := free[0]
 		f.generation, f.salt = generation, salt
@@ -83,7 +83,7 @@ func (j *journal) surplus() []journalFile {
 	kept := 0
 	var drop []journalFile
 	for _, f := range j.freeLocked() {
-		if kept < spareFiles && f.size <= j.largestSpare() {
+		if kept < spareFiles && f.size <= j.largestSpare() && f.number > j.mu.retired {
 			kept++
 			continue
 		}

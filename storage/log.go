@@ -18,6 +18,8 @@ import (
 // corrupt data returns a *DamageError and leaves the log usable. A failed Append, WriteAux or
 // Sync fails the log: all three return that error from then on.
 type Log struct {
+	auxCheckedAt atomic.Uint64 // the start up to which obsolete state snapshots were removed
+
 	logs    *logSet
 	group   GroupID
 	replica ReplicaID

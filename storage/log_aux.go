@@ -172,10 +172,14 @@ func (s *logSet) checkpointed(rows []ReplicaState) {
 		if l == nil || l.Position().Reset != n.reset {
 			continue
 		}
+		start := min(b.start, n.start)
+		trimmed := l.auxCheckedAt.Swap(uint64(start)) != uint64(start) && start > 1
 		if b.aux != n.aux && n.aux != 0 {
 			l.removeAux(min(b.aux, n.aux))
+		} else if trimmed { // the log cannot be replayed from a snapshot before its start
+			l.removeAux(min(start, b.aux, n.aux))
 		}
-		l.dropTrimmed(min(b.start, n.start))
+		l.dropTrimmed(start)
 	}
 }
 

@@ -121,5 +121,7 @@ func classifyCleanup(n *permit.Needs, p ext.Partition, body []byte) {
 		n.Log(auth.Delete, p.Incarnation)
 	case cleanupCompact:
 		n.Log(auth.Alter, p.Incarnation)
+	case cleanupRoll:
+		n.MembersOnly()
 	}
 }

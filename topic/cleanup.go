@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/producer"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -121,6 +123,7 @@ func (m *Manager) syncReplica(ctx context.Context, a address) {
 //
 //	1 delete    below the offset; returns it
 //	2 compact   up to the offset; returns 0 when done, else the offset to ask for again
+//	3 roll      starts a segment; with offset 1, only if erasure is due; returns 1 if it did (version 7)
 //
 // Records that are still needed give an ext.Refusal with code refusedHeld. Below cluster version 5,
 // a delete returns the first needed offset instead.
@@ -129,6 +132,7 @@ type cleanupOp uint8
 const (
 	cleanupDelete  cleanupOp = 1
 	cleanupCompact cleanupOp = 2
+	cleanupRoll    cleanupOp = 3
 
 	refusedHeld = 1
 )
@@ -154,15 +158,19 @@ func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, a
 }
 
 func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) ([]byte, error) {
-	op, serve := cleanupDelete, m.serveDelete
-	if len(request) > 0 && cleanupOp(request[0]) == cleanupCompact {
-		op, serve = cleanupCompact, m.serveCompact
-	}
-	if len(request) != 9 || cleanupOp(request[0]) != op || wire.ReadOffset(request[1:]) < 0 {
+	if len(request) != 9 || cleanupOp(request[0]) < cleanupDelete || cleanupOp(request[0]) > cleanupRoll || wire.ReadOffset(request[1:]) < 0 {
 		return nil, wire.Malformed("invalid cleanup request of %d bytes", len(request))
 	}
 	if _, err := r.activeTerm(); err != nil {
 		return nil, err
+	}
+	serve := m.serveDelete
+	switch cleanupOp(request[0]) {
+	case cleanupCompact:
+		serve = m.serveCompact
+	case cleanupRoll:
+		rolled, err := m.serveRoll(ctx, r, wire.ReadOffset(request[1:]) == 1)
+		return wire.AppendOffset(nil, rolled), err
 	}
 	o, err := r.offsets(ctx, true)
 	if err != nil {
@@ -246,6 +254,21 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 			return target, request.ReadError(l.failure())
 		}
 	}
+}
+
+func (m *Manager) erasureStep() time.Duration { return m.cfg.EraseWithin / retention.ErasureSteps }
+
+// serveRoll starts a segment and returns 1. With ifDue, it does so only for a state machine whose commands are due
+// for erasure, and not again while the last caller may still be at work. Otherwise it wakes no partition.
+func (m *Manager) serveRoll(ctx context.Context, r *replica, ifDue bool) (storage.Offset, error) {
+	if ifDue {
+		step, last, now := m.erasureStep(), r.rolled.Load(), clock.System().Now()
+		age, err := r.part.CommandAge()
+		if step == 0 || age < step || last != nil && now.Sub(*last) < step/2 || !r.rolled.CompareAndSwap(last, &now) {
+			return 0, err
+		}
+	}
+	return 1, m.commit(ctx, r, r.part.RollEntry())
 }
 
 // commit proposes a control entry and waits for its result.

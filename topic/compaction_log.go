@@ -61,7 +61,10 @@ func (m *Manager) compactedLeaders() (all []compact.Partition) {
 func (l *compactedLog) policy() (compact.Policy, error) {
 	t, err := l.m.cfg.Meta.TopicByIncarnation(l.r.Incarnation)
 	c := &t.Config
-	return compact.Policy{Off: !c.Compact, TombstoneAge: c.TombstoneAge, MinLag: c.MinCompactionLag, MaxLag: c.MaxCompactionLag, RetainBytes: c.Retention.Bytes}, err
+	return compact.Policy{
+		Off: !c.Compact, TombstoneAge: c.TombstoneAge, MinLag: c.MinCompactionLag, MaxLag: c.MaxCompactionLag,
+		RetainBytes: c.Retention.Bytes, ErasureStep: l.m.erasureStep(),
+	}, err
 }
 
 func (l *compactedLog) Facts() (compact.Facts, error) {

@@ -105,6 +105,8 @@ type Config struct {
 	// DeleteGrace is how long a deleted topic can be undeleted, for DeleteTopic calls on this
 	// node without WithGrace: 1 s to 10 years. The default, 0, deletes at once.
 	DeleteGrace time.Duration
+	// EraseWithin is stele.Config.EraseWithin: 0, or 1 h to 10 years.
+	EraseWithin time.Duration
 	// NoBalance stops replicas from moving unless their node drains. By default they also move
 	// to nodes that join. The metadata leader's setting applies.
 	NoBalance bool
@@ -175,6 +177,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("topic: Config.StartupSweepWait is %v: want 1 s to 10 min", c.StartupSweepWait)
 	case c.DeleteGrace != 0 && (c.DeleteGrace < metastore.MinDeleteGrace || c.DeleteGrace > metastore.MaxDeleteGrace):
 		return fmt.Errorf("topic: Config.DeleteGrace is %v: want 0, or 1 s to 10 years", c.DeleteGrace)
+	case c.EraseWithin != 0 && (c.EraseWithin < time.Hour || c.EraseWithin > metastore.MaxDeleteGrace):
+		return fmt.Errorf("topic: Config.EraseWithin is %v: want 0, or 1 h to 10 years", c.EraseWithin)
 	case c.QuarantineGrace < 0 || c.QuarantineGrace > metastore.MaxDeleteGrace:
 		return fmt.Errorf("topic: Config.QuarantineGrace is %v: want 0 to 10 years", c.QuarantineGrace)
 	case c.SweepInterval < time.Second || c.SweepInterval > 24*time.Hour:

@@ -43,7 +43,7 @@ type extHost struct{ m *Manager }
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
 	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Problems: c.Problems, Rand: c.Rand, CallTimeout: c.CallTimeout,
-		Sender: h.m.sender, Admit: h.m.admission(), Propagator: h.m.propagator, Time: h.m.time}
+		Sender: h.m.sender, Admit: h.m.admission(), Propagator: h.m.propagator, Time: h.m.time, ErasureStep: h.m.erasureStep()}
 }
 
 func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {

@@ -311,7 +311,10 @@ func (m *Manager) startWorkers() {
 	m.running.Go(m.mover.Watch)
 	m.running.Go(m.time.Run)
 	m.running.Go(m.archiving.Run)
-	m.running.Go((&retention.Retainer{Env: m.env, Time: m.time, Partitions: m.retained}).Run)
+	m.running.Go((&retention.Retainer{Env: m.env, Time: m.time, Partitions: m.retained, ErasureStep: m.erasureStep()}).Run)
+	if c.EraseWithin > 0 {
+		m.running.Go(func() { retention.EraseJournal(m.env, m.erasureStep()) })
+	}
 	m.running.Go(func() { m.repairer.Scrub(c.VerifyInterval, c.VerifyBytesPerSecond) })
 	m.running.Go(collector.Run)
 }

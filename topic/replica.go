@@ -26,6 +26,7 @@ type replica struct {
 	m          *Manager
 	part       *partition.Partition
 	compaction atomic.Pointer[compactedLog] // nil unless the topic is or was compacted
+	rolled     atomic.Pointer[time.Time]    // when a state machine was last let erase its commands
 	deliveries cut.Gate                     // pauses deliveries to other partitions during a backup
 
 	// shut is set while the topic is not active. The replica then serves no reads or writes,

@@ -107,6 +107,12 @@ func (p retained) Replica() *local.Replica                      { return &p.r.Re
 func (p retained) Start() storage.Offset                        { return p.r.part.KnownStart() }
 func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.part.StampBefore(end) }
 
+func (p retained) RollEntry() []byte                                  { return p.r.part.RollEntry() }
+func (p retained) PayloadAge() (time.Duration, error)                 { return p.r.part.PayloadAge() }
+func (p retained) CommandAge() (time.Duration, error)                 { return p.r.part.CommandAge() }
+func (p retained) UncompactedAge() (time.Duration, error)             { return p.r.part.UncompactedAge() }
+func (p retained) RecordAge(at storage.Offset) (time.Duration, error) { return p.r.part.RecordAge(at) }
+
 func (p retained) Inspect() bool { return p.r.part.Inspect() }
 
 func (p retained) Compaction() (enabled, survivors bool) {

@@ -18,6 +18,23 @@ func (m *Manager) cleanupProblem(s *PartitionStatus) (_ problem.Problem, found b
 	return problem.Problem{}, false
 }
 
+// erasureProblem returns what a partition that this node leads should have erased, if anything.
+func (m *Manager) erasureProblem(s *PartitionStatus) (_ problem.Problem, found bool) {
+	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
+	if r == nil {
+		return problem.Problem{}, false
+	}
+	what := r.Unerased.Load()
+	if what == nil {
+		return problem.Problem{}, false
+	}
+	detail := fmt.Sprintf("topic %s: %s", s.Topic, *what)
+	if s.HeldBy != "" {
+		detail += fmt.Sprintf("; %s holds it from offset %d", s.HeldBy, s.HeldFrom)
+	}
+	return problem.ErasureLate.Of(problem.Subject{Topic: s.Topic}, detail), true
+}
+
 func (p retained) HeldStamp() (stamp int64, held bool) {
 	start := p.Start()
 	if p.r.part.KnownHold().Offset > start || start >= p.r.Group.Log().NextOffset() {

@@ -77,6 +77,15 @@ func (s stager) Trim(ctx context.Context, p ext.Partition, before storage.Offset
 	return err
 }
 
+func (s stager) Roll(ctx context.Context, p ext.Partition, ifDue bool) (bool, error) {
+	var condition storage.Offset
+	if ifDue {
+		condition = 1
+	}
+	rolled, err := s.m.requestCleanup(ctx, address{Incarnation: p.Incarnation, Partition: p.Index}, cleanupRoll, condition)
+	return rolled == 1, err
+}
+
 func (s stager) Load(ctx context.Context, p ext.Partition, c access.Chunk) error {
 	body := append(wire.AppendOffset(wire.AppendOffset(nil, c.From), c.To), c.Batches...)
 	_, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureLoad, Body: body, Idempotent: true})

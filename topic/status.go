@@ -174,6 +174,9 @@ func (m *Manager) report() (r status.Report) {
 			if p, found := m.cleanupProblem(&s); found {
 				r.Problems = append(r.Problems, p)
 			}
+			if p, found := m.erasureProblem(&s); found {
+				r.Problems = append(r.Problems, p)
+			}
 		case s.Leader != 0:
 			r.Following = append(r.Following, s.Group)
 		}

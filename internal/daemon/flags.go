@@ -62,6 +62,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	level := f.String("log", n.Level.String(), "`level` of the log: debug, info, warn or error")
 	f.BoolVar(&n.Audit, "audit", n.Audit, "log who changes or reads data through the API, at level info")
 	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace, "how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
+	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin, "how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")
 	f.StringVar(&c.Zone, "zone", c.Zone, "`name` of this node's rack or availability zone; replicas are spread over zones")
 	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute), "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second), "how long a clean stop may take before it becomes an abort")

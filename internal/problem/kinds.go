@@ -119,6 +119,10 @@ var (
 		Code: "retention_held", After: time.Minute, Title: "Topic {topic} must keep records that its retention would remove",
 		Advice: "Let the holder that the detail names catch up, or remove it. See `stele queues` and `stele attachments -topic {topic}`.",
 	}
+	ErasureLate = &Kind{
+		Code: "erasure_late", After: time.Minute, Title: "Deleted data may outlast EraseWithin",
+		Advice: "Remove the cause that the detail gives, such as a hold or a full disk. Give all members the same `-erase-within`. A state machine must be open on a member.",
+	}
 	CleanupFailing = &Kind{
 		Code: "cleanup_failing", After: time.Minute, Title: "Retention, compaction or snapshots of {topic} keep failing",
 		Advice: "Remove the cause that the detail gives. The log grows until then.",
@@ -222,11 +226,11 @@ var (
 	}
 	CertificateExpiring = &Kind{
 		Code: "certificate_expiring", OfClients: true, Title: "A certificate of node {node} expires soon",
-		Advice: "Renew the certificate that the detail names.",
+		Advice: "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node.",
 	}
 	CertificateExpired = &Kind{
 		Code: "certificate_expired", Critical: true, OfClients: true, Title: "A certificate of node {node} has expired",
-		Advice: "Renew the certificate that the detail names. Until then, new connections fail.",
+		Advice: "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node. Until then, new connections fail.",
 	}
 	CredentialsInvalid = &Kind{
 		Code: "credentials_invalid", OfClients: true, Title: "Node {node} cannot reload its certificates or secrets",
@@ -262,6 +266,7 @@ var Kinds = []*Kind{
 	MoveStuck,
 	RetentionHeld,
 	CleanupFailing,
+	ErasureLate,
 	DeliveryFailing,
 	ScheduledDiscarded,
 	AttachmentLost,

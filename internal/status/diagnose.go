@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -18,11 +19,30 @@ func Diagnose(s *Survey) (all []problem.Problem) {
 	if !anyReady {
 		all = append(all, problem.NoReadyNode.Of(problem.Subject{}, "The metadata may have no quorum. This is what "+s.Self+" can reach."))
 	}
+	all = append(all, erasureProblems(s.Members)...)
 	partitions := s.Partitions()
 	for i := range s.Topics {
 		all = append(all, topicProblems(&s.Topics[i], partitions)...)
 	}
 	return append(all, archiveProblems(s, partitions)...)
+}
+
+// erasureProblems names the members that erase less promptly than another, or not at all.
+func erasureProblems(members []Member) (all []problem.Problem) {
+	var strictest *Member
+	for i, m := range members {
+		if m.EraseWithin > 0 && (strictest == nil || m.EraseWithin < strictest.EraseWithin) {
+			strictest = &members[i]
+		}
+	}
+	for _, m := range members {
+		if strictest != nil && m.Readiness == ready && m.EraseWithin != strictest.EraseWithin {
+			detail := fmt.Sprintf("%s has EraseWithin %s, and %s has %s",
+				m.Name, units.FormatDuration(m.EraseWithin), strictest.Name, units.FormatDuration(strictest.EraseWithin))
+			all = append(all, problem.ErasureLate.Of(problem.Subject{Node: m.Name}, detail))
+		}
+	}
+	return all
 }
 
 func memberProblems(m *Member) (all []problem.Problem) {

@@ -4,6 +4,7 @@ package status
 
 import (
 	"context"
+	"time"
 
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
@@ -24,9 +25,10 @@ type Report struct {
 	Moves             []Move
 	Machines          []Machine `json:",omitempty"`
 	Quarantine        []Quarantine
-	Relays            []string `json:",omitempty"` // members through which it reaches others
-	Clients           int      `json:",omitempty"` // that are connected to it
-	Stop              Stop     `json:",omitempty"`
+	Relays            []string      `json:",omitempty"` // members through which it reaches others
+	Clients           int           `json:",omitempty"` // that are connected to it
+	Stop              Stop          `json:",omitempty"`
+	EraseWithin       time.Duration `json:",omitempty"`
 	// Problems are those of the node's components and of its clients.
 	Problems []problem.Problem `json:",omitempty"`
 }

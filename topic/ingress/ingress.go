@@ -78,7 +78,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	log := s.env.Logger.Named("ingress")
 	s.spool, err = spool.Open(spool.Config{
 		FS: cfg.FS, Dir: cfg.Dir, Limit: cmp.Or(cfg.MaxBytes, defaultMaxBytes), SegmentBytes: segmentBytes,
-		Clock: s.env.Clock, Logger: log, Rand: s.env.Rand, OnAppend: s.dispatcher.Wake,
+		Clock: s.env.Clock, Logger: log, Rand: s.env.Rand, OnAppend: s.dispatcher.Wake, ErasureStep: s.env.ErasureStep, Problems: s.env.Problems,
 	})
 	if err = cmp.Or(err, s.openGate(cfg)); err != nil {
 		return nil, fmt.Errorf("ingress: open: %w", err)
@@ -90,6 +90,9 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
 	copystate.Serve(host)
 	host.Archiving.ServeFlush(s.Flush)
+	if s.env.ErasureStep > 0 && s.spool.HasFiles() {
+		s.start()
+	}
 	targets, _ := s.spool.Targets()
 	for _, to := range targets {
 		s.start()

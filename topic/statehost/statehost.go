@@ -37,6 +37,9 @@ type Service struct{ stores *stores.Service }
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
 	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), schedulestate.Kind(memory), postponed.Kind(memory)}
+	if host := m.Internals(); cfg.FS != nil && host.Env().ErasureStep > 0 {
+		host.Go(func() { memory.Erase(host.Env(), cfg.FS, cfg.Dir) })
+	}
 	snapshotBytes := min(max(cfg.SegmentBytes/8, 1<<10), 8<<20)
 	return &Service{stores.NewService(m, stores.Config{
 		FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, ResultBytes: min(cfg.MemoryBytes, 8<<30) / 16, Kinds: kinds, Discard: memory.Discard,

@@ -39,6 +39,7 @@ var drills = slices.Concat(
 	membershipDrills,
 	partitionDrills,
 	storageDrills,
+	erasureDrills,
 	deliveryDrills,
 	restoredDrills,
 	rulesDrills,

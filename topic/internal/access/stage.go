@@ -21,6 +21,9 @@ type Loader interface {
 	// Trim deletes the records below an offset. A partition that is not compacted must be trimmed
 	// past its last gap in the offsets before it is published.
 	Trim(ctx context.Context, p ext.Partition, before storage.Offset) error
+	// Roll starts a segment, and reports whether it did. With ifDue, it does so only if the commands
+	// of a state machine are due for erasure. It needs cluster version 7.
+	Roll(ctx context.Context, p ext.Partition, ifDue bool) (bool, error)
 	// Import durably sets the state of a partition's queues or attachments, unless it has
 	// one. Its server starts after the topic is published. It needs cluster version 5.
 	Import(ctx context.Context, p ext.Partition, id ext.ID, state ext.Machine) error

@@ -218,6 +218,8 @@ type Env struct {
 	Propagator *trace.Propagator
 	// Time is the cluster's time, for durations that outlive a call.
 	Time *clustertime.Clock
+	// ErasureStep is how often each part erases deleted data, or 0. See package retention.
+	ErasureStep time.Duration
 }
 
 // A Host connects features to a node's partitions. It is safe for concurrent use.

@@ -34,6 +34,7 @@ type Replica struct {
 	Sums     Sums
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
 	HeldBack atomic.Bool            // a hold has kept records well beyond the retention, as of the last pass as leader
+	Unerased atomic.Pointer[string] // what this leader should have erased, or nil
 
 	relocating sync.Mutex
 }

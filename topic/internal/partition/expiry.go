@@ -43,6 +43,8 @@ type expiryState struct {
 	inspected bool  // lastStamp was read
 	lastStamp int64 // append time of the last uncorrected batch in the log as opened, or 0
 
+	payload payloadSearch
+
 	firstStamp int64          // append time of the first batch that has not expired
 	firstEnd   storage.Offset // end offset of that batch; 0 if unknown
 }
@@ -200,7 +202,7 @@ func (p *Partition) TrimDue() []byte {
 		}
 	}
 	if segments[n-1].Bytes >= commandSegment {
-		return batch.NewExpire(p.cfg.Incarnation, 0, true, p.cfg.Clock.Now())
+		return p.RollEntry()
 	}
 	return nil
 }

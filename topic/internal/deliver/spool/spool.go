@@ -12,11 +12,13 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
@@ -37,7 +39,7 @@ const (
 	topicShare = 0.75
 )
 
-// Config configures a Spool. All fields are required.
+// Config configures a Spool. All fields but the last two are required.
 type Config struct {
 	FS           storage.FS
 	Dir          string // created by the first append
@@ -47,6 +49,8 @@ type Config struct {
 	Logger       *zap.Logger
 	Rand         func() uint64
 	OnAppend     func(ext.Partition) // called when a target has a new durable item
+	ErasureStep  time.Duration       // how often delivered items are erased, or 0
+	Problems     *problem.List
 }
 
 // A Spool is an outbox.Store on disk. It is safe for concurrent use.

@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -38,13 +41,30 @@ type writer struct {
 
 // Run writes appended items and frees disk space until ctx ends.
 func (s *Spool) Run(ctx context.Context) {
+	late := s.cfg.Problems.Track(problem.ErasureLate)
+	defer late.End()
+	erase := make(chan struct{}, 1)
+	if s.cfg.ErasureStep > 0 {
+		var pacing sync.WaitGroup
+		defer pacing.Wait()
+		pacing.Go(func() {
+			for pause := time.Minute; clock.Sleep(ctx, s.cfg.Clock, pause, nil) == nil; pause = s.cfg.ErasureStep {
+				notify.Wake(erase)
+			}
+		})
+	}
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		appended, settled := s.appended.Wait(), s.settled.Wait()
 		writes, progress := len(s.mu.pending) > 0, len(s.mu.progress) > 0
 		s.mu.Unlock()
-		if !writes && !progress {
+		if len(erase) > 0 {
+			<-erase
+			s.erase(late)
+		} else if !writes && !progress {
 			select {
+			case <-erase:
+				s.erase(late)
 			case <-appended:
 			case <-settled:
 			case <-ctx.Done():
@@ -177,17 +197,10 @@ func syncDir(fs storage.FS, path string) error {
 // frame starts at most one. After a failure the next call tries again.
 func (s *Spool) clean() {
 	for seg := s.victim(); seg != nil; seg = s.victim() {
-		err := s.moveItems(seg)
-		if err == nil && seg.corrupt {
-			err = s.cfg.FS.Rename(seg.path, seg.path+corruptSuffix)
-		} else if err == nil {
-			err = s.cfg.FS.Remove(seg.path)
-		}
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := s.remove(seg); err != nil {
 			s.cfg.Logger.Debug("cannot remove an ingress file", zap.String("file", seg.path), zap.Error(err))
 			return
 		}
-		s.writer.segments = slices.DeleteFunc(s.writer.segments, func(o *segment) bool { return o == seg })
 		s.mu.Lock()
 		busy := len(s.mu.pending) > 0
 		s.mu.Unlock()
@@ -195,6 +208,21 @@ func (s *Spool) clean() {
 			return
 		}
 	}
+}
+
+// remove removes a segment other than the last, after moving its undelivered items.
+func (s *Spool) remove(seg *segment) error {
+	err := s.moveItems(seg)
+	if err == nil && seg.corrupt {
+		err = s.cfg.FS.Rename(seg.path, seg.path+corruptSuffix)
+	} else if err == nil {
+		err = s.cfg.FS.Remove(seg.path)
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	s.writer.segments = slices.DeleteFunc(s.writer.segments, func(o *segment) bool { return o == seg })
+	return nil
 }
 
 // victim returns a segment to remove: one without undelivered items or, once most of the spool

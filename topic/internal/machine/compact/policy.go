@@ -24,6 +24,7 @@ type Facts struct {
 	Hold        storage.Offset        // first offset that must not be removed
 	Young       storage.Offset        // number of offsets before End that are within MinLag
 	Wanted      storage.Offset        // offset up to which a caller has requested compaction
+	Erased      storage.Offset        // the log is known to have no record below it
 	Segments    []storage.SegmentInfo // of the log from entry Current.Begin on; see overBytes
 	LogBytes    int64                 // size of the log from entry Current.Begin on
 	Now, Oldest int64                 // Unix ms; Oldest is the first record's append time if no pass has finished
@@ -33,7 +34,8 @@ type Facts struct {
 type Policy struct {
 	Off                          bool // the topic is not compacted any more
 	TombstoneAge, MinLag, MaxLag time.Duration
-	RetainBytes                  int64 // 0 if there is no limit
+	ErasureStep                  time.Duration // 0 if erasure is off
+	RetainBytes                  int64         // 0 if there is no limit
 }
 
 // limit returns the offset up to which compaction may remove records.
@@ -102,7 +104,7 @@ func (f *Facts) horizon() storage.Offset {
 
 // due reports whether a compaction pass should begin. That is so on request, when the pass could
 // remove as many bytes as it must copy, or when it has any work and the last pass is older than
-// TombstoneAge, or than the shorter interval that MaxLag requires.
+// TombstoneAge, or than the shorter interval that MaxLag or erasure requires.
 func (f *Facts) due() bool {
 	clean, limit := max(f.Current.Clean, f.Start), f.limit()
 	if limit == 0 || limit < f.Current.Clean || f.Hold < f.Start || f.Start >= f.End {
@@ -120,6 +122,9 @@ func (f *Facts) due() bool {
 	}
 	// A time in the future is from a wrong clock and must not delay compaction.
 	age := f.Now - max(f.Finished, f.Oldest)
+	if f.ErasureStep > 0 && max(age, -age) > f.ErasureStep.Milliseconds() && (limit > clean || f.Start > f.Erased) {
+		return true
+	}
 	wait := f.TombstoneAge
 	if f.MaxLag > 0 {
 		wait = min(wait, f.MaxLag-f.MinLag)

@@ -30,6 +30,8 @@ type Job struct {
 	Wanted  atomic.Int64          // offset up to which a caller has requested compaction
 	Failure atomic.Pointer[error] // of the last attempt, or nil
 
+	starting, erased storage.Offset // the partition's start before the running pass, and before the last finished one
+
 	waitingFor   storage.Index // first entry of the pass that waits for followers
 	waitingSince time.Time
 	missing      storage.Index // entries that those followers lacked when they last advanced
@@ -74,6 +76,10 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	var f Facts
 	for more := true; more; {
 		if f, err = p.Facts(); err == nil {
+			f.Erased = p.erased
+			if f.Pending.Begin == 0 {
+				p.starting = f.Start
+			}
 			more, err = w.Limits.advance(w.Env.Life, p, &f)
 		}
 		if err != nil {
@@ -101,6 +107,7 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	}
 	if err == nil {
 		w.Passes.Add(1)
+		p.erased = p.starting
 	}
 	return 0, err
 }

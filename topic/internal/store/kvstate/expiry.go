@@ -2,6 +2,7 @@ package kvstate
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -16,8 +17,11 @@ const (
 	clockCheck = 10 * time.Second
 )
 
-// Run proposes the expiry of keys when one is due.
+// Run proposes the expiry of keys and of the history when it is due.
 func (s *store) Run(ctx context.Context) {
+	var aging sync.WaitGroup
+	defer aging.Wait()
+	aging.Go(func() { s.ageHistory(ctx) })
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
 		next := s.nextExpiry.Load()
 		if next == 0 {

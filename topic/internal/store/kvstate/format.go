@@ -13,7 +13,7 @@ import (
 // Times and durations are milliseconds. A stored expiry is in the steady time of package
 // clustertime, and one in a response is a Unix time.
 //
-//	command   version(1) | type(1) | history bytes | ops | for type 4, a time | for type 5, first | end
+//	command   version(1) | type(1) | history bytes | ops | for types 4 and 6, a time | for type 5, first | end
 //	op        action(1) | conditional(1) | revision | TTL | key | value
 //	request   version(1) | type(1) | first | end | limit | after | wait | for type 5, keys
 //	response  status(1) | revision | index | items
@@ -21,6 +21,7 @@ import (
 //
 // A command's result is a response. The database has these keys:
 //
+//	'a'                    version(1) | revision | time; from cluster version 7
 //	'h' | revision(8)      the items of a change
 //	'k' | key              an item, without its key
 //	'm'                    version(1) | revision | keys | floor | next expiry |
@@ -84,6 +85,10 @@ const (
 	// MaxBytes of keys and values. The result's Index is their number. With StatusMore, its item has
 	// the next key. It needs cluster version 6.
 	CommandDeleteRange CommandType = 5
+	// CommandAge trims the history up to where the last such command has marked it, and marks its
+	// end. It has no effect unless Now is the time of that mark, or 0 without one. It needs cluster
+	// version 7.
+	CommandAge CommandType = 6
 )
 
 // A Command is an entry of a store's log.
@@ -107,7 +112,7 @@ func (c Command) Encode() []byte {
 		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
 	}
 	switch c.Type {
-	case CommandExpireBy:
+	case CommandExpireBy, CommandAge:
 		b = appendUvarints(b, uint64(c.Now))
 	case CommandDeleteRange:
 		b = codec.AppendBytes(codec.AppendBytes(b, c.First), c.End)
@@ -119,7 +124,7 @@ func decodeCommand(b []byte) (Command, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	c := Command{Type: CommandType(d.Byte()), HistoryBytes: d.UvarintMax(MaxHistory)}
-	if c.Type < CommandCommit || c.Type > CommandDeleteRange || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
+	if c.Type < CommandCommit || c.Type > CommandAge || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
 		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
 	}
 	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
@@ -131,7 +136,7 @@ func decodeCommand(b []byte) (Command, error) {
 		}
 	}
 	switch c.Type {
-	case CommandExpireBy:
+	case CommandExpireBy, CommandAge:
 		c.Now = int64(d.UvarintMax(math.MaxInt64))
 	case CommandDeleteRange:
 		c.First, c.End = d.String(MaxKey), d.String(MaxKey)
@@ -274,6 +279,7 @@ func readItems(d *codec.Decoder) []Item {
 
 // The tables of the database.
 const (
+	tableAge     = 'a'
 	tableHistory = 'h'
 	tableKeys    = 'k'
 	tableMeta    = 'm'

@@ -190,6 +190,8 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 		})
 	case CommandDeleteRange:
 		r, err = pebblestore.Update(s.DB, func(b *pebblestore.Batch) (Response, error) { return t.deleteRange(b, c.First, c.End) })
+	case CommandAge:
+		r.Status, err = pebblestore.Update(s.DB, func(b *pebblestore.Batch) (Status, error) { return t.age(b, c.Now) })
 	case CommandConfigure:
 		s.meta.historyBytes = c.HistoryBytes
 	}

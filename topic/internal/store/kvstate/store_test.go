@@ -162,7 +162,9 @@ func FuzzFormats(f *testing.F) {
 	require.Equal(f, "0105000001610162", hex.EncodeToString(deleteRange))
 	getMany := Request{Type: RequestGetMany, Keys: []string{"a", "bc"}}.Encode()
 	require.Equal(f, "01050000000000020161026263", hex.EncodeToString(getMany))
-	for _, data := range [][]byte{command, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
+	age, mark := Command{Type: CommandAge, Now: 300}.Encode(), ageMark{5, 300}.encode()
+	require.Equal(f, "01060000ac02 0105ac02", fmt.Sprintf("%x %x", age, mark))
+	for _, data := range [][]byte{command, age, mark, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
 		f.Add(data)
 	}
 	offset := storage.Offset(4)
@@ -182,6 +184,9 @@ func FuzzFormats(f *testing.F) {
 		}
 		if r, err := DecodeResponse(data); err == nil {
 			require.Equal(t, data, r.encode())
+		}
+		if a, err := decodeAgeMark(data); err == nil {
+			require.Equal(t, data, a.encode())
 		}
 		if m, err := decodeMeta(data); err == nil {
 			require.Equal(t, data, m.encode())

@@ -26,7 +26,7 @@ func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte
 		return nil, nil, err
 	}
 	if size >= keepOwn {
-		own, err := m.openOwn(env)
+		own, err := m.openOwn(env, true)
 		return own, []byte{}, err
 	}
 	shared, err := m.acquire(env.FS, sharedDir(env.FS, env.Dir), env.Logger)
@@ -64,10 +64,14 @@ func filesOf(env stores.Env) (files []string, size int64, _ error) {
 }
 
 // openOwn opens a store's own database. Its memtables are smaller the more are open.
-func (m *Memory) openOwn(env stores.Env) (*engine, error) {
+func (m *Memory) openOwn(env stores.Env, stays bool) (*engine, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.openLocked(env.FS, env.Dir, env.Logger, max(m.memtable()/int64(m.engines+1), minMemtable))
+	e, err := m.openLocked(env.FS, env.Dir, env.Logger, max(m.memtable()/int64(m.engines+1), minMemtable))
+	if err == nil && stays {
+		m.own = append(m.own, e)
+	}
+	return e, err
 }
 
 // adopt durably copies a store's own database to the shared one, unless that has been done.
@@ -77,7 +81,7 @@ func (m *Memory) adopt(env stores.Env, shared *engine, prefix []byte) error {
 	if position, err := shared.position(prefix); err != nil {
 		return err
 	} else if position == nil {
-		own, err := m.openOwn(env)
+		own, err := m.openOwn(env, false)
 		if err != nil {
 			return err
 		}
@@ -113,7 +117,7 @@ func copyKeys(from, to *engine, prefix []byte) error {
 			return rest, errors.Join(r.err, b.err)
 		})
 		if err == nil {
-			err = to.guard.Run(func() error { return to.pebble.Apply(b.writes, pebble.NoSync) })
+			err = to.guard.Run(func() error { return to.apply(b.writes) })
 		}
 	}
 	return err

@@ -218,7 +218,7 @@ func (db *DB) Commit(position []byte) error {
 		if b.err != nil {
 			return b.err
 		}
-		return b.writes.Commit(pebble.NoSync)
+		return db.engine.apply(b.writes)
 	})
 }
 

@@ -2,10 +2,12 @@ package pebblestore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"io/fs"
+	"sync"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -35,6 +37,8 @@ type engine struct {
 	fs     storage.FS
 	dir    string
 	users  int // guarded by Memory.mu
+
+	writing sync.RWMutex // held exclusively by touch
 
 	life context.Context // ends at close
 	end  context.CancelFunc
@@ -120,7 +124,8 @@ func (e *engine) clear(prefix []byte) error {
 	}
 	size, err := e.pebble.EstimateDiskUsage(prefix, end)
 	if err == nil {
-		err = e.pebble.DeleteRange(prefix, end, pebble.NoSync)
+		b := new(pebble.Batch)
+		err = cmp.Or(b.DeleteRange(prefix, end, nil), e.apply(b))
 	}
 	if err == nil && size >= worthCompacting {
 		// Pebble would keep much of the range until there are other writes, as it does if this fails.

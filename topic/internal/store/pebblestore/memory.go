@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"io/fs"
+	"slices"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -32,6 +33,7 @@ type Memory struct {
 
 	mu      shortage.Mutex // held while a database is opened or closed
 	shared  *engine        // nil unless it has users
+	own     []*engine      // the open databases that stores keep for themselves
 	cache   *pebble.Cache  // nil unless engines > 0
 	engines int
 }
@@ -109,6 +111,7 @@ func (m *Memory) release(e *engine, flush bool) error {
 	if e == m.shared {
 		return m.closeSharedLocked(flush)
 	}
+	m.own = slices.DeleteFunc(m.own, func(o *engine) bool { return o == e })
 	return e.close(flush)
 }
 

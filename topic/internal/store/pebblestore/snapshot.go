@@ -110,7 +110,7 @@ func (db *DB) Restore(from io.Reader) error {
 				return b.err
 			}
 		}
-		if err := db.update(func() error { return db.engine.pebble.Apply(b.writes, pebble.NoSync) }); err != nil {
+		if err := db.update(func() error { return db.engine.apply(b.writes) }); err != nil {
 			return err
 		}
 	}

@@ -150,6 +150,7 @@ func (r *Replica[R]) beginService(ctx context.Context) (end func()) {
 	s := &service{life: life}
 	r.setService(s)
 	s.calls.Go(func() { r.takeSnapshots(life) })
+	s.calls.Go(func() { r.eraseLog(life) })
 	if r.serve != nil {
 		s.calls.Go(func() { r.site.Run(func() { r.serve(life) }) })
 	}

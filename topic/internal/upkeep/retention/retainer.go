@@ -41,6 +41,12 @@ type Partition interface {
 	// CommandBytes returns the size on disk of the commands among the entries in [from, to).
 	CommandBytes(from, to storage.Index) (int64, error)
 	LogStartEntry(storage.LogStart) []byte
+	// These are for erasure. Package partition documents them.
+	RollEntry() []byte
+	PayloadAge() (time.Duration, error)
+	CommandAge() (time.Duration, error)
+	UncompactedAge() (time.Duration, error)
+	RecordAge(storage.Offset) (time.Duration, error)
 	// Propose proposes an entry, waits for the outcome and logs a failure.
 	Propose(ctx context.Context, entry []byte)
 }
@@ -48,10 +54,12 @@ type Partition interface {
 // Retainer enforces retention on the partitions that this node leads, and triggers the
 // checkpoints that delete trimmed files. Its goroutine owns its fields.
 type Retainer struct {
-	Env        *local.Env
-	Time       *clustertime.Clock
-	Partitions func() []Partition // returns the open replicas
+	Env         *local.Env
+	Time        *clustertime.Clock
+	Partitions  func() []Partition // returns the open replicas
+	ErasureStep time.Duration      // 0 if erasure is off
 
+	audited  time.Time // when all leaders were last audited for erasure
 	rota     local.Rota[Partition]
 	stamps   map[segmentKey]int64       // cached append time of each segment's last record
 	sizes    map[segmentKey]commandSize // cached sizes of commands
@@ -103,6 +111,11 @@ func (rt *Retainer) pass(full bool) {
 	defer cancel()
 	var calls sync.WaitGroup
 	inspected := 0
+	erases := full && p.expires && rt.ErasureStep > 0
+	audits := erases && clock.System().Now().Sub(rt.audited) >= min(auditEvery, rt.ErasureStep/8)
+	if audits {
+		rt.audited = clock.System().Now()
+	}
 	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
 		r := part.Replica()
 		if rt.Env.Life.Err() != nil || !full && rt.Env.Replicas.Get(r.Address) != r {
@@ -118,9 +131,20 @@ func (rt *Retainer) pass(full bool) {
 		if !leads {
 			r.Retains.Store(nil)
 			r.HeldBack.Store(false)
+			r.Unerased.Store(nil)
 			return urgent
 		}
 		entries, why, oversized := rt.entriesDue(part, t.Config.Retention, &p)
+		if erases {
+			more, err := rt.eraseDue(part, t.Config)
+			entries = append(entries, more...)
+			if err != nil {
+				why = err.Error()
+			}
+		}
+		if audits || erases && r.Unerased.Load() != nil {
+			rt.audit(part, &t)
+		}
 		if why != "" || full {
 			r.NoteRetention(why)
 		}

@@ -99,12 +99,18 @@ func passed(segments []storage.SegmentInfo, since int64, stampOf func(i int) (st
 	return n
 }
 
-// expiredSegments returns how many leading segments can be removed when records
-// below start have expired. It is 0 unless that removes a record.
-func expiredSegments(segments []storage.SegmentInfo, start storage.Offset) (n int) {
+// segmentsBelow returns how many leading segments have no record from start on. The last segment always stays.
+func segmentsBelow(segments []storage.SegmentInfo, start storage.Offset) (n int) {
 	for n+1 < len(segments) && segments[n+1].Offset <= start {
 		n++
 	}
+	return n
+}
+
+// expiredSegments returns how many leading segments can be removed when records
+// below start have expired. It is 0 unless that removes a record.
+func expiredSegments(segments []storage.SegmentInfo, start storage.Offset) int {
+	n := segmentsBelow(segments, start)
 	if n > 0 && segments[n].Offset == segments[0].Offset {
 		return 0
 	}

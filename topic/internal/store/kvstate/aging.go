@@ -1,0 +1,84 @@
+package kvstate
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
+)
+
+// An ageMark is the end of the history at the last CommandAge. It is zero if that left no history.
+type ageMark struct {
+	revision uint64
+	stamp    int64
+}
+
+func (a ageMark) encode() []byte { return appendUvarints([]byte{version}, a.revision, uint64(a.stamp)) }
+
+func decodeAgeMark(b []byte) (ageMark, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	a := ageMark{d.Uvarint(), int64(d.UvarintMax(math.MaxInt64))}
+	return a, d.End()
+}
+
+func readAgeMark(r *pebblestore.Reader) (ageMark, error) {
+	b := r.Get([]byte{tableAge})
+	if b == nil {
+		return ageMark{}, nil
+	}
+	a, err := decodeAgeMark(b)
+	return a, damaged(err)
+}
+
+// age applies a CommandAge, unless another has come first.
+func (t *change) age(b *pebblestore.Batch, seen int64) (Status, error) {
+	m := &t.s.meta
+	mark, err := readAgeMark(&b.Reader)
+	if err != nil || mark.stamp != seen {
+		return StatusConflict, err
+	}
+	if mark.revision > m.floor {
+		b.DeleteRange(historyKey(m.floor+1), historyKey(mark.revision+1))
+		m.floor = mark.revision
+		m.marks = slices.DeleteFunc(m.marks, func(end uint64) bool { return end <= m.floor })
+	}
+	t.s.traces.endPart(m.revision, m.floor)
+	if m.floor < m.revision {
+		b.Set([]byte{tableAge}, ageMark{m.revision, max(t.now, 1)}.encode())
+	} else {
+		b.Delete([]byte{tableAge})
+	}
+	return StatusOK, nil
+}
+
+// ageHistory proposes a CommandAge once per step of erasure, while there is history.
+func (s *store) ageHistory(ctx context.Context) {
+	rsm.ErasurePolls(ctx, &s.env.Env, func() {
+		if clock.Sleep(ctx, s.env.Clock, s.env.Standby(), nil) != nil {
+			return
+		}
+		due, _ := pebblestore.View(s.DB, s.ageDue) // a failed database stops the store
+		if due != nil {
+			_, _ = s.env.Handle.Propose(ctx, due.Encode()) // the next poll repeats it
+		}
+	})
+}
+
+// ageDue returns the command to propose, or nil.
+func (s *store) ageDue(r *pebblestore.Reader) (*Command, error) {
+	m, err := readMeta(r)
+	if err != nil || m.floor == m.revision {
+		return nil, err
+	}
+	mark, err := readAgeMark(r)
+	if err != nil || mark.stamp != 0 && s.time.Now().Sub(time.UnixMilli(mark.stamp)).Abs() < s.env.ErasureStep {
+		return nil, err
+	}
+	return &Command{Type: CommandAge, Now: mark.stamp}, nil
+}

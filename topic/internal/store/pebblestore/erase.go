@@ -1,0 +1,155 @@
+package pebblestore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+const (
+	// rewrittenFile, in a database's directory, has the Unix time of the last rewrite in decimal. It is a hint:
+	// without it, or with any other contents, the next rewrite is due.
+	rewrittenFile = "REWRITTEN"
+	// rewriteBytes is how much of a database is rewritten at once. Other compactions run in between.
+	rewriteBytes = 128 << 20
+)
+
+// Erase rewrites each database once per step of erasure, until the node closes. dir holds the stores' directories.
+func (m *Memory) Erase(env ext.Env, fs storage.FS, dir string) {
+	late := env.Problems.Track(problem.ErasureLate)
+	defer late.End()
+	for pause := 30 * time.Second; clock.Sleep(env.Life, env.Clock, pause, nil) == nil; pause = time.Minute {
+		engines, err := m.acquireAll(env, fs, dir)
+		for _, e := range engines {
+			err = errors.Join(err, e.rewriteIfDue(env), m.release(e, env.Life.Err() != nil))
+		}
+		if err != nil {
+			late.Fail(problem.Subject{}, fmt.Errorf("the database of the stores cannot be rewritten: %w", err))
+		} else {
+			late.End()
+		}
+	}
+}
+
+// acquireAll returns the open databases. It opens the shared one, which may be left from stores that have gone.
+func (m *Memory) acquireAll(env ext.Env, fs storage.FS, dir string) (all []*engine, err error) {
+	shared := sharedDir(fs, fs.PathJoin(dir, "store"))
+	if _, missing := fs.Stat(shared); missing == nil {
+		e, err := m.acquire(fs, shared, env.Logger)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, e)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, e := range m.own {
+		e.users++
+		all = append(all, e)
+	}
+	return all, nil
+}
+
+func (e *engine) rewriteIfDue(env ext.Env) error {
+	path := e.fs.PathJoin(e.dir, rewrittenFile)
+	began := clock.System().Now()
+	if began.Sub(e.rewritten(path)).Abs() < env.ErasureStep {
+		return nil
+	}
+	if err := e.guard.Run(e.pebble.Flush); err != nil {
+		return err
+	}
+	for from := []byte{}; from != nil; {
+		var err error
+		if from, err = pebbledb.Query(e.guard, func() ([]byte, error) { return e.rewrite(env, from) }); err != nil {
+			return err
+		}
+	}
+	f, err := e.fs.Create(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(f, began.Unix())
+	return errors.Join(err, f.Close())
+}
+
+// rewritten returns the time in rewrittenFile, or the zero time.
+func (e *engine) rewritten(path string) time.Time {
+	f, err := e.fs.Open(path)
+	if err != nil {
+		return time.Time{}
+	}
+	defer f.Close()
+	var seconds int64
+	if _, err := fmt.Fscanln(f, &seconds); err != nil {
+		return time.Time{}
+	}
+	return time.Unix(seconds, 0)
+}
+
+// rewrite compacts the next tables with keys from the given one on, and returns where to go on, or nil.
+func (e *engine) rewrite(env ext.Env, from []byte) (next []byte, _ error) {
+	levels, err := e.pebble.SSTables()
+	if err != nil {
+		return nil, err
+	}
+	firsts, end, size := nextTables(slices.Concat(levels...), from)
+	if end == nil {
+		return nil, nil
+	}
+	if disk, err := e.fs.GetDiskUsage(e.dir); err == nil && disk.AvailBytes < 2*size {
+		return nil, fmt.Errorf("it needs %d MiB of free disk space", 2*size>>20+1)
+	}
+	// Compact leaves a table of the last level alone unless a newer one overlaps it.
+	for _, key := range firsts {
+		if err := e.touch(key); err != nil {
+			return nil, err
+		}
+	}
+	return end, e.pebble.Compact(env.Life, from, end, false)
+}
+
+// nextTables chooses about rewriteBytes of the tables that have keys from the given one on. It returns their first
+// such keys, the end of the range to compact, and their size.
+func nextTables(tables []pebble.SSTableInfo, from []byte) (firsts [][]byte, end []byte, size uint64) {
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
+	for _, t := range tables {
+		if bytes.Compare(t.Largest.UserKey, from) >= 0 && size < rewriteBytes {
+			firsts = append(firsts, slices.MaxFunc([][]byte{t.Smallest.UserKey, from}, bytes.Compare))
+			end, size = append(slices.Clone(t.Largest.UserKey), 0), size+t.Size
+		}
+	}
+	return firsts, end, size
+}
+
+// touch writes a key's current value again, or its absence.
+func (e *engine) touch(key []byte) error {
+	e.writing.Lock()
+	defer e.writing.Unlock()
+	value, closer, err := e.pebble.Get(key)
+	if errors.Is(err, pebble.ErrNotFound) {
+		return e.pebble.Delete(key, pebble.NoSync)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(e.pebble.Set(key, value, pebble.NoSync), closer.Close())
+}
+
+// apply commits a batch without a sync. All writes but those of touch go through it.
+func (e *engine) apply(b *pebble.Batch) error {
+	e.writing.RLock()
+	defer e.writing.RUnlock()
+	return e.pebble.Apply(b, pebble.NoSync)
+}

@@ -1,0 +1,55 @@
+package pebblestore
+
+import (
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// A snapshot keeps an old value in a table of the last level, which no compaction would choose again.
+func TestRewriteDropsWhatASnapshotHasKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const secret = "Zq8#xV1!pL5&mT3^"
+		n := newNode(t, simfs.New(1))
+		f, env := n.open("s"), ext.Env{Life: t.Context(), ErasureStep: time.Hour}
+		defer f.Close()
+		rewrite := func() (found bool) {
+			require.NoError(t, f.engine.rewriteIfDue(env))
+			synctest.Wait()
+			names, err := n.fs.List(f.engine.dir)
+			require.NoError(t, err)
+			for _, name := range names {
+				if strings.HasSuffix(name, ".sst") {
+					file, err := n.fs.Open(n.fs.PathJoin(f.engine.dir, name))
+					require.NoError(t, err)
+					data, err := io.ReadAll(file)
+					require.NoError(t, err)
+					require.NoError(t, file.Close())
+					found = found || strings.Contains(string(data), secret)
+				}
+			}
+			return found
+		}
+		f.fill(1, secret)
+		require.NoError(t, f.Commit([]byte("1")))
+		held, err := f.Snapshot()
+		require.NoError(t, err)
+		f.fill(1, "s")
+		require.NoError(t, f.Commit([]byte("1")))
+		require.True(t, rewrite())
+		require.NoError(t, held.(io.Closer).Close())
+		require.True(t, rewrite(), "it is not due yet")
+		time.Sleep(time.Hour)
+		require.False(t, rewrite())
+		value, err := f.Get([]byte("k0000"))
+		require.NoError(t, err)
+		require.Equal(t, "s", string(value))
+	})
+}

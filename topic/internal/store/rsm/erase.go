@@ -1,0 +1,41 @@
+package rsm
+
+import (
+	"context"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// ErasurePolls calls check soon after a start and then several times per step of erasure, while the cluster's
+// version allows it, until ctx ends. It returns at once if erasure is off.
+func ErasurePolls(ctx context.Context, env *ext.Env, check func()) {
+	for pause := 30 * time.Second; env.ErasureStep > 0 && clock.Sleep(ctx, env.Clock, pause, nil) == nil; {
+		if env.Meta.ClusterVersion() >= ext.Version7 {
+			check()
+		}
+		pause = min(env.ErasureStep/8, 10*time.Minute)
+	}
+}
+
+// eraseLog replaces old commands and snapshots by new snapshots. The leader of the commands decides when, lets one
+// replica at a time do it, and reports it if that keeps failing.
+func (r *Replica[R]) eraseLog(ctx context.Context) {
+	l := r.log
+	ErasurePolls(ctx, &l.env, func() {
+		due, err := l.host.Loader.Roll(ctx, l.partition(commands), true)
+		if due {
+			_, err = l.host.Loader.Roll(ctx, l.partition(snapshots), false)
+		}
+		// The log is trimmed to the snapshot before the last, which must be in the new segments too.
+		for i := 0; due && err == nil && i < 2; i++ {
+			err = r.Snapshot(ctx)
+		}
+		if due && err != nil && ctx.Err() == nil {
+			r.logger.Warn("cannot erase old commands; trying again later", zap.Error(err))
+		}
+	})
+}
