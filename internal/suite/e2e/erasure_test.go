@@ -147,9 +147,15 @@ func (e *erasure) plant() (remove func()) {
 	e.ok(node.Accept(ctx, "aged", e.record("accepted", "")))
 	transactor, err := node.NewTransactor(ctx, stele.TransactorConfig{})
 	require.NoError(e.T, err)
-	tx := transactor.Begin()
-	require.NoError(e.T, tx.Produce(ctx, "aged", e.record("transaction", "")))
-	require.NoError(e.T, tx.Commit(ctx))
+	large := e.record("transaction", "")
+	large.Key = make([]byte, 900<<10) // so that a snapshot of the coordinator has the output
+	_, _ = e.random.Read(large.Key)
+	for range 5 {
+		tx := transactor.Begin()
+		require.NoError(e.T, tx.Produce(ctx, "aged", large))
+		require.NoError(e.T, tx.Commit(ctx))
+		e.Sleep(time.Second)
+	}
 
 	e.ok(e.store.Commit(ctx, kv.Put("deleted", e.value("deleted key")), kv.Put("replaced", e.value("replaced key")),
 		kv.Put("expires", e.value("expired key")).WithTTL(erasureAge), kv.Put("kept", e.value("kept key"))))
