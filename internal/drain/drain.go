@@ -3,11 +3,15 @@ package drain
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 )
+
+// ErrHeld is the error of a call that a Gate did not admit. It says nothing about the call's record.
+var ErrHeld = fmt.Errorf("the worker is stopping: %w", context.Canceled)
 
 // A Gate admits calls of handlers. It is safe for concurrent use.
 type Gate struct {
@@ -33,11 +37,11 @@ func Run(stop context.Context, c clock.Clock, grace time.Duration, loop func(con
 }
 
 // Call calls handler and returns its error. If the loop is stopping, it instead waits for ctx,
-// which must derive from the loop's context, and returns its error.
+// which must derive from the loop's context, and returns ErrHeld.
 func (g *Gate) Call(ctx context.Context, handler func() error) error {
 	if !g.add(1) {
 		<-ctx.Done()
-		return ctx.Err()
+		return ErrHeld
 	}
 	defer g.add(-1)
 	return handler()

@@ -5,6 +5,7 @@ package hostcall
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/bits"
 	"sync/atomic"
@@ -89,6 +90,19 @@ func (s *Site) Do(f func() error) (err error) {
 	defer s.recoverInto(&err)
 	return f()
 }
+
+// DoApart is Do on a goroutine of its own, so that a call of runtime.Goexit is an error too.
+func (s *Site) DoApart(f func() error) error {
+	result := make(chan error, 1)
+	go func() {
+		err := errGoexit
+		defer func() { result <- err }()
+		err = s.Do(f)
+	}()
+	return <-result
+}
+
+var errGoexit = errors.New("the function ended its goroutine")
 
 // Run is Do for a function that cannot report an error.
 func (s *Site) Run(f func()) {

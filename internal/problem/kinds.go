@@ -190,6 +190,11 @@ var (
 		Title:  "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
 		Advice: "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group seek -group {group} -topic {topic} -partition {partition} -to {next}`.",
 	}
+	ConsumerHung = &Kind{
+		Code: "consumer_hung", Critical: true, OfClients: true,
+		Title:  "The handler of group {group} on node {node} has not returned from offset {offset} of partition {partition} of {topic}",
+		Advice: "Restart that process, and make the handler return when its context ends. The record becomes a dead letter.",
+	}
 	PartitionBlocked = &Kind{
 		Code: "partition_blocked", Critical: true, OfClients: true,
 		Title:  "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
@@ -288,6 +293,7 @@ var Kinds = []*Kind{
 	WorkerFailing,
 	HandleStale,
 	RecordFailing,
+	ConsumerHung,
 	PartitionBlocked,
 	RecurrenceUnknown,
 	JobsWaiting,

@@ -41,6 +41,7 @@ type claim struct {
 	committed, processed, delivered ext.Position // in ascending order
 
 	failing, blocked obstacle // a record whose handler fails, and one that was removed
+	unlettered       obstacle // one whose dead letter cannot be appended
 }
 
 func (k *claim) owned() bool { return k.life.Err() == nil }

@@ -38,6 +38,10 @@ type dispatcher struct {
 	waiting   int // postponed tasks that are yet to arrive on recovered
 	recovered chan *task
 	due       []*task // have arrived, and wait for a free handler
+
+	hung      int // of the running calls, those whose tasks have gone on without them
+	unsettled int // such tasks that are not settled yet
+	returned  chan struct{}
 }
 
 // A window is the records of a claim from the first unfinished one on. It exists while
@@ -70,6 +74,7 @@ type task struct {
 	// Set by the handler's goroutine.
 	processed bool
 	err       error
+	hung      bool
 
 	done     bool // processed, as the dispatcher has seen
 	attempts int  // that failed
@@ -79,7 +84,7 @@ type task struct {
 func (run runner) concurrently(ctx context.Context) error {
 	d := dispatcher{
 		runner: run, ctx: ctx, windows: map[*claim]*window{}, tails: map[taskKey]*task{},
-		finished: make(chan *task, run.cfg.Concurrency), recovered: make(chan *task),
+		finished: make(chan *task, run.cfg.Concurrency), recovered: make(chan *task), returned: make(chan struct{}),
 	}
 	for d.err == nil {
 		d.step()
@@ -92,9 +97,7 @@ func (run runner) concurrently(ctx context.Context) error {
 
 // step takes a record, or waits for an event.
 func (d *dispatcher) step() {
-	if len(d.due) > 0 && d.running < d.cfg.Concurrency {
-		t := d.due[0]
-		d.due = d.due[1:]
+	if t := d.takeDue(); t != nil {
 		d.resume(t)
 		return
 	}
@@ -122,6 +125,9 @@ func (d *dispatcher) step() {
 		d.finish(t)
 	case t := <-d.recovered:
 		d.waiting, d.due = d.waiting-1, append(d.due, t)
+	case <-d.returned:
+		d.running, d.hung = d.running-1, d.hung-1
+		d.comeBack()
 	case <-revoke:
 		d.endRetries()
 		d.err = cmp.Or(d.err, d.revoke(d.ctx))
@@ -131,6 +137,18 @@ func (d *dispatcher) step() {
 	case <-closed:
 		d.err = interrupted(d.ctx, d.open)
 	}
+}
+
+// takeDue returns a task that can be resumed now, or nil.
+func (d *dispatcher) takeDue() *task {
+	for i, t := range d.due {
+		if d.running < d.cfg.Concurrency || d.hung > 0 && t.over() {
+			d.due[i] = d.due[0]
+			d.due = d.due[1:]
+			return t
+		}
+	}
+	return nil
 }
 
 func (d *dispatcher) add(t *task) {
@@ -176,29 +194,43 @@ func (d *dispatcher) startLocked(t *task) {
 			w.limit = min(w.limit, w.started)
 		}
 		if k.owned() && d.ctx.Err() == nil && t.record.Offset < w.limit {
+			d.updateLocked(k, w)
+			if d.running == d.cfg.Concurrency { // the call before it hangs
+				d.due = append(d.due, t)
+				return
+			}
 			w.started = max(w.started, t.record.Offset)
 			d.running++
-			d.updateLocked(k, w)
-			go d.work(t)
+			if d.letters != nil && d.cfg.ProcessTimeout != 0 {
+				go d.watch(t)
+			} else {
+				go d.work(t, d.finished)
+			}
 			return
 		}
 	}
 }
 
-func (d *dispatcher) work(t *task) {
+func (d *dispatcher) work(t *task, finished chan<- *task) {
 	returned := false
 	defer func() {
 		if !returned {
 			t.err = t.record.failed(errGoexit)
+			t.record.claim.handled.Failed.Add(1)
+			d.reportFailure(d.site, &t.record, errGoexit)
 		}
-		d.finished <- t
+		finished <- t
 	}()
 	t.processed, t.err = d.call(t.window.ctx, &t.record)
 	returned = true
 }
 
 func (d *dispatcher) finish(t *task) {
-	d.running--
+	if t.hung {
+		d.hung, d.unsettled = d.hung+1, d.unsettled+1
+	} else {
+		d.running--
+	}
 	if !d.postpone(t) {
 		d.settle(t)
 	}
@@ -207,13 +239,18 @@ func (d *dispatcher) finish(t *task) {
 // settle accounts for the last attempt of a task, and starts the next one with its key.
 func (d *dispatcher) settle(t *task) {
 	d.err = cmp.Or(d.err, t.err)
+	if t.hung {
+		d.unsettled--
+	}
 	if t.done = t.processed; !t.done {
 		t.window.limit = min(t.window.limit, t.record.Offset)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if failing := &t.record.claim.failing; t.done && failing.offset == t.record.Offset {
-		failing.end() // even if earlier records are still in their handlers
+	for _, o := range [...]*obstacle{&t.record.claim.failing, &t.record.claim.unlettered} {
+		if t.done && o.offset == t.record.Offset {
+			o.end() // even if earlier records are still in their handlers
+		}
 	}
 	d.startLocked(d.retireLocked(t))
 }

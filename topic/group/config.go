@@ -38,6 +38,9 @@ type Config struct {
 	// offsets, and one that is created later is consumed from its start. At least one
 	// topic must remain. By default, a deletion ends the consumer.
 	SkipDeleted bool
+	// SkipRedriven passes over the records that a queue's Redrive appends to its topic, also in child topics.
+	// They repeat earlier records, and have the header stele-redrive. By default they are delivered.
+	SkipRedriven bool
 
 	// AutoCommit makes each Poll treat the records of earlier polls as processed and
 	// commit them in the background. Run always commits.
@@ -69,7 +72,7 @@ type Config struct {
 	MaxAttempts int
 	// DeadLetter names another existing topic that is not compacted. Its partition 0 receives
 	// each exhausted record at least once, as from a producer, and the group then moves on.
-	// If the topic refuses the record, Run fails.
+	// While the topic is missing or refuses the record, only that record's partition waits.
 	DeadLetter string
 	// ResumeOnRevoke ends the pause of a single partition when the consumer loses it, as Kafka's
 	// clients do. Pausing a partition that the consumer does not own then has no effect. By
@@ -93,6 +96,10 @@ type Config struct {
 	// successful Poll to the next, from 10 ms to 24 h. When it passes, the consumer leaves
 	// the group as for IdleTimeout and cancels the handler's context. Once the handler has
 	// returned, Run fails with ErrProcessTimeout.
+	//
+	// With DeadLetter, Run instead cancels the context and counts a failed attempt. If the handler
+	// has not returned after a further RevokeTimeout, its record is dead-lettered at once. The
+	// consumer leaves the group while all of its Concurrency is taken by such calls.
 	ProcessTimeout time.Duration
 	// OnRevoke, if not nil, is called by Poll, Run and Close before partitions are
 	// given up, and may commit. If lost is true, they are already gone and commits
@@ -125,7 +132,7 @@ func (c *Config) persists() bool { return c.retries() && (c.MaxAttempts == 0 || 
 // exhausted reports whether a record has had its last attempt. Without a limit it never has: it
 // can be neither set aside nor skipped, and ending Run would only stop the other partitions too.
 func (c *Config) exhausted(f failure) bool {
-	return c.MaxAttempts != 0 && (f.permanent || f.attempts >= c.MaxAttempts)
+	return c.MaxAttempts != 0 && (f.permanent || f.hung || f.attempts >= c.MaxAttempts)
 }
 
 func (c *Config) checkRetries() error {

@@ -94,7 +94,7 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 	c.client.timeout = min(2*cfg.SessionTimeout/heartbeatsPerSession, s.env.CallTimeout)
 	c.mu.claims, c.mu.lost, c.mu.except = map[ext.Partition]*claim{}, map[topic.TopicPartition]bool{}, map[topic.TopicPartition]bool{}
 	if cfg.DeadLetter != "" {
-		if c.letters, err = s.openDeadLetter(ctx, cfg.DeadLetter); err != nil {
+		if c.letters, err = c.openDeadLetter(ctx); err != nil {
 			return nil, err
 		}
 	}

@@ -33,7 +33,11 @@ func (o *obstacle) report(k *claim, kind *problem.Kind, offset storage.Offset, e
 		})
 	}
 	o.present, o.offset = true, offset
-	o.tracker.Fail(problem.Subject{Group: c.cfg.Group, Topic: k.topic.Name, HasRecord: true, Partition: k.index, Offset: int64(offset)}, err)
+	o.tracker.Fail(k.subject(offset), err)
+}
+
+func (k *claim) subject(offset storage.Offset) problem.Subject {
+	return problem.Subject{Group: k.consumer.cfg.Group, Topic: k.topic.Name, HasRecord: true, Partition: k.index, Offset: int64(offset)}
 }
 
 func (o *obstacle) end() {

@@ -11,8 +11,9 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
@@ -25,26 +26,51 @@ import (
 // stallPause is the interval at which a partition whose records were removed is reported again.
 const stallPause = time.Minute
 
+// The pause between attempts to append a dead letter grows from firstLetterPause to lastLetterPause.
+const (
+	firstLetterPause = 100 * time.Millisecond
+	lastLetterPause  = 10 * time.Second
+)
+
 // A failure is the latest error of a record's handler.
 type failure struct {
 	cause     error
 	attempts  int
+	delay     time.Duration // before the next attempt
 	permanent bool
+	snoozed   bool // it does not count as an attempt
+	hung      bool // the call has not returned
 }
 
-// openDeadLetter checks the dead-letter topic and returns a producer for it.
-func (s *Service) openDeadLetter(ctx context.Context, name string) (*topic.Producer, error) {
-	found, err := s.source.Topics(ctx, name)
-	if err == nil {
-		err = cmp.Or(admit.Topic(&found[0]), admit.Ordinary(ctx, s.env.Meta, name))
+// openDeadLetter checks the dead-letter topic and returns a producer for it. Only a new group needs the
+// topic to exist, so that a restart stops no more partitions than the topic's deletion did.
+func (c *Consumer) openDeadLetter(ctx context.Context) (*topic.Producer, error) {
+	err := c.checkDeadLetter(ctx)
+	if errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, topic.ErrTopicDeleted) {
+		if g, _ := c.client.summary(ctx); g != nil {
+			c.log.Warn("consumer has no dead-letter topic; a partition that needs it will wait", zap.Error(err))
+			err = nil
+		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("dead-letter topic: %w", err)
+		return nil, err
+	}
+	return c.service.topics.NewProducer(topic.ProducerConfig{})
+}
+
+func (c *Consumer) checkDeadLetter(ctx context.Context) error {
+	name := c.cfg.DeadLetter
+	found, err := c.service.source.Topics(ctx, name)
+	if err == nil {
+		err = cmp.Or(admit.Topic(&found[0]), admit.Ordinary(ctx, c.service.env.Meta, name))
+	}
+	if err != nil {
+		return fmt.Errorf("dead-letter topic: %w", err)
 	}
 	if found[0].Config.Compact { // it would drop letters with equal keys
-		return nil, invalid("ConsumerConfig.DeadLetter", name, "a topic that is not compacted")
+		return invalid("ConsumerConfig.DeadLetter", name, "a topic that is not compacted")
 	}
-	return s.topics.NewProducer(topic.ProducerConfig{})
+	return nil
 }
 
 // closeDeadLetter abandons the letters in flight. Their records are not committed.
@@ -54,15 +80,38 @@ func (c *Consumer) closeDeadLetter() {
 	}
 }
 
-// postpone takes over a task whose handler has returned, if it is to be retried or dead-lettered.
-func (d *dispatcher) postpone(t *task) bool {
-	failed, ok := errors.AsType[*RecordError](t.err)
-	if !ok || !d.cfg.retries() || d.err != nil || d.ctx.Err() != nil || failed.Err == ErrProcessTimeout || failed.Err == errGoexit {
+// mayRetry reports whether an error of a call counts as a failed attempt, rather than ending Run.
+func (d *dispatcher) mayRetry(cause error) bool {
+	if !d.cfg.retries() || d.err != nil || d.ctx.Err() != nil || cause == drain.ErrHeld {
 		return false
 	}
-	t.attempts++
-	f := failure{cause: failed.Err, attempts: t.attempts}
-	d.site.Run(func() { f.permanent = errors.Is(f.cause, deadletter.ErrPermanent) }) // the error's methods are the host's code
+	return d.letters != nil || cause != ErrProcessTimeout && cause != errGoexit
+}
+
+// judge counts a failed attempt of t.
+func (d *dispatcher) judge(t *task, cause error) failure {
+	f := failure{cause: cause, hung: t.hung}
+	f.delay = backoff.Attempt(t.attempts+1, d.cfg.RetryDelay, d.cfg.MaxRetryDelay, d.service.env.Rand())
+	d.site.Run(func() { // the error's methods are the host's code
+		f.permanent = errors.Is(cause, deadletter.ErrPermanent)
+		if p, ok := errors.AsType[deadletter.Postponement](cause); ok && !f.permanent {
+			f.delay, f.snoozed = p.Postpone()
+		}
+	})
+	if !f.snoozed {
+		t.attempts++
+	}
+	f.attempts = t.attempts
+	return f
+}
+
+// postpone takes over a task whose call has ended, if it is to be retried or dead-lettered.
+func (d *dispatcher) postpone(t *task) bool {
+	failed, ok := errors.AsType[*RecordError](t.err)
+	if !ok || !d.mayRetry(failed.Err) {
+		return false
+	}
+	f := d.judge(t, failed.Err)
 	if d.cfg.exhausted(f) && d.letters == nil {
 		return false
 	}
@@ -82,30 +131,43 @@ func (d *dispatcher) postpone(t *task) bool {
 	d.mu.Unlock()
 	d.waiting++
 	go func(ctx context.Context) {
-		t.processed, t.err = d.afterFailure(ctx, &t.record, f)
+		t.processed, t.err = d.afterFailure(ctx, &t.record, f), nil
 		d.recovered <- t
 	}(w.patience)
 	return true
 }
 
-// afterFailure appends the dead letter of r and reports true, or waits until the next attempt is due. It
-// returns an error if Run has to end.
-func (run runner) afterFailure(ctx context.Context, r *Record, f failure) (processed bool, err error) {
-	env := &run.service.env
+// afterFailure appends the dead letter of r and reports true, or waits until the next attempt is due.
+func (run runner) afterFailure(ctx context.Context, r *Record, f failure) (processed bool) {
 	log := run.log.With(zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)), zap.Int("attempt", f.attempts))
-	if !run.cfg.exhausted(f) {
-		log.Warn("consumer handler failed; retrying", zap.Error(f.cause))
-	} else if err := run.deadLetter(ctx, r, f); err == nil {
-		r.claim.handled.DeadLettered.Add(1)
-		log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(f.cause))
-		return true, nil
-	} else if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
-		return false, r.failed(fmt.Errorf("%w (the dead letter was refused: %v)", f.cause, err))
-	} else if ctx.Err() == nil {
-		log.Warn("cannot append a dead letter; retrying", zap.Error(err))
+	if run.cfg.exhausted(f) {
+		return run.setAside(ctx, log, r, f)
 	}
-	_ = clock.Sleep(ctx, env.Clock, backoff.Attempt(f.attempts, run.cfg.RetryDelay, run.cfg.MaxRetryDelay, env.Rand()), nil)
-	return false, nil
+	if !f.snoozed {
+		log.Warn("consumer handler failed; retrying", zap.Error(f.cause))
+	}
+	_ = clock.Sleep(ctx, run.service.env.Clock, f.delay, nil)
+	return false
+}
+
+// setAside tries to append the dead letter of r until ctx ends, and reports whether it has.
+func (run runner) setAside(ctx context.Context, log *zap.Logger, r *Record, f failure) bool {
+	k, err := r.claim, errors.New("the write has not finished")
+	for tries := 1; ctx.Err() == nil; tries++ {
+		run.mu.Lock()
+		k.unlettered.report(k, problem.DeadLettersBlocked, r.Offset, fmt.Errorf("group %s, dead-letter topic %s: %w", run.cfg.Group, run.cfg.DeadLetter, err))
+		run.mu.Unlock()
+		if err = run.deadLetter(ctx, r, f); err == nil {
+			k.handled.DeadLettered.Add(1)
+			log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(f.cause))
+			return true
+		}
+		if tries == 1 && ctx.Err() == nil {
+			log.Warn("cannot append a dead letter; retrying", zap.Error(err))
+		}
+		_ = clock.Sleep(ctx, run.service.env.Clock, backoff.Nth(tries, firstLetterPause, lastLetterPause), nil)
+	}
+	return false
 }
 
 func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
@@ -113,16 +175,23 @@ func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
 	run.site.Run(func() { from.Cause = deadletter.Cause(f.cause) })
 	limit := topic.MaxRecordSize
 	if t, err := run.service.env.Meta.Topic(run.cfg.DeadLetter); err == nil {
+		if t.Config.Compact { // it was created anew
+			return errors.New("the topic is compacted")
+		}
 		limit = int(t.Config.MaxRecordBytes)
 	}
 	_, err := run.letters.ProduceTo(ctx, run.cfg.DeadLetter, 0, deadletter.New(r.Record, from, limit))
 	return err
 }
 
-// resume continues with a postponed task. A handler must be free.
+// over reports whether a task that is due needs no further call.
+func (t *task) over() bool { return t.processed || t.window.patience.Err() != nil }
+
+// resume continues with a task that is due. A handler must be free, unless the task is over.
 func (d *dispatcher) resume(t *task) {
-	if t.processed || t.err != nil || t.window.patience.Err() != nil {
+	if t.over() {
 		d.settle(t)
+		d.leaveIfAllHang()
 		return
 	}
 	d.countQueued(t, 1)

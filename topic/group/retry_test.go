@@ -187,27 +187,23 @@ func TestAnOutageExhaustsFewRecordsAtATime(t *testing.T) {
 	})
 }
 
-func TestARecordThatCannotBeDeadLetteredIsNotSkipped(t *testing.T) {
-	for _, cfg := range []stele.ConsumerConfig{{MaxAttempts: 2}, {MaxAttempts: 2, DeadLetter: "failed"}} {
-		run(t, 1, 1, func(t *testing.T, f *fixture) {
-			f.createTopic("failed", stele.TopicConfig{})
-			f.write(3, 0)
-			c, calls := f.join(cfg), 0
-			defer c.Close(f.ctx)
-			require.NoError(t, f.node().DeleteTopic(f.ctx, "failed"))
-			err := c.Run(f.ctx, func(_ context.Context, r stele.ConsumerRecord) error {
-				calls++
-				if r.Offset == 1 {
-					return errTransient
-				}
-				return nil
-			})
-			require.ErrorIs(t, err, errTransient)
-			requirePosition(t, err, 0, 1)
-			require.Equal(t, 3, calls)
-			f.requireOffsets(1)
+func TestWithoutADeadLetterTopicTheLastFailureEndsRun(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(3, 0)
+		c, calls := f.join(stele.ConsumerConfig{MaxAttempts: 2}), 0
+		defer c.Close(f.ctx)
+		err := c.Run(f.ctx, func(_ context.Context, r stele.ConsumerRecord) error {
+			calls++
+			if r.Offset == 1 {
+				return errTransient
+			}
+			return nil
 		})
-	}
+		require.ErrorIs(t, err, errTransient)
+		requirePosition(t, err, 0, 1)
+		require.Equal(t, 3, calls)
+		f.requireOffsets(1)
+	})
 }
 
 func TestRemovedRecordsHoldUpOnlyTheirPartition(t *testing.T) {

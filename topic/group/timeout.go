@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
@@ -105,7 +107,7 @@ func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, 
 	}
 	if timedOut, err = c.limit(ctx, site, r, f); err == nil {
 		r.claim.handled.Processed.Add(1)
-	} else if ctx.Err() == nil || timedOut {
+	} else if timedOut || ctx.Err() == nil && err != drain.ErrHeld {
 		r.claim.handled.Failed.Add(1)
 		c.reportFailure(site, r, err)
 	}
@@ -123,15 +125,24 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 	timer := c.service.env.Clock.AfterFunc(c.cfg.ProcessTimeout, func() {
 		defer close(fired)
 		cancel(ErrProcessTimeout)
+		if c.letters != nil { // a partition that moves would lose its count of attempts
+			return
+		}
 		c.mu.Lock()
 		c.stepAwayLocked()
 		c.mu.Unlock()
 		c.log.Warn("consumer leaves its group because a handler exceeded ProcessTimeout", zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)))
 	})
 	defer func() {
-		if !timer.Stop() {
-			<-fired // or it could send the next call away
+		if timer.Stop() {
+			return
+		}
+		<-fired // or it could send the next call away
+		switch {
+		case c.letters == nil:
 			timedOut, err = true, ErrProcessTimeout
+		case err != drain.ErrHeld:
+			timedOut, err = true, fmt.Errorf("%w of %v", ErrProcessTimeout, c.cfg.ProcessTimeout)
 		}
 	}()
 	return false, site.Do(func() error { return f(limited) })

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -236,5 +238,44 @@ func TestCostFollowsTheLettersThatWait(t *testing.T) {
 		t.Logf("bytes read: %d, and %d for all letters", costs, all)
 		require.Greater(f, all, int64(200*n))
 		require.Less(f, slices.Max(costs), int64(2<<20))
+	})
+}
+
+// working runs Work until the result is called.
+func (f *fixture) working(q *stele.Queue, cfg queue.WorkConfig, handle func(context.Context, stele.QueueMessage) error) (stop func()) {
+	ctx, cancel := context.WithCancel(f.ctx)
+	ended := make(chan error, 1)
+	go func() { ended <- q.Work(ctx, cfg, handle) }()
+	return func() {
+		cancel()
+		require.NoError(f, <-ended)
+	}
+}
+
+func TestAWorkerOutlivesGoexit(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, withLetters, func(f *fixture, _ *topictest.Cluster) {
+		defer f.working(f.q, queue.WorkConfig{}, func(context.Context, stele.QueueMessage) error { runtime.Goexit(); return nil })()
+		f.produce(0, feature.Words("a b")...)
+		require.EqualValues(f, 2, f.drained().DeadLettered)
+		require.Contains(f, collect(f, f.q.DeadLetters(f.ctx, stele.FromStart()))[0].Error, "ended its goroutine")
+	})
+}
+
+func TestAChildsQueueSkipsRedrivenCopies(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, withLetters, func(f *fixture, _ *topictest.Cluster) {
+		f.Create("child", stele.TopicConfig{})
+		require.NoError(f, f.node.Attach(f.ctx, "tasks", "child", stele.AttachConfig{}))
+		child, err := f.node.CreateQueue(f.ctx, "child", "q", stele.QueueConfig{})
+		require.NoError(f, err)
+		f.fail(0, feature.Words("a")...)
+		f.ok(f.q.Redrive(f.ctx))
+		f.Until("the child has both", func() bool { return f.Text("child") == "a a" })
+		for _, f.q = range []*stele.Queue{f.q, child} {
+			calls := 0
+			stop := f.working(f.q, queue.WorkConfig{SkipRedriven: true}, func(context.Context, stele.QueueMessage) error { calls++; return nil })
+			f.drained()
+			stop()
+			require.Equal(f, 1, calls)
+		}
 	})
 }

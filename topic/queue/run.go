@@ -119,6 +119,9 @@ func (v *verdict) Unwrap() error { return v.err }
 // Is lets consumer groups recognize the result of Permanent.
 func (v *verdict) Is(target error) bool { return v.permanent && target == deadletter.ErrPermanent }
 
+// Postpone lets them follow RetryAfter and Snooze.
+func (v *verdict) Postpone() (time.Duration, bool) { return v.delay, v.snooze }
+
 // A worker is one call of Run.
 type worker struct {
 	*Queue

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 )
 
 // WorkConfig configures [Queue.Work]. The zero value is valid.
@@ -17,6 +18,9 @@ type WorkConfig struct {
 	// Drain is how long running handlers may continue after the context has ended, from 1 ms to
 	// 7 days. The default is 10 seconds.
 	Drain time.Duration
+	// SkipRedriven acknowledges, without calling the handler, the copies that a child topic gets when dead
+	// letters of its parent are redriven. The queue's own redriven letters are still handled.
+	SkipRedriven bool
 }
 
 const defaultDrain = 10 * time.Second
@@ -50,7 +54,12 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 		all.Go(func() error {
 			return drain.Run(stop, q.service.env.Clock, grace, func(ctx context.Context, gate *drain.Gate) error {
 				err := q.Run(ctx, func(ctx context.Context, m Message) error {
-					return gate.Call(ctx, func() error { return handle(ctx, m) })
+					if cfg.SkipRedriven && deadletter.IsRedriven(&m.Record) {
+						return nil
+					}
+					return gate.Call(ctx, func() error {
+						return q.service.handler.DoApart(func() error { return handle(ctx, m) })
+					})
 				})
 				if ctx.Err() != nil {
 					return nil

@@ -22,14 +22,50 @@ var letterDrills = []drill{{
 		return f.Current(), func() { require.NoError(t, q.DiscardLetter(f.Ctx, 0)) }
 	},
 }, {
-	code: "dead_letters_blocked", subject: stele.ProblemSubject{Topic: "t", Queue: "q"}, detail: "dead: ",
+	code: "dead_letters_blocked", subject: stele.ProblemSubject{Topic: "t", Queue: "q"}, detail: "queue q, dead-letter topic dead: ",
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		f, _ := startWithDeadLetters(t)
 		require.NoError(t, f.Current().DeleteTopic(f.Ctx, "dead", stele.WithGrace(time.Hour)))
 		runWorkers(t, f.Current(), func(s *service.Service) { s.Work("t", "q", 1, rejectBadJob) })
 		return f.Current(), func() { f.OK(f.Current().UndeleteTopic(f.Ctx, "dead")) }
 	},
+}, {
+	code: "dead_letters_blocked", subject: badRecord, detail: "group g, dead-letter topic dead: ",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f, _ := startWithDeadLetters(t)
+		consumeWithDeadLetters(t, f.Current(), func() error {
+			_ = f.Current().DeleteTopic(f.Ctx, "dead")
+			return queue.Permanent(io.EOF)
+		})
+		return f.Current(), func() { f.Create("dead", stele.TopicConfig{}) }
+	},
+}, {
+	code: "consumer_hung", subject: badRecord,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f, _ := startWithDeadLetters(t)
+		stuck, release := context.WithCancel(t.Context())
+		consumeWithDeadLetters(t, f.Current(), func() error {
+			<-stuck.Done()
+			return nil
+		})
+		return f.Current(), release
+	},
 }}
+
+var badRecord = stele.ProblemSubject{Group: "g", Topic: "t", HasRecord: true, Partition: 1, Offset: 1}
+
+// consumeWithDeadLetters consumes t as group g, and calls handleBad for the record "bad".
+func consumeWithDeadLetters(t *testing.T, node *stele.Node, handleBad func() error) {
+	runWorkers(t, node, func(s *service.Service) {
+		cfg := stele.ConsumerConfig{Group: "g", Topics: []string{"t"}, DeadLetter: "dead", ProcessTimeout: time.Second}
+		s.Consume(cfg, func(_ context.Context, r stele.ConsumerRecord) error {
+			if string(r.Value) == "bad" {
+				return handleBad()
+			}
+			return nil
+		})
+	})
+}
 
 // startWithDeadLetters adds to startWithRecords the topic "dead", and the queue q, which uses it.
 func startWithDeadLetters(t *testing.T) (*feature.Fixture, *stele.Queue) {

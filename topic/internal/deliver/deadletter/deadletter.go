@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -28,6 +29,18 @@ const (
 
 // ErrPermanent matches the error of a handler whose record is not to be retried.
 var ErrPermanent = errors.New("permanent failure")
+
+// A Postponement is the error of a handler that chooses the time of the next attempt.
+type Postponement interface {
+	error
+	// Postpone returns the delay, and whether the attempt is not to count.
+	Postpone() (delay time.Duration, snooze bool)
+}
+
+// IsRedriven reports whether r is a dead letter that was sent back, or a copy of one.
+func IsRedriven(r *record.Record) bool {
+	return slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == Redrive })
+}
 
 // An Origin describes the failure of a record.
 type Origin struct {
