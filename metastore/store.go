@@ -29,6 +29,7 @@ type Store struct {
 	behind    chan raftlog.NodeID // leader from which to fetch a snapshot
 	confirms  confirmCounters
 	departing departureTracker
+	held      atomic.Pointer[func() error] // see HoldTopics
 
 	stop     context.CancelCauseFunc
 	lifetime context.Context // ends on Close or Interrupt

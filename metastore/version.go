@@ -152,9 +152,14 @@ func (s *Store) SetVersion(ctx context.Context, version uint64) error {
 	return err
 }
 
-// allowed checks the cluster version that c requires. The error has the outcome Retry, because
+// allowed checks the cluster version that c requires, and HoldTopics. The error has the outcome Retry, because
 // the local state may be behind.
-func (s *Store) allowed(c command) error { return s.Require(c.kind().needs()) }
+func (s *Store) allowed(c command) error {
+	if err := s.Require(c.kind().needs()); err != nil {
+		return err
+	}
+	return s.checkHold(c)
+}
 
 // Require returns a *ClusterVersionError if the locally known cluster version, which may be
 // stale, is below version.

@@ -5,9 +5,15 @@
 #   stele cert init -shared -members $(seq -s, -f stele-%g 0 19) -hosts stele-api,stele-api.NAMESPACE.svc
 #   kubectl create secret generic stele --from-file=certs/members/shared
 #   kubectl apply -f kubernetes.yaml
+#   kubectl exec stele-0 -- cluster archive init -store /archive -cluster example
+#
+# The last step is for the first day only: until then, no pod gets ready. From then on the
+# cluster is archived to the claim stele-archive, and restores itself if it loses all of
+# its own volumes. Give that claim a class on other hardware, with hard links, where user
+# 1000 of every pod may write. Or use a bucket; see docs/archive.md.
 #
 # For a program built on package topic/service, replace `cluster node` with its name and
-# `-serve :8080`, and give that port a Service.
+# `-serve :8080`, give that port a Service, and run `stele archive init` with its cluster.
 #
 # Workers connect to stele:7100. Give them a directory from `stele cert add -clients
 # USER`, never the Secret stele, and list what they may do in the rules below; see
@@ -46,6 +52,15 @@ spec:
   selector: {app: stele}
   ports:
     - {name: http, port: 8100}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: stele-archive
+spec:
+  accessModes: [ReadWriteMany]
+  resources:
+    requests: {storage: 500Gi}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -108,7 +123,7 @@ spec:
               esac
               api=stele-api.$NAMESPACE
               exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
-                -stop-wait 24h -memory-percent 50 \
+                -stop-wait 24h -memory-percent 50 -archive /archive -restore-archive auto \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN" \
                 -cert-dir /etc/stele -rules-file /etc/stele/rules
           ports:
@@ -126,8 +141,11 @@ spec:
           # There is no liveness probe: the process exits when its node has failed.
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: archive, mountPath: /archive}
             - {name: credentials, mountPath: /etc/stele, readOnly: true}
       volumes:
+        - name: archive
+          persistentVolumeClaim: {claimName: stele-archive}
         - name: credentials
           projected:
             sources:

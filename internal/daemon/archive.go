@@ -12,10 +12,11 @@ import (
 	"github.com/stelelog/stele/topic/archive"
 )
 
-// ArchiveFlags configure continuous backup.
+// ArchiveFlags configure continuous backup, and the restore at start.
 type ArchiveFlags struct {
-	Store  archive.Store // nil if the cluster is not archived
-	config archive.Config
+	Store   archive.Store // nil if the cluster is not archived
+	Restore RestoreFlags
+	config  archive.Config
 }
 
 // define defines the flags. The returned function checks them after parsing, and sets Store.
@@ -24,21 +25,21 @@ func (a *ArchiveFlags) define(f *flag.FlagSet) func() error {
 	cmdline.DurationVar(f, &a.config.Every, "archive-every", 10*time.Second, "interval between the points of -archive")
 	cmdline.DurationVar(f, &a.config.Keep, "archive-keep", 7*24*time.Hour, "how far back -archive can be restored")
 	f.StringVar(&a.config.Exclude, "archive-exclude", "", "expendable `topics` that -archive leaves out, separated by commas; a final * matches any rest")
+	restore := a.Restore.define(f)
 	return func() (err error) {
 		if *location == "" {
-			return nil
+			return restore(nil)
 		}
 		if a.Store, err = archive.Open(context.Background(), *location); err != nil {
 			return cmdline.Usagef("-archive: %v", err)
 		}
-		return nil
+		return restore(a.Store)
 	}
 }
 
-// StartArchive starts archiving if the flags ask for it, once the node is ready. It must have returned before
-// Stop is called. It does nothing after a call that succeeded.
-func (d *Daemon) StartArchive(ctx context.Context) error {
-	if d.flags.Archive.Store == nil || d.archiver.Load() != nil {
+// startArchive starts archiving if the flags ask for it, once the node is ready.
+func (d *Daemon) startArchive(ctx context.Context) error {
+	if d.flags.Archive.Store == nil {
 		return nil
 	}
 	if err := d.Node.WaitReady(ctx); err != nil {

@@ -1,7 +1,7 @@
 // Package daemon runs a node as the main job of a process: it defines the node's flags, serves its
 // probes, metrics, admin API and Kafka listener, and stops them in order.
 //
-// A program calls Flags.Define, Start, Daemon.StartArchive, Daemon.Watch and Daemon.Stop, and exits with
+// A program calls Flags.Define, Start, Daemon.Prepare, Daemon.Watch and Daemon.Stop, and exits with
 // cmdline.ExitCode of the result.
 package daemon
 

@@ -12,7 +12,7 @@
 // # Goroutines
 //
 // [Start] runs two, which watch the writer and the store. On the writer, a third writes points, a fourth takes
-// a base or reads back and deletes objects, and a fifth looks for other clusters. Each request to the store has
+// a base or reads back and deletes objects, and two more look for other histories. Each request to the store has
 // its own, so that a store that ignores its context blocks nothing else.
 package archive
 
@@ -159,7 +159,7 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 	}
 	probing, cancel := clock.WithTimeout(ctx, a.Clock, probeTimeout)
 	defer cancel()
-	probed := a.store.probe(probing)
+	probed := a.probe(probing)
 	if errors.Is(probed, ErrUnsafeStore) { // otherwise the writer probes again
 		return nil, probed
 	}

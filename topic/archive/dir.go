@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"iter"
 	"os"
+	"path"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -164,13 +165,17 @@ func (d *dir) Get(_ context.Context, key string) ([]byte, error) {
 
 func (d *dir) List(ctx context.Context, prefix string) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		top := strings.TrimSuffix(prefix, "/")
+		top := path.Dir(prefix)
 		err := fs.WalkDir(os.DirFS(d.root), top, func(key string, e fs.DirEntry, err error) error {
 			switch {
 			case key == top && errors.Is(err, fs.ErrNotExist):
 				return cmp.Or(d.mounted(), ctx.Err())
 			case err != nil:
 				return err
+			case key != top && !strings.HasPrefix(key, prefix):
+				if e.IsDir() {
+					return fs.SkipDir
+				}
 			case !e.IsDir() && !yield(key, nil):
 				return fs.SkipAll
 			}
@@ -188,4 +193,16 @@ func (d *dir) Delete(_ context.Context, key string) error {
 		return err
 	}
 	return d.unlessUnmounted(os.Remove(path))
+}
+
+// prune removes a folder and those in it, as far as they are empty. What it misses only takes space.
+func (d *dir) prune(folder string) {
+	top := filepath.Join(d.root, folder)
+	entries, _ := os.ReadDir(top)
+	for _, e := range entries {
+		if e.IsDir() {
+			_ = os.Remove(filepath.Join(top, e.Name()))
+		}
+	}
+	_ = os.Remove(top)
 }

@@ -1,11 +1,13 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"iter"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,20 +32,10 @@ func (m *manifest) point() Point {
 	return Point{History: m.history, Number: m.number, Time: m.began, Until: m.ended, Bytes: m.Bytes, Lost: m.Lost}
 }
 
-// A History is the series of points of one cluster.
-type History struct {
-	Name string
-	// ReplacedBy names the history that continues this one, after a restore at start or a forced
-	// recovery. It is empty if there is none, or if this one went on afterwards.
-	ReplacedBy  string
-	First, Last Point
-
-	parent string // the history that its marker says it replaces
-}
-
 // A Query selects a point. The zero value selects the latest.
 type Query struct {
-	// History names the history. If empty, the store must have exactly one that was not replaced.
+	// History names the history. If empty, the store must have exactly one that was not replaced. Those of
+	// other clusters do not count if the store has a label, or a history of the cluster that calls RestoreOnce.
 	History string
 	// Before, if not zero, selects the last point that has nothing from this time or later. If History
 	// is empty, that may be in a replaced history.
@@ -84,13 +76,25 @@ func Find(ctx context.Context, store Store, q Query) (Point, error) {
 	if err != nil {
 		return Point{}, err
 	}
-	if q.Number != 0 && !q.Before.IsZero() {
-		return Point{}, &stele.InvalidError{Field: "Query.Number", Value: fmt.Sprint(q.Number), Allowed: "0, because Before is set"}
+	if err := q.validate(); err != nil {
+		return Point{}, err
 	}
 	h, err := c.choose(ctx, q)
 	if err != nil {
 		return Point{}, err
 	}
+	return c.find(ctx, h, q)
+}
+
+func (q Query) validate() error {
+	if q.Number != 0 && !q.Before.IsZero() {
+		return &stele.InvalidError{Field: "Query.Number", Value: fmt.Sprint(q.Number), Allowed: "0, because Before is set"}
+	}
+	return nil
+}
+
+// find returns the point that q selects in a history.
+func (c *client) find(ctx context.Context, h *inventory, q Query) (_ Point, err error) {
 	n := q.Number
 	switch {
 	case !q.Before.IsZero():
@@ -100,15 +104,28 @@ func Find(ctx context.Context, store Store, q Query) (Point, error) {
 	}
 	if err == nil {
 		_, err = h.root(n)
+		err = adviseEarlier(err, Point{History: h.history, Number: n})
 	}
 	if err != nil {
 		return Point{}, err
 	}
-	return c.point(ctx, h.history, n)
+	p, err := c.point(ctx, h, n)
+	return p, adviseEarlier(err, Point{History: h.history, Number: n})
 }
 
-func (c *client) point(ctx context.Context, history string, n uint64) (Point, error) {
-	m, err := c.manifest(ctx, pointsOf(history), n)
+// adviseEarlier adds to an error that comes from damage how to restore less than p.
+func adviseEarlier(err error, p Point) error {
+	if !isUnrestorable(err) {
+		return err
+	}
+	return fmt.Errorf("%w; point %d cannot be restored: repair the store, or name a point before the damage, as %s@NUMBER", err, p.Number, p.History)
+}
+
+func (c *client) point(ctx context.Context, h *inventory, n uint64) (Point, error) {
+	m, err := c.manifest(ctx, pointsOf(h.history), n)
+	if isDamage(err) && h.bases[n] != nil { // which has the same cut
+		m, err = h.bases[n], nil
+	}
 	if err != nil {
 		return Point{}, err
 	}
@@ -117,12 +134,16 @@ func (c *client) point(ctx context.Context, history string, n uint64) (Point, er
 
 // search returns the last point that ended by a time.
 func (c *client) search(ctx context.Context, h *inventory, before time.Time) (uint64, error) {
-	points := h.usable()
+	points := slices.Clone(h.usable())
+	last := points[len(points)-1]
 	var after Point
+	var damage error
 	lo, hi := 0, len(points)
 	for lo < hi {
 		middle := lo + (hi-lo)/2
-		switch p, err := c.point(ctx, h.history, points[middle]); {
+		switch p, err := c.point(ctx, h, points[middle]); {
+		case isDamage(err): // it is then a gap
+			points, hi, damage = slices.Delete(points, middle, middle+1), hi-1, err
 		case err != nil:
 			return 0, err
 		case p.Until.After(before):
@@ -131,13 +152,17 @@ func (c *client) search(ctx context.Context, h *inventory, before time.Time) (ui
 			lo = middle + 1
 		}
 	}
-	switch {
-	case lo == 0:
-		return 0, fmt.Errorf("%w before %s: history %s begins at %s", ErrNoPoint, format(before), h.history, format(after.Until))
-	case lo < len(points) && points[lo] != points[lo-1]+1: // the right point may be one of those
-		return 0, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, points[lo-1]+1, points[lo]-1)
+	if lo == 0 {
+		return 0, cmp.Or(damage, fmt.Errorf("%w before %s: history %s begins at %s", ErrNoPoint, format(before), h.history, format(after.Until)))
 	}
-	return points[lo-1], nil
+	n, next := points[lo-1], last+1
+	if lo < len(points) {
+		next = points[lo]
+	}
+	if next != n+1 { // the right point may be one of those
+		return 0, cmp.Or(damage, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, n+1, next-1))
+	}
+	return n, nil
 }
 
 func format(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
@@ -157,70 +182,9 @@ func Points(ctx context.Context, store Store, history string) iter.Seq2[Point, e
 		}
 		points := h.usable()
 		prefetch(ctx, uint64(len(points)), manifestsAtOnce, func(ctx context.Context, i uint64) (Point, error) {
-			return c.point(ctx, h.history, points[len(points)-1-int(i)])
+			return c.point(ctx, h, points[len(points)-1-int(i)])
 		})(yield)
 	}
-}
-
-// Histories returns the histories in a store that have points, oldest first.
-func Histories(ctx context.Context, store Store) ([]History, error) {
-	c, err := newClient(store, readPatience)
-	if err != nil {
-		return nil, err
-	}
-	all, _, err := c.histories(ctx)
-	return all, err
-}
-
-func (c *client) histories(ctx context.Context) (all []History, inventories map[string]*inventory, err error) {
-	names, err := c.list(ctx, markersPrefix)
-	if err != nil {
-		return nil, nil, err
-	}
-	inventories, markers := map[string]*inventory{}, map[string]marker{}
-	for _, name := range names {
-		if storage.ValidateName(name) != nil {
-			continue
-		}
-		h, err := c.inventory(ctx, name)
-		if err != nil {
-			return nil, nil, err
-		}
-		if len(h.points) == 0 {
-			continue
-		}
-		x, points := History{Name: name}, h.usable()
-		if markers[name], err = c.marker(ctx, name); err == nil {
-			x.First, err = c.point(ctx, name, points[0])
-		}
-		if err == nil {
-			x.Last, err = c.point(ctx, name, points[len(points)-1])
-		}
-		if err != nil {
-			return nil, nil, err
-		}
-		x.parent = markers[name].replaces
-		all, inventories[name] = append(all, x), h
-	}
-	if len(all) == 0 {
-		return nil, nil, c.checkRoot(ctx)
-	}
-	for i, old := range all {
-		for _, x := range all {
-			if m := markers[x.Name]; m.replaces == old.Name && x.Name != old.Name && !old.Last.Time.After(m.time) {
-				all[i].ReplacedBy = x.Name
-			}
-		}
-	}
-	return all, inventories, nil
-}
-
-func (c *client) marker(ctx context.Context, history string) (marker, error) {
-	b, err := c.get(ctx, markersPrefix+history, 0)
-	if err != nil {
-		return marker{}, err
-	}
-	return decodeMarker(markersPrefix+history, b)
 }
 
 // choose returns the history of a query. It has points.
@@ -228,36 +192,19 @@ func (c *client) choose(ctx context.Context, q Query) (*inventory, error) {
 	if q.History != "" {
 		return c.named(ctx, q.History)
 	}
-	all, inventories, err := c.histories(ctx)
+	s, err := c.contents(ctx)
 	if err != nil {
 		return nil, err
 	}
-	current := slices.DeleteFunc(slices.Clone(all), func(h History) bool { return h.ReplacedBy != "" })
-	if len(current) == 0 {
-		return nil, fmt.Errorf("%w: the store is empty", ErrNoPoint)
-	}
-	if len(current) > 1 {
-		var list []string
-		for _, h := range current {
-			list = append(list, fmt.Sprintf("%s (until %s)", h.Name, format(h.Last.Time)))
-		}
-		return nil, fmt.Errorf("%w; name one of %s", ErrAmbiguous, strings.Join(list, ", "))
-	}
-	h := current[0]
-	for range all {
-		i := slices.IndexFunc(all, func(older History) bool { return older.ReplacedBy == h.Name })
-		if i >= 0 && h.First.Number == 1 && !q.Before.IsZero() && h.First.Until.After(q.Before) {
-			h = all[i]
-		}
-	}
-	return inventories[h.Name], nil
+	h, err := s.choose("", q.Before)
+	return s.inventories[h.Name], err
 }
 
 func (c *client) named(ctx context.Context, history string) (*inventory, error) {
 	if storage.ValidateName(history) != nil {
 		return nil, &stele.InvalidError{Field: "History", Value: fmt.Sprintf("%.100q", history), Allowed: "the name of a history"}
 	}
-	h, err := c.inventory(ctx, history)
+	h, err := c.restorable(ctx, history)
 	if err != nil || len(h.points) > 0 {
 		return h, err
 	}
@@ -307,6 +254,28 @@ func (c *client) inventory(ctx context.Context, history string) (_ *inventory, e
 		}
 	}
 	return h, nil
+}
+
+// restorable is inventory for a restore, where a base stands in for its point if only that is missing.
+func (c *client) restorable(ctx context.Context, history string) (*inventory, error) {
+	h, err := c.inventory(ctx, history)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range slices.Sorted(maps.Keys(h.bases)) {
+		// A deletion also leaves bases without their points for a moment, but before a gap.
+		i, listed := slices.BinarySearch(h.points, n)
+		if !listed && (i == len(h.points) || h.points[i] == n+1) {
+			h.points = slices.Insert(h.points, i, n)
+		}
+	}
+	return h, nil
+}
+
+// isUnrestorable reports whether an error of reading backups can come from damage to an object. That may have hit
+// the version of a backup's format, which precedes its checksums.
+func isUnrestorable(err error) bool {
+	return isDamage(err) || errors.Is(err, backup.ErrChain) || errors.Is(err, errors.ErrUnsupported)
 }
 
 // isDamage reports whether an object is missing or corrupt.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -20,7 +21,9 @@ import (
 // A store holds these objects. Numbers in keys have 20 decimal digits, and IDs are hexadecimal.
 //
 //	probe                                 shows that Create is conditional
+//	label                                 names the cluster that the store is for; optional
 //	histories/<history>                   a marker
+//	<history>/origin                      names its cluster, and what it replaces; optional
 //	<history>/points/<n>                  the manifest of an increment; that of point 1 is a full backup
 //	<history>/bases/<n>                   the manifest of a full backup from the same cut as point n
 //	<history>/point-parts/<n>-<id>-<k>    the bytes of those backups, from k = 0
@@ -36,14 +39,21 @@ import (
 //	1 marker    the history that it replaces | time
 //	2 manifest  history | n | id(16) | began | ended | digest(32) | bytes | lost | [missed topic] |
 //	            cursor | parts | tail
+//	3 label     cluster
+//	4 origin    cluster | the history that it replaces | the number of that one's last point
+//
+// Release 0.4.0 neither writes nor reads labels and origins. A writer adds them from cluster version 7.
 const (
 	magic   = "STELEARC"
 	version = 1
 
 	kindMarker   = 1
 	kindManifest = 2
+	kindLabel    = 3
+	kindOrigin   = 4
 
 	probeKey      = "probe"
+	labelKey      = "label"
 	markersPrefix = "histories/"
 
 	partBytes = 8 << 20
@@ -95,6 +105,22 @@ func parsePart(name string) (p part, ok bool) {
 // historyName returns a new name. Names sort by time.
 func historyName(now time.Time, random uint64) string {
 	return fmt.Sprintf("%s-%08x", now.UTC().Format("20060102T150405Z"), uint32(random))
+}
+
+// namePrefix begins the name of every history of this millennium, and historyKey matches their objects.
+const namePrefix = "2"
+
+var historyKey = regexp.MustCompile(`^(\d{8}T\d{6}Z-[0-9a-f]{8})/`)
+
+func originKey(history string) string { return history + "/origin" }
+
+// An origin says whose a history is.
+type origin struct {
+	cluster  string
+	replaces string // as in the marker
+	// last is the number of the last point that the replaced history had when this one began, or 0 if that is
+	// unknown. Unlike the marker's time, it shows whether that went on without comparing two clocks.
+	last uint64
 }
 
 // A marker announces a history.
@@ -155,6 +181,27 @@ func decodeMarker(key string, b []byte) (marker, error) {
 	d := unseal(key, b, kindMarker)
 	m := marker{d.String(storage.MaxNameLength), time.UnixMilli(readInt(d))}
 	return m, d.End()
+}
+
+func encodeLabel(cluster string) []byte {
+	return seal(codec.AppendBytes(newObject(kindLabel), cluster))
+}
+
+func decodeLabel(b []byte) (cluster string, err error) {
+	d := unseal(labelKey, b, kindLabel)
+	cluster = d.String(storage.MaxNameLength)
+	return cluster, d.End()
+}
+
+func (o origin) encode() []byte {
+	b := codec.AppendBytes(codec.AppendBytes(newObject(kindOrigin), o.cluster), o.replaces)
+	return seal(binary.AppendUvarint(b, o.last))
+}
+
+func decodeOrigin(key string, b []byte) (origin, error) {
+	d := unseal(key, b, kindOrigin)
+	o := origin{d.String(storage.MaxNameLength), d.String(storage.MaxNameLength), d.Uvarint()}
+	return o, d.End()
 }
 
 func (m *manifest) encode() []byte {

@@ -15,6 +15,7 @@ import (
 
 var (
 	sampleMarker   = marker{"older", time.UnixMilli(1_700_000_000_000)}
+	sampleOrigin   = origin{"shop", "older", 300}
 	sampleManifest = &manifest{
 		history: "h", number: 300, id: archiving.ID{1}, began: time.UnixMilli(5000), ended: time.UnixMilli(5001), digest: [32]byte{2},
 		Written: archiving.Written{Cursor: "cursor", Bytes: 3, Lost: 4, Missed: []string{"t"}}, parts: 5, tail: []byte("tail"),
@@ -36,8 +37,15 @@ func TestGoldenFormats(t *testing.T) {
 	require.ErrorIs(t, err, errors.ErrUnsupported)
 }
 
+func TestGoldenNames(t *testing.T) {
+	got := fmt.Sprintf("%s\n%s\n%x\n%x\n", labelKey, originKey("h"), encodeLabel("shop"), sampleOrigin.encode())
+	want, err := os.ReadFile("testdata/names-v1.golden")
+	require.NoError(t, err)
+	require.Equal(t, string(want), got, "a changed format needs a new version")
+}
+
 func FuzzFormats(f *testing.F) {
-	for _, b := range [][]byte{sampleMarker.encode(), sampleManifest.encode()} {
+	for _, b := range [][]byte{sampleMarker.encode(), sampleManifest.encode(), encodeLabel("shop"), sampleOrigin.encode()} {
 		f.Add(b[:len(b)-4])
 	}
 	f.Add([]byte(pointsOf("h").part(part{})[len("h/point-parts/"):]))
@@ -51,6 +59,16 @@ func FuzzFormats(f *testing.F) {
 			again, err := decodeManifest("key", m.encode())
 			require.NoError(t, err)
 			require.Equal(t, m.encode(), again.encode())
+		}
+		if cluster, err := decodeLabel(data); err == nil {
+			again, err := decodeLabel(encodeLabel(cluster))
+			require.NoError(t, err)
+			require.Equal(t, cluster, again)
+		}
+		if o, err := decodeOrigin("key", data); err == nil {
+			again, err := decodeOrigin("key", o.encode())
+			require.NoError(t, err)
+			require.Equal(t, o, again)
 		}
 		if m, err := decodeMarker("key", data); err == nil {
 			again, err := decodeMarker("key", m.encode())

@@ -2,11 +2,14 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"iter"
+	"maps"
 	"slices"
 
 	"github.com/stelelog/stele"
@@ -18,15 +21,26 @@ import (
 )
 
 // Restore creates topics as they were at a point, as [backup.Restore] does, on a member or a client. It
-// reads the last full backup before the point and the increments since. Only the History and Number of p
-// are used. Its errors are those of [Find] and backup.Restore.
+// reads the last full backup before the point and the increments since. If that backup is damaged, it starts
+// over from an older one, and still restores the same point. Only the History and Number of p are used. Its
+// errors are those of [Find] and backup.Restore.
 func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg backup.RestoreConfig) (backup.Summary, error) {
-	chain, err := NewReader(ctx, store, p)
+	c, err := newClient(store, readPatience)
 	if err != nil {
 		return backup.Summary{}, err
 	}
-	defer chain.Close()
-	return backup.Restore(ctx, node, cfg, chain)
+	s := source{client: c, point: p}
+	for {
+		chain, err := s.open(ctx)
+		if err != nil {
+			return backup.Summary{}, err
+		}
+		summary, err := backup.Restore(ctx, node, cfg, chain)
+		_ = chain.Close() // it cannot fail
+		if !s.fallBack(ctx, err) {
+			return summary, adviseEarlier(err, p)
+		}
+	}
 }
 
 // RestoreOnce restores a new cluster from the point that q selects, as [backup.RestoreOnce] does: call it on
@@ -40,54 +54,81 @@ func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cf
 	if err != nil {
 		return err
 	}
-	return backup.RestoreOnce(ctx, node, cfg, func(ctx context.Context) ([]io.Reader, error) {
-		if err := m.awaitPast(ctx, q.Before); err != nil {
-			return nil, err
-		}
-		p, err := Find(ctx, store, q)
+	c, err := newClient(store, readPatience)
+	if err != nil {
+		return err
+	}
+	s := source{client: c}
+	open := func(ctx context.Context) ([]io.Reader, error) {
+		p, err := m.choosePoint(ctx, c, q, len(cfg.Topics) == 0)
 		if err != nil {
 			return nil, err
 		}
-		if err := m.replace(ctx, store, p, q, len(cfg.Topics) == 0); err != nil {
-			return nil, err
+		if p.History != s.point.History || p.Number != s.point.Number {
+			s = source{client: c, point: p}
 		}
-		chain, err := open(ctx, store, p)
+		chain, err := s.open(ctx)
 		if err != nil {
 			return nil, err
 		}
 		return []io.Reader{chain}, nil
-	})
+	}
+	for {
+		s.opened = false
+		err := backup.RestoreOnce(ctx, node, cfg, open)
+		if !s.opened {
+			return err
+		}
+		if !s.fallBack(ctx, err) {
+			return adviseEarlier(err, s.point)
+		}
+	}
 }
 
-// replace checks that restoring p is no rollback, and records the history that this cluster's will replace.
-// Only a whole restore replaces one.
-func (m member) replace(ctx context.Context, store Store, p Point, q Query, whole bool) error {
-	all, err := Histories(ctx, store)
+// choosePoint returns the point that a restore at start uses, unless that is a rollback. It records the history that
+// this cluster's will replace. Only a whole restore replaces one.
+func (m member) choosePoint(ctx context.Context, c *client, q Query, whole bool) (Point, error) {
+	if err := q.validate(); err != nil {
+		return Point{}, err
+	}
+	if err := m.awaitPast(ctx, q.Before); err != nil {
+		return Point{}, err
+	}
+	s, err := c.contents(ctx)
 	if err != nil {
-		return err
+		return Point{}, err
 	}
-	lost := discarded(all, q, p)
-	if err := refuseRollback(lost, p, q.Discard); err != nil {
-		return err
+	h := History{Name: q.History}
+	if h.Name == "" {
+		if h, err = s.choose(m.cluster(), q.Before); err != nil {
+			return Point{}, err
+		}
 	}
-	if !whole {
-		return nil
+	inventory := s.inventories[h.Name]
+	if inventory == nil {
+		if inventory, err = c.named(ctx, h.Name); err != nil {
+			return Point{}, err
+		}
+	}
+	p, err := c.find(ctx, inventory, q)
+	if err != nil {
+		return Point{}, err
+	}
+	lost := discarded(s.concerning(m.cluster(), p), q, p)
+	if err := refuseRollback(lost, p, q.Discard); err != nil || !whole {
+		return p, err
 	}
 	parent := p.History
 	if len(lost) > 0 {
 		parent = lost[len(lost)-1].Name
 	}
-	_, err = m.update(ctx, func(s *archiving.State) error {
-		if s.History == "" {
-			s.Parent = parent
-		}
-		return nil
-	})
-	return err
+	return p, m.setParent(ctx, cmp.Or(m.superseded(), parent))
 }
 
 // NewReader returns the full backup and the increments that restore a point, back to back, in the format of
 // package backup. Reads fail once ctx has ended. The caller must close it, and not during a read.
+//
+// If an older full backup could take its place, NewReader reads the newer one once to check it.
 func NewReader(ctx context.Context, store Store, p Point) (io.ReadCloser, error) {
 	chain, err := open(ctx, store, p)
 	if err != nil {
@@ -96,21 +137,74 @@ func NewReader(ctx context.Context, store Store, p Point) (io.ReadCloser, error)
 	return chain, nil
 }
 
-// open returns the backups that restore p.
+// open returns the backups that restore p, for a caller that cannot start over.
 func open(ctx context.Context, store Store, p Point) (*archiving.Chain, error) {
 	c, err := newClient(store, readPatience)
 	if err != nil {
 		return nil, err
 	}
-	h, err := c.named(ctx, p.History)
-	if err != nil {
+	s := source{client: c, point: p}
+	if err := s.locate(ctx); err != nil {
 		return nil, err
 	}
-	root, err := h.root(p.Number)
-	if err != nil {
+	if _, err := s.skipDamaged(ctx); err != nil {
 		return nil, err
 	}
-	return c.chain(ctx, h, root, p.Number)
+	return s.open(ctx)
+}
+
+// A source reads the backups that restore a point.
+type source struct {
+	*client
+	point  Point
+	h      *inventory // without the bases that were found damaged; nil until locate is called
+	root   uint64
+	opened bool // open has succeeded
+}
+
+func (s *source) locate(ctx context.Context) (err error) {
+	if s.h, err = s.named(ctx, s.point.History); err == nil {
+		s.root, err = s.h.root(s.point.Number)
+	}
+	return err
+}
+
+func (s *source) open(ctx context.Context) (*archiving.Chain, error) {
+	if s.root == 0 {
+		if err := s.locate(ctx); err != nil {
+			return nil, err
+		}
+	}
+	chain, err := s.chain(ctx, s.h, s.root, s.point.Number)
+	s.opened = err == nil
+	return chain, err
+}
+
+// fallBack reports whether a restore has failed because of its full backup, and open now returns an older one.
+func (s *source) fallBack(ctx context.Context, err error) bool {
+	if !isUnrestorable(err) {
+		return false
+	}
+	moved, _ := s.skipDamaged(ctx) // the caller has an error to return
+	return moved
+}
+
+// skipDamaged moves to older full backups while the current one is damaged, and another leads to the same point.
+func (s *source) skipDamaged(ctx context.Context) (moved bool, _ error) {
+	for s.h.bases[s.root] != nil {
+		without := *s.h
+		without.bases = maps.Clone(s.h.bases)
+		delete(without.bases, s.root)
+		older, err := without.root(s.point.Number)
+		if err != nil {
+			break
+		}
+		if err := s.verify(ctx, s.h, s.root, s.root); !isUnrestorable(err) {
+			return moved, err
+		}
+		s.h, s.root, moved = &without, older, true
+	}
+	return moved, nil
 }
 
 // chain returns the full backup of point root, and the increments up to point n.
@@ -165,8 +259,14 @@ func Verify(ctx context.Context, store Store, history string) (first, last Point
 			return first, last, err
 		}
 	}
-	if first, err = c.point(ctx, h.history, points[0]); err == nil {
-		last, err = c.point(ctx, h.history, points[len(points)-1])
+	if _, err := c.marker(ctx, h.history); err != nil {
+		return first, last, err
+	}
+	if _, err := c.origin(ctx, h.history); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return first, last, err
+	}
+	if first, err = c.point(ctx, h, points[0]); err == nil {
+		last, err = c.point(ctx, h, points[len(points)-1])
 	}
 	return first, last, err
 }
@@ -187,6 +287,11 @@ func (c *client) verifyFrom(ctx context.Context, h *inventory, points []uint64) 
 	if i := slices.IndexFunc(points[1:], h.isRoot); i >= 0 {
 		n = points[1+i]
 	}
+	return c.verify(ctx, h, root, n)
+}
+
+// verify checks the full backup of point root, and the increments up to point n.
+func (c *client) verify(ctx context.Context, h *inventory, root, n uint64) error {
 	chain, err := c.chain(ctx, h, root, n)
 	if err == nil {
 		defer chain.Close()

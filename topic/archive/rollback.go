@@ -8,8 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A request to restore at start stays in a service's settings, and runs again after the next loss of all
@@ -43,19 +46,56 @@ func (m member) awaitPast(ctx context.Context, t time.Time) error {
 }
 
 // CheckRollback returns ErrRollback if a new cluster that is restored to p would discard newer data in own, the
-// store that it is going to archive to. Call it before a restore at start from elsewhere; [RestoreOnce] checks
-// only the store that it reads. For backup files, p needs only their Time. discard is as Query.Discard.
-// Other errors are those of [Histories].
-func CheckRollback(ctx context.Context, own Store, p Point, discard string) error {
-	all, err := Histories(ctx, own)
+// store that it is going to archive to. Call it on a member before a restore at start from elsewhere; [RestoreOnce]
+// checks only the store that it reads. The restored cluster's history then replaces the newest in own.
+//
+// For backup files, p needs only their Time. discard is as Query.Discard. Other errors are those of [Histories].
+func CheckRollback(ctx context.Context, node *stele.Node, own Store, p Point, discard string) error {
+	m, err := connect(ctx, node, "archive.CheckRollback", ext.Version6)
 	if err != nil {
 		return err
 	}
-	lost := successors(all, p.History)
-	if !slices.ContainsFunc(all, func(h History) bool { return h.Name == p.History }) {
-		lost = slices.DeleteFunc(newest(all), func(h History) bool { return !h.Last.Time.After(p.Time) })
+	c, err := newClient(own, readPatience)
+	if err != nil {
+		return err
 	}
-	return refuseRollback(lost, p, discard)
+	s, err := c.contents(ctx)
+	if err != nil {
+		return err
+	}
+	if _, same := s.named(p.History); same {
+		return refuseRollback(successors(s.concerning(m.cluster(), p), p.History), p, discard)
+	}
+	heads := newest(slices.DeleteFunc(s.all, func(h History) bool { return !h.mayBeOf(m.cluster()) }))
+	lost := slices.DeleteFunc(slices.Clone(heads), func(h History) bool { return h.Last.Number == h.end && !h.Last.Time.After(p.Time) })
+	if err := refuseRollback(lost, p, discard); err != nil || len(heads) == 0 {
+		return err
+	}
+	last := heads[len(heads)-1].Name
+	if err := m.Meta.SetSetting(ctx, supersededKey, last); err != nil {
+		return err
+	}
+	return m.setParent(ctx, last)
+}
+
+// supersededKey is a cluster-wide setting in which CheckRollback names a history. RestoreOnce makes that the parent
+// instead of the one that it reads, which is in another store.
+const supersededKey = "_stele.archive.superseded"
+
+func (m member) superseded() string {
+	history, _, _ := m.Meta.Setting(supersededKey) // without its metadata, a node restores nothing
+	return history
+}
+
+// setParent records the history that the cluster's first will replace, if the cluster is restored.
+func (m member) setParent(ctx context.Context, parent string) error {
+	_, err := m.update(ctx, func(s *archiving.State) error {
+		if s.History == "" {
+			s.Parent = parent
+		}
+		return nil
+	})
+	return err
 }
 
 // discarded returns the histories whose data is lost by restoring p, and that an earlier run of q could have
@@ -66,8 +106,16 @@ func discarded(all []History, q Query, p Point) []History {
 	}
 	// A number without a history means a point of whichever history is current.
 	return slices.DeleteFunc(slices.Clone(all), func(h History) bool {
-		renumbered := q.History == "" && q.Number != 0 && h.Name == p.History && h.parent != ""
-		return !renumbered || h.Last.Number <= p.Number
+		renumbered := q.History == "" && q.Number != 0 && h.Name == p.History && (h.parent != "" || h.unmarked)
+		return !renumbered || h.end <= p.Number
+	})
+}
+
+// concerning returns the histories, without those that are known to be of neither a cluster nor the one that wrote p.
+func (s contents) concerning(cluster string, p Point) []History {
+	source, _ := s.named(p.History)
+	return slices.DeleteFunc(slices.Clone(s.all), func(h History) bool {
+		return source.Cluster != "" && !h.mayBeOf(cluster) && h.Cluster != source.Cluster
 	})
 }
 
@@ -80,15 +128,15 @@ func newest(all []History) []History {
 
 // successors returns the newest histories that descend from one, oldest first.
 func successors(all []History, ancestor string) []History {
-	return slices.DeleteFunc(newest(all), func(h History) bool { return !descends(all, h, ancestor) })
+	return slices.DeleteFunc(newest(all), func(h History) bool { return h.Name == ancestor || !descends(all, h, ancestor) })
 }
 
 // descends reports whether h continues ancestor, directly or not. If a history in between was deleted, it
-// does so if it began later.
+// does so if it began later. If the store no longer tells, it may.
 func descends(all []History, h History, ancestor string) bool {
 	for range all { // a bound, in case markers form a cycle
 		if h.parent == "" || h.parent == ancestor {
-			return h.parent != ""
+			return h.parent != "" || h.unmarked
 		}
 		i := slices.IndexFunc(all, func(older History) bool { return older.Name == h.parent })
 		if i < 0 {

@@ -40,7 +40,7 @@ func (c *client) checkRoot(ctx context.Context) error {
 	if root == nil {
 		return nil
 	}
-	names, err := root.list(ctx, markersPrefix)
+	names, err := root.historyNames(ctx)
 	if err != nil {
 		return rootError(location, err)
 	}

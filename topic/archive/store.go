@@ -34,7 +34,8 @@ type Store interface {
 	Create(ctx context.Context, key string, data []byte) error
 	// Get returns an object, which the caller owns, or an error that matches fs.ErrNotExist.
 	Get(ctx context.Context, key string) ([]byte, error)
-	// List yields the keys that start with prefix, which ends with a slash, in any order.
+	// List yields the keys that start with prefix, in any order. It may refuse a prefix that does not end with a
+	// slash; a history whose marker is missing is then found only by its name.
 	List(ctx context.Context, prefix string) iter.Seq2[string, error]
 	// Delete removes an object. For a missing one it returns nil or fs.ErrNotExist.
 	Delete(ctx context.Context, key string) error

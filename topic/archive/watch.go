@@ -128,7 +128,7 @@ func (c *client) has(ctx context.Context, key string) error {
 // inspect reports what keeps this node's store from being the cluster's, until ctx ends. err is that of a probe.
 func (a *Archiver) inspect(ctx context.Context, err error) {
 	trackers := map[*problem.Kind]*problem.Tracker{}
-	for _, k := range []*problem.Kind{problem.ArchiveStoreDiffers, problem.ArchiveStoreUnusable, problem.ArchiveStoreDown} {
+	for _, k := range []*problem.Kind{problem.ArchiveStoreDiffers, problem.ArchiveRefused, problem.ArchiveStoreUnusable, problem.ArchiveStoreDown} {
 		trackers[k] = a.Problems.Track(k)
 		defer trackers[k].End()
 	}
@@ -153,7 +153,7 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 		probes := err != nil || s.Failure != "" || clock.System().Now().Sub(probed) >= probeEvery
 		err = a.compare(ctx, s)
 		if err == nil && probes {
-			probed, err = clock.System().Now(), a.store.probe(ctx)
+			probed, err = clock.System().Now(), a.probe(ctx)
 		}
 	}
 }
@@ -167,6 +167,8 @@ func kindOf(err error) *problem.Kind {
 		return nil
 	case errors.Is(err, errDiffers):
 		return problem.ArchiveStoreDiffers
+	case errors.Is(err, ErrLabel):
+		return problem.ArchiveRefused
 	case isUnusable(err):
 		return problem.ArchiveStoreUnusable
 	}

@@ -178,7 +178,10 @@ func (t *turn) write(ctx context.Context) {
 	defer t.upkeep.running.Wait()
 	var guarding sync.WaitGroup
 	defer guarding.Wait()
-	startGuard := sync.OnceFunc(func() { guarding.Go(func() { t.guard(ctx) }) })
+	startGuard := sync.OnceFunc(func() {
+		guarding.Go(func() { t.guard(ctx) })
+		guarding.Go(func() { t.tend(ctx) })
+	})
 	var retry time.Duration
 	for ctx.Err() == nil {
 		number, wanted := t.rounds.begin()
@@ -337,7 +340,7 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 	return err
 }
 
-// announce names the history, unless an earlier attempt has, and creates its marker.
+// announce names the history, unless an earlier attempt has, and creates its marker and origin.
 func (t *turn) announce(ctx context.Context) error {
 	now := t.Time.Now()
 	if t.state.History == "" {
@@ -362,7 +365,10 @@ func (t *turn) announce(ctx context.Context) error {
 			return err
 		}
 	}
-	return t.store.ensure(ctx, markersPrefix+t.state.History, marker{t.state.Parent, now}.encode())
+	if err := t.store.ensure(ctx, markersPrefix+t.state.History, marker{t.state.Parent, now}.encode()); err != nil {
+		return err
+	}
+	return t.writeOrigin(ctx)
 }
 
 // advance makes m, which is in the store, the last point.
@@ -440,6 +446,11 @@ func (t *turn) resume(ctx context.Context) (err error) {
 		if err := t.locate(ctx); err != nil {
 			return err
 		}
+	}
+	if err := t.admit(ctx, t.store); err != nil {
+		return err
+	}
+	if t.series == nil {
 		series, err := backup.Internals().NewSeries(ctx, t.node)
 		if err == nil {
 			t.local.Advance(ctx, nil) // so that a hold that has just begun is in force before the first cut

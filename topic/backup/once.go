@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -65,7 +66,63 @@ func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open 
 
 func restored(node *stele.Node) bool {
 	c, _ := readClaim(node.Internals().Meta) // an error leaves it unknown
-	return c.state == claimDone
+	return c.state == claimDone && c != startedEmpty
+}
+
+var errHeld = raftlog.Retry(errors.New("backup: no topic can be created until the new cluster has been restored; see the problems of its nodes"))
+
+// holdTopics implements archiving.Backup.Hold.
+func holdTopics(ctx context.Context, node *stele.Node) error {
+	parts, err := node.Internals().Await(ctx, "a restore at start", 1)
+	if err != nil {
+		return err
+	}
+	parts.Meta.HoldTopics(func() error {
+		last, err := readClaim(parts.Meta)
+		if err == nil && last.state != claimDone && len(node.Topics()) == 0 {
+			return errHeld
+		}
+		parts.Meta.HoldTopics(nil)
+		return nil
+	})
+	return nil
+}
+
+// origin implements archiving.Backup.Origin.
+func origin(ctx context.Context, node *stele.Node) (archiving.Origin, error) {
+	topics, err := node.ListTopics(ctx) // linearizable, and no newer than the settings
+	if err != nil {
+		return 0, err
+	}
+	meta := node.Internals().Meta
+	last, err := readClaim(meta)
+	switch {
+	case err != nil:
+		return 0, err
+	case last.state == claimDone:
+		return archiving.OriginSettled, nil
+	case last != claim{}:
+		return archiving.OriginNew, nil
+	case len(topics) > 0:
+		return archiving.OriginUnknown, nil
+	}
+	if _, err := node.Internals().Await(ctx, "a restore at start", ext.Version6); err != nil {
+		return 0, err
+	}
+	err = meta.SwapSetting(ctx, claimKey, "", undecided.String())
+	if errors.Is(err, metastore.ErrStale) {
+		return origin(ctx, node) // which now finds a claim
+	}
+	return archiving.OriginNew, wrap(err, "record that the cluster is new")
+}
+
+// startEmpty implements archiving.Backup.StartEmpty.
+func startEmpty(ctx context.Context, node *stele.Node) error {
+	err := node.Internals().Meta.SwapSetting(ctx, claimKey, undecided.String(), startedEmpty.String())
+	if errors.Is(err, metastore.ErrStale) {
+		return raftlog.Retry(errors.New("backup: this node finds nothing to restore, but a restore has begun: give all nodes the same source, or empty all data directories"))
+	}
+	return wrap(err, "record that the cluster starts empty")
 }
 
 func readClaim(meta *metastore.Store) (claim, error) {
@@ -90,6 +147,8 @@ func (c *cluster) awaitTurn(ctx context.Context) (claim, error) {
 			seen, silent = now, 0
 		}
 		switch err := errors.Join(claimErr, beatErr); {
+		case last == startedEmpty:
+			return claim{}, fmt.Errorf("%w: it started empty", ErrNotEmpty)
 		case err != nil || last.state == claimDone:
 			return last, err
 		case len(topics) > 0:
@@ -118,7 +177,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 	if err != nil {
 		return wrap(err, "open the archives")
 	}
-	id := c.Rand()
+	id := max(c.Rand(), 1)
 	swap := func(ctx context.Context, from, to claim, publish ...raftlog.Incarnation) error {
 		err := c.Meta.SwapSetting(ctx, claimKey, from.String(), to.String(), publish...)
 		if errors.Is(err, metastore.ErrStale) {

@@ -18,6 +18,9 @@ import (
 // The first changes only by compare-and-swap, and becomes done in the command that publishes the
 // topics. So an attempt that was taken over publishes nothing. The second is only compared with its
 // earlier value.
+//
+// Attempt 0 restores nothing. As failed, it marks a new cluster that has yet to learn whether there is
+// anything to restore. As done, which replaces only that, it says that the cluster has started empty.
 const (
 	claimKey = "_stele.restore"
 	beatKey  = "_stele.restore.beat"
@@ -32,6 +35,11 @@ type claim struct {
 	state   string
 	attempt uint64
 }
+
+var (
+	undecided    = claim{state: claimFailed}
+	startedEmpty = claim{state: claimDone}
+)
 
 func (c claim) String() string {
 	if c == (claim{}) {

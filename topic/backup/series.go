@@ -25,7 +25,7 @@ const copiesAtOnce = 8
 // Internals is not meant for hosts: it is exported only for the packages of this module.
 // Its result may change in any release.
 func Internals() archiving.Backup[*stele.Node] {
-	return archiving.Backup[*stele.Node]{NewSeries: newSeries, Restored: restored, Scan: scan}
+	return archiving.Backup[*stele.Node]{NewSeries: newSeries, Restored: restored, Hold: holdTopics, Origin: origin, StartEmpty: startEmpty, Scan: scan}
 }
 
 // cutSeries implements archiving.Series.

@@ -18,11 +18,9 @@ const alonePeers = "a=127.0.0.1:7101@127.0.0.1:8101"
 
 // options is a service's command line.
 type options struct {
-	node    daemon.Flags
-	serve   string
-	restore []string // paths of backup files
-	source  archiveSource
-	drain   time.Duration
+	node  daemon.Flags
+	serve string
+	drain time.Duration
 }
 
 // parse defines the service's flags in f, and parses them with those that f already has.
@@ -38,13 +36,10 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 	own := flag.NewFlagSet("", flag.ContinueOnError)
 	finish := o.node.Define(own)
 	own.StringVar(&o.serve, "serve", "127.0.0.1:8080", "`address` of the application's HTTP server; empty for none")
-	restore := own.String("restore", "", "backup `files` that a new cluster is restored from, the full one first: path,...")
-	finishSource := o.source.define(own)
 	cmdline.DurationVar(own, &o.drain, "drain", defaultDrain, "how long requests, and then handlers, may continue once the service stops")
 	if err := parseBoth(f, own, args, env); err != nil {
 		return nil, err
 	}
-	o.restore = cmdline.Split(*restore)
 	if o.drain < time.Millisecond || o.drain > 7*24*time.Hour {
 		return nil, cmdline.Usagef("-drain %v: want 1ms to 7 days", o.drain)
 	}
@@ -57,18 +52,14 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 			c.Dir = cmp.Or(c.Dir, o.node.DataRoot+"/alone")
 		}
 	}
-	switch err := cmp.Or(finish(), finishSource(o.node.Archive.Store)); {
-	case err != nil:
+	if err := finish(); err != nil {
 		return o, err
-	case len(o.restore) > 0 && o.source.store != nil:
-		return nil, cmdline.Usagef("-restore and -restore-archive: a cluster is restored from one of them")
-	case o.restores() && len(cfg.InitialState.Topics) > 0:
+	}
+	if o.node.Archive.Restore.Given() && len(cfg.InitialState.Topics) > 0 {
 		return nil, cmdline.Usagef("-restore: the program creates topics with Config.InitialState; use EnsureTopic instead")
 	}
 	return o, nil
 }
-
-func (o *options) restores() bool { return len(o.restore) > 0 || o.source.store != nil }
 
 // parseBoth adds the flags of own to f and parses args. A flag of own that is not in args is taken
 // from its variable.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -22,8 +21,6 @@ import (
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/topic/archive"
-	"github.com/stelelog/stele/topic/backup"
 )
 
 // Main is [Run] for a main function. It parses the command line with flag.CommandLine, so the
@@ -59,6 +56,8 @@ func Run(ctx context.Context, f *flag.FlagSet, args []string, cfg stele.Config, 
 	return run(ctx, nil, f, args, cfg, setup)
 }
 
+var applicationStarting = &daemon.Unready{Code: "starting", Reason: "the application is starting"}
+
 // A process is one call of run.
 type process struct {
 	*options
@@ -78,7 +77,7 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 		}
 		defer listener.Close()
 	}
-	if p.Daemon, err = daemon.Start(ctx, &p.node, f.Output(), &daemon.Unready{Code: "starting", Reason: "the application is starting"}); err != nil {
+	if p.Daemon, err = daemon.Start(ctx, &p.node, f.Output(), applicationStarting); err != nil {
 		return err
 	}
 	life, fail := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -122,17 +121,10 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // start restores the cluster, if asked to, and starts archiving and the application.
 func (p *process) start(ctx context.Context, setup Setup) error {
-	if p.restores() {
-		p.SetUnready(&daemon.Unready{Code: "restoring", Reason: "the cluster is being restored from a backup"})
-		if err := p.repeat(ctx, "restore_failed", problem.RestoreFailed, func(error) bool { return true }, p.restoreOnce); err != nil {
-			return err
-		}
-		p.SetUnready(&daemon.Unready{Code: "starting", Reason: "the application is starting"})
+	if err := p.Prepare(ctx, applicationStarting); err != nil {
+		return err
 	}
-	return p.repeat(ctx, "starting", problem.SetupWaiting, mayPass, func(ctx context.Context) error {
-		if err := p.StartArchive(ctx); err != nil {
-			return err
-		}
+	return p.Repeat(ctx, "starting", problem.SetupWaiting, mayPass, func(ctx context.Context) error {
 		s, err := Start(ctx, p.Node, Config{Drain: p.drain, Metrics: p.Metrics}, setup)
 		if err == nil {
 			p.service.Store(s)
@@ -142,47 +134,6 @@ func (p *process) start(ctx context.Context, setup Setup) error {
 			}
 		}
 		return err
-	})
-}
-
-// repeat retries step while again accepts its error, and reports that as the reason for not being ready.
-func (p *process) repeat(ctx context.Context, code string, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
-	report := func(err error) bool {
-		if !again(err) {
-			return false
-		}
-		p.SetUnready(&daemon.Unready{Code: code, Reason: err.Error()})
-		return true
-	}
-	return retry(ctx, p.Node, kind, report, step)
-}
-
-func (p *process) restoreOnce(ctx context.Context) (err error) {
-	if err := p.checkOwnArchive(ctx); err != nil {
-		return err
-	}
-	flag := "-restore"
-	if p.source.store != nil {
-		flag, err = "-restore-archive", archive.RestoreOnce(ctx, p.Node, p.source.store, p.source.query, backup.RestoreConfig{})
-	} else {
-		err = p.restoreFiles(ctx)
-	}
-	if errors.Is(err, backup.ErrNotEmpty) {
-		return fmt.Errorf("%w; to keep them start without %s, and to replace them empty all data directories", err, flag)
-	}
-	return err
-}
-
-func (p *process) restoreFiles(ctx context.Context) error {
-	return backup.RestoreOnce(ctx, p.Node, backup.RestoreConfig{}, func(context.Context) (files []io.Reader, err error) {
-		for _, path := range p.restore {
-			file, err := os.Open(path)
-			if err != nil {
-				return files, err
-			}
-			files = append(files, file)
-		}
-		return files, nil
 	})
 }
 

@@ -27,6 +27,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/problem"
@@ -117,11 +118,16 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	}
 	var s *Service
 	again := func(err error) bool { return mayPass(err) && !hasEnded(node) }
-	err = retry(ctx, node, problem.SetupWaiting, again, func(ctx context.Context) (err error) {
+	err = daemon.Retry(ctx, node, problem.SetupWaiting, again, func(ctx context.Context) (err error) {
 		s, err = startOnce(ctx, node, cfg, failures, setup)
 		return err
 	})
 	return s, err
+}
+
+// mayPass reports whether err is an error of Stele whose outcome is Retry or Unknown.
+func mayPass(err error) bool {
+	return errors.Is(err, raftlog.ErrRetry) || errors.Is(err, raftlog.ErrOutcomeUnknown)
 }
 
 // hasEnded reports whether node will never be ready again. Its errors may still have the outcome

@@ -188,7 +188,7 @@ func TestFlagsAndVariables(t *testing.T) {
 	o, err = parseWith(env, "-name", "b", "-color", "red", "-observer")
 	require.NoError(t, err)
 	require.Equal(t, []any{"b", "h:4", "shop-data/b", "t", []string{"x", "y"}, true},
-		[]any{o.node.Config.Name, o.node.HTTP, o.node.Config.Dir, o.node.Admin.Token, o.restore, o.node.Config.Observer})
+		[]any{o.node.Config.Name, o.node.HTTP, o.node.Config.Dir, o.node.Admin.Token, o.node.Archive.Restore.Files, o.node.Config.Observer})
 
 	o, err = parseWith(env, "-name", "c", "-join", "h:1", "-advertise", "h:5", "-http", "h:6")
 	require.NoError(t, err)

@@ -36,6 +36,7 @@ type drill struct {
 var drills = slices.Concat(
 	clusterDrills,
 	archiveDrills,
+	restoreDrills,
 	membershipDrills,
 	partitionDrills,
 	storageDrills,

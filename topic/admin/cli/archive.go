@@ -16,6 +16,7 @@ import (
 
 func runArchive(ctx context.Context, args []string, con console) error {
 	return runSteps(ctx, args, con, "archive", append(generated("archive"), []command{
+		{"init", "-store S -cluster NAME", "label a new store, once, for -restore-archive auto", runInitArchive},
 		{"histories", "-store S", "list the histories in a store", runHistories},
 		{"points", "-store S [-n N]", "list the newest points of a history", runPoints},
 		{"verify", "-store S", "read and check a whole history", runVerifyArchive},
@@ -74,12 +75,35 @@ type point struct {
 // history is an archive.History in JSON.
 type history struct {
 	Name       string `json:"name"`
+	Cluster    string `json:"cluster,omitempty"`
 	ReplacedBy string `json:"replaced_by,omitempty"`
 	First      point  `json:"first"`
 	Last       point  `json:"last"`
 }
 
 func timeOf(p point) string { return p.Time.UTC().Format("2006-01-02T15:04:05.000Z") }
+
+const initArchiveAbout = `
+Init labels a store as that of a cluster. With -restore-archive auto, a new
+cluster starts empty only at a store that has its label. Run it once, as the user
+of the nodes, and never from a start script: it cannot tell a new store from a
+mistyped one. A directory must exist. It needs no cluster.
+`
+
+func runInitArchive(ctx context.Context, args []string, con console) error {
+	f := newFlags("archive init", initArchiveAbout, con)
+	cluster := f.String("cluster", "", "`name` of the cluster")
+	return f.withStore(ctx, args, func(store archive.Store) error {
+		if *cluster == "" {
+			return cmdline.Usagef("-cluster is missing")
+		}
+		if err := archive.Init(ctx, store, *cluster); err != nil {
+			return err
+		}
+		done := "the store is labeled for cluster " + *cluster
+		return f.show(api.OrderAnswer{Done: done}, "%s\n", done)
+	})
+}
 
 func runHistories(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive histories", "Histories lists the histories in a store, oldest first. It needs no cluster.", con)
@@ -90,14 +114,14 @@ func runHistories(ctx context.Context, args []string, con console) error {
 		}
 		all := []history{}
 		for _, h := range found {
-			all = append(all, history{h.Name, h.ReplacedBy, point(h.First), point(h.Last)})
+			all = append(all, history{h.Name, h.Cluster, h.ReplacedBy, point(h.First), point(h.Last)})
 		}
 		return f.showAs(all, func(w io.Writer) {
 			table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 			defer table.Flush()
-			fmt.Fprintln(table, "HISTORY\tPOINTS\tFROM\tTO\tREPLACED BY")
+			fmt.Fprintln(table, "HISTORY\tPOINTS\tFROM\tTO\tREPLACED BY\tCLUSTER")
 			for _, h := range all {
-				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s\n", h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy)
+				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s\t%s\n", h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy, api.Printable(h.Cluster))
 			}
 		})
 	})
@@ -144,7 +168,7 @@ func runVerifyArchive(ctx context.Context, args []string, con console) error {
 			if err != nil {
 				return err
 			}
-			verified = append(verified, history{h.Name, h.ReplacedBy, point(first), point(last)})
+			verified = append(verified, history{h.Name, h.Cluster, h.ReplacedBy, point(first), point(last)})
 		}
 		return f.showAs(verified, func(w io.Writer) {
 			for _, h := range verified {

@@ -8,8 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/archive"
+	"github.com/stelelog/stele/topic/backup"
 )
 
 func TestArchiveCommands(t *testing.T) {
@@ -63,4 +65,49 @@ func TestArchiveCommands(t *testing.T) {
 	run("archive verify STORE", 1, "corrupt")
 	run("archive restore STORE NODE -point "+filepath.Base(filepath.Dir(filepath.Dir(points[0])))+"@latest -topics t -rename t=v", 1, "corrupt")
 	run("consume NODE -topic v", 1, "not found|no such|does not exist")
+}
+
+func TestInitAndDeleteHistory(t *testing.T) {
+	longtest.SkipSlow(t)
+	t.Parallel()
+	dir := t.TempDir()
+	store, lost, lone := archive.Dir(dir), startLone(t), startLone(t)
+	cluster := lone.node.Internals().Status().Cluster
+	run := func(command string, want int, output string) {
+		t.Helper()
+		args := strings.Fields(strings.NewReplacer("NODE", "-http "+strings.TrimPrefix(lone.url, "http://"), "STORE", "-store "+dir).Replace(command))
+		code, out, errs := runHere(t.Context(), nil, args...)
+		require.Regexp(t, output, errs+out, command)
+		require.Equal(t, want, code, command)
+	}
+	start := func(node *stele.Node) (_ *archive.Archiver, history string) {
+		require.NoError(t, archive.RestoreAuto(t.Context(), node, store, backup.RestoreConfig{}))
+		archiver, err := archive.Start(t.Context(), node, store, archive.Config{})
+		require.NoError(t, err)
+		t.Cleanup(archiver.Close)
+		_, err = node.EnsureTopic(t.Context(), "t", stele.TopicConfig{})
+		require.NoError(t, err)
+		require.NoError(t, archive.Sync(t.Context(), node))
+		status, err := archive.Describe(t.Context(), node)
+		require.NoError(t, err)
+		return archiver, status.History
+	}
+	run("archive init STORE", 2, "-cluster is missing")
+	run("archive init STORE/unmounted -cluster "+cluster, 1, "mount the directory")
+	run("archive init STORE -cluster "+cluster, 0, "labeled for cluster "+cluster)
+	run("archive init STORE -cluster "+cluster+" -json", 0, `"done"`)
+	run("archive init STORE -cluster other", 1, "it is for cluster")
+
+	archiver, old := start(lost.node)
+	archiver.Close()
+	_, own := start(lone.node)
+	run("archive histories STORE", 0, old+" .* "+own+" +"+cluster+"\n")
+	run("archive delete NODE -history "+own, 1, "is this cluster's")
+	run("archive delete NODE -history "+own+" -dry-run", 1, "is this cluster's")
+	run("archive delete NODE -history "+old+" -dry-run", 0, "permanently deletes history "+old+"(?s).*points deleted: 1")
+	require.DirExists(t, filepath.Join(dir, old))
+	run("archive delete NODE -history "+old, 0, "deleted history "+old)
+	require.NoDirExists(t, filepath.Join(dir, old))
+	run("archive delete NODE -history "+old, 1, "no history")
+	run("archive verify STORE", 0, "^verified points 1 to . of history "+own+".*\n$")
 }

@@ -67,23 +67,23 @@ func runNode(ctx context.Context, args []string, io console) error {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
-	d, err := daemon.Start(ctx, n, io.err, nil)
+	d, err := daemon.Start(ctx, n, io.err, n.Archive.Restore.Unready())
 	if err != nil {
 		return err
 	}
 	life, fail := context.WithCancel(ctx)
-	archiving := make(chan error, 1)
+	prepared := make(chan error, 1)
 	go func() {
-		err := d.StartArchive(life)
+		err := d.Prepare(life, nil)
 		if life.Err() != nil {
 			err = nil
 		} else if err != nil {
 			fail()
 		}
-		archiving <- err
+		prepared <- err
 	}()
 	err = d.Watch(life, signals)
 	fail()
-	err = errors.Join(err, <-archiving)
+	err = errors.Join(err, <-prepared)
 	return errors.Join(err, d.Stop(signals))
 }

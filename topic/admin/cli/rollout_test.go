@@ -66,6 +66,8 @@ func TestManifestCommand(t *testing.T) {
 		grace, err := time.ParseDuration(fromManifest(t, `terminationGracePeriodSeconds: (\d+)`) + "s")
 		require.NoError(t, err)
 		require.Positive(t, n.StopWait)
+		require.True(t, n.Archive.Restore.Given())
+		require.Equal(t, n.Config.Cluster, fromManifest(t, `archive init .*-cluster (\S+)`))
 		require.Greater(t, grace, n.StopWait+n.StopTimeout)
 		require.Equal(t, joins, len(n.Config.Join) > 0, pod)
 	}

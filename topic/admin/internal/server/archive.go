@@ -20,6 +20,7 @@ func archiveOps() []declaration {
 			"wait until everything acknowledged is archived").command("archive sync", printDone).form(overviewPage),
 		unary("disableArchive", "POST /archive/disable", Change, (*Server).disableArchive,
 			"stop holding records for the archive\nRestart the nodes without archiving first, or they turn it on again.").command("archive disable", printDone),
+		deleteHistoryOp(),
 	}
 }
 

@@ -13,10 +13,27 @@ type Backup[Node any] struct {
 	NewSeries func(context.Context, Node) (Series, error)
 	// Restored reports whether backup.RestoreOnce has restored the cluster, by the local metadata.
 	Restored func(Node) bool
+	// Hold makes the node refuse to create topics, also for clients, while the cluster has none and has neither been
+	// restored nor started empty. A topic would keep it from being restored.
+	Hold func(context.Context, Node) error
+	// Origin tells whether the cluster may still need a restore, by a linearizable read. It records that a cluster
+	// without topics is new, so that topics which appear later do not make it pass for an old one.
+	Origin func(context.Context, Node) (Origin, error)
+	// StartEmpty settles that a new cluster is not restored. It fails if a restore has begun.
+	StartEmpty func(context.Context, Node) error
 	// Scan calls visit with the batches of one topic in a chain, in the order of each partition. A
 	// restart of the topic repeats offsets. The batches are borrowed.
 	Scan func(c *Chain, topic string, visit func(partition uint32, batches []byte) error) error
 }
+
+// An Origin says how a cluster began.
+type Origin int
+
+const (
+	OriginNew     Origin = iota // it was seen without topics, and is not settled
+	OriginUnknown               // it has topics, and no restore was ever asked for
+	OriginSettled               // it was restored, or has started empty
+)
 
 // A Series makes the cuts of successive backups of all topics. It remembers the partitions' states,
 // and does not wake those that have not changed. It is not safe for concurrent use.

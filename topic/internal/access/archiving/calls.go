@@ -48,6 +48,14 @@ func (m *Member) ServeWriter(w Writer) (withdraw func(), ok bool) {
 // HasWriter reports whether the node has a Writer.
 func (m *Member) HasWriter() bool { return m.writer.Load() != nil }
 
+// Writer returns the node's Writer, or nil.
+func (m *Member) Writer() Writer {
+	if w := m.writer.Load(); w != nil {
+		return *w
+	}
+	return nil
+}
+
 // ServeFlush registers the function that waits until the node's ingress is delivered.
 func (m *Member) ServeFlush(flush func(context.Context) error) { m.flush.Store(&flush) }
 

@@ -1,0 +1,116 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/topic/archive"
+)
+
+// firstPause and longestPause bound the pause between two attempts at a step of the start.
+const (
+	firstPause   = 250 * time.Millisecond
+	longestPause = 10 * time.Second
+)
+
+// Unready returns the reason for which a node is not ready before Prepare has run, or nil.
+func (r *RestoreFlags) Unready() *Unready {
+	if !r.Given() {
+		return nil
+	}
+	return &Unready{Code: "restoring", Reason: "the cluster is restored if it is new"}
+}
+
+// Prepare restores the cluster and starts archiving, as far as the flags ask for it, and then calls SetUnready with
+// next. It repeats a restore until that succeeds or ctx ends. It must have returned before Stop is called.
+func (d *Daemon) Prepare(ctx context.Context, next *Unready) error {
+	r := &d.flags.Archive.Restore
+	if r.Given() {
+		d.SetUnready(r.Unready())
+		if err := d.Node.WaitReady(ctx); err != nil {
+			return err
+		}
+		attempt := func(ctx context.Context) error { return r.attempt(ctx, d.Node, d.flags.Archive.Store) }
+		if err := d.Repeat(ctx, "restore_failed", problem.RestoreFailed, func(error) bool { return true }, attempt); err != nil {
+			return err
+		}
+	}
+	if err := d.startArchive(ctx); err != nil {
+		return err
+	}
+	if r.wait {
+		if err := d.awaitFirstPoint(ctx); err != nil {
+			return err
+		}
+	}
+	d.SetUnready(next)
+	return nil
+}
+
+// awaitFirstPoint reports no problem of its own, since the archive lists both the wait and its failures.
+func (d *Daemon) awaitFirstPoint(ctx context.Context) error {
+	const waiting = "the restored cluster waits for its first point in the archive"
+	d.SetUnready(&Unready{Code: "restoring", Reason: waiting})
+	for {
+		brief, cancel := clock.WithTimeout(ctx, clock.System(), longestPause)
+		err := archive.WaitFirstPoint(brief, d.Node)
+		cancel()
+		if err == nil || clock.Sleep(ctx, clock.System(), firstPause, nil) != nil {
+			return err
+		}
+		d.SetUnready(&Unready{Code: "restoring", Reason: waiting + ": " + err.Error()})
+	}
+}
+
+// Repeat is Retry, and also reports the error under a code, as the reason for not being ready.
+func (d *Daemon) Repeat(ctx context.Context, code string, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
+	report := func(err error) bool {
+		if !again(err) {
+			return false
+		}
+		d.SetUnready(&Unready{Code: code, Reason: err.Error()})
+		return true
+	}
+	return Retry(ctx, d.Node, kind, report, step)
+}
+
+// Retry calls step until it succeeds, again rejects its error, or ctx ends. It logs each new reason
+// for waiting, and lists the last as a problem of a kind. If ctx ends, the error matches both the last
+// one of step and ctx.Err().
+func Retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
+	log, waiting := node.Internals().Logger, node.Internals().Problems.Track(kind)
+	defer waiting.End()
+	logged := ""
+	for n := 0; ; n++ {
+		err := step(ctx)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() == nil {
+			if !again(err) {
+				return err
+			}
+			waiting.Fail(problem.Subject{}, err)
+			if err.Error() != logged {
+				log.Warn("the application cannot start yet", zap.Error(err))
+				logged = err.Error()
+			}
+			pause := backoff.Nth(n, firstPause, longestPause)
+			if clock.Sleep(ctx, clock.System(), pause, nil) == nil {
+				continue
+			}
+		}
+		if errors.Is(err, ctx.Err()) {
+			return err
+		}
+		return fmt.Errorf("%w: %w", err, ctx.Err())
+	}
+}

@@ -1,0 +1,54 @@
+package drills
+
+import (
+	"errors"
+	"flag"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/archive"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+var restoreDrills = []drill{
+	{code: "restore_failed", detail: "stele archive init", real: true, skip: longtest.Skip, cause: func(t *testing.T) (*stele.Node, func()) {
+		store := t.TempDir()
+		flags, set := &daemon.Flags{Peers: daemon.LocalPeers}, flag.NewFlagSet("", flag.ContinueOnError)
+		finish := flags.Define(set)
+		require.NoError(t, set.Parse([]string{"-name", "a", "-archive", store, "-restore-archive", "auto"}))
+		require.NoError(t, finish())
+		flags.Config, flags.HTTP = stele.Config{Name: "a", Dir: t.TempDir()}, "127.0.0.1:0" // a single node
+		d, err := daemon.Start(t.Context(), flags, io.Discard, nil)
+		require.NoError(t, err)
+		prepared := make(chan error, 1)
+		go func() { prepared <- d.Prepare(t.Context(), nil) }()
+		t.Cleanup(func() { require.NoError(t, errors.Join(<-prepared, d.Stop(nil))) })
+		return d.Node, func() { require.NoError(t, archive.Init(t.Context(), archive.Dir(store), "stele")) }
+	}},
+	{code: "archive_refused", detail: "stele archive init", cause: func(t *testing.T) (*stele.Node, func()) {
+		a := newArchived(t, 1, archive.Config{})
+		require.NoError(t, archive.RestoreAuto(a.Ctx, a.Node(0), a.store, backup.RestoreConfig{}))
+		a.restart(0)
+		return a.Node(0), func() { require.NoError(t, archive.Init(a.Ctx, a.store, "test")) }
+	}},
+	{code: "archive_ambiguous", detail: "the store has 2", cause: func(t *testing.T) (*stele.Node, func()) {
+		lost := startArchived(t, 1, archive.Config{})
+		old, err := archive.Describe(lost.Ctx, lost.Node(0))
+		require.NoError(t, err)
+		lost.Kill(0)
+		time.Sleep(time.Hour)
+		a := newArchived(t, 1, archive.Config{})
+		a.store = lost.store
+		a.restart(0)
+		return a.Node(0), func() {
+			require.NoError(t, archive.Sync(a.Ctx, a.Node(0)))
+			a.OK(archive.DeleteHistory(a.Ctx, a.Node(0), old.History, archive.DeleteConfig{}))
+		}
+	}},
+}

@@ -1,0 +1,124 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+)
+
+// RestoreAuto gives a cluster the data that it should have, on its first day as after the loss of all disks. Call
+// it on every member at every start, before [Start] with the same store, and before creating or opening anything.
+//
+//   - A cluster that has run before continues, even if the store is unavailable.
+//   - A new one is restored to the latest point of its history, as by [RestoreOnce].
+//   - It starts empty only if the store has no history and the label of [Init].
+//
+// Anything else is an error, such as a store that is unavailable, not mounted or of another cluster. Do not start
+// the application then, and call RestoreAuto again. Meanwhile no topic can be created, not even by a client, as that
+// would end the chance of a restore. Errors include ErrLabel and those of RestoreOnce.
+//
+// From then on the cluster archives only to a store that has its label or its history, and it labels the latter.
+func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.RestoreConfig) error {
+	m, err := connect(ctx, node, "archive.RestoreAuto", 1)
+	if err != nil {
+		return err
+	}
+	c, err := newClient(store, readPatience)
+	if err != nil {
+		return err
+	}
+	if err := backup.Internals().Hold(ctx, node); err != nil {
+		return err
+	}
+	if err := m.restoreAuto(ctx, c, cfg); err != nil {
+		// Another member may have settled it meanwhile.
+		origin, _ := backup.Internals().Origin(ctx, node)
+		if origin != archiving.OriginSettled {
+			return err
+		}
+	}
+	return m.requireLabel(ctx)
+}
+
+func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreConfig) error {
+	state, err := m.local.State()
+	if err != nil || state.History != "" {
+		return err
+	}
+	origin, err := backup.Internals().Origin(ctx, m.node)
+	switch {
+	case err != nil || origin == archiving.OriginSettled:
+		return err
+	case origin == archiving.OriginUnknown:
+		return m.checkUnarchived(ctx, c)
+	}
+	s, err := c.contents(ctx)
+	if err != nil {
+		return err
+	}
+	restore, err := s.decide(m.cluster())
+	switch {
+	case err != nil:
+		return err
+	case restore:
+		return RestoreOnce(ctx, m.node, c.store, Query{}, cfg)
+	}
+	if err := backup.Internals().StartEmpty(ctx, m.node); err != nil {
+		return err
+	}
+	m.Logger.Info("the archive has this cluster's label and no history, so the cluster starts empty")
+	return nil
+}
+
+// decide reports whether a new cluster is restored or starts empty, or why it can do neither.
+func (s contents) decide(cluster string) (restore bool, _ error) {
+	switch {
+	case s.label != "" && s.label != cluster:
+		return false, fmt.Errorf("%w; to restore a copy, use -restore-from and -restore-archive latest", foreignLabel(s.label, cluster))
+	case len(s.current(cluster)) > 0:
+		return true, nil
+	case len(s.names) > 0:
+		return false, fmt.Errorf("%w; to start empty all the same, start once without -restore-archive", s.whyNone())
+	case s.label == "":
+		return false, missingLabel(cluster)
+	}
+	return false, nil
+}
+
+// checkUnarchived decides for a cluster that has topics, and may never have been archived. It has run without an
+// archive, unless the store has its history: it has then lost its disks, and got a topic before the first call.
+func (m member) checkUnarchived(ctx context.Context, c *client) error {
+	brief, cancel := clock.WithTimeout(ctx, m.Clock, 3*probeTimeout)
+	defer cancel()
+	s, _ := c.contents(brief) // a running cluster does not wait for its store, and the writer reports a history later
+	state, err := m.current(ctx)
+	if err != nil || state.History != "" {
+		return err
+	}
+	if current := s.current(m.cluster()); len(current) > 0 {
+		return fmt.Errorf("%w, but the store has history %s", backup.ErrNotEmpty, describe(current))
+	}
+	return nil
+}
+
+// WaitFirstPoint returns once a cluster that was restored at its start has archived its first point. Until then, what
+// it acknowledges does not survive another loss of all disks. That point is a full backup, so it takes about as long
+// as the restore. Call it on a member, after [Start].
+//
+// In any other cluster, and at every later start, it returns at once, even if the store is unavailable. Otherwise it
+// waits out failures until ctx ends, and its error then gives the last.
+func WaitFirstPoint(ctx context.Context, node *stele.Node) error {
+	m, err := connect(ctx, node, "archive.WaitFirstPoint", 1)
+	if err != nil {
+		return err
+	}
+	s, err := m.local.State()
+	if err != nil || s.BaseBytes > 0 || !backup.Internals().Restored(node) {
+		return err
+	}
+	return m.topics.AwaitPoint(ctx)
+}
