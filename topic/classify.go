@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
@@ -48,7 +49,7 @@ func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, q
 			}
 		}
 	case wire.MethodFetch:
-		classifyAddressed(n, auth.Read, req)
+		classifyAddressed(n, permit.View, req)
 	case wire.MethodOffsets, wire.MethodSince, methodAwait:
 		classifyAddressed(n, auth.Describe, req)
 	case wire.MethodSeal, wire.MethodClose:
@@ -96,9 +97,8 @@ func classifyFeature(n *permit.Needs, id ext.ID, p ext.Partition, body []byte) {
 		n.Manage()
 	case ext.Compaction:
 		classifyCleanup(n, p, body)
-	case ext.Holds: // a backup delays deliveries and retention, and sees the state of all features
-		n.Add(auth.Access{Operation: auth.Read})
-		n.Log(auth.Read, p.Incarnation)
+	case ext.Holds:
+		cut.Classify(n, p, body)
 	case ext.Groups:
 		groupstate.Classify(n, p, body)
 	case ext.Transactions:
@@ -118,7 +118,11 @@ func classifyCleanup(n *permit.Needs, p ext.Partition, body []byte) {
 	}
 	switch cleanupOp(body[0]) {
 	case cleanupDelete:
-		n.Log(auth.Delete, p.Incarnation)
+		if n.IsMachine(p.Incarnation) { // whoever writes a snapshot trims the log behind it
+			n.Log(auth.Write, p.Incarnation)
+		} else {
+			n.Log(auth.Delete, p.Incarnation)
+		}
 	case cleanupCompact:
 		n.Log(auth.Alter, p.Incarnation)
 	case cleanupRoll:

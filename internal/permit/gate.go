@@ -152,7 +152,15 @@ func (g *Gate) decide(ctx context.Context, a auth.Access) (bool, error) {
 	if known {
 		return true, nil
 	}
-	ok, err := g.ask(ctx, a)
+	question := a
+	if a.Operation == View {
+		question.Operation = auth.Read
+	}
+	ok, err := g.ask(ctx, question) // first as releases before ViewOnly did, for a function may compare whole accesses
+	if !ok && err == nil && a.Operation == View {
+		question.ViewOnly = true
+		ok, err = g.ask(ctx, question)
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if ok && plain && g.round == round && len(g.allowed) < maxRemembered {
@@ -225,6 +233,9 @@ func (g *Gate) leave(name string) {
 // Deny counts and logs a denial, and returns its *auth.DeniedError.
 func (g *Gate) Deny(a auth.Access, reason string) error {
 	a.Addr, a.TLS = nil, nil
+	if a.Operation == View {
+		a.Operation = auth.Read
+	}
 	e := &auth.DeniedError{Access: a, Reason: reason}
 	if g.note(*e) {
 		g.log.Warn("denied a request", zap.String("via", string(a.Via)), zap.Error(e))

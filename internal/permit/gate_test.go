@@ -76,3 +76,16 @@ func FuzzParseDenial(f *testing.F) {
 		}
 	})
 }
+
+// A function of release 0.4.0 may compare whole accesses, and knows nothing of ViewOnly.
+func TestAViewIsFirstAskedForAsARead(t *testing.T) {
+	read := auth.Access{User: "u", Operation: auth.Read, Topic: "t"}
+	view := auth.Access{User: "u", Operation: View, Topic: "t"}
+	require.NoError(t, NewGate(func(_ context.Context, a auth.Access) bool { return a == read }, zap.NewNop()).Check(t.Context(), view))
+	err := NewGate(func(_ context.Context, a auth.Access) bool { return a.Operation != auth.Read }, zap.NewNop()).Check(t.Context(), view)
+	require.Equal(t, &auth.DeniedError{Access: read}, err)
+
+	viewer := NewGate(func(_ context.Context, a auth.Access) bool { return a.ViewOnly }, zap.NewNop())
+	require.NoError(t, viewer.Check(t.Context(), view))
+	require.Error(t, viewer.Check(t.Context(), read), "what is remembered of a view allows no read")
+}

@@ -24,6 +24,10 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 )
 
+// View is the operation of a read that changes nothing. The Gate asks for auth.Read, and if that is denied,
+// again with Access.ViewOnly. A request that takes, settles, commits or holds anything needs auth.Read.
+const View auth.Operation = "view"
+
 // Needs collects what one request needs. The first failure decides. See [Gate.Begin].
 type Needs struct {
 	Meta  *metastore.Store
@@ -119,6 +123,12 @@ func (n *Needs) Queue(op auth.Operation, id raftlog.Incarnation, name string) {
 // TopicNamed is like Topic for a topic that need not exist.
 func (n *Needs) TopicNamed(op auth.Operation, name string) { n.Add(ordinary(Of(op, name))) }
 
+// IsMachine reports whether a log is that of a state machine, which its users run themselves.
+func (n *Needs) IsMachine(id raftlog.Incarnation) bool {
+	t, _ := n.topic(id)
+	return reserved.HoldsMachine(&t) && Of(auth.Describe, t.Name).StoreKind == "state"
+}
+
 // Coordinator requires that a request be addressed to the coordinators of groups and transactions.
 func (n *Needs) Coordinator(id raftlog.Incarnation) {
 	if t, ok := n.topic(id); ok && t.Name != reserved.Coordinators {
@@ -159,7 +169,7 @@ func (n *Needs) Setting(key string) {
 	}
 }
 
-// Copy adds copying the records of one topic to another.
+// Copy adds copying the records of one topic to another, which holds back the retention of the first.
 func (n *Needs) Copy(from, to raftlog.Incarnation) {
 	n.Topic(auth.Read, from)
 	n.Topic(auth.Write, to)
@@ -197,7 +207,7 @@ func Of(op auth.Operation, topic string) auth.Access {
 	return auth.Access{Operation: op, Topic: topic}
 }
 
-func reads(op auth.Operation) bool { return op == auth.Describe || op == auth.Read }
+func reads(op auth.Operation) bool { return op == auth.Describe || op == View || op == auth.Read }
 
 // ofCluster returns the access for an operation on state that all users share.
 func ofCluster(op auth.Operation) auth.Access {

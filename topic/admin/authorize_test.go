@@ -31,22 +31,41 @@ func authorizing(t *testing.T, authorize func(context.Context, auth.Access) bool
 	return h
 }
 
+// validRequest returns a request that gets as far as the check of its rights.
+func validRequest(o *server.Op) string {
+	request := o.Method() + " " + regexp.MustCompile(`\{\w+\}`).ReplaceAllString(o.Path(), "1") + "?timeout=1s"
+	for _, p := range o.Params {
+		if p.Required && !p.InPath && p.Name != "receipts" {
+			request += "&" + p.Name + "=" + map[bool]string{false: "1", true: "1s"}[p.Type.Name() == "Duration"]
+		} else if p.Name == "receipts" {
+			receipt, _ := stele.QueueMessage{}.Receipt.MarshalText()
+			request += "&receipts=" + string(receipt)
+		}
+	}
+	if o.Name == "transact" || o.Name == "accept" {
+		request += ` {"records":[{"topic":"t"}]}`
+	}
+	return request
+}
+
+func TestAViewerMayDoAllButChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rules, err := auth.ParseRules("token * view")
+		require.NoError(t, err)
+		h := authorizing(t, rules.Authorize)
+		for _, o := range server.Operations() {
+			status, body := h.do(validRequest(o), bearer)
+			changes := o.Access == server.Change && o.Name != "flushIngress" // which only waits
+			assert.Equal(t, changes || o.Name == "backup", status == http.StatusForbidden, "%s: %.200s", o.Name, body)
+		}
+	})
+}
+
 func TestEveryOperationIsAuthorized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := authorizing(t, new(auth.Rules).Authorize)
 		for _, o := range server.Operations() {
-			request := o.Method() + " " + regexp.MustCompile(`\{\w+\}`).ReplaceAllString(o.Path(), "1") + "?timeout=1s"
-			for _, p := range o.Params {
-				if p.Required && !p.InPath && p.Name != "receipts" {
-					request += "&" + p.Name + "=" + map[bool]string{false: "1", true: "1s"}[p.Type.Name() == "Duration"]
-				} else if p.Name == "receipts" {
-					receipt, _ := stele.QueueMessage{}.Receipt.MarshalText()
-					request += "&receipts=" + string(receipt)
-				}
-			}
-			if o.Name == "transact" || o.Name == "accept" {
-				request += ` {"records":[{"topic":"t"}]}`
-			}
+			request := validRequest(o)
 			status, body := h.do(request, bearer)
 			open := strings.Contains(" ready inSync metrics openAPI ", " "+o.Name+" ")
 			assert.Equal(t, !open, status == http.StatusForbidden && strings.Contains(body, `access denied: user \"token\"`), "%s: %s", request, body)

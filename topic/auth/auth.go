@@ -2,8 +2,9 @@
 // provides a list of rules that decides it.
 //
 //	rules, err := auth.ParseRules(`
-//		api     orders,emails  write
-//		mailer  emails         read
+//		api     orders,emails        write
+//		mailer  queue:emails/sender  read
+//		report  orders               view
 //	`)
 //	...
 //	cfg.Authorize = rules.Authorize
@@ -24,7 +25,7 @@ import (
 // An Access is an operation that a user asks to perform. At most one of Topic, Group, Store and
 // Producer is set. If none is, the operation concerns the whole cluster.
 type Access struct {
-	User      string               // empty if the Kafka listener requires no login
+	User      string               // empty for a Kafka client that has not logged in
 	Addr      net.Addr             // the client's address; nil unless Via is Kafka
 	TLS       *tls.ConnectionState // nil unless Via is Kafka or Admin, and the listener uses TLS
 	Operation Operation
@@ -35,6 +36,10 @@ type Access struct {
 	StoreKind string // of Store: "kv", "lease", "schedule" or "state"
 	Producer  string // the name of a producer or transactor, which fences its earlier holder
 	Via       Via
+	// ViewOnly marks a second question about a Read that has just been denied, if the request changes
+	// nothing. A function that allows only such reads lets a user see records, jobs and keys, but not
+	// take jobs, join a group, attach a child or back up.
+	ViewOnly bool
 }
 
 // An Operation is a kind of Access. Each is asked for separately: producers and consumers may also

@@ -9,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -25,6 +26,7 @@ import (
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/schedule"
+	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/state"
 )
 
@@ -72,8 +74,8 @@ func (nothing) Apply(state.Entry) (int, error) { return 0, nil }
 func (nothing) Snapshot() (io.WriterTo, error) { return new(bytes.Reader), nil }
 func (nothing) Restore(io.Reader) error        { return nil }
 
-// calls returns calls that succeed if they are made in order. A name that is that of a method of
-// Node covers the method.
+// calls returns calls that succeed if they are made in order. Each word of a name that is that of a
+// method covers the method.
 func calls(ctx context.Context, n *stele.Node) []call {
 	return slices.Concat(topicCalls(ctx, n), groupCalls(ctx, n), queueCalls(ctx, n), storeCalls(ctx, n), finalCalls(ctx, n))
 }
@@ -104,19 +106,35 @@ func topicCalls(ctx context.Context, n *stele.Node) []call {
 		{"UpdateTopic", "alter topic:in", func() error {
 			return errOf(n.UpdateTopic(ctx, "in", func(c *stele.TopicConfig) { c.MaxBatchBytes = 1 << 20 }))
 		}},
-		{"NewProducer", "write topic:in", producing(stele.ProducerConfig{}, produce)},
+		{"NewProducer Producer.ProduceTo", "write topic:in", producing(stele.ProducerConfig{}, produce)},
 		{"anonymous producer", "write topic:in", producing(stele.ProducerConfig{Anonymous: true}, produce)},
-		{"named producer", "write producer:p", producing(stele.ProducerConfig{Name: "p"}, func(p *stele.Producer) error { return p.Claim(ctx) })},
-		{"ProduceIf", "write topic:in", producing(stele.ProducerConfig{}, func(p *stele.Producer) error { return p.ProduceIf(ctx, in, 6, record) })},
-		{"ProduceOnce", "write topic:out", producing(stele.ProducerConfig{}, func(p *stele.Producer) error {
+		{"Producer.Claim", "write producer:p", producing(stele.ProducerConfig{Name: "p"}, func(p *stele.Producer) error { return p.Claim(ctx) })},
+		{"Producer.ProduceIf", "write topic:in", producing(stele.ProducerConfig{}, func(p *stele.Producer) error { return p.ProduceIf(ctx, in, 6, record) })},
+		{"Producer.Produce", "write topic:in", producing(stele.ProducerConfig{}, func(p *stele.Producer) error {
+			return errOf(p.Produce(ctx, "in", slices.Repeat([]stele.Record{record}, 12)...))
+		})},
+		{"Producer.ProduceAsync", "write topic:table", producing(stele.ProducerConfig{}, func(p *stele.Producer) error {
+			done := make(chan error, 1)
+			p.ProduceAsync(ctx, "table", record, func(_ stele.Position, err error) { done <- err })
+			return <-done
+		})},
+		{"Producer.ProduceToAsync", "write topic:table", producing(stele.ProducerConfig{}, func(p *stele.Producer) error {
+			done := make(chan error, 1)
+			p.ProduceToAsync(ctx, "table", 0, record, func(_ stele.Position, err error) { done <- err })
+			return <-done
+		})},
+		{"Producer.ProduceOnce", "write topic:out", producing(stele.ProducerConfig{}, func(p *stele.Producer) error {
 			_, _, err := p.ProduceOnce(ctx, "out", "id", record)
 			return err
 		})},
 		{"Offsets", "describe topic:in", func() error { return errOf(n.Offsets(ctx, "in")) }},
-		{"NewReader", "read topic:in", func() error {
+		{"NewReader Reader.Records", "view topic:in", func() error {
 			return then(n.NewReader(ctx, in, stele.FromStart()))(func(r *stele.Reader) error { defer r.Close(); return first(r.Records(ctx)) })
 		}},
-		{"NewTopicReader", "read topic:in, describe topic:in", func() error {
+		{"Reader.Fetch", "view topic:in", func() error {
+			return then(n.NewReader(ctx, in, stele.FromStart()))(func(r *stele.Reader) error { defer r.Close(); return errOf(r.Fetch(ctx, 1<<10)) })
+		}},
+		{"NewTopicReader TopicReader.Records", "view topic:in, describe topic:in", func() error {
 			return then(n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"in"}}))(func(r *stele.TopicReader) error {
 				defer r.Close()
 				return first(r.Records(ctx))
@@ -138,15 +156,29 @@ func groupCalls(ctx context.Context, n *stele.Node) []call {
 				defer t.Close(ctx)
 				tx := t.Begin()
 				defer tx.Abort()
-				if err := cmp.Or(tx.Produce(ctx, "in", record), tx.Produce(ctx, "out", record), tx.Commit(ctx)); err != nil {
+				if err := cmp.Or(tx.Produce(ctx, "in", record), tx.ProduceTo(ctx, "out", 0, record), tx.Commit(ctx)); err != nil {
 					return err
 				}
 				return tx.Wait(ctx)
 			})
 		}
 	}
+	consuming := func(name string, f func(*stele.Consumer) error) func() error {
+		return func() error {
+			cfg := stele.ConsumerConfig{Group: name, Topics: []string{"in"}}
+			return then(n.NewConsumer(ctx, cfg))(func(c *stele.Consumer) error { return cmp.Or(f(c), c.Close(ctx)) })
+		}
+	}
 	return []call{
-		{"NewConsumer", "read group:g, read topic:in", func() error {
+		{"Consumer.CommitRecords Consumer.Close", "read group:a, view topic:in", consuming("a", func(c *stele.Consumer) error {
+			return then(c.Poll(ctx))(func(all []stele.ConsumerRecord) error { return c.CommitRecords(ctx, all...) })
+		})},
+		{"Consumer.Run", "read group:b, view topic:in", consuming("b", func(c *stele.Consumer) error {
+			return once(ctx, func(ctx context.Context, stop func()) error {
+				return c.Run(ctx, func(context.Context, stele.ConsumerRecord) error { stop(); return nil })
+			})
+		})},
+		{"NewConsumer Consumer.Poll Consumer.Commit", "read group:g, view topic:in", func() error {
 			return then(n.NewConsumer(ctx, group))(func(c *stele.Consumer) error {
 				defer c.Close(ctx)
 				return cmp.Or(errOf(c.Poll(ctx)), c.Commit(ctx))
@@ -156,9 +188,9 @@ func groupCalls(ctx context.Context, n *stele.Node) []call {
 		{"ListGroups", "", func() error { return errOf(n.ListGroups(ctx)) }},
 		{"ResetGroup", "alter group:g", func() error { return n.ResetGroup(ctx, "g", "in", stele.FromOffset(2)) }},
 		{"SeekGroup", "alter group:g", func() error { return n.SeekGroup(ctx, "g", "in", stele.FromStart()) }},
-		{"NewTransactor", "write topic:in, write topic:out", transact(stele.TransactorConfig{})},
+		{"NewTransactor Transactor.Close Tx.Produce Tx.ProduceTo Tx.Commit Tx.Wait", "write topic:in, write topic:out", transact(stele.TransactorConfig{})},
 		{"named transactor", "write producer:t, write topic:in, write topic:out", transact(stele.TransactorConfig{Name: "t"})},
-		{"Transform", "read group:g, read topic:in, write topic:out", func() error {
+		{"Transform Transactor.Run Tx.Consumed", "read group:g, view topic:in, write topic:out", func() error {
 			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			defer cancel()
 			err := n.Transform(ctx, group, func(ctx context.Context, tx *stele.Tx, _ stele.ConsumerRecord) error {
@@ -179,6 +211,10 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 	var q *stele.Queue
 	var held []stele.QueueMessage
 	const works, letters = "read queue:in/q", "read queue:in/q, write topic:dead"
+	const redrives = "read topic:dead, write topic:in"
+	letter := func(offset stele.Offset) func(queue.DeadLetter) bool {
+		return func(l queue.DeadLetter) bool { return l.Offset == offset }
+	}
 	cfg := stele.QueueConfig{DeadLetter: "dead", Visibility: time.Hour}
 	return []call{
 		{"CreateQueue", "create queue:in/q, " + letters, func() error { return errOf(n.CreateQueue(ctx, "in", "q", cfg)) }},
@@ -189,21 +225,34 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 		{"ListQueues", "describe topic:in", func() error { return errOf(n.ListQueues(ctx, "in")) }},
 		{"OpenQueue", "describe topic:in", func() (err error) { q, err = n.OpenQueue(ctx, "in", "q"); return err }},
 		{"Queue.Status", "describe queue:in/q", func() error { return errOf(q.Status(ctx)) }},
-		{"Queue.Jobs", works, func() error { return first(q.Jobs(ctx, queue.JobWaiting)) }},
-		{"Queue.Receive", works, func() (err error) { held, err = q.Receive(ctx, 4); return err }},
+		{"Queue.Jobs", "view queue:in/q", func() error { return first(q.Jobs(ctx, queue.JobWaiting)) }},
+		{"Queue.Receive", works, func() (err error) { held, err = q.Receive(ctx, 10); return err }},
 		{"Queue.Extend", works, func() error { return q.Extend(ctx, time.Hour, held...) }},
 		{"Queue.Ack", works, func() error { return q.Ack(ctx, held[0]) }},
 		{"Queue.Nack", works, func() error { return q.Nack(ctx, time.Hour, held[1]) }},
-		{"Queue.Reject", works, func() error { return q.Reject(ctx, held[2]) }},
+		{"Queue.Reject", works, func() error { return q.Reject(ctx, held[2:7]...) }},
+		{"Queue.Snooze", works, func() error { return q.Snooze(ctx, time.Hour, held[7]) }},
+		{"Queue.AckReceipts", works, func() error { return q.AckReceipts(ctx, held[8].Receipt) }},
+		{"Queue.NackReceipts", works, func() error { return q.NackReceipts(ctx, time.Hour, held[9].Receipt) }},
+		{"Queue.ReceiveWithin", works, func() error { return errOf(q.ReceiveWithin(ctx, 1, time.Second)) }},
+		{"Queue.Work", works, func() error {
+			return once(ctx, func(ctx context.Context, stop func()) error {
+				return q.Work(ctx, queue.WorkConfig{}, func(context.Context, stele.QueueMessage) error { stop(); return nil })
+			})
+		}},
 		{"Queue.Run", works, func() error {
 			return once(ctx, func(ctx context.Context, stop func()) error {
 				return q.Run(ctx, func(context.Context, stele.QueueMessage) error { stop(); return nil })
 			})
 		}},
-		{"Queue.DeadLetters", "read topic:dead", func() error { return first(q.DeadLetters(ctx, stele.FromStart())) }},
-		{"Queue.WaitingLetters", "read topic:dead", func() error { return first(q.WaitingLetters(ctx, stele.FromStart())) }},
+		{"Queue.DeadLetters", "view topic:dead", func() error { return first(q.DeadLetters(ctx, stele.FromStart())) }},
+		{"Queue.WaitingLetters", "view topic:dead", func() error { return first(q.WaitingLetters(ctx, stele.FromStart())) }},
 		{"Queue.CountLetters", "describe queue:in/q", func() error { return errOf(q.CountLetters(ctx)) }},
-		{"Queue.Redrive", "read topic:dead, write topic:in", func() error { return errOf(q.Redrive(ctx)) }},
+		{"Queue.RedriveLetter", redrives, func() error { return errOf(q.RedriveLetter(ctx, 0)) }},
+		{"Queue.DiscardLetter", redrives, func() error { return q.DiscardLetter(ctx, 1) }},
+		{"Queue.RedriveIf", redrives, func() error { return errOf(q.RedriveIf(ctx, letter(2))) }},
+		{"Queue.DiscardIf", redrives, func() error { return errOf(q.DiscardIf(ctx, letter(3))) }},
+		{"Queue.Redrive", redrives, func() error { return errOf(q.Redrive(ctx)) }},
 		{"Queue.Cancel", "alter queue:in/q", func() error { return errOf(q.Cancel(ctx, 0, held[1].Offset)) }},
 		{"Queue.Pause", "alter queue:in/q", func() error { return q.Pause(ctx) }},
 		{"Queue.Resume", "alter queue:in/q", func() error { return q.Resume(ctx) }},
@@ -215,7 +264,9 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 
 func storeCalls(ctx context.Context, n *stele.Node) []call {
 	var store *kv.Store
+	var revision kv.Revision
 	var leases *lease.Set
+	var held *lease.Lease
 	var later *schedule.Scheduler
 	machine := func(f func(*state.Replica[int]) error) func() error {
 		return func() error {
@@ -225,14 +276,40 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 	return []call{
 		{"kv.Open", "create kv:s", func() (err error) { store, err = kv.Open(ctx, n, "s", kv.Config{}); return err }},
 		{"kv.Put", "write kv:s", func() error { return errOf(store.Put(ctx, "k", nil)) }},
-		{"kv.Get", "read kv:s", func() error { return errOf(store.Get(ctx, "k")) }},
-		{"kv.List", "read kv:s", func() error { return errOf(store.List(ctx, "", kv.ListConfig{})) }},
-		{"kv.Watch", "read kv:s", func() error { return first(store.Watch(ctx, "", 0)) }},
+		{"kv.Get", "view kv:s", func() error { return errOf(store.Get(ctx, "k")) }},
+		{"kv.List", "view kv:s", func() error { return errOf(store.List(ctx, "", kv.ListConfig{})) }},
+		{"kv.Watch", "view kv:s", func() error { return first(store.Watch(ctx, "", 0)) }},
+		{"kv.WatchKey", "view kv:s", func() error { return first(store.WatchKey(ctx, "k", 0)) }},
+		{"kv.Follow", "view kv:s", func() error { return first(store.Follow(ctx, "")) }},
+		{"kv.All", "view kv:s", func() error { return first(store.All(ctx, "")) }},
+		{"kv.Revision", "view kv:s", func() error { return errOf(store.Revision(ctx)) }},
+		{"kv.GetMany", "view kv:s", func() error { _, _, err := store.GetMany(ctx, "k"); return err }},
+		{"kv.Create", "write kv:s", func() (err error) { revision, err = store.Create(ctx, "c", nil); return err }},
+		{"kv.Update", "write kv:s", func() error {
+			return then(store.Update(ctx, "c", nil, revision))(func(r kv.Revision) error { revision = r; return nil })
+		}},
+		{"kv.DeleteIf", "write kv:s", func() error { return store.DeleteIf(ctx, "c", revision) }},
+		{"kv.Modify", "view kv:s, write kv:s", func() error {
+			return errOf(store.Modify(ctx, "m", func(kv.Entry) (kv.Op, error) { return kv.Put("m", nil), nil }))
+		}},
+		{"kv.Commit", "write kv:s", func() error { return errOf(store.Commit(ctx, kv.Put("d", nil))) }},
+		{"kv.Delete", "write kv:s", func() error { return store.Delete(ctx, "d") }},
+		{"kv.DeletePrefix", "write kv:s", func() error { return errOf(store.DeletePrefix(ctx, "m")) }},
 		{"lease.Open", "create lease:s", func() (err error) { leases, err = lease.Open(ctx, n, "s", lease.Config{}); return err }},
-		{"lease.Acquire", "write lease:s", func() error {
+		{"lease.Acquire Lease.Release", "write lease:s", func() error {
 			return then(leases.Acquire(ctx, "l", lease.Options{}))(func(l *lease.Lease) error { return l.Release(ctx) })
 		}},
-		{"lease.All", "read lease:s", func() error { return first(leases.All(ctx, "")) }},
+		{"lease.Run", "write lease:s", func() error {
+			return leases.Run(ctx, "l", lease.Options{}, func(context.Context, lease.Token) error { return nil })
+		}},
+		{"lease.TryAcquire", "write lease:s", func() (err error) { held, err = leases.TryAcquire(ctx, "l", lease.Options{TTL: time.Hour}); return err }},
+		{"lease.Holder", "view lease:s", func() error { return errOf(leases.Holder(ctx, "l")) }},
+		{"lease.Watch", "view lease:s", func() error { return first(leases.Watch(ctx, "l")) }},
+		{"lease.Break", "write lease:s", func() error {
+			return errOf(leases.Break(ctx, "l", lease.BreakOptions{Token: held.Token(), Force: true}))
+		}},
+		{"lease.Advance", "write lease:s", func() error { return leases.Advance(ctx, 1<<40) }},
+		{"lease.All", "view lease:s", func() error { return first(leases.All(ctx, "")) }},
 		{"schedule.Open", "create schedule:s", func() (err error) { later, err = schedule.Open(ctx, n, "s", schedule.Config{}); return err }},
 		{"schedule.Add", "write schedule:s, write topic:in, write topic:out", func() error {
 			return later.Add(ctx, schedule.Item{ID: "i", Topic: "in", After: 24 * time.Hour}, schedule.Item{Topic: "out", After: 24 * time.Hour})
@@ -240,17 +317,21 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 		{"schedule.AddIfAbsent", "write schedule:s, write topic:out", func() error {
 			return errOf(later.AddIfAbsent(ctx, schedule.Item{ID: "j", Topic: "out", After: 24 * time.Hour}))
 		}},
-		{"schedule.All", "read schedule:s", func() error { return first(later.All(ctx)) }},
+		{"schedule.All", "view schedule:s", func() error { return first(later.All(ctx)) }},
+		{"schedule.Get", "view schedule:s", func() error { _, _, err := later.Get(ctx, "i"); return err }},
+		{"schedule.Status", "view schedule:s", func() error { return errOf(later.Status(ctx)) }},
 		{"schedule.Cancel", "write schedule:s", func() error { return errOf(later.Cancel(ctx, "i")) }},
-		{"state.Open", "create state:s, +read state:s", machine(func(*state.Replica[int]) error { return nil })},
-		{"state.Propose", "write state:s, +read state:s", machine(func(r *state.Replica[int]) error { return errOf(r.Propose(ctx, []byte("c"))) })},
+		{"state.Open", "create state:s, +view state:s", machine(func(*state.Replica[int]) error { return nil })},
+		{"state.Propose", "write state:s, +view state:s", machine(func(r *state.Replica[int]) error { return errOf(r.Propose(ctx, []byte("c"))) })},
+		{"state.Read", "view state:s", machine(func(r *state.Replica[int]) error { return r.Read(ctx, func() {}) })},
+		{"state.Snapshot", "write state:s, +view state:s", machine(func(r *state.Replica[int]) error { return r.Snapshot(ctx) })},
 	}
 }
 
 func finalCalls(ctx context.Context, n *stele.Node) []call {
 	var archive bytes.Buffer
 	return []call{
-		{"backup.Write", "read cluster, read topic:in", func() error {
+		{"backup.Write", "read cluster, view topic:in", func() error {
 			archive.Reset()
 			return errOf(backup.Write(ctx, n, &archive, backup.Config{Topics: []string{"in"}}))
 		}},
@@ -266,21 +347,34 @@ func finalCalls(ctx context.Context, n *stele.Node) []call {
 	}
 }
 
-// The other methods of Node.
+// The other methods. Those in local need no right.
 var (
 	memberOnly = strings.Fields(`Accept AcceptTo FlushIngress Decommission PlanDecommission PlanStop Promote Forget MoveReplica
 		TransferLeadership EndHold Quarantine ReadQuarantined ReclaimQuarantined RestoreQuarantined`)
 	local = strings.Fields(`Abort Close Addr Name AppliedCaughtUp Decommissions InSyncHandler ReadyHandler Internals Members
-		Problems Readiness ReadinessChanges WaitToStop Status Topics`)
+		Problems Readiness ReadinessChanges WaitToStop Status Topics
+		Producer.Flush Producer.Close Reader.Offset Reader.AppendTime Reader.HighWatermark Reader.Close Reader.String
+		TopicReader.AppendTime TopicReader.Cursor TopicReader.Close Consumer.Assignment Consumer.Pause Consumer.Resume
+		Transactor.Begin Tx.Abort kv.Topic lease.Topic Lease.Token Lease.Context schedule.Topic
+		state.ReadLocal state.Topic state.Done state.Err state.Close Service.Stop Service.Go`)
+	// ofUsers are tried by TestTheManualsRightsSuffice.
+	ofUsers = strings.Fields(`Service.Producer Service.Transact Service.Work Service.Consume Service.Repeat Service.RepeatWith`)
 )
 
-func TestEveryMethodOfNodeIsTried(t *testing.T) {
-	listed := slices.Concat(memberOnly, local)
+func TestEveryMethodIsTried(t *testing.T) {
+	listed := slices.Concat(memberOnly, local, ofUsers)
 	for _, c := range calls(t.Context(), nil) {
-		listed = append(listed, c.name)
+		listed = append(listed, strings.Fields(c.name)...)
 	}
-	for method := range reflect.TypeFor[*stele.Node]().Methods() {
-		require.Contains(t, listed, method.Name, "add it to calls, with what it needs")
+	for prefix, handle := range map[string]any{
+		"": new(stele.Node), "Producer.": new(stele.Producer), "Reader.": new(stele.Reader), "TopicReader.": new(stele.TopicReader),
+		"Consumer.": new(stele.Consumer), "Transactor.": new(stele.Transactor), "Tx.": new(stele.Tx), "Queue.": new(stele.Queue),
+		"kv.": new(kv.Store), "lease.": new(lease.Set), "Lease.": new(lease.Lease), "schedule.": new(schedule.Scheduler),
+		"state.": new(state.Replica[int]), "Service.": new(service.Service),
+	} {
+		for method := range reflect.TypeOf(handle).Methods() {
+			assert.True(t, slices.Contains(listed, prefix+method.Name), "add %s to calls, with what it needs", prefix+method.Name)
+		}
 	}
 }
 
@@ -317,15 +411,34 @@ func (c *cluster) denials() (sum uint64) {
 	return sum
 }
 
-// grant allows the user "worker" some accesses, and to describe everything unless describing is listed.
+// grant allows the user "worker" some accesses, and to describe everything unless describing is listed. If it
+// goes without a read, it may view the same.
 func (c *cluster) grant(listed []string, without string) {
 	describes := slices.ContainsFunc(listed, func(s string) bool { return strings.HasPrefix(s, "describe") })
 	c.authorize(func(_ context.Context, a auth.Access) bool {
 		text := describe(a)
+		if a.ViewOnly && "read"+strings.TrimPrefix(text, "view") == without {
+			return true
+		}
 		return a.User == "worker" && a.Via == auth.Client && text != without &&
 			(slices.Contains(listed, text) || slices.Contains(listed, "+"+text) || a.Operation == auth.Describe && !describes)
 	})
 }
+
+// checkViewer makes a call as a user who may view everything. It succeeds unless it needs more, and changes nothing.
+func (c *cluster) checkViewer(call call, needs []string) {
+	c.rules("worker * view")
+	before := c.contents()
+	err := call.do()
+	if slices.ContainsFunc(needs, func(need string) bool { return !onlyLooks.MatchString(need) }) {
+		assert.ErrorAs(c, err, new(*stele.DeniedError), "%s by a viewer", call.name)
+	} else {
+		assert.NoError(c, err, "%s by a viewer", call.name)
+	}
+	assert.Equal(c, before, c.contents(), "%s by a viewer", call.name)
+}
+
+var onlyLooks = regexp.MustCompile(`^\+?(view|describe) `)
 
 // Each call fails without any one of the accesses that it needs, and succeeds with just those. An
 // access marked + is needed only after the call has changed something, or for a part of its result.
@@ -334,6 +447,7 @@ func TestCallsOfClients(t *testing.T) {
 		n := c.connect(c.config("worker"))
 		for _, call := range calls(c.Ctx, n) {
 			needs := strings.FieldsFunc(strings.ReplaceAll(call.needs, ", ", ","), func(r rune) bool { return r == ',' })
+			c.checkViewer(call, needs)
 			for _, missing := range needs {
 				if missing[0] == '+' {
 					continue
@@ -341,7 +455,7 @@ func TestCallsOfClients(t *testing.T) {
 				c.grant(needs, missing)
 				time.Sleep(time.Second) // until the members have forgotten what was allowed
 				before := c.contents()
-				c.checkDenied(missing, call.do, call.name)
+				c.checkDenied(strings.Replace(missing, "view ", "read ", 1), call.do, call.name)
 				assert.Equal(c, before, c.contents(), call.name)
 			}
 			c.grant(needs, "")

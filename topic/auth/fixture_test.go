@@ -119,7 +119,7 @@ type cluster struct {
 // start opens members that know the users "worker" and "other", and allow everything.
 func start(t testing.TB, s setup, size int, configure ...func(*stele.Config)) *cluster {
 	c := &cluster{Fixture: feature.On(t, nil), setup: s, members: newAuthority(), clients: newAuthority(), metrics: prometheus.NewRegistry()}
-	c.Allow(5 * time.Minute)
+	c.Allow(30 * time.Minute)
 	c.authorize(func(context.Context, auth.Access) bool { return true })
 	var peers []stele.Peer
 	for i := range size {
@@ -221,6 +221,9 @@ func describe(a auth.Access) string {
 	}
 	if a.Queue != "" {
 		on = "queue:" + a.Topic + "/" + a.Queue
+	}
+	if a.ViewOnly {
+		return "view " + on
 	}
 	return string(a.Operation) + " " + on
 }

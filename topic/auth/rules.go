@@ -13,7 +13,8 @@ import (
 // Rules is a list of what users may do. All else is denied, so the zero value denies everything. It
 // is safe for concurrent use.
 type Rules struct {
-	byUser map[string][]rule // "*" holds those for all users
+	byUser   map[string][]rule // "*" holds those for all users
+	mistakes []*RuleError
 }
 
 type rule struct {
@@ -21,7 +22,11 @@ type rule struct {
 	name       string
 	prefix     bool
 	operations []Operation
+	line       int
 }
+
+// view stands for a Read with ViewOnly among the operations of a rule.
+const view Operation = "view"
 
 var (
 	kinds          = []string{"topic", "queue", "group", "store", "producer"}
@@ -48,7 +53,8 @@ func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
 //	api         orders,emails        write
 //	mailer      queue:emails/sender  read
 //	billing     billing.*            all
-//	*           public.*             read
+//	*           public.*             view
+//	archiver    *                    backup
 //	ops,token   *                    all,manage
 //
 // The user * is every user. A name that ends with * is a prefix, and * alone also matches the
@@ -56,7 +62,11 @@ func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
 // unless it starts with topic:, group:, store: or producer:. queue:TOPIC/QUEUE matches only that
 // queue, and lets its users describe the topic.
 //
-// Every operation includes describe. "all" is every operation but manage, which needs the name *.
+// Every operation includes describe. "view" allows the reads that change nothing, whereas "read" also
+// allows taking jobs and joining groups. "backup" is view with the right to back up. "all" is every
+// operation but manage. Both backup and manage need the name *.
+//
+// A rule that is well-formed but can match nothing is accepted, and listed by [Rules.Mistakes].
 func ParseRules(text string) (*Rules, error) {
 	r := &Rules{byUser: map[string][]rule{}}
 	for i, line := range strings.Split(text, "\n") {
@@ -67,7 +77,7 @@ func ParseRules(text string) (*Rules, error) {
 		if len(fields) == 0 {
 			continue
 		}
-		if err := r.add(fields); err != nil {
+		if err := r.add(i+1, fields); err != nil {
 			err.Line = i + 1
 			return nil, err
 		}
@@ -75,40 +85,46 @@ func ParseRules(text string) (*Rules, error) {
 	return r, nil
 }
 
-func (r *Rules) add(fields []string) *RuleError {
+func (r *Rules) add(line int, fields []string) *RuleError {
 	if len(fields) != 3 {
 		return &RuleError{Value: strings.Join(fields, " "), Allowed: "three fields: users, names and operations"}
 	}
 	operations := []Operation{Describe}
+	var rules []rule
 	for op := range strings.SplitSeq(fields[2], ",") {
 		switch op := Operation(op); {
 		case op == "all":
 			operations = append(operations, dataOperations...)
-		case op == Manage && fields[1] != "*":
-			return &RuleError{Value: fields[1], Allowed: "* with manage, which concerns the whole cluster"}
-		case op == Manage || slices.Contains(dataOperations, op):
+		case (op == Manage || op == "backup") && fields[1] != "*":
+			return &RuleError{Value: fields[1], Allowed: "* with " + string(op) + ", which concerns the whole cluster"}
+		case op == "backup":
+			operations = append(operations, view)
+			rules = append(rules, rule{operations: []Operation{Read}, line: line}) // no name matches only the cluster
+		case op == Manage || op == view || slices.Contains(dataOperations, op):
 			operations = append(operations, op)
 		default:
-			return &RuleError{Value: string(op), Allowed: "describe, read, write, create, alter, delete, all or manage"}
+			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, create, alter, delete, all, backup or manage"}
 		}
 	}
-	var rules []rule
 	for name := range strings.SplitSeq(fields[1], ",") {
 		one, err := parseName(name)
 		if err != nil {
 			return err
 		}
-		one.operations = operations
+		one.operations, one.line = operations, line
+		r.note(line, name, nameMistake(one))
+		r.note(line, name+" "+fields[2], operationsMistake(one.kind, fields[2]))
 		rules = append(rules, one)
 		topic, _, exact := strings.Cut(one.name, "/")
 		if one.kind == "queue" {
-			rules = append(rules, rule{"topic", topic, !exact, []Operation{Describe}})
+			rules = append(rules, rule{"topic", topic, !exact, []Operation{Describe}, line})
 		}
 	}
 	for user := range strings.SplitSeq(fields[0], ",") {
 		if user == "" || user != "*" && strings.Contains(user, "*") {
 			return &RuleError{Value: fields[0], Allowed: "the names of users, or *"}
 		}
+		r.note(line, user, userMistake(user))
 		r.byUser[user] = append(r.byUser[user], rules...)
 	}
 	return nil
@@ -133,9 +149,21 @@ func parseName(text string) (r rule, _ *RuleError) {
 }
 
 // Authorize reports whether a rule allows a. It fits stele.Config.Authorize.
-func (r *Rules) Authorize(_ context.Context, a Access) bool {
-	allows := func(one rule) bool { return one.allows(&a) }
-	return r != nil && (slices.ContainsFunc(r.byUser[a.User], allows) || slices.ContainsFunc(r.byUser["*"], allows))
+func (r *Rules) Authorize(_ context.Context, a Access) bool { return r.Line(a) > 0 }
+
+// Line returns the number, from 1, of a line whose rule allows a, or 0 if none does.
+func (r *Rules) Line(a Access) int {
+	if r == nil {
+		return 0
+	}
+	for _, user := range [...]string{a.User, "*"} {
+		for _, one := range r.byUser[user] {
+			if one.allows(&a) {
+				return one.line
+			}
+		}
+	}
+	return 0
 }
 
 func (r rule) allows(a *Access) bool {
@@ -157,5 +185,8 @@ func (r rule) allows(a *Access) bool {
 		}
 	}
 	matches := name == r.name || r.prefix && strings.HasPrefix(name, r.name)
-	return matches && (name != "" || r.kind == "") && slices.Contains(r.operations, a.Operation)
+	if !matches || name == "" && r.kind != "" {
+		return false
+	}
+	return slices.Contains(r.operations, a.Operation) || a.Operation == Read && a.ViewOnly && slices.Contains(r.operations, view)
 }

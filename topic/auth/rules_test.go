@@ -38,8 +38,12 @@ func TestRules(t *testing.T) {
 		keeper    store:s,producer:p   write
 		*         public               read
 		backup    *                    read
-		ops       *                    all,manage`)
+		ops       *                    all,manage
+		report    orders               view
+		archiver  *                    backup`)
 	require.NoError(t, err)
+	require.Empty(t, rules.Mistakes())
+	require.Equal(t, 4, rules.Line(auth.Access{User: "mailer", Operation: auth.Describe, Topic: "emails"}))
 	type a = auth.Access
 	for i, c := range []struct {
 		user   string
@@ -79,6 +83,16 @@ func TestRules(t *testing.T) {
 		{"backup", auth.Read, a{}, true},
 		{"backup", auth.Manage, a{}, false},
 		{"ops", auth.Manage, a{}, true},
+		{"report", auth.Read, a{Topic: "orders", Queue: "q", ViewOnly: true}, true},
+		{"report", auth.Read, a{Topic: "orders", Queue: "q"}, false},
+		{"report", auth.Describe, a{Topic: "orders"}, true},
+		{"report", auth.Write, a{Topic: "orders", ViewOnly: true}, false},
+		{"report", auth.Read, a{Topic: "emails", ViewOnly: true}, false},
+		{"viewer", auth.Read, a{Topic: "x", ViewOnly: true}, true},
+		{"archiver", auth.Read, a{}, true},
+		{"archiver", auth.Read, a{Store: "s", ViewOnly: true}, true},
+		{"archiver", auth.Read, a{Topic: "orders", Queue: "q"}, false},
+		{"archiver", auth.Read, a{Group: "g"}, false},
 	} {
 		c.on.User, c.on.Operation = c.user, c.op
 		require.Equal(t, c.allows, rules.Authorize(t.Context(), c.on), "%d: %+v", i, c.on)
@@ -91,7 +105,7 @@ func TestInvalidRules(t *testing.T) {
 		"api orders": "api orders", "api a, b read": "api a, b read", "api orders wirte": "wirte", "api orders read,": "",
 		"api orders manage": "orders", "api a*b read": "a*b", "api ,a read": "", "api table:a read": "table:a",
 		"api queue:a read": "queue:a", "api* a read": "api*", "api topic: read": "topic:",
-		"api queue:a/ read": "queue:a/", "api queue:/q read": "queue:/q",
+		"api orders backup": "orders", "api queue:a/ read": "queue:a/", "api queue:/q read": "queue:/q",
 	} {
 		_, err := auth.ParseRules("\na b read\n" + line)
 		var bad *auth.RuleError
@@ -100,4 +114,28 @@ func TestInvalidRules(t *testing.T) {
 		require.Equal(t, 3, bad.Line)
 		require.Equal(t, value, bad.Value)
 	}
+}
+
+func TestMistakes(t *testing.T) {
+	for line, want := range map[string]string{
+		"u emails/sender read": "queue:TOPIC/QUEUE", "u topic:emails/* read": "queue:TOPIC/QUEUE", "u queue:a/b/c read": "queue:TOPIC/QUEUE",
+		"u _stele.kv.config read": "store:NAME", "u store:_stele.lease.* read": "store:NAME", "u _stele.* read": "store:NAME",
+		`u "orders" read`: "quotes", `'u' orders read`: "quotes", `u group:"g" read`: "quotes",
+		"u a;b read": "commas", "u;v a read": "commas", "u [a] read": "commas",
+		"User:api a read": "without User:", "@members a read": "members",
+		"u .* read": "regular expression", "u order? read": "A-Z", "u store:kv/config read": "A-Z", "u topic:+coord read": "A-Z",
+		"u queue:a/b write": "on a queue", "u group:g create": "on a group", "u producer:p read": "on a producer",
+	} {
+		rules, err := auth.ParseRules("\na b read\n" + line)
+		require.NoError(t, err, "release 0.4.0 loads %s", line)
+		require.Len(t, rules.Mistakes(), 1, line)
+		require.Equal(t, 3, rules.Mistakes()[0].Line, line)
+		require.Contains(t, rules.Mistakes()[0].Allowed, want, line)
+	}
+	rules, err := auth.ParseRules(`
+		ann@example.com,cn=bob  group:team/a,_*,topic:_schemas  read
+		u  queue:a/*,queue:a/b*,queue:*,producer:p              read,write
+		u  producer:p,group:g                                   all`)
+	require.NoError(t, err)
+	require.Empty(t, rules.Mistakes())
 }

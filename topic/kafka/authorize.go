@@ -32,6 +32,9 @@ func (c *conn) may(ctx context.Context, op Operation, topic, group string) (ok b
 func (c *conn) access(op Operation, topic, group string) Access {
 	a := Access{Operation: op, Group: group}
 	if group == "" {
+		if op == Read { // a consumer changes only its group
+			op = permit.View
+		}
 		a = permit.Of(op, topic)
 	}
 	a.User, a.Addr, a.TLS, a.Via = c.identity.User, c.identity.Addr, c.identity.TLS, c.identity.Via

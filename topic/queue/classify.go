@@ -21,8 +21,10 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 	}
 	switch op.Kind {
 	case queuestate.Lease, queuestate.Ack, queuestate.Nack, queuestate.Extend, queuestate.Reject, queuestate.Release, queuestate.GiveUp,
-		queuestate.Snooze, kindWatch, kindJobs, kindRecheck:
+		queuestate.Snooze, kindWatch, kindRecheck:
 		s.need(ctx, n, auth.Read, p, op.Queue)
+	case kindJobs:
+		s.need(ctx, n, permit.View, p, op.Queue)
 	case kindStatus, kindLetters:
 		s.need(ctx, n, auth.Describe, p, op.Queue)
 	case kindList:
@@ -52,6 +54,13 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 	case queuestate.Confirm, queuestate.Sync, queuestate.Park, queuestate.Parked, queuestate.Unpark, queuestate.Resume, queuestate.Recount:
 		n.MembersOnly()
 	}
+}
+
+// TryWorking is not meant for hosts: it is exported only for the packages of this module.
+// It makes a request that needs a worker's rights, and settles nothing.
+func TryWorking(ctx context.Context, q *Queue) error {
+	_, err := q.service.call(ctx, q.home, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
+	return err
 }
 
 // requireHome keeps a change of the catalog at partition 0. Another partition would issue the ID of

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -71,13 +70,8 @@ func (w *worker) failed(err error) error {
 	return fmt.Errorf("worker %.300q: %w", w.subject.Worker, err)
 }
 
-// probeQueue begins to list jobs, which needs the same right as leasing them.
-func probeQueue(ctx context.Context, q *stele.Queue) error {
-	next, stop := iter.Pull2(q.Jobs(ctx, queue.JobFailed))
-	defer stop()
-	_, err, _ := next()
-	return err
-}
+// probeQueue uses the right to work on q.
+func probeQueue(ctx context.Context, q *stele.Queue) error { return queue.TryWorking(ctx, q) }
 
 // probeGroup joins a group and leaves it.
 func (s *Service) probeGroup(ctx context.Context, cfg stele.ConsumerConfig) error {

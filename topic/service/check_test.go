@@ -56,7 +56,7 @@ func TestInvalidWorkersFailTheStart(t *testing.T) {
 
 func TestDeniedWorkersFailTheStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rules, err := auth.ParseRules("* t,u describe\n* queue:t/q,topic:u,group:g read")
+		rules, err := auth.ParseRules("* t,u describe\n* queue:t/q,topic:u,group:g read\n* queue:t/other view")
 		require.NoError(t, err)
 		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Authorize = rules.Authorize })
 		f := feature.On(t, c.Node(0))

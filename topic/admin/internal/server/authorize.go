@@ -22,7 +22,7 @@ type need func(*Server, request) []auth.Access
 
 // needs declares what the operation does to the topic, queue, group or store in its route, and what
 // else it needs. Together these are the accesses of the same call on a client. Without it, an
-// operation needs auth.Describe, auth.Read or auth.Manage, as its Access suggests.
+// operation needs auth.Describe, permit.View or auth.Manage, as its Access suggests.
 func (o *Op) needs(does auth.Operation, also ...need) *Op {
 	o.does, o.checks = does, append([]need{o.onSubject}, also...)
 	return o

@@ -65,10 +65,10 @@ type backupIn struct {
 
 // toReadBackedUp is the need to read the topics of a backupIn.
 func toReadBackedUp(s *Server, r request) []auth.Access {
-	all := onTopics(auth.Read, "topics")(s, r)
+	all := onTopics(permit.View, "topics")(s, r)
 	if len(all) == 0 {
 		for _, t := range s.node.Topics() {
-			all = append(all, permit.Of(auth.Read, t.Name))
+			all = append(all, permit.Of(permit.View, t.Name))
 		}
 	}
 	return all

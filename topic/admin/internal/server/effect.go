@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 )
@@ -126,7 +127,7 @@ func withEffectField(fields []zap.Field, e *api.Effect) []zap.Field {
 
 // visible returns what the user of r may see of the effect of an operation on subject.
 func (s *Server) visible(r *http.Request, subject auth.Access, e api.Effect) api.Effect {
-	subject.Operation = auth.Read
+	subject.Operation = permit.View
 	if e.Private && !s.allows(r, subject) {
 		e = e.WithoutPrivate()
 		e.Notes = append(slices.Clip(e.Notes), "the old values need read access")

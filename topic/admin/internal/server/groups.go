@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/access/tap"
@@ -41,10 +42,10 @@ func groupOps() []declaration {
 			effect((*Server).deleteGroupEffect).command("group delete", nil).confirm("group").needs(auth.Delete).form(overviewPage),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
 			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")).
-			needs(auth.Read, onTopics(auth.Read, "topic")),
+			needs(auth.Read, onTopics(permit.View, "topic")),
 		yields[api.AnswerError](streaming("transformGroup", "POST /groups/{group}/transform", Change, ndjson, (*Server).transformGroup,
 			"copy records to other topics exactly once, as a member")).
-			needs(auth.Read, onTopics(auth.Read, "topic"), onTopics(auth.Write, "to")),
+			needs(auth.Read, onTopics(permit.View, "topic"), onTopics(auth.Write, "to")),
 	}
 }
 

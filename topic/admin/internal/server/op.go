@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 )
@@ -104,7 +105,7 @@ func newOp[In any](name, route string, access Access, text string) *Op {
 	if body, ok := o.in.FieldByName("Body"); ok {
 		o.Body = body.Type
 	}
-	return o.needs(map[Access]auth.Operation{Describe: auth.Describe, Read: auth.Read, Change: auth.Manage}[access])
+	return o.needs(map[Access]auth.Operation{Describe: auth.Describe, Read: permit.View, Change: auth.Manage}[access])
 }
 
 // none is the input of an operation without parameters, or its result if it responds with 204.

@@ -60,14 +60,14 @@ func detailNeeds(of stele.ProblemSubject) []auth.Access {
 	}
 	var all []auth.Access
 	if of.Topic != "" {
-		a := permit.Of(auth.Read, of.Topic)
+		a := permit.Of(permit.View, of.Topic)
 		if a.Topic != "" {
 			a.Queue = of.Queue
 		}
 		all = append(all, a)
 	}
 	if of.Group != "" {
-		all = append(all, auth.Access{Operation: auth.Read, Group: of.Group})
+		all = append(all, auth.Access{Operation: permit.View, Group: of.Group})
 	}
 	return all
 }

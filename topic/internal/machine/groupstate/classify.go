@@ -18,10 +18,10 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 		// A member commits only for the partitions of the topics that it has joined with.
 		n.Group(auth.Read, r.Group)
 		for _, id := range r.Member.Topics {
-			n.Topic(auth.Read, id)
+			n.Topic(permit.View, id)
 		}
 		for _, t := range r.Topics {
-			n.Topic(auth.Read, t.Incarnation)
+			n.Topic(permit.View, t.Incarnation)
 		}
 	case OpReset, OpSeek, OpForget:
 		n.Group(auth.Alter, r.Group)

@@ -42,7 +42,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 			n.Topic(auth.Write, item.To.Incarnation)
 		}
 		for _, consumed := range r.Ranges {
-			n.Topic(auth.Read, consumed.Partition.Incarnation)
+			n.Topic(permit.View, consumed.Partition.Incarnation)
 		}
 	case OpClose, OpWait:
 		n.Anyone()

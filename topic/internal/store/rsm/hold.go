@@ -25,7 +25,7 @@ const (
 // Unless atOnce is set, the hold begins after holdCheck, so that a quick start writes nothing.
 func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bool) (release func()) {
 	l := r.log
-	lease := cut.Request{Backup: l.env.Rand(), Name: fmt.Sprint("for a state machine on ", l.env.Node)}
+	lease := cut.Request{Backup: l.env.Rand(), Name: fmt.Sprint(cut.MachineLease, l.env.Node)}
 	send := func(ctx context.Context, op cut.Op) error {
 		ctx, cancel := clock.WithTimeout(ctx, l.env.Clock, l.env.CallTimeout)
 		defer cancel()

@@ -16,7 +16,7 @@ func Classify(n *permit.Needs, p ext.Partition, body []byte) {
 	case opResult:
 		n.Log(auth.Write, p.Incarnation)
 	case opQuery, opLinearizableQuery:
-		n.Log(auth.Read, p.Incarnation)
+		n.Log(permit.View, p.Incarnation)
 	case opEpoch: // it counts restores and recoveries, which the metadata show too
 		n.Anyone()
 	}
