@@ -93,8 +93,8 @@
 // # Kafka clients
 //
 // With -kafka ADDR, a node also serves Kafka clients. They use the API's certificate,
-// and its token as the SASL/PLAIN password. -kafka-advertise sets the address that
-// they dial.
+// and log in with SASL/PLAIN as the users of -keyring-file. -kafka-advertise sets the
+// address that they dial.
 //
 // # Security
 //

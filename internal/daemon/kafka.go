@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
@@ -16,10 +17,13 @@ import (
 )
 
 // kafkaFlags configures a node's optional Kafka listener.
-type kafkaFlags struct{ addr, advertise string }
+type kafkaFlags struct {
+	addr, advertise string
+	users           *keyringUsers // nil without -keyring-file
+}
 
 func (k *kafkaFlags) define(f *flag.FlagSet) {
-	f.StringVar(&k.addr, "kafka", "", "`address` to serve Kafka clients on, with the API's certificate and its token as SASL/PLAIN password")
+	f.StringVar(&k.addr, "kafka", "", "`address` to serve Kafka clients on, with the API's certificate; the users of -keyring-file log in with SASL/PLAIN")
 	f.StringVar(&k.advertise, "kafka-advertise", "", "`address` at which Kafka clients reach this node (default -kafka, with the node's host for a wildcard)")
 }
 
@@ -36,12 +40,16 @@ func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, token func() string
 	if l == nil {
 		return func() {}
 	}
-	cfg := kafka.Config{Advertise: k.advertise, AutoCreateTopics: true}
-	if token() != "" {
-		cfg.Authenticate = func(_ context.Context, _, password string) error {
-			got, want := sha256.Sum256([]byte(password)), sha256.Sum256([]byte(token()))
-			if subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
-				return errors.New("wrong token")
+	cfg := kafka.Config{Advertise: k.advertise, AutoCreateTopics: true, AllowAnonymous: token() == ""}
+	if token() != "" || k.users != nil {
+		k.users.secrets("") // so that an invalid edit cannot come before the first valid reading
+		cfg.Authenticate = func(_ context.Context, user, password string) error {
+			known := token() != "" && sameSecret([]byte(password), []byte(token()))
+			for _, secret := range k.users.secrets(user) {
+				known = sameSecret([]byte(password), secret) || known
+			}
+			if !known {
+				return errors.New("wrong user or password")
 			}
 			return nil
 		}
@@ -54,4 +62,37 @@ func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, token func() string
 		}
 	})
 	return func() { cancel(); running.Wait(); _ = l.Close() }
+}
+
+func sameSecret(a, b []byte) bool {
+	x, y := sha256.Sum256(a), sha256.Sum256(b)
+	return subtle.ConstantTimeCompare(x[:], y[:]) == 1
+}
+
+// rereadKeyring is how long logins are checked before the keyring is read again.
+const rereadKeyring = time.Second
+
+// keyringUsers holds the clients' secrets of the last valid keyring. The node reports an invalid one.
+type keyringUsers struct {
+	file *cmdline.File
+
+	mu      sync.Mutex
+	read    time.Time
+	clients map[string][][]byte
+}
+
+// secrets returns those of a user. k may be nil.
+func (k *keyringUsers) secrets(user string) [][]byte {
+	if k == nil {
+		return nil
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if time.Since(k.read) >= rereadKeyring {
+		k.read = time.Now()
+		if s, err := readKeyring(k.file); err == nil {
+			k.clients = s.Clients
+		}
+	}
+	return k.clients[user]
 }

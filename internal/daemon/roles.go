@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -48,6 +49,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 			if cmdline.Given(f, "secret-file") {
 				return cmdline.Usagef("-keyring-file and -secret-file: move the secret to the keyring, as %q", membersUser+" SECRET")
 			}
+			n.kafka.users = &keyringUsers{file: keyring}
 			c.Secret, c.LoadSecrets = nil, func() (stele.Secrets, error) {
 				secrets, err := readKeyring(keyring)
 				if err != nil {
@@ -114,10 +116,11 @@ func (r *rulesFile) authorize(ctx context.Context, a auth.Access) bool {
 	return r.current.Load().Authorize(ctx, a) && (r.also == nil || r.also(ctx, a))
 }
 
-// watch lists an invalid edit as a problem until ctx ends, also while nobody asks for access.
+// watch lists an invalid edit, and the mistakes in the rules in use, as problems until ctx ends, also while nobody asks for access.
 func (r *rulesFile) watch(ctx context.Context, list *problem.List) {
-	invalid := list.Track(problem.RulesInvalid)
+	invalid, ineffective := list.Track(problem.RulesInvalid), list.Track(problem.RulesIneffective)
 	defer invalid.End()
+	defer ineffective.End()
 	for {
 		r.reading.Lock()
 		r.reload()
@@ -131,10 +134,24 @@ func (r *rulesFile) watch(ctx context.Context, list *problem.List) {
 		default:
 			invalid.Fail(problem.Subject{}, errors.New(failure))
 		}
+		if mistakes := r.current.Load().Mistakes(); len(mistakes) > 0 {
+			ineffective.Fail(problem.Subject{}, withoutValues(mistakes))
+		} else {
+			ineffective.End()
+		}
 		if clock.Sleep(ctx, clock.System(), rereadRules, nil) != nil {
 			return
 		}
 	}
+}
+
+// withoutValues describes mistakes without their text, which may be a misplaced secret.
+func withoutValues(mistakes []*auth.RuleError) error {
+	var all []string
+	for _, m := range mistakes {
+		all = append(all, fmt.Sprintf("line %d: want %s", m.Line, m.Allowed))
+	}
+	return errors.New("-rules-file: " + strings.Join(slices.Compact(all), ". "))
 }
 
 func (r *rulesFile) reload() {
@@ -155,21 +172,28 @@ func (r *rulesFile) reload() {
 
 func (r *rulesFile) load() error {
 	r.line = 0
-	text, err := r.file.Text()
-	if err != nil {
-		return err
-	}
-	if strings.TrimSpace(text) == "" { // as while an editor writes it
-		return cmdline.Usagef("-rules-file is empty: to deny everything, leave a comment in it")
-	}
-	rules, err := auth.ParseRules(text)
+	text, rules, err := ReadRules(r.file)
 	if invalid, ok := errors.AsType[*auth.RuleError](err); ok {
 		r.line = invalid.Line
+		return cmdline.Usagef("-rules-file: %v", err)
 	}
 	if err != nil {
-		return cmdline.Usagef("-rules-file: %v", err)
+		return err
 	}
 	r.text = text
 	r.current.Store(rules)
 	return nil
+}
+
+// ReadRules reads the file of -rules-file as a node does.
+func ReadRules(file *cmdline.File) (text string, _ *auth.Rules, _ error) {
+	text, err := file.Text()
+	if err != nil {
+		return "", nil, err
+	}
+	if strings.TrimSpace(text) == "" { // as while an editor writes it
+		return "", nil, cmdline.Usagef("-rules-file is empty: to deny everything, leave a comment in it")
+	}
+	rules, err := auth.ParseRules(text)
+	return text, rules, err
 }

@@ -118,3 +118,21 @@ func TestKeyringFile(t *testing.T) {
 	require.ErrorContains(t, parse(new(Flags), "-keyring-file", path, "-secret-file", write(t, path, a)), "move the secret")
 	require.ErrorContains(t, parse(new(Flags), "-tls-client-ca", path), "needs -tls-cert")
 }
+
+func TestMistakesInTheRulesAreAProblemUntilCorrected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := write(t, filepath.Join(t.TempDir(), "rules"), "w a read\nw hunter2/ read")
+		n, list := new(Flags), problem.NewList("a")
+		require.NoError(t, parse(n, "-rules-file", path))
+		go n.rules.watch(t.Context(), list)
+		synctest.Wait()
+		all := list.Own()
+		require.Len(t, all, 1)
+		require.Equal(t, "rules_ineffective", all[0].Code)
+		require.Contains(t, all[0].Detail, "line 2: want queue:TOPIC/QUEUE")
+		require.NotContains(t, all[0].Detail, "hunter2")
+		write(t, path, "w a read")
+		time.Sleep(2 * rereadRules)
+		require.Empty(t, list.Own())
+	})
+}

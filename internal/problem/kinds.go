@@ -245,6 +245,10 @@ var (
 		Code: "rules_invalid", Title: "The rules file of node {node} is invalid",
 		Advice: "Correct the line that the detail names. The node uses the last valid rules, and cannot restart until then.",
 	}
+	RulesIneffective = &Kind{
+		Code: "rules_ineffective", Title: "The rules file of node {node} has rules that match nothing",
+		Advice: "Correct or remove the lines that the detail names. `stele rules check -rules-file FILE` quotes each mistake.",
+	}
 )
 
 // Kinds lists every kind, in the order of the manual.
@@ -306,4 +310,5 @@ var Kinds = []*Kind{
 	CertificateExpired,
 	CredentialsInvalid,
 	RulesInvalid,
+	RulesIneffective,
 }

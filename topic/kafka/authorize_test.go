@@ -5,7 +5,10 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"regexp"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -35,7 +38,61 @@ func TestNodeAuthorizesWithoutConfigAuthorize(t *testing.T) {
 		require.EqualValues(t, len(requests())+1, f.Node(0).Internals().Gate.Denied()[auth.Kafka], "a listing is no denial")
 		require.NotEmpty(t, f.dial(1).do(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Topics, "the listener's own function decides")
 	}, func(cfg *stele.Config) {
-		cfg.Authorize = func(_ context.Context, a auth.Access) bool { asked <- a; return false }
+		cfg.Authorize = func(_ context.Context, a auth.Access) bool {
+			if !a.ViewOnly { // which repeats a denied read
+				asked <- a
+			}
+			return false
+		}
+	})
+}
+
+func TestAViewerOnlyFetchesAndDescribes(t *testing.T) {
+	rules, err := auth.ParseRules("* * view")
+	require.NoError(t, err)
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		require.NoError(t, f.Node(0).ResetGroup(f.ctx, "g", "t", stele.FromStart()))
+		c := f.dial(0)
+		var served []string
+		for _, req := range requests() {
+			if !regexp.MustCompile(`ErrorCode:(29|30)\b`).MatchString(fmt.Sprintf("%+v", c.do(req))) {
+				served = append(served, kmsg.NameForKey(req.Key()))
+			}
+		}
+		require.ElementsMatch(t, strings.Fields("Fetch ListOffsets Metadata DescribeConfigs FindCoordinator OffsetFetch DescribeGroups"), served)
+	}, func(cfg *stele.Config) { cfg.Authorize = rules.Authorize })
+}
+
+func TestAnonymousClientsBesideUsers(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{
+			AllowAnonymous: true,
+			Authenticate: func(_ context.Context, _, password string) error {
+				return map[bool]error{true: errLogin}[password != "right"]
+			},
+			Authorize: func(_ context.Context, a Access) bool { return a.User == "ann" || a.User == "" && a.Operation == Read },
+		}, 0)
+		login := func(password string) (*client, int16) {
+			c := f.dial(0)
+			require.Zero(t, c.do(&kmsg.SASLHandshakeRequest{Mechanism: saslPlain}).(*kmsg.SASLHandshakeResponse).ErrorCode)
+			return c, c.do(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00ann\x00" + password)}).(*kmsg.SASLAuthenticateResponse).ErrorCode
+		}
+		produced := func(c *client) int16 {
+			return c.do(produceRequest("t", 0, batchOf(valuesOf(1, 1)...))).(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode
+		}
+		ann, code := login("right")
+		require.Zero(t, code)
+		require.Zero(t, produced(ann))
+		refused, code := login("wrong")
+		require.Equal(t, errSASLAuthenticationFailed, code)
+		refused.requireClosed(encode(&kmsg.MetadataRequest{}))
+
+		anonymous := f.dial(0)
+		anonymous.do(&kmsg.ApiVersionsRequest{})
+		time.Sleep(2 * loginTimeout)
+		require.Equal(t, 1, countOf(fetched(anonymous.do(fetchRequest("t", 0)))[0]))
+		require.Equal(t, errTopicAuthorizationFailed, produced(anonymous))
 	})
 }
 

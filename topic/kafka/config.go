@@ -25,7 +25,7 @@ type Config struct {
 	Advertise string
 
 	// Authenticate checks the credentials of a SASL/PLAIN login and returns nil to
-	// accept them. If it is set, clients must log in. Passwords travel in clear text
+	// accept them. If it is set, clients must log in, unless AllowAnonymous is. Passwords travel in clear text
 	// unless the listener uses TLS. It is called concurrently, and must return when
 	// ctx ends. Its error is not sent to the client.
 	Authenticate func(ctx context.Context, user, password string) error
@@ -34,6 +34,9 @@ type Config struct {
 	// that a valid token names. If both are set, clients may use either. A connection
 	// stays logged in after its token has expired.
 	AuthenticateToken func(ctx context.Context, token string) (user string, err error)
+
+	// AllowAnonymous also admits the clients that do not log in, with an empty user.
+	AllowAnonymous bool
 
 	// Authorize reports whether an access is allowed. It is called concurrently for
 	// each topic or group of each request, so it should be fast. If nil, the node's
@@ -69,7 +72,7 @@ type Config struct {
 }
 
 // An Access is an operation that a client asks to perform on a topic or a group. It has the User,
-// which is empty if the listener requires no login, the client's Addr, the state of its TLS, the
+// which is empty if the client has not logged in, the client's Addr, the state of its TLS, the
 // Operation, and either Topic or Group.
 type Access = auth.Access
 

@@ -157,9 +157,14 @@ func (c *conn) readRequests() error {
 	}
 }
 
+// mustLogIn reports whether the connection ends at loginBy.
+func (c *conn) mustLogIn() bool {
+	return c.login != loggedIn && (c.login != awaitingHandshake || !c.cfg.AllowAnonymous)
+}
+
 func (c *conn) readWithin(d time.Duration) {
 	deadline := now().Add(d)
-	if c.login != loggedIn {
+	if c.mustLogIn() {
 		deadline = c.loginBy
 	}
 	_ = c.socket.SetReadDeadline(deadline) // the read reports a closed socket
@@ -183,6 +188,9 @@ func (c *conn) readRequest() error {
 	size, key, err := c.peek()
 	if err != nil {
 		return err
+	}
+	if c.login == awaitingHandshake && c.cfg.AllowAnonymous && key != kmsg.ApiVersions && key != kmsg.SASLHandshake {
+		c.login = loggedIn
 	}
 	limit, cost := min(maxControlBytes, c.cfg.MaxRequestBytes), size*decodedRatio
 	produce := key == kmsg.Produce && c.login == loggedIn

@@ -16,7 +16,15 @@ import (
 
 var rulesDrills = []drill{{
 	code: "rules_invalid", subject: stele.ProblemSubject{Node: "a"}, detail: "line 2", real: true, skip: longtest.Skip,
-	cause: func(t *testing.T) (*stele.Node, func()) {
+	cause: addRule("w b raed"),
+}, {
+	code: "rules_ineffective", subject: stele.ProblemSubject{Node: "a"}, detail: "line 2", real: true, skip: longtest.Skip,
+	cause: addRule("w emails/sender read"),
+}}
+
+// addRule adds a second line to the rules of a running node.
+func addRule(line string) func(*testing.T) (*stele.Node, func()) {
+	return func(t *testing.T) (*stele.Node, func()) {
 		rules := filepath.Join(t.TempDir(), "rules")
 		write := func(text string) { require.NoError(t, os.WriteFile(rules, []byte(text), 0o600)) }
 		write("w a read")
@@ -28,7 +36,7 @@ var rulesDrills = []drill{{
 		d, err := daemon.Start(t.Context(), flags, io.Discard, nil)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, d.Stop(nil)) })
-		write("w a read\nw b raed")
+		write("w a read\n" + line)
 		return d.Node, func() { write("w a read\nw b read") }
-	},
-}}
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 )
 
 // Pipe is like net.Pipe, but writes do not wait for reads. TLS needs this when both
@@ -29,9 +30,13 @@ func newHalf() *half {
 }
 
 type bufferedConn struct {
-	net.Conn // nil; deadlines are not used
+	net.Conn // nil
 	in, out  *half
 }
+
+// Deadlines are ignored.
+func (*bufferedConn) SetReadDeadline(time.Time) error  { return nil }
+func (*bufferedConn) SetWriteDeadline(time.Time) error { return nil }
 
 func (c *bufferedConn) Read(b []byte) (int, error) {
 	h := c.in

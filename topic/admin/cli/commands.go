@@ -77,6 +77,7 @@ func commands() []command {
 		{"members", "", "who is in the cluster, and how it is", runMembers},
 		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
 		{"cert", "init|add|renew|list", "create and renew the certificates of a cluster", runCert},
+		{"rules", "check|can -rules-file FILE", "find the mistakes in a rules file, and say whether a user may do something", runRules},
 		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
 		{"transfer", "-to NAME [-topic T]", "have another node lead a partition, or the metadata", runTransfer},
 		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},

@@ -1,0 +1,90 @@
+package daemon
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/pipenet"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+// kafkaOf serves Kafka clients as the flags say. visible returns the topics that a user sees, or "refused". The
+// empty user does not log in.
+func kafkaOf(t *testing.T, token string, args ...string) (visible func(user, password string) string) {
+	var n Flags
+	rules := write(t, filepath.Join(t.TempDir(), "rules"), "mailer emails view\n* public view")
+	require.NoError(t, parse(&n, append(args, "-rules-file", rules, "-kafka", "kafka:1", "-kafka-advertise", "kafka:1")...))
+	node := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Authorize = n.Config.Authorize }).Node(0)
+	for _, name := range []string{"emails", "public"} {
+		_, err := node.CreateTopic(t.Context(), name, stele.TopicConfig{})
+		require.NoError(t, err)
+	}
+	var network pipenet.Network
+	t.Cleanup(n.kafka.serve(node, network.Listen("kafka:1"), func() string { return token }, make(chan error, 1)))
+	return func(user, password string) string {
+		c, err := network.Dial(t.Context(), "tcp", "kafka:1")
+		require.NoError(t, err)
+		defer c.Close()
+		requests := []kmsg.Request{&kmsg.MetadataRequest{Version: 1}}
+		if user != "" {
+			login := &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00" + user + "\x00" + password)}
+			requests = []kmsg.Request{&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"}, login, requests[0]}
+		}
+		var response kmsg.Response
+		for _, r := range requests {
+			var size uint32
+			if _, err := c.Write(kmsg.NewRequestFormatter().AppendRequest(nil, r, 1)); err != nil || binary.Read(c, binary.BigEndian, &size) != nil {
+				return "refused"
+			}
+			frame, err := io.ReadAll(io.LimitReader(c, int64(size)))
+			require.NoError(t, err)
+			response = r.ResponseKind()
+			require.NoError(t, response.ReadFrom(frame[4:]))
+		}
+		var names []string
+		for _, topic := range response.(*kmsg.MetadataResponse).Topics {
+			names = append(names, *topic.Topic)
+		}
+		return strings.Join(names, " ")
+	}
+}
+
+func TestKafkaUsersLogInWithTheirSecrets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		secret := func(of string) string { return fmt.Sprintf("secret-of-%s-0123456789", of) }
+		lines := func(mailer string) string {
+			return fmt.Sprintf("@members %s\nmailer %s\nother %s", secret("members"), secret(mailer), secret("other"))
+		}
+		keyring := write(t, filepath.Join(t.TempDir(), "keyring"), lines("mailer"))
+		visible := kafkaOf(t, secret("token"), "-keyring-file", keyring)
+		require.Equal(t, "emails public", visible("mailer", secret("mailer")))
+		require.Equal(t, "public", visible("other", secret("other")))
+		require.Equal(t, "emails public", visible("mailer", secret("token")), "as in release 0.4.0")
+		for _, wrong := range [][2]string{{"mailer", secret("other")}, {"mailer", secret("members")}, {"@members", secret("members")}, {"mailer", ""}, {}} {
+			require.Equal(t, "refused", visible(wrong[0], wrong[1]), wrong)
+		}
+
+		write(t, keyring, "invalid")
+		time.Sleep(rereadKeyring)
+		require.Equal(t, "emails public", visible("mailer", secret("mailer")))
+		write(t, keyring, lines("new"))
+		time.Sleep(rereadKeyring)
+		require.Equal(t, "refused", visible("mailer", secret("mailer")))
+		require.Equal(t, "emails public", visible("mailer", secret("new")))
+
+		open := kafkaOf(t, "", "-keyring-file", keyring)
+		require.Equal(t, "public", open("", ""))
+		require.Equal(t, "emails public", open("mailer", secret("new")))
+		require.Equal(t, "refused", open("mailer", ""), "there is no token to match")
+	})
+}
