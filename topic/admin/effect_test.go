@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/auth"
@@ -182,27 +183,54 @@ func TestEffectWithADeadPartition(t *testing.T) {
 }
 
 func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
-	withHost(t, func(h *host) {
-		h.Create("t", stele.TopicConfig{})
-		store := archive.Dir(t.TempDir())
-		archiver, err := archive.Start(h.Ctx, h.Node(0), store, archive.Config{})
-		require.NoError(h, err)
-		defer archiver.Close()
-		require.NoError(h, archive.Sync(h.Ctx, h.Node(0)))
-		h.do("POST /topics/t/records the last record\n", bearer)
-		h.dryRun("DELETE /topics/t", "only the archive can bring it back")
-		_, body := h.do("DELETE /topics/t", bearer, "Prefer: "+api.PreferEffect)
-		undo := h.logged("request ended").Undo[0]
-		require.Contains(h, body, undo)
-		var q archive.Query
-		require.NoError(h, q.UnmarshalText([]byte(regexp.MustCompile(`-point (\S+) -topics t$`).FindStringSubmatch(undo)[1])))
-		p, err := archive.Find(h.Ctx, store, q)
-		require.NoError(h, err)
-		var values []string
-		for r, err := range archive.Records(h.Ctx, store, p, "t") {
+	for name, before := range map[string]func(*host){
+		"at once": func(*host) {},
+		"after a grace period began": func(h *host) {
+			h.do("DELETE /topics/t?grace=1h", bearer)
+			time.Sleep(time.Minute)
+		},
+		"while points go on": func(h *host) { // a dead partition keeps the deletion from ending
+			require.NoError(h, archive.Sync(h.Ctx, h.Node(0)))
+			topic, err := h.Node(0).DescribeTopic(h.Ctx, "t")
 			require.NoError(h, err)
-			values = append(values, string(r.Value))
-		}
-		require.Equal(h, []string{"the last record"}, values)
-	})
+			for _, p := range topic.Partitions {
+				if p.Replicas[0].Node == h.Node(2).Status().Node {
+					h.Kill(2)
+					return
+				}
+			}
+			h.Fatal("the node has no partition")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name != "at once" {
+				longtest.SkipSlow(t)
+			}
+			synctest.Test(t, func(t *testing.T) {
+				h := newHost(t, 3)
+				h.Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
+				store := archive.Dir(t.TempDir())
+				archiver, err := archive.Start(h.Ctx, h.Node(0), store, archive.Config{})
+				require.NoError(h, err)
+				defer archiver.Close()
+				require.NoError(h, archive.Sync(h.Ctx, h.Node(0)))
+				h.do("POST /topics/t/records the last record\n", bearer)
+				h.dryRun("DELETE /topics/t", "only the archive can bring it back")
+				before(h)
+				_, body := h.do("DELETE /topics/t?timeout=2m", bearer, "Prefer: "+api.PreferEffect)
+				undo := h.logged("request ended").Undo[0]
+				require.Contains(h, body, undo)
+				var q archive.Query
+				require.NoError(h, q.UnmarshalText([]byte(regexp.MustCompile(`-point (\S+) -topics t$`).FindStringSubmatch(undo)[1])))
+				p, err := archive.Find(h.Ctx, store, q)
+				require.NoError(h, err)
+				var values []string
+				for r, err := range archive.Records(h.Ctx, store, p, "t") {
+					require.NoError(h, err)
+					values = append(values, string(r.Value))
+				}
+				require.Equal(h, []string{"the last record"}, values)
+			})
+		})
+	}
 }

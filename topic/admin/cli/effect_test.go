@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 	"github.com/stelelog/stele/topic/kv"
@@ -144,6 +145,7 @@ func TestAWrongSeekIsUndoneExactly(t *testing.T) {
 }
 
 func TestDeletingAQueueOrItsLetters(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	o := newOperator(t)
 	o.out("create -topic hooks -partitions 1")
@@ -187,6 +189,7 @@ func TestDeletingAQueueOrItsLetters(t *testing.T) {
 }
 
 func TestStoresGiveTheirOldValues(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	o := newOperator(t)
 	store, err := kv.Open(t.Context(), o.node, "s", kv.Config{})

@@ -66,13 +66,42 @@ func (s *Server) archiveOf(topic string) (state archiving.State, ok bool) {
 	return state, err == nil && state.On() && state.Number > 0 && !state.Exclude.Has(topic)
 }
 
-// undoFromArchive adds the restore of a topic that has just been deleted. The deletion has waited
-// for a point, which is therefore not known before.
-func (s *Server) undoFromArchive(e *api.Effect, topic string) {
-	if state, ok := s.archiveOf(topic); ok {
-		e.Note("STORE stands for the archive's location; if the point already lacks the topic, take the one before")
-		e.UndoWith("archive", "restore", "-store", "STORE", "-point", fmt.Sprint(state.History, "@", state.Number), "-topics", topic)
+// undoFromArchive begins to watch the permanent deletion of a topic. When that has returned, finish
+// adds the restore of the topic to e.
+func (s *Server) undoFromArchive(ctx context.Context, e *api.Effect, topic string) (finish func()) {
+	if _, archived := s.archiveOf(topic); !archived {
+		return func() {}
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	point := make(chan string, 1)
+	if t, _ := s.node.Internals().Meta.Topic(topic); t.Deletion.At != 0 { // points lack a topic during its grace period
+		point <- t.Deletion.At.Time().Add(time.Millisecond).UTC().Format(time.RFC3339Nano)
+	} else {
+		go func() { point <- s.lastPoint(ctx, topic) }()
+	}
+	return func() {
+		cancel()
+		e.Note("STORE stands for the archive's location; if the point lacks the topic, take an earlier one")
+		e.UndoWith("archive", "restore", "-store", "STORE", "-point", <-point, "-topics", topic)
+	}
+}
+
+// lastPoint returns the archive's last point as of when a topic ceases to be active, or ctx ends. A
+// deletion first has a point written, and may last beyond the next one.
+func (s *Server) lastPoint(ctx context.Context, topic string) string {
+	meta := s.node.Internals().Meta
+	for ctx.Err() == nil {
+		_, changed := meta.Watch()
+		if t, err := meta.Topic(topic); err != nil || t.State != stele.TopicActive {
+			break
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	state, _ := s.archiveOf(topic)
+	return fmt.Sprint(state.History, "@", state.Number)
 }
 
 func (s *Server) setRetentionEffect(ctx context.Context, in topicWith[api.KeepRequest]) (api.Effect, error) {

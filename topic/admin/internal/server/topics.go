@@ -146,11 +146,10 @@ func (s *Server) deleteTopic(ctx context.Context, in deleteTopicIn) (none, error
 	if in.Grace != nil {
 		opts = append(opts, stele.WithGrace(*in.Grace))
 	}
-	err := s.node.DeleteTopic(ctx, in.Topic, opts...)
-	if (err == nil || outcomeOf(err) == stele.OutcomeUnknown) && s.graceOf(in) == 0 {
-		s.undoFromArchive(effectOf(ctx), in.Topic)
+	if s.graceOf(in) == 0 {
+		defer s.undoFromArchive(ctx, effectOf(ctx), in.Topic)()
 	}
-	return none{}, err
+	return none{}, s.node.DeleteTopic(ctx, in.Topic, opts...)
 }
 
 func (s *Server) undeleteTopic(ctx context.Context, in topicRef) (api.UndeleteAnswer, error) {
