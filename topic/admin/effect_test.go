@@ -216,6 +216,7 @@ func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
 				require.NoError(h, archive.Sync(h.Ctx, h.Node(0)))
 				h.do("POST /topics/t/records the last record\n", bearer)
 				h.dryRun("DELETE /topics/t", "only the archive can bring it back")
+				h.dryRun("POST /archive/disable", "stops holding records", "old last point: ")
 				before(h)
 				_, body := h.do("DELETE /topics/t?timeout=2m", bearer, "Prefer: "+api.PreferEffect)
 				undo := h.logged("request ended").Undo[0]

@@ -99,3 +99,17 @@ func (s *Server) reclaimEffect(ctx context.Context, in quarantineRef) (e api.Eff
 	}
 	return e, refused(stele.ErrNotQuarantined)
 }
+
+func (s *Server) disableArchiveEffect(ctx context.Context, _ none) (e api.Effect, _ error) {
+	a, err := s.describeArchive(ctx, none{})
+	if err != nil || !a.Enabled {
+		return api.Effect{Summary: "changes nothing: the cluster is not archived", Harmless: true}, err
+	}
+	e.Summary = "stops holding records for the archive, which lacks those of the last " + a.Age
+	if a.Writer != "" {
+		e.Affects("the writer on %s, which turns it on again if it runs", a.Writer)
+	}
+	e.Note("the store keeps its objects, and a node that starts with archiving continues the history")
+	e.Was("last point", fmt.Sprint(a.History, "@", a.Point))
+	return e, nil
+}
