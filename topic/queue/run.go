@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -140,12 +141,14 @@ func (w *worker) process(ctx context.Context, m Message) error {
 	running, stop := context.WithCancel(env.Life)
 	defer stop()
 	defer context.AfterFunc(running, func() { cancel(context.Cause(running)) })()
+	var overdue atomic.Bool // the handler has reached its handlingLimit
 	// Most handlers return before the first extension, and need no goroutine.
 	defer env.Clock.AfterFunc(m.timing.extendEvery(), func() {
 		w.service.host.Go(func() {
 			reason := w.keepAlive(running, m)
+			overdue.Store(m.timing.timeout == 0 && errors.Is(reason, context.DeadlineExceeded))
 			cancel(reason)
-			if m.timing.timeout == 0 && errors.Is(reason, context.DeadlineExceeded) && clock.Sleep(running, env.Clock, timeoutGrace, nil) == nil {
+			if overdue.Load() && clock.Sleep(running, env.Clock, timeoutGrace, nil) == nil {
 				w.warn("queue handler ignores the end of its context and blocks its worker; set QueueConfig.Timeout", m, reason)
 			}
 		})
@@ -153,7 +156,11 @@ func (w *worker) process(ctx context.Context, m Message) error {
 	if m.timing.timeout > 0 {
 		return w.callWithTimeout(ctx, m)
 	}
-	return w.service.handler.Do(func() error { return w.handle(ctx, m) })
+	err := w.service.handler.Do(func() error { return w.handle(ctx, m) })
+	if err != nil && overdue.Load() {
+		err = fmt.Errorf("the handler timed out: %w; the limit is %v, since the queue has no Timeout", err, m.timing.handlingLimit())
+	}
+	return err
 }
 
 func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
@@ -181,7 +188,7 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 	select {
 	case err := <-result:
 		if err != nil && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
-			err = fmt.Errorf("the handler timed out: %w", err)
+			err = fmt.Errorf("the handler timed out: %w; the queue's Timeout is %v", err, timeout)
 		}
 		return err
 	case <-timer.C():
@@ -223,13 +230,16 @@ func (h *hungCalls) add(at position, n int) hungCount {
 
 func (t timing) extendEvery() time.Duration { return duration(t.visibility) / 3 }
 
+// handlingLimit returns how long a handler may run if there is no timeout.
+func (t timing) handlingLimit() time.Duration { return max(maxHandling, duration(t.visibility)) }
+
 // keepAlive extends m's lease, starting when the first extension is due, and
 // returns the reason it stopped.
 func (q *Queue) keepAlive(ctx context.Context, m Message) error {
 	c, visibility := q.service.env.Clock, duration(m.timing.visibility)
 	if m.timing.timeout == 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = clock.WithTimeout(ctx, c, max(maxHandling, visibility)-m.timing.extendEvery())
+		ctx, cancel = clock.WithTimeout(ctx, c, m.timing.handlingLimit()-m.timing.extendEvery())
 		defer cancel()
 	}
 	for {
