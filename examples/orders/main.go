@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
 	"net/url"
 	"os"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/kv"
@@ -65,6 +67,7 @@ func setup(ctx context.Context, s *service.Service) error {
 	sh := &shop{service: s, byID: byID}
 	s.Work(emails.Name, senderQueue, 4, emails.Worker(sendEmail))
 	s.Consume(stele.ConsumerConfig{Group: "by-id", Topics: []string{orders.Name}}, sh.indexOrder)
+	s.RepeatWith("report", "0 2 * * *", service.RepeatConfig{Timeout: 2 * time.Hour, NoOverlap: true, LatestOnly: true}, sh.report)
 	s.Mux.HandleFunc("POST /orders", sh.postOrder)
 	s.Mux.HandleFunc("GET /orders/{id}", sh.getOrder)
 	return nil
@@ -80,6 +83,19 @@ func sendEmail(_ context.Context, o Order) error {
 func (sh *shop) indexOrder(ctx context.Context, r stele.ConsumerRecord) error {
 	_, err := sh.byID.Put(ctx, string(r.Key), r.Value)
 	return err
+}
+
+// report logs the number of orders, every night.
+func (sh *shop) report(ctx context.Context, due time.Time) error {
+	n := 0
+	for _, err := range sh.byID.All(ctx, "") {
+		if err != nil {
+			return err
+		}
+		n++
+	}
+	log.Printf("report of %s: %d orders", due.Format(time.DateOnly), n)
+	return nil
 }
 
 // postOrder writes an order and the job of sending its e-mail: both, or neither.

@@ -180,6 +180,11 @@ func TestOperate(t *testing.T) {
 	tab.Click("Confirm")
 	s.awaitMails(1)
 
+	t.Log("run the nightly report now")
+	s.await("report", func() string { return s.stele("recurring", "list") })
+	s.stele("recurring", "run", "-name", "report")
+	s.await(" ok\n", func() string { return s.stele("recurring", "list") })
+
 	t.Log("add a node")
 	d := s.nodes["d"]
 	s.start("d", "-join", s.nodes["a"].raft, "-advertise", d.raft, "-http", d.admin)

@@ -208,6 +208,19 @@ var (
 		Code: "jobs_waiting", After: 5 * time.Minute, Title: "No worker takes the jobs of queue {queue} of {topic}",
 		Advice: "Start a worker. If the job was removed from the code, cancel its schedule and run `stele queue delete -topic {topic} -name {queue}`.",
 	}
+	RecurringJobFailing = &Kind{
+		Code: "recurring_job_failing", OfClients: true, Title: "Recurring job {queue} keeps failing",
+		Advice: "Remove the cause that the detail gives, or raise the job's timeout. The entry ends with the next success; to try at once, run `stele recurring run -name {queue}`.",
+	}
+	RecurringJobHung = &Kind{
+		Code: "recurring_job_hung", Critical: true, After: time.Minute, OfClients: true,
+		Title:  "A run of recurring job {queue} on node {node} does not end, and holds back the next",
+		Advice: "Restart that node, and make the handler return when its context ends.",
+	}
+	RecurringRuleOdd = &Kind{
+		Code: "recurring_rule_odd", Title: "An item of {topic} does not recur as its rule suggests",
+		Advice: "Make the change that the detail proposes: in the program that adds the item, or with `stele schedule add` and `stele schedule cancel`.",
+	}
 	DeadLettersWaiting = &Kind{
 		Code: "dead_letters_waiting", Title: "Queue {queue} of {topic} has dead letters",
 		Advice: "See why with `stele queue dead-letters -topic {topic} -name {queue}`. Then send them back with `stele queue redrive`, or give them up with `stele queue discard`.",
@@ -301,6 +314,9 @@ var Kinds = []*Kind{
 	PartitionBlocked,
 	RecurrenceUnknown,
 	JobsWaiting,
+	RecurringJobFailing,
+	RecurringJobHung,
+	RecurringRuleOdd,
 	DeadLettersWaiting,
 	DeadLettersBlocked,
 	RestoreFailed,

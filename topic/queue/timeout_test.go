@@ -24,7 +24,7 @@ func TestTheErrorOfATimeoutNamesTheLimit(t *testing.T) {
 				longtest.Skip(t)
 			}
 			synctest.Test(t, func(t *testing.T) {
-				c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick = 500 * time.Millisecond })
+				c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick = 250 * time.Millisecond })
 				f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{Timeout: timeout, DeadLetter: "dead", MaxAttempts: 1})
 				f.ctx = t.Context()
 				f.produce(0, numbered(0, 1)...)

@@ -3,6 +3,8 @@ package service
 import (
 	"context"
 	"fmt"
+	"iter"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -10,18 +12,27 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/schedule"
 )
 
-// The names of what Repeat declares.
-const (
-	repeatScheduler = "recurring"
-	repeatPrefix    = "recurring."
-	repeatFailed    = "recurring-failed"
-)
+// RepeatConfig configures [Service.RepeatWith]. The zero value is valid.
+type RepeatConfig struct {
+	// Timeout limits a run, from 1 ms to 7 days. The default is an hour. The handler's context then ends,
+	// and the run is retried if it returns an error. It is declared as the Timeout of the job's queue.
+	Timeout time.Duration
+	// NoOverlap starts a run only when the previous one has returned, on whichever node. The node that holds
+	// the job's lease does all runs. If it dies, another continues after 30 s. If it loses the lease, as when
+	// it is cut off, the handler's context ends, and the handler has 6 s to return before another may start.
+	NoOverlap bool
+	// LatestOnly skips an occurrence if a later one is due by its turn, as after a pause, a slow run or a
+	// failure. Runs that have begun and dead letters that are redriven are not affected.
+	LatestOnly bool
+}
 
 // Repeat calls handle on one of the service's nodes at each occurrence of a rule, such as
 // "@every 10m" or "CRON_TZ=Europe/Berlin 0 9 1 * *"; see [schedule.Item] for the syntax and for missed
@@ -34,34 +45,106 @@ const (
 //
 // name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
 // *stele.InvalidError. Below cluster version 6, the worker fails and restarts until the version rises.
+//
+// A run is canceled after an hour. [Service.RepeatWith] changes that, and suits most jobs better.
 func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due time.Time) error) {
-	job := schedule.Item{ID: name, Topic: repeatPrefix + name, Repeat: rule}
-	w := worker{
-		subject: problem.Subject{Worker: "recurring " + name, Topic: job.Topic, Queue: name},
-		invalid: checkRepeat(name, rule, handle != nil),
+	s.repeat(&repeater{service: s, name: name, rule: rule, handle: handle})
+}
+
+// RepeatWith is [Service.Repeat] with options. It also keeps the result of the last run, in the key-value
+// store "recurring-runs", for `stele recurring list`. A job whose runs have failed for five minutes is listed
+// by [stele.Node.Problems]. NoOverlap uses the lease name of the set "recurring-runs".
+func (s *Service) RepeatWith(name, rule string, cfg RepeatConfig, handle func(ctx context.Context, due time.Time) error) {
+	s.repeat(&repeater{service: s, name: name, rule: rule, handle: handle, cfg: cfg, keepsRuns: true})
+}
+
+// A repeater is one recurring job on one node.
+type repeater struct {
+	service    *Service
+	name, rule string
+	handle     func(context.Context, time.Time) error
+	cfg        RepeatConfig
+	keepsRuns  bool
+}
+
+func (s *Service) repeat(r *repeater) {
+	s.add(worker{subject: r.subject(), invalid: r.check(), probe: r.probe, run: r.work})
+}
+
+func (r *repeater) topic() string { return recurring.Topic(r.name) }
+
+func (r *repeater) subject() problem.Subject {
+	return problem.Subject{Worker: "recurring " + r.name, Topic: r.topic(), Queue: r.name}
+}
+
+func (r *repeater) check() error {
+	switch timeout := r.cfg.Timeout; {
+	case len(r.name) > 128 || storage.ValidateName(r.name) != nil:
+		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", r.name), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -"}
+	case r.handle == nil:
+		return &stele.InvalidError{Field: "handle", Value: "nil", Allowed: "a function"}
+	case timeout != 0 && (timeout < time.Millisecond || timeout > 7*24*time.Hour):
+		return &stele.InvalidError{Field: "RepeatConfig.Timeout", Value: timeout.String(), Allowed: "1ms to 7 days"}
 	}
-	w.probe = func(ctx context.Context) error {
-		q, _, err := s.declareRepeat(ctx, job)
-		if err != nil {
-			return err
+	_, err := schedulestate.FirstOccurrence("rule of "+r.name, r.rule, clock.System().Now())
+	return err
+}
+
+// declare creates the job's queue and its schedule.
+func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Scheduler, error) {
+	node := r.service.Node
+	for _, topic := range []string{recurring.Failed, r.topic()} {
+		if _, err := node.EnsureTopic(ctx, topic, stele.TopicConfig{Partitions: 1}); err != nil {
+			return nil, nil, err
 		}
-		return probeQueue(ctx, q)
 	}
-	w.run = func(ctx context.Context) error {
-		q, scheduler, err := s.declareRepeat(ctx, job)
-		if err != nil {
-			return err
+	cfg := stele.QueueConfig{DeadLetter: recurring.Failed, MaxAttempts: 20, MaxRetryDelay: time.Hour, Timeout: r.cfg.Timeout, DeleteFinished: true}
+	q, err := node.EnsureQueue(ctx, r.topic(), r.name, cfg)
+	if err != nil {
+		return nil, nil, err
+	}
+	scheduler, err := schedule.Open(ctx, node, recurring.Scheduler, schedule.Config{})
+	if err != nil {
+		return nil, nil, err
+	}
+	return q, scheduler, scheduler.Add(ctx, schedule.Item{ID: r.name, Topic: r.topic(), Repeat: r.rule})
+}
+
+func (r *repeater) probe(ctx context.Context) error {
+	q, _, err := r.declare(ctx)
+	if err != nil {
+		return err
+	}
+	err = probeQueue(ctx, q)
+	if err == nil && r.keepsRuns {
+		err = r.probeRuns(ctx)
+	}
+	if err == nil && r.cfg.NoOverlap {
+		err = r.probeLease(ctx)
+	}
+	if err == nil && r.cfg.LatestOnly {
+		err = r.probeTopic(ctx)
+	}
+	return err
+}
+
+func (r *repeater) work(ctx context.Context) error {
+	q, scheduler, err := r.declare(ctx)
+	if err != nil {
+		return err
+	}
+	all, ctx := errgroup.WithContext(ctx)
+	all.Go(func() error { return r.service.untilDeleted(ctx, scheduler) })
+	if r.keepsRuns {
+		all.Go(func() error { return r.watchRuns(ctx) })
+	}
+	all.Go(func() error {
+		if r.cfg.NoOverlap {
+			return r.workAlone(ctx, q)
 		}
-		both, ctx := errgroup.WithContext(ctx)
-		both.Go(func() error { return s.untilDeleted(ctx, scheduler) })
-		both.Go(func() error {
-			return q.Work(ctx, queue.WorkConfig{Drain: s.drain}, func(ctx context.Context, m stele.QueueMessage) error {
-				return handle(ctx, m.Timestamp.UTC())
-			})
-		})
-		return both.Wait()
-	}
-	s.add(w)
+		return q.Work(ctx, queue.WorkConfig{Drain: r.service.drain}, r.run)
+	})
+	return all.Wait()
 }
 
 // untilDeleted fails within a minute after the scheduler is deleted, so that the worker restarts and
@@ -84,32 +167,65 @@ func (s *Service) untilDeleted(ctx context.Context, scheduler *schedule.Schedule
 	}
 }
 
-func checkRepeat(name, rule string, hasHandler bool) error {
-	switch {
-	case len(name) > 128 || storage.ValidateName(name) != nil:
-		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", name), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -"}
-	case !hasHandler:
-		return &stele.InvalidError{Field: "handle", Value: "nil", Allowed: "a function"}
-	}
-	_, err := schedulestate.FirstOccurrence("rule of "+name, rule, clock.System().Now())
-	return err
-}
-
-// declareRepeat creates what a recurring job needs.
-func (s *Service) declareRepeat(ctx context.Context, job schedule.Item) (*stele.Queue, *schedule.Scheduler, error) {
-	for _, topic := range []string{repeatFailed, job.Topic} {
-		if _, err := s.Node.EnsureTopic(ctx, topic, stele.TopicConfig{Partitions: 1}); err != nil {
-			return nil, nil, err
+// run handles one job of the queue.
+func (r *repeater) run(ctx context.Context, m stele.QueueMessage) error {
+	if r.cfg.LatestOnly {
+		if skip, err := r.superseded(ctx, m); skip || err != nil {
+			return err
 		}
 	}
-	cfg := stele.QueueConfig{DeadLetter: repeatFailed, MaxAttempts: 20, MaxRetryDelay: time.Hour, DeleteFinished: true}
-	q, err := s.Node.EnsureQueue(ctx, job.Topic, job.ID, cfg)
-	if err != nil {
-		return nil, nil, err
+	if r.keepsRuns {
+		return r.runAndKeep(ctx, m.Timestamp.UTC())
 	}
-	scheduler, err := schedule.Open(ctx, s.Node, repeatScheduler, schedule.Config{})
+	return r.handle(ctx, m.Timestamp.UTC())
+}
+
+// superseded reports whether a later job follows m. It goes by the topic and not by times, so that a wrong
+// clock cannot make a job the latest for days.
+func (r *repeater) superseded(ctx context.Context, m stele.QueueMessage) (bool, error) {
+	ranges, err := r.service.Node.Offsets(ctx, r.topic())
 	if err != nil {
-		return nil, nil, err
+		return false, err
 	}
-	return q, scheduler, scheduler.Add(ctx, job)
+	if int(m.Partition) >= len(ranges) || ranges[m.Partition].End <= m.Offset+1 {
+		return false, nil
+	}
+	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.topic(), Partition: m.Partition}, stele.FromOffset(m.Offset))
+	if err != nil {
+		return false, err
+	}
+	defer reader.Close()
+	for job, err := range reader.Records(ctx) { // m itself comes first, with the headers that the queue has removed
+		switch {
+		case err != nil:
+			return false, err
+		case job.Offset > m.Offset && !redriven(job.Record):
+			return true, nil
+		case job.Offset == m.Offset && redriven(job.Record), job.Offset+1 >= ranges[m.Partition].End:
+			return false, nil
+		}
+	}
+	return false, nil
+}
+
+func redriven(r stele.Record) bool {
+	return slices.ContainsFunc(r.Headers, func(h stele.Header) bool { return h.Key == deadletter.Redrive })
+}
+
+// probeRead is how long a read of an empty topic waits to be denied.
+const probeRead = 250 * time.Millisecond
+
+// probeTopic uses the rights that superseded needs.
+func (r *repeater) probeTopic(ctx context.Context) error {
+	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.topic()}, stele.FromEnd())
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeRead)
+	defer cancel()
+	next, stop := iter.Pull2(reader.Records(ctx))
+	defer stop()
+	_, err, _ = next()
+	return err
 }

@@ -45,6 +45,7 @@ var drills = slices.Concat(
 	restoredDrills,
 	rulesDrills,
 	workerDrills,
+	recurringDrills,
 	letterDrills,
 	applicationDrills,
 	identityDrills,

@@ -55,6 +55,7 @@ type command struct {
 func commands() []command {
 	all := append(generated(""), []command{
 		family("kv", "read and delete keys"), family("lease", "show and break leases"), family("schedule", "manage scheduled and recurring records"),
+		family("recurring", "show and run a service's recurring jobs"),
 		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
 		{"join", "-name NAME -join ADDR,...", "run a node that joins a running cluster", runJoin},
 		{"create", "-topic T [-partitions N]", "create a topic", runCreate},

@@ -13,7 +13,7 @@ import (
 )
 
 func jobOps() []declaration {
-	return append(controlOps(),
+	return append(append(controlOps(), recurringOps()...),
 		unary("listJobs", "GET "+queuePath+"/jobs", Read, (*Server).listJobs, "list a queue's jobs without leasing them").
 			command("queue jobs", printPage[jobsIn]("PARTITION OFFSET ATTEMPTS UNTIL ERROR KEY VALUE", func(j api.Job) []any {
 				return []any{j.Partition, j.Offset, j.Attempts, when(j.Until), cmp.Or(j.Error, "-"), j.KeyText(), j.ValueText()}

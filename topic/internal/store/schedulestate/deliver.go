@@ -73,6 +73,7 @@ func (s *store) Run(ctx context.Context) {
 		Life: ctx, Sender: s.env.Sender, Open: func(to ext.Partition) send.Stream { return s.openStream(ctx, to) },
 		Go: func(f func()) bool { running.Go(f); return true },
 	}
+	running.Go(func() { s.review(ctx) })
 	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
 		standby := s.env.Standby()
 		h, err := view(s.DB, (*tables).header)

@@ -79,24 +79,15 @@ type recurPlan struct {
 }
 
 func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
-	type parsed struct {
-		rule
-		err error
-	}
-	rules, size := map[string]parsed{}, 0
+	rules, size := ruleCache{}, 0
 	t.scanRecurring(floor, func(at slot, value []byte) bool {
 		first := time.UnixMilli(int64(at.timeOfDay(0)))
 		if first.After(now) {
 			return false
 		}
-		text := t.readBody(t.readTimer(value)).Repeat
-		r, known := rules[text]
-		if !known {
-			r.rule, r.err = parseRule(text)
-			rules[text] = r
-		}
-		if r.err != nil {
-			p.err = r.err
+		r, err := rules.parse(t.readBody(t.readTimer(value)).Repeat)
+		if err != nil {
+			p.err = err
 			return true
 		}
 		occurrence := r.choose(first, now)

@@ -100,6 +100,23 @@ func parseRule(text string) (rule, error) {
 	return r, nil
 }
 
+// A ruleCache parses each text once.
+type ruleCache map[string]parsedRule
+
+type parsedRule struct {
+	rule rule
+	err  error
+}
+
+func (c ruleCache) parse(text string) (rule, error) {
+	p, known := c[text]
+	if !known {
+		p.rule, p.err = parseRule(text)
+		c[text] = p
+	}
+	return p.rule, p.err
+}
+
 // next returns the first occurrence after a time, or zero if there is none.
 func (r rule) next(after time.Time) time.Time {
 	if every := r.every.Milliseconds(); every > 0 {
