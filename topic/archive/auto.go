@@ -41,6 +41,7 @@ func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.
 			return err
 		}
 	}
+	m.Meta.HoldTopics(nil) // a cluster that has run before may yet delete all of its topics
 	return m.requireLabel(ctx)
 }
 

@@ -170,6 +170,14 @@ func TestAutoAdoptsAnArchiveWithoutALabel(t *testing.T) {
 	})
 }
 
+func TestAutoHoldsNoTopicsOfAClusterThatHasRun(t *testing.T) {
+	run(t, 1, Config{}, func(s *site) {
+		require.NoError(s, RestoreAuto(s.Ctx, s.Current(), s.store, backup.RestoreConfig{}))
+		require.NoError(s, s.Current().DeleteTopic(s.Ctx, "t", stele.WithGrace(0)))
+		s.Create("u", stele.TopicConfig{})
+	})
+}
+
 func TestInit(t *testing.T) {
 	run(t, 1, Config{}, func(s *site) {
 		require.ErrorAs(s, Init(s.Ctx, s.store, "a shop"), new(*stele.InvalidError))
