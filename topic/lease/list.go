@@ -6,6 +6,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -26,21 +27,36 @@ type Entry struct {
 // It needs cluster version 6.
 func (s *Set) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		for after, more := "", true; more; {
-			page, err := s.page(ctx, prefix, after)
+		for after, more := "", true; more; more = after != "" {
+			page, err := s.list(ctx, prefix, after)
 			if err != nil {
 				yield(Entry{}, err)
 				return
 			}
-			for _, l := range page {
-				after = l.Name
-				if !yield(Entry{l.Name, Holder{Token(l.Token), l.Value}, l.TTL, l.Broken, l.Waiters}, nil) {
+			for _, e := range page.Items {
+				if !yield(e, nil) {
 					return
 				}
 			}
-			more = len(page) == leasestate.PageSize
+			after = page.Next
 		}
 	}
+}
+
+// Internals is reserved for the packages of this module. Its result may change in any release.
+func Internals() access.Leases[Set, Entry] { return access.Leases[Set, Entry]{List: (*Set).list} }
+
+// list has the last name as its cursor.
+func (s *Set) list(ctx context.Context, prefix, after string) (access.Page[Entry], error) {
+	all, err := s.page(ctx, prefix, after)
+	page := access.Page[Entry]{After: func(e Entry) string { return e.Name }}
+	for _, l := range all {
+		page.Items = append(page.Items, Entry{l.Name, Holder{Token(l.Token), l.Value}, l.TTL, l.Broken, l.Waiters})
+	}
+	if len(all) == leasestate.PageSize {
+		page.Next = all[len(all)-1].Name
+	}
+	return page, err
 }
 
 func (s *Set) page(ctx context.Context, prefix, after string) ([]leasestate.Listed, error) {

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"math"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -51,46 +53,87 @@ type Job struct {
 // *metastore.ClusterVersionError.
 func (q *Queue) Jobs(ctx context.Context, state JobState) iter.Seq2[Job, error] {
 	return func(yield func(Job, error) bool) {
-		if err := q.jobs(ctx, state, yield); err != nil {
-			q.annotate(&err, "list")
-			yield(Job{}, unchanged(err))
+		for cursor, more := "", true; more; more = cursor != "" {
+			page, err := q.list(ctx, string(state), cursor)
+			if err != nil {
+				yield(Job{}, err)
+				return
+			}
+			for _, job := range page.Items {
+				if !yield(job, nil) {
+					return
+				}
+			}
+			cursor = page.Next
 		}
 	}
 }
 
-func (q *Queue) jobs(ctx context.Context, state JobState, yield func(Job, error) bool) error {
-	stage, s := slices.Index(stages, state), q.service
+// A jobCursor is the start of a page.
+type jobCursor struct {
+	partition uint32
+	queuestate.Slot
+}
+
+const jobCursorFormat = "%d:%d:%d"
+
+func (c jobCursor) String() string { return fmt.Sprintf(jobCursorFormat, c.partition, c.Due, c.Offset) }
+
+// list returns the first page from a cursor on that has jobs, if any.
+func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Page[Job], err error) {
+	defer func() {
+		q.annotate(&err, "list")
+		err = unchanged(err)
+	}()
+	stage, s := slices.Index(stages, JobState(state)), q.service
 	if stage < 0 {
-		return invalid("state", state, "waiting, leased, delayed or failed")
+		return page, invalid("state", state, "waiting, leased, delayed or failed")
+	}
+	var at jobCursor
+	if _, err := fmt.Sscanf(cursor, jobCursorFormat, &at.partition, &at.Due, &at.Offset); cursor != "" && (err != nil || at.Offset < 0) {
+		return page, invalid("cursor", fmt.Sprintf("%.80q", cursor), "that of an earlier page")
 	}
 	n, err := s.partitions(ctx, q.home)
 	if err != nil {
-		return err
+		return page, err
 	}
 	if err := s.env.Meta.Require(ext.Version6); err != nil {
-		return err
+		return page, err
 	}
-	for p := range uint32(n) {
-		for page := (jobPage{more: true}); page.more; {
-			from := queuestate.Item{Offset: page.next.Offset, Lease: queuestate.Token{Sequence: uint64(page.next.Due)}}
-			request := newRequest(queuestate.V2, q.partition(p), stage, queuestate.Op{Kind: kindJobs, Queue: q.id, Items: []queuestate.Item{from}})
-			request.Idempotent = true
-			response, err := s.host.Call(ctx, request)
-			if err != nil {
-				return err
-			}
-			if page, err = decodeJobPage(response); err != nil {
-				return err
-			}
-			for _, job := range page.jobs {
-				job.Partition = p
-				if !yield(job, nil) {
-					return nil
-				}
-			}
+	for int(at.partition) < n {
+		read, err := q.readJobs(ctx, stage, at)
+		if err != nil {
+			return page, err
 		}
+		at.Slot = read.next
+		if !read.more {
+			at = jobCursor{partition: at.partition + 1}
+		}
+		if len(read.jobs) == 0 {
+			continue
+		}
+		page.Items, page.Next = read.jobs, at.String()
+		if read.next.Due == 0 { // the response lacks the slots of jobs on disk
+			page.After = func(j Job) string { return jobCursor{j.Partition, queuestate.Slot{Offset: j.Offset + 1}}.String() }
+		}
+		break
 	}
-	return nil
+	return page, nil
+}
+
+func (q *Queue) readJobs(ctx context.Context, stage int, at jobCursor) (jobPage, error) {
+	from := queuestate.Item{Offset: at.Offset, Lease: queuestate.Token{Sequence: uint64(at.Due)}}
+	request := newRequest(queuestate.V2, q.partition(at.partition), stage, queuestate.Op{Kind: kindJobs, Queue: q.id, Items: []queuestate.Item{from}})
+	request.Idempotent = true
+	response, err := q.service.host.Call(ctx, request)
+	if err != nil {
+		return jobPage{}, err
+	}
+	page, err := decodeJobPage(response)
+	for i := range page.jobs {
+		page.jobs[i].Partition = at.partition
+	}
+	return page, err
 }
 
 // A page of jobs ends at either limit.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
 	"github.com/stelelog/stele/topic/internal/store/stores"
@@ -16,19 +17,36 @@ import (
 func (s *Scheduler) All(ctx context.Context) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {
 		for cursor, more := "", true; more; more = cursor != "" {
-			items, next, err := s.page(ctx, cursor)
+			page, err := s.list(ctx, cursor)
 			if err != nil {
 				yield(Item{}, err)
 				return
 			}
-			for _, it := range items {
-				if !yield(s.item(ctx, it), nil) {
+			for _, it := range page.Items {
+				if !yield(it, nil) {
 					return
 				}
 			}
-			cursor = next
+			cursor = page.Next
 		}
 	}
+}
+
+// Internals is reserved for the packages of this module. Its result may change in any release.
+func Internals() access.Schedules[Scheduler, Item] {
+	return access.Schedules[Scheduler, Item]{List: (*Scheduler).list}
+}
+
+func (s *Scheduler) list(ctx context.Context, cursor string) (access.Page[Item], error) {
+	items, next, err := s.page(ctx, cursor)
+	if err != nil {
+		return access.Page[Item]{}, err
+	}
+	page := access.Page[Item]{Next: next}
+	for _, it := range items {
+		page.Items = append(page.Items, s.item(ctx, it))
+	}
+	return page, nil
 }
 
 func (s *Scheduler) page(ctx context.Context, cursor string) ([]schedulestate.Item, string, error) {

@@ -2,6 +2,7 @@ package statuspage
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -77,6 +78,17 @@ type queueRow struct {
 	status.Queue
 	Topic   string
 	Missing int // partitions that are not counted
+}
+
+// WaitingLetters formats the number of dead letters that wait.
+func (r *queueRow) WaitingLetters() string {
+	switch {
+	case r.Letters == nil:
+		return "–"
+	case *r.Letters >= status.MaxLetters:
+		return fmt.Sprint("≥ ", *r.Letters)
+	}
+	return fmt.Sprint(*r.Letters)
 }
 
 // A machineRow is one node's copy of a state machine or store.
@@ -271,6 +283,7 @@ func (b builder) addQueues(t *topicRow) {
 			row.Delayed += q.Delayed
 			row.Acked += q.Acked
 			row.DeadLettered += q.DeadLettered
+			row.Letters = cmp.Or(row.Letters, q.Letters)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -39,11 +40,13 @@ func TestOperateAService(t *testing.T) {
 	defer h.Close(f.Ctx)
 
 	// expect runs a command, and matches its exit code and output, with single spaces, against a pattern.
+	// It leaves out the effect, which has tests of its own.
+	effect := regexp.MustCompile(`(?m)^effect: .*\n(  .*\n)*`)
 	expect := func(line, pattern string) {
 		t.Helper()
 		var out strings.Builder
 		code := Run(f.Ctx, Config{HTTP: web.URL + "/admin/", Token: token, Stdin: strings.NewReader("k:one\n\x1b[2J\n"), Stdout: &out, Stderr: &out}, strings.Fields(line))
-		require.Regexp(t, "^"+pattern, fmt.Sprint(code, " ", strings.Join(strings.Fields(out.String()), " ")), line)
+		require.Regexp(t, "^"+pattern, fmt.Sprint(code, " ", strings.Join(strings.Fields(effect.ReplaceAllString(out.String(), "")), " ")), line)
 	}
 	expect("create -topic t -partitions 1 -replicas 1 -keep-bytes 1GB -json", `0 {"name":"t",`)
 	expect("create -topic dead -partitions 1", "0 created dead")
@@ -67,21 +70,23 @@ func TestOperateAService(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, queue.Reject(f.Ctx, messages...))
 	f.Until("dead letters", func() bool { s, _ := queue.Status(f.Ctx); return s.DeadLettered == 2 })
-	expect("queues", "0 TOPIC .* t q 0 0 0 2$")
-	expect("queue dead-letters"+q, "0 OFFSET .* 0 rejected 1 - k one 1 rejected ")
-	expect("queue redrive -offset 1"+q, "0 redrove 1 dead letter to q its partition has older letters")
-	expect("queue redrive -offset 0 -json"+q, `0 {"letters":1}$`)
-	expect("queue redrive -offset 0"+q, "0 redrove 0 dead letters to q$")
-	expect("queue dead-letters -all"+q, "0 .* 0 redriven 1 - k one 1 rejected ")
+	expect("queue list -topic t", "0 QUEUE .* REMOVED WAITING-LETTERS q .* 2 0 2$")
+	expect("queues", "0 TOPIC .* t q 0 0 0 2 2$")
+	expect("queue dead-letters"+q, `0 OFFSET .* 0 rejected 1 \S+Z - k one 1 rejected `)
+	expect("queue redrive -offset 1"+q, "0 redrove 1 dead letter to q$")
+	expect("queue redrive -offset 1 -json"+q, `0 {"letters":0,"effect":`)
+	expect("queue dead-letters -all"+q, `0 .* 0 rejected 1 \S+ - k one 1 redriven `)
+	expect("queue discard"+q, "[12] .*give either all")
+	expect("queue discard -key other"+q, "0 discarded 0 dead letters of q$")
 	expect("queue redrive"+q, "0 redrove 1 dead letter to q$")
-	expect("queue configure -dead-letter="+q, "0 name q depth 3 .* dead-letter - max-attempts 0 retry-delay 5s ")
+	expect("queue configure -dead-letter="+q, "0 name q depth 2 .* dead-letter - max-attempts 0 retry-delay 5s ")
 
 	expect("queue pause"+q, "0 paused q$")
-	expect("queues", `0 TOPIC .* t q \(paused\) 3 `)
+	expect("queues", `0 TOPIC .* t q \(paused\) 2 `)
 	expect("queue cancel -partition 0 -offset 2"+q, "0 canceled job 0/2 of q$")
 	expect("queue cancel -partition 0 -offset 2 -json"+q, `1 .*"entry_not_found"}$`)
 	expect("queue cancel -partition 0"+q, "2 .*offset")
-	expect("queue describe"+q, "0 name q depth 2 .* canceled 1 paused true ")
+	expect("queue describe"+q, "0 name q depth 1 .* canceled 1 paused true ")
 	expect("queue resume"+q, "0 resumed q$")
 	messages, err = queue.Receive(f.Ctx, 2)
 	require.NoError(t, err)

@@ -89,9 +89,9 @@ func (f *flags) listQueues(ctx context.Context, c *client.Client, topic string, 
 		return writeLine(f.io.out, all)
 	}
 	w := tabwriter.NewWriter(f.io.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "QUEUE\tDEPTH\tLEASED\tDELAYED\tFAILED\tOLDEST\tACKED\tDEAD-LETTERED\tREMOVED")
+	fmt.Fprintln(w, "QUEUE\tDEPTH\tLEASED\tDELAYED\tFAILED\tOLDEST\tACKED\tDEAD-LETTERED\tREMOVED\tWAITING-LETTERS")
 	for _, q := range all {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\n", q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\t%v\n", q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed, q.WaitingLetters)
 	}
 	return w.Flush()
 }

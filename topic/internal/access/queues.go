@@ -6,8 +6,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Queues is the result of queue.Internals. The type parameters are queue.Queue and queue.Config.
-type Queues[Queue, Config any] struct {
+// Queues is the result of queue.Internals. The type parameters are queue.Queue, queue.Config and queue.Job.
+type Queues[Queue, Config, Job any] struct {
 	// Stored returns a configuration for a queue of a topic as its status would report it, and
 	// whether it is invalid.
 	Stored func(topic string, c Config) (Config, error)
@@ -17,6 +17,8 @@ type Queues[Queue, Config any] struct {
 	Backlogs func(q *Queue, ctx context.Context) ([]Backlog, error)
 	// ReplayAt is Replay with an offset for every partition, which must be in its range.
 	ReplayAt func(q *Queue, ctx context.Context, offsets []storage.Offset) error
+	// List returns a page of the jobs in a state.
+	List func(q *Queue, ctx context.Context, state, cursor string) (Page[Job], error)
 }
 
 // A Backlog describes the unsettled records of a queue in one partition.

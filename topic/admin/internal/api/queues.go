@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -28,6 +29,22 @@ type QueueStatus struct {
 	Removed      int64  `json:"removed"`
 	Canceled     int64  `json:"canceled"`
 	Paused       bool   `json:"paused"`
+
+	WaitingLetters *Letters `json:"waiting_letters,omitempty"`
+}
+
+// Letters is the number of dead letters that wait, up to status.MaxLetters. It is nil if it is not known, or
+// the queue has no dead-letter topic.
+type Letters int64
+
+func (n *Letters) String() string {
+	switch {
+	case n == nil:
+		return "-"
+	case *n >= status.MaxLetters:
+		return Itoa(*n) + "+"
+	}
+	return Itoa(*n)
 }
 
 // A Queue is a queue's status with its settings.
@@ -46,7 +63,7 @@ func QueueOf(name string, s stele.QueueStatus) Queue {
 	c := s.Config
 	c.RetryDelay, c.MaxRetryDelay = queuestate.RetryDelays(c.RetryDelay, c.MaxRetryDelay)
 	return Queue{
-		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed, s.Canceled, s.Paused},
+		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed, s.Canceled, s.Paused, nil},
 		c.Visibility.String(), c.DeadLetter, c.MaxAttempts, c.RetryDelay.String(), c.MaxRetryDelay.String(), c.Timeout.String(), c.DeleteFinished,
 	}
 }
@@ -67,6 +84,8 @@ type QueueSummary struct {
 	DeadLettered uint64 `json:"dead_lettered"`
 	Paused       bool   `json:"paused"`
 	Partial      bool   `json:"partial,omitempty"` // some partitions are not counted
+
+	WaitingLetters *Letters `json:"waiting_letters,omitempty"` // as of up to a minute ago
 }
 
 // A Job is an unfinished job of a queue.
@@ -81,26 +100,38 @@ type Job struct {
 type DeadLetter struct {
 	Offset int64 `json:"offset"` // in the dead-letter topic
 	Content
-	OriginPartition uint32 `json:"origin_partition"`
-	OriginOffset    int64  `json:"origin_offset"`
-	State           string `json:"state"` // exhausted, rejected or redriven
-	Attempts        int    `json:"attempts"`
-	Error           string `json:"error,omitempty"`
+	OriginPartition uint32    `json:"origin_partition"`
+	OriginOffset    int64     `json:"origin_offset"`
+	State           string    `json:"state"` // exhausted, rejected, redriven or discarded
+	Attempts        int       `json:"attempts"`
+	Error           string    `json:"error,omitempty"`
+	Failed          time.Time `json:"failed,omitzero"`
 }
+
+// Waits reports whether the letter was neither redriven nor discarded.
+func (l DeadLetter) Waits() bool { return l.State != "redriven" && l.State != "discarded" }
 
 func DeadLetterOf(l *stele.QueueDeadLetter, c Content) DeadLetter {
 	state := "exhausted"
-	if l.Redriven {
+	switch {
+	case l.Discarded:
+		state = "discarded"
+	case l.Redriven:
 		state = "redriven"
-	} else if l.Rejected {
+	case l.Rejected:
 		state = "rejected"
 	}
 	// Anyone who may write to the dead-letter topic can make up a long error.
-	return DeadLetter{int64(l.Offset), c, l.Origin.Partition, int64(l.Origin.Offset), state, l.Attempts, fmt.Sprintf("%.1024s", l.Error)}
+	return DeadLetter{int64(l.Offset), c, l.Origin.Partition, int64(l.Origin.Offset), state, l.Attempts, fmt.Sprintf("%.1024s", l.Error), l.Time.UTC()}
 }
 
 // Redriven is the result of a redrive.
 type Redriven struct {
 	Letters     int  `json:"letters"`
 	StillListed bool `json:"still_listed,omitempty"` // a later redrive sends the letter again
+}
+
+// Discarded is the result of discarding dead letters.
+type Discarded struct {
+	Letters int `json:"letters"`
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -86,7 +87,7 @@ func (p *page) queue() {
 	p.template, p.Title = "queue", p.Query.Get("queue")
 	p.load("describeQueue", p.from("topic", "queue")...)
 	if state := p.Query.Get("state"); state == "dead" {
-		p.load("listDeadLetters", append(p.from("topic", "queue", "all"), p.paging()...)...)
+		p.load("listDeadLetters", append(p.from("topic", "queue", "all", "key", "error"), p.paging()...)...)
 	} else {
 		p.Query.Set("state", cmp.Or(state, string(stele.JobWaiting)))
 		p.load("listJobs", append(p.from("topic", "queue", "state"), p.paging()...)...)
@@ -105,6 +106,9 @@ func (p *page) Tabs() []tab {
 	all := []tab{
 		{"waiting", "Waiting", q.Depth - q.Leased - q.Delayed - q.Failed}, {"leased", "Leased", q.Leased},
 		{"delayed", "Delayed", q.Delayed}, {"failed", "Failed", q.Failed}, {"dead", "Dead letters", -1},
+	}
+	if q.WaitingLetters != nil && *q.WaitingLetters < status.MaxLetters {
+		all[len(all)-1].Count = int64(*q.WaitingLetters)
 	}
 	for i := 0; !known && i < len(all); i++ {
 		all[i].Count = -1

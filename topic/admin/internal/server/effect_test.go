@@ -19,7 +19,7 @@ func TestDestructiveOperationsDeclareTheirEffect(t *testing.T) {
 		"undeleteTopic", "cancelDecommission", // they undo
 		"compactTopic", // it only hastens what the topic's settings ask for
 	}
-	pending := []string{"redrive", "disableArchive"}
+	pending := []string{"disableArchive"}
 	for _, o := range Operations() {
 		if o.Access < Change || strings.HasPrefix(o.Path(), api.DryRun) || slices.Contains(losesNothing, o.Name) || slices.Contains(pending, o.Name) {
 			continue

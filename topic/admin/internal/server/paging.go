@@ -2,11 +2,13 @@ package server
 
 import (
 	"cmp"
-	"iter"
+	"encoding/base64"
 	"strconv"
+	"strings"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/internal/access"
 )
 
 // paging selects a page of a listing.
@@ -51,26 +53,41 @@ func (p *pager[T]) content(r *stele.Record) api.Content {
 
 func (p *pager[T]) add(item T) { p.page.Items = append(p.page.Items, item) }
 
-// pageOf returns a page of a sequence. Its cursor counts the items before the next page.
-func pageOf[V, T any](in paging, all iter.Seq2[V, error], convert func(*pager[T], V) T) (api.Page[T], error) {
+// pageOf returns a page of a listing that read gives in pages of its own. The cursor is a number of items to
+// skip, then a period and the cursor of read. It skips only where read cannot begin at an item, and then
+// within one of its pages.
+func pageOf[V, T any](in paging, read func(cursor string) (access.Page[V], error), convert func(*pager[T], V) T) (api.Page[T], error) {
 	p := newPager[T](in)
-	skip, err := in.number()
-	if err != nil {
-		return p.page, err
+	number, encoded, _ := strings.Cut(in.Cursor, ".")
+	skip, err := paging{Cursor: number}.number()
+	decoded, malformed := base64.RawURLEncoding.DecodeString(encoded)
+	if err != nil || malformed != nil {
+		return p.page, errCursor
 	}
-	seen := int64(0)
-	for v, err := range all {
+	for at, more := string(decoded), true; more; more = at != "" {
+		from, err := read(at)
 		if err != nil {
 			return p.page, err
 		}
-		if p.full() {
-			p.page.Cursor = api.Itoa(seen)
-			break
+		for i, v := range from.Items {
+			switch {
+			case skip > 0:
+				skip--
+			case !p.full():
+				p.add(convert(p, v))
+			case from.After != nil && i > 0:
+				p.page.Cursor = skippingCursor(0, from.After(from.Items[i-1]))
+				return p.page, nil
+			default:
+				p.page.Cursor = skippingCursor(i, at)
+				return p.page, nil
+			}
 		}
-		seen++
-		if seen > skip {
-			p.add(convert(p, v))
-		}
+		at = from.Next
 	}
 	return p.page, nil
+}
+
+func skippingCursor(skip int, at string) string {
+	return strconv.Itoa(skip) + "." + base64.RawURLEncoding.EncodeToString([]byte(at))
 }

@@ -121,15 +121,26 @@ func (s *Server) queueStatus(ctx context.Context, in queueRef) (q *stele.Queue, 
 }
 
 func (s *Server) describeQueue(ctx context.Context, in queueRef) (api.Queue, error) {
-	_, status, err := s.queueStatus(ctx, in)
-	return api.QueueOf(in.Queue, status), err
+	return s.describeWithLetters(ctx, ctx, in)
+}
+
+// describeWithLetters counts the waiting dead letters too, unless counting ends first.
+func (s *Server) describeWithLetters(ctx, counting context.Context, in queueRef) (api.Queue, error) {
+	q, status, err := s.queueStatus(ctx, in)
+	answer := api.QueueOf(in.Queue, status)
+	if status.Config.DeadLetter != "" {
+		answer.WaitingLetters = waitingLetters(counting, q)
+	}
+	return answer, err
 }
 
 func (s *Server) listQueues(ctx context.Context, in topicRef) ([]api.QueueStatus, error) {
 	names, err := s.node.ListQueues(ctx, in.Topic)
+	counting, cancel := context.WithTimeout(ctx, 2*countWait)
+	defer cancel()
 	all := []api.QueueStatus{}
 	for _, name := range names {
-		switch q, err := s.describeQueue(ctx, queueRef{in, name}); {
+		switch q, err := s.describeWithLetters(ctx, counting, queueRef{in, name}); {
 		case err == nil:
 			all = append(all, q.QueueStatus)
 		case !errors.Is(err, stele.ErrQueueNotFound):
@@ -169,9 +180,13 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 			for _, q := range leaders[uint64(p.Group)].Queues {
 				sum := sums[q.Name]
 				counted[q.Name]++
+				if q.Letters != nil {
+					sum.WaitingLetters = new(api.Letters(*q.Letters))
+				}
 				sums[q.Name] = api.QueueSummary{
 					Topic: t.Name, Name: q.Name, Depth: sum.Depth + q.Depth, Leased: sum.Leased + q.Leased, Delayed: sum.Delayed + q.Delayed,
 					DeadLettered: sum.DeadLettered + q.DeadLettered, Paused: sum.Paused || q.Paused, Partial: counted[q.Name] < len(t.Partitions),
+					WaitingLetters: sum.WaitingLetters,
 				}
 			}
 		}
@@ -184,14 +199,14 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 }
 
 func printAllQueues(w io.Writer, _ none, list api.QueueList) {
-	table(w, "TOPIC QUEUE DEPTH LEASED DELAYED DEAD-LETTERED", list.Queues, func(q api.QueueSummary) []any {
+	table(w, "TOPIC QUEUE DEPTH LEASED DELAYED DEAD-LETTERED WAITING-LETTERS", list.Queues, func(q api.QueueSummary) []any {
 		if q.Paused {
 			q.Name += " (paused)"
 		}
 		if q.Partial {
 			q.Name += " (some partitions are not counted)"
 		}
-		return []any{q.Topic, q.Name, q.Depth, q.Leased, q.Delayed, q.DeadLettered}
+		return []any{q.Topic, q.Name, q.Depth, q.Leased, q.Delayed, q.DeadLettered, q.WaitingLetters}
 	})
 	if len(list.Silent) > 0 {
 		fmt.Fprintf(w, "queues may be missing: no report from %s\n", strings.Join(list.Silent, ", "))

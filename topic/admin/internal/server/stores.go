@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/schedule"
@@ -151,7 +152,10 @@ func (s *Server) listLeases(ctx context.Context, in prefixIn) (page api.Page[api
 	if err != nil {
 		return page, err
 	}
-	return pageOf(in.paging, set.All(ctx, in.Prefix), func(p *pager[api.Lease], e lease.Entry) api.Lease {
+	read := func(cursor string) (access.Page[lease.Entry], error) {
+		return lease.Internals().List(set, ctx, in.Prefix, cursor)
+	}
+	return pageOf(in.paging, read, func(p *pager[api.Lease], e lease.Entry) api.Lease {
 		content := p.content(&stele.Record{Key: []byte(e.Name), Value: e.Value})
 		return api.Lease{Content: content, Token: uint64(e.Token), TTL: e.TTL.String(), Broken: e.Broken, Waiters: e.Waiters}
 	})
@@ -212,7 +216,10 @@ func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Pa
 	if err != nil {
 		return page, err
 	}
-	return pageOf(in.paging, scheduler.All(ctx), func(p *pager[api.Scheduled], it schedule.Item) api.Scheduled {
+	read := func(cursor string) (access.Page[schedule.Item], error) {
+		return schedule.Internals().List(scheduler, ctx, cursor)
+	}
+	return pageOf(in.paging, read, func(p *pager[api.Scheduled], it schedule.Item) api.Scheduled {
 		return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Repeat: it.Repeat, Last: it.Last, Content: p.content(&it.Record)}
 	})
 }

@@ -1,0 +1,22 @@
+package access
+
+import "context"
+
+// A Page is one read of a listing. The empty cursor is that of the first.
+type Page[T any] struct {
+	Items []T
+	// Next is the cursor of the following page, or empty after the last.
+	Next string
+	// After, if not nil, returns the cursor of a page that begins right after one of Items.
+	After func(T) string
+}
+
+// Leases is the result of lease.Internals.
+type Leases[Set, Entry any] struct {
+	List func(s *Set, ctx context.Context, prefix, cursor string) (Page[Entry], error)
+}
+
+// Schedules is the result of schedule.Internals.
+type Schedules[Scheduler, Item any] struct {
+	List func(s *Scheduler, ctx context.Context, cursor string) (Page[Item], error)
+}
