@@ -1,6 +1,7 @@
 package topic_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -118,44 +119,52 @@ func TestASessionNeverGoesBack(t *testing.T) {
 		c.StartAll()
 		c.Create("orders", 1)
 		leader := c.Leader("orders", 0)
-		ids := []raftlog.NodeID{1, 2, 3}
-		behind := c.Node(ids[int(leader.ID)%3])
-		reading := c.Node(ids[(int(leader.ID)+1)%3])
+		behind := c.Node(leader.ID%3 + 1)
 		p := rig.NewProducer(t, leader, topic.ProducerConfig{})
-		for i := range 5 {
-			_, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprint(i)))
-			require.NoError(t, err)
-		}
-		rig.Pass(time.Second)
-		c.Isolate(behind.ID, true)
-		for i := 5; i < 10; i++ {
-			_, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprint(i)))
-			require.NoError(t, err)
-		}
-		r, err := reading.Topics.NewReader(t.Context(), rig.At("orders", 0), topic.FromEnd())
-		require.NoError(t, err)
-		defer r.Close()
-		require.Equal(t, storage.Offset(10), r.HighWatermark())
-		// The up-to-date replicas are down, and only the lagging one remains.
-		c.Crash(leader.ID, simfs.Strict)
-		c.Isolate(reading.ID, true)
-		c.Isolate(behind.ID, false)
-		rig.Pass(3 * time.Second)
-		got := make(chan topic.ReadRecord, 1)
-		go func() {
-			for record, err := range r.Records(t.Context()) {
-				if err == nil {
-					got <- record
-				}
-				return
+		for i := range 10 {
+			if i == 5 {
+				rig.Pass(time.Second)
+				c.Mute(leader.ID, behind.ID)
 			}
-		}()
-		rig.Pass(3 * time.Second)
-		require.Equal(t, storage.Offset(10), r.HighWatermark())
-		c.Isolate(reading.ID, false)
-		_, err = rig.NewProducer(t, reading, topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("10"))
-		require.NoError(t, err)
-		require.Equal(t, storage.Offset(10), (<-got).Offset)
+			_, err := p.Produce(t.Context(), "orders", rig.Record(fmt.Sprint(i)))
+			require.NoError(t, err)
+		}
+		open := func(from topic.Start) *topic.Reader {
+			r, err := behind.Topics.NewReader(t.Context(), rig.At("orders", 0), from)
+			require.NoError(t, err)
+			t.Cleanup(func() { r.Close() })
+			return r
+		}
+		// read returns the offset of the next record, or -1 if none arrives.
+		read := func(r *topic.Reader) storage.Offset {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			for record, err := range r.Records(ctx) {
+				if err == nil {
+					return record.Offset
+				}
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+			}
+			return -1
+		}
+		// Both sessions learn from another node that the partition ends at 10.
+		early, late := open(topic.FromTime(time.Unix(1, 0))), open(topic.FromOffset(7))
+		require.Equal(t, []storage.Offset{10, 10}, []storage.Offset{early.HighWatermark(), late.HighWatermark()})
+
+		// Only the lagging replica can be reached. It serves a new session, but neither of those.
+		c.Isolate(behind.ID, true)
+		fresh := open(topic.FromStart())
+		require.EqualValues(t, 0, read(fresh))
+		require.EqualValues(t, 5, fresh.HighWatermark())
+		require.EqualValues(t, -1, read(early))
+		require.EqualValues(t, -1, read(late))
+
+		c.Isolate(behind.ID, false)
+		for r, first := range map[*topic.Reader]storage.Offset{early: 0, late: 7} {
+			for want := first; want < 10; want++ {
+				require.Equal(t, want, read(r))
+			}
+		}
 	})
 }
 
