@@ -50,7 +50,9 @@ func (r *round) probeImpatient() {
 	}
 	for k, c := range []impatientCaller{member, old, fresh} {
 		r.wg.Go(func() {
-			time.Sleep(silenceKnownAfter - r.age) // also after healing, when returned nodes catch up
+			if r.faulty() {
+				time.Sleep(silenceKnownAfter - r.age)
+			}
 			if c.node == nil {
 				if !c.call("connects", nil, func(ctx context.Context) (err error) {
 					c.node, err = r.connect(ctx, own, addrs)
@@ -65,6 +67,12 @@ func (r *round) probeImpatient() {
 			c.useCoordinators()
 		})
 	}
+}
+
+// faulty reports whether a node or a link is broken.
+func (r *round) faulty() bool {
+	o := r.before
+	return len(o.cuts)+len(o.undialable) > 0 || slices.ContainsFunc(o.down, func(i int) bool { return i < r.founders })
 }
 
 // clientUses is the promise for a client's operation on the metadata and some partitions.

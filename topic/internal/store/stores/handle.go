@@ -21,12 +21,10 @@ import (
 )
 
 const (
-	// firstAttempt is how long a replica has to respond before the next is tried.
+	// firstAttempt is how long a replica has to respond before it is asked again.
 	firstAttempt = 2 * time.Second
 	// patience is the timeout of a request whose context has no deadline.
 	patience = 30 * time.Second
-	// detourTime is how long requests avoid a local replica that has failed to respond.
-	detourTime = 5 * time.Second
 )
 
 var errNoResponse = errors.New("no replica has responded in time")
@@ -39,17 +37,8 @@ type Handle struct {
 	log     *rsm.Log
 
 	written atomic.Int64 // offset after the newest command of this node
-	detour  atomic.Pointer[detour]
+	choice  choice
 	worker  atomic.Pointer[worker] // nil unless the store runs here
-
-	// slow reports, by op, that the local copy was late and has not been prompt since.
-	slow [opEpoch + 1]atomic.Bool
-}
-
-// A detour names the replica to try when the first choice did not respond.
-type detour struct {
-	node  storage.NodeID
-	since time.Time // monotonic
 }
 
 // Topic returns the name of the store's topic.
@@ -108,23 +97,26 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 
 // call returns the response of the local copy, or else of any replica.
 func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
-	timeout := firstAttempt
-	if r.Wait == 0 {
-		switch response, ok, late := h.tryLocal(ctx, q); {
-		case ok:
+	s := search{request: q, wait: r.Wait, timeout: firstAttempt, reason: errNoResponse}
+	switch c, missed := h.serving(), h.choice.missed.Load(); {
+	case c == nil:
+	case missed != nil:
+		h.checkLocal(c, *missed)
+	case r.Wait == 0:
+		response, ok, late := h.tryLocal(ctx, c, q)
+		if ok {
 			return response, nil
-		case late:
-			timeout -= localWait + deadlineStep
 		}
+		s.waited = late
 	}
-	return h.tryAll(ctx, q, r, timeout)
+	return h.tryAll(ctx, s, r.Patient)
 }
 
-// tryAll tries the replicas in turn until one responds. timeout is that of the first attempts.
-func (h *Handle) tryAll(ctx context.Context, q request, r Read, timeout time.Duration) (response []byte, _ error) {
+// tryAll asks the replicas until one responds.
+func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response []byte, _ error) {
 	env, began := &h.service.env, clock.System().Now()
 	_, hasDeadline := ctx.Deadline()
-	s, again := search{request: q, wait: r.Wait, timeout: timeout, reason: errNoResponse}, false
+	again := false
 	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
 	err := retrier.Do(ctx, func() error {
 		again = false
@@ -134,14 +126,14 @@ func (h *Handle) tryAll(ctx context.Context, q request, r Read, timeout time.Dur
 		}
 		var ok bool
 		response, ok = h.tryEach(ctx, nodes, &s)
-		switch late := clock.System().Now().Sub(began) > patience+r.Wait; {
+		switch late := clock.System().Now().Sub(began) > patience+s.wait; {
 		case ok:
 			return nil
 		case permit.IsDenial(s.reason):
 			return s.reason
 		case s.lost == len(nodes), s.lost > 0 && late:
 			return rsm.ErrResultLost
-		case late && !r.Patient && !hasDeadline:
+		case late && !patient && !hasDeadline:
 			return raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w", h.topic.Name, wire.WithoutOutcome(s.reason)))
 		}
 		again = true
@@ -155,81 +147,75 @@ type search struct {
 	request
 	wait    time.Duration // see Read.Wait
 	timeout time.Duration // of an attempt, on top of wait
+	waited  bool          // the local copy has had its head start
 	reason  error         // why the last attempt failed, unless the context ended it
 	lost    int           // replicas that no longer have the result, in the last pass
 }
 
-// tryEach returns the first response of the nodes, or reports false.
+// An outcome is the end of an attempt.
+type outcome struct {
+	node     storage.NodeID
+	response []byte
+	err      error
+}
+
+// tryEach asks each node once, by the rule in choice.go. It returns the first response, or reports false.
 func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search) ([]byte, bool) {
 	env := &h.service.env
+	attempts, cancel := context.WithCancel(ctx)
+	defer cancel()
+	outcomes, q, timeout := make(chan outcome, len(nodes)), s.request, s.timeout+s.wait
+	var silent []storage.NodeID // were asked, and have neither responded nor failed before their timeout
 	s.lost = 0
-	slow, avoid := false, false
-	for i, node := range nodes {
-		switch response, err := h.attempt(ctx, node, s.request, s.timeout+s.wait); {
-		case err == nil:
-			if avoid {
-				h.slow[s.op].Store(true)
-				h.detour.Store(&detour{node, clock.System().Now()})
+	for asked, ended := 0, 0; ended < len(nodes); {
+		var turn <-chan time.Time
+		if asked < len(nodes) {
+			node := nodes[asked]
+			asked, silent = asked+1, append(silent, node)
+			go func() {
+				response, err := h.attempt(attempts, node, q, timeout)
+				outcomes <- outcome{node, response, err}
+			}()
+			if node == env.Node && (s.waited || h.choice.overtaken.Load()) {
+				continue
 			}
-			return response, true
-		case ctx.Err() != nil, env.Life.Err() != nil:
-			// Otherwise callers with short deadlines would never get past this replica.
-			if ctx.Err() == context.DeadlineExceeded && s.wait == 0 && node != env.Node {
-				h.detour.Store(&detour{nodes[(i+1)%len(nodes)], clock.System().Now()})
-			}
-			return nil, false
-		case permit.IsDenial(err):
-			s.reason = err
-			return nil, false
-		case errors.Is(err, errNoResult):
-			s.lost, s.reason = s.lost+1, err
-		case errors.Is(err, context.DeadlineExceeded):
-			slow, s.reason = true, errNoResponse
-		default:
-			s.reason = err
+			timer := env.Clock.NewTimer(s.wait + headStartOf(ctx).duration())
+			defer timer.Stop()
+			turn = timer.C()
 		}
-		// A local copy that has not caught up fails at once, so it need not be avoided.
-		avoid = avoid || slow || node != env.Node
+		var o outcome
+		select {
+		case <-turn:
+			continue
+		case <-ctx.Done():
+		case o = <-outcomes:
+			ended++
+		}
+		switch {
+		case o.node != 0 && o.err == nil:
+			h.choice.prefer(o.node, silent, env.Node)
+			return o.response, true
+		case ctx.Err() != nil, env.Life.Err() != nil:
+			if ctx.Err() == context.DeadlineExceeded && s.wait == 0 {
+				h.choice.passOver(nodes, silent, env.Node)
+			}
+			return nil, false
+		case permit.IsDenial(o.err):
+			s.reason = o.err
+			return nil, false
+		case errors.Is(o.err, context.DeadlineExceeded):
+			s.reason = errNoResponse
+			continue
+		case errors.Is(o.err, errNoResult):
+			s.lost++
+		}
+		s.reason = o.err
+		silent = slices.DeleteFunc(silent, func(node storage.NodeID) bool { return node == o.node })
 	}
-	if slow {
+	if len(silent) > 0 {
 		s.timeout = min(s.timeout+time.Second, max(env.CallTimeout, firstAttempt))
 	}
 	return nil, false
-}
-
-// replicas returns the nodes that run the store, the best first.
-func (h *Handle) replicas() ([]storage.NodeID, error) {
-	env := &h.service.env
-	t, err := env.Meta.TopicByIncarnation(h.topic.Incarnation)
-	if err != nil {
-		return nil, err
-	}
-	if t.State != metastore.TopicActive {
-		return nil, topic.ErrTopicDeleted
-	}
-	replicas := t.Partitions[0].Replicas
-	nodes := make([]storage.NodeID, len(replicas))
-	for i := range nodes {
-		nodes[i] = replicas[(i+h.service.spread)%len(nodes)].Node
-	}
-	first := env.Node
-	if d := h.detour.Load(); d != nil && (!slices.Contains(nodes, first) || clock.System().Now().Sub(d.since) < detourTime) {
-		first = d.node
-	}
-	if i := slices.Index(nodes, first); i > 0 {
-		nodes = slices.Concat(nodes[i:], nodes[:i])
-	}
-	slices.SortStableFunc(nodes, func(a, b storage.NodeID) int { return h.rank(a) - h.rank(b) })
-	return nodes, nil
-}
-
-// rank returns 1 for another node that the metadata list as dead or impaired, and otherwise 0.
-func (h *Handle) rank(node storage.NodeID) int {
-	env := &h.service.env
-	if m, ok := env.Meta.Member(node); ok && node != env.Node && (m.Liveness.Dead || m.Liveness.Impairment != metastore.NotImpaired) {
-		return 1
-	}
-	return 0
 }
 
 func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, timeout time.Duration) ([]byte, error) {
@@ -239,13 +225,9 @@ func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, ti
 	}
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)
 	defer cancel()
-	began := clock.System().Now()
 	response, err := h.serve(ctx, q)
-	switch {
-	case err != nil && ctx.Err() != nil:
+	if err != nil && ctx.Err() != nil {
 		err = context.DeadlineExceeded
-	case err == nil && clock.System().Now().Sub(began) < localWait/2:
-		h.slow[q.op].Store(false)
 	}
 	return response, err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"sync/atomic"
-	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
@@ -14,50 +13,41 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// A call waits for the local copy for between localWait and localWait+deadlineStep, before it
-// tries all replicas.
-const (
-	localWait    = 500 * time.Millisecond
-	deadlineStep = 100 * time.Millisecond
-)
+// A sharedDeadline gives calls that begin at about the same time the same timer. Contexts and timers
+// of their own would cost more than the rest of a read.
+type sharedDeadline [maxHalvings + 1]atomic.Pointer[context.Context]
 
-// A sharedDeadline gives the calls of one deadlineStep the same timer. Contexts and timers of their
-// own would cost more than the rest of a read.
-type sharedDeadline struct {
-	current atomic.Pointer[context.Context]
-}
-
-// after returns a channel that is closed after localWait, or when the node closes.
-func (d *sharedDeadline) after(env *ext.Env) <-chan struct{} {
-	if ctx := d.current.Load(); ctx != nil {
+// after returns a channel that is closed after a head start, or when the node closes.
+func (d *sharedDeadline) after(env *ext.Env, n headStart) <-chan struct{} {
+	if ctx := d[n].Load(); ctx != nil {
 		return (*ctx).Done()
 	}
-	ctx, _ := clock.WithTimeout(env.Life, env.Clock, localWait+deadlineStep) // its timer releases it
-	d.current.Store(&ctx)
-	env.Clock.AfterFunc(deadlineStep, func() { d.current.CompareAndSwap(&ctx, nil) })
+	ctx, _ := clock.WithTimeout(env.Life, env.Clock, n.duration()+n.slack()) // its timer releases it
+	d[n].Store(&ctx)
+	env.Clock.AfterFunc(n.slack(), func() { d[n].CompareAndSwap(&ctx, nil) })
 	return ctx.Done()
 }
 
-// tryLocal serves a request that does not wait from a local copy that has been prompt. It leaves
-// all failures to the search for a replica. late reports whether it waited in vain.
-func (h *Handle) tryLocal(ctx context.Context, q request) (response []byte, ok, late bool) {
-	s, c := h.service, h.serving()
-	if c == nil || h.slow[q.op].Load() || s.env.Life.Err() != nil {
-		return nil, false, false
-	}
+// tryLocal gives a local copy that has been prompt its head start, without the cost of a search. It
+// is for requests that do not wait, and leaves all failures to the search. late reports whether it
+// waited in vain.
+func (h *Handle) tryLocal(ctx context.Context, c *localCopy, q request) (response []byte, ok, late bool) {
+	s := h.service
 	t, err := s.env.Meta.TopicByIncarnation(h.topic.Incarnation)
-	if err != nil || t.State != metastore.TopicActive {
+	if err != nil || t.State != metastore.TopicActive || s.env.Life.Err() != nil {
 		return nil, false, false
 	}
-	stop := s.deadline.after(&s.env)
+	n := headStartOf(ctx)
+	stop := s.deadline.after(&s.env, n)
 	if q.op == opLinearizableQuery {
 		q.next, err = s.host.LocalEnd(ctx, stop, h.log.Commands())
 	}
 	if err == nil {
 		err = c.replica.UseBriefly(ctx, stop, q.next, func() (err error) { response, err = h.answer(ctx, c, q); return err })
 	}
-	if late = err != nil && notify.Closed(stop); late {
-		h.slow[q.op].Store(true)
+	late = err != nil && (notify.Closed(stop) || ctx.Err() == context.DeadlineExceeded)
+	if late {
+		h.choice.missed.Store(new(n))
 	}
 	return response, err == nil, late
 }
