@@ -36,22 +36,6 @@ const featureImport ext.ID = 254
 // stager implements access.Loader.
 type stager struct{ m *Manager }
 
-func (s stager) Create(ctx context.Context, name string, config metastore.TopicConfig) (t metastore.Topic, err error) {
-	m := s.m
-	ctx, cancel, err := m.whileOpen(ctx)
-	defer cancel()
-	if err == nil {
-		err = m.barrier(ctx)
-	}
-	if old, ok := m.cfg.Meta.StagedTopic(name); ok && err == nil {
-		err = s.Discard(ctx, old.Incarnation)
-	}
-	if err == nil {
-		t, err = m.cfg.Meta.StageTopic(ctx, name, config)
-	}
-	return t, request.MapClosed(ctx, err)
-}
-
 func (s stager) Discard(ctx context.Context, i storage.Incarnation) error {
 	meta := s.m.cfg.Meta
 	ctx, cancel, err := s.m.whileOpen(ctx)

@@ -2,12 +2,14 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lineage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -24,6 +26,7 @@ type Queue struct {
 	poller   poller
 	lanes    lanes
 	hung     hungCalls
+	refusals lineage.Refusals
 }
 
 type identity struct {
@@ -35,7 +38,12 @@ func (q *Queue) partition(p uint32) ext.Partition {
 	return ext.Partition{Incarnation: q.home.Incarnation, Index: p}
 }
 
-func (q *Queue) annotate(err *error, action string) { annotate(err, action, q.topic, q.settings.Name) }
+func (q *Queue) annotate(err *error, action string) {
+	if errors.Is(*err, topic.ErrTopicDeleted) {
+		q.refusals.Add(&q.service.env, q.topic, q.home.Incarnation, "the receipts and offsets of queue "+q.settings.Name+" are not those of the restored topic")
+	}
+	annotate(err, action, q.topic, q.settings.Name)
+}
 
 // Status describes a queue. A record is settled once it is acknowledged,
 // dead-lettered, discarded, canceled or removed.

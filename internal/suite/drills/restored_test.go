@@ -36,6 +36,15 @@ var restoredDrills = []drill{{
 		return func() error { return feature.ErrOf(store.Get(f.Ctx, "a")) }
 	}),
 }, {
+	code: "handle_stale", subject: topicT, detail: "receipts and offsets",
+	cause: staleHandle(func(f *feature.Fixture) func() error {
+		f.Create("t", stele.TopicConfig{})
+		q, err := f.Current().CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{})
+		require.NoError(f, err)
+		replaceTopic(f, "t")
+		return func() error { return feature.ErrOf(q.Receive(f.Ctx, 1)) }
+	}),
+}, {
 	code: "handle_stale", subject: stele.ProblemSubject{Topic: "_stele.state.s"}, detail: "stopped the state machine",
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		f := feature.Start(t, 1)

@@ -3,7 +3,6 @@ package access
 import (
 	"context"
 
-	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -14,8 +13,6 @@ const MaxLoadOffset storage.Offset = 1 << 48
 // A Loader fills hidden topics that are being restored; see [metastore.Store.StageTopic]. It is
 // safe for concurrent use.
 type Loader interface {
-	// Create creates a hidden topic, after discarding a hidden one of the same name.
-	Create(ctx context.Context, name string, config metastore.TopicConfig) (metastore.Topic, error)
 	// Load durably appends a chunk to a partition that ends at c.From.
 	Load(ctx context.Context, p ext.Partition, c Chunk) error
 	// Trim deletes the records below an offset. A partition that is not compacted must be trimmed
