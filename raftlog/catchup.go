@@ -52,7 +52,7 @@ type follower struct {
 	queued    bool // in peer.queue or in the batch being read
 	urgent    bool // it is served first and not paced
 	diverged  bool // it rejected the last entries sent
-	notBefore int  // tick of the next attempt after a read that sent nothing
+	notBefore int  // tick before which nothing is read for it
 	window    int  // limit on the bytes in flight after appends to it were lost; 0 if none were
 }
 
@@ -101,7 +101,7 @@ func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
 	core := f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
 	if !ok || !f.group.loop.open(l) || !core.tail.evicted(Index(pr.Next)) || l.ticks < f.notBefore ||
-		l.holdsBack(f.group, f.replica, Index(pr.Next)-1, core.opts.MaxMessageBytes) {
+		l.holdsBack(f.group, f.replica, Index(pr.Next)-1) {
 		return logRead{}, false
 	}
 	r := logRead{log: f.group.log, lo: Index(pr.Next), hi: core.tail.prev + 1}
@@ -181,13 +181,23 @@ func (c *catchUp) update(g *Group) {
 			if core.tail.evicted(Index(pr.Next)) && g.loop.follower(r) == nil && g.node(r) != 0 {
 				p := c.peer(g.node(r))
 				p.followers++
-				g.loop.lagging = append(g.loop.lagging, &follower{group: g, replica: r, peer: p})
+				g.loop.lagging = append(g.loop.lagging, &follower{group: g, replica: r, peer: p, notBefore: c.firstRead(g, p.node)})
 			}
 		})
 	}
 	if len(g.loop.lagging) > 0 {
 		g.loop.lagging = slices.DeleteFunc(g.loop.lagging, c.updateFollower)
 	}
+}
+
+// firstRead returns the tick before which nothing is read for a new follower on node. A node that
+// has just returned gets the time for a ping, which says whether it has space.
+func (c *catchUp) firstRead(g *Group, node NodeID) int {
+	l := c.loop
+	if !l.links.enabled || g.id == MetadataGroup || l.links.find(node).up() {
+		return 0
+	}
+	return l.ticks + l.h.cfg.HeartbeatTicks + 1
 }
 
 // updateFollower updates the catch-up state of f and reports whether to stop tracking it.

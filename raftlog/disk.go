@@ -35,31 +35,41 @@ func (h *Host) backed(full *DiskFullError) int64 { return h.cfg.Store.BackedRese
 const smallAppend = 512
 
 // hasDiskSpace reports whether a follower may accept size bytes of entries, and counts them if
-// so. Catch-up can fill a disk between two polls, so bytes that were accepted but not yet
-// measured count too: once for the journal and once for the log. Records stop early to leave
-// space for the commands that delete data.
+// so.
 func (g *Group) hasDiskSpace(size int64) bool {
 	h := g.host
 	full := h.full.Load()
 	if full == nil || g.id == MetadataGroup || size <= smallAppend {
 		return !h.critical(full)
 	}
-	if !h.fits(full, size) {
+	if size > h.room(full) {
 		return false
 	}
 	h.admitted.Add(size)
 	return true
 }
 
-func (h *Host) fits(full *DiskFullError, size int64) bool {
+// room returns the bytes of entries that a follower may still accept, which can be negative.
+// Catch-up can fill a disk between two polls, so bytes that were accepted but not yet measured
+// count too: once for the journal and once for the log. Records stop early to leave space for the
+// commands that delete data.
+func (h *Host) room(full *DiskFullError) int64 {
 	pending := 2*(h.admitted.Load()+h.stats.unwritten.Load()) + h.stats.unapplied.Load()
-	return full.Left-pending-2*size >= h.backed(full)/8*3
+	return (full.Left - pending - h.backed(full)/8*3) / 2
 }
 
-// refusesAppends reports whether the disk lacks space for an append of the usual size.
-func (h *Host) refusesAppends() bool {
+// spaceForAppends returns what pings say of the disk: whether it lacks space for an append of the
+// usual size, and otherwise the bytes of entries that it has room for, or 0 if there is no limit.
+func (h *Host) spaceForAppends() (refuses bool, room int64) {
 	full := h.full.Load()
-	return full != nil && !h.fits(full, min(h.cfg.MaxMessageBytes, h.backed(full)/8))
+	if full == nil {
+		return false, 0
+	}
+	room = h.room(full)
+	if room <= 0 || room < min(h.cfg.MaxMessageBytes, h.backed(full)/8) {
+		return true, 0
+	}
+	return false, room
 }
 
 // SetDiskFull reports that free disk space is below the reserve or, if full is nil, that it no

@@ -130,8 +130,8 @@ func (d *commitDelay) expire() {
 // to heartbeats, and raft resends the entries after every response. The leader drops such
 // appends; to raft they are lost messages. It does so in two cases:
 //
-//   - The pings of the follower's node report a full disk. This covers all groups at once and
-//     ends as soon as space is freed.
+//   - The last ping of the follower's node reports less space than the append needs, with those
+//     sent since. This covers all groups at once and ends as soon as space is freed.
 //   - The append starts where the previous one did, whatever the cause. The delay
 //     between such repeats doubles, up to maxResendElections election timeouts.
 const maxResendElections = 4
@@ -143,6 +143,7 @@ type resend struct {
 	prev    Index // index before its first entry
 	delay   int   // ticks from then until it may be repeated
 	sent    int   // tick
+	needs   int   // size of a later append that its node had no room for, or 0
 }
 
 func (g *groupLoop) resend(r ReplicaID) *resend {
@@ -155,16 +156,32 @@ func (g *groupLoop) resend(r ReplicaID) *resend {
 	return &g.resends[len(g.resends)-1]
 }
 
-// holdsBack reports whether size bytes of entries that follow prev must not be sent to
-// a follower now.
-func (l *loop) holdsBack(g *Group, to ReplicaID, prev Index, size int) bool {
-	if l.links.anyFull && g.id != MetadataGroup && size > smallAppend {
-		if k := l.links.find(g.node(to)); k.up() && k.full {
-			return true
-		}
+// limitOf returns the link to a follower's node if that has limited room for the entries of g,
+// and otherwise nil.
+func (l *loop) limitOf(g *Group, to ReplicaID) *link {
+	if !l.links.anyLow || g.id == MetadataGroup {
+		return nil
 	}
-	s := g.loop.resend(to)
+	if k := l.links.find(g.node(to)); k.limited() {
+		return k
+	}
+	return nil
+}
+
+// repeatsTooSoon reports whether the entries that follow prev were sent to a follower too recently
+// to be sent again.
+func (l *loop) repeatsTooSoon(g *Group, s *resend, prev Index) bool {
 	return s.term == g.loop.core.hard.Term && s.prev == prev && l.ticks < s.sent+s.delay
+}
+
+// holdsBack reports whether the entries that follow prev are not worth reading for a follower,
+// because maySend is likely to drop them.
+func (l *loop) holdsBack(g *Group, to ReplicaID, prev Index) bool {
+	s := g.loop.resend(to)
+	if k := l.limitOf(g, to); k != nil && k.room.Load() < int64(max(s.needs, smallAppend)) {
+		return true
+	}
+	return l.repeatsTooSoon(g, s, prev)
 }
 
 // maySend reports whether m may be sent now, and if so records it as sent.
@@ -176,10 +193,14 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	for _, e := range m.GetEntries() {
 		size += len(e.GetData())
 	}
-	if l.holdsBack(g, to, prev, size) {
+	s, cfg, delay := g.loop.resend(to), &l.h.cfg, 0
+	if l.repeatsTooSoon(g, s, prev) {
 		return false
 	}
-	s, cfg, delay := g.loop.resend(to), &l.h.cfg, 0
+	if k := l.limitOf(g, to); k != nil && size > smallAppend && !k.take(int64(size)) {
+		s.needs = size
+		return false
+	}
 	if s.term == term && s.prev == prev {
 		delay = min(max(2*s.delay, cfg.HeartbeatTicks), maxResendElections*cfg.ElectionTicks)
 	}

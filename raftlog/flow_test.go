@@ -84,6 +84,30 @@ func TestLeaderBacksOff(t *testing.T) {
 			c.catchesUpWithin(time.Second, n)
 		})
 	})
+	// Entries may take half of what is left above three eighths of the reserve. Heartbeats add
+	// under a round in 10 s.
+	t.Run("space for less than an entry", func(t *testing.T) {
+		withLaggingNode(t, true, func(c *cluster, n *node) {
+			n.host.SetDiskFull(&raftlog.DiskFullError{Left: 12<<10 + 2*(resendEntry*3/4), Reserve: 32 << 10})
+			virtual.Sleep(2 * election) // the earlier pings are forgotten
+			c.net.isolate(n.id, false)
+			require.Less(c.t, c.sentIn(10*time.Second), round, "only heartbeats")
+			n.host.SetDiskFull(nil)
+			c.catchesUpWithin(time.Second, n)
+		})
+	})
+	t.Run("space for a few entries", func(t *testing.T) {
+		withLaggingNode(t, true, func(c *cluster, n *node) {
+			const room = 2 * resendEntry
+			n.host.SetDiskFull(&raftlog.DiskFullError{Left: 384<<10 + 2*room, Reserve: 1 << 20})
+			virtual.Sleep(2 * election)
+			c.net.isolate(n.id, false)
+			// Each of the two other nodes may fill the room, and again after a ping that crossed those appends.
+			require.Less(c.t, c.sentIn(10*time.Second), 4*room+round)
+			n.host.SetDiskFull(nil)
+			c.catchesUpWithin(time.Second, n)
+		})
+	})
 	t.Run("full disk that pings do not report", func(t *testing.T) {
 		withLaggingNode(t, false, func(c *cluster, n *node) {
 			n.host.SetDiskFull(full)

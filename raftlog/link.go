@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"math/bits"
 	"sync/atomic"
 	"time"
 )
@@ -20,7 +21,8 @@ type link struct {
 	local, remote uint64        // session ids; remote is 0 while the node is silent
 	process       uint64        // of the remote
 	heard         int           // tick of the last valid ping
-	busy, full    bool          // its loop is late, its disk is full; as of that ping
+	busy, low     bool          // its loop is late, its disk is below the reserve; as of that ping
+	room          atomic.Int64  // if low: the bytes of entries that it may be sent until the next ping
 	timeout       time.Duration // election timeout of the remote; 0 if unknown
 	session       *session      // nil while the link is down
 	sleepers      int           // sleeping replicas that depend on this link
@@ -44,6 +46,19 @@ const (
 
 func (k *link) up() bool { return k != nil && k.session != nil }
 
+// limited reports whether the node is heard and takes only k.room bytes of entries.
+func (k *link) limited() bool { return k != nil && k.remote != 0 && k.low }
+
+// take subtracts size bytes from k.room if it has them, and reports whether it did. The raft
+// loops call it concurrently.
+func (k *link) take(size int64) bool {
+	if k.room.Add(-size) >= 0 {
+		return true
+	}
+	k.room.Add(size)
+	return false
+}
+
 func (k *link) endSession() { k.session, k.local = nil, k.newID() }
 
 // receive handles a ping at tick now and returns the records to act on.
@@ -63,7 +78,8 @@ func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecor
 		return 0, nil // sent before this session began
 	}
 	k.remote, k.process, k.heard, k.busy = p.session, p.process, now, p.busy
-	k.full, k.timeout = p.full, p.timeout
+	k.low, k.timeout = p.full || p.room > 0, p.timeout
+	k.room.Store(p.room)
 	if p.echo != k.local {
 		return events, nil
 	}
@@ -116,17 +132,21 @@ func (k *link) nextPing(process uint64, limit int) ping {
 //
 //	ping    version 1 (= 3) | flags v | process v | session v | echo v | sequence v | record ...
 //	record  kind v | group v | from v | to v | period v | term v | index v
-//	flags   bit 0 busy | bit 1 full | bits 8 to 39 election timeout in milliseconds |
+//	flags   bit 0 busy | bit 1 full | bits 2 to 7 number of significant bits of room |
+//	        bits 8 to 39 election timeout in milliseconds |
 //	        bits 40 to 63 low bits of the receiver's node id
 //
 // "1" is one byte and "v" an unsigned varint. Kind 1 is sleep and kind 2 is wake, which
-// has term and index 0. Other flags and kinds are ignored; release 0.2.0 knows only busy.
+// has term and index 0. Other flags and kinds are ignored; release 0.2.0 knows only busy, and
+// releases up to 0.4.0 do not know room.
 const pingVersion = 3
 
 const (
 	pingFlagBusy = 1 << iota
 	pingFlagFull
 
+	pingRoomShift     = 2
+	pingRoomMask      = 1<<6 - 1
 	pingTimeoutShift  = 8
 	pingReceiverShift = 40
 	pingReceiverMask  = 1<<24 - 1
@@ -137,6 +157,7 @@ const (
 type ping struct {
 	busy     bool          // the sender's loop is late
 	full     bool          // the sender's disk has no space for appends
+	room     int64         // bytes of entries that it has space for, rounded down to a power of two; 0 if full or unlimited
 	timeout  time.Duration // the sender's election timeout, in whole milliseconds; 0 if unknown
 	receiver NodeID        // masked with pingReceiverMask; 0 if unknown
 	process  uint64        // random for each Host
@@ -181,6 +202,7 @@ func appendUvarints(b []byte, values ...uint64) []byte {
 func (p ping) encode() []byte {
 	flags := uint64(min(p.timeout.Milliseconds(), math.MaxUint32)) << pingTimeoutShift
 	flags |= uint64(p.receiver) << pingReceiverShift
+	flags |= uint64(bits.Len64(uint64(p.room))) << pingRoomShift
 	if p.busy {
 		flags |= pingFlagBusy
 	}
@@ -205,6 +227,9 @@ func decodePing(frame []byte) (p ping, err error) {
 		return ping{}, fmt.Errorf("%w: ping", errFrame)
 	}
 	p.busy, p.full = flags&pingFlagBusy != 0, flags&pingFlagFull != 0
+	if n := flags >> pingRoomShift & pingRoomMask; n > 0 {
+		p.room = 1 << (n - 1)
+	}
 	p.timeout = time.Duration(uint32(flags>>pingTimeoutShift)) * time.Millisecond
 	p.receiver = NodeID(flags >> pingReceiverShift)
 	for r.more() {

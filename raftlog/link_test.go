@@ -22,8 +22,10 @@ func goldenPingWithFlags() ping {
 	return ping{full: true, timeout: 500 * time.Millisecond, receiver: 5, process: 1, session: 2}
 }
 
+func goldenPingWithRoom() ping { return ping{room: 1 << 20, process: 1, session: 2} }
+
 func TestPingGolden(t *testing.T) {
-	for name, want := range map[string]ping{"ping.v3": goldenPing(), "ping-flags.v3": goldenPingWithFlags()} {
+	for name, want := range map[string]ping{"ping.v3": goldenPing(), "ping-flags.v3": goldenPingWithFlags(), "ping-room.v3": goldenPingWithRoom()} {
 		path := filepath.Join("testdata", name)
 		if *rewriteGolden {
 			require.NoError(t, os.WriteFile(path, want.encode(), 0o644))
@@ -43,6 +45,7 @@ func FuzzPing(f *testing.F) {
 		f.Add(frame[:i])
 	}
 	f.Add(goldenPingWithFlags().encode())
+	f.Add(goldenPingWithRoom().encode())
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		p, err := decodePing(frame)
 		if err != nil {

@@ -17,7 +17,7 @@ type links struct {
 	process uint64
 	all     []*link
 	anyBusy bool // some peer's loop is late, as of this tick
-	anyFull bool // some peer's disk is full, as of this tick
+	anyLow  bool // some link may be limited
 
 	beat         clock.Timer  // runs while beatInterval is not 0
 	beatInterval atomic.Int64 // of extra heartbeats for peers with shorter timeouts, or 0
@@ -73,14 +73,14 @@ func (l *loop) checkLinks() {
 			l.link(node)
 		}
 	}
-	ks.anyBusy, ks.anyFull = false, false
+	ks.anyBusy, ks.anyLow = false, false
 	for _, k := range ks.all {
 		if events := k.expire(l.ticks, cfg.ElectionTicks); events != 0 {
 			l.ping(k)
 			l.linkChanged(k, events)
 		}
 		ks.anyBusy = ks.anyBusy || k.up() && k.busy
-		ks.anyFull = ks.anyFull || k.up() && k.full
+		ks.anyLow = ks.anyLow || k.limited()
 	}
 	ks.all = slices.DeleteFunc(ks.all, func(k *link) bool {
 		return k.remote == 0 && k.sleepers == 0 && !slices.ContainsFunc(l.shards.all, func(s *shard) bool { return s.out.peers[k.node] != nil })
@@ -157,7 +157,7 @@ func (l *loop) ping(k *link) {
 // nextPing returns the next ping for k, with this host's disk state and election timeout.
 func (l *loop) nextPing(k *link, limit int) ping {
 	p := k.nextPing(l.links.process, limit)
-	p.full = l.h.refusesAppends()
+	p.full, p.room = l.h.spaceForAppends()
 	p.timeout, _ = l.h.ElectionTimeout()
 	return p
 }
@@ -227,6 +227,7 @@ func (l *loop) receivePing(from NodeID, p ping) {
 	k := l.link(from)
 	remote, timeout := k.remote, k.timeout
 	events, records := k.receive(p, l.ticks)
+	l.links.anyLow = l.links.anyLow || k.limited()
 	if k.remote != remote || k.timeout != timeout {
 		l.adaptBeat()
 	}
