@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"go.uber.org/zap"
@@ -303,6 +304,9 @@ func (n *Node) bootstrapOrJoin() {
 	if err == nil {
 		n.net.Transport.SetIdentity(n.identity(peers.PlanTag(state)))
 		err = n.assemble(n.ctx, state)
+	}
+	if errors.As(err, new(syscall.Errno)) { // its disk has failed, which is no fault of a caller
+		err = raftlog.Retry(err)
 	}
 	n.fail(err)
 	n.signalChange()
