@@ -108,7 +108,7 @@ func TestBrowser(t *testing.T) {
 	b.Fill("topic", "orders")
 	b.Fill("to", "end")
 	b.Click("Show the effect")
-	look("effect", "records skipped: 30", "undo: stele group reset -group totals -topic orders -to 0=1,1=1,2=1")
+	look("effect", "records skipped: 30", "undo: stele group seek -group totals -topic orders -to 0=1,1=1,2=1")
 	confirm("totals")
 	b.Click("Back")
 	require.Contains(t, b.Text(), "Lag\n0")

@@ -19,9 +19,8 @@ func TestDestructiveOperationsDeclareTheirEffect(t *testing.T) {
 		"undeleteTopic", "cancelDecommission", // they undo
 		"compactTopic", // it only hastens what the topic's settings ask for
 	}
-	pending := []string{"disableArchive"}
 	for _, o := range Operations() {
-		if o.Access < Change || strings.HasPrefix(o.Path(), api.DryRun) || slices.Contains(losesNothing, o.Name) || slices.Contains(pending, o.Name) {
+		if o.Access < Change || strings.HasPrefix(o.Path(), api.DryRun) || slices.Contains(losesNothing, o.Name) {
 			continue
 		}
 		if o.Method() == http.MethodDelete || o.Confirm != "" || destroys.MatchString(o.Name+" "+o.Summary) {
