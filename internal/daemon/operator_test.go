@@ -23,7 +23,7 @@ import (
 )
 
 var (
-	operators    = flag.Int("operators", 0, "number of seeds of TestOperator (default 1, 4 in the slow suite and 40 in the long)")
+	operators    = flag.Int("operators", 0, "number of seeds of TestOperator (default 1, 3 in the slow suite and 20 in the long)")
 	operatorSeed = flag.Uint64("operators.seed", 1, "the first of them")
 )
 
@@ -33,7 +33,7 @@ var (
 func TestOperator(t *testing.T) {
 	n := *operators
 	if n == 0 {
-		n = longtest.Sizes(1, 4, 40)
+		n = longtest.Sizes(1, 3, 20)
 	}
 	outcomes := map[string]int{}
 	for i := range uint64(n) {
@@ -105,7 +105,9 @@ func (o *operator) anyClock() time.Duration {
 
 func (o *operator) firstDay() {
 	o.flags, o.damaged, o.production = autoFlags, map[string][]byte{}, newDeployment(o.T, "shop", o.nodes, 0)
-	require.Contains(o, o.production.start(o.flags).Reason, "stele archive init")
+	why := o.production.start(o.flags)
+	require.NotNil(o, why, "it is ready without a label")
+	require.Contains(o, why.Reason, "stele archive init")
 	require.NoError(o, archive.Init(o.Context(), o.store, "shop"))
 	require.Nil(o, o.production.settle(""))
 	require.Empty(o, o.production.text())

@@ -216,8 +216,13 @@ func TestCopyOfAnotherNameNeverBecomesLatest(t *testing.T) {
 
 func TestReplacementDoesNotDependOnClocks(t *testing.T) {
 	openShop(t, 1, func(s *site) {
-		s.SetClock(0, 24*time.Hour)
-		s.save("b")
+		saveAhead := func(s *site, offset time.Duration, word string) {
+			s.SetClock(0, offset)
+			time.Sleep(time.Minute) // the cluster's time follows it late
+			s.save(word)
+			require.Greater(s, time.Until(s.find(Query{History: s.status().History}).Time), offset-time.Hour)
+		}
+		saveAhead(s, 24*time.Hour, "b")
 		s = s.replaced()
 		require.NoError(s, s.auto())
 		s.save("c")
@@ -225,8 +230,9 @@ func TestReplacementDoesNotDependOnClocks(t *testing.T) {
 
 		staging := newCluster(s.TB, "shop", 1, s.store)
 		staging.SetClock(0, 48*time.Hour)
+		time.Sleep(time.Minute)
 		require.NoError(s, staging.auto())
-		staging.save("test")
+		saveAhead(staging, 48*time.Hour, "test")
 		s.save("d")
 		require.ErrorIs(s, s.replaced().auto(), ErrAmbiguous, "a copy whose clock is ahead")
 	})

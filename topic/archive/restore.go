@@ -76,10 +76,13 @@ func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cf
 	for {
 		s.opened = false
 		err := backup.RestoreOnce(ctx, node, cfg, open)
-		if !s.opened {
+		switch {
+		case err == nil:
+			m.reportIgnored(q)
+			return nil
+		case !s.opened:
 			return err
-		}
-		if !s.fallBack(ctx, err) {
+		case !s.fallBack(ctx, err):
 			return adviseEarlier(err, s.point)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -43,6 +44,20 @@ func (m member) awaitPast(ctx context.Context, t time.Time) error {
 		return raftlog.Retry(err)
 	}
 	return nil
+}
+
+var errIgnored = errors.New("this node is told to restore a point of the running cluster, which takes effect only when all disks are empty, " +
+	"and then gives up everything since: empty them now if that is intended, and otherwise restart it with -restore-archive auto")
+
+// reportIgnored lists a problem, until the node closes, if q selects an earlier point of the cluster's own history.
+// After the next loss of all disks, nothing would tell q from a new request.
+func (m member) reportIgnored(q Query) {
+	s, _ := m.local.State() // without it, there is no history
+	began, known := beganAt(s.History)
+	byTime := q.Before.After(began.Add(time.Second)) && m.Time.Now().Sub(q.Before).Abs() > maxClockLead
+	if known && (q.History == "" && byTime || q.History == s.History && (byTime || q.Number != 0)) {
+		m.Problems.Track(problem.ArchiveUpkeep).Fail(problem.Subject{}, errIgnored)
+	}
 }
 
 // CheckRollback returns ErrRollback if a new cluster that is restored to p would discard newer data in own, the

@@ -93,6 +93,32 @@ func TestLaterRestoresNeedNoDiscard(t *testing.T) {
 	})
 }
 
+func TestQueryThatHadNoEffectIsAProblem(t *testing.T) {
+	for name, query := range map[string]func(Point) Query{
+		"time":           func(p Point) Query { return Query{Before: p.Until} },
+		"history@number": func(p Point) Query { return Query{History: p.History, Number: p.Number} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, Config{}, func(s *site) {
+				s.save("a")
+				served := query(s.find(Query{}))
+				s, err := s.loseDisks(served)
+				require.NoError(s, err)
+				s.save("b", "c", "d")
+				ignored := query(s.find(Query{}))
+				time.Sleep(2 * time.Minute)
+				for _, q := range []Query{served, {}, {Before: time.Now()}, {History: s.status().History}} {
+					require.NoError(s, RestoreOnce(s.Ctx, s.Current(), s.store, q, backup.RestoreConfig{}))
+				}
+				require.Empty(s, s.listed(""))
+
+				require.NoError(s, RestoreOnce(s.Ctx, s.Current(), s.store, ignored, backup.RestoreConfig{}), "the disks were not emptied")
+				require.Len(s, s.listed("archive_upkeep"), 1)
+			})
+		})
+	}
+}
+
 func TestSuccessors(t *testing.T) {
 	all := []History{
 		{Name: "1"}, {Name: "2", parent: "1"}, {Name: "3", parent: "2"}, {Name: "4"}, {Name: "6", parent: "deleted"},
