@@ -261,7 +261,7 @@ func (s *Service) supervise(w worker) {
 	for pause := time.Duration(0); clock.Sleep(s.life, c, pause, nil) == nil; {
 		began := c.Now()
 		recovered := c.AfterFunc(steady, failing.End)
-		err := site.Do(func() error { return w.run(s.life) })
+		err := site.DoApart(func() error { return w.run(s.life) })
 		recovered.Stop()
 		if err == nil || s.life.Err() != nil {
 			return

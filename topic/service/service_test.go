@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"io"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -39,6 +40,8 @@ func TestWorkersAreSupervised(t *testing.T) {
 				return errors.New("failed")
 			case 2:
 				panic("failed")
+			case 3:
+				runtime.Goexit()
 			}
 			return nil
 		}
@@ -53,10 +56,10 @@ func TestWorkersAreSupervised(t *testing.T) {
 			s.Go("x-hung", func(context.Context) error { <-hung; return nil })
 		})
 		time.Sleep(time.Minute)
-		require.EqualValues(f, 3, runs.Load())
+		require.EqualValues(f, 4, runs.Load())
 		metrics, err := cfg.Metrics.(prometheus.Gatherer).Gather()
 		require.NoError(f, err)
-		require.EqualValues(f, 2, metrics[0].Metric[0].GetCounter().GetValue())
+		require.EqualValues(f, 3, metrics[0].Metric[0].GetCounter().GetValue())
 
 		require.ErrorContains(f, s.Stop(f.Within(time.Second)), `["x-hung"]`)
 		close(hung)
