@@ -15,7 +15,8 @@ import (
 // the order of each key, and commits a partition up to its first unfinished record.
 //
 // If the handler fails or panics, its record is retried as Config.RetryDelay describes. By
-// default it is not, and Run returns an error that wraps a *RecordError.
+// default it is not, and Run returns an error that wraps a *RecordError. With Config.DeadLetter,
+// no failure of a handler ends Run.
 //
 // Run always returns an error: that one, or one of Poll. It first waits for running handlers
 // and commits the processed records, for up to two seconds if ctx has ended. A failed record

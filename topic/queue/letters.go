@@ -120,7 +120,7 @@ func (q *Queue) CountLetters(ctx context.Context) (n int, err error) {
 //
 // Each record is appended to its original partition and starts again at attempt 1.
 // The topic's other queues skip it. Readers, consumer groups and child topics see it
-// as a new record with the header stele-redrive; see SkipRedriven in their configurations.
+// as a new record with the header stele-redrive; see SkipRedriven in group.Config and WorkConfig.
 //
 // If the queue has no dead-letter topic, Redrive returns a *metastore.InvalidError.
 func (q *Queue) Redrive(ctx context.Context) (n int, err error) {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -278,4 +279,33 @@ func TestAChildsQueueSkipsRedrivenCopies(t *testing.T) {
 			require.Equal(f, 1, calls)
 		}
 	})
+}
+
+func TestCountingLetsPartitionsSleep(t *testing.T) {
+	longtest.SkipSlow(t)
+	registry := prometheus.NewRegistry()
+	feature.Run(t, 3, func(c *feature.Fixture) {
+		asleep := func() (n float64) {
+			families, err := registry.Gather()
+			require.NoError(c, err)
+			for _, family := range families {
+				for _, m := range family.Metric {
+					if strings.HasSuffix(family.GetName(), "groups_asleep") {
+						n += m.GetGauge().GetValue()
+					}
+				}
+			}
+			return n
+		}
+		f := newFixture(c.TB, c.Node(0), stele.TopicConfig{Partitions: 2}, withLetters)
+		f.fail(1, feature.Words("a b")...)
+		require.NoError(f, f.q.DiscardLetter(f.ctx, 1))
+		time.Sleep(2 * time.Minute)
+		idle := asleep()
+		require.GreaterOrEqual(f, idle, 3*3.0, "the replicas of three partitions")
+		for range 150 { // a partition stays awake for half a second
+			time.Sleep(450 * time.Millisecond)
+			require.Equal(f, idle, asleep())
+		}
+	}, func(c *stele.Config) { c.Metrics = registry })
 }

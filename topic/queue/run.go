@@ -89,7 +89,8 @@ func Permanent(err error) error {
 
 // RetryAfter wraps the error of Run's handler so that the record is retried after
 // delay, without jitter. delay is limited to between 0 and 7 days. The attempt counts
-// towards Config.MaxAttempts. The result is an error even if err is nil.
+// towards Config.MaxAttempts. The result is an error even if err is nil. A consumer
+// group that retries follows it too, as it does Snooze.
 func RetryAfter(delay time.Duration, err error) error {
 	delay = min(max(delay, 0), maxWait)
 	if err == nil {
