@@ -15,6 +15,10 @@ type Reader struct {
 	prefix []byte // of the store's keys in from
 	buf    []byte // for stored
 	err    error
+
+	gaps   *gapList  // that from has; may be nil
+	walked func(gap) // is called for long ones that a scan meets; may be nil
+	steps  int       // that its scans have taken
 }
 
 // stored returns key as the database has it. The result is valid until the next call.
@@ -87,35 +91,24 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 // no bound. The arguments of f are valid until it returns. It may write to the batch, which
 // does not affect the scan.
 //
-// Scan steps over deleted keys until they are compacted. To consume keys like a queue, start
-// behind the last one deleted.
+// Scan steps over deleted keys until they are compacted, or until a Commit follows a scan that
+// has met many in a row. To consume keys like a queue, it is cheaper to start behind the last one deleted.
 func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 	if r.err != nil || end != nil && bytes.Compare(first, end) >= 0 {
 		return
 	}
-	it, err := r.from.NewIter(&pebble.IterOptions{LowerBound: r.stored(first), UpperBound: r.storedEnd(end)})
-	if err != nil {
-		r.fail(err)
-		return
-	}
-	defer func() { r.fail(it.Close()) }()
-	for it.First(); it.Valid(); it.Next() {
-		value, err := it.ValueAndErr()
-		r.fail(err)
-		if r.err != nil || !f(it.Key()[len(r.prefix):], value) {
-			break
-		}
-	}
+	r.scanStored(r.stored(first), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })
 }
 
 // A Batch holds the writes since the last Commit. Its reads see them. It copies its arguments.
 type Batch struct {
 	Reader
 	writes *pebble.Batch
+	fills  *gaps // may be nil
 }
 
 func newBatch(writes *pebble.Batch, prefix []byte) *Batch {
-	return &Batch{Reader{from: writes, prefix: prefix}, writes}
+	return &Batch{Reader: Reader{from: writes, prefix: prefix}, writes: writes}
 }
 
 // A Writer is a Batch without its reads.
@@ -126,7 +119,13 @@ type Writer interface {
 }
 
 // Set sets a key's value.
-func (b *Batch) Set(key, value []byte) { b.fail(b.writes.Set(b.stored(key), value, nil)) }
+func (b *Batch) Set(key, value []byte) {
+	key = b.stored(key)
+	if b.fills != nil {
+		b.fills.fill(key)
+	}
+	b.fail(b.writes.Set(key, value, nil))
+}
 
 // Delete deletes a key, if it exists.
 func (b *Batch) Delete(key []byte) { b.fail(b.writes.Delete(b.stored(key), nil)) }

@@ -40,6 +40,8 @@ type DB struct {
 	updates chan func()
 	updated chan struct{}
 	batch   *Batch // since the last Commit, or nil
+
+	gaps gaps
 }
 
 // Open opens or creates the local copy of a store.
@@ -61,6 +63,7 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		engine: e, prefix: prefix, memory: memory, closing: env.Life.Done(),
 		done: make(chan struct{}), updates: make(chan func()), updated: make(chan struct{}, 1),
 	}
+	db.gaps.hints = make(chan gap, maxHints)
 	memory.stores.Add(1)
 	db.running.Go(func() {
 		if err := e.guard.Run(db.runUpdates); err != nil {
@@ -109,6 +112,7 @@ func (db *DB) update(f func() error) error {
 func (db *DB) pending() *Batch {
 	if db.batch == nil {
 		db.batch = newBatch(db.engine.pebble.NewIndexedBatch(), db.prefix)
+		db.batch.fills, db.batch.gaps, db.batch.walked = &db.gaps, &db.gaps.pending, db.gaps.hint
 	}
 	return db.batch
 }
@@ -169,13 +173,13 @@ func (db *DB) CacheBytes() int {
 // If the database fails, View returns while f may still be running.
 func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 	return pebbledb.Query(db.engine.guard, func() (result T, err error) {
-		s, err := db.capture()
+		s, known, err := db.captureWithGaps()
 		if err != nil {
 			return result, err
 		}
 		defer func() { err = errors.Join(err, s.Close()) }()
 		defer contain(&err)
-		r := Reader{from: s, prefix: db.prefix}
+		r := Reader{from: s, prefix: db.prefix, gaps: known, walked: db.gaps.hint}
 		result, err = f(&r)
 		return result, r.firstError(err)
 	})
@@ -204,6 +208,23 @@ func (db *DB) capture() (*pebble.Snapshot, error) {
 	return s, nil
 }
 
+// captureWithGaps is like capture, and also returns gaps of that state, or nil.
+func (db *DB) captureWithGaps() (*pebble.Snapshot, *gapList, error) {
+	for attempts := 3; ; attempts-- {
+		known := db.gaps.shown.Load()
+		s, err := db.capture()
+		switch {
+		case err != nil || db.gaps.shown.Load() == known:
+			return s, known, err
+		case attempts == 1:
+			return s, nil, nil
+		}
+		if err := s.Close(); err != nil {
+			return nil, nil, err
+		}
+	}
+}
+
 // Position returns the position that was last committed, or nil.
 func (db *DB) Position() ([]byte, error) {
 	return db.Get(positionKey)
@@ -218,7 +239,11 @@ func (db *DB) Commit(position []byte) error {
 		if b.err != nil {
 			return b.err
 		}
-		return db.engine.apply(b.writes)
+		db.gaps.show()
+		if err := db.engine.apply(b.writes); err != nil {
+			return err
+		}
+		return db.gaps.measure(db.engine.pebble)
 	})
 }
 

@@ -79,7 +79,12 @@ func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 // Restore replaces the state with a snapshot. The database has no position until the next
 // Commit, and Open empties a store without one.
 func (db *DB) Restore(from io.Reader) error {
-	if err := db.update(func() error { db.discard(); return db.engine.clear(db.prefix) }); err != nil {
+	empty := func() error {
+		db.discard()
+		db.gaps.forget()
+		return db.engine.clear(db.prefix)
+	}
+	if err := db.update(empty); err != nil {
 		return err
 	}
 	r := bufio.NewReader(from)

@@ -1,0 +1,179 @@
+package pebblestore
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"slices"
+	"sort"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Pebble steps over deleted keys until they are compacted, so a program that keeps listing and deleting
+// the first keys of a range would walk all earlier ones each time. A DB therefore remembers long gaps
+// between its keys. A scan that has walked one leaves a hint, the next Commit measures the gap, and later
+// scans seek past it. Gaps are local and in memory, and have no effect on results.
+const (
+	// minGap is the number of steps from which a gap is remembered. A seek counts as seekSteps.
+	minGap    = 128
+	seekSteps = 8
+	maxGaps   = 256
+	maxHints  = 64
+)
+
+// A gap is a range [first, end) of stored keys of which none exists. Its slices are immutable.
+type gap struct {
+	first, end []byte
+	rest       bool // it is what follows a key that was set in a gap
+}
+
+// A gapList is sorted, and its gaps are disjoint.
+type gapList []gap
+
+// from returns the index of the first gap that ends after key.
+func (l gapList) from(key []byte) int {
+	return sort.Search(len(l), func(i int) bool { return bytes.Compare(l[i].end, key) > 0 })
+}
+
+// with returns l with g, which replaces the gaps that it overlaps. It reuses l.
+func (l gapList) with(g gap) gapList {
+	if len(l) == maxGaps {
+		i := rand.N(len(l))
+		l = slices.Delete(l, i, i+1)
+	}
+	i := l.from(g.first)
+	j := i
+	for ; j < len(l) && bytes.Compare(l[j].first, g.end) < 0; j++ {
+		if bytes.Compare(l[j].first, g.first) < 0 {
+			g.first = l[j].first
+		}
+		if bytes.Compare(l[j].end, g.end) > 0 {
+			g.end = l[j].end
+		}
+	}
+	return slices.Replace(l, i, j, g)
+}
+
+// gaps are those of a DB. Only the goroutine that updates it uses pending and changed.
+type gaps struct {
+	pending gapList // also empty with the writes since the last Commit
+	changed bool
+	shown   atomic.Pointer[gapList] // for View; immutable, and replaced before it ceases to be true
+	hints   chan gap                // were empty when a scan walked them
+}
+
+// fill splits the gap in which a key is set, if there is one.
+func (g *gaps) fill(key []byte) {
+	i := g.pending.from(key)
+	if i == len(g.pending) || bytes.Compare(key, g.pending[i].first) < 0 {
+		return
+	}
+	old, after := g.pending[i], keyAfter(key)
+	g.changed = true
+	g.pending[i] = gap{after, old.end, true}
+	if bytes.Equal(after, old.end) {
+		g.pending = slices.Delete(g.pending, i, i+1)
+	}
+	// Rising keys would fill the list with the useless gaps between them.
+	if !bytes.Equal(key, old.first) && (!old.rest || len(g.pending) < maxGaps/2) {
+		g.pending = g.pending.with(gap{first: old.first, end: after[:len(key)]})
+	}
+}
+
+func keyAfter(key []byte) []byte { return slices.Concat(key, []byte{0}) }
+
+func (g *gaps) show() {
+	if g.changed {
+		g.changed = false
+		g.shown.Store(new(slices.Clone(g.pending)))
+	}
+}
+
+func (g *gaps) forget() {
+	g.pending, g.changed = nil, false
+	g.shown.Store(nil)
+}
+
+// hint passes on a gap that a scan has walked, unless too many are waiting. It is safe for concurrent use.
+func (g *gaps) hint(walked gap) {
+	select {
+	case g.hints <- walked:
+	default:
+	}
+}
+
+// measure adds what is still empty of the hints. The store must have no uncommitted writes.
+func (g *gaps) measure(db *pebble.DB) error {
+	for range len(g.hints) {
+		hint, r := <-g.hints, Reader{from: db, gaps: &g.pending}
+		r.walked = func(found gap) { g.pending, g.changed = g.pending.with(found), true }
+		r.scanStored(hint.first, hint.end, func(_, _ []byte) bool { return true })
+		if r.err != nil {
+			return r.err
+		}
+	}
+	g.show()
+	return nil
+}
+
+// stretch returns the first part of [first, end) that is outside the known gaps. It may be empty.
+func (r *Reader) stretch(first, end []byte) (_, _ []byte, last bool) {
+	if r.gaps == nil || end == nil {
+		return first, end, true
+	}
+	for _, g := range (*r.gaps)[r.gaps.from(first):] {
+		switch {
+		case bytes.Compare(g.first, end) >= 0:
+			return first, end, true
+		case bytes.Compare(g.first, first) > 0:
+			return first, g.first, false
+		case bytes.Compare(g.end, end) >= 0:
+			return end, end, true
+		}
+		first = g.end
+	}
+	return first, end, true
+}
+
+// scanStored is Scan for stored keys. It is done with first before it calls f.
+func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
+	lower, upper, last := r.stretch(first, end)
+	it, err := r.from.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		r.fail(err)
+		return
+	}
+	defer func() { r.fail(it.Close()) }()
+	// arrive accounts for the steps to a key from start, which is just after the previous one.
+	start, counted := bytes.Clone(first), 0
+	arrive := func(key []byte) {
+		stats := it.Stats()
+		steps := stats.ForwardStepCount[pebble.InternalIterCall] + seekSteps*stats.ForwardSeekCount[pebble.InternalIterCall]
+		if steps-counted >= minGap && r.walked != nil && bytes.Compare(start, key) < 0 {
+			r.walked(gap{first: bytes.Clone(start), end: bytes.Clone(key)})
+		}
+		r.steps, counted = r.steps+steps-counted, steps
+	}
+	for {
+		for it.First(); it.Valid(); it.Next() {
+			arrive(it.Key())
+			value, err := it.ValueAndErr()
+			r.fail(err)
+			if r.err != nil || !f(it.Key(), value) {
+				return
+			}
+			start = append(append(start[:0], it.Key()...), 0)
+		}
+		if err := it.Error(); err != nil {
+			r.fail(err)
+			return
+		}
+		if last {
+			arrive(end)
+			return
+		}
+		lower, upper, last = r.stretch(upper, end)
+		it.SetBounds(lower, upper)
+	}
+}
