@@ -1,6 +1,7 @@
 package kv_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/internal/store/kvstate"
@@ -151,5 +153,31 @@ func TestAnIdleCopyThatFailsIsRebuilt(t *testing.T) {
 		require.NoError(t, errOf(h.Propose(t.Context(), put.Encode())))
 		(<-opened).Fail(stores.ErrDamaged)
 		c.Eventually(func() bool { return len(opened) == 1 && service.Status()[0].Items == 1 }, "the copy is rebuilt")
+	})
+}
+
+func TestAnEmptiedStoreGivesUpItsLogAndSnapshots(t *testing.T) {
+	withDisks(t, 1, func(t *testing.T, c *testcluster.Cluster) {
+		s, f := open(t, c.Node(0), kv.Config{HistoryBytes: 1 << 10}), feature.On(t, c.Node(0))
+		for i := range 200 {
+			s.put(fmt.Sprint("key", i), strings.Repeat("x", 10<<10))
+		}
+		s.put("other", "kept")
+		kept := func() (bytes int) {
+			for _, r := range f.Read(s.Topic()) {
+				bytes += len(r.Value)
+			}
+			return bytes
+		}
+		c.Sleep(2 * time.Minute)
+		require.Greater(t, kept(), 2<<20)
+		f.OK(s.DeletePrefix(s.ctx, "key"))
+		c.Sleep(2 * time.Minute)
+		require.Less(t, kept(), 2*8*10<<10, "two snapshots, whose history has eight changes")
+
+		snapshots := statusOf(c.Node(0)).Snapshots
+		c.Sleep(2 * time.Minute)
+		require.Equal(t, snapshots, statusOf(c.Node(0)).Snapshots)
+		require.Equal(t, []string{"other=kept"}, s.all(""))
 	})
 }

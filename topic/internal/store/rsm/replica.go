@@ -50,6 +50,8 @@ type Replica[R any] struct {
 
 	snapshots, snapshotFailures, restores atomic.Uint64
 
+	census atomic.Pointer[census] // nil until the first check
+
 	// state guards the machine. Only the goroutine that applies entries changes its fields.
 	state struct {
 		machineLock

@@ -74,6 +74,8 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 			if clock.Sleep(ctx, r.log.env.Clock, trimRetry, r.snapshotWake) == nil {
 				trim()
 			}
+		case r.mayShrink():
+			_ = clock.Sleep(ctx, r.log.env.Clock, shrinkCheck, r.snapshotWake) // the loop checks ctx
 		default:
 			select {
 			case <-r.snapshotWake:
@@ -87,7 +89,7 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 // Concurrent snapshots only waste work.
 func (r *Replica[R]) isTurn(ctx context.Context) bool {
 	for seen := storage.Offset(-1); ; {
-		if p := r.progress(); !p.snapshotDue(r.snapshotBytes) {
+		if !r.wantsSnapshot() {
 			return false
 		}
 		wait := r.log.Standby()
@@ -148,6 +150,7 @@ func (r *Replica[R]) snapshot(ctx context.Context) (behind extent, err error) {
 		return behind, raftlog.Retry(ctx.Err())
 	}
 	var offset storage.Offset
+	items, _ := r.items()
 	source, at, err := r.capture()
 	if err == nil {
 		offset, err = r.log.writeSnapshot(ctx, at, func(w io.Writer) error {
@@ -165,6 +168,7 @@ func (r *Replica[R]) snapshot(ctx context.Context) (behind extent, err error) {
 		return behind, err
 	}
 	r.snapshots.Add(1)
+	r.census.Store(&census{at.next, items})
 	return r.progress().previous, nil
 }
 
