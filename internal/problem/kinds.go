@@ -209,12 +209,12 @@ var (
 		Advice: "Start a worker. If the job was removed from the code, cancel its schedule and run `stele queue delete -topic {topic} -name {queue}`.",
 	}
 	RecurringJobFailing = &Kind{
-		Code: "recurring_job_failing", OfClients: true, Title: "Recurring job {queue} keeps failing",
-		Advice: "Remove the cause that the detail gives, or raise the job's timeout. The entry ends with the next success; to try at once, run `stele recurring run -name {queue}`.",
+		Code: "recurring_job_failing", OfClients: true, Title: "Recurring job {job} keeps failing",
+		Advice: "Remove the cause that the detail gives, or raise the job's timeout. The entry ends with the next success; to try at once, run `stele recurring run -name {job}`.",
 	}
 	RecurringJobHung = &Kind{
 		Code: "recurring_job_hung", Critical: true, After: time.Minute, OfClients: true,
-		Title:  "A run of recurring job {queue} on node {node} does not end, and holds back the next",
+		Title:  "A run of recurring job {job} on node {node} does not end, and holds back the next",
 		Advice: "Restart that node, and make the handler return when its context ends.",
 	}
 	RecurringRuleOdd = &Kind{

@@ -8,20 +8,61 @@ import (
 	"time"
 )
 
-const (
-	// Scheduler has each job's rule, under the job's name.
-	Scheduler = "recurring"
-	// Runs names the key-value store with each job's last Run, and the set with its lease.
-	Runs = "recurring-runs"
-	// Failed is the topic of the dead letters.
-	Failed = "recurring-failed"
+// maxError bounds Run.Error, in bytes.
+const maxError = 1000
 
-	// maxError bounds Run.Error, in bytes.
-	maxError = 1000
-)
+// A Team has a scheduler, stores and topics of its own, whose names start with its name and a dot, so that
+// rights can keep teams apart. The jobs of the empty Team share theirs.
+type Team string
 
-// Topic returns the topic of a job, whose queue has the job's name.
-func Topic(job string) string { return "recurring." + job }
+func (t Team) own(name string) string {
+	if t == "" {
+		return name
+	}
+	return string(t) + "." + name
+}
+
+// Scheduler names the scheduler with each job's rule, under the job's Name.
+func (t Team) Scheduler() string { return t.own("recurring") }
+
+// Runs names the key-value store with each job's last Run, and the set with its lease.
+func (t Team) Runs() string { return t.own("recurring-runs") }
+
+// Failed names the topic of the dead letters.
+func (t Team) Failed() string { return t.own("recurring-failed") }
+
+// TeamOf returns the team that has a scheduler, and whether there is one.
+func TeamOf(scheduler string) (Team, bool) {
+	if scheduler == "recurring" {
+		return "", true
+	}
+	team, ok := strings.CutSuffix(scheduler, ".recurring")
+	return Team(team), ok && team != ""
+}
+
+// A Job is the name of a recurring job.
+type Job struct {
+	Team
+	Name string // also of its queue
+}
+
+// JobOf splits NAME or TEAM:NAME.
+func JobOf(name string) Job {
+	if team, own, ok := strings.Cut(name, ":"); ok && team != "" {
+		return Job{Team(team), own}
+	}
+	return Job{Name: name}
+}
+
+func (j Job) String() string {
+	if j.Team == "" {
+		return j.Name
+	}
+	return string(j.Team) + ":" + j.Name
+}
+
+// Topic returns the topic of the job's queue.
+func (j Job) Topic() string { return j.own("recurring." + j.Name) }
 
 // A Run is a call of a job's handler that has returned. It is stored as JSON, to which later releases may
 // add fields.

@@ -56,3 +56,24 @@ func TestRunARecurringJobNow(t *testing.T) {
 		require.Nil(h, list()[1].LastRun)
 	})
 }
+
+func TestRecurringJobsOfTeams(t *testing.T) {
+	withHost(t, func(h *host) {
+		s, err := service.Start(h.Ctx, h.Node(0), service.Config{}, func(_ context.Context, s *service.Service) error {
+			for _, name := range []string{"billing:report", "mail:report", "report"} {
+				s.RepeatWith(name, "@yearly", service.RepeatConfig{}, func(context.Context, time.Time) error { return nil })
+			}
+			return nil
+		})
+		require.NoError(h, err)
+		defer s.Stop(h.Ctx)
+		list := func() []api.RecurringJob { return get[[]api.RecurringJob](h, "GET /recurring") }
+		h.Until("all jobs", func() bool { return len(list()) == 3 })
+		get[api.RequestedRun](h, "POST /recurring/mail:report/run")
+		h.Until("its run", func() bool { return list()[1].LastRun != nil })
+		require.Nil(h, list()[0].LastRun)
+		require.Nil(h, list()[2].LastRun)
+		require.Equal(h, list()[1:2], get[[]api.RecurringJob](h, "GET /recurring?team=mail"))
+		require.Equal(h, "mail:report", list()[1].Name)
+	})
+}

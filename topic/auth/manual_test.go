@@ -1,6 +1,7 @@
 package auth_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,11 +11,15 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/schedule"
+	"github.com/stelelog/stele/topic/service"
 )
 
 // A right is one operation on one name, as in a rule.
@@ -128,4 +133,30 @@ func expect(holds bool, what string) {
 	if !holds {
 		try(errors.New("expected: " + what))
 	}
+}
+
+func TestATeamsRuleCoversOnlyItsRecurringJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1, "worker billing.* all")
+		require.NoError(t, w.live(users["Runs it with all options of s.RepeatWith"]))
+		require.Empty(t, w.denied())
+		start := func(node *stele.Node, name string) error {
+			s, err := service.Start(w.Ctx, node, service.Config{}, func(_ context.Context, s *service.Service) error {
+				s.Repeat(name, "@daily", func(context.Context, time.Time) error { return nil })
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+			time.Sleep(5 * time.Second)
+			return s.Stop(w.Ctx)
+		}
+		require.ErrorContains(t, start(w.n, "report"), "TEAM:report")
+		for job, scheduler := range map[string]string{"report": "recurring", "mail:report": "mail.recurring"} {
+			require.NoError(t, start(w.nodes[0], job))
+			w.checkDenied("write schedule:"+scheduler, func() error {
+				return errOf(must(schedule.Open(w.Ctx, w.n, scheduler, schedule.Config{})).Cancel(w.Ctx, "report"))
+			})
+		}
+	})
 }

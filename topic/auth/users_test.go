@@ -320,6 +320,13 @@ var users = map[string]func(*world){
 			await("a trimmed log", func() bool { return start() > before })
 		})
 	},
+	"Runs the recurring job billing:report with s.Repeat": func(w *world) {
+		w.recurs(func(s *service.Service, run handler) { s.Repeat("billing:report", "@every 20s", run) })
+	},
+	"Runs it with all options of s.RepeatWith": func(w *world) {
+		cfg := service.RepeatConfig{Timeout: time.Minute, NoOverlap: true, LatestOnly: true}
+		w.recurs(func(s *service.Service, run handler) { s.RepeatWith("billing:report", "@every 20s", cfg, run) })
+	},
 	"Backs up": func(w *world) {
 		w.fill()
 		var since backup.Summary
@@ -337,6 +344,25 @@ var users = map[string]func(*world){
 		}
 		get(backup.Restore(w.Ctx, w.n, backup.RestoreConfig{}, &file))
 	},
+}
+
+type handler = func(context.Context, time.Time) error
+
+// recurs awaits the runs of a recurring job, of which the first fails.
+func (w *world) recurs(register func(*service.Service, handler)) {
+	var runs atomic.Int64
+	w.serve(func(s *service.Service) {
+		register(s, func(context.Context, time.Time) error {
+			if runs.Add(1) == 1 {
+				return io.EOF
+			}
+			return nil
+		})
+	})
+	w.repeatedly(func() {
+		before := runs.Load()
+		await("two runs", func() bool { return runs.Load() >= before+2 })
+	})
 }
 
 var ledger = state.Config{SnapshotBytes: 1 << 10}

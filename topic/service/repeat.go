@@ -11,8 +11,10 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/recurring"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
@@ -46,72 +48,82 @@ type RepeatConfig struct {
 // name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
 // *stele.InvalidError. Below cluster version 6, the worker fails and restarts until the version rises.
 //
+// A team of up to 40 such characters and a colon may precede the name, as in "billing:report". All names above
+// but the queue's and the item's then start with "billing.", so that the job needs no right to what other teams share.
+//
 // A run is canceled after an hour. [Service.RepeatWith] changes that, and suits most jobs better.
 func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due time.Time) error) {
-	s.repeat(&repeater{service: s, name: name, rule: rule, handle: handle})
+	s.repeat(&repeater{service: s, job: recurring.JobOf(name), rule: rule, handle: handle})
 }
 
 // RepeatWith is [Service.Repeat] with options. It also keeps the result of the last run, in the key-value
 // store "recurring-runs", for `stele recurring list`. A job whose runs have failed for five minutes is listed
 // by [stele.Node.Problems]. NoOverlap uses the lease name of the set "recurring-runs".
 func (s *Service) RepeatWith(name, rule string, cfg RepeatConfig, handle func(ctx context.Context, due time.Time) error) {
-	s.repeat(&repeater{service: s, name: name, rule: rule, handle: handle, cfg: cfg, keepsRuns: true})
+	s.repeat(&repeater{service: s, job: recurring.JobOf(name), rule: rule, handle: handle, cfg: cfg, keepsRuns: true})
 }
 
 // A repeater is one recurring job on one node.
 type repeater struct {
-	service    *Service
-	name, rule string
-	handle     func(context.Context, time.Time) error
-	cfg        RepeatConfig
-	keepsRuns  bool
+	service   *Service
+	job       recurring.Job
+	rule      string
+	handle    func(context.Context, time.Time) error
+	cfg       RepeatConfig
+	keepsRuns bool
 }
 
 func (s *Service) repeat(r *repeater) {
 	s.add(worker{subject: r.subject(), invalid: r.check(), probe: r.probe, run: r.work})
 }
 
-func (r *repeater) topic() string { return recurring.Topic(r.name) }
-
 func (r *repeater) subject() problem.Subject {
-	return problem.Subject{Worker: "recurring " + r.name, Topic: r.topic(), Queue: r.name}
+	return problem.Subject{Worker: "recurring " + r.job.String(), Topic: r.job.Topic(), Queue: r.job.Name}
 }
+
+// maxTeam keeps the name of a job's topic valid.
+const maxTeam = 40
 
 func (r *repeater) check() error {
 	switch timeout := r.cfg.Timeout; {
-	case len(r.name) > 128 || storage.ValidateName(r.name) != nil:
-		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", r.name), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -"}
+	case len(r.job.Name) > 128 || storage.ValidateName(r.job.Name) != nil:
+		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", r.job), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -, with or without TEAM: in front"}
+	case r.job.Team != "" && (len(r.job.Team) > maxTeam || storage.ValidateName(string(r.job.Team)) != nil || reserved.Is(r.job.Topic())):
+		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", r.job), Allowed: "a team of 1 to 40 of A-Z a-z 0-9 . _ - before the colon, other than _stele"}
 	case r.handle == nil:
 		return &stele.InvalidError{Field: "handle", Value: "nil", Allowed: "a function"}
 	case timeout != 0 && (timeout < time.Millisecond || timeout > 7*24*time.Hour):
 		return &stele.InvalidError{Field: "RepeatConfig.Timeout", Value: timeout.String(), Allowed: "1ms to 7 days"}
 	}
-	_, err := schedulestate.FirstOccurrence("rule of "+r.name, r.rule, clock.System().Now())
+	_, err := schedulestate.FirstOccurrence("rule of "+r.job.String(), r.rule, clock.System().Now())
 	return err
 }
 
 // declare creates the job's queue and its schedule.
 func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Scheduler, error) {
 	node := r.service.Node
-	for _, topic := range []string{recurring.Failed, r.topic()} {
+	for _, topic := range []string{r.job.Failed(), r.job.Topic()} {
 		if _, err := node.EnsureTopic(ctx, topic, stele.TopicConfig{Partitions: 1}); err != nil {
 			return nil, nil, err
 		}
 	}
-	cfg := stele.QueueConfig{DeadLetter: recurring.Failed, MaxAttempts: 20, MaxRetryDelay: time.Hour, Timeout: r.cfg.Timeout, DeleteFinished: true}
-	q, err := node.EnsureQueue(ctx, r.topic(), r.name, cfg)
+	cfg := stele.QueueConfig{DeadLetter: r.job.Failed(), MaxAttempts: 20, MaxRetryDelay: time.Hour, Timeout: r.cfg.Timeout, DeleteFinished: true}
+	q, err := node.EnsureQueue(ctx, r.job.Topic(), r.job.Name, cfg)
 	if err != nil {
 		return nil, nil, err
 	}
-	scheduler, err := schedule.Open(ctx, node, recurring.Scheduler, schedule.Config{})
+	scheduler, err := schedule.Open(ctx, node, r.job.Scheduler(), schedule.Config{})
 	if err != nil {
 		return nil, nil, err
 	}
-	return q, scheduler, scheduler.Add(ctx, schedule.Item{ID: r.name, Topic: r.topic(), Repeat: r.rule})
+	return q, scheduler, scheduler.Add(ctx, schedule.Item{ID: r.job.Name, Topic: r.job.Topic(), Repeat: r.rule})
 }
 
 func (r *repeater) probe(ctx context.Context) error {
 	q, _, err := r.declare(ctx)
+	if permit.IsDenial(err) && r.job.Team == "" {
+		return fmt.Errorf("%w; a job named TEAM:%s needs rights only to TEAM.*", err, r.job)
+	}
 	if err != nil {
 		return err
 	}
@@ -183,14 +195,14 @@ func (r *repeater) run(ctx context.Context, m stele.QueueMessage) error {
 // superseded reports whether a later job follows m. It goes by the topic and not by times, so that a wrong
 // clock cannot make a job the latest for days.
 func (r *repeater) superseded(ctx context.Context, m stele.QueueMessage) (bool, error) {
-	ranges, err := r.service.Node.Offsets(ctx, r.topic())
+	ranges, err := r.service.Node.Offsets(ctx, r.job.Topic())
 	if err != nil {
 		return false, err
 	}
 	if int(m.Partition) >= len(ranges) || ranges[m.Partition].End <= m.Offset+1 {
 		return false, nil
 	}
-	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.topic(), Partition: m.Partition}, stele.FromOffset(m.Offset))
+	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.job.Topic(), Partition: m.Partition}, stele.FromOffset(m.Offset))
 	if err != nil {
 		return false, err
 	}
@@ -217,7 +229,7 @@ const probeRead = 250 * time.Millisecond
 
 // probeTopic uses the rights that superseded needs.
 func (r *repeater) probeTopic(ctx context.Context) error {
-	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.topic()}, stele.FromEnd())
+	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.job.Topic()}, stele.FromEnd())
 	if err != nil {
 		return err
 	}

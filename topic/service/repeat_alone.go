@@ -9,7 +9,6 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/queue"
 )
@@ -26,7 +25,7 @@ func (r *repeater) workAlone(ctx context.Context, q *stele.Queue) error {
 		return err
 	}
 	for ctx.Err() == nil {
-		held, err := leases.Acquire(ctx, r.name, lease.Options{TTL: leaseTime, Value: []byte(r.service.Node.Name())})
+		held, err := leases.Acquire(ctx, r.job.Name, lease.Options{TTL: leaseTime, Value: []byte(r.service.Node.Name())})
 		if err != nil {
 			return err
 		}
@@ -98,7 +97,7 @@ func (r *repeater) reportIfHung(ctx context.Context) (returned func()) {
 }
 
 func (r *repeater) openLeases(ctx context.Context) (*lease.Set, error) {
-	return lease.Open(ctx, r.service.Node, recurring.Runs, lease.Config{})
+	return lease.Open(ctx, r.service.Node, r.job.Runs(), lease.Config{})
 }
 
 // probeLease makes a read and a write that change nothing.
@@ -107,7 +106,7 @@ func (r *repeater) probeLease(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := leases.Holder(ctx, r.name); err != nil && !errors.Is(err, lease.ErrNotHeld) {
+	if _, err := leases.Holder(ctx, r.job.Name); err != nil && !errors.Is(err, lease.ErrNotHeld) {
 		return err
 	}
 	return leases.Advance(ctx, 0)

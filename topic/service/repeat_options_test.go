@@ -74,7 +74,7 @@ func startJob(f *feature.Fixture, node int, rule string, cfg RepeatConfig, handl
 func jobQueue(f *feature.Fixture, name string) (q *stele.Queue) {
 	f.Until("the job's queue", func() bool {
 		var err error
-		q, err = f.Current().OpenQueue(f.Ctx, recurring.Topic(name), name)
+		q, err = f.Current().OpenQueue(f.Ctx, recurring.JobOf(name).Topic(), name)
 		return err == nil
 	})
 	return q

@@ -80,23 +80,23 @@ func (r *repeater) keep(run recurring.Run, failed bool, failure string) {
 	defer cancel()
 	runs, err := r.openRuns(ctx)
 	if err == nil {
-		_, err = runs.Modify(ctx, r.name, func(before kv.Entry) (kv.Op, error) {
+		_, err = runs.Modify(ctx, r.job.Name, func(before kv.Entry) (kv.Op, error) {
 			last := run
 			if failed {
 				last = run.Failed(failure, recurring.Decode(before.Value))
 			}
 			value, err := last.Encode()
-			return kv.Put(r.name, value), err
+			return kv.Put(r.job.Name, value), err
 		})
 	}
 	if err != nil {
-		r.service.log.Warn("cannot store the last run of a recurring job", zap.String("job", r.name), zap.Error(err))
+		r.service.log.Warn("cannot store the last run of a recurring job", zap.Stringer("job", r.job), zap.Error(err))
 	}
 }
 
 // openRuns is called for each use, so that a store that was deleted or restored does not stay unusable.
 func (r *repeater) openRuns(ctx context.Context) (*kv.Store, error) {
-	return kv.Open(ctx, r.service.Node, recurring.Runs, kv.Config{})
+	return kv.Open(ctx, r.service.Node, r.job.Runs(), kv.Config{})
 }
 
 func (r *repeater) lastRun(ctx context.Context) (recurring.Run, error) {
@@ -104,7 +104,7 @@ func (r *repeater) lastRun(ctx context.Context) (recurring.Run, error) {
 	if err != nil {
 		return recurring.Run{}, err
 	}
-	e, err := runs.Get(ctx, r.name)
+	e, err := runs.Get(ctx, r.job.Name)
 	if errors.Is(err, kv.ErrNotFound) {
 		return recurring.Run{}, nil
 	}
@@ -139,6 +139,6 @@ func (r *repeater) probeRuns(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = runs.Modify(ctx, r.name, func(e kv.Entry) (kv.Op, error) { return kv.Check(r.name, e.Revision), nil })
+	_, err = runs.Modify(ctx, r.job.Name, func(e kv.Entry) (kv.Op, error) { return kv.Check(r.job.Name, e.Revision), nil })
 	return err
 }

@@ -55,7 +55,7 @@ func TestRepeatRunsEachOccurrenceOnOneNode(t *testing.T) {
 		}
 		require.Equal(f, want, calls)
 
-		for name, rule := range map[string]string{"report": "at noon", "a/b": "@daily"} {
+		for name, rule := range map[string]string{"report": "at noon", "a/b": "@daily", ":b": "@daily", "a:": "@daily", "a b:c": "@daily", "a:b:c": "@daily", "_stele:b": "@daily"} {
 			_, err := Start(f.Ctx, f.Current(), Config{}, func(_ context.Context, s *Service) error {
 				s.Repeat(name, rule, func(context.Context, time.Time) error { return nil })
 				return nil

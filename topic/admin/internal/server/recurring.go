@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/recurring"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/kv"
@@ -29,7 +31,7 @@ const (
 func recurringOps() []declaration {
 	return []declaration{
 		unary("listRecurring", "GET /recurring", Read, (*Server).listRecurring, "list a service's recurring jobs, with their last and next runs").
-			command("recurring list", func(w io.Writer, _ none, all []api.RecurringJob) {
+			command("recurring list", func(w io.Writer, _ listRecurringIn, all []api.RecurringJob) {
 				table(w, "NAME RULE STATE PENDING NEXT LAST-DUE LAST-RUN TOOK RESULT", all, recurringRow)
 			}).needsOnly(toReadRecurring),
 		unary("runRecurring", "POST /recurring/{name}/run", Change, (*Server).runRecurring,
@@ -40,15 +42,33 @@ func recurringOps() []declaration {
 	}
 }
 
-func toReadRecurring(*Server, request) []auth.Access {
-	return []auth.Access{
-		{Operation: auth.Read, StoreKind: "schedule", Store: recurring.Scheduler},
-		{Operation: auth.Read, StoreKind: "kv", Store: recurring.Runs},
+type listRecurringIn struct {
+	Team string `param:"team" help:"<name> of the only team to list (default all jobs)"`
+}
+
+// recurringTeams returns the team with a name. Without one, it returns all that have a scheduler, and the empty one.
+func (s *Server) recurringTeams(only string) []recurring.Team {
+	teams := []recurring.Team{recurring.Team(only)}
+	for _, t := range s.node.Topics() {
+		kind, store, _ := reserved.Split(t.Name)
+		if team, ok := recurring.TeamOf(store); ok && only == "" && kind == "schedule" && !slices.Contains(teams, team) {
+			teams = append(teams, team)
+		}
 	}
+	return teams
+}
+
+func toReadRecurring(s *Server, r request) (all []auth.Access) {
+	for _, team := range s.recurringTeams(r.Get("team")) {
+		all = append(all,
+			auth.Access{Operation: permit.View, StoreKind: "schedule", Store: team.Scheduler()},
+			auth.Access{Operation: permit.View, StoreKind: "kv", Store: team.Runs()})
+	}
+	return all
 }
 
 func toRunRecurring(_ *Server, r request) []auth.Access {
-	return []auth.Access{{Operation: auth.Write, Topic: recurring.Topic(r.Get("name"))}}
+	return []auth.Access{{Operation: auth.Write, Topic: recurring.JobOf(r.Get("name")).Topic()}}
 }
 
 func recurringRow(j api.RecurringJob) []any {
@@ -59,11 +79,11 @@ func recurringRow(j api.RecurringJob) []any {
 	return append(row, when(j.LastRun.Started), j.LastRun.Took, cmp.Or(j.LastRun.Error, j.Error, "ok"))
 }
 
-func (s *Server) listRecurring(ctx context.Context, _ none) ([]api.RecurringJob, error) {
-	all := []api.RecurringJob{}
-	scheduler, err := openStore(ctx, s, "schedule", storeRef{recurring.Scheduler}, schedule.Open)
+// jobsOf returns the jobs of a team as its scheduler knows them.
+func (s *Server) jobsOf(ctx context.Context, team recurring.Team) (all []api.RecurringJob, _ error) {
+	scheduler, err := openStore(ctx, s, "schedule", storeRef{team.Scheduler()}, schedule.Open)
 	if errors.Is(err, stele.ErrTopicNotFound) {
-		return all, nil
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
@@ -75,9 +95,21 @@ func (s *Server) listRecurring(ctx context.Context, _ none) ([]api.RecurringJob,
 		if it.Repeat == "" { // the recurring ones come first
 			break
 		}
-		if it.Topic == recurring.Topic(it.ID) {
-			all = append(all, api.RecurringJob{Name: it.ID, Rule: it.Repeat, Next: it.At, LastDue: it.Last, State: "unknown"})
+		if job := (recurring.Job{Team: team, Name: it.ID}); it.Topic == job.Topic() {
+			all = append(all, api.RecurringJob{Name: job.String(), Rule: it.Repeat, Next: it.At, LastDue: it.Last, State: "unknown"})
 		}
+	}
+	return all, nil
+}
+
+func (s *Server) listRecurring(ctx context.Context, in listRecurringIn) ([]api.RecurringJob, error) {
+	all := []api.RecurringJob{}
+	for _, team := range s.recurringTeams(in.Team) {
+		jobs, err := s.jobsOf(ctx, team)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, jobs...)
 	}
 	slices.SortFunc(all, func(a, b api.RecurringJob) int { return cmp.Compare(a.Name, b.Name) })
 	var calls errgroup.Group
@@ -106,10 +138,11 @@ func (s *Server) addJobState(ctx context.Context, j *api.RecurringJob) error {
 func (s *Server) addLastRun(ctx context.Context, j *api.RecurringJob) error {
 	ctx, cancel := context.WithTimeout(ctx, jobStateTime)
 	defer cancel()
-	runs, err := openStore(ctx, s, "kv", storeRef{recurring.Runs}, kv.Open)
+	job := recurring.JobOf(j.Name)
+	runs, err := openStore(ctx, s, "kv", storeRef{job.Runs()}, kv.Open)
 	var e kv.Entry
 	if err == nil {
-		e, err = runs.Get(ctx, j.Name)
+		e, err = runs.Get(ctx, job.Name)
 	}
 	if errors.Is(err, stele.ErrTopicNotFound) || errors.Is(err, kv.ErrNotFound) {
 		return nil
@@ -123,7 +156,8 @@ func (s *Server) addLastRun(ctx context.Context, j *api.RecurringJob) error {
 }
 
 func (s *Server) recurringStatus(ctx context.Context, name string) (stele.QueueStatus, error) {
-	q, err := s.node.OpenQueue(ctx, recurring.Topic(name), name)
+	job := recurring.JobOf(name)
+	q, err := s.node.OpenQueue(ctx, job.Topic(), job.Name)
 	if err != nil {
 		return stele.QueueStatus{}, err
 	}
@@ -163,6 +197,6 @@ func (s *Server) runRecurring(ctx context.Context, in runRecurringIn) (api.Reque
 		return api.RequestedRun{}, err
 	}
 	due := time.Now().UTC().Truncate(time.Millisecond)
-	_, err = producer.Produce(ctx, recurring.Topic(in.Name), stele.Record{Timestamp: due})
+	_, err = producer.Produce(ctx, recurring.JobOf(in.Name).Topic(), stele.Record{Timestamp: due})
 	return api.RequestedRun{Due: due}, err
 }
