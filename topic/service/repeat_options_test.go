@@ -81,7 +81,7 @@ func jobQueue(f *feature.Fixture, name string) (q *stele.Queue) {
 }
 
 func lastRunOf(f *feature.Fixture, s *Service, name string) recurring.Run {
-	run, err := (&repeater{service: s, name: name}).lastRun(f.Ctx)
+	run, err := (&repeater{service: s, job: recurring.JobOf(name)}).lastRun(f.Ctx)
 	require.NoError(f, err)
 	return run
 }

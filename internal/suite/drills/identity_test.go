@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
@@ -56,7 +57,7 @@ var identityDrills = []drill{{
 
 // corruptMetadata adds the record of a deleted topic to the metadata of a closed node.
 func corruptMetadata(t *testing.T, disk *simfs.FS) {
-	db, err := pebble.Open(testcluster.Dir+"/meta/db", &pebble.Options{FS: disk, FormatMajorVersion: pebble.FormatNewest})
+	db, err := pebble.Open(testcluster.Dir+"/meta/db", &pebble.Options{FS: disk, FormatMajorVersion: pebble.FormatNewest, Logger: zap.NewNop().Sugar()})
 	require.NoError(t, err)
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte("S"), UpperBound: []byte("T")})
 	require.NoError(t, err)
