@@ -64,7 +64,7 @@ func (s schemas) operation(o *Op) object {
 	for _, p := range o.Params {
 		param := object{"name": p.Name, "in": "query", "description": strings.ReplaceAll(p.Help, "`", ""), "schema": object{"type": p.Kind()}}
 		if p.Kind() == "integer" {
-			param["schema"] = object{"type": "integer", "minimum": 0, "maximum": p.Max}
+			param["schema"] = object{"type": "integer", "format": "int64", "minimum": 0, "maximum": p.Max}
 		}
 		if p.InPath {
 			param["in"] = "path"
@@ -87,10 +87,10 @@ func (s schemas) operation(o *Op) object {
 	if isProbe(o.Path()) {
 		op["security"] = []object{}
 	}
-	if o.Body != nil {
-		op["requestBody"] = object{"content": content("", s.of(o.Body))}
-	} else if o.Consumes != "" {
+	if o.Consumes != "" {
 		op["requestBody"] = object{"content": content(o.Consumes, object{})}
+	} else if o.Body != nil {
+		op["requestBody"] = object{"content": content("", s.of(o.Body))}
 	}
 	return op
 }
@@ -122,7 +122,7 @@ func (s schemas) of(t reflect.Type) object {
 	case k == reflect.Slice:
 		return object{"type": "array", "items": s.of(t.Elem())}
 	case k != reflect.Struct:
-		return object{"type": "integer"}
+		return object{"type": "integer", "format": "int64"} // generators take a plain one for 32 bits with a sign
 	}
 	name := t.Name()
 	if generic, argument, ok := strings.Cut(name, "["); ok {
