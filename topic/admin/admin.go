@@ -9,7 +9,7 @@
 // the prefix leads to the console. See docs/admin.md and docs/openapi.json.
 //
 // The handler owns neither the node nor a listener, and has no goroutines between requests, except
-// for producers that it opens on first use.
+// for producers that it opens on first use, and for a restore that is sent in pieces.
 package admin
 
 import (

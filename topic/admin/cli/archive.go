@@ -237,18 +237,19 @@ func runRestoreArchive(ctx context.Context, args []string, con console) error {
 		if err != nil {
 			return err
 		}
-		chain, err := archive.NewReader(ctx, store, p)
-		if err != nil {
-			return err
-		}
-		// The request may outlast its response, so it must not read the chain itself.
-		body, pipe := io.Pipe()
-		defer body.Close()
-		go func() {
-			defer chain.Close()
-			_, err := io.Copy(pipe, chain)
-			pipe.CloseWithError(err)
-		}()
-		return f.sendArchives(ctx, c, options(), body, 0, p.Time)
+		return f.sendArchives(ctx, c, options(), func() (io.ReadCloser, error) {
+			chain, err := archive.NewReader(ctx, store, p)
+			if err != nil {
+				return nil, err
+			}
+			// The request may outlast its response, so it must not read the chain itself.
+			body, pipe := io.Pipe()
+			go func() {
+				defer chain.Close()
+				_, err := io.Copy(pipe, chain)
+				pipe.CloseWithError(err)
+			}()
+			return body, nil
+		}, 0, p.Time)
 	})
 }

@@ -116,21 +116,44 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	if err != nil {
 		return err
 	}
-	return f.sendArchives(ctx, c, query(), files.reader(), s.Bytes, s.Time)
+	open := func() (io.ReadCloser, error) { return io.NopCloser(files.reader()), nil }
+	return f.sendArchives(ctx, c, query(), open, s.Bytes, s.Time)
 }
 
-// sendArchives has a node restore the backups in r, which were taken at a time. size is 0 if it is unknown.
-func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Values, r io.Reader, size int64, taken time.Time) error {
-	m := startMeter(f.io.err, "sent", r, size)
-	response, err := post(ctx, c, "/restore", query, m)
-	m.stop()
+// sendArchives has a node restore the backups that open gives, which were taken at a time. size is
+// 0 if it is unknown. If a proxy refuses so large a body, it opens them again and sends pieces.
+func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Values, open func() (io.ReadCloser, error), size int64, taken time.Time) error {
+	metered := func(send func(io.Reader) error) error {
+		r, err := open()
+		if err != nil {
+			return err
+		}
+		defer r.Close()
+		m := startMeter(f.io.err, "sent", r, size)
+		defer m.stop()
+		return send(m)
+	}
+	var restored api.RestoredBackup
+	err := metered(func(r io.Reader) error {
+		response, err := post(ctx, c, "/restore", query, r)
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		if err := json.NewDecoder(response.Body).Decode(&restored); err != nil {
+			return fmt.Errorf("read the response: %w", err)
+		}
+		return nil
+	})
+	if refusal := err; client.TooLarge(refusal) {
+		fmt.Fprintln(f.io.err, "a proxy limits the size of a request: sending pieces")
+		err = metered(func(r io.Reader) (err error) {
+			restored, err = upload(ctx, c, query, r, refusal)
+			return err
+		})
+	}
 	if err != nil {
 		return err
-	}
-	defer response.Body.Close()
-	var restored api.RestoredBackup
-	if err := json.NewDecoder(response.Body).Decode(&restored); err != nil {
-		return fmt.Errorf("read the response: %w", err)
 	}
 	return f.show(restored, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), taken.Format(time.RFC3339), strings.Join(restored.Topics, " "))
 }

@@ -20,10 +20,13 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-// fake is a node that does as it is told, and counts what it is asked.
+// fake is a node that responds to probes, and otherwise does as it is told and counts what it is asked.
 func fake(t *testing.T, handle http.HandlerFunc) (addr string, asked *atomic.Int64) {
 	asked = new(atomic.Int64)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/ready" {
+			return
+		}
 		_, _ = io.Copy(io.Discard, r.Body)
 		asked.Add(1)
 		handle(w, r)
@@ -82,7 +85,10 @@ func TestProduceOutcomes(t *testing.T) {
 // A node that stops resets the connections that it has not begun to serve. It has read no body,
 // so the change is not in doubt.
 func TestUnreadBodyGoesToTheNextNode(t *testing.T) {
-	stopping := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	stopping := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/ready" {
+			return
+		}
 		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
 			_ = conn.(*net.TCPConn).SetLinger(0)
 			_ = conn.Close()

@@ -34,7 +34,7 @@ and says which they are, unless -at-least-once is given.
 // A request carries as many lines as are there, up to these.
 const (
 	batchLines = 5000
-	batchBytes = 1 << 20
+	batchBytes = client.SafeBody
 )
 
 const readBuffer = 256 << 10
@@ -47,6 +47,7 @@ type producing struct {
 	separator   string
 	atLeastOnce bool
 	acks        stele.Acks
+	maxBytes    int // of a request with several lines; lowered when a proxy refuses one
 
 	lines   int64 // read
 	acked   int64
@@ -62,7 +63,7 @@ type line struct {
 
 func runProduce(ctx context.Context, args []string, io console) error {
 	f := newFlags("produce", produceAbout, io)
-	var p producing
+	p := producing{maxBytes: batchBytes}
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
 	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
@@ -104,10 +105,8 @@ func (p *producing) run(ctx context.Context, in io.Reader) error {
 	r := bufio.NewReaderSize(in, readBuffer)
 	for {
 		batch, err := p.readBatch(r)
-		if len(batch) > 0 {
-			if err := p.sendAll(ctx, batch); err != nil {
-				return err
-			}
+		if err := p.sendInParts(ctx, batch); err != nil {
+			return err
 		}
 		switch {
 		case err == io.EOF:
@@ -185,6 +184,26 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 			return nil, errors.New("it is too long")
 		}
 	}
+}
+
+// sendInParts sends lines in requests that a proxy allows.
+func (p *producing) sendInParts(ctx context.Context, batch []line) error {
+	for len(batch) > 0 {
+		n, size := 1, len(batch[0].text)+1
+		for ; n < len(batch) && size+len(batch[n].text)+1 <= p.maxBytes; n++ {
+			size += len(batch[n].text) + 1
+		}
+		before := p.acked + p.repeats
+		switch err := p.sendAll(ctx, batch[:n]); {
+		case err == nil:
+			batch = batch[n:]
+		case client.TooLarge(err) && n > 1 && p.acked+p.repeats == before:
+			p.maxBytes = size / 2
+		default:
+			return err
+		}
+	}
+	return nil
 }
 
 // sendAll sends lines until each is acknowledged. It gives up when for the

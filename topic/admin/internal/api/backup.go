@@ -7,3 +7,11 @@ const BackupError = "Backup-Error"
 type RestoredBackup struct {
 	Topics []string `json:"topics"`
 }
+
+// An Upload is a restore whose files are sent in pieces.
+type Upload struct {
+	ID       string   `json:"id"`
+	Received int64    `json:"received"` // bytes
+	Done     bool     `json:"done,omitempty"`
+	Topics   []string `json:"topics,omitempty"` // that were restored
+}

@@ -29,6 +29,9 @@ type Client struct {
 	http    *http.Client
 	at      int // the address that is tried first
 	creds   Credentials
+
+	probed   string // the address that last responded to a probe
+	probedAt time.Time
 }
 
 // Credentials secure a client's requests.
@@ -82,7 +85,7 @@ func (c *Client) Fork() *Client {
 }
 
 // GoOn makes the next address the first.
-func (c *Client) GoOn() { c.at = (c.at + 1) % len(c.Addrs) }
+func (c *Client) GoOn() { c.at, c.probed = (c.at+1)%len(c.Addrs), "" }
 
 // ReadPatience is how long one of several nodes may take to answer a request
 // that only reads, before the next one is asked.
@@ -91,14 +94,17 @@ const ReadPatience = 3 * time.Second
 // AnyNode calls f for one address after the other until the outcome of its error
 // is not retry, in rounds, until the timeout or ctx ends. Then it returns the last
 // error that a node answered; if none did, the last one that is not about time. each
-// bounds one attempt; 0: the timeout does.
+// bounds one attempt. It is 0 for a change, which only the timeout bounds. A node must respond to
+// a probe before it gets a change, or any request if there are others to ask.
 func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx context.Context, addr string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
+	deadline, _ := ctx.Deadline()
+	patience := min(ReadPatience, time.Until(deadline)/time.Duration(len(c.Addrs)))
 	var last error
 	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
 		for range c.Addrs {
-			err := c.attempt(ctx, each, f)
+			err := c.attempt(ctx, patience, each, f)
 			if err == nil || RemoteOutcome(err) == stele.OutcomeRefused {
 				return err
 			}
@@ -109,14 +115,23 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 			if last == nil || HasAnswered(err) || ctx.Err() == nil && !HasAnswered(last) {
 				last = err
 			}
+			if ctx.Err() != nil {
+				break // or the next call would begin with the same node
+			}
 		}
+		c.http.CloseIdleConnections() // a load balancer may pick another node for a new one
 		if clock.Sleep(ctx, clock.System(), pause, nil) != nil {
 			return fmt.Errorf("tried until the timeout: %w", last)
 		}
 	}
 }
 
-func (c *Client) attempt(ctx context.Context, each time.Duration, f func(ctx context.Context, addr string) error) error {
+func (c *Client) attempt(ctx context.Context, patience, each time.Duration, f func(ctx context.Context, addr string) error) error {
+	if each == 0 || len(c.Addrs) > 1 {
+		if err := c.probe(ctx, c.Addrs[c.at], patience); err != nil {
+			return err
+		}
+	}
 	if each > 0 && len(c.Addrs) > 1 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, each)
@@ -164,15 +179,20 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 		req.Header.Set("Authorization", "Bearer "+c.creds.Token)
 	}
 	req.Header.Set("Prefer", api.PreferEffect)
-	body, held := content.(*heldBody)
-	if held {
+	if body, held := content.(*heldBody); held {
 		req.ContentLength = body.rest.Size()
 		req.Header.Set("Expect", "100-continue")
 	}
 	answer, err := c.http.Do(req)
+	for range gatewayRepeats {
+		if err == nil && method == http.MethodGet && answer.StatusCode == http.StatusBadGateway {
+			answer.Body.Close()
+			answer, err = c.http.Do(req)
+		}
+	}
 	if err != nil {
 		outcome := stele.OutcomeUnknown
-		if !reached || method == http.MethodGet || held && body.withdraw() {
+		if !reached || isHarmless(method, content) {
 			outcome = stele.OutcomeRetry
 		}
 		if errors.As(err, new(*tls.CertificateVerificationError)) && len(c.Addrs) == 1 {
@@ -181,6 +201,13 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 		return nil, &RemoteError{outcome, describeError(ctx, addr, err), false, ""}
 	}
 	return answer, nil
+}
+
+// isHarmless reports whether a request that has failed cannot have changed anything. It ends the
+// sending of a held body.
+func isHarmless(method string, content io.Reader) bool {
+	body, held := content.(*heldBody)
+	return method == http.MethodGet || held && body.withdraw()
 }
 
 // Stream is Do for a body that is read as it is sent.
@@ -198,11 +225,8 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	if c.creds.TLS == nil && bytes.HasPrefix(text, []byte("Client sent an HTTP request to an HTTPS server")) { // from net/http
 		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https", true, ""}
 	}
-	if code := answer.StatusCode; told.Error == "" && (code < 400 || code == http.StatusNotFound || code == http.StatusMethodNotAllowed) {
-		return nil, &RemoteError{stele.OutcomeRefused, fmt.Sprintf("%s answered %s: %s", addr, answer.Status, notAnAPI), true, ""}
-	}
 	if err != nil || told.Error == "" {
-		return nil, &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text), true, ""}
+		return nil, foreignError(addr, answer, text, isHarmless(method, content))
 	}
 	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // an answer; whoever wants another one asks again later
 		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true, told.Code}
@@ -238,10 +262,11 @@ func ParseOutcome(s string) stele.Outcome {
 	return stele.OutcomeUnknown
 }
 
-// CallJSON asks any node, and reads its answer into v, if that is not nil.
+// CallJSON asks any node, and reads its answer into v, if that is not nil. A body of type []byte
+// is sent as it is, and another as JSON.
 func (c *Client) CallJSON(ctx context.Context, method, path string, query url.Values, body, v any) error {
-	var content []byte
-	if body != nil {
+	content, raw := body.([]byte)
+	if body != nil && !raw {
 		var err error
 		if content, err = json.Marshal(body); err != nil {
 			return err
@@ -269,7 +294,11 @@ func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query 
 	case v == nil: // a host's catch-all page is not a success
 		v = new(json.RawMessage)
 	}
-	if err := json.NewDecoder(io.LimitReader(answer.Body, 64<<20)).Decode(v); err != nil {
+	text, err := io.ReadAll(io.LimitReader(answer.Body, 64<<20))
+	if err != nil && method == http.MethodGet {
+		return &RemoteError{stele.OutcomeRetry, describeError(ctx, addr, err), false, ""}
+	}
+	if err := json.NewDecoder(bytes.NewReader(text)).Decode(v); err != nil { // a whole value stands, whatever followed
 		return &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("the answer of %s: %v; %s", addr, err, notAnAPI), true, ""}
 	}
 	return nil

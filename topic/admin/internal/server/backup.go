@@ -21,7 +21,7 @@ func backupOps() []declaration {
 			needs(auth.Read, toReadBackedUp).form(overviewPage),
 		yields[api.RestoredBackup](streaming("restore", "POST /restore", Change, "", (*Server).restore,
 			"create the topics of the backup files in the body")).consumes(backupType),
-	}, archiveOps()...)
+	}, append(uploadOps(), archiveOps()...)...)
 }
 
 // maxCursor bounds the body of a backup request, in bytes.
@@ -101,7 +101,7 @@ type restoreIn struct {
 	NoAttachments bool   `param:"no-attachments" help:"restore parents and children as separate topics"`
 }
 
-func (s *Server) restore(_ context.Context, w http.ResponseWriter, r *http.Request, in restoreIn) error {
+func (in restoreIn) config() (backup.RestoreConfig, error) {
 	cfg := backup.RestoreConfig{
 		Topics: in.Topics, Rename: map[string]string{}, Replicas: in.Replicas,
 		NoRetention: in.NoRetention, NoGroups: in.NoGroups, NoQueues: in.NoQueues, NoAttachments: in.NoAttachments,
@@ -109,9 +109,17 @@ func (s *Server) restore(_ context.Context, w http.ResponseWriter, r *http.Reque
 	for _, pair := range in.Rename {
 		from, to, ok := strings.Cut(pair, "=")
 		if _, repeated := cfg.Rename[from]; !ok || repeated {
-			return badRequest("rename=%q: want OLD=NEW, once for each topic", pair)
+			return cfg, badRequest("rename=%q: want OLD=NEW, once for each topic", pair)
 		}
 		cfg.Rename[from] = to
+	}
+	return cfg, nil
+}
+
+func (s *Server) restore(_ context.Context, w http.ResponseWriter, r *http.Request, in restoreIn) error {
+	cfg, err := in.config()
+	if err != nil {
+		return err
 	}
 	ctx, cancel := s.untilStop(r)
 	defer cancel()

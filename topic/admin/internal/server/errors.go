@@ -99,6 +99,7 @@ var errorClasses = []errorClass{
 	{"archive_invalid", 0, is(backup.ErrCorrupt, backup.ErrChain)},
 	{"cluster_version", 0, as[*stele.ClusterVersionError]},
 	{"disk_full", 0, as[*stele.DiskFullError]},
+	{"upload_not_found", 0, is(errNoUpload)},
 	{"stopping", 0, is(errStopping)},
 	{"timeout", 0, is(context.DeadlineExceeded)},
 	{"invalid_request", 0, func(err error) bool { return as[*stele.InvalidError](err) || withStatus(400)(err) }},

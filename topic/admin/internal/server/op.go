@@ -97,7 +97,7 @@ func (o *Op) Method() string { return strings.Fields(o.Route)[0] }
 func (o *Op) Path() string   { return strings.Fields(o.Route)[1] }
 
 // newOp declares an operation whose input is the struct In. See Param for its fields. A field
-// named Body is read from the request's JSON.
+// named Body is read from the request's JSON, or, if it is a []byte, is the request's body.
 func newOp[In any](name, route string, access Access, text string) *Op {
 	o := &Op{Name: name, Route: route, Access: access, Status: http.StatusOK, in: reflect.TypeFor[In]()}
 	o.Summary, o.About, _ = strings.Cut(text, "\n")
@@ -189,6 +189,7 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 		}
 	}
 	if o.stream != nil {
+		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds records back until its buffer is full
 		return s.Stream(w, r, o, values)
 	}
 	result, effect, err := s.CallWithEffect(w, r, o, values)
@@ -266,7 +267,7 @@ func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values u
 	var body any
 	if o.Body != nil {
 		body = reflect.ValueOf(in).Elem().FieldByName("Body").Addr().Interface()
-		if err := readJSON(w, r, body); err != nil {
+		if err := readBody(w, r, body); err != nil {
 			return err
 		}
 	}

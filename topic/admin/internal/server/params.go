@@ -164,6 +164,18 @@ func (l *list) UnmarshalText(text []byte) error {
 	return nil
 }
 
+// maxRawBody bounds a Body of type []byte.
+const maxRawBody = 1 << 20
+
+// readBody reads the Body of an operation's input.
+func readBody(w http.ResponseWriter, r *http.Request, body any) (err error) {
+	if raw, ok := body.(*[]byte); ok {
+		*raw, err = readAll(w, r, maxRawBody)
+		return err
+	}
+	return readJSON(w, r, body)
+}
+
 // readJSON reads a small body strictly; none at all is the zero value.
 func readJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	body, err := readAll(w, r, 64<<10)

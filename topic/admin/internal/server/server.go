@@ -43,6 +43,7 @@ type Server struct {
 	endLife  context.CancelFunc
 	bodies   budget
 	desk     desk
+	uploads  uploads
 	producer struct {
 		sync.Mutex
 		byAcks [stele.AcksNone + 1]*stele.Producer // nil before the first record
@@ -55,6 +56,7 @@ func New(node *stele.Node, config Config) *Server {
 	s := &Server{node: node, config: config, gate: parts.Gate, cluster: parts.Status().Cluster, log: cmp.Or(config.Logger, parts.Logger.Named("admin"))}
 	s.token.Store(&config.Token)
 	s.bodies.left = maxBodies
+	s.uploads.byID = map[string]*upload{}
 	s.life, s.endLife = context.WithCancel(context.Background())
 	s.mux = http.NewServeMux()
 	s.handler = s.guard(s.mux)
