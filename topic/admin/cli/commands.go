@@ -40,7 +40,8 @@ type console struct {
 	out, err          io.Writer
 	name, http, token string
 	insecure          bool
-	json              *bool // set by -json
+	json              *bool       // set by -json
+	words             *vocabulary // set while completion asks for help
 }
 
 // named puts the program's name into a help text or message.
@@ -54,7 +55,7 @@ type command struct {
 
 func commands() []command {
 	all := append(generated(""), []command{
-		family("kv", "read and delete keys"), family("lease", "show and break leases"), family("schedule", "manage scheduled and recurring records"),
+		family("lease", "show and break leases"), family("schedule", "manage scheduled and recurring records"),
 		family("recurring", "show and run a service's recurring jobs"),
 		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
 		{"join", "-name NAME -join ADDR,...", "run a node that joins a running cluster", runJoin},
@@ -84,6 +85,9 @@ func commands() []command {
 		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},
 		{"inspect", "DIR...", "read the directories of stopped nodes, verify and compare them", runInspect},
 		{"quarantine", "list|show|restore|reclaim|adopt ...", "what nodes have set aside: list, look, restore, give up", runQuarantine},
+		{"kv", "list|get|put|delete ...", "read, write and delete keys", runKV},
+		{"version", "", "show with which Stele this program was built", runVersion},
+		{"completion", "bash|zsh|fish", "print a script that completes commands and flags", runCompletion},
 		{"recover", "-dirs DIR,... [-yes] | STEP ...", "make a cluster again whose majority is lost", runRecover},
 	}...)
 	slices.SortFunc(all, func(a, b command) int { return cmp.Compare(a.name, b.name) })
@@ -97,6 +101,7 @@ func runStep(ctx context.Context, args []string, f *flags, want string, steps []
 			return step.run(ctx, args[1:], f.io)
 		}
 	}
+	f.io.words.addSteps(namesOf(steps)...)
 	if err := f.parse(args, true); err != nil {
 		return err
 	}
@@ -120,6 +125,9 @@ func run(ctx context.Context, args []string, io console) int {
 			return cmdline.ExitUsage
 		}
 		return cmdline.ExitOK
+	}
+	if args[0] == "-version" || args[0] == "--version" {
+		args = append([]string{"version"}, args[1:]...)
 	}
 	all := commands()
 	i := slices.IndexFunc(all, func(c command) bool { return c.name == args[0] })

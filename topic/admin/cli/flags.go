@@ -49,6 +49,7 @@ func (f *flags) given(name string) bool { return cmdline.Given(f.FlagSet, name) 
 // parse refuses what is left behind the flags, unless positional says that it is
 // wanted.
 func (f *flags) parse(args []string, positional bool) error {
+	f.io.words.addFlags(f.FlagSet)
 	usage := f.Usage
 	f.Usage = func() {} // a wrong flag gets one line, not a page
 	err := f.Parse(args)

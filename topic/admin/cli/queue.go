@@ -50,6 +50,7 @@ func runQueue(ctx context.Context, args []string, io console) error {
 	if i := slices.Index(namesOf(steps), action); i >= 0 {
 		return steps[i].run(ctx, args, io)
 	}
+	io.words.addSteps(append(namesOf(steps), "list", "receive", "ack", "nack", "extend", "reject")...)
 	f := newFlags("queue", queueAbout+"\nThese explain their own flags with -h:\n\n"+synopsis("queue", steps), io)
 	topic, name := f.String("topic", "", "`name` of the topic"), f.String("name", "", "`name` of the queue")
 	query := url.Values{}

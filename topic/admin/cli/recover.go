@@ -75,6 +75,7 @@ func runRecover(ctx context.Context, args []string, io console) error {
 			{name: "survey", run: runSurvey}, {name: "plan", run: runPlan},
 			{name: "apply", run: runApply}, {name: "end-hold", run: runEndHold}, {name: "salvage", run: runSalvage},
 		} {
+			io.words.addSteps(step.name)
 			if step.name != args[0] {
 				continue
 			}

@@ -16,6 +16,11 @@ type Entry struct {
 	Expires  time.Time `json:"expires,omitzero"`
 }
 
+// PutKey is the result of setting a key.
+type PutKey struct {
+	Revision uint64 `json:"revision"`
+}
+
 // DeletedKeys counts the keys that had a prefix.
 type DeletedKeys struct {
 	Deleted int `json:"deleted"`

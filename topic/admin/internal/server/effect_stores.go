@@ -51,10 +51,7 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 		e.Note("they are too many or too large to show, so only a backup can bring them back")
 		return e, nil
 	}
-	e.Private = true
-	for _, entry := range old {
-		e.Was(api.Printable(entry.Key), api.Printable(string(entry.Value)))
-	}
+	oldEntries(&e, in.Store, old)
 	return e, nil
 }
 

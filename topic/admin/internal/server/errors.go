@@ -82,6 +82,7 @@ var errorClasses = []errorClass{
 	{"restore_incomplete", 409, as[*stele.RestoreError]},
 	{"topic_soft_deleted", 409, as[*stele.TopicRetiredError]},
 	{"offset_conflict", 409, as[*stele.ConflictError]},
+	{"revision_conflict", 409, is(kv.ErrConflict)},
 	{"group_not_found", 404, is(stele.ErrGroupNotFound)},
 	{"queue_not_found", 404, is(stele.ErrQueueNotFound)},
 	{"not_attached", 404, is(stele.ErrNotAttached)},

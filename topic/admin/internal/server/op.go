@@ -77,7 +77,7 @@ const (
 
 // Operations returns all declarations, and the dry runs of those with an effect.
 func Operations() (all []*Op) {
-	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), progressOps(), queueOps(), jobOps(), storeOps(),
+	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), progressOps(), queueOps(), jobOps(), storeOps(), keyOps(),
 		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps()) {
 		o := d.op()
 		all = append(all, o)
