@@ -192,6 +192,8 @@ func TestOverviewNeedsNoQuorum(t *testing.T) {
 		require.Equal(h, 1, strings.Count(overview, "<code>partitions_offline</code>"), "the effects do not bury their cause")
 		require.Contains(h, overview, "4 more like it")
 		require.Contains(h, overview, "Groups whose coordinator has no reachable leader are not shown")
+		require.Contains(h, h.page("topic?topic=t"), h.Node(1).Name()+"</span>", "the nodes to start")
+		require.Len(h, get[[]api.Placement](h, "GET /topics/+coord/partitions?local=true"), 16)
 	})
 }
 

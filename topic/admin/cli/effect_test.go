@@ -250,6 +250,7 @@ func TestEveryDestructiveCommandHasADryRun(t *testing.T) {
 		"setRetention":       {"retain -topic t -keep-bytes 1GB", "removes the limit that is not given"},
 		"resizeTopic":        {"resize -topic t -partitions 9", "gives t 9 partitions"},
 		"decommission":       {"decommission -name a", "in the way"},
+		"putKey":             {"kv put -store s -key k -value v", "dry run: "},
 		"forgetReplica":      {"forget -replica 9", "removes nothing"},
 		"endHold":            {"recover end-hold -epoch 1", "releases nothing"},
 		"reclaimQuarantined": {"quarantine reclaim -entry x", "dry run: "},

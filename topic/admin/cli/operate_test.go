@@ -125,7 +125,7 @@ func TestOperateAService(t *testing.T) {
 	expect("schedule cancel -store s -id r", `0 canceled "r"$`)
 	expect("schedule cancel -store s -id r -json", `1 .*"entry_not_found"}$`)
 	expect("schedule get -store s -id i -json", `0 {"id":"i","topic":"t",.*"value":"later"`)
-	expect("kv", "2 stele kv: want list, get or delete")
+	expect("kv", "2 stele kv: want list, get, put or delete")
 
 	topic, err := node.DescribeTopic(f.Ctx, "t")
 	require.NoError(t, err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,13 +27,15 @@ func TestStatusShowsWhyAProgramIsNotReady(t *testing.T) {
 		{http.StatusOK, `{"code":"ready"}`, "ready"},
 		{http.StatusServiceUnavailable, "a proxy's page", "ready"},
 	} {
-		node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {
+		web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/ready" {
 				http.Error(w, c.body, c.status)
 			} else {
 				fmt.Fprint(w, `{"name":"a","id":1,"code":"ready"}`)
 			}
-		})
+		}))
+		t.Cleanup(web.Close)
+		node := web.Listener.Addr().String()
 		require.Contains(t, mustRun(t, "", "status", "-http", node), node+"  "+c.want+"\n")
 	}
 }

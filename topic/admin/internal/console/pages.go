@@ -68,9 +68,10 @@ func (p *page) IsSilent(name string) bool { return slices.Contains(p.Silent(), n
 
 func (p *page) topic() {
 	p.template, p.Title = "topic", p.Query.Get("topic")
-	for _, name := range []string{"topicSettings", "listPartitions", "offsets", "listQueues"} {
+	for _, name := range []string{"topicSettings", "offsets", "listQueues"} {
 		p.load(name, p.from("topic")...)
 	}
+	p.load("listPartitions", append(p.from("topic"), "local", "true")...)
 	p.load("browse", append(p.from("topic", "partition", "from", "key", "newest"), p.paging()...)...)
 }
 

@@ -17,6 +17,7 @@ func TestStatusPageIsServed(t *testing.T) {
 
 func TestOnlyTheStatusPageAcceptsAPassword(t *testing.T) {
 	s := &Server{config: Config{Token: "token"}, log: zap.NewNop()}
+	s.token.Store(&s.config.Token)
 	guarded := s.guard(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	for _, c := range []struct {
 		path, password, challenge string

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/stelelog/stele"
@@ -46,8 +47,23 @@ func (s *Server) configureTopic(ctx context.Context, in configureTopicIn) (api.T
 	return settingsOf(s.node.UpdateTopic(ctx, in.Topic, func(c *stele.TopicConfig) { *c = withSettings(*c, in.topicSettings) }))
 }
 
-func (s *Server) listPartitions(ctx context.Context, in topicRef) ([]api.Placement, error) {
-	t, err := s.node.DescribeTopic(ctx, in.Topic)
+type partitionsIn struct {
+	topicRef
+	Local bool `param:"local" help:"show this node's view, which needs no quorum and may be stale"`
+}
+
+func (s *Server) listPartitions(ctx context.Context, in partitionsIn) ([]api.Placement, error) {
+	var known []stele.Topic
+	if in.Local {
+		known = s.node.Internals().Status().Topics // problems also name system topics
+	}
+	var t stele.Topic
+	var err error
+	if i := slices.IndexFunc(known, func(t stele.Topic) bool { return t.Name == in.Topic && t.State == stele.TopicActive }); i >= 0 {
+		t = known[i]
+	} else {
+		t, err = s.node.DescribeTopic(ctx, in.Topic)
+	}
 	names, all := api.NamesOfMembers(s.node.Members()), []api.Placement{}
 	for _, p := range t.Partitions {
 		at := api.Placement{Partition: p.Index}
@@ -62,7 +78,7 @@ func (s *Server) listPartitions(ctx context.Context, in topicRef) ([]api.Placeme
 	return all, err
 }
 
-func printPartitions(w io.Writer, _ topicRef, all []api.Placement) {
+func printPartitions(w io.Writer, _ partitionsIn, all []api.Placement) {
 	table(w, "PARTITION NODES MOVING-TO", all, func(p api.Placement) []any {
 		return []any{p.Partition, strings.Join(p.Nodes, ","), cmp.Or(p.MovingTo, "-")}
 	})
