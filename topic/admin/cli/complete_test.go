@@ -106,7 +106,7 @@ func TestCompletion(t *testing.T) {
 			require.NoError(t, os.WriteFile(script, []byte(mustRun(t, "", "completion", shell)), 0o600))
 			for line, want := range map[string]string{
 				"hea": "health", "queue pau": "pause", "queue rece": "receive", "queue pause -topic t -na": "-name", "kv delete -k": "-key", "groups -js": "-json",
-				"recover end-hold -ep": "-epoch", "archive restore -poi": "-point", "node -stop-d": "-stop-delay", "records -topic ": "",
+				"recover end-hold -ep": "-epoch", "archive restore -poi": "-point", "node -stop-w": "-stop-wait", "records -topic ": "",
 			} {
 				sh := exec.Command(shell, "-c", ask)
 				sh.Dir, sh.Env = empty, append(os.Environ(), "HOME="+filepath.Dir(script), "SCRIPT="+script, "LINE=cluster "+line)
