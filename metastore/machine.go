@@ -41,7 +41,8 @@ type machine struct {
 		departures uint64        // number of changes to any member's decommission state
 		progress   notify.Signal // broadcast when at advances
 		changed    notify.Signal // broadcast when changes increases
-		err        error         // why the machine stopped
+		watched    topicWatches
+		err        error // why the machine stopped
 	}
 }
 
@@ -328,6 +329,7 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 			return err
 		}
 		m.mu.changeLog.add(at.Index, t.changes)
+		m.mu.watched.wake(t.changes)
 		m.mu.departures += t.departures()
 		m.publishLocked(at, t.notifies())
 		return nil

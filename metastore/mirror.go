@@ -287,6 +287,7 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	}
 	c.summary = u.summary
 	mc.mu.changeLog.add(u.index, changes)
+	mc.mu.watched.wake(changes)
 	mc.publishLocked(applied{Index: u.index, Conf: u.conf}, u.changedAt > had)
 	return nil
 }

@@ -134,6 +134,7 @@ func (st *staging) use(c *catalog) error {
 		defer st.m.mu.Unlock()
 		st.m.mu.catalog = c
 		st.m.mu.changeLog.restart(at.Index)
+		st.m.mu.watched.wakeAll()
 		st.m.mu.departures++
 		st.m.publishLocked(at, true)
 		return nil

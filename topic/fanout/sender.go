@@ -37,7 +37,7 @@ func (s *sender) run(ctx context.Context) {
 
 func (s *sender) Next(maxBytes int) (send.Request, error) {
 	if s.stored == nil {
-		_, changed := s.env.Meta.Watch()
+		changed := s.env.Meta.WatchTopic(s.link.Child)
 		if s.describe(s.link.Child).State != metastore.TopicActive {
 			return until(changed), nil
 		}

@@ -27,7 +27,7 @@ func (s *server) Run(ctx context.Context) {
 	)
 	workers.Go(func() { s.saveProgress(ctx) })
 	clock.Loop(ctx, s.env.Clock, s.env.Meta.CaughtUp(), func() (wake clock.Wake) {
-		_, wake.On = s.env.Meta.Watch()
+		wake.On = s.env.Meta.WatchTopic(s.leader.Partition().Incarnation)
 		if s.sync(ctx, 0) != nil {
 			wake.After = backoff.MaxRequest
 		}

@@ -37,7 +37,7 @@ func (s *server) spreadCatalog(ctx context.Context) {
 	var pause backoff.Request
 	for ctx.Err() == nil {
 		revised := s.revised.Wait()
-		_, resized := s.env.Meta.Watch()
+		resized := s.env.Meta.WatchTopic(s.leader.Partition().Incarnation)
 		for n := s.knownPartitions(s.leader.Partition()); len(stored) < n; {
 			stored = append(stored, queuestate.Token{})
 		}

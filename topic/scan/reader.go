@@ -173,7 +173,11 @@ func (r *Reader) start(p *progress, t *metastore.Topic, index int, bounded func(
 // startAdded starts streams for added partitions.
 func (r *Reader) startAdded() {
 	meta := r.source.Env().Meta
-	_, r.metadata = meta.Watch()
+	if len(r.topics) == 1 {
+		r.metadata = meta.WatchTopic(r.topics[0].incarnation)
+	} else {
+		_, r.metadata = meta.Watch()
+	}
 	for _, p := range r.topics {
 		t, _ := meta.TopicByIncarnation(p.incarnation) // the streams report a deletion
 		for index := len(p.positions); index < len(t.Partitions); index++ {
