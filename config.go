@@ -169,6 +169,12 @@ type Config struct {
 	// and "node". Close and Abort unregister them.
 	Metrics prometheus.Registerer
 
+	// TrustClock says that this machine's clock is right whenever the node starts, so that the downtime of a
+	// single node counts at once, and not after five minutes. A clock that is fast then ends TTLs and
+	// retention early. By default, the clock is trusted while Linux reports it as synchronized. A node under
+	// a seccomp filter, as in most containers, cannot ask.
+	TrustClock bool
+
 	// Tick is the interval of raft's logical clock. Default 50 ms, 5 ms to 10 s.
 	Tick time.Duration
 	// ElectionTicks is the election timeout, in ticks. Each follower picks a random timeout

@@ -431,7 +431,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
 		Problems: n.problems, CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
 		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
-		DeleteGrace: n.cfg.DeleteGrace, EraseWithin: n.cfg.EraseWithin, RebuildAfter: n.cfg.RebuildAfter, MaxPendingBytes: n.cfg.limits().Pending,
+		TrustClock: n.cfg.TrustClock, DeleteGrace: n.cfg.DeleteGrace, EraseWithin: n.cfg.EraseWithin, RebuildAfter: n.cfg.RebuildAfter, MaxPendingBytes: n.cfg.limits().Pending,
 		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
 		OnReclaimed: queued(n.events, reclaimed, n.cfg.Events.Reclaimed), OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
 		OnQuarantined: queued(n.events, quarantined, n.cfg.Events.Quarantined), OnRestored: queued(n.events, restored, n.cfg.Events.Restored),

@@ -69,6 +69,8 @@ type Config struct {
 	Problems *problem.List
 	// Clock measures timeouts. The default is the system clock.
 	Clock clock.Clock
+	// TrustClock says that the time of day is right from the start; see stele.Config.
+	TrustClock bool
 	// Logger receives log messages. If nil, they are discarded.
 	Logger *zap.Logger
 

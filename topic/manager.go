@@ -289,7 +289,7 @@ func (m *Manager) startWorkers() {
 	m.env = &local.Env{
 		Problems: m.cfg.Problems,
 		Meta:     c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
-		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
+		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m}, TrustClock: c.TrustClock,
 	}
 	m.time = clustertime.New(m.env)
 	m.archiving = &archiving.Member{Env: m.env, Time: m.time}

@@ -60,6 +60,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	f.BoolVar(&c.Observer, "observer", c.Observer, "hold partitions, and never vote on the metadata: for a node that joins")
 	f.StringVar(&n.Peers, "peers", n.Peers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
 	level := f.String("log", n.Level.String(), "`level` of the log: debug, info, warn or error")
+	f.BoolVar(&c.TrustClock, "trust-clock", c.TrustClock, "count a single node's downtime at once: for a container whose host keeps the time")
 	f.BoolVar(&n.Audit, "audit", n.Audit, "log who changes or reads data through the API, at level info")
 	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace, "how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
 	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin, "how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")

@@ -164,6 +164,9 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 	if size > MaxCommitSize {
 		return 0, invalid("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))
 	}
+	if err := s.checkExpiry(ctx, c.Ops); err != nil {
+		return 0, err
+	}
 	r, err := s.propose(ctx, c)
 	if r.Status != kvstate.StatusConflict {
 		return Revision(r.Revision), err

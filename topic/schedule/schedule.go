@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
@@ -81,8 +82,8 @@ type Item struct {
 	// A time of day that daylight saving skips is due at the change, and one that it repeats is due
 	// the first time. An expression that matches every hour goes on through both.
 	Repeat string
-	// Last is the latest occurrence of a recurring item, in UTC, or zero before the first. Get and
-	// All set it, and Add ignores it.
+	// Last is the latest occurrence of a recurring item, in UTC, or zero before the first. It is in
+	// the future after clocks that were ahead have been set back. Get and All set it, and Add ignores it.
 	Last time.Time
 }
 
@@ -163,20 +164,20 @@ func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool,
 	case err != nil:
 		return false, err
 	case put:
-		return s.propose(ctx, schedulestate.Put(all, uint64(max(now.UnixMilli(), 0)), ifAbsent))
+		return s.propose(ctx, schedulestate.Put(all, uint64(max(now.Continued().UnixMilli(), 0)), ifAbsent))
 	}
 	return s.propose(ctx, schedulestate.Add(all))
 }
 
 // prepare checks items and converts them for the store.
-func (s *Scheduler) prepare(ctx context.Context, items []Item, now time.Time) ([]schedulestate.Item, error) {
+func (s *Scheduler) prepare(ctx context.Context, items []Item, now clustertime.Reading) ([]schedulestate.Item, error) {
 	onWall := s.env.Meta.ClusterVersion() >= ext.Version6
 	all, size := make([]schedulestate.Item, len(items)), 0
 	var t metastore.Topic
 	for i, it := range items {
-		err := it.check(i, now)
+		err := it.check(i, now.Wall())
 		if err == nil && it.Repeat != "" {
-			it.At, err = schedulestate.FirstOccurrence(fmt.Sprintf("items[%d].Repeat", i), it.Repeat, now)
+			it.At, err = schedulestate.FirstOccurrence(fmt.Sprintf("items[%d].Repeat", i), it.Repeat, now.Continued())
 			it.Repeat = schedulestate.Portable(it.Repeat)
 		} else { // the occurrences of a recurring item belong to no caller's trace
 			it.Record = s.env.Propagator.Carry(ctx, it.Topic, []stele.Record{it.Record})[0]
@@ -193,7 +194,7 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now time.Time) ([
 		size += it.Record.Size() + len(it.ID) + len(it.Repeat) + itemOverhead
 		switch all[i] = it.stored(&t); {
 		case !onWall, it.Repeat != "":
-		case it.At.After(now):
+		case it.At.After(now.Wall()):
 			all[i].At = schedulestate.OnWall(all[i].At)
 		default:
 			all[i].At = 0 // it has passed, or is not set
@@ -206,12 +207,11 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now time.Time) ([
 }
 
 // now returns the cluster's time of day, if any item has one to compare with it.
-func (s *Scheduler) now(ctx context.Context, items []Item) (time.Time, error) {
+func (s *Scheduler) now(ctx context.Context, items []Item) (clustertime.Reading, error) {
 	if !slices.ContainsFunc(items, func(it Item) bool { return !it.At.IsZero() || it.Repeat != "" }) {
-		return time.Time{}, nil
+		return clustertime.Reading{}, nil
 	}
-	r, err := s.env.Time.Fetch(ctx)
-	return r.Wall(), err
+	return s.env.Time.Fetch(ctx)
 }
 
 // check validates the item at index i of a call.

@@ -12,14 +12,19 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// The cluster versions from which nodes tell each other the time, and share one line.
+// The cluster versions from which nodes tell each other the time, share one line, and know holds.
 const (
 	versionOfClocks  = 3
 	versionOfSharing = 6
+	versionOfHolds   = 7
 )
 
 // ErrUnknown means that the node has not learned the cluster's time yet.
 var ErrUnknown = raftlog.Retry(errors.New("topic: the cluster's time is not known yet"))
+
+// ErrInDoubt means that the result of a call depends on downtime that does not count yet.
+var ErrInDoubt = raftlog.Retry(errors.New("topic: the key may have expired while the cluster was down, and nothing confirms the clock; " +
+	"that is settled at most five minutes after the start, or at once with a synchronized clock or TrustClock"))
 
 // monotonic returns a time that is only used to measure intervals.
 func monotonic() time.Time { return clock.System().Now() }
@@ -92,6 +97,15 @@ func (c *Clock) Disagreement() string {
 	return ""
 }
 
+// InDoubt is Reading.InDoubt, also on a client. It is false if the time is not known.
+func (c *Clock) InDoubt(ctx context.Context) bool {
+	if c == nil || !c.shares() {
+		return false
+	}
+	r, err := c.Fetch(ctx)
+	return err == nil && r.InDoubt()
+}
+
 // Await waits until the node has had its chance to learn the time, which normally takes a round
 // trip after its metadata has caught up, and at most a few seconds. It is for members only.
 func (c *Clock) Await(ctx context.Context) {
@@ -133,7 +147,7 @@ func (c *Clock) ask(ctx context.Context, topic string) *line {
 	}
 	p := c.poll(ctx, c.others(), topic, true)
 	if p.newest == nil && !c.shares() && len(p.clocks) > 1 {
-		if v := (vote{p.clocks[1:], p.nodes - 1}); 2*len(v.clocks) > v.nodes {
+		if v := (vote{clocks: p.clocks[1:], nodes: p.nodes - 1}); 2*len(v.clocks) > v.nodes {
 			p.newest = new(begin(v).correct(v))
 		}
 	}
@@ -166,11 +180,14 @@ func (c *Clock) Serve(request []byte) ([]byte, error) {
 	if len(request) == 0 {
 		return response, nil
 	}
-	topic, err := decodeRequest(request)
+	topic, holds, err := decodeRequest(request)
 	if err != nil {
 		return nil, raftlog.Refused(err)
 	}
 	if l := c.lineOf(topic); l != nil {
+		if !holds {
+			l.hold, l.floor = 0, 0
+		}
 		response = l.append(response)
 	}
 	return response, nil

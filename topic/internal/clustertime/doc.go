@@ -27,10 +27,13 @@
 // # Downtime
 //
 // Only the wall clocks can say how long the whole cluster was down. If a majority of at least two
-// agrees, that time counts at once. Otherwise more than MaxOffset of it is in doubt for Probation,
-// and what a correction takes back meanwhile never counts. New deadlines are set as if it counted,
-// since it nearly always will, but none is reached as if it did. [Timers] ends the new ones on
-// time in either case.
+// agrees, or the one clock is synchronized, that time counts at once. Otherwise more than MaxOffset
+// of it is in doubt for Probation, and what a correction takes back meanwhile never counts. New
+// deadlines are set as if it counted, since it nearly always will, but none is reached as if it
+// did. [Timers] ends the new ones on time in either case.
+//
+// A clock that is behind the checkpoint at a start has not been set, and the line runs on without it;
+// see resume.go.
 //
 // Run is the package's only lasting goroutine.
 package clustertime

@@ -15,13 +15,17 @@ import (
 // Numbers are varints, and times are nanoseconds.
 //
 //	line      version(1) | revision | shared(1) | agreed(1) | alone(1) | spread |
-//	          earliest steady time | latest steady time | lag | count | { at | by | doubt }...
+//	          earliest steady time | latest steady time | lag | count | { at | by | doubt }... |
+//	          in version 2, hold | floor
 //	request   address (zero) | version(1) | topic
 //	response  the node's clock, in Unix ms (8) | line, if it has one
 //
 // Requests and responses are those of wire.MethodTime. The line is that of the topic's store, or
 // of the cluster if the topic is empty. Older releases send the address alone and get the clock
 // alone, and ignore the rest of a request.
+//
+// Version 2 needs cluster version 7. A line has it only if its fields are not 0, and in a response only if the
+// request has it, since clients can be of older releases.
 //
 // From cluster version 6, the metadata has these settings:
 //
@@ -30,6 +34,7 @@ import (
 //	                 SHA-256 of its topic's name, in hex
 const (
 	version    = 1
+	withHold   = 2
 	settingKey = "stele.time"
 	clockSize  = 8
 )
@@ -41,13 +46,32 @@ func keyOf(topic string) string {
 }
 
 func (l *line) append(b []byte) []byte {
-	b = binary.AppendUvarint(append(b, version), l.revision)
+	holds := l.hold != 0 || l.floor != 0
+	b = binary.AppendUvarint(appendVersion(b, holds), l.revision)
 	b = codec.AppendBool(codec.AppendBool(codec.AppendBool(b, l.shared), l.agreed), l.alone)
 	b = binary.AppendUvarint(appendDurations(b, l.spread, l.steady.earliest, l.steady.latest, l.lag), uint64(len(l.steps)))
 	for _, s := range l.steps {
 		b = appendDurations(b, s.at, s.by, s.doubt)
 	}
+	if holds {
+		b = appendDurations(b, l.hold, l.floor)
+	}
 	return b
+}
+
+func appendVersion(b []byte, holds bool) []byte {
+	if holds {
+		return append(b, withHold)
+	}
+	return append(b, version)
+}
+
+func readVersion(d *codec.Decoder) (holds bool) {
+	v := d.Byte()
+	if v != version && v != withHold {
+		d.Failf("version %d", v)
+	}
+	return v == withHold
 }
 
 func appendDurations(b []byte, all ...time.Duration) []byte {
@@ -59,7 +83,7 @@ func appendDurations(b []byte, all ...time.Duration) []byte {
 
 func decodeLine(b []byte) (*line, error) {
 	d := codec.NewDecoder(b, errMalformed)
-	d.Version(version)
+	holds := readVersion(&d)
 	next := func() time.Duration { return time.Duration(d.Varint()) }
 	l := &line{revision: d.Uvarint(), shared: d.Bool(), agreed: d.Bool(), alone: d.Bool(), spread: next(), steady: span{next(), next()}, lag: next()}
 	for range d.CountMax(maxSteps, 3) {
@@ -69,22 +93,25 @@ func decodeLine(b []byte) (*line, error) {
 			d.Failf("negative downtime")
 		}
 	}
+	if holds {
+		l.hold, l.floor = next(), next()
+	}
 	if l.steady.latest < l.steady.earliest {
 		d.Failf("an empty span")
 	}
 	return l, d.End()
 }
 
-func encodeRequest(topic string) []byte {
-	return codec.AppendBytes(append(wire.Address{}.Append(nil, 0), version), topic)
+func encodeRequest(topic string, holds bool) []byte {
+	return codec.AppendBytes(appendVersion(wire.Address{}.Append(nil, 0), holds), topic)
 }
 
 // decodeRequest decodes what follows the address.
-func decodeRequest(b []byte) (topic string, _ error) {
+func decodeRequest(b []byte) (topic string, holds bool, _ error) {
 	d := codec.NewDecoder(b, errMalformed)
-	d.Version(version)
+	holds = readVersion(&d)
 	topic = d.String(storage.MaxNameLength)
-	return topic, d.End()
+	return topic, holds, d.End()
 }
 
 // decodeResponse returns a nil line if the node has none.

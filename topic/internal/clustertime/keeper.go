@@ -85,6 +85,11 @@ func (k *keeper) tick() time.Duration {
 	return tickEvery
 }
 
+// synchronized reports whether the local clock is known to be right. The kernel knows only the system's.
+func (k *keeper) synchronized() bool {
+	return k.env.TrustClock || k.env.Clock == clock.System() && kernelSynchronized()
+}
+
 func (k *keeper) impatient() bool { return monotonic().Sub(k.began) >= patience }
 
 // due reports whether the line needs an update. saved may be nil.
@@ -134,6 +139,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	if _, enough := p.majority(); !enough && l == nil && (saved == nil || !k.impatient()) {
 		return false
 	}
+	p.synchronized, p.mayHold = k.synchronized(), k.env.Meta.ClusterVersion() >= versionOfHolds
 	next := advance(l, saved, p.vote, shares, leads)
 	if l != nil && (next.wall().earliest-l.wall().earliest).Abs() > Tolerance {
 		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected", zap.Duration("by", next.wall().earliest-l.wall().earliest))
@@ -194,9 +200,10 @@ type poll struct {
 // shortly after a majority of the clocks has agreed.
 func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, hurry bool) poll {
 	own := instantOf(c.Clock.Now())
-	p := poll{vote: vote{[]span{{own, own}}, len(nodes) + 1}, at: monotonic()}
+	p := poll{vote: vote{clocks: []span{{own, own}}, nodes: len(nodes) + 1}, at: monotonic()}
 	ctx, cancel := clock.WithTimeout(ctx, c.Clock, callTimeout)
 	defer cancel()
+	request := encodeRequest(topic, c.env.Meta.ClusterVersion() >= versionOfHolds)
 	var (
 		calls sync.WaitGroup
 		mu    sync.Mutex
@@ -204,7 +211,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 	)
 	for _, node := range nodes {
 		calls.Go(func() {
-			response, err := c.env.Peers.Call(ctx, node, wire.MethodTime, encodeRequest(topic))
+			response, err := c.env.Peers.Call(ctx, node, wire.MethodTime, request)
 			if err != nil {
 				return
 			}

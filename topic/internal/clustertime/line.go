@@ -44,6 +44,9 @@ func (s span) near(t span, d time.Duration) bool {
 type vote struct {
 	clocks []span // of those that responded; the first is the local one
 	nodes  int
+
+	synchronized bool // the local clock is known to be right
+	mayHold      bool // the cluster has version 7
 }
 
 // majority returns the span from the time that a majority of the nodes has reached to the time
@@ -67,6 +70,12 @@ func (v vote) majority() (span, bool) {
 func (v vote) agreed() (span, bool) {
 	s, ok := v.majority()
 	return s, ok && s.width() <= MaxOffset
+}
+
+// vouched reports whether a majority agrees with a clock that is known to be right.
+func (v vote) vouched() bool {
+	s, ok := v.agreed()
+	return ok && v.synchronized && s.near(v.clocks[0], MaxOffset)
 }
 
 // best returns the likeliest time of day. In doubt it is early, so that nothing ends before its time.
@@ -101,6 +110,10 @@ type line struct {
 
 	shared bool // the cluster has version 6
 
+	// From version 7; see resume.
+	hold  instant // the steady time until which clocks that are behind are not followed, or 0
+	floor instant // the latest wall time at which a hold has ended
+
 	// The result of the last vote.
 	agreed bool
 	alone  bool          // there was no other clock to read
@@ -120,31 +133,22 @@ func (l *line) doubt() (d time.Duration) {
 // begin returns the line of a cluster that has none.
 func begin(v vote) line { return line{steady: span{v.best(), v.best()}} }
 
-// resume continues a checkpoint after all nodes were down.
-func (l line) resume(v vote) line {
-	l.steady.latest = l.steady.earliest
-	if gap := v.best() - l.wall().earliest; gap > 0 {
-		l.lag += gap
-		l.remember(step{l.steady.earliest, gap, gap})
-	}
-	return l
-}
-
 // correct makes the wall time follow the majority, and counts the downtime that is beyond doubt.
 func (l line) correct(v vote) line {
 	majority, known := v.majority()
 	_, l.agreed = v.agreed()
 	l.alone, l.spread, l.steps = v.nodes == 1, 0, slices.Clone(l.steps)
+	l.release(v)
 	switch wall := l.wall(); {
 	case !l.agreed && known:
 		l.spread = majority.width()
-	case !l.agreed || wall.near(majority, precision):
+	case !l.agreed || l.hold != 0 || wall.near(majority, precision):
 	case majority.width() > Tolerance && wall.earliest > majority.latest:
 		l.step(majority.latest - wall.earliest)
 	default:
 		l.step(v.best() - wall.earliest)
 	}
-	l.settle()
+	l.settle(l.agreed && !l.alone || v.vouched())
 	if !l.shared {
 		l.count(0, l.lag)
 	}
@@ -164,16 +168,20 @@ func (l *line) step(by time.Duration) {
 	}
 }
 
-// remember adds a step. If there are too many, it moves the smallest into the next, which can only
-// make records look younger.
+// remember adds a step. If there are too many, it moves one into the next, which can only make
+// records look younger. It takes the one that is smallest for the age of the records that this affects,
+// or the steps of a clock that is set at every boot would gather in the latest, and stop retention.
 func (l *line) remember(s step) {
 	l.steps = append(slices.Clone(l.steps), s)
 	if len(l.steps) <= maxSteps {
 		return
 	}
+	cost := func(i int) float64 {
+		return l.steps[i].by.Abs().Seconds() / (max(s.at-l.steps[i+1].at, 0).Seconds() + 1)
+	}
 	least := 0
-	for i, s := range l.steps[:maxSteps] {
-		if s.by.Abs() < l.steps[least].by.Abs() {
+	for i := range maxSteps {
+		if cost(i) < cost(least) {
 			least = i
 		}
 	}
@@ -184,14 +192,14 @@ func (l *line) remember(s step) {
 
 // settle counts the downtime that is short, confirmed, or has stood for Probation. Later downtime
 // is a part of that wait, or a node that always runs briefly would never count any.
-func (l *line) settle() {
+func (l *line) settle(confirmed bool) {
 	for i := range l.steps {
 		s := &l.steps[i]
 		stood := l.steady.earliest - s.at + l.doubt() - s.doubt
 		if s.doubt == 0 {
 			continue
 		}
-		if s.doubt > MaxOffset && stood < Probation && (l.alone || !l.agreed) {
+		if s.doubt > MaxOffset && stood < Probation && !confirmed {
 			break
 		}
 		l.count(i, s.doubt)
@@ -210,7 +218,7 @@ func (l *line) count(i int, d time.Duration) {
 
 // differs reports whether other nodes should copy l without delay if they have old.
 func (l *line) differs(old *line) bool {
-	return l.lag != old.lag || l.shared != old.shared || (l.spread > 0) != (old.spread > 0) || !slices.Equal(l.steps, old.steps)
+	return l.lag != old.lag || l.shared != old.shared || l.hold != old.hold || (l.spread > 0) != (old.spread > 0) || !slices.Equal(l.steps, old.steps)
 }
 
 // narrow removes the uncertainty that copying has added to l, using the local line and clock

@@ -88,15 +88,19 @@ func TestBriefRunsCountTheirDowntime(t *testing.T) {
 
 func FuzzFormats(f *testing.F) {
 	l := line{revision: 3, steady: span{100, 101}, lag: -2, steps: []step{{50, 7, 4}}, shared: true, alone: true, spread: 1}
+	held := l
+	held.hold, held.floor = 5, 6
 	for golden, data := range map[string][]byte{
-		"010301000102c801ca010301640e08": l.append(nil),
-		"010161":                         encodeRequest("a")[len(encodeRequest(""))-2:],
+		"010301000102c801ca010301640e08":     l.append(nil),
+		"020301000102c801ca010301640e080a0c": held.append(nil),
+		"010161":                             encodeRequest("a", false)[len(encodeRequest("", false))-2:],
+		"020161":                             encodeRequest("a", true)[len(encodeRequest("", true))-2:],
 	} {
 		require.Equal(f, golden, hex.EncodeToString(data))
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		_, _ = decodeRequest(data)
+		_, _, _ = decodeRequest(data)
 		_, _, _ = decodeResponse(data)
 		if l, err := decodeLine(data); err == nil {
 			again, err := decodeLine(l.append(nil))

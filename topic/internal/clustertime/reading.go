@@ -21,8 +21,25 @@ func (r Reading) wall() span {
 	return wall
 }
 
-// Wall returns a time of day that the cluster has reached.
-func (r Reading) Wall() time.Time { return timeOf(r.wall().earliest) }
+// Wall returns a time of day that the cluster has reached, for comparing with one that a program has
+// named. While the line holds, it is not known whether that or the clocks are wrong.
+func (r Reading) Wall() time.Time {
+	if r.line.hold != 0 {
+		return timeOf(min(r.reached(), r.own))
+	}
+	return r.Continued()
+}
+
+// Continued is like Wall, but runs on from before a restart while the clocks have not been set.
+func (r Reading) Continued() time.Time { return timeOf(r.reached()) }
+
+// reached returns the wall time, less the downtime that only a minority of the clocks has shown.
+func (r Reading) reached() instant {
+	if !r.line.agreed {
+		return r.wall().earliest - r.line.doubt()
+	}
+	return r.wall().earliest
+}
 
 // Stamp returns the time of day to note for an event. It errs on the late side, so that the event's
 // age is never overestimated.
@@ -65,10 +82,13 @@ func (r Reading) Since(t time.Time) time.Duration {
 // Trusting returns the reading as it will be if the downtime that is in doubt comes to count. It is
 // for those who can add downtime only once, and delete nothing by it.
 func (r Reading) Trusting() Reading {
-	r.line.steps, r.line.agreed, r.line.alone = slices.Clone(r.line.steps), true, false
-	r.line.settle()
+	r.line.steps = slices.Clone(r.line.steps)
+	r.line.settle(true)
 	return r
 }
+
+// InDoubt reports whether there is downtime that does not count yet.
+func (r Reading) InDoubt() bool { return r.line.doubt() > 0 }
 
 // Agreed reports whether a majority of the clocks has confirmed the wall time lately.
 func (r Reading) Agreed() bool { return r.line.agreed }
@@ -84,6 +104,9 @@ func (r Reading) Disagreement() string {
 		return fmt.Sprintf(prefix+"they differ by %v and no majority agrees", r.line.spread.Round(time.Second))
 	case r.own > wall.latest+MaxOffset:
 		return fmt.Sprintf(prefix+"this node's is %v ahead of the cluster's", (r.own - wall.latest).Round(time.Second))
+	case r.own < wall.earliest-MaxOffset && r.line.hold != 0:
+		return fmt.Sprintf(prefix+"this node's is %v behind the time before the restart; set it, or if it is right, set TrustClock",
+			(wall.earliest - r.own).Round(time.Second))
 	case r.own < wall.earliest-MaxOffset:
 		return fmt.Sprintf(prefix+"this node's is %v behind the cluster's", (wall.earliest - r.own).Round(time.Second))
 	}

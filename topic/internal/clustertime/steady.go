@@ -106,6 +106,12 @@ func (s Steady) Reached() (time.Time, bool) {
 	return timeOf(r.line.steady.earliest), ok
 }
 
+// InDoubt reports whether deadlines between Reached and Now may have passed.
+func (s Steady) InDoubt() bool {
+	r, _ := s.cluster.Read()
+	return r.InDoubt()
+}
+
 // Cutoff is like Clock.Cutoff.
 func (s Steady) Cutoff(age time.Duration) int64 {
 	if now, ok := s.Reached(); ok {

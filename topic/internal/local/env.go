@@ -30,6 +30,8 @@ type Env struct {
 	Life     context.Context // ends when the manager is closed
 	Replicas Set
 	Peers    Peers
+
+	TrustClock bool
 }
 
 // Set is the set of open replicas.

@@ -306,7 +306,8 @@ func TestTimesOfDayFollowTheClocks(t *testing.T) {
 
 func TestDeadlinesSurviveARestore(t *testing.T) {
 	run(t, 1, func(s site) {
-		s.outage(0, -year)
+		s.SetClock(0, -year)
+		virtual.Sleep(5 * time.Second)
 		c := s.deadlines("a", time.Minute)
 		var full, increment bytes.Buffer
 		first, err := backup.Write(s.Ctx, s.Current(), &full, backup.Config{})

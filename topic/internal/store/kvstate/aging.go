@@ -77,7 +77,8 @@ func (s *store) ageDue(r *pebblestore.Reader) (*Command, error) {
 		return nil, err
 	}
 	mark, err := readAgeMark(r)
-	if err != nil || mark.stamp != 0 && s.time.Now().Sub(time.UnixMilli(mark.stamp)).Abs() < s.env.ErasureStep {
+	steady := s.time
+	if err != nil || mark.stamp != 0 && steady.Now().Sub(time.UnixMilli(mark.stamp)).Abs() < s.env.ErasureStep {
 		return nil, err
 	}
 	return &Command{Type: CommandAge, Now: mark.stamp}, nil

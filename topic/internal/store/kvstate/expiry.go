@@ -2,17 +2,21 @@ package kvstate
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 const (
 	// expiryPause is the wait after an expiry command, unless more keys are already due.
 	expiryPause = 100 * time.Millisecond
-	// clockCheck bounds the sleep until the next expiry, because downtime may come to count
+	// clockCheck bounds the sleep until the next expiry, because the node may be given another time
 	// meanwhile.
 	clockCheck = 10 * time.Second
 )
@@ -23,7 +27,11 @@ func (s *store) Run(ctx context.Context) {
 	defer aging.Wait()
 	aging.Go(func() { s.ageHistory(ctx) })
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
-		next := s.nextExpiry.Load()
+		next, inDoubt := s.nextExpiry.Load(), s.time.InDoubt()
+		now, known := s.time.Reached()
+		if inDoubt || known && (next == 0 || next > now.UnixMilli()) {
+			s.caughtUp.Store(!inDoubt)
+		}
 		if next == 0 {
 			select {
 			case <-s.expiryWake:
@@ -33,7 +41,9 @@ func (s *store) Run(ctx context.Context) {
 		}
 		standby := s.env.Standby()
 		named, wait := s.timers.Take(maxExpired, standby, clockCheck)
-		now, known := s.time.Reached()
+		if inDoubt {
+			wait = min(wait, expiryPause)
+		}
 		switch late := now.Sub(time.UnixMilli(next)); {
 		case len(named) > 0 || known && late >= standby:
 			if !s.proposeExpiry(ctx, now, named) {
@@ -45,6 +55,29 @@ func (s *store) Run(ctx context.Context) {
 			_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
 		}
 	}
+}
+
+var errExpiring = raftlog.Retry(errors.New("kv: the key has expired while the store was down, and is about to be deleted"))
+
+// checkExpiry returns an error if one of the items may have expired while the store was down. Only a command
+// makes a key absent, so such a key can be reported neither way. In a running store, that is brief, and the key
+// is served.
+func (s *store) checkExpiry(items []Item) error {
+	if s.caughtUp.Load() {
+		return nil
+	}
+	steady := s.time
+	if _, known := steady.Reached(); !known {
+		return nil
+	}
+	inDoubt, now := steady.InDoubt(), steady.Now().UnixMilli()
+	switch {
+	case !slices.ContainsFunc(items, func(it Item) bool { return it.Expiry != 0 && it.Expiry <= now }):
+		return nil
+	case inDoubt:
+		return clustertime.ErrInDoubt
+	}
+	return errExpiring
 }
 
 // proposeExpiry proposes to delete the named keys and those that are due, and reports whether there

@@ -33,6 +33,9 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 		r, err = pebblestore.View(s.DB, q.list)
 	}
 	if slices.ContainsFunc(r.Items, func(it Item) bool { return it.Expiry != 0 }) {
+		if err == nil && q.Type != RequestWatch {
+			err = s.checkExpiry(r.Items)
+		}
 		lag := s.time.Lag()
 		for i, it := range r.Items {
 			if it.Expiry != 0 {

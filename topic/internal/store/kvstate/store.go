@@ -98,6 +98,7 @@ type store struct {
 	watchers   watchers
 	nextExpiry atomic.Int64 // as committed
 	expiryWake chan struct{}
+	caughtUp   atomic.Bool // the keys that expired while the store was down are gone
 	timers     clustertime.Timers[Op]
 	keys       atomic.Uint64 // as committed
 }

@@ -17,7 +17,7 @@ func Classify(n *permit.Needs, command []byte) {
 			n.Topic(auth.Write, item.Topic.Incarnation)
 		}
 	case opCancel:
-	case opFire, opFireAll, opSettle, opRebind, opRecur, opInherit:
+	case opFire, opFireAll, opSettle, opRebind, opRecur, opRecurInGaps, opInherit:
 		n.MembersOnly()
 	default: // the write to the scheduler has already classified the request
 		n.MembersOnly()

@@ -29,6 +29,7 @@ import (
 //	7 put     wall | if absent(1) | [id | topic | at | delay | record | rule]  1, or 0 if an ID is taken (same)
 //	8 recur   [due | serial | occurrence | next]                      1    (same)
 //	9 inherit old incarnation(16) | topic                             1    (cluster version 7)
+//	10 recur  as 8, but it notes gaps and delivers in them            1    (same)
 //	topic     incarnation(16) | partitions
 //	progress  incarnation(16) | partition | mark
 //
@@ -45,6 +46,7 @@ import (
 //
 //	'c' | incarnation(16)                              destination(8)
 //	'd' | destination(8)                               topic | records | heir, unless 0
+//	'g' | id                                           [from | to]; the gaps of a recurring item, in Unix ms
 //	'h'                                                totals | serial | fired | floor due | floor serial |
 //	                                                   wall floor due | wall floor serial, unless the rest is 0 |
 //	                                                   repeat floor due | repeat floor serial, unless 0
@@ -81,6 +83,8 @@ const (
 	opPut     op = 7
 	opRecur   op = 8
 	opInherit op = 9
+
+	opRecurInGaps op = 10
 )
 
 // A Topic is a destination topic, with a lower bound of its partition count.
@@ -257,7 +261,7 @@ func (c command) encode() []byte {
 		return appendList(appendUints(b, c.wall), c.named, func(s slot, b []byte) []byte { return appendUints(b, s.due, s.serial) })
 	case opPut:
 		return appendList(codec.AppendBool(appendUints(b, c.wall), c.ifAbsent), c.items, Item.appendWithRule)
-	case opRecur:
+	case opRecur, opRecurInGaps:
 		return appendList(b, c.advances, advance.append)
 	case opInherit:
 		return c.bequest.append(b)
@@ -286,7 +290,7 @@ func decodeCommand(b []byte) (c command, _ error) {
 		}
 	case opPut:
 		c.wall, c.ifAbsent, c.items = d.UvarintMax(maxMillis), d.Bool(), readList(&d, readItemWithRule)
-	case opRecur:
+	case opRecur, opRecurInGaps:
 		for range d.CountMax(fireRecords, 4) {
 			c.advances = append(c.advances, readAdvance(&d))
 		}
@@ -336,6 +340,7 @@ func ReadItem(b []byte) (it Item, _ error) {
 const (
 	tableCurrent      = 'c'
 	tableDestinations = 'd'
+	tableGaps         = 'g'
 	tableHeader       = 'h'
 	tableIDs          = 'i'
 	tableOutbox       = 'o'

@@ -122,6 +122,7 @@ func FuzzCommand(f *testing.F) {
 		f.Add(command)
 		f.Add(command[:len(command)-1])
 	}
+	f.Add(gapSamples()[1])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_, _ = ReadItem(data)
 		_, _ = ReadTotals(data)

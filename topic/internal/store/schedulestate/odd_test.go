@@ -41,9 +41,9 @@ func TestTheReviewFindsOneItemAmongManyAndStaysWithIt(t *testing.T) {
 	apply(t, s, 1, declaration("far", "0 0 31 * *", 0, 2000))
 	var r reviewer
 	pass := func() error {
-		finding, err := view(s.(*store).DB, r.pass)
+		found, err := view(s.(*store).DB, func(t *tables) findings { return r.pass(t, time.UnixMilli(0)) })
 		require.NoError(t, err)
-		return finding
+		return found.odd
 	}
 	require.NoError(t, pass(), "a pass reads one page")
 	for range 3 {

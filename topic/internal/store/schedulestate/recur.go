@@ -23,7 +23,7 @@ import (
 // An advance is the part of a recur command for one item. Its times are in Unix ms.
 type advance struct {
 	slot
-	occurrence, next uint64
+	occurrence, next uint64 // the occurrence is 0 if the item only moves
 }
 
 func (s slot) recurs() bool { return s.due >= repeatBase }
@@ -44,10 +44,11 @@ func (s *step) declare(it Item, wall uint64) {
 			due = at.due
 		}
 	}
-	s.insert(slot{due, s.nextSerial()}, &it)
+	s.reinsert(due, &it, s.gaps(it.ID))
 }
 
-func (s *step) advance(a advance) {
+// advance moves a recurring item. Without fills, it delivers only after its Last, and notes no gap.
+func (s *step) advance(a advance, fills bool) {
 	var tm timer
 	s.Peek(a.key(), func(value []byte) { tm = s.readTimer(bytes.Clone(value)) })
 	if tm.id == "" {
@@ -55,15 +56,21 @@ func (s *step) advance(a advance) {
 	}
 	it := s.readBody(tm)
 	it.ID, it.Topic = tm.id, s.edit(tm.destination).Topic
-	if a.occurrence > it.Last { // a delayed declaration of another rule can name an earlier time
+	h, isNew := history{s.gaps(it.ID), it.Last}, false
+	if fills {
+		h, isNew = h.take(a.timeOfDay(0), a.occurrence)
+	} else if a.occurrence > it.Last { // a delayed declaration of another rule can name an earlier time
+		h.last, isNew = a.occurrence, true
+	}
+	if isNew {
 		once := Item{Topic: it.Topic, Record: it.Record}
-		it.Last = a.occurrence
+		it.Last = h.last
 		if once.Record.Timestamp.IsZero() {
 			once.Record.Timestamp = time.UnixMilli(int64(a.occurrence))
 		}
 		s.add(&once, 0)
 	}
-	s.insert(slot{repeatBase + a.next, s.nextSerial()}, &it)
+	s.reinsert(repeatBase+a.next, &it, h.gaps)
 }
 
 // scanRecurring calls f for the recurring timers from floor on, until it returns false.
@@ -85,12 +92,14 @@ func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
 		if first.After(now) {
 			return false
 		}
-		r, err := rules.parse(t.readBody(t.readTimer(value)).Repeat)
+		tm := t.readTimer(value)
+		it := t.readBody(tm)
+		r, err := rules.parse(it.Repeat)
 		if err != nil {
 			p.err = err
 			return true
 		}
-		occurrence := r.choose(first, now)
+		occurrence := history{t.gaps(tm.id), it.Last}.choose(r, first, now)
 		next := r.next(occurrence)
 		if next.IsZero() {
 			p.err = errors.New("a rule has no next occurrence")
@@ -112,7 +121,7 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 		c.unknown.End()
 		return poll, nil
 	}
-	now := reading.Wall()
+	now := reading.Continued()
 	if left := time.UnixMilli(int64(h.repeatFloor.timeOfDay(0))).Sub(now); left > 0 {
 		c.unknown.End()
 		return min(max(left, time.Millisecond), poll), nil
@@ -131,9 +140,7 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 	if err != nil || len(plan.advances) == 0 || c.recurring.observe(plan.advances[0].slot) < standby {
 		return poll, err
 	}
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
-	defer cancel()
-	if _, err := c.env.Handle.Propose(ctx, command{op: opRecur, advances: plan.advances}.encode()); err != nil {
+	if c.proposeAdvances(ctx, plan.advances) != nil {
 		return poll, nil // the log is unavailable, which its partition reports
 	}
 	if plan.skipping > 0 {
@@ -141,6 +148,17 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 			zap.String("scheduler", c.env.Topic.Name), zap.Int("items", plan.skipping))
 	}
 	return 0, nil
+}
+
+func (s *store) proposeAdvances(ctx context.Context, advances []advance) error {
+	c := command{op: opRecur, advances: advances}
+	if s.env.Meta.ClusterVersion() >= ext.Version7 {
+		c.op = opRecurInGaps
+	}
+	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
+	defer cancel()
+	_, err := s.env.Handle.Propose(ctx, c.encode())
+	return err
 }
 
 func (a advance) append(b []byte) []byte {

@@ -1,6 +1,7 @@
 package schedulestate
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -9,9 +10,13 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 )
 
-// reviewEvery is how often the leader looks at a page of the recurring items. So the cost does not grow with
-// their number, and only the time to find one does.
-const reviewEvery = 10 * time.Second
+const (
+	// reviewEvery is how often the leader looks at a page of the recurring items. So the cost does not grow with
+	// their number, and only the time to find one does.
+	reviewEvery = 10 * time.Second
+	// longWait is how long an item may wait for clocks that were set back before that is a problem.
+	longWait = 5 * time.Minute
+)
 
 // A reviewer finds the recurring items that do not run as their rules suggest.
 type reviewer struct {
@@ -19,45 +24,61 @@ type reviewer struct {
 	suspect string // the ID of the item that is reported, if any
 }
 
+// findings are the result of one pass.
+type findings struct {
+	returns []advance // of items that have run ahead of the clocks
+	odd     error     // what is wrong with one item
+}
+
 // review runs a reviewer while this replica leads.
 func (s *store) review(ctx context.Context) {
 	odd := s.env.Problems.Track(problem.RecurringRuleOdd)
 	defer odd.End()
 	var r reviewer
-	for clock.Sleep(ctx, s.env.Clock, reviewEvery, nil) == nil {
-		if s.env.Standby() > 0 {
+	for wait := reviewEvery; clock.Sleep(ctx, s.env.Clock, wait, nil) == nil; {
+		wait = reviewEvery
+		reading, known := s.env.Time.Read()
+		if !known || s.env.Standby() > 0 {
 			odd.End()
 			continue
 		}
-		finding, err := view(s.DB, r.pass)
+		found, err := view(s.DB, func(t *tables) findings { return r.pass(t, reading.Continued()) })
 		switch {
 		case err != nil:
 			s.env.Fail(err)
 			return
-		case finding != nil:
-			odd.Fail(problem.Subject{Topic: s.env.Topic.Name}, finding)
+		case found.odd != nil:
+			odd.Fail(problem.Subject{Topic: s.env.Topic.Name}, found.odd)
 		default:
 			odd.End()
+		}
+		if len(found.returns) > 0 && s.proposeAdvances(ctx, found.returns) == nil { // otherwise a later pass does
+			wait = gather // the next page is likely to have more
 		}
 	}
 }
 
-// pass looks at the next page, and returns what is wrong with one item, or nil. It stays with that item until it
-// is corrected.
-func (r *reviewer) pass(t *tables) (finding error) {
-	look := func(tm timer) {
+// pass looks at the next page. It stays with the item that it reports until that is corrected.
+func (r *reviewer) pass(t *tables, now time.Time) (found findings) {
+	rules := ruleCache{}
+	look := func(at slot, tm timer) (back uint64) {
 		it := t.readBody(tm)
 		why := oddity(it.Repeat)
-		if why != "" && finding == nil {
-			r.suspect, finding = tm.id, fmt.Errorf("item %q has the rule %q: %s", tm.id, it.Repeat, why)
+		if rule, err := rules.parse(it.Repeat); err == nil && isAhead(rule, at, it.Last, now) {
+			back = history{t.gaps(tm.id), it.Last}.resumption(rule, now)
+			why = cmp.Or(waitsFor(rule, back, now), why)
 		}
+		if why != "" && found.odd == nil {
+			r.suspect, found.odd = tm.id, fmt.Errorf("item %q has the rule %q: %s", tm.id, it.Repeat, why)
+		}
+		return back
 	}
 	if key, tm := t.find(r.suspect); key != nil && slotOf(key).recurs() {
-		look(tm)
+		look(slotOf(key), tm)
 	}
 	from, items, size := t.header().repeatFloor, 0, 0
 	if from == (slot{}) {
-		return nil
+		return found
 	}
 	if r.from.compare(from) > 0 {
 		from = r.from
@@ -69,8 +90,27 @@ func (r *reviewer) pass(t *tables) (finding error) {
 			return false
 		}
 		items, size = items+1, size+len(value)
-		look(t.readTimer(value))
+		if back := look(at, t.readTimer(value)); back != 0 && back < at.timeOfDay(0) {
+			found.returns = append(found.returns, advance{slot: at, next: back})
+		}
 		return true
 	})
-	return finding
+	return found
+}
+
+// isAhead reports whether an item's last or next occurrence is later than clocks that agree can explain.
+func isAhead(r rule, at slot, last uint64, now time.Time) bool {
+	soon := now.Add(catchUp)
+	return int64(last) > soon.UnixMilli() || int64(at.timeOfDay(0)) > r.next(soon).UnixMilli()
+}
+
+// waitsFor describes the wait of an item that next delivers at a time, if it leaves out several occurrences
+// for long. Otherwise it returns "".
+func waitsFor(r rule, resumption uint64, now time.Time) string {
+	at := time.UnixMilli(int64(resumption))
+	if at.Sub(now) <= longWait || !at.After(r.next(r.next(now))) {
+		return ""
+	}
+	return fmt.Sprintf("it waits until %s, because the clocks have been there and nothing repeats; to go on now, cancel it and add it again",
+		at.UTC().Format(time.RFC3339))
 }

@@ -151,9 +151,9 @@ func (s *step) apply(c command) bool {
 		}
 	case opPut:
 		return s.put(c)
-	case opRecur:
+	case opRecur, opRecurInGaps:
 		for _, a := range c.advances {
-			s.advance(a)
+			s.advance(a, c.op == opRecurInGaps)
 		}
 	case opCancel:
 		if !s.remove(c.id) {
@@ -297,6 +297,9 @@ func (s *step) remove(id string) bool {
 		s.release(tm.destination)
 		s.head.Waiting--
 		s.floorRemoved = s.floorRemoved || slotOf(key) == s.head.repeatFloor
+	}
+	if key != nil && slotOf(key).recurs() {
+		s.writes.Delete(gapsKey(id))
 	}
 	return key != nil
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -129,7 +128,7 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 		switch late := clock.System().Now().Sub(began) > patience+s.wait; {
 		case ok:
 			return nil
-		case permit.IsDenial(s.reason):
+		case isFinal(s.reason):
 			return s.reason
 		case s.lost == len(nodes), s.lost > 0 && late:
 			return rsm.ErrResultLost
@@ -200,7 +199,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 				h.choice.passOver(nodes, silent, env.Node)
 			}
 			return nil, false
-		case permit.IsDenial(o.err):
+		case isFinal(o.err):
 			s.reason = o.err
 			return nil, false
 		case errors.Is(o.err, context.DeadlineExceeded):
