@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"html"
+	"net/http"
 	"net/url"
 	"regexp"
 	"strings"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/auth"
@@ -234,4 +236,25 @@ func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestEffectsOnAClient(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.populate()
+		handler, err := admin.New(h.Connect(), admin.Config{Token: token})
+		require.NoError(h, err)
+		defer handler.Close(h.Ctx)
+		client := &host{Fixture: h.Fixture, mux: http.NewServeMux()}
+		client.mux.Handle("/ops/stele/", http.StripPrefix("/ops/stele", handler))
+		for _, request := range []string{
+			"POST /groups/totals/seek?topic=orders&to=0=2", "PATCH /topics/orders/settings?keep-age=1h", "POST /topics/emails/queues/sender/replay?from=0=1",
+			"DELETE /topics/failed", "DELETE /topics/orders",
+		} {
+			want := h.dryRun(request)
+			_, body := client.do(request, bearer, "Prefer: "+api.PreferEffect)
+			var got api.WithEffect
+			require.NoError(h, json.Unmarshal([]byte(body), &got))
+			require.Equal(h, &want, got.Effect, body)
+		}
+	})
 }
