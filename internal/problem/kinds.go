@@ -29,7 +29,7 @@ var (
 	}
 	PartitionsOffline = &Kind{
 		Code: "partitions_offline", Critical: true, Title: "Topic {topic} has partitions without a leader or a majority",
-		Advice: "Start the nodes that `stele partitions -topic {topic}` lists for them.",
+		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists for them.",
 	}
 	PartitionsUnreported = &Kind{
 		Code: "partitions_unreported", Title: "Topic {topic} has partitions whose leader has not reported",
@@ -69,7 +69,7 @@ var (
 	}
 	ArchiveBlocked = &Kind{
 		Code: "archive_blocked", Critical: true, Title: "Topic {topic} stops the archive of all topics",
-		Advice: "Start the nodes that `stele partitions -topic {topic}` lists. If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
+		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists. If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
 	}
 	ArchiveUnprotected = &Kind{
 		Code: "archive_unprotected", Title: "The archive has no point of this cluster yet",
@@ -188,7 +188,7 @@ var (
 	RecordFailing = &Kind{
 		Code: "record_failing", Critical: true, After: time.Minute, OfClients: true,
 		Title:  "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
-		Advice: "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group seek -group {group} -topic {topic} -partition {partition} -to {next}`.",
+		Advice: "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
 	}
 	ConsumerHung = &Kind{
 		Code: "consumer_hung", Critical: true, OfClients: true,

@@ -20,7 +20,7 @@ type Kind struct {
 	Code     string // stable
 	Critical bool   // otherwise a warning
 	// Title and Advice may have the placeholders {node}, {topic}, {queue}, {group}, {worker}, {partition}
-	// and {offset}, for the fields of the Subject, {next} for the offset after that, and {job} for the
+	// and {offset}, for the fields of the Subject, and {job} for the
 	// name of a recurring job's Worker.
 	Title, Advice string
 	// After is how long the condition must last before it is listed.
@@ -74,7 +74,7 @@ func (k *Kind) Of(s Subject, detail string) Problem {
 	fill := strings.NewReplacer(
 		"{node}", quote(s.Node), "{topic}", quote(s.Topic), "{queue}", quote(s.Queue), "{group}", quote(s.Group), "{worker}", quote(s.Worker),
 		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")),
-		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10), "{next}", strconv.FormatInt(s.Offset+1, 10),
+		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10),
 	)
 	return Problem{Code: k.Code, Critical: k.Critical, Subject: s, Title: fill.Replace(k.Title), Advice: fill.Replace(k.Advice), Detail: clip(detail, maxDetail)}
 }

@@ -24,7 +24,7 @@ func TestAProblemIsListedOnceItHasLasted(t *testing.T) {
 		p := l.All()[0]
 		require.Equal(t, []string{"a", "last"}, []string{p.Subject.Node, p.Detail})
 		require.Equal(t, began, p.Since)
-		require.Contains(t, p.Advice, "-group g -topic t -partition 0 -to 8`")
+		require.Contains(t, p.Advice, "-group g -topic t -partition 0 -offset 7`")
 
 		record.Offset++
 		tracker.Fail(record, errors.New("another record"))

@@ -98,6 +98,7 @@ func TestStuckRecordIsShownAndSkipped(t *testing.T) {
 		group := h.page(h.linkOf(overview, "Group g is stuck at offset 1"))
 		require.Contains(h, html.UnescapeString(group), "{\n  \"id\": 7,\n  \"cents\": \"many\"\n}")
 		require.Contains(h, group, "cannot unmarshal")
+		require.Contains(h, group, "<code>stele group skip -group g -topic t -partition 0 -offset 1</code>", "advice that is safe to repeat")
 		_, limited := h.do("GET /console/group?group=g", "Cookie: user=describe")
 		require.Contains(h, limited, "is stuck")
 		require.NotRegexp(h, "many|unmarshal|Skip this", limited)
