@@ -157,7 +157,8 @@ func (s *site) awaitMails(n int) {
 	})
 }
 
-// TestOperate follows docs/tutorial.md, with real processes, the stele command and a browser.
+// TestOperate follows docs/tutorial.md, with real processes, the stele command and a browser. It restores a backup
+// file, and leaves the archive to TestThreeLosses.
 func TestOperate(t *testing.T) {
 	tab := browser.Start(t)
 	s := newSite(t)
