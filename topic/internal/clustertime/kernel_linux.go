@@ -16,7 +16,7 @@ func kernelSynchronized() bool {
 	runtime.LockOSThread() // each thread has its own filters
 	defer runtime.UnlockOSThread()
 	status, err := os.ReadFile("/proc/thread-self/status")
-	if err != nil || !unfiltered(string(status)) {
+	if err != nil || !strings.Contains(string(status), "\nSeccomp:\t0\n") {
 		return false
 	}
 	var t syscall.Timex // without Modes, the call changes nothing
@@ -24,5 +24,3 @@ func kernelSynchronized() bool {
 	const timeError, unsynchronized = 5, 0x40 // TIME_ERROR and STA_UNSYNC
 	return err == nil && state != timeError && t.Status&unsynchronized == 0
 }
-
-func unfiltered(status string) bool { return strings.Contains(status, "\nSeccomp:\t0\n") }
