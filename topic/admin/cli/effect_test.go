@@ -199,6 +199,8 @@ func TestStoresGiveTheirOldValues(t *testing.T) {
 	e := o.effect("kv delete -store s -prefix a/")
 	o.says(e, "keys deleted: 2\n", "old a/1: it's one\n")
 	require.True(t, o.effect("kv delete -store s -prefix a/").Harmless)
+	o.undo(e)
+	require.Equal(t, "it's one\n\n", o.out("kv get -store s -key a/1")+o.out("kv get -store s -key a/2"))
 
 	o.out("create -topic t")
 	_, err = schedule.Open(t.Context(), o.node, "later", schedule.Config{})
