@@ -2,6 +2,8 @@ package programs
 
 import (
 	"bytes"
+	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -15,13 +17,23 @@ import (
 // acksWorkload produces with the weaker acknowledgement levels. A record may be lost
 // until Flush returns, but is never duplicated or reordered.
 //
-// There is one exception. A clock that jumps by more than topic.ProducerExpiry can make a partition
-// forget its producers, and a batch in doubt cannot be resent then. The node must count that loss.
+// There are two exceptions, in which the node must count the loss. A clock that jumps by more than
+// topic.ProducerExpiry can make a partition forget its producers, and a batch in doubt cannot be
+// resent then. And a node that fails on a disk error sends nothing more.
 //
 // Property: P8
-type acksWorkload struct{ feed }
+type acksWorkload struct {
+	feed
+	losses []countedLoss
+}
 
-func newAcksWorkload(r *trial) workload { return &acksWorkload{feed{trial: r, topic: "clicks"}} }
+// A countedLoss is the flushed writes of a node that has failed, and how many it counted as lost.
+type countedLoss struct {
+	writes  []*write
+	counted int
+}
+
+func newAcksWorkload(r *trial) workload { return &acksWorkload{feed: feed{trial: r, topic: "clicks"}} }
 
 func (a *acksWorkload) topics() []workloadTopic {
 	return []workloadTopic{{a.topic, stele.TopicConfig{Partitions: 2}}}
@@ -46,13 +58,34 @@ func (a *acksWorkload) write(c *client) {
 			if a.p.clocks.pastExpiry.Load() && lost() != before {
 				continue
 			}
-			for _, w := range unflushed {
-				if flushed && (acks == stele.AcksLeader || time.Since(w.sent) < prompt) {
-					a.conclude(w, happened)
-					a.completed.Add(1)
-				}
+			durable := slices.DeleteFunc(unflushed, func(w *write) bool {
+				return !flushed || acks == stele.AcksNone && time.Since(w.sent) >= prompt
+			})
+			if counted := int(lost() - before); counted > 0 && c.failedOnDiskError() {
+				a.record(func() { a.losses = append(a.losses, countedLoss{durable, counted}) })
+				continue
+			}
+			for _, w := range durable {
+				a.conclude(w, happened)
+				a.completed.Add(1)
 			}
 		}
+	})
+}
+
+func (a *acksWorkload) check(ctx context.Context, n *stele.Node) error {
+	logs, err := readLogs(ctx, n, a.topic)
+	if err != nil {
+		return err
+	}
+	return a.inspect(func() error {
+		for _, l := range a.losses {
+			missing := slices.DeleteFunc(slices.Clone(l.writes), func(w *write) bool { return slices.Contains(logs[0][w.partition], w.value) })
+			if len(missing) > l.counted {
+				return fmt.Errorf("lost writes %v, of which their node counted %d", missing, l.counted)
+			}
+		}
+		return checkWrites(a.writes, logs[0])
 	})
 }
 

@@ -39,7 +39,8 @@ var (
 // and moved to other addresses, leave, are called back, return with the disk of
 // a life that is over; networks break in one direction or both; topics come and
 // go; opens fail, clocks jump, and files are damaged while another replica lags.
-// The configuration is drawn too.
+// The configuration is drawn too. Between the steps, nodes crash in mid-write and
+// file operations fail: see crashes_test.go.
 // All the while what every node does in every group is held against what all
 // did before (testcluster's history), and at the end, when all is healed, the
 // members are those that the program says, each votes or stands by, nothing that
@@ -106,6 +107,8 @@ type program struct {
 	abandoned map[disk]bool // wiped while a member, or removed by force
 	clocks    clockFaults
 	metrics   *prometheus.Registry
+	cues      *cues
+	bursts    bursts
 
 	began  time.Time
 	script []string
@@ -128,8 +131,10 @@ func runProgram(t *testing.T, seed uint64) {
 	}
 	metrics := prometheus.NewRegistry()
 	blocked := new(sync.Map)
+	cues := newCues(seed)
 	opts.Config = func(cfg *stele.Config) {
 		drawConfig(seed, cfg)
+		cues.watch(cfg)
 		cfg.Metrics, cfg.Transport = metrics, testcluster.Firewall{Transport: cfg.Transport, Blocked: blocked}
 	}
 	steps := chosenSteps(t, 10+rng.IntN(10))
@@ -141,9 +146,10 @@ func runProgram(t *testing.T, seed uint64) {
 		p := &program{
 			c: c, seed: seed, load: map[int]*testcluster.Load{}, ids: map[int]stele.NodeID{}, asked: map[int]bool{},
 			out: map[int]bool{}, cut: map[int]bool{}, topics: map[string]string{}, began: time.Now(),
-			rng: rng, metrics: metrics, resized: map[string]bool{}, wipes: map[int]int{}, abandoned: map[disk]bool{},
+			rng: rng, metrics: metrics, cues: cues, resized: map[string]bool{}, wipes: map[int]int{}, abandoned: map[disk]bool{},
 		}
 		defer func() {
+			cues.endSlowSyncs()
 			for _, r := range p.trials {
 				r.end()
 			}
@@ -158,6 +164,7 @@ func runProgram(t *testing.T, seed uint64) {
 		c.StartAll()
 		c.MustCreate(0, "orders", partitionsUnderLoad)
 		p.l = c.NewLedger("orders")
+		p.l.Think = p.bursts.think
 		if cfg := c.Config(0); cfg.JournalBytes < 1<<20 && (cfg.SegmentBytes == 0 || cfg.SegmentBytes >= 64<<10) {
 			p.l.LargeEvery = 7 // such nodes prewrite entries
 		}
@@ -181,8 +188,10 @@ func runProgram(t *testing.T, seed uint64) {
 				p.setQuiet(!p.quiet)
 			}
 			p.step(n)
+			p.interrupt()
 			require.Empty(c.T, c.Violations(), "seed %d, step %d", seed, n)
 		}
+		cues.endSlowSyncs()
 		p.setQuiet(hasQuiet)
 		p.finish()
 		blocked.Store("link.relay", true) // so that one cut link makes a member fall behind

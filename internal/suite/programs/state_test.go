@@ -184,8 +184,10 @@ func (w *stateWorkload) write(c *client) {
 			}
 			return err
 		})
-		if err := s.Err(); err != nil && c.alive() {
-			w.p.c.T.Errorf("seed %d: the machine of %s has stopped: %v", w.p.seed, c.id, err)
+		if err := s.Err(); err != nil {
+			if c.alive() && !c.failedOnDiskError() {
+				w.p.c.T.Errorf("seed %d: the machine of %s has stopped: %v", w.p.seed, c.id, err)
+			}
 			return
 		}
 	}

@@ -64,6 +64,7 @@ func (p *program) step(n int) {
 		at -= s.weight
 		if at < 0 {
 			p.note("step %d: %s", n, s.name)
+			p.beginBurst()
 			s.do(p)
 			break
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
 var programsWorkloads = flag.String("programs.workloads", "", "comma-separated workloads to run instead of those that the seed draws")
@@ -200,6 +201,7 @@ type client struct {
 	ctx    context.Context
 	member int
 	disk   disk
+	fs     *simfs.FS
 	node   *stele.Node
 	id     string // unique in the program
 	rng    *rand.Rand
@@ -210,7 +212,7 @@ func (r *trial) newClient(ctx context.Context, i int) *client {
 	p := r.p
 	p.clients++
 	return &client{
-		trial: r, ctx: ctx, member: i, disk: p.diskOf(i), node: p.c.Node(i),
+		trial: r, ctx: ctx, member: i, disk: p.diskOf(i), fs: p.c.Member(i).FS, node: p.c.Node(i),
 		id: fmt.Sprintf("%s#%d", p.name(i), p.clients), rng: rand.New(rand.NewPCG(p.seed, 1<<32+p.clients)),
 	}
 }
@@ -226,14 +228,14 @@ func (c *client) alive() bool {
 	return c.ctx.Err() == nil && code != stele.Closed && code != stele.Removed
 }
 
+// failedOnDiskError reports whether the node has failed, and the program gave it a reason to.
+func (c *client) failedOnDiskError() bool {
+	return c.node.Readiness().Code == stele.Failed && c.p.cues.hasFailed(c.fs)
+}
+
 // sleep waits for a random time below d and reports whether the client may go on.
 func (c *client) sleep(d time.Duration) bool {
-	timer := time.NewTimer(time.Duration(c.rng.Int64N(int64(d))))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-c.ctx.Done():
-	}
+	c.p.bursts.think(c.ctx, time.Duration(c.rng.Int64N(int64(d))))
 	return c.alive()
 }
 
@@ -281,6 +283,9 @@ func (c *client) effectOf(err error) effect {
 				e = excluded
 			}
 		})
+	}
+	if e == happened {
+		c.p.cues.acknowledged(c.name, c.fs)
 	}
 	return e
 }

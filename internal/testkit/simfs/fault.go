@@ -70,6 +70,14 @@ func (fs *FS) SetHook(h Hook) {
 	fs.hook = h
 }
 
+// SetWatch makes h a second hook, for a whole test whose steps use SetHook. It is called first, and
+// the other is not called if it fails. An image starts with none.
+func (fs *FS) SetWatch(h Hook) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.watch = h
+}
+
 // CrashAt crashes before the operation with Seq n.
 func CrashAt(n int64) Hook {
 	return func(op Op) error {
@@ -100,13 +108,19 @@ func (fs *FS) begin(op Op, onError func(error)) error {
 		fs.ops++
 		op.Seq = fs.ops
 	}
-	if fs.hook == nil {
+	if fs.hook == nil && fs.watch == nil {
 		return nil
 	}
-	hook := fs.hook
+	hook, watch := fs.hook, fs.watch
 	fs.mu.Unlock()
 
-	err := hook(op)
+	var err error
+	if watch != nil {
+		err = watch(op)
+	}
+	if hook != nil && err == nil {
+		err = hook(op)
+	}
 
 	fs.mu.Lock()
 	if err == nil && !fs.crashed {

@@ -68,6 +68,7 @@ type FS struct {
 	locks   map[string]bool
 	counts  map[string]*Counts // by absolute path
 	hook    Hook
+	watch   Hook
 	ops     int64
 	ticks   int64
 	crashed bool

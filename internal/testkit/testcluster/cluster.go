@@ -350,7 +350,9 @@ func (c *Cluster) takeDown(i int) {
 // end stops the process of member i and gives it the disk for its next start.
 func (c *Cluster) end(i int, disk *simfs.FS) {
 	m := c.members[i]
-	m.node.Abort()
+	if m.node != nil { // or it crashed in Open, which then failed
+		m.node.Abort()
+	}
 	m.node, m.FS = nil, disk
 	for _, p := range c.members {
 		c.Net.Heal(m.Addr, p.Addr)

@@ -22,6 +22,8 @@ type Ledger struct {
 	// LargeEvery, if set before a load starts, makes every so many calls of a producer send each
 	// record in a batch of about 10 KB. With small journal files, nodes prewrite those.
 	LargeEvery int
+	// Think is how a producer waits between two batches. It may be replaced before a load starts.
+	Think func(context.Context, time.Duration) bool
 
 	c     *Cluster
 	topic string
@@ -36,7 +38,7 @@ type Ledger struct {
 
 // NewLedger starts an empty ledger of a topic.
 func (c *Cluster) NewLedger(topic string) *Ledger {
-	return &Ledger{c: c, topic: topic, acked: map[uint32]map[stele.Offset]string{}, when: map[uint32][]time.Time{}}
+	return &Ledger{Think: SleepIn, c: c, topic: topic, acked: map[uint32]map[stele.Offset]string{}, when: map[uint32][]time.Time{}}
 }
 
 // note records acknowledgements that came through member i.
@@ -166,12 +168,7 @@ func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partit
 		case !errors.Is(err, stele.ErrRetry) && !errors.Is(err, stele.ErrRefused) && !errors.Is(err, stele.ErrOutcomeUnknown):
 			l.c.T.Errorf("an error without an outcome: %v", err)
 		}
-		timer := time.NewTimer(think)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-		}
+		l.Think(ctx, think)
 		l.AwaitResume(ctx)
 	}
 }

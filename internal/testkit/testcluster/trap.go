@@ -35,6 +35,17 @@ func (t *Trap) Strike() {
 	})
 }
 
+// StrikeTogether is Strike for members that crash at one instant: none of them sends anything after
+// the first image is taken.
+func StrikeTogether(traps ...*Trap) {
+	for _, t := range traps {
+		t.c.takeDown(t.i)
+	}
+	for _, t := range traps {
+		t.Strike()
+	}
+}
+
 // Await waits up to d for Strike, calls it if necessary, and stops the process. It reports
 // whether Strike was called in time.
 func (t *Trap) Await(d time.Duration) (came bool) {
