@@ -82,9 +82,11 @@ func clientUses(partitions ...stele.TopicPartition) promise {
 	}
 }
 
-// call runs op once if it is promised, and reports whether it succeeded.
+// call runs op once if it is promised, and reports whether it succeeded. A partition that has just
+// regained its quorum needs an election timeout first.
 func (c impatientCaller) call(what string, needs []stele.TopicPartition, op func(context.Context) error) bool {
-	if !c.uses(needs...)(c.before) {
+	electing := slices.ContainsFunc(needs, func(tp stele.TopicPartition) bool { return slices.Contains(c.regained, tp) })
+	if electing || !c.uses(needs...)(c.before) {
 		return false
 	}
 	c.mu.Lock()

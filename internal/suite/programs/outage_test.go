@@ -128,6 +128,8 @@ type outage struct {
 	dials  sync.Map // addresses that cannot be dialed
 	began  time.Time
 
+	regained []stele.TopicPartition // had no quorum until the healing; set for the probes that follow it
+
 	mu       sync.Mutex
 	script   []string
 	failures map[string]int // by probe
@@ -434,7 +436,13 @@ func (o *outage) heal() {
 // recover restarts the dead nodes, and requires every probe to succeed and all that was
 // acknowledged to be processed.
 func (o *outage) recover() {
-	c := o.c
+	c, last := o.c, o.look()
+	for tp, g := range last.partitions {
+		if !last.available(g) {
+			o.regained = append(o.regained, tp)
+		}
+	}
+	o.note("these had no quorum: %v", o.regained)
 	for i := range c.Size() {
 		if c.Node(i) == nil {
 			c.Start(i)
@@ -450,6 +458,7 @@ func (o *outage) recover() {
 	o.faults = oracle{nodes: c.Size()}
 	o.must("nothing is lost", func(ctx context.Context) error { return o.app.check(ctx, c.Node(0), o.app.acknowledged()) })
 	o.probe(0)
+	o.regained = nil
 }
 
 // dump notes the state of the nodes and the moves.
