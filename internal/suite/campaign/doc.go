@@ -53,6 +53,7 @@
 // not. The failure names who said what in which step.
 //
 //	go run ./internal/suite/campaign -story rolling -times 3
+//	go run ./internal/suite/campaign -story metadata -times 5
 //	go run ./internal/suite/campaign -story grow
 //	go run ./internal/suite/campaign -story harm -times 2 -seed 3
 //	go run ./internal/suite/campaign -story mix -rounds 60 -seed 3
@@ -62,6 +63,8 @@
 //
 //	rolling   5 nodes; each is stopped in good order and started again, one after the
 //	          other; then each is killed (kill -9) and started again
+//	metadata  3 nodes write to the metadata; its leader is stopped in good order, then killed,
+//	          and stays down until they write again. It tells how long that took
 //	grow      3 nodes; four join, of which two get votes and two stand by; a standby, the
 //	          leader of the metadata and two voters are decommissioned, and end with
 //	          status 3; of the three that are left each holds everything
@@ -77,9 +80,9 @@
 //	          attachment to a delayed one; a consumer group and a work queue read them, and
 //	          a compacted topic is written and compacted. Killed are the leaders of the
 //	          parent, the child and the metadata; each pair of the 3 nodes; a node during a
-//	          rolling restart; and, after two have joined, the leader and a newcomer (with
-//	          -times 2, also once all five vote). pipeline_ledger.go lists the checks. The
-//	          load is light, so its pauses measure nothing
+//	          rolling restart; and, after two have joined, the leader and a newcomer, at once
+//	          and again when all five vote. pipeline_ledger.go lists the checks. A kill under
+//	          less than 300 orders a second fails. The pauses that it prints measure nothing
 //	resize    the pipeline without its transform, and a map with compare-and-set that all
 //	          nodes update at once. The orders grow from one partition to four; the orders
 //	          and the map go to two replicas and back. During each change a leader or two

@@ -40,16 +40,8 @@ func (h *harm) some(longest time.Duration) time.Duration {
 
 // leader is the node that leads the metadata, and state what it says.
 func (h *harm) leader(ctx context.Context) (*node, *clusterState, error) {
-	for {
-		s, err := h.cluster.state(ctx)
-		if err == nil && s.Leader != "" {
-			i, err := h.cluster.indexOf(s.Leader)
-			return h.cluster.nodes[i], s, err
-		}
-		if ended := wait(ctx, 50*time.Millisecond); ended != nil {
-			return nil, nil, fmt.Errorf("no node leads: %w", ended)
-		}
-	}
+	i, s, err := h.cluster.leader(ctx)
+	return h.cluster.nodes[i], s, err
 }
 
 // voter is any voter but the one that leads.

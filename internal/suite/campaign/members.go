@@ -113,6 +113,20 @@ func (c *cluster) state(ctx context.Context) (*clusterState, error) {
 	return s, err
 }
 
+// leader waits until a node leads the metadata, and returns it with the state that says so.
+func (c *cluster) leader(ctx context.Context) (int, *clusterState, error) {
+	for {
+		s, err := c.state(ctx)
+		if err == nil && s.Leader != "" {
+			i, err := c.indexOf(s.Leader)
+			return i, s, err
+		}
+		if ended := wait(ctx, 50*time.Millisecond); ended != nil {
+			return 0, nil, fmt.Errorf("no node leads: %w", ended)
+		}
+	}
+}
+
 // until asks until the cluster is as it should be.
 func (c *cluster) until(ctx context.Context, want func(s *clusterState) bool) error {
 	for {

@@ -26,6 +26,12 @@ const (
 	pollEvery   = 100 * time.Millisecond
 )
 
+// A pace is how each node is given orders: calls of 1 to most, with a pause between two.
+type pace struct {
+	most  int
+	pause time.Duration
+}
+
 // A pipeline is the clients of the pipeline story.
 type pipeline struct {
 	cluster *cluster
@@ -33,6 +39,7 @@ type pipeline struct {
 	http    *http.Client
 
 	partitions int // of ordersTopic; used by the story's goroutine
+	pace       pace
 
 	passes, priceChecks atomic.Int64 // compactions and checked scans
 
@@ -40,9 +47,9 @@ type pipeline struct {
 	stopWriters     context.CancelFunc
 }
 
-func newPipeline(c *cluster, partitions int, copies ...string) *pipeline {
+func newPipeline(c *cluster, partitions int, pace pace, copies ...string) *pipeline {
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 16}}
-	return &pipeline{cluster: c, ledger: newPipelineLedger(copies...), http: client, partitions: partitions}
+	return &pipeline{cluster: c, ledger: newPipelineLedger(copies...), http: client, partitions: partitions, pace: pace}
 }
 
 // recordLine is a record in a response, or the line that ends a stream.
@@ -82,7 +89,7 @@ func (p *pipeline) start(ctx context.Context, seed uint64, clients ...func(ctx c
 			}
 		}
 		rng := rand.New(rand.NewPCG(seed, uint64(i)))
-		p.writers.Go(func() { repeat(writing, 20*time.Millisecond, func() { p.accept(ctx, i, rng) }) })
+		p.writers.Go(func() { repeat(writing, p.pace.pause, func() { p.accept(ctx, i, rng) }) })
 		for _, f := range clients {
 			p.others.Go(func() { repeat(ctx, pollEvery/2, func() { f(ctx, i) }) })
 		}
@@ -158,9 +165,9 @@ func (p *pipeline) request(ctx context.Context, node int, method, path string, b
 	return acked
 }
 
-// accept passes a few orders to a node's ingress.
+// accept passes some orders to a node's ingress.
 func (p *pipeline) accept(ctx context.Context, node int, rng *rand.Rand) {
-	records := make([]map[string]string, 1+rng.IntN(4))
+	records := make([]map[string]string, 1+rng.IntN(p.pace.most))
 	first := p.ledger.issue(node, len(records), time.Now())
 	for i := range records {
 		records[i] = map[string]string{"topic": ordersTopic, "key": strconv.Itoa(rng.IntN(100)), "value": fmt.Sprint(first + number(i))}

@@ -18,6 +18,10 @@ const pipelineName = "pipeline"
 // pipelineBound limits each wait of the story. It only turns a hang into a failure.
 const pipelineBound = 2 * serveBound
 
+// leastOrderRate is the orders per second that must be accepted during a step with a crash. Under a
+// light load, a crash finds the pipeline idle and shows nothing.
+const leastOrderRate = 300
+
 // A pipelineRun is the pipeline story in progress.
 type pipelineRun struct {
 	*campaign
@@ -30,7 +34,7 @@ type step struct {
 }
 
 func pipelineStory(ctx context.Context, c *campaign) error {
-	p := newPipeline(c.cluster, pipelinePartitions, copyTopics...)
+	p := newPipeline(c.cluster, pipelinePartitions, pace{16, 5 * time.Millisecond}, copyTopics...)
 	r := pipelineRun{c, p}
 	defer p.wait()
 	clients, stop := context.WithCancel(ctx)
@@ -46,20 +50,37 @@ func pipelineStory(ctx context.Context, c *campaign) error {
 			if topic == "" {
 				name = "kill -9 the leader of the metadata"
 			}
-			steps = append(steps, step{name, func(ctx context.Context) error { return r.killLeader(ctx, topic) }})
+			steps = append(steps, r.crash(name, func(ctx context.Context) error { return r.killLeader(ctx, topic) }))
 		}
 		for i := range 3 {
 			pair := []int{i, (i + 1) % 3}
-			steps = append(steps, step{"kill -9 " + c.namesOf(pair), func(ctx context.Context) error { return r.killTogether(ctx, pair) }})
+			steps = append(steps, r.crash("kill -9 "+c.namesOf(pair), func(ctx context.Context) error { return r.killTogether(ctx, pair) }))
 		}
-		steps = append(steps, step{"kill -9 during a rolling restart", r.killWhileRolling})
+		steps = append(steps, r.crash("kill -9 during a rolling restart", r.killWhileRolling))
 	}
-	killBoth := step{"kill -9 the leader and a newcomer", r.killLeaderAndNewcomer}
+	killBoth := r.crash("kill -9 the leader and a newcomer", r.killLeaderAndNewcomer)
 	steps = append(steps, step{"grow to 5 nodes", r.grow}, killBoth)
-	for range c.times - 1 { // promotions take 12 s after an election
+	for range c.times { // the first kill came before the newcomers had votes
 		steps = append(steps, step{"5 voters", func(ctx context.Context) error { return r.untilCluster(ctx, (*clusterState).settled) }}, killBoth)
 	}
 	return r.perform(ctx, steps)
+}
+
+// crash returns a step that also fails if its load was too light.
+func (r pipelineRun) crash(name string, do func(context.Context) error) step {
+	return step{name, func(ctx context.Context) error {
+		began, before := time.Now(), r.p.ledger.totals()
+		if err := do(ctx); err != nil {
+			return err
+		}
+		after := r.p.ledger.totals()
+		rate := float64(after.accepted-before.accepted) / time.Since(began).Seconds()
+		fmt.Printf("         %.0f orders a second\n", rate)
+		if rate < leastOrderRate {
+			return fmt.Errorf("%.0f orders were accepted a second, want at least %d", rate, leastOrderRate)
+		}
+		return nil
+	}}
 }
 
 // perform runs the steps, drains the pipeline and prints its totals.

@@ -26,7 +26,7 @@ type victims func(context.Context) ([]int, error)
 
 func resizeStory(ctx context.Context, c *campaign) error {
 	// There is no transform, since its output would be partitioned differently.
-	p := newPipeline(c.cluster, 1, remindersTopic)
+	p := newPipeline(c.cluster, 1, pace{4, 20 * time.Millisecond}, remindersTopic)
 	r := resizeRun{pipelineRun{c, p}, &store{p: p}, rand.New(rand.NewPCG(c.seed, 0))}
 	defer p.wait()
 	clients, stop := context.WithCancel(ctx)

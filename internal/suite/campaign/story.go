@@ -23,6 +23,7 @@ type story struct {
 func stories() []story {
 	return []story{
 		{"rolling", "restart each of 5 nodes in good order, then each by kill -9", 5, 0, rollingStory},
+		{"metadata", "the leader of the metadata is stopped, then killed; tells the pauses of its writes", 3, 0, metadataStory},
 		{"grow", "3 nodes become 7, and 3 again, of which two are others", 3, 4, growStory},
 		{"harm", "as grow, in another order, and whoever matters is killed, paused, wiped or dead meanwhile", 3, 4, harmStory},
 		{"mix", "rounds as without a story, of which every third is a step of harm", 3, 4, mixStory},
