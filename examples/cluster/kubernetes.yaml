@@ -49,6 +49,7 @@ kind: Service
 metadata:
   name: stele-api
 spec:
+  publishNotReadyAddresses: true # without a quorum no pod is ready, and operators need one most
   selector: {app: stele}
   ports:
     - {name: http, port: 8100}
@@ -87,6 +88,7 @@ spec:
     spec:
       # A rollout deletes a pod even if another is down. The node then goes on serving until its
       # stop costs no majority, for at most -stop-wait. This period is a minute longer.
+      # -stop-delay covers the time in which Services still send requests to a deleted pod.
       terminationGracePeriodSeconds: 86460
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       affinity:
@@ -123,7 +125,7 @@ spec:
               esac
               api=stele-api.$NAMESPACE
               exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
-                -stop-wait 24h -memory-percent 50 -archive /archive -restore-archive auto \
+                -stop-delay 5s -stop-wait 24h -memory-percent 50 -archive /archive -restore-archive auto \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN" \
                 -cert-dir /etc/stele -rules-file /etc/stele/rules
           ports:

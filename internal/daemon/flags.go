@@ -38,6 +38,7 @@ type Flags struct {
 	Audit       bool
 	Level       zapcore.Level
 	StopTimeout time.Duration
+	StopDelay   time.Duration // for which it serves after a signal while /ready fails
 	StopWait    time.Duration // limit of the wait for stele.Node.WaitToStop after a signal; 0 skips it
 	Archive     ArchiveFlags
 	rules       *rulesFile // nil without -rules-file
@@ -68,6 +69,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute), "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second), "how long a clean stop may take before it becomes an abort")
 	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait, "how long to go on serving after a signal while a stop would cost a majority; a second signal ends the wait")
+	cmdline.DurationVar(f, &n.StopDelay, "stop-delay", n.StopDelay, "how long to go on serving after a signal while /ready fails, until a load balancer has noticed; it precedes -stop-wait")
 	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent, "memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0: 512 MiB")
 	defineRequireJSON(f, c)
 	n.kafka.define(f)

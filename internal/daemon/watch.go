@@ -78,9 +78,31 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 	}
 }
 
-// WaitToStop returns when the node can stop without an outage, after Flags.StopWait, on a signal, or
+// stopping is the response of /ready from the start of Flags.StopDelay.
+var stopping = &Unready{Code: "stopping", Reason: "the process is stopping"}
+
+// IsDelaying reports whether the process serves only until load balancers have noticed its stop.
+func (d *Daemon) IsDelaying() bool { return d.unready.Load() == stopping }
+
+// delayStop fails /ready, and returns after Flags.StopDelay, on a signal, or when ctx ends. A
+// program that was not ready gets no requests, and needs no delay.
+func (d *Daemon) delayStop(ctx context.Context, signals <-chan os.Signal) {
+	if d.flags.StopDelay <= 0 || !d.unready.CompareAndSwap(nil, stopping) {
+		return
+	}
+	d.Log.Info("serving until load balancers have noticed the stop; another signal ends the delay", zap.Duration("delay", d.flags.StopDelay))
+	select {
+	case <-time.After(d.flags.StopDelay):
+	case <-signals:
+	case <-ctx.Done():
+	}
+}
+
+// WaitToStop first waits for Flags.StopDelay, so that what follows is decided just before the stop.
+// It returns when the node can stop without an outage, after Flags.StopWait, on a signal, or
 // when ctx ends. Watch calls it after a signal.
 func (d *Daemon) WaitToStop(ctx context.Context, signals <-chan os.Signal) {
+	d.delayStop(ctx, signals)
 	if d.flags.StopWait <= 0 {
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -61,16 +62,23 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 	return o, nil
 }
 
+// releasedFlags are those of release 0.4.0, which a program cannot define. The list never grows: a
+// program that has a later flag's name must keep working, so its own flag takes precedence.
+const releasedFlags = `advertise api-token-file archive archive-every archive-keep audit cluster delete-grace dir drain http http-cert
+	http-hosts http-key insecure join kafka kafka-advertise keyring-file listen log memory-percent name observer peers rebuild-after
+	require-json restore restore-archive restore-from rules-file secret-file serve stop-timeout stop-wait tls-ca tls-cert tls-client-ca
+	tls-key user-bytes user-connections user-requests zone`
+
 // parseBoth adds the flags of own to f and parses args. A flag of own that is not in args is taken
 // from its variable.
 func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bool)) (err error) {
 	own.VisitAll(func(o *flag.Flag) {
-		if f.Lookup(o.Name) != nil {
+		if f.Lookup(o.Name) == nil {
+			f.Var(forwarded{o.Value, own, o.Name}, o.Name, strings.TrimSpace(o.Usage)+" ["+variableOf(o.Name)+"]")
+		} else if slices.Contains(strings.Fields(releasedFlags), o.Name) {
 			err = cmdline.Usagef("the program defines -%s, which is a flag of package service: "+
 				"rename it, or call service.Run with a FlagSet of its own, from flag.NewFlagSet", o.Name)
-			return
 		}
-		f.Var(forwarded{o.Value, own, o.Name}, o.Name, strings.TrimSpace(o.Usage)+" ["+variableOf(o.Name)+"]")
 	})
 	if err != nil {
 		return err

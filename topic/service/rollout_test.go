@@ -50,7 +50,9 @@ func TestManifestSuitsAService(t *testing.T) {
 	grace, err := time.ParseDuration(find(`terminationGracePeriodSeconds: (\d+)`) + "s")
 	require.NoError(t, err)
 	require.Positive(t, o.node.StopWait)
-	require.Greater(t, grace, o.node.StopWait+o.drainTime()+o.node.StopTimeout)
+	require.Positive(t, o.node.StopDelay)
+	require.Contains(t, find(`(?s)name: stele-api\n(.*?)\n---`), "publishNotReadyAddresses: true", "operators need a pod during an outage")
+	require.Greater(t, grace, o.node.StopDelay+o.node.StopWait+o.drainTime()+o.node.StopTimeout)
 }
 
 func TestServiceWaitsForItsTurnToStop(t *testing.T) {

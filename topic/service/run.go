@@ -39,7 +39,7 @@ func Main(cfg stele.Config, setup Setup) {
 }
 
 // Run runs a service until ctx ends, and returns nil after a clean stop. It handles no signals.
-// With -stop-wait, it first goes on serving while its stop would cost a majority.
+// It first goes on serving for -stop-delay and, with -stop-wait, while its stop would cost a majority.
 //
 // It adds the service's flags to f and parses args. A flag that is not given is read from its
 // variable, such as STELE_PEERS for -peers, and otherwise from cfg. STELE_TOKEN holds the admin
@@ -47,7 +47,8 @@ func Main(cfg stele.Config, setup Setup) {
 // Unless cfg sets a memory budget, it is half of the process's memory limit.
 //
 // Run fails if f already has one of the service's flags. A program that defines -name, for example,
-// parses its flags first, and passes a new FlagSet and the remaining arguments.
+// parses its flags first, and passes a new FlagSet and the remaining arguments. It may keep a flag
+// that the service has gained since release 0.4.0, whose variable then sets the service's.
 //
 // While the restore fails, or setup fails with an error of Stele whose outcome is Retry or Unknown,
 // the node keeps voting and reports the reason at /ready, and the step is repeated. Any other error
@@ -111,6 +112,9 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 
 // ServeHTTP serves the application's routes, once it has started.
 func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if p.IsDelaying() {
+		w.Header().Set("Connection", "close") // a new connection goes to another instance
+	}
 	if s := p.service.Load(); s != nil {
 		s.Mux.ServeHTTP(w, r)
 		return

@@ -68,7 +68,7 @@ func TestManifestCommand(t *testing.T) {
 		require.Positive(t, n.StopWait)
 		require.True(t, n.Archive.Restore.Given())
 		require.Equal(t, n.Config.Cluster, fromManifest(t, `archive init .*-cluster (\S+)`))
-		require.Greater(t, grace, n.StopWait+n.StopTimeout)
+		require.Greater(t, grace, n.StopDelay+n.StopWait+n.StopTimeout)
 		require.Equal(t, joins, len(n.Config.Join) > 0, pod)
 	}
 }
