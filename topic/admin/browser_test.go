@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -118,6 +119,7 @@ func TestBrowser(t *testing.T) {
 		Code: problem.RecordFailing.Code, Critical: true, Title: problem.RecordFailing.Title, Advice: problem.RecordFailing.Advice,
 	}).Fail(problem.Subject{Group: "billing", Topic: "invoices", HasRecord: true, Offset: 1}, errors.New("json: cannot unmarshal string into Go struct field Invoice.cents of type int"))
 	h.OK(archive.Start(h.Ctx, h.Node(0), archive.Dir(t.TempDir()), archive.Config{}))
+	h.Until("the archive has begun", func() bool { return get[api.Archive](h, "GET /archive").Enabled })
 	home()
 	b.Click("Archive now")
 	b.Click("Confirm")
