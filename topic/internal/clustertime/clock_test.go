@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 func TestNothingIsOldBeforeTheTimeIsKnown(t *testing.T) {
@@ -20,6 +21,6 @@ func TestClientsOfOlderReleasesGetNoHold(t *testing.T) {
 	for holds, want := range map[bool]byte{false: version, true: withHold} {
 		response, err := c.Serve(append(appendVersion(nil, holds), 0))
 		require.NoError(t, err)
-		require.Equal(t, want, response[clockSize])
+		require.Equal(t, want, response[len(wire.EncodeClock(time.Time{}))])
 	}
 }
