@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/node/membudget"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 const (
@@ -24,6 +26,8 @@ const (
 	pollInterval = 250 * time.Millisecond
 	loadLimit    = 30 * time.Second // a longer catch-up finishes without load
 	catchUpLimit = 8 * time.Minute
+
+	peakMetric = "peak-RSS-MiB"
 )
 
 // BenchmarkCatchUp kills one of three nodes, writes a backlog, and restarts the
@@ -40,13 +44,26 @@ func BenchmarkCatchUp(b *testing.B) {
 	for _, s := range []struct{ partitions, mib int }{{200, 8}, {32, 32}, {200, 80}, {32, 320}} {
 		b.Run(fmt.Sprintf("%dx%dMiB", s.partitions, s.mib), func(b *testing.B) {
 			for range b.N {
-				catchUp(b, s.partitions, s.mib<<20)
+				for unit, value := range catchUp(b, s.partitions, s.mib<<20) {
+					b.ReportMetric(value, unit)
+				}
 			}
 		})
 	}
 }
 
-func catchUp(b *testing.B, partitions, backlog int) {
+// No node outgrows its memory budget while one catches up with a backlog of twice that size.
+func TestCatchUpStaysWithinTheBudget(t *testing.T) {
+	longtest.Skip(t)
+	t.Setenv("GOGC", "100") // of the nodes; the budget is for this setting
+	t.Setenv("GOMEMLIMIT", "off")
+	const partitions = 32
+	metrics := catchUp(t, partitions, int(2*membudget.Default/partitions))
+	require.LessOrEqual(t, metrics[peakMetric], float64(membudget.Default>>20))
+}
+
+// catchUp returns the metrics of BenchmarkCatchUp by their units.
+func catchUp(b testing.TB, partitions, backlog int) map[string]float64 {
 	nodes := startCluster(b)
 	writer, other, lagging := nodes[0], nodes[1], nodes[2]
 	for _, n := range nodes {
@@ -96,14 +113,16 @@ func catchUp(b *testing.B, partitions, backlog int) {
 		b.Logf("peak RSS of %s: %d MiB", n.spec.Name, s.PeakRSS>>20)
 		peak, dropped = max(peak, s.PeakRSS), dropped+s.Dropped
 	}
-	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(float64(peak>>20), "peak-RSS-MiB")
-	b.ReportMetric(float64(elections(before, after)), "elections")
-	b.ReportMetric(dropped, "dropped")
-	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
-	b.ReportMetric(restartP99.Seconds()*1000, "restart-p99-ms")
-	b.ReportMetric(float64(p99)/float64(baseline), "p99-ratio")
-	b.ReportMetric(float64(partitions)*float64(backlog>>20)/elapsed.Seconds(), "MiB/s")
+	return map[string]float64{
+		"ns/op":           0,
+		peakMetric:        float64(peak) / (1 << 20),
+		"elections":       float64(elections(before, after)),
+		"dropped":         dropped,
+		"baseline-p99-ms": baseline.Seconds() * 1000,
+		"restart-p99-ms":  restartP99.Seconds() * 1000,
+		"p99-ratio":       float64(p99) / float64(baseline),
+		"MiB/s":           float64(partitions) * float64(backlog>>20) / elapsed.Seconds(),
+	}
 }
 
 func caughtUp(target, now response) bool {
@@ -131,7 +150,7 @@ func elections(before, after response) int {
 
 // process is a node in a child process.
 type process struct {
-	b    *testing.B
+	b    testing.TB
 	spec nodeSpec
 	addr string
 	cmd  *exec.Cmd
@@ -139,10 +158,10 @@ type process struct {
 	out  *json.Decoder
 }
 
-func startCluster(b *testing.B) []*process { return startClusterAt(b, 0) }
+func startCluster(b testing.TB) []*process { return startClusterAt(b, 0) }
 
 // startClusterAt starts three nodes with the given Config.MaxVersion.
-func startClusterAt(b *testing.B, maxVersion uint64) []*process {
+func startClusterAt(b testing.TB, maxVersion uint64) []*process {
 	var listeners []*net.TCPListener
 	var members []stele.Peer
 	for _, name := range []string{"writer", "other", "lagging"} {
@@ -161,7 +180,7 @@ func startClusterAt(b *testing.B, maxVersion uint64) []*process {
 	return nodes
 }
 
-func listen(b *testing.B, addr string) *net.TCPListener {
+func listen(b testing.TB, addr string) *net.TCPListener {
 	l, err := net.Listen("tcp", addr)
 	require.NoError(b, err)
 	return l.(*net.TCPListener)
