@@ -315,3 +315,35 @@ func TestNewestFirstMergesPartitions(t *testing.T) {
 		}
 	})
 }
+
+// Compaction leaves a hole that is larger than what is read at once, and trimming moves the start.
+func TestNewestFirstAndSkipAcrossAHole(t *testing.T) {
+	withHost(t, func(h *host) {
+		const kept, replaced = 20_000, 40_000
+		h.Create("t", stele.TopicConfig{Compact: true, Retention: stele.Retention{Age: 24 * time.Hour}})
+		records := make([]stele.Record, kept+replaced)
+		for i := range records {
+			records[i] = stele.Record{Key: fmt.Append(nil, min(i, kept)), Value: []byte("v")}
+		}
+		for some := range slices.Chunk(records, 5000) {
+			h.Write("t", 0, some...)
+		}
+		for _, request := range []string{"POST /topics/t/compact?timeout=5m", "DELETE /topics/t/records?partition=0&before=5"} {
+			status, body := h.do(request, bearer)
+			require.Less(h, status, 300, body)
+		}
+		offsets := func(query string) (all []int64) {
+			for _, r := range get[api.Page[api.Record]](h, "GET /topics/t/browse?newest=true&"+query).Items {
+				all = append(all, r.Offset)
+			}
+			return all
+		}
+		require.Equal(h, []int64{kept + replaced - 1, kept - 1, kept - 2}, offsets("n=3"))
+		require.Equal(h, []int64{5}, offsets("key=5"))
+		require.Empty(h, offsets("key=4"))
+
+		require.NoError(h, h.Node(0).ResetGroup(h.Ctx, "g", "t", stele.FromOffset(kept)))
+		get[api.OrderAnswer](h, fmt.Sprint("POST /groups/g/skip?topic=t&partition=0&offset=", kept+replaced-1))
+		require.EqualValues(h, kept+replaced, h.offset("g"))
+	})
+}
