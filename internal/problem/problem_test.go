@@ -122,7 +122,7 @@ func TestNotesLapse(t *testing.T) {
 			time.Sleep(noteLapse)
 			require.Equal(t, began, l.All()[0].Since)
 		}
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		require.Empty(t, l.All())
 	})
 }

@@ -208,10 +208,10 @@ func TestFormsShowAndKeepCurrentSettings(t *testing.T) {
 		get[api.TopicSettings](h, "PATCH /topics/t/settings?keep-bytes=20GB") // by another operator
 		form.Set("confirm", "t")
 		form.Set("keep-age", "")
-		status, result := h.send(form)
+		status, _ := h.send(form)
 		require.Equal(h, 400, status, "an emptied setting is not ignored")
 		form.Set("keep-age", "30d")
-		_, result = h.send(form)
+		_, result := h.send(form)
 		require.Regexp(h, `keep-age +30d\nkeep-bytes +20GB\n`, h.page(result))
 		for _, path := range []string{"", "topic?topic=t", "queue?topic=t&queue=q", "do?op=configureQueue&topic=t&queue=q"} {
 			require.NotRegexp(h, `\dm0s`, h.page(path))
