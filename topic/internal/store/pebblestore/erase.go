@@ -70,8 +70,12 @@ func (e *engine) rewriteIfDue(env ext.Env) error {
 	if err := e.guard.Run(e.pebble.Flush); err != nil {
 		return err
 	}
-	for from := []byte{}; from != nil; {
-		var err error
+	// Higher keys are newer than this rewrite, which would never end if it followed them.
+	last, err := pebbledb.Query(e.guard, e.lastInTables)
+	if err != nil {
+		return err
+	}
+	for from := []byte{}; from != nil && bytes.Compare(from, last) <= 0; {
 		if from, err = pebbledb.Query(e.guard, func() ([]byte, error) { return e.rewrite(env, from) }); err != nil {
 			return err
 		}
@@ -82,6 +86,17 @@ func (e *engine) rewriteIfDue(env ext.Env) error {
 	}
 	_, err = fmt.Fprintln(f, began.Unix())
 	return errors.Join(err, f.Close())
+}
+
+// lastInTables returns the highest key that a table covers, or nil.
+func (e *engine) lastInTables() (last []byte, _ error) {
+	levels, err := e.pebble.SSTables()
+	for _, t := range slices.Concat(levels...) {
+		if bytes.Compare(t.Largest.UserKey, last) > 0 {
+			last = t.Largest.UserKey
+		}
+	}
+	return last, err
 }
 
 // rewritten returns the time in rewrittenFile, or the zero time.

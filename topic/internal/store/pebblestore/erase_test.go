@@ -1,15 +1,18 @@
 package pebblestore
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -51,5 +54,41 @@ func TestRewriteDropsWhatASnapshotHasKept(t *testing.T) {
 		value, err := f.Get([]byte("k0000"))
 		require.NoError(t, err)
 		require.Equal(t, "s", string(value))
+	})
+}
+
+// A roundFS calls a function in each round of a rewrite.
+type roundFS struct {
+	storage.FS
+	round func()
+}
+
+func (fs roundFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+	fs.round()
+	return fs.FS.GetDiskUsage(path)
+}
+
+// Expiries and timers are the last keys of their stores, and each is higher than those before it.
+func TestRewriteEndsWhileKeysAscend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newNode(t, simfs.New(1)).open("s")
+		defer f.Close()
+		f.fill(1, "s")
+		require.NoError(t, f.Commit([]byte("1")))
+		rounds := 0
+		f.engine.fs = roundFS{f.engine.fs, func() {
+			rounds++
+			if rounds == 10 {
+				return
+			}
+			_, err := Update(f.DB, func(b *Batch) (struct{}, error) {
+				b.Set(fmt.Appendf(nil, "x%04d", rounds), nil)
+				return struct{}{}, nil
+			})
+			require.NoError(t, err)
+			require.NoError(t, f.Commit([]byte("1")))
+		}}
+		require.NoError(t, f.engine.rewriteIfDue(ext.Env{Life: t.Context(), ErasureStep: time.Hour}))
+		require.Equal(t, 1, rounds)
 	})
 }
