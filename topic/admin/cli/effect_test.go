@@ -161,6 +161,9 @@ func TestDeletingAQueueOrItsLetters(t *testing.T) {
 	o.says(e, "records deleted: 2\n", "affects: the queue send of hooks, which loses its dead-letter topic and the letters that wait there: 2\n")
 	o.undo(e)
 	require.Contains(t, o.out("trim -topic failed -partition 0 -before 1 -dry-run"), "the queue send of hooks, which loses dead letters that wait: 1\n")
+	require.Contains(t, o.out("configure -topic failed -compact -dry-run"),
+		"affects: the queue send of hooks, which cannot use a compacted dead-letter topic, and may lose the letters that wait there: 2\n")
+	require.NotContains(t, o.out("configure -topic failed -keep-age 1h -dry-run"), "affects")
 
 	e = o.effect("queue configure -topic hooks -name send -dead-letter ''")
 	o.says(e, "dead letters left in failed: 2\n")

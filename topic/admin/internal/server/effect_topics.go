@@ -160,6 +160,7 @@ func (s *Server) reconfigureEffect(ctx context.Context, name string, change func
 	}
 	if c.Compact && !old.Compact {
 		e.Note("compaction removes every record but the latest of its key, and the undo does not bring them back")
+		s.newLoss(ctx, t).describeCompaction(ctx, &e)
 	}
 	byAge, bySize := tightens(old.Retention.Age, c.Retention.Age), tightens(old.Retention.Bytes, c.Retention.Bytes)
 	if !byAge && !bySize {

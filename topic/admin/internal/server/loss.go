@@ -21,9 +21,10 @@ import (
 // members' reports, which wait for no partition.
 type loss struct {
 	*Server
-	topic stele.Topic
-	whole bool                    // the topic goes
-	below map[uint32]stele.Offset // otherwise, by partition, the first offset that stays
+	topic    stele.Topic
+	whole    bool                    // the topic goes
+	below    map[uint32]stele.Offset // otherwise, by partition, the first offset that stays
+	compacts bool                    // compaction may remove any record before below
 
 	survey  status.Survey
 	reports map[storage.GroupID]*status.Partition
@@ -105,6 +106,12 @@ func (l *loss) describe(ctx context.Context, e *api.Effect) {
 		part{"attached topics", l.attachments}, part{"scheduled records", l.scheduled})
 }
 
+// describeCompaction adds to e those whose dead letters compaction would remove.
+func (l *loss) describeCompaction(ctx context.Context, e *api.Effect) {
+	l.compacts, l.below[0] = true, math.MaxInt64 // dead letters are in partition 0
+	count(ctx, e, part{"dead letters of queues", l.queueLetters}, part{"dead letters of groups", l.groupLetters})
+}
+
 // depths returns the unfinished jobs of a topic's queues, by their names.
 func (l *loss) depths(t stele.Topic) map[string]uint64 {
 	depths := map[string]uint64{}
@@ -167,6 +174,8 @@ func (l *loss) queueLetters(ctx context.Context, e *api.Effect) error {
 		case letters == nil:
 		case l.whole:
 			e.Affects("%s, which loses its dead-letter topic and the letters that wait there: %s", queues[i].phrase(), letters.Amount())
+		case l.compacts:
+			e.Affects("%s, which cannot use a compacted dead-letter topic, and may lose the letters that wait there: %s", queues[i].phrase(), letters.Amount())
 		case letters.N > 0 || letters.AtLeast:
 			e.Affects("%s, which loses dead letters that wait: %s", queues[i].phrase(), letters.Amount())
 		}
