@@ -26,7 +26,7 @@ func TestDeadLetters(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(s.dir, "mail"), 0o700))
 
 	t.Log("redrive one, twice")
-	const header = "OFFSET STATE ATTEMPTS FAILED ERROR KEY VALUE "
+	const header = "OFFSET STATE ATTEMPTS ERROR KEY VALUE "
 	offset, _, _ := strings.Cut(strings.TrimPrefix(queue("dead-letters", "-error", "mail/1"), header), " ")
 	require.Equal(t, "redrove 1 dead letter to sender", queue("redrive", "-offset", offset))
 	require.Equal(t, "redrove 0 dead letters to sender", queue("redrive", "-offset", offset))
@@ -40,7 +40,7 @@ func TestDeadLetters(t *testing.T) {
 	t.Log("redrive the rest")
 	require.Equal(t, "redrove 1 dead letter to sender", queue("redrive"))
 	s.await("acked 2 dead-lettered 3", func() string { return queue("describe") })
-	require.Regexp(t, "depth 0 .* waiting-letters 0 ", queue("describe"))
+	require.Regexp(t, "depth 0 .* waiting-letters 0$", queue("describe"))
 	require.FileExists(t, filepath.Join(s.dir, "mail", "0"))
 	require.NoFileExists(t, filepath.Join(s.dir, "mail", "2"))
 	require.NotContains(t, s.stele("health"), "dead_letters_waiting")

@@ -107,6 +107,7 @@ func runInitArchive(ctx context.Context, args []string, con console) error {
 
 func runHistories(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive histories", "Histories lists the histories in a store, oldest first. It needs no cluster.", con)
+	clusters := f.Bool("clusters", false, "add the column CLUSTER, with the name of each history's cluster; -json always has it")
 	return f.withStore(ctx, args, func(store archive.Store) error {
 		found, err := historiesOf(ctx, store)
 		if err != nil {
@@ -119,9 +120,16 @@ func runHistories(ctx context.Context, args []string, con console) error {
 		return f.showAs(all, func(w io.Writer) {
 			table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 			defer table.Flush()
-			fmt.Fprintln(table, "HISTORY\tPOINTS\tFROM\tTO\tREPLACED BY\tCLUSTER")
+			// Unasked, the cluster would be the fifth word of a current history, which scripts take for its replacement.
+			column := func(cell string) string {
+				if !*clusters {
+					return ""
+				}
+				return "\t" + api.Printable(cell)
+			}
+			fmt.Fprintln(table, "HISTORY\tPOINTS\tFROM\tTO\tREPLACED BY"+column("CLUSTER"))
 			for _, h := range all {
-				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s\t%s\n", h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy, api.Printable(h.Cluster))
+				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s%s\n", h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy, column(h.Cluster))
 			}
 		})
 	})

@@ -101,7 +101,8 @@ func TestInitAndDeleteHistory(t *testing.T) {
 	archiver, old := start(lost.node)
 	archiver.Close()
 	_, own := start(lone.node)
-	run("archive histories STORE", 0, old+" .* "+own+" +"+cluster+"\n")
+	run("archive histories STORE", 0, "(?m)^"+own+`( +\S+){3} *$`) // a script tells the current one by its four words
+	run("archive histories STORE -clusters", 0, old+" .* "+own+" +"+cluster+"\n")
 	run("archive delete NODE -history "+own, 1, "is this cluster's")
 	run("archive delete NODE -history "+own+" -dry-run", 1, "is this cluster's")
 	run("archive delete NODE -history "+old+" -dry-run", 0, "permanently deletes history "+old+"(?s).*points deleted: 1")

@@ -30,7 +30,7 @@ type QueueStatus struct {
 	Canceled     int64  `json:"canceled"`
 	Paused       bool   `json:"paused"`
 
-	WaitingLetters *Letters `json:"waiting_letters,omitempty"`
+	WaitingLetters *Letters `json:"waiting_letters,omitempty" print:"last"`
 }
 
 // Letters is the number of dead letters that wait, up to status.MaxLetters. It is nil if it is not known, or

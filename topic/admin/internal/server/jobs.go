@@ -18,9 +18,7 @@ func jobOps() []declaration {
 				return []any{j.Partition, j.Offset, j.Attempts, when(j.Until), cmp.Or(j.Error, "-"), j.KeyText(), j.ValueText()}
 			})),
 		unary("listDeadLetters", "GET "+queuePath+"/dead-letters", Read, (*Server).listDeadLetters, "list a queue's waiting dead letters with their errors").
-			command("queue dead-letters", printPage[lettersIn]("OFFSET STATE ATTEMPTS FAILED ERROR KEY VALUE", func(l api.DeadLetter) []any {
-				return []any{l.Offset, l.State, l.Attempts, when(l.Failed), cmp.Or(l.Error, "-"), l.KeyText(), l.ValueText()}
-			})),
+			command("queue dead-letters", printLetters),
 		unary("redrive", "POST "+queuePath+"/redrive", Change, (*Server).redrive,
 			"send dead letters back to their queue\nBy default it sends all that wait. Each letter is sent once, so it is safe to repeat.").
 			effect((*Server).redriveEffect).command("queue redrive", printRedriven).confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -28,9 +29,25 @@ func (f letterFilter) selects(l stele.QueueDeadLetter) bool {
 
 type lettersIn struct {
 	queueRef
-	All bool `param:"all" help:"include the letters that were redriven or discarded"`
+	All   bool `param:"all" help:"include the letters that were redriven or discarded"`
+	Times bool `param:"times" help:"add the column FAILED, with each letter's time, to the command's table; JSON always has it"`
 	letterFilter
 	paging
+}
+
+// printLetters shows the times only on request: scripts count the first columns, and take the value as the rest of the line.
+func printLetters(w io.Writer, in lettersIn, page api.Page[api.DeadLetter]) {
+	header := "OFFSET STATE ATTEMPTS ERROR KEY VALUE"
+	if in.Times {
+		header = "OFFSET STATE ATTEMPTS FAILED ERROR KEY VALUE"
+	}
+	printPage[lettersIn](header, func(l api.DeadLetter) []any {
+		row := []any{l.Offset, l.State, l.Attempts}
+		if in.Times {
+			row = append(row, when(l.Failed))
+		}
+		return append(row, cmp.Or(l.Error, "-"), l.KeyText(), l.ValueText())
+	})(w, in, page)
 }
 
 // listDeadLetters has the next offset as its cursor.
