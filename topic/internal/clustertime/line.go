@@ -148,7 +148,8 @@ func (l line) correct(v vote) line {
 	default:
 		l.step(v.best() - wall.earliest)
 	}
-	l.settle(l.agreed && !l.alone || v.vouched())
+	denied := !l.agreed && (!known || majority.earliest < l.wall().earliest-l.doubt()-MaxOffset)
+	l.settle(l.agreed && !l.alone || v.vouched(), denied)
 	if !l.shared {
 		l.count(0, l.lag)
 	}
@@ -191,15 +192,16 @@ func (l *line) remember(s step) {
 }
 
 // settle counts the downtime that is short, confirmed, or has stood for Probation. Later downtime
-// is a part of that wait, or a node that always runs briefly would never count any.
-func (l *line) settle(confirmed bool) {
+// is a part of that wait, or a node that always runs briefly would never count any. Standing is not
+// enough while it is denied: no majority of the clocks is past its beginning.
+func (l *line) settle(confirmed, denied bool) {
 	for i := range l.steps {
 		s := &l.steps[i]
 		stood := l.steady.earliest - s.at + l.doubt() - s.doubt
 		if s.doubt == 0 {
 			continue
 		}
-		if s.doubt > MaxOffset && stood < Probation && !confirmed {
+		if s.doubt > MaxOffset && (stood < Probation || denied) && !confirmed {
 			break
 		}
 		l.count(i, s.doubt)

@@ -83,7 +83,7 @@ func (r Reading) Since(t time.Time) time.Duration {
 // for those who can add downtime only once, and delete nothing by it.
 func (r Reading) Trusting() Reading {
 	r.line.steps = slices.Clone(r.line.steps)
-	r.line.settle(true)
+	r.line.settle(true, false)
 	return r
 }
 

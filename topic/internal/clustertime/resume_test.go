@@ -57,8 +57,11 @@ func TestAFastClockBesideOneThatIsNotSetEndsNothingEarly(t *testing.T) {
 	const unset, fast = -500 * day, 9 * day
 	l := restart(line{steady: span{today, today}, shared: true}, voteOf(today+day, 3, fast, unset))
 	require.Equal(t, timeOf(today), Reading{l, today + day + fast}.Wall())
-	l = l.correct(voteOf(today+day, 3, fast, unset, 0))
-	require.Equal(t, []instant{today + day, today + day}, []instant{l.steady.earliest, l.wall().earliest})
+	l.steady = l.steady.add(time.Hour)
+	l = l.correct(voteOf(today+day+time.Hour, 3, fast, unset))
+	require.Equal(t, today+time.Hour, l.steady.earliest, "one clock of three is no majority, however long it stands")
+	l = l.correct(voteOf(today+day+time.Hour, 3, fast, unset, 0))
+	require.Equal(t, []instant{today + day + time.Hour, today + day + time.Hour}, []instant{l.steady.earliest, l.wall().earliest})
 }
 
 // A device runs for 8 hours a day, for three years. Its clock starts at a fixed date, and is set after 30 s.
