@@ -8,6 +8,7 @@ import (
 	"html"
 	"net/http"
 	"net/url"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -236,6 +237,24 @@ func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestDeletionSaysWhatTheArchiveLacks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t, 1)
+		h.Create("t", stele.TopicConfig{Partitions: 1, Replicas: 1})
+		dir := t.TempDir() + "/archive"
+		archiver, err := archive.Start(h.Ctx, h.Node(0), archive.Dir(dir), archive.Config{})
+		require.NoError(h, err)
+		defer archiver.Close()
+		require.NoError(h, archive.Sync(h.Ctx, h.Node(0)))
+		e := h.dryRun("DELETE /topics/t", "only the archive")
+		require.NotContains(h, e.Text("stele"), "may be lost for good")
+		require.NoError(h, os.Rename(dir, dir+".unmounted"))
+		h.do("POST /topics/t/records not archived\n", bearer)
+		time.Sleep(time.Minute)
+		h.dryRun("DELETE /topics/t", "may be lost for good")
+	})
 }
 
 func TestEffectsOnAClient(t *testing.T) {

@@ -39,6 +39,7 @@ func (s *Server) deleteTopicEffect(ctx context.Context, in deleteTopicIn) (e api
 		e.Summary = "permanently deletes " + what
 		if _, archived := s.archiveOf(t.Name); archived {
 			e.Note("only the archive can bring it back")
+			s.noteUnarchived(&e)
 		} else {
 			e.Note("this node knows no archive with it; with a grace period it could be undeleted")
 		}
@@ -64,6 +65,14 @@ func (s *Server) archiveOf(topic string) (state archiving.State, ok bool) {
 	}
 	state, err := node.Topics.Internals().Archiving.State()
 	return state, err == nil && state.On() && state.Number > 0 && !state.Exclude.Has(topic)
+}
+
+// noteUnarchived warns if the point that a deletion waits for is unlikely to come. archiveOf must have succeeded.
+func (s *Server) noteUnarchived(e *api.Effect) {
+	a := s.node.Internals().Topics.Internals().Archiving.Status().Archive
+	if a != nil && (a.Behind || a.Failure != "") {
+		e.Note("the archive is behind, so what was written since %s may be lost for good", a.Verified.UTC().Format(time.RFC3339))
+	}
 }
 
 // undoFromArchive begins to watch the permanent deletion of a topic. When that has returned, finish
