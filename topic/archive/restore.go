@@ -121,8 +121,11 @@ func (m member) choosePoint(ctx context.Context, c *client, q Query, whole bool)
 	if err := refuseRollback(lost, p, q.Discard); err != nil || !whole {
 		return p, err
 	}
+	// A history replaces only one. If the restored one is still current, the lost ones are copies that ran beside it,
+	// and it is those that the operator should be told to delete.
 	parent := p.History
-	if len(lost) > 0 {
+	isCurrent := slices.ContainsFunc(s.current(m.cluster()), func(h History) bool { return h.Name == p.History })
+	if len(lost) > 0 && !isCurrent {
 		parent = lost[len(lost)-1].Name
 	}
 	return p, m.setParent(ctx, cmp.Or(m.superseded(), parent))

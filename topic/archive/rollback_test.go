@@ -77,6 +77,31 @@ func TestQueryLeftInPlaceRollsNothingBack(t *testing.T) {
 	}
 }
 
+func TestRestoreBesideACopyReplacesTheRestoredHistory(t *testing.T) {
+	run(t, 1, Config{}, func(s *site) {
+		s.save("a")
+		staging := s.restoredBeside()
+		staging.save("test")
+		s.save("b")
+		q, copied := Query{History: s.status().History}, staging.status().History
+		staging.Kill(0)
+
+		s, err := s.loseDisks(q)
+		require.ErrorIs(s, err, ErrRollback)
+		q.Discard = copied
+		require.NoError(s, s.restore(q))
+		s.save("c")
+		time.Sleep(quietFor + time.Minute)
+		require.Contains(s, s.listed("archive_ambiguous")[0].Detail, copied)
+		_, err = DeleteHistory(s.Ctx, s.Current(), copied, DeleteConfig{})
+		require.NoError(s, err)
+		require.Equal(s, "a b c", s.scanned(Query{}, "t"))
+
+		_, err = s.loseDisks(q)
+		require.ErrorIs(s, err, ErrRollback, "the query was left in place")
+	})
+}
+
 func TestLaterRestoresNeedNoDiscard(t *testing.T) {
 	run(t, 1, Config{}, func(s *site) {
 		s.save("a")
