@@ -19,8 +19,11 @@ const (
 	journalSuffix = ".journal"
 
 	// growBy is how far a new file is zero-filled ahead of the journal's writes. Syncing an
-	// overwrite takes half as long as syncing a write that extends the file.
-	growBy = 4 << 20
+	// overwrite takes half as long as syncing a write that extends the file. Commits wait
+	// for the zeros, so a larger step shows in their latency.
+	growBy = 256 << 10
+	// allocateBy is how much disk space is requested ahead for the bytes that a file refers to.
+	allocateBy = 4 << 20
 	// largeRound is the average size of a journal write above which zero-filling the file in
 	// advance costs more than it saves.
 	largeRound = 32 << 10
@@ -225,7 +228,7 @@ func (j *journal) putRound(h roundHeader) error {
 	if !directio.Aligned(w.buf) {
 		w.buf = append(directio.Alloc(cap(w.buf))[:0], w.buf...)
 	}
-	if err := j.growFile(h.end()); err != nil {
+	if err := j.growFile(h.offset, h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
 	if err := w.direct.write(w.file, w.buf, h.offset); err != nil {
@@ -256,20 +259,20 @@ func padPage(b []byte) []byte {
 	return append(b, zeros[:pageAlign(int64(len(b)))-int64(len(b))]...)
 }
 
-// growFile extends the file with zeros after end if a round that ends there would not fit. The
-// round's sync makes the size durable. It skips the zeros on a full disk or if rounds are
-// large.
-func (j *journal) growFile(end int64) error {
+// growFile extends the file with zeros after end if a round from start to end would not fit. The
+// round's sync makes the size durable. It skips the zeros on a full disk, or if this round or the
+// recent ones are large.
+func (j *journal) growFile(start, end int64) error {
 	w := &j.writing
 	f := unreserved(w.file) // do not give up reserved disk space for zeros
 	if end <= w.size {
 		return nil
 	}
 	size := end
-	if target := j.fileSize(); end < target && w.average <= largeRound {
+	if target := j.fileSize(); end < target && max(w.average, end-start) <= largeRound {
 		size = min(target, (end+growBy-1)/growBy*growBy)
 	}
-	if n := int(min(size-end, 1<<20)); len(w.zeros) < n {
+	if n := int(size - end); len(w.zeros) < n {
 		w.zeros = directio.Alloc(n)
 	}
 	zeros := w.zeros

@@ -103,7 +103,7 @@ func (j *journal) countOmitted(bytes int64) {
 	w.omitted += bytes
 	if need := min(w.at.offset+w.omitted, j.fileSize()); w.omitted > 0 && need > max(w.size, w.allocated) {
 		from := max(w.size, w.allocated)
-		w.allocated = min(need+growBy, j.fileSize())
+		w.allocated = min(need+allocateBy, j.fileSize())
 		_ = unreserved(w.file).Preallocate(from, w.allocated-from) // without it, Open relies on the reserve
 	}
 }

@@ -58,7 +58,7 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	}
 	h.bodyLen = uint32(size)
 	putRoundHeader(w.buf, j.key, h)
-	if err := j.growFile(h.end()); err != nil {
+	if err := j.growFile(h.offset, h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
 	if cap(w.buf) < streamPiece || !directio.Aligned(w.buf) {

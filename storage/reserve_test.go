@@ -185,7 +185,7 @@ func TestTheReserveHidesNoFailure(t *testing.T) {
 func TestAJournalGrowsAsFarAsThereIsRoom(t *testing.T) {
 	fs := simfs.New(1)
 	cfg := testConfig(fs)
-	cfg.JournalFileSize = 16 * mib // it grows by 4 MiB
+	cfg.JournalFileSize = 16 * mib // it grows by 256 KiB
 	s, err := storage.Open(cfg)
 	require.NoError(t, err)
 	defer s.Close()
@@ -197,7 +197,7 @@ func TestAJournalGrowsAsFarAsThereIsRoom(t *testing.T) {
 		}
 	}
 	require.ErrorIs(t, err, syscall.ENOSPC)
-	require.Greater(t, rounds, 4*mib/4096)
+	require.Greater(t, rounds, int64(256<<10)/4096)
 }
 
 func TestReserveOfBadSize(t *testing.T) {
