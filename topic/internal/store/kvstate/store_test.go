@@ -22,10 +22,11 @@ import (
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
+// openStore opens a store whose cache takes 1 MiB.
 func openStore(t testing.TB, fs storage.FS, dir string) stores.Store {
 	env := stores.Env{FS: fs, Dir: dir}
 	env.Life, env.Logger, env.Clock = t.Context(), zap.NewNop(), clock.System()
-	s, err := Kind(pebblestore.NewMemory(512 << 20)).Open(env)
+	s, err := Kind(pebblestore.NewMemory(128 << 20)).Open(env)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	return s

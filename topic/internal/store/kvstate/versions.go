@@ -1,6 +1,7 @@
 package kvstate
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -21,18 +22,68 @@ type keyVersion struct {
 type versions struct {
 	byKey map[string]keyVersion
 	bytes int
+	// lookups counts the calls of load that read the database, and prepared is its value at the
+	// last call of Prepare.
+	lookups, prepared int
 }
 
-// load caches the keys of ops. It first empties the cache if they would not fit.
+func cost(key string) int { return len(key) + versionOverhead }
+
+// Prepare implements rsm.Preparer. One sorted lookup for many commands costs far less than one for
+// each. It is skipped while all keys are found in the cache, because it decodes the commands twice.
+func (s *store) Prepare(commands iter.Seq[[]byte]) error {
+	v := &s.versions
+	if v.lookups == v.prepared {
+		return nil
+	}
+	v.prepared = v.lookups
+	var ops []Op
+	room := s.CacheBytes() / 2
+	for command := range commands {
+		c, err := decodeCommand(command)
+		if err != nil {
+			continue // Apply reports it
+		}
+		for _, op := range c.Ops {
+			room -= cost(op.Key)
+		}
+		if room < 0 {
+			break
+		}
+		ops = append(ops, c.Ops...)
+	}
+	return v.load(s.DB, ops)
+}
+
+// evict drops a random quarter of the keys. Dropping the oldest would leave nothing for writers
+// that visit a few more keys than fit, in turn. The map is copied because one never shrinks.
+func (v *versions) evict() {
+	kept, i := make(map[string]keyVersion, len(v.byKey)), 0
+	for key, version := range v.byKey {
+		if i%4 == 0 {
+			v.bytes -= cost(key)
+		} else {
+			kept[key] = version
+		}
+		i++
+	}
+	v.byKey = kept
+}
+
+// load caches the keys of ops. It first evicts others if they would not fit.
 func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 	missing, size := v.missing(ops)
 	if size == 0 {
 		return nil
 	}
-	if v.byKey == nil || v.bytes+size > db.CacheBytes() {
-		*v = versions{byKey: map[string]keyVersion{}}
+	for len(v.byKey) > 0 && v.bytes+size > db.CacheBytes() {
+		v.evict()
 		missing, size = v.missing(ops)
 	}
+	if v.byKey == nil {
+		v.byKey = map[string]keyVersion{}
+	}
+	v.lookups++
 	slices.Sort(missing)
 	missing = slices.Compact(missing)
 	found, err := pebblestore.Update(db, func(b *pebblestore.Batch) (found []keyVersion, err error) {
@@ -53,8 +104,8 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 	})
 	for i := range found {
 		v.byKey[missing[i]] = found[i]
+		v.bytes += cost(missing[i])
 	}
-	v.bytes += size
 	return err
 }
 
@@ -62,7 +113,7 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 func (v *versions) missing(ops []Op) (keys []string, size int) {
 	for _, op := range ops {
 		if _, ok := v.byKey[op.Key]; !ok {
-			keys, size = append(keys, op.Key), size+len(op.Key)+versionOverhead
+			keys, size = append(keys, op.Key), size+cost(op.Key)
 		}
 	}
 	return keys, size

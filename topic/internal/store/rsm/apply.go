@@ -154,6 +154,9 @@ const applyTurn = 100 * time.Millisecond
 // applyNext waits for entries, and applies and commits them.
 func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) error {
 	err := c.fetch(ctx)
+	if err == nil {
+		err = r.prepare(c)
+	}
 	for more := true; more && err == nil; {
 		if more, err = r.applySome(ctx, c); err == nil {
 			err = ctx.Err()

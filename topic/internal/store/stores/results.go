@@ -1,6 +1,7 @@
 package stores
 
 import (
+	"iter"
 	"math"
 	"slices"
 	"sync"
@@ -144,4 +145,12 @@ func (r *recorder) result(offset storage.Offset) ([]byte, bool) {
 		return nil, false
 	}
 	return r.results[i].data, true
+}
+
+// Prepare implements rsm.Preparer if the store does.
+func (r *recorder) Prepare(commands iter.Seq[[]byte]) error {
+	if p, ok := r.Store.(rsm.Preparer); ok {
+		return p.Prepare(commands)
+	}
+	return nil
 }
