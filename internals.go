@@ -22,6 +22,7 @@ func (n *Node) components() adapter.Parts {
 	c := adapter.Parts{Cluster: n.ids().ClusterID, Joiner: n.initialJoiner.Load()}
 	if p := n.parts.Load(); p != nil {
 		c.Meta, c.Topics, c.Groups, c.States = p.meta, p.topics, p.groups, p.states
+		c.Transactions = p.txns
 	}
 	return c
 }

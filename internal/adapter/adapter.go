@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/statehost"
+	"github.com/stelelog/stele/topic/txn"
 )
 
 // Node is the result of stele.Node.Internals.
@@ -50,4 +51,6 @@ type Parts struct {
 	Topics  *topic.Manager
 	Groups  *group.Service
 	States  *statehost.Service
+
+	Transactions *txn.Service
 }

@@ -144,7 +144,7 @@ func hasEnded(node *stele.Node) bool {
 func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prometheus.CounterVec, setup Setup) (*Service, error) {
 	s := &Service{
 		Node: node, Mux: http.NewServeMux(), drain: cmp.Or(cfg.Drain, defaultDrain), log: node.Internals().Logger, failures: failures,
-		transactors: transactors{slots: make(chan struct{}, maxTransactors)}, started: make(chan struct{}), running: map[string]int{},
+		started: make(chan struct{}), running: map[string]int{},
 	}
 	s.life, s.stop = context.WithCancel(context.Background())
 	err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })

@@ -164,7 +164,6 @@ func TestTransact(t *testing.T) {
 			all.Go(func() error { return write(nil) })
 		}
 		require.NoError(f, all.Wait())
-		require.LessOrEqual(f, len(s.transactors.idle), maxTransactors)
 		f.Kill(2)
 		require.NoError(f, write(nil))
 		time.Sleep(15 * time.Second)

@@ -57,14 +57,14 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error
 		return nil, err
 	case !own:
 		return txnstate.Response{Status: txnstate.Forgotten}.Encode(), nil
-	case r.Op == txnstate.OpCommit:
+	case r.Op == txnstate.OpCommit || r.Op == txnstate.OpOffer:
 		return c.commit(ctx, &r, request)
 	case r.Op != txnstate.OpWait:
 		return c.propose(ctx, request)
 	}
 	var out txnstate.Response
 	c.await(ctx, func(s *txnstate.State) bool {
-		out.Status = s.Progress(r.Mark)
+		out.Status = s.Progress(r.Mark, r.Items...)
 		return out.Status != txnstate.Again
 	})
 	return out.Encode(), nil
@@ -88,7 +88,10 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 			return nil, err
 		}
 	}
-	short := c.reserve(ctx, r.Items)
+	if r.Op == txnstate.OpOffer {
+		request = txnstate.AsCommit(request)
+	}
+	short := c.reserve(ctx, r.Items, r.Op == txnstate.OpCommit)
 	if short == nil {
 		response, err := c.propose(ctx, request)
 		c.quota.release(r.Items)
@@ -108,16 +111,16 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 	return response.Encode(), nil
 }
 
-// reserve waits up to maxHold for room for items; see quota.reserve.
-func (c *coordinator) reserve(ctx context.Context, items []copystate.Item) (short *shortage) {
+// reserve reserves room for items, for which it may wait up to maxHold; see quota.reserve.
+func (c *coordinator) reserve(ctx context.Context, items []copystate.Item, wait bool) (short *shortage) {
 	var available []bool
 	try := func(s *txnstate.State) bool {
 		short = c.quota.reserve(s, items, available)
 		return short == nil
 	}
 	c.view(func(s *txnstate.State) { try(s) })
-	if short == nil {
-		return nil
+	if short == nil || !wait {
+		return short
 	}
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
 	defer cancel()

@@ -48,6 +48,7 @@ type Service struct {
 	env    ext.Env
 	groups *group.Service
 	router *outbox.Router
+	leads  func(ext.Partition) bool
 
 	deliveries         outbox.Counters
 	committed, aborted atomic.Uint64
@@ -59,6 +60,10 @@ type Service struct {
 func NewService(m *topic.Manager, groups *group.Service) *Service {
 	host := m.Internals()
 	s := &Service{host: host, env: host.Env(), groups: groups, router: outbox.NewRouter(m)}
+	s.leads = func(p ext.Partition) bool {
+		_, ok := host.Leads(p)
+		return ok
+	}
 	host.Serve(ext.Transactions, s.newCoordinator)
 	copystate.Serve(host)
 	return s

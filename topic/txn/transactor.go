@@ -37,6 +37,7 @@ type Transactor struct {
 	nonce    uint64 // shows that the session is this transactor's
 	life     context.Context
 	endLife  context.CancelFunc
+	pool     *pool // if not nil, it commits the transactions, and there is no session
 
 	turn     chan struct{} // held until a commit is decided
 	sequence uint64        // guarded by turn
@@ -48,17 +49,28 @@ func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor,
 	t := &Transactor{service: s, consumer: cfg.Consumer, turn: make(chan struct{}, 1)}
 	r := txnstate.Request{Op: txnstate.OpOpen, Name: cfg.Name, Nonce: s.env.Rand()}
 	t.home, r.Group, err = s.groups.Internals().Home(ctx, cfg.Consumer, cmp.Or(cfg.Name, fmt.Sprint(r.Nonce)))
+	if err == nil {
+		err = t.open(ctx, r)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("txn: open transactor: %w", err)
+	}
+	return t, nil
+}
+
+// open opens a session at t.home.
+func (t *Transactor) open(ctx context.Context, r txnstate.Request) (err error) {
 	response := txnstate.Response{Status: txnstate.Again}
 	for err == nil && response.Status == txnstate.Again {
 		r.Session = response.Session
 		response, err = t.call(ctx, r.Encode())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("txn: open transactor: %w", err)
+		return err
 	}
 	t.session, t.nonce = response.Session, r.Nonce
-	t.life, t.endLife = context.WithCancel(s.env.Life)
-	return t, nil
+	t.life, t.endLife = context.WithCancel(t.service.env.Life)
+	return nil
 }
 
 // Begin starts a transaction. It does no I/O. End it with Commit or Abort.
@@ -84,14 +96,19 @@ func (t *Transactor) Close(ctx context.Context) error {
 	if t.life.Err() != nil {
 		return nil
 	}
-	t.endLife()
-	t.service.host.Go(func() { // if this fails, the session is evicted in time
-		_, _ = t.call(t.service.env.Life, txnstate.Request{Op: txnstate.OpClose, Session: t.session, Nonce: t.nonce}.Encode())
-	})
+	t.end()
 	if err != nil {
 		return fmt.Errorf("txn: close during a commit: %w", raftlog.UnknownCause(ctx))
 	}
 	return nil
+}
+
+// end ends the transactor's life, and closes its session in the background.
+func (t *Transactor) end() {
+	t.endLife()
+	t.service.host.Go(func() { // if this fails, the session is evicted in time
+		_, _ = t.call(t.service.env.Life, txnstate.Request{Op: txnstate.OpClose, Session: t.session, Nonce: t.nonce}.Encode())
+	})
 }
 
 // takeTurn succeeds if the turn is free, even if ctx has ended.

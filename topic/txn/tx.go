@@ -37,9 +37,22 @@ type attempt struct {
 	abandoned context.Context
 	abandon   context.CancelFunc
 
+	member
+
 	// Valid once done is closed.
+	result
+	shared bool // other transactions have the same mark
+}
+
+// A result is the end of a commit request.
+type result struct {
+	by   *Transactor // whose session it used
 	mark copystate.Mark
 	err  error
+}
+
+func (r result) mayHaveCommitted() bool {
+	return r.err == nil || raftlog.OutcomeOf(r.err) == raftlog.OutcomeUnknown
 }
 
 // Produce adds records to the transaction, which copies them. A key selects the same
@@ -147,8 +160,14 @@ func (tx *Tx) commit(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	switch {
-	case !notify.Closed(a.done):
+	case notify.Closed(a.done):
+	case tx.t.pool != nil && tx.t.pool.leave(a, false):
+		tx.attempt = nil
+		return raftlog.Retry(fmt.Errorf("no coordinator has taken the transaction: %w", ctx.Err()))
+	default:
 		return raftlog.UnknownCause(ctx)
+	}
+	switch {
 	case !errors.Is(a.err, ErrBacklogFull):
 		tx.output = nil
 	case a.abandoned.Err() != nil:
@@ -167,6 +186,15 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 		return &topic.TooLargeError{Record: -1, Size: size, Max: txnstate.MaxBacklog}
 	}
 	a := &attempt{targets: outbox.Targets(r.Items), done: make(chan struct{})}
+	a.abandoned, a.abandon = context.WithCancel(context.Background())
+	if t.pool != nil {
+		if err := cmp.Or(t.interrupted(ctx), outbox.CheckTargets(t.service.env.Meta, a.targets...)); err != nil {
+			return err
+		}
+		a.items, tx.attempt = r.Items, a
+		t.pool.submit(tx, a)
+		return nil
+	}
 	if err := t.takeTurn(ctx); err != nil {
 		return err
 	}
@@ -176,10 +204,8 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	}
 	t.sequence++
 	r.Sequence = t.sequence
-	a.abandoned, a.abandon = context.WithCancel(context.Background())
 	started := t.service.host.Go(func() {
-		request := r.Encode() // sorts the items, as the response numbers them
-		a.mark, a.err = t.decide(request, outbox.Targets(r.Items), tx.input, a.abandoned)
+		a.settle(t.service, tx.input, t.decide(t.life, r))
 		t.endTurn()
 		close(a.done)
 	})
@@ -202,35 +228,50 @@ func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstat
 	return tx.input.Ranges()
 }
 
-// decide sends a commit and brings the consumer in line with its result.
-func (t *Transactor) decide(request []byte, targets []ext.Partition, input txnstate.Input[group.Record], abandoned context.Context) (copystate.Mark, error) {
-	rollBack := func() {
-		t.service.aborted.Add(1)
-		input.Rewind()
-	}
-	r, err := t.insist(t.life, request)
+// decide sends a commit until it is decided or ctx ends.
+func (t *Transactor) decide(ctx context.Context, q txnstate.Request) result {
+	r, err := t.insist(ctx, q.Encode()) // sorts the items, as the response numbers them
 	switch {
 	case permit.IsDenial(err) && !errors.Is(err, raftlog.ErrOutcomeUnknown): // no attempt reached the coordinator
+		err = raftlog.Refused(err)
 	case err != nil || r.Status == txnstate.Forgotten:
-		input.Abandon()
-		input.Rewind()
 		if t.life.Err() != nil {
 			err = ext.Ended(t.life)
 		}
-		return r.Mark, raftlog.Unknown(cmp.Or(err, ErrFenced))
+		err = raftlog.Unknown(cmp.Or(err, ErrFenced))
 	case r.Status == txnstate.OK:
-		t.service.committed.Add(1)
-		input.Committed()
-		return r.Mark, nil
 	case r.Status == txnstate.Full:
-		context.AfterFunc(abandoned, rollBack)
-		return r.Mark, t.backlogFull(r, targets)
+		err = t.backlogFull(r, outbox.Targets(q.Items))
 	case r.Status == txnstate.Conflict:
-		input.Abandon()
-		err = group.ErrRevoked
+		err = raftlog.Refused(group.ErrRevoked)
+	default:
+		err = raftlog.Refused(ErrFenced)
 	}
-	rollBack()
-	return r.Mark, raftlog.Refused(cmp.Or(err, ErrFenced))
+	return result{t, r.Mark, err}
+}
+
+// settle stores the result of an attempt, and brings the consumer in line with it.
+func (a *attempt) settle(s *Service, input txnstate.Input[group.Record], r result) {
+	a.result = r
+	rollBack := func() {
+		s.aborted.Add(1)
+		input.Rewind()
+	}
+	switch {
+	case r.err == nil:
+		s.committed.Add(1)
+		input.Committed()
+	case r.mayHaveCommitted():
+		input.Abandon()
+		input.Rewind()
+	case errors.Is(r.err, ErrBacklogFull):
+		context.AfterFunc(a.abandoned, rollBack)
+	case errors.Is(r.err, group.ErrRevoked):
+		input.Abandon()
+		rollBack()
+	default:
+		rollBack()
+	}
 }
 
 // backlogFull returns ErrBacklogFull with the topic that has no room, or else with the
@@ -261,7 +302,16 @@ func (tx *Tx) Wait(ctx context.Context) error {
 	case a == nil || !notify.Closed(a.done) || a.err != nil:
 		return errNotCommitted
 	}
-	r, err := tx.t.insist(ctx, txnstate.Request{Op: txnstate.OpWait, Mark: a.mark}.Encode())
+	q := txnstate.Request{Op: txnstate.OpWait, Mark: a.mark}
+	if a.shared {
+		if len(a.targets) == 0 {
+			return nil
+		}
+		for _, to := range a.targets {
+			q.Items = append(q.Items, copystate.Item{To: to})
+		}
+	}
+	r, err := a.by.insist(ctx, q.Encode())
 	if err == nil && r.Status == txnstate.Discarded {
 		if err = meta.Barrier(ctx); err == nil {
 			return outbox.CheckTargets(meta, a.targets...)

@@ -128,6 +128,29 @@ func ProvenDead(ctx context.Context, meta *metastore.Store, to ext.Partition) bo
 	return err == nil
 }
 
+// Combine returns the items of several buffers as one item per partition, in which the records of
+// each buffer stay adjacent.
+func Combine(buffers [][]copystate.Item) ([]copystate.Item, error) {
+	if len(buffers) == 1 {
+		return buffers[0], nil
+	}
+	byTarget := map[ext.Partition][]copystate.Item{}
+	for _, items := range buffers {
+		for _, item := range items {
+			byTarget[item.To] = append(byTarget[item.To], item)
+		}
+	}
+	combined := make([]copystate.Item, 0, len(byTarget))
+	for to, items := range byTarget {
+		batch, _, err := merge(items)
+		if err != nil {
+			return nil, err
+		}
+		combined = append(combined, copystate.Item{To: to, Batch: batch})
+	}
+	return combined, nil
+}
+
 // merge verifies items, and returns them as one batch with the record count of each.
 func merge(items []copystate.Item) (batch []byte, counts []uint32, err error) {
 	var builder topic.BatchBuilder

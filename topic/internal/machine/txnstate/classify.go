@@ -36,7 +36,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 		if r.Group != "" {
 			n.Group(auth.Read, r.Group)
 		}
-	case OpCommit:
+	case OpCommit, OpOffer:
 		n.Anyone()
 		for _, item := range r.Items {
 			n.Topic(auth.Write, item.To.Incarnation)

@@ -30,6 +30,13 @@ var errMalformed = raftlog.Refused(errors.New("malformed transaction data"))
 // IsCommit reports whether an encoded request is an OpCommit.
 func IsCommit(request []byte) bool { return len(request) > 1 && Op(request[1]) == OpCommit }
 
+// AsCommit returns an encoded OpOffer as a new OpCommit.
+func AsCommit(offer []byte) []byte {
+	commit := bytes.Clone(offer)
+	commit[1] = byte(OpCommit)
+	return commit
+}
+
 func compareTargets(a, b ext.Partition) int {
 	return cmp.Or(bytes.Compare(a.Incarnation[:], b.Incarnation[:]), cmp.Compare(a.Index, b.Index))
 }
@@ -64,7 +71,7 @@ func DecodeRequest(b []byte) (Request, error) {
 		Op: Op(d.Byte()), Session: SessionID(d.Uvarint()), Sequence: d.Uvarint(), Nonce: d.Uvarint(),
 		Group: d.String(groupstate.MaxGroupName), Name: d.String(groupstate.MaxName), Mark: copystate.ReadMark(&d), Ranges: groupstate.ReadRanges(&d),
 	}
-	if r.Op < OpOpen || r.Op > OpWait {
+	if r.Op < OpOpen || r.Op > OpOffer {
 		d.Failf("operation %d", r.Op)
 	}
 	for i := 0; d.Len() > 0 && !d.Failed(); i++ {

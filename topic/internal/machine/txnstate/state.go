@@ -33,7 +33,7 @@ const (
 // An Op is the kind of a Request.
 type Op uint8
 
-// Commands, which are logged, followed by a query.
+// Commands, which are logged, followed by requests that are not.
 const (
 	OpOpen    Op = 1 // open a session for Nonce; fence those of Group and Name up to Session
 	OpClose   Op = 2 // forget Session
@@ -41,6 +41,9 @@ const (
 	OpDecline Op = 4 // refuse transaction Sequence of Session with status Full
 	OpSettle  Op = 5 // drop delivered output up to the positions in Items; some up to Mark was discarded
 	OpWait    Op = 6 // wait until the output of the transaction at Mark is delivered or discarded
+	// OpOffer is OpCommit, and is logged as one, but the leader does not wait for room. It needs
+	// cluster version 7, as does an OpWait with Items, which waits only for their targets.
+	OpOffer Op = 7
 )
 
 // A SessionID identifies a transactor. IDs rise and are not reused.
@@ -304,12 +307,16 @@ func (s *State) Oldest(to ext.Partition, after copystate.Mark, maxBytes int) (it
 }
 
 // Progress returns whether a committed transaction's output is still queued (Again), was delivered
-// (OK) or may have been discarded (Discarded).
-func (s *State) Progress(m copystate.Mark) Status {
+// (OK) or may have been discarded (Discarded). If there are items, only their targets count.
+func (s *State) Progress(m copystate.Mark, only ...copystate.Item) Status {
 	if s.last.Compare(m) < 0 { // not applied on this replica yet
 		return Again
 	}
-	for _, q := range s.queues {
+	for to, q := range s.queues {
+		_, named := slices.BinarySearchFunc(only, to, func(it copystate.Item, to ext.Partition) int { return compareTargets(it.To, to) })
+		if len(only) > 0 && !named {
+			continue
+		}
 		if i := q.after(m); i > 0 && q.items[i-1].Mark == m {
 			return Again
 		}

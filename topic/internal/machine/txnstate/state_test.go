@@ -195,7 +195,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzFormat(f *testing.F) {
-	for _, b := range transcript() {
+	for _, b := range append(transcript(), version7Requests()...) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -1,0 +1,42 @@
+package txn
+
+import (
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+)
+
+// A Place is where a transaction was committed.
+type Place struct {
+	Home    ext.Partition
+	Session txnstate.SessionID
+	Index   uint64 // of the log entry
+}
+
+func (tx *Tx) Place() Place {
+	return Place{tx.attempt.by.home, tx.attempt.by.session, tx.attempt.mark.Sequence}
+}
+
+// HoldOffers keeps a pool's small transactions queued until release is called.
+func HoldOffers(of access.Pool[Tx]) (release func()) {
+	offers := of.(*pool).offers
+	for range maxOffers {
+		offers <- struct{}{}
+	}
+	return func() {
+		for range maxOffers {
+			offers.release()
+		}
+	}
+}
+
+// MostSessions returns the most sessions that an idle pool keeps open at one coordinator.
+func MostSessions(of access.Pool[Tx]) (most int) {
+	s := &of.(*pool).sessions
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range s.homes {
+		most = max(most, len(h.idle))
+	}
+	return most
+}

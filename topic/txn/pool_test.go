@@ -1,0 +1,239 @@
+package txn_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/txn"
+)
+
+// A pool notes where its transactions were committed.
+type pool struct {
+	access.Pool[stele.Tx]
+	mu     sync.Mutex
+	places []txn.Place
+}
+
+func (f *fixture) pool() *pool {
+	return &pool{Pool: f.Current().Internals().Transactions.Internals().NewPool()}
+}
+
+func (p *pool) write(ctx context.Context, topic string, partition uint32, records ...stele.Record) (tx *stele.Tx, err error) {
+	err = p.Transact(ctx, func(ctx context.Context, begun *stele.Tx) error {
+		tx = begun
+		return tx.ProduceTo(ctx, topic, partition, records...)
+	})
+	if err == nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.places = append(p.places, tx.Place())
+	}
+	return tx, err
+}
+
+// count returns the coordinators, sessions and log entries that the pool has used.
+func (p *pool) count() (homes, sessions, entries int) {
+	h, s, e := map[ext.Partition]bool{}, map[txn.Place]bool{}, map[txn.Place]bool{}
+	for _, at := range p.places {
+		h[at.Home], s[txn.Place{Home: at.Home, Session: at.Session}], e[at] = true, true, true
+	}
+	return len(h), len(s), len(e)
+}
+
+// together makes calls whose transactions are offered at once.
+func (p *pool) together(calls ...func()) {
+	release := txn.HoldOffers(p.Pool)
+	var all sync.WaitGroup
+	for _, call := range calls {
+		all.Go(call)
+	}
+	synctest.Wait()
+	release()
+	all.Wait()
+}
+
+// crowd has callers write pairs of records to "a", and checks that each arrives once and whole.
+func (f *fixture) crowd(p *pool, callers, calls int, meanwhile func()) {
+	var all errgroup.Group
+	for c := range callers {
+		all.Go(func() (err error) {
+			for i := 0; i < calls && err == nil; i++ {
+				_, err = p.write(f.Ctx, "a", 0, feature.Words(fmt.Sprintf("%d-%d %[1]d-%[2]d", c, i))...)
+			}
+			return err
+		})
+	}
+	meanwhile()
+	f.NoError(all.Wait())
+	f.Until("the records have arrived", func() bool { return len(f.Read("a")) >= 2*callers*calls })
+	values, seen := strings.Fields(f.Text("a")), map[string]bool{}
+	f.Len(values, 2*callers*calls)
+	for pair := range slices.Chunk(values, 2) {
+		f.Equal(pair[0], pair[1])
+		seen[pair[0]] = true
+	}
+	f.Len(seen, callers*calls)
+}
+
+func TestConcurrentTransactionsShareEntries(t *testing.T) {
+	run(t, 3, func(f *fixture) {
+		p := f.pool()
+		f.OK(p.write(f.Ctx, "b", 0, feature.Words("first")...))
+		time.Sleep(time.Second) // for the coordinators' elections
+		p.places = nil
+		f.crowd(p, 256, 4, func() {})
+		homes, sessions, entries := p.count()
+		t.Logf("%d coordinators, %d sessions, %d entries", homes, sessions, entries)
+		f.Equal([]int{1, 1}, []int{homes, sessions}, "commits that are not late share their deliveries")
+		f.Less(entries, 256*4/8)
+		_, leads := f.Current().Internals().Topics.Internals().Leads(p.places[0].Home)
+		f.True(leads)
+	})
+}
+
+func TestTransactionsShareNothingBeforeVersion7(t *testing.T) {
+	run(t, 1, func(f *fixture) {
+		p := f.pool()
+		f.crowd(p, 64, 2, func() {})
+		_, _, entries := p.count()
+		f.Equal(64*2, entries)
+	}, func(cfg *stele.Config) { cfg.MaxVersion = ext.Version6 })
+}
+
+func TestSharedCommitsSurviveTheirLeader(t *testing.T) {
+	run(t, 3, func(f *fixture) {
+		f.Use(f.Connect())
+		p := f.pool()
+		f.OK(p.write(f.Ctx, "b", 0, feature.Words("first")...))
+		leader := slices.IndexFunc([]int{0, 1, 2}, func(i int) bool {
+			_, leads := f.Node(i).Internals().Topics.Internals().Leads(p.places[0].Home)
+			return leads
+		})
+		f.crowd(p, 32, 8, func() { f.Kill(leader) })
+	})
+}
+
+func TestTransactionThatWasNotSentIsWithdrawn(t *testing.T) {
+	run(t, 1, func(f *fixture) {
+		p := f.pool()
+		release := txn.HoldOffers(p.Pool)
+		_, err := p.write(f.Within(time.Second), "a", 0, feature.Words("withdrawn")...)
+		f.ErrorIs(err, context.DeadlineExceeded)
+		f.Equal(stele.OutcomeRetry, stele.OutcomeOf(err))
+		release()
+		tx, err := p.write(f.Ctx, "a", 0, feature.Words("kept")...)
+		f.NoError(err)
+		f.NoError(tx.Wait(f.Ctx))
+		f.Equal("kept", f.Text("a"))
+
+		node := f.Current()
+		f.NoError(node.Close(f.Ctx))
+		_, err = p.write(f.Ctx, "a", 0, feature.Words("late")...)
+		f.ErrorIs(err, stele.ErrClosed)
+	})
+}
+
+func TestUnavailableCoordinatorHoldsOneCommit(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 5, func(f *fixture) {
+		f.Create("everywhere", stele.TopicConfig{Partitions: 1, Replicas: 5})
+		p := f.pool()
+		f.OK(p.write(f.Ctx, "everywhere", 0, feature.Words("x")...))
+		time.Sleep(time.Second)
+		f.OK(p.write(f.Ctx, "everywhere", 0, feature.Words("x")...))
+		home := p.places[1].Home
+		coordinators, err := f.Current().Internals().Meta.TopicByIncarnation(home.Incarnation)
+		f.NoError(err)
+		var followers []int
+		for i := 1; i < 5; i++ {
+			if slices.ContainsFunc(f.Node(i).Status().Partitions, func(s stele.PartitionStatus) bool { return s.Group == coordinators.Partitions[home.Index].Group }) {
+				followers = append(followers, i)
+			}
+		}
+		f.Len(followers, 2)
+		f.Kill(followers[0])
+		f.Kill(followers[1])
+
+		const calls = 200
+		var all sync.WaitGroup
+		errs := make([]error, calls)
+		for i := range calls {
+			ctx := f.Within(5 * time.Second)
+			all.Go(func() { _, errs[i] = p.write(ctx, "everywhere", 0, feature.Words("x")...) })
+			time.Sleep(10 * time.Millisecond)
+		}
+		all.Wait()
+		f.Equal(stele.OutcomeUnknown, stele.OutcomeOf(errs[0]))
+		f.Error(errs[0])
+		f.Len(slices.DeleteFunc(errs, func(err error) bool { return err == nil }), 1, "only its session was open")
+	})
+}
+
+func TestUnavailableTopicFillsAllCoordinatorsAndHoldsNoOther(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 3, func(f *fixture) {
+		p := f.pool()
+		f.OK(p.write(f.Ctx, "a", 0, feature.Words("x")...))
+		f.WaitReady(f.Add())
+		f.Create("stuck", stele.TopicConfig{Partitions: 8, Replicas: 1})
+		var lost uint32
+		for f.Leader("stuck", lost) != 3 {
+			lost++
+		}
+		f.Partition(3)
+
+		var stuck, healthy *stele.Tx
+		var errs [2]error
+		both := func() {
+			var took time.Duration
+			p.together(
+				func() { stuck, errs[0] = p.write(f.Ctx, "stuck", lost, feature.Padded("x", 15<<10)) },
+				func() {
+					began := time.Now()
+					healthy, errs[1] = p.write(f.Ctx, "a", 0, feature.Words("x")...)
+					took = time.Since(began)
+				})
+			f.NoError(errs[1])
+			f.Less(took, time.Second, "it does not wait for room")
+			f.NoError(healthy.Wait(f.Within(time.Second)))
+		}
+		both()
+		f.NoError(errs[0])
+		f.Equal(stuck.Place(), healthy.Place())
+		f.Error(stuck.Wait(f.Within(time.Second)))
+
+		p.places = nil
+		var all errgroup.Group
+		for range 32 {
+			all.Go(func() (err error) {
+				for err == nil {
+					_, err = p.write(f.Ctx, "stuck", lost, feature.Padded("x", 15<<10))
+				}
+				return err
+			})
+		}
+		f.ErrorIs(all.Wait(), stele.ErrBacklogFull)
+		homes, _, _ := p.count()
+		f.Equal(16, homes)
+		f.LessOrEqual(txn.MostSessions(p.Pool), 32/16, "as many as 32 scattered transactors")
+		f.Greater(len(p.places)*15<<10, 15*txnstate.TargetBacklog)
+
+		both()
+		f.ErrorIs(errs[0], stele.ErrBacklogFull)
+		f.ErrorContains(errs[0], `"stuck"`)
+	}, func(cfg *stele.Config) { cfg.NoRebalance = true })
+}
