@@ -22,13 +22,33 @@ func spawn(ctx context.Context, j job, parent, profile string) result.Result {
 	_ = os.MkdirAll(parent, 0o755) // if this fails, so does MkdirTemp
 	dir, err := os.MkdirTemp(parent, j.cell.Subject+"-")
 	if err == nil {
-		err = errors.Join(spawnIn(ctx, j, dir, profile, &r), os.RemoveAll(dir))
+		err = errors.Join(spawnIn(ctx, j, dir, profile, &r), os.RemoveAll(dir), awaitDisk(parent))
 	}
 	if err != nil {
 		r.Err = err.Error()
 	}
 	r.WallS = time.Since(start).Seconds()
 	return r
+}
+
+// awaitDisk waits until syncs in dir are prompt, for up to 10 s. A file system that is mounted with
+// discard frees deleted files after its next commit, which would stall the syncs of the next run.
+func awaitDisk(dir string) error {
+	const stall, calm, patience = 10 * time.Millisecond, 250 * time.Millisecond, 10 * time.Second
+	f, err := os.CreateTemp(dir, "probe-")
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	for stalled := start; err == nil && time.Since(stalled) < calm && time.Since(start) < patience; time.Sleep(stall) {
+		began := time.Now()
+		_, err = f.Write([]byte{0}) // a new size needs a commit
+		err = errors.Join(err, f.Sync())
+		if time.Since(began) > stall {
+			stalled = time.Now()
+		}
+	}
+	return errors.Join(err, f.Close(), os.Remove(f.Name()))
 }
 
 func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) error {

@@ -18,6 +18,8 @@ var modes = map[string]func(*run, context.Context) error{
 	"put":           (*run).put,
 	"cas":           (*run).cas,
 	"get":           (*run).get,
+	"transact":      (*run).transact,
+	"transact-work": (*run).transactAndWork,
 	"keys":          (*run).keys,
 	"snapshot":      (*run).snapshot,
 	"schedule":      (*run).schedule,

@@ -29,7 +29,8 @@ type Keys interface {
 	Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error)
 }
 
-// keysPerWriter is how many keys each writer of the modes put and cas visits in turn.
+// keysPerWriter is how many keys each writer of the modes put and cas visits in turn, unless
+// the cell says otherwise.
 const keysPerWriter = 64
 
 // propose measures blocking proposals.
@@ -56,15 +57,22 @@ func (r *run) writeKeys(ctx context.Context, swap bool) error {
 	if err != nil {
 		return err
 	}
-	api, revisions := "Put", make([][keysPerWriter]uint64, r.Inflight)
+	each := keysPerWriter
+	name := func(writer, i int) string { return fmt.Sprintf("key-%d-%d", writer, i) }
+	if r.Keys > 0 {
+		each = max(r.Keys/r.callers(), 1)
+		name = func(writer, i int) string { return scattered(writer*each + i) }
+	}
+	api := "Put"
+	var revisions []uint64
 	if swap {
-		api = "Swap"
+		api, revisions = "Swap", make([]uint64, r.Inflight*each)
 	}
 	return r.blocking(ctx, api, func(writer, i int, value []byte) (err error) {
-		key := fmt.Sprintf("key-%d-%d", writer, i%keysPerWriter)
+		key := name(writer, i%each)
 		if !swap {
 			_, err = keys.Put(ctx, key, value)
-		} else if revision := &revisions[writer][i%keysPerWriter]; *revision != 0 {
+		} else if revision := &revisions[writer*each+i%each]; *revision != 0 {
 			*revision, err = keys.Swap(ctx, key, value, *revision)
 		} else {
 			*revision, err = keys.Put(ctx, key, value)
@@ -108,17 +116,31 @@ func (r *run) openKeys(ctx context.Context) (Keys, error) {
 }
 
 // arrivalModes lists the modes that accept -arrivals.
-var arrivalModes = []string{"produce", "propose", "put", "get"}
+var arrivalModes = []string{"produce", "propose", "put", "get", "transact", "transact-work"}
 
 // arrivalCallers is the number of callers among which independent arrivals rotate.
 const arrivalCallers = 48
 
+// callers returns the number of callers of blocking.
+func (r *run) callers() int {
+	if r.Arrivals > 0 {
+		return max(arrivalCallers, r.Partitions)
+	}
+	return r.Inflight
+}
+
 // blocking measures r.Inflight callers that each wait for their last call, or independent arrivals.
 func (r *run) blocking(ctx context.Context, api string, call func(caller, i int, value []byte) error) error {
+	l := r.startBlocking(ctx, api, call)
+	err := r.observe(ctx, l, &l.acked, &l.latency)
+	return errors.Join(err, l.err())
+}
+
+func (r *run) startBlocking(ctx context.Context, api string, call func(caller, i int, value []byte) error) *load {
 	l := newLoad(r.Cell, unlimited)
 	l.api = api
 	if r.Arrivals > 0 {
-		callers := max(arrivalCallers, r.Partitions)
+		callers := r.callers()
 		l.startArrivals(ctx, r.Arrivals, func(i int) error { return call(i%callers, i/callers, l.value(i)) })
 	}
 	for caller := 0; caller < r.Inflight && r.Arrivals == 0; caller++ {
@@ -129,6 +151,5 @@ func (r *run) blocking(ctx context.Context, api string, call func(caller, i int,
 			}
 		})
 	}
-	err := r.observe(ctx, l, &l.acked, &l.latency)
-	return errors.Join(err, l.err())
+	return l
 }

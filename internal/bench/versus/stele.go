@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/service"
 )
 
 const steleTopic = "versus"
@@ -24,7 +25,8 @@ type steleSubject struct {
 	routes
 	nodes     []*stele.Node
 	producers []*stele.Producer // by node
-	gateway   int               // the node of ProduceKeyed and Tail
+	services  []*service.Service
+	gateway   int // the node of ProduceKeyed and Tail
 	creation  time.Duration
 }
 
@@ -175,6 +177,9 @@ func (s *steleSubject) Close() error {
 	defer cancel()
 	defer s.closeRelays()
 	var errs []error
+	for _, started := range s.services {
+		errs = append(errs, started.Stop(ctx))
+	}
 	for _, node := range s.nodes {
 		errs = append(errs, node.Close(ctx))
 	}

@@ -39,6 +39,9 @@ func printSummary(w io.Writer, results []result.Result) {
 		if s.Values != "" || s.Codec != "" {
 			fmt.Fprintf(w, " values=%s codec=%s", cmp.Or(s.Values, "random"), cmp.Or(s.Codec, "none"))
 		}
+		if s.Keys > 0 {
+			fmt.Fprintf(w, " keys=%d", s.Keys)
+		}
 		if s.Arrivals > 0 {
 			fmt.Fprintf(w, " arrivals=%d", s.Arrivals)
 		}

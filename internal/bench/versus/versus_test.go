@@ -58,8 +58,8 @@ func TestCommand(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread produce keyed flood dedup propose put cas get keys snapshot live idle failover",
-		"nats-tcp":       "group queue consume produce live put cas",
+		"stele":          "group queue consume coldread produce keyed flood dedup propose put cas get transact-work keys snapshot live idle failover",
+		"nats-tcp":       "group queue consume produce live put cas transact transact-work",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce propose",
 		"etcd-grpc":      "consume produce put cas get",

@@ -4,8 +4,8 @@
 //
 //	go run ./report [-docs dir] results.jsonl...
 //
-// It prints the tables. With -docs, it instead updates performance.md, throughput.svg and
-// latency.svg in that directory.
+// It prints the tables. With -docs, it instead updates throughput.svg and latency.svg in that
+// directory, and the tables in results.md, next to the first file.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 )
 
 func main() {
-	docs := flag.String("docs", "", "update the page and the charts in `directory`")
+	docs := flag.String("docs", "", "update results.md, and the charts in `directory`")
 	flag.Parse()
 	if err := report(flag.Args(), *docs); err != nil {
 		fmt.Fprintln(os.Stderr, "report:", err)
@@ -27,7 +27,7 @@ func main() {
 	}
 }
 
-const pageName = "performance.md"
+const pageName = "results.md"
 
 func report(files []string, docs string) error {
 	var results []result.Result
@@ -51,7 +51,8 @@ func report(files []string, docs string) error {
 		fmt.Print(markdown(all), settingsTable(all))
 		return nil
 	}
-	old, err := os.ReadFile(filepath.Join(docs, pageName))
+	path := filepath.Join(filepath.Dir(files[0]), pageName)
+	old, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
@@ -60,7 +61,7 @@ func report(files []string, docs string) error {
 		return err
 	}
 	return errors.Join(
-		os.WriteFile(filepath.Join(docs, pageName), []byte(page), 0o644),
+		os.WriteFile(path, []byte(page), 0o644),
 		os.WriteFile(filepath.Join(docs, "throughput.svg"), throughputChart(all).svg(), 0o644),
 		os.WriteFile(filepath.Join(docs, "latency.svg"), latencyChart(all).svg(), 0o644))
 }

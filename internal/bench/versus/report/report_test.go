@@ -72,12 +72,14 @@ func TestPublishedFiguresComeFromTheResults(t *testing.T) {
 		return strings.ReplaceAll(string(data), "\r\n", "\n")
 	}
 	dir := t.TempDir()
-	stale, err := withTables(read(docs, pageName), "stale\n")
+	stale, err := withTables(read("..", pageName), "stale\n")
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, pageName), []byte(stale), 0o644))
-	require.NoError(t, report([]string{"../results.jsonl"}, dir))
-	for _, name := range []string{pageName, "throughput.svg", "latency.svg"} {
-		require.Equal(t, read(dir, name), read(docs, name), "run: go run ./report -docs ../../../docs results.jsonl")
+	results := filepath.Join(dir, "results.jsonl")
+	require.NoError(t, os.WriteFile(results, []byte(read("..", "results.jsonl")), 0o644))
+	require.NoError(t, report([]string{results}, dir))
+	for name, published := range map[string]string{pageName: "..", "throughput.svg": docs, "latency.svg": docs} {
+		require.Equal(t, read(dir, name), read(published, name), "run: go run ./report -docs ../../../docs results.jsonl")
 	}
 }
 

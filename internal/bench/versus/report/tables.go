@@ -52,12 +52,14 @@ func extra(heading, key string, scale float64) column {
 
 func markdown(all []*workload) string {
 	var text strings.Builder
-	arrivals, closed := split(inModes(all, "produce", "propose", "put", "cas", "get"), func(w *workload) bool { return w.Arrivals > 0 })
+	arrivals, closed := split(inModes(all, "produce", "propose", "put", "cas", "get", "transact"), func(w *workload) bool { return w.Arrivals > 0 })
 	blocking, pipelined := split(inModes(closed, "produce"), func(w *workload) bool { return w.Sync })
 	for _, t := range []table{
 		machineTable(all),
 		rateTable("Blocking Produce, calls per second", blocking, p50, p99, cpu),
 		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu),
+		rateTable("Writes to two topics, calls per second", inModes(closed, "transact"), p50, p99, cpu),
+		rateTable("Writes to two topics with a queue and a group: jobs per second, and the time until they start", inModes(all, "transact-work"), p50, p99, cpu),
 		subjectTable("Independent arrivals", arrivals, column{"Calls/s", result.Rate}, p50, p99, cpu),
 		rateTable("Produce, records per second", onDisk(pipelined, false), p50, p99, cpu, written),
 		rateTable("Produce on a limited disk, records per second", onDisk(pipelined, true), p50, p99, cpu, written),

@@ -97,6 +97,8 @@ func (w *workload) String() string {
 		}
 	case "propose", "put", "cas":
 		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
+	case "transact", "transact-work":
+		terms = []string{size, partitions, count(w.Inflight, "caller")}
 	case "get":
 		terms = []string{w.Mode, size, count(w.Inflight, "reader")}
 	case "keys":
@@ -130,6 +132,9 @@ func (w *workload) String() string {
 		if w.Partitions > 1 {
 			terms = append(terms, partitions)
 		}
+	}
+	if w.Keys > 0 {
+		terms = append(terms, count(w.Keys, "key"))
 	}
 	if w.Values == "json" {
 		terms = append(terms, "JSON")

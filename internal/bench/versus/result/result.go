@@ -31,6 +31,7 @@ type Cell struct {
 	Codec    string        `json:"codec,omitempty"`    // of Stele's producers; empty for none
 	Arrivals int           `json:"arrivals,omitempty"` // independent calls per second, instead of Inflight callers
 	Delay    time.Duration `json:"delay_ns,omitempty"` // one way, between nodes
+	Keys     int           `json:"keys,omitempty"`     // of all writers together; zero for 64 each
 }
 
 // HasSubject reports whether the cell's mode measures a subject, and not the machine.
