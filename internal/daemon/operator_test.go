@@ -239,6 +239,7 @@ func (o *operator) tidy() {
 		time.Sleep(11 * time.Minute)
 	}
 	o.work()
+	time.Sleep(2 * time.Minute) // a replacement must have stood
 	own := o.ours[len(o.ours)-1]
 	for deleted := true; deleted; {
 		all, err := archive.Histories(o.Context(), o.store)

@@ -21,6 +21,10 @@ var ErrHistoryNeeded = raftlog.Refused(errors.New("archive: the history is still
 // that shares its store writes one every minute.
 const quietFor = 10 * time.Minute
 
+// replacedFor is how long a history must have been replaced before it is deleted. If its cluster is alive after
+// all, that notices within a minute, and voids the replacement with a point.
+const replacedFor = 2 * time.Minute
+
 // DeleteConfig configures [DeleteHistory].
 type DeleteConfig struct {
 	// DryRun only checks that the history can be deleted.
@@ -32,7 +36,7 @@ type DeleteConfig struct {
 //
 // It returns ErrHistoryNeeded for the cluster's own history, and for any while that has no point. So it does for one
 // that keeps an older one from counting as current, and for one that another cluster may still need: unless it was
-// replaced, it must have had no point for ten minutes, and be of this cluster or in a store with this cluster's label.
+// replaced two minutes ago, it must have had no point for ten, and be of this cluster or in a store with this cluster's label.
 // Other errors are ErrNoPoint if there is no such history, ErrOff and *stele.MemberOnlyError.
 func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg DeleteConfig) (History, error) {
 	m, err := connect(ctx, node, "archive.DeleteHistory", ext.Version6)
@@ -72,6 +76,9 @@ func (s contents) checkUnneeded(h History, cluster, own string, now time.Time) e
 	case !written:
 		return fmt.Errorf("%w: the store has no point of this cluster yet", ErrHistoryNeeded)
 	case h.ReplacedBy != "":
+		if next, _ := s.named(h.ReplacedBy); now.Sub(next.First.Time).Abs() < replacedFor {
+			return fmt.Errorf("%w: %s has only just been replaced, and its cluster may be alive; wait for %v", ErrHistoryNeeded, h.Name, replacedFor)
+		}
 	case !h.mayBeOf(cluster) && s.label != cluster:
 		return fmt.Errorf("%w: %s is the last of cluster %.100q; if the store is now for %s, label it with `stele archive init`", ErrHistoryNeeded, h.Name, h.Cluster, cluster)
 	case now.Sub(h.Last.Time).Abs() < quietFor:

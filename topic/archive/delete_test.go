@@ -26,6 +26,8 @@ func TestDeleteHistory(t *testing.T) {
 			require.NoError(s, s.auto())
 			s.save(word)
 		}
+		require.ErrorContains(s, s.deleteHistory(old[0]), "only just been replaced")
+		time.Sleep(replacedFor)
 		objects := s.store.Keys("")
 		require.ErrorIs(s, s.deleteHistory(s.status().History), ErrHistoryNeeded)
 		require.ErrorContains(s, s.deleteHistory(old[1]), "delete that first")

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -105,6 +106,11 @@ func TestInitAndDeleteHistory(t *testing.T) {
 	run("archive histories STORE -clusters", 0, old+" .* "+own+" +"+cluster+"\n")
 	run("archive delete NODE -history "+own, 1, "is this cluster's")
 	run("archive delete NODE -history "+own+" -dry-run", 1, "is this cluster's")
+	run("archive delete NODE -history "+old, 1, "only just been replaced")
+	if longtest.Quick() {
+		return
+	}
+	time.Sleep(2 * time.Minute)
 	run("archive delete NODE -history "+old+" -dry-run", 0, "permanently deletes history "+old+"(?s).*points deleted: 1")
 	require.DirExists(t, filepath.Join(dir, old))
 	run("archive delete NODE -history "+old, 0, "deleted history "+old)

@@ -223,7 +223,7 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		err = json.Unmarshal(text, &told)
 	}
 	if c.creds.TLS == nil && bytes.HasPrefix(text, []byte("Client sent an HTTP request to an HTTPS server")) { // from net/http
-		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https", true, ""}
+		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https, or -cert-dir", true, ""}
 	}
 	if err != nil || told.Error == "" {
 		return nil, foreignError(addr, answer, text, isHarmless(method, content))

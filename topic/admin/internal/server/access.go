@@ -68,7 +68,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			if isPage(r) && s.config.Token != "" {
 				w.Header().Set("WWW-Authenticate", `Basic realm="stele"`)
 			}
-			reject(http.StatusUnauthorized, "missing or wrong API token: use -api-token-file, or send Authorization: Bearer TOKEN", err)
+			reject(http.StatusUnauthorized, "missing or wrong API token: use -api-token-file or -cert-dir, or send Authorization: Bearer TOKEN", err)
 		case !s.config.Insecure && mayBeForged(r):
 			reject(http.StatusForbidden, "a change without a bearer token needs an Origin header that matches its host", nil)
 		default:
