@@ -63,6 +63,7 @@ type Node struct {
 	problems    *problem.List
 	credentials *credwatch.Watch
 	surveyed    atomic.Pointer[[]problem.Problem] // the derived ones of the last survey
+	orphaned    atomic.Pointer[[]problem.Problem] // the recurring jobs that it found without a queue
 	split       atomic.Pointer[MetadataSplit]     // the last that this node found as the leader
 
 	unregisterMetrics func()

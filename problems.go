@@ -96,6 +96,8 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	derived := status.Diagnose(&s)
 	n.problems.Date(derived)
 	n.surveyed.Store(&derived)
+	orphaned := status.OrphanedJobs(&s)
+	n.orphaned.Store(&orphaned)
 	all := slices.Concat(n.problems.Own(), derived)
 	for _, m := range s.Members {
 		all = append(all, m.Problems...)
@@ -115,6 +117,9 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	}
 	if space := n.disk.space.Load(); space != nil {
 		all = status.DiskProblems(self, *space, logBytes)
+	}
+	if orphaned := n.orphaned.Load(); orphaned != nil { // as of its last survey
+		all = append(all, *orphaned...)
 	}
 	if busy := n.events.busy(); busy > callbackPatience {
 		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v", busy.Round(time.Second))))

@@ -10,8 +10,11 @@ var (
 	}
 	NodeDown = &Kind{
 		Code: "node_down", Title: "Node {node} does not respond",
-		Advice: "Start it or repair its network. If it is gone for good, run `stele decommission -name {node}`.",
+		Advice: "Start it or repair its network. If it was started with an empty directory, wait. " +
+			"Only if it is gone for good, and no new node has its name, run `stele decommission -name {node}`.",
 	}
+	NodeReplaced = NodeDown.variant("If a new node runs under its name",
+		"Wait: the new node {node} takes over, and the old one is then removed. Do not decommission the name, for that removes the new node.")
 	NodeNotReady = &Kind{
 		Code: "node_not_ready", Title: "Node {node} is not ready",
 		Advice: "Remove the cause that the detail gives. A node that starts or joins becomes ready by itself.",
@@ -206,7 +209,14 @@ var (
 	}
 	JobsWaiting = &Kind{
 		Code: "jobs_waiting", After: 5 * time.Minute, Title: "No worker takes the jobs of queue {queue} of {topic}",
-		Advice: "Start a worker. If the job was removed from the code, cancel its schedule and run `stele queue delete -topic {topic} -name {queue}`.",
+		Advice: "Start a worker. If the queue is no longer used, stop what adds its jobs, and run `stele queue delete -topic {topic} -name {queue}`.",
+	}
+	RecurringJobsWaiting = JobsWaiting.variant("For a recurring job",
+		"Start a worker. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`, "+
+			"and then `stele queue delete -topic {topic} -name {queue}`.")
+	RecurringJobOrphaned = &Kind{
+		Code: "recurring_job_orphaned", After: time.Minute, Title: "Recurring job {job} is still scheduled, but {topic} has no queue",
+		Advice: "Start the program that has the job. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`.",
 	}
 	RecurringJobFailing = &Kind{
 		Code: "recurring_job_failing", OfClients: true, Title: "Recurring job {job} keeps failing",
@@ -314,6 +324,7 @@ var Kinds = []*Kind{
 	PartitionBlocked,
 	RecurrenceUnknown,
 	JobsWaiting,
+	RecurringJobOrphaned,
 	RecurringJobFailing,
 	RecurringJobHung,
 	RecurringRuleOdd,
@@ -328,3 +339,6 @@ var Kinds = []*Kind{
 	RulesInvalid,
 	RulesIneffective,
 }
+
+// variants lists the kinds that share the code of one in Kinds.
+var variants = []*Kind{NodeReplaced, RecurringJobsWaiting}

@@ -28,7 +28,13 @@ func TestTheManualListsEveryCode(t *testing.T) {
 		if k.After > 0 {
 			title += fmt.Sprintf(", for %g s", k.After.Seconds())
 		}
-		table += fmt.Sprintf("| `%s` | %s | %s | %s |\n", k.Code, severity, title, k.Advice)
+		advice := k.Advice
+		for _, v := range variants {
+			if v.Code == k.Code {
+				advice += fmt.Sprintf(" *%s:* %s", v.when, v.Advice)
+			}
+		}
+		table += fmt.Sprintf("| `%s` | %s | %s | %s |\n", k.Code, severity, title, advice)
 	}
 	table = regexp.MustCompile(`\{\w+\}`).ReplaceAllStringFunc(table, func(s string) string { return strings.ToUpper(strings.Trim(s, "{}")) })
 	if *rewrite {

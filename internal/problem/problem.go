@@ -20,13 +20,21 @@ type Kind struct {
 	Code     string // stable
 	Critical bool   // otherwise a warning
 	// Title and Advice may have the placeholders {node}, {topic}, {queue}, {group}, {worker}, {partition}
-	// and {offset}, for the fields of the Subject, and {job} for the
-	// name of a recurring job's Worker.
+	// and {offset}, for the fields of the Subject, {job} for the name of a recurring job's Worker, and
+	// {scheduler} for the scheduler of a recurring job's Queue.
 	Title, Advice string
 	// After is how long the condition must last before it is listed.
 	After time.Duration
 	// OfClients says that a client may report it.
 	OfClients bool
+
+	when string // for the manual: the case that a variant is for
+}
+
+// variant returns k with other advice, for a case in which its own would be wrong.
+func (k Kind) variant(when, advice string) *Kind {
+	k.when, k.Advice = when, advice
+	return &k
 }
 
 // kindOf returns the kind with a code, or nil.
@@ -73,7 +81,7 @@ func (k *Kind) Of(s Subject, detail string) Problem {
 	}
 	fill := strings.NewReplacer(
 		"{node}", quote(s.Node), "{topic}", quote(s.Topic), "{queue}", quote(s.Queue), "{group}", quote(s.Group), "{worker}", quote(s.Worker),
-		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")),
+		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")), "{scheduler}", quote(strings.TrimSuffix(s.Topic, "."+s.Queue)),
 		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10),
 	)
 	return Problem{Code: k.Code, Critical: k.Critical, Subject: s, Title: fill.Replace(k.Title), Advice: fill.Replace(k.Advice), Detail: clip(detail, maxDetail)}

@@ -64,6 +64,13 @@ func (j Job) String() string {
 // Topic returns the topic of the job's queue.
 func (j Job) Topic() string { return j.own("recurring." + j.Name) }
 
+// JobOfQueue returns the job that has a queue, and whether the names are those of a job.
+func JobOfQueue(topic, queue string) (Job, bool) {
+	scheduler, named := strings.CutSuffix(topic, "."+queue)
+	team, ok := TeamOf(scheduler)
+	return Job{team, queue}, named && ok
+}
+
 // A Run is a call of a job's handler that has returned. It is stored as JSON, to which later releases may
 // add fields.
 type Run struct {

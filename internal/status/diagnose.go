@@ -2,6 +2,7 @@ package status
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/units"
@@ -14,7 +15,7 @@ func Diagnose(s *Survey) (all []problem.Problem) {
 	anyReady := false
 	for i := range s.Members {
 		anyReady = anyReady || s.Members[i].Readiness == ready
-		all = append(all, memberProblems(&s.Members[i])...)
+		all = append(all, memberProblems(&s.Members[i], s.Members)...)
 	}
 	if !anyReady {
 		all = append(all, problem.NoReadyNode.Of(problem.Subject{}, "The metadata may have no quorum. This is what "+s.Self+" can reach."))
@@ -45,12 +46,22 @@ func erasureProblems(members []Member) (all []problem.Problem) {
 	return all
 }
 
-func memberProblems(m *Member) (all []problem.Problem) {
+// replacedBy reports whether o is a later node with m's name, and responds. Commands take the name for the
+// latest. A node that is still joining has no ID.
+func (m *Member) replacedBy(o Member) bool {
+	return o.Name == m.Name && (o.Node > m.Node || o.Node == 0) && o.Err == nil
+}
+
+func memberProblems(m *Member, members []Member) (all []problem.Problem) {
 	node := problem.Subject{Node: m.Name}
 	switch state, detail := m.State(); state {
 	case Ready:
 	case Dead, Unreachable:
-		all = append(all, problem.NodeDown.Of(node, detail))
+		kind := problem.NodeDown
+		if slices.ContainsFunc(members, m.replacedBy) {
+			kind = problem.NodeReplaced
+		}
+		all = append(all, kind.Of(node, detail))
 	case Outdated:
 		all = append(all, problem.NodeOutdated.Of(node, ""))
 	case Degraded:

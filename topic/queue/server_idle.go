@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
@@ -45,7 +46,11 @@ func (p *sampler) followIdle(s *server, next map[queuestate.Token]sample) {
 
 // reportIdle lists a queue as a problem until ctx ends, except while its workers are busy in other partitions.
 func (s *server) reportIdle(ctx context.Context, id queuestate.Token, key labeled.Key) {
-	tracker := s.env.Problems.Track(problem.JobsWaiting)
+	kind := problem.JobsWaiting
+	if _, ok := recurring.JobOfQueue(key.Topic, key.Name); ok {
+		kind = problem.RecurringJobsWaiting
+	}
+	tracker := s.env.Problems.Track(kind)
 	defer tracker.End()
 	var before uint64
 	for clock.Sleep(ctx, s.env.Clock, idleCheck, nil) == nil {

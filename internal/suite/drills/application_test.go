@@ -45,22 +45,6 @@ var applicationDrills = []drill{{
 		return node, func() { createWorkQueue(t, node, "q") }
 	},
 }, {
-	code: "jobs_waiting", subject: stele.ProblemSubject{Topic: "recurring.old", Queue: "old"}, longer: 4 * time.Minute,
-	cause: func(t *testing.T) (*stele.Node, func()) { // a recurring job is removed from the code
-		f := feature.Start(t, 1)
-		old := runWorkers(t, f.Node(0), func(s *service.Service) {
-			s.Repeat("old", "@every 10s", func(context.Context, time.Time) error { return nil })
-		})
-		time.Sleep(15 * time.Second)
-		require.NoError(t, old.Stop(f.Ctx))
-		return f.Node(0), func() {
-			scheduler, err := schedule.Open(t.Context(), f.Node(0), "recurring", schedule.Config{})
-			require.NoError(t, err)
-			f.OK(scheduler.Cancel(t.Context(), "old"))
-			require.NoError(t, f.Node(0).DeleteQueue(t.Context(), "recurring.old", "old"))
-		}
-	},
-}, {
 	code: "setup_waiting", subject: stele.ProblemSubject{Node: "node-0"}, detail: "version",
 	cause: func(t *testing.T) (*stele.Node, func()) { // the application needs a feature that one node lacks
 		upgraded := false

@@ -2,12 +2,15 @@ package drills
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/archive"
 )
 
@@ -51,4 +54,34 @@ func kill(nodes ...int) func(*testing.T) (*stele.Node, func()) {
 			}
 		}
 	}
+}
+
+func TestAReplacedDiskGetsNoAdviceToRemoveTheNewNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startSimulated(t, 3, func(*stele.Config) {})
+		node, old := c.Node(0), c.Node(2).Status().Node
+		_, err := node.EnsureTopic(t.Context(), "t", stele.TopicConfig{Partitions: 4})
+		require.NoError(t, err)
+		c.Kill(2)
+		c.Wipe(2)
+		c.Start(2)
+		advised := false
+		ended := func() bool {
+			plan, err := node.PlanDecommission(t.Context(), "node-2", stele.DecommissionOptions{})
+			if err != nil || plan.Node == old {
+				return false
+			}
+			require.Contains(t, []stele.NodeID{0, plan.Node}, c.Node(2).Status().Node, "the name means the new node")
+			all, err := node.Problems(t.Context())
+			require.NoError(t, err)
+			for _, p := range all {
+				require.NotContains(t, p.Advice, "stele decommission", "%+v", p)
+				advised = advised || p.Code == "node_down"
+			}
+			return len(all) == 0
+		}
+		virtual.Until(5*time.Minute, 250*time.Millisecond, ended)
+		require.True(t, ended())
+		require.True(t, advised)
+	})
 }

@@ -46,6 +46,7 @@ var drills = slices.Concat(
 	rulesDrills,
 	workerDrills,
 	recurringDrills,
+	removedJobDrills,
 	letterDrills,
 	applicationDrills,
 	identityDrills,

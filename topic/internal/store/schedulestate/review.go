@@ -8,6 +8,9 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/recurring"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/storage"
 )
 
 const (
@@ -28,21 +31,33 @@ type reviewer struct {
 type findings struct {
 	returns []advance // of items that have run ahead of the clocks
 	odd     error     // what is wrong with one item
+	jobs    map[string]storage.Incarnation
 }
 
 // review runs a reviewer while this replica leads.
 func (s *store) review(ctx context.Context) {
 	odd := s.env.Problems.Track(problem.RecurringRuleOdd)
 	defer odd.End()
+	defer s.jobs.Store(nil)
+	_, name, _ := reserved.Split(s.env.Topic.Name)
+	_, hasJobs := recurring.TeamOf(name)
 	var r reviewer
 	for wait := reviewEvery; clock.Sleep(ctx, s.env.Clock, wait, nil) == nil; {
 		wait = reviewEvery
 		reading, known := s.env.Time.Read()
 		if !known || s.env.Standby() > 0 {
 			odd.End()
+			s.jobs.Store(nil)
 			continue
 		}
-		found, err := view(s.DB, func(t *tables) findings { return r.pass(t, reading.Continued()) })
+		found, err := view(s.DB, func(t *tables) findings {
+			found := r.pass(t, reading.Continued())
+			if hasJobs {
+				found.jobs = t.recurringTopics()
+			}
+			return found
+		})
+		s.jobs.Store(&found.jobs)
 		switch {
 		case err != nil:
 			s.env.Fail(err)
@@ -96,6 +111,21 @@ func (r *reviewer) pass(t *tables, now time.Time) (found findings) {
 		return true
 	})
 	return found
+}
+
+// recurringTopics returns the topics of the fireRecords recurring items that are due first, by ID.
+func (t *tables) recurringTopics() map[string]storage.Incarnation {
+	from := t.header().repeatFloor
+	if from == (slot{}) {
+		return nil
+	}
+	all := map[string]storage.Incarnation{}
+	t.scanRecurring(from, func(_ slot, value []byte) bool {
+		tm := t.readTimer(value)
+		all[tm.id] = t.destination(tm.destination).Incarnation
+		return len(all) < fireRecords
+	})
+	return all
 }
 
 // isAhead reports whether an item's last or next occurrence is later than clocks that agree can explain.

@@ -84,12 +84,17 @@ type store struct {
 	totals    atomic.Pointer[Totals] // as of Run's last pass
 	// missing has the destinations that no topic stands for, and since when on the monotonic clock.
 	missing atomic.Pointer[map[storage.Incarnation]time.Time]
+	// jobs is status.Machine.Recurring as of the last review.
+	jobs atomic.Pointer[map[string]storage.Incarnation]
 }
 
 // Describe implements rsm.Describer.
 func (s *store) Describe(m *status.Machine) {
 	if t := s.totals.Load(); t != nil {
 		m.Items, m.Lost = t.Waiting+t.Due, t.Discarded
+	}
+	if jobs := s.jobs.Load(); jobs != nil {
+		m.Recurring = *jobs
 	}
 }
 
