@@ -23,9 +23,11 @@ import (
 )
 
 const (
-	// The leader of partition 0 counts each queue's waiting letters after firstCount, and then every countEvery.
-	firstCount = 10 * time.Second
-	countEvery = time.Minute
+	// The leader of partition 0 counts each queue's waiting letters at once, after secondCount, and then every
+	// countEvery. If the first count fails, it is repeated after pauses that grow from countRetry.
+	countRetry  = 50 * time.Millisecond
+	secondCount = 10 * time.Second
+	countEvery  = time.Minute
 	// worthSkipping is the size in bytes from which a run without waiting letters is entered in all ledgers.
 	worthSkipping = 256 << 10
 )
@@ -228,23 +230,36 @@ func (cs *letterCounts) keep(ids []queuestate.Token, ended bool) {
 // watchLetters counts the letters of the queues that have a dead-letter topic, until ctx ends.
 func (s *server) watchLetters(ctx context.Context) {
 	defer s.counts.keep(nil, true)
-	for pause := firstCount; clock.Sleep(ctx, s.env.Clock, pause, nil) == nil; pause = countEvery {
-		var ids []queuestate.Token
-		s.view(func(st *queuestate.State) {
-			for _, q := range st.Queues {
-				if q.DeadLetter != "" && s.env.Meta.ClusterVersion() >= ext.Version7 {
-					ids = append(ids, q.ID)
-				}
-			}
-		})
-		s.counts.keep(ids, false)
-		_ = eachPartition(len(ids), func(i uint32) error {
-			ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, countEvery)
-			defer cancel()
-			_, _ = s.countLetters(ctx, ids[i], true) // what is unavailable is a problem of its own
-			return nil
-		})
+	// The problem ended with the last leader. This count is not stale, for replicas lag after a restart.
+	for pause := countRetry; s.countAll(ctx, false) != nil && pause < secondCount; pause *= 2 {
+		if clock.Sleep(ctx, s.env.Clock, pause, nil) != nil {
+			return
+		}
 	}
+	for pause := secondCount; clock.Sleep(ctx, s.env.Clock, pause, nil) == nil; pause = countEvery {
+		_ = s.countAll(ctx, true) // what is unavailable is a problem of its own
+	}
+}
+
+// countAll calls countLetters for each queue that has a dead-letter topic.
+func (s *server) countAll(ctx context.Context, stale bool) error {
+	var ids []queuestate.Token
+	s.view(func(st *queuestate.State) {
+		for _, q := range st.Queues {
+			if q.DeadLetter != "" && s.env.Meta.ClusterVersion() >= ext.Version7 {
+				ids = append(ids, q.ID)
+			}
+		}
+	})
+	s.counts.keep(ids, false)
+	failures := make([]error, len(ids))
+	_ = eachPartition(len(ids), func(i uint32) error {
+		ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, countEvery)
+		defer cancel()
+		_, failures[i] = s.countLetters(ctx, ids[i], stale)
+		return nil
+	})
+	return errors.Join(failures...)
 }
 
 // serveLetters serves kindLetters.

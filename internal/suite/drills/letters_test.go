@@ -3,13 +3,16 @@ package drills
 import (
 	"context"
 	"io"
+	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 )
@@ -81,4 +84,35 @@ func rejectBadJob(_ context.Context, m stele.QueueMessage) error {
 		return queue.Permanent(io.EOF)
 	}
 	return nil
+}
+
+func TestANewLeaderListsDeadLettersWhenItStarts(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		synctest.Test(t, func(t *testing.T) {
+			f := feature.Start(t, nodes)
+			f.Create("t", stele.TopicConfig{Partitions: 1})
+			f.Create("dead", stele.TopicConfig{})
+			f.Write("t", 0, stele.Record{Value: []byte("bad")})
+			f.OK(f.Node(0).CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{DeadLetter: "dead"}))
+			workers := runWorkers(t, f.Node(0), func(s *service.Service) { s.Work("t", "q", 1, rejectBadJob) })
+			problems := func() []stele.Problem {
+				all, err := f.Node(0).Problems(f.Ctx)
+				require.NoError(t, err)
+				return all
+			}
+			listed := func() bool {
+				return slices.ContainsFunc(problems(), func(p stele.Problem) bool { return p.Code == "dead_letters_waiting" })
+			}
+			virtual.Until(2*time.Minute, 5*time.Second, listed)
+			require.True(t, listed())
+			require.NoError(t, workers.Stop(f.Ctx))
+			for i := range nodes {
+				f.Kill(i)
+				f.Restart(i)
+				virtual.Until(time.Minute, 100*time.Millisecond, func() bool { return listed() || len(problems()) == 0 })
+				virtual.Until(2200*time.Millisecond, 100*time.Millisecond, listed) // a leader starts its feature servers within 2 s
+				require.True(t, listed(), "after a restart of node %d of %d: %+v", i, nodes, problems())
+			}
+		})
+	}
 }
