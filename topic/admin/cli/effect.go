@@ -85,13 +85,21 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 }
 
 // report prints an effect on standard error. If that is a pipe or file, as for a script's log, it
-// leaves out keys and values.
+// leaves out keys and values. It does not repeat what the operator has confirmed.
 func (f *flags) report(e api.Effect) {
 	if file, ok := f.io.err.(*os.File); ok && e.Private && len(e.Old) > 0 && isRedirected(file) {
 		e = e.WithoutPrivate()
 		e.Note("only a terminal, -dry-run and -json get the old keys and values")
 	}
-	fmt.Fprint(f.io.err, e.Text(f.io.name))
+	text := e.Text(f.io.name)
+	if text == f.reported {
+		return
+	}
+	if f.reported != "" {
+		fmt.Fprintln(f.io.err, "the effect differs from what was shown:")
+	}
+	fmt.Fprint(f.io.err, text)
+	f.reported = text
 }
 
 const (

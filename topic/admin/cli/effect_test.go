@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
@@ -237,6 +238,7 @@ func TestItAsksOnlyIfTheOperatorHasOptedIn(t *testing.T) {
 		require.NoError(t, err)
 		code, out, errs := o.run(strings.NewReader(c.typed), "delete -topic t "+c.flags)
 		require.Equal(t, c.asks, regexp.MustCompile(`(?s)permanently deletes the topic t.*Go on\?`).MatchString(errs), "%+v: %s", c, errs)
+		require.Equal(t, 1, strings.Count(out+errs, "effect: "), "%+v: %s", c, errs)
 		require.Equal(t, c.asks && !c.deletes, code == 1, "%+v: %s", c, errs)
 		require.Equal(t, c.deletes, out == "deleted t\n", "%+v: %s", c, out)
 		require.Equal(t, c.deletes, len(o.node.Topics()) == 0, "%+v", c)
@@ -273,4 +275,23 @@ func TestEveryDestructiveCommandHasADryRun(t *testing.T) {
 	require.Equal(t, before, o.out("topics"))
 	code, _, errs := o.run(nil, "decommission -name a -cancel -dry-run")
 	require.Equal(t, 2, code, errs)
+}
+
+func TestTheAdviceForARemovedJobRunsAsPrinted(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic mail.recurring.old -partitions 1")
+	o.out("queue create -topic mail.recurring.old -name old")
+	scheduler, err := schedule.Open(t.Context(), o.node, "mail.recurring", schedule.Config{})
+	require.NoError(t, err)
+	for _, kind := range []*problem.Kind{problem.RecurringJobsWaiting, problem.RecurringJobOrphaned} {
+		require.NoError(t, scheduler.Add(t.Context(), schedule.Item{ID: "old", Topic: "mail.recurring.old", Repeat: "@daily"}))
+		require.Contains(t, o.out("recurring list"), "mail:old")
+		advice := kind.Of(problem.Subject{Topic: "mail.recurring.old", Queue: "old"}, "").Advice
+		for _, command := range regexp.MustCompile("`stele (.*?)`").FindAllStringSubmatch(advice, -1) {
+			o.out(command[1])
+		}
+		require.NotContains(t, o.out("recurring list"), "mail:old")
+		o.fails("queue describe -topic mail.recurring.old -name old", "old")
+	}
 }

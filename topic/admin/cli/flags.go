@@ -17,11 +17,12 @@ import (
 // flags are the flags of a command, with the sentence that its -h begins with.
 type flags struct {
 	*flag.FlagSet
-	io console
+	io       console
+	reported string // the last effect on standard error
 }
 
 func newFlags(name, about string, out console) *flags {
-	f := &flags{flag.NewFlagSet(name, flag.ContinueOnError), out}
+	f := &flags{FlagSet: flag.NewFlagSet(name, flag.ContinueOnError), io: out}
 	f.SetOutput(io.Discard) // errors are told by run
 	f.Usage = func() {
 		var list strings.Builder

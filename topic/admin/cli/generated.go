@@ -109,7 +109,12 @@ func (f *flags) params(o *server.Op) func() url.Values {
 
 func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 	f := newFlags(o.Command, strings.ToUpper(o.Summary[:1])+o.Summary[1:]+".\n"+o.About, io)
-	given := f.params(o)
+	var given func() url.Values
+	if slices.Contains(nodeChecked, o.Command) {
+		given = f.uncheckedParams(o, args)
+	} else {
+		given = f.params(o)
+	}
 	if o.HasEffect() {
 		f.destructive()
 	}

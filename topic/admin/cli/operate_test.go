@@ -72,7 +72,7 @@ func TestOperateAService(t *testing.T) {
 	f.Until("dead letters", func() bool { s, _ := queue.Status(f.Ctx); return s.DeadLettered == 2 })
 	expect("queue list -topic t", "0 QUEUE .* REMOVED WAITING-LETTERS q .* 2 0 2$")
 	expect("queues", "0 TOPIC .* t q 0 0 0 2 2$")
-	expect("queue dead-letters"+q, `0 OFFSET .* 0 rejected 1 \S+Z - k one 1 rejected `)
+	expect("queue dead-letters -times"+q, `0 OFFSET .* 0 rejected 1 \S+Z - k one 1 rejected `)
 	expect("queue redrive -offset 1"+q, "0 redrove 1 dead letter to q$")
 	expect("queue redrive -offset 1 -json"+q, `0 {"letters":0,"effect":`)
 	expect("queue dead-letters -all"+q, `0 .* 0 rejected 1 \S+ - k one 1 redriven `)

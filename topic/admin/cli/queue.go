@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
+	"github.com/stelelog/stele/topic/admin/internal/server"
 )
 
 const queueAbout = `
@@ -39,6 +41,39 @@ func queueFlags() map[string]string {
 		}
 	}
 	return all
+}
+
+// nodeChecked are the generated commands that leave all values to the node, so that a malformed one
+// has the exit code of a refusal, as in their first release.
+var nodeChecked = []string{"queue create", "queue delete", "queue replay"}
+
+// sharedQueueFlags are those that every action took in that release.
+var sharedQueueFlags = []string{"from", "visibility", "dead-letter", "max-attempts", "max", "wait", "receipts", "for"}
+
+// uncheckedParams is params for a command in nodeChecked. It also passes on the sharedQueueFlags
+// in args that the operation lacks, for the node to refuse.
+func (f *flags) uncheckedParams(o *server.Op, args []string) func() url.Values {
+	values := url.Values{}
+	for _, p := range o.Params {
+		define := f.Func
+		if p.Kind() == "boolean" {
+			define = f.BoolFunc
+		}
+		define(p.Flag, p.Help, func(value string) error {
+			if p.InPath {
+				values.Del(p.Name)
+			}
+			values.Add(p.Name, value)
+			return nil
+		})
+	}
+	for _, arg := range args {
+		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+		if strings.HasPrefix(arg, "-") && slices.Contains(sharedQueueFlags, name) && f.Lookup(name) == nil {
+			f.Func(name, "not for this action", func(value string) error { values.Add(name, value); return nil })
+		}
+	}
+	return func() url.Values { return maps.Clone(values) }
 }
 
 func runQueue(ctx context.Context, args []string, io console) error {

@@ -34,3 +34,26 @@ func TestQueuesPrintReleasedColumnsInTheirPlaces(t *testing.T) {
 		"visibility dead-letter max-attempts retry-delay max-retry-delay handler-timeout delete-finished"
 	require.Equal(t, released+" waiting-letters", strings.Join(names, " "))
 }
+
+func TestTheNodeRefusesMalformedFlagsOfReleasedQueueActions(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic t -partitions 1")
+	o.out("queue create -topic t -name q -visibility 1d -delete-finished")
+	for command, why := range map[string]string{
+		"create -name new -visibility soon":              "visibility",
+		"create -name new -max-attempts many":            "max-attempts",
+		"create -name new -from yesterday":               "from",
+		"create -name new -visibility 1s -visibility 2s": "2 times",
+		"replay -name q -from yesterday":                 "from",
+		"replay -name q -max-attempts=x":                 "max-attempts",
+		"delete -name q -visibility soon":                "visibility",
+	} {
+		o.fails("queue "+command+" -topic t", why)
+	}
+	require.True(t, o.queue("t", "q").Config.DeleteFinished)
+	for _, command := range []string{"queue delete -topic t", "queue delete -topic t -name q -nonsense 1"} {
+		code, _, errs := o.run(nil, command)
+		require.Equal(t, 2, code, errs)
+	}
+}
