@@ -18,8 +18,9 @@ type redrive struct {
 	ledger  copystate.Ledger
 }
 
-// needsLedger reports whether frameRedrive would lose more than the offsets that a scan may skip.
-func (r redrive) needsLedger() bool { return r.ledger.Picked || len(r.ledger.Discarded) > 0 }
+// needsLedger reports whether frameRedrive would let a settled letter wait again. It also loses which letters
+// were discarded, but that is not worth a format that release 0.4.0 cannot read.
+func (r redrive) needsLedger() bool { return r.ledger.Overtaken() }
 
 func appendRedrives(b []byte, kind frameKind, all []redrive) []byte {
 	b = appendNumbers(b, len(all))

@@ -43,6 +43,9 @@ func (l Ledger) mark() Mark { return Mark{l.Epoch, uint64(l.Settled.Next(0))} }
 // gapped reports whether there are settled ranges above the mark.
 func (l Ledger) gapped() bool { return len(l.Settled) > 0 && l.Settled[len(l.Settled)-1].From > 0 }
 
+// Overtaken reports whether letters above the mark may be settled, so that the mark cannot stand for l.
+func (l Ledger) Overtaken() bool { return l.Picked && l.gapped() }
+
 // Within returns a copy that is limited to the offsets of r.
 func (l Ledger) Within(r Range) Ledger {
 	l.Settled, l.Discarded = l.Settled.Intersect(Ranges{r}), l.Discarded.Intersect(Ranges{r})
@@ -71,7 +74,7 @@ func (s *State) Ledger(stream Stream) Ledger {
 // store keeps only the mark of a ledger that has nothing else, which release 0.4.0 can read.
 func (s *State) store(stream Stream, l Ledger) {
 	s.last[stream] = l.mark()
-	l.Picked = l.Picked && l.gapped()
+	l.Picked = l.Overtaken()
 	if len(l.Discarded) == 0 {
 		l.Discarded = nil
 	}
