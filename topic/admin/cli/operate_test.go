@@ -75,7 +75,7 @@ func TestOperateAService(t *testing.T) {
 	expect("queue dead-letters -times"+q, `0 OFFSET .* 0 rejected 1 \S+Z - k one 1 rejected `)
 	expect("queue redrive -offset 1"+q, "0 redrove 1 dead letter to q$")
 	expect("queue redrive -offset 1 -json"+q, `0 {"letters":0,"effect":`)
-	expect("queue dead-letters -all"+q, `0 .* 0 rejected 1 \S+ - k one 1 redriven `)
+	expect("queue dead-letters -all -times"+q, `0 .* 0 rejected 1 \S+ - k one 1 redriven `)
 	expect("queue discard"+q, "[12] .*give either all")
 	expect("queue discard -key other"+q, "0 discarded 0 dead letters of q$")
 	expect("queue redrive"+q, "0 redrove 1 dead letter to q$")
