@@ -17,13 +17,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/send"
 )
 
-const (
-	// After a small request the next one waits a multiple of its duration, so batches
-	// grow with the load.
-	lingerFactor = 8
-	maxLinger    = 50 * time.Millisecond
-)
-
 // A Store holds undelivered batches. Calls for different targets are concurrent.
 type Store interface {
 	// Oldest returns a target's oldest undelivered items, which must be durable: at least one if
@@ -38,6 +31,8 @@ type Store interface {
 type Counters struct {
 	Delivered, Discarded atomic.Uint64 // records
 	Failures             atomic.Uint64 // attempts
+
+	pace pace
 }
 
 // A Dispatcher delivers the items of a Store, through the node's sender, until Life ends.
@@ -93,7 +88,7 @@ func (t target) Next(maxBytes int) (r send.Request, err error) {
 	r.Send = func(ctx context.Context) error { return t.deliver(ctx, stream, batch, marks, counts) }
 	if len(batch) < maxBytes/4 {
 		r.Wait = func(ctx context.Context) {
-			t.Waiters.Linger(ctx, t.Host.Env().Clock, min(lingerFactor*clock.System().Now().Sub(began), maxLinger))
+			t.Waiters.Linger(ctx, t.Host.Env().Clock, t.Counters.pace.linger(began, clock.System().Now(), t.Counters.Delivered.Load()))
 		}
 	}
 	return r, nil
