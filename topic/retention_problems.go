@@ -40,6 +40,6 @@ func (p retained) HeldStamp() (stamp int64, held bool) {
 	if p.r.part.KnownHold().Offset > start || start >= p.r.Group.Log().NextOffset() {
 		return 0, false
 	}
-	stamp, _, err := p.r.part.StampAt(start)
+	stamp, err := p.r.part.FirstStamp(start)
 	return stamp, err == nil // the scrubber reports a log that cannot be read
 }

@@ -142,15 +142,22 @@ func (p *Partition) firstUnexpired(cutoff, now int64, limit storage.Offset) (sto
 	if err != nil {
 		return 0, err
 	}
+	first, err := p.FirstStamp(start)
+	trusted := func(c correction) bool { return c.to < cutoff && now < c.from }
+	if err == nil && first >= cutoff && !slices.ContainsFunc(t.corrections, trusted) {
+		return start, nil
+	}
+	return t.search(cutoff, start, end, trusted, p.searchFront)
+}
+
+// FirstStamp returns the append time of the record at the partition's start, and reads it only once. It is for the
+// retention goroutine.
+func (p *Partition) FirstStamp(start storage.Offset) (stamp int64, err error) {
 	e := &p.expiry
 	if start >= e.firstEnd {
 		e.firstStamp, e.firstEnd, err = p.StampAt(start)
 	}
-	trusted := func(c correction) bool { return c.to < cutoff && now < c.from }
-	if err == nil && e.firstStamp >= cutoff && !slices.ContainsFunc(t.corrections, trusted) {
-		return start, nil
-	}
-	return t.search(cutoff, start, end, trusted, p.searchFront)
+	return e.firstStamp, err
 }
 
 // searchFront returns the first offset in [start, end) appended at or after stamp, or end, and
