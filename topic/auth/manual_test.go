@@ -61,6 +61,7 @@ func TestTheManualsRightsSuffice(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, longtest.Sizes(1, 3, 3), rulesOf(rights))
 				require.NoError(t, w.live(users[who]))
+				time.Sleep(5 * time.Second) // a partition that was just added lacks its followers for a moment
 				require.Empty(t, must(w.nodes[0].Problems(w.Ctx)))
 				require.Empty(t, w.denied())
 			})
