@@ -134,14 +134,16 @@ func TestAStalledLocalCopyDelaysOneGet(t *testing.T) {
 			}
 			return nil
 		})
-		for i, limit := range []time.Duration{2100 * time.Millisecond, 100 * time.Millisecond} {
+		for i, limit := range []time.Duration{2100 * time.Millisecond, 100 * time.Millisecond, time.Minute} {
 			_, err := writer.Put(c.T.Context(), "key", []byte{byte(i)})
 			require.NoError(c.T, err)
 			ctx, cancel := context.WithTimeout(c.T.Context(), limit)
+			began := time.Now()
 			e, err := reader.Get(ctx, "key")
 			cancel()
 			require.NoError(c.T, err)
 			require.Equal(c.T, []byte{byte(i)}, e.Value)
+			require.True(c.T, i == 0 || time.Since(began) < 100*time.Millisecond, "call %d took %v", i, time.Since(began))
 		}
 	})
 }
