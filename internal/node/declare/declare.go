@@ -130,7 +130,7 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 		},
 	})
 	if now, err := meta.TopicByIncarnation(t.Incarnation); err == nil && now.State == metastore.TopicActive {
-		t = now
+		return now, nil // t stays as it is, for the calls above may go on in the background
 	}
 	return t, nil
 }
