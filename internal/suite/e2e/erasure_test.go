@@ -200,7 +200,8 @@ func (e *erasure) plant() (remove func()) {
 	}
 }
 
-// pass lets time pass. It calls disturb, which stops all nodes, more often than erasure takes a step.
+// pass lets time pass. It calls disturb, which stops all nodes, more often than erasure takes a step,
+// but leaves the five minutes for which a queue must have one leader to trim its postponed jobs.
 func (e *erasure) pass(d time.Duration, steady bool, disturb func(*testcluster.Cluster, int)) {
 	end := time.Now().Add(d)
 	for turn := 1; time.Now().Before(end); turn++ {
@@ -213,8 +214,8 @@ func (e *erasure) pass(d time.Duration, steady bool, disturb func(*testcluster.C
 			e.written++
 		}
 		e.Sleep(min(time.Minute, time.Until(end)))
-		if disturb != nil && turn%5 == 0 && time.Until(end) > 3*time.Minute {
-			disturb(e.Cluster, turn/5)
+		if disturb != nil && turn%7 == 0 && time.Until(end) > 3*time.Minute {
+			disturb(e.Cluster, turn/7)
 			e.StartAll()
 			e.open()
 		}
