@@ -177,6 +177,13 @@ func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies)
 	}
 }
 
+// await returns when that many records have been acknowledged, or the load has failed.
+func (p *pump) await(ctx context.Context, records int64) {
+	for p.acked.Load() < records && p.phase.Load() != over && ctx.Err() == nil {
+		pause(ctx, time.Millisecond)
+	}
+}
+
 // wait ends the load, or waits for its limit, and returns its first error.
 func (p *pump) wait() error {
 	if p.limit == 0 {

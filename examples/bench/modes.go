@@ -23,6 +23,8 @@ func produce(ctx context.Context, c cell, k *cluster) (result, error) {
 	from, before := k.sample(), p.acked.Load()
 	p.phase.CompareAndSwap(warmUp, measured)
 	pause(ctx, c.duration)
+	// If the disk has stalled, go on until some records have both begun and ended in this phase.
+	p.await(ctx, before+3*int64(max(c.Inflight, c.Partitions)))
 	after, to := p.acked.Load(), k.sample()
 	if err := p.wait(); err != nil {
 		return result{}, err
