@@ -170,7 +170,8 @@ type Request struct {
 
 // Encode returns the request's bytes.
 func (r Request) Encode() []byte {
-	b := codec.AppendBytes(codec.AppendBytes([]byte{version, byte(r.Type)}, r.First), r.End)
+	b := append(make([]byte, 0, 24+len(r.First)+len(r.End)), version, byte(r.Type))
+	b = codec.AppendBytes(codec.AppendBytes(b, r.First), r.End)
 	b = appendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
 	if r.Type == RequestGetMany {
 		b = appendUvarints(b, uint64(len(r.Keys)))

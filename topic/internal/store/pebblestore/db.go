@@ -41,7 +41,8 @@ type DB struct {
 	updated chan struct{}
 	batch   *Batch // since the last Commit, or nil
 
-	gaps gaps
+	gaps   gaps
+	recent recentReads
 }
 
 // Open opens or creates the local copy of a store.
@@ -185,17 +186,29 @@ func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 	})
 }
 
-// Get returns a copy of a key's value as of the last Commit, or nil if there is none. It is safe for
-// concurrent use, and cheaper than View, whose snapshot takes the database's lock twice.
+// Get returns a key's value as of the last Commit, or nil if there is none. Neither the key nor the
+// value may be modified afterwards. It is safe for concurrent use, and cheaper than View, whose
+// snapshot takes the database's lock twice.
 func (db *DB) Get(key []byte) ([]byte, error) {
-	return pebbledb.Query(db.engine.guard, func() ([]byte, error) {
-		r := Reader{from: db.engine.pebble, prefix: db.prefix}
-		value := r.Get(key)
-		if notify.Closed(db.done) { // the key may have been deleted with the store
-			return nil, errClosed
-		}
-		return value, r.err
+	value, err := db.recent.get(key, func() ([]byte, error) {
+		return pebbledb.Query(db.engine.guard, func() ([]byte, error) {
+			r := Reader{from: db.engine.pebble, prefix: db.prefix}
+			value := r.Get(key)
+			return value, r.err
+		})
 	})
+	switch {
+	case notify.Closed(db.engine.guard.Failed()):
+		return nil, db.engine.guard.Err()
+	case notify.Closed(db.done): // the key may have been deleted with the store
+		return nil, errClosed
+	}
+	return value, err
+}
+
+// apply shows a batch to readers. It must be called by update.
+func (db *DB) apply(b *Batch) error {
+	return db.recent.write(func() error { return db.engine.apply(b.writes) })
 }
 
 // capture returns the committed state. It must be called through the guard. It fails once the store
@@ -225,7 +238,7 @@ func (db *DB) captureWithGaps() (*pebble.Snapshot, *gapList, error) {
 	}
 }
 
-// Position returns the position that was last committed, or nil.
+// Position returns the position that was last committed, or nil. It must not be modified.
 func (db *DB) Position() ([]byte, error) {
 	return db.Get(positionKey)
 }
@@ -240,7 +253,7 @@ func (db *DB) Commit(position []byte) error {
 			return b.err
 		}
 		db.gaps.show()
-		if err := db.engine.apply(b.writes); err != nil {
+		if err := db.apply(b); err != nil {
 			return err
 		}
 		return db.gaps.measure(db.engine.pebble)

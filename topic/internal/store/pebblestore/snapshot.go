@@ -82,7 +82,7 @@ func (db *DB) Restore(from io.Reader) error {
 	empty := func() error {
 		db.discard()
 		db.gaps.forget()
-		return db.engine.clear(db.prefix)
+		return db.recent.write(func() error { return db.engine.clear(db.prefix) })
 	}
 	if err := db.update(empty); err != nil {
 		return err
@@ -115,7 +115,7 @@ func (db *DB) Restore(from io.Reader) error {
 				return b.err
 			}
 		}
-		if err := db.update(func() error { return db.engine.apply(b.writes) }); err != nil {
+		if err := db.update(func() error { return db.apply(b) }); err != nil {
 			return err
 		}
 	}
