@@ -209,10 +209,12 @@ func (r *reserve) adjustLocked(free, wanted int64) (more bool) {
 	return false
 }
 
-func (r *reserve) free() (int64, error) {
-	usage, err := r.fs.GetDiskUsage(r.root)
+func (r *reserve) free() (int64, error) { return availableBytes(r.fs, r.root) }
+
+func availableBytes(fsys FS, dir string) (int64, error) {
+	usage, err := fsys.GetDiskUsage(dir)
 	if err != nil {
-		return 0, fmt.Errorf("storage: free space of %s: %w", r.root, err)
+		return 0, fmt.Errorf("storage: free space of %s: %w", dir, err)
 	}
 	return int64(min(usage.AvailBytes, 1<<62)), nil
 }

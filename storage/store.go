@@ -34,7 +34,8 @@ type Config struct {
 	SegmentSize int64
 	// MaxOpenFiles bounds the open segment files of all partition logs
 	// together: 8 to 1,048,576. The default is a quarter of RLIMIT_NOFILE, at
-	// most 16,384, or 1024 on systems without that limit.
+	// most 16,384, or 1024 on systems without that limit. A quarter as many deleted
+	// files may stay open while their space is freed.
 	MaxOpenFiles int
 	// LogBufferSize is the memory, in bytes, in which all logs together may keep
 	// their newest entries: 0 to 1 GiB. With it, a topic's log needs no file before
@@ -134,6 +135,7 @@ type Store struct {
 	dataDir *dataDir
 	fs      FS
 	reserve *reserve
+	reclaim *reclaimFS
 	journal *journal
 	logs    *logSet
 
@@ -166,7 +168,8 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.Dir, err = canonical(cfg.FS, cfg.Dir); err != nil {
 		return nil, fmt.Errorf("storage: directory %q: %w", cfg.Dir, err)
 	}
-	spare := newReserve(cfg)
+	spare, reclaim := newReserve(cfg), newReclaimFS(cfg) // ballast must be freed at once
+	cfg.FS = reclaim
 	if cfg.Reserve > 0 {
 		cfg.FS = reserveFS{cfg.FS, spare}
 		// A checkpoint must be able to write the buffers when the disk is full.
@@ -190,9 +193,10 @@ func Open(cfg Config) (*Store, error) {
 	}
 	j, replicas, err := openJournal(cfg, spare.growth, id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil)
 	if err != nil {
+		reclaim.close()
 		return nil, errors.Join(err, h.close())
 	}
-	s := &Store{dataDir: h, fs: logs.fs, reserve: spare, journal: j, logs: logs}
+	s := &Store{dataDir: h, fs: logs.fs, reserve: spare, reclaim: reclaim, journal: j, logs: logs}
 	spare.resume(useOfStates(replicas))
 	s.logs.clearUnfinished()
 	s.logs.checkpointed(replicas)
@@ -316,6 +320,7 @@ func (s *Store) Close() error {
 	}
 	err := s.journal.close()
 	s.logs.close()
+	s.reclaim.close()
 	return errors.Join(err, s.dataDir.close())
 }
 
