@@ -83,11 +83,13 @@ func clientUses(partitions ...stele.TopicPartition) promise {
 }
 
 // call runs op once if it is promised, and reports whether it succeeded. A partition that has just
-// regained its quorum needs an election timeout first.
+// regained its quorum needs an election first, and gets as long as a silent node does.
 func (c impatientCaller) call(what string, needs []stele.TopicPartition, op func(context.Context) error) bool {
-	electing := slices.ContainsFunc(needs, func(tp stele.TopicPartition) bool { return slices.Contains(c.regained, tp) })
-	if electing || !c.uses(needs...)(c.before) {
+	if !c.uses(needs...)(c.before) {
 		return false
+	}
+	if slices.ContainsFunc(needs, func(tp stele.TopicPartition) bool { return slices.Contains(c.regained, tp) }) {
+		time.Sleep(silenceKnownAfter - time.Since(c.healed))
 	}
 	c.mu.Lock()
 	c.promised[c.name]++

@@ -129,6 +129,7 @@ type outage struct {
 	began  time.Time
 
 	regained []stele.TopicPartition // had no quorum until the healing; set for the probes that follow it
+	healed   time.Time              // when those probes began
 
 	mu       sync.Mutex
 	script   []string
@@ -457,6 +458,7 @@ func (o *outage) recover() {
 	}
 	o.faults = oracle{nodes: c.Size()}
 	o.must("nothing is lost", func(ctx context.Context) error { return o.app.check(ctx, c.Node(0), o.app.acknowledged()) })
+	o.healed = time.Now()
 	o.probe(0)
 	o.regained = nil
 }
