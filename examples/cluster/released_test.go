@@ -79,8 +79,11 @@ func TestReleasedFlags(t *testing.T) {
 // varying matches what differs between runs.
 var varying = regexp.MustCompile(`\b[0-9a-f]{32}\b|20\d\d-\d\d-\d\dT[\d:.]+(Z|[+-][\d:]+)|\b1\d{12}\b|[\d.]+ MB/s|in [\d.]+s: \d+ records/s|\d+s ago *|\(\d+ bytes\)`)
 
+// effect matches what a destructive command adds on standard error.
+var effect = regexp.MustCompile(`(?m)^effect: .*\n(  .*\n)*`)
+
 // Every released command keeps its output and exit code, and every route its status and response.
-// JSON objects may gain fields. In the recording, * stands for any text.
+// JSON objects may gain fields, and standard error an effect. In the recording, * stands for any text.
 func TestReleasedBehavior(t *testing.T) {
 	longtest.Skip(t) // real time: a process
 	dir, addr, peer := t.TempDir(), freeAddr(t), freeAddr(t)
@@ -108,7 +111,8 @@ func TestReleasedBehavior(t *testing.T) {
 			line, input, _ := strings.Cut(step[2:], " < ")
 			var out, errs strings.Builder
 			code := run(t.Context(), strings.Fields(line), strings.NewReader(input), &out, &errs)
-			got = out.String() + regexp.MustCompile(`(?m)^.`).ReplaceAllString(errs.String(), "stderr: $0") + fmt.Sprintf("exit %d\n", code)
+			stderr := effect.ReplaceAllString(errs.String(), "")
+			got = out.String() + regexp.MustCompile(`(?m)^.`).ReplaceAllString(stderr, "stderr: $0") + fmt.Sprintf("exit %d\n", code)
 		}
 		return varying.ReplaceAllString(strings.NewReplacer(addr, "HTTP", peer, "PEER", dir, "DIR").Replace(got), "*")
 	}, func(step, want, got string) {

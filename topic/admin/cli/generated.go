@@ -159,6 +159,11 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		if json.Unmarshal(response, &with) == nil && with.Note != "" { // a list has no fields
 			fmt.Fprintln(io.err, "note:", api.Printable(with.Note))
 		}
+		if list, ok := result.(api.QueueList); ok && !f.json() {
+			for _, q := range list.Queues {
+				f.noteLetters(q.Topic, q.Name, q.WaitingLetters)
+			}
+		}
 		var text bytes.Buffer
 		o.Print(&text, in, result)
 		return f.show(response, "%s", &text)

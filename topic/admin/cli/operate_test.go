@@ -70,8 +70,9 @@ func TestOperateAService(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, queue.Reject(f.Ctx, messages...))
 	f.Until("dead letters", func() bool { s, _ := queue.Status(f.Ctx); return s.DeadLettered == 2 })
-	expect("queue list -topic t", "0 QUEUE .* REMOVED WAITING-LETTERS q .* 2 0 2$")
-	expect("queues", "0 TOPIC .* t q 0 0 0 2 2$")
+	const waiting = "0 note: dead letters that wait for the queue q of t: 2 "
+	expect("queue list -topic t", waiting+"QUEUE .* REMOVED q .* 2 0$")
+	expect("queues", waiting+"TOPIC .* DEAD-LETTERED t q 0 0 0 2$")
 	expect("queue dead-letters -times"+q, `0 OFFSET .* 0 rejected 1 \S+Z - k one 1 rejected `)
 	expect("queue redrive -offset 1"+q, "0 redrove 1 dead letter to q$")
 	expect("queue redrive -offset 1 -json"+q, `0 {"letters":0,"effect":`)

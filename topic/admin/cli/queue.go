@@ -125,9 +125,18 @@ func (f *flags) listQueues(ctx context.Context, c *client.Client, topic string, 
 		return writeLine(f.io.out, all)
 	}
 	w := tabwriter.NewWriter(f.io.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "QUEUE\tDEPTH\tLEASED\tDELAYED\tFAILED\tOLDEST\tACKED\tDEAD-LETTERED\tREMOVED\tWAITING-LETTERS")
+	fmt.Fprintln(w, "QUEUE\tDEPTH\tLEASED\tDELAYED\tFAILED\tOLDEST\tACKED\tDEAD-LETTERED\tREMOVED")
 	for _, q := range all {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\t%v\n", q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed, q.WaitingLetters)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\n", q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed)
+		f.noteLetters(topic, q.Name, q.WaitingLetters)
 	}
 	return w.Flush()
+}
+
+// noteLetters tells how many dead letters of a queue wait, if any. A column would break the scripts
+// that read the last one of a list.
+func (f *flags) noteLetters(topic, queue string, waiting *api.Letters) {
+	if waiting != nil && *waiting > 0 {
+		fmt.Fprintf(f.io.err, "note: dead letters that wait for the queue %s of %s: %v\n", api.Printable(queue), api.Printable(topic), waiting)
+	}
 }

@@ -199,14 +199,14 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 }
 
 func printAllQueues(w io.Writer, _ none, list api.QueueList) {
-	table(w, "TOPIC QUEUE DEPTH LEASED DELAYED DEAD-LETTERED WAITING-LETTERS", list.Queues, func(q api.QueueSummary) []any {
+	table(w, "TOPIC QUEUE DEPTH LEASED DELAYED DEAD-LETTERED", list.Queues, func(q api.QueueSummary) []any {
 		if q.Paused {
 			q.Name += " (paused)"
 		}
 		if q.Partial {
 			q.Name += " (some partitions are not counted)"
 		}
-		return []any{q.Topic, q.Name, q.Depth, q.Leased, q.Delayed, q.DeadLettered, q.WaitingLetters}
+		return []any{q.Topic, q.Name, q.Depth, q.Leased, q.Delayed, q.DeadLettered}
 	})
 	if len(list.Silent) > 0 {
 		fmt.Fprintf(w, "queues may be missing: no report from %s\n", strings.Join(list.Silent, ", "))
