@@ -1,12 +1,14 @@
 package storage
 
 import (
+	"context"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 )
 
@@ -118,8 +120,9 @@ func (r *reclaimFS) run(f unlinked) {
 
 // shrink shortens f in steps for as long as there is time, and returns its size.
 func (r *reclaimFS) shrink(f unlinked) (size int64) {
-	for size = f.size; size > 0 && mayPace(r.free(), r.waiting(), r.margin); {
-		began, step := time.Now(), min(size, reclaimStep)
+	system := clock.System()
+	for size = f.size; size > 0 && !notify.Closed(r.closing) && mayPace(r.free(), r.waiting(), r.margin); {
+		began, step := system.Now(), min(size, reclaimStep)
 		if f.Truncate(size-step) != nil {
 			break
 		}
@@ -127,11 +130,7 @@ func (r *reclaimFS) shrink(f unlinked) (size int64) {
 		r.mu.Lock()
 		r.mu.bytes -= step
 		r.mu.Unlock()
-		select {
-		case <-time.After(reclaimPause + time.Since(began)):
-		case <-r.closing:
-			return size
-		}
+		_ = clock.Sleep(context.Background(), system, reclaimPause+system.Now().Sub(began), r.closing)
 	}
 	return size
 }

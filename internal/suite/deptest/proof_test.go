@@ -96,6 +96,7 @@ var removers = map[string]string{
 	"storage/log_open.go":      "segments after the checkpointed position",
 	"storage/log_trim.go":      "segments trimmed by a committed command",
 	"storage/logset.go":        "logs in a replica's directory that its state does not name",
+	"storage/reclaim.go":       "what its callers, the others here, remove",
 	"storage/recovery.go":      "a journal that was not finished",
 	"storage/reserve.go":       "ballast",
 	"storage/stage.go":         "an abandoned staged log",

@@ -89,7 +89,7 @@ func (c impatientCaller) call(what string, needs []stele.TopicPartition, op func
 		return false
 	}
 	if slices.ContainsFunc(needs, func(tp stele.TopicPartition) bool { return slices.Contains(c.regained, tp) }) {
-		time.Sleep(silenceKnownAfter - time.Since(c.healed))
+		time.Sleep(silenceKnownAfter - time.Since(c.regainedAt))
 	}
 	c.mu.Lock()
 	c.promised[c.name]++

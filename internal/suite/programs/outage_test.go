@@ -128,8 +128,8 @@ type outage struct {
 	dials  sync.Map // addresses that cannot be dialed
 	began  time.Time
 
-	regained []stele.TopicPartition // had no quorum until the healing; set for the probes that follow it
-	healed   time.Time              // when those probes began
+	regained   []stele.TopicPartition // had no quorum until the healing; set for the probes that follow it
+	regainedAt time.Time              // when those probes began
 
 	mu       sync.Mutex
 	script   []string
@@ -458,7 +458,7 @@ func (o *outage) recover() {
 	}
 	o.faults = oracle{nodes: c.Size()}
 	o.must("nothing is lost", func(ctx context.Context) error { return o.app.check(ctx, c.Node(0), o.app.acknowledged()) })
-	o.healed = time.Now()
+	o.regainedAt = time.Now()
 	o.probe(0)
 	o.regained = nil
 }
