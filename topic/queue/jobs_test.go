@@ -389,6 +389,21 @@ func TestEntriesBehindAHeldRecord(t *testing.T) {
 	})
 }
 
+// redriveTogether returns the sum of what concurrent calls of Redrive report.
+func (f *fixture) redriveTogether() int {
+	var callers sync.WaitGroup
+	var sent atomic.Int64
+	for range 4 {
+		callers.Go(func() {
+			n, err := f.q.Redrive(f.ctx)
+			assert.NoError(f, err)
+			sent.Add(int64(n))
+		})
+	}
+	callers.Wait()
+	return int(sent.Load())
+}
+
 func TestRedrive(t *testing.T) {
 	withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{DeadLetter: "dead"}, func(f *fixture, c *topictest.Cluster) {
 		redrives := func(want int) {
@@ -406,17 +421,7 @@ func TestRedrive(t *testing.T) {
 			require.NoError(f, f.q.Reject(f.ctx, f.receive(4)...))
 			f.drained()
 		}
-		var callers sync.WaitGroup
-		var sent atomic.Int64
-		for range 4 {
-			callers.Go(func() {
-				n, err := f.q.Redrive(f.ctx)
-				assert.NoError(f, err)
-				sent.Add(int64(n))
-			})
-		}
-		callers.Wait()
-		require.EqualValues(f, 4, sent.Load())
+		require.Equal(f, 4, f.redriveTogether())
 		require.EqualValues(f, 4, f.status().Depth)
 		back := f.receive(4)
 		require.Equal(f, []any{record, uint32(1), 1}, []any{back[3].Record, back[3].Partition, back[3].Attempt})

@@ -121,7 +121,7 @@ func TestRedriveLetterBelowVersion7(t *testing.T) {
 			require.Equal(f, step.redriven, redriven)
 			require.Equal(f, step.want, state())
 		}
-		f.ok(f.q.Redrive(f.ctx))
+		require.Equal(f, 2, f.redriveTogether())
 		require.Equal(f, "0:true 1:true 2:true waiting:0212", state())
 
 		require.ErrorAs(f, errOf(f.q.RedriveLetter(f.ctx, 3)), new(*stele.InvalidError))

@@ -173,6 +173,9 @@ func TestUnavailableCoordinatorHoldsOneCommit(t *testing.T) {
 		errs := make([]error, calls)
 		for i := range calls {
 			ctx := f.Within(5 * time.Second)
+			if i == 0 {
+				ctx = f.Within(10 * time.Second) // so that the others cannot wait for it
+			}
 			all.Go(func() { _, errs[i] = p.write(ctx, "everywhere", 0, feature.Words("x")...) })
 			time.Sleep(10 * time.Millisecond)
 		}
