@@ -31,10 +31,14 @@ type pace struct {
 func (p *pace) linger(began, now time.Time, delivered uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if elapsed := now.Sub(p.since); elapsed >= rateWindow && delivered >= p.delivered {
-		rate := float64(delivered-p.delivered) / elapsed.Seconds()
-		p.since, p.delivered = now, delivered
-		p.limit = min(max(time.Duration(rate)*lingerPerRate, minLinger), maxLinger)
+	if delivered >= p.delivered {
+		elapsed := now.Sub(p.since)
+		rate := float64(delivered-p.delivered) / max(elapsed, rateWindow).Seconds()
+		limit := min(max(time.Duration(rate)*lingerPerRate, minLinger), maxLinger)
+		p.limit = max(p.limit, limit) // a burst counts before its window has ended
+		if elapsed >= rateWindow {
+			p.since, p.delivered, p.limit = now, delivered, limit
+		}
 	}
 	return min(lingerFactor*now.Sub(began), p.limit)
 }

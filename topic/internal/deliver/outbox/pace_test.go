@@ -20,3 +20,12 @@ func TestLingerGrowsWithTheLoad(t *testing.T) {
 	require.Equal(t, 8*time.Millisecond, after(100_000, time.Millisecond))
 	require.Equal(t, minLinger, after(1, time.Second))
 }
+
+func TestABurstRaisesTheLingerAtOnce(t *testing.T) {
+	var p pace
+	now := time.Unix(1, 0)
+	began := now.Add(-time.Second)
+	require.Equal(t, minLinger, p.linger(began, now, 0))
+	require.Equal(t, minLinger, p.linger(began, now.Add(time.Millisecond), 10))
+	require.Equal(t, maxLinger, p.linger(began, now.Add(2*time.Millisecond), 1000))
+}
