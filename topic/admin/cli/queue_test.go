@@ -28,7 +28,7 @@ func TestQueue(t *testing.T) {
 	queue("extend -for 2h -receipts " + old)
 	queue("nack -receipts " + old)
 	queue("ack -receipts " + receive("a"))
-	require.Regexp(t, `q +1 +0 +0 +0 +\S+ +1 +0 +0 +-\n`, queue("list"))
+	require.Regexp(t, `q +1 +0 +0 +0 +\S+ +1 +0 +0\n`, queue("list"))
 	for path, want := range map[string]int{"q/ack?receipts=" + old: 409, "q/ack?receipts=x": 400, "q/ack": 400, "q/eat": 400, "r/receive": 404, "q": 409} {
 		status, text := l.do(t, "POST", "/topics/tasks/queues/"+path, "")
 		require.Equal(t, want, status, "%s: %s", path, text)
