@@ -152,7 +152,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	}
 	ctx, cancel := clock.WithTimeout(k.env.Life, k.env.Clock, callTimeout)
 	defer cancel()
-	return k.env.Meta.SetSetting(ctx, settingKey, string(next.append(nil))) == nil && voted
+	return k.env.Meta.SetSetting(ctx, settingKey, string(next.checkpoint(p.vote).append(nil))) == nil && voted
 }
 
 // advance returns the line that follows from a vote. The running line and the saved one may be nil.

@@ -9,6 +9,15 @@ import (
 // from before it to after it was set, and one that has gone the other way has lost its time.
 const firstCheckpoint = 1_767_225_600 * time.Second
 
+// checkpoint returns l as it is saved. If the majority's clocks are seconds apart, l may be following a slow
+// one, so the checkpoint's span reaches up to the others.
+func (l line) checkpoint(v vote) *line {
+	if s, ok := v.agreed(); ok && s.width() > Tolerance {
+		l.steady.latest = max(l.steady.latest, s.latest-l.lag)
+	}
+	return &l
+}
+
 // resume continues a checkpoint after all nodes were down. It has one rule: time does not run backwards, so
 // a clock that is behind the checkpoint has not been set, as on a device that boots at a fixed date.
 //
@@ -19,6 +28,10 @@ const firstCheckpoint = 1_767_225_600 * time.Second
 // It may instead be the checkpoint that was wrong. So a hold ends after Probation, unless the clocks are before
 // a time that is known to have passed.
 func (l line) resume(v vote) line {
+	behind := l.steady.width() // how much more the checkpoint may lag behind the true time than v does
+	if s, ok := v.agreed(); ok {
+		behind -= s.width()
+	}
 	l.steady.latest, l.steps = l.steady.earliest, slices.Clone(l.steps)
 	wall := l.wall().earliest
 	least := wall - l.doubt() - MaxOffset
@@ -35,8 +48,13 @@ func (l line) resume(v vote) line {
 	case l.hold != 0 || crosses(l.floor) || crosses(firstCheckpoint):
 		l.step(gap)
 	default:
-		l.lag += gap
-		l.remember(step{l.steady.earliest, gap, gap})
+		downtime := gap
+		if behind > Tolerance {
+			downtime = max(gap-behind, 0)
+		}
+		l.lag += downtime
+		l.remember(step{l.steady.earliest, downtime, downtime})
+		l.step(gap - downtime)
 	}
 	return l
 }

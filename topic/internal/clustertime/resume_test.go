@@ -82,3 +82,25 @@ func TestRetentionKeepsUpOnADeviceThatIsSetAtEveryBoot(t *testing.T) {
 		}
 	}
 }
+
+// Two of three nodes run, and the line follows the one whose clock is slow. All start a second later.
+func TestASlowClockThatIsOutvotedMakesUpNoDowntime(t *testing.T) {
+	const now, slow = firstCheckpoint + time.Hour, 30 * time.Second
+	clocksAt := func(times ...instant) vote {
+		v := vote{nodes: 3, mayHold: true}
+		for _, at := range times {
+			v.clocks = append(v.clocks, span{at, at})
+		}
+		return v
+	}
+	before := clocksAt(now, now-slow)
+	running := advance(nil, nil, before, true, true)
+	saved, err := decodeLine(running.checkpoint(before).append(nil))
+	require.NoError(t, err)
+	later := now + time.Second
+	for _, v := range []vote{clocksAt(later, later-slow), clocksAt(later, later-slow, later)} {
+		resumed := advance(nil, saved, v, true, true)
+		require.Equal(t, running.steady.add(time.Second), resumed.steady)
+		require.Equal(t, v.best(), resumed.wall().earliest)
+	}
+}
