@@ -80,10 +80,26 @@ type ClientConfig struct {
 // config returns the equivalent Config, with defaults.
 func (c *ClientConfig) config() (Config, error) {
 	cfg := Config{
-		Cluster: c.Cluster, Name: cmp.Or(c.Name, "client"), Join: c.Addrs,
-		Dialer: c.Dialer, TLS: c.TLS, Secret: c.Secret, ServerTLS: c.ClientTLS, ClientTLS: c.ClientTLS, Transport: c.Transport,
-		Logger: c.Logger, LogHandler: c.LogHandler, Events: c.Events, Trace: c.Trace, Propagator: c.Propagator, Validate: c.Validate, Metrics: c.Metrics,
-		CallTimeout: c.CallTimeout, MemoryBytes: c.MemoryBytes, MemoryPercent: c.MemoryPercent, DeleteGrace: c.DeleteGrace,
+		Cluster:       c.Cluster,
+		Name:          cmp.Or(c.Name, "client"),
+		Join:          c.Addrs,
+		Dialer:        c.Dialer,
+		TLS:           c.TLS,
+		Secret:        c.Secret,
+		ServerTLS:     c.ClientTLS,
+		ClientTLS:     c.ClientTLS,
+		Transport:     c.Transport,
+		Logger:        c.Logger,
+		LogHandler:    c.LogHandler,
+		Events:        c.Events,
+		Trace:         c.Trace,
+		Propagator:    c.Propagator,
+		Validate:      c.Validate,
+		Metrics:       c.Metrics,
+		CallTimeout:   c.CallTimeout,
+		MemoryBytes:   c.MemoryBytes,
+		MemoryPercent: c.MemoryPercent,
+		DeleteGrace:   c.DeleteGrace,
 	}.withDefaults()
 	switch n := len(c.Addrs); {
 	case n < 1 || n > maxJoin:
@@ -142,11 +158,18 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name))
 	guard := cfg.guardHostCode()
 	n := &Node{
-		cfg: cfg, guard: guard, clock: clock.System(), log: cfg.Logger, disk: newDiskWatch(), closed: make(chan struct{}),
-		process: newProcessID(), client: &storage.Identity{Node: peers.NewClientID()},
+		cfg:     cfg,
+		guard:   guard,
+		clock:   clock.System(),
+		log:     cfg.Logger,
+		disk:    newDiskWatch(),
+		closed:  make(chan struct{}),
+		process: newProcessID(),
+		client:  &storage.Identity{Node: peers.NewClientID()},
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
+	n.events = newEventLoop(n)
+	n.problems = problem.NewList(cfg.Name)
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
 	if err := n.connect(ctx); err != nil {
@@ -187,9 +210,19 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	n.client.Epoch = p.meta.Epoch()
 	n.net.Transport.SetIdentity(n.identity(client.Join(n.client.Node, p.meta)))
 	if p.topics, err = topic.Open(topic.Config{
-		Meta: p.meta, Node: n.client.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
-		Problems: n.problems, CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
-		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
+		Meta:            p.meta,
+		Node:            n.client.Node,
+		Caller:          n.net,
+		Streamer:        peers.TopicStreams{Net: n.net},
+		Clock:           n.clock,
+		Problems:        n.problems,
+		CallTimeout:     n.cfg.CallTimeout,
+		Logger:          n.log.Named("topic"),
+		Trace:           n.cfg.Trace,
+		Propagator:      n.cfg.Propagator,
+		Validate:        n.cfg.Validate,
+		DeleteGrace:     n.cfg.DeleteGrace,
+		MaxPendingBytes: n.cfg.limits().Pending,
 	}); err != nil {
 		return err
 	}
@@ -221,7 +254,10 @@ func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore
 		defer cancel()
 	}
 	meta, err := metastore.OpenMirror(bounded, metastore.Config{
-		Caller: client, Clock: n.clock, Logger: n.log.Named("metastore"), ProposeTimeout: n.cfg.CallTimeout,
+		Caller:         client,
+		Clock:          n.clock,
+		Logger:         n.log.Named("metastore"),
+		ProposeTimeout: n.cfg.CallTimeout,
 	})
 	switch {
 	case err == nil:

@@ -349,7 +349,8 @@ func (c Config) withDefaults() Config {
 	c.MetadataCheckInterval = cmp.Or(c.MetadataCheckInterval, 10*time.Minute)
 	switch {
 	case c.Logger == nil && c.LogHandler != nil:
-		c.Logger, c.LogHandler = zap.New(NewSlogCore(c.LogHandler), zap.AddCaller()), nil
+		c.Logger = zap.New(NewSlogCore(c.LogHandler), zap.AddCaller())
+		c.LogHandler = nil
 	case c.Logger == nil:
 		c.Logger = zap.NewNop()
 	}
@@ -514,15 +515,31 @@ func (c *Config) transport(nameAt func(addr string) string, onClone func(transpo
 	if c.Transport != nil {
 		return c.Transport, nil
 	}
-	queue, limits := c.limits().SendQueue, c.UserLimits
+	queue := c.limits().SendQueue
+	limits := c.UserLimits
 	limits.Bytes = cmp.Or(limits.Bytes, c.limits().User)
 	return transport.NewTCP(transport.TCPConfig{
-		Listen: c.Listen, Advertise: c.Advertise, Listener: c.Listener, Dialer: c.Dialer,
-		TLS: c.TLS, Secret: c.Secret, PeerName: nameAt, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
-		LoadSecrets: c.LoadSecrets, UserLimits: limits, OnClone: onClone,
-		Logger:     c.Logger.Named("transport"),
-		QueueBytes: transport.QueueBytes{Control: queue / 4, Append: queue, Bulk: queue, Calls: queue, Answers: queue},
-		Release:    bufpool.Put, // the node sends each frame once and does not keep it
+		Listen:      c.Listen,
+		Advertise:   c.Advertise,
+		Listener:    c.Listener,
+		Dialer:      c.Dialer,
+		TLS:         c.TLS,
+		Secret:      c.Secret,
+		PeerName:    nameAt,
+		ServerTLS:   c.ServerTLS,
+		ClientTLS:   c.ClientTLS,
+		LoadSecrets: c.LoadSecrets,
+		UserLimits:  limits,
+		OnClone:     onClone,
+		Logger:      c.Logger.Named("transport"),
+		QueueBytes: transport.QueueBytes{
+			Control: queue / 4,
+			Append:  queue,
+			Bulk:    queue,
+			Calls:   queue,
+			Answers: queue,
+		},
+		Release: bufpool.Put, // the node sends each frame once and does not keep it
 	})
 }
 
@@ -530,12 +547,19 @@ func (c *Config) transport(nameAt func(addr string) string, onClone func(transpo
 func (c *Config) raftlog(node raftlog.NodeID, store *storage.Store, sender raftlog.Sender) raftlog.Config {
 	limits := c.limits()
 	return raftlog.Config{
-		Node: node, Store: store, Sender: sender, Logger: c.Logger.Named("raftlog"),
-		Tick: c.Tick, ElectionTicks: c.ElectionTicks, HeartbeatTicks: c.HeartbeatTicks,
-		MaxUncommittedBytes: c.UncommittedBytes, StallTimeout: c.DiskStallTimeout,
+		Node:                       node,
+		Store:                      store,
+		Sender:                     sender,
+		Logger:                     c.Logger.Named("raftlog"),
+		Tick:                       c.Tick,
+		ElectionTicks:              c.ElectionTicks,
+		HeartbeatTicks:             c.HeartbeatTicks,
+		MaxUncommittedBytes:        c.UncommittedBytes,
+		StallTimeout:               c.DiskStallTimeout,
 		MaxUncommittedBytesPerNode: max(limits.Uncommitted, c.UncommittedBytes),
 		MaxUnwrittenBytesPerNode:   max(limits.Unwritten, c.UncommittedBytes),
-		MaxCatchUpBytes:            limits.CatchUp, KeepBytesPerNode: limits.Keep,
+		MaxCatchUpBytes:            limits.CatchUp,
+		KeepBytesPerNode:           limits.Keep,
 	}
 }
 
@@ -557,9 +581,11 @@ func (c *Config) validateMembers() error {
 		return c.validateJoin()
 	}
 	if n := len(c.InitialMembers); n < 1 || n > maxMembers {
-		return &ConfigError{"InitialMembers", n, fmt.Sprintf("1 to %d members, or Join; for a single node, leave Cluster or Name empty", maxMembers)}
+		return &ConfigError{"InitialMembers", n, fmt.Sprintf("1 to %d members, or Join; for a single node, leave Cluster or Name empty",
+			maxMembers)}
 	}
-	names, addrs := map[string]string{}, map[string]bool{}
+	names := map[string]string{}
+	addrs := map[string]bool{}
 	for i, p := range c.InitialMembers {
 		field := fmt.Sprintf("InitialMembers[%d]", i)
 		switch {
@@ -605,7 +631,7 @@ func (c *Config) validateJoin() error {
 			return &ConfigError{field, addr, dialableRule}
 		}
 	}
-	if c.Transport == nil && !c.dialable(c.Advertise) || len(c.Advertise) > maxAddr {
+	if (c.Transport == nil && !c.dialable(c.Advertise)) || len(c.Advertise) > maxAddr {
 		return &ConfigError{"Advertise", c.Advertise, dialableRule}
 	}
 	return nil
@@ -647,18 +673,18 @@ func (c *Config) validateRanges() error {
 		{"MemoryPercent", c.MemoryPercent, c.MemoryPercent >= 0 && c.MemoryPercent <= 100, "0, or 1 to 100"},
 		{"MemoryBytes", c.MemoryBytes, c.MemoryBytes >= membudget.Min && c.MemoryBytes <= membudget.Max, "128 MiB to 1 TiB"},
 		{"JournalBytes", c.JournalBytes, c.JournalBytes >= 16<<10 && c.JournalBytes <= 1<<30, "16 KiB to 1 GiB"},
-		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30, "4 KiB to 1 GiB"},
-		{"MaxOpenFiles", c.MaxOpenFiles, c.MaxOpenFiles == 0 || c.MaxOpenFiles >= 8 && c.MaxOpenFiles <= 1<<20, "8 to 1048576"},
-		{"DiskReserve", c.DiskReserve, c.DiskReserve < 0 || c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40, "1 MiB to 1 TiB, or negative for none"},
+		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || (c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30), "4 KiB to 1 GiB"},
+		{"MaxOpenFiles", c.MaxOpenFiles, c.MaxOpenFiles == 0 || (c.MaxOpenFiles >= 8 && c.MaxOpenFiles <= 1<<20), "8 to 1048576"},
+		{"DiskReserve", c.DiskReserve, c.DiskReserve < 0 || (c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40), "1 MiB to 1 TiB, or negative for none"},
 		{"IngressBytes", c.IngressBytes, c.IngressBytes >= 1<<20 && c.IngressBytes <= 16<<30, "1 MiB to 16 GiB"},
 		{"DiskStallTimeout", c.DiskStallTimeout, c.DiskStallTimeout >= 100*time.Millisecond && c.DiskStallTimeout <= time.Hour, "100ms to 1h"},
-		{"DeleteGrace", c.DeleteGrace, c.DeleteGrace == 0 || c.DeleteGrace >= metastore.MinDeleteGrace && c.DeleteGrace <= metastore.MaxDeleteGrace, "0, or 1s to 87600h"},
-		{"EraseWithin", c.EraseWithin, c.EraseWithin == 0 || c.EraseWithin >= time.Hour && c.EraseWithin <= metastore.MaxDeleteGrace, "0, or 1h to 87600h"},
+		{"DeleteGrace", c.DeleteGrace, c.DeleteGrace == 0 || (c.DeleteGrace >= metastore.MinDeleteGrace && c.DeleteGrace <= metastore.MaxDeleteGrace), "0, or 1s to 87600h"},
+		{"EraseWithin", c.EraseWithin, c.EraseWithin == 0 || (c.EraseWithin >= time.Hour && c.EraseWithin <= metastore.MaxDeleteGrace), "0, or 1h to 87600h"},
 		{"VerifyInterval", c.VerifyInterval, c.VerifyInterval >= time.Minute && c.VerifyInterval <= 10_000*time.Hour, "1m to 10000h"},
 		{"VerifyBytesPerSecond", c.VerifyBytesPerSecond, c.VerifyBytesPerSecond >= 64<<10 && c.VerifyBytesPerSecond <= 64<<30, "64 KiB to 64 GiB"},
 		{"StartupSweepWait", c.StartupSweepWait, c.StartupSweepWait >= time.Second && c.StartupSweepWait <= 10*time.Minute, "1s to 10m"},
 		{"RebuildAfter", c.RebuildAfter, c.RebuildAfter <= 0 || c.RebuildAfter >= time.Second, "1s or more, or negative to disable it"},
-		{"QuarantineGrace", c.QuarantineGrace, c.QuarantineGrace == 0 || c.QuarantineGrace >= metastore.MinDeleteGrace && c.QuarantineGrace <= metastore.MaxDeleteGrace, "0, or 1s to 87600h"},
+		{"QuarantineGrace", c.QuarantineGrace, c.QuarantineGrace == 0 || (c.QuarantineGrace >= metastore.MinDeleteGrace && c.QuarantineGrace <= metastore.MaxDeleteGrace), "0, or 1s to 87600h"},
 		{"SweepInterval", c.SweepInterval, c.SweepInterval >= time.Second && c.SweepInterval <= 24*time.Hour, "1s to 24h"},
 		{"MetadataCheckInterval", c.MetadataCheckInterval, c.MetadataCheckInterval >= time.Second && c.MetadataCheckInterval <= 24*time.Hour, "1s to 24h"},
 		{"MaxVersion", c.MaxVersion, c.MaxVersion >= 1 && c.MaxVersion <= metastore.NewestVersion, fmt.Sprintf("1 to %d", metastore.NewestVersion)},

@@ -195,14 +195,19 @@ func (p *parts) planDrain(node NodeID, fresh bool) drainPlan {
 	defer d.Unlock()
 	now := clock.System().Now()
 	last, ok := d.plans[node]
-	if ok && (last.changes == changes || !fresh && now.Sub(last.made) < planShare*last.took) {
+	if ok && (last.changes == changes || (!fresh && now.Sub(last.made) < planShare*last.took)) {
 		return last
 	}
 	if len(d.plans) >= maxPlans || d.plans == nil {
 		d.plans = map[NodeID]drainPlan{}
 	}
-	members, topics := p.meta.Members(), p.meta.Topics()
-	plan := drainPlan{Plan: topic.PlannedDrain(members, topics, node), noMajority: withoutMajority(members, topics, node), changes: changes}
+	members := p.meta.Members()
+	topics := p.meta.Topics()
+	plan := drainPlan{
+		Plan:       topic.PlannedDrain(members, topics, node),
+		noMajority: withoutMajority(members, topics, node),
+		changes:    changes,
+	}
 	plan.made = clock.System().Now()
 	plan.took = plan.made.Sub(now)
 	d.plans[node] = plan
@@ -218,7 +223,8 @@ func withoutMajority(members []metastore.Member, topics []metastore.Topic, node 
 	}
 	for _, t := range topics {
 		for i, part := range t.Partitions {
-			here, live := false, 0
+			here := false
+			live := 0
 			for _, a := range part.Replicas {
 				here = here || a.Node == node
 				if alive[a.Node] {
@@ -236,17 +242,23 @@ func withoutMajority(members []metastore.Member, topics []metastore.Topic, node 
 // moveBlock returns a Block if replicas in plan cannot be moved or have no target.
 func moveBlock(plan drainPlan) (Block, bool) {
 	if len(plan.noMajority) > 0 {
-		return Block{Code: BlockMajority, Reason: fmt.Sprintf(
-			"%d partitions cannot be moved because they have no majority of live replicas (%s): restart their nodes, or see PlanRecovery if those are permanently lost",
-			len(plan.noMajority), formatPartitions(plan.noMajority))}, true
+		return Block{
+			Code: BlockMajority,
+			Reason: fmt.Sprintf(
+				"%d partitions cannot be moved because they have no majority of live replicas (%s): restart their nodes, or see PlanRecovery if those are permanently lost",
+				len(plan.noMajority), formatPartitions(plan.noMajority)),
+		}, true
 	}
 	var replicas []TopicPartition
 	for _, r := range plan.Blocked {
 		replicas = append(replicas, r.TopicPartition)
 	}
-	return Block{Code: BlockReplicas, Reason: fmt.Sprintf(
-		"%d partition replicas have nowhere to go, because every other available node already has a replica of the partition (%s): add a node",
-		len(replicas), formatPartitions(replicas))}, len(replicas) > 0
+	return Block{
+		Code: BlockReplicas,
+		Reason: fmt.Sprintf(
+			"%d partition replicas have nowhere to go, because every other available node already has a replica of the partition (%s): add a node",
+			len(replicas), formatPartitions(replicas)),
+	}, len(replicas) > 0
 }
 
 // formatPartitions formats the first three partitions.
@@ -339,7 +351,8 @@ func (p *parts) progress(m metastore.Member) (at Progress, err error) {
 		return at, err
 	}
 	next := p.steward.Next(m.Node)
-	at.Step, at.Reason = next.Step, next.Reason
+	at.Step = next.Step
+	at.Reason = next.Reason
 	plan, err := p.planDecommission(m, m.Liveness.Departure.Forced(), false)
 	at.Blocked = plan.Blocked
 	return at, err

@@ -136,7 +136,8 @@ func fullError(s DiskStatus) *DiskFullError {
 
 // recordSpace stores the result of a space check and logs changes.
 func (n *Node) recordSpace(space storage.Space, err error) {
-	before, lastErr := n.disk.space.Load(), n.disk.err.Load()
+	before := n.disk.space.Load()
+	lastErr := n.disk.err.Load()
 	if err != nil {
 		n.disk.err.Store(&err)
 		if lastErr == nil && n.ctx.Err() == nil {

@@ -115,8 +115,10 @@ func (e *Events) none() bool {
 
 func newEventLoop(n *Node) *eventLoop {
 	l := &eventLoop{node: n, events: n.cfg.Events, wake: make(chan struct{}, 1), done: make(chan struct{})}
-	l.topics, l.groups = map[storage.Incarnation]metastore.Topic{}, map[raftlog.GroupID]groupPlacement{}
-	l.leaders, l.failures = map[raftlog.GroupID]groupState{}, map[raftlog.GroupID]string{}
+	l.topics = map[storage.Incarnation]metastore.Topic{}
+	l.groups = map[raftlog.GroupID]groupPlacement{}
+	l.leaders = map[raftlog.GroupID]groupState{}
+	l.failures = map[raftlog.GroupID]string{}
 	l.members = map[NodeID]Member{}
 	l.mu.pending = map[raftlog.GroupID]groupState{}
 	return l
@@ -157,7 +159,8 @@ func (l *eventLoop) setBaseline(topics []Topic, members []Member) {
 		l.recordTopic(t)
 	}
 	for _, m := range members {
-		m.Liveness.Stamp, m.Liveness.Newest = 0, 0
+		m.Liveness.Stamp = 0
+		m.Liveness.Newest = 0
 		l.members[m.Node] = m
 	}
 }
@@ -272,7 +275,8 @@ func (l *eventLoop) reportCluster(p *parts, changes uint64) {
 func (l *eventLoop) changedTopics(meta *metastore.Store) (gone, now []Topic) {
 	deleted := map[storage.Incarnation]Topic{}
 	if !l.following { // first call: the cursor has not seen the topics known at startup
-		l.following, deleted = true, maps.Clone(l.topics)
+		l.following = true
+		deleted = maps.Clone(l.topics)
 	}
 	changes, _ := meta.TopicChanges(&l.cursor)
 	for _, c := range changes {
@@ -303,14 +307,16 @@ func (l *eventLoop) reportTopics(gone, now []Topic) {
 		if f := l.events.TopicCreated; (!known || unlisted(last)) && f != nil {
 			l.call(topicCreated, func() { f(t) })
 		}
-		was, is := isRetired(last.State), isRetired(t.State)
+		was := isRetired(last.State)
+		is := isRetired(t.State)
 		back := t
 		// The topic was undeleted and deleted again since the last report. Report both, so that
 		// every TopicRetired is followed by its end, even if the topic never became writable in
 		// between.
 		if was && is && last.Deletion.At != t.Deletion.At {
 			was = false
-			back.State, back.Deletion = TopicActive, Deletion{Number: last.Deletion.Number}
+			back.State = TopicActive
+			back.Deletion = Deletion{Number: last.Deletion.Number}
 		}
 		if f := l.events.TopicUndeleted; isRetired(last.State) && back.State == TopicActive && f != nil {
 			l.call(topicUndeleted, func() { f(back) })
@@ -412,7 +418,10 @@ func (l *eventLoop) invoke(e event, call func()) {
 	defer func() {
 		if r := recover(); r != nil {
 			l.panics.Add(1)
-			l.node.log.Error("an Events callback panicked", zap.String("event", eventNames[e]), zap.Any("panic", r), zap.ByteString("stack", debug.Stack()))
+			l.node.log.Error("an Events callback panicked",
+				zap.String("event", eventNames[e]),
+				zap.Any("panic", r),
+				zap.ByteString("stack", debug.Stack()))
 		}
 	}()
 	call()

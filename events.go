@@ -139,7 +139,8 @@ func (c MemberChange) Kinds() (kinds []MemberChangeKind) {
 	add(!joined && to.Addr != from.Addr, MemberMoved)
 	add(to.Liveness.Dead && !from.Liveness.Dead, MemberDead)
 	add(!joined && from.Liveness.Dead && !to.Liveness.Dead, MemberAlive)
-	was, is := from.Liveness.Departure, to.Liveness.Departure
+	was := from.Liveness.Departure
+	is := to.Liveness.Departure
 	add((is == Drains || is == DrainsForced) && was == Stays, MemberDraining)
 	add(is >= Leaves && was < Leaves, MemberDrained)
 	add(is == Stays && was != Stays, MemberStays)

@@ -83,9 +83,11 @@ func (n *Node) InSyncHandler() http.Handler {
 // startInSyncCheck is called once, through n.inSync.
 func (n *Node) startInSyncCheck() *insync.Check {
 	check := insync.NewCheck(insync.Config{
-		Within: n.catchUpTime(), Clock: n.clock,
+		Within: n.catchUpTime(),
+		Clock:  n.clock,
 		View: func(ctx context.Context) (NodeID, insync.View, error) {
-			r, p := n.Readiness(), n.parts.Load()
+			r := n.Readiness()
+			p := n.parts.Load()
 			if !r.Ready() {
 				return 0, insync.View{}, errors.New(r.String())
 			}
@@ -197,7 +199,8 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 		return nil
 	}
 	err := n.whileOpen(ctx, p, func(ctx context.Context) error {
-		source, why := n.statusSource(), "the other members have not been checked yet"
+		source := n.statusSource()
+		why := "the other members have not been checked yet"
 		warnAt := clock.System().Now().Add(2 * n.catchUpTime())
 		err := n.turn.Wait(ctx, p.view, source, n.catchUpTime(), func(cost insync.Outage) {
 			why = stopPlan(n.Name(), source.Node, cost).String()

@@ -13,15 +13,25 @@ import (
 // release.
 func (n *Node) Internals() adapter.Node {
 	return adapter.Node{
-		Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource, Survey: n.survey, Problems: n.problems,
-		RequireMember: n.requireMember, Logger: n.cfg.Logger, Gate: n.net.Gate(), Credentials: n.credentials,
+		Parts:         n.components(),
+		Await:         n.awaitComponents,
+		Status:        n.statusSource,
+		Survey:        n.survey,
+		Problems:      n.problems,
+		RequireMember: n.requireMember,
+		Logger:        n.cfg.Logger,
+		Gate:          n.net.Gate(),
+		Credentials:   n.credentials,
 	}
 }
 
 func (n *Node) components() adapter.Parts {
 	c := adapter.Parts{Cluster: n.ids().ClusterID, Joiner: n.initialJoiner.Load()}
 	if p := n.parts.Load(); p != nil {
-		c.Meta, c.Topics, c.Groups, c.States = p.meta, p.topics, p.groups, p.states
+		c.Meta = p.meta
+		c.Topics = p.topics
+		c.Groups = p.groups
+		c.States = p.states
 		c.Transactions = p.txns
 	}
 	return c
@@ -44,7 +54,9 @@ func (n *Node) membershipInterval() time.Duration {
 // membershipRules returns r, with short delays if package topictest opened the node.
 func (n *Node) membershipRules(r membership.Rules) membership.Rules {
 	if invariant.From(n.ctx).FastMembership {
-		r.CallTimeout, r.FailureMemory, r.ReplaceAfter = time.Second, time.Second, time.Second
+		r.CallTimeout = time.Second
+		r.FailureMemory = time.Second
+		r.ReplaceAfter = time.Second
 		r.PromoteAfter = r.CallTimeout + n.membershipInterval()
 	}
 	return r

@@ -31,7 +31,12 @@ import (
 //	watchFailure  interrupts all calls when the node is removed or fails
 func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) {
 	id := n.store.Identity()
-	request := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion)}
+	request := membership.MemberRequest{
+		Node:   place.Node,
+		Nonce:  id.Nonce,
+		Addr:   n.Addr(),
+		Newest: metastore.NewestOf(n.cfg.MaxVersion),
+	}
 	leader := n.toLeader(p, place)
 	log := n.log.Named("membership")
 	run := func(f func(context.Context) error) {
@@ -51,8 +56,12 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 	run(heartbeater.Run)
 	if !n.cfg.Observer {
 		run(membership.NewPromoter(membership.PromoterConfig{
-			ToLeader: leader, Says: request, Replica: place.Replica, Logger: log, Every: n.membershipInterval(),
-			Conf: func() raftlog.ConfState { return p.meta.GroupStatus().Conf },
+			ToLeader: leader,
+			Says:     request,
+			Replica:  place.Replica,
+			Logger:   log,
+			Every:    n.membershipInterval(),
+			Conf:     func() raftlog.ConfState { return p.meta.GroupStatus().Conf },
 		}).Run)
 	}
 	joiner := n.joiner(p)
@@ -112,7 +121,11 @@ func (n *Node) ended() error {
 
 func (n *Node) toLeader(p *parts, place membership.Joined) membership.ToLeader {
 	return membership.ToLeader{
-		Self: place.Node, Leader: p.meta.Leader, Here: p.steward.HandleCall, Caller: n.net, Clock: n.clock,
+		Self:   place.Node,
+		Leader: p.meta.Leader,
+		Here:   p.steward.HandleCall,
+		Caller: n.net,
+		Clock:  n.clock,
 	}
 }
 
@@ -120,9 +133,19 @@ func (n *Node) toLeader(p *parts, place membership.Joined) membership.ToLeader {
 // members' addresses. p is nil if the node is not a member yet.
 func (n *Node) joiner(p *parts) *membership.Joiner {
 	cfg := membership.JoinerConfig{
-		Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion),
-		Observer: n.cfg.Observer, SegmentBytes: n.cfg.SegmentBytes, Peers: n.cfg.joinPeers(), Caller: joinCaller{n}, CheckAddr: n.cfg.checkAddr,
-		Reached: n.net.Reach, Every: n.membershipInterval(), Clock: n.clock, Logger: n.log.Named("membership"),
+		Name:         n.cfg.Name,
+		Nonce:        n.store.Identity().Nonce,
+		Addr:         n.Addr(),
+		Newest:       metastore.NewestOf(n.cfg.MaxVersion),
+		Observer:     n.cfg.Observer,
+		SegmentBytes: n.cfg.SegmentBytes,
+		Peers:        n.cfg.joinPeers(),
+		Caller:       joinCaller{n},
+		CheckAddr:    n.cfg.checkAddr,
+		Reached:      n.net.Reach,
+		Every:        n.membershipInterval(),
+		Clock:        n.clock,
+		Logger:       n.log.Named("membership"),
 	}
 	if p != nil {
 		cfg.Leader = p.meta.Leader
@@ -142,7 +165,8 @@ func (n *Node) addressesChanged(p *parts) bool {
 	for _, m := range p.meta.Members() {
 		addr, configured := n.cfg.addrOf(m.Name)
 		if m.Name == n.cfg.Name {
-			addr, configured = n.Addr(), true
+			addr = n.Addr()
+			configured = true
 		}
 		if configured && addr != m.Addr {
 			return true
@@ -183,7 +207,8 @@ func (l *leaderless) note(none bool) {
 	case none && l.since.IsZero():
 		l.since = now
 	case !none && !l.since.IsZero():
-		l.spent, l.since = l.spent+now.Sub(l.since), time.Time{}
+		l.spent = l.spent + now.Sub(l.since)
+		l.since = time.Time{}
 	}
 }
 
@@ -203,17 +228,27 @@ func (l *leaderless) watch(ctx context.Context, leader func() (raftlog.NodeID, <
 
 func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.StewardConfig {
 	return membership.StewardConfig{
-		Place: place, Nonce: n.store.Identity().Nonce, Newest: metastore.NewestOf(n.cfg.MaxVersion),
-		Meta: peers.Admitter{Store: p.meta, Net: n.net}, Group: metaGroup{p.meta}, Caller: n.net, Backlog: p.backlog(place.Node),
-		Clock: n.clock, Logger: n.log.Named("membership"), Tick: n.cfg.Tick, Every: n.membershipInterval(),
-		Random: func(b []byte) { _, _ = rand.Read(b) }, // crypto/rand.Read never fails
+		Place:   place,
+		Nonce:   n.store.Identity().Nonce,
+		Newest:  metastore.NewestOf(n.cfg.MaxVersion),
+		Meta:    peers.Admitter{Store: p.meta, Net: n.net},
+		Group:   metaGroup{p.meta},
+		Caller:  n.net,
+		Backlog: p.backlog(place.Node),
+		Clock:   n.clock,
+		Logger:  n.log.Named("membership"),
+		Tick:    n.cfg.Tick,
+		Every:   n.membershipInterval(),
+		Random:  func(b []byte) { _, _ = rand.Read(b) }, // crypto/rand.Read never fails
 		Rules: n.membershipRules(membership.Rules{
 			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // an unreachable learner must time out before it can be promoted
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // raft measures this in ticks
 		}),
-		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.moveBlock, Problems: n.problems,
-		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
-		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
+		OnEvent:  queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed),
+		Stuck:    p.moveBlock,
+		Problems: n.problems,
+		Addr:     func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
+		Out:      func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
 	}
 }
 

@@ -105,9 +105,14 @@ func (n *Node) DescribeCluster(ctx context.Context) (Cluster, error) {
 	}
 	leader, _ := p.meta.Leader()
 	return Cluster{
-		ID: n.ids().ClusterID, Version: p.meta.ClusterVersion(), Leader: leader,
-		Members: n.members(p), Moves: p.meta.Moves(), Strays: p.strays(),
-		Epoch: p.meta.Epoch(), Recoveries: p.meta.Recoveries(),
+		ID:         n.ids().ClusterID,
+		Version:    p.meta.ClusterVersion(),
+		Leader:     leader,
+		Members:    n.members(p),
+		Moves:      p.meta.Moves(),
+		Strays:     p.strays(),
+		Epoch:      p.meta.Epoch(),
+		Recoveries: p.meta.Recoveries(),
 	}, nil
 }
 
@@ -211,7 +216,8 @@ func (n *Node) findMember(ctx context.Context, call, name string) (*parts, metas
 
 // strays returns the replicas of the metadata group that belong to no member.
 func (p *parts) strays() (strays []ReplicaID) {
-	members, conf := p.meta.Members(), p.meta.GroupStatus().Conf
+	members := p.meta.Members()
+	conf := p.meta.GroupStatus().Conf
 	for _, r := range slices.Concat(conf.Voters, conf.Learners) {
 		if !slices.ContainsFunc(members, func(m metastore.Member) bool { return m.Replica == r }) {
 			strays = append(strays, r)

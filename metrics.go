@@ -63,8 +63,12 @@ func (n *Node) clientMetrics() []metrics.Source {
 		}),
 		metrics.Node.Only("events_").From(n.nodeStats),
 		n.certificateMetrics(),
-		metrics.Transport.Only("transport_reconnects", "transport_corrupt").From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
-		onceJoined(n, metrics.Topics.Only("produce", "validation_", "fetched_away", "append_"), func(p *parts) topic.Stats { return p.topics.Stats() }),
+		metrics.Transport.Only("transport_reconnects", "transport_corrupt").From(func() (transport.Stats, bool) {
+			return n.net.Transport.Stats(), true
+		}),
+		onceJoined(n, metrics.Topics.Only("produce", "validation_", "fetched_away", "append_"), func(p *parts) topic.Stats {
+			return p.topics.Stats()
+		}),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.Handlers, (*parts).handled),
 		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
@@ -89,23 +93,40 @@ func onceJoined[S any](n *Node, t metrics.Table[S], snapshot func(*parts) S) met
 }
 
 func (n *Node) nodeStats() (metrics.NodeStats, bool) {
-	ready, disk, events := n.Readiness().Ready(), n.diskStatus(), map[string]uint64{}
+	ready := n.Readiness().Ready()
+	disk := n.diskStatus()
+	events := map[string]uint64{}
 	for e, name := range eventNames {
 		events[name] = n.events.calls[e].Load()
 	}
 	older, rivals := n.net.Rejected()
 	p := n.parts.Load()
 	return metrics.NodeStats{
-		ClocksDisagree: p != nil && p.topics.Internals().Clocks() != "",
-		Ready:          ready, JoinAttempts: n.joinRequests.Load(), Fenced: n.net.Fenced() != nil, FencedPeers: older, RivalPeers: rivals,
-		DiskFree: disk.Free, DiskBallast: disk.Ballast, DiskFull: disk.Full, DiskStalled: disk.Stalled > 0,
-		Events: events, EventsSuperseded: n.events.superseded.Load(), EventsPanicked: n.events.panics.Load(), EventRunning: n.events.busy(),
+		ClocksDisagree:   p != nil && p.topics.Internals().Clocks() != "",
+		Ready:            ready,
+		JoinAttempts:     n.joinRequests.Load(),
+		Fenced:           n.net.Fenced() != nil,
+		FencedPeers:      older,
+		RivalPeers:       rivals,
+		DiskFree:         disk.Free,
+		DiskBallast:      disk.Ballast,
+		DiskFull:         disk.Full,
+		DiskStalled:      disk.Stalled > 0,
+		Events:           events,
+		EventsSuperseded: n.events.superseded.Load(),
+		EventsPanicked:   n.events.panics.Load(),
+		EventRunning:     n.events.busy(),
 	}, true
 }
 
 func (n *Node) clusterStats(p *parts) metrics.ClusterStats {
 	gauges := p.steward.Gauges()
-	s := metrics.ClusterStats{Seats: map[Seat]int{}, Spared: gauges.Spared, Strays: gauges.Strays, Leaderless: n.leaderless.total()}
+	s := metrics.ClusterStats{
+		Seats:      map[Seat]int{},
+		Spared:     gauges.Spared,
+		Strays:     gauges.Strays,
+		Leaderless: n.leaderless.total(),
+	}
 	for _, m := range n.members(p) {
 		s.Seats[m.Seat]++
 		if m.Liveness.Dead {

@@ -17,10 +17,20 @@ const versionOfRelay = 5
 func (n *Node) newNetwork() *peers.Network {
 	onFenced := queued(n.events, peerFenced, n.cfg.Events.PeerFenced)
 	return peers.New(peers.Config{
-		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.ids().Nonce, Initial: n.cfg.peers(),
-		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report, Problems: n.problems, Disk: n.diskImpairment,
-		RelayBytes: n.cfg.limits().SendQueue, NoRelay: n.cfg.MaxVersion < versionOfRelay, CallTimeout: n.cfg.CallTimeout,
-		Gate: permit.NewGate(n.cfg.Authorize, n.log.Named("auth")),
+		Cluster:     n.cfg.Cluster,
+		Name:        n.cfg.Name,
+		Nonce:       n.ids().Nonce,
+		Initial:     n.cfg.peers(),
+		CheckAddr:   n.cfg.checkAddr,
+		Logger:      n.log,
+		ErrNotReady: ErrNotReady,
+		Report:      n.report,
+		Problems:    n.problems,
+		Disk:        n.diskImpairment,
+		RelayBytes:  n.cfg.limits().SendQueue,
+		NoRelay:     n.cfg.MaxVersion < versionOfRelay,
+		CallTimeout: n.cfg.CallTimeout,
+		Gate:        permit.NewGate(n.cfg.Authorize, n.log.Named("auth")),
 		Classify: func(ctx context.Context, needs *permit.Needs, method string, req []byte) {
 			p := n.parts.Load()
 			topic.Classify(ctx, needs, method, req, p.queues, p.states)

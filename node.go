@@ -138,7 +138,9 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
 	}
-	single, growJournal, growBallast := cfg.single(), cfg.JournalBytes == 0, cfg.DiskReserve == 0
+	single := cfg.single()
+	growJournal := cfg.JournalBytes == 0
+	growBallast := cfg.DiskReserve == 0
 	cfg = cfg.withDefaults()
 	if single {
 		var err error
@@ -157,20 +159,39 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	cfg.warnOfMemoryLimit()
 	disk := newDiskWatch()
 	store, err := storage.Open(storage.Config{
-		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,
-		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"),
-		Reserve: max(0, cfg.DiskReserve), OnFull: disk.onFull, MaxOpenFiles: cfg.MaxOpenFiles,
-		LogBufferSize: cfg.limits().LogBuffer, GrowJournal: growJournal, GrowBallast: growBallast,
+		FS:              cfg.FS,
+		Dir:             cfg.Dir,
+		Name:            cfg.Name,
+		Cluster:         cfg.Cluster,
+		JournalFileSize: cfg.JournalBytes,
+		SegmentSize:     cmp.Or(cfg.SegmentBytes, defaultSegment),
+		Logger:          cfg.Logger.Named("storage"),
+		Reserve:         max(0, cfg.DiskReserve),
+		OnFull:          disk.onFull,
+		MaxOpenFiles:    cfg.MaxOpenFiles,
+		LogBufferSize:   cfg.limits().LogBuffer,
+		GrowJournal:     growJournal,
+		GrowBallast:     growBallast,
 	})
 	if err != nil {
 		return nil, withStartupOutcome(err)
 	}
-	n := &Node{cfg: cfg, guard: guard, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, closed: make(chan struct{})}
+	n := &Node{
+		cfg:    cfg,
+		guard:  guard,
+		single: single,
+		clock:  clock.System(),
+		log:    cfg.Logger,
+		store:  store,
+		disk:   disk,
+		closed: make(chan struct{}),
+	}
 	if c := invariant.From(ctx).Clock; c != nil {
 		n.clock = c
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	n.events, n.problems = newEventLoop(n), problem.NewList(cfg.Name)
+	n.events = newEventLoop(n)
+	n.problems = problem.NewList(cfg.Name)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
@@ -234,9 +255,16 @@ func (n *Node) start(ctx context.Context) error {
 		caller = localGenesis{n}
 	}
 	n.genesis = membership.NewGenesis(membership.GenesisConfig{
-		Cluster: n.cfg.bootstrapKey(), Name: n.cfg.Name, Peers: n.cfg.peers(), Nonce: id.Nonce, State: state,
-		Save: n.saveGenesis, Caller: caller, Clock: n.clock, Logger: n.log.Named("membership"),
-		Random: func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
+		Cluster: n.cfg.bootstrapKey(),
+		Name:    n.cfg.Name,
+		Peers:   n.cfg.peers(),
+		Nonce:   id.Nonce,
+		State:   state,
+		Save:    n.saveGenesis,
+		Caller:  caller,
+		Clock:   n.clock,
+		Logger:  n.log.Named("membership"),
+		Random:  func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
 	})
 	if n.single && !state.Belongs() {
 		if _, err := n.genesis.Run(ctx); err != nil {
@@ -286,8 +314,12 @@ func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]
 func (n *Node) identity(planTag uint64) transport.Identity {
 	id := n.ids()
 	return transport.Identity{
-		Cluster: n.cfg.Cluster, Name: n.cfg.Name, ClusterID: id.ClusterID,
-		Node: uint64(id.Node), Epoch: peers.WireEpoch(id.Epoch, planTag), Process: n.process,
+		Cluster:   n.cfg.Cluster,
+		Name:      n.cfg.Name,
+		ClusterID: id.ClusterID,
+		Node:      uint64(id.Node),
+		Epoch:     peers.WireEpoch(id.Epoch, planTag),
+		Process:   n.process,
 	}
 }
 
@@ -347,7 +379,9 @@ func (n *Node) saveGenesis(s membership.State) error {
 		if !ok {
 			return errors.New("stele: the initial configuration does not include this data directory")
 		}
-		id.Node, id.ClusterID, id.Epoch = place.Node, place.ClusterID, place.Epoch
+		id.Node = place.Node
+		id.ClusterID = place.ClusterID
+		id.Epoch = place.Epoch
 	}
 	return n.store.SetIdentity(id)
 }
@@ -413,14 +447,24 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		return err
 	}
 	if p.meta, err = metastore.Open(ctx, metastore.Config{
-		Host: p.host, FS: n.store.FS(), Dir: n.cfg.FS.PathJoin(metaDir, "db"),
-		Node: id.Node, Replica: place.Replica, Genesis: genesis, Caller: n.net, Streamer: peers.MetaStreams{Net: n.net}, Clock: n.clock,
-		ContactTimeout: n.cfg.ContactTimeout, ProposeTimeout: n.cfg.CallTimeout,
-		BarrierTimeout: min(max(5*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), time.Minute),
-		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
-		Logger:         n.log.Named("metastore"),
-		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.outdatedMembers,
-		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: n.noteSplit,
+		Host:              p.host,
+		FS:                n.store.FS(),
+		Dir:               n.cfg.FS.PathJoin(metaDir, "db"),
+		Node:              id.Node,
+		Replica:           place.Replica,
+		Genesis:           genesis,
+		Caller:            n.net,
+		Streamer:          peers.MetaStreams{Net: n.net},
+		Clock:             n.clock,
+		ContactTimeout:    n.cfg.ContactTimeout,
+		ProposeTimeout:    n.cfg.CallTimeout,
+		BarrierTimeout:    min(max(5*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), time.Minute),
+		AttemptTimeout:    min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
+		Logger:            n.log.Named("metastore"),
+		Newest:            metastore.NewestOf(n.cfg.MaxVersion),
+		Behind:            n.outdatedMembers,
+		StateHashInterval: n.cfg.MetadataCheckInterval,
+		OnStateSplit:      n.noteSplit,
 	}); err != nil {
 		return fail(err)
 	}
@@ -429,14 +473,37 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
 	if p.topics, err = topic.Open(topic.Config{
-		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
-		Problems: n.problems, CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Propagator: n.cfg.Propagator, Validate: n.cfg.Validate,
-		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
-		TrustClock: n.cfg.TrustClock, DeleteGrace: n.cfg.DeleteGrace, EraseWithin: n.cfg.EraseWithin, RebuildAfter: n.cfg.RebuildAfter, MaxPendingBytes: n.cfg.limits().Pending,
-		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
-		OnReclaimed: queued(n.events, reclaimed, n.cfg.Events.Reclaimed), OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
-		OnQuarantined: queued(n.events, quarantined, n.cfg.Events.Quarantined), OnRestored: queued(n.events, restored, n.cfg.Events.Restored),
-		StartupSweepWait: n.cfg.StartupSweepWait, SweepInterval: n.cfg.SweepInterval, QuarantineGrace: n.cfg.QuarantineGrace,
+		Meta:                 p.meta,
+		Host:                 p.host,
+		Store:                n.store,
+		Node:                 id.Node,
+		Caller:               n.net,
+		Streamer:             peers.TopicStreams{Net: n.net},
+		Clock:                n.clock,
+		Problems:             n.problems,
+		CallTimeout:          n.cfg.CallTimeout,
+		Logger:               n.log.Named("topic"),
+		Trace:                n.cfg.Trace,
+		Propagator:           n.cfg.Propagator,
+		Validate:             n.cfg.Validate,
+		NoBalance:            n.cfg.NoRebalance,
+		NoHandBack:           n.cfg.NoLeaderRebalance,
+		OnMove:               queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
+		TrustClock:           n.cfg.TrustClock,
+		DeleteGrace:          n.cfg.DeleteGrace,
+		EraseWithin:          n.cfg.EraseWithin,
+		RebuildAfter:         n.cfg.RebuildAfter,
+		MaxPendingBytes:      n.cfg.limits().Pending,
+		OnDamage:             queued(n.events, damageChanged, n.cfg.Events.DamageChanged),
+		VerifyInterval:       n.cfg.VerifyInterval,
+		VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
+		OnReclaimed:          queued(n.events, reclaimed, n.cfg.Events.Reclaimed),
+		OnReclaimRefused:     queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
+		OnQuarantined:        queued(n.events, quarantined, n.cfg.Events.Quarantined),
+		OnRestored:           queued(n.events, restored, n.cfg.Events.Restored),
+		StartupSweepWait:     n.cfg.StartupSweepWait,
+		SweepInterval:        n.cfg.SweepInterval,
+		QuarantineGrace:      n.cfg.QuarantineGrace,
 	}); err != nil {
 		return fail(err)
 	}
@@ -466,7 +533,8 @@ func (n *Node) openServices(p *parts) {
 	}
 	p.states = statehost.NewService(p.topics, states)
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
-	p.declarer.Topics, p.declarer.Queues = p.topics, p.queues
+	p.declarer.Topics = p.topics
+	p.declarer.Queues = p.queues
 	p.queues.UseStores(p.states)
 	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
 	p.groups = group.NewService(p.topics)
@@ -490,7 +558,8 @@ func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *
 // ready returns the node's components, or an error if it cannot serve.
 func (n *Node) ready() (*parts, error) {
 	n.mu.Lock()
-	closed, failed := n.mu.closed, n.mu.failed
+	closed := n.mu.closed
+	failed := n.mu.failed
 	n.mu.Unlock()
 	switch p := n.parts.Load(); {
 	case closed:

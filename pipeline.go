@@ -113,6 +113,10 @@ func (n *Node) FlushIngress(ctx context.Context) error {
 
 func (n *Node) openIngress(p *parts) (err error) {
 	fs := n.store.FS()
-	p.ingress, err = ingress.Open(p.topics, ingress.Config{FS: fs, Dir: fs.PathJoin(n.store.Dir(), "ingress"), MaxBytes: n.cfg.IngressBytes})
+	p.ingress, err = ingress.Open(p.topics, ingress.Config{
+		FS:       fs,
+		Dir:      fs.PathJoin(n.store.Dir(), "ingress"),
+		MaxBytes: n.cfg.IngressBytes,
+	})
 	return err
 }

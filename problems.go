@@ -70,8 +70,14 @@ func (n *Node) Problems(ctx context.Context) ([]Problem, error) {
 func problemOf(p problem.Problem) Problem {
 	s := p.Subject
 	return Problem{
-		Code: p.Code, Critical: p.Critical, Since: p.Since, Title: p.Title, Advice: p.Advice, Detail: p.Detail, More: p.More,
-		Subject: ProblemSubject{s.Node, s.Topic, s.Queue, s.Group, s.Worker, s.HasRecord, s.Partition, Offset(s.Offset)},
+		Code:     p.Code,
+		Critical: p.Critical,
+		Since:    p.Since,
+		Title:    p.Title,
+		Advice:   p.Advice,
+		Detail:   p.Detail,
+		More:     p.More,
+		Subject:  ProblemSubject{s.Node, s.Topic, s.Queue, s.Group, s.Worker, s.HasRecord, s.Partition, Offset(s.Offset)},
 	}
 }
 
@@ -88,7 +94,11 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	}
 	source.Gather(ctx, members)
 	s := status.Survey{
-		Cluster: source.Cluster, Self: n.Name(), Topics: source.Topics, Members: members, Archive: n.components().Backups().Archive,
+		Cluster: source.Cluster,
+		Self:    n.Name(),
+		Topics:  source.Topics,
+		Members: members,
+		Archive: n.components().Backups().Archive,
 	}
 	if ctx.Err() != nil {
 		return s // the members that it missed are not down
@@ -111,7 +121,8 @@ const callbackPatience = time.Minute
 
 // findProblems returns what a member's own state shows, given the size of its logs. Every survey asks for it.
 func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
-	p, self := n.parts.Load(), problem.Subject{Node: n.Name()}
+	p := n.parts.Load()
+	self := problem.Subject{Node: n.Name()}
 	if p == nil || n.client != nil {
 		return nil
 	}
@@ -122,13 +133,15 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 		all = append(all, *orphaned...)
 	}
 	if busy := n.events.busy(); busy > callbackPatience {
-		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v", busy.Round(time.Second))))
+		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v",
+			busy.Round(time.Second))))
 	}
 	if split := n.split.Load(); split != nil && split.Index > p.meta.StateHashStats().AgreedIndex {
 		all = append(all, problem.MetadataSplit.Of(problem.Subject{}, split.Said))
 	}
 	for _, name := range n.outdatedMembers() {
-		all = append(all, problem.UpgradeUnfinished.Of(problem.Subject{Node: name}, fmt.Sprintf("the cluster has version %d", p.meta.ClusterVersion())))
+		all = append(all, problem.UpgradeUnfinished.Of(problem.Subject{Node: name}, fmt.Sprintf("the cluster has version %d",
+			p.meta.ClusterVersion())))
 	}
 	if p.meta.GroupStatus().Role.IsLeader() { // only it knows what a step waits for
 		for _, at := range p.decommissions() {

@@ -87,7 +87,8 @@ func (s signals) wait(again <-chan time.Time, ended ...<-chan struct{}) {
 
 func (n *Node) readiness() (r Readiness, on signals) {
 	n.mu.Lock()
-	closed, failed := n.mu.closed, n.mu.failed
+	closed := n.mu.closed
+	failed := n.mu.failed
 	on.own = n.mu.changed.Wait()
 	n.mu.Unlock()
 	p := n.parts.Load()
@@ -125,8 +126,11 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	}
 	group := p.meta.GroupStatus()
 	facts := membership.ReadyFacts{
-		Removed: group.Role == raftlog.RoleRemoved, Leader: leader != 0, Leads: group.Role.IsLeader(),
-		CaughtUp: p.meta.AppliedCaughtUp(), SinceContact: time.Duration(group.SinceLeader) * n.cfg.Tick,
+		Removed:      group.Role == raftlog.RoleRemoved,
+		Leader:       leader != 0,
+		Leads:        group.Role.IsLeader(),
+		CaughtUp:     p.meta.AppliedCaughtUp(),
+		SinceContact: time.Duration(group.SinceLeader) * n.cfg.Tick,
 	}
 	switch membership.Ready(facts, n.cfg.ContactTimeout) {
 	case membership.UnreadyRemoved: // the node is about to request the cause from the cluster

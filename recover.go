@@ -114,9 +114,17 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	}
 	place, _ := state.Place(id.Name, id.Nonce)
 	s := Survey{
-		Version: 1, Cluster: id.Cluster, ClusterID: membership.ID(id.ClusterID), Epoch: id.Epoch,
-		Name: id.Name, Node: id.Node, Nonce: membership.ID(id.Nonce), Replica: place.Replica, Logs: []raftlog.LogEnd{},
-		Fenced: id.Fenced, Awaits: membership.ID(id.Recovering.Plan),
+		Version:   1,
+		Cluster:   id.Cluster,
+		ClusterID: membership.ID(id.ClusterID),
+		Epoch:     id.Epoch,
+		Name:      id.Name,
+		Node:      id.Node,
+		Nonce:     membership.ID(id.Nonce),
+		Replica:   place.Replica,
+		Logs:      []raftlog.LogEnd{},
+		Fenced:    id.Fenced,
+		Awaits:    membership.ID(id.Recovering.Plan),
 	}
 	if s.SegmentBytes, err = segmentBytesOf(cfg, place.SegmentBytes); err != nil {
 		return Survey{}, err
@@ -125,7 +133,9 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	if err != nil {
 		return Survey{}, err
 	}
-	s.Metadata, s.Plan, s.Damaged = membership.Surveyed(meta), meta.Plan, meta.Diverged != nil
+	s.Metadata = membership.Surveyed(meta)
+	s.Plan = meta.Plan
+	s.Damaged = meta.Diverged != nil
 	if r := state.Recovered; r != nil {
 		s.Plan = r.Plan // the metadata may predate that recovery
 	}
@@ -175,7 +185,10 @@ func readMetadata(cfg *Config, off *storage.Offline, state membership.State, rep
 		}
 	}
 	return metastore.ReadOffline(metastore.OfflineConfig{
-		FS: cfg.FS, Dir: metaDB(cfg), Reset: st.Log.Reset, Genesis: genesisOf(state, cfg.Name, off.Identity.Nonce),
+		FS:      cfg.FS,
+		Dir:     metaDB(cfg),
+		Reset:   st.Log.Reset,
+		Genesis: genesisOf(state, cfg.Name, off.Identity.Nonce),
 		Log: func(above raftlog.Index, conf raftlog.ConfState) iter.Seq2[raftlog.Entry, error] {
 			return raftlog.EntriesAbove(st, above, conf, func(yield func(storage.Entry, error) bool) {
 				for f, err := range off.Frames(replica) {
@@ -264,8 +277,13 @@ func Salvage(cfg Config) ([]Salvaged, error) {
 // offlineStorage returns the configuration for changing a stopped node's directory.
 func (c *Config) offlineStorage() storage.Config {
 	return storage.Config{
-		FS: c.FS, Dir: c.Dir, Name: c.Name, Cluster: c.Cluster,
-		JournalFileSize: c.JournalBytes, SegmentSize: cmp.Or(c.SegmentBytes, defaultSegment), Logger: c.Logger.Named("storage"),
+		FS:              c.FS,
+		Dir:             c.Dir,
+		Name:            c.Name,
+		Cluster:         c.Cluster,
+		JournalFileSize: c.JournalBytes,
+		SegmentSize:     cmp.Or(c.SegmentBytes, defaultSegment),
+		Logger:          c.Logger.Named("storage"),
 	}
 }
 
@@ -305,7 +323,8 @@ func (r *recovery) apply() error {
 		}
 	}
 	id.Recovering = storage.Recovering{}
-	id.Epoch, id.Genesis = r.plan.To, r.plan.State(r.state, r.node).Encode()
+	id.Epoch = r.plan.To
+	id.Genesis = r.plan.State(r.state, r.node).Encode()
 	if err := r.store.SetIdentity(id); err != nil {
 		return raftlog.Unknown(err)
 	}
@@ -327,7 +346,8 @@ func (r *recovery) check() (done bool, err error) {
 	case r.node == nil:
 		return mismatch("the plan does not include this directory of %q (nonce %v): the directory was not surveyed, or was wiped since; if its data is needed and the plan has not been applied anywhere, plan again with its survey", id.Name, id.Nonce)
 	case membership.ID(id.ClusterID) != r.plan.ClusterID || id.Node != r.node.Node:
-		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v", id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
+		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v",
+			id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
 	case begun.Epoch != 0 && id.Fenced == 0 && begun != (storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID}):
 		return false, withStartupOutcome(id.Unfinished(r.cfg.Dir))
 	case begun.Epoch == 0 && r.state.Recovered != nil && r.state.Recovered.Plan == r.plan.ID:
@@ -353,9 +373,12 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 		case ok && end.LastTerm() == f.Term:
 			continue // written by an earlier attempt
 		case !ok || st.Group != f.Group || end.SetAside || end.Last != f.Last || end.LastTerm() != f.LastTerm:
-			return nil, &RecoveryError{Code: RefusedMismatch, Reason: fmt.Sprintf(
-				"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: the node has run or lost power since the survey; survey and plan again",
-				f.Replica, f.Group, end.Last, end.LastTerm(), f.Last, f.LastTerm)}
+			return nil, &RecoveryError{
+				Code: RefusedMismatch,
+				Reason: fmt.Sprintf(
+					"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: the node has run or lost power since the survey; survey and plan again",
+					f.Replica, f.Group, end.Last, end.LastTerm(), f.Last, f.LastTerm),
+			}
 		}
 		var data [][]byte
 		if f.Group == raftlog.MetadataGroup {
@@ -389,7 +412,11 @@ func (r *recovery) discardMetadata() error {
 		}
 		if err == nil {
 			reason := fmt.Sprintf("a forced recovery to epoch %d used the metadata of another node (plan %v)", r.plan.To, r.plan.ID)
-			return r.store.QuarantineDir(metaName, storage.Reason{Kind: storage.ReasonRecovery, Text: reason, At: clock.System().Now()})
+			return r.store.QuarantineDir(metaName, storage.Reason{
+				Kind: storage.ReasonRecovery,
+				Text: reason,
+				At:   clock.System().Now(),
+			})
 		}
 	}
 	return nil
@@ -417,7 +444,11 @@ func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metasto
 	}
 	for i, m := range f.Members {
 		g.Members = append(g.Members, metastore.Member{
-			Node: raftlog.NodeID(i + 1), Name: m.Name, Nonce: m.Nonce, Replica: raftlog.ReplicaID(i + 1), Addr: m.Addr,
+			Node:    raftlog.NodeID(i + 1),
+			Name:    m.Name,
+			Nonce:   m.Nonce,
+			Replica: raftlog.ReplicaID(i + 1),
+			Addr:    m.Addr,
 		})
 	}
 	return g

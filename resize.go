@@ -69,7 +69,7 @@ const (
 // default replica count would not rise as nodes join. The wait is optional, so it takes at most
 // half of the caller's time, and is not repeated once it has timed out in full.
 func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
-	matters := n.cfg.Zone != "" || cfg.Replicas == 0 && len(p.meta.Members()) < 3
+	matters := n.cfg.Zone != "" || (cfg.Replicas == 0 && len(p.meta.Members()) < 3)
 	if !matters || n.client != nil || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
 		return
 	}
@@ -88,7 +88,7 @@ func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	zonePending := func(m metastore.Member) bool { return n.cfg.Zone != "" && m.Zone == "" }
 	_, err := n.await(bounded, func(*parts) (<-chan struct{}, error) {
 		_, changed := p.meta.Watch()
-		if v := p.meta.ClusterVersion(); v <= 1 || v >= versionOfResizing && slices.ContainsFunc(p.meta.Members(), zonePending) {
+		if v := p.meta.ClusterVersion(); v <= 1 || (v >= versionOfResizing && slices.ContainsFunc(p.meta.Members(), zonePending)) {
 			return changed, ErrNotReady
 		}
 		return nil, nil

@@ -44,7 +44,10 @@ func decodeSettings(path string, text []byte) (settings, error) {
 	line, _, _ := bytes.Cut(text, []byte("\n"))
 	_, err := fmt.Sscanf(string(line), "stele settings %d", &version)
 	if err == nil && version > settingsVersion {
-		return settings{}, &FormatError{Path: path, Reason: fmt.Sprintf("settings version %d; this release supports up to %d", version, settingsVersion)}
+		return settings{}, &FormatError{
+			Path:   path,
+			Reason: fmt.Sprintf("settings version %d; this release supports up to %d", version, settingsVersion),
+		}
 	}
 	if _, err := fmt.Sscanf(string(text), "stele settings %d\nsegment-bytes %d\n", &version, &s.segmentBytes); err != nil || !bytes.Equal(s.encode(), text) {
 		return settings{}, &DamageError{Path: path, Reason: "truncated or corrupt settings file"}

@@ -52,18 +52,33 @@ type Status struct {
 // Status returns the node's local state without contacting other nodes.
 func (n *Node) Status() Status {
 	id := n.ids()
-	s := Status{Name: n.cfg.Name, Addr: n.Addr(), Node: id.Node, ClusterID: id.ClusterID, Readiness: n.Readiness(), Disk: n.diskStatus()}
+	s := Status{
+		Name:      n.cfg.Name,
+		Addr:      n.Addr(),
+		Node:      id.Node,
+		ClusterID: id.ClusterID,
+		Readiness: n.Readiness(),
+		Disk:      n.diskStatus(),
+	}
 	if p := n.parts.Load(); p != nil {
 		s.MetadataLeader, _ = p.meta.Leader()
-		s.Metadata, s.MetadataDamage = p.meta.GroupStatus(), p.topics.MetadataDamage()
+		s.Metadata = p.meta.GroupStatus()
+		s.MetadataDamage = p.topics.MetadataDamage()
 		s.Partitions = p.topics.Status()
-		s.Lost, s.Recoveries = p.lostPartitions(), p.meta.Recoveries()
+		s.Lost = p.lostPartitions()
+		s.Recoveries = p.meta.Recoveries()
 	}
 	return s
 }
 
 func (n *Node) statusSource() status.Source {
-	s := status.Source{Cluster: n.cfg.Cluster, Node: n.ids().Node, Client: n.client != nil, Local: n.report, Call: n.net.Call}
+	s := status.Source{
+		Cluster: n.cfg.Cluster,
+		Node:    n.ids().Node,
+		Client:  n.client != nil,
+		Local:   n.report,
+		Call:    n.net.Call,
+	}
 	if p := n.parts.Load(); p != nil {
 		s.Topics = p.meta.Topics()
 	}
@@ -79,8 +94,12 @@ func (n *Node) report() (r status.Report) {
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	n.problems.SetFound(append(r.Problems, n.findProblems(r.LogBytes)...))
-	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
-	r.Clients, r.Stop, r.Problems = n.net.Clients(), n.turn.State(), n.problems.All()
+	r.Readiness = string(ready.Code)
+	r.Reason = ready.Reason
+	r.DiskFree = n.diskStatus().Free
+	r.Clients = n.net.Clients()
+	r.Stop = n.turn.State()
+	r.Problems = n.problems.All()
 	r.EraseWithin = n.cfg.EraseWithin
 	for _, l := range n.net.Links() {
 		if l.Via != "" {

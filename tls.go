@@ -36,9 +36,15 @@ type DeniedError = auth.DeniedError
 func (n *Node) observeCredentials() *credwatch.Watch {
 	c := &n.cfg
 	w := credwatch.New(credwatch.Config{
-		Name: c.Name, Client: n.client != nil, TLS: c.TLS, LoadSecrets: c.LoadSecrets, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
+		Name:        c.Name,
+		Client:      n.client != nil,
+		TLS:         c.TLS,
+		LoadSecrets: c.LoadSecrets,
+		ServerTLS:   c.ServerTLS,
+		ClientTLS:   c.ClientTLS,
 	})
-	c.TLS, c.LoadSecrets = w.TLS, w.LoadSecrets
+	c.TLS = w.TLS
+	c.LoadSecrets = w.LoadSecrets
 	return w
 }
 
@@ -69,7 +75,7 @@ func (c *Config) validateSecurity() error {
 		return &ConfigError{"UserLimits.Connections", c.UserLimits.Connections, "1 to 1048576"}
 	case c.UserLimits.Requests < 0 || c.UserLimits.Requests > 1<<24:
 		return &ConfigError{"UserLimits.Requests", c.UserLimits.Requests, "1 to 16777216"}
-	case c.UserLimits.Bytes != 0 && c.UserLimits.Bytes < 64<<10 || c.UserLimits.Bytes > 512<<20:
+	case (c.UserLimits.Bytes != 0 && c.UserLimits.Bytes < 64<<10) || c.UserLimits.Bytes > 512<<20:
 		return &ConfigError{"UserLimits.Bytes", c.UserLimits.Bytes, "64 KiB to 512 MiB"}
 	case c.TLS == nil:
 		return nil

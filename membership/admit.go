@@ -84,16 +84,26 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 		return Admission{Verdict: VerdictMember, Member: member}
 	}
 	if r.SegmentBytes != f.SegmentBytes && r.SegmentBytes != 0 && f.SegmentBytes != 0 {
-		return Admission{Verdict: VerdictOther, Reason: fmt.Sprintf(
-			"its log segment size is %d bytes, but the cluster's is %d", r.SegmentBytes, f.SegmentBytes)}
+		return Admission{
+			Verdict: VerdictOther,
+			Reason: fmt.Sprintf(
+				"its log segment size is %d bytes, but the cluster's is %d", r.SegmentBytes, f.SegmentBytes),
+		}
 	}
 	if f.Version < versionOfJoining {
-		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf("nodes cannot join until the cluster version is raised: %v",
-			&metastore.ClusterVersionError{Needs: versionOfJoining, Has: f.Version, Behind: Behind(f)})}
+		return Admission{
+			Verdict: VerdictWait,
+			Reason: fmt.Sprintf("nodes cannot join until the cluster version is raised: %v",
+				&metastore.ClusterVersionError{Needs: versionOfJoining, Has: f.Version, Behind: Behind(f)}),
+		}
 	}
 	if need := f.requiredCommandType(); r.Newest < need {
-		return Admission{Verdict: VerdictOlder, Need: need, Reason: fmt.Sprintf(
-			"it supports command types up to %d, but the cluster needs %d: start a newer build", r.Newest, need)}
+		return Admission{
+			Verdict: VerdictOlder,
+			Need:    need,
+			Reason: fmt.Sprintf(
+				"it supports command types up to %d, but the cluster needs %d: start a newer build", r.Newest, need),
+		}
 	}
 	if member != nil {
 		return Admission{Verdict: VerdictMember, Member: member}
@@ -143,12 +153,17 @@ func (f *Facts) replace(old *Known, asked Asked) Admission {
 	}
 	switch {
 	case asked.Heard && old.Liveness.Stamp > asked.Seen:
-		return Admission{Verdict: VerdictBurn, Replaces: old.Node, Seen: asked.Seen,
-			Reason: fmt.Sprintf("the name belongs to %v, which has since sent a heartbeat", old.Node)}
+		return Admission{
+			Verdict:  VerdictBurn,
+			Replaces: old.Node,
+			Seen:     asked.Seen,
+			Reason:   fmt.Sprintf("the name belongs to %v, which has since sent a heartbeat", old.Node),
+		}
 	case asked.Heard || old.Pending || old.Self:
 		return wait("the name belongs to %v, which is alive", old.Node)
 	case !f.replaceable(old):
-		return wait("the name belongs to %v, which must be silent for %v under one leader before it can be replaced", old.Node, f.Rules.ReplaceAfter)
+		return wait("the name belongs to %v, which must be silent for %v under one leader before it can be replaced",
+			old.Node, f.Rules.ReplaceAfter)
 	}
 	return Admission{Verdict: VerdictReplace, Replaces: old.Node, Seen: old.Liveness.Stamp}
 }

@@ -44,7 +44,7 @@ func MarkDead(f *Facts) Judgement {
 		if k.Liveness.Dead || f.alive(k) || k.Pending {
 			continue
 		}
-		outlived := func(o *Known) bool { return o.Self || f.alive(o) && o.Silent <= k.Silent-f.Rules.DeadAfter/2 }
+		outlived := func(o *Known) bool { return o.Self || (f.alive(o) && o.Silent <= k.Silent-f.Rules.DeadAfter/2) }
 		switch {
 		case k.Seat != SeatVoter || f.quorum(f.Conf, outlived):
 			j.Marks = append(j.Marks, metastore.DeadMark{Node: k.Node, Judged: k.Liveness.Stamp})
@@ -57,5 +57,6 @@ func MarkDead(f *Facts) Judgement {
 
 // String explains why voters were spared.
 func (j Judgement) String() string {
-	return fmt.Sprintf("only %d of %d voters are responsive, which is not a majority: voters %v are not marked dead", j.Alive, j.Voters, j.Spared)
+	return fmt.Sprintf("only %d of %d voters are responsive, which is not a majority: voters %v are not marked dead",
+		j.Alive, j.Voters, j.Spared)
 }

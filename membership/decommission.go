@@ -141,7 +141,11 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	case b.Known && b.Count > 0:
 		return Next{Step: StepBacklog, Reason: fmt.Sprintf("it has %d bytes of accepted records that are not yet acknowledged", b.Count)}
 	case !b.Known && k.Liveness.Dead && !forced:
-		return Next{Step: StepBacklog, Blocked: BlockDead, Reason: "it is dead and cannot confirm that all its produce requests completed: force it, or restart it"}
+		return Next{
+			Step:    StepBacklog,
+			Blocked: BlockDead,
+			Reason:  "it is dead and cannot confirm that all its produce requests completed: force it, or restart it",
+		}
 	case !b.Known && !(forced && b.Asked):
 		return Next{Step: StepBacklog, Reason: "it has not yet confirmed that all its produce requests completed"}
 	}
@@ -206,11 +210,23 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 	case len(after.Voters) == 0:
 		return Next{Step: StepWait, Blocked: BlockLastVoter, Reason: "it is the last voter: add a node"}
 	case left < f.Rules.MinVoters && !forced && left+f.promotableLearners(after) >= f.Rules.MinVoters:
-		return Next{Step: StepWait, Reason: fmt.Sprintf("%s would be left, but at least %d are required: a learner is about to be promoted", voters(left), f.Rules.MinVoters)}
+		return Next{
+			Step: StepWait,
+			Reason: fmt.Sprintf("%s would be left, but at least %d are required: a learner is about to be promoted",
+				voters(left), f.Rules.MinVoters),
+		}
 	case left < f.Rules.MinVoters && !forced:
-		return Next{Step: StepWait, Blocked: BlockVoters, Reason: fmt.Sprintf("%s would be left, but at least %d are required: add a node, or force it", voters(left), f.Rules.MinVoters)}
+		return Next{
+			Step:    StepWait,
+			Blocked: BlockVoters,
+			Reason:  fmt.Sprintf("%s would be left, but at least %d are required: add a node, or force it", voters(left), f.Rules.MinVoters),
+		}
 	case !f.quorum(after, f.alive):
-		return Next{Step: StepWait, Blocked: BlockQuorum, Reason: fmt.Sprintf("too few of the %s that would be left are alive: restart them", voters(len(after.Voters)))}
+		return Next{
+			Step:    StepWait,
+			Blocked: BlockQuorum,
+			Reason:  fmt.Sprintf("too few of the %s that would be left are alive: restart them", voters(len(after.Voters))),
+		}
 	case f.LedFor < f.Rules.DeadAfter && !f.quorum(after, func(k *Known) bool { return f.alive(k) && k.Announced > 0 }):
 		// A new leader counts its predecessor as alive, although it has probably crashed.
 		return Next{Step: StepWait, Reason: "the leader has not yet heard from a majority of the remaining voters"}
@@ -292,7 +308,8 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 		case StepMove:
 			k.Assigned = 0
 		case StepBacklog:
-			b.Known, b.Count = true, 0
+			b.Known = true
+			b.Count = 0
 		case StepMark:
 			forced := k.Liveness.Departure.Forced()
 			k.Liveness.Departure = metastore.Leaves
@@ -345,17 +362,38 @@ func (f *Facts) assumeOthersLeave(k *Known) {
 // decommission. It assumes that members not marked dead are healthy and caught up; the
 // conditions that only the leader sees are transient or lead to a dead mark. version is the
 // cluster version, and load returns the number of partition replicas on a node.
-func Outline(r Rules, version uint64, members []metastore.Member, conf raftlog.ConfState, leader raftlog.NodeID, load func(raftlog.NodeID) uint64) *Facts {
+func Outline(
+	r Rules,
+	version uint64,
+	members []metastore.Member,
+	conf raftlog.ConfState,
+	leader raftlog.NodeID,
+	load func(raftlog.NodeID) uint64,
+) *Facts {
 	r = r.WithDefaults()
 	conf.VotersOutgoing = nil // a joint configuration is transient
-	f := &Facts{Rules: r, Leads: true, LedFor: time.Hour, Conf: conf, ConfSafe: true, Version: version}
+	f := &Facts{
+		Rules:    r,
+		Leads:    true,
+		LedFor:   time.Hour,
+		Conf:     conf,
+		ConfSafe: true,
+		Version:  version,
+	}
 	for _, m := range members {
 		k := Known{
-			Member: m, Seat: SeatOf(conf, m.Replica), Self: m.Node == leader, Assigned: load(m.Node),
-			Announced: m.Liveness.Newest, CaughtUp: true, Unreachable: -1,
+			Member:      m,
+			Seat:        SeatOf(conf, m.Replica),
+			Self:        m.Node == leader,
+			Assigned:    load(m.Node),
+			Announced:   m.Liveness.Newest,
+			CaughtUp:    true,
+			Unreachable: -1,
 		}
 		if m.Liveness.Dead {
-			k.Silent, k.Idle, k.CaughtUp = time.Hour, time.Hour, false
+			k.Silent = time.Hour
+			k.Idle = time.Hour
+			k.CaughtUp = false
 		}
 		f.Members = append(f.Members, k)
 	}

@@ -145,7 +145,7 @@ func (f *Facts) votingSuccessor(k *Known) *Known {
 // alive reports whether k counts toward a quorum: it is not marked dead and has had recent
 // contact.
 func (f *Facts) alive(k *Known) bool {
-	return k.Self || !k.Liveness.Dead && k.Silent < f.Rules.DeadAfter
+	return k.Self || (!k.Liveness.Dead && k.Silent < f.Rules.DeadAfter)
 }
 
 // replaceable reports whether k has been unresponsive in this term for long enough that a new

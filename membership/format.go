@@ -190,7 +190,8 @@ func (s State) Encode() []byte {
 	}
 	version := byte(formatVersion)
 	if s.Joined != nil {
-		version, flags = joinedVersion, flags|flagJoined
+		version = joinedVersion
+		flags = flags | flagJoined
 	}
 	if s.Recovered != nil {
 		version = recoveredVersion
@@ -225,7 +226,8 @@ func DecodeState(b []byte) (s State, err error) {
 		return State{}, nil
 	}
 	r := newReader(b)
-	version, flags := r.Byte(), r.Byte()
+	version := r.Byte()
+	flags := r.Byte()
 	switch {
 	case version == formatVersion && flags&^(flagRenounced|flagAdopted) == 0:
 	case version == joinedVersion && flags&^flagRenounced == flagJoined:

@@ -137,7 +137,8 @@ func (p Reply) Encode() []byte {
 func DecodeReply(b []byte) (p Reply, err error) {
 	r := newReader(b)
 	r.version()
-	p.Kind, p.Status = ReplyKind(r.Byte()), Status(r.Byte())
+	p.Kind = ReplyKind(r.Byte())
+	p.Status = Status(r.Byte())
 	if p.Kind < ReplyAccepted || p.Kind > ReplyOtherSettings {
 		r.Failf("invalid reply kind %d", p.Kind)
 	}
@@ -145,13 +146,15 @@ func DecodeReply(b []byte) (p Reply, err error) {
 		r.Failf("reply kind %v has invalid status %d", p.Kind, p.Status)
 	}
 	p.Reason = r.string()
-	p.Node, p.Replica = raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
+	p.Node = raftlog.NodeID(r.Uvarint())
+	p.Replica = raftlog.ReplicaID(r.Uvarint())
 	r.Fill(p.ClusterID[:])
 	p.Epoch = r.Uvarint()
 	for range r.CountMax(maxReached, minReached) {
 		p.Members = append(p.Members, r.reached())
 	}
-	p.Leader, p.Addr = raftlog.NodeID(r.Uvarint()), r.string()
+	p.Leader = raftlog.NodeID(r.Uvarint())
+	p.Addr = r.string()
 	r.Fill(p.Nonce[:])
 	p.Need = r.commandType()
 	p.SegmentBytes = r.size()
@@ -165,7 +168,12 @@ func DecodeReply(b []byte) (p Reply, err error) {
 }
 
 func (r *reader) reached() Reached {
-	return Reached{Node: raftlog.NodeID(r.Uvarint()), Replica: raftlog.ReplicaID(r.Uvarint()), Name: r.string(), Addr: r.string()}
+	return Reached{
+		Node:    raftlog.NodeID(r.Uvarint()),
+		Replica: raftlog.ReplicaID(r.Uvarint()),
+		Name:    r.string(),
+		Addr:    r.string(),
+	}
 }
 
 func appendJoined(b []byte, j *Joined) []byte {
@@ -179,7 +187,9 @@ func appendJoined(b []byte, j *Joined) []byte {
 func (r *reader) joined() *Joined {
 	var j Joined
 	r.Fill(j.ClusterID[:])
-	j.Epoch, j.Node, j.Replica = r.Uvarint(), raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
+	j.Epoch = r.Uvarint()
+	j.Node = raftlog.NodeID(r.Uvarint())
+	j.Replica = raftlog.ReplicaID(r.Uvarint())
 	j.SegmentBytes = r.size()
 	if j.ClusterID.IsZero() || j.Node == 0 || j.Replica == 0 {
 		r.Failf("join state lacks a node ID, replica ID or cluster ID")

@@ -11,8 +11,12 @@ import (
 // Calls maps each RPC method of this package to the cluster version that introduced it.
 func Calls() map[string]uint64 {
 	return map[string]uint64{
-		Method:     1,
-		MethodJoin: 2, MethodPromote: 2, MethodHeartbeat: 2, MethodBacklog: 2, MethodOrder: 2,
+		Method:          1,
+		MethodJoin:      2,
+		MethodPromote:   2,
+		MethodHeartbeat: 2,
+		MethodBacklog:   2,
+		MethodOrder:     2,
 	}
 }
 

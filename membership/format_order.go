@@ -26,7 +26,9 @@ func DecodeOrder(b []byte) (o Order, err error) {
 	r.version()
 	o.Kind = OrderKind(r.Byte())
 	r.Fill(o.ClusterID[:])
-	o.Epoch, o.Node, o.Replica = r.Uvarint(), raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
+	o.Epoch = r.Uvarint()
+	o.Node = raftlog.NodeID(r.Uvarint())
+	o.Replica = raftlog.ReplicaID(r.Uvarint())
 	switch forgets := o.Kind == OrderForget; {
 	case o.Kind < OrderPromote || o.Kind > OrderTransfer:
 		r.Failf("invalid order kind %d", o.Kind)
@@ -50,7 +52,8 @@ func (a OrderAnswer) Encode() []byte {
 func DecodeOrderAnswer(b []byte) (a OrderAnswer, err error) {
 	r := newReader(b)
 	r.version()
-	a.Kind, a.Why = OrderAnswerKind(r.Byte()), Deferral(r.Byte())
+	a.Kind = OrderAnswerKind(r.Byte())
+	a.Why = Deferral(r.Byte())
 	a.Reason = r.string()
 	a.Leader = raftlog.NodeID(r.Uvarint())
 	switch {

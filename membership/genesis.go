@@ -159,7 +159,8 @@ func (g *Genesis) publishLocked() {
 	text := g.reasonLocked()
 	g.waiting.Lock()
 	defer g.waiting.Unlock()
-	g.waiting.text, g.waiting.state = text, g.mu.member.State
+	g.waiting.text = text
+	g.waiting.state = g.mu.member.State
 }
 
 func (g *Genesis) reasonLocked() string {
@@ -266,7 +267,8 @@ func (g *Genesis) verifyFounder(ctx context.Context, ask Ask) (bound raftlog.Non
 		return bound, raftlog.Retry(fmt.Errorf("membership: %s does not respond at its listed address: %w", founder.Name, err))
 	}
 	if a.Nonce != ask.Nonce {
-		return bound, raftlog.Refused(fmt.Errorf("membership: bootstrap probe from %s does not match the data directory of the node at %s", founder.Name, founder.Addr))
+		return bound, raftlog.Refused(fmt.Errorf("membership: bootstrap probe from %s does not match the data directory of the node at %s",
+			founder.Name, founder.Addr))
 	}
 	return bound, nil
 }
@@ -298,7 +300,8 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 	g.mu.Lock()
 	ask := g.mu.member.Ask(g.process, number)
 	round := g.mu.member.NewRound(g.process, number)
-	self, peers := g.mu.member.self, g.mu.member.peers
+	self := g.mu.member.self
+	peers := g.mu.member.peers
 	g.mu.Unlock()
 
 	askInto := func(peers []Peer) {
@@ -347,7 +350,8 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 	if founded != nil {
 		g.cfg.Logger.Info("bootstrapped the cluster", zap.Stringer("cluster_id", founded.ClusterID), zap.Int("members", len(founded.Members)))
 		offer := ask
-		offer.Kind, offer.Founding = AskOffer, founded
+		offer.Kind = AskOffer
+		offer.Founding = founded
 		g.callAll(ctx, peers, offer)
 	}
 	return g.result()
@@ -358,7 +362,8 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 // cannot elect a leader without it.
 func (g *Genesis) pollFounding(ctx context.Context) {
 	g.mu.Lock()
-	peers, ask := g.mu.member.peers, g.mu.member.Ask(g.process, 0)
+	peers := g.mu.member.peers
+	ask := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
 	ask.Kind = AskGenesis
 	for _, a := range g.callAll(ctx, peers, ask) {
@@ -385,7 +390,8 @@ func (g *Genesis) Meet(name, addr string) {
 		if !m.Founds() {
 			return false
 		}
-		met, g.mu.notListed = true, true
+		met = true
+		g.mu.notListed = true
 		g.mu.others = append(g.mu.others, addr)
 		return m.renounce()
 	})
@@ -500,7 +506,8 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	founder := g.mu.member.peers[0]
 	show := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
-	show.Kind, show.Founding = AskShow, f
+	show.Kind = AskShow
+	show.Founding = f
 	a, err := g.call(ctx, founder.Addr, show)
 	if err != nil {
 		return err

@@ -89,7 +89,8 @@ func (e *OlderReleaseError) Unwrap() error { return raftlog.ErrRefused }
 type SettingsError struct{ SegmentBytes, Want int64 }
 
 func (e *SettingsError) Error() string {
-	return fmt.Sprintf("membership: this node's log segment size is %d bytes, but the cluster's is %d: they must be equal", e.SegmentBytes, e.Want)
+	return fmt.Sprintf("membership: this node's log segment size is %d bytes, but the cluster's is %d: they must be equal",
+		e.SegmentBytes, e.Want)
 }
 
 // Unwrap makes the error match raftlog.ErrRefused.
@@ -116,8 +117,12 @@ var ErrNoLeader = raftlog.Retry(errors.New("membership: no peer is the cluster's
 // is done, it wraps the cause of ctx.
 func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 	ask := JoinRequest{
-		Name: j.cfg.Name, Nonce: j.cfg.Nonce, Addr: j.cfg.Addr,
-		Newest: j.cfg.Newest, Observer: j.cfg.Observer, SegmentBytes: j.cfg.SegmentBytes,
+		Name:         j.cfg.Name,
+		Nonce:        j.cfg.Nonce,
+		Addr:         j.cfg.Addr,
+		Newest:       j.cfg.Newest,
+		Observer:     j.cfg.Observer,
+		SegmentBytes: j.cfg.SegmentBytes,
 	}.Encode()
 	peers := j.cfg.Peers
 	if j.cfg.Known != nil {
@@ -317,7 +322,10 @@ func (j *Joiner) recordAttempt(ctx context.Context, r Reply, err error) error {
 	case err != nil:
 		j.report(err)
 	case j.logged.isNew(r.Status.String() + r.Reason):
-		j.cfg.Logger.Info("the leader accepted this node", zap.Stringer("status", r.Status), zap.Stringer("id", r.Node), zap.String("but", r.Reason))
+		j.cfg.Logger.Info("the leader accepted this node",
+			zap.Stringer("status", r.Status),
+			zap.Stringer("id", r.Node),
+			zap.String("but", r.Reason))
 	}
 	return nil
 }
@@ -346,7 +354,11 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 		}
 		if err == nil {
 			err = g.Join(Joined{
-				ClusterID: reply.ClusterID, Epoch: reply.Epoch, Node: reply.Node, Replica: reply.Replica, SegmentBytes: reply.SegmentBytes,
+				ClusterID:    reply.ClusterID,
+				Epoch:        reply.Epoch,
+				Node:         reply.Node,
+				Replica:      reply.Replica,
+				SegmentBytes: reply.SegmentBytes,
 			})
 			if err == nil || errors.Is(err, ErrAdopted) {
 				return g.State(), nil

@@ -52,9 +52,14 @@ const maxNameClaims = 1024
 
 func newLeaderState(term raftlog.Term) *leaderState {
 	return &leaderState{
-		term: term, lastContact: map[raftlog.NodeID]time.Duration{}, newest: map[raftlog.NodeID]metastore.CommandType{},
-		pending: map[raftlog.NodeID]bool{},
-		failed:  map[raftlog.NodeID]time.Duration{}, promoteRequests: map[raftlog.NodeID]time.Duration{}, claims: map[raftlog.Nonce]*nameClaim{}, backlogs: map[raftlog.NodeID]backlogReport{},
+		term:            term,
+		lastContact:     map[raftlog.NodeID]time.Duration{},
+		newest:          map[raftlog.NodeID]metastore.CommandType{},
+		pending:         map[raftlog.NodeID]bool{},
+		failed:          map[raftlog.NodeID]time.Duration{},
+		promoteRequests: map[raftlog.NodeID]time.Duration{},
+		claims:          map[raftlog.Nonce]*nameClaim{},
+		backlogs:        map[raftlog.NodeID]backlogReport{},
 	}
 }
 
@@ -69,7 +74,9 @@ func (t *leaderState) termOf() raftlog.Term {
 // begin starts the failure detection timers after the term's first read barrier.
 func (t *leaderState) begin(now time.Duration) {
 	if !t.begun {
-		t.begun, t.since, t.tick = true, now, now
+		t.begun = true
+		t.since = now
+		t.tick = now
 	}
 }
 
@@ -186,8 +193,13 @@ func (t *leaderState) lostClaims(f *Facts) (lost []metastore.Admission) {
 		}
 		w.rejected = true
 		lost = append(lost, metastore.Admission{
-			Name: w.req.Name, Nonce: nonce, Addr: w.req.Addr, Newest: w.req.Newest, Observer: w.req.Observer,
-			Replaces: w.holder, Seen: w.seen,
+			Name:     w.req.Name,
+			Nonce:    nonce,
+			Addr:     w.req.Addr,
+			Newest:   w.req.Newest,
+			Observer: w.req.Observer,
+			Replaces: w.holder,
+			Seen:     w.seen,
 		})
 	}
 	return lost
@@ -198,7 +210,8 @@ func (t *leaderState) evictOldestClaim() {
 	first := true
 	for n, w := range t.claims {
 		if first || w.at < t.claims[oldest].at {
-			oldest, first = n, false
+			oldest = n
+			first = false
 		}
 	}
 	delete(t.claims, oldest)

@@ -115,7 +115,14 @@ type Member struct {
 // NewMember returns the state machine of the node with the given name and nonce. If peers is
 // empty, the node is not an initial member and only responds to requests.
 func NewMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state State) *Member {
-	m := &Member{cluster: cluster, self: Peer{Name: name}, nonce: nonce, peers: sorted(peers), hash: ListHash(cluster, peers), State: state}
+	m := &Member{
+		cluster: cluster,
+		self:    Peer{Name: name},
+		nonce:   nonce,
+		peers:   sorted(peers),
+		hash:    ListHash(cluster, peers),
+		State:   state,
+	}
 	for _, p := range m.peers {
 		if p.Name == name {
 			m.self = p
@@ -136,12 +143,25 @@ func (m *Member) Ask(process, round uint64) Ask {
 	if m.Founds() {
 		kind = AskProbe
 	}
-	return Ask{Kind: kind, Name: m.self.Name, Nonce: m.nonce, Hash: m.hash, Process: process, Round: round}
+	return Ask{
+		Kind:    kind,
+		Name:    m.self.Name,
+		Nonce:   m.nonce,
+		Hash:    m.hash,
+		Process: process,
+		Round:   round,
+	}
 }
 
 // Answer returns the response to a peer's request and whether State changed.
 func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
-	answer = Answer{Name: m.self.Name, Nonce: m.nonce, Hash: m.hash, Process: ask.Process, Round: ask.Round}
+	answer = Answer{
+		Name:    m.self.Name,
+		Nonce:   m.nonce,
+		Hash:    m.hash,
+		Process: ask.Process,
+		Round:   ask.Round,
+	}
 	if m.State.Recovered != nil {
 		// The initial configuration is obsolete: a node that has not adopted it yet was
 		// excluded by the recovery.
@@ -365,5 +385,5 @@ func (m *Member) Join(j Joined) (joined, changed bool) {
 
 // Equal reports whether f and g have the same contents.
 func (f *Founding) Equal(g *Founding) bool {
-	return f == g || f != nil && g != nil && bytes.Equal(appendFounding(nil, f), appendFounding(nil, g))
+	return f == g || (f != nil && g != nil && bytes.Equal(appendFounding(nil, f), appendFounding(nil, g)))
 }

@@ -132,7 +132,8 @@ const orderRetryDelay = 200 * time.Millisecond
 
 // send retries until a leader handles the order or the timeout passes.
 func (o *Orders) send(ctx context.Context, order Order) error {
-	order.ClusterID, order.Epoch = o.Place.ClusterID, o.Place.Epoch
+	order.ClusterID = o.Place.ClusterID
+	order.Epoch = o.Place.Epoch
 	timeout := o.Timeout
 	if timeout == 0 {
 		timeout = 10 * time.Second

@@ -81,7 +81,8 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if takesOver {
 		switch {
 		case !f.replaceable(old):
-			return deferred(DeferredOldLife, "the member that it replaces, %v, must be silent for %v under one leader", old.Node, f.Rules.ReplaceAfter)
+			return deferred(DeferredOldLife, "the member that it replaces, %v, must be silent for %v under one leader",
+				old.Node, f.Rules.ReplaceAfter)
 		case !old.Liveness.Leaving():
 			return deferred(DeferredOldLife, "the member that it replaces, %v, is not leaving yet", old.Node)
 		case !f.settled():

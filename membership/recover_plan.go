@@ -139,11 +139,21 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 		return nil, err
 	}
 	first := &surveys[0]
-	p := &planner{surveys: surveys, RecoveryPlan: &RecoveryPlan{
-		Version: planVersion, ID: id, Stamp: at, Cluster: first.Cluster, ClusterID: first.ClusterID,
-		From: first.Epoch, To: first.Epoch + 1,
-		LeftBehind: []SurveyedMember{}, Forced: []PlannedGroup{}, Lost: []PlannedGroup{},
-	}}
+	p := &planner{
+		surveys: surveys,
+		RecoveryPlan: &RecoveryPlan{
+			Version:    planVersion,
+			ID:         id,
+			Stamp:      at,
+			Cluster:    first.Cluster,
+			ClusterID:  first.ClusterID,
+			From:       first.Epoch,
+			To:         first.Epoch + 1,
+			LeftBehind: []SurveyedMember{},
+			Forced:     []PlannedGroup{},
+			Lost:       []PlannedGroup{},
+		},
+	}
 	if err := p.metadata(); err != nil {
 		return nil, err
 	}
@@ -195,7 +205,8 @@ func checkSameCluster(surveys []Survey) error {
 	if len(surveys) == 0 {
 		return refused(RefusedNothing, "no directory was surveyed")
 	}
-	first, knows := &surveys[0], &surveys[0]
+	first := &surveys[0]
+	knows := &surveys[0]
 	for i := range surveys {
 		s := &surveys[i]
 		if knows.Plan == (ID{}) {
@@ -240,7 +251,8 @@ func (p *planner) logs(g raftlog.GroupID) (ends []raftlog.LogEnd, of []int) {
 	for i := range p.surveys {
 		for _, e := range p.surveys[i].Logs {
 			if e.Group == g && !e.SetAside {
-				ends, of = append(ends, e), append(of, i)
+				ends = append(ends, e)
+				of = append(of, i)
 			}
 		}
 	}
@@ -251,10 +263,12 @@ func (p *planner) logs(g raftlog.GroupID) (ends []raftlog.LogEnd, of []int) {
 func (p *planner) metadata() error {
 	ends, of := p.logs(raftlog.MetadataGroup)
 	left := map[raftlog.ReplicaID]bool{}
-	usable, damaged := slices.Clone(ends), ""
+	usable := slices.Clone(ends)
+	damaged := ""
 	for i, e := range ends {
 		if s := &p.surveys[of[i]]; s.Damaged { // corrupt metadata is never reopened
-			usable[i].SetAside, damaged = true, s.Name
+			usable[i].SetAside = true
+			damaged = s.Name
 			continue
 		}
 		left[e.Replica] = true
@@ -280,8 +294,15 @@ func (p *planner) metadata() error {
 				s.Name, s.Node, p.surveys[of[chosen]].Name)
 		}
 		n := PlannedNode{
-			Node: s.Node, Name: s.Name, Nonce: s.Nonce, Addr: p.meta.Members[m].Addr, Replica: s.Replica, GoesOn: i == of[chosen], SegmentBytes: s.SegmentBytes,
-			Forced: []ForcedReplica{}, SetAside: []raftlog.ReplicaID{},
+			Node:         s.Node,
+			Name:         s.Name,
+			Nonce:        s.Nonce,
+			Addr:         p.meta.Members[m].Addr,
+			Replica:      s.Replica,
+			GoesOn:       i == of[chosen],
+			SegmentBytes: s.SegmentBytes,
+			Forced:       []ForcedReplica{},
+			SetAside:     []raftlog.ReplicaID{},
 		}
 		if !n.GoesOn {
 			fresh++
@@ -303,7 +324,8 @@ func (p *planner) force(ends []raftlog.LogEnd, of []int, chosen int) {
 	var term raftlog.Term
 	var known raftlog.Index
 	for _, e := range ends {
-		term, known = max(term, e.Term, e.LastTerm()), max(known, e.Commit)
+		term = max(term, e.Term, e.LastTerm())
+		known = max(known, e.Commit)
 	}
 	for i, e := range ends {
 		n := &p.Nodes[of[i]]
@@ -312,8 +334,13 @@ func (p *planner) force(ends []raftlog.LogEnd, of []int, chosen int) {
 			continue
 		}
 		n.Forced = append(n.Forced, ForcedReplica{
-			Group: e.Group, Replica: e.Replica, Last: e.Last, LastTerm: e.LastTerm(),
-			Unsure: uint64(e.Last - min(e.Last, known)), Gone: uint64(known - min(e.Last, known)), Term: raftlog.RecoveryTerm(term),
+			Group:    e.Group,
+			Replica:  e.Replica,
+			Last:     e.Last,
+			LastTerm: e.LastTerm(),
+			Unsure:   uint64(e.Last - min(e.Last, known)),
+			Gone:     uint64(known - min(e.Last, known)),
+			Term:     raftlog.RecoveryTerm(term),
 		})
 	}
 }
@@ -332,7 +359,8 @@ func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 	var from []int // index in ends
 	for i, e := range ends {
 		if node, ok := places[e.Replica]; ok && node == p.surveys[of[i]].Node && !e.Damaged {
-			candidates, from = append(candidates, e), append(from, i)
+			candidates = append(candidates, e)
+			from = append(from, i)
 			left[e.Replica] = true
 		}
 	}
@@ -405,7 +433,11 @@ func (p *RecoveryPlan) Check() error {
 func (p *RecoveryPlan) Command() ([]byte, error) {
 	spec := metastore.RecoverySpec{Epoch: p.To, Plan: p.ID, Stamp: p.Stamp}
 	for _, n := range p.Nodes {
-		spec.Left = append(spec.Left, metastore.RecoveredMember{Node: n.Node, Nonce: raftlog.Nonce(n.Nonce), Replica: n.Replica})
+		spec.Left = append(spec.Left, metastore.RecoveredMember{
+			Node:    n.Node,
+			Nonce:   raftlog.Nonce(n.Nonce),
+			Replica: n.Replica,
+		})
 	}
 	for _, g := range p.Forced {
 		spec.Forced = append(spec.Forced, metastore.ForcedGroup{Group: g.Group, Replica: g.Replica})
@@ -418,11 +450,23 @@ func (p *RecoveryPlan) Command() ([]byte, error) {
 
 // State returns the state that node n must persist after the recovery.
 func (p *RecoveryPlan) State(before State, n *PlannedNode) State {
-	before.Recovered = &Recovered{Plan: p.ID, Joined: Joined{
-		ClusterID: raftlog.ClusterID(p.ClusterID), Epoch: p.To, Node: n.Node, Replica: n.Replica, SegmentBytes: n.SegmentBytes,
-	}}
+	before.Recovered = &Recovered{
+		Plan: p.ID,
+		Joined: Joined{
+			ClusterID:    raftlog.ClusterID(p.ClusterID),
+			Epoch:        p.To,
+			Node:         n.Node,
+			Replica:      n.Replica,
+			SegmentBytes: n.SegmentBytes,
+		},
+	}
 	for _, m := range p.Nodes {
-		before.Recovered.Members = append(before.Recovered.Members, Reached{Node: m.Node, Replica: m.Replica, Name: m.Name, Addr: m.Addr})
+		before.Recovered.Members = append(before.Recovered.Members, Reached{
+			Node:    m.Node,
+			Replica: m.Replica,
+			Name:    m.Name,
+			Addr:    m.Addr,
+		})
 	}
 	return before
 }

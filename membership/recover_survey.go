@@ -84,7 +84,12 @@ type SurveyedReplica struct {
 
 // Surveyed converts offline metadata to its form in a Survey.
 func Surveyed(o *metastore.Offline) SurveyedMetadata {
-	s := SurveyedMetadata{Begun: !o.ClusterID.IsZero(), Epoch: o.Epoch, Members: []SurveyedMember{}, Topics: []SurveyedTopic{}}
+	s := SurveyedMetadata{
+		Begun:   !o.ClusterID.IsZero(),
+		Epoch:   o.Epoch,
+		Members: []SurveyedMember{},
+		Topics:  []SurveyedTopic{},
+	}
 	for _, m := range o.Members {
 		s.Members = append(s.Members, SurveyedMember{m.Node, m.Name, ID(m.Nonce), m.Replica, m.Addr})
 	}

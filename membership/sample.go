@@ -26,11 +26,15 @@ type sample struct {
 // facts combines s and t into Facts.
 func (t *leaderState) facts(s sample, now time.Duration) *Facts {
 	f := &Facts{
-		SegmentBytes: s.segmentBytes,
-		Rules:        s.rules, Conf: s.status.Conf, Version: s.version, NewestApplied: s.applied,
-		Leads:    t.begun && s.status.Role == raftlog.RoleLeaderActive && s.status.Term == t.term,
-		Changing: s.status.Transferee != 0 || s.status.ConfPending,
-		ConfSafe: s.status.ConfSafe, Unsettled: s.status.Unsettled,
+		SegmentBytes:  s.segmentBytes,
+		Rules:         s.rules,
+		Conf:          s.status.Conf,
+		Version:       s.version,
+		NewestApplied: s.applied,
+		Leads:         t.begun && s.status.Role == raftlog.RoleLeaderActive && s.status.Term == t.term,
+		Changing:      s.status.Transferee != 0 || s.status.ConfPending,
+		ConfSafe:      s.status.ConfSafe,
+		Unsettled:     s.status.Unsettled,
 	}
 	if f.Leads {
 		f.LedFor = max(0, now-t.since)
@@ -53,16 +57,23 @@ func (t *leaderState) facts(s sample, now time.Duration) *Facts {
 // known returns the leader's view of m.
 func (t *leaderState) known(m metastore.Member, s sample, progress map[raftlog.ReplicaID]raftlog.Progress, now time.Duration) Known {
 	k := Known{
-		Member: m, Seat: SeatOf(s.status.Conf, m.Replica), Self: m.Node == s.self,
-		Silent: t.silent(m.Node, now), Announced: t.newest[m.Node], Pending: t.pending[m.Node],
-		Unreachable: t.unreachable(m.Node, now), Wanted: t.wanted(m.Node),
-		Abstains: !t.requestedPromotion(m.Node, s.rules.FailureMemory, now),
+		Member:      m,
+		Seat:        SeatOf(s.status.Conf, m.Replica),
+		Self:        m.Node == s.self,
+		Silent:      t.silent(m.Node, now),
+		Announced:   t.newest[m.Node],
+		Pending:     t.pending[m.Node],
+		Unreachable: t.unreachable(m.Node, now),
+		Wanted:      t.wanted(m.Node),
+		Abstains:    !t.requestedPromotion(m.Node, s.rules.FailureMemory, now),
 	}
 	if k.Silent >= s.rules.ReplaceAfter {
 		k.Pending = false // the heartbeat is too old and will be dropped, not applied
 	}
 	if k.Self {
-		k.Silent, k.Announced, k.Unreachable = 0, s.newest, -1
+		k.Silent = 0
+		k.Announced = s.newest
+		k.Unreachable = -1
 	}
 	p, ok := progress[m.Replica]
 	ticks := func(n int) time.Duration { return time.Duration(n) * s.tick }

@@ -196,7 +196,8 @@ func (s *Steward) begin(term raftlog.Term) bool {
 	if s.mu.leader == nil || s.mu.leader.term != term {
 		s.mu.leader = newLeaderState(term)
 		s.mu.flushed = s.now()
-		s.mu.spared, s.mu.behind = false, nil
+		s.mu.spared = false
+		s.mu.behind = nil
 	}
 	s.mu.leader.begin(s.now())
 	return true
@@ -206,9 +207,16 @@ func (s *Steward) begin(term raftlog.Term) bool {
 // leads and has passed a read barrier in its term.
 func (s *Steward) Facts() *Facts {
 	take := sample{
-		rules: s.cfg.Rules, self: s.cfg.Place.Node, segmentBytes: s.cfg.Place.SegmentBytes, newest: s.cfg.Newest, tick: s.cfg.Tick,
-		status: s.cfg.Group.Status(), members: s.cfg.Meta.Members(), version: s.cfg.Meta.ClusterVersion(),
-		applied: s.cfg.Meta.NewestApplied(), load: s.load,
+		rules:        s.cfg.Rules,
+		self:         s.cfg.Place.Node,
+		segmentBytes: s.cfg.Place.SegmentBytes,
+		newest:       s.cfg.Newest,
+		tick:         s.cfg.Tick,
+		status:       s.cfg.Group.Status(),
+		members:      s.cfg.Meta.Members(),
+		version:      s.cfg.Meta.ClusterVersion(),
+		applied:      s.cfg.Meta.NewestApplied(),
+		load:         s.load,
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -255,7 +263,8 @@ func (s *Steward) count(f *Facts) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.Spared, g.Strays = s.mu.gauges.Spared, s.mu.gauges.Strays
+	g.Spared = s.mu.gauges.Spared
+	g.Strays = s.mu.gauges.Strays
 	s.mu.gauges = g
 }
 

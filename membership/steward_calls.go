@@ -121,8 +121,13 @@ func (s *Steward) addrOf(m metastore.Member) string {
 // accepted builds a ReplyAccepted for m. If all is true, it includes the member list.
 func (s *Steward) accepted(m metastore.Member, status Status, reason string, all bool) Reply {
 	r := Reply{
-		Kind: ReplyAccepted, Status: status, Reason: reason,
-		Node: m.Node, Replica: m.Replica, ClusterID: s.cfg.Place.ClusterID, Epoch: s.cfg.Place.Epoch,
+		Kind:         ReplyAccepted,
+		Status:       status,
+		Reason:       reason,
+		Node:         m.Node,
+		Replica:      m.Replica,
+		ClusterID:    s.cfg.Place.ClusterID,
+		Epoch:        s.cfg.Place.Epoch,
 		SegmentBytes: s.cfg.Place.SegmentBytes,
 	}
 	if all {
@@ -221,7 +226,13 @@ func (s *Steward) updateAddr(ctx context.Context, m metastore.Member, addr strin
 // admit proposes a new member. The next pass adds it as a learner.
 func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply, error) {
 	m, err := s.cfg.Meta.Admit(ctx, metastore.Admission{
-		Name: r.Name, Nonce: r.Nonce, Addr: r.Addr, Newest: r.Newest, Observer: r.Observer, Replaces: a.Replaces, Seen: a.Seen,
+		Name:     r.Name,
+		Nonce:    r.Nonce,
+		Addr:     r.Addr,
+		Newest:   r.Newest,
+		Observer: r.Observer,
+		Replaces: a.Replaces,
+		Seen:     a.Seen,
 	})
 	var older *metastore.OlderReleaseError
 	var removed *metastore.RemovedError

@@ -71,7 +71,11 @@ func (s *Steward) tryPromote(ctx context.Context, k *Known) (p Promotion, err er
 	case errors.Is(err, errNoChange):
 		s.noteDeferred(k, p)
 	case errors.Is(err, raftlog.ErrChangePending), errors.Is(err, raftlog.ErrNotActive):
-		return Promotion{Status: StatusDeferred, Why: DeferredChanging, Reason: "another configuration change is in progress"}, nil
+		return Promotion{
+			Status: StatusDeferred,
+			Why:    DeferredChanging,
+			Reason: "another configuration change is in progress",
+		}, nil
 	case err != nil:
 		return p, err
 	default:

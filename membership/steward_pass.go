@@ -25,12 +25,14 @@ func (s *Steward) flush(ctx context.Context) {
 	}
 	members := s.cfg.Meta.Members()
 	s.mu.Lock()
-	t, proposed := s.mu.leader, s.now()
-	if t == nil || !s.mu.urgent && proposed-s.mu.flushed < s.cfg.FlushEvery {
+	t := s.mu.leader
+	proposed := s.now()
+	if t == nil || (!s.mu.urgent && proposed-s.mu.flushed < s.cfg.FlushEvery) {
 		s.mu.Unlock()
 		return
 	}
-	s.mu.flushed, s.mu.urgent = proposed, false
+	s.mu.flushed = proposed
+	s.mu.urgent = false
 	t.noteHeartbeat(s.cfg.Place.Node, s.cfg.Newest, proposed)
 	var beats []metastore.Heartbeat
 	var nodes []raftlog.NodeID
@@ -156,7 +158,9 @@ func (s *Steward) reportRejected(name string, nonce raftlog.Nonce, holder raftlo
 	if !is {
 		return
 	}
-	s.cfg.Logger.Error("permanently rejected a joining node that has the name of a live member", zap.String("name", name), zap.Stringer("holder", holder))
+	s.cfg.Logger.Error("permanently rejected a joining node that has the name of a live member",
+		zap.String("name", name),
+		zap.Stringer("holder", holder))
 	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: name}, "a second node has asked to join with the name of this live member; give it another name and an empty directory")
 	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
 }
@@ -212,7 +216,10 @@ func (s *Steward) changeConf(ctx context.Context, decide func(*Facts) *raftlog.C
 		s.failed("change the configuration", err)
 		return err
 	}
-	s.cfg.Logger.Info("changed the metadata group's configuration", zap.Any("voters", c.Voters), zap.Any("learners", c.Learners), zap.Any("removed", c.Remove))
+	s.cfg.Logger.Info("changed the metadata group's configuration",
+		zap.Any("voters", c.Voters),
+		zap.Any("learners", c.Learners),
+		zap.Any("removed", c.Remove))
 	return nil
 }
 
@@ -241,10 +248,11 @@ func (s *Steward) probeMembers(ctx context.Context, f *Facts, running *sync.Wait
 			s.noteBacklog(k.Node, Backlog{true, draining, count}, of)
 			continue
 		}
-		if k.Self || !drains && (k.Seat != SeatLearner || k.Liveness.Observer) || !s.beginCall(k.Node) {
+		if k.Self || (!drains && (k.Seat != SeatLearner || k.Liveness.Observer)) || !s.beginCall(k.Node) {
 			continue
 		}
-		node, req := k.Node, BacklogRequest{Node: k.Node, Nonce: k.Nonce, Draining: drains}
+		node := k.Node
+		req := BacklogRequest{Node: k.Node, Nonce: k.Nonce, Draining: drains}
 		running.Go(func() {
 			b, reached := s.requestBacklog(ctx, req)
 			b.Asked = drains
@@ -333,7 +341,8 @@ func (s *Steward) advanceDecommissions(ctx context.Context, f *Facts) {
 		}
 		if n.Step == StepMove && s.cfg.Stuck != nil {
 			if b, is := s.cfg.Stuck(k.Node); is {
-				n.Blocked, n.Reason = b.Code, b.Reason
+				n.Blocked = b.Code
+				n.Reason = b.Reason
 			}
 		}
 		s.reportStep(k, n)

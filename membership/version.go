@@ -34,7 +34,8 @@ func NextVersion(f *Facts) uint64 {
 			continue
 		}
 		if applies := f.supported(k); first || applies < oldest {
-			oldest, first = applies, false
+			oldest = applies
+			first = false
 		}
 	}
 	if !f.quorum(f.Conf, func(k *Known) bool { return k.Announced > 0 }) {

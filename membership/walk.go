@@ -47,7 +47,8 @@ func NewWalk(peers []string, leaders *Leaders, self string, check func(string) b
 // Next returns the next address to try. ok is false if none remain.
 func (w *Walk) Next() (addr string, ok bool) {
 	for len(w.queue) > 0 {
-		addr, w.queue = w.queue[0], w.queue[1:]
+		addr = w.queue[0]
+		w.queue = w.queue[1:]
 		if addr != "" && !slices.Contains(w.asked, addr) {
 			w.asked = append(w.asked, addr)
 			return addr, true

@@ -70,7 +70,8 @@ func (s *Store) Attachments(i raftlog.Incarnation) (revision uint64, all []Attac
 	}
 	s.machine.read(func(c *catalog) {
 		if t := c.topics[i]; t != nil {
-			revision, all = max(t.links.revision, makeID(c.cluster.Epoch, 0)), t.links.all
+			revision = max(t.links.revision, makeID(c.cluster.Epoch, 0))
+			all = t.links.all
 		}
 	})
 	return revision, all

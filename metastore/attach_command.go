@@ -37,7 +37,8 @@ func (c attach) apply(t *tx) (any, error) {
 	}
 	switch a, _ := child.links.inbound(c.Child); {
 	case a.Parent == c.Parent && a.restored:
-		a.Delay, a.restored = c.Delay, false
+		a.Delay = c.Delay
+		a.restored = false
 		t.link(parent, child, a)
 		return nil, nil
 	case a.Parent == c.Parent && a.Delay == c.Delay:
@@ -67,7 +68,8 @@ func (t *tx) link(parent, child topicHead, a Attachment) {
 		all = append(all, a)
 	}
 	revision := t.revisionAfter(max(parent.links.revision, child.links.revision))
-	parent.links, child.links = links{revision, all}, links{revision, []Attachment{a}}
+	parent.links = links{revision, all}
+	child.links = links{revision, []Attachment{a}}
 	t.putConfig(a.Parent, parent)
 	t.putConfig(a.Child, child)
 }
@@ -197,7 +199,8 @@ func (d *decoder) links() links {
 		if a.restored, delay = delay&restoredBit != 0, delay&^restoredBit; delay > uint64(maxDelay.Milliseconds()) {
 			d.Failf("a delay of %d ms", delay)
 		}
-		a.Delay, a.Partitions = time.Duration(delay)*time.Millisecond, d.Uvarint32()
+		a.Delay = time.Duration(delay) * time.Millisecond
+		a.Partitions = d.Uvarint32()
 		l.all = append(l.all, a)
 	}
 	return l
@@ -210,7 +213,8 @@ func (d *decoder) delay() time.Duration {
 // links checks that the parent and the child topic agree on each attachment of t.
 func (c *checker) links(t *Topic, catalog *catalog) {
 	for _, a := range t.links.all {
-		parent, child := catalog.topics[a.Parent], catalog.topics[a.Child]
+		parent := catalog.topics[a.Parent]
+		child := catalog.topics[a.Child]
 		switch {
 		case parent == nil, child == nil, !slices.Contains(parent.links.all, a), !slices.Equal(child.links.all, []Attachment{a}):
 			c.tx.fail(corrupt("attachment %d of topic %q is not stored at both ends", a.Epoch, t.Name))

@@ -35,7 +35,8 @@ func loadCatalog(v view) (*catalog, error) {
 	c := &catalog{names: map[string]*Topic{}, topics: map[raftlog.Incarnation]*Topic{}}
 	t := newTx(v)
 	c.summary = t.summary()
-	c.members, c.recoveries = t.members(), t.recoveries()
+	c.members = t.members()
+	c.recoveries = t.recoveries()
 	if t.err != nil {
 		return nil, t.err
 	}
@@ -176,14 +177,18 @@ func (c *catalog) apply(changes []change, now summary) error {
 			changed := *topic
 			switch {
 			case ch.config != nil:
-				changed.Config, changed.MinReplicas, changed.links = ch.config.Config, ch.config.MinReplicas, ch.config.links
-				changed.staged, changed.wasCompacted = ch.config.staged, ch.config.wasCompacted
+				changed.Config = ch.config.Config
+				changed.MinReplicas = ch.config.MinReplicas
+				changed.links = ch.config.links
+				changed.staged = ch.config.staged
+				changed.wasCompacted = ch.config.wasCompacted
 			case ch.moved != nil:
 				changed.Partitions = slices.Clone(topic.Partitions)
 				changed.Partitions[ch.moved.Index] = *ch.moved
 				c.updateMove(ch.topic, *ch.moved)
 			default:
-				changed.State, changed.Deletion = ch.state, ch.deletion
+				changed.State = ch.state
+				changed.Deletion = ch.deletion
 			}
 			c.put(&changed)
 		}
@@ -224,7 +229,7 @@ func assignmentOn(t *Topic, p Partition, node raftlog.NodeID) NodeAssignment {
 // unassigned ID of an older recovery epoch was either removed or lost in the recovery.
 func (c *catalog) replicaDead(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 	epoch, n := splitID(uint64(r))
-	if n == 0 || epoch > c.cluster.Epoch || epoch == c.cluster.Epoch && n >= c.nextReplica {
+	if n == 0 || epoch > c.cluster.Epoch || (epoch == c.cluster.Epoch && n >= c.nextReplica) {
 		return false
 	}
 	if g == raftlog.MetadataGroup {
@@ -298,8 +303,10 @@ func (l *changeLog) add(index raftlog.Index, changes []change) {
 	}
 	if len(l.topics) > maxChangeLog {
 		drop := len(l.topics) - maxChangeLog/2
-		l.first, l.topics = l.first+uint64(drop), slices.Clone(l.topics[drop:])
-		l.since, l.indexes = l.indexes[drop-1], slices.Clone(l.indexes[drop:])
+		l.first = l.first + uint64(drop)
+		l.topics = slices.Clone(l.topics[drop:])
+		l.since = l.indexes[drop-1]
+		l.indexes = slices.Clone(l.indexes[drop:])
 	}
 }
 
@@ -348,7 +355,8 @@ func (s *Store) TopicChanges(c *TopicCursor) (changes []TopicChange, rescanned b
 			current[i] = m.mu.catalog.topics[i]
 		}
 	}
-	c.catalog, c.next = m.mu.catalog, log.first+uint64(len(log.topics))
+	c.catalog = m.mu.catalog
+	c.next = log.first + uint64(len(log.topics))
 	m.mu.Unlock()
 	return c.advance(current), rescanned
 }

@@ -50,7 +50,8 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 	if d.Err() != nil {
 		return nil, d.Err()
 	}
-	kind, version := CommandType(binary.BigEndian.Uint16(head)), head[2]
+	kind := CommandType(binary.BigEndian.Uint16(head))
+	version := head[2]
 	if kind == 0 || kind > newest || kind.unassigned() || version == 0 || version > commandVersion {
 		return nil, &UnknownCommandError{uint16(kind), version}
 	}
@@ -250,7 +251,9 @@ func (c allocateProducer) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) allocateProducer() (c allocateProducer) {
-	c.Name, c.Token, c.Holds = d.String(maxProducerName), d.id16(), d.Bool()
+	c.Name = d.String(maxProducerName)
+	c.Token = d.id16()
+	c.Holds = d.Bool()
 	if c.Holds {
 		c.Held = d.Uvarint32()
 	}

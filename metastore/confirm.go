@@ -216,7 +216,13 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 	if err != nil {
 		return own, &ConfirmError{Reason: ConfirmUnread, Detail: err.Error(), Err: err}
 	}
-	q := confirmRequest{Claim: c, Epoch: own.cluster.Epoch, Index: own.after, Voters: own.conf.Voters, Outgoing: own.conf.VotersOutgoing}
+	q := confirmRequest{
+		Claim:    c,
+		Epoch:    own.cluster.Epoch,
+		Index:    own.after,
+		Voters:   own.conf.Voters,
+		Outgoing: own.conf.VotersOutgoing,
+	}
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
 		return own, &ConfirmError{Reason: ConfirmUnread, Detail: err.Error(), Err: raftlog.Retry(err)}
 	}
@@ -224,7 +230,10 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 	case own.held:
 		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery has suspended the removal of data on this node; see EndHold"}
 	case !own.supported:
-		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("the local metadata at index %d does not show the topic or replica as removed", own.after)}
+		return own, &ConfirmError{
+			Reason: ConfirmNotSo,
+			Detail: fmt.Sprintf("the local metadata at index %d does not show the topic or replica as removed", own.after),
+		}
 	}
 	t := newTally(q)
 	t.record(s.config.Replica, confirmResponse{q.Nonce, q.Epoch, s.config.Replica, q.Index, voteYes})
@@ -340,7 +349,9 @@ func (s *Store) checkLocally(c Claim) (f claimCheck, err error) {
 	for _, r := range known.recoveries {
 		f.held = f.held || r.DestructionHeld
 	}
-	f.cluster, f.conf, f.after = known.cluster, m.mu.at.Conf, m.mu.at.Index
+	f.cluster = known.cluster
+	f.conf = m.mu.at.Conf
+	f.after = m.mu.at.Index
 	return f, err
 }
 
@@ -358,7 +369,8 @@ func (s *Store) respondToConfirm(ctx context.Context, q confirmRequest) (confirm
 	if err != nil {
 		return a, err
 	}
-	a.Epoch, a.Applied = f.cluster.Epoch, f.before
+	a.Epoch = f.cluster.Epoch
+	a.Applied = f.before
 	a.Vote = q.evaluate(f, s.config.Replica)
 	if waited != nil && f.before < q.Index {
 		a.Vote = voteBehind

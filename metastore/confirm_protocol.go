@@ -112,15 +112,19 @@ func (t *tally) record(from raftlog.ReplicaID, a confirmResponse) {
 	v := ballot{from, a.Vote, a.Vote.String()}
 	switch {
 	case a.Nonce != q.Nonce:
-		v.vote, v.text = 0, "responded to a different request"
+		v.vote = 0
+		v.text = "responded to a different request"
 	case a.Vote == voteBehind || a.Vote == voteWrongEpoch || a.Vote == voteWrongVoters || a.Vote == voteWrongReplica:
 		v.vote = 0
 	case a.Epoch != q.Epoch:
-		v.vote, v.text = 0, voteWrongEpoch.String()
+		v.vote = 0
+		v.text = voteWrongEpoch.String()
 	case a.Replica != from:
-		v.vote, v.text = 0, voteWrongReplica.String()
+		v.vote = 0
+		v.text = voteWrongReplica.String()
 	case a.Applied < q.Index:
-		v.vote, v.text = 0, voteBehind.String()
+		v.vote = 0
+		v.text = voteBehind.String()
 	case a.Vote != voteYes && a.Vote != voteNo && a.Vote != voteHeld:
 		v.vote = 0
 	}
@@ -220,13 +224,18 @@ func decodeConfirmRequest(b []byte) (q confirmRequest, err error) {
 	}
 	d := newDecoder(b)
 	d.Version(confirmVersion)
-	q.Nonce, q.Epoch, q.Replica, q.Index = d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())
-	q.Voters, q.Outgoing = d.replicas(), d.replicas()
+	q.Nonce = d.id16()
+	q.Epoch = d.UvarintMax(maxEpoch)
+	q.Replica = raftlog.ReplicaID(d.Uvarint())
+	q.Index = raftlog.Index(d.Uvarint())
+	q.Voters = d.replicas()
+	q.Outgoing = d.replicas()
 	switch q.Claim.Kind = proof.Kind(d.Byte()); q.Claim.Kind {
 	case proof.DeadIncarnation:
 		q.Claim.Incarnation = d.id16()
 	case proof.RemovedReplica:
-		q.Claim.Group, q.Claim.Replica = d.Uvarint(), d.Uvarint()
+		q.Claim.Group = d.Uvarint()
+		q.Claim.Replica = d.Uvarint()
 	default:
 		if d.Err() == nil {
 			return q, fmt.Errorf("%w: unknown claim kind %d", errNewerFormat, q.Claim.Kind)

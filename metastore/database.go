@@ -50,7 +50,12 @@ const (
 
 func newDatabase(fs vfs.FS, log *zap.Logger) *database {
 	g := pebbledb.NewGuard(pebbledb.Config{
-		Name: "metastore", What: "metadata database", FS: fs, Logger: log, ErrClosed: ErrClosed, Corrupt: corruptionError,
+		Name:      "metastore",
+		What:      "metadata database",
+		FS:        fs,
+		Logger:    log,
+		ErrClosed: ErrClosed,
+		Corrupt:   corruptionError,
 	})
 	return &database{engine: &engine{guard: g}, failed: g.Failed()}
 }

@@ -72,7 +72,8 @@ func (d *decoder) grownFrom(partitions uint32) (counts []uint32) {
 		if n <= last || n >= partitions {
 			d.Failf("%d partitions after %d and before %d", n, last, partitions)
 		}
-		counts, last = append(counts, n), n
+		counts = append(counts, n)
+		last = n
 	}
 	return counts
 }

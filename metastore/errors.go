@@ -150,7 +150,8 @@ type OlderReleaseError struct {
 }
 
 func (e *OlderReleaseError) Error() string {
-	return fmt.Sprintf("metastore: the node's build is too old: it supports command types up to %d, the cluster uses up to %d", e.Newest, e.Needs)
+	return fmt.Sprintf("metastore: the node's build is too old: it supports command types up to %d, the cluster uses up to %d",
+		e.Newest, e.Needs)
 }
 
 // Unwrap returns raftlog.ErrRefused.

@@ -103,7 +103,9 @@ func (c recovery) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) recovery() (c recovery) {
-	c.Epoch, c.Plan, c.Stamp = d.UvarintMax(maxEpoch), d.id16(), Stamp(d.Uvarint())
+	c.Epoch = d.UvarintMax(maxEpoch)
+	c.Plan = d.id16()
+	c.Stamp = Stamp(d.Uvarint())
 	for range d.Count(1 + 16 + 1) {
 		c.Left = append(c.Left, RecoveredMember{raftlog.NodeID(d.Uvarint()), d.id16(), raftlog.ReplicaID(d.Uvarint())})
 	}
@@ -162,9 +164,17 @@ func (c recovery) apply(t *tx) (any, error) {
 	if k.Epoch >= c.Epoch {
 		return nil, fmt.Errorf("%w: the cluster is in recovery epoch %d and cannot start epoch %d", ErrStale, k.Epoch, c.Epoch)
 	}
-	k.Epoch, k.Version = c.Epoch, max(k.Version, versionOfRecovery)
+	k.Epoch = c.Epoch
+	k.Version = max(k.Version, versionOfRecovery)
 	t.put([]byte{tableCluster}, k.encode())
-	record := Recovery{Epoch: c.Epoch, Plan: c.Plan, Stamp: c.Stamp, DestructionHeld: true, Forced: c.Forced, Lost: c.Lost}
+	record := Recovery{
+		Epoch:           c.Epoch,
+		Plan:            c.Plan,
+		Stamp:           c.Stamp,
+		DestructionHeld: true,
+		Forced:          c.Forced,
+		Lost:            c.Lost,
+	}
 	record.LeftBehind = c.recoverMembers(t)
 	if err := errors.Join(c.recoverPartitions(t), c.renumberDeletions(t)); err != nil {
 		t.fail(err)
@@ -292,7 +302,9 @@ func (r Recovery) encode() []byte {
 // recoveryRecord reads a recovery's value; its epoch is in the key.
 func (d *decoder) recoveryRecord() (r Recovery) {
 	d.Version(recordVersion)
-	r.DestructionHeld, r.Plan, r.Stamp = d.Bool(), d.id16(), Stamp(d.Uvarint())
+	r.DestructionHeld = d.Bool()
+	r.Plan = d.id16()
+	r.Stamp = Stamp(d.Uvarint())
 	for range d.Count(1) {
 		r.LeftBehind = append(r.LeftBehind, raftlog.NodeID(d.Uvarint()))
 	}

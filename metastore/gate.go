@@ -34,7 +34,14 @@ type gate struct {
 const gateRetry = 200 * time.Millisecond
 
 func newGate(g group, m *machine, c Config) *gate {
-	gt := &gate{group: g, machine: m, clock: c.Clock, contact: c.ContactTimeout, barrier: c.BarrierTimeout, open: make(chan struct{})}
+	gt := &gate{
+		group:   g,
+		machine: m,
+		clock:   c.Clock,
+		contact: c.ContactTimeout,
+		barrier: c.BarrierTimeout,
+		open:    make(chan struct{}),
+	}
 	gt.mu.missing = "the store was just opened"
 	return gt
 }
@@ -58,14 +65,19 @@ func (g *gate) try(ctx context.Context) bool {
 	f := caughtUpFacts{Role: before.Role, Term: before.Term, Leader: before.Leader}
 	if f.Leader != 0 {
 		index, err := g.group.ReadIndex(ctx)
-		f.Round, f.RoundTerm, f.RoundIndex = err == nil, before.Term, index
+		f.Round = err == nil
+		f.RoundTerm = before.Term
+		f.RoundIndex = index
 	}
 	confirmed := g.clock.Now()
 	for {
 		// Read the applied index first: it can only grow afterwards.
 		applied, progress := g.machine.progress()
 		now := g.group.Status()
-		f.Applied, f.Role, f.Term, f.Leader = applied, now.Role, now.Term, now.Leader
+		f.Applied = applied
+		f.Role = now.Role
+		f.Term = now.Term
+		f.Leader = now.Leader
 		f.SinceRound = g.clock.Now().Sub(confirmed)
 		ok, missing := f.caughtUp(g.contact)
 		g.note(missing)

@@ -94,7 +94,10 @@ func (g Genesis) check() error {
 		if nodes[m.Node] || replicas[m.Replica] || nonces[m.Nonce] || names[m.Name] {
 			return invalid("Genesis.Members", m.Name, "members with distinct names, nonces and ids")
 		}
-		nodes[m.Node], replicas[m.Replica], nonces[m.Nonce], names[m.Name] = true, true, true, true
+		nodes[m.Node] = true
+		replicas[m.Replica] = true
+		nonces[m.Nonce] = true
+		names[m.Name] = true
 	}
 	return nil
 }

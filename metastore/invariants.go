@@ -36,8 +36,13 @@ import (
 //     future epoch.
 //  11. The state contains nothing from a later cluster version.
 func checkInvariants(v view) error {
-	c := checker{tx: newTx(v), loads: map[raftlog.NodeID]load{},
-		groups: map[raftlog.GroupID]bool{}, replicas: map[raftlog.ReplicaID]bool{}, next: map[counter]uint64{}}
+	c := checker{
+		tx:       newTx(v),
+		loads:    map[raftlog.NodeID]load{},
+		groups:   map[raftlog.GroupID]bool{},
+		replicas: map[raftlog.ReplicaID]bool{},
+		next:     map[counter]uint64{},
+	}
 	epoch := c.tx.cluster().Epoch
 	for _, of := range []counter{counterNode, counterGroup, counterReplica} {
 		c.next[of] = makeID(epoch, must(c.tx, []byte{tableCounter, byte(of)}, (*decoder).Uvarint))
@@ -136,11 +141,11 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 		}
 		c.groups[p.Group] = true
 		fewer := catalog.cluster.Epoch > 0 && p.Generation > 0
-		if n := len(p.Replicas); n == 0 && !fewer ||
-			fixed && (n < int(t.Config.Replicas) && !fewer || p.Generation == 0 && n > int(t.Config.Replicas)) {
+		if n := len(p.Replicas); (n == 0 && !fewer) ||
+			(fixed && ((n < int(t.Config.Replicas) && !fewer) || (p.Generation == 0 && n > int(t.Config.Replicas)))) {
 			c.tx.fail(corrupt("%v has %d replicas of %d", p.Group, len(p.Replicas), t.Config.Replicas))
 		}
-		if first := p.FirstReplicas(); len(first) == 0 || fixed && len(first) != int(t.Config.Replicas) {
+		if first := p.FirstReplicas(); len(first) == 0 || (fixed && len(first) != int(t.Config.Replicas)) {
 			c.tx.fail(corrupt("%v began with %d replicas of %d", p.Group, len(first), t.Config.Replicas))
 		}
 		nodes := map[raftlog.NodeID]bool{}
@@ -236,10 +241,11 @@ func (c *checker) members(catalog *catalog) {
 		if _, removed := c.tx.removed(m.Node); removed {
 			c.tx.fail(corrupt("%v is a member and was removed", m.Node))
 		}
-		if names[m.Name] && m.Liveness.Replaces == 0 || m.Liveness.Replaces >= m.Node {
+		if (names[m.Name] && m.Liveness.Replaces == 0) || m.Liveness.Replaces >= m.Node {
 			c.tx.fail(corrupt("%v has a duplicate name %q or an invalid predecessor %v", m.Node, m.Name, m.Liveness.Replaces))
 		}
-		nonces[m.Nonce], names[m.Name] = true, true
+		nonces[m.Nonce] = true
+		names[m.Name] = true
 	}
 }
 

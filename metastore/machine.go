@@ -58,7 +58,9 @@ func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, e
 	if err != nil {
 		return nil, err
 	}
-	m.mu.at, m.mu.catalog, m.mu.changedAt = at, c, at.Index
+	m.mu.at = at
+	m.mu.catalog = c
+	m.mu.changedAt = at.Index
 	m.mu.changeLog.restart(at.Index)
 	return m, nil
 }
@@ -129,7 +131,8 @@ func (m *machine) seed(g Genesis) error {
 	// After a forced recovery the state may still be in the previous epoch. The recovery entry
 	// is committed, and is applied before the store catches up.
 	if err == nil && (c.ID != g.ClusterID || c.Epoch > g.epoch()) {
-		err = raftlog.Refused(corrupt("metadata belongs to cluster %v epoch %d, but this node to cluster %v epoch %d", c.ID, c.Epoch, g.ClusterID, g.epoch()))
+		err = raftlog.Refused(corrupt("metadata belongs to cluster %v epoch %d, but this node to cluster %v epoch %d",
+			c.ID, c.Epoch, g.ClusterID, g.epoch()))
 	}
 	return err
 }
@@ -199,7 +202,8 @@ func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) 
 		return err
 	}
 	for i, r := range mine {
-		results[i].Value, results[i].Err = r.Value, r.Err
+		results[i].Value = r.Value
+		results[i].Err = r.Err
 	}
 	return m.checkAgreed(entries)
 }
@@ -292,7 +296,8 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 			return nil, nil, err
 		}
 	}
-	at.Index, at.Term = e.Index, e.Term
+	at.Index = e.Index
+	at.Term = e.Term
 	if e.Conf != nil {
 		at.Conf = *e.Conf
 	}

@@ -175,8 +175,12 @@ func (d *decoder) liveness() Liveness {
 		d.Failf("liveness with flags %#x", flags)
 	}
 	return Liveness{
-		Dead: flags&flagDead != 0, Observer: flags&flagObserver != 0, Departure: d.departure(),
-		Stamp: Stamp(d.Uvarint()), Newest: d.commandType(), Replaces: raftlog.NodeID(d.Uvarint()),
+		Dead:       flags&flagDead != 0,
+		Observer:   flags&flagObserver != 0,
+		Departure:  d.departure(),
+		Stamp:      Stamp(d.Uvarint()),
+		Newest:     d.commandType(),
+		Replaces:   raftlog.NodeID(d.Uvarint()),
 		Impairment: Impairment(flags >> impairmentShift),
 	}
 }

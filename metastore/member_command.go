@@ -36,9 +36,14 @@ func (c admit) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) admit() (c admit) {
-	c.Name, c.Nonce, c.Addr = d.String(maxMemberName), d.id16(), d.String(maxAddr)
-	c.Newest, c.Observer, c.Stamp = d.commandType(), d.Bool(), Stamp(d.Uvarint())
-	c.Replaces, c.Seen = raftlog.NodeID(d.Uvarint()), Stamp(d.Uvarint())
+	c.Name = d.String(maxMemberName)
+	c.Nonce = d.id16()
+	c.Addr = d.String(maxAddr)
+	c.Newest = d.commandType()
+	c.Observer = d.Bool()
+	c.Stamp = Stamp(d.Uvarint())
+	c.Replaces = raftlog.NodeID(d.Uvarint())
+	c.Seen = Stamp(d.Uvarint())
 	return c
 }
 
@@ -76,9 +81,18 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 		return nil, ErrNonceRefused
 	}
 	m := Member{
-		Node: raftlog.NodeID(t.next(counterNode)), Replica: raftlog.ReplicaID(t.next(counterReplica)),
-		Name: c.Name, Nonce: c.Nonce, Addr: c.Addr,
-		Liveness: Liveness{Stamp: c.Stamp, Newest: c.Newest, Observer: c.Observer, Replaces: holder.Node, Impairment: i},
+		Node:    raftlog.NodeID(t.next(counterNode)),
+		Replica: raftlog.ReplicaID(t.next(counterReplica)),
+		Name:    c.Name,
+		Nonce:   c.Nonce,
+		Addr:    c.Addr,
+		Liveness: Liveness{
+			Stamp:      c.Stamp,
+			Newest:     c.Newest,
+			Observer:   c.Observer,
+			Replaces:   holder.Node,
+			Impairment: i,
+		},
 	}
 	t.put(keyNode(tableMember, m.Node), encodeMember(m))
 	t.putLiveness(m)
@@ -147,7 +161,8 @@ func (c heartbeats) appendBody(b []byte) []byte {
 
 func (d *decoder) heartbeats() (c heartbeats) {
 	for range d.Count(minBeatBytes) {
-		node, nonce := raftlog.NodeID(d.Uvarint()), d.id16()
+		node := raftlog.NodeID(d.Uvarint())
+		nonce := d.id16()
 		stamp := Stamp(d.Uvarint())
 		c = append(c, stampedHeartbeat{Heartbeat{node, nonce, d.commandType()}, stamp})
 	}
@@ -176,7 +191,8 @@ func (c heartbeats) apply(t *tx) (any, error) {
 		}
 		t.changes = append(t.changes, change{members: true, quiet: !m.Liveness.Dead})
 		m.Liveness.Stamp = max(h.Stamp, m.Liveness.Stamp+1)
-		m.Liveness.Newest, m.Liveness.Dead = h.Newest, false
+		m.Liveness.Newest = h.Newest
+		m.Liveness.Dead = false
 		t.putLiveness(m)
 	}
 	return results, nil

@@ -114,7 +114,7 @@ func (m *mirror) load(ctx context.Context) (last error) {
 			return err
 		}
 		// Keep a cluster version error: it explains more than a later address being down.
-		if low := new(*ClusterVersionError); last == nil || errors.As(err, low) || ctx.Err() == nil && !errors.As(last, low) {
+		if low := new(*ClusterVersionError); last == nil || errors.As(err, low) || (ctx.Err() == nil && !errors.As(last, low)) {
 			last = err
 		}
 		if clock.Sleep(ctx, m.s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
@@ -126,7 +126,9 @@ func (m *mirror) load(ctx context.Context) (last error) {
 // follow polls for changes until the store is closed. A poll that brings nothing new is followed by
 // a linearizable one, because a member with a full or stalled disk cannot tell that it is behind.
 func (m *mirror) follow() {
-	s, connected, advanced := m.s, true, true
+	s := m.s
+	connected := true
+	advanced := true
 	for failures := 1; ; {
 		m.mu.Lock()
 		q := mirrorRequest{term: m.mu.term, leader: m.mu.leader, linearizable: !advanced}
@@ -232,7 +234,10 @@ func (m *mirror) noteLeader(u *mirrorUpdate) error {
 		return fmt.Errorf("%w: %v knows no current metadata leader", ErrUnavailable, u.responder)
 	}
 	changed := u.leader != m.leaderLocked()
-	m.mu.term, m.mu.leader, m.mu.contact, m.mu.err = u.term, u.leader, m.s.config.Clock.Now(), nil
+	m.mu.term = u.term
+	m.mu.leader = u.leader
+	m.mu.contact = m.s.config.Clock.Now()
+	m.mu.err = nil
 	if m.mu.loaded && m.mu.source == 0 {
 		m.mu.source = u.responder
 	}
@@ -248,7 +253,8 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	mc := m.s.machine
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
-	c, had := mc.mu.catalog, mc.mu.at.Index
+	c := mc.mu.catalog
+	had := mc.mu.at.Index
 	if had != 0 && (u.cluster.ID != c.cluster.ID || u.cluster.Epoch != c.cluster.Epoch) {
 		return fmt.Errorf("%w: %v belongs to cluster %v epoch %d", ErrUnavailable, u.responder, u.cluster.ID, u.cluster.Epoch)
 	}
@@ -349,7 +355,8 @@ func (m *mirror) Status() raftlog.Status {
 	st := raftlog.Status{Group: raftlog.MetadataGroup, Applied: at.Index, Conf: at.Conf}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	st.Term, st.Leader = m.mu.term, m.leaderLocked()
+	st.Term = m.mu.term
+	st.Leader = m.leaderLocked()
 	return st
 }
 

@@ -60,9 +60,12 @@ func (q mirrorRequest) encode() []byte {
 func decodeMirrorRequest(b []byte) (q mirrorRequest, err error) {
 	d := newDecoder(b)
 	d.Version(mirrorVersion)
-	q.since, q.linearizable, q.atLeast = raftlog.Index(d.Uvarint()), d.Bool(), raftlog.Index(d.Uvarint())
+	q.since = raftlog.Index(d.Uvarint())
+	q.linearizable = d.Bool()
+	q.atLeast = raftlog.Index(d.Uvarint())
 	q.wait = time.Duration(d.UvarintMax(uint64(maxMirrorWait.Milliseconds()))) * time.Millisecond
-	q.term, q.leader = raftlog.Term(d.Uvarint()), raftlog.ReplicaID(d.Uvarint())
+	q.term = raftlog.Term(d.Uvarint())
+	q.leader = raftlog.ReplicaID(d.Uvarint())
 	return q, d.End()
 }
 
@@ -118,7 +121,8 @@ func (u *mirrorUpdate) encode() []byte {
 }
 
 func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
-	d, u := newDecoder(b), &mirrorUpdate{}
+	d := newDecoder(b)
+	u := &mirrorUpdate{}
 	d.Version(mirrorVersion)
 	if d.Bool() {
 		u.refusal = &ClusterVersionError{Needs: versionOfMirrors, Has: d.Uvarint()}
@@ -127,9 +131,14 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 		}
 		return u, d.End()
 	}
-	u.responder, u.term, u.leader = raftlog.NodeID(d.Uvarint()), raftlog.Term(d.Uvarint()), raftlog.ReplicaID(d.Uvarint())
-	u.index, u.changedAt = raftlog.Index(d.Uvarint()), raftlog.Index(d.Uvarint())
-	u.cluster, u.newest, u.conf = d.cluster(), d.commandType(), d.conf()
+	u.responder = raftlog.NodeID(d.Uvarint())
+	u.term = raftlog.Term(d.Uvarint())
+	u.leader = raftlog.ReplicaID(d.Uvarint())
+	u.index = raftlog.Index(d.Uvarint())
+	u.changedAt = raftlog.Index(d.Uvarint())
+	u.cluster = d.cluster()
+	u.newest = d.commandType()
+	u.conf = d.conf()
 	for range d.Count(minMemberBytes) {
 		m := d.memberRecord()
 		m.Liveness = d.liveness()
@@ -183,7 +192,9 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 		return nil, raftlog.Retry(err)
 	}
 	u := s.machine.changesSince(q.since)
-	u.responder, u.term, u.leader = s.config.Node, st.Term, st.Leader
+	u.responder = s.config.Node
+	u.term = st.Term
+	u.leader = st.Leader
 	return u.encode(), nil
 }
 
@@ -195,7 +206,8 @@ func (s *Store) awaitNews(ctx context.Context, q mirrorRequest) raftlog.Status {
 	for m := s.machine; ; {
 		leaderChanged := s.leaderChange()
 		m.mu.Lock()
-		changedAt, changed := m.mu.changedAt, m.mu.changed.Wait()
+		changedAt := m.mu.changedAt
+		changed := m.mu.changed.Wait()
 		m.mu.Unlock()
 		st := s.group.Status()
 		if q.wait == 0 || changedAt > q.since || st.Term != q.term || st.Leader != q.leader || ctx.Err() != nil || s.stopped() != nil {
@@ -215,7 +227,8 @@ func (s *Store) awaitNews(ctx context.Context, q mirrorRequest) raftlog.Status {
 func (m *machine) changesSince(since raftlog.Index) *mirrorUpdate {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c, log := m.mu.catalog, &m.mu.changeLog
+	c := m.mu.catalog
+	log := &m.mu.changeLog
 	u := &mirrorUpdate{index: m.mu.at.Index, changedAt: m.mu.changedAt, conf: m.mu.at.Conf, summary: c.summary}
 	u.nextReplica = 0
 	if u.changedAt <= since {

@@ -57,8 +57,12 @@ func (c startMove) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) startMove() (c startMove) {
-	c.Incarnation, c.Partition, c.Generation = d.id16(), d.Uvarint32(), d.Uvarint()
-	c.To, c.Remove, c.Stamp = raftlog.NodeID(d.Uvarint()), raftlog.ReplicaID(d.Uvarint()), Stamp(d.Uvarint())
+	c.Incarnation = d.id16()
+	c.Partition = d.Uvarint32()
+	c.Generation = d.Uvarint()
+	c.To = raftlog.NodeID(d.Uvarint())
+	c.Remove = raftlog.ReplicaID(d.Uvarint())
+	c.Stamp = Stamp(d.Uvarint())
 	return c
 }
 
@@ -105,7 +109,11 @@ func (c startMove) apply(t *tx) (any, error) {
 		p.first = p.FirstReplicas()
 	}
 	p.Generation++
-	p.Target = &Target{Add: Assignment{raftlog.ReplicaID(t.next(counterReplica)), c.To}, Remove: c.Remove, Started: c.Stamp}
+	p.Target = &Target{
+		Add:     Assignment{raftlog.ReplicaID(t.next(counterReplica)), c.To},
+		Remove:  c.Remove,
+		Started: c.Stamp,
+	}
 	t.addLoad(c.To, 1, 0)
 	t.putMoves(inProgress + 1)
 	t.putPartition(c.Incarnation, p)

@@ -138,7 +138,9 @@ func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.ClusterID, o.Epoch, o.Members = c.cluster.ID, c.cluster.Epoch, c.members
+	o.ClusterID = c.cluster.ID
+	o.Epoch = c.cluster.Epoch
+	o.Members = c.members
 	for _, r := range c.recoveries {
 		o.Plan = r.Plan
 	}

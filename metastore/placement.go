@@ -29,7 +29,7 @@ func nonDraining(members []Member) []Member {
 // force, replaced, or were never reached.
 func clusterSize(members []Member) (n int) {
 	for _, m := range members {
-		gone := m.Liveness.Leaving() || m.Liveness.Departure == DrainsForced && m.Liveness.Dead
+		gone := m.Liveness.Leaving() || (m.Liveness.Departure == DrainsForced && m.Liveness.Dead)
 		if !gone && m.Liveness.Impairment != NeverReached && !slices.ContainsFunc(members, func(o Member) bool { return o.Liveness.Replaces == m.Node }) {
 			n++
 		}
@@ -44,7 +44,8 @@ func clusterSize(members []Member) (n int) {
 // prevent its creation.
 func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	if len(members) < replicas {
-		return nil, fmt.Errorf("%w: %d members are not draining, too few for %d replicas: add a node or request fewer replicas", ErrTooFewNodes, len(members), replicas)
+		return nil, fmt.Errorf("%w: %d members are not draining, too few for %d replicas: add a node or request fewer replicas",
+			ErrTooFewNodes, len(members), replicas)
 	}
 	var ranks [4][]candidate // healthy, with a bad disk, unreachable, dead
 	for _, m := range members {

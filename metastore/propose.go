@@ -276,7 +276,8 @@ func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, repeatable 
 		leader, changed := s.Leader()
 		timeout := timer.C()
 		if !repeatable {
-			changed, timeout = nil, nil
+			changed = nil
+			timeout = nil
 		} else if leader != 0 && leader != node {
 			return errLeaderReplaced
 		}
@@ -375,7 +376,13 @@ const MethodPropose = "meta.propose"
 // Calls maps this package's call and stream methods to the cluster version that introduced
 // them.
 func Calls() map[string]uint64 {
-	return map[string]uint64{MethodPropose: 1, MethodSnapshot: 2, MethodConfirm: versionOfProofs, MethodStateHash: versionOfAgreement, MethodMirror: versionOfMirrors}
+	return map[string]uint64{
+		MethodPropose:   1,
+		MethodSnapshot:  2,
+		MethodConfirm:   versionOfProofs,
+		MethodStateHash: versionOfAgreement,
+		MethodMirror:    versionOfMirrors,
+	}
 }
 
 // HandleCall serves a call from another node's store. It never forwards the call. It returns an

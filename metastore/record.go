@@ -246,7 +246,18 @@ func (t Topic) head() topicHead {
 
 // topic returns the topic without its partitions.
 func (t topicHead) topic(i raftlog.Incarnation) *Topic {
-	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links, staged: t.staged, grownFrom: t.grownFrom, wasCompacted: t.wasCompacted}
+	return &Topic{
+		Name:         t.Name,
+		Incarnation:  i,
+		State:        t.State,
+		Config:       t.Config,
+		Deletion:     t.Deletion,
+		MinReplicas:  t.MinReplicas,
+		links:        t.links,
+		staged:       t.staged,
+		grownFrom:    t.grownFrom,
+		wasCompacted: t.wasCompacted,
+	}
 }
 
 // version returns the oldest record version that can hold t.
@@ -320,7 +331,8 @@ func (d *decoder) topicRecord() (t topicHead) {
 	}
 	t.staged = version == 5
 	if version >= 6 {
-		t.staged, t.grownFrom = d.Bool(), d.grownFrom(t.Config.Partitions)
+		t.staged = d.Bool()
+		t.grownFrom = d.grownFrom(t.Config.Partitions)
 	}
 	t.wasCompacted = version == 7
 	if version != t.version() {

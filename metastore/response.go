@@ -270,7 +270,8 @@ func appendError(b []byte, err error) []byte {
 const maxErrorText = 1 << 12
 
 func (d *decoder) error() error {
-	code, outcome := d.Byte(), raftlog.Outcome(d.Byte())
+	code := d.Byte()
+	outcome := raftlog.Outcome(d.Byte())
 	switch code {
 	case codeInvalid:
 		return &InvalidError{d.String(maxErrorText), d.String(maxErrorText), d.String(maxErrorText)}

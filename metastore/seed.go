@@ -70,11 +70,12 @@ func (c seed) check() error {
 		if err := s.check(); err != nil {
 			return err
 		}
-		if s.Value == "" || i > 0 && c.Settings[i-1].Key >= s.Key {
+		if s.Value == "" || (i > 0 && c.Settings[i-1].Key >= s.Key) {
 			return invalid("InitialState.Settings", s.Key, "distinct keys with values")
 		}
 	}
-	names, incarnations := map[string]bool{}, map[raftlog.Incarnation]bool{}
+	names := map[string]bool{}
+	incarnations := map[raftlog.Incarnation]bool{}
 	for _, t := range c.Topics {
 		if err := cmp.Or(checkTopicName(t.Name), t.check()); err != nil {
 			return err

@@ -133,7 +133,8 @@ func (s *source) write(out *chunkWriter, behind []byte, pace func(bytes int) err
 			return err
 		}
 		out.write(chunkPairs, c.body)
-		behind, pairs = c.last, pairs+c.pairs
+		behind = c.last
+		pairs = pairs + c.pairs
 	}
 	return out.err
 }
@@ -191,7 +192,8 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 	if _, err := io.CopyN(&b, c.r, int64(length)); err != nil {
 		return 0, nil, interrupted(err)
 	}
-	kind, body = b.Bytes()[0], b.Bytes()[1:]
+	kind = b.Bytes()[0]
+	body = b.Bytes()[1:]
 	if chunkSum(c.n, kind, body) != binary.BigEndian.Uint32(head[4:]) {
 		return 0, nil, fmt.Errorf("%w: checksum of snapshot chunk %d", errMalformed, c.n)
 	}

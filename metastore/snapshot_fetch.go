@@ -116,7 +116,9 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 
 	request := snapshotRequest{replica: s.config.Replica, above: s.machine.applied().Index}
 	if st != nil && st.at.Index > request.above {
-		request.index, request.term, request.behind = st.at.Index, st.at.Term, st.last
+		request.index = st.at.Index
+		request.term = st.at.Term
+		request.behind = st.last
 	}
 	out := chunkWriter{w: stream}
 	out.write(chunkRequest, request.encode())

@@ -36,7 +36,8 @@ func (m *machine) stage() (*staging, error) {
 // complete. It rejects a snapshot that is not ahead of the state or does not match the
 // interrupted one.
 func (st *staging) receive(in *chunkReader) error {
-	st.buffered, st.size = nil, 0
+	st.buffered = nil
+	st.size = 0
 	err := readState(in, st.header, st.put)
 	if err == nil {
 		err = st.flush()
@@ -72,8 +73,10 @@ func (st *staging) put(key, value []byte) error {
 // flush writes the buffered pairs without syncing. They are synced once the snapshot is
 // complete.
 func (st *staging) flush() error {
-	pairs, generation := st.buffered, st.generation
-	st.buffered, st.size = nil, 0
+	pairs := st.buffered
+	generation := st.generation
+	st.buffered = nil
+	st.size = 0
 	if len(pairs) == 0 {
 		return nil
 	}
@@ -95,7 +98,8 @@ func (st *staging) flush() error {
 
 // check validates the whole received state and returns its catalog.
 func (st *staging) check() (*catalog, error) {
-	generation, index := st.generation, st.at.Index
+	generation := st.generation
+	index := st.at.Index
 	return query(st.m.db, func() (*catalog, error) {
 		v := stateView{engineOf(st.m.db), generation}
 		at, loaded, err := loadState(v, st.m.newest)
@@ -112,7 +116,8 @@ func (st *staging) check() (*catalog, error) {
 // discard deletes the received data.
 func (st *staging) discard() error {
 	generation := st.generation
-	st.at, st.last = applied{}, nil
+	st.at = applied{}
+	st.last = nil
 	return st.m.db.run(func() error { return st.m.db.clear(generation) })
 }
 
@@ -125,7 +130,8 @@ func (st *staging) mark(reset uint64) error {
 // use switches to the received, validated state and wakes watchers. No entries may be applied
 // concurrently.
 func (st *staging) use(c *catalog) error {
-	generation, at := st.generation, st.at
+	generation := st.generation
+	at := st.at
 	return st.m.db.run(func() error {
 		if err := st.m.db.use(generation); err != nil {
 			return err

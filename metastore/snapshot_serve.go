@@ -51,7 +51,11 @@ type heldSource struct {
 func (h *heldSource) servable() bool { return h.plain || h.hash != nil }
 
 func newSources(s *Store) *sources {
-	return &sources{store: s, clock: s.config.Clock, pacer: &clock.Pacer{Clock: s.config.Clock, Rate: s.config.SnapshotRate}}
+	return &sources{
+		store: s,
+		clock: s.config.Clock,
+		pacer: &clock.Pacer{Clock: s.config.Clock, Rate: s.config.SnapshotRate},
+	}
 }
 
 // HandleStream serves a stream from another node's store until it is done. It returns an error
@@ -90,7 +94,8 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 	if err != nil {
 		return raftlog.Retry(err)
 	}
-	response, behind := s.response(h, rest), []byte(nil)
+	response := s.response(h, rest)
+	behind := []byte(nil)
 	response.term = state.Hard.Term
 	if rest {
 		behind = request.behind

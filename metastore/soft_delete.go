@@ -112,7 +112,8 @@ func (retireTopic) kind() CommandType { return typeRetireTopic }
 
 func (c retireTopic) check() error {
 	if c.Until < c.At || c.Until-c.At > Stamp(MaxDeleteGrace.Milliseconds()) {
-		return invalid("Deletion.Until", uint64(c.Until), "%d to %d: from the time of the deletion until %v later", uint64(c.At), uint64(c.At)+uint64(MaxDeleteGrace.Milliseconds()), MaxDeleteGrace)
+		return invalid("Deletion.Until", uint64(c.Until), "%d to %d: from the time of the deletion until %v later",
+			uint64(c.At), uint64(c.At)+uint64(MaxDeleteGrace.Milliseconds()), MaxDeleteGrace)
 	}
 	return checkGrace(time.Duration(c.Until-c.At) * time.Millisecond)
 }
@@ -142,7 +143,8 @@ func (c retireTopic) apply(t *tx) (any, error) {
 	if err := head.refuseSystem(); err != nil {
 		return nil, err
 	}
-	last, retired := head.Deletion, head.State == TopicRetiring || head.State == TopicRetired
+	last := head.Deletion
+	retired := head.State == TopicRetiring || head.State == TopicRetired
 	switch {
 	case head.State == TopicDeleting:
 		return nil, named(ErrTopicDeleting, head.Name)
@@ -151,14 +153,16 @@ func (c retireTopic) apply(t *tx) (any, error) {
 	case retired:
 		head.Deletion = Deletion{c.Number, last.First, last.At, max(last.Until, c.Until)}
 	default:
-		head.State, head.Deletion = TopicRetiring, Deletion{c.Number, c.Number, c.At, c.Until}
+		head.State = TopicRetiring
+		head.Deletion = Deletion{c.Number, c.Number, c.At, c.Until}
 	}
 	t.putHead(c.Incarnation, head)
 	return existingTopic(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
 }
 
 func staleDeletion(head topicHead, number uint64) error {
-	return fmt.Errorf("%w: topic %q is %v, its last deletion is number %d, not %d", ErrStale, head.Name, head.State, head.Deletion.Number, number)
+	return fmt.Errorf("%w: topic %q is %v, its last deletion is number %d, not %d",
+		ErrStale, head.Name, head.State, head.Deletion.Number, number)
 }
 
 // putHead stores a change of a topic's state or deletion.
@@ -211,7 +215,8 @@ func (c stepTopic) apply(t *tx) (any, error) {
 	if head.State == TopicDeleting && c.To != TopicDeleting {
 		return nil, named(ErrTopicDeleting, head.Name)
 	}
-	from, d := head.State, head.Deletion
+	from := head.State
+	d := head.Deletion
 	number := d.Number
 	if c.To == TopicRetired {
 		number = d.First
@@ -251,7 +256,8 @@ func (c recovery) renumberDeletions(t *tx) error {
 			return nil
 		}
 		number := nextDeletion(head.Deletion.Number, c.Epoch)
-		head.Deletion.Number, head.Deletion.First = number, number
+		head.Deletion.Number = number
+		head.Deletion.First = number
 		t.putHead([16]byte(key[1:]), head)
 		return nil
 	})
@@ -347,7 +353,8 @@ func (s *Store) RetireTopic(ctx context.Context, t *Topic, at time.Time, grace t
 	if err := checkGrace(grace); err != nil {
 		return Topic{}, err
 	}
-	number, from := t.Deletion.Number, Stamp(max(0, at.UnixMilli()))
+	number := t.Deletion.Number
+	from := Stamp(max(0, at.UnixMilli()))
 	s.machine.read(func(c *catalog) { number = nextDeletion(number, c.cluster.Epoch) })
 	v, err := s.propose(ctx, retireTopic{t.Incarnation, number, from, from + Stamp(grace.Milliseconds())})
 	if err != nil {

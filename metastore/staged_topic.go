@@ -39,7 +39,8 @@ func (s *Store) StageHeir(ctx context.Context, name string, config TopicConfig, 
 func (s *Store) StagedTopic(name string) (t Topic, ok bool) {
 	s.machine.read(func(c *catalog) {
 		if found := c.names[foldName(name)]; found != nil && found.staged {
-			t, ok = *found, true
+			t = *found
+			ok = true
 		}
 	})
 	return t, ok

@@ -140,7 +140,8 @@ const (
 // slices and stops if pace returns an error.
 func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes int) error) (digest, error) {
 	d := newDigester()
-	first, end := stateKey(generation, nil), prefixEnd(stateKey(generation, nil))
+	first := stateKey(generation, nil)
+	end := prefixEnd(stateKey(generation, nil))
 	for {
 		var size int
 		var last []byte
@@ -321,10 +322,13 @@ func (h *hashes) pace(c *hashedState, bytes int) error {
 // hashed records the result of hashing c, and compares it if the agreement has already arrived.
 func (h *hashes) hashed(c *hashedState, sum digest, err error) {
 	h.mu.Lock()
-	c.sum, c.err, c.hashing = sum, err, false
+	c.sum = sum
+	c.err = err
+	c.hashing = false
 	close(c.done)
 	h.changedLocked()
-	a, gone := c.agreed, c.gone
+	a := c.agreed
+	gone := c.gone
 	h.mu.Unlock()
 	switch {
 	case gone:
@@ -420,7 +424,8 @@ func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 			free = last.held
 		}
 		c.agreedAt = h.store.config.Clock.Now()
-		h.mu.agreed, h.mu.trims = c, 0
+		h.mu.agreed = c
+		h.mu.trims = 0
 		h.mu.stats.AgreedIndex = c.at.Index
 	}
 	h.changedLocked()
@@ -467,7 +472,13 @@ func (h *hashes) reset(at applied, sum *digest) {
 		h.store.config.Logger.Warn("cannot pin the installed metadata snapshot", zap.Error(err))
 		return
 	}
-	c := &hashedState{at: at, received: true, held: held, sum: *sum, done: make(chan struct{})}
+	c := &hashedState{
+		at:       at,
+		received: true,
+		held:     held,
+		sum:      *sum,
+		done:     make(chan struct{}),
+	}
 	close(c.done)
 	h.add(c)
 }

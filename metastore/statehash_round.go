@@ -201,7 +201,8 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 	s.pollHashes(ctx, t)
 	sum, who, ok := t.agreed()
 	if !ok {
-		outcome, parts := t.outcome(), s.describeHashes(t)
+		outcome := t.outcome()
+		parts := s.describeHashes(t)
 		if t.hasMismatch() {
 			s.resign("its state has the wrong node or epoch for a voter")
 		} else if outcome == StateHashSplit && s.config.OnStateSplit != nil {

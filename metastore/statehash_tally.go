@@ -43,7 +43,9 @@ func (t *hashTally) record(from raftlog.ReplicaID, a hashResponse) bool {
 	case a.hashRequest != q:
 		v.text = "responded to a different request"
 	default:
-		v.has, v.sum, v.text = true, a.Hash, fmt.Sprintf("has %x", a.Hash[:6])
+		v.has = true
+		v.sum = a.Hash
+		v.text = fmt.Sprintf("has %x", a.Hash[:6])
 	}
 	t.add(from, v)
 	return true

@@ -108,8 +108,12 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 		return nil, err
 	}
 	s := &Store{
-		config: config, machine: m, openGroup: openGroup, failed: make(chan struct{}),
-		kick: make(chan struct{}, 1), behind: make(chan raftlog.NodeID, 1),
+		config:    config,
+		machine:   m,
+		openGroup: openGroup,
+		failed:    make(chan struct{}),
+		kick:      make(chan struct{}, 1),
+		behind:    make(chan raftlog.NodeID, 1),
 	}
 	s.lifetime, s.stop = context.WithCancelCause(context.Background())
 	s.sources = newSources(s)

@@ -132,7 +132,7 @@ type TopicConfig struct {
 
 // needsVersion5 reports whether c has a setting that cluster version 4 lacks.
 func (c TopicConfig) needsVersion5() bool {
-	return c.DeduplicationWindow != 0 || c.Compact && !c.Retention.IsZero() || c.MinCompactionLag != 0 || c.MaxCompactionLag != 0 || c.Properties != ""
+	return c.DeduplicationWindow != 0 || (c.Compact && !c.Retention.IsZero()) || c.MinCompactionLag != 0 || c.MaxCompactionLag != 0 || c.Properties != ""
 }
 
 // Retention limits how much of each partition is kept. Records are removed when either limit is
@@ -225,7 +225,8 @@ func (c TopicConfig) checkCompaction() error {
 	case c.MinCompactionLag != 0 && (!c.Compact || c.MinCompactionLag < 0 || c.MinCompactionLag > MaxRetentionAge):
 		return invalid("TopicConfig.MinCompactionLag", c.MinCompactionLag, "0, or with Compact up to %v (100 years)", MaxRetentionAge)
 	case c.MaxCompactionLag != 0 && (!c.Compact || c.MaxCompactionLag < c.MinCompactionLag || c.MaxCompactionLag > MaxRetentionAge):
-		return invalid("TopicConfig.MaxCompactionLag", c.MaxCompactionLag, "0, or with Compact %v to %v (100 years)", c.MinCompactionLag, MaxRetentionAge)
+		return invalid("TopicConfig.MaxCompactionLag", c.MaxCompactionLag, "0, or with Compact %v to %v (100 years)",
+			c.MinCompactionLag, MaxRetentionAge)
 	}
 	return nil
 }

@@ -50,7 +50,9 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 // replacing returns c without the settings of compaction, if it turns that off.
 func (c TopicConfig) replacing(from TopicConfig) TopicConfig {
 	if from.Compact && !c.Compact {
-		c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = 0, 0, 0
+		c.TombstoneAge = 0
+		c.MinCompactionLag = 0
+		c.MaxCompactionLag = 0
 	}
 	return c
 }
@@ -59,14 +61,17 @@ func (c TopicConfig) replacing(from TopicConfig) TopicConfig {
 // It returns to as UpdateTopic would store it in place of from, and whether that is invalid.
 func StoredConfig(from, to TopicConfig) (TopicConfig, error) {
 	stored := to.replacing(from).settings()
-	stored.Partitions, stored.Replicas = to.Partitions, to.Replicas
+	stored.Partitions = to.Partitions
+	stored.Replicas = to.Replicas
 	return stored, stored.check()
 }
 
 // settings returns the fields that UpdateTopic can change, as they are stored.
 func (c TopicConfig) settings() TopicConfig {
 	c = c.withDefaults(1)
-	c.Partitions, c.Replicas, c.Retention = 0, 0, c.Retention.rounded()
+	c.Partitions = 0
+	c.Replicas = 0
+	c.Retention = c.Retention.rounded()
 	for _, d := range []*time.Duration{&c.TombstoneAge, &c.MinCompactionLag, &c.MaxCompactionLag, &c.DeduplicationWindow} {
 		*d = Retention{Age: *d}.rounded().Age
 	}
@@ -99,8 +104,10 @@ func (c updateTopic) apply(t *tx) (any, error) {
 	switch old, to := head.Config, c.To.settings(); old.settings() {
 	case to:
 	case c.From.settings():
-		to.Partitions, to.Replicas = old.Partitions, old.Replicas
-		head.Config, head.wasCompacted = to, head.wasCompacted || old.Compact && !to.Compact
+		to.Partitions = old.Partitions
+		to.Replicas = old.Replicas
+		head.Config = to
+		head.wasCompacted = head.wasCompacted || (old.Compact && !to.Compact)
 		if err := t.checkAttached(c.Incarnation, head); err != nil {
 			return nil, err
 		}
@@ -114,7 +121,8 @@ func (c updateTopic) apply(t *tx) (any, error) {
 // checkAttached checks a topic's new configuration against its parent or children.
 func (t *tx) checkAttached(i raftlog.Incarnation, head topicHead) error {
 	for _, a := range head.links.all {
-		parent, child := head, head
+		parent := head
+		child := head
 		if a.Parent == i {
 			child, _ = t.topic(a.Child)
 		} else {

@@ -117,7 +117,8 @@ func (c addPartitions) add(t *tx, evenCompacted bool) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	topic, have := t.readPartitions(head.topic(c.Incarnation)), head.Config.Partitions
+	topic := t.readPartitions(head.topic(c.Incarnation))
+	have := head.Config.Partitions
 	switch {
 	case c.Total == have:
 		return topic, nil
@@ -137,7 +138,8 @@ func (c addPartitions) add(t *tx, evenCompacted bool) (any, error) {
 
 // grow adds partitions to topic until it has total.
 func (t *tx) grow(topic *Topic, total uint32) error {
-	members, have := t.members(), topic.Config.Partitions
+	members := t.members()
+	have := topic.Config.Partitions
 	if err := checkPartitionLimit(t, members, total-have); err != nil {
 		return err
 	}
@@ -204,7 +206,8 @@ func (c copyReplicas) apply(t *tx) (any, error) {
 	if err = cmp.Or(err, fromErr); err != nil {
 		return nil, err
 	}
-	head.Config.Replicas, head.MinReplicas = from.Config.Replicas, from.MinReplicas
+	head.Config.Replicas = from.Config.Replicas
+	head.MinReplicas = from.MinReplicas
 	t.putConfig(c.Incarnation, head)
 	return nil, nil
 }
@@ -213,10 +216,12 @@ func (c copyReplicas) apply(t *tx) (any, error) {
 // the size of the cluster.
 func (t *topicHead) applyDefaults(members []Member, version uint64) {
 	follows := t.Config.Replicas == 0 && version >= versionOfResizing
-	t.Config, t.MinReplicas = t.Config.withDefaults(clusterSize(members)), 0
+	t.Config = t.Config.withDefaults(clusterSize(members))
+	t.MinReplicas = 0
 	switch {
 	case isSystemName(t.Name):
-		t.Config.Replicas, t.MinReplicas = followedReplicas(1, members), 1
+		t.Config.Replicas = followedReplicas(1, members)
+		t.MinReplicas = 1
 	case follows && t.Config.Replicas < defaultReplicas:
 		t.MinReplicas = t.Config.Replicas
 	}
@@ -276,7 +281,8 @@ func (c setRetention) appendBody(b []byte) []byte {
 
 func (d *decoder) setRetention() setRetention {
 	return setRetention{d.id16(), Retention{
-		Age: time.Duration(d.UvarintMax(uint64(MaxRetentionAge.Milliseconds()))) * time.Millisecond, Bytes: int64(d.UvarintMax(MaxRetentionBytes)),
+		Age:   time.Duration(d.UvarintMax(uint64(MaxRetentionAge.Milliseconds()))) * time.Millisecond,
+		Bytes: int64(d.UvarintMax(MaxRetentionBytes)),
 	}}
 }
 

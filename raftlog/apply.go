@@ -158,7 +158,8 @@ func (a *applier) next() (applyBatch, bool) {
 		a.mu.Unlock()
 		return b, true
 	}
-	rest, err := a.mu.queue, a.mu.halted
+	rest := a.mu.queue
+	err := a.mu.halted
 	if len(rest) == 0 {
 		a.mu.running = false
 		if a.mu.quiet != nil {
@@ -178,7 +179,8 @@ func (a *applier) next() (applyBatch, bool) {
 // applyBatch applies a batch, appends it to the log, and completes its proposals.
 func (g *Group) applyBatch(b *applyBatch) (err error) {
 	defer recoverInto(&err, "apply")
-	a, n := &g.applier, len(b.entries)
+	a := &g.applier
+	n := len(b.entries)
 	if cap(a.results) < n {
 		a.results = make([]Result, n)
 	}
@@ -227,8 +229,9 @@ func (g *Group) appendLog(entries []Entry, results []Result) error {
 			continue
 		}
 		le := storage.LogEntry{
-			Entry:   storage.Entry{Index: e.Index, Term: e.Term, Kind: e.Kind, Data: e.Data},
-			Verdict: results[i].Verdict, BaseOffset: next,
+			Entry:      storage.Entry{Index: e.Index, Term: e.Term, Kind: e.Kind, Data: e.Data},
+			Verdict:    results[i].Verdict,
+			BaseOffset: next,
 		}
 		if le.Verdict == 0 || g.ownState {
 			// A state machine that persists its own state may have skipped this entry, and the
@@ -289,7 +292,8 @@ func (q *applyQueue) add(g *Group) {
 	if q.next > 0 && len(q.groups) == cap(q.groups) {
 		n := copy(q.groups, q.groups[q.next:])
 		clear(q.groups[n:])
-		q.groups, q.next = q.groups[:n], 0
+		q.groups = q.groups[:n]
+		q.next = 0
 	}
 	q.groups = append(q.groups, g)
 	q.startLocked()

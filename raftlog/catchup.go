@@ -109,7 +109,8 @@ func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
 	case stepProbe:
 		return r, true
 	case stepMessage:
-		r.maxBytes, r.findRun = core.opts.MaxMessageBytes, f.diverged
+		r.maxBytes = core.opts.MaxMessageBytes
+		r.findRun = f.diverged
 	case stepStream:
 		room := core.opts.MaxInflightBytes
 		if f.window > 0 {
@@ -202,7 +203,9 @@ func (c *catchUp) firstRead(g *Group, node NodeID) int {
 
 // updateFollower updates the catch-up state of f and reports whether to stop tracking it.
 func (c *catchUp) updateFollower(f *follower) bool {
-	l, p, core := c.loop, f.peer, f.group.loop.core
+	l := c.loop
+	p := f.peer
+	core := f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
 	ok = ok && f.group.loop.open(l)
 	f.release(func(fl flight) bool {
@@ -221,7 +224,7 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	if f.queued {
 		return false
 	}
-	if !ok || len(f.flights) == 0 && !core.tail.evicted(Index(pr.Next)) {
+	if !ok || (len(f.flights) == 0 && !core.tail.evicted(Index(pr.Next))) {
 		p.followers--
 		return true
 	}
@@ -242,13 +245,14 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	if m.GetType() != pb.MsgAppResp || !m.GetReject() {
 		return
 	}
-	f, index := g.loop.follower(ReplicaID(m.GetFrom())), Index(m.GetIndex())
+	f := g.loop.follower(ReplicaID(m.GetFrom()))
+	index := Index(m.GetIndex())
 	if f == nil {
 		return
 	}
 	c.loop.exclusively(g, func() {
 		f.release(func(fl flight) bool {
-			f.diverged = f.diverged || fl.bytes > 0 && index == fl.prev
+			f.diverged = f.diverged || (fl.bytes > 0 && index == fl.prev)
 			if fl.bytes > 0 && index == fl.last {
 				f.window = g.loop.core.opts.MaxMessageBytes
 			}
@@ -304,7 +308,8 @@ func (c *catchUp) startBatch(p *catchUpPeer, limit int, now time.Time) {
 		// Pin the entries in memory. Under load more would be evicted during every read, and
 		// the follower would never reach those in memory.
 		f.group.loop.core.tail.pinned += share * batchesPerWindow
-		followers, reads = append(followers, f), append(reads, r)
+		followers = append(followers, f)
+		reads = append(reads, r)
 	}
 	if len(reads) == 0 {
 		return
@@ -353,7 +358,9 @@ func (c *catchUp) finishBatch(p *catchUpPeer, followers []*follower, done []logR
 }
 
 func (c *catchUp) send(f *follower, r *logRead) {
-	core, s, now := f.group.loop.core, &r.slice, c.loop.ticks
+	core := f.group.loop.core
+	s := &r.slice
+	now := c.loop.ticks
 	if _, ok := core.followerProgress(f.replica); !ok {
 		return
 	}
@@ -370,7 +377,8 @@ func (c *catchUp) send(f *follower, r *logRead) {
 		return
 	}
 	if r.findRun {
-		core.tail.run, f.diverged = r.run, false
+		core.tail.run = r.run
+		f.diverged = false
 	}
 	fl := flight{prev: s.prev, last: s.prev + Index(n), bytes: entriesSize(s.entries[:n]), sent: now}
 	fl.lastTerm, _ = s.term(fl.last)
@@ -404,10 +412,12 @@ func (p *pacer) wrote(now time.Time, bytes int) {
 	credit := p.credit + liveWriteFactor*bytes
 	if p.next.After(now) {
 		if owed := int(p.next.Sub(now).Seconds() * float64(p.window) * pacedWindowsPerSecond); credit >= owed {
-			credit, p.next = credit-owed, now
+			credit = credit - owed
+			p.next = now
 		}
 	}
-	p.lastWrite, p.credit = now, min(credit, p.window)
+	p.lastWrite = now
+	p.credit = min(credit, p.window)
 }
 
 func (p *pacer) active(now time.Time) bool { return now.Sub(p.lastWrite) < paceAfterWrite }

@@ -205,9 +205,13 @@ func (c Config) validate() error {
 // coreOptions returns the limits that each Core enforces itself.
 func (c *Config) coreOptions() CoreOptions {
 	return CoreOptions{
-		ElectionTicks: c.ElectionTicks, HeartbeatTicks: c.HeartbeatTicks,
-		MaxMessageBytes: int(c.MaxMessageBytes), MaxInflightBytes: int(c.MaxInflightBytes),
-		MaxUncommittedBytes: int(c.MaxUncommittedBytes), MaxApplyBytes: int(c.MaxApplyBytes), KeepBytes: int(c.KeepBytes),
+		ElectionTicks:       c.ElectionTicks,
+		HeartbeatTicks:      c.HeartbeatTicks,
+		MaxMessageBytes:     int(c.MaxMessageBytes),
+		MaxInflightBytes:    int(c.MaxInflightBytes),
+		MaxUncommittedBytes: int(c.MaxUncommittedBytes),
+		MaxApplyBytes:       int(c.MaxApplyBytes),
+		KeepBytes:           int(c.KeepBytes),
 	}
 }
 

@@ -144,7 +144,8 @@ func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, err
 	if err != nil {
 		return conf, err
 	}
-	change.Tracker.Config, change.Tracker.Progress = cfg, progress
+	change.Tracker.Config = cfg
+	change.Tracker.Progress = progress
 	return fromRaftConf(change.Tracker.ConfState()), nil
 }
 
@@ -153,7 +154,8 @@ func newChanger(conf ConfState, last Index) (confchange.Changer, error) {
 	change := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0), LastIndex: uint64(last)}
 	cfg, progress, err := confchange.Restore(change, toRaftConf(conf))
 	if err == nil {
-		change.Tracker.Config, change.Tracker.Progress = cfg, progress
+		change.Tracker.Config = cfg
+		change.Tracker.Progress = progress
 	}
 	return change, err
 }

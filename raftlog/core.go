@@ -195,11 +195,14 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 		return nil, &StateError{Group: st.Group, Replica: st.Replica, Reason: fmt.Sprintf(format, args...)}
 	}
 	log := st.Log
-	applied, conf, commit := log.LastIndex, st.Conf, max(st.Hard.Commit, log.LastIndex)
+	applied := log.LastIndex
+	conf := st.Conf
+	commit := max(st.Hard.Commit, log.LastIndex)
 	if m := cfg.Machine; m != nil {
 		commit = max(commit, m.Index)
 		if m.Index < log.LastIndex {
-			applied, conf = m.Index, m.Conf
+			applied = m.Index
+			conf = m.Conf
 		}
 	}
 	for i, e := range st.Tail {
@@ -210,34 +213,56 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 			return fail("the data of entry %d is lost", e.Index)
 		}
 	}
-	last, lastTerm := log.LastIndex, log.LastTerm
+	last := log.LastIndex
+	lastTerm := log.LastTerm
 	if n := len(st.Tail); n > 0 {
-		last, lastTerm = st.Tail[n-1].Index, st.Tail[n-1].Term
+		last = st.Tail[n-1].Index
+		lastTerm = st.Tail[n-1].Term
 	}
 	if commit > last {
 		return fail("entry %d was committed, but the log ends at %d", commit, last)
 	}
 	if applied < log.StartIndex {
 		return nil, &StateError{
-			Group: st.Group, Replica: st.Replica, MachineLost: true,
-			Reason: fmt.Sprintf("state machine is at index %d, but the log starts after %d", applied, log.StartIndex),
+			Group:       st.Group,
+			Replica:     st.Replica,
+			MachineLost: true,
+			Reason:      fmt.Sprintf("state machine is at index %d, but the log starts after %d", applied, log.StartIndex),
 		}
 	}
 	if lastTerm > st.Hard.Term {
-		st.Hard.Term, st.Hard.Vote = lastTerm, 0
+		st.Hard.Term = lastTerm
+		st.Hard.Vote = 0
 	}
 	st.Hard.Commit = commit
 	c = &Core{
-		state: st, self: st.Replica, opts: opts,
+		state: st,
+		self:  st.Replica,
+		opts:  opts,
 		tail: &tail{
-			start: log.StartIndex, startTerm: log.StartTerm, floor: applied,
-			entries: toRaftEntries(st.Tail), prev: log.LastIndex, prevTerm: log.LastTerm, keep: opts.KeepBytes,
-			older: cfg.Older, maxRead: opts.MaxMessageBytes, hard: st.Hard, conf: conf,
+			start:     log.StartIndex,
+			startTerm: log.StartTerm,
+			floor:     applied,
+			entries:   toRaftEntries(st.Tail),
+			prev:      log.LastIndex,
+			prevTerm:  log.LastTerm,
+			keep:      opts.KeepBytes,
+			older:     cfg.Older,
+			maxRead:   opts.MaxMessageBytes,
+			hard:      st.Hard,
+			conf:      conf,
 		},
-		hard: st.Hard, durable: st.Hard, last: last, replayEnd: last,
-		logged: log.LastIndex, counted: log.LastIndex, applied: applied, conf: conf, nextConf: conf,
-		removed: len(conf.Voters) > 0 && !listed(conf, st.Replica),
-		reads:   readRounds{nonce: cfg.ReadNonce},
+		hard:      st.Hard,
+		durable:   st.Hard,
+		last:      last,
+		replayEnd: last,
+		logged:    log.LastIndex,
+		counted:   log.LastIndex,
+		applied:   applied,
+		conf:      conf,
+		nextConf:  conf,
+		removed:   len(conf.Voters) > 0 && !listed(conf, st.Replica),
+		reads:     readRounds{nonce: cfg.ReadNonce},
 	}
 	c.state.Tail = nil
 	if journaled := max(cfg.State.Hard.Commit, log.LastIndex); journaled < commit {
@@ -294,7 +319,8 @@ func (c *Core) Fail(cause error) {
 	c.proposals.fail(c.failed)
 	c.changes.lose(Unknown(c.failed))
 	c.reads.fail(c.failed)
-	c.pending, c.out = nil, nil
+	c.pending = nil
+	c.out = nil
 }
 
 // guard runs f, which calls raft, and fails the Core if f panics or returns an error.
@@ -415,7 +441,7 @@ func (c *Core) admits(m *pb.Message) bool {
 // one. It queries raft instead of the last Ready, so that messages from deposed leaders do not
 // count.
 func (c *Core) confirmLeader(m *pb.Message) {
-	if c.leaderConfirmed || c.failed != nil || m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
+	if c.leaderConfirmed || c.failed != nil || (m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat) {
 		return
 	}
 	c.guard("status", func() error {

@@ -43,7 +43,8 @@ func (c *Core) nextConfiguration(en *pb.Entry) *ConfState {
 	p := pendingConf{index: Index(en.GetIndex()), conf: c.nextConf}
 	if change, err := decodeConfChange(en); err == nil {
 		if conf, err := changeConf(c.nextConf, p.index, change); err == nil {
-			p.change, p.conf = change, conf
+			p.change = change
+			p.conf = conf
 			p.changeID, _ = changeIDOf(change)
 		}
 	}
@@ -89,7 +90,8 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 		return
 	}
 	done := c.applying[:n:n]
-	c.applied, c.state.Log = index, pos
+	c.applied = index
+	c.state.Log = pos
 	c.switchConf()
 	c.tail.applied(index)
 	c.tail.trimmed(pos.StartIndex, pos.StartTerm)

@@ -23,19 +23,24 @@ type behindReport struct {
 	at      int // tick
 }
 
-func (b *behind) reset() { b.reported, b.pending = b.reported[:0], b.pending[:0] }
+func (b *behind) reset() {
+	b.reported = b.reported[:0]
+	b.pending = b.pending[:0]
+}
 
 // note reports r, unless it was reported less than every ticks ago.
 func (b *behind) note(r ReplicaID, now, every int) {
 	for i := range b.reported {
 		if t := &b.reported[i]; t.replica == r {
 			if now-t.at >= every {
-				t.at, b.pending = now, append(b.pending, r)
+				t.at = now
+				b.pending = append(b.pending, r)
 			}
 			return
 		}
 	}
-	b.reported, b.pending = append(b.reported, behindReport{r, now}), append(b.pending, r)
+	b.reported = append(b.reported, behindReport{r, now})
+	b.pending = append(b.pending, r)
 }
 
 // findBehind finds the followers that need a snapshot, if raft has requested one.
@@ -103,8 +108,11 @@ func (c *Core) ackHeartbeat(m *pb.Message) {
 // term is durable.
 func (c *Core) ackCommitted(leader ReplicaID) {
 	ack := &pb.Message{
-		Type: pb.MsgAppResp.Enum(), From: new(uint64(c.self)), To: new(uint64(leader)),
-		Term: new(uint64(c.hard.Term)), Index: new(uint64(c.durableCommit())),
+		Type:  pb.MsgAppResp.Enum(),
+		From:  new(uint64(c.self)),
+		To:    new(uint64(leader)),
+		Term:  new(uint64(c.hard.Term)),
+		Index: new(uint64(c.durableCommit())),
 	}
 	if err := c.release([]*pb.Message{ack}, func(p *pendingAppend) bool { return p.vote }); err != nil {
 		c.Fail(err)
@@ -133,7 +141,8 @@ func (c *Core) visitFollowers(f func(ReplicaID, tracker.Progress)) {
 func (c *Core) followerProgress(r ReplicaID) (progress tracker.Progress, ok bool) {
 	c.visitFollowers(func(id ReplicaID, pr tracker.Progress) {
 		if id == r {
-			progress, ok = pr, true
+			progress = pr
+			ok = true
 		}
 	})
 	return progress, ok
@@ -153,7 +162,10 @@ func (c *Core) sendSlice(to ReplicaID, s *logSlice) int {
 	c.tail.loaded = s
 	defer func() { c.tail.loaded = nil }()
 	resume := &pb.Message{
-		Type: pb.MsgHeartbeatResp.Enum(), From: new(uint64(to)), To: new(uint64(c.self)), Term: new(uint64(c.hard.Term)),
+		Type: pb.MsgHeartbeatResp.Enum(),
+		From: new(uint64(to)),
+		To:   new(uint64(c.self)),
+		Term: new(uint64(c.hard.Term)),
 	}
 	for next := uint64(0); ok && pr.Next > next && Index(pr.Next) <= c.last && !pr.IsPaused(); pr, ok = c.followerProgress(to) {
 		next = pr.Next
@@ -167,8 +179,13 @@ func (c *Core) sendSlice(to ReplicaID, s *logSlice) int {
 // follower has responded recently.
 func (c *Core) sendProbe(to ReplicaID, index Index, term Term) {
 	c.out = append(c.out, &pb.Message{
-		Type: pb.MsgApp.Enum(), From: new(uint64(c.self)), To: new(uint64(to)), Term: new(uint64(c.hard.Term)),
-		Index: new(uint64(index)), LogTerm: new(uint64(term)), Commit: new(uint64(c.hard.Commit)),
+		Type:    pb.MsgApp.Enum(),
+		From:    new(uint64(c.self)),
+		To:      new(uint64(to)),
+		Term:    new(uint64(c.hard.Term)),
+		Index:   new(uint64(index)),
+		LogTerm: new(uint64(term)),
+		Commit:  new(uint64(c.hard.Commit)),
 	})
 }
 

@@ -60,7 +60,7 @@ func (c *Core) Change(id ProposalID, ch Change) {
 		return
 	}
 	wait := waitingChange{id, ch.ID}
-	if known := ch.ID != (ChangeID{}); known && (slices.Contains(c.changeIDs, ch.ID) || k.pending(c) && k.changeID == ch.ID) {
+	if known := ch.ID != (ChangeID{}); known && (slices.Contains(c.changeIDs, ch.ID) || (k.pending(c) && k.changeID == ch.ID)) {
 		k.waiting = append(k.waiting, wait)
 		k.settle(c) // it may already be complete
 		return
@@ -119,7 +119,8 @@ func (c *Core) encodeChange(ch *Change) ([]byte, error) {
 }
 
 func (c *Core) queueChange(changeID ChangeID, data []byte) {
-	c.changes.changeID, c.changes.queued = changeID, true
+	c.changes.changeID = changeID
+	c.changes.queued = true
 	c.proposals.queue(changeEntry, &pb.Entry{Type: pb.EntryConfChangeV2.Enum(), Data: data})
 }
 
@@ -150,7 +151,10 @@ func (k *changeTracker) refused(err error) {
 }
 
 // placed records the index of the queued change.
-func (k *changeTracker) placed(e *pb.Entry) { k.queued, k.index = false, Index(e.GetIndex()) }
+func (k *changeTracker) placed(e *pb.Entry) {
+	k.queued = false
+	k.index = Index(e.GetIndex())
+}
 
 // confPending reports whether the leader's log has, or may have, a change that
 // is not applied.
@@ -168,7 +172,10 @@ func (k *changeTracker) settle(c *Core) {
 		if len(k.waiting) > 0 {
 			k.lose(Unknown(ErrLeadershipLost))
 		}
-		k.changeID, k.queued, k.index, k.offered = ChangeID{}, false, 0, false
+		k.changeID = ChangeID{}
+		k.queued = false
+		k.index = 0
+		k.offered = false
 	case len(k.waiting) > 0 && c.confSafe():
 		for _, changeID := range c.changeIDs {
 			k.endChange(changeID, nil)
@@ -192,8 +199,10 @@ func (c *Core) confApplied(p *pendingConf) {
 		}
 		return
 	}
-	c.conf, c.confIndex = p.conf, p.index
-	c.changes.applied, c.changes.offered = c.ticks, false
+	c.conf = p.conf
+	c.confIndex = p.index
+	c.changes.applied = c.ticks
+	c.changes.offered = false
 	if p.changeID != (ChangeID{}) {
 		if len(c.changeIDs) == maxChangeIDs {
 			c.changeIDs = slices.Delete(c.changeIDs, 0, 1)
@@ -232,7 +241,8 @@ func (c *Core) unsettled(see func(ReplicaID)) {
 // proposeInternal makes a leader append the entry that leaves a joint configuration, or an empty entry
 // that propagates the commit of a change in an idle group.
 func (c *Core) proposeInternal() {
-	k, p := &c.changes, &c.proposals
+	k := &c.changes
+	p := &c.proposals
 	if !c.leaderActive() || c.applied < c.termStart || k.pending(c) || c.mayChange() != nil {
 		return
 	}
@@ -272,11 +282,14 @@ func (c *Core) Remove() {
 	if c.failed != nil || c.retired {
 		return
 	}
-	c.removed, c.retired, c.dirty = true, true, true
+	c.removed = true
+	c.retired = true
+	c.dirty = true
 	c.proposals.fail(ErrRemoved)
 	c.changes.lose(Unknown(ErrRemoved))
 	c.reads.fail(ErrRemoved)
-	c.resignation, c.behind = resignation{}, behind{}
+	c.resignation = resignation{}
+	c.behind = behind{}
 }
 
 // lists reports whether r is in a locally known configuration, or none is known.

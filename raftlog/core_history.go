@@ -81,7 +81,7 @@ func (c *Core) checkHistory(m *pb.Message) *storage.HistoryError {
 	case pb.MsgHeartbeat:
 		// The commit index of a heartbeat is at most what this replica has
 		// acknowledged in that term, so both the entry and the term were synced.
-		if acked := Index(m.GetCommit()); acked > c.last || acked > c.hard.Commit && term > c.hard.Term {
+		if acked := Index(m.GetCommit()); acked > c.last || (acked > c.hard.Commit && term > c.hard.Term) {
 			return &storage.HistoryError{Group: c.state.Group, Index: acked}
 		}
 	case pb.MsgApp:

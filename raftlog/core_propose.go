@@ -67,7 +67,8 @@ func (p *proposalTracker) waiting() bool { return len(p.entries) > 0 || len(p.ev
 // queue adds an entry for the next flush.
 func (p *proposalTracker) queue(id ProposalID, e *pb.Entry) {
 	p.uncommitted += len(e.GetData())
-	p.entries, p.ids = append(p.entries, e), append(p.ids, id)
+	p.entries = append(p.entries, e)
+	p.ids = append(p.ids, id)
 }
 
 // isInternalEntry reports whether id stands for an entry that the Core appends itself.
@@ -84,7 +85,13 @@ func (p *proposalTracker) lose(id ProposalID, at placement, err error) {
 	if isInternalEntry(id) {
 		return
 	}
-	p.events = append(p.events, ProposalEvent{ID: id, State: ProposalLost, Index: at.index, Term: at.term, Err: err})
+	p.events = append(p.events, ProposalEvent{
+		ID:    id,
+		State: ProposalLost,
+		Index: at.index,
+		Term:  at.term,
+		Err:   err,
+	})
 }
 
 // Propose proposes data, which must not be modified until the proposal completes. Progress is
@@ -119,8 +126,10 @@ func (p *proposalTracker) flush(c *Core) {
 	if len(p.entries) == 0 {
 		return
 	}
-	entries, ids := p.entries, p.ids
-	p.entries, p.ids = nil, nil
+	entries := p.entries
+	ids := p.ids
+	p.entries = nil
+	p.ids = nil
 	size := 0
 	for _, e := range entries {
 		size += len(e.GetData())
@@ -157,7 +166,9 @@ func (p *proposalTracker) flush(c *Core) {
 				c.changes.refused(Retry(ErrChangePending))
 			}
 		}
-		p.unplaced, p.base, p.term = append(p.unplaced, ids...), c.last, c.hard.Term
+		p.unplaced = append(p.unplaced, ids...)
+		p.base = c.last
+		p.term = c.hard.Term
 	}
 	p.entries, p.ids = emptied(entries), emptied(ids) // raft has copied the entries
 }
@@ -208,10 +219,13 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 // they fail too, because entries are applied only once they are durable.
 func (p *proposalTracker) settle(c *Core) {
 	if !c.isLeader() || c.failed != nil {
-		p.uncommitted, p.leading, p.transferee = 0, 0, 0
+		p.uncommitted = 0
+		p.leading = 0
+		p.transferee = 0
 		c.resignation.resigned = false
 	} else if p.leading != c.hard.Term {
-		p.uncommitted, p.leading = 0, c.hard.Term
+		p.uncommitted = 0
+		p.leading = c.hard.Term
 	}
 	if p.transferee != 0 {
 		p.noteTransfer(c)
@@ -219,7 +233,8 @@ func (p *proposalTracker) settle(c *Core) {
 	if c.isLeader() {
 		return // proposals of earlier terms have already been settled
 	}
-	cause, stalled := ErrLeadershipLost, c.disk == DiskStalled
+	cause := ErrLeadershipLost
+	stalled := c.disk == DiskStalled
 	if stalled {
 		cause = ErrDiskStalled
 	}
@@ -275,5 +290,8 @@ func (p *proposalTracker) fail(err error) {
 	for _, at := range p.placed {
 		p.lose(at.id, at, Unknown(err))
 	}
-	p.entries, p.ids, p.unplaced, p.placed = nil, nil, nil, nil
+	p.entries = nil
+	p.ids = nil
+	p.unplaced = nil
+	p.placed = nil
 }

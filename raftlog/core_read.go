@@ -50,7 +50,7 @@ func (c *Core) Read(id ReadID) {
 }
 
 func (r *readRounds) waiting(c *Core) bool {
-	return len(r.events) > 0 || !r.active && len(r.queued) > 0 && r.canStart(c)
+	return len(r.events) > 0 || (!r.active && len(r.queued) > 0 && r.canStart(c))
 }
 
 // canStart reports whether a ReadIndex round can start. A follower needs a leader. A leader must
@@ -68,13 +68,16 @@ func (r *readRounds) start(c *Core) {
 	if c.failed != nil || r.active || len(r.queued) == 0 || !r.canStart(c) {
 		return
 	}
-	r.inRound, r.queued = append(r.inRound, r.queued...), r.queued[:0]
+	r.inRound = append(r.inRound, r.queued...)
+	r.queued = r.queued[:0]
 	r.sendRequest(c)
 }
 
 func (r *readRounds) sendRequest(c *Core) {
-	r.active, r.sentAt = true, c.ticks
-	r.leader, r.term = ReplicaID(c.soft.Lead), c.hard.Term
+	r.active = true
+	r.sentAt = c.ticks
+	r.leader = ReplicaID(c.soft.Lead)
+	r.term = c.hard.Term
 	r.round++
 	for i := range r.inRound {
 		if r.inRound[i].first == 0 {
@@ -164,5 +167,7 @@ func (r *readRounds) fail(err error) {
 			r.events = append(r.events, ReadEvent{ID: rd.id, Err: Retry(err)})
 		}
 	}
-	r.inRound, r.queued, r.active = nil, nil, false
+	r.inRound = nil
+	r.queued = nil
+	r.active = false
 }

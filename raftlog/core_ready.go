@@ -12,7 +12,7 @@ import (
 // HasEffects reports whether Effects would return any work.
 func (c *Core) HasEffects() bool {
 	if len(c.out) > 0 || c.proposals.waiting() || c.reads.waiting(c) ||
-		len(c.changes.events) > 0 || len(c.behind.pending) > 0 || c.failed != nil && c.status.Role != RoleResigned {
+		len(c.changes.events) > 0 || len(c.behind.pending) > 0 || (c.failed != nil && c.status.Role != RoleResigned) {
 		return true
 	}
 	if c.failed != nil || !c.dirty {
@@ -48,7 +48,14 @@ func (c *Core) Effects(e *Effects) {
 	c.reads.settle(c)
 	c.findBehind()
 	if c.failed != nil {
-		*e = Effects{Send: e.Send[:0], Proposals: e.Proposals, Reads: e.Reads, Changes: e.Changes, Behind: e.Behind, scratch: e.scratch}
+		*e = Effects{
+			Send:      e.Send[:0],
+			Proposals: e.Proposals,
+			Reads:     e.Reads,
+			Changes:   e.Changes,
+			Behind:    e.Behind,
+			scratch:   e.scratch,
+		}
 	}
 	if !c.retired {
 		e.Send = append(e.Send, c.out...)
@@ -65,7 +72,8 @@ func (c *Core) Effects(e *Effects) {
 	c.behind.pending = c.behind.pending[:0]
 	e.OlderErr = c.tail.takeOlderErr()
 	if now := c.basicStatus(); !c.statusReported || c.status.changed(&now) {
-		c.statusReported, c.status = true, now
+		c.statusReported = true
+		c.status = now
 		e.Status = new(now) // copied so that now stays on the stack when nothing has changed
 	}
 }
@@ -132,7 +140,8 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 // noteTermStart records the index of the empty entry that opens a leader's term.
 func (c *Core) noteTermStart(entries []*pb.Entry) {
 	if !c.isLeader() {
-		c.termStart, c.confSafeIndex = 0, 0
+		c.termStart = 0
+		c.confSafeIndex = 0
 		c.contacts.reset()
 		c.behind.reset()
 		return
@@ -156,12 +165,21 @@ func (c *Core) writeFrame(e *Effects, entries []*pb.Entry, voted bool) {
 	*e.Append = Append{
 		Seq: c.seq,
 		Frame: storage.Frame{
-			Kind: storage.FrameAppend, Group: c.state.Group, Replica: c.self,
-			Hard: c.hard, Entries: fromRaftEntries(entries),
+			Kind:    storage.FrameAppend,
+			Group:   c.state.Group,
+			Replica: c.self,
+			Hard:    c.hard,
+			Entries: fromRaftEntries(entries),
 		},
 		Sync: sync,
 	}
-	c.pending = append(c.pending, pendingAppend{seq: c.seq, hard: c.hard, entries: entries, sync: sync, vote: voted})
+	c.pending = append(c.pending, pendingAppend{
+		seq:     c.seq,
+		hard:    c.hard,
+		entries: entries,
+		sync:    sync,
+		vote:    voted,
+	})
 }
 
 // release delivers messages once the last pending append for which waits is true is durable, or
@@ -226,7 +244,10 @@ func (c *Core) stepOwn(kind pb.MessageType, from uint64, entries []*pb.Entry) er
 		c.own.point(0)
 	}
 	w := c.own
-	w.kind, w.to, w.from, w.Entries = kind, uint64(c.self), from, entries
+	w.kind = kind
+	w.to = uint64(c.self)
+	w.from = from
+	w.Entries = entries
 	err := c.node.Step(&w.Message)
 	w.Entries = nil
 	return err

@@ -59,13 +59,14 @@ func (c *Core) transferring() bool { return c.proposals.transferee != 0 || c.res
 // advanceResignation takes the next step in giving up leadership, if one is due.
 func (c *Core) advanceResignation() {
 	y := &c.resignation
-	if c.failed != nil || !c.status.Role.IsLeader() || !y.resigned && c.disk == DiskGood {
+	if c.failed != nil || !c.status.Role.IsLeader() || (!y.resigned && c.disk == DiskGood) {
 		*y = resignation{tried: y.tried[:0]}
 		return
 	}
 	if (y.muted || y.resigned) && !c.othersVote() {
 		// A pending change removed the last other voter, so this replica must remain leader.
-		y.muted, y.resigned = false, false
+		y.muted = false
+		y.resigned = false
 	}
 	if y.muted || c.proposals.transferee != 0 || c.ticks < y.until {
 		return
@@ -84,7 +85,8 @@ func (c *Core) advanceResignation() {
 		y.resigned = y.resigned && y.muted // the last other voter may have been removed
 		return
 	}
-	y.tried, y.until = y.tried[:0], c.ticks+transferRetryElections*c.opts.ElectionTicks
+	y.tried = y.tried[:0]
+	y.until = c.ticks + transferRetryElections*c.opts.ElectionTicks
 }
 
 // nextSuccessor returns the next transfer target, or 0.
@@ -170,7 +172,8 @@ var ErrDiskStalled = errors.New("raftlog: the leader's disk is stalled")
 
 // SetDisk sets the disk state, with immediate effect.
 func (c *Core) SetDisk(s DiskState) {
-	c.disk, c.dirty = s, true
+	c.disk = s
+	c.dirty = true
 	c.resignation.muted = c.resignation.muted && (s == DiskStalled || c.resignation.resigned)
 	c.advanceResignation()
 }

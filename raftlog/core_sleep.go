@@ -71,7 +71,8 @@ func (c *Core) heardWhileAsleep(r ReplicaID, ago int) {
 	if !c.isLeader() {
 		c.leaderHeard = max(c.leaderHeard, c.ticks-ago)
 	} else if p := c.contacts.find(r); p != nil {
-		p.heard, p.indirect = max(p.heard, c.ticks-ago), true
+		p.heard = max(p.heard, c.ticks-ago)
+		p.indirect = true
 	}
 }
 
@@ -151,7 +152,8 @@ func (c *Core) silence() (shortest, longest int) {
 	}
 	shortest = c.ticks
 	for _, p := range c.contacts.peers {
-		shortest, longest = min(shortest, c.ticks-p.heard), max(longest, c.ticks-p.heard)
+		shortest = min(shortest, c.ticks-p.heard)
+		longest = max(longest, c.ticks-p.heard)
 	}
 	return shortest, longest
 }

@@ -91,8 +91,12 @@ func (e *Effects) reset() {
 		e.scratch.append = Append{}
 	}
 	*e = Effects{
-		Send: e.Send[:0], Proposals: e.Proposals[:0], Reads: e.Reads[:0], Changes: e.Changes[:0], Behind: e.Behind[:0],
-		scratch: e.scratch,
+		Send:      e.Send[:0],
+		Proposals: e.Proposals[:0],
+		Reads:     e.Reads[:0],
+		Changes:   e.Changes[:0],
+		Behind:    e.Behind[:0],
+		scratch:   e.scratch,
 	}
 }
 

@@ -100,7 +100,7 @@ func (k *contacts) find(r ReplicaID) *contact {
 // heard records a response to this leader in its current term.
 func (k *contacts) heard(c *Core, m *pb.Message) {
 	ack := m.GetType() == pb.MsgAppResp
-	if !c.isLeader() || !ack && m.GetType() != pb.MsgHeartbeatResp || Term(m.GetTerm()) != c.hard.Term {
+	if !c.isLeader() || (!ack && m.GetType() != pb.MsgHeartbeatResp) || Term(m.GetTerm()) != c.hard.Term {
 		return
 	}
 	from := ReplicaID(m.GetFrom())
@@ -112,7 +112,9 @@ func (k *contacts) heard(c *Core, m *pb.Message) {
 		k.peers = append(k.peers, contact{replica: from, caughtUp: -1})
 		p = &k.peers[len(k.peers)-1]
 	}
-	p.heard, p.indirect, c.deferredTicks = c.ticks, false, 0
+	p.heard = c.ticks
+	p.indirect = false
+	c.deferredTicks = 0
 	if !ack || m.GetReject() {
 		return
 	}
@@ -135,9 +137,11 @@ func (c *Core) noteLeaderContact(m *pb.Message) {
 	if m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
 		return
 	}
-	lead, term := ReplicaID(c.soft.Lead), Term(m.GetTerm())
-	if term > c.hard.Term || term == c.hard.Term && (lead == 0 || lead == ReplicaID(m.GetFrom())) {
-		c.leaderHeard, c.deferredTicks = c.ticks, 0
+	lead := ReplicaID(c.soft.Lead)
+	term := Term(m.GetTerm())
+	if term > c.hard.Term || (term == c.hard.Term && (lead == 0 || lead == ReplicaID(m.GetFrom()))) {
+		c.leaderHeard = c.ticks
+		c.deferredTicks = 0
 	}
 }
 

@@ -32,14 +32,16 @@ func (p *commitPace) append(now time.Time) {
 		p.pause = now.Sub(p.committed)
 		p.streaming = p.pause < p.window
 	}
-	p.appended, p.committed = now, time.Time{}
+	p.appended = now
+	p.committed = time.Time{}
 }
 
 // commit records an empty append that announces a commit. It returns whether to delay that
 // append, and until when.
 func (p *commitPace) commit(now time.Time) (until time.Time, wait bool) {
 	if p.committed.IsZero() {
-		p.committed, p.window = now, min(now.Sub(p.appended), maxCommitDelay)
+		p.committed = now
+		p.window = min(now.Sub(p.appended), maxCommitDelay)
 	}
 	until = p.committed.Add(p.window)
 	return until, p.streaming && now.Before(until)
@@ -73,7 +75,8 @@ func (d *commitDelay) send(g *Group, node NodeID, m *pb.Message) {
 		d.out.add(node, g.id, m)
 		return
 	}
-	c, now := &g.loop.commits, d.clock.Now()
+	c := &g.loop.commits
+	now := d.clock.Now()
 	c.delayed = slices.DeleteFunc(c.delayed, func(old delayedCommit) bool { return old.m.GetTo() == m.GetTo() })
 	wait := false
 	if len(m.GetEntries()) > 0 {
@@ -121,7 +124,8 @@ func (d *commitDelay) expire() {
 			d.out.add(late.node, g.id, late.m)
 		}
 		clear(c.delayed)
-		c.delayed, c.listed = c.delayed[:0], false
+		c.delayed = c.delayed[:0]
+		c.listed = false
 		return true
 	})
 }
@@ -189,11 +193,16 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	if m.GetType() != pb.MsgApp || len(m.GetEntries()) == 0 {
 		return true
 	}
-	to, term, prev, size := ReplicaID(m.GetTo()), Term(m.GetTerm()), Index(m.GetIndex()), 0
+	to := ReplicaID(m.GetTo())
+	term := Term(m.GetTerm())
+	prev := Index(m.GetIndex())
+	size := 0
 	for _, e := range m.GetEntries() {
 		size += len(e.GetData())
 	}
-	s, cfg, delay := g.loop.resend(to), &l.h.cfg, 0
+	s := g.loop.resend(to)
+	cfg := &l.h.cfg
+	delay := 0
 	if l.repeatsTooSoon(g, s, prev) {
 		return false
 	}

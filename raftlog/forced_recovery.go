@@ -75,11 +75,16 @@ type TermStart struct {
 // or 0 if that does not persist its own state.
 func LogEndOf(st ReplicaState, machine Index) LogEnd {
 	e := LogEnd{
-		Group: st.Group, Replica: st.Replica, SetAside: st.Status != storage.ReplicaLive, Term: st.Hard.Term,
-		Commit: max(st.Hard.Commit, st.Log.LastIndex, machine), Last: st.Log.LastIndex,
+		Group:    st.Group,
+		Replica:  st.Replica,
+		SetAside: st.Status != storage.ReplicaLive,
+		Term:     st.Hard.Term,
+		Commit:   max(st.Hard.Commit, st.Log.LastIndex, machine),
+		Last:     st.Log.LastIndex,
 	}
 	if e.SetAside {
-		e.Terms, e.Confs = []TermStart{}, []ConfState{}
+		e.Terms = []TermStart{}
+		e.Confs = []ConfState{}
 		return e
 	}
 	e.Terms = []TermStart{{st.Log.LastIndex, st.Log.LastTerm}}
@@ -89,7 +94,8 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 		if e.LastTerm() != entry.Term {
 			e.Terms = append(e.Terms, TermStart{entry.Index, entry.Term})
 		}
-		e.Last, e.Damaged = entry.Index, e.Damaged || entry.Lost()
+		e.Last = entry.Index
+		e.Damaged = e.Damaged || entry.Lost()
 		if entry.Kind == storage.EntryNormal {
 			continue
 		}
@@ -221,7 +227,7 @@ func (e *LogEnd) better(than *LogEnd) bool {
 // configuration in e.Confs. If so, the group needs no forced recovery.
 func (e *LogEnd) HasMajority(left func(ReplicaID) bool) bool {
 	for _, c := range e.Confs {
-		if !majority(c.Voters, left) || len(c.VotersOutgoing) > 0 && !majority(c.VotersOutgoing, left) {
+		if !majority(c.Voters, left) || (len(c.VotersOutgoing) > 0 && !majority(c.VotersOutgoing, left)) {
 			return false
 		}
 	}
@@ -258,7 +264,8 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	case term <= max(st.Hard.Term, end.LastTerm()):
 		return refuse("recovery term %d is not above the current term %d", term, max(st.Hard.Term, end.LastTerm()))
 	}
-	conf, last := end.Confs[len(end.Confs)-1], end.Last
+	conf := end.Confs[len(end.Confs)-1]
+	last := end.Last
 	var entries []storage.Entry
 	add := func(kind EntryKind, data []byte) {
 		last++
@@ -324,7 +331,10 @@ func soleVoterChange(conf ConfState, r ReplicaID) ([]byte, error) {
 func ForcedFrame(st ReplicaState, entries []storage.Entry) storage.Frame {
 	last := entries[len(entries)-1]
 	return storage.Frame{
-		Kind: storage.FrameAppend, Group: st.Group, Replica: st.Replica,
-		Hard: storage.HardState{Term: last.Term, Commit: last.Index}, Entries: entries,
+		Kind:    storage.FrameAppend,
+		Group:   st.Group,
+		Replica: st.Replica,
+		Hard:    storage.HardState{Term: last.Term, Commit: last.Index},
+		Entries: entries,
 	}
 }

@@ -153,7 +153,8 @@ func (g *Group) submit(p *proposal) {
 // reserve counts size bytes against the limits of the group and the node, and reports whether
 // they fit. A proposal always fits if no other is pending.
 func (g *Group) reserve(size int64) bool {
-	cfg, node := &g.host.cfg, &g.host.stats.uncommitted
+	cfg := &g.host.cfg
+	node := &g.host.stats.uncommitted
 	mine := g.uncommitted.Add(size)
 	if mine > cfg.MaxUncommittedBytes && mine != size {
 		g.uncommitted.Add(-size)
@@ -175,7 +176,9 @@ func (g *Group) Status() Status {
 	g.wanted.Store(true)
 	s := g.loadStatus()
 	s.Applied = Index(g.applied.Load())
-	s.Commit, s.Durable, s.Last = max(s.Commit, s.Applied), max(s.Durable, s.Applied), max(s.Last, s.Applied)
+	s.Commit = max(s.Commit, s.Applied)
+	s.Durable = max(s.Durable, s.Applied)
+	s.Last = max(s.Last, s.Applied)
 	return s
 }
 

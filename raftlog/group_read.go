@@ -39,7 +39,8 @@ type read struct {
 }
 
 func (r *read) end(index Index, err error) {
-	r.index, r.err = index, err
+	r.index = index
+	r.err = err
 	close(r.done)
 }
 
@@ -101,7 +102,8 @@ func (s *sharedReads) begin() {
 	if !s.next.abandoned() {
 		s.ahead = s.next
 	}
-	s.next, s.posted = nil, false
+	s.next = nil
+	s.posted = false
 }
 
 // pass lets the next read begin if it waits for r or, if r is nil, for any read.

@@ -41,7 +41,8 @@ func entryChecksum(term Term, data []byte) uint32 {
 
 // step passes a message to the core of its group, which is open.
 func (l *loop) step(m inboundMessage) {
-	g, from := m.group, ReplicaID(m.m.GetFrom())
+	g := m.group
+	from := ReplicaID(m.m.GetFrom())
 	core := g.loop.core
 	core.Step(m.m)
 	switch err := core.Failed(); {
@@ -50,12 +51,26 @@ func (l *loop) step(m inboundMessage) {
 			l.exclusively(g, func() { l.halt(g, m.node, from, cause) })
 		}
 	case core.acksUnknownEntry(m.m):
-		l.out.notify(m.node, notice{kind: noticeConflict, group: g.id, from: g.replica, to: from, start: Index(m.m.GetIndex())})
+		l.out.notify(m.node, notice{
+			kind:  noticeConflict,
+			group: g.id,
+			from:  g.replica,
+			to:    from,
+			start: Index(m.m.GetIndex()),
+		})
 	case m.m.GetType() == pb.MsgHeartbeat && m.m.GetCommit() == 0 && l.ticks >= g.loop.nextChecksum:
 		g.loop.nextChecksum = l.ticks + core.opts.ElectionTicks
-		index, node := core.lastCommitted().index, m.node
+		index := core.lastCommitted().index
+		node := m.node
 		l.checksum(g, index, func(sum uint32) {
-			l.out.notify(node, notice{kind: noticeChecksum, group: g.id, from: g.replica, to: from, start: index, sum: sum})
+			l.out.notify(node, notice{
+				kind:  noticeChecksum,
+				group: g.id,
+				from:  g.replica,
+				to:    from,
+				start: index,
+				sum:   sum,
+			})
 		})
 	}
 }
@@ -75,7 +90,13 @@ func (l *loop) historyNotice(n inboundNotice) {
 		}
 		l.checksum(g, n.start, func(sum uint32) {
 			if sum != n.sum {
-				l.out.notify(n.node, notice{kind: noticeConflict, group: g.id, from: g.replica, to: n.from, start: n.start})
+				l.out.notify(n.node, notice{
+					kind:  noticeConflict,
+					group: g.id,
+					from:  g.replica,
+					to:    n.from,
+					start: n.start,
+				})
 			}
 		})
 	case noticeConflict:
@@ -102,7 +123,13 @@ func (l *loop) halt(g *Group, peer NodeID, leader ReplicaID, cause *storage.Hist
 		l.h.cfg.Logger.Error("cannot mark the data directory as halted; do not restart the node with it", zap.Error(err))
 	}
 	l.h.stats.historyErrors.Add(1)
-	l.out.notify(peer, notice{kind: noticeHalted, group: g.id, from: g.replica, to: leader, start: cause.Index})
+	l.out.notify(peer, notice{
+		kind:  noticeHalted,
+		group: g.id,
+		from:  g.replica,
+		to:    leader,
+		start: cause.Index,
+	})
 	l.failHost(cause)
 }
 

@@ -54,8 +54,11 @@ func Open(cfg Config) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{
-		cfg: cfg, mailbox: newMailbox(cfg.Loops),
-		loopDone: make(chan struct{}), stop: make(chan struct{}), ended: make(chan struct{}),
+		cfg:      cfg,
+		mailbox:  newMailbox(cfg.Loops),
+		loopDone: make(chan struct{}),
+		stop:     make(chan struct{}),
+		ended:    make(chan struct{}),
 	}
 	h.mu.groups = map[ReplicaID]*Group{}
 	h.loop = newLoop(h)
@@ -157,13 +160,15 @@ func (g *Group) admit(size int64) bool {
 	if size == 0 {
 		return true
 	}
-	cfg, stats := &g.host.cfg, &g.host.stats
+	cfg := &g.host.cfg
+	stats := &g.host.stats
 	unapplied := g.unapplied.Load()
-	mine, all := g.unwritten.Load()+unapplied, stats.unwritten.Load()
+	mine := g.unwritten.Load() + unapplied
+	all := stats.unwritten.Load()
 	if !g.hasDiskSpace(size) {
 		return false
 	}
-	if mine > 0 && mine+size > cfg.MaxUnwrittenBytes || all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode {
+	if (mine > 0 && mine+size > cfg.MaxUnwrittenBytes) || (all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode) {
 		return false
 	}
 	// Slow state machines must not block groups that have applied everything.

@@ -222,16 +222,26 @@ func (l *loop) busy(o *GroupOptions) bool {
 func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error)) {
 	begin := *o.Create
 	st := storage.ReplicaState{
-		Group: o.Group, Replica: o.Replica, Status: storage.ReplicaLive, Dir: begin.Dir, Conf: begin.Conf,
-		Hard: storage.HardState{Term: begin.Term, Commit: begin.Index},
+		Group:   o.Group,
+		Replica: o.Replica,
+		Status:  storage.ReplicaLive,
+		Dir:     begin.Dir,
+		Conf:    begin.Conf,
+		Hard:    storage.HardState{Term: begin.Term, Commit: begin.Index},
 		Log: storage.LogPosition{
-			StartIndex: begin.Index, StartTerm: begin.Term, LastIndex: begin.Index, LastTerm: begin.Term,
+			StartIndex: begin.Index,
+			StartTerm:  begin.Term,
+			LastIndex:  begin.Index,
+			LastTerm:   begin.Term,
 			NextOffset: begin.NextOffset,
 		},
 	}
 	l.opening[o.Replica] = o.Group
 	l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
-		Kind: storage.FrameCreated, Group: o.Group, Replica: o.Replica, Begin: &begin,
+		Kind:    storage.FrameCreated,
+		Group:   o.Group,
+		Replica: o.Replica,
+		Begin:   &begin,
 	})
 	l.afterAll(func(err error) {
 		if err != nil {
@@ -256,9 +266,20 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		return nil, fmt.Errorf("raftlog: log of %v: %w", o.Replica, err)
 	}
 	g := &Group{
-		host: h, shard: h.nextShard(), id: o.Group, replica: o.Replica,
-		machine: o.Machine, onStatus: o.OnStatus, onBehind: o.OnBehind, essential: o.Essential, log: log,
-		loop: groupLoop{proposals: map[ProposalID]*proposal{}, reads: map[ReadID]*read{}, changes: map[ProposalID]*changeCall{}},
+		host:      h,
+		shard:     h.nextShard(),
+		id:        o.Group,
+		replica:   o.Replica,
+		machine:   o.Machine,
+		onStatus:  o.OnStatus,
+		onBehind:  o.OnBehind,
+		essential: o.Essential,
+		log:       log,
+		loop: groupLoop{
+			proposals: map[ProposalID]*proposal{},
+			reads:     map[ReadID]*read{},
+			changes:   map[ProposalID]*changeCall{},
+		},
 	}
 	g.readers.reported = o.LazyCommits
 	if o.State == nil {
@@ -275,7 +296,8 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 				machine.Conf = st.Conf // no change was applied yet
 			}
 		}
-		g.ownState, g.machineAt = true, machine.Index
+		g.ownState = true
+		g.machineAt = machine.Index
 		applied = min(applied, machine.Index)
 	}
 	var core *Core
@@ -284,7 +306,11 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 	}
 	if err == nil {
 		core, err = NewCore(CoreConfig{
-			State: st, Machine: machine, Older: log, ReadNonce: h.cfg.Rand(), Options: h.cfg.coreOptions(),
+			State:     st,
+			Machine:   machine,
+			Older:     log,
+			ReadNonce: h.cfg.Rand(),
+			Options:   h.cfg.coreOptions(),
 		})
 	}
 	if err == nil {

@@ -74,7 +74,8 @@ func (l *loop) park(r ReplicaID) *Group {
 	}
 	l.wake(g)
 	delete(l.byID, g.id)
-	at, end := g.loop.position, len(l.groups)-1
+	at := g.loop.position
+	end := len(l.groups) - 1
 	l.groups[at] = l.groups[end]
 	l.groups[at].loop.position = at
 	l.groups[end] = nil
@@ -117,7 +118,8 @@ func (l *loop) settle(r ReplicaID, permanent bool, done func(error)) {
 	}
 	st, known := l.dormant[r]
 	if g := l.parked[r]; g != nil {
-		st, known = g.loop.state(), true
+		st = g.loop.state()
+		known = true
 	}
 	switch {
 	case l.h.Failed() != nil:
@@ -131,7 +133,7 @@ func (l *loop) settle(r ReplicaID, permanent bool, done func(error)) {
 		}
 	case !known && permanent:
 		done(Refused(fmt.Errorf("%w: %v", ErrUnknownReplica, r)))
-	case !known || st.Status != storage.ReplicaLive || !permanent && l.parked[r] == nil:
+	case !known || st.Status != storage.ReplicaLive || (!permanent && l.parked[r] == nil):
 		done(nil)
 	default:
 		l.leave(&st, permanent, done)
@@ -145,12 +147,15 @@ func (l *loop) isOpen(r ReplicaID) bool {
 // leave waits until the replica's frames are durable. For a permanent close, it first adds a
 // FrameSetAside.
 func (l *loop) leave(st *storage.ReplicaState, permanent bool, done func(error)) {
-	r, group := st.Replica, st.Group
+	r := st.Replica
+	group := st.Group
 	op := &leaving{permanent: permanent, done: []func(error){done}}
 	l.leaving[r] = op
 	if permanent {
 		l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
-			Kind: storage.FrameSetAside, Group: group, Replica: r,
+			Kind:    storage.FrameSetAside,
+			Group:   group,
+			Replica: r,
 		})
 	}
 	l.afterAll(func(err error) {
@@ -182,7 +187,8 @@ func (l *loop) left(r ReplicaID, permanent bool) {
 		delete(l.parked, r)
 	}
 	if permanent {
-		st.Status, st.Tail = storage.ReplicaSetAside, nil
+		st.Status = storage.ReplicaSetAside
+		st.Tail = nil
 	}
 	l.dormant[r] = st
 }
@@ -254,7 +260,9 @@ func (l *loop) destroy(r ReplicaID, done func(error)) {
 	op := &leaving{permanent: true, done: []func(error){done}}
 	l.leaving[r] = op
 	l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
-		Kind: storage.FrameDestroyed, Group: st.Group, Replica: r,
+		Kind:    storage.FrameDestroyed,
+		Group:   st.Group,
+		Replica: r,
 	})
 	l.afterAll(func(err error) {
 		delete(l.leaving, r)

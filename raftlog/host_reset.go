@@ -73,9 +73,11 @@ func (h *Host) inLoop(ctx context.Context, f func(answer chan<- error)) error {
 func (l *loop) mayReset(r ReplicaID, b *Begin) error {
 	st, known := l.dormant[r]
 	if g := l.h.group(r); g != nil {
-		st, known = g.loop.state(), true
+		st = g.loop.state()
+		known = true
 	} else if g := l.parked[r]; g != nil {
-		st, known = g.loop.state(), true
+		st = g.loop.state()
+		known = true
 	}
 	if !known {
 		return Refused(fmt.Errorf("%w: %v", ErrUnknownReplica, r))
@@ -161,7 +163,8 @@ func resetFrames(st storage.ReplicaState, b *Begin, term Term, held bool) (stora
 	hard := st.Hard
 	hard.Commit = max(hard.Commit, st.Log.LastIndex)
 	if term > hard.Term {
-		hard.Term, hard.Vote = term, 0
+		hard.Term = term
+		hard.Vote = 0
 	}
 	if held {
 		hard.Commit = max(hard.Commit, b.Index)
@@ -173,5 +176,10 @@ func resetFrames(st storage.ReplicaState, b *Begin, term Term, held bool) (stora
 	if held {
 		return st, frames
 	}
-	return st.After(b), append(frames, storage.Frame{Kind: storage.FrameReset, Group: st.Group, Replica: st.Replica, Begin: b})
+	return st.After(b), append(frames, storage.Frame{
+		Kind:    storage.FrameReset,
+		Group:   st.Group,
+		Replica: st.Replica,
+		Begin:   b,
+	})
 }

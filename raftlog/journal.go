@@ -69,13 +69,16 @@ func newJournalQueue() journalQueue {
 // add adds an Append to the next round. Rounds are atomic, so a frame without entries is merged
 // with the adjacent frame of the same group.
 func (q *journalQueue) add(g *Group, a *Append) {
-	r, at := q.filling, &g.loop
+	r := q.filling
+	at := &g.loop
 	size := dataSize(a.Frame.Entries)
 	r.bytes += size
 	r.urgent = r.urgent || a.Sync
 	g.holdUnwritten(size)
 	if at.round != q.number {
-		at.round, at.frame, at.ack = q.number, len(r.frames), len(r.acks)
+		at.round = q.number
+		at.frame = len(r.frames)
+		at.ack = len(r.acks)
 		r.shards |= 1 << g.shard.index
 		r.frames = append(r.frames, a.Frame)
 		r.acks = append(r.acks, ack{group: g, seq: a.Seq, bytes: size})
@@ -125,15 +128,17 @@ func (l *loop) startRound() {
 	if !r.urgent && !mark {
 		return
 	}
-	if (q.full && q.grown >= q.carried || q.cut) && !q.checkpointing {
+	if ((q.full && q.grown >= q.carried) || q.cut) && !q.checkpointing {
 		q.cut = false
-		r.rotate, r.states = true, l.capture()
+		r.rotate = true
+		r.states = l.capture()
 		r.raiseCommits()
 	}
 	q.unproven = r.urgent || r.rotate
 	q.idleTicks = 0
 	q.writing = true
-	q.filling, q.spare = q.spare, nil
+	q.filling = q.spare
+	q.spare = nil
 	q.number++
 	q.rounds <- r
 }
@@ -281,8 +286,10 @@ func (l *loop) roundDone(r *round) {
 	q.grown += r.size()
 	if r.rotate {
 		q.checkpointing = true
-		q.carried, q.grown = carrySize(r.states), 0
-		generation, states := r.generation, r.states
+		q.carried = carrySize(r.states)
+		q.grown = 0
+		generation := r.generation
+		states := r.states
 		l.h.wg.Go(func() { l.h.checkpoint(generation, states) })
 	}
 	clear(r.frames)

@@ -77,14 +77,19 @@ func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecor
 	if k.up() && p.echo != k.local {
 		return 0, nil // sent before this session began
 	}
-	k.remote, k.process, k.heard, k.busy = p.session, p.process, now, p.busy
-	k.low, k.timeout = p.full || p.room > 0, p.timeout
+	k.remote = p.session
+	k.process = p.process
+	k.heard = now
+	k.busy = p.busy
+	k.low = p.full || p.room > 0
+	k.timeout = p.timeout
 	k.room.Store(p.room)
 	if p.echo != k.local {
 		return events, nil
 	}
 	if !k.up() {
-		k.session, events = new(session), linkUp
+		k.session = new(session)
+		events = linkUp
 	}
 	s := k.session
 	s.heard.Store(int64(now))
@@ -119,7 +124,8 @@ func (k *link) nextPing(process uint64, limit int) ping {
 	p := ping{receiver: k.node & pingReceiverMask, process: process, session: k.local, echo: k.remote}
 	if s := k.session; s != nil {
 		n := min(limit, len(s.unsent))
-		p.sequence, p.records = s.sent, s.unsent[:n:n]
+		p.sequence = s.sent
+		p.records = s.unsent[:n:n]
 		s.sent += uint64(n)
 		if s.unsent = s.unsent[n:]; len(s.unsent) == 0 {
 			s.unsent = nil
@@ -226,7 +232,8 @@ func decodePing(frame []byte) (p ping, err error) {
 	if !r.uvarints(&flags, &p.process, &p.session, &p.echo, &p.sequence) || p.session == 0 {
 		return ping{}, fmt.Errorf("%w: ping", errFrame)
 	}
-	p.busy, p.full = flags&pingFlagBusy != 0, flags&pingFlagFull != 0
+	p.busy = flags&pingFlagBusy != 0
+	p.full = flags&pingFlagFull != 0
 	if n := flags >> pingRoomShift & pingRoomMask; n > 0 {
 		p.room = 1 << (n - 1)
 	}

@@ -94,11 +94,18 @@ type groupLoop struct {
 
 func newLoop(h *Host) *loop {
 	l := &loop{
-		h: h, ticker: h.cfg.Clock.NewTicker(h.cfg.Tick), spare: newInbox(h.cfg.Loops),
-		out:     newFrameSender(h.cfg.Sender, &h.stats),
-		journal: newJournalQueue(), removalChecks: map[ReplicaID]int{},
-		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
-		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{}, prewriting: map[*Group]int{},
+		h:             h,
+		ticker:        h.cfg.Clock.NewTicker(h.cfg.Tick),
+		spare:         newInbox(h.cfg.Loops),
+		out:           newFrameSender(h.cfg.Sender, &h.stats),
+		journal:       newJournalQueue(),
+		removalChecks: map[ReplicaID]int{},
+		dormant:       map[ReplicaID]storage.ReplicaState{},
+		parked:        map[ReplicaID]*Group{},
+		opening:       map[ReplicaID]GroupID{},
+		leaving:       map[ReplicaID]*leaving{},
+		byID:          map[GroupID]*Group{},
+		prewriting:    map[*Group]int{},
 	}
 	l.shards.all = newShards(&h.cfg, l.out)
 	l.commitTimer = h.cfg.Clock.NewTimer(commitDelayTick)
@@ -143,7 +150,8 @@ func (l *loop) safely(f func()) {
 		return
 	}
 	for _, s := range l.shards.all {
-		s.dirty, s.clean = nil, nil
+		s.dirty = nil
+		s.clean = nil
 	}
 	for _, g := range l.groups {
 		g.loop.dirty = false
@@ -187,7 +195,8 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	if expire {
 		core.tail.expire()
 	}
-	refresh, coasts := true, l.mayCoast(g)
+	refresh := true
+	coasts := l.mayCoast(g)
 	l.releaseDue(g, !coasts)
 	switch paused := l.waitsForBusyNode(g); {
 	case coasts:
@@ -204,7 +213,7 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 		l.mark(g)
 	}
-	if g.wanted.Swap(false) || refresh && l.statusStale(g) {
+	if g.wanted.Swap(false) || (refresh && l.statusStale(g)) {
 		l.publishStatus(g)
 	}
 }
@@ -227,12 +236,14 @@ func (l *loop) turn() {
 	l.h.mailbox.takeDue(l.shards.all)
 	l.runPhase((*loop).hasDue, (*loop).callDue)
 	if l.taken == nil {
-		l.taken, l.spare = l.h.mailbox.take(l.spare), nil
+		l.taken = l.h.mailbox.take(l.spare)
+		l.spare = nil
 	}
 	in := l.taken
 	l.dispatch(in)
 	in.reset()
-	l.taken, l.spare = nil, in
+	l.taken = nil
+	l.spare = in
 	l.runPhase((*loop).hasOutput, (*loop).processDirty)
 	if slices.ContainsFunc(l.shards.all, func(s *shard) bool { return len(s.dirty) > 0 }) {
 		l.h.mailbox.wake()
@@ -273,7 +284,7 @@ func (l *loop) dispatch(in *inbox) {
 func (l *loop) hasInput(s *shard) bool {
 	in := &l.taken.shards[s.index]
 	return len(in.applied)+len(in.messages)+len(in.proposals)+len(in.reads) > 0 ||
-		l.written != nil && l.written.shards&(1<<s.index) != 0
+		(l.written != nil && l.written.shards&(1<<s.index) != 0)
 }
 
 // dispatchShard passes the input for a shard to its groups.
@@ -318,7 +329,8 @@ func (l *loop) message(m inboundMessage) {
 			l.catchUp.observe(m.group, m.m)
 		}
 		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {
-			node, n := m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from}
+			node := m.node
+			n := notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from}
 			l.exclusively(m.group, func() { l.checkRemoved(node, n) })
 		}
 	}
@@ -350,7 +362,8 @@ func (l *loop) processDirty(s *shard) {
 }
 
 func (l *loop) processEffects(g *Group) {
-	e, core := &g.shard.effects, g.loop.core
+	e := &g.shard.effects
+	core := g.loop.core
 	core.Effects(e)
 	if hook := l.h.cfg.StepHook; hook != nil && l.h.failed.Load() == nil {
 		hook(core, e)

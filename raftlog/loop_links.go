@@ -53,9 +53,11 @@ func (l *loop) link(node NodeID) *link {
 
 // enableLinks starts pings once Config.Sleep allows them, and reports whether it does.
 func (l *loop) enableLinks() bool {
-	ks, cfg := &l.links, &l.h.cfg
+	ks := &l.links
+	cfg := &l.h.cfg
 	if !ks.enabled && cfg.Sleep != nil && cfg.Sleep() {
-		ks.enabled, ks.process = true, cfg.Rand()
+		ks.enabled = true
+		ks.process = cfg.Rand()
 		ks.late = cfg.Clock.NewTimer(l.lateAfter())
 		l.h.wg.Go(l.pingWhileBusy)
 	}
@@ -64,7 +66,8 @@ func (l *loop) enableLinks() bool {
 
 // checkLinks runs at the start of a tick and detects silent nodes.
 func (l *loop) checkLinks() {
-	ks, cfg := &l.links, &l.h.cfg
+	ks := &l.links
+	cfg := &l.h.cfg
 	if !l.enableLinks() {
 		return
 	}
@@ -73,13 +76,14 @@ func (l *loop) checkLinks() {
 			l.link(node)
 		}
 	}
-	ks.anyBusy, ks.anyLow = false, false
+	ks.anyBusy = false
+	ks.anyLow = false
 	for _, k := range ks.all {
 		if events := k.expire(l.ticks, cfg.ElectionTicks); events != 0 {
 			l.ping(k)
 			l.linkChanged(k, events)
 		}
-		ks.anyBusy = ks.anyBusy || k.up() && k.busy
+		ks.anyBusy = ks.anyBusy || (k.up() && k.busy)
 		ks.anyLow = ks.anyLow || k.limited()
 	}
 	ks.all = slices.DeleteFunc(ks.all, func(k *link) bool {
@@ -93,7 +97,8 @@ func (l *loop) checkLinks() {
 // some other node, it adds heartbeats and pings at a quarter of that timeout. Its own timeouts
 // do not change.
 func (l *loop) adaptBeat() {
-	ks, opts := &l.links, l.h.cfg.coreOptions()
+	ks := &l.links
+	opts := l.h.cfg.coreOptions()
 	own, _ := l.h.ElectionTimeout()
 	shortest := own.Truncate(time.Millisecond)
 	for _, k := range ks.all {
@@ -174,7 +179,8 @@ func (l *loop) lateAfter() time.Duration {
 // is late. Otherwise one long turn would cost the node all its leaderships. It gives
 // up after StallTimeout, so that a stuck loop is treated as a crash.
 func (l *loop) pingWhileBusy() {
-	ks, h := &l.links, l.h
+	ks := &l.links
+	h := l.h
 	defer ks.late.Stop()
 	var last *[]addressedPing
 	var late time.Duration
@@ -185,7 +191,8 @@ func (l *loop) pingWhileBusy() {
 		case <-ks.late.C():
 		}
 		if round := ks.lastRound.Load(); round != last {
-			last, late = round, 0
+			last = round
+			late = 0
 		}
 		late += l.lateAfter()
 		if last == nil || late > h.cfg.StallTimeout || h.Failed() != nil {
@@ -225,7 +232,8 @@ func (l *loop) receivePing(from NodeID, p ping) {
 		return
 	}
 	k := l.link(from)
-	remote, timeout := k.remote, k.timeout
+	remote := k.remote
+	timeout := k.timeout
 	events, records := k.receive(p, l.ticks)
 	l.links.anyLow = l.links.anyLow || k.limited()
 	if k.remote != remote || k.timeout != timeout {

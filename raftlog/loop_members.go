@@ -91,7 +91,12 @@ func (l *loop) behind(g *Group, r ReplicaID) {
 	if node := g.node(r); node != 0 {
 		core := g.loop.core
 		l.out.notify(node, notice{
-			kind: noticeBehind, group: g.id, from: g.replica, to: r, term: core.hard.Term, start: core.tail.start,
+			kind:  noticeBehind,
+			group: g.id,
+			from:  g.replica,
+			to:    r,
+			term:  core.hard.Term,
+			start: core.tail.start,
 		})
 	}
 }
@@ -165,7 +170,8 @@ func (h *Host) stray(strays []inboundNotice, from NodeID, group GroupID, m *pb.M
 		return strays // one check per frame is enough
 	}
 	return append(strays, inboundNotice{
-		notice: notice{kind: noticeRemoved, group: group, from: ReplicaID(m.GetTo()), to: ReplicaID(m.GetFrom())}, node: from,
+		notice: notice{kind: noticeRemoved, group: group, from: ReplicaID(m.GetTo()), to: ReplicaID(m.GetFrom())},
+		node:   from,
 	})
 }
 

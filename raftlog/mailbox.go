@@ -56,9 +56,14 @@ type inboundNotice struct {
 func (b *inbox) reset() {
 	for i := range b.shards {
 		s := &b.shards[i]
-		s.messages, s.proposals, s.reads, s.applied = s.messages[:0], s.proposals[:0], s.reads[:0], s.applied[:0]
+		s.messages = s.messages[:0]
+		s.proposals = s.proposals[:0]
+		s.reads = s.reads[:0]
+		s.applied = s.applied[:0]
 	}
-	b.notices, b.round, b.calls = b.notices[:0], nil, b.calls[:0]
+	b.notices = b.notices[:0]
+	b.round = nil
+	b.calls = b.calls[:0]
 }
 
 // mailbox passes inboxes to the loop. Other goroutines fill one inbox while the loop processes
@@ -111,9 +116,11 @@ func (m *mailbox) take(spare *inbox) *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	full := m.mu.filled
-	m.mu.filled, m.mu.posted = spare, false
+	m.mu.filled = spare
+	m.mu.posted = false
 	for i := range full.shards {
-		spare.shards[i].due, full.shards[i].due = full.shards[i].due, nil
+		spare.shards[i].due = full.shards[i].due
+		full.shards[i].due = nil
 		if len(spare.shards[i].due) > 0 {
 			m.wake()
 		}

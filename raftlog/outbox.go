@@ -73,7 +73,8 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 		return
 	}
 	if !p.queued {
-		p.queued, p.used = true, true
+		p.queued = true
+		p.used = true
 		o.dirty = append(o.dirty, p)
 	}
 	o.stats.messagesSent.Add(1)
@@ -86,7 +87,8 @@ func (p *peerFrames) addLarge(group GroupID, m *pb.Message, size int) error {
 		return err
 	}
 	if earlier := p.frames[ClassAppend]; len(earlier) > 0 {
-		p.large, p.frames[ClassAppend] = append(p.large, bufpool.Clone(earlier)), earlier[:0]
+		p.large = append(p.large, bufpool.Clone(earlier))
+		p.frames[ClassAppend] = earlier[:0]
 	}
 	p.large = append(p.large, frame)
 	return nil

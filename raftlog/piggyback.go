@@ -102,7 +102,9 @@ func (l *loop) send(g *Group, node NodeID, m *pb.Message) {
 }
 
 func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
-	p, core, to := &g.loop.piggyback, g.loop.core, ReplicaID(m.GetTo())
+	p := &g.loop.piggyback
+	core := g.loop.core
+	to := ReplicaID(m.GetTo())
 	w := p.find(to)
 	if w == nil {
 		if core.isLeader() && l.mayCoast(g) {
@@ -110,17 +112,22 @@ func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
 		}
 		return false
 	}
-	prev, commit, entries := Index(m.GetIndex()), Index(m.GetCommit()), Index(len(m.GetEntries()))
+	prev := Index(m.GetIndex())
+	commit := Index(m.GetCommit())
+	entries := Index(len(m.GetEntries()))
 	if last := prev + entries; last > w.sent {
 		w.sent = last
 		if w.timed == 0 && entries > 0 {
-			w.timed, w.timedAt = last, l.ticks
+			w.timed = last
+			w.timedAt = l.ticks
 		}
 	}
 	// An empty append with no new commit index is a probe, which must not wait.
 	announces := entries == 0 && w.announced < commit && commit <= prev
-	w.node, w.announced = node, max(w.announced, commit)
-	pace, interval := &g.loop.commits.pace, l.h.cfg.HeartbeatTicks
+	w.node = node
+	w.announced = max(w.announced, commit)
+	pace := &g.loop.commits.pace
+	interval := l.h.cfg.HeartbeatTicks
 	if !announces || !w.noReader || pace.pause > time.Duration(interval)*l.h.cfg.Tick || !l.mayCoast(g) {
 		w.commit = nil // m supersedes it
 		return false
@@ -168,7 +175,8 @@ func (l *loop) withholdAck(g *Group, m *pb.Message) bool {
 // hasNoReader reports whether the leader may be told to withhold commits. If so, the next call
 // of ExpectCommit revokes that.
 func (l *loop) hasNoReader(g *Group) bool {
-	r, core := &g.readers, g.loop.core
+	r := &g.readers
+	core := g.loop.core
 	if !r.reported || r.waiting.Load() || l.ticks-int(r.waited.Load()) <= readerElections*core.opts.ElectionTicks ||
 		!core.status.Readable || len(g.loop.confirmed) > 0 || !l.mayCoast(g) {
 		return false
@@ -179,8 +187,11 @@ func (l *loop) hasNoReader(g *Group) bool {
 
 // noteReceived updates what may be withheld. It is called before m is stepped.
 func (l *loop) noteReceived(g *Group, m *pb.Message) {
-	p, core := &g.loop.piggyback, g.loop.core
-	from, term, index := ReplicaID(m.GetFrom()), Term(m.GetTerm()), Index(m.GetIndex())
+	p := &g.loop.piggyback
+	core := g.loop.core
+	from := ReplicaID(m.GetFrom())
+	term := Term(m.GetTerm())
+	index := Index(m.GetIndex())
 	switch m.GetType() {
 	case pb.MsgApp:
 		if commit := Index(m.GetCommit()); len(m.GetEntries()) == 0 && core.hard.Commit < commit && commit <= index {
@@ -192,7 +203,8 @@ func (l *loop) noteReceived(g *Group, m *pb.Message) {
 			return
 		}
 		if !m.GetReject() && w.timed != 0 && index >= w.timed {
-			w.timed, w.heartbeatDue = 0, w.timedAt+core.opts.coastTicks()
+			w.timed = 0
+			w.heartbeatDue = w.timedAt + core.opts.coastTicks()
 		}
 		if w.noReader = !m.GetReject() && m.GetRejectHint() == *hintNoReader; !w.noReader {
 			l.release(g, w, &w.commit)
@@ -263,12 +275,16 @@ func (g *Group) ExpectCommit() {
 
 // requestCommit repeats the last acknowledgement without hintNoReader.
 func (l *loop) requestCommit(g *Group) {
-	ack, core := g.loop.piggyback.acked, g.loop.core
+	ack := g.loop.piggyback.acked
+	core := g.loop.core
 	if node := g.node(ack.to); node != 0 && g.loop.open(l) && core.failed == nil && !core.retired &&
 		ack.term == core.hard.Term && g.loop.sleep.period == nil {
 		g.shard.out.add(node, g.id, &pb.Message{
-			Type: pb.MsgAppResp.Enum(), From: new(uint64(g.replica)), To: new(uint64(ack.to)),
-			Term: new(uint64(ack.term)), Index: new(uint64(ack.index)),
+			Type:  pb.MsgAppResp.Enum(),
+			From:  new(uint64(g.replica)),
+			To:    new(uint64(ack.to)),
+			Term:  new(uint64(ack.term)),
+			Index: new(uint64(ack.index)),
 		})
 	}
 }

@@ -90,7 +90,8 @@ func (w *prewriter) candidates(c *Core) (before []storage.Entry, frames []storag
 		if len(f.Entries) > 0 && (f.Entries[0].Index != next || !w.allows(f.Entries)) {
 			break
 		}
-		frames, next = append(frames, *f), next+Index(len(f.Entries))
+		frames = append(frames, *f)
+		next = next + Index(len(f.Entries))
 	}
 	return before, frames
 }
@@ -143,7 +144,7 @@ func (l *loop) prewriteTicks() (ticks int) {
 
 // isPipelined reports whether f has several entries, or one that follows an uncommitted entry.
 func isPipelined(f *storage.Frame) bool {
-	return len(f.Entries) > 1 || len(f.Entries) == 1 && f.Hard.Commit+1 < f.Entries[0].Index
+	return len(f.Entries) > 1 || (len(f.Entries) == 1 && f.Hard.Commit+1 < f.Entries[0].Index)
 }
 
 // entriesBefore returns the entries after the end of the partition log and before next, as they

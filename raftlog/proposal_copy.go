@@ -14,13 +14,21 @@ import (
 // follower. Raft copies it without promising to, and the host program selects raft's version.
 var raftCopiesProposals = sync.OnceValue(func() bool {
 	disk := raft.NewMemoryStorage()
-	start := &pb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1)), ConfState: &pb.ConfState{Voters: []uint64{1}}}
+	start := &pb.SnapshotMetadata{
+		Index:     new(uint64(1)),
+		Term:      new(uint64(1)),
+		ConfState: &pb.ConfState{Voters: []uint64{1}},
+	}
 	if disk.ApplySnapshot(&pb.Snapshot{Metadata: start}) != nil {
 		return false
 	}
 	node, err := raft.NewRawNode(&raft.Config{
-		ID: 1, ElectionTick: 2, HeartbeatTick: 1, Storage: disk, MaxInflightMsgs: 1,
-		Logger: &raft.DefaultLogger{Logger: log.New(io.Discard, "", 0)},
+		ID:              1,
+		ElectionTick:    2,
+		HeartbeatTick:   1,
+		Storage:         disk,
+		MaxInflightMsgs: 1,
+		Logger:          &raft.DefaultLogger{Logger: log.New(io.Discard, "", 0)},
 	})
 	if err != nil || node.Campaign() != nil {
 		return false

@@ -42,7 +42,10 @@ func (e *ResetError) Unwrap() error { return ErrRefused }
 func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	refuse := func(format string, args ...any) (bool, error) {
 		return false, &ResetError{
-			Group: st.Group, Replica: st.Replica, Index: begin.Index, Reason: fmt.Sprintf(format, args...),
+			Group:   st.Group,
+			Replica: st.Replica,
+			Index:   begin.Index,
+			Reason:  fmt.Sprintf(format, args...),
 		}
 	}
 	commit := max(st.Hard.Commit, st.Log.LastIndex)
@@ -126,6 +129,10 @@ func restoreFrames(st storage.ReplicaState, b *Begin, term Term) (storage.Replic
 	}
 	after.Tail = slices.Clone(rest)
 	return after, append(frames, storage.Frame{
-		Kind: storage.FrameAppend, Group: st.Group, Replica: st.Replica, Hard: after.Hard, Entries: after.Tail,
+		Kind:    storage.FrameAppend,
+		Group:   st.Group,
+		Replica: st.Replica,
+		Hard:    after.Hard,
+		Entries: after.Tail,
 	})
 }

@@ -95,7 +95,8 @@ func (l *loop) runPhase(hasWork func(*loop, *shard) bool, p phase) {
 	for _, s := range ss.busy {
 		l.collect(s)
 		if s.panicked != nil {
-			panicked, s.panicked = s.panicked, nil
+			panicked = s.panicked
+			s.panicked = nil
 		}
 	}
 	if panicked != nil {

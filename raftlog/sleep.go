@@ -48,10 +48,12 @@ func (p partner) send(r sleepRecord) {
 // idle for half an election timeout, it puts the group to sleep, which stops its ticks and
 // heartbeats.
 func (l *loop) trySleep(g *Group) bool {
-	s, core := &g.loop.sleep, g.loop.core
+	s := &g.loop.sleep
+	core := g.loop.core
 	s.quiet++
 	if s.last != core.last {
-		s.last, s.quiet = core.last, 0
+		s.last = core.last
+		s.quiet = 0
 	}
 	if !l.links.enabled || g.id == MetadataGroup || s.quiet <= l.h.cfg.ElectionTicks/2 ||
 		len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 || g.loop.piggyback.withholds() ||
@@ -72,7 +74,14 @@ func (l *loop) trySleep(g *Group) bool {
 		n.partners = append(n.partners, partner{r, k, k.session})
 	}
 	for _, p := range n.partners {
-		p.send(sleepRecord{kind: recordSleep, group: g.id, from: g.replica, periodID: n.id, term: core.hard.Term, index: core.last})
+		p.send(sleepRecord{
+			kind:     recordSleep,
+			group:    g.id,
+			from:     g.replica,
+			periodID: n.id,
+			term:     core.hard.Term,
+			index:    core.last,
+		})
 	}
 	l.sleep(g, n)
 	return true
@@ -91,12 +100,14 @@ func (l *loop) sleep(g *Group, n *sleepPeriod) {
 
 // wake resumes ticking g if it is asleep, and notifies its leader or followers.
 func (l *loop) wake(g *Group) {
-	s, core := &g.loop.sleep, g.loop.core
+	s := &g.loop.sleep
+	core := g.loop.core
 	n := s.period
 	if n == nil {
 		return
 	}
-	s.period, s.quiet = nil, 0
+	s.period = nil
+	s.quiet = 0
 	core.ticks += l.ticks - n.began
 	for _, p := range n.partners {
 		if p.session != nil {
@@ -123,7 +134,8 @@ func (l *loop) listAwake(g *Group) {
 
 // sleepsThrough reports whether g is asleep and can ignore m.
 func (g *groupLoop) sleepsThrough(m *pb.Message) bool {
-	n, from := g.sleep.period, ReplicaID(m.GetFrom())
+	n := g.sleep.period
+	from := ReplicaID(m.GetFrom())
 	switch {
 	case n == nil:
 		return false
@@ -186,7 +198,8 @@ func (n *sleepPeriod) age(s *Status, now int) {
 			s.SinceLeader = contact(s.SinceLeader, p)
 		} else if i := slices.IndexFunc(s.Progress, func(pr Progress) bool { return pr.Replica == p.replica }); i >= 0 {
 			pr := &s.Progress[i]
-			pr.SinceContact, pr.SinceCaughtUp = contact(pr.SinceContact, p), older(pr.SinceCaughtUp)
+			pr.SinceContact = contact(pr.SinceContact, p)
+			pr.SinceCaughtUp = older(pr.SinceCaughtUp)
 		}
 	}
 }
@@ -217,7 +230,8 @@ func (l *loop) linkChanged(k *link, events linkEvents) {
 // the node fell silent has counted only part of the silence.
 func (l *loop) nodeLost(g *Group, node NodeID) {
 	l.processIfDirty(g)
-	core, cfg := g.loop.core, &l.h.cfg
+	core := g.loop.core
+	cfg := &l.h.cfg
 	switch leader := core.status.Leader; {
 	case g.loop.leading:
 		if !l.reachesQuorum(g) {
@@ -234,7 +248,8 @@ func (l *loop) nodeLost(g *Group, node NodeID) {
 }
 
 func (l *loop) scheduleReview(g *Group, ticks int) {
-	s, at := &g.loop.sleep, l.ticks+ticks
+	s := &g.loop.sleep
+	at := l.ticks + ticks
 	if s.reviewAt == 0 {
 		s.reviewAt = at
 		l.reviews = append(l.reviews, g)
@@ -260,7 +275,8 @@ func (l *loop) runReviews() {
 		if g.loop.open(l) {
 			l.review(g)
 		}
-		s.reviewAt, s.lostTerm = 0, 0
+		s.reviewAt = 0
+		s.lostTerm = 0
 		return true
 	})
 }

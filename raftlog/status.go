@@ -225,15 +225,29 @@ func (c *Core) Status() Status {
 
 func (c *Core) basicStatus() Status {
 	s := Status{
-		Group: c.state.Group, Replica: c.self, Role: c.role(), Failed: c.failed,
-		Term: c.hard.Term, Vote: c.hard.Vote, Leader: ReplicaID(c.soft.Lead), Transferee: c.proposals.transferee,
-		LogStart: c.tail.start, Commit: c.hard.Commit, Applied: c.applied, Durable: c.tail.last(), Last: c.last,
-		Conf: c.conf, ConfIndex: c.confIndex, ConfPending: c.confPending(), ConfSafe: c.confSafe(),
+		Group:       c.state.Group,
+		Replica:     c.self,
+		Role:        c.role(),
+		Failed:      c.failed,
+		Term:        c.hard.Term,
+		Vote:        c.hard.Vote,
+		Leader:      ReplicaID(c.soft.Lead),
+		Transferee:  c.proposals.transferee,
+		LogStart:    c.tail.start,
+		Commit:      c.hard.Commit,
+		Applied:     c.applied,
+		Durable:     c.tail.last(),
+		Last:        c.last,
+		Conf:        c.conf,
+		ConfIndex:   c.confIndex,
+		ConfPending: c.confPending(),
+		ConfSafe:    c.confSafe(),
 	}
 	s.SinceLeader = -1
 	if c.isLeader() {
 		c.unsettled(func(ReplicaID) { s.unsettled++ })
-		s.SinceLeader, s.Settled = 0, s.unsettled == 0
+		s.SinceLeader = 0
+		s.Settled = s.unsettled == 0
 	} else if c.leaderHeard != 0 {
 		s.SinceLeader = c.ticks - c.leaderHeard
 	}
@@ -281,8 +295,10 @@ func (c *Core) progress() []Progress {
 	c.guard("progress", func() error {
 		c.node.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
 			p := Progress{
-				Replica: ReplicaID(id), Learner: typ == raft.ProgressTypeLearner,
-				Match: Index(pr.Match), Next: Index(pr.Next),
+				Replica: ReplicaID(id),
+				Learner: typ == raft.ProgressTypeLearner,
+				Match:   Index(pr.Match),
+				Next:    Index(pr.Next),
 			}
 			if p.Replica != c.self {
 				p.SinceContact, p.SinceCaughtUp = c.contacts.since(p.Replica, c.ticks)

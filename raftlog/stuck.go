@@ -20,16 +20,19 @@ type commitWatch struct {
 
 // watchCommits is called for each tick of g.
 func (l *loop) watchCommits(g *Group) {
-	w, core := &g.loop.commitWatch, g.loop.core
+	w := &g.loop.commitWatch
+	core := g.loop.core
 	if len(g.loop.proposals) == 0 || !core.isLeader() || w.commit != core.hard.Commit || core.last <= w.commit {
-		w.commit, w.ticks = core.hard.Commit, 0
+		w.commit = core.hard.Commit
+		w.ticks = 0
 		return
 	}
 	w.ticks++
 	if w.ticks < stuckElections*core.opts.ElectionTicks || g.id == MetadataGroup || g.loop.isStuck() {
 		return
 	}
-	w.term, w.until = core.hard.Term, core.last
+	w.term = core.hard.Term
+	w.until = core.last
 	for _, p := range g.loop.proposals {
 		if !p.stuck {
 			p.stuck = true

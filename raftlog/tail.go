@@ -111,7 +111,8 @@ func (t *tail) evict(keep int, last Index) {
 // trimmed records that the log now begins after start.
 func (t *tail) trimmed(start Index, term Term) {
 	if start > t.start {
-		t.start, t.startTerm = start, term
+		t.start = start
+		t.startTerm = term
 	}
 }
 
@@ -153,7 +154,8 @@ func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 
 // copyEntries copies the first entry and those after it that fit in maxSize bytes.
 func copyEntries(from []*pb.Entry, maxSize uint64) []*pb.Entry {
-	n, size := 1, uint64(entrySize(from[0]))
+	n := 1
+	size := uint64(entrySize(from[0]))
 	for ; n < len(from); n++ {
 		size += uint64(entrySize(from[n]))
 		if size > maxSize {
@@ -285,6 +287,8 @@ func (t *tail) preload() (err error) {
 		}
 		next += Index(len(read))
 	}
-	t.entries, t.prev, t.prevTerm = append(entries, t.entries...), t.floor, term
+	t.entries = append(entries, t.entries...)
+	t.prev = t.floor
+	t.prevTerm = term
 	return nil
 }

@@ -160,7 +160,8 @@ func messageFlags(m *pb.Message) byte {
 }
 
 func appendEntries(b []byte, m *pb.Message) (_ []byte, ok bool) {
-	index, term := m.GetIndex(), m.GetLogTerm()
+	index := m.GetIndex()
+	term := m.GetLogTerm()
 	for _, e := range m.GetEntries() {
 		index++
 		if e.GetIndex() != index || e.GetTerm() < term {
@@ -262,9 +263,13 @@ func (r *frameReader) next() (GroupID, *pb.Message, int, error) {
 // point sets the message's pointer fields to the values in w. Optional fields that flags does
 // not include stay nil.
 func (w *wireMessage) point(flags byte) {
-	w.Type, w.To, w.From, w.Term = &w.kind, &w.to, &w.from, &w.term
+	w.Type = &w.kind
+	w.To = &w.to
+	w.From = &w.from
+	w.Term = &w.term
 	if flags&flagPosition != 0 {
-		w.Index, w.LogTerm = &w.index, &w.logTerm
+		w.Index = &w.index
+		w.LogTerm = &w.logTerm
 	}
 	if flags&flagCommit != 0 {
 		w.Commit = &w.commit
@@ -295,7 +300,8 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 		return 0, false
 	}
 	var slab []wireEntry
-	size, term := 0, w.logTerm
+	size := 0
+	term := w.logTerm
 	for i := range count {
 		if len(slab) == 0 {
 			n := min(count-i, slabEntries)
@@ -317,8 +323,13 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 		}
 		term += rise
 		size += len(data)
-		e.kind, e.term, e.index = pb.EntryType(head&3), term, w.index+1+i
-		e.Type, e.Term, e.Index, e.Data = &e.kind, &e.term, &e.index, data
+		e.kind = pb.EntryType(head & 3)
+		e.term = term
+		e.index = w.index + 1 + i
+		e.Type = &e.kind
+		e.Term = &e.term
+		e.Index = &e.index
+		e.Data = data
 		w.Entries = append(w.Entries, &e.Entry)
 	}
 	r.unpin(w.Entries, size)
@@ -374,7 +385,8 @@ func (r *frameReader) uvarints(into ...*uint64) bool {
 		if n <= 0 {
 			return false
 		}
-		*p, r.rest = v, r.rest[n:]
+		*p = v
+		r.rest = r.rest[n:]
 	}
 	return true
 }
@@ -450,7 +462,7 @@ func readNotices(frame []byte) ([]notice, error) {
 		}
 		var group, from, to, term, start, sum uint64
 		fields := frameReader{rest: body}
-		if !fields.uvarints(&group, &from, &to, &term, &start) || kind == noticeChecksum && !fields.uvarints(&sum) {
+		if !fields.uvarints(&group, &from, &to, &term, &start) || (kind == noticeChecksum && !fields.uvarints(&sum)) {
 			return out, fmt.Errorf("%w: notice %d", errFrame, kind)
 		}
 		out = append(out, notice{kind, GroupID(group), ReplicaID(from), ReplicaID(to), Term(term), Index(start), uint32(sum)})

@@ -149,7 +149,14 @@ type adoption struct {
 }
 
 func (a *adoption) reject(field, value, allowed string, err error) error {
-	return &AdoptError{Dir: a.Dir, Entry: a.Entry, Field: field, Value: value, Allowed: allowed, Err: err}
+	return &AdoptError{
+		Dir:     a.Dir,
+		Entry:   a.Entry,
+		Field:   field,
+		Value:   value,
+		Allowed: allowed,
+		Err:     err,
+	}
 }
 
 func (a *adoption) validate() error {
@@ -236,12 +243,13 @@ func (a *adoption) find() error {
 
 func (a *adoption) findTopic(base string) error {
 	what := "a topic directory"
-	a.rel, a.misnamed = topicsDir+"/"+base, true
+	a.rel = topicsDir + "/" + base
+	a.misnamed = true
 	if base == "" || base == "." || base == ".." || strings.HasPrefix(base, tempPrefix) || strings.ContainsAny(base, "/\\\x00") {
 		return a.reject("Entry", strconv.Quote(a.Entry), what, nil)
 	}
 	info, err := a.FS.Stat(a.FS.PathJoin(a.Dir, topicsDir, base))
-	if isMissing(err) || err == nil && !info.IsDir() {
+	if isMissing(err) || (err == nil && !info.IsDir()) {
 		return a.reject("Entry", strconv.Quote(a.Entry), what, err)
 	}
 	if err != nil {
@@ -286,15 +294,21 @@ func (a *adoption) readMarker() error {
 // walk lists the logs and checks the directory layout.
 func (a *adoption) walk() error {
 	e := &a.entry
-	e.Dir, e.Topic, e.Incarnation = a.rel, a.Topic, a.Incarnation
-	e.OfReplica, e.Partition, e.Replica = a.Replica != 0, a.Partition, a.Replica
+	e.Dir = a.rel
+	e.Topic = a.Topic
+	e.Incarnation = a.Incarnation
+	e.OfReplica = a.Replica != 0
+	e.Partition = a.Partition
+	e.Replica = a.Replica
 	w := quarantineWalk{fs: a.FS, e: e}
 	if err := w.dir(a.path(), a.rel, 0); err != nil {
 		return fmt.Errorf("storage: list %s: %w", a.rel, err)
 	}
-	segments, dirs := 0, map[string]bool{a.rel: true}
+	segments := 0
+	dirs := map[string]bool{a.rel: true}
 	for _, l := range e.Logs {
-		segments, dirs[l.Dir] = segments+l.Segments, true
+		segments = segments + l.Segments
+		dirs[l.Dir] = true
 	}
 	const allowed = "logs in <partition>.<replica> directories or, if Replica is set, a single log"
 	if segments == 0 {
@@ -315,7 +329,8 @@ func (a *adoption) checkNoOtherDirs(path, rel string, dirs map[string]bool, allo
 		return fmt.Errorf("storage: list %s: %w", rel, err)
 	}
 	for _, name := range names {
-		at, below := a.FS.PathJoin(path, name), rel+"/"+name
+		at := a.FS.PathJoin(path, name)
+		below := rel + "/" + name
 		info, err := a.FS.Stat(at)
 		if err != nil {
 			return fmt.Errorf("storage: %s: %w", below, err)
@@ -401,7 +416,8 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 		case err != nil:
 			return got, false, err
 		case journalGroup != 0 && r.Group() != journalGroup:
-			return got, false, a.reject("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, the journal's group for %v", journalGroup, replica), nil)
+			return got, false, a.reject("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, the journal's group for %v",
+				journalGroup, replica), nil)
 		}
 		confirms, err := a.Frame(r.Log(), &f)
 		if err != nil {

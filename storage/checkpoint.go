@@ -29,7 +29,8 @@ func (j *journal) checkpoint(
 	rows = rowsOf(states)
 	failed := j.syncLogs(rows, syncRows)
 	if err := j.rescue(rows, failed.Replicas, tableAt{generation, salt}); err != nil {
-		return nil, fmt.Errorf("storage: checkpoint: logs failed (%w), and their entries cannot be read from the journal: %w", failed.Errs[0], err)
+		return nil, fmt.Errorf("storage: checkpoint: logs failed (%w), and their entries cannot be read from the journal: %w",
+			failed.Errs[0], err)
 	}
 	t := &tableCopy{generation: generation, salt: salt, key: j.key, rows: rows}
 	if err := j.writeCopy(j.olderSlot(), t); err != nil {

@@ -71,7 +71,8 @@ func (l *Log) inline(row *ReplicaState) bool {
 		}
 	}
 	start := Begin{Reset: p.Reset, Index: p.StartIndex, Term: p.StartTerm, NextOffset: p.NextOffset}
-	row.Log, row.Tail = start.position(), entries
+	row.Log = start.position()
+	row.Tail = entries
 	return true
 }
 

@@ -222,7 +222,13 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 }
 
 // quarantineReplica moves a replica's directory from its topic directory to quarantine.
-func (s *logSet) quarantineReplica(st ReplicaState, topic, name string, inc Incarnation, stem string, why Reason) (kept Destroyed, err error) {
+func (s *logSet) quarantineReplica(
+	st ReplicaState,
+	topic, name string,
+	inc Incarnation,
+	stem string,
+	why Reason,
+) (kept Destroyed, err error) {
 	from, err := s.path(st.Dir)
 	if err != nil {
 		return kept, err
@@ -415,7 +421,8 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 	}
 	if err == nil && marked {
 		n, e := s.unlinkIn(path, func(string) bool { return false })
-		bytes, err = bytes+n, e
+		bytes = bytes + n
+		err = e
 	}
 	if err == nil {
 		err = s.fs.Remove(path)

@@ -134,7 +134,8 @@ func (l *Log) Preserve(sum SegmentSum) (string, error) {
 	if k < 0 {
 		return "", ErrCompacted
 	}
-	fsys, from := l.logs.fs, v.segments[k].path
+	fsys := l.logs.fs
+	from := v.segments[k].path
 	dir := fsys.PathJoin(l.logs.root, conflictsDir)
 	to := fsys.PathJoin(dir, fmt.Sprintf("%d.%x.%s", uint64(l.group), sum.Sum[:8], fsys.PathBase(from)))
 	if err := makeDirs(fsys, dir); err != nil {

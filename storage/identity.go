@@ -148,8 +148,12 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 		return Identity{}, &DamageError{Path: path, Reason: err.Error()}
 	}
 	if version > recoveredVersion {
-		return Identity{}, &IdentityError{Path: path, Field: "format version",
-			Have: strconv.Itoa(version), Want: strconv.Itoa(recoveredVersion)}
+		return Identity{}, &IdentityError{
+			Path:  path,
+			Field: "format version",
+			Have:  strconv.Itoa(version),
+			Want:  strconv.Itoa(recoveredVersion),
+		}
 	}
 	id, err := decodeIdentity(text)
 	if err != nil {

@@ -173,8 +173,11 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 		}
 	}
 	old := w.file
-	w.file, w.name, w.size = f, name, taken.size
-	w.omitted, w.allocated = 0, 0
+	w.file = f
+	w.name = name
+	w.size = taken.size
+	w.omitted = 0
+	w.allocated = 0
 	w.direct.close()
 	w.direct = openDirect(j.direct, j.path(name))
 	frames = append(carryFrames(states), frames...)
@@ -208,7 +211,11 @@ func carryFrames(states []ReplicaState) []Frame {
 	for i := range states {
 		st := &states[i]
 		frames[i] = Frame{
-			Kind: FrameCarry, Group: st.Group, Replica: st.Replica, Hard: st.Hard, Entries: st.Tail,
+			Kind:    FrameCarry,
+			Group:   st.Group,
+			Replica: st.Replica,
+			Hard:    st.Hard,
+			Entries: st.Tail,
 		}
 	}
 	return frames
@@ -222,7 +229,8 @@ func (j *journal) putRound(h roundHeader) error {
 	if int64(body) > math.MaxUint32 {
 		return fmt.Errorf("storage: a write of %d bytes is too large for the journal", body)
 	}
-	h.bodyLen, h.bodyCRC = uint32(body), codec.Checksum(w.buf[headerSize:])
+	h.bodyLen = uint32(body)
+	h.bodyCRC = codec.Checksum(w.buf[headerSize:])
 	putRoundHeader(w.buf, j.key, h)
 	w.buf = padPage(w.buf)
 	if !directio.Aligned(w.buf) {

@@ -41,7 +41,8 @@ func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) 
 	free := slices.DeleteFunc(j.freeLocked(), func(f *journalFile) bool { return f.number <= j.mu.retired })
 	if len(free) > 0 {
 		f := free[0]
-		f.generation, f.salt = generation, salt
+		f.generation = generation
+		f.salt = salt
 		return *f, false
 	}
 	j.mu.lastNumber++

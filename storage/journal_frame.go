@@ -125,7 +125,8 @@ func (d *decoder) frame() Frame {
 	case FrameCreated, FrameReset:
 		f.Begin = d.begin()
 	case frameStaged:
-		f.Kind, f.Begin = FrameReset, d.begin()
+		f.Kind = FrameReset
+		f.Begin = d.begin()
 		f.Begin.Log = d.staged(f.Begin)
 	}
 	return f
@@ -134,7 +135,11 @@ func (d *decoder) frame() Frame {
 // staged decodes the position of a copied log that replaces a replica's log.
 func (d *decoder) staged(g *Begin) *LogPosition {
 	p := &LogPosition{
-		Reset: g.Reset, LastIndex: g.Index, LastTerm: g.Term, NextOffset: g.NextOffset, Exists: true,
+		Reset:      g.Reset,
+		LastIndex:  g.Index,
+		LastTerm:   g.Term,
+		NextOffset: g.NextOffset,
+		Exists:     true,
 		StartIndex: Index(d.Uvarint()),
 		StartTerm:  Term(d.Uvarint()),
 		SegIndex:   Index(d.Uvarint()),

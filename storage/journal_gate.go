@@ -68,7 +68,11 @@ func newGate(states []ReplicaState, destroyed destroyedIDs) gate {
 	for i := range states {
 		st := &states[i]
 		g.replicas[st.Replica] = &replicaProgress{
-			group: st.Group, live: st.Status == ReplicaLive, reset: st.Log.Reset, hard: st.Hard, last: st.lastIndex(),
+			group: st.Group,
+			live:  st.Status == ReplicaLive,
+			reset: st.Log.Reset,
+			hard:  st.Hard,
+			last:  st.lastIndex(),
 		}
 	}
 	return g
@@ -108,7 +112,10 @@ func (g *gate) admitFrame(f *Frame) error {
 			return errors.New("creating a replica requires a new non-zero ID, a directory and no reset")
 		}
 		g.replicas[f.Replica] = &replicaProgress{
-			group: f.Group, live: true, hard: beginHard(HardState{}, f.Begin), last: f.Begin.Index,
+			group: f.Group,
+			live:  true,
+			hard:  beginHard(HardState{}, f.Begin),
+			last:  f.Begin.Index,
 		}
 	case FrameReset:
 		if f.Begin == nil || f.Begin.Reset == p.reset || f.Begin.Index < p.hard.Commit {
@@ -117,7 +124,9 @@ func (g *gate) admitFrame(f *Frame) error {
 		if err := f.Begin.Validate(); err != nil {
 			return err
 		}
-		p.reset, p.last, p.hard = f.Begin.Reset, f.Begin.Index, beginHard(p.hard, f.Begin)
+		p.reset = f.Begin.Reset
+		p.last = f.Begin.Index
+		p.hard = beginHard(p.hard, f.Begin)
 	case FrameDestroyed:
 		delete(g.replicas, f.Replica)
 		g.destroyed.add(f.Replica)
@@ -133,7 +142,7 @@ func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 	last := p.last
 	for i := range entries {
 		e := &entries[i]
-		if i == 0 && (e.Index > last+1 || e.Index <= p.hard.Commit) || i > 0 && e.Index != last+1 {
+		if (i == 0 && (e.Index > last+1 || e.Index <= p.hard.Commit)) || (i > 0 && e.Index != last+1) {
 			return fmt.Errorf("entry %d follows %d (committed: %d)", e.Index, last, p.hard.Commit)
 		}
 		if e.Lost() {
@@ -141,14 +150,15 @@ func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 		}
 		last = e.Index
 	}
-	if hard.Term < p.hard.Term || hard.Term == p.hard.Term && p.hard.Vote != 0 && hard.Vote != p.hard.Vote {
+	if hard.Term < p.hard.Term || (hard.Term == p.hard.Term && p.hard.Vote != 0 && hard.Vote != p.hard.Vote) {
 		return fmt.Errorf("term %d with vote %v follows term %d with vote %v",
 			hard.Term, hard.Vote, p.hard.Term, p.hard.Vote)
 	}
 	if hard.Commit < p.hard.Commit || hard.Commit > last {
 		return fmt.Errorf("commit index %d is outside [%d, %d]", hard.Commit, p.hard.Commit, last)
 	}
-	p.last, p.hard = last, hard
+	p.last = last
+	p.hard = hard
 	return nil
 }
 

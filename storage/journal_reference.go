@@ -32,8 +32,13 @@ type reference struct {
 func newReference(s *segment, pos int64, data []byte) *reference {
 	pages := wholePages(pos, int64(len(data)))
 	return &reference{
-		segIndex: s.first.index, segOffset: s.first.offset, pos: pos, size: int64(len(data)), crc: codec.Checksum(data),
-		head: data[:pages.from-pos], tail: data[pages.to-pos:],
+		segIndex:  s.first.index,
+		segOffset: s.first.offset,
+		pos:       pos,
+		size:      int64(len(data)),
+		crc:       codec.Checksum(data),
+		head:      data[:pages.from-pos],
+		tail:      data[pages.to-pos:],
 	}
 }
 
@@ -58,7 +63,8 @@ func (d *decoder) reference() *reference {
 	if crc := d.Take(4); len(crc) == 4 {
 		r.crc = binary.LittleEndian.Uint32(crc)
 	}
-	r.head, r.tail = d.Take(uint64(pages.from-r.pos)), d.Take(uint64(r.pos+r.size-pages.to))
+	r.head = d.Take(uint64(pages.from - r.pos))
+	r.tail = d.Take(uint64(r.pos + r.size - pages.to))
 	return r
 }
 
@@ -76,7 +82,8 @@ func withReferences(frames []Frame) (stored []Frame, omitted int64) {
 		}
 		for k, r := range f.refs {
 			if r != nil {
-				f.Entries[k].Data, f.Entries[k].ref = nil, r
+				f.Entries[k].Data = nil
+				f.Entries[k].ref = r
 			}
 		}
 		omitted += f.Referenced()
@@ -165,9 +172,11 @@ func fillEntries(entries []Entry) {
 		switch e := &entries[i]; {
 		case e.ref == nil:
 		case e.ref.data != nil:
-			e.Data, e.ref = e.ref.data, nil
+			e.Data = e.ref.data
+			e.ref = nil
 		default:
-			e.ref.head, e.ref.tail = bytes.Clone(e.ref.head), bytes.Clone(e.ref.tail)
+			e.ref.head = bytes.Clone(e.ref.head)
+			e.ref.tail = bytes.Clone(e.ref.tail)
 		}
 	}
 }
@@ -231,8 +240,18 @@ func (j *journal) supersede(st *ReplicaState) error {
 		return fmt.Errorf("storage: open log: the state of %v ends at entry %d, which does not match the journal", st.Replica, st.lastIndex())
 	}
 	// Not a carry frame, which recovery drops from an unproven first round.
-	frames := []Frame{{Kind: FrameAppend, Group: st.Group, Replica: st.Replica, Hard: p.hard, Entries: st.Tail}}
-	if err := j.putFrames(roundHeader{generation: w.at.generation, salt: w.at.salt, offset: w.at.offset}, frames); err != nil {
+	frames := []Frame{{
+		Kind:    FrameAppend,
+		Group:   st.Group,
+		Replica: st.Replica,
+		Hard:    p.hard,
+		Entries: st.Tail,
+	}}
+	if err := j.putFrames(roundHeader{
+		generation: w.at.generation,
+		salt:       w.at.salt,
+		offset:     w.at.offset,
+	}, frames); err != nil {
 		return j.fail(err)
 	}
 	j.mu.Lock()

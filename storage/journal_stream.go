@@ -70,12 +70,14 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 		if err == nil {
 			err = w.direct.write(w.file, padPage(w.buf), at)
 		}
-		at, w.buf = at+streamPiece, w.buf[:0]
+		at = at + streamPiece
+		w.buf = w.buf[:0]
 	}
 	emitBody(frames, func(b []byte) {
 		for len(b) > 0 {
 			n := min(len(b), streamPiece-len(w.buf))
-			w.buf, b = append(w.buf, b[:n]...), b[n:]
+			w.buf = append(w.buf, b[:n]...)
+			b = b[n:]
 			if len(w.buf) == streamPiece {
 				flush()
 			}

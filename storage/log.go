@@ -110,7 +110,14 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 	if err != nil {
 		return nil, err
 	}
-	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir, buffer: logBuffer{pool: &s.pool}}
+	l := &Log{
+		logs:    s,
+		group:   st.Group,
+		replica: st.Replica,
+		rel:     st.Dir,
+		dir:     dir,
+		buffer:  logBuffer{pool: &s.pool},
+	}
 	s.topics.RLock()
 	defer s.topics.RUnlock()
 	// A checkpoint can find the log once it is registered, and must wait until it is open.

@@ -52,8 +52,15 @@ func (w *writer) append(entries []LogEntry) error {
 	defer func() { *b = buf[:0] }()
 	for i := range entries {
 		e := &entries[i]
-		f := FrameView{Index: e.Index, Term: e.Term, Kind: e.Kind, Verdict: e.Verdict,
-			BaseOffset: e.BaseOffset, Count: e.Count, Payload: e.Data}
+		f := FrameView{
+			Index:      e.Index,
+			Term:       e.Term,
+			Kind:       e.Kind,
+			Verdict:    e.Verdict,
+			BaseOffset: e.BaseOffset,
+			Count:      e.Count,
+			Payload:    e.Data,
+		}
 		if err := w.check(&f); err != nil {
 			return err
 		}
@@ -120,7 +127,8 @@ func (w *writer) place(f *FrameView, size int64) {
 		w.active().addWritten(at)
 		w.mark = at.pos
 	}
-	w.pos.LastIndex, w.pos.LastTerm = f.Index, f.Term
+	w.pos.LastIndex = f.Index
+	w.pos.LastTerm = f.Term
 	w.pos.NextOffset = f.NextOffset()
 	w.pos.SegBytes += size
 }
@@ -137,7 +145,10 @@ func (w *writer) roll() error {
 	s := newSegment(w.log, first, true)
 	s.mu.loaded = true
 	w.sealed = append(w.sealed, s)
-	w.pos.SegIndex, w.pos.SegOffset, w.pos.SegBytes, w.pos.Exists = first.index, first.offset, 0, true
+	w.pos.SegIndex = first.index
+	w.pos.SegOffset = first.offset
+	w.pos.SegBytes = 0
+	w.pos.Exists = true
 	w.mark = 0
 	return nil
 }
@@ -178,7 +189,8 @@ func (w *writer) flush(frames []byte) error {
 	if len(frames) == 0 {
 		return nil
 	}
-	s, pos := w.active(), w.pos.SegBytes-int64(len(frames))
+	s := w.active()
+	pos := w.pos.SegBytes - int64(len(frames))
 	if w.shouldHold(s) && w.log.buffer.hold(s, pos, frames) {
 		return nil
 	}

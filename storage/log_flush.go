@@ -28,7 +28,7 @@ func (w *writer) shouldHold(s *segment) bool {
 	if !strings.HasPrefix(l.rel, topicsDir+"/") || l.buffer.pool.limit == 0 {
 		return false
 	}
-	return !l.hasDir.Load() && w.pos.recordless() || l.logs.files.costly(s)
+	return (!l.hasDir.Load() && w.pos.recordless()) || l.logs.files.costly(s)
 }
 
 // recordless reports whether the log is one short segment without records.
@@ -43,7 +43,7 @@ func (h *handles) costly(s *segment) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	open := h.mu.used.Len()
-	return s.handle == nil && (open >= h.max || open >= eagerFiles && !s.log.hasDir.Load())
+	return s.handle == nil && (open >= h.max || (open >= eagerFiles && !s.log.hasDir.Load()))
 }
 
 // writeThrough empties the buffer and writes p. The caller holds writing.
@@ -131,7 +131,8 @@ func (l *Log) holdsRecords() bool {
 
 // flushOpensFile reports whether the unwritten frames are for a file that is not open.
 func (l *Log) flushOpensFile() bool {
-	blocks, files := l.buffer.pending(), l.logs.files
+	blocks := l.buffer.pending()
+	files := l.logs.files
 	files.mu.Lock()
 	defer files.mu.Unlock()
 	return len(blocks) > 0 && blocks[0].seg.handle == nil
@@ -154,8 +155,10 @@ func (l *Log) syncLocked() error {
 	l.mu.Lock()
 	err := l.mu.err
 	segments := slices.Clone(l.mu.unsynced)
-	names, aux := l.mu.newNames, l.mu.aux
-	l.mu.newNames, l.mu.aux = false, nil
+	names := l.mu.newNames
+	aux := l.mu.aux
+	l.mu.newNames = false
+	l.mu.aux = nil
 	l.mu.Unlock()
 	if err != nil {
 		return err

@@ -96,8 +96,11 @@ func (l *Log) truncateActive(pos LogPosition) error {
 		return fmt.Errorf("storage: open log: %w", err)
 	}
 	if info.Size() < pos.SegBytes {
-		return &DamageError{Path: path, Offset: info.Size(),
-			Reason: fmt.Sprintf("the file is %d bytes too short", pos.SegBytes-info.Size())}
+		return &DamageError{
+			Path:   path,
+			Offset: info.Size(),
+			Reason: fmt.Sprintf("the file is %d bytes too short", pos.SegBytes-info.Size()),
+		}
 	}
 	if info.Size() == pos.SegBytes {
 		return nil
@@ -137,7 +140,9 @@ func (l *Log) begin(pos LogPosition, plan truncationPlan) {
 		l.mu.trimmed = append(l.mu.trimmed, newSegment(l, first, false))
 	}
 	if !pos.Exists {
-		pos.SegIndex, pos.SegOffset, pos.SegBytes = 0, 0, 0
+		pos.SegIndex = 0
+		pos.SegOffset = 0
+		pos.SegBytes = 0
 	}
 	l.hasDir.Store(pos.Exists)
 	l.mu.pos = pos

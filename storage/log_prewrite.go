@@ -108,7 +108,8 @@ func (l *Log) Prewrite(before []Entry, frames []Frame) error {
 	refs = refs[len(before):]
 	for i := range frames {
 		n := len(frames[i].Entries)
-		frames[i].refs, refs = refs[:n:n], refs[n:]
+		frames[i].refs = refs[:n:n]
+		refs = refs[n:]
 	}
 	return nil
 }
@@ -157,7 +158,8 @@ func (l *Log) namedSegmentLocked() (*segment, error) {
 func (l *Log) writePages(hd *handle, entries []Entry, first int, refs []*reference) (wrote bool, _ error) {
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
-	pos, s := l.Position(), hd.seg
+	pos := l.Position()
+	s := hd.seg
 	if err := l.failed(); err != nil || pos.SegIndex != s.first.index {
 		return false, err
 	}
@@ -166,11 +168,13 @@ func (l *Log) writePages(hd *handle, entries []Entry, first int, refs []*referen
 		return false, nil
 	}
 	for i := first; i < len(entries); i++ {
-		e, k := &entries[i], int(entries[i].Index-plan[0].index)
+		e := &entries[i]
+		k := int(entries[i].Index - plan[0].index)
 		if k < 0 || k >= len(plan) || !l.isLarge(e) || !l.prewrites.extend(plan[:k+1]) {
 			continue
 		}
-		at, pages := plan[k].from+frameHeader, plan[k].pages()
+		at := plan[k].from + frameHeader
+		pages := plan[k].pages()
 		switch err := l.writeAlignedLocked(hd, e.Data[pages.from-at:pages.to-at], pages.from); {
 		case isNoSpace(err):
 			return wrote, nil // the journal can wait for space, or use the reserve
@@ -178,7 +182,8 @@ func (l *Log) writePages(hd *handle, entries []Entry, first int, refs []*referen
 			return false, err
 		}
 		l.prewrites.markLast()
-		refs[i], wrote = newReference(s, at, e.Data), true
+		refs[i] = newReference(s, at, e.Data)
+		wrote = true
 	}
 	return wrote, nil
 }
@@ -186,7 +191,8 @@ func (l *Log) writePages(hd *handle, entries []Entry, first int, refs []*referen
 // planFrames returns the places of the entries that follow pos, as long as they are consecutive
 // and fit in the active segment.
 func planFrames(pos *LogPosition, entries []Entry, segmentSize int64) (plan []plannedFrame) {
-	next, at := pos.LastIndex+1, pos.SegBytes
+	next := pos.LastIndex + 1
+	at := pos.SegBytes
 	for i := range entries {
 		e := &entries[i]
 		if len(plan) == 0 && e.Index < next {
@@ -197,7 +203,8 @@ func planFrames(pos *LogPosition, entries []Entry, segmentSize int64) (plan []pl
 			break
 		}
 		plan = append(plan, plannedFrame{index: e.Index, term: e.Term, span: span{at, end}})
-		next, at = next+1, end
+		next = next + 1
+		at = end
 	}
 	return plan
 }
@@ -217,7 +224,8 @@ func (l *Log) writeAlignedLocked(hd *handle, p []byte, pos int64) error {
 		if err := l.writeDirectLocked(hd.seg, unreserved(hd.file), (*mem)[:n], pos); err != nil {
 			return err
 		}
-		p, pos = p[n:], pos+int64(n)
+		p = p[n:]
+		pos = pos + int64(n)
 	}
 	return nil
 }

@@ -48,7 +48,14 @@ func (l *Log) ReadAt(from Offset, maxBytes int, buf []byte) (Read, error) {
 	if from == v.pos.NextOffset {
 		return Read{Buf: buf}, nil
 	}
-	r := readOp{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), buf: buf, skipTo: from, limit: v.pos.LastIndex + 1}
+	r := readOp{
+		view:     v,
+		log:      l,
+		maxBytes: int64(max(maxBytes, 1)),
+		buf:      buf,
+		skipTo:   from,
+		limit:    v.pos.LastIndex + 1,
+	}
 	err = r.run(func(p waypoint) bool { return p.offset > from })
 	if errors.Is(err, ErrCompacted) { // trimmed meanwhile
 		err = &OutOfRangeError{Offset: from, Start: l.StartOffset(), End: v.pos.NextOffset}
@@ -102,7 +109,7 @@ type readOp struct {
 
 // before reports whether f precedes the requested range.
 func (r *readOp) before(f *FrameView) bool {
-	return f.Index < r.from || r.from == 0 && f.NextOffset() <= r.skipTo
+	return f.Index < r.from || (r.from == 0 && f.NextOffset() <= r.skipTo)
 }
 
 // run performs the read. after reports whether a frame boundary is past the start of the first
@@ -114,7 +121,8 @@ func (r *readOp) run(after func(waypoint) bool) error {
 		err := r.readSegment(k, after)
 		var damage *DamageError
 		if errors.As(err, &damage) && r.segments[k].forgetIndex() {
-			r.buf, r.frames = r.buf[:kept], nil
+			r.buf = r.buf[:kept]
+			r.frames = nil
 			continue
 		}
 		if err != nil || len(r.frames) > 0 || k+1 == len(r.segments) {
@@ -158,7 +166,8 @@ func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 
 // pin returns a reader of segment k, to be closed, and where its frames end.
 func (r *readOp) pin(k int) (hd segmentReader, end int64, err error) {
-	hd.seg, hd.byIndex = r.segments[k], r.from != 0
+	hd.seg = r.segments[k]
+	hd.byIndex = r.from != 0
 	if k+1 == len(r.segments) {
 		return hd, r.pos.SegBytes, nil
 	}
@@ -300,7 +309,14 @@ func (l *Log) Frames(lo, hi Index, maxBytes int, buf []byte) (_ []byte, next Ind
 	case lo >= hi:
 		return buf, lo, nil
 	}
-	r := readOp{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), buf: buf, from: lo, limit: hi}
+	r := readOp{
+		view:     v,
+		log:      l,
+		maxBytes: int64(max(maxBytes, 1)),
+		buf:      buf,
+		from:     lo,
+		limit:    hi,
+	}
 	if err := r.run(func(p waypoint) bool { return p.index > lo }); err != nil {
 		return buf, lo, err
 	}
@@ -404,7 +420,7 @@ func (h *hints) take(s *segment, offset Offset, index Index) (waypoint, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i, hint := range h.last {
-		if hint.seg == s && (index != 0 && hint.at.index == index || index == 0 && hint.at.offset == offset) {
+		if hint.seg == s && ((index != 0 && hint.at.index == index) || (index == 0 && hint.at.offset == offset)) {
 			h.next = i
 			return hint.at, true
 		}

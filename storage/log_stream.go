@@ -56,14 +56,15 @@ func (l *Log) shouldStream(entries []LogEntry) bool {
 	for i := range entries {
 		size += frameHeader + len(entries[i].Data)
 	}
-	pool, load := l.buffer.pool, l.stream.load.Add(int64(size))
+	pool := l.buffer.pool
+	load := l.stream.load.Add(int64(size))
 	switch {
 	case load < l.logs.streamAt/eagerFactor:
 		return false
 	case load < l.logs.streamAt:
 		s := l.writer.active()
 		return l.buffer.streaming() ||
-			s != nil && pool.used.Load()+pageSize<<l.blockClass() <= pool.limit/2 && !l.logs.files.costly(s)
+			(s != nil && pool.used.Load()+pageSize<<l.blockClass() <= pool.limit/2 && !l.logs.files.costly(s))
 	}
 	return pool.used.Load()+pageSize<<l.blockClass() <= pool.limit || !l.buffer.empty()
 }
@@ -75,7 +76,9 @@ func (l *Log) blockClass() int {
 // streamFrame buffers, for the background writer, the frame that ends at the append position.
 // scratch has room for its header.
 func (w *writer) streamFrame(f *FrameView, scratch []byte) error {
-	l, s, pos := w.log, w.active(), w.pos.SegBytes-int64(len(f.Payload))
+	l := w.log
+	s := w.active()
+	pos := w.pos.SegBytes - int64(len(f.Payload))
 	if err := l.streamBytes(s, pos-frameHeader, appendFrameHeader(scratch, l.group, f)); err != nil {
 		return err
 	}
@@ -94,7 +97,8 @@ func (l *Log) streamBytes(s *segment, pos int64, p []byte) error {
 			}
 		}
 		l.keepStreaming(full)
-		pos, p = pos+int64(n), p[n:]
+		pos = pos + int64(n)
+		p = p[n:]
 	}
 	return nil
 }
@@ -215,7 +219,8 @@ func (l *Log) openDirectLocked(s *segment) {
 		set.directFiles.Add(-1)
 		return
 	}
-	l.stream.direct, l.stream.directSeg = openDirect(set.direct, s.path), s
+	l.stream.direct = openDirect(set.direct, s.path)
+	l.stream.directSeg = s
 }
 
 func (l *Log) closeDirectLocked() {

@@ -79,7 +79,8 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 	if err := l.failed(); err != nil {
 		return 0, err
 	}
-	segments, n := l.mu.segments, 0
+	segments := l.mu.segments
+	n := 0
 	for n+1 < len(segments) && segments[n+1].first.index <= start.Index+1 {
 		n++
 	}
@@ -109,13 +110,15 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 // dropSegments makes segment n the first of the log. The caller holds writing.
 func (l *Log) dropSegments(n int, start waypoint) {
 	pos := &l.writer.pos
-	pos.StartIndex, pos.StartTerm = start.index-1, start.termBefore
+	pos.StartIndex = start.index - 1
+	pos.StartTerm = start.termBefore
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.logs.trimmed.Add(int64(n))
 	l.mu.trimmed = append(l.mu.trimmed, l.mu.segments[:n]...)
 	l.mu.segments = slices.Clone(l.mu.segments[n:])
-	l.mu.start, l.mu.pos = start, *pos
+	l.mu.start = start
+	l.mu.pos = *pos
 }
 
 // SegmentInfo describes a segment of a log.

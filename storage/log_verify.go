@@ -74,7 +74,9 @@ func (v *Verifier) seek(i Index) {
 
 // begin goes to the start of a segment.
 func (v *Verifier) begin(first waypoint) {
-	v.at, v.in, v.fix = first, first.index, 0
+	v.at = first
+	v.in = first.index
+	v.fix = 0
 	v.sum.Reset()
 }
 
@@ -124,20 +126,28 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 		}
 		k := segmentOf(view.segments, v.in)
 		switch {
-		case len(view.segments) == 0 || v.at.index > view.pos.LastIndex && v.in == view.segments[len(view.segments)-1].first.index:
+		case len(view.segments) == 0 || (v.at.index > view.pos.LastIndex && v.in == view.segments[len(view.segments)-1].first.index):
 			return n, nil
 		case k < 0 || view.segments[k].first.index != v.in: // it was trimmed
 			v.seek(v.at.index)
 			continue
 		}
-		r := readOp{view: view, log: v.log, maxBytes: int64(maxBytes) - n, buf: v.buf, limit: view.pos.LastIndex + 1, skipTo: -1}
+		r := readOp{
+			view:     view,
+			log:      v.log,
+			maxBytes: int64(maxBytes) - n,
+			buf:      v.buf,
+			limit:    view.pos.LastIndex + 1,
+			skipTo:   -1,
+		}
 		if k+1 < len(view.segments) {
 			r.limit = view.segments[k+1].first.index
 		}
 		whole := r.limit
 		r.limit = min(r.limit, until)
 		read, err := v.segment(&r, k, whole)
-		n, v.buf = n+read, r.buf
+		n = n + read
+		v.buf = r.buf
 		if err != nil && !errors.Is(err, ErrCompacted) {
 			return n, err
 		}
@@ -171,7 +181,8 @@ func (v *Verifier) segment(r *readOp, k int, last Index) (n int64, err error) {
 		next, err := r.readChunk(&hd, v.at, end)
 		right := next.pos - v.at.pos
 		v.sum.Write(r.buf[:cap(r.buf)][:right])
-		n, v.at = n+right, next
+		n = n + right
+		v.at = next
 		if err != nil {
 			return n, err
 		}
@@ -231,7 +242,8 @@ func (v *Verifier) repair(frames []byte) error {
 	if k < 0 || segments[k].first.index != v.in || v.at.index <= pos.StartIndex {
 		return ErrCompacted
 	}
-	s, last := segments[k], pos.LastIndex
+	s := segments[k]
+	last := pos.LastIndex
 	if k+1 < len(segments) {
 		last = segments[k+1].first.index - 1
 	}
@@ -258,7 +270,7 @@ func (v *Verifier) repair(frames []byte) error {
 		return fmt.Errorf("no frame for entry %d", v.at.index)
 	case len(first) == 0 && size <= v.at.pos:
 		return errors.New("the segment is complete, but the next one does not continue it")
-	case last == pos.LastIndex && (end.pos > pos.SegBytes || end.index > last && end.pos != pos.SegBytes):
+	case last == pos.LastIndex && (end.pos > pos.SegBytes || (end.index > last && end.pos != pos.SegBytes)):
 		return fmt.Errorf("entry %d would end at byte %d of %d", end.index-1, end.pos, pos.SegBytes)
 	}
 	sealed := end.index > last && last != pos.LastIndex

@@ -61,7 +61,13 @@ type failedLog struct {
 }
 
 func newLogSet(fsys FS, root string, segmentSize int64, maxOpenFiles int) *logSet {
-	s := &logSet{fs: fsys, root: root, segmentSize: segmentSize, files: newHandles(fsys, maxOpenFiles), retrier: new(shortage.Retrier)}
+	s := &logSet{
+		fs:          fsys,
+		root:        root,
+		segmentSize: segmentSize,
+		files:       newHandles(fsys, maxOpenFiles),
+		retrier:     new(shortage.Retrier),
+	}
 	s.mu.open = map[ReplicaID]*Log{}
 	s.mu.staged = map[ReplicaID]*Log{}
 	s.mu.failed = map[ReplicaID]failedLog{}

@@ -211,8 +211,11 @@ func (s *offlineScan) run() error {
 		}
 	}
 	if s.proven() && !s.stopped {
-		return &DamageError{Path: dir, Reason: fmt.Sprintf("the log ends before entry %d, but the checkpoint records entries up to %d",
-			s.at.index, pos.LastIndex)}
+		return &DamageError{
+			Path: dir,
+			Reason: fmt.Sprintf("the log ends before entry %d, but the checkpoint records entries up to %d",
+				s.at.index, pos.LastIndex),
+		}
 	}
 	return nil
 }
@@ -254,7 +257,8 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 		if frame.Index > s.st.Hard.Commit {
 			s.stopped = true
 		} else if !s.yield(OfflineFrame{FrameView: *frame, Proven: proven}, nil) {
-			s.stopped, s.declined = true, true
+			s.stopped = true
+			s.declined = true
 		}
 	}
 	return nil
@@ -295,7 +299,7 @@ func (s *offlineScan) compare(path string, f *FrameView) error {
 		return nil
 	}
 	e := tail[f.Index-tail[0].Index]
-	if e.Term != f.Term || e.Kind != f.Kind || !e.Lost() && !bytes.Equal(e.Data, f.Payload) {
+	if e.Term != f.Term || e.Kind != f.Kind || (!e.Lost() && !bytes.Equal(e.Data, f.Payload)) {
 		return fmt.Errorf("storage: %s: entry %d of term %d differs from the journal's entry of term %d",
 			path, f.Index, f.Term, e.Term)
 	}

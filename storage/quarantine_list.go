@@ -96,7 +96,7 @@ func inQuarantine(fsys FS, root, dir string) (base, path string, err error) {
 	path = fsys.PathJoin(root, quarantineDir, base)
 	info, err := fsys.Stat(path)
 	switch {
-	case errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir():
+	case errors.Is(err, fs.ErrNotExist) || (err == nil && !info.IsDir()):
 		return "", "", fmt.Errorf("%w: %s/%s", ErrNotQuarantined, quarantineDir, base)
 	case err != nil:
 		return "", "", fmt.Errorf("storage: %s/%s: %w", quarantineDir, base, err)
@@ -118,7 +118,8 @@ func walkQuarantined(fsys FS, root, dir string) (QuarantineEntry, error) {
 	}
 	e := QuarantineEntry{QuarantinedDir: readQuarantined(fsys, root, base)}
 	if q, ok := parseQuarantinedName(base); ok {
-		e.Topic, e.Incarnation = q.name, q.incarnation
+		e.Topic = q.name
+		e.Incarnation = q.incarnation
 		if q.replica != "" {
 			e.OfReplica = true
 			e.Partition, e.Replica, _ = parseReplicaBase(q.replica)
@@ -147,7 +148,8 @@ func (e *QuarantineEntry) readMarker(fsys FS, path string) {
 	e.MarkerTopic, e.MarkerIncarnation, err = decodeMarker(text)
 	switch {
 	case err != nil:
-		e.MarkerTopic, e.MarkerIncarnation = "", Incarnation{}
+		e.MarkerTopic = ""
+		e.MarkerIncarnation = Incarnation{}
 		e.Foreign = &MarkerError{Dir: e.Dir, Reason: "its marker is corrupt", Err: err}
 	case e.MarkerTopic != e.Topic || e.MarkerIncarnation != e.Incarnation:
 		e.Foreign = &MarkerError{Dir: e.Dir, Reason: "its marker names " + topicBase(e.MarkerTopic, e.MarkerIncarnation)}
@@ -202,9 +204,11 @@ func (w *quarantineWalk) dir(path, rel string, depth int) error {
 		if i, o, ok := parseSegmentName(name); ok && isLog {
 			log.Segments++
 			if log.Segments == 1 {
-				log.First, log.Start = i, o
+				log.First = i
+				log.Start = o
 			}
-			log.Bytes, log.Last = log.Bytes+info.Size(), i
+			log.Bytes = log.Bytes + info.Size()
+			log.Last = i
 		}
 	}
 	if isLog {
@@ -223,7 +227,9 @@ func (w *quarantineWalk) log(rel string, depth int) (l QuarantinedLog, ok bool) 
 		if err != nil || resetName(reset) != rel[at+1:] {
 			return l, false
 		}
-		l.Reset, rel, depth = reset, rel[:at], depth-1
+		l.Reset = reset
+		rel = rel[:at]
+		depth = depth - 1
 	}
 	l.Partition, l.Replica, ok = w.replicaOf(rel, depth)
 	return l, ok

@@ -139,13 +139,21 @@ func readQuarantinedLog(fsys FS, root, dir string, partition uint32, replica Rep
 }
 
 // openQuarantinedLog opens one of the logs listed in e.
-func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint32, replica ReplicaID, journal []ReplicaState) (*QuarantineReader, error) {
+func openQuarantinedLog(
+	fsys FS,
+	root string,
+	e QuarantineEntry,
+	partition uint32,
+	replica ReplicaID,
+	journal []ReplicaState,
+) (*QuarantineReader, error) {
 	r := &QuarantineReader{fs: fsys, entry: e, release: func() {}}
 	r.entry.Logs = newestLogs(e.Logs)
 	found := false
 	for _, l := range r.entry.Logs {
 		if l.Partition == partition && (replica == 0 || l.Replica == replica) && (!found || l.Last > r.log.Last) {
-			r.log, found = l, true
+			r.log = l
+			found = true
 		}
 	}
 	if st := r.journalState(journal); st != nil { // the journal knows which of the replica's logs is current
@@ -171,7 +179,8 @@ func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 	if st := r.journalState(journal); st != nil {
 		r.group = st.Group
 		if st.Log.Exists && st.Log.Reset == r.log.Reset {
-			r.durable, start = st.Log.LastIndex, st.Log.StartIndex
+			r.durable = st.Log.LastIndex
+			start = st.Log.StartIndex
 		}
 	}
 	r.path = r.fs.PathJoin(root, r.log.Dir)
@@ -213,7 +222,8 @@ func (r *QuarantineReader) journalState(journal []ReplicaState) *ReplicaState {
 func (r *QuarantineReader) begin(k int) {
 	i, o, _ := parseSegmentName(r.names[k])
 	r.closeFile()
-	r.k, r.err = k, nil
+	r.k = k
+	r.err = nil
 	r.at = waypoint{index: i, offset: o, termBefore: r.at.termBefore}
 }
 
@@ -287,7 +297,8 @@ func (r *QuarantineReader) read() (FrameView, error) {
 		i, o, _ := parseSegmentName(r.names[r.k])
 		if i != r.at.index || o != r.at.offset {
 			r.k-- // so that Skip moves to that segment
-			return FrameView{}, r.corruptionError(fmt.Sprintf("want entry %d at offset %d next, but the next segment is %s", r.at.index, r.at.offset, r.names[r.k+1]), nil)
+			return FrameView{}, r.corruptionError(fmt.Sprintf("want entry %d at offset %d next, but the next segment is %s",
+				r.at.index, r.at.offset, r.names[r.k+1]), nil)
 		}
 	}
 }
@@ -295,7 +306,10 @@ func (r *QuarantineReader) read() (FrameView, error) {
 // atEnd returns io.EOF, or a *DamageError if the journal expects more entries.
 func (r *QuarantineReader) atEnd() error {
 	if r.at.index <= r.durable {
-		return &DamageError{Path: r.path, Reason: fmt.Sprintf("the log ends before entry %d, but the journal records entries up to %d", r.at.index, r.durable)}
+		return &DamageError{
+			Path:   r.path,
+			Reason: fmt.Sprintf("the log ends before entry %d, but the journal records entries up to %d", r.at.index, r.durable),
+		}
 	}
 	return io.EOF
 }
@@ -314,7 +328,10 @@ func (r *QuarantineReader) openFile() error {
 	if err != nil {
 		return errors.Join(r.corruptionError("cannot be read", err), f.Close())
 	}
-	r.file, r.size, r.buf, r.from = f, info.Size(), r.buf[:0], 0
+	r.file = f
+	r.size = info.Size()
+	r.buf = r.buf[:0]
+	r.from = 0
 	return nil
 }
 
@@ -384,7 +401,8 @@ func (r *QuarantineReader) bytes(n int64) ([]byte, error) {
 			r.buf = r.buf[:0]
 			return nil, r.corruptionError("cannot be read", err)
 		}
-		r.from, at = r.at.pos, 0
+		r.from = r.at.pos
+		at = 0
 	}
 	return r.buf[at : at+n], nil
 }
@@ -402,7 +420,10 @@ func (r *QuarantineReader) Skip() bool {
 // Close closes the reader and allows the directory to be deleted. It is idempotent.
 func (r *QuarantineReader) Close() {
 	r.closeFile()
-	r.k, r.names, r.err, r.buf = 0, nil, ErrClosed, nil
+	r.k = 0
+	r.names = nil
+	r.err = ErrClosed
+	r.buf = nil
 	r.release()
 	r.release = func() {}
 }

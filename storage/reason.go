@@ -68,7 +68,7 @@ func (k ReasonKind) HeldForPerson() bool {
 func (k ReasonKind) validate() error {
 	ok := k != "" && len(k) <= maxReasonKind
 	for _, c := range k {
-		ok = ok && (c == '-' || 'a' <= c && c <= 'z')
+		ok = ok && (c == '-' || ('a' <= c && c <= 'z'))
 	}
 	if !ok {
 		return fmt.Errorf("kind %q: want 1 to %d of a-z and '-'", string(k), maxReasonKind)

@@ -91,7 +91,8 @@ func (r *reclaimFS) enqueue(f unlinked) bool {
 	if notify.Closed(r.closing) || len(r.mu.files) >= r.maxFiles || !mayPace(free, r.mu.bytes+f.size, r.margin) {
 		return false
 	}
-	r.mu.files, r.mu.bytes = append(r.mu.files, f), r.mu.bytes+f.size
+	r.mu.files = append(r.mu.files, f)
+	r.mu.bytes = r.mu.bytes + f.size
 	if len(r.mu.files) == 1 {
 		r.running.Go(func() { r.run(f) })
 	}
@@ -110,7 +111,8 @@ func (r *reclaimFS) run(f unlinked) {
 		left := r.shrink(f)
 		_ = f.Close() // frees what is left
 		r.mu.Lock()
-		r.mu.files, r.mu.bytes = r.mu.files[1:], r.mu.bytes-left
+		r.mu.files = r.mu.files[1:]
+		r.mu.bytes = r.mu.bytes - left
 		if more = len(r.mu.files) > 0; more {
 			f = r.mu.files[0]
 		}
@@ -122,7 +124,8 @@ func (r *reclaimFS) run(f unlinked) {
 func (r *reclaimFS) shrink(f unlinked) (size int64) {
 	system := clock.System()
 	for size = f.size; size > 0 && !notify.Closed(r.closing) && mayPace(r.free(), r.waiting(), r.margin); {
-		began, step := system.Now(), min(size, reclaimStep)
+		began := system.Now()
+		step := min(size, reclaimStep)
 		if f.Truncate(size-step) != nil {
 			break
 		}

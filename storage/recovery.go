@@ -126,8 +126,15 @@ import (
 // durable, so raft may act on them.
 func openJournal(cfg Config, g *growth, adopted bool) (*journal, []ReplicaState, error) {
 	j := &journal{
-		fs: cfg.FS, root: cfg.Dir, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
-		grows: cfg.GrowJournal, growth: g, rand: cfg.Rand, logger: cfg.Logger, direct: cfg.direct,
+		fs:     cfg.FS,
+		root:   cfg.Dir,
+		dir:    cfg.FS.PathJoin(cfg.Dir, journalDir),
+		target: cfg.JournalFileSize,
+		grows:  cfg.GrowJournal,
+		growth: g,
+		rand:   cfg.Rand,
+		logger: cfg.Logger,
+		direct: cfg.direct,
 	}
 	j.mu.referenced = map[ReplicaID]Index{}
 	if err := j.ensure(cfg.Dir, adopted); err != nil {
@@ -253,7 +260,9 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 	if err := j.moveTable(r.end, r.atProven, durable); err != nil {
 		return err
 	}
-	r.proven, r.atProven, r.after = r.end, r.states, nil
+	r.proven = r.end
+	r.atProven = r.states
+	r.after = nil
 	return nil
 }
 

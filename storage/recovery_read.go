@@ -82,12 +82,17 @@ func (r *recovered) readTables(fsys FS, dir string) error {
 	a, b := r.copies[0], r.copies[1]
 	switch {
 	case a == nil && b == nil:
-		return &DamageError{Path: fsys.PathJoin(dir, tableName(0)), Reason: fmt.Sprintf(
-			"no copy of the checkpoint table is intact: %v; %v", r.torn[0], r.torn[1])}
+		return &DamageError{
+			Path: fsys.PathJoin(dir, tableName(0)),
+			Reason: fmt.Sprintf(
+				"no copy of the checkpoint table is intact: %v; %v", r.torn[0], r.torn[1]),
+		}
 	case a != nil && b != nil && a.key != b.key:
-		return &DamageError{Path: fsys.PathJoin(dir, tableName(1)),
-			Reason: "the two copies of the checkpoint table belong to different data directories"}
-	case a == nil || b != nil && b.generation > a.generation:
+		return &DamageError{
+			Path:   fsys.PathJoin(dir, tableName(1)),
+			Reason: "the two copies of the checkpoint table belong to different data directories",
+		}
+	case a == nil || (b != nil && b.generation > a.generation):
 		r.newest = 1
 	}
 	return nil
@@ -130,8 +135,11 @@ func (r *recovered) readFiles(s *scan) error {
 // chain returns the journal generations to replay, from the checkpointed one through newest, by
 // following their predecessor links.
 func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
-	unreachable := &DamageError{Path: s.dir, Reason: fmt.Sprintf(
-		"journal generation %d, which the checkpoint table needs, is missing", to.generation)}
+	unreachable := &DamageError{
+		Path: s.dir,
+		Reason: fmt.Sprintf(
+			"journal generation %d, which the checkpoint table needs, is missing", to.generation),
+	}
 	if newest == nil {
 		return nil, unreachable
 	}
@@ -147,9 +155,12 @@ func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 		}
 		f := s.find(first.prev.generation, first.prev.salt)
 		if f == nil {
-			return nil, &DamageError{Path: s.dir, Reason: fmt.Sprintf(
-				"journal generation %d, the predecessor of generation %d, is missing",
-				first.prev.generation, first.generation)}
+			return nil, &DamageError{
+				Path: s.dir,
+				Reason: fmt.Sprintf(
+					"journal generation %d, the predecessor of generation %d, is missing",
+					first.prev.generation, first.generation),
+			}
 		}
 		chain = append(chain, link{file: f, end: first.prev.offset})
 	}
@@ -173,11 +184,16 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 					return nil, err
 				}
 			}
-			r.lastRound, at = next, next.end()
+			r.lastRound = next
+			at = next.end()
 		}
 		if !l.open && at != l.end {
-			return nil, &DamageError{Path: l.file.path, Offset: at, Reason: fmt.Sprintf(
-				"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end)}
+			return nil, &DamageError{
+				Path:   l.file.path,
+				Offset: at,
+				Reason: fmt.Sprintf(
+					"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end),
+			}
 		}
 		r.end = position{l.file.first.generation, l.file.first.salt, at}
 	}
@@ -205,7 +221,9 @@ func (r *recovered) findProvenEnd(p *replay) error {
 	if err := last.applyTo(p); err != nil {
 		return err
 	}
-	r.after, r.states, r.destroyed = last.frames, p.capture(), p.destroyed
+	r.after = last.frames
+	r.states = p.capture()
+	r.destroyed = p.destroyed
 	return nil
 }
 
@@ -216,7 +234,8 @@ func (r *recovered) noteFiles(s *scan) {
 		r.highest = max(r.highest, f.first.generation)
 		note := journalFile{number: f.number, size: f.size}
 		if f.complete {
-			note.generation, note.salt = f.first.generation, f.first.salt
+			note.generation = f.first.generation
+			note.salt = f.first.salt
 			if f.first.generation > r.proven.generation {
 				r.unproven++
 			}

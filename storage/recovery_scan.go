@@ -233,9 +233,13 @@ func (f *scannedFile) searchPages(chunk []byte, at int64, newest *scannedFile, r
 			return err
 		}
 		if body != nil {
-			return &DamageError{Path: newest.path, Offset: reached, Reason: fmt.Sprintf(
-				"invalid write in journal generation %d is followed by a valid one of generation %d at byte %d of %s",
-				newest.first.generation, h.generation, h.offset, f.path)}
+			return &DamageError{
+				Path:   newest.path,
+				Offset: reached,
+				Reason: fmt.Sprintf(
+					"invalid write in journal generation %d is followed by a valid one of generation %d at byte %d of %s",
+					newest.first.generation, h.generation, h.offset, f.path),
+			}
 		}
 	}
 	return nil

@@ -100,7 +100,8 @@ func (g *Begin) position() LogPosition {
 // at least those of the snapshot.
 func beginHard(h HardState, g *Begin) HardState {
 	if g.Term > h.Term {
-		h.Term, h.Vote = g.Term, 0
+		h.Term = g.Term
+		h.Vote = 0
 	}
 	h.Commit = max(h.Commit, g.Index)
 	return h

@@ -60,7 +60,9 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 	}
 	for i := range rows {
 		if r, ok := rescued[rows[i].Replica]; ok {
-			rows[i].Log, rows[i].Conf, rows[i].Tail = r.Log, r.Conf, r.Tail
+			rows[i].Log = r.Log
+			rows[i].Conf = r.Conf
+			rows[i].Tail = r.Tail
 		}
 	}
 	j.rescued = rescued
@@ -128,8 +130,12 @@ func (l *link) replayOf(replicas map[ReplicaID]bool, p *replay) error {
 			return err
 		}
 		if r == nil {
-			return &DamageError{Path: l.file.path, Offset: at, Reason: fmt.Sprintf(
-				"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end)}
+			return &DamageError{
+				Path:   l.file.path,
+				Offset: at,
+				Reason: fmt.Sprintf(
+					"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end),
+			}
 		}
 		r.frames = slices.DeleteFunc(r.frames, func(f Frame) bool { return !replicas[f.Replica] })
 		if err := r.applyTo(p); err != nil {
@@ -162,7 +168,9 @@ func (s *Store) RewindLog(st ReplicaState) (ReplicaState, bool) {
 		return st, false
 	}
 	st.Hard.Commit = max(st.Hard.Commit, st.Log.LastIndex)
-	st.Log, st.Conf, st.Tail = row.Log, row.Conf, slices.Concat(row.Tail, st.Tail)
+	st.Log = row.Log
+	st.Conf = row.Conf
+	st.Tail = slices.Concat(row.Tail, st.Tail)
 	return st, true
 }
 

@@ -88,8 +88,14 @@ type reserve struct {
 
 func newReserve(cfg Config) *reserve {
 	return &reserve{
-		fs: cfg.FS, root: cfg.Dir, size: cfg.Reserve, piece: cfg.Reserve / (2 * ballastPieces) &^ (pageSize - 1),
-		grows: cfg.GrowBallast && cfg.Reserve > 0, growth: new(growth), onFull: cfg.OnFull, logger: cfg.Logger,
+		fs:     cfg.FS,
+		root:   cfg.Dir,
+		size:   cfg.Reserve,
+		piece:  cfg.Reserve / (2 * ballastPieces) &^ (pageSize - 1),
+		grows:  cfg.GrowBallast && cfg.Reserve > 0,
+		growth: new(growth),
+		onFull: cfg.OnFull,
+		logger: cfg.Logger,
 	}
 }
 
@@ -176,7 +182,7 @@ func (r *reserve) poll() (Space, error) {
 	}
 	s := Space{Free: free, Ballast: r.ballastLocked(), Reserve: r.size}
 	r.mu.met = r.mu.met && s.Ballast < wanted
-	r.mu.low = s.Left() < s.Reserve || r.mu.met || r.mu.low && s.Left() < s.Reserve+s.Reserve/8
+	r.mu.low = s.Left() < s.Reserve || r.mu.met || (r.mu.low && s.Left() < s.Reserve+s.Reserve/8)
 	s.Low = r.mu.low
 	r.growth.setLeft(s.Left())
 	r.growth.low.Store(s.Low)
@@ -187,7 +193,8 @@ func (r *reserve) poll() (Space, error) {
 // adjustLocked adds or releases at most one piece, and reports whether it added one and wants
 // another. wanted is in bytes.
 func (r *reserve) adjustLocked(free, wanted int64) (more bool) {
-	room, complete := r.size/2+2*r.piece, wanted
+	room := r.size/2 + 2*r.piece
+	complete := wanted
 	if r.grows {
 		room = 3 * r.piece // it must also grow while replication fills the disk
 		complete = int64(r.mu.reached) * r.piece
@@ -224,7 +231,8 @@ func availableBytes(fsys FS, dir string) (int64, error) {
 func (r *reserve) releaseBallast(bytes int64) bool {
 	r.mu.Lock()
 	r.findLocked()
-	r.mu.met, r.mu.patient = true, rebuildDelay
+	r.mu.met = true
+	r.mu.patient = rebuildDelay
 	if r.mu.running {
 		bytes = min(bytes, r.ballastLocked()-pageAlign(r.mu.peak/4))
 	}

@@ -53,7 +53,13 @@ type segment struct {
 
 func newSegment(l *Log, first waypoint, writable bool) *segment {
 	name := segmentName(first.index, first.offset)
-	s := &segment{log: l, name: name, path: l.logs.fs.PathJoin(l.dir, name), first: first, writable: writable}
+	s := &segment{
+		log:      l,
+		name:     name,
+		path:     l.logs.fs.PathJoin(l.dir, name),
+		first:    first,
+		writable: writable,
+	}
 	s.size.Store(-1)
 	s.mu.points = []waypoint{first}
 	return s

@@ -25,12 +25,15 @@ func (s *Store) RetryShortages(stop <-chan struct{}) {
 		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
 	}))
 	s.reserve.keepForRestart()
-	s.logs.retrier.Enable(shortage.Policy{Stop: stop, Relieve: func(err error) {
-		log.Warn("waiting for file descriptors or disk space", zap.Error(err))
-		if shortage.OfDescriptors(err) {
-			s.logs.files.closeIdle()
-		}
-	}})
+	s.logs.retrier.Enable(shortage.Policy{
+		Stop: stop,
+		Relieve: func(err error) {
+			log.Warn("waiting for file descriptors or disk space", zap.Error(err))
+			if shortage.OfDescriptors(err) {
+				s.logs.files.closeIdle()
+			}
+		},
+	})
 }
 
 // Shortage returns the error of an operation that is waiting for file

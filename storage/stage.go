@@ -72,14 +72,25 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 		return nil, fmt.Errorf("start offset %d: want 0 or more", start.Offset)
 	}
 	st.Log = LogPosition{
-		Reset: reset, StartIndex: start.Index, StartTerm: start.Term,
-		LastIndex: start.Index, LastTerm: start.Term, NextOffset: start.Offset,
+		Reset:      reset,
+		StartIndex: start.Index,
+		StartTerm:  start.Term,
+		LastIndex:  start.Index,
+		LastTerm:   start.Term,
+		NextOffset: start.Offset,
 	}
 	dir, err := s.logDir(st)
 	if err != nil {
 		return nil, err
 	}
-	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir, buffer: logBuffer{pool: &s.pool}}
+	l := &Log{
+		logs:    s,
+		group:   st.Group,
+		replica: st.Replica,
+		rel:     st.Dir,
+		dir:     dir,
+		buffer:  logBuffer{pool: &s.pool},
+	}
 	l.begin(st.Log, truncationPlan{})
 	s.topics.RLock()
 	defer s.topics.RUnlock()
@@ -169,8 +180,12 @@ func (g *StagedLog) decode(b []byte) ([]LogEntry, waypoint, error) {
 		if err != nil {
 			return nil, at, err
 		}
-		e := LogEntry{Entry: Entry{Index: f.Index, Term: f.Term, Kind: f.Kind, Data: f.Payload},
-			Verdict: f.Verdict, BaseOffset: f.BaseOffset, Count: f.Count}
+		e := LogEntry{
+			Entry:      Entry{Index: f.Index, Term: f.Term, Kind: f.Kind, Data: f.Payload},
+			Verdict:    f.Verdict,
+			BaseOffset: f.BaseOffset,
+			Count:      f.Count,
+		}
 		entries = append(entries, e)
 		b = b[frameHeader+size:]
 		at = at.advance(&f, size)

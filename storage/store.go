@@ -184,9 +184,11 @@ func Open(cfg Config) (*Store, error) {
 		return nil, errors.Join(err, h.close())
 	}
 	logs := newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
-	logs.pool.limit, logs.streamAt = cfg.LogBufferSize, streamThreshold(cfg.JournalFileSize)
+	logs.pool.limit = cfg.LogBufferSize
+	logs.streamAt = streamThreshold(cfg.JournalFileSize)
 	logs.prewriteAt = prewriteThreshold(cfg.JournalFileSize)
-	logs.direct, logs.foreground = cfg.direct, cfg.foreground
+	logs.direct = cfg.direct
+	logs.foreground = cfg.foreground
 	cfg.FS = logs.retrying()
 	if err := checkHalted(cfg.FS, cfg.Dir, id.Epoch); err != nil && !cfg.Recover {
 		return nil, errors.Join(err, h.close())
@@ -196,7 +198,14 @@ func Open(cfg Config) (*Store, error) {
 		reclaim.close()
 		return nil, errors.Join(err, h.close())
 	}
-	s := &Store{dataDir: h, fs: logs.fs, reserve: spare, reclaim: reclaim, journal: j, logs: logs}
+	s := &Store{
+		dataDir: h,
+		fs:      logs.fs,
+		reserve: spare,
+		reclaim: reclaim,
+		journal: j,
+		logs:    logs,
+	}
 	spare.resume(useOfStates(replicas))
 	s.logs.clearUnfinished()
 	s.logs.checkpointed(replicas)

@@ -78,9 +78,13 @@ func (r *recovered) checkSyncedEnd(fsys FS, dir string) error {
 	if !ok || r.end.reaches(synced) {
 		return nil
 	}
-	return &DamageError{Path: r.lastRound.path, Offset: r.end.offset, Reason: fmt.Sprintf(
-		"synced data is missing: the journal ends here in generation %d, but %s records a sync up to byte %d of generation %d",
-		r.end.generation, path, synced.offset, synced.generation)}
+	return &DamageError{
+		Path:   r.lastRound.path,
+		Offset: r.end.offset,
+		Reason: fmt.Sprintf(
+			"synced data is missing: the journal ends here in generation %d, but %s records a sync up to byte %d of generation %d",
+			r.end.generation, path, synced.offset, synced.generation),
+	}
 }
 
 // syncedEnd writes the SYNCED file. It is guarded by journal.writing.
@@ -116,7 +120,8 @@ func (e *syncedEnd) close() error {
 // openSyncedEnd durably records the end of the recovered journal. The file stays
 // open, so that later rounds need no free descriptor.
 func (j *journal) openSyncedEnd() error {
-	w, path := &j.writing, syncedEndPath(j.fs, j.dir)
+	w := &j.writing
+	path := syncedEndPath(j.fs, j.dir)
 	f, err := j.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 	if err == nil {
 		w.synced.file = f

@@ -73,7 +73,8 @@ func decodeTable(b []byte) (*tableCopy, error) {
 	if magic&versionMask != tableMagic&versionMask {
 		return nil, fmt.Errorf("bad magic number %q", b[4:8])
 	}
-	size, n := le.Uint64(b[32:]), le.Uint64(b[40:])
+	size := le.Uint64(b[32:])
+	n := le.Uint64(b[40:])
 	if size > uint64(len(b)-headerSize) {
 		return nil, errTruncated
 	}

@@ -52,8 +52,15 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 		return storage.Adopted{}, ErrNoContext
 	}
 	got, err := storage.Adopt(storage.AdoptConfig{
-		FS: cfg.FS, Dir: cfg.Dir, Entry: cfg.Entry, Topic: cfg.Topic, Incarnation: cfg.Incarnation,
-		Replica: cfg.Replica, Partition: cfg.Partition, At: cfg.At, DryRun: cfg.DryRun,
+		FS:          cfg.FS,
+		Dir:         cfg.Dir,
+		Entry:       cfg.Entry,
+		Topic:       cfg.Topic,
+		Incarnation: cfg.Incarnation,
+		Replica:     cfg.Replica,
+		Partition:   cfg.Partition,
+		At:          cfg.At,
+		DryRun:      cfg.DryRun,
 		Frame: func(_ storage.QuarantinedLog, f *storage.FrameView) (bool, error) {
 			if ctx.Err() != nil {
 				return false, ctx.Err()
@@ -90,8 +97,9 @@ func checkIncarnation(f *storage.FrameView, inc storage.Incarnation) (checked bo
 	switch {
 	case err != nil:
 		return false, err
-	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate) || f.Verdict == storage.VerdictData && b.Count() != f.Count:
-		return false, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records", b.Count(), b.Kind(), len(rest), f.Count)
+	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate) || (f.Verdict == storage.VerdictData && b.Count() != f.Count):
+		return false, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records",
+			b.Count(), b.Kind(), len(rest), f.Count)
 	case b.Incarnation() != inc:
 		return false, fmt.Errorf("topic: batch belongs to incarnation %v", b.Incarnation())
 	}

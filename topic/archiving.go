@@ -122,7 +122,11 @@ func (m *Manager) askToSave(ctx context.Context, r archiving.Save) (err error) {
 // awaitPoint implements access.Topics.AwaitPoint.
 func (m *Manager) awaitPoint(ctx context.Context) error {
 	var ticket archiving.Ticket
-	return request.ReadError(request.Retrier{Clock: m.cfg.Clock, Again: request.NotRefused, Life: m.life}.Do(ctx, func() error {
+	return request.ReadError(request.Retrier{
+		Clock: m.cfg.Clock,
+		Again: request.NotRefused,
+		Life:  m.life,
+	}.Do(ctx, func() error {
 		s, err := m.archiving.State()
 		switch {
 		case err != nil:

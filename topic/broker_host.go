@@ -96,7 +96,14 @@ func (h brokerHost) Forward(ctx context.Context, node storage.NodeID, p ext.Part
 	return request.DecodeWith(wire.DecodeProduced, response)
 }
 
-func (h brokerHost) Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (access.Fetched, error) {
+func (h brokerHost) Fetch(
+	ctx context.Context,
+	node storage.NodeID,
+	p ext.Partition,
+	from storage.Offset,
+	maxBytes int,
+	buf *[]byte,
+) (access.Fetched, error) {
 	if maxBytes == 0 {
 		o, err := h.offsets(ctx, node, p)
 		return access.Fetched{Start: o.Start, End: o.End}, request.ReadError(err)
@@ -120,7 +127,13 @@ func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Part
 	return r.offsets(ctx, false)
 }
 
-func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partition, req partition.FetchRequest, buf *[]byte) (partition.Fetched, error) {
+func (h brokerHost) fetch(
+	ctx context.Context,
+	node storage.NodeID,
+	p ext.Partition,
+	req partition.FetchRequest,
+	buf *[]byte,
+) (partition.Fetched, error) {
 	if node != h.m.cfg.Node {
 		response, err := h.m.call(ctx, node, wire.MethodFetch, encodeFetch(addressOfPartition(p), fetchCall{FetchRequest: req}), 0)
 		if err != nil {
@@ -140,7 +153,17 @@ func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partit
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (m *Manager) Internals() access.Topics {
-	return access.Topics{Broker: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report, Clocks: m.time.Disagreement, Fail: m.fail, ReadIndex: m.readIndex,
-		Archiving: m.archiving, AwaitPoint: m.awaitPoint, LocalEnd: m.localEnd, DeleteGrace: m.cfg.DeleteGrace,
-		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) }}
+	return access.Topics{
+		Broker:      brokerHost{tapSource{extHost{m}}},
+		Loader:      stager{m},
+		Status:      m.report,
+		Clocks:      m.time.Disagreement,
+		Fail:        m.fail,
+		ReadIndex:   m.readIndex,
+		Archiving:   m.archiving,
+		AwaitPoint:  m.awaitPoint,
+		LocalEnd:    m.localEnd,
+		DeleteGrace: m.cfg.DeleteGrace,
+		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) },
+	}
 }

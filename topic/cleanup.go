@@ -36,7 +36,9 @@ var ErrRecordsHeld = raftlog.Retry(errors.New("topic: the records are still need
 // and with *metastore.InvalidError if before is negative or the topic is compacted and has no
 // retention.
 func (m *Manager) DeleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
-	return m.perform(ctx, func(ctx context.Context) error { return m.deleteRecords(ctx, p, before) }, "delete the records of %v before offset %d", p, before)
+	return m.perform(ctx, func(ctx context.Context) error {
+		return m.deleteRecords(ctx, p, before)
+	}, "delete the records of %v before offset %d", p, before)
 }
 
 func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
@@ -47,12 +49,17 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 	case before < 0:
 		return &metastore.InvalidError{Field: "before", Value: fmt.Sprint(before), Allowed: "0 to the end of the partition"}
 	case t.Config.Compact && t.Config.Retention.IsZero():
-		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "true", Allowed: "false; write tombstones to a compacted topic without retention"}
+		return &metastore.InvalidError{
+			Field:   "TopicConfig.Compact",
+			Value:   "true",
+			Allowed: "false; write tombstones to a compacted topic without retention",
+		}
 	}
 	a := address{Incarnation: t.Incarnation, Partition: p.Partition}
 	possible, err := m.requestCleanup(ctx, a, cleanupDelete, before)
 	if out, ok := errors.AsType[*OutOfRangeError](err); ok {
-		out.Topic, out.Partition = p.Topic, p.Partition
+		out.Topic = p.Topic
+		out.Partition = p.Partition
 	}
 	switch {
 	case err != nil:
@@ -143,8 +150,10 @@ func (m *Manager) heldRefusal(r *replica, h ext.Hold) error {
 
 func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, at storage.Offset) (storage.Offset, error) {
 	response, err := extHost{m}.Call(ctx, ext.Request{
-		To: ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}, Feature: ext.Compaction,
-		Body: wire.AppendOffset([]byte{byte(op)}, at), Idempotent: true,
+		To:         ext.Partition{Incarnation: a.Incarnation, Index: a.Partition},
+		Feature:    ext.Compaction,
+		Body:       wire.AppendOffset([]byte{byte(op)}, at),
+		Idempotent: true,
 	})
 	switch refusal, _ := errors.AsType[*ext.Refusal](err); {
 	case refusal != nil && refusal.Code == refusedHeld:
@@ -216,7 +225,8 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 	}
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
-	l, first := m.enableCompaction(r), target > o.End
+	l := m.enableCompaction(r)
+	first := target > o.End
 	policy, err := l.policy()
 	if err == nil && policy.Off && m.barrier(ctx) == nil { // the caller's metadata may be ahead
 		policy, err = l.policy()
@@ -232,7 +242,8 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 		var clean storage.Offset
 		var held ext.Hold
 		err := r.part.ViewState(func(s *partition.State) {
-			clean, held = max(s.Clean(), o.Start), s.Hold()
+			clean = max(s.Clean(), o.Start)
+			held = s.Hold()
 			reach := min(target, held.Offset)
 			if wanted := &l.job.Wanted; wanted.Load() < int64(reach) && (reach == target || !first) {
 				wanted.Store(int64(reach))
@@ -262,9 +273,11 @@ func (m *Manager) erasureStep() time.Duration { return m.cfg.EraseWithin / reten
 // for erasure, and not again while the last caller may still be at work. Otherwise it wakes no partition.
 func (m *Manager) serveRoll(ctx context.Context, r *replica, ifDue bool) (storage.Offset, error) {
 	if ifDue {
-		step, last, now := m.erasureStep(), r.rolled.Load(), clock.System().Now()
+		step := m.erasureStep()
+		last := r.rolled.Load()
+		now := clock.System().Now()
 		age, err := r.part.CommandAge()
-		if step == 0 || age < step || last != nil && now.Sub(*last) < step/2 || !r.rolled.CompareAndSwap(last, &now) {
+		if step == 0 || age < step || (last != nil && now.Sub(*last) < step/2) || !r.rolled.CompareAndSwap(last, &now) {
 			return 0, err
 		}
 	}

@@ -36,7 +36,8 @@ func (m *Manager) enableCompaction(r *replica) *compactedLog {
 	r.compaction.CompareAndSwap(nil, &compactedLog{PassLog: r.part.PassLog(r.Leads), m: m, r: r})
 	w := &m.compactor
 	w.started.Do(func() {
-		w.Env, w.Partitions = m.env, m.compactedLeaders
+		w.Env = m.env
+		w.Partitions = m.compactedLeaders
 		w.Limits = compact.LimitsFor(2 * int64(r.part.Config().MaxPendingBytes))
 		w.Sending = func() bool { return len(m.copySlots) > 0 }
 		extHost{m}.Go(w.Run)
@@ -62,8 +63,12 @@ func (l *compactedLog) policy() (compact.Policy, error) {
 	t, err := l.m.cfg.Meta.TopicByIncarnation(l.r.Incarnation)
 	c := &t.Config
 	return compact.Policy{
-		Off: !c.Compact, TombstoneAge: c.TombstoneAge, MinLag: c.MinCompactionLag, MaxLag: c.MaxCompactionLag,
-		RetainBytes: c.Retention.Bytes, ErasureStep: l.m.erasureStep(),
+		Off:          !c.Compact,
+		TombstoneAge: c.TombstoneAge,
+		MinLag:       c.MinCompactionLag,
+		MaxLag:       c.MaxCompactionLag,
+		RetainBytes:  c.Retention.Bytes,
+		ErasureStep:  l.m.erasureStep(),
 	}, err
 }
 

@@ -153,7 +153,14 @@ func (d *deleter) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) (
 }
 
 // callLeader makes one attempt to run an operation on a partition's leader, local or remote.
-func (m *Manager) callLeader(ctx context.Context, a address, p metastore.Partition, method string, body []byte, here func(*replica) error) error {
+func (m *Manager) callLeader(
+	ctx context.Context,
+	a address,
+	p metastore.Partition,
+	method string,
+	body []byte,
+	here func(*replica) error,
+) error {
 	to := m.leaderOf(a, p)
 	switch {
 	case to.local != nil:

@@ -47,10 +47,15 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 		if from := local.NodeOf(*pp.part, pp.part.Target.Remove); from == node {
 			of.Moves = append(of.Moves, PlannedMove{
 				MoveRequest: metastore.MoveRequest{
-					Incarnation: pp.topic.Incarnation, Partition: pp.part.Index, Generation: pp.part.Generation,
-					To: pp.part.Target.Add.Node, Remove: pp.part.Target.Remove,
+					Incarnation: pp.topic.Incarnation,
+					Partition:   pp.part.Index,
+					Generation:  pp.part.Generation,
+					To:          pp.part.Target.Add.Node,
+					Remove:      pp.part.Target.Remove,
 				},
-				Topic: pp.topic.Name, From: from, Reason: ForDrain,
+				Topic:  pp.topic.Name,
+				From:   from,
+				Reason: ForDrain,
 			})
 		}
 	}
@@ -135,7 +140,8 @@ func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
 	if uint(what.Partition) >= uint(len(t.Partitions)) || t.Partitions[what.Partition].Group != what.Group {
 		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q does not belong to %v", what.Partition, t.Name, what.Group))
 	}
-	a, p := address{Incarnation: what.Incarnation, Partition: what.Partition}, t.Partitions[what.Partition]
+	a := address{Incarnation: what.Incarnation, Partition: what.Partition}
+	p := t.Partitions[what.Partition]
 	longer := &LongerCopyError{TopicPartition{Topic: t.Name, Partition: what.Partition}, what.Replica, what.End.Last, what.End.Term, what.End.Commit}
 	if len(p.Replicas) == 0 { // lost in a forced recovery: only this copy remains
 		return longer
@@ -156,7 +162,8 @@ func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
 		case err == nil:
 			return nil
 		}
-		failed = raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("topic: check whether %v has left %s/%d: %w", what.Replica, t.Name, what.Partition, err)))
+		failed = raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("topic: check whether %v has left %s/%d: %w",
+			what.Replica, t.Name, what.Partition, err)))
 		if ctx.Err() != nil {
 			break
 		}

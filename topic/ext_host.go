@@ -42,8 +42,21 @@ type extHost struct{ m *Manager }
 
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
-	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Problems: c.Problems, Rand: c.Rand, CallTimeout: c.CallTimeout,
-		Sender: h.m.sender, Admit: h.m.admission(), Propagator: h.m.propagator, Time: h.m.time, ErasureStep: h.m.erasureStep()}
+	return ext.Env{
+		Life:        h.m.life,
+		Node:        c.Node,
+		Meta:        c.Meta,
+		Clock:       c.Clock,
+		Logger:      c.Logger,
+		Problems:    c.Problems,
+		Rand:        c.Rand,
+		CallTimeout: c.CallTimeout,
+		Sender:      h.m.sender,
+		Admit:       h.m.admission(),
+		Propagator:  h.m.propagator,
+		Time:        h.m.time,
+		ErasureStep: h.m.erasureStep(),
+	}
 }
 
 func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
@@ -83,7 +96,12 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err := m.cfg.Meta.Require(ext.Version); err != nil {
 		return nil, err
 	}
-	retrier := request.Retrier{Clock: m.cfg.Clock, Again: request.NoEffect, Life: m.life, Patience: m.cfg.CallTimeout + q.Timeout}
+	retrier := request.Retrier{
+		Clock:    m.cfg.Clock,
+		Again:    request.NoEffect,
+		Life:     m.life,
+		Patience: m.cfg.CallTimeout + q.Timeout,
+	}
 	if q.Once {
 		retrier.Again = request.Never
 	} else if q.Idempotent {
@@ -107,7 +125,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, error) {
 	for current := false; ; current = true {
 		t, err := h.m.cfg.Meta.TopicByIncarnation(a.Incarnation)
-		if err == nil && isOver(t.State) || errors.Is(err, metastore.ErrTopicNotFound) {
+		if (err == nil && isOver(t.State)) || errors.Is(err, metastore.ErrTopicNotFound) {
 			err = ErrTopicDeleted
 		} else if err == nil {
 			err = request.CheckPartition(&t, a.Partition)
@@ -125,7 +143,8 @@ func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, er
 }
 
 func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
-	m, a := h.m, address{Incarnation: q.To.Incarnation, Partition: q.To.Index}
+	m := h.m
+	a := address{Incarnation: q.To.Incarnation, Partition: q.To.Index}
 	p, err := h.locate(ctx, a)
 	if err != nil {
 		return nil, err
@@ -220,7 +239,8 @@ func (m *Manager) serveFeature(ctx context.Context, r *replica, id byte, request
 	response, err := extHost{m}.handle(ctx, r, ext.ID(id), request)
 	var code byte
 	if refusal := (*ext.Refusal)(nil); errors.As(err, &refusal) && refusal.Code != 0 {
-		code, response = refusal.Code, []byte(refusal.Text)
+		code = refusal.Code
+		response = []byte(refusal.Text)
 	} else if err != nil {
 		return nil, err
 	}

@@ -44,7 +44,11 @@ type extLeader struct {
 func (r *replica) activeTerm() (storage.Term, error) {
 	lead := r.Lead.Load()
 	if !lead.Role.IsLeader() {
-		return 0, &raftlog.NotLeaderError{Group: r.Where().Group, Leader: lead.Leader, Node: local.NodeOf(r.Where(), lead.Leader)}
+		return 0, &raftlog.NotLeaderError{
+			Group:  r.Where().Group,
+			Leader: lead.Leader,
+			Node:   local.NodeOf(r.Where(), lead.Leader),
+		}
 	}
 	if lead.Role == raftlog.RoleLeaderStarting {
 		return 0, ErrNotReadable
@@ -59,7 +63,8 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, x := serverKey{r, term, id}, &h.m.ext
+	key := serverKey{r, term, id}
+	x := &h.m.ext
 	if l, ok := x.running.Load(key); ok {
 		return l.(*extLeader), nil
 	}

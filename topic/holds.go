@@ -41,7 +41,11 @@ func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
 	if err := m.cfg.Meta.Require(ext.Version5); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
-	return &extLeader{serverKey: serverKey{r, term, ext.Holds}, m: m, life: m.life}, r.part.ViewState(func(*partition.State) {})
+	return &extLeader{
+		serverKey: serverKey{r, term, ext.Holds},
+		m:         m,
+		life:      m.life,
+	}, r.part.ViewState(func(*partition.State) {})
 }
 
 func (m *Manager) serveCut(ctx context.Context, r *replica, request []byte) ([]byte, error) {

@@ -122,17 +122,28 @@ func Open(cfg Config) (*Manager, error) {
 	m.moves.cfg = &m.cfg
 	m.deleter, m.removals, m.server = deleter{&m.cfg, m.life, m}, removalCheck{&m.cfg, m}, server{&m.cfg, m}
 	m.quarantined = quarantine{
-		cfg: &m.cfg, life: m.life, stats: &m.stats, detached: &m.detached,
-		barrier: m.barrier, hasLeft: m.removals.hasLeft, forget: func() { m.keep(m.alive) },
+		cfg:      &m.cfg,
+		life:     m.life,
+		stats:    &m.stats,
+		detached: &m.detached,
+		barrier:  m.barrier,
+		hasLeft:  m.removals.hasLeft,
+		forget:   func() { m.keep(m.alive) },
 	}
-	m.trace, m.propagator = m.cfg.Trace.internal(), m.cfg.propagator()
+	m.trace = m.cfg.Trace.internal()
+	m.propagator = m.cfg.propagator()
 	m.producers = m.newProducers()
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
 	m.sender.Problems = cfg.Problems
 	m.forwarded = m.server.newForwardServer()
 	rc := &reconciler{
-		m: m, retries: map[address]*retry{}, reopens: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},
-		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, repairs: map[address]*logRepair{},
+		m:        m,
+		retries:  map[address]*retry{},
+		reopens:  map[address]*retry{},
+		dirs:     map[storage.Incarnation]*topicDir{},
+		held:     map[storage.ReplicaID]heldReplica{},
+		fills:    map[storage.ReplicaID]*fill{},
+		repairs:  map[address]*logRepair{},
 		restores: map[address]*lostLog{},
 	}
 	m.startWorkers()
@@ -243,7 +254,11 @@ func (m *Manager) barrier(ctx context.Context) error {
 // find is metastore.Store.FindTopic, but distinguishes an invalid name from an unused one.
 func (m *Manager) find(ctx context.Context, name string) (metastore.Topic, error) {
 	if storage.ValidateName(name) != nil {
-		return metastore.Topic{}, &metastore.InvalidError{Field: "Topic.Name", Value: fmt.Sprintf("%.80q", name), Allowed: allowedName}
+		return metastore.Topic{}, &metastore.InvalidError{
+			Field:   "Topic.Name",
+			Value:   fmt.Sprintf("%.80q", name),
+			Allowed: allowedName,
+		}
 	}
 	t, err := m.cfg.Meta.FindTopic(ctx, name)
 	return t, m.explainNoLeader(ctx, err)
@@ -287,26 +302,49 @@ func (m *Manager) caughtUp(ctx context.Context) error {
 func (m *Manager) startWorkers() {
 	c := &m.cfg
 	m.env = &local.Env{
-		Problems: m.cfg.Problems,
-		Meta:     c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
-		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m}, TrustClock: c.TrustClock,
+		Problems:   m.cfg.Problems,
+		Meta:       c.Meta,
+		Host:       c.Host,
+		Store:      c.Store,
+		Node:       c.Node,
+		Clock:      c.Clock,
+		Logger:     c.Logger,
+		Rand:       c.Rand,
+		Life:       m.life,
+		Replicas:   replicaSet{m},
+		Peers:      peerClient{m},
+		TrustClock: c.TrustClock,
 	}
 	m.time = clustertime.New(m.env)
 	m.archiving = &archiving.Member{Env: m.env, Time: m.time}
 	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.moves.noteProgress, OnPass: m.moves.keep}
 	m.bootstrap = &logcopy.Service{
-		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
-		In:  &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
-		Out: &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+		Env:           m.env,
+		Buffers:       &m.buffers,
+		CheckSnapshot: partition.CheckSnapshot,
+		In:            &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+		Out:           &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 	}
-	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
+	m.repairer = &repair.Repairer{
+		Env:             m.env,
+		Transfer:        m.bootstrap,
+		RebuildSnapshot: partition.RebuildSnapshot,
+		OnDamage:        m.noteDamage,
+	}
 	if c.Meta.IsMirror() { // no reconciler drops the cached state of deleted topics
 		m.running.Go(func() {
 			clock.Loop(m.life, c.Clock, nil, func() (next clock.Wake) { _, next.On = c.Meta.Watch(); m.keep(m.alive); return next })
 		})
 		return
 	}
-	collector := &gc.Collector{Env: m.env, Owner: &m.quarantined, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Scanned: m.scanned, Detached: &m.detached}
+	collector := &gc.Collector{
+		Env:      m.env,
+		Owner:    &m.quarantined,
+		Interval: c.SweepInterval,
+		Grace:    c.QuarantineGrace,
+		Scanned:  m.scanned,
+		Detached: &m.detached,
+	}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
 	m.running.Go(m.time.Run)
@@ -383,8 +421,11 @@ func (c DamageChange) String() string {
 func (m *Manager) noteDamage(r *local.Replica, entry storage.Index, reason error) {
 	if f := m.cfg.OnDamage; f != nil {
 		f(DamageChange{
-			TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition}, Replica: r.ID,
-			Reason: reason, Entry: entry, Repaired: r.Repaired.Load(),
+			TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition},
+			Replica:        r.ID,
+			Reason:         reason,
+			Entry:          entry,
+			Repaired:       r.Repaired.Load(),
 		})
 	}
 }

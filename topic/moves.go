@@ -76,7 +76,13 @@ func (m *Manager) Moves() []MoveStatus {
 		if err != nil {
 			continue
 		}
-		s := MoveStatus{MoveProgress: progressOf(&t, &mv), Group: mv.Group, Replica: mv.Target.Add.Replica, Started: mv.Target.Started.Time(), Stuck: mv.Target.Stuck}
+		s := MoveStatus{
+			MoveProgress: progressOf(&t, &mv),
+			Group:        mv.Group,
+			Replica:      mv.Target.Add.Replica,
+			Started:      mv.Target.Started.Time(),
+			Stuck:        mv.Target.Stuck,
+		}
 		m.moves.mu.Lock()
 		if p, ok := m.moves.known[address{Incarnation: mv.Incarnation, Partition: mv.Partition}]; ok && p.To == s.To {
 			s.MoveProgress = p
@@ -90,7 +96,9 @@ func (m *Manager) Moves() []MoveStatus {
 // progressOf returns the partition, source and destination of a move.
 func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 	p := MoveProgress{
-		TopicPartition: TopicPartition{Topic: t.Name, Partition: mv.Partition}, Incarnation: mv.Incarnation, To: mv.Target.Add.Node,
+		TopicPartition: TopicPartition{Topic: t.Name, Partition: mv.Partition},
+		Incarnation:    mv.Incarnation,
+		To:             mv.Target.Add.Node,
 	}
 	if uint(mv.Partition) < uint(len(t.Partitions)) {
 		p.From = local.NodeOf(t.Partitions[mv.Partition], mv.Target.Remove)
@@ -105,14 +113,21 @@ func (b *moveTracker) noteProgress(r *local.Replica, phase move.Phase, why strin
 		return
 	}
 	p := MoveProgress{
-		TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition}, Incarnation: r.Incarnation,
-		From: local.NodeOf(place, place.Target.Remove), To: place.Target.Add.Node,
-		Phase: MovePhase(phase), Why: why, Missing: missing,
+		TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition},
+		Incarnation:    r.Incarnation,
+		From:           local.NodeOf(place, place.Target.Remove),
+		To:             place.Target.Add.Node,
+		Phase:          MovePhase(phase),
+		Why:            why,
+		Missing:        missing,
 	}
 	if !b.note(r.Address, p) {
 		return
 	}
-	r.Logger(b.cfg.Logger).Debug("replica move changed phase", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
+	r.Logger(b.cfg.Logger).Debug("replica move changed phase",
+		zap.Stringer("phase", p.Phase),
+		zap.Stringer("to", p.To),
+		zap.String("why", p.Why))
 	if b.cfg.OnMove != nil {
 		b.callbackMu.Lock()
 		defer b.callbackMu.Unlock()

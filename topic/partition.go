@@ -50,9 +50,16 @@ type Group interface {
 // Bind is called.
 func NewPartition(cfg PartitionConfig) (*Partition, error) {
 	p, err := partition.New(partition.Config{
-		Topic: cfg.Topic, Partition: cfg.Partition, Incarnation: cfg.Incarnation, Codec: cfg.Codec,
-		MaxPendingBytes: cfg.MaxPendingBytes, MaxInFlight: cfg.MaxInFlight, MaxInFlightBytes: cfg.MaxInFlightBytes,
-		Clock: cfg.Clock, OnLogStart: cfg.OnLogStart, Builders: (*batch.Builders)(cfg.Builders),
+		Topic:            cfg.Topic,
+		Partition:        cfg.Partition,
+		Incarnation:      cfg.Incarnation,
+		Codec:            cfg.Codec,
+		MaxPendingBytes:  cfg.MaxPendingBytes,
+		MaxInFlight:      cfg.MaxInFlight,
+		MaxInFlightBytes: cfg.MaxInFlightBytes,
+		Clock:            cfg.Clock,
+		OnLogStart:       cfg.OnLogStart,
+		Builders:         (*batch.Builders)(cfg.Builders),
 	})
 	return (*Partition)(p), err
 }

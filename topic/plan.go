@@ -190,10 +190,15 @@ func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why Plan
 	from := pp.places[place]
 	p.plan.Moves = append(p.plan.Moves, PlannedMove{
 		MoveRequest: metastore.MoveRequest{
-			Incarnation: pp.topic.Incarnation, Partition: pp.part.Index, Generation: pp.part.Generation,
-			To: to, Remove: from.Replica,
+			Incarnation: pp.topic.Incarnation,
+			Partition:   pp.part.Index,
+			Generation:  pp.part.Generation,
+			To:          to,
+			Remove:      from.Replica,
 		},
-		Topic: pp.topic.Name, From: from.Node, Reason: why,
+		Topic:  pp.topic.Name,
+		From:   from.Node,
+		Reason: why,
 	})
 	p.count(pp.topic, from.Node, place, -1)
 	p.count(pp.topic, to, place, +1)
@@ -215,9 +220,13 @@ func (p *planner) repair(limit int) {
 		}
 		p.plan.Moves = append(p.plan.Moves, PlannedMove{
 			MoveRequest: metastore.MoveRequest{
-				Incarnation: pp.topic.Incarnation, Partition: pp.part.Index, Generation: pp.part.Generation, To: to.id,
+				Incarnation: pp.topic.Incarnation,
+				Partition:   pp.part.Index,
+				Generation:  pp.part.Generation,
+				To:          to.id,
 			},
-			Topic: pp.topic.Name, Reason: ForRepair,
+			Topic:  pp.topic.Name,
+			Reason: ForRepair,
 		})
 		p.count(pp.topic, to.id, len(pp.places), +1)
 		pp.places = append(pp.places, metastore.Assignment{Node: to.id})
@@ -320,7 +329,8 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 			continue
 		}
 		if best == nil || rank(pp, at) > rank(best, place) {
-			best, place = pp, at
+			best = pp
+			place = at
 		}
 	}
 	return best, place

@@ -102,7 +102,8 @@ func (p *planner) shrink(limit int) {
 // removalRank orders replicas for removal: dead, draining, in a crowded zone, not the preferred
 // leader, on the most loaded node.
 func (p *planner) removalRank(pp *planPartition, place int) []int {
-	n, state := p.byID[pp.places[place].Node], 0
+	n := p.byID[pp.places[place].Node]
+	state := 0
 	if n.dead {
 		state += 2
 	}
@@ -117,12 +118,18 @@ func (p *planner) remove(pp *planPartition, place int, why PlanReason) {
 	from := pp.places[place]
 	p.plan.Moves = append(p.plan.Moves, PlannedMove{
 		MoveRequest: metastore.MoveRequest{
-			Incarnation: pp.topic.Incarnation, Partition: pp.part.Index, Generation: pp.part.Generation, Remove: from.Replica,
+			Incarnation: pp.topic.Incarnation,
+			Partition:   pp.part.Index,
+			Generation:  pp.part.Generation,
+			Remove:      from.Replica,
 		},
-		Topic: pp.topic.Name, From: from.Node, Reason: why,
+		Topic:  pp.topic.Name,
+		From:   from.Node,
+		Reason: why,
 	})
 	p.count(pp.topic, from.Node, place, -1)
-	pp.places, pp.busy = slices.Delete(pp.places, place, place+1), true
+	pp.places = slices.Delete(pp.places, place, place+1)
+	pp.busy = true
 	if place == 0 {
 		p.byID[pp.places[0].Node].leads++
 	}
@@ -183,7 +190,9 @@ func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
 	}
 	p := newPlanner(members, meta.Topics())
 	moves := p.run(metastore.MaxMoves, policy).Moves
-	memo.settled, memo.members, memo.policy = len(moves)+p.inProgress == 0, members, policy
+	memo.settled = len(moves)+p.inProgress == 0
+	memo.members = members
+	memo.policy = policy
 	return moves
 }
 

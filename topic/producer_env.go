@@ -18,9 +18,20 @@ import (
 func (m *Manager) newProducers() *producer.Pool {
 	c := &m.cfg
 	return producer.NewPool(producer.Env{
-		Node: c.Node, Life: m.life, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout,
-		Trace: m.trace, Propagator: m.propagator, Stats: &m.stats.Stats, Builders: &m.builders, Admit: m.admission(),
-		Topics: producerEnv{m}, Router: producerEnv{m},
+		Node:        c.Node,
+		Life:        m.life,
+		Meta:        c.Meta,
+		Clock:       c.Clock,
+		Logger:      c.Logger,
+		Rand:        c.Rand,
+		CallTimeout: c.CallTimeout,
+		Trace:       m.trace,
+		Propagator:  m.propagator,
+		Stats:       &m.stats.Stats,
+		Builders:    &m.builders,
+		Admit:       m.admission(),
+		Topics:      producerEnv{m},
+		Router:      producerEnv{m},
 	})
 }
 

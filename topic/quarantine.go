@@ -205,7 +205,8 @@ func (q *quarantine) reclaim(ctx context.Context, dir string) (Reclaimed, error)
 	}
 	got := Reclaimed{Incarnation: e.Incarnation, Replica: what.Replica}
 	done, err := q.cfg.Store.DestroyQuarantined(p, e.Dir, what.Group)
-	got.Dirs, got.Bytes = done.Dirs, done.Bytes
+	got.Dirs = done.Dirs
+	got.Bytes = done.Bytes
 	q.noteReclaimed(got)
 	if len(got.Dirs) > 0 {
 		q.detached.Broadcast() // the collector then drops the replicas from the journal
@@ -266,7 +267,12 @@ func (q *quarantine) reclaimable(ctx context.Context, e *storage.QuarantineEntry
 	case uint(e.Partition) >= uint(len(t.Partitions)):
 		return refuse(QuarantineUnknown, "the topic %q has no partition %d", t.Name, e.Partition)
 	}
-	return gc.Garbage{Incarnation: e.Incarnation, Replica: e.Replica, Group: t.Partitions[e.Partition].Group, Partition: e.Partition}, nil
+	return gc.Garbage{
+		Incarnation: e.Incarnation,
+		Replica:     e.Replica,
+		Group:       t.Partitions[e.Partition].Group,
+		Partition:   e.Partition,
+	}, nil
 }
 
 // noteReclaimed counts, logs and reports freed space.
@@ -391,12 +397,14 @@ func (q *quarantine) Scan() {
 		}
 		seen[d.Dir] = bytes
 		t := totals[d.Reason.Kind]
-		t.Dirs, t.Bytes = t.Dirs+1, t.Bytes+bytes
+		t.Dirs = t.Dirs + 1
+		t.Bytes = t.Bytes + bytes
 		totals[d.Reason.Kind] = t
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.bytes, q.totals = seen, totals
+	q.bytes = seen
+	q.totals = totals
 }
 
 func (q *quarantine) notify(dir Quarantined) {

@@ -36,7 +36,7 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 	for more, leading := true, true; more; more, leading = r.frames.Skip(), false {
 		f, err := r.frames.Read()
 		begins := batch.CompactionOf(f.Payload).Op == compact.OpBegin
-		if begins || err != nil && err != io.EOF {
+		if begins || (err != nil && err != io.EOF) {
 			r.survivors = &survivors{from: max(from, 0), cut: start, leading: leading}
 		}
 		if begins {
@@ -88,7 +88,8 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 		case err != nil:
 			return err
 		case c.Op == compact.OpFinish && c.Revision >= first:
-			s.pass, s.cut = c.Revision, c.To
+			s.pass = c.Revision
+			s.cut = c.To
 			fallthrough
 		default:
 			r.next = s.from

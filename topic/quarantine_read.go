@@ -53,7 +53,8 @@ type QuarantineDamageError struct {
 }
 
 func (e *QuarantineDamageError) Error() string {
-	return fmt.Sprintf("topic: partition %d in %s cannot be read from offset %d (entry %d) on: %s", e.Partition, e.Dir, e.Offset, e.Entry, wire.ErrorText(e.Err))
+	return fmt.Sprintf("topic: partition %d in %s cannot be read from offset %d (entry %d) on: %s",
+		e.Partition, e.Dir, e.Offset, e.Entry, wire.ErrorText(e.Err))
 }
 
 // Is reports whether target is raftlog.ErrRefused.
@@ -206,7 +207,8 @@ func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
 	case err != nil:
 		return b, err
 	case len(rest) > 0 || b.Kind() != KindData || b.Count() != f.Count:
-		return b, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records", b.Count(), b.Kind(), len(rest), f.Count)
+		return b, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records",
+			b.Count(), b.Kind(), len(rest), f.Count)
 	case !r.of.IsZero() && r.of != b.Incarnation():
 		return b, batch.Corrupt("batch belongs to incarnation %v, but earlier batches to %v", b.Incarnation(), r.of)
 	}
@@ -217,7 +219,13 @@ func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
 
 func (r *QuarantineReader) damaged(entry storage.Index, err error) error {
 	l := r.frames.Log()
-	return &QuarantineDamageError{Dir: l.Dir, Partition: l.Partition, Offset: r.next, Entry: entry, Err: err}
+	return &QuarantineDamageError{
+		Dir:       l.Dir,
+		Partition: l.Partition,
+		Offset:    r.next,
+		Entry:     entry,
+		Err:       err,
+	}
 }
 
 // Skip skips the corrupt batch, or the rest of the segment, after a *QuarantineDamageError. It

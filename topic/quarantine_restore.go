@@ -163,7 +163,13 @@ type restore struct {
 }
 
 func (rs *restore) fail(why RestoreReason, partition int, err error, format string, args ...any) error {
-	return &RestoreError{Topic: rs.cfg.Topic, Reason: why, Partition: partition, Detail: fmt.Sprintf(format, args...), Err: err}
+	return &RestoreError{
+		Topic:     rs.cfg.Topic,
+		Reason:    why,
+		Partition: partition,
+		Detail:    fmt.Sprintf(format, args...),
+		Err:       err,
+	}
 }
 
 func (rs *restore) run(ctx context.Context) error {
@@ -211,10 +217,15 @@ func (rs *restore) survey(ctx context.Context) error {
 				return err
 			}
 			if have, ok := best[l.Partition]; !ok || have.less(&p) {
-				best[l.Partition], rs.sources[l.Partition] = p, source
+				best[l.Partition] = p
+				rs.sources[l.Partition] = source
 			}
 			if named != 0 && l.Partition >= named {
-				return &metastore.InvalidError{Field: "RestoreConfig.Config.Partitions", Value: fmt.Sprint(named), Allowed: fmt.Sprintf("more than %d, which is in %s", l.Partition, e.Dir)}
+				return &metastore.InvalidError{
+					Field:   "RestoreConfig.Config.Partitions",
+					Value:   fmt.Sprint(named),
+					Allowed: fmt.Sprintf("more than %d, which is in %s", l.Partition, e.Dir),
+				}
 			}
 			partitions = max(partitions, l.Partition+1)
 		}
@@ -225,7 +236,8 @@ func (rs *restore) survey(ctx context.Context) error {
 	rs.counted = named != 0
 	life = cmp.Or(rs.done.Incarnation, life) // trust the batches over the names
 	if t, err := rs.m.cfg.Meta.TopicByIncarnation(life); err == nil && named == 0 {
-		partitions, rs.counted = max(partitions, uint32(len(t.Partitions))), len(t.Partitions) > 0
+		partitions = max(partitions, uint32(len(t.Partitions)))
+		rs.counted = len(t.Partitions) > 0
 	}
 	for i := range partitions {
 		p := best[i]
@@ -247,8 +259,10 @@ func (rs *restore) scanLog(ctx context.Context, source QuarantineSource) (p Rest
 		return p, err
 	}
 	defer r.Close()
-	p.Partition, p.Dir = source.Partition, r.frames.Log().Dir
-	p.Start, p.End = r.Offset(), r.Offset()
+	p.Partition = source.Partition
+	p.Dir = r.frames.Log().Dir
+	p.Start = r.Offset()
+	p.End = r.Offset()
 	for {
 		record, lost, err := r.recordOrLost(ctx)
 		if err == io.EOF {
@@ -261,9 +275,11 @@ func (rs *restore) scanLog(ctx context.Context, source QuarantineSource) (p Rest
 			p.Lost = append(p.Lost, *lost)
 			continue
 		}
-		p.Records, p.End = p.Records+1, record.Offset+1
+		p.Records = p.Records + 1
+		p.End = record.Offset + 1
 	}
-	is, of := r.Incarnation(), &rs.done.Incarnation
+	is := r.Incarnation()
+	of := &rs.done.Incarnation
 	if !is.IsZero() && !of.IsZero() && is != *of {
 		return p, rs.fail(RestoreMixed, -1, nil, "the records in %s belong to incarnation %v, but others to %v", p.Dir, is, *of)
 	}
@@ -297,7 +313,8 @@ func (rs *restore) checkLost() error {
 		case p.Dir == "":
 			return rs.fail(RestoreLost, i, nil, "its log is not in the directories; a partial restore (Partial) copies the other partitions")
 		case len(p.Lost) > 0:
-			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) copies the readable records", wire.ErrorText(p.Lost[0].Err))
+			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) copies the readable records",
+				wire.ErrorText(p.Lost[0].Err))
 		}
 	}
 	if !rs.counted {
@@ -309,13 +326,15 @@ func (rs *restore) checkLost() error {
 
 // make creates the topic, or finds it when resuming.
 func (rs *restore) make(ctx context.Context) error {
-	name, config := rs.cfg.Topic, rs.cfg.Config
+	name := rs.cfg.Topic
+	config := rs.cfg.Config
 	config.Partitions = uint32(len(rs.done.Partitions))
 	var err error
 	if rs.cfg.Resume {
 		rs.done.Topic, err = rs.m.active(ctx, name)
 		if err == nil && len(rs.done.Topic.Partitions) != len(rs.done.Partitions) {
-			err = rs.fail(RestoreDiffers, -1, nil, "the topic has %d partitions, but the restore has %d", len(rs.done.Topic.Partitions), len(rs.done.Partitions))
+			err = rs.fail(RestoreDiffers, -1, nil, "the topic has %d partitions, but the restore has %d",
+				len(rs.done.Topic.Partitions), len(rs.done.Partitions))
 		}
 		if !errors.Is(err, metastore.ErrTopicNotFound) {
 			return err
@@ -381,7 +400,8 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 		}
 	}
 	var chunk []Record
-	size, limit := 0, rs.copier.BatchBytes(p.Partition)
+	size := 0
+	limit := rs.copier.BatchBytes(p.Partition)
 	for {
 		record, err := r.nextReadable(ctx)
 		n := record.Size() + wire.RecordOverhead
@@ -389,7 +409,8 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 			if err := rs.append(ctx, p, chunk); err != nil {
 				return err
 			}
-			chunk, size = chunk[:0], 0
+			chunk = chunk[:0]
+			size = 0
 		}
 		if err == io.EOF {
 			return nil
@@ -397,7 +418,8 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 		if err != nil {
 			return err
 		}
-		chunk, size = append(chunk, record.Record), size+n
+		chunk = append(chunk, record.Record)
+		size = size + n
 	}
 }
 
@@ -438,7 +460,8 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 		if err == io.EOF || !sameRecord(&have.Record, &want.Record) {
 			return differs("the record at offset %d differs from the quarantined log", have.Offset)
 		}
-		p.Restored, p.Found = p.Restored+1, p.Found+1
+		p.Restored = p.Restored + 1
+		p.Found = p.Found + 1
 		if have.Offset+1 >= end.Offset() {
 			break
 		}

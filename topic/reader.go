@@ -108,7 +108,12 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 	if err != nil {
 		return nil, err
 	}
-	r := &Reader{address: address{Incarnation: t.Incarnation, Partition: p.Partition}, m: m, name: p.Topic, place: t.Partitions[p.Partition]}
+	r := &Reader{
+		address: address{Incarnation: t.Incarnation, Partition: p.Partition},
+		m:       m,
+		name:    p.Topic,
+		place:   t.Partitions[p.Partition],
+	}
 	r.life, r.close = context.WithCancel(m.life)
 	if err := r.start(ctx, start); err != nil {
 		r.close()
@@ -201,7 +206,8 @@ func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecor
 			}
 			record := ReadRecord{Record: *r.it.Record(), Offset: r.it.Offset()}
 			record.Headers = slices.Clone(record.Headers)
-			r.next, r.appended = record.Offset+1, r.it.AppendTime()
+			r.next = record.Offset + 1
+			r.appended = r.it.AppendTime()
 			if !yield(record, nil) {
 				return false
 			}
@@ -245,7 +251,10 @@ type View struct {
 }
 
 func (v *View) reset(data []byte, from, end storage.Offset) {
-	v.data, v.rest, v.from, v.end = data, data, from, end
+	v.data = data
+	v.rest = data
+	v.from = from
+	v.end = end
 	v.it.Stop()
 }
 
@@ -294,13 +303,15 @@ func checkFetched(f partition.Fetched, from storage.Offset) error {
 			return raftlog.Retry(wire.WithoutOutcome(err))
 		}
 		end := b.BaseOffset() + storage.Offset(b.Count())
-		if b.Kind() != KindData || b.BaseOffset() > next && !b.IsCompacted() || end <= next {
+		if b.Kind() != KindData || (b.BaseOffset() > next && !b.IsCompacted()) || end <= next {
 			return raftlog.Retry(fmt.Errorf("topic: fetch returned batch [%d, %d) for offset %d", b.BaseOffset(), end, next))
 		}
-		next, data = end, rest
+		next = end
+		data = rest
 	}
 	if next != f.Next || next > f.HighWatermark {
-		return raftlog.Retry(fmt.Errorf("topic: fetch returned records up to offset %d with high watermark %d, but next offset %d", next, f.HighWatermark, f.Next))
+		return raftlog.Retry(fmt.Errorf("topic: fetch returned records up to offset %d with high watermark %d, but next offset %d",
+			next, f.HighWatermark, f.Next))
 	}
 	return nil
 }
@@ -323,7 +334,13 @@ func (r *Reader) closed(ctx context.Context) error {
 }
 
 func (r *Reader) outOfRange(at, start, end storage.Offset) error {
-	return &OutOfRangeError{Topic: r.name, Partition: r.address.Partition, Offset: at, Start: start, End: end}
+	return &OutOfRangeError{
+		Topic:     r.name,
+		Partition: r.address.Partition,
+		Offset:    at,
+		Start:     start,
+		End:       end,
+	}
 }
 
 // final reports whether every replica would return the same error.

@@ -32,7 +32,12 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 	if ctx == nil {
 		return partition.Fetched{}, request.Explain(ctx, ErrNoContext, "read %v", r)
 	}
-	ctx, end := r.m.trace.Begin(ctx, request.Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
+	ctx, end := r.m.trace.Begin(ctx, request.Operation{
+		Name:      OpFetch,
+		Topic:     r.name,
+		Partition: int(r.address.Partition),
+		Bytes:     maxBytes,
+	})
 	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()
 	f, err := r.await(ctx, maxBytes)

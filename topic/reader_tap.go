@@ -46,7 +46,13 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 }
 
 func (s tapSource) Open(t *metastore.Topic, partition uint32) tap.Log {
-	return &tapLog{r: Reader{address: address{Incarnation: t.Incarnation, Partition: partition}, m: s.m, name: t.Name, place: t.Partitions[partition], life: s.m.life}}
+	return &tapLog{r: Reader{
+		address: address{Incarnation: t.Incarnation, Partition: partition},
+		m:       s.m,
+		name:    t.Name,
+		place:   t.Partitions[partition],
+		life:    s.m.life,
+	}}
 }
 
 func (s tapSource) Share(delta int) int {
@@ -83,12 +89,14 @@ func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (node storage
 // poll makes one long poll, and returns the node that has records after offset, or 0.
 func (l *tapLog) poll(ctx context.Context, offset storage.Offset) (storage.NodeID, error) {
 	r := &l.r
-	local, remoteWait := r.m.replica(r.address), r.m.cfg.FetchWait
+	local := r.m.replica(r.address)
+	remoteWait := r.m.cfg.FetchWait
 	if r.HighWatermark() > offset {
 		remoteWait = localReplicaWait // a replica that lacks the records is behind
 	}
 	if l.skipLocal {
-		local, l.skipLocal = nil, false
+		local = nil
+		l.skipLocal = false
 	}
 	if local != nil {
 		o, err := r.m.awaitEnd(ctx, local, offset, l.localWait(offset))
@@ -130,7 +138,8 @@ func (l *tapLog) localWait(offset storage.Offset) time.Duration {
 // awaitRemote waits on one remote replica, and on local unless that is nil. It
 // returns the node that has records, or 0.
 func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage.Offset, wait time.Duration) (storage.NodeID, error) {
-	m, node := l.r.m, l.r.remoteNode()
+	m := l.r.m
+	node := l.r.remoteNode()
 	if node == 0 || ctx.Err() != nil {
 		return 0, ErrNoReplica
 	}
@@ -197,7 +206,12 @@ func (m *Manager) serveAwait(ctx context.Context, r *replica, _ byte, body []byt
 
 func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Position, maxBytes int) (tap.Read, error) {
 	r := &l.r
-	ctx, end := r.m.trace.Begin(ctx, request.Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
+	ctx, end := r.m.trace.Begin(ctx, request.Operation{
+		Name:      OpFetch,
+		Topic:     r.name,
+		Partition: int(r.address.Partition),
+		Bytes:     maxBytes,
+	})
 	f, err := l.fetch(ctx, node, partition.FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})
 	if err == nil {
 		err = checkFetched(f, from.Offset)
@@ -223,7 +237,8 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Positio
 		r.m.stats.fetchedLocal.Add(1)
 	default:
 		r.m.stats.fetchedRemote.Add(1)
-		l.remote, l.remoteEnd = node, f.HighWatermark
+		l.remote = node
+		l.remoteEnd = f.HighWatermark
 	}
 	from.Offset = f.Next
 	var origin compact.Origin
@@ -251,6 +266,7 @@ func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req partition.F
 	buf := m.buffers.Get()
 	defer m.buffers.Put(buf)
 	f, err := local.fetch(ctx, req, buf.Bytes)
-	buf.Bytes, f.Data = f.Buf, append([]byte(nil), f.Data...)
+	buf.Bytes = f.Buf
+	f.Data = append([]byte(nil), f.Data...)
 	return f, err
 }

@@ -238,7 +238,8 @@ func (rc *reconciler) makeDirs(ctx context.Context, due []metastore.NodeAssignme
 		}
 		d, err := rc.makeDir(ctx, a.Topic)
 		if err != nil {
-			errs[i], failed[inc] = err, err
+			errs[i] = err
+			failed[inc] = err
 			continue
 		}
 		d.replicas[a.Replica] = true
@@ -262,7 +263,9 @@ func (rc *reconciler) dir(t storage.TopicDir) *topicDir {
 func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 	begin := storage.Begin{Dir: storage.ReplicaDir(dir, a.Partition.Index, a.Replica)}
 	if first := a.Partition.FirstReplicas(); slices.Contains(first, a.Replica) {
-		begin.Index, begin.Term, begin.Conf.Voters = 1, firstTerm(a), first
+		begin.Index = 1
+		begin.Term = firstTerm(a)
+		begin.Conf.Voters = first
 	}
 	return begin
 }
@@ -276,9 +279,13 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	}
 	rc.m.time.Await(rc.m.life) // or the replica might stamp records with a wrong clock
 	part, err := partition.New(partition.Config{
-		Topic: a.Topic.Name, Partition: a.Partition.Index, Incarnation: a.Topic.Incarnation,
-		MaxPendingBytes: rc.m.cfg.MaxPendingBytes, Clock: stamps, Builders: &rc.m.builders,
-		OnLogStart: func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },
+		Topic:           a.Topic.Name,
+		Partition:       a.Partition.Index,
+		Incarnation:     a.Topic.Incarnation,
+		MaxPendingBytes: rc.m.cfg.MaxPendingBytes,
+		Clock:           stamps,
+		Builders:        &rc.m.builders,
+		OnLogStart:      func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },
 	})
 	if err != nil {
 		return err
@@ -293,7 +300,11 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	r.shut.Store(a.Topic.State != metastore.TopicActive)
 	begin := beginOf(a, dir)
 	r.Group, err = rc.m.cfg.Host.OpenGroup(raftlog.GroupOptions{
-		Group: a.Partition.Group, Replica: a.Replica, Peers: local.PeersOf(&a.Partition), Create: &begin, Machine: part,
+		Group:     a.Partition.Group,
+		Replica:   a.Replica,
+		Peers:     local.PeersOf(&a.Partition),
+		Create:    &begin,
+		Machine:   part,
 		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
 		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
 		Essential: partition.IsEssential,
@@ -369,7 +380,8 @@ type scope struct {
 // nextScope returns the topics that changed since the last pass. It returns all topics if all is
 // set or any replica awaits a retry or a log copy.
 func (rc *reconciler) nextScope(all bool) (s scope, err error) {
-	meta, node := rc.m.cfg.Meta, rc.m.cfg.Node
+	meta := rc.m.cfg.Meta
+	node := rc.m.cfg.Node
 	changes, rescanned := meta.TopicChanges(&rc.cursor)
 	s.all = all || rescanned || len(rc.retries)+len(rc.fills)+len(rc.restores) > 0 || meta.Failed() != nil
 	s.topics = map[storage.Incarnation]bool{}

@@ -108,7 +108,8 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	var installed bool
 	if !f.Given {
 		err := rc.m.cfg.Host.ResetGroup(ctx, f.r.ID, f.Begin, f.Cut.Term)
-		installed, f.Given = err == nil, err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
+		installed = err == nil
+		f.Given = err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 		switch {
 		case err == nil:
 			f.Log().Info("installed log copy", zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))

@@ -152,7 +152,9 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 	var marker *storage.MarkerError
 	var state *raftlog.StateError
 	if errors.As(err, &damage) || errors.As(err, &marker) || errors.As(err, &state) {
-		rc.m.cfg.Logger.Error("detaching replica without flushing its committed entries from the journal", zap.Stringer("replica", id), zap.Error(err))
+		rc.m.cfg.Logger.Error("detaching replica without flushing its committed entries from the journal",
+			zap.Stringer("replica", id),
+			zap.Error(err))
 		return nil
 	}
 	return err
@@ -167,7 +169,12 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 	} else if err != nil {
 		return err
 	}
-	part, err := partition.New(partition.Config{Topic: t.Name, Incarnation: h.incarnation, Clock: rc.m.cfg.Clock, Builders: &rc.m.builders})
+	part, err := partition.New(partition.Config{
+		Topic:       t.Name,
+		Incarnation: h.incarnation,
+		Clock:       rc.m.cfg.Clock,
+		Builders:    &rc.m.builders,
+	})
 	if err != nil {
 		return err
 	}
@@ -197,7 +204,8 @@ func (rc *reconciler) replicaOf(id storage.ReplicaID) *replica {
 // hold notes a replica that is, or may be, in the node's journal.
 func (rc *reconciler) hold(id storage.ReplicaID, i storage.Incarnation, g storage.GroupID) {
 	h := rc.held[id]
-	h.incarnation, h.group = i, g
+	h.incarnation = i
+	h.group = g
 	rc.held[id] = h
 	if rc.heldIDs[i] == nil {
 		rc.heldIDs[i] = map[storage.ReplicaID]bool{}

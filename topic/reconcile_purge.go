@@ -144,10 +144,12 @@ func below(replica, topic string) bool {
 // topic exists; the directory then stays even if all its replicas have moved away.
 func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, err error) {
 	t, err := rc.m.cfg.Meta.TopicByIncarnation(d.Incarnation)
-	kind, text := storage.ReasonUnknown, "the metadata has no record of its topic"
+	kind := storage.ReasonUnknown
+	text := "the metadata has no record of its topic"
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
-		kind, text = storage.ReasonDeleted, "its topic was deleted"
+		kind = storage.ReasonDeleted
+		text = "its topic was deleted"
 		if rc.m.cfg.QuarantineGrace > 0 { // the records may be restored later, and after a crash some are only in the journal
 			closed := rc.heldOf(d.Incarnation)
 			maps.DeleteFunc(closed, func(_ storage.ReplicaID, open *replica) bool { return open != nil })
@@ -168,7 +170,8 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 		return false, err
 	}
 	if marker := local.ForeignMarker(rc.m.cfg.Store.CheckTopicDir(d.Dir)); marker != nil && !d.gone {
-		kind, text = marker.Kind, text+", and "+marker.Error()
+		kind = marker.Kind
+		text = text + ", and " + marker.Error()
 	}
 	return true, rc.quarantine(d.TopicDir, kind, text)
 }
@@ -179,7 +182,10 @@ func (rc *reconciler) quarantine(t storage.TopicDir, kind storage.ReasonKind, te
 		return nil // an earlier attempt moved it and then failed
 	}
 	if err == nil {
-		rc.m.cfg.Logger.Info("a topic's directory was moved to quarantine", zap.String("dir", t.Dir), zap.String("kind", string(kind)), zap.String("reason", text))
+		rc.m.cfg.Logger.Info("a topic's directory was moved to quarantine",
+			zap.String("dir", t.Dir),
+			zap.String("kind", string(kind)),
+			zap.String("reason", text))
 	}
 	return err
 }

@@ -118,7 +118,7 @@ func (rc *reconciler) startRepair(topic string, place metastore.Partition, at ad
 	if last == nil {
 		rc.m.repairer.Damages.Add(1)
 	}
-	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, wire.ErrTrimmed) {
+	if errors.Is(refused, storage.ErrLogLost) || (last != nil && errors.Is(last.err, wire.ErrTrimmed)) {
 		delete(rc.repairs, at)
 		rc.restore(topic, place, at, replica, refused)
 		return
@@ -259,7 +259,7 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 	defer cancel()
 	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)
 	has, known := rc.hasCopy(f)
-	if err == nil || f.Given && has {
+	if err == nil || (f.Given && has) {
 		f.Log().Info("replaced lost log with a copy from another replica",
 			zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
 		rc.m.stats.fills.Add(1)

@@ -43,8 +43,13 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	if s.Failed != nil {
 		defer m.needsPass.Broadcast()
 	}
-	last, now := r.Lead.Load(), &local.Leadership{
-		Role: s.Role, Term: s.Term, Leader: s.Leader, Failed: s.Failed, Conf: s.ConfIndex,
+	last := r.Lead.Load()
+	now := &local.Leadership{
+		Role:     s.Role,
+		Term:     s.Term,
+		Leader:   s.Leader,
+		Failed:   s.Failed,
+		Conf:     s.ConfIndex,
 		Learners: len(s.Conf.VotersOutgoing)+len(s.Conf.Learners) > 0,
 	}
 	now.Heard = last.Heard || s.Leader != 0

@@ -142,7 +142,8 @@ func (p retained) LogStartEntry(start storage.LogStart) []byte {
 }
 
 func (p retained) Propose(ctx context.Context, entry []byte) {
-	m, r := p.m, p.r
+	m := p.m
+	r := p.r
 	kind := batch.Of(entry).Kind()
 	var err error
 	if kind == KindLogStart {

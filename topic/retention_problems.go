@@ -8,7 +8,8 @@ import (
 
 // cleanupProblem returns what keeps a partition that this node leads from removing records, if anything does.
 func (m *Manager) cleanupProblem(s *PartitionStatus) (_ problem.Problem, found bool) {
-	r, topic := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition}), problem.Subject{Topic: s.Topic}
+	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
+	topic := problem.Subject{Topic: s.Topic}
 	switch {
 	case s.HeldBy != "" && r != nil && r.HeldBack.Load():
 		return problem.RetentionHeld.Of(topic, fmt.Sprintf("%s holds partition %d from offset %d", s.HeldBy, s.Partition, s.HeldFrom)), true

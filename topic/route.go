@@ -39,7 +39,7 @@ func (m *Manager) informed(a address) *replica {
 	if r == nil {
 		return nil
 	}
-	if l := r.Lead.Load(); l.Role == raftlog.RoleResigned || l.Role == raftlog.RoleRemoved || l.Role == raftlog.RoleObserver && !l.Heard {
+	if l := r.Lead.Load(); l.Role == raftlog.RoleResigned || l.Role == raftlog.RoleRemoved || (l.Role == raftlog.RoleObserver && !l.Heard) {
 		return nil
 	}
 	return r

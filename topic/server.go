@@ -31,11 +31,27 @@ import (
 // introduced it.
 func Calls() map[string]uint64 {
 	return map[string]uint64{
-		wire.MethodProduce: 1, wire.MethodFetch: 1, wire.MethodOffsets: 1, wire.MethodSince: 1, wire.MethodSeal: 1,
-		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
-		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
-		methodFeature: 4, methodAwait: 4, forward.MethodForward: 4, forward.MethodCollect: 4,
-		access.BrokerMethod: 4, move.MethodProgress: 5, archiving.Method: 6,
+		wire.MethodProduce:    1,
+		wire.MethodFetch:      1,
+		wire.MethodOffsets:    1,
+		wire.MethodSince:      1,
+		wire.MethodSeal:       1,
+		wire.MethodFill:       2,
+		wire.MethodTransfer:   2,
+		wire.MethodLeft:       versionOfLeft,
+		wire.MethodClock:      3,
+		wire.MethodFrames:     3,
+		wire.MethodAside:      3,
+		wire.MethodSums:       3,
+		wire.MethodClose:      3,
+		wire.MethodTime:       3,
+		methodFeature:         4,
+		methodAwait:           4,
+		forward.MethodForward: 4,
+		forward.MethodCollect: 4,
+		access.BrokerMethod:   4,
+		move.MethodProgress:   5,
+		archiving.Method:      6,
 	}
 }
 
@@ -159,7 +175,13 @@ func (s *server) traceCommit(ctx context.Context, r *replica, encoded []byte) (c
 	if s.m.trace == nil {
 		return ctx, request.Untraced
 	}
-	op := request.Operation{Name: OpCommit, Topic: r.part.Config().Topic, Partition: int(r.part.Config().Partition), Bytes: len(encoded), Leader: s.cfg.Node}
+	op := request.Operation{
+		Name:      OpCommit,
+		Topic:     r.part.Config().Topic,
+		Partition: int(r.part.Config().Partition),
+		Bytes:     len(encoded),
+		Leader:    s.cfg.Node,
+	}
 	if b, _, err := batch.Read(encoded); err == nil {
 		op.Records = int(b.Count())
 	}
@@ -268,7 +290,9 @@ const fillsServed = 8
 // closes the stream.
 func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method string, s Stream) error {
 	send := map[string]func(context.Context, *local.Replica, wire.FillRequest, io.Writer) error{
-		wire.MethodFill: m.bootstrap.SendFill, wire.MethodFrames: m.repairer.SendRange, wire.MethodAside: m.repairer.SendSnapshot,
+		wire.MethodFill:   m.bootstrap.SendFill,
+		wire.MethodFrames: m.repairer.SendRange,
+		wire.MethodAside:  m.repairer.SendSnapshot,
 	}[method]
 	switch {
 	case send == nil:
@@ -452,10 +476,13 @@ func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 	if len(body) < 24 {
 		return f, raftlog.Retry(wire.Malformed("fetch response of %d bytes", len(body)))
 	}
-	f.Start, f.HighWatermark, f.Next = wire.ReadOffset(body), wire.ReadOffset(body[8:]), wire.ReadOffset(body[16:])
+	f.Start = wire.ReadOffset(body)
+	f.HighWatermark = wire.ReadOffset(body[8:])
+	f.Next = wire.ReadOffset(body[16:])
 	f.Data = body[24:]
 	if f.Start < 0 || f.Next < f.Start || f.Next > f.HighWatermark {
-		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetch response with next offset %d outside [%d, %d)", f.Next, f.Start, f.HighWatermark))
+		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetch response with next offset %d outside [%d, %d)",
+			f.Next, f.Start, f.HighWatermark))
 	}
 	return f, nil
 }

@@ -77,7 +77,12 @@ func (s stager) Load(ctx context.Context, p ext.Partition, c access.Chunk) error
 }
 
 func (s stager) Import(ctx context.Context, p ext.Partition, id ext.ID, state ext.Machine) error {
-	_, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureImport, Body: state.Append([]byte{byte(id)}), Idempotent: true})
+	_, err := extHost(s).Call(ctx, ext.Request{
+		To:         p,
+		Feature:    featureImport,
+		Body:       state.Append([]byte{byte(id)}),
+		Idempotent: true,
+	})
 	return err
 }
 
@@ -107,7 +112,12 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 	if _, err := r.activeTerm(); err != nil {
 		return err
 	}
-	c := access.Chunk{From: wire.ReadOffset(request), To: wire.ReadOffset(request[8:]), Batches: request[16:], MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil}
+	c := access.Chunk{
+		From:       wire.ReadOffset(request),
+		To:         wire.ReadOffset(request[8:]),
+		Batches:    request[16:],
+		MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil,
+	}
 	if !r.part.Compacted() && partition.NeedsHoles(c) { // a later archive may just have turned compaction on
 		if err := m.barrier(ctx); err != nil {
 			return err

@@ -68,22 +68,29 @@ func (m *Manager) Status() []PartitionStatus {
 	all := make([]PartitionStatus, 0, len(assigned))
 	for _, a := range assigned {
 		s := PartitionStatus{
-			Topic: a.Topic.Name, Partition: a.Partition.Index,
-			Incarnation: a.Topic.Incarnation, Group: a.Partition.Group, Replica: a.Replica, Target: a.Target,
+			Topic:       a.Topic.Name,
+			Partition:   a.Partition.Index,
+			Incarnation: a.Topic.Incarnation,
+			Group:       a.Partition.Group,
+			Replica:     a.Replica,
+			Target:      a.Target,
 		}
 		at := addressOf(a)
 		if r := m.replica(at); r != nil {
-			s.Role, s.Term = r.Lead.Load().Role, r.Lead.Load().Term
+			s.Role = r.Lead.Load().Role
+			s.Term = r.Lead.Load().Term
 			s.Leader, _ = r.Leader()
 			s.Start = r.part.KnownStart()
 			hw, err := r.part.HighWatermark()
-			s.HighWatermark, s.Readable = hw, err == nil
+			s.HighWatermark = hw
+			s.Readable = err == nil
 			r.followers(&s, m.env.PresentTicks())
 			r.retention(&s)
 			s.MessageIDs, _ = r.part.MessageIDs()
 			if s.Role.IsLeader() {
 				if h := r.part.KnownHold(); h.Offset < hw {
-					s.HeldBy, s.HeldFrom = m.holder(r, h), max(h.Offset, s.Start)
+					s.HeldBy = m.holder(r, h)
+					s.HeldFrom = max(h.Offset, s.Start)
 				}
 			}
 			s.Err = r.Failed()
@@ -137,23 +144,46 @@ type counters struct {
 func (m *Manager) Stats() Stats {
 	c := &m.stats
 	return Stats{
-		Records: c.Records.Load(), Batches: c.Batches.Load(), Bytes: c.Bytes.Load(),
-		ForwardCalls: c.ForwardCalls.Load(), Lost: c.Lost.Load(), Invalid: c.invalid.Load(),
-		Forwarded: c.Forwarded.Load(), Served: c.served.Load(), Retries: c.Retries.Load(),
-		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedRemote.Load(),
-		Fills: c.fills.Load(), FilledIn: m.bootstrap.FilledIn.Load(), FilledOut: m.bootstrap.FilledOut.Load(),
-		Moved: m.mover.Moved.Load(), MovesCancelled: m.mover.MovesCancelled.Load(), HandedBack: m.mover.HandedBack.Load(),
-		Verified: m.repairer.Verified.Load(), Repaired: m.repairer.Repaired.Load(), Damages: m.repairer.Damages.Load(),
-		ReclaimedDirs: c.reclaimedDirs.Load(), ReclaimedBytes: c.reclaimedBytes.Load(),
-		Removed: c.removed.Load(), Restored: c.restored.Load(), Conflicts: c.Conflicts.Load(),
-		Duplicates: c.Duplicates.Load(), DeduplicationFull: c.DeduplicationFull.Load(),
-		Compactions: m.compactor.Passes.Load(), CompactionFailures: m.compactor.Failures.Load(), CompactionBytes: m.compactor.Copied.Load(),
+		Records:            c.Records.Load(),
+		Batches:            c.Batches.Load(),
+		Bytes:              c.Bytes.Load(),
+		ForwardCalls:       c.ForwardCalls.Load(),
+		Lost:               c.Lost.Load(),
+		Invalid:            c.invalid.Load(),
+		Forwarded:          c.Forwarded.Load(),
+		Served:             c.served.Load(),
+		Retries:            c.Retries.Load(),
+		FetchedLocal:       c.fetchedLocal.Load(),
+		FetchedAway:        c.fetchedRemote.Load(),
+		Fills:              c.fills.Load(),
+		FilledIn:           m.bootstrap.FilledIn.Load(),
+		FilledOut:          m.bootstrap.FilledOut.Load(),
+		Moved:              m.mover.Moved.Load(),
+		MovesCancelled:     m.mover.MovesCancelled.Load(),
+		HandedBack:         m.mover.HandedBack.Load(),
+		Verified:           m.repairer.Verified.Load(),
+		Repaired:           m.repairer.Repaired.Load(),
+		Damages:            m.repairer.Damages.Load(),
+		ReclaimedDirs:      c.reclaimedDirs.Load(),
+		ReclaimedBytes:     c.reclaimedBytes.Load(),
+		Removed:            c.removed.Load(),
+		Restored:           c.restored.Load(),
+		Conflicts:          c.Conflicts.Load(),
+		Duplicates:         c.Duplicates.Load(),
+		DeduplicationFull:  c.DeduplicationFull.Load(),
+		Compactions:        m.compactor.Passes.Load(),
+		CompactionFailures: m.compactor.Failures.Load(),
+		CompactionBytes:    m.compactor.Copied.Load(),
 	}
 }
 
 // moveSteps names the phases of a move on the status page.
 var moveSteps = map[MovePhase]string{
-	MoveStarted: "starting", MoveFills: "copying", MoveSwaps: "switching", MoveFinished: "finishing", MoveCancelled: "canceling",
+	MoveStarted:   "starting",
+	MoveFills:     "copying",
+	MoveSwaps:     "switching",
+	MoveFinished:  "finishing",
+	MoveCancelled: "canceling",
 }
 
 // report describes the local replicas. Its Problems are for [problem.List.SetFound].
@@ -183,7 +213,11 @@ func (m *Manager) report() (r status.Report) {
 	}
 	for _, mv := range m.Moves() {
 		if mv.Phase != 0 {
-			r.Moves = append(r.Moves, status.Move{Group: mv.Group, Step: moveSteps[mv.Phase] + ": " + mv.Why, Missing: mv.Missing})
+			r.Moves = append(r.Moves, status.Move{
+				Group:   mv.Group,
+				Step:    moveSteps[mv.Phase] + ": " + mv.Why,
+				Missing: mv.Missing,
+			})
 		}
 	}
 	totals := m.QuarantineTotals()
@@ -195,14 +229,21 @@ func (m *Manager) report() (r status.Report) {
 
 func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 	l := status.Leader{
-		Group: s.Group, Term: s.Term, Start: s.Start, End: s.HighWatermark, Starting: !s.Readable,
-		Bytes: s.LogBytes, Lag: s.Lag, Silent: s.Silent,
+		Group:    s.Group,
+		Term:     s.Term,
+		Start:    s.Start,
+		End:      s.HighWatermark,
+		Starting: !s.Readable,
+		Bytes:    s.LogBytes,
+		Lag:      s.Lag,
+		Silent:   s.Silent,
 	}
 	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
 	if r != nil {
 		r.reportProgress(&l)
 		if held, limit := r.part.MessageIDs(); held > 0 {
-			l.MessageIDs, l.MessageIDLimit = held, limit
+			l.MessageIDs = held
+			l.MessageIDLimit = limit
 		}
 	}
 	for _, id := range [...]ext.ID{ext.Groups, ext.Queues} {
@@ -217,7 +258,8 @@ func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 
 // reportProgress adds what a leader knows of its group's replicas.
 func (r *replica) reportProgress(l *status.Leader) {
-	place, s := r.Where(), r.Group.Status()
+	place := r.Where()
+	s := r.Group.Status()
 	var last storage.Index
 	for _, p := range s.Progress {
 		last = max(last, p.Match)
@@ -225,7 +267,8 @@ func (r *replica) reportProgress(l *status.Leader) {
 	for _, p := range s.Progress {
 		if p.Match < last {
 			if l.Behind == nil {
-				l.Behind, l.Last = map[storage.NodeID]storage.Index{}, last
+				l.Behind = map[storage.NodeID]storage.Index{}
+				l.Last = last
 			}
 			l.Behind[local.NodeOf(place, p.Replica)] = p.Match
 		}
@@ -270,7 +313,7 @@ func (m *Manager) HasFailedReplicas() bool {
 	m.mu.RLock()
 	closed := len(m.mu.failures)
 	m.mu.RUnlock()
-	return closed > 0 || m.cfg.Host != nil && m.cfg.Host.Stats().GroupsFailed > 0
+	return closed > 0 || (m.cfg.Host != nil && m.cfg.Host.Stats().GroupsFailed > 0)
 }
 
 // ErrLost reports that a forced recovery left no replica of a partition, so its records are

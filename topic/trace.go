@@ -87,9 +87,11 @@ func (c *Config) propagator() *trace.Propagator {
 	if c.Propagator == nil {
 		return nil
 	}
-	host, site := c.Propagator, hostcall.NewSite(c.Logger, "Propagator")
+	host := c.Propagator
+	site := hostcall.NewSite(c.Logger, "Propagator")
 	return &trace.Propagator{
-		Meta: c.Meta, Begin: c.Trace.internal().Begin,
+		Meta:  c.Meta,
+		Begin: c.Trace.internal().Begin,
 		Inject: func(ctx context.Context) (headers []Header) {
 			site.Run(func() { headers = host.Inject(ctx) })
 			return headers

@@ -24,7 +24,8 @@ import (
 // CallTimeout. If ctx ends or the response is lost, the outcome is unknown and the call may be
 // repeated.
 func (m *Manager) TransferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
-	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "transfer leadership of %v to %v", at, to)
+	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "transfer leadership of %v to %v",
+		at, to)
 }
 
 // ErrNotTransferred reports that the chosen replica did not become leader. The old leader
@@ -100,7 +101,11 @@ func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partit
 func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 	before := r.Lead.Load()
 	if !before.Role.IsLeader() {
-		return &raftlog.NotLeaderError{Group: r.Where().Group, Leader: before.Leader, Node: local.NodeOf(r.Where(), before.Leader)}
+		return &raftlog.NotLeaderError{
+			Group:  r.Where().Group,
+			Leader: before.Leader,
+			Node:   local.NodeOf(r.Where(), before.Leader),
+		}
 	}
 	if r.ID == to {
 		return nil

@@ -157,7 +157,7 @@ func (d *deleter) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	defer cancel()
 	var t metastore.Topic
 	for err == nil {
-		if t, err = d.m.findNow(ctx, name); err != nil || t.State != metastore.TopicRetiring && t.State != metastore.TopicRetired {
+		if t, err = d.m.findNow(ctx, name); err != nil || (t.State != metastore.TopicRetiring && t.State != metastore.TopicRetired) {
 			break
 		}
 		err = d.cfg.Meta.RestoreTopic(ctx, t.Incarnation, t.Deletion.Number)
@@ -186,7 +186,8 @@ func (d *deleter) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	if err := d.finishRestore(ctx, &t); errors.Is(err, errSealedForever) {
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
-		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q (continues in the background)", name)))
+		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q (continues in the background)",
+			name)))
 	}
 	if now, err := d.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
 		t = now
@@ -240,7 +241,7 @@ func (d *deleter) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 			return err
 		}
 		now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation)
-		if e != nil || now.Deletion.First <= t.Deletion.First || now.State != metastore.TopicRetiring && now.State != metastore.TopicRetired {
+		if e != nil || now.Deletion.First <= t.Deletion.First || (now.State != metastore.TopicRetiring && now.State != metastore.TopicRetired) {
 			return err
 		}
 		*t = now
@@ -325,7 +326,8 @@ func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 // superseded reports whether closing or reopening for a deletion can stop. why is nil if the
 // operation has completed. The topic's metadata, now, may be older than the operation.
 func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
-	s, n := now.State, now.Deletion.Number
+	s := now.State
+	n := now.Deletion.Number
 	if kind == KindRetire && (s == metastore.TopicRetiring || s == metastore.TopicRetired) {
 		n = now.Deletion.First
 	}
@@ -367,7 +369,7 @@ func encodeClose(kind Kind, number uint64) []byte {
 }
 
 func decodeClose(body []byte) (Kind, uint64, error) {
-	if len(body) != 9 || Kind(body[0]) != KindRetire && Kind(body[0]) != KindRestore {
+	if len(body) != 9 || (Kind(body[0]) != KindRetire && Kind(body[0]) != KindRestore) {
 		return 0, 0, wire.Malformed("close request of %d bytes", len(body))
 	}
 	return Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
@@ -389,7 +391,8 @@ func (d *deleter) purgeRetired(ctx context.Context, t *metastore.Topic) error {
 // graceOver reports whether a topic's grace period has ended.
 func (d *deleter) graceOver(t *metastore.Topic) bool {
 	now, known := d.m.time.Read()
-	from, until := t.Deletion.At.Time(), t.Deletion.Until.Time()
+	from := t.Deletion.At.Time()
+	until := t.Deletion.Until.Time()
 	return known && (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && now.Since(from) > until.Sub(from)
 }
 
@@ -418,6 +421,9 @@ func (d *deleter) tryFinish(t *metastore.Topic) {
 		}
 	}
 	if err != nil && !errors.Is(err, errSuperseded) && d.life.Err() == nil {
-		d.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry", zap.String("topic", t.Name), zap.Stringer("state", t.State), zap.Error(err))
+		d.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry",
+			zap.String("topic", t.Name),
+			zap.Stringer("state", t.State),
+			zap.Error(err))
 	}
 }

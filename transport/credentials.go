@@ -64,7 +64,8 @@ func (s Secrets) list() (all []secret, err error) {
 			} else if len(v) < MinSecret || len(v) > MaxSecret {
 				err = fmt.Errorf("%s is %d bytes long, want %d to %d", field, len(v), MinSecret, MaxSecret)
 			}
-			fields[string(v)], all = field, append(all, secret{bytes.Clone(v), user})
+			fields[string(v)] = field
+			all = append(all, secret{bytes.Clone(v), user})
 		}
 	}
 	add("Members", "", s.Members)
@@ -92,7 +93,8 @@ func (t *throttle) run(now time.Time, reload func()) {
 	t.mu.Lock()
 	due := !t.running && now.Sub(t.last) >= reloadEvery
 	if due {
-		t.running, t.last = true, now
+		t.running = true
+		t.last = now
 	}
 	t.mu.Unlock()
 	if !due {
@@ -187,7 +189,7 @@ func (p *proof) holds(secrets []secret, current *credentials, now time.Time) boo
 		now = p.at
 	}
 	expired := func(c *x509.Certificate) bool { return now.After(c.NotAfter) }
-	if p.chain == nil || p.verified == current && !slices.ContainsFunc(p.chain, expired) {
+	if p.chain == nil || (p.verified == current && !slices.ContainsFunc(p.chain, expired)) {
 		return true
 	}
 	p.verified = current
@@ -207,7 +209,8 @@ func (t *TCP) review() {
 		if t.keys != nil {
 			current = t.keys.get()
 		}
-		secrets, now := t.currentSecrets(), t.cfg.Clock.Now()
+		secrets := t.currentSecrets()
+		now := t.cfg.Clock.Now()
 		for _, c := range conns {
 			if !c.proof.holds(secrets, current, now) {
 				p := c.peer.Load()

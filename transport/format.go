@@ -96,7 +96,8 @@ func appendFrame(dst []byte, kind frameKind, prefix, body []byte) []byte {
 
 // parseFrameHeader validates a header and returns the frame's kind and payload length.
 func parseFrameHeader(h []byte, limit int) (frameKind, int, error) {
-	n, kind := binary.LittleEndian.Uint32(h), frameKind(h[4])
+	n := binary.LittleEndian.Uint32(h)
+	kind := frameKind(h[4])
 	switch {
 	case kind == 0 || kind >= numFrameKinds:
 		return kind, 0, fmt.Errorf("%w: frame kind %d", errFormat, kind)
@@ -161,7 +162,8 @@ func skipRequest(r *bufio.Reader, n int) (id uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		sum, n = codec.UpdateChecksum(sum, part), n-len(part)
+		sum = codec.UpdateChecksum(sum, part)
+		n = n - len(part)
 		_, _ = r.Discard(len(part)) // it is buffered
 	}
 	if sum != binary.LittleEndian.Uint32(h[5:]) {
@@ -224,7 +226,8 @@ func appendOpen(dst []byte, timeout time.Duration, method string) []byte {
 
 func decodeOpen(b []byte) (timeout time.Duration, method string, err error) {
 	d := newDecoder(b)
-	timeout, method = d.micros(), d.short()
+	timeout = d.micros()
+	method = d.short()
 	return timeout, method, d.End()
 }
 
@@ -233,7 +236,8 @@ func appendID(dst []byte, id uint64) []byte { return binary.LittleEndian.AppendU
 // decodeID splits a payload into its leading call ID and the rest.
 func decodeID(b []byte) (id uint64, rest []byte, err error) {
 	d := newDecoder(b)
-	id, rest = d.Fixed64(), d.Rest()
+	id = d.Fixed64()
+	rest = d.Rest()
 	return id, rest, d.End()
 }
 
@@ -283,7 +287,8 @@ func decodeOutcome(b []byte) (outcome, error) {
 	if v := d.Take(1); v != nil {
 		o.status = outcomeStatus(v[0])
 	}
-	o.code, o.message = d.short(), string(d.Rest())
+	o.code = d.short()
+	o.message = string(d.Rest())
 	if o.status > statusNotExecuted {
 		return o, fmt.Errorf("%w: outcome status %d", errFormat, o.status)
 	}

@@ -123,7 +123,10 @@ func parseHandshakeHeader(h [handshakeHeaderSize]byte) (handshakeHeader, error) 
 		return handshakeHeader{}, errMagic
 	}
 	g := handshakeHeader{
-		newest: h[4], oldest: h[5], kind: handshakeKind(h[6]), lane: lane(h[7]),
+		newest: h[4],
+		oldest: h[5],
+		kind:   handshakeKind(h[6]),
+		lane:   lane(h[7]),
 		length: int(binary.LittleEndian.Uint16(h[8:])),
 		crc:    binary.LittleEndian.Uint32(h[10:]),
 		raw:    h,
@@ -185,7 +188,11 @@ func decodePeer(b []byte) (Peer, error) {
 	d := newDecoder(b)
 	var p Peer
 	copy(p.ClusterID[:], d.Take(16))
-	p.Node, p.Epoch, p.Process = d.Fixed64(), d.Fixed64(), d.Fixed64()
-	p.Cluster, p.Name, p.Addr = d.short(), d.short(), d.short()
+	p.Node = d.Fixed64()
+	p.Epoch = d.Fixed64()
+	p.Process = d.Fixed64()
+	p.Cluster = d.short()
+	p.Name = d.short()
+	p.Addr = d.short()
 	return p, d.End()
 }

@@ -143,7 +143,8 @@ func (m *Memory) Send(to string, class Class, frame []byte) {
 	if class >= NumClasses {
 		return
 	}
-	me, dst := m.self.Load(), m.net.node(to)
+	me := m.self.Load()
+	dst := m.net.node(to)
 	if me == nil || dst == nil || m.ctx.Err() != nil || len(frame) > DefaultMaxFrame {
 		m.stats.classes[class].dropped.add(1, len(frame))
 		return

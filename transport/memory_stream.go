@@ -123,8 +123,11 @@ type memPiece struct {
 }
 
 func (p *memPipe) init(n *Network, from, to string) {
-	p.net, p.from, p.to = n, from, to
-	p.readable, p.writable = make(chan struct{}, 1), make(chan struct{}, 1)
+	p.net = n
+	p.from = from
+	p.to = to
+	p.readable = make(chan struct{}, 1)
+	p.writable = make(chan struct{}, 1)
 }
 
 // push queues a piece and reports whether there was space. The end is always accepted.
@@ -179,7 +182,8 @@ func (p *memPipe) refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.unwanted = true
-	p.chunks, p.bytes = nil, 0
+	p.chunks = nil
+	p.bytes = 0
 	poke(p.writable)
 	poke(p.readable)
 }

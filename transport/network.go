@@ -171,7 +171,8 @@ type transit struct {
 func (n *Network) frameTransits(from, to string, class Class) []transit {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	f, link := n.mu.faults, n.linkLocked(from, to, lane(class))
+	f := n.mu.faults
+	link := n.linkLocked(from, to, lane(class))
 	if n.mu.cuts[direction{from, to}] || link.chance(f.Loss) {
 		return nil
 	}
@@ -195,7 +196,8 @@ func (n *Network) frameTransits(from, to string, class Class) []transit {
 func (n *Network) callTransit(from, to string) transit {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	f, link := n.mu.faults, n.linkLocked(from, to, laneCalls)
+	f := n.mu.faults
+	link := n.linkLocked(from, to, laneCalls)
 	ft := link.newTransit(f, n.clk.Now().Add(link.latency(f)))
 	ft.lost = n.mu.cuts[direction{from, to}] || link.chance(f.CallLoss)
 	return ft

@@ -39,7 +39,8 @@ type sendQueue struct {
 
 func (q *sendQueue) init(budget int) {
 	q.budget = budget
-	q.filled.L, q.hasSpace.L = &q.mu, &q.mu
+	q.filled.L = &q.mu
+	q.hasSpace.L = &q.mu
 }
 
 func (q *sendQueue) fitsLocked(it *item) bool {
@@ -57,7 +58,8 @@ func (q *sendQueue) appendLocked(it item) {
 		// Under steady load the queue never empties, so reuse the consumed prefix.
 		n := copy(q.items, q.items[q.head:])
 		clear(q.items[n:])
-		q.items, q.head = q.items[:n], 0
+		q.items = q.items[:n]
+		q.head = 0
 	}
 	q.items = append(q.items, it)
 	if len(q.items)-q.head == 1 {
@@ -179,7 +181,8 @@ func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bo
 		dst = append(dst, it)
 	}
 	if q.head == len(q.items) {
-		q.items, q.head = q.items[:0], 0
+		q.items = q.items[:0]
+		q.head = 0
 	}
 	return dst, true
 }
@@ -216,7 +219,8 @@ func (q *sendQueue) drain() []item {
 	defer q.mu.Unlock()
 	items := append([]item(nil), q.items[q.head:]...)
 	clear(q.items)
-	q.items, q.head = q.items[:0], 0
+	q.items = q.items[:0]
+	q.head = 0
 	for i := range items {
 		q.cost -= items[i].cost()
 	}

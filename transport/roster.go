@@ -53,7 +53,8 @@ type presence struct {
 // long to be a restart.
 func (p *presence) contestedLocked(rival uint64, now time.Time, limit time.Duration) bool {
 	if p.rival != rival {
-		p.rival, p.rivalSince = rival, now
+		p.rival = rival
+		p.rivalSince = now
 	}
 	return now.Sub(p.rivalSince) > limit
 }
@@ -86,7 +87,8 @@ func (r *roster) enter(c *conn) error {
 		r.mu.Unlock()
 		return nil
 	}
-	other, now := p.process, r.t.cfg.Clock.Now()
+	other := p.process
+	now := r.t.cfg.Clock.Now()
 	clones := p.contestedLocked(peer.Process, now, 2*r.t.cfg.PeerTimeout)
 	var replaced map[*conn]struct{}
 	probeAddr := ""

@@ -50,17 +50,27 @@ func (p *pair) add(frames, bytes int) {
 
 func (c *counters) snapshot() Stats {
 	s := Stats{
-		Calls: c.calls.Load(), CallsServed: c.callsServed.Load(),
-		Streams: c.streams.Load(), StreamsServed: c.streamsServed.Load(),
-		Dials: c.dials.Load(), DialFailures: c.dialFailures.Load(), Reconnects: c.reconnects.Load(),
-		Accepted: c.accepted.Load(), Refused: c.refused.Load(), Corrupt: c.corrupt.Load(), Limited: c.limited.Load(),
+		Calls:         c.calls.Load(),
+		CallsServed:   c.callsServed.Load(),
+		Streams:       c.streams.Load(),
+		StreamsServed: c.streamsServed.Load(),
+		Dials:         c.dials.Load(),
+		DialFailures:  c.dialFailures.Load(),
+		Reconnects:    c.reconnects.Load(),
+		Accepted:      c.accepted.Load(),
+		Refused:       c.refused.Load(),
+		Corrupt:       c.corrupt.Load(),
+		Limited:       c.limited.Load(),
 	}
 	for i := range c.classes {
 		k := &c.classes[i]
 		s.Classes[i] = ClassStats{
-			FramesSent: k.sent.frames.Load(), BytesSent: k.sent.bytes.Load(),
-			FramesReceived: k.received.frames.Load(), BytesReceived: k.received.bytes.Load(),
-			FramesDropped: k.dropped.frames.Load(), BytesDropped: k.dropped.bytes.Load(),
+			FramesSent:     k.sent.frames.Load(),
+			BytesSent:      k.sent.bytes.Load(),
+			FramesReceived: k.received.frames.Load(),
+			BytesReceived:  k.received.bytes.Load(),
+			FramesDropped:  k.dropped.frames.Load(),
+			BytesDropped:   k.dropped.bytes.Load(),
 		}
 	}
 	return s

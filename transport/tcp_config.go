@@ -275,7 +275,7 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 		return bad("Listen", fmt.Sprintf("%q", c.Listen), "host:port")
 	}
 	ip, err := netip.ParseAddr(host)
-	if everywhere := host == "" || err == nil && ip.IsUnspecified(); everywhere && c.Advertise == "" {
+	if everywhere := host == "" || (err == nil && ip.IsUnspecified()); everywhere && c.Advertise == "" {
 		return bad("Advertise", `""`, fmt.Sprintf("host:port that peers can dial, because Listen %q is a wildcard address", c.Listen))
 	}
 	return nil

@@ -114,7 +114,8 @@ func (c *conn) recheckPeer() {
 // tick sends a ping and checks the connection's timeouts. It is called every KeepAlive.
 func (c *conn) tick() {
 	c.out.ping()
-	w, limit := &c.watched, int(c.t.cfg.PeerTimeout/c.t.cfg.KeepAlive)
+	w := &c.watched
+	limit := int(c.t.cfg.PeerTimeout / c.t.cfg.KeepAlive)
 	// A reader that is not blocked in Read is running a handler or applying backpressure, so
 	// the peer is not at fault.
 	w.silent = stagnant(w.silent, &w.reads, &c.reads, c.reading.Load())
@@ -272,7 +273,8 @@ func (c *conn) countWritten(items []item, err error) {
 	if c.lane >= laneCalls {
 		return
 	}
-	frames, bytes := 0, 0
+	frames := 0
+	bytes := 0
 	for i := range items {
 		if items[i].kind == frameMessage {
 			frames++
@@ -387,6 +389,9 @@ func (w *frameWriter) flush() error {
 	w.c.writing.Store(false)
 	w.c.writes.Add(1)
 	clear(w.vec)
-	w.vec, w.scratch, w.from, w.size = w.vec[:0], w.scratch[:0], 0, 0
+	w.vec = w.vec[:0]
+	w.scratch = w.scratch[:0]
+	w.from = 0
+	w.size = 0
 	return err
 }

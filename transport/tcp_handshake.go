@@ -108,7 +108,7 @@ func (c *conn) checkPeer(p Peer) Refusal {
 		return RefusedName
 	case c.expected != "" && p.Name != c.expected:
 		return RefusedName
-	case known != nil && (p.Name != known.Name || known.Node != 0 && p.Node != known.Node):
+	case known != nil && (p.Name != known.Name || (known.Node != 0 && p.Node != known.Node)):
 		return RefusedName
 	}
 	return 0
@@ -208,7 +208,9 @@ var (
 func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, to linkTo, offer secret) (*conn, error) {
 	c := t.newConn(under, under)
 	addr := to.addr
-	c.lane, c.dialed, c.proof.secret = to.lane, true, offer
+	c.lane = to.lane
+	c.dialed = true
+	c.proof.secret = offer
 	if t.cfg.PeerName != nil {
 		c.expected = t.cfg.PeerName(addr)
 	}

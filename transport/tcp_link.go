@@ -59,7 +59,9 @@ type call struct {
 }
 
 func (c *call) settle(resp []byte, kind, err error) {
-	c.resp, c.kind, c.err = resp, kind, err
+	c.resp = resp
+	c.kind = kind
+	c.err = err
 	close(c.done)
 }
 
@@ -265,7 +267,7 @@ func (t *TCP) responseLimit() int { return t.cfg.MaxFrame + requestFields }
 
 // take handles a frame from the accepting side.
 func (l *link) take(kind frameKind, payload []byte) error {
-	if l.lane != laneCalls || kind != frameResponse && kind != frameFailure {
+	if l.lane != laneCalls || (kind != frameResponse && kind != frameFailure) {
 		return unexpected(kind, l.lane)
 	}
 	id, rest, err := decodeID(payload)
@@ -299,7 +301,8 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 	defer cancel()
 	c, err := t.dialWithSecrets(ctx, to)
 	if err == nil {
-		c.out, c.busy = out, busy
+		c.out = out
+		c.busy = busy
 		if err = t.roster.enter(c); err == nil && t.track(c) {
 			c.recheckPeer()
 			return c, nil

@@ -97,7 +97,8 @@ func (s *pendingConns) removeLocked(st *pendingConn, why error) bool {
 		return false
 	}
 	s.all.Remove(st.elem)
-	st.elem, st.why = nil, why
+	st.elem = nil
+	st.why = why
 	s.byHost[st.host]--
 	if s.byHost[st.host] == 0 {
 		delete(s.byHost, st.host)

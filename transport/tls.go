@@ -183,7 +183,8 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 	}
 	switch leaf := c.cert.Leaf; {
 	case !slices.Contains(leaf.DNSNames, name):
-		return &TLSError{field, value, fmt.Errorf("the certificate is for the DNS names %q, want %q among them, the name of this node", leaf.DNSNames, name)}
+		return &TLSError{field, value, fmt.Errorf("the certificate is for the DNS names %q, want %q among them, the name of this node",
+			leaf.DNSNames, name)}
 	case k.t.cfg.Clock.Now().After(leaf.NotAfter):
 		return &TLSError{field, value, fmt.Errorf("the certificate expired at %v", leaf.NotAfter)}
 	}
@@ -229,12 +230,19 @@ func (k *keyring) client(of *proof, expected string) *tls.Config {
 
 // config returns a TLS configuration that records the peer's certificate in of.
 func (k *keyring) config(of *proof, expected string, usage x509.ExtKeyUsage) *tls.Config {
-	c, now := k.get(), k.t.cfg.Clock.Now
+	c := k.get()
+	now := k.t.cfg.Clock.Now
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{protocolName}, Time: now,
-		Certificates: []tls.Certificate{c.cert}, SessionTicketsDisabled: true,
+		MinVersion:             tls.VersionTLS13,
+		NextProtos:             []string{protocolName},
+		Time:                   now,
+		Certificates:           []tls.Certificate{c.cert},
+		SessionTicketsDisabled: true,
 		VerifyConnection: func(state tls.ConnectionState) (err error) {
-			of.chain, of.usage, of.at, of.verified = state.PeerCertificates, usage, now(), c
+			of.chain = state.PeerCertificates
+			of.usage = usage
+			of.at = now()
+			of.verified = c
 			if of.client, err = c.verifyPeer(of.chain, usage, of.at); err != nil {
 				return err
 			}

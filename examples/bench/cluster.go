@@ -69,7 +69,14 @@ func (k *cluster) start(ctx context.Context) error {
 		peers = append(peers, stele.Peer{Name: fmt.Sprintf("node-%d", i+1), Addr: l.Addr().String()})
 	}
 	for i, p := range peers {
-		m := &member{cfg: stele.Config{Cluster: "bench", Name: p.Name, Dir: filepath.Join(k.dir, p.Name), InitialMembers: peers, FS: k.files, Tick: k.tick}}
+		m := &member{cfg: stele.Config{
+			Cluster:        "bench",
+			Name:           p.Name,
+			Dir:            filepath.Join(k.dir, p.Name),
+			InitialMembers: peers,
+			FS:             k.files,
+			Tick:           k.tick,
+		}}
 		k.members = append(k.members, m)
 		if err := m.open(ctx, listeners[i]); err != nil {
 			return err
@@ -89,7 +96,8 @@ func (k *cluster) start(ctx context.Context) error {
 func (m *member) open(ctx context.Context, listener net.Listener) (err error) {
 	m.registry = prometheus.NewRegistry()
 	cfg := m.cfg
-	cfg.Listener, cfg.Metrics = listener, m.registry
+	cfg.Listener = listener
+	cfg.Metrics = m.registry
 	m.node, err = stele.Open(ctx, cfg)
 	return err
 }

@@ -148,7 +148,9 @@ func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies)
 	for range l.window {
 		s := &slot{value: newValue(p.k.ValueSize), partition: -1}
 		s.done = func(at stele.Position, err error) {
-			s.partition, s.took, s.err = int(at.Partition), time.Since(s.began), err
+			s.partition = int(at.Partition)
+			s.took = time.Since(s.began)
+			s.err = err
 			free <- s // there is room for all of them
 		}
 		free <- s
@@ -157,7 +159,8 @@ func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies)
 	for i := 0; out > 0; i++ {
 		s := <-free
 		goOn := s.partition < 0 || p.answered(own, s.partition, s.number, s.took, s.err)
-		number, ok := uint64(0), false
+		number := uint64(0)
+		ok := false
 		if goOn {
 			number, ok = p.more()
 		}

@@ -171,7 +171,11 @@ func (o options) validate() error {
 
 // modes are what measures, by name.
 var modes = map[string]func(context.Context, cell, *cluster) (result, error){
-	"produce": produce, "consume": consume, "idle": idle, "failover": failover, "restart": restart,
+	"produce":  produce,
+	"consume":  consume,
+	"idle":     idle,
+	"failover": failover,
+	"restart":  restart,
 }
 
 func run(ctx context.Context, o options) error {
@@ -180,8 +184,15 @@ func run(ctx context.Context, o options) error {
 		for _, size := range o.valueSizes {
 			for _, inflight := range o.inflight {
 				r, err := measure(ctx, cell{
-					Mode: o.mode, Via: o.via, Nodes: o.nodes, Partitions: partitions, ValueSize: size, Inflight: inflight,
-					duration: o.duration, load: o.load, dir: o.dir,
+					Mode:       o.mode,
+					Via:        o.via,
+					Nodes:      o.nodes,
+					Partitions: partitions,
+					ValueSize:  size,
+					Inflight:   inflight,
+					duration:   o.duration,
+					load:       o.load,
+					dir:        o.dir,
 				})
 				if err != nil {
 					return fmt.Errorf("%s, %d partitions, %d B, %d in flight: %w", o.mode, partitions, size, inflight, err)

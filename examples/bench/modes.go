@@ -20,12 +20,14 @@ import (
 func produce(ctx context.Context, c cell, k *cluster) (result, error) {
 	p := startPump(ctx, k, c.Inflight, 0)
 	pause(ctx, min(c.duration, time.Second))
-	from, before := k.sample(), p.acked.Load()
+	from := k.sample()
+	before := p.acked.Load()
 	p.phase.CompareAndSwap(warmUp, measured)
 	pause(ctx, c.duration)
 	// If the disk has stalled, go on until some records have both begun and ended in this phase.
 	p.await(ctx, before+3*int64(max(c.Inflight, c.Partitions)))
-	after, to := p.acked.Load(), k.sample()
+	after := p.acked.Load()
+	to := k.sample()
 	if err := p.wait(); err != nil {
 		return result{}, err
 	}
@@ -79,7 +81,8 @@ func (m *member) compare(ctx context.Context, partition uint32, sent *tally) err
 		return err
 	}
 	defer reader.Close()
-	records, sum := uint64(0), uint64(0)
+	records := uint64(0)
+	sum := uint64(0)
 	for records < sent.records.Load() {
 		view, err := fetch(ctx, reader)
 		if err != nil {
@@ -136,7 +139,8 @@ func failover(ctx context.Context, c cell, k *cluster) (result, error) {
 		}
 	}
 	gone := make(chan struct{})
-	acked, errs := make([]time.Time, c.Partitions), make([]error, c.Partitions)
+	acked := make([]time.Time, c.Partitions)
+	errs := make([]error, c.Partitions)
 	var probing sync.WaitGroup
 	for p := range c.Partitions {
 		probing.Go(func() { acked[p], errs[p] = k.probe(ctx, survivors[p%len(survivors)], p, gone) })

@@ -53,7 +53,8 @@ func (r *result) account(from, to sample, records int64) {
 	if records == 0 {
 		return
 	}
-	n, bytes := float64(records), float64(records)*float64(r.ValueSize)
+	n := float64(records)
+	bytes := float64(records) * float64(r.ValueSize)
 	r.MBPerS = bytes / r.Seconds / 1e6
 	r.CPUPerMillion = (to.cpu - from.cpu).Seconds() / n * 1e6
 	r.WrittenPerByte = float64(to.written-from.written) / bytes

@@ -11,5 +11,11 @@ import (
 func main() { os.Exit(run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr)) }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return cli.Run(ctx, cli.Config{Name: "cluster", Insecure: true, Stdin: stdin, Stdout: stdout, Stderr: stderr}, args)
+	return cli.Run(ctx, cli.Config{
+		Name:     "cluster",
+		Insecure: true,
+		Stdin:    stdin,
+		Stdout:   stdout,
+		Stderr:   stderr,
+	}, args)
 }

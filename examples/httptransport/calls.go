@@ -83,7 +83,7 @@ func (t *Transport) readAnswer(to string, resp *http.Response) (answer []byte, k
 	case !ours && resp.StatusCode >= 500:
 		// A proxy, or a middleware of the host: who knows how far it came.
 		return nil, transport.ErrInterrupted, errors.New(resp.Status)
-	case !ours || resp.StatusCode != statusAnswer && resp.StatusCode != statusFailed:
+	case !ours || (resp.StatusCode != statusAnswer && resp.StatusCode != statusFailed):
 		return nil, transport.ErrUnreachable, rejected(to, resp)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, int64(t.cfg.MaxFrame)+1))
@@ -146,7 +146,8 @@ func (t *Transport) serveCall(w http.ResponseWriter, r *http.Request, from trans
 	if err != nil {
 		e := transport.RemoteErrorOf(err)
 		w.Header().Set(headerCode, url.QueryEscape(e.Code))
-		status, answer = statusFailed, []byte(e.Message)
+		status = statusFailed
+		answer = []byte(e.Message)
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(len(answer)))

@@ -54,8 +54,11 @@ func startCluster(ctx context.Context) (_ *cluster, err error) {
 func (c *cluster) open(ctx context.Context, i int) (err error) {
 	h := c.hosts[i]
 	h.node, err = stele.Open(ctx, stele.Config{
-		Cluster: "httptransport", Name: c.peers[i].Name, Dir: filepath.Join(c.dir, c.peers[i].Name),
-		InitialMembers: c.peers, Transport: h.transport,
+		Cluster:        "httptransport",
+		Name:           c.peers[i].Name,
+		Dir:            filepath.Join(c.dir, c.peers[i].Name),
+		InitialMembers: c.peers,
+		Transport:      h.transport,
 	})
 	if err != nil {
 		return err
@@ -88,16 +91,19 @@ func (c *cluster) close() (err error) {
 
 // busiest returns which host leads the most partitions, of those from first on.
 func (c *cluster) busiest(first int) int {
-	best, most := first, -1
+	best := first
+	most := -1
 	for i := first; i < len(c.hosts); i++ {
-		id, n := c.hosts[i].node.Status().Node, 0
+		id := c.hosts[i].node.Status().Node
+		n := 0
 		for _, p := range c.hosts[0].node.Status().Partitions {
 			if p.Leader == id {
 				n++
 			}
 		}
 		if n > most {
-			best, most = i, n
+			best = i
+			most = n
 		}
 	}
 	return best

@@ -45,7 +45,9 @@ func parsePeer(h http.Header) (p transport.Peer, err error) {
 	if err != nil {
 		return p, err
 	}
-	p.Addr, p.Cluster, p.Name = v.Get("addr"), v.Get("cluster"), v.Get("name")
+	p.Addr = v.Get("addr")
+	p.Cluster = v.Get("cluster")
+	p.Name = v.Get("name")
 	id, err := hex.DecodeString(v.Get("cluster-id"))
 	if err != nil || len(id) != len(p.ClusterID) {
 		return p, fmt.Errorf("httptransport: cluster id %q", v.Get("cluster-id"))
@@ -65,7 +67,7 @@ func (t *Transport) admit(h http.Header) (transport.Peer, transport.Refusal) {
 	v := h.Get(headerVersion)
 	p, err := parsePeer(h)
 	switch {
-	case v == "" || v == version && err != nil:
+	case v == "" || (v == version && err != nil):
 		return p, transport.RefusedSilently // garbage
 	case v != version:
 		return p, transport.RefusedVersion

@@ -133,8 +133,10 @@ func New(cfg Config) (*Transport, error) {
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	var err error
 	t.links, err = transport.NewTCP(transport.TCPConfig{
-		Listener: t.doorway, Dialer: t.dial, MaxFrame: cfg.MaxFrame,
-		Logger: zap.New(stele.NewSlogCore(cfg.Log.Handler())),
+		Listener: t.doorway,
+		Dialer:   t.dial,
+		MaxFrame: cfg.MaxFrame,
+		Logger:   zap.New(stele.NewSlogCore(cfg.Log.Handler())),
 	})
 	return t, err
 }

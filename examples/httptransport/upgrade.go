@@ -74,9 +74,16 @@ func (t *Transport) serveLink(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNotImplemented)
 		return
 	}
-	welcome := &http.Response{StatusCode: http.StatusSwitchingProtocols, ProtoMajor: 1, ProtoMinor: 1, Header: http.Header{
-		"Connection": {"Upgrade"}, "Upgrade": {upgradeTo}, headerVersion: {version},
-	}}
+	welcome := &http.Response{
+		StatusCode: http.StatusSwitchingProtocols,
+		ProtoMajor: 1,
+		ProtoMinor: 1,
+		Header: http.Header{
+			"Connection":  {"Upgrade"},
+			"Upgrade":     {upgradeTo},
+			headerVersion: {version},
+		},
+	}
 	_ = raw.SetWriteDeadline(time.Now().Add(handshakeTime))
 	err = welcome.Write(raw)
 	_ = raw.SetWriteDeadline(time.Time{})

@@ -28,7 +28,8 @@ func main() {
 }
 
 func run(ctx context.Context, c *demo.Cluster) (err error) {
-	nodes, stores := c.Nodes[:], make([]*kv.Store, len(c.Nodes))
+	nodes := c.Nodes[:]
+	stores := make([]*kv.Store, len(c.Nodes))
 	for i := range stores {
 		if stores[i], err = kv.Open(ctx, nodes[i], "counters", kv.Config{}); err != nil {
 			return err

@@ -79,7 +79,10 @@ func run(ctx context.Context, out io.Writer) error {
 // open starts a node. Nodes a, b and c bootstrap the cluster, and others join it.
 func (h *host) open(ctx context.Context, name string) error {
 	cfg := stele.Config{
-		Cluster: "shop", Name: name, Dir: filepath.Join(h.dir, name), Transport: h.network.Transport(name),
+		Cluster:         "shop",
+		Name:            name,
+		Dir:             filepath.Join(h.dir, name),
+		Transport:       h.network.Transport(name),
 		InitialMembers:  []stele.Peer{{Name: "a", Addr: "a"}, {Name: "b", Addr: "b"}, {Name: "c", Addr: "c"}},
 		QuarantineGrace: time.Hour,
 		NoRebalance:     true, // c keeps its replica
@@ -89,7 +92,8 @@ func (h *host) open(ctx context.Context, name string) error {
 	case "c":
 		cfg.Events.Quarantined = func(q stele.Quarantined) { h.quarantined <- q }
 	case "d":
-		cfg.InitialMembers, cfg.Join = nil, []string{"a", "b", "c"}
+		cfg.InitialMembers = nil
+		cfg.Join = []string{"a", "b", "c"}
 	}
 	node, err := stele.Open(ctx, cfg)
 	if err != nil {

@@ -67,7 +67,11 @@ func setup(ctx context.Context, s *service.Service) error {
 	sh := &shop{service: s, byID: byID}
 	s.Work(emails.Name, senderQueue, 4, emails.Worker(sendEmail))
 	s.Consume(stele.ConsumerConfig{Group: "by-id", Topics: []string{orders.Name}, SkipRedriven: true}, sh.indexOrder)
-	s.RepeatWith("report", "0 2 * * *", service.RepeatConfig{Timeout: 2 * time.Hour, NoOverlap: true, LatestOnly: true}, sh.report)
+	s.RepeatWith("report", "0 2 * * *", service.RepeatConfig{
+		Timeout:    2 * time.Hour,
+		NoOverlap:  true,
+		LatestOnly: true,
+	}, sh.report)
 	s.Mux.HandleFunc("POST /orders", sh.postOrder)
 	s.Mux.HandleFunc("GET /orders/{id}", sh.getOrder)
 	return nil

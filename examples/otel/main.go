@@ -60,7 +60,11 @@ func checkout(ctx context.Context, node *stele.Node, tracer trace.Tracer) error 
 }
 
 func ship(ctx context.Context, node *stele.Node, tracer trace.Tracer) error {
-	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "shipping", Topics: []string{"orders"}, SkipRedriven: true})
+	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{
+		Group:        "shipping",
+		Topics:       []string{"orders"},
+		SkipRedriven: true,
+	})
 	if err != nil {
 		return err
 	}

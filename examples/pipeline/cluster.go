@@ -21,8 +21,12 @@ func configure(dir string) ([]stele.Config, error) {
 		name := fmt.Sprint("node-", i)
 		peers[i] = stele.Peer{Name: name, Addr: listener.Addr().String()}
 		configs[i] = stele.Config{
-			Name: name, Dir: filepath.Join(dir, name), Listener: listener, InitialMembers: peers,
-			JournalBytes: 4 << 20, DiskReserve: 1 << 20, // small, for a temporary directory
+			Name:           name,
+			Dir:            filepath.Join(dir, name),
+			Listener:       listener,
+			InitialMembers: peers,
+			JournalBytes:   4 << 20,
+			DiskReserve:    1 << 20, // small, for a temporary directory
 		}
 	}
 	return configs, nil
@@ -30,6 +34,7 @@ func configure(dir string) ([]stele.Config, error) {
 
 // reopen starts a stopped node on its previous address.
 func reopen(ctx context.Context, config stele.Config) (*stele.Node, error) {
-	config.Listen, config.Listener = config.Listener.Addr().String(), nil
+	config.Listen = config.Listener.Addr().String()
+	config.Listener = nil
 	return stele.Open(ctx, config)
 }

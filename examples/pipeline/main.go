@@ -95,7 +95,12 @@ func setUp(ctx context.Context, node *stele.Node) error {
 
 // transform writes one invoice and one shipment for each order, until the node stops.
 func transform(ctx context.Context, node *stele.Node) {
-	group := stele.ConsumerConfig{Group: "billing", Topics: []string{"orders"}, SkipRedriven: true, SessionTimeout: 2 * time.Second}
+	group := stele.ConsumerConfig{
+		Group:          "billing",
+		Topics:         []string{"orders"},
+		SkipRedriven:   true,
+		SessionTimeout: 2 * time.Second,
+	}
 	err := node.Transform(ctx, group, func(ctx context.Context, tx *stele.Tx, order stele.ConsumerRecord) error {
 		invoice := stele.Record{Key: order.Key, Value: fmt.Appendf(nil, "invoice for order %s", order.Value)}
 		return errors.Join(tx.Produce(ctx, "invoices", invoice), tx.Produce(ctx, "shipments", order.Record))

@@ -52,7 +52,10 @@ func startCluster(ctx context.Context) (*cluster, error) {
 	}
 	for i, p := range peers {
 		m := &member{cfg: stele.Config{
-			Cluster: "quickstart", Name: p.Name, Dir: filepath.Join(dir, p.Name), InitialMembers: peers,
+			Cluster:        "quickstart",
+			Name:           p.Name,
+			Dir:            filepath.Join(dir, p.Name),
+			InitialMembers: peers,
 		}}
 		c.members = append(c.members, m)
 		if err := m.start(ctx, listeners[i]); err != nil {
@@ -163,11 +166,13 @@ func leads(s stele.Status, m *member) (n int) {
 
 // mostPartitions returns the member that leads the most, as via sees it.
 func (c *cluster) mostPartitions(via *member) *member {
-	best, most := c.members[0], -1
+	best := c.members[0]
+	most := -1
 	status := via.node.Status()
 	for _, m := range c.members {
 		if n := leads(status, m); n > most {
-			best, most = m, n
+			best = m
+			most = n
 		}
 	}
 	return best

@@ -55,14 +55,16 @@ func (w *writer) move(ctx context.Context, to *member) error {
 	if err != nil {
 		return err
 	}
-	w.via, w.producer = to, p
+	w.via = to
+	w.producer = p
 	return nil
 }
 
 // send sends one of so many parts of the lines; the channel gets the first
 // error, or nil when all is acknowledged.
 func (w *writer) send(ctx context.Context, part, parts int) <-chan error {
-	from, to := len(w.lines)*part/parts, len(w.lines)*(part+1)/parts
+	from := len(w.lines) * part / parts
+	to := len(w.lines) * (part + 1) / parts
 	errs := make(chan error, partitions)
 	var wg sync.WaitGroup
 	for p := range partitions {
@@ -95,11 +97,12 @@ func (w *writer) sendPartition(ctx context.Context, p, from, to int) error {
 			return fmt.Errorf("partition %d: %w", p, err)
 		}
 		w.sent.Add(int64(len(batch)))
-		batch, size = batch[:0], 0
+		batch = batch[:0]
+		size = 0
 		return nil
 	}
 	for i := from + (p-from%partitions+partitions)%partitions; i < to; i += partitions {
-		if len(batch) == batchLines || size > 0 && size+len(w.lines[i]) > batchBytes {
+		if len(batch) == batchLines || (size > 0 && size+len(w.lines[i]) > batchBytes) {
 			if err := flush(); err != nil {
 				return err
 			}

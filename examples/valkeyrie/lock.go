@@ -36,7 +36,8 @@ func (l *lock) Lock(ctx context.Context) (<-chan struct{}, error) {
 	if err != nil {
 		return nil, err
 	}
-	put, ttl := kv.Put(l.key, l.opts.Value), time.Duration(0)
+	put := kv.Put(l.key, l.opts.Value)
+	ttl := time.Duration(0)
 	if l.opts.DeleteOnUnlock {
 		ttl = l.opts.TTL // so that the value goes if this process dies
 	}

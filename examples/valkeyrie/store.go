@@ -133,7 +133,13 @@ func (s *Store) Put(ctx context.Context, key string, value []byte, opts *store.W
 }
 
 // AtomicPut sets a key's value if it is still previous, or absent if that is nil.
-func (s *Store) AtomicPut(ctx context.Context, key string, value []byte, previous *store.KVPair, opts *store.WriteOptions) (bool, *store.KVPair, error) {
+func (s *Store) AtomicPut(
+	ctx context.Context,
+	key string,
+	value []byte,
+	previous *store.KVPair,
+	opts *store.WriteOptions,
+) (bool, *store.KVPair, error) {
 	expected := kv.Revision(cmp.Or(previous, new(store.KVPair)).LastIndex)
 	revision, err := s.put(ctx, kv.Put(key, slices.Clone(value)).If(expected), opts)
 	if err != nil {

@@ -23,9 +23,11 @@ func toRecord(m *message.Message) stele.Record {
 // toMessage returns a message that shares no memory with r. A record from another
 // producer gets its position as the UUID.
 func toMessage(r stele.ConsumerRecord) *message.Message {
-	m, headers := message.NewMessage("", bytes.Clone(r.Value)), r.Headers
+	m := message.NewMessage("", bytes.Clone(r.Value))
+	headers := r.Headers
 	if len(headers) > 0 && headers[0].Key == uuidHeader {
-		m.UUID, headers = string(headers[0].Value), headers[1:]
+		m.UUID = string(headers[0].Value)
+		headers = headers[1:]
 	} else {
 		m.UUID = fmt.Sprintf("%s/%d/%d", r.Topic, r.Partition, r.Offset)
 	}

@@ -40,7 +40,8 @@ type Subscriber struct {
 
 // NewSubscriber returns a Subscriber. Close it before the node.
 func NewSubscriber(node *stele.Node, cfg SubscriberConfig) *Subscriber {
-	cfg.NackDelay, cfg.Logger = cmp.Or(cfg.NackDelay, 100*time.Millisecond), cmp.Or(cfg.Logger, slog.Default())
+	cfg.NackDelay = cmp.Or(cfg.NackDelay, 100*time.Millisecond)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 	s := &Subscriber{node: node, cfg: cfg}
 	s.life, s.stop = context.WithCancel(context.Background())
 	return s

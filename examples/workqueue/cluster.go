@@ -22,8 +22,12 @@ func startCluster(ctx context.Context, dir string) (nodes []*stele.Node, err err
 	}
 	for i, peer := range peers {
 		node, err := stele.Open(ctx, stele.Config{
-			Name: peer.Name, Dir: filepath.Join(dir, peer.Name), Listener: listeners[i], InitialMembers: peers[:],
-			JournalBytes: 4 << 20, DiskReserve: 1 << 20, // small, for a temporary directory
+			Name:           peer.Name,
+			Dir:            filepath.Join(dir, peer.Name),
+			Listener:       listeners[i],
+			InitialMembers: peers[:],
+			JournalBytes:   4 << 20,
+			DiskReserve:    1 << 20, // small, for a temporary directory
 		})
 		if err != nil {
 			return nodes, err

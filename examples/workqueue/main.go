@@ -70,8 +70,11 @@ func run(ctx context.Context) error {
 		return nil
 	}
 	config := stele.QueueConfig{
-		Visibility: 2 * time.Second, RetryDelay: 100 * time.Millisecond, Timeout: 10 * time.Second,
-		MaxAttempts: 3, DeadLetter: "failed",
+		Visibility:  2 * time.Second,
+		RetryDelay:  100 * time.Millisecond,
+		Timeout:     10 * time.Second,
+		MaxAttempts: 3,
+		DeadLetter:  "failed",
 	}
 	var queues []*stele.Queue
 	for _, node := range nodes {

@@ -117,7 +117,8 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	members, clients := authorities[Members], authorities[Clients]
+	members := authorities[Members]
+	clients := authorities[Clients]
 	files := slices.Concat(members.files(), clients.files(), []file{
 		{filepath.Join(dir, OperatorDir, TokenFile), token},
 		{filepath.Join(dir, OperatorDir, CAFile), members.certPEM()},
@@ -182,7 +183,9 @@ func checkRoot(dir string, init bool) error {
 func readAuthority(dir string, role Role) (*pair, error) {
 	base := filepath.Join(dir, authoritiesDir, string(role))
 	p, err := readPair(base+".crt", base+".key")
-	used := slices.ContainsFunc([]string{OperatorDir, string(Members), string(Clients)}, func(sub string) bool { return exists(filepath.Join(dir, sub)) })
+	used := slices.ContainsFunc([]string{OperatorDir, string(Members), string(Clients)}, func(sub string) bool {
+		return exists(filepath.Join(dir, sub))
+	})
 	if err == nil && used && p.chain == nil {
 		err = fmt.Errorf("%s.crt is missing: put it back, since the cluster would refuse a new authority", base)
 	}

@@ -64,7 +64,7 @@ func signAll(authority *pair, role Role, holders []*holder, c Change, now time.T
 			due = append(due, h)
 		}
 	}
-	if authority.chain == nil || (c.Renew || len(due) > 0) && authority.chain[0].NotAfter.Before(now.Add(c.Valid+year/2)) {
+	if authority.chain == nil || ((c.Renew || len(due) > 0) && authority.chain[0].NotAfter.Before(now.Add(c.Valid+year/2))) {
 		if err := authority.sign(authorityTemplate(authority, role, now), authority); err != nil {
 			return err
 		}
@@ -85,13 +85,18 @@ func (p *pair) vouchesFor(other *pair) bool {
 // authorityTemplate keeps all by which certificates refer to an existing authority.
 func authorityTemplate(old *pair, role Role, now time.Time) *x509.Certificate {
 	t := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: fmt.Sprintf("Stele %s %.8s", role, rand.Text())},
-		NotBefore: now.Add(-backdate), NotAfter: now.Add(authorityValid),
-		KeyUsage: x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
+		Subject:               pkix.Name{CommonName: fmt.Sprintf("Stele %s %.8s", role, rand.Text())},
+		NotBefore:             now.Add(-backdate),
+		NotAfter:              now.Add(authorityValid),
+		KeyUsage:              x509.KeyUsageCertSign,
+		BasicConstraintsValid: true,
+		IsCA:                  true,
+		MaxPathLenZero:        true,
 	}
 	if old.chain != nil {
 		c := old.chain[0]
-		t.RawSubject, t.SubjectKeyId = c.RawSubject, c.SubjectKeyId
+		t.RawSubject = c.RawSubject
+		t.SubjectKeyId = c.SubjectKeyId
 		if c.NotBefore.Before(t.NotBefore) {
 			t.NotBefore = c.NotBefore
 		}
@@ -101,9 +106,12 @@ func authorityTemplate(old *pair, role Role, now time.Time) *x509.Certificate {
 
 func (h *holder) template(now time.Time, valid time.Duration) *x509.Certificate {
 	t := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: fmt.Sprintf("%.64s", filepath.Base(filepath.Dir(h.certPath)))},
-		NotBefore: now.Add(-backdate), NotAfter: now.Add(valid),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, BasicConstraintsValid: true,
+		Subject:               pkix.Name{CommonName: fmt.Sprintf("%.64s", filepath.Base(filepath.Dir(h.certPath)))},
+		NotBefore:             now.Add(-backdate),
+		NotAfter:              now.Add(valid),
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		BasicConstraintsValid: true,
 	}
 	if h.role == Members {
 		t.ExtKeyUsage = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
@@ -143,9 +151,11 @@ func (p *pair) sign(template *x509.Certificate, by *pair) (err error) {
 		return fmt.Errorf("%s: %w", p.certPath, err)
 	}
 	if p.chain == nil {
-		p.chain, p.state = []*x509.Certificate{cert}, Created
+		p.chain = []*x509.Certificate{cert}
+		p.state = Created
 	} else {
-		p.chain[0], p.state = cert, Renewed
+		p.chain[0] = cert
+		p.state = Renewed
 	}
 	return nil
 }

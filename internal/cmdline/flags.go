@@ -53,11 +53,12 @@ func HTTPAddr(s string) (addr, scheme string, err error) {
 	scheme, addr, isURL := strings.Cut(s, "://")
 	scheme = strings.ToLower(scheme)
 	if !isURL {
-		scheme, addr = "", s
+		scheme = ""
+		addr = s
 	}
 	addr = strings.TrimSuffix(addr, "/")
 	page := strings.HasSuffix(addr, "/ui") || strings.HasSuffix(addr, "/console")
-	if addr == "" || addr[0] == '/' || page || strings.ContainsAny(addr, "?#@ ") || isURL && scheme != "http" && scheme != "https" {
+	if addr == "" || addr[0] == '/' || page || strings.ContainsAny(addr, "?#@ ") || (isURL && scheme != "http" && scheme != "https") {
 		return "", "", Usagef("-http: want host:port[/prefix], or an http:// or https:// URL without a user or a path to a page")
 	}
 	return addr, scheme, nil

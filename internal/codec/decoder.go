@@ -30,7 +30,8 @@ func NewLenientDecoder(b []byte, cause error) Decoder {
 // Fail records err as is, unless d has already failed, and discards the unread input.
 func (d *Decoder) Fail(err error) {
 	if d.err == nil {
-		d.b, d.err = nil, err
+		d.b = nil
+		d.err = err
 	}
 }
 
@@ -76,7 +77,8 @@ func (d *Decoder) Take(n uint64) []byte {
 
 // Rest reads all remaining bytes.
 func (d *Decoder) Rest() (v []byte) {
-	v, d.b = d.b, nil
+	v = d.b
+	d.b = nil
 	return v
 }
 
@@ -124,7 +126,7 @@ func (d *Decoder) Uvarint() uint64 {
 		return uint64(v)
 	}
 	v, n := binary.Uvarint(d.b)
-	if n <= 0 || !d.lenient && d.b[n-1] == 0 {
+	if n <= 0 || (!d.lenient && d.b[n-1] == 0) {
 		d.Failf("invalid varint")
 		return 0
 	}

@@ -99,7 +99,14 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 	} else if err != nil {
 		return nil, err
 	}
-	d := &Daemon{Node: node, Log: log, Metrics: config.Metrics, HTTP: web.Addr(), flags: n, failed: make(chan error, 2)}
+	d := &Daemon{
+		Node:    node,
+		Log:     log,
+		Metrics: config.Metrics,
+		HTTP:    web.Addr(),
+		flags:   n,
+		failed:  make(chan error, 2),
+	}
 	d.SetUnready(unready)
 	d.token.Store(&n.Admin.Token)
 	handler, err := d.handler()
@@ -107,7 +114,12 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		node.Abort()
 		return nil, err
 	}
-	d.server = &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10}
+	d.server = &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 5 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    64 << 10,
+	}
 	d.Log.Info("serving", zap.String("node", node.Name()), zap.String("peers_reach_it_at", node.Addr()),
 		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
 	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
@@ -147,7 +159,8 @@ func (n *Flags) probesOnly() bool {
 
 // handler sets d.admin, and returns the handler of the HTTP server.
 func (d *Daemon) handler() (_ http.Handler, err error) {
-	config, probesOnly := d.flags.Admin, d.flags.probesOnly()
+	config := d.flags.Admin
+	probesOnly := d.flags.probesOnly()
 	config.Insecure = config.Insecure || probesOnly
 	config.Hosts = append(slices.Clip(config.Hosts), d.flags.HTTP)
 	config.Metrics, _ = d.Metrics.(prometheus.Gatherer)
@@ -182,7 +195,8 @@ func (d *Daemon) Stop(signals <-chan os.Signal) error {
 	timeout := d.flags.StopTimeout
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	aborted, done := make(chan struct{}), make(chan struct{})
+	aborted := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(aborted)
 		select {

@@ -73,7 +73,8 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent, "memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0: 512 MiB")
 	defineRequireJSON(f, c)
 	n.kafka.define(f)
-	secure, archive := n.defineSecurity(f), n.Archive.define(f)
+	secure := n.defineSecurity(f)
+	archive := n.Archive.define(f)
 	restrict := n.defineRoles(f)
 	return func() (err error) {
 		if c.Name == "" {
@@ -103,7 +104,8 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 // defineRequireJSON defines the flag that adds to config.Validate.
 func defineRequireJSON(f *flag.FlagSet, config *stele.Config) {
 	f.Func("require-json", "refuse records for these `topics` whose value is not JSON: name,...", func(s string) error {
-		topics, next := strings.Split(s, ","), config.Validate
+		topics := strings.Split(s, ",")
+		next := config.Validate
 		config.Validate = func(ctx context.Context, topic string, r stele.Record) error {
 			switch {
 			case r.Value != nil && slices.Contains(topics, topic) && !json.Valid(r.Value):
@@ -138,7 +140,8 @@ func (n *Flags) completeInitial(given bool) error {
 		peers = append(peers, admin.Peer{Name: p.Name, Addr: p.Addr})
 	}
 	if given || peers == nil {
-		peers, c.InitialMembers = nil, nil
+		peers = nil
+		c.InitialMembers = nil
 		for item := range strings.SplitSeq(n.Peers, ",") {
 			name, addr, ok := strings.Cut(strings.TrimSpace(item), "=")
 			if !ok {

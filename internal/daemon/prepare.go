@@ -71,7 +71,13 @@ func (d *Daemon) awaitFirstPoint(ctx context.Context) error {
 }
 
 // Repeat is Retry, and also reports the error under a code, as the reason for not being ready.
-func (d *Daemon) Repeat(ctx context.Context, code string, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
+func (d *Daemon) Repeat(
+	ctx context.Context,
+	code string,
+	kind *problem.Kind,
+	again func(error) bool,
+	step func(context.Context) error,
+) error {
 	report := func(err error) bool {
 		if !again(err) {
 			return false
@@ -86,7 +92,8 @@ func (d *Daemon) Repeat(ctx context.Context, code string, kind *problem.Kind, ag
 // for waiting, and lists the last as a problem of a kind. If ctx ends, the error matches both the last
 // one of step and ctx.Err().
 func Retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func(error) bool, step func(context.Context) error) error {
-	log, waiting := node.Internals().Logger, node.Internals().Problems.Track(kind)
+	log := node.Internals().Logger
+	waiting := node.Internals().Problems.Track(kind)
 	defer waiting.End()
 	logged := ""
 	for n := 0; ; n++ {

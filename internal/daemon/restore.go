@@ -40,7 +40,9 @@ func (r *RestoreFlags) define(f *flag.FlagSet) func(own archive.Store) error {
 	f.BoolVar(&r.config.NoRetention, "restore-no-retention", false, "restore topics without their retention limits, so that old records do not expire at once")
 	f.BoolVar(&r.wait, "restore-wait", false, "after a restore, get ready only once -archive has a first point of the new cluster")
 	return func(own archive.Store) error {
-		r.Files, r.auto, r.config.Replicas = cmdline.Split(*files), *point == "auto", uint32(min(*replicas, math.MaxUint32))
+		r.Files = cmdline.Split(*files)
+		r.auto = *point == "auto"
+		r.config.Replicas = uint32(min(*replicas, math.MaxUint32))
 		switch {
 		case r.wait && own == nil:
 			return cmdline.Usagef("-restore-wait needs -archive")
@@ -65,7 +67,8 @@ func (r *RestoreFlags) setSource(point, from string, own archive.Store) (err err
 			return cmdline.Usagef("-restore-archive: %v; or auto", err)
 		}
 	}
-	r.store, r.own = own, from == ""
+	r.store = own
+	r.own = from == ""
 	if from != "" {
 		if r.store, err = archive.Open(context.Background(), from); err != nil {
 			return cmdline.Usagef("-restore-from: %v", err)

@@ -50,7 +50,8 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 				return cmdline.Usagef("-keyring-file and -secret-file: move the secret to the keyring, as %q", membersUser+" SECRET")
 			}
 			n.kafka.users = &keyringUsers{file: keyring}
-			c.Secret, c.LoadSecrets = nil, func() (stele.Secrets, error) {
+			c.Secret = nil
+			c.LoadSecrets = func() (stele.Secrets, error) {
 				secrets, err := readKeyring(keyring)
 				if err != nil {
 					return secrets, &credwatch.PublicError{Err: err}
@@ -77,7 +78,7 @@ func readKeyring(file *cmdline.File) (stele.Secrets, error) {
 	for i, line := range strings.Split(text, "\n") {
 		switch fields := strings.Fields(line); {
 		case len(fields) == 0, fields[0][0] == '#':
-		case len(fields) != 2 || len(fields[1]) < transport.MinSecret || len(fields[1]) > transport.MaxSecret || fields[0][0] == '@' && fields[0] != membersUser:
+		case len(fields) != 2 || len(fields[1]) < transport.MinSecret || len(fields[1]) > transport.MaxSecret || (fields[0][0] == '@' && fields[0] != membersUser):
 			return s, fmt.Errorf("-keyring-file: line %d: want a user or %s, and a secret of %d to %d characters without spaces",
 				i+1, membersUser, transport.MinSecret, transport.MaxSecret)
 		case fields[0] == membersUser:
@@ -118,13 +119,15 @@ func (r *rulesFile) authorize(ctx context.Context, a auth.Access) bool {
 
 // watch lists an invalid edit, and the mistakes in the rules in use, as problems until ctx ends, also while nobody asks for access.
 func (r *rulesFile) watch(ctx context.Context, list *problem.List) {
-	invalid, ineffective := list.Track(problem.RulesInvalid), list.Track(problem.RulesIneffective)
+	invalid := list.Track(problem.RulesInvalid)
+	ineffective := list.Track(problem.RulesIneffective)
 	defer invalid.End()
 	defer ineffective.End()
 	for {
 		r.reading.Lock()
 		r.reload()
-		failure, line := r.failure, r.line
+		failure := r.failure
+		line := r.line
 		r.reading.Unlock()
 		switch {
 		case failure == "":
@@ -159,7 +162,8 @@ func (r *rulesFile) reload() {
 		return
 	}
 	r.read = time.Now()
-	old, failure := r.text, ""
+	old := r.text
+	failure := ""
 	if err := r.load(); err != nil {
 		if failure = err.Error(); failure != r.failure {
 			r.log.Error("cannot use the new rules; keeping the old ones", zap.Error(err))

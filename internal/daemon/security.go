@@ -60,11 +60,15 @@ func (s *securityFiles) complete() error {
 	case !s.dir.Given():
 		return nil
 	case certdir.IsRoot(s.dir.Path):
-		return cmdline.Usagef("-cert-dir names the certificates of the whole cluster: give this node only %s", filepath.Join(s.dir.Path, string(certdir.Members), "NAME"))
+		return cmdline.Usagef("-cert-dir names the certificates of the whole cluster: give this node only %s",
+			filepath.Join(s.dir.Path, string(certdir.Members), "NAME"))
 	}
-	s.cert, s.key, s.ca = s.dir.In(certdir.CertFile), s.dir.In(certdir.KeyFile), s.dir.In(certdir.CAFile)
+	s.cert = s.dir.In(certdir.CertFile)
+	s.key = s.dir.In(certdir.KeyFile)
+	s.ca = s.dir.In(certdir.CAFile)
 	if !s.httpCert.Given() {
-		s.httpCert, s.httpKey = s.cert, s.key
+		s.httpCert = s.cert
+		s.httpKey = s.key
 	}
 	if token := s.dir.In(certdir.TokenFile); !s.token.Given() && token.Exists() {
 		s.token = token
@@ -86,13 +90,15 @@ func (n *Flags) applySecurity(s *securityFiles) error {
 	if secret != "" && n.Config.LoadSecrets != nil {
 		n.Config.Secret = []byte(secret) // Open refuses the two together
 	} else if secret != "" {
-		n.Config.Secret, n.Config.LoadSecrets = nil, reloadSecret(s.secret, secret)
+		n.Config.Secret = nil
+		n.Config.LoadSecrets = reloadSecret(s.secret, secret)
 	}
 	token, err := s.token.Secret()
 	if err != nil {
 		return err
 	}
-	n.Admin.Token, n.tokenFile = cmp.Or(token, n.Admin.Token), s.token
+	n.Admin.Token = cmp.Or(token, n.Admin.Token)
+	n.tokenFile = s.token
 	n.Admin.Insecure = n.Admin.Insecure && n.Admin.Token == "" && n.Admin.Authenticate == nil
 	if !s.httpCert.Given() {
 		return nil
@@ -147,7 +153,8 @@ func (a *apiCert) load(now time.Time) (changed bool, err error) {
 	case slices.EqualFunc(old.Certificate, next.Certificate, bytes.Equal):
 		return false, nil
 	case now.Before(next.Leaf.NotBefore) || now.After(next.Leaf.NotAfter):
-		return false, fmt.Errorf("%s: the new certificate is valid only from %v to %v", a.certFile.Name(), next.Leaf.NotBefore, next.Leaf.NotAfter)
+		return false, fmt.Errorf("%s: the new certificate is valid only from %v to %v",
+			a.certFile.Name(), next.Leaf.NotBefore, next.Leaf.NotAfter)
 	}
 	a.current.Store(&next)
 	return true, nil

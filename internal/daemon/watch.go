@@ -48,7 +48,8 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 	for {
 		r := d.Node.Readiness()
 		if leaderless.long(r.Code, time.Now()) {
-			d.Log.Warn("no leader of the metadata for "+warnAfter.String()+": a majority of the voters is not up, or does not reach this node. Do not empty its directory: it may hold what is left. "+NoLeaderHint, zap.String("dir", d.flags.Config.Dir))
+			d.Log.Warn("no leader of the metadata for "+warnAfter.String()+": a majority of the voters is not up, or does not reach this node. Do not empty its directory: it may hold what is left. "+NoLeaderHint,
+				zap.String("dir", d.flags.Config.Dir))
 		}
 		if r != last {
 			last = r

@@ -144,7 +144,10 @@ func Callback[T any](log *zap.Logger, name string, f func(T)) func(T) {
 
 // Trace guards a trace function and the functions it returns. If trace is nil,
 // so is the result.
-func Trace[Op any](s *Site, trace func(context.Context, Op) (context.Context, func(error))) func(context.Context, Op) (context.Context, func(error)) {
+func Trace[Op any](
+	s *Site,
+	trace func(context.Context, Op) (context.Context, func(error)),
+) func(context.Context, Op) (context.Context, func(error)) {
 	if trace == nil {
 		return nil
 	}

@@ -194,7 +194,8 @@ var errRevoked = errors.New("the database was abandoned")
 // calls return, because Pebble retries some failures without a pause.
 func (fs *revocableFS) revoke(refusals int) {
 	fs.mu.Lock()
-	fs.mu.revoked, fs.mu.refusals = true, refusals
+	fs.mu.revoked = true
+	fs.mu.refusals = refusals
 	fs.mu.Unlock()
 	fs.calls.Wait()
 	fs.mu.Lock()

@@ -69,9 +69,12 @@ func NewGuard(cfg Config) *Guard {
 // Open opens or creates the database. It must be called once, inside Run. It sets the file
 // system, format, logger and event listener of opts.
 func (g *Guard) Open(dir string, opts *pebble.Options) (db *pebble.DB, err error) {
-	opts.FS, opts.Logger, opts.EventListener = g.fs, logger{g}, g.events()
+	opts.FS = g.fs
+	opts.Logger = logger{g}
+	opts.EventListener = g.events()
 	if !opts.ReadOnly {
-		opts.FS, opts.FormatMajorVersion = orderedFS{failStopFS{g.fs, g}}, format
+		opts.FS = orderedFS{failStopFS{g.fs, g}}
+		opts.FormatMajorVersion = format
 	}
 	if g.db, err = pebble.Open(dir, opts); err != nil {
 		return nil, g.openError(dir, err)
@@ -106,7 +109,8 @@ func (g *Guard) Run(f func() error) error {
 	g.running.Add(1)
 	var w *worker
 	if last := len(g.mu.idle) - 1; last >= 0 {
-		w, g.mu.idle = g.mu.idle[last], g.mu.idle[:last]
+		w = g.mu.idle[last]
+		g.mu.idle = g.mu.idle[:last]
 	}
 	g.mu.Unlock()
 	return g.call(w, job{f: f, running: &g.running})

@@ -25,8 +25,15 @@ func ParseDenial(text string) *auth.DeniedError {
 	e := &auth.DeniedError{Access: auth.Access{Via: auth.Client}}
 	a := &e.Access
 	fields := map[string]*string{
-		"user": &a.User, "operation": (*string)(&a.Operation), "topic": &a.Topic, "queue": &a.Queue, "group": &a.Group,
-		"store": &a.Store, "kind": &a.StoreKind, "producer": &a.Producer, "reason": &e.Reason,
+		"user":      &a.User,
+		"operation": (*string)(&a.Operation),
+		"topic":     &a.Topic,
+		"queue":     &a.Queue,
+		"group":     &a.Group,
+		"store":     &a.Store,
+		"kind":      &a.StoreKind,
+		"producer":  &a.Producer,
+		"reason":    &e.Reason,
 	}
 	for more := true; more; {
 		key, rest, _ := strings.Cut(text, " ")

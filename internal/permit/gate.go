@@ -56,9 +56,15 @@ type user struct {
 // NewGate returns a Gate. If authorize is nil, it allows every access.
 func NewGate(authorize func(context.Context, auth.Access) bool, log *zap.Logger) *Gate {
 	return &Gate{
-		authorize: authorize, site: hostcall.NewSite(log, "Authorize"), log: log, clock: clock.System(),
-		allowed: map[auth.Access]bool{}, users: map[string]*user{}, logged: map[string]map[auth.DeniedError]bool{},
-		appenders: map[appender]bool{}, denied: map[auth.Via]uint64{auth.Client: 0, auth.Kafka: 0, auth.Admin: 0},
+		authorize: authorize,
+		site:      hostcall.NewSite(log, "Authorize"),
+		log:       log,
+		clock:     clock.System(),
+		allowed:   map[auth.Access]bool{},
+		users:     map[string]*user{},
+		logged:    map[string]map[auth.DeniedError]bool{},
+		appenders: map[appender]bool{},
+		denied:    map[auth.Via]uint64{auth.Client: 0, auth.Kafka: 0, auth.Admin: 0},
 	}
 }
 
@@ -71,13 +77,14 @@ func (g *Gate) Begin(user string) *Needs { return &Needs{Names: &g.names, gate: 
 // Admit returns nil if the user may make a call with these needs, and otherwise an error with the
 // outcome Refused or Retry.
 func (g *Gate) Admit(ctx context.Context, method string, n *Needs) error {
-	if n.err == errMembersOnly || n.err == nil && !n.classified {
+	if n.err == errMembersOnly || (n.err == nil && !n.classified) {
 		return g.Deny(auth.Access{User: n.user, Via: auth.Client}, "only members may make this call of "+method)
 	}
 	err := n.err
 	for i := 0; err == nil && i < len(n.accesses); i++ {
 		a := &n.accesses[i]
-		a.User, a.Via = n.user, auth.Client
+		a.User = n.user
+		a.Via = auth.Client
 		err = g.Check(ctx, *a)
 	}
 	if err == nil && len(n.appends) > 0 {
@@ -115,7 +122,8 @@ func (g *Gate) roundLocked(now time.Time) uint64 {
 	if now.Sub(g.since) >= remembered {
 		clear(g.allowed)
 		clear(g.appenders)
-		g.round, g.since = g.round+1, now
+		g.round = g.round + 1
+		g.since = now
 	}
 	return g.round
 }
@@ -232,7 +240,8 @@ func (g *Gate) leave(name string) {
 
 // Deny counts and logs a denial, and returns its *auth.DeniedError.
 func (g *Gate) Deny(a auth.Access, reason string) error {
-	a.Addr, a.TLS = nil, nil
+	a.Addr = nil
+	a.TLS = nil
 	if a.Operation == View {
 		a.Operation = auth.Read
 	}
@@ -251,7 +260,8 @@ func (g *Gate) note(e auth.DeniedError) bool {
 	g.denied[e.Access.Via]++
 	if now.Sub(g.period) >= logPeriod {
 		clear(g.logged)
-		g.period, g.lines = now, 0
+		g.period = now
+		g.lines = 0
 	}
 	own := g.logged[e.Access.User]
 	if own[e] || len(own) >= maxLoggedPerUser || g.lines >= maxLogged {

@@ -41,7 +41,8 @@ func (l *List) SetClient(user string, client uint64, reported []Problem) {
 			r.Detail = "reported by user " + quote(user) + ": " + r.Detail
 		}
 		p := k.Of(r.Subject, r.Detail)
-		p.Since, p.More = r.Since, min(max(r.More, 0), maxMore)
+		p.Since = r.Since
+		p.More = min(max(r.More, 0), maxMore)
 		c.problems = append(c.problems, p)
 		c.counts[p.Code] += 1 + p.More
 	}

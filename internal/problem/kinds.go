@@ -5,105 +5,140 @@ import "time"
 // The problems that package status derives from the members' reports.
 var (
 	NoReadyNode = &Kind{
-		Code: "no_ready_node", Critical: true, Title: "No reachable node is ready",
-		Advice: "Start the nodes that are down. Only if the disks of a majority are lost, force a recovery or restore.",
+		Code:     "no_ready_node",
+		Critical: true,
+		Title:    "No reachable node is ready",
+		Advice:   "Start the nodes that are down. Only if the disks of a majority are lost, force a recovery or restore.",
 	}
 	NodeDown = &Kind{
-		Code: "node_down", Title: "Node {node} does not respond",
+		Code:  "node_down",
+		Title: "Node {node} does not respond",
 		Advice: "Start it or repair its network. If it was started with an empty directory, wait. " +
 			"Only if it is gone for good, and no new node has its name, run `stele decommission -name {node}`.",
 	}
 	NodeReplaced = NodeDown.variant("If a new node runs under its name",
 		"Wait: the new node {node} takes over, and the old one is then removed. Do not decommission the name, for that removes the new node.")
 	NodeNotReady = &Kind{
-		Code: "node_not_ready", Title: "Node {node} is not ready",
+		Code:   "node_not_ready",
+		Title:  "Node {node} is not ready",
 		Advice: "Remove the cause that the detail gives. A node that starts or joins becomes ready by itself.",
 	}
 	NodeDegraded = &Kind{
-		Code: "node_degraded", Title: "Node {node} is degraded",
+		Code:   "node_degraded",
+		Title:  "Node {node} is degraded",
 		Advice: "Remove the cause that the detail gives: synchronize a wrong clock, repair a broken link, check the disk, or fix a callback that blocks.",
 	}
 	NodeOutdated = &Kind{
-		Code: "node_outdated", Title: "Node {node} runs a release that sends no status", Advice: "Upgrade it.",
+		Code:   "node_outdated",
+		Title:  "Node {node} runs a release that sends no status",
+		Advice: "Upgrade it.",
 	}
 	PartitionsLost = &Kind{
-		Code: "partitions_lost", Critical: true, Title: "Topic {topic} has lost partitions",
-		Advice: "A forced recovery left them no replica. Run `stele delete -topic {topic}`, and restore it.",
+		Code:     "partitions_lost",
+		Critical: true,
+		Title:    "Topic {topic} has lost partitions",
+		Advice:   "A forced recovery left them no replica. Run `stele delete -topic {topic}`, and restore it.",
 	}
 	PartitionsOffline = &Kind{
-		Code: "partitions_offline", Critical: true, Title: "Topic {topic} has partitions without a leader or a majority",
-		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists for them.",
+		Code:     "partitions_offline",
+		Critical: true,
+		Title:    "Topic {topic} has partitions without a leader or a majority",
+		Advice:   "Start the nodes that `stele partitions -topic {topic} -local` lists for them.",
 	}
 	PartitionsUnreported = &Kind{
-		Code: "partitions_unreported", Title: "Topic {topic} has partitions whose leader has not reported",
+		Code:   "partitions_unreported",
+		Title:  "Topic {topic} has partitions whose leader has not reported",
 		Advice: "Ask another node. If that has their status, repair the network between this node and their leader.",
 	}
 	PartitionsUnderReplicated = &Kind{
-		Code: "partitions_under_replicated", Title: "Topic {topic} has partitions with too few live replicas",
+		Code:   "partitions_under_replicated",
+		Title:  "Topic {topic} has partitions with too few live replicas",
 		Advice: "Start or replace the nodes that are down, or add a node; see `stele partitions -topic {topic}`.",
 	}
 	PartitionsImpaired = &Kind{
-		Code: "partitions_impaired", Title: "Topic {topic} has replicas that have failed or are being repaired",
+		Code:   "partitions_impaired",
+		Title:  "Topic {topic} has replicas that have failed or are being repaired",
 		Advice: "Check the disk of the node that the detail names. If this lasts, replace that node.",
 	}
 	PartitionsLagging = &Kind{
-		Code: "partitions_lagging", Title: "Topic {topic} has replicas that lag",
+		Code:   "partitions_lagging",
+		Title:  "Topic {topic} has replicas that lag",
 		Advice: "Wait for a node that catches up. Otherwise check its disk and network; see `stele partitions -topic {topic}`.",
 	}
 	MoveStuck = &Kind{
-		Code: "move_stuck", Title: "Topic {topic} has replica moves that are stuck",
+		Code:   "move_stuck",
+		Title:  "Topic {topic} has replica moves that are stuck",
 		Advice: "Start the nodes of those partitions. A stuck move is planned again once its partition can cancel it.",
 	}
 	MachineStopped = &Kind{
-		Code: "machine_stopped", Title: "The state of {topic} has stopped on node {node}",
+		Code:   "machine_stopped",
+		Title:  "The state of {topic} has stopped on node {node}",
 		Advice: "Remove the cause that the detail gives, and restart the node.",
 	}
 	MessageIDsCrowded = &Kind{
-		Code: "message_ids_crowded", Title: "Topic {topic} has little room for message IDs",
+		Code:   "message_ids_crowded",
+		Title:  "Topic {topic} has little room for message IDs",
 		Advice: "Shorten its deduplication window with `stele configure`, which frees room at the next write. Or add partitions with `stele resize`.",
 	}
 	DataQuarantined = &Kind{
-		Code: "data_quarantined", Title: "Node {node} has data in quarantine that needs a decision",
+		Code:   "data_quarantined",
+		Title:  "Node {node} has data in quarantine that needs a decision",
 		Advice: "Run `stele quarantine list` against that node, and save what you need with `stele quarantine restore`. Then run `stele quarantine reclaim`; if it refuses, stop the node and give it `-dir` and `-yes`.",
 	}
 	ArchiveBehind = &Kind{
-		Code: "archive_behind", Title: "The archive is behind",
+		Code:   "archive_behind",
+		Title:  "The archive is behind",
 		Advice: "Remove the cause that `stele archive status` gives. If archiving was ended on purpose, run `stele archive disable`.",
 	}
 	ArchiveBlocked = &Kind{
-		Code: "archive_blocked", Critical: true, Title: "Topic {topic} stops the archive of all topics",
-		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists. If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
+		Code:     "archive_blocked",
+		Critical: true,
+		Title:    "Topic {topic} stops the archive of all topics",
+		Advice:   "Start the nodes that `stele partitions -topic {topic} -local` lists. If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
 	}
 	ArchiveUnprotected = &Kind{
-		Code: "archive_unprotected", Title: "The archive has no point of this cluster yet",
+		Code:   "archive_unprotected",
+		Title:  "The archive has no point of this cluster yet",
 		Advice: "Wait for the first full backup; `stele archive sync` returns when it is written. Until then, new writes cannot be restored.",
 	}
 	ArchiveDamaged = &Kind{
-		Code: "archive_damaged", Critical: true, Title: "The archive is damaged until a new full backup is written",
-		Advice: "The writer takes one by itself; `stele archive status` shows if that fails. Find what changed the store, such as a lifecycle rule or a bad disk.",
+		Code:     "archive_damaged",
+		Critical: true,
+		Title:    "The archive is damaged until a new full backup is written",
+		Advice:   "The writer takes one by itself; `stele archive status` shows if that fails. Find what changed the store, such as a lifecycle rule or a bad disk.",
 	}
 	ArchiveShared = &Kind{
-		Code: "archive_shared", Critical: true, Title: "Another cluster has written to the archive's store",
-		Advice: "Give the other cluster a location of its own, and then delete its history, which the detail names. Until then, a restore must name the right history.",
+		Code:     "archive_shared",
+		Critical: true,
+		Title:    "Another cluster has written to the archive's store",
+		Advice:   "Give the other cluster a location of its own, and then delete its history, which the detail names. Until then, a restore must name the right history.",
 	}
 	ArchiveStoreDiffers = &Kind{
-		Code: "archive_store_differs", Critical: true, Title: "The store of node {node} lacks the archive's last point",
-		Advice: "Give all nodes the same store, and check that a shared directory is mounted. If the store that has the point is gone, run `stele archive disable` to have a new history started.",
+		Code:     "archive_store_differs",
+		Critical: true,
+		Title:    "The store of node {node} lacks the archive's last point",
+		Advice:   "Give all nodes the same store, and check that a shared directory is mounted. If the store that has the point is gone, run `stele archive disable` to have a new history started.",
 	}
 	ArchiveStoreUnusable = &Kind{
-		Code: "archive_store_unusable", Critical: true, Title: "The archive's store refuses node {node}",
-		Advice: "Waiting will not help. Check that the bucket exists, that the node may create, read, list and delete objects, and that the store has conditional writes or hard links.",
+		Code:     "archive_store_unusable",
+		Critical: true,
+		Title:    "The archive's store refuses node {node}",
+		Advice:   "Waiting will not help. Check that the bucket exists, that the node may create, read, list and delete objects, and that the store has conditional writes or hard links.",
 	}
 	ArchiveStoreDown = &Kind{
-		Code: "archive_store_down", After: time.Minute, Title: "Node {node} cannot reach the archive's store",
+		Code:   "archive_store_down",
+		After:  time.Minute,
+		Title:  "Node {node} cannot reach the archive's store",
 		Advice: "Repair the store, or this node's network or mount. Until then, the node cannot write the archive.",
 	}
 	ArchiveUpkeep = &Kind{
-		Code: "archive_upkeep", Title: "The archive needs attention",
+		Code:   "archive_upkeep",
+		Title:  "The archive needs attention",
 		Advice: "Remove the cause that the detail gives. While full backups or deletions fail, the archive keeps growing.",
 	}
 	ArchiveBreak = &Kind{
-		Code: "archive_break", Title: "The archive has had a break within the last day",
+		Code:   "archive_break",
+		Title:  "The archive has had a break within the last day",
 		Advice: "Check with `stele archive histories` and `stele archive verify` that the points you need are there.",
 	}
 )
@@ -111,59 +146,83 @@ var (
 // The problems of a node's storage, deliveries and membership, which it puts in its List.
 var (
 	DiskLow = &Kind{
-		Code: "disk_low", After: time.Minute, Title: "The disk of node {node} is running out",
+		Code:   "disk_low",
+		After:  time.Minute,
+		Title:  "The disk of node {node} is running out",
 		Advice: "Free or add space, add a node, or remove records with `stele retain`, `trim` or `delete`.",
 	}
 	DiskFull = &Kind{
-		Code: "disk_full", Critical: true, Title: "The disk of node {node} is full, so it rejects writes",
-		Advice: DiskLow.Advice,
+		Code:     "disk_full",
+		Critical: true,
+		Title:    "The disk of node {node} is full, so it rejects writes",
+		Advice:   DiskLow.Advice,
 	}
 	RetentionHeld = &Kind{
-		Code: "retention_held", After: time.Minute, Title: "Topic {topic} must keep records that its retention would remove",
+		Code:   "retention_held",
+		After:  time.Minute,
+		Title:  "Topic {topic} must keep records that its retention would remove",
 		Advice: "Let the holder that the detail names catch up, or remove it. See `stele queues` and `stele attachments -topic {topic}`.",
 	}
 	ErasureLate = &Kind{
-		Code: "erasure_late", After: time.Minute, Title: "Deleted data may outlast EraseWithin",
+		Code:   "erasure_late",
+		After:  time.Minute,
+		Title:  "Deleted data may outlast EraseWithin",
 		Advice: "Remove the cause that the detail gives, such as a hold or a full disk. Give all members the same `-erase-within`. A state machine must be open on a member.",
 	}
 	CleanupFailing = &Kind{
-		Code: "cleanup_failing", After: time.Minute, Title: "Retention, compaction or snapshots of {topic} keep failing",
+		Code:   "cleanup_failing",
+		After:  time.Minute,
+		Title:  "Retention, compaction or snapshots of {topic} keep failing",
 		Advice: "Remove the cause that the detail gives. The log grows until then.",
 	}
 	DeliveryFailing = &Kind{
-		Code: "delivery_failing", After: time.Minute, Title: "Node {node} cannot deliver records to topic {topic}",
+		Code:   "delivery_failing",
+		After:  time.Minute,
+		Title:  "Node {node} cannot deliver records to topic {topic}",
 		Advice: "Remove the cause that the detail gives; the records wait until then. If the topic was deleted by mistake, run `stele undelete -topic {topic}`.",
 	}
 	ScheduledDiscarded = &Kind{
-		Code: "scheduled_discarded", Title: "Scheduled records are discarded, because topic {topic} was deleted",
+		Code:   "scheduled_discarded",
+		Title:  "Scheduled records are discarded, because topic {topic} was deleted",
 		Advice: "Restore the topic, or cancel its items with `stele schedule cancel`. A new topic with its name gets only items that are added again. The entry ends ten minutes after the last loss.",
 	}
 	AttachmentLost = &Kind{
-		Code: "attachment_lost", Title: "Topic {topic} is no longer attached, because it or its parent was restored alone",
+		Code:   "attachment_lost",
+		Title:  "Topic {topic} is no longer attached, because it or its parent was restored alone",
 		Advice: "Run `stele attach -child {topic}` with the parent and delay that the detail gives. Records from before that are not copied. Otherwise the entry ends a day after the deletion.",
 	}
 	UpgradeUnfinished = &Kind{
-		Code: "upgrade_unfinished", After: time.Hour, Title: "Node {node} keeps the cluster version from rising",
+		Code:   "upgrade_unfinished",
+		After:  time.Hour,
+		Title:  "Node {node} keeps the cluster version from rising",
 		Advice: "Upgrade it. Once you need no rollback, restart it without `MaxVersion`.",
 	}
 	DecommissionStuck = &Kind{
-		Code: "decommission_stuck", After: time.Minute, Title: "The decommission of node {node} cannot finish",
+		Code:   "decommission_stuck",
+		After:  time.Minute,
+		Title:  "The decommission of node {node} cannot finish",
 		Advice: "Remove the cause that the detail gives, or run `stele decommission -name {node} -cancel`.",
 	}
 	JoinRefused = &Kind{
-		Code: "join_refused", Title: "The cluster refuses node {node}",
+		Code:   "join_refused",
+		Title:  "The cluster refuses node {node}",
 		Advice: "Correct what the detail names and restart that node, or stop it. The entry ends ten minutes after its last attempt at the latest.",
 	}
 	NodeCloned = &Kind{
-		Code: "node_cloned", Critical: true, Title: "Two processes run as node {node}",
-		Advice: "Stop the one whose data directory is a copy, and delete that directory. The entry ends ten minutes later.",
+		Code:     "node_cloned",
+		Critical: true,
+		Title:    "Two processes run as node {node}",
+		Advice:   "Stop the one whose data directory is a copy, and delete that directory. The entry ends ten minutes later.",
 	}
 	MetadataSplit = &Kind{
-		Code: "metadata_split", Critical: true, Title: "The voters' metadata differs and has no majority, so no node can join",
-		Advice: "Take a backup. Then stop the nodes whose metadata is corrupt, and force a recovery from the others. If you cannot tell which, restore.",
+		Code:     "metadata_split",
+		Critical: true,
+		Title:    "The voters' metadata differs and has no majority, so no node can join",
+		Advice:   "Take a backup. Then stop the nodes whose metadata is corrupt, and force a recovery from the others. If you cannot tell which, restore.",
 	}
 	KafkaCrowded = &Kind{
-		Code: "kafka_crowded", Title: "Node {node} refuses Kafka clients, because it has too many connections",
+		Code:   "kafka_crowded",
+		Title:  "Node {node} refuses Kafka clients, because it has too many connections",
 		Advice: "Stop the clients that leak connections, or raise `kafka.Config.MaxConnections`. The entry ends ten minutes after the last refusal.",
 	}
 )
@@ -171,105 +230,157 @@ var (
 // The problems that components put in their node's List.
 var (
 	SetupWaiting = &Kind{
-		Code: "setup_waiting", Critical: true, After: time.Minute, OfClients: true, Title: "The application cannot start on node {node}",
-		Advice: "Remove the cause that the detail gives: start the nodes that are down, or finish the upgrade. Setup is repeated by itself.",
+		Code:      "setup_waiting",
+		Critical:  true,
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "The application cannot start on node {node}",
+		Advice:    "Remove the cause that the detail gives: start the nodes that are down, or finish the upgrade. Setup is repeated by itself.",
 	}
 	SettingsUnapplied = &Kind{
-		Code: "settings_unapplied", After: time.Minute, OfClients: true, Title: "Node {node} declares settings for {topic} that it may not apply",
-		Advice: "Make the change that the detail names with `stele configure`, `resize` or `queue configure`, or correct the program.",
+		Code:      "settings_unapplied",
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "Node {node} declares settings for {topic} that it may not apply",
+		Advice:    "Make the change that the detail names with `stele configure`, `resize` or `queue configure`, or correct the program.",
 	}
 	WorkerFailing = &Kind{
-		Code: "worker_failing", Critical: true, After: 30 * time.Second, OfClients: true,
-		Title:  "Worker {worker} keeps failing on node {node}",
-		Advice: "Remove the cause that the detail gives, such as a missing queue, dead-letter topic or right. The worker restarts by itself.",
+		Code:      "worker_failing",
+		Critical:  true,
+		After:     30 * time.Second,
+		OfClients: true,
+		Title:     "Worker {worker} keeps failing on node {node}",
+		Advice:    "Remove the cause that the detail gives, such as a missing queue, dead-letter topic or right. The worker restarts by itself.",
 	}
 	HandleStale = &Kind{
-		Code: "handle_stale", Critical: true, After: 10 * time.Second, OfClients: true,
-		Title:  "The program on node {node} still uses {topic} as it was before its deletion",
-		Advice: "Restart the program, so that it opens the present one. For a set of leases, first stop all holders and advance its tokens.",
+		Code:      "handle_stale",
+		Critical:  true,
+		After:     10 * time.Second,
+		OfClients: true,
+		Title:     "The program on node {node} still uses {topic} as it was before its deletion",
+		Advice:    "Restart the program, so that it opens the present one. For a set of leases, first stop all holders and advance its tokens.",
 	}
 	RecordFailing = &Kind{
-		Code: "record_failing", Critical: true, After: time.Minute, OfClients: true,
-		Title:  "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
-		Advice: "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
+		Code:      "record_failing",
+		Critical:  true,
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
+		Advice:    "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
 	}
 	ConsumerHung = &Kind{
-		Code: "consumer_hung", Critical: true, OfClients: true,
-		Title:  "The handler of group {group} on node {node} has not returned from offset {offset} of partition {partition} of {topic}",
-		Advice: "Restart that process, and make the handler return when its context ends. The record becomes a dead letter.",
+		Code:      "consumer_hung",
+		Critical:  true,
+		OfClients: true,
+		Title:     "The handler of group {group} on node {node} has not returned from offset {offset} of partition {partition} of {topic}",
+		Advice:    "Restart that process, and make the handler return when its context ends. The record becomes a dead letter.",
 	}
 	PartitionBlocked = &Kind{
-		Code: "partition_blocked", Critical: true, OfClients: true,
-		Title:  "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
-		Advice: "Remove the cause that the detail gives. If retention has removed the records, run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
+		Code:      "partition_blocked",
+		Critical:  true,
+		OfClients: true,
+		Title:     "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
+		Advice:    "Remove the cause that the detail gives. If retention has removed the records, run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
 	}
 	RecurrenceUnknown = &Kind{
-		Code: "recurrence_unknown", After: time.Minute, Title: "Node {node} cannot compute when an item of {topic} recurs",
+		Code:   "recurrence_unknown",
+		After:  time.Minute,
+		Title:  "Node {node} cannot compute when an item of {topic} recurs",
 		Advice: "Give the node a time zone database, as by importing `time/tzdata`, or cancel the item. It waits unless another replica has its zone.",
 	}
 	JobsWaiting = &Kind{
-		Code: "jobs_waiting", After: 5 * time.Minute, Title: "No worker takes the jobs of queue {queue} of {topic}",
+		Code:   "jobs_waiting",
+		After:  5 * time.Minute,
+		Title:  "No worker takes the jobs of queue {queue} of {topic}",
 		Advice: "Start a worker. If the queue is no longer used, stop what adds its jobs, and run `stele queue delete -topic {topic} -name {queue}`.",
 	}
 	RecurringJobsWaiting = JobsWaiting.variant("For a recurring job",
 		"Start a worker. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`, "+
 			"and then `stele queue delete -topic {topic} -name {queue}`.")
 	RecurringJobOrphaned = &Kind{
-		Code: "recurring_job_orphaned", After: time.Minute, Title: "Recurring job {job} is still scheduled, but {topic} has no queue",
+		Code:   "recurring_job_orphaned",
+		After:  time.Minute,
+		Title:  "Recurring job {job} is still scheduled, but {topic} has no queue",
 		Advice: "Start the program that has the job. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`.",
 	}
 	RecurringJobFailing = &Kind{
-		Code: "recurring_job_failing", OfClients: true, Title: "Recurring job {job} keeps failing",
-		Advice: "Remove the cause that the detail gives, or raise the job's timeout. The entry ends with the next success; to try at once, run `stele recurring run -name {job}`.",
+		Code:      "recurring_job_failing",
+		OfClients: true,
+		Title:     "Recurring job {job} keeps failing",
+		Advice:    "Remove the cause that the detail gives, or raise the job's timeout. The entry ends with the next success; to try at once, run `stele recurring run -name {job}`.",
 	}
 	RecurringJobHung = &Kind{
-		Code: "recurring_job_hung", Critical: true, After: time.Minute, OfClients: true,
-		Title:  "A run of recurring job {job} on node {node} does not end, and holds back the next",
-		Advice: "Restart that node, and make the handler return when its context ends.",
+		Code:      "recurring_job_hung",
+		Critical:  true,
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "A run of recurring job {job} on node {node} does not end, and holds back the next",
+		Advice:    "Restart that node, and make the handler return when its context ends.",
 	}
 	RecurringRuleOdd = &Kind{
-		Code: "recurring_rule_odd", Title: "An item of {topic} does not recur as its rule suggests",
+		Code:   "recurring_rule_odd",
+		Title:  "An item of {topic} does not recur as its rule suggests",
 		Advice: "Make the change that the detail proposes: in the program that adds the item, or with `stele schedule add` and `stele schedule cancel`.",
 	}
 	DeadLettersWaiting = &Kind{
-		Code: "dead_letters_waiting", Title: "Queue {queue} of {topic} has dead letters",
+		Code:   "dead_letters_waiting",
+		Title:  "Queue {queue} of {topic} has dead letters",
 		Advice: "See why with `stele queue dead-letters -topic {topic} -name {queue}`. Then send them back with `stele queue redrive`, or give them up with `stele queue discard`.",
 	}
 	DeadLettersBlocked = &Kind{
-		Code: "dead_letters_blocked", Critical: true, After: 30 * time.Second, OfClients: true,
-		Title:  "Failed records of {topic} cannot be written to their dead-letter topic",
-		Advice: "Create or undelete the topic that the detail names, or remove the other cause that it gives. The records are kept until then.",
+		Code:      "dead_letters_blocked",
+		Critical:  true,
+		After:     30 * time.Second,
+		OfClients: true,
+		Title:     "Failed records of {topic} cannot be written to their dead-letter topic",
+		Advice:    "Create or undelete the topic that the detail names, or remove the other cause that it gives. The records are kept until then.",
 	}
 	RestoreFailed = &Kind{
-		Code: "restore_failed", Critical: true, After: 5 * time.Second, Title: "Node {node} cannot restore the cluster, so it is not ready",
-		Advice: "Remove the cause that the detail gives. The node keeps trying.",
+		Code:     "restore_failed",
+		Critical: true,
+		After:    5 * time.Second,
+		Title:    "Node {node} cannot restore the cluster, so it is not ready",
+		Advice:   "Remove the cause that the detail gives. The node keeps trying.",
 	}
 	ArchiveRefused = &Kind{
-		Code: "archive_refused", Critical: true, Title: "The archive's store on node {node} lacks this cluster's label",
-		Advice: "Mount the store, or give this cluster one of its own. If it is new, label it with `stele archive init`.",
+		Code:     "archive_refused",
+		Critical: true,
+		Title:    "The archive's store on node {node} lacks this cluster's label",
+		Advice:   "Mount the store, or give this cluster one of its own. If it is new, label it with `stele archive init`.",
 	}
 	ArchiveAmbiguous = &Kind{
-		Code: "archive_ambiguous", Critical: true, Title: "The archive has a history that this cluster does not continue",
-		Advice: "If that history has the right data, empty all data directories and start with `-restore-archive HISTORY@latest`. Remove the wrong one with `stele archive delete`.",
+		Code:     "archive_ambiguous",
+		Critical: true,
+		Title:    "The archive has a history that this cluster does not continue",
+		Advice:   "If that history has the right data, empty all data directories and start with `-restore-archive HISTORY@latest`. Remove the wrong one with `stele archive delete`.",
 	}
 	CertificateExpiring = &Kind{
-		Code: "certificate_expiring", OfClients: true, Title: "A certificate of node {node} expires soon",
-		Advice: "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node.",
+		Code:      "certificate_expiring",
+		OfClients: true,
+		Title:     "A certificate of node {node} expires soon",
+		Advice:    "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node.",
 	}
 	CertificateExpired = &Kind{
-		Code: "certificate_expired", Critical: true, OfClients: true, Title: "A certificate of node {node} has expired",
-		Advice: "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node. Until then, new connections fail.",
+		Code:      "certificate_expired",
+		Critical:  true,
+		OfClients: true,
+		Title:     "A certificate of node {node} has expired",
+		Advice:    "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node. Until then, new connections fail.",
 	}
 	CredentialsInvalid = &Kind{
-		Code: "credentials_invalid", OfClients: true, Title: "Node {node} cannot reload its certificates or secrets",
-		Advice: "Remove the cause that the detail or the node's log gives. The node uses the last valid credentials, and cannot restart until then.",
+		Code:      "credentials_invalid",
+		OfClients: true,
+		Title:     "Node {node} cannot reload its certificates or secrets",
+		Advice:    "Remove the cause that the detail or the node's log gives. The node uses the last valid credentials, and cannot restart until then.",
 	}
 	RulesInvalid = &Kind{
-		Code: "rules_invalid", Title: "The rules file of node {node} is invalid",
+		Code:   "rules_invalid",
+		Title:  "The rules file of node {node} is invalid",
 		Advice: "Correct the line that the detail names. The node uses the last valid rules, and cannot restart until then.",
 	}
 	RulesIneffective = &Kind{
-		Code: "rules_ineffective", Title: "The rules file of node {node} has rules that match nothing",
+		Code:   "rules_ineffective",
+		Title:  "The rules file of node {node} has rules that match nothing",
 		Advice: "Correct or remove the lines that the detail names. `stele rules check -rules-file FILE` quotes each mistake.",
 	}
 )

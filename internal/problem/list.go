@@ -93,7 +93,8 @@ func (t *Tracker) End() {
 // SetFound replaces the problems that the node finds by looking at its own state. Each is listed once all calls
 // have had it for its kind's After.
 func (l *List) SetFound(all []Problem) {
-	now, found := clock.System().Now(), make(map[key]entry, len(all))
+	now := clock.System().Now()
+	found := make(map[key]entry, len(all))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range all {
@@ -112,7 +113,8 @@ func (l *List) Note(k *Kind, s Subject, detail string) {
 	if l == nil {
 		return
 	}
-	now, p := clock.System().Now(), k.Of(s, detail)
+	now := clock.System().Now()
+	p := k.Of(s, detail)
 	p.Since = now
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -159,7 +161,8 @@ func (l *List) Own() []Problem {
 
 // All returns the problems of this node's components and of its clients.
 func (l *List) All() []Problem {
-	all, unlisted := l.Own(), map[string]int{}
+	all := l.Own()
+	unlisted := map[string]int{}
 	l.mu.Lock()
 	l.forgetClientsLocked()
 	for _, u := range l.clients {
@@ -183,7 +186,8 @@ func (l *List) All() []Problem {
 
 // Date gives each derived problem that has no start time the one from which all calls of Date have seen it.
 func (l *List) Date(derived []Problem) {
-	now, seen := clock.System().Now(), make(map[key]time.Time, len(derived))
+	now := clock.System().Now()
+	seen := make(map[key]time.Time, len(derived))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range derived {

@@ -33,7 +33,8 @@ type Kind struct {
 
 // variant returns k with other advice, for a case in which its own would be wrong.
 func (k Kind) variant(when, advice string) *Kind {
-	k.when, k.Advice = when, advice
+	k.when = when
+	k.Advice = advice
 	return &k
 }
 
@@ -84,7 +85,14 @@ func (k *Kind) Of(s Subject, detail string) Problem {
 		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")), "{scheduler}", quote(strings.TrimSuffix(s.Topic, "."+s.Queue)),
 		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10),
 	)
-	return Problem{Code: k.Code, Critical: k.Critical, Subject: s, Title: fill.Replace(k.Title), Advice: fill.Replace(k.Advice), Detail: clip(detail, maxDetail)}
+	return Problem{
+		Code:     k.Code,
+		Critical: k.Critical,
+		Subject:  s,
+		Title:    fill.Replace(k.Title),
+		Advice:   fill.Replace(k.Advice),
+		Detail:   clip(detail, maxDetail),
+	}
 }
 
 func clip(text string, bytes int) string {
@@ -131,7 +139,8 @@ func Merge(all []Problem) []Problem {
 
 // Limit keeps the first n problems of each code, and counts the others in the More of the last that it keeps.
 func Limit(all []Problem, n int) (kept []Problem) {
-	count, last := map[string]int{}, map[string]int{}
+	count := map[string]int{}
+	last := map[string]int{}
 	for _, p := range all {
 		if count[p.Code] >= n {
 			kept[last[p.Code]].More += 1 + p.More

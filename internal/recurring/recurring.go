@@ -88,7 +88,8 @@ type Run struct {
 // Failed returns r as a failure that follows the run before.
 func (r Run) Failed(text string, before Run) Run {
 	r.Error = strings.ToValidUTF8(text[:min(len(text), maxError)], "")
-	r.Failures, r.Failing = before.Failures+1, r.Took
+	r.Failures = before.Failures + 1
+	r.Failing = r.Took
 	if before.Failures > 0 {
 		r.Failing = before.Failing + max(r.Started.Add(r.Took).Sub(before.Started.Add(before.Took)), 0)
 	}

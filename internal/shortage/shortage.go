@@ -26,13 +26,13 @@ func Is(err error) bool { return err != nil && (OfDescriptors(err) || OfSpace(er
 // files.
 func OfDescriptors(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
-		runtime.GOOS == "windows" && errors.Is(err, windowsTooManyOpenFiles)
+		(runtime.GOOS == "windows" && errors.Is(err, windowsTooManyOpenFiles))
 }
 
 // OfSpace reports whether err means that the disk is full or a quota is exceeded.
 func OfSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
-		runtime.GOOS == "windows" && (errors.Is(err, windowsDiskFull) || errors.Is(err, windowsHandleDiskFull))
+		(runtime.GOOS == "windows" && (errors.Is(err, windowsDiskFull) || errors.Is(err, windowsHandleDiskFull)))
 }
 
 // DiskFullFormat is the text of a raftlog.DiskFullError, given the bytes left and the reserve. The

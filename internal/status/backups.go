@@ -42,6 +42,6 @@ type Exclusions []string
 func (e Exclusions) Has(topic string) bool {
 	return slices.ContainsFunc(e, func(name string) bool {
 		prefix, wild := strings.CutSuffix(name, "*")
-		return name == topic || wild && strings.HasPrefix(topic, prefix)
+		return name == topic || (wild && strings.HasPrefix(topic, prefix))
 	})
 }

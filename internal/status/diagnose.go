@@ -106,13 +106,17 @@ func (l *Leader) Crowded() bool {
 }
 
 var partitionKinds = map[PartitionState]*problem.Kind{
-	Lost: problem.PartitionsLost, Offline: problem.PartitionsOffline, Unreported: problem.PartitionsUnreported,
-	UnderReplicated: problem.PartitionsUnderReplicated, Lagging: problem.PartitionsLagging,
+	Lost:            problem.PartitionsLost,
+	Offline:         problem.PartitionsOffline,
+	Unreported:      problem.PartitionsUnreported,
+	UnderReplicated: problem.PartitionsUnderReplicated,
+	Lagging:         problem.PartitionsLagging,
 }
 
 // topicProblems returns at most one problem of each kind, for all of a topic's partitions.
 func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition) (all []problem.Problem) {
-	affected, fault := map[*problem.Kind][]uint32{}, ""
+	affected := map[*problem.Kind][]uint32{}
+	fault := ""
 	for _, place := range t.Partitions {
 		p := partitions[place.Group]
 		if k := partitionKinds[p.State]; k != nil {

@@ -133,7 +133,8 @@ func (p *Partition) Known() bool { return p.Report != nil && !p.Report.Starting 
 
 // Partitions returns the partitions of all topics.
 func (s *Survey) Partitions() map[storage.GroupID]*Partition {
-	all, states := map[storage.GroupID]*Partition{}, map[storage.NodeID]MemberState{}
+	all := map[storage.GroupID]*Partition{}
+	states := map[storage.NodeID]MemberState{}
 	at := func(g storage.GroupID) *Partition {
 		if all[g] == nil {
 			all[g] = new(Partition)
@@ -145,7 +146,8 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 		states[m.Node], _ = m.State()
 		for j, l := range m.Leaders {
 			if p := at(l.Group); p.Report == nil || p.Report.Term < l.Term {
-				p.Leader, p.Report = m.Name, &m.Leaders[j]
+				p.Leader = m.Name
+				p.Report = &m.Leaders[j]
 			}
 		}
 		for _, g := range m.Following {
@@ -167,7 +169,8 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 // assess sets the state of a partition and its replicas. The leader's view takes precedence, because it may
 // reach nodes that the local node cannot.
 func (p *Partition) assess(replicas []metastore.Assignment, want int, members map[storage.NodeID]MemberState) {
-	live, mayBeLed := 0, p.followed
+	live := 0
+	mayBeLed := p.followed
 	for _, a := range replicas {
 		state, known := members[a.Node]
 		mayBeLed = mayBeLed || state == Outdated

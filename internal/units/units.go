@@ -16,7 +16,8 @@ var days = regexp.MustCompile(`^(\d+(?:\.\d+)?)([dw])(.*)$`)
 // A day has 24 hours.
 func ParseDuration(s string) (time.Duration, error) {
 	invalid := errors.New("want a number with a unit of ms, s, m, h, d or w, such as 30s, 12h or 7d, and at most 290 years")
-	rest, total := strings.TrimSpace(s), time.Duration(0)
+	rest := strings.TrimSpace(s)
+	total := time.Duration(0)
 	for m := days.FindStringSubmatch(rest); m != nil; m = days.FindStringSubmatch(rest) {
 		unit := time.Duration(24)
 		if m[2] == "w" {
@@ -31,7 +32,7 @@ func ParseDuration(s string) (time.Duration, error) {
 		}
 	}
 	d, err := time.ParseDuration(rest)
-	if err != nil || total > 0 && (d < 0 || total+d < 0) {
+	if err != nil || (total > 0 && (d < 0 || total+d < 0)) {
 		return 0, invalid
 	}
 	return total + d, nil
@@ -59,7 +60,7 @@ func ParseBytes(s string) (int64, error) {
 		n.Mul(n, base)
 	}
 	bytes := new(big.Int).Quo(n.Num(), n.Denom())
-	if !bytes.IsInt64() || bytes.Sign() == 0 && n.Sign() != 0 {
+	if !bytes.IsInt64() || (bytes.Sign() == 0 && n.Sign() != 0) {
 		return 0, errors.New("want at least 1 byte and less than 8192 PiB")
 	}
 	return bytes.Int64(), nil
@@ -90,15 +91,20 @@ func FormatDuration(d time.Duration) string {
 // FormatBytes returns the text that ParseBytes reads as n, in the unit that gives the smallest whole number:
 // 10GB, 1MiB or 1234.
 func FormatBytes(n int64) string {
-	best, decimal, binary := strconv.FormatInt(n, 10), int64(1), int64(1)
+	best := strconv.FormatInt(n, 10)
+	decimal := int64(1)
+	binary := int64(1)
 	count := n
 	for _, prefix := range "KMGTP" {
-		decimal, binary = decimal*1000, binary*1024
+		decimal = decimal * 1000
+		binary = binary * 1024
 		if n%decimal == 0 && n/decimal < count {
-			count, best = n/decimal, strconv.FormatInt(n/decimal, 10)+string(prefix)+"B"
+			count = n / decimal
+			best = strconv.FormatInt(n/decimal, 10) + string(prefix) + "B"
 		}
 		if n%binary == 0 && n/binary < count {
-			count, best = n/binary, strconv.FormatInt(n/binary, 10)+string(prefix)+"iB"
+			count = n / binary
+			best = strconv.FormatInt(n/binary, 10) + string(prefix) + "iB"
 		}
 	}
 	return best

@@ -92,7 +92,13 @@ func New(node *stele.Node, cfg Config) (*Handler, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	config := server.Config{Token: cfg.Token, Insecure: cfg.Insecure, Hosts: cfg.Hosts, Metrics: cfg.Metrics, Logger: cfg.Logger}
+	config := server.Config{
+		Token:    cfg.Token,
+		Insecure: cfg.Insecure,
+		Hosts:    cfg.Hosts,
+		Metrics:  cfg.Metrics,
+		Logger:   cfg.Logger,
+	}
 	for _, p := range cfg.Peers {
 		config.Peers = append(config.Peers, server.Peer(p))
 	}
@@ -110,9 +116,17 @@ func New(node *stele.Node, cfg Config) (*Handler, error) {
 func (c *Config) validate() error {
 	switch secured := c.Token != "" || c.Authenticate != nil; {
 	case !secured && !c.Insecure:
-		return &stele.ConfigError{Field: "admin.Config.Token", Value: `""`, Allowed: "a token, Authenticate, or Insecure to serve everyone"}
+		return &stele.ConfigError{
+			Field:   "admin.Config.Token",
+			Value:   `""`,
+			Allowed: "a token, Authenticate, or Insecure to serve everyone",
+		}
 	case secured && c.Insecure:
-		return &stele.ConfigError{Field: "admin.Config.Insecure", Value: "true", Allowed: "false when Token or Authenticate is set"}
+		return &stele.ConfigError{
+			Field:   "admin.Config.Insecure",
+			Value:   "true",
+			Allowed: "false when Token or Authenticate is set",
+		}
 	case c.Token == "":
 		return nil
 	}
@@ -122,7 +136,11 @@ func (c *Config) validate() error {
 func validateToken(token string) error {
 	unprintable := strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' })
 	if len(token) < 16 || len(token) > 1024 || unprintable || strings.TrimSpace(token) != token {
-		return &stele.ConfigError{Field: "admin.Config.Token", Value: fmt.Sprintf("(%d bytes)", len(token)), Allowed: "16 to 1024 printable ASCII characters, without surrounding space"}
+		return &stele.ConfigError{
+			Field:   "admin.Config.Token",
+			Value:   fmt.Sprintf("(%d bytes)", len(token)),
+			Allowed: "16 to 1024 printable ASCII characters, without surrounding space",
+		}
 	}
 	return nil
 }

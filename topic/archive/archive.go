@@ -67,7 +67,9 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	c.Every, c.Keep, c.MaxHold = cmp.Or(c.Every, 10*time.Second), cmp.Or(c.Keep, 7*24*time.Hour), cmp.Or(c.MaxHold, 24*time.Hour)
+	c.Every = cmp.Or(c.Every, 10*time.Second)
+	c.Keep = cmp.Or(c.Keep, 7*24*time.Hour)
+	c.MaxHold = cmp.Or(c.MaxHold, 24*time.Hour)
 	return c
 }
 
@@ -83,13 +85,25 @@ func (c Config) validate() error {
 	case c.Keep < time.Minute || c.Keep > 10*year:
 		return &stele.InvalidError{Field: "Config.Keep", Value: c.Keep.String(), Allowed: "1m to 10 years"}
 	case c.MaxHold < 2*c.Every || c.MaxHold > year:
-		return &stele.InvalidError{Field: "Config.MaxHold", Value: c.MaxHold.String(), Allowed: fmt.Sprintf("%v (twice Every) to a year", 2*c.Every)}
+		return &stele.InvalidError{
+			Field:   "Config.MaxHold",
+			Value:   c.MaxHold.String(),
+			Allowed: fmt.Sprintf("%v (twice Every) to a year", 2*c.Every),
+		}
 	case len(c.exclusions()) > archiving.MaxExclude:
-		return &stele.InvalidError{Field: "Config.Exclude", Value: fmt.Sprint(len(c.exclusions()), " names"), Allowed: fmt.Sprint("up to ", archiving.MaxExclude)}
+		return &stele.InvalidError{
+			Field:   "Config.Exclude",
+			Value:   fmt.Sprint(len(c.exclusions()), " names"),
+			Allowed: fmt.Sprint("up to ", archiving.MaxExclude),
+		}
 	}
 	for _, name := range c.exclusions() {
 		if storage.ValidateName(strings.TrimSuffix(name, "*")) != nil {
-			return &stele.InvalidError{Field: "Config.Exclude", Value: fmt.Sprintf("%.300q", name), Allowed: `the name of a topic, or its start followed by "*"`}
+			return &stele.InvalidError{
+				Field:   "Config.Exclude",
+				Value:   fmt.Sprintf("%.300q", name),
+				Allowed: `the name of a topic, or its start followed by "*"`,
+			}
 		}
 	}
 	return nil
@@ -253,7 +267,12 @@ func Disable(ctx context.Context, node *stele.Node) error {
 		return err
 	}
 	_, err = m.local.Update(ctx, func(s *archiving.State) error {
-		s.Every, s.MaxHold, s.Writer, s.Claim, s.Failure, s.Upkeep = 0, 0, 0, 0, "", ""
+		s.Every = 0
+		s.MaxHold = 0
+		s.Writer = 0
+		s.Claim = 0
+		s.Failure = ""
+		s.Upkeep = ""
 		s.Exclude = nil
 		return nil
 	})
@@ -298,8 +317,19 @@ func Describe(ctx context.Context, node *stele.Node) (Status, error) {
 		return Status{}, ErrOff
 	}
 	return Status{
-		History: a.History, Point: a.Point, Writer: a.Writer, Verified: a.Verified, Age: a.Age, Holding: a.Holding,
-		Lost: a.Lost, Breaks: a.Breaks, Break: a.Break, BreakTime: a.BreakTime, Failure: a.Failure, Upkeep: a.Upkeep,
-		Damaged: a.Damaged, Exclude: strings.Join(a.Exclude, ","),
+		History:   a.History,
+		Point:     a.Point,
+		Writer:    a.Writer,
+		Verified:  a.Verified,
+		Age:       a.Age,
+		Holding:   a.Holding,
+		Lost:      a.Lost,
+		Breaks:    a.Breaks,
+		Break:     a.Break,
+		BreakTime: a.BreakTime,
+		Failure:   a.Failure,
+		Upkeep:    a.Upkeep,
+		Damaged:   a.Damaged,
+		Exclude:   strings.Join(a.Exclude, ","),
 	}, nil
 }

@@ -80,7 +80,8 @@ func (s contents) checkUnneeded(h History, cluster, own string, now time.Time) e
 			return fmt.Errorf("%w: %s has only just been replaced, and its cluster may be alive; wait for %v", ErrHistoryNeeded, h.Name, replacedFor)
 		}
 	case !h.mayBeOf(cluster) && s.label != cluster:
-		return fmt.Errorf("%w: %s is the last of cluster %.100q; if the store is now for %s, label it with `stele archive init`", ErrHistoryNeeded, h.Name, h.Cluster, cluster)
+		return fmt.Errorf("%w: %s is the last of cluster %.100q; if the store is now for %s, label it with `stele archive init`",
+			ErrHistoryNeeded, h.Name, h.Cluster, cluster)
 	case now.Sub(h.Last.Time).Abs() < quietFor:
 		return fmt.Errorf("%w: another cluster may still write %s; stop that, and wait for %v", ErrHistoryNeeded, h.Name, quietFor)
 	}

@@ -29,7 +29,14 @@ type Point struct {
 }
 
 func (m *manifest) point() Point {
-	return Point{History: m.history, Number: m.number, Time: m.began, Until: m.ended, Bytes: m.Bytes, Lost: m.Lost}
+	return Point{
+		History: m.history,
+		Number:  m.number,
+		Time:    m.began,
+		Until:   m.ended,
+		Bytes:   m.Bytes,
+		Lost:    m.Lost,
+	}
 }
 
 // A Query selects a point. The zero value selects the latest.
@@ -60,7 +67,11 @@ func (q *Query) UnmarshalText(text []byte) error {
 	} else if t, err := time.Parse(time.RFC3339, point); err == nil && !t.IsZero() {
 		parsed.Before = t
 	} else if point != "latest" {
-		return &stele.InvalidError{Field: "point", Value: fmt.Sprintf("%.100q", text), Allowed: `"latest", a number or a time such as 2030-01-02T15:04:05Z, optionally after HISTORY@`}
+		return &stele.InvalidError{
+			Field:   "point",
+			Value:   fmt.Sprintf("%.100q", text),
+			Allowed: `"latest", a number or a time such as 2030-01-02T15:04:05Z, optionally after HISTORY@`,
+		}
 	}
 	*q = parsed
 	return nil
@@ -118,13 +129,15 @@ func adviseEarlier(err error, p Point) error {
 	if !isUnrestorable(err) {
 		return err
 	}
-	return fmt.Errorf("%w; point %d cannot be restored: repair the store, or name a point before the damage, as %s@NUMBER", err, p.Number, p.History)
+	return fmt.Errorf("%w; point %d cannot be restored: repair the store, or name a point before the damage, as %s@NUMBER",
+		err, p.Number, p.History)
 }
 
 func (c *client) point(ctx context.Context, h *inventory, n uint64) (Point, error) {
 	m, err := c.manifest(ctx, pointsOf(h.history), n)
 	if isDamage(err) && h.bases[n] != nil { // which has the same cut
-		m, err = h.bases[n], nil
+		m = h.bases[n]
+		err = nil
 	}
 	if err != nil {
 		return Point{}, err
@@ -143,11 +156,14 @@ func (c *client) search(ctx context.Context, h *inventory, before time.Time) (ui
 		middle := lo + (hi-lo)/2
 		switch p, err := c.point(ctx, h, points[middle]); {
 		case isDamage(err): // it is then a gap
-			points, hi, damage = slices.Delete(points, middle, middle+1), hi-1, err
+			points = slices.Delete(points, middle, middle+1)
+			hi = hi - 1
+			damage = err
 		case err != nil:
 			return 0, err
 		case p.Until.After(before):
-			hi, after = middle, p
+			hi = middle
+			after = p
 		default:
 			lo = middle + 1
 		}
@@ -155,7 +171,8 @@ func (c *client) search(ctx context.Context, h *inventory, before time.Time) (ui
 	if lo == 0 {
 		return 0, cmp.Or(damage, fmt.Errorf("%w before %s: history %s begins at %s", ErrNoPoint, format(before), h.history, format(after.Until)))
 	}
-	n, next := points[lo-1], last+1
+	n := points[lo-1]
+	next := last + 1
 	if lo < len(points) {
 		next = points[lo]
 	}
@@ -202,7 +219,11 @@ func (c *client) choose(ctx context.Context, q Query) (*inventory, error) {
 
 func (c *client) named(ctx context.Context, history string) (*inventory, error) {
 	if storage.ValidateName(history) != nil {
-		return nil, &stele.InvalidError{Field: "History", Value: fmt.Sprintf("%.100q", history), Allowed: "the name of a history"}
+		return nil, &stele.InvalidError{
+			Field:   "History",
+			Value:   fmt.Sprintf("%.100q", history),
+			Allowed: "the name of a history",
+		}
 	}
 	h, err := c.restorable(ctx, history)
 	if err != nil || len(h.points) > 0 {
@@ -250,7 +271,8 @@ func (c *client) inventory(ctx context.Context, history string) (_ *inventory, e
 			return nil, err
 		}
 		if !m.abandoned() && present[part{m.number, m.id, 0}] == m.parts {
-			h.bases[m.number], m.tail = m, nil
+			h.bases[m.number] = m
+			m.tail = nil
 		}
 	}
 	return h, nil
@@ -298,7 +320,8 @@ func (h *inventory) root(n uint64) (uint64, error) {
 	}
 	for ; !h.isRoot(h.points[i]); i-- {
 		if i == 0 || h.points[i-1] != h.points[i]-1 {
-			return 0, fmt.Errorf("%w: the store lacks point %d of history %s, or the full backup that replaces it, which point %d needs", backup.ErrChain, h.points[i]-1, h.history, n)
+			return 0, fmt.Errorf("%w: the store lacks point %d of history %s, or the full backup that replaces it, which point %d needs",
+				backup.ErrChain, h.points[i]-1, h.history, n)
 		}
 	}
 	return h.points[i], nil

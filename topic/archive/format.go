@@ -158,13 +158,16 @@ func seal(b []byte) []byte { return binary.LittleEndian.AppendUint32(b, codec.Ch
 
 // unseal returns a decoder of an object's body.
 func unseal(key string, b []byte, kind byte) *codec.Decoder {
-	corrupt, head, n := fmt.Errorf("%w: object %s", backup.ErrCorrupt, key), len(magic)+2, len(b)-4
+	corrupt := fmt.Errorf("%w: object %s", backup.ErrCorrupt, key)
+	head := len(magic) + 2
+	n := len(b) - 4
 	d := codec.NewDecoder(nil, corrupt)
 	switch {
 	case n < head || string(b[:len(magic)]) != magic || codec.Checksum(b[:n]) != binary.LittleEndian.Uint32(b[n:]):
 		d.Failf("checksum mismatch")
 	case b[head-2] > version:
-		d.Fail(raftlog.Refused(fmt.Errorf("archive: object %s has version %d, and this release reads up to %d: %w", key, b[head-2], version, errors.ErrUnsupported)))
+		d.Fail(raftlog.Refused(fmt.Errorf("archive: object %s has version %d, and this release reads up to %d: %w",
+			key, b[head-2], version, errors.ErrUnsupported)))
 	case b[head-2] != version || b[head-1] != kind:
 		d.Failf("version %d, kind %d", b[head-2], b[head-1])
 	default:
@@ -219,12 +222,16 @@ func decodeManifest(key string, b []byte) (*manifest, error) {
 	d := unseal(key, b, kindManifest)
 	m := &manifest{history: d.String(storage.MaxNameLength), number: d.Uvarint()}
 	d.Fill(m.id[:])
-	m.began, m.ended = time.UnixMilli(readInt(d)), time.UnixMilli(readInt(d))
+	m.began = time.UnixMilli(readInt(d))
+	m.ended = time.UnixMilli(readInt(d))
 	d.Fill(m.digest[:])
-	m.Bytes, m.Lost = readInt(d), readInt(d)
+	m.Bytes = readInt(d)
+	m.Lost = readInt(d)
 	for range d.Count(1) {
 		m.Missed = append(m.Missed, d.String(storage.MaxNameLength))
 	}
-	m.Cursor, m.parts, m.tail = d.String(maxObject), d.Uvarint(), d.Bytes(maxTail)
+	m.Cursor = d.String(maxObject)
+	m.parts = d.Uvarint()
+	m.tail = d.Bytes(maxTail)
 	return m, d.End()
 }

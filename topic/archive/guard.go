@@ -49,7 +49,8 @@ func (all neighbors) descends(history, from string) bool {
 // isRival reports whether another cluster has written a history since own began. Clocks may be wrong, so times
 // decide only between histories that are not related.
 func (all neighbors) isRival(history, own string) bool {
-	n, began := all[history], all[own].time
+	n := all[history]
+	began := all[own].time
 	switch {
 	case history == own, n.last == 0 && !n.grew: // a history without points misleads no restore
 		return false
@@ -73,7 +74,8 @@ func (t *turn) guard(ctx context.Context) {
 			continue
 		}
 		if own != s.History {
-			own, all = s.History, neighbors{}
+			own = s.History
+			all = neighbors{}
 		}
 		if t.survey(ctx, s, all) != nil {
 			continue
@@ -149,7 +151,7 @@ func (c *client) meet(ctx context.Context, history string, all neighbors) error 
 
 // isUnreadable reports whether an object is damaged or from a later release.
 func isUnreadable(err error) bool {
-	return isDamage(err) || errors.Is(err, errors.ErrUnsupported) && !isUnusable(err)
+	return isDamage(err) || (errors.Is(err, errors.ErrUnsupported) && !isUnusable(err))
 }
 
 // beganAt returns the time in the name of a history, which is rounded down to a second.

@@ -82,7 +82,8 @@ func (c *client) contents(ctx context.Context) (s contents, err error) {
 		if err != nil {
 			return contents{}, err
 		}
-		s.all, s.inventories[name] = append(s.all, h), inventory
+		s.all = append(s.all, h)
+		s.inventories[name] = inventory
 	}
 	if len(s.all) == 0 {
 		return s, c.checkRoot(ctx)
@@ -153,7 +154,8 @@ func (c *client) history(ctx context.Context, inventory *inventory) (History, er
 	m, err := c.marker(ctx, h.Name)
 	switch {
 	case err == nil:
-		h.parent, h.began = m.replaces, m.time
+		h.parent = m.replaces
+		h.began = m.time
 	case isDamage(err):
 		h.began, _ = beganAt(h.Name) // a zero time replaces nothing
 		h.unmarked = true
@@ -163,7 +165,10 @@ func (c *client) history(ctx context.Context, inventory *inventory) (History, er
 	o, err := c.origin(ctx, h.Name)
 	switch {
 	case err == nil:
-		h.Cluster, h.parent, h.parentLast, h.unmarked = o.cluster, o.replaces, o.last, false
+		h.Cluster = o.cluster
+		h.parent = o.replaces
+		h.parentLast = o.last
+		h.unmarked = false
 	case !isDamage(err):
 		return h, err
 	}
@@ -223,7 +228,7 @@ func (s contents) has(cluster string) bool {
 
 // current returns the histories that were not replaced, and may be of a cluster. Any is if that is empty.
 func (s contents) current(cluster string) []History {
-	return slices.DeleteFunc(slices.Clone(s.all), func(h History) bool { return h.ReplacedBy != "" || cluster != "" && !h.mayBeOf(cluster) })
+	return slices.DeleteFunc(slices.Clone(s.all), func(h History) bool { return h.ReplacedBy != "" || (cluster != "" && !h.mayBeOf(cluster)) })
 }
 
 // choose returns the history for a query that names none. A cluster that has no history here, such as a copy for
@@ -255,7 +260,8 @@ func (s contents) whyNone() error {
 	case len(s.all) > 0:
 		return fmt.Errorf("%w of this cluster: the store has only %s", ErrNoPoint, describe(s.all))
 	case len(s.names) > 0:
-		return fmt.Errorf("%w: history %s has no points, so they were deleted or the first was never finished", ErrNoPoint, s.names[len(s.names)-1])
+		return fmt.Errorf("%w: history %s has no points, so they were deleted or the first was never finished",
+			ErrNoPoint, s.names[len(s.names)-1])
 	}
 	return fmt.Errorf("%w: the store is empty", ErrNoPoint)
 }

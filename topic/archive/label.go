@@ -138,7 +138,7 @@ func (m member) requireLabel(ctx context.Context) error {
 // so a wrong one cannot end the archive of a running cluster.
 func (m member) admit(ctx context.Context, c *client) error {
 	label, err := c.label(ctx)
-	if err != nil || label == m.cluster() || label == "" && !m.requiresLabel() {
+	if err != nil || label == m.cluster() || (label == "" && !m.requiresLabel()) {
 		return err
 	}
 	s, err := m.local.State()
@@ -148,9 +148,11 @@ func (m member) admit(ctx context.Context, c *client) error {
 	if s.Number > 0 && c.has(ctx, pointsOf(s.History).manifest(s.Number)) == nil {
 		return nil
 	}
-	own, refusal := []string{s.History}, foreignLabel(label, m.cluster())
+	own := []string{s.History}
+	refusal := foreignLabel(label, m.cluster())
 	if label == "" {
-		own, refusal = append(own, s.Parent), missingLabel(m.cluster())
+		own = append(own, s.Parent)
+		refusal = missingLabel(m.cluster())
 	}
 	for _, history := range own {
 		if history == "" {

@@ -72,10 +72,27 @@ func (c *client) parts(ctx context.Context, f folder) (all []part, err error) {
 }
 
 // upload stores the parts of the backup that write produces, and returns its manifest for commit.
-func (c *client) upload(ctx context.Context, f folder, n uint64, cut archiving.CutInfo, write func(context.Context, io.Writer) (archiving.Written, error)) (*manifest, error) {
+func (c *client) upload(
+	ctx context.Context,
+	f folder,
+	n uint64,
+	cut archiving.CutInfo,
+	write func(context.Context, io.Writer) (archiving.Written, error),
+) (*manifest, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	u := &uploader{client: c, folder: f, m: &manifest{history: f.history, number: n, id: cut.ID, began: cut.Began, ended: cut.Ended, digest: cut.Digest}}
+	u := &uploader{
+		client: c,
+		folder: f,
+		m: &manifest{
+			history: f.history,
+			number:  n,
+			id:      cut.ID,
+			began:   cut.Began,
+			ended:   cut.Ended,
+			digest:  cut.Digest,
+		},
+	}
 	u.uploads, u.ctx = errgroup.WithContext(ctx)
 	u.uploads.SetLimit(partsAtOnce)
 	var err error
@@ -113,8 +130,10 @@ func (u *uploader) Write(b []byte) (int, error) {
 }
 
 func (u *uploader) flush() {
-	key, data := u.folder.part(part{u.m.number, u.m.id, u.m.parts}), u.m.tail
-	u.m.parts, u.m.tail = u.m.parts+1, nil
+	key := u.folder.part(part{u.m.number, u.m.id, u.m.parts})
+	data := u.m.tail
+	u.m.parts = u.m.parts + 1
+	u.m.tail = nil
 	u.uploads.Go(func() error { return u.ensure(u.ctx, key, data) })
 }
 
@@ -144,7 +163,8 @@ func prefetch[T any](ctx context.Context, n uint64, ahead int, get func(context.
 		var pending []chan result
 		for next := uint64(0); next < n || len(pending) > 0; pending = pending[1:] {
 			for ; next < n && len(pending) < ahead; next++ {
-				i, done := next, make(chan result, 1)
+				i := next
+				done := make(chan result, 1)
 				pending = append(pending, done)
 				go func() {
 					value, err := get(ctx, i)

@@ -56,11 +56,14 @@ func (t *turn) tend(ctx context.Context) {
 			required := t.requiresLabel()
 			intact, err := t.keepOrigin(ctx, s, required)
 			if err == nil {
-				tended, labeled, listed = clock.System().Now(), required, listed && intact && len(others) == 0
+				tended = clock.System().Now()
+				labeled = required
+				listed = listed && intact && len(others) == 0
 			}
 		}
 		if s.Number > 0 && s.History != own {
-			own, listed = s.History, false
+			own = s.History
+			listed = false
 		}
 		if listed && !t.store.lacksAny(ctx, others) {
 			continue
@@ -118,7 +121,7 @@ func (t *turn) beside(ctx context.Context) ([]History, error) {
 func (s contents) beside(cluster, own, parent string) []History {
 	_, written := s.named(own)
 	return slices.DeleteFunc(s.current(""), func(h History) bool {
-		return h.Name == own || s.label == cluster && !h.mayBeOf(cluster) || !written && h.Name == parent && h.mayBeOf(cluster)
+		return h.Name == own || (s.label == cluster && !h.mayBeOf(cluster)) || (!written && h.Name == parent && h.mayBeOf(cluster))
 	})
 }
 

@@ -53,7 +53,9 @@ func (r *reader) pass(ctx context.Context, c *client, h *inventory, pointParts [
 	}
 	if r.history != at.History {
 		r.abandon()
-		r.history, r.fresh, r.parts = at.History, 1, nil
+		r.history = at.History
+		r.fresh = 1
+		r.parts = nil
 	}
 	if r.root != root {
 		r.abandon()
@@ -105,7 +107,8 @@ func (r *reader) checkListing(ctx context.Context, c *client, h *inventory, poin
 
 // reread performs step 3 for the first n backups of the chain, with the budget of some hours.
 func (r *reader) reread(ctx context.Context, c *client, h *inventory, n uint64, hours float64) error {
-	backups, bytes := min(n, uint64(rereadBackups*hours)), int(rereadBytes*hours)
+	backups := min(n, uint64(rereadBackups*hours))
+	bytes := int(rereadBytes * hours)
 	for backups > 0 && bytes > 0 {
 		if r.step == nil {
 			r.next = (r.next + 1) % n
@@ -132,7 +135,8 @@ func (r *reader) reread(ctx context.Context, c *client, h *inventory, n uint64, 
 func (r *reader) abandon() {
 	if r.step != nil {
 		r.stop()
-		r.step, r.stop = nil, nil
+		r.step = nil
+		r.stop = nil
 	}
 }
 

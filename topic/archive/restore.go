@@ -208,7 +208,9 @@ func (s *source) skipDamaged(ctx context.Context) (moved bool, _ error) {
 		if err := s.verify(ctx, s.h, s.root, s.root); !isUnrestorable(err) {
 			return moved, err
 		}
-		s.h, s.root, moved = &without, older, true
+		s.h = &without
+		s.root = older
+		moved = true
 	}
 	return moved, nil
 }
@@ -280,7 +282,8 @@ func Verify(ctx context.Context, store Store, history string) (first, last Point
 // verifyFrom verifies the full backup of the first of the points, if it has one, and the increments up to
 // the next point that has one.
 func (c *client) verifyFrom(ctx context.Context, h *inventory, points []uint64) error {
-	root, n := points[0], points[len(points)-1]
+	root := points[0]
+	n := points[len(points)-1]
 	if !h.isRoot(root) {
 		if _, listed := slices.BinarySearch(h.baseNumbers, root); !listed {
 			return nil
@@ -322,7 +325,8 @@ func Records(ctx context.Context, store Store, p Point, topic string) iter.Seq2[
 		}
 		defer chain.Close()
 		var records batch.Records
-		next, errStopped := map[uint32]storage.Offset{}, errors.New("stopped")
+		next := map[uint32]storage.Offset{}
+		errStopped := errors.New("stopped")
 		err = backup.Internals().Scan(chain, topic, func(partition uint32, data []byte) (err error) {
 			for len(data) > 0 && records.Err() == nil {
 				var b batch.Batch
@@ -332,7 +336,12 @@ func Records(ctx context.Context, store Store, p Point, topic string) iter.Seq2[
 				for records.Reset(b); records.Next(); {
 					if at := records.Offset(); at >= next[partition] {
 						next[partition] = at + 1
-						if !yield(stele.TopicRecord{Record: clone(*records.Record()), Topic: topic, Partition: partition, Offset: at}, nil) {
+						if !yield(stele.TopicRecord{
+							Record:    clone(*records.Record()),
+							Topic:     topic,
+							Partition: partition,
+							Offset:    at,
+						}, nil) {
 							return errStopped
 						}
 					}
@@ -347,7 +356,9 @@ func Records(ctx context.Context, store Store, p Point, topic string) iter.Seq2[
 }
 
 func clone(r stele.Record) stele.Record {
-	r.Key, r.Value, r.Headers = bytes.Clone(r.Key), bytes.Clone(r.Value), slices.Clone(r.Headers)
+	r.Key = bytes.Clone(r.Key)
+	r.Value = bytes.Clone(r.Value)
+	r.Headers = slices.Clone(r.Headers)
 	for i := range r.Headers {
 		r.Headers[i].Value = bytes.Clone(r.Headers[i].Value)
 	}

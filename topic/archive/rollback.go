@@ -35,7 +35,8 @@ const maxClockLead = time.Minute
 func (m member) awaitPast(ctx context.Context, t time.Time) error {
 	now := m.Time.Now()
 	if t.Sub(now) > maxClockLead {
-		return fmt.Errorf("%w: %s is in the future, for it is now %s; check the time zone and the clocks, or restore latest", ErrNoPoint, format(t), format(now))
+		return fmt.Errorf("%w: %s is in the future, for it is now %s; check the time zone and the clocks, or restore latest",
+			ErrNoPoint, format(t), format(now))
 	}
 	if !t.After(now) {
 		return nil
@@ -55,7 +56,7 @@ func (m member) reportIgnored(q Query) {
 	s, _ := m.local.State() // without it, there is no history
 	began, known := beganAt(s.History)
 	byTime := q.Before.After(began.Add(time.Second)) && m.Time.Now().Sub(q.Before).Abs() > maxClockLead
-	if known && (q.History == "" && byTime || q.History == s.History && (byTime || q.Number != 0)) {
+	if known && ((q.History == "" && byTime) || (q.History == s.History && (byTime || q.Number != 0))) {
 		m.Problems.Track(problem.ArchiveUpkeep).Fail(problem.Subject{}, errIgnored)
 	}
 }
@@ -164,7 +165,8 @@ func descends(all []History, h History, ancestor string) bool {
 
 // refuseRollback returns ErrRollback unless discard names every history in lost.
 func refuseRollback(lost []History, p Point, discard string) error {
-	allowed, confirmed := strings.Split(discard, ","), true
+	allowed := strings.Split(discard, ",")
+	confirmed := true
 	var names []string
 	for _, h := range lost {
 		names = append(names, h.Name)

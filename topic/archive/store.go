@@ -61,7 +61,8 @@ func Register(scheme string, open func(ctx context.Context, location string) (St
 func Open(ctx context.Context, location string) (Store, error) {
 	scheme, _, isURL := strings.Cut(location, "://")
 	schemes.Lock()
-	open, known := schemes.open[scheme], slices.Sorted(maps.Keys(schemes.open))
+	open := schemes.open[scheme]
+	known := slices.Sorted(maps.Keys(schemes.open))
 	schemes.Unlock()
 	switch {
 	case !isURL && location != "":
@@ -140,7 +141,8 @@ type client struct {
 // patient returns a client that waits out an outage.
 func (c *client) patient(stalled func(since time.Time, err error)) *client {
 	p := *c
-	p.patience, p.stalled = longPatience, stalled
+	p.patience = longPatience
+	p.stalled = stalled
 	return &p
 }
 
@@ -148,7 +150,12 @@ func newClient(store Store, patience time.Duration) (*client, error) {
 	if store == nil {
 		return nil, &stele.InvalidError{Field: "store", Value: "nil", Allowed: "a Store"}
 	}
-	return &client{store: store, patience: patience, site: hostcall.NewSite(zap.NewNop(), "archive.Store"), slots: make(chan struct{}, maxRequests)}, nil
+	return &client{
+		store:    store,
+		patience: patience,
+		site:     hostcall.NewSite(zap.NewNop(), "archive.Store"),
+		slots:    make(chan struct{}, maxRequests),
+	}, nil
 }
 
 func timeoutFor(bytes int) time.Duration {
@@ -156,7 +163,13 @@ func timeoutFor(bytes int) time.Duration {
 }
 
 // call repeats f until it succeeds or is refused. An attempt that times out is repeated at least once.
-func call[T any](ctx context.Context, c *client, op, key string, timeout time.Duration, f func(context.Context) (T, error)) (result T, err error) {
+func call[T any](
+	ctx context.Context,
+	c *client,
+	op, key string,
+	timeout time.Duration,
+	f func(context.Context) (T, error),
+) (result T, err error) {
 	var failing time.Time // monotonic
 	due := writePatience  // the next report
 	again := func(err error) bool {

@@ -42,7 +42,8 @@ type upkeep struct {
 
 // start runs a job, and then records what fails.
 func (t *turn) start(ctx context.Context, job func(*upkeep)) {
-	u, recorded := &t.upkeep, t.state.Upkeep
+	u := &t.upkeep
+	recorded := t.state.Upkeep
 	u.busy.Store(true)
 	u.running.Go(func() {
 		job(u)
@@ -65,11 +66,12 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 // baseDue reports whether the next point should get a base: when the increments outweigh the last one,
 // or when that is older than Keep and not the only thing to restore.
 func (t *turn) baseDue() bool {
-	u, s := &t.upkeep, t.state
+	u := &t.upkeep
+	s := t.state
 	if t.last == nil || u.busy.Load() || clock.System().Now().Before(u.nextBase) {
 		return false
 	}
-	return u.broken || s.Damaged() || s.NewBytes >= max(s.BaseBytes, minChainBytes) || s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep)
+	return u.broken || s.Damaged() || s.NewBytes >= max(s.BaseBytes, minChainBytes) || (s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep))
 }
 
 // startBase writes the base of the last point, and closes its cut.
@@ -83,14 +85,19 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 		if err == nil {
 			_, err = t.change(ctx, func(s *archiving.State) {
 				if s.History == at.History {
-					s.BaseTime, s.BaseBytes, s.NewBytes = m.began.UnixMilli(), m.Bytes, max(s.NewBytes-at.NewBytes, 0)
+					s.BaseTime = m.began.UnixMilli()
+					s.BaseBytes = m.Bytes
+					s.NewBytes = max(s.NewBytes-at.NewBytes, 0)
 				}
 			})
 		}
 		if err != nil {
-			u.baseErr, u.basePause = fmt.Errorf("take a full backup: %w", err), backoff.Next(u.basePause, t.cfg.Every, time.Hour)
+			u.baseErr = fmt.Errorf("take a full backup: %w", err)
+			u.basePause = backoff.Next(u.basePause, t.cfg.Every, time.Hour)
 		} else {
-			u.baseErr, u.basePause, u.broken = nil, 0, false
+			u.baseErr = nil
+			u.basePause = 0
+			u.broken = false
 		}
 		// The writer's copy of the state shows this base after a round.
 		u.nextBase = clock.System().Now().Add(u.basePause + 2*t.cfg.Every)
@@ -99,7 +106,8 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 
 // writeBase closes the cut, and returns the manifest of a base that has been read back.
 func (t *turn) writeBase(ctx context.Context, at archiving.State, cut archiving.Cut) (*manifest, error) {
-	bases, store := basesOf(at.History), t.store.patient(nil)
+	bases := basesOf(at.History)
+	store := t.store.patient(nil)
 	m, err := store.upload(ctx, bases, at.Number, cut.Info(), cut.WriteBase)
 	cut.Close(ctx)
 	if err != nil {
@@ -202,7 +210,8 @@ func (t *turn) dropFailedAttempts(ctx context.Context) {
 // collect deletes what no restore after cutoff, in Unix ms, needs. No backup up to point last may be in
 // progress, except by writers that have been replaced.
 func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, last uint64, cutoff int64) error {
-	points, bases := pointsOf(h.history), basesOf(h.history)
+	points := pointsOf(h.history)
+	bases := basesOf(h.history)
 	first := h.firstNeeded(last, cutoff)
 	var keys []string
 	for _, n := range h.points[:count(h.points, first)] { // oldest first, and before what they need
@@ -242,8 +251,9 @@ func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, l
 
 // ownerOf returns the ID whose parts must stay, among those of one number.
 func (c *client) ownerOf(ctx context.Context, h *inventory, f folder, parts []part) (archiving.ID, error) {
-	n, id := parts[0].number, parts[0].id
-	if f == pointsOf(h.history) && id == parts[len(parts)-1].id || f == basesOf(h.history) && h.bases[n] != nil {
+	n := parts[0].number
+	id := parts[0].id
+	if (f == pointsOf(h.history) && id == parts[len(parts)-1].id) || (f == basesOf(h.history) && h.bases[n] != nil) {
 		return id, nil // to read every point would cost more than the few parts of failed attempts
 	}
 	if f == basesOf(h.history) && !slices.Contains(h.baseNumbers, n) {

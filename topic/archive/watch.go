@@ -39,8 +39,9 @@ func (a *Archiver) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		pause := watchEvery
 		if s, err := a.local.State(); err == nil {
-			if s.Claim != claim || s.Claim != 0 && a.ping(ctx, s) == nil {
-				claim, heard = s.Claim, clock.System().Now()
+			if s.Claim != claim || (s.Claim != 0 && a.ping(ctx, s) == nil) {
+				claim = s.Claim
+				heard = clock.System().Now()
 				spared = heard.Add(takeOverAfter + maxRetry) // an outage may end unseen
 			}
 			switch {
@@ -102,7 +103,7 @@ func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State, spared *t
 		key = pointsOf(s.History).manifest(s.Number)
 	}
 	err := a.store.has(ctx, key)
-	if err == nil || errors.Is(err, fs.ErrNotExist) && (s.Number == 0 || s.Epoch != a.Meta.Epoch()) {
+	if err == nil || (errors.Is(err, fs.ErrNotExist) && (s.Number == 0 || s.Epoch != a.Meta.Epoch())) {
 		return vacant || s.Failure == "" || clock.System().Now().After(*spared) || !a.isAlive(ctx, s)
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -153,7 +154,8 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 		probes := err != nil || s.Failure != "" || clock.System().Now().Sub(probed) >= probeEvery
 		err = a.compare(ctx, s)
 		if err == nil && probes {
-			probed, err = clock.System().Now(), a.probe(ctx)
+			probed = clock.System().Now()
+			err = a.probe(ctx)
 		}
 	}
 }

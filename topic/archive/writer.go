@@ -95,9 +95,13 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 			return errReplaced
 		}
 		if !s.On() && s.Number == 0 {
-			s.Verified, s.Released = a.Time.Now().UnixMilli(), false
+			s.Verified = a.Time.Now().UnixMilli()
+			s.Released = false
 		}
-		s.Every, s.MaxHold, s.Writer, s.Claim = a.cfg.Every, a.cfg.MaxHold, a.Node, t.claim
+		s.Every = a.cfg.Every
+		s.MaxHold = a.cfg.MaxHold
+		s.Writer = a.Node
+		s.Claim = t.claim
 		a.noteExclusions(s)
 		return nil
 	})
@@ -167,7 +171,8 @@ func (t *turn) set(ctx context.Context, change func(*archiving.State)) error {
 		change(s)
 	})
 	if err == nil {
-		t.state, t.paused = s, 0
+		t.state = s
+		t.paused = 0
 	}
 	return err
 }
@@ -287,7 +292,7 @@ func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.
 	info := cut.Info()
 	t.paused += info.Paused
 	forced := t.outdo.Swap(false) || cfg.Base
-	if t.last == nil && len(info.Ends) == 0 || t.last != nil && t.last.digest == info.Digest && !forced {
+	if (t.last == nil && len(info.Ends) == 0) || (t.last != nil && t.last.digest == info.Digest && !forced) {
 		if err = t.recheck(ctx); err == nil {
 			err = t.set(ctx, func(s *archiving.State) { verify(s, info.Began) })
 		}
@@ -307,7 +312,9 @@ func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.
 
 // verify records that the store has everything before a time.
 func verify(s *archiving.State, before time.Time) {
-	s.Verified, s.Released, s.Failure = before.UnixMilli(), false, ""
+	s.Verified = before.UnixMilli()
+	s.Released = false
+	s.Failure = ""
 }
 
 // append performs steps 1 to 5.
@@ -318,7 +325,8 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 		}
 		t.dropFailedAttempts(ctx)
 	}
-	points, store := pointsOf(t.state.History), t.patient(ctx)
+	points := pointsOf(t.state.History)
+	store := t.patient(ctx)
 	m, err := store.upload(ctx, points, t.state.Number+1, cut.Info(), cut.Write)
 	if err == nil && m.parts == 0 {
 		store = t.store // a later cut is better, and costs no more
@@ -344,7 +352,8 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 func (t *turn) announce(ctx context.Context) error {
 	now := t.Time.Now()
 	if t.state.History == "" {
-		name, restored := historyName(now, t.Rand()), backup.Internals().Restored(t.node)
+		name := historyName(now, t.Rand())
+		restored := backup.Internals().Restored(t.node)
 		others, err := t.store.list(ctx, markersPrefix)
 		if err != nil {
 			return err
@@ -358,7 +367,8 @@ func (t *turn) announce(ctx context.Context) error {
 				s.Parent = "" // of a restore that never finished
 			}
 			if !restored && len(others) > 0 { // as after the loss of all disks, if nobody asked for a restore
-				t.noteBreak(s, fmt.Sprintf("this cluster was not restored, but the store has history %.100s; history %s begins beside it", others[len(others)-1], name))
+				t.noteBreak(s, fmt.Sprintf("this cluster was not restored, but the store has history %.100s; history %s begins beside it",
+					others[len(others)-1], name))
 			}
 		})
 		if err != nil {
@@ -381,10 +391,15 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 		loss = fmt.Sprintf("tombstones were removed before they were archived, so point %d has all of %q again", m.number, m.Missed)
 	}
 	err := t.set(ctx, func(s *archiving.State) {
-		s.Number, s.Last, s.Pending, s.NewBytes = m.number, m.id, nil, s.NewBytes+m.Bytes
+		s.Number = m.number
+		s.Last = m.id
+		s.Pending = nil
+		s.NewBytes = s.NewBytes + m.Bytes
 		verify(s, m.began)
 		if m.number == 1 {
-			s.BaseTime, s.BaseBytes, s.NewBytes = s.Verified, m.Bytes, 0
+			s.BaseTime = s.Verified
+			s.BaseBytes = m.Bytes
+			s.NewBytes = 0
 		}
 		s.Lost += uint64(m.Lost)
 		if loss != "" {
@@ -394,7 +409,8 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 	if err != nil {
 		return err
 	}
-	t.last, m.tail = m, nil
+	t.last = m
+	m.tail = nil
 	if loss != "" {
 		t.Logger.Error("the archive has a gap", zap.String("reason", loss))
 	}
@@ -402,14 +418,16 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 }
 
 func (t *turn) noteBreak(s *archiving.State, what string) {
-	s.Breaks, s.BreakTime, s.Break = s.Breaks+1, t.Time.Now().UnixMilli(), archiving.Text(what)
+	s.Breaks = s.Breaks + 1
+	s.BreakTime = t.Time.Now().UnixMilli()
+	s.Break = archiving.Text(what)
 }
 
 // recheck performs step 4.
 func (t *turn) recheck(ctx context.Context) error {
 	every := min(recheckEvery, t.cfg.Keep)
 	doubt := t.doubt.Swap(false)
-	if t.last == nil || !doubt && clock.System().Now().Sub(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli() {
+	if t.last == nil || (!doubt && clock.System().Now().Sub(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli()) {
 		return nil
 	}
 	_, why, err := t.readLast(ctx)
@@ -421,13 +439,16 @@ func (t *turn) recheck(ctx context.Context) error {
 
 // readLast reads the last point of the state, or returns why the history cannot be continued.
 func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error) {
-	s, now, wall := t.state, clock.System().Now(), t.Time.Now()
+	s := t.state
+	now := clock.System().Now()
+	wall := t.Time.Now()
 	if s.Number > 0 {
 		m, err = t.store.manifest(ctx, pointsOf(s.History), s.Number)
 	}
 	if errors.Is(err, backup.ErrCorrupt) && t.last != nil && t.last.id == s.Last { // this writer knows how to continue it
 		damage := err
-		m, err = t.last, t.set(ctx, func(s *archiving.State) { t.noteDamage(s, damage) })
+		m = t.last
+		err = t.set(ctx, func(s *archiving.State) { t.noteDamage(s, damage) })
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -435,7 +456,8 @@ func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error
 	case errors.Is(err, backup.ErrCorrupt), err == nil && m != nil && m.id != s.Last:
 		return nil, fmt.Sprintf("point %d of history %s is corrupt or was replaced", s.Number, s.History), nil
 	case err == nil:
-		t.checked, t.checkedAt = now, wall.UnixMilli()
+		t.checked = now
+		t.checkedAt = wall.UnixMilli()
 	}
 	return m, "", err
 }
@@ -521,7 +543,8 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 	if err != nil {
 		return err
 	}
-	name, epoch := historyName(t.Time.Now(), t.Rand()), t.Meta.Epoch()
+	name := historyName(t.Time.Now(), t.Rand())
+	epoch := t.Meta.Epoch()
 	err = t.set(ctx, func(s *archiving.State) {
 		switch {
 		case s.Epoch == epoch && other:
@@ -529,7 +552,11 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 		case s.Number > 0:
 			s.Parent = s.History
 		}
-		s.History, s.Epoch, s.Number, s.Last, s.Pending = name, epoch, 0, archiving.ID{}, nil
+		s.History = name
+		s.Epoch = epoch
+		s.Number = 0
+		s.Last = archiving.ID{}
+		s.Pending = nil
 		t.noteBreak(s, why+"; history "+name+" follows")
 	})
 	t.last = nil

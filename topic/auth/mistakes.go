@@ -74,7 +74,7 @@ func nameMistake(r rule) string {
 
 // fits reports whether a topic, queue or store can have a name, or one with a prefix.
 func fits(name string, prefix bool) bool {
-	return storage.ValidateName(name) == nil || prefix && storage.ValidateName(name+"x") == nil
+	return storage.ValidateName(name) == nil || (prefix && storage.ValidateName(name+"x") == nil)
 }
 
 // applicable lists the operations that are ever asked for, by the kinds that lack some.

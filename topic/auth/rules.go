@@ -111,7 +111,8 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		if err != nil {
 			return err
 		}
-		one.operations, one.line = operations, line
+		one.operations = operations
+		one.line = line
 		r.note(line, name, nameMistake(one))
 		r.note(line, name+" "+fields[2], operationsMistake(one.kind, fields[2]))
 		rules = append(rules, one)
@@ -121,7 +122,7 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		}
 	}
 	for user := range strings.SplitSeq(fields[0], ",") {
-		if user == "" || user != "*" && strings.Contains(user, "*") {
+		if user == "" || (user != "*" && strings.Contains(user, "*")) {
 			return &RuleError{Value: fields[0], Allowed: "the names of users, or *"}
 		}
 		r.note(line, user, userMistake(user))
@@ -136,7 +137,8 @@ func parseName(text string) (r rule, _ *RuleError) {
 		if !slices.Contains(kinds, kind) {
 			return r, &RuleError{Value: text, Allowed: "one of " + strings.Join(kinds, ", ") + " before the colon"}
 		}
-		r.kind, r.name = kind, name
+		r.kind = kind
+		r.name = name
 	}
 	r.name, r.prefix = strings.CutSuffix(r.name, "*")
 	switch topic, queue, _ := strings.Cut(r.name, "/"); {
@@ -184,9 +186,9 @@ func (r rule) allows(a *Access) bool {
 			name = a.Topic + "/" + a.Queue
 		}
 	}
-	matches := name == r.name || r.prefix && strings.HasPrefix(name, r.name)
-	if !matches || name == "" && r.kind != "" {
+	matches := name == r.name || (r.prefix && strings.HasPrefix(name, r.name))
+	if !matches || (name == "" && r.kind != "") {
 		return false
 	}
-	return slices.Contains(r.operations, a.Operation) || a.Operation == Read && a.ViewOnly && slices.Contains(r.operations, view)
+	return slices.Contains(r.operations, a.Operation) || (a.Operation == Read && a.ViewOnly && slices.Contains(r.operations, view))
 }

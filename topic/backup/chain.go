@@ -106,7 +106,13 @@ func (c *chain) summary() Summary {
 }
 
 func summarize(h *header, t *trailer, incremental bool, bytes, lost int64) Summary {
-	s := Summary{Time: h.time, Incremental: incremental, Bytes: bytes, Cursor: t.cursor(), Lost: lost}
+	s := Summary{
+		Time:        h.time,
+		Incremental: incremental,
+		Bytes:       bytes,
+		Cursor:      t.cursor(),
+		Lost:        lost,
+	}
 	for _, t := range h.topics {
 		if !reserved.IsHidden(t.name) {
 			s.Topics = append(s.Topics, t.name)
@@ -320,7 +326,9 @@ func (t *trailer) has(h *topicHeader) bool {
 
 // spans returns where the first n partitions of a topic ended. Those that start anew are empty.
 func (t *trailer) spans(h *topicHeader, n int) ([]span, error) {
-	spans, name, incarnation := make([]span, n), h.name, h.incarnation
+	spans := make([]span, n)
+	name := h.name
+	incarnation := h.incarnation
 	switch e := t.find(name); {
 	case e == nil, h.restarts:
 	case e.incarnation != incarnation:
@@ -340,7 +348,10 @@ func (c *chain) begin(h header) error {
 		return fmt.Errorf("%w: archive %d, taken at %s, does not continue archive %d, taken at %s", ErrChain,
 			c.archives, h.time.UTC().Format(time.RFC3339), c.archives-1, c.header.time.UTC().Format(time.RFC3339))
 	}
-	c.header, c.state, c.previous, c.seen = h, state{}, frameKey{}, make([][]extent, len(h.topics))
+	c.header = h
+	c.state = state{}
+	c.previous = frameKey{}
+	c.seen = make([][]extent, len(h.topics))
 	for i, t := range h.topics {
 		spans, err := c.trailer.spans(&t, len(t.from))
 		if err != nil {
@@ -348,7 +359,8 @@ func (c *chain) begin(h header) error {
 		}
 		for p, from := range t.from {
 			if from != spans[p].end.Offset && (c.archives > 1 || !c.incremental) {
-				return fmt.Errorf("%w: archive %d continues %s/%d at offset %d instead of %d", ErrChain, c.archives, t.name, p, from, spans[p].end.Offset)
+				return fmt.Errorf("%w: archive %d continues %s/%d at offset %d instead of %d",
+					ErrChain, c.archives, t.name, p, from, spans[p].end.Offset)
 			}
 			c.seen[i] = append(c.seen[i], extent{spans[p].start, from, spans[p].start})
 		}
@@ -361,7 +373,8 @@ func (c *chain) readBatches(d *codec.Decoder) func() error {
 	t, p := c.readPartition(d)
 	data := d.Rest()
 	eachBatch(d, data, func(b topic.Batch) {
-		x, base := &c.seen[t][p], b.BaseOffset()
+		x := &c.seen[t][p]
+		base := b.BaseOffset()
 		if base < x.end || base > access.MaxLoadOffset-storage.Offset(b.Count()) {
 			d.Failf("a batch at offset %d follows offset %d", base, x.end)
 		}

@@ -30,10 +30,12 @@ const (
 
 // charge accounts for a load of some bytes that covers a number of offsets.
 func (r *restore) charge(offsets storage.Offset, bytes int) error {
-	r.offsets, r.bytes = r.offsets+int64(offsets), r.bytes+int64(bytes)
+	r.offsets = r.offsets + int64(offsets)
+	r.bytes = r.bytes + int64(bytes)
 	if (r.offsets-freeOffsets)/offsetsPerByte > r.bytes {
 		return &metastore.InvalidError{
-			Field: "archives", Value: fmt.Sprintf("%d offsets for %d bytes of records", r.offsets, r.bytes),
+			Field:   "archives",
+			Value:   fmt.Sprintf("%d offsets for %d bytes of records", r.offsets, r.bytes),
 			Allowed: "2^44 offsets, and 2^26 more for each byte",
 		}
 	}
@@ -117,17 +119,24 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	maps.DeleteFunc(r.refused, func(name string, _ error) bool {
 		return !slices.ContainsFunc(c.header.topics, func(t topicHeader) bool { return t.name == name })
 	})
-	wanted, names := map[string]bool{}, map[string]bool{}
+	wanted := map[string]bool{}
+	names := map[string]bool{}
 	for _, t := range r.renamedFirst(c.header.topics) {
-		if !r.wants(t.name) || r.last != nil && !r.last.has(&t) {
+		if !r.wants(t.name) || (r.last != nil && !r.last.has(&t)) {
 			continue
 		}
-		name, err := strings.ToLower(r.nameOf(t.name)), r.checkKind(t)
+		name := strings.ToLower(r.nameOf(t.name))
+		err := r.checkKind(t)
 		if err == nil && names[name] {
-			err = &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
+			err = &metastore.InvalidError{
+				Field:   "RestoreConfig.Rename",
+				Value:   fmt.Sprintf("%.80q twice", name),
+				Allowed: "distinct names",
+			}
 		}
 		if err == nil {
-			wanted[t.name], names[name] = true, true
+			wanted[t.name] = true
+			names[name] = true
 		} else if err := r.refuse(t, err); err != nil {
 			return nil, err
 		}
@@ -137,8 +146,11 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 
 // checkKind checks that a topic keeps its kind, which decides what applies its log.
 func (r *restore) checkKind(t topicHeader) error {
-	from, to, config := t.name, r.nameOf(t.name), t.config
-	kind, allowed := reserved.Kind(from, config), reserved.Allowed
+	from := t.name
+	to := r.nameOf(t.name)
+	config := t.config
+	kind := reserved.Kind(from, config)
+	allowed := reserved.Allowed
 	if r.cfg.NoRetention {
 		config.Retention = metastore.Retention{}
 	}
@@ -151,7 +163,11 @@ func (r *restore) checkKind(t topicHeader) error {
 	default:
 		allowed = fmt.Sprintf("%q and 1 to %d more characters", kind, rsm.MaxName)
 	}
-	return &metastore.InvalidError{Field: fmt.Sprintf("RestoreConfig.Rename[%q]", from), Value: fmt.Sprintf("%.200q", to), Allowed: allowed}
+	return &metastore.InvalidError{
+		Field:   fmt.Sprintf("RestoreConfig.Rename[%q]", from),
+		Value:   fmt.Sprintf("%.200q", to),
+		Allowed: allowed,
+	}
 }
 
 // checkNames checks that the last archive has the topics that the configuration names.
@@ -178,7 +194,11 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 		}
 		for _, queue := range state.Queues {
 			if name := r.nameOf(q.topic); r.nameOf(queue.DeadLetterTopic()) == name {
-				return &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: name, Allowed: fmt.Sprintf("a name other than the dead-letter topic of queue %q", queue.Name)}
+				return &metastore.InvalidError{
+					Field:   "RestoreConfig.Rename",
+					Value:   name,
+					Allowed: fmt.Sprintf("a name other than the dead-letter topic of queue %q", queue.Name),
+				}
 			}
 		}
 	}

@@ -49,11 +49,15 @@ func (p *partitionCopy) begin(ctx context.Context, start, end storage.Offset) er
 	if !p.continues {
 		at.Offset = start
 	}
-	p.start, p.end, p.first, p.target = max(p.start, start), at, at.Offset, end
+	p.start = max(p.start, start)
+	p.end = at
+	p.first = at.Offset
+	p.target = end
 	switch {
 	case start <= at.Offset:
 	case p.snapshotted():
-		p.end.Offset, p.first = start, start
+		p.end.Offset = start
+		p.first = start
 	default:
 		return p.removed(start)
 	}
@@ -75,7 +79,9 @@ func (p *partitionCopy) removed(start storage.Offset) error {
 	p.w.Logger.Warn("records were removed before they were backed up", zap.String("topic", p.w.topics[p.topic].Name),
 		zap.Uint32("partition", p.Index), zap.Int64("from", int64(p.first)), zap.Int64("to", int64(start)))
 	p.w.lost.Add(int64(start - p.first))
-	p.start, p.end.Offset, p.first = start, start, start
+	p.start = start
+	p.end.Offset = start
+	p.first = start
 	return nil
 }
 
@@ -134,7 +140,8 @@ func (p *partitionCopy) write(got tap.Read) error {
 	if err != nil {
 		return wrap(err, "read %v", p)
 	}
-	p.end.Offset, p.end.Guard = end, got.Next.Guard
+	p.end.Offset = end
+	p.end.Guard = got.Next.Guard
 	return p.w.out.write(frameBatches, appendNumbers(nil, p.topic, int(p.Index)), batches)
 }
 
@@ -165,7 +172,8 @@ func clip(data []byte, from, target storage.Offset) (batches []byte, end storage
 func batchFrom(b topic.Batch, from storage.Offset) ([]byte, error) {
 	var in batch.Records
 	var out batch.Builder
-	source, base := batch.Of(b.Bytes()), from
+	source := batch.Of(b.Bytes())
+	base := from
 	out.Reset(time.UnixMilli(b.Stamp()))
 	for in.Reset(source); in.Next(); {
 		if in.Offset() < from {

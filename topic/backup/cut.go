@@ -198,10 +198,14 @@ func pauseAfter(attempt int) time.Duration {
 
 // acquire holds the records of all planned partitions.
 func (c *cutter) acquire(ctx context.Context) error {
-	c.parts, c.byTopic, c.attachments, c.revisions = map[ext.Partition]*view{}, make([][]*view, len(c.topics)), nil, nil
+	c.parts = map[ext.Partition]*view{}
+	c.byTopic = make([][]*view, len(c.topics))
+	c.attachments = nil
+	c.revisions = nil
 	for _, p := range c.copies {
 		v := &view{partitionCopy: p}
-		c.parts[p.Partition], c.byTopic[p.topic] = v, append(c.byTopic[p.topic], v)
+		c.parts[p.Partition] = v
+		c.byTopic[p.topic] = append(c.byTopic[p.topic], v)
 		c.holds.advance(p.Partition, p.end.Offset)
 	}
 	for _, t := range c.topics {
@@ -256,7 +260,8 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 	var paused, catalogs, queues, schedulers, children, targets, others []*view
 	for _, views := range c.byTopic {
 		if slices.ContainsFunc(views, func(v *view) bool { return v.hasQueues }) {
-			catalogs, queues = append(catalogs, views[0]), append(queues, views[1:]...)
+			catalogs = append(catalogs, views[0])
+			queues = append(queues, views[1:]...)
 		}
 		receives := pause > 0 && slices.ContainsFunc(views, c.receives)
 		for _, v := range views {
@@ -269,7 +274,8 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 		case len(all) == 1 && all[0].Child == views[0].Incarnation:
 			children = append(children, views...)
 		case views[0].schedules():
-			schedulers, others = append(schedulers, views[0]), append(others, views[1:]...)
+			schedulers = append(schedulers, views[0])
+			others = append(others, views[1:]...)
 		case receives:
 			targets = append(targets, views...)
 		default:
@@ -277,7 +283,11 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 		}
 	}
 	err = c.runAll(ctx, tasks(paused, func(ctx context.Context, v *view) error {
-		_, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpPause, Backup: c.header.id.short(), Pause: pause})
+		_, err := cut.Call(ctx, c.source, v.Partition, cut.Request{
+			Op:     cut.OpPause,
+			Backup: c.header.id.short(),
+			Pause:  pause,
+		})
 		return wrap(err, "pause the deliveries to %v", v)
 	}))
 	if err != nil {
@@ -375,8 +385,11 @@ func (c *cutter) readEnd(ctx context.Context, v *view) error {
 	if v.slipped = v.delivered != nil && v.end <= from && s.Start > from; v.slipped || v.delivered == nil {
 		v.start = s.Start
 	}
-	v.term, v.end, v.hasQueues = s.Term, s.End, s.Features.Has(ext.Queues)
-	v.previously, v.delivered = v.delivered, decode[*copystate.State](&s, ext.Relay, copystate.Decode, &err)
+	v.term = s.Term
+	v.end = s.End
+	v.hasQueues = s.Features.Has(ext.Queues)
+	v.previously = v.delivered
+	v.delivered = decode[*copystate.State](&s, ext.Relay, copystate.Decode, &err)
 	v.fanout = decode[*fanstate.State](&s, ext.Fanout, fanstate.Decode, &err)
 	return wrap(err, "read %v", v)
 }
@@ -508,7 +521,8 @@ func (c *cutter) writeQueues(context.Context) error {
 
 func (c *cutter) writeAttachments(ctx context.Context) error {
 	for _, stored := range c.attachments {
-		parents, children := c.topicOf(stored.Parent), c.topicOf(stored.Child)
+		parents := c.topicOf(stored.Parent)
+		children := c.topicOf(stored.Child)
 		if len(parents) != len(children) {
 			return fmt.Errorf("%w: %v and %v", errMoving, parents[0], children[0])
 		}

@@ -237,9 +237,12 @@ func readHeader(d *codec.Decoder) (h header) {
 		t = topicHeader{name: readName(d, t.name)}
 		d.Fill(t.incarnation[:])
 		t.config = metastore.TopicConfig{
-			Replicas: d.Uvarint32(), MaxBatchBytes: d.Uvarint32(), MaxRecordBytes: d.Uvarint32(),
-			Retention: metastore.Retention{Age: readAge(d), Bytes: int64(d.UvarintMax(metastore.MaxRetentionBytes))},
-			Compact:   d.Bool(), TombstoneAge: readAge(d),
+			Replicas:       d.Uvarint32(),
+			MaxBatchBytes:  d.Uvarint32(),
+			MaxRecordBytes: d.Uvarint32(),
+			Retention:      metastore.Retention{Age: readAge(d), Bytes: int64(d.UvarintMax(metastore.MaxRetentionBytes))},
+			Compact:        d.Bool(),
+			TombstoneAge:   readAge(d),
 		}
 		for range readPartitions(d, &budget) {
 			t.from = append(t.from, readOffset(d))
@@ -294,7 +297,8 @@ func (h *topicHeader) appendSettings(b []byte, i int) []byte {
 // readSettings reads the topic settings that version 1 lacks.
 func (h *header) readSettings(d *codec.Decoder) {
 	for last := []int{0, 0}; d.Len() > 0 && !d.Failed(); {
-		i, key := readIndex(d), readIndex(d)
+		i := readIndex(d)
+		key := readIndex(d)
 		if i >= len(h.topics) || slices.Compare([]int{i, key}, last) <= 0 {
 			d.Failf("setting %d of topic %d is out of range or order", key, i)
 			return
@@ -411,7 +415,9 @@ func readTrailer(d *codec.Decoder) (t trailer) {
 		d.Fill(e.incarnation[:])
 		for range readPartitions(d, &budget) {
 			s := span{start: readOffset(d)}
-			s.end.Offset, s.end.Epoch, s.end.Guard = readOffset(d), d.Uvarint32(), ext.Guard(d.Uvarint())
+			s.end.Offset = readOffset(d)
+			s.end.Epoch = d.Uvarint32()
+			s.end.Guard = ext.Guard(d.Uvarint())
 			e.partitions = append(e.partitions, s)
 		}
 		t.topics = append(t.topics, e)
@@ -429,7 +435,11 @@ func parseCursor(c Cursor) (trailer, error) {
 	if c == "" {
 		return trailer{}, nil
 	}
-	invalid := &metastore.InvalidError{Field: "Config.Since", Value: "a malformed cursor", Allowed: "the Summary.Cursor of a backup"}
+	invalid := &metastore.InvalidError{
+		Field:   "Config.Since",
+		Value:   "a malformed cursor",
+		Allowed: "the Summary.Cursor of a backup",
+	}
 	b, err := base64.RawURLEncoding.DecodeString(string(c))
 	n := len(b) - 4
 	if err != nil || n < 0 || codec.Checksum(b[:n]) != binary.LittleEndian.Uint32(b[n:]) {

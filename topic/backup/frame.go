@@ -27,7 +27,8 @@ type frameWriter struct {
 func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b, n := f.buf[:0], 0
+	b := f.buf[:0]
+	n := 0
 	if f.size == 0 {
 		b = append(append(b, magic...), f.version)
 	}
@@ -80,9 +81,12 @@ func (f *frameReader) readPreamble() error {
 	case string(b[:len(magic)]) != magic:
 		return f.corrupt(errors.New("not a Stele backup"))
 	case frameOrder[b[len(magic)]] == nil:
-		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w", f.number, b[len(magic)], version4, errors.ErrUnsupported))
+		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w",
+			f.number, b[len(magic)], version4, errors.ErrUnsupported))
 	}
-	f.version, f.sum, f.size = b[len(magic)], codec.Checksum(b[:]), int64(len(b))
+	f.version = b[len(magic)]
+	f.sum = codec.Checksum(b[:])
+	f.size = int64(len(b))
 	return nil
 }
 
@@ -104,7 +108,8 @@ func (f *frameReader) read() (frameKind, []byte, error) {
 	if _, err := io.CopyN(&f.body, f.r, n+4); err != nil {
 		return 0, nil, f.readError(err)
 	}
-	body, sum := f.body.Bytes()[:n], f.body.Bytes()[n:]
+	body := f.body.Bytes()[:n]
+	sum := f.body.Bytes()[n:]
 	if f.sum = codec.UpdateChecksum(codec.UpdateChecksum(f.sum, head[:]), body); f.sum != binary.LittleEndian.Uint32(sum) {
 		return 0, nil, f.corrupt(errors.New("checksum mismatch"))
 	}
@@ -122,6 +127,7 @@ func (f *frameReader) skipBody(n int64) error {
 	if err != nil {
 		return f.readError(err)
 	}
-	f.sum, f.size = binary.LittleEndian.Uint32(sum[:]), f.size+5+n+4
+	f.sum = binary.LittleEndian.Uint32(sum[:])
+	f.size = f.size + 5 + n + 4
 	return nil
 }

@@ -35,8 +35,10 @@ type holds struct {
 
 func (c *cluster) startHolds(ctx context.Context, archive *header) *holds {
 	h := &holds{
-		cluster: c, id: archive.id.short(), from: map[ext.Partition]storage.Offset{},
-		name: fmt.Sprintf("begun at %s on node %d", archive.time.UTC().Format(time.RFC3339), c.Node),
+		cluster: c,
+		id:      archive.id.short(),
+		from:    map[ext.Partition]storage.Offset{},
+		name:    fmt.Sprintf("begun at %s on node %d", archive.time.UTC().Format(time.RFC3339), c.Node),
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var renewing sync.WaitGroup

@@ -62,12 +62,15 @@ func scan(known *archiving.Chain, name string, visit func(partition uint32, batc
 		return fmt.Errorf("backup: the last archive lacks %q: %w", name, stele.ErrTopicNotFound)
 	}
 	s := &scanner{incarnation: e.incarnation, visit: visit}
-	s.chain.sink, s.chain.keep = s, true
+	s.chain.sink = s
+	s.chain.keep = true
 	if err := s.chain.read([]io.Reader{known}); err != nil {
 		return err
 	}
 	for d := range s.chain.state.decoders(frameUndelivered) {
-		t, p, data := readIndex(d), readIndex(d), d.Rest()
+		t := readIndex(d)
+		p := readIndex(d)
+		data := d.Rest()
 		end := &s.chain.trailer.topics[t].partitions[p].end.Offset
 		*end = setOffsets(data, *end)
 		if err := s.batches(t, uint32(p), data, *end); err != nil {

@@ -64,7 +64,9 @@ func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) 
 	if len(data) >= chunkBytes { // it may be as large as a request can be
 		r.send(t, p)
 	}
-	last.end, last.waiting, r.pending = end, append(last.waiting, data...), r.pending+len(data)
+	last.end = end
+	last.waiting = append(last.waiting, data...)
+	r.pending = r.pending + len(data)
 	if len(last.waiting) >= chunkBytes {
 		r.send(t, p)
 	}
@@ -104,8 +106,11 @@ func (r *restore) send(t *stagedTopic, p uint32) {
 	if len(last.waiting) == 0 || r.sending.Acquire(r.loading, weight) != nil {
 		return
 	}
-	name, to, done := t.Name, t.partition(p), make(chan struct{})
-	t.tails[p], r.pending = tail{end: last.end, sent: last.end, done: done}, r.pending-len(last.waiting)
+	name := t.Name
+	to := t.partition(p)
+	done := make(chan struct{})
+	t.tails[p] = tail{end: last.end, sent: last.end, done: done}
+	r.pending = r.pending - len(last.waiting)
 	r.loads.Go(func() error {
 		defer r.sending.Release(weight)
 		err := r.await(last.done)

@@ -144,7 +144,8 @@ func (c *cluster) awaitTurn(ctx context.Context) (claim, error) {
 		last, claimErr := readClaim(c.Meta)
 		beat, _, beatErr := c.Meta.Setting(beatKey)
 		if now := last.String() + beat; now != seen {
-			seen, silent = now, 0
+			seen = now
+			silent = 0
 		}
 		switch err := errors.Join(claimErr, beatErr); {
 		case last == startedEmpty:

@@ -52,7 +52,7 @@ func parseClaim(text string) (claim, error) {
 	state, digits, _ := strings.Cut(text, " ")
 	attempt, _ := strconv.ParseUint(digits, 16, 64) // the comparison below finds an error
 	c := claim{state, attempt}
-	if c.String() != text || text != "" && !slices.Contains([]string{claimRunning, claimFailed, claimDone}, state) {
+	if c.String() != text || (text != "" && !slices.Contains([]string{claimRunning, claimFailed, claimDone}, state)) {
 		return claim{}, raftlog.Refused(fmt.Errorf("backup: the state of the restore is %.80q: %w", text, errors.ErrUnsupported))
 	}
 	return c, nil

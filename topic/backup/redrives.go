@@ -92,7 +92,9 @@ func (r *restore) restoreRedrives(ctx context.Context) error {
 	var steps []task
 	for _, kind := range []frameKind{frameRedrive, frameLedgers} {
 		for d := range r.chain.state.decoders(kind) {
-			i, p, all := readIndex(d), uint32(readIndex(d)), readRedrives(d, kind)
+			i := readIndex(d)
+			p := uint32(readIndex(d))
+			all := readRedrives(d, kind)
 			if t := r.stagedAt(i); t != nil && !r.cfg.NoQueues {
 				steps = append(steps, func(ctx context.Context) error {
 					return wrap(r.importLedgers(ctx, t.partition(p), all), "restore the queues of %s/%d", t.Name, p)
@@ -119,9 +121,11 @@ func (r *restore) importLedgers(ctx context.Context, to ext.Partition, all []red
 	for _, x := range all {
 		stream := copystate.Stream{Channel: x.channel}
 		if from := r.stagedAt(x.topic); from != nil {
-			stream.Source, x.ledger.Epoch = from.partition(0), from.epochs[0]
+			stream.Source = from.partition(0)
+			x.ledger.Epoch = from.epochs[0]
 		} else if live, ok := r.liveAt(x.topic); ok {
-			stream.Source.Incarnation, x.ledger.Epoch = live.Incarnation, r.chain.trailer.topics[x.topic].partitions[0].end.Epoch
+			stream.Source.Incarnation = live.Incarnation
+			x.ledger.Epoch = r.chain.trailer.topics[x.topic].partitions[0].end.Epoch
 		} else {
 			continue
 		}
@@ -140,7 +144,12 @@ func (r *restore) mergeLedgers(ctx context.Context, to ext.Partition, all []redr
 		if name := r.chain.header.topics[x.topic].name; from == nil || r.nameOf(name) != name {
 			continue
 		}
-		remote := copystate.Remote{Host: r.source, To: to, Stream: copystate.Stream{Source: from.partition(0), Channel: x.channel}, Epoch: from.epochs[0]}
+		remote := copystate.Remote{
+			Host:   r.source,
+			To:     to,
+			Stream: copystate.Stream{Source: from.partition(0), Channel: x.channel},
+			Epoch:  from.epochs[0],
+		}
 		if err := r.bounded(ctx, func(ctx context.Context) error { return remote.Merge(ctx, x.ledger) }); err != nil {
 			return err
 		}

@@ -18,7 +18,7 @@ import (
 // refuse leaves t out because of err, which may be nil. It returns err instead if that is not t's
 // fault, or if t is known to be in the last archive.
 func (r *restore) refuse(t topicHeader, err error) error {
-	if err == nil || raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, metastore.ErrTooFewNodes) {
+	if err == nil || (raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, metastore.ErrTooFewNodes)) {
 		return err
 	}
 	if r.last != nil && r.last.has(&t) {
@@ -42,7 +42,7 @@ func (r *restore) firstRefusal() error {
 // state warns if the restore would fail with the current archive, unless preview has checked the last.
 // In a long chain it checks ever fewer archives.
 func (r *restore) state() error {
-	if n := r.chain.archives; r.last != nil || n > 8 && n&(n-1) != 0 {
+	if n := r.chain.archives; r.last != nil || (n > 8 && n&(n-1) != 0) {
 		return nil
 	}
 	err := r.firstRefusal()

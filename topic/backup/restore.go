@@ -82,9 +82,15 @@ func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives 
 }
 
 // restore loads the archives into staged topics, and calls publish with those.
-func (c *cluster) restore(ctx context.Context, cfg RestoreConfig, archives []io.Reader, publish func(context.Context, ...storage.Incarnation) error) (_ Summary, err error) {
+func (c *cluster) restore(
+	ctx context.Context,
+	cfg RestoreConfig,
+	archives []io.Reader,
+	publish func(context.Context, ...storage.Incarnation) error,
+) (_ Summary, err error) {
 	r := &restore{cluster: c, cfg: cfg, staged: map[string]*stagedTopic{}}
-	r.chain.sink, r.chain.keep = r, true
+	r.chain.sink = r
+	r.chain.keep = true
 	if err = withoutEffect(r.fill(ctx, archives)); err == nil {
 		err = publish(ctx, r.incarnations()...)
 	}
@@ -93,7 +99,8 @@ func (c *cluster) restore(ctx context.Context, cfg RestoreConfig, archives []io.
 		return Summary{}, err
 	}
 	s := r.chain.summary()
-	s.Topics, s.Skipped = nil, r.skipped.Load()
+	s.Topics = nil
+	s.Skipped = r.skipped.Load()
 	for _, t := range r.staged {
 		if !reserved.IsHidden(t.Name) {
 			s.Topics = append(s.Topics, t.Name)
@@ -244,8 +251,12 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		}
 		c := h.config // the rest follows in restoreSettings and configure
 		config := metastore.TopicConfig{
-			Partitions: c.Partitions, Replicas: cmp.Or(r.cfg.Replicas, c.Replicas), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes,
-			Compact: h.hasGaps(), TombstoneAge: c.TombstoneAge,
+			Partitions:     c.Partitions,
+			Replicas:       cmp.Or(r.cfg.Replicas, c.Replicas),
+			MaxBatchBytes:  c.MaxBatchBytes,
+			MaxRecordBytes: c.MaxRecordBytes,
+			Compact:        h.hasGaps(),
+			TombstoneAge:   c.TombstoneAge,
 		}
 		created, err := r.create(ctx, h, config)
 		if err != nil {
@@ -337,7 +348,8 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 		return fmt.Errorf("it has offsets [%d, %d) instead of [%d, %d)", start, end, s.start, s.end.Offset)
 	}
 	zero, err := fetch.Resume(ctx, r.source, t.partition(p), ext.Position{})
-	t.tails[p].end, t.epochs[p] = end, zero.Epoch
+	t.tails[p].end = end
+	t.epochs[p] = zero.Epoch
 	return err
 }
 
@@ -345,11 +357,13 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 func (r *restore) restoreSettings(ctx context.Context) error {
 	var steps []task
 	for _, h := range r.chain.header.topics {
-		t, want := r.staged[h.name], h.config
+		t := r.staged[h.name]
+		want := h.config
 		if t == nil {
 			continue
 		}
-		want.Replicas, want.Retention = t.Config.Replicas, t.Config.Retention
+		want.Replicas = t.Config.Replicas
+		want.Retention = t.Config.Retention
 		if want == t.Config {
 			continue
 		}

@@ -27,7 +27,9 @@ func (r *restore) stagedAt(topic int) *stagedTopic {
 func (r *restore) restoreUndelivered(ctx context.Context) error {
 	chunks := map[ext.Partition][]access.Chunk{}
 	for d := range r.chain.state.decoders(frameUndelivered) {
-		t, p, data := r.stagedAt(readIndex(d)), uint32(readIndex(d)), d.Rest()
+		t := r.stagedAt(readIndex(d))
+		p := uint32(readIndex(d))
+		data := d.Rest()
 		if t == nil {
 			continue
 		}
@@ -63,7 +65,7 @@ func (r *restore) queuesOf(c *chain) iter.Seq[partitionQueues] {
 	return func(yield func(partitionQueues) bool) {
 		for d := range c.state.decoders(frameQueues) {
 			q := partitionQueues{c.header.topics[readIndex(d)].name, uint32(readIndex(d)), d.Rest()}
-			if r.cfg.NoQueues || r.wants(q.topic) && !yield(q) {
+			if r.cfg.NoQueues || (r.wants(q.topic) && !yield(q)) {
 				return
 			}
 		}
@@ -72,7 +74,8 @@ func (r *restore) queuesOf(c *chain) iter.Seq[partitionQueues] {
 
 func (r *restore) restoreQueues(ctx context.Context) error {
 	return r.runAll(ctx, tasks(slices.Collect(r.queuesOf(&r.chain)), func(ctx context.Context, q partitionQueues) error {
-		t, s := r.staged[q.topic], q.decode()
+		t := r.staged[q.topic]
+		s := q.decode()
 		if q.partition == 0 {
 			r.warnOfDeadLetters(t, s)
 		}
@@ -96,7 +99,7 @@ func (r *restore) attachmentsOf(c *chain) iter.Seq[attachment] {
 	return func(yield func(attachment) bool) {
 		for d := range c.state.decoders(frameAttachment) {
 			a := readAttachment(d)
-			if r.cfg.NoAttachments || r.wants(c.header.topics[a.parent].name) && r.wants(c.header.topics[a.child].name) && !yield(a) {
+			if r.cfg.NoAttachments || (r.wants(c.header.topics[a.parent].name) && r.wants(c.header.topics[a.child].name) && !yield(a)) {
 				return
 			}
 		}
@@ -109,7 +112,8 @@ func (r *restore) restoreAttachments(ctx context.Context) error {
 		return nil
 	}
 	err := r.runAll(ctx, tasks(all, func(ctx context.Context, a attachment) error {
-		parent, child := r.stagedAt(a.parent), r.stagedAt(a.child)
+		parent := r.stagedAt(a.parent)
+		child := r.stagedAt(a.child)
 		return wrap(r.Meta.RestoreAttachment(ctx, parent.Incarnation, child.Incarnation, a.delay), "attach %q to %q", child.Name, parent.Name)
 	}))
 	if err == nil {
@@ -136,7 +140,8 @@ func (r *restore) restoreAttachments(ctx context.Context) error {
 
 // addAttachment adds an attachment to the states of the partitions at both of its ends.
 func (r *restore) addAttachment(states map[ext.Partition]*fanstate.State, a attachment) error {
-	parent, child := r.stagedAt(a.parent), r.stagedAt(a.child)
+	parent := r.stagedAt(a.parent)
+	child := r.stagedAt(a.child)
 	parentRevision, _ := r.Meta.Attachments(parent.Incarnation)
 	childRevision, stored := r.Meta.Attachments(child.Incarnation)
 	if len(stored) != 1 {
@@ -145,7 +150,8 @@ func (r *restore) addAttachment(states map[ext.Partition]*fanstate.State, a atta
 	for i, x := range a.partitions {
 		p := uint32(i)
 		if x.anchor > x.next || x.next > parent.tails[p].end {
-			return fmt.Errorf("%w: %q is at offset %d of %s/%d, which ends at %d", ErrCorrupt, child.Name, x.next, parent.Name, p, parent.tails[p].end)
+			return fmt.Errorf("%w: %q is at offset %d of %s/%d, which ends at %d",
+				ErrCorrupt, child.Name, x.next, parent.Name, p, parent.tails[p].end)
 		}
 		anchor := ext.Mark{Epoch: parent.epochs[p], Offset: x.anchor}
 		at := fanstate.Position{Mark: ext.Mark{Epoch: anchor.Epoch, Offset: x.next}, Lost: x.lost}
@@ -160,7 +166,7 @@ func (r *restore) addAttachment(states map[ext.Partition]*fanstate.State, a atta
 func (r *restore) groupsOf(c *chain) iter.Seq[groupOffsets] {
 	return func(yield func(groupOffsets) bool) {
 		for d := range c.state.decoders(frameGroup) {
-			if g := readGroup(d); r.cfg.NoGroups || r.wants(c.header.topics[g.topic].name) && !yield(g) {
+			if g := readGroup(d); r.cfg.NoGroups || (r.wants(c.header.topics[g.topic].name) && !yield(g)) {
 				return
 			}
 		}
@@ -190,7 +196,8 @@ func (r *restore) restoreGroups(ctx context.Context) error {
 func (r *restore) restoreGroup(ctx context.Context, all []groupOffsets) error {
 	var topics []groupstate.Topic
 	for _, g := range all {
-		t, skipped := r.stagedAt(g.topic), storage.Offset(0)
+		t := r.stagedAt(g.topic)
+		skipped := storage.Offset(0)
 		slots := make([]groupstate.Slot, len(g.offsets))
 		for p, offset := range g.offsets {
 			slots[p] = groupstate.Slot{Index: uint32(p), Position: ext.Oldest()}

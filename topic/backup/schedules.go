@@ -65,9 +65,14 @@ func (r *restore) restoreSchedulers(ctx context.Context) error {
 	topics := r.chain.header.topics
 	delivered := map[int][]schedulestate.Progress{} // by scheduler
 	for d := range r.chain.state.decoders(frameScheduled) {
-		to, p := readIndex(d), uint32(readIndex(d))
+		to := readIndex(d)
+		p := uint32(readIndex(d))
 		for _, s := range readScheduled(d) {
-			delivered[s.topic] = append(delivered[s.topic], schedulestate.Progress{Incarnation: topics[to].incarnation, Partition: p, Through: s.through})
+			delivered[s.topic] = append(delivered[s.topic], schedulestate.Progress{
+				Incarnation: topics[to].incarnation,
+				Partition:   p,
+				Through:     s.through,
+			})
 		}
 	}
 	var moves []schedulestate.Move
@@ -94,7 +99,11 @@ func (r *restore) appendCommands(ctx context.Context, t *stagedTopic, commands .
 		b.Append(new(rsm.CommandRecord(t.Incarnation, uint32(r.Meta.Epoch()), command)))
 	}
 	end := t.tails[0].end
-	c := access.Chunk{From: end, To: end + storage.Offset(b.Count()), Batches: b.Build(topic.BatchInfo{Incarnation: t.Incarnation})}
+	c := access.Chunk{
+		From:    end,
+		To:      end + storage.Offset(b.Count()),
+		Batches: b.Build(topic.BatchInfo{Incarnation: t.Incarnation}),
+	}
 	binary.LittleEndian.PutUint64(c.Batches, uint64(end)) // the base offset, which is outside the checksum
 	t.tails[0].end = c.To
 	return wrap(r.bounded(ctx, func(ctx context.Context) error { return r.loader.Load(ctx, t.partition(0), c) }), "restore %q", t.Name)

@@ -25,7 +25,14 @@ const copiesAtOnce = 8
 // Internals is not meant for hosts: it is exported only for the packages of this module.
 // Its result may change in any release.
 func Internals() archiving.Backup[*stele.Node] {
-	return archiving.Backup[*stele.Node]{NewSeries: newSeries, Restored: restored, Hold: holdTopics, Origin: origin, StartEmpty: startEmpty, Scan: scan}
+	return archiving.Backup[*stele.Node]{
+		NewSeries:  newSeries,
+		Restored:   restored,
+		Hold:       holdTopics,
+		Origin:     origin,
+		StartEmpty: startEmpty,
+		Scan:       scan,
+	}
 }
 
 // cutSeries implements archiving.Series.
@@ -55,7 +62,12 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 	if c.since, err = parseCursor(Cursor(cfg.Since)); err != nil {
 		return nil, err
 	}
-	c.writer = &writer{cluster: s.cluster, header: newHeader(s.Time.Now()), restarts: map[string]bool{}, exclude: cfg.Exclude}
+	c.writer = &writer{
+		cluster:  s.cluster,
+		header:   newHeader(s.Time.Now()),
+		restarts: map[string]bool{},
+		exclude:  cfg.Exclude,
+	}
 	if !cfg.Base {
 		c.writer.since = c.since
 	}
@@ -77,7 +89,11 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 
 func (c *seriesCut) describe() {
 	c.info = archiving.CutInfo{
-		ID: c.header.id, Began: c.header.time, Ended: time.UnixMilli(c.Time.Now().UnixMilli() + 1), Paused: c.paused, Ends: archiving.Offsets{},
+		ID:     c.header.id,
+		Began:  c.header.time,
+		Ended:  time.UnixMilli(c.Time.Now().UnixMilli() + 1),
+		Paused: c.paused,
+		Ends:   archiving.Offsets{},
 	}
 	settings := header{time: time.UnixMilli(0), topics: slices.Clone(c.header.topics)}
 	var ranges []byte
@@ -85,7 +101,8 @@ func (c *seriesCut) describe() {
 		t := &settings.topics[i]
 		t.from, t.restarts, t.lag = make([]storage.Offset, len(views)), false, t.lag/1000 // the lag follows the drift of clocks
 		for _, v := range views {
-			ranges, c.info.Ends[v.Partition] = appendNumbers(ranges, v.start, v.end), v.end
+			ranges = appendNumbers(ranges, v.start, v.end)
+			c.info.Ends[v.Partition] = v.end
 		}
 	}
 	digest := sha256.New()
@@ -140,8 +157,13 @@ func (c *seriesCut) WriteBase(ctx context.Context, w io.Writer) (archiving.Writt
 // newWriter returns a writer of the records between since and the cut. It moves no lease.
 func (c *seriesCut) newWriter(ctx context.Context, w io.Writer, since trailer, restarts map[string]bool) (*writer, error) {
 	b := &writer{
-		cluster: c.cluster, cfg: Config{AcceptLoss: c.holds != nil}, out: frameWriter{w: w, version: version2},
-		since: since, restarts: restarts, topics: c.topics, header: c.header,
+		cluster:  c.cluster,
+		cfg:      Config{AcceptLoss: c.holds != nil},
+		out:      frameWriter{w: w, version: version2},
+		since:    since,
+		restarts: restarts,
+		topics:   c.topics,
+		header:   c.header,
 	}
 	b.header.topics = slices.Clone(b.header.topics)
 	if err := b.continueTopics(); err != nil {

@@ -161,7 +161,11 @@ func (b *writer) plan(ctx context.Context) error {
 			return wrap(err, "read the cluster's time")
 		}
 		b.header.topics = append(b.header.topics, topicHeader{
-			name: t.Name, incarnation: t.Incarnation, config: portable(t), wasCompacted: t.HasGaps() && !t.Config.Compact, lag: lag,
+			name:         t.Name,
+			incarnation:  t.Incarnation,
+			config:       portable(t),
+			wasCompacted: t.HasGaps() && !t.Config.Compact,
+			lag:          lag,
 		})
 	}
 	return b.continueTopics()
@@ -169,11 +173,15 @@ func (b *writer) plan(ctx context.Context) error {
 
 // continueTopics sets the starting point of each partition in the header.
 func (b *writer) continueTopics() error {
-	b.copies, b.header.parent, b.trailer = nil, b.since.id, trailer{id: b.header.id}
+	b.copies = nil
+	b.header.parent = b.since.id
+	b.trailer = trailer{id: b.header.id}
 	for i := range b.topics {
-		t, h := &b.topics[i], &b.header.topics[i]
+		t := &b.topics[i]
+		h := &b.header.topics[i]
 		previous := b.since.find(t.Name)
-		h.from, h.restarts = nil, b.restarts != nil && previous != nil && (b.restarts[t.Name] || previous.incarnation != t.Incarnation)
+		h.from = nil
+		h.restarts = b.restarts != nil && previous != nil && (b.restarts[t.Name] || previous.incarnation != t.Incarnation)
 		spans, err := b.since.spans(h, len(t.Partitions))
 		if err != nil {
 			return err
@@ -181,8 +189,11 @@ func (b *writer) continueTopics() error {
 		for p := range spans {
 			h.from = append(h.from, spans[p].end.Offset)
 			b.copies = append(b.copies, &partitionCopy{
-				span: &spans[p], Partition: ext.Partition{Incarnation: t.Incarnation, Index: uint32(p)},
-				w: b, topic: i, continues: previous != nil && !h.restarts,
+				span:      &spans[p],
+				Partition: ext.Partition{Incarnation: t.Incarnation, Index: uint32(p)},
+				w:         b,
+				topic:     i,
+				continues: previous != nil && !h.restarts,
 			})
 		}
 		b.trailer.topics = append(b.trailer.topics, topicEnd{t.Name, t.Incarnation, spans})

@@ -28,11 +28,22 @@ type sender struct {
 }
 
 func (s *server) newSender(a metastore.Attachment, anchor ext.Mark) *sender {
-	return &sender{server: s, link: a, anchor: anchor, schedule: schedule{delay: a.Delay}, readBytes: minRead}
+	return &sender{
+		server:    s,
+		link:      a,
+		anchor:    anchor,
+		schedule:  schedule{delay: a.Delay},
+		readBytes: minRead,
+	}
 }
 
 func (s *sender) run(ctx context.Context) {
-	s.env.Sender.Run(ctx, send.Stream{Source: s, Topic: s.describe(s.link.Child).Name, What: "the records of its parent topic", Logger: s.log()})
+	s.env.Sender.Run(ctx, send.Stream{
+		Source: s,
+		Topic:  s.describe(s.link.Child).Name,
+		What:   "the records of its parent topic",
+		Logger: s.log(),
+	})
 }
 
 func (s *sender) Next(maxBytes int) (send.Request, error) {
@@ -101,7 +112,11 @@ func skipTo(at fanstate.Position, start storage.Offset) fanstate.Position {
 // deliver asks the child to append b, which may be empty, and move to a position.
 func (s *sender) deliver(ctx context.Context, to fanstate.Position, b batch) error {
 	span := fanstate.Span{Epoch: s.link.Epoch, From: *s.stored, To: to}
-	if err := s.call(ctx, fanstate.Request{Kind: fanstate.KindDeliver, Span: span, Batch: b.data}); err != nil || *s.stored != to {
+	if err := s.call(ctx, fanstate.Request{
+		Kind:  fanstate.KindDeliver,
+		Span:  span,
+		Batch: b.data,
+	}); err != nil || *s.stored != to {
 		return err
 	}
 	s.copied.Add(uint64(b.records))

@@ -88,7 +88,8 @@ func (s *server) cursors() (all []fanstate.Cursor, unsaved bool) {
 	s.view(func(st *fanstate.State) { all = append(all, st.Cursors...) })
 	for i, c := range all {
 		if at, ok := s.confirmed.Load(c.Epoch); ok && at != c.Position {
-			all[i].Position, unsaved = at.(fanstate.Position), true
+			all[i].Position = at.(fanstate.Position)
+			unsaved = true
 		}
 	}
 	return all, unsaved

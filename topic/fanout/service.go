@@ -157,7 +157,8 @@ func (s *Service) callAll(ctx context.Context, id storage.Incarnation, r fanstat
 	if err != nil {
 		return nil, err
 	}
-	body, responses := r.Encode(), make([][]byte, len(t.Partitions))
+	body := r.Encode()
+	responses := make([][]byte, len(t.Partitions))
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(maxCalls)
 	for p := range responses {

@@ -38,7 +38,11 @@ type linkWatch struct {
 }
 
 func (s *Service) watchLinks() {
-	w := linkWatch{env: &s.env, attached: map[storage.Incarnation]metastore.Attachment{}, severed: map[lineage.ID]severed{}}
+	w := linkWatch{
+		env:      &s.env,
+		attached: map[storage.Incarnation]metastore.Attachment{},
+		severed:  map[lineage.ID]severed{},
+	}
 	clock.Loop(s.env.Life, s.env.Clock, s.env.Meta.CaughtUp(), w.pass)
 }
 
@@ -67,7 +71,8 @@ func (w *linkWatch) pass() clock.Wake {
 
 // observe follows the attachment of a changed topic to its parent.
 func (w *linkWatch) observe(c metastore.TopicChange, now time.Time) {
-	meta, id := w.env.Meta, c.Incarnation
+	meta := w.env.Meta
+	id := c.Incarnation
 	if _, all := meta.Attachments(id); len(all) > 0 && all[0].Child == id {
 		w.attached[id] = all[0]
 		w.forget(lineage.Of(id))
@@ -81,7 +86,8 @@ func (w *linkWatch) observe(c metastore.TopicChange, now time.Time) {
 }
 
 func (w *linkWatch) review(s severed) {
-	subject, parent := problem.Subject{Topic: s.child}, w.current(s.Parent)
+	subject := problem.Subject{Topic: s.child}
+	parent := w.current(s.Parent)
 	if lineage.Usable(parent) && lineage.Usable(w.current(s.Child)) {
 		w.env.Problems.Note(problem.AttachmentLost, subject, fmt.Sprintf("its parent was %q, with a delay of %v", parent.Name, s.Delay))
 	} else {

@@ -77,7 +77,12 @@ func (s *Service) List(ctx context.Context, name string) (list []Attachment, err
 		return nil, err
 	}
 	for _, stored := range all {
-		a := Attachment{Parent: s.describe(stored.Parent).Name, Child: s.describe(stored.Child).Name, Epoch: stored.Epoch, Delay: stored.Delay}
+		a := Attachment{
+			Parent: s.describe(stored.Parent).Name,
+			Child:  s.describe(stored.Child).Name,
+			Epoch:  stored.Epoch,
+			Delay:  stored.Delay,
+		}
 		if a.addProgress(partitions) {
 			list = append(list, a)
 		}

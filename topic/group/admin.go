@@ -119,7 +119,8 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 			if i < len(stored.Slots) {
 				slot = stored.Slots[i]
 			}
-			topics, slots = append(topics, &t), append(slots, slot)
+			topics = append(topics, &t)
+			slots = append(slots, slot)
 			info.Rebalancing = info.Rebalancing || slot.Owner != slot.Target
 		}
 	}
@@ -147,7 +148,8 @@ func (s *Service) progress(ctx context.Context, t *metastore.Topic, slot groupst
 		p.Start, p.End, err = s.source.Open(t, slot.Index).Bounds(ctx)
 	}
 	if err != nil {
-		p.Start, p.End = topic.NoOffset, topic.NoOffset
+		p.Start = topic.NoOffset
+		p.End = topic.NoOffset
 	}
 	p.Lag = int64(max(p.End-max(p.Offset, p.Start), 0))
 	return p
@@ -211,7 +213,8 @@ func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string
 
 // locate returns the position of start in some partitions of t, or in all.
 func (s *Service) locate(ctx context.Context, t *metastore.Topic, start starts, partitions []uint32) (groupstate.Topic, error) {
-	out, n := groupstate.Topic{Incarnation: t.Incarnation}, uint32(len(t.Partitions))
+	out := groupstate.Topic{Incarnation: t.Incarnation}
+	n := uint32(len(t.Partitions))
 	if len(partitions) > 0 && slices.Max(partitions) >= n {
 		return out, &topic.NoPartitionError{Topic: t.Name, Partition: slices.Max(partitions), Partitions: n}
 	}

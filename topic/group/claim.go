@@ -102,8 +102,15 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 				continue
 			} else {
 				k = &claim{
-					consumer: c, topic: &topics[i], index: s.Index, member: s.Owner, grant: s.Grant,
-					committed: s.Position, processed: s.Position, delivered: s.Position, last: -1,
+					consumer:  c,
+					topic:     &topics[i],
+					index:     s.Index,
+					member:    s.Owner,
+					grant:     s.Grant,
+					committed: s.Position,
+					processed: s.Position,
+					delivered: s.Position,
+					last:      -1,
 				}
 				k.life, k.endLife = context.WithCancel(c.life)
 				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
@@ -133,7 +140,8 @@ func (c *Consumer) updateStreamLocked(k *claim) {
 		k.stopFetching()
 	} else if k.stream == nil {
 		ctx, stop := context.WithCancel(k.life)
-		k.stream, k.stopStream = &fetch.Stream{Topic: k.topic, Index: k.index, From: k.delivered, SkipRemoved: c.cfg.SkipRemoved}, stop
+		k.stream = &fetch.Stream{Topic: k.topic, Index: k.index, From: k.delivered, SkipRemoved: c.cfg.SkipRemoved}
+		k.stopStream = stop
 		c.fetcher.Start(ctx, k.stream)
 	}
 }

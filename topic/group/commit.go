@@ -55,7 +55,8 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
 	}
 	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {
 		for i := range records {
-			k, at := records[i].claim, records[i].after
+			k := records[i].claim
+			at := records[i].after
 			if k.owned() && at.Offset-1 == k.last && at.Before(k.delivered) {
 				at = k.delivered // include the hole that follows
 			}
@@ -88,7 +89,8 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.P
 	if err := interrupted(ctx, c.life); err != nil {
 		return wrap(err, "commit", c.cfg.Group)
 	}
-	want, outcome := map[*claim]ext.Position{}, raftlog.Refused
+	want := map[*claim]ext.Position{}
+	outcome := raftlog.Refused
 	c.mu.Lock()
 	c.checkLeaseLocked()
 	omitted := choose(want)
@@ -129,7 +131,7 @@ func (c *Consumer) await(ctx context.Context, want map[*claim]ext.Position) (err
 			// A heartbeat may report a release before the response to it arrives.
 			if !k.committed.Before(at) {
 				delete(want, k)
-			} else if k.lost || k.released && !c.committer.sending {
+			} else if k.lost || (k.released && !c.committer.sending) {
 				err = raftlog.Unknown(revoked(k.name()))
 				delete(want, k)
 			}
@@ -176,7 +178,12 @@ func (c *Consumer) sendCommits() error {
 		if !k.owned() && !release {
 			c.committer.urgent.set()
 		}
-		r.Commits = append(r.Commits, groupstate.Commit{Partition: k.partition(), Grant: k.grant, Position: k.processed, Release: release})
+		r.Commits = append(r.Commits, groupstate.Commit{
+			Partition: k.partition(),
+			Grant:     k.grant,
+			Position:  k.processed,
+			Release:   release,
+		})
 	}
 	c.committer.sending = len(claims) > 0
 	c.mu.Unlock()
@@ -194,10 +201,12 @@ func (c *Consumer) sendCommits() error {
 	c.service.commits.Add(1)
 	for i, k := range claims {
 		if fenced := response.Fenced; len(fenced) > 0 && fenced[0] == uint32(i) {
-			response.Fenced, k.released = fenced[1:], true
+			response.Fenced = fenced[1:]
+			k.released = true
 			c.loseLocked(k)
 		} else {
-			k.committed, k.released = r.Commits[i].Position, k.released || r.Commits[i].Release
+			k.committed = r.Commits[i].Position
+			k.released = k.released || r.Commits[i].Release
 		}
 	}
 	return nil

@@ -83,8 +83,13 @@ type task struct {
 
 func (run runner) concurrently(ctx context.Context) error {
 	d := dispatcher{
-		runner: run, ctx: ctx, windows: map[*claim]*window{}, tails: map[taskKey]*task{},
-		finished: make(chan *task, run.cfg.Concurrency), recovered: make(chan *task), returned: make(chan struct{}),
+		runner:    run,
+		ctx:       ctx,
+		windows:   map[*claim]*window{},
+		tails:     map[taskKey]*task{},
+		finished:  make(chan *task, run.cfg.Concurrency),
+		recovered: make(chan *task),
+		returned:  make(chan struct{}),
 	}
 	for d.err == nil {
 		d.step()
@@ -106,7 +111,8 @@ func (d *dispatcher) step() {
 		revoke = d.poller.revoke
 	}
 	if d.err == nil {
-		canceled, closed = d.ctx.Done(), d.open.Done()
+		canceled = d.ctx.Done()
+		closed = d.open.Done()
 	}
 	if d.err == nil && d.running < d.cfg.Concurrency && d.queued < maxQueuedAll && len(d.finished) == 0 {
 		t := new(task)
@@ -124,9 +130,11 @@ func (d *dispatcher) step() {
 	case t := <-d.finished:
 		d.finish(t)
 	case t := <-d.recovered:
-		d.waiting, d.due = d.waiting-1, append(d.due, t)
+		d.waiting = d.waiting - 1
+		d.due = append(d.due, t)
 	case <-d.returned:
-		d.running, d.hung = d.running-1, d.hung-1
+		d.running = d.running - 1
+		d.hung = d.hung - 1
 		d.comeBack()
 	case <-revoke:
 		d.endRetries()
@@ -142,7 +150,7 @@ func (d *dispatcher) step() {
 // takeDue returns a task that can be resumed now, or nil.
 func (d *dispatcher) takeDue() *task {
 	for i, t := range d.due {
-		if d.running < d.cfg.Concurrency || d.hung > 0 && t.over() {
+		if d.running < d.cfg.Concurrency || (d.hung > 0 && t.over()) {
 			d.due[i] = d.due[0]
 			d.due = d.due[1:]
 			return t
@@ -165,7 +173,8 @@ func (d *dispatcher) add(t *task) {
 	var previous *task
 	if t.record.Key != nil {
 		t.key = &taskKey{k.partition(), string(t.record.Key)}
-		previous, d.tails[*t.key] = d.tails[*t.key], t
+		previous = d.tails[*t.key]
+		d.tails[*t.key] = t
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -187,7 +196,8 @@ func (d *dispatcher) countQueued(t *task, sign int) {
 func (d *dispatcher) startLocked(t *task) {
 	d.checkLeaseLocked()
 	for ; t != nil; t = d.retireLocked(t) {
-		k, w := t.record.claim, t.window
+		k := t.record.claim
+		w := t.window
 		d.countQueued(t, -1)
 		if k.revoking || d.err != nil {
 			// Only gaps are filled, so that finished records can be committed.
@@ -227,7 +237,8 @@ func (d *dispatcher) work(t *task, finished chan<- *task) {
 
 func (d *dispatcher) finish(t *task) {
 	if t.hung {
-		d.hung, d.unsettled = d.hung+1, d.unsettled+1
+		d.hung = d.hung + 1
+		d.unsettled = d.unsettled + 1
 	} else {
 		d.running--
 	}
@@ -258,7 +269,8 @@ func (d *dispatcher) settle(t *task) {
 // retireLocked accounts for a task that has run or never will, and returns the next one
 // with its key.
 func (d *dispatcher) retireLocked(t *task) *task {
-	k, w := t.record.claim, t.window
+	k := t.record.claim
+	w := t.window
 	t.record.Record = topic.Record{}
 	if t.retrying {
 		w.retrying--

@@ -80,7 +80,11 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		cfg.Name = cmp.Or(cfg.Name, self.Name)
 	}
 	c := &Consumer{
-		service: s, cfg: cfg, log: s.env.Logger.With(zap.String("group", cfg.Group)), member: s.newMemberID(), called: newFlag(),
+		service:   s,
+		cfg:       cfg,
+		log:       s.env.Logger.With(zap.String("group", cfg.Group)),
+		member:    s.newMemberID(),
+		called:    newFlag(),
 		poller:    poller{turn: make(chan struct{}, 1), revoke: newFlag()},
 		committer: committer{dirty: newFlag(), urgent: newFlag()},
 	}
@@ -92,7 +96,9 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		return nil, err
 	}
 	c.client.timeout = min(2*cfg.SessionTimeout/heartbeatsPerSession, s.env.CallTimeout)
-	c.mu.claims, c.mu.lost, c.mu.except = map[ext.Partition]*claim{}, map[topic.TopicPartition]bool{}, map[topic.TopicPartition]bool{}
+	c.mu.claims = map[ext.Partition]*claim{}
+	c.mu.lost = map[topic.TopicPartition]bool{}
+	c.mu.except = map[topic.TopicPartition]bool{}
 	if cfg.DeadLetter != "" {
 		if c.letters, err = c.openDeadLetter(ctx); err != nil {
 			return nil, err

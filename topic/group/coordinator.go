@@ -152,7 +152,8 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 			if r.Revision < s.revision || r.Revision > g.Revision {
 				out.Group = g.Assignment(m.ID)
 			}
-			changed, hold = s.changed.Wait(), m.Timeout/heartbeatsPerSession
+			changed = s.changed.Wait()
+			hold = m.Timeout / heartbeatsPerSession
 		})
 		left := hold - now().Sub(began)
 		switch {
@@ -260,7 +261,12 @@ func (c *coordinator) resizes() (commands []groupstate.Request) {
 	c.view(func(s *groupstate.State) {
 		for g := range s.Groups() {
 			for _, t := range g.Topics {
-				known = append(known, groupstate.Request{Op: groupstate.OpResize, Group: g.Name, Topic: t.Incarnation, Partitions: uint32(len(t.Slots))})
+				known = append(known, groupstate.Request{
+					Op:         groupstate.OpResize,
+					Group:      g.Name,
+					Topic:      t.Incarnation,
+					Partitions: uint32(len(t.Slots)),
+				})
 			}
 		}
 	})
@@ -268,7 +274,7 @@ func (c *coordinator) resizes() (commands []groupstate.Request) {
 	for _, r := range known {
 		// Only a tombstone proves a deletion: an unknown topic may be new to this node.
 		t, err := c.env.Meta.TopicByIncarnation(r.Topic)
-		if n := uint32(len(t.Partitions)); err == nil && (n > r.Partitions || t.State == metastore.TopicDeleted && !held) {
+		if n := uint32(len(t.Partitions)); err == nil && (n > r.Partitions || (t.State == metastore.TopicDeleted && !held)) {
 			r.Partitions = n
 			commands = append(commands, r)
 		}

@@ -16,7 +16,13 @@ const externalAttempt = 3 * time.Second
 // release.
 func (s *Service) Internals() access.Groups[Consumer, Record] {
 	return access.Groups[Consumer, Record]{
-		Call: s.callExternal, Home: s.homeOf, NewInput: newInput, Drive: drive, Restore: s.restore, Move: s.moveEach, Handled: &s.handled,
+		Call:     s.callExternal,
+		Home:     s.homeOf,
+		NewInput: newInput,
+		Drive:    drive,
+		Restore:  s.restore,
+		Move:     s.moveEach,
+		Handled:  &s.handled,
 	}
 }
 
@@ -28,7 +34,8 @@ func (s *Service) callExternal(ctx context.Context, r groupstate.Request) (group
 		return groupstate.Response{}, err
 	}
 	c.timeout = min(externalAttempt, s.env.CallTimeout)
-	r.Member.Node, r.Member.Process = s.env.Node, s.process
+	r.Member.Node = s.env.Node
+	r.Member.Process = s.process
 	return c.call(ctx, r)
 }
 

@@ -14,14 +14,16 @@ import (
 
 // watch is like work, but lets t go on without a call that hangs.
 func (d *dispatcher) watch(t *task) {
-	r, limit := t.record, d.cfg.ProcessTimeout+d.cfg.RevokeTimeout
+	r := t.record
+	limit := d.cfg.ProcessTimeout + d.cfg.RevokeTimeout
 	finished := make(chan *task, 1)
 	timer := d.service.env.Clock.NewTimer(limit)
 	defer timer.Stop()
 	go d.work(&task{record: r, window: t.window}, finished)
 	select {
 	case call := <-finished:
-		t.processed, t.err = call.processed, call.err
+		t.processed = call.processed
+		t.err = call.err
 		d.finished <- t
 		return
 	case <-timer.C():
@@ -29,7 +31,8 @@ func (d *dispatcher) watch(t *task) {
 	err := fmt.Errorf("%w of %v, and has not returned after %v", ErrProcessTimeout, d.cfg.ProcessTimeout, limit)
 	hanging := d.service.env.Problems.Track(problem.ConsumerHung)
 	hanging.Fail(r.claim.subject(r.Offset), err)
-	t.hung, t.err = true, r.failed(err)
+	t.hung = true
+	t.err = r.failed(err)
 	d.finished <- t
 	<-finished
 	hanging.End()

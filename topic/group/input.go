@@ -76,10 +76,16 @@ func (in *input) Ranges() (ranges []groupstate.Range, err error) {
 		// Offsets may have holes, so only the consumer can tell that a record is skipped.
 		needed := s.from
 		needed.Offset = s.previous + 1
-		if s.from.Before(k.processed) || s.previous >= 0 && k.processed.Before(needed) {
+		if s.from.Before(k.processed) || (s.previous >= 0 && k.processed.Before(needed)) {
 			return nil, outOfOrder(k, s.from.Offset)
 		}
-		ranges = append(ranges, groupstate.Range{Partition: k.partition(), Member: k.member, Grant: k.grant, From: s.from, To: s.to})
+		ranges = append(ranges, groupstate.Range{
+			Partition: k.partition(),
+			Member:    k.member,
+			Grant:     k.grant,
+			From:      s.from,
+			To:        s.to,
+		})
 	}
 	return ranges, nil
 }
@@ -90,7 +96,8 @@ func (in *input) Committed() {
 	defer c.mu.Unlock()
 	for k, s := range in.spans {
 		if k.processed.Before(s.to) {
-			k.committed, k.processed = s.to, s.to
+			k.committed = s.to
+			k.processed = s.to
 			k.endPassedLocked()
 		}
 		if k.delivered.Before(s.to) { // rewound since the records were delivered
@@ -125,7 +132,8 @@ func (in *input) Abandon() {
 
 // redeliverLocked continues k at its first unprocessed record.
 func (c *Consumer) redeliverLocked(k *claim) {
-	k.delivered, k.last = k.processed, -1
+	k.delivered = k.processed
+	k.last = -1
 	k.stopFetching()
 	c.updateStreamLocked(k)
 }

@@ -98,7 +98,8 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	for size := r.Size(); len(records) < c.cfg.MaxPollRecords && size < fetch.TurnBytes && c.tryNext(&r); size += r.Size() {
 		records = append(records, r)
 	}
-	c.poller.size, patience = len(records), c.cfg.ProcessTimeout
+	c.poller.size = len(records)
+	patience = c.cfg.ProcessTimeout
 	c.service.records.Add(uint64(len(records)))
 	return records, nil
 }
@@ -156,7 +157,9 @@ func (c *Consumer) tryNext(r *Record) bool {
 		switch {
 		case k == nil:
 		case step.IsRecord:
-			r.previous, k.delivered, k.last = k.last, step.At, step.At.Offset-1
+			r.previous = k.last
+			k.delivered = step.At
+			k.last = step.At.Offset - 1
 			r.stamp = step.Stamp
 		case step.Err != nil:
 			p.failed = step
@@ -171,7 +174,11 @@ func (c *Consumer) tryNext(r *Record) bool {
 		switch {
 		case k == nil:
 		case step.IsRecord:
-			r.Topic, r.Partition, r.Offset, r.claim, r.after = k.topic.Name, k.index, step.At.Offset-1, k, step.At
+			r.Topic = k.topic.Name
+			r.Partition = k.index
+			r.Offset = step.At.Offset - 1
+			r.claim = k
+			r.after = step.At
 			return true
 		case step.Skipped > 0:
 			c.service.skipped.Add(uint64(step.Skipped))

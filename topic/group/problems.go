@@ -20,7 +20,7 @@ type obstacle struct {
 // report lists the problem, unless an earlier record is in the way. It ends with the ownership of k
 // at the latest.
 func (o *obstacle) report(k *claim, kind *problem.Kind, offset storage.Offset, err error) {
-	if !k.owned() || o.present && o.offset < offset {
+	if !k.owned() || (o.present && o.offset < offset) {
 		return
 	}
 	c := k.consumer
@@ -32,12 +32,19 @@ func (o *obstacle) report(k *claim, kind *problem.Kind, offset storage.Offset, e
 			o.end()
 		})
 	}
-	o.present, o.offset = true, offset
+	o.present = true
+	o.offset = offset
 	o.tracker.Fail(k.subject(offset), err)
 }
 
 func (k *claim) subject(offset storage.Offset) problem.Subject {
-	return problem.Subject{Group: k.consumer.cfg.Group, Topic: k.topic.Name, HasRecord: true, Partition: k.index, Offset: int64(offset)}
+	return problem.Subject{
+		Group:     k.consumer.cfg.Group,
+		Topic:     k.topic.Name,
+		HasRecord: true,
+		Partition: k.index,
+		Offset:    int64(offset),
+	}
 }
 
 func (o *obstacle) end() {

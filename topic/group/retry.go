@@ -85,7 +85,7 @@ func (d *dispatcher) mayRetry(cause error) bool {
 	if !d.cfg.retries() || d.err != nil || d.ctx.Err() != nil || cause == drain.ErrHeld {
 		return false
 	}
-	return d.letters != nil || cause != ErrProcessTimeout && cause != errGoexit
+	return d.letters != nil || (cause != ErrProcessTimeout && cause != errGoexit)
 }
 
 // judge counts a failed attempt of t.
@@ -115,7 +115,8 @@ func (d *dispatcher) postpone(t *task) bool {
 	if d.cfg.exhausted(f) && d.letters == nil {
 		return false
 	}
-	k, w := t.record.claim, t.window
+	k := t.record.claim
+	w := t.window
 	if w.patience == nil {
 		w.patience, w.giveUp = context.WithCancel(w.ctx)
 	}
@@ -131,7 +132,8 @@ func (d *dispatcher) postpone(t *task) bool {
 	d.mu.Unlock()
 	d.waiting++
 	go func(ctx context.Context) {
-		t.processed, t.err = d.afterFailure(ctx, &t.record, f), nil
+		t.processed = d.afterFailure(ctx, &t.record, f)
+		t.err = nil
 		d.recovered <- t
 	}(w.patience)
 	return true
@@ -152,10 +154,12 @@ func (run runner) afterFailure(ctx context.Context, r *Record, f failure) (proce
 
 // setAside tries to append the dead letter of r until ctx ends, and reports whether it has.
 func (run runner) setAside(ctx context.Context, log *zap.Logger, r *Record, f failure) bool {
-	k, err := r.claim, errors.New("the write has not finished")
+	k := r.claim
+	err := errors.New("the write has not finished")
 	for tries := 1; ctx.Err() == nil; tries++ {
 		run.mu.Lock()
-		k.unlettered.report(k, problem.DeadLettersBlocked, r.Offset, fmt.Errorf("group %s, dead-letter topic %s: %w", run.cfg.Group, run.cfg.DeadLetter, err))
+		k.unlettered.report(k, problem.DeadLettersBlocked, r.Offset, fmt.Errorf("group %s, dead-letter topic %s: %w",
+			run.cfg.Group, run.cfg.DeadLetter, err))
 		run.mu.Unlock()
 		if err = run.deadLetter(ctx, r, f); err == nil {
 			k.handled.DeadLettered.Add(1)
@@ -171,7 +175,13 @@ func (run runner) setAside(ctx context.Context, log *zap.Logger, r *Record, f fa
 }
 
 func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
-	from := deadletter.Origin{TopicPartition: r.claim.name(), Offset: r.Offset, Group: run.cfg.Group, Attempts: f.attempts, Rejected: f.permanent}
+	from := deadletter.Origin{
+		TopicPartition: r.claim.name(),
+		Offset:         r.Offset,
+		Group:          run.cfg.Group,
+		Attempts:       f.attempts,
+		Rejected:       f.permanent,
+	}
 	run.site.Run(func() { from.Cause = deadletter.Cause(f.cause) })
 	limit := topic.MaxRecordSize
 	if t, err := run.service.env.Meta.Topic(run.cfg.DeadLetter); err == nil {

@@ -41,7 +41,8 @@ func (r *roster) follow(g *groupstate.Group) {
 		return
 	}
 	old := r.grants
-	r.revision, r.grants = g.Revision, make(map[storage.Incarnation][]grant, len(g.Topics))
+	r.revision = g.Revision
+	r.grants = make(map[storage.Incarnation][]grant, len(g.Topics))
 	for _, t := range g.Topics {
 		grants := old[t.Incarnation]
 		if len(grants) > len(t.Slots) { // forgotten and added again

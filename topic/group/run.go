@@ -106,7 +106,8 @@ func (run runner) partition(ctx context.Context, r *Record) error {
 
 // handle marks r as processed, or arranges for it to be delivered again.
 func (run runner) handle(ctx context.Context, r *Record) (err error) {
-	k, processed := r.claim, false
+	k := r.claim
+	processed := false
 	defer func() { // also if the handler calls runtime.Goexit
 		run.mu.Lock()
 		defer run.mu.Unlock()

@@ -56,8 +56,13 @@ type Stats struct {
 // Stats returns the node's counters.
 func (s *Service) Stats() Stats {
 	return Stats{
-		Consumers: int(s.consumers.Load()), Records: s.records.Load(), Commits: s.commits.Load(), Skipped: s.skipped.Load(),
-		Revoked: s.revoked.Load(), Lost: s.lost.Load(), Expelled: s.expelled.Load(),
+		Consumers: int(s.consumers.Load()),
+		Records:   s.records.Load(),
+		Commits:   s.commits.Load(),
+		Skipped:   s.skipped.Load(),
+		Revoked:   s.revoked.Load(),
+		Lost:      s.lost.Load(),
+		Expelled:  s.expelled.Load(),
 	}
 }
 
@@ -130,7 +135,13 @@ func (s *Service) checkGroup(ctx context.Context, name string) error {
 // call sends a request. Every operation may be repeated.
 func (c client) call(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
 	r.Group = c.group
-	b, err := c.source.Call(ctx, ext.Request{To: c.to, Feature: ext.Groups, Body: r.Encode(), Idempotent: true, Timeout: c.timeout})
+	b, err := c.source.Call(ctx, ext.Request{
+		To:         c.to,
+		Feature:    ext.Groups,
+		Body:       r.Encode(),
+		Idempotent: true,
+		Timeout:    c.timeout,
+	})
 	if err == nil {
 		return groupstate.DecodeResponse(b)
 	}

@@ -22,9 +22,16 @@ func (c *Consumer) join(ctx context.Context) error {
 	s := c.service
 	c.dropDeleted()
 	return c.client.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
-		r := groupstate.Request{Op: groupstate.OpJoin, Member: groupstate.Member{
-			ID: c.member, Name: c.cfg.Name, Node: s.env.Node, Process: s.process, Timeout: c.cfg.SessionTimeout,
-		}}
+		r := groupstate.Request{
+			Op: groupstate.OpJoin,
+			Member: groupstate.Member{
+				ID:      c.member,
+				Name:    c.cfg.Name,
+				Node:    s.env.Node,
+				Process: s.process,
+				Timeout: c.cfg.SessionTimeout,
+			},
+		}
 		for i, t := range c.listed {
 			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
 			if g.Topic(t.Incarnation) == nil {
@@ -52,7 +59,8 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 		var err error
 		timer := c.watchLease()
 		c.mu.Lock()
-		leave, away := c.mu.leaving && len(c.mu.claims) == 0, c.mu.away
+		leave := c.mu.leaving && len(c.mu.claims) == 0
+		away := c.mu.away
 		c.mu.Unlock()
 		switch {
 		case leave:
@@ -60,7 +68,9 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 				c.mu.Lock()
 				c.mu.leaving = false
 				c.mu.Unlock()
-				c.member, joined, known = c.service.newMemberID(), false, 0
+				c.member = c.service.newMemberID()
+				joined = false
+				known = 0
 			}
 		case joined:
 			known, err = c.heartbeat(c.life, known)
@@ -81,7 +91,8 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 			c.adoptLocked(nil, nil)
 			c.mu.Unlock()
 			c.log.Warn("consumer is rejoining its group", zap.Error(err))
-			c.member, joined = c.service.newMemberID(), false
+			c.member = c.service.newMemberID()
+			joined = false
 		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused && !c.skips(err):
 			c.fail(err)
 			<-c.life.Done() // the timer still has to end the lease
@@ -108,8 +119,10 @@ func (c *Consumer) watchLease() clock.Stopper {
 func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (groupstate.Revision, error) {
 	interval := c.cfg.SessionTimeout / heartbeatsPerSession
 	q := ext.Request{
-		To: c.client.to, Feature: ext.Groups, Timeout: interval,
-		Body: groupstate.Request{Op: groupstate.OpHeartbeat, Group: c.cfg.Group, ID: c.member, Revision: known}.Encode(),
+		To:      c.client.to,
+		Feature: ext.Groups,
+		Timeout: interval,
+		Body:    groupstate.Request{Op: groupstate.OpHeartbeat, Group: c.cfg.Group, ID: c.member, Revision: known}.Encode(),
 	}
 	if known != 0 {
 		q.Timeout += interval
@@ -149,7 +162,8 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 // metadataOf looks up the topics of an assignment, which may have partitions that
 // this node has not heard of yet.
 func (c *Consumer) metadataOf(ctx context.Context, assignment []groupstate.Topic) (_ []metastore.Topic, err error) {
-	meta, topics := c.service.env.Meta, make([]metastore.Topic, len(assignment))
+	meta := c.service.env.Meta
+	topics := make([]metastore.Topic, len(assignment))
 	for i, t := range assignment {
 		if len(t.Slots) == 0 {
 			continue

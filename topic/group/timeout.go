@@ -78,7 +78,8 @@ func (c *Consumer) stepAwayLocked() bool {
 	if c.mu.away || c.life.Err() != nil {
 		return false
 	}
-	c.mu.away, c.mu.leaving = true, true
+	c.mu.away = true
+	c.mu.leaving = true
 	for _, k := range c.mu.claims {
 		if k.owned() {
 			c.loseLocked(k)
@@ -107,7 +108,7 @@ func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, 
 	}
 	if timedOut, err = c.limit(ctx, site, r, f); err == nil {
 		r.claim.handled.Processed.Add(1)
-	} else if timedOut || ctx.Err() == nil && err != drain.ErrHeld {
+	} else if timedOut || (ctx.Err() == nil && err != drain.ErrHeld) {
 		r.claim.handled.Failed.Add(1)
 		c.reportFailure(site, r, err)
 	}
@@ -131,7 +132,9 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 		c.mu.Lock()
 		c.stepAwayLocked()
 		c.mu.Unlock()
-		c.log.Warn("consumer leaves its group because a handler exceeded ProcessTimeout", zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)))
+		c.log.Warn("consumer leaves its group because a handler exceeded ProcessTimeout",
+			zap.Stringer("partition", r.claim.name()),
+			zap.Int64("offset", int64(r.Offset)))
 	})
 	defer func() {
 		if timer.Stop() {
@@ -140,9 +143,11 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 		<-fired // or it could send the next call away
 		switch {
 		case c.letters == nil:
-			timedOut, err = true, ErrProcessTimeout
+			timedOut = true
+			err = ErrProcessTimeout
 		case err != drain.ErrHeld:
-			timedOut, err = true, fmt.Errorf("%w of %v", ErrProcessTimeout, c.cfg.ProcessTimeout)
+			timedOut = true
+			err = fmt.Errorf("%w of %v", ErrProcessTimeout, c.cfg.ProcessTimeout)
 		}
 	}()
 	return false, site.Do(func() error { return f(limited) })

@@ -85,7 +85,8 @@ func (c *Consumer) followTopics() bool {
 		case err != nil && !isDeleted(err):
 			return true // the metadata are unavailable
 		case err == nil && t.State == metastore.TopicActive:
-			active, added = append(active, t), added || !hasTopic(c.listed, &t)
+			active = append(active, t)
+			added = added || !hasTopic(c.listed, &t)
 		default:
 			if absent = append(absent, name); !slices.Contains(c.absent, name) {
 				c.log.Warn("consumer skips a topic that is deleted or does not exist", zap.String("topic", name))
@@ -96,7 +97,8 @@ func (c *Consumer) followTopics() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if added {
-		c.listed, c.mu.leaving = active, true
+		c.listed = active
+		c.mu.leaving = true
 	}
 	for _, k := range c.mu.claims {
 		if added {

@@ -34,7 +34,8 @@ type gate struct {
 
 func (s *Service) openGate(cfg Config) error {
 	g := &s.gate
-	g.fs, g.marker = cfg.FS, cfg.FS.PathJoin(cfg.Dir, "DRAINING")
+	g.fs = cfg.FS
+	g.marker = cfg.FS.PathJoin(cfg.Dir, "DRAINING")
 	_, err := g.fs.Stat(g.marker)
 	if g.inherited = err == nil; g.inherited {
 		g.running = true

@@ -71,21 +71,38 @@ type Service struct {
 func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	if cfg.FS == nil || cfg.Dir == "" || cfg.MaxBytes < 0 {
 		value := fmt.Sprintf("FS %T, Dir %q, MaxBytes %d", cfg.FS, cfg.Dir, cfg.MaxBytes)
-		return nil, &metastore.InvalidError{Field: "ingress.Config", Value: value, Allowed: "an FS, a Dir and MaxBytes of at least 0"}
+		return nil, &metastore.InvalidError{
+			Field:   "ingress.Config",
+			Value:   value,
+			Allowed: "an FS, a Dir and MaxBytes of at least 0",
+		}
 	}
 	host := m.Internals()
 	s := &Service{host: host, env: host.Env(), router: outbox.NewRouter(m), opened: clock.System().Now()}
 	log := s.env.Logger.Named("ingress")
 	s.spool, err = spool.Open(spool.Config{
-		FS: cfg.FS, Dir: cfg.Dir, Limit: cmp.Or(cfg.MaxBytes, defaultMaxBytes), SegmentBytes: segmentBytes,
-		Clock: s.env.Clock, Logger: log, Rand: s.env.Rand, OnAppend: s.dispatcher.Wake, ErasureStep: s.env.ErasureStep, Problems: s.env.Problems,
+		FS:           cfg.FS,
+		Dir:          cfg.Dir,
+		Limit:        cmp.Or(cfg.MaxBytes, defaultMaxBytes),
+		SegmentBytes: segmentBytes,
+		Clock:        s.env.Clock,
+		Logger:       log,
+		Rand:         s.env.Rand,
+		OnAppend:     s.dispatcher.Wake,
+		ErasureStep:  s.env.ErasureStep,
+		Problems:     s.env.Problems,
 	})
 	if err = cmp.Or(err, s.openGate(cfg)); err != nil {
 		return nil, fmt.Errorf("ingress: open: %w", err)
 	}
 	s.dispatcher = outbox.Dispatcher{
-		Life: s.env.Life, Host: host, Store: s.spool, Counters: new(outbox.Counters), Waiters: new(outbox.Waiters), Logger: log,
-		What: "accepted records, which only this node has",
+		Life:     s.env.Life,
+		Host:     host,
+		Store:    s.spool,
+		Counters: new(outbox.Counters),
+		Waiters:  new(outbox.Waiters),
+		Logger:   log,
+		What:     "accepted records, which only this node has",
 	}
 	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
 	copystate.Serve(host)
@@ -163,7 +180,7 @@ func (s *Service) awaitMetadata(ctx context.Context) error {
 			return meta.Require(ext.Version)
 		}
 		waited := clock.System().Now().Sub(s.opened) - startupGrace
-		if leader, _ := meta.Leader(); waited >= 0 && leader == 0 || waited >= s.env.CallTimeout {
+		if leader, _ := meta.Leader(); (waited >= 0 && leader == 0) || waited >= s.env.CallTimeout {
 			return meta.Require(ext.Version)
 		}
 		_ = clock.Sleep(ctx, s.env.Clock, startupGrace/30, meta.CaughtUp()) // the loop checks ctx
@@ -232,7 +249,12 @@ type Stats struct {
 func (s *Service) Stats() Stats {
 	d := s.dispatcher.Counters
 	return Stats{
-		Accepted: s.accepted.Load(), Delivered: d.Delivered.Load(), Discarded: d.Discarded.Load(), Failures: d.Failures.Load(),
-		Full: s.full.Load(), BacklogBytes: s.spool.Backlog(), CorruptFiles: s.spool.Corrupt(),
+		Accepted:     s.accepted.Load(),
+		Delivered:    d.Delivered.Load(),
+		Discarded:    d.Discarded.Load(),
+		Failures:     d.Failures.Load(),
+		Full:         s.full.Load(),
+		BacklogBytes: s.spool.Backlog(),
+		CorruptFiles: s.spool.Corrupt(),
 	}
 }

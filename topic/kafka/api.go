@@ -122,7 +122,8 @@ func (c *call) answer(resp kmsg.Response, err error) {
 // start decodes a request and hands it to its handler.
 func (c *call) start(frame []byte) error {
 	d := newDecoder(frame)
-	key, version := kmsg.Key(d.int16()), d.int16()
+	key := kmsg.Key(d.int16())
+	version := d.int16()
 	c.correlation = d.int32()
 	api, ok := apis[key]
 	switch supported := ok && version >= api.min && version <= api.max; {
@@ -130,7 +131,8 @@ func (c *call) start(frame []byte) error {
 		return violation("request of %d bytes has no header", len(frame))
 	case !supported && key == kmsg.ApiVersions: // the client asks again, and then names its software
 		resp := kmsg.NewPtrApiVersionsResponse()
-		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, []kmsg.ApiVersionsResponseApiKey{{ApiKey: key.Int16(), MaxVersion: api.max}}
+		resp.ErrorCode = errUnsupportedVersion
+		resp.ApiKeys = []kmsg.ApiVersionsResponseApiKey{{ApiKey: key.Int16(), MaxVersion: api.max}}
 		c.answer(resp, nil)
 		return nil
 	case !supported:

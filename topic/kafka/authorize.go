@@ -23,7 +23,9 @@ func (c *conn) may(ctx context.Context, op Operation, topic, group string) (ok b
 		return !c.gate.Restricts() || c.gate.Allows(ctx, c.access(op, topic, group))
 	}
 	a := c.identity
-	a.Operation, a.Topic, a.Group = op, topic, group
+	a.Operation = op
+	a.Topic = topic
+	a.Group = group
 	c.authorize.Run(func() { ok = c.cfg.Authorize(ctx, a) })
 	return ok
 }
@@ -37,7 +39,10 @@ func (c *conn) access(op Operation, topic, group string) Access {
 		}
 		a = permit.Of(op, topic)
 	}
-	a.User, a.Addr, a.TLS, a.Via = c.identity.User, c.identity.Addr, c.identity.TLS, c.identity.Via
+	a.User = c.identity.User
+	a.Addr = c.identity.Addr
+	a.TLS = c.identity.TLS
+	a.Via = c.identity.Via
 	return a
 }
 

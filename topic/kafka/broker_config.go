@@ -14,7 +14,11 @@ import (
 func (s *server) brokerConfigs() (configs []kmsg.DescribeConfigsResponseResourceConfig) {
 	add := func(kind kmsg.ConfigType, name, value string) {
 		configs = append(configs, kmsg.DescribeConfigsResponseResourceConfig{
-			Name: name, Value: &value, ReadOnly: true, Source: kmsg.ConfigSourceStaticBrokerConfig, ConfigType: kind,
+			Name:       name,
+			Value:      &value,
+			ReadOnly:   true,
+			Source:     kmsg.ConfigSourceStaticBrokerConfig,
+			ConfigType: kind,
 		})
 	}
 	text := func(name, v string) { add(kmsg.ConfigTypeString, name, v) }

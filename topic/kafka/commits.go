@@ -48,14 +48,17 @@ func (b *commitBatch) add(c commit) bool {
 func (b *commitBatch) begin() (commits []commit) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	commits, b.commits, b.begun = b.commits, nil, true
+	commits = b.commits
+	b.commits = nil
+	b.begun = true
 	return commits
 }
 
 // offsetCommit stores all valid offsets of the request atomically.
 func (c *call) offsetCommit(req *kmsg.OffsetCommitRequest) {
 	one := commit{req, req.ResponseKind().(*kmsg.OffsetCommitResponse)}
-	b, who := c.commits, identityOf(req.MemberID, req.InstanceID, req.Generation)
+	b := c.commits
+	who := identityOf(req.MemberID, req.InstanceID, req.Generation)
 	if b == nil || b.group != req.Group || b.who != who || !b.add(one) {
 		b = &commitBatch{group: req.Group, who: who, commits: []commit{one}}
 		c.commits = b
@@ -85,11 +88,13 @@ func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) 
 			}
 			for i, p := range in.Partitions {
 				var slot groupstate.Slot
-				out, err := &partitions[i], failed
+				out := &partitions[i]
+				err := failed
 				if err == nil {
 					slot, err = c.slot(ctx, t, p)
 				}
-				out.Partition, out.ErrorCode = p.Partition, groupCodeOf(err)
+				out.Partition = p.Partition
+				out.ErrorCode = groupCodeOf(err)
 				if err == nil {
 					offsets.put(t.Incarnation, slot)
 					accepted = append(accepted, &out.ErrorCode)
@@ -115,12 +120,15 @@ type offsetSet struct {
 
 func (s *offsetSet) put(topic storage.Incarnation, slot groupstate.Slot) {
 	if s.topics == nil {
-		s.topicAt, s.slotAt = map[storage.Incarnation]int{}, map[ext.Partition]int{}
+		s.topicAt = map[storage.Incarnation]int{}
+		s.slotAt = map[ext.Partition]int{}
 	}
 	if _, ok := s.topicAt[topic]; !ok {
-		s.topicAt[topic], s.topics = len(s.topics), append(s.topics, groupstate.Topic{Incarnation: topic})
+		s.topicAt[topic] = len(s.topics)
+		s.topics = append(s.topics, groupstate.Topic{Incarnation: topic})
 	}
-	t, p := &s.topics[s.topicAt[topic]], ext.Partition{Incarnation: topic, Index: slot.Index}
+	t := &s.topics[s.topicAt[topic]]
+	p := ext.Partition{Incarnation: topic, Index: slot.Index}
 	if i, ok := s.slotAt[p]; ok {
 		t.Slots[i] = slot
 		return
@@ -159,7 +167,8 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 	var held <-chan struct{}
 	var vacant bool
 	code = k.with(ctx, r.Group, func(live *liveGroup) (code int16) {
-		g, vacant = live, len(live.members) == 0
+		g = live
+		vacant = len(live.members) == 0
 		if m, code = g.check(now(), who); code != 0 {
 			return code
 		}
@@ -167,7 +176,8 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 			return errRebalanceInProgress
 		}
 		m.commits++
-		r.ID, held = g.holder, g.held.Wait()
+		r.ID = g.holder
+		held = g.held.Wait()
 		return 0
 	})
 	if vacant {
@@ -178,7 +188,10 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 	if code != 0 {
 		return code, true
 	}
-	defer k.update(g, func() { m.commits, m.heard = m.commits-1, now() })
+	defer k.update(g, func() {
+		m.commits = m.commits - 1
+		m.heard = now()
+	})
 	if r.ID != 0 {
 		if _, err := k.call(ctx, r); !errors.Is(err, groupstate.ErrNotMember) {
 			return commitCodeOf(err), true
@@ -256,7 +269,8 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 				continue
 			}
 			seen[key] = true
-			at, failed := groupstate.Slot{Position: ext.Oldest()}, failed
+			at := groupstate.Slot{Position: ext.Oldest()}
+			failed := failed
 			if failed == nil {
 				at, failed = c.committed(ctx, g, t, index)
 			}
@@ -264,7 +278,11 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 				failed = nil
 			}
 			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition{
-				Partition: index, Offset: int64(at.Position.Offset), LeaderEpoch: -1, Metadata: &at.Metadata, ErrorCode: groupCodeOf(failed),
+				Partition:   index,
+				Offset:      int64(at.Position.Offset),
+				LeaderEpoch: -1,
+				Metadata:    &at.Metadata,
+				ErrorCode:   groupCodeOf(failed),
 			})
 		}
 		resp.Topics = append(resp.Topics, out)

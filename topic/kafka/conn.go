@@ -107,9 +107,15 @@ func (s *server) serveConn(socket net.Conn) {
 	defer closeSocket()
 	context.AfterFunc(ctx, func() { _ = closeSocket() })
 	c := &conn{
-		server: s, socket: socket, in: bufio.NewReader(socket), ctx: ctx, calls: make(chan *call, commitDepth),
+		server:   s,
+		socket:   socket,
+		in:       bufio.NewReader(socket),
+		ctx:      ctx,
+		calls:    make(chan *call, commitDepth),
 		answered: make(chan struct{}, 1),
-		loginBy:  now().Add(loginTimeout), identity: Access{Addr: socket.RemoteAddr(), Via: auth.Kafka}, gate: s.node.Internals().Gate,
+		loginBy:  now().Add(loginTimeout),
+		identity: Access{Addr: socket.RemoteAddr(), Via: auth.Kafka},
+		gate:     s.node.Internals().Gate,
 	}
 	if len(s.cfg.mechanisms()) == 0 {
 		c.login = loggedIn
@@ -192,10 +198,12 @@ func (c *conn) readRequest() error {
 	if c.login == awaitingHandshake && c.cfg.AllowAnonymous && key != kmsg.ApiVersions && key != kmsg.SASLHandshake {
 		c.login = loggedIn
 	}
-	limit, cost := min(maxControlBytes, c.cfg.MaxRequestBytes), size*decodedRatio
+	limit := min(maxControlBytes, c.cfg.MaxRequestBytes)
+	cost := size * decodedRatio
 	produce := key == kmsg.Produce && c.login == loggedIn
 	if produce {
-		limit, cost = c.cfg.MaxRequestBytes, 0
+		limit = c.cfg.MaxRequestBytes
+		cost = 0
 	} else if c.login != loggedIn {
 		limit = maxLoginBytes
 	}
@@ -251,8 +259,9 @@ func batchable(key kmsg.Key) bool { return key == kmsg.OffsetCommit || key == km
 // awaitTurn waits until the connection may have one more request in progress.
 func (c *call) awaitTurn(key kmsg.Key, cost int) error {
 	for {
-		n, fits := c.pending.Load(), c.queued.Load()+int64(cost) <= maxQueuedBytes
-		if n == 0 || fits && (n < pipelineDepth || batchable(key) && n < commitDepth && c.charged.try(freeBytes+1<<10+cost)) {
+		n := c.pending.Load()
+		fits := c.queued.Load()+int64(cost) <= maxQueuedBytes
+		if n == 0 || (fits && (n < pipelineDepth || (batchable(key) && n < commitDepth && c.charged.try(freeBytes+1<<10+cost)))) {
 			return nil
 		}
 		select {
@@ -267,11 +276,12 @@ func (c *call) awaitTurn(key kmsg.Key, cost int) error {
 // client cannot hold much by only announcing it.
 func (c *call) readFrame(size int) (*local.Buffer, error) {
 	_, _ = c.in.Discard(4) // buffered by peek
-	buf, left := c.frames.get(0), transferTimeout
+	buf := c.frames.get(0)
+	left := transferTimeout
 	for len(buf.Bytes) < size {
 		have := len(buf.Bytes)
 		next := max(4*have, freeBytes)
-		if next >= size || have > 0 && 2*next >= size || have >= maxStepBytes {
+		if next >= size || (have > 0 && 2*next >= size) || have >= maxStepBytes {
 			next = size
 		}
 		if err := c.charged.grow(c.ctx, next); err != nil {

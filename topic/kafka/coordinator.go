@@ -48,8 +48,13 @@ type coordinator struct {
 
 func newCoordinator(s *server, service *group.Service, room int64) *coordinator {
 	return &coordinator{
-		server: s, service: service, seed: maphash.MakeSeed(), room: room,
-		groups: map[string]*liveGroup{}, ending: map[string]*liveGroup{}, invited: map[uint64]time.Time{},
+		server:  s,
+		service: service,
+		seed:    maphash.MakeSeed(),
+		room:    room,
+		groups:  map[string]*liveGroup{},
+		ending:  map[string]*liveGroup{},
+		invited: map[uint64]time.Time{},
 	}
 }
 
@@ -218,7 +223,8 @@ func (k *coordinator) update(g *liveGroup, f func()) bool {
 // settleLocked follows a change of g. A group without members ends.
 func (k *coordinator) settleLocked(g *liveGroup) {
 	wait := g.tick(now())
-	k.room, g.size = k.room+g.size, 0
+	k.room = k.room + g.size
+	g.size = 0
 	for _, m := range g.members {
 		g.size += m.size()
 	}
@@ -269,7 +275,11 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 				})
 			}
 		case began.Sub(renewed) >= leaseRenewal:
-			err = k.callBefore(renewed.Add(leaseTimeout), groupstate.Request{Op: groupstate.OpHeartbeat, Group: g.name, ID: holder})
+			err = k.callBefore(renewed.Add(leaseTimeout), groupstate.Request{
+				Op:    groupstate.OpHeartbeat,
+				Group: g.name,
+				ID:    holder,
+			})
 			renewed = began
 		default:
 			err = clock.Sleep(k.life, clock.System(), leaseRenewal-began.Sub(renewed), g.wake)
@@ -295,12 +305,18 @@ func (k *coordinator) publish(name string, previous groupstate.MemberID, roster 
 	ctx, cancel := withTimeout(k.life, leaseTimeout)
 	defer cancel()
 	id := groupstate.MemberID(k.env.Rand()>>12) + 1
-	r := groupstate.Request{Op: groupstate.OpHold, Group: name, Member: groupstate.Member{ID: id, Name: holderName, Timeout: leaseTimeout}}
+	r := groupstate.Request{
+		Op:     groupstate.OpHold,
+		Group:  name,
+		Member: groupstate.Member{ID: id, Name: holderName, Timeout: leaseTimeout},
+	}
 	if !k.atVersion5() {
 		_, err := k.call(ctx, r)
 		return id, err
 	}
-	r.Op, r.ID, r.Roster = groupstate.OpPublish, previous, roster
+	r.Op = groupstate.OpPublish
+	r.ID = previous
+	r.Roster = roster
 	for _, c := range roster.Clients {
 		r.Member.Timeout = max(r.Member.Timeout, c.SessionTimeout)
 	}

@@ -170,7 +170,8 @@ func (v *view) brokerOf(group string) (best *endpoint) {
 		h.Write(append(binary.LittleEndian.AppendUint64(nil, uint64(e.node)), group...))
 		sum := h.Sum64()
 		if score := (sum ^ sum>>32) * 0x9e3779b97f4a7c15; best == nil || score > highest {
-			best, highest = &v.brokers[i], score
+			best = &v.brokers[i]
+			highest = score
 		}
 	}
 	return best

@@ -59,7 +59,8 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 	limit := min(max(int(req.MaxBytes), 1), maxFetchBytes)
 	for due, counted := failed || len(req.Topics) == 0, 0; ; {
 		urgent, need := c.readAll(ctx, parts, limit, &buf.Bytes)
-		size, left := len(buf.Bytes), deadline.Sub(now())
+		size := len(buf.Bytes)
+		left := deadline.Sub(now())
 		enough := need == 0 && counted+size >= min(int(req.MinBytes), limit)
 		due = due || urgent || enough || left <= 0 || ctx.Err() != nil || c.charged.wanted()
 		if due && need == 0 && counted == 0 {
@@ -103,10 +104,16 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 }
 
 // advance counts the records of the last read, and makes the next one begin after them.
-func (p *fetching) advance() { p.from, p.counted = p.next, p.counted+p.bytes[1]-p.bytes[0] }
+func (p *fetching) advance() {
+	p.from = p.next
+	p.counted = p.counted + p.bytes[1] - p.bytes[0]
+}
 
 // rewind makes the next read begin at the client's offset.
-func (p *fetching) rewind() { p.from, p.counted = storage.Offset(p.in.FetchOffset), 0 }
+func (p *fetching) rewind() {
+	p.from = storage.Offset(p.in.FetchOffset)
+	p.counted = 0
+}
 
 // planFetch lays out the response and returns the partitions to read. Their order
 // rotates, so that none starves when responses are full.
@@ -123,9 +130,13 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 			out := &resp.Topics[i].Partitions[j]
 			out.Default()
 			// Some clients cannot decode null records.
-			out.Partition, out.HighWatermark, out.RecordBatches = in.Partitions[j].Partition, -1, []byte{}
+			out.Partition = in.Partitions[j].Partition
+			out.HighWatermark = -1
+			out.RecordBatches = []byte{}
 			if err == errOffsetsTopic {
-				out.HighWatermark, out.LastStableOffset, out.LogStartOffset = 0, 0, 0
+				out.HighWatermark = 0
+				out.LastStableOffset = 0
+				out.LogStartOffset = 0
 				continue
 			}
 			out.ErrorCode = codeOf(err, errNotLeader)
@@ -133,7 +144,13 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 				failed = true
 				continue
 			}
-			parts = append(parts, fetching{topic: t, as: as, in: &in.Partitions[j], out: out, from: storage.Offset(in.Partitions[j].FetchOffset)})
+			parts = append(parts, fetching{
+				topic: t,
+				as:    as,
+				in:    &in.Partitions[j],
+				out:   out,
+				from:  storage.Offset(in.Partitions[j].FetchOffset),
+			})
 		}
 	}
 	if len(parts) < 2 {
@@ -148,9 +165,11 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 // short. It reports whether waiting is pointless, because a partition failed or has more
 // than one read returns. If need is not 0, it has read nothing: the first batch needs that much.
 func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records *[]byte) (urgent bool, need int) {
-	*records, limit = (*records)[:0], c.reserved.upTo(limit)
+	*records = (*records)[:0]
+	limit = c.reserved.upTo(limit)
 	for i := range parts {
-		p, start := &parts[i], len(*records)
+		p := &parts[i]
+		start := len(*records)
 		room := max(min(int(p.in.PartitionMaxBytes), limit-start), 0)
 		if start == 0 {
 			room = max(room, 1)
@@ -162,7 +181,8 @@ func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records
 		if full && room >= limit-start {
 			limit = 0 // the other partitions report only their range
 		}
-		p.bytes, p.out.ErrorCode = [2]int{start, len(*records)}, codeOf(err, errNotLeader)
+		p.bytes = [2]int{start, len(*records)}
+		p.out.ErrorCode = codeOf(err, errNotLeader)
 		urgent = urgent || full || p.behind || err != nil || p.counted+len(*records)-start > max(int(p.in.PartitionMaxBytes), 0)
 	}
 	return urgent, 0
@@ -184,7 +204,8 @@ func (c *call) read(ctx context.Context, p *fetching, room int, records *[]byte)
 }
 
 func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
-	reads, from := c.localReads, p.from
+	reads := c.localReads
+	from := p.from
 	if p.route.changed == nil {
 		reads = c.remoteReads
 	}
@@ -193,14 +214,17 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 		return false, err
 	}
 	defer reads.give(turn)
-	conv, scratch := c.getConverter(), c.buffers.Get()
+	conv := c.getConverter()
+	scratch := c.buffers.Get()
 	defer c.putConverter(conv)
 	defer c.buffers.Put(scratch)
 	f, err := c.host.Fetch(ctx, p.route.node, p.route.Partition, from, room, &scratch.Bytes)
 	if err != nil {
 		return false, err
 	}
-	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)
+	p.out.HighWatermark = int64(f.End)
+	p.out.LastStableOffset = int64(f.End)
+	p.out.LogStartOffset = int64(f.Start)
 	p.next = max(from, f.Next)
 	p.behind = p.next > from && p.next < f.End // a read ends at a batch, so it can be short of room
 	first := len(*records) == 0
@@ -213,7 +237,7 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 	if err != nil {
 		return false, refuse(errStorage, "%v", err)
 	}
-	return full || room == 0 && from < f.End, nil
+	return full || (room == 0 && from < f.End), nil
 }
 
 // confirmOutOfRange returns cause if a quorum agrees. The error makes clients reset
@@ -222,10 +246,12 @@ func (c *call) confirmOutOfRange(ctx context.Context, p *fetching, cause error) 
 	ctx, cancel := withTimeout(ctx, reportTimeout)
 	defer cancel()
 	start, end, err := c.host.Open(p.topic, p.route.Index).Bounds(ctx)
-	if from := storage.Offset(p.in.FetchOffset); err != nil || from >= start && from <= end {
+	if from := storage.Offset(p.in.FetchOffset); err != nil || (from >= start && from <= end) {
 		return errElsewhere
 	}
-	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(end), int64(end), int64(start)
+	p.out.HighWatermark = int64(end)
+	p.out.LastStableOffset = int64(end)
+	p.out.LogStartOffset = int64(start)
 	return cause
 }
 

@@ -58,14 +58,16 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 		out.State = "Dead"
 		return false, err
 	}
-	out.ProtocolType, out.State = consumerProtocolType, "Empty"
+	out.ProtocolType = consumerProtocolType
+	out.State = "Empty"
 	if g.Roster != nil {
 		out.ProtocolType = g.Roster.ProtocolType
 	}
 	holder := g.Holder()
 	if holder == nil {
 		for _, m := range g.Members {
-			out.Protocol, out.State = nativeProtocol, stable.String()
+			out.Protocol = nativeProtocol
+			out.State = stable.String()
 			out.Members = append(out.Members, c.describeNative(g, m))
 		}
 		return false, nil
@@ -76,18 +78,25 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 		return false, nil
 	}
 	v, err := c.directory.recent(ctx)
-	if remote = err == nil && holder.Node != c.env.Node && find(v.brokers, holder.Node) != nil; remote || g.Roster != nil && !members {
+	if remote = err == nil && holder.Node != c.env.Node && find(v.brokers, holder.Node) != nil; remote || (g.Roster != nil && !members) {
 		out.State = stable.String()
 	}
 	return remote, err
 }
 
 func (g *membership) describe(out *kmsg.DescribeGroupsResponseGroup) {
-	out.State, out.ProtocolType = g.phase.String(), g.protocolType
+	out.State = g.phase.String()
+	out.ProtocolType = g.protocolType
 	for _, m := range g.members {
-		described := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.ID, InstanceID: m.instanceID(), ClientID: m.Name, ClientHost: "/" + m.Host}
+		described := kmsg.DescribeGroupsResponseGroupMember{
+			MemberID:   m.ID,
+			InstanceID: m.instanceID(),
+			ClientID:   m.Name,
+			ClientHost: "/" + m.Host,
+		}
 		if g.phase == stable {
-			out.Protocol, described.MemberAssignment = g.protocol, m.Assignment
+			out.Protocol = g.protocol
+			described.MemberAssignment = m.Assignment
 			described.ProtocolMetadata, _ = m.metadata(g.protocol)
 		}
 		out.Members = append(out.Members, described)
@@ -111,8 +120,11 @@ func (c *call) describeNative(g *groupstate.Group, m groupstate.Member) kmsg.Des
 	}
 	node, _ := c.env.Meta.Member(m.Node)
 	return kmsg.DescribeGroupsResponseGroupMember{
-		MemberID: fmt.Sprint(m.ID), ClientID: m.Name, ClientHost: node.Name,
-		ProtocolMetadata: subscription.AppendTo(nil), MemberAssignment: assignment.AppendTo(nil),
+		MemberID:         fmt.Sprint(m.ID),
+		ClientID:         m.Name,
+		ClientHost:       node.Name,
+		ProtocolMetadata: subscription.AppendTo(nil),
+		MemberAssignment: assignment.AppendTo(nil),
 	}
 }
 
@@ -131,18 +143,25 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 		e := v.brokerOf(name)
 		return e == nil || e.node != c.env.Node || !c.may(ctx, Describe, "", name)
 	})
-	groups, errs := make([]kmsg.DescribeGroupsResponseGroup, len(names)), make([]error, len(names))
+	groups := make([]kmsg.DescribeGroupsResponseGroup, len(names))
+	errs := make([]error, len(names))
 	c.each(ctx, len(names), func(i int) {
 		groups[i].Group = names[i]
 		_, errs[i] = c.describeGroup(ctx, &groups[i], false)
 	})
 	for i, g := range groups {
 		if errs[i] != nil {
-			resp.ErrorCode, resp.Groups = groupCodeOf(errs[i]), nil
+			resp.ErrorCode = groupCodeOf(errs[i])
+			resp.Groups = nil
 			return
 		}
 		if g.State != "Dead" && passes(req.StatesFilter, g.State) && passes(req.TypesFilter, classicGroup) {
-			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: g.Group, ProtocolType: g.ProtocolType, GroupState: g.State, GroupType: classicGroup})
+			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{
+				Group:        g.Group,
+				ProtocolType: g.ProtocolType,
+				GroupState:   g.State,
+				GroupType:    classicGroup,
+			})
 		}
 	}
 }

@@ -131,7 +131,8 @@ func streamOf(topic string, in kmsg.ProduceRequestTopicPartition) (s stream, seq
 	if len(in.Records) < batchHeader || len(topic) > storage.MaxNameLength {
 		return s, 0, false
 	}
-	s.topic, s.partition = topic, in.Partition
+	s.topic = topic
+	s.partition = in.Partition
 	s.producer, s.epoch, sequence = recordBatch(in.Records).producer()
 	return s, sequence, s.producer >= 0
 }

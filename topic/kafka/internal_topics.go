@@ -9,7 +9,7 @@ import (
 // checkInternal refuses to change the topic of a state machine, which only the library may do.
 // One that native lists leave out cannot be read either.
 func (c *call) checkInternal(op Operation, name string) error {
-	if reserved.IsHidden(name) || op != Describe && op != Read && c.isReserved(name) {
+	if reserved.IsHidden(name) || (op != Describe && op != Read && c.isReserved(name)) {
 		return refuse(errInvalidTopic, "%s is an internal topic", name)
 	}
 	return nil
@@ -34,9 +34,13 @@ var errOffsetsTopic = refuse(errInvalidTopic, "%s is an internal topic", offsets
 // describeOffsetsTopic returns the partitions of offsetsTopic.
 func (v *view) describeOffsetsTopic() []kmsg.MetadataResponseTopicPartition {
 	p := kmsg.NewMetadataResponseTopicPartition()
-	p.Leader, p.ErrorCode = -1, errLeaderNotAvailable
+	p.Leader = -1
+	p.ErrorCode = errLeaderNotAvailable
 	if e := v.brokerOf(offsetsTopic); e != nil {
-		p.Leader, p.ErrorCode, p.Replicas, p.ISR = brokerID(e.node), 0, []int32{brokerID(e.node)}, []int32{brokerID(e.node)}
+		p.Leader = brokerID(e.node)
+		p.ErrorCode = 0
+		p.Replicas = []int32{brokerID(e.node)}
+		p.ISR = []int32{brokerID(e.node)}
 	}
 	return []kmsg.MetadataResponseTopicPartition{p}
 }

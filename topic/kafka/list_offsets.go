@@ -25,11 +25,15 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 	resp.Topics = make([]kmsg.ListOffsetsResponseTopic, len(req.Topics))
 	for i, in := range req.Topics {
 		t, err := c.topic(ctx, Describe, in.Topic)
-		resp.Topics[i] = kmsg.ListOffsetsResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.ListOffsetsResponseTopicPartition, len(in.Partitions))}
+		resp.Topics[i] = kmsg.ListOffsetsResponseTopic{
+			Topic:      in.Topic,
+			Partitions: make([]kmsg.ListOffsetsResponseTopicPartition, len(in.Partitions)),
+		}
 		for j, p := range in.Partitions {
 			out := &resp.Topics[i].Partitions[j]
 			out.Default()
-			out.Partition, out.ErrorCode = p.Partition, codeOf(err, errNotLeader)
+			out.Partition = p.Partition
+			out.ErrorCode = codeOf(err, errNotLeader)
 			if err == nil {
 				lookups = append(lookups, func() { out.ErrorCode = codeOf(c.listOffset(ctx, t, p.Timestamp, &early, out), errNotLeader) })
 			} else if err == errOffsetsTopic {
@@ -43,7 +47,13 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 	c.each(ctx, len(lookups), func(i int) { lookups[i]() })
 }
 
-func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int64, early *atomic.Int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
+func (c *call) listOffset(
+	ctx context.Context,
+	t *metastore.Topic,
+	timestamp int64,
+	early *atomic.Int64,
+	out *kmsg.ListOffsetsResponseTopicPartition,
+) error {
 	p, err := partitionOf(t, out.Partition)
 	if err != nil {
 		return err
@@ -62,14 +72,16 @@ func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int
 	case timestamp < newestRecord:
 		return refuse(errUnsupportedVersion, "timestamp %d is not supported", timestamp)
 	}
-	search, found := timeSearch{&c.times, early, p, log, start, end, presentationOf(t, false).appendTimes}, noMatch
+	search := timeSearch{&c.times, early, p, log, start, end, presentationOf(t, false).appendTimes}
+	found := noMatch
 	if timestamp == newestRecord {
 		found, err = search.newest(ctx)
 	} else {
 		found, err = search.first(ctx, timestamp)
 	}
 	if err == nil {
-		out.Offset, out.Timestamp = int64(found.offset), found.timestamp
+		out.Offset = int64(found.offset)
+		out.Timestamp = found.timestamp
 	}
 	return err
 }

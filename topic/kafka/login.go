@@ -45,9 +45,11 @@ func (c *call) saslHandshake(req *kmsg.SASLHandshakeRequest) {
 	case c.login != awaitingHandshake:
 		resp.ErrorCode = errIllegalSASLState
 	case req.Version == 0:
-		c.login, c.mechanism = awaitingToken, req.Mechanism
+		c.login = awaitingToken
+		c.mechanism = req.Mechanism
 	default:
-		c.login, c.mechanism = awaitingAuthenticate, req.Mechanism
+		c.login = awaitingAuthenticate
+		c.mechanism = req.Mechanism
 	}
 }
 
@@ -60,7 +62,8 @@ func (c *call) saslAuthenticate(req *kmsg.SASLAuthenticateRequest) {
 	}
 	err := c.logIn(req.SASLAuthBytes)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = errSASLAuthenticationFailed, new("invalid user name or password")
+		resp.ErrorCode = errSASLAuthenticationFailed
+		resp.ErrorMessage = new("invalid user name or password")
 		if c.mechanism == saslBearer {
 			resp.ErrorMessage = new(`{"status":"invalid_token"}`) // as in Kafka
 		}
@@ -85,7 +88,8 @@ func (c *conn) logIn(message []byte) error {
 	}
 	user, err := check(ctx, string(message))
 	if err == nil {
-		c.identity.User, c.login = strings.Clone(user), loggedIn
+		c.identity.User = strings.Clone(user)
+		c.login = loggedIn
 	}
 	return err
 }
@@ -95,7 +99,7 @@ var errLogin = violation("authentication failed")
 // checkPassword checks a PLAIN message: authorization identity, user and password, separated by NUL.
 func (c *conn) checkPassword(ctx context.Context, message string) (user string, err error) {
 	parts := strings.SplitN(message, "\x00", 4)
-	if len(parts) != 3 || parts[1] == "" || parts[0] != "" && parts[0] != parts[1] {
+	if len(parts) != 3 || parts[1] == "" || (parts[0] != "" && parts[0] != parts[1]) {
 		return "", violation("malformed SASL/PLAIN message")
 	}
 	if c.authenticate.DoContext(ctx, func() error { return c.cfg.Authenticate(ctx, parts[1], parts[2]) }) != nil {
@@ -114,7 +118,7 @@ func (c *conn) checkToken(ctx context.Context, message string) (user string, err
 		user, err = c.cfg.AuthenticateToken(ctx, token)
 		return err
 	})
-	if err != nil || claimed != "" && claimed != user {
+	if err != nil || (claimed != "" && claimed != user) {
 		return "", errLogin
 	}
 	return user, nil
@@ -126,7 +130,7 @@ func (c *conn) checkToken(ctx context.Context, message string) (user string, err
 func parseBearer(message string) (identity, token string, ok bool) {
 	header, pairs, _ := strings.Cut(message, ",\x01")
 	identity, named := strings.CutPrefix(header, "n,a=")
-	if !named && header != "n," || !strings.HasSuffix(pairs, "\x01\x01") {
+	if (!named && header != "n,") || !strings.HasSuffix(pairs, "\x01\x01") {
 		return "", "", false
 	}
 	if !named {

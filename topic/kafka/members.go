@@ -35,10 +35,15 @@ func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorReq
 		err = refuse(errInvalidRequest, "coordinator type %d is not supported", req.CoordinatorType)
 	}
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage, resp.NodeID, resp.Port = groupCodeOf(err), messageOf(err), -1, -1
+		resp.ErrorCode = groupCodeOf(err)
+		resp.ErrorMessage = messageOf(err)
+		resp.NodeID = -1
+		resp.Port = -1
 		return
 	}
-	resp.NodeID, resp.Host, resp.Port = brokerID(e.node), e.host, e.port
+	resp.NodeID = brokerID(e.node)
+	resp.Host = e.host
+	resp.Port = e.port
 }
 
 func (c *call) findGroupCoordinator(ctx context.Context, name string) (*endpoint, error) {
@@ -79,7 +84,8 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 	if code != 0 {
 		return
 	}
-	reply, k := m.join, c.coordinator
+	reply := m.join
+	k := c.coordinator
 	var group *liveGroup
 	resp.ErrorCode = k.with(brief, req.Group, func(g *liveGroup) int16 {
 		if m.known && m.Instance == "" && k.redeemLocked(req.Group, m.ID) {
@@ -117,10 +123,18 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 
 // newMember validates a join. The member does not refer to the request's memory.
 func (c *call) newMember(req *kmsg.JoinGroupRequest) (*member, int16) {
-	m := &member{known: req.MemberID != "", canSkip: req.Version >= 9, join: make(chan kmsg.JoinGroupResponse, 1), Client: groupstate.Client{
-		ID: req.MemberID, Instance: identityOf("", req.InstanceID, 0).instance, Name: c.clientID,
-		SessionTimeout: millis(req.SessionTimeoutMillis), RebalanceTimeout: millis(req.RebalanceTimeoutMillis),
-	}}
+	m := &member{
+		known:   req.MemberID != "",
+		canSkip: req.Version >= 9,
+		join:    make(chan kmsg.JoinGroupResponse, 1),
+		Client: groupstate.Client{
+			ID:               req.MemberID,
+			Instance:         identityOf("", req.InstanceID, 0).instance,
+			Name:             c.clientID,
+			SessionTimeout:   millis(req.SessionTimeoutMillis),
+			RebalanceTimeout: millis(req.RebalanceTimeoutMillis),
+		},
+	}
 	long := func(p kmsg.JoinGroupRequestProtocol) bool { return len(p.Name) > groupstate.MaxProtocol }
 	switch {
 	case m.SessionTimeout < c.cfg.MinSessionTimeout || m.SessionTimeout > maxSession:

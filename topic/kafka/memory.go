@@ -127,7 +127,8 @@ func (c *claim) upTo(n int) int {
 	if share := min(n-freeBytes, (m.size-m.used)/8); share > c.bytes {
 		m.setLocked(c, share)
 	}
-	got, scarce := min(n, c.bytes+freeBytes), m.used > m.size-m.size/32
+	got := min(n, c.bytes+freeBytes)
+	scarce := m.used > m.size-m.size/32
 	m.mu.Unlock()
 	if scarce {
 		m.evict()

@@ -25,7 +25,7 @@ const (
 
 func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
 	_ = c.catchUp(ctx) // without a quorum, old metadata is better than none
-	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
+	all := req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0)
 	unresolved := c.resolveIDs(ctx, req)
 	var names []string
 	if all {
@@ -46,7 +46,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 			continue // before it counts as a denial
 		}
 		t, err := c.topic(ctx, Describe, name)
-		internal := err == errOffsetsTopic || err == nil && c.isReserved(name)
+		internal := err == errOffsetsTopic || (err == nil && c.isReserved(name))
 		if internal {
 			err = nil
 		}
@@ -57,19 +57,30 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 			err = cmp.Or(notCreated[name], err)
 		}
 		out := kmsg.NewMetadataResponseTopic()
-		out.Topic, out.IsInternal, out.ErrorCode = &name, internal, codeOf(err, errLeaderNotAvailable)
-		resp.Topics, topics = append(resp.Topics, out), append(topics, t)
+		out.Topic = &name
+		out.IsInternal = internal
+		out.ErrorCode = codeOf(err, errLeaderNotAvailable)
+		resp.Topics = append(resp.Topics, out)
+		topics = append(topics, t)
 	}
 	v := c.awaitLeaders(ctx, topics)
-	resp.ClusterID, resp.ControllerID = new(c.clusterID()), c.controller(v)
+	resp.ClusterID = new(c.clusterID())
+	resp.ControllerID = c.controller(v)
 	for _, e := range slices.Concat(v.brokers, v.silent) {
-		resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: brokerID(e.node), Host: e.host, Port: e.port, Rack: e.rack()})
+		resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{
+			NodeID: brokerID(e.node),
+			Host:   e.host,
+			Port:   e.port,
+			Rack:   e.rack(),
+		})
 	}
 	for i, t := range topics {
 		if t != nil {
-			resp.Topics[i].TopicID, resp.Topics[i].Partitions = c.idOf(t), v.describe(t)
+			resp.Topics[i].TopicID = c.idOf(t)
+			resp.Topics[i].Partitions = v.describe(t)
 		} else if resp.Topics[i].IsInternal {
-			resp.Topics[i].TopicID, resp.Topics[i].Partitions = c.idOf(nil), v.describeOffsetsTopic()
+			resp.Topics[i].TopicID = c.idOf(nil)
+			resp.Topics[i].Partitions = v.describeOffsetsTopic()
 		}
 	}
 	c.addOperations(ctx, req, resp)
@@ -87,7 +98,7 @@ func (c *call) awaitLeaders(ctx context.Context, topics []*metastore.Topic) *vie
 		leaderless := slices.ContainsFunc(topics, func(t *metastore.Topic) bool {
 			return t != nil && slices.ContainsFunc(t.Partitions, func(p metastore.Partition) bool { return v.leaders[p.Group].node == 0 })
 		})
-		if last := c.directory.outage.Load(); !leaderless || last != nil && now().Sub(*last) < outageMemory {
+		if last := c.directory.outage.Load(); !leaderless || (last != nil && now().Sub(*last) < outageMemory) {
 			return v
 		}
 		if now().Sub(began) >= electionWait {
@@ -106,9 +117,12 @@ func (v *view) describe(t *metastore.Topic) []kmsg.MetadataResponseTopicPartitio
 	for i := range t.Partitions {
 		out := &partitions[i]
 		out.Default()
-		out.Partition, out.Leader, out.ErrorCode = int32(i), -1, errLeaderNotAvailable
+		out.Partition = int32(i)
+		out.Leader = -1
+		out.ErrorCode = errLeaderNotAvailable
 		if e := v.brokerFor(&t.Partitions[i]); e != nil {
-			out.Leader, out.ErrorCode = brokerID(e.node), 0
+			out.Leader = brokerID(e.node)
+			out.ErrorCode = 0
 		}
 		for _, r := range t.Partitions[i].Replicas {
 			out.Replicas = append(out.Replicas, brokerID(r.Node))
@@ -125,13 +139,21 @@ func (v *view) describe(t *metastore.Topic) []kmsg.MetadataResponseTopicPartitio
 func (c *call) describeCluster(ctx context.Context, req *kmsg.DescribeClusterRequest, resp *kmsg.DescribeClusterResponse) {
 	const controllers = 2
 	if req.EndpointType == controllers {
-		resp.ErrorCode, resp.ErrorMessage = errMismatchedEndpointType, new("this is a broker, and there are no controller endpoints")
+		resp.ErrorCode = errMismatchedEndpointType
+		resp.ErrorMessage = new("this is a broker, and there are no controller endpoints")
 		return
 	}
 	v := c.awaitLeaders(ctx, nil)
-	resp.ClusterID, resp.ControllerID, resp.ClusterAuthorizedOperations = c.clusterID(), c.controller(v), c.clusterOperations(req.IncludeClusterAuthorizedOperations)
+	resp.ClusterID = c.clusterID()
+	resp.ControllerID = c.controller(v)
+	resp.ClusterAuthorizedOperations = c.clusterOperations(req.IncludeClusterAuthorizedOperations)
 	for _, e := range v.brokers {
-		resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: brokerID(e.node), Host: e.host, Port: e.port, Rack: e.rack()})
+		resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{
+			NodeID: brokerID(e.node),
+			Host:   e.host,
+			Port:   e.port,
+			Rack:   e.rack(),
+		})
 	}
 }
 

@@ -45,7 +45,8 @@ type destination struct {
 // timestampCheck returns the check of records that are appended at a time, in Unix ms.
 func (d *destination) timestampCheck(at int64) func(*topic.Record) error {
 	differs := d.number(timestampDiffers)
-	lo, hi := at-min(d.number(timestampBefore), differs), at+min(d.number(timestampAfter), differs, math.MaxInt64-at)
+	lo := at - min(d.number(timestampBefore), differs)
+	hi := at + min(d.number(timestampAfter), differs, math.MaxInt64-at)
 	appendTimes := d.value(timestampType) == logAppendTime
 	return func(r *topic.Record) error {
 		if appendTimes {
@@ -129,7 +130,13 @@ func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name stri
 }
 
 // startAppend reports to a.done, unless it returns an error.
-func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceRequestTopicPartition, a *appending, forwards *sync.WaitGroup) error {
+func (c *call) startAppend(
+	ctx context.Context,
+	t *destination,
+	in kmsg.ProduceRequestTopicPartition,
+	a *appending,
+	forwards *sync.WaitGroup,
+) error {
 	to, err := c.route(ctx, t.Topic, in.Partition)
 	if err != nil {
 		return err
@@ -156,13 +163,15 @@ func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceR
 		if c.refusals.overtakes(t.Name, in) && next == 0 { // in this order, a repetition always clears the refusal
 			return errOvertakes
 		}
-		producer.Epoch, producer.First = topic.ProducerEpoch(epoch), unwrap(sequence, topic.Sequence(next))
+		producer.Epoch = topic.ProducerEpoch(epoch)
+		producer.First = unwrap(sequence, topic.Sequence(next))
 	}
 	batch, taken, err := c.convert(ctx, t, b, producer)
 	if err != nil {
 		return err
 	}
-	result, appends := a.done, c.appends
+	result := a.done
+	appends := c.appends
 	if to.changed == nil {
 		forwards.Go(func() {
 			base, err := c.forward(ctx, to, batch)
@@ -195,7 +204,12 @@ func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceR
 }
 
 // convert returns the native form of b, and what it took of the append budget.
-func (c *call) convert(ctx context.Context, t *destination, b recordBatch, producer topic.ProducerBatch) (batch []byte, taken int64, err error) {
+func (c *call) convert(
+	ctx context.Context,
+	t *destination,
+	b recordBatch,
+	producer topic.ProducerBatch,
+) (batch []byte, taken int64, err error) {
 	turn, err := c.converters.take(ctx, 1)
 	if err != nil {
 		return nil, 0, err
@@ -248,7 +262,9 @@ func (c *call) awaitAppend(ctx context.Context, a appending) error {
 			r.err = raftlog.UnknownCause(ctx)
 		}
 	}
-	a.out.BaseOffset, a.out.ErrorCode, a.out.ErrorMessage = int64(r.base), codeOf(r.err, errNotLeader), messageOf(r.err)
+	a.out.BaseOffset = int64(r.base)
+	a.out.ErrorCode = codeOf(r.err, errNotLeader)
+	a.out.ErrorMessage = messageOf(r.err)
 	if r.err != nil {
 		a.out.BaseOffset = -1
 	}

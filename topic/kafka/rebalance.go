@@ -108,7 +108,9 @@ func (m *member) interrupt(at time.Time, code int16) {
 		m.sync <- kmsg.SyncGroupResponse{ErrorCode: code}
 	}
 	if m.join != nil || m.sync != nil {
-		m.join, m.sync, m.heard = nil, nil, at
+		m.join = nil
+		m.sync = nil
+		m.heard = at
 	}
 }
 
@@ -117,12 +119,15 @@ func restore(at time.Time, r *groupstate.Roster) (g membership) {
 	if r == nil {
 		return g
 	}
-	g.generation, g.protocolType, g.protocol = int32(r.Generation), r.ProtocolType, r.Protocol
+	g.generation = int32(r.Generation)
+	g.protocolType = r.ProtocolType
+	g.protocol = r.Protocol
 	for _, c := range r.Clients {
 		g.members = append(g.members, &member{Client: c, heard: at, known: true, synced: true})
 	}
 	if len(g.members) > 0 {
-		g.deadline, g.unsaved = at.Add(g.patience()), r
+		g.deadline = at.Add(g.patience())
+		g.unsaved = r
 		if r.Stable {
 			g.phase = stable
 		}
@@ -132,7 +137,12 @@ func restore(at time.Time, r *groupstate.Roster) (g membership) {
 
 // save asks for the current state to be stored.
 func (g *membership) save() {
-	g.unsaved = &groupstate.Roster{ProtocolType: g.protocolType, Generation: uint32(g.generation), Protocol: g.protocol, Stable: g.phase >= fencing}
+	g.unsaved = &groupstate.Roster{
+		ProtocolType: g.protocolType,
+		Generation:   uint32(g.generation),
+		Protocol:     g.protocol,
+		Stable:       g.phase >= fencing,
+	}
 	for _, m := range g.members {
 		if m.known || m.Instance != "" {
 			g.unsaved.Clients = append(g.unsaved.Clients, m.Client)
@@ -154,7 +164,7 @@ func (g *membership) saved(r *groupstate.Roster) {
 // find returns the member of an instance if one is named, or else of an ID, or nil.
 func (g *membership) find(id, instance string) *member {
 	for _, m := range g.members {
-		if instance == "" && m.ID == id || instance != "" && m.Instance == instance {
+		if (instance == "" && m.ID == id) || (instance != "" && m.Instance == instance) {
 			return m
 		}
 	}
@@ -228,7 +238,11 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 		g.add(at, m, protocolType)
 		return 0
 	}
-	m.Instance, m.Assignment, m.known, m.synced, m.commits = old.Instance, old.Assignment, old.known, old.synced, old.commits
+	m.Instance = old.Instance
+	m.Assignment = old.Assignment
+	m.known = old.known
+	m.synced = old.synced
+	m.commits = old.commits
 	if m.ID != old.ID { // a static member has restarted, and keeps its assignment
 		old.interrupt(at, errFencedInstanceID)
 		m.replaces = old.ID
@@ -246,7 +260,7 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 	// An unchanged member has only missed a response, unless it is the leader of a
 	// stable group, which rejoins when topics have changed.
 	*old = *m
-	if !unchanged || g.phase == stable && old == g.members[0] {
+	if !unchanged || (g.phase == stable && old == g.members[0]) {
 		g.rebalance(at)
 	}
 	return 0
@@ -256,7 +270,8 @@ func (g *membership) add(at time.Time, m *member, protocolType string) {
 	first := len(g.members) == 0
 	g.members = append(g.members, m)
 	if first {
-		g.protocolType, g.deadline = protocolType, at.Add(m.RebalanceTimeout)
+		g.protocolType = protocolType
+		g.deadline = at.Add(m.RebalanceTimeout)
 	}
 	if first || at.Before(g.notBefore) {
 		g.notBefore = at.Add(min(gatherDelay, g.deadline.Sub(at)))
@@ -360,7 +375,8 @@ func (g *membership) sync(at time.Time, req *kmsg.SyncGroupRequest, reply chan k
 		return errRebalanceInProgress
 	}
 	m.interrupt(at, errRebalanceInProgress)
-	m.sync, m.synced = reply, true
+	m.sync = reply
+	m.synced = true
 	if g.phase == assigning && m == g.members[0] {
 		assignments := make(map[string][]byte, len(g.members))
 		for _, a := range req.GroupAssignment {
@@ -423,21 +439,35 @@ func (g *membership) completeJoin(at time.Time) {
 	g.generation++
 	g.phase, g.protocol = assigning, g.vote()
 	for _, m := range g.members {
-		m.heard, m.known, m.synced, m.Assignment = at, true, false, nil
+		m.heard = at
+		m.known = true
+		m.synced = false
+		m.Assignment = nil
 	}
 }
 
 // answer tells a waiting member of the current generation, or of its assignment.
 func (g *membership) answer(at time.Time, m *member) {
 	if g.phase == stable && m.sync != nil {
-		m.sync <- kmsg.SyncGroupResponse{ProtocolType: new(g.protocolType), Protocol: new(g.protocol), MemberAssignment: m.Assignment}
-		m.sync, m.heard = nil, at
+		m.sync <- kmsg.SyncGroupResponse{
+			ProtocolType:     new(g.protocolType),
+			Protocol:         new(g.protocol),
+			MemberAssignment: m.Assignment,
+		}
+		m.sync = nil
+		m.heard = at
 	}
 	if m.join == nil {
 		return
 	}
 	leader := g.members[0]
-	resp := kmsg.JoinGroupResponse{Generation: g.generation, ProtocolType: new(g.protocolType), Protocol: new(g.protocol), LeaderID: leader.ID, MemberID: m.ID}
+	resp := kmsg.JoinGroupResponse{
+		Generation:   g.generation,
+		ProtocolType: new(g.protocolType),
+		Protocol:     new(g.protocol),
+		LeaderID:     leader.ID,
+		MemberID:     m.ID,
+	}
 	switch {
 	case m != leader:
 	case g.phase == stable && m.replaces != "" && !m.canSkip: // it must not assign, so it cannot know that it leads
@@ -446,11 +476,17 @@ func (g *membership) answer(at time.Time, m *member) {
 		resp.SkipAssignment = g.phase == stable
 		for _, other := range g.members {
 			metadata, _ := other.metadata(g.protocol)
-			resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{MemberID: other.ID, InstanceID: other.instanceID(), ProtocolMetadata: metadata})
+			resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{
+				MemberID:         other.ID,
+				InstanceID:       other.instanceID(),
+				ProtocolMetadata: metadata,
+			})
 		}
 	}
 	m.join <- resp
-	m.join, m.heard, m.replaces = nil, at, ""
+	m.join = nil
+	m.heard = at
+	m.replaces = ""
 }
 
 // subscriptions returns the topics that the clients subscribe to. It returns false if

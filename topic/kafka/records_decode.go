@@ -60,7 +60,7 @@ func parseBatch(b []byte) (recordBatch, error) {
 	}
 	batch := recordBatch(b)
 	id, epoch, sequence := batch.producer()
-	if batch.count() < 1 || id >= 0 && (epoch < 0 || sequence < 0) {
+	if batch.count() < 1 || (id >= 0 && (epoch < 0 || sequence < 0)) {
 		return nil, errMalformedRecords
 	}
 	return batch, nil
@@ -119,7 +119,8 @@ func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, 
 	}
 	defer func() { clear(c.headers[:cap(c.headers)]) }()
 	c.builder.Reset(at)
-	d, base := newDecoder(records), int64(be.Uint64(b[offFirstTimestamp:]))
+	d := newDecoder(records)
+	base := int64(be.Uint64(b[offFirstTimestamp:]))
 	var r topic.Record
 	for i := range b.count() {
 		if !c.readRecord(&d, base, &r) {
@@ -157,7 +158,9 @@ func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {
 		r.Timestamp = time.UnixMilli(ms)
 	}
 	d.Varint() // offset delta; the log assigns offsets
-	r.Key, r.Value, r.Headers = d.nullable(), d.nullable(), nil
+	r.Key = d.nullable()
+	r.Value = d.nullable()
+	r.Headers = nil
 	n := d.Varint()
 	if n < 0 || n > int64(d.Len()/2) || n > topic.MaxRecordSize/headerSize {
 		return false
@@ -174,7 +177,8 @@ func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {
 		if h.Key != string(key) { // records tend to repeat their keys
 			h.Key = string(key)
 		}
-		h.Value, r.Headers = d.nullable(), c.headers[:i+1]
+		h.Value = d.nullable()
+		r.Headers = c.headers[:i+1]
 	}
 	return !d.Failed() && int64(d.Len()) == end
 }

@@ -20,7 +20,13 @@ import (
 // toKafka appends the records of native batches from an offset on to out, in at most
 // room bytes. If force is set, the first batch is appended whatever its size. full
 // reports that records were left out. A batch that is sent compressed is not divided.
-func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force bool, as presentation) (_ []byte, full bool, err error) {
+func (c *converter) toKafka(
+	out, batches []byte,
+	from storage.Offset,
+	room int,
+	force bool,
+	as presentation,
+) (_ []byte, full bool, err error) {
 	w := batchWriter{out: out, start: -1, appendTimes: as.appendTimes}
 	limit := len(out) + room
 	for len(batches) > 0 && !full {
@@ -29,14 +35,16 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			return out, false, err
 		}
 		size := batch.Batch(b).RecordsSize()
-		first, compress := len(w.out) == len(out), as.codec != codecNone && len(b.Bytes()) <= size-size/8
-		if (!first || compress && !force) && len(w.out)+len(b.Bytes()) > limit {
+		first := len(w.out) == len(out)
+		compress := as.codec != codecNone && len(b.Bytes()) <= size-size/8
+		if (!first || (compress && !force)) && len(w.out)+len(b.Bytes()) > limit {
 			full = true // the next fetch would have to decode it again
 			break
 		}
 		if compress {
 			w.close()
-			w.codec, c.large = as.codec, c.large || size > maxFetchBytes
+			w.codec = as.codec
+			c.large = c.large || size > maxFetchBytes
 		}
 		start := len(w.out)
 		for c.walk.Reset(b); !full && c.walk.Next(); {
@@ -46,7 +54,7 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			}
 			c.large = c.large || len(r.Value) > maxFetchBytes
 			if offset := c.walk.Offset(); offset >= from {
-				full = !w.append(offset, r, limit, compress || force && first)
+				full = !w.append(offset, r, limit, compress || (force && first))
 			}
 		}
 		if err := c.walk.Err(); err != nil {
@@ -78,12 +86,17 @@ type batchWriter struct {
 
 // append adds a record, unless out would exceed limit and force is not set.
 func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, force bool) bool {
-	if w.start >= 0 && (offset-w.base > math.MaxInt32 || w.appendTimes && r.Timestamp.UnixMilli() != w.first) {
+	if w.start >= 0 && (offset-w.base > math.MaxInt32 || (w.appendTimes && r.Timestamp.UnixMilli() != w.first)) {
 		w.close()
 	}
-	ms, header := r.Timestamp.UnixMilli(), 0
+	ms := r.Timestamp.UnixMilli()
+	header := 0
 	if w.start < 0 {
-		w.base, w.first, w.newest, w.count, header = offset, ms, ms, 0, batchHeader
+		w.base = offset
+		w.first = ms
+		w.newest = ms
+		w.count = 0
+		header = batchHeader
 	}
 	size := 1 + varintSize(ms-w.first) + varintSize(int64(offset-w.base)) + nullableSize(len(r.Key)) + nullableSize(len(r.Value)) + varintSize(int64(len(r.Headers)))
 	for _, h := range r.Headers {
@@ -94,7 +107,8 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	}
 	b := w.out
 	if w.start < 0 {
-		w.start, b = len(b), append(b, make([]byte, batchHeader)...)
+		w.start = len(b)
+		b = append(b, make([]byte, batchHeader)...)
 	}
 	b = append(binary.AppendVarint(b, int64(size)), 0)
 	b = binary.AppendVarint(binary.AppendVarint(b, ms-w.first), int64(offset-w.base))
@@ -103,7 +117,9 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	for _, h := range r.Headers {
 		b = appendNullable(append(binary.AppendVarint(b, int64(len(h.Key))), h.Key...), h.Value)
 	}
-	w.out, w.last, w.newest = b, offset, max(w.newest, ms)
+	w.out = b
+	w.last = offset
+	w.newest = max(w.newest, ms)
 	w.count++
 	return true
 }
@@ -149,7 +165,8 @@ var compressors = sync.Pool{New: func() any {
 
 // compress compresses the records of the open batch, if that makes them smaller.
 func (w *batchWriter) compress() {
-	c, records := compressors.Get().(*compressor), w.out[w.start+batchHeader:]
+	c := compressors.Get().(*compressor)
+	records := w.out[w.start+batchHeader:]
 	c.out.Reset()
 	if w.codec == codecSnappy {
 		c.out.Grow(s2.MaxEncodedLen(len(records)))

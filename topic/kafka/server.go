@@ -115,7 +115,12 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 	host := parts.Topics.Internals()
 	log := host.Env().Logger.Named("kafka")
 	s := &server{
-		cfg: cfg, node: node, host: host, env: host.Env(), cluster: parts.Cluster, replicas: parts.Topics.Status,
+		cfg:      cfg,
+		node:     node,
+		host:     host,
+		env:      host.Env(),
+		cluster:  parts.Cluster,
+		replicas: parts.Topics.Status,
 		// Clients decide how often there is something to log.
 		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)

@@ -36,7 +36,11 @@ func (c *call) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsReq
 	}
 }
 
-func (c *call) describeResource(ctx context.Context, in kmsg.DescribeConfigsRequestResource, synonyms bool) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
+func (c *call) describeResource(
+	ctx context.Context,
+	in kmsg.DescribeConfigsRequestResource,
+	synonyms bool,
+) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	switch id := fmt.Sprint(brokerID(c.env.Node)); {
 	case in.ResourceType == kmsg.ConfigResourceTypeTopic:
 		t, err := c.topic(ctx, Describe, in.ResourceName)
@@ -65,13 +69,28 @@ func describeTopic(cfg metastore.TopicConfig, names []string, synonyms bool) (al
 		if len(names) > 0 && !slices.Contains(names, name) {
 			continue
 		}
-		s, source := settings[name], o.source(name)
-		out := kmsg.DescribeConfigsResponseResourceConfig{Name: name, Value: new(o.value(name)), Source: source, IsDefault: source == kmsg.ConfigSourceDefaultConfig, ConfigType: s.kind}
+		s := settings[name]
+		source := o.source(name)
+		out := kmsg.DescribeConfigsResponseResourceConfig{
+			Name:       name,
+			Value:      new(o.value(name)),
+			Source:     source,
+			IsDefault:  source == kmsg.ConfigSourceDefaultConfig,
+			ConfigType: s.kind,
+		}
 		if synonyms && !out.IsDefault {
-			out.ConfigSynonyms = append(out.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: name, Value: out.Value, Source: source})
+			out.ConfigSynonyms = append(out.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{
+				Name:   name,
+				Value:  out.Value,
+				Source: source,
+			})
 		}
 		if synonyms {
-			out.ConfigSynonyms = append(out.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: name, Value: &s.fallback, Source: kmsg.ConfigSourceDefaultConfig})
+			out.ConfigSynonyms = append(out.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{
+				Name:   name,
+				Value:  &s.fallback,
+				Source: kmsg.ConfigSourceDefaultConfig,
+			})
 		}
 		all = append(all, out)
 	}
@@ -112,7 +131,7 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 	cfg, err := configure(t.Config, int(t.Config.Replicas), complete, edit)
 	unchanged := t.Config
 	switch unchanged.Retention = cfg.Retention; {
-	case err == nil && !complete && (cfg != unchanged || cfg.Compact && !cfg.Retention.IsZero()):
+	case err == nil && !complete && (cfg != unchanged || (cfg.Compact && !cfg.Retention.IsZero())):
 		return refuse(errInvalidConfig, "below cluster version 5, only the retention of a topic that is not compacted can change")
 	case err != nil || validateOnly || cfg == t.Config:
 		return err
@@ -131,7 +150,7 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 // asConfigError gives the refusal of a native setting the code that Kafka uses.
 func asConfigError(err error) error {
 	e, invalid := errors.AsType[*metastore.InvalidError](err)
-	if invalid && e.Field != "TopicConfig.Partitions" && e.Field != "TopicConfig.Replicas" || is[*metastore.ClusterVersionError](err) {
+	if (invalid && e.Field != "TopicConfig.Partitions" && e.Field != "TopicConfig.Replicas") || is[*metastore.ClusterVersionError](err) {
 		return refuse(errInvalidConfig, "%v", err)
 	}
 	return err
@@ -141,7 +160,11 @@ func (c *call) alterConfigs(ctx context.Context, req *kmsg.AlterConfigsRequest, 
 	for _, in := range req.Resources {
 		changes := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
 		for _, entry := range in.Configs {
-			changes.Configs = append(changes.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: entry.Name, Op: kmsg.IncrementalAlterConfigOpSet, Value: entry.Value})
+			changes.Configs = append(changes.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+				Name:  entry.Name,
+				Op:    kmsg.IncrementalAlterConfigOpSet,
+				Value: entry.Value,
+			})
 		}
 		out := kmsg.AlterConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
 		out.ErrorCode, out.ErrorMessage = adminResult(c.alter(ctx, changes, true, req.ValidateOnly))
@@ -149,7 +172,11 @@ func (c *call) alterConfigs(ctx context.Context, req *kmsg.AlterConfigsRequest, 
 	}
 }
 
-func (c *call) incrementalAlterConfigs(ctx context.Context, req *kmsg.IncrementalAlterConfigsRequest, resp *kmsg.IncrementalAlterConfigsResponse) {
+func (c *call) incrementalAlterConfigs(
+	ctx context.Context,
+	req *kmsg.IncrementalAlterConfigsRequest,
+	resp *kmsg.IncrementalAlterConfigsResponse,
+) {
 	for _, in := range req.Resources {
 		out := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
 		out.ErrorCode, out.ErrorMessage = adminResult(c.alter(ctx, in, false, req.ValidateOnly))

@@ -81,7 +81,7 @@ func (x *timeIndex) add(p ext.Partition, s span, start storage.Offset) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	spans, known := x.spans[p]
-	if x.spans == nil || !known && len(x.spans) >= maxIndexed {
+	if x.spans == nil || (!known && len(x.spans) >= maxIndexed) {
 		x.spans = map[ext.Partition][]span{}
 	}
 	spans = slices.Delete(spans, 0, after(spans, start))
@@ -103,14 +103,17 @@ func thin(spans []span) []span {
 	if len(spans) <= maxSpans {
 		return spans
 	}
-	best, length := 0, storage.Offset(math.MaxInt64)
+	best := 0
+	length := storage.Offset(math.MaxInt64)
 	for i := range len(spans) - 1 {
 		if n := spans[i+1].to - spans[i].from; spans[i].to == spans[i+1].from && n < length {
-			best, length = i, n
+			best = i
+			length = n
 		}
 	}
 	if s, next := spans[best], &spans[best+1]; s.to == next.from {
-		next.from, next.newest = s.from, max(s.newest, next.newest)
+		next.from = s.from
+		next.newest = max(s.newest, next.newest)
 	}
 	return slices.Delete(spans, best, best+1)
 }
@@ -135,7 +138,8 @@ type timeSearch struct {
 
 // first returns the first record with a timestamp of target or later.
 func (s *timeSearch) first(ctx context.Context, target int64) (found match, err error) {
-	since, from := time.UnixMilli(target), s.start
+	since := time.UnixMilli(target)
+	from := s.start
 	if !s.appendTimes {
 		since = since.Add(-maxClockLead)
 	}
@@ -164,7 +168,8 @@ func (s *timeSearch) newest(ctx context.Context) (found match, err error) {
 	for _, floor := range floors {
 		found = noMatch
 		err = s.scan(ctx, s.start, s.start, &floor, func(m match) bool {
-			found, floor = m, m.timestamp+1
+			found = m
+			floor = m.timestamp + 1
 			return m.timestamp < math.MaxInt64
 		})
 		if err != nil || found != noMatch {
@@ -211,7 +216,8 @@ func (s *timeSearch) scan(ctx context.Context, at, likely storage.Offset, floor 
 
 // examine is one step of scan.
 func (s *timeSearch) examine(read tap.Read, at storage.Offset, floor *int64, visit func(match) bool) (more bool, err error) {
-	seen, more := span{at, read.Next.Offset, math.MinInt64}, true
+	seen := span{at, read.Next.Offset, math.MinInt64}
+	more = true
 	var records topic.BatchRecords
 	for rest := read.Batches; len(rest) > 0; {
 		var b topic.Batch

@@ -44,7 +44,11 @@ func (c *call) describeLogDirs(ctx context.Context, req *kmsg.DescribeLogDirsReq
 }
 
 // listReassignments reports the replica moves in progress.
-func (c *call) listReassignments(ctx context.Context, req *kmsg.ListPartitionReassignmentsRequest, resp *kmsg.ListPartitionReassignmentsResponse) {
+func (c *call) listReassignments(
+	ctx context.Context,
+	req *kmsg.ListPartitionReassignmentsRequest,
+	resp *kmsg.ListPartitionReassignmentsResponse,
+) {
 	_ = c.catchUp(ctx)
 	asked := map[string][]int32{}
 	for _, t := range req.Topics {
@@ -82,7 +86,8 @@ func reassignmentOf(p metastore.Partition) (out kmsg.ListPartitionReassignmentsR
 
 // describeACLs answers like a broker without an authorizer, which tools expect.
 func (c *call) describeACLs(_ context.Context, _ *kmsg.DescribeACLsRequest, resp *kmsg.DescribeACLsResponse) {
-	resp.ErrorCode, resp.ErrorMessage = errSecurityDisabled, new("ACLs are not supported: the host program authorizes requests")
+	resp.ErrorCode = errSecurityDisabled
+	resp.ErrorMessage = new("ACLs are not supported: the host program authorizes requests")
 }
 
 // describeQuotas reports that there are none.
@@ -91,7 +96,11 @@ func (c *call) describeQuotas(_ context.Context, _ *kmsg.DescribeClientQuotasReq
 }
 
 // describeCredentials reports that no user has SCRAM credentials.
-func (c *call) describeCredentials(_ context.Context, req *kmsg.DescribeUserSCRAMCredentialsRequest, resp *kmsg.DescribeUserSCRAMCredentialsResponse) {
+func (c *call) describeCredentials(
+	_ context.Context,
+	req *kmsg.DescribeUserSCRAMCredentialsRequest,
+	resp *kmsg.DescribeUserSCRAMCredentialsResponse,
+) {
 	for _, user := range req.Users {
 		resp.Results = append(resp.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{User: user.Name, ErrorCode: errResourceNotFound})
 	}

@@ -127,11 +127,14 @@ func normalize(name, value string) (string, error) {
 	if !known {
 		return "", refuse(errInvalidConfig, "unknown topic configuration %.80q", name)
 	}
-	v, ok, want := strings.TrimSpace(value), false, itoa(s.lo)+" to "+itoa(s.hi)
+	v := strings.TrimSpace(value)
+	ok := false
+	want := itoa(s.lo) + " to " + itoa(s.hi)
 	switch s.kind {
 	case kmsg.ConfigTypeInt, kmsg.ConfigTypeLong:
 		n, err := strconv.ParseInt(v, 10, 64)
-		v, ok = itoa(n), err == nil && n >= s.lo && n <= s.hi
+		v = itoa(n)
+		ok = err == nil && n >= s.lo && n <= s.hi
 	case kmsg.ConfigTypeDouble:
 		x, err := strconv.ParseFloat(v, 64)
 		ok = err == nil && x >= float64(s.lo) && x <= float64(s.hi)
@@ -143,9 +146,10 @@ func normalize(name, value string) (string, error) {
 		if s.kind == kmsg.ConfigTypeList {
 			parts = elements(v)
 		}
-		v, want = strings.Join(parts, ","), cmp.Or(strings.Join(s.choices, " or "), "one line")
+		v = strings.Join(parts, ",")
+		want = cmp.Or(strings.Join(s.choices, " or "), "one line")
 		ok = !slices.ContainsFunc(parts, func(p string) bool {
-			return strings.Contains(p, "\n") || s.choices != nil && !slices.Contains(s.choices, p)
+			return strings.Contains(p, "\n") || (s.choices != nil && !slices.Contains(s.choices, p))
 		})
 	}
 	if !ok {
@@ -271,9 +275,13 @@ func (o overrides) rollTime() time.Duration {
 // policy decides which of the other configurations have an effect.
 func (o overrides) withCleanup(c metastore.TopicConfig) metastore.TopicConfig {
 	policy := elements(o.value(cleanupPolicy))
-	c.Retention, c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = metastore.Retention{}, 0, 0, 0
+	c.Retention = metastore.Retention{}
+	c.TombstoneAge = 0
+	c.MinCompactionLag = 0
+	c.MaxCompactionLag = 0
 	if c.Compact = slices.Contains(policy, "compact"); c.Compact {
-		c.TombstoneAge, c.MinCompactionLag = max(o.age(tombstoneMillis), metastore.MinRetentionAge), o.age(minLagMillis)
+		c.TombstoneAge = max(o.age(tombstoneMillis), metastore.MinRetentionAge)
+		c.MinCompactionLag = o.age(minLagMillis)
 		if lag := min(o.age(maxLagMillis), c.MinCompactionLag+o.rollTime()); lag < forever {
 			c.MaxCompactionLag = lag
 		}
@@ -302,7 +310,8 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 	}
 	switch n := int(o.number(minInSync)); {
 	case o[minInSync] != before[minInSync] && n > quorum(replicas) && n <= replicas:
-		return cfg, refuse(errInvalidConfig, "%s is %d, but a write is acknowledged once %d of %d replicas have it", minInSync, n, quorum(replicas), replicas)
+		return cfg, refuse(errInvalidConfig, "%s is %d, but a write is acknowledged once %d of %d replicas have it",
+			minInSync, n, quorum(replicas), replicas)
 	case o.number(minLagMillis) > o.number(maxLagMillis):
 		return cfg, refuse(errInvalidConfig, "%s exceeds %s", minLagMillis, maxLagMillis)
 	}
@@ -312,7 +321,7 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 		if set {
 			cfg.MaxBatchBytes = uint32(max(o.number(maxMessageBytes), minBatchBytes))
 		}
-		if set && (!complete || cfg.MaxRecordBytes != 0 && cfg.MaxRecordBytes < cfg.MaxBatchBytes) {
+		if set && (!complete || (cfg.MaxRecordBytes != 0 && cfg.MaxRecordBytes < cfg.MaxBatchBytes)) {
 			cfg.MaxRecordBytes = cfg.MaxBatchBytes
 		}
 	}
@@ -347,7 +356,7 @@ func (o overrides) properties(old string) string {
 func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *string) error {
 	s, known := settings[name]
 	switch {
-	case known && (op == kmsg.IncrementalAlterConfigOpDelete || op == kmsg.IncrementalAlterConfigOpSet && value == nil):
+	case known && (op == kmsg.IncrementalAlterConfigOpDelete || (op == kmsg.IncrementalAlterConfigOpSet && value == nil)):
 		delete(o, name)
 		return nil
 	case op < kmsg.IncrementalAlterConfigOpSet || op > kmsg.IncrementalAlterConfigOpSubtract:
@@ -361,7 +370,8 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 		if s.kind != kmsg.ConfigTypeList {
 			return refuse(errInvalidConfig, "%s is not a list, and can only be set or deleted", name)
 		}
-		list, given := elements(o.value(name)), elements(*value)
+		list := elements(o.value(name))
+		given := elements(*value)
 		list = append(list, given...)
 		if op == kmsg.IncrementalAlterConfigOpSubtract {
 			list = slices.DeleteFunc(list, func(e string) bool { return slices.Contains(given, e) })

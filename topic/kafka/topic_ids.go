@@ -56,7 +56,8 @@ func (c *call) nameOf(ctx context.Context, id topicID) (string, error) {
 // resolveIDs gives each topic of the request a name. It removes those whose IDs have none,
 // and returns their results.
 func (c *call) resolveIDs(ctx context.Context, req *kmsg.MetadataRequest) (failed []kmsg.MetadataResponseTopic) {
-	named, seen := req.Topics[:0], map[topicID]bool{}
+	named := req.Topics[:0]
+	seen := map[topicID]bool{}
 	for _, in := range req.Topics {
 		switch byID := req.Version >= firstVersionByID && (in.Topic == nil || in.TopicID != topicID{}); {
 		case !byID && in.Topic == nil:
@@ -64,12 +65,14 @@ func (c *call) resolveIDs(ctx context.Context, req *kmsg.MetadataRequest) (faile
 		case byID && seen[in.TopicID]:
 			continue
 		case byID:
-			seen[in.TopicID], req.AllowAutoTopicCreation = true, false
+			seen[in.TopicID] = true
+			req.AllowAutoTopicCreation = false
 			name, err := c.nameOf(ctx, in.TopicID)
 			in.Topic = &name
 			if err != nil {
 				out := kmsg.NewMetadataResponseTopic()
-				out.TopicID, out.ErrorCode = in.TopicID, codeOf(err, errLeaderNotAvailable)
+				out.TopicID = in.TopicID
+				out.ErrorCode = codeOf(err, errLeaderNotAvailable)
 				failed = append(failed, out)
 				continue
 			}

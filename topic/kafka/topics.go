@@ -41,7 +41,8 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		out := &resp.Topics[i]
 		out.Default()
 		out.Topic = req.Topics[i].Topic
-		t, err := metastore.Topic{}, errRepeated
+		t := metastore.Topic{}
+		err := errRepeated
 		if named[out.Topic] == 1 {
 			t, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
 		}
@@ -49,9 +50,15 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		if err != nil {
 			return
 		}
-		out.TopicID, out.NumPartitions, out.ReplicationFactor = c.idOf(&t), int32(t.Config.Partitions), int16(t.Config.Replicas)
+		out.TopicID = c.idOf(&t)
+		out.NumPartitions = int32(t.Config.Partitions)
+		out.ReplicationFactor = int16(t.Config.Replicas)
 		for _, s := range describeTopic(t.Config, nil, false) {
-			out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: s.Name, Value: s.Value, Source: int8(s.Source)})
+			out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{
+				Name:   s.Name,
+				Value:  s.Value,
+				Source: int8(s.Source),
+			})
 		}
 	})
 }
@@ -84,7 +91,7 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 // createMissing creates the topics that a Metadata request names, if the listener and the
 // request allow that. It returns why some were not created.
 func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map[string]error {
-	if !c.cfg.AutoCreateTopics || req.Version >= 4 && !req.AllowAutoTopicCreation {
+	if !c.cfg.AutoCreateTopics || (req.Version >= 4 && !req.AllowAutoTopicCreation) {
 		return nil
 	}
 	var missing []string
@@ -100,7 +107,11 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 	defer cancel()
 	errs := make([]error, len(missing))
 	c.each(ctx, len(missing), func(i int) {
-		_, errs[i] = c.createTopic(ctx, &kmsg.CreateTopicsRequestTopic{Topic: missing[i], NumPartitions: -1, ReplicationFactor: -1}, false)
+		_, errs[i] = c.createTopic(ctx, &kmsg.CreateTopicsRequestTopic{
+			Topic:             missing[i],
+			NumPartitions:     -1,
+			ReplicationFactor: -1,
+		}, false)
 	})
 	failed := map[string]error{}
 	for i, err := range errs {
@@ -143,7 +154,8 @@ func (s *server) topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cf
 	case replicas != -1 && (replicas < 1 || replicas > members):
 		return cfg, refuse(errInvalidReplicationFactor, "replication factor %d: want 1 to %d", replicas, members)
 	}
-	cfg.Partitions, cfg.Replicas = uint32(cmp.Or(max(int(in.NumPartitions), 0), s.cfg.DefaultPartitions)), uint32(max(in.ReplicationFactor, 0))
+	cfg.Partitions = uint32(cmp.Or(max(int(in.NumPartitions), 0), s.cfg.DefaultPartitions))
+	cfg.Replicas = uint32(max(in.ReplicationFactor, 0))
 	return configure(cfg, cmp.Or(int(cfg.Replicas), min(members, defaultReplicas)), s.atVersion5(), func(o overrides) (err error) {
 		for _, entry := range in.Configs {
 			err = cmp.Or(err, o.change(kmsg.IncrementalAlterConfigOpSet, entry.Name, entry.Value))
@@ -224,7 +236,7 @@ func (c *call) deleteTopic(ctx context.Context, out *kmsg.DeleteTopicsResponseTo
 		out.Topic = &name
 	}
 	t, err := c.topic(ctx, Delete, *out.Topic)
-	if byID && (err == errNoPartition || err == nil && t.Incarnation != out.TopicID) {
+	if byID && (err == errNoPartition || (err == nil && t.Incarnation != out.TopicID)) {
 		return errNoTopicID
 	}
 	if err != nil {
@@ -281,11 +293,16 @@ func (c *call) deleteRecords(ctx context.Context, req *kmsg.DeleteRecordsRequest
 		t, err := c.topic(ctx, Delete, in.Topic)
 		partitions := make([]kmsg.DeleteRecordsResponseTopicPartition, len(in.Partitions))
 		c.each(ctx, len(partitions), func(i int) {
-			start, err := topic.NoOffset, err
+			start := topic.NoOffset
+			err := err
 			if err == nil {
 				start, err = c.truncate(ctx, t, in.Partitions[i])
 			}
-			partitions[i] = kmsg.DeleteRecordsResponseTopicPartition{Partition: in.Partitions[i].Partition, LowWatermark: int64(start), ErrorCode: codeOf(err, errNotLeader)}
+			partitions[i] = kmsg.DeleteRecordsResponseTopicPartition{
+				Partition:    in.Partitions[i].Partition,
+				LowWatermark: int64(start),
+				ErrorCode:    codeOf(err, errNotLeader),
+			}
 		})
 		resp.Topics = append(resp.Topics, kmsg.DeleteRecordsResponseTopic{Topic: in.Topic, Partitions: partitions})
 	}

@@ -71,7 +71,8 @@ func (c *call) refuseTransactions() error {
 func (c *call) consumerHeartbeat(_ context.Context, _ *kmsg.ConsumerGroupHeartbeatRequest, resp *kmsg.ConsumerGroupHeartbeatResponse) {
 	const text = "the consumer group protocol is not supported: set group.protocol=classic"
 	c.warn(text)
-	resp.ErrorCode, resp.ErrorMessage = errUnsupportedVersion, new(text)
+	resp.ErrorCode = errUnsupportedVersion
+	resp.ErrorMessage = new(text)
 }
 
 // warn logs a refusal that the client may not show.

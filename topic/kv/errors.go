@@ -46,5 +46,5 @@ func (e *ConflictError) Error() string {
 // Is reports whether target is one of the errors that e matches.
 func (e *ConflictError) Is(target error) bool {
 	return target == ErrConflict || target == raftlog.ErrRefused ||
-		target == ErrExists && e.Expected == 0 || target == ErrNotFound && e.Actual == 0
+		(target == ErrExists && e.Expected == 0) || (target == ErrNotFound && e.Actual == 0)
 }

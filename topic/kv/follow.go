@@ -23,7 +23,13 @@ import (
 // stele.ErrClosed.
 func (s *Store) Follow(ctx context.Context, prefix string) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
-		f := follower{store: s, prefix: prefix, yield: yield, known: map[string]Revision{}, doubted: map[string]Revision{}}
+		f := follower{
+			store:   s,
+			prefix:  prefix,
+			yield:   yield,
+			known:   map[string]Revision{},
+			doubted: map[string]Revision{},
+		}
 		err := f.run(ctx)
 		for errors.Is(err, ErrCompacted) || errors.Is(err, ErrUnknownRevision) {
 			maps.Copy(f.doubted, f.known)

@@ -230,7 +230,12 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 	if cfg.Limit < 0 || cfg.Limit > kvstate.MaxLimit {
 		return Page{}, invalid("ListConfig.Limit", cfg.Limit, "0 to 10000")
 	}
-	q := kvstate.Request{Type: kvstate.RequestList, First: max(prefix, cfg.After+"\x00"), End: prefixEnd(prefix), Limit: cmp.Or(cfg.Limit, 1000)}
+	q := kvstate.Request{
+		Type:  kvstate.RequestList,
+		First: max(prefix, cfg.After+"\x00"),
+		End:   prefixEnd(prefix),
+		Limit: cmp.Or(cfg.Limit, 1000),
+	}
 	read.Request = q.Encode()
 	r, err := s.decode(s.handle.Query(ctx, read))
 	if err != nil {

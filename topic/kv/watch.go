@@ -104,7 +104,7 @@ func (s *Store) poll(ctx context.Context, q kvstate.Request) (kvstate.Response, 
 func (s *Store) pollAll(ctx context.Context, q kvstate.Request, deliver func([]kvstate.Item) bool) error {
 	for {
 		r, err := s.poll(ctx, q)
-		if err != nil || len(r.Items) > 0 && !deliver(r.Items) {
+		if err != nil || (len(r.Items) > 0 && !deliver(r.Items)) {
 			return err
 		}
 		q.After = r.Revision

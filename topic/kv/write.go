@@ -119,7 +119,8 @@ func Check(key string, revision Revision) Op { return Op{op: kvstate.Op{Key: key
 
 // If returns o with the condition that its key has the given revision, or is absent if that is 0.
 func (o Op) If(revision Revision) Op {
-	o.op.Conditional, o.op.Revision = true, uint64(revision)
+	o.op.Conditional = true
+	o.op.Revision = uint64(revision)
 	return o
 }
 
@@ -153,13 +154,15 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 	if len(ops) == 0 || len(ops) > MaxOps {
 		return 0, invalid("the number of ops", len(ops), fmt.Sprint("1 to ", MaxOps))
 	}
-	c, size := kvstate.Command{Type: kvstate.CommandCommit, Ops: make([]kvstate.Op, len(ops))}, 0
+	c := kvstate.Command{Type: kvstate.CommandCommit, Ops: make([]kvstate.Op, len(ops))}
+	size := 0
 	for i, o := range ops {
 		if err := o.check(); err != nil {
 			return 0, err
 		}
 		o.op.TTL = (o.ttl + time.Millisecond - 1).Milliseconds()
-		c.Ops[i], size = o.op, size+len(o.op.Key)+len(o.op.Value)
+		c.Ops[i] = o.op
+		size = size + len(o.op.Key) + len(o.op.Value)
 	}
 	if size > MaxCommitSize {
 		return 0, invalid("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))

@@ -39,7 +39,8 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 		return nil, err
 	}
 	c := leasestate.Command{Name: name}
-	c.TTL, c.Value = cmp.Or(opts.TTL, 10*time.Second).Truncate(time.Millisecond), opts.Value
+	c.TTL = cmp.Or(opts.TTL, 10*time.Second).Truncate(time.Millisecond)
+	c.Value = opts.Value
 	l := s.newLease(&c)
 	inDoubt := false
 	defer func() {
@@ -54,7 +55,8 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 	var sent time.Time
 	var r leasestate.Response
 	attempt := func() (err error) {
-		c.Op, sent = s.acquireOp(wait), monotonic.Now()
+		c.Op = s.acquireOp(wait)
+		sent = monotonic.Now()
 		r, err = s.propose(ctx, c)
 		inDoubt = inDoubt || request.IsUnknown(err)
 		return err

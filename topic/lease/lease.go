@@ -42,7 +42,11 @@ func (l *Lease) Release(ctx context.Context) error {
 }
 
 func (l *Lease) free(ctx context.Context) error {
-	_, err := l.set.propose(ctx, leasestate.Command{Op: leasestate.OpRelease, Name: l.name, Lease: leasestate.Lease{Owner: l.owner}})
+	_, err := l.set.propose(ctx, leasestate.Command{
+		Op:    leasestate.OpRelease,
+		Name:  l.name,
+		Lease: leasestate.Lease{Owner: l.owner},
+	})
 	return err
 }
 
@@ -80,7 +84,7 @@ func (l *Lease) extend(last time.Time) (sent time.Time) {
 	_ = request.Retrier{Clock: monotonic, Again: request.Always}.Do(l.ctx, func() error { // it fails only once the lease has ended
 		sent = monotonic.Now()
 		r, err := l.set.propose(l.ctx, renew)
-		if err == nil && r.Status != leasestate.StatusGranted || errors.Is(err, stele.ErrTopicDeleted) {
+		if (err == nil && r.Status != leasestate.StatusGranted) || errors.Is(err, stele.ErrTopicDeleted) {
 			l.end(ErrLost)
 		}
 		return err

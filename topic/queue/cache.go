@@ -49,7 +49,8 @@ func (c *chunk) add(o storage.Offset, r *topic.Record, topicName string) {
 		if c.only == nil {
 			c.only = map[storage.Offset]string{}
 		}
-		c.only[o], r = queue, original
+		c.only[o] = queue
+		r = original
 	}
 	c.data = flat.Append(c.data, r)
 	c.bounds = append(c.bounds, uint32(len(c.data)))
@@ -63,7 +64,8 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 	c := &chunk{base: from, data: make([]byte, 0, min(limit, len(data)+len(data)/8)), bounds: []uint32{0}}
 	it := decoders.Get().(*topic.BatchRecords)
 	defer decoders.Put(it)
-	topicName, full := s.topicName(), false
+	topicName := s.topicName()
+	full := false
 	for err == nil && len(data) > 0 && len(c.data) < fetchBytes && !full {
 		var b topic.Batch
 		if b, data, err = topic.ReadBatch(data); err != nil {

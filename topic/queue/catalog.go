@@ -54,7 +54,7 @@ func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string
 	defer cancel()
 	var found atomic.Pointer[[]queuestate.Definition]
 	askOthers := func() {
-		if catalog := s.copyOfCatalog(ctx, t); indexOf(catalog, name) >= 0 || name == "" && len(catalog) > 0 {
+		if catalog := s.copyOfCatalog(ctx, t); indexOf(catalog, name) >= 0 || (name == "" && len(catalog) > 0) {
 			found.Store(&catalog)
 			cancel()
 		}

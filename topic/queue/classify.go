@@ -85,7 +85,11 @@ func classifySettings(n *permit.Needs, p ext.Partition, name string, s queuestat
 // need adds an operation on a queue, and returns the queue's name. Requests have only its ID, so the
 // partition is asked once. An ID never changes its name.
 func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, p ext.Partition, id queuestate.Token) string {
-	name, err := n.Names.Lookup(permit.QueueID{Topic: p.Incarnation, Epoch: id.Epoch, Sequence: id.Sequence}, func() (string, error) {
+	name, err := n.Names.Lookup(permit.QueueID{
+		Topic:    p.Incarnation,
+		Epoch:    id.Epoch,
+		Sequence: id.Sequence,
+	}, func() (string, error) {
 		request := newRequest(queuestate.V2, p, 0, queuestate.Op{Kind: kindStatus, Queue: id})
 		request.Once = true // the client retries
 		response, err := s.host.Call(ctx, request)

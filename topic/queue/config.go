@@ -73,8 +73,12 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	}
 	first, longest := queuestate.RetryDelays(c.RetryDelay, c.MaxRetryDelay)
 	s := queuestate.Settings{
-		Name: name, DeadLetter: c.DeadLetter, Visibility: millis(c.Visibility), MaxAttempts: uint32(c.MaxAttempts),
-		Timeout: millis(c.Timeout), DeleteFinished: c.DeleteFinished,
+		Name:           name,
+		DeadLetter:     c.DeadLetter,
+		Visibility:     millis(c.Visibility),
+		MaxAttempts:    uint32(c.MaxAttempts),
+		Timeout:        millis(c.Timeout),
+		DeleteFinished: c.DeleteFinished,
 	}
 	// A default is stored as 0, so that spelling it out is the same configuration.
 	if usual, _ := queuestate.RetryDelays(0, 0); first != usual {
@@ -103,8 +107,12 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 
 func configOf(s queuestate.Settings) Config {
 	return Config{
-		Visibility: duration(s.Visibility), DeadLetter: s.DeadLetter, MaxAttempts: int(s.MaxAttempts),
-		RetryDelay: duration(s.RetryDelay), MaxRetryDelay: duration(s.MaxRetryDelay), Timeout: duration(s.Timeout),
+		Visibility:     duration(s.Visibility),
+		DeadLetter:     s.DeadLetter,
+		MaxAttempts:    int(s.MaxAttempts),
+		RetryDelay:     duration(s.RetryDelay),
+		MaxRetryDelay:  duration(s.MaxRetryDelay),
+		Timeout:        duration(s.Timeout),
 		DeleteFinished: s.DeleteFinished,
 	}
 }

@@ -97,13 +97,15 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 			search.Shelf = q.Shelf
 		}
 	})
-	op.Wait, op.Token = 0, (queuestate.Token{})
+	op.Wait = 0
+	op.Token = (queuestate.Token{})
 	if err == nil && search.Shelf.ID != 0 {
 		var at queuestate.Slot
 		if at, err = s.findOnShelf(ctx, search); err == nil && at.Due == 0 {
 			return []byte{queuestate.Gone}, nil
 		}
-		op.Token.Sequence, op.Wait = search.Shelf.ID, at.Due
+		op.Token.Sequence = search.Shelf.ID
+		op.Wait = at.Due
 	}
 	if err != nil {
 		return nil, unchanged(err)
@@ -116,12 +118,14 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
-	search, waiting := postponed.Search{Partition: s.leader.Partition().Index}, map[storage.Offset]bool{}
+	search := postponed.Search{Partition: s.leader.Partition().Index}
+	waiting := map[storage.Offset]bool{}
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
 		for _, item := range op.Items {
 			waiting[item.Offset] = q.Has(item.Offset)
 			if q.MayBeOnDisk(item.Offset) {
-				search.Shelf, search.Offsets = q.Shelf, append(search.Offsets, item.Offset)
+				search.Shelf = q.Shelf
+				search.Offsets = append(search.Offsets, item.Offset)
 			}
 		}
 	})

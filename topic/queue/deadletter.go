@@ -55,7 +55,14 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 			}
 			record = read.record(f.Offset)
 		}
-		origin := deadletter.Origin{TopicPartition: from, Offset: f.Offset, Queue: letters.Name, Attempts: int(f.Attempts), Rejected: f.Rejected, Cause: f.Cause}
+		origin := deadletter.Origin{
+			TopicPartition: from,
+			Offset:         f.Offset,
+			Queue:          letters.Name,
+			Attempts:       int(f.Attempts),
+			Rejected:       f.Rejected,
+			Cause:          f.Cause,
+		}
 		r := deadletter.New(flat.Read(newDecoder(record)), origin, topic.MaxRecordSize)
 		if batch.Count() > 0 && batch.Size()+r.Size() > maxBytes {
 			break

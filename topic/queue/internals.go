@@ -13,7 +13,13 @@ import (
 
 // Internals is reserved for the packages of this module. Its result may change in any release.
 func Internals() access.Queues[Queue, Config, Job] {
-	return access.Queues[Queue, Config, Job]{Stored: stored, Config: (*Queue).config, Backlogs: (*Queue).backlogs, ReplayAt: (*Queue).replayAt, List: (*Queue).list}
+	return access.Queues[Queue, Config, Job]{
+		Stored:   stored,
+		Config:   (*Queue).config,
+		Backlogs: (*Queue).backlogs,
+		ReplayAt: (*Queue).replayAt,
+		List:     (*Queue).list,
+	}
 }
 
 func stored(topicName string, c Config) (Config, error) {

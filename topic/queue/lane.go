@@ -156,9 +156,12 @@ func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []queuestate.Ite
 		if len(acks)+len(c.acks) > queuestate.MaxUnsettled {
 			break
 		}
-		calls, acks, limit = append(calls, c), append(acks, c.acks...), min(limit+c.limit, queuestate.MaxUnsettled)
+		calls = append(calls, c)
+		acks = append(acks, c.acks...)
+		limit = min(limit+c.limit, queuestate.MaxUnsettled)
 	}
-	l.waiting, l.sent = slices.Delete(l.waiting, 0, len(calls)), clock.System().Now()
+	l.waiting = slices.Delete(l.waiting, 0, len(calls))
+	l.sent = clock.System().Now()
 	if len(calls) == 0 && q.lanes.byPartition[p] == l {
 		delete(q.lanes.byPartition, p)
 	}
@@ -191,7 +194,8 @@ func (q *Queue) answer(l *lane, calls []*call, r reply) []Message {
 	q.lanes.mu.Lock()
 	defer q.lanes.mu.Unlock()
 	for _, c := range calls {
-		c.more, c.err = r.more, r.err
+		c.more = r.more
+		c.err = r.err
 		if r.err == nil {
 			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
 		}

@@ -72,23 +72,31 @@ func (m *mailbox) list(ctx context.Context, all bool, yield func(DeadLetter) boo
 		if err := m.know(ctx, p); err != nil {
 			return false, err
 		}
-		return !all && m.targets[p].Settled.Has(v.Offset()) || yield(m.letterAt(v, p)), nil
+		return (!all && m.targets[p].Settled.Has(v.Offset())) || yield(m.letterAt(v, p)), nil
 	})
 }
 
 // letterAt returns a copy of the current record of v, which is a letter of partition p.
 func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
-	r, ledger := v.Record(), &m.targets[p].Ledger
+	r := v.Record()
+	ledger := &m.targets[p].Ledger
 	number := func(key string) int64 {
 		n, _ := strconv.ParseInt(lastHeader(r, key), 10, 64) // anyone may write to the topic
 		return n
 	}
 	l := DeadLetter{
-		Record: deadletter.Strip(*r), Offset: v.Offset(), Origin: topic.Position{Partition: p, Offset: storage.Offset(number(deadletter.Offset))},
-		Time: v.AppendTime(), Attempts: int(number(deadletter.Attempts)), Rejected: lastHeader(r, deadletter.Reason) == "rejected",
-		Error: lastHeader(r, deadletter.Error), Redriven: ledger.Settled.Has(v.Offset()), Discarded: ledger.Discarded.Has(v.Offset()),
+		Record:    deadletter.Strip(*r),
+		Offset:    v.Offset(),
+		Origin:    topic.Position{Partition: p, Offset: storage.Offset(number(deadletter.Offset))},
+		Time:      v.AppendTime(),
+		Attempts:  int(number(deadletter.Attempts)),
+		Rejected:  lastHeader(r, deadletter.Reason) == "rejected",
+		Error:     lastHeader(r, deadletter.Error),
+		Redriven:  ledger.Settled.Has(v.Offset()),
+		Discarded: ledger.Discarded.Has(v.Offset()),
 	}
-	l.Key, l.Value = bytes.Clone(l.Key), bytes.Clone(l.Value)
+	l.Key = bytes.Clone(l.Key)
+	l.Value = bytes.Clone(l.Value)
 	for i := range l.Headers {
 		l.Headers[i].Value = bytes.Clone(l.Headers[i].Value)
 	}

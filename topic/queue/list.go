@@ -85,7 +85,8 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 		q.annotate(&err, "list")
 		err = unchanged(err)
 	}()
-	stage, s := slices.Index(stages, JobState(state)), q.service
+	stage := slices.Index(stages, JobState(state))
+	s := q.service
 	if stage < 0 {
 		return page, invalid("state", state, "waiting, leased, delayed or failed")
 	}
@@ -112,7 +113,8 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 		if len(read.jobs) == 0 {
 			continue
 		}
-		page.Items, page.Next = read.jobs, at.String()
+		page.Items = read.jobs
+		page.Next = at.String()
 		if read.next.Due == 0 { // the response lacks the slots of jobs on disk
 			page.After = func(j Job) string { return jobCursor{j.Partition, queuestate.Slot{Offset: j.Offset + 1}}.String() }
 		}
@@ -123,7 +125,11 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 
 func (q *Queue) readJobs(ctx context.Context, stage int, at jobCursor) (jobPage, error) {
 	from := queuestate.Item{Offset: at.Offset, Lease: queuestate.Token{Sequence: uint64(at.Due)}}
-	request := newRequest(queuestate.V2, q.partition(at.partition), stage, queuestate.Op{Kind: kindJobs, Queue: q.id, Items: []queuestate.Item{from}})
+	request := newRequest(queuestate.V2, q.partition(at.partition), stage, queuestate.Op{
+		Kind:  kindJobs,
+		Queue: q.id,
+		Items: []queuestate.Item{from},
+	})
 	request.Idempotent = true
 	response, err := q.service.host.Call(ctx, request)
 	if err != nil {
@@ -168,11 +174,13 @@ func decodeJobPage(b []byte) (jobPage, error) {
 	p := jobPage{d.Bool(), queuestate.ReadSlot(d), make([]Job, d.CountMax(pageJobs, 5))}
 	for i := range p.jobs {
 		j := &p.jobs[i]
-		j.Offset, j.Attempts = queuestate.ReadOffset(d), int(d.UvarintMax(math.MaxInt32))
+		j.Offset = queuestate.ReadOffset(d)
+		j.Attempts = int(d.UvarintMax(math.MaxInt32))
 		if until := d.UvarintMax(math.MaxInt64); until != 0 {
 			j.Until = time.UnixMilli(int64(until)).UTC()
 		}
-		j.Error, j.Record = d.String(queuestate.MaxCause), flat.Read(d)
+		j.Error = d.String(queuestate.MaxCause)
+		j.Record = flat.Read(d)
 	}
 	return p, d.End()
 }
@@ -201,7 +209,14 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	from := queuestate.Slot{Due: queuestate.Millis(op.Items[0].Lease.Sequence), Offset: op.Items[0].Offset}
 	var v jobView
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
-		v = jobView{id: q.ID, name: q.Name, start: start, entries: q.List(stage, from.Offset, start, end, pageJobs), shelf: q.Shelf, parking: q.Parking()}
+		v = jobView{
+			id:      q.ID,
+			name:    q.Name,
+			start:   start,
+			entries: q.List(stage, from.Offset, start, end, pageJobs),
+			shelf:   q.Shelf,
+			parking: q.Parking(),
+		}
 		if stage == queuestate.StageDelayed {
 			v.canceled = slices.Clone(q.Tombstones())
 		}
@@ -236,7 +251,13 @@ func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after qu
 	if err := p.open(ctx); err != nil {
 		return nil, err
 	}
-	query := postponed.Query{Partition: s.leader.Partition().Index, Shelf: shelf, Now: 1 << 52, Tasks: pageJobs, Bytes: pageBytes}
+	query := postponed.Query{
+		Partition: s.leader.Partition().Index,
+		Shelf:     shelf,
+		Now:       1 << 52,
+		Tasks:     pageJobs,
+		Bytes:     pageBytes,
+	}
 	response, err := p.store.Query(ctx, stores.Read{Request: query.Encode()})
 	if err != nil {
 		return nil, err
@@ -256,7 +277,8 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 		if size >= pageBytes {
 			break
 		}
-		page.more, page.next = true, (queuestate.Slot{Offset: e.Offset + 1})
+		page.more = true
+		page.next = (queuestate.Slot{Offset: e.Offset + 1})
 		if onDisk {
 			page.next = e.Slot
 		}
@@ -283,7 +305,8 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 		if e.Due != 0 {
 			job.Until = v.origin.Add(duration(e.Due))
 		}
-		page.jobs, size = append(page.jobs, job), size+job.Size()
+		page.jobs = append(page.jobs, job)
+		size = size + job.Size()
 	}
 	return page, nil
 }

@@ -83,8 +83,12 @@ func (s *Service) newMailbox(t metastore.Topic, settings queuestate.Settings, so
 	name := fnv.New64a()
 	name.Write([]byte(settings.Name))
 	return &mailbox{
-		Service: s, home: home(t), queue: settings.Name, of: t.Name, letters: topic.TopicPartition{Topic: settings.DeadLetter},
-		stream: copystate.Stream{Source: source, Channel: name.Sum64() | copystate.Redrive},
+		Service: s,
+		home:    home(t),
+		queue:   settings.Name,
+		of:      t.Name,
+		letters: topic.TopicPartition{Topic: settings.DeadLetter},
+		stream:  copystate.Stream{Source: source, Channel: name.Sum64() | copystate.Redrive},
 	}
 }
 
@@ -117,7 +121,9 @@ func (m *mailbox) prepare(ctx context.Context) (err error) {
 	}
 	now, err := m.host.Resume(ctx, m.stream.Source, ext.Mark{})
 	m.window = m.offsets
-	m.epoch, m.targets, m.marksOnly = now.Epoch, make([]mailTarget, n), m.env.Meta.ClusterVersion() < ext.Version7
+	m.epoch = now.Epoch
+	m.targets = make([]mailTarget, n)
+	m.marksOnly = m.env.Meta.ClusterVersion() < ext.Version7
 	return err
 }
 
@@ -148,7 +154,12 @@ func (m *mailbox) scan(ctx context.Context, skip copystate.Ranges, visit func(*t
 }
 
 // scanRun reads from at until a read ends within skip, and returns where to continue.
-func (m *mailbox) scanRun(ctx context.Context, at storage.Offset, skip copystate.Ranges, visit func(*topic.View) (bool, error)) (storage.Offset, error) {
+func (m *mailbox) scanRun(
+	ctx context.Context,
+	at storage.Offset,
+	skip copystate.Ranges,
+	visit func(*topic.View) (bool, error),
+) (storage.Offset, error) {
 	r, err := m.reader(ctx, topic.FromOffset(at))
 	if err != nil {
 		return at, err
@@ -185,7 +196,12 @@ func (m *mailbox) targetOf(r *topic.Record) (partition uint32, ours bool) {
 }
 
 func (m *mailbox) remote(p uint32) copystate.Remote {
-	return copystate.Remote{Host: m.host, To: ext.Partition{Incarnation: m.home.Incarnation, Index: p}, Stream: m.stream, Epoch: m.epoch}
+	return copystate.Remote{
+		Host:   m.host,
+		To:     ext.Partition{Incarnation: m.home.Incarnation, Index: p},
+		Stream: m.stream,
+		Epoch:  m.epoch,
+	}
 }
 
 // know reads the ledger of a partition, unless it is known. That takes at most CallTimeout.

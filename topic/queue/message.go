@@ -48,7 +48,9 @@ func (r *Receipt) UnmarshalText(text []byte) error {
 	d.Version(version)
 	var got Receipt
 	d.Fill(got.partition.Incarnation[:])
-	got.partition.Index, got.item.Offset, got.item.Lease = d.Uvarint32(), queuestate.ReadOffset(d), copystate.ReadMark(d)
+	got.partition.Index = d.Uvarint32()
+	got.item.Offset = queuestate.ReadOffset(d)
+	got.item.Lease = copystate.ReadMark(d)
 	if err != nil || d.End() != nil {
 		return invalid("Receipt", fmt.Sprintf("%.80q", text), "the text of a message's receipt")
 	}

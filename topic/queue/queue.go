@@ -93,7 +93,8 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 		if format >= queuestate.V2 {
 			s.Discarded += int64(d.Uvarint())
 			if defs := queuestate.ReadDefinitions(d, format); p == 0 && len(defs) == 1 {
-				s.Config, s.Paused = configOf(defs[0].Settings), defs[0].Paused
+				s.Config = configOf(defs[0].Settings)
+				s.Paused = defs[0].Paused
 			}
 		}
 		if format >= queuestate.V3 {

@@ -104,7 +104,8 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 func (q *Queue) survey(ctx context.Context) []report {
 	ctx, cancel := clock.WithTimeout(ctx, q.service.env.Clock, patience)
 	defer cancel()
-	format, reports := q.service.format(), make([]report, q.service.knownPartitions(q.home))
+	format := q.service.format()
+	reports := make([]report, q.service.knownPartitions(q.home))
 	_ = eachPartition(len(reports), func(p uint32) error {
 		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: queuestate.Lease, Queue: q.id})
 		reports[p].err = err
@@ -154,7 +155,8 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 // pick returns the partition whose turn it is among those that have records, and
 // watches the others. Unless only is anyPartition, it fails if that is another one.
 func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
-	pl, now := &q.poller, clock.System().Now()
+	pl := &q.poller
+	now := clock.System().Now()
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	p := pl.next - 1
@@ -162,11 +164,13 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 	if over {
 		p = q.scan()
 	}
-	if p < 0 || only != anyPartition && only != p {
+	if p < 0 || (only != anyPartition && only != p) {
 		return 0, false
 	}
 	if over {
-		pl.next, pl.left, pl.ends = p+1, turnRecords, now.Add(turnTime)
+		pl.next = p + 1
+		pl.left = turnRecords
+		pl.ends = now.Add(turnTime)
 	}
 	pl.left -= limit
 	pl.sources[p].available -= limit
@@ -186,7 +190,8 @@ func (q *Queue) hasRecords() bool {
 // scan returns the next partition that has records, or -1, and watches those that
 // have none. The caller holds the poller's lock.
 func (q *Queue) scan() int {
-	pl, first := &q.poller, -1
+	pl := &q.poller
+	first := -1
 	for n := q.service.knownPartitions(q.home); len(pl.sources) < n; {
 		pl.sources = append(pl.sources, source{})
 	}
@@ -196,7 +201,8 @@ func (q *Queue) scan() int {
 		case s.usable() && first < 0:
 			first = p
 		case !s.usable() && !s.watched:
-			pause, probe := s.pause, s.doubted
+			pause := s.pause
+			probe := s.doubted
 			s.watched = q.service.host.Go(func() { q.watch(uint32(p), pause, probe) })
 		}
 	}
@@ -211,7 +217,8 @@ func (q *Queue) watch(p uint32, pause time.Duration, probe bool) {
 		_ = clock.Sleep(env.Life, env.Clock, pause, nil) // the call reports a closed node
 	}
 	request := newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: kindWatch, Queue: q.id})
-	request.Once, request.Timeout = true, pollTime+min(env.CallTimeout, pollTime)
+	request.Once = true
+	request.Timeout = pollTime + min(env.CallTimeout, pollTime)
 	response, err := q.service.host.Call(env.Life, request)
 	r := report{watch: true, available: int(newDecoder(response).UvarintMax(queuestate.MaxUnsettled)), err: err}
 	if probe && r.available > 0 {
@@ -228,15 +235,18 @@ func (pl *poller) update(p uint32, r report) {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	s := &pl.sources[p]
-	s.available, s.watched = r.available, s.watched && !r.watch
-	s.doubted = s.doubted && !r.committed || !r.watch && unknown(r.err)
+	s.available = r.available
+	s.watched = s.watched && !r.watch
+	s.doubted = (s.doubted && !r.committed) || (!r.watch && unknown(r.err))
 	switch {
 	case refused(r.err):
 		s.available, s.doubted = 1, false // each Receive is to get the error from its own request
 	case r.err != nil:
-		s.err, s.pause = r.err, backoff.Next(s.pause, 10*time.Millisecond, backoff.MaxRequest)
+		s.err = r.err
+		s.pause = backoff.Next(s.pause, 10*time.Millisecond, backoff.MaxRequest)
 	case !r.watch || r.available == 0: // a watch does not show that records can be read
-		s.err, s.pause = nil, 0
+		s.err = nil
+		s.pause = 0
 	}
 }
 

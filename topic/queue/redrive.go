@@ -101,14 +101,17 @@ func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadL
 		return letter, false, missing
 	}
 	one := copystate.Range{From: offset, To: offset + 1}
-	m.window, m.offsets.To = one, one.To
+	m.window = one
+	m.offsets.To = one.To
 	if !m.marksOnly {
 		m.offsets = one
 	}
-	found, older := false, make([]bool, len(m.targets))
+	found := false
+	older := make([]bool, len(m.targets))
 	err = m.list(ctx, true, func(l DeadLetter) bool {
 		if l.Offset == offset {
-			letter, found = l, true
+			letter = l
+			found = true
 		} else if !l.Redriven {
 			older[l.Origin.Partition] = true
 		}
@@ -141,7 +144,11 @@ func (m *mailbox) addressed(l DeadLetter) topic.Record {
 // settle redrives or discards the waiting letters that match, and returns their number. No letter
 // between the starts of m.window and m.offsets may wait.
 func (m *mailbox) settle(ctx context.Context, discard bool, match func(DeadLetter) bool) (n int, err error) {
-	d := redrive{mailbox: m, discard: discard, outs: slices.Repeat([]redriveTarget{{passed: m.window.From}}, len(m.targets))}
+	d := redrive{
+		mailbox: m,
+		discard: discard,
+		outs:    slices.Repeat([]redriveTarget{{passed: m.window.From}}, len(m.targets)),
+	}
 	var skip copystate.Ranges
 	if m.offsets.To-m.offsets.From > 1 {
 		skip = m.settledEverywhere(ctx)
@@ -182,7 +189,8 @@ func (d *redrive) add(ctx context.Context, v *topic.View, match func(DeadLetter)
 	if d.size > 0 && d.size+size > letterBytes {
 		d.flush(ctx)
 	}
-	out.pending, d.size = append(out.pending, letter), d.size+size
+	out.pending = append(out.pending, letter)
+	d.size = d.size + size
 }
 
 // flush settles what is pending.
@@ -201,7 +209,8 @@ func (d *redrive) flush(ctx context.Context) {
 // nextRun returns how many of the letters one entry can settle, and its range. That begins as early as it
 // can, so that it joins the range before. The first letter must not be settled.
 func nextRun(letters []pendingLetter, settled copystate.Ranges) (n int, r copystate.Range) {
-	gap, passed := settled.Gap(letters[0].offset), letters[0].passed
+	gap := settled.Gap(letters[0].offset)
+	passed := letters[0].passed
 	for n < len(letters) && letters[n].passed == passed && letters[n].offset < gap.To {
 		n++
 	}
@@ -258,7 +267,11 @@ func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, lett
 	}
 	err = d.retry(ctx, func() (err error) {
 		if d.marksOnly {
-			_, done, err = copystate.Offer(ctx, d.host, remote.To, copystate.Span{Stream: d.stream, First: mark(letters[0].offset + 1), Last: mark(run.To)}, batch)
+			_, done, err = copystate.Offer(ctx, d.host, remote.To, copystate.Span{
+				Stream: d.stream,
+				First:  mark(letters[0].offset + 1),
+				Last:   mark(run.To),
+			}, batch)
 		} else {
 			done, err = remote.Settle(ctx, run, batch)
 		}

@@ -169,10 +169,12 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 	if w.hung.add(at, 0).calls >= maxCalls {
 		return fmt.Errorf("%d earlier calls of the handler for this record have not returned", maxCalls)
 	}
-	c, timeout := w.service.env.Clock, duration(m.timing.timeout)
+	c := w.service.env.Clock
+	timeout := duration(m.timing.timeout)
 	ctx, cancel := clock.WithTimeout(ctx, c, timeout)
 	defer cancel()
-	result, left := make(chan error), make(chan struct{})
+	result := make(chan error)
+	left := make(chan struct{})
 	go func() { // closing the node does not wait for it
 		err := errors.New("the handler's goroutine exited")
 		defer func() {
@@ -237,7 +239,8 @@ func (t timing) handlingLimit() time.Duration { return max(maxHandling, duration
 // keepAlive extends m's lease, starting when the first extension is due, and
 // returns the reason it stopped.
 func (q *Queue) keepAlive(ctx context.Context, m Message) error {
-	c, visibility := q.service.env.Clock, duration(m.timing.visibility)
+	c := q.service.env.Clock
+	visibility := duration(m.timing.visibility)
 	if m.timing.timeout == 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = clock.WithTimeout(ctx, c, m.timing.handlingLimit()-m.timing.extendEvery())
@@ -269,12 +272,16 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 		op.Kind = queuestate.Release
 		return op
 	case v == nil:
-		op.Kind, op.Wait = queuestate.Nack, millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
+		op.Kind = queuestate.Nack
+		op.Wait = millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
 	case v.snooze && w.service.newest() >= queuestate.V3:
-		op.Kind, op.Wait, op.Cause = queuestate.Snooze, millis(v.delay), ""
+		op.Kind = queuestate.Snooze
+		op.Wait = millis(v.delay)
+		op.Cause = ""
 		return op
 	case !v.permanent:
-		op.Kind, op.Wait = queuestate.Nack, millis(v.delay)
+		op.Kind = queuestate.Nack
+		op.Wait = millis(v.delay)
 	case w.service.format() >= queuestate.V2:
 		op.Kind = queuestate.GiveUp
 	case w.settings.DeadLetter != "":
@@ -292,7 +299,8 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 // m also leases the next message.
 func (w *worker) finish(ctx context.Context, m Message, failure error) (next []Message) {
 	env := &w.service.env
-	op, limit := w.decide(m, failure, ctx.Err() != nil), 0
+	op := w.decide(m, failure, ctx.Err() != nil)
+	limit := 0
 	if failure == nil && ctx.Err() == nil {
 		if _, ok := w.pick(1, int(m.Partition)); ok {
 			limit = 1

@@ -71,7 +71,10 @@ func (s *server) spreadCatalog(ctx context.Context) {
 // sendCatalog reports whether a partition needs no further attempt.
 func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 	op := queuestate.Op{Kind: queuestate.Sync}
-	s.view(func(st *queuestate.State) { op.Token, op.Definitions = s.revisionOf(st), st.Catalog(int(p)) })
+	s.view(func(st *queuestate.State) {
+		op.Token = s.revisionOf(st)
+		op.Definitions = st.Catalog(int(p))
+	})
 	request := newRequest(s.commandFormat(), ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
 	request.Once = true
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, patience) // the other partitions wait for this round

@@ -45,7 +45,7 @@ type request struct {
 
 // leases reports whether r asks for records.
 func (r *request) leases() bool {
-	return r.op.Kind == queuestate.Lease || r.op.Kind == queuestate.Ack && r.limit > 0
+	return r.op.Kind == queuestate.Lease || (r.op.Kind == queuestate.Ack && r.limit > 0)
 }
 
 // submit commits op, which leases nothing.
@@ -56,7 +56,8 @@ func (s *server) submit(ctx context.Context, op queuestate.Op) error {
 
 // answer commits r and returns the encoded response.
 func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
-	r.ctx, r.done = ctx, make(chan queuestate.OpResult, 1)
+	r.ctx = ctx
+	r.done = make(chan queuestate.OpResult, 1)
 	select {
 	case s.requests <- r:
 	case <-ctx.Done():
@@ -79,7 +80,8 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 		var available int // only a hint
 		_ = s.viewQueue(r.op.Queue, func(q *queuestate.Queue, _, end storage.Offset) {
 			// If the settings have just changed, either visibility may have applied.
-			available, r.timing.visibility = q.Available(end), min(r.timing.visibility, q.Visibility)
+			available = q.Available(end)
+			r.timing.visibility = min(r.timing.visibility, q.Visibility)
 		})
 		return r.timing.append(appendMessages(result.Verdicts, available, r.chosen, r.records, result), r.format), nil
 	case r.op.Kind == queuestate.Create:
@@ -140,7 +142,8 @@ func (c *committer) run(ctx context.Context) {
 	c.startClock()
 	var pause time.Duration
 	for ctx.Err() == nil {
-		due, now := c.observe(), c.now()
+		due := c.observe()
+		now := c.now()
 		timer := c.env.Clock.NewTimer(max(duration(min(max(due, now)-now, millis(pollTime))), pause))
 		var batch []*request
 		select {
@@ -214,10 +217,11 @@ func (c *committer) gather(r *request) (batch []*request) {
 		} else if r.leases() {
 			_ = c.choose(r) // the Ack goes ahead, and the next Lease gets the error
 		}
-		if err != nil || r.op.Kind == queuestate.Lease && len(r.records) == 0 {
+		if err != nil || (r.op.Kind == queuestate.Lease && len(r.records) == 0) {
 			r.done <- queuestate.OpResult{Err: err}
 		} else {
-			batch, size = append(batch, r), size+r.size()
+			batch = append(batch, r)
+			size = size + r.size()
 		}
 		if n == maxOps || size >= commandBytes || len(c.requests) == 0 {
 			return batch
@@ -272,7 +276,8 @@ func (c *committer) choose(r *request) error {
 		if next.Retry {
 			held = &retry
 		}
-		item, record := queuestate.Item{Offset: next.Offset}, []byte(next.Body)
+		item := queuestate.Item{Offset: next.Offset}
+		record := []byte(next.Body)
 		if next.Body == "" {
 			if (*held).record(next.Offset) == nil {
 				if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
@@ -281,7 +286,8 @@ func (c *committer) choose(r *request) error {
 			}
 			record = (*held).record(next.Offset)
 			if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= queuestate.V2 {
-				item.Lease, record = queuestate.Skip, nil
+				item.Lease = queuestate.Skip
+				record = nil
 			}
 		}
 		if data == nil {
@@ -297,15 +303,24 @@ func (c *committer) choose(r *request) error {
 	}
 	c.schedules[def.ID].Take(candidates[:len(choices)])
 	slices.SortFunc(choices, func(a, b choice) int { return cmp.Compare(a.item.Offset, b.item.Offset) })
-	r.timing, r.chosen, r.records = timingOf(def.Settings), make([]queuestate.Item, len(choices)), make([][]byte, len(choices))
+	r.timing = timingOf(def.Settings)
+	r.chosen = make([]queuestate.Item, len(choices))
+	r.records = make([][]byte, len(choices))
 	for i, ch := range choices {
-		r.chosen[i], r.records[i] = ch.item, data[ch.from:ch.to]
+		r.chosen[i] = ch.item
+		r.records[i] = data[ch.from:ch.to]
 	}
 	return nil
 }
 
 func (c *committer) commit(ctx context.Context, batch []*request) error {
-	command := queuestate.Command{Format: c.format, Now: c.now(), Wall: c.stamp(), Grace: c.grace, Ops: make([]queuestate.Op, 0, 2*len(batch))}
+	command := queuestate.Command{
+		Format: c.format,
+		Now:    c.now(),
+		Wall:   c.stamp(),
+		Grace:  c.grace,
+		Ops:    make([]queuestate.Op, 0, 2*len(batch)),
+	}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= ext.Version6
 	for _, r := range batch {
@@ -337,12 +352,14 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			ops = ops[1:]
 		}
 		if r.op.Kind != queuestate.Lease {
-			own, ops = ops[0], ops[1:]
+			own = ops[0]
+			ops = ops[1:]
 			c.rememberError(&r.op, own.Verdicts)
 		}
 		if len(r.chosen) > 0 {
 			ops[0].Verdicts = own.Verdicts // both fail or neither does
-			own, ops = ops[0], ops[1:]
+			own = ops[0]
+			ops = ops[1:]
 		}
 		r.done <- own
 	}

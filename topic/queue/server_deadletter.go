@@ -55,15 +55,19 @@ func (s *server) relayFailures(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	streams := send.Group[queuestate.Token]{
-		Life: ctx, Sender: s.env.Sender,
-		Go: func(f func()) bool { running.Go(f); return true },
+		Life:   ctx,
+		Sender: s.env.Sender,
+		Go:     func(f func()) bool { running.Go(f); return true },
 		Open: func(id queuestate.Token) send.Stream {
 			source := letterSource{s, id}
 			letters := source.oldest()
 			return send.Stream{
-				Source: source, Topic: letters.topic, Logger: s.log().With(zap.String("queue", letters.Name)),
+				Source:  source,
+				Topic:   letters.topic,
+				Logger:  s.log().With(zap.String("queue", letters.Name)),
 				What:    fmt.Sprintf("queue %s, dead-letter topic %s", letters.Name, letters.topic),
-				Problem: problem.DeadLettersBlocked, Subject: problem.Subject{Topic: s.topicName(), Queue: letters.Name},
+				Problem: problem.DeadLettersBlocked,
+				Subject: problem.Subject{Topic: s.topicName(), Queue: letters.Name},
 			}
 		},
 	}
@@ -98,7 +102,8 @@ func (l letterSource) oldest() (letters deadLetters) {
 }
 
 func (l letterSource) Next(maxBytes int) (send.Request, error) {
-	s, letters := l.server, l.oldest()
+	s := l.server
+	letters := l.oldest()
 	if len(letters.failures) == 0 {
 		return send.Request{}, nil
 	}
@@ -107,11 +112,14 @@ func (l letterSource) Next(maxBytes int) (send.Request, error) {
 		return send.Request{}, err
 	}
 	span, batch, err := s.buildLetters(letters, target, min(maxBytes, letterBytes))
-	return send.Request{Bytes: len(batch), Send: func(ctx context.Context) error {
-		last, err := copystate.Send(ctx, s.host, target, span, batch)
-		if err != nil {
-			return err
-		}
-		return s.submit(ctx, queuestate.Op{Kind: queuestate.Confirm, Queue: l.queue, Token: last})
-	}}, err
+	return send.Request{
+		Bytes: len(batch),
+		Send: func(ctx context.Context) error {
+			last, err := copystate.Send(ctx, s.host, target, span, batch)
+			if err != nil {
+				return err
+			}
+			return s.submit(ctx, queuestate.Op{Kind: queuestate.Confirm, Queue: l.queue, Token: last})
+		},
+	}, err
 }

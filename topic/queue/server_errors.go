@@ -31,7 +31,8 @@ func (l *lastErrors) set(job failedJob, text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.newer == nil || len(l.newer) >= keptErrors {
-		l.older, l.newer = l.newer, map[failedJob]string{}
+		l.older = l.newer
+		l.newer = map[failedJob]string{}
 	}
 	l.newer[job] = text
 }

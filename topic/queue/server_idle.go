@@ -81,9 +81,13 @@ func (s *server) idleElsewhere(ctx context.Context, id queuestate.Token) (settle
 			return 0, false
 		}
 		d := newDecoder(response)
-		depth, leased, delayed, failed := d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
-		acked, deadLettered := d.Uvarint(), d.Uvarint()
-		if d.Err() != nil || leased > 0 || other.Index < own.Index && depth > delayed+failed {
+		depth := d.Uvarint()
+		leased := d.Uvarint()
+		delayed := d.Uvarint()
+		failed := d.Uvarint()
+		acked := d.Uvarint()
+		deadLettered := d.Uvarint()
+		if d.Err() != nil || leased > 0 || (other.Index < own.Index && depth > delayed+failed) {
 			return 0, false
 		}
 		settled += acked + deadLettered

@@ -52,7 +52,8 @@ type talliedLetter struct {
 
 // drop removes the letters that no longer wait.
 func (t *tally) drop(start storage.Offset, targets []mailTarget) {
-	kept, wasted := t.waiting[:0], 0
+	kept := t.waiting[:0]
+	wasted := 0
 	for _, l := range t.waiting {
 		switch {
 		case l.offset < start:
@@ -60,10 +61,12 @@ func (t *tally) drop(start storage.Offset, targets []mailTarget) {
 			wasted += l.wasted + l.size
 		default:
 			l.wasted += wasted
-			kept, wasted = append(kept, l), 0
+			kept = append(kept, l)
+			wasted = 0
 		}
 	}
-	t.waiting, t.wasted = kept, t.wasted+wasted
+	t.waiting = kept
+	t.wasted = t.wasted + wasted
 }
 
 // additions returns what the ledger of a partition lacks: the runs that are worth skipping, and those that
@@ -74,7 +77,8 @@ func (t *tally) additions(p uint32, settled copystate.Ranges) (add copystate.Ran
 	settled = slices.Clone(settled)
 	for _, l := range append(slices.Clip(t.waiting), talliedLetter{offset: t.next, partition: p, wasted: t.wasted}) {
 		if run := (copystate.Range{From: from, To: l.offset}); l.wasted >= worthSkipping && !settled.Covers(run) {
-			add, settled = add.Add(run), settled.Add(run)
+			add = add.Add(run)
+			settled = settled.Add(run)
 		}
 		from = l.offset + 1
 		if l.partition == p {
@@ -111,7 +115,8 @@ func (t *tally) update(ctx context.Context, m *mailbox) error {
 		return err
 	}
 	t.drop(m.offsets.From, m.targets)
-	t.next, t.tidy = max(t.next, m.offsets.From), false
+	t.next = max(t.next, m.offsets.From)
+	t.tidy = false
 	m.offsets.From = t.next
 	if err := t.extend(ctx, m); err != nil {
 		return err
@@ -128,7 +133,8 @@ func (t *tally) extend(ctx context.Context, m *mailbox) error {
 	err := m.scan(ctx, m.settledEverywhere(ctx), func(v *topic.View) (bool, error) {
 		size := v.Record().Size() + letterOverhead
 		if p, ours := m.targetOf(v.Record()); ours && !m.targets[p].Settled.Has(v.Offset()) {
-			t.waiting, t.wasted = append(t.waiting, talliedLetter{v.Offset(), p, size, t.wasted}), 0
+			t.waiting = append(t.waiting, talliedLetter{v.Offset(), p, size, t.wasted})
+			t.wasted = 0
 		} else {
 			t.wasted += size
 		}
@@ -195,7 +201,11 @@ func (cs *letterCounts) get(id queuestate.Token, problems *problem.List) *letter
 		cs.byQueue = map[queuestate.Token]*letterCount{}
 	}
 	if cs.byQueue[id] == nil {
-		cs.byQueue[id] = &letterCount{turn: make(chan struct{}, 1), ended: cs.ended, problem: problems.Track(problem.DeadLettersWaiting)}
+		cs.byQueue[id] = &letterCount{
+			turn:    make(chan struct{}, 1),
+			ended:   cs.ended,
+			problem: problems.Track(problem.DeadLettersWaiting),
+		}
 	}
 	return cs.byQueue[id]
 }
@@ -296,8 +306,9 @@ func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bo
 	}
 	own := metastore.Topic{Name: s.topicName(), Incarnation: s.leader.Partition().Incarnation}
 	letters, err := s.env.Meta.Topic(settings.DeadLetter)
-	if settings.DeadLetter == "" || errors.Is(err, metastore.ErrTopicNotFound) || err == nil && letters.State != metastore.TopicActive {
-		c.tally, err = tally{}, nil
+	if settings.DeadLetter == "" || errors.Is(err, metastore.ErrTopicNotFound) || (err == nil && letters.State != metastore.TopicActive) {
+		c.tally = tally{}
+		err = nil
 	} else if err == nil {
 		m := s.newMailbox(own, settings, home(letters))
 		m.stale = stale

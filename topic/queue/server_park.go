@@ -73,7 +73,9 @@ type parkNotes struct {
 // update brings n up to date with q.
 func (n *parkNotes) update(st *queuestate.State, q *queuestate.Queue) {
 	if n.recent == 0 || st.Now >= n.noted+longDelay {
-		n.old, n.recent, n.noted = n.recent, q.Next(), st.Now
+		n.old = n.recent
+		n.recent = q.Next()
+		n.noted = st.Now
 	}
 	n.blocked = n.blocked && q.Shelf.Due(st.Now)
 	maps.DeleteFunc(n.tooLarge, func(o storage.Offset, _ bool) bool { return !q.Has(o) })
@@ -97,7 +99,8 @@ func needsParker(st *queuestate.State, q *queuestate.Queue) bool {
 // planParking decides what to do for q. deletes says whether the topic deletes finished records.
 func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, deletes bool) parkPlan {
 	ready, delayed, parking := q.Waiting()
-	plan, crowded := parkPlan{queue: q.ID, parking: parking > 0}, false
+	plan := parkPlan{queue: q.ID, parking: parking > 0}
+	crowded := false
 	if q.Shelf.Due(st.Now) {
 		var tasks, bytes int
 		if tasks, bytes, crowded = st.Capacity(q); ready <= maxReturned/2 && tasks > 0 {
@@ -114,7 +117,7 @@ func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, de
 	if crowded = crowded || delayed >= crowdedDelayed; crowded || deletes || notes.blocked {
 		plan.delayed = slices.DeleteFunc(q.Delayed(st.Now+shortDelay), func(t queuestate.Task) bool {
 			_, leaving := slices.BinarySearch(plan.leaving, t.Offset)
-			return notes.tooLarge[t.Offset] || !(crowded || leaving || deletes && t.Due > st.Now+longDelay)
+			return notes.tooLarge[t.Offset] || !(crowded || leaving || (deletes && t.Due > st.Now+longDelay))
 		})
 	}
 	return plan
@@ -163,7 +166,8 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		return false, err
 	}
 	var plans []parkPlan
-	known, leaving := p.queues, map[queuestate.Token][]storage.Offset{}
+	known := p.queues
+	leaving := map[queuestate.Token][]storage.Offset{}
 	p.queues = map[queuestate.Token]*parkNotes{}
 	p.view(func(st *queuestate.State) {
 		deletes := t.Config.Retention.Age > 0 || slices.ContainsFunc(st.Queues, func(q *queuestate.Queue) bool { return q.DeleteFinished })
@@ -176,7 +180,8 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 			notes.update(st, q)
 			if needsParker(st, q) {
 				plan := planParking(st, q, notes, deletes)
-				plans, leaving[q.ID] = append(plans, plan), plan.leaving
+				plans = append(plans, plan)
+				leaving[q.ID] = plan.leaving
 			}
 		}
 	})
@@ -185,7 +190,8 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		parked, parkErr := p.park(ctx, plan)
 		resumed, err := p.resume(ctx, plan)
 		if err = errors.Join(parkErr, err); !errors.Is(err, ErrNotFound) {
-			worked, failed = worked || parked || resumed, errors.Join(failed, err)
+			worked = worked || parked || resumed
+			failed = errors.Join(failed, err)
 		}
 	}
 	return worked, failed
@@ -221,13 +227,16 @@ func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) 
 	)
 	p.view(func(st *queuestate.State) {
 		if q, err := st.Queue(queue); err == nil {
-			tasks, shelf, parks = q.Parking(), q.Shelf, st.Parks
+			tasks = q.Parking()
+			shelf = q.Shelf
+			parks = st.Parks
 		}
 	})
 	if len(tasks) == 0 {
 		return nil
 	}
-	all, absent := itemsOf(tasks), first
+	all := itemsOf(tasks)
+	absent := first
 	tasks, err := p.readBodies(tasks, map[storage.Offset]bool{})
 	if err == nil && len(tasks) > 0 {
 		if err = p.propose(ctx, postponed.Put(p.leader.Partition().Index, parks, shelf, tasks)); err == nil {
@@ -267,7 +276,8 @@ func (p *parker) readBodies(tasks []queuestate.Task, tooLarge map[storage.Offset
 			}
 			t.Body = string(read.record(t.Offset))
 		}
-		batch, size = append(batch, t), size+len(t.Body)
+		batch = append(batch, t)
+		size = size + len(t.Body)
 	}
 	return batch, nil
 }
@@ -286,7 +296,13 @@ func (p *parker) resume(ctx context.Context, plan parkPlan) (bool, error) {
 	if len(tasks) == 0 && next == query.Shelf.Next {
 		return false, nil
 	}
-	return true, p.submit(ctx, queuestate.Op{Kind: queuestate.Resume, Queue: plan.queue, Shelf: query.Shelf.ID, Tasks: tasks, Wait: next})
+	return true, p.submit(ctx, queuestate.Op{
+		Kind:  queuestate.Resume,
+		Queue: plan.queue,
+		Shelf: query.Shelf.ID,
+		Tasks: tasks,
+		Wait:  next,
+	})
 }
 
 // query returns the results of postponed.ReadResponse.

@@ -11,8 +11,14 @@ func (s *server) Report(l *status.Leader) {
 		for _, q := range st.Queues {
 			c := q.Counts(l.End)
 			l.Queues = append(l.Queues, status.Queue{
-				Name: q.Name, Depth: c.Depth, Leased: c.Leased, Delayed: c.Delayed, Acked: q.Acked, DeadLettered: q.DeadLettered, Paused: q.Paused,
-				Letters: s.counts.last(q.ID),
+				Name:         q.Name,
+				Depth:        c.Depth,
+				Leased:       c.Leased,
+				Delayed:      c.Delayed,
+				Acked:        q.Acked,
+				DeadLettered: q.DeadLettered,
+				Paused:       q.Paused,
+				Letters:      s.counts.last(q.ID),
 			})
 		}
 	})

@@ -38,12 +38,18 @@ type loads struct {
 
 // Internals is reserved for the packages of this module. Its result may change in any release.
 func (s *Service) Internals() status.QueueLoads {
-	all, now := status.QueueLoads{Jobs: map[labeled.Key]status.Jobs{}, Finished: s.loads.finished.All()}, s.env.Time.Now()
+	all := status.QueueLoads{Jobs: map[labeled.Key]status.Jobs{}, Finished: s.loads.finished.All()}
+	now := s.env.Time.Now()
 	s.loads.mu.Lock()
 	defer s.loads.mu.Unlock()
 	for _, samples := range s.loads.samples {
 		for _, q := range samples {
-			jobs := status.Jobs{Depth: q.counts.Depth, Leased: q.counts.Leased, Delayed: q.counts.Delayed, Failed: q.counts.Failed}
+			jobs := status.Jobs{
+				Depth:   q.counts.Depth,
+				Leased:  q.counts.Leased,
+				Delayed: q.counts.Delayed,
+				Failed:  q.counts.Failed,
+			}
 			if q.stamp != 0 {
 				jobs.OldestAge = max(now.Sub(time.UnixMilli(q.stamp)), 0)
 			}
@@ -74,7 +80,13 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 	next := map[queuestate.Token]sample{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
-			next[q.ID] = sample{key: labeled.Key{Topic: p.topic, Name: q.Name}, counts: q.Counts(end), totals: q.Totals, oldest: oldestOf(q, start, end), due: q.Available(end) > 0}
+			next[q.ID] = sample{
+				key:    labeled.Key{Topic: p.topic, Name: q.Name},
+				counts: q.Counts(end),
+				totals: q.Totals,
+				oldest: oldestOf(q, start, end),
+				due:    q.Available(end) > 0,
+			}
 		}
 	})
 	for id, q := range next {
@@ -95,7 +107,8 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		next[id] = q
 	}
 	p.followIdle(s, next)
-	p.last, p.taken = next, now
+	p.last = next
+	p.taken = now
 	s.publish(next)
 }
 

@@ -62,7 +62,12 @@ type Stats struct {
 // cacheBytes bounds the decoded records that the node keeps for delivery.
 func NewService(topics *topic.Manager, cacheBytes int) *Service {
 	host := topics.Internals()
-	s := &Service{topics: topics, host: host, env: host.Env(), cache: cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}}}
+	s := &Service{
+		topics: topics,
+		host:   host,
+		env:    host.Env(),
+		cache:  cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}},
+	}
 	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
 	host.Serve(ext.Queues, s.newServer)
 	host.AfterAdd(s.cover)
@@ -209,7 +214,13 @@ func (s *Service) handle(t metastore.Topic, def queuestate.Definition) *Queue {
 		if s.shared == nil || len(s.shared) >= maxShared {
 			s.shared = map[identity]*Queue{}
 		}
-		s.shared[key] = &Queue{identity: key, service: s, topic: t.Name, settings: def.Settings, poller: poller{wake: make(chan struct{}, 1)}}
+		s.shared[key] = &Queue{
+			identity: key,
+			service:  s,
+			topic:    t.Name,
+			settings: def.Settings,
+			poller:   poller{wake: make(chan struct{}, 1)},
+		}
 	}
 	return s.shared[key]
 }

@@ -108,7 +108,12 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 	partitions := slices.Collect(maps.Keys(items))
 	err := eachPartition(len(partitions), func(i uint32) error {
 		for chunk := range slices.Chunk(items[partitions[i]], queuestate.MaxUnsettled) {
-			n, _, err := q.settleIn(ctx, partitions[i], queuestate.Op{Kind: kind, Queue: q.id, Wait: millis(wait), Items: chunk}, 0)
+			n, _, err := q.settleIn(ctx, partitions[i], queuestate.Op{
+				Kind:  kind,
+				Queue: q.id,
+				Wait:  millis(wait),
+				Items: chunk,
+			}, 0)
 			if err == nil || unknown(err) {
 				changed.Add(1)
 			}
@@ -135,7 +140,7 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, limit 
 	if op.Kind == queuestate.Ack {
 		r = q.exchange(ctx, p, op.Items, limit, 0)
 	}
-	if op.Kind != queuestate.Ack || r.err != nil && !unknown(r.err) && !refused(r.err) {
+	if op.Kind != queuestate.Ack || (r.err != nil && !unknown(r.err) && !refused(r.err)) {
 		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.service.format(), q.partition(p), 0, op))
 	}
 	repeated := unknown(r.err)
@@ -163,7 +168,11 @@ func (q *Queue) repeat(ctx context.Context, p uint32, op queuestate.Op) ([]byte,
 		!slices.Contains(verdicts, queuestate.Gone) || q.service.newest() < queuestate.V3 {
 		return verdicts, err
 	}
-	again, err := q.service.callIn(ctx, queuestate.V3, q.partition(p), queuestate.Op{Kind: kindRecheck, Queue: op.Queue, Items: op.Items})
+	again, err := q.service.callIn(ctx, queuestate.V3, q.partition(p), queuestate.Op{
+		Kind:  kindRecheck,
+		Queue: op.Queue,
+		Items: op.Items,
+	})
 	if err != nil || len(again) != len(verdicts) {
 		return nil, cmp.Or(err, queuestate.ErrMalformed)
 	}

@@ -57,13 +57,18 @@ const backlogStatus = 2
 
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {
 	f = max(f, op.Kind.Format())
-	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(queuestate.AppendUints(f.Append(nil), uint64(limit)), f)}
+	return ext.Request{
+		To:      to,
+		Feature: ext.Queues,
+		Body:    op.Append(queuestate.AppendUints(f.Append(nil), uint64(limit)), f),
+	}
 }
 
 func decodeRequest(b []byte) (f queuestate.Format, limit int, op queuestate.Op, err error) {
 	d := newDecoder(b)
 	f = queuestate.ReadFormat(d)
-	limit, op = int(d.UvarintMax(queuestate.MaxUnsettled)), queuestate.ReadOp(d, f)
+	limit = int(d.UvarintMax(queuestate.MaxUnsettled))
+	op = queuestate.ReadOp(d, f)
 	return f, limit, op, d.End()
 }
 
@@ -75,10 +80,12 @@ func (t timing) append(b []byte, f queuestate.Format) []byte {
 }
 
 func appendMessages(b []byte, available int, items []queuestate.Item, records [][]byte, r queuestate.OpResult) []byte {
-	n, size := 0, 64
+	n := 0
+	size := 64
 	for i, attempt := range r.Attempts {
 		if attempt > 0 {
-			n, size = n+1, size+len(records[i])+8
+			n = n + 1
+			size = size + len(records[i]) + 8
 		}
 	}
 	b = r.Token.Append(queuestate.AppendUints(slices.Grow(b, size), uint64(available)))
@@ -93,11 +100,15 @@ func appendMessages(b []byte, available int, items []queuestate.Item, records []
 
 func decodeMessages(f queuestate.Format, from ext.Partition, b []byte) (messages []Message, available int, err error) {
 	d := newDecoder(b)
-	available, token := int(d.UvarintMax(queuestate.MaxUnsettled)), copystate.ReadMark(d)
+	available = int(d.UvarintMax(queuestate.MaxUnsettled))
+	token := copystate.ReadMark(d)
 	messages = make([]Message, d.CountMax(queuestate.MaxUnsettled, 6))
 	for i := range messages {
 		m := &messages[i]
-		m.Partition, m.Offset, m.Attempt, m.Record = from.Index, queuestate.ReadOffset(d), int(d.UvarintMax(math.MaxInt32)), flat.Read(d)
+		m.Partition = from.Index
+		m.Offset = queuestate.ReadOffset(d)
+		m.Attempt = int(d.UvarintMax(math.MaxInt32))
+		m.Record = flat.Read(d)
 		m.Receipt = Receipt{from, queuestate.Item{Offset: m.Offset, Lease: token}}
 	}
 	if f >= queuestate.V2 {

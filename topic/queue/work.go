@@ -40,7 +40,8 @@ func (c WorkConfig) Validate() error {
 // It returns nil if it stopped because ctx ended. Otherwise it stops all workers in the same way
 // and returns the first error of Run. An invalid cfg gives a *metastore.InvalidError.
 func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Context, Message) error) error {
-	workers, grace := cmp.Or(cfg.Workers, 1), cmp.Or(cfg.Drain, defaultDrain)
+	workers := cmp.Or(cfg.Workers, 1)
+	grace := cmp.Or(cfg.Drain, defaultDrain)
 	switch err := cfg.Validate(); {
 	case err != nil:
 		return err

@@ -245,7 +245,8 @@ type BufferFullError struct {
 }
 
 func (e *BufferFullError) Error() string {
-	text := fmt.Sprintf("topic: no space for %d bytes in the producer's buffer: %d of %d are used (ProducerConfig.MaxBufferedBytes)", e.Size, e.Used, e.Max)
+	text := fmt.Sprintf("topic: no space for %d bytes in the producer's buffer: %d of %d are used (ProducerConfig.MaxBufferedBytes)",
+		e.Size, e.Used, e.Max)
 	if e.Err != nil {
 		text += ": " + wire.ErrorText(e.Err)
 	}

@@ -165,7 +165,13 @@ func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
 }
 
 func (r *Reader) start(p *progress, t *metastore.Topic, index int, bounded func()) {
-	s := &fetch.Stream{Topic: t, Index: uint32(index), From: p.positions[index], SkipRemoved: r.cfg.SkipRemoved, Bounded: bounded}
+	s := &fetch.Stream{
+		Topic:       t,
+		Index:       uint32(index),
+		From:        p.positions[index],
+		SkipRemoved: r.cfg.SkipRemoved,
+		Bounded:     bounded,
+	}
 	r.streams[s] = p
 	r.fetcher.Start(r.life, s)
 }
@@ -208,8 +214,11 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 			step, ok := r.fetcher.Next(&record.Record)
 			switch s := step.Stream; {
 			case step.IsRecord:
-				r.streams[s].positions[s.Index], r.appended = step.At, time.UnixMilli(step.Stamp)
-				record.Topic, record.Partition, record.Offset = s.Topic.Name, s.Index, step.At.Offset-1
+				r.streams[s].positions[s.Index] = step.At
+				r.appended = time.UnixMilli(step.Stamp)
+				record.Topic = s.Topic.Name
+				record.Partition = s.Index
+				record.Offset = step.At.Offset - 1
 				if !yield(record, nil) {
 					return
 				}

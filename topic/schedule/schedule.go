@@ -172,7 +172,8 @@ func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool,
 // prepare checks items and converts them for the store.
 func (s *Scheduler) prepare(ctx context.Context, items []Item, now clustertime.Reading) ([]schedulestate.Item, error) {
 	onWall := s.env.Meta.ClusterVersion() >= ext.Version6
-	all, size := make([]schedulestate.Item, len(items)), 0
+	all := make([]schedulestate.Item, len(items))
+	size := 0
 	var t metastore.Topic
 	for i, it := range items {
 		err := it.check(i, now.Wall())
@@ -248,8 +249,12 @@ func (it *Item) partitions(t *metastore.Topic) []metastore.Partition {
 func (it *Item) stored(t *metastore.Topic) schedulestate.Item {
 	const roundUp = time.Millisecond - 1
 	return schedulestate.Item{
-		ID: it.ID, Topic: schedulestate.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))}, Record: it.Record,
-		At: uint64(max(it.At.Add(roundUp).UnixMilli(), 0)), Delay: uint64((it.After + roundUp).Milliseconds()), Repeat: it.Repeat,
+		ID:     it.ID,
+		Topic:  schedulestate.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))},
+		Record: it.Record,
+		At:     uint64(max(it.At.Add(roundUp).UnixMilli(), 0)),
+		Delay:  uint64((it.After + roundUp).Milliseconds()),
+		Repeat: it.Repeat,
 	}
 }
 
@@ -266,7 +271,11 @@ func checkID(ctx context.Context, call, id string) error {
 	case ctx == nil:
 		return &stele.NilContextError{Call: call}
 	case id == "" || len(id) > MaxIDSize:
-		return &metastore.InvalidError{Field: "id", Value: fmt.Sprint(len(id), " bytes"), Allowed: fmt.Sprint("1 to ", MaxIDSize, " bytes")}
+		return &metastore.InvalidError{
+			Field:   "id",
+			Value:   fmt.Sprint(len(id), " bytes"),
+			Allowed: fmt.Sprint("1 to ", MaxIDSize, " bytes"),
+		}
 	}
 	return nil
 }
@@ -312,7 +321,13 @@ func (s *Scheduler) item(ctx context.Context, it schedulestate.Item) Item {
 	if it.Record.Timestamp.IsZero() {
 		it.Record.Timestamp = time.Time{}
 	}
-	item := Item{ID: it.ID, Topic: t.Name, Record: it.Record, At: time.UnixMilli(int64(it.At)).UTC(), Repeat: it.Repeat}
+	item := Item{
+		ID:     it.ID,
+		Topic:  t.Name,
+		Record: it.Record,
+		At:     time.UnixMilli(int64(it.At)).UTC(),
+		Repeat: it.Repeat,
+	}
 	if it.Last != 0 {
 		item.Last = time.UnixMilli(int64(it.Last)).UTC()
 	}

@@ -36,7 +36,11 @@ func checkFunc(field string, given bool) error {
 func checkNames(field string, names ...string) error {
 	for _, name := range names {
 		if storage.ValidateName(name) != nil {
-			return &stele.InvalidError{Field: field, Value: fmt.Sprintf("%.80q", name), Allowed: "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor .."}
+			return &stele.InvalidError{
+				Field:   field,
+				Value:   fmt.Sprintf("%.80q", name),
+				Allowed: "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor ..",
+			}
 		}
 	}
 	return nil

@@ -31,8 +31,11 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 	}
 	token, _ := env("STELE_TOKEN")
 	o := &options{node: daemon.Flags{
-		Config: cfg, Admin: admin.Config{Token: strings.TrimSpace(token)}, Peers: daemon.LocalPeers,
-		DataRoot: cmp.Or(cfg.Cluster, "stele") + "-data", Audit: true,
+		Config:   cfg,
+		Admin:    admin.Config{Token: strings.TrimSpace(token)},
+		Peers:    daemon.LocalPeers,
+		DataRoot: cmp.Or(cfg.Cluster, "stele") + "-data",
+		Audit:    true,
 	}}
 	own := flag.NewFlagSet("", flag.ContinueOnError)
 	finish := o.node.Define(own)
@@ -49,7 +52,8 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 			host, _ := os.Hostname() // finish reports an empty name
 			c.Name, _, _ = strings.Cut(host, ".")
 		} else {
-			c.Name, o.node.Peers = "a", alonePeers
+			c.Name = "a"
+			o.node.Peers = alonePeers
 			c.Dir = cmp.Or(c.Dir, o.node.DataRoot+"/alone")
 		}
 	}

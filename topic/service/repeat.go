@@ -60,7 +60,14 @@ func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due
 // store "recurring-runs", for `stele recurring list`. A job whose runs have failed for five minutes is listed
 // by [stele.Node.Problems]. NoOverlap uses the lease name of the set "recurring-runs".
 func (s *Service) RepeatWith(name, rule string, cfg RepeatConfig, handle func(ctx context.Context, due time.Time) error) {
-	s.repeat(&repeater{service: s, job: recurring.JobOf(name), rule: rule, handle: handle, cfg: cfg, keepsRuns: true})
+	s.repeat(&repeater{
+		service:   s,
+		job:       recurring.JobOf(name),
+		rule:      rule,
+		handle:    handle,
+		cfg:       cfg,
+		keepsRuns: true,
+	})
 }
 
 // A repeater is one recurring job on one node.
@@ -87,9 +94,17 @@ const maxTeam = 40
 func (r *repeater) check() error {
 	switch timeout := r.cfg.Timeout; {
 	case len(r.job.Name) > 128 || storage.ValidateName(r.job.Name) != nil:
-		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", r.job), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -, with or without TEAM: in front"}
+		return &stele.InvalidError{
+			Field:   "name",
+			Value:   fmt.Sprintf("%.80q", r.job),
+			Allowed: "1 to 128 of A-Z a-z 0-9 . _ -, with or without TEAM: in front",
+		}
 	case r.job.Team != "" && (len(r.job.Team) > maxTeam || storage.ValidateName(string(r.job.Team)) != nil || reserved.Is(r.job.Topic())):
-		return &stele.InvalidError{Field: "name", Value: fmt.Sprintf("%.80q", r.job), Allowed: "a team of 1 to 40 of A-Z a-z 0-9 . _ - before the colon, other than _stele"}
+		return &stele.InvalidError{
+			Field:   "name",
+			Value:   fmt.Sprintf("%.80q", r.job),
+			Allowed: "a team of 1 to 40 of A-Z a-z 0-9 . _ - before the colon, other than _stele",
+		}
 	case r.handle == nil:
 		return &stele.InvalidError{Field: "handle", Value: "nil", Allowed: "a function"}
 	case timeout != 0 && (timeout < time.Millisecond || timeout > 7*24*time.Hour):
@@ -107,7 +122,13 @@ func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Schedul
 			return nil, nil, err
 		}
 	}
-	cfg := stele.QueueConfig{DeadLetter: r.job.Failed(), MaxAttempts: 20, MaxRetryDelay: time.Hour, Timeout: r.cfg.Timeout, DeleteFinished: true}
+	cfg := stele.QueueConfig{
+		DeadLetter:     r.job.Failed(),
+		MaxAttempts:    20,
+		MaxRetryDelay:  time.Hour,
+		Timeout:        r.cfg.Timeout,
+		DeleteFinished: true,
+	}
 	q, err := node.EnsureQueue(ctx, r.job.Topic(), r.job.Name, cfg)
 	if err != nil {
 		return nil, nil, err
@@ -202,7 +223,10 @@ func (r *repeater) superseded(ctx context.Context, m stele.QueueMessage) (bool, 
 	if int(m.Partition) >= len(ranges) || ranges[m.Partition].End <= m.Offset+1 {
 		return false, nil
 	}
-	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{Topic: r.job.Topic(), Partition: m.Partition}, stele.FromOffset(m.Offset))
+	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{
+		Topic:     r.job.Topic(),
+		Partition: m.Partition,
+	}, stele.FromOffset(m.Offset))
 	if err != nil {
 		return false, err
 	}

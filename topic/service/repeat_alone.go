@@ -83,7 +83,8 @@ func during(ctx context.Context, held *lease.Lease) (context.Context, context.Ca
 
 // reportIfHung reports a problem from the end of a run's context until the returned function is called.
 func (r *repeater) reportIfHung(ctx context.Context) (returned func()) {
-	hung, reported := r.service.Node.Internals().Problems.Track(problem.RecurringJobHung), make(chan struct{})
+	hung := r.service.Node.Internals().Problems.Track(problem.RecurringJobHung)
+	reported := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(reported)
 		hung.Fail(r.subject(), fmt.Errorf("the handler ignores the end of its context: %w", context.Cause(ctx)))

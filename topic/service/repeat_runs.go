@@ -30,11 +30,14 @@ const (
 
 // runAndKeep calls the handler, and stores the result as the last run.
 func (r *repeater) runAndKeep(ctx context.Context, due time.Time) error {
-	s, c := r.service, clock.System()
-	site, started := hostcall.NewSite(s.log, r.subject().Worker), c.Now()
+	s := r.service
+	c := clock.System()
+	site := hostcall.NewSite(s.log, r.subject().Worker)
+	started := c.Now()
 	err := site.Do(func() error { return r.handle(ctx, due) })
 	run := recurring.Run{Due: due, Started: started.UTC(), Took: c.Now().Sub(started), Node: s.Node.Name()}
-	failure, counts := "", true
+	failure := ""
+	counts := true
 	if err != nil {
 		site.Run(func() { failure, counts = describeFailure(err, context.Cause(ctx), run.Took) }) // the error's methods are the host's code
 	}

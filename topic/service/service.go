@@ -143,14 +143,20 @@ func hasEnded(node *stele.Node) bool {
 // startOnce is one attempt of Start.
 func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prometheus.CounterVec, setup Setup) (*Service, error) {
 	s := &Service{
-		Node: node, Mux: http.NewServeMux(), drain: cmp.Or(cfg.Drain, defaultDrain), log: node.Internals().Logger, failures: failures,
-		started: make(chan struct{}), running: map[string]int{},
+		Node:     node,
+		Mux:      http.NewServeMux(),
+		drain:    cmp.Or(cfg.Drain, defaultDrain),
+		log:      node.Internals().Logger,
+		failures: failures,
+		started:  make(chan struct{}),
+		running:  map[string]int{},
 	}
 	s.life, s.stop = context.WithCancel(context.Background())
 	err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
 	s.mu.Lock()
 	workers := s.initial
-	s.initial, s.isSetUp = nil, true
+	s.initial = nil
+	s.isSetUp = true
 	s.mu.Unlock()
 	var invalid error
 	for _, w := range workers {
@@ -172,7 +178,8 @@ func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prom
 
 func failureCounter(metrics prometheus.Registerer, node *stele.Node) (*prometheus.CounterVec, error) {
 	c := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "stele_service_worker_failures_total", Help: "Failures of supervised workers, each followed by a restart.",
+		Name:        "stele_service_worker_failures_total",
+		Help:        "Failures of supervised workers, each followed by a restart.",
 		ConstLabels: prometheus.Labels{"cluster": node.Internals().Status().Cluster, "node": node.Name()},
 	}, []string{"worker"})
 	if metrics == nil {
@@ -256,7 +263,8 @@ func (s *Service) supervise(w worker) {
 	failing := s.Node.Internals().Problems.Track(problem.WorkerFailing)
 	defer failing.End()
 	steady := steadyTime
-	c, site := clock.System(), hostcall.NewSite(s.log, name)
+	c := clock.System()
+	site := hostcall.NewSite(s.log, name)
 	failures := s.failures.WithLabelValues(strings.ToValidUTF8(name, "?"))
 	for pause := time.Duration(0); clock.Sleep(s.life, c, pause, nil) == nil; {
 		began := c.Now()

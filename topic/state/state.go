@@ -152,7 +152,11 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 	case m == nil:
 		return nil, &metastore.InvalidError{Field: "m", Value: "nil", Allowed: "a machine"}
 	case cfg.SnapshotBytes != 0 && cfg.SnapshotBytes < 1<<10:
-		return nil, &metastore.InvalidError{Field: "Config.SnapshotBytes", Value: fmt.Sprint(cfg.SnapshotBytes), Allowed: "0, or at least 1024"}
+		return nil, &metastore.InvalidError{
+			Field:   "Config.SnapshotBytes",
+			Value:   fmt.Sprint(cfg.SnapshotBytes),
+			Allowed: "0, or at least 1024",
+		}
 	}
 	parts, err := node.Internals().Await(ctx, "state.Open", ext.Version5)
 	if err != nil {
@@ -167,7 +171,8 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 		return nil, err
 	}
 	engine := rsm.Start(log, adapt(m), rsm.Config{SnapshotBytes: cfg.SnapshotBytes})
-	machines, closed := parts.States.Internals(), make(chan struct{})
+	machines := parts.States.Internals()
+	closed := make(chan struct{})
 	r := &Replica[R]{topic, engine, sync.OnceFunc(machines.Track(engine.Status)), sync.OnceFunc(func() { close(closed) })}
 	go func() {
 		<-engine.Done()

@@ -42,7 +42,12 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	}
 	snapshotBytes := min(max(cfg.SegmentBytes/8, 1<<10), 8<<20)
 	return &Service{stores.NewService(m, stores.Config{
-		FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, ResultBytes: min(cfg.MemoryBytes, 8<<30) / 16, Kinds: kinds, Discard: memory.Discard,
+		FS:            cfg.FS,
+		Dir:           cfg.Dir,
+		SnapshotBytes: snapshotBytes,
+		ResultBytes:   min(cfg.MemoryBytes, 8<<30) / 16,
+		Kinds:         kinds,
+		Discard:       memory.Discard,
 	})}
 }
 

@@ -37,7 +37,8 @@ type chart struct {
 
 func (m *meter) observe(now time.Time, partitions []*partition) chart {
 	ends := make(map[storage.GroupID]sample, len(partitions))
-	rate, measured := 0.0, false
+	rate := 0.0
+	measured := false
 	for _, p := range partitions {
 		if !p.Known() || p.Topic.IsSystem() {
 			continue
@@ -45,7 +46,8 @@ func (m *meter) observe(now time.Time, partitions []*partition) chart {
 		end := float64(p.Report.End)
 		ends[p.place.Group] = sample{now, end}
 		if last, ok := m.ends[p.place.Group]; ok && now.Sub(last.at) <= maxWindow {
-			rate, measured = rate+max(end-last.value, 0)/now.Sub(last.at).Seconds(), true
+			rate = rate + max(end-last.value, 0)/now.Sub(last.at).Seconds()
+			measured = true
 		}
 	}
 	m.ends = ends
@@ -58,7 +60,8 @@ func (m *meter) observe(now time.Time, partitions []*partition) chart {
 }
 
 func plot(samples []sample) chart {
-	last, peak := samples[len(samples)-1], 10.0
+	last := samples[len(samples)-1]
+	peak := 10.0
 	for _, s := range samples {
 		peak = max(peak, s.value)
 	}
@@ -71,7 +74,10 @@ func plot(samples []sample) chart {
 		fmt.Fprintf(&line, "%.1f,%.1f ", x(s), chartSize*(1-s.value/top))
 	}
 	return chart{
-		Line: line.String(), Area: fmt.Sprintf("%s%d,%[2]d %.1f,%[2]d", line.String(), chartSize, x(samples[0])),
-		Rate: int64(math.Round(last.value)), Top: int64(top), Window: window.Round(time.Second),
+		Line:   line.String(),
+		Area:   fmt.Sprintf("%s%d,%[2]d %.1f,%[2]d", line.String(), chartSize, x(samples[0])),
+		Rate:   int64(math.Round(last.value)),
+		Top:    int64(top),
+		Window: window.Round(time.Second),
 	}
 }

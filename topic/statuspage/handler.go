@@ -82,8 +82,10 @@ func (h *handler) snapshot(ctx context.Context) (*snapshot, error) {
 	}
 	if now := clock.System().Now(); !now.Before(h.expires) {
 		s := summarize(h.node.Internals().Survey(context.WithoutCancel(ctx))) // other requests will use it
-		s.Time, s.Chart = now.UTC(), h.meter.observe(now, s.Partitions)
-		h.last, h.expires = s, clock.System().Now().Add(maxAge)
+		s.Time = now.UTC()
+		s.Chart = h.meter.observe(now, s.Partitions)
+		h.last = s
+		h.expires = clock.System().Now().Add(maxAge)
 	}
 	return h.last, nil
 }

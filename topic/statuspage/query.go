@@ -53,7 +53,7 @@ func (q query) matches(names ...string) bool {
 	want, _, exact := strings.Cut(strings.ToLower(q.Search), "/")
 	return slices.ContainsFunc(names, func(name string) bool {
 		name = strings.ToLower(name)
-		return name == want || !exact && strings.Contains(name, want)
+		return name == want || (!exact && strings.Contains(name, want))
 	})
 }
 
@@ -71,7 +71,8 @@ type table[T any] struct {
 
 func paginate[T any](q query, name string, all []T, match func(T) bool) table[T] {
 	rows := slices.DeleteFunc(slices.Clone(all), func(row T) bool { return !match(row) })
-	page, pages := 1, max((len(rows)+pageSize-1)/pageSize, 1)
+	page := 1
+	pages := max((len(rows)+pageSize-1)/pageSize, 1)
 	if q.table == name {
 		page = min(q.page, pages)
 	}

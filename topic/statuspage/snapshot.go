@@ -181,12 +181,16 @@ func (b builder) addTopic(t *stele.Topic) {
 		p := &partition{Topic: t, Index: uint32(i), place: &t.Partitions[i]}
 		b.partitions[p.place.Group], row.partitions = p, append(row.partitions, p)
 	}
-	b.Topics, b.Partitions = append(b.Topics, row), append(b.Partitions, row.partitions...)
+	b.Topics = append(b.Topics, row)
+	b.Partitions = append(b.Partitions, row.partitions...)
 }
 
 // setState sets the state of a partition and its replicas.
 func (b builder) setState(p *partition, from *status.Partition) {
-	p.State, p.Leader, p.Report, p.Faults = partitionCondition(from.State), from.Leader, from.Report, from.Faults
+	p.State = partitionCondition(from.State)
+	p.Leader = from.Leader
+	p.Report = from.Report
+	p.Faults = from.Faults
 	for i, a := range p.place.Replicas {
 		p.Replicas = append(p.Replicas, badge(b.member(a.Node).Name, from.Down[i]))
 	}
@@ -198,7 +202,8 @@ func (b builder) setState(p *partition, from *status.Partition) {
 func (b builder) addMember(r status.Member) {
 	state, detail := r.State()
 	m := &member{r, memberCondition(state), detail, state.Down()}
-	b.members[m.Node], b.Members = m, append(b.Members, m)
+	b.members[m.Node] = m
+	b.Members = append(b.Members, m)
 	b.Bytes += r.LogBytes
 	if r.Readiness == string(stele.Ready) {
 		b.Ready++
@@ -234,7 +239,8 @@ func (b builder) member(id storage.NodeID) *member {
 
 func (t *topicRow) add(p *partition) {
 	if p.State.Level > t.Health.Level {
-		t.Health, t.Affected = p.State, 0
+		t.Health = p.State
+		t.Affected = 0
 	}
 	if p.State == t.Health {
 		t.Affected++
@@ -275,7 +281,8 @@ func (b builder) addQueues(t *topicRow) {
 			row := rows[q.Name]
 			if row == nil {
 				row = &queueRow{status.Queue{Name: q.Name}, t.Name, len(t.partitions)}
-				rows[q.Name], b.Queues = row, append(b.Queues, row)
+				rows[q.Name] = row
+				b.Queues = append(b.Queues, row)
 			}
 			row.Missing--
 			row.Depth += q.Depth

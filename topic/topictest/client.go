@@ -88,7 +88,8 @@ func (c *Cluster) CutClient(node *stele.Node, nodes ...int) {
 func (c *Cluster) applyClientCuts() {
 	for _, cl := range c.clients {
 		for i := range c.Len() {
-			set, addr := c.sim.Net.Heal, c.sim.Member(i).Addr
+			set := c.sim.Net.Heal
+			addr := c.sim.Member(i).Addr
 			if cl.cutFrom[-1] || cl.cutFrom[i] {
 				set = c.sim.Net.Cut
 			}

@@ -71,7 +71,9 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 		Nodes: founders,
 		Name:  func(i int) string { return fmt.Sprint("node-", i) },
 		Config: func(cfg *stele.Config) {
-			cfg.Tick, cfg.JournalBytes, cfg.SegmentBytes = 20*time.Millisecond, 1<<20, 1<<20
+			cfg.Tick = 20 * time.Millisecond
+			cfg.JournalBytes = 1 << 20
+			cfg.SegmentBytes = 1 << 20
 			for _, f := range configure {
 				f(cfg)
 			}
@@ -321,7 +323,8 @@ func (c *Cluster) open(i int) {
 func (c *Cluster) applyCuts() {
 	for i := range c.Len() {
 		for j := range c.Len() {
-			from, to := c.sim.Member(i).Addr, c.sim.Member(j).Addr
+			from := c.sim.Member(i).Addr
+			to := c.sim.Member(j).Addr
 			if c.reaches(i, j) {
 				c.sim.Net.Heal(from, to)
 			} else {

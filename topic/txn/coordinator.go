@@ -100,7 +100,11 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 		}
 	}
 	// Only the log can refuse: another copy of the request may have been committed.
-	result, err := c.leader.Propose(ctx, txnstate.Request{Op: txnstate.OpDecline, Session: r.Session, Sequence: r.Sequence}.Encode())
+	result, err := c.leader.Propose(ctx, txnstate.Request{
+		Op:       txnstate.OpDecline,
+		Session:  r.Session,
+		Sequence: r.Sequence,
+	}.Encode())
 	if err != nil {
 		return nil, err
 	}
@@ -181,20 +185,27 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 func (c *coordinator) Run(ctx context.Context) {
 	c.host.Go(func() { clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake { return c.logProgress(ctx) }) })
 	d := outbox.Dispatcher{
-		Life: ctx, Host: c.host, Store: c, Counters: &c.deliveries, Waiters: &c.waiters, Logger: c.env.Logger.Named("txn"),
-		What: "committed transactions",
+		Life:     ctx,
+		Host:     c.host,
+		Store:    c,
+		Counters: &c.deliveries,
+		Waiters:  &c.waiters,
+		Logger:   c.env.Logger.Named("txn"),
+		What:     "committed transactions",
 	}
 	var seen copystate.Mark
 	var backlog int64
 	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
-		changed, since := c.leader.Changed(), seen
+		changed := c.leader.Changed()
+		since := seen
 		var targets []ext.Partition
 		c.view(func(s *txnstate.State) {
 			c.backlog.Add(int64(s.Backlog()) - backlog)
 			backlog = int64(s.Backlog())
 			for to, newest := range s.Targets() {
 				if newest.Compare(since) > 0 {
-					targets, seen = append(targets, to), later(seen, newest)
+					targets = append(targets, to)
+					seen = later(seen, newest)
 				}
 			}
 		})
@@ -218,7 +229,10 @@ func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream copystate.S
 	sent := c.sent[to]
 	c.mu.Unlock()
 	stream.Source = c.leader.Partition()
-	c.view(func(s *txnstate.State) { stream.Channel, items = s.Channel(), s.Oldest(to, sent, maxBytes) })
+	c.view(func(s *txnstate.State) {
+		stream.Channel = s.Channel()
+		items = s.Oldest(to, sent, maxBytes)
+	})
 	return stream, items, nil
 }
 
@@ -237,7 +251,8 @@ func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded
 func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
 	c.waiters.Linger(ctx, c.env.Clock, settleDelay)
 	c.mu.Lock()
-	next, r := clock.Wake{On: c.progressed.Wait()}, txnstate.Request{Op: txnstate.OpSettle, Mark: c.discarded}
+	next := clock.Wake{On: c.progressed.Wait()}
+	r := txnstate.Request{Op: txnstate.OpSettle, Mark: c.discarded}
 	for to, mark := range c.sent {
 		r.Items = append(r.Items, copystate.Item{To: to, Mark: mark})
 	}

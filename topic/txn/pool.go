@@ -89,7 +89,10 @@ func (s *Service) Internals() access.Transactions[Tx] {
 
 func (s *Service) newPool() access.Pool[Tx] {
 	p := &pool{
-		calls: make(semaphore, maxCalls), running: make(semaphore, maxRunning), offers: make(semaphore, maxOffers), waits: make(semaphore, maxOffers),
+		calls:    make(semaphore, maxCalls),
+		running:  make(semaphore, maxRunning),
+		offers:   make(semaphore, maxOffers),
+		waits:    make(semaphore, maxOffers),
 		sessions: sessions{service: s, homes: map[ext.Partition]*home{}},
 	}
 	p.base = &Transactor{service: s, life: s.env.Life, pool: p}
@@ -109,7 +112,8 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 	if err := p.running.acquire(ctx); err != nil {
 		return err
 	}
-	tx, running := p.base.Begin(), true
+	tx := p.base.Begin()
+	running := true
 	defer func() {
 		tx.Abort()
 		if a := tx.attempt; a != nil && !notify.Closed(a.done) {
@@ -302,7 +306,13 @@ func (p *pool) send(g *party, op txnstate.Op) (r result) {
 		r.err = raftlog.Refused(err)
 	} else {
 		t.sequence++
-		r = t.decide(g.ctx, txnstate.Request{Op: op, Session: t.session, Nonce: t.nonce, Sequence: t.sequence, Items: items})
+		r = t.decide(g.ctx, txnstate.Request{
+			Op:       op,
+			Session:  t.session,
+			Nonce:    t.nonce,
+			Sequence: t.sequence,
+			Items:    items,
+		})
 	}
 	if !r.mayHaveCommitted() {
 		p.setSent(g, false)
@@ -327,7 +337,8 @@ func (p *pool) setSent(g *party, sent bool) (items [][]copystate.Item) {
 	defer p.mu.Unlock()
 	for _, a := range g.members {
 		if !a.left {
-			a.sent, items = sent, append(items, a.items)
+			a.sent = sent
+			items = append(items, a.items)
 		}
 	}
 	return items

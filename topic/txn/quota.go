@@ -44,7 +44,8 @@ func (q *quota) reserve(s *txnstate.State, items []copystate.Item, available []b
 	defer q.mu.Unlock()
 	total := int64(s.Backlog() + q.total)
 	if float64(total) >= topicQuota.Share*txnstate.MaxBacklog { // else no topic is past its share
-		topics, partitions := map[storage.Incarnation]int64{}, map[ext.Partition]int64{}
+		topics := map[storage.Incarnation]int64{}
+		partitions := map[ext.Partition]int64{}
 		for _, sizes := range []iter.Seq2[ext.Partition, int]{s.Backlogs(), maps.All(q.proposed)} {
 			for to, size := range sizes {
 				topics[to.Incarnation] += int64(size)

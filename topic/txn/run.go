@@ -86,7 +86,9 @@ func (f Func) check() error {
 func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*Tx, *group.Record) error) ([]group.Record, error) {
 	tx := t.Begin()
 	defer tx.Abort()
-	began, output, all := now(), tx.output, len(records)
+	began := now()
+	output := tx.output
+	all := len(records)
 	for ; len(records) > 0 && output.Size() < runSize && now().Sub(began) < runTime; records = records[1:] {
 		output.Save()
 		if err := f(tx, &records[0]); err != nil {

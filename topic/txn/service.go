@@ -83,7 +83,11 @@ type Stats struct {
 func (s *Service) Stats() Stats {
 	d := &s.deliveries
 	return Stats{
-		Committed: s.committed.Load(), Aborted: s.aborted.Load(), BacklogBytes: s.backlog.Load(),
-		Delivered: d.Delivered.Load(), Discarded: d.Discarded.Load(), Failures: d.Failures.Load(),
+		Committed:    s.committed.Load(),
+		Aborted:      s.aborted.Load(),
+		BacklogBytes: s.backlog.Load(),
+		Delivered:    d.Delivered.Load(),
+		Discarded:    d.Discarded.Load(),
+		Failures:     d.Failures.Load(),
 	}
 }

@@ -101,7 +101,8 @@ func (s *sessions) list(ctx context.Context) error {
 func (s *sessions) choose() (best ext.Partition, t *Transactor) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at, least := now(), -1
+	at := now()
+	least := -1
 	for i := 0; i < len(s.all) && least != 0; i++ {
 		h := s.homes[s.all[i]]
 		cost := 2 * h.busy
@@ -112,13 +113,15 @@ func (s *sessions) choose() (best ext.Partition, t *Transactor) {
 			cost += 2 * maxCalls
 		}
 		if least < 0 || cost < least {
-			best, least = s.all[i], cost
+			best = s.all[i]
+			least = cost
 		}
 	}
 	h := s.homes[best]
 	h.busy++
 	if n := len(h.idle); n > 0 {
-		t, h.idle = h.idle[n-1], h.idle[:n-1]
+		t = h.idle[n-1]
+		h.idle = h.idle[:n-1]
 	}
 	return best, t
 }

@@ -68,7 +68,8 @@ func (t *Transactor) open(ctx context.Context, r txnstate.Request) (err error) {
 	if err != nil {
 		return err
 	}
-	t.session, t.nonce = response.Session, r.Nonce
+	t.session = response.Session
+	t.nonce = r.Nonce
 	t.life, t.endLife = context.WithCancel(t.service.env.Life)
 	return nil
 }
@@ -172,7 +173,8 @@ func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition)
 		if err != nil {
 			return err
 		}
-		have, want := len(home.Partitions[t.home.Index].Replicas), 0
+		have := len(home.Partitions[t.home.Index].Replicas)
+		want := 0
 		for i := 0; have < int(home.Config.Replicas) && i < len(targets); i++ {
 			if target, _ := env.Meta.TopicByIncarnation(targets[i].Incarnation); uint(targets[i].Index) < uint(len(target.Partitions)) {
 				want = max(want, len(target.Partitions[targets[i].Index].Replicas))

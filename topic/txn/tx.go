@@ -112,7 +112,8 @@ func (tx *Tx) Abort() {
 }
 
 func (tx *Tx) abort(cause error) {
-	tx.output, tx.failure = nil, cause
+	tx.output = nil
+	tx.failure = cause
 	tx.t.service.aborted.Add(1)
 	tx.input.Rewind()
 }
@@ -131,7 +132,12 @@ func (tx *Tx) abort(cause error) {
 func (tx *Tx) Commit(ctx context.Context) (err error) {
 	if p := tx.t.service.env.Propagator; p != nil && tx.output != nil {
 		var end func(error)
-		ctx, end = p.Begin(ctx, trace.Operation{Name: trace.OpTransaction, Topic: tx.output.Topic(), Partition: -1, Bytes: tx.output.Size()})
+		ctx, end = p.Begin(ctx, trace.Operation{
+			Name:      trace.OpTransaction,
+			Topic:     tx.output.Topic(),
+			Partition: -1,
+			Bytes:     tx.output.Size(),
+		})
 		defer func() { end(err) }()
 	}
 	if err := tx.commit(ctx); err != nil {
@@ -295,7 +301,8 @@ func (t *Transactor) backlogFull(r txnstate.Response, targets []ext.Partition) e
 // deleted; the others are delivered. Any other error does not affect the delivery, and
 // Wait may be called again.
 func (tx *Tx) Wait(ctx context.Context) error {
-	a, meta := tx.attempt, tx.t.service.env.Meta
+	a := tx.attempt
+	meta := tx.t.service.env.Meta
 	switch {
 	case ctx == nil:
 		return topic.ErrNoContext
@@ -324,7 +331,11 @@ func (tx *Tx) Wait(ctx context.Context) error {
 }
 
 func noConsumer() error {
-	return &metastore.InvalidError{Field: "TransactorConfig.Consumer", Value: "nil", Allowed: "the consumer of the records"}
+	return &metastore.InvalidError{
+		Field:   "TransactorConfig.Consumer",
+		Value:   "nil",
+		Allowed: "the consumer of the records",
+	}
 }
 
 // noInput is the input of a transactor without a consumer.

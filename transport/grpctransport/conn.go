@@ -35,7 +35,8 @@ type conn struct {
 func newConn(s stream, end context.CancelCauseFunc) *conn {
 	c := &conn{stream: s, end: end, local: address(""), remote: address("")}
 	if p, ok := peer.FromContext(s.Context()); ok {
-		c.local, c.remote = p.LocalAddr, p.Addr
+		c.local = p.LocalAddr
+		c.remote = p.Addr
 	}
 	return c
 }

@@ -76,7 +76,11 @@ func closeAfterShutdown(ctx context.Context, client *grpc.ClientConn, delay time
 // reported with its status.
 func open(ctx context.Context, end context.CancelCauseFunc, client *grpc.ClientConn) (_ *conn, err error) {
 	defer contain(end, &err)
-	s, err := client.NewStream(ctx, &grpc.StreamDesc{StreamName: streamName, ClientStreams: true, ServerStreams: true}, Method)
+	s, err := client.NewStream(ctx, &grpc.StreamDesc{
+		StreamName:    streamName,
+		ClientStreams: true,
+		ServerStreams: true,
+	}, Method)
 	if err != nil {
 		return nil, err
 	}

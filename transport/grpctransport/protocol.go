@@ -35,13 +35,18 @@ var registerDescriptor = sync.OnceValue(func() error {
 	}
 	chunk := proto.String(".google.protobuf.BytesValue")
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
-		Name: proto.String(protoFile), Package: proto.String("stele.transport.v1"), Syntax: proto.String("proto3"),
+		Name:       proto.String(protoFile),
+		Package:    proto.String("stele.transport.v1"),
+		Syntax:     proto.String("proto3"),
 		Dependency: []string{"google/protobuf/wrappers.proto"},
 		Service: []*descriptorpb.ServiceDescriptorProto{{
 			Name: proto.String("Tunnel"),
 			Method: []*descriptorpb.MethodDescriptorProto{{
-				Name: proto.String(streamName), InputType: chunk, OutputType: chunk,
-				ClientStreaming: proto.Bool(true), ServerStreaming: proto.Bool(true),
+				Name:            proto.String(streamName),
+				InputType:       chunk,
+				OutputType:      chunk,
+				ClientStreaming: proto.Bool(true),
+				ServerStreaming: proto.Bool(true),
 			}},
 		}},
 	}, protoregistry.GlobalFiles)

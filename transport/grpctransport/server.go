@@ -41,8 +41,15 @@ func Register(server grpc.ServiceRegistrar) (*Service, error) {
 	}
 	s := new(Service)
 	server.RegisterService(&grpc.ServiceDesc{
-		ServiceName: serviceName, HandlerType: (*any)(nil), Metadata: protoFile,
-		Streams: []grpc.StreamDesc{{StreamName: streamName, Handler: s.connect, ClientStreams: true, ServerStreams: true}},
+		ServiceName: serviceName,
+		HandlerType: (*any)(nil),
+		Metadata:    protoFile,
+		Streams: []grpc.StreamDesc{{
+			StreamName:    streamName,
+			Handler:       s.connect,
+			ClientStreams: true,
+			ServerStreams: true,
+		}},
 	}, s)
 	return s, nil
 }

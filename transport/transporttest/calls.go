@@ -86,7 +86,8 @@ func blockingCall(began chan<- context.Context, ended chan<- error) func(*node) 
 }
 
 func callDeadline(t *testing.T, net Network) {
-	began, ended := make(chan context.Context, 1), make(chan error, 1)
+	began := make(chan context.Context, 1)
+	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
 	var err error
 	// Find a deadline that is long enough to reach the handler on this machine.
@@ -118,7 +119,9 @@ func callDeadlines(t *testing.T, net Network) {
 	})
 	const slack = time.Minute // for slow machines
 	for _, allowed := range []time.Duration{time.Hour, 0} {
-		ctx, cancel, want := context.Background(), context.CancelFunc(func() {}), transport.DefaultCallTimeout
+		ctx := context.Background()
+		cancel := context.CancelFunc(func() {})
+		want := transport.DefaultCallTimeout
 		if allowed > 0 {
 			ctx, cancel = context.WithTimeout(ctx, allowed)
 			want = allowed
@@ -132,7 +135,8 @@ func callDeadlines(t *testing.T, net Network) {
 }
 
 func callCancelled(t *testing.T, net Network) {
-	began, ended := make(chan context.Context, 1), make(chan error, 1)
+	began := make(chan context.Context, 1)
+	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
@@ -217,7 +221,8 @@ func callPanics(t *testing.T, net Network) {
 
 func callsOverlap(t *testing.T, net Network) {
 	const slow = 50
-	arrived, release := make(chan struct{}, slow), make(chan struct{})
+	arrived := make(chan struct{}, slow)
+	release := make(chan struct{})
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, req []byte) ([]byte, error) {
 			if method == "slow" {
@@ -261,7 +266,8 @@ func unreachable(t *testing.T, net Network) {
 }
 
 func closeServer(t *testing.T, net Network) {
-	began, ended := make(chan context.Context, 1), make(chan error, 1)
+	began := make(chan context.Context, 1)
+	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
 	result := make(chan error, 1)
 	go func() {
@@ -279,7 +285,8 @@ func closeServer(t *testing.T, net Network) {
 // callOnce checks that a transport does not resend an unanswered request on a new connection,
 // which could execute it twice.
 func callOnce(t *testing.T, net Network) {
-	began, ended := make(chan context.Context, 1), make(chan error, 1)
+	began := make(chan context.Context, 1)
+	ended := make(chan error, 1)
 	patient := blockingCall(began, ended)
 	a, b := two(t, net, func(n *node) {
 		patient(n)
@@ -320,7 +327,8 @@ func callOnce(t *testing.T, net Network) {
 }
 
 func closeCaller(t *testing.T, net Network) {
-	began, ended := make(chan context.Context, 1), make(chan error, 1)
+	began := make(chan context.Context, 1)
+	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
 	result := make(chan error, 1)
 	go func() {

@@ -105,7 +105,8 @@ func framePanics(t *testing.T, net Network) {
 }
 
 func bulkDelaysNothing(t *testing.T, net Network) {
-	release, blocked := make(chan struct{}), make(chan struct{}, 1)
+	release := make(chan struct{})
+	blocked := make(chan struct{}, 1)
 	a, b := two(t, net, func(n *node) {
 		record := n.frames
 		n.frame = func(from transport.Peer, class transport.Class, data []byte) {

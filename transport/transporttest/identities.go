@@ -88,7 +88,9 @@ func identityLater(t *testing.T, net Network) {
 	require.Equal(t, identity("a"), next(t, b.frames).from.Identity)
 
 	known := identity("a")
-	known.ClusterID[0], known.Node, known.Epoch = 1, 77, 3
+	known.ClusterID[0] = 1
+	known.Node = 77
+	known.Epoch = 3
 	a.SetIdentity(known)
 	require.NoError(t, call())
 	require.Equal(t, known, next(t, froms).Identity, "what is sent after SetIdentity carries it")

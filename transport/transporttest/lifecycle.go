@@ -150,7 +150,8 @@ func closeWaits(t *testing.T, net Network) {
 // closeWaitsFor closes a transport while a handler is running and checks that Close waits for
 // it.
 func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to string)) {
-	began, release := make(chan struct{}, 100), make(chan struct{})
+	began := make(chan struct{}, 100)
+	release := make(chan struct{})
 	var returned, over, late atomic.Bool
 	handle := func() {
 		late.Store(late.Load() || over.Load())

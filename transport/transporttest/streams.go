@@ -123,7 +123,8 @@ func waitUntilStalled(t *testing.T, a, b *node, written *atomic.Int64) {
 		_, err := a.Call(within(t), b.Addr(), "m", pattern(1, 10_000))
 		require.NoError(t, err)
 		if now := written.Load(); now != seen {
-			seen, still = now, 0
+			seen = now
+			still = 0
 		}
 	}
 }
@@ -277,7 +278,8 @@ func streamClosed(t *testing.T, net Network) {
 }
 
 func streamCloseFrees(t *testing.T, net Network) {
-	release, ended := make(chan struct{}), make(chan error, 1)
+	release := make(chan struct{})
+	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			<-release // read nothing until released
@@ -306,7 +308,8 @@ func streamCloseFrees(t *testing.T, net Network) {
 
 func handlerCloseFrees(t *testing.T, net Network) {
 	var written atomic.Int64
-	freed, closing := make(chan error, 1), make(chan struct{})
+	freed := make(chan error, 1)
+	closing := make(chan struct{})
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			stopped := make(chan error, 1)

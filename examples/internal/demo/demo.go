@@ -40,8 +40,12 @@ func Run(f func(context.Context, *Cluster) error) error {
 		name := fmt.Sprint("node-", i+1)
 		peers[i] = stele.Peer{Name: name, Addr: listener.Addr().String()}
 		c.configs[i] = stele.Config{
-			Name: name, Dir: filepath.Join(dir, name), InitialMembers: peers, Listener: listener,
-			JournalBytes: 4 << 20, DiskReserve: 4 << 20, // small files for a short run
+			Name:           name,
+			Dir:            filepath.Join(dir, name),
+			InitialMembers: peers,
+			Listener:       listener,
+			JournalBytes:   4 << 20,
+			DiskReserve:    4 << 20, // small files for a short run
 		}
 	}
 	defer func() {

@@ -18,7 +18,8 @@ import (
 // spawn runs a job in a new process and a new directory below parent. It removes the
 // directory, and keeps the output of each subject's last run.
 func spawn(ctx context.Context, j job, parent, profile string) result.Result {
-	start, r := time.Now(), result.Result{Cell: j.cell}
+	start := time.Now()
+	r := result.Result{Cell: j.cell}
 	_ = os.MkdirAll(parent, 0o755) // if this fails, so does MkdirTemp
 	dir, err := os.MkdirTemp(parent, j.cell.Subject+"-")
 	if err == nil {
@@ -70,7 +71,8 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	defer cancel()
 	out := filepath.Join(dir, "result.json")
 	cmd := exec.CommandContext(ctx, self, "-child", string(cell), "-dir", dir, "-out", out, "-timeout", j.timeout.String(), "-cpuprofile", profile)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if limit := j.cell.DiskLimit; limit > 0 {
 		err = slowdisk.Run(cmd, dir, float64(limit)*1e6)
 	} else {
@@ -116,7 +118,8 @@ func runChild(o options) error {
 		err = within(context.Background(), o.timeout, r.measure)
 	}
 	if err != nil {
-		r.Err, r.Unsupported = err.Error(), errors.Is(err, errors.ErrUnsupported)
+		r.Err = err.Error()
+		r.Unsupported = errors.Is(err, errors.ErrUnsupported)
 	}
 	if s, ok := r.subject.(*natsSubject); ok {
 		s.killProcesses() // they would keep writing to the directory

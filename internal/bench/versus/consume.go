@@ -11,10 +11,13 @@ import (
 // fill writes about LoadBytes and returns the number of records in each partition.
 func (r *run) fill(ctx context.Context) (perPartition int64, err error) {
 	cell := r.Cell
-	cell.Inflight, cell.Batch, cell.Sync = 512, 1, false
+	cell.Inflight = 512
+	cell.Batch = 1
+	cell.Sync = false
 	perPartition = max(1, r.LoadBytes/int64(r.ValueSize)/int64(r.Partitions))
 	window := max(1, min(4096, 8*mib/r.ValueSize)/r.Partitions)
-	start, values := time.Now(), randomValues(r.ValueSize, 256)
+	start := time.Now()
+	values := randomValues(r.ValueSize, 256)
 	var writers errgroup.Group
 	for p := range r.Partitions {
 		writers.Go(func() error {

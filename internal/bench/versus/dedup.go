@@ -51,7 +51,8 @@ func (r *run) dedup(ctx context.Context) error {
 	r.Extra["plain_ops_per_s"], r.Extra["plain_cpu_s_per_mop"] = r.OpsPerS, r.CPUSPerMop
 	r.setUsage(once.usage, once.records)
 	r.setLatency(&once.latency)
-	r.API, r.Extra["share"] = "ProduceOnce", r.OpsPerS/r.Extra["plain_ops_per_s"]
+	r.API = "ProduceOnce"
+	r.Extra["share"] = r.OpsPerS / r.Extra["plain_ops_per_s"]
 	return nil
 }
 
@@ -87,8 +88,13 @@ func (p *phase) run(ctx context.Context, r *run, d Deduplicator, withIDs bool, d
 
 // add counts a round.
 func (p *phase) add(u usage, l *load) {
-	p.seconds, p.cpu, p.busy, p.steal = p.seconds+u.seconds, p.cpu+u.cpu, p.busy+u.busy, p.steal+u.steal
-	p.written, p.device, p.records = p.written+u.written, p.device+u.device, p.records+l.acked.Load()
+	p.seconds = p.seconds + u.seconds
+	p.cpu = p.cpu + u.cpu
+	p.busy = p.busy + u.busy
+	p.steal = p.steal + u.steal
+	p.written = p.written + u.written
+	p.device = p.device + u.device
+	p.records = p.records + l.acked.Load()
 }
 
 func (s *steleSubject) SetWindow(ctx context.Context, window time.Duration) error {

@@ -48,14 +48,16 @@ func writebackSpeed(dir string, mebibytes int) (float64, error) {
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
-	block, before := alignedBlock(mib), deviceWrites(dir)
+	block := alignedBlock(mib)
+	before := deviceWrites(dir)
 	for range mebibytes {
 		if _, err := f.Write(block); err != nil {
 			return 0, err
 		}
 	}
 	// The kernel may have begun already.
-	dirty, start := float64(mebibytes*mib)-(deviceWrites(dir)-before), time.Now()
+	dirty := float64(mebibytes*mib) - (deviceWrites(dir) - before)
+	start := time.Now()
 	err = syncFileSystem(f)
 	return dirty / 1e6 / time.Since(start).Seconds(), err
 }
@@ -86,7 +88,11 @@ func (known diskSpeeds) before(j job, spawn func(job) result.Result) (result.Dis
 	if speed, ok := known[key]; ok {
 		return speed, nil
 	}
-	j.cell.Mode, j.cell.Subject, j.cell.PeerBatch, j.cell.Arrivals, j.timeout = "disk", "disk", 0, 0, time.Minute
+	j.cell.Mode = "disk"
+	j.cell.Subject = "disk"
+	j.cell.PeerBatch = 0
+	j.cell.Arrivals = 0
+	j.timeout = time.Minute
 	switch probe := spawn(j); {
 	case probe.Err == "":
 		known[key] = probe.Disk

@@ -41,7 +41,8 @@ func (s *dragonboatSubject) expertConfig() config.ExpertConfig {
 		c.LogDB = config.GetSmallMemLogDBConfig()
 	}
 	if !s.sharded {
-		c.LogDB.Shards, c.Engine.ExecShards = 1, 1
+		c.LogDB.Shards = 1
+		c.Engine.ExecShards = 1
 	}
 	if s.inMemory {
 		c.TransportFactory = &chanTransportFactory{}
@@ -77,7 +78,10 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 	for i, addr := range addrs {
 		members[uint64(i+1)] = addr
 		host, err := dragonboat.NewNodeHost(config.NodeHostConfig{
-			NodeHostDir: filepath.Join(dir, nodeName(i)), RTTMillisecond: 100, RaftAddress: addr, Expert: s.expertConfig(),
+			NodeHostDir:    filepath.Join(dir, nodeName(i)),
+			RTTMillisecond: 100,
+			RaftAddress:    addr,
+			Expert:         s.expertConfig(),
 		})
 		if err != nil {
 			return err
@@ -87,7 +91,13 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 	s.sessions = make([][]*client.Session, partitions)
 	for p := range partitions {
 		for i, host := range s.hosts {
-			c := config.Config{NodeID: uint64(i + 1), ClusterID: uint64(p + 1), ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}
+			c := config.Config{
+				NodeID:       uint64(i + 1),
+				ClusterID:    uint64(p + 1),
+				ElectionRTT:  10,
+				HeartbeatRTT: 1,
+				CheckQuorum:  true,
+			}
 			if err := host.StartCluster(members, false, newCounter, c); err != nil {
 				return err
 			}
@@ -130,7 +140,8 @@ func (f dragonboatFuture) Wait(ctx context.Context) error {
 		if r.Completed() {
 			return nil
 		}
-		return fmt.Errorf("proposal failed: timeout=%v dropped=%v rejected=%v terminated=%v", r.Timeout(), r.Dropped(), r.Rejected(), r.Terminated())
+		return fmt.Errorf("proposal failed: timeout=%v dropped=%v rejected=%v terminated=%v",
+			r.Timeout(), r.Dropped(), r.Rejected(), r.Terminated())
 	case <-ctx.Done():
 		return ctx.Err()
 	}

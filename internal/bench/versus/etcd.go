@@ -45,7 +45,9 @@ func (s *etcdSubject) Note(durable bool) string {
 }
 
 func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions int, durable bool) error {
-	s.routes, s.members, s.next = newRoutes(nodes, 1), make([]*embed.Etcd, nodes), make([]atomic.Uint64, partitions)
+	s.routes = newRoutes(nodes, 1)
+	s.members = make([]*embed.Etcd, nodes)
+	s.next = make([]atomic.Uint64, partitions)
 	addrs, err := addresses(dir, 2*nodes)
 	if err != nil {
 		return err
@@ -61,10 +63,16 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	var starters errgroup.Group
 	for i := range nodes {
 		c := embed.NewConfig()
-		c.Name, c.Dir, c.InitialCluster = nodeName(i), filepath.Join(dir, nodeName(i)), strings.Join(cluster, ",")
-		c.ListenClientUrls, c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: addrs[i]}}, []url.URL{{Scheme: "http", Host: addrs[nodes+i]}}
-		c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, []url.URL{{Scheme: "http", Host: public[i]}}
-		c.QuotaBackendBytes, c.MaxTxnOps, c.UnsafeNoFsync = 32<<30, 1024, !durable
+		c.Name = nodeName(i)
+		c.Dir = filepath.Join(dir, nodeName(i))
+		c.InitialCluster = strings.Join(cluster, ",")
+		c.ListenClientUrls = []url.URL{{Scheme: "http", Host: addrs[i]}}
+		c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: addrs[nodes+i]}}
+		c.AdvertiseClientUrls = c.ListenClientUrls
+		c.AdvertisePeerUrls = []url.URL{{Scheme: "http", Host: public[i]}}
+		c.QuotaBackendBytes = 32 << 30
+		c.MaxTxnOps = 1024
+		c.UnsafeNoFsync = !durable
 		c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 		starters.Go(func() error {
 			member, err := embed.StartEtcd(c)

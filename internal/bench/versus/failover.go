@@ -83,7 +83,8 @@ func longestGap(acks []ack, from time.Time) (gap time.Duration, end time.Time) {
 		if d := a.received.Sub(from); d > 0 {
 			from = a.received
 			if d > gap {
-				gap, end = d, a.received
+				gap = d
+				end = a.received
 			}
 		}
 	}
@@ -121,7 +122,8 @@ func (r *run) stopLeader(ctx context.Context, stop func(LeaderStopper, context.C
 	if err := sleep(ctx, r.Warmup); err != nil {
 		return err
 	}
-	start, meter := time.Now(), startMeter(r.dir)
+	start := time.Now()
+	meter := startMeter(r.dir)
 	how, err := stop(stopper, ctx, 0)
 	if err != nil {
 		return err

@@ -35,12 +35,15 @@ func (r *run) flood(ctx context.Context) error {
 	r.setUsage(throttled.usage, throttled.records)
 	r.Extra["throttled_ops_per_s"] = r.OpsPerS
 	r.setUsage(unthrottled.usage, unthrottled.records)
-	r.API, r.Extra["share"] = "ProduceAsync", r.OpsPerS/r.Extra["throttled_ops_per_s"]
+	r.API = "ProduceAsync"
+	r.Extra["share"] = r.OpsPerS / r.Extra["throttled_ops_per_s"]
 	return nil
 }
 
 func (r *run) floodRound(ctx context.Context, s *steleSubject, p *phase, inflight int, duration time.Duration) error {
-	l, window, producer := newLoad(r.Cell, unlimited), make(chan struct{}, inflight), s.producers[s.leader(0)]
+	l := newLoad(r.Cell, unlimited)
+	window := make(chan struct{}, inflight)
+	producer := s.producers[s.leader(0)]
 	var pending sync.WaitGroup
 	done := func(_ stele.Position, err error) {
 		l.finish(time.Time{}, 1, err)

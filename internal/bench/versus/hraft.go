@@ -60,7 +60,8 @@ func (s *hraftSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	if s.inMemory && s.delay > 0 {
 		return fmt.Errorf("a delay without sockets: %w", errors.ErrUnsupported)
 	}
-	s.routes, s.replicas = newRoutes(nodes, partitions), make([][]*hraftReplica, partitions)
+	s.routes = newRoutes(nodes, partitions)
+	s.replicas = make([][]*hraftReplica, partitions)
 	addrs, err := addresses(dir, nodes*partitions)
 	if err != nil {
 		return err
@@ -90,7 +91,8 @@ func (s *hraftSubject) startGroup(dir string, p int, addrs []string, durable boo
 		if err != nil {
 			return err
 		}
-		members.Servers, s.replicas[p] = append(members.Servers, member), append(s.replicas[p], replica)
+		members.Servers = append(members.Servers, member)
+		s.replicas[p] = append(s.replicas[p], replica)
 	}
 	for _, from := range s.replicas[p] {
 		if t, ok := from.transport.(*raft.InmemTransport); ok {
@@ -128,9 +130,13 @@ func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, dura
 		return nil, err
 	}
 	c := raft.DefaultConfig()
-	c.LocalID, c.Logger, c.NoLegacyTelemetry = member.ID, logger, true
-	c.BatchApplyCh, c.MaxAppendEntries = true, hraftBatch
-	c.SnapshotThreshold, c.SnapshotInterval = 1<<60, 24*time.Hour
+	c.LocalID = member.ID
+	c.Logger = logger
+	c.NoLegacyTelemetry = true
+	c.BatchApplyCh = true
+	c.MaxAppendEntries = hraftBatch
+	c.SnapshotThreshold = 1 << 60
+	c.SnapshotInterval = 24 * time.Hour
 	r.Raft, err = raft.NewRaft(c, emptyFSM{}, cache, r.store, raft.NewDiscardSnapshotStore(), r.transport)
 	return r, err
 }

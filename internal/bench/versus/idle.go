@@ -13,7 +13,8 @@ import (
 // touch writes one record to each partition. A first write may be slow, because it
 // creates files.
 func (r *run) touch(ctx context.Context) error {
-	start, value := time.Now(), randomValues(r.ValueSize, 1)[0]
+	start := time.Now()
+	value := randomValues(r.ValueSize, 1)[0]
 	var writers errgroup.Group
 	writers.SetLimit(max(64, r.Inflight))
 	for p := range r.Partitions {

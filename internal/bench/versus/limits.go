@@ -29,7 +29,8 @@ func (r *run) limits(ctx context.Context) error {
 // repeat calls f for the cell's duration, or until it returns io.EOF. It adds each
 // call's latency to h and returns the calls per second.
 func (r *run) repeat(h *histogram, f func() error) (float64, error) {
-	start, calls := time.Now(), 0
+	start := time.Now()
+	calls := 0
 	for last := start; last.Sub(start) < r.Duration; calls++ {
 		if err := f(); err == io.EOF {
 			break
@@ -99,7 +100,8 @@ func (r *run) runDiskTest(test diskTest, blockSize int) error {
 	}
 	var h histogram
 	var writers errgroup.Group
-	rates, block := make([]float64, len(files)), alignedBlock(blockSize)
+	rates := make([]float64, len(files))
+	block := alignedBlock(blockSize)
 	for i, f := range files {
 		writers.Go(func() (err error) {
 			var offset int64
@@ -154,7 +156,8 @@ func (r *run) memoryLimits() {
 		b := make([]byte, size)
 		r.Extra[fmt.Sprintf("crc32c_%d_mb_s", size)] = rate(1000, func() { crc32.Checksum(b, table) }) * float64(size) / 1e6
 	}
-	ping, pong := make(chan struct{}), make(chan struct{})
+	ping := make(chan struct{})
+	pong := make(chan struct{})
 	defer close(ping)
 	go func() {
 		for range ping {

@@ -144,7 +144,8 @@ func (l *load) await(ctx context.Context, w pendingWrite) {
 }
 
 func (l *load) startPipeline(ctx context.Context, s AsyncProducer, lane lane) {
-	window, pending := make(chan struct{}, lane.window), make(chan pendingWrite, lane.window)
+	window := make(chan struct{}, lane.window)
+	pending := make(chan pendingWrite, lane.window)
 	l.workers.Go(func() {
 		defer close(pending)
 		for i := 0; l.next(ctx); i++ {
@@ -222,7 +223,8 @@ func (l *load) startOpenLoop(ctx context.Context, s AsyncProducer, c result.Cell
 // of its own, as the requests of many users do. Latency counts from when a call was due.
 func (l *load) startArrivals(ctx context.Context, perSecond int, call func(i int) error) {
 	l.workers.Go(func() {
-		random, next := mathrand.New(mathrand.NewPCG(1, 2)), time.Now()
+		random := mathrand.New(mathrand.NewPCG(1, 2))
+		next := time.Now()
 		for i := 0; l.next(ctx); i++ {
 			next = next.Add(time.Duration(random.ExpFloat64() * float64(time.Second) / float64(perSecond)))
 			due := next

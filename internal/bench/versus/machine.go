@@ -36,7 +36,7 @@ func commit() string {
 			if s.Key == "vcs.revision" {
 				revision = s.Value
 			}
-			dirty = dirty || s.Key == "vcs.modified" && s.Value == "true"
+			dirty = dirty || (s.Key == "vcs.modified" && s.Value == "true")
 		}
 	}
 	if revision == "" {
@@ -45,7 +45,8 @@ func commit() string {
 			return ""
 		}
 		changes, err := exec.Command("git", "--no-optional-locks", "status", "--porcelain", "--", ":/*.go", ":/*go.mod").Output()
-		revision, dirty = string(head), err != nil || len(changes) > 0
+		revision = string(head)
+		dirty = err != nil || len(changes) > 0
 	}
 	revision = revision[:min(len(revision), 12)]
 	if dirty {

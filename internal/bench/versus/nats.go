@@ -66,7 +66,15 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		return err
 	}
 	for i := range nodes {
-		node := natsNode{Name: nodeName(i), Dir: filepath.Join(dir, nodeName(i)), Client: addrs[i], Cluster: addrs[nodes+i], Advertise: public[i], Routes: public, Sync: durable}
+		node := natsNode{
+			Name:      nodeName(i),
+			Dir:       filepath.Join(dir, nodeName(i)),
+			Client:    addrs[i],
+			Cluster:   addrs[nodes+i],
+			Advertise: public[i],
+			Routes:    public,
+			Sync:      durable,
+		}
 		if err := s.startNode(node); err != nil {
 			return err
 		}
@@ -123,7 +131,8 @@ func (s *natsSubject) startNode(node natsNode) error {
 		return err
 	}
 	cmd := exec.Command(self)
-	cmd.Env, cmd.Stderr = append(os.Environ(), natsNodeVariable+"="+string(config)), os.Stderr
+	cmd.Env = append(os.Environ(), natsNodeVariable+"="+string(config))
+	cmd.Stderr = os.Stderr
 	if _, err := cmd.StdinPipe(); err != nil {
 		return err
 	}
@@ -245,9 +254,22 @@ func (n natsNode) start() (*server.Server, error) {
 		return nil, err
 	}
 	options := &server.Options{
-		ServerName: n.Name, Host: client.Addr().String(), Port: int(client.Port()), NoLog: true, NoSigs: true,
-		Cluster:   server.ClusterOpts{Name: "versus", Host: cluster.Addr().String(), Port: int(cluster.Port()), Advertise: n.Advertise},
-		JetStream: true, StoreDir: n.Dir, SyncAlways: n.Sync, JetStreamMaxMemory: 1 << 30, JetStreamMaxStore: 60 << 30,
+		ServerName: n.Name,
+		Host:       client.Addr().String(),
+		Port:       int(client.Port()),
+		NoLog:      true,
+		NoSigs:     true,
+		Cluster: server.ClusterOpts{
+			Name:      "versus",
+			Host:      cluster.Addr().String(),
+			Port:      int(cluster.Port()),
+			Advertise: n.Advertise,
+		},
+		JetStream:          true,
+		StoreDir:           n.Dir,
+		SyncAlways:         n.Sync,
+		JetStreamMaxMemory: 1 << 30,
+		JetStreamMaxStore:  60 << 30,
 	}
 	for _, addr := range n.Routes {
 		options.Routes = append(options.Routes, &url.URL{Scheme: "nats-route", Host: addr})

@@ -32,8 +32,11 @@ func (s *natsSubject) newConsumer(ctx context.Context, p int, config jetstream.C
 // read delivers a partition's values from the start until deliver returns false.
 func (s *natsSubject) read(ctx context.Context, p int, deliver func([]byte) bool) error {
 	consumer, err := s.newConsumer(ctx, p, jetstream.ConsumerConfig{
-		Name: nats.NewInbox()[len(nats.InboxPrefix):], AckPolicy: jetstream.AckNonePolicy,
-		Replicas: 1, MemoryStorage: true, InactiveThreshold: time.Minute,
+		Name:              nats.NewInbox()[len(nats.InboxPrefix):],
+		AckPolicy:         jetstream.AckNonePolicy,
+		Replicas:          1,
+		MemoryStorage:     true,
+		InactiveThreshold: time.Minute,
 	})
 	if err != nil {
 		return err
@@ -95,8 +98,10 @@ func (s *natsSubject) NewQueue(ctx context.Context, name string, workers, batch 
 
 func (s *natsSubject) subscribe(ctx context.Context, name string, policy jetstream.AckPolicy, workers, batch int) (Subscription, error) {
 	sub := &natsSubscription{
-		subject: s, batch: batch, prefetch: max(natsPrefetch, 2*batch*workers/len(s.streams)),
-		config: jetstream.ConsumerConfig{Durable: name, AckPolicy: policy, Replicas: len(s.clients), MaxAckPending: -1},
+		subject:  s,
+		batch:    batch,
+		prefetch: max(natsPrefetch, 2*batch*workers/len(s.streams)),
+		config:   jetstream.ConsumerConfig{Durable: name, AckPolicy: policy, Replicas: len(s.clients), MaxAckPending: -1},
 	}
 	for p := range s.streams {
 		consumer, err := s.newConsumer(ctx, p, sub.config)

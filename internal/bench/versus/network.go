@@ -25,7 +25,8 @@ func (n *network) expose(addrs []string) (public []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		n.relays, public = append(n.relays, l), append(public, l.Addr().String())
+		n.relays = append(n.relays, l)
+		public = append(public, l.Addr().String())
 		go n.serve(l, addr)
 	}
 	return public, nil

@@ -32,18 +32,31 @@ type options struct {
 func defaultOptions() options {
 	return options{
 		cell: result.Cell{
-			Mode: "produce", Nodes: 3, Batch: 1, Durable: true, LoadBytes: 256 * mib, Rate: 10_000,
-			Warmup: 10 * time.Second, Duration: 10 * time.Second,
+			Mode:      "produce",
+			Nodes:     3,
+			Batch:     1,
+			Durable:   true,
+			LoadBytes: 256 * mib,
+			Rate:      10_000,
+			Warmup:    10 * time.Second,
+			Duration:  10 * time.Second,
 		},
-		subjects: "stele,nats-tcp,dragonboat-tcp,hraft-tcp,etcd-grpc",
-		sizes:    intList{1024}, partitions: intList{1}, inflight: intList{1},
-		reps: 3, retries: 2, timeout: 290 * time.Second, hold: 200 * time.Second, quiet: 15,
-		dir: filepath.Join(os.TempDir(), "versus"),
+		subjects:   "stele,nats-tcp,dragonboat-tcp,hraft-tcp,etcd-grpc",
+		sizes:      intList{1024},
+		partitions: intList{1},
+		inflight:   intList{1},
+		reps:       3,
+		retries:    2,
+		timeout:    290 * time.Second,
+		hold:       200 * time.Second,
+		quiet:      15,
+		dir:        filepath.Join(os.TempDir(), "versus"),
 	}
 }
 
 func (o *options) flags() *flag.FlagSet {
-	f, c := flag.NewFlagSet("versus", flag.ContinueOnError), &o.cell
+	f := flag.NewFlagSet("versus", flag.ContinueOnError)
+	c := &o.cell
 	f.StringVar(&c.Mode, "mode", c.Mode, "one of "+names(modes))
 	f.StringVar(&o.subjects, "subjects", o.subjects, "all, or a list of "+names(subjects))
 	f.Var(&o.sizes, "value-size", "`list` of value sizes in bytes")

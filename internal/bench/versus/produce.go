@@ -31,7 +31,8 @@ func (r *run) produce(ctx context.Context) error {
 // larger ones, so that it has as many records in flight as Stele, whose producer batches.
 func withPeerBatch(c result.Cell) result.Cell {
 	if c.PeerBatch > 0 && c.Subject != "stele" {
-		c.Batch, c.Inflight = c.PeerBatch, c.Inflight/c.PeerBatch
+		c.Batch = c.PeerBatch
+		c.Inflight = c.Inflight / c.PeerBatch
 	}
 	return c
 }
@@ -130,7 +131,8 @@ func (r *run) observe(ctx context.Context, l *load, records *atomic.Int64, laten
 	}
 	resetPeakRSS()
 	latency.Store(new(histogram))
-	meter, before := startMeter(r.dir), records.Load()
+	meter := startMeter(r.dir)
+	before := records.Load()
 	if err := sleep(ctx, r.Duration); err != nil {
 		return err
 	}
@@ -141,7 +143,8 @@ func (r *run) observe(ctx context.Context, l *load, records *atomic.Int64, laten
 	completed := records.Load() - before
 	r.setUsage(meter(), completed)
 	r.setLatency(latency.Load())
-	r.API, r.Errors = l.api, l.failed.Load()
+	r.API = l.api
+	r.Errors = l.failed.Load()
 	if first := l.firstErr.Load(); first != nil {
 		r.FirstErr = (*first).Error()
 	}

@@ -25,7 +25,8 @@ func (r *routes) follower(p int) int { return (r.leader(p) + 1) % len(r.stopped)
 // dropLeader marks the leader of p as stopped, sends its writes to another node,
 // and returns it.
 func (r *routes) dropLeader(p int) int {
-	old, next := r.leader(p), r.follower(p)
+	old := r.leader(p)
+	next := r.follower(p)
 	r.stopped[old].Store(true)
 	for i := range r.leaders {
 		r.leaders[i].CompareAndSwap(int32(old), int32(next))

@@ -46,7 +46,14 @@ type run struct {
 }
 
 func newRun(cell result.Cell, dir string) *run {
-	return &run{dir: dir, Result: result.Result{Cell: cell, At: time.Now().UTC().Format(time.RFC3339), Extra: map[string]float64{}}}
+	return &run{
+		dir: dir,
+		Result: result.Result{
+			Cell:  cell,
+			At:    time.Now().UTC().Format(time.RFC3339),
+			Extra: map[string]float64{},
+		},
+	}
 }
 
 // measure starts the subject and runs the cell's mode. It leaves the subject running.
@@ -81,24 +88,33 @@ func (r *run) start(ctx context.Context) error {
 
 // setUsage records the cost of processing some records.
 func (r *run) setUsage(u usage, records int64) {
-	r.Seconds, r.Ops, r.PeakRSSMiB = u.seconds, records, peakRSSMiB()
+	r.Seconds = u.seconds
+	r.Ops = records
+	r.PeakRSSMiB = peakRSSMiB()
 	if u.seconds == 0 {
 		return
 	}
 	r.CPUPct = u.cpu / u.seconds * 100
 	other := u.busy - u.cpu
 	if r.DiskLimit > 0 {
-		r.DiskCPU, other = u.parent/u.seconds*100, other-u.parent
+		r.DiskCPU = u.parent / u.seconds * 100
+		other = other - u.parent
 	}
-	r.OtherCPU, r.Steal = u.percentOfMachine(other), u.percentOfMachine(u.steal)
+	r.OtherCPU = u.percentOfMachine(other)
+	r.Steal = u.percentOfMachine(u.steal)
 	if records > 0 {
 		payload := float64(records) * float64(r.ValueSize)
-		r.OpsPerS, r.MBPerS = float64(records)/u.seconds, payload/u.seconds/1e6
+		r.OpsPerS = float64(records) / u.seconds
+		r.MBPerS = payload / u.seconds / 1e6
 		r.CPUSPerMop = u.cpu / float64(records) * 1e6
-		r.WriteAmp, r.DiskAmp = u.written/payload, u.device/payload
+		r.WriteAmp = u.written / payload
+		r.DiskAmp = u.device / payload
 	}
 }
 
 func (r *run) setLatency(h *histogram) {
-	r.P50us, r.P99us, r.P999us, r.MaxUs = h.quantile(.5), h.quantile(.99), h.quantile(.999), h.quantile(1)
+	r.P50us = h.quantile(.5)
+	r.P99us = h.quantile(.99)
+	r.P999us = h.quantile(.999)
+	r.MaxUs = h.quantile(1)
 }

@@ -103,7 +103,8 @@ func (r *runner) runJob(ctx context.Context, j job, speeds diskSpeeds) (res resu
 		}
 	}
 	res = spawn(ctx, j, dir, r.profile)
-	res.Machine, res.Disk = r.machine, cmp.Or(res.Disk, speed)
+	res.Machine = r.machine
+	res.Disk = cmp.Or(res.Disk, speed)
 	res.Disk.InMemory = inMemory(dir)
 	return res, nil
 }
@@ -125,7 +126,7 @@ func (r *runner) appendOutput(line []byte) error {
 
 // renewLock acquires the lock file. After the hold time it lets other processes go first.
 func (r *runner) renewLock() (err error) {
-	if r.lock == "" || r.locked != nil && time.Since(r.lockedAt) < r.hold {
+	if r.lock == "" || (r.locked != nil && time.Since(r.lockedAt) < r.hold) {
 		return nil
 	}
 	if r.locked != nil {

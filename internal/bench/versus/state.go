@@ -66,7 +66,8 @@ func (r *run) writeKeys(ctx context.Context, swap bool) error {
 	api := "Put"
 	var revisions []uint64
 	if swap {
-		api, revisions = "Swap", make([]uint64, r.Inflight*each)
+		api = "Swap"
+		revisions = make([]uint64, r.Inflight*each)
 	}
 	return r.blocking(ctx, api, func(writer, i int, value []byte) (err error) {
 		key := name(writer, i%each)
@@ -87,7 +88,8 @@ func (r *run) get(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	names, values := make([]string, keysPerWriter), randomValues(r.ValueSize, keysPerWriter)
+	names := make([]string, keysPerWriter)
+	values := randomValues(r.ValueSize, keysPerWriter)
 	for i := range names {
 		names[i] = fmt.Sprint("read-", i)
 		if _, err := keys.Put(ctx, names[i], values[i]); err != nil {

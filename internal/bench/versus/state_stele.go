@@ -131,7 +131,8 @@ func (r *run) keys(ctx context.Context) error {
 			return err
 		})
 	}
-	n, meter := r.backlog(), startMeter(r.dir)
+	n := r.backlog()
+	meter := startMeter(r.dir)
 	if err := write(n, func(i int) int { return i }); err != nil {
 		return err
 	}
@@ -197,7 +198,8 @@ func (r *run) schedule(ctx context.Context) error {
 			return scheduler.Add(ctx, items...)
 		})
 	}
-	meter, tomorrow := startMeter(r.dir), time.Now().Add(24*time.Hour)
+	meter := startMeter(r.dir)
+	tomorrow := time.Now().Add(24 * time.Hour)
 	if err := add(r.backlog(), 0, func(i int) time.Time { return tomorrow.Add(time.Duration(i) * time.Millisecond) }); err != nil {
 		return err
 	}
@@ -212,7 +214,8 @@ func (r *run) schedule(ctx context.Context) error {
 		received.Add(1)
 	}
 	return r.withTailer(ctx, deliver, func(ctx context.Context) error {
-		n, start := int(r.Duration.Seconds()*float64(r.Rate)), time.Now().Add(2*time.Second)
+		n := int(r.Duration.Seconds() * float64(r.Rate))
+		start := time.Now().Add(2 * time.Second)
 		if err := add(n, r.backlog(), func(i int) time.Time { return start.Add(time.Duration(i) * time.Second / time.Duration(r.Rate)) }); err != nil {
 			return err
 		}

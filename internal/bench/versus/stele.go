@@ -58,7 +58,13 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 		peers = append(peers, stele.Peer{Name: nodeName(i), Addr: addr})
 	}
 	for i, peer := range peers {
-		node, err := stele.Open(ctx, stele.Config{Cluster: "versus", Name: peer.Name, Dir: filepath.Join(dir, peer.Name), Listen: addrs[i], InitialMembers: peers})
+		node, err := stele.Open(ctx, stele.Config{
+			Cluster:        "versus",
+			Name:           peer.Name,
+			Dir:            filepath.Join(dir, peer.Name),
+			Listen:         addrs[i],
+			InitialMembers: peers,
+		})
 		if err != nil {
 			return err
 		}
@@ -86,7 +92,8 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	// The cost of Status grows with the number of partitions.
 	interval := 5*time.Millisecond + time.Duration(partitions)*20*time.Microsecond
 	err = poll(ctx, interval, func() bool { return s.updateLeaders() >= partitions })
-	s.gateway, s.creation = s.follower(0), time.Since(start)
+	s.gateway = s.follower(0)
+	s.creation = time.Since(start)
 	return err
 }
 

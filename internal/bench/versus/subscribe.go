@@ -34,7 +34,8 @@ func (r *run) subscribe(ctx context.Context, workers int, create func(Subscriber
 	if _, err := r.fill(ctx); err != nil {
 		return err
 	}
-	passes, note := 0, ""
+	passes := 0
+	note := ""
 	drainFor := func(d time.Duration) (total usage, records int64, err error) {
 		for total.seconds < d.Seconds() {
 			passes++
@@ -51,7 +52,8 @@ func (r *run) subscribe(ctx context.Context, workers int, create func(Subscriber
 			if err != nil {
 				return total, records, err
 			}
-			total, records = total.plus(1, used), records+n
+			total = total.plus(1, used)
+			records = records + n
 		}
 		return total, records, nil
 	}
@@ -86,7 +88,10 @@ func (r *run) drain(ctx context.Context, s Subscription, workers int, limit time
 	)
 	count := func(n int) {
 		if total := acked.Add(int64(n)); total >= backlog || time.Now().After(deadline) {
-			once.Do(func() { used, records = meter(), total })
+			once.Do(func() {
+				used = meter()
+				records = total
+			})
 			stop(nil)
 		}
 	}

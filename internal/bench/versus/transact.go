@@ -104,7 +104,10 @@ const pairWorkers = 16
 
 func (s *steleSubject) OpenPair(ctx context.Context, partitions int, handlers *pairHandlers) (pair, error) {
 	for _, name := range []string{"jobs", "events"} {
-		if _, err := s.nodes[0].CreateTopic(ctx, name, stele.TopicConfig{Partitions: uint32(partitions), Replicas: uint32(len(s.nodes))}); err != nil {
+		if _, err := s.nodes[0].CreateTopic(ctx, name, stele.TopicConfig{
+			Partitions: uint32(partitions),
+			Replicas:   uint32(len(s.nodes)),
+		}); err != nil {
 			return pair{}, err
 		}
 	}
@@ -149,9 +152,11 @@ func (s *natsSubject) OpenPair(ctx context.Context, partitions int, handlers *pa
 	if handlers != nil {
 		note += "; each stream has a replicated consumer, which prefetches and does not wait for its acks"
 		for p := range 2 * partitions {
-			policy, handle := jetstream.AckExplicitPolicy, handlers.job
+			policy := jetstream.AckExplicitPolicy
+			handle := handlers.job
 			if p >= partitions {
-				policy, handle = jetstream.AckAllPolicy, handlers.event
+				policy = jetstream.AckAllPolicy
+				handle = handlers.event
 			}
 			consumer, err := s.newConsumer(ctx, p, jetstream.ConsumerConfig{Durable: "versus", AckPolicy: policy})
 			if err != nil {

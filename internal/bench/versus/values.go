@@ -17,7 +17,8 @@ func jsonValues(size, n int) [][]byte {
 	pick := func(words ...string) string { return words[random.IntN(len(words))] }
 	values := make([][]byte, n)
 	for i := range values {
-		v := fmt.Appendf(nil, `{"id":"%016x","customer":%d,"status":%q,"items":[`, random.Uint64(), random.IntN(1e6), pick("new", "paid", "shipped"))
+		v := fmt.Appendf(nil, `{"id":"%016x","customer":%d,"status":%q,"items":[`,
+			random.Uint64(), random.IntN(1e6), pick("new", "paid", "shipped"))
 		for comma := ""; ; comma = "," {
 			item := fmt.Sprintf(`%s{"sku":"SKU-%05d","category":%q,"quantity":%d,"unit_price":%d.99,"currency":"EUR","warehouse":%q}`, comma,
 				random.IntN(1e5), pick("books", "garden", "kitchen", "toys"), 1+random.IntN(5), random.IntN(200), pick("north", "south", "central"))

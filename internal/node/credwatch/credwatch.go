@@ -77,7 +77,8 @@ func New(cfg Config) *Watch {
 
 // staticTerms returns the terms of the certificates in ServerTLS and ClientTLS, unless callbacks replace them.
 func staticTerms(cfg Config, now time.Time) (terms []term) {
-	server, client := cfg.ServerTLS, cfg.ClientTLS
+	server := cfg.ServerTLS
+	client := cfg.ClientTLS
 	if server == nil || client == nil {
 		return nil
 	}
@@ -115,7 +116,9 @@ func (w *Watch) Run(ctx context.Context, list *problem.List) {
 			return
 		}
 	}
-	expired, expiring, invalid := list.Track(problem.CertificateExpired), list.Track(problem.CertificateExpiring), list.Track(problem.CredentialsInvalid)
+	expired := list.Track(problem.CertificateExpired)
+	expiring := list.Track(problem.CertificateExpiring)
+	invalid := list.Track(problem.CredentialsInvalid)
 	defer expired.End()
 	defer expiring.End()
 	defer invalid.End()
@@ -218,7 +221,8 @@ func (w *Watch) offer(b *bundle, cert tls.Certificate) error {
 	if err := b.parse(cert); err != nil {
 		return fmt.Errorf("%s: %w", b.source, err)
 	}
-	old, now := w.current, clock.System().Now()
+	old := w.current
+	now := clock.System().Now()
 	same := old != nil && slices.EqualFunc(old.chain, b.chain, (*x509.Certificate).Equal) && old.roots.Equal(b.roots)
 	if same && now.After(b.chain[0].NotAfter) {
 		return nil // a problem of its own
@@ -231,11 +235,12 @@ func (w *Watch) offer(b *bundle, cert tls.Certificate) error {
 		return fmt.Errorf("%s: %w", b.source, refusal.Err)
 	case err != nil || same:
 		return err
-	case old == nil || old.chain[0].Equal(b.chain[0]) && !old.roots.Equal(b.roots): // a change of trust always takes effect
+	case old == nil || (old.chain[0].Equal(b.chain[0]) && !old.roots.Equal(b.roots)): // a change of trust always takes effect
 	case now.Before(b.chain[0].NotBefore):
 		return fmt.Errorf("%s: the certificate is not valid before %v", b.source, b.chain[0].NotBefore)
 	case old.trusted(now) && !b.trusted(now):
-		return fmt.Errorf("%s: the certificate does not verify against this node's authorities, for both server and client authentication", b.source)
+		return fmt.Errorf("%s: the certificate does not verify against this node's authorities, for both server and client authentication",
+			b.source)
 	}
 	w.current = b
 	terms := b.terms(now)

@@ -30,7 +30,8 @@ type term struct {
 func expiry(terms []term, now time.Time) (expired, expiring error) {
 	byEnd := func(a, b term) int { return a.until.Compare(b.until) }
 	for _, t := range slices.SortedStableFunc(slices.Values(terms), byEnd) {
-		left, end := t.until.Sub(now), t.until.UTC().Format(time.RFC3339)
+		left := t.until.Sub(now)
+		end := t.until.UTC().Format(time.RFC3339)
 		switch {
 		case left < 0 && expired == nil:
 			expired = fmt.Errorf("%s expired at %s", t.name, end)
@@ -54,7 +55,12 @@ func (b *bundle) verify(at time.Time, usage x509.ExtKeyUsage) [][]*x509.Certific
 	if b.roots == nil {
 		return nil
 	}
-	opts := x509.VerifyOptions{Roots: b.roots, Intermediates: x509.NewCertPool(), CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{usage}}
+	opts := x509.VerifyOptions{
+		Roots:         b.roots,
+		Intermediates: x509.NewCertPool(),
+		CurrentTime:   at,
+		KeyUsages:     []x509.ExtKeyUsage{usage},
+	}
 	for _, c := range b.chain[1:] {
 		opts.Intermediates.AddCert(c)
 	}
@@ -97,7 +103,8 @@ func (s *streak) note(err error, now time.Time) {
 	if s.err == nil {
 		s.first = now
 	}
-	s.err, s.last = err, now
+	s.err = err
+	s.last = now
 }
 
 // failure returns the last error if the reloads keep failing.

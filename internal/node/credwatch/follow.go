@@ -51,7 +51,8 @@ func (w *Watch) reloadFollowers() (terms []term, failure error) {
 		w.mu.Lock()
 		f.terms = own
 		f.failures.note(err, clock.System().Now())
-		terms, failure = append(terms, own...), errors.Join(failure, f.failures.failure())
+		terms = append(terms, own...)
+		failure = errors.Join(failure, f.failures.failure())
 		w.mu.Unlock()
 	}
 	return terms, failure
@@ -73,7 +74,8 @@ func clientAuthority(path string) []term {
 func (w *Watch) Ends() map[string]time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	terms, ends := slices.Clone(w.terms), map[string]time.Time{}
+	terms := slices.Clone(w.terms)
+	ends := map[string]time.Time{}
 	for _, f := range w.followers {
 		terms = append(terms, f.terms...)
 	}

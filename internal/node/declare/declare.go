@@ -87,7 +87,10 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 	isNew := false
 	if needsVersion5(err) {
 		basic := cfg
-		basic.DeduplicationWindow, basic.MinCompactionLag, basic.MaxCompactionLag, basic.Properties = 0, 0, 0, ""
+		basic.DeduplicationWindow = 0
+		basic.MinCompactionLag = 0
+		basic.MaxCompactionLag = 0
+		basic.Properties = ""
 		if cfg.Compact {
 			basic.Retention = metastore.Retention{}
 		}
@@ -107,7 +110,12 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 	}
 	meta := d.Topics.Internals().Env().Meta
 	_ = follow(ctx, d, target[topicConfig]{ // CreateTopic has validated cfg
-		topic: name, incarnation: t.Incarnation, declared: cfg, isNew: isNew, fields: topicFields, stored: storedTopic,
+		topic:       name,
+		incarnation: t.Incarnation,
+		declared:    cfg,
+		isNew:       isNew,
+		fields:      topicFields,
+		stored:      storedTopic,
 		read: func(context.Context) (topicConfig, error) {
 			now, err := meta.TopicByIncarnation(t.Incarnation)
 			if err == nil && now.State != metastore.TopicActive {
@@ -120,7 +128,8 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 			_, err := meta.UpdateTopic(ctx, t.Incarnation, func(c *topicConfig) {
 				changed = errChanged
 				if *c == from {
-					*c, changed = to, nil
+					*c = to
+					changed = nil
 				}
 			})
 			if err != nil {
@@ -154,7 +163,12 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 	isNew := false
 	if errors.Is(err, queue.ErrNotFound) {
 		if q, err = d.Queues.Create(ctx, topicName, name, cfg); needsVersion5(err) {
-			basic := queue.Config{Start: cfg.Start, Visibility: cfg.Visibility, DeadLetter: cfg.DeadLetter, MaxAttempts: cfg.MaxAttempts}
+			basic := queue.Config{
+				Start:       cfg.Start,
+				Visibility:  cfg.Visibility,
+				DeadLetter:  cfg.DeadLetter,
+				MaxAttempts: cfg.MaxAttempts,
+			}
 			q, err = d.Queues.Create(ctx, topicName, name, basic)
 			isNew = err == nil
 		}
@@ -166,7 +180,13 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 		return nil, err
 	}
 	err = follow(ctx, d, target[queue.Config]{
-		topic: topicName, queue: name, incarnation: t.Incarnation, declared: cfg, isNew: isNew, fields: queueFields, stored: storedQueue,
+		topic:       topicName,
+		queue:       name,
+		incarnation: t.Incarnation,
+		declared:    cfg,
+		isNew:       isNew,
+		fields:      queueFields,
+		stored:      storedQueue,
 		read: func(ctx context.Context) (queue.Config, error) {
 			s, err := q.Status(ctx)
 			return s.Config, err
@@ -183,7 +203,8 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 // configuration itself is refused.
 func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 	host := d.Topics.Internals()
-	env, key := host.Env(), settingKey(t.topic, t.queue)
+	env := host.Env()
+	key := settingKey(t.topic, t.queue)
 	log := env.Logger.With(zap.String("topic", t.topic))
 	if t.queue != "" {
 		log = log.With(zap.String("queue", t.queue))
@@ -214,7 +235,7 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 		return err != nil, nil
 	}
 	again, err := attempt(ctx, log)
-	if err != nil || !again && len(left) == 0 {
+	if err != nil || (!again && len(left) == 0) {
 		return err
 	}
 	life, stop := context.WithCancel(env.Life)
@@ -244,7 +265,8 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 		return p, err
 	}
 	var last owned
-	key, setting := settingKey(t.topic, t.queue), ""
+	key := settingKey(t.topic, t.queue)
+	setting := ""
 	if !meta.IsMirror() {
 		if setting, _, err = meta.Setting(key); err != nil {
 			return p, err

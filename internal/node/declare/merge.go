@@ -34,7 +34,7 @@ func raised[V cmp.Ordered](from, to V) bool { return to > from }
 func turnedOff(_, to bool) bool             { return !to }
 
 // extended is raised for a limit whose zero value means no limit.
-func extended[V ~int64](from, to V) bool { return to == 0 || from != 0 && to > from }
+func extended[V ~int64](from, to V) bool { return to == 0 || (from != 0 && to > from) }
 
 type topicConfig = metastore.TopicConfig
 
@@ -65,11 +65,14 @@ var queueFields = []field[queue.Config]{
 
 // storedTopic returns c as it would be stored for a topic that now has the configuration current.
 func storedTopic(c, current topicConfig) topicConfig {
-	c.Partitions, c.Replicas = cmp.Or(c.Partitions, current.Partitions), cmp.Or(c.Replicas, current.Replicas)
+	c.Partitions = cmp.Or(c.Partitions, current.Partitions)
+	c.Replicas = cmp.Or(c.Replicas, current.Replicas)
 	compact := c.Compact
 	c.Compact = current.Compact // the settings of compaction follow what is in effect
 	if !c.Compact {
-		c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = 0, 0, 0
+		c.TombstoneAge = 0
+		c.MinCompactionLag = 0
+		c.MaxCompactionLag = 0
 	}
 	c, _ = metastore.StoredConfig(c, c) // writing it reports an error
 	c.Compact = compact
@@ -112,19 +115,22 @@ type plan[C any] struct {
 func merge[C any](fields []field[C], current, declared, defaults C, last owned, isNew bool) plan[C] {
 	p := plan[C]{config: current, during: owned{}, after: owned{}}
 	for _, f := range fields {
-		has, wants := f.text(&current), f.text(&declared)
+		has := f.text(&current)
+		wants := f.text(&declared)
 		values, known := last[f.name]
 		if !known {
 			values = []string{f.text(&defaults)}
 		}
-		ours := slices.Contains(values, has) || !known && has == wants
-		p.during[f.name], p.after[f.name] = values, values
+		ours := slices.Contains(values, has) || (!known && has == wants)
+		p.during[f.name] = values
+		p.after[f.name] = values
 		if has != wants && ours {
 			p.pending = append(p.pending, f.name)
 		}
 		switch {
 		case has == wants && ours:
-			p.during[f.name], p.after[f.name] = []string{has}, []string{has}
+			p.during[f.name] = []string{has}
+			p.after[f.name] = []string{has}
 		case has == wants:
 		case !isNew && !f.safe(&current, &declared):
 			p.kept = append(p.kept, difference{f.name, has, wants, "only an operator makes this change"})
@@ -133,7 +139,8 @@ func merge[C any](fields []field[C], current, declared, defaults C, last owned, 
 		default:
 			f.copy(&p.config, &declared)
 			p.changed = append(p.changed, f.name)
-			p.during[f.name], p.after[f.name] = []string{has, wants}, []string{wants}
+			p.during[f.name] = []string{has, wants}
+			p.after[f.name] = []string{wants}
 		}
 	}
 	return p

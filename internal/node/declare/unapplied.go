@@ -38,7 +38,8 @@ func (t *target[C]) awaitOperator(life context.Context, c clock.Clock, list *pro
 		declared := t.stored(t.declared, current)
 		var differences []string
 		for _, f := range t.fields {
-			has, wants := f.text(&current), f.text(&declared)
+			has := f.text(&current)
+			wants := f.text(&declared)
 			if slices.Contains(names, f.name) && has != wants && has == f.text(first) {
 				differences = append(differences, fmt.Sprintf("%s is %q and declared as %q", f.name, has, wants))
 			}

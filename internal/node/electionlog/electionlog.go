@@ -61,8 +61,11 @@ type change struct {
 // New returns a Log that writes to log at INFO level.
 func New(log *zap.Logger) *Log {
 	return &Log{
-		log: log, wake: make(chan struct{}, 1), pending: map[raftlog.GroupID]leadership{},
-		reported: map[raftlog.GroupID]leadership{}, groups: map[raftlog.GroupID]partition{},
+		log:      log,
+		wake:     make(chan struct{}, 1),
+		pending:  map[raftlog.GroupID]leadership{},
+		reported: map[raftlog.GroupID]leadership{},
+		groups:   map[raftlog.GroupID]partition{},
 	}
 }
 
@@ -168,7 +171,8 @@ func (l *Log) write(c change) {
 }
 
 func (l *Log) summarize(changes []change) {
-	elected, lost := map[string]int{}, 0
+	elected := map[string]int{}
+	lost := 0
 	for _, c := range changes {
 		if c.leader == 0 {
 			lost++

@@ -56,10 +56,11 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 	}
 	me := v.Members[i]
 	voteDue := len(v.Conf.Voters) < membership.Rules{}.WithDefaults().MaxVoters
-	alive, replaced := map[raftlog.NodeID]bool{}, map[raftlog.NodeID]bool{}
+	alive := map[raftlog.NodeID]bool{}
+	replaced := map[raftlog.NodeID]bool{}
 	for _, m := range v.Members {
 		replaced[m.Node] = m.Name == me.Name && m.Node < self
-		alive[m.Node] = m.Node == self || !m.Liveness.Dead && !replaced[m.Node]
+		alive[m.Node] = m.Node == self || (!m.Liveness.Dead && !replaced[m.Node])
 		if replaced[m.Node] && membership.SeatOf(v.Conf, m.Replica) == membership.SeatVoter && !me.Liveness.Observer {
 			missing = "it has not taken over its predecessor's vote on the metadata"
 		}

@@ -114,7 +114,8 @@ func cutOff(v View, stop raftlog.NodeID, reports map[raftlog.NodeID]status.Repor
 func sampleOf(reports map[raftlog.NodeID]status.Report) sample {
 	s := sample{map[raftlog.NodeID]bool{}, map[replica]bool{}, map[raftlog.GroupID]leader{}, map[raftlog.NodeID]status.Stop{}}
 	for node, r := range reports {
-		s.ready[node], s.stop[node] = r.Readiness == "ready", r.Stop
+		s.ready[node] = r.Readiness == "ready"
+		s.stop[node] = r.Stop
 		for _, g := range r.Following {
 			s.active[replica{g, node}] = true
 		}
@@ -177,7 +178,8 @@ func majority(voters []raftlog.NodeID, f func(raftlog.NodeID) bool) bool {
 }
 
 func caughtUp(r replica, first, last sample) bool {
-	before, now := first.leaders[r.group], last.leaders[r.group]
+	before := first.leaders[r.group]
+	now := last.leaders[r.group]
 	switch {
 	case !last.stays(r.node) || !last.active[r] || now.node == 0 || slices.Contains(now.Silent, r.node):
 		return false
@@ -195,5 +197,5 @@ const smallLag = 64
 // hasAll reports whether node had the leader's whole log.
 func (l leader) hasAll(node raftlog.NodeID) bool {
 	_, behind := l.Behind[node]
-	return l.node != 0 && (node == l.node || !behind && (l.Behind != nil || l.Lag <= smallLag))
+	return l.node != 0 && (node == l.node || (!behind && (l.Behind != nil || l.Lag <= smallLag)))
 }

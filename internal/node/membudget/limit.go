@@ -34,7 +34,7 @@ func (l Limit) Budget(percent int) int64 {
 // lower returns the lower of two limits. The runtime and cgroup v1 report the absence of a limit
 // as a number near the largest.
 func (l Limit) lower(bytes int64, source string) Limit {
-	if bytes <= 0 || bytes > math.MaxInt64/100 || l.Bytes != 0 && l.Bytes <= bytes {
+	if bytes <= 0 || bytes > math.MaxInt64/100 || (l.Bytes != 0 && l.Bytes <= bytes) {
 		return l
 	}
 	return Limit{bytes, source}
@@ -48,9 +48,11 @@ func cgroupLimit(root fs.FS) (l Limit) {
 	for line := range strings.Lines(string(groups)) {
 		_, line, _ = strings.Cut(strings.TrimSpace(line), ":")
 		controllers, group, _ := strings.Cut(line, ":")
-		mount, files := "sys/fs/cgroup", []string{"memory.max", "memory.high"}
+		mount := "sys/fs/cgroup"
+		files := []string{"memory.max", "memory.high"}
 		if controllers == "memory" { // version 1
-			mount, files = "sys/fs/cgroup/memory", []string{"memory.limit_in_bytes"}
+			mount = "sys/fs/cgroup/memory"
+			files = []string{"memory.limit_in_bytes"}
 		} else if controllers != "" {
 			continue
 		}

@@ -28,7 +28,9 @@ var Cluster = Table[ClusterStats]{
 	Gauge("members_stray", "Metadata voters without a member record (metadata leader only).", func(s ClusterStats) int { return s.Strays }),
 	Gauge("members_blocked", "Decommissions waiting for an operator.", func(s ClusterStats) int { return s.Blocked }),
 	Gauge("topics_retired", "Deleted topics in their grace period.", func(s ClusterStats) int { return s.RetiredTopics }),
-	Counter("leaderless_seconds_total", "Time without a known metadata leader.", func(s ClusterStats) float64 { return s.Leaderless.Seconds() }),
+	Counter("leaderless_seconds_total", "Time without a known metadata leader.", func(s ClusterStats) float64 {
+		return s.Leaderless.Seconds()
+	}),
 }
 
 // Metadata covers the metadata store.
@@ -50,7 +52,9 @@ var Metadata = Table[*metastore.Store]{
 			emit(float64(n), i.String())
 		}
 	}, "reason"),
-	CounterVec("metadata_checks_total", "Metadata comparisons led by the node: agreed, split, no_majority, lost.", func(s *metastore.Store, emit Emit) { emitAll(emit, s.StateHashStats().Rounds) }, "result"),
+	CounterVec("metadata_checks_total", "Metadata comparisons led by the node: agreed, split, no_majority, lost.", func(s *metastore.Store, emit Emit) {
+		emitAll(emit, s.StateHashStats().Rounds)
+	}, "result"),
 	CounterVec("confirmations_total", "Deletion confirmations requested: confirmed, unread, not_so, held, no_majority, dissent.", func(s *metastore.Store, emit Emit) {
 		stats := s.ConfirmStats()
 		emit(float64(stats.Confirmed), "confirmed")

@@ -31,7 +31,9 @@ var Node = Table[NodeStats]{
 	Counter("fenced_peers_total", "Contacts from nodes of an older recovery epoch, once a minute per peer.", func(s NodeStats) uint64 { return s.FencedPeers }),
 	Counter("join_attempts_total", "Requests sent to join or rediscover the cluster.", func(s NodeStats) uint64 { return s.JoinAttempts }),
 	CounterVec("events_total", "Event callbacks called.", func(s NodeStats, emit Emit) { emitAll(emit, s.Events) }, "event"),
-	Counter("events_superseded_total", "Leader changes coalesced and notices dropped before delivery.", func(s NodeStats) uint64 { return s.EventsSuperseded }),
+	Counter("events_superseded_total", "Leader changes coalesced and notices dropped before delivery.", func(s NodeStats) uint64 {
+		return s.EventsSuperseded
+	}),
 	Counter("events_panicked_total", "Event callbacks that panicked.", func(s NodeStats) uint64 { return s.EventsPanicked }),
 	Gauge("events_running_seconds", "Age of the running event callback, or 0.", func(s NodeStats) float64 { return s.EventRunning.Seconds() }),
 }
@@ -73,14 +75,18 @@ var Links = Table[*peers.Network]{
 	}, "peer"),
 	Gauge("clients", "Clients that have contacted the member in the last few seconds.", (*peers.Network).Clients),
 	Gauge("clients_unrestricted", "Those of the clients that have a member's rights.", (*peers.Network).UnrestrictedClients),
-	Counter("clients_limited_total", "Connections, requests and responses that met a limit of their user.", func(n *peers.Network) uint64 { return n.Transport.Stats().Limited }),
+	Counter("clients_limited_total", "Connections, requests and responses that met a limit of their user.", func(n *peers.Network) uint64 {
+		return n.Transport.Stats().Limited
+	}),
 	CounterVec("access_denied_total", "Requests that a user may not make.", func(n *peers.Network, emit Emit) {
 		for via, count := range n.Gate().Denied() {
 			emit(float64(count), string(via))
 		}
 	}, "via"),
 	Counter("relay_bytes_total", "Bytes passed on for other members.", func(n *peers.Network) uint64 { return n.Relayed().Bytes }),
-	Counter("relay_refused_total", "Calls and streams that the node was too busy to pass on.", func(n *peers.Network) uint64 { return n.Relayed().Refused }),
+	Counter("relay_refused_total", "Calls and streams that the node was too busy to pass on.", func(n *peers.Network) uint64 {
+		return n.Relayed().Refused
+	}),
 }
 
 // ClientStats is a client's view of its cluster.

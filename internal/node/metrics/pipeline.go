@@ -19,9 +19,13 @@ var Transactions = Table[txn.Stats]{
 var Ingress = Table[ingress.Stats]{
 	Counter("ingress_accepted_records_total", "Records accepted.", func(s ingress.Stats) uint64 { return s.Accepted }),
 	Counter("ingress_delivered_records_total", "Accepted records delivered.", func(s ingress.Stats) uint64 { return s.Delivered }),
-	Counter("ingress_discarded_records_total", "Accepted records discarded because their topic was deleted.", func(s ingress.Stats) uint64 { return s.Discarded }),
+	Counter("ingress_discarded_records_total", "Accepted records discarded because their topic was deleted.", func(s ingress.Stats) uint64 {
+		return s.Discarded
+	}),
 	Counter("ingress_delivery_failures_total", "Delivery attempts that failed and are retried.", func(s ingress.Stats) uint64 { return s.Failures }),
 	Counter("ingress_full_total", "Calls of Accept that found the backlog full.", func(s ingress.Stats) uint64 { return s.Full }),
-	Gauge("ingress_backlog_bytes", "Accepted records that exist only on this node's disk.", func(s ingress.Stats) int64 { return s.BacklogBytes }),
+	Gauge("ingress_backlog_bytes", "Accepted records that exist only on this node's disk.", func(s ingress.Stats) int64 {
+		return s.BacklogBytes
+	}),
 	Gauge("ingress_corrupt_files", "Corrupt ingress files found at startup.", func(s ingress.Stats) int { return s.CorruptFiles }),
 }

@@ -15,7 +15,9 @@ var Topics = Table[topic.Stats]{
 	Counter("produced_batches_total", "Batches of acknowledged records.", func(s topic.Stats) uint64 { return s.Batches }),
 	Counter("produce_retries_total", "Batches resent.", func(s topic.Stats) uint64 { return s.Retries }),
 	Counter("produce_forwarded_total", "Batches forwarded to a remote leader.", func(s topic.Stats) uint64 { return s.Forwarded }),
-	Counter("produce_forward_calls_total", "Calls that carried forwarded batches or collected their results.", func(s topic.Stats) uint64 { return s.ForwardCalls }),
+	Counter("produce_forward_calls_total", "Calls that carried forwarded batches or collected their results.", func(s topic.Stats) uint64 {
+		return s.ForwardCalls
+	}),
 	Counter("produce_lost_records_total", "Records that failed, or may have, after AcksLeader or AcksNone acknowledged them.", func(s topic.Stats) uint64 { return s.Lost }),
 	Counter("validation_rejections_total", "Calls that Config.Validate rejected.", func(s topic.Stats) uint64 { return s.Invalid }),
 	Counter("produce_served_total", "Batches accepted from other nodes.", func(s topic.Stats) uint64 { return s.Served }),
@@ -24,16 +26,24 @@ var Topics = Table[topic.Stats]{
 	Counter("log_verified_bytes_total", "Log bytes verified against their checksums.", func(s topic.Stats) uint64 { return s.Verified }),
 	Counter("log_repaired_bytes_total", "Log bytes repaired from another replica.", func(s topic.Stats) uint64 { return s.Repaired }),
 	Counter("log_damages_total", "Times a log was found corrupt.", func(s topic.Stats) uint64 { return s.Damages }),
-	Counter("reclaimed_directories_total", "Directories removed by garbage collection.", func(s topic.Stats) uint64 { return s.ReclaimedDirs }),
+	Counter("reclaimed_directories_total", "Directories removed by garbage collection.", func(s topic.Stats) uint64 {
+		return s.ReclaimedDirs
+	}),
 	Counter("reclaimed_bytes_total", "Bytes removed by garbage collection.", func(s topic.Stats) uint64 { return s.ReclaimedBytes }),
 	Counter("restored_records_total", "Records restored from quarantine.", func(s topic.Stats) uint64 { return s.Restored }),
 	Counter("removed_bytes_total", "Log bytes released by retention, compaction and DeleteRecords.", func(s topic.Stats) uint64 { return s.Removed }),
 	Counter("append_conflicts_total", "Conditional appends that were refused.", func(s topic.Stats) uint64 { return s.Conflicts }),
 	Counter("produce_duplicates_total", "Calls of ProduceOnce that found their message ID.", func(s topic.Stats) uint64 { return s.Duplicates }),
-	Counter("produce_deduplication_full_total", "Calls of ProduceOnce refused because a partition held too many message IDs.", func(s topic.Stats) uint64 { return s.DeduplicationFull }),
+	Counter("produce_deduplication_full_total", "Calls of ProduceOnce refused because a partition held too many message IDs.", func(s topic.Stats) uint64 {
+		return s.DeduplicationFull
+	}),
 	Counter("compactions_total", "Compaction passes finished.", func(s topic.Stats) uint64 { return s.Compactions }),
-	Counter("compaction_failures_total", "Compaction attempts that failed and will be retried.", func(s topic.Stats) uint64 { return s.CompactionFailures }),
-	Counter("compaction_copied_bytes_total", "Bytes of surviving records copied by compaction.", func(s topic.Stats) uint64 { return s.CompactionBytes }),
+	Counter("compaction_failures_total", "Compaction attempts that failed and will be retried.", func(s topic.Stats) uint64 {
+		return s.CompactionFailures
+	}),
+	Counter("compaction_copied_bytes_total", "Bytes of surviving records copied by compaction.", func(s topic.Stats) uint64 {
+		return s.CompactionBytes
+	}),
 	CounterVec("moves_ended_total", "Moves ended in partitions that the node leads: finished, cancelled.", func(s topic.Stats, emit Emit) {
 		emit(float64(s.Moved), "finished")
 		emit(float64(s.MovesCancelled), "cancelled")
@@ -50,7 +60,11 @@ type ReplicaStats struct {
 
 // ReadReplicas takes the snapshot for Replicas.
 func ReadReplicas(store *storage.Store, meta raftlog.Status, topics *topic.Manager) ReplicaStats {
-	r := ReplicaStats{removing: float64(store.TrimmedBytes()), damaged: one(topics.MetadataDamage() != nil), metadataLag: metadataLag(meta)}
+	r := ReplicaStats{
+		removing:    float64(store.TrimmedBytes()),
+		damaged:     one(topics.MetadataDamage() != nil),
+		metadataLag: metadataLag(meta),
+	}
 	if meta.Role.IsLeader() {
 		r.led++
 		for _, f := range meta.Progress {
@@ -64,7 +78,8 @@ func ReadReplicas(store *storage.Store, meta raftlog.Status, topics *topic.Manag
 		r.damaged += one(s.Damage != nil)
 		r.waits += one(s.RetentionWaits != "")
 		r.lag = max(r.lag, s.Lag)
-		r.messageIDs, r.mostMessageIDs = r.messageIDs+s.MessageIDs, max(r.mostMessageIDs, s.MessageIDs)
+		r.messageIDs = r.messageIDs + s.MessageIDs
+		r.mostMessageIDs = max(r.mostMessageIDs, s.MessageIDs)
 	}
 	return r
 }
@@ -80,10 +95,16 @@ var Replicas = Table[ReplicaStats]{
 	Gauge("logs_damaged", "Logs with unrepaired corruption.", func(s ReplicaStats) int { return s.damaged }),
 	Gauge("retention_waits", "Partitions led by the node whose retention is paused.", func(s ReplicaStats) int { return s.waits }),
 	Gauge("message_ids", "Message IDs that the local replicas hold in memory.", func(s ReplicaStats) int { return s.messageIDs }),
-	Gauge("message_ids_partition_max", "Message IDs in the local replica that holds the most.", func(s ReplicaStats) int { return s.mostMessageIDs }),
+	Gauge("message_ids_partition_max", "Message IDs in the local replica that holds the most.", func(s ReplicaStats) int {
+		return s.mostMessageIDs
+	}),
 	Gauge("removing_bytes", "Released bytes whose files wait for a checkpoint.", func(s ReplicaStats) float64 { return s.removing }),
-	Gauge("replication_lag_entries", "Lag of the slowest replica in the groups that the node leads.", func(s ReplicaStats) raftlog.Index { return s.lag }),
-	Gauge("metadata_lag_entries", "Metadata entries committed but not yet applied.", func(s ReplicaStats) raftlog.Index { return s.metadataLag }),
+	Gauge("replication_lag_entries", "Lag of the slowest replica in the groups that the node leads.", func(s ReplicaStats) raftlog.Index {
+		return s.lag
+	}),
+	Gauge("metadata_lag_entries", "Metadata entries committed but not yet applied.", func(s ReplicaStats) raftlog.Index {
+		return s.metadataLag
+	}),
 }
 
 // QuarantineStats is the snapshot for Quarantine.
@@ -91,7 +112,9 @@ type QuarantineStats = map[storage.ReasonKind]topic.QuarantineTotal
 
 // Quarantine covers data that is kept but not served.
 var Quarantine = Table[QuarantineStats]{
-	GaugeVec("quarantined_directories", "Directories in quarantine, by kind.", byKind(func(t topic.QuarantineTotal) float64 { return float64(t.Dirs) }), "kind"),
+	GaugeVec("quarantined_directories", "Directories in quarantine, by kind.", byKind(func(t topic.QuarantineTotal) float64 {
+		return float64(t.Dirs)
+	}), "kind"),
 	GaugeVec("quarantined_bytes", "Bytes in quarantine.", byKind(func(t topic.QuarantineTotal) float64 { return float64(t.Bytes) }), "kind"),
 }
 

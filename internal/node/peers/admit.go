@@ -42,7 +42,9 @@ func (n *Network) admit(ctx context.Context, from transport.Peer, method string,
 	codePrefix := ""
 	if method == relayMethod {
 		if e, body, err := unwrap(req); err == nil && e.hop == toRelay {
-			method, req, codePrefix = e.method, body, relayedCode
+			method = e.method
+			req = body
+			codePrefix = relayedCode
 		}
 	}
 	needs := n.cfg.Gate.Begin(from.User)

@@ -92,7 +92,7 @@ func (p *prober) noteClientLocked(from transport.Peer, direct bool) {
 	}
 	node := raftlog.NodeID(from.Node)
 	if c, known := p.mu.clients[node]; known || len(p.mu.clients) < maxClients {
-		p.mu.clients[node] = clientContact{p.mu.round, c.unrestricted || direct && from.User == ""}
+		p.mu.clients[node] = clientContact{p.mu.round, c.unrestricted || (direct && from.User == "")}
 	}
 }
 
@@ -179,7 +179,8 @@ func (c *Client) AwaitPath(ctx context.Context) {
 	}
 	for p := c.net.prober; ; {
 		p.mu.Lock()
-		probed, done := p.mu.probed.Wait(), p.mu.round >= entranceRounds || p.mu.links.settled()
+		probed := p.mu.probed.Wait()
+		done := p.mu.round >= entranceRounds || p.mu.links.settled()
 		p.mu.Unlock()
 		// Without a signal, the client was fenced and has stopped probing.
 		if done || clock.Sleep(ctx, clock.System(), 2*probeInterval, probed) != nil || !notify.Closed(probed) {
@@ -223,13 +224,16 @@ func (a answer) unsupported() bool { return errors.As(a.err, new(*metastore.Unsu
 // first response, or else the last failure. The request only reads.
 func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 	c.mu.Lock()
-	first, patience := c.next, backoff.Nth(min(c.unusable, 8), firstHedge, probeTimeout)
+	first := c.next
+	patience := backoff.Nth(min(c.unusable, 8), firstHedge, probeTimeout)
 	c.mu.Unlock()
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answers, asked, waiting := make(chan answer, len(c.addrs)), 0, 0
+	answers := make(chan answer, len(c.addrs))
+	asked := 0
+	waiting := 0
 	hedge := clock.System().NewTimer(firstHedge)
 	defer hedge.Stop()
 	for due := true; due || waiting > 0; {
@@ -240,14 +244,16 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 				answers <- answer{i, response, err}
 			})
 			hedge.Reset(backoff.Nth(asked, patience, probeTimeout))
-			asked, waiting = asked+1, waiting+1
+			asked = asked + 1
+			waiting = waiting + 1
 		}
 		select {
 		case <-hedge.C():
 			due = true
 		case a = <-answers:
 			c.mu.Lock()
-			c.next, c.errs[a.index] = (first+asked)%len(c.addrs), a.err
+			c.next = (first + asked) % len(c.addrs)
+			c.errs[a.index] = a.err
 			c.mu.Unlock()
 			if a.err == nil || a.unsupported() {
 				return a

@@ -34,7 +34,8 @@ func explain(ctx context.Context, cluster, addr string, err error) error {
 	case errors.As(err, &refused):
 		text = addr + " " + describeHandshake(cluster, refused)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
-		text = fmt.Sprintf("%s closed the connection: check that it is a node of cluster %q, and that both sides or neither use TLS", addr, cluster)
+		text = fmt.Sprintf("%s closed the connection: check that it is a node of cluster %q, and that both sides or neither use TLS",
+			addr, cluster)
 	case ctx.Err() != nil:
 		text = addr + " did not respond in time"
 	case errors.As(err, &dial) && dial.Op == "dial":

@@ -80,7 +80,14 @@ const (
 )
 
 func newFence(log *zap.Logger, problems *problem.List, seen func(FencedPeer)) *fence {
-	return &fence{log: log, problems: problems, onOlderPeer: seen, tripped: make(chan struct{}), toNotify: make(chan string, 16), logged: map[rejection]time.Time{}}
+	return &fence{
+		log:         log,
+		problems:    problems,
+		onOlderPeer: seen,
+		tripped:     make(chan struct{}),
+		toNotify:    make(chan string, 16),
+		logged:      map[rejection]time.Time{},
+	}
 }
 
 // Fenced returns why this node is fenced, or nil.
@@ -207,7 +214,13 @@ func (f *fence) older(from transport.Peer, epoch uint64, included bool) {
 	f.log.Warn(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("its_epoch", its), zap.Uint64("epoch", epoch))
 	f.problems.Note(problem.JoinRefused, problem.Subject{Node: from.Name}, what)
 	f.peers.Add(1)
-	f.onOlderPeer(FencedPeer{Name: from.Name, Addr: from.Addr, Node: raftlog.NodeID(from.Node), Epoch: its, Included: included})
+	f.onOlderPeer(FencedPeer{
+		Name:     from.Name,
+		Addr:     from.Addr,
+		Node:     raftlog.NodeID(from.Node),
+		Epoch:    its,
+		Included: included,
+	})
 	select {
 	case f.toNotify <- from.Addr:
 	default: // it is notified in a minute, or on its next call

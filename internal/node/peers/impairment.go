@@ -41,7 +41,8 @@ func (l *link) impairment(recorded metastore.Impairment) metastore.Impairment {
 
 // sampleDisk notes the state of this node's disk for the responses to probes.
 func (n *Network) sampleDisk() {
-	disk, p := n.cfg.Disk(), n.prober
+	disk := n.cfg.Disk()
+	p := n.prober
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if disk == metastore.DiskFailing {
@@ -57,7 +58,8 @@ func (n *Network) sampleDisk() {
 // RecordImpairments keeps the members' impairments up to date while this node leads
 // the metadata, until ctx ends. Attach must have been called, and Probe must run.
 func (n *Network) RecordImpairments(ctx context.Context) {
-	meta, self := n.parts.Load().Meta, n.roster.Load().self
+	meta := n.parts.Load().Meta
+	self := n.roster.Load().self
 	for {
 		select {
 		case <-n.prober.news:

@@ -43,7 +43,7 @@ func (l *link) up() bool { return l.seen && l.missed < brokenAfter }
 // silent reports whether the peer is known not to answer: no path has worked for more than patience
 // rounds, or none ever has and the metadata agree. The latter spares a new node the wait.
 func (l *link) silent(patience int) bool {
-	return l.via == 0 && (l.missed > patience || !l.seen && l.down)
+	return l.via == 0 && (l.missed > patience || (!l.seen && l.down))
 }
 
 // answered records that the peer responded through via, or directly if via is 0.
@@ -51,13 +51,16 @@ func (l *link) answered(via raftlog.NodeID) {
 	noDetour := l.via == 0 || l.viaMissed >= brokenAfter
 	switch {
 	case via == 0:
-		l.seen, l.missed, l.failure = true, 0, nil
+		l.seen = true
+		l.missed = 0
+		l.failure = nil
 		l.streak++
 		if noDetour || l.streak >= healedAfter {
 			l.via = 0
 		}
-	case via == l.via || noDetour && !l.up():
-		l.via, l.viaMissed = via, 0
+	case via == l.via || (noDetour && !l.up()):
+		l.via = via
+		l.viaMissed = 0
 	}
 }
 
@@ -83,7 +86,8 @@ func (ls links) nextRound(turn uint64) (probes []path) {
 		l.missed++
 		l.viaMissed++
 		if l.viaMissed > brokenAfter {
-			l.via, l.viaMissed = 0, 0
+			l.via = 0
+			l.viaMissed = 0
 		}
 	}
 	for _, to := range nodes {
@@ -92,7 +96,7 @@ func (ls links) nextRound(turn uint64) (probes []path) {
 		if l.via != 0 {
 			probes = append(probes, path{to, l.via})
 		}
-		if l.missed < brokenAfter || l.via != 0 && l.viaMissed < brokenAfter {
+		if l.missed < brokenAfter || (l.via != 0 && l.viaMissed < brokenAfter) {
 			continue
 		}
 		relays := slices.DeleteFunc(slices.Clone(nodes), func(via raftlog.NodeID) bool {

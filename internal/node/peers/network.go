@@ -114,7 +114,8 @@ type Network struct {
 // New returns the Network of a node that is not yet in a cluster.
 func New(cfg Config) *Network {
 	n := &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.Problems, cfg.OnFencedPeer), prober: newProber()}
-	n.relay.held, n.joins.silent = map[relayKey]int{}, map[string]bool{}
+	n.relay.held = map[relayKey]int{}
+	n.joins.silent = map[string]bool{}
 	return n
 }
 

@@ -69,7 +69,9 @@ type prober struct {
 func newProber() *prober {
 	p := &prober{wake: make(chan struct{}, 1), news: make(chan struct{}, 1)}
 	p.routes.Store(&map[raftlog.NodeID]*route{})
-	p.mu.links, p.mu.contacts, p.mu.early = links{}, map[raftlog.NodeID]contact{}, map[raftlog.NodeID]bool{}
+	p.mu.links = links{}
+	p.mu.contacts = map[raftlog.NodeID]contact{}
+	p.mu.early = map[raftlog.NodeID]bool{}
 	return p
 }
 
@@ -104,8 +106,10 @@ func (n *Network) Probe(ctx context.Context) {
 
 // dueProbes matches the links to the roster and returns the paths to probe now.
 func (n *Network) dueProbes(newRound bool) (due []path) {
-	r, p := n.roster.Load(), n.prober
-	members, down := *r.peers.Load(), r.down()
+	r := n.roster.Load()
+	p := n.prober
+	members := *r.peers.Load()
+	down := r.down()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for node := range p.mu.links {
@@ -116,7 +120,8 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 	}
 	for node := range members {
 		if node != r.self && p.mu.links[node] == nil {
-			p.mu.links[node], p.mu.early[node] = &link{}, true
+			p.mu.links[node] = &link{}
+			p.mu.early[node] = true
 		}
 	}
 	for node, l := range p.mu.links {
@@ -140,7 +145,8 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 	}
 	for node, now := range p.mu.early {
 		if now {
-			due, p.mu.early[node] = append(due, path{to: node}), false
+			due = append(due, path{to: node})
+			p.mu.early[node] = false
 		}
 	}
 	n.publishLocked()
@@ -166,7 +172,7 @@ func (n *Network) probe(ctx context.Context, along path) {
 	case remote != nil && strings.HasPrefix(remote.Code, fenceCode):
 		n.handleFenceCode(addr, remote.Code)
 		return
-	case remote == nil || along.via != 0 || remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String():
+	case remote == nil || along.via != 0 || (remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String()):
 		n.prober.noteFailure(ctx, along, err)
 		return
 	} // otherwise an older release has answered
@@ -178,9 +184,12 @@ func (n *Network) probe(ctx context.Context, along path) {
 		return
 	}
 	if along.via == 0 {
-		l.relays, l.reaches = err == nil, reply.reaches
+		l.relays = err == nil
+		l.reaches = reply.reaches
 	}
-	via, silent, before := l.via, l.silent(n.patience()), l.impairment(metastore.NeverReached)
+	via := l.via
+	silent := l.silent(n.patience())
+	before := l.impairment(metastore.NeverReached)
 	l.disk = reply.disk
 	l.answered(along.via)
 	if l.via != via || silent {
@@ -195,7 +204,8 @@ func (n *Network) probe(ctx context.Context, along path) {
 // publishLocked brings the routes up to date with the links.
 func (n *Network) publishLocked() {
 	p := n.prober
-	old, patience := *p.routes.Load(), n.patience()
+	old := *p.routes.Load()
+	patience := n.patience()
 	if maps.EqualFunc(old, p.mu.links, func(rt *route, l *link) bool { return rt.via == l.via && rt.silent.Load() == l.silent(patience) }) {
 		return
 	}
@@ -237,7 +247,9 @@ func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) 
 	if n.parts.Load() == nil {
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	}
-	r, p, node := n.roster.Load(), n.prober, raftlog.NodeID(from.Node)
+	r := n.roster.Load()
+	p := n.prober
+	node := raftlog.NodeID(from.Node)
 	_, member := r.peer(node)
 	member = member && n.known(from)
 	p.mu.Lock()

@@ -119,11 +119,16 @@ const maxSilent = 1024
 func (n *Network) callJoin(ctx context.Context, addr string, req []byte) ([]byte, error) {
 	j := &n.joins
 	j.mu.Lock()
-	relay, silent := j.answered, j.silent[addr]
+	relay := j.answered
+	silent := j.silent[addr]
 	delete(j.silent, addr) // if the relay is silent too, the next attempt is direct
 	j.mu.Unlock()
 	if silent && relay != "" && relay != addr && !n.cfg.NoRelay {
-		if resp, err := n.callRelay(ctx, relay, envelope{hop: toRelay, addr: addr, method: membership.MethodJoin}, req); err == nil || ctx.Err() != nil {
+		if resp, err := n.callRelay(ctx, relay, envelope{
+			hop:    toRelay,
+			addr:   addr,
+			method: membership.MethodJoin,
+		}, req); err == nil || ctx.Err() != nil {
 			return resp, err
 		}
 	}
@@ -214,7 +219,7 @@ func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.held[keys[0]] >= budget || len(keys) > 1 && r.held[keys[1]] >= budget/2 {
+	if r.held[keys[0]] >= budget || (len(keys) > 1 && r.held[keys[1]] >= budget/2) {
 		r.refused.Add(1)
 		return nil, raftlog.Retry(errors.New("stele: the relay is busy"))
 	}
@@ -236,7 +241,7 @@ func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error
 // readdress checks that this node may relay e, and returns the envelope for the second
 // hop and the target's address. The origin is what the transport has authenticated.
 func (n *Network) readdress(from transport.Peer, e envelope) (envelope, string, error) {
-	if n.parts.Load() == nil || e.method != membership.MethodJoin && !n.serves(from) {
+	if n.parts.Load() == nil || (e.method != membership.MethodJoin && !n.serves(from)) {
 		return e, "", raftlog.Retry(n.cfg.ErrNotReady)
 	}
 	if e.to == 0 {

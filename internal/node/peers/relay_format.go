@@ -66,7 +66,8 @@ func (r probeReply) encode() []byte {
 func decodeProbeReply(b []byte) (r probeReply, err error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(probeVersion)
-	r.node, r.disk = raftlog.NodeID(d.Uvarint()), metastore.Impairment(d.Byte())
+	r.node = raftlog.NodeID(d.Uvarint())
+	r.disk = metastore.Impairment(d.Byte())
 	if r.disk != metastore.NotImpaired && r.disk != metastore.DiskFull && r.disk != metastore.DiskFailing {
 		d.Failf("disk state %d", r.disk)
 	}
@@ -106,12 +107,16 @@ func unwrap(b []byte) (e envelope, body []byte, err error) {
 		return e, nil, errMalformed
 	}
 	d := codec.NewDecoder(b, errMalformed)
-	e.hop, e.to = d.Byte(), raftlog.NodeID(d.Uvarint())
+	e.hop = d.Byte()
+	e.to = raftlog.NodeID(d.Uvarint())
 	o := &e.origin
 	if e.hop == toTarget {
-		o.Node, o.Epoch, o.Process = d.Uvarint(), d.Uvarint(), d.Uvarint()
+		o.Node = d.Uvarint()
+		o.Epoch = d.Uvarint()
+		o.Process = d.Uvarint()
 		d.Fill(o.ClusterID[:])
-		o.Name, o.Addr = d.String(maxString), d.String(maxString)
+		o.Name = d.String(maxString)
+		o.Addr = d.String(maxString)
 	} else {
 		e.addr = d.String(maxString)
 	}

@@ -56,7 +56,14 @@ type ownAddr struct{ addr, over string }
 // Join records the node's identity in its cluster. history holds the member lists known without
 // the metadata, oldest first, and must not be empty.
 func (n *Network) Join(place membership.Joined, state membership.State, history [][]metastore.Member) {
-	r := &roster{self: place.Node, cluster: place.ClusterID, epoch: place.Epoch, recovery: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
+	r := &roster{
+		self:     place.Node,
+		cluster:  place.ClusterID,
+		epoch:    place.Epoch,
+		recovery: state.Recovered,
+		cfg:      &n.cfg,
+		genesis:  map[raftlog.NodeID]string{},
+	}
 	if f := state.Adopted; f != nil {
 		for i, m := range f.Members {
 			r.genesis[raftlog.NodeID(i+1)] = m.Addr
@@ -75,7 +82,8 @@ func (n *Network) Join(place membership.Joined, state membership.State, history 
 // SetMembers records the members in the metadata. Join must have been called.
 func (n *Network) SetMembers(members []metastore.Member) {
 	r := n.roster.Load()
-	before, down := r.peers.Load(), r.down()
+	before := r.peers.Load()
+	down := r.down()
 	r.setMembers(members)
 	if !maps.Equal(*before, *r.peers.Load()) || !slices.Equal(down, r.down()) {
 		notify.Wake(n.prober.wake)

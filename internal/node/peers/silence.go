@@ -110,7 +110,7 @@ func (n *Network) Unreached() (problems []string, all bool) {
 	for _, node := range slices.Sorted(maps.Keys(p.mu.links)) {
 		l := p.mu.links[node]
 		// A member that has never answered gets the time to find a detour, and no more.
-		unreached := l.silent(n.patience()) || !l.seen && l.via == 0 && l.missed >= entranceRounds
+		unreached := l.silent(n.patience()) || (!l.seen && l.via == 0 && l.missed >= entranceRounds)
 		all = all && unreached
 		if unreached && !l.down {
 			problems = append(problems, n.describeLocked(node))

@@ -81,7 +81,8 @@ func (g *attrGroup) whole() (group slog.Attr, ok bool) {
 		if ok {
 			attrs = append(slices.Clip(attrs), group)
 		}
-		group, ok = slog.Attr{Key: g.name, Value: slog.GroupValue(attrs...)}, true
+		group = slog.Attr{Key: g.name, Value: slog.GroupValue(attrs...)}
+		ok = true
 	}
 	return group, ok
 }

@@ -50,7 +50,7 @@ func (f *failure) what() string {
 func broken(node string, patient context.Context, err error) *failure {
 	kind := lost
 	var late net.Error
-	if patient.Err() != nil || errors.As(err, &late) && late.Timeout() && !isDial(err) {
+	if patient.Err() != nil || (errors.As(err, &late) && late.Timeout() && !isDial(err)) {
 		kind = silent
 	}
 	return &failure{kind: kind, node: node, sentence: cause(err)}
@@ -144,7 +144,7 @@ func (l *ledger) failed(since int, f *failure, n int) {
 // not graceful, all is permitted.
 func (l *ledger) impermissible(since int, f *failure) (name string, bad bool) {
 	phases := l.phases[max(since, 0):]
-	if len(phases) == 0 || f.kind == typed && f.outcome == "retry" {
+	if len(phases) == 0 || (f.kind == typed && f.outcome == "retry") {
 		return "", false
 	}
 	permitted := f.kind == lost && l.left[f.node]
@@ -153,7 +153,7 @@ func (l *ledger) impermissible(since int, f *failure) (name string, bad bool) {
 			return "", false
 		}
 		for _, n := range p.stopping {
-			permitted = permitted || f.kind == lost && n == f.node
+			permitted = permitted || (f.kind == lost && n == f.node)
 		}
 	}
 	return phases[len(phases)-1].name, !permitted

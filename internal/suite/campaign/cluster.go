@@ -50,7 +50,8 @@ func newCluster(binary, dir string, n, spare int, w *network) (*cluster, error) 
 	}
 	for i := range n + spare {
 		x := &node{name: nodeName(i), http: w.addr(i, 1, ports)}
-		x.dir, x.log = filepath.Join(dir, x.name), filepath.Join(dir, x.name+".log")
+		x.dir = filepath.Join(dir, x.name)
+		x.log = filepath.Join(dir, x.name+".log")
 		args := []string{binary, "node", "-name", x.name, "-dir", x.dir}
 		x.joins = w.inside(i, append(args, "-join", strings.Join(addrs, ","), "-advertise", w.addr(i, 0, ports), "-http", x.http)...)
 		x.command = x.joins
@@ -137,7 +138,8 @@ func (n *node) start() error {
 	}
 	defer log.Close()
 	p := &process{Cmd: exec.Command(n.command[0], n.command[1:]...), ended: make(chan struct{})}
-	p.Stdout, p.Stderr = log, log
+	p.Stdout = log
+	p.Stderr = log
 	p.SysProcAttr = childAttributes()
 	if err := p.Start(); err != nil {
 		return err

@@ -117,7 +117,8 @@ func (h *harm) leaderDiesInAJoin(ctx context.Context) error {
 }
 
 func (h *harm) joinerIsPaused(ctx context.Context) error {
-	after, pause := h.some(2*time.Second), 5*time.Second+h.some(15*time.Second)
+	after := h.some(2 * time.Second)
+	pause := 5*time.Second + h.some(15*time.Second)
 	return h.do(ctx, fmt.Sprintf("a node joins, and stands still after %v, for %v", after, pause), func(ctx context.Context) error {
 		some, err := h.add(1)
 		if err != nil {
@@ -283,7 +284,8 @@ func (h *harm) twoLeaveAtOnce(ctx context.Context) error {
 		return err
 	}
 	two := h.cluster.nodes[i]
-	return h.do(ctx, fmt.Sprintf("decommission %s, which leads, and %s at once, and start both again", one.name, two.name), func(ctx context.Context) error {
+	return h.do(ctx, fmt.Sprintf("decommission %s, which leads, and %s at once, and start both again",
+		one.name, two.name), func(ctx context.Context) error {
 		for _, n := range []*node{one, two} {
 			if err := h.cluster.decommission(ctx, n.name, false); err != nil {
 				return err

@@ -69,7 +69,12 @@ type pages struct {
 type counts struct{ Sent, Acked, Rejected, Refused, Unknown, Read, Lost int64 }
 
 func newLedger(partitions int) *ledger {
-	l := &ledger{partitions: make([]pages, partitions), errors: map[string]int64{}, left: map[string]bool{}, pauses: newPauses(partitions)}
+	l := &ledger{
+		partitions: make([]pages, partitions),
+		errors:     map[string]int64{},
+		left:       map[string]bool{},
+		pauses:     newPauses(partitions),
+	}
 	for i := range l.partitions {
 		l.partitions[i] = pages{pending: map[int64]number{}, last: map[int]number{}, lastAt: map[int]int64{}}
 	}
@@ -108,7 +113,8 @@ func (l *ledger) acknowledge(writer int, n number, at place) {
 		return
 	}
 	l.pauses.acknowledged(at.partition, time.Now())
-	f, p := &l.fates[n], &l.partitions[at.partition]
+	f := &l.fates[n]
+	p := &l.partitions[at.partition]
 	f.told = acked
 	switch {
 	case f.seen && f.at() != at:
@@ -128,7 +134,8 @@ func (l *ledger) acknowledge(writer int, n number, at place) {
 		l.violate("record %d of writer %d is at offset %d of partition %d, its earlier record %d at %d",
 			n, writer, at.offset, at.partition, last, p.lastAt[writer])
 	}
-	p.last[writer], p.lastAt[writer] = n, at.offset
+	p.last[writer] = n
+	p.lastAt[writer] = at.offset
 }
 
 // reject notes that a producer was told that a record was not appended.
@@ -190,7 +197,9 @@ func (l *ledger) read(n number, at place, node string) {
 	if f.seen {
 		l.violate("record %d was read twice: at %v and at %v from %s", n, f.at(), at, node)
 	}
-	f.seen, f.partition, f.offset = true, int16(at.partition), at.offset
+	f.seen = true
+	f.partition = int16(at.partition)
+	f.offset = at.offset
 	if f.told == rejected {
 		l.violate("record %d was read from %s at %v: its producer was told that nothing happened", n, node, at)
 	}

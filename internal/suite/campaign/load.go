@@ -48,12 +48,19 @@ const (
 )
 
 func startLoad(ctx context.Context, c *cluster, l *ledger, topic string, seed uint64, pause time.Duration) *load {
-	w := &load{cluster: c, ledger: l, topic: topic, pause: pause, http: &http.Client{
-		Transport: &http.Transport{DialContext: (&net.Dialer{Timeout: time.Second}).DialContext, MaxIdleConnsPerHost: 8},
-	}}
+	w := &load{
+		cluster: c,
+		ledger:  l,
+		topic:   topic,
+		pause:   pause,
+		http: &http.Client{
+			Transport: &http.Transport{DialContext: (&net.Dialer{Timeout: time.Second}).DialContext, MaxIdleConnsPerHost: 8},
+		},
+	}
 	writing, stopWriting := context.WithCancel(ctx)
 	reading, stopReading := context.WithCancel(ctx)
-	w.stopWriting, w.stopReading = stopWriting, stopReading
+	w.stopWriting = stopWriting
+	w.stopReading = stopReading
 	for i := range writers {
 		rng := rand.New(rand.NewPCG(seed, uint64(1000+i)))
 		w.writing.Go(func() { w.write(writing, i, rng) })
@@ -155,7 +162,7 @@ func (w *load) produce(ctx context.Context, writer, node, partition int, numbers
 	}
 	w.ledger.failed(since, f, len(numbers))
 	for _, n := range numbers {
-		if nothing || f.kind == typed && f.outcome != "unknown" {
+		if nothing || (f.kind == typed && f.outcome != "unknown") {
 			w.ledger.reject(n)
 		} else {
 			w.ledger.unknown(n)
@@ -237,7 +244,8 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 // read before must be there, the same. The first always goes on, so that what is
 // new is read soon.
 func (w *load) follow(ctx context.Context, partition, at int) {
-	next, lives := int64(0), 0
+	next := int64(0)
+	lives := 0
 	for node := w.cluster.after(at); ctx.Err() == nil; node = w.cluster.after(node) {
 		since := w.ledger.now()
 		reached, err := w.read(ctx, node, partition, next)
@@ -250,7 +258,8 @@ func (w *load) follow(ctx context.Context, partition, at int) {
 		}
 		next = reached
 		if at == readersEach-1 && lives == 10 {
-			next, lives = 0, 0
+			next = 0
+			lives = 0
 		}
 		if err != nil && wait(ctx, 50*time.Millisecond) != nil {
 			return
@@ -305,7 +314,8 @@ func (w *load) read(ctx context.Context, node, partition int, from int64) (int64
 		word, _, _ := strings.Cut(line.Value, " ")
 		id, err := strconv.ParseUint(word, 10, 64)
 		if err != nil || line.Offset != from {
-			w.ledger.unexpected("%s sent offset %d of partition %d with %.40q, where offset %d was to come", n.name, line.Offset, partition, line.Value, from)
+			w.ledger.unexpected("%s sent offset %d of partition %d with %.40q, where offset %d was to come",
+				n.name, line.Offset, partition, line.Value, from)
 			return from, errors.New("unexpected")
 		}
 		w.ledger.read(number(id), place{partition, line.Offset}, n.name)

@@ -124,7 +124,8 @@ func run(ctx context.Context, o options) (err error) {
 	if o.binary == "" {
 		o.binary = filepath.Join(o.dir, "cluster")
 		build := exec.CommandContext(ctx, "go", "build", "-o", o.binary, "github.com/stelelog/stele/examples/cluster")
-		build.Stdout, build.Stderr = os.Stderr, os.Stderr
+		build.Stdout = os.Stderr
+		build.Stderr = os.Stderr
 		if err := build.Run(); err != nil {
 			return fmt.Errorf("build examples/cluster: %w", err)
 		}
@@ -172,7 +173,7 @@ func run(ctx context.Context, o options) (err error) {
 }
 
 func (o *options) newNetwork() (*network, error) {
-	if o.network == "off" || o.network == "auto" && (runtime.GOOS != "linux" || os.Geteuid() != 0) {
+	if o.network == "off" || (o.network == "auto" && (runtime.GOOS != "linux" || os.Geteuid() != 0)) {
 		return &network{}, nil
 	}
 	w, err := newNetwork(o.nodes + o.spare())

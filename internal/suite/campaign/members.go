@@ -96,9 +96,11 @@ func (s *clusterState) has(name string) bool {
 
 // balanced: nothing moves, and no member has two replicas more than another one.
 func (s *clusterState) balanced() bool {
-	least, most := s.Members[0].Replicas, s.Members[0].Replicas
+	least := s.Members[0].Replicas
+	most := s.Members[0].Replicas
 	for _, m := range s.Members {
-		least, most = min(least, m.Replicas), max(most, m.Replicas)
+		least = min(least, m.Replicas)
+		most = max(most, m.Replicas)
 	}
 	return len(s.Moves) == 0 && most-least <= 1
 }

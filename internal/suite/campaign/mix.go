@@ -34,7 +34,8 @@ func mixStory(ctx context.Context, c *campaign) error {
 		number := c.first + i
 		rng := rand.New(rand.NewPCG(c.seed, uint64(number)))
 		h := &harm{c, rng}
-		members, outsiders := c.cluster.members(), c.cluster.outsiders()
+		members := c.cluster.members()
+		outsiders := c.cluster.outsiders()
 		var err error
 		all := possible(len(members), len(outsiders))
 		if rng.IntN(3) == 0 {

@@ -46,7 +46,8 @@ func (w *network) build(n int) error {
 		return err
 	}
 	for i := range n {
-		ns, outer := w.namespace(i), fmt.Sprintf("%sv%d", w.tag, i)
+		ns := w.namespace(i)
+		outer := fmt.Sprintf("%sv%d", w.tag, i)
 		if err := ip("netns", "add", ns); err != nil {
 			return err
 		}

@@ -33,7 +33,8 @@ func (l *ledger) markPauses() {
 	defer l.mu.Unlock()
 	now := time.Now()
 	for i := range l.pauses.last {
-		l.pauses.last[i], l.pauses.longest[i] = now, 0
+		l.pauses.last[i] = now
+		l.pauses.longest[i] = 0
 	}
 }
 

@@ -352,6 +352,7 @@ func (l *pipelineLedger) totals() (t pipelineTotals) {
 			t.read++
 		}
 	}
-	t.deadLetters, t.repeats = len(l.logs[failedTopic][0]), l.repeats
+	t.deadLetters = len(l.logs[failedTopic][0])
+	t.repeats = l.repeats
 	return t
 }

@@ -49,7 +49,13 @@ type pipeline struct {
 
 func newPipeline(c *cluster, partitions int, pace pace, copies ...string) *pipeline {
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 16}}
-	return &pipeline{cluster: c, ledger: newPipelineLedger(copies...), http: client, partitions: partitions, pace: pace}
+	return &pipeline{
+		cluster:    c,
+		ledger:     newPipelineLedger(copies...),
+		http:       client,
+		partitions: partitions,
+		pace:       pace,
+	}
 }
 
 // recordLine is a record in a response, or the line that ends a stream.
@@ -136,7 +142,7 @@ func (p *pipeline) send(ctx context.Context, node int, method, path string, body
 		return nil, nothing
 	}
 	f := told(n.name, response.Status, text)
-	if f.kind == garbled || f.outcome == "refused" && response.StatusCode != http.StatusConflict {
+	if f.kind == garbled || (f.outcome == "refused" && response.StatusCode != http.StatusConflict) {
 		p.ledger.violate("%s %.60s: %v", method, path, f)
 	}
 	if f.outcome == "retry" || f.outcome == "refused" {
@@ -170,7 +176,11 @@ func (p *pipeline) accept(ctx context.Context, node int, rng *rand.Rand) {
 	records := make([]map[string]string, 1+rng.IntN(p.pace.most))
 	first := p.ledger.issue(node, len(records), time.Now())
 	for i := range records {
-		records[i] = map[string]string{"topic": ordersTopic, "key": strconv.Itoa(rng.IntN(100)), "value": fmt.Sprint(first + number(i))}
+		records[i] = map[string]string{
+			"topic": ordersTopic,
+			"key":   strconv.Itoa(rng.IntN(100)),
+			"value": fmt.Sprint(first + number(i)),
+		}
 	}
 	p.ledger.answered(first, p.request(ctx, node, http.MethodPost, "/ingress", map[string]any{"records": records}, nil))
 }
@@ -221,9 +231,11 @@ func (p *pipeline) work(ctx context.Context, node int) {
 	var messages []recordLine
 	began := p.ledger.now()
 	p.request(ctx, node, http.MethodPost, queuePath+"/receive?max=200", nil, &messages)
-	receipts, orders := map[string][]string{}, map[string][]number{}
+	receipts := map[string][]string{}
+	orders := map[string][]number{}
 	for _, m := range messages {
-		n, action := m.order(), "ack"
+		n := m.order()
+		action := "ack"
 		p.ledger.leased(n, m.Attempt, began)
 		switch {
 		case n%97 == 1 && m.Attempt == 1:
@@ -231,7 +243,8 @@ func (p *pipeline) work(ctx context.Context, node int) {
 		case poison(n):
 			action = "reject"
 		}
-		receipts[action], orders[action] = append(receipts[action], m.Receipt), append(orders[action], n)
+		receipts[action] = append(receipts[action], m.Receipt)
+		orders[action] = append(orders[action], n)
 	}
 	for action, all := range receipts {
 		path := queuePath + "/" + action + "?receipts=" + url.QueryEscape(strings.Join(all, ","))

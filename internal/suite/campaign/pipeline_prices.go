@@ -31,7 +31,9 @@ func (l *priceLedger) acknowledge(offset int64, p price) error {
 	if offset < l.next {
 		return fmt.Errorf("%v was acknowledged at offset %d after a record at %d", p, offset, l.next-1)
 	}
-	l.acked[offset], l.latest[p.key], l.next = p, offset, offset+1
+	l.acked[offset] = p
+	l.latest[p.key] = offset
+	l.next = offset + 1
 	return nil
 }
 
@@ -44,7 +46,7 @@ func (l *priceLedger) check(records []recordLine, compacted int64) (err error) {
 	for _, r := range records {
 		got := price{r.Key, r.Value}
 		want, ok := l.acked[r.Offset]
-		if ok && got != want || !ok && !l.unknown[got] {
+		if (ok && got != want) || (!ok && !l.unknown[got]) {
 			return fmt.Errorf("%v was not written at offset %d", got, r.Offset)
 		}
 		if before, ok := last[r.Key]; ok && r.Offset < compacted {
@@ -78,7 +80,8 @@ func (p *pipeline) checkPrices(ctx context.Context, node int, l *priceLedger, co
 
 // writePrices writes, compacts and checks the compacted topic, through each node in turn.
 func (p *pipeline) writePrices(ctx context.Context, rng *rand.Rand) {
-	l, compacted := newPriceLedger(), int64(0)
+	l := newPriceLedger()
+	compacted := int64(0)
 	for i, node := 0, 0; wait(ctx, 30*time.Millisecond) == nil; i++ {
 		node = p.cluster.after(node)
 		var err error
@@ -104,7 +107,8 @@ func (p *pipeline) putPrice(ctx context.Context, node int, l *priceLedger, recor
 	body := map[string]any{"key": record.key, "value": record.value}
 	switch kind {
 	case 0:
-		body["value"], record.value = nil, ""
+		body["value"] = nil
+		record.value = ""
 	case 1:
 		body["if_next"] = l.next
 	case 2: // it must lose, unless the partition is empty

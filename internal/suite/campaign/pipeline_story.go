@@ -69,7 +69,8 @@ func pipelineStory(ctx context.Context, c *campaign) error {
 // crash returns a step that also fails if its load was too light.
 func (r pipelineRun) crash(name string, do func(context.Context) error) step {
 	return step{name, func(ctx context.Context) error {
-		began, before := time.Now(), r.p.ledger.totals()
+		began := time.Now()
+		before := r.p.ledger.totals()
 		if err := do(ctx); err != nil {
 			return err
 		}
@@ -139,7 +140,8 @@ func (r pipelineRun) until(ctx context.Context, missing func(context.Context) st
 
 // flows waits until new orders have passed every stage.
 func (r pipelineRun) flows(ctx context.Context) error {
-	mark, checks := r.p.ledger.issue(0, 0, time.Time{}), r.p.priceChecks.Load()
+	mark := r.p.ledger.issue(0, 0, time.Time{})
+	checks := r.p.priceChecks.Load()
 	return r.until(ctx, func(context.Context) string {
 		if stage := r.p.ledger.stalled(mark, r.p.partitions); stage != "" {
 			return "no progress in " + stage

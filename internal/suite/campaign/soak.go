@@ -91,7 +91,8 @@ func grown(series map[string][][]float64, nodes []*node) error {
 			if n < 8 {
 				return fmt.Errorf("%d samples are too few to tell", n)
 			}
-			early, late := median(values[n/4:n/2]), median(values[n*3/4:])
+			early := median(values[n/4 : n/2])
+			late := median(values[n*3/4:])
 			fmt.Printf("campaign: %s of %s: %.0f in the second quarter, %.0f in the last\n", q.metric, nodes[i].name, early, late)
 			if late > early*(1+q.share)+q.plus {
 				errs = append(errs, fmt.Errorf("%s of %s grew from %.0f to %.0f", q.metric, nodes[i].name, early, late))

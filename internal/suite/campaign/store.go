@@ -81,7 +81,8 @@ func (s *store) lookup(ctx context.Context, node int, key string) (value string,
 
 // update reads a key through a node and tries to replace its value.
 func (s *store) update(ctx context.Context, node int) {
-	key, began := rand.IntN(storeKeys), s.clock.Add(1)
+	key := rand.IntN(storeKeys)
+	began := s.clock.Add(1)
 	old, next, ok := s.lookup(ctx, node, strconv.Itoa(key))
 	if !ok {
 		return
@@ -118,6 +119,7 @@ func (s *store) check() error {
 	if s.failures.Load() == 0 || s.compacted.Load() == 0 {
 		return errors.New(storeTopic + " saw no conflict or no compaction")
 	}
-	fmt.Printf("campaign: %s is linearizable: %d swaps, %d rejected, %d compactions\n", storeTopic, s.swaps.Load(), s.failures.Load(), s.compacted.Load())
+	fmt.Printf("campaign: %s is linearizable: %d swaps, %d rejected, %d compactions\n",
+		storeTopic, s.swaps.Load(), s.failures.Load(), s.compacted.Load())
 	return nil
 }

@@ -91,7 +91,13 @@ func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Conte
 	took := time.Since(begun)
 	pauses := c.ledger.longestPauses()
 	after, violations := c.ledger.sums()
-	r := stepReport{Story: c.story, Step: name, Graceful: p.graceful, Took: took.Seconds(), counts: after.since(before)}
+	r := stepReport{
+		Story:    c.story,
+		Step:     name,
+		Graceful: p.graceful,
+		Took:     took.Seconds(),
+		counts:   after.since(before),
+	}
 	for _, p := range pauses {
 		r.Pauses = append(r.Pauses, p.Milliseconds())
 	}
@@ -117,9 +123,13 @@ func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Conte
 
 func (c counts) since(before counts) counts {
 	return counts{
-		Sent: c.Sent - before.Sent, Acked: c.Acked - before.Acked, Rejected: c.Rejected - before.Rejected,
-		Refused: c.Refused - before.Refused, Unknown: c.Unknown - before.Unknown, Read: c.Read - before.Read,
-		Lost: c.Lost - before.Lost,
+		Sent:     c.Sent - before.Sent,
+		Acked:    c.Acked - before.Acked,
+		Rejected: c.Rejected - before.Rejected,
+		Refused:  c.Refused - before.Refused,
+		Unknown:  c.Unknown - before.Unknown,
+		Read:     c.Read - before.Read,
+		Lost:     c.Lost - before.Lost,
 	}
 }
 

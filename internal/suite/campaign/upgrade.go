@@ -24,7 +24,8 @@ const (
 // buildOld builds the program of an earlier release from the history of the
 // repository that the campaign is run in.
 func buildOld(ctx context.Context, dir string) (string, error) {
-	source, binary := filepath.Join(dir, "earlier"), filepath.Join(dir, "cluster-earlier")
+	source := filepath.Join(dir, "earlier")
+	binary := filepath.Join(dir, "cluster-earlier")
 	top, err := exec.CommandContext(ctx, "git", "rev-parse", "--show-toplevel").Output()
 	if err != nil {
 		return "", fmt.Errorf("-old is missing, and this is no repository with a history to build it from: %w", err)
@@ -38,7 +39,9 @@ func buildOld(ctx context.Context, dir string) (string, error) {
 		{source, []string{"go", "build", "-o", binary, "./examples/cluster"}},
 	} {
 		cmd := exec.CommandContext(ctx, c.args[0], c.args[1:]...)
-		cmd.Dir, cmd.Stdout, cmd.Stderr = c.in, os.Stderr, os.Stderr
+		cmd.Dir = c.in
+		cmd.Stdout = os.Stderr
+		cmd.Stderr = os.Stderr
 		if err := cmd.Run(); err != nil {
 			return "", fmt.Errorf("-old is missing, and commit %s cannot be built from the history: %v: %w", oldCommit, c.args, err)
 		}
@@ -56,7 +59,8 @@ func (n *node) runs(before, now string) {
 // node creates a topic, so that it calls whoever leads the metadata then.
 func upgradeStory(ctx context.Context, c *campaign) error {
 	u := &upgrade{c, 0}
-	old, now := c.old, c.cluster.binary
+	old := c.old
+	now := c.cluster.binary
 	steps := []struct {
 		what     string
 		node     int

@@ -56,7 +56,8 @@ func readList(fsys fs.FS) ([]*mutant, error) {
 func parseList(file, text string) (list []*mutant, err error) {
 	lines := strings.Split(text, "\n")
 	for i := 0; i < len(lines); i++ {
-		line, pos := lines[i], fmt.Sprint(file, ":", i+1)
+		line := lines[i]
+		pos := fmt.Sprint(file, ":", i+1)
 		if s := strings.TrimSpace(line); s == "" || s[0] == '#' {
 			continue
 		}
@@ -99,7 +100,9 @@ func (m *mutant) set(key, value string) error {
 		if len(words) < 2 {
 			return errors.New("test needs a package and a pattern")
 		}
-		m.testPkg, m.run, m.flags = words[0], words[1], words[2:]
+		m.testPkg = words[0]
+		m.run = words[1]
+		m.flags = words[2:]
 	case "long":
 		m.long = true
 	case "redundant":

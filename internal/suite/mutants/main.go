@@ -150,7 +150,8 @@ func (r *runner) try(m *mutant) (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("%w: %v\n%s", errBaseline, err, out[max(0, len(out)-4000):])
 		}
-		r.passed[key], cpu = true, cpu+more
+		r.passed[key] = true
+		cpu = cpu + more
 	}
 	return fmt.Sprintf("%5.1fs  %s", cpu.Seconds(), culprit(out)), nil
 }

@@ -137,7 +137,9 @@ func findOnce(files []*source, e edit) (file *source, s splice, err error) {
 		for i := range len(f.words) - len(want) + 1 {
 			if got := f.words[i : i+len(want)]; slices.EqualFunc(got, want, func(a, b word) bool { return a.text == b.text }) {
 				last := got[len(got)-1]
-				n, file, s = n+1, f, splice{got[0].at, last.at + len(last.text), e.with}
+				n = n + 1
+				file = f
+				s = splice{got[0].at, last.at + len(last.text), e.with}
 			}
 		}
 	}
@@ -177,7 +179,8 @@ func apply(text string, from, to int, splices []splice) string {
 // edits returns the edits of c.file that declare the changed function under the
 // given name, and make the original call it when m is selected.
 func (c change) edits(m *mutant, name string) []splice {
-	fn, text := c.fn, c.file.text
+	fn := c.fn
+	text := c.file.text
 	rename := splice{offset(fn.Name.Pos()), offset(fn.Name.End()), name}
 	// The line directive makes the compiler's errors name the entry.
 	decl := fmt.Sprintf("\n//line %s\n%s\n", m.pos, apply(text, offset(fn.Pos()), offset(fn.End()), append(c.splices, rename)))

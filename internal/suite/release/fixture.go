@@ -41,8 +41,13 @@ func Configs(dir string) []stele.Config {
 	var configs []stele.Config
 	for _, p := range peers {
 		configs = append(configs, stele.Config{
-			Cluster: "fixture", Name: p.Name, Dir: filepath.Join(dir, p.Name), InitialMembers: peers,
-			Transport: net.Transport(p.Addr), JournalBytes: 64 << 10, DiskReserve: -1,
+			Cluster:        "fixture",
+			Name:           p.Name,
+			Dir:            filepath.Join(dir, p.Name),
+			InitialMembers: peers,
+			Transport:      net.Transport(p.Addr),
+			JournalBytes:   64 << 10,
+			DiskReserve:    -1,
 		})
 	}
 	return configs
@@ -52,8 +57,9 @@ func Configs(dir string) []stele.Config {
 func Record(topic string, partition uint32, offset int) stele.Record {
 	key := fmt.Appendf(nil, "%s/%d/%d", topic, partition, offset)
 	r := stele.Record{
-		Key: key, Timestamp: time.UnixMilli(1_700_000_000_000 + int64(offset)),
-		Headers: []stele.Header{{Key: "n", Value: []byte{byte(offset)}}},
+		Key:       key,
+		Timestamp: time.UnixMilli(1_700_000_000_000 + int64(offset)),
+		Headers:   []stele.Header{{Key: "n", Value: []byte{byte(offset)}}},
 	}
 	if n := offset % 16; n > 0 {
 		r.Value = bytes.Repeat(key, n)

@@ -75,14 +75,24 @@ const (
 
 // JobsConfig is the configuration of the queue of JobsTopic, as changed by SetConfig.
 var JobsConfig = stele.QueueConfig{
-	Visibility: time.Minute, DeadLetter: FailedTopic, MaxAttempts: 4,
-	RetryDelay: 2 * time.Second, MaxRetryDelay: time.Hour, Timeout: 10 * time.Minute, DeleteFinished: true,
+	Visibility:     time.Minute,
+	DeadLetter:     FailedTopic,
+	MaxAttempts:    4,
+	RetryDelay:     2 * time.Second,
+	MaxRetryDelay:  time.Hour,
+	Timeout:        10 * time.Minute,
+	DeleteFinished: true,
 }
 
 // Update makes the changes that UpdatedTopic went through.
 func Update(c *stele.TopicConfig) {
-	c.Compact, c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = true, 48*time.Hour, time.Minute, time.Hour
-	c.Retention, c.MaxRecordBytes, c.Properties = Retention, 4096, "compression.type=gzip\n"
+	c.Compact = true
+	c.TombstoneAge = 48 * time.Hour
+	c.MinCompactionLag = time.Minute
+	c.MaxCompactionLag = time.Hour
+	c.Retention = Retention
+	c.MaxRecordBytes = 4096
+	c.Properties = "compression.type=gzip\n"
 }
 
 // LargeRecord returns the record of LargeTopic at an offset. It has 10 KB.

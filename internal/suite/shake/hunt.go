@@ -85,7 +85,9 @@ func (h *hunt) try(ctx context.Context) error {
 	}
 	cmd := exec.CommandContext(ctx, t.binary, "-test.run=^"+t.name+"$", fmt.Sprint("-test.count=", count),
 		fmt.Sprint("-test.short=", *race), "-test.timeout=2m")
-	cmd.Dir, cmd.Env, cmd.WaitDelay = t.source, append(os.Environ(), env...), time.Second
+	cmd.Dir = t.source
+	cmd.Env = append(os.Environ(), env...)
+	cmd.WaitDelay = time.Second
 	begun := time.Now()
 	said, err := cmd.CombinedOutput()
 	switch {
@@ -99,7 +101,9 @@ func (h *hunt) try(ctx context.Context) error {
 	defer h.mu.Unlock()
 	h.running[t]--
 	now := h.tallies[t.String()]
-	now.Runs, now.Seconds, h.runs = now.Runs+count, now.Seconds+time.Since(begun).Seconds(), h.runs+count
+	now.Runs = now.Runs + count
+	now.Seconds = now.Seconds + time.Since(begun).Seconds()
+	h.runs = h.runs + count
 	if err != nil {
 		now.Failures++
 		h.failures++

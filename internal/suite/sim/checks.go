@@ -13,7 +13,8 @@ type (
 
 // opened checks a replica that was opened over what its disk held.
 func (r *replica) opened(st storage.ReplicaState) {
-	w, s := r.w, r.core.Status()
+	w := r.w
+	s := r.core.Status()
 	floor := max(r.promised.Commit, s.Applied)
 	switch {
 	case s.Term < r.promised.Term:
@@ -27,7 +28,9 @@ func (r *replica) opened(st storage.ReplicaState) {
 	case s.Readable:
 		w.violate("R25", "%s: shows a high watermark before a leader taught it", r.name)
 	}
-	r.last.Term, r.last.Vote, r.last.Commit = s.Term, s.Vote, s.Commit
+	r.last.Term = s.Term
+	r.last.Vote = s.Vote
+	r.last.Commit = s.Commit
 	if end := r.said.last(); end > r.said.base && !slices.Contains(r.g.logs[end], seenEntry{r.said.term(end), r.said.hash(end)}) {
 		w.violate("R5", "%s: opens with a log up to %d that nobody ever had", r.name, end)
 	}

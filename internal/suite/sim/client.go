@@ -156,7 +156,9 @@ func (w *world) proposalEvent(r *replica, ev raftlog.ProposalEvent) {
 	p.err = ev.Err
 	switch ev.State {
 	case raftlog.ProposalPlaced:
-		p.state, p.index, p.term = proposalPlaced, ev.Index, ev.Term
+		p.state = proposalPlaced
+		p.index = ev.Index
+		p.term = ev.Term
 		r.placed += p.bytes
 		if limit := w.faults.core.MaxUncommittedBytes; limit > 0 && r.placed > limit+p.bytes {
 			w.violate("R26", "%s: %d bytes wait, the bound is %d", r.name, r.placed, limit)

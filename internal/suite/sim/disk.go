@@ -32,8 +32,11 @@ type write struct {
 }
 
 func (d *disk) restart() {
-	d.waiting, d.round, d.writing = nil, nil, false
-	d.ticks, d.told = 0, raftlog.DiskGood
+	d.waiting = nil
+	d.round = nil
+	d.writing = false
+	d.ticks = 0
+	d.told = raftlog.DiskGood
 }
 
 // watchDisk is called at each tick: a round that takes long stalls the disk.
@@ -46,7 +49,8 @@ func (w *world) watchDisk(n *node) {
 
 // tellDisk tells the cores what the disk is good for.
 func (w *world) tellDisk(n *node) {
-	d, now := &n.disk, raftlog.DiskGood
+	d := &n.disk
+	now := raftlog.DiskGood
 	switch {
 	case w.faults.stallTicks > 0 && d.ticks >= w.faults.stallTicks:
 		now = raftlog.DiskStalled
@@ -94,7 +98,8 @@ func (w *world) startRound(n *node) {
 		return
 	}
 	d.writing = true
-	d.round, d.waiting = d.waiting, nil
+	d.round = d.waiting
+	d.waiting = nil
 	w.after(w.roundTime(d), event{kind: evDisk, node: n.index, life: n.life})
 }
 
@@ -123,7 +128,9 @@ func (w *world) synced(n *node) {
 		return
 	}
 	round := d.round
-	d.writing, d.round, d.ticks = false, nil, 0
+	d.writing = false
+	d.round = nil
+	d.ticks = 0
 	w.tellDisk(n)
 	w.trace.note(w.now, n.name(), "synced", uint64(len(round)), 0, 0, 0)
 	for _, wr := range round {
@@ -205,19 +212,24 @@ func (w *world) checkpoint(n *node, e event) {
 		captured[i] = point{r.reset, uint64(r.logEnd())}
 		r.checkState()
 	}
-	w.after(w.exp(20*millisecond), event{kind: evCheckpointed, node: n.index, life: n.life, heal: func() {
-		for i, r := range replicas {
-			if r.gone || r.core == nil || r.reset != captured[i].reset {
-				continue
+	w.after(w.exp(20*millisecond), event{
+		kind: evCheckpointed,
+		node: n.index,
+		life: n.life,
+		heal: func() {
+			for i, r := range replicas {
+				if r.gone || r.core == nil || r.reset != captured[i].reset {
+					continue
+				}
+				r.logSynced = max(r.logSynced, raftlog.Index(captured[i].index))
+				w.trim(r)
+				if r.g.own {
+					// Its database syncs when it likes: behind the log or ahead of it.
+					r.ownSynced = max(r.ownSynced, raftlog.Index(w.between(int64(r.ownSynced), int64(r.applied)+1)))
+				}
 			}
-			r.logSynced = max(r.logSynced, raftlog.Index(captured[i].index))
-			w.trim(r)
-			if r.g.own {
-				// Its database syncs when it likes: behind the log or ahead of it.
-				r.ownSynced = max(r.ownSynced, raftlog.Index(w.between(int64(r.ownSynced), int64(r.applied)+1)))
-			}
-		}
-	}})
+		},
+	})
 	w.after(w.exp(w.faults.checkpointEvery), e)
 }
 

@@ -28,17 +28,24 @@ type faults struct {
 // which it dominates, since faults hide each other.
 func (w *world) drawFaults() {
 	f := &w.faults
-	f.applyTime, f.checkpointEvery = 300*microsecond, 500*millisecond
+	f.applyTime = 300 * microsecond
+	f.checkpointEvery = 500 * millisecond
 	f.core = raftlog.CoreOptions{ElectionTicks: electionTicks, HeartbeatTicks: heartbeatTicks, KeepBytes: 1}
 	f.stallTicks = []int{0, 2, 5, 20}[w.seed%4]
 	if w.opts.Quiet {
 		return
 	}
 	if w.opts.Storm {
-		f.every, f.clientEvery, f.lastFor = 50*millisecond, 20*millisecond, []int64{2 * millisecond, 50 * millisecond, 300 * millisecond}
-		f.power, f.partition, f.slow, f.stall = true, true, true, true
+		f.every = 50 * millisecond
+		f.clientEvery = 20 * millisecond
+		f.lastFor = []int64{2 * millisecond, 50 * millisecond, 300 * millisecond}
+		f.power = true
+		f.partition = true
+		f.slow = true
+		f.stall = true
 		if w.chance(0.5) { // longer, so that others are elected meanwhile
-			f.every, f.lastFor = 300*millisecond, []int64{5 * millisecond, 700 * millisecond}
+			f.every = 300 * millisecond
+			f.lastFor = []int64{5 * millisecond, 700 * millisecond}
 		}
 		return
 	}
@@ -46,9 +53,16 @@ func (w *world) drawFaults() {
 	some := func() bool { return w.chance(0.5) }
 	f.every = []int64{200 * millisecond, second, 3 * second}[w.rng.IntN(3)]
 	f.clientEvery = []int64{10 * millisecond, 30 * millisecond, 100 * millisecond}[w.rng.IntN(3)]
-	f.crash, f.power, f.pause, f.cutOne = some(), some(), some(), some()
-	f.partition, f.slow, f.stall, f.transfer = some(), some(), some(), some()
-	f.skew, f.lazy = some(), some()
+	f.crash = some()
+	f.power = some()
+	f.pause = some()
+	f.cutOne = some()
+	f.partition = some()
+	f.slow = some()
+	f.stall = some()
+	f.transfer = some()
+	f.skew = some()
+	f.lazy = some()
 	if some() {
 		f.drop = 0.2 * w.rng.Float64() * w.rng.Float64()
 	}
@@ -92,7 +106,8 @@ func (w *world) fault() {
 		return // all is healed
 	}
 	w.after(w.exp(w.faults.every), event{kind: evFault})
-	f, n := &w.faults, w.nodes[w.rng.IntN(len(w.nodes))]
+	f := &w.faults
+	n := w.nodes[w.rng.IntN(len(w.nodes))]
 	if w.chance(0.3) {
 		if l := w.leaderOf(w.groups[w.rng.IntN(len(w.groups))]); l != nil {
 			n = l.n
@@ -120,19 +135,27 @@ func (w *world) fault() {
 		}
 	case 3:
 		if f.cutOne {
-			from, to := w.rng.IntN(len(w.nodes)), w.rng.IntN(len(w.nodes))
+			from := w.rng.IntN(len(w.nodes))
+			to := w.rng.IntN(len(w.nodes))
 			w.cutFor(d, func() { w.net.cut[from][to] = true })
 		}
 	case 4:
 		if f.partition {
-			in, out := w.chance(0.8), w.chance(0.8)
+			in := w.chance(0.8)
+			out := w.chance(0.8)
 			w.cutFor(d, func() { w.net.isolate(n.index, in, out) })
 		}
 	case 5:
 		if f.slow {
 			n.disk.slow = w.between(5*millisecond, 150*millisecond)
 			n.disk.full = w.faults.stallTicks > 0
-			w.after(d, event{kind: evHeal, heal: func() { n.disk.slow, n.disk.full = 0, false }})
+			w.after(d, event{
+				kind: evHeal,
+				heal: func() {
+					n.disk.slow = 0
+					n.disk.full = false
+				},
+			})
 		}
 	case 6:
 		if f.stall {
@@ -146,10 +169,13 @@ func (w *world) fault() {
 func (w *world) cutFor(d int64, cut func()) {
 	cut()
 	w.trace.note(w.now, "net", "cuts", uint64(d), 0, 0, 0)
-	w.after(d, event{kind: evHeal, heal: func() {
-		w.trace.note(w.now, "net", "heals", 0, 0, 0, 0)
-		w.net.healAll()
-	}})
+	w.after(d, event{
+		kind: evHeal,
+		heal: func() {
+			w.trace.note(w.now, "net", "heals", 0, 0, 0, 0)
+			w.net.healAll()
+		},
+	})
 }
 
 func (w *world) crashFor(n *node, keep bool, d int64) {

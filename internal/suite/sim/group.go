@@ -44,9 +44,17 @@ type seenEntry struct {
 
 func newGroup(w *world, index int) *group {
 	g := &group{
-		w: w, index: index, id: raftlog.GroupID(index + 1), own: index%2 == 1,
-		leaders: map[raftlog.Term]reign{}, votes: map[ballot]raftlog.ReplicaID{},
-		logs: make([][]seenEntry, 2), committed: 1, hashes: []uint64{0, 1}, states: []uint64{0, 1}, acked: 1,
+		w:         w,
+		index:     index,
+		id:        raftlog.GroupID(index + 1),
+		own:       index%2 == 1,
+		leaders:   map[raftlog.Term]reign{},
+		votes:     map[ballot]raftlog.ReplicaID{},
+		logs:      make([][]seenEntry, 2),
+		committed: 1,
+		hashes:    []uint64{0, 1},
+		states:    []uint64{0, 1},
+		acked:     1,
 	}
 	var conf raftlog.ConfState
 	for i := range w.opts.Voters {
@@ -72,17 +80,33 @@ func (g *group) byID(id uint64) *replica {
 // addReplica begins a stint: with the group's creation, or with nothing.
 func (g *group) addReplica(n *node, created bool) *replica {
 	stint := len(g.replicas)
-	r := &replica{w: g.w, n: n, g: g, id: g.replicaID(stint), name: fmt.Sprintf("n%d.g%d", n.index+1, g.index+1)}
+	r := &replica{
+		w:    g.w,
+		n:    n,
+		g:    g,
+		id:   g.replicaID(stint),
+		name: fmt.Sprintf("n%d.g%d", n.index+1, g.index+1),
+	}
 	if created {
-		r.durable, r.states = newHistory(), []uint64{1}
-		r.hard.Term, r.hard.Commit = 1, 1
+		r.durable = newHistory()
+		r.states = []uint64{1}
+		r.hard.Term = 1
+		r.hard.Commit = 1
 	} else {
 		r.name += fmt.Sprintf("#%d", stint+1)
-		r.durable, r.states = historyAt(0, 0, 0), []uint64{0}
+		r.durable = historyAt(0, 0, 0)
+		r.states = []uint64{0}
 	}
 	at := r.durable.base
-	r.said, r.logSynced, r.ownSynced, r.startSynced, r.start, r.applied = r.durable.clone(), at, at, at, at, at
-	r.promised, r.entryHard, r.last = r.hard, r.hard, r.hard
+	r.said = r.durable.clone()
+	r.logSynced = at
+	r.ownSynced = at
+	r.startSynced = at
+	r.start = at
+	r.applied = at
+	r.promised = r.hard
+	r.entryHard = r.hard
+	r.last = r.hard
 	g.replicas = append(g.replicas, r)
 	g.kept = append(g.kept, r)
 	n.replicas = append(n.replicas, r)
@@ -92,7 +116,8 @@ func (g *group) addReplica(n *node, created bool) *replica {
 // journalled checks a frame as it is handed out, against all that its replica
 // said before and against every other log.
 func (r *replica) journalled(f frame, before raftlog.Status) {
-	w, g := r.w, r.g
+	w := r.w
+	g := r.g
 	w.trace.note(w.now, r.name, "journals", uint64(f.Hard.Term), uint64(f.Hard.Vote), uint64(f.Hard.Commit), uint64(len(f.Entries)))
 	switch {
 	case f.Hard.Term < r.last.Term:
@@ -150,7 +175,8 @@ func (g *group) seen(r *replica, i raftlog.Index) {
 	for int(i) >= len(g.logs) {
 		g.logs = append(g.logs, nil)
 	}
-	term, hash := r.said.term(i), r.said.hash(i)
+	term := r.said.term(i)
+	hash := r.said.hash(i)
 	for _, s := range g.logs[i] {
 		if s.term == term {
 			if s.hash != hash {
@@ -165,7 +191,8 @@ func (g *group) seen(r *replica, i raftlog.Index) {
 // commits checks a commit index that moved, against the durable logs of a
 // quorum if nobody knew it before, else against what was committed.
 func (r *replica) commits(to raftlog.Index) {
-	w, g := r.w, r.g
+	w := r.w
+	g := r.g
 	hash := r.said.hash(to)
 	if to <= g.committed {
 		if g.hashes[to] != hash {
@@ -191,7 +218,8 @@ func (r *replica) commits(to raftlog.Index) {
 
 // sends checks a message as it leaves, against what is durable.
 func (r *replica) sends(m *pb.Message) {
-	w, g := r.w, r.g
+	w := r.w
+	g := r.g
 	term := raftlog.Term(m.GetTerm())
 	switch m.GetType() {
 	case pb.MsgPreVote, pb.MsgReadIndex:
@@ -254,7 +282,9 @@ func (r *replica) durableVote(h hardState) {
 
 // changed checks what observers are told.
 func (r *replica) changed(before raftlog.Status) {
-	w, g, now := r.w, r.g, r.status
+	w := r.w
+	g := r.g
+	now := r.status
 	w.trace.note(w.now, r.name, now.Role.String(), uint64(now.Term), uint64(now.Leader), uint64(now.Commit), uint64(now.Last))
 	if before.Role != 0 && !raftlog.LegalTransition(before.Role, now.Role) {
 		w.violate("R29", "%s: goes from %v to %v", r.name, before.Role, now.Role)

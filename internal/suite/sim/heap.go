@@ -36,7 +36,7 @@ type event struct {
 }
 
 func (e *event) before(o *event) bool {
-	return e.at < o.at || e.at == o.at && e.seq < o.seq
+	return e.at < o.at || (e.at == o.at && e.seq < o.seq)
 }
 
 // eventHeap is a binary heap by time and order of scheduling.

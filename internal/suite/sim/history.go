@@ -29,7 +29,7 @@ func (h *history) hash(i raftlog.Index) uint64       { return h.hashes[i-h.base]
 // holds reports whether the log up to i is the one with that hash. What is below
 // a snapshot was committed.
 func (h *history) holds(i raftlog.Index, hash uint64) bool {
-	return i < h.base || i <= h.last() && h.hash(i) == hash
+	return i < h.base || (i <= h.last() && h.hash(i) == hash)
 }
 
 // set writes an entry and discards all after it.
@@ -52,7 +52,8 @@ func (h *history) rewrite(e storage.Entry) {
 
 func (h *history) cut(last raftlog.Index) {
 	n := last - h.base + 1
-	h.terms, h.hashes = h.terms[:n], h.hashes[:n]
+	h.terms = h.terms[:n]
+	h.hashes = h.hashes[:n]
 }
 
 func (h *history) clone() history {

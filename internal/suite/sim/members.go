@@ -77,7 +77,8 @@ func (m *membership) committed(g *group, e raftlog.Entry) {
 	if e.Conf == nil || sameConf(before, *e.Conf) {
 		return
 	}
-	w, now := g.w, *e.Conf
+	w := g.w
+	now := *e.Conf
 	w.result.Changes++
 	m.confs = append(m.confs, confPoint{e.Index, now})
 	if !intersect(before, now) {
@@ -99,7 +100,8 @@ func (m *membership) committed(g *group, e raftlog.Entry) {
 		if wi.committed {
 			w.violate("R17", "group %d: a change is applied at %d and at %d", g.id, wi.index, e.Index)
 		}
-		wi.committed, wi.index = true, e.Index
+		wi.committed = true
+		wi.index = e.Index
 		if wi.open == 0 {
 			w.violate("R17", "group %d: a change that was told not to have happened is applied at %d", g.id, e.Index)
 		}
@@ -130,11 +132,14 @@ func (m *membership) bury(g *group, id raftlog.ReplicaID) {
 	r := g.byID(uint64(id))
 	w.trace.note(w.now, r.name, "is out", uint64(id), 0, 0, 0)
 	if w.chance(0.5) {
-		w.after(w.exp(300*millisecond), event{kind: evHeal, heal: func() {
-			if m.dead[id] {
-				w.destroy(r)
-			}
-		}})
+		w.after(w.exp(300*millisecond), event{
+			kind: evHeal,
+			heal: func() {
+				if m.dead[id] {
+					w.destroy(r)
+				}
+			},
+		})
 	}
 }
 
@@ -174,7 +179,10 @@ func (v *memberView) open(r *replica) {
 	}
 }
 
-func (v *memberView) applied(last raftlog.Index) { v.since, v.at = append(v.since, v.at), last }
+func (v *memberView) applied(last raftlog.Index) {
+	v.since = append(v.since, v.at)
+	v.at = last
+}
 
 func (v *memberView) seen() { v.since = v.since[:0] }
 
@@ -219,7 +227,8 @@ func (v *memberView) appended(r *replica, e storage.Entry, leads bool) {
 // told checks what a leader says of its configuration, and lets those act on it
 // who wait for that.
 func (v *memberView) told(r *replica) {
-	s, g := &r.status, r.g
+	s := &r.status
+	g := r.g
 	if !s.Role.IsLeader() || !s.ConfSafe {
 		return
 	}
@@ -301,7 +310,8 @@ func (w *world) resign(r *replica, successors ...raftlog.ReplicaID) error {
 	w.result.Steps++
 	err := r.core.Resign(successors...)
 	if err == nil && r.members.resigned != r.status.Term {
-		r.members.resigned, r.members.resignedAt = r.status.Term, r.said.last()
+		r.members.resigned = r.status.Term
+		r.members.resignedAt = r.said.last()
 	}
 	w.pump(r)
 	return err

@@ -30,8 +30,12 @@ func (w *world) mutateAppend(r *replica, a *raftlog.Append) {
 func (w *world) askEarly(r, to *replica) {
 	last := r.said.last()
 	m := &pb.Message{
-		Type: pb.MsgVote.Enum(), From: new(uint64(r.id)), To: new(uint64(to.id)), Term: new(uint64(r.status.Term)),
-		Index: new(uint64(last)), LogTerm: new(uint64(r.said.term(last))),
+		Type:    pb.MsgVote.Enum(),
+		From:    new(uint64(r.id)),
+		To:      new(uint64(to.id)),
+		Term:    new(uint64(r.status.Term)),
+		Index:   new(uint64(last)),
+		LogTerm: new(uint64(r.said.term(last))),
 	}
 	r.sends(m)
 	w.net.send(r, m)
@@ -59,7 +63,8 @@ func (w *world) mutateDisk(r *replica) {
 	case MutantVoteLost:
 		r.hard.Vote = 0
 	case MutantTermLost:
-		r.hard.Term, r.hard.Vote = r.entryHard.Term, r.entryHard.Vote
+		r.hard.Term = r.entryHard.Term
+		r.hard.Vote = r.entryHard.Vote
 	case MutantCommitLost:
 		r.hard.Commit = 0
 	case MutantAppliedTwice:
@@ -79,8 +84,10 @@ func (w *world) mutateDisk(r *replica) {
 			r.hard.Commit = min(r.hard.Commit, last-1)
 		}
 	case MutantWiped:
-		r.entries, r.durable = nil, newHistory()
-		r.logSynced, r.ownSynced = 1, 1
+		r.entries = nil
+		r.durable = newHistory()
+		r.logSynced = 1
+		r.ownSynced = 1
 		r.hard = hardState{Term: 1, Commit: 1}
 	}
 }
@@ -104,9 +111,20 @@ func (w *world) comeBack(r *replica) {
 	r.gone = false
 	delete(r.g.members.dead, r.id)
 	r.g.kept, r.n.replicas = append(r.g.kept, r), append(r.n.replicas, r)
-	r.durable, r.states, r.entries, r.log, r.reset = historyAt(0, 0, 0), []uint64{0}, nil, nil, 0
+	r.durable = historyAt(0, 0, 0)
+	r.states = []uint64{0}
+	r.entries = nil
+	r.log = nil
+	r.reset = 0
 	r.baseConf = nil
-	r.logSynced, r.ownSynced, r.startSynced, r.start, r.applied = 0, 0, 0, 0, 0
-	r.hard, r.entryHard, r.promised, r.last = hardState{}, hardState{}, hardState{}, hardState{}
+	r.logSynced = 0
+	r.ownSynced = 0
+	r.startSynced = 0
+	r.start = 0
+	r.applied = 0
+	r.hard = hardState{}
+	r.entryHard = hardState{}
+	r.promised = hardState{}
+	r.last = hardState{}
 	w.reopen(r)
 }

@@ -97,8 +97,17 @@ func (k *network) ghost() {
 func copyMessage(m *pb.Message) *pb.Message {
 	n := len(m.GetEntries())
 	return &pb.Message{
-		Type: m.Type, To: m.To, From: m.From, Term: m.Term, LogTerm: m.LogTerm, Index: m.Index,
-		Entries: m.GetEntries()[:n:n], Commit: m.Commit, Vote: m.Vote, Reject: m.Reject, RejectHint: m.RejectHint,
-		Context: m.Context,
+		Type:       m.Type,
+		To:         m.To,
+		From:       m.From,
+		Term:       m.Term,
+		LogTerm:    m.LogTerm,
+		Index:      m.Index,
+		Entries:    m.GetEntries()[:n:n],
+		Commit:     m.Commit,
+		Vote:       m.Vote,
+		Reject:     m.Reject,
+		RejectHint: m.RejectHint,
+		Context:    m.Context,
 	}
 }

@@ -96,7 +96,8 @@ func (w *world) start(n *node) {
 	if n.up {
 		return
 	}
-	n.up, n.restarting = true, false
+	n.up = true
+	n.restarting = false
 	n.life++
 	n.pausedUntil = 0
 	n.disk.restart()
@@ -130,7 +131,9 @@ func (w *world) crash(n *node, keep bool) {
 			wr.keep()
 		}
 	}
-	n.disk.round, n.disk.waiting, n.disk.writing = nil, nil, false
+	n.disk.round = nil
+	n.disk.waiting = nil
+	n.disk.writing = false
 	for _, r := range n.replicas {
 		r.close()
 	}
@@ -139,14 +142,24 @@ func (w *world) crash(n *node, keep bool) {
 // close ends a core.
 func (r *replica) close() {
 	r.w.lostCalls(r)
-	r.core, r.queue, r.busy, r.pumpDue, r.placed, r.fetching = nil, nil, false, false, 0, false
+	r.core = nil
+	r.queue = nil
+	r.busy = false
+	r.pumpDue = false
+	r.placed = 0
+	r.fetching = false
 }
 
 // recovered is what a store would find.
 func (r *replica) recovered() (storage.ReplicaState, *raftlog.AppliedState) {
 	st := storage.ReplicaState{
-		Group: r.g.id, Replica: r.id, Status: storage.ReplicaLive, Hard: r.hard, Conf: r.confAt(r.logSynced),
-		Log: r.position(r.startSynced, r.logSynced), Tail: slices.Clone(r.entries[r.logSynced-r.durable.base:]),
+		Group:   r.g.id,
+		Replica: r.id,
+		Status:  storage.ReplicaLive,
+		Hard:    r.hard,
+		Conf:    r.confAt(r.logSynced),
+		Log:     r.position(r.startSynced, r.logSynced),
+		Tail:    slices.Clone(r.entries[r.logSynced-r.durable.base:]),
 	}
 	if !r.g.own {
 		return st, nil
@@ -165,7 +178,11 @@ func (r *replica) confAt(i raftlog.Index) raftlog.ConfState {
 // position is a point in the partition log, which begins behind start.
 func (r *replica) position(start, last raftlog.Index) storage.LogPosition {
 	return storage.LogPosition{
-		Reset: r.reset, StartIndex: start, StartTerm: r.durable.term(start), LastIndex: last, LastTerm: r.durable.term(last),
+		Reset:      r.reset,
+		StartIndex: start,
+		StartTerm:  r.durable.term(start),
+		LastIndex:  last,
+		LastTerm:   r.durable.term(last),
 	}
 }
 
@@ -177,7 +194,8 @@ func (r *replica) open() {
 	r.said = r.durable.clone()
 	r.last = r.hard
 	r.log = r.log[:min(len(r.log), int(r.logSynced-r.durable.base))]
-	r.start, r.applied = r.startSynced, r.logSynced
+	r.start = r.startSynced
+	r.applied = r.logSynced
 	r.members.open(r)
 	if machine != nil {
 		r.applied = r.ownSynced
@@ -185,7 +203,11 @@ func (r *replica) open() {
 	r.mutateMachine()
 	r.states = r.states[:r.applied-r.durable.base+1]
 	core, err := raftlog.NewCore(raftlog.CoreConfig{
-		State: st, Machine: machine, Older: r, ReadNonce: r.w.rng.Uint64(), Options: r.w.faults.core,
+		State:     st,
+		Machine:   machine,
+		Older:     r,
+		ReadNonce: r.w.rng.Uint64(),
+		Options:   r.w.faults.core,
 	})
 	if err != nil {
 		r.w.violate("R22", "%s does not open: %v", r.name, err)

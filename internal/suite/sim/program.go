@@ -61,7 +61,7 @@ func (w *world) newWish(g *group, conf raftlog.ConfState) *wish {
 	}
 	var ch raftlog.Change
 	switch p := w.rng.Float64(); {
-	case p < 0.35 || len(conf.Learners) == 0 && p < 0.7:
+	case p < 0.35 || (len(conf.Learners) == 0 && p < 0.7):
 		if id := w.newcomer(g); id != 0 {
 			ch.Learners = []raftlog.ReplicaID{id}
 		}

@@ -23,7 +23,14 @@ func (r *replica) snapshot() *snapshot {
 	if i == 0 {
 		return nil
 	}
-	s := &snapshot{index: i, term: r.durable.term(i), hash: r.g.hashes[i], state: r.states[len(r.states)-1], conf: r.g.confAt(i), sender: r.core.Status().Term}
+	s := &snapshot{
+		index:  i,
+		term:   r.durable.term(i),
+		hash:   r.g.hashes[i],
+		state:  r.states[len(r.states)-1],
+		conf:   r.g.confAt(i),
+		sender: r.core.Status().Term,
+	}
 	if r.w.opts.Mutant == MutantLateConf {
 		s.conf = r.g.conf()
 	}
@@ -33,7 +40,10 @@ func (r *replica) snapshot() *snapshot {
 
 // behind has a leader tell a replica that it needs a snapshot.
 func (w *world) behind(r *replica, id raftlog.ReplicaID) {
-	to, leader, term, start := r.g.byID(uint64(id)), r.id, r.status.Term, r.core.Status().LogStart
+	to := r.g.byID(uint64(id))
+	leader := r.id
+	term := r.status.Term
+	start := r.core.Status().LogStart
 	w.trace.note(w.now, r.name, "says behind", uint64(id), uint64(term), 0, 0)
 	w.tell(r.n, to, func() {
 		if to.core.NeedsSnapshot(leader, term, start) && !to.fetching {
@@ -47,24 +57,28 @@ func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 // then an old one instead.
 func (w *world) fetch(to, from *replica) {
 	to.fetching = true
-	opening, life := to.opening, to.n.life
+	opening := to.opening
+	life := to.n.life
 	var early *snapshot
 	if from.core != nil && w.chance(0.5) {
 		early = from.snapshot()
 	}
-	w.after(w.between(5*millisecond, 300*millisecond), event{kind: evHeal, heal: func() {
-		if to.core == nil || to.opening != opening || to.n.life != life {
-			return
-		}
-		to.fetching = false
-		s := early
-		if s == nil && from.core != nil {
-			s = from.snapshot()
-		}
-		if s != nil && !w.net.cut[from.n.index][to.n.index] {
-			w.install(to, s)
-		}
-	}})
+	w.after(w.between(5*millisecond, 300*millisecond), event{
+		kind: evHeal,
+		heal: func() {
+			if to.core == nil || to.opening != opening || to.n.life != life {
+				return
+			}
+			to.fetching = false
+			s := early
+			if s == nil && from.core != nil {
+				s = from.snapshot()
+			}
+			if s != nil && !w.net.cut[from.n.index][to.n.index] {
+				w.install(to, s)
+			}
+		},
+	})
 }
 
 // oldSnapshot brings any snapshot that ever was taken to anyone.
@@ -90,7 +104,8 @@ func (w *world) install(r *replica, s *snapshot) {
 // write has something of a closed replica written, in one round.
 func (w *world) write(r *replica, all ...write) {
 	for _, wr := range all {
-		wr.r, wr.sync = r, true
+		wr.r = r
+		wr.sync = true
 		r.n.disk.waiting = append(r.n.disk.waiting, wr)
 	}
 	w.startRound(r.n)
@@ -106,7 +121,8 @@ func (w *world) reset(r *replica, s *snapshot) {
 	frames, err := raftlog.ResetFrames(st, begin, s.sender)
 	w.trace.note(w.now, r.name, "resets", uint64(s.index), uint64(len(frames)), boolBit(err != nil), 0)
 	if w.opts.Mutant == MutantAnySnapshot {
-		frames, err = []storage.Frame{{Kind: storage.FrameReset, Begin: &begin}}, nil
+		frames = []storage.Frame{{Kind: storage.FrameReset, Begin: &begin}}
+		err = nil
 	}
 	if err != nil || len(frames) == 0 {
 		w.reopen(r)
@@ -134,18 +150,25 @@ func (r *replica) beginAnew(s *snapshot) {
 	r.reset++
 	r.baseConf = &s.conf
 	r.durable = historyAt(s.index, s.term, s.hash)
-	r.entries, r.log, r.states = nil, nil, []uint64{s.state}
-	r.logSynced, r.ownSynced, r.startSynced, r.applied = s.index, s.index, s.index, s.index
+	r.entries = nil
+	r.log = nil
+	r.states = []uint64{s.state}
+	r.logSynced = s.index
+	r.ownSynced = s.index
+	r.startSynced = s.index
+	r.applied = s.index
 	hard := r.hard
 	if s.term > hard.Term {
-		hard.Term, hard.Vote = s.term, 0
+		hard.Term = s.term
+		hard.Vote = 0
 	}
 	hard.Commit = s.index
 	if hard.Commit < r.promised.Commit {
 		w.violate("R8", "%s: begins anew at %d, %d was promised", r.name, s.index, r.promised.Commit)
 	}
 	r.durableVote(hard)
-	r.hard, r.entryHard = hard, hard
+	r.hard = hard
+	r.entryHard = hard
 }
 
 func (w *world) reopen(r *replica) {

@@ -82,7 +82,9 @@ func newWorld(seed uint64, opts Options) *world {
 }
 
 func (w *world) finish() Result {
-	w.result.Seed, w.result.TraceHash, w.result.Violation = w.seed, w.trace.hash, w.violation
+	w.result.Seed = w.seed
+	w.result.TraceHash = w.trace.hash
+	w.result.Violation = w.violation
 	for _, g := range w.groups {
 		w.result.Committed += int(g.committed)
 	}
@@ -92,7 +94,8 @@ func (w *world) finish() Result {
 // after schedules e d from now.
 func (w *world) after(d int64, e event) {
 	w.seq++
-	e.at, e.seq = w.now+max(d, 0), w.seq
+	e.at = w.now + max(d, 0)
+	e.seq = w.seq
 	w.events.push(e)
 }
 
@@ -193,7 +196,8 @@ func (w *world) deliver(n *node, e event) {
 		w.postpone(n, e)
 		return
 	}
-	r, m := e.r, e.m
+	r := e.r
+	m := e.m
 	w.stranger(r, m)
 	if r.core == nil {
 		return
@@ -285,7 +289,11 @@ func (w *world) violate(property, format string, args ...any) {
 		return
 	}
 	w.violation = &Violation{
-		Property: property, Seed: w.seed, At: w.now, Text: fmt.Sprintf(format, args...), Trace: w.trace.tail(),
+		Property: property,
+		Seed:     w.seed,
+		At:       w.now,
+		Text:     fmt.Sprintf(format, args...),
+		Trace:    w.trace.tail(),
 	}
 }
 
@@ -320,7 +328,11 @@ func (w *world) heal() {
 	w.faults = faults{every: f.every, applyTime: 300 * microsecond, checkpointEvery: f.checkpointEvery, core: f.core}
 	w.net.healAll()
 	for _, n := range w.nodes {
-		n.pausedUntil, n.disk.stalledUntil, n.disk.slow, n.disk.full, n.lazy = 0, 0, 0, false, false
+		n.pausedUntil = 0
+		n.disk.stalledUntil = 0
+		n.disk.slow = 0
+		n.disk.full = false
+		n.lazy = false
 		if !n.up {
 			w.start(n)
 		}

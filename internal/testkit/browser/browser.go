@@ -45,7 +45,9 @@ type params = map[string]any
 // Start starts a browser that runs until the test ends, or for 10 minutes. It skips the test
 // unless long tests are enabled.
 func Start(t testing.TB) *Tab {
-	program, profile, downloads := longtest.Program(t, "chromium", "chromium-browser", "google-chrome"), t.TempDir(), t.TempDir()
+	program := longtest.Program(t, "chromium", "chromium-browser", "google-chrome")
+	profile := t.TempDir()
+	downloads := t.TempDir()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	cmd := exec.CommandContext(ctx, program, "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server",
@@ -57,7 +59,8 @@ func Start(t testing.TB) *Tab {
 	require.NoError(t, err)
 	out, responses, err := os.Pipe()
 	require.NoError(t, err)
-	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{commands, responses}, &syscall.SysProcAttr{Setpgid: true}
+	cmd.ExtraFiles = []*os.File{commands, responses}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	err = cmd.Start()
 	commands.Close()
@@ -72,7 +75,11 @@ func Start(t testing.TB) *Tab {
 
 	b := &Tab{t: t, in: in, out: bufio.NewReader(out), downloads: downloads}
 	var opened struct{ TargetID, SessionID string }
-	b.call("Browser.setDownloadBehavior", params{"behavior": "allow", "downloadPath": downloads, "eventsEnabled": true}, nil)
+	b.call("Browser.setDownloadBehavior", params{
+		"behavior":      "allow",
+		"downloadPath":  downloads,
+		"eventsEnabled": true,
+	}, nil)
 	b.call("Target.createTarget", params{"url": "about:blank"}, &opened)
 	b.call("Target.attachToTarget", params{"targetId": opened.TargetID, "flatten": true}, &opened)
 	b.session = opened.SessionID
@@ -185,7 +192,7 @@ func (b *Tab) Download(label string) string {
 		if m.Method == "Browser.downloadWillBegin" {
 			require.NoError(b.t, json.Unmarshal(m.Params, &name))
 		}
-		return loaded(m) || m.Method == "Browser.downloadProgress" && !strings.Contains(string(m.Params), "inProgress")
+		return loaded(m) || (m.Method == "Browser.downloadProgress" && !strings.Contains(string(m.Params), "inProgress"))
 	})
 	if !strings.Contains(string(end), `"completed"`) {
 		return ""
@@ -196,7 +203,12 @@ func (b *Tab) Download(label string) string {
 // Resize sets the width of the window, in pixels.
 func (b *Tab) Resize(width int) {
 	b.t.Helper()
-	b.call("Emulation.setDeviceMetricsOverride", params{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false}, nil)
+	b.call("Emulation.setDeviceMetricsOverride", params{
+		"width":             width,
+		"height":            800,
+		"deviceScaleFactor": 1,
+		"mobile":            false,
+	}, nil)
 }
 
 // Screenshot saves the whole page as a PNG file.

@@ -70,7 +70,8 @@ func (m *Memory) Change(key string, f func([]byte) []byte) {
 func (m *Memory) serve(ctx context.Context, r Request, effect func() error) error {
 	m.mu.Lock()
 	if m.objects == nil {
-		m.objects, m.requests = map[string][]byte{}, map[string]int{}
+		m.objects = map[string][]byte{}
+		m.requests = map[string]int{}
 	}
 	m.requests[r.Op]++
 	m.requests[""]++

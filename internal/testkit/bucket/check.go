@@ -36,7 +36,8 @@ func Check(t *testing.T, s Store, size int) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 
 	for _, size := range []int{1, size} {
-		key, errs := fmt.Sprint("h/points/", size), make([]error, 4)
+		key := fmt.Sprint("h/points/", size)
+		errs := make([]error, 4)
 		var racing sync.WaitGroup
 		for i := range errs {
 			racing.Go(func() { errs[i] = s.Create(ctx, key, bytes.Repeat([]byte{byte(i)}, size)) })

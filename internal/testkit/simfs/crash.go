@@ -62,7 +62,8 @@ func (fs *FS) imageLocked(s Survival) *FS {
 // cloneLocked copies fs, its page cache and its un-synced state.
 func (fs *FS) cloneLocked() *FS {
 	img := New(fs.rng.Uint64())
-	img.ticks, img.size = fs.ticks, fs.size
+	img.ticks = fs.ticks
+	img.size = fs.size
 	seen := map[*inode]*inode{}
 	var clone func(*inode) *inode
 	clone = func(n *inode) *inode {
@@ -99,7 +100,8 @@ func (fs *FS) cloneLocked() *FS {
 // settleTree makes what the disk has the content of dir and all below it, in
 // the order of the names. A second link finds its file settled.
 func settleTree(dir *inode, s Survival, rng *rand.Rand) {
-	dir.entries, dir.syncErr = maps.Clone(dir.durable), nil
+	dir.entries = maps.Clone(dir.durable)
+	dir.syncErr = nil
 	for _, name := range sortedKeys(dir.entries) {
 		if n := dir.entries[name]; n.isDir() {
 			settleTree(n, s, rng)
@@ -119,7 +121,8 @@ func (n *inode) settle(s Survival, rng *rand.Rand) {
 		// Without the truncation no block behind it was given anew.
 		size = n.diskSize
 	case s == Random:
-		size, cut = drawSize(rng, base, n.size), false
+		size = drawSize(rng, base, n.size)
+		cut = false
 	default:
 		cut = false
 	}
@@ -171,7 +174,9 @@ func (n *inode) settlePage(no int64, pg *page, mask uint8, base int64, cut bool)
 
 // trim sets the size on disk; nothing is un-synced afterwards.
 func (n *inode) trim(size int64) {
-	n.size, n.diskSize, n.minSize = size, size, size
+	n.size = size
+	n.diskSize = size
+	n.minSize = size
 	for no, pg := range n.pages {
 		switch from := size - no*pageSize; {
 		case from <= 0:
@@ -179,7 +184,8 @@ func (n *inode) trim(size int64) {
 		case from < pageSize && pg.disk != nil:
 			b := copyOf(pg.disk)
 			clear(b[from:])
-			pg.cache, pg.disk = b, b
+			pg.cache = b
+			pg.disk = b
 		}
 	}
 }

@@ -111,7 +111,8 @@ func (fs *FS) begin(op Op, onError func(error)) error {
 	if fs.hook == nil && fs.watch == nil {
 		return nil
 	}
-	hook, watch := fs.hook, fs.watch
+	hook := fs.hook
+	watch := fs.watch
 	fs.mu.Unlock()
 
 	var err error

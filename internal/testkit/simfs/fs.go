@@ -225,7 +225,8 @@ func withOptions(f *file, opts []vfs.OpenOption) vfs.File {
 
 // Link makes newname, which does not exist, another name of the file oldname.
 func (fs *FS) Link(oldname, newname string) error {
-	oldname, newname = clean(oldname), clean(newname)
+	oldname = clean(oldname)
+	newname = clean(newname)
 	fail := func(err error) error {
 		return &os.LinkError{Op: "link", Old: oldname, New: newname, Err: cause(err)}
 	}
@@ -253,7 +254,8 @@ func (fs *FS) Link(oldname, newname string) error {
 // Rename renames a file or directory; it replaces a file, or an empty
 // directory, of the new name.
 func (fs *FS) Rename(oldname, newname string) error {
-	oldname, newname = clean(oldname), clean(newname)
+	oldname = clean(oldname)
+	newname = clean(newname)
 	fail := func(err error) error {
 		return &os.LinkError{Op: "rename", Old: oldname, New: newname, Err: cause(err)}
 	}

@@ -49,7 +49,8 @@ func (n *inode) readAt(p []byte, off int64) (int, error) {
 		} else {
 			clear(rest[:k])
 		}
-		rest, off = rest[k:], off+int64(k)
+		rest = rest[k:]
+		off = off + int64(k)
 	}
 	if len(p) < want {
 		return len(p), io.EOF
@@ -63,7 +64,8 @@ func (n *inode) write(p []byte, off int64) {
 		in := int(off % pageSize)
 		k := min(len(p), pageSize-in)
 		n.writePage(off/pageSize, in, p[:k])
-		p, off = p[k:], off+int64(k)
+		p = p[k:]
+		off = off + int64(k)
 	}
 }
 
@@ -123,7 +125,8 @@ func (n *inode) sync() int64 {
 		}
 	}
 	n.toSync = n.toSync[:0]
-	n.diskSize, n.minSize = n.size, n.size
+	n.diskSize = n.size
+	n.minSize = n.size
 	return int64(sectors) * sectorSize
 }
 
@@ -141,7 +144,9 @@ func (n *inode) failSync() {
 func (n *inode) cloneContent() *inode {
 	c := *n
 	c.toSync = slices.Clone(n.toSync)
-	c.entries, c.durable, c.pages = nil, nil, nil
+	c.entries = nil
+	c.durable = nil
+	c.pages = nil
 	if n.isDir() {
 		c.entries = make(map[string]*inode, len(n.entries))
 		c.durable = make(map[string]*inode, len(n.durable))

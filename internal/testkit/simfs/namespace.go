@@ -80,7 +80,7 @@ func (f footprint) meets(c *change) bool {
 
 // waitsFor says that c cannot be durable before some change of the earlier f.
 func (c *change) waitsFor(f footprint) bool {
-	return f.meets(c) || c.emptied != nil && f.dirs[c.emptied]
+	return f.meets(c) || (c.emptied != nil && f.dirs[c.emptied])
 }
 
 // neededBy says that some change of the later f cannot be durable before c.

@@ -52,13 +52,15 @@ func (p *page) sync() int {
 	} else {
 		p.disk = mix(p.disk, p.cache, p.dirty)
 	}
-	p.dirty, p.queued = 0, false
+	p.dirty = 0
+	p.queued = false
 	return n
 }
 
 func (p *page) failSync() {
 	p.failed |= p.dirty
-	p.dirty, p.queued = 0, false
+	p.dirty = 0
+	p.queued = false
 }
 
 // clone returns a page that shares no block that either side may write.

@@ -29,7 +29,8 @@ func (fs *FS) usedLocked() (sum int64) {
 		for i := 0; i < len(fs.named); i++ {
 			for _, child := range fs.named[i].entries {
 				if !seen[child] {
-					seen[child], fs.named = true, append(fs.named, child)
+					seen[child] = true
+					fs.named = append(fs.named, child)
 				}
 			}
 		}

@@ -99,7 +99,12 @@ func New(opts Options) *Cluster {
 	if opts.Faults == (transport.Faults{}) {
 		opts.Faults = transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 2 * time.Millisecond}
 	}
-	c := &Cluster{Net: transport.NewNetwork(opts.Seed, clock.System()), opts: opts, history: newHistory(), begun: time.Now()}
+	c := &Cluster{
+		Net:     transport.NewNetwork(opts.Seed, clock.System()),
+		opts:    opts,
+		history: newHistory(),
+		begun:   time.Now(),
+	}
 	c.Net.SetFaults(opts.Faults)
 	c.mu.down = map[int]bool{}
 	for i := range opts.Nodes {
@@ -130,7 +135,8 @@ func (c *Cluster) add(i int) *Member {
 	if c.opts.Name != nil {
 		m.Name = c.opts.Name(i)
 	}
-	m.FS, m.history = simfs.New(c.opts.Seed*1_000_003+uint64(i)), c.history
+	m.FS = simfs.New(c.opts.Seed*1_000_003 + uint64(i))
+	m.history = c.history
 	c.members = append(c.members, m)
 	return m
 }
@@ -171,12 +177,19 @@ func (c *Cluster) Node(i int) *stele.Node { return c.members[i].node }
 func (c *Cluster) Config(i int) stele.Config {
 	m := c.members[i]
 	cfg := stele.Config{
-		Cluster: "test", Name: m.Name, Dir: Dir, InitialMembers: c.peers,
-		Transport: c.Net.Transport(m.Addr), FS: m.FS, Logger: c.opts.Logger,
-		JournalBytes: 64 << 10, SegmentBytes: 64 << 10,
+		Cluster:        "test",
+		Name:           m.Name,
+		Dir:            Dir,
+		InitialMembers: c.peers,
+		Transport:      c.Net.Transport(m.Addr),
+		FS:             m.FS,
+		Logger:         c.opts.Logger,
+		JournalBytes:   64 << 10,
+		SegmentBytes:   64 << 10,
 	}
 	if m.join != nil {
-		cfg.InitialMembers, cfg.Join = nil, m.join
+		cfg.InitialMembers = nil
+		cfg.Join = m.join
 	}
 	if c.opts.Config != nil {
 		c.opts.Config(&cfg)
@@ -353,7 +366,8 @@ func (c *Cluster) end(i int, disk *simfs.FS) {
 	if m.node != nil { // or it crashed in Open, which then failed
 		m.node.Abort()
 	}
-	m.node, m.FS = nil, disk
+	m.node = nil
+	m.FS = disk
 	for _, p := range c.members {
 		c.Net.Heal(m.Addr, p.Addr)
 	}

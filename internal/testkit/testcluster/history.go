@@ -177,9 +177,14 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 	g := h.groups[s.Group]
 	if g == nil {
 		g = &groupHistory{
-			leaders: map[raftlog.Term]raftlog.ReplicaID{}, votes: map[vote]raftlog.ReplicaID{}, said: map[raftlog.ReplicaID]raftlog.Term{},
-			entries: map[raftlog.Index]seen{}, listed: map[raftlog.ReplicaID]bool{}, began: map[raftlog.ReplicaID]string{},
-			acks: map[ack]raftlog.Index{}, common: map[raftlog.Index]raftlog.Term{},
+			leaders: map[raftlog.Term]raftlog.ReplicaID{},
+			votes:   map[vote]raftlog.ReplicaID{},
+			said:    map[raftlog.ReplicaID]raftlog.Term{},
+			entries: map[raftlog.Index]seen{},
+			listed:  map[raftlog.ReplicaID]bool{},
+			began:   map[raftlog.ReplicaID]string{},
+			acks:    map[ack]raftlog.Index{},
+			common:  map[raftlog.Index]raftlog.Term{},
 		}
 		h.groups[s.Group] = g
 	}
@@ -202,7 +207,8 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 		r.applied = s.Applied // it fell behind the leader's log start and was given a copy
 	}
 	if r.core != core || r.log == nil {
-		r.core, r.log = core, map[raftlog.Index]raftlog.Term{}
+		r.core = core
+		r.log = map[raftlog.Index]raftlog.Term{}
 	}
 	h.begins(g, who, s)
 	if len(g.confs) == 0 && len(s.Conf.Voters) > 0 {
@@ -225,7 +231,8 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 	} else {
 		r.leads = 0
 	}
-	r.commit, r.conf = s.Commit, s.Conf
+	r.commit = s.Commit
+	r.conf = s.Conf
 }
 
 // creationIndex is the last index of a group's bootstrap entries.
@@ -278,7 +285,8 @@ func (h *history) append(g *groupHistory, r *replicaLife, who replicaName, a *ra
 	if a == nil || a.Frame.Kind != storage.FrameAppend {
 		return
 	}
-	was, is := r.hard, a.Frame.Hard
+	was := r.hard
+	is := a.Frame.Hard
 	switch {
 	case is.Term < was.Term:
 		h.violate("R8", "%s: goes from term %d to %d", who, was.Term, is.Term)

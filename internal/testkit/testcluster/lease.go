@@ -35,7 +35,7 @@ func CheckLeases(leases []Lease, deadLetters, maxAttempts int) error {
 		for j, later := range leases {
 			switch {
 			case i == j || later.Attempt < l.Attempt:
-			case l.Acked || !l.Settled.IsZero() && later.Asked.After(l.Settled):
+			case l.Acked || (!l.Settled.IsZero() && later.Asked.After(l.Settled)):
 				return fmt.Errorf("was delivered after its ack: %+v", leases)
 			case later.Attempt == l.Attempt || later.Received.Before(l.HeldUntil):
 				return fmt.Errorf("had two leases: %+v", leases)

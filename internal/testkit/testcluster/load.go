@@ -38,7 +38,13 @@ type Ledger struct {
 
 // NewLedger starts an empty ledger of a topic.
 func (c *Cluster) NewLedger(topic string) *Ledger {
-	return &Ledger{Think: SleepIn, c: c, topic: topic, acked: map[uint32]map[stele.Offset]string{}, when: map[uint32][]time.Time{}}
+	return &Ledger{
+		Think: SleepIn,
+		c:     c,
+		topic: topic,
+		acked: map[uint32]map[stele.Offset]string{},
+		when:  map[uint32][]time.Time{},
+	}
 }
 
 // note records acknowledgements that came through member i.

@@ -43,7 +43,8 @@ func (c *Cluster) CompareOffline() (records int) {
 // offlineLog returns the frames of a replica's log, checked for gaps. The log starts after the
 // last snapshot or retention point.
 func (c *Cluster) offlineLog(m *Member, o *storage.Offline, r storage.ReplicaState) (frames []storage.OfflineFrame) {
-	next, index := storage.Offset(0), r.Log.StartIndex+1
+	next := storage.Offset(0)
+	index := r.Log.StartIndex + 1
 	for f, err := range o.Frames(r.Replica) {
 		require.NoError(c.T, err, "seed %d: %v of %s", c.opts.Seed, r.Replica, m.Name)
 		if len(frames) == 0 && r.Log.StartIndex > 1 {

@@ -17,7 +17,8 @@ type wall struct {
 }
 
 func (w wall) Now() time.Time {
-	now, off := w.Clock.Now(), time.Duration(w.off.Load())
+	now := w.Clock.Now()
+	off := time.Duration(w.off.Load())
 	switch {
 	case (*rawTime)(unsafe.Pointer(&now)).wall&hasMonotonic == 0: // in a bubble
 		return withMonotonic(now.Add(off), now.Sub(w.begun))
@@ -43,7 +44,8 @@ func withMonotonic(t time.Time, reading time.Duration) time.Time {
 	const nanoBits = 30
 	first := time.Date(1885, 1, 1, 0, 0, 0, 0, time.UTC)
 	raw := (*rawTime)(unsafe.Pointer(&t))
-	raw.wall, raw.ext = hasMonotonic|uint64(t.Unix()-first.Unix())<<nanoBits|uint64(t.Nanosecond()), int64(reading)+1
+	raw.wall = hasMonotonic | uint64(t.Unix()-first.Unix())<<nanoBits | uint64(t.Nanosecond())
+	raw.ext = int64(reading) + 1
 	return t
 }
 

@@ -129,7 +129,8 @@ func runHistories(ctx context.Context, args []string, con console) error {
 			}
 			fmt.Fprintln(table, "HISTORY\tPOINTS\tFROM\tTO\tREPLACED BY"+column("CLUSTER"))
 			for _, h := range all {
-				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s%s\n", h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy, column(h.Cluster))
+				fmt.Fprintf(table, "%s\t%d-%d\t%s\t%s\t%s%s\n",
+					h.Name, h.First.Number, h.Last.Number, timeOf(h.First), timeOf(h.Last), h.ReplacedBy, column(h.Cluster))
 			}
 		})
 	})
@@ -180,7 +181,8 @@ func runVerifyArchive(ctx context.Context, args []string, con console) error {
 		}
 		return f.showAs(verified, func(w io.Writer) {
 			for _, h := range verified {
-				fmt.Fprintf(w, "verified points %d to %d of history %s, from %s to %s\n", h.First.Number, h.Last.Number, h.Name, timeOf(h.First), timeOf(h.Last))
+				fmt.Fprintf(w, "verified points %d to %d of history %s, from %s to %s\n",
+					h.First.Number, h.Last.Number, h.Name, timeOf(h.First), timeOf(h.Last))
 			}
 		})
 	})
@@ -203,7 +205,8 @@ It needs no cluster.
 
 func runReadArchive(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive read", readArchiveAbout, con)
-	topic, q := f.String("topic", "", "`name` of the topic"), f.query()
+	topic := f.String("topic", "", "`name` of the topic")
+	q := f.query()
 	return f.withStore(ctx, args, func(store archive.Store) error {
 		if *topic == "" {
 			return cmdline.Usagef("-topic is missing")
@@ -235,7 +238,9 @@ No topic is visible until all are complete, so a failed restore can be repeated.
 
 func runRestoreArchive(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive restore", restoreArchiveAbout, con)
-	location, q, options := f.String("store", "", storeUsage), f.query(), f.params(operation("restore"))
+	location := f.String("store", "", storeUsage)
+	q := f.query()
+	options := f.params(operation("restore"))
 	return f.ask(args, nothing, func(c *client.Client) error {
 		store, err := openStore(ctx, *location)
 		if err != nil {

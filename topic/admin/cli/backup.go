@@ -65,7 +65,8 @@ func runBackup(ctx context.Context, args []string, con console) error {
 			return err
 		})
 		if err == nil {
-			err = f.show(written{*out, append([]string{}, s.Topics...), s.Bytes, uint64(s.Lost)}, "wrote %s to %s (%d bytes)\n", api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
+			err = f.show(written{*out, append([]string{}, s.Topics...), s.Bytes, uint64(s.Lost)}, "wrote %s to %s (%d bytes)\n",
+				api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
 		}
 		if s.Lost > 0 {
 			fmt.Fprintf(con.err, "%d records were removed before they were copied\n", s.Lost)
@@ -122,7 +123,14 @@ func runRestore(ctx context.Context, args []string, con console) error {
 
 // sendArchives has a node restore the backups that open gives, which were taken at a time. size is
 // 0 if it is unknown. If a proxy refuses so large a body, it opens them again and sends pieces.
-func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Values, open func() (io.ReadCloser, error), size int64, taken time.Time) error {
+func (f *flags) sendArchives(
+	ctx context.Context,
+	c *client.Client,
+	query url.Values,
+	open func() (io.ReadCloser, error),
+	size int64,
+	taken time.Time,
+) error {
 	metered := func(send func(io.Reader) error) error {
 		r, err := open()
 		if err != nil {
@@ -155,7 +163,8 @@ func (f *flags) sendArchives(ctx context.Context, c *client.Client, query url.Va
 	if err != nil {
 		return err
 	}
-	return f.show(restored, "restored %s as of %s: %s\n", api.Plural(len(restored.Topics), "topic", "topics"), taken.Format(time.RFC3339), strings.Join(restored.Topics, " "))
+	return f.show(restored, "restored %s as of %s: %s\n",
+		api.Plural(len(restored.Topics), "topic", "topics"), taken.Format(time.RFC3339), strings.Join(restored.Topics, " "))
 }
 
 // post finds a node that serves, and sends it a request without a time limit.
@@ -222,7 +231,8 @@ func (a *backupFiles) open(name string) error {
 	if !info.Mode().IsRegular() || info.Size() == 0 {
 		return fmt.Errorf("%s is empty or not a regular file", name)
 	}
-	a.sizes, a.total = append(a.sizes, info.Size()), a.total+info.Size()
+	a.sizes = append(a.sizes, info.Size())
+	a.total = a.total + info.Size()
 	return nil
 }
 
@@ -256,7 +266,9 @@ type meter struct {
 
 // startMeter starts a meter. total is the size of r, or 0 if it is unknown.
 func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
-	stop, stopped, began := make(chan struct{}), make(chan struct{}), time.Now()
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
+	began := time.Now()
 	m := &meter{r: r, stop: func() { close(stop); <-stopped }}
 	go func() {
 		defer close(stopped)
@@ -266,7 +278,8 @@ func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
 				last = true
 			case <-time.After(time.Second):
 			}
-			n, share := m.n.Load(), ""
+			n := m.n.Load()
+			share := ""
 			if total > 0 {
 				share = fmt.Sprintf(" (%d%%)", 100*n/total)
 			}

@@ -32,9 +32,12 @@ notice new files without a restart. Every step can be repeated.
 func runCert(ctx context.Context, args []string, io console) error {
 	var steps []command
 	for _, step := range []string{"init", "add", "renew", "list"} {
-		steps = append(steps, command{name: step, run: func(_ context.Context, args []string, io console) error {
-			return runCertStep(step, args, io)
-		}})
+		steps = append(steps, command{
+			name: step,
+			run: func(_ context.Context, args []string, io console) error {
+				return runCertStep(step, args, io)
+			},
+		})
 	}
 	return runStep(ctx, args, newFlags("cert", certAbout, io), "init, add, renew or list", steps)
 }
@@ -107,7 +110,9 @@ func (c *certFlags) define(f *flags) {
 var hostPattern = regexp.MustCompile(`^(\*\.)?[\w-]+(\.[\w-]+)*$`)
 
 func (c *certFlags) requests() ([]certdir.Request, error) {
-	members, clients, hosts := cmdline.Split(c.members), cmdline.Split(c.clients), cmdline.Split(c.hosts)
+	members := cmdline.Split(c.members)
+	clients := cmdline.Split(c.clients)
+	hosts := cmdline.Split(c.hosts)
 	if len(members) == 0 && (c.shared || len(hosts) > 0) {
 		return nil, cmdline.Usagef("-hosts and -shared need -members")
 	}

@@ -29,7 +29,8 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		if err != nil {
 			return nil, err
 		}
-		nodes, plain := cmdline.Split(*addrs), false
+		nodes := cmdline.Split(*addrs)
+		plain := false
 		for i := range nodes {
 			var scheme string
 			if nodes[i], scheme, err = cmdline.HTTPAddr(nodes[i]); err != nil {

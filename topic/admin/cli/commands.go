@@ -113,8 +113,13 @@ func runStep(ctx context.Context, args []string, f *flags, want string, steps []
 // command that deletes, skips or resets prints a warning before SIGINT or SIGTERM takes its course.
 func Run(ctx context.Context, cfg Config, args []string) int {
 	return run(ctx, args, console{
-		in: cmp.Or[io.Reader](cfg.Stdin, os.Stdin), out: cmp.Or[io.Writer](cfg.Stdout, os.Stdout), err: cmp.Or[io.Writer](cfg.Stderr, os.Stderr),
-		name: cmp.Or(cfg.Name, "stele"), http: cmp.Or(cfg.HTTP, daemon.LocalHTTP), token: strings.TrimSpace(cfg.Token), insecure: cfg.Insecure,
+		in:       cmp.Or[io.Reader](cfg.Stdin, os.Stdin),
+		out:      cmp.Or[io.Writer](cfg.Stdout, os.Stdout),
+		err:      cmp.Or[io.Writer](cfg.Stderr, os.Stderr),
+		name:     cmp.Or(cfg.Name, "stele"),
+		http:     cmp.Or(cfg.HTTP, daemon.LocalHTTP),
+		token:    strings.TrimSpace(cfg.Token),
+		insecure: cfg.Insecure,
 	})
 }
 
@@ -162,13 +167,17 @@ func errorOf(err error, io console) api.AnswerError {
 	}
 	switch cmdline.ExitCode(err) {
 	case cmdline.ExitUsage:
-		e.Outcome, e.Code = "refused", "usage"
+		e.Outcome = "refused"
+		e.Code = "usage"
 	case cmdline.ExitBlocked:
-		e.Outcome, e.Code = "retry", "blocked"
+		e.Outcome = "retry"
+		e.Code = "blocked"
 	case cmdline.ExitLocal:
-		e.Outcome, e.Code = "retry", "unavailable"
+		e.Outcome = "retry"
+		e.Code = "unavailable"
 	case cmdline.ExitWarning, cmdline.ExitCritical:
-		e.Outcome, e.Code = "retry", "problems"
+		e.Outcome = "retry"
+		e.Code = "problems"
 	}
 	return e
 }

@@ -41,7 +41,13 @@ func (v *vocabulary) addFlags(f *flag.FlagSet) {
 // completions returns the words that may follow the program's name (""), each command, and each of their steps.
 func completions(ctx context.Context) map[string][]string {
 	ask := func(c command, args ...string) (v vocabulary) {
-		_ = c.run(ctx, append(args, "-h"), console{in: strings.NewReader(""), out: io.Discard, err: io.Discard, json: new(bool), words: &v}) // flag.ErrHelp
+		_ = c.run(ctx, append(args, "-h"), console{
+			in:    strings.NewReader(""),
+			out:   io.Discard,
+			err:   io.Discard,
+			json:  new(bool),
+			words: &v,
+		}) // flag.ErrHelp
 		return v
 	}
 	all := map[string][]string{"": namesOf(commands())}

@@ -66,7 +66,8 @@ func runConsume(ctx context.Context, args []string, io console) error {
 		}
 		return ""
 	}, func(remote *client.Client) error {
-		c.client, c.left = remote, cmp.Or(*n, math.MaxInt64)
+		c.client = remote
+		c.left = cmp.Or(*n, math.MaxInt64)
 		partitions, err := c.partitions(ctx, *partition)
 		if err != nil {
 			return err
@@ -155,7 +156,8 @@ func (c *consuming) enough() bool {
 // partition prints one partition. After each piece that any node gave it has
 // the whole timeout again.
 func (c *consuming) partition(ctx context.Context, partition uint32) error {
-	remote, at := c.client.Fork(), c.from
+	remote := c.client.Fork()
+	at := c.from
 	for {
 		var got piece
 		err := remote.AnyNode(ctx, client.ReadPatience, func(opening context.Context, addr string) error {
@@ -182,11 +184,22 @@ type piece struct {
 
 // stream prints what one node has to give. opening bounds only the time until
 // that begins.
-func (c *consuming) stream(ctx, opening context.Context, remote *client.Client, addr string, partition uint32, from string) (got piece, err error) {
+func (c *consuming) stream(
+	ctx, opening context.Context,
+	remote *client.Client,
+	addr string,
+	partition uint32,
+	from string,
+) (got piece, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	opened := context.AfterFunc(opening, cancel)
-	q := url.Values{"partition": {api.Itoa(partition)}, "from": {from}, "follow": {fmt.Sprint(c.follow)}, "n": {api.Itoa(c.wanted())}}
+	q := url.Values{
+		"partition": {api.Itoa(partition)},
+		"from":      {from},
+		"follow":    {fmt.Sprint(c.follow)},
+		"n":         {api.Itoa(c.wanted())},
+	}
 	answer, err := remote.Do(ctx, addr, http.MethodGet, client.TopicPath(c.topic, "/records"), q, nil)
 	if err != nil {
 		return got, err
@@ -200,18 +213,31 @@ func (c *consuming) stream(ctx, opening context.Context, remote *client.Client, 
 	for {
 		text, err := r.ReadBytes('\n')
 		if err != nil {
-			return got, &client.RemoteError{Outcome: stele.OutcomeRetry, Text: fmt.Sprintf("%s: %v", addr, noEOF(err)), Answered: false}
+			return got, &client.RemoteError{
+				Outcome:  stele.OutcomeRetry,
+				Text:     fmt.Sprintf("%s: %v", addr, noEOF(err)),
+				Answered: false,
+			}
 		}
 		var line struct {
 			api.RecordLine
 			api.LastLine
 		}
 		if err := json.Unmarshal(text, &line); err != nil {
-			return got, &client.RemoteError{Outcome: stele.OutcomeRefused, Text: fmt.Sprintf("the answer of %s: %v", addr, err), Answered: true}
+			return got, &client.RemoteError{
+				Outcome:  stele.OutcomeRefused,
+				Text:     fmt.Sprintf("the answer of %s: %v", addr, err),
+				Answered: true,
+			}
 		}
 		switch {
 		case line.Error != "":
-			return got, &client.RemoteError{Outcome: client.ParseOutcome(line.Outcome), Text: line.Error, Answered: true, Code: line.Code}
+			return got, &client.RemoteError{
+				Outcome:  client.ParseOutcome(line.Outcome),
+				Text:     line.Error,
+				Answered: true,
+				Code:     line.Code,
+			}
 		case line.Next != nil:
 			return piece{api.Itoa(*line.Next), true}, nil
 		}

@@ -124,7 +124,8 @@ func (f *flags) warnOfSignals(ctx context.Context) (stop func()) {
 	if ctx.Done() != nil {
 		return func() {}
 	}
-	signals, done := make(chan os.Signal, 1), make(chan struct{})
+	signals := make(chan os.Signal, 1)
+	done := make(chan struct{})
 	for _, sig := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
 		if !signal.Ignored(sig) {
 			signal.Notify(signals, sig)
@@ -154,7 +155,7 @@ func (f *flags) warnOfSignals(ctx context.Context) (stop func()) {
 func asks() bool {
 	value := os.Getenv(confirmVariable)
 	on, err := strconv.ParseBool(value)
-	return on || err != nil && value != ""
+	return on || (err != nil && value != "")
 }
 
 // confirm shows an effect and asks whether to go on.

@@ -126,7 +126,8 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		}
 		return ""
 	}, func(c *client.Client) error {
-		path, query := o.Path(), given()
+		path := o.Path()
+		query := given()
 		for _, p := range o.Params {
 			if p.InPath {
 				path = strings.Replace(path, "{"+p.Name+"}", url.PathEscape(query.Get(p.Name)), 1)

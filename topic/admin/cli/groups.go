@@ -93,7 +93,12 @@ func (f *flags) printGroupRecords(d *json.Decoder) error {
 		case line.Error != nil && *line.Error == "":
 			return nil
 		case line.Error != nil:
-			return &client.RemoteError{Outcome: client.ParseOutcome(line.Outcome), Text: *line.Error, Answered: true, Code: line.Code}
+			return &client.RemoteError{
+				Outcome:  client.ParseOutcome(line.Outcome),
+				Text:     *line.Error,
+				Answered: true,
+				Code:     line.Code,
+			}
 		}
 		if err := f.showRecord(f.io.out, line.RecordLine); err != nil {
 			return err

@@ -67,7 +67,8 @@ func runPutKey(ctx context.Context, args []string, con console) error {
 
 // runDeleteKeys runs the operation for one key or that for a prefix.
 func runDeleteKeys(ctx context.Context, args []string, con console) error {
-	one, many := operation("deleteKey"), operation("deleteKeys")
+	one := operation("deleteKey")
+	many := operation("deleteKeys")
 	f := newFlags("kv delete", "Delete removes one key, or those that begin with a prefix.\n"+strings.TrimSpace(many.About), con)
 	f.params(one)
 	f.String("prefix", "", "delete the keys that begin with this `text`")

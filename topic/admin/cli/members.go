@@ -52,7 +52,8 @@ func runMembers(ctx context.Context, args []string, io console) error {
 			err = printCluster(&a, io.out, time.Now())
 		}
 		if err == nil && a.Local != "" {
-			err = cmdline.Exit(cmdline.ExitLocal, fmt.Sprintf("no leader of the metadata was found: this is what %s knows, and it may be old. %s", a.Local, daemon.NoLeaderHint))
+			err = cmdline.Exit(cmdline.ExitLocal, fmt.Sprintf("no leader of the metadata was found: this is what %s knows, and it may be old. %s",
+				a.Local, daemon.NoLeaderHint))
 		}
 		return err
 	})
@@ -88,7 +89,8 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tID\tSEAT\tSTATE\tHEARD\tADDRESS\tREPLICAS\tMOVES")
 	for _, m := range a.Members {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%d\t%s\n", m.Name, m.ID, memberSeat(&m, a.Leader), m.State, memberHeard(&m, now), m.Addr, m.Replicas, memberMoves(&m))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%d\t%s\n",
+			m.Name, m.ID, memberSeat(&m, a.Leader), m.State, memberHeard(&m, now), m.Addr, m.Replicas, memberMoves(&m))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -232,11 +234,19 @@ func (f *flags) watchOut(ctx context.Context, c *client.Client, last api.Departu
 		m, ok := memberByID(&a, last.ID)
 		switch {
 		case !ok:
-			return f.show(api.DepartureAnswer{Name: last.Name, ID: last.ID, Departure: last.Departure, Done: true}, "%s is out\n", last.Name)
+			return f.show(api.DepartureAnswer{
+				Name:      last.Name,
+				ID:        last.ID,
+				Departure: last.Departure,
+				Done:      true,
+			}, "%s is out\n", last.Name)
 		case m.Departure == "":
 			return fmt.Errorf("the decommission of %s was taken back", last.Name)
 		case m.Departure != last.Departure || uint64(m.Replicas) != last.Replicas || m.Next != last.Next || !slices.Equal(m.Blocked, last.Blocked):
-			last.Departure, last.Replicas, last.Next, last.Blocked = m.Departure, uint64(m.Replicas), m.Next, m.Blocked
+			last.Departure = m.Departure
+			last.Replicas = uint64(m.Replicas)
+			last.Next = m.Next
+			last.Blocked = m.Blocked
 			if err := f.showDeparture(&last); err != nil {
 				return err
 			}

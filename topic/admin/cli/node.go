@@ -36,8 +36,11 @@ that directory, as it may hold what no other node has.
 func parseNode(args []string, io console) (*daemon.Flags, error) {
 	f := newFlags("node", nodeAbout, io)
 	n := &daemon.Flags{
-		Config: stele.Config{Cluster: "example"}, Admin: admin.Config{Token: io.token, Insecure: io.insecure},
-		Peers: daemon.LocalPeers, DataRoot: io.name + "-data", Audit: !io.insecure,
+		Config:   stele.Config{Cluster: "example"},
+		Admin:    admin.Config{Token: io.token, Insecure: io.insecure},
+		Peers:    daemon.LocalPeers,
+		DataRoot: io.name + "-data",
+		Audit:    !io.insecure,
 	}
 	finish := n.Define(f.FlagSet)
 	if err := f.parse(args, false); err != nil {

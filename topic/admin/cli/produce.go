@@ -85,7 +85,8 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		start := time.Now()
 		err := p.run(ctx, io.in)
 		seconds := max(time.Since(start).Seconds(), 1e-9)
-		text := fmt.Sprintf("%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n", p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
+		text := fmt.Sprintf("%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n",
+			p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
 		if p.repeats > 0 {
 			text += fmt.Sprintf("%d of them were sent again and may be there twice\n", p.repeats)
 		}
@@ -189,7 +190,8 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 // sendInParts sends lines in requests that a proxy allows.
 func (p *producing) sendInParts(ctx context.Context, batch []line) error {
 	for len(batch) > 0 {
-		n, size := 1, len(batch[0].text)+1
+		n := 1
+		size := len(batch[0].text) + 1
 		for ; n < len(batch) && size+len(batch[n].text)+1 <= p.maxBytes; n++ {
 			size += len(batch[n].text) + 1
 		}
@@ -273,7 +275,8 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 
 // describe names lines.
 func describe(lines []line) string {
-	first, last := lines[0].number, lines[len(lines)-1].number
+	first := lines[0].number
+	last := lines[len(lines)-1].number
 	switch {
 	case first == last:
 		return fmt.Sprintf("line %d", first)

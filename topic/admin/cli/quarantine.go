@@ -124,7 +124,8 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 				failed = errors.New("not all nodes answered")
 				continue
 			}
-			nodes, members = append(nodes, a), append(members, status.Members...)
+			nodes = append(nodes, a)
+			members = append(members, status.Members...)
 		}
 		for i := range nodes {
 			if *asJSON {
@@ -168,7 +169,8 @@ func printQuarantine(a *api.QuarantineAnswer, out io.Writer) error {
 	fmt.Fprintln(w, "  KIND\tSINCE\tMB\tLOGS\tCLUSTER SAYS\tDIRECTORY\t")
 	for i := range a.Quarantined {
 		q := &a.Quarantined[i]
-		fmt.Fprintf(w, "  %s\t%s\t%.1f\t%d\t%s\t%s\t\n", orDash(q.Kind), quarantinedSince(q), float64(q.Bytes)/1e6, len(q.Logs), orDash(q.Fate), quarantinedName(q))
+		fmt.Fprintf(w, "  %s\t%s\t%.1f\t%d\t%s\t%s\t\n",
+			orDash(q.Kind), quarantinedSince(q), float64(q.Bytes)/1e6, len(q.Logs), orDash(q.Fate), quarantinedName(q))
 	}
 	return w.Flush()
 }
@@ -277,7 +279,12 @@ func runQuarantineShow(ctx context.Context, args []string, io console) error {
 			return showEntry(ctx, c, *dir, *entry, *asJSON, io.out)
 		}
 		out := &shownRecords{out: bufio.NewWriterSize(io.out, 64<<10), json: *asJSON, left: *n}
-		source := stele.QuarantineSource{Dir: short(*entry), Partition: uint32(*partition), Replica: storage.ReplicaID(*replica), From: stele.Offset(*from)}
+		source := stele.QuarantineSource{
+			Dir:       short(*entry),
+			Partition: uint32(*partition),
+			Replica:   storage.ReplicaID(*replica),
+			From:      stele.Offset(*from),
+		}
 		var err error
 		if *dir != "" {
 			err = out.offline(ctx, *dir, source)
@@ -335,7 +342,11 @@ func (s *shownRecords) line(l *api.RecordLine) bool {
 }
 
 func (s *shownRecords) online(ctx context.Context, c *client.Client, source stele.QuarantineSource) error {
-	q := url.Values{"partition": {api.Itoa(source.Partition)}, "replica": {fmt.Sprint(uint64(source.Replica))}, "from": {api.Itoa(source.From)}}
+	q := url.Values{
+		"partition": {api.Itoa(source.Partition)},
+		"replica":   {fmt.Sprint(uint64(source.Replica))},
+		"from":      {api.Itoa(source.From)},
+	}
 	if s.left > 0 {
 		q.Set("n", api.Itoa(s.left))
 	}
@@ -386,7 +397,13 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 		if err := oneNode(c); err != nil {
 			return err
 		}
-		request := api.RestoreRequest{Topic: *name, Partitions: uint32(*partitions), Replicas: uint32(*replicas), Partial: *partial, Resume: *resume}
+		request := api.RestoreRequest{
+			Topic:      *name,
+			Partitions: uint32(*partitions),
+			Replicas:   uint32(*replicas),
+			Partial:    *partial,
+			Resume:     *resume,
+		}
 		for _, e := range strings.Split(*entries, ",") {
 			request.Dirs = append(request.Dirs, short(e))
 		}
@@ -426,7 +443,8 @@ func printRestore(a *api.RestoreAnswer, out io.Writer) {
 		case p.Dir == "":
 			fmt.Fprintf(out, "  partition %d: nothing of it was there\n", p.Partition)
 		default:
-			fmt.Fprintf(out, "  partition %d: %d of %s, that were at offsets %d to %d\n", p.Partition, p.Restored, api.Plural(p.Records, "record", "records"), p.Start, p.End)
+			fmt.Fprintf(out, "  partition %d: %d of %s, that were at offsets %d to %d\n",
+				p.Partition, p.Restored, api.Plural(p.Records, "record", "records"), p.Start, p.End)
 		}
 		for _, l := range p.Lost {
 			fmt.Fprintf(out, "    lost: %s\n", l)

@@ -96,8 +96,11 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 		case *partition > math.MaxUint32:
 			return fmt.Sprintf("-partition %d: want a number from 0", *partition)
 		}
-		cfg.Incarnation, cfg.Entry, cfg.DryRun = id, *entry, !*yes
-		cfg.Replica, cfg.Partition = storage.ReplicaID(*replica), uint32(*partition)
+		cfg.Incarnation = id
+		cfg.Entry = *entry
+		cfg.DryRun = !*yes
+		cfg.Replica = storage.ReplicaID(*replica)
+		cfg.Partition = uint32(*partition)
 		return ""
 	}, func(*client.Client) error {
 		got, err := stele.Adopt(ctx, cfg)
@@ -119,7 +122,8 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 // offlineQuarantine is what is in quarantine in the directory of a stopped node.
 func offlineQuarantine(dir string) (a api.QuarantineAnswer, err error) {
 	err = withOffline(dir, func(off *storage.Offline) error {
-		a.Node, a.Quarantined = off.Identity.Name, []api.QuarantinedInfo{}
+		a.Node = off.Identity.Name
+		a.Quarantined = []api.QuarantinedInfo{}
 		for _, d := range off.Quarantined {
 			e, err := off.Describe(d.Dir)
 			if err != nil {

@@ -79,7 +79,8 @@ func (f *flags) uncheckedParams(o *server.Op, args []string) func() url.Values {
 func runQueue(ctx context.Context, args []string, io console) error {
 	var action string
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
-		action, args = args[0], args[1:]
+		action = args[0]
+		args = args[1:]
 	}
 	steps := generated("queue")
 	if i := slices.Index(namesOf(steps), action); i >= 0 {
@@ -87,7 +88,8 @@ func runQueue(ctx context.Context, args []string, io console) error {
 	}
 	io.words.addSteps(append(namesOf(steps), "list", "receive", "ack", "nack", "extend", "reject")...)
 	f := newFlags("queue", queueAbout+"\nThese explain their own flags with -h:\n\n"+synopsis("queue", steps), io)
-	topic, name := f.String("topic", "", "`name` of the topic"), f.String("name", "", "`name` of the queue")
+	topic := f.String("topic", "", "`name` of the topic")
+	name := f.String("name", "", "`name` of the queue")
 	query := url.Values{}
 	for flag, usage := range queueFlags() {
 		f.Func(flag, usage, func(value string) error { query.Add(flag, value); return nil })
@@ -127,7 +129,8 @@ func (f *flags) listQueues(ctx context.Context, c *client.Client, topic string, 
 	w := tabwriter.NewWriter(f.io.out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "QUEUE\tDEPTH\tLEASED\tDELAYED\tFAILED\tOLDEST\tACKED\tDEAD-LETTERED\tREMOVED")
 	for _, q := range all {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\n", q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%d\n",
+			q.Name, q.Depth, q.Leased, q.Delayed, q.Failed, q.OldestAge, q.Acked, q.DeadLettered, q.Removed)
 		f.noteLetters(topic, q.Name, q.WaitingLetters)
 	}
 	return w.Flush()

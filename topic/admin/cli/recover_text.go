@@ -53,7 +53,8 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 			}
 			if f.Gone > 0 {
 				gone += f.Gone
-				unknown += fmt.Sprintf("; %s lost, but committed according to a node with damaged metadata", api.Plural(f.Gone, "entry is", "entries are"))
+				unknown += fmt.Sprintf("; %s lost, but committed according to a node with damaged metadata",
+					api.Plural(f.Gone, "entry is", "entries are"))
 			}
 			line("  %s: %v on %s, whose log ends with entry %d of term %d%s", name, f.Replica, n.Name, f.Last, f.LastTerm, unknown)
 		}
@@ -79,7 +80,8 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		line("  the contents of the lost metadata (%s): recent topics, members and moves", api.Plural(gone, "entry", "entries"))
 	}
 	if unsure > 0 {
-		line("  whether the kept entries that are not known to be committed were acknowledged (%s). They now count as committed", api.Plural(unsure, "entry", "entries"))
+		line("  whether the kept entries that are not known to be committed were acknowledged (%s). They now count as committed",
+			api.Plural(unsure, "entry", "entries"))
 	}
 	var join []string
 	for _, n := range p.Nodes {

@@ -51,10 +51,12 @@ type ruleMistake struct {
 func runRulesCheck(_ context.Context, args []string, io console) error {
 	f := newFlags("rules check", rulesAbout, io)
 	_, rules, err := parseRulesFlags(f, args)
-	found, verdict := rules.Mistakes(), "the file loads, but has rules that match nothing"
+	found := rules.Mistakes()
+	verdict := "the file loads, but has rules that match nothing"
 	invalid, isInvalid := errors.AsType[*auth.RuleError](err)
 	if isInvalid {
-		found, verdict = []*auth.RuleError{invalid}, "the file is invalid, so a node does not load it"
+		found = []*auth.RuleError{invalid}
+		verdict = "the file is invalid, so a node does not load it"
 	} else if err != nil {
 		return err
 	}
@@ -133,11 +135,14 @@ func accessOf(a auth.Access) (auth.Access, error) {
 	case op == "backup":
 		a.Operation = auth.Read
 	case op == permit.View:
-		a.Operation, a.ViewOnly = auth.Read, true
+		a.Operation = auth.Read
+		a.ViewOnly = true
 	}
 	if a.Topic != "" { // it may hold a store
 		of := permit.Of(a.Operation, a.Topic)
-		a.Operation, a.Topic, a.Store = of.Operation, of.Topic, of.Store
+		a.Operation = of.Operation
+		a.Topic = of.Topic
+		a.Store = of.Store
 	}
 	return a, nil
 }

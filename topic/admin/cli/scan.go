@@ -32,7 +32,8 @@ func runScan(ctx context.Context, args []string, io console) error {
 			if _, err := lines.WriteTo(io.out); err != nil {
 				return err
 			}
-			*cursor, more = string(page.Cursor), page.More
+			*cursor = string(page.Cursor)
+			more = page.More
 		}
 		return nil
 	})

@@ -120,7 +120,8 @@ func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
 		n := &nodeView{http: addr}
-		fresh[i], v.nodes[addr] = n, n
+		fresh[i] = n
+		v.nodes[addr] = n
 		wg.Go(func() {
 			n.err = v.client.JSONFrom(ctx, addr, http.MethodGet, "/status", url.Values{"topic": {v.topic}}, nil, &n.StatusAnswer)
 		})
@@ -139,7 +140,8 @@ func (v *view) askPrograms(ctx context.Context) {
 		if n.err == nil && n.Code == stele.Ready {
 			wg.Go(func() {
 				if code, reason := v.client.Unready(ctx, addr); code != "" {
-					n.Code, n.Reason = code, reason
+					n.Code = code
+					n.Reason = reason
 				}
 			})
 		}
@@ -196,7 +198,8 @@ func (v *view) mixed() error {
 		}
 		i := slices.IndexFunc(all, func(c *clusterView) bool { return c.has(n) })
 		if i < 0 {
-			i, all = len(all), append(all, &clusterView{id: n.ClusterID, plans: map[uint64]string{}})
+			i = len(all)
+			all = append(all, &clusterView{id: n.ClusterID, plans: map[uint64]string{}})
 		}
 		for _, r := range n.Recoveries {
 			all[i].plans[r.Epoch] = r.Plan
@@ -315,7 +318,8 @@ func (v *view) newest() (a api.StatusAnswer) {
 	newest := int64(-1)
 	for _, n := range v.nodes {
 		if len(n.Groups) > 0 && n.Groups[0].Topic == "" && n.Groups[0].HighWatermark > newest {
-			newest, a = n.Groups[0].HighWatermark, n.StatusAnswer
+			newest = n.Groups[0].HighWatermark
+			a = n.StatusAnswer
 		}
 	}
 	return a
@@ -331,8 +335,9 @@ func (v *view) groups() []*groupView {
 				all[g.Group] = gv
 			}
 			gv.on[n.Name] = g
-			if g.Term > gv.term || g.Term == gv.term && gv.leader == "" {
-				gv.term, gv.leader = g.Term, g.Leader
+			if g.Term > gv.term || (g.Term == gv.term && gv.leader == "") {
+				gv.term = g.Term
+				gv.leader = g.Leader
 			}
 			gv.start = max(gv.start, g.Start)
 			gv.watermark = max(gv.watermark, g.HighWatermark)
@@ -352,7 +357,8 @@ func (v *view) groups() []*groupView {
 }
 
 func (v *view) printGroups(out io.Writer) error {
-	groups, names := v.groups(), v.names()
+	groups := v.groups()
+	names := v.names()
 	if len(groups) == 0 {
 		return nil // no cluster yet; the nodes' readiness said why
 	}

@@ -20,7 +20,8 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	topic := f.String("topic", "", "`name`: 1 to 179 of A-Z a-z 0-9 . _ -")
 	partitions := f.Uint("partitions", 3, "how many partitions: 1 to 10000")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
-	keep, compaction := keepFlags(f), compactionFlags(f)
+	keep := keepFlags(f)
+	compaction := compactionFlags(f)
 	others := *operation("createTopic") // the flags above go in the body, which older nodes understand too
 	others.Params = slices.DeleteFunc(others.Params, func(p server.Param) bool { return f.Lookup(p.Flag) != nil })
 	settings := f.params(&others)
@@ -36,7 +37,12 @@ func runCreate(ctx context.Context, args []string, io console) error {
 		return ""
 	}, func(c *client.Client) error {
 		var t api.TopicAnswer
-		request := api.CreateRequest{Partitions: uint32(*partitions), Replicas: uint32(*replicas), KeepRequest: keep(), Compaction: *compaction}
+		request := api.CreateRequest{
+			Partitions:  uint32(*partitions),
+			Replicas:    uint32(*replicas),
+			KeepRequest: keep(),
+			Compaction:  *compaction,
+		}
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), settings(), request, &t); err != nil {
 			return err
 		}

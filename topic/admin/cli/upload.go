@@ -24,7 +24,8 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 	if remote, ok := errors.AsType[*client.RemoteError](err); ok && remote.Outcome == stele.OutcomeRefused && remote.Code == "" {
 		err = tooLarge // the node's release has no uploads
 	}
-	path, size := "/restore/uploads/"+url.PathEscape(u.ID), client.SafeBody
+	path := "/restore/uploads/" + url.PathEscape(u.ID)
+	size := client.SafeBody
 	var rest []byte // read and not received
 	for err == nil && !u.Done {
 		if len(rest) == 0 {
@@ -32,14 +33,20 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 				break
 			}
 		}
-		offset, end := u.Received, len(rest) == 0
-		err = repeatable(ctx, c, http.MethodPut, path, url.Values{"offset": {api.Itoa(offset)}, "end": {fmt.Sprint(end)}}, rest[:min(size, len(rest))], &u)
+		offset := u.Received
+		end := len(rest) == 0
+		err = repeatable(ctx, c, http.MethodPut, path, url.Values{
+			"offset": {api.Itoa(offset)},
+			"end":    {fmt.Sprint(end)},
+		}, rest[:min(size, len(rest))], &u)
 		rest = rest[min(max(u.Received-offset, 0), int64(len(rest))):]
 		switch remote, _ := errors.AsType[*client.RemoteError](err); {
 		case client.TooLarge(err) && size > minPiece:
-			size, err = size/2, nil
+			size = size / 2
+			err = nil
 		case end && remote != nil && isLost(remote):
-			remote.Outcome, err = stele.OutcomeUnknown, fmt.Errorf("all was sent, so the topics may have been restored: %w", err)
+			remote.Outcome = stele.OutcomeUnknown
+			err = fmt.Errorf("all was sent, so the topics may have been restored: %w", err)
 		}
 	}
 	return api.RestoredBackup{Topics: append([]string{}, u.Topics...)}, err
@@ -47,7 +54,7 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 
 // isLost reports whether a request has not reached the node with the upload, or its response was lost.
 func isLost(err *client.RemoteError) bool {
-	return err.Code == "upload_not_found" || err.Code == "stopping" || err.Code == "" && err.Outcome != stele.OutcomeRefused
+	return err.Code == "upload_not_found" || err.Code == "stopping" || (err.Code == "" && err.Outcome != stele.OutcomeRefused)
 }
 
 // repeatable sends a request of an upload until a node has served it, whatever the outcome of an attempt.

@@ -50,7 +50,8 @@ func open(ctx context.Context, location string) (archive.Store, error) {
 	if err != nil || folder == "" {
 		return root, err
 	}
-	u.Path, u.RawPath = "", ""
+	u.Path = ""
+	u.RawPath = ""
 	below := u.Query()
 	below.Set("prefix", folder+"/"+below.Get("prefix"))
 	u.RawQuery = below.Encode()

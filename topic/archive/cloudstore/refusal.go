@@ -30,7 +30,7 @@ const checksumAdvice = "if the server refuses checksums, add request_checksum_ca
 // writeError is bucketError for a write.
 func writeError(err error) error {
 	status := httpStatus(err)
-	if status == http.StatusNotImplemented || status == http.StatusBadRequest && aboutChecksums.MatchString(err.Error()) {
+	if status == http.StatusNotImplemented || (status == http.StatusBadRequest && aboutChecksums.MatchString(err.Error())) {
 		return fmt.Errorf("%w (%s): %w", errors.ErrUnsupported, checksumAdvice, opaque(err))
 	}
 	return bucketError(err)

@@ -80,7 +80,8 @@ func StaysOrdinary(name string, c metastore.TopicConfig) error {
 		return nil
 	}
 	return &metastore.InvalidError{
-		Field: "topic", Value: name + " with two partitions, no retention and no compaction",
+		Field:   "topic",
+		Value:   name + " with two partitions, no retention and no compaction",
 		Allowed: "any other configuration, because with this name that is a state machine's",
 	}
 }

@@ -28,7 +28,8 @@ func Read(data []byte) (b Batch, rest []byte, err error) {
 	if length < HeaderSize || length > (Batch{data}).maxSize() || length > int64(len(data)) {
 		return Batch{}, nil, Corrupt("length %d in %d bytes", length, len(data))
 	}
-	b, rest = Batch{data[:length:length]}, data[length:]
+	b = Batch{data[:length:length]}
+	rest = data[length:]
 	if sum := b.checksum(); sum != binary.LittleEndian.Uint32(data[offCRC:]) {
 		return Batch{}, nil, Corrupt("checksum")
 	}
@@ -88,7 +89,7 @@ func (b Batch) CheckHeader() error {
 		return Corrupt("records of %d bytes, the limit is %d", size, maxRecordsSize)
 	case b.Codec() == record.CodecNone && size != int64(len(b.records())):
 		return Corrupt("%d bytes of records, %d declared", len(b.records()), size)
-	case count == 0 || count > size/minRecordSize && !b.IsCompacted():
+	case count == 0 || (count > size/minRecordSize && !b.IsCompacted()):
 		return Corrupt("%d records in %d bytes", count, size)
 	case binary.LittleEndian.Uint64(b.data[offSequence:]) > math.MaxInt64-uint64(count):
 		return Corrupt("sequence overflow")

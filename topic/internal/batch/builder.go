@@ -30,7 +30,9 @@ type Info struct {
 
 // Reset begins a batch with the given append time.
 func (b *Builder) Reset(now time.Time) {
-	b.records, b.count, b.last = b.records[:0], 0, 0
+	b.records = b.records[:0]
+	b.count = 0
+	b.last = 0
 	b.stamp = now.UnixMilli()
 }
 
@@ -39,7 +41,8 @@ func (b *Builder) Reset(now time.Time) {
 func (b *Builder) EncodeInto(buf []byte) {
 	b.final = buf[:HeaderSize]
 	clear(b.final)
-	b.scratch, b.records = b.records, b.final[HeaderSize:]
+	b.scratch = b.records
+	b.records = b.final[HeaderSize:]
 }
 
 // Count returns the number of records appended since Reset.
@@ -67,7 +70,8 @@ func (b *Builder) Append(r *record.Record) {
 		buf = append(buf, r.Headers[i].Key...)
 		buf = appendNullable(buf, r.Headers[i].Value)
 	}
-	b.records, b.last = buf, ms
+	b.records = buf
+	b.last = ms
 	b.count++
 }
 
@@ -100,7 +104,9 @@ func (b *Builder) Build(info Info) []byte {
 	binary.LittleEndian.PutUint64(out.data[offMaxTime:], uint64(b.max))
 	out.Sign()
 	if b.final != nil {
-		b.records, b.final, b.scratch = b.scratch, nil, nil
+		b.records = b.scratch
+		b.final = nil
+		b.scratch = nil
 	}
 	return out.data
 }
@@ -162,7 +168,8 @@ func (p *Builders) GetRecords() *Records {
 }
 
 func (p *Builders) PutRecords(it *Records) {
-	it.in, it.record = cursor{}, record.Record{}
+	it.in = cursor{}
+	it.record = record.Record{}
 	clear(it.headers)
 	if cap(it.scratch) <= 2*record.TargetBatchSize {
 		p.walks.Put(it)

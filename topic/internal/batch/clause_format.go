@@ -143,7 +143,7 @@ func (b Batch) checkFormat() error {
 // knownFormat reports whether this build knows b's format and the types of its optional header
 // fields.
 func (b Batch) knownFormat() bool {
-	return b.data[offFormat] == batchFormat || b.HasClauses() && b.checkFormat() != errUnknownClause
+	return b.data[offFormat] == batchFormat || (b.HasClauses() && b.checkFormat() != errUnknownClause)
 }
 
 func (b Batch) WithCondition(next storage.Offset) Batch {

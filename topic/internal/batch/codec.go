@@ -43,7 +43,8 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 	var packed []byte
 	most := len(src) - 1
 	if codec == record.CodecAuto && Compresses(codec, len(src)) {
-		codec, most = record.CodecS2, len(src)-len(src)/autoMinSaving
+		codec = record.CodecS2
+		most = len(src) - len(src)/autoMinSaving
 	}
 	switch codec {
 	case record.CodecS2:

@@ -140,7 +140,7 @@ func CompactionOf(entry []byte) (c compact.Command) {
 // KeepsSegment reports whether an entry is empty or has records. Unlike a command, such an entry
 // starts a new segment of the log only if the current one is full.
 func KeepsSegment(entry []byte) bool {
-	return len(entry) == 0 || len(entry) >= HeaderSize && Batch{entry}.Kind() == record.KindData
+	return len(entry) == 0 || (len(entry) >= HeaderSize && Batch{entry}.Kind() == record.KindData)
 }
 
 // IsEssential reports whether an entry is accepted even on a full disk, because it is needed to

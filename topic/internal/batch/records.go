@@ -36,10 +36,15 @@ const (
 
 // Reset starts iterating over b. A decoding error is reported by Next and Err.
 func (it *Records) Reset(b Batch) {
-	it.base, it.count, it.stamp = b.BaseOffset(), uint64(b.Count()), b.Stamp()
-	it.next, it.delta, it.last = 0, 0, 0
+	it.base = b.BaseOffset()
+	it.count = uint64(b.Count())
+	it.stamp = b.Stamp()
+	it.next = 0
+	it.delta = 0
+	it.last = 0
 	in, err := it.decompress(b.Codec(), it.scratch, b.records(), b.RecordsSize())
-	it.in, it.err = newCursor(in), err
+	it.in = newCursor(in)
+	it.err = err
 	if b.Codec() != record.CodecNone && it.err == nil {
 		it.scratch = in
 	}
@@ -115,7 +120,10 @@ func (it *Records) Record() *record.Record { return &it.record }
 func (it *Records) Err() error { return it.err }
 
 // Stop skips the rest of the batch and clears the error.
-func (it *Records) Stop() { it.in, it.err = cursor{}, nil }
+func (it *Records) Stop() {
+	it.in = cursor{}
+	it.err = nil
+}
 
 // Detach gives up the decompression buffer, so that the records read so far stay valid after the
 // next Reset.

@@ -186,7 +186,8 @@ func (c *Clock) Serve(request []byte) ([]byte, error) {
 	}
 	if l := c.lineOf(topic); l != nil {
 		if !holds {
-			l.hold, l.floor = 0, 0
+			l.hold = 0
+			l.floor = 0
 		}
 		response = l.append(response)
 	}

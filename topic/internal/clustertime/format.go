@@ -85,7 +85,15 @@ func decodeLine(b []byte) (*line, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	holds := readVersion(&d)
 	next := func() time.Duration { return time.Duration(d.Varint()) }
-	l := &line{revision: d.Uvarint(), shared: d.Bool(), agreed: d.Bool(), alone: d.Bool(), spread: next(), steady: span{next(), next()}, lag: next()}
+	l := &line{
+		revision: d.Uvarint(),
+		shared:   d.Bool(),
+		agreed:   d.Bool(),
+		alone:    d.Bool(),
+		spread:   next(),
+		steady:   span{next(), next()},
+		lag:      next(),
+	}
 	for range d.CountMax(maxSteps, 3) {
 		s := step{next(), next(), next()}
 		l.steps = append(l.steps, s)
@@ -94,7 +102,8 @@ func decodeLine(b []byte) (*line, error) {
 		}
 	}
 	if holds {
-		l.hold, l.floor = next(), next()
+		l.hold = next()
+		l.floor = next()
 	}
 	if l.steady.latest < l.steady.earliest {
 		d.Failf("an empty span")

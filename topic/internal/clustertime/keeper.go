@@ -63,10 +63,12 @@ func (k *keeper) tick() time.Duration {
 	leader, _ := k.env.Meta.Leader()
 	saved := k.checkpoint()
 	if k.due(saved) {
-		started, own := monotonic(), instantOf(k.env.Clock.Now())
+		started := monotonic()
+		own := instantOf(k.env.Clock.Now())
 		k.polled = (time.Time{})
 		if k.update(leader, saved) {
-			k.polled, k.own = started, own
+			k.polled = started
+			k.own = own
 		}
 	}
 	r, known := k.Read()
@@ -87,17 +89,18 @@ func (k *keeper) tick() time.Duration {
 
 // synchronized reports whether the local clock is known to be right. The kernel knows only the system's.
 func (k *keeper) synchronized() bool {
-	return k.env.TrustClock || k.env.Clock == clock.System() && kernelSynchronized()
+	return k.env.TrustClock || (k.env.Clock == clock.System() && kernelSynchronized())
 }
 
 func (k *keeper) impatient() bool { return monotonic().Sub(k.began) >= patience }
 
 // due reports whether the line needs an update. saved may be nil.
 func (k *keeper) due(saved *line) bool {
-	a, age := k.current.Load(), monotonic().Sub(k.polled)
+	a := k.current.Load()
+	age := monotonic().Sub(k.polled)
 	return a == nil || k.polled.IsZero() || age >= pollEvery ||
 		(instantOf(k.env.Clock.Now())-k.own-age).Abs() > Tolerance ||
-		a.line.shared != k.shares() || saved != nil && saved.revision > a.line.revision
+		a.line.shared != k.shares() || (saved != nil && saved.revision > a.line.revision)
 }
 
 // checkpoint returns the saved line, or nil. One that cannot be read must not stop the time.
@@ -118,15 +121,18 @@ func (k *keeper) checkpoint() *line {
 
 // update copies or corrects the line, and reports whether it got what it asked for.
 func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
-	shares, leads, known := k.shares(), leader == k.env.Node, k.current.Load() != nil
+	shares := k.shares()
+	leads := leader == k.env.Node
+	known := k.current.Load() != nil
 	nodes := k.others()
 	if shares && !leads && known {
 		nodes = slices.DeleteFunc(nodes, func(n raftlog.NodeID) bool { return n != leader })
 	}
 	p := k.poll(k.env.Life, nodes, "", !known)
 	own := k.current.Load().lineAt(p.at)
-	l, copied := own, shares && p.newest != nil && p.newest.shared &&
-		(own == nil || p.newest.revision > own.revision || p.newest.revision == own.revision && !leads)
+	l := own
+	copied := shares && p.newest != nil && p.newest.shared &&
+		(own == nil || p.newest.revision > own.revision || (p.newest.revision == own.revision && !leads))
 	if copied {
 		l = new(p.newest.narrow(own, p.clocks[0].earliest))
 	}
@@ -139,10 +145,12 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	if _, enough := p.majority(); !enough && l == nil && (saved == nil || !k.impatient()) {
 		return false
 	}
-	p.synchronized, p.mayHold = k.synchronized(), k.env.Meta.ClusterVersion() >= versionOfHolds
+	p.synchronized = k.synchronized()
+	p.mayHold = k.env.Meta.ClusterVersion() >= versionOfHolds
 	next := advance(l, saved, p.vote, shares, leads)
 	if l != nil && (next.wall().earliest-l.wall().earliest).Abs() > Tolerance {
-		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected", zap.Duration("by", next.wall().earliest-l.wall().earliest))
+		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected",
+			zap.Duration("by", next.wall().earliest-l.wall().earliest))
 	}
 	k.current.Store(&anchor{next, p.at})
 	voted := next.agreed || next.spread > 0
@@ -161,7 +169,8 @@ func advance(running, saved *line, v vote, shares, leads bool) (next line) {
 	case running != nil && (running.shared || saved == nil):
 		next = *running
 	case saved != nil:
-		next, running = saved.resume(v), nil
+		next = saved.resume(v)
+		running = nil
 	default:
 		next = begin(v)
 	}

@@ -59,7 +59,8 @@ func (v vote) majority() (span, bool) {
 	}
 	var earliest, latest []instant
 	for _, c := range v.clocks {
-		earliest, latest = append(earliest, c.earliest), append(latest, c.latest)
+		earliest = append(earliest, c.earliest)
+		latest = append(latest, c.latest)
 	}
 	slices.Sort(earliest)
 	slices.Sort(latest)
@@ -137,7 +138,9 @@ func begin(v vote) line { return line{steady: span{v.best(), v.best()}} }
 func (l line) correct(v vote) line {
 	majority, known := v.majority()
 	_, l.agreed = v.agreed()
-	l.alone, l.spread, l.steps = v.nodes == 1, 0, slices.Clone(l.steps)
+	l.alone = v.nodes == 1
+	l.spread = 0
+	l.steps = slices.Clone(l.steps)
 	l.release(v)
 	switch wall := l.wall(); {
 	case !l.agreed && known:
@@ -149,7 +152,7 @@ func (l line) correct(v vote) line {
 		l.step(v.best() - wall.earliest)
 	}
 	denied := !l.agreed && (!known || majority.earliest < l.wall().earliest-l.doubt()-MaxOffset)
-	l.settle(l.agreed && !l.alone || v.vouched(), denied)
+	l.settle((l.agreed && !l.alone) || v.vouched(), denied)
 	if !l.shared {
 		l.count(0, l.lag)
 	}
@@ -205,14 +208,16 @@ func (l *line) settle(confirmed, denied bool) {
 			break
 		}
 		l.count(i, s.doubt)
-		s.by, s.doubt = s.by-s.doubt, 0
+		s.by = s.by - s.doubt
+		s.doubt = 0
 	}
 	l.steps = slices.DeleteFunc(l.steps, func(s step) bool { return s.doubt == 0 && s.by.Abs() <= Tolerance })
 }
 
 // count moves d from the lag to the steady time, as if it had passed before step i.
 func (l *line) count(i int, d time.Duration) {
-	l.steady, l.lag = l.steady.add(d), l.lag-d
+	l.steady = l.steady.add(d)
+	l.lag = l.lag - d
 	for ; i < len(l.steps); i++ {
 		l.steps[i].at += d
 	}

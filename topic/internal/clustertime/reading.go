@@ -50,7 +50,7 @@ func (r Reading) Stamp() time.Time { return timeOf(r.wall().latest) }
 func (r Reading) Cutoff(age time.Duration) int64 {
 	var skipped time.Duration
 	for _, s := range r.line.steps {
-		if ago := r.line.steady.earliest - s.at; ago < age || s.by > 0 && ago-stepSpread < age {
+		if ago := r.line.steady.earliest - s.at; ago < age || (s.by > 0 && ago-stepSpread < age) {
 			skipped = max(skipped+s.by, 0)
 		}
 	}
@@ -60,7 +60,8 @@ func (r Reading) Cutoff(age time.Duration) int64 {
 // Since returns the time that has passed since Stamp last returned t. It is negative if t is yet
 // to come. Append times need Cutoff, because a partition never lets them decrease.
 func (r Reading) Since(t time.Time) time.Duration {
-	then, wall := instantOf(t), r.wall().earliest
+	then := instantOf(t)
+	wall := r.wall().earliest
 	end, passed := r.line.steady.earliest, time.Duration(0) // wall was the time at end, passed ago
 	otherwise := min(wall-then, 0)
 	for _, s := range slices.Backward(r.line.steps) {
@@ -68,7 +69,9 @@ func (r Reading) Since(t time.Time) time.Duration {
 		if then <= wall+Tolerance && then >= wall-length-Tolerance {
 			return passed + wall - then
 		}
-		end, passed, wall = s.at, passed+length, wall-length-s.by
+		end = s.at
+		passed = passed + length
+		wall = wall - length - s.by
 		if then > wall && then <= wall+s.by && otherwise <= 0 {
 			otherwise = passed - stepSpread // a node had not heard of the step
 		}

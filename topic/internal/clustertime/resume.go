@@ -32,7 +32,8 @@ func (l line) resume(v vote) line {
 	if s, ok := v.agreed(); ok {
 		behind -= s.width()
 	}
-	l.steady.latest, l.steps = l.steady.earliest, slices.Clone(l.steps)
+	l.steady.latest = l.steady.earliest
+	l.steps = slices.Clone(l.steps)
 	wall := l.wall().earliest
 	least := wall - l.doubt() - MaxOffset
 	now := v.bestFrom(least)
@@ -87,6 +88,7 @@ func (l *line) release(v vote) {
 	}
 	wall := l.wall().earliest
 	if majority.latest >= wall-MaxOffset || v.vouched() || l.steady.earliest >= l.hold {
-		l.hold, l.floor = 0, max(l.floor, wall)
+		l.hold = 0
+		l.floor = max(l.floor, wall)
 	}
 }

@@ -141,7 +141,7 @@ func (c *Clock) LagOf(ctx context.Context, topic string, config metastore.TopicC
 // SetLag gives the lag from a backup to a topic that is about to be restored, so that its deadlines
 // keep their times of day. It does nothing if a topic has the name, since the restore will fail.
 func (c *Clock) SetLag(ctx context.Context, topic string, config metastore.TopicConfig, lag int64) error {
-	if !keepsDeadlines(topic, config) || lag == 0 && !c.shares() {
+	if !keepsDeadlines(topic, config) || (lag == 0 && !c.shares()) {
 		return nil
 	}
 	if err := c.env.Meta.Require(versionOfSharing); err != nil {

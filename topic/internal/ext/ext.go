@@ -255,5 +255,5 @@ func (e *Refusal) Error() string { return e.Text }
 // Is matches raftlog.ErrRefused and any Refusal with the same code.
 func (e *Refusal) Is(target error) bool {
 	other, ok := target.(*Refusal)
-	return target == raftlog.ErrRefused || ok && other.Code == e.Code
+	return target == raftlog.ErrRefused || (ok && other.Code == e.Code)
 }

@@ -39,7 +39,8 @@ func AppendPosition(b []byte, p Position) []byte {
 // ReadPosition reverses AppendPosition.
 func ReadPosition(d *codec.Decoder) (p Position) {
 	p.Offset = storage.Offset(d.UvarintMax(1<<62)) - 1
-	p.Epoch, p.Guard = d.Uvarint32(), Guard(d.Varint())
+	p.Epoch = d.Uvarint32()
+	p.Guard = Guard(d.Varint())
 	return p
 }
 

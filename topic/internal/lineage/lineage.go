@@ -39,7 +39,7 @@ func Restored(archived storage.Incarnation, from, to string) ID {
 // Missing reports whether the local metadata list a topic as deleted for good, or do not know it.
 func Missing(meta *metastore.Store, topic storage.Incarnation) bool {
 	t, err := meta.TopicByIncarnation(topic)
-	return err == nil && t.State == metastore.TopicDeleted || errors.Is(err, metastore.ErrTopicNotFound)
+	return (err == nil && t.State == metastore.TopicDeleted) || errors.Is(err, metastore.ErrTopicNotFound)
 }
 
 // Heir returns the topic that has taken the place of a missing one, in the local metadata. It may be

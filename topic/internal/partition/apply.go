@@ -75,10 +75,18 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 
 // result converts the decision on an entry to the result that the log and the proposer get.
 func result(d Decision) raftlog.Result {
-	r := raftlog.Result{Verdict: d.Verdict, BaseOffset: d.Base, Count: d.Count, Value: d.value, Err: d.Err}
+	r := raftlog.Result{
+		Verdict:    d.Verdict,
+		BaseOffset: d.Base,
+		Count:      d.Count,
+		Value:      d.value,
+		Err:        d.Err,
+	}
 	if d.Verdict == storage.VerdictDuplicate {
 		// A duplicate has no offsets in the log. Its proposer gets the original ones.
-		r.BaseOffset, r.Count, r.Value = 0, 0, d.Base
+		r.BaseOffset = 0
+		r.Count = 0
+		r.Value = d.Base
 	}
 	return r
 }
@@ -96,7 +104,8 @@ func (a *applier) apply(term storage.Term, index storage.Index, kind storage.Ent
 	// A log start forces a snapshot on every replica, so that rebuilding the state never needs
 	// the trimmed entries.
 	if a.since >= a.every || d.start.Index != 0 || d.snapshot {
-		a.snapshot, a.snapshotIndex = a.state.AppendSnapshot(nil), index
+		a.snapshot = a.state.AppendSnapshot(nil)
+		a.snapshotIndex = index
 		a.restart(len(a.snapshot))
 	}
 	return d
@@ -104,7 +113,8 @@ func (a *applier) apply(term storage.Term, index storage.Index, kind storage.Ent
 
 // restart schedules the next snapshot after one of the given size.
 func (a *applier) restart(size int) {
-	a.since, a.every = 0, max(snapshotEvery, snapshotShare*size)
+	a.since = 0
+	a.every = max(snapshotEvery, snapshotShare*size)
 }
 
 // Applied implements raftlog.StateMachine. It writes a pending snapshot, publishes the high
@@ -159,16 +169,20 @@ func (p *Partition) waitBound() bool {
 func (p *Partition) load(next storage.Index) (err error) {
 	defer func() {
 		if err != nil {
-			p.applied.state, p.applied.snapshot, p.applied.start = nil, nil, storage.LogStart{}
+			p.applied.state = nil
+			p.applied.snapshot = nil
+			p.applied.start = storage.LogStart{}
 		}
 	}()
 	if !p.waitBound() {
 		return record.ErrPartitionClosed
 	}
-	a, log := &p.applied, p.group.Log()
+	a := &p.applied
+	log := p.group.Log()
 	at := log.Position()
 	if next != 0 && at.LastIndex+1 != next {
-		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, but the next entry to apply is %d", p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
+		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, but the next entry to apply is %d",
+			p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
 	}
 	size, err := p.loadSnapshot(at)
 	if err != nil {
@@ -187,7 +201,8 @@ func (p *Partition) load(next storage.Index) (err error) {
 		i += storage.Index(len(entries))
 	}
 	if a.state.next != at.NextOffset {
-		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, but replaying it gives offset %d", p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)
+		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, but replaying it gives offset %d",
+			p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)
 	}
 	p.publishMessageIDs()
 	return nil

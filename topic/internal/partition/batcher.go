@@ -201,8 +201,15 @@ func (b *batcher) joinLocked(size int, call Waiter) {
 
 // closeOpenLocked queues the open batch.
 func (b *batcher) closeOpenLocked() {
-	e := &entry{owner: b, builder: b.mu.open, size: b.mu.openSize, shared: true, calls: b.mu.joined}
-	b.mu.open, b.mu.openSize = nil, 0
+	e := &entry{
+		owner:   b,
+		builder: b.mu.open,
+		size:    b.mu.openSize,
+		shared:  true,
+		calls:   b.mu.joined,
+	}
+	b.mu.open = nil
+	b.mu.openSize = 0
 	b.mu.joined = make([]Waiter, 0, len(b.mu.joined))
 	b.mu.shared++
 	b.mu.queue = append(b.mu.queue, e)
@@ -276,7 +283,7 @@ func (b *batcher) proposeAndUnlock() {
 }
 
 func (b *batcher) mayFlyLocked(e *entry) bool {
-	return b.mu.inFlight == 0 || !b.mu.rewinding && b.mu.inFlight < b.maxInFlight && b.mu.flying+e.size <= b.maxFlying
+	return b.mu.inFlight == 0 || (!b.mu.rewinding && b.mu.inFlight < b.maxInFlight && b.mu.flying+e.size <= b.maxFlying)
 }
 
 // proposed is called by the group when the outcome of an entry is known.
@@ -320,7 +327,8 @@ func (e *entry) end(a Ack) {
 	for _, c := range e.calls {
 		ack := a
 		if a.Err == nil {
-			ack.Base, ack.Count = a.Base+storage.Offset(c.first), c.count
+			ack.Base = a.Base + storage.Offset(c.first)
+			ack.Count = c.count
 		}
 		c.Done(ack)
 	}

@@ -49,10 +49,11 @@ func (*RetiredError) Unwrap() error { return record.ErrRetired }
 
 // retire closes the partition for a soft deletion.
 func (c *closing) retire(number uint64) error {
-	if number < c.last || number == c.last && c.open {
+	if number < c.last || (number == c.last && c.open) {
 		return ErrSuperseded
 	}
-	c.last, c.open = number, false
+	c.last = number
+	c.open = false
 	return nil
 }
 
@@ -64,7 +65,8 @@ func (c *closing) restore(number uint64) error {
 	case number < c.last:
 		return ErrSuperseded
 	}
-	c.last, c.open = number, true
+	c.last = number
+	c.open = true
 	return nil
 }
 

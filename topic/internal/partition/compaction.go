@@ -43,8 +43,10 @@ func (s *State) applyCompaction(b batch.Batch) Decision {
 func (s *State) dropCompaction(revision storage.Index) Decision {
 	d := Decision{Verdict: storage.VerdictBoundary, Base: s.next, Err: compact.ErrStale}
 	if state := s.Compaction(); state.Revision == revision && s.timeline.start >= state.Current.Cut {
-		s.machines[ext.Compaction], s.timeline.compacted = nil, nil
-		d.Err, d.snapshot = nil, true
+		s.machines[ext.Compaction] = nil
+		s.timeline.compacted = nil
+		d.Err = nil
+		d.snapshot = true
 	}
 	return d
 }
@@ -99,7 +101,8 @@ func (p *Partition) ReadGeneration(g *compact.Generation, f *Fetched, maxBytes i
 	if err != nil {
 		return err
 	}
-	data, next := f.Buf[:0], f.Next
+	data := f.Buf[:0]
+	next := f.Next
 	for rest := batch.CompactionOf(entries[0].Data).Batches; len(rest) > 0; {
 		var b batch.Batch
 		if b, rest, err = batch.Read(rest); err != nil {
@@ -109,13 +112,16 @@ func (p *Partition) ReadGeneration(g *compact.Generation, f *Fetched, maxBytes i
 			break
 		}
 		if b.End() > next {
-			data, next = append(data, b.Bytes()...), b.End()
+			data = append(data, b.Bytes()...)
+			next = b.End()
 		}
 	}
 	if len(data) == 0 {
 		return fmt.Errorf("entry %d has no records from offset %d", index, f.Next)
 	}
-	f.Buf, f.Data, f.Next = data, data[:len(data):len(data)], next
+	f.Buf = data
+	f.Data = data[:len(data):len(data)]
+	f.Next = next
 	f.HighWatermark = max(f.HighWatermark, g.Cut) // g may be newer than the watermark
 	return nil
 }

@@ -120,7 +120,8 @@ func (p *Producers) Appended(b record.ProducerBatch, count uint32, base storage.
 		p.unlink(known)
 	}
 	if known.epoch != b.Epoch {
-		known.epoch, known.n = b.Epoch, 0
+		known.epoch = b.Epoch
+		known.n = 0
 	}
 	known.next = b.First + record.Sequence(count)
 	known.lastAppend = p.now
@@ -146,7 +147,8 @@ func (p *Producers) unlink(x *producerState) {
 	} else {
 		p.newest = x.older
 	}
-	x.older, x.newer = nil, nil
+	x.older = nil
+	x.newer = nil
 }
 
 func (p *Producers) pushNewest(x *producerState) {

@@ -17,7 +17,8 @@ type payloadSearch struct {
 // PayloadAge returns the age of the first records or command in the active segment, or 0 if it has none. It is for
 // the retention goroutine, and reads each entry once.
 func (p *Partition) PayloadAge() (time.Duration, error) {
-	log, s := p.group.Log(), &p.expiry.payload
+	log := p.group.Log()
+	s := &p.expiry.payload
 	at := log.Position()
 	if s.segment != at.SegIndex {
 		*s = payloadSearch{segment: at.SegIndex, next: at.SegIndex}
@@ -31,7 +32,8 @@ func (p *Partition) PayloadAge() (time.Duration, error) {
 		for _, e := range entries {
 			b, _, err := batch.Read(e.Data)
 			if err == nil && e.Kind == storage.EntryNormal && (b.Count() > 0 || b.Feature() != 0) && !s.found {
-				s.found, s.stamp = true, b.Stamp()
+				s.found = true
+				s.stamp = b.Stamp()
 			}
 		}
 	}

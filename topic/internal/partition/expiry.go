@@ -76,7 +76,8 @@ func (p *Partition) Inspect() bool {
 // RewindDue returns an entry that sets the partition's append time back if that is in the future,
 // and otherwise nil. The correction is provisional if no second clock has confirmed it.
 func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
-	now, latest := p.cfg.Clock.Now().UnixMilli(), p.batches.latest.Load()
+	now := p.cfg.Clock.Now().UnixMilli()
+	latest := p.batches.latest.Load()
 	if latest == 0 {
 		latest = p.expiry.lastStamp
 	}
@@ -97,12 +98,14 @@ func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
 // is to be rolled, else nil. It may return an entry together with the read error
 // that kept it from expiring more. The records from limit on stay, like held ones.
 func (p *Partition) ExpireDue(age time.Duration, limit storage.Offset) (entry []byte, err error) {
-	e, mono := &p.expiry, clock.System().Now()
+	e := &p.expiry
+	mono := clock.System().Now()
 	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
 		return nil, nil
 	}
 	var start storage.Offset
-	served, held := p.KnownStart(), p.KnownHold().Offset
+	served := p.KnownStart()
+	held := p.KnownHold().Offset
 	held = min(held, limit)
 	if age > 0 && held > served {
 		start, err = p.firstUnexpired(p.Cutoff(age+clustertime.Tolerance), p.cfg.Clock.Now().UnixMilli(), held)

@@ -59,7 +59,8 @@ func (p *Partition) read(f *Fetched, maxBytes int) error {
 	}
 	err := p.readCompacted(f, maxBytes)
 	if start := p.KnownStart(); from < start { // compaction may have dropped the expired records
-		f.Data, f.Next = nil, from
+		f.Data = nil
+		f.Next = from
 		return &storage.OutOfRangeError{Start: start}
 	}
 	return err
@@ -112,7 +113,13 @@ func (f *Fetched) compact(frames []storage.FrameView) {
 }
 
 func (p *Partition) OutOfRange(from, start, end storage.Offset) error {
-	return &record.OutOfRangeError{Topic: p.cfg.Topic, Partition: p.cfg.Partition, Offset: from, Start: start, End: end}
+	return &record.OutOfRangeError{
+		Topic:     p.cfg.Topic,
+		Partition: p.cfg.Partition,
+		Offset:    from,
+		Start:     start,
+		End:       end,
+	}
 }
 
 func (p *Partition) fetchError(err error, from, hw storage.Offset) error {
@@ -152,7 +159,8 @@ func (p *Partition) LastHighWatermark() storage.Offset {
 // ErrNotReadable or ErrPartitionClosed.
 func (p *Partition) HighWatermark() (storage.Offset, error) {
 	p.mu.Lock()
-	hw, ok := p.mu.hw, p.mu.isBound && !p.mu.isClosed
+	hw := p.mu.hw
+	ok := p.mu.isBound && !p.mu.isClosed
 	p.mu.Unlock()
 	if !ok {
 		return 0, record.ErrPartitionClosed

@@ -71,7 +71,8 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 		return out, err
 	}
 	err = p.ViewState(func(s *State) {
-		out.Start, out.End = max(out.Start, s.timeline.start), s.next
+		out.Start = max(out.Start, s.timeline.start)
+		out.End = s.next
 		for i, m := range s.machines {
 			id := ext.ID(i)
 			if m != nil {
@@ -159,7 +160,8 @@ func (p *Partition) UnsavedBoundaries(current uint32) (marks []ext.Mark, err err
 	log := p.group.Log()
 	start, end := log.Start(), log.NextOffset()
 	for epoch := ext.EpochOf(start.Term); epoch < current && end > 0; epoch++ {
-		m, stored := ext.Mark{Epoch: epoch}, false
+		m := ext.Mark{Epoch: epoch}
+		stored := false
 		if err = p.ViewState(func(s *State) { _, stored = s.Holds().Boundary(epoch) }); err == nil && !stored {
 			m.Offset, err = p.searchEpoch(epoch, start.Offset, end)
 		}

@@ -17,7 +17,13 @@ import (
 // LoadEntries validates a chunk of restored batches and returns the entries that append it, with
 // base offsets set. Append times are kept unless they are later than now. Message IDs are kept if
 // c.MessageIDs is set.
-func LoadEntries(c access.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
+func LoadEntries(
+	c access.Chunk,
+	to storage.Incarnation,
+	compacted bool,
+	now int64,
+	records *batch.Records,
+) (entries []batch.Batch, err error) {
 	if c.From < 0 || c.To < c.From || c.To > access.MaxLoadOffset {
 		return nil, batch.Corrupt("invalid offset range [%d, %d) to restore", c.From, c.To)
 	}
@@ -31,7 +37,8 @@ func LoadEntries(c access.Chunk, to storage.Incarnation, compacted bool, now int
 			b = b.WithClause(batch.ClauseMessageIDs, terms)
 		}
 		b.SetBaseOffset(next)
-		entries, next = append(entries, b), b.End()
+		entries = append(entries, b)
+		next = b.End()
 	}
 	skipTo := func(end storage.Offset) {
 		for next < end {
@@ -80,7 +87,8 @@ func (p *Partition) AppendLoaded(ctx context.Context, entries []batch.Batch) err
 			e.SetBaseOffset(0)
 			switch err := p.batches.enqueue(e.Bytes(), len(e.Bytes()), call); {
 			case err == nil:
-				entries, pending = entries[1:], pending+1
+				entries = entries[1:]
+				pending = pending + 1
 				continue
 			case pending == 0 || !errors.Is(err, record.ErrOverloaded):
 				return err

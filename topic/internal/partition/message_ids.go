@@ -64,7 +64,8 @@ func (s *State) admitMessageIDs(b batch.Batch) error {
 // again. It then requests a snapshot, since the last one may be large.
 func (s *State) afterMessageIDs(d *Decision) {
 	if s.messageIDs().IsEmpty() {
-		s.machines[ext.MessageIDs], d.snapshot = nil, true
+		s.machines[ext.MessageIDs] = nil
+		d.snapshot = true
 	}
 }
 
@@ -128,7 +129,8 @@ func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 		return batch.Corrupt("a producer sent a batch that is marked as restored from a backup")
 	}
 	_, limit := p.MessageIDs()
-	terms.Limit, terms.Now = uint32(limit), p.expiryTime(terms.Window)
+	terms.Limit = uint32(limit)
+	terms.Now = p.expiryTime(terms.Window)
 	a := &idAppend{p: p, done: done, terms: terms, batch: b}
 	return a.propose(p.checkMessageIDs(terms, ids))
 }
@@ -178,12 +180,14 @@ func (a *idAppend) settle(refusal messageid.Results) bool {
 		rest := refusal
 		for i := range a.results {
 			if a.results[i].Status == messageid.New {
-				a.results[i], rest = rest[0], rest[1:]
+				a.results[i] = rest[0]
+				rest = rest[1:]
 			}
 		}
 	}
 	builders := a.p.cfg.Builders
-	builder, records := builders.Get(a.p.cfg.Clock.Now()), builders.GetRecords()
+	builder := builders.Get(a.p.cfg.Clock.Now())
+	records := builders.GetRecords()
 	defer builders.Put(builder)
 	defer builders.PutRecords(records)
 	for records.Reset(a.batch); records.Next(); refusal = refusal[1:] {
@@ -218,6 +222,7 @@ func restoredTerms(b batch.Batch, now int64) []byte {
 	if err != nil || b.Stamp() < now-int64(terms.Window) {
 		return nil
 	}
-	terms.Mode, terms.Now = messageid.Restore, 0
+	terms.Mode = messageid.Restore
+	terms.Now = 0
 	return terms.Append(nil)
 }

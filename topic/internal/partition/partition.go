@@ -116,10 +116,16 @@ func New(cfg Config) (*Partition, error) {
 	return &Partition{
 		cfg: cfg,
 		batches: batcher{
-			incarnation: cfg.Incarnation, codec: cfg.Codec, clock: cfg.Clock, builders: cfg.Builders,
-			maxBytes: cfg.MaxPendingBytes, maxInFlight: cfg.MaxInFlight, maxFlying: cfg.MaxInFlightBytes,
+			incarnation: cfg.Incarnation,
+			codec:       cfg.Codec,
+			clock:       cfg.Clock,
+			builders:    cfg.Builders,
+			maxBytes:    cfg.MaxPendingBytes,
+			maxInFlight: cfg.MaxInFlight,
+			maxFlying:   cfg.MaxInFlightBytes,
 		},
-		bound: make(chan struct{}), closed: make(chan struct{}),
+		bound:  make(chan struct{}),
+		closed: make(chan struct{}),
 	}, nil
 }
 

@@ -59,9 +59,16 @@ func (p *Partition) FirstYoung(lag time.Duration, end storage.Offset) (storage.O
 // under a policy.
 func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.Facts, error) {
 	log := l.p.group.Log()
-	f := compact.Facts{Policy: policy, Wanted: wanted, Now: l.p.Cutoff(policy.TombstoneAge) + policy.TombstoneAge.Milliseconds()}
+	f := compact.Facts{
+		Policy: policy,
+		Wanted: wanted,
+		Now:    l.p.Cutoff(policy.TombstoneAge) + policy.TombstoneAge.Milliseconds(),
+	}
 	err := l.p.ViewState(func(s *State) {
-		f.State, f.Active, f.End, f.Hold = *s.Compaction(), s.machines[ext.Compaction] != nil, s.next, s.HoldOffset()
+		f.State = *s.Compaction()
+		f.Active = s.machines[ext.Compaction] != nil
+		f.End = s.next
+		f.Hold = s.HoldOffset()
 		f.Start = s.timeline.first(log.StartOffset())
 		f.Unrecorded = f.Start > s.timeline.start
 	})
@@ -74,7 +81,8 @@ func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.
 	segments, err := log.Segments()
 	for _, s := range segments {
 		if s.First >= f.Current.Begin {
-			f.Segments, f.LogBytes = append(f.Segments, s), f.LogBytes+s.Bytes
+			f.Segments = append(f.Segments, s)
+			f.LogBytes = f.LogBytes + s.Bytes
 		}
 	}
 	if err == nil && f.Active && f.RetainBytes > 0 && f.LogBytes > f.RetainBytes {
@@ -93,7 +101,8 @@ func (l *PassLog) discountCommands(f *compact.Facts) error {
 	}
 	counted := map[storage.Index]commandSize{}
 	for i := range f.Segments {
-		from, to := max(f.Segments[i].First, first), l.p.group.Log().Position().LastIndex+1
+		from := max(f.Segments[i].First, first)
+		to := l.p.group.Log().Position().LastIndex + 1
 		if i+1 < len(f.Segments) {
 			to = f.Segments[i+1].First
 		}
@@ -128,8 +137,9 @@ func (l *PassLog) addTimes(f *compact.Facts) (err error) {
 	y := &l.young
 	if err == nil && f.MinLag > 0 {
 		age := time.Duration(f.Now-y.at) * time.Millisecond
-		if y.lag != f.MinLag || y.offset < end && (y.offset < f.Wanted || age.Abs() >= min(f.MinLag/10, time.Minute)) {
-			y.lag, y.at = f.MinLag, f.Now
+		if y.lag != f.MinLag || (y.offset < end && (y.offset < f.Wanted || age.Abs() >= min(f.MinLag/10, time.Minute))) {
+			y.lag = f.MinLag
+			y.at = f.Now
 			y.offset, err = l.p.FirstYoung(f.MinLag, end)
 		}
 		f.Young = f.End - y.offset
@@ -175,8 +185,15 @@ func (l *PassLog) Scan(ctx context.Context, r compact.Range, visit func(compact.
 }
 
 // Filter implements compact.Log.
-func (l *PassLog) Filter(ctx context.Context, r compact.Range, o compact.Origin, keep func(compact.Record) bool, emit func([]byte, storage.Offset) error) error {
-	builder, origin := l.p.cfg.Builders.Get(time.Time{}), o.Encode()
+func (l *PassLog) Filter(
+	ctx context.Context,
+	r compact.Range,
+	o compact.Origin,
+	keep func(compact.Record) bool,
+	emit func([]byte, storage.Offset) error,
+) error {
+	builder := l.p.cfg.Builders.Get(time.Time{})
+	origin := o.Encode()
 	defer l.p.cfg.Builders.Put(builder)
 	return l.walk(ctx, r, func(b batch.Batch, it *batch.Records) (bool, error) {
 		builder.Reset(time.Time{}) // a zero timestamp stays zero

@@ -214,7 +214,8 @@ func readMachines(data []byte) (ms machines, rest []byte, err error) {
 	d := codec.NewDecoder(data[1:], errCorruptSnapshot)
 	var last ext.ID
 	for range d.UvarintMax(uint64(ext.MaxID)) {
-		id, state := ext.ID(d.Byte()), d.Bytes(storage.MaxAux)
+		id := ext.ID(d.Byte())
+		state := d.Bytes(storage.MaxAux)
 		if id <= last || machine.Decoder(id) == nil || len(state) == 0 {
 			return ms, nil, fmt.Errorf("%w: feature %d", errCorruptSnapshot, id)
 		}
@@ -248,7 +249,12 @@ func (t timeline) append(buf []byte) []byte {
 func decodeTimeline(c *codec.Decoder, next storage.Offset) timeline {
 	t := timeline{start: readOffset(c)}
 	for n := c.Uvarint(); n > 0 && !c.Failed(); n-- {
-		x := correction{end: readOffset(c), from: int64(c.UvarintMax(math.MaxInt64)), to: int64(c.UvarintMax(math.MaxInt64)), provisional: c.UvarintMax(1) == 1}
+		x := correction{
+			end:         readOffset(c),
+			from:        int64(c.UvarintMax(math.MaxInt64)),
+			to:          int64(c.UvarintMax(math.MaxInt64)),
+			provisional: c.UvarintMax(1) == 1,
+		}
 		if x.end <= t.lastRun() || x.to >= x.from {
 			c.Fail(errCorruptSnapshot)
 		}

@@ -117,7 +117,7 @@ func (s *State) applyData(b batch.Batch) Decision {
 	if err := s.admitMessageIDs(b); err != nil {
 		d = s.refuse(err)
 	}
-	d.snapshot = d.snapshot || plain && s.machines.count() > 0 // a snapshot tells a restarted leader to load the state
+	d.snapshot = d.snapshot || (plain && s.machines.count() > 0) // a snapshot tells a restarted leader to load the state
 	s.next += storage.Offset(d.Count)
 	return d
 }
@@ -203,7 +203,13 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 	id := b.Feature()
 	d.snapshot = s.machines.count() == 0
 	s.machines[id] = s.Machine(id)
-	e := ext.Entry{Term: s.term, Index: s.index, Next: s.next, Stamp: b.Stamp(), Groups: s.machines[ext.Groups]}
+	e := ext.Entry{
+		Term:   s.term,
+		Index:  s.index,
+		Next:   s.next,
+		Stamp:  b.Stamp(),
+		Groups: s.machines[ext.Groups],
+	}
 	d.value, d.Err = s.machines[id].Apply(e, b.Command())
 	if id == ext.Holds {
 		s.afterHolds(&d)

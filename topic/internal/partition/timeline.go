@@ -126,7 +126,8 @@ func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, 
 // KnownStart returns the first offset that is served, as far as it is known
 // without I/O.
 func (p *Partition) KnownStart() storage.Offset {
-	logStart, t := p.group.Log().StartOffset(), p.published.Load()
+	logStart := p.group.Log().StartOffset()
+	t := p.published.Load()
 	switch {
 	case t != nil:
 		return t.first(logStart)

@@ -17,20 +17,24 @@ func (c *call) detach(q *queue) *call {
 	d.records = append(d.one[:0], c.records...)
 	for i := range d.records {
 		r := &d.records[i]
-		r.Key, r.Value, r.Headers = bytes.Clone(r.Key), bytes.Clone(r.Value), slices.Clone(r.Headers)
+		r.Key = bytes.Clone(r.Key)
+		r.Value = bytes.Clone(r.Value)
+		r.Headers = slices.Clone(r.Headers)
 		for j := range r.Headers {
 			r.Headers[j].Value = bytes.Clone(r.Headers[j].Value)
 		}
 	}
-	d.share, d.acked = c.share, len(d.records)
-	c.queue, c.state = q, callEnded
+	d.share = c.share
+	d.acked = len(d.records)
+	c.queue = q
+	c.state = callEnded
 	return d
 }
 
 // synced notes that b is in its leader's journal.
 func (q *queue) synced(b *pendingBatch) {
 	q.mu.Lock()
-	b.synced = b.synced || b.inFlight && q.lane == plainLane
+	b.synced = b.synced || (b.inFlight && q.lane == plainLane)
 	q.unlock(q.pumpSoonLocked(q.gatherLocked(q.ackSyncedLocked(nil))))
 }
 

@@ -66,7 +66,8 @@ func (p *callPool) get(records []record.Record, size int) *call {
 	if c.ready == nil {
 		c.ready = make(chan result, 1)
 	}
-	c.records, c.size = records, size
+	c.records = records
+	c.size = size
 	return c
 }
 
@@ -83,14 +84,17 @@ func (p *callPool) take() *call {
 	if !ok {
 		c = &call{pool: p}
 	}
-	c.size, c.state = 0, callNew
+	c.size = 0
+	c.state = callNew
 	return c
 }
 
 // getAsync returns an asynchronous call of one record.
 func (p *callPool) getAsync(record record.Record, done func(record.Position, error)) *call {
 	c := p.take()
-	c.async, c.done, c.one[0] = true, done, record
+	c.async = true
+	c.done = done
+	c.one[0] = record
 	c.records = c.one[:]
 	return c
 }
@@ -98,10 +102,20 @@ func (p *callPool) getAsync(record record.Record, done func(record.Position, err
 // free returns an ended call to the pool. By then neither its queue nor its batch refers to it,
 // and context watches refer only to queues.
 func (c *call) free() {
-	c.queue, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
-	c.async, c.done, c.one[0], c.share = false, nil, record.Record{}, nil
-	c.condition, c.message, c.acked = nil, nil, 0
-	c.blocks, c.cohort = false, nil
+	c.queue = nil
+	c.records = nil
+	c.batch = nil
+	c.values = nil
+	c.watch = nil
+	c.async = false
+	c.done = nil
+	c.one[0] = record.Record{}
+	c.share = nil
+	c.condition = nil
+	c.message = nil
+	c.acked = 0
+	c.blocks = false
+	c.cohort = nil
 	c.pool.pool.Put(c)
 }
 

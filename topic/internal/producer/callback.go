@@ -71,7 +71,9 @@ func (q *queue) callBack() {
 		if cap(spare) > maxSpare {
 			spare = nil
 		}
-		box.endings, box.next, q.mu.callbacks = q.mu.callbacks, 0, spare
+		box.endings = q.mu.callbacks
+		box.next = 0
+		q.mu.callbacks = spare
 		q.mu.Unlock()
 	}
 }

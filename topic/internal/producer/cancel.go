@@ -34,7 +34,8 @@ func (q *queue) cancelLocked(out []completion, ctx context.Context, c *call) []c
 			err = q.notTakenLocked(ctx.Err())
 			break
 		}
-		err = request.Wrap(fmt.Sprintf("the records for %v were sent but not acknowledged", q.at()), q.withReasonLocked(raftlog.UnknownCause(ctx)))
+		err = request.Wrap(fmt.Sprintf("the records for %v were sent but not acknowledged",
+			q.at()), q.withReasonLocked(raftlog.UnknownCause(ctx)))
 	default:
 		return out
 	}
@@ -189,7 +190,7 @@ func (q *queue) withDiskFullLocked(err error) error {
 // rewritten by dropWithdrawnLocked before it is sent again.
 func (q *queue) withdrawLocked(c *call) bool {
 	inDoubt := slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.inFlight || b.unknown })
-	if inDoubt || !q.mu.recovering || !q.diskFullLocked() || c.share != nil && c.share.inDoubt {
+	if inDoubt || !q.mu.recovering || !q.diskFullLocked() || (c.share != nil && c.share.inDoubt) {
 		if c.share != nil {
 			c.share.inDoubt = true
 		}
@@ -232,7 +233,8 @@ func (q *queue) dropWithdrawnLocked(out []completion) []completion {
 // reencode encodes b without the records of its canceled calls.
 func (q *queue) reencode(b *pendingBatch) error {
 	builders := q.p.env.Builders
-	builder, records := builders.Get(q.p.env.Clock.Now()), builders.GetRecords()
+	builder := builders.Get(q.p.env.Clock.Now())
+	records := builders.GetRecords()
 	defer builders.Put(builder)
 	defer builders.PutRecords(records)
 	old := batch.Of(b.data)
@@ -251,6 +253,7 @@ func (q *queue) reencode(b *pendingBatch) error {
 	if q.lane != plainLane {
 		b.data = withTerms(b.data, b.terms)
 	}
-	b.withdrawn, b.handedOff = nil, false
+	b.withdrawn = nil
+	b.handedOff = false
 	return records.Err()
 }

@@ -36,7 +36,8 @@ func (q *queue) gatherLocked(out []completion) []completion {
 			q.mu.cohort = &cohort{queue: q}
 		}
 		q.mu.cohort.away.Add(1)
-		e.call.cohort, e.call.led = q.mu.cohort, q.mu.to.Local != nil
+		e.call.cohort = q.mu.cohort
+		e.call.led = q.mu.to.Local != nil
 	}
 	return out
 }
@@ -89,7 +90,12 @@ func (h Hold) Release() { h.cohort.leave() }
 //
 // The Hold is zero after an error, and if the leader is remote: a follower may learn of a commit
 // only with the next batch.
-func (p *Producer) ProduceAndHold(ctx context.Context, topic string, partition uint32, r record.Record) (_ storage.Offset, _ Hold, err error) {
+func (p *Producer) ProduceAndHold(
+	ctx context.Context,
+	topic string,
+	partition uint32,
+	r record.Record,
+) (_ storage.Offset, _ Hold, err error) {
 	c := p.calls.getOne(r)
 	if p.env.Trace != nil {
 		var end func(error)

@@ -87,7 +87,8 @@ func (g *gate) expire() {
 	if len(g.held) == 0 || g.opening || g.extendLocked() {
 		return
 	}
-	g.flying, g.epoch = 0, g.epoch+1
+	g.flying = 0
+	g.epoch = g.epoch + 1
 	g.openLocked()
 }
 
@@ -105,7 +106,8 @@ func (g *gate) open() {
 	runtime.Gosched()
 	g.mu.Lock()
 	held := g.held
-	g.held, g.opening = nil, false
+	g.held = nil
+	g.opening = false
 	g.mu.Unlock()
 	for _, q := range held {
 		q.release()

@@ -27,7 +27,7 @@ type identity struct {
 // identifyLocked reports whether the queue has a usable producer ID and epoch. If not, the queue
 // resumes sending when it gets one.
 func (q *queue) identifyLocked() bool {
-	if q.p.cfg.Anonymous || q.lane != plainLane || q.mu.identity.id != 0 && !q.mu.identity.used {
+	if q.p.cfg.Anonymous || q.lane != plainLane || (q.mu.identity.id != 0 && !q.mu.identity.used) {
 		return true
 	}
 	if q.mu.awaitingID {
@@ -47,7 +47,8 @@ func (q *queue) identifyLocked() bool {
 func (p *Producer) identityFor(q *queue) (identity, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	last, known := q.mu.identity, p.mu.identity
+	last := q.mu.identity
+	known := p.mu.identity
 	if known.id != 0 && (known.id != last.id || known.epoch != last.epoch) {
 		return known, true
 	}
@@ -128,14 +129,16 @@ func (p *Producer) expireWaiting(err error) {
 
 func (p *Producer) identified(now identity) {
 	p.mu.Lock()
-	p.mu.identity, p.mu.identifying = now, false
+	p.mu.identity = now
+	p.mu.identifying = false
 	p.claimed.Broadcast()
 	queues := p.mu.awaitingID
 	p.mu.awaitingID = nil
 	p.mu.Unlock()
 	for _, q := range queues {
 		q.mu.Lock()
-		q.mu.identity, q.mu.awaitingID = now, false
+		q.mu.identity = now
+		q.mu.awaitingID = false
 		q.unlock(q.pumpLocked(nil))
 	}
 }
@@ -180,12 +183,16 @@ func (p *Producer) allocate(last identity) (identity, error) {
 		return identity{}, &record.FencedError{Producer: p.name.held.id, Epoch: last.epoch, Current: p.name.held.epoch}
 	}
 	id, epoch, err := p.env.Meta.AllocateProducer(p.life, metastore.ProducerRequest{
-		Name: p.cfg.Name, Token: last.token, Held: uint32(last.epoch), Holds: last.id != 0,
+		Name:  p.cfg.Name,
+		Token: last.token,
+		Held:  uint32(last.epoch),
+		Holds: last.id != 0,
 	})
 	if err != nil {
 		return identity{}, err
 	}
-	p.name.holder, p.name.held = p.rank, identity{id: record.ProducerID(id), epoch: record.ProducerEpoch(epoch), token: last.token}
+	p.name.holder = p.rank
+	p.name.held = identity{id: record.ProducerID(id), epoch: record.ProducerEpoch(epoch), token: last.token}
 	return p.name.held, nil
 }
 
@@ -201,7 +208,8 @@ func (p *Producer) claim(ctx context.Context) error {
 	for {
 		changed := p.claimed.Wait()
 		p.mu.Lock()
-		held, err := p.mu.identity, p.mu.failed
+		held := p.mu.identity
+		err := p.mu.failed
 		if err == nil && held.id == 0 {
 			p.requestIdentityLocked()
 		}

@@ -66,9 +66,17 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 	m.record[0] = p.env.Propagator.Carry(ctx, topic, m.record[:])[0]
 	switch {
 	case id == "" || len(id) > messageid.MaxID:
-		err = &metastore.InvalidError{Field: "id", Value: fmt.Sprintf("%d bytes", len(id)), Allowed: fmt.Sprintf("1 to %d bytes", messageid.MaxID)}
+		err = &metastore.InvalidError{
+			Field:   "id",
+			Value:   fmt.Sprintf("%d bytes", len(id)),
+			Allowed: fmt.Sprintf("1 to %d bytes", messageid.MaxID),
+		}
 	case p.cfg.Name != "":
-		err = &metastore.InvalidError{Field: "ProducerConfig.Name", Value: p.cfg.Name, Allowed: "none for ProduceOnce, which is not fenced"}
+		err = &metastore.InvalidError{
+			Field:   "ProducerConfig.Name",
+			Value:   p.cfg.Name,
+			Allowed: "none for ProduceOnce, which is not fenced",
+		}
 	default:
 		at, err = p.produceOnce(ctx, topic, m)
 	}
@@ -93,7 +101,11 @@ func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (a
 		unchanged := last != nil && last.topic.Incarnation == v.topic.Incarnation && last.topic.Config == v.topic.Config
 		switch window := v.topic.Config.DeduplicationWindow; {
 		case window == 0 && unchanged:
-			return at, &metastore.InvalidError{Field: "TopicConfig.DeduplicationWindow", Value: "0", Allowed: "1s or more for ProduceOnce"}
+			return at, &metastore.InvalidError{
+				Field:   "TopicConfig.DeduplicationWindow",
+				Value:   "0",
+				Allowed: "1s or more for ProduceOnce",
+			}
 		case unchanged: // a forced recovery has lost the metadata of added partitions
 			return at, raftlog.Refused(fmt.Errorf("topic: the topic once had more than %d partitions: add them again", len(v.queues)))
 		case window != 0:
@@ -122,7 +134,11 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 	}
 	n := uint32(len(v.queues))
 	home := PartitionOf(key, n)
-	m.terms = messageid.Terms{Mode: messageid.Probe, Window: uint32(v.topic.Config.DeduplicationWindow.Milliseconds()), Partitions: n}
+	m.terms = messageid.Terms{
+		Mode:       messageid.Probe,
+		Window:     uint32(v.topic.Config.DeduplicationWindow.Milliseconds()),
+		Partitions: n,
+	}
 	for _, earlier := range v.topic.EarlierPartitions() {
 		old := PartitionOf(key, earlier)
 		if old == home {
@@ -149,7 +165,8 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, records []record.Record) (at record.Position, err error) {
 	_, size := fitting(records, q.limit())
 	c := p.calls.get(records, size)
-	c.message, at.Partition = m, q.Partition
+	c.message = m
+	at.Partition = q.Partition
 	switch at.Offset, err = p.send(ctx, q, c); {
 	case err != nil:
 	case m.status == messageid.Duplicate:
@@ -170,7 +187,8 @@ func withTerms(data []byte, terms messageid.Terms) []byte {
 // answerLocked ends the calls of a batch with message IDs. Without results, all of its
 // records were appended.
 func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Offset, results messageid.Results) []completion {
-	appended, next := 0, 0
+	appended := 0
+	next := 0
 	for i, c := range b.calls {
 		if b.counts[i] == 0 { // withdrawn
 			continue
@@ -184,8 +202,10 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 			appended++
 		}
 		if c != nil {
-			c.message.status, c.message.inDoubt = r.Status, c.message.inDoubt || b.unknown
-			c.state, b.calls[i] = callEnded, nil
+			c.message.status = r.Status
+			c.message.inDoubt = c.message.inDoubt || b.unknown
+			c.state = callEnded
+			b.calls[i] = nil
 			out = append(out, completion{c, result{base: r.Offset}})
 		}
 	}
@@ -215,7 +235,7 @@ func (q *queue) failedMessagesLocked(out []completion, b *pendingBatch, err erro
 	if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return q.removeLocked(out, b, record.NoOffset, err)
 	}
-	b.unknown = b.unknown || q.lane == writeLane && request.IsUnknown(err)
+	b.unknown = b.unknown || (q.lane == writeLane && request.IsUnknown(err))
 	q.mu.recovering = true
 	return out
 }

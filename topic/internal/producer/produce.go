@@ -73,12 +73,21 @@ func (p *Producer) ProduceAsync(ctx context.Context, topic string, rec record.Re
 }
 
 // ProduceToAsync implements topic.Producer.ProduceToAsync.
-func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition uint32, rec record.Record, done func(record.Position, error)) {
+func (p *Producer) ProduceToAsync(
+	ctx context.Context,
+	topic string,
+	partition uint32,
+	rec record.Record,
+	done func(record.Position, error),
+) {
 	c := p.calls.getAsync(rec, done)
 	ctx = p.traceAsync(ctx, topic, int(partition), c)
 	q, err := p.prepareTo(ctx, topic, partition, c.records)
 	if err != nil {
-		p.refuse(c, record.Position{Partition: partition, Offset: record.NoOffset}, request.Explain(ctx, err, "produce to %s/%d", topic, partition))
+		p.refuse(c, record.Position{
+			Partition: partition,
+			Offset:    record.NoOffset,
+		}, request.Explain(ctx, err, "produce to %s/%d", topic, partition))
 		return
 	}
 	p.beginAsync(ctx, q, c)
@@ -153,7 +162,13 @@ func (p *Producer) awaitClauses(ctx context.Context) error {
 
 // traceProduce starts the trace of a call.
 func (p *Producer) traceProduce(ctx context.Context, topic string, partition int, records []record.Record) (context.Context, func(error)) {
-	op := request.Operation{Name: request.OpProduce, Topic: topic, Partition: partition, Records: len(records), Bytes: sizeOf(records)}
+	op := request.Operation{
+		Name:      request.OpProduce,
+		Topic:     topic,
+		Partition: partition,
+		Records:   len(records),
+		Bytes:     sizeOf(records),
+	}
 	return p.env.Trace.Begin(ctx, op)
 }
 
@@ -369,7 +384,8 @@ func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result
 		q.cancel(ctx, c)
 		e = <-c.ready
 	}
-	hold, led = Hold{c.cohort}, c.led
+	hold = Hold{c.cohort}
+	led = c.led
 	c.free()
 	return e, hold, led
 }

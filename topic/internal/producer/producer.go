@@ -64,7 +64,11 @@ func (c Config) validate() error {
 	case len(c.Name) > 249:
 		return fmt.Errorf("topic: ProducerConfig.Name has %d bytes: want up to 249", len(c.Name))
 	case c.Acks > record.AcksNone:
-		return &metastore.InvalidError{Field: "ProducerConfig.Acks", Value: fmt.Sprint(uint8(c.Acks)), Allowed: "AcksQuorum, AcksLeader or AcksNone"}
+		return &metastore.InvalidError{
+			Field:   "ProducerConfig.Acks",
+			Value:   fmt.Sprint(uint8(c.Acks)),
+			Allowed: "AcksQuorum, AcksLeader or AcksNone",
+		}
 	case !batch.ValidSetting(c.Codec):
 		return fmt.Errorf("topic: ProducerConfig.Codec is %d: want %s", c.Codec, batch.CodecRange)
 	case c.MaxBatchBytes < 1<<10 || c.MaxBatchBytes > record.TargetBatchSize:
@@ -127,11 +131,16 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 		return nil, raftlog.Refused(err)
 	}
 	p := &Producer{pool: pool, env: &pool.env, cfg: cfg}
-	p.buffer.max, p.buffer.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
-	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
+	p.buffer.max = cfg.MaxBufferedBytes
+	p.buffer.fail = cfg.FailWhenFull
+	p.backlog.max = cfg.MaxBufferedBytes
+	p.backlog.fail = cfg.FailWhenFull
 	p.life, p.stop = context.WithCancelCause(context.Background())
-	p.mu.views, p.mu.queues, p.mu.spent = map[string]*topicView{}, map[queueKey]*queue{}, map[wire.Address]identity{}
-	p.mu.callingBack, p.mu.links = map[*queue]bool{}, map[storage.NodeID]*link{}
+	p.mu.views = map[string]*topicView{}
+	p.mu.queues = map[queueKey]*queue{}
+	p.mu.spent = map[wire.Address]identity{}
+	p.mu.callingBack = map[*queue]bool{}
+	p.mu.links = map[storage.NodeID]*link{}
 	p.gate.p = p
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
@@ -201,7 +210,8 @@ func (p *Producer) Close(ctx context.Context) error {
 // abort stops the producer and fails its pending calls.
 func (p *Producer) abort(cause error) {
 	p.mu.Lock()
-	p.mu.closing, p.mu.closed = true, true
+	p.mu.closing = true
+	p.mu.closed = true
 	p.stop(cause)
 	p.mu.Unlock()
 	p.failQueues(cause)

@@ -85,8 +85,10 @@ type queue struct {
 
 func newQueue(p *Producer, v *topicView, partition uint32) *queue {
 	q := &queue{
-		Address: wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}, p: p, topic: v.topic.Name,
-		place: v.topic.Partitions[partition],
+		Address: wire.Address{Incarnation: v.topic.Incarnation, Partition: partition},
+		p:       p,
+		topic:   v.topic.Name,
+		place:   v.topic.Partitions[partition],
 	}
 	q.onTurn = q.turn
 	q.topicLimit.Store(v.topic.Config.MaxBatchBytes)
@@ -107,14 +109,16 @@ func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 	var out []completion
 	for _, c := range pieces {
 		if err := q.mu.ended; err != nil {
-			c.queue, c.state = q, callEnded
+			c.queue = q
+			c.state = callEnded
 			q.p.buffer.release(c.size)
 			out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 			continue
 		}
 		if q.p.cfg.Acks == record.AcksNone && c.condition == nil && q.lane == plainLane {
 			out = append(out, completion{c, result{base: record.NoOffset}})
-			c, done = c.detach(q), nil
+			c = c.detach(q)
+			done = nil
 		}
 		c.since = since
 		if q.p.env.Trace != nil {
@@ -130,7 +134,8 @@ func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 }
 
 func (q *queue) queueLocked(c *call) {
-	c.queue, c.state = q, callWaiting
+	c.queue = q
+	c.state = callWaiting
 	c.place = q.mu.dequeued + len(q.mu.calls)
 	q.mu.calls = append(q.mu.calls, c)
 }
@@ -157,7 +162,7 @@ func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
 		return out // all calls have failed, or recover will resume sending
 	}
 	out = q.passLocked(out)
-	if q.mu.due || gated && q.mu.held || q.fullLocked() || len(q.mu.calls) == 0 && q.unsentLocked() == nil {
+	if q.mu.due || (gated && q.mu.held) || q.fullLocked() || (len(q.mu.calls) == 0 && q.unsentLocked() == nil) {
 		return out
 	}
 	if gated && q.awaitsCohortLocked() {
@@ -196,7 +201,7 @@ func (q *queue) pumpLocked(out []completion) []completion {
 	for q.mu.ended == nil && !q.mu.recovering {
 		out = q.passLocked(out)
 		b := q.unsentLocked()
-		if b == nil && len(q.mu.calls) == 0 || q.fullLocked() {
+		if (b == nil && len(q.mu.calls) == 0) || q.fullLocked() {
 			return out
 		}
 		if !q.identifyLocked() {
@@ -276,9 +281,11 @@ func (q *queue) buildBatchLocked() *pendingBatch {
 		b.pooled = bufpool.Get(batch.HeaderSize + size)
 		builder.EncodeInto(b.pooled)
 	}
-	n, room := 0, min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
+	n := 0
+	room := min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
 	b.values = q.p.life
-	b.calls, b.counts = make([]*call, 0, room), make([]int, 0, room)
+	b.calls = make([]*call, 0, room)
+	b.counts = make([]int, 0, room)
 	var condition *storage.Offset
 claiming:
 	for _, c := range q.mu.calls {
@@ -300,9 +307,13 @@ claiming:
 			for i := range c.records {
 				builder.Append(&c.records[i])
 			}
-			c.state, c.batch, c.place = callClaimed, b, len(b.calls)
-			b.calls, b.counts = append(b.calls, c), append(b.counts, len(c.records))
-			b.share, condition = c.share, c.condition
+			c.state = callClaimed
+			c.batch = b
+			c.place = len(b.calls)
+			b.calls = append(b.calls, c)
+			b.counts = append(b.counts, len(c.records))
+			b.share = c.share
+			condition = c.condition
 			if c.message != nil {
 				b.terms = c.message.terms
 			}
@@ -315,8 +326,9 @@ claiming:
 	q.dequeueLocked(n)
 	q.waiting.Add(-int64(b.size))
 	b.data = builder.Build(batch.Info{
-		Incarnation: q.Incarnation, Codec: q.p.cfg.Codec,
-		Producer: record.ProducerBatch{ID: q.mu.identity.id, Epoch: q.mu.identity.epoch, First: q.mu.next},
+		Incarnation: q.Incarnation,
+		Codec:       q.p.cfg.Codec,
+		Producer:    record.ProducerBatch{ID: q.mu.identity.id, Epoch: q.mu.identity.epoch, First: q.mu.next},
 	})
 	builders.Put(builder)
 	if batch.Of(b.data).Codec() != record.CodecNone { // the result is elsewhere
@@ -330,7 +342,8 @@ claiming:
 		b.terms.Writer = uint32(request.Rand())
 		b.data = withTerms(b.data, b.terms)
 	}
-	b.first, b.numbered = q.mu.next, true
+	b.first = q.mu.next
+	b.numbered = true
 	if q.mu.identity.id != 0 {
 		q.mu.next += record.Sequence(b.count)
 	}
@@ -341,18 +354,20 @@ claiming:
 // inPlaceSizeLocked bounds the size of the next batch's records if it is worth
 // building in place, and returns 0 otherwise. The bound is loose for small records.
 func (q *queue) inPlaceSizeLocked() int {
-	if codec := q.p.cfg.Codec; codec != record.CodecNone && codec != record.CodecAuto || q.lane != plainLane {
+	if codec := q.p.cfg.Codec; (codec != record.CodecNone && codec != record.CodecAuto) || q.lane != plainLane {
 		return 0
 	}
-	size, count := 0, 0
+	size := 0
+	count := 0
 	for _, c := range q.mu.calls {
 		if c == nil {
 			continue
 		}
-		if c.condition != nil || size > 0 && size+c.size > q.limit() {
+		if c.condition != nil || (size > 0 && size+c.size > q.limit()) {
 			break
 		}
-		size, count = size+c.size, count+len(c.records)
+		size = size + c.size
+		count = count + len(c.records)
 		if c.share != nil {
 			break
 		}
@@ -379,12 +394,14 @@ func (q *queue) dequeueLocked(n int) {
 // numberLocked prepares b for sending, and gives it new sequence numbers if necessary.
 func (q *queue) numberLocked(b *pendingBatch) {
 	if b.sent && b.handedOff {
-		b.data, b.handedOff = bytes.Clone(b.data), false
+		b.data = bytes.Clone(b.data)
+		b.handedOff = false
 	}
 	if b.numbered {
 		return
 	}
-	b.first, b.numbered = q.mu.next, true
+	b.first = q.mu.next
+	b.numbered = true
 	q.mu.next += record.Sequence(b.count)
 	batch.Of(b.data).SetProducer(record.ProducerBatch{ID: q.mu.identity.id, Epoch: q.mu.identity.epoch, First: b.first})
 }
@@ -414,7 +431,14 @@ func (q *queue) sendLocal(b *pendingBatch, r LocalLeader) error {
 
 // operation describes the sending of b for tracing.
 func (q *queue) operation(name string, b *pendingBatch, leader raftlog.NodeID) request.Operation {
-	return request.Operation{Name: name, Topic: q.topic, Partition: int(q.Partition), Records: b.count, Bytes: len(b.data), Leader: leader}
+	return request.Operation{
+		Name:      name,
+		Topic:     q.topic,
+		Partition: int(q.Partition),
+		Records:   b.count,
+		Bytes:     len(b.data),
+		Leader:    leader,
+	}
 }
 
 // complete handles the result of an attempt.
@@ -438,8 +462,11 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 	results, err := resultsOf(b, err)
 	_, conflict := errors.AsType[*record.ConflictError](err)
 	if err == nil || conflict {
-		q.mu.pause, q.mu.last, q.mu.rejection = backoff.Request{}, nil, diskRejection{}
-		q.mu.failures, q.mu.advanced = 0, q.p.env.Clock.Now()
+		q.mu.pause = backoff.Request{}
+		q.mu.last = nil
+		q.mu.rejection = diskRejection{}
+		q.mu.failures = 0
+		q.mu.advanced = q.p.env.Clock.Now()
 		q.p.advanced.Store(q.mu.advanced.UnixNano())
 		q.failedAt.Store(nil)
 	}
@@ -457,7 +484,8 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		out = q.removeLocked(out, b, base, nil)
 		// Raft and requests have their own copies, so the only attempt is done with the data.
 		bufpool.Put(b.pooled)
-		b.data, b.pooled = nil, nil
+		b.data = nil
+		b.pooled = nil
 	} else {
 		if !followsOverload(q.mu.last, err, b.behind) {
 			q.mu.last = err
@@ -512,7 +540,8 @@ func (b *pendingBatch) end(out []completion, base storage.Offset, err error) []c
 		base += storage.Offset(b.counts[i])
 	}
 	out = append(out, b.after...)
-	b.calls, b.after = nil, nil
+	b.calls = nil
+	b.after = nil
 	return out
 }
 

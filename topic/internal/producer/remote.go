@@ -92,8 +92,9 @@ func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc,
 		var changed <-chan struct{}
 		expired := timer.C()
 		if r := q.p.env.Router.Informed(q.Address); r != nil {
-			changed, expired = r.Changed.Wait(), nil
-			if node, term := r.Leader(); node != to.Node || term != to.Term && to.Term != 0 {
+			changed = r.Changed.Wait()
+			expired = nil
+			if node, term := r.Leader(); node != to.Node || (term != to.Term && to.Term != 0) {
 				giveUp(errLeaderChanged)
 				return
 			}
@@ -180,7 +181,8 @@ func (k *link) dispatch() {
 			k.p.spawn(last.run)
 		}
 		n := requestLen(attempts)
-		last, attempts = k.newExchange(attempts[:n]), attempts[n:]
+		last = k.newExchange(attempts[:n])
+		attempts = attempts[n:]
 	}
 	k.mu.Lock()
 	k.mu.running = false
@@ -218,7 +220,7 @@ func requestLen(attempts []attempt) int {
 	size := 0
 	for i := range attempts {
 		size += len(attempts[i].data) + forward.BatchOverhead
-		if i > 0 && size > attempts[0].queue.limit() || i == forward.MaxBatches {
+		if (i > 0 && size > attempts[0].queue.limit()) || i == forward.MaxBatches {
 			return i
 		}
 	}
@@ -255,7 +257,13 @@ type exchange struct {
 
 func (k *link) newExchange(attempts []attempt) *exchange {
 	id := request.Rand()
-	return &exchange{link: k, id: id, after: k.last.Swap(id), attempts: attempts, open: len(attempts)}
+	return &exchange{
+		link:     k,
+		id:       id,
+		after:    k.last.Swap(id),
+		attempts: attempts,
+		open:     len(attempts),
+	}
 }
 
 // run returns when every attempt is finished.
@@ -280,7 +288,8 @@ func (a *attempt) share(err error) error {
 	if !ok || a.finished {
 		return err
 	}
-	own, its := permit.Of(auth.Write, a.queue.topic), denied.Access
+	own := permit.Of(auth.Write, a.queue.topic)
+	its := denied.Access
 	if own.Store != "" || own.Topic == its.Topic || its.Topic == "" { // a store has a producer of its own
 		return err
 	}
@@ -289,9 +298,15 @@ func (a *attempt) share(err error) error {
 
 // begin starts the traces and the check for new leaders, and encodes the request.
 func (x *exchange) begin() (context.Context, []byte) {
-	p, env := x.link.p, x.link.p.env
+	p := x.link.p
+	env := x.link.p.env
 	ctx := p.life
-	r := forward.Request{ID: x.id, After: x.after, ReportSyncs: p.cfg.Acks == record.AcksLeader, Batches: make([]forward.Batch, len(x.attempts))}
+	r := forward.Request{
+		ID:          x.id,
+		After:       x.after,
+		ReportSyncs: p.cfg.Acks == record.AcksLeader,
+		Batches:     make([]forward.Batch, len(x.attempts)),
+	}
 	for i := range x.attempts {
 		a := &x.attempts[i]
 		r.Batches[i] = forward.Batch{Address: a.queue.Address, Term: a.term, Data: a.data}
@@ -305,7 +320,8 @@ func (x *exchange) begin() (context.Context, []byte) {
 	ctx, x.cancel = context.WithCancelCause(ctx)
 	if !p.cfg.Anonymous { // an anonymous producer cannot resend, so it waits for the response
 		x.mu.Lock()
-		x.began, x.timer = env.Clock.Now(), env.Clock.AfterFunc(watchInterval, x.watchSoon)
+		x.began = env.Clock.Now()
+		x.timer = env.Clock.AfterFunc(watchInterval, x.watchSoon)
 		x.mu.Unlock()
 	}
 	return ctx, r.Encode()
@@ -352,7 +368,9 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 	}
 	x.mu.Lock()
 	b := a.batch
-	a.finished, a.batch, a.data = true, nil, nil
+	a.finished = true
+	a.batch = nil
+	a.data = nil
 	x.open--
 	if x.open == 0 && x.timer != nil {
 		x.timer.Stop()
@@ -394,7 +412,7 @@ func (x *exchange) staleLocked(a *attempt) error {
 	}
 	env := x.link.p.env
 	if r := env.Router.Informed(a.queue.Address); r != nil {
-		if node, term := r.Leader(); node != x.link.node || term != a.term && a.term != 0 {
+		if node, term := r.Leader(); node != x.link.node || (term != a.term && a.term != 0) {
 			return errLeaderChanged
 		}
 	} else if env.Clock.Now().Sub(x.began) >= a.timeout {

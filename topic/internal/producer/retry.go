@@ -40,14 +40,16 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 		q.mu.recovering = true
 		return out
 	case q.needsNewIdentityLocked(b, err):
-		q.mu.recovering, q.mu.renew = true, true
+		q.mu.recovering = true
+		q.mu.renew = true
 		b.renewed++
 		if b.renewed > maxRenewed || outcome == raftlog.OutcomeUnknown {
 			return q.removeLocked(out, b, record.NoOffset, err)
 		}
 		return out
 	case outcome == raftlog.OutcomeRefused: // dropping it leaves a gap in the sequence
-		q.mu.recovering, q.mu.renew = true, true
+		q.mu.recovering = true
+		q.mu.renew = true
 		return q.removeLocked(out, b, record.NoOffset, err)
 	}
 	b.unknown = b.unknown || outcome == raftlog.OutcomeUnknown
@@ -65,7 +67,7 @@ func (q *queue) needsNewIdentityLocked(b *pendingBatch, err error) bool {
 		return false
 	}
 	// A gap closes when earlier batches are appended, unless there are none.
-	return order.First < order.Next || q.mu.batches[0] == b && !b.behind
+	return order.First < order.Next || (q.mu.batches[0] == b && !b.behind)
 }
 
 // forgetAfter is the time without a failure after which retries start over at their shortest pause. A
@@ -77,7 +79,8 @@ func (q *queue) recoverLocked() {
 	q.mu.recovering = true
 	now := q.p.env.Clock.Now()
 	if last := q.failedAt.Swap(&now); last != nil && now.Sub(*last) > forgetAfter {
-		q.mu.pause, q.mu.failures = backoff.Request{}, 0
+		q.mu.pause = backoff.Request{}
+		q.mu.failures = 0
 	}
 	if q.mu.inFlight > 0 || q.mu.running {
 		return
@@ -89,7 +92,8 @@ func (q *queue) recoverLocked() {
 func (q *queue) recover() {
 	for {
 		q.mu.Lock()
-		pause, tried := q.pauseLocked(), q.mu.to
+		pause := q.pauseLocked()
+		tried := q.mu.to
 		q.mu.Unlock()
 		q.backOff(pause, tried)
 		q.mu.Lock()
@@ -197,7 +201,7 @@ func (q *queue) expireLocked(out []completion) []completion {
 // advancedSinceLocked reports whether the queue's records are merely queued behind
 // others. An overloaded leader may be busy with any of the producer's partitions.
 func (q *queue) advancedSinceLocked(t time.Time) bool {
-	return q.mu.advanced.After(t) || errors.Is(q.mu.last, raftlog.ErrOverloaded) && q.p.advanced.Load() > t.UnixNano()
+	return q.mu.advanced.After(t) || (errors.Is(q.mu.last, raftlog.ErrOverloaded) && q.p.advanced.Load() > t.UnixNano())
 }
 
 // followsOverload reports whether err only reflects the sequence gap that an overloaded leader left
@@ -263,7 +267,8 @@ func (q *queue) notTakenLocked(end error) error {
 		end = raftlog.Retry(request.WithReason(end, last))
 	}
 	if q.mu.awaitingID {
-		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v are waiting for the producer's identity", q.at()), wire.WithoutOutcome(end)))
+		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v are waiting for the producer's identity",
+			q.at()), wire.WithoutOutcome(end)))
 	}
 	return raftlog.Retry(&record.NoLeaderError{TopicPartition: q.at(), Err: end})
 }
@@ -308,7 +313,8 @@ func (q *queue) endLocked(out []completion, err error) []completion {
 		q.p.buffer.release(c.size)
 		out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 	}
-	q.mu.batches, q.mu.calls = nil, nil
+	q.mu.batches = nil
+	q.mu.calls = nil
 	q.mu.watches.endIdle()
 	q.waiting.Store(0)
 	q.dropLocked()

@@ -86,7 +86,8 @@ func (s *splitCall) cut(sh *share, records []record.Record) {
 		if n < len(sh.indexes) {
 			c.share = sh
 		}
-		sh.pieces, sh.counts = append(sh.pieces, c), append(sh.counts, n)
+		sh.pieces = append(sh.pieces, c)
+		sh.counts = append(sh.counts, n)
 		s.size += size
 		records = records[n:]
 	}
@@ -114,7 +115,7 @@ func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
 			result := sh.next(ctx)
 			if result.err != nil {
 				failed += count
-				if cause == nil || request.IsUnknown(result.err) && !request.IsUnknown(cause) {
+				if cause == nil || (request.IsUnknown(result.err) && !request.IsUnknown(cause)) {
 					cause = result.err
 				}
 			}

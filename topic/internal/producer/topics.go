@@ -91,7 +91,9 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 				}
 			}
 		}
-		v.sticky, v.queues, old = old.sticky, old.queues, nil
+		v.sticky = old.sticky
+		v.queues = old.queues
+		old = nil
 	} else {
 		v.sticky.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
 	}

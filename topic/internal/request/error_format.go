@@ -187,11 +187,24 @@ func typed(code byte, f [maxErrorFields]uint64) error {
 	case codeBehind:
 		return &record.BehindError{Seen: storage.Offset(f[0]), HighWatermark: storage.Offset(f[1])}
 	case codeFenced:
-		return &record.FencedError{Producer: record.ProducerID(f[0]), Epoch: record.ProducerEpoch(f[1]), Current: record.ProducerEpoch(f[2])}
+		return &record.FencedError{
+			Producer: record.ProducerID(f[0]),
+			Epoch:    record.ProducerEpoch(f[1]),
+			Current:  record.ProducerEpoch(f[2]),
+		}
 	case codeOutOfOrder:
-		return &record.OutOfOrderError{Producer: record.ProducerID(f[0]), Epoch: record.ProducerEpoch(f[1]), First: record.Sequence(f[2]), Next: record.Sequence(f[3])}
+		return &record.OutOfOrderError{
+			Producer: record.ProducerID(f[0]),
+			Epoch:    record.ProducerEpoch(f[1]),
+			First:    record.Sequence(f[2]),
+			Next:     record.Sequence(f[3]),
+		}
 	case codeNotLeader:
-		return &raftlog.NotLeaderError{Group: storage.GroupID(f[0]), Leader: storage.ReplicaID(f[1]), Node: storage.NodeID(f[2])}
+		return &raftlog.NotLeaderError{
+			Group:  storage.GroupID(f[0]),
+			Leader: storage.ReplicaID(f[1]),
+			Node:   storage.NodeID(f[2]),
+		}
 	case codeConflict:
 		return &record.ConflictError{Expected: storage.Offset(f[0]), Next: storage.Offset(f[1])}
 	case codeDiskFull:

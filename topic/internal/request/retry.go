@@ -61,11 +61,13 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 			return nil
 		}
 		if IsUnknown(err) {
-			mark, doubt = raftlog.Unknown, true
+			mark = raftlog.Unknown
+			doubt = true
 		}
-		again, end := r.Again(err), r.ended(ctx)
+		again := r.Again(err)
+		end := r.ended(ctx)
 		// An attempt that was cut short says less than the one before it.
-		if reason == nil || end == nil || !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded) {
+		if reason == nil || end == nil || (!errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded)) {
 			reason = err
 		}
 		_, patient := ctx.Deadline()

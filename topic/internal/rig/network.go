@@ -196,7 +196,8 @@ func (n *Node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 	var here, there pipe
 	here.r, there.w = io.Pipe()
 	there.r, here.w = io.Pipe()
-	here.out, there.out = here.w, there.w
+	here.out = here.w
+	there.out = there.w
 	c.mu.Lock()
 	if c.wrapStream != nil {
 		there.out = c.wrapStream(to, n.ID, there.w)
@@ -205,7 +206,8 @@ func (n *Node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 	ctx, cancel := context.WithCancel(ctx)
 	gone := func() bool { return c.Node(to) != target || c.Node(n.ID) != n }
 	cut := func() bool { return !c.connected(n.ID, to) && ctx.Err() == nil && !gone() }
-	here.cut, there.cut = cut, cut
+	here.cut = cut
+	there.cut = cut
 	here.onRead = func(b []byte) error {
 		if gone() {
 			return errors.New("the stream broke")

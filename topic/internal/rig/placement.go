@@ -30,7 +30,8 @@ func (c *Cluster) MakeLeader(top metastore.Topic, to raftlog.NodeID) {
 func StartForMoves(t *testing.T, n int, seed uint64, config func(*topic.Config)) *Cluster {
 	c := New(t, n, seed)
 	c.Config = func(cfg *topic.Config) {
-		cfg.NoBalance, cfg.NoHandBack = true, true
+		cfg.NoBalance = true
+		cfg.NoHandBack = true
 		if config != nil {
 			config(cfg)
 		}

@@ -64,14 +64,21 @@ type Node struct {
 // New returns a cluster of n nodes that are not started. Their IDs begin at 1.
 func New(t *testing.T, n int, seed uint64) *Cluster {
 	c := &Cluster{
-		T: t, nodes: map[raftlog.NodeID]*Node{}, Disks: map[raftlog.NodeID]*simfs.FS{}, cut: map[raftlog.NodeID]bool{},
-		rng: rand.New(rand.NewPCG(seed, 7)),
+		T:     t,
+		nodes: map[raftlog.NodeID]*Node{},
+		Disks: map[raftlog.NodeID]*simfs.FS{},
+		cut:   map[raftlog.NodeID]bool{},
+		rng:   rand.New(rand.NewPCG(seed, 7)),
 	}
 	c.genesis.ClusterID = raftlog.ClusterID{1}
 	for i := 1; i <= n; i++ {
 		id := raftlog.NodeID(i)
 		c.genesis.Members = append(c.genesis.Members, metastore.Member{
-			Node: id, Replica: raftlog.ReplicaID(i), Name: fmt.Sprint("node-", i), Nonce: raftlog.Nonce{byte(i)}, Addr: fmt.Sprint("node-", i, ":1"),
+			Node:    id,
+			Replica: raftlog.ReplicaID(i),
+			Name:    fmt.Sprint("node-", i),
+			Nonce:   raftlog.Nonce{byte(i)},
+			Addr:    fmt.Sprint("node-", i, ":1"),
 		})
 		c.Disks[id] = simfs.New(seed*100 + uint64(i))
 	}
@@ -103,10 +110,18 @@ func (c *Cluster) StartAll() {
 func (c *Cluster) Start(id raftlog.NodeID) *Node {
 	c.T.Helper()
 	fs := c.Disks[id]
-	store, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: fmt.Sprint("node-", id), Cluster: "test", JournalFileSize: 256 << 10, SegmentSize: cmp.Or(c.Segment, 256<<10)})
+	store, err := storage.Open(storage.Config{
+		FS:              fs,
+		Dir:             "data",
+		Name:            fmt.Sprint("node-", id),
+		Cluster:         "test",
+		JournalFileSize: 256 << 10,
+		SegmentSize:     cmp.Or(c.Segment, 256<<10),
+	})
 	require.NoError(c.T, err)
 	if self := store.Identity(); self.Node == 0 { // proofs name a cluster
-		self.ClusterID, self.Node = c.genesis.ClusterID, id
+		self.ClusterID = c.genesis.ClusterID
+		self.Node = id
 		require.NoError(c.T, store.SetIdentity(self))
 	}
 	n := &Node{Cluster: c, ID: id, Store: store}
@@ -114,10 +129,23 @@ func (c *Cluster) Start(id raftlog.NodeID) *Node {
 	require.NoError(c.T, err)
 	require.NoError(c.T, fs.MkdirAll("data/meta", 0o755))
 	n.Meta, err = metastore.Open(c.T.Context(), metastore.Config{
-		Host: n.Host, FS: fs, Dir: "data/meta/db", Node: id, Replica: raftlog.ReplicaID(id), Genesis: c.genesis, Caller: n,
+		Host:    n.Host,
+		FS:      fs,
+		Dir:     "data/meta/db",
+		Node:    id,
+		Replica: raftlog.ReplicaID(id),
+		Genesis: c.genesis,
+		Caller:  n,
 	})
 	require.NoError(c.T, err)
-	cfg := topic.Config{Meta: n.Meta, Host: n.Host, Store: store, Node: id, Caller: n, Streamer: n}
+	cfg := topic.Config{
+		Meta:     n.Meta,
+		Host:     n.Host,
+		Store:    store,
+		Node:     id,
+		Caller:   n,
+		Streamer: n,
+	}
 	if c.Config != nil {
 		c.Config(&cfg)
 	}

@@ -98,7 +98,13 @@ type Sender struct {
 
 // New returns a Sender whose attempts last at most timeout.
 func New(c clock.Clock, timeout time.Duration) *Sender {
-	return &Sender{clock: c, timeout: timeout, reads: make(chan struct{}, maxReads), limit: 8 << 20, budgets: map[string]*budget{}}
+	return &Sender{
+		clock:   c,
+		timeout: timeout,
+		reads:   make(chan struct{}, maxReads),
+		limit:   8 << 20,
+		budgets: map[string]*budget{},
+	}
 }
 
 // SetBudget sets the bytes in flight per destination topic, for topics without running
@@ -114,9 +120,11 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 	b := s.open(stream.Topic)
 	defer s.close(stream.Topic, b)
 	if stream.Problem == nil {
-		stream.Problem, stream.Subject = problem.DeliveryFailing, problem.Subject{Topic: stream.Topic}
+		stream.Problem = problem.DeliveryFailing
+		stream.Subject = problem.Subject{Topic: stream.Topic}
 	}
-	failing, failures := s.Problems.Track(stream.Problem), 0
+	failing := s.Problems.Track(stream.Problem)
+	failures := 0
 	reset := func() {
 		if failures > 0 {
 			failures = 0

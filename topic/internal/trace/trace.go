@@ -84,9 +84,21 @@ func merge(own, added []record.Header) []record.Header {
 var errPanicked = errors.New("the handler panicked")
 
 // Process calls handler in the trace of a record that a queue or group delivers. p must not be nil.
-func (p *Propagator) Process(ctx context.Context, consumer, topic string, at record.Position, r *record.Record, handler func(context.Context) error) (err error) {
+func (p *Propagator) Process(
+	ctx context.Context,
+	consumer, topic string,
+	at record.Position,
+	r *record.Record,
+	handler func(context.Context) error,
+) (err error) {
 	ctx, end := p.Begin(p.Extract(ctx, r.Headers), Operation{
-		Name: OpProcess, Topic: topic, Partition: int(at.Partition), Records: 1, Bytes: r.Size(), Consumer: consumer, Offset: at.Offset,
+		Name:      OpProcess,
+		Topic:     topic,
+		Partition: int(at.Partition),
+		Records:   1,
+		Bytes:     r.Size(),
+		Consumer:  consumer,
+		Offset:    at.Offset,
 	})
 	err = errPanicked
 	defer func() { end(err) }()

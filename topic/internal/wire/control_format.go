@@ -67,10 +67,12 @@ func DecodeLeft(body []byte) (g storage.GroupID, r storage.ReplicaID, end CopyEn
 		return 0, 0, end, Malformed("removal check of %d bytes", len(body))
 	}
 	at := func(i int) uint64 { return binary.LittleEndian.Uint64(body[8*i:]) }
-	g, r = storage.GroupID(at(0)), storage.ReplicaID(at(1))
+	g = storage.GroupID(at(0))
+	r = storage.ReplicaID(at(1))
 	end = CopyEnd{Last: storage.Index(at(2)), Term: storage.Term(at(3)), Commit: storage.Index(at(4))}
 	if g == 0 || r == 0 || end.Commit < end.Last {
-		return 0, 0, end, Malformed("removal check for replica %d of group %d with applied index %d and commit index %d", r, g, end.Last, end.Commit)
+		return 0, 0, end, Malformed("removal check for replica %d of group %d with applied index %d and commit index %d",
+			r, g, end.Last, end.Commit)
 	}
 	return g, r, end, nil
 }
@@ -108,7 +110,7 @@ func DecodeSums(b []byte) ([]storage.SegmentSum, error) {
 		all[i].First = storage.Index(binary.LittleEndian.Uint64(part))
 		all[i].Last = storage.Index(binary.LittleEndian.Uint64(part[8:]))
 		copy(all[i].Sum[:], part[16:])
-		if all[i].First == 0 || all[i].Last < all[i].First || i > 0 && all[i].First <= all[i-1].Last {
+		if all[i].First == 0 || all[i].Last < all[i].First || (i > 0 && all[i].First <= all[i-1].Last) {
 			return nil, Malformed("digest of entries %d to %d", all[i].First, all[i].Last)
 		}
 	}

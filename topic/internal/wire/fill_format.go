@@ -141,10 +141,14 @@ func DecodeFillCut(b []byte) (FillCut, error) {
 	in := codec.NewLenientDecoder(b, raftlog.ErrRefused)
 	offset := func() storage.Offset { return storage.Offset(in.UvarintMax(math.MaxInt64)) }
 	c := FillCut{
-		Replica: storage.ReplicaID(in.Uvarint()), Term: storage.Term(in.Uvarint()),
-		Start: storage.LogStart{Index: storage.Index(in.Uvarint()), Term: storage.Term(in.Uvarint()), Offset: offset()},
-		Last:  storage.Index(in.Uvarint()), LastIn: storage.Term(in.Uvarint()), Next: offset(),
-		Aux: storage.Index(in.Uvarint()), First: storage.Index(in.Uvarint()),
+		Replica: storage.ReplicaID(in.Uvarint()),
+		Term:    storage.Term(in.Uvarint()),
+		Start:   storage.LogStart{Index: storage.Index(in.Uvarint()), Term: storage.Term(in.Uvarint()), Offset: offset()},
+		Last:    storage.Index(in.Uvarint()),
+		LastIn:  storage.Term(in.Uvarint()),
+		Next:    offset(),
+		Aux:     storage.Index(in.Uvarint()),
+		First:   storage.Index(in.Uvarint()),
 	}
 	for _, list := range [...]*[]storage.ReplicaID{&c.Conf.Voters, &c.Conf.Learners, &c.Conf.VotersOutgoing, &c.Conf.LearnersNext} {
 		for range in.UvarintMax(maxFillConf) {

@@ -26,8 +26,11 @@ type bar struct {
 }
 
 var modeTitles = map[string]string{
-	"produce": "Produce", "live": "Produce with a live consumer", "latency": "Producer to consumer",
-	"group": "Consumer group", "queue": "Queue receive and ack",
+	"produce": "Produce",
+	"live":    "Produce with a live consumer",
+	"latency": "Producer to consumer",
+	"group":   "Consumer group",
+	"queue":   "Queue receive and ack",
 }
 
 // panels returns a panel for each workload that compares Stele with a peer, except those with
@@ -74,7 +77,8 @@ func (c chart) svg() []byte {
 	}
 	text(margin, 30, `font-size="18" font-weight="bold"`, c.title)
 	text(margin, 50, `fill="#57606a"`, c.subtitle)
-	top, bottom := headerHeight, headerHeight
+	top := headerHeight
+	bottom := headerHeight
 	for i, p := range c.panels {
 		left := margin + i%2*panelWidth
 		if i%2 == 0 {
@@ -87,7 +91,9 @@ func (c chart) svg() []byte {
 			longest = max(longest, b.value, 1e-9)
 		}
 		for j, b := range p.bars {
-			x, y, color := left+nameWidth, top+panelHeader+j*row, "#6e7781"
+			x := left + nameWidth
+			y := top + panelHeader + j*row
+			color := "#6e7781"
 			if b.subject == stele {
 				color = "#0969da"
 			}

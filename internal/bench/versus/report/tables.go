@@ -126,11 +126,13 @@ func runs(series ...*result.Series) string {
 // rateTable has a row per workload with each subject's rate. For each cost it shows
 // Stele's and the lowest of any peer, which need not be the fastest peer.
 func rateTable(title string, all []*workload, costs ...column) table {
-	subjects, header := []string{stele}, []string{"Workload", "Stele"}
+	subjects := []string{stele}
+	header := []string{"Workload", "Stele"}
 	for _, w := range all {
 		for _, s := range w.series {
 			if !slices.Contains(subjects, s.Subject) {
-				subjects, header = append(subjects, s.Subject), append(header, displayName(s.Subject))
+				subjects = append(subjects, s.Subject)
+				header = append(header, displayName(s.Subject))
 			}
 		}
 	}
@@ -140,7 +142,9 @@ func rateTable(title string, all []*workload, costs ...column) table {
 	}
 	t := table{title, [][]string{append(header, "Runs")}}
 	for _, w := range all {
-		row, ours, ratio := []string{w.String()}, w.of(stele), "–"
+		row := []string{w.String()}
+		ours := w.of(stele)
+		ratio := "–"
 		for _, subject := range subjects {
 			rate := "–"
 			if s := w.of(subject); s != nil {
@@ -166,7 +170,9 @@ func keyedTable(all []*workload) table {
 	t := table{title: "Keyed records through one node, records per second"}
 	t.add("Workload", "Keyed", "Sent to each leader", "Share", p50.heading, p99.heading, "Runs")
 	for _, w := range inModes(all, "keyed") {
-		keyed, cell, share := w.series[0], w.Cell, "–"
+		keyed := w.series[0]
+		cell := w.Cell
+		share := "–"
 		cell.Mode = "produce"
 		var direct *result.Series
 		if i := slices.IndexFunc(all, func(w *workload) bool { return w.Cell == cell }); i >= 0 {
@@ -226,7 +232,8 @@ func machineTable(all []*workload) table {
 	}
 	t := table{"Machines", [][]string{{"Commit", "Go", "CPU", "Disk", "Synced writes, MB/s", "Runs"}}}
 	for _, s := range setups {
-		processor, speed := "", ""
+		processor := ""
+		speed := ""
 		if s.CPUs > 0 {
 			processor = fmt.Sprintf("%d × %s", s.CPUs, s.CPU)
 		}

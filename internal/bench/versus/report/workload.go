@@ -28,7 +28,8 @@ func workloads(results []result.Result) (all []*workload) {
 		w := byCell[cell]
 		if w == nil {
 			w = &workload{Cell: cell}
-			byCell[cell], all = w, append(all, w)
+			byCell[cell] = w
+			all = append(all, w)
 		}
 		w.failed = append(w.failed, s.Failed...)
 		if len(s.Runs) > 0 && s.Subject == stele {
@@ -81,7 +82,8 @@ func (w *workload) rankedPeers(m result.Metric) []*result.Series {
 
 // String describes the parameters that matter in the workload's mode.
 func (w *workload) String() string {
-	size, partitions := byteSize(int64(w.ValueSize)), count(w.Partitions, "partition")
+	size := byteSize(int64(w.ValueSize))
+	partitions := count(w.Partitions, "partition")
 	var terms []string
 	switch w.Mode {
 	case "produce", "keyed", "dedup", "live", "flood":
@@ -159,9 +161,14 @@ func (w *workload) String() string {
 
 func displayName(subject string) string {
 	return cmp.Or(map[string]string{
-		stele: "Stele", "nats-tcp": "NATS", "nats-procs": "NATS (processes)", "hraft-tcp": "hashicorp/raft", "etcd-grpc": "etcd",
-		"etcd-inproc":    "etcd (in process)",
-		"dragonboat-tcp": "dragonboat", "dragonboat-default": "dragonboat (default)",
+		stele:                "Stele",
+		"nats-tcp":           "NATS",
+		"nats-procs":         "NATS (processes)",
+		"hraft-tcp":          "hashicorp/raft",
+		"etcd-grpc":          "etcd",
+		"etcd-inproc":        "etcd (in process)",
+		"dragonboat-tcp":     "dragonboat",
+		"dragonboat-default": "dragonboat (default)",
 	}[subject], subject)
 }
 

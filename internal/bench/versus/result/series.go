@@ -21,7 +21,8 @@ func Group(results []Result) []*Series {
 		s := byCell[cell]
 		if s == nil {
 			s = &Series{Cell: cell}
-			byCell[cell], all = s, append(all, s)
+			byCell[cell] = s
+			all = append(all, s)
 		}
 		if r.Err != "" {
 			s.Failed = append(s.Failed, r)

@@ -66,7 +66,8 @@ func (s *server) work() error {
 	}
 	defer unix.Munmap(memory)
 	// The data of a write lands on a block boundary, as direct I/O requires.
-	request, data := memory[blockSize-requestHeader-transferHeader:], memory[blockSize:]
+	request := memory[blockSize-requestHeader-transferHeader:]
+	data := memory[blockSize:]
 	for fd := int(s.fuse.Fd()); ; {
 		switch _, err := unix.Read(fd, request); {
 		case err == unix.ENODEV, err == unix.ECONNABORTED, err == unix.EPERM && s.exited.Load():
@@ -126,7 +127,8 @@ func (s *server) handle(op uint32, args, data []byte) ([]byte, error) {
 		native.PutUint32(reply[8:], openDirectIO)
 		return reply, nil
 	case opRead, opWrite:
-		offset, size := int64(native.Uint64(args[8:])), int(native.Uint32(args[16:]))
+		offset := int64(native.Uint64(args[8:]))
+		size := int(native.Uint32(args[16:]))
 		if size > len(data) {
 			return nil, unix.EINVAL
 		}

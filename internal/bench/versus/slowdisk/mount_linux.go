@@ -66,7 +66,8 @@ func Mount(dir string) (root string, err error) {
 	if own == parent {
 		return "", errors.New("the process has no mount namespace of its own")
 	}
-	file, root := filepath.Join(dir, "device"), filepath.Join(dir, "mount")
+	file := filepath.Join(dir, "device")
+	root = filepath.Join(dir, "mount")
 	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Mkdir(root, 0o755)); err != nil {
 		return "", err
 	}
@@ -103,7 +104,11 @@ func attachLoop(path string) (*os.File, error) {
 		return nil, err
 	}
 	defer control.Close()
-	config := unix.LoopConfig{Fd: uint32(fd), Size: blockSize, Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR | unix.LO_FLAGS_DIRECT_IO}}
+	config := unix.LoopConfig{
+		Fd:   uint32(fd),
+		Size: blockSize,
+		Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR | unix.LO_FLAGS_DIRECT_IO},
+	}
 	for attempt := 1; ; attempt++ {
 		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		if err != nil {

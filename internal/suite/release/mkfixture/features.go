@@ -30,7 +30,11 @@ func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
 	} {
 		must(node.CreateTopic(ctx, name, one))
 	}
-	must(node.CreateTopic(ctx, release.CompactedTopic, stele.TopicConfig{Partitions: 1, Compact: true, TombstoneAge: 30 * 24 * time.Hour}))
+	must(node.CreateTopic(ctx, release.CompactedTopic, stele.TopicConfig{
+		Partitions:   1,
+		Compact:      true,
+		TombstoneAge: 30 * 24 * time.Hour,
+	}))
 	for _, name := range []string{release.LedgerTopic, release.IngressTopic} {
 		must(node.CreateTopic(ctx, name, stele.TopicConfig{Partitions: release.Spread, Replicas: 1}))
 	}

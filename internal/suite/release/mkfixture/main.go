@@ -27,7 +27,8 @@ func run(dir string, crash bool) (err error) {
 	defer cancel()
 	var node, spare *stele.Node
 	for _, cfg := range release.Configs(dir) {
-		spare, cfg.NoRebalance = node, true
+		spare = node
+		cfg.NoRebalance = true
 		cfg.SegmentBytes = 32 << 10 // small, yet with room for large batches to be written once
 		if node, err = stele.Open(ctx, cfg); err != nil {
 			return err

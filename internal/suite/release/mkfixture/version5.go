@@ -82,7 +82,12 @@ func (w writer) keysAndLeases() {
 func (w writer) schedules() {
 	s := must(schedule.Open(w.ctx, w.node, release.Store, schedule.Config{}))
 	item := func(i int, id string, after time.Duration) schedule.Item {
-		return schedule.Item{ID: id, Topic: release.RemindersTopic, Record: release.Record(release.RemindersTopic, 0, i), After: after}
+		return schedule.Item{
+			ID:     id,
+			Topic:  release.RemindersTopic,
+			Record: release.Record(release.RemindersTopic, 0, i),
+			After:  after,
+		}
 	}
 	check(s.Add(w.ctx, item(0, "", 0), item(1, "", time.Hour), item(2, release.WaitingID, year)))
 	await(func() bool { return must(s.Status(w.ctx)).Delivered == 1 })
@@ -125,21 +130,34 @@ func (w writer) kafkaGroup() {
 	var joined *kmsg.JoinGroupResponse
 	await(func() bool {
 		joined = must(k.Call(&kmsg.JoinGroupRequest{
-			Version: 2, Group: release.KafkaGroup, SessionTimeoutMillis: 600_000, RebalanceTimeoutMillis: 10_000, ProtocolType: "consumer",
-			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription.AppendTo(nil)}},
+			Version:                2,
+			Group:                  release.KafkaGroup,
+			SessionTimeoutMillis:   600_000,
+			RebalanceTimeoutMillis: 10_000,
+			ProtocolType:           "consumer",
+			Protocols:              []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription.AppendTo(nil)}},
 		})).(*kmsg.JoinGroupResponse)
 		return joined.ErrorCode == 0
 	})
 	assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{{Topic: release.PaymentsTopic, Partitions: []int32{0, 1}}}}
 	synced := must(k.Call(&kmsg.SyncGroupRequest{
-		Version: 1, Group: release.KafkaGroup, Generation: joined.Generation, MemberID: joined.MemberID,
+		Version:         1,
+		Group:           release.KafkaGroup,
+		Generation:      joined.Generation,
+		MemberID:        joined.MemberID,
 		GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: joined.MemberID, MemberAssignment: assignment.AppendTo(nil)}},
 	})).(*kmsg.SyncGroupResponse)
 	committed := must(k.Call(&kmsg.OffsetCommitRequest{
-		Version: 5, Group: release.KafkaGroup, Generation: joined.Generation, MemberID: joined.MemberID,
-		Topics: []kmsg.OffsetCommitRequestTopic{{Topic: release.PaymentsTopic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{
-			{Offset: 1, Metadata: new(fmt.Sprint(joined.Generation, " ", joined.MemberID))},
-		}}},
+		Version:    5,
+		Group:      release.KafkaGroup,
+		Generation: joined.Generation,
+		MemberID:   joined.MemberID,
+		Topics: []kmsg.OffsetCommitRequestTopic{{
+			Topic: release.PaymentsTopic,
+			Partitions: []kmsg.OffsetCommitRequestTopicPartition{
+				{Offset: 1, Metadata: new(fmt.Sprint(joined.Generation, " ", joined.MemberID))},
+			},
+		}},
 	})).(*kmsg.OffsetCommitResponse)
 	if code := committed.Topics[0].Partitions[0].ErrorCode; code != 0 || synced.ErrorCode != 0 {
 		panic(fmt.Sprint("Kafka errors ", synced.ErrorCode, " and ", code))

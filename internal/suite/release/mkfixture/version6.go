@@ -37,7 +37,12 @@ func (w writer) version6() {
 	check(q.Ack(w.ctx, must(q.Receive(w.ctx, 1))...))
 	w.consumeTo(consumer, 1)
 	must(keys.Put(w.ctx, "draft/1", []byte("draft/1")))
-	check(scheduler.Add(w.ctx, schedule.Item{ID: release.WaitingID, Topic: release.DigestTopic, Record: digest, After: year}))
+	check(scheduler.Add(w.ctx, schedule.Item{
+		ID:     release.WaitingID,
+		Topic:  release.DigestTopic,
+		Record: digest,
+		After:  year,
+	}))
 	endStage()
 
 	w.produce(release.MailTopic, release.Few/2, release.Few)
@@ -46,7 +51,12 @@ func (w writer) version6() {
 	must(q.Cancel(w.ctx, 0, 2))
 	w.consumeTo(consumer, 6)
 	must(keys.Put(w.ctx, "draft/2", []byte("draft/2")))
-	must(scheduler.AddIfAbsent(w.ctx, schedule.Item{ID: release.DigestID, Topic: release.DigestTopic, Record: digest, Repeat: release.DigestCron}))
+	must(scheduler.AddIfAbsent(w.ctx, schedule.Item{
+		ID:     release.DigestID,
+		Topic:  release.DigestTopic,
+		Record: digest,
+		Repeat: release.DigestCron,
+	}))
 	endStage()
 
 	check(q.Pause(w.ctx))

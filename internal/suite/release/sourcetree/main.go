@@ -182,7 +182,8 @@ func write(ctx context.Context, node *stele.Node, victim *child) (string, error)
 		return "", err
 	}
 	var d digest
-	results, size := make(chan error, len(paths)), 0
+	results := make(chan error, len(paths))
+	size := 0
 	for i, path := range paths {
 		switch i {
 		case len(paths) / 3:

@@ -61,7 +61,8 @@ func ContentOf(r *stele.Record, limit int) (c Content, size int) {
 			for back := 0; back < utf8.UTFMax-1 && limit > 0 && !utf8.RuneStart(b[limit]); back++ {
 				limit--
 			}
-			b, c.Cut = b[:limit], true
+			b = b[:limit]
+			c.Cut = true
 		}
 		size += len(b)
 		text, binary := TextOrBytes(b)
@@ -82,7 +83,9 @@ func ContentOf(r *stele.Record, limit int) (c Content, size int) {
 		}
 		header := Header{Key: strings.Clone(h.Key)}
 		header.Value, header.Value64 = take(h.Value, limit)
-		c.Headers, limit, size = append(c.Headers, header), limit-len(h.Value), size+len(h.Key)+overhead
+		c.Headers = append(c.Headers, header)
+		limit = limit - len(h.Value)
+		size = size + len(h.Key) + overhead
 	}
 	return c, size
 }

@@ -59,7 +59,8 @@ type WithEffect struct {
 // WithoutPrivate returns e without keys and values.
 func (e Effect) WithoutPrivate() Effect {
 	if e.Private {
-		e.Old, e.Undo = nil, nil
+		e.Old = nil
+		e.Undo = nil
 	}
 	return e
 }

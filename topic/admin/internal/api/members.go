@@ -123,20 +123,33 @@ func stateOf(l stele.Liveness, successor stele.NodeID) string {
 
 // DescribeMembers puts together who is a member and what each holds.
 func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Progress) ClusterAnswer {
-	a := ClusterAnswer{ClusterID: c.ID.String(), Version: c.Version, Members: []MemberInfo{}, Moves: []MoveInfo{}, Recoveries: RecoveriesOf(c.Recoveries)}
+	a := ClusterAnswer{
+		ClusterID:  c.ID.String(),
+		Version:    c.Version,
+		Members:    []MemberInfo{},
+		Moves:      []MoveInfo{},
+		Recoveries: RecoveriesOf(c.Recoveries),
+	}
 	for _, r := range c.Strays {
 		a.Strays = append(a.Strays, uint64(r))
 	}
 	names := NamesOfMembers(c.Members)
-	at, successor := map[stele.NodeID]int{}, map[stele.NodeID]stele.NodeID{}
+	at := map[stele.NodeID]int{}
+	successor := map[stele.NodeID]stele.NodeID{}
 	for _, m := range c.Members {
 		successor[m.Liveness.Replaces] = m.Node
 	}
 	for i, m := range c.Members {
 		at[m.Node] = i
 		info := MemberInfo{
-			Name: m.Name, ID: uint64(m.Node), Seat: seatOf(m.Seat), Observer: m.Liveness.Observer,
-			State: stateOf(m.Liveness, successor[m.Node]), Heard: m.Liveness.Stamp.Time(), Addr: m.Addr, Zone: m.Zone,
+			Name:     m.Name,
+			ID:       uint64(m.Node),
+			Seat:     seatOf(m.Seat),
+			Observer: m.Liveness.Observer,
+			State:    stateOf(m.Liveness, successor[m.Node]),
+			Heard:    m.Liveness.Stamp.Time(),
+			Addr:     m.Addr,
+			Zone:     m.Zone,
 		}
 		if m.Liveness.Draining() {
 			info.Departure = m.Liveness.Departure.String()
@@ -148,7 +161,8 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 	}
 	for _, l := range leaving {
 		if i, ok := at[l.Node]; ok {
-			a.Members[i].Next, a.Members[i].Blocked = l.Next(), BlocksOf(l.Blocked)
+			a.Members[i].Next = l.Next()
+			a.Members[i].Blocked = BlocksOf(l.Blocked)
 		}
 	}
 	of := func(id stele.NodeID, f func(*MemberInfo)) {
@@ -181,7 +195,8 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 // NamesOfMembers are the members' names; of several lives of a name each has its
 // id behind it.
 func NamesOfMembers(members []stele.Member) map[stele.NodeID]string {
-	lives, names := map[string]int{}, map[stele.NodeID]string{}
+	lives := map[string]int{}
+	names := map[stele.NodeID]string{}
 	for _, m := range members {
 		lives[m.Name]++
 	}

@@ -61,7 +61,8 @@ func ParseOrigin(s string) (Origin, error) {
 func UnixTimeNote(offset stele.Offset) string {
 	for seconds := int64(offset); seconds >= 1e9; seconds /= 1000 {
 		if seconds < 4.1e9 {
-			return fmt.Sprintf("%d was taken for an offset; if it is a Unix time, write %s", offset, time.Unix(seconds, 0).UTC().Format(time.RFC3339))
+			return fmt.Sprintf("%d was taken for an offset; if it is a Unix time, write %s",
+				offset, time.Unix(seconds, 0).UTC().Format(time.RFC3339))
 		}
 	}
 	return ""

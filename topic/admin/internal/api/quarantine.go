@@ -61,8 +61,13 @@ type RestoreAnswer struct {
 
 func QuarantinedOf(q *stele.Quarantined) QuarantinedInfo {
 	info := QuarantinedInfo{
-		Dir: strings.TrimPrefix(q.Dir, "quarantine/"), Kind: string(q.Reason.Kind), Reason: q.Reason.Text,
-		Fate: string(q.Fate), Topic: q.Topic, Bytes: q.Bytes, Logs: []quarantinedLogInfo{},
+		Dir:    strings.TrimPrefix(q.Dir, "quarantine/"),
+		Kind:   string(q.Reason.Kind),
+		Reason: q.Reason.Text,
+		Fate:   string(q.Fate),
+		Topic:  q.Topic,
+		Bytes:  q.Bytes,
+		Logs:   []quarantinedLogInfo{},
 	}
 	if q.ReasonErr != nil {
 		info.Reason = "not known: " + q.ReasonErr.Error()
@@ -105,7 +110,12 @@ type restoredPartition struct {
 }
 
 func RestoredOf(done *stele.Restored) RestoreAnswer {
-	a := RestoreAnswer{Topic: done.Topic.Name, Incarnation: done.Incarnation.String(), Records: done.Records, Partitions: []restoredPartition{}}
+	a := RestoreAnswer{
+		Topic:       done.Topic.Name,
+		Incarnation: done.Incarnation.String(),
+		Records:     done.Records,
+		Partitions:  []restoredPartition{},
+	}
 	for _, p := range done.Partitions {
 		out := restoredPartition{p.Partition, p.Dir, int64(p.Start), int64(p.End), p.Records, p.Restored, p.Found, nil}
 		for _, l := range p.Lost {

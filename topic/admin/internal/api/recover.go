@@ -23,8 +23,13 @@ type RecoveryInfo struct {
 func RecoveriesOf(recoveries []stele.Recovery) (all []RecoveryInfo) {
 	for _, r := range recoveries {
 		info := RecoveryInfo{
-			Epoch: r.Epoch, Plan: hex.EncodeToString(r.Plan[:]), Planned: r.Stamp.Time().UTC(), LeftBehind: []uint64{},
-			Forced: len(r.Forced), Lost: len(r.Lost), Held: r.DestructionHeld,
+			Epoch:      r.Epoch,
+			Plan:       hex.EncodeToString(r.Plan[:]),
+			Planned:    r.Stamp.Time().UTC(),
+			LeftBehind: []uint64{},
+			Forced:     len(r.Forced),
+			Lost:       len(r.Lost),
+			Held:       r.DestructionHeld,
 		}
 		for _, n := range r.LeftBehind {
 			info.LeftBehind = append(info.LeftBehind, uint64(n))
@@ -51,7 +56,8 @@ func HeldUntil(epoch uint64) string {
 
 // HoldEnded says what ending the holds up to an epoch did, and what is held still.
 func HoldEnded(before []RecoveryInfo, epoch uint64) string {
-	did, left := "no hold was left of", "nothing is held: what was set aside may be destroyed"
+	did := "no hold was left of"
+	left := "nothing is held: what was set aside may be destroyed"
 	if slices.ContainsFunc(before, func(r RecoveryInfo) bool { return r.Held && r.Epoch <= epoch }) {
 		did = "ended the hold of"
 	}

@@ -83,8 +83,10 @@ func KnownPartitions(topics []stele.Topic, lost []stele.TopicPartition, names ma
 				continue
 			}
 			info := PartitionInfo{
-				Topic: t.Name, Partition: p.Index, Group: uint64(p.Group),
-				Lost: slices.Contains(lost, stele.TopicPartition{Topic: t.Name, Partition: p.Index}),
+				Topic:     t.Name,
+				Partition: p.Index,
+				Group:     uint64(p.Group),
+				Lost:      slices.Contains(lost, stele.TopicPartition{Topic: t.Name, Partition: p.Index}),
 			}
 			for _, r := range p.Replicas {
 				info.On = append(info.On, cmp.Or(names[r.Node], r.Node.String()))
@@ -97,9 +99,18 @@ func KnownPartitions(topics []stele.Topic, lost []stele.TopicPartition, names ma
 
 func PartitionAnswer(g stele.PartitionStatus, names map[stele.NodeID]string) GroupAnswer {
 	line := GroupAnswer{
-		Topic: g.Topic, Partition: g.Partition, Incarnation: g.Incarnation.String(), Group: uint64(g.Group),
-		Replica: uint64(g.Replica), Role: g.Role.String(), Term: uint64(g.Term), Leader: names[g.Leader],
-		Readable: g.Readable, Start: int64(g.Start), HighWatermark: int64(g.HighWatermark), Waits: g.RetentionWaits,
+		Topic:         g.Topic,
+		Partition:     g.Partition,
+		Incarnation:   g.Incarnation.String(),
+		Group:         uint64(g.Group),
+		Replica:       uint64(g.Replica),
+		Role:          g.Role.String(),
+		Term:          uint64(g.Term),
+		Leader:        names[g.Leader],
+		Readable:      g.Readable,
+		Start:         int64(g.Start),
+		HighWatermark: int64(g.HighWatermark),
+		Waits:         g.RetentionWaits,
 	}
 	if g.Err != nil {
 		line.Error = g.Err.Error()

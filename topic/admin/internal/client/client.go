@@ -42,11 +42,23 @@ type Credentials struct {
 
 // New returns a client for the nodes at addrs, each host:port[/prefix].
 func New(addrs []string, timeout time.Duration, creds Credentials) *Client {
-	return &Client{Addrs: addrs, Timeout: timeout, creds: creds, http: &http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
-		DialContext:     (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
-		TLSClientConfig: creds.TLS, TLSHandshakeTimeout: 5 * time.Second, ExpectContinueTimeout: holdTime,
-		MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true,
-	}}}
+	return &Client{
+		Addrs:   addrs,
+		Timeout: timeout,
+		creds:   creds,
+		http: &http.Client{
+			CheckRedirect: noRedirect,
+			Transport: &http.Transport{
+				DialContext:           (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
+				TLSClientConfig:       creds.TLS,
+				TLSHandshakeTimeout:   5 * time.Second,
+				ExpectContinueTimeout: holdTime,
+				MaxIdleConnsPerHost:   16,
+				IdleConnTimeout:       time.Minute,
+				DisableCompression:    true,
+			},
+		},
+	}
 }
 
 // noRedirect keeps a change from becoming a GET, as of a login page.
@@ -81,11 +93,20 @@ func HasAnswered(err error) bool {
 
 // Fork is a client for another goroutine.
 func (c *Client) Fork() *Client {
-	return &Client{Addrs: c.Addrs, Timeout: c.Timeout, http: c.http, at: c.at, creds: c.creds}
+	return &Client{
+		Addrs:   c.Addrs,
+		Timeout: c.Timeout,
+		http:    c.http,
+		at:      c.at,
+		creds:   c.creds,
+	}
 }
 
 // GoOn makes the next address the first.
-func (c *Client) GoOn() { c.at, c.probed = (c.at+1)%len(c.Addrs), "" }
+func (c *Client) GoOn() {
+	c.at = (c.at + 1) % len(c.Addrs)
+	c.probed = ""
+}
 
 // ReadPatience is how long one of several nodes may take to answer a request
 // that only reads, before the next one is asked.
@@ -112,7 +133,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 			if RemoteOutcome(err) == stele.OutcomeUnknown {
 				return err
 			}
-			if last == nil || HasAnswered(err) || ctx.Err() == nil && !HasAnswered(last) {
+			if last == nil || HasAnswered(err) || (ctx.Err() == nil && !HasAnswered(last)) {
 				last = err
 			}
 			if ctx.Err() != nil {
@@ -207,7 +228,7 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 // sending of a held body.
 func isHarmless(method string, content io.Reader) bool {
 	body, held := content.(*heldBody)
-	return method == http.MethodGet || held && body.withdraw()
+	return method == http.MethodGet || (held && body.withdraw())
 }
 
 // Stream is Do for a body that is read as it is sent.

@@ -41,16 +41,19 @@ func foreignError(addr string, answer *http.Response, body []byte, harmless bool
 	e := &RemoteError{Outcome: stele.OutcomeUnknown, Answered: true}
 	switch status := answer.StatusCode; {
 	case status < 400, status == http.StatusNotFound, status == http.StatusMethodNotAllowed:
-		e.Outcome, text = stele.OutcomeRefused, notAnAPI
+		e.Outcome = stele.OutcomeRefused
+		text = notAnAPI
 	case status == http.StatusRequestEntityTooLarge:
-		e.Outcome, e.Code = stele.OutcomeRefused, "too_large"
+		e.Outcome = stele.OutcomeRefused
+		e.Code = "too_large"
 		text = "raise the proxy's limit for a request's body (client_max_body_size in nginx), or ask a node directly"
 	case status == http.StatusRequestTimeout, status == http.StatusTooManyRequests:
 		e.Outcome = stele.OutcomeRetry
 	case status < 500:
 		e.Outcome = stele.OutcomeRefused
 	case harmless && slices.Contains(gatewayStatuses, status):
-		e.Outcome, e.Answered = stele.OutcomeRetry, false
+		e.Outcome = stele.OutcomeRetry
+		e.Answered = false
 	}
 	e.Text = fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text)
 	if e.Code != "" {
@@ -81,6 +84,7 @@ func (c *Client) probe(ctx context.Context, addr string, patience time.Duration)
 	if slices.Contains(gatewayStatuses, answer.StatusCode) && !unready {
 		return foreignError(addr, answer, body, true)
 	}
-	c.probed, c.probedAt = addr, time.Now()
+	c.probed = addr
+	c.probedAt = time.Now()
 	return nil
 }

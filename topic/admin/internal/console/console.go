@@ -37,10 +37,19 @@ var style = webpage.Style + ownStyle
 
 var templates = sync.OnceValues(func() (*template.Template, error) {
 	return template.New("").Funcs(template.FuncMap{
-		"style": func() template.CSS { return template.CSS(style) }, "number": webpage.Number, "text": api.Printable, "link": link, "join": strings.Join,
-		"size":  func(n int) string { return webpage.Size(int64(n)) },
-		"bytes": units.FormatBytes, "duration": duration, "age": age, "keeps": keeps, "advice": advice, "value": value,
-		"time": func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") },
+		"style":    func() template.CSS { return template.CSS(style) },
+		"number":   webpage.Number,
+		"text":     api.Printable,
+		"link":     link,
+		"join":     strings.Join,
+		"size":     func(n int) string { return webpage.Size(int64(n)) },
+		"bytes":    units.FormatBytes,
+		"duration": duration,
+		"age":      age,
+		"keeps":    keeps,
+		"advice":   advice,
+		"value":    value,
+		"time":     func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") },
 	}).Parse(markup)
 })
 
@@ -53,7 +62,11 @@ type console struct {
 
 // Mount adds the console's routes to s.
 func Mount(s *server.Server) {
-	c := &console{server: s, ops: map[string]*server.Op{}, policy: "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; img-src data:; style-src " + webpage.Hash(style)}
+	c := &console{
+		server: s,
+		ops:    map[string]*server.Op{},
+		policy: "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; img-src data:; style-src " + webpage.Hash(style),
+	}
 	for _, o := range server.Operations() {
 		c.ops[o.Name] = o
 	}
@@ -65,12 +78,25 @@ func Mount(s *server.Server) {
 		})
 	}
 	for pattern, fill := range map[string]func(*page){
-		"GET /console/{$}": (*page).overview, "GET /console/topic": (*page).topic, "GET /console/queue": (*page).queue,
-		"GET /console/group": (*page).group, "GET /console/store": (*page).store, "GET /console/do": (*page).form, "POST /console/do": (*page).submit,
+		"GET /console/{$}":    (*page).overview,
+		"GET /console/topic":  (*page).topic,
+		"GET /console/queue":  (*page).queue,
+		"GET /console/group":  (*page).group,
+		"GET /console/store":  (*page).store,
+		"GET /console/do":     (*page).form,
+		"POST /console/do":    (*page).submit,
 		"GET /console/result": (*page).result,
 	} {
 		s.Handle(pattern, func(w http.ResponseWriter, r *http.Request) error {
-			p := &page{console: c, w: w, r: r, Query: r.URL.Query(), User: server.UserOf(r.Context()), Parts: map[string]*part{}, status: http.StatusOK}
+			p := &page{
+				console: c,
+				w:       w,
+				r:       r,
+				Query:   r.URL.Query(),
+				User:    server.UserOf(r.Context()),
+				Parts:   map[string]*part{},
+				status:  http.StatusOK,
+			}
 			p.Cluster, p.Node = s.Names()
 			w.Header().Set("Cache-Control", "no-store")
 			w.Header().Set("Content-Security-Policy", c.policy)
@@ -113,7 +139,8 @@ func (p *page) load(name string, pairs ...string) { p.Parts[name] = p.start(name
 
 // start starts an operation with the given names and values. Empty values are left out.
 func (p *page) start(name string, pairs ...string) *part {
-	o, result := p.ops[name], new(part)
+	o := p.ops[name]
+	result := new(part)
 	if !p.May(name) {
 		result.Error = fmt.Sprintf("This needs %v access.", o.Access)
 		return result

@@ -75,7 +75,8 @@ func (p *page) fillIn(o *server.Op, result any) {
 	for i := range p.Form.Fields {
 		f := &p.Form.Fields[i]
 		if value, ok := settings[f.Name]; ok {
-			f.Value, f.Was = cmp.Or(f.Value, value), &value
+			f.Value = cmp.Or(f.Value, value)
+			f.Was = &value
 		}
 	}
 }
@@ -86,7 +87,7 @@ func (p *page) formValues() url.Values {
 	values := maps.Clone(p.Query)
 	maps.DeleteFunc(values, func(name string, v []string) bool {
 		return name == "op" || name == "confirm" || name == "shown" || name == "form" || strings.HasPrefix(name, was) ||
-			len(v) == 1 && v[0] == p.Query.Get(was+name)
+			(len(v) == 1 && v[0] == p.Query.Get(was+name))
 	})
 	return values
 }
@@ -106,7 +107,8 @@ func (p *page) preview() error {
 	default:
 		effect = api.Effect{Summary: "not known: " + err.Error()}
 	}
-	p.Form.Effect, p.Form.Shown = effect.Text(program), shown
+	p.Form.Effect = effect.Text(program)
+	p.Form.Shown = shown
 	return nil
 }
 
@@ -115,7 +117,8 @@ const program = "stele"
 
 // newForm sets p.Form, or responds that there is no such form.
 func (p *page) newForm() bool {
-	o, get := p.ops[p.Query.Get("op")], p.Query.Get
+	o := p.ops[p.Query.Get("op")]
+	get := p.Query.Get
 	if o == nil || o.Form == nil {
 		http.NotFound(p.w, p.r)
 		return false
@@ -128,7 +131,9 @@ func (p *page) newForm() bool {
 		}
 		f.Fields = append(f.Fields, field)
 	}
-	p.template, p.Title, p.Form = "form", strings.ToUpper(o.Summary[:1])+o.Summary[1:], f
+	p.template = "form"
+	p.Title = strings.ToUpper(o.Summary[:1]) + o.Summary[1:]
+	p.Form = f
 	return true
 }
 
@@ -154,19 +159,23 @@ func (p *page) submit() {
 		http.Error(p.w, "console: malformed form", http.StatusBadRequest)
 		return
 	}
-	p.Query, p.r.Body = p.r.PostForm, http.NoBody
+	p.Query = p.r.PostForm
+	p.r.Body = http.NoBody
 	if !p.newForm() {
 		return
 	}
-	f, values := p.Form, p.formValues()
+	f := p.Form
+	values := p.formValues()
 	if f.HasEffect() && p.Query.Has("shown") && p.Query.Get("shown") != values.Encode() {
 		if err := p.preview(); err != nil {
-			p.status, f.Error = server.StatusOf(err), new(server.ErrorOf(err))
+			p.status = server.StatusOf(err)
+			f.Error = new(server.ErrorOf(err))
 		}
 		return
 	}
 	if f.Confirm != "" && strings.TrimSpace(p.Query.Get("confirm")) != f.Typed {
-		p.status, f.Error = http.StatusBadRequest, &api.AnswerError{Error: "The name does not match.", Outcome: stele.OutcomeRefused.String()}
+		p.status = http.StatusBadRequest
+		f.Error = &api.AnswerError{Error: "The name does not match.", Outcome: stele.OutcomeRefused.String()}
 		if f.HasEffect() && p.Query.Has("shown") {
 			_ = p.preview() // submitting the form reports an error
 		}
@@ -174,7 +183,8 @@ func (p *page) submit() {
 	}
 	if f.Streams() {
 		if err := p.download(values); err != nil {
-			p.status, f.Error = server.StatusOf(err), new(server.ErrorOf(err))
+			p.status = server.StatusOf(err)
+			f.Error = new(server.ErrorOf(err))
 		}
 		return
 	}
@@ -184,7 +194,8 @@ func (p *page) submit() {
 		p.showResult(sub)
 		return
 	}
-	p.status, f.outcome = sub.status, sub.outcome
+	p.status = sub.status
+	f.outcome = sub.outcome
 	if sub.changed() {
 		p.template = "result"
 	}

@@ -29,7 +29,8 @@ func (p *page) paging() []string {
 
 // overview needs no quorum.
 func (p *page) overview() {
-	p.template, p.Title = "overview", "Overview"
+	p.template = "overview"
+	p.Title = "Overview"
 	p.load("listProblems")
 	p.load("listMembers", "local", "true")
 	p.load("listTopics", "local", "true")
@@ -67,7 +68,8 @@ func (p *page) Silent() []string {
 func (p *page) IsSilent(name string) bool { return slices.Contains(p.Silent(), name) }
 
 func (p *page) topic() {
-	p.template, p.Title = "topic", p.Query.Get("topic")
+	p.template = "topic"
+	p.Title = p.Query.Get("topic")
 	for _, name := range []string{"topicSettings", "offsets", "listQueues"} {
 		p.load(name, p.from("topic")...)
 	}
@@ -85,7 +87,8 @@ func (p *page) Span(partition uint32) *api.OffsetRange {
 }
 
 func (p *page) queue() {
-	p.template, p.Title = "queue", p.Query.Get("queue")
+	p.template = "queue"
+	p.Title = p.Query.Get("queue")
 	p.load("describeQueue", p.from("topic", "queue")...)
 	if state := p.Query.Get("state"); state == "dead" {
 		p.load("listDeadLetters", append(p.from("topic", "queue", "all", "key", "error"), p.paging()...)...)
@@ -118,14 +121,16 @@ func (p *page) Tabs() []tab {
 }
 
 func (p *page) group() {
-	p.template, p.Title = "group", p.Query.Get("group")
+	p.template = "group"
+	p.Title = p.Query.Get("group")
 	p.load("describeGroup", p.from("group")...)
 	p.load("listProblems")
 	p.showGroupProblems(p.Title)
 }
 
 func (p *page) store() {
-	p.template, p.Title = "store", p.Query.Get("store")
+	p.template = "store"
+	p.Title = p.Query.Get("store")
 	switch params := append(p.from("store"), p.paging()...); p.Query.Get("kind") {
 	case "lease":
 		p.load("listLeases", append(params, p.from("prefix")...)...)

@@ -32,7 +32,8 @@ const foldFrom = 4
 
 // linked returns the notices of the overview.
 func linked(all []api.Problem) (notices []notice) {
-	count, first := map[string]int{}, map[string]int{}
+	count := map[string]int{}
+	first := map[string]int{}
 	for _, p := range all {
 		count[p.Code]++
 	}
@@ -86,7 +87,8 @@ const recordsShown = 8
 // showGroupProblems adds the problems of a group, with the records at which it is stuck.
 func (p *page) showGroupProblems(group string) {
 	for _, found := range p.problems() {
-		of, n := found.Subject, notice{Problem: found}
+		of := found.Subject
+		n := notice{Problem: found}
 		if of.Group != group {
 			continue
 		}

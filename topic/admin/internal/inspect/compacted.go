@@ -40,7 +40,9 @@ func (s *groupScan) readSurvivors(off *storage.Offline) error {
 		case s.Compaction == 0 && op != compactionBegin:
 			return nil
 		case s.Compaction == 0:
-			s.Compaction, s.CompactedBelow, s.begun = uint64(f.Index), int64(f.BaseOffset), true
+			s.Compaction = uint64(f.Index)
+			s.CompactedBelow = int64(f.BaseOffset)
+			s.begun = true
 		case op == compactionKeep:
 			if err := s.keep(fields); err != nil {
 				return fmt.Errorf("%s: entry %d: %w", s.st.Dir, f.Index, err)
@@ -59,7 +61,11 @@ func (s *groupScan) readSurvivors(off *storage.Offline) error {
 // keep takes the batches of a Keep command if it continues the pass.
 func (s *groupScan) keep(fields []byte) error {
 	d := codec.NewDecoder(fields, errCompaction)
-	pass, from, _, _, _ := d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	pass := d.Uvarint()
+	from := d.Uvarint()
+	_ = d.Uvarint()
+	_ = d.Uvarint()
+	_ = d.Uvarint()
 	if pass != s.Compaction || int64(from) != s.HighWatermark {
 		return d.Err()
 	}

@@ -59,12 +59,15 @@ func (all *Inspection) Compare() {
 			if of[k] == nil {
 				keys = append(keys, k)
 			}
-			of[k], dirs[g] = append(of[k], g), d.Dir
+			of[k] = append(of[k], g)
+			dirs[g] = d.Dir
 		}
 	}
 	for _, k := range keys {
 		c := compareGroups(of[k])
-		c.Topic, c.Incarnation, c.Partition = k.topic, k.incarnation, k.partition
+		c.Topic = k.topic
+		c.Incarnation = k.incarnation
+		c.Partition = k.partition
 		for i, g := range of[k] {
 			c.Replicas[i].Dir = dirs[g]
 		}
@@ -77,7 +80,10 @@ func (all *Inspection) Compare() {
 func compareGroups(groups []*group) *comparison {
 	longest := slices.MaxFunc(groups, func(a, b *group) int { return cmp.Compare(a.HighWatermark, b.HighWatermark) })
 	c := &comparison{End: longest.HighWatermark, Result: ResultEqual}
-	begun, broken, starts, passes := 0, 0, 0, 0
+	begun := 0
+	broken := 0
+	starts := 0
+	passes := 0
 	for _, g := range groups {
 		r := &comparedReplica{Start: g.Start, HighWatermark: g.HighWatermark, Broken: g.Broken, Same: true}
 		c.Replicas = append(c.Replicas, r)
@@ -105,15 +111,19 @@ func compareGroups(groups []*group) *comparison {
 	case different:
 		c.Result = resultDifferent
 	case len(groups) < 2:
-		c.Result, c.Why = resultNotCompared, "fewer than two replicas"
+		c.Result = resultNotCompared
+		c.Why = "fewer than two replicas"
 	case broken > 0:
 		c.Result = resultPartly
 	case starts > 0:
-		c.Result, c.Why = resultNotCompared, "they begin at different offsets"
+		c.Result = resultNotCompared
+		c.Why = "they begin at different offsets"
 	case passes > 0:
-		c.Result, c.Why = resultNotCompared, "they begin at different compaction passes"
+		c.Result = resultNotCompared
+		c.Why = "they begin at different compaction passes"
 	case begun == 1:
-		c.Result, c.Why = resultNotCompared, "only one replica has records"
+		c.Result = resultNotCompared
+		c.Why = "only one replica has records"
 	}
 	return c
 }

@@ -20,9 +20,11 @@ func (a *attachment) command(data []byte) {
 	switch d := codec.NewDecoder(data[83:], topic.ErrCorruptBatch); data[82] {
 	case 1:
 		if revision, epoch := d.Uvarint(), d.Uvarint(); revision > a.revision {
-			a.revision, a.open = revision, epoch != 0
+			a.revision = revision
+			a.open = epoch != 0
 			if a.open && epoch != a.epoch {
-				a.epoch, a.position = epoch, [3]uint64{}
+				a.epoch = epoch
+				a.position = [3]uint64{}
 			}
 		}
 	case 2:

@@ -26,10 +26,19 @@ type groupScan struct {
 }
 
 func inspectGroup(off *storage.Offline, st storage.ReplicaState) (*group, error) {
-	s := groupScan{st: st, hash: newRecordHash(), reached: st.Log.StartIndex, group: &group{
-		Group: uint64(st.Group), Replica: uint64(st.Replica), Dir: st.Dir, SetAside: st.Status == storage.ReplicaSetAside,
-		Term: uint64(st.Hard.Term), Commit: uint64(st.Hard.Commit),
-	}}
+	s := groupScan{
+		st:      st,
+		hash:    newRecordHash(),
+		reached: st.Log.StartIndex,
+		group: &group{
+			Group:    uint64(st.Group),
+			Replica:  uint64(st.Replica),
+			Dir:      st.Dir,
+			SetAside: st.Status == storage.ReplicaSetAside,
+			Term:     uint64(st.Hard.Term),
+			Commit:   uint64(st.Hard.Commit),
+		},
+	}
 	incarnation := s.setPlace(st)
 	if s.Topic != "" && st.Log.StartIndex <= firstIndex {
 		s.replay = newReplay(incarnation)
@@ -72,7 +81,8 @@ func (s *groupScan) readFrames(off *storage.Offline) error {
 func (s *groupScan) frame(f *storage.FrameView) error {
 	s.Entries++
 	s.reached = f.Index
-	verdict, base := f.Verdict, f.BaseOffset
+	verdict := f.Verdict
+	base := f.BaseOffset
 	var b topic.Batch
 	if s.replay != nil {
 		verdict, b, base = s.replay.apply(f.Index, f.Kind, f.Payload)
@@ -94,7 +104,8 @@ func (s *groupScan) records(verdict storage.Verdict, b topic.Batch, base storage
 		return nil
 	}
 	if !s.begun {
-		s.Start, s.begun = int64(base), true
+		s.Start = int64(base)
+		s.begun = true
 	}
 	s.HighWatermark = int64(base) + int64(b.Count())
 	err := s.hash.batch(b, base)
@@ -141,7 +152,9 @@ func (g *group) setPlace(st storage.ReplicaState) (incarnation storage.Incarnati
 		incarnation, err = storage.ParseIncarnation(life)
 	}
 	if err == nil {
-		g.Topic, g.Incarnation, g.Partition = name, life, uint32(n)
+		g.Topic = name
+		g.Incarnation = life
+		g.Partition = uint32(n)
 	}
 	return incarnation
 }

@@ -138,7 +138,13 @@ func (g *group) Name() string {
 
 // Dir reads one directory as far as it can be read.
 func Dir(dir string) *directory {
-	d := &directory{Dir: dir, Groups: []*group{}, Topics: []topicDir{}, Quarantined: []quarantine{}, Damage: []string{}}
+	d := &directory{
+		Dir:         dir,
+		Groups:      []*group{},
+		Topics:      []topicDir{},
+		Quarantined: []quarantine{},
+		Damage:      []string{},
+	}
 	if err := IsNodeDir(dir); err != nil {
 		d.unread(err)
 		return d
@@ -228,7 +234,8 @@ func IsNodeDir(dir string) error {
 // LockStopped keeps a node from being started meanwhile. It refuses a directory
 // whose node runs, and makes no file where there is none.
 func LockStopped(dir string) (unlock func(), err error) {
-	disk, name := storage.DiskFS(), filepath.Join(dir, "LOCK")
+	disk := storage.DiskFS()
+	name := filepath.Join(dir, "LOCK")
 	if _, err := disk.Stat(name); err != nil {
 		return func() {}, nil // perhaps a copy; what is missing is told by reading
 	}

@@ -42,7 +42,9 @@ func (m *messageIDs) admit(b topic.Batch) bool {
 		return true
 	}
 	le := binary.LittleEndian
-	mode, partitions, limit := terms[0], le.Uint32(terms[5:]), int(le.Uint32(terms[13:]))
+	mode := terms[0]
+	partitions := le.Uint32(terms[5:])
+	limit := int(le.Uint32(terms[13:]))
 	m.window = int64(le.Uint32(terms[1:]))
 	m.expire(int64(le.Uint64(terms[17:])))
 	if mode == idsProbe {
@@ -57,10 +59,11 @@ func (m *messageIDs) admit(b topic.Batch) bool {
 	for it.Reset(b); it.Next(); {
 		if h := it.Record().Headers; len(h) > 0 && !m.known[string(h[len(h)-1].Value)] {
 			id := string(h[len(h)-1].Value)
-			m.queue, m.known[id] = append(m.queue, messageID{id, b.Stamp()}), true
+			m.queue = append(m.queue, messageID{id, b.Stamp()})
+			m.known[id] = true
 		}
 	}
-	if mode != idsWrite || len(m.queue)-before == int(b.Count()) && len(m.queue) <= limit && partitions >= m.fence {
+	if mode != idsWrite || (len(m.queue)-before == int(b.Count()) && len(m.queue) <= limit && partitions >= m.fence) {
 		return true
 	}
 	for _, e := range m.queue[before:] {

@@ -45,7 +45,8 @@ func (m relayMarks) admit(b topic.Batch) bool {
 	if stream.channel&copystate.Redrive != 0 {
 		return m.redrives.Admit(clause(data, 2)) == nil
 	}
-	first, last := []uint64{d.Uvarint(), d.Uvarint()}, []uint64{d.Uvarint(), d.Uvarint()}
+	first := []uint64{d.Uvarint(), d.Uvarint()}
+	last := []uint64{d.Uvarint(), d.Uvarint()}
 	if slices.Compare(first, m.last[stream]) <= 0 {
 		return false
 	}

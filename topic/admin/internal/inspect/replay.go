@@ -30,7 +30,7 @@ type replay struct {
 }
 
 // closed reports whether no records are appended.
-func (r *replay) closed() bool { return r.sealed || r.deletion > 0 && !r.restored }
+func (r *replay) closed() bool { return r.sealed || (r.deletion > 0 && !r.restored) }
 
 // control decides about an entry that is for the partition itself.
 func (r *replay) control(b topic.Batch) storage.Verdict {
@@ -62,12 +62,14 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 		r.producers.Rewind(b.Stamp())
 		r.ids.rewind(r.latest)
 	case topic.KindRetire:
-		if fits = n() > r.deletion || n() == r.deletion && !r.restored; fits {
-			r.deletion, r.restored = n(), false
+		if fits = n() > r.deletion || (n() == r.deletion && !r.restored); fits {
+			r.deletion = n()
+			r.restored = false
 		}
 	case topic.KindRestore:
 		if fits = !r.sealed && n() >= r.deletion; fits {
-			r.deletion, r.restored = n(), true
+			r.deletion = n()
+			r.restored = true
 		}
 	}
 	if !fits {
@@ -145,7 +147,7 @@ func conflicts(b topic.Batch, next storage.Offset) bool {
 
 // check holds what the log says of an entry against what was decided.
 func (r *replay) check(f *storage.FrameView, verdict storage.Verdict, base storage.Offset) error {
-	if f.Verdict == verdict && (verdict != storage.VerdictData || f.BaseOffset == base && f.NextOffset() == r.next) {
+	if f.Verdict == verdict && (verdict != storage.VerdictData || (f.BaseOffset == base && f.NextOffset() == r.next)) {
 		return nil
 	}
 	if r.compacted && f.Verdict == storage.VerdictRefused { // the state of compaction, which is not replayed, refuses a log start

@@ -122,7 +122,9 @@ func sizes(files []segment) string {
 
 // Verdict is why the exit status is not 0.
 func (all *Inspection) Verdict() string {
-	damage, different, unread := 0, 0, 0
+	damage := 0
+	different := 0
+	unread := 0
 	for _, d := range all.Directories {
 		damage += len(d.Damage)
 		unread += len(d.CannotRead)

@@ -46,7 +46,8 @@ func UserOf(ctx context.Context) User {
 // guard rejects requests for a foreign host, cross-site browser requests and
 // unauthenticated requests.
 func (s *Server) guard(next http.Handler) http.Handler {
-	hosts, origins := s.config.hostNames(), http.NewCrossOriginProtection()
+	hosts := s.config.hostNames()
+	origins := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		reject := func(status int, text string, cause error) {
 			s.log.Info("request denied", zap.String("from", r.RemoteAddr), zap.String("request", fmt.Sprintf("%.16s %.255s", r.Method, r.URL.Path)),
@@ -55,7 +56,8 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			writeError(w, &requestError{status, stele.OutcomeRefused, text})
 		}
 		if host := hostName(r.Host); !hostAllowed(host, hosts) {
-			reject(http.StatusForbidden, fmt.Sprintf("host %.255q is not served: add it to the node's -http-hosts, or to admin.Config.Hosts", host), nil)
+			reject(http.StatusForbidden, fmt.Sprintf("host %.255q is not served: add it to the node's -http-hosts, or to admin.Config.Hosts",
+				host), nil)
 			return
 		}
 		if origins.Check(r) != nil {
@@ -111,7 +113,8 @@ func hasToken(r *http.Request, token string) bool {
 	if !ok && isPage(r) { // browsers cannot send a bearer token
 		_, got, ok = r.BasicAuth()
 	}
-	a, b := sha256.Sum256([]byte(got)), sha256.Sum256([]byte(token))
+	a := sha256.Sum256([]byte(got))
+	b := sha256.Sum256([]byte(token))
 	return ok && subtle.ConstantTimeCompare(a[:], b[:]) == 1
 }
 

@@ -35,9 +35,22 @@ func (s *Server) describeArchive(context.Context, none) (api.Archive, error) {
 		return api.Archive{}, nil
 	}
 	return api.Archive{
-		Enabled: true, History: a.History, Point: a.Point, Writer: a.Writer, Verified: a.Verified.UTC(), Age: a.Age.Round(time.Second).String(),
-		Behind: a.Behind, Holding: a.Holding, Lost: a.Lost, Breaks: a.Breaks, Break: a.Break, BreakTime: a.BreakTime.UTC(), Failure: a.Failure, Upkeep: a.Upkeep,
-		Damaged: a.Damaged, Exclude: a.Exclude,
+		Enabled:   true,
+		History:   a.History,
+		Point:     a.Point,
+		Writer:    a.Writer,
+		Verified:  a.Verified.UTC(),
+		Age:       a.Age.Round(time.Second).String(),
+		Behind:    a.Behind,
+		Holding:   a.Holding,
+		Lost:      a.Lost,
+		Breaks:    a.Breaks,
+		Break:     a.Break,
+		BreakTime: a.BreakTime.UTC(),
+		Failure:   a.Failure,
+		Upkeep:    a.Upkeep,
+		Damaged:   a.Damaged,
+		Exclude:   a.Exclude,
 	}, nil
 }
 

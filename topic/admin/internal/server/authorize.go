@@ -24,7 +24,8 @@ type need func(*Server, request) []auth.Access
 // else it needs. Together these are the accesses of the same call on a client. Without it, an
 // operation needs auth.Describe, permit.View or auth.Manage, as its Access suggests.
 func (o *Op) needs(does auth.Operation, also ...need) *Op {
-	o.does, o.checks = does, append([]need{o.onSubject}, also...)
+	o.does = does
+	o.checks = append([]need{o.onSubject}, also...)
 	return o
 }
 
@@ -54,7 +55,8 @@ func (o *Op) onSubject(_ *Server, r request) []auth.Access {
 	case collection == "groups":
 		a.Group = r.Get("group")
 	case storeKinds[collection] != "":
-		a.Store, a.StoreKind = r.Get("store"), storeKinds[collection]
+		a.Store = r.Get("store")
+		a.StoreKind = storeKinds[collection]
 	case collection == "topics" && r.Get("topic") != "":
 		a = permit.Of(o.does, r.Get("topic"))
 		if a.Topic != "" {
@@ -66,7 +68,9 @@ func (o *Op) onSubject(_ *Server, r request) []auth.Access {
 
 // asUser returns a as an access by the user of r.
 func asUser(r *http.Request, a auth.Access) auth.Access {
-	a.User, a.TLS, a.Via = UserOf(r.Context()).Name, r.TLS, auth.Admin
+	a.User = UserOf(r.Context()).Name
+	a.TLS = r.TLS
+	a.Via = auth.Admin
 	return a
 }
 

@@ -82,7 +82,11 @@ func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Reques
 	ctx, cancel := s.untilStop(r)
 	defer cancel()
 	out := &transfer{w: w}
-	_, err = backup.Write(ctx, s.node, out, backup.Config{Topics: in.Topics, AcceptLoss: in.AcceptLoss, Since: backup.Cursor(since)})
+	_, err = backup.Write(ctx, s.node, out, backup.Config{
+		Topics:     in.Topics,
+		AcceptLoss: in.AcceptLoss,
+		Since:      backup.Cursor(since),
+	})
 	if err != nil && out.written {
 		_, _ = out.Write(nil) // renews the deadline
 		w.Header().Set(api.BackupError, err.Error())
@@ -103,8 +107,13 @@ type restoreIn struct {
 
 func (in restoreIn) config() (backup.RestoreConfig, error) {
 	cfg := backup.RestoreConfig{
-		Topics: in.Topics, Rename: map[string]string{}, Replicas: in.Replicas,
-		NoRetention: in.NoRetention, NoGroups: in.NoGroups, NoQueues: in.NoQueues, NoAttachments: in.NoAttachments,
+		Topics:        in.Topics,
+		Rename:        map[string]string{},
+		Replicas:      in.Replicas,
+		NoRetention:   in.NoRetention,
+		NoGroups:      in.NoGroups,
+		NoQueues:      in.NoQueues,
+		NoAttachments: in.NoAttachments,
 	}
 	for _, pair := range in.Rename {
 		from, to, ok := strings.Cut(pair, "=")

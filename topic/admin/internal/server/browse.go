@@ -136,7 +136,13 @@ func readerNear(ctx context.Context, node *stele.Node, tp stele.TopicPartition, 
 
 // visitRecords calls visit for the records from first to before end, until it returns false.
 // end must not be beyond the partition's.
-func visitRecords(ctx context.Context, node *stele.Node, tp stele.TopicPartition, first, end stele.Offset, visit func(stele.Offset, *stele.Record) bool) error {
+func visitRecords(
+	ctx context.Context,
+	node *stele.Node,
+	tp stele.TopicPartition,
+	first, end stele.Offset,
+	visit func(stele.Offset, *stele.Record) bool,
+) error {
 	if first >= end {
 		return nil
 	}

@@ -17,9 +17,13 @@ func controlOps() []declaration {
 	return []declaration{
 		unary("pauseQueue", "POST "+queuePath+"/pause", Change, controlling((*stele.Queue).Pause),
 			"stop a queue from handing out jobs\nLeased jobs can finish, and producers are not affected.").
-			command("queue pause", func(w io.Writer, in queueRef, _ empty) { fmt.Fprintf(w, "paused %s\n", in.Queue) }).needs(auth.Alter).form(queuePage),
+			command("queue pause", func(w io.Writer, in queueRef, _ empty) {
+				fmt.Fprintf(w, "paused %s\n", in.Queue)
+			}).needs(auth.Alter).form(queuePage),
 		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "end the pause of a queue").
-			command("queue resume", func(w io.Writer, in queueRef, _ empty) { fmt.Fprintf(w, "resumed %s\n", in.Queue) }).needs(auth.Alter).form(queuePage),
+			command("queue resume", func(w io.Writer, in queueRef, _ empty) {
+				fmt.Fprintf(w, "resumed %s\n", in.Queue)
+			}).needs(auth.Alter).form(queuePage),
 		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze), "delay leased jobs without using up an attempt").
 			command("queue snooze", nil).needs(auth.Read),
 		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
@@ -38,7 +42,9 @@ func controlOps() []declaration {
 		}).needs(auth.Write, onTopics(auth.Write, "topic")),
 		unary("cancelScheduled", "DELETE /schedules/{store}/entry", Change, (*Server).cancelScheduled,
 			"remove a scheduled or recurring record\nA program that declares a recurring one adds it again when it starts.").
-			effect((*Server).cancelScheduledEffect).command("schedule cancel", func(w io.Writer, in idIn, _ empty) { fmt.Fprintf(w, "canceled %q\n", in.ID) }).confirm("store").
+			effect((*Server).cancelScheduledEffect).command("schedule cancel", func(w io.Writer, in idIn, _ empty) {
+			fmt.Fprintf(w, "canceled %q\n", in.ID)
+		}).confirm("store").
 			needs(auth.Write).form(schedulePage),
 	}
 }
@@ -83,7 +89,14 @@ func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added
 	if err != nil {
 		return api.Added{}, err
 	}
-	it := schedule.Item{ID: in.ID, Topic: in.Topic, After: in.After, At: in.At, Repeat: in.Repeat, Record: stele.Record{Value: []byte(in.Value)}}
+	it := schedule.Item{
+		ID:     in.ID,
+		Topic:  in.Topic,
+		After:  in.After,
+		At:     in.At,
+		Repeat: in.Repeat,
+		Record: stele.Record{Value: []byte(in.Value)},
+	}
 	if in.Key != "" {
 		it.Record.Key = []byte(in.Key)
 	}

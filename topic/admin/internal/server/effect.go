@@ -63,8 +63,11 @@ func count(ctx context.Context, e *api.Effect, parts ...part) {
 	}
 	calls.Wait()
 	for _, f := range found {
-		e.Counts, e.Dependents, e.Notes = append(e.Counts, f.Counts...), append(e.Dependents, f.Dependents...), append(e.Notes, f.Notes...)
-		e.Old, e.Undo = append(e.Old, f.Old...), append(e.Undo, f.Undo...)
+		e.Counts = append(e.Counts, f.Counts...)
+		e.Dependents = append(e.Dependents, f.Dependents...)
+		e.Notes = append(e.Notes, f.Notes...)
+		e.Old = append(e.Old, f.Old...)
+		e.Undo = append(e.Undo, f.Undo...)
 	}
 }
 
@@ -94,10 +97,17 @@ func (o *Op) HasEffect() bool { return o.find != nil }
 // DryRun returns the operation that reports the effect of o. It needs the same access.
 func (o *Op) DryRun() *Op {
 	dry := *o
-	dry.Name, dry.Route = o.Name+"DryRun", o.Method()+" "+api.DryRun+o.Path()
-	dry.Summary, dry.About = "show the effect of "+o.Name+", and change nothing", ""
-	dry.Status, dry.Result = http.StatusOK, reflect.TypeFor[api.Effect]()
-	dry.Command, dry.Print, dry.Confirm, dry.Form, dry.find = "", nil, "", nil, nil
+	dry.Name = o.Name + "DryRun"
+	dry.Route = o.Method() + " " + api.DryRun + o.Path()
+	dry.Summary = "show the effect of " + o.Name + ", and change nothing"
+	dry.About = ""
+	dry.Status = http.StatusOK
+	dry.Result = reflect.TypeFor[api.Effect]()
+	dry.Command = ""
+	dry.Print = nil
+	dry.Confirm = ""
+	dry.Form = nil
+	dry.find = nil
 	dry.call = func(s *Server, ctx context.Context, in any) (any, error) { return o.find(s, ctx, in) }
 	return &dry
 }

@@ -54,7 +54,8 @@ func (s *Server) moveEffect(ctx context.Context, in resetIn, g stele.GroupInfo, 
 		_, moves := starts[p.Partition]
 		return p.Topic != in.Topic || !moves
 	})
-	e.Summary = fmt.Sprintf("moves the group %s in %d of the %s of %s", in.Group, len(starts), api.Plural(len(t.Partitions), "partition", "partitions"), in.Topic)
+	e.Summary = fmt.Sprintf("moves the group %s in %d of the %s of %s",
+		in.Group, len(starts), api.Plural(len(t.Partitions), "partition", "partitions"), in.Topic)
 	describeMembers(&e, g)
 	if len(old) > 0 {
 		oldOffsets(&e, step, in.Group, old)
@@ -94,7 +95,8 @@ func oldOffsets(e *api.Effect, step, group string, partitions []stele.GroupParti
 			items[i] = fmt.Sprintf("%d=start", p.Partition)
 		}
 	}
-	topic, list := partitions[0].Topic, strings.Join(items, ",")
+	topic := partitions[0].Topic
+	list := strings.Join(items, ",")
 	e.Was("offsets in "+topic, list)
 	e.UndoWith("group", step, "-group", group, "-topic", topic, "-to", list)
 }
@@ -105,7 +107,8 @@ func (s *Server) deleteGroupEffect(ctx context.Context, in groupRef) (e api.Effe
 		return e, err
 	}
 	e.Summary = "deletes the group " + in.Group + " and its offsets"
-	consumed, first := api.Count{What: "consumed records that are still stored"}, 0
+	consumed := api.Count{What: "consumed records that are still stored"}
+	first := 0
 	for i, p := range g.Partitions {
 		if p.Start == stele.NoOffset {
 			consumed.AtLeast = true

@@ -69,10 +69,12 @@ func (s *Server) endHoldEffect(ctx context.Context, in endHoldIn) (e api.Effect,
 		return api.Effect{Summary: fmt.Sprintf("releases nothing: the recovery of epoch %d holds the data too", held), Harmless: true}, nil
 	}
 	e.Summary = "lets the nodes permanently remove the data that forced recoveries have kept"
-	dirs, bytes := api.Count{What: "directories in quarantine"}, api.Count{What: "bytes in them"}
+	dirs := api.Count{What: "directories in quarantine"}
+	bytes := api.Count{What: "bytes in them"}
 	for _, m := range s.node.Internals().Survey(ctx).Members {
 		if m.Err != nil {
-			dirs.AtLeast, bytes.AtLeast = true, true
+			dirs.AtLeast = true
+			bytes.AtLeast = true
 		}
 		for _, q := range m.Quarantine {
 			dirs.N += int64(q.Dirs)

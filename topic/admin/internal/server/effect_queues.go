@@ -47,7 +47,8 @@ func (s *Server) backlogOf(ctx context.Context, q *stele.Queue, topic string) (b
 		return b, err
 	}
 	for _, p := range partitions {
-		b.depths, b.oldest = append(b.depths, p.Depth), append(b.oldest, p.Oldest)
+		b.depths = append(b.depths, p.Depth)
+		b.oldest = append(b.oldest, p.Oldest)
 	}
 	if slices.Contains(b.oldest, stele.NoOffset) {
 		b.oldest = nil
@@ -65,7 +66,8 @@ func (b backlog) describe(e *api.Effect, in queueRef) {
 		e.Note("the queue's position is not known until all nodes are upgraded")
 		return
 	}
-	items, repeated := make([]string, len(b.oldest)), int64(0)
+	items := make([]string, len(b.oldest))
+	repeated := int64(0)
 	for p, offset := range b.oldest {
 		items[p] = fmt.Sprintf("%d=%d", p, offset)
 		repeated += max(int64(b.ranges[p].End-offset)-b.depths[p], 0)
@@ -74,10 +76,12 @@ func (b backlog) describe(e *api.Effect, in queueRef) {
 	e.Was("offsets", list)
 	e.UndoWith(in.command("replay", "-from", list)...)
 	if repeated > 0 {
-		e.Note("the undo begins at each partition's oldest unfinished job, so it repeats %s", api.Plural(int(repeated), "finished job", "finished jobs"))
+		e.Note("the undo begins at each partition's oldest unfinished job, so it repeats %s",
+			api.Plural(int(repeated), "finished job", "finished jobs"))
 	}
 	if b.status.Delayed > 0 {
-		e.Note("the undo does not keep the delays of %s, and misses those with long ones that precede its offsets", api.Plural(int(b.status.Delayed), "job", "jobs"))
+		e.Note("the undo does not keep the delays of %s, and misses those with long ones that precede its offsets",
+			api.Plural(int(b.status.Delayed), "job", "jobs"))
 	}
 }
 
@@ -153,13 +157,15 @@ func (s *Server) replayEffect(ctx context.Context, in replayIn) (e api.Effect, _
 		return e, err
 	}
 	// Within a backlog, the finished jobs on each side of the new position are not known.
-	skipped, repeated := api.Count{What: "unfinished jobs skipped"}, api.Count{What: "finished jobs delivered again"}
+	skipped := api.Count{What: "unfinished jobs skipped"}
+	repeated := api.Count{What: "finished jobs delivered again"}
 	for p, depth := range b.depths[:min(len(to), len(b.depths))] {
 		after := int64(b.ranges[p].End - to[p])
 		skipped.N += max(depth-after, 0)
 		repeated.N += max(after-depth, 0)
 		if after > 0 && (b.oldest == nil || to[p] > b.oldest[p] || b.status.Delayed > 0) {
-			skipped.AtLeast, repeated.AtLeast = true, true
+			skipped.AtLeast = true
+			repeated.AtLeast = true
 		}
 	}
 	e.Summary = fmt.Sprintf("restarts %s, and ends all its leases", in.phrase())
@@ -178,14 +184,16 @@ func (s *Server) configureQueueEffect(ctx context.Context, in configureQueueIn) 
 		return e, err
 	}
 	flags := oldSettings[queueSettings](&e, old, c)
-	e.Summary, e.Harmless = fmt.Sprintf("changes %s of %s", api.Plural(len(e.Old), "setting", "settings"), in.phrase()), true
+	e.Summary = fmt.Sprintf("changes %s of %s", api.Plural(len(e.Old), "setting", "settings"), in.phrase())
+	e.Harmless = true
 	if len(flags) > 0 {
 		e.UndoWith(in.command("configure", flags...)...)
 	}
 	var parts []part
 	if old.DeadLetter != "" && c.DeadLetter != old.DeadLetter {
 		e.Note("the queue no longer lists or redrives the dead letters in %s", old.DeadLetter)
-		e.Harmless, parts = false, append(parts, lettersLeft(q, old))
+		e.Harmless = false
+		parts = append(parts, lettersLeft(q, old))
 	}
 	if c.DeleteFinished && !old.DeleteFinished {
 		e.Note("records go once all queues of the topic have finished them, and the undo does not bring them back")

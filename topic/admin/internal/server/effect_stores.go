@@ -30,7 +30,8 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 	if err != nil {
 		return e, err
 	}
-	keys, size := api.Count{What: "keys deleted"}, 0
+	keys := api.Count{What: "keys deleted"}
+	size := 0
 	var old []kv.Entry
 	for entry, err := range store.All(ctx, in.Prefix) {
 		if err != nil && keys.N == 0 {
@@ -46,7 +47,9 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 			old = append(old, entry)
 		}
 	}
-	e.Summary, e.Counts, e.Harmless = "deletes keys of the store "+in.Store, []api.Count{keys}, keys.N == 0
+	e.Summary = "deletes keys of the store " + in.Store
+	e.Counts = []api.Count{keys}
+	e.Harmless = keys.N == 0
 	if keys.AtLeast || int64(len(old)) < keys.N {
 		e.Note("they are too many or too large to show, so only a backup can bring them back")
 		return e, nil
@@ -63,7 +66,8 @@ func (s *Server) breakLeaseEffect(ctx context.Context, in breakIn) (e api.Effect
 	if in.Token != 0 && in.Token != l.Token {
 		return e, errNoEntry
 	}
-	e.Summary, e.Private = fmt.Sprintf("takes the lease with token %d of the set %s from its holder", l.Token, in.Store), true
+	e.Summary = fmt.Sprintf("takes the lease with token %d of the set %s from its holder", l.Token, in.Store)
+	e.Private = true
 	e.Count("waiters", int64(l.Waiters))
 	if in.Force {
 		e.Note("it is free at once, so a live holder works beside the next one until it tries to renew")
@@ -100,13 +104,15 @@ func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e a
 	if err != nil || !found {
 		return e, false, err
 	}
-	e.Summary, e.Private = fmt.Sprintf("%s a record of the scheduler %s that is due at %s", verb, in.Store, when(it.At)), true
+	e.Summary = fmt.Sprintf("%s a record of the scheduler %s that is due at %s", verb, in.Store, when(it.At))
+	e.Private = true
 	content, _ := api.ContentOf(&it.Record, maxOldBytes)
 	e.Was("topic", it.Topic)
 	e.Was("repeat", cmp.Or(it.Repeat, "-"))
 	e.Was("key", content.KeyText())
 	e.Was("value", content.ValueText())
-	key, value := string(it.Record.Key), string(it.Record.Value)
+	key := string(it.Record.Key)
+	value := string(it.Record.Value)
 	if len(it.Record.Headers) > 0 || !fitsCommand(in.ID, key, value) {
 		e.Note("the command cannot add it again: it has headers, control characters or too many bytes")
 		return e, true, nil

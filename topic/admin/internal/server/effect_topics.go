@@ -120,10 +120,11 @@ func (s *Server) setRetentionEffect(ctx context.Context, in topicWith[api.KeepRe
 	}
 	var old stele.Retention
 	e, err := s.reconfigureEffect(ctx, in.Topic, func(c stele.TopicConfig) stele.TopicConfig {
-		old, c.Retention = c.Retention, keep
+		old = c.Retention
+		c.Retention = keep
 		return c
 	})
-	if old.Age != 0 && keep.Age == 0 || old.Bytes != 0 && keep.Bytes == 0 {
+	if (old.Age != 0 && keep.Age == 0) || (old.Bytes != 0 && keep.Bytes == 0) {
 		e.Harmless = false
 		e.Note("it removes the limit that is not given")
 	}
@@ -151,7 +152,11 @@ func (s *Server) currentTopic(ctx context.Context, name string) (stele.Topic, er
 }
 
 // reconfigureEffect is the effect of a change of a topic's settings.
-func (s *Server) reconfigureEffect(ctx context.Context, name string, change func(stele.TopicConfig) stele.TopicConfig) (e api.Effect, _ error) {
+func (s *Server) reconfigureEffect(
+	ctx context.Context,
+	name string,
+	change func(stele.TopicConfig) stele.TopicConfig,
+) (e api.Effect, _ error) {
 	t, err := s.currentTopic(ctx, name)
 	if err != nil {
 		return e, err
@@ -171,7 +176,8 @@ func (s *Server) reconfigureEffect(ctx context.Context, name string, change func
 		e.Note("compaction removes every record but the latest of its key, and the undo does not bring them back")
 		s.newLoss(ctx, t).describeCompaction(ctx, &e)
 	}
-	byAge, bySize := tightens(old.Retention.Age, c.Retention.Age), tightens(old.Retention.Bytes, c.Retention.Bytes)
+	byAge := tightens(old.Retention.Age, c.Retention.Age)
+	bySize := tightens(old.Retention.Bytes, c.Retention.Bytes)
 	if !byAge && !bySize {
 		return e, nil
 	}
@@ -230,18 +236,21 @@ func (s *Server) resizeEffect(ctx context.Context, in topicWith[api.ResizeReques
 	case (size.Partitions == nil) == (size.Replicas == nil):
 		return e, errOneSize
 	case size.Partitions != nil:
-		e.Summary, e.Harmless = fmt.Sprintf("gives %s %s", t.Name, api.Plural(*size.Partitions, "partition", "partitions")), *size.Partitions <= c.Partitions
+		e.Summary = fmt.Sprintf("gives %s %s", t.Name, api.Plural(*size.Partitions, "partition", "partitions"))
+		e.Harmless = *size.Partitions <= c.Partitions
 		e.Note("most keys change their partition, and partitions cannot be removed again")
 		e.Was("partitions", api.Itoa(c.Partitions))
 	default:
-		replicas, old := *size.Replicas, c.Replicas
+		replicas := *size.Replicas
+		old := c.Replicas
 		if replicas == 0 {
 			replicas = uint32(min(3, len(s.node.Members())))
 		}
 		if t.MinReplicas != 0 { // it follows the cluster
 			old = 0
 		}
-		e.Summary, e.Harmless = fmt.Sprintf("gives each partition of %s %s", t.Name, api.Plural(replicas, "replica", "replicas")), replicas >= c.Replicas
+		e.Summary = fmt.Sprintf("gives each partition of %s %s", t.Name, api.Plural(replicas, "replica", "replicas"))
+		e.Harmless = replicas >= c.Replicas
 		e.Count("replicas deleted", int64(c.Replicas-min(replicas, c.Replicas))*int64(c.Partitions))
 		e.Was("replicas", api.Itoa(c.Replicas))
 		e.UndoWith("resize", "-topic", t.Name, "-replicas", api.Itoa(old))

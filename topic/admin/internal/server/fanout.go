@@ -66,7 +66,13 @@ func (s *Server) listAttachments(ctx context.Context, in topicRef) ([]api.Attach
 	list, err := s.node.ListAttachments(ctx, in.Topic)
 	all := make([]api.Attachment, len(list))
 	for i, a := range list {
-		all[i] = api.Attachment{Parent: a.Parent, Child: a.Child, Delay: a.Delay.String(), Lag: a.Lag, Lost: a.Lost}
+		all[i] = api.Attachment{
+			Parent: a.Parent,
+			Child:  a.Child,
+			Delay:  a.Delay.String(),
+			Lag:    a.Lag,
+			Lost:   a.Lost,
+		}
 	}
 	return all, err
 }

@@ -56,7 +56,13 @@ func (s *Server) listGroups(ctx context.Context, _ none) ([]string, error) {
 
 func (s *Server) describeGroup(ctx context.Context, in groupRef) (api.Group, error) {
 	info, err := s.node.DescribeGroup(ctx, in.Group)
-	g := api.Group{Name: info.Name, Lag: info.Lag, Rebalancing: info.Rebalancing, Members: []api.GroupMember{}, Partitions: []api.GroupPartition{}}
+	g := api.Group{
+		Name:        info.Name,
+		Lag:         info.Lag,
+		Rebalancing: info.Rebalancing,
+		Members:     []api.GroupMember{},
+		Partitions:  []api.GroupPartition{},
+	}
 	for _, m := range info.Members {
 		g.Members = append(g.Members, api.GroupMember(m))
 	}
@@ -74,7 +80,8 @@ func printGroup(w io.Writer, _ groupRef, g api.Group) {
 			offset = "start"
 		}
 		if p.End == stele.NoOffset {
-			end, lag = "unavailable", "?"
+			end = "unavailable"
+			lag = "?"
 		}
 		return []any{fmt.Sprintf("%s/%d", p.Topic, p.Partition), offset, end, lag, g.Owner(p)}
 	})
@@ -113,7 +120,12 @@ func (s *Server) seekGroup(ctx context.Context, in resetIn) (api.OrderAnswer, er
 }
 
 // moveGroup moves a group with move, or, to a list of positions, with the command op. Either is atomic.
-func (s *Server) moveGroup(ctx context.Context, in resetIn, move func(context.Context, string, string, stele.Start, ...uint32) error, op groupstate.Op) error {
+func (s *Server) moveGroup(
+	ctx context.Context,
+	in resetIn,
+	move func(context.Context, string, string, stele.Start, ...uint32) error,
+	op groupstate.Op,
+) error {
 	to, err := in.target()
 	switch {
 	case err != nil:
@@ -168,7 +180,8 @@ type transformIn struct {
 
 // transformGroup copies records to other topics exactly once, for the duration of the request.
 func (s *Server) transformGroup(joining context.Context, w http.ResponseWriter, r *http.Request, in transformIn) error {
-	config, targets := in.config(), strings.Split(in.To, ",")
+	config := in.config()
+	targets := strings.Split(in.To, ",")
 	if slices.Contains(targets, "") || slices.Contains(targets, in.Topic) {
 		return badRequest("to=%q: want topics other than the input, separated by commas", in.To)
 	}

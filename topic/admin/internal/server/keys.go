@@ -92,7 +92,8 @@ func (s *Server) deleteKey(ctx context.Context, in changeKeyIn) (d api.DeletedKe
 
 func (s *Server) deleteKeyEffect(ctx context.Context, in changeKeyIn) (e api.Effect, _ error) {
 	old, err := s.current(ctx, in)
-	e.Summary, e.Harmless = "deletes a key of the store "+in.Store, old.Revision == 0
+	e.Summary = "deletes a key of the store " + in.Store
+	e.Harmless = old.Revision == 0
 	e.Count("keys deleted", int64(min(old.Revision, 1)))
 	if !e.Harmless {
 		oldEntry(&e, in.Store, old)

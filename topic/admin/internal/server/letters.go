@@ -52,7 +52,8 @@ func printLetters(w io.Writer, in lettersIn, page api.Page[api.DeadLetter]) {
 
 // listDeadLetters has the next offset as its cursor.
 func (s *Server) listDeadLetters(ctx context.Context, in lettersIn) (api.Page[api.DeadLetter], error) {
-	p, from := newPager[api.DeadLetter](in.paging), stele.FromStart()
+	p := newPager[api.DeadLetter](in.paging)
+	from := stele.FromStart()
 	offset, err := in.number()
 	if err != nil {
 		return p.page, err
@@ -64,7 +65,8 @@ func (s *Server) listDeadLetters(ctx context.Context, in lettersIn) (api.Page[ap
 	if err != nil {
 		return p.page, err
 	}
-	list, read := q.WaitingLetters, 0
+	list := q.WaitingLetters
+	read := 0
 	if in.All {
 		list = q.DeadLetters
 	}
@@ -77,7 +79,8 @@ func (s *Server) listDeadLetters(ctx context.Context, in lettersIn) (api.Page[ap
 		case in.selects(l):
 			p.add(api.DeadLetterOf(&l, p.content(&l.Record)))
 		}
-		p.page.Cursor, read = api.Itoa(l.Offset+1), read+searchCost(&l.Record)
+		p.page.Cursor = api.Itoa(l.Offset + 1)
+		read = read + searchCost(&l.Record)
 	}
 	p.page.Cursor = ""
 	return p.page, nil
@@ -140,7 +143,8 @@ func partly(did string, n int, err error) error {
 	if err == nil || n == 0 {
 		return err
 	}
-	return &requestError{http.StatusInternalServerError, stele.OutcomeUnknown, fmt.Sprintf("%s %d, then: %v; repeat it for the rest", did, n, err)}
+	return &requestError{http.StatusInternalServerError, stele.OutcomeUnknown, fmt.Sprintf("%s %d, then: %v; repeat it for the rest",
+		did, n, err)}
 }
 
 func (s *Server) redrive(ctx context.Context, in chosenLetters) (a api.Redriven, _ error) {

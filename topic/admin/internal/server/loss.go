@@ -143,7 +143,8 @@ func (l *loss) groups(e *api.Effect) {
 				continue
 			}
 			if unread := l.lost(at.Offsets); l.whole || unread.N > 0 {
-				e.Affects("the group %s, with %s, which has not consumed %s of the records", g.Name, api.Plural(g.Members, "member", "members"), unread.Amount())
+				e.Affects("the group %s, with %s, which has not consumed %s of the records",
+					g.Name, api.Plural(g.Members, "member", "members"), unread.Amount())
 			}
 		}
 	}
@@ -159,7 +160,8 @@ func (l *loss) queueLetters(ctx context.Context, e *api.Effect) error {
 			}
 		}
 	}
-	found, errs := make([]*api.Count, len(queues)), make([]error, len(queues))
+	found := make([]*api.Count, len(queues))
+	errs := make([]error, len(queues))
 	_ = fetch.Each(ctx, len(queues), func(ctx context.Context, i int) error { // an error must not stop the others
 		q, c, err := l.queueConfig(ctx, queues[i])
 		if err == nil && c.DeadLetter == l.topic.Name {
@@ -175,7 +177,8 @@ func (l *loss) queueLetters(ctx context.Context, e *api.Effect) error {
 		case l.whole:
 			e.Affects("%s, which loses its dead-letter topic and the letters that wait there: %s", queues[i].phrase(), letters.Amount())
 		case l.compacts:
-			e.Affects("%s, which cannot use a compacted dead-letter topic, and may lose the letters that wait there: %s", queues[i].phrase(), letters.Amount())
+			e.Affects("%s, which cannot use a compacted dead-letter topic, and may lose the letters that wait there: %s",
+				queues[i].phrase(), letters.Amount())
 		case letters.N > 0 || letters.AtLeast:
 			e.Affects("%s, which loses dead letters that wait: %s", queues[i].phrase(), letters.Amount())
 		}
@@ -196,7 +199,8 @@ func (l *loss) groupLetters(ctx context.Context, e *api.Effect) error {
 	if r == nil {
 		return nil
 	}
-	end, groups := min(l.cut(0), r.End), map[string]bool{}
+	end := min(l.cut(0), r.End)
+	groups := map[string]bool{}
 	err := visitRecords(ctx, l.node, stele.TopicPartition{Topic: l.topic.Name}, max(end-lastLetters, r.Start), end, func(_ stele.Offset, r *stele.Record) bool {
 		for _, h := range r.Headers {
 			if h.Key == deadletter.Group {

@@ -50,7 +50,12 @@ func (s *Server) allTopics() []stele.Topic { return s.node.Internals().Status().
 // localMembers is the cluster as this node knows it.
 func (s *Server) localMembers() api.ClusterAnswer {
 	st := s.node.Status()
-	known := stele.Cluster{ID: st.ClusterID, Leader: st.MetadataLeader, Members: s.node.Members(), Recoveries: st.Recoveries}
+	known := stele.Cluster{
+		ID:         st.ClusterID,
+		Leader:     st.MetadataLeader,
+		Members:    s.node.Members(),
+		Recoveries: st.Recoveries,
+	}
 	a := api.DescribeMembers(known, s.allTopics(), s.node.Decommissions())
 	a.Local = st.Name
 	return a
@@ -81,13 +86,24 @@ func (s *Server) planDecommission(ctx context.Context, in planIn) (a api.PlanAns
 	if err != nil {
 		return a, err
 	}
-	a = api.PlanAnswer{Name: plan.Name, ID: uint64(plan.Node), Steps: []string{}, Moves: []api.MoveInfo{}, Blocked: api.BlocksOf(plan.Blocked)}
+	a = api.PlanAnswer{
+		Name:    plan.Name,
+		ID:      uint64(plan.Node),
+		Steps:   []string{},
+		Moves:   []api.MoveInfo{},
+		Blocked: api.BlocksOf(plan.Blocked),
+	}
 	for _, step := range plan.Steps {
 		a.Steps = append(a.Steps, step.String())
 	}
 	names := api.NamesOfMembers(s.node.Members())
 	for _, m := range plan.Moves {
-		a.Moves = append(a.Moves, api.MoveInfo{Topic: m.Topic, Partition: m.Partition, To: names[m.To], From: names[plan.Node]})
+		a.Moves = append(a.Moves, api.MoveInfo{
+			Topic:     m.Topic,
+			Partition: m.Partition,
+			To:        names[m.To],
+			From:      names[plan.Node],
+		})
 	}
 	return a, nil
 }
@@ -143,9 +159,13 @@ func departureOf(d *stele.Decommission) (api.DepartureAnswer, error) {
 		return api.DepartureAnswer{}, fmt.Errorf("it has begun; where it stands is not known: %w", err)
 	}
 	return api.DepartureAnswer{
-		Name: at.Name, ID: uint64(at.Node), Departure: at.Departure.String(),
-		Replicas: at.Replicas, Done: at.Done, Next: at.Next(),
-		Blocked: api.BlocksOf(at.Blocked),
+		Name:      at.Name,
+		ID:        uint64(at.Node),
+		Departure: at.Departure.String(),
+		Replicas:  at.Replicas,
+		Done:      at.Done,
+		Next:      at.Next(),
+		Blocked:   api.BlocksOf(at.Blocked),
 	}, nil
 }
 

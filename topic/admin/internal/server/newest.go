@@ -67,7 +67,11 @@ func (b *browser) newestFirst(ctx context.Context, first, last uint32) error {
 	}
 	tails := make([]*tail, last-first+1)
 	for i := range tails {
-		tails[i] = &tail{TopicPartition: stele.TopicPartition{Topic: b.in.Topic, Partition: first + uint32(i)}, window: 1, oldest: math.MaxInt64}
+		tails[i] = &tail{
+			TopicPartition: stele.TopicPartition{Topic: b.in.Topic, Partition: first + uint32(i)},
+			window:         1,
+			oldest:         math.MaxInt64,
+		}
 	}
 	for some := range slices.Chunk(tails, tailsAtOnce) {
 		failures := make([]error, len(some))
@@ -143,7 +147,9 @@ func (b *browser) advance(ctx context.Context, t *tail) error {
 
 // readWindow reads the records before those that a tail has read, and returns their searchCost.
 func (b *browser) readWindow(ctx context.Context, t *tail) (cost int, _ error) {
-	from, n, oldest := max(t.unread-t.window, t.first), 0, t.oldest
+	from := max(t.unread-t.window, t.first)
+	n := 0
+	oldest := t.oldest
 	err := visitRecords(ctx, b.node, t.TopicPartition, from, t.unread, func(at stele.Offset, r *stele.Record) bool {
 		if n == 0 {
 			oldest = r.Timestamp.UnixMilli()
@@ -160,10 +166,12 @@ func (b *browser) readWindow(ctx context.Context, t *tail) (cost int, _ error) {
 		return n <= maxWindow
 	})
 	if n > maxWindow { // it grew in a hole that compaction left
-		t.found, t.window = nil, t.window/2
+		t.found = nil
+		t.window = t.window / 2
 		return 0, err
 	}
-	t.unread, t.oldest = min(from, t.unread), oldest
+	t.unread = min(from, t.unread)
+	t.oldest = oldest
 	if n <= maxWindow/2 {
 		t.window = min(2*t.window, t.end+1)
 	}

@@ -99,7 +99,13 @@ func (o *Op) Path() string   { return strings.Fields(o.Route)[1] }
 // newOp declares an operation whose input is the struct In. See Param for its fields. A field
 // named Body is read from the request's JSON, or, if it is a []byte, is the request's body.
 func newOp[In any](name, route string, access Access, text string) *Op {
-	o := &Op{Name: name, Route: route, Access: access, Status: http.StatusOK, in: reflect.TypeFor[In]()}
+	o := &Op{
+		Name:   name,
+		Route:  route,
+		Access: access,
+		Status: http.StatusOK,
+		in:     reflect.TypeFor[In](),
+	}
 	o.Summary, o.About, _ = strings.Cut(text, "\n")
 	o.Params = paramsOf(o.in, route)
 	if body, ok := o.in.FieldByName("Body"); ok {
@@ -115,11 +121,17 @@ type none struct{}
 type typed[In, Out any] struct{ *Op }
 
 // unary declares an operation with one result. The first line of text is its summary.
-func unary[In, Out any](name, route string, access Access, call func(*Server, context.Context, In) (Out, error), text string) typed[In, Out] {
+func unary[In, Out any](
+	name, route string,
+	access Access,
+	call func(*Server, context.Context, In) (Out, error),
+	text string,
+) typed[In, Out] {
 	o := newOp[In](name, route, access, text)
 	o.call = func(s *Server, ctx context.Context, in any) (any, error) { return call(s, ctx, *in.(*In)) }
 	if o.Result = reflect.TypeFor[Out](); o.Result == reflect.TypeFor[none]() {
-		o.Result, o.Status = nil, http.StatusNoContent
+		o.Result = nil
+		o.Status = http.StatusNoContent
 	}
 	return typed[In, Out]{o}
 }
@@ -143,9 +155,16 @@ func (o *Op) consumes(media string) *Op { o.Consumes = media; return o }
 
 // streaming declares an operation that writes its own response, of the given media type. Its
 // context ends with the request's timeout, and the request's own context does not.
-func streaming[In any](name, route string, access Access, media string, serve func(*Server, context.Context, http.ResponseWriter, *http.Request, In) error, text string) *Op {
+func streaming[In any](
+	name, route string,
+	access Access,
+	media string,
+	serve func(*Server, context.Context, http.ResponseWriter, *http.Request, In) error,
+	text string,
+) *Op {
 	o := newOp[In](name, route, access, text)
-	o.Produces, o.stream = media, func(s *Server, ctx context.Context, w http.ResponseWriter, r *http.Request, in any) error {
+	o.Produces = media
+	o.stream = func(s *Server, ctx context.Context, w http.ResponseWriter, r *http.Request, in any) error {
 		return serve(s, ctx, w, r, *in.(*In))
 	}
 	return o
@@ -217,7 +236,12 @@ func (s *Server) Call(w http.ResponseWriter, r *http.Request, o *Op, values url.
 
 // CallWithEffect is Call, and also returns the effect of an operation that declares one, unless it
 // is known to have done nothing.
-func (s *Server) CallWithEffect(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) (result any, effect *api.Effect, err error) {
+func (s *Server) CallWithEffect(
+	w http.ResponseWriter,
+	r *http.Request,
+	o *Op,
+	values url.Values,
+) (result any, effect *api.Effect, err error) {
 	err = s.perform(w, r, o, values, func(ctx context.Context, in any, found *api.Effect) (err error) {
 		effect = found
 		result, err = o.call(s, context.WithValue(context.WithValue(ctx, requestKey{}, r), effectKey{}, found), in)
@@ -248,11 +272,18 @@ func (s *Server) Stream(w http.ResponseWriter, r *http.Request, o *Op, values ur
 }
 
 // perform checks access and input, and calls do between two audit entries.
-func (s *Server) perform(w http.ResponseWriter, r *http.Request, o *Op, values url.Values, do func(context.Context, any, *api.Effect) error) error {
+func (s *Server) perform(
+	w http.ResponseWriter,
+	r *http.Request,
+	o *Op,
+	values url.Values,
+	do func(context.Context, any, *api.Effect) error,
+) error {
 	user := UserOf(r.Context())
 	fields := []zap.Field{zap.String("user", user.Name), zap.String("from", r.RemoteAddr), zap.String("operation", o.Name)}
 	if user.Access < o.Access {
-		err := &requestError{http.StatusForbidden, stele.OutcomeRefused, fmt.Sprintf("%s needs %v access, and the user has %v", o.Name, o.Access, user.Access)}
+		err := &requestError{http.StatusForbidden, stele.OutcomeRefused, fmt.Sprintf("%s needs %v access, and the user has %v",
+			o.Name, o.Access, user.Access)}
 		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, nil)), zap.String("reason", err.text))...)
 		return err
 	}

@@ -21,7 +21,8 @@ const apiAbout = "The API of package topic/admin, relative to the prefix at whic
 
 // OpenAPI returns the API's description in OpenAPI 3.1.
 func OpenAPI() []byte {
-	named, paths := schemas{}, map[string]object{}
+	named := schemas{}
+	paths := map[string]object{}
 	failure := object{"description": "An error.", "content": content("", named.of(reflect.TypeFor[api.AnswerError]()))}
 	for _, o := range Operations() {
 		if paths[o.Path()] == nil {
@@ -34,13 +35,25 @@ func OpenAPI() []byte {
 		codes = append(codes, c.code)
 	}
 	fields := named["AnswerError"]["properties"].(object)
-	fields["code"], fields["outcome"] = object{"type": "string", "examples": codes}, object{"type": "string", "enum": []string{"retry", "refused", "unknown"}}
-	timeout := object{"name": "timeout", "in": "query", "description": "how long to wait for other nodes, up to 5m", "schema": object{"type": "string", "default": defaultTimeout.String()}}
+	fields["code"], fields["outcome"] = object{"type": "string", "examples": codes}, object{
+		"type": "string",
+		"enum": []string{"retry", "refused", "unknown"},
+	}
+	timeout := object{
+		"name":        "timeout",
+		"in":          "query",
+		"description": "how long to wait for other nodes, up to 5m",
+		"schema":      object{"type": "string", "default": defaultTimeout.String()},
+	}
 	text, _ := json.MarshalIndent(object{ // maps and strings always encode
-		"openapi": "3.1.0", "info": object{"title": "Stele admin API", "version": "1", "description": apiAbout},
-		"security": []object{{"token": []string{}}}, "paths": paths,
+		"openapi":  "3.1.0",
+		"info":     object{"title": "Stele admin API", "version": "1", "description": apiAbout},
+		"security": []object{{"token": []string{}}},
+		"paths":    paths,
 		"components": object{
-			"schemas": named, "responses": object{"Error": failure}, "parameters": object{"timeout": timeout},
+			"schemas":         named,
+			"responses":       object{"Error": failure},
+			"parameters":      object{"timeout": timeout},
 			"securitySchemes": object{"token": object{"type": "http", "scheme": "bearer"}},
 		},
 	}, "", " ")
@@ -55,14 +68,20 @@ func content(media string, schema object) object {
 type schemas map[string]object
 
 func (s schemas) operation(o *Op) object {
-	success, params := object{"description": "Success."}, []object{}
+	success := object{"description": "Success."}
+	params := []object{}
 	if o.Result != nil {
 		success["content"] = content(o.Produces, s.of(o.Result))
 	} else if o.Produces != "" {
 		success["content"] = content(o.Produces, object{})
 	}
 	for _, p := range o.Params {
-		param := object{"name": p.Name, "in": "query", "description": strings.ReplaceAll(p.Help, "`", ""), "schema": object{"type": p.Kind()}}
+		param := object{
+			"name":        p.Name,
+			"in":          "query",
+			"description": strings.ReplaceAll(p.Help, "`", ""),
+			"schema":      object{"type": p.Kind()},
+		}
 		if p.Kind() == "integer" {
 			param["schema"] = object{"type": "integer", "format": "int64", "minimum": 0, "maximum": p.Max}
 		}
@@ -78,8 +97,11 @@ func (s schemas) operation(o *Op) object {
 		params = append(params, object{"$ref": "#/components/parameters/timeout"})
 	}
 	op := object{
-		"operationId": o.Name, "summary": o.Summary, "x-access": o.Access.String(), "parameters": params,
-		"responses": object{strconv.Itoa(o.Status): success, "default": object{"$ref": "#/components/responses/Error"}},
+		"operationId": o.Name,
+		"summary":     o.Summary,
+		"x-access":    o.Access.String(),
+		"parameters":  params,
+		"responses":   object{strconv.Itoa(o.Status): success, "default": object{"$ref": "#/components/responses/Error"}},
 	}
 	if o.About != "" {
 		op["description"] = strings.ReplaceAll(o.About, "\n", " ")

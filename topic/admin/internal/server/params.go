@@ -53,8 +53,15 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 			continue
 		}
 		p := Param{
-			Name: name, Flag: cmp.Or(f.Tag.Get("flag"), name), Help: f.Tag.Get("help"), InPath: strings.Contains(route, "{"+name+"}"),
-			Type: f.Type, Max: math.MaxInt64, empty: strings.Contains(options, "empty"), private: strings.Contains(options, "private"), index: f.Index,
+			Name:    name,
+			Flag:    cmp.Or(f.Tag.Get("flag"), name),
+			Help:    f.Tag.Get("help"),
+			InPath:  strings.Contains(route, "{"+name+"}"),
+			Type:    f.Type,
+			Max:     math.MaxInt64,
+			empty:   strings.Contains(options, "empty"),
+			private: strings.Contains(options, "private"),
+			index:   f.Index,
 		}
 		p.Help = strings.NewReplacer("<", "`", ">", "`").Replace(p.Help) // a tag cannot hold a backquote
 		p.Required = p.InPath || strings.Contains(options, "required")

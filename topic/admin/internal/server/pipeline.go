@@ -38,7 +38,10 @@ func toWriteRecords(_ *Server, r request) (all []auth.Access) {
 }
 
 // storing returns an operation that stores the records of an api.WriteRequest.
-func storing(verb string, store func(*Server, context.Context, []api.TextRecord) (waiter, error)) func(*Server, context.Context, writeIn) (api.OrderAnswer, error) {
+func storing(
+	verb string,
+	store func(*Server, context.Context, []api.TextRecord) (waiter, error),
+) func(*Server, context.Context, writeIn) (api.OrderAnswer, error) {
 	return func(s *Server, ctx context.Context, in writeIn) (a api.OrderAnswer, _ error) {
 		if len(in.Body.Records) == 0 {
 			return a, badRequest("records are missing")

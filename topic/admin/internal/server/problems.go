@@ -23,15 +23,27 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 	for _, p := range found {
 		of := p.Subject
 		out := api.Problem{
-			Code: p.Code, Severity: api.Warning, Since: p.Since, Title: p.Title, Advice: p.Advice, More: p.More,
-			Subject: api.ProblemSubject{Node: of.Node, Topic: of.Topic, Queue: of.Queue, Group: of.Group, Worker: of.Worker},
+			Code:     p.Code,
+			Severity: api.Warning,
+			Since:    p.Since,
+			Title:    p.Title,
+			Advice:   p.Advice,
+			More:     p.More,
+			Subject: api.ProblemSubject{
+				Node:   of.Node,
+				Topic:  of.Topic,
+				Queue:  of.Queue,
+				Group:  of.Group,
+				Worker: of.Worker,
+			},
 		}
 		if p.Critical {
 			out.Severity = api.Critical
 		}
 		if of.HasRecord {
 			offset := int64(of.Offset)
-			out.Subject.Partition, out.Subject.Offset = &of.Partition, &offset
+			out.Subject.Partition = &of.Partition
+			out.Subject.Offset = &offset
 		}
 		if p.Detail != "" && s.mayRead(r, of) {
 			out.Detail = p.Detail

@@ -53,7 +53,8 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 	if n := bytes.Count(body, []byte("\n")); n > api.MaxRecords {
 		return badRequest("the body has %d lines: want at most %d", n, api.MaxRecords)
 	}
-	records, name := linesOf(body, in.Separator), in.Topic
+	records := linesOf(body, in.Separator)
+	name := in.Topic
 	var results []api.Result
 	switch {
 	case in.Partition != nil:
@@ -98,7 +99,8 @@ func linesOf(body []byte, separator string) []stele.Record {
 		record := stele.Record{Value: line}
 		if separator != "" {
 			if key, value, ok := bytes.Cut(line, []byte(separator)); ok {
-				record.Key, record.Value = bytes.TrimPrefix(key, []byte("\ufeff")), value
+				record.Key = bytes.TrimPrefix(key, []byte("\ufeff"))
+				record.Value = value
 			}
 		}
 		records = append(records, record)
@@ -134,7 +136,7 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 		}
 		n = max(n, 1)
 		for i := range n {
-			if err == nil || i < len(at) && at[i].Offset != topic.NoOffset { // some of it, if the topic's batches are smaller
+			if err == nil || (i < len(at) && at[i].Offset != topic.NoOffset) { // some of it, if the topic's batches are smaller
 				results = append(results, api.Result{At: at[i]})
 			} else {
 				results = append(results, api.Result{Err: err})
@@ -222,7 +224,8 @@ var errBehind = &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry,
 func encodeResults(results []api.Result) []byte {
 	var b []byte
 	for i := 0; i < len(results); {
-		first, n := results[i], 1
+		first := results[i]
+		n := 1
 		for i+n < len(results) && follows(&results[i+n], first, n) {
 			n++
 		}
@@ -249,7 +252,8 @@ func follows(r *api.Result, first api.Result, n int) bool {
 }
 
 func (s *Server) put(ctx context.Context, in topicWith[api.PutRequest]) (at api.PutAnswer, err error) {
-	name, request := in.Topic, in.Body
+	name := in.Topic
+	request := in.Body
 	if request.Key == "" {
 		return at, badRequest("key is missing")
 	}

@@ -33,15 +33,20 @@ func (s *Server) listGroupLags(ctx context.Context, _ none) (api.GroupLags, erro
 		survey.Members = append(survey.Members, status.Member{Member: m.Member})
 	}
 	source.Gather(ctx, survey.Members)
-	list, partitions := api.GroupLags{Groups: []api.GroupLag{}}, survey.Partitions()
+	list := api.GroupLags{Groups: []api.GroupLag{}}
+	partitions := survey.Partitions()
 	for _, g := range survey.Groups(partitions) {
 		list.Groups = append(list.Groups, api.GroupLag{
-			Name: g.Name, Topics: append([]string{}, g.TopicNames...), Members: g.Members, Lag: int64(g.Lag), Partial: g.Incomplete,
+			Name:    g.Name,
+			Topics:  append([]string{}, g.TopicNames...),
+			Members: g.Members,
+			Lag:     int64(g.Lag),
+			Partial: g.Incomplete,
 		})
 	}
 	for _, t := range survey.Topics {
 		for _, p := range t.Partitions {
-			list.Partial = list.Partial || t.Name == reserved.Coordinators && !partitions[p.Group].Known()
+			list.Partial = list.Partial || (t.Name == reserved.Coordinators && !partitions[p.Group].Known())
 		}
 	}
 	return list, nil

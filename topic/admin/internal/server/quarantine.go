@@ -79,13 +79,18 @@ func (o *recordWriter) quarantined(ctx context.Context, reader *topic.Quarantine
 func (s *Server) restoreQuarantined(ctx context.Context, in struct{ Body api.RestoreRequest }) (api.RestoreAnswer, error) {
 	q := in.Body
 	done, err := s.node.RestoreQuarantined(ctx, stele.RestoreConfig{
-		Dirs: q.Dirs, Topic: q.Topic, Partial: q.Partial, Resume: q.Resume,
-		Config: stele.TopicConfig{Partitions: q.Partitions, Replicas: q.Replicas},
+		Dirs:    q.Dirs,
+		Topic:   q.Topic,
+		Partial: q.Partial,
+		Resume:  q.Resume,
+		Config:  stele.TopicConfig{Partitions: q.Partitions, Replicas: q.Replicas},
 	})
 	answer := api.RestoredOf(&done)
 	var failed *stele.RestoreError
 	if errors.As(err, &failed) && done.Topic.Name != "" {
-		answer.Error, answer.Outcome, answer.Code = err.Error(), outcomeOf(err).String(), classOf(err).code
+		answer.Error = err.Error()
+		answer.Outcome = outcomeOf(err).String()
+		answer.Code = classOf(err).code
 		return answer, nil
 	}
 	return answer, err

@@ -156,14 +156,17 @@ const reportTimeout = 1500 * time.Millisecond
 func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	source, members := s.node.Internals().Status(), s.node.Members()
-	reports, failures := make([]status.Report, len(members)), make([]error, len(members))
+	source := s.node.Internals().Status()
+	members := s.node.Members()
+	reports := make([]status.Report, len(members))
+	failures := make([]error, len(members))
 	var calls sync.WaitGroup
 	for i, m := range members {
 		calls.Go(func() { reports[i], failures[i] = source.Ask(ctx, m.Node) })
 	}
 	calls.Wait()
-	list, leaders := api.QueueList{Queues: []api.QueueSummary{}}, map[uint64]status.Leader{}
+	list := api.QueueList{Queues: []api.QueueSummary{}}
+	leaders := map[uint64]status.Leader{}
 	for i, r := range reports {
 		if failures[i] != nil {
 			list.Silent = append(list.Silent, members[i].Name)
@@ -175,7 +178,8 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 		}
 	}
 	for _, t := range source.Topics {
-		sums, counted := map[string]api.QueueSummary{}, map[string]int{}
+		sums := map[string]api.QueueSummary{}
+		counted := map[string]int{}
 		for _, p := range t.Partitions {
 			for _, q := range leaders[uint64(p.Group)].Queues {
 				sum := sums[q.Name]
@@ -184,8 +188,14 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 					sum.WaitingLetters = new(api.Letters(*q.Letters))
 				}
 				sums[q.Name] = api.QueueSummary{
-					Topic: t.Name, Name: q.Name, Depth: sum.Depth + q.Depth, Leased: sum.Leased + q.Leased, Delayed: sum.Delayed + q.Delayed,
-					DeadLettered: sum.DeadLettered + q.DeadLettered, Paused: sum.Paused || q.Paused, Partial: counted[q.Name] < len(t.Partitions),
+					Topic:          t.Name,
+					Name:           q.Name,
+					Depth:          sum.Depth + q.Depth,
+					Leased:         sum.Leased + q.Leased,
+					Delayed:        sum.Delayed + q.Delayed,
+					DeadLettered:   sum.DeadLettered + q.DeadLettered,
+					Paused:         sum.Paused || q.Paused,
+					Partial:        counted[q.Name] < len(t.Partitions),
 					WaitingLetters: sum.WaitingLetters,
 				}
 			}
@@ -238,7 +248,11 @@ func (s *Server) receive(ctx context.Context, in receiveIn) ([]api.QueueMessage,
 	}
 	all := make([]api.QueueMessage, len(messages))
 	for i, m := range messages {
-		all[i] = api.QueueMessage{RecordLine: api.LineOf(m.Partition, m.Offset, &m.Record), Attempt: m.Attempt, Receipt: m.Receipt}
+		all[i] = api.QueueMessage{
+			RecordLine: api.LineOf(m.Partition, m.Offset, &m.Record),
+			Attempt:    m.Attempt,
+			Receipt:    m.Receipt,
+		}
 	}
 	return all, nil
 }

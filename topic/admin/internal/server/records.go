@@ -92,7 +92,13 @@ func (s *Server) consume(opening context.Context, w http.ResponseWriter, r *http
 }
 
 // sendRecords responds with the records that write sends, and the offset that it returns.
-func (s *Server) sendRecords(w http.ResponseWriter, r *http.Request, partition uint32, from stele.Offset, write func(context.Context, *recordWriter) (stele.Offset, error)) error {
+func (s *Server) sendRecords(
+	w http.ResponseWriter,
+	r *http.Request,
+	partition uint32,
+	from stele.Offset,
+	write func(context.Context, *recordWriter) (stele.Offset, error),
+) error {
 	ctx, stop := context.WithCancelCause(r.Context())
 	defer stop(nil)
 	defer context.AfterFunc(s.life, func() { stop(errStopping) })()
@@ -188,7 +194,9 @@ func (o *recordWriter) last(next stele.Offset, err error) {
 	line := api.LastLine{Next: &n}
 	if err != nil {
 		e := ErrorOf(err)
-		line.Error, line.Outcome, line.Code = e.Error, e.Outcome, e.Code
+		line.Error = e.Error
+		line.Outcome = e.Outcome
+		line.Code = e.Code
 	}
 	o.line(line)
 	_ = o.flush()

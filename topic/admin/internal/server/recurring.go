@@ -96,7 +96,13 @@ func (s *Server) jobsOf(ctx context.Context, team recurring.Team) (all []api.Rec
 			break
 		}
 		if job := (recurring.Job{Team: team, Name: it.ID}); it.Topic == job.Topic() {
-			all = append(all, api.RecurringJob{Name: job.String(), Rule: it.Repeat, Next: it.At, LastDue: it.Last, State: "unknown"})
+			all = append(all, api.RecurringJob{
+				Name:    job.String(),
+				Rule:    it.Repeat,
+				Next:    it.At,
+				LastDue: it.Last,
+				State:   "unknown",
+			})
 		}
 	}
 	return all, nil
@@ -130,7 +136,8 @@ func (s *Server) addJobState(ctx context.Context, j *api.RecurringJob) error {
 	defer cancel()
 	status, err := s.recurringStatus(ctx, j.Name)
 	if err == nil {
-		j.State, j.Pending = jobState(status), status.Depth-status.Failed
+		j.State = jobState(status)
+		j.Pending = status.Depth - status.Failed
 	}
 	return err
 }
@@ -149,7 +156,12 @@ func (s *Server) addLastRun(ctx context.Context, j *api.RecurringJob) error {
 	}
 	if r := recurring.Decode(e.Value); !r.Started.IsZero() {
 		j.LastRun = &api.RecurringRun{
-			Due: r.Due, Started: r.Started, Took: r.Took.Round(time.Millisecond).String(), Node: r.Node, Error: r.Error, Failures: r.Failures,
+			Due:      r.Due,
+			Started:  r.Started,
+			Took:     r.Took.Round(time.Millisecond).String(),
+			Node:     r.Node,
+			Error:    r.Error,
+			Failures: r.Failures,
 		}
 	}
 	return err

@@ -33,9 +33,12 @@ type scanIn struct {
 }
 
 func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
-	page, size := api.ScanPage{Records: []api.RecordLine{}}, 0
+	page := api.ScanPage{Records: []api.RecordLine{}}
+	size := 0
 	reader, err := s.node.NewTopicReader(ctx, stele.TopicReaderConfig{
-		Topics: []string{in.Topic}, Cursor: stele.Cursor(in.Cursor), StopAtEnd: true,
+		Topics:    []string{in.Topic},
+		Cursor:    stele.Cursor(in.Cursor),
+		StopAtEnd: true,
 	})
 	if err != nil {
 		return page, err
@@ -44,7 +47,8 @@ func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
 	for record, err := range reader.Records(ctx) {
 		if err == nil {
 			line := api.LineOf(record.Partition, record.Offset, &record.Record)
-			page.Records, size = append(page.Records, line), size+record.Size()
+			page.Records = append(page.Records, line)
+			size = size + record.Size()
 		} else if len(page.Records) == 0 {
 			return page, err
 		}

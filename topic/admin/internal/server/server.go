@@ -53,7 +53,13 @@ type Server struct {
 // New returns the API of a node.
 func New(node *stele.Node, config Config) *Server {
 	parts := node.Internals()
-	s := &Server{node: node, config: config, gate: parts.Gate, cluster: parts.Status().Cluster, log: cmp.Or(config.Logger, parts.Logger.Named("admin"))}
+	s := &Server{
+		node:    node,
+		config:  config,
+		gate:    parts.Gate,
+		cluster: parts.Status().Cluster,
+		log:     cmp.Or(config.Logger, parts.Logger.Named("admin")),
+	}
 	s.token.Store(&config.Token)
 	s.bodies.left = maxBodies
 	s.uploads.byID = map[string]*upload{}

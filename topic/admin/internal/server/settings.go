@@ -28,9 +28,19 @@ func settingsOps() []declaration {
 func settingsOf(t stele.Topic, err error) (api.TopicSettings, error) {
 	c := t.Config
 	return api.TopicSettings{
-		Name: t.Name, Partitions: c.Partitions, Replicas: c.Replicas, KeepAge: c.Retention.Age.String(), KeepBytes: c.Retention.Bytes,
-		Compact: c.Compact, TombstoneAge: c.TombstoneAge.String(), MinCompactionLag: c.MinCompactionLag.String(), MaxCompactionLag: c.MaxCompactionLag.String(),
-		DeduplicationWindow: c.DeduplicationWindow.String(), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes, Properties: c.Properties,
+		Name:                t.Name,
+		Partitions:          c.Partitions,
+		Replicas:            c.Replicas,
+		KeepAge:             c.Retention.Age.String(),
+		KeepBytes:           c.Retention.Bytes,
+		Compact:             c.Compact,
+		TombstoneAge:        c.TombstoneAge.String(),
+		MinCompactionLag:    c.MinCompactionLag.String(),
+		MaxCompactionLag:    c.MaxCompactionLag.String(),
+		DeduplicationWindow: c.DeduplicationWindow.String(),
+		MaxBatchBytes:       c.MaxBatchBytes,
+		MaxRecordBytes:      c.MaxRecordBytes,
+		Properties:          c.Properties,
 	}, err
 }
 
@@ -64,7 +74,8 @@ func (s *Server) listPartitions(ctx context.Context, in partitionsIn) ([]api.Pla
 	} else {
 		t, err = s.node.DescribeTopic(ctx, in.Topic)
 	}
-	names, all := api.NamesOfMembers(s.node.Members()), []api.Placement{}
+	names := api.NamesOfMembers(s.node.Members())
+	all := []api.Placement{}
 	for _, p := range t.Partitions {
 		at := api.Placement{Partition: p.Index}
 		for _, r := range p.Replicas {

@@ -16,7 +16,8 @@ const pagePath = "/ui"
 func nodeOps() []declaration {
 	plain := func(name, route, media string, handler func(*Server) http.Handler, text string) *Op {
 		o := newOp[none](name, route, Describe, text)
-		o.Produces, o.plain = media, handler
+		o.Produces = media
+		o.plain = handler
 		return o
 	}
 	const jsonType = "application/json"
@@ -33,8 +34,12 @@ func nodeOps() []declaration {
 		plain("inSync", "GET /in-sync", jsonType, func(s *Server) http.Handler { return s.node.InSyncHandler() },
 			"report whether the node has caught up, so that another may stop\nThe status is 200 or 503.").needsOnly(),
 		plain("metrics", "GET /metrics", "text/plain", (*Server).metrics, "serve Prometheus metrics, if they are configured").needsOnly(),
-		plain("statusPage", "GET "+pagePath, "text/html", func(s *Server) http.Handler { return statuspage.Handler(s.node) }, "serve the status page"),
-		plain("openAPI", "GET /openapi.json", jsonType, func(*Server) http.Handler { return http.HandlerFunc(serveOpenAPI) }, "serve this description").needsOnly(),
+		plain("statusPage", "GET "+pagePath, "text/html", func(s *Server) http.Handler {
+			return statuspage.Handler(s.node)
+		}, "serve the status page"),
+		plain("openAPI", "GET /openapi.json", jsonType, func(*Server) http.Handler {
+			return http.HandlerFunc(serveOpenAPI)
+		}, "serve this description").needsOnly(),
 	}
 }
 
@@ -62,7 +67,9 @@ func (s *Server) ready(w http.ResponseWriter, _ *http.Request) {
 		status = http.StatusServiceUnavailable
 	}
 	if s.life.Err() != nil {
-		status, answer.Code, answer.Reason = http.StatusServiceUnavailable, stele.Closed, "the node is stopping"
+		status = http.StatusServiceUnavailable
+		answer.Code = stele.Closed
+		answer.Reason = "the node is stopping"
 	}
 	writeJSON(w, status, answer)
 }
@@ -83,7 +90,8 @@ func (n *Config) members(known []stele.Member) []api.MemberAnswer {
 		i, ok := at[m.Name]
 		if !ok {
 			i = len(all)
-			at[m.Name], all = i, append(all, api.MemberAnswer{})
+			at[m.Name] = i
+			all = append(all, api.MemberAnswer{})
 		}
 		all[i] = api.MemberAnswer{Name: m.Name, Addr: m.Addr, HTTP: web[m.Name]} // of several lives of a name the newest
 	}
@@ -104,15 +112,27 @@ func (s *Server) status(_ context.Context, in statusIn) (api.StatusAnswer, error
 		replicas[uint64(m.Replica)] = m.Name
 	}
 	a := api.StatusAnswer{
-		Name: st.Name, Addr: st.Addr, ID: uint64(st.Node), Cluster: s.cluster, ClusterID: st.ClusterID.String(),
-		Code: st.Readiness.Code, Reason: st.Readiness.Reason, Members: s.config.members(members), Groups: []api.GroupAnswer{},
+		Name:      st.Name,
+		Addr:      st.Addr,
+		ID:        uint64(st.Node),
+		Cluster:   s.cluster,
+		ClusterID: st.ClusterID.String(),
+		Code:      st.Readiness.Code,
+		Reason:    st.Readiness.Reason,
+		Members:   s.config.members(members),
+		Groups:    []api.GroupAnswer{},
 	}
 	a.Recoveries = api.RecoveriesOf(st.Recoveries)
 	only := in.Topic
 	if g := st.Metadata; g.Group != 0 {
 		line := api.GroupAnswer{
-			Group: uint64(g.Group), Replica: uint64(g.Replica), Role: g.Role.String(), Term: uint64(g.Term),
-			Leader: replicas[uint64(g.Leader)], Readable: g.Readable, HighWatermark: int64(g.Applied),
+			Group:         uint64(g.Group),
+			Replica:       uint64(g.Replica),
+			Role:          g.Role.String(),
+			Term:          uint64(g.Term),
+			Leader:        replicas[uint64(g.Leader)],
+			Readable:      g.Readable,
+			HighWatermark: int64(g.Applied),
 		}
 		if g.Failed != nil {
 			line.Error = g.Failed.Error()

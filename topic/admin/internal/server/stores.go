@@ -37,7 +37,9 @@ func storeOps() []declaration {
 			command("kv get", func(w io.Writer, _ keyIn, e api.Entry) { fmt.Fprintf(w, "%s%s\n", or(e.Value, ""), e.Value64) }),
 		unary("deleteKeys", "DELETE /kv/{store}/entries", Change, (*Server).deleteKeys,
 			"delete the keys that begin with a prefix\nUp to 10,000 keys and 4 MiB go in one change, and more in several.").
-			effect((*Server).deleteKeysEffect).command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) { fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted) }).confirm("store").
+			effect((*Server).deleteKeysEffect).command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) {
+			fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted)
+		}).confirm("store").
 			needs(auth.Write).form(kvPage),
 		unary("listLeases", "GET /leases/{store}/entries", Read, (*Server).listLeases, "list the leases that are held").
 			command("lease list", printPage[prefixIn](leaseColumns, leaseRow)),
@@ -69,7 +71,13 @@ func (s *Server) listStores(context.Context, none) ([]api.Store, error) {
 }
 
 // openStore calls open, which would create a missing store, only for one that exists.
-func openStore[S, C any](ctx context.Context, s *Server, kind string, in storeRef, open func(context.Context, *stele.Node, string, C) (*S, error)) (*S, error) {
+func openStore[S, C any](
+	ctx context.Context,
+	s *Server,
+	kind string,
+	in storeRef,
+	open func(context.Context, *stele.Node, string, C) (*S, error),
+) (*S, error) {
 	if _, err := s.node.DescribeTopic(ctx, reserved.Prefix+kind+"."+in.Store); err != nil {
 		return nil, err
 	}
@@ -157,7 +165,13 @@ func (s *Server) listLeases(ctx context.Context, in prefixIn) (page api.Page[api
 	}
 	return pageOf(in.paging, read, func(p *pager[api.Lease], e lease.Entry) api.Lease {
 		content := p.content(&stele.Record{Key: []byte(e.Name), Value: e.Value})
-		return api.Lease{Content: content, Token: uint64(e.Token), TTL: e.TTL.String(), Broken: e.Broken, Waiters: e.Waiters}
+		return api.Lease{
+			Content: content,
+			Token:   uint64(e.Token),
+			TTL:     e.TTL.String(),
+			Broken:  e.Broken,
+			Waiters: e.Waiters,
+		}
 	})
 }
 
@@ -220,7 +234,14 @@ func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Pa
 		return schedule.Internals().List(scheduler, ctx, cursor)
 	}
 	return pageOf(in.paging, read, func(p *pager[api.Scheduled], it schedule.Item) api.Scheduled {
-		return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Repeat: it.Repeat, Last: it.Last, Content: p.content(&it.Record)}
+		return api.Scheduled{
+			ID:      it.ID,
+			Topic:   it.Topic,
+			At:      it.At,
+			Repeat:  it.Repeat,
+			Last:    it.Last,
+			Content: p.content(&it.Record),
+		}
 	})
 }
 
@@ -239,5 +260,12 @@ func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, erro
 		err = errNoEntry
 	}
 	content, _ := api.ContentOf(&it.Record, 0)
-	return api.Scheduled{ID: it.ID, Topic: it.Topic, At: it.At, Repeat: it.Repeat, Last: it.Last, Content: content}, err
+	return api.Scheduled{
+		ID:      it.ID,
+		Topic:   it.Topic,
+		At:      it.At,
+		Repeat:  it.Repeat,
+		Last:    it.Last,
+		Content: content,
+	}, err
 }

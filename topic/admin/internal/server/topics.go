@@ -107,8 +107,12 @@ func (s *Server) createTopic(ctx context.Context, in createTopicIn) (api.TopicAn
 		return api.TopicAnswer{}, err
 	}
 	return topicAnswer(s.node.CreateTopic(ctx, in.Topic, withSettings(stele.TopicConfig{
-		Partitions: c.Partitions, Replicas: c.Replicas, MaxBatchBytes: c.MaxBatchBytes, Retention: keep,
-		Compact: c.Compact, TombstoneAge: tombstoneAge,
+		Partitions:    c.Partitions,
+		Replicas:      c.Replicas,
+		MaxBatchBytes: c.MaxBatchBytes,
+		Retention:     keep,
+		Compact:       c.Compact,
+		TombstoneAge:  tombstoneAge,
 	}, in.topicSettings)))
 }
 

@@ -125,7 +125,8 @@ func (s *Server) beginUpload(_ context.Context, in restoreIn) (api.Upload, error
 		defer s.desk.leave()
 		defer close(u.done)
 		restored, err := backup.Restore(s.life, s.node, cfg, &uploadReader{ctx: s.life, pieces: u.pieces})
-		u.topics, u.err = restored.Topics, err
+		u.topics = restored.Topics
+		u.err = err
 	}()
 	return api.Upload{ID: id}, nil
 }

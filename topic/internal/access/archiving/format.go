@@ -102,18 +102,33 @@ func (s *State) encode() []byte {
 func decodeState(b []byte) (s State, err error) {
 	d := newDecoder(b)
 	excludes := d.Version(versionExcluding) == versionExcluding
-	s.revision, s.Every, s.MaxHold = d.Uvarint(), readDuration(d), readDuration(d)
-	s.Writer, s.Claim, s.Verified, s.Released = storage.NodeID(d.Uvarint()), d.Uvarint(), readInt(d), d.Bool()
-	s.History, s.Parent, s.Epoch, s.Number = d.String(maxText), d.String(maxText), d.Uvarint(), d.Uvarint()
+	s.revision = d.Uvarint()
+	s.Every = readDuration(d)
+	s.MaxHold = readDuration(d)
+	s.Writer = storage.NodeID(d.Uvarint())
+	s.Claim = d.Uvarint()
+	s.Verified = readInt(d)
+	s.Released = d.Bool()
+	s.History = d.String(maxText)
+	s.Parent = d.String(maxText)
+	s.Epoch = d.Uvarint()
+	s.Number = d.Uvarint()
 	d.Fill(s.Last[:])
 	for range d.CountMax(MaxPending, len(ID{})) {
 		var id ID
 		d.Fill(id[:])
 		s.Pending = append(s.Pending, id)
 	}
-	s.BaseTime, s.BaseBytes, s.NewBytes = readInt(d), readInt(d), readInt(d)
-	s.Lost, s.Breaks, s.BreakTime = d.Uvarint(), d.Uvarint(), readInt(d)
-	s.Break, s.Failure, s.Upkeep, s.Paused = d.String(maxText), d.String(maxText), d.String(maxText), readDuration(d)
+	s.BaseTime = readInt(d)
+	s.BaseBytes = readInt(d)
+	s.NewBytes = readInt(d)
+	s.Lost = d.Uvarint()
+	s.Breaks = d.Uvarint()
+	s.BreakTime = readInt(d)
+	s.Break = d.String(maxText)
+	s.Failure = d.String(maxText)
+	s.Upkeep = d.String(maxText)
+	s.Paused = readDuration(d)
 	if excludes {
 		for range d.CountMax(MaxExclude, 1) {
 			s.Exclude = append(s.Exclude, d.String(maxText))

@@ -87,9 +87,21 @@ func (m *Member) Status() (b status.Backups) {
 		writer, _ = m.Env.Meta.Member(s.Writer)
 	}
 	b.Archive = &status.Archive{
-		History: s.History, Point: s.Number, Writer: writer.Name, Every: s.Every, Exclude: s.Exclude,
-		Verified: time.UnixMilli(s.Verified), Behind: m.Behind(s), Holding: m.Holds(s), Damaged: s.Damaged(),
-		Lost: s.Lost, Breaks: s.Breaks, Break: s.Break, Failure: s.Failure, Upkeep: s.Upkeep, Paused: s.Paused,
+		History:  s.History,
+		Point:    s.Number,
+		Writer:   writer.Name,
+		Every:    s.Every,
+		Exclude:  s.Exclude,
+		Verified: time.UnixMilli(s.Verified),
+		Behind:   m.Behind(s),
+		Holding:  m.Holds(s),
+		Damaged:  s.Damaged(),
+		Lost:     s.Lost,
+		Breaks:   s.Breaks,
+		Break:    s.Break,
+		Failure:  s.Failure,
+		Upkeep:   s.Upkeep,
+		Paused:   s.Paused,
 	}
 	if s.Breaks > 0 {
 		b.Archive.BreakTime = time.UnixMilli(s.BreakTime)

@@ -47,7 +47,8 @@ func (s *Survey) Committed(ctx context.Context, partitions []ext.Partition) map[
 	for node, asked := range byNode {
 		requests[node] = appendPartitions(newRequest(opSurvey), asked)
 	}
-	responses, views := s.callAll(ctx, requests), map[ext.Partition][]view{}
+	responses := s.callAll(ctx, requests)
+	views := map[ext.Partition][]view{}
 	for node, asked := range byNode {
 		got, err := decodeViews(responses[node])
 		if s.silent[node] = err != nil || len(got) != len(asked); s.silent[node] {
@@ -74,7 +75,8 @@ func committed(views []view) (Entry, bool) {
 	if i < 0 {
 		return Entry{}, false
 	}
-	leader, agree := views[i], 0
+	leader := views[i]
+	agree := 0
 	for _, v := range views {
 		if v.Term > leader.Term || v.Index > leader.Index {
 			return Entry{}, false

@@ -40,8 +40,12 @@ func decodeRequest(b []byte) (Request, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	r := Request{
-		Op: Op(d.Byte()), Backup: d.Uvarint(), Name: d.String(hold.MaxName), From: readOffset(&d),
-		Pause: time.Duration(d.UvarintMax(uint64(MaxPause.Milliseconds()))) * time.Millisecond, Features: Set(d.Uvarint()),
+		Op:       Op(d.Byte()),
+		Backup:   d.Uvarint(),
+		Name:     d.String(hold.MaxName),
+		From:     readOffset(&d),
+		Pause:    time.Duration(d.UvarintMax(uint64(MaxPause.Milliseconds()))) * time.Millisecond,
+		Features: Set(d.Uvarint()),
 	}
 	if r.Op < OpRead || r.Op > OpRelease {
 		d.Failf("operation %d", r.Op)

@@ -84,7 +84,8 @@ func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
 	if f.mu.gates[node] == nil {
 		f.mu.gates[node] = &gate{pass: make(chan struct{}, 1)}
 	}
-	budget, busy := f.budget(), len(f.mu.line)+int(f.reading.Load())
+	budget := f.budget()
+	busy := len(f.mu.line) + int(f.reading.Load())
 	return f.mu.gates[node], min(budget/(len(f.mu.gates)+1), max(budget/(2*busy+1), fairRead), maxRead)
 }
 
@@ -144,7 +145,14 @@ func (f *Fetcher) newRun(ctx context.Context, s *Stream) *run {
 	l := &lane{stream: s, parent: ctx, wake: make(chan struct{}, 1)}
 	l.life, l.stop = context.WithCancel(ctx)
 	context.AfterFunc(l.life, func() { f.remove(l) })
-	return &run{Fetcher: f, Stream: s, lane: l, log: f.source.Open(s.Topic, s.Index), end: 1<<63 - 1, limit: maxRead}
+	return &run{
+		Fetcher: f,
+		Stream:  s,
+		lane:    l,
+		log:     f.source.Open(s.Topic, s.Index),
+		end:     1<<63 - 1,
+		limit:   maxRead,
+	}
 }
 
 // follow reads until the stream ends, which it already has if err is not nil.
@@ -158,13 +166,14 @@ func (r *run) follow(err error) {
 }
 
 func (r *run) begin(ctx context.Context) (err error) {
-	r.at, r.fresh = r.From, r.From.IsOldest()
+	r.at = r.From
+	r.fresh = r.From.IsOldest()
 	r.at.Offset = max(r.at.Offset, 0)
 	err = request.Retrier{Clock: r.source.Env().Clock, Again: request.Transient}.Do(ctx, func() (err error) {
 		r.at, err = Resume(ctx, r.source, r.Partition(), r.at)
 		return err
 	})
-	if err != nil || r.Bounded == nil && !r.fresh {
+	if err != nil || (r.Bounded == nil && !r.fresh) {
 		return err
 	}
 	start, end, err := r.log.Bounds(ctx)
@@ -175,7 +184,8 @@ func (r *run) begin(ctx context.Context) (err error) {
 		r.end = end
 	}
 	if r.fresh && start == end { // later records must not be removed unnoticed
-		r.at.Offset, r.fresh = end, false
+		r.at.Offset = end
+		r.fresh = false
 	}
 	return nil
 }
@@ -236,7 +246,8 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 		return err
 	}
 	r.end = max(r.end, got.Clean) // read on, or a key whose latest record is after the end would be missing
-	r.at, r.fresh = got.Next, false
+	r.at = got.Next
+	r.fresh = false
 	r.at.Offset = min(r.at.Offset, r.end)
 	r.limit = min(2*max(r.limit, minRead), maxRead)
 	r.send(chunk{from: from, to: r.at, batches: got.Batches})

@@ -55,7 +55,11 @@ func Gather(clk clock.Clock, n int, f func(i int)) {
 // CheckTopics validates a configured list of topic names.
 func CheckTopics(field string, names []string, limit int) error {
 	if len(names) == 0 || len(names) > limit {
-		return &metastore.InvalidError{Field: field, Value: fmt.Sprint(len(names), " topics"), Allowed: fmt.Sprintf("1 to %d", limit)}
+		return &metastore.InvalidError{
+			Field:   field,
+			Value:   fmt.Sprint(len(names), " topics"),
+			Allowed: fmt.Sprintf("1 to %d", limit),
+		}
 	}
 	sorted := slices.Sorted(slices.Values(names))
 	for i, name := range sorted[1:] {

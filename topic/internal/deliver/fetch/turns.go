@@ -60,7 +60,7 @@ func (t *turn) late() bool { return clock.System().Now().Sub(t.began) >= turnTim
 
 func (t *turn) over(maxRecords int) bool {
 	const sample = 16 // reading the clock costs as much as decoding a record
-	return t.records >= maxRecords || t.bytes >= TurnBytes || (t.records < sample || t.records%sample == 0) && t.late()
+	return t.records >= maxRecords || t.bytes >= TurnBytes || ((t.records < sample || t.records%sample == 0) && t.late())
 }
 
 // Ready returns a channel to wait on after Next has returned false.
@@ -91,7 +91,8 @@ func (f *Fetcher) Next(r *topic.Record) (Step, bool) {
 func (f *Fetcher) Release() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.current, f.spare = nil, nil
+	f.current = nil
+	f.spare = nil
 }
 
 // rotate ends the current partition's turn if it can, and returns the partition buffer to continue
@@ -147,7 +148,9 @@ func (f *Fetcher) yieldLocked(l *lane) bool {
 		l.stop()
 		f.resizeLocked(l, -l.size)
 		r := f.newRun(l.parent, l.stream)
-		r.at, r.end, r.limit = l.walker.at, l.end, f.turn.overtime+f.turn.bytes
+		r.at = l.walker.at
+		r.end = l.end
+		r.limit = f.turn.overtime + f.turn.bytes
 		f.source.Go(func() { r.follow(nil) })
 	}
 	return true
@@ -161,19 +164,25 @@ func (f *Fetcher) finish(l *lane) {
 		l.stop()
 	}
 	l.walker.reset(chunk{})
-	f.current, f.spare, l.walker = nil, l.walker, nil
+	f.current = nil
+	f.spare = l.walker
+	l.walker = nil
 	if l.life.Err() != nil {
 		return
 	}
 	f.resizeLocked(l, -len(l.chunks[0].batches)-l.unpacked)
-	l.chunks[0], l.unpacked = chunk{}, 0
+	l.chunks[0] = chunk{}
+	l.unpacked = 0
 	if l.chunks = l.chunks[1:]; len(l.chunks) > 0 {
 		f.enqueueLocked(l)
 	}
 	notify.Wake(l.wake)
 }
 
-func (f *Fetcher) enqueueLocked(l *lane) { f.mu.line, l.inLine = append(f.mu.line, l), true }
+func (f *Fetcher) enqueueLocked(l *lane) {
+	f.mu.line = append(f.mu.line, l)
+	l.inLine = true
+}
 
 func (f *Fetcher) resizeLocked(l *lane, delta int) {
 	l.size += delta
@@ -191,7 +200,8 @@ func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 	if l.life.Err() != nil {
 		return
 	}
-	l.chunks, l.end = append(l.chunks, c), end
+	l.chunks = append(l.chunks, c)
+	l.end = end
 	f.resizeLocked(l, len(c.batches))
 	if len(l.chunks) == 1 {
 		f.enqueueLocked(l)
@@ -208,7 +218,8 @@ func (f *Fetcher) remove(l *lane) {
 		f.mu.line = slices.Delete(f.mu.line, i, i+1)
 	}
 	f.resizeLocked(l, -l.size)
-	l.chunks, l.inLine = nil, false
+	l.chunks = nil
+	l.inLine = false
 }
 
 // awaitDemand waits until the partition buffer l needs another read: it is empty, or it is
@@ -216,7 +227,7 @@ func (f *Fetcher) remove(l *lane) {
 func (f *Fetcher) awaitDemand(l *lane) error {
 	for {
 		f.mu.Lock()
-		wanted := len(l.chunks) == 0 || len(l.chunks) == 1 && f.current == l && len(f.mu.line) == 0 && f.mu.bytes <= f.budget()
+		wanted := len(l.chunks) == 0 || (len(l.chunks) == 1 && f.current == l && len(f.mu.line) == 0 && f.mu.bytes <= f.budget())
 		f.mu.Unlock()
 		if wanted {
 			return l.life.Err()

@@ -31,7 +31,9 @@ type walker struct {
 }
 
 func (w *walker) reset(c chunk) {
-	w.chunk, w.inBatch, w.at = c, false, c.to
+	w.chunk = c
+	w.inBatch = false
+	w.at = c.to
 	w.at.Offset = c.from
 }
 
@@ -48,7 +50,8 @@ func (w *walker) next(r *topic.Record) bool {
 			continue
 		}
 		if w.inBatch {
-			w.inBatch, w.err = false, w.records.Err()
+			w.inBatch = false
+			w.err = w.records.Err()
 			continue
 		}
 		if len(w.batches) == 0 {
@@ -57,7 +60,10 @@ func (w *walker) next(r *topic.Record) bool {
 		var b topic.Batch
 		if b, w.batches, w.err = topic.ReadBatch(w.batches); w.err == nil {
 			w.records.Reset(b)
-			w.inBatch, w.compressed, w.count, w.stamp = true, b.Codec() != topic.CodecNone, int(b.Count()), b.Stamp()
+			w.inBatch = true
+			w.compressed = b.Codec() != topic.CodecNone
+			w.count = int(b.Count())
+			w.stamp = b.Stamp()
 		}
 	}
 	return false
@@ -77,7 +83,8 @@ func (w *walker) copyRecord(r *topic.Record) {
 	*r = *w.records.Record()
 	r.Headers = slices.Clone(r.Headers)
 	if w.compressed {
-		r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+		r.Key = bytes.Clone(r.Key)
+		r.Value = bytes.Clone(r.Value)
 		for i := range r.Headers {
 			r.Headers[i].Value = bytes.Clone(r.Headers[i].Value)
 		}

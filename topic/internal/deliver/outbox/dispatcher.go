@@ -60,7 +60,13 @@ func (d *Dispatcher) Wake(to ext.Partition) {
 func (d *Dispatcher) open(to ext.Partition) send.Stream {
 	t, _ := d.Host.Env().Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
 	log := d.Logger.WithLazy(zap.String("topic", t.Name), zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
-	return send.Stream{Source: target{d, to, log}, Topic: t.Name, What: d.What, Logger: log, Failures: &d.Counters.Failures}
+	return send.Stream{
+		Source:   target{d, to, log},
+		Topic:    t.Name,
+		What:     d.What,
+		Logger:   log,
+		Failures: &d.Counters.Failures,
+	}
 }
 
 // A target is the send.Source of one partition's items.
@@ -99,9 +105,12 @@ func (t target) Next(maxBytes int) (r send.Request, err error) {
 func (t target) deliver(ctx context.Context, stream copystate.Stream, batch []byte, marks []copystate.Mark, counts []uint32) error {
 	span := copystate.Span{Stream: stream, First: marks[0], Last: marks[len(marks)-1]}
 	last, err := copystate.Send(ctx, t.Host, t.to, span, batch)
-	counter, dead := &t.Counters.Delivered, err != nil && ProvenDead(t.Life, t.Host.Env().Meta, t.to)
+	counter := &t.Counters.Delivered
+	dead := err != nil && ProvenDead(t.Life, t.Host.Env().Meta, t.to)
 	if dead {
-		counter, last, err = &t.Counters.Discarded, span.Last, nil
+		counter = &t.Counters.Discarded
+		last = span.Last
+		err = nil
 		t.log.Warn("discarding undelivered records of a deleted topic", zap.Int("bytes", len(batch)))
 	}
 	if err == nil {

@@ -37,7 +37,9 @@ func (p *pace) linger(began, now time.Time, delivered uint64) time.Duration {
 		limit := min(max(time.Duration(rate)*lingerPerRate, minLinger), maxLinger)
 		p.limit = max(p.limit, limit) // a burst counts before its window has ended
 		if elapsed >= rateWindow {
-			p.since, p.delivered, p.limit = now, delivered, limit
+			p.since = now
+			p.delivered = delivered
+			p.limit = limit
 		}
 	}
 	return min(lingerFactor*now.Sub(began), p.limit)

@@ -72,7 +72,8 @@ func frameAt(number uint64, data []byte, offset int) []byte {
 	if len(b) < frameHeader || b[0] == 0 || headerSum(number, offset, b) != binary.LittleEndian.Uint32(b[9:]) {
 		return nil
 	}
-	body, n := b[frameHeader:], binary.LittleEndian.Uint32(b[1:])
+	body := b[frameHeader:]
+	n := binary.LittleEndian.Uint32(b[1:])
 	if uint64(n) > uint64(len(body)) || codec.Checksum(body[:n]) != binary.LittleEndian.Uint32(b[5:]) {
 		return nil
 	}
@@ -99,7 +100,9 @@ func decodeSegment(number uint64, data []byte) (c contents, err error) {
 		if data[at] != version {
 			return c, fmt.Errorf("%w: version %d, want %d", errFormat, data[at], version)
 		}
-		c.gaps, c.torn, c.end = c.gaps || at != c.end, false, at+frameHeader+len(body)
+		c.gaps = c.gaps || at != c.end
+		c.torn = false
+		c.end = at + frameHeader + len(body)
 		for d := codec.NewDecoder(body, errFormat); d.Len() > 0; {
 			item := copystate.ReadItem(&d)
 			if d.Failed() {

@@ -22,7 +22,8 @@ import (
 // Open reads the spool in cfg.Dir, if there is one. It leaves no file open.
 func Open(cfg Config) (*Spool, error) {
 	s := &Spool{cfg: cfg}
-	s.mu.queues, s.mu.progress = map[ext.Partition]*queue{}, map[ext.Partition]uint64{}
+	s.mu.queues = map[ext.Partition]*queue{}
+	s.mu.progress = map[ext.Partition]uint64{}
 	s.mu.topics = map[storage.Incarnation]int64{}
 	// Sequence numbers start at the current time, so that a directory that lost its last writes
 	// or was restored from a copy does not reuse any. Targets would take the new records for
@@ -31,7 +32,8 @@ func Open(cfg Config) (*Spool, error) {
 	if err := s.list(); err != nil {
 		return nil, err
 	}
-	found, settled := map[ext.Partition][]ref{}, map[ext.Partition]uint64{}
+	found := map[ext.Partition][]ref{}
+	settled := map[ext.Partition]uint64{}
 	for i, seg := range s.writer.segments {
 		items, err := s.recover(seg, i == len(s.writer.segments)-1)
 		if err != nil {
@@ -55,7 +57,8 @@ func Open(cfg Config) (*Spool, error) {
 			if r.sequence > last { // use the first copy of a moved item: only that one is known to be synced
 				s.chargeLocked(to, int(r.size), 1)
 				q := s.mu.queues[to]
-				q.refs, last = append(q.refs, r.count(1)), r.sequence
+				q.refs = append(q.refs, r.count(1))
+				last = r.sequence
 			}
 		}
 	}
@@ -82,7 +85,8 @@ func (s *Spool) list() error {
 		case ok && len(s.writer.segments) > 0 && stream != s.stream:
 			return fmt.Errorf("%s holds files of two nodes: %x and %x", s.cfg.Dir, s.stream[:], stream[:])
 		case ok:
-			s.stream, s.mu.issued = stream, max(s.mu.issued, number)
+			s.stream = stream
+			s.mu.issued = max(s.mu.issued, number)
 			s.writer.segments = append(s.writer.segments, &segment{path: s.cfg.FS.PathJoin(s.cfg.Dir, name), number: number})
 		}
 	}
@@ -105,7 +109,7 @@ func (s *Spool) recover(seg *segment, last bool) ([]placed, error) {
 	if err != nil {
 		return nil, err
 	}
-	if seg.size, seg.corrupt = c.end, c.gaps || c.torn && !last; seg.corrupt {
+	if seg.size, seg.corrupt = c.end, c.gaps || (c.torn && !last); seg.corrupt {
 		s.corrupt++
 		s.cfg.Logger.Error("corrupt ingress file; undelivered records in its damaged part are lost", zap.String("file", seg.path))
 	}
@@ -128,7 +132,8 @@ func (s *Spool) read(to ext.Partition, refs []ref) (items []copystate.Item, err 
 			return nil, err
 		}
 		for i := len(items); err == nil && i < len(refs) && refs[i].segment == seg; i++ {
-			r, batch := refs[i], make([]byte, refs[i].size)
+			r := refs[i]
+			batch := make([]byte, refs[i].size)
 			if n, failed := f.ReadAt(batch, int64(r.offset)); n < len(batch) {
 				err = failed
 			} else if codec.Checksum(batch) != r.sum {

@@ -112,7 +112,8 @@ func (s *Spool) Append(items []copystate.Item) (*Write, error) {
 	defer s.mu.Unlock()
 	size := s.mu.size
 	for _, item := range items {
-		n, u := int64(len(item.Batch)+limitOverhead), send.Usage{Total: s.mu.size, Topic: s.mu.topics[item.To.Incarnation]}
+		n := int64(len(item.Batch) + limitOverhead)
+		u := send.Usage{Total: s.mu.size, Topic: s.mu.topics[item.To.Incarnation]}
 		if q := s.mu.queues[item.To]; q != nil {
 			u.Partition = q.size
 		}
@@ -121,7 +122,8 @@ func (s *Spool) Append(items []copystate.Item) (*Write, error) {
 		}
 		// Append contacts no other node, so a partition without a backlog counts as available.
 		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, 0) {
-			return nil, fmt.Errorf("%w: the topic has %d undelivered bytes, the most that one topic may use of the limit of %d", outbox.ErrFull, u.Topic, s.cfg.Limit)
+			return nil, fmt.Errorf("%w: the topic has %d undelivered bytes, the most that one topic may use of the limit of %d",
+				outbox.ErrFull, u.Topic, s.cfg.Limit)
 		}
 		size += n
 	}
@@ -141,7 +143,8 @@ func (s *Spool) Append(items []copystate.Item) (*Write, error) {
 
 // chargeLocked adds (sign 1) or removes (sign -1) a batch's share of the limit.
 func (s *Spool) chargeLocked(to ext.Partition, size, sign int) {
-	q, n := s.mu.queues[to], int64(sign*(size+limitOverhead))
+	q := s.mu.queues[to]
+	n := int64(sign * (size + limitOverhead))
 	if q == nil {
 		q = new(queue)
 		s.mu.queues[to] = q
@@ -186,7 +189,8 @@ func (s *Spool) Settle(to ext.Partition, through copystate.Mark, discarded bool)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if through.Sequence > s.mu.issued {
-		return fmt.Errorf("the target has sequence %d but %s ends at %d: the directory and the clock were set back", through.Sequence, s.cfg.Dir, s.mu.issued)
+		return fmt.Errorf("the target has sequence %d but %s ends at %d: the directory and the clock were set back",
+			through.Sequence, s.cfg.Dir, s.mu.issued)
 	}
 	for q := s.mu.queues[to]; q != nil && len(q.refs) > 0 && q.refs[0].sequence <= through.Sequence; q.refs = q.refs[1:] {
 		s.chargeLocked(to, int(q.refs[0].count(-1).size), -1)
@@ -209,7 +213,8 @@ func (s *Spool) Wait(ctx, life context.Context, targets []ext.Partition, through
 				break
 			}
 		}
-		settled, discarded := s.settled.Wait(), through <= s.mu.discarded
+		settled := s.settled.Wait()
+		discarded := through <= s.mu.discarded
 		s.mu.Unlock()
 		if len(targets) == 0 {
 			return discarded, nil

@@ -55,8 +55,10 @@ func (s *Spool) Run(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		appended, settled := s.appended.Wait(), s.settled.Wait()
-		writes, progress := len(s.mu.pending) > 0, len(s.mu.progress) > 0
+		appended := s.appended.Wait()
+		settled := s.settled.Wait()
+		writes := len(s.mu.pending) > 0
+		progress := len(s.mu.progress) > 0
 		s.mu.Unlock()
 		if len(erase) > 0 {
 			<-erase
@@ -85,7 +87,8 @@ func (s *Spool) take() (writes []*Write, items []copystate.Item) {
 	defer s.mu.Unlock()
 	for size := 0; len(writes) < len(s.mu.pending) && size < s.cfg.SegmentBytes; {
 		w := s.mu.pending[len(writes)]
-		writes, items = append(writes, w), append(items, w.items...)
+		writes = append(writes, w)
+		items = append(items, w.items...)
 		for _, item := range w.items {
 			size += len(item.Batch)
 		}
@@ -136,7 +139,8 @@ func (s *Spool) write(items []copystate.Item) (refs []ref, err error) {
 	frame, places := encodeFrame(seg.number, seg.size, items)
 	end := seg.size + len(frame)
 	if fill := s.cfg.SegmentBytes / fillShare; end > w.filled && len(frame) < fill {
-		frame, w.filled = append(frame, make([]byte, fill)...), end+fill
+		frame = append(frame, make([]byte, fill)...)
+		w.filled = end + fill
 	}
 	if _, err = w.file.WriteAt(frame, int64(seg.size)); err == nil {
 		err = w.file.SyncData()
@@ -164,7 +168,8 @@ func (s *Spool) roll() (err error) {
 	seg := &segment{number: s.mu.issued, path: s.cfg.FS.PathJoin(s.cfg.Dir, segmentName(s.stream, s.mu.issued))}
 	s.mu.Unlock()
 	if w.file, err = Create(s.cfg.FS, seg.path); err == nil {
-		w.segments, w.filled = append(w.segments, seg), 0
+		w.segments = append(w.segments, seg)
+		w.filled = 0
 	}
 	return err
 }
@@ -231,7 +236,8 @@ func (s *Spool) remove(seg *segment) error {
 func (s *Spool) victim() (victim *segment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all, excess := s.writer.segments, -2*s.cfg.SegmentBytes
+	all := s.writer.segments
+	excess := -2 * s.cfg.SegmentBytes
 	for _, seg := range all[:max(len(all)-1, 0)] {
 		excess += seg.size - 2*seg.live
 		if 2*seg.live <= seg.size && (victim == nil || seg.live < victim.live) {

@@ -148,7 +148,12 @@ func Decode(data []byte) (ext.Machine, error) {
 	}
 	d := codec.NewDecoder(data, errFormat)
 	d.Version(version)
-	s := &State{Revision: storage.Index(d.Uvarint()), Current: readGeneration(&d), Pending: readGeneration(&d), Finished: d.Varint()}
+	s := &State{
+		Revision: storage.Index(d.Uvarint()),
+		Current:  readGeneration(&d),
+		Pending:  readGeneration(&d),
+		Finished: d.Varint(),
+	}
 	for range d.UvarintMax(maxCohorts) {
 		var c Cohort
 		readOffsets(&d, &c.End)

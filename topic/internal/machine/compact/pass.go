@@ -73,7 +73,8 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	case len(p.Extents) >= maxExtents:
 		return false, errIndexFull
 	}
-	resumed, dirty := p.Covered() > 0, Range{&f.Current, max(f.Current.Clean, f.Start), min(p.Cut, f.limit())}
+	resumed := p.Covered() > 0
+	dirty := Range{&f.Current, max(f.Current.Clean, f.Start), min(p.Cut, f.limit())}
 	if resumed {
 		dirty.To = p.Clean
 	}
@@ -92,7 +93,12 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 // findSuperseded examines as much of dirty, the range not yet compacted, as the limits allow, and
 // returns the end of that part as clean. superseded reports whether a later record below clean has
 // the same key. It must be called once for each record in [resume, clean), in order.
-func (l Limits) findSuperseded(ctx context.Context, log Log, dirty Range, resume storage.Offset) (superseded func(Record) bool, clean storage.Offset, err error) {
+func (l Limits) findSuperseded(
+	ctx context.Context,
+	log Log,
+	dirty Range,
+	resume storage.Offset,
+) (superseded func(Record) bool, clean storage.Offset, err error) {
 	latest, clean, err := l.latestOffsets(ctx, log, dirty)
 	if covered := clean - dirty.From; err == nil && clean < dirty.To && int64(covered) < maxDirtyPerKey*int64(l.Keys)/2 {
 		latest = nil // free the map; the scans below need the memory
@@ -109,7 +115,8 @@ func (l Limits) findSuperseded(ctx context.Context, log Log, dirty Range, resume
 // latestOffsets returns the last offset of each key in as much of r as fits, and
 // the end of that part.
 func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest]storage.Offset, storage.Offset, error) {
-	latest, end := map[digest]storage.Offset{}, r.To
+	latest := map[digest]storage.Offset{}
+	end := r.To
 	err := log.Scan(ctx, r, func(r Record) bool {
 		if r.Key == nil {
 			return true
@@ -129,7 +136,14 @@ func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest
 
 // copySurvivors proposes the Keep commands that copy the remaining records of the pending pass. It
 // leaves out the records below from, which have been copied or have expired.
-func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, from storage.Offset, superseded func(Record) bool, clean storage.Offset) error {
+func (l Limits) copySurvivors(
+	ctx context.Context,
+	log Log,
+	s *State,
+	from storage.Offset,
+	superseded func(Record) bool,
+	clean storage.Offset,
+) error {
 	p := &s.Pending
 	c := Command{Op: OpKeep, Revision: p.Begin, From: p.Covered(), Clean: clean}
 	keep := func(r Record) bool {
@@ -148,9 +162,11 @@ func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, from stora
 			if err := log.Propose(ctx, c); err != nil {
 				return err
 			}
-			c.From, c.Batches = c.To, c.Batches[:0]
+			c.From = c.To
+			c.Batches = c.Batches[:0]
 		}
-		c.To, c.Batches = end, append(c.Batches, batch...)
+		c.To = end
+		c.Batches = append(c.Batches, batch...)
 		return nil
 	}
 	if err := log.Filter(ctx, Range{&s.Current, from, p.Cut}, Origin{clean, p.Horizon}, keep, emit); err != nil {

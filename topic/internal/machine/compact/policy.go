@@ -44,7 +44,7 @@ func (f *Facts) limit() storage.Offset { return min(max(f.End-f.Young, f.Current
 // obsolete reports whether the compaction state can be dropped, because no record that is served
 // depends on it. The log is then trimmed like any other, which copies nothing.
 func (f *Facts) obsolete() bool {
-	return f.Active && f.Start >= f.Current.Cut && (f.Off || f.Start > 0 && f.Start >= f.Pending.Cut)
+	return f.Active && f.Start >= f.Current.Cut && (f.Off || (f.Start > 0 && f.Start >= f.Pending.Cut))
 }
 
 // expiry returns the offset below which records must be expired now, or 0.
@@ -72,7 +72,8 @@ func (f *Facts) overBytes() storage.Offset {
 	if n == 0 || f.RetainBytes == 0 {
 		return 0
 	}
-	kept, extents := f.Segments[n], f.Current.Extents
+	kept := f.Segments[n]
+	extents := f.Current.Extents
 	switch i := sort.Search(len(extents), func(i int) bool { return extents[i].Entry >= kept.First }); i {
 	case len(extents):
 		return kept.Offset
@@ -106,7 +107,8 @@ func (f *Facts) horizon() storage.Offset {
 // remove as many bytes as it must copy, or when it has any work and the last pass is older than
 // TombstoneAge, or than the shorter interval that MaxLag or erasure requires.
 func (f *Facts) due() bool {
-	clean, limit := max(f.Current.Clean, f.Start), f.limit()
+	clean := max(f.Current.Clean, f.Start)
+	limit := f.limit()
 	if limit == 0 || limit < f.Current.Clean || f.Hold < f.Start || f.Start >= f.End {
 		return false
 	}

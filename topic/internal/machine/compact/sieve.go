@@ -91,7 +91,8 @@ func (s *sieve) fill(ctx context.Context, width uint64) error {
 // low+width). It reports whether those keys fit in memory.
 func (s *sieve) markDirty(ctx context.Context, low, width uint64) (fits bool, err error) {
 	clear(s.latest)
-	fits, n := true, 0
+	fits = true
+	n := 0
 	err = s.log.Scan(ctx, s.dirtyRange, func(r Record) bool {
 		if n/maxDirtyPerKey >= s.Keys {
 			s.dirtyRange.To = r.Offset

@@ -127,14 +127,15 @@ func (s *State) keep(e ext.Entry, c Command) error {
 	switch {
 	case c.From != p.Covered() || c.To <= c.From || c.To > p.Cut:
 		return ErrStale
-	case c.Clean < p.Clean || c.Clean > p.Cut || c.From > 0 && c.Clean != p.Clean:
+	case c.Clean < p.Clean || c.Clean > p.Cut || (c.From > 0 && c.Clean != p.Clean):
 		return ErrStale // the first Keep sets Clean, and later ones must match it
-	case c.Tombstones > c.Clean || c.Tombstones != 0 && c.Tombstones <= s.Current.Clean:
+	case c.Tombstones > c.Clean || (c.Tombstones != 0 && c.Tombstones <= s.Current.Clean):
 		return ErrStale
 	case len(p.Extents) >= maxExtents:
 		return errIndexFull
 	}
-	p.Clean, p.Tombstones = c.Clean, max(p.Tombstones, c.Tombstones)
+	p.Clean = c.Clean
+	p.Tombstones = max(p.Tombstones, c.Tombstones)
 	p.Extents = append(p.Extents, Extent{c.To, e.Index})
 	if c.From < c.Clean {
 		p.CleanBytes += int64(len(c.Batches))

@@ -59,7 +59,8 @@ type Worker struct {
 // Run compacts partitions until the context Env.Life ends.
 func (w *Worker) Run() {
 	for w.Env.Life.Err() == nil {
-		woken, pause := w.Wake.Wait(), checkEvery
+		woken := w.Wake.Wait()
+		pause := checkEvery
 		for _, p := range w.Partitions() {
 			again, err := w.compact(p)
 			w.report(p, err)
@@ -92,11 +93,14 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	}
 	now := clock.System().Now()
 	if p.waitingFor != pass.Begin {
-		p.waitingFor, p.waitingSince, p.advanced = pass.Begin, now, now
+		p.waitingFor = pass.Begin
+		p.waitingSince = now
+		p.advanced = now
 	}
 	missing := w.missing(p.Replica, pass.Begin)
 	if missing != p.missing || w.Sending() {
-		p.missing, p.advanced = missing, now
+		p.missing = missing
+		p.advanced = now
 	}
 	if waited := now.Sub(p.waitingSince); missing > 0 && waited < followerPatience && now.Sub(p.advanced) < followerStall {
 		return waited, nil

@@ -25,6 +25,8 @@ func (it Item) Append(b []byte) []byte {
 // ReadItem decodes an Item, which borrows its batch.
 func ReadItem(d *codec.Decoder) (it Item) {
 	d.Fill(it.To.Incarnation[:])
-	it.To.Index, it.Mark, it.Batch = d.Uvarint32(), ReadMark(d), d.Bytes(math.MaxInt32)
+	it.To.Index = d.Uvarint32()
+	it.Mark = ReadMark(d)
+	it.Batch = d.Bytes(math.MaxInt32)
 	return it
 }

@@ -48,7 +48,8 @@ func (l Ledger) Overtaken() bool { return l.Picked && l.gapped() }
 
 // Within returns a copy that is limited to the offsets of r.
 func (l Ledger) Within(r Range) Ledger {
-	l.Settled, l.Discarded = l.Settled.Intersect(Ranges{r}), l.Discarded.Intersect(Ranges{r})
+	l.Settled = l.Settled.Intersect(Ranges{r})
+	l.Discarded = l.Discarded.Intersect(Ranges{r})
 	return l
 }
 
@@ -145,7 +146,8 @@ func (s *State) merge(stream Stream, other Ledger) error {
 	if err != nil {
 		return err
 	}
-	before, others := len(l.Settled), s.ranges()-len(s.ledgers[stream].Settled)
+	before := len(l.Settled)
+	others := s.ranges() - len(s.ledgers[stream].Settled)
 	l.Settled = slices.Clone(l.Settled)
 	for _, r := range other.Settled {
 		l.Settled = l.Settled.Add(r)

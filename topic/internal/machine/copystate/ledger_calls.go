@@ -70,7 +70,8 @@ func decodeLedgerRequest(b []byte) (ledgerRequest, error) {
 	case opMerge:
 		r.ledger = ReadLedger(&d)
 	case opRebase:
-		r.former, r.offsets.To = d.Uvarint32(), offset()
+		r.former = d.Uvarint32()
+		r.offsets.To = offset()
 	case opRead, opPeek, opRedrive, opDiscard:
 		r.offsets = Range{offset(), offset()}
 		if r.offsets.From >= r.offsets.To {
@@ -118,9 +119,16 @@ type Remote struct {
 }
 
 func (r Remote) call(ctx context.Context, q ledgerRequest) ([]byte, error) {
-	q.stream, q.epoch = r.Stream, r.Epoch
+	q.stream = r.Stream
+	q.epoch = r.Epoch
 	once := q.op == opRedrive || q.op == opDiscard
-	return r.Host.Call(ctx, ext.Request{To: r.To, Feature: ext.Relay, Body: q.encode(), Once: once, Idempotent: !once})
+	return r.Host.Call(ctx, ext.Request{
+		To:         r.To,
+		Feature:    ext.Relay,
+		Body:       q.encode(),
+		Once:       once,
+		Idempotent: !once,
+	})
 }
 
 // Read returns the ledger within a range that is not empty. If stale is set, it may lack the
@@ -217,7 +225,13 @@ func (s *server) followRecovery(ctx context.Context, stream Stream, epoch uint32
 	}
 	end, err := s.host.Resume(ctx, stream.Source, ext.Mark{Epoch: last.Epoch, Offset: math.MaxInt64})
 	if err == nil {
-		_, err = s.leader.Propose(ctx, ledgerRequest{op: opRebase, stream: stream, epoch: end.Epoch, former: last.Epoch, offsets: Range{To: end.Offset}}.encode())
+		_, err = s.leader.Propose(ctx, ledgerRequest{
+			op:      opRebase,
+			stream:  stream,
+			epoch:   end.Epoch,
+			former:  last.Epoch,
+			offsets: Range{To: end.Offset},
+		}.encode())
 	}
 	return err
 }

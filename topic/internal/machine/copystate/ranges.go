@@ -43,7 +43,8 @@ func (rs Ranges) Overlaps(r Range) bool {
 
 // Gap returns the widest range around o that is outside the set. o must be outside it.
 func (rs Ranges) Gap(o storage.Offset) Range {
-	gap, i := Range{To: math.MaxInt64}, rs.search(o)
+	gap := Range{To: math.MaxInt64}
+	i := rs.search(o)
 	if i > 0 {
 		gap.From = rs[i-1].To
 	}
@@ -91,10 +92,11 @@ func readRanges(d *codec.Decoder, limit int) (rs Ranges) {
 	for i := range d.CountMax(limit, 2) {
 		from := end + storage.Offset(d.UvarintMax(uint64(math.MaxInt64-end)))
 		to := from + storage.Offset(d.UvarintMax(uint64(math.MaxInt64-from)))
-		if from == to || i > 0 && from == end {
+		if from == to || (i > 0 && from == end) {
 			d.Failf("a range is empty or touches the one before")
 		}
-		rs, end = append(rs, Range{from, to}), to
+		rs = append(rs, Range{from, to})
+		end = to
 	}
 	return rs
 }

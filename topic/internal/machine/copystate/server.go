@@ -71,7 +71,8 @@ func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	}
 	d := codec.NewDecoder(request, errMalformed)
 	v := d.Version(offerVersion)
-	span, batch := readSpan(&d), d.Rest()
+	span := readSpan(&d)
+	batch := d.Rest()
 	if err := d.End(); err != nil {
 		return nil, err
 	}

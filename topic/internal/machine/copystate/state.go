@@ -68,7 +68,8 @@ func (s Stream) append(b []byte) []byte {
 
 func readStream(d *codec.Decoder) (s Stream) {
 	d.Fill(s.Source.Incarnation[:])
-	s.Source.Index, s.Channel = d.Uvarint32(), d.Uvarint()
+	s.Source.Index = d.Uvarint32()
+	s.Channel = d.Uvarint()
 	return s
 }
 
@@ -130,7 +131,8 @@ func Decode(data []byte) (ext.Machine, error) {
 		if i > 0 && previous.compare(stream) >= 0 {
 			d.Failf("streams are out of order")
 		}
-		s.last[stream], previous = ReadMark(&d), stream
+		s.last[stream] = ReadMark(&d)
+		previous = stream
 	}
 	if v == withLedgers {
 		s.readLedgers(&d)
@@ -141,7 +143,8 @@ func Decode(data []byte) (ext.Machine, error) {
 func (s *State) readLedgers(d *codec.Decoder) {
 	n := d.CountMax(len(s.last), 20)
 	for range n {
-		stream, l := readStream(d), ReadLedger(d)
+		stream := readStream(d)
+		l := ReadLedger(d)
 		if last, known := s.last[stream]; !known || last != l.mark() {
 			d.Failf("a ledger does not match its mark")
 		}

@@ -70,7 +70,8 @@ func DecodeRequest(data []byte) (Request, error) {
 	d.Version(version)
 	r := Request{Kind: Kind(d.Byte()), Revision: d.Uvarint()}
 	if r.Kind == KindDeliver {
-		r.Span, r.Batch = ReadSpan(d), d.Rest()
+		r.Span = ReadSpan(d)
+		r.Batch = d.Rest()
 	} else if r.Kind < KindSync || r.Kind > KindDeliver {
 		d.Failf("request kind %d", r.Kind)
 	}

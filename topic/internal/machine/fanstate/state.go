@@ -108,9 +108,12 @@ func (s *State) sync(e ext.Entry, c Sync) {
 		anchor := child.anchor(e, c.Revision)
 		cursors = append(cursors, Cursor{child.Epoch, anchor, Position{Mark: anchor}})
 	}
-	s.Revision, s.Cursors, s.open = c.Revision, cursors, c.Inbound != 0
+	s.Revision = c.Revision
+	s.Cursors = cursors
+	s.open = c.Inbound != 0
 	if s.open && c.Inbound != s.inbound {
-		s.inbound, s.position = c.Inbound, Position{}
+		s.inbound = c.Inbound
+		s.position = Position{}
 	}
 }
 
@@ -118,7 +121,8 @@ func (s *State) sync(e ext.Entry, c Sync) {
 // starting position of an older attachment. Such an attachment gets a position in the previous
 // recovery epoch, which resumes before the first record written since.
 func (c Child) anchor(e ext.Entry, revision uint64) ext.Mark {
-	m, perRecovery := ext.Mark{Epoch: ext.EpochOf(e.Term), Offset: e.Next}, metastore.RecoveryID(1, 0)
+	m := ext.Mark{Epoch: ext.EpochOf(e.Term), Offset: e.Next}
+	perRecovery := metastore.RecoveryID(1, 0)
 	if c.FromStart {
 		m.Offset = 0
 	} else if m.Epoch > 0 && c.Epoch/perRecovery < revision/perRecovery {

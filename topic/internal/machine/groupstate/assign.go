@@ -90,7 +90,8 @@ func (g *Group) memberIndex() map[MemberID]int {
 // shares returns the partitions of t that are assigned to each subscriber. It unassigns the
 // partitions of members that have left.
 func (g *Group) shares(t *Topic, members map[MemberID]int, totals []int) []*share {
-	all, byMember := make([]*share, 0, len(g.Members)), make([]share, len(g.Members)+1)
+	all := make([]*share, 0, len(g.Members))
+	byMember := make([]share, len(g.Members)+1)
 	for i := range g.Members {
 		if m := &g.Members[i]; slices.Contains(m.Topics, t.Incarnation) {
 			byMember[i+1] = share{member: m.ID, total: &totals[i]}
@@ -129,7 +130,8 @@ func move(shares []*share, improves func(from, to *share) bool) bool {
 	if len(shares) == 0 {
 		return false
 	}
-	from, to := slices.MaxFunc(shares, compareShares), slices.MinFunc(shares, compareShares)
+	from := slices.MaxFunc(shares, compareShares)
+	to := slices.MinFunc(shares, compareShares)
 	if !improves(from, to) {
 		return false
 	}

@@ -115,8 +115,12 @@ func appendMember(b []byte, m Member) []byte {
 
 func readMember(d *codec.Decoder) Member {
 	return Member{
-		ID: readID(d), Name: readName(d), Node: storage.NodeID(d.Uvarint()), Process: d.Uvarint(),
-		Timeout: readDuration(d), Topics: readList(d, readIncarnation),
+		ID:      readID(d),
+		Name:    readName(d),
+		Node:    storage.NodeID(d.Uvarint()),
+		Process: d.Uvarint(),
+		Timeout: readDuration(d),
+		Topics:  readList(d, readIncarnation),
 	}
 }
 
@@ -301,33 +305,46 @@ func DecodeRequest(b []byte) (Request, error) {
 	r := Request{Op: Op(d.Byte()), Group: readGroupName(&d)}
 	switch r.Op {
 	case OpJoin:
-		r.Member, r.Topics = readMember(&d), readList(&d, readTopic)
+		r.Member = readMember(&d)
+		r.Topics = readList(&d, readTopic)
 	case OpLeave:
 		r.ID = readID(&d)
 	case OpCommit:
-		r.ID, r.Commits = readID(&d), readList(&d, readCommit)
+		r.ID = readID(&d)
+		r.Commits = readList(&d, readCommit)
 	case OpStore:
-		r.ID, r.Topics = MemberID(d.Uvarint()), readList(&d, readAnnotated)
+		r.ID = MemberID(d.Uvarint())
+		r.Topics = readList(&d, readAnnotated)
 	case OpRestore:
-		r.Revision, r.Topics = Revision(d.Uvarint()), readList(&d, readAnnotated)
+		r.Revision = Revision(d.Uvarint())
+		r.Topics = readList(&d, readAnnotated)
 	case OpPublish:
-		r.ID, r.Member, r.Roster, r.Unlisted = MemberID(d.Uvarint()), readMember(&d), readRoster(&d), readList(&d, readIncarnation)
+		r.ID = MemberID(d.Uvarint())
+		r.Member = readMember(&d)
+		r.Roster = readRoster(&d)
+		r.Unlisted = readList(&d, readIncarnation)
 	case OpReset, OpErase, OpSeek:
-		r.Revision, r.Topics = Revision(d.Uvarint()), readList(&d, readTopic)
+		r.Revision = Revision(d.Uvarint())
+		r.Topics = readList(&d, readTopic)
 	case OpDelete:
 		r.Revision = Revision(d.Uvarint())
 	case OpResize:
-		r.Topic, r.Partitions = readIncarnation(&d), uint32(d.UvarintMax(metastore.MaxPartitions))
+		r.Topic = readIncarnation(&d)
+		r.Partitions = uint32(d.UvarintMax(metastore.MaxPartitions))
 	case OpHeartbeat:
-		r.ID, r.Revision = readID(&d), Revision(d.Uvarint())
+		r.ID = readID(&d)
+		r.Revision = Revision(d.Uvarint())
 	case OpHold:
 		r.Member = readMember(&d)
 	case OpOverwrite:
-		r.ID, r.Topics = MemberID(d.Uvarint()), readList(&d, readTopic)
+		r.ID = MemberID(d.Uvarint())
+		r.Topics = readList(&d, readTopic)
 	case OpForget:
-		r.Revision, r.Topic = Revision(d.Uvarint()), readIncarnation(&d)
+		r.Revision = Revision(d.Uvarint())
+		r.Topic = readIncarnation(&d)
 	case OpSummary:
-		r.Member.Node, r.Member.Process = storage.NodeID(d.Uvarint()), d.Uvarint()
+		r.Member.Node = storage.NodeID(d.Uvarint())
+		r.Member.Process = d.Uvarint()
 	case OpDescribe, OpList, OpLoad:
 	default:
 		d.Failf("operation %d", r.Op)
@@ -356,6 +373,7 @@ func DecodeResponse(b []byte) (r Response, err error) {
 		r.Group = readGroup(&d, v)
 	}
 	checkVersion(&d, v, r.Group)
-	r.Fenced, r.Names = readList(&d, (*codec.Decoder).Uvarint32), readList(&d, readGroupName)
+	r.Fenced = readList(&d, (*codec.Decoder).Uvarint32)
+	r.Names = readList(&d, readGroupName)
 	return r, d.End()
 }

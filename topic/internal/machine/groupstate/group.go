@@ -83,7 +83,10 @@ type Slot struct {
 // Committed reports whether anything was committed to s.
 func (s Slot) Committed() bool { return !s.Position.IsOldest() || s.Metadata != "" }
 
-func (s *Slot) move(to ext.Position, metadata string) { s.Position, s.Metadata = to, metadata }
+func (s *Slot) move(to ext.Position, metadata string) {
+	s.Position = to
+	s.Metadata = metadata
+}
 
 // Member returns a member, or nil. g may be nil.
 func (g *Group) Member(id MemberID) *Member {
@@ -196,7 +199,8 @@ func (t *Topic) grow(n uint32) {
 // grant makes the member that should consume the partition (Target), if any, its owner as of
 // revision r. The previous owner loses it.
 func (s *Slot) grant(r Revision) {
-	s.Owner, s.Grant = s.Target, 0
+	s.Owner = s.Target
+	s.Grant = 0
 	if s.Owner != 0 {
 		s.Grant = r
 	}

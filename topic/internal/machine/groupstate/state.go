@@ -57,7 +57,7 @@ func (r Request) Needs() uint64 {
 	switch {
 	case r.Op >= OpSeek:
 		return ext.Version6
-	case r.Op >= OpForget || r.Op != OpList && storage.ValidateName(r.Group) != nil:
+	case r.Op >= OpForget || (r.Op != OpList && storage.ValidateName(r.Group) != nil):
 		return ext.Version5
 	}
 	return 0
@@ -73,7 +73,7 @@ func (op Op) MaxTopics() int {
 
 // IsQuery reports whether op leaves the State unchanged.
 func (op Op) IsQuery() bool {
-	return op >= OpHeartbeat && op <= OpList || op == OpSummary || op == OpLoad
+	return (op >= OpHeartbeat && op <= OpList) || op == OpSummary || op == OpLoad
 }
 
 // A Request is a command or query. Op determines which fields are used.
@@ -131,7 +131,8 @@ func (s *State) View(r Request) *Group {
 		return g.Summary(r.Member.Node, r.Member.Process)
 	case r.Op == OpLoad:
 		view := g.Summary(0, 0)
-		view.Members, view.Roster = g.Members, g.Roster
+		view.Members = g.Members
+		view.Roster = g.Roster
 		return view
 	}
 	view := *g
@@ -199,7 +200,8 @@ func (s *State) storeUpTo(g *Group, limit, topics int) error {
 	case size > limit && size > s.size:
 		return exceeded("bytes of coordinator state", size, limit)
 	}
-	s.groups[g.Name], s.size = g, size
+	s.groups[g.Name] = g
+	s.size = size
 	s.revise(g)
 	members := g.memberIndex()
 	g.assign(members)
@@ -240,7 +242,8 @@ func (s *State) join(r Request) error {
 			return ErrChanged
 		}
 	}
-	g.Members, g.Roster = append(g.Members, r.Member), nil
+	g.Members = append(g.Members, r.Member)
+	g.Roster = nil
 	limit := maxSize
 	if old := s.groups[r.Group]; old != nil && len(old.Topics) == len(g.Topics) {
 		limit = 2 * maxSize // a full coordinator must not lock out restarting consumers

@@ -72,7 +72,8 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 			s.leases = slices.DeleteFunc(s.leases, func(l Lease) bool { return l.ID == id })
 		}
 	case opBoundary:
-		m, n := readMark(d), len(s.boundaries)
+		m := readMark(d)
+		n := len(s.boundaries)
 		if d.End() == nil && (n == 0 || s.boundaries[n-1].Epoch < m.Epoch) {
 			s.boundaries = append(s.boundaries[max(n+1-maxBoundaries, 0):], m)
 		}

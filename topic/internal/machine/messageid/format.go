@@ -99,13 +99,15 @@ func (s *State) Append(b []byte) []byte {
 	var end storage.Offset
 	var stamp int64
 	for i := 0; i < s.Len(); {
-		first, n := s.ids.at(i), 1
+		first := s.ids.at(i)
+		n := 1
 		for i+n < s.Len() && s.ids.at(i+n).follows(s.ids.at(i+n-1)) {
 			n++
 		}
 		b = binary.LittleEndian.AppendUint32(binary.AppendUvarint(b, uint64(n)), first.writer)
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(first.offset-end)), uint64(first.stamp-stamp))
-		end, stamp = first.offset+storage.Offset(n), first.stamp
+		end = first.offset + storage.Offset(n)
+		stamp = first.stamp
 		for ; n > 0; n, i = n-1, i+1 {
 			b = append(b, s.ids.at(i).id[:]...)
 		}
@@ -126,7 +128,9 @@ func Decode(b []byte) (ext.Machine, error) {
 	}
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	s.window, s.fence, s.fenced = d.Uvarint32(), d.Uvarint32(), storage.Offset(d.UvarintMax(math.MaxInt64))
+	s.window = d.Uvarint32()
+	s.fence = d.Uvarint32()
+	s.fenced = storage.Offset(d.UvarintMax(math.MaxInt64))
 	var e entry
 	for d.Len() > 0 && !d.Failed() {
 		n := d.CountMax(MaxLimit-s.Len(), len(e.id))

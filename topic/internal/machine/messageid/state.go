@@ -140,7 +140,8 @@ func (s *State) Check(t Terms, ids []Digest) Results {
 		return nil
 	}
 	first := s.expired(t.Now, t.Window)
-	unknown, room := New, int(t.Limit)-(s.Len()-first)
+	unknown := New
+	room := int(t.Limit) - (s.Len() - first)
 	switch {
 	case t.Partitions < s.fence:
 		unknown = Fenced
@@ -149,12 +150,14 @@ func (s *State) Check(t Terms, ids []Digest) Results {
 	case t.Mode == Probe:
 		unknown = Cleared
 	}
-	results, whole := make(Results, len(ids)), true
+	results := make(Results, len(ids))
+	whole := true
 	seen := make(map[Digest]int, len(ids))
 	for i, id := range ids {
 		r := &results[i]
 		if earlier, ok := seen[id]; ok {
-			*r, whole = repeatOf(results, earlier), false
+			*r = repeatOf(results, earlier)
+			whole = false
 			continue
 		}
 		seen[id] = i
@@ -204,7 +207,8 @@ func (s *State) Admit(t Terms, ids []Digest, stamp int64, next storage.Offset) R
 	s.window = t.Window
 	s.ids.drop(s.expired(t.Now, s.window))
 	if t.Mode == Probe && t.Partitions > s.fence {
-		s.fence, s.fenced = t.Partitions, next
+		s.fence = t.Partitions
+		s.fenced = next
 	}
 	if t.Mode != Restore {
 		if results := s.Check(t, ids); results != nil {
@@ -212,7 +216,7 @@ func (s *State) Admit(t Terms, ids []Digest, stamp int64, next storage.Offset) R
 		}
 	}
 	for i, id := range ids {
-		if t.Mode == Write || s.Len() < MaxLimit && s.ids.find(id) < 0 {
+		if t.Mode == Write || (s.Len() < MaxLimit && s.ids.find(id) < 0) {
 			s.ids.push(entry{id, t.Writer, next + storage.Offset(i), stamp})
 		}
 	}
@@ -229,7 +233,7 @@ func (s *State) Rewind(stamp int64) {
 // ExpireDue returns a command that frees expired IDs, or nil if none is needed. Appends free them
 // too, so the command is for partitions that are no longer written.
 func (s *State) ExpireDue(now int64, limit int) []byte {
-	if n := s.expired(now, s.window); n == 0 || n < s.Len() && s.Len() < limit {
+	if n := s.expired(now, s.window); n == 0 || (n < s.Len() && s.Len() < limit) {
 		return nil
 	}
 	return encodeExpire(now)

@@ -56,7 +56,8 @@ func (t *table) find(id Digest) int {
 			t.insert(slot{t.hash(t.at(i).id), t.first + uint32(i)})
 		}
 	}
-	hash, mask := t.hash(id), uint32(len(t.slots)-1)
+	hash := t.hash(id)
+	mask := uint32(len(t.slots) - 1)
 	for p := hash & mask; t.slots[p].hash != 0; p = (p + 1) & mask {
 		if s := t.slots[p]; s.hash == hash && t.at(int(s.serial-t.first)).id == id {
 			return int(s.serial - t.first)
@@ -93,7 +94,9 @@ func (t *table) drop(n int) {
 	for i := 0; i < n && t.slots != nil; i++ {
 		t.remove(slot{t.hash(t.at(i).id), t.first + uint32(i)})
 	}
-	t.n, t.first, t.skip = t.n-n, t.first+uint32(n), t.skip+n
+	t.n = t.n - n
+	t.first = t.first + uint32(n)
+	t.skip = t.skip + n
 	for ; t.skip >= blockEntries; t.skip -= blockEntries {
 		t.blocks[0], t.blocks = nil, t.blocks[1:]
 	}
@@ -133,7 +136,8 @@ func (t *table) remove(s slot) {
 	}
 	for p := (gap + 1) & mask; t.slots[p].hash != 0; p = (p + 1) & mask {
 		if (p-t.slots[p].hash)&mask >= (p-gap)&mask {
-			t.slots[gap], gap = t.slots[p], p
+			t.slots[gap] = t.slots[p]
+			gap = p
 		}
 	}
 	t.slots[gap] = slot{}

@@ -124,8 +124,16 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Format, s.Now, s.Wall = max(s.Format, c.Format), max(s.Now, c.Now), c.Wall
-	st := step{State: s, format: c.Format, entry: e, start: min(c.Start, e.Next), result: Result{Ops: make([]OpResult, len(c.Ops))}}
+	s.Format = max(s.Format, c.Format)
+	s.Now = max(s.Now, c.Now)
+	s.Wall = c.Wall
+	st := step{
+		State:  s,
+		format: c.Format,
+		entry:  e,
+		start:  min(c.Start, e.Next),
+		result: Result{Ops: make([]OpResult, len(c.Ops))},
+	}
 	for _, q := range s.Queues {
 		q.prolong(c.Grace)
 		st.expire(q)
@@ -149,7 +157,7 @@ func (s *step) apply(op Op) (r OpResult) {
 	switch {
 	case op.Kind == Sync:
 		return OpResult{Err: s.sync(op.Token, op.Definitions)}
-	case (op.Kind == Create || op.Kind == Replay || op.Kind == Update && s.format >= V2) && len(op.Definitions) != 1:
+	case (op.Kind == Create || op.Kind == Replay || (op.Kind == Update && s.format >= V2)) && len(op.Definitions) != 1:
 		return OpResult{Err: ErrMalformed}
 	case op.Kind == Recount && s.format >= V2:
 		for _, q := range s.Queues {
@@ -164,7 +172,7 @@ func (s *step) apply(op Op) (r OpResult) {
 	if err != nil {
 		return OpResult{Err: err}
 	}
-	if s.format < V2 && op.Kind > Sync || s.format < op.Kind.Format() {
+	if (s.format < V2 && op.Kind > Sync) || s.format < op.Kind.Format() {
 		return OpResult{Err: ErrMalformed}
 	}
 	switch op.Kind {
@@ -182,7 +190,8 @@ func (s *step) apply(op Op) (r OpResult) {
 		s.update(q, op.Definitions[0].Settings)
 	case Pause, Unpause:
 		if paused := op.Kind == Pause; q.Paused != paused {
-			s.Revision, q.Paused = s.issue(), paused
+			s.Revision = s.issue()
+			q.Paused = paused
 		}
 	case Cancel:
 		return s.cancel(q, &op)
@@ -200,7 +209,8 @@ func (s *step) apply(op Op) (r OpResult) {
 		s.result.DeadLettered += n
 	case Replay:
 		s.Revision = s.issue()
-		q.Generation, q.Starts = s.Revision, op.Definitions[0].Starts
+		q.Generation = s.Revision
+		q.Starts = op.Definitions[0].Starts
 		s.replay(q)
 	case Delete:
 		s.Revision = s.issue()
@@ -249,12 +259,14 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 		} else if i = q.find(item.Offset); i < 0 || q.records[i].status != ready {
 			continue
 		}
-		if q.dropTombstones(item.Offset, item.Offset+1) > 0 || item.Lease == Skip && s.format >= V2 {
+		if q.dropTombstones(item.Offset, item.Offset+1) > 0 || (item.Lease == Skip && s.format >= V2) {
 			q.set(i, settled)
 			continue
 		}
 		r := &q.records[i]
-		r.lease, r.due, r.attempts = result.Token, s.Now+q.Visibility, min(r.attempts+1, math.MaxInt32)
+		r.lease = result.Token
+		r.due = s.Now + q.Visibility
+		r.attempts = min(r.attempts+1, math.MaxInt32)
 		q.set(i, leased)
 		result.Attempts[n] = r.attempts
 		s.result.Leased++
@@ -273,7 +285,7 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 		return Stale
 	}
 	r := &q.records[i]
-	if held := r.status == leased || r.expired && s.format >= V2; !held || r.lease != item.Lease {
+	if held := r.status == leased || (r.expired && s.format >= V2); !held || r.lease != item.Lease {
 		return Stale
 	}
 	switch op.Kind {
@@ -298,7 +310,9 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 		q.set(i, ready)
 		r.attempts--
 	case Snooze:
-		r.due, r.attempts, r.snoozed = s.Now+max(op.Wait, 1), max(r.attempts, 1)-1, true
+		r.due = s.Now + max(op.Wait, 1)
+		r.attempts = max(r.attempts, 1) - 1
+		r.snoozed = true
 		q.set(i, delayed)
 	}
 	return Valid
@@ -327,7 +341,14 @@ func (s *step) fail(q *Queue, i int, rejected bool, cause string) {
 	r := q.records[i]
 	q.set(i, settled)
 	q.causes += len(cause)
-	q.Failed = append(q.Failed, Failure{Offset: r.offset, Mark: s.issue(), Attempts: r.attempts, Rejected: rejected, Cause: cause, Body: r.body})
+	q.Failed = append(q.Failed, Failure{
+		Offset:   r.offset,
+		Mark:     s.issue(),
+		Attempts: r.attempts,
+		Rejected: rejected,
+		Cause:    cause,
+		Body:     r.body,
+	})
 }
 
 // prolong makes the current leases last at least until a time.

@@ -25,7 +25,8 @@ func (s *State) ConfirmDelivered(channel uint64, last Token) {
 // Follow copies the queue definitions of catalog, the state of partition 0, into s, the state
 // of another partition, whose log begins at start.
 func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e ext.Entry) {
-	s.Format, s.Revision = max(s.Format, catalog.Format, V2), Token{}
+	s.Format = max(s.Format, catalog.Format, V2)
+	s.Revision = Token{}
 	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
 }
 
@@ -33,15 +34,20 @@ func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e
 // states with the same queues get the same queue IDs and revision. Leases end without costing an
 // attempt.
 func (s *State) Restore(epoch uint32, rename func(topic string) string) {
-	s.Format, s.issued = max(s.Format, V2), 0
+	s.Format = max(s.Format, V2)
+	s.issued = 0
 	issue := func() Token {
 		s.issued++
 		return Token{Epoch: epoch, Sequence: s.issued}
 	}
 	for _, q := range s.Queues {
 		s.Revision = issue()
-		q.ID, q.Generation, q.Starts, q.Restored = s.Revision, s.Revision, nil, true
-		q.DeadLetter, q.formerDeadLetter = rename(q.DeadLetter), rename(q.formerDeadLetter)
+		q.ID = s.Revision
+		q.Generation = s.Revision
+		q.Starts = nil
+		q.Restored = true
+		q.DeadLetter = rename(q.DeadLetter)
+		q.formerDeadLetter = rename(q.formerDeadLetter)
 	}
 	for _, q := range s.Queues {
 		for i := range q.Failed {
@@ -49,9 +55,11 @@ func (s *State) Restore(epoch uint32, rename func(topic string) string) {
 		}
 		for i := range q.records {
 			r := &q.records[i]
-			r.lease, r.expired = (Token{}), false
+			r.lease = (Token{})
+			r.expired = false
 			if r.status == leased {
-				r.status, r.attempts = ready, max(r.attempts, 1)-1
+				r.status = ready
+				r.attempts = max(r.attempts, 1) - 1
 			}
 		}
 		q.index()

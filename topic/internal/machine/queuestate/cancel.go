@@ -37,7 +37,8 @@ func (q *Queue) tombstonesBelow(offset storage.Offset) int {
 
 // dropTombstones removes those in [from, to) and returns their number.
 func (q *Queue) dropTombstones(from, to storage.Offset) uint64 {
-	i, j := q.tombstonesBelow(from), q.tombstonesBelow(max(from, to))
+	i := q.tombstonesBelow(from)
+	j := q.tombstonesBelow(max(from, to))
 	q.tombstones = slices.Delete(q.tombstones, i, j)
 	return uint64(j - i)
 }
@@ -55,7 +56,8 @@ func (s *step) cancel(q *Queue, op *Op) OpResult {
 	if len(op.Items) != 1 || op.Items[0].Offset < 0 {
 		return OpResult{Err: ErrMalformed}
 	}
-	offset, tombstones := op.Items[0].Offset, 0
+	offset := op.Items[0].Offset
+	tombstones := 0
 	for _, other := range s.Queues {
 		tombstones += len(other.tombstones)
 	}

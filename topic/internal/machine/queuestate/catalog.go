@@ -62,7 +62,9 @@ func (s *step) create(def Definition) (Token, error) {
 		return Token{}, ErrTooMany
 	}
 	s.Revision = s.issue()
-	def.ID, def.Generation, def.Channel = s.Revision, s.Revision, uint8(slices.Index(used[:], false))
+	def.ID = s.Revision
+	def.Generation = s.Revision
+	def.Channel = uint8(slices.Index(used[:], false))
 	q := &Queue{Definition: def}
 	s.restart(q)
 	s.Queues = append(s.Queues, q)
@@ -73,14 +75,16 @@ func (s *step) create(def Definition) (Token, error) {
 func (s *step) update(q *Queue, to Settings) {
 	to.Name = q.Name
 	if q.Settings != to || q.Restored {
-		s.Revision, q.Restored = s.issue(), false
+		s.Revision = s.issue()
+		q.Restored = false
 		q.configure(to)
 	}
 }
 
 func (q *Queue) configure(to Settings) {
 	former := q.DeadLetterTopic()
-	q.Settings, q.formerDeadLetter = to, ""
+	q.Settings = to
+	q.formerDeadLetter = ""
 	if to.DeadLetter == "" && len(q.Failed) > 0 {
 		q.formerDeadLetter = former
 	}
@@ -103,7 +107,8 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 		}
 		if s.format >= V2 {
 			q.configure(def.Settings)
-			q.Restored, q.Paused = def.Restored, def.Paused
+			q.Restored = def.Restored
+			q.Paused = def.Paused
 		}
 		if err != nil {
 			q.Definition = def
@@ -114,14 +119,18 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 		}
 		queues[i] = q
 	}
-	s.Revision, s.Queues = revision, queues
+	s.Revision = revision
+	s.Queues = queues
 	return nil
 }
 
 // restart moves q to its start offset. Failed records are still dead-lettered. A start offset from
 // before a forced recovery could skip new records, so it counts as 0.
 func (s *step) restart(q *Queue) {
-	q.next, q.records, q.Shelf, q.tombstones = 0, nil, Shelf{}, nil
+	q.next = 0
+	q.records = nil
+	q.Shelf = Shelf{}
+	q.tombstones = nil
 	if len(q.Starts) > 0 && q.Starts[0].Epoch == ext.EpochOf(s.entry.Term) {
 		q.next = min(q.Starts[0].Offset, s.entry.Next)
 	}

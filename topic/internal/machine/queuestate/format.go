@@ -101,7 +101,8 @@ func decodeCommand(b []byte) (Command, error) {
 		c.Ops[i] = ReadOp(&d, c.Format)
 	}
 	if c.Format >= V2 {
-		c.Wall, c.Grace = ReadMillis(&d), ReadMillis(&d)
+		c.Wall = ReadMillis(&d)
+		c.Grace = ReadMillis(&d)
 	}
 	return c, d.End()
 }
@@ -139,7 +140,8 @@ func ReadOp(d *codec.Decoder, f Format) Op {
 		op.Cause = d.String(MaxCause)
 	}
 	if f >= V2 && op.Kind == Resume {
-		op.Shelf, op.Tasks = d.Uvarint(), ReadTasks(d)
+		op.Shelf = d.Uvarint()
+		op.Tasks = ReadTasks(d)
 	}
 	return op
 }
@@ -206,16 +208,23 @@ func (def Definition) append(b []byte, f Format) []byte {
 }
 
 func readDefinition(d *codec.Decoder, f Format) (def Definition) {
-	def.Name, def.DeadLetter = d.String(maxName), d.String(maxName)
-	def.ID, def.Generation = copystate.ReadMark(d), copystate.ReadMark(d)
-	def.Visibility, def.MaxAttempts, def.Channel = ReadMillis(d), d.Uvarint32(), uint8(d.UvarintMax(MaxQueues-1))
+	def.Name = d.String(maxName)
+	def.DeadLetter = d.String(maxName)
+	def.ID = copystate.ReadMark(d)
+	def.Generation = copystate.ReadMark(d)
+	def.Visibility = ReadMillis(d)
+	def.MaxAttempts = d.Uvarint32()
+	def.Channel = uint8(d.UvarintMax(MaxQueues - 1))
 	def.Starts = make([]ext.Mark, d.CountMax(maxPartitions, 2))
 	for i := range def.Starts {
 		def.Starts[i] = ext.Mark{Epoch: d.Uvarint32(), Offset: ReadOffset(d)}
 	}
 	if f >= V2 {
-		def.RetryDelay, def.MaxRetryDelay, def.Timeout = ReadMillis(d), ReadMillis(d), ReadMillis(d)
-		def.DeleteFinished, def.Restored = d.Bool(), d.Bool()
+		def.RetryDelay = ReadMillis(d)
+		def.MaxRetryDelay = ReadMillis(d)
+		def.Timeout = ReadMillis(d)
+		def.DeleteFinished = d.Bool()
+		def.Restored = d.Bool()
 	}
 	def.Paused = f >= V3 && d.Bool()
 	return def
@@ -315,14 +324,20 @@ func Decode(data []byte) (ext.Machine, error) {
 
 func readQueue(d *codec.Decoder, format Format) *Queue {
 	q := &Queue{Definition: readDefinition(d, format)}
-	q.Acked, q.DeadLettered, q.Removed, q.next = d.Uvarint(), d.Uvarint(), d.Uvarint(), ReadOffset(d)
+	q.Acked = d.Uvarint()
+	q.DeadLettered = d.Uvarint()
+	q.Removed = d.Uvarint()
+	q.next = ReadOffset(d)
 	for i := range d.CountMax(q.room(), 6) {
 		r := record{
-			offset: ReadOffset(d), due: Millis(d.Uvarint()), attempts: d.Uvarint32(),
-			status: status(d.UvarintMax(uint64(parking))), lease: copystate.ReadMark(d),
+			offset:   ReadOffset(d),
+			due:      Millis(d.Uvarint()),
+			attempts: d.Uvarint32(),
+			status:   status(d.UvarintMax(uint64(parking))),
+			lease:    copystate.ReadMark(d),
 		}
 		r.expired = format >= V2 && d.Bool()
-		if r.offset >= q.next || i > 0 && r.offset <= q.records[i-1].offset {
+		if r.offset >= q.next || (i > 0 && r.offset <= q.records[i-1].offset) {
 			d.Failf("offset %d is out of order", r.offset)
 		}
 		q.records = append(q.records, r)
@@ -335,7 +350,8 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 		q.Failed = append(q.Failed, f)
 	}
 	if format >= V2 {
-		q.Discarded, q.formerDeadLetter = d.Uvarint(), d.String(maxName)
+		q.Discarded = d.Uvarint()
+		q.formerDeadLetter = d.String(maxName)
 	}
 	if format >= V3 {
 		q.Canceled = d.Uvarint()

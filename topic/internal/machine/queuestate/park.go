@@ -80,7 +80,8 @@ func (s Shelf) count() uint64 {
 
 func (s *Shelf) recount() {
 	if s.Count != s.count() {
-		s.Count, s.lowest = s.count(), 0
+		s.Count = s.count()
+		s.lowest = 0
 	}
 }
 
@@ -159,7 +160,9 @@ func (q *Queue) bodyBytes() (n int) {
 // size, including BodyOverhead. crowded reports that records which returned earlier take over half
 // of the queue's share of bytes.
 func (s *State) Capacity(q *Queue) (tasks, bytes int, crowded bool) {
-	free, own, share := maxBodies, q.bodyBytes(), maxBodies/4*3/len(s.Queues)
+	free := maxBodies
+	own := q.bodyBytes()
+	share := maxBodies / 4 * 3 / len(s.Queues)
 	for _, other := range s.Queues {
 		free -= other.bodyBytes()
 	}
@@ -234,7 +237,8 @@ func (s *step) resume(q *Queue, op *Op) {
 			shelf.Next = t.Due
 			break
 		}
-		shelf.Cursor, shelf.Count = t.Slot, max(shelf.Count, 1)-1
+		shelf.Cursor = t.Slot
+		shelf.Count = max(shelf.Count, 1) - 1
 		// After a replay or a forced recovery, the queue may get the record from the log too.
 		if t.Offset < q.next && q.dropTombstones(t.Offset, t.Offset+1) == 0 && q.find(t.Offset) < 0 {
 			back = append(back, record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body})
@@ -256,14 +260,17 @@ func (s *step) resume(q *Queue, op *Op) {
 // moved to disk and that the log has dropped, because nothing else would deliver them.
 func (s *step) replay(q *Queue) {
 	q.tidy()
-	records, shelf, tombstones := q.records, q.Shelf, q.tombstones[:q.tombstonesBelow(s.start)]
+	records := q.records
+	shelf := q.Shelf
+	tombstones := q.tombstones[:q.tombstonesBelow(s.start)]
 	s.restart(q)
 	if q.next > 0 || s.format < V2 {
 		return
 	}
 	q.next = s.start
 	if shelf.Count > 0 && shelf.lowest < s.start {
-		q.Shelf, q.tombstones = shelf, tombstones
+		q.Shelf = shelf
+		q.tombstones = tombstones
 	}
 	for _, r := range records {
 		if r.body != "" && r.offset < s.start {

@@ -31,13 +31,15 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		return nil
 	}
 	first := max(q.next, start)
-	next, end := max(first, s.next), first+min(end-first, storage.Offset(q.roomForNew()))
+	next := max(first, s.next)
+	end = first + min(end-first, storage.Offset(q.roomForNew()))
 	retries := s.retries(q, start, n)
 	all := make([]Candidate, min(n, len(retries)+int(max(end-next, 0))))
 	retry := s.retried
 	for i := range all {
 		if retry = len(retries) > 0 && (!retry || next >= end); retry {
-			all[i], retries = Candidate{retries[0], true, q.body(retries[0])}, retries[1:]
+			all[i] = Candidate{retries[0], true, q.body(retries[0])}
+			retries = retries[1:]
 		} else {
 			all[i] = Candidate{Offset: next}
 			next++
@@ -55,7 +57,8 @@ func (q *Queue) body(offset storage.Offset) string { return q.records[q.find(off
 // retries returns the next n records to retry. If the current round has fewer, it adds the next
 // round.
 func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offset {
-	valid, seen := 0, 0
+	valid := 0
+	seen := 0
 	for ; seen < len(s.round) && valid < n; seen++ {
 		o := s.round[seen]
 		if i := q.find(o); i >= 0 && q.records[i].deliverable(start) {
@@ -89,10 +92,14 @@ func (s *Schedule) Take(candidates []Candidate) {
 		if s.taken == nil {
 			s.taken = map[storage.Offset]bool{}
 		}
-		s.taken[c.Offset], s.round = true, s.round[1:]
+		s.taken[c.Offset] = true
+		s.round = s.round[1:]
 	}
 }
 
 // Flush ends the selection of records for one command. Peek must not be called until that
 // command was applied or has failed.
-func (s *Schedule) Flush() { s.taken, s.next = nil, 0 }
+func (s *Schedule) Flush() {
+	s.taken = nil
+	s.next = 0
+}

@@ -260,8 +260,10 @@ func (q *Queue) Counts(end storage.Offset) Counts {
 	onDisk := q.Shelf.count() - min(uint64(canceledOnDisk), q.Shelf.count())
 	undelivered := max(end-q.next-storage.Offset(len(q.tombstones)-canceledOnDisk), 0)
 	return Counts{
-		Depth:  uint64(undelivered) + uint64(len(q.records)+len(q.Failed)) + onDisk,
-		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]+q.counts[parking]) + onDisk, Failed: uint64(len(q.Failed)),
+		Depth:   uint64(undelivered) + uint64(len(q.records)+len(q.Failed)) + onDisk,
+		Leased:  uint64(q.counts[leased]),
+		Delayed: uint64(q.counts[delayed]+q.counts[parking]) + onDisk,
+		Failed:  uint64(len(q.Failed)),
 	}
 }
 
@@ -270,7 +272,8 @@ func (q *Queue) set(i int, to status) {
 	r := &q.records[i]
 	q.counts[r.status]--
 	q.counts[to]++
-	r.status, r.expired = to, false
+	r.status = to
+	r.expired = false
 	switch to {
 	case settled:
 		q.sweep = min(q.sweep, i)
@@ -287,7 +290,8 @@ func (q *Queue) tidy() {
 			q.records = nil
 		}
 	}
-	q.counts[settled], q.sweep = 0, len(q.records)
+	q.counts[settled] = 0
+	q.sweep = len(q.records)
 	if q.counts[leased]+q.counts[delayed] == 0 {
 		q.due = Never
 	}
@@ -295,7 +299,10 @@ func (q *Queue) tidy() {
 
 // index computes the derived fields.
 func (q *Queue) index() {
-	q.causes, q.counts, q.due, q.sweep = 0, [settled + 1]int{}, Never, 0
+	q.causes = 0
+	q.counts = [settled + 1]int{}
+	q.due = Never
+	q.sweep = 0
 	for _, f := range q.Failed {
 		q.causes += len(f.Cause)
 	}

@@ -68,8 +68,14 @@ func DecodeRequest(b []byte) (Request, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	r := Request{
-		Op: Op(d.Byte()), Session: SessionID(d.Uvarint()), Sequence: d.Uvarint(), Nonce: d.Uvarint(),
-		Group: d.String(groupstate.MaxGroupName), Name: d.String(groupstate.MaxName), Mark: copystate.ReadMark(&d), Ranges: groupstate.ReadRanges(&d),
+		Op:       Op(d.Byte()),
+		Session:  SessionID(d.Uvarint()),
+		Sequence: d.Uvarint(),
+		Nonce:    d.Uvarint(),
+		Group:    d.String(groupstate.MaxGroupName),
+		Name:     d.String(groupstate.MaxName),
+		Mark:     copystate.ReadMark(&d),
+		Ranges:   groupstate.ReadRanges(&d),
 	}
 	if r.Op < OpOpen || r.Op > OpOffer {
 		d.Failf("operation %d", r.Op)
@@ -120,12 +126,20 @@ func Decode(b []byte) (ext.Machine, error) {
 	}
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	s.channel, s.opened, s.last, s.discarded = d.Uvarint(), SessionID(d.Uvarint()), copystate.ReadMark(&d), copystate.ReadMark(&d)
+	s.channel = d.Uvarint()
+	s.opened = SessionID(d.Uvarint())
+	s.last = copystate.ReadMark(&d)
+	s.discarded = copystate.ReadMark(&d)
 	for i := range d.CountMax(maxSessions, 9) {
 		o := session{
-			id: SessionID(d.UvarintMax(uint64(s.opened))), nonce: d.Uvarint(), sequence: d.Uvarint(),
-			group: d.String(groupstate.MaxGroupName), name: d.String(groupstate.MaxName),
-			fenced: d.Bool(), status: readStatus(&d), used: copystate.ReadMark(&d),
+			id:       SessionID(d.UvarintMax(uint64(s.opened))),
+			nonce:    d.Uvarint(),
+			sequence: d.Uvarint(),
+			group:    d.String(groupstate.MaxGroupName),
+			name:     d.String(groupstate.MaxName),
+			fenced:   d.Bool(),
+			status:   readStatus(&d),
+			used:     copystate.ReadMark(&d),
 		}
 		if s.sessions = append(s.sessions, o); i > 0 && s.sessions[i-1].id >= o.id {
 			d.Failf("sessions are out of order")

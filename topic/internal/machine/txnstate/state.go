@@ -184,7 +184,14 @@ func (s *State) open(at copystate.Mark, r *Request) Response {
 	if s.opened == 1 {
 		s.channel = r.Nonce
 	}
-	s.sessions = append(s.sessions, session{id: s.opened, nonce: r.Nonce, group: r.Group, name: r.Name, status: Forgotten, used: at})
+	s.sessions = append(s.sessions, session{
+		id:     s.opened,
+		nonce:  r.Nonce,
+		group:  r.Group,
+		name:   r.Name,
+		status: Forgotten,
+		used:   at,
+	})
 	return Response{Session: s.opened}
 }
 
@@ -215,13 +222,15 @@ func (s *State) decide(at copystate.Mark, r *Request, groups *groupstate.State) 
 	case !groups.Advance(o.group, r.Ranges):
 		o.status = Conflict
 	default:
-		o.status, s.last = OK, at
+		o.status = OK
+		s.last = at
 		for _, item := range r.Items {
 			item.Mark = at
 			s.push(item)
 		}
 	}
-	o.sequence, o.used = r.Sequence, at
+	o.sequence = r.Sequence
+	o.used = at
 	return Response{Status: o.status, Mark: at}
 }
 

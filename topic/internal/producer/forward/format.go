@@ -96,7 +96,9 @@ func DecodeRequest(data []byte) (Request, error) {
 	for i := range r.Batches {
 		b := &r.Batches[i]
 		d.Fill(b.Incarnation[:])
-		b.Partition, b.Term, lengths[i] = d.Uvarint32(), storage.Term(d.Uvarint()), d.Uvarint()
+		b.Partition = d.Uvarint32()
+		b.Term = storage.Term(d.Uvarint())
+		lengths[i] = d.Uvarint()
 	}
 	for i, n := range lengths {
 		r.Batches[i].Data = d.Take(n)
@@ -156,7 +158,8 @@ func DecodeResults(data []byte, n int) ([]Result, error) {
 	}
 	for i := range results {
 		r := &results[i]
-		r.Index, r.State = int(d.UvarintMax(uint64(n-1))), State(d.Byte())
+		r.Index = int(d.UvarintMax(uint64(n - 1)))
+		r.State = State(d.Byte())
 		switch r.State {
 		case Committed:
 			r.Base = storage.Offset(d.UvarintMax(math.MaxInt64))

@@ -92,8 +92,11 @@ func (s *Server) Forward(ctx context.Context, from raftlog.NodeID, data []byte) 
 		return nil, err
 	}
 	j := &job{
-		key: key{from, r.ID}, reportSyncs: r.ReportSyncs, wake: make(chan struct{}, 1),
-		results: make([]Result, 0, len(r.Batches)), open: len(r.Batches),
+		key:         key{from, r.ID},
+		reportSyncs: r.ReportSyncs,
+		wake:        make(chan struct{}, 1),
+		results:     make([]Result, 0, len(r.Batches)),
+		open:        len(r.Batches),
 	}
 	s.awaitSubmitted(r.After)
 	for i, b := range r.Batches {
@@ -153,7 +156,8 @@ func (s *Server) awaitResults(ctx context.Context, j *job) error {
 	var lingered <-chan time.Time
 	for {
 		j.mu.Lock()
-		ready, open := len(j.results), j.open
+		ready := len(j.results)
+		open := j.open
 		j.mu.Unlock()
 		if ready >= open {
 			return nil

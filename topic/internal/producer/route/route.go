@@ -83,7 +83,14 @@ func (c *Cache) Found(a wire.Address, node storage.NodeID) {
 
 // Failed records a failed call to node. The next attempt goes to the leader that it named, or
 // else to the next replica. silent means that it did not respond.
-func (c *Cache) Failed(a wire.Address, p metastore.Partition, node storage.NodeID, now time.Time, silent bool, says *raftlog.NotLeaderError) {
+func (c *Cache) Failed(
+	a wire.Address,
+	p metastore.Partition,
+	node storage.NodeID,
+	now time.Time,
+	silent bool,
+	says *raftlog.NotLeaderError,
+) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.hints == nil {
@@ -91,20 +98,25 @@ func (c *Cache) Failed(a wire.Address, p metastore.Partition, node storage.NodeI
 	}
 	h := c.hints[a]
 	if silent {
-		h.silent, h.since = node, now
+		h.silent = node
+		h.since = now
 	}
 	named := says != nil && says.Node != 0 && says.Node != node
 	if now.Sub(h.since) >= avoidSilentFor {
 		h.silent = 0
 	}
 	if named && says.Node != h.silent {
-		h.node, h.guessed, h.namer = says.Node, time.Time{}, node
+		h.node = says.Node
+		h.guessed = time.Time{}
+		h.namer = node
 	} else {
 		next := h.next(p, node)
 		if h.namer != 0 && h.node == node && h.next(p, h.namer) != node {
 			next = h.next(p, h.namer)
 		}
-		h.node, h.guessed, h.namer = next, now, 0
+		h.node = next
+		h.guessed = now
+		h.namer = 0
 	}
 	c.hints[a] = h
 }

@@ -78,7 +78,7 @@ func (s *store) ageDue(r *pebblestore.Reader) (*Command, error) {
 	}
 	mark, err := readAgeMark(r)
 	steady := s.time
-	if err != nil || mark.stamp != 0 && steady.Now().Sub(time.UnixMilli(mark.stamp)).Abs() < s.env.ErasureStep {
+	if err != nil || (mark.stamp != 0 && steady.Now().Sub(time.UnixMilli(mark.stamp)).Abs() < s.env.ErasureStep) {
 		return nil, err
 	}
 	return &Command{Type: CommandAge, Now: mark.stamp}, nil

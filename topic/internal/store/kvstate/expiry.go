@@ -27,9 +27,10 @@ func (s *store) Run(ctx context.Context) {
 	defer aging.Wait()
 	aging.Go(func() { s.ageHistory(ctx) })
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
-		next, inDoubt := s.nextExpiry.Load(), s.time.InDoubt()
+		next := s.nextExpiry.Load()
+		inDoubt := s.time.InDoubt()
 		now, known := s.time.Reached()
-		if inDoubt || known && (next == 0 || next > now.UnixMilli()) {
+		if inDoubt || (known && (next == 0 || next > now.UnixMilli())) {
 			s.caughtUp.Store(!inDoubt)
 		}
 		if next == 0 {
@@ -45,7 +46,7 @@ func (s *store) Run(ctx context.Context) {
 			wait = min(wait, expiryPause)
 		}
 		switch late := now.Sub(time.UnixMilli(next)); {
-		case len(named) > 0 || known && late >= standby:
+		case len(named) > 0 || (known && late >= standby):
 			if !s.proposeExpiry(ctx, now, named) {
 				_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
 			}
@@ -70,7 +71,8 @@ func (s *store) checkExpiry(items []Item) error {
 	if _, known := steady.Reached(); !known {
 		return nil
 	}
-	inDoubt, now := steady.InDoubt(), steady.Now().UnixMilli()
+	inDoubt := steady.InDoubt()
+	now := steady.Now().UnixMilli()
 	switch {
 	case !slices.ContainsFunc(items, func(it Item) bool { return it.Expiry != 0 && it.Expiry <= now }):
 		return nil

@@ -124,7 +124,7 @@ func decodeCommand(b []byte) (Command, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	c := Command{Type: CommandType(d.Byte()), HistoryBytes: d.UvarintMax(MaxHistory)}
-	if c.Type < CommandCommit || c.Type > CommandAge || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
+	if c.Type < CommandCommit || c.Type > CommandAge || (c.Type == CommandConfigure && c.HistoryBytes < MinHistory) {
 		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
 	}
 	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
@@ -139,7 +139,8 @@ func decodeCommand(b []byte) (Command, error) {
 	case CommandExpireBy, CommandAge:
 		c.Now = int64(d.UvarintMax(math.MaxInt64))
 	case CommandDeleteRange:
-		c.First, c.End = d.String(MaxKey), d.String(MaxKey)
+		c.First = d.String(MaxKey)
+		c.End = d.String(MaxKey)
 	}
 	return c, d.End()
 }

@@ -22,7 +22,8 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	var r Response
 	switch {
 	case err != nil:
-		r.Status, err = StatusMalformed, nil
+		r.Status = StatusMalformed
+		err = nil
 	case q.Type == RequestWatch:
 		r, err = s.watch(ctx, q)
 	case q.Type == RequestGet:
@@ -65,7 +66,8 @@ func (q Request) get(db *pebblestore.DB) (Response, error) {
 
 func (q Request) getMany(r *pebblestore.Reader) (Response, error) {
 	m, err := readMeta(r)
-	all, size := Response{Revision: m.revision}, 0
+	all := Response{Revision: m.revision}
+	size := 0
 	for i := 0; i < len(q.Keys) && err == nil; i++ {
 		it := Item{Key: q.Keys[i]}
 		if stored := r.Get(itemKey(it.Key)); stored != nil {
@@ -82,7 +84,8 @@ func (q Request) getMany(r *pebblestore.Reader) (Response, error) {
 
 func (q Request) list(r *pebblestore.Reader) (Response, error) {
 	m, err := readMeta(r)
-	page, size := Response{Revision: m.revision}, 0
+	page := Response{Revision: m.revision}
+	size := 0
 	if err != nil || q.Type == RequestRevision {
 		return page, err
 	}
@@ -93,7 +96,8 @@ func (q Request) list(r *pebblestore.Reader) (Response, error) {
 		}
 		var it Item
 		it, err = storedItem(string(key[1:]), bytes.Clone(stored))
-		page.Items, size = append(page.Items, it), size+it.Size()
+		page.Items = append(page.Items, it)
+		size = size + it.Size()
 		return err == nil
 	})
 	return page, err
@@ -113,7 +117,9 @@ func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
 		}
 		q.After = m.floor
 	}
-	page, size, scanned := Response{Revision: q.After}, 0, 0
+	page := Response{Revision: q.After}
+	size := 0
+	scanned := 0
 	r.Scan(historyKey(q.After+1), []byte{tableHistory + 1}, func(_, stored []byte) bool {
 		if size >= pageBytes || scanned >= scanBytes {
 			page.Status = StatusMore
@@ -124,10 +130,12 @@ func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
 			page.Revision = it.Revision
 			if q.contains(it.Key) {
 				it.Value = bytes.Clone(it.Value)
-				page.Items, size = append(page.Items, it), size+it.Size()
+				page.Items = append(page.Items, it)
+				size = size + it.Size()
 			}
 		}
-		scanned, err = scanned+len(stored), damaged(d.End())
+		scanned = scanned + len(stored)
+		err = damaged(d.End())
 		return err == nil
 	})
 	return page, err

@@ -59,10 +59,12 @@ func (m *meta) advance(revision uint64, size int) {
 	m.revision = revision
 	m.unmarked += uint64(size)
 	if m.unmarked >= m.historyBytes/historyParts {
-		m.marks, m.unmarked = append(m.marks, revision), 0
+		m.marks = append(m.marks, revision)
+		m.unmarked = 0
 	}
 	if len(m.marks) > historyParts {
-		m.floor, m.marks = m.marks[0], m.marks[1:]
+		m.floor = m.marks[0]
+		m.marks = m.marks[1:]
 	}
 }
 
@@ -105,22 +107,25 @@ type store struct {
 
 // Kind returns the state machine type of key-value stores.
 func Kind(memory *pebblestore.Memory) stores.Kind {
-	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
-		steady, err := env.Time.Steady(env.Topic.Name)
-		if err != nil {
-			return nil, err
-		}
-		db, err := pebblestore.Open(env, memory)
-		if err != nil {
-			return nil, err
-		}
-		s := &store{DB: db, env: env, time: steady, expiryWake: make(chan struct{}, 1)}
-		if err := s.load(); err != nil {
-			_ = db.Close() // err is the cause
-			return nil, err
-		}
-		return s, nil
-	}}
+	return stores.Kind{
+		Name: KindName,
+		Open: func(env stores.Env) (stores.Store, error) {
+			steady, err := env.Time.Steady(env.Topic.Name)
+			if err != nil {
+				return nil, err
+			}
+			db, err := pebblestore.Open(env, memory)
+			if err != nil {
+				return nil, err
+			}
+			s := &store{DB: db, env: env, time: steady, expiryWake: make(chan struct{}, 1)}
+			if err := s.load(); err != nil {
+				_ = db.Close() // err is the cause
+				return nil, err
+			}
+			return s, nil
+		},
+	}
 }
 
 func (s *store) load() (err error) {
@@ -283,14 +288,16 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 			return false
 		}
 		if r.Index == MaxDeleted || size >= MaxBytes {
-			r.Status, r.Items = StatusMore, []Item{{Key: it.Key}}
+			r.Status = StatusMore
+			r.Items = []Item{{Key: it.Key}}
 			return false
 		}
 		if it.Expiry != 0 {
 			b.Delete(expiryKey(it.Expiry, it.Key))
 		}
 		t.remove(it.Key, ActionDelete)
-		r.Index, size = r.Index+1, size+len(it.Key)+len(it.Value)
+		r.Index = r.Index + 1
+		size = size + len(it.Key) + len(it.Value)
 		return true
 	})
 	t.record()
@@ -340,7 +347,9 @@ func (t *change) record() {
 	if len(t.items) == 0 {
 		return
 	}
-	s, floor, key := t.s, t.s.meta.floor, historyKey(t.revision)
+	s := t.s
+	floor := t.s.meta.floor
+	key := historyKey(t.revision)
 	s.buf = appendItems(s.buf[:0], t.items)
 	t.b.Set(key, s.buf)
 	s.meta.advance(t.revision, len(key)+len(s.buf))

@@ -94,7 +94,8 @@ type trimmed struct {
 
 // reset forgets everything up to the store's revision.
 func (t *traces) reset(revision uint64) {
-	t.current, t.parts = nil, nil
+	t.current = nil
+	t.parts = nil
 	t.trimmed.Store(&trimmed{since: revision})
 }
 
@@ -110,7 +111,8 @@ func (t *traces) add(key string, revision uint64) {
 
 // endPart completes a part of the history, and accounts for the trimming of those up to floor.
 func (t *traces) endPart(revision, floor uint64) {
-	t.parts, t.current = append(t.parts, part{t.current, revision}), nil
+	t.parts = append(t.parts, part{t.current, revision})
+	t.current = nil
 	for len(t.parts) > 0 && t.parts[0].end <= floor {
 		next := *t.trimmed.Load()
 		next.trace = slices.Clone(next.trace)

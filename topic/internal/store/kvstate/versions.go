@@ -58,7 +58,8 @@ func (s *store) Prepare(commands iter.Seq[[]byte]) error {
 // evict drops a random quarter of the keys. Dropping the oldest would leave nothing for writers
 // that visit a few more keys than fit, in turn. The map is copied because one never shrinks.
 func (v *versions) evict() {
-	kept, i := make(map[string]keyVersion, len(v.byKey)), 0
+	kept := make(map[string]keyVersion, len(v.byKey))
+	i := 0
 	for key, version := range v.byKey {
 		if i%4 == 0 {
 			v.bytes -= cost(key)
@@ -113,7 +114,8 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 func (v *versions) missing(ops []Op) (keys []string, size int) {
 	for _, op := range ops {
 		if _, ok := v.byKey[op.Key]; !ok {
-			keys, size = append(keys, op.Key), size+cost(op.Key)
+			keys = append(keys, op.Key)
+			size = size + cost(op.Key)
 		}
 	}
 	return keys, size

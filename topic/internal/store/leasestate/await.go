@@ -44,14 +44,15 @@ type poll struct {
 
 func (s *store) await(ctx context.Context, request []byte) (_ []byte, err error) {
 	d := codec.NewDecoder(request[1:], errMalformed)
-	on, token := subject{d.String(MaxName), d.Uvarint()}, d.Uvarint()
+	on := subject{d.String(MaxName), d.Uvarint()}
+	token := d.Uvarint()
 	if d.End() != nil {
 		return Response{Status: StatusMalformed}.encode(), nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	waits := func() bool { return on.ticket != 0 && s.table.queues[on.name].waits(on.ticket) }
-	if waits() || on.ticket == 0 && s.table.leases[on.name].Token == token {
+	if waits() || (on.ticket == 0 && s.table.leases[on.name].Token == token) {
 		err = s.sleep(ctx, on, MaxWait)
 	}
 	if waits() {

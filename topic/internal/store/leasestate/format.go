@@ -63,7 +63,10 @@ func appendLease(b []byte, name string, l Lease) []byte {
 func readLease(d *codec.Decoder) (name string, l Lease) {
 	name = d.String(MaxName)
 	d.Fill(l.Owner[:])
-	l.Token, l.Renewal, l.TTL, l.Value = d.Uvarint(), d.Uvarint(), readDuration(d, MaxTTL), []byte(d.String(MaxValue))
+	l.Token = d.Uvarint()
+	l.Renewal = d.Uvarint()
+	l.TTL = readDuration(d, MaxTTL)
+	l.Value = []byte(d.String(MaxValue))
 	return name, l
 }
 
@@ -111,7 +114,7 @@ func decodeCommand(b []byte) (c Command, _ error) {
 	d.Version(version)
 	c.Op = Op(d.Byte())
 	c.Name, c.Lease = readLease(&d)
-	if c.Op < OpAcquire || c.Op > OpRevoke || c.Op.acquires() && c.TTL < MinTTL || c.Op == OpAdvance && c.Token > MaxToken {
+	if c.Op < OpAcquire || c.Op > OpRevoke || (c.Op.acquires() && c.TTL < MinTTL) || (c.Op == OpAdvance && c.Token > MaxToken) {
 		d.Failf("operation %d", c.Op)
 	}
 	return c, d.End()
@@ -232,7 +235,8 @@ func decodeTable(b []byte) (table, error) {
 		t.leases[name] = l
 	}
 	for range d.CountMax(maxWaiters, 21) {
-		name, q := d.String(MaxName), readQueue(&d)
+		name := d.String(MaxName)
+		q := readQueue(&d)
 		t.queues[name] = q
 		t.waiters += len(q.waiters)
 	}
@@ -252,7 +256,8 @@ func readQueue(d *codec.Decoder) *queue {
 	for i := range q.waiters {
 		w := &q.waiters[i]
 		d.Fill(w.owner[:])
-		w.ticket, w.called = d.Uvarint(), d.Bool()
+		w.ticket = d.Uvarint()
+		w.called = d.Bool()
 	}
 	if len(q.waiters) == 0 {
 		d.Failf("an empty queue")

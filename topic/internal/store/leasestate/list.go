@@ -47,7 +47,8 @@ func ReadPage(b []byte) ([]Listed, error) {
 
 func (s *store) list(request []byte) []byte {
 	d := codec.NewDecoder(request[1:], errMalformed)
-	prefix, after := d.String(MaxName), d.String(MaxName)
+	prefix := d.String(MaxName)
+	after := d.String(MaxName)
 	if d.End() != nil {
 		return Response{Status: StatusMalformed}.encode()
 	}

@@ -38,7 +38,7 @@ func (q *queue) indexOf(owner [16]byte) int {
 
 // admits reports whether no waiter precedes the proposer of c. q may be nil.
 func (q *queue) admits(c Command) bool {
-	return q == nil || q.waiters[0].owner == c.Owner || c.Token != 0 && c.Token < q.waiters[0].ticket
+	return q == nil || q.waiters[0].owner == c.Owner || (c.Token != 0 && c.Token < q.waiters[0].ticket)
 }
 
 // waits reports whether the waiter with a ticket is in q, which may be nil, and has nothing to do.

@@ -50,18 +50,24 @@ type store struct {
 
 // Kind returns the state machine type of lease sets.
 func Kind() stores.Kind {
-	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
-		s := &store{env: env, timed: make(chan struct{}, 1), polls: map[subject]*poll{}}
-		s.load(newTable())
-		return s, nil
-	}}
+	return stores.Kind{
+		Name: KindName,
+		Open: func(env stores.Env) (stores.Store, error) {
+			s := &store{env: env, timed: make(chan struct{}, 1), polls: map[subject]*poll{}}
+			s.load(newTable())
+			return s, nil
+		},
+	}
 }
 
 // load replaces the state, and starts its timers.
 func (s *store) load(t table) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.table, s.timers, s.calls, s.ticked = t, map[string]time.Time{}, map[string]time.Time{}, monotonic.Now()
+	s.table = t
+	s.timers = map[string]time.Time{}
+	s.calls = map[string]time.Time{}
+	s.ticked = monotonic.Now()
 	for name, l := range t.leases {
 		s.timers[name] = s.ticked.Add(l.TTL - l.age)
 	}
@@ -91,7 +97,9 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	tick, token, call := s.table.tick, s.table.leases[c.Name].Token, s.table.callOf(c.Name)
+	tick := s.table.tick
+	token := s.table.leases[c.Name].Token
+	call := s.table.callOf(c.Name)
 	r := s.table.apply(c, e.Epoch, e.Offset)
 	now := monotonic.Now()
 	if s.table.tick != tick {
@@ -181,7 +189,8 @@ func (s *store) Run(ctx context.Context) {
 		expiries, wait := s.overdue(standby)
 		if s.env.Meta.ClusterVersion() >= ext.Version6 {
 			tick, next := s.tickDue(standby)
-			expiries, wait = append(expiries, tick...), min(wait, next)
+			expiries = append(expiries, tick...)
+			wait = min(wait, next)
 		}
 		var proposals sync.WaitGroup
 		for _, c := range expiries {
@@ -200,7 +209,8 @@ func (s *store) Run(ctx context.Context) {
 func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, wait := monotonic.Now(), MaxTTL
+	now := monotonic.Now()
+	wait = MaxTTL
 	late := func(due time.Time) bool {
 		left := due.Sub(now)
 		wait = min(wait, left)

@@ -68,7 +68,7 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 			t.tick = revision
 		}
 		return Response{Status: StatusHeld}
-	case !held && (c.Op == OpAcquire || c.Op.acquires() && t.queues[c.Name].admits(c)):
+	case !held && (c.Op == OpAcquire || (c.Op.acquires() && t.queues[c.Name].admits(c))):
 		t.leave(c)
 		if len(t.leases) >= MaxLeases {
 			return Response{Status: StatusFull}
@@ -76,9 +76,10 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		l = c.Lease
 		l.Token = stores.Revision(epoch+t.bias, offset)
 		fallthrough
-	case held && (c.Op.acquires() && c.Owner == l.Owner || c.Op == OpRenew && c.Token == l.Token):
+	case held && ((c.Op.acquires() && c.Owner == l.Owner) || (c.Op == OpRenew && c.Token == l.Token)):
 		if !l.broken {
-			l.Renewal, l.age = revision, 0
+			l.Renewal = revision
+			l.age = 0
 			t.leases[c.Name] = l
 			return Response{Status: StatusGranted, Token: l.Token}
 		}

@@ -58,7 +58,8 @@ func filesOf(env stores.Env) (files []string, size int64, _ error) {
 		if err != nil {
 			return nil, 0, err
 		}
-		files, size = append(files, path), size+info.Size()
+		files = append(files, path)
+		size = size + info.Size()
 	}
 	return files, size, err
 }

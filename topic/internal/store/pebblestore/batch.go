@@ -94,7 +94,7 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 // Scan steps over deleted keys until they are compacted, or until a Commit follows a scan that
 // has met many in a row. To consume keys like a queue, it is cheaper to start behind the last one deleted.
 func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
-	if r.err != nil || end != nil && bytes.Compare(first, end) >= 0 {
+	if r.err != nil || (end != nil && bytes.Compare(first, end) >= 0) {
 		return
 	}
 	r.scanStored(r.stored(first), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })

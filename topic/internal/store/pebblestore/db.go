@@ -61,8 +61,13 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		return nil, err
 	}
 	db := &DB{
-		engine: e, prefix: prefix, memory: memory, closing: env.Life.Done(),
-		done: make(chan struct{}), updates: make(chan func()), updated: make(chan struct{}, 1),
+		engine:  e,
+		prefix:  prefix,
+		memory:  memory,
+		closing: env.Life.Done(),
+		done:    make(chan struct{}),
+		updates: make(chan func()),
+		updated: make(chan struct{}, 1),
 	}
 	db.gaps.hints = make(chan gap, maxHints)
 	memory.stores.Add(1)

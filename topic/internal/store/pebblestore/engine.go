@@ -47,14 +47,29 @@ type engine struct {
 // openEngine opens or creates a database. A memtable starts at 256 KiB and grows only when it
 // fills up; a busy database has two.
 func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cache, memtable int64) (*engine, error) {
-	e := &engine{fs: fs, dir: dir, guard: pebbledb.NewGuard(pebbledb.Config{
-		Name: "store", What: "the database of the stores", FS: fs, ErrClosed: errClosed, Logger: logger.With(zap.String("dir", dir)),
-		Corrupt: func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
-	})}
+	e := &engine{
+		fs:  fs,
+		dir: dir,
+		guard: pebbledb.NewGuard(pebbledb.Config{
+			Name:      "store",
+			What:      "the database of the stores",
+			FS:        fs,
+			ErrClosed: errClosed,
+			Logger:    logger.With(zap.String("dir", dir)),
+			Corrupt:   func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
+		}),
+	}
 	e.life, e.end = context.WithCancel(context.Background())
-	opts := &pebble.Options{Cache: cache, MemTableSize: uint64(memtable), DisableWAL: true, MaxOpenFiles: 128, LBaseMaxBytes: 16 * memtable}
+	opts := &pebble.Options{
+		Cache:         cache,
+		MemTableSize:  uint64(memtable),
+		DisableWAL:    true,
+		MaxOpenFiles:  128,
+		LBaseMaxBytes: 16 * memtable,
+	}
 	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
-	opts.L0CompactionThreshold, opts.L0StopWritesThreshold = 12, 24
+	opts.L0CompactionThreshold = 12
+	opts.L0StopWritesThreshold = 24
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
 	if err := e.guard.Run(func() (err error) {
 		if e.pebble, err = e.guard.Open(dir, opts); err != nil {
@@ -70,7 +85,7 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 
 // classify marks an error of opening a database as damage, unless the system refused a call.
 func classify(err error) error {
-	if _, system := errors.AsType[syscall.Errno](err); system && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, stores.ErrDamaged) {
+	if _, system := errors.AsType[syscall.Errno](err); (system && !errors.Is(err, fs.ErrNotExist)) || errors.Is(err, stores.ErrDamaged) {
 		return err
 	}
 	return Damaged("%s", err.Error())

@@ -142,7 +142,8 @@ func nextTables(tables []pebble.SSTableInfo, from []byte) (firsts [][]byte, end 
 	for _, t := range tables {
 		if bytes.Compare(t.Largest.UserKey, from) >= 0 && size < rewriteBytes {
 			firsts = append(firsts, slices.MaxFunc([][]byte{t.Smallest.UserKey, from}, bytes.Compare))
-			end, size = append(slices.Clone(t.Largest.UserKey), 0), size+t.Size
+			end = append(slices.Clone(t.Largest.UserKey), 0)
+			size = size + t.Size
 		}
 	}
 	return firsts, end, size

@@ -69,7 +69,8 @@ func (g *gaps) fill(key []byte) {
 	if i == len(g.pending) || bytes.Compare(key, g.pending[i].first) < 0 {
 		return
 	}
-	old, after := g.pending[i], keyAfter(key)
+	old := g.pending[i]
+	after := keyAfter(key)
 	g.changed = true
 	g.pending[i] = gap{after, old.end, true}
 	if bytes.Equal(after, old.end) {
@@ -91,7 +92,8 @@ func (g *gaps) show() {
 }
 
 func (g *gaps) forget() {
-	g.pending, g.changed = nil, false
+	g.pending = nil
+	g.changed = false
 	g.shown.Store(nil)
 }
 
@@ -106,8 +108,12 @@ func (g *gaps) hint(walked gap) {
 // measure adds what is still empty of the hints. The store must have no uncommitted writes.
 func (g *gaps) measure(db *pebble.DB) error {
 	for range len(g.hints) {
-		hint, r := <-g.hints, Reader{from: db, gaps: &g.pending}
-		r.walked = func(found gap) { g.pending, g.changed = g.pending.with(found), true }
+		hint := <-g.hints
+		r := Reader{from: db, gaps: &g.pending}
+		r.walked = func(found gap) {
+			g.pending = g.pending.with(found)
+			g.changed = true
+		}
 		r.scanStored(hint.first, hint.end, func(_, _ []byte) bool { return true })
 		if r.err != nil {
 			return r.err
@@ -146,14 +152,16 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 	}
 	defer func() { r.fail(it.Close()) }()
 	// arrive accounts for the steps to a key from start, which is just after the previous one.
-	start, counted := bytes.Clone(first), 0
+	start := bytes.Clone(first)
+	counted := 0
 	arrive := func(key []byte) {
 		stats := it.Stats()
 		steps := stats.ForwardStepCount[pebble.InternalIterCall] + seekSteps*stats.ForwardSeekCount[pebble.InternalIterCall]
 		if steps-counted >= minGap && r.walked != nil && bytes.Compare(start, key) < 0 {
 			r.walked(gap{first: bytes.Clone(start), end: bytes.Clone(key)})
 		}
-		r.steps, counted = r.steps+steps-counted, steps
+		r.steps = r.steps + steps - counted
+		counted = steps
 	}
 	for {
 		for it.First(); it.Valid(); it.Next() {

@@ -49,7 +49,8 @@ func (s snapshot) Close() error { return s.guard.Run(s.state.Close) }
 func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 	for chunk, next := []byte{snapshotVersion}, firstKey; next != nil; chunk = chunk[:0] {
 		err := s.guard.Run(func() error {
-			r, first := Reader{from: s.state, prefix: s.prefix}, next
+			r := Reader{from: s.state, prefix: s.prefix}
+			first := next
 			next = nil
 			r.Scan(first, nil, func(key, value []byte) bool {
 				if len(chunk) >= chunkBytes {

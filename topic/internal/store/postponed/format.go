@@ -63,7 +63,8 @@ func decodeCommand(b []byte) (command, error) {
 	c := command{op: op(d.Byte()), partition: readPartition(&d), parks: d.UvarintMax(1 << 62)}
 	switch c.op {
 	case opPut:
-		c.shelves, c.tasks = []queuestate.Shelf{{ID: d.UvarintMax(c.parks)}}, queuestate.ReadTasks(&d)
+		c.shelves = []queuestate.Shelf{{ID: d.UvarintMax(c.parks)}}
+		c.tasks = queuestate.ReadTasks(&d)
 	case opTrim, opRewind:
 		for i := range d.CountMax(queuestate.MaxQueues, 3) {
 			c.shelves = append(c.shelves, queuestate.Shelf{ID: d.UvarintMax(c.parks), Cursor: queuestate.ReadSlot(&d)})
@@ -105,7 +106,8 @@ func decodeQuery(b []byte) (Query, error) {
 // or 0 if there is none.
 func ReadResponse(b []byte) (tasks []queuestate.Task, next queuestate.Millis, _ error) {
 	d := codec.NewDecoder(b, errMalformed)
-	tasks, next = queuestate.ReadTasks(&d), queuestate.ReadMillis(&d)
+	tasks = queuestate.ReadTasks(&d)
+	next = queuestate.ReadMillis(&d)
 	return tasks, next, d.End()
 }
 
@@ -118,7 +120,10 @@ func taskKey(partition uint32, shelf uint64, s queuestate.Slot) []byte {
 }
 
 func slotOf(key []byte) queuestate.Slot {
-	return queuestate.Slot{Due: queuestate.Millis(binary.BigEndian.Uint64(key[13:])), Offset: storage.Offset(binary.BigEndian.Uint64(key[21:]))}
+	return queuestate.Slot{
+		Due:    queuestate.Millis(binary.BigEndian.Uint64(key[13:])),
+		Offset: storage.Offset(binary.BigEndian.Uint64(key[21:])),
+	}
 }
 
 // afterCursor returns the least key of the tasks that a queue has not read back yet.

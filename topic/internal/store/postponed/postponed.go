@@ -70,13 +70,16 @@ func describe(op op, partition uint32, s *queuestate.State) []byte {
 
 // Kind returns the kind of store that holds delayed tasks.
 func Kind(memory *pebblestore.Memory) stores.Kind {
-	return stores.Kind{Name: reserved.Postponed, Open: func(env stores.Env) (stores.Store, error) {
-		db, err := pebblestore.Open(env, memory)
-		if err != nil {
-			return nil, err
-		}
-		return &store{db, env}, nil
-	}}
+	return stores.Kind{
+		Name: reserved.Postponed,
+		Open: func(env stores.Env) (stores.Store, error) {
+			db, err := pebblestore.Open(env, memory)
+			if err != nil {
+				return nil, err
+			}
+			return &store{db, env}, nil
+		},
+	}
 }
 
 type store struct {
@@ -135,13 +138,16 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, value []byte) bool {
 			at := slotOf(key)
 			d := codec.NewDecoder(value, stores.ErrDamaged)
-			_, attempts, body := d.Uvarint(), d.Uvarint32(), d.Rest()
+			_ = d.Uvarint()
+			attempts := d.Uvarint32()
+			body := d.Rest()
 			q.Bytes -= len(body) + queuestate.BodyOverhead
 			if at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {
 				next = at.Due
 				return false
 			}
-			tasks, err = append(tasks, queuestate.Task{Slot: at, Attempts: attempts, Body: string(body)}), d.End()
+			tasks = append(tasks, queuestate.Task{Slot: at, Attempts: attempts, Body: string(body)})
+			err = d.End()
 			return err == nil
 		})
 		return queuestate.AppendUints(queuestate.AppendTasks(nil, tasks), uint64(next)), err

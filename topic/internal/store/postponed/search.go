@@ -51,14 +51,16 @@ func decodeSearch(b []byte) (Search, error) {
 // to continue, or zero if no task is left.
 func ReadFound(b []byte) (found bool, at queuestate.Slot, _ error) {
 	d := codec.NewDecoder(b, errMalformed)
-	found, at = d.Bool(), queuestate.ReadSlot(&d)
+	found = d.Bool()
+	at = queuestate.ReadSlot(&d)
 	return found, at, d.End()
 }
 
 func (s *store) search(q Search) ([]byte, error) {
 	return pebblestore.View(s.DB, func(r *pebblestore.Reader) ([]byte, error) {
 		var stop queuestate.Slot
-		found, n := false, 0
+		found := false
+		n := 0
 		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, _ []byte) bool {
 			at := slotOf(key)
 			_, found = slices.BinarySearch(q.Offsets, at.Offset)

@@ -205,7 +205,12 @@ func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []res
 			at.noteSnapshot(m.extent(), m.bytes)
 			continue
 		}
-		value, err := r.machine.Apply(Entry{Command: record.Value, Offset: c.next - 1, Epoch: at.epoch, Time: time.UnixMilli(c.stamp).UTC()})
+		value, err := r.machine.Apply(Entry{
+			Command: record.Value,
+			Offset:  c.next - 1,
+			Epoch:   at.epoch,
+			Time:    time.UnixMilli(c.stamp).UTC(),
+		})
 		if f, ok := errors.AsType[*failure](err); ok {
 			return nil, fmt.Errorf("%w: Apply: %w (offset %d)", ErrFailed, wire.WithoutOutcome(f), c.next-1)
 		}

@@ -114,7 +114,8 @@ func (p *position) encode() []byte {
 func decodePosition(b []byte) (p position, err error) {
 	d := newDecoder(b)
 	d.Fill(p.incarnation[:])
-	p.recovery, p.progress = d.Uvarint32(), readProgress(&d)
+	p.recovery = d.Uvarint32()
+	p.progress = readProgress(&d)
 	return p, d.End()
 }
 

@@ -30,7 +30,8 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 		ctx, cancel := clock.WithTimeout(ctx, l.env.Clock, l.env.CallTimeout)
 		defer cancel()
 		next, _ := r.applied()
-		lease.Op, lease.From = op, max(next, from)
+		lease.Op = op
+		lease.From = max(next, from)
 		_, err := cut.Call(ctx, l.host, l.Commands(), lease)
 		return err
 	}

@@ -39,7 +39,11 @@ const (
 func TopicName(kind, name string) (string, error) {
 	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
 	if name == "" || len(name) > MaxName || strings.Trim(name, letters) != "" {
-		return "", &metastore.InvalidError{Field: "name", Value: fmt.Sprintf("%.200q", name), Allowed: "1 to 128 of A-Z a-z 0-9 . _ -"}
+		return "", &metastore.InvalidError{
+			Field:   "name",
+			Value:   fmt.Sprintf("%.200q", name),
+			Allowed: "1 to 128 of A-Z a-z 0-9 . _ -",
+		}
 	}
 	return reserved.Prefix + kind + "." + name, nil
 }

@@ -40,9 +40,12 @@ func (p *progress) advance(offset storage.Offset, e envelope, size int) {
 	}
 	if epoch := p.base + e.recovery; epoch > p.epoch {
 		// The snapshots may have been cut off, and their offsets may be reused.
-		p.epoch, p.last, p.previous = epoch, extent{}, extent{}
+		p.epoch = epoch
+		p.last = extent{}
+		p.previous = extent{}
 	}
-	p.next, p.tag = offset+1, e.tag
+	p.next = offset + 1
+	p.tag = e.tag
 	p.bytes += int64(size + entryOverhead)
 }
 
@@ -50,8 +53,10 @@ func (p *progress) advance(offset storage.Offset, e envelope, size int) {
 // overtaken in either partition, so that no trim can reach a later snapshot. covered is the value
 // of p.bytes when the snapshot was taken.
 func (p *progress) noteSnapshot(s extent, covered int64) {
-	if p.last == (extent{}) || s.next > p.last.next && s.first > p.last.first {
-		p.previous, p.last, p.bytes = p.last, s, max(p.bytes-covered, 0)
+	if p.last == (extent{}) || (s.next > p.last.next && s.first > p.last.first) {
+		p.previous = p.last
+		p.last = s
+		p.bytes = max(p.bytes-covered, 0)
 	}
 }
 

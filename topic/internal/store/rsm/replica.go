@@ -92,9 +92,16 @@ type waiter[R any] struct {
 // Start starts to apply l to m, until Stop is called, the node closes or an error occurs.
 func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 	r := &Replica[R]{
-		log: l, reader: l.newReader(), machine: m, serve: cfg.Serve, snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20), session: l.env.Rand() | 1,
-		logger: l.env.Logger.With(zap.String("topic", l.topic.Name)),
-		done:   make(chan struct{}), snapshotWake: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1),
+		log:           l,
+		reader:        l.newReader(),
+		machine:       m,
+		serve:         cfg.Serve,
+		snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20),
+		session:       l.env.Rand() | 1,
+		logger:        l.env.Logger.With(zap.String("topic", l.topic.Name)),
+		done:          make(chan struct{}),
+		snapshotWake:  make(chan struct{}, 1),
+		snapshotting:  make(chan struct{}, 1),
 	}
 	r.state.machineLock = newMachineLock()
 	r.durable, _ = m.(Durable)
@@ -260,7 +267,8 @@ func (r *Replica[R]) enter(ctx context.Context, stop <-chan struct{}, next stora
 	}
 	for ctx.Err() == nil {
 		r.mu.Lock()
-		s, err := r.mu.service, r.mu.err
+		s := r.mu.service
+		err := r.mu.err
 		if s != nil && r.mu.applied >= next {
 			s.calls.Add(1)
 			r.mu.Unlock()
@@ -370,9 +378,15 @@ type Describer interface{ Describe(*status.Machine) }
 
 // Status describes the replica. It does not wait for the machine.
 func (r *Replica[R]) Status() status.Machine {
-	s := status.Machine{Topic: r.log.topic.Name, Snapshots: r.snapshots.Load(), SnapshotFailures: r.snapshotFailures.Load(), Restores: r.restores.Load()}
+	s := status.Machine{
+		Topic:            r.log.topic.Name,
+		Snapshots:        r.snapshots.Load(),
+		SnapshotFailures: r.snapshotFailures.Load(),
+		Restores:         r.restores.Load(),
+	}
 	r.mu.Lock()
-	s.Applied, s.Serving = int64(r.mu.applied), r.mu.service != nil
+	s.Applied = int64(r.mu.applied)
+	s.Serving = r.mu.service != nil
 	if r.mu.err != nil {
 		s.Failure = r.mu.err.Error()
 	}

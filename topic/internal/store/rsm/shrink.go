@@ -23,7 +23,7 @@ type census struct {
 // hasShrunk reports whether a snapshot would free much of the topic. before and now are the machine's
 // items at the last snapshot and at present.
 func (p *progress) hasShrunk(threshold int64, before, now uint64) bool {
-	return p.last.size >= threshold && now < before/2 || p.previous.size >= threshold && p.last.size < p.previous.size/2
+	return (p.last.size >= threshold && now < before/2) || (p.previous.size >= threshold && p.last.size < p.previous.size/2)
 }
 
 // items returns the number of the machine's items, if it counts them.

@@ -45,7 +45,8 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 	var untrimmed, overdue extent // the newest and an older one to which the log could not be trimmed
 	trim := func() {
 		if r.log.trim(ctx, untrimmed) == nil {
-			untrimmed, overdue = extent{}, extent{}
+			untrimmed = extent{}
+			overdue = extent{}
 		} else if r.log.trim(ctx, overdue) == nil { // holds that overlap may never free the newest
 			overdue = untrimmed
 		}
@@ -61,7 +62,8 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 		case turn:
 			behind, err := r.snapshot(ctx)
 			if err == nil {
-				pause, untrimmed = 0, behind
+				pause = 0
+				untrimmed = behind
 				failing.End()
 			} else if ctx.Err() == nil {
 				failing.Fail(problem.Subject{Topic: r.log.topic.Name}, fmt.Errorf("snapshot: %w", err))

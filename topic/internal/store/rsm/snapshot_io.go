@@ -66,12 +66,15 @@ func (w *snapshotWriter) flush() {
 	key := chunkKey{m.id, m.next, w.chunks}.encode()
 	offset, hold, err := w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf})
 	hold.Release()
-	m.last, w.err = offset, err
+	m.last = offset
+	w.err = err
 	if w.chunks == 0 {
 		m.first = m.last
 	}
-	m.size, m.checksum = m.size+int64(len(w.buf)), codec.UpdateChecksum(m.checksum, w.buf)
-	w.chunks, w.buf = w.chunks+1, w.buf[:0]
+	m.size = m.size + int64(len(w.buf))
+	m.checksum = codec.UpdateChecksum(m.checksum, w.buf)
+	w.chunks = w.chunks + 1
+	w.buf = w.buf[:0]
 }
 
 // A snapshotReader streams a snapshot. It verifies it before it returns io.EOF.
@@ -116,8 +119,10 @@ func (r *snapshotReader) nextChunk() error {
 	}
 	key, err := decodeChunkKey(record.Key)
 	if err == nil && key == (chunkKey{m.id, m.next, r.chunks}) {
-		r.buf, r.chunks = record.Value, r.chunks+1
-		r.size, r.checksum = r.size+int64(len(r.buf)), codec.UpdateChecksum(r.checksum, r.buf)
+		r.buf = record.Value
+		r.chunks = r.chunks + 1
+		r.size = r.size + int64(len(r.buf))
+		r.checksum = codec.UpdateChecksum(r.checksum, r.buf)
 	}
 	return err
 }

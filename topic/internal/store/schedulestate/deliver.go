@@ -70,8 +70,10 @@ func (s *store) Run(ctx context.Context) {
 	c := &courier{store: s, unknown: s.env.Problems.Track(problem.RecurrenceUnknown)}
 	defer c.unknown.End()
 	c.streams = send.Group[ext.Partition]{
-		Life: ctx, Sender: s.env.Sender, Open: func(to ext.Partition) send.Stream { return s.openStream(ctx, to) },
-		Go: func(f func()) bool { running.Go(f); return true },
+		Life:   ctx,
+		Sender: s.env.Sender,
+		Open:   func(to ext.Partition) send.Stream { return s.openStream(ctx, to) },
+		Go:     func(f func()) bool { running.Go(f); return true },
 	}
 	running.Go(func() { s.review(ctx) })
 	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
@@ -85,7 +87,8 @@ func (s *store) Run(ctx context.Context) {
 		if err == nil && h.Waiting > 0 {
 			untilFire, fireErr := c.fire(ctx, h, standby)
 			untilRecur, recurErr := c.recur(ctx, h, standby)
-			wait, err = min(untilFire, untilRecur), errors.Join(fireErr, recurErr)
+			wait = min(untilFire, untilRecur)
+			err = errors.Join(fireErr, recurErr)
 		} else {
 			c.unknown.End()
 		}
@@ -95,7 +98,7 @@ func (s *store) Run(ctx context.Context) {
 			return clock.Wake{}
 		case h.Waiting+h.Due == 0:
 			return clock.Wake{On: s.committed}
-		case standby > 0 || wait > 0 && wait <= gather:
+		case standby > 0 || (wait > 0 && wait <= gather):
 			return clock.Wake{After: max(wait, gather)}
 		case wait > 0:
 			_ = clock.Sleep(ctx, s.env.Clock, gather, nil) // the loop checks ctx
@@ -117,9 +120,11 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 	first, left := h.floor, int64(h.floor.due-fire.now) // ms
 	wait := poll
 	if c.env.Meta.ClusterVersion() >= ext.Version6 {
-		fire.op, fire.wall = opFireAll, OnWall(uint64(reading.Wall().UnixMilli()))
+		fire.op = opFireAll
+		fire.wall = OnWall(uint64(reading.Wall().UnixMilli()))
 		if onWall := int64(h.wallFloor.due - fire.wall); h.wallFloor != (slot{}) && onWall < left {
-			first, left = h.wallFloor, onWall
+			first = h.wallFloor
+			left = onWall
 		}
 		fire.named, wait = c.local.Take(namedRecords, standby, poll)
 		slices.SortFunc(fire.named, slot.compare)
@@ -208,7 +213,12 @@ func (s *store) openStream(life context.Context, to ext.Partition) send.Stream {
 	logger := s.env.Logger.WithLazy(zap.String("scheduler", s.env.Topic.Name), zap.String("topic", t.Name),
 		zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
 	name := cmp.Or(t.Name, to.Incarnation.String())
-	return send.Stream{Source: &source{store: s, life: life, to: to, topic: name, logger: logger}, Topic: name, What: "scheduled records", Logger: logger}
+	return send.Stream{
+		Source: &source{store: s, life: life, to: to, topic: name, logger: logger},
+		Topic:  name,
+		What:   "scheduled records",
+		Logger: logger,
+	}
 }
 
 // A delivery is a batch of due records for one partition.
@@ -279,5 +289,5 @@ func (s *source) gone() bool {
 		_, err := s.env.Meta.TopicByIncarnation(s.to.Incarnation)
 		return errors.Is(err, metastore.ErrTopicNotFound)
 	}
-	return outbox.ProvenDead(s.life, s.env.Meta, s.to) || unknown() && s.env.Meta.Barrier(s.life) == nil && unknown()
+	return outbox.ProvenDead(s.life, s.env.Meta, s.to) || (unknown() && s.env.Meta.Barrier(s.life) == nil && unknown())
 }

@@ -200,7 +200,13 @@ func (it Item) append(b []byte) []byte {
 }
 
 func readItem(d *codec.Decoder) Item {
-	return Item{ID: d.String(MaxID), Topic: readTopic(d), At: d.UvarintMax(maxMillis), Delay: d.UvarintMax(maxMillis), Record: flat.Read(d)}
+	return Item{
+		ID:     d.String(MaxID),
+		Topic:  readTopic(d),
+		At:     d.UvarintMax(maxMillis),
+		Delay:  d.UvarintMax(maxMillis),
+		Record: flat.Read(d),
+	}
 }
 
 func (it Item) appendWithRule(b []byte) []byte { return codec.AppendBytes(it.append(b), it.Repeat) }
@@ -225,7 +231,8 @@ func (it *Item) body() []byte {
 func (it *Item) readBody(d *codec.Decoder) {
 	it.Record = flat.Read(d)
 	if d.Len() > 0 {
-		it.Repeat, it.Last = d.String(MaxRule), d.UvarintMax(maxMillis)
+		it.Repeat = d.String(MaxRule)
+		it.Last = d.UvarintMax(maxMillis)
 	}
 }
 
@@ -235,7 +242,8 @@ func (p Progress) append(b []byte) []byte {
 
 func readProgress(d *codec.Decoder) (p Progress) {
 	d.Fill(p.Incarnation[:])
-	p.Partition, p.Through = d.Uvarint32(), copystate.ReadMark(d)
+	p.Partition = d.Uvarint32()
+	p.Through = copystate.ReadMark(d)
 	return p
 }
 
@@ -276,28 +284,36 @@ func decodeCommand(b []byte) (c command, _ error) {
 	d.Version(version)
 	switch c.op = op(d.Byte()); c.op {
 	case opAdd:
-		c.now, c.items = d.UvarintMax(maxMillis), readList(&d, readItem)
+		c.now = d.UvarintMax(maxMillis)
+		c.items = readList(&d, readItem)
 	case opCancel:
 		c.id = d.String(MaxID)
 	case opFire:
-		c.now, c.topics = d.UvarintMax(maxMillis), readList(&d, readTopic)
+		c.now = d.UvarintMax(maxMillis)
+		c.topics = readList(&d, readTopic)
 	case opFireAll:
-		c.now, c.topics, c.wall = d.UvarintMax(wallBase-horizon), readList(&d, readTopic), d.UvarintMax(maxMillis)
+		c.now = d.UvarintMax(wallBase - horizon)
+		c.topics = readList(&d, readTopic)
+		c.wall = d.UvarintMax(maxMillis)
 		for i := range d.CountMax(fireRecords, 2) {
 			if c.named = append(c.named, slot{d.UvarintMax(wallBase - 1), d.Uvarint()}); i > 0 && c.named[i-1].compare(c.named[i]) >= 0 {
 				d.Failf("timers out of order")
 			}
 		}
 	case opPut:
-		c.wall, c.ifAbsent, c.items = d.UvarintMax(maxMillis), d.Bool(), readList(&d, readItemWithRule)
+		c.wall = d.UvarintMax(maxMillis)
+		c.ifAbsent = d.Bool()
+		c.items = readList(&d, readItemWithRule)
 	case opRecur, opRecurInGaps:
 		for range d.CountMax(fireRecords, 4) {
 			c.advances = append(c.advances, readAdvance(&d))
 		}
 	case opSettle:
-		c.discarded, c.progress = d.Bool(), []Progress{readProgress(&d)}
+		c.discarded = d.Bool()
+		c.progress = []Progress{readProgress(&d)}
 	case opRebind:
-		c.progress, c.moves = readList(&d, readProgress), readList(&d, readMove)
+		c.progress = readList(&d, readProgress)
+		c.moves = readList(&d, readMove)
 	case opInherit:
 		c.bequest = readBequest(&d)
 	default:

@@ -40,7 +40,8 @@ func (h history) take(due, occurrence uint64) (history, bool) {
 	if i < 0 || occurrence == 0 {
 		return h, false
 	}
-	skipped, after := gap{max(all[i].from, due), occurrence}, gap{occurrence + 1, all[i].to}
+	skipped := gap{max(all[i].from, due), occurrence}
+	after := gap{occurrence + 1, all[i].to}
 	var before gap
 	if all[i].from == 0 { // the item may have been added under a clock that was ahead
 		before.to = min(due, occurrence)

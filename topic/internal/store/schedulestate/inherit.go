@@ -54,13 +54,17 @@ func (s *step) inherit(q bequest) {
 		return
 	}
 	heir := s.address(q.to)
-	out, moved, size := s.newFiring(), 0, 0
+	out := s.newFiring()
+	moved := 0
+	size := 0
 	full := func() bool { return moved == fireRecords || size >= fireBytes }
 	for _, l := range s.lanesOf(old) {
 		var last copystate.Mark
 		s.outbox(l, s.stream(l), func(m copystate.Mark, record []byte) bool {
 			out.add(heir, l.outboxKey(m), record)
-			last, moved, size = m, moved+1, size+len(record)
+			last = m
+			moved = moved + 1
+			size = size + len(record)
 			return !full()
 		})
 		s.drop(l, last)
@@ -103,10 +107,12 @@ type survey struct {
 
 // inherit addresses the records of missing topics to their heirs. Its errors are those of the database.
 func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) error {
-	meta, now, last := c.env.Meta, clock.System().Now(), c.survey
+	meta := c.env.Meta
+	now := clock.System().Now()
+	last := c.survey
 	changes, _ := meta.Watch()
 	unchanged := changes == last.changes && (h.serial == last.serial || now.Sub(last.at) < surveyEvery)
-	if unchanged && !last.at.IsZero() || meta.ClusterVersion() < ext.Version7 {
+	if (unchanged && !last.at.IsZero()) || meta.ClusterVersion() < ext.Version7 {
 		return nil
 	}
 	topics, err := view(c.DB, (*tables).topics)
@@ -174,7 +180,9 @@ func (s *store) bequeath(ctx context.Context, from storage.Incarnation) error {
 // hold returns why due records must wait after a failure to deliver them, or nil if they are to be
 // discarded.
 func (s *source) hold(failure error) error {
-	meta, id, now := s.env.Meta, s.to.Incarnation, clock.System().Now()
+	meta := s.env.Meta
+	id := s.to.Incarnation
+	now := clock.System().Now()
 	if !lineage.Missing(meta, id) {
 		return failure
 	}

@@ -26,7 +26,8 @@ func List(cursor string) []byte { return append(make([]byte, MaxID+1), cursor...
 // ReadPage decodes the response to List.
 func ReadPage(b []byte) (items []Item, cursor string, _ error) {
 	d := codec.NewDecoder(b, ErrMalformed)
-	cursor, items = d.String(len(slot{}.key())), make([]Item, d.CountMax(pageItems, 18))
+	cursor = d.String(len(slot{}.key()))
+	items = make([]Item, d.CountMax(pageItems, 18))
 	for i := range items {
 		it := &items[i]
 		it.ID = d.String(MaxID)
@@ -42,10 +43,14 @@ func ReadPage(b []byte) (items []Item, cursor string, _ error) {
 }
 
 func (t *tables) list(from []byte, lag int64) []byte {
-	h, end, next := t.header(), slot{due: repeatBase}.key(), ""
+	h := t.header()
+	end := slot{due: repeatBase}.key()
+	next := ""
 	floor := h.floor.key()
-	if len(from) == 0 && h.repeatFloor != (slot{}) || bytes.Compare(from, end) >= 0 {
-		floor, end, next = h.repeatFloor.key(), pebblestore.PrefixEnd([]byte{tableTimers}), string(slot{}.key())
+	if (len(from) == 0 && h.repeatFloor != (slot{})) || bytes.Compare(from, end) >= 0 {
+		floor = h.repeatFloor.key()
+		end = pebblestore.PrefixEnd([]byte{tableTimers})
+		next = string(slot{}.key())
 	}
 	if bytes.Compare(from, floor) < 0 {
 		from = floor
@@ -56,11 +61,13 @@ func (t *tables) list(from []byte, lag int64) []byte {
 		size   int
 	)
 	t.Scan(from, end, func(key, value []byte) bool {
-		if len(timers) == pageItems || size > 0 && size+len(value) > pageBytes {
+		if len(timers) == pageItems || (size > 0 && size+len(value) > pageBytes) {
 			next = string(key)
 			return false
 		}
-		slots, timers, size = append(slots, slotOf(key)), append(timers, t.readTimer(bytes.Clone(value))), size+len(value)
+		slots = append(slots, slotOf(key))
+		timers = append(timers, t.readTimer(bytes.Clone(value)))
+		size = size + len(value)
 		return true
 	})
 	b := appendUints(codec.AppendBytes(nil, next), uint64(len(timers)))

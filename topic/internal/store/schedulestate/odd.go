@@ -29,10 +29,14 @@ func oddity(text string) string {
 			}
 		}
 	}
-	minute, hour, day, month, weekday := fields[0], fields[1], fields[2], fields[3], fields[4]
+	minute := fields[0]
+	hour := fields[1]
+	day := fields[2]
+	month := fields[3]
+	weekday := fields[4]
 	_, notOneHour := strconv.Atoi(hour)
 	switch {
-	case minute == "*" && (notOneHour == nil || strings.HasPrefix(hour, "*/") && hour != "*/1"):
+	case minute == "*" && (notOneHour == nil || (strings.HasPrefix(hour, "*/") && hour != "*/1")):
 		return `it is due in every minute of those hours; give the minute as "0" for once, or as "0-59" for each`
 	case month == "*" && weekday == "*" && slices.Contains([]string{"29", "30", "31"}, day):
 		return fmt.Sprintf(`it skips the months without a day %s; use "L" for the last day, or give the months as "1-12"`, day)

@@ -37,7 +37,8 @@ func (t *tables) readBody(tm timer) (it Item) {
 func (s *step) declare(it Item, wall uint64) {
 	due := repeatBase + it.At
 	if key, tm := s.find(it.ID); key != nil && slotOf(key).recurs() {
-		old, at := s.readBody(tm), slotOf(key)
+		old := s.readBody(tm)
+		at := slotOf(key)
 		// An occurrence that is due is not lost by a declaration that comes just before its delivery.
 		it.Last = old.Last
 		if old.Repeat == it.Repeat || at.timeOfDay(0) <= wall {
@@ -55,12 +56,15 @@ func (s *step) advance(a advance, fills bool) {
 		return
 	}
 	it := s.readBody(tm)
-	it.ID, it.Topic = tm.id, s.edit(tm.destination).Topic
-	h, isNew := history{s.gaps(it.ID), it.Last}, false
+	it.ID = tm.id
+	it.Topic = s.edit(tm.destination).Topic
+	h := history{s.gaps(it.ID), it.Last}
+	isNew := false
 	if fills {
 		h, isNew = h.take(a.timeOfDay(0), a.occurrence)
 	} else if a.occurrence > it.Last { // a delayed declaration of another rule can name an earlier time
-		h.last, isNew = a.occurrence, true
+		h.last = a.occurrence
+		isNew = true
 	}
 	if isNew {
 		once := Item{Topic: it.Topic, Record: it.Record}
@@ -86,7 +90,8 @@ type recurPlan struct {
 }
 
 func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
-	rules, size := ruleCache{}, 0
+	rules := ruleCache{}
+	size := 0
 	t.scanRecurring(floor, func(at slot, value []byte) bool {
 		first := time.UnixMilli(int64(at.timeOfDay(0)))
 		if first.After(now) {
@@ -108,7 +113,8 @@ func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
 		if occurrence.After(first) {
 			p.skipping++
 		}
-		p.advances, size = append(p.advances, advance{at, uint64(occurrence.UnixMilli()), uint64(next.UnixMilli())}), size+len(value)
+		p.advances = append(p.advances, advance{at, uint64(occurrence.UnixMilli()), uint64(next.UnixMilli())})
+		size = size + len(value)
 		return len(p.advances) < fireRecords && size < fireBytes
 	})
 	return p

@@ -84,14 +84,17 @@ func (r *reviewer) pass(t *tables, now time.Time) (found findings) {
 			why = cmp.Or(waitsFor(rule, back, now), why)
 		}
 		if why != "" && found.odd == nil {
-			r.suspect, found.odd = tm.id, fmt.Errorf("item %q has the rule %q: %s", tm.id, it.Repeat, why)
+			r.suspect = tm.id
+			found.odd = fmt.Errorf("item %q has the rule %q: %s", tm.id, it.Repeat, why)
 		}
 		return back
 	}
 	if key, tm := t.find(r.suspect); key != nil && slotOf(key).recurs() {
 		look(slotOf(key), tm)
 	}
-	from, items, size := t.header().repeatFloor, 0, 0
+	from := t.header().repeatFloor
+	items := 0
+	size := 0
 	if from == (slot{}) {
 		return found
 	}
@@ -104,7 +107,8 @@ func (r *reviewer) pass(t *tables, now time.Time) (found findings) {
 			r.from = at
 			return false
 		}
-		items, size = items+1, size+len(value)
+		items = items + 1
+		size = size + len(value)
 		if back := look(at, t.readTimer(value)); back != 0 && back < at.timeOfDay(0) {
 			found.returns = append(found.returns, advance{slot: at, next: back})
 		}

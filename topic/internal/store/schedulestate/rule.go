@@ -47,7 +47,8 @@ func FirstOccurrence(field, text string, now time.Time) (first time.Time, _ erro
 		err = errors.New("it matches no day")
 	}
 	return first, &metastore.InvalidError{
-		Field: field, Value: fmt.Sprintf("%.80q (%v)", text, err),
+		Field:   field,
+		Value:   fmt.Sprintf("%.80q (%v)", text, err),
 		Allowed: `an interval such as "@every 10m", or a cron expression such as "CRON_TZ=Europe/Berlin 0 9 * * MON-FRI"`,
 	}
 }
@@ -163,7 +164,8 @@ func (r rule) choose(first, now time.Time) time.Time {
 	}
 	// Find the latest by looking back twice as far each time, since millions may have been missed.
 	for back := time.Second; ; back *= 2 {
-		from, latest := now.Add(-back), first
+		from := now.Add(-back)
+		latest := first
 		last := !from.After(first) || back > 1<<61
 		if last {
 			from = first

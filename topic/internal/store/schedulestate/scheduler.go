@@ -62,17 +62,20 @@ func FiredAt(m copystate.Mark) storage.Offset { return storage.Offset(m.Sequence
 
 // Kind returns the kind of store that holds scheduled records.
 func Kind(memory *pebblestore.Memory) stores.Kind {
-	return stores.Kind{Name: Name, Open: func(env stores.Env) (stores.Store, error) {
-		steady, err := env.Time.Steady(env.Topic.Name)
-		if err != nil {
-			return nil, err
-		}
-		db, err := pebblestore.Open(env, memory)
-		if err != nil {
-			return nil, err
-		}
-		return &store{DB: db, env: env, time: steady, committed: make(chan struct{}, 1)}, nil
-	}}
+	return stores.Kind{
+		Name: Name,
+		Open: func(env stores.Env) (stores.Store, error) {
+			steady, err := env.Time.Steady(env.Topic.Name)
+			if err != nil {
+				return nil, err
+			}
+			db, err := pebblestore.Open(env, memory)
+			if err != nil {
+				return nil, err
+			}
+			return &store{DB: db, env: env, time: steady, committed: make(chan struct{}, 1)}, nil
+		},
+	}
 }
 
 type store struct {
@@ -91,7 +94,8 @@ type store struct {
 // Describe implements rsm.Describer.
 func (s *store) Describe(m *status.Machine) {
 	if t := s.totals.Load(); t != nil {
-		m.Items, m.Lost = t.Waiting+t.Due, t.Discarded
+		m.Items = t.Waiting + t.Due
+		m.Lost = t.Discarded
 	}
 	if jobs := s.jobs.Load(); jobs != nil {
 		m.Recurring = *jobs
@@ -126,7 +130,13 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 		return nil, nil
 	}
 	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
-		st := step{tables: tables{Reader: &b.Reader}, store: s, writes: b, entry: e, destinations: map[uint64]*destination{}}
+		st := step{
+			tables:       tables{Reader: &b.Reader},
+			store:        s,
+			writes:       b,
+			entry:        e,
+			destinations: map[uint64]*destination{},
+		}
 		st.head = st.header()
 		ok := st.apply(c)
 		st.finish()
@@ -319,7 +329,8 @@ func (s *step) fire(c command) {
 	out := s.newFiring()
 	s.head.fired = c.now
 	for _, due := range s.due(&s.head, c) {
-		at, tm := due.slot, due.timer
+		at := due.slot
+		tm := due.timer
 		out.add(s.resolve(tm.destination), at.key(), tm.record)
 		s.release(tm.destination)
 		s.writes.Delete(at.key())
@@ -344,7 +355,8 @@ func (s *step) newFiring() *firing {
 
 // add chooses a record's partition and mark. seed takes the place of a missing key.
 func (f *firing) add(destination uint64, seed, record []byte) {
-	s, to := f.step, f.step.row(destination)
+	s := f.step
+	to := f.step.row(destination)
 	var key []byte
 	s.decode(record, func(d *codec.Decoder) { key = flat.Read(d).Key })
 	if key == nil {

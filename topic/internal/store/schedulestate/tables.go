@@ -40,7 +40,8 @@ func (h header) encode() []byte {
 func (h *header) admit(at slot) {
 	h.Waiting++
 	if h.Waiting == 1 {
-		h.floor, h.wallFloor = slot{due: wallBase}, slot{}
+		h.floor = slot{due: wallBase}
+		h.wallFloor = slot{}
 	}
 	switch {
 	case at.recurs():
@@ -184,7 +185,8 @@ func (t *tables) due(h *header, c command) (all []dueTimer) {
 		all, h.wallFloor = t.scanDue(all, h.wallFloor, c.wall)
 	}
 	slices.SortStableFunc(all, func(a, b dueTimer) int { return cmp.Or(cmp.Compare(b.late, a.late), cmp.Compare(a.serial, b.serial)) })
-	n, size := 0, 0
+	n := 0
+	size := 0
 	for ; n < len(all) && n < fireRecords && size < fireBytes; n++ {
 		size += all[n].size
 	}
@@ -207,14 +209,17 @@ func (t *tables) due(h *header, c command) (all []dueTimer) {
 // scanDue appends the timers from floor on that are due at now, up to the limits of one fire
 // command. It also returns where the next scan starts.
 func (t *tables) scanDue(all []dueTimer, floor slot, now uint64) ([]dueTimer, slot) {
-	next, n, size := slot{due: max(now+horizon, floor.due)}, 0, 0
+	next := slot{due: max(now+horizon, floor.due)}
+	n := 0
+	size := 0
 	t.Scan(floor.key(), next.key(), func(key, value []byte) bool {
 		at := slotOf(key)
 		if at.due > now || n == fireRecords || size >= fireBytes {
 			next = at
 			return false
 		}
-		n, size = n+1, size+len(value)
+		n = n + 1
+		size = size + len(value)
 		all = append(all, dueTimer{at, t.readTimer(bytes.Clone(value)), now - at.due, len(value)})
 		return true
 	})

@@ -86,7 +86,8 @@ func (h *Handle) replicas() ([]storage.NodeID, error) {
 	if t.State != metastore.TopicActive {
 		return nil, topic.ErrTopicDeleted
 	}
-	replicas, winner := t.Partitions[0].Replicas, storage.NodeID(h.choice.winner.Load())
+	replicas := t.Partitions[0].Replicas
+	winner := storage.NodeID(h.choice.winner.Load())
 	first := slices.IndexFunc(replicas, func(a metastore.Assignment) bool { return a.Node == winner })
 	if first < 0 {
 		first = h.service.spread

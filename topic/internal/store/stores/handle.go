@@ -88,7 +88,8 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 	}
 	q := request{op: opLinearizableQuery, body: r.Request}
 	if r.Stale {
-		q.op, q.next = opQuery, storage.Offset(h.written.Load())
+		q.op = opQuery
+		q.next = storage.Offset(h.written.Load())
 	}
 	response, err := h.call(ctx, q, r)
 	return response, calls.ReadError(err)
@@ -113,7 +114,8 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 
 // tryAll asks the replicas until one responds.
 func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response []byte, _ error) {
-	env, began := &h.service.env, clock.System().Now()
+	env := &h.service.env
+	began := clock.System().Now()
 	_, hasDeadline := ctx.Deadline()
 	again := false
 	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
@@ -133,7 +135,8 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 		case s.lost == len(nodes), s.lost > 0 && late:
 			return rsm.ErrResultLost
 		case late && !patient && !hasDeadline:
-			return raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w", h.topic.Name, wire.WithoutOutcome(s.reason)))
+			return raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w",
+				h.topic.Name, wire.WithoutOutcome(s.reason)))
 		}
 		again = true
 		return raftlog.Retry(s.reason)
@@ -163,14 +166,17 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	env := &h.service.env
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
-	outcomes, q, timeout := make(chan outcome, len(nodes)), s.request, s.timeout+s.wait
+	outcomes := make(chan outcome, len(nodes))
+	q := s.request
+	timeout := s.timeout + s.wait
 	var silent []storage.NodeID // were asked, and have neither responded nor failed before their timeout
 	s.lost = 0
 	for asked, ended := 0, 0; ended < len(nodes); {
 		var turn <-chan time.Time
 		if asked < len(nodes) {
 			node := nodes[asked]
-			asked, silent = asked+1, append(silent, node)
+			asked = asked + 1
+			silent = append(silent, node)
 			go func() {
 				response, err := h.attempt(attempts, node, q, timeout)
 				outcomes <- outcome{node, response, err}
@@ -220,7 +226,14 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, timeout time.Duration) ([]byte, error) {
 	s := h.service
 	if node != s.env.Node {
-		return s.host.Call(ctx, ext.Request{To: h.log.Commands(), Node: node, Feature: ext.Stores, Body: q.encode(), Once: true, Timeout: timeout})
+		return s.host.Call(ctx, ext.Request{
+			To:      h.log.Commands(),
+			Node:    node,
+			Feature: ext.Stores,
+			Body:    q.encode(),
+			Once:    true,
+			Timeout: timeout,
+		})
 	}
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)
 	defer cancel()

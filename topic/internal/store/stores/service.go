@@ -63,8 +63,15 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	host := m.Internals()
 	env := host.Env()
 	s := &Service{
-		cfg: cfg, topics: m, host: host, env: env, site: hostcall.NewSite(env.Logger, "store"), spread: int(env.Rand() % 1024),
-		results: newResultBudget(cfg.ResultBytes), handles: map[storage.Incarnation]*Handle{}, tracked: map[*func() status.Machine]bool{},
+		cfg:     cfg,
+		topics:  m,
+		host:    host,
+		env:     env,
+		site:    hostcall.NewSite(env.Logger, "store"),
+		spread:  int(env.Rand() % 1024),
+		results: newResultBudget(cfg.ResultBytes),
+		handles: map[storage.Incarnation]*Handle{},
+		tracked: map[*func() status.Machine]bool{},
 	}
 	host.ServeStores(s.handleRequest)
 	host.Go(s.run)
@@ -213,7 +220,8 @@ func (s *Service) Track(describe func() status.Machine) (untrack func()) {
 // copies of one machine, it describes the one that is further behind.
 func (s *Service) Status() (all []status.Machine) {
 	s.mu.Lock()
-	handles, tracked := slices.Collect(maps.Values(s.handles)), slices.Collect(maps.Keys(s.tracked))
+	handles := slices.Collect(maps.Values(s.handles))
+	tracked := slices.Collect(maps.Keys(s.tracked))
 	s.mu.Unlock()
 	for _, describe := range tracked {
 		all = append(all, (*describe)())

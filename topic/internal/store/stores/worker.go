@@ -38,11 +38,17 @@ type localCopy struct {
 
 // startWorker and retireWorker are called only by Service.run, which must not wait for a disk.
 func (h *Handle) startWorker(kind Kind) {
-	s, previous := h.service, h.worker.Load()
+	s := h.service
+	previous := h.worker.Load()
 	if previous != nil && !previous.retired() {
 		return
 	}
-	w := &worker{Handle: h, kind: kind, dir: s.cfg.FS.PathJoin(s.cfg.Dir, dirName(h.topic.Incarnation)), done: make(chan struct{})}
+	w := &worker{
+		Handle: h,
+		kind:   kind,
+		dir:    s.cfg.FS.PathJoin(s.cfg.Dir, dirName(h.topic.Incarnation)),
+		done:   make(chan struct{}),
+	}
 	w.life, w.retire = context.WithCancel(s.env.Life)
 	h.worker.Store(w)
 	s.host.Go(func() {
@@ -97,7 +103,16 @@ func (w *worker) runCopy() error {
 	var store Store
 	err := s.cfg.FS.MkdirAll(w.dir, 0o755)
 	if err == nil {
-		env := Env{Env: s.env, Topics: s.topics, Topic: w.topic, FS: s.cfg.FS, Dir: w.dir, Handle: w.Handle, Standby: w.log.Standby, Fail: fail}
+		env := Env{
+			Env:     s.env,
+			Topics:  s.topics,
+			Topic:   w.topic,
+			FS:      s.cfg.FS,
+			Dir:     w.dir,
+			Handle:  w.Handle,
+			Standby: w.log.Standby,
+			Fail:    fail,
+		}
 		err = s.site.Do(func() (err error) { store, err = w.kind.Open(env); return err })
 	}
 	if err != nil {

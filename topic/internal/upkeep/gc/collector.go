@@ -161,7 +161,8 @@ func (c *Collector) Run() {
 	c.Owner.Scan()
 	var changed <-chan struct{}
 	clock.Loop(c.Env.Life, c.Env.Clock, c.Scanned, func() clock.Wake {
-		news, put := notify.Closed(changed), c.Detached.Wait()
+		news := notify.Closed(changed)
+		put := c.Detached.Wait()
 		_, changed = c.Env.Meta.Watch()
 		again, waiting := c.pass(c.Env.Life, news)
 		c.Owner.Scan()
@@ -218,7 +219,8 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 // withoutGraced drops the topics that are still in their grace period, and returns the longest
 // wait for the next pass.
 func (c *Collector) withoutGraced(all []Garbage, ends map[storage.Incarnation]time.Time) (due []Garbage, wait time.Duration) {
-	now, wait := c.Env.Clock.Now(), c.Interval
+	now := c.Env.Clock.Now()
+	wait = c.Interval
 	for _, what := range all {
 		end := ends[what.Incarnation]
 		if what.Replica != 0 || !now.Before(end) {
@@ -278,8 +280,11 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 		return nil, nil, err
 	}
 	return chooseGarbage(sweepFacts{
-		quarantined: dirs, replicas: states, unmoved: unmoved, removed: c.Env.Meta.ReplicaDead,
-		dead: func(i storage.Incarnation) bool { return state(i) == metastore.TopicDeleted },
+		quarantined: dirs,
+		replicas:    states,
+		unmoved:     unmoved,
+		removed:     c.Env.Meta.ReplicaDead,
+		dead:        func(i storage.Incarnation) bool { return state(i) == metastore.TopicDeleted },
 		lives: func(i storage.Incarnation) bool {
 			s := state(i)
 			return s.Kept() || s == metastore.TopicDeleting
@@ -304,7 +309,8 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 	}
 	var got storage.Destroyed
 	add := func(d storage.Destroyed) {
-		got.Dirs, got.Bytes = append(got.Dirs, d.Dirs...), got.Bytes+d.Bytes
+		got.Dirs = append(got.Dirs, d.Dirs...)
+		got.Bytes = got.Bytes + d.Bytes
 		for _, k := range d.Kept {
 			err = errors.Join(err, fmt.Errorf("%s is kept: %s", k.Dir, k.Reason))
 		}

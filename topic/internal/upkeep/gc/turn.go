@@ -75,7 +75,8 @@ func (t turns) next(now time.Time) (wait time.Duration, any bool) {
 			continue
 		}
 		if left := max(turn.at.Add(turn.pause).Sub(now), time.Millisecond); !any || left < wait {
-			wait, any = left, true
+			wait = left
+			any = true
 		}
 	}
 	return wait, any

@@ -58,7 +58,8 @@ func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: 
 func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
 	since := f.svc.Env.Clock.Now()
-	got, pause := int64(0), time.Duration(0)
+	got := int64(0)
+	pause := time.Duration(0)
 	for ctx.Err() == nil {
 		var last error
 		for _, node := range f.senders(leader) {
@@ -77,13 +78,15 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 		}
 		now := f.svc.Env.Clock.Now()
 		if n := f.Got.Load(); n > got {
-			got, since = n, now
+			got = n
+			since = now
 		}
 		if now.Sub(since) >= FillFutile {
 			return raftlog.Retry(fmt.Errorf("topic: log copy received no data for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
 		}
 		if f.unstored {
-			f.unstored, pause = false, backoff.Next(pause, backoff.MaxRequest, maxStorePause)
+			f.unstored = false
+			pause = backoff.Next(pause, backoff.MaxRequest, maxStorePause)
 			_ = clock.Sleep(ctx, f.svc.Env.Clock, pause, nil) // the next round checks ctx
 		} else {
 			b.Wait(ctx, f.svc.Env.Clock, nil)
@@ -206,7 +209,8 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	if err != nil {
 		return err
 	}
-	f.Cut, f.state = cut, nil
+	f.Cut = cut
+	f.state = nil
 	if f.staged != nil && cut.First != f.staged.Next() {
 		f.Drop() // the sender has trimmed past the staged entries
 		return raftlog.Retry(wire.Malformed("log copy resumes at entry %d, not where it stopped", cut.First))
@@ -217,7 +221,13 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 			reset = f.svc.Env.Rand()
 		}
 	}
-	held, err := raftlog.CheckReset(st, storage.Begin{Reset: reset, Index: cut.Last, Term: cut.LastIn, NextOffset: cut.Next, Conf: cut.Conf})
+	held, err := raftlog.CheckReset(st, storage.Begin{
+		Reset:      reset,
+		Index:      cut.Last,
+		Term:       cut.LastIn,
+		NextOffset: cut.Next,
+		Conf:       cut.Conf,
+	})
 	switch {
 	case err != nil:
 		return err // another sender may have more
@@ -233,7 +243,8 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	}
 	f.staged, err = f.svc.Env.Store.StageLog(st, reset, cut.Start)
 	if err == nil {
-		f.Begin.Reset, f.start = reset, cut.Start.Index
+		f.Begin.Reset = reset
+		f.start = cut.Start.Index
 	}
 	return err
 }
@@ -290,7 +301,9 @@ func (f *Fill) finish() error {
 		return err
 	}
 	begin.Conf = cut.Conf
-	f.Begin, f.state, f.buf = begin, nil, nil
+	f.Begin = begin
+	f.state = nil
+	f.buf = nil
 	return nil
 }
 
@@ -302,7 +315,8 @@ func (f *Fill) Drop() {
 	if err := f.staged.Abandon(); err != nil {
 		f.Log().Warn("failed to remove partial log copy; will retry when the replica is reopened", zap.Error(err))
 	}
-	f.staged, f.Begin = nil, storage.Begin{}
+	f.staged = nil
+	f.Begin = storage.Begin{}
 }
 
 // Log returns the logger of the replica.

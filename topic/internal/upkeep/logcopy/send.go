@@ -64,16 +64,24 @@ func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.Fill
 		return wire.FillCut{}, err
 	}
 	if !local.ListsReplica(&st.Conf, q.Replica) {
-		return wire.FillCut{}, raftlog.Retry(fmt.Errorf("topic: log copy for %v: it is not in the configuration as of entry %d", q.Replica, st.Log.LastIndex))
+		return wire.FillCut{}, raftlog.Retry(fmt.Errorf("topic: log copy for %v: it is not in the configuration as of entry %d",
+			q.Replica, st.Log.LastIndex))
 	}
 	first := max(q.Next, start.Index+1)
 	if first > st.Log.LastIndex+1 {
-		return wire.FillCut{}, raftlog.Retry(fmt.Errorf("topic: log copy for %v: it has entries up to %d, but the local log ends at %d", q.Replica, first-1, st.Log.LastIndex))
+		return wire.FillCut{}, raftlog.Retry(fmt.Errorf("topic: log copy for %v: it has entries up to %d, but the local log ends at %d",
+			q.Replica, first-1, st.Log.LastIndex))
 	}
 	return wire.FillCut{
-		Replica: r.ID, Term: st.Hard.Term, Start: start,
-		Last: st.Log.LastIndex, LastIn: st.Log.LastTerm, Next: st.Log.NextOffset, Aux: st.Log.AuxIndex,
-		First: first, Conf: st.Conf,
+		Replica: r.ID,
+		Term:    st.Hard.Term,
+		Start:   start,
+		Last:    st.Log.LastIndex,
+		LastIn:  st.Log.LastTerm,
+		Next:    st.Log.NextOffset,
+		Aux:     st.Log.AuxIndex,
+		First:   first,
+		Conf:    st.Conf,
 	}, nil
 }
 

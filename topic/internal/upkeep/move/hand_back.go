@@ -74,7 +74,8 @@ func (mv *Mover) misplaced() []ledPartition {
 	now := mv.Env.Clock.Now()
 	var all []ledPartition
 	for _, r := range mv.leading() {
-		place, lead := r.Where(), r.Lead.Load()
+		place := r.Where()
+		lead := r.Lead.Load()
 		if len(place.Replicas) == 0 {
 			continue
 		}
@@ -83,9 +84,14 @@ func (mv *Mover) misplaced() []ledPartition {
 			continue
 		}
 		p := ledPartition{
-			Address: r.Address, led: now.Sub(lead.Since), preferred: first.Replica, stays: true,
-			sinceContact: -1, sinceCaughtUp: -1, presentTicks: mv.Env.PresentTicks(),
-			busy: place.Target != nil || lead.Learners || r.Ending.Load(),
+			Address:       r.Address,
+			led:           now.Sub(lead.Since),
+			preferred:     first.Replica,
+			stays:         true,
+			sinceContact:  -1,
+			sinceCaughtUp: -1,
+			presentTicks:  mv.Env.PresentTicks(),
+			busy:          place.Target != nil || lead.Learners || r.Ending.Load(),
 		}
 		if at, ok := mv.failed[r.Address]; ok {
 			p.failed = max(now.Sub(at), 1)
@@ -107,7 +113,8 @@ func (p *ledPartition) observe(s raftlog.Status) {
 	p.voter = slices.Contains(s.Conf.Voters, p.preferred)
 	for _, of := range s.Progress {
 		if of.Replica == p.preferred {
-			p.sinceContact, p.sinceCaughtUp = of.SinceContact, of.SinceCaughtUp
+			p.sinceContact = of.SinceContact
+			p.sinceCaughtUp = of.SinceCaughtUp
 			if of.Match >= s.Last { // an idle follower acknowledges nothing
 				p.sinceCaughtUp = 0
 			}

@@ -90,7 +90,8 @@ type moveWork struct {
 
 // Run runs until the manager is closed.
 func (mv *Mover) Run() {
-	mv.works, mv.failed = map[wire.Address]*moveWork{}, map[wire.Address]time.Time{}
+	mv.works = map[wire.Address]*moveWork{}
+	mv.failed = map[wire.Address]time.Time{}
 	defer mv.steps.Wait()
 	clock.Loop(mv.Env.Life, mv.Env.Clock, mv.Env.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := mv.Env.Meta.Watch()
@@ -242,9 +243,13 @@ func (mv *Mover) step(w *moveWork) {
 	if next.step == stepNone {
 		return
 	}
-	mv.led.Store(w.r.Address, progress{moveID: moveID{place.Group, place.Generation}, phase: next.phase, missing: w.follow.missing})
+	mv.led.Store(w.r.Address, progress{
+		moveID:  moveID{place.Group, place.Generation},
+		phase:   next.phase,
+		missing: w.follow.missing,
+	})
 	mv.OnProgress(w.r, next.phase, next.why, w.follow.missing)
-	if next.step == stepWait || next.step == stepTransfer && clock.System().Now().Before(w.transferAt) {
+	if next.step == stepWait || (next.step == stepTransfer && clock.System().Now().Before(w.transferAt)) {
 		return
 	}
 	err := mv.Env.Meta.Barrier(ctx)
@@ -263,7 +268,10 @@ func (mv *Mover) step(w *moveWork) {
 		text = err.Error()
 	}
 	if err != nil && text != w.err && mv.Env.Life.Err() == nil {
-		w.r.Logger(mv.Env.Logger).Info("replica move step failed; will retry", zap.Stringer("step", next.step), zap.String("why", next.why), zap.Error(err))
+		w.r.Logger(mv.Env.Logger).Info("replica move step failed; will retry",
+			zap.Stringer("step", next.step),
+			zap.String("why", next.why),
+			zap.Error(err))
 	}
 	w.err = text
 }
@@ -284,7 +292,11 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 		return err
 	}
 	move := metastore.Move{
-		Incarnation: w.r.Incarnation, Partition: w.r.Partition, Group: place.Group, Generation: place.Generation, Target: *place.Target,
+		Incarnation: w.r.Incarnation,
+		Partition:   w.r.Partition,
+		Group:       place.Group,
+		Generation:  place.Generation,
+		Target:      *place.Target,
 	}
 	if next.removed != 0 {
 		move.Target.Remove = next.removed
@@ -299,7 +311,10 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 	}
 	if err == nil {
 		count.Add(1)
-		w.r.Logger(mv.Env.Logger).Info("replica move ended", zap.Stringer("to", place.Target.Add.Node), zap.Stringer("how", next.phase), zap.String("why", next.why))
+		w.r.Logger(mv.Env.Logger).Info("replica move ended",
+			zap.Stringer("to", place.Target.Add.Node),
+			zap.Stringer("how", next.phase),
+			zap.String("why", next.why))
 	}
 	return err
 }
@@ -321,7 +336,10 @@ func (w *moveWork) changeID(ch *raftlog.Change, rand func() uint64) raftlog.Chan
 func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *moveFacts {
 	s := w.r.Group.Status()
 	f := &moveFacts{
-		self: s.Replica, conf: s.Conf, safe: s.ConfSafe && !s.ConfPending, target: place.Target,
+		self:   s.Replica,
+		conf:   s.Conf,
+		safe:   s.ConfSafe && !s.ConfPending,
+		target: place.Target,
 	}
 	for _, r := range s.Unsettled {
 		if !mv.givenUp(local.NodeOf(place, r)) {

@@ -29,8 +29,10 @@ func (r *rounds) observe(now time.Time, match, last storage.Index) {
 	case r.goal == 0 || match == 0:
 		*r = rounds{election: r.election, goal: last, since: now, missing: r.missing}
 	case match >= r.goal:
-		r.took, r.whole = now.Sub(r.since), true
-		r.goal, r.since = last, now
+		r.took = now.Sub(r.since)
+		r.whole = true
+		r.goal = last
+		r.since = now
 	case now.Sub(r.since) > r.limit():
 		r.whole = false
 	}

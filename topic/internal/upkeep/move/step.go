@@ -132,16 +132,31 @@ func (f *moveFacts) stepOfVoter() nextStep {
 	case !f.isMember(old):
 		return nextStep{step: stepFinish, phase: phaseFinished, why: "the new replica has replaced the old one"}
 	case old == f.self:
-		return nextStep{step: stepTransfer, phase: phaseSwaps, to: f.target.Add.Replica, why: "transferring leadership away from the old replica"}
+		return nextStep{
+			step:  stepTransfer,
+			phase: phaseSwaps,
+			to:    f.target.Add.Replica,
+			why:   "transferring leadership away from the old replica",
+		}
 	case f.replacesLost && !f.settledBut(old):
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "waiting for a voter to learn of the last configuration change"}
+		return nextStep{
+			step:  stepWait,
+			phase: phaseSwaps,
+			why:   "waiting for a voter to learn of the last configuration change",
+		}
 	}
-	return nextStep{step: stepChange, phase: phaseSwaps, change: raftlog.Change{Remove: []storage.ReplicaID{old}}, why: "removing the old replica"}
+	return nextStep{
+		step:   stepChange,
+		phase:  phaseSwaps,
+		change: raftlog.Change{Remove: []storage.ReplicaID{old}},
+		why:    "removing the old replica",
+	}
 }
 
 // stepOfLearner returns the next step of a move whose new replica is a learner.
 func (f *moveFacts) stepOfLearner() nextStep {
-	add, old := f.target.Add.Replica, f.target.Remove
+	add := f.target.Add.Replica
+	old := f.target.Remove
 	switch f.destination {
 	case destinationLost, destinationLeaving, destinationStuck:
 		back := raftlog.Change{Remove: []storage.ReplicaID{add}}
@@ -158,9 +173,17 @@ func (f *moveFacts) stepOfLearner() nextStep {
 	case old == f.self && f.successor:
 		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the old replica"}
 	case old == f.self && len(f.conf.Voters) > 1:
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "the old replica is the leader, and no other voter is responding"}
+		return nextStep{
+			step:  stepWait,
+			phase: phaseSwaps,
+			why:   "the old replica is the leader, and no other voter is responding",
+		}
 	case f.replacesLost && !f.settledBut(old):
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "waiting for a voter to learn of the last configuration change"}
+		return nextStep{
+			step:  stepWait,
+			phase: phaseSwaps,
+			why:   "waiting for a voter to learn of the last configuration change",
+		}
 	case old != f.self && f.isMember(old):
 		swap.Remove = []storage.ReplicaID{old}
 		return nextStep{step: stepChange, phase: phaseSwaps, change: swap, why: "the new replica replaces the old one"}

@@ -104,10 +104,14 @@ func (b *best) observe(reports []progress) (advanced bool) {
 	for _, p := range reports {
 		if p.copied > b.copied {
 			// The leader's log has grown during the copy, so start counting missing entries anew.
-			b.copied, b.missing, advanced = p.copied, math.MaxUint64, true
+			b.copied = p.copied
+			b.missing = math.MaxUint64
+			advanced = true
 		}
 		if p.phase != 0 && p.phase != phaseCancelled && (p.phase > b.phase || p.missing < b.missing) {
-			b.phase, b.missing, advanced = max(b.phase, p.phase), p.missing, true
+			b.phase = max(b.phase, p.phase)
+			b.missing = p.missing
+			advanced = true
 		}
 	}
 	b.idle++
@@ -128,7 +132,8 @@ type blame struct {
 func (mv *Mover) StuckMoves() map[storage.NodeID]int {
 	mv.blamed.Lock()
 	defer mv.blamed.Unlock()
-	now, counts := mv.Env.Clock.Now(), map[storage.NodeID]int{}
+	now := mv.Env.Clock.Now()
+	counts := map[storage.NodeID]int{}
 	maps.DeleteFunc(mv.blamed.nodes, func(_ storage.NodeID, b blame) bool { return now.Sub(b.last) > blameFor })
 	for node, b := range mv.blamed.nodes {
 		counts[node] = b.moves
@@ -166,7 +171,8 @@ func (mv *Mover) Watch() {
 // judge polls the moves once, sets or clears their stuck flags and returns the furthest state that
 // each has reached.
 func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveID]*best {
-	reports, now := mv.poll(moves), map[moveID]*best{}
+	reports := mv.poll(moves)
+	now := map[moveID]*best{}
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
 	defer cancel()
 	for _, m := range moves {
@@ -177,7 +183,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 		}
 		now[id] = b
 		advanced := b.observe(reports[id]) && seen
-		stuck := b.idle >= stuckAfter || m.Target.Stuck && !advanced
+		stuck := b.idle >= stuckAfter || (m.Target.Stuck && !advanced)
 		if stuck == m.Target.Stuck {
 			continue
 		}

@@ -34,7 +34,8 @@ func (mv *Mover) Check(r *local.Replica) {
 }
 
 func (mv *Mover) needsWork(r *local.Replica) bool {
-	lead, place := r.Lead.Load(), r.Place.Load()
+	lead := r.Lead.Load()
+	place := r.Place.Load()
 	misplaced := !mv.NoHandBack && len(place.Replicas) > 0 && place.Replicas[0].Node != mv.Env.Node
 	return lead.Role.IsLeader() && (place.Target != nil || lead.Learners || misplaced)
 }

@@ -31,7 +31,11 @@ const (
 
 // audit compares a local segment's digest with those of the other replicas, and returns the
 // majority's. It is pure.
-func audit(mine storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum, replicas int) (result audited, agreed storage.SegmentSum) {
+func audit(
+	mine storage.SegmentSum,
+	others map[raftlog.NodeID]storage.SegmentSum,
+	replicas int,
+) (result audited, agreed storage.SegmentSum) {
 	count := map[storage.SegmentSum]int{mine: 1}
 	for _, sum := range others {
 		count[sum]++
@@ -105,7 +109,9 @@ func (s *scrubber) audit(r *local.Replica) {
 			return s.sumsOf(node, r, first)
 		})
 		if err != nil {
-			r.Logger(s.Env.Logger).Debug("failed to get another replica's segment digests; skipping it in this round", zap.Stringer("other", node), zap.Error(err))
+			r.Logger(s.Env.Logger).Debug("failed to get another replica's segment digests; skipping it in this round",
+				zap.Stringer("other", node),
+				zap.Error(err))
 		}
 		for _, sum := range theirs {
 			if known[sum.First] == nil {
@@ -138,11 +144,14 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 	if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return true
 	} else if err != nil {
-		r.Logger(s.Env.Logger).Error("segment conflicts with the majority and cannot be copied; leaving it unchanged", zap.Error(errors.Join(reason, err)))
+		r.Logger(s.Env.Logger).Error("segment conflicts with the majority and cannot be copied; leaving it unchanged",
+			zap.Error(errors.Join(reason, err)))
 		r.Group.SetDamaged(true)
 		return false
 	}
-	r.Logger(s.Env.Logger).Error("segment conflicts with the majority; replacing it and keeping a copy", zap.String("copy", kept), zap.Error(reason))
+	r.Logger(s.Env.Logger).Error("segment conflicts with the majority; replacing it and keeping a copy",
+		zap.String("copy", kept),
+		zap.Error(reason))
 	p := Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, agreed: true}
 	for node, sum := range others {
 		if sum == agreed {

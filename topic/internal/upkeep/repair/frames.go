@@ -103,7 +103,8 @@ func (rp *Repairer) agreedFrames(ctx context.Context, p Target, v *storage.Verif
 	case 1:
 		return responses[0], nil
 	}
-	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas all disagree; manual inspection needed", v.Next(), p.Address, len(responses))
+	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas all disagree; manual inspection needed",
+		v.Next(), p.Address, len(responses))
 }
 
 // preferFinal returns the later of two errors, unless the earlier one makes retrying pointless.
@@ -137,7 +138,15 @@ func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Targe
 }
 
 // request sends a request on a new stream and passes the response to read, within limit.
-func (rp *Repairer) request(ctx context.Context, node raftlog.NodeID, method string, p Target, next storage.Index, limit time.Duration, read func(io.Reader) error) error {
+func (rp *Repairer) request(
+	ctx context.Context,
+	node raftlog.NodeID,
+	method string,
+	p Target,
+	next storage.Index,
+	limit time.Duration,
+	read func(io.Reader) error,
+) error {
 	ctx, cancel := clock.WithTimeout(ctx, rp.Env.Clock, limit)
 	defer cancel()
 	s, err := rp.Env.Peers.OpenStream(ctx, node, method)

@@ -32,7 +32,8 @@ func (rp *Repairer) RepairLog(p Target, log *storage.Log) (got int64, err error)
 	if got, err = rp.repairSnapshot(rp.Env.Life, p, log); err != nil {
 		return got, err
 	}
-	v, last := log.Verify(log.Position().AuxIndex), storage.Index(0)
+	v := log.Verify(log.Position().AuxIndex)
+	last := storage.Index(0)
 	for rp.Env.Life.Err() == nil {
 		n, err := v.Step(scrubStep)
 		rp.Verified.Add(uint64(n))

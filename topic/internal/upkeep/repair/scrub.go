@@ -81,7 +81,12 @@ func (rp *Repairer) Suspect(r *local.Replica, first storage.Index) {
 
 // Scrub verifies all logs once per interval until the manager is closed.
 func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
-	s := &scrubber{Repairer: rp, every: interval, pending: map[*local.Replica]*pendingRepair{}, pace: &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond}}
+	s := &scrubber{
+		Repairer: rp,
+		every:    interval,
+		pending:  map[*local.Replica]*pendingRepair{},
+		pace:     &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond},
+	}
 	s.due = s.Env.Clock.Now().Add(firstRound)
 	clock.Loop(s.Env.Life, s.Env.Clock, nil, func() clock.Wake {
 		for s.Env.Life.Err() == nil {
@@ -153,7 +158,8 @@ func (s *scrubber) heal() time.Duration {
 // healSegment verifies and repairs a segment.
 func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 	v := s.verifier(r, first)
-	begin, last := v.Segment(), storage.Index(0)
+	begin := v.Segment()
+	last := storage.Index(0)
 	for v.Segment() == begin {
 		n, err := v.Step(scrubStep)
 		s.Verified.Add(uint64(n))
@@ -232,7 +238,8 @@ func (s *scrubber) target(r *local.Replica) Target {
 func (s *scrubber) verify() time.Duration {
 	now := s.Env.Clock.Now()
 	if s.v == nil && s.batch >= scrubBatch {
-		s.batch, s.wake = 0, now.Add(s.rest)
+		s.batch = 0
+		s.wake = now.Add(s.rest)
 	}
 	if wait := s.wake.Sub(now); wait > 0 && wait <= s.rest {
 		return wait
@@ -283,10 +290,12 @@ func (s *scrubber) pick(now time.Time) bool {
 			s.round = append(s.round, r)
 		}
 		s.round = append(s.round, s.Env.Replicas.All()...)
-		s.batch, s.rest = 0, min(maxRest, s.every/4/time.Duration(1+len(s.round)/scrubBatch))
+		s.batch = 0
+		s.rest = min(maxRest, s.every/4/time.Duration(1+len(s.round)/scrubBatch))
 	}
 	for len(s.round) > 0 {
-		s.r, s.round = s.round[0], s.round[1:]
+		s.r = s.round[0]
+		s.round = s.round[1:]
 		if s.has(s.r) {
 			s.v = s.verifier(s.r, 0)
 			s.batch++

@@ -72,7 +72,9 @@ func (rp *Repairer) fetchSnapshot(ctx context.Context, p Target, i storage.Index
 	last := error(wire.ErrNoReplica)
 	for _, node := range p.Others {
 		var data []byte
-		err := rp.request(ctx, node, wire.MethodAside, p, i, logcopy.FillFutile, func(s io.Reader) error { return rp.readSnapshot(ctx, s, &data) })
+		err := rp.request(ctx, node, wire.MethodAside, p, i, logcopy.FillFutile, func(s io.Reader) error {
+			return rp.readSnapshot(ctx, s, &data)
+		})
 		var index storage.Index
 		if err == nil {
 			index, err = rp.Transfer.CheckSnapshot(data, p.Incarnation)

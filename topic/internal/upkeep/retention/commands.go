@@ -40,7 +40,7 @@ func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, ke
 	}
 	held, hasQueues, err := part.Queues()
 	compacted, _ := part.Compaction() // the copies of an abandoned pass are commands too
-	if err != nil || !hasQueues && !compacted {
+	if err != nil || (!hasQueues && !compacted) {
 		return n, "" // corruption must not fill the disk
 	}
 	if !hasQueues {
@@ -83,7 +83,8 @@ func (rt *Retainer) commandBytes(part Partition, s storage.SegmentInfo, end stor
 // It also returns by how many bytes the commands still exceed their limit because records are still
 // needed.
 func splitBytes(segments []storage.SegmentInfo, commands []int64, keep int64, held storage.Offset) (n int, excess int64) {
-	ofRecords, ofCommands := slices.Clone(segments), slices.Clone(segments)
+	ofRecords := slices.Clone(segments)
+	ofCommands := slices.Clone(segments)
 	for i := range segments {
 		ofRecords[i].Bytes -= commands[i]
 		ofCommands[i].Bytes = commands[i]

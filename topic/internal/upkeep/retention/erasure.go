@@ -62,7 +62,8 @@ func (rt *Retainer) eraseDue(part Partition, config metastore.TopicConfig) (entr
 
 // audit notes in the replica whether its log has data that should have been erased.
 func (rt *Retainer) audit(part Partition, t *metastore.Topic) {
-	r, late := part.Replica(), lateSteps*rt.ErasureStep
+	r := part.Replica()
+	late := lateSteps * rt.ErasureStep
 	var why string
 	check := func(limit time.Duration, what string, age time.Duration, err error) {
 		if err == nil && age > limit { // the scrubber reports a log that cannot be read

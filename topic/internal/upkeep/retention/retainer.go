@@ -79,7 +79,8 @@ type segmentKey struct {
 func (rt *Retainer) Run() {
 	var tick time.Duration
 	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
-		began, expires := clock.System().Now(), rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
+		began := clock.System().Now()
+		expires := rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
 		if tick > 0 {
 			if full := tick%(Interval/expireEvery) == 0; full || expires {
 				rt.pass(full)
@@ -105,7 +106,12 @@ type retentionPass struct {
 // pass looks at the partitions that this node leads. Between full passes it may skip
 // those whose retention age is long compared with Interval.
 func (rt *Retainer) pass(full bool) {
-	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}, sizes: map[segmentKey]commandSize{}}
+	p := retentionPass{
+		full:    full,
+		expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry,
+		seen:    map[segmentKey]int64{},
+		sizes:   map[segmentKey]commandSize{},
+	}
 	p.now, p.known = rt.Time.Read()
 	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
 	defer cancel()
@@ -118,7 +124,7 @@ func (rt *Retainer) pass(full bool) {
 	}
 	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
 		r := part.Replica()
-		if rt.Env.Life.Err() != nil || !full && rt.Env.Replicas.Get(r.Address) != r {
+		if rt.Env.Life.Err() != nil || (!full && rt.Env.Replicas.Get(r.Address) != r) {
 			return false
 		}
 		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation)
@@ -127,7 +133,7 @@ func (rt *Retainer) pass(full bool) {
 			inspected++
 		}
 		age := t.Config.Retention.Age
-		urgent = inspected == inspectPerPass || age > 0 && age/10 < Interval
+		urgent = inspected == inspectPerPass || (age > 0 && age/10 < Interval)
 		if !leads {
 			r.Retains.Store(nil)
 			r.HeldBack.Store(false)
@@ -142,7 +148,7 @@ func (rt *Retainer) pass(full bool) {
 				why = err.Error()
 			}
 		}
-		if audits || erases && r.Unerased.Load() != nil {
+		if audits || (erases && r.Unerased.Load() != nil) {
 			rt.audit(part, &t)
 		}
 		if why != "" || full {
@@ -204,9 +210,10 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 		keep.Age = 0 // segments are removed once their records have expired
 	}
 	compacted, survivors := part.Compaction()
-	if p.full && !survivors && (!keep.IsZero() || compacted && part.Start() > 0 || part.Start() > part.Replica().Group.Log().StartOffset()) {
+	if p.full && !survivors && (!keep.IsZero() || (compacted && part.Start() > 0) || part.Start() > part.Replica().Group.Log().StartOffset()) {
 		start, doubt, err := rt.due(part, keep, p)
-		why, oversized = cmp.Or(doubt, why), doubt != ""
+		why = cmp.Or(doubt, why)
+		oversized = doubt != ""
 		add(nil, err)
 		if err == nil && start.Index != 0 {
 			add(part.LogStartEntry(start), nil)
@@ -260,7 +267,8 @@ func (rt *Retainer) free() {
 	now := clock.System().Now()
 	bytes := rt.Env.Store.TrimmedBytes()
 	if bytes != rt.bytes {
-		rt.bytes, rt.requests = bytes, 0
+		rt.bytes = bytes
+		rt.requests = 0
 	}
 	switch {
 	case bytes == 0:
@@ -269,7 +277,8 @@ func (rt *Retainer) free() {
 		rt.waiting = now
 	case now.Sub(rt.waiting) >= freeAfter && rt.requests < maxRequests && rt.repaid.Sub(now) <= (maxRequests-1)*freeEvery:
 		rt.repaid = now.Add(max(rt.repaid.Sub(now), 0) + freeEvery)
-		rt.waiting, rt.requests = now, rt.requests+1
+		rt.waiting = now
+		rt.requests = rt.requests + 1
 		rt.Env.Host.CutJournal()
 	}
 }
