@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -297,7 +298,7 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 	if err != nil {
 		return nil, err
 	}
-	if err := n.awaitVersion(ctx, p, func() error { return p.meta.Require(versionOfMembers) }); err != nil {
+	if err := n.awaitVersion(ctx, p, func() error { return p.meta.Require(since.Membership) }); err != nil {
 		return nil, err
 	}
 	if m.Liveness.Departure == Stays && !opts.WhenPossible {

@@ -6,12 +6,10 @@ import (
 
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 )
-
-// versionOfRelay is the lowest MaxVersion at which a node relays around broken links.
-const versionOfRelay = 5
 
 // newNetwork returns the node's network, which reports with this package's errors and events.
 func (n *Node) newNetwork() *peers.Network {
@@ -28,7 +26,7 @@ func (n *Node) newNetwork() *peers.Network {
 		Problems:    n.problems,
 		Disk:        n.diskImpairment,
 		RelayBytes:  n.cfg.limits().SendQueue,
-		NoRelay:     n.cfg.MaxVersion < versionOfRelay,
+		NoRelay:     n.cfg.MaxVersion < since.Relay,
 		CallTimeout: n.cfg.CallTimeout,
 		Gate:        permit.NewGate(n.cfg.Authorize, n.log.Named("auth")),
 		Classify: func(ctx context.Context, needs *permit.Needs, method string, req []byte) {

@@ -27,6 +27,7 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -386,9 +387,6 @@ func (n *Node) saveGenesis(s membership.State) error {
 	return n.store.SetIdentity(id)
 }
 
-// versionOfSleep is the cluster version from which idle raft groups sleep.
-const versionOfSleep = 4
-
 // assemble opens the components of a node that is a member.
 func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if err := n.cfg.checkInitialMembers(state.Adopted); err != nil {
@@ -441,7 +439,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	groups.OnDisk = n.signalChange
 	groups.Sleep = func() bool {
 		open := n.parts.Load()
-		return open != nil && open.meta.ClusterVersion() >= versionOfSleep
+		return open != nil && open.meta.ClusterVersion() >= since.Sleep
 	}
 	if p.host, err = raftlog.Open(groups); err != nil {
 		return err

@@ -8,11 +8,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 )
-
-// versionOfResizing is the cluster version that resizing and zones require.
-const versionOfResizing = 4
 
 // AddPartitions raises a topic's number of partitions to total. It returns when the
 // change is durable on a quorum, the new partitions have leaders and the topic's queues
@@ -47,7 +45,7 @@ func (n *Node) announceZone(meta *metastore.Store, self NodeID) {
 	clock.Loop(n.ctx, n.clock, meta.CaughtUp(), func() clock.Wake {
 		_, changed := meta.Watch()
 		m, ok := meta.Member(self)
-		if ok && m.Zone != n.cfg.Zone && meta.ClusterVersion() >= versionOfResizing {
+		if ok && m.Zone != n.cfg.Zone && meta.ClusterVersion() >= since.Resizing {
 			if err := meta.SetZone(n.ctx, self, m.Nonce, n.cfg.Zone); err != nil {
 				n.log.Debug("cannot record the zone; retrying", zap.Error(err))
 				return clock.Wake{After: time.Second}
@@ -70,7 +68,7 @@ const (
 // half of the caller's time, and is not repeated once it has timed out in full.
 func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	matters := n.cfg.Zone != "" || (cfg.Replicas == 0 && len(p.meta.Members()) < 3)
-	if !matters || n.client != nil || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
+	if !matters || n.client != nil || n.cfg.MaxVersion < since.Resizing || p.versionHeld.Load() {
 		return
 	}
 	wait := placementWait
@@ -88,7 +86,7 @@ func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	zonePending := func(m metastore.Member) bool { return n.cfg.Zone != "" && m.Zone == "" }
 	_, err := n.await(bounded, func(*parts) (<-chan struct{}, error) {
 		_, changed := p.meta.Watch()
-		if v := p.meta.ClusterVersion(); v <= 1 || (v >= versionOfResizing && slices.ContainsFunc(p.meta.Members(), zonePending)) {
+		if v := p.meta.ClusterVersion(); v <= 1 || (v >= since.Resizing && slices.ContainsFunc(p.meta.Members(), zonePending)) {
 			return changed, ErrNotReady
 		}
 		return nil, nil

@@ -14,9 +14,6 @@ import (
 // return this error; see [Open].
 type ClusterVersionError = metastore.ClusterVersionError
 
-// versionOfMembers is the cluster version that membership changes require.
-const versionOfMembers = 2
-
 // outdatedMembers returns the members that keep the cluster version from rising. A follower returns the
 // leader's last report.
 func (n *Node) outdatedMembers() []string {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/enum"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -90,11 +91,11 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 				"its log segment size is %d bytes, but the cluster's is %d", r.SegmentBytes, f.SegmentBytes),
 		}
 	}
-	if f.Version < versionOfJoining {
+	if f.Version < since.Membership {
 		return Admission{
 			Verdict: VerdictWait,
 			Reason: fmt.Sprintf("nodes cannot join until the cluster version is raised: %v",
-				&metastore.ClusterVersionError{Needs: versionOfJoining, Has: f.Version, Behind: Behind(f)}),
+				&metastore.ClusterVersionError{Needs: since.Membership, Has: f.Version, Behind: Behind(f)}),
 		}
 	}
 	if need := f.requiredCommandType(); r.Newest < need {
@@ -125,13 +126,6 @@ func tombstoneReason(t *metastore.Tombstone, name string) string {
 	}
 	return "this node was removed from the cluster: it can rejoin only with an empty directory"
 }
-
-// versionOfJoining is the cluster version that introduced the membership commands.
-const versionOfJoining = 2
-
-// versionOfForced is the cluster version from which the record of a leaving member shows whether
-// its decommission was forced.
-const versionOfForced = 3
 
 // requiredCommandType returns the newest command type that a joining node must support: that of
 // the oldest member, or the newest ever applied if that is higher.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/enum"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -185,7 +186,7 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	// That can happen late, under another leader, or never. If too few voters would remain, wait
 	// for another node or for a forced decommission.
 	next := f.leave(k, replaced || k.Liveness.Departure.Forced())
-	if next.Blocked == BlockVoters && f.Version < versionOfForced { // older versions do not record whether it was forced
+	if next.Blocked == BlockVoters && f.Version < since.ForcedDeparture { // older versions do not record whether it was forced
 		return f.leave(k, true)
 	}
 	return next

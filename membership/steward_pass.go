@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -20,7 +21,7 @@ import (
 // flush writes the pending heartbeats to the log in one batch, every FlushEvery unless one is
 // urgent.
 func (s *Steward) flush(ctx context.Context) {
-	if s.cfg.Meta.ClusterVersion() < versionOfJoining {
+	if s.cfg.Meta.ClusterVersion() < since.Membership {
 		return // the heartbeat command is not available yet
 	}
 	members := s.cfg.Meta.Members()
@@ -110,7 +111,7 @@ func (s *Steward) markDead(ctx context.Context, f *Facts) {
 		s.cfg.Logger.Error("unresponsive voters are not marked dead", zap.Stringer("why", j))
 		s.emit(Event{Kind: EventSpared, Reason: j.String()})
 	}
-	if len(j.Marks) == 0 || f.Version < versionOfJoining {
+	if len(j.Marks) == 0 || f.Version < since.Membership {
 		return
 	}
 	results, err := s.cfg.Meta.MarkDead(ctx, j.Marks)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/proof"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -62,9 +63,6 @@ import (
 // I is the index of the local state and not that of the read, because the claim may have become
 // true in between, and a voter at the read's index would seem to deny it. Voters are compared
 // as sets, because after a restart no replica knows the index of the last configuration change.
-
-// versionOfProofs is the cluster version from which every member serves MethodConfirm.
-const versionOfProofs = 3
 
 // Claim is a statement that a topic or replica is gone, which [Store.Confirm] verifies before
 // its data is destroyed. See [IncarnationDead] and [ReplicaRemoved].
@@ -176,7 +174,7 @@ func (s *Store) Confirm(ctx context.Context, c Claim) (proof.Proof, error) {
 		return proof.Proof{}, s.unavailable()
 	}
 	read := s.Barrier(ctx)
-	if err := s.Require(versionOfProofs); err != nil && read == nil {
+	if err := s.Require(since.Proofs); err != nil && read == nil {
 		return proof.Proof{}, err
 	}
 	f, refusal := s.confirm(ctx, c, read)

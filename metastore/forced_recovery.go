@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -86,10 +87,6 @@ func EncodeRecovery(r RecoverySpec) ([]byte, error) {
 // RecoveryID returns the nth metadata replica ID of a new recovery epoch. n starts at 1.
 func RecoveryID(epoch, n uint64) uint64 { return makeID(epoch, n) }
 
-// versionOfRecovery is the cluster version to which a recovery raises the cluster. It must
-// never change, because all builds must apply the command identically.
-const versionOfRecovery = 2
-
 func (recovery) kind() CommandType { return typeRecover }
 
 func (c recovery) appendBody(b []byte) []byte {
@@ -165,7 +162,7 @@ func (c recovery) apply(t *tx) (any, error) {
 		return nil, fmt.Errorf("%w: the cluster is in recovery epoch %d and cannot start epoch %d", ErrStale, k.Epoch, c.Epoch)
 	}
 	k.Epoch = c.Epoch
-	k.Version = max(k.Version, versionOfRecovery)
+	k.Version = max(k.Version, since.Recovery)
 	t.put([]byte{tableCluster}, k.encode())
 	record := Recovery{
 		Epoch:           c.Epoch,

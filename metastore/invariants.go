@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -75,7 +76,7 @@ func checkInvariants(v view) error {
 		if !strings.Contains(tables, string(key[:1])) {
 			c.tx.fail(corrupt("key %q belongs to no known table", key))
 		}
-		if catalog.cluster.Version < 2 && strings.Contains(tablesOfVersion2, string(key[:1])) {
+		if catalog.cluster.Version < since.Membership && strings.Contains(tablesOfVersion2, string(key[:1])) {
 			c.tx.fail(corrupt("key %q is not allowed at cluster version %d", key, catalog.cluster.Version))
 		}
 		return nil
@@ -127,7 +128,7 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 	}
 	c.deletion(t, catalog)
 	c.links(t, catalog)
-	fixed := catalog.cluster.Version < versionOfResizing
+	fixed := catalog.cluster.Version < since.Resizing
 	if fixed && (t.MinReplicas != 0 || t.links.revision != 0 || t.Config.Compact || t.IsSystem()) {
 		c.tx.fail(corrupt("topic %q is too new for a cluster of version %d", t.Name, catalog.cluster.Version))
 	}
@@ -171,7 +172,7 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 // deletion checks a topic's soft deletion.
 func (c *checker) deletion(t *Topic, catalog *catalog) {
 	d := t.Deletion
-	if d.Number != 0 && catalog.cluster.Version < 3 {
+	if d.Number != 0 && catalog.cluster.Version < since.SoftDeletion {
 		c.tx.fail(corrupt("topic %q has a deletion in a cluster of version %d", t.Name, catalog.cluster.Version))
 	}
 	if epoch, n := splitID(d.Number); d.Number != 0 && (n == 0 || epoch > catalog.cluster.Epoch) {
@@ -195,7 +196,7 @@ func (c *checker) deletion(t *Topic, catalog *catalog) {
 
 // target checks a partition's move.
 func (c *checker) target(p Partition, catalog *catalog) {
-	if p.Target.Add == (Assignment{}) && catalog.cluster.Version >= versionOfResizing {
+	if p.Target.Add == (Assignment{}) && catalog.cluster.Version >= since.Resizing {
 		if len(p.Replicas) < 2 || p.position(p.Target.Remove) < 0 {
 			c.tx.fail(corrupt("%v cannot be removed from %v", p.Target.Remove, p.Group))
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -265,15 +266,12 @@ func (c setDeparture) check() error {
 	return nil
 }
 
-// versionOfForced is the cluster version that introduced LeavesForced.
-const versionOfForced = 3
-
 func (c setDeparture) apply(t *tx) (any, error) {
 	m, err := t.memberWithNonce(c.Node, c.Nonce)
 	if err != nil {
 		return nil, err
 	}
-	next, err := m.Liveness.Departure.to(c.Departure, t.cluster().Version >= versionOfForced)
+	next, err := m.Liveness.Departure.to(c.Departure, t.cluster().Version >= since.ForcedDeparture)
 	if err != nil {
 		return nil, named(err, m.Name)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -38,9 +39,8 @@ import (
 const MethodMirror = "meta.mirror"
 
 const (
-	mirrorVersion    = 1
-	versionOfMirrors = 5
-	maxMirrorWait    = time.Minute
+	mirrorVersion = 1
+	maxMirrorWait = time.Minute
 )
 
 type mirrorRequest struct {
@@ -125,7 +125,7 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	u := &mirrorUpdate{}
 	d.Version(mirrorVersion)
 	if d.Bool() {
-		u.refusal = &ClusterVersionError{Needs: versionOfMirrors, Has: d.Uvarint()}
+		u.refusal = &ClusterVersionError{Needs: since.Mirrors, Has: d.Uvarint()}
 		for range d.Count(1) {
 			u.refusal.Behind = append(u.refusal.Behind, d.String(maxMemberName))
 		}
@@ -172,7 +172,7 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return nil, s.unavailable()
 	}
-	if low, ok := errors.AsType[*ClusterVersionError](s.Require(versionOfMirrors)); ok {
+	if low, ok := errors.AsType[*ClusterVersionError](s.Require(since.Mirrors)); ok {
 		return (&mirrorUpdate{refusal: low}).encode(), nil
 	}
 	if host := s.config.Host; host != nil && host.Stalled() > 0 { // it knows a leader, but applies nothing

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -92,7 +93,7 @@ func (c startMove) apply(t *tx) (any, error) {
 		return nil, stale(head, p, c.Generation)
 	case c.Remove != 0 && p.position(c.Remove) < 0:
 		return nil, fmt.Errorf("%w: %s/%d has no %v", ErrStale, head.Name, p.Index, c.Remove)
-	case c.To == 0 && c.Remove != 0 && t.cluster().Version >= versionOfResizing:
+	case c.To == 0 && c.Remove != 0 && t.cluster().Version >= since.Resizing:
 		return c.startRemoval(t, head, p)
 	case !known:
 		return nil, t.noMember(c.To)

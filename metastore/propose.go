@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -379,9 +380,9 @@ func Calls() map[string]uint64 {
 	return map[string]uint64{
 		MethodPropose:   1,
 		MethodSnapshot:  2,
-		MethodConfirm:   versionOfProofs,
-		MethodStateHash: versionOfAgreement,
-		MethodMirror:    versionOfMirrors,
+		MethodConfirm:   since.Proofs,
+		MethodStateHash: since.StateHashes,
+		MethodMirror:    since.Mirrors,
 	}
 }
 

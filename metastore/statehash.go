@@ -93,9 +93,6 @@ import (
 //
 // All this applies from cluster version 3. Below it, snapshots are not verified.
 
-// versionOfAgreement is the cluster version from which every member hashes its state.
-const versionOfAgreement = 3
-
 // digestVersion is the version of the hash input format.
 const digestVersion = 1
 

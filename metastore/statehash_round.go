@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -92,7 +93,7 @@ func (s *Store) agreesOnStates() (agrees bool) {
 }
 
 func (c *catalog) agreesOnStates() bool {
-	return c.cluster.Version >= versionOfAgreement || c.newest.needs() >= versionOfAgreement
+	return c.cluster.Version >= since.StateHashes || c.newest.needs() >= since.StateHashes
 }
 
 // requestRound requests a comparison of the voters' state hashes.

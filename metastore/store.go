@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -122,7 +123,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	if config.Streamer != nil { // without snapshots, a lagging follower needs the whole log
 		m.trimEvery = config.TrimLogBytes / 8
 		m.trim = func(durable raftlog.Index) error {
-			if s.ClusterVersion() < versionOfSnapshots {
+			if s.ClusterVersion() < since.Snapshots {
 				return nil // the first release cannot receive snapshots
 			}
 			if s.agreesOnStates() {

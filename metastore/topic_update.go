@@ -7,12 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
-
-// versionOfResizing is the cluster version from which a topic's numbers of
-// partitions and replicas can change.
-const versionOfResizing = 4
 
 // AddPartitions raises a topic's number of partitions to total and returns the topic.
 // If it has that many already, nothing changes, so the call may be repeated.
@@ -215,7 +212,7 @@ func (c copyReplicas) apply(t *tx) (any, error) {
 // applyDefaults fills in the configuration and decides whether the topic's replica count tracks
 // the size of the cluster.
 func (t *topicHead) applyDefaults(members []Member, version uint64) {
-	follows := t.Config.Replicas == 0 && version >= versionOfResizing
+	follows := t.Config.Replicas == 0 && version >= since.Resizing
 	t.Config = t.Config.withDefaults(clusterSize(members))
 	t.MinReplicas = 0
 	switch {

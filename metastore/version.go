@@ -22,10 +22,6 @@ import (
 const (
 	firstVersion = 1 // the version of every new cluster
 
-	// versionOfSnapshots is the cluster version from which every member can receive snapshots.
-	// Below it, the metadata log is not trimmed.
-	versionOfSnapshots = 2
-
 	// NewestVersion is the highest cluster version that this build supports.
 	NewestVersion = 7
 )

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -94,7 +95,7 @@ func (m *Manager) save(ctx context.Context, r archiving.Save) error {
 
 // askToSave is save for a client. It asks all members at once, so that a dead one costs no time.
 func (m *Manager) askToSave(ctx context.Context, r archiving.Save) (err error) {
-	if m.cfg.Meta.Require(ext.Version7) != nil {
+	if m.cfg.Meta.Require(since.ArchiveLineage) != nil {
 		return nil
 	}
 	members := m.cfg.Meta.Members()

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -200,7 +201,7 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	switch err := r.part.ViewState(func(s *partition.State) { held = s.Hold() }); {
 	case err != nil:
 		return 0, err
-	case held.Offset < before && m.cfg.Meta.Require(ext.Version5) != nil:
+	case held.Offset < before && m.cfg.Meta.Require(since.Holds) != nil:
 		return held.Offset, nil
 	case held.Offset < before:
 		return 0, m.heldRefusal(r, held)

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -91,7 +92,7 @@ func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error 
 // mayFinish makes sure that compaction was still on after the running pass began, so that no record
 // written since it was turned off is removed.
 func (l *compactedLog) mayFinish(ctx context.Context) error {
-	if l.m.cfg.Meta.Require(ext.Version5) == nil {
+	if l.m.cfg.Meta.Require(since.CompactionSwitch) == nil {
 		if err := l.m.barrier(ctx); err != nil {
 			return err
 		}

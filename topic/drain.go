@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -91,9 +92,6 @@ func withoutMovesTo(topics []metastore.Topic, node raftlog.NodeID) []metastore.T
 	return topics
 }
 
-// versionOfLeft is the cluster version that introduced wire.MethodLeft.
-const versionOfLeft = 3
-
 // LongerCopyError reports that the old copy of a moved replica was kept, because it has
 // committed entries that a linearizable read of its group does not show. Either the group lost
 // acknowledged records or the copy is wrong, and an operator must compare them. A partition
@@ -130,7 +128,7 @@ type removalCheck struct {
 // The metadata drops a replica only after its group has. This second check protects the data
 // from corrupt metadata and from bugs in moves.
 func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
-	if err := c.cfg.Meta.Require(versionOfLeft); err != nil {
+	if err := c.cfg.Meta.Require(since.LeftCheck); err != nil {
 		return err
 	}
 	t, err := c.cfg.Meta.TopicByIncarnation(what.Incarnation)

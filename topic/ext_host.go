@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -93,7 +94,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := m.cfg.Meta.Require(ext.Version); err != nil {
+	if err := m.cfg.Meta.Require(since.Extensions); err != nil {
 		return nil, err
 	}
 	retrier := request.Retrier{

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -68,7 +69,7 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	if l, ok := x.running.Load(key); ok {
 		return l.(*extLeader), nil
 	}
-	if err := h.m.cfg.Meta.Require(ext.Version); err != nil {
+	if err := h.m.cfg.Meta.Require(since.Extensions); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
 	if err := r.part.ViewState(func(*partition.State) {}); err != nil {

@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -38,7 +39,7 @@ func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := m.cfg.Meta.Require(ext.Version5); err != nil {
+	if err := m.cfg.Meta.Require(since.Holds); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
 	return &extLeader{
@@ -85,7 +86,7 @@ func (m *Manager) expireLeases(r *replica) {
 // it is removed. A log that cannot be searched is removed anyway.
 func (m *Manager) saveBoundaries(ctx context.Context, r *replica) error {
 	term, err := r.activeTerm()
-	if err != nil || m.cfg.Meta.Require(ext.Version5) != nil {
+	if err != nil || m.cfg.Meta.Require(since.Holds) != nil {
 		return err
 	}
 	marks, err := r.part.UnsavedBoundaries(ext.EpochOf(term))

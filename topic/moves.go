@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -246,7 +247,7 @@ func (s *moveScheduler) run() {
 // plan starts the moves that are due. A move rejected as stale is planned again when the newer
 // metadata arrives.
 func (s *moveScheduler) plan(memo *planMemo) error {
-	if s.cfg.Meta.ClusterVersion() < 2 {
+	if s.cfg.Meta.ClusterVersion() < since.Moves {
 		return nil
 	}
 	ctx, cancel := clock.WithTimeout(s.life, s.cfg.Clock, s.cfg.CallTimeout)

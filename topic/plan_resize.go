@@ -3,6 +3,7 @@ package topic
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -182,7 +183,7 @@ func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
 	meta := s.cfg.Meta
 	changes, _ := meta.TopicChanges(&memo.cursor)
 	members := meta.Members()
-	policy := planPolicy{shrink: meta.ClusterVersion() >= versionOfResizing, balance: !s.cfg.NoBalance}
+	policy := planPolicy{shrink: meta.ClusterVersion() >= since.Resizing, balance: !s.cfg.NoBalance}
 	policy.lost, _ = s.lostNodes(members)
 	policy.stuck = s.mover.StuckMoves()
 	if memo.holdsFor(members, policy) && needNoMoves(changes, members, policy) && (!policy.balance || s.balanced(members)) {

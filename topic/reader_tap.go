@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -36,7 +37,7 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 		err = s.m.barrier(ctx)
 	}
 	if err == nil {
-		err = s.m.cfg.Meta.Require(ext.Version)
+		err = s.m.cfg.Meta.Require(since.Extensions)
 	}
 	topics := make([]metastore.Topic, len(names))
 	for i := 0; i < len(names) && err == nil; i++ {

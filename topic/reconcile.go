@@ -13,11 +13,11 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 )
@@ -308,7 +308,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
 		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
 		Essential: partition.IsEssential,
-		Prewrite:  func(e []byte) bool { return batch.KeepsSegment(e) && rc.m.cfg.Meta.ClusterVersion() >= ext.Version5 },
+		Prewrite:  func(e []byte) bool { return batch.KeepsSegment(e) && rc.m.cfg.Meta.ClusterVersion() >= since.Prewrite },
 
 		LazyCommits: true, // readers wait through Partition.Changed
 	})

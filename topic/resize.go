@@ -6,15 +6,12 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/request"
 )
-
-// versionOfResizing is the cluster version from which the planner removes surplus
-// replicas and rebuilds those of dead nodes.
-const versionOfResizing = 4
 
 // AddPartitions raises a topic's number of partitions to total and waits until the new ones
 // have leaders and are covered by the topic's queues. See [metastore.Store.AddPartitions] for
@@ -104,7 +101,7 @@ func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32)
 // lostNodes returns the members that have been dead for RebuildAfter, and how long
 // to wait for the next one, or 0 if there is none.
 func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
-	if m.cfg.NoBalance || m.cfg.RebuildAfter < 0 || m.cfg.Meta.ClusterVersion() < versionOfResizing {
+	if m.cfg.NoBalance || m.cfg.RebuildAfter < 0 || m.cfg.Meta.ClusterVersion() < since.Resizing {
 		return nil, 0
 	}
 	for _, member := range members {

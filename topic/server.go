@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -38,7 +39,7 @@ func Calls() map[string]uint64 {
 		wire.MethodSeal:       1,
 		wire.MethodFill:       2,
 		wire.MethodTransfer:   2,
-		wire.MethodLeft:       versionOfLeft,
+		wire.MethodLeft:       since.LeftCheck,
 		wire.MethodClock:      3,
 		wire.MethodFrames:     3,
 		wire.MethodAside:      3,

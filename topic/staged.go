@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
@@ -116,7 +117,7 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 		From:       wire.ReadOffset(request),
 		To:         wire.ReadOffset(request[8:]),
 		Batches:    request[16:],
-		MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil,
+		MessageIDs: m.cfg.Meta.Require(since.MessageIDs) == nil,
 	}
 	if !r.part.Compacted() && partition.NeedsHoles(c) { // a later archive may just have turned compaction on
 		if err := m.barrier(ctx); err != nil {

@@ -28,6 +28,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -216,7 +217,7 @@ func (c candidate) Await(ctx context.Context, ticket archiving.Ticket) (archivin
 // If a member's ingress cannot be flushed within the node's CallTimeout, the error names that member.
 // Other errors are ErrOff, *stele.MemberOnlyError, and backup.ErrGap if records were removed first.
 func Sync(ctx context.Context, node *stele.Node) error {
-	m, err := connect(ctx, node, "archive.Sync", ext.Version6)
+	m, err := connect(ctx, node, "archive.Sync", since.Archive)
 	if err != nil {
 		return err
 	}
@@ -262,7 +263,7 @@ func (m member) flushIngress(ctx context.Context) error {
 // after every Archiver has been closed, because one that runs turns it on again. The store keeps its
 // objects, and a later Start continues the history.
 func Disable(ctx context.Context, node *stele.Node) error {
-	m, err := connect(ctx, node, "archive.Disable", ext.Version6)
+	m, err := connect(ctx, node, "archive.Disable", since.Archive)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // ErrHistoryNeeded refuses to delete a history that is, or may be, the current one of a cluster. The outcome is Refused.
@@ -39,7 +39,7 @@ type DeleteConfig struct {
 // replaced two minutes ago, it must have had no point for ten, and be of this cluster or in a store with this cluster's label.
 // Other errors are ErrNoPoint if there is no such history, ErrOff and *stele.MemberOnlyError.
 func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg DeleteConfig) (History, error) {
-	m, err := connect(ctx, node, "archive.DeleteHistory", ext.Version6)
+	m, err := connect(ctx, node, "archive.DeleteHistory", since.Archive)
 	if err != nil {
 		return History{}, err
 	}

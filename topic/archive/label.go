@@ -8,10 +8,10 @@ import (
 	"os"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/backup"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // An unmounted directory, a mistyped prefix and a new store all look empty. A label tells the last from the others,
@@ -128,7 +128,7 @@ func (m member) requiresLabel() bool {
 // requireLabel makes the cluster refuse stores that have neither its label nor its history. Below cluster version 6
 // that is left to a later start.
 func (m member) requireLabel(ctx context.Context) error {
-	if m.Meta.Require(ext.Version6) != nil || m.requiresLabel() {
+	if m.Meta.Require(since.Archive) != nil || m.requiresLabel() {
 		return nil
 	}
 	return m.Meta.SetSetting(ctx, labeledKey, "1")

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // The writer makes sure that a restore which names no history would find the cluster's. It keeps the origin and the
@@ -22,7 +22,7 @@ const tendEvery = time.Hour
 
 // writeOrigin creates the origin of a history that is about to get its first point.
 func (t *turn) writeOrigin(ctx context.Context) error {
-	if t.Meta.Require(ext.Version7) != nil {
+	if t.Meta.Require(since.ArchiveLineage) != nil {
 		return nil
 	}
 	o := origin{cluster: t.cluster(), replaces: t.state.Parent}
@@ -52,7 +52,7 @@ func (t *turn) tend(ctx context.Context) {
 			continue
 		}
 		due := clock.System().Now().Sub(tended) >= tendEvery || labeled != t.requiresLabel()
-		if due && s.Number > 0 && t.Meta.Require(ext.Version7) == nil {
+		if due && s.Number > 0 && t.Meta.Require(since.ArchiveLineage) == nil {
 			required := t.requiresLabel()
 			intact, err := t.keepOrigin(ctx, s, required)
 			if err == nil {

@@ -13,11 +13,11 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // Restore creates topics as they were at a point, as [backup.Restore] does, on a member or a client. It
@@ -50,7 +50,7 @@ func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg ba
 // A query that was left in place never undoes what the restored cluster wrote: after another loss of all
 // disks, RestoreOnce returns ErrRollback. For the same reason, a time in the future is ErrNoPoint.
 func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cfg backup.RestoreConfig) error {
-	m, err := connect(ctx, node, "archive.RestoreOnce", ext.Version6)
+	m, err := connect(ctx, node, "archive.RestoreOnce", since.Archive)
 	if err != nil {
 		return err
 	}

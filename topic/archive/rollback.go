@@ -11,9 +11,9 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A request to restore at start stays in a service's settings, and runs again after the next loss of all
@@ -67,7 +67,7 @@ func (m member) reportIgnored(q Query) {
 //
 // For backup files, p needs only their Time. discard is as Query.Discard. Other errors are those of [Histories].
 func CheckRollback(ctx context.Context, node *stele.Node, own Store, p Point, discard string) error {
-	m, err := connect(ctx, node, "archive.CheckRollback", ext.Version6)
+	m, err := connect(ctx, node, "archive.CheckRollback", since.Archive)
 	if err != nil {
 		return err
 	}

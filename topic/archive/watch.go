@@ -11,8 +11,8 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // Every member watches the writer, and checks that its own store is the writer's.
@@ -60,7 +60,7 @@ func (a *Archiver) awaitVersion(ctx context.Context) {
 	waiting := a.Problems.Track(problem.ArchiveUnprotected)
 	defer waiting.End()
 	for n := 1; ctx.Err() == nil; n++ {
-		err := a.Meta.Require(ext.Version6)
+		err := a.Meta.Require(since.Archive)
 		if err == nil {
 			return
 		}

@@ -16,10 +16,10 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // The writer is the node whose claim is in the cluster's state. The claim only avoids wasted work. These
@@ -126,7 +126,7 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 
 // noteExclusions puts Config.Exclude in force, once all members can read it.
 func (a *Archiver) noteExclusions(s *archiving.State) {
-	if a.Meta.Require(ext.Version7) == nil {
+	if a.Meta.Require(since.ArchiveLineage) == nil {
 		s.Exclude = a.cfg.exclusions()
 	}
 }

@@ -23,6 +23,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/group"
@@ -83,7 +84,7 @@ func connect(ctx context.Context, node *stele.Node, call string) (*cluster, erro
 	if node == nil {
 		return nil, &metastore.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
 	}
-	parts, err := node.Internals().Await(ctx, call, ext.Version)
+	parts, err := node.Internals().Await(ctx, call, since.Extensions)
 	if err != nil {
 		return nil, err
 	}

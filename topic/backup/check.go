@@ -13,11 +13,11 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 )
 
@@ -203,7 +203,7 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 		}
 	}
 	for a := range r.attachmentsOf(c) {
-		if err := r.Meta.Require(ext.Version5); err != nil {
+		if err := r.Meta.Require(since.RestoredAttachments); err != nil {
 			return wrap(err, "restore the attachment of %q (see RestoreConfig.NoAttachments)", c.header.topics[a.child].name)
 		}
 	}
@@ -213,7 +213,7 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 		if g.metadata == nil && storage.ValidateName(g.group) == nil {
 			continue
 		}
-		if err := r.Meta.Require(ext.Version5); err != nil {
+		if err := r.Meta.Require(since.GroupMetadata); err != nil {
 			return wrap(err, "restore group %q (see RestoreConfig.NoGroups)", g.group)
 		}
 	}

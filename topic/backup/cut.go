@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -184,7 +185,7 @@ func (c *cutter) find(ctx context.Context) error {
 // their commands. The local metadata must be newer than the cut.
 func (c *cutter) noteVersion() {
 	for i, t := range c.topics {
-		if kind := reserved.Kind(t.Name, t.Config); kind != "" && kind != reserved.Prefix+"state." && c.Meta.Require(ext.Version6) == nil {
+		if kind := reserved.Kind(t.Name, t.Config); kind != "" && kind != reserved.Prefix+"state." && c.Meta.Require(since.VersionedBackups) == nil {
 			c.header.topics[i].needs = c.Meta.ClusterVersion()
 		}
 	}

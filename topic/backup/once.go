@@ -12,10 +12,10 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // ErrNotEmpty refuses [RestoreOnce] in a cluster that has topics but was not restored by it.
@@ -50,7 +50,7 @@ func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open 
 	if err := node.Internals().RequireMember(call); err != nil {
 		return err
 	}
-	if _, err := node.Internals().Await(ctx, call, ext.Version6); err != nil {
+	if _, err := node.Internals().Await(ctx, call, since.Archive); err != nil {
 		return err
 	}
 	for {
@@ -106,7 +106,7 @@ func origin(ctx context.Context, node *stele.Node) (archiving.Origin, error) {
 	case len(topics) > 0:
 		return archiving.OriginUnknown, nil
 	}
-	if _, err := node.Internals().Await(ctx, "a restore at start", ext.Version6); err != nil {
+	if _, err := node.Internals().Await(ctx, "a restore at start", since.Archive); err != nil {
 		return 0, err
 	}
 	err = meta.SwapSetting(ctx, claimKey, "", undecided.String())

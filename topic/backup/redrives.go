@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
@@ -58,7 +59,7 @@ func (c *cutter) writeRedrives(ctx context.Context) error {
 		head := appendNumbers(nil, v.topic, int(v.Index))
 		if slices.ContainsFunc(all, redrive.needsLedger) {
 			ledgers.add(frameLedgers, appendRedrives(head, frameLedgers, all))
-			c.header.topics[v.topic].needs = max(c.header.topics[v.topic].needs, ext.Version7)
+			c.header.topics[v.topic].needs = max(c.header.topics[v.topic].needs, since.DeadLetterLedgers)
 		} else if len(all) > 0 {
 			c.frames.add(frameRedrive, appendRedrives(head, frameRedrive, all))
 		}
@@ -99,7 +100,7 @@ func (r *restore) restoreRedrives(ctx context.Context) error {
 				steps = append(steps, func(ctx context.Context) error {
 					return wrap(r.importLedgers(ctx, t.partition(p), all), "restore the queues of %s/%d", t.Name, p)
 				})
-			} else if live, ok := r.liveAt(i); ok && t == nil && int(p) < len(live.Partitions) && r.Meta.Require(ext.Version7) == nil {
+			} else if live, ok := r.liveAt(i); ok && t == nil && int(p) < len(live.Partitions) && r.Meta.Require(since.DeadLetterLedgers) == nil {
 				steps = append(steps, func(ctx context.Context) error {
 					return wrap(r.mergeLedgers(ctx, ext.Partition{Incarnation: live.Incarnation, Index: p}, all), "tell %s/%d of its restored dead letters", live.Name, p)
 				})

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
@@ -44,7 +45,7 @@ type cutSeries struct {
 func newSeries(ctx context.Context, node *stele.Node) (archiving.Series, error) {
 	c, err := connect(ctx, node, "archive.Start")
 	if err == nil {
-		err = c.Meta.Require(ext.Version6)
+		err = c.Meta.Require(since.Archive)
 	}
 	return &cutSeries{cluster: c}, err
 }

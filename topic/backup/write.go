@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -97,7 +98,7 @@ func (b *writer) run(ctx context.Context) error {
 		return err
 	}
 	begin := b.beginWithoutCut
-	if b.Meta.Require(ext.Version5) == nil {
+	if b.Meta.Require(since.Holds) == nil {
 		begin, b.out.version, b.holds = b.beginAtCut, version2, b.startHolds(ctx, &b.header)
 		defer b.holds.close(ctx)
 	}

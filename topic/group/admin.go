@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -189,7 +190,7 @@ func everywhere(start topic.Start) starts { return func(uint32) topic.Start { re
 func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string, to starts, partitions []uint32) error {
 	topics, err := s.source.Topics(ctx, name)
 	if err == nil && op == groupstate.OpSeek {
-		err = s.env.Meta.Require(ext.Version6)
+		err = s.env.Meta.Require(since.GroupSeek)
 	}
 	if err != nil {
 		return err
@@ -254,7 +255,7 @@ func (s *Service) DeleteOffsets(ctx context.Context, group, name string) (err er
 	defer func() { err = wrap(err, "delete offsets", group) }()
 	topics, err := s.source.Topics(ctx, name)
 	if err == nil {
-		err = s.env.Meta.Require(ext.Version5)
+		err = s.env.Meta.Require(since.GroupMetadata)
 	}
 	if err != nil {
 		return err

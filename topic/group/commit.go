@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -50,7 +51,7 @@ func (c *Consumer) Commit(ctx context.Context) error {
 func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
 	for i := range records {
 		if k := records[i].claim; k == nil || k.consumer != c {
-			return invalid(fmt.Sprintf("records[%d]", i), "from elsewhere", "a record that this consumer delivered")
+			return invalid.Field(fmt.Sprintf("records[%d]", i), "from elsewhere", "a record that this consumer delivered")
 		}
 	}
 	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
@@ -141,7 +142,7 @@ func (c *Config) checkRetries() error {
 	case !c.retries():
 		return nil
 	case slices.Contains(c.Topics, c.DeadLetter):
-		return invalid("ConsumerConfig.DeadLetter", c.DeadLetter, "a topic that the consumer does not read")
+		return invalid.Field("ConsumerConfig.DeadLetter", c.DeadLetter, "a topic that the consumer does not read")
 	case c.DeadLetter != "" && storage.ValidateName(c.DeadLetter) != nil:
 		return checkName("ConsumerConfig.DeadLetter", c.DeadLetter)
 	}
@@ -180,7 +181,7 @@ func checkTimeout(field string, d time.Duration, disabled bool) error {
 
 func checkRange[T cmp.Ordered](field string, v, lo, hi T) error {
 	if v < lo || v > hi {
-		return invalid(field, v, fmt.Sprintf("%v to %v", lo, hi))
+		return invalid.Field(field, v, fmt.Sprintf("%v to %v", lo, hi))
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
@@ -150,7 +151,7 @@ func (c *Consumer) Resume(partitions ...topic.TopicPartition) error {
 func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) error {
 	for _, p := range partitions {
 		if !slices.Contains(c.cfg.Topics, p.Topic) {
-			return invalid("TopicPartition.Topic", fmt.Sprintf("%.80q", p.Topic), "one of ConsumerConfig.Topics")
+			return invalid.Field("TopicPartition.Topic", fmt.Sprintf("%.80q", p.Topic), "one of ConsumerConfig.Topics")
 		}
 		t, _ := c.service.env.Meta.Topic(p.Topic)
 		n := uint32(len(t.Partitions))

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -52,20 +52,16 @@ func (r *Record) failed(err error) error {
 	return raftlog.Unknown(&RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Err: err})
 }
 
-func invalid(field string, value any, allowed string) error {
-	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
-}
-
 func checkName(field, name string) error {
 	if storage.ValidateName(name) != nil {
-		return invalid(field, fmt.Sprintf("%.80q", name), "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor ..")
+		return invalid.Field(field, fmt.Sprintf("%.80q", name), "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor ..")
 	}
 	return nil
 }
 
 func checkGroupName(field, name string) error {
 	if !groupstate.ValidGroupName(name) {
-		return invalid(field, fmt.Sprintf("%.80q", name), groupstate.GroupNameRule)
+		return invalid.Field(field, fmt.Sprintf("%.80q", name), groupstate.GroupNameRule)
 	}
 	return nil
 }

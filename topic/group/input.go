@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -19,13 +20,13 @@ func (s *Service) homeOf(ctx context.Context, c *Consumer, name string) (home ex
 		client, err := s.client(ctx, name, true)
 		return client.to, "", err
 	case c.service != s:
-		return home, "", invalid("TransactorConfig.Consumer", "from elsewhere", "a consumer of this node")
+		return home, "", invalid.Field("TransactorConfig.Consumer", "from elsewhere", "a consumer of this node")
 	case c.cfg.AutoCommit:
-		return home, "", invalid("ConsumerConfig.AutoCommit", true, "false, because transactions commit the offsets")
+		return home, "", invalid.Field("ConsumerConfig.AutoCommit", true, "false, because transactions commit the offsets")
 	case c.cfg.Concurrency > 1:
-		return home, "", invalid("ConsumerConfig.Concurrency", c.cfg.Concurrency, "1, because a transaction takes its records in order")
+		return home, "", invalid.Field("ConsumerConfig.Concurrency", c.cfg.Concurrency, "1, because a transaction takes its records in order")
 	case c.cfg.retries():
-		return home, "", invalid("ConsumerConfig.RetryDelay", c.cfg.RetryDelay, "0, and no MaxAttempts or DeadLetter, because only Consumer.Run retries")
+		return home, "", invalid.Field("ConsumerConfig.RetryDelay", c.cfg.RetryDelay, "0, and no MaxAttempts or DeadLetter, because only Consumer.Run retries")
 	}
 	return c.client.to, c.cfg.Group, interrupted(ctx, c.life)
 }
@@ -43,14 +44,14 @@ type span struct {
 }
 
 func outOfOrder(k *claim, offset storage.Offset) error {
-	return invalid("consumed record", fmt.Sprintf("%v at offset %d", k.name(), offset), "every delivered record once, in order")
+	return invalid.Field("consumed record", fmt.Sprintf("%v at offset %d", k.name(), offset), "every delivered record once, in order")
 }
 
 func newInput(c *Consumer) txnstate.Input[Record] { return &input{c, map[*claim]*span{}} }
 
 func (in *input) Add(r *Record) error {
 	if r.claim == nil || r.claim.consumer != in.c {
-		return invalid("consumed record", "from elsewhere", "a record of the transactor's consumer")
+		return invalid.Field("consumed record", "from elsewhere", "a record of the transactor's consumer")
 	}
 	switch s := in.spans[r.claim]; {
 	case s == nil:

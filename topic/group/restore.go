@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
@@ -19,7 +19,7 @@ func (s *Service) restore(ctx context.Context, group string, topics []groupstate
 		return err
 	case len(topics) > 0:
 		op := groupstate.OpRestore
-		if err := s.env.Meta.Require(ext.Version5); err != nil {
+		if err := s.env.Meta.Require(since.GroupMetadata); err != nil {
 			if op = groupstate.OpReset; len(topics) > op.MaxTopics() { // the caller has ruled out metadata
 				return err
 			}

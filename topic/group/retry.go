@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
@@ -68,7 +69,7 @@ func (c *Consumer) checkDeadLetter(ctx context.Context) error {
 		return fmt.Errorf("dead-letter topic: %w", err)
 	}
 	if found[0].Config.Compact { // it would drop letters with equal keys
-		return invalid("ConsumerConfig.DeadLetter", name, "a topic that is not compacted")
+		return invalid.Field("ConsumerConfig.DeadLetter", name, "a topic that is not compacted")
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/invalid"
 )
 
 // Run calls handler for each record, and commits in the background the records for which
@@ -24,7 +25,7 @@ import (
 // stays in the group until Close, or for Config.IdleTimeout.
 func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record) error) error {
 	if handler == nil {
-		return invalid("handler", "nil", "a function")
+		return invalid.Field("handler", "nil", "a function")
 	}
 	if err := c.takeTurn(ctx); err != nil {
 		return wrap(err, "run", c.cfg.Group)

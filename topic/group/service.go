@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -121,12 +122,12 @@ func (s *Service) checkGroup(ctx context.Context, name string) error {
 	if err := checkGroupName("group", name); err != nil || narrow == nil {
 		return err
 	}
-	if s.env.Meta.ClusterVersion() < ext.Version5 {
+	if s.env.Meta.ClusterVersion() < since.GroupMetadata {
 		if _, err := s.source.Topics(ctx); err != nil { // catch up
 			return err
 		}
 	}
-	if s.env.Meta.ClusterVersion() < ext.Version5 {
+	if s.env.Meta.ClusterVersion() < since.GroupMetadata {
 		return narrow
 	}
 	return nil
@@ -159,7 +160,7 @@ func (c client) describe(ctx context.Context) (*groupstate.Group, error) {
 
 // summary is like describe, but may leave out all that groupstate.Group.Summary does.
 func (c client) summary(ctx context.Context) (*groupstate.Group, error) {
-	if c.env.Meta.ClusterVersion() < ext.Version5 {
+	if c.env.Meta.ClusterVersion() < since.GroupMetadata {
 		return c.describe(ctx)
 	}
 	r, err := c.call(ctx, groupstate.Request{Op: groupstate.OpSummary, Member: groupstate.Member{Node: c.env.Node, Process: c.process}})

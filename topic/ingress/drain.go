@@ -11,10 +11,10 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/spool"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 )
 
@@ -68,7 +68,7 @@ func (s *Service) admit(items []copystate.Item) (*spool.Write, error) {
 // a restart, unless the decommission is cancelled. It does not block.
 func (s *Service) Drain() uint64 {
 	g := &s.gate
-	if s.env.Meta.ClusterVersion() < ext.Version {
+	if s.env.Meta.ClusterVersion() < since.Extensions {
 		return uint64(s.spool.Backlog())
 	}
 	g.mu.Lock()

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -177,11 +178,11 @@ func (s *Service) awaitMetadata(ctx context.Context) error {
 			return raftlog.Retry(ext.Ended(s.env.Life))
 		}
 		if notify.Closed(meta.CaughtUp()) {
-			return meta.Require(ext.Version)
+			return meta.Require(since.Extensions)
 		}
 		waited := clock.System().Now().Sub(s.opened) - startupGrace
 		if leader, _ := meta.Leader(); (waited >= 0 && leader == 0) || waited >= s.env.CallTimeout {
-			return meta.Require(ext.Version)
+			return meta.Require(since.Extensions)
 		}
 		_ = clock.Sleep(ctx, s.env.Clock, startupGrace/30, meta.CaughtUp()) // the loop checks ctx
 	}

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/access"
@@ -102,23 +102,19 @@ func (c *Config) complete(listener net.Addr, nodeAddr string) error {
 	}
 	switch _, _, ok := splitAddr(c.Advertise); {
 	case !ok:
-		return invalid("Config.Advertise", fmt.Sprintf("%.80q", c.Advertise), "a host:port that clients can dial")
+		return invalid.Field("Config.Advertise", fmt.Sprintf("%.80q", c.Advertise), "a host:port that clients can dial")
 	case c.DefaultPartitions < 1 || c.DefaultPartitions > metastore.MaxPartitions:
-		return invalid("Config.DefaultPartitions", c.DefaultPartitions, "1 to 10000")
+		return invalid.Field("Config.DefaultPartitions", c.DefaultPartitions, "1 to 10000")
 	case c.MaxConnections < 1 || c.MaxConnections > 1e6:
-		return invalid("Config.MaxConnections", c.MaxConnections, "1 to 1000000")
+		return invalid.Field("Config.MaxConnections", c.MaxConnections, "1 to 1000000")
 	case c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > 1<<30:
-		return invalid("Config.MaxRequestBytes", c.MaxRequestBytes, "1 KiB to 1 GiB")
+		return invalid.Field("Config.MaxRequestBytes", c.MaxRequestBytes, "1 KiB to 1 GiB")
 	case c.MemoryBytes < 8<<20:
-		return invalid("Config.MemoryBytes", c.MemoryBytes, "8 MiB or more")
+		return invalid.Field("Config.MemoryBytes", c.MemoryBytes, "8 MiB or more")
 	case c.MinSessionTimeout < minSession || c.MinSessionTimeout > maxSession:
-		return invalid("Config.MinSessionTimeout", c.MinSessionTimeout, "1 s to 1 h")
+		return invalid.Field("Config.MinSessionTimeout", c.MinSessionTimeout, "1 s to 1 h")
 	}
 	return nil
-}
-
-func invalid(field string, value any, allowed string) error {
-	return &stele.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
 }
 
 func defaultAdvertise(listener, node string) string {

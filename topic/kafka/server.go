@@ -18,7 +18,9 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -40,7 +42,7 @@ import (
 // the node closes first, and is otherwise a failure of the node or the listener.
 func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) error {
 	if l == nil {
-		return invalid("listener", nil, "a listener")
+		return invalid.Field("listener", "<nil>", "a listener")
 	}
 	closeListener := sync.OnceValue(l.Close)
 	defer closeListener()
@@ -48,7 +50,7 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 	case ctx == nil:
 		return topic.ErrNoContext
 	case node == nil:
-		return invalid("node", nil, "an open node")
+		return invalid.Field("node", "<nil>", "an open node")
 	}
 	if err := cfg.complete(l.Addr(), node.Addr()); err != nil {
 		return err
@@ -71,7 +73,7 @@ func awaitNode(ctx context.Context, node *stele.Node) (parts adapter.Parts, err 
 		return !errors.Is(err, stele.ErrClosed) && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry
 	}
 	err = request.Retrier{Clock: clock.System(), Again: again}.Do(ctx, func() (err error) {
-		parts, err = node.Internals().Await(ctx, "kafka.Serve", ext.Version)
+		parts, err = node.Internals().Await(ctx, "kafka.Serve", since.Extensions)
 		return err
 	})
 	return parts, err
@@ -148,7 +150,7 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 func (s *server) serve(ctx context.Context, l net.Listener, closeListener func() error) error {
 	withdraw, ok := s.host.Advertise(s.cfg.Advertise)
 	if !ok {
-		return invalid("listener", l.Addr(), "one listener per node")
+		return invalid.Field("listener", l.Addr(), "one listener per node")
 	}
 	defer withdraw()
 	defer s.running.Wait()
@@ -191,7 +193,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 
 // atVersion5 reports whether the cluster stores all configurations, rosters and commit metadata,
 // and resumes producers.
-func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= ext.Version5 }
+func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= since.KafkaState }
 
 // now measures deadlines and sessions, which must not follow the node's wall clock.
 func now() time.Time { return clock.System().Now() }

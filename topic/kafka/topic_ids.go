@@ -6,9 +6,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A topicID names one incarnation of a topic. The zero value is no ID.
@@ -24,7 +24,7 @@ var errNoTopicID = refuse(errUnknownTopicID, "no topic has this ID")
 // older release may serve clients: franz-go ignores metadata that lacks an ID which it has seen.
 func (s *server) idOf(t *metastore.Topic) topicID {
 	switch {
-	case s.env.Meta.ClusterVersion() < ext.Version6:
+	case s.env.Meta.ClusterVersion() < since.TopicIDs:
 		return topicID{}
 	case t == nil:
 		return s.cluster

@@ -25,9 +25,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/kvstate"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 	"github.com/stelelog/stele/topic/internal/store/stores"
@@ -103,11 +103,11 @@ type Store struct {
 func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Store, error) {
 	switch h := cfg.HistoryBytes; {
 	case node == nil:
-		return nil, invalid("node", "nil", "an open node")
+		return nil, invalid.Field("node", "nil", "an open node")
 	case h != 0 && (h < kvstate.MinHistory || h > kvstate.MaxHistory):
-		return nil, invalid("Config.HistoryBytes", h, "0, or 1 KiB to 1 TiB")
+		return nil, invalid.Field("Config.HistoryBytes", h, "0, or 1 KiB to 1 TiB")
 	}
-	parts, err := node.Internals().Await(ctx, "kv.Open", ext.Version5)
+	parts, err := node.Internals().Await(ctx, "kv.Open", since.Stores)
 	if err != nil {
 		return nil, err
 	}
@@ -151,14 +151,14 @@ func (s *Store) get(ctx context.Context, key string, stale bool) (Entry, error) 
 // exceed MaxCommitSize, it returns a *stele.InvalidError. It needs cluster version 6.
 func (s *Store) GetMany(ctx context.Context, keys ...string) ([]Entry, Revision, error) {
 	if len(keys) > MaxOps {
-		return nil, 0, invalid("the number of keys", len(keys), fmt.Sprint("at most ", MaxOps))
+		return nil, 0, invalid.Field("the number of keys", len(keys), fmt.Sprint("at most ", MaxOps))
 	}
 	for _, key := range keys {
 		if err := checkKey("key", key, 1); err != nil {
 			return nil, 0, err
 		}
 	}
-	if err := s.handle.Require(ctx, ext.Version6); err != nil {
+	if err := s.handle.Require(ctx, since.KeyRanges); err != nil {
 		return nil, 0, err
 	}
 	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGetMany, Keys: keys}, s.stale)
@@ -166,7 +166,7 @@ func (s *Store) GetMany(ctx context.Context, keys ...string) ([]Entry, Revision,
 	case err != nil:
 		return nil, 0, err
 	case r.Status == kvstate.StatusMore:
-		return nil, 0, invalid("the size of the entries", "too large", fmt.Sprint("at most ", MaxCommitSize, " bytes"))
+		return nil, 0, invalid.Field("the size of the entries", "too large", fmt.Sprint("at most ", MaxCommitSize, " bytes"))
 	}
 	return entriesOf(r.Items), Revision(r.Revision), nil
 }
@@ -228,7 +228,7 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 		return Page{}, err
 	}
 	if cfg.Limit < 0 || cfg.Limit > kvstate.MaxLimit {
-		return Page{}, invalid("ListConfig.Limit", cfg.Limit, "0 to 10000")
+		return Page{}, invalid.Field("ListConfig.Limit", cfg.Limit, "0 to 10000")
 	}
 	q := kvstate.Request{
 		Type:  kvstate.RequestList,
@@ -280,11 +280,7 @@ func (s *Store) decode(response []byte, err error) (kvstate.Response, error) {
 // checkKey does not quote the key, which may be a secret.
 func checkKey(field, key string, least int) error {
 	if len(key) < least || len(key) > MaxKeySize {
-		return invalid(field, fmt.Sprint(len(key), " bytes"), fmt.Sprint(least, " to ", MaxKeySize, " bytes"))
+		return invalid.Field(field, fmt.Sprint(len(key), " bytes"), fmt.Sprint(least, " to ", MaxKeySize, " bytes"))
 	}
 	return nil
-}
-
-func invalid(field string, value any, allowed string) error {
-	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
 }

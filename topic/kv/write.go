@@ -9,8 +9,9 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/kvstate"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -51,7 +52,7 @@ func (s *Store) DeletePrefix(ctx context.Context, prefix string) (deleted int, _
 	if err := checkKey("prefix", prefix, 0); err != nil {
 		return 0, err
 	}
-	if err := s.handle.Require(ctx, ext.Version6); err != nil {
+	if err := s.handle.Require(ctx, since.KeyRanges); err != nil {
 		return 0, err
 	}
 	for c := (kvstate.Command{Type: kvstate.CommandDeleteRange, First: prefix, End: prefixEnd(prefix)}); ; {
@@ -75,7 +76,7 @@ func (s *Store) DeletePrefix(ctx context.Context, prefix string) (deleted int, _
 // with a TTL if the key is to have one, a [Delete], or a [Check] to change nothing.
 func (s *Store) Modify(ctx context.Context, key string, f func(Entry) (Op, error)) (Revision, error) {
 	if f == nil {
-		return 0, invalid("f", "nil", "a function")
+		return 0, invalid.Field("f", "nil", "a function")
 	}
 	for pause := new(backoff.Request); ; {
 		e, err := s.get(ctx, key, false) // f may refuse, which a stale value would not justify
@@ -88,7 +89,7 @@ func (s *Store) Modify(ctx context.Context, key string, f func(Entry) (Op, error
 		case err != nil:
 			return 0, err
 		case op.op.Key != key:
-			return 0, invalid("the key of the Op", "another key", "the key that is modified")
+			return 0, invalid.Field("the key of the Op", "another key", "the key that is modified")
 		}
 		if revision, err := s.Commit(ctx, op.If(e.Revision)); !errors.Is(err, ErrConflict) {
 			return revision, err
@@ -137,11 +138,11 @@ func (o Op) WithTTL(ttl time.Duration) Op {
 func (o Op) check() error {
 	switch {
 	case len(o.op.Value) > MaxValueSize:
-		return invalid("value", fmt.Sprint(len(o.op.Value), " bytes"), fmt.Sprint("at most ", MaxValueSize, " bytes"))
+		return invalid.Field("value", fmt.Sprint(len(o.op.Value), " bytes"), fmt.Sprint("at most ", MaxValueSize, " bytes"))
 	case o.ttl < 0 || o.ttl > MaxTTL:
-		return invalid("ttl", o.ttl, fmt.Sprint("0 to ", MaxTTL))
+		return invalid.Field("ttl", o.ttl, fmt.Sprint("0 to ", MaxTTL))
 	case o.ttl != 0 && o.op.Action != kvstate.ActionPut:
-		return invalid("ttl", o.ttl, "0 except in a Put")
+		return invalid.Field("ttl", o.ttl, "0 except in a Put")
 	}
 	return checkKey("key", o.op.Key, 1)
 }
@@ -152,7 +153,7 @@ func (o Op) check() error {
 // retain the values.
 func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 	if len(ops) == 0 || len(ops) > MaxOps {
-		return 0, invalid("the number of ops", len(ops), fmt.Sprint("1 to ", MaxOps))
+		return 0, invalid.Field("the number of ops", len(ops), fmt.Sprint("1 to ", MaxOps))
 	}
 	c := kvstate.Command{Type: kvstate.CommandCommit, Ops: make([]kvstate.Op, len(ops))}
 	size := 0
@@ -165,7 +166,7 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 		size = size + len(o.op.Key) + len(o.op.Value)
 	}
 	if size > MaxCommitSize {
-		return 0, invalid("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))
+		return 0, invalid.Field("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))
 	}
 	if err := s.checkExpiry(ctx, c.Ops); err != nil {
 		return 0, err

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
 )
@@ -101,7 +101,7 @@ func (s *Set) newLease(c *leasestate.Command) *Lease {
 
 func (s *Set) acquireOp(wait bool) leasestate.Op {
 	switch {
-	case s.meta.ClusterVersion() < ext.Version6:
+	case s.meta.ClusterVersion() < since.LeaseQueues:
 		return leasestate.OpAcquire
 	case wait:
 		return leasestate.OpQueue

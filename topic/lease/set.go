@@ -27,9 +27,10 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -84,9 +85,9 @@ type Set struct {
 // Errors include *stele.InvalidError, *stele.ClusterVersionError and those of CreateTopic.
 func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Set, error) {
 	if node == nil {
-		return nil, invalid("node", "nil", "an open node")
+		return nil, invalid.Field("node", "nil", "an open node")
 	}
-	parts, err := node.Internals().Await(ctx, "lease.Open", ext.Version5)
+	parts, err := node.Internals().Await(ctx, "lease.Open", since.Stores)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +109,7 @@ func (s *Set) Topic() string { return s.handle.Topic() }
 // Otherwise it returns the result of f, or the error that ended the wait.
 func (s *Set) Run(ctx context.Context, name string, opts Options, f func(context.Context, Token) error) error {
 	if f == nil {
-		return invalid("f", "nil", "a function")
+		return invalid.Field("f", "nil", "a function")
 	}
 	for {
 		l, err := s.Acquire(ctx, name, opts)
@@ -200,7 +201,7 @@ func (s *Set) Break(ctx context.Context, name string, opts BreakOptions) (Holder
 // anything has seen, before the first acquisition.
 func (s *Set) Advance(ctx context.Context, past Token) error {
 	if past > leasestate.MaxToken {
-		return invalid("past", past, "at most 1<<62")
+		return invalid.Field("past", past, "at most 1<<62")
 	}
 	_, err := s.propose(ctx, leasestate.Command{Op: leasestate.OpAdvance, Lease: leasestate.Lease{Token: uint64(past)}})
 	return err
@@ -231,7 +232,7 @@ func checkCall(ctx context.Context, name string) error {
 	case ctx == nil:
 		return &stele.NilContextError{Call: "lease.Set"}
 	case name == "" || len(name) > leasestate.MaxName:
-		return invalid("name", fmt.Sprint(len(name), " bytes"), "1 to 512 bytes")
+		return invalid.Field("name", fmt.Sprint(len(name), " bytes"), "1 to 512 bytes")
 	}
 	return nil
 }
@@ -241,19 +242,15 @@ func (s *Set) checkNewCall(ctx context.Context, name string) error {
 	if err := checkCall(ctx, name); err != nil {
 		return err
 	}
-	return s.handle.Require(ctx, ext.Version6)
+	return s.handle.Require(ctx, since.LeaseQueues)
 }
 
 func (o Options) check() error {
 	switch {
 	case o.TTL != 0 && (o.TTL < leasestate.MinTTL || o.TTL > leasestate.MaxTTL):
-		return invalid("Options.TTL", o.TTL, "0, or 1s to 24h")
+		return invalid.Field("Options.TTL", o.TTL, "0, or 1s to 24h")
 	case len(o.Value) > leasestate.MaxValue:
-		return invalid("Options.Value", fmt.Sprint(len(o.Value), " bytes"), "at most 1024 bytes")
+		return invalid.Field("Options.Value", fmt.Sprint(len(o.Value), " bytes"), "at most 1024 bytes")
 	}
 	return nil
-}
-
-func invalid(field string, value any, allowed string) error {
-	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
 }

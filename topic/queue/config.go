@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -89,11 +89,11 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	}
 	switch {
 	case c.MaxAttempts < 0 || c.MaxAttempts > 1_000_000:
-		return s, invalid("QueueConfig.MaxAttempts", c.MaxAttempts, "1 to 1000000")
+		return s, invalid.Field("QueueConfig.MaxAttempts", c.MaxAttempts, "1 to 1000000")
 	case c.DeadLetter == "" && c.MaxAttempts != 0:
-		return s, invalid("QueueConfig.MaxAttempts", c.MaxAttempts, "0 unless DeadLetter is set")
+		return s, invalid.Field("QueueConfig.MaxAttempts", c.MaxAttempts, "0 unless DeadLetter is set")
 	case c.DeadLetter != "" && c.DeadLetter == topicName:
-		return s, invalid("QueueConfig.DeadLetter", c.DeadLetter, "a topic other than the queue's")
+		return s, invalid.Field("QueueConfig.DeadLetter", c.DeadLetter, "a topic other than the queue's")
 	case c.DeadLetter != "" && storage.ValidateName(c.DeadLetter) != nil:
 		return s, checkName("QueueConfig.DeadLetter", c.DeadLetter)
 	}
@@ -132,25 +132,21 @@ func (t timing) delay(attempt int, random uint64) time.Duration {
 }
 
 func errNoDeadLetter() error {
-	return invalid("QueueConfig.DeadLetter", `""`, "a topic for rejected records")
+	return invalid.Field("QueueConfig.DeadLetter", `""`, "a topic for rejected records")
 }
 
 func checkName(field, name string) error {
 	if storage.ValidateName(name) != nil {
-		return invalid(field, fmt.Sprintf("%.80q", name), "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor ..")
+		return invalid.Field(field, fmt.Sprintf("%.80q", name), "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor ..")
 	}
 	return nil
 }
 
 func checkWait(field string, d, least time.Duration) error {
 	if d < least || d > maxWait {
-		return invalid(field, d, fmt.Sprintf("%v to 7 days", least))
+		return invalid.Field(field, d, fmt.Sprintf("%v to 7 days", least))
 	}
 	return nil
-}
-
-func invalid(field string, value any, allowed string) error {
-	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
 }
 
 // millis rounds up.

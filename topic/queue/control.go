@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
@@ -55,7 +56,7 @@ func (q *Queue) setPaused(ctx context.Context, kind queuestate.Kind) error {
 func (q *Queue) Cancel(ctx context.Context, partition uint32, offset storage.Offset) (_ bool, err error) {
 	defer q.annotate(&err, "cancel in")
 	if offset < 0 {
-		return false, invalid("offset", offset, "0 or more")
+		return false, invalid.Field("offset", offset, "0 or more")
 	}
 	if err := q.service.require(ctx, queuestate.V3); err != nil {
 		return false, err
@@ -80,7 +81,7 @@ func (q *Queue) checkPartition(ctx context.Context, p uint32) error {
 	if _, err := q.service.call(ctx, q.home, queuestate.Op{Kind: kindList}); err != nil { // as for a deleted topic
 		return unchanged(err)
 	}
-	return invalid("partition", p, fmt.Sprint("0 to ", n-1))
+	return invalid.Field("partition", p, fmt.Sprint("0 to ", n-1))
 }
 
 // cancel serves queuestate.Cancel. If the job may be on disk, it first looks for it there.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -84,7 +85,7 @@ func (q *Queue) replayAt(ctx context.Context, offsets []storage.Offset) (err err
 		return err
 	}
 	if len(offsets) != len(starts) {
-		return invalid("the number of positions", len(offsets), fmt.Sprint(len(starts), ", one for each partition"))
+		return invalid.Field("the number of positions", len(offsets), fmt.Sprint(len(starts), ", one for each partition"))
 	}
 	for p, offset := range offsets {
 		if offset > starts[p].Offset {

@@ -7,11 +7,11 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
@@ -108,7 +108,7 @@ func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
 // topic, all partitions of the queue and cluster version 7.
 func (q *Queue) CountLetters(ctx context.Context) (n int, err error) {
 	defer q.annotate(&err, "count the dead letters of")
-	if err := q.service.requireVersion(ctx, ext.Version7); err != nil {
+	if err := q.service.requireVersion(ctx, since.DeadLetterLedgers); err != nil {
 		return 0, err
 	}
 	response, err := q.service.call(ctx, q.home, queuestate.Op{Kind: kindLetters, Queue: q.id})
@@ -167,7 +167,7 @@ func (q *Queue) RedriveLetter(ctx context.Context, offset storage.Offset) (redri
 // cluster version 7.
 func (q *Queue) DiscardLetter(ctx context.Context, offset storage.Offset) (err error) {
 	defer q.annotate(&err, "discard a dead letter of")
-	if err := q.service.requireVersion(ctx, ext.Version7); err != nil {
+	if err := q.service.requireVersion(ctx, since.DeadLetterLedgers); err != nil {
 		return err
 	}
 	_, err = q.settleOne(ctx, true, offset)

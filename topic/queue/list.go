@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
 	"github.com/stelelog/stele/topic/internal/store/stores"
@@ -88,17 +89,17 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 	stage := slices.Index(stages, JobState(state))
 	s := q.service
 	if stage < 0 {
-		return page, invalid("state", state, "waiting, leased, delayed or failed")
+		return page, invalid.Field("state", state, "waiting, leased, delayed or failed")
 	}
 	var at jobCursor
 	if _, err := fmt.Sscanf(cursor, jobCursorFormat, &at.partition, &at.Due, &at.Offset); cursor != "" && (err != nil || at.Offset < 0) {
-		return page, invalid("cursor", fmt.Sprintf("%.80q", cursor), "that of an earlier page")
+		return page, invalid.Field("cursor", fmt.Sprintf("%.80q", cursor), "that of an earlier page")
 	}
 	n, err := s.partitions(ctx, q.home)
 	if err != nil {
 		return page, err
 	}
-	if err := s.env.Meta.Require(ext.Version6); err != nil {
+	if err := s.env.Meta.Require(since.QueueFormat3); err != nil {
 		return page, err
 	}
 	for int(at.partition) < n {

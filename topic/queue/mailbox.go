@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -123,7 +124,7 @@ func (m *mailbox) prepare(ctx context.Context) (err error) {
 	m.window = m.offsets
 	m.epoch = now.Epoch
 	m.targets = make([]mailTarget, n)
-	m.marksOnly = m.env.Meta.ClusterVersion() < ext.Version7
+	m.marksOnly = m.env.Meta.ClusterVersion() < since.DeadLetterLedgers
 	return err
 }
 

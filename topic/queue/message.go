@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -52,7 +53,7 @@ func (r *Receipt) UnmarshalText(text []byte) error {
 	got.item.Offset = queuestate.ReadOffset(d)
 	got.item.Lease = copystate.ReadMark(d)
 	if err != nil || d.End() != nil {
-		return invalid("Receipt", fmt.Sprintf("%.80q", text), "the text of a message's receipt")
+		return invalid.Field("Receipt", fmt.Sprintf("%.80q", text), "the text of a message's receipt")
 	}
 	*r = got
 	return nil

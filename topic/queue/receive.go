@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
@@ -120,7 +121,7 @@ func (q *Queue) survey(ctx context.Context) []report {
 // receive is Receive, but returns nothing once timeout has a value.
 func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time) ([]Message, error) {
 	if limit < 1 || limit > queuestate.MaxUnsettled {
-		return nil, invalid("limit", limit, "1 to 4096")
+		return nil, invalid.Field("limit", limit, "1 to 4096")
 	}
 	for wait := patience; ; {
 		if err := q.service.check(ctx); err != nil {

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -44,9 +46,9 @@ type pendingLetter struct {
 
 func (q *Queue) settleIf(ctx context.Context, discard bool, match func(DeadLetter) bool) (int, error) {
 	if match == nil {
-		return 0, invalid("match", nil, "a function")
+		return 0, invalid.Field("match", "<nil>", "a function")
 	}
-	if err := q.service.requireVersion(ctx, ext.Version7); err != nil {
+	if err := q.service.requireVersion(ctx, since.DeadLetterLedgers); err != nil {
 		return 0, err
 	}
 	return q.settleAll(ctx, discard, match)
@@ -86,9 +88,9 @@ func (q *Queue) settleOne(ctx context.Context, discard bool, offset storage.Offs
 	}
 	switch discarded := m.targets[letter.Origin.Partition].Discarded.Has(offset); {
 	case discard && !discarded:
-		return false, invalid("offset", int64(offset), "that of a dead letter that was not redriven")
+		return false, invalid.Field("offset", int64(offset), "that of a dead letter that was not redriven")
 	case !discard && discarded:
-		return false, invalid("offset", int64(offset), "that of a dead letter that was not discarded")
+		return false, invalid.Field("offset", int64(offset), "that of a dead letter that was not discarded")
 	}
 	return true, nil
 }
@@ -96,7 +98,7 @@ func (q *Queue) settleOne(ctx context.Context, discard bool, offset storage.Offs
 // find returns the letter at an offset, and narrows m to it. It reports whether the letter cannot be settled,
 // because an older one of its partition waits and the cluster has only marks.
 func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadLetter, overtakes bool, err error) {
-	missing := invalid("offset", int64(offset), "that of one of the queue's dead letters")
+	missing := invalid.Field("offset", int64(offset), "that of one of the queue's dead letters")
 	if offset < m.offsets.From || offset >= m.offsets.To {
 		return letter, false, missing
 	}

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/group"
@@ -56,7 +57,7 @@ const (
 // records and none of them has returned.
 func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) error) error {
 	if handle == nil {
-		return invalid("handle", nil, "a function")
+		return invalid.Field("handle", "<nil>", "a function")
 	}
 	w := &worker{Queue: q, handle: q.traced(handle)}
 	defer w.settling.Wait()

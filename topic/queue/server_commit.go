@@ -9,10 +9,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/clustertime"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -322,7 +322,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 		Ops:    make([]queuestate.Op, 0, 2*len(batch)),
 	}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
-	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= ext.Version6
+	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= since.QueueFormat3
 	for _, r := range batch {
 		command.Format = max(command.Format, r.format)
 		if recount && r.op.Kind.NeedsRecount() {

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -38,7 +39,7 @@ func letterPartition(t metastore.Topic, err error) (ext.Partition, error) {
 		return ext.Partition{}, fmt.Errorf("dead-letter topic: %w", err)
 	}
 	if t.Config.Compact { // it would drop letters with equal keys
-		return ext.Partition{}, invalid("QueueConfig.DeadLetter", t.Name, "a topic that is not compacted")
+		return ext.Partition{}, invalid.Field("QueueConfig.DeadLetter", t.Name, "a topic that is not compacted")
 	}
 	return home(t), nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -256,7 +257,7 @@ func (s *server) countAll(ctx context.Context, stale bool) error {
 	var ids []queuestate.Token
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
-			if q.DeadLetter != "" && s.env.Meta.ClusterVersion() >= ext.Version7 {
+			if q.DeadLetter != "" && s.env.Meta.ClusterVersion() >= since.DeadLetterLedgers {
 				ids = append(ids, q.ID)
 			}
 		}
@@ -283,7 +284,7 @@ func (s *server) serveLetters(ctx context.Context, id queuestate.Token) ([]byte,
 	if err := s.env.Meta.Barrier(ctx); err != nil {
 		return nil, unchanged(err)
 	}
-	if err := s.env.Meta.Require(ext.Version7); err != nil {
+	if err := s.env.Meta.Require(since.DeadLetterLedgers); err != nil {
 		return nil, err
 	}
 	n, err := s.countLetters(ctx, id, false)

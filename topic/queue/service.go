@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -105,7 +107,7 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 		return s.handle(t, found), nil
 	}
 	if t.HasGaps() && !found.Restored { // a queue's hold keeps gaps out of its unfinished records
-		return nil, invalid("topic", topicName, "a topic that has never been compacted")
+		return nil, invalid.Field("topic", topicName, "a topic that has never been compacted")
 	}
 	if err := s.admit(ctx, settings); err != nil {
 		return nil, err
@@ -142,9 +144,9 @@ func (s *Service) format() queuestate.Format { return min(s.newest(), queuestate
 // newest returns the newest format that every node can read.
 func (s *Service) newest() queuestate.Format {
 	switch version := s.env.Meta.ClusterVersion(); {
-	case version >= ext.Version6:
+	case version >= since.QueueFormat3:
 		return queuestate.V3
-	case version >= ext.Version5:
+	case version >= since.QueueFormat2:
 		return queuestate.V2
 	}
 	return queuestate.V1

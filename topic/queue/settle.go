@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
@@ -100,7 +101,7 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 	for i := range messages {
 		r := &messages[i].Receipt
 		if r.partition.Incarnation != q.home.Incarnation {
-			return invalid(fmt.Sprintf("messages[%d].Receipt", i), "empty or of another topic", "a receipt from this queue")
+			return invalid.Field(fmt.Sprintf("messages[%d].Receipt", i), "empty or of another topic", "a receipt from this queue")
 		}
 		items[r.partition.Index] = append(items[r.partition.Index], r.item)
 	}

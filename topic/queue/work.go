@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 )
 
@@ -28,7 +29,7 @@ const defaultDrain = 10 * time.Second
 // Validate returns a *metastore.InvalidError if a field is out of its range.
 func (c WorkConfig) Validate() error {
 	if c.Workers < 0 || c.Workers > 100_000 {
-		return invalid("WorkConfig.Workers", c.Workers, "1 to 100000")
+		return invalid.Field("WorkConfig.Workers", c.Workers, "1 to 100000")
 	}
 	return checkWait("WorkConfig.Drain", cmp.Or(c.Drain, defaultDrain), time.Millisecond)
 }
@@ -46,7 +47,7 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 	case err != nil:
 		return err
 	case handle == nil:
-		return invalid("handle", nil, "a function")
+		return invalid.Field("handle", "<nil>", "a function")
 	case ctx == nil:
 		return q.service.check(ctx)
 	}

@@ -4,8 +4,8 @@ import (
 	"context"
 	"iter"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -50,7 +50,7 @@ func (s *Scheduler) list(ctx context.Context, cursor string) (access.Page[Item],
 }
 
 func (s *Scheduler) page(ctx context.Context, cursor string) ([]schedulestate.Item, string, error) {
-	if err := s.store.Require(ctx, ext.Version6); err != nil {
+	if err := s.store.Require(ctx, since.Recurrence); err != nil {
 		return nil, "", err
 	}
 	response, err := s.store.Query(ctx, stores.Read{Request: schedulestate.List(cursor)})

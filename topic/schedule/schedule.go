@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -104,7 +105,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Sche
 	if node == nil {
 		return nil, &metastore.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
 	}
-	parts, err := node.Internals().Await(ctx, "schedule.Open", ext.Version5)
+	parts, err := node.Internals().Await(ctx, "schedule.Open", since.Stores)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +152,7 @@ func (s *Scheduler) AddIfAbsent(ctx context.Context, it Item) (bool, error) {
 func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool, error) {
 	put := ifAbsent || slices.ContainsFunc(items, func(it Item) bool { return it.Repeat != "" })
 	if put {
-		if err := s.store.Require(ctx, ext.Version6); err != nil {
+		if err := s.store.Require(ctx, since.Recurrence); err != nil {
 			return false, err
 		}
 	}
@@ -171,7 +172,7 @@ func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool,
 
 // prepare checks items and converts them for the store.
 func (s *Scheduler) prepare(ctx context.Context, items []Item, now clustertime.Reading) ([]schedulestate.Item, error) {
-	onWall := s.env.Meta.ClusterVersion() >= ext.Version6
+	onWall := s.env.Meta.ClusterVersion() >= since.ClusterTime
 	all := make([]schedulestate.Item, len(items))
 	size := 0
 	var t metastore.Topic

@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // Transact calls f with a new transaction, and commits it if f returns nil. It returns the error of
@@ -37,7 +37,7 @@ func (t *transactors) get(ctx context.Context, node *stele.Node) (access.Pool[st
 	if pool != nil {
 		return pool, nil
 	}
-	parts, err := node.Internals().Await(ctx, "Service.Transact", ext.Version)
+	parts, err := node.Internals().Await(ctx, "Service.Transact", since.Extensions)
 	if err != nil {
 		return nil, err
 	}

@@ -25,9 +25,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -158,7 +158,7 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 			Allowed: "0, or at least 1024",
 		}
 	}
-	parts, err := node.Internals().Await(ctx, "state.Open", ext.Version5)
+	parts, err := node.Internals().Await(ctx, "state.Open", since.Stores)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
@@ -134,7 +135,7 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 }
 
 func (p *pool) shares(tx *Tx) bool {
-	return tx.output.Size() <= smallSize && p.base.service.env.Meta.ClusterVersion() >= ext.Version7
+	return tx.output.Size() <= smallSize && p.base.service.env.Meta.ClusterVersion() >= since.SharedCommits
 }
 
 // spawn runs f in the background, or at once if the node is closed, which makes f fail.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/internal/access"
@@ -111,7 +112,7 @@ func TestTransactionsShareNothingBeforeVersion7(t *testing.T) {
 		f.crowd(p, 64, 2, func() {})
 		_, _, entries := p.count()
 		f.Equal(64*2, entries)
-	}, func(cfg *stele.Config) { cfg.MaxVersion = ext.Version6 })
+	}, func(cfg *stele.Config) { cfg.MaxVersion = since.SharedCommits - 1 })
 }
 
 func TestSharedCommitsSurviveTheirLeader(t *testing.T) {

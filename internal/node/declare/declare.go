@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -26,9 +27,6 @@ import (
 )
 
 const (
-	// version is the cluster version from which settings follow declarations. Builds without it
-	// declare with CreateQueue, which fails once the settings have changed.
-	version = 6
 	// versionWait is how long a new node waits for a new cluster to agree on its version.
 	versionWait = 3 * time.Second
 	// attemptTime bounds an attempt to change settings, and so how long the caller waits for it.
@@ -246,7 +244,7 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 		defer d.pending.CompareAndDelete(key, &stop)
 		defer stop()
 		for n := 0; again && clock.Sleep(life, env.Clock, backoff.Nth(n, time.Second, 5*time.Second), nil) == nil; n++ {
-			if env.Meta.Require(version) == nil {
+			if env.Meta.Require(since.Declarations) == nil {
 				again, _ = attempt(life, log)
 			}
 		}
@@ -287,7 +285,8 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 		}
 		return p, nil
 	}
-	if err := meta.Require(version); err != nil {
+	// Older builds declare with CreateQueue, which fails once the settings have changed.
+	if err := meta.Require(since.Declarations); err != nil {
 		return p, err
 	}
 	if len(p.changed) > 0 {

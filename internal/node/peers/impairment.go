@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 )
@@ -16,7 +17,6 @@ import (
 // leader therefore records there what its probes have shown.
 
 const (
-	versionOfImpairments = 5
 	// unreachableAfter is the number of unanswered probes after which a member counts as
 	// unreachable. It leaves time to find a detour.
 	unreachableAfter = brokenAfter + 3
@@ -66,7 +66,7 @@ func (n *Network) RecordImpairments(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if leader, _ := meta.Leader(); leader != self || meta.ClusterVersion() < versionOfImpairments {
+		if leader, _ := meta.Leader(); leader != self || meta.ClusterVersion() < since.Impairments {
 			continue
 		}
 		for _, m := range meta.Members() {
@@ -108,7 +108,7 @@ type Admitter struct {
 // is never a candidate for replicas. A replacement is not delayed, because its
 // predecessor might return meanwhile; probes cover it a few seconds later.
 func (a Admitter) Admit(ctx context.Context, joiner metastore.Admission) (metastore.Member, error) {
-	if joiner.Replaces != 0 || a.ClusterVersion() < versionOfImpairments || a.Net.callBack(ctx, joiner) {
+	if joiner.Replaces != 0 || a.ClusterVersion() < since.Impairments || a.Net.callBack(ctx, joiner) {
 		return a.Store.Admit(ctx, joiner)
 	}
 	return a.AdmitUnreached(ctx, joiner)

@@ -7,16 +7,10 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/wire"
-)
-
-// The cluster versions from which nodes tell each other the time, share one line, and know holds.
-const (
-	versionOfClocks  = 3
-	versionOfSharing = 6
-	versionOfHolds   = 7
 )
 
 // ErrUnknown means that the node has not learned the cluster's time yet.
@@ -109,7 +103,7 @@ func (c *Clock) InDoubt(ctx context.Context) bool {
 // Await waits until the node has had its chance to learn the time, which normally takes a round
 // trip after its metadata has caught up, and at most a few seconds. It is for members only.
 func (c *Clock) Await(ctx context.Context) {
-	if c.env.Meta.ClusterVersion() < versionOfClocks {
+	if c.env.Meta.ClusterVersion() < since.ClockExchange {
 		return
 	}
 	select {
@@ -157,7 +151,7 @@ func (c *Clock) ask(ctx context.Context, topic string) *line {
 	return p.newest
 }
 
-func (c *Clock) shares() bool { return c.env.Meta.ClusterVersion() >= versionOfSharing }
+func (c *Clock) shares() bool { return c.env.Meta.ClusterVersion() >= since.ClusterTime }
 
 // lineOf returns the current line of a topic's store, or of the cluster if topic is empty. It
 // returns nil if that is not known.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -48,7 +49,7 @@ func (c *Clock) Run() {
 		if !c.shares() {
 			next.On = changed
 		}
-		if c.env.Meta.ClusterVersion() >= versionOfClocks {
+		if c.env.Meta.ClusterVersion() >= since.ClockExchange {
 			next.After = k.tick()
 		}
 		return next
@@ -146,7 +147,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 		return false
 	}
 	p.synchronized = k.synchronized()
-	p.mayHold = k.env.Meta.ClusterVersion() >= versionOfHolds
+	p.mayHold = k.env.Meta.ClusterVersion() >= since.ClockHolds
 	next := advance(l, saved, p.vote, shares, leads)
 	if l != nil && (next.wall().earliest-l.wall().earliest).Abs() > Tolerance {
 		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected",
@@ -212,7 +213,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 	p := poll{vote: vote{clocks: []span{{own, own}}, nodes: len(nodes) + 1}, at: monotonic()}
 	ctx, cancel := clock.WithTimeout(ctx, c.Clock, callTimeout)
 	defer cancel()
-	request := encodeRequest(topic, c.env.Meta.ClusterVersion() >= versionOfHolds)
+	request := encodeRequest(topic, c.env.Meta.ClusterVersion() >= since.ClockHolds)
 	var (
 		calls sync.WaitGroup
 		mu    sync.Mutex

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -144,7 +145,7 @@ func (c *Clock) SetLag(ctx context.Context, topic string, config metastore.Topic
 	if !keepsDeadlines(topic, config) || (lag == 0 && !c.shares()) {
 		return nil
 	}
-	if err := c.env.Meta.Require(versionOfSharing); err != nil {
+	if err := c.env.Meta.Require(since.ClusterTime); err != nil {
 		return err
 	}
 	if _, err := c.env.Meta.FindTopic(ctx, topic); !errors.Is(err, metastore.ErrTopicNotFound) {

@@ -61,15 +61,6 @@ const Stores ID = 253
 type ReplicaHandler func(ctx context.Context, p Partition, request []byte) ([]byte, error)
 
 const (
-	// Version is the cluster version that commands and calls require.
-	Version = 4
-	// Version5 is the cluster version that commands and requests added after release
-	// 0.2.0 require. A leader checks it with Env.Meta.Require before it proposes one.
-	Version5 = 5
-	// Version6 is the same for what was added after release 0.3.0.
-	Version6 = 6
-	// Version7 is the same for what was added after release 0.4.0.
-	Version7 = 7
 	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
 	// whose worst case would exceed it.
 	MaxState = 16 << 20

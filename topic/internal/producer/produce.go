@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -105,9 +106,6 @@ func (p *Producer) beginAsync(ctx context.Context, q *queue, c *call) {
 	}
 }
 
-// versionOfClauses is the cluster version that batches with optional header fields (clauses) need.
-const versionOfClauses = 4
-
 // ProduceIf implements topic.Producer.ProduceIf.
 func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next storage.Offset, records ...record.Record) (err error) {
 	if p.env.Trace != nil {
@@ -126,7 +124,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 		err = &metastore.InvalidError{Field: "next", Value: fmt.Sprint(next), Allowed: "0 or more"}
 	case len(records) > 1 && size > q.limit():
 		err = &record.TooLargeError{Record: -1, Size: size, Max: q.limit()}
-	case p.env.Meta.ClusterVersion() < versionOfClauses:
+	case p.env.Meta.ClusterVersion() < since.Clauses:
 		err = p.awaitClauses(ctx)
 	}
 	if err != nil {
@@ -145,7 +143,7 @@ func (p *Producer) awaitClauses(ctx context.Context) error {
 	defer cancel()
 	for {
 		_, changed := p.env.Meta.Watch()
-		err := p.env.Meta.Require(versionOfClauses)
+		err := p.env.Meta.Require(since.Clauses)
 		if end := request.Interrupted(ctx, p.life); err != nil && end != nil {
 			return fmt.Errorf("%w: %w", end, err)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/auth"
@@ -110,9 +111,6 @@ func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc,
 	}
 }
 
-// versionOfForward is the cluster version that forward requests, which carry several batches, need.
-const versionOfForward = 4
-
 // link combines a producer's batches for one remote node into forward requests.
 // Its lock comes after a queue's and before the producer's.
 type link struct {
@@ -130,7 +128,7 @@ type link struct {
 
 // canForward reports whether all nodes understand forward requests.
 func (p *Producer) canForward() bool {
-	if !p.forwards.Load() && p.env.Meta.ClusterVersion() >= versionOfForward {
+	if !p.forwards.Load() && p.env.Meta.ClusterVersion() >= since.Forwarding {
 		p.forwards.Store(true)
 	}
 	return p.forwards.Load()

@@ -29,6 +29,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -67,7 +68,7 @@ func (m *Member) State() (State, error) {
 }
 
 func (m *Member) read() (s State, value string, err error) {
-	if m.Env.Meta.Require(ext.Version6) != nil {
+	if m.Env.Meta.Require(since.Archive) != nil {
 		return s, "", nil
 	}
 	if value, _, err = m.Env.Meta.Setting(stateKey); err == nil && value != "" {

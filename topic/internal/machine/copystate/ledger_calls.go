@@ -7,12 +7,13 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// The requests and commands about ledgers need ext.Version7. In the notation of the package comment:
+// The requests and commands about ledgers need since.DeadLetterLedgers. In the notation of the package comment:
 //
 //	request  version (1 byte: 3), op (1 byte), stream, epoch, and by op:
 //
@@ -110,7 +111,7 @@ func (s *State) applyToLedger(command []byte) error {
 	return errMalformed
 }
 
-// A Remote reaches the ledger that a partition has of a stream. It needs ext.Version7.
+// A Remote reaches the ledger that a partition has of a stream. It needs since.DeadLetterLedgers.
 type Remote struct {
 	Host   ext.Host
 	To     ext.Partition
@@ -175,7 +176,7 @@ func (s *server) handleLedger(ctx context.Context, request []byte) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := s.env.Meta.Require(ext.Version7); err != nil {
+	if err := s.env.Meta.Require(since.DeadLetterLedgers); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
 	if s.deleted(r.stream.Source.Incarnation) {

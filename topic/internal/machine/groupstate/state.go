@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -56,9 +57,9 @@ const (
 func (r Request) Needs() uint64 {
 	switch {
 	case r.Op >= OpSeek:
-		return ext.Version6
+		return since.GroupSeek
 	case r.Op >= OpForget || (r.Op != OpList && storage.ValidateName(r.Group) != nil):
-		return ext.Version5
+		return since.GroupMetadata
 	}
 	return 0
 }

@@ -46,7 +46,7 @@ const (
 	Unpark Kind = 16 // Items, without leases; cancels Park
 	Resume Kind = 17 // Shelf, Tasks to bring back from disk; Wait: when the next one is due, or 0
 
-	// Operations that require ext.Version6:
+	// Operations that require since.QueueFormat3:
 	Recount Kind = 18 // no Queue; corrects each Shelf that counts no record although one waits
 
 	// Operations added in format V3:

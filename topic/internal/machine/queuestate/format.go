@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
@@ -43,16 +44,16 @@ type Format byte
 // The formats. The encoded byte is one higher.
 const (
 	V1 Format = iota
-	V2        // requires ext.Version5
-	V3        // requires ext.Version6
+	V2        // requires since.QueueFormat2
+	V3        // requires since.QueueFormat3
 )
 
 // Version returns the cluster version that a state in format f needs to be restored.
 func (f Format) Version() uint64 {
 	if f >= V3 {
-		return ext.Version6
+		return since.QueueFormat3
 	}
-	return ext.Version5
+	return since.QueueFormat2
 }
 
 // Append encodes f.

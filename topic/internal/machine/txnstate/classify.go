@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -23,7 +24,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	if n.Fail(err) {
 		return
 	}
-	if err := n.Meta.Require(ext.Version6); err != nil {
+	if err := n.Meta.Require(since.TransactionRights); err != nil {
 		n.Fail(raftlog.Retry(errors.New(err.Error())))
 	}
 	if r.Nonce == 0 && r.Op != OpWait {

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/clustertime"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 const (
@@ -86,7 +86,7 @@ func (s *store) checkExpiry(items []Item) error {
 // may be more. After an error, Run tries again.
 func (s *store) proposeExpiry(ctx context.Context, now time.Time, named []Op) (more bool) {
 	c := Command{Type: CommandExpire}
-	if s.env.Meta.ClusterVersion() >= ext.Version6 {
+	if s.env.Meta.ClusterVersion() >= since.ClusterTime {
 		c = Command{Type: CommandExpireBy, Ops: named, Now: max(now.UnixMilli(), 0)}
 	}
 	result, err := s.env.Handle.Propose(ctx, c.Encode())

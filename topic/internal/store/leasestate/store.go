@@ -9,8 +9,8 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
@@ -187,7 +187,7 @@ func (s *store) Run(ctx context.Context) {
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
 		standby := s.env.Standby()
 		expiries, wait := s.overdue(standby)
-		if s.env.Meta.ClusterVersion() >= ext.Version6 {
+		if s.env.Meta.ClusterVersion() >= since.ClusterTime {
 			tick, next := s.tickDue(standby)
 			expiries = append(expiries, tick...)
 			wait = min(wait, next)

@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -14,7 +15,7 @@ import (
 // version allows it, until ctx ends. It returns at once if erasure is off.
 func ErasurePolls(ctx context.Context, env *ext.Env, check func()) {
 	for pause := 30 * time.Second; env.ErasureStep > 0 && clock.Sleep(ctx, env.Clock, pause, nil) == nil; {
-		if env.Meta.ClusterVersion() >= ext.Version7 {
+		if env.Meta.ClusterVersion() >= since.Erasure {
 			check()
 		}
 		pause = min(env.ErasureStep/8, 10*time.Minute)

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -119,7 +120,7 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 	fire := command{op: opFire, now: uint64(max(reached.UnixMilli(), 0))}
 	first, left := h.floor, int64(h.floor.due-fire.now) // ms
 	wait := poll
-	if c.env.Meta.ClusterVersion() >= ext.Version6 {
+	if c.env.Meta.ClusterVersion() >= since.ClusterTime {
 		fire.op = opFireAll
 		fire.wall = OnWall(uint64(reading.Wall().UnixMilli()))
 		if onWall := int64(h.wallFloor.due - fire.wall); h.wallFloor != (slot{}) && onWall < left {

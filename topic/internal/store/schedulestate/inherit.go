@@ -9,8 +9,8 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lineage"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
@@ -112,7 +112,7 @@ func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) 
 	last := c.survey
 	changes, _ := meta.Watch()
 	unchanged := changes == last.changes && (h.serial == last.serial || now.Sub(last.at) < surveyEvery)
-	if (unchanged && !last.at.IsZero()) || meta.ClusterVersion() < ext.Version7 {
+	if (unchanged && !last.at.IsZero()) || meta.ClusterVersion() < since.RestoredSuccessors {
 		return nil
 	}
 	topics, err := view(c.DB, (*tables).topics)
@@ -186,7 +186,7 @@ func (s *source) hold(failure error) error {
 	if !lineage.Missing(meta, id) {
 		return failure
 	}
-	if meta.ClusterVersion() >= ext.Version7 && now.Sub(s.missingSince(id, now)) < holdTime {
+	if meta.ClusterVersion() >= since.RestoredSuccessors && now.Sub(s.missingSince(id, now)) < holdTime {
 		return errHeld
 	}
 	if !s.gone() || meta.Barrier(s.life) != nil {

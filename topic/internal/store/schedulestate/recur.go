@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
@@ -123,7 +123,7 @@ func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
 // recur is like fire, for the recurring items.
 func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (time.Duration, error) {
 	reading, known := c.env.Time.Read()
-	if !known || h.repeatFloor == (slot{}) || c.env.Meta.ClusterVersion() < ext.Version6 {
+	if !known || h.repeatFloor == (slot{}) || c.env.Meta.ClusterVersion() < since.Recurrence {
 		c.unknown.End()
 		return poll, nil
 	}
@@ -158,7 +158,7 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 
 func (s *store) proposeAdvances(ctx context.Context, advances []advance) error {
 	c := command{op: opRecur, advances: advances}
-	if s.env.Meta.ClusterVersion() >= ext.Version7 {
+	if s.env.Meta.ClusterVersion() >= since.RecurrenceInGaps {
 		c.op = opRecurInGaps
 	}
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)

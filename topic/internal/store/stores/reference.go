@@ -5,9 +5,9 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lineage"
 )
 
@@ -98,7 +98,7 @@ func (r *Reference) heirOf(ctx context.Context, h *Handle) (heir *Handle, why st
 	if err != nil || r.newest.Load() == 0 {
 		return heir, "", err
 	}
-	if meta.ClusterVersion() < ext.Version7 {
+	if meta.ClusterVersion() < since.RestoredSuccessors {
 		return nil, "following a restored store needs cluster version 7", nil
 	}
 	epoch, err := heir.epoch(ctx)

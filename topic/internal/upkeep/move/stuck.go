@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -26,10 +27,9 @@ import (
 //
 // Only the group can tell that the new replica has no vote, so the target stays until then.
 const (
-	versionOfStuck = 5
-	pollEvery      = 5 * time.Second
-	pollTimeout    = 2 * time.Second
-	stuckAfter     = 6 // polls
+	pollEvery   = 5 * time.Second
+	pollTimeout = 2 * time.Second
+	stuckAfter  = 6 // polls
 	// blameFor is how long a destination is avoided after a move to it got stuck.
 	blameFor = 10 * time.Minute
 )
@@ -161,7 +161,7 @@ func (mv *Mover) Watch() {
 			known = nil
 			return clock.Wake{On: elected}
 		}
-		if env.Meta.ClusterVersion() >= versionOfStuck {
+		if env.Meta.ClusterVersion() >= since.StuckMoves {
 			known = mv.judge(env.Meta.Moves(), known)
 		}
 		return clock.Wake{After: max(pollEvery, 4*election)}

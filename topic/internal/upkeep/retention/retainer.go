@@ -7,15 +7,13 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/local"
 )
-
-// versionOfRetention is the cluster version that introduced log start entries.
-const versionOfRetention = 3
 
 // Partition is the state machine of a local replica.
 type Partition interface {
@@ -80,7 +78,7 @@ func (rt *Retainer) Run() {
 	var tick time.Duration
 	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
 		began := clock.System().Now()
-		expires := rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
+		expires := rt.Env.Meta.ClusterVersion() >= since.Expiry
 		if tick > 0 {
 			if full := tick%(Interval/expireEvery) == 0; full || expires {
 				rt.pass(full)
@@ -108,7 +106,7 @@ type retentionPass struct {
 func (rt *Retainer) pass(full bool) {
 	p := retentionPass{
 		full:    full,
-		expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry,
+		expires: rt.Env.Meta.ClusterVersion() >= since.Expiry,
 		seen:    map[segmentKey]int64{},
 		sizes:   map[segmentKey]commandSize{},
 	}
@@ -255,7 +253,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 	if n == 0 {
 		return start, why, nil
 	}
-	if err := rt.Env.Meta.Require(versionOfRetention); err != nil {
+	if err := rt.Env.Meta.Require(since.Retention); err != nil {
 		return start, "", err
 	}
 	start, err = log.SegmentStart(segments[n])

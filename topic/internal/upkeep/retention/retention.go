@@ -47,8 +47,6 @@ import (
 // For version 4 and later, see partition/expiry.go.
 
 const (
-	// VersionOfExpiry is the cluster version from which single records expire.
-	VersionOfExpiry = 4
 
 	// expireEvery is the interval of the checks for expired records.
 	expireEvery = 2 * time.Second
