@@ -14,6 +14,7 @@ import (
 // command marked with tx.keep. A non-nil err means that the state is corrupt and the group must
 // stop.
 func decide(t *tx, c command) (value any, refusal, err error) {
+	// The command gets its own transaction, so that a refusal can discard its writes.
 	one := newTx(t)
 	refusal = c.check()
 	if refusal == nil && c.kind() != typeGenesis {
@@ -28,6 +29,7 @@ func decide(t *tx, c command) (value any, refusal, err error) {
 	if one.err != nil {
 		return nil, nil, one.err
 	}
+
 	if refusal == nil || one.keep {
 		one.mergeInto(t)
 	}
@@ -54,8 +56,10 @@ func (g Genesis) apply(t *tx) (any, error) {
 	if _, ok := t.applied(); ok {
 		return nil, invalid("Genesis", g.ClusterID, "a genesis applied to an empty state")
 	}
+
 	t.put([]byte{tableFormat}, format{layoutVersion, typeGenesis}.encode())
 	t.put([]byte{tableCluster}, cluster{g.ClusterID, g.Epoch, firstVersion}.encode())
+
 	next := map[counter]uint64{counterNode: 1, counterReplica: 1, counterGroup: firstGroup, counterProducer: 1}
 	for _, m := range g.Members {
 		m.Zone = "" // not part of version 1
@@ -69,6 +73,7 @@ func (g Genesis) apply(t *tx) (any, error) {
 	for c, n := range next {
 		t.put([]byte{tableCounter, byte(c)}, appendUint(nil, n))
 	}
+
 	t.put([]byte{tableApplied}, applied{genesisIndex, genesisTerm, g.Begin().Conf}.encode())
 	t.changes = append(t.changes, change{members: true})
 	return nil, nil
@@ -86,6 +91,7 @@ func (c createTopic) create(t *tx, staged bool) (any, error) {
 	if i, taken := t.named(c.Name); taken {
 		return nil, nameTaken(t, c.Name, i)
 	}
+
 	members := t.members()
 	staying := nonDraining(members)
 	head := topicHead{State: TopicActive, Name: c.Name, Config: c.Config, staged: staged}
@@ -97,12 +103,15 @@ func (c createTopic) create(t *tx, staged bool) (any, error) {
 	if err := checkPartitionLimit(t, members, config.Partitions); err != nil {
 		return nil, err
 	}
+
 	nodes, err := candidatesOf(t, staying, int(config.Replicas))
 	if err != nil {
 		return nil, err
 	}
+
 	topic := head.topic(c.Incarnation)
 	topic.Partitions = placePartitions(t, nodes, config)
+
 	t.put(keyIncarnation(tableTopic, c.Incarnation), head.encode())
 	t.put(keyName(c.Name), c.Incarnation[:])
 	for _, p := range topic.Partitions {
@@ -140,6 +149,7 @@ func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 	if !ok {
 		t.fail(corrupt("name refers to missing topic %v", i))
 	}
+
 	switch head.State {
 	case TopicDeleting, TopicRetiring, TopicRetired:
 		return refusedBy(i, head)
@@ -182,6 +192,7 @@ func (c topicDeleting) apply(t *tx) (any, error) {
 	if err := head.refuseSystem(); err != nil {
 		return nil, err
 	}
+
 	if head.State != TopicDeleting {
 		head.State = TopicDeleting
 		t.putHead(c.Incarnation, head)
@@ -200,26 +211,16 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 	if head.State != TopicDeleting {
 		return nil, invalid("Topic.State", head.State, "%v", TopicDeleting)
 	}
+
 	for i := range head.Config.Partitions {
-		p := t.partition(c.Incarnation, i)
-		for n, a := range p.Replicas {
-			leads := 0
-			if n == 0 {
-				leads = 1
-			}
-			t.addLoad(a.Node, -1, -leads)
-		}
-		if p.Target.Adds() {
-			t.addLoad(p.Target.Add.Node, -1, 0)
-		}
-		if p.Target != nil {
-			t.freeSlot(p.Target)
-		}
+		t.releaseLoad(t.partition(c.Incarnation, i))
 		t.remove(keyPartition(c.Incarnation, i))
 	}
+
 	for _, a := range head.links.all {
 		t.unlink(a)
 	}
+
 	t.remove(keyIncarnation(tableTopic, c.Incarnation))
 	t.remove(keyName(head.Name))
 	t.put(keyIncarnation(tableTombstone, c.Incarnation), encodeTombstone(head.Name))
@@ -227,10 +228,29 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
+// releaseLoad stops counting p towards its nodes' load and the limit on concurrent moves.
+func (t *tx) releaseLoad(p Partition) {
+	for n, a := range p.Replicas {
+		leads := 0
+		if n == 0 {
+			leads = 1
+		}
+		t.addLoad(a.Node, -1, -leads)
+	}
+
+	if p.Target.Adds() {
+		t.addLoad(p.Target.Add.Node, -1, 0)
+	}
+	if p.Target != nil {
+		t.freeSlot(p.Target)
+	}
+}
+
 func (c allocateProducer) apply(t *tx) (any, error) {
 	if c.Name == "" {
 		return producer{ID: ProducerID(t.next(counterProducer))}, nil
 	}
+
 	key := keyString(tableProducer, c.Name)
 	last, known := record(t, key, (*decoder).namedProducer)
 	mine := known && last.Token == c.Token
@@ -240,6 +260,7 @@ func (c allocateProducer) apply(t *tx) (any, error) {
 	if c.Holds && !(mine && last.Epoch == c.Held) {
 		return nil, &ProducerFencedError{c.Name, c.Held, last.Epoch}
 	}
+
 	next := namedProducer{last.producer, c.Token}
 	if !known || last.Epoch == math.MaxUint32 { // a new name, or its epochs are exhausted
 		next.producer = producer{ID: ProducerID(t.next(counterProducer))}
@@ -255,6 +276,7 @@ func (c setAddress) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if m.Addr != c.Addr {
 		m.Addr = c.Addr
 		t.put(keyNode(tableMember, c.Node), encodeMember(m))

@@ -68,6 +68,7 @@ func (s *Store) Attachments(i raftlog.Incarnation) (revision uint64, all []Attac
 	if s.Failed() != nil {
 		return 0, nil
 	}
+
 	s.machine.read(func(c *catalog) {
 		if t := c.topics[i]; t != nil {
 			revision = max(t.links.revision, makeID(c.cluster.Epoch, 0))
@@ -89,11 +90,14 @@ func (s *Store) Attach(ctx context.Context, parent, child raftlog.Incarnation, d
 		return err
 	}
 	c.Delay = (delay + time.Millisecond - 1).Truncate(time.Millisecond)
+
 	for {
 		c.Seen, _ = s.Attachments(child)
 		if _, err := s.propose(ctx, c); !errors.Is(err, ErrStale) {
 			return err
 		}
+
+		// The child's revision was outdated. Catch up before reading it again.
 		if err := s.Barrier(ctx); err != nil {
 			return err
 		}

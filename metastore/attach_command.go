@@ -35,6 +35,7 @@ func (c attach) apply(t *tx) (any, error) {
 	if err := cmp.Or(parentErr, childErr); err != nil {
 		return nil, err
 	}
+
 	switch a, _ := child.links.inbound(c.Child); {
 	case a.Parent == c.Parent && a.restored:
 		a.Delay = c.Delay
@@ -54,6 +55,7 @@ func (c attach) create(t *tx, parent, child topicHead, restored bool) error {
 	if c.Seen < child.links.revision {
 		return ErrStale
 	}
+
 	epoch := t.revisionAfter(max(parent.links.revision, child.links.revision))
 	t.link(parent, child, Attachment{c.Parent, c.Child, epoch, c.Delay, parent.Config.Partitions, restored})
 	return nil
@@ -67,6 +69,7 @@ func (t *tx) link(parent, child topicHead, a Attachment) {
 	} else {
 		all = append(all, a)
 	}
+
 	revision := t.revisionAfter(max(parent.links.revision, child.links.revision))
 	parent.links = links{revision, all}
 	child.links = links{revision, []Attachment{a}}
@@ -161,6 +164,7 @@ func (t *tx) growChildren(parent *Topic, total uint32) error {
 		if a.Child == parent.Incarnation {
 			return invalid("TopicConfig.Partitions", total, "%d: an attached topic grows with its parent", parent.Config.Partitions)
 		}
+
 		child, err := t.changeable(a.Child)
 		if child.State == TopicDeleting {
 			continue
@@ -196,7 +200,9 @@ func (d *decoder) links() links {
 	for range d.CountMax(MaxChildren, 35) {
 		a := Attachment{Parent: d.id16(), Child: d.id16(), Epoch: d.UvarintMax(l.revision)}
 		delay := d.Uvarint()
-		if a.restored, delay = delay&restoredBit != 0, delay&^restoredBit; delay > uint64(maxDelay.Milliseconds()) {
+		a.restored = delay&restoredBit != 0
+		delay &^= restoredBit
+		if delay > uint64(maxDelay.Milliseconds()) {
 			d.Failf("a delay of %d ms", delay)
 		}
 		a.Delay = time.Duration(delay) * time.Millisecond

@@ -40,27 +40,14 @@ func loadCatalog(v view) (*catalog, error) {
 	if t.err != nil {
 		return nil, t.err
 	}
-	err := v.scan([]byte{tableTopic}, func(key, value []byte) error {
-		d := newDecoder(value)
-		head := d.topicRecord()
-		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
-			return corrupt("key %q: %w", key, err)
-		}
-		topic := head.topic([16]byte(key[1:]))
-		if head.Config.Partitions > MaxPartitions {
-			return corrupt("topic %q has %d partitions", head.Name, head.Config.Partitions)
-		}
-		topic.Partitions = make([]Partition, 0, head.Config.Partitions)
-		c.put(topic)
-		return nil
-	})
-	if err != nil {
+
+	if err := v.scan([]byte{tableTopic}, c.loadTopic); err != nil {
 		return nil, err
 	}
-	err = v.scan([]byte{tablePartition}, c.loadPartition)
-	if err != nil {
+	if err := v.scan([]byte{tablePartition}, c.loadPartition); err != nil {
 		return nil, err
 	}
+
 	for _, topic := range c.topics {
 		if len(topic.Partitions) != int(topic.Config.Partitions) {
 			return nil, corrupt("topic %q has %d of %d partitions", topic.Name, len(topic.Partitions), topic.Config.Partitions)
@@ -73,15 +60,35 @@ func loadCatalog(v view) (*catalog, error) {
 	return c, nil
 }
 
+// loadTopic adds a stored topic without its partitions.
+func (c *catalog) loadTopic(key, value []byte) error {
+	d := newDecoder(value)
+	head := d.topicRecord()
+	if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
+		return corrupt("key %q: %w", key, err)
+	}
+	if head.Config.Partitions > MaxPartitions {
+		return corrupt("topic %q has %d partitions", head.Name, head.Config.Partitions)
+	}
+
+	topic := head.topic([16]byte(key[1:]))
+	topic.Partitions = make([]Partition, 0, head.Config.Partitions)
+	c.put(topic)
+	return nil
+}
+
+// loadPartition appends a stored partition to its topic. Partitions must arrive in order.
 func (c *catalog) loadPartition(key, value []byte) error {
 	if err := wantLength(key, 1+16+4); err != nil {
 		return corrupt("key %q: %w", key, err)
 	}
+
 	topic := c.topics[[16]byte(key[1:17])]
 	index := binary.BigEndian.Uint32(key[17:])
 	if topic == nil || int(index) != len(topic.Partitions) {
 		return corrupt("key %q: partition does not belong to a topic", key)
 	}
+
 	d := newDecoder(value)
 	topic.Partitions = append(topic.Partitions, d.partition(index))
 	if err := d.End(); err != nil {
@@ -152,9 +159,10 @@ func (c *catalog) apply(changes []change, now summary) error {
 		now.recoveries = c.recoveries
 	}
 	c.summary = now
+
 	for _, ch := range changes {
 		switch {
-		case ch.members, ch.cluster:
+		case ch.members, ch.cluster: // covered by the summary
 		case ch.created != nil:
 			c.put(ch.created)
 			c.indexGroups(ch.created)
@@ -166,33 +174,43 @@ func (c *catalog) apply(changes []change, now summary) error {
 				c.updateMove(ch.replaced.Incarnation, p)
 			}
 		default:
-			topic := c.topics[ch.topic]
-			if topic == nil {
-				return corrupt("topic %v is in the state and not in the catalog", ch.topic)
+			if err := c.changeTopic(ch); err != nil {
+				return err
 			}
-			if ch.state == TopicDeleted {
-				c.drop(topic)
-				continue
-			}
-			changed := *topic
-			switch {
-			case ch.config != nil:
-				changed.Config = ch.config.Config
-				changed.MinReplicas = ch.config.MinReplicas
-				changed.links = ch.config.links
-				changed.staged = ch.config.staged
-				changed.wasCompacted = ch.config.wasCompacted
-			case ch.moved != nil:
-				changed.Partitions = slices.Clone(topic.Partitions)
-				changed.Partitions[ch.moved.Index] = *ch.moved
-				c.updateMove(ch.topic, *ch.moved)
-			default:
-				changed.State = ch.state
-				changed.Deletion = ch.deletion
-			}
-			c.put(&changed)
 		}
 	}
+	return nil
+}
+
+// changeTopic applies a change to an existing topic's state, configuration or replicas.
+func (c *catalog) changeTopic(ch change) error {
+	topic := c.topics[ch.topic]
+	if topic == nil {
+		return corrupt("topic %v is in the state and not in the catalog", ch.topic)
+	}
+	if ch.state == TopicDeleted {
+		c.drop(topic)
+		return nil
+	}
+
+	// Readers may still hold the old topic, so change a copy.
+	changed := *topic
+	switch {
+	case ch.config != nil:
+		changed.Config = ch.config.Config
+		changed.MinReplicas = ch.config.MinReplicas
+		changed.links = ch.config.links
+		changed.staged = ch.config.staged
+		changed.wasCompacted = ch.config.wasCompacted
+	case ch.moved != nil:
+		changed.Partitions = slices.Clone(topic.Partitions)
+		changed.Partitions[ch.moved.Index] = *ch.moved
+		c.updateMove(ch.topic, *ch.moved)
+	default:
+		changed.State = ch.state
+		changed.Deletion = ch.deletion
+	}
+	c.put(&changed)
 	return nil
 }
 
@@ -232,6 +250,7 @@ func (c *catalog) replicaDead(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 	if n == 0 || epoch > c.cluster.Epoch || (epoch == c.cluster.Epoch && n >= c.nextReplica) {
 		return false
 	}
+
 	if g == raftlog.MetadataGroup {
 		return c.nodeOf(r) == 0
 	}
@@ -248,9 +267,12 @@ func (c *catalog) partition(g raftlog.GroupID) Partition {
 	if at < 0 {
 		return Partition{}
 	}
+
 	r := c.groups[at]
-	if all := c.topics[r.topic].Partitions[r.index:]; g-r.first < raftlog.GroupID(len(all)) && all[g-r.first].Group == g {
-		return all[g-r.first]
+	partitions := c.topics[r.topic].Partitions[r.index:]
+	offset := g - r.first
+	if offset < raftlog.GroupID(len(partitions)) && partitions[offset].Group == g {
+		return partitions[offset]
 	}
 	return Partition{}
 }
@@ -301,9 +323,10 @@ func (l *changeLog) add(index raftlog.Index, changes []change) {
 	for len(l.indexes) < len(l.topics) {
 		l.indexes = append(l.indexes, index)
 	}
+
 	if len(l.topics) > maxChangeLog {
 		drop := len(l.topics) - maxChangeLog/2
-		l.first = l.first + uint64(drop)
+		l.first += uint64(drop)
 		l.topics = slices.Clone(l.topics[drop:])
 		l.since = l.indexes[drop-1]
 		l.indexes = slices.Clone(l.indexes[drop:])
@@ -343,9 +366,11 @@ func (c TopicChange) name() string {
 func (s *Store) TopicChanges(c *TopicCursor) (changes []TopicChange, rescanned bool) {
 	m := s.machine
 	current := map[raftlog.Incarnation]*Topic{}
+
 	m.mu.Lock()
 	log := &m.mu.changeLog
-	if rescanned = c.catalog != m.mu.catalog || c.next < log.first; rescanned {
+	rescanned = c.catalog != m.mu.catalog || c.next < log.first
+	if rescanned {
 		for i := range c.seen {
 			current[i] = nil
 		}
@@ -358,6 +383,7 @@ func (s *Store) TopicChanges(c *TopicCursor) (changes []TopicChange, rescanned b
 	c.catalog = m.mu.catalog
 	c.next = log.first + uint64(len(log.topics))
 	m.mu.Unlock()
+
 	return c.advance(current), rescanned
 }
 
@@ -366,6 +392,7 @@ func (c *TopicCursor) advance(current map[raftlog.Incarnation]*Topic) (changes [
 	if c.seen == nil {
 		c.seen = map[raftlog.Incarnation]*Topic{}
 	}
+
 	for i, t := range current {
 		if old := c.seen[i]; old != t || t == nil {
 			changes = append(changes, TopicChange{i, old, t})
@@ -375,6 +402,7 @@ func (c *TopicCursor) advance(current map[raftlog.Incarnation]*Topic) (changes [
 			delete(c.seen, i)
 		}
 	}
+
 	slices.SortFunc(changes, func(a, b TopicChange) int { return cmp.Compare(a.name(), b.name()) })
 	return changes
 }

@@ -23,6 +23,7 @@ func Classify(n needs, request []byte) {
 		n.MembersOnly()
 		return
 	}
+
 	switch c.kind() {
 	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeCreateExtended, typeCreateVersion5:
 		n.Create(c.(createTopic).Name, c.(createTopic).Config)

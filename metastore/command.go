@@ -50,11 +50,13 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 	if d.Err() != nil {
 		return nil, d.Err()
 	}
+
 	kind := CommandType(binary.BigEndian.Uint16(head))
 	version := head[2]
 	if kind == 0 || kind > newest || kind.unassigned() || version == 0 || version > commandVersion {
 		return nil, &UnknownCommandError{uint16(kind), version}
 	}
+
 	c := d.command(kind)
 	return c, d.End()
 }
@@ -84,11 +86,12 @@ func (d *decoder) command(kind CommandType) command {
 	case typeSetVersion:
 		return setVersion{d.Uvarint()}
 	}
-	return d.memberCommand(kind)
+	return d.laterCommand(kind)
 }
 
-// memberCommand decodes the commands added after cluster version 1.
-func (d *decoder) memberCommand(kind CommandType) command {
+// laterCommand decodes the commands added after cluster version 1. It returns noop for any other
+// type.
+func (d *decoder) laterCommand(kind CommandType) command {
 	switch kind {
 	case typeAdmit:
 		return d.admit()
@@ -100,12 +103,14 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return setDeparture{raftlog.NodeID(d.Uvarint()), d.id16(), d.departure()}
 	case typeRemoveMember:
 		return removeMember{raftlog.NodeID(d.Uvarint())}
+
 	case typeStartMove:
 		return d.startMove()
 	case typeFinishMove:
 		return finishMove{d.endMove()}
 	case typeCancelMove:
 		return cancelMove{d.endMove()}
+
 	case typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
 		return d.seed(kind)
 	case typeSetDeduplication:
@@ -116,6 +121,7 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return d.retireTopic()
 	case typeStepTopic:
 		return d.stepTopic()
+
 	case typeRecover:
 		return d.recovery()
 	case typeEndHold:
@@ -124,6 +130,7 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return hashState{d.id16()}
 	case typeStateAgreed:
 		return d.stateAgreed()
+
 	case typeAddPartitions:
 		return addPartitions{d.id16(), d.Uvarint32()}
 	case typeSetReplicas:
@@ -132,12 +139,14 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return copyReplicas{d.id16(), d.id16()}
 	case typeFinishRemoval:
 		return finishRemoval{d.endMove()}
+
 	case typeAttach:
 		return attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}
 	case typeRestoreAttachment:
 		return restoreAttachment{attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}}
 	case typeDetach:
 		return detach{d.id16(), d.Uvarint()}
+
 	case typeStageTopic:
 		return stageTopic{d.createTopicBody()}
 	case typeUpdateTopic:
@@ -148,6 +157,7 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return d.settleTopics()
 	case typeSwapSetting:
 		return swapSetting{d.setSetting(), d.String(maxSettingValue), d.settleTopics()}
+
 	case typeSetImpairment:
 		return setImpairment{raftlog.NodeID(d.Uvarint()), Impairment(d.Byte())}
 	case typeAdmitUnreached:

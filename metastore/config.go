@@ -92,6 +92,7 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = zap.NewNop()
 	}
+
 	c.Newest = cmp.Or(c.Newest, NewestCommand)
 	c.ContactTimeout = cmp.Or(c.ContactTimeout, 5*time.Second)
 	c.BarrierTimeout = cmp.Or(c.BarrierTimeout, 5*time.Second)
@@ -124,6 +125,7 @@ func (c Config) validate() error {
 	case c.TrimLogBytes < 64<<10 || c.TrimLogBytes > 1<<40:
 		return invalid("Config.TrimLogBytes", c.TrimLogBytes, "%d to %d", 64<<10, int64(1)<<40)
 	}
+
 	for _, t := range []struct {
 		field  string
 		value  time.Duration
@@ -139,6 +141,7 @@ func (c Config) validate() error {
 			return invalid("Config."+t.field, t.value.String(), "%v to %v", t.lo, t.hi)
 		}
 	}
+
 	for _, m := range c.Genesis.Members {
 		if (m.Node == c.Node) != (m.Replica == c.Replica) {
 			return invalid("Config.Replica", c.Replica, "%v, which the initial configuration assigns to %v", m.Replica, m.Node)

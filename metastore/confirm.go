@@ -173,10 +173,13 @@ func (s *Store) Confirm(ctx context.Context, c Claim) (proof.Proof, error) {
 	if s.Failed() != nil {
 		return proof.Proof{}, s.unavailable()
 	}
+
+	// After a failed read the local cluster version may be stale, so the read's error takes precedence.
 	read := s.Barrier(ctx)
 	if err := s.Require(since.Proofs); err != nil && read == nil {
 		return proof.Proof{}, err
 	}
+
 	f, refusal := s.confirm(ctx, c, read)
 	s.confirms.note(refusal)
 	if refusal != nil {
@@ -187,6 +190,7 @@ func (s *Store) Confirm(ctx context.Context, c Claim) (proof.Proof, error) {
 		}
 		return proof.Proof{}, refusal
 	}
+
 	p, err := proof.Mint(c, f.cluster.ID, f.cluster.Epoch)
 	if err != nil {
 		return proof.Proof{}, raftlog.Refused(err)
@@ -214,6 +218,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 	if err != nil {
 		return own, &ConfirmError{Reason: ConfirmUnread, Detail: err.Error(), Err: err}
 	}
+
 	q := confirmRequest{
 		Claim:    c,
 		Epoch:    own.cluster.Epoch,
@@ -224,6 +229,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
 		return own, &ConfirmError{Reason: ConfirmUnread, Detail: err.Error(), Err: raftlog.Retry(err)}
 	}
+
 	switch {
 	case own.held:
 		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery has suspended the removal of data on this node; see EndHold"}
@@ -233,6 +239,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 			Detail: fmt.Sprintf("the local metadata at index %d does not show the topic or replica as removed", own.after),
 		}
 	}
+
 	t := newTally(q)
 	t.record(s.config.Replica, confirmResponse{q.Nonce, q.Epoch, s.config.Replica, q.Index, voteYes})
 	s.pollVoters(ctx, t)
@@ -246,29 +253,34 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 func (s *Store) pollVoters(ctx context.Context, t *tally) {
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
-	type heard struct {
+
+	type reply struct {
 		from raftlog.ReplicaID
 		a    confirmResponse
 		err  error
 	}
-	silent := t.pending()
-	responses := make(chan heard, len(silent))
+	pending := t.pending()
+	responses := make(chan reply, len(pending))
 	var polling sync.WaitGroup
 	defer polling.Wait()
-	defer cancel()
-	for _, r := range silent {
+	defer cancel() // runs before Wait, to end the calls in flight
+
+	for _, r := range pending {
 		polling.Go(func() {
 			a, err := s.callVoter(ctx, t.request.to(r))
-			responses <- heard{r, a, err}
+			responses <- reply{r, a, err}
 		})
 	}
-	var enough <-chan time.Time
-	for range silent {
-		if enough == nil && t.majority() {
+
+	// Once a majority has confirmed, the other voters have confirmLinger to deny the claim.
+	var linger <-chan time.Time
+	for range pending {
+		if linger == nil && t.majority() {
 			timer := s.config.Clock.NewTimer(confirmLinger)
 			defer timer.Stop()
-			enough = timer.C()
+			linger = timer.C()
 		}
+
 		select {
 		case h := <-responses:
 			if h.err != nil {
@@ -276,7 +288,7 @@ func (s *Store) pollVoters(ctx context.Context, t *tally) {
 			} else {
 				t.record(h.from, h.a)
 			}
-		case <-enough:
+		case <-linger:
 			return
 		case <-s.lifetime.Done():
 			return
@@ -290,6 +302,7 @@ func (s *Store) callVoter(ctx context.Context, q confirmRequest) (confirmRespons
 	if node == 0 {
 		return confirmResponse{}, errors.New("no member has this replica")
 	}
+
 	response, err := s.config.Caller.Call(ctx, node, MethodConfirm, q.encode())
 	if err != nil {
 		return confirmResponse{}, err
@@ -334,9 +347,11 @@ func (s *Store) checkLocally(c Claim) (f claimCheck, err error) {
 			return tombstone && !live
 		})
 	}
+
 	m := s.machine
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	known := m.mu.catalog
 	switch c.Kind {
 	case proof.DeadIncarnation:
@@ -347,6 +362,7 @@ func (s *Store) checkLocally(c Claim) (f claimCheck, err error) {
 	for _, r := range known.recoveries {
 		f.held = f.held || r.DestructionHeld
 	}
+
 	f.cluster = known.cluster
 	f.conf = m.mu.at.Conf
 	f.after = m.mu.at.Index
@@ -363,10 +379,12 @@ func (s *Store) respondToConfirm(ctx context.Context, q confirmRequest) (confirm
 	if s.Failed() != nil {
 		return a, s.unavailable()
 	}
+
 	f, err := s.checkLocally(q.Claim)
 	if err != nil {
 		return a, err
 	}
+
 	a.Epoch = f.cluster.Epoch
 	a.Applied = f.before
 	a.Vote = q.evaluate(f, s.config.Replica)

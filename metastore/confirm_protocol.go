@@ -80,7 +80,8 @@ func (q confirmRequest) evaluate(f claimCheck, own raftlog.ReplicaID) vote {
 // sameReplicas reports whether a and b have the same elements. It does not rely on raft's
 // keeping them sorted.
 func sameReplicas(a, b []raftlog.ReplicaID) bool {
-	a, b = slices.Clone(a), slices.Clone(b)
+	a = slices.Clone(a)
+	b = slices.Clone(b)
 	slices.Sort(a)
 	slices.Sort(b)
 	return slices.Equal(a, b)
@@ -178,7 +179,7 @@ func (t *tally) majority() bool {
 
 // refusal returns why the ballots do not confirm the claim, or "" if they do.
 func (t *tally) refusal() ConfirmReason {
-	parts := func(s vote) bool {
+	anyVoted := func(s vote) bool {
 		for _, v := range t.ballots {
 			if v.vote == s {
 				return true
@@ -186,10 +187,11 @@ func (t *tally) refusal() ConfirmReason {
 		}
 		return false
 	}
+
 	switch {
-	case parts(voteNo):
+	case anyVoted(voteNo):
 		return ConfirmDissent
-	case parts(voteHeld):
+	case anyVoted(voteHeld):
 		return ConfirmHeld
 	case !t.majority():
 		return ConfirmNoMajority
@@ -222,6 +224,7 @@ func decodeConfirmRequest(b []byte) (q confirmRequest, err error) {
 	if len(b) > 0 && b[0] > confirmVersion {
 		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerFormat, b[0], confirmVersion)
 	}
+
 	d := newDecoder(b)
 	d.Version(confirmVersion)
 	q.Nonce = d.id16()
@@ -230,6 +233,7 @@ func decodeConfirmRequest(b []byte) (q confirmRequest, err error) {
 	q.Index = raftlog.Index(d.Uvarint())
 	q.Voters = d.replicas()
 	q.Outgoing = d.replicas()
+
 	switch q.Claim.Kind = proof.Kind(d.Byte()); q.Claim.Kind {
 	case proof.DeadIncarnation:
 		q.Claim.Incarnation = d.id16()
@@ -241,6 +245,7 @@ func decodeConfirmRequest(b []byte) (q confirmRequest, err error) {
 			return q, fmt.Errorf("%w: unknown claim kind %d", errNewerFormat, q.Claim.Kind)
 		}
 	}
+
 	if err := d.End(); err != nil {
 		return confirmRequest{}, err
 	}
@@ -275,6 +280,7 @@ func (s *Store) serveConfirm(ctx context.Context, from raftlog.NodeID, request [
 	if err != nil {
 		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
 	}
+
 	a, err := s.respondToConfirm(ctx, q)
 	if err != nil {
 		return nil, err

@@ -77,6 +77,7 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 		MemTableSize: 1 << 20, // small, because metadata is small and the process belongs to the host
 		MaxOpenFiles: 64,
 	}
+
 	err := d.run(func() error {
 		if err := engineOf(d).open(dir, opts); err != nil {
 			return err
@@ -90,6 +91,7 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 		_ = d.close() // unlocks the directory; err is the cause
 		return nil, err
 	}
+
 	if ctx.Err() != nil {
 		return nil, raftlog.Retry(errors.Join(ctx.Err(), d.close()))
 	}
@@ -178,6 +180,7 @@ func scanRange(r pebble.Reader, first, end []byte, f func(key, value []byte) err
 			err = fmt.Errorf("metastore: read: %w", e)
 		}
 	}()
+
 	for it.First(); it.Valid(); it.Next() {
 		v, err := it.ValueAndErr()
 		if err != nil {
@@ -211,6 +214,7 @@ func prefixEnd(prefix []byte) []byte {
 func (d *database) write(t *tx) error {
 	b := engineOf(d).NewBatch()
 	defer b.Close()
+
 	for _, key := range t.written("") {
 		k := stateKey(d.generation(), []byte(key))
 		var err error

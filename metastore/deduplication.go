@@ -57,6 +57,7 @@ func (c setDeduplication) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if head.Config.DeduplicationWindow != c.Window {
 		head.Config.DeduplicationWindow = c.Window
 		t.putConfig(c.Incarnation, head)

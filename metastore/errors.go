@@ -36,15 +36,18 @@ var (
 	// ErrLogLost means that the directory holds applied metadata, but its raft log is missing.
 	// The node cannot start, because it has forgotten its votes. Move its directory away and
 	// start it as a new node. The outcome is Refused.
-	ErrLogLost = raftlog.Refused(errors.New("metastore: the raft log of the applied metadata is missing: move this node's directory away and start it as a new node"))
+	ErrLogLost = raftlog.Refused(errors.New("metastore: the raft log of the applied metadata is missing: " +
+		"move this node's directory away and start it as a new node"))
 	// ErrStateLost means that the raft log starts after the state's applied index, so a newer
 	// state was lost. The remedy is as for ErrLogLost. The outcome is Refused.
-	ErrStateLost = raftlog.Refused(errors.New("metastore: the metadata that precedes the raft log is missing: move this node's directory away and start it as a new node"))
+	ErrStateLost = raftlog.Refused(errors.New("metastore: the metadata that precedes the raft log is missing: " +
+		"move this node's directory away and start it as a new node"))
 	// ErrStateDiverged means that this node's metadata is corrupt: it differs from that of a
 	// majority of the voters at the same index. See [StateDivergedError]. The store has stopped
 	// without sending its state to other nodes, and cannot be reopened. The remedy is as for
 	// ErrLogLost. The outcome is Refused.
-	ErrStateDiverged = raftlog.Refused(errors.New("metastore: this node's metadata differs from that of a majority of the voters: move this node's directory away and start it as a new node"))
+	ErrStateDiverged = raftlog.Refused(errors.New("metastore: this node's metadata differs from that of a majority of the voters: " +
+		"move this node's directory away and start it as a new node"))
 )
 
 // Errors of membership changes and moves. A request with the outcome Retry may succeed after

@@ -139,6 +139,7 @@ func (c recovery) check() error {
 	if len(c.Left) == 0 {
 		return invalid("Recovery.Left", 0, "one member or more")
 	}
+
 	for i, m := range c.Left {
 		epoch, n := splitID(uint64(m.Replica))
 		twice := slices.ContainsFunc(c.Left[:i], func(o RecoveredMember) bool { return o.Replica == m.Replica })
@@ -149,6 +150,7 @@ func (c recovery) check() error {
 			return invalid("Recovery.Left.Replica", m.Replica, "a unique ID of an epoch up to %d", c.Epoch)
 		}
 	}
+
 	if !slices.IsSortedFunc(c.Forced, func(a, b ForcedGroup) int { return int(a.Group) - int(b.Group) }) || !slices.IsSorted(c.Lost) {
 		return invalid("Recovery.Forced", len(c.Forced), "group IDs in ascending order")
 	}
@@ -161,9 +163,11 @@ func (c recovery) apply(t *tx) (any, error) {
 	if k.Epoch >= c.Epoch {
 		return nil, fmt.Errorf("%w: the cluster is in recovery epoch %d and cannot start epoch %d", ErrStale, k.Epoch, c.Epoch)
 	}
+
 	k.Epoch = c.Epoch
 	k.Version = max(k.Version, since.Recovery)
 	t.put([]byte{tableCluster}, k.encode())
+
 	record := Recovery{
 		Epoch:           c.Epoch,
 		Plan:            c.Plan,
@@ -177,6 +181,8 @@ func (c recovery) apply(t *tx) (any, error) {
 		t.fail(err)
 		return nil, nil
 	}
+
+	// Clear the producer names, because the lost part of the log may have granted higher epochs.
 	err := t.scan([]byte{tableProducer}, func(key, _ []byte) error {
 		t.remove(slices.Clone(key))
 		return nil
@@ -184,6 +190,7 @@ func (c recovery) apply(t *tx) (any, error) {
 	if err != nil {
 		t.fail(err)
 	}
+
 	t.putRecovery(record)
 	t.changes = append(t.changes, change{members: true, cluster: true})
 	return nil, nil
@@ -203,16 +210,19 @@ func (c recovery) recoverMembers(t *tx) (behind []raftlog.NodeID) {
 			t.putLiveness(m)
 			continue
 		}
+
 		if m.Replica != c.Left[i].Replica {
 			m.Replica = c.Left[i].Replica
 			t.put(keyNode(tableMember, m.Node), encodeMember(m))
 		}
+		// The recovery plan chose the new replica IDs, so the counter must skip them.
 		if epoch, n := splitID(uint64(m.Replica)); epoch == c.Epoch {
 			next = max(next, n+1)
 		}
 		m.Liveness.Dead = false
 		t.putLiveness(m)
 	}
+
 	t.put([]byte{tableCounter, byte(counterReplica)}, appendUint(nil, next))
 	return behind
 }
@@ -230,6 +240,7 @@ func (c recovery) recoverPartitions(t *tx) error {
 	if len(survivor) == 0 {
 		return nil
 	}
+
 	return t.scan([]byte{tablePartition}, func(key, value []byte) error {
 		if err := wantLength(key, 1+16+4); err != nil {
 			return corrupt("key %q: %w", key, err)
@@ -239,6 +250,7 @@ func (c recovery) recoverPartitions(t *tx) error {
 		if err := d.End(); err != nil {
 			return corrupt("key %q: %w", key, err)
 		}
+
 		if r, ok := survivor[p.Group]; ok {
 			t.keepOnly([16]byte(key[1:17]), p, r)
 		}
@@ -251,6 +263,7 @@ func (t *tx) keepOnly(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 	if p.Generation == 0 {
 		p.first = p.FirstReplicas()
 	}
+
 	var left []Assignment
 	for n, a := range p.Replicas {
 		leads := 0
@@ -264,6 +277,7 @@ func (t *tx) keepOnly(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 		left = []Assignment{a}
 		t.addLoad(a.Node, 0, 1-leads)
 	}
+
 	if p.Target != nil {
 		switch add := p.Target.Add; add.Replica {
 		case 0: // a removal
@@ -276,6 +290,7 @@ func (t *tx) keepOnly(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 		t.freeSlot(p.Target)
 		p.Target = nil
 	}
+
 	p.Replicas = left
 	p.Generation++
 	t.putPartition(i, p)
@@ -314,6 +329,7 @@ func (t *tx) recoveries() (all []Recovery) {
 	if t.err != nil {
 		return nil
 	}
+
 	err := t.scan([]byte{tableRecovery}, func(key, value []byte) error {
 		if err := wantLength(key, 1+8); err != nil {
 			return corrupt("key %q: %w", key, err)
@@ -351,6 +367,7 @@ func (c endHold) apply(t *tx) (any, error) {
 	if k := t.cluster(); c.Epoch > k.Epoch {
 		return nil, invalid("Epoch", c.Epoch, "0 to %d, the recovery epoch of the cluster", k.Epoch)
 	}
+
 	for _, r := range t.recoveries() {
 		if r.Epoch <= c.Epoch && r.DestructionHeld {
 			r.DestructionHeld = false
@@ -358,6 +375,7 @@ func (c endHold) apply(t *tx) (any, error) {
 			t.changes = append(t.changes, change{cluster: true})
 		}
 	}
+
 	if c.Epoch == t.cluster().Epoch {
 		return nil, t.replaceLostSystemPartitions()
 	}

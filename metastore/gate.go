@@ -61,6 +61,7 @@ func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 func (g *gate) try(ctx context.Context) bool {
 	ctx, cancel := clock.WithTimeout(ctx, g.clock, g.barrier)
 	defer cancel()
+
 	before := g.group.Status()
 	f := caughtUpFacts{Role: before.Role, Term: before.Term, Leader: before.Leader}
 	if f.Leader != 0 {
@@ -70,6 +71,7 @@ func (g *gate) try(ctx context.Context) bool {
 		f.RoundIndex = index
 	}
 	confirmed := g.clock.Now()
+
 	for {
 		// Read the applied index first: it can only grow afterwards.
 		applied, progress := g.machine.progress()
@@ -79,11 +81,13 @@ func (g *gate) try(ctx context.Context) bool {
 		f.Term = now.Term
 		f.Leader = now.Leader
 		f.SinceRound = g.clock.Now().Sub(confirmed)
+
 		ok, missing := f.caughtUp(g.contact)
 		g.note(missing)
 		if ok || !f.lacksOnlyApplied(g.contact) {
 			return ok
 		}
+
 		select {
 		case <-progress:
 		case <-ctx.Done():

@@ -82,6 +82,7 @@ func (d *database) readGeneration() error {
 	if err != nil {
 		return err
 	}
+
 	generation := uint32(1)
 	if v != nil {
 		if len(v) != 4 {
@@ -101,6 +102,7 @@ func (d *database) finishInstall(reset uint64, newest CommandType) error {
 		if err := checkReadable(d.newest(), newest); err != nil {
 			return err
 		}
+
 		v, err := getPebble(engineOf(d), []byte(markKey))
 		if v == nil || err != nil {
 			return err
@@ -109,6 +111,7 @@ func (d *database) finishInstall(reset uint64, newest CommandType) error {
 		if err != nil || !m.switches(d.generation(), reset) {
 			return err
 		}
+
 		if err := checkReadable(stateView{engineOf(d), m.generation}, newest); err != nil {
 			return err
 		}
@@ -142,6 +145,7 @@ func (d *database) removeOthers() error {
 		if !found {
 			continue
 		}
+
 		if err := engineOf(d).commit(pebble.NoSync, func(b *pebble.Batch) error { return b.DeleteRange(r[0], r[1], nil) }); err != nil {
 			return err
 		}
@@ -176,6 +180,7 @@ func (d *database) use(generation uint32) error {
 	if err != nil {
 		return err
 	}
+
 	d.setGeneration(generation)
 	return d.removeOthers()
 }
@@ -200,6 +205,7 @@ func readCurrent[T any](d *database, f func(*tx) T) (T, error) {
 	if d == nil {
 		return *new(T), errMirror
 	}
+
 	found, err := query(d, func() (T, error) {
 		for {
 			g := d.generation()
@@ -257,6 +263,7 @@ func (d *database) checkNotDiverged() error {
 		if v == nil || err != nil {
 			return err
 		}
+
 		e, err := decodeDiverged(v)
 		if err != nil {
 			return err

@@ -38,6 +38,7 @@ func (g Genesis) Begin() *raftlog.Begin {
 	if g.joined() {
 		return &raftlog.Begin{Dir: MetaLogDir}
 	}
+
 	conf := raftlog.ConfState{}
 	for i, m := range g.Members {
 		if i < maxVoters {
@@ -77,6 +78,7 @@ func (g Genesis) check() error {
 	if len(g.Members) == 0 {
 		return invalid("Genesis.Members", 0, "one or more")
 	}
+
 	nodes := map[raftlog.NodeID]bool{}
 	replicas := map[raftlog.ReplicaID]bool{}
 	nonces := map[raftlog.Nonce]bool{}
@@ -91,6 +93,7 @@ func (g Genesis) check() error {
 		if epoch, n := splitID(uint64(m.Replica)); epoch != g.Epoch || n == 0 {
 			return invalid("Genesis.Members.Replica", m.Replica, "an id of recovery epoch %d", g.Epoch)
 		}
+
 		if nodes[m.Node] || replicas[m.Replica] || nonces[m.Nonce] || names[m.Name] {
 			return invalid("Genesis.Members", m.Name, "members with distinct names, nonces and ids")
 		}

@@ -1,8 +1,9 @@
 package metastore
 
 // HoldTopics is not meant for hosts: it is exported only for the packages of this module.
-// While held returns an error, this node refuses with it to create topics other than the system's, also as the
-// leader for other nodes. It still stages and publishes them. A nil held ends that.
+// While held returns an error, this node rejects the creation of topics with that error, including
+// requests that it receives as leader. System topics, staging and publishing are not affected.
+// A nil held removes the restriction.
 func (s *Store) HoldTopics(held func() error) { s.held.Store(&held) }
 
 func (s *Store) checkHold(c command) error {

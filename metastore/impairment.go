@@ -86,6 +86,7 @@ func (c setImpairment) apply(t *tx) (any, error) {
 	if !ok {
 		return nil, t.noMember(c.Node)
 	}
+
 	if m.Liveness.Impairment != c.Impairment {
 		m.Liveness.Impairment = c.Impairment
 		t.putLiveness(m)

@@ -48,10 +48,12 @@ func checkInvariants(v view) error {
 	for _, of := range []counter{counterNode, counterGroup, counterReplica} {
 		c.next[of] = makeID(epoch, must(c.tx, []byte{tableCounter, byte(of)}, (*decoder).Uvarint))
 	}
+
 	catalog, err := loadCatalog(v)
 	if err != nil {
 		return err
 	}
+
 	for _, m := range catalog.members {
 		c.id(counterNode, uint64(m.Node))
 		c.replica(m.Replica)
@@ -61,29 +63,8 @@ func checkInvariants(v view) error {
 	}
 	c.members(catalog)
 	c.moves(catalog)
-	names := 0
-	err = dump(v, func(key, value []byte) error {
-		switch key[0] {
-		case tableName:
-			names++
-		case tableRecovery:
-			if err := wantLength(key, 1+8); err != nil || binary.BigEndian.Uint64(key[1:]) > catalog.cluster.Epoch {
-				c.tx.fail(corrupt("key %q: invalid recovery epoch", key))
-			}
-		case tableLiveness, tableLoad, tableRemoved, tableBanned:
-			c.memberKey(key, catalog)
-		}
-		if !strings.Contains(tables, string(key[:1])) {
-			c.tx.fail(corrupt("key %q belongs to no known table", key))
-		}
-		if catalog.cluster.Version < since.Membership && strings.Contains(tablesOfVersion2, string(key[:1])) {
-			c.tx.fail(corrupt("key %q is not allowed at cluster version %d", key, catalog.cluster.Version))
-		}
-		return nil
-	})
-	if names != len(catalog.topics) {
-		c.tx.fail(corrupt("%d names for %d topics", names, len(catalog.topics)))
-	}
+	err = c.keys(v, catalog)
+
 	for _, m := range catalog.members {
 		if got := c.tx.load(m.Node); got != c.loads[m.Node] {
 			c.tx.fail(corrupt("stored load of %v is %v, but its assignments add up to %v", m.Node, got, c.loads[m.Node]))
@@ -97,6 +78,7 @@ func fingerprint(v view) uint64 {
 	h := fnv.New64a()
 	var n [8]byte
 	length := func(b []byte) []byte { binary.BigEndian.PutUint64(n[:], uint64(len(b))); return n[:] }
+
 	err := dump(v, func(key, value []byte) error {
 		for _, b := range [][]byte{key, value} {
 			_, _ = h.Write(length(b)) // never fails
@@ -119,6 +101,36 @@ type checker struct {
 	next     map[counter]uint64
 }
 
+// keys checks every key of v against its table. It returns only the error of the scan.
+func (c *checker) keys(v view, catalog *catalog) error {
+	names := 0
+	err := dump(v, func(key, value []byte) error {
+		switch key[0] {
+		case tableName:
+			names++
+		case tableRecovery:
+			if err := wantLength(key, 1+8); err != nil || binary.BigEndian.Uint64(key[1:]) > catalog.cluster.Epoch {
+				c.tx.fail(corrupt("key %q: invalid recovery epoch", key))
+			}
+		case tableLiveness, tableLoad, tableRemoved, tableBanned:
+			c.memberKey(key, catalog)
+		}
+
+		if !strings.Contains(tables, string(key[:1])) {
+			c.tx.fail(corrupt("key %q belongs to no known table", key))
+		}
+		if catalog.cluster.Version < since.Membership && strings.Contains(tablesOfVersion2, string(key[:1])) {
+			c.tx.fail(corrupt("key %q is not allowed at cluster version %d", key, catalog.cluster.Version))
+		}
+		return nil
+	})
+
+	if names != len(catalog.topics) {
+		c.tx.fail(corrupt("%d names for %d topics", names, len(catalog.topics)))
+	}
+	return err
+}
+
 func (c *checker) topic(t *Topic, catalog *catalog) {
 	if i, ok := c.tx.named(t.Name); !ok || i != t.Incarnation {
 		c.tx.fail(corrupt("topic %q has incarnation %v, but its name maps to %v", t.Name, t.Incarnation, i))
@@ -128,10 +140,12 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 	}
 	c.deletion(t, catalog)
 	c.links(t, catalog)
+
 	fixed := catalog.cluster.Version < since.Resizing
 	if fixed && (t.MinReplicas != 0 || t.links.revision != 0 || t.Config.Compact || t.IsSystem()) {
 		c.tx.fail(corrupt("topic %q is too new for a cluster of version %d", t.Name, catalog.cluster.Version))
 	}
+
 	for i, p := range t.Partitions {
 		c.id(counterGroup, uint64(p.Group))
 		if fixed && p.Group != t.Partitions[0].Group+raftlog.GroupID(i) {
@@ -141,31 +155,42 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 			c.tx.fail(corrupt("%v is assigned twice", p.Group))
 		}
 		c.groups[p.Group] = true
-		fewer := catalog.cluster.Epoch > 0 && p.Generation > 0
-		if n := len(p.Replicas); (n == 0 && !fewer) ||
-			(fixed && ((n < int(t.Config.Replicas) && !fewer) || (p.Generation == 0 && n > int(t.Config.Replicas)))) {
+
+		// Only a forced recovery can leave a partition without replicas, or below a fixed count.
+		n := len(p.Replicas)
+		maybeRecovered := catalog.cluster.Epoch > 0 && p.Generation > 0
+		tooFew := n == 0 || (fixed && n < int(t.Config.Replicas))
+		tooMany := fixed && p.Generation == 0 && n > int(t.Config.Replicas)
+		if (tooFew && !maybeRecovered) || tooMany {
 			c.tx.fail(corrupt("%v has %d replicas of %d", p.Group, len(p.Replicas), t.Config.Replicas))
 		}
 		if first := p.FirstReplicas(); len(first) == 0 || (fixed && len(first) != int(t.Config.Replicas)) {
 			c.tx.fail(corrupt("%v began with %d replicas of %d", p.Group, len(first), t.Config.Replicas))
 		}
-		nodes := map[raftlog.NodeID]bool{}
-		for i, a := range p.Replicas {
-			c.replica(a.Replica)
-			if _, ok := catalog.member(a.Node); !ok || nodes[a.Node] {
-				c.tx.fail(corrupt("%v is on %v, which is not a member or has two replicas of the partition", a.Replica, a.Node))
-			}
-			nodes[a.Node] = true
-			l := c.loads[a.Node]
-			l.Replicas++
-			if i == 0 {
-				l.Leads++
-			}
-			c.loads[a.Node] = l
-		}
+
+		c.assignments(p, catalog)
 		if p.Target != nil {
 			c.target(p, catalog)
 		}
+	}
+}
+
+// assignments checks that p's replicas are on distinct members, and adds them to c.loads.
+func (c *checker) assignments(p Partition, catalog *catalog) {
+	nodes := map[raftlog.NodeID]bool{}
+	for i, a := range p.Replicas {
+		c.replica(a.Replica)
+		if _, ok := catalog.member(a.Node); !ok || nodes[a.Node] {
+			c.tx.fail(corrupt("%v is on %v, which is not a member or has two replicas of the partition", a.Replica, a.Node))
+		}
+		nodes[a.Node] = true
+
+		l := c.loads[a.Node]
+		l.Replicas++
+		if i == 0 {
+			l.Leads++
+		}
+		c.loads[a.Node] = l
 	}
 }
 
@@ -178,6 +203,7 @@ func (c *checker) deletion(t *Topic, catalog *catalog) {
 	if epoch, n := splitID(d.Number); d.Number != 0 && (n == 0 || epoch > catalog.cluster.Epoch) {
 		c.tx.fail(corrupt("invalid deletion number %#x in topic %q", d.Number, t.Name))
 	}
+
 	switch t.State {
 	case TopicRetiring, TopicRetired, TopicRestoring:
 		if d.Number == 0 || d.Until <= d.At {
@@ -202,6 +228,7 @@ func (c *checker) target(p Partition, catalog *catalog) {
 		}
 		return
 	}
+
 	to := p.Target.Add.Node
 	c.replica(p.Target.Add.Replica)
 	if slices.Contains(p.first, p.Target.Add.Replica) {
@@ -215,6 +242,7 @@ func (c *checker) target(p Partition, catalog *catalog) {
 	if r := p.Target.Remove; r != 0 && p.position(r) < 0 {
 		c.tx.fail(corrupt("move removes %v, which is not a replica of %v", r, p.Group))
 	}
+
 	l := c.loads[to]
 	l.Replicas++
 	c.loads[to] = l
@@ -260,6 +288,7 @@ func (c *checker) memberKey(key []byte, catalog *catalog) {
 		c.tx.fail(corrupt("key %q: %w", key, err))
 		return
 	}
+
 	if key[0] == tableBanned {
 		if node, _ := c.tx.banned(raftlog.Nonce(key[1:])); node != 0 {
 			if r, ok := c.tx.removed(node); !ok || r.Nonce != raftlog.Nonce(key[1:]) {
@@ -268,6 +297,7 @@ func (c *checker) memberKey(key []byte, catalog *catalog) {
 		}
 		return
 	}
+
 	node := raftlog.NodeID(binary.BigEndian.Uint64(key[1:]))
 	_, member := catalog.member(node)
 	if key[0] != tableRemoved {
@@ -276,6 +306,7 @@ func (c *checker) memberKey(key []byte, catalog *catalog) {
 		}
 		return
 	}
+
 	c.id(counterNode, uint64(node))
 	if r, ok := c.tx.removed(node); ok {
 		if of, _ := c.tx.banned(r.Nonce); of != node {

@@ -58,6 +58,7 @@ func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, e
 	if err != nil {
 		return nil, err
 	}
+
 	m.mu.at = at
 	m.mu.catalog = c
 	m.mu.changedAt = at.Index
@@ -71,11 +72,13 @@ func loadState(v view, newest CommandType) (applied, *catalog, error) {
 	if err := checkReadable(v, newest); err != nil {
 		return applied{}, nil, err
 	}
+
 	t := newTx(v)
 	at, _ := t.applied()
 	if t.err != nil {
 		return at, nil, t.err
 	}
+
 	c, err := loadCatalog(v)
 	return at, c, err
 }
@@ -111,6 +114,7 @@ func (m *machine) seed(g Genesis) error {
 	if err != nil {
 		return err
 	}
+
 	if m.applied().Index == 0 {
 		err = m.step(func(t *tx) error {
 			_, refusal, err := decide(t, g)
@@ -123,6 +127,7 @@ func (m *machine) seed(g Genesis) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := query(m.db, func() (cluster, error) {
 		t := newTx(m.db.newest())
 		c := t.cluster()
@@ -148,6 +153,7 @@ func (m *machine) Apply(entries []raftlog.Entry, results []raftlog.Result) error
 	if err := m.failure(); err != nil {
 		return err
 	}
+
 	fresh := 0
 	at := m.applied().Index
 	for i, e := range entries {
@@ -160,6 +166,7 @@ func (m *machine) Apply(entries []raftlog.Entry, results []raftlog.Result) error
 	if fresh == len(entries) {
 		return nil
 	}
+
 	for fresh < len(entries) {
 		n := batchLen(entries[fresh:])
 		if err := m.applyBatch(entries[fresh:fresh+n], results[fresh:fresh+n]); err != nil {
@@ -192,7 +199,8 @@ func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) 
 	err := m.step(func(t *tx) error {
 		for i, e := range entries {
 			var err error
-			if mine[i].Value, mine[i].Err, err = applyEntry(t, e, m.newest); err != nil {
+			mine[i].Value, mine[i].Err, err = applyEntry(t, e, m.newest)
+			if err != nil {
 				return fmt.Errorf("metastore: apply entry %d: %w", e.Index, err)
 			}
 		}
@@ -201,6 +209,7 @@ func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) 
 	if err != nil {
 		return err
 	}
+
 	for i, r := range mine {
 		results[i].Value = r.Value
 		results[i].Err = r.Err
@@ -215,6 +224,7 @@ func (m *machine) holdForHash(e raftlog.Entry) error {
 	if m.hashes == nil || !isCommand(e, typeHashState) {
 		return nil
 	}
+
 	c, err := decodeCommand(e.Data, m.newest)
 	if err == nil {
 		m.hashes.begin(c.(hashState).Nonce)
@@ -229,6 +239,7 @@ func (m *machine) checkAgreed(entries []raftlog.Entry) error {
 		if m.hashes == nil || !isCommand(e, typeStateAgreed) {
 			continue
 		}
+
 		c, err := decodeCommand(e.Data, m.newest)
 		if err != nil {
 			return err
@@ -249,6 +260,7 @@ func (m *machine) Applied(raftlog.Index) {
 		return
 	}
 	m.grown = 0
+
 	durable := m.applied().Index
 	err := m.db.sync()
 	if err == nil {
@@ -285,6 +297,7 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 	if e.Index != at.Index+1 {
 		return nil, nil, corrupt("entry %d follows applied index %d", e.Index, at.Index)
 	}
+
 	if verdict(e) == raftlog.VerdictControl {
 		// The leader decoded the command before proposing it, so an undecodable entry is
 		// corrupt or from a newer build. Stop instead of diverging.
@@ -296,6 +309,7 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 			return nil, nil, err
 		}
 	}
+
 	at.Index = e.Index
 	at.Term = e.Term
 	if e.Conf != nil {
@@ -305,9 +319,9 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 	return value, refusal, nil
 }
 
-// step runs f on the current state and commits its writes as one batch. It then calls then,
+// step runs f on the current state and commits its writes as one batch. It then calls afterWrite,
 // updates the catalog and wakes waiters. Calls must not be concurrent.
-func (m *machine) step(f func(*tx) error, then func() error) error {
+func (m *machine) step(f func(*tx) error, afterWrite func() error) error {
 	return m.db.run(func() error {
 		t := newTx(m.db.newest())
 		err := f(t)
@@ -319,17 +333,20 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 		if t.err != nil {
 			return t.err
 		}
+
 		if err := m.db.write(t); err != nil {
 			return err
 		}
-		if err := then(); err != nil {
+		if err := afterWrite(); err != nil {
 			return err
 		}
 		if m.watch != nil {
 			m.watch(at.Index, fingerprint(m.db.newest()), checkInvariants(m.db.newest()))
 		}
+
 		m.mu.Lock()
 		defer m.mu.Unlock()
+
 		if err := m.mu.catalog.apply(t.changes, now); err != nil {
 			return err
 		}

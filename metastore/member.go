@@ -174,6 +174,7 @@ func (d *decoder) liveness() Liveness {
 	if Impairment(flags>>impairmentShift) > DiskFailing {
 		d.Failf("liveness with flags %#x", flags)
 	}
+
 	return Liveness{
 		Dead:       flags&flagDead != 0,
 		Observer:   flags&flagObserver != 0,

@@ -108,6 +108,7 @@ func (s *Store) StartMove(ctx context.Context, r MoveRequest) (Move, error) {
 	if err != nil {
 		return Move{}, err
 	}
+
 	p, ok := v.(Partition)
 	if !ok {
 		return Move{}, errNoValue
@@ -201,6 +202,7 @@ func (s *Store) MarkLeaving(ctx context.Context, node raftlog.NodeID, nonce raft
 	if err := s.allowed(c); err != nil {
 		return err
 	}
+
 	return s.proposeWith(ctx, c, func(ctx context.Context, data []byte) proposeResponse {
 		done := make(chan raftlog.Proposal, 1)
 		fresh := func() bool { return s.Departures() == of.Departures }

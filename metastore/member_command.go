@@ -66,6 +66,7 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 			return admitted(c, m)
 		}
 	}
+
 	if needs := max(t.format().Newest, NewestOf(t.cluster().Version)); c.Newest < needs {
 		return nil, &OlderReleaseError{c.Newest, needs}
 	}
@@ -76,11 +77,15 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 	if holder.Node != c.Replaces && holder.Node != 0 {
 		return nil, named(ErrNameTaken, c.Name)
 	}
+
+	// The member to replace has sent a heartbeat since the leader's decision, so it is alive.
+	// The ban on the new node must be stored even though the command is refused.
 	if holder.Node != 0 && holder.Liveness.Stamp != c.Seen {
 		t.put(keyNonce(tableBanned, c.Nonce), encodeBanned(0))
 		t.keep = true
 		return nil, ErrNonceRefused
 	}
+
 	m := Member{
 		Node:    raftlog.NodeID(t.next(counterNode)),
 		Replica: raftlog.ReplicaID(t.next(counterReplica)),
@@ -95,6 +100,7 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 			Impairment: i,
 		},
 	}
+
 	t.put(keyNode(tableMember, m.Node), encodeMember(m))
 	t.putLiveness(m)
 	t.putLoad(m.Node, load{})
@@ -190,6 +196,7 @@ func (c heartbeats) apply(t *tx) (any, error) {
 		if err != nil {
 			continue
 		}
+
 		t.changes = append(t.changes, change{members: true, quiet: !m.Liveness.Dead})
 		m.Liveness.Stamp = max(h.Stamp, m.Liveness.Stamp+1)
 		m.Liveness.Newest = h.Newest
@@ -271,6 +278,7 @@ func (c setDeparture) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	next, err := m.Liveness.Departure.to(c.Departure, t.cluster().Version >= since.ForcedDeparture)
 	if err != nil {
 		return nil, named(err, m.Name)
@@ -278,6 +286,7 @@ func (c setDeparture) apply(t *tx) (any, error) {
 	if next == m.Liveness.Departure {
 		return nil, nil
 	}
+
 	m.Liveness.Departure = next
 	t.putLiveness(m)
 	t.changes = append(t.changes, change{members: true, departure: true})
@@ -317,6 +326,7 @@ func (c removeMember) apply(t *tx) (any, error) {
 		}
 		return nil, ErrMemberNotFound
 	}
+
 	at, _ := t.applied()
 	switch held := t.load(c.Node).Replicas; {
 	case !m.Liveness.Leaving():
@@ -326,6 +336,7 @@ func (c removeMember) apply(t *tx) (any, error) {
 	case inConf(at.Conf, m.Replica):
 		return nil, fmt.Errorf("%w: it is still in the metadata group", named(ErrMemberInUse, m.Name))
 	}
+
 	for _, table := range []byte{tableMember, tableLiveness, tableLoad} {
 		t.remove(keyNode(table, c.Node))
 	}
@@ -361,6 +372,7 @@ func (t *tx) members() (all []Member) {
 	if t.err != nil {
 		return nil
 	}
+
 	err := t.scan([]byte{tableMember}, func(key, value []byte) error {
 		d := newDecoder(value)
 		all = append(all, d.memberRecord())
@@ -372,6 +384,7 @@ func (t *tx) members() (all []Member) {
 	if err != nil {
 		t.fail(err)
 	}
+
 	for i := range all {
 		all[i].Liveness = t.liveness(all[i].Node)
 	}

@@ -64,15 +64,18 @@ type mirror struct {
 // three consistency levels, except for settings, loads, members' tombstones and proofs.
 // It reports no leader after ContactTimeout without news of one. It serves no calls.
 func OpenMirror(ctx context.Context, config Config) (*Store, error) {
-	if config = config.withDefaults(); config.Caller == nil {
+	config = config.withDefaults()
+	if config.Caller == nil {
 		return nil, invalid("Config.Caller", "", "not nil")
 	}
+
 	m := newMirror(config)
 	s := m.s
 	if err := m.load(ctx); err != nil {
 		s.stop(ErrClosed)
 		return nil, err
 	}
+
 	m.mu.loaded = true // no other goroutine has m yet
 	s.running.Go(m.follow)
 	return s, nil
@@ -83,8 +86,10 @@ func newMirror(config Config) *mirror {
 	s := &Store{config: config, machine: &machine{newest: config.Newest, log: config.Logger}, failed: make(chan struct{})}
 	s.machine.mu.catalog = &catalog{names: map[string]*Topic{}, topics: map[raftlog.Incarnation]*Topic{}}
 	s.lifetime, s.stop = context.WithCancelCause(context.Background())
+
 	s.gate = &gate{open: make(chan struct{})}
 	close(s.gate.open)
+
 	m := &mirror{s: s}
 	s.mirror = m
 	s.group.set(m)
@@ -109,14 +114,16 @@ func (s *Store) Mirrored() (id raftlog.ClusterID, err error) {
 // load gets the first copy of the metadata.
 func (m *mirror) load(ctx context.Context) (last error) {
 	for failures := 1; ; failures++ {
-		_, err := m.ask(ctx, mirrorRequest{}, m.patience(failures))
+		_, err := m.poll(ctx, mirrorRequest{}, m.fetchTimeout(failures))
 		if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 			return err
 		}
+
 		// Keep a cluster version error: it explains more than a later address being down.
 		if low := new(*ClusterVersionError); last == nil || errors.As(err, low) || (ctx.Err() == nil && !errors.As(last, low)) {
 			last = err
 		}
+
 		if clock.Sleep(ctx, m.s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
 			return retriable(last)
 		}
@@ -136,43 +143,50 @@ func (m *mirror) follow() {
 		if failures == 1 {
 			q.wait = min(mirrorWait, s.config.ContactTimeout/3)
 		}
+
 		had := s.machine.applied().Index
-		index, err := m.ask(s.lifetime, q, q.wait+m.patience(failures))
+		index, err := m.poll(s.lifetime, q, q.wait+m.fetchTimeout(failures))
 		advanced = index > had
 		failures++
 		if err == nil {
 			failures = 1
 		}
-		if now := m.Status().Leader != 0; now != connected && s.lifetime.Err() == nil {
-			if connected = now; connected {
+
+		hasLeader := m.Status().Leader != 0
+		if hasLeader != connected && s.lifetime.Err() == nil {
+			connected = hasLeader
+			if connected {
 				s.config.Logger.Info("in contact with the cluster again")
 			} else {
 				s.config.Logger.Warn("lost contact with the cluster", zap.Error(err))
 			}
 			s.leaderMayHaveChanged()
 		}
+
 		if clock.Sleep(s.lifetime, s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
 			return
 		}
 	}
 }
 
-// patience returns the timeout of the nth consecutive attempt to fetch metadata. It grows,
+// fetchTimeout returns the timeout of the nth consecutive attempt to fetch metadata. It grows,
 // because a complete update may be large.
-func (m *mirror) patience(n int) time.Duration {
+func (m *mirror) fetchTimeout(n int) time.Duration {
 	c := &m.s.config
 	return backoff.Nth((n-1)/3, c.AttemptTimeout, max(c.AttemptTimeout, c.ProposeTimeout))
 }
 
-// ask sends one request and applies the update, whose index it returns. After a failure, the
+// poll sends one request and applies the update, whose index it returns. After a failure, the
 // next request goes to another member.
-func (m *mirror) ask(ctx context.Context, q mirrorRequest, timeout time.Duration) (raftlog.Index, error) {
+func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duration) (raftlog.Index, error) {
 	m.mu.Lock()
 	source := m.mu.source
 	m.mu.Unlock()
+
 	bounded, cancel := clock.WithTimeout(ctx, m.s.config.Clock, timeout)
 	defer cancel()
 	defer context.AfterFunc(m.s.lifetime, cancel)()
+
 	q.since = m.s.machine.applied().Index
 	u, err := m.fetch(bounded, source, q)
 	if err == nil {
@@ -184,6 +198,7 @@ func (m *mirror) ask(ctx context.Context, q mirrorRequest, timeout time.Duration
 	if err == nil {
 		return u.index, nil
 	}
+
 	if ctx.Err() == nil {
 		next := nextSource(m.s.Members(), source, rand.Int())
 		m.mu.Lock()
@@ -201,6 +216,7 @@ func (m *mirror) fetch(ctx context.Context, source raftlog.NodeID, q mirrorReque
 	if err != nil {
 		return nil, withCause(ctx, err)
 	}
+
 	u, err := decodeMirrorUpdate(response)
 	switch {
 	case err != nil:
@@ -233,6 +249,7 @@ func (m *mirror) noteLeader(u *mirrorUpdate) error {
 		m.mu.Unlock()
 		return fmt.Errorf("%w: %v knows no current metadata leader", ErrUnavailable, u.responder)
 	}
+
 	changed := u.leader != m.leaderLocked()
 	m.mu.term = u.term
 	m.mu.leader = u.leader
@@ -242,6 +259,7 @@ func (m *mirror) noteLeader(u *mirrorUpdate) error {
 		m.mu.source = u.responder
 	}
 	m.mu.Unlock()
+
 	if changed {
 		m.s.leaderMayHaveChanged()
 	}
@@ -253,6 +271,7 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	mc := m.s.machine
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
+
 	c := mc.mu.catalog
 	had := mc.mu.at.Index
 	if had != 0 && (u.cluster.ID != c.cluster.ID || u.cluster.Epoch != c.cluster.Epoch) {
@@ -261,6 +280,8 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	if u.index <= had {
 		return nil
 	}
+
+	// A complete update lists no deletions: every topic that it lacks was deleted.
 	deleted := u.deleted
 	if u.complete {
 		kept := make(map[raftlog.Incarnation]bool, len(u.topics))
@@ -273,9 +294,10 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 			}
 		}
 	}
+
 	changes := make([]change, 0, len(deleted)+len(u.topics))
 	for _, i := range deleted { // first: a new topic may have the same name
-		m.buryLocked(c, i)
+		m.deleteTopicLocked(c, i)
 		changes = append(changes, change{topic: i})
 	}
 	for _, t := range u.topics {
@@ -288,6 +310,7 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 		}
 		changes = append(changes, change{topic: t.Incarnation})
 	}
+
 	if u.recoveries == nil {
 		u.recoveries = c.recoveries
 	}
@@ -298,13 +321,15 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	return nil
 }
 
-// buryLocked replaces a topic with a tombstone.
-func (m *mirror) buryLocked(c *catalog, i raftlog.Incarnation) {
+// deleteTopicLocked replaces a topic with a tombstone.
+func (m *mirror) deleteTopicLocked(c *catalog, i raftlog.Incarnation) {
 	name, _ := m.tombstoneLocked(i)
 	if t := c.topics[i]; t != nil {
 		name = t.Name
 		c.drop(t)
 	}
+
+	// When the recent map is full it replaces the older one, which bounds their memory.
 	if n := len(m.tombstones[0]); n == 0 || n >= minTombstones {
 		m.tombstones = [2]map[raftlog.Incarnation]string{{}, m.tombstones[0]}
 	}
@@ -334,7 +359,8 @@ func (m *mirror) deleted(i raftlog.Incarnation) (Topic, error) {
 // wait for changes that concern watchers.
 func (m *mirror) reach(ctx context.Context, index raftlog.Index) error {
 	for s := m.s; s.machine.applied().Index < index; {
-		if _, err := m.ask(ctx, mirrorRequest{atLeast: index}, s.config.AttemptTimeout); err != nil && s.pause(ctx, nil) != nil {
+		_, err := m.poll(ctx, mirrorRequest{atLeast: index}, s.config.AttemptTimeout)
+		if err != nil && s.pause(ctx, nil) != nil {
 			if cause := s.stopped(); cause != nil {
 				return raftlog.Retry(cause)
 			}
@@ -346,7 +372,7 @@ func (m *mirror) reach(ctx context.Context, index raftlog.Index) error {
 
 // ReadIndex implements group. The catalog has reached the index when it returns.
 func (m *mirror) ReadIndex(ctx context.Context) (raftlog.Index, error) {
-	return m.ask(ctx, mirrorRequest{linearizable: true}, m.s.config.AttemptTimeout)
+	return m.poll(ctx, mirrorRequest{linearizable: true}, m.s.config.AttemptTimeout)
 }
 
 // Status implements group.

@@ -94,18 +94,22 @@ func (u *mirrorUpdate) encode() []byte {
 		}
 		return b
 	}
+
 	for _, v := range [...]uint64{uint64(u.responder), uint64(u.term), uint64(u.leader), uint64(u.index), uint64(u.changedAt)} {
 		b = appendUint(b, v)
 	}
 	b = appendConf(appendUint(append(b, u.cluster.encode()...), uint64(u.newest)), u.conf)
+
 	b = appendUint(b, uint64(len(u.members)))
 	for _, m := range u.members {
 		b = appendLiveness(append(b, encodeMember(m)...), m.Liveness)
 	}
+
 	b = appendUint(b, uint64(len(u.recoveries)))
 	for _, r := range u.recoveries {
 		b = append(appendUint(b, r.Epoch), r.encode()...)
 	}
+
 	b = appendUint(codec.AppendBool(b, u.complete), uint64(len(u.topics)))
 	for _, t := range u.topics {
 		b = appendUint(append(append(b, t.Incarnation[:]...), t.head().encode()...), uint64(len(t.Partitions)))
@@ -113,6 +117,7 @@ func (u *mirrorUpdate) encode() []byte {
 			b = appendPartition(b, p)
 		}
 	}
+
 	b = appendUint(b, uint64(len(u.deleted)))
 	for _, i := range u.deleted {
 		b = append(b, i[:]...)
@@ -131,6 +136,7 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 		}
 		return u, d.End()
 	}
+
 	u.responder = raftlog.NodeID(d.Uvarint())
 	u.term = raftlog.Term(d.Uvarint())
 	u.leader = raftlog.ReplicaID(d.Uvarint())
@@ -139,17 +145,20 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	u.cluster = d.cluster()
 	u.newest = d.commandType()
 	u.conf = d.conf()
+
 	for range d.Count(minMemberBytes) {
 		m := d.memberRecord()
 		m.Liveness = d.liveness()
 		u.members = append(u.members, m)
 	}
+
 	for range d.Count(16) {
 		epoch := d.Uvarint()
 		r := d.recoveryRecord()
 		r.Epoch = epoch
 		u.recoveries = append(u.recoveries, r)
 	}
+
 	u.complete = d.Bool()
 	for range d.Count(16) {
 		u.topics = append(u.topics, d.topic((*decoder).topicRecord))
@@ -169,6 +178,7 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 	if err != nil {
 		return nil, raftlog.Refused(fmt.Errorf("metastore: %s request: %w", MethodMirror, err))
 	}
+
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return nil, s.unavailable()
 	}
@@ -178,6 +188,7 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 	if host := s.config.Host; host != nil && host.Stalled() > 0 { // it knows a leader, but applies nothing
 		return nil, raftlog.Retry(raftlog.ErrDiskStalled)
 	}
+
 	if q.linearizable {
 		err = s.Barrier(ctx)
 	}
@@ -187,10 +198,12 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
-	st := s.awaitNews(ctx, q)
+
+	st := s.awaitChange(ctx, q)
 	if err := s.stopped(); err != nil {
 		return nil, raftlog.Retry(err)
 	}
+
 	u := s.machine.changesSince(q.since)
 	u.responder = s.config.Node
 	u.term = st.Term
@@ -198,21 +211,25 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 	return u.encode(), nil
 }
 
-// awaitNews waits up to q.wait for a change of the metadata, term or leader, and returns the
+// awaitChange waits up to q.wait for a change of the metadata, term or leader, and returns the
 // status of the metadata group.
-func (s *Store) awaitNews(ctx context.Context, q mirrorRequest) raftlog.Status {
+func (s *Store) awaitChange(ctx context.Context, q mirrorRequest) raftlog.Status {
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, q.wait)
 	defer cancel()
+
 	for m := s.machine; ; {
 		leaderChanged := s.leaderChange()
 		m.mu.Lock()
 		changedAt := m.mu.changedAt
 		changed := m.mu.changed.Wait()
 		m.mu.Unlock()
+
 		st := s.group.Status()
-		if q.wait == 0 || changedAt > q.since || st.Term != q.term || st.Leader != q.leader || ctx.Err() != nil || s.stopped() != nil {
+		hasUpdate := changedAt > q.since || st.Term != q.term || st.Leader != q.leader
+		if q.wait == 0 || hasUpdate || ctx.Err() != nil || s.stopped() != nil {
 			return st
 		}
+
 		select {
 		case <-changed:
 		case <-leaderChanged:
@@ -227,6 +244,7 @@ func (s *Store) awaitNews(ctx context.Context, q mirrorRequest) raftlog.Status {
 func (m *machine) changesSince(since raftlog.Index) *mirrorUpdate {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.mu.catalog
 	log := &m.mu.changeLog
 	u := &mirrorUpdate{index: m.mu.at.Index, changedAt: m.mu.changedAt, conf: m.mu.at.Conf, summary: c.summary}
@@ -234,10 +252,13 @@ func (m *machine) changesSince(since raftlog.Index) *mirrorUpdate {
 	if u.changedAt <= since {
 		u.recoveries = nil
 	}
-	if u.complete = since == 0 || since < log.since; u.complete {
+
+	u.complete = since == 0 || since < log.since
+	if u.complete {
 		u.topics = slices.Collect(maps.Values(c.topics))
 		return u
 	}
+
 	first, _ := slices.BinarySearch(log.indexes, since+1)
 	listed := map[raftlog.Incarnation]bool{}
 	for _, i := range log.topics[first:] {

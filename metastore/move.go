@@ -81,6 +81,7 @@ func (c startMove) apply(t *tx) (any, error) {
 	if c.produced(p) {
 		return p, nil
 	}
+
 	m, known := t.member(c.To)
 	_, holds := p.On(c.To)
 	inProgress := t.moves()
@@ -106,6 +107,7 @@ func (c startMove) apply(t *tx) (any, error) {
 	case inProgress >= MaxMoves:
 		return nil, ErrTooManyMoves
 	}
+
 	if p.Generation == 0 {
 		p.first = p.FirstReplicas()
 	}
@@ -115,6 +117,7 @@ func (c startMove) apply(t *tx) (any, error) {
 		Remove:  c.Remove,
 		Started: c.Stamp,
 	}
+
 	t.addLoad(c.To, 1, 0)
 	t.putMoves(inProgress + 1)
 	t.putPartition(c.Incarnation, p)
@@ -142,11 +145,12 @@ func (d *decoder) endMove() endMove {
 
 // lookup returns the move's partition and whether the move has already ended. If it has, the
 // third result reports whether its new replica was kept.
-func (c endMove) lookup(t *tx) (p Partition, ended, in bool, err error) {
+func (c endMove) lookup(t *tx) (p Partition, ended, kept bool, err error) {
 	head, p, err := t.partitionOf(c.Incarnation, c.Partition)
 	if err != nil {
 		return p, false, false, err
 	}
+
 	if p.Generation == c.Generation+1 && p.Target == nil {
 		return p, true, p.position(c.Add) >= 0, nil
 	}
@@ -172,13 +176,14 @@ func (finishMove) kind() CommandType { return typeFinishMove }
 // apply puts the new replica at the old one's position, so it inherits the role of preferred
 // leader.
 func (c finishMove) apply(t *tx) (any, error) {
-	p, ended, in, err := c.lookup(t)
-	if ended && !in {
+	p, ended, kept, err := c.lookup(t)
+	if ended && !kept {
 		err = fmt.Errorf("%w: the move was cancelled", ErrStale)
 	}
 	if err != nil || ended {
 		return nil, err
 	}
+
 	p.Replicas = slices.Clone(p.Replicas)
 	at := p.position(p.Target.Remove)
 	if at < 0 {
@@ -203,13 +208,14 @@ type cancelMove struct{ endMove }
 func (cancelMove) kind() CommandType { return typeCancelMove }
 
 func (c cancelMove) apply(t *tx) (any, error) {
-	p, ended, in, err := c.lookup(t)
-	if ended && in {
+	p, ended, kept, err := c.lookup(t)
+	if ended && kept {
 		err = fmt.Errorf("%w: the move was finished", ErrStale)
 	}
 	if err != nil || ended {
 		return nil, err
 	}
+
 	t.addLoad(p.Target.Add.Node, -1, 0)
 	c.end(t, p)
 	return nil, nil
@@ -254,6 +260,7 @@ func (c setMoveStuck) apply(t *tx) (any, error) {
 	default:
 		t.putMoves(t.moves() + 1)
 	}
+
 	p.Target.Stuck = c.Stuck
 	t.putPartition(c.Incarnation, p)
 	return nil, nil
@@ -330,6 +337,7 @@ func (c startMove) startRemoval(t *tx, head topicHead, p Partition) (any, error)
 	if t.moves() >= MaxMoves {
 		return nil, ErrTooManyMoves
 	}
+
 	p.first = p.FirstReplicas()
 	p.Generation++
 	p.Target = &Target{Remove: c.Remove, Started: c.Stamp}
@@ -348,13 +356,15 @@ func (c finishRemoval) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	at := p.position(c.Add)
 	if p.Generation == c.Generation+1 && p.Target == nil && at < 0 {
-		return nil, nil
+		return nil, nil // a duplicate: the removal has already finished
 	}
 	if p.Generation != c.Generation || p.Target == nil || p.Target.Adds() || at < 0 {
 		return nil, stale(head, p, c.Generation)
 	}
+
 	t.addLoad(p.Replicas[at].Node, -1, 0)
 	if at == 0 { // the next replica becomes the preferred leader
 		t.addLoad(p.Replicas[0].Node, 0, -1)

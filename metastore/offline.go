@@ -51,6 +51,7 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 	if there, err := isDatabase(config.FS, config.Dir); err != nil || !there {
 		return offlineOver(config, emptyView{}, err)
 	}
+
 	d := newDatabase(config.FS, zap.NewNop())
 	o, err := query(d, func() (_ *Offline, err error) {
 		if err := engineOf(d).open(config.Dir, &pebble.Options{ReadOnly: true, MaxOpenFiles: 64}); err != nil {
@@ -62,6 +63,7 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 			}
 			return nil, err
 		}
+
 		generation, err := generationOf(d, config.Reset)
 		if err != nil {
 			return nil, err
@@ -95,6 +97,7 @@ func generationOf(d *database, reset uint64) (uint32, error) {
 	if err := d.readGeneration(); err != nil {
 		return 0, err
 	}
+
 	v, err := getPebble(engineOf(d), []byte(markKey))
 	if err != nil || v == nil {
 		return d.generation(), err
@@ -114,6 +117,7 @@ func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 	if _, _, err := loadState(base, NewestCommand); err != nil {
 		return nil, err
 	}
+
 	t := newTx(base)
 	at, begun := t.applied()
 	o := &Offline{Applied: at.Index}
@@ -126,6 +130,7 @@ func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 	if !begun {
 		return o, t.err
 	}
+
 	for e, err := range config.Log(at.Index, at.Conf) {
 		if err == nil {
 			_, _, err = applyEntry(t, e, NewestCommand)
@@ -134,6 +139,7 @@ func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 			return nil, fmt.Errorf("metastore: entry %d of the log: %w", e.Index, err)
 		}
 	}
+
 	c, err := loadCatalog(t)
 	if err != nil {
 		return nil, err

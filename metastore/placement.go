@@ -30,7 +30,12 @@ func nonDraining(members []Member) []Member {
 func clusterSize(members []Member) (n int) {
 	for _, m := range members {
 		gone := m.Liveness.Leaving() || (m.Liveness.Departure == DrainsForced && m.Liveness.Dead)
-		if !gone && m.Liveness.Impairment != NeverReached && !slices.ContainsFunc(members, func(o Member) bool { return o.Liveness.Replaces == m.Node }) {
+		if gone || m.Liveness.Impairment == NeverReached {
+			continue
+		}
+
+		replaced := slices.ContainsFunc(members, func(o Member) bool { return o.Liveness.Replaces == m.Node })
+		if !replaced {
 			n++
 		}
 	}
@@ -47,6 +52,7 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 		return nil, fmt.Errorf("%w: %d members are not draining, too few for %d replicas: add a node or request fewer replicas",
 			ErrTooFewNodes, len(members), replicas)
 	}
+
 	var ranks [4][]candidate // healthy, with a bad disk, unreachable, dead
 	for _, m := range members {
 		rank := 0
@@ -63,6 +69,8 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	if living := len(members) - len(ranks[3]); living < replicas/2+1 {
 		return nil, fmt.Errorf("%w: %d of %d members are alive, too few for %d replicas", ErrTooFewNodes, living, len(members), replicas)
 	}
+
+	// Take all of the best nonempty rank, and from worse ranks only enough to reach the replica count.
 	var nodes []candidate
 	for _, rank := range ranks {
 		if len(nodes) == 0 {
@@ -75,6 +83,7 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 			nodes = append(nodes, c)
 		}
 	}
+
 	slices.SortFunc(nodes, func(a, b candidate) int { return cmp.Compare(a.Node, b.Node) })
 	return nodes, nil
 }
@@ -98,6 +107,7 @@ func place(nodes []candidate, partitions, replicas int) [][]raftlog.NodeID {
 				leader = i
 			}
 		}
+
 		order[0] = leader
 		followers := order[1:]
 		for i := range followers {
@@ -110,6 +120,7 @@ func place(nodes []candidate, partitions, replicas int) [][]raftlog.NodeID {
 				cmp.Compare(nodes[b].Leads, nodes[a].Leads))
 		})
 		spreadZones(nodes, order, replicas)
+
 		places[p] = make([]raftlog.NodeID, replicas)
 		for i, n := range order[:replicas] {
 			places[p][i] = nodes[n].Node
@@ -172,6 +183,7 @@ func spreadZones(nodes []candidate, order []int, replicas int) {
 				best = k
 			}
 		}
+
 		chosen := order[best]
 		copy(order[i+1:], order[i:best])
 		order[i] = chosen

@@ -76,6 +76,7 @@ func (s *Store) AllocateProducer(ctx context.Context, r ProducerRequest) (Produc
 	if r.Name == "" {
 		r = ProducerRequest{}
 	}
+
 	v, err := s.propose(ctx, allocateProducer(r))
 	if err != nil {
 		return 0, 0, err
@@ -129,11 +130,13 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	if err := s.allowed(c); err != nil {
 		return nil, err
 	}
+
 	data := encodeCommand(c)
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
-	var maybe error // error of an attempt with an unknown outcome
-	var full error  // error of an attempt rejected by a full disk
+
+	var unknownErr error // error of an attempt with an unknown outcome
+	var full error       // error of an attempt rejected by a full disk
 	var hint raftlog.NodeID
 	for {
 		changed := s.leaderChange()
@@ -142,31 +145,33 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		if a.err == nil {
 			return a.value, nil
 		}
+
 		switch raftlog.OutcomeOf(a.err) {
 		case raftlog.OutcomeRefused:
-			return nil, unlessUnknown(maybe, a.err)
+			return nil, unlessUnknown(unknownErr, a.err)
 		case raftlog.OutcomeUnknown:
-			maybe = a.err
+			unknownErr = a.err
 			if !idempotent(c) {
 				return nil, s.finalError(ctx, a.err)
 			}
 		case raftlog.OutcomeRetry:
 			if a.index > 0 { // rejected by the state machine; a quick retry will not help
-				return nil, unlessUnknown(maybe, a.err)
+				return nil, unlessUnknown(unknownErr, a.err)
 			}
 			if isDiskFull(a.err) {
 				full = a.err
 				if c.kind() == typeAllocateProducer { // the producer retries, and reports the cause to its callers
-					return nil, unlessUnknown(maybe, full)
+					return nil, unlessUnknown(unknownErr, full)
 				}
 			}
 		}
+
 		hint = a.leader
 		if err := s.pause(bounded, changed); err != nil {
-			if full != nil && maybe == nil {
+			if full != nil && unknownErr == nil {
 				return nil, raftlog.Retry(fmt.Errorf("%w: %w", full, err))
 			}
-			return nil, s.finalError(ctx, unlessUnknown(maybe, a.err))
+			return nil, s.finalError(ctx, unlessUnknown(unknownErr, a.err))
 		}
 	}
 }
@@ -181,13 +186,13 @@ func idempotent(c command) bool {
 	return true
 }
 
-// unlessUnknown returns err, or an unknown outcome if maybe is set. maybe is the error of an
+// unlessUnknown returns err, or an unknown outcome if unknownErr is set. unknownErr is the error of an
 // earlier attempt that may have taken effect.
-func unlessUnknown(maybe, err error) error {
-	if maybe == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
+func unlessUnknown(unknownErr, err error) error {
+	if unknownErr == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
 		return err
 	}
-	return raftlog.Unknown(fmt.Errorf("%v; an earlier attempt may have had effect: %v", err, maybe))
+	return raftlog.Unknown(fmt.Errorf("%v; an earlier attempt may have had effect: %v", err, unknownErr))
 }
 
 // finalError returns the caller's error after the last attempt failed with err. If ctx has
@@ -196,6 +201,7 @@ func (s *Store) finalError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return raftlog.UnknownCause(ctx)
 	}
+
 	if cause := s.stopped(); cause != nil {
 		switch raftlog.OutcomeOf(err) {
 		case raftlog.OutcomeRetry:
@@ -211,6 +217,7 @@ func (s *Store) finalError(ctx context.Context, err error) error {
 func (s *Store) pause(ctx context.Context, leaderChanged <-chan struct{}) error {
 	timer := s.config.Clock.NewTimer(proposePause)
 	defer timer.Stop()
+
 	select {
 	case <-leaderChanged:
 	case <-timer.C():
@@ -228,9 +235,11 @@ func (s *Store) noteSession(ctx context.Context, a proposeResponse) {
 	if a.index == 0 {
 		return
 	}
+
 	s.mu.Lock()
 	s.mu.last = max(s.mu.last, a.index)
 	s.mu.Unlock()
+
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
 	defer cancel()
 	_ = s.waitApplied(ctx, a.index)
@@ -244,6 +253,7 @@ func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, r
 	if st.Role.IsLeader() {
 		return s.proposeLocal(ctx, data)
 	}
+
 	node := hint
 	if st.Leader != 0 {
 		s.machine.read(func(c *catalog) { node = c.nodeOf(st.Leader) })
@@ -251,11 +261,13 @@ func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, r
 	if node == 0 || node == s.config.Node {
 		return failedResponse(&raftlog.NotLeaderError{Group: raftlog.MetadataGroup})
 	}
+
 	ctx, end := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { end(s.attemptEnd(ctx, node, repeatable)) })
 	defer watching.Wait()
 	defer end(nil)
+
 	response, err := s.config.Caller.Call(ctx, node, MethodPropose, data)
 	if err != nil {
 		return failedResponse(fmt.Errorf("metastore: propose at %v: %w", node, withCause(ctx, err)))
@@ -273,6 +285,7 @@ var (
 func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, repeatable bool) error {
 	timer := s.config.Clock.NewTimer(s.config.AttemptTimeout)
 	defer timer.Stop()
+
 	for {
 		leader, changed := s.Leader()
 		timeout := timer.C()
@@ -282,6 +295,7 @@ func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, repeatable 
 		} else if leader != 0 && leader != node {
 			return errLeaderReplaced
 		}
+
 		select {
 		case <-changed:
 		case <-timeout:
@@ -300,6 +314,7 @@ func withCause(ctx context.Context, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
 	}
+
 	switch why := context.Cause(ctx); raftlog.OutcomeOf(err) {
 	case raftlog.OutcomeRetry:
 		return raftlog.Retry(why)
@@ -361,8 +376,10 @@ func (s *Store) proposeWith(ctx context.Context, c command, propose func(context
 	if s.Failed() != nil {
 		return proposeResponse{err: s.unavailable()}
 	}
+
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
+
 	a := propose(bounded, encodeCommand(c))
 	s.noteSession(bounded, a)
 	if a.err != nil && raftlog.OutcomeOf(a.err) == raftlog.OutcomeUnknown {
@@ -391,6 +408,7 @@ func Calls() map[string]uint64 {
 func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	switch method {
 	case MethodPropose:
+		return s.servePropose(ctx, from, request)
 	case MethodConfirm:
 		return s.serveConfirm(ctx, from, request)
 	case MethodMirror:
@@ -400,9 +418,13 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 	default:
 		return nil, &UnsupportedError{Call: method}
 	}
+}
+
+// servePropose handles MethodPropose.
+func (s *Store) servePropose(ctx context.Context, from raftlog.NodeID, request []byte) ([]byte, error) {
 	c, err := decodeCommand(request, s.config.Newest)
 	if unknown := (*UnknownCommandError)(nil); errors.As(err, &unknown) {
-		return nil, &UnsupportedError{method, err}
+		return nil, &UnsupportedError{MethodPropose, err}
 	}
 	if err == nil && (c.kind() == typeGenesis || c.kind() == typeRecover) {
 		err = errors.New("metastore: bootstrap and forced recovery commands cannot be proposed")
@@ -410,6 +432,7 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 	if err != nil {
 		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
 	}
+
 	if err = c.check(); err == nil {
 		err = s.allowed(c)
 	}
@@ -422,6 +445,7 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 	if err != nil {
 		return encodeResponse(proposeResponse{err: err}), nil
 	}
+
 	// The log retains the data, but request belongs to the caller.
 	return encodeResponse(s.proposeLocal(ctx, slices.Clone(request))), nil
 }

@@ -41,6 +41,7 @@ func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 	if t := s.lookup(name); t != nil && s.AppliedCaughtUp() {
 		return *t, nil
 	}
+
 	if err := s.Barrier(ctx); err != nil {
 		return Topic{}, err
 	}
@@ -69,11 +70,14 @@ func (s *Store) TopicByIncarnation(i raftlog.Incarnation) (Topic, error) {
 	if s.Failed() != nil {
 		return Topic{}, s.unavailable()
 	}
+
 	var t *Topic
 	s.machine.read(func(c *catalog) { t = c.topics[i] })
 	if t != nil {
 		return *t, nil
 	}
+
+	// The catalog has no tombstones, so a deleted topic is looked up separately.
 	if s.mirror != nil {
 		return s.mirror.deleted(i)
 	}
@@ -169,6 +173,7 @@ func (s *Store) TombstoneNamed(name string) (tombstone Tombstone, ok bool, err e
 			if err := d.End(); err != nil {
 				return err
 			}
+
 			if r.Name == name { // keys are in ascending node ID order
 				newest = &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
 			}
@@ -192,6 +197,7 @@ func (s *Store) Orphans() (n uint64, err error) {
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return 0, s.unavailable()
 	}
+
 	s.machine.read(func(c *catalog) {
 		orphan := func(a Assignment) {
 			if _, ok := c.member(a.Node); !ok {
@@ -269,6 +275,7 @@ func (s *Store) GetAssignment(topic string, partition uint32) (NodeAssignment, e
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return NodeAssignment{}, s.unavailable()
 	}
+
 	t := s.lookup(topic)
 	if t == nil || uint64(partition) >= uint64(len(t.Partitions)) {
 		return NodeAssignment{}, named(ErrTopicNotFound, fmt.Sprintf("%s/%d", topic, partition))
@@ -293,6 +300,7 @@ func (s *Store) CatchingUp() string { return s.gate.missing() }
 func (s *Store) Barrier(ctx context.Context) error {
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
 	defer cancel()
+
 	for {
 		changed := s.leaderChange()
 		index, err := s.group.ReadIndex(bounded)
@@ -302,6 +310,7 @@ func (s *Store) Barrier(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
+
 		if s.pause(bounded, changed) == nil {
 			continue
 		}
@@ -329,6 +338,7 @@ func (s *Store) waitApplied(ctx context.Context, index raftlog.Index) error {
 	if s.mirror != nil {
 		return s.mirror.reach(ctx, index)
 	}
+
 	for {
 		at, progress := s.machine.progress()
 		if at >= index {

@@ -133,10 +133,18 @@ func (c TopicConfig) limitsRecords() bool {
 const fieldProperties = 11
 
 func appendConfig(b []byte, c TopicConfig) []byte {
-	fields := [...]uint64{uint64(c.Partitions), uint64(c.Replicas), uint64(c.MaxBatchBytes), 0,
-		uint64(c.Retention.rounded().Age.Milliseconds()), uint64(c.Retention.Bytes),
-		0, ceilMillis(c.TombstoneAge), ceilMillis(c.MinCompactionLag), ceilMillis(c.MaxCompactionLag),
-		15: ceilMillis(c.DeduplicationWindow)}
+	// The index is the field's number in format.go minus one.
+	fields := [...]uint64{
+		0:  uint64(c.Partitions),
+		1:  uint64(c.Replicas),
+		2:  uint64(c.MaxBatchBytes),
+		4:  uint64(c.Retention.rounded().Age.Milliseconds()),
+		5:  uint64(c.Retention.Bytes),
+		7:  ceilMillis(c.TombstoneAge),
+		8:  ceilMillis(c.MinCompactionLag),
+		9:  ceilMillis(c.MaxCompactionLag),
+		15: ceilMillis(c.DeduplicationWindow),
+	}
 	if c.Compact {
 		fields[6] = 1
 	}
@@ -144,6 +152,7 @@ func appendConfig(b []byte, c TopicConfig) []byte {
 		fields[3] = uint64(c.MaxRecordBytes)
 	}
 	fields[fieldProperties-1] = uint64(len(c.Properties))
+
 	n := 0
 	for _, v := range fields {
 		if v != 0 {
@@ -151,6 +160,7 @@ func appendConfig(b []byte, c TopicConfig) []byte {
 		}
 	}
 	b = appendUint(b, uint64(n))
+
 	for i, v := range fields {
 		if v != 0 {
 			value := appendUint(nil, v)
@@ -168,11 +178,14 @@ func (d *decoder) config() (c TopicConfig) {
 	for range d.Count(3) { // minimum bytes per field
 		id := d.Uvarint()
 		if id == fieldProperties && last < id {
-			if last, c.Properties = id, d.String(maxProperties); c.Properties == "" {
+			last = id
+			c.Properties = d.String(maxProperties)
+			if c.Properties == "" {
 				d.Failf("config field %d is empty", id)
 			}
 			continue
 		}
+
 		value := newDecoder(d.Bytes(binary.MaxVarintLen64))
 		v := value.UvarintMax(MaxRetentionBytes)
 		if err := value.End(); err != nil && d.Err() == nil {
@@ -182,48 +195,55 @@ func (d *decoder) config() (c TopicConfig) {
 			d.Failf("config field %d is out of order or zero", id)
 		}
 		last = id
-		if id < 5 && v > math.MaxUint32 {
-			d.Failf("config field %d is %d", id, v)
-		}
-		switch id {
-		case 1:
-			c.Partitions = uint32(v)
-		case 2:
-			c.Replicas = uint32(v)
-		case 3:
-			c.MaxBatchBytes = uint32(v)
-		case 4:
-			c.MaxRecordBytes = uint32(v)
-			if !c.limitsRecords() {
-				d.Failf("config field %d is its default", id)
-			}
-		case 5:
-			if v > uint64(MaxRetentionAge.Milliseconds()) {
-				d.Failf("config field %d is %d", id, v)
-			}
-			c.Retention.Age = time.Duration(v) * time.Millisecond
-		case 6:
-			c.Retention.Bytes = int64(v)
-		case 7:
-			c.Compact = true
-			if v != 1 {
-				d.Failf("config field %d is %d", id, v)
-			}
-		case 8, 9, 10:
-			if v > uint64(MaxRetentionAge.Milliseconds()) {
-				d.Failf("config field %d is %d", id, v)
-			}
-			*[]*time.Duration{&c.TombstoneAge, &c.MinCompactionLag, &c.MaxCompactionLag}[id-8] = time.Duration(v) * time.Millisecond
-		case 16:
-			if v > ceilMillis(maxDeduplicationWindow) {
-				d.Failf("config field %d is %d", id, v)
-			}
-			c.DeduplicationWindow = time.Duration(v) * time.Millisecond
-		default:
-			d.Failf("config field %d is not known", id)
-		}
+		d.setConfigField(&c, id, v)
 	}
 	return c
+}
+
+// setConfigField checks the range of the numeric field id and stores its value v in c.
+func (d *decoder) setConfigField(c *TopicConfig, id, v uint64) {
+	if id < 5 && v > math.MaxUint32 {
+		d.Failf("config field %d is %d", id, v)
+	}
+
+	switch id {
+	case 1:
+		c.Partitions = uint32(v)
+	case 2:
+		c.Replicas = uint32(v)
+	case 3:
+		c.MaxBatchBytes = uint32(v)
+	case 4:
+		c.MaxRecordBytes = uint32(v)
+		if !c.limitsRecords() {
+			d.Failf("config field %d is its default", id)
+		}
+	case 5:
+		if v > uint64(MaxRetentionAge.Milliseconds()) {
+			d.Failf("config field %d is %d", id, v)
+		}
+		c.Retention.Age = time.Duration(v) * time.Millisecond
+	case 6:
+		c.Retention.Bytes = int64(v)
+	case 7:
+		c.Compact = true
+		if v != 1 {
+			d.Failf("config field %d is %d", id, v)
+		}
+	case 8, 9, 10:
+		if v > uint64(MaxRetentionAge.Milliseconds()) {
+			d.Failf("config field %d is %d", id, v)
+		}
+		durations := []*time.Duration{&c.TombstoneAge, &c.MinCompactionLag, &c.MaxCompactionLag}
+		*durations[id-8] = time.Duration(v) * time.Millisecond
+	case 16:
+		if v > ceilMillis(maxDeduplicationWindow) {
+			d.Failf("config field %d is %d", id, v)
+		}
+		c.DeduplicationWindow = time.Duration(v) * time.Millisecond
+	default:
+		d.Failf("config field %d is not known", id)
+	}
 }
 
 // topicHead is a topic without its partitions, which have keys of their own.
@@ -289,7 +309,8 @@ func (d *decoder) topicHead() (t topicHead) {
 		d.Failf("topic state %d", t.State)
 	}
 	t.Name = d.String(maxNameBytes)
-	if t.Config = d.config(); t.Config.MaxRecordBytes == 0 {
+	t.Config = d.config()
+	if t.Config.MaxRecordBytes == 0 {
 		t.Config.MaxRecordBytes = MaxRecordBytes
 	}
 	return t
@@ -298,6 +319,7 @@ func (d *decoder) topicHead() (t topicHead) {
 func (t topicHead) encode() []byte {
 	version := t.version()
 	b := appendTopicHead([]byte{version}, t)
+
 	if version >= 2 {
 		b = appendUint(appendUint(b, t.Deletion.Number), t.Deletion.First)
 		b = appendUint(appendUint(b, uint64(t.Deletion.At)), uint64(t.Deletion.Until))
@@ -320,6 +342,7 @@ func (t topicHead) encode() []byte {
 func (d *decoder) topicRecord() (t topicHead) {
 	version := d.Version(topicVersion)
 	t = d.topicHead()
+
 	if version >= 2 {
 		t.Deletion = Deletion{d.Uvarint(), d.Uvarint(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}
 	}
@@ -335,6 +358,7 @@ func (d *decoder) topicRecord() (t topicHead) {
 		t.grownFrom = d.grownFrom(t.Config.Partitions)
 	}
 	t.wasCompacted = version == 7
+
 	if version != t.version() {
 		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)
 	}
@@ -359,6 +383,7 @@ func appendPartition(b []byte, p Partition) []byte {
 	if version == 1 {
 		return b
 	}
+
 	b = appendReplicas(appendUint(b, p.Generation), p.first)
 	if p.Target == nil {
 		return append(b, 0)
@@ -383,6 +408,7 @@ func (d *decoder) assignment() Assignment {
 func (d *decoder) partition(index uint32) Partition {
 	version := d.Version(partitionVersion)
 	p := Partition{Index: index, Group: raftlog.GroupID(d.Uvarint())}
+
 	if n := d.Count(2); n > 0 {
 		p.Replicas = make([]Assignment, n)
 	}
@@ -392,6 +418,7 @@ func (d *decoder) partition(index uint32) Partition {
 	if version < 2 {
 		return p
 	}
+
 	if p.Generation = d.Uvarint(); p.Generation == 0 {
 		d.Failf("a partition of version 2 that was never moved")
 	}

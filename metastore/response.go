@@ -86,6 +86,7 @@ func sentinel(code byte) error {
 		return ErrTopicNotFound
 	case codeTopicDeleting:
 		return ErrTopicDeleting
+
 	case codeMemberNotFound:
 		return ErrMemberNotFound
 	case codeNonceRefused:
@@ -106,6 +107,7 @@ func sentinel(code byte) error {
 		return ErrNotLeaving
 	case codeMemberInUse:
 		return ErrMemberInUse
+
 	case codeMovePending:
 		return ErrMovePending
 	case codeTooManyMoves:
@@ -114,6 +116,7 @@ func sentinel(code byte) error {
 		return ErrReplicaExists
 	case codeTooFewNodes:
 		return ErrTooFewNodes
+
 	case codeAttachCycle:
 		return ErrAttachCycle
 	case codeAttachConflict:
@@ -129,6 +132,7 @@ func encodeResponse(a proposeResponse) []byte {
 	if a.err != nil {
 		return appendError(append(b, resultError), a.err)
 	}
+
 	switch v := a.value.(type) {
 	case *Topic:
 		return appendTopic(b, v)
@@ -153,6 +157,7 @@ func decodeResponse(b []byte) (a proposeResponse) {
 	d.Version(responseVersion)
 	a.index = raftlog.Index(d.Uvarint())
 	a.leader = raftlog.NodeID(d.Uvarint())
+
 	switch kind := d.Byte(); kind {
 	case resultNone:
 	case resultTopic:
@@ -179,6 +184,7 @@ func decodeResponse(b []byte) (a proposeResponse) {
 	default:
 		d.Failf("unknown result kind %d", kind)
 	}
+
 	if err := d.End(); err != nil {
 		return proposeResponse{err: raftlog.Unknown(err)}
 	}
@@ -192,6 +198,7 @@ func appendTopic(b []byte, t *Topic) []byte {
 	} else {
 		b = append(append(append(b, resultRetired), t.Incarnation[:]...), head.encode()...)
 	}
+
 	b = appendUint(b, uint64(len(t.Partitions)))
 	for _, p := range t.Partitions {
 		b = appendPartition(b, p)
@@ -237,6 +244,8 @@ func appendError(b []byte, err error) []byte {
 			code = c
 		}
 	}
+
+	// These errors are sent field by field. All others are sent as a code and a text.
 	var invalid *InvalidError
 	var fenced *ProducerFencedError
 	var removed *RemovedError
@@ -257,11 +266,11 @@ func appendError(b []byte, err error) []byte {
 		return appendUint(appendUint(append(b, codeClusterVersion, outcome), version.Needs), version.Has)
 	case errors.As(err, &older):
 		return appendUint(appendUint(append(b, codeOlderRelease, outcome), uint64(older.Newest)), uint64(older.Needs))
-	}
-	if errors.As(err, &retired) {
+	case errors.As(err, &retired):
 		b = codec.AppendBytes(append(b, codeRetired, outcome), retired.Name)
 		return appendUint(appendUint(append(b, retired.Incarnation[:]...), uint64(retired.At)), uint64(retired.Until))
 	}
+
 	text := err.Error()
 	return codec.AppendBytes(append(b, code, outcome), text[:min(len(text), maxErrorText)])
 }
@@ -286,6 +295,7 @@ func (d *decoder) error() error {
 	case codeRetired:
 		return &TopicRetiredError{d.String(maxNameBytes), d.id16(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}
 	}
+
 	e := &peerError{text: d.String(maxErrorText), is: sentinel(code)}
 	if e.is != nil {
 		return e // the sentinel carries the outcome

@@ -74,17 +74,21 @@ func (c seed) check() error {
 			return invalid("InitialState.Settings", s.Key, "distinct keys with values")
 		}
 	}
+
 	names := map[string]bool{}
 	incarnations := map[raftlog.Incarnation]bool{}
 	for _, t := range c.Topics {
 		if err := cmp.Or(checkTopicName(t.Name), t.check()); err != nil {
 			return err
 		}
-		if name := foldName(t.Name); names[name] || incarnations[t.Incarnation] {
+		name := foldName(t.Name)
+		if names[name] || incarnations[t.Incarnation] {
 			return invalid("InitialState.Topics", t.Name, "distinct names and incarnations")
 		}
-		names[foldName(t.Name)], incarnations[t.Incarnation] = true, true
+		names[name] = true
+		incarnations[t.Incarnation] = true
 	}
+
 	if n := len(c.appendBody(nil)); n > maxCommandBytes {
 		return invalid("InitialState", fmt.Sprintf("%d bytes", n), "up to %d bytes, encoded", maxCommandBytes)
 	}
@@ -93,9 +97,14 @@ func (c seed) check() error {
 
 // apply is atomic. It leaves existing topics and settings unchanged.
 func (c seed) apply(t *tx) (any, error) {
-	if _, done := record(t, []byte{tableSeeded}, func(d *decoder) bool { d.Version(recordVersion); return true }); done {
+	_, seeded := record(t, []byte{tableSeeded}, func(d *decoder) bool {
+		d.Version(recordVersion)
+		return true
+	})
+	if seeded {
 		return false, nil
 	}
+
 	for _, s := range c.Settings {
 		if b, err := t.get(keyString(tableSetting, s.Key)); err != nil {
 			t.fail(err)
@@ -103,6 +112,7 @@ func (c seed) apply(t *tx) (any, error) {
 			t.put(keyString(tableSetting, s.Key), []byte(s.Value))
 		}
 	}
+
 	for _, topic := range c.Topics {
 		if _, taken := t.named(topic.Name); taken {
 			continue
@@ -111,6 +121,7 @@ func (c seed) apply(t *tx) (any, error) {
 			return nil, refusal
 		}
 	}
+
 	t.put([]byte{tableSeeded}, []byte{recordVersion})
 	return true, nil
 }
@@ -131,6 +142,7 @@ func (s *Store) Seed(ctx context.Context, state InitialState) (seeded bool, err 
 		}
 		c.Topics = append(c.Topics, createTopic{spec.Incarnation, spec.Name, spec.Config})
 	}
+
 	v, err := s.propose(ctx, c)
 	if err != nil {
 		return false, err

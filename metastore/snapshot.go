@@ -65,6 +65,7 @@ func (m *machine) sourceInRun() (*source, error) {
 			return nil, err
 		}
 	}
+
 	t := newTx(stateView{snapshotOf(s), s.generation})
 	var ok bool
 	s.at, ok = t.applied()
@@ -89,13 +90,14 @@ type chunk struct {
 
 // next returns the chunk that follows the given key, or the first chunk if the key is nil. At
 // the end, the chunk is empty.
-func (s *source) next(behind []byte) (*chunk, error) {
-	c := &chunk{last: bytes.Clone(behind)}
+func (s *source) next(afterKey []byte) (*chunk, error) {
+	c := &chunk{last: bytes.Clone(afterKey)}
 	return query(s.db, func() (*chunk, error) {
 		first := stateKey(s.generation, c.last)
 		if c.last != nil {
-			first = append(first, 0)
+			first = append(first, 0) // the smallest key after c.last
 		}
+
 		err := scanRange(snapshotOf(s), first, prefixEnd(stateKey(s.generation, nil)), func(key, value []byte) error {
 			if inHeader(key) {
 				return nil
@@ -118,10 +120,10 @@ func (s *source) next(behind []byte) (*chunk, error) {
 // write sends the keys greater than the given one as a snapshot, calling pace before each chunk.
 // It sends keys and values instead of Pebble's files, so that different builds can exchange
 // snapshots.
-func (s *source) write(out *chunkWriter, behind []byte, pace func(bytes int) error) error {
+func (s *source) write(out *chunkWriter, afterKey []byte, pace func(bytes int) error) error {
 	out.header(s.format, s.at)
 	for pairs := uint64(0); out.err == nil; {
-		c, err := s.next(behind)
+		c, err := s.next(afterKey)
 		if err != nil {
 			return err
 		}
@@ -129,12 +131,13 @@ func (s *source) write(out *chunkWriter, behind []byte, pace func(bytes int) err
 			out.write(chunkEnd, appendUint(nil, pairs))
 			break
 		}
+
 		if err := pace(len(c.body)); err != nil {
 			return err
 		}
 		out.write(chunkPairs, c.body)
-		behind = c.last
-		pairs = pairs + c.pairs
+		afterKey = c.last
+		pairs += c.pairs
 	}
 	return out.err
 }
@@ -153,6 +156,7 @@ func (c *chunkWriter) write(kind byte, body []byte) {
 	if c.err != nil {
 		return
 	}
+
 	b := binary.BigEndian.AppendUint32(nil, uint32(1+len(body)))
 	b = binary.BigEndian.AppendUint32(b, chunkSum(c.n, kind, body))
 	b = append(append(b, kind), body...)
@@ -187,11 +191,13 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 	if length == 0 || length > maxChunk {
 		return 0, nil, fmt.Errorf("%w: snapshot chunk of %d bytes", errMalformed, length)
 	}
+
 	// Grow the buffer as data arrives instead of trusting length.
 	var b bytes.Buffer
 	if _, err := io.CopyN(&b, c.r, int64(length)); err != nil {
 		return 0, nil, interrupted(err)
 	}
+
 	kind = b.Bytes()[0]
 	body = b.Bytes()[1:]
 	if chunkSum(c.n, kind, body) != binary.BigEndian.Uint32(head[4:]) {
@@ -222,6 +228,7 @@ func readState(in *chunkReader, header func(format, applied) (last []byte, err e
 	if kind != chunkHeader {
 		return fmt.Errorf("%w: snapshot without a header", errMalformed)
 	}
+
 	d := newDecoder(body)
 	if v := d.Uvarint(); d.Err() == nil && v > snapshotVersion {
 		return &NewerStateError{"snapshot version", v, snapshotVersion}
@@ -234,6 +241,7 @@ func readState(in *chunkReader, header func(format, applied) (last []byte, err e
 	if err := d.End(); err != nil {
 		return err
 	}
+
 	last, err := header(f, at)
 	if err != nil {
 		return err
@@ -248,6 +256,7 @@ func readPairs(in *chunkReader, last []byte, put func(key, value []byte) error) 
 		if err != nil {
 			return err
 		}
+
 		d := newDecoder(body)
 		if kind == chunkEnd {
 			if n := d.Uvarint(); d.Err() == nil && n != pairs {
@@ -258,6 +267,7 @@ func readPairs(in *chunkReader, last []byte, put func(key, value []byte) error) 
 		if kind != chunkPairs {
 			return fmt.Errorf("%w: snapshot chunk of kind %d", errMalformed, kind)
 		}
+
 		for d.Err() == nil && d.Len() > 0 {
 			key := d.Bytes(maxChunk)
 			value := d.Bytes(maxChunk)
@@ -267,6 +277,7 @@ func readPairs(in *chunkReader, last []byte, put func(key, value []byte) error) 
 			if d.Err() != nil {
 				break
 			}
+
 			if err := put(key, value); err != nil {
 				return err
 			}

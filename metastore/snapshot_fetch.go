@@ -54,8 +54,10 @@ func (s *Store) fetchSnapshots() {
 			if s.Failed() != nil {
 				continue
 			}
+
 			var wasted bool
-			if st, wasted = s.catchUp(leader, st); !wasted {
+			st, wasted = s.catchUp(leader, st)
+			if !wasted {
 				pause = 0
 				continue
 			}
@@ -70,6 +72,7 @@ func (s *Store) fetchSnapshots() {
 func (s *Store) catchUp(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
 	log := s.config.Logger.With(zap.Stringer("from", leader))
 	log.Info("metadata is too far behind; requesting a snapshot")
+
 	st, term, err := s.fetch(leader, st)
 	if err == nil {
 		log.Info("received metadata snapshot", zap.Uint64("index", uint64(st.at.Index)))
@@ -82,6 +85,7 @@ func (s *Store) catchUp(leader raftlog.NodeID, st *staging) (rest *staging, wast
 			return nil, false
 		}
 	}
+
 	if s.lifetime.Err() != nil {
 		return nil, false
 	}
@@ -106,6 +110,7 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 	}
 	defer stream.Close()
 	defer context.AfterFunc(ctx, func() { _ = stream.Close() })()
+
 	dog := newWatchdog(s.config.Clock, snapshotIdleTimeout, func() { cancel(errSnapshotIdle) })
 	defer dog.stop()
 	defer func() {
@@ -125,11 +130,13 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 	if err := errors.Join(out.err, stream.CloseWrite()); err != nil {
 		return st, 0, interrupted(err)
 	}
+
 	in := &chunkReader{r: watchedReader{stream, dog}}
 	response, err := readStart(in, chunkResponse, decodeSnapshotResponse)
 	if err != nil {
 		return st, 0, err
 	}
+
 	switch {
 	case response.kind == responseRefused:
 		return st, 0, response.refused()
@@ -168,6 +175,8 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 	if err == nil {
 		err = st.checkHash(c, s.agreesOnStates())
 	}
+
+	// The received state must be durable before the log reset, which is the commit point.
 	var id [8]byte
 	if err == nil {
 		_, err = io.ReadFull(s.config.Rand, id[:])
@@ -179,6 +188,7 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 	if err != nil {
 		return err
 	}
+
 	begin := raftlog.Begin{Reset: reset, Index: st.at.Index, Term: st.at.Term, Conf: st.at.Conf}
 	err = s.config.Host.ResetGroup(s.lifetime, s.config.Replica, begin, term)
 	switch {
@@ -215,6 +225,7 @@ func (st *staging) checkHash(c *catalog, own bool) error {
 		}
 		return nil
 	}
+
 	sum, err := digestOf(st.m.db, engineOf(st.m.db), st.generation, func(int) error { return nil })
 	if err == nil && sum != *st.hash {
 		err = errHashMismatch
@@ -236,6 +247,7 @@ func (s *Store) reopen() error {
 		s.fail(err)
 		return err
 	}
+
 	s.leaderMayHaveChanged()
 	return nil
 }

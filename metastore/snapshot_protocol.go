@@ -60,6 +60,7 @@ func decodeSnapshotRequest(body []byte) (r snapshotRequest, err error) {
 	if key := d.Bytes(maxChunk); len(key) > 0 {
 		r.behind = key
 	}
+
 	if r.index == 0 && (r.term != 0 || r.behind != nil) {
 		d.Failf("resume position without a snapshot index")
 	}

@@ -55,6 +55,7 @@ func (st *staging) header(f format, at applied) ([]byte, error) {
 		}
 		return st.last, nil
 	}
+
 	st.at = at
 	return nil, errors.Join(st.put([]byte{tableFormat}, f.encode()), st.put([]byte{tableApplied}, at.encode()), st.flush())
 }
@@ -80,6 +81,7 @@ func (st *staging) flush() error {
 	if len(pairs) == 0 {
 		return nil
 	}
+
 	err := st.m.db.run(func() error {
 		return engineOf(st.m.db).commit(pebble.NoSync, func(b *pebble.Batch) error {
 			for _, p := range pairs {
@@ -136,6 +138,7 @@ func (st *staging) use(c *catalog) error {
 		if err := st.m.db.use(generation); err != nil {
 			return err
 		}
+
 		st.m.mu.Lock()
 		defer st.m.mu.Unlock()
 		st.m.mu.catalog = c

@@ -72,6 +72,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 		return err
 	}
 	defer s.serving.Done()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.store.lifetime, cancel)()
@@ -83,25 +84,28 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 	if err != nil {
 		return raftlog.Refused(fmt.Errorf("metastore: stream from %v: %w", from, err))
 	}
+
 	out := chunkWriter{w: stream}
-	h, rest, err := s.acquire(ctx, request)
+	h, resumed, err := s.acquire(ctx, request)
 	if err != nil {
 		out.write(chunkResponse, snapshotResponse{kind: responseRefused, reason: err.Error()}.encode())
 		return out.err
 	}
 	defer s.release(h)
+
 	state, err := s.store.group.State(ctx)
 	if err != nil {
 		return raftlog.Retry(err)
 	}
-	response := s.response(h, rest)
-	behind := []byte(nil)
+	response := s.response(h, resumed)
 	response.term = state.Hard.Term
-	if rest {
+	var behind []byte
+	if resumed {
 		behind = request.behind
 	}
+
 	log := s.store.config.Logger.With(zap.Stringer("to", from), zap.Uint64("index", uint64(h.at.Index)))
-	log.Info("sending metadata snapshot", zap.Bool("resumed", rest), zap.Bool("agreed", response.hash != nil))
+	log.Info("sending metadata snapshot", zap.Bool("resumed", resumed), zap.Bool("agreed", response.hash != nil))
 	out.write(chunkResponse, response.encode())
 	err = h.write(&out, behind, func(bytes int) error {
 		err := s.pacer.Take(ctx, bytes)
@@ -125,14 +129,15 @@ func (s *sources) enter() error {
 	return nil
 }
 
-func (s *sources) response(h *heldSource, rest bool) snapshotResponse {
+func (s *sources) response(h *heldSource, resumed bool) snapshotResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	a := snapshotResponse{kind: responseWhole, hash: h.hash}
 	switch {
-	case rest && h.hash != nil:
+	case resumed && h.hash != nil:
 		a.kind = responseAgreedResumed
-	case rest:
+	case resumed:
 		a.kind = responseResumed
 	case h.hash != nil:
 		a.kind = responseAgreed
@@ -142,7 +147,7 @@ func (s *sources) response(h *heldSource, rest bool) snapshotResponse {
 
 // acquire returns a pinned state to send for r: the one of the interrupted transfer if it is
 // still pinned, or else a new one.
-func (s *sources) acquire(ctx context.Context, r snapshotRequest) (h *heldSource, rest bool, err error) {
+func (s *sources) acquire(ctx context.Context, r snapshotRequest) (h *heldSource, resumed bool, err error) {
 	if h := s.find(r); h != nil {
 		return h, true, nil
 	}
@@ -150,10 +155,13 @@ func (s *sources) acquire(ctx context.Context, r snapshotRequest) (h *heldSource
 		h, err := s.store.hashes.acquire(ctx, r)
 		return h, false, err
 	}
+
+	// This cluster version has no state hashes, so the current state is sent unverified.
 	facts := serveFacts{Failed: s.store.Failed(), At: s.store.machine.applied(), Replica: r.replica, Above: r.above}
 	if err := facts.refusal(); err != nil {
 		return nil, false, err
 	}
+
 	source, err := s.store.machine.source()
 	if err != nil {
 		return nil, false, err
@@ -161,6 +169,7 @@ func (s *sources) acquire(ctx context.Context, r snapshotRequest) (h *heldSource
 	if h, err = s.hold(source); err != nil {
 		return nil, false, err
 	}
+
 	s.mu.Lock()
 	h.plain = true
 	s.mu.Unlock()
@@ -203,6 +212,7 @@ func (s *sources) hold(src *source) (*heldSource, error) {
 	h := &heldSource{source: src, users: 1}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.mu.closed {
 		return nil, errors.Join(ErrClosed, src.close())
 	}
@@ -213,6 +223,7 @@ func (s *sources) hold(src *source) (*heldSource, error) {
 		}
 		s.evictLocked(s.mu.held[i])
 	}
+
 	s.mu.held = append(s.mu.held, h)
 	return h, nil
 }
@@ -274,7 +285,9 @@ func (s *sources) close() {
 	s.mu.Lock()
 	s.mu.closed = true
 	s.mu.Unlock()
+
 	s.serving.Wait()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(s.mu.held) > 0 {

@@ -143,6 +143,7 @@ func (c retireTopic) apply(t *tx) (any, error) {
 	if err := head.refuseSystem(); err != nil {
 		return nil, err
 	}
+
 	last := head.Deletion
 	retired := head.State == TopicRetiring || head.State == TopicRetired
 	switch {
@@ -156,6 +157,7 @@ func (c retireTopic) apply(t *tx) (any, error) {
 		head.State = TopicRetiring
 		head.Deletion = Deletion{c.Number, c.Number, c.At, c.Until}
 	}
+
 	t.putHead(c.Incarnation, head)
 	return existingTopic(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
 }
@@ -215,6 +217,7 @@ func (c stepTopic) apply(t *tx) (any, error) {
 	if head.State == TopicDeleting && c.To != TopicDeleting {
 		return nil, named(ErrTopicDeleting, head.Name)
 	}
+
 	from := head.State
 	d := head.Deletion
 	number := d.Number
@@ -224,17 +227,20 @@ func (c stepTopic) apply(t *tx) (any, error) {
 	if number != c.Number || c.Number == 0 {
 		return nil, staleDeletion(head, c.Number)
 	}
+
+	softDeleted := from == TopicRetiring || from == TopicRetired
 	switch {
 	case from == c.To, from == TopicActive && c.To == TopicRestoring:
 		return nil, nil
-	case from == TopicRetiring && c.To == TopicRetired:
-	case (from == TopicRetiring || from == TopicRetired) && c.To == TopicRestoring:
-	case from == TopicRestoring && c.To == TopicActive:
+	case from == TopicRetiring && c.To == TopicRetired: // all partitions are closed
+	case softDeleted && c.To == TopicRestoring: // an undelete begins
+	case from == TopicRestoring && c.To == TopicActive: // all partitions are open again
 		head.Deletion = Deletion{Number: d.Number}
-	case (from == TopicRetiring || from == TopicRetired) && c.To == TopicDeleting && c.Now >= d.Until:
+	case softDeleted && c.To == TopicDeleting && c.Now >= d.Until: // the grace period has ended
 	default:
 		return nil, staleDeletion(head, c.Number)
 	}
+
 	head.State = c.To
 	t.putHead(c.Incarnation, head)
 	return nil, nil
@@ -248,6 +254,7 @@ func (c recovery) renumberDeletions(t *tx) error {
 		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
 			return corrupt("key %q: %w", key, err)
 		}
+
 		switch head.State {
 		case TopicRetired:
 			head.State = TopicRetiring
@@ -255,6 +262,7 @@ func (c recovery) renumberDeletions(t *tx) error {
 		default:
 			return nil
 		}
+
 		number := nextDeletion(head.Deletion.Number, c.Epoch)
 		head.Deletion.Number = number
 		head.Deletion.First = number
@@ -322,7 +330,8 @@ type TopicRetiredError struct {
 }
 
 func (e *TopicRetiredError) Error() string {
-	return fmt.Sprintf("metastore: the topic %q was deleted at %s and keeps its name until %s: until then it can be undeleted, or deleted permanently without a grace period",
+	return fmt.Sprintf("metastore: the topic %q was deleted at %s and keeps its name until %s: "+
+		"until then it can be undeleted, or deleted permanently without a grace period",
 		e.Name, e.At.Time().UTC().Format(time.RFC3339), e.Until.Time().UTC().Format(time.RFC3339))
 }
 
@@ -353,6 +362,7 @@ func (s *Store) RetireTopic(ctx context.Context, t *Topic, at time.Time, grace t
 	if err := checkGrace(grace); err != nil {
 		return Topic{}, err
 	}
+
 	number := t.Deletion.Number
 	from := Stamp(max(0, at.UnixMilli()))
 	s.machine.read(func(c *catalog) { number = nextDeletion(number, c.cluster.Epoch) })
@@ -360,6 +370,7 @@ func (s *Store) RetireTopic(ctx context.Context, t *Topic, at time.Time, grace t
 	if err != nil {
 		return Topic{}, err
 	}
+
 	got, ok := v.(*Topic)
 	if !ok {
 		return Topic{}, errNoValue

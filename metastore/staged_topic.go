@@ -110,7 +110,7 @@ func (c settleTopics) check() error {
 func (c settleTopics) apply(t *tx) (any, error) {
 	for _, i := range c.Topics {
 		switch head, ok := t.topic(i); {
-		case ok && !head.staged:
+		case ok && !head.staged: // already published, or never staged
 		case c.Publish && (!ok || head.State != TopicActive):
 			return nil, ErrTopicNotFound
 		case c.Publish:

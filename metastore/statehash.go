@@ -139,6 +139,7 @@ func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes 
 	d := newDigester()
 	first := stateKey(generation, nil)
 	end := prefixEnd(stateKey(generation, nil))
+
 	for {
 		var size int
 		var last []byte
@@ -159,10 +160,11 @@ func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes 
 		if err != errStopScan {
 			return digest{}, err
 		}
+
 		if err := pace(size); err != nil {
 			return digest{}, err
 		}
-		first = append(stateKey(generation, last), 0)
+		first = append(stateKey(generation, last), 0) // the smallest key after last
 	}
 }
 
@@ -201,7 +203,7 @@ type hashes struct {
 		candidates []*hashedState // oldest first, at most maxCandidates
 		agreed     *hashedState   // nil if there was none since Open
 		changed    notify.Signal  // broadcast on every change
-		asked      time.Time      // when the last hashState command was applied or the last round began
+		lastRound  time.Time      // when the last hashState command was applied or the last round began
 		idle       time.Time      // no on-demand round starts before this time
 		trims      int            // log trims held back by the current agreed state
 		stats      StateHashStats
@@ -215,7 +217,7 @@ const maxCandidates = 2
 func newHashes(s *Store) *hashes {
 	h := &hashes{store: s, work: make(chan struct{}, 1), want: make(chan struct{}, 1)}
 	// Start the first round after a tenth of the interval.
-	h.mu.asked = s.config.Clock.Now().Add(-s.config.StateHashInterval + s.config.StateHashInterval/10)
+	h.mu.lastRound = s.config.Clock.Now().Add(-s.config.StateHashInterval + s.config.StateHashInterval/10)
 	h.mu.stats.Rounds = map[StateHashOutcome]uint64{}
 	return h
 }
@@ -246,9 +248,10 @@ func (h *hashes) add(c *hashedState) {
 		drop = append(drop, h.dropLocked(0)...)
 	}
 	h.mu.candidates = append(h.mu.candidates, c)
-	h.mu.asked = h.store.config.Clock.Now()
+	h.mu.lastRound = h.store.config.Clock.Now()
 	h.changedLocked()
 	h.mu.Unlock()
+
 	h.release(drop)
 	notify.Wake(h.work)
 }
@@ -283,6 +286,7 @@ func (h *hashes) run() {
 			}
 			continue
 		}
+
 		sum, err := digestOf(c.held.db, snapshotOf(c.held.source), c.held.generation, func(bytes int) error { return h.pace(c, bytes) })
 		h.hashed(c, sum, err)
 	}
@@ -327,6 +331,7 @@ func (h *hashes) hashed(c *hashedState, sum digest, err error) {
 	a := c.agreed
 	gone := c.gone
 	h.mu.Unlock()
+
 	switch {
 	case gone:
 		h.release([]*hashedState{c})
@@ -347,15 +352,19 @@ func (h *hashes) agree(a *stateAgreed) error {
 		h.mu.Unlock()
 		return nil // hashState was applied before a restart, covered by a snapshot, or not hashed
 	}
+
+	// This agreement supersedes the candidates of earlier rounds.
 	c := h.mu.candidates[i]
 	var drop []*hashedState
 	for range i {
 		drop = append(drop, h.dropLocked(0)...)
 	}
+
 	settled := false
 	if majorityOf(a.Who, c.at.Conf) || h.store.isMajorityNow(a.Who) {
-		if settled = notify.Closed(c.done); !settled {
-			c.agreed = a
+		settled = notify.Closed(c.done)
+		if !settled {
+			c.agreed = a // hashed compares it once the local hash is complete
 		}
 	} else {
 		h.store.config.Logger.Error("ignoring a metadata hash agreement that is not from a majority of the known voters",
@@ -363,6 +372,7 @@ func (h *hashes) agree(a *stateAgreed) error {
 		drop = append(drop, h.dropLocked(0)...)
 	}
 	h.mu.Unlock()
+
 	h.release(drop)
 	if settled {
 		return h.settle(c, a)
@@ -407,6 +417,7 @@ func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 	if same {
 		h.store.sources.agreed(c.held, c.sum)
 	}
+
 	h.mu.Lock()
 	i := slices.Index(h.mu.candidates, c)
 	if i < 0 {
@@ -414,6 +425,7 @@ func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 		return nil // evicted by newer candidates
 	}
 	h.mu.candidates = slices.Delete(h.mu.candidates, i, i+1)
+
 	free := c.held // source whose reference is dropped
 	if same {
 		free = nil
@@ -427,12 +439,14 @@ func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 	}
 	h.changedLocked()
 	h.mu.Unlock()
+
 	switch {
 	case same && free != nil:
 		h.store.sources.release(free) // an interrupted transfer may still resume
 	case !same:
 		h.store.sources.forget(free)
 	}
+
 	if c.err != nil {
 		h.store.config.Logger.Warn("hashing the metadata failed", zap.Error(c.err))
 	} else if !same {
@@ -453,10 +467,12 @@ func (h *hashes) reset(at applied, sum *digest) {
 	h.mu.agreed = nil
 	h.changedLocked()
 	h.mu.Unlock()
+
 	h.release(drop)
 	if last != nil {
 		h.store.sources.release(last.held)
 	}
+
 	if sum == nil {
 		return
 	}
@@ -469,6 +485,7 @@ func (h *hashes) reset(at applied, sum *digest) {
 		h.store.config.Logger.Warn("cannot pin the installed metadata snapshot", zap.Error(err))
 		return
 	}
+
 	c := &hashedState{
 		at:       at,
 		received: true,

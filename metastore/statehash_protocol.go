@@ -90,6 +90,7 @@ func decodeHashRequest(b []byte) (q hashRequest, err error) {
 	if len(b) > 0 && b[0] > stateHashVersion {
 		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerFormat, b[0], stateHashVersion)
 	}
+
 	d := newDecoder(b)
 	d.Version(stateHashVersion)
 	q = hashRequest{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
@@ -137,12 +138,14 @@ func decodeHashResponse(b []byte) (a hashResponse, err error) {
 	d := newDecoder(b)
 	d.Version(stateHashVersion)
 	a.hashRequest = hashRequest{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
-	if a.Has = hashStatus(d.Byte()); d.Err() == nil && (a.Has < hashHere || a.Has > newestHashStatus) {
+	a.Has = hashStatus(d.Byte())
+	if d.Err() == nil && (a.Has < hashHere || a.Has > newestHashStatus) {
 		d.Failf("unknown hash status %d", a.Has)
 	}
 	if a.Has == hashHere {
 		a.Hash = d.digest()
 	}
+
 	if err := d.End(); err != nil {
 		return hashResponse{}, err
 	}

@@ -107,6 +107,7 @@ func (h *hashes) rounds() {
 	s := h.store
 	timer := s.config.Clock.NewTimer(s.config.StateHashInterval)
 	defer timer.Stop()
+
 	for {
 		changed := s.leaderChange()
 		var due <-chan time.Time
@@ -114,6 +115,7 @@ func (h *hashes) rounds() {
 			timer.Reset(h.untilDue())
 			due = timer.C()
 		}
+
 		select {
 		case <-s.lifetime.Done():
 			return
@@ -128,6 +130,7 @@ func (h *hashes) rounds() {
 				continue
 			}
 		}
+
 		if s.group.Status().Role == raftlog.RoleLeaderActive && s.agreesOnStates() {
 			outcome, detail := s.hashRound()
 			h.ended(outcome, detail)
@@ -138,14 +141,14 @@ func (h *hashes) rounds() {
 func (h *hashes) untilDue() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	next := h.mu.asked.Add(h.store.config.StateHashInterval)
+	next := h.mu.lastRound.Add(h.store.config.StateHashInterval)
 	return max(next.Sub(h.store.config.Clock.Now()), 0)
 }
 
 func (h *hashes) begun() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.mu.asked = h.store.config.Clock.Now()
+	h.mu.lastRound = h.store.config.Clock.Now()
 }
 
 func (h *hashes) mayBegin() bool {
@@ -163,6 +166,7 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 	}
 	h.changedLocked()
 	h.mu.Unlock()
+
 	log := h.store.config.Logger
 	switch outcome {
 	case StateHashAgreed:
@@ -177,16 +181,19 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 func (s *Store) hashRound() (StateHashOutcome, string) {
 	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
 	defer cancel()
+
 	q := hashRequest{Epoch: s.Epoch()}
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
 		return StateHashLost, err.Error()
 	}
+
 	// The commands take effect even if a corrupt state rejects them, so check only the index.
 	a := s.proposeOnce(ctx, hashState{q.Nonce})
 	if a.index == 0 {
 		return StateHashLost, a.err.Error()
 	}
 	q.Index = a.index
+
 	own, has := s.awaitHash(ctx, q)
 	if has != hashHere {
 		return StateHashLost, "this node " + has.String()
@@ -197,9 +204,11 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 		}
 		return StateHashLost, "the voters in this node's state differ from the raft configuration"
 	}
+
 	t := newHashTally(q, own.at.Conf)
 	t.record(s.config.Replica, hashResponse{q.to(s.config.Replica), hashHere, own.sum})
 	s.pollHashes(ctx, t)
+
 	sum, who, ok := t.agreed()
 	if !ok {
 		outcome := t.outcome()
@@ -211,6 +220,7 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 		}
 		return outcome, parts
 	}
+
 	if a := s.proposeOnce(ctx, stateAgreed{q.Index, q.Nonce, sum, who}); a.index == 0 {
 		return StateHashLost, a.err.Error()
 	}
@@ -223,6 +233,7 @@ func (s *Store) knowsVoters(ctx context.Context, c *hashedState) (knows, changed
 	same := func(a, b raftlog.ConfState) bool {
 		return sameReplicas(a.Voters, b.Voters) && sameReplicas(a.VotersOutgoing, b.VotersOutgoing)
 	}
+
 	for range 10 { // the state machine and raft publish a change at different times
 		now := s.group.Status().Conf
 		if same(now, c.at.Conf) {
@@ -242,6 +253,7 @@ func (s *Store) resign(why string) {
 	if g == nil {
 		return
 	}
+
 	s.config.Logger.Warn("giving up metadata leadership because the local state may be corrupt", zap.String("why", why))
 	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
 	defer cancel()
@@ -275,6 +287,7 @@ func (s *Store) awaitHash(ctx context.Context, q hashRequest) (*hashedState, has
 		case at >= q.Index: // the state is pinned before its index is published
 			return nil, hashNone
 		}
+
 		select {
 		case <-done:
 		case <-changed:
@@ -294,13 +307,16 @@ func (s *Store) pollHashes(ctx context.Context, t *hashTally) {
 	var polling sync.WaitGroup
 	defer polling.Wait()
 	defer cancel()
-	type heard struct {
+
+	type reply struct {
 		from raftlog.ReplicaID
 		a    hashResponse
 		err  error
 		last chan<- bool
 	}
-	responses := make(chan heard)
+	responses := make(chan reply)
+
+	// Each voter is polled repeatedly, until the loop below reports that its response is final.
 	left := 0
 	for _, r := range t.voters() {
 		if _, ok := t.ballots[r]; ok {
@@ -312,7 +328,7 @@ func (s *Store) pollHashes(ctx context.Context, t *hashTally) {
 			for {
 				a, err := s.requestHash(ctx, t.request.to(r))
 				select {
-				case responses <- heard{r, a, err, last}:
+				case responses <- reply{r, a, err, last}:
 				case <-ctx.Done():
 					return
 				}
@@ -322,6 +338,7 @@ func (s *Store) pollHashes(ctx context.Context, t *hashTally) {
 			}
 		})
 	}
+
 	for left > 0 {
 		if _, _, ok := t.agreed(); ok {
 			return
@@ -336,6 +353,7 @@ func (s *Store) pollHashes(ctx context.Context, t *hashTally) {
 				t.recordFailure(h.from, h.err.Error())
 				final = true
 			}
+
 			if final {
 				left--
 			}
@@ -354,6 +372,7 @@ func (s *Store) requestHash(ctx context.Context, q hashRequest) (hashResponse, e
 	if node == 0 {
 		return hashResponse{}, errUnknownVoter
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, 2*s.config.AttemptTimeout)
 	defer cancel()
 	response, err := s.config.Caller.Call(ctx, node, MethodStateHash, q.encode())
@@ -375,6 +394,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 	if s.Failed() != nil {
 		return nil, s.unavailable()
 	}
+
 	a := hashResponse{hashRequest: q.to(s.config.Replica)}
 	a.Epoch = s.Epoch()
 	switch {
@@ -386,7 +406,8 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 		ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 		defer cancel()
 		var c *hashedState
-		if c, a.Has = s.awaitHash(ctx, q); a.Has == hashHere {
+		c, a.Has = s.awaitHash(ctx, q)
+		if a.Has == hashHere {
 			a.Hash = c.sum
 		}
 	}
@@ -415,11 +436,14 @@ func (h *hashes) acquire(ctx context.Context, r snapshotRequest) (*heldSource, e
 	s := h.store
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, hashWait)
 	defer cancel()
+
 	for {
 		c, changed := h.newest()
 		why := h.refusal(c, r)
 		fresh := why == nil && s.config.Clock.Now().Sub(c.agreedAt) < hashFresh
-		waits := !fresh && ctx.Err() == nil && s.lifetime.Err() == nil && s.group.Status().Role == raftlog.RoleLeaderActive && h.mayBegin()
+		wantsNewer := !fresh && ctx.Err() == nil && s.lifetime.Err() == nil
+		waits := wantsNewer && s.group.Status().Role == raftlog.RoleLeaderActive && h.mayBegin()
+
 		switch {
 		case waits:
 			h.requestRound()
@@ -446,6 +470,7 @@ func (h *hashes) refusal(c *hashedState, r snapshotRequest) error {
 		}
 		return errors.New("no majority of the voters has agreed on a state yet")
 	}
+
 	facts.At = c.at
 	if start := h.store.group.Status().LogStart; c.at.Index < start {
 		return fmt.Errorf("the last agreed state is at index %d, but the sender's log starts after %d", c.at.Index, start)

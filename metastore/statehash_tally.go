@@ -47,6 +47,7 @@ func (t *hashTally) record(from raftlog.ReplicaID, a hashResponse) bool {
 		v.sum = a.Hash
 		v.text = fmt.Sprintf("has %x", a.Hash[:6])
 	}
+
 	t.add(from, v)
 	return true
 }

@@ -75,10 +75,12 @@ func open(ctx context.Context, config Config, openGroup openGroup) (*Store, erro
 	if err := config.validate(); err != nil {
 		return nil, err
 	}
+
 	db, err := openDatabase(ctx, config.FS, config.Dir, config.Logger)
 	if err != nil {
 		return nil, err
 	}
+
 	s, err := openOn(ctx, db, config, openGroup)
 	if err != nil {
 		if closing := db.close(); closing != nil && !errors.Is(err, closing) {
@@ -97,6 +99,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	if err := db.finishInstall(reset, config.Newest); err != nil {
 		return nil, err
 	}
+
 	m, err := openMachine(db, config.Newest, config.Logger)
 	if err != nil {
 		return nil, err
@@ -108,6 +111,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	if err := m.seed(config.Genesis); err != nil {
 		return nil, err
 	}
+
 	s := &Store{
 		config:    config,
 		machine:   m,
@@ -122,17 +126,9 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	m.hashes = s.hashes
 	if config.Streamer != nil { // without snapshots, a lagging follower needs the whole log
 		m.trimEvery = config.TrimLogBytes / 8
-		m.trim = func(durable raftlog.Index) error {
-			if s.ClusterVersion() < since.Snapshots {
-				return nil // the first release cannot receive snapshots
-			}
-			if s.agreesOnStates() {
-				durable = s.hashes.trimLimit(durable)
-				s.hashes.requestRound() // a newer agreed state lets the next trim go further
-			}
-			return s.group.TrimLog(durable, config.TrimLogBytes, config.TrimLogBytes/4)
-		}
+		m.trim = s.trimLog
 	}
+
 	options := s.options()
 	g, err := openGroup(options)
 	if err != nil {
@@ -144,6 +140,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 		return nil, err
 	}
 	s.group.set(g)
+
 	s.gate = newGate(&s.group, m, config)
 	s.running.Go(func() { s.gate.run(s.lifetime, s.kick) })
 	s.running.Go(s.watchDatabase)
@@ -151,8 +148,22 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	s.running.Go(s.fetchSnapshots)
 	s.running.Go(s.hashes.run)
 	s.running.Go(s.hashes.rounds)
+
 	config.Logger.Info("metadata opened", zap.Uint64("applied", uint64(m.applied().Index)), zap.Stringer("id", config.Node))
 	return s, nil
+}
+
+// trimLog trims the raft log, at most up to a durably applied index.
+func (s *Store) trimLog(durable raftlog.Index) error {
+	if s.ClusterVersion() < since.Snapshots {
+		return nil // the first release cannot receive snapshots
+	}
+
+	if s.agreesOnStates() {
+		durable = s.hashes.trimLimit(durable)
+		s.hashes.requestRound() // a newer agreed state lets the next trim go further
+	}
+	return s.group.TrimLog(durable, s.config.TrimLogBytes, s.config.TrimLogBytes/4)
 }
 
 // classifyOpenError wraps an error from opening the group in ErrStateLost or ErrLogLost, which
@@ -193,6 +204,7 @@ func (s *Store) options() raftlog.GroupOptions {
 		State:     &raftlog.AppliedState{Index: at.Index, Conf: at.Conf},
 		OnStatus:  s.noteStatus,
 	}
+
 	if s.config.Streamer != nil {
 		options.OnBehind = s.noteBehind
 	}
@@ -297,6 +309,7 @@ func (s *Store) Leader() (leader raftlog.NodeID, changed <-chan struct{}) {
 	if s.Failed() != nil {
 		return 0, changed
 	}
+
 	if r := s.group.Status().Leader; r != 0 {
 		for _, m := range s.Members() {
 			if m.Replica == r {

@@ -43,6 +43,7 @@ func (c swapSetting) check() error {
 func (c swapSetting) apply(t *tx) (any, error) {
 	value, err := t.get(keyString(tableSetting, c.To.Key))
 	t.fail(err)
+
 	switch string(value) {
 	case c.To.Value:
 		return nil, nil

@@ -132,7 +132,9 @@ type TopicConfig struct {
 
 // needsVersion5 reports whether c has a setting that cluster version 4 lacks.
 func (c TopicConfig) needsVersion5() bool {
-	return c.DeduplicationWindow != 0 || (c.Compact && !c.Retention.IsZero()) || c.MinCompactionLag != 0 || c.MaxCompactionLag != 0 || c.Properties != ""
+	compactsWithRetention := c.Compact && !c.Retention.IsZero()
+	hasCompactionLag := c.MinCompactionLag != 0 || c.MaxCompactionLag != 0
+	return c.DeduplicationWindow != 0 || compactsWithRetention || hasCompactionLag || c.Properties != ""
 }
 
 // Retention limits how much of each partition is kept. Records are removed when either limit is
@@ -207,6 +209,7 @@ func (c TopicConfig) validate(members int) error {
 	if len(c.Properties) > maxProperties {
 		return invalid("TopicConfig.Properties", fmt.Sprintf("%d bytes", len(c.Properties)), "up to %d bytes", maxProperties)
 	}
+
 	if err := c.checkCompaction(); err != nil {
 		return err
 	}
@@ -353,6 +356,7 @@ func checkTopicName(name string) error {
 	if len(name) < 1 || len(name) > maxNameBytes || name == "." || name == ".." {
 		return invalid("Topic.Name", name, allowed)
 	}
+
 	for i := range len(name) {
 		switch c := name[i]; {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
@@ -393,6 +397,7 @@ func (s *Store) SystemTopic(ctx context.Context, name string, partitions uint32)
 	if t, err := s.Topic(name); err == nil {
 		return t, nil
 	}
+
 	t, err := s.create(ctx, TopicSpec{Name: name, Config: TopicConfig{Partitions: partitions}})
 	if errors.Is(err, ErrTopicExists) {
 		return s.FindTopic(ctx, name)
@@ -416,11 +421,13 @@ func (t *tx) replaceLostSystemPartitions() error {
 		if !isSystemName(topic.Name) {
 			continue
 		}
+
 		t.readPartitions(topic)
 		for i, p := range topic.Partitions {
 			if len(p.Replicas) > 0 {
 				continue
 			}
+
 			nodes, err := candidatesOf(t, nonDraining(t.members()), 1)
 			if err != nil {
 				return err
@@ -429,6 +436,7 @@ func (t *tx) replaceLostSystemPartitions() error {
 				t.addLoad(p.Target.Add.Node, -1, 0)
 				t.freeSlot(p.Target)
 			}
+
 			p = placePartitions(t, nodes, TopicConfig{Partitions: 1, Replicas: 1})[0]
 			p.Index = uint32(i)
 			topic.Partitions[i] = p

@@ -21,6 +21,7 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 	if change == nil {
 		return Topic{}, invalid("change", nil, "a function")
 	}
+
 	for {
 		if err := s.Barrier(ctx); err != nil {
 			return Topic{}, err
@@ -32,7 +33,9 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 		if err != nil {
 			return Topic{}, err
 		}
-		from, to := t.Config, t.Config
+
+		from := t.Config
+		to := from
 		change(&to)
 		switch {
 		case to.Partitions != from.Partitions:
@@ -40,8 +43,10 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 		case to.Replicas != from.Replicas:
 			return Topic{}, invalid("TopicConfig.Replicas", to.Replicas, "%d; use SetReplicas", from.Replicas)
 		}
+
 		to = to.replacing(from)
-		if t, err = s.proposeTopic(ctx, updateTopic{i, from.settings(), to.settings()}); !errors.Is(err, ErrStale) {
+		t, err = s.proposeTopic(ctx, updateTopic{i, from.settings(), to.settings()})
+		if !errors.Is(err, ErrStale) {
 			return t, err
 		}
 	}
@@ -101,8 +106,11 @@ func (c updateTopic) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch old, to := head.Config, c.To.settings(); old.settings() {
-	case to:
+
+	old := head.Config
+	to := c.To.settings()
+	switch old.settings() {
+	case to: // already in effect, as after a duplicate
 	case c.From.settings():
 		to.Partitions = old.Partitions
 		to.Replicas = old.Replicas
@@ -128,6 +136,7 @@ func (t *tx) checkAttached(i raftlog.Incarnation, head topicHead) error {
 		} else {
 			parent, _ = t.topic(a.Parent)
 		}
+
 		if parent.State == TopicDeleting || child.State == TopicDeleting {
 			continue
 		}

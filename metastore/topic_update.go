@@ -38,6 +38,7 @@ func (s *Store) CopyReplicas(ctx context.Context, i, from raftlog.Incarnation) e
 	if err := s.Session(ctx); err != nil {
 		return err
 	}
+
 	to, err := s.TopicByIncarnation(i)
 	source, sourceErr := s.TopicByIncarnation(from)
 	switch err = cmp.Or(err, sourceErr); {
@@ -114,6 +115,7 @@ func (c addPartitions) add(t *tx, evenCompacted bool) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	topic := t.readPartitions(head.topic(c.Incarnation))
 	have := head.Config.Partitions
 	switch {
@@ -124,6 +126,7 @@ func (c addPartitions) add(t *tx, evenCompacted bool) (any, error) {
 	case c.Total < have:
 		return nil, invalid("TopicConfig.Partitions", c.Total, "%d to %d: partitions cannot be removed", have, MaxPartitions)
 	}
+
 	if err := t.growChildren(topic, c.Total); err != nil {
 		return nil, err
 	}
@@ -144,11 +147,13 @@ func (t *tx) grow(topic *Topic, total uint32) error {
 	if err != nil {
 		return err
 	}
+
 	for _, p := range placePartitions(t, nodes, TopicConfig{Partitions: total - have, Replicas: topic.Config.Replicas}) {
 		p.Index += have
 		topic.Partitions = append(topic.Partitions, p)
 		t.put(keyPartition(topic.Incarnation, p.Index), appendPartition(nil, p))
 	}
+
 	if topic.Config.DeduplicationWindow != 0 {
 		topic.grownFrom = append(slices.Clip(topic.grownFrom), have)
 	}
@@ -175,6 +180,8 @@ func (c setReplicas) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// A topic that already tracks the cluster's size keeps its minimum if the default is requested.
 	if c.Replicas != 0 || head.MinReplicas == 0 {
 		members := t.members()
 		head.Config.Replicas = c.Replicas
@@ -187,7 +194,8 @@ func (c setReplicas) apply(t *tx) (any, error) {
 	return t.readPartitions(head.topic(c.Incarnation)), nil
 }
 
-// copyReplicas gives a topic the replica count of another, and tracks the cluster's size if that does.
+// copyReplicas gives a topic the replica count of another. If that count tracks the cluster's size,
+// so does the copy.
 type copyReplicas struct{ Incarnation, From raftlog.Incarnation }
 
 func (copyReplicas) kind() CommandType { return typeCopyReplicas }
@@ -203,6 +211,7 @@ func (c copyReplicas) apply(t *tx) (any, error) {
 	if err = cmp.Or(err, fromErr); err != nil {
 		return nil, err
 	}
+
 	head.Config.Replicas = from.Config.Replicas
 	head.MinReplicas = from.MinReplicas
 	t.putConfig(c.Incarnation, head)
@@ -236,6 +245,7 @@ func (t *tx) followCluster(after CommandType) {
 	if after != typeAdmit && after != typeSetDeparture && after != typeRecover && after != typeSetImpairment {
 		return
 	}
+
 	members := t.members()
 	for _, topic := range t.followingTopics() {
 		if n := followedReplicas(topic.MinReplicas, members); n != topic.Config.Replicas {
@@ -289,6 +299,7 @@ func (c setRetention) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if head.Config.Retention != c.Retention {
 		head.Config.Retention = c.Retention
 		if head.Config.Compact && !c.Retention.IsZero() { // only the updateTopic command may combine the two
@@ -309,6 +320,7 @@ func (s *Store) SetRetention(ctx context.Context, i raftlog.Incarnation, r Reten
 	if err := r.check(); err != nil {
 		return Topic{}, err
 	}
+
 	if s.Require(typeUpdateTopic.needs()) == nil {
 		if t, err := s.TopicByIncarnation(i); err != nil || t.Config.Compact { // the local state may be behind
 			return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.Retention = r })

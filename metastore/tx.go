@@ -48,20 +48,22 @@ func (t *tx) get(key []byte) ([]byte, error) {
 }
 
 func (t *tx) scan(prefix []byte, f func(key, value []byte) error) error {
-	mine := t.written(string(prefix))
+	// Merge the buffered keys into the scan of the base, in key order.
+	buffered := t.written(string(prefix))
 	err := t.base.scan(prefix, func(key, value []byte) error {
-		for len(mine) > 0 && mine[0] < string(key) {
-			if err := t.emit(mine[0], f); err != nil {
+		for len(buffered) > 0 && buffered[0] < string(key) {
+			if err := t.emit(buffered[0], f); err != nil {
 				return err
 			}
-			mine = mine[1:]
+			buffered = buffered[1:]
 		}
-		if len(mine) > 0 && mine[0] == string(key) {
+		if len(buffered) > 0 && buffered[0] == string(key) {
 			return nil // the buffered value is emitted next
 		}
 		return f(key, value)
 	})
-	for _, key := range mine {
+
+	for _, key := range buffered {
 		if err != nil {
 			return err
 		}
@@ -103,6 +105,7 @@ func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 	if t.err != nil {
 		return v, false
 	}
+
 	b, err := t.get(key)
 	if err != nil {
 		t.fail(err)
@@ -110,6 +113,7 @@ func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 	if err != nil || b == nil {
 		return v, false
 	}
+
 	d := newDecoder(b)
 	got := decode(&d)
 	if err := d.End(); err != nil {
@@ -204,6 +208,7 @@ func (t *tx) summary() (n summary) {
 	if slices.ContainsFunc(t.changes, func(c change) bool { return c.cluster }) {
 		n.recoveries = t.recoveries()
 	}
+
 	n.cluster, _ = record(t, []byte{tableCluster}, (*decoder).cluster) // missing if the state is empty
 	f, _ := record(t, []byte{tableFormat}, (*decoder).format)
 	n.newest = f.Newest

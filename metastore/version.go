@@ -114,6 +114,7 @@ func (c setVersion) apply(t *tx) (any, error) {
 		t.fail(&NewerStateError{"cluster version", c.Version, NewestVersion})
 		return nil, nil
 	}
+
 	if k := t.cluster(); k.Version < c.Version {
 		k.Version = c.Version
 		t.put([]byte{tableCluster}, k.encode())
@@ -164,6 +165,7 @@ func (s *Store) Require(version uint64) error {
 	if version <= firstVersion || version <= has {
 		return nil
 	}
+
 	e := &ClusterVersionError{Needs: version, Has: has}
 	if s.config.Behind != nil {
 		e.Behind = s.config.Behind()

@@ -12,9 +12,11 @@ func (s *Store) WatchTopic(i raftlog.Incarnation) <-chan struct{} {
 	m := s.machine
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.mu.catalog == nil || m.mu.catalog.topics[i] == nil {
 		return m.mu.changed.Wait()
 	}
+
 	if m.mu.watched == nil {
 		m.mu.watched = topicWatches{}
 	}
@@ -33,6 +35,7 @@ func (w topicWatches) wake(changes []change) {
 		if t := cmp.Or(c.created, c.replaced); t != nil {
 			i = t.Incarnation
 		}
+
 		if c.cluster {
 			w.wakeAll()
 		} else if w[i] != nil {
