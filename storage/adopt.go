@@ -118,6 +118,7 @@ func Adopt(cfg AdoptConfig) (Adopted, error) {
 	if cfg.FS == nil {
 		cfg.FS = DiskFS()
 	}
+
 	a := &adoption{AdoptConfig: cfg}
 	if err := a.validate(); err != nil {
 		return Adopted{}, err
@@ -125,11 +126,14 @@ func Adopt(cfg AdoptConfig) (Adopted, error) {
 	if err := readFormat(a.FS, a.Dir); err != nil { // before creating a LOCK file
 		return Adopted{}, fmt.Errorf("storage: adopt in %s: %w", a.Dir, err)
 	}
+
 	lock, err := lockDir(a.FS, a.Dir)
 	if err != nil {
 		return Adopted{}, err
 	}
-	if err = a.run(); err == nil {
+
+	err = a.run()
+	if err == nil {
 		return a.done, lock.Close()
 	}
 	_ = lock.Close()
@@ -165,6 +169,7 @@ func (a *adoption) validate() error {
 		return a.reject("Dir", strconv.Quote(a.Dir), "a node's data directory", err)
 	}
 	a.Dir = dir
+
 	if err := validateStoredName(a.Topic); err != nil {
 		return a.reject("Topic", fmt.Sprintf("%.80q", a.Topic), "a valid topic name", err)
 	}
@@ -177,6 +182,7 @@ func (a *adoption) validate() error {
 	if a.Frame == nil {
 		return a.reject("Frame", "nil", "a function that checks frames", nil)
 	}
+
 	a.stem = topicBase(a.Topic, a.Incarnation)
 	if a.Replica != 0 {
 		a.stem = strings.ReplaceAll(ReplicaDir(a.stem, a.Partition, a.Replica), "/", ".")
@@ -193,6 +199,7 @@ func (a *adoption) run() error {
 		return err
 	}
 	a.journal = off.Replicas
+
 	if err := a.find(); err != nil {
 		return err
 	}
@@ -205,6 +212,7 @@ func (a *adoption) run() error {
 	if err := a.verify(); err != nil {
 		return err
 	}
+
 	s := newLogSet(a.FS, a.Dir, 0, 0)
 	a.done.Dir = a.rel
 	if a.misnamed {
@@ -214,6 +222,7 @@ func (a *adoption) run() error {
 		}
 		a.done.Dir = quarantineDir + "/" + a.stem + "~" + strconv.FormatUint(max(number, 1), 10)
 	}
+
 	if a.DryRun || a.marked {
 		return nil
 	}
@@ -228,11 +237,13 @@ func (a *adoption) find() error {
 	if base, ok := strings.CutPrefix(a.Entry, topicsDir+"/"); ok {
 		return a.findTopic(base)
 	}
+
 	base, _, err := inQuarantine(a.FS, a.Dir, a.Entry)
 	if err != nil {
 		return err
 	}
 	a.rel = quarantineDir + "/" + base
+
 	stem, _, _ := parseQuarantined(base)
 	a.misnamed = stem != a.stem
 	if _, ok := parseQuarantinedName(base); ok && a.misnamed {
@@ -245,9 +256,11 @@ func (a *adoption) findTopic(base string) error {
 	what := "a topic directory"
 	a.rel = topicsDir + "/" + base
 	a.misnamed = true
-	if base == "" || base == "." || base == ".." || strings.HasPrefix(base, tempPrefix) || strings.ContainsAny(base, "/\\\x00") {
+	notAName := base == "" || base == "." || base == ".." || strings.ContainsAny(base, "/\\\x00")
+	if notAName || strings.HasPrefix(base, tempPrefix) {
 		return a.reject("Entry", strconv.Quote(a.Entry), what, nil)
 	}
+
 	info, err := a.FS.Stat(a.FS.PathJoin(a.Dir, topicsDir, base))
 	if isMissing(err) || (err == nil && !info.IsDir()) {
 		return a.reject("Entry", strconv.Quote(a.Entry), what, err)
@@ -255,6 +268,7 @@ func (a *adoption) findTopic(base string) error {
 	if err != nil {
 		return fmt.Errorf("storage: %s: %w", a.rel, err)
 	}
+
 	if a.Replica != 0 {
 		return a.reject("Replica", a.Replica.String(), "0 for a directory in "+topicsDir, nil)
 	}
@@ -279,10 +293,12 @@ func (a *adoption) readMarker() error {
 	if err != nil {
 		return a.reject("marker", "present", allowed, err)
 	}
+
 	name, inc, err := decodeMarker(text)
 	if err != nil {
 		return a.reject("marker", "present", allowed, err)
 	}
+
 	why, err := readReason(a.FS, a.path())
 	a.marked = err == nil && why.Kind == ReasonAdopted && name == a.Topic && inc == a.Incarnation && !a.misnamed
 	if !a.marked {
@@ -300,24 +316,29 @@ func (a *adoption) walk() error {
 	e.OfReplica = a.Replica != 0
 	e.Partition = a.Partition
 	e.Replica = a.Replica
+
 	w := quarantineWalk{fs: a.FS, e: e}
 	if err := w.dir(a.path(), a.rel, 0); err != nil {
 		return fmt.Errorf("storage: list %s: %w", a.rel, err)
 	}
+
 	segments := 0
 	dirs := map[string]bool{a.rel: true}
 	for _, l := range e.Logs {
-		segments = segments + l.Segments
+		segments += l.Segments
 		dirs[l.Dir] = true
 	}
 	const allowed = "logs in <partition>.<replica> directories or, if Replica is set, a single log"
 	if segments == 0 {
 		return a.reject("Entry", "a directory without log segments", allowed, nil)
 	}
+
 	if newest := newestLogs(e.Logs); len(newest) < len(e.Logs) {
 		i := slices.IndexFunc(e.Logs, func(l QuarantinedLog) bool { return !slices.Contains(newest, l) })
-		return a.reject("Entry", "a directory with several logs of one replica, including "+e.Logs[i].Dir, "one log per replica (move the others away)", nil)
+		return a.reject("Entry", "a directory with several logs of one replica, including "+e.Logs[i].Dir,
+			"one log per replica (move the others away)", nil)
 	}
+
 	return a.checkNoOtherDirs(a.path(), a.rel, dirs, allowed)
 }
 
@@ -328,6 +349,7 @@ func (a *adoption) checkNoOtherDirs(path, rel string, dirs map[string]bool, allo
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", rel, err)
 	}
+
 	for _, name := range names {
 		at := a.FS.PathJoin(path, name)
 		below := rel + "/" + name
@@ -338,6 +360,7 @@ func (a *adoption) checkNoOtherDirs(path, rel string, dirs map[string]bool, allo
 		if !info.IsDir() {
 			continue
 		}
+
 		if !dirs[below] {
 			return a.reject("Entry", "a directory that contains "+below, allowed+", and no other directories", nil)
 		}
@@ -355,6 +378,7 @@ func (a *adoption) verify() error {
 	slices.SortFunc(a.entry.Logs, func(l, m QuarantinedLog) int {
 		return cmp.Or(cmp.Compare(l.Partition, m.Partition), strings.Compare(l.Dir, m.Dir))
 	})
+
 	for _, l := range a.entry.Logs {
 		if err := a.compareJournal(&l); err != nil {
 			return err
@@ -364,16 +388,20 @@ func (a *adoption) verify() error {
 			return err
 		}
 		confirmed = confirmed || confirms
+
 		if got.Group != 0 {
 			for p, g := range groups {
 				if (p == l.Partition) != (g == got.Group) {
-					return a.reject("group", fmt.Sprintf("%v in %s", got.Group, got.Dir), fmt.Sprintf("one distinct group per partition (partition %d has %v)", p, g), nil)
+					return a.reject("group", fmt.Sprintf("%v in %s", got.Group, got.Dir),
+						fmt.Sprintf("one distinct group per partition (partition %d has %v)", p, g), nil)
 				}
 			}
 			groups[l.Partition] = got.Group
 		}
+
 		a.done.Logs = append(a.done.Logs, got)
 	}
+
 	if !confirmed {
 		return a.reject("Incarnation", a.Incarnation.String(), "an incarnation confirmed by a record (none was found)", nil)
 	}
@@ -387,10 +415,12 @@ func (a *adoption) compareJournal(l *QuarantinedLog) error {
 		if st.Replica != l.Replica {
 			continue
 		}
-		inc, ok := st.Incarnation()
-		partition, of := st.Partition()
-		if !ok || !of || inc != a.Incarnation || partition != l.Partition {
-			return a.reject("Replica", l.Replica.String()+" of partition "+strconv.FormatUint(uint64(l.Partition), 10), "the topic and partition in the journal ("+st.Dir+")", nil)
+
+		inc, hasIncarnation := st.Incarnation()
+		partition, hasPartition := st.Partition()
+		if !hasIncarnation || !hasPartition || inc != a.Incarnation || partition != l.Partition {
+			return a.reject("Replica", l.Replica.String()+" of partition "+strconv.FormatUint(uint64(l.Partition), 10),
+				"the topic and partition in the journal ("+st.Dir+")", nil)
 		}
 	}
 	return nil
@@ -403,6 +433,7 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 		return got, false, err
 	}
 	defer r.Close()
+
 	journalGroup := r.group // the group in the journal, or 0
 	r.group = 0
 	for {
@@ -419,9 +450,11 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 			return got, false, a.reject("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, the journal's group for %v",
 				journalGroup, replica), nil)
 		}
+
 		confirms, err := a.Frame(r.Log(), &f)
 		if err != nil {
-			return got, false, a.reject("log", fmt.Sprintf("%s at entry %d", r.Log().Dir, f.Index), "a log of incarnation "+a.Incarnation.String(), err)
+			return got, false, a.reject("log", fmt.Sprintf("%s at entry %d", r.Log().Dir, f.Index),
+				"a log of incarnation "+a.Incarnation.String(), err)
 		}
 		confirmed = confirmed || confirms
 	}
@@ -433,10 +466,17 @@ func (a *adoption) mark(s *logSet) error {
 	if err := s.syncBelow(a.path()); err != nil {
 		return err
 	}
-	why := Reason{ReasonAdopted, "an operator assigned it to the topic " + a.Topic + ", which its contents do not contradict; it was named " + a.rel + " and had no marker", a.At}
+
+	why := Reason{
+		Kind: ReasonAdopted,
+		Text: "an operator assigned it to the topic " + a.Topic + ", which its contents do not contradict; " +
+			"it was named " + a.rel + " and had no marker",
+		At: a.At,
+	}
 	if before, err := readReason(a.FS, a.path()); err == nil && before.Kind == ReasonAdopted {
 		why.Text = before.Text // from an interrupted call
 	}
+
 	if a.misnamed {
 		if err := s.moveToQuarantine(a.path(), a.stem, why); err != nil {
 			return err
@@ -445,5 +485,6 @@ func (a *adoption) mark(s *logSet) error {
 	} else if err := replaceFile(a.FS, a.path(reasonFile), encodeReason(a.stem, why)); err != nil {
 		return err
 	}
+
 	return replaceFile(a.FS, a.path(markerFile), encodeMarker(a.Topic, a.Incarnation))
 }

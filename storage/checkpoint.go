@@ -16,6 +16,7 @@ func (j *journal) checkpoint(
 	j.checkpointing.Lock()
 	defer j.checkpointing.Unlock()
 	defer j.watchSwitches()()
+
 	if err := j.failure(); err != nil {
 		return nil, err
 	}
@@ -26,17 +27,23 @@ func (j *journal) checkpoint(
 	if newest := j.newestNamed(); generation <= newest {
 		return nil, fmt.Errorf("storage: checkpoint generation %d is not newer than %d", generation, newest)
 	}
+
+	// The table lets older journal files be reused, so their applied entries must first be
+	// durable in the logs or, for a log that failed, copied into its row.
 	rows = rowsOf(states)
 	failed := j.syncLogs(rows, syncRows)
 	if err := j.rescue(rows, failed.Replicas, tableAt{generation, salt}); err != nil {
 		return nil, fmt.Errorf("storage: checkpoint: logs failed (%w), and their entries cannot be read from the journal: %w",
 			failed.Errs[0], err)
 	}
+
+	// Overwrite the older copy, so that a torn write leaves the newer one intact.
 	t := &tableCopy{generation: generation, salt: salt, key: j.key, rows: rows}
 	if err := j.writeCopy(j.olderSlot(), t); err != nil {
 		return nil, j.fail(err)
 	}
 	j.dropFiles()
+
 	if len(failed.Replicas) > 0 {
 		return rows, failed
 	}
@@ -52,6 +59,7 @@ func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) [
 			live = append(live, st)
 		}
 	}
+
 	for i, err := range syncRows(live) {
 		// A log that was reset or removed meanwhile is not needed: the frame that ended it is
 		// durable and follows the point that this checkpoint records.
@@ -100,6 +108,7 @@ func (j *journal) writeCopy(slot int, t *tableCopy) error {
 	if err != nil {
 		return fmt.Errorf("storage: open %s: %w", path, err)
 	}
+
 	_, err = f.WriteAt(b, 0)
 	if err == nil {
 		err = f.Sync()
@@ -108,6 +117,7 @@ func (j *journal) writeCopy(slot int, t *tableCopy) error {
 		return fmt.Errorf("storage: write %s: %w", path, err)
 	}
 	j.cutTable(path, len(b))
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.mu.copies[slot] = tableAt{t.generation, t.salt}

@@ -30,11 +30,13 @@ func (s *logSet) syncRows(rows []*ReplicaState) []error {
 			unlinked[parent] = append(unlinked[parent], l)
 		}
 	}
+
 	for parent, logs := range unlinked {
 		if len(logs) > 1 {
 			s.link(parent, logs)
 		}
 	}
+
 	errs := make([]error, len(rows))
 	var next atomic.Int64
 	work := func() {
@@ -42,6 +44,7 @@ func (s *logSet) syncRows(rows []*ReplicaState) []error {
 			errs[toSync[k]] = s.sync(rows[toSync[k]].Replica)
 		}
 	}
+
 	var wg sync.WaitGroup
 	for range min(len(toSync)/logsPerSyncer, maxSyncers-1) {
 		wg.Go(work)
@@ -61,6 +64,7 @@ func (l *Log) inline(row *ReplicaState) bool {
 	if !p.recordless() {
 		return !p.Exists && p.AuxIndex == 0
 	}
+
 	entries, err := l.Entries(p.StartIndex+1, p.LastIndex+1, maxRecordless)
 	if err != nil || Index(len(entries)) != p.LastIndex-p.StartIndex {
 		return false
@@ -70,6 +74,7 @@ func (l *Log) inline(row *ReplicaState) bool {
 			return false // row.Conf is not the configuration at the start
 		}
 	}
+
 	start := Begin{Reset: p.Reset, Index: p.StartIndex, Term: p.StartTerm, NextOffset: p.NextOffset}
 	row.Log = start.position()
 	row.Tail = entries
@@ -82,11 +87,13 @@ func (l *Log) prepareDir() bool {
 	if l.linked.Load() {
 		return false
 	}
+
 	if l.hasDir.Load() {
 		l.mu.RLock()
 		defer l.mu.RUnlock()
 		return l.mu.newNames && l.mu.err == nil
 	}
+
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
 	return l.failed() == nil && !l.buffer.empty() && l.makeDir() == nil

@@ -56,6 +56,7 @@ func openDataDir(fsys FS, dir, name, cluster string, random func() uint64) (_ *d
 	if err := makeDirs(fsys, dir); err != nil {
 		return nil, fmt.Errorf("storage: create %s: %w", dir, err)
 	}
+
 	h := &dataDir{fs: fsys, dir: dir}
 	if h.lock, err = lockDir(fsys, dir); err != nil {
 		return nil, err
@@ -73,6 +74,7 @@ func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", h.dir, err)
 	}
+
 	switch err := readFormat(h.fs, h.dir); {
 	case empty && isMissing(err):
 		path := h.fs.PathJoin(h.dir, formatFile)
@@ -87,6 +89,7 @@ func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 	case err != nil:
 		return err
 	}
+
 	path := h.fs.PathJoin(h.dir, identityFile)
 	id, err := readIdentity(h.fs, h.dir)
 	switch {
@@ -104,6 +107,7 @@ func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 			return err
 		}
 	}
+
 	// An earlier process may have crashed before syncing the directory.
 	if err := syncDir(h.fs, h.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", h.dir, err)
@@ -124,7 +128,8 @@ func isEmpty(fsys FS, dir string) (bool, error) {
 
 // countsAsContent reports whether an entry makes a data directory non-empty.
 func countsAsContent(name string) bool {
-	return !ignoredInDataDir(name) && name != lockFile && strings.TrimSuffix(name, tempSuffix) != formatFile && name != identityFile+tempSuffix
+	fromInitialization := name == lockFile || strings.TrimSuffix(name, tempSuffix) == formatFile || name == identityFile+tempSuffix
+	return !ignoredInDataDir(name) && !fromInitialization
 }
 
 // checkForeign returns a *ForeignError if the directory is not empty and has none of FORMAT,
@@ -137,6 +142,7 @@ func checkForeign(fsys FS, dir string) error {
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", dir, err)
 	}
+
 	for _, own := range [...]string{formatFile, identityFile, journalDir} {
 		if slices.Contains(names, own) {
 			return nil
@@ -155,6 +161,7 @@ func readFormat(fsys FS, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	version, err := sealedVersion(formatKind, text)
 	if err == nil {
 		if version > formatVersion {
@@ -174,6 +181,7 @@ func lockDir(fsys FS, dir string) (io.Closer, error) {
 	if err == nil {
 		return lock, nil
 	}
+
 	// Failing to create the file is a *fs.PathError. A held lock is a bare errno, plain text,
 	// or EAGAIN in any form.
 	var pathErr *fs.PathError
@@ -199,6 +207,7 @@ func makeDirs(fsys FS, dir string) error {
 		}
 		at = parent
 	}
+
 	if err := fsys.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
@@ -217,6 +226,7 @@ func syncParent(fsys FS, path string) error {
 	if parent == path {
 		return nil
 	}
+
 	err := syncDir(fsys, parent)
 	if errors.Is(err, fs.ErrPermission) {
 		return nil

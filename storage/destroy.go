@@ -81,6 +81,7 @@ func (s *Store) DestroyReplica(p proof.Proof, st ReplicaState, at time.Time) (De
 	if st.Status != ReplicaSetAside {
 		return Destroyed{}, fmt.Errorf("storage: destroy %v: replica is not detached", st.Replica)
 	}
+
 	d, err := s.logs.destroyReplica(st, at)
 	if err != nil {
 		err = fmt.Errorf("storage: destroy %v in %s: %w", st.Replica, st.Dir, err)
@@ -97,12 +98,14 @@ func (s *Store) DestroyQuarantined(p proof.Proof, dir string, group GroupID) (De
 	if err != nil {
 		return Destroyed{}, err
 	}
+
 	id := s.dataDir.current()
 	q, _ := parseQuarantinedName(base)
 	_, replica, _ := parseReplicaBase(q.replica)
 	if err := p.Covers(id.ClusterID, id.Epoch, q.incarnation, uint64(group), uint64(replica)); err != nil {
 		return Destroyed{}, fmt.Errorf("storage: destroy %s/%s: %w", quarantineDir, base, err)
 	}
+
 	return s.logs.destroy(false, func(b string, _ quarantinedName) bool { return b == base })
 }
 
@@ -125,6 +128,7 @@ func (st *ReplicaState) Partition() (uint32, bool) {
 	if !ok || !isReplicaBase(base) {
 		return 0, false
 	}
+
 	p, _, _ := strings.Cut(base, ".")
 	n, err := strconv.ParseUint(p, 10, 32)
 	return uint32(n), err == nil
@@ -181,6 +185,7 @@ func parseQuarantinedName(base string) (q quarantinedName, ok bool) {
 	if !ok {
 		return q, false
 	}
+
 	at := strings.IndexByte(stem, '@')
 	end := at + 1 + 2*len(q.incarnation)
 	if at < 0 || len(stem) < end {
@@ -190,6 +195,7 @@ func parseQuarantinedName(base string) (q quarantinedName, ok bool) {
 	if !ok || len(stem) == end {
 		return q, ok
 	}
+
 	if stem[end] != '.' {
 		return q, false
 	}
@@ -214,10 +220,13 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 	if !ok || !named || !isReplicaBase(replica) || !strings.HasSuffix(replica, "."+strconv.FormatUint(uint64(st.Replica), 10)) {
 		return Destroyed{}, errors.New("invalid replica directory name")
 	}
-	kept, err := s.quarantineReplica(st, topic, name, inc, base+"."+replica, Reason{ReasonMovedAway, "the replica is no longer assigned to this node", at})
+
+	why := Reason{Kind: ReasonMovedAway, Text: "the replica is no longer assigned to this node", At: at}
+	kept, err := s.quarantineReplica(st, topic, name, inc, base+"."+replica, why)
 	if err != nil || len(kept.Kept) > 0 {
 		return kept, err
 	}
+
 	return s.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc && q.replica == replica })
 }
 
@@ -233,6 +242,7 @@ func (s *logSet) quarantineReplica(
 	if err != nil {
 		return kept, err
 	}
+
 	s.topics.Lock()
 	defer s.topics.Unlock()
 	if s.isOpenIn(st.Dir) { // an open log may have no files yet
@@ -241,6 +251,7 @@ func (s *logSet) quarantineReplica(
 	if found, err := exists(s.fs, from); err != nil || !found {
 		return kept, err // never created, deleted or already moved
 	}
+
 	if err := s.checkMarker(topic); err != nil {
 		var foreign *MarkerError
 		if errors.As(err, &foreign) {
@@ -249,6 +260,8 @@ func (s *logSet) quarantineReplica(
 		}
 		return kept, err
 	}
+
+	// The directory leaves its topic's marker behind, and cannot be destroyed without one.
 	if err := replaceFile(s.fs, s.fs.PathJoin(from, markerFile), encodeMarker(name, inc)); err != nil {
 		return kept, err
 	}
@@ -272,6 +285,7 @@ func (s *Store) QuarantineReplica(st ReplicaState, why Reason) error {
 	if err := s.CheckTopicDir(st.Dir); err != nil {
 		return err
 	}
+
 	path, err := s.logs.path(st.Dir)
 	if err == nil {
 		err = s.logs.syncBelow(path)
@@ -296,6 +310,7 @@ func (s *logSet) syncBelow(dir string) error {
 	if isMissing(err) {
 		return nil
 	}
+
 	for _, name := range names {
 		path := s.fs.PathJoin(dir, name)
 		info, err := s.fs.Stat(path)
@@ -311,6 +326,7 @@ func (s *logSet) syncBelow(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	return syncDir(s.fs, dir)
 }
 
@@ -341,11 +357,13 @@ func (s *logSet) isOpenIn(rel string) bool {
 func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantinedName) bool) (all Destroyed, err error) {
 	s.destroying.Lock()
 	defer s.destroying.Unlock()
+
 	root := s.fs.PathJoin(s.root, quarantineDir)
 	bases, err := subdirs(s.fs, root)
 	if err != nil {
 		return all, err
 	}
+
 	for _, base := range bases {
 		q, ok := parseQuarantinedName(base)
 		if !ok || !selected(base, q) {
@@ -355,14 +373,18 @@ func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantined
 		if skipHeld && isHeld(readReason(s.fs, path)) {
 			continue
 		}
-		if why, err := s.markerMismatch(q, path); err != nil {
+
+		why, err := s.markerMismatch(q, path)
+		if err != nil {
 			return all, err
-		} else if why != "" {
+		}
+		if why != "" {
 			all.Kept = append(all.Kept, KeptDir{Dir: quarantineDir + "/" + base, Reason: why})
 			continue
 		}
+
 		if !s.startDeleting(base) {
-			all.Kept = append(all.Kept, KeptDir{quarantineDir + "/" + base, beingRead, true})
+			all.Kept = append(all.Kept, KeptDir{Dir: quarantineDir + "/" + base, Reason: beingRead, Busy: true})
 			continue
 		}
 		bytes, err := s.unlink(path)
@@ -373,6 +395,7 @@ func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantined
 		}
 		all.Dirs = append(all.Dirs, quarantineDir+"/"+base)
 	}
+
 	// This also covers deletions that an interrupted call did not sync.
 	if len(bases) > 0 {
 		err = syncDir(s.fs, root)
@@ -386,6 +409,7 @@ func (s *logSet) markerMismatch(q quarantinedName, path string) (why string, err
 	text, err := readSmall(s.fs, s.fs.PathJoin(path, markerFile), maxSealedText)
 	switch {
 	case isMissing(err):
+		// An empty directory is what an interrupted deletion leaves after removing the marker.
 		names, err := s.fs.List(path)
 		if err == nil && len(names) > 0 {
 			why = "it has no marker"
@@ -394,6 +418,7 @@ func (s *logSet) markerMismatch(q quarantinedName, path string) (why string, err
 	case err != nil:
 		return "its marker cannot be read: " + err.Error(), nil
 	}
+
 	name, inc, err := decodeMarker(text)
 	switch {
 	case err != nil:
@@ -411,6 +436,9 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 		s.forgetName(path)
 		return 0, nil
 	}
+
+	// The other removals must be durable before the marker's. Otherwise a crash could leave
+	// files without a marker, which no later call would delete.
 	marked := false
 	bytes, err = s.unlinkIn(path, func(name string) bool {
 		marked = marked || name == markerFile
@@ -420,10 +448,11 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 		err = syncDir(s.fs, path)
 	}
 	if err == nil && marked {
-		n, e := s.unlinkIn(path, func(string) bool { return false })
-		bytes = bytes + n
-		err = e
+		var n int64
+		n, err = s.unlinkIn(path, func(string) bool { return false })
+		bytes += n
 	}
+
 	if err == nil {
 		err = s.fs.Remove(path)
 	}
@@ -437,10 +466,12 @@ func (s *logSet) unlinkIn(path string, keep func(string) bool) (bytes int64, err
 	if err != nil {
 		return 0, err
 	}
+
 	for _, name := range names {
 		if keep(name) {
 			continue
 		}
+
 		at := s.fs.PathJoin(path, name)
 		info, err := s.fs.Stat(at)
 		switch {
@@ -459,6 +490,7 @@ func (s *logSet) unlinkIn(path string, keep func(string) bool) (bytes int64, err
 		case err == nil:
 			bytes += info.Size()
 		}
+
 		if err == nil {
 			err = s.fs.Remove(at)
 		}
@@ -478,16 +510,19 @@ func (s *logSet) clearUnfinished() {
 	if err != nil {
 		return // TopicDirs reports the error
 	}
+
 	for _, base := range bases {
 		made, unfinished := strings.CutPrefix(base, tempPrefix)
 		if _, _, ok := parseTopicBase(made); !ok || !unfinished {
 			continue
 		}
+
 		path := s.fs.PathJoin(root, base)
 		names, err := s.fs.List(path)
 		if err != nil || slices.ContainsFunc(names, func(name string) bool { return name != markerFile }) {
 			continue
 		}
+
 		for _, name := range names {
 			err = errors.Join(err, s.fs.Remove(s.fs.PathJoin(path, name)))
 		}

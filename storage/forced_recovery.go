@@ -36,7 +36,8 @@ type RecoveringError struct {
 
 func (e *RecoveringError) Error() string {
 	if e.Met {
-		return fmt.Sprintf("storage: %s: a forced recovery to epoch %d includes this directory and was not applied to it: apply its plan %s, and do not empty it, because it may hold the only copy of some data",
+		return fmt.Sprintf("storage: %s: a forced recovery to epoch %d includes this directory and was not applied to it: "+
+			"apply its plan %s, and do not empty it, because it may hold the only copy of some data",
 			e.Dir, e.Epoch, hex.EncodeToString(e.Plan[:]))
 	}
 	return fmt.Sprintf("storage: %s: a forced recovery to epoch %d is unfinished: apply its plan %s again",
@@ -74,6 +75,7 @@ func (s *Store) QuarantineDir(name string, reason Reason) error {
 	case topicsDir, quarantineDir, journalDir, reserveDir:
 		return fmt.Errorf("storage: quarantine %s: this directory cannot be quarantined", name)
 	}
+
 	s.logs.topics.Lock()
 	defer s.logs.topics.Unlock()
 	if l := s.logs.openBelow(name); l != nil {
@@ -82,6 +84,7 @@ func (s *Store) QuarantineDir(name string, reason Reason) error {
 	if there, err := exists(s.fs, from); err != nil || !there {
 		return err
 	}
+
 	if err := s.logs.moveToQuarantine(from, name, reason); err != nil {
 		return fmt.Errorf("storage: quarantine %s: %w", name, err)
 	}

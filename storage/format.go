@@ -160,6 +160,7 @@ func parseRoundHeader(b []byte, key uint64) (h roundHeader, ok bool) {
 	if len(b) < headerSize || le.Uint32(b[4:]) != journalMagic || le.Uint32(b) != headerCRC(key, b) {
 		return h, false
 	}
+
 	h = roundHeader{
 		generation: le.Uint64(b[8:]),
 		salt:       le.Uint64(b[16:]),

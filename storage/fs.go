@@ -82,6 +82,7 @@ func (d *directWriter) tryWrite(p []byte, off int64) (bool, error) {
 	if d.file == nil {
 		return false, nil
 	}
+
 	err := writeFull(d.file, p, off)
 	switch {
 	case errors.Is(err, syscall.EINVAL): // the device needs a larger alignment
@@ -101,6 +102,7 @@ func (d *directWriter) write(buffered io.WriterAt, p []byte, off int64) error {
 	if d.file == nil || from >= to || !directio.Aligned(p[from:]) {
 		return writeFull(buffered, p, off)
 	}
+
 	if err := writeFull(buffered, p[:from], off); err != nil {
 		return err
 	}
@@ -111,6 +113,7 @@ func (d *directWriter) write(buffered io.WriterAt, p []byte, off int64) error {
 	if done {
 		from = to
 	}
+
 	return writeFull(buffered, p[from:], off+from)
 }
 

@@ -99,8 +99,8 @@ func (j *journal) fullSize() int64 {
 	return j.target
 }
 
-// largestSpare returns the size of the largest free file that is worth keeping. On a full disk
-// that is any of a regular size: another program could take its space before a smaller file does.
+// largestSpare returns the size of the largest free file that is worth keeping. A full disk does
+// not lower the limit: another program could take the freed space before a smaller file does.
 func (j *journal) largestSpare() int64 {
 	if j.growth.low.Load() {
 		return 2 * j.target

@@ -62,37 +62,43 @@ func (h *handles) pinWriter(s *segment) (*handle, error) {
 }
 
 func (h *handles) pinFor(s *segment, maySync bool) (*handle, error) {
-	if hd, err := h.kept(s); hd != nil || err != nil {
+	if hd, err := h.pinCached(s); hd != nil || err != nil {
 		return hd, err
 	}
+
 	file, err := s.open(h.fs)
 	if err != nil {
-		if _, retired := h.kept(s); retired != nil {
+		if _, retired := h.pinCached(s); retired != nil {
 			err = retired // removed concurrently
 		}
 		return nil, err
 	}
+
 	h.mu.Lock()
 	if s.handle != nil || s.retired { // lost a race with another pin or a removal
 		h.mu.Unlock()
 		file.Close()
 		return h.pinFor(s, maySync)
 	}
+
 	hd := &handle{file: file, seg: s, pins: 1}
 	hd.elem = h.mu.used.PushFront(hd)
 	s.handle = hd
 	victims := h.evictLocked(maySync)
 	h.mu.Unlock()
+
 	closeAll(victims)
 	return hd, nil
 }
 
-func (h *handles) kept(s *segment) (*handle, error) {
+// pinCached pins and returns the segment's file if it is open, and otherwise returns nil.
+func (h *handles) pinCached(s *segment) (*handle, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if s.retired {
 		return nil, ErrClosed
 	}
+
 	hd := s.handle
 	if hd != nil {
 		hd.pins++
@@ -113,12 +119,14 @@ func (h *handles) unpin(hd *handle) {
 		}
 	} else {
 		victims = h.evictLocked(false)
-		if h.mu.used.Len() > h.max && hd.elem != nil && hd.pins == 0 && !hd.needsSync() {
+		evictable := hd.elem != nil && hd.pins == 0
+		if h.mu.used.Len() > h.max && evictable && !hd.needsSync() {
 			h.removeLocked(hd)
 			victims = append(victims, hd)
 		}
 	}
 	h.mu.Unlock()
+
 	closeAll(victims)
 }
 
@@ -155,11 +163,13 @@ func (h *handles) victimLocked(maySync bool) *handle {
 		case dirty == nil:
 			dirty = hd
 		}
+
 		depth++
 		if !maySync { // shorten the next reader's search for a clean file
 			h.mu.used.MoveToFront(hd.elem)
 		}
 	}
+
 	if maySync {
 		return dirty
 	}
@@ -192,6 +202,7 @@ func (h *handles) invalidate(s *segment) {
 		}
 	}
 	h.mu.Unlock()
+
 	closeAll(victims)
 }
 
@@ -215,6 +226,7 @@ func (h *handles) retire(s *segment) {
 		}
 	}
 	h.mu.Unlock()
+
 	closeAll(victims)
 }
 

@@ -60,6 +60,7 @@ func encodeHalted(epoch uint64, e *HistoryError) []byte {
 	if e.Conflict {
 		conflict = 1
 	}
+
 	var fields []field
 	for i, v := range [...]uint64{epoch, conflict, uint64(e.Group), uint64(e.Index), uint64(e.Peer)} {
 		fields = append(fields, field{haltedKeys[i], strconv.FormatUint(v, 10)})
@@ -75,6 +76,7 @@ func decodeHalted(text []byte) (epoch uint64, _ *HistoryError, err error) {
 	if version != haltedVersion {
 		return 0, nil, fmt.Errorf("version %d %w", version, errUnknown)
 	}
+
 	values, err := decodeSealed(text, haltedKeys[:]...)
 	if err != nil {
 		return 0, nil, err
@@ -107,14 +109,16 @@ func checkHalted(fsys FS, dir string, epoch uint64) error {
 	text, err := readSmall(fsys, path, maxSealedText)
 	if isMissing(err) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	in, cause, err := decodeHalted(text)
+
+	haltedEpoch, cause, err := decodeHalted(text)
 	switch {
 	case err != nil:
 		return &DamageError{Path: path, Reason: err.Error()}
-	case in < epoch:
+	case haltedEpoch < epoch:
 		return nil
 	}
 	return fmt.Errorf("%w; recorded in %s", cause, path)
@@ -134,6 +138,7 @@ func (l *Log) Preserve(sum SegmentSum) (string, error) {
 	if k < 0 {
 		return "", ErrCompacted
 	}
+
 	fsys := l.logs.fs
 	from := v.segments[k].path
 	dir := fsys.PathJoin(l.logs.root, conflictsDir)
@@ -141,6 +146,7 @@ func (l *Log) Preserve(sum SegmentSum) (string, error) {
 	if err := makeDirs(fsys, dir); err != nil {
 		return "", err
 	}
+
 	// After an interrupted repair only the existing copy is the original.
 	copied, err := exists(fsys, to)
 	if err == nil && !copied {
@@ -159,6 +165,7 @@ func copyAtomically(fsys FS, from, to string) error {
 		return err
 	}
 	defer src.Close()
+
 	dst, err := fsys.Create(to+tempSuffix, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -169,5 +176,6 @@ func copyAtomically(fsys FS, from, to string) error {
 	if err := errors.Join(err, dst.Close()); err != nil {
 		return errors.Join(err, fsys.Truncate(to+tempSuffix, 0))
 	}
+
 	return fsys.Rename(to+tempSuffix, to)
 }

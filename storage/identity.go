@@ -82,6 +82,7 @@ func encodeIdentity(id Identity) []byte {
 	if id.Recovering == (Recovering{}) && id.Fenced == 0 {
 		return encodeSealed(identityKind, identityVersion, fields)
 	}
+
 	return encodeSealed(identityKind, recoveredVersion, append(fields,
 		field{"recovering", strconv.FormatUint(id.Recovering.Epoch, 10)},
 		field{"plan", hex.EncodeToString(id.Recovering.Plan[:])},
@@ -94,6 +95,7 @@ func decodeIdentity(text []byte) (Identity, error) {
 	if err != nil {
 		return id, err
 	}
+
 	keys := []string{"nonce", "name", "cluster", "cluster-id", "epoch", "node", "genesis"}
 	if version == recoveredVersion {
 		keys = append(keys, "recovering", "plan", "fenced")
@@ -102,6 +104,7 @@ func decodeIdentity(text []byte) (Identity, error) {
 	if err != nil {
 		return id, err
 	}
+
 	var node uint64
 	var errs [10]error // one per field
 	errs[0] = decodeHex(id.Nonce[:], v[0])
@@ -119,6 +122,7 @@ func decodeIdentity(text []byte) (Identity, error) {
 	if err := errors.Join(errs[:]...); err != nil {
 		return Identity{}, err
 	}
+
 	id.Node = NodeID(node)
 	if len(id.Genesis) == 0 {
 		id.Genesis = nil
@@ -143,6 +147,7 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
+
 	version, err := sealedVersion(identityKind, text)
 	if err != nil {
 		return Identity{}, &DamageError{Path: path, Reason: err.Error()}
@@ -155,6 +160,7 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 			Want:  strconv.Itoa(recoveredVersion),
 		}
 	}
+
 	id, err := decodeIdentity(text)
 	if err != nil {
 		return Identity{}, &DamageError{Path: path, Reason: err.Error()}
@@ -207,6 +213,7 @@ func (h *dataDir) current() Identity {
 func (h *dataDir) set(id Identity) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	path := h.fs.PathJoin(h.dir, identityFile)
 	old := h.mu.identity
 	if id.Nonce != old.Nonce {
@@ -215,6 +222,7 @@ func (h *dataDir) set(id Identity) error {
 	if err := old.check(path, id.Name, id.Cluster); err != nil {
 		return err
 	}
+
 	text := encodeIdentity(id)
 	if len(text) > maxSealedText {
 		return fmt.Errorf("storage: %s: size %d exceeds the limit of %d bytes", path, len(text), maxSealedText)
@@ -222,6 +230,7 @@ func (h *dataDir) set(id Identity) error {
 	if err := replaceFile(h.fs, path, text); err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)
 	}
+
 	id.Genesis = bytes.Clone(id.Genesis)
 	h.mu.identity = id
 	return nil

@@ -116,16 +116,19 @@ func (j *journal) writeRound(frames []Frame) error {
 	w := &j.writing
 	w.Lock()
 	defer w.Unlock()
+
 	if err := j.failure(); err != nil {
 		return err
 	}
 	if err := w.gate.admit(frames); err != nil {
 		return j.fail(err)
 	}
+
 	h := roundHeader{generation: w.at.generation, salt: w.at.salt, offset: w.at.offset}
 	if err := j.putFrames(h, frames); err != nil {
 		return j.fail(err)
 	}
+
 	j.noteSwitched(frames)
 	j.noteReferences(frames)
 	return nil
@@ -136,6 +139,7 @@ func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) 
 	w := &j.writing
 	w.Lock()
 	defer w.Unlock()
+
 	if err := j.failure(); err != nil {
 		return 0, err
 	}
@@ -146,10 +150,12 @@ func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) 
 	if err != nil {
 		return 0, j.fail(err)
 	}
+
 	generation := w.at.generation + 1
 	if err := j.begin(generation, w.at, states, frames); err != nil {
 		return 0, j.fail(err)
 	}
+
 	j.forgetSwitched()
 	j.noteSwitched(frames)
 	j.noteReferences(frames)
@@ -168,10 +174,12 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 		return err
 	}
 	if isNew {
+		// A synced round would be lost with its file if the file's name were not durable.
 		if err := syncDir(j.fs, j.dir); err != nil {
 			return errors.Join(err, f.Close())
 		}
 	}
+
 	old := w.file
 	w.file = f
 	w.name = name
@@ -180,6 +188,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	w.allocated = 0
 	w.direct.close()
 	w.direct = openDirect(j.direct, j.path(name))
+
 	frames = append(carryFrames(states), frames...)
 	if err := j.putFrames(roundHeader{generation: generation, salt: salt, prev: prev}, frames); err != nil {
 		if old != nil {
@@ -187,6 +196,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 		}
 		return err
 	}
+
 	if old == nil {
 		return nil
 	}
@@ -229,13 +239,16 @@ func (j *journal) putRound(h roundHeader) error {
 	if int64(body) > math.MaxUint32 {
 		return fmt.Errorf("storage: a write of %d bytes is too large for the journal", body)
 	}
+
 	h.bodyLen = uint32(body)
 	h.bodyCRC = codec.Checksum(w.buf[headerSize:])
 	putRoundHeader(w.buf, j.key, h)
+
 	w.buf = padPage(w.buf)
 	if !directio.Aligned(w.buf) {
 		w.buf = append(directio.Alloc(cap(w.buf))[:0], w.buf...)
 	}
+
 	if err := j.growFile(h.offset, h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
@@ -252,6 +265,7 @@ func (j *journal) finishRound(h roundHeader) error {
 	if err := w.file.SyncData(); err != nil {
 		return fmt.Errorf("storage: sync the journal: %w", err)
 	}
+
 	w.at = end
 	w.average += (h.end() - h.offset - w.average) / 16
 	j.recordSyncedEnd(end)
@@ -276,10 +290,13 @@ func (j *journal) growFile(start, end int64) error {
 	if end <= w.size {
 		return nil
 	}
+
 	size := end
-	if target := j.fileSize(); end < target && max(w.average, end-start) <= largeRound {
+	smallRounds := max(w.average, end-start) <= largeRound
+	if target := j.fileSize(); end < target && smallRounds {
 		size = min(target, (end+growBy-1)/growBy*growBy)
 	}
+
 	if n := int(size - end); len(w.zeros) < n {
 		w.zeros = directio.Alloc(n)
 	}
@@ -287,16 +304,20 @@ func (j *journal) growFile(start, end int64) error {
 	if size >= j.fileSize() {
 		w.zeros = nil
 	}
+
 	for at := end; at < size; {
 		n := min(size-at, int64(len(zeros)))
-		if err := w.direct.write(f, zeros[:n], at); isNoSpace(err) {
+		err := w.direct.write(f, zeros[:n], at)
+		if isNoSpace(err) {
 			size = at // the zeros are optional, and the round may still fit
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		at += n
 	}
+
 	w.size = size
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -328,6 +349,7 @@ func (j *journal) noteSwitched(frames []Frame) {
 		default:
 			continue
 		}
+
 		j.mu.Lock()
 		if j.mu.switched == nil {
 			j.mu.switched = map[ReplicaID]uint64{}
@@ -362,6 +384,7 @@ func (j *journal) close() error {
 	defer j.checkpointing.Unlock()
 	j.writing.Lock()
 	defer j.writing.Unlock()
+
 	f := j.writing.file
 	j.writing.file = nil
 	j.writing.direct.close()

@@ -2,9 +2,9 @@ package storage
 
 import "slices"
 
-// RetireJournal is reserved for the packages of this module. It keeps the journal's current files from being
-// reused, so that all that they have held leaves the directory once they are free. That takes two more rotations
-// with their checkpoints.
+// RetireJournal is reserved for the packages of this module. It marks the journal's current files
+// to be deleted instead of reused, which removes their old contents from the directory. They are
+// deleted after two more rotations with their checkpoints.
 func (s *Store) RetireJournal() {
 	j := s.journal
 	j.mu.Lock()
@@ -12,7 +12,8 @@ func (s *Store) RetireJournal() {
 	j.mu.retired = j.mu.lastNumber
 }
 
-// JournalRetiring is reserved for the packages of this module. It reports whether a file of RetireJournal is left.
+// JournalRetiring is reserved for the packages of this module. It reports whether a file that
+// RetireJournal marked still awaits deletion.
 func (s *Store) JournalRetiring() bool { return s.journal.retiring() }
 
 func (j *journal) retiring() bool {
@@ -21,8 +22,8 @@ func (j *journal) retiring() bool {
 	return slices.ContainsFunc(j.mu.files, func(f journalFile) bool { return f.number <= j.mu.retired })
 }
 
-// cutTable removes what a longer table has left behind a copy of the given size, while the journal is retiring.
-// Rows can hold entries. An error only leaves it to the next time.
+// cutTable truncates a copy of the checkpoint table to size while the journal is retiring. The
+// bytes beyond size are left from a longer table, whose rows can hold entries. Errors are ignored.
 func (j *journal) cutTable(path string, size int) {
 	if !j.retiring() {
 		return

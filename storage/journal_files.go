@@ -38,6 +38,7 @@ func parseJournalName(name string) (number uint64, ok bool) {
 func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	free := slices.DeleteFunc(j.freeLocked(), func(f *journalFile) bool { return f.number <= j.mu.retired })
 	if len(free) > 0 {
 		f := free[0]
@@ -45,6 +46,7 @@ func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) 
 		f.salt = salt
 		return *f, false
 	}
+
 	j.mu.lastNumber++
 	f := journalFile{number: j.mu.lastNumber, generation: generation, salt: salt}
 	j.mu.files = append(j.mu.files, f)
@@ -81,6 +83,7 @@ func (j *journal) dropFiles() {
 func (j *journal) surplus() []journalFile {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	kept := 0
 	var drop []journalFile
 	for _, f := range j.freeLocked() {
@@ -90,6 +93,7 @@ func (j *journal) surplus() []journalFile {
 		}
 		drop = append(drop, *f)
 	}
+
 	j.mu.files = slices.DeleteFunc(j.mu.files, func(f journalFile) bool { return slices.Contains(drop, f) })
 	return drop
 }

@@ -14,6 +14,7 @@ func appendJournalFrame(b []byte, f *Frame) []byte {
 		kind = frameStaged
 	}
 	b = appendFrameHead(b, kind, f.Group, f.Replica)
+
 	switch kind {
 	case FrameAppend, FrameCarry:
 		b = appendHardState(b, f.Hard)
@@ -117,6 +118,7 @@ func (d *decoder) frame() Frame {
 		d.Fail(fmt.Errorf("kind %d %w", kind, errUnknown))
 		return f
 	}
+
 	f.Kind = FrameKind(kind)
 	switch f.Kind {
 	case FrameAppend, FrameCarry:
@@ -163,15 +165,18 @@ func (d *decoder) entries() []Entry {
 	if n == 0 || d.Err() != nil {
 		return nil
 	}
+
 	entries := make([]Entry, n)
 	for i := range entries {
 		e := &entries[i]
 		e.Index = index + Index(i)
 		e.Term = Term(d.Uvarint())
 		kind := d.Byte()
-		if e.Kind = EntryKind(kind &^ referenceFlag); e.Kind > EntryConfChangeV2 {
+		e.Kind = EntryKind(kind &^ referenceFlag)
+		if e.Kind > EntryConfChangeV2 {
 			d.Fail(fmt.Errorf("entry kind %d %w", kind, errUnknown))
 		}
+
 		if kind&referenceFlag != 0 {
 			e.ref = d.reference()
 		} else if size := d.Uvarint(); size > 0 {

@@ -44,6 +44,7 @@ func (d *destroyedIDs) add(r ReplicaID) {
 	if d.known[r] {
 		return
 	}
+
 	if len(d.order) < maxDestroyed {
 		d.order = append(d.order, r)
 	} else {
@@ -101,6 +102,7 @@ func (g *gate) admitFrame(f *Frame) error {
 	case p != nil && !p.live && f.Kind != FrameDestroyed:
 		return errors.New("replica is detached")
 	}
+
 	switch f.Kind {
 	case FrameAppend:
 		if f.refs != nil && len(f.refs) != len(f.Entries) {
@@ -108,7 +110,9 @@ func (g *gate) admitFrame(f *Frame) error {
 		}
 		return p.append(f.Hard, f.Entries)
 	case FrameCreated:
-		if p != nil || f.Begin == nil || f.Begin.Dir == "" || f.Begin.Reset != 0 || f.Begin.Log != nil || f.Replica == 0 {
+		newID := p == nil && f.Replica != 0
+		newLog := f.Begin != nil && f.Begin.Dir != "" && f.Begin.Reset == 0 && f.Begin.Log == nil
+		if !newID || !newLog {
 			return errors.New("creating a replica requires a new non-zero ID, a directory and no reset")
 		}
 		g.replicas[f.Replica] = &replicaProgress{
@@ -124,6 +128,7 @@ func (g *gate) admitFrame(f *Frame) error {
 		if err := f.Begin.Validate(); err != nil {
 			return err
 		}
+
 		p.reset = f.Begin.Reset
 		p.last = f.Begin.Index
 		p.hard = beginHard(p.hard, f.Begin)
@@ -142,7 +147,10 @@ func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 	last := p.last
 	for i := range entries {
 		e := &entries[i]
-		if (i == 0 && (e.Index > last+1 || e.Index <= p.hard.Commit)) || (i > 0 && e.Index != last+1) {
+		// The first entry may replace uncommitted ones. The others must be consecutive.
+		badStart := i == 0 && (e.Index > last+1 || e.Index <= p.hard.Commit)
+		outOfOrder := i > 0 && e.Index != last+1
+		if badStart || outOfOrder {
 			return fmt.Errorf("entry %d follows %d (committed: %d)", e.Index, last, p.hard.Commit)
 		}
 		if e.Lost() {
@@ -150,16 +158,28 @@ func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 		}
 		last = e.Index
 	}
-	if hard.Term < p.hard.Term || (hard.Term == p.hard.Term && p.hard.Vote != 0 && hard.Vote != p.hard.Vote) {
+
+	changesVote := hard.Term == p.hard.Term && p.hard.Vote != 0 && hard.Vote != p.hard.Vote
+	if hard.Term < p.hard.Term || changesVote {
 		return fmt.Errorf("term %d with vote %v follows term %d with vote %v",
 			hard.Term, hard.Vote, p.hard.Term, p.hard.Vote)
 	}
 	if hard.Commit < p.hard.Commit || hard.Commit > last {
 		return fmt.Errorf("commit index %d is outside [%d, %d]", hard.Commit, p.hard.Commit, last)
 	}
+
 	p.last = last
 	p.hard = hard
 	return nil
+}
+
+// matches reports whether the captured state of a live replica agrees with the journal. Its commit
+// index may be ahead of the journal's.
+func (p *replicaProgress) matches(st *ReplicaState) bool {
+	sameLog := st.lastIndex() == p.last && st.Log.Reset == p.reset
+	sameVote := st.Hard.Term == p.hard.Term && st.Hard.Vote == p.hard.Vote
+	commitInRange := st.Hard.Commit >= p.hard.Commit && st.Hard.Commit >= st.Log.LastIndex && st.Hard.Commit <= p.last
+	return sameLog && sameVote && commitInRange
 }
 
 // admitCapture validates the replica states that start a new journal file. They must cover all
@@ -169,6 +189,7 @@ func (g *gate) admitCapture(states []ReplicaState) error {
 	if len(states) != len(g.replicas) {
 		return fmt.Errorf("storage: rotate: got %d replica states, want %d", len(states), len(g.replicas))
 	}
+
 	for i := range states {
 		st := &states[i]
 		p := g.replicas[st.Replica]
@@ -178,14 +199,12 @@ func (g *gate) admitCapture(states []ReplicaState) error {
 				st.Replica, st.Group)
 		case p.live != (st.Status == ReplicaLive):
 			return fmt.Errorf("storage: rotate: status of %v is %d, which does not match the journal", st.Replica, st.Status)
-		case !p.live:
-		case st.lastIndex() != p.last || st.Log.Reset != p.reset ||
-			st.Hard.Term != p.hard.Term || st.Hard.Vote != p.hard.Vote ||
-			st.Hard.Commit < p.hard.Commit || st.Hard.Commit > p.last || st.Hard.Commit < st.Log.LastIndex:
+		case p.live && !p.matches(st):
 			return fmt.Errorf("storage: rotate: state of %v is at entry %d (log: %d) with %+v, but the journal is at %d with %+v",
 				st.Replica, st.lastIndex(), st.Log.LastIndex, st.Hard, p.last, p.hard)
 		}
 	}
+
 	for i := range states {
 		// Applied entries are committed, even if no frame has recorded that yet.
 		if p := g.replicas[states[i].Replica]; p.live {

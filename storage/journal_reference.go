@@ -60,6 +60,7 @@ func (d *decoder) reference() *reference {
 		d.Fail(fmt.Errorf("invalid reference to %d bytes at byte %d", size, pos))
 		return nil
 	}
+
 	if crc := d.Take(4); len(crc) == 4 {
 		r.crc = binary.LittleEndian.Uint32(crc)
 	}
@@ -74,6 +75,7 @@ func withReferences(frames []Frame) (stored []Frame, omitted int64) {
 	if !slices.ContainsFunc(frames, func(f Frame) bool { return f.refs != nil }) {
 		return frames, 0
 	}
+
 	stored = slices.Clone(frames)
 	for i := range stored {
 		f := &stored[i]
@@ -108,8 +110,10 @@ func (f *Frame) Referenced() (bytes int64) {
 func (j *journal) countOmitted(bytes int64) {
 	w := &j.writing
 	w.omitted += bytes
-	if need := min(w.at.offset+w.omitted, j.fileSize()); w.omitted > 0 && need > max(w.size, w.allocated) {
-		from := max(w.size, w.allocated)
+
+	need := min(w.at.offset+w.omitted, j.fileSize())
+	from := max(w.size, w.allocated)
+	if w.omitted > 0 && need > from {
 		w.allocated = min(need+allocateBy, j.fileSize())
 		_ = unreserved(w.file).Preallocate(from, w.allocated-from) // without it, Open relies on the reserve
 	}
@@ -121,6 +125,7 @@ func readReferences(fsys FS, root string, st *ReplicaState) error {
 	if st.Status != ReplicaLive || lastLost(st.Tail) == 0 {
 		return nil
 	}
+
 	dir, err := newLogSet(fsys, root, 0, 0).logDir(*st)
 	if err != nil {
 		return err
@@ -133,6 +138,7 @@ func readReferences(fsys FS, root string, st *ReplicaState) error {
 			}
 		}
 	}
+
 	fillEntries(st.Tail)
 	return nil
 }
@@ -153,12 +159,14 @@ func (r *reference) readFrom(f vfs.File) ([]byte, error) {
 	if info, err := f.Stat(); err != nil || info.Size() < pages.to {
 		return nil, errors.Join(errTruncated, err)
 	}
+
 	data := make([]byte, r.size)
 	middle := data[copy(data, r.head) : len(data)-len(r.tail)]
 	copy(data[len(data)-len(r.tail):], r.tail)
 	if n, err := f.ReadAt(middle, pages.from); n < len(middle) {
 		return nil, errors.Join(errTruncated, err)
 	}
+
 	if codec.Checksum(data) != r.crc {
 		return nil, errors.New("checksum mismatch")
 	}
@@ -189,6 +197,7 @@ func (r *recovered) readReferences(fsys FS, root string) error {
 			return err
 		}
 	}
+
 	for i := range r.atProven {
 		fillEntries(r.atProven[i].Tail)
 	}
@@ -215,8 +224,10 @@ func lostEntriesError(dir string, st *ReplicaState) error {
 	if i < 0 {
 		return nil
 	}
+
 	r := st.Tail[i].ref
-	return lostError(dir, fmt.Sprintf("synced data is missing: entry %d, at byte %d of %s, is corrupt or cannot be read (without another replica, see stele.Salvage)",
+	return lostError(dir, fmt.Sprintf("synced data is missing: entry %d, at byte %d of %s, is corrupt or cannot be read "+
+		"(without another replica, see stele.Salvage)",
 		st.Tail[i].Index, r.pos, segmentName(r.segIndex, r.segOffset)), nil)
 }
 
@@ -229,6 +240,7 @@ func (j *journal) supersede(st *ReplicaState) error {
 	if referenced <= st.Log.LastIndex {
 		return nil
 	}
+
 	w := &j.writing
 	w.Lock()
 	defer w.Unlock()
@@ -239,7 +251,8 @@ func (j *journal) supersede(st *ReplicaState) error {
 	if p == nil || !p.live || p.reset != st.Log.Reset || p.last != st.lastIndex() {
 		return fmt.Errorf("storage: open log: the state of %v ends at entry %d, which does not match the journal", st.Replica, st.lastIndex())
 	}
-	// Not a carry frame, which recovery drops from an unproven first round.
+
+	// This must be an append frame: recovery drops carry frames from an unproven first round.
 	frames := []Frame{{
 		Kind:    FrameAppend,
 		Group:   st.Group,
@@ -247,13 +260,11 @@ func (j *journal) supersede(st *ReplicaState) error {
 		Hard:    p.hard,
 		Entries: st.Tail,
 	}}
-	if err := j.putFrames(roundHeader{
-		generation: w.at.generation,
-		salt:       w.at.salt,
-		offset:     w.at.offset,
-	}, frames); err != nil {
+	h := roundHeader{generation: w.at.generation, salt: w.at.salt, offset: w.at.offset}
+	if err := j.putFrames(h, frames); err != nil {
 		return j.fail(err)
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.mu.referenced[st.Replica] = st.Log.LastIndex
@@ -264,6 +275,7 @@ func (j *journal) supersede(st *ReplicaState) error {
 func (j *journal) noteReferences(frames []Frame) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	for i := range frames {
 		f := &frames[i]
 		last, ok := j.mu.referenced[f.Replica]
@@ -273,6 +285,7 @@ func (j *journal) noteReferences(frames []Frame) {
 		case ok && len(f.Entries) > 0:
 			j.mu.referenced[f.Replica] = min(last, f.Entries[0].Index-1)
 		}
+
 		for k, r := range f.refs {
 			if r != nil {
 				j.mu.referenced[f.Replica] = f.Entries[k].Index

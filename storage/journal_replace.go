@@ -17,6 +17,7 @@ func (s *Store) ReplaceLost(st ReplicaState, substitute func(damaged []byte) ([]
 	if err != nil {
 		return err
 	}
+
 	st.Tail = slices.Clone(st.Tail)
 	for i := range st.Tail {
 		if e := &st.Tail[i]; e.Lost() {
@@ -26,6 +27,7 @@ func (s *Store) ReplaceLost(st ReplicaState, substitute func(damaged []byte) ([]
 			e.ref = nil
 		}
 	}
+
 	return s.journal.supersede(&st)
 }
 

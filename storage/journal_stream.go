@@ -30,6 +30,7 @@ func entryBytes(frames []Frame) (size int64) {
 func (j *journal) putFrames(h roundHeader, frames []Frame) (err error) {
 	w := &j.writing
 	frames, omitted := withReferences(frames)
+
 	w.buf = emptyRound(w.buf)
 	if entryBytes(frames) <= streamAbove {
 		w.buf = appendBody(w.buf, frames)
@@ -58,19 +59,21 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	}
 	h.bodyLen = uint32(size)
 	putRoundHeader(w.buf, j.key, h)
+
 	if err := j.growFile(h.offset, h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
 	if cap(w.buf) < streamPiece || !directio.Aligned(w.buf) {
 		w.buf = append(directio.Alloc(streamPiece)[:0], w.buf...)
 	}
+
 	var err error
 	at := h.offset
 	flush := func() {
 		if err == nil {
 			err = w.direct.write(w.file, padPage(w.buf), at)
 		}
-		at = at + streamPiece
+		at += streamPiece
 		w.buf = w.buf[:0]
 	}
 	emitBody(frames, func(b []byte) {
@@ -87,6 +90,7 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	if err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
+
 	return j.finishRound(h)
 }
 
@@ -101,6 +105,7 @@ func emitBody(frames []Frame, emit func([]byte)) {
 			emit(b)
 			continue
 		}
+
 		b = appendFrameHead(b[:0], f.Kind, f.Group, f.Replica)
 		b = appendEntriesHead(appendHardState(b, f.Hard), f.Entries)
 		emit(b)

@@ -110,6 +110,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 	if err != nil {
 		return nil, err
 	}
+
 	l := &Log{
 		logs:    s,
 		group:   st.Group,
@@ -118,11 +119,13 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 		dir:     dir,
 		buffer:  logBuffer{pool: &s.pool},
 	}
+
 	s.topics.RLock()
 	defer s.topics.RUnlock()
 	// A checkpoint can find the log once it is registered, and must wait until it is open.
 	l.syncing.Lock()
 	defer l.syncing.Unlock()
+
 	if err := s.verifyMarker(st.Dir); err != nil {
 		return nil, err
 	}
@@ -132,6 +135,9 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 	if err := s.register(l, st.Log.Reset); err != nil {
 		return nil, err
 	}
+
+	// The journal may refer to prewritten pages beyond st.Log. It needs its own copy of those
+	// entries before the truncation removes the pages.
 	var names []string
 	err = j.supersede(&st)
 	if err == nil && damaged {
@@ -144,6 +150,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 		s.unregister(l)
 		return nil, err
 	}
+
 	s.unstage(st.Replica, dir) // in case the staged log was just opened
 	s.unlinkOthers(st, names)
 	return l, nil
@@ -218,14 +225,18 @@ func (l *Log) abandon() {
 	l.abandoned.Store(true)
 	l.writing.Lock() // wait for a running Append
 	defer l.writing.Unlock()
+
 	l.flushing.Lock()
 	l.logs.unregister(l)
 	_ = l.fail(ErrClosed)
 	l.buffer.discard()
 	l.closeDirectLocked()
 	l.flushing.Unlock()
+
+	// The background writer takes flushing, so wait for it only after releasing that lock.
 	l.stream.signal()
 	l.stream.exited.Wait()
+
 	l.mu.RLock()
 	segments := slices.Concat(l.mu.trimmed, l.mu.segments, l.writer.sealed) // writer.sealed is left over from a failed Append
 	l.mu.RUnlock()

@@ -20,12 +20,14 @@ type writer struct {
 func (l *Log) Append(entries []LogEntry) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
+
 	if err := l.failed(); err != nil {
 		return err
 	}
 	if len(entries) == 0 {
 		return nil
 	}
+
 	if err := l.writer.append(entries); err != nil {
 		return l.fail(fmt.Errorf("storage: append to %s: %w", l.dir, err))
 	}
@@ -50,6 +52,7 @@ func (w *writer) append(entries []LogEntry) error {
 	buf := (*b)[:0]
 	stream := w.log.shouldStream(entries)
 	defer func() { *b = buf[:0] }()
+
 	for i := range entries {
 		e := &entries[i]
 		f := FrameView{
@@ -64,6 +67,7 @@ func (w *writer) append(entries []LogEntry) error {
 		if err := w.check(&f); err != nil {
 			return err
 		}
+
 		size := int64(frameHeader + len(f.Payload))
 		rolls := !w.pos.Exists || f.startsSegment(w.log.logs.segmentSize-w.pos.SegBytes)
 		if err := w.followPlan(&f, rolls); err != nil {
@@ -78,6 +82,7 @@ func (w *writer) append(entries []LogEntry) error {
 				return err
 			}
 		}
+
 		w.place(&f, size)
 		if stream {
 			if err := w.streamFrame(&f, buf); err != nil {
@@ -85,6 +90,7 @@ func (w *writer) append(entries []LogEntry) error {
 			}
 			continue
 		}
+
 		buf = appendFrame(buf, w.log.group, &f)
 		if len(buf) >= maxPending {
 			if err := w.flush(buf); err != nil {
@@ -93,6 +99,7 @@ func (w *writer) append(entries []LogEntry) error {
 			buf = buf[:0]
 		}
 	}
+
 	return w.flush(buf)
 }
 
@@ -127,6 +134,7 @@ func (w *writer) place(f *FrameView, size int64) {
 		w.active().addWritten(at)
 		w.mark = at.pos
 	}
+
 	w.pos.LastIndex = f.Index
 	w.pos.LastTerm = f.Term
 	w.pos.NextOffset = f.NextOffset()
@@ -140,11 +148,13 @@ func (w *writer) roll() error {
 			return err
 		}
 	}
+
 	first := w.next()
 	first.pos = 0
 	s := newSegment(w.log, first, true)
 	s.mu.loaded = true
 	w.sealed = append(w.sealed, s)
+
 	w.pos.SegIndex = first.index
 	w.pos.SegOffset = first.offset
 	w.pos.SegBytes = 0
@@ -159,6 +169,7 @@ func (w *writer) seal(s *segment) error {
 	if err := l.flush(); err != nil {
 		return err
 	}
+
 	if s.found == w.pos.SegBytes {
 		// OpenLog may have cut prewritten pages, and no write will lead to a sync.
 		l.syncing.Lock()
@@ -167,6 +178,7 @@ func (w *writer) seal(s *segment) error {
 			return err
 		}
 	}
+
 	s.size.Store(w.pos.SegBytes)
 	return nil
 }
@@ -189,6 +201,7 @@ func (w *writer) flush(frames []byte) error {
 	if len(frames) == 0 {
 		return nil
 	}
+
 	s := w.active()
 	pos := w.pos.SegBytes - int64(len(frames))
 	if w.shouldHold(s) && w.log.buffer.hold(s, pos, frames) {

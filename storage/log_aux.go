@@ -18,6 +18,7 @@ const MaxAux = 256 << 20
 func (l *Log) WriteAux(i Index, data []byte) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
+
 	if err := l.failed(); err != nil {
 		return err
 	}
@@ -26,9 +27,11 @@ func (l *Log) WriteAux(i Index, data []byte) error {
 		return fmt.Errorf("storage: invalid state snapshot of %d bytes at entry %d: the log ends at %d and the previous snapshot is at %d",
 			len(data), i, pos.LastIndex, pos.AuxIndex)
 	}
+
 	if err := l.writeAux(i, data); err != nil {
 		return l.fail(fmt.Errorf("storage: write state snapshot in %s: %w", l.dir, err))
 	}
+
 	pos.AuxIndex = i
 	l.publish()
 	l.mu.Lock()
@@ -43,6 +46,7 @@ func (l *Log) writeAux(i Index, data []byte) error {
 	if err := l.makeDir(); err != nil { // a log without entries has no files
 		return err
 	}
+
 	f, err := l.logs.retrying().Create(l.auxPath(i)+tempSuffix, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -73,15 +77,18 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 	defer l.syncing.Unlock()
 	l.writing.Lock()
 	defer l.writing.Unlock()
+
 	if err := l.failed(); err != nil {
 		return err
 	}
 	l.mu.RLock()
-	unsettled := slices.Contains(l.mu.aux, i)
+	unsynced := slices.Contains(l.mu.aux, i)
 	l.mu.RUnlock()
-	if i == 0 || i != l.writer.pos.AuxIndex || unsettled || len(data) > MaxAux {
-		return fmt.Errorf("storage: cannot rewrite state snapshot of %d bytes at entry %d: only the latest (entry %d) can be rewritten, once it is synced", len(data), i, l.writer.pos.AuxIndex)
+	if i == 0 || i != l.writer.pos.AuxIndex || unsynced || len(data) > MaxAux {
+		return fmt.Errorf("storage: cannot rewrite state snapshot of %d bytes at entry %d: "+
+			"only the latest (entry %d) can be rewritten, once it is synced", len(data), i, l.writer.pos.AuxIndex)
 	}
+
 	err := l.writeAux(i, data)
 	if err == nil {
 		err = l.commitAux(i)
@@ -102,6 +109,7 @@ func (l *Log) Asides() (all []Index, err error) {
 	if isMissing(err) {
 		return nil, nil
 	}
+
 	for _, name := range names {
 		if i, ok := parseAuxName(name); ok {
 			all = append(all, i)
@@ -121,6 +129,8 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	if err := l.verifyMarker(); err != nil {
 		return nil, err
 	}
+
+	// A snapshot has a temporary name until Sync renames it.
 	path := l.auxPath(i)
 	b, err := readSmall(l.logs.fs, path, auxHeader+MaxAux)
 	if isMissing(err) {
@@ -135,6 +145,7 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	data, err := decodeAux(b, l.group, i)
 	if err != nil {
 		return nil, &DamageError{Path: path, Reason: err.Error()}
@@ -159,10 +170,12 @@ func (s *logSet) checkpointed(rows []ReplicaState) {
 			now[rows[i].Replica] = rowFiles{p.Reset, p.StartIndex, p.AuxIndex}
 		}
 	}
+
 	s.mu.Lock()
 	before := s.mu.named
 	s.mu.named = now
 	s.mu.Unlock()
+
 	for r, n := range now {
 		b, ok := before[r]
 		if !ok || b.reset != n.reset {
@@ -172,6 +185,7 @@ func (s *logSet) checkpointed(rows []ReplicaState) {
 		if l == nil || l.Position().Reset != n.reset {
 			continue
 		}
+
 		start := min(b.start, n.start)
 		trimmed := l.auxCheckedAt.Swap(uint64(start)) != uint64(start) && start > 1
 		if b.aux != n.aux && n.aux != 0 {

@@ -117,6 +117,7 @@ func (b *logBuffer) pushLocked(k block) {
 func (b *logBuffer) hold(s *segment, pos int64, p []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	k := block{seg: s, pos: pos}
 	n := len(b.mu.blocks)
 	if n > 0 {
@@ -126,6 +127,7 @@ func (b *logBuffer) hold(s *segment, pos int64, p []byte) bool {
 	if k.mem != nil || k.seg != s || size > b.pool.share() {
 		return false
 	}
+
 	if size > cap(k.data) {
 		size += len(k.data) / 2
 		if !b.pool.reserve(size - cap(k.data)) {
@@ -133,6 +135,7 @@ func (b *logBuffer) hold(s *segment, pos int64, p []byte) bool {
 		}
 		k.data = append(make([]byte, 0, size), k.data...)
 	}
+
 	k.data = append(k.data, p...)
 	if n > 0 {
 		b.mu.blocks[n-1] = k
@@ -148,6 +151,7 @@ func (b *logBuffer) hold(s *segment, pos int64, p []byte) bool {
 func (b *logBuffer) fill(s *segment, pos int64, p []byte, class int) (n int, full bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if !b.hasSpaceLocked(s) {
 		if pos-s.written.Load() >= maxUnwritten {
 			return 0, false
@@ -158,6 +162,7 @@ func (b *logBuffer) fill(s *segment, pos int64, p []byte, class int) (n int, ful
 		}
 		b.pushLocked(block{seg: s, pos: pos, data: (*mem)[pos%pageSize:][:0], mem: mem})
 	}
+
 	k := &b.mu.blocks[len(b.mu.blocks)-1]
 	n = min(len(p), cap(k.data)-len(k.data))
 	k.data = append(k.data, p[:n]...)
@@ -207,11 +212,13 @@ func (b *logBuffer) writtenLocked() int {
 func (b *logBuffer) shrink(keep int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	n := b.writtenLocked()
 	keep = min(keep, int(min(b.pool.limit/2/max(b.pool.logs.Load(), 1), maxCached)))
 	if b.pool.used.Load() > b.pool.limit/8*7 {
 		keep = 0
 	}
+
 	for ; n > 0 && b.mu.blocks[n-1].mem != nil; n-- {
 		keep -= len(*b.mu.blocks[n-1].mem)
 		if keep < 0 {
@@ -249,8 +256,10 @@ func (b *logBuffer) read(s *segment, p []byte, off int64) (inFile int, err error
 	if b.mu.discarded {
 		return 0, ErrClosed
 	}
+
 	for _, k := range slices.Backward(b.mu.blocks) {
-		from, to := max(k.pos, off), off+int64(len(p))
+		from := max(k.pos, off)
+		to := off + int64(len(p))
 		if k.seg == s && from < to && to <= k.end() {
 			copy(p[from-off:], k.data[from-k.pos:])
 			p = p[:from-off]

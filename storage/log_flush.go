@@ -87,6 +87,7 @@ func (l *Log) writeBlocksLocked(blocks []block) error {
 			return l.fail(fmt.Errorf("storage: write %s: %w", k.seg.path, err))
 		}
 	}
+
 	l.buffer.shrink(int(l.stream.keep.Load()))
 	return nil
 }
@@ -104,6 +105,7 @@ func (l *Log) writeFile(s *segment, pos int64, p []byte, direct bool) error {
 		return err
 	}
 	defer l.logs.files.unpin(hd)
+
 	f := retryFile{hd.file, l.logs.retrier}
 	end := pos + int64(len(p))
 	for rest := (span{pos, end}); rest.from < end; {
@@ -119,6 +121,7 @@ func (l *Log) writeFile(s *segment, pos int64, p []byte, direct bool) error {
 			return err
 		}
 	}
+
 	l.noteWrite(s, end)
 	return nil
 }
@@ -152,6 +155,7 @@ func (l *Log) syncLocked() error {
 		return err
 	}
 	l.stream.load.Add(-l.stream.load.Load() / 2)
+
 	l.mu.Lock()
 	err := l.mu.err
 	segments := slices.Clone(l.mu.unsynced)
@@ -163,9 +167,12 @@ func (l *Log) syncLocked() error {
 	if err != nil {
 		return err
 	}
+
 	if err := l.syncAll(segments, names, aux); err != nil {
 		return l.fail(fmt.Errorf("storage: sync %s: %w", l.dir, err))
 	}
+
+	// A segment that was written during the sync stays on the list for the next one.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.unsynced = slices.DeleteFunc(l.mu.unsynced, func(s *segment) bool { return !s.dirty() })
@@ -183,12 +190,15 @@ func (l *Log) syncAll(segments []*segment, names bool, aux []Index) error {
 			return err
 		}
 	}
+
 	if !names && len(aux) == 0 {
 		return nil
 	}
 	if err := syncDir(l.logs.retrying(), l.dir); err != nil {
 		return err
 	}
+
+	// The names of the log's directory and its parents need to be synced only once.
 	if l.named {
 		return nil
 	}

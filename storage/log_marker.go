@@ -83,12 +83,14 @@ func (s *logSet) verifyMarker(rel string) error {
 	if marker == nil {
 		return err
 	}
+
 	logs := s.logsIn(marker.Dir, nil)
 	if len(logs) == 0 {
 		return err
 	}
-	// Holding topics keeps a directory in place, but a missing one may have been created
-	// meanwhile. Only a marker that is read after the logs were opened is theirs.
+
+	// Holding topics keeps a directory in place, but a missing one may have been created since
+	// the first check. Check again, so that the logs are judged by their own directory's marker.
 	err = s.checkMarker(rel)
 	if marker := asMismatch(err); marker != nil {
 		disown(logs, marker)
@@ -116,6 +118,7 @@ func (s *logSet) logsIn(dir string, by *Log) []*Log {
 	if by != nil && s.mu.open[by.replica] != by && s.mu.staged[by.replica] != by {
 		return nil
 	}
+
 	var logs []*Log
 	for _, all := range [...]map[ReplicaID]*Log{s.mu.open, s.mu.staged} {
 		for _, l := range all {

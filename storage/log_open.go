@@ -14,6 +14,7 @@ func (l *Log) truncateTo(pos LogPosition) (names []string, err error) {
 	if err := checkPosition(pos); err != nil {
 		return nil, fmt.Errorf("storage: log of %v: %w", l.replica, err)
 	}
+
 	names, err = listSorted(l.logs.fs, l.dir)
 	if err != nil && !isMissing(err) {
 		return nil, fmt.Errorf("storage: list %s: %w", l.dir, err)
@@ -24,6 +25,7 @@ func (l *Log) truncateTo(pos LogPosition) (names []string, err error) {
 	if pos.Exists && onlyStaged(names) {
 		return nil, lostError(l.dir, "its files are missing and the replacement copy is incomplete", nil)
 	}
+
 	plan, err := planTruncation(names, pos)
 	if err != nil {
 		return nil, &DamageError{Path: l.dir, Reason: err.Error()}
@@ -37,11 +39,13 @@ func (l *Log) truncateTo(pos LogPosition) (names []string, err error) {
 			return nil, err
 		}
 	}
+
 	for _, name := range plan.remove {
 		if err := l.logs.fs.Remove(l.logs.fs.PathJoin(l.dir, name)); err != nil {
 			return nil, fmt.Errorf("storage: truncate log: %w", err)
 		}
 	}
+
 	l.begin(pos, plan)
 	return names, nil
 }
@@ -67,11 +71,13 @@ func (l *Log) padActive(pos LogPosition) error {
 	if err != nil {
 		return fmt.Errorf("storage: open log: %w", err)
 	}
+
 	path := l.logs.fs.PathJoin(l.dir, segmentName(pos.SegIndex, pos.SegOffset))
 	f, err := l.logs.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("storage: open log: %w", err)
 	}
+
 	info, err := f.Stat()
 	if err == nil && info.Size() < pos.SegBytes {
 		err = l.logs.fs.Truncate(path, pos.SegBytes)
@@ -79,7 +85,8 @@ func (l *Log) padActive(pos LogPosition) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
+	err = errors.Join(err, f.Close())
+	if err == nil {
 		err = syncDir(l.logs.fs, l.dir)
 	}
 	if err != nil {
@@ -102,6 +109,7 @@ func (l *Log) truncateActive(pos LogPosition) error {
 			Reason: fmt.Sprintf("the file is %d bytes too short", pos.SegBytes-info.Size()),
 		}
 	}
+
 	if info.Size() == pos.SegBytes {
 		return nil
 	}
@@ -115,6 +123,7 @@ func (l *Log) truncateActive(pos LogPosition) error {
 func (l *Log) begin(pos LogPosition, plan truncationPlan) {
 	l.mu.Lock() // a checkpoint can already find the log
 	defer l.mu.Unlock()
+
 	l.mu.start = waypoint{index: pos.StartIndex + 1, offset: pos.NextOffset, termBefore: pos.StartTerm}
 	for i, first := range plan.segments {
 		if i == 0 {
@@ -133,12 +142,14 @@ func (l *Log) begin(pos LogPosition, plan truncationPlan) {
 		}
 		l.mu.segments = append(l.mu.segments, s)
 	}
+
 	// A log may be opened again in the process that trimmed it, before both copies of the
 	// checkpoint table have the new start; see Trim.
 	l.logs.trimmed.Add(int64(len(plan.trimmed)))
 	for _, first := range plan.trimmed {
 		l.mu.trimmed = append(l.mu.trimmed, newSegment(l, first, false))
 	}
+
 	if !pos.Exists {
 		pos.SegIndex = 0
 		pos.SegOffset = 0
@@ -204,13 +215,17 @@ func (plan *truncationPlan) check(pos LogPosition) error {
 	if !pos.Exists {
 		return nil
 	}
+
 	n := len(plan.segments)
 	if n == 0 || plan.segments[n-1].index != pos.SegIndex || plan.segments[n-1].offset != pos.SegOffset {
 		return fmt.Errorf("the segment %s is missing", segmentName(pos.SegIndex, pos.SegOffset))
 	}
+
 	for i := 1; i < n; i++ {
-		if a, b := plan.segments[i-1], plan.segments[i]; a.index >= b.index || a.offset > b.offset {
-			return fmt.Errorf("the segments of entries %d and %d overlap", a.index, b.index)
+		prev := plan.segments[i-1]
+		next := plan.segments[i]
+		if prev.index >= next.index || prev.offset > next.offset {
+			return fmt.Errorf("the segments of entries %d and %d overlap", prev.index, next.index)
 		}
 	}
 	return nil

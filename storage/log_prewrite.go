@@ -101,10 +101,12 @@ func (l *Log) Prewrite(before []Entry, frames []Frame) error {
 	for i := range frames {
 		entries = append(entries, frames[i].Entries...)
 	}
+
 	refs, err := l.prewrite(entries, len(before))
 	if err != nil {
 		return l.fail(fmt.Errorf("storage: prewrite to %s: %w", l.dir, err))
 	}
+
 	refs = refs[len(before):]
 	for i := range frames {
 		n := len(frames[i].Entries)
@@ -120,6 +122,7 @@ func (l *Log) prewrite(entries []Entry, first int) ([]*reference, error) {
 	refs := make([]*reference, len(entries))
 	l.syncing.Lock()
 	defer l.syncing.Unlock()
+
 	s, err := l.namedSegmentLocked()
 	if s == nil || err != nil {
 		return refs, err
@@ -129,6 +132,7 @@ func (l *Log) prewrite(entries []Entry, first int) ([]*reference, error) {
 		return nil, err
 	}
 	defer l.logs.files.unpin(hd)
+
 	wrote, err := l.writePages(hd, entries, first, refs)
 	if !wrote || err != nil {
 		return refs, err
@@ -143,6 +147,7 @@ func (l *Log) namedSegmentLocked() (*segment, error) {
 	if err != nil || len(v.segments) == 0 {
 		return nil, err
 	}
+
 	s := v.segments[len(v.segments)-1]
 	if l.prewrites.named != s {
 		if err := l.syncLocked(); err != nil {
@@ -158,21 +163,26 @@ func (l *Log) namedSegmentLocked() (*segment, error) {
 func (l *Log) writePages(hd *handle, entries []Entry, first int, refs []*reference) (wrote bool, _ error) {
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
+
 	pos := l.Position()
 	s := hd.seg
 	if err := l.failed(); err != nil || pos.SegIndex != s.first.index {
 		return false, err
 	}
+
 	plan := planFrames(&pos, entries, l.logs.segmentSize)
 	if len(plan) == 0 {
 		return false, nil
 	}
+
 	for i := first; i < len(entries); i++ {
 		e := &entries[i]
-		k := int(entries[i].Index - plan[0].index)
-		if k < 0 || k >= len(plan) || !l.isLarge(e) || !l.prewrites.extend(plan[:k+1]) {
+		k := int(e.Index - plan[0].index)
+		planned := k >= 0 && k < len(plan)
+		if !planned || !l.isLarge(e) || !l.prewrites.extend(plan[:k+1]) {
 			continue
 		}
+
 		at := plan[k].from + frameHeader
 		pages := plan[k].pages()
 		switch err := l.writeAlignedLocked(hd, e.Data[pages.from-at:pages.to-at], pages.from); {
@@ -181,6 +191,7 @@ func (l *Log) writePages(hd *handle, entries []Entry, first int, refs []*referen
 		case err != nil:
 			return false, err
 		}
+
 		l.prewrites.markLast()
 		refs[i] = newReference(s, at, e.Data)
 		wrote = true
@@ -202,8 +213,9 @@ func planFrames(pos *LogPosition, entries []Entry, segmentSize int64) (plan []pl
 		if e.Index != next || end > segmentSize {
 			break
 		}
+
 		plan = append(plan, plannedFrame{index: e.Index, term: e.Term, span: span{at, end}})
-		next = next + 1
+		next++
 		at = end
 	}
 	return plan
@@ -219,13 +231,14 @@ func (l *Log) writeAlignedLocked(hd *handle, p []byte, pos int64) error {
 		mem = new(directio.Alloc(pageSize << class))
 	}
 	defer free.Put(mem)
+
 	for len(p) > 0 {
 		n := copy(*mem, p)
 		if err := l.writeDirectLocked(hd.seg, unreserved(hd.file), (*mem)[:n], pos); err != nil {
 			return err
 		}
 		p = p[n:]
-		pos = pos + int64(n)
+		pos += int64(n)
 	}
 	return nil
 }
@@ -235,6 +248,7 @@ func (l *Log) writeAlignedLocked(hd *handle, p []byte, pos int64) error {
 func (w *prewrites) extend(plan []plannedFrame) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if n := len(w.mu.plan); n > 0 && w.mu.plan[n-1].index >= plan[0].index {
 		last := &w.mu.plan[n-1]
 		k := int(last.index - plan[0].index)
@@ -243,6 +257,7 @@ func (w *prewrites) extend(plan []plannedFrame) bool {
 		}
 		plan = plan[k+1:]
 	}
+
 	w.mu.plan = append(w.mu.plan, plan...)
 	return true
 }
@@ -261,13 +276,16 @@ func (w *prewrites) markLast() {
 func (w *prewrites) take(f *FrameView) (p plannedFrame, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for len(w.mu.plan) > 0 && w.mu.plan[0].index < f.Index { // planned during their own Append
 		w.mu.plan = w.mu.plan[1:]
 	}
 	if len(w.mu.plan) == 0 || w.mu.plan[0].index != f.Index {
 		return p, false
 	}
-	if p = w.mu.plan[0]; p.term == f.Term {
+
+	p = w.mu.plan[0]
+	if p.term == f.Term {
 		w.mu.plan = w.mu.plan[1:]
 		if p.prewritten {
 			w.mu.applied = append(w.mu.applied, p.pages())
@@ -293,6 +311,7 @@ func (w *prewrites) nextGap(s span) (gap, rest span) {
 	if len(w.mu.applied) == 0 || w.mu.applied[0].from >= s.to {
 		return s, span{s.to, s.to}
 	}
+
 	pages := w.mu.applied[0]
 	if pages.to <= s.to {
 		w.mu.applied = w.mu.applied[1:]
@@ -325,6 +344,7 @@ func (l *Log) dropPlan(s *segment, size int64) error {
 	if err := l.logs.retrier.Do(l.verifyMarker); err != nil {
 		return err
 	}
+
 	l.prewrites.mu.Lock()
 	l.prewrites.mu.plan = nil
 	l.prewrites.mu.Unlock()

@@ -48,6 +48,7 @@ func (l *Log) ReadAt(from Offset, maxBytes int, buf []byte) (Read, error) {
 	if from == v.pos.NextOffset {
 		return Read{Buf: buf}, nil
 	}
+
 	r := readOp{
 		view:     v,
 		log:      l,
@@ -79,10 +80,12 @@ func (l *Log) Entries(lo, hi Index, maxBytes int) ([]Entry, error) {
 	case lo >= hi:
 		return nil, nil
 	}
+
 	r := readOp{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), from: lo, limit: hi}
 	if err := r.run(func(p waypoint) bool { return p.index > lo }); err != nil {
 		return nil, err
 	}
+
 	entries := make([]Entry, len(r.frames))
 	for i := range r.frames {
 		f := &r.frames[i]
@@ -121,10 +124,12 @@ func (r *readOp) run(after func(waypoint) bool) error {
 		err := r.readSegment(k, after)
 		var damage *DamageError
 		if errors.As(err, &damage) && r.segments[k].forgetIndex() {
+			// The index file may be what is corrupt, so try again without it.
 			r.buf = r.buf[:kept]
 			r.frames = nil
 			continue
 		}
+
 		if err != nil || len(r.frames) > 0 || k+1 == len(r.segments) {
 			r.log.reportCorruption(err, r.segments[k])
 			return err
@@ -140,15 +145,18 @@ func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 		return err
 	}
 	defer hd.close()
+
 	at, exact := r.log.hints.take(s, r.skipTo, r.from)
 	if !exact {
 		at = s.lookup(after, end)
-		if at.index != r.from && (r.from != 0 || at.offset != r.skipTo) {
+		atTarget := at.index == r.from || (r.from == 0 && at.offset == r.skipTo)
+		if !atTarget {
 			if at, err = s.walk(&hd, at, end, r.before); err != nil {
 				return err
 			}
 		}
 	}
+
 	for len(r.frames) == 0 && at.pos < end && at.index < r.limit {
 		if at, err = r.readChunk(&hd, at, end); err != nil {
 			return err
@@ -157,7 +165,10 @@ func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 	if err := r.checkEnd(k, at, end); err != nil {
 		return err
 	}
-	if byOffset := r.from == 0; byOffset && k+2 >= len(r.segments) {
+
+	byOffset := r.from == 0
+	inLastTwoSegments := k+2 >= len(r.segments)
+	if byOffset && inLastTwoSegments {
 		r.log.stream.noteLaggingRead(hd.fromFile)
 	}
 	r.log.hints.add(s, at)
@@ -171,6 +182,7 @@ func (r *readOp) pin(k int) (hd segmentReader, end int64, err error) {
 	if k+1 == len(r.segments) {
 		return hd, r.pos.SegBytes, nil
 	}
+
 	if err := hd.openFile(); err != nil {
 		return segmentReader{}, 0, err
 	}
@@ -192,6 +204,8 @@ func (r *readOp) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint,
 	if err := hd.readAt(r.buf[base:], at.pos); err != nil {
 		return at, err
 	}
+
+	// The first frame is read in full even if it is larger than maxBytes.
 	first, payload, err := decodeHeader(r.buf[base:], r.log.group)
 	if err != nil {
 		return at, hd.seg.corruptionError(at.pos, err)
@@ -205,6 +219,7 @@ func (r *readOp) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint,
 			return at, err
 		}
 	}
+
 	next, err := r.take(hd.seg, r.buf[base:], at, end)
 	if len(r.frames) == 0 {
 		r.buf = r.buf[:base]
@@ -239,6 +254,7 @@ func (r *readOp) take(s *segment, b []byte, at waypoint, end int64) (waypoint, e
 		if err != nil {
 			return at, s.corruptionError(at.pos, err)
 		}
+
 		whole := int64(frameHeader + size)
 		if taken > 0 && taken+whole > r.maxBytes {
 			break
@@ -249,6 +265,7 @@ func (r *readOp) take(s *segment, b []byte, at waypoint, end int64) (waypoint, e
 			}
 			break
 		}
+
 		if err := f.setPayload(b, size); err != nil {
 			return at, s.corruptionError(at.pos, err)
 		}
@@ -278,9 +295,10 @@ func (r *readOp) checkEnd(k int, at waypoint, end int64) error {
 	if k+1 == len(r.segments) {
 		return nil
 	}
+
 	next := r.segments[k+1].first
-	whole := at.index == next.index && at.offset == next.offset
-	if (at.pos == end) != whole {
+	reachedNext := at.index == next.index && at.offset == next.offset
+	if (at.pos == end) != reachedNext {
 		return r.segments[k].corruptionError(at.pos, fmt.Errorf("entry %d follows at byte %d of %d, the next segment begins with %d",
 			at.index, at.pos, end, next.index))
 	}
@@ -309,6 +327,7 @@ func (l *Log) Frames(lo, hi Index, maxBytes int, buf []byte) (_ []byte, next Ind
 	case lo >= hi:
 		return buf, lo, nil
 	}
+
 	r := readOp{
 		view:     v,
 		log:      l,
@@ -340,6 +359,8 @@ func (l *Log) Term(i Index) (Term, error) {
 	case i == v.pos.LastIndex || v.pos.StartTerm == v.pos.LastTerm:
 		return v.pos.LastTerm, nil
 	}
+
+	// Terms never decrease, so an entry between two positions with the same term has that term.
 	k := sort.Search(len(v.segments), func(k int) bool { return v.segments[k].first.index > i }) - 1
 	s := v.segments[k]
 	termAfter := v.pos.LastTerm
@@ -353,6 +374,7 @@ func (l *Log) Term(i Index) (Term, error) {
 	if at.termBefore != 0 && at.termBefore == termAfter {
 		return termAfter, nil
 	}
+
 	r := readOp{view: v, log: l, maxBytes: 1, from: i, limit: i + 1}
 	return r.term(k)
 }
@@ -376,6 +398,7 @@ func (r *readOp) termOnce(k int) (term Term, err error) {
 		return 0, err
 	}
 	defer hd.close()
+
 	at := s.lookup(func(p waypoint) bool { return p.index > r.from }, end)
 	at, err = s.walk(&hd, at, end, func(f *FrameView) bool {
 		term = f.Term

@@ -56,6 +56,7 @@ func (l *Log) shouldStream(entries []LogEntry) bool {
 	for i := range entries {
 		size += frameHeader + len(entries[i].Data)
 	}
+
 	pool := l.buffer.pool
 	load := l.stream.load.Add(int64(size))
 	switch {
@@ -96,8 +97,9 @@ func (l *Log) streamBytes(s *segment, pos int64, p []byte) error {
 				return l.writeThrough(s, pos, p)
 			}
 		}
+
 		l.keepStreaming(full)
-		pos = pos + int64(n)
+		pos += int64(n)
 		p = p[n:]
 	}
 	return nil
@@ -110,6 +112,7 @@ func (l *Log) keepStreaming(full bool) {
 		l.writeFullBlocks()
 		return
 	}
+
 	st := &l.stream
 	st.mu.Lock()
 	st.mu.appended = true
@@ -119,6 +122,7 @@ func (l *Log) keepStreaming(full bool) {
 		st.exited.Go(func() { l.runStream(wake) })
 	}
 	st.mu.Unlock()
+
 	if full {
 		st.signal()
 	}
@@ -141,6 +145,7 @@ func (st *logStream) stopIfIdle() bool {
 		st.mu.appended = false
 		return false
 	}
+
 	st.mu.wake = nil
 	st.load.Store(0)
 	st.keep.Store(0)
@@ -201,6 +206,7 @@ func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos 
 		l.stream.credit.Add(-int64(len(p)))
 		return writeFull(buffered, p, pos)
 	}
+
 	if l.stream.directSeg != s {
 		l.closeDirectLocked()
 		l.openDirectLocked(s)
@@ -208,6 +214,7 @@ func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos 
 	if err := l.failed(); err != nil { // opening the file may have found a wrong INCARNATION file
 		return err
 	}
+
 	return l.stream.direct.write(buffered, p, pos)
 }
 

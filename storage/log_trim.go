@@ -18,6 +18,7 @@ func (l *Log) Trim(upTo Index, limit, keep int64) error {
 	if err := l.failed(); err != nil {
 		return err
 	}
+
 	segments := l.mu.segments // only the holder of writing changes the list
 	whole, sizes, err := l.sizesUpTo(segments, upTo)
 	if err != nil {
@@ -27,6 +28,7 @@ func (l *Log) Trim(upTo Index, limit, keep int64) error {
 	if n == 0 {
 		return nil
 	}
+
 	start := segments[n].first
 	if start.termBefore, err = l.Term(start.index - 1); err != nil {
 		return fmt.Errorf("storage: trim %s: %w", l.dir, err)
@@ -46,6 +48,7 @@ func (l *Log) sizesUpTo(segments []*segment, upTo Index) (whole int, sizes []int
 		sizes = append(sizes, size)
 		whole++
 	}
+
 	if pos := &l.writer.pos; whole+1 == len(segments) && pos.LastIndex <= upTo {
 		sizes = append(sizes, pos.SegBytes)
 	}
@@ -61,6 +64,7 @@ func trimCount(sizes []int64, whole int, limit, keep int64) (n int) {
 	if total <= limit {
 		return 0
 	}
+
 	for n < whole && total-sizes[n] >= keep {
 		total -= sizes[n]
 		n++
@@ -79,6 +83,7 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 	if err := l.failed(); err != nil {
 		return 0, err
 	}
+
 	segments := l.mu.segments
 	n := 0
 	for n+1 < len(segments) && segments[n+1].first.index <= start.Index+1 {
@@ -87,6 +92,7 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 	if n == 0 {
 		return 0, nil
 	}
+
 	first := segments[n].first
 	switch {
 	case first.index != start.Index+1:
@@ -98,6 +104,7 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 	default:
 		first.termBefore = start.Term
 	}
+
 	for _, s := range segments[:n] {
 		if size, err := s.sealedSize(); err == nil { // a missing file counts as empty
 			removed += size
@@ -112,6 +119,7 @@ func (l *Log) dropSegments(n int, start waypoint) {
 	pos := &l.writer.pos
 	pos.StartIndex = start.index - 1
 	pos.StartTerm = start.termBefore
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.logs.trimmed.Add(int64(n))
@@ -135,6 +143,7 @@ func (l *Log) Segments() ([]SegmentInfo, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all := make([]SegmentInfo, len(v.segments))
 	for i, s := range v.segments {
 		all[i] = SegmentInfo{First: s.first.index, Offset: s.first.offset, Bytes: v.pos.SegBytes}
@@ -173,6 +182,7 @@ func (s *Store) TrimmedBytes() (bytes int64) {
 	if s.logs.trimmed.Load() == 0 {
 		return 0
 	}
+
 	for _, l := range s.logs.allOpen() {
 		l.mu.RLock()
 		for _, g := range l.mu.trimmed {
@@ -194,6 +204,7 @@ func (l *Log) dropTrimmed(start Index) {
 	l.logs.trimmed.Add(-int64(n))
 	l.mu.trimmed = slices.Clone(l.mu.trimmed[n:])
 	l.mu.Unlock()
+
 	if n > 0 && l.verifyMarker() != nil {
 		return
 	}

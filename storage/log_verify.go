@@ -124,6 +124,7 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 		if err != nil {
 			return n, err
 		}
+
 		k := segmentOf(view.segments, v.in)
 		switch {
 		case len(view.segments) == 0 || (v.at.index > view.pos.LastIndex && v.in == view.segments[len(view.segments)-1].first.index):
@@ -132,6 +133,7 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 			v.seek(v.at.index)
 			continue
 		}
+
 		r := readOp{
 			view:     view,
 			log:      v.log,
@@ -143,10 +145,11 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 		if k+1 < len(view.segments) {
 			r.limit = view.segments[k+1].first.index
 		}
-		whole := r.limit
+		segmentEnd := r.limit
 		r.limit = min(r.limit, until)
-		read, err := v.segment(&r, k, whole)
-		n = n + read
+
+		read, err := v.segment(&r, k, segmentEnd)
+		n += read
 		v.buf = r.buf
 		if err != nil && !errors.Is(err, ErrCompacted) {
 			return n, err
@@ -163,6 +166,8 @@ func (v *Verifier) segment(r *readOp, k int, last Index) (n int64, err error) {
 		return 0, err
 	}
 	defer hd.close()
+
+	// Verify the file as it is now. A cached block, size or handle could hide its corruption.
 	hd.uncached = true
 	if sealed := k+1 < len(r.segments); sealed || hd.seg.written.Load() > 0 {
 		size, err := hd.currentSize()
@@ -173,26 +178,30 @@ func (v *Verifier) segment(r *readOp, k int, last Index) (n int64, err error) {
 			end = size
 		}
 	}
+
 	for v.at.pos < end && v.at.index < r.limit {
 		if n >= r.maxBytes {
 			return n, nil
 		}
+
 		r.buf = r.buf[:0]
 		next, err := r.readChunk(&hd, v.at, end)
-		right := next.pos - v.at.pos
-		v.sum.Write(r.buf[:cap(r.buf)][:right])
-		n = n + right
+		valid := next.pos - v.at.pos
+		v.sum.Write(r.buf[:cap(r.buf)][:valid])
+		n += valid
 		v.at = next
 		if err != nil {
 			return n, err
 		}
 	}
+
 	if v.at.index == r.limit && r.limit < last {
 		return n, nil
 	}
 	if err := r.checkEnd(k, v.at, end); err != nil {
 		return n, err
 	}
+
 	if k+1 < len(r.segments) {
 		if v.OnSealed != nil {
 			s := SegmentSum{First: v.in, Last: v.at.index - 1}
@@ -218,16 +227,19 @@ func (v *Verifier) Repair(frames []byte) error {
 	l := v.log
 	l.writing.Lock() // exclude Trim and Close
 	defer l.writing.Unlock()
+
 	if err := l.failed(); err != nil {
 		return err
 	}
 	if err := l.verifyMarker(); err != nil {
 		return err
 	}
+
 	if err := l.drain(); err != nil {
 		return err
 	}
-	l.prewrites.distrust() // the damage may extend to them
+	l.prewrites.distrust() // the corruption may extend to prewritten pages
+
 	err := v.repair(frames)
 	if err != nil && !errors.Is(err, ErrCompacted) {
 		err = fmt.Errorf("storage: repair entry %d in %s: %w", v.at.index, l.dir, err)
@@ -237,16 +249,20 @@ func (v *Verifier) Repair(frames []byte) error {
 
 func (v *Verifier) repair(frames []byte) error {
 	l := v.log
-	segments, pos := l.mu.segments, l.writer.pos // only the holder of writing changes them
+	// Only the holder of writing changes the segments and the position.
+	segments := l.mu.segments
+	pos := l.writer.pos
 	k := segmentOf(segments, v.in)
 	if k < 0 || segments[k].first.index != v.in || v.at.index <= pos.StartIndex {
 		return ErrCompacted
 	}
+
 	s := segments[k]
 	last := pos.LastIndex
 	if k+1 < len(segments) {
 		last = segments[k+1].first.index - 1
 	}
+
 	size, err := s.fileSize()
 	if err != nil {
 		return err
@@ -256,11 +272,13 @@ func (v *Verifier) repair(frames []byte) error {
 		v.begin(s.first)
 		return nil
 	}
+
 	first, end, err := framesThatFit(frames, l.group, v.at, last, l.logs.segmentSize)
 	switch {
 	case err != nil:
 		return err
 	case len(first) == 0 && v.at.index <= last && len(frames) > 0:
+		// The next entry starts a segment that is missing, so this one ends here.
 		if err := s.rewrite(l.logs.fs, nil, v.at.pos, true, size); err != nil {
 			return err
 		}
@@ -273,10 +291,12 @@ func (v *Verifier) repair(frames []byte) error {
 	case last == pos.LastIndex && (end.pos > pos.SegBytes || (end.index > last && end.pos != pos.SegBytes)):
 		return fmt.Errorf("entry %d would end at byte %d of %d", end.index-1, end.pos, pos.SegBytes)
 	}
+
 	sealed := end.index > last && last != pos.LastIndex
 	if err := s.rewrite(l.logs.fs, first, v.at.pos, sealed, size); err != nil {
 		return err
 	}
+
 	v.fix = end.index - 1
 	if size < 0 {
 		l.logs.files.invalidate(s)
@@ -294,12 +314,14 @@ func (v *Verifier) repair(frames []byte) error {
 // them.
 func (v *Verifier) Fits(frames []byte) error {
 	var err error
-	for rest, at := frames, v.at; len(rest) > 0 && err == nil; {
+	at := v.at
+	for rest := frames; len(rest) > 0 && err == nil; {
 		var segment []byte
 		at.pos = 0 // the frames may span segments
 		segment, at, err = framesThatFit(rest, v.log.group, at, math.MaxUint64, math.MaxInt64)
 		rest = rest[len(segment):]
 	}
+
 	if len(frames) == 0 {
 		err = fmt.Errorf("no frame for entry %d", v.at.index)
 	}
@@ -360,6 +382,7 @@ func (s *segment) rewrite(fsys FS, frames []byte, pos int64, sealed bool, size i
 	if err != nil {
 		return err
 	}
+
 	if len(frames) > 0 {
 		var n int
 		if n, err = f.WriteAt(frames, pos); err == nil && n < len(frames) {
@@ -369,10 +392,12 @@ func (s *segment) rewrite(fsys FS, frames []byte, pos int64, sealed bool, size i
 	if end := pos + int64(len(frames)); err == nil && sealed && size > end {
 		err = fsys.Truncate(s.path, end)
 	}
+
 	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err == nil && size < 0 {
+	err = errors.Join(err, f.Close())
+	if err == nil && size < 0 {
 		err = syncDir(fsys, s.log.dir)
 	}
 	return err

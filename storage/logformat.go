@@ -133,6 +133,7 @@ func decodeHeader(b []byte, g GroupID) (f FrameView, size int, err error) {
 	if len(b) < frameHeader {
 		return f, 0, fmt.Errorf("frame header is truncated after %d bytes", len(b))
 	}
+
 	h := b[:frameHeader]
 	if binary.LittleEndian.Uint32(h) != codec.Checksum(h[4:]) {
 		return f, 0, fmt.Errorf("frame header checksum mismatch")
@@ -143,6 +144,7 @@ func decodeHeader(b []byte, g GroupID) (f FrameView, size int, err error) {
 	if have := GroupID(binary.LittleEndian.Uint64(h[8:])); have != g {
 		return f, 0, fmt.Errorf("a frame of group %v in the log of group %v", have, g)
 	}
+
 	f = FrameView{
 		Kind:       EntryKind(h[5]),
 		Verdict:    Verdict(h[6]),
@@ -151,6 +153,7 @@ func decodeHeader(b []byte, g GroupID) (f FrameView, size int, err error) {
 		BaseOffset: Offset(binary.LittleEndian.Uint64(h[32:])),
 		Count:      binary.LittleEndian.Uint32(h[40:]),
 	}
+
 	length := binary.LittleEndian.Uint32(h[44:])
 	if length > MaxFramePayload {
 		return f, 0, fmt.Errorf("a frame has a payload of %d bytes", length)

@@ -138,6 +138,7 @@ func (s *logSet) unlinkOthers(st ReplicaState, names []string) {
 	if err != nil {
 		return
 	}
+
 	for _, name := range names {
 		path := s.fs.PathJoin(dir, name)
 		if isOtherLog(name, st.Log.Reset) && !s.isStaged(st.Replica, path) {
@@ -156,6 +157,7 @@ func isOtherLog(name string, reset uint64) bool {
 	if reset == 0 {
 		return false // the log itself is here
 	}
+
 	_, _, segment := parseSegmentName(name)
 	if stem, ok := strings.CutSuffix(name, indexSuffix); ok {
 		_, _, segment = parseSegmentName(stem + segmentSuffix)
@@ -167,6 +169,7 @@ func isOtherLog(name string, reset uint64) bool {
 func (s *logSet) register(l *Log, reset uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case s.mu.closed:
 		return ErrClosed
@@ -178,6 +181,7 @@ func (s *logSet) register(l *Log, reset uint64) error {
 	case s.mu.open[l.replica] != nil:
 		return fmt.Errorf("storage: log of %v is open already", l.replica)
 	}
+
 	delete(s.mu.failed, l.replica) // a reset replaced the failed log
 	s.mu.open[l.replica] = l
 	return nil
@@ -189,6 +193,7 @@ func (s *logSet) unregister(l *Log) {
 	if s.mu.open[l.replica] != l {
 		return
 	}
+
 	delete(s.mu.open, l.replica)
 	if err := l.lost(); err != nil {
 		s.mu.failed[l.replica] = failedLog{l.Position().Reset, err}
@@ -246,9 +251,11 @@ func (s *logSet) syncNames(fsys FS, dir string) error {
 		if done {
 			continue
 		}
+
 		if err := syncDir(fsys, s.fs.PathDir(dir)); err != nil {
 			return err
 		}
+
 		s.mu.Lock()
 		s.mu.durable[dir] = true
 		s.mu.Unlock()
@@ -288,6 +295,7 @@ func (s *logSet) close() {
 		open = append(open, l)
 	}
 	s.mu.Unlock()
+
 	// Buffered records are written for tools that read the files. Logs that must open
 	// a file for that come last, so that they do not evict and sync others.
 	var withFile, withoutFile []*Log
@@ -301,6 +309,7 @@ func (s *logSet) close() {
 			withFile = append(withFile, l)
 		}
 	}
+
 	for _, l := range slices.Concat(withFile, withoutFile) {
 		_ = l.flush() // the journal has the records
 		l.abandon()

@@ -48,6 +48,7 @@ func ReadOffline(fsys FS, dir string) (*Offline, error) {
 	if err != nil {
 		return nil, offlineError(dir, err)
 	}
+
 	r, err := readJournal(fsys, fsys.PathJoin(dir, journalDir))
 	if err != nil {
 		return nil, offlineError(dir, err)
@@ -55,6 +56,7 @@ func ReadOffline(fsys FS, dir string) (*Offline, error) {
 	if err := r.readReferences(fsys, dir); err != nil {
 		return nil, offlineError(dir, err)
 	}
+
 	o := &Offline{Identity: id, Replicas: r.states, fs: fsys, root: dir}
 	o.noteJournal(r)
 	if o.TopicDirs, err = newLogSet(fsys, dir, 0, 0).topicDirs(); err != nil {
@@ -93,6 +95,7 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 	if o.dirReused(st) {
 		return nil
 	}
+
 	dir, err := newLogSet(o.fs, o.root, 0, 0).logDir(st)
 	if err != nil {
 		return err
@@ -101,6 +104,7 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 	if err != nil && !isMissing(err) { // Frames reports a missing directory
 		return err
 	}
+
 	var errs []error
 	found := st.Log.AuxIndex == 0 || isMissing(err)
 	for _, name := range names {
@@ -109,6 +113,7 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 			continue
 		}
 		found = found || at == st.Log.AuxIndex
+
 		path := o.fs.PathJoin(dir, name)
 		b, err := readSmall(o.fs, path, auxHeader+MaxAux)
 		if err == nil {
@@ -118,6 +123,7 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 			errs = append(errs, &DamageError{Path: path, Reason: err.Error()})
 		}
 	}
+
 	if !found {
 		errs = append(errs, &DamageError{Path: o.fs.PathJoin(dir, auxName(st.Log.AuxIndex)), Reason: "it is missing"})
 	}
@@ -151,6 +157,7 @@ func (o *Offline) Frames(r ReplicaID) iter.Seq2[OfflineFrame, error] {
 			yield(OfflineFrame{}, fmt.Errorf("storage: no replica %v in %s", r, o.root))
 			return
 		}
+
 		s := offlineScan{o: o, st: o.Replicas[i], yield: yield}
 		err := s.run()
 		if err == nil && !s.declined {
@@ -177,6 +184,7 @@ func (s *offlineScan) run() error {
 	if s.o.dirReused(s.st) {
 		return nil
 	}
+
 	pos := s.st.Log
 	logs := newLogSet(s.o.fs, s.o.root, 0, 0)
 	dir, err := logs.logDir(s.st)
@@ -195,6 +203,7 @@ func (s *offlineScan) run() error {
 	if err := logs.checkMarker(s.st.Dir); err != nil {
 		return err
 	}
+
 	s.at = waypoint{index: pos.StartIndex + 1, offset: pos.NextOffset, termBefore: pos.StartTerm}
 	first := true
 	for _, name := range names {
@@ -202,6 +211,7 @@ func (s *offlineScan) run() error {
 		if !ok || i <= pos.StartIndex || s.stopped {
 			continue
 		}
+
 		if first && pos.Exists {
 			s.at.offset = offset
 		}
@@ -210,6 +220,7 @@ func (s *offlineScan) run() error {
 			return err
 		}
 	}
+
 	if s.proven() && !s.stopped {
 		return &DamageError{
 			Path: dir,
@@ -231,6 +242,7 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 		}
 		return &DamageError{Path: path, Reason: fmt.Sprintf("segment should start with entry %d at offset %d", s.at.index, s.at.offset)}
 	}
+
 	f, err := s.o.fs.Open(path)
 	if err != nil {
 		return err
@@ -240,11 +252,13 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 	if err != nil {
 		return err
 	}
+
 	s.at.pos = 0
 	for s.at.pos < info.Size() && !s.stopped {
 		proven := s.proven()
 		frame, err := s.frame(path, f, info.Size())
 		if err != nil && !proven {
+			// Bytes beyond the checkpointed position may be torn, which is not corruption.
 			s.stopped = true
 			return nil
 		}
@@ -254,6 +268,7 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 		if err != nil {
 			return err
 		}
+
 		if frame.Index > s.st.Hard.Commit {
 			s.stopped = true
 		} else if !s.yield(OfflineFrame{FrameView: *frame, Proven: proven}, nil) {
@@ -271,6 +286,7 @@ func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, 
 	if _, err := f.ReadAt(b, s.at.pos); err != nil {
 		return nil, &DamageError{Path: path, Offset: s.at.pos, Reason: "cannot be read", Err: err}
 	}
+
 	frame, size, err := decodeHeader(b, s.st.Group)
 	if err == nil {
 		err = frame.follows(s.at)
@@ -281,6 +297,7 @@ func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, 
 	if err != nil {
 		return nil, damage(err)
 	}
+
 	b = append(b, make([]byte, size)...)
 	if _, err := f.ReadAt(b[frameHeader:], s.at.pos+frameHeader); err != nil && size > 0 {
 		return nil, &DamageError{Path: path, Offset: s.at.pos, Reason: "cannot be read", Err: err}
@@ -288,6 +305,7 @@ func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, 
 	if err := frame.setPayload(b, size); err != nil {
 		return nil, damage(err)
 	}
+
 	s.at = s.at.advance(&frame, size)
 	return &frame, nil
 }
@@ -298,6 +316,7 @@ func (s *offlineScan) compare(path string, f *FrameView) error {
 	if len(tail) == 0 || f.Index < tail[0].Index || f.Index > tail[len(tail)-1].Index || f.Index > s.st.Hard.Commit {
 		return nil
 	}
+
 	e := tail[f.Index-tail[0].Index]
 	if e.Term != f.Term || e.Kind != f.Kind || (!e.Lost() && !bytes.Equal(e.Data, f.Payload)) {
 		return fmt.Errorf("storage: %s: entry %d of term %d differs from the journal's entry of term %d",

@@ -49,11 +49,13 @@ func (s *logSet) quarantine(rel string, reason Reason) error {
 	if err != nil {
 		return err
 	}
+
 	s.topics.Lock()
 	defer s.topics.Unlock()
 	if l := s.openBelow(rel); l != nil {
 		return fmt.Errorf("storage: quarantine %s: the log of replica %v is open", rel, l.replica)
 	}
+
 	if err := s.moveToQuarantine(from, base, reason); err != nil {
 		return fmt.Errorf("storage: quarantine %s: %w", rel, err)
 	}
@@ -64,6 +66,7 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	if err := reason.Kind.validate(); err != nil {
 		return err
 	}
+
 	to := s.fs.PathJoin(s.root, quarantineDir)
 	if err := s.fs.MkdirAll(to, 0o755); err != nil {
 		return err
@@ -71,11 +74,14 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	if err := s.nameDurable(to); err != nil {
 		return err
 	}
+
 	stem := base[:min(len(base), maxQuarantined)]
 	number, err := s.nextNumber(to, stem)
 	if err != nil {
 		return err
 	}
+
+	// Write the reason before the rename, so that no directory arrives in quarantine without one.
 	text := encodeReason(base, reason)
 	if err := replaceFile(s.fs, s.fs.PathJoin(from, reasonFile), text); err != nil {
 		return err
@@ -84,6 +90,7 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 		return err
 	}
 	s.forgetNames(from)
+
 	// Sync the new name first, so that a crash cannot lose both.
 	if err := syncDir(s.fs, to); err != nil {
 		return err
@@ -97,6 +104,7 @@ func (s *logSet) nextNumber(dir, stem string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	var last uint64
 	for _, name := range names {
 		if have, n, ok := parseQuarantined(name); ok && have == stem {
@@ -139,6 +147,7 @@ func listQuarantined(fsys FS, root string) ([]QuarantinedDir, error) {
 func readQuarantined(fsys FS, root, base string) QuarantinedDir {
 	d := QuarantinedDir{Dir: quarantineDir + "/" + base}
 	d.From, d.Number, _ = parseQuarantined(base)
+
 	text, err := readSmall(fsys, fsys.PathJoin(root, quarantineDir, base, reasonFile), maxSealedText)
 	var from string
 	if err == nil {

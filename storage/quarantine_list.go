@@ -93,6 +93,7 @@ func inQuarantine(fsys FS, root, dir string) (base, path string, err error) {
 	if base, err = quarantinedBase(dir); err != nil {
 		return "", "", err
 	}
+
 	path = fsys.PathJoin(root, quarantineDir, base)
 	info, err := fsys.Stat(path)
 	switch {
@@ -116,6 +117,7 @@ func walkQuarantined(fsys FS, root, dir string) (QuarantineEntry, error) {
 	if err != nil {
 		return QuarantineEntry{}, err
 	}
+
 	e := QuarantineEntry{QuarantinedDir: readQuarantined(fsys, root, base)}
 	if q, ok := parseQuarantinedName(base); ok {
 		e.Topic = q.name
@@ -126,6 +128,7 @@ func walkQuarantined(fsys FS, root, dir string) (QuarantineEntry, error) {
 		}
 	}
 	e.readMarker(fsys, path)
+
 	w := quarantineWalk{fs: fsys, e: &e}
 	if err := w.dir(path, e.Dir, 0); err != nil {
 		return e, fmt.Errorf("storage: list %s: %w", e.Dir, err)
@@ -145,6 +148,7 @@ func (e *QuarantineEntry) readMarker(fsys FS, path string) {
 		e.Foreign = &MarkerError{Dir: e.Dir, Reason: "its marker cannot be read", Err: err}
 		return
 	}
+
 	e.MarkerTopic, e.MarkerIncarnation, err = decodeMarker(text)
 	switch {
 	case err != nil:
@@ -184,6 +188,7 @@ func (w *quarantineWalk) dir(path, rel string, depth int) error {
 	if err != nil {
 		return err
 	}
+
 	log, isLog := w.log(rel, depth)
 	for _, name := range names {
 		at := w.fs.PathJoin(path, name)
@@ -199,6 +204,7 @@ func (w *quarantineWalk) dir(path, rel string, depth int) error {
 			}
 			continue
 		}
+
 		w.e.Files++
 		w.e.Bytes += info.Size()
 		if i, o, ok := parseSegmentName(name); ok && isLog {
@@ -207,10 +213,11 @@ func (w *quarantineWalk) dir(path, rel string, depth int) error {
 				log.First = i
 				log.Start = o
 			}
-			log.Bytes = log.Bytes + info.Size()
+			log.Bytes += info.Size()
 			log.Last = i
 		}
 	}
+
 	if isLog {
 		w.e.Logs = append(w.e.Logs, log)
 	}
@@ -229,8 +236,9 @@ func (w *quarantineWalk) log(rel string, depth int) (l QuarantinedLog, ok bool) 
 		}
 		l.Reset = reset
 		rel = rel[:at]
-		depth = depth - 1
+		depth--
 	}
+
 	l.Partition, l.Replica, ok = w.replicaOf(rel, depth)
 	return l, ok
 }
@@ -258,6 +266,7 @@ func newestLogs(logs []QuarantinedLog) (kept []QuarantinedLog) {
 			kept[i] = l
 		}
 	}
+
 	slices.SortFunc(kept, func(a, b QuarantinedLog) int {
 		if a.Partition != b.Partition {
 			return int(int64(a.Partition) - int64(b.Partition))

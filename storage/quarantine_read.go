@@ -112,10 +112,12 @@ func (s *Store) ReadQuarantined(dir string, partition uint32, replica ReplicaID,
 	if err != nil {
 		return nil, err
 	}
+
 	if !s.logs.startReading(base) {
 		return nil, fmt.Errorf("%w: %s/%s is being destroyed", ErrNotQuarantined, quarantineDir, base)
 	}
 	release := func() { s.logs.endReading(base) }
+
 	r, err := readQuarantinedLog(s.logs.fs, s.logs.root, base, partition, replica, journal)
 	if err != nil {
 		release()
@@ -149,13 +151,16 @@ func openQuarantinedLog(
 ) (*QuarantineReader, error) {
 	r := &QuarantineReader{fs: fsys, entry: e, release: func() {}}
 	r.entry.Logs = newestLogs(e.Logs)
+
 	found := false
 	for _, l := range r.entry.Logs {
-		if l.Partition == partition && (replica == 0 || l.Replica == replica) && (!found || l.Last > r.log.Last) {
+		requested := l.Partition == partition && (replica == 0 || l.Replica == replica)
+		if requested && (!found || l.Last > r.log.Last) {
 			r.log = l
 			found = true
 		}
 	}
+
 	if st := r.journalState(journal); st != nil { // the journal knows which of the replica's logs is current
 		for _, l := range e.Logs {
 			if l.Replica == r.log.Replica && l.Partition == partition && l.Reset == st.Log.Reset {
@@ -163,6 +168,7 @@ func openQuarantinedLog(
 			}
 		}
 	}
+
 	if !found {
 		what := fmt.Sprintf("partition %d", partition)
 		if replica != 0 {
@@ -183,6 +189,7 @@ func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 			start = st.Log.StartIndex
 		}
 	}
+
 	r.path = r.fs.PathJoin(root, r.log.Dir)
 	names, err := listSorted(r.fs, r.path)
 	if err != nil {
@@ -193,6 +200,7 @@ func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 			r.names = append(r.names, name)
 		}
 	}
+
 	if len(r.names) > 0 {
 		r.begin(0)
 	}
@@ -211,8 +219,12 @@ func (r *QuarantineReader) journalState(journal []ReplicaState) *ReplicaState {
 	if journal[i].Status == ReplicaLive && r.entry.Reason.Kind == ReasonAdopted {
 		return nil
 	}
-	inc, ok := journal[i].Incarnation()
-	if partition, of := journal[i].Partition(); !ok || !of || inc != r.entry.Incarnation || partition != r.log.Partition || r.entry.Foreign != nil {
+
+	inc, hasIncarnation := journal[i].Incarnation()
+	partition, hasPartition := journal[i].Partition()
+	sameTopic := hasIncarnation && inc == r.entry.Incarnation
+	samePartition := hasPartition && partition == r.log.Partition
+	if !sameTopic || !samePartition || r.entry.Foreign != nil {
 		return nil
 	}
 	return &journal[i]
@@ -288,12 +300,14 @@ func (r *QuarantineReader) read() (FrameView, error) {
 		if r.at.pos < r.size {
 			return r.frame()
 		}
+
 		r.closeFile()
 		r.at.pos = 0
 		r.k++
 		if r.k == len(r.names) {
 			continue
 		}
+
 		i, o, _ := parseSegmentName(r.names[r.k])
 		if i != r.at.index || o != r.at.offset {
 			r.k-- // so that Skip moves to that segment
@@ -324,10 +338,12 @@ func (r *QuarantineReader) openFile() error {
 	if err != nil {
 		return r.corruptionError("cannot be opened", err)
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return errors.Join(r.corruptionError("cannot be read", err), f.Close())
 	}
+
 	r.file = f
 	r.size = info.Size()
 	r.buf = r.buf[:0]
@@ -359,6 +375,7 @@ func (r *QuarantineReader) frame() (FrameView, error) {
 	if r.group == 0 {
 		r.group = groupOf(b)
 	}
+
 	f, size, err := decodeHeader(b, r.group)
 	if err == nil {
 		err = f.follows(r.at)
@@ -370,12 +387,14 @@ func (r *QuarantineReader) frame() (FrameView, error) {
 	if err != nil {
 		return FrameView{}, r.corruptionError(err.Error(), nil)
 	}
+
 	if b, err = r.bytes(whole); err != nil {
 		return FrameView{}, err
 	}
 	if err := f.setPayload(b, size); err != nil {
 		return FrameView{}, r.corruptionError(err.Error(), nil)
 	}
+
 	r.at = r.at.advance(&f, size)
 	return f, nil
 }

@@ -90,8 +90,11 @@ func encodeReason(from string, r Reason) []byte {
 		at = r.At.UnixMilli()
 	}
 	return encodeSealed(reasonName, reasonVersion, []field{
-		{"from", strconv.Quote(from)}, {"kind", string(r.Kind)},
-		{"time", strconv.FormatInt(at, 10)}, {"reason", strconv.Quote(r.Text)}})
+		{"from", strconv.Quote(from)},
+		{"kind", string(r.Kind)},
+		{"time", strconv.FormatInt(at, 10)},
+		{"reason", strconv.Quote(r.Text)},
+	})
 }
 
 func decodeReason(text []byte) (from string, r Reason, err error) {
@@ -99,6 +102,7 @@ func decodeReason(text []byte) (from string, r Reason, err error) {
 	if err != nil {
 		return "", r, err
 	}
+
 	var v []string
 	switch version {
 	case 1:
@@ -113,6 +117,7 @@ func decodeReason(text []byte) (from string, r Reason, err error) {
 	if err != nil {
 		return "", r, err
 	}
+
 	if from, err = strconv.Unquote(v[0]); err != nil {
 		return "", r, fmt.Errorf("%w: from %q", errSealed, v[0])
 	}
@@ -123,6 +128,7 @@ func decodeReason(text []byte) (from string, r Reason, err error) {
 	if err = r.Kind.validate(); err != nil {
 		return "", Reason{}, fmt.Errorf("%w: %w", errSealed, err)
 	}
+
 	at, err := strconv.ParseInt(v[2], 10, 64)
 	if err != nil || strconv.FormatInt(at, 10) != v[2] {
 		return "", Reason{}, fmt.Errorf("%w: time %q", errSealed, v[2])

@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 )
 
-// Freeing a file's blocks delays the syncs of other files, on a disk that is mounted with discard by
-// as much as 30 ms for a segment. A large file therefore loses its name at once, and its blocks in
+// Freeing a file's blocks delays the syncs of other files: by as much as 30 ms for a segment, if the
+// disk is mounted with discard. A large file is therefore unlinked at once and then truncated in
 // steps, through a descriptor that is kept open. If the process ends, the kernel frees the rest.
 const (
 	reclaimStep  = 4 << 20
@@ -24,7 +24,7 @@ const (
 type reclaimFS struct {
 	FS
 	root     string
-	maxFiles int   // that may wait; more are freed at once
+	maxFiles int   // limit on queued files; further ones are freed at once
 	margin   int64 // see mayPace
 	closing  chan struct{}
 	running  sync.WaitGroup
@@ -32,11 +32,11 @@ type reclaimFS struct {
 	mu struct {
 		sync.Mutex
 		files []unlinked // oldest first; a goroutine runs while there are any
-		bytes int64      // that they still hold
+		bytes int64      // disk space that the files still occupy
 	}
 }
 
-// An unlinked file has no name, and nobody else has it open.
+// unlinked is a deleted file that has no other open descriptor.
 type unlinked struct {
 	*os.File
 	size int64
@@ -51,19 +51,22 @@ func newReclaimFS(cfg Config) *reclaimFS {
 	return r
 }
 
-// mayPace reports whether the disk can do without the bytes that wait. It also bounds them when
-// files are written faster than they are freed.
+// mayPace reports whether the disk has enough free space to delay freeing the waiting bytes. This
+// also bounds the backlog when files are written faster than they are freed.
 func mayPace(free, waiting, margin int64) bool { return free > waiting+margin }
 
 func (r *reclaimFS) Remove(name string) error {
 	if r.maxFiles == 0 {
 		return r.FS.Remove(name)
 	}
+
+	// Open the file first, so that removing its name does not free its blocks.
 	f := openLarge(name, reclaimStep)
 	err := r.FS.Remove(name)
 	if f == nil {
 		return err
 	}
+
 	if size, ok := soleUser(f); !ok || !r.enqueue(unlinked{f, size}) {
 		_ = f.Close() // nothing was written
 	}
@@ -91,8 +94,9 @@ func (r *reclaimFS) enqueue(f unlinked) bool {
 	if notify.Closed(r.closing) || len(r.mu.files) >= r.maxFiles || !mayPace(free, r.mu.bytes+f.size, r.margin) {
 		return false
 	}
+
 	r.mu.files = append(r.mu.files, f)
-	r.mu.bytes = r.mu.bytes + f.size
+	r.mu.bytes += f.size
 	if len(r.mu.files) == 1 {
 		r.running.Go(func() { r.run(f) })
 	}
@@ -110,17 +114,20 @@ func (r *reclaimFS) run(f unlinked) {
 	for more := true; more; {
 		left := r.shrink(f)
 		_ = f.Close() // frees what is left
+
 		r.mu.Lock()
 		r.mu.files = r.mu.files[1:]
-		r.mu.bytes = r.mu.bytes - left
-		if more = len(r.mu.files) > 0; more {
+		r.mu.bytes -= left
+		more = len(r.mu.files) > 0
+		if more {
 			f = r.mu.files[0]
 		}
 		r.mu.Unlock()
 	}
 }
 
-// shrink shortens f in steps for as long as there is time, and returns its size.
+// shrink truncates f in steps and returns its remaining size. It stops early if the store closes,
+// disk space runs short or a truncation fails.
 func (r *reclaimFS) shrink(f unlinked) (size int64) {
 	system := clock.System()
 	for size = f.size; size > 0 && !notify.Closed(r.closing) && mayPace(r.free(), r.waiting(), r.margin); {
@@ -129,10 +136,12 @@ func (r *reclaimFS) shrink(f unlinked) (size int64) {
 		if f.Truncate(size-step) != nil {
 			break
 		}
+
 		size -= step
 		r.mu.Lock()
 		r.mu.bytes -= step
 		r.mu.Unlock()
+
 		_ = clock.Sleep(context.Background(), system, reclaimPause+system.Now().Sub(began), r.closing)
 	}
 	return size
@@ -145,7 +154,7 @@ func (r *reclaimFS) waiting() int64 {
 	return r.mu.bytes
 }
 
-// close frees all waiting files at once, as it does later ones. It must be called once.
+// close frees all waiting files at once and stops the pacing of deletions. It must be called once.
 func (r *reclaimFS) close() {
 	r.mu.Lock()
 	close(r.closing)

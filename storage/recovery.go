@@ -123,8 +123,8 @@ import (
 //     part in raft, and its directory may be gone.
 
 // openJournal recovers or creates the journal of a data directory. The returned states are
-// durable, so raft may act on them.
-func openJournal(cfg Config, g *growth, adopted bool) (*journal, []ReplicaState, error) {
+// durable, so raft may act on them. joined is true if the node has ever joined a cluster.
+func openJournal(cfg Config, g *growth, joined bool) (*journal, []ReplicaState, error) {
 	j := &journal{
 		fs:     cfg.FS,
 		root:   cfg.Dir,
@@ -137,9 +137,10 @@ func openJournal(cfg Config, g *growth, adopted bool) (*journal, []ReplicaState,
 		direct: cfg.direct,
 	}
 	j.mu.referenced = map[ReplicaID]Index{}
-	if err := j.ensure(cfg.Dir, adopted); err != nil {
+	if err := j.ensure(cfg.Dir, joined); err != nil {
 		return nil, nil, err
 	}
+
 	r, err := readJournal(j.fs, j.dir)
 	if err != nil {
 		return nil, nil, err
@@ -150,6 +151,7 @@ func openJournal(cfg Config, g *growth, adopted bool) (*journal, []ReplicaState,
 	j.logger.Info("journal recovered", zap.Int("replicas", len(r.states)),
 		zap.Uint64("generation", r.end.generation), zap.Int64("end", r.end.offset), zap.Int64("proven", r.proven.offset))
 	j.logRepairs(r)
+
 	if err := j.makeDurable(r); err != nil {
 		return nil, nil, errors.Join(err, j.close())
 	}
@@ -173,8 +175,8 @@ func (j *journal) logRepairs(r *recovered) {
 	}
 }
 
-// makeDurable makes the recovered state durable by writing it as a new generation.
-func (j *journal) makeDurable(r *recovered) error {
+// load initializes the journal's in-memory state from what recovery read.
+func (j *journal) load(r *recovered) {
 	t := r.copies[r.newest]
 	j.key = t.key
 	j.mu.files = r.files
@@ -186,25 +188,36 @@ func (j *journal) makeDurable(r *recovered) error {
 			j.mu.copies[slot] = tableAt{c.generation, c.salt}
 		}
 	}
+
 	j.writing.gate = newGate(r.states, r.destroyed)
 	for i := range r.states {
 		if lost := lastLost(r.states[i].Tail); lost != 0 {
 			j.mu.referenced[r.states[i].Replica] = lost
 		}
 	}
+}
+
+// makeDurable makes the recovered state durable by writing it as a new generation.
+func (j *journal) makeDurable(r *recovered) error {
+	j.load(r)
+
 	durable, err := j.proveCopy(r)
 	if err != nil {
 		return err
 	}
+
 	// The process that created the newest file may have crashed before this sync.
 	if err := syncDir(j.fs, j.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", j.dir, err)
 	}
+
+	// Earlier Opens were interrupted. Free their files, so that a crash loop cannot accumulate them.
 	if r.unproven >= 2 {
 		if err := j.proveNewest(r, durable); err != nil {
 			return err
 		}
 	}
+
 	generation := max(r.highest, j.mu.copies[0].generation, j.mu.copies[1].generation) + 1
 	if err := j.begin(generation, r.proven, r.atProven, r.after); err != nil {
 		return err
@@ -243,20 +256,24 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 		if note.generation != r.end.generation || note.salt != r.end.salt {
 			continue
 		}
+
 		b := make([]byte, r.end.offset)
 		f, err := j.fs.OpenReadWrite(j.path(journalName(note.number)), vfs.WriteCategoryUnspecified)
 		if err != nil {
 			return err
 		}
-		if _, err = f.ReadAt(b, 0); err == nil {
-			if _, err = f.WriteAt(b, 0); err == nil {
-				err = f.SyncData()
-			}
+		_, err = f.ReadAt(b, 0)
+		if err == nil {
+			_, err = f.WriteAt(b, 0)
+		}
+		if err == nil {
+			err = f.SyncData()
 		}
 		if err := errors.Join(err, f.Close()); err != nil {
 			return fmt.Errorf("storage: rewrite %s: %w", j.path(journalName(note.number)), err)
 		}
 	}
+
 	if err := j.moveTable(r.end, r.atProven, durable); err != nil {
 		return err
 	}
@@ -269,7 +286,7 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 // ensure creates the journal if it is missing. That is legitimate only in an otherwise empty
 // directory that never joined a cluster, because the journal is created atomically before
 // anything is acknowledged.
-func (j *journal) ensure(home string, adopted bool) error {
+func (j *journal) ensure(home string, joined bool) error {
 	ok, err := exists(j.fs, j.dir)
 	if err != nil {
 		return fmt.Errorf("storage: %s: %w", j.dir, err)
@@ -277,16 +294,18 @@ func (j *journal) ensure(home string, adopted bool) error {
 	if ok {
 		return nil
 	}
+
 	names, err := j.fs.List(home)
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", home, err)
 	}
 	for _, n := range names {
 		known := ignoredInDataDir(n) || n == lockFile || n == formatFile || n == identityFile || strings.HasSuffix(n, tempSuffix)
-		if adopted || !known {
+		if joined || !known {
 			return &DamageError{Path: j.dir, Reason: "is missing"}
 		}
 	}
+
 	if err := j.create(home); err != nil {
 		return fmt.Errorf("storage: create %s: %w", j.dir, err)
 	}
@@ -302,6 +321,7 @@ func (j *journal) create(home string) error {
 	if err := j.fs.MkdirAll(temp, 0o755); err != nil {
 		return err
 	}
+
 	t := &tableCopy{generation: 1, salt: j.rand(), key: j.rand()}
 	b := emptyRound(nil)
 	putRoundHeader(b, t.key, roundHeader{generation: t.generation, salt: t.salt})
@@ -313,6 +333,8 @@ func (j *journal) create(home string) error {
 			return err
 		}
 	}
+
+	// The journal gets its name only once its files are durable, so a crash leaves all of it or none.
 	if err := syncDir(j.fs, temp); err != nil {
 		return err
 	}

@@ -40,6 +40,7 @@ func readJournal(fsys FS, dir string) (*recovered, error) {
 	if err := r.readTables(fsys, dir); err != nil {
 		return nil, err
 	}
+
 	t := r.copies[r.newest]
 	needed := t.generation
 	if o := r.copies[1-r.newest]; o != nil {
@@ -49,6 +50,7 @@ func readJournal(fsys FS, dir string) (*recovered, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	err = r.readFiles(s)
 	if cerr := s.close(); err == nil && cerr != nil {
 		err = cerr
@@ -72,13 +74,17 @@ func (r *recovered) readTables(fsys FS, dir string) error {
 		if isMissing(err) {
 			r.torn[slot] = err
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		if r.copies[slot], r.torn[slot] = decodeTable(b); r.torn[slot] != nil {
+
+		r.copies[slot], r.torn[slot] = decodeTable(b)
+		if r.torn[slot] != nil {
 			r.copies[slot] = nil
 		}
 	}
+
 	a, b := r.copies[0], r.copies[1]
 	switch {
 	case a == nil && b == nil:
@@ -118,6 +124,7 @@ func (r *recovered) readFiles(s *scan) error {
 	if damage != nil {
 		return damage
 	}
+
 	p, err := r.replayChain(s, chain)
 	if err != nil {
 		return err
@@ -125,6 +132,7 @@ func (r *recovered) readFiles(s *scan) error {
 	if err := s.search(newest, r.end.offset); err != nil {
 		return err
 	}
+
 	if err := r.findProvenEnd(p); err != nil {
 		return err
 	}
@@ -143,6 +151,7 @@ func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 	if newest == nil {
 		return nil, unreachable
 	}
+
 	chain := []link{{file: newest, open: true}}
 	for {
 		first := chain[len(chain)-1].file.first
@@ -153,6 +162,7 @@ func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 			slices.Reverse(chain)
 			return chain, nil
 		}
+
 		f := s.find(first.prev.generation, first.prev.salt)
 		if f == nil {
 			return nil, &DamageError{
@@ -179,6 +189,8 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 			if next == nil {
 				break
 			}
+
+			// Stay one round behind: findProvenEnd needs the states from before the last round.
 			if r.lastRound != nil {
 				if err := r.lastRound.applyTo(p); err != nil {
 					return nil, err
@@ -187,6 +199,7 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 			r.lastRound = next
 			at = next.end()
 		}
+
 		if !l.open && at != l.end {
 			return nil, &DamageError{
 				Path:   l.file.path,
@@ -206,17 +219,21 @@ func (r *recovered) findProvenEnd(p *replay) error {
 	last := r.lastRound
 	switch {
 	case last.offset > 0:
+		// A round is written only after the previous one was synced.
 		r.proven = position{last.generation, last.salt, last.offset}
 	case r.copies[r.newest].generation == r.end.generation:
+		// The table names a generation only after its first round was synced.
 		r.proven = r.end
 		if err := last.applyTo(p); err != nil {
 			return err
 		}
 		last.frames = nil
 	default:
+		// This first round may not have been synced, but its predecessor's proven end was.
 		r.proven = last.prev
 		last.frames = slices.DeleteFunc(last.frames, func(f Frame) bool { return f.Kind == FrameCarry })
 	}
+
 	r.atProven = p.capture()
 	if err := last.applyTo(p); err != nil {
 		return err

@@ -55,6 +55,7 @@ func scanFiles(fsys FS, dir string, key, needed uint64) (_ *scan, err error) {
 			err = errors.Join(err, s.close())
 		}
 	}()
+
 	names, err := fsys.List(dir)
 	if err != nil {
 		return nil, fmt.Errorf("storage: list %s: %w", dir, err)
@@ -68,6 +69,7 @@ func scanFiles(fsys FS, dir string, key, needed uint64) (_ *scan, err error) {
 			return nil, err
 		}
 	}
+
 	slices.SortFunc(s.files, func(a, b *scannedFile) int { return cmp.Compare(a.number, b.number) })
 	return s, nil
 }
@@ -79,11 +81,13 @@ func (s *scan) add(number, needed uint64) error {
 		return fmt.Errorf("storage: open %s: %w", f.path, err)
 	}
 	s.files = append(s.files, f)
+
 	info, err := f.file.Stat()
 	if err != nil {
 		return fmt.Errorf("storage: stat %s: %w", f.path, err)
 	}
 	f.size = info.Size()
+
 	var header [headerSize]byte
 	if err := f.read(header[:], 0); err != nil {
 		return err
@@ -93,6 +97,7 @@ func (s *scan) add(number, needed uint64) error {
 		return nil
 	}
 	f.first = h
+
 	if h.generation >= needed {
 		body, err := f.body(h)
 		if err != nil {
@@ -148,6 +153,7 @@ func (f *scannedFile) body(h roundHeader) ([]byte, error) {
 	if at > f.size || int64(h.bodyLen) > f.size-at {
 		return nil, nil
 	}
+
 	body := make([]byte, h.bodyLen)
 	if err := f.read(body, at); err != nil {
 		return nil, err
@@ -164,6 +170,7 @@ func (f *scannedFile) header(at int64) (h roundHeader, ok bool, err error) {
 	if at+headerSize > f.size {
 		return h, false, nil
 	}
+
 	var b [headerSize]byte
 	if err := f.read(b[:], at); err != nil {
 		return h, false, err
@@ -184,6 +191,7 @@ func (f *scannedFile) round(at int64) (*round, error) {
 	if err != nil || body == nil {
 		return nil, err
 	}
+
 	frames, err := decodeFrames(body)
 	if err != nil {
 		return nil, &DamageError{Path: f.path, Offset: at, Reason: err.Error()}
@@ -204,6 +212,7 @@ func (s *scan) search(newest *scannedFile, reached int64) error {
 		size = max(size, min(pageAlign(f.size), searchChunk))
 	}
 	buf := make([]byte, size)
+
 	for _, f := range s.files {
 		from := int64(pageSize)
 		if f == newest {
@@ -228,6 +237,7 @@ func (f *scannedFile) searchPages(chunk []byte, at int64, newest *scannedFile, r
 		if !ok || h.offset != at+int64(in) || h.generation < newest.first.generation {
 			continue
 		}
+
 		body, err := f.body(h)
 		if err != nil {
 			return err

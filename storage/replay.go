@@ -42,9 +42,11 @@ func (r *replay) applyFrame(f *Frame) error {
 		r.states[f.Replica] = createdState(f)
 		return nil
 	}
+
 	if st == nil || st.Group != f.Group {
 		return fmt.Errorf("there is no such replica")
 	}
+
 	switch f.Kind {
 	case FrameAppend, FrameCarry:
 		return st.append(f.Hard, f.Entries)
@@ -124,6 +126,7 @@ func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 	if st.Status != ReplicaLive {
 		entries = nil
 	}
+
 	if len(entries) > 0 {
 		first := entries[0].Index
 		if first > st.lastIndex()+1 {
@@ -136,12 +139,14 @@ func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 		}
 		st.Tail = append(st.Tail, entries...)
 	}
+
 	if hard.Term < st.Hard.Term {
 		return fmt.Errorf("term %d follows %d", hard.Term, st.Hard.Term)
 	}
 	if st.Status == ReplicaLive && hard.Commit > st.lastIndex() {
 		return fmt.Errorf("commit index %d is beyond the last entry %d", hard.Commit, st.lastIndex())
 	}
+
 	hard.Commit = max(hard.Commit, st.Hard.Commit)
 	st.Hard = hard
 	return nil

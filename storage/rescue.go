@@ -29,6 +29,7 @@ func (e *LogsFailedError) Unwrap() []error { return e.Errs }
 //
 // is complete, and the row needs no earlier generation. The caller holds checkpointing.
 func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) error {
+	// The previous checkpoint's row can be reused if the log has not advanced since.
 	rescued := make(map[ReplicaID]ReplicaState, len(failed))
 	missing := map[ReplicaID]bool{}
 	for i := range rows {
@@ -42,6 +43,7 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 			missing[row.Replica] = true
 		}
 	}
+
 	if len(missing) > 0 {
 		p, err := j.replayTo(to, missing)
 		if err != nil {
@@ -58,6 +60,7 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 			}
 		}
 	}
+
 	for i := range rows {
 		if r, ok := rescued[rows[i].Replica]; ok {
 			rows[i].Log = r.Log
@@ -75,6 +78,7 @@ func rescuedRow(st *ReplicaState, applied *LogPosition) (ReplicaState, error) {
 	if st == nil || st.Log.Reset != applied.Reset || st.Log.LastIndex > applied.LastIndex || st.lastIndex() < applied.LastIndex {
 		return ReplicaState{}, fmt.Errorf("replaying the journal does not reach entry %d", applied.LastIndex)
 	}
+
 	r := *st
 	r.Tail = slices.Clone(st.Tail[:applied.LastIndex-st.Log.LastIndex])
 	for i := range r.Tail {
@@ -97,6 +101,7 @@ func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, 
 	if err != nil {
 		return nil, &DamageError{Path: path, Reason: err.Error()}
 	}
+
 	s := &scan{fs: j.fs, dir: j.dir, key: j.key}
 	defer func() {
 		cerr := s.close()
@@ -113,6 +118,7 @@ func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, 
 	if damage != nil {
 		return nil, damage
 	}
+
 	p := newReplay(slices.DeleteFunc(t.rows, func(r ReplicaState) bool { return !replicas[r.Replica] }))
 	for _, l := range chain[:len(chain)-1] {
 		if err := l.replayOf(replicas, p); err != nil {
@@ -137,6 +143,7 @@ func (l *link) replayOf(replicas map[ReplicaID]bool, p *replay) error {
 					"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end),
 			}
 		}
+
 		r.frames = slices.DeleteFunc(r.frames, func(f Frame) bool { return !replicas[f.Replica] })
 		if err := r.applyTo(p); err != nil {
 			return err
@@ -162,11 +169,13 @@ var ErrLogFailed = errors.New("failed in this process")
 func (s *Store) RewindLog(st ReplicaState) (ReplicaState, bool) {
 	s.journal.checkpointing.Lock()
 	defer s.journal.checkpointing.Unlock()
+
 	row, ok := s.journal.rescued[st.Replica]
 	covered := ok && row.Log.Reset == st.Log.Reset && row.lastIndex() == st.Log.LastIndex
 	if !covered || st.Status != ReplicaLive || !s.logs.clearFailure(st.Replica) {
 		return st, false
 	}
+
 	st.Hard.Commit = max(st.Hard.Commit, st.Log.LastIndex)
 	st.Log = row.Log
 	st.Conf = row.Conf

@@ -80,8 +80,8 @@ type reserve struct {
 		found   bool                 // sizes was read from the directory
 		peak    int64                // the most ballast since Open
 		running bool                 // writes wait for space; see Store.RetryShortages
-		met     bool                 // the disk was full since the ballast was last complete
-		patient int                  // polls to wait before the next piece is created
+		wasFull bool                 // the disk was full since the ballast was last complete
+		backoff int                  // polls to wait before the next piece is created
 		low     bool
 	}
 }
@@ -105,9 +105,9 @@ func (r *reserve) path(piece int) string {
 
 // resume records the use of a store that was just opened.
 //
-// A store that restarts on a full disk has lost ballast, and how much is not recorded. It counts
-// on what an eighth of its use calls for. That is never more than it had: it stops taking
-// records before its use outgrows the ballast that far.
+// A store that restarts on a full disk has lost an unknown amount of ballast. It assumes that it
+// had the ballast for an eighth of its use. That is never an overestimate, because the store stops
+// accepting records before its use outgrows the ballast that far.
 func (r *reserve) resume(use int64) {
 	r.growth.use.Add(use)
 	if r.grows {
@@ -164,6 +164,7 @@ func (r *reserve) wantedLocked() int {
 func (r *reserve) poll() (Space, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	free, err := r.free()
 	if err != nil {
 		return Space{}, err
@@ -172,6 +173,7 @@ func (r *reserve) poll() (Space, error) {
 		r.growth.setLeft(free)
 		return Space{Free: free}, nil
 	}
+
 	r.findLocked()
 	wanted := int64(r.wantedLocked()) * r.piece
 	for again := true; again; {
@@ -180,10 +182,13 @@ func (r *reserve) poll() (Space, error) {
 			return Space{}, err
 		}
 	}
+
 	s := Space{Free: free, Ballast: r.ballastLocked(), Reserve: r.size}
-	r.mu.met = r.mu.met && s.Ballast < wanted
-	r.mu.low = s.Left() < s.Reserve || r.mu.met || (r.mu.low && s.Left() < s.Reserve+s.Reserve/8)
+	r.mu.wasFull = r.mu.wasFull && s.Ballast < wanted
+	stillLow := r.mu.low && s.Left() < s.Reserve+s.Reserve/8
+	r.mu.low = s.Left() < s.Reserve || r.mu.wasFull || stillLow
 	s.Low = r.mu.low
+
 	r.growth.setLeft(s.Left())
 	r.growth.low.Store(s.Low)
 	r.growth.cramped.Store(s.Low && r.grows && r.mu.reached < ballastPieces)
@@ -199,15 +204,16 @@ func (r *reserve) adjustLocked(free, wanted int64) (more bool) {
 		room = 3 * r.piece // it must also grow while replication fills the disk
 		complete = int64(r.mu.reached) * r.piece
 	}
+
 	switch have := r.ballastLocked(); {
 	case free < complete/8:
 		r.releaseLocked(have - complete/8*7)
 	case have >= wanted || free < room:
-	case r.mu.patient > 0:
-		r.mu.patient--
+	case r.mu.backoff > 0:
+		r.mu.backoff--
 	default:
 		if err := r.addLocked(); err != nil {
-			r.mu.patient = rebuildDelay
+			r.mu.backoff = rebuildDelay
 			r.logger.Warn("cannot create a ballast file for the disk reserve", zap.String("dir", r.root), zap.Error(err))
 			return false
 		}
@@ -231,17 +237,18 @@ func availableBytes(fsys FS, dir string) (int64, error) {
 func (r *reserve) releaseBallast(bytes int64) bool {
 	r.mu.Lock()
 	r.findLocked()
-	r.mu.met = true
-	r.mu.patient = rebuildDelay
+	r.mu.wasFull = true
+	r.mu.backoff = rebuildDelay
 	if r.mu.running {
 		bytes = min(bytes, r.ballastLocked()-pageAlign(r.mu.peak/4))
 	}
-	gave := r.releaseLocked(bytes)
+	released := r.releaseLocked(bytes)
 	r.mu.Unlock()
+
 	if r.onFull != nil {
 		r.onFull()
 	}
-	return gave
+	return released
 }
 
 // findLocked finds the files of reserved space that an earlier process left, and removes those
@@ -251,6 +258,7 @@ func (r *reserve) findLocked() {
 		return
 	}
 	r.mu.found = true
+
 	for i := range ballastPieces {
 		info, err := r.fs.Stat(r.path(i))
 		switch {
@@ -264,8 +272,8 @@ func (r *reserve) findLocked() {
 	r.noteBallastLocked()
 }
 
-// releaseLocked shortens the last file by the given bytes, or deletes it if it is no longer, and
-// reports whether that freed anything.
+// releaseLocked shortens the last file by the given bytes, or deletes it if nothing would remain.
+// It reports whether that freed anything.
 func (r *reserve) releaseLocked(bytes int64) bool {
 	piece := ballastPieces - 1
 	for piece >= 0 && r.mu.sizes[piece] == 0 {
@@ -274,10 +282,13 @@ func (r *reserve) releaseLocked(bytes int64) bool {
 	if piece < 0 || bytes <= 0 {
 		return false
 	}
-	if rest := (r.mu.sizes[piece] - bytes) &^ (pageSize - 1); rest > 0 && r.fs.Truncate(r.path(piece), rest) == nil {
+
+	rest := (r.mu.sizes[piece] - bytes) &^ (pageSize - 1)
+	if rest > 0 && r.fs.Truncate(r.path(piece), rest) == nil {
 		r.mu.sizes[piece] = rest
 		return true
 	}
+
 	r.mu.sizes[piece] = 0
 	if err := r.fs.Remove(r.path(piece)); err != nil && !isMissing(err) {
 		r.logger.Error("cannot delete a ballast file to free disk space", zap.String("file", r.path(piece)), zap.Error(err))
@@ -293,6 +304,7 @@ func (r *reserve) addLocked() error {
 	if err := r.fs.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
+
 	piece := 0
 	for r.mu.sizes[piece] == r.piece {
 		piece++
@@ -302,6 +314,7 @@ func (r *reserve) addLocked() error {
 		return err
 	}
 	r.mu.sizes[piece] = 0
+
 	err = r.fill(f, piece)
 	if err == nil {
 		err = f.Sync()
@@ -309,6 +322,7 @@ func (r *reserve) addLocked() error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return errors.Join(err, r.fs.Remove(r.path(piece)))
 	}
+
 	r.mu.sizes[piece] = r.piece
 	r.noteBallastLocked()
 	return errors.Join(syncDir(r.fs, dir), syncDir(r.fs, r.root))
@@ -326,6 +340,7 @@ func (r *reserve) fill(f vfs.File, piece int) error {
 			return err
 		}
 	}
+
 	buf := make([]byte, 64<<10)
 	x := uint64(piece)*0x9e3779b97f4a7c15 + 1
 	for left := r.piece; left > 0; {

@@ -53,6 +53,7 @@ func sealedVersion(kind string, text []byte) (version int, err error) {
 	if !ok || !found {
 		return 0, fmt.Errorf("%w: does not begin with %q", errSealed, "stele "+kind)
 	}
+
 	version, err = strconv.Atoi(number)
 	if err != nil || version < 1 || strconv.Itoa(version) != number {
 		return 0, fmt.Errorf("%w: version %q", errSealed, number)
@@ -77,10 +78,12 @@ func decodeSealed(text []byte, keys ...string) ([]string, error) {
 	if !checksumMatches(text) {
 		return nil, fmt.Errorf("%w: checksum mismatch", errSealed)
 	}
+
 	lines := strings.Split(string(text[:len(text)-sealSize]), "\n")
 	if len(lines) != len(keys)+2 || lines[len(lines)-1] != "" {
 		return nil, fmt.Errorf("%w: want %d lines of values", errSealed, len(keys))
 	}
+
 	values := make([]string, len(keys))
 	for i, key := range keys {
 		value, ok := strings.CutPrefix(lines[i+1], key+" ")
@@ -99,6 +102,7 @@ func readSmall(fsys FS, path string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	text, err := io.ReadAll(io.LimitReader(f, limit+1))
 	if err != nil {
 		return nil, &DamageError{Path: path, Reason: "cannot be read", Err: err}

@@ -73,6 +73,8 @@ func (s *segment) open(fsys FS) (vfs.File, error) {
 	if !s.writable {
 		return s.opened(fsys.Open(s.path))
 	}
+
+	// OpenReadWrite would recreate a lost file as an empty one.
 	if s.written.Load() > 0 {
 		if _, err := fsys.Stat(s.path); err != nil {
 			return s.opened(nil, err)
@@ -97,6 +99,7 @@ func (s *segment) syncFile(f vfs.File) error {
 	if err := s.log.failed(); err != nil {
 		return err
 	}
+
 	upTo := s.written.Load()
 	if upTo == s.synced.Load() {
 		return nil
@@ -164,6 +167,7 @@ const walkChunk = 32 << 10
 func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
 	chunk := s.log.logs.getBuffer(walkChunk)
 	defer s.log.logs.putBuffer(chunk)
+
 	var b []byte // the rest of the chunk, starting at p.pos
 	last := p.pos
 	var frame FrameView // escapes to visit, so all headers share one
@@ -174,6 +178,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 				return p, err
 			}
 		}
+
 		header, size, err := decodeHeader(b, s.log.group)
 		frame = header
 		if err == nil {
@@ -185,6 +190,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 		if err != nil {
 			return p, s.corruptionError(p.pos, err)
 		}
+
 		if p.pos-last >= waypointDistance {
 			s.addPoint(p)
 			last = p.pos
@@ -261,16 +267,19 @@ func (s *segment) saveIndex() {
 	if len(points) == 0 || s.log.verifyMarker() != nil {
 		return
 	}
+
 	var b []byte
 	for _, p := range points {
 		b = appendWaypoint(b, s.log.group, p)
 	}
+
 	f, err := s.log.logs.fs.OpenReadWrite(s.indexPath(), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err == nil {
+		// Rounding down overwrites a partial record at the end of the file.
 		_, _ = f.WriteAt(b, info.Size()/waypointSize*waypointSize)
 	}
 }
@@ -296,6 +305,7 @@ func (s *segment) loadIndex(end int64) {
 	if loaded {
 		return
 	}
+
 	b, err := readSmall(s.log.logs.fs, s.indexPath(), maxIndexFile)
 	if err != nil {
 		return
@@ -303,6 +313,7 @@ func (s *segment) loadIndex(end int64) {
 	points := slices.DeleteFunc(decodeWaypoints(b, s.log.group), func(p waypoint) bool {
 		return p.pos >= end || p.pos <= 0
 	})
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := slices.Concat(s.mu.points, points)
@@ -313,6 +324,7 @@ func (s *segment) loadIndex(end int64) {
 			return // inconsistent index; scan the segment instead
 		}
 	}
+
 	s.mu.points = all
 	s.mu.hinted = len(points) > 0
 }
@@ -364,6 +376,7 @@ func (r *segmentReader) readAt(b []byte, pos int64) error {
 	if err != nil || n == 0 {
 		return err
 	}
+
 	if err := r.openFile(); err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ func (s *Store) RetryShortages(stop <-chan struct{}) {
 	log := s.journal.logger.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
 	}))
+
 	s.reserve.keepForRestart()
 	s.logs.retrier.Enable(shortage.Policy{
 		Stop: stop,
@@ -50,6 +51,7 @@ func (h *handles) closeIdle() bool {
 		h.removeLocked(victim)
 	}
 	h.mu.Unlock()
+
 	if victim != nil {
 		victim.file.Close()
 	}

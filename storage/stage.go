@@ -71,6 +71,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 	case start.Offset < 0:
 		return nil, fmt.Errorf("start offset %d: want 0 or more", start.Offset)
 	}
+
 	st.Log = LogPosition{
 		Reset:      reset,
 		StartIndex: start.Index,
@@ -83,6 +84,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 	if err != nil {
 		return nil, err
 	}
+
 	l := &Log{
 		logs:    s,
 		group:   st.Group,
@@ -92,6 +94,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 		buffer:  logBuffer{pool: &s.pool},
 	}
 	l.begin(st.Log, truncationPlan{})
+
 	s.topics.RLock()
 	defer s.topics.RUnlock()
 	if err := s.verifyMarker(st.Dir); err != nil {
@@ -104,6 +107,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 	if found {
 		return nil, fmt.Errorf("a log for reset %d already exists", reset)
 	}
+
 	if err := s.registerStaged(l); err != nil {
 		return nil, err
 	}
@@ -159,12 +163,14 @@ func (g *StagedLog) Append(frames []byte) error {
 	if err != nil {
 		return fmt.Errorf("storage: staged frames of %v: %w", g.log.replica, err)
 	}
+
 	if err := g.log.Append(entries); err != nil {
 		return err
 	}
 	g.reserve.addUse(int64(len(frames)))
 	g.next = next
 	g.unsynced += len(frames)
+
 	if g.unsynced >= stageSyncEvery {
 		g.unsynced = 0
 		return g.log.Sync()
@@ -180,6 +186,7 @@ func (g *StagedLog) decode(b []byte) ([]LogEntry, waypoint, error) {
 		if err != nil {
 			return nil, at, err
 		}
+
 		e := LogEntry{
 			Entry:      Entry{Index: f.Index, Term: f.Term, Kind: f.Kind, Data: f.Payload},
 			Verdict:    f.Verdict,
@@ -226,6 +233,7 @@ func (g *StagedLog) Finish() (Begin, error) {
 	if err := l.Sync(); err != nil {
 		return Begin{}, err
 	}
+
 	pos := l.Position()
 	begin := Begin{Reset: pos.Reset, Index: pos.LastIndex, Term: pos.LastTerm, NextOffset: pos.NextOffset}
 	if pos.Exists {

@@ -164,17 +164,21 @@ func Open(cfg Config) (*Store, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	var err error
 	if cfg.Dir, err = canonical(cfg.FS, cfg.Dir); err != nil {
 		return nil, fmt.Errorf("storage: directory %q: %w", cfg.Dir, err)
 	}
-	spare, reclaim := newReserve(cfg), newReclaimFS(cfg) // ballast must be freed at once
+	// The reserve gets the unwrapped file system, because ballast must be freed at once.
+	spare := newReserve(cfg)
+	reclaim := newReclaimFS(cfg)
 	cfg.FS = reclaim
 	if cfg.Reserve > 0 {
 		cfg.FS = reserveFS{cfg.FS, spare}
 		// A checkpoint must be able to write the buffers when the disk is full.
 		cfg.LogBufferSize = min(cfg.LogBufferSize, cfg.Reserve/4)
 	}
+
 	h, err := openDataDir(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Rand)
 	if err != nil {
 		return nil, err
@@ -183,6 +187,7 @@ func Open(cfg Config) (*Store, error) {
 	if err := id.Unfinished(cfg.Dir); err != nil && !cfg.Recover {
 		return nil, errors.Join(err, h.close())
 	}
+
 	logs := newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
 	logs.pool.limit = cfg.LogBufferSize
 	logs.streamAt = streamThreshold(cfg.JournalFileSize)
@@ -190,14 +195,18 @@ func Open(cfg Config) (*Store, error) {
 	logs.direct = cfg.direct
 	logs.foreground = cfg.foreground
 	cfg.FS = logs.retrying()
+
 	if err := checkHalted(cfg.FS, cfg.Dir, id.Epoch); err != nil && !cfg.Recover {
 		return nil, errors.Join(err, h.close())
 	}
-	j, replicas, err := openJournal(cfg, spare.growth, id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil)
+
+	joined := id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil
+	j, replicas, err := openJournal(cfg, spare.growth, joined)
 	if err != nil {
 		reclaim.close()
 		return nil, errors.Join(err, h.close())
 	}
+
 	s := &Store{
 		dataDir: h,
 		fs:      logs.fs,
@@ -206,6 +215,7 @@ func Open(cfg Config) (*Store, error) {
 		journal: j,
 		logs:    logs,
 	}
+
 	spare.resume(useOfStates(replicas))
 	s.logs.clearUnfinished()
 	s.logs.checkpointed(replicas)
@@ -327,6 +337,7 @@ func (s *Store) Close() error {
 	if closed {
 		return nil
 	}
+
 	err := s.journal.close()
 	s.logs.close()
 	s.reclaim.close()

@@ -70,9 +70,11 @@ func (r *recovered) checkSyncedEnd(fsys FS, dir string) error {
 	b, err := readWhole(fsys, path)
 	if isMissing(err) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	synced, ok := parseSyncedEnd(b, r.copies[r.newest].key)
 	r.syncedEndCorrupt = !ok
 	if !ok || r.end.reaches(synced) {
@@ -168,6 +170,7 @@ func (s *Store) SyncEnd() {
 	if j.failure() != nil {
 		return
 	}
+
 	if err := w.synced.sync(j.key, w.at); err != nil {
 		j.syncedEndFailed(err)
 		return

@@ -26,6 +26,7 @@ func encodeTable(b []byte, t *tableCopy) []byte {
 	for i := range t.rows {
 		b = appendRow(b, &t.rows[i])
 	}
+
 	le := binary.LittleEndian
 	le.PutUint32(b[4:], tableMagic)
 	le.PutUint64(b[8:], t.generation)
@@ -42,12 +43,14 @@ func appendRow(b []byte, r *ReplicaState) []byte {
 	if r.Status == ReplicaLive && len(r.Tail) > 0 {
 		status = rowTail
 	}
+
 	b = append(b, status)
 	b = binary.AppendUvarint(b, uint64(r.Group))
 	b = binary.AppendUvarint(b, uint64(r.Replica))
 	b = codec.AppendBytes(b, r.Dir)
 	b = appendHardState(b, r.Hard)
 	b = appendConf(b, &r.Conf)
+
 	p := &r.Log
 	for _, v := range [...]uint64{
 		p.Reset, uint64(p.StartIndex), uint64(p.StartTerm), uint64(p.LastIndex), uint64(p.LastTerm),
@@ -56,6 +59,7 @@ func appendRow(b []byte, r *ReplicaState) []byte {
 		b = binary.AppendUvarint(b, v)
 	}
 	b = codec.AppendBool(b, p.Exists)
+
 	if status == rowTail {
 		b = appendEntries(b, r.Tail)
 	}
@@ -73,6 +77,7 @@ func decodeTable(b []byte) (*tableCopy, error) {
 	if magic&versionMask != tableMagic&versionMask {
 		return nil, fmt.Errorf("bad magic number %q", b[4:8])
 	}
+
 	size := le.Uint64(b[32:])
 	n := le.Uint64(b[40:])
 	if size > uint64(len(b)-headerSize) {
@@ -82,14 +87,18 @@ func decodeTable(b []byte) (*tableCopy, error) {
 	if codec.Checksum(b[4:]) != le.Uint32(b) {
 		return nil, fmt.Errorf("checksum mismatch")
 	}
+
+	// The version is checked after the checksum, so that corruption is not taken for a newer format.
 	if magic != tableMagic {
 		return nil, fmt.Errorf("version %d %w", magic>>24, errUnknown)
 	}
+
 	t := &tableCopy{generation: le.Uint64(b[8:]), salt: le.Uint64(b[16:]), key: le.Uint64(b[24:])}
 	const minRow = 22
 	if n > size/minRow {
 		return nil, errTruncated
 	}
+
 	t.rows = make([]ReplicaState, n)
 	d := newDecoder(b[headerSize:])
 	for i := range t.rows {
@@ -112,6 +121,7 @@ func (d *decoder) row() ReplicaState {
 	if status < byte(ReplicaLive) || status > rowTail {
 		d.Fail(fmt.Errorf("status %d %w", status, errUnknown))
 	}
+
 	r := ReplicaState{
 		Status:  ReplicaStatus(status),
 		Group:   GroupID(d.Uvarint()),
@@ -133,6 +143,7 @@ func (d *decoder) row() ReplicaState {
 		AuxIndex:   Index(d.Uvarint()),
 		Exists:     d.bool(),
 	}
+
 	if status == rowTail {
 		r.Status = ReplicaLive
 		r.Tail = d.entries()

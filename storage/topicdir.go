@@ -52,6 +52,7 @@ func ValidateName(name string) error {
 	if name == "." || name == ".." {
 		return &NameError{name, "it is reserved"}
 	}
+
 	for _, c := range name {
 		switch {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
@@ -147,6 +148,7 @@ func decodeMarker(text []byte) (name string, inc Incarnation, err error) {
 	if err != nil {
 		return "", inc, err
 	}
+
 	v, err := decodeSealed(text, "name", "incarnation")
 	if err != nil {
 		return "", inc, err
@@ -166,6 +168,7 @@ func (s *logSet) checkMarker(rel string) error {
 	if !ok {
 		return &MarkerError{Dir: topic, Kind: ReasonMisnamed, Reason: "its name is not <topic>@<incarnation>"}
 	}
+
 	path, err := s.path(topic)
 	if err != nil {
 		return err
@@ -177,6 +180,7 @@ func (s *logSet) checkMarker(rel string) error {
 	if err != nil {
 		return &MarkerError{Dir: topic, Reason: "its marker cannot be read", Err: err}
 	}
+
 	haveName, haveInc, err := decodeMarker(text)
 	if version, e := sealedVersion(markerKind, text); e == nil && version > markerVersion && checksumMatches(text) {
 		return &MarkerError{Dir: topic, Reason: "its marker was written by a newer release", Err: err}
@@ -201,14 +205,17 @@ func (s *logSet) createTopicDir(name string, inc Incarnation) (string, error) {
 	if err := validateStoredName(name); err != nil {
 		return "", err
 	}
+
 	base := topicBase(name, inc)
 	rel := topicsDir + "/" + base
 	path := s.fs.PathJoin(s.root, topicsDir, base)
+
 	creating := &s.creating[codec.Checksum([]byte(base))%uint32(len(s.creating))]
 	creating.Lock()
 	defer creating.Unlock()
 	s.topics.RLock()
 	defer s.topics.RUnlock()
+
 	found, err := exists(s.fs, path)
 	if err == nil && found {
 		err = s.verifyMarker(rel)
@@ -244,15 +251,18 @@ func (s *Store) TopicDirs() ([]TopicDir, error) { return s.logs.topicDirs() }
 func (s *logSet) topicDirs() ([]TopicDir, error) {
 	s.topics.RLock()
 	defer s.topics.RUnlock()
+
 	bases, err := subdirs(s.fs, s.fs.PathJoin(s.root, topicsDir))
 	if err != nil {
 		return nil, err
 	}
+
 	var dirs []TopicDir
 	for _, base := range bases {
 		if strings.HasPrefix(base, tempPrefix) {
 			continue
 		}
+
 		d := TopicDir{Dir: topicsDir + "/" + base}
 		d.Name, d.Incarnation, _ = parseTopicBase(base)
 		d.Foreign = s.checkMarker(d.Dir)
@@ -274,11 +284,13 @@ func subdirs(fsys FS, dir string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("storage: list %s: %w", dir, err)
 	}
+
 	var dirs []string
 	for _, name := range names {
 		if isPlatformEntry(name) {
 			continue
 		}
+
 		info, err := fsys.Stat(fsys.PathJoin(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // renamed concurrently
