@@ -77,6 +77,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 	if t != nil {
 		return Admission{Verdict: VerdictRemoved, Reason: tombstoneReason(t, r.Name)}
 	}
+
 	member := f.byNonce(r.Nonce)
 	if member != nil && member.Name != r.Name {
 		return Admission{Verdict: VerdictRefused, Reason: fmt.Sprintf("this data directory is already registered with the name %q", member.Name)}
@@ -84,7 +85,9 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 	if member != nil && member.Seat != SeatNone {
 		return Admission{Verdict: VerdictMember, Member: member}
 	}
-	if r.SegmentBytes != f.SegmentBytes && r.SegmentBytes != 0 && f.SegmentBytes != 0 {
+
+	bothSizesSet := r.SegmentBytes != 0 && f.SegmentBytes != 0
+	if bothSizesSet && r.SegmentBytes != f.SegmentBytes {
 		return Admission{
 			Verdict: VerdictOther,
 			Reason: fmt.Sprintf(
@@ -106,9 +109,12 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 				"it supports command types up to %d, but the cluster needs %d: start a newer build", r.Newest, need),
 		}
 	}
+
+	// A member that is not in the configuration must pass the checks above, like a new node.
 	if member != nil {
 		return Admission{Verdict: VerdictMember, Member: member}
 	}
+
 	old := f.byName(r.Name)
 	switch {
 	case old == nil:
@@ -122,7 +128,8 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 // tombstoneReason explains why an incarnation with a tombstone is rejected.
 func tombstoneReason(t *metastore.Tombstone, name string) string {
 	if t.Refused {
-		return fmt.Sprintf("this node is permanently rejected because a live member is already named %q; restart it with another name and an empty directory", name)
+		return fmt.Sprintf("this node is permanently rejected because a live member is already named %q; "+
+			"restart it with another name and an empty directory", name)
 	}
 	return "this node was removed from the cluster: it can rejoin only with an empty directory"
 }
@@ -145,6 +152,7 @@ func (f *Facts) replace(old *Known, asked Asked) Admission {
 	wait := func(format string, args ...any) Admission {
 		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf(format, args...)}
 	}
+
 	switch {
 	case asked.Heard && old.Liveness.Stamp > asked.Seen:
 		return Admission{

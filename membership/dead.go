@@ -32,6 +32,7 @@ func MarkDead(f *Facts) Judgement {
 	if !f.Leads || f.LedFor < f.Rules.DeadAfter {
 		return j
 	}
+
 	noQuorum := !f.quorum(f.Conf, f.alive)
 	for i := range f.Members {
 		k := &f.Members[i]
@@ -41,9 +42,11 @@ func MarkDead(f *Facts) Judgement {
 				j.Alive++
 			}
 		}
+
 		if k.Liveness.Dead || f.alive(k) || k.Pending {
 			continue
 		}
+
 		outlived := func(o *Known) bool { return o.Self || (f.alive(o) && o.Silent <= k.Silent-f.Rules.DeadAfter/2) }
 		switch {
 		case k.Seat != SeatVoter || f.quorum(f.Conf, outlived):

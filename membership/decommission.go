@@ -115,6 +115,7 @@ func NextStep(f *Facts, node raftlog.NodeID, b Backlog) Next {
 	if k == nil || !f.Leads {
 		return Next{}
 	}
+
 	replaced := f.successor(node) != nil
 	switch {
 	case !k.Liveness.Draining() && !replaced:
@@ -150,9 +151,11 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	case !b.Known && !(forced && b.Asked):
 		return Next{Step: StepBacklog, Reason: "it has not yet confirmed that all its produce requests completed"}
 	}
+
 	if k.Seat == SeatNone {
 		return Next{Step: StepMark}
 	}
+
 	// Transfer leadership only when the remaining steps are possible. Otherwise it could bounce
 	// back and forth.
 	next := f.leave(k, forced)
@@ -182,6 +185,7 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	case k.Seat == SeatVoter && f.votingSuccessor(k) != nil:
 		return Next{Step: StepWait, Reason: "waiting for its replacement to take over its vote"}
 	}
+
 	// The member may have been marked as leaving because a learner was about to be promoted.
 	// That can happen late, under another leader, or never. If too few voters would remain, wait
 	// for another node or for a forced decommission.
@@ -198,13 +202,16 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 	if ok, why := f.canChangeConf(); !ok {
 		return Next{Step: StepWait, Reason: why}
 	}
+
 	change := raftlog.Change{Remove: []raftlog.ReplicaID{k.Replica}}
 	if k.Seat == SeatLearner {
 		return Next{Step: StepLeave, Change: change} // MinVoters does not apply to learners
 	}
+
 	if s := f.standby(); s != nil {
 		change.Voters = []raftlog.ReplicaID{s.Replica}
 	}
+
 	after := f.confAfter(change)
 	left := len(after.Voters) - f.leavingVoters(after.Voters)
 	switch {
@@ -246,7 +253,10 @@ func (f *Facts) promotableLearners(after raftlog.ConfState) (n int) {
 		if old := f.member(k.Liveness.Replaces); old != nil && old.Seat == SeatVoter {
 			continue // it replaces that voter
 		}
-		if f.alive(k) && !k.Liveness.Observer && !k.Liveness.Draining() && (k.Unreachable < 0 || k.Unreachable >= f.Rules.FailureMemory) {
+
+		candidate := f.alive(k) && !k.Liveness.Observer && !k.Liveness.Draining()
+		failedRecently := k.Unreachable >= 0 && k.Unreachable < f.Rules.FailureMemory
+		if candidate && !failedRecently {
 			n++
 		}
 	}
@@ -283,10 +293,10 @@ type Plan struct {
 // decommissions in progress finish first. If there is no such member, the error matches
 // ErrNoMember and raftlog.ErrRefused.
 func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
-	p := Plan{Node: node}
 	if f.member(node) == nil {
-		return p, raftlog.Refused(fmt.Errorf("%w: %v", ErrNoMember, node))
+		return Plan{Node: node}, raftlog.Refused(fmt.Errorf("%w: %v", ErrNoMember, node))
 	}
+
 	g := *f // updated as each step is simulated
 	g.Members = slices.Clone(f.Members)
 	k := g.member(node)
@@ -299,12 +309,21 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 	case k.Liveness.Departure == metastore.Stays:
 		k.Liveness.Departure = metastore.Drains
 	}
+
+	return g.simulateDecommission(k), nil
+}
+
+// simulateDecommission applies the steps of k's decommission to f and returns them as a Plan. It
+// modifies f, and k must point into f.Members.
+func (f *Facts) simulateDecommission(k *Known) Plan {
+	p := Plan{Node: k.Node}
 	var b Backlog
 	for range 12 {
-		n := NextStep(&g, node, b)
+		n := NextStep(f, k.Node, b)
 		if n.Blocked != 0 {
 			p.Blocked = append(p.Blocked, Block{n.Blocked, n.Reason})
 		}
+
 		switch n.Step {
 		case StepMove:
 			k.Assigned = 0
@@ -319,26 +338,27 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 			}
 		case StepTransfer:
 			k.Self = false
-			g.elect(k)
+			f.elect(k)
 		case StepLeave:
-			g.Conf = g.confAfter(n.Change)
+			f.Conf = f.confAfter(n.Change)
 			k.Seat = SeatNone
 		case StepWait:
 			if n.Blocked != BlockVoters {
 				if n.Blocked == 0 {
 					p.Blocked = append(p.Blocked, Block{BlockBusy, n.Reason})
 				}
-				return p, nil
+				return p
 			}
 			k.force() // to find the remaining steps
 			continue
 		}
+
 		p.Steps = append(p.Steps, n.Step)
 		if n.Step == StepRemove {
-			return p, nil
+			return p
 		}
 	}
-	return p, nil
+	return p
 }
 
 // force marks k's departure as forced in a simulation.
@@ -381,6 +401,7 @@ func Outline(
 		ConfSafe: true,
 		Version:  version,
 	}
+
 	for _, m := range members {
 		k := Known{
 			Member:      m,
@@ -402,11 +423,11 @@ func Outline(
 }
 
 // elect simulates a leadership transfer to a live voter other than the given member.
-func (f *Facts) elect(but *Known) {
+func (f *Facts) elect(oldLeader *Known) {
 	for i := range f.Members {
-		if k := &f.Members[i]; k != but && k.Seat == SeatVoter && f.alive(k) {
+		if k := &f.Members[i]; k != oldLeader && k.Seat == SeatVoter && f.alive(k) {
 			k.Self = true
-			but.Silent = 0
+			oldLeader.Silent = 0
 			return
 		}
 	}
@@ -439,6 +460,7 @@ func Forget(f *Facts, r raftlog.ReplicaID, assigned uint64) (raftlog.Change, err
 	refused := func(format string, args ...any) (raftlog.Change, error) {
 		return raftlog.Change{}, &ForgetError{r, fmt.Sprintf(format, args...)}
 	}
+
 	switch k := f.byReplica(r); {
 	case k != nil:
 		return refused("it is the member %q (%v): decommission it", k.Name, k.Node)
@@ -447,9 +469,11 @@ func Forget(f *Facts, r raftlog.ReplicaID, assigned uint64) (raftlog.Change, err
 	case SeatOf(f.Conf, r) == SeatNone:
 		return refused("it is not in the metadata group's configuration")
 	}
+
 	if ok, why := f.canChangeConf(); !ok {
 		return raftlog.Change{}, raftlog.Retry(errors.New("membership: " + why))
 	}
+
 	c := raftlog.Change{Remove: []raftlog.ReplicaID{r}}
 	if !f.quorum(f.confAfter(c), f.alive) {
 		return raftlog.Change{}, raftlog.Retry(errors.New("membership: too few of the voters that would be left are alive"))

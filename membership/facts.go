@@ -196,7 +196,9 @@ func (f *Facts) canChangeConf() (ok bool, why string) {
 // majority.
 func (f *Facts) settled() bool {
 	for _, r := range f.Unsettled {
-		if k := f.byReplica(r); k == nil || !k.Liveness.Leaving() || f.successor(k.Node) == nil {
+		k := f.byReplica(r)
+		beingReplaced := k != nil && k.Liveness.Leaving() && f.successor(k.Node) != nil
+		if !beingReplaced {
 			return false
 		}
 	}

@@ -156,6 +156,7 @@ func DecodeAsk(b []byte) (a Ask, err error) {
 	if a.Kind < AskGenesis || a.Kind > AskOffer {
 		r.Failf("invalid request kind %d", kind)
 	}
+
 	if a.Kind == AskShow || a.Kind == AskOffer {
 		a.Founding = r.founding()
 	}
@@ -173,6 +174,7 @@ func DecodeAnswer(b []byte) (a Answer, err error) {
 	if a.Kind < AnswerUnconfigured || a.Kind > AnswerMember {
 		r.Failf("invalid response kind %d", kind)
 	}
+
 	if a.Kind == AnswerGenesis {
 		a.Founding = r.founding()
 	}
@@ -188,19 +190,23 @@ func (s State) Encode() []byte {
 	if s.Adopted != nil {
 		flags |= flagAdopted
 	}
+
+	// Use the oldest version that can hold the state, so that older builds can still read it.
 	version := byte(formatVersion)
 	if s.Joined != nil {
 		version = joinedVersion
-		flags = flags | flagJoined
+		flags |= flagJoined
 	}
 	if s.Recovered != nil {
 		version = recoveredVersion
 	}
+
 	b := append([]byte{version, flags}, s.Bound[:]...)
 	b = binary.AppendUvarint(b, uint64(len(s.Left)))
 	for _, n := range s.Left {
 		b = append(b, n[:]...)
 	}
+
 	if s.Adopted != nil {
 		b = appendFounding(b, s.Adopted)
 	}
@@ -225,6 +231,7 @@ func DecodeState(b []byte) (s State, err error) {
 	if len(b) == 0 {
 		return State{}, nil
 	}
+
 	r := newReader(b)
 	version := r.Byte()
 	flags := r.Byte()
@@ -235,6 +242,7 @@ func DecodeState(b []byte) (s State, err error) {
 	default:
 		r.Failf("unsupported state version %d with flags %#x; this build supports up to version %d", version, flags, recoveredVersion)
 	}
+
 	s.Renounced = flags&flagRenounced != 0
 	r.Fill(s.Bound[:])
 	n := r.CountMax(maxLeft, len(raftlog.Nonce{}))
@@ -243,6 +251,7 @@ func DecodeState(b []byte) (s State, err error) {
 		r.Fill(nonce[:])
 		s.Left = append(s.Left, nonce)
 	}
+
 	if flags&flagAdopted != 0 {
 		s.Adopted = r.founding()
 	}

@@ -43,6 +43,7 @@ func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 	j.Addr = r.string()
 	j.Newest = r.commandType()
 	j.SegmentBytes = r.size()
+
 	if len(j.Name) == 0 || j.Nonce.IsZero() {
 		r.Failf("join request lacks a name or a nonce")
 	}
@@ -117,12 +118,14 @@ func (p Reply) Encode() []byte {
 	b := codec.AppendBytes([]byte{formatVersion, byte(p.Kind), byte(p.Status)}, p.Reason[:min(len(p.Reason), maxReasonText)])
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Node)), uint64(p.Replica))
 	b = binary.AppendUvarint(append(b, p.ClusterID[:]...), p.Epoch)
+
 	b = binary.AppendUvarint(b, uint64(len(p.Members)))
 	for _, m := range p.Members {
 		b = binary.AppendUvarint(b, uint64(m.Node))
 		b = binary.AppendUvarint(b, uint64(m.Replica))
 		b = codec.AppendBytes(codec.AppendBytes(b, m.Name), m.Addr)
 	}
+
 	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(p.Leader)), p.Addr)
 	b = binary.AppendUvarint(append(b, p.Nonce[:]...), uint64(p.Need))
 	b = binary.AppendUvarint(b, uint64(p.SegmentBytes))
@@ -142,10 +145,13 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	if p.Kind < ReplyAccepted || p.Kind > ReplyOtherSettings {
 		r.Failf("invalid reply kind %d", p.Kind)
 	}
-	if accepted := p.Kind == ReplyAccepted; accepted != (p.Status != 0) || p.Status > StatusVoter {
+	accepted := p.Kind == ReplyAccepted
+	hasStatus := p.Status != 0
+	if accepted != hasStatus || p.Status > StatusVoter {
 		r.Failf("reply kind %v has invalid status %d", p.Kind, p.Status)
 	}
 	p.Reason = r.string()
+
 	p.Node = raftlog.NodeID(r.Uvarint())
 	p.Replica = raftlog.ReplicaID(r.Uvarint())
 	r.Fill(p.ClusterID[:])
@@ -153,6 +159,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	for range r.CountMax(maxReached, minReached) {
 		p.Members = append(p.Members, r.reached())
 	}
+
 	p.Leader = raftlog.NodeID(r.Uvarint())
 	p.Addr = r.string()
 	r.Fill(p.Nonce[:])
@@ -161,6 +168,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	for range r.CountMax(maxReached, 1) {
 		p.Behind = append(p.Behind, r.string())
 	}
+
 	if (p.Node == 0) != (p.Replica == 0) || (p.Node == 0) != p.ClusterID.IsZero() {
 		r.Failf("reply has only some of node ID, replica ID and cluster ID")
 	}

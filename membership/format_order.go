@@ -29,6 +29,7 @@ func DecodeOrder(b []byte) (o Order, err error) {
 	o.Epoch = r.Uvarint()
 	o.Node = raftlog.NodeID(r.Uvarint())
 	o.Replica = raftlog.ReplicaID(r.Uvarint())
+
 	switch forgets := o.Kind == OrderForget; {
 	case o.Kind < OrderPromote || o.Kind > OrderTransfer:
 		r.Failf("invalid order kind %d", o.Kind)
@@ -56,6 +57,7 @@ func DecodeOrderAnswer(b []byte) (a OrderAnswer, err error) {
 	a.Why = Deferral(r.Byte())
 	a.Reason = r.string()
 	a.Leader = raftlog.NodeID(r.Uvarint())
+
 	switch {
 	case a.Kind < OrderDone || a.Kind > OrderRefused:
 		r.Failf("invalid response kind %d", a.Kind)

@@ -65,7 +65,8 @@ type NotListedError struct {
 }
 
 func (e *NotListedError) Error() string {
-	return fmt.Sprintf("membership: a cluster exists whose initial configuration does not include this data directory of %q (nonce %v): it is new or was wiped", e.Name, e.Nonce)
+	return fmt.Sprintf("membership: a cluster exists whose initial configuration does not include "+
+		"this data directory of %q (nonce %v): it is new or was wiped", e.Name, e.Nonce)
 }
 
 // Unwrap makes the error match raftlog.ErrRefused.
@@ -99,16 +100,19 @@ type Genesis struct {
 // NewGenesis returns a Genesis. It sends no requests until Run is called.
 func NewGenesis(cfg GenesisConfig) *Genesis {
 	g := &Genesis{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), adopted: make(chan struct{})}
+
 	var p [8]byte
 	cfg.Random(p[:])
 	for _, b := range p {
 		g.process = g.process<<8 | uint64(b)
 	}
+
 	g.mu.member = NewMember(cfg.Cluster, cfg.Name, cfg.Nonce, cfg.Peers, cfg.State)
 	g.mu.notListed = cfg.State.Renounced || len(cfg.Peers) == 0
 	if cfg.State.Adopted != nil {
 		close(g.adopted)
 	}
+
 	g.publishLocked()
 	return g
 }
@@ -176,6 +180,7 @@ func (g *Genesis) reasonLocked() string {
 	case len(g.mu.obstacles) == 0:
 		return "waiting for " + g.mu.member.peers[0].Name + " to bootstrap the cluster"
 	}
+
 	var b strings.Builder
 	b.WriteString("waiting for all initial members: ")
 	for i, o := range g.mu.obstacles {
@@ -193,9 +198,11 @@ func (g *Genesis) update(change func(m *Member) (changed bool)) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	defer g.publishLocked()
+
 	if g.mu.broken != nil {
 		return g.mu.broken
 	}
+
 	before := g.mu.member.State
 	if !change(g.mu.member) {
 		return nil
@@ -205,6 +212,7 @@ func (g *Genesis) update(change func(m *Member) (changed bool)) error {
 		g.mu.broken = fmt.Errorf("membership: save bootstrap state: %w", err)
 		return g.mu.broken
 	}
+
 	if before.Adopted == nil && g.mu.member.State.Adopted != nil {
 		g.publishLocked() // before waking waiters
 		close(g.adopted)
@@ -219,6 +227,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 		return nil, decodeError(Method, err)
 	}
 	form := req[0]
+
 	if ask.Kind == AskOffer {
 		if err := g.learn(ctx, ask.Founding); err != nil {
 			g.cfg.Logger.Debug("offered initial configuration not adopted", zap.Error(err))
@@ -226,10 +235,12 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 		notify.Wake(g.wake)
 		ask.Kind = AskGenesis
 	}
+
 	bound, err := g.verifyFounder(ctx, ask)
 	if err != nil {
 		return nil, err
 	}
+
 	var answer Answer
 	err = g.update(func(m *Member) (changed bool) {
 		if m.Strange(ask) && m.State.Bound != bound {
@@ -242,6 +253,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if answer.Kind == AnswerMember && form < askForm {
 		answer.Kind = AnswerNo // the sender cannot decode AnswerMember
 	}
@@ -261,6 +273,7 @@ func (g *Genesis) verifyFounder(ctx context.Context, ask Ask) (bound raftlog.Non
 	founder := g.mu.member.peers[0]
 	back := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
+
 	back.Kind = AskGenesis
 	a, err := g.call(ctx, founder.Addr, back)
 	if err != nil {
@@ -281,6 +294,7 @@ func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 		if done, err := g.runRound(ctx, round); done != nil || err != nil {
 			return done, err
 		}
+
 		wait := g.cfg.RoundEvery
 		if round%uint64(g.cfg.Rounds) == 0 {
 			wait = g.cfg.Pause
@@ -297,6 +311,7 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 	if f, err := g.result(); f != nil || err != nil {
 		return f, err
 	}
+
 	g.mu.Lock()
 	ask := g.mu.member.Ask(g.process, number)
 	round := g.mu.member.NewRound(g.process, number)
@@ -312,12 +327,14 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		}
 	}
 	if ask.Kind == AskProbe {
+		// Probe no other member until this node's listed address is known to reach it; see Round.Reached.
 		askInto([]Peer{self})
 		if !round.Reached() {
 			return nil, g.noteSelfUnreachable(round)
 		}
 	}
 	askInto(peers)
+
 	if f := round.Genesis(); f != nil {
 		if err := g.learn(ctx, f); err != nil {
 			g.cfg.Logger.Debug("peer's initial configuration not adopted", zap.Error(err))
@@ -327,12 +344,24 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		}
 		// The member cannot adopt f: it has accepted another bootstrapping node, which is gone.
 	}
+
 	if round.Exists() {
 		if err := g.switchToJoin(); err != nil {
 			return nil, err
 		}
 		return g.result()
 	}
+
+	if err := g.tryBootstrap(ctx, round, peers, ask); err != nil {
+		return nil, err
+	}
+	return g.result()
+}
+
+// tryBootstrap creates the initial configuration if this member may bootstrap the cluster and no
+// peer blocks it in this round. The configuration is durable before it is sent to the peers. ask
+// is the round's request.
+func (g *Genesis) tryBootstrap(ctx context.Context, round *Round, peers []Peer, ask Ask) error {
 	var founded *Founding
 	err := g.update(func(m *Member) bool {
 		g.mu.obstacles = nil
@@ -345,8 +374,9 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		return founded != nil
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
+
 	if founded != nil {
 		g.cfg.Logger.Info("bootstrapped the cluster", zap.Stringer("cluster_id", founded.ClusterID), zap.Int("members", len(founded.Members)))
 		offer := ask
@@ -354,7 +384,7 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		offer.Founding = founded
 		g.callAll(ctx, peers, offer)
 	}
-	return g.result()
+	return nil
 }
 
 // pollFounding requests the cluster's initial configuration from each initial member, without
@@ -366,6 +396,7 @@ func (g *Genesis) pollFounding(ctx context.Context) {
 	ask := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
 	ask.Kind = AskGenesis
+
 	for _, a := range g.callAll(ctx, peers, ask) {
 		if a == nil || a.Kind != AnswerGenesis {
 			continue
@@ -395,12 +426,14 @@ func (g *Genesis) Meet(name, addr string) {
 		g.mu.others = append(g.mu.others, addr)
 		return m.renounce()
 	})
+
 	switch {
 	case !met: // do not log an earlier save failure again on each of many calls
 	case err != nil:
 		g.cfg.Logger.Error("failed to save bootstrap state after contact from a running cluster", zap.String("member", name), zap.Error(err))
 	default:
-		g.cfg.Logger.Info("contacted by a running cluster of the same name: joining it instead of bootstrapping; to create a new cluster, stop its nodes and restart this one with an empty directory",
+		g.cfg.Logger.Info("contacted by a running cluster of the same name: joining it instead of bootstrapping; "+
+			"to create a new cluster, stop its nodes and restart this one with an empty directory",
 			zap.String("member", name), zap.String("addr", addr))
 		notify.Wake(g.wake)
 	}
@@ -421,6 +454,7 @@ func (g *Genesis) noteSelfUnreachable(round *Round) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	defer g.publishLocked()
+
 	self := g.mu.member.self
 	g.mu.obstacles = nil
 	for _, o := range round.Waiting() {
@@ -468,6 +502,7 @@ func (g *Genesis) call(ctx context.Context, addr string, ask Ask) (*Answer, erro
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer g.cfg.Clock.AfterFunc(g.cfg.PeerTimeout, cancel).Stop()
+
 	b, err := g.cfg.Caller.CallAddr(ctx, addr, Method, ask.Encode())
 	if err != nil {
 		return nil, err
@@ -491,7 +526,7 @@ func (g *Genesis) noteOthersLocked(f *Founding) {
 func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	var learned Learned
 	var renounced raftlog.Nonce
-	take := func(m *Member) (changed bool) {
+	tryAdopt := func(m *Member) (changed bool) {
 		learned, changed = m.Learn(f, renounced)
 		if learned == LearnedNotListed {
 			g.mu.notListed = true
@@ -499,9 +534,10 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 		}
 		return changed
 	}
-	if err := g.update(take); err != nil || learned != LearnedShow {
+	if err := g.update(tryAdopt); err != nil || learned != LearnedShow {
 		return err
 	}
+
 	g.mu.Lock()
 	founder := g.mu.member.peers[0]
 	show := g.mu.member.Ask(g.process, 0)
@@ -512,13 +548,14 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	if err != nil {
 		return err
 	}
+
 	switch {
 	case a.Kind == AnswerGenesis && a.Founding != nil:
 		f = a.Founding // that node has also bootstrapped a cluster, which takes precedence
 	case a.Kind == AnswerRenounced, a.Kind == AnswerMember: // a node that joined never bootstraps
 		renounced = a.Nonce
 	}
-	if err := g.update(take); err != nil {
+	if err := g.update(tryAdopt); err != nil {
 		return err
 	}
 	if learned == LearnedShow {

@@ -75,6 +75,7 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 				h.behind.Store(&reply.Behind)
 			}
 		}
+
 		if err := h.pause(ctx, wait, leader, changed); err != nil {
 			return err
 		}
@@ -86,6 +87,7 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 func (h *Heartbeater) pause(ctx context.Context, wait time.Duration, before raftlog.NodeID, changed <-chan struct{}) error {
 	timer := h.cfg.Clock.NewTimer(wait)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-timer.C():
@@ -94,6 +96,7 @@ func (h *Heartbeater) pause(ctx context.Context, wait time.Duration, before raft
 			return context.Cause(ctx)
 		case <-changed:
 		}
+
 		var leader raftlog.NodeID
 		if leader, changed = h.cfg.Leader(); leader != 0 && leader != before {
 			return nil

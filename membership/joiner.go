@@ -116,7 +116,7 @@ var ErrNoLeader = raftlog.Retry(errors.New("membership: no peer is the cluster's
 // *OlderReleaseError, *DeferredError or *LeaderlessError, in that order of precedence. If ctx
 // is done, it wraps the cause of ctx.
 func (j *Joiner) Once(ctx context.Context) (Reply, error) {
-	ask := JoinRequest{
+	req := JoinRequest{
 		Name:         j.cfg.Name,
 		Nonce:        j.cfg.Nonce,
 		Addr:         j.cfg.Addr,
@@ -124,19 +124,22 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 		Observer:     j.cfg.Observer,
 		SegmentBytes: j.cfg.SegmentBytes,
 	}.Encode()
+
 	peers := j.cfg.Peers
 	if j.cfg.Known != nil {
 		peers = slices.Concat(peers, j.cfg.Known())
 	}
 	walk := NewWalk(peers, &j.leaders, j.cfg.Addr, j.cfg.CheckAddr)
-	met := &LeaderlessError{}
-	failure := error(met)
+
+	leaderless := &LeaderlessError{}
+	failure := error(leaderless)
 	for {
 		addr, ok := walk.Next()
 		if !ok {
 			return Reply{}, failure
 		}
-		reply, err := j.call(ctx, addr, ask)
+
+		reply, err := j.call(ctx, addr, req)
 		tried := Tried{Addr: addr, Answer: reply.Kind, Err: err}
 		switch {
 		case ctx.Err() != nil:
@@ -155,7 +158,7 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 			tried.Names = reply.Addr
 			failure = worse(failure, j.follow(walk, addr, reply))
 		}
-		met.Tried = append(met.Tried, tried)
+		leaderless.Tried = append(leaderless.Tried, tried)
 	}
 }
 
@@ -198,12 +201,14 @@ func worse(a, b error) error {
 		}
 		return 0
 	}
+
 	if rank(b) > rank(a) {
 		return b
 	}
 	return a
 }
 
+// learn records the member addresses in an accepted reply.
 func (j *Joiner) learn(r Reply) {
 	clear(j.members)
 	for _, m := range r.Members {
@@ -218,6 +223,7 @@ func (j *Joiner) call(ctx context.Context, addr string, req []byte) (Reply, erro
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer j.cfg.Clock.AfterFunc(j.cfg.PeerTimeout, cancel).Stop()
+
 	b, err := j.cfg.Caller.CallAddr(ctx, addr, MethodJoin, req)
 	if err != nil {
 		return Reply{}, err
@@ -234,6 +240,7 @@ func (j *Joiner) report(err error) {
 	if j.member {
 		what = "this member has no leader and failed to rejoin through its peers"
 	}
+
 	switch {
 	case tooOld && !j.loggedOlder:
 		j.loggedOlder = true
@@ -268,6 +275,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 	if fresh {
 		delay = 0
 	}
+
 	since := j.cfg.Clock.Now()
 	next := since // rate-limits attempts regardless of raft state changes
 	for {
@@ -283,6 +291,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 				return context.Cause(ctx)
 			}
 		}
+
 		now := j.cfg.Clock.Now()
 		wait := max(delay-now.Sub(since), next.Sub(now))
 		if j.cfg.Out != nil && wait > 0 {
@@ -291,6 +300,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			}
 			wait = min(wait, j.cfg.Every) // Out must be polled
 		}
+
 		if wait <= 0 {
 			reply, err := j.Once(ctx)
 			if err := j.recordAttempt(ctx, reply, err); err != nil {
@@ -299,6 +309,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			next = j.cfg.Clock.Now().Add(j.cfg.Every)
 			continue
 		}
+
 		if err := clock.Sleep(ctx, j.cfg.Clock, wait, changed); err != nil {
 			return err
 		}
@@ -313,6 +324,7 @@ func (j *Joiner) recordAttempt(ctx context.Context, r Reply, err error) error {
 		o.taken = &Taken{By: j.acceptedBy, Reason: r.Reason}
 	}
 	j.last.Store(o)
+
 	var removed *RemovedError
 	switch {
 	case ctx.Err() != nil:
@@ -340,11 +352,13 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 	if s := g.State(); s.Belongs() {
 		return s, nil
 	}
+
 	_, err := g.Run(ctx)
 	var notListed *NotListedError
 	if !errors.As(err, &notListed) {
 		return g.State(), err
 	}
+
 	j.addPeers(notListed.Addrs)
 	for {
 		reply, err := j.Once(ctx)
@@ -352,6 +366,7 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 		if errors.As(err, &other) {
 			return g.State(), err
 		}
+
 		if err == nil {
 			err = g.Join(Joined{
 				ClusterID:    reply.ClusterID,
@@ -365,13 +380,17 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 			}
 			return g.State(), err
 		}
+
 		if err := j.recordAttempt(ctx, Reply{}, err); err != nil {
 			return g.State(), err
 		}
+
+		// The cluster may list this node and be unable to elect a leader without it.
 		g.pollFounding(ctx)
 		if g.State().Belongs() {
 			return g.State(), nil
 		}
+
 		if err := clock.Sleep(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {
 			return g.State(), err
 		}
@@ -390,7 +409,7 @@ func (j *Joiner) addPeers(addrs []string) {
 type logDedup struct{ last string }
 
 func (r *logDedup) isNew(reason string) bool {
-	is := reason != r.last
+	changed := reason != r.last
 	r.last = reason
-	return is
+	return changed
 }

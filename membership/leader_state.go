@@ -188,9 +188,11 @@ func (t *leaderState) lostClaims(f *Facts) (lost []metastore.Admission) {
 	for _, nonce := range slices.SortedFunc(maps.Keys(t.claims), func(a, b raftlog.Nonce) int { return bytes.Compare(a[:], b[:]) }) {
 		w := t.claims[nonce]
 		old := f.member(w.holder)
-		if old == nil || w.rejected || !t.heardSince(w) || old.Liveness.Stamp <= w.seen {
+		holderAlive := old != nil && t.heardSince(w) && old.Liveness.Stamp > w.seen
+		if w.rejected || !holderAlive {
 			continue
 		}
+
 		w.rejected = true
 		lost = append(lost, metastore.Admission{
 			Name:     w.req.Name,
@@ -226,6 +228,7 @@ func (t *leaderState) backlogOf(k *Known, departures uint64) Backlog {
 	if !k.Liveness.Draining() {
 		delete(t.backlogs, k.Node)
 	}
+
 	b := t.backlogs[k.Node]
 	if b.departures != departures {
 		return Backlog{}

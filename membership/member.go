@@ -26,6 +26,7 @@ func ListHash(cluster string, peers []Peer) [32]byte {
 		h.Write(n[:])
 		h.Write([]byte(s))
 	}
+
 	write(cluster)
 	for _, p := range sorted(peers) {
 		write(p.Name)
@@ -94,6 +95,7 @@ func (s State) Place(name string, nonce raftlog.Nonce) (j Joined, ok bool) {
 	if s.Adopted == nil {
 		return Joined{}, false
 	}
+
 	node, ok := s.Adopted.Node(name, nonce)
 	return Joined{ClusterID: s.Adopted.ClusterID, Node: node, Replica: raftlog.ReplicaID(node)}, ok
 }
@@ -162,6 +164,7 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 		Process: ask.Process,
 		Round:   ask.Round,
 	}
+
 	if m.State.Recovered != nil {
 		// The initial configuration is obsolete: a node that has not adopted it yet was
 		// excluded by the recovery.
@@ -177,6 +180,7 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 		answer.Kind = AnswerMember
 		return answer, false
 	}
+
 	switch ask.Kind {
 	case AskGenesis:
 		answer.Kind = AnswerUnconfigured
@@ -208,10 +212,13 @@ func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 		// from this node or another one with its name.
 		return answer, false
 	}
-	if len(m.peers) == 0 || ask.Name != m.peers[0].Name || m.State.Renounced || slices.Contains(m.State.Left, ask.Nonce) {
+
+	fromFounder := len(m.peers) > 0 && ask.Name == m.peers[0].Name
+	if !fromFounder || m.State.Renounced || slices.Contains(m.State.Left, ask.Nonce) {
 		answer.Kind = AnswerNo
 		return answer, false
 	}
+
 	if m.State.Bound == ask.Nonce {
 		return answer, false
 	}
@@ -233,6 +240,7 @@ func (m *Member) answerShow(ask Ask, answer Answer) (Answer, bool) {
 		answer.Kind = AnswerNo // this node will poll for the configuration and adopt it
 		return answer, false
 	}
+
 	answer.Kind = AnswerRenounced
 	return answer, m.renounce()
 }
@@ -268,10 +276,16 @@ func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed
 	if _, ok := f.lists(m.self.Name, m.nonce); !ok {
 		return LearnedNotListed, m.renounce()
 	}
+
+	// The founder that this member is bound to may have counted its response for another cluster.
+	// So a different founder's configuration is adopted only after that one has given up.
 	bound := m.State.Bound
-	if f.Founder != m.nonce && f.Founder != bound && (bound.IsZero() || bound != renounced) {
+	expectedFounder := f.Founder == m.nonce || f.Founder == bound
+	boundGaveUp := !bound.IsZero() && bound == renounced
+	if !expectedFounder && !boundGaveUp {
 		return LearnedShow, false
 	}
+
 	m.State.Adopted = f
 	return LearnedAdopted, true
 }
@@ -344,6 +358,7 @@ func (r *Round) Found(id raftlog.ClusterID) *Founding {
 	if !r.m.Founds() || len(r.Waiting()) > 0 {
 		return nil
 	}
+
 	f := &Founding{ClusterID: id, Founder: r.m.nonce}
 	for _, p := range r.m.peers {
 		f.Members = append(f.Members, FoundingMember{Name: p.Name, Nonce: r.answers[p.Name].Nonce, Addr: p.Addr})

@@ -134,6 +134,7 @@ const orderRetryDelay = 200 * time.Millisecond
 func (o *Orders) send(ctx context.Context, order Order) error {
 	order.ClusterID = o.Place.ClusterID
 	order.Epoch = o.Place.Epoch
+
 	timeout := o.Timeout
 	if timeout == 0 {
 		timeout = 10 * time.Second
@@ -141,6 +142,7 @@ func (o *Orders) send(ctx context.Context, order Order) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer o.Clock.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) }).Stop()
+
 	for {
 		_, changed := o.Leader()
 		a, err := o.callLeader(ctx, order.Encode())
@@ -150,6 +152,7 @@ func (o *Orders) send(ctx context.Context, order Order) error {
 		if !errors.Is(err, ErrNoLeader) {
 			return err
 		}
+
 		if end := clock.Sleep(ctx, o.Clock, orderRetryDelay, changed); end != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %w", ErrNoLeader, end))
 		}
@@ -163,10 +166,12 @@ func (o *Orders) callLeader(ctx context.Context, order []byte) (OrderAnswer, err
 		if to == 0 {
 			break
 		}
+
 		b, err := o.callNode(ctx, to, MethodOrder, order)
 		if err != nil {
 			return OrderAnswer{}, fmt.Errorf("membership: request to %v: %w", to, err)
 		}
+
 		a, err := DecodeOrderAnswer(b)
 		switch {
 		case err != nil:

@@ -59,6 +59,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	deferred := func(why Deferral, format string, args ...any) Promotion {
 		return Promotion{Status: StatusDeferred, Why: why, Reason: fmt.Sprintf(format, args...)}
 	}
+
 	k := f.member(node)
 	if k == nil || k.Nonce != nonce {
 		return deferred(DeferredNoRecord, "it has no member record")
@@ -69,6 +70,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if why, text := f.ineligible(k); why != 0 {
 		return deferred(why, "%s", text)
 	}
+
 	old := f.member(k.Liveness.Replaces)
 	takesOver := old != nil && old.Seat == SeatVoter
 	if !takesOver && len(f.Conf.Voters) >= f.Rules.MaxVoters {
@@ -77,6 +79,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if ok, why := f.canChangeConf(); !ok {
 		return deferred(DeferredChanging, "%s", why)
 	}
+
 	change := raftlog.Change{Voters: []raftlog.ReplicaID{k.Replica}}
 	if takesOver {
 		switch {
@@ -90,6 +93,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 		}
 		change.Remove = []raftlog.ReplicaID{old.Replica}
 	}
+
 	if after := f.confAfter(change); !f.quorum(after, f.alive) {
 		return deferred(DeferredQuorum, "too few of the %d voters in the new configuration are alive", len(after.Voters))
 	}
@@ -125,6 +129,7 @@ func (f *Facts) confAfter(c raftlog.Change) raftlog.ConfState {
 			gone[r] = true
 		}
 	}
+
 	var to raftlog.ConfState
 	for _, r := range f.Conf.Voters {
 		if !gone[r] {
@@ -136,6 +141,7 @@ func (f *Facts) confAfter(c raftlog.Change) raftlog.ConfState {
 			to.Learners = append(to.Learners, r)
 		}
 	}
+
 	to.Voters = append(to.Voters, c.Voters...)
 	to.Learners = append(to.Learners, c.Learners...)
 	return to
@@ -148,11 +154,19 @@ func Standby(f *Facts) *raftlog.Change {
 	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil
 	}
+
 	for i := range f.Members {
 		k := &f.Members[i]
-		if k.Seat != SeatVoter || k.Self || !k.Liveness.Dead || k.Idle < f.Rules.VotePasses || f.votingSuccessor(k) != nil {
+		otherVoter := k.Seat == SeatVoter && !k.Self
+		longDead := k.Liveness.Dead && k.Idle >= f.Rules.VotePasses
+		if !otherVoter || !longDead {
 			continue
 		}
+		if f.votingSuccessor(k) != nil {
+			// Its vote is kept for the new incarnation of the same node.
+			continue
+		}
+
 		standby := f.standby()
 		if standby == nil {
 			return nil
@@ -189,6 +203,7 @@ func Seats(f *Facts) *raftlog.Change {
 	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil
 	}
+
 	var c raftlog.Change
 	for i := range f.Members {
 		k := &f.Members[i]
@@ -209,6 +224,7 @@ func Strays(f *Facts) *raftlog.Change {
 	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil
 	}
+
 	var c raftlog.Change
 	for _, r := range f.Conf.Learners {
 		if f.byReplica(r) == nil {

@@ -56,6 +56,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 				p.report(reply)
 			}
 		}
+
 		if err := clock.Sleep(ctx, p.cfg.Clock, p.cfg.Every, nil); err != nil {
 			return err
 		}
@@ -68,6 +69,7 @@ func (p *Promoter) report(r Reply) {
 	if p.logged.isNew(r.Status.String() + r.Reason) {
 		log = p.cfg.Logger.Info
 	}
+
 	switch r.Status {
 	case StatusDeferred:
 		log("not a voter yet", zap.String("reason", r.Reason))

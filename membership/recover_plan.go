@@ -138,6 +138,7 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 	if err := checkSameCluster(surveys); err != nil {
 		return nil, err
 	}
+
 	first := &surveys[0]
 	p := &planner{
 		surveys: surveys,
@@ -154,6 +155,8 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 			Lost:       []PlannedGroup{},
 		},
 	}
+
+	// The metadata comes first, because it determines which partition replicas count.
 	if err := p.metadata(); err != nil {
 		return nil, err
 	}
@@ -164,8 +167,9 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 	}
 	slices.SortFunc(p.Forced, byGroup)
 	slices.SortFunc(p.Lost, byGroup)
-	fresh := slices.ContainsFunc(p.Lost, func(g PlannedGroup) bool { return !g.Before })
-	if p.majority && len(p.Forced) == 0 && !fresh {
+
+	newlyLost := slices.ContainsFunc(p.Lost, func(g PlannedGroup) bool { return !g.Before })
+	if p.majority && len(p.Forced) == 0 && !newlyLost {
 		return nil, p.notNeededError()
 	}
 	return p.RecoveryPlan, nil
@@ -176,12 +180,14 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 func (p *planner) notNeededError() error {
 	text := "nothing to recover: the surviving nodes have a majority of the metadata and of every partition"
 	if p.From > 0 {
-		text = fmt.Sprintf("nothing to recover: the surviving nodes are in recovery epoch %d already and have a majority of the metadata and of every partition", p.From)
+		text = fmt.Sprintf("nothing to recover: the surviving nodes are in recovery epoch %d already "+
+			"and have a majority of the metadata and of every partition", p.From)
 	}
 	text += ": start them"
 	if len(p.LeftBehind) > 0 {
 		text += ", and decommission the lost ones"
 	}
+
 	const named = 5
 	var lost []string
 	for i, g := range p.Lost {
@@ -192,7 +198,8 @@ func (p *planner) notNeededError() error {
 		lost = append(lost, fmt.Sprintf("%s/%d", g.Topic, g.Partition))
 	}
 	if len(lost) > 0 {
-		text += fmt.Sprintf(". An earlier recovery lost %s, which another recovery cannot restore: copy the rest of the topic elsewhere, then delete it", strings.Join(lost, ", "))
+		text += fmt.Sprintf(". An earlier recovery lost %s, which another recovery cannot restore: "+
+			"copy the rest of the topic elsewhere, then delete it", strings.Join(lost, ", "))
 	}
 	return refused(RefusedMajority, "%s", text)
 }
@@ -205,13 +212,15 @@ func checkSameCluster(surveys []Survey) error {
 	if len(surveys) == 0 {
 		return refused(RefusedNothing, "no directory was surveyed")
 	}
+
 	first := &surveys[0]
-	knows := &surveys[0]
+	withPlan := &surveys[0]
 	for i := range surveys {
 		s := &surveys[i]
-		if knows.Plan == (ID{}) {
-			knows = s // the first survey that records the plan of its epoch
+		if withPlan.Plan == (ID{}) {
+			withPlan = s // the first survey that records the plan of its epoch
 		}
+
 		switch {
 		case s.Version != surveyVersion:
 			return refused(RefusedMixed, "the survey of %q has format version %d; this build supports %d", s.Name, s.Version, surveyVersion)
@@ -220,17 +229,20 @@ func checkSameCluster(surveys []Survey) error {
 		case s.ClusterID != first.ClusterID:
 			return refused(RefusedMixed, "%q belongs to cluster %v, but %q to cluster %v", s.Name, s.ClusterID, first.Name, first.ClusterID)
 		case s.Fenced != 0 && s.Awaits != ID{}:
-			return refused(RefusedFenced, "%q has seen the cluster in recovery epoch %d, whose plan %v includes this directory: apply that plan to it",
+			return refused(RefusedFenced, "%q has seen the cluster in recovery epoch %d, "+
+				"whose plan %v includes this directory: apply that plan to it",
 				s.Name, s.Fenced, s.Awaits)
 		case s.Fenced != 0:
-			return refused(RefusedFenced, "%q has seen the cluster continue in recovery epoch %d without it: recovering its directory would create a second cluster with the same ID. Start it with an empty directory (or, if that cluster is permanently lost too, set \"fenced\" to 0 in the survey)",
+			return refused(RefusedFenced, "%q has seen the cluster continue in recovery epoch %d without it: "+
+				"recovering its directory would create a second cluster with the same ID. "+
+				"Start it with an empty directory (or, if that cluster is permanently lost too, set \"fenced\" to 0 in the survey)",
 				s.Name, s.Fenced)
 		case s.Epoch != first.Epoch:
 			return refused(RefusedMixed, "%q is in recovery epoch %d, %q in %d: finish that recovery, or leave out the nodes in the older epoch",
 				s.Name, s.Epoch, first.Name, first.Epoch)
-		case s.Plan != knows.Plan && s.Plan != ID{}:
+		case s.Plan != withPlan.Plan && s.Plan != ID{}:
 			return refused(RefusedMixed, "%q reached recovery epoch %d by plan %v, %q by plan %v: they are two clusters, and one must be abandoned",
-				s.Name, s.Epoch, s.Plan, knows.Name, knows.Plan)
+				s.Name, s.Epoch, s.Plan, withPlan.Name, withPlan.Plan)
 		case i > 0 && s.Node == surveys[i-1].Node:
 			return refused(RefusedMixed, "%v is surveyed twice (%q, %q): one of them is a copy", s.Node, surveys[i-1].Name, s.Name)
 		}
@@ -247,59 +259,75 @@ type planner struct {
 }
 
 // logs returns the surveyed replicas of g that are not detached, and the survey index of each.
-func (p *planner) logs(g raftlog.GroupID) (ends []raftlog.LogEnd, of []int) {
+func (p *planner) logs(g raftlog.GroupID) (ends []raftlog.LogEnd, surveyOf []int) {
 	for i := range p.surveys {
 		for _, e := range p.surveys[i].Logs {
 			if e.Group == g && !e.SetAside {
 				ends = append(ends, e)
-				of = append(of, i)
+				surveyOf = append(surveyOf, i)
 			}
 		}
 	}
-	return ends, of
+	return ends, surveyOf
 }
 
 // metadata plans the metadata group and the member list.
 func (p *planner) metadata() error {
-	ends, of := p.logs(raftlog.MetadataGroup)
+	ends, surveyOf := p.logs(raftlog.MetadataGroup)
 	left := map[raftlog.ReplicaID]bool{}
 	usable := slices.Clone(ends)
 	damaged := ""
 	for i, e := range ends {
-		if s := &p.surveys[of[i]]; s.Damaged { // corrupt metadata is never reopened
+		if s := &p.surveys[surveyOf[i]]; s.Damaged { // corrupt metadata is never reopened
 			usable[i].SetAside = true
 			damaged = s.Name
 			continue
 		}
 		left[e.Replica] = true
 	}
+
 	chosen := raftlog.ChooseSurvivor(usable)
 	switch {
 	case chosen < 0 && damaged != "":
-		return refused(RefusedNothing, "the metadata of %q diverged from a majority of the voters, and no other surveyed node has usable metadata: add the survey of one that does", damaged)
-	case chosen < 0 || !p.surveys[of[chosen]].Metadata.Begun:
+		return refused(RefusedNothing, "the metadata of %q diverged from a majority of the voters, "+
+			"and no other surveyed node has usable metadata: add the survey of one that does", damaged)
+	case chosen < 0 || !p.surveys[surveyOf[chosen]].Metadata.Begun:
 		return refused(RefusedNothing, "none of the %d nodes has usable metadata", len(p.surveys))
 	}
+
 	p.majority = ends[chosen].HasMajority(func(r raftlog.ReplicaID) bool { return left[r] })
-	p.meta = &p.surveys[of[chosen]].Metadata
+	p.meta = &p.surveys[surveyOf[chosen]].Metadata
 	if p.meta.Epoch != p.From {
 		return refused(RefusedMixed, "the metadata is in recovery epoch %d, but the directory is in %d", p.meta.Epoch, p.From)
 	}
+
+	if err := p.members(surveyOf[chosen]); err != nil {
+		return err
+	}
+	p.force(ends, surveyOf, chosen)
+	return nil
+}
+
+// members plans one node for each survey, in the same order, and excludes all other members.
+// source is the index of the survey whose metadata replica is kept.
+func (p *planner) members(source int) error {
 	var fresh uint64
 	for i := range p.surveys {
 		s := &p.surveys[i]
 		m := slices.IndexFunc(p.meta.Members, func(m SurveyedMember) bool { return m.Node == s.Node && m.Nonce == s.Nonce })
 		if m < 0 {
-			return refused(RefusedStranger, "%q (%v) is not a member in the surviving metadata of %q: leave it out, and let it join with an empty directory",
-				s.Name, s.Node, p.surveys[of[chosen]].Name)
+			return refused(RefusedStranger, "%q (%v) is not a member in the surviving metadata of %q: "+
+				"leave it out, and let it join with an empty directory",
+				s.Name, s.Node, p.surveys[source].Name)
 		}
+
 		n := PlannedNode{
 			Node:         s.Node,
 			Name:         s.Name,
 			Nonce:        s.Nonce,
 			Addr:         p.meta.Members[m].Addr,
 			Replica:      s.Replica,
-			GoesOn:       i == of[chosen],
+			GoesOn:       i == source,
 			SegmentBytes: s.SegmentBytes,
 			Forced:       []ForcedReplica{},
 			SetAside:     []raftlog.ReplicaID{},
@@ -310,25 +338,26 @@ func (p *planner) metadata() error {
 		}
 		p.Nodes = append(p.Nodes, n)
 	}
+
 	for _, m := range p.meta.Members {
 		if !slices.ContainsFunc(p.Nodes, func(n PlannedNode) bool { return n.Node == m.Node }) {
 			p.LeftBehind = append(p.LeftBehind, m)
 		}
 	}
-	p.force(ends, of, chosen)
 	return nil
 }
 
 // force makes ends[chosen] its group's only voter and detaches the other replicas.
-func (p *planner) force(ends []raftlog.LogEnd, of []int, chosen int) {
+func (p *planner) force(ends []raftlog.LogEnd, surveyOf []int, chosen int) {
 	var term raftlog.Term
 	var known raftlog.Index
 	for _, e := range ends {
 		term = max(term, e.Term, e.LastTerm())
 		known = max(known, e.Commit)
 	}
+
 	for i, e := range ends {
-		n := &p.Nodes[of[i]]
+		n := &p.Nodes[surveyOf[i]]
 		if i != chosen {
 			n.SetAside = append(n.SetAside, e.Replica)
 			continue
@@ -347,18 +376,19 @@ func (p *planner) force(ends []raftlog.LogEnd, of []int, chosen int) {
 
 // partition plans one partition.
 func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
-	ends, of := p.logs(at.Group)
+	ends, surveyOf := p.logs(at.Group)
 	places := map[raftlog.ReplicaID]raftlog.NodeID{}
 	for _, r := range at.Replicas {
 		places[r.Replica] = r.Node
 	}
+
 	// left holds the replicas that count toward a quorum: those that exist, and initial
 	// replicas that were never opened and will be bootstrapped.
 	left := map[raftlog.ReplicaID]bool{}
 	var candidates []raftlog.LogEnd
 	var from []int // index in ends
 	for i, e := range ends {
-		if node, ok := places[e.Replica]; ok && node == p.surveys[of[i]].Node && !e.Damaged {
+		if node, ok := places[e.Replica]; ok && node == p.surveys[surveyOf[i]].Node && !e.Damaged {
 			candidates = append(candidates, e)
 			from = append(from, i)
 			left[e.Replica] = true
@@ -369,6 +399,7 @@ func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 			left[r] = true
 		}
 	}
+
 	isLeft := func(r raftlog.ReplicaID) bool { return left[r] }
 	group := PlannedGroup{Topic: topic, Partition: index, Group: at.Group}
 	switch chosen := raftlog.ChooseSurvivor(candidates); {
@@ -378,7 +409,7 @@ func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 		group.Replica = candidates[chosen].Replica
 		group.Node = places[group.Replica]
 		p.Forced = append(p.Forced, group)
-		p.force(ends, of, from[chosen])
+		p.force(ends, surveyOf, from[chosen])
 	case len(ends) == 0 && len(left) > len(places)/2 && len(places) > 0:
 		p.Kept++ // it was never started and still can be
 	default:
@@ -412,6 +443,7 @@ func (p *RecoveryPlan) Check() error {
 	if p == nil {
 		return refused(RefusedNothing, "the plan is nil: check the error from PlanRecovery")
 	}
+
 	goOn := 0
 	for _, n := range p.Nodes {
 		if n.GoesOn {
@@ -424,6 +456,7 @@ func (p *RecoveryPlan) Check() error {
 	case p.To != p.From+1 || p.ID == ID{} || p.ClusterID == ID{} || goOn != 1:
 		return refused(RefusedMixed, "the plan contradicts itself (from epoch %d to %d, %d nodes keep their metadata)", p.From, p.To, goOn)
 	}
+
 	_, err := p.Command()
 	return err
 }
@@ -460,6 +493,7 @@ func (p *RecoveryPlan) State(before State, n *PlannedNode) State {
 			SegmentBytes: n.SegmentBytes,
 		},
 	}
+
 	for _, m := range p.Nodes {
 		before.Recovered.Members = append(before.Recovered.Members, Reached{
 			Node:    m.Node,

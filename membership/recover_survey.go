@@ -90,9 +90,11 @@ func Surveyed(o *metastore.Offline) SurveyedMetadata {
 		Members: []SurveyedMember{},
 		Topics:  []SurveyedTopic{},
 	}
+
 	for _, m := range o.Members {
 		s.Members = append(s.Members, SurveyedMember{m.Node, m.Name, ID(m.Nonce), m.Replica, m.Addr})
 	}
+
 	for _, t := range o.Topics {
 		topic := SurveyedTopic{Name: t.Name}
 		for _, p := range t.Partitions {

@@ -84,6 +84,7 @@ func (r Rules) Validate() error {
 		}
 		return nil
 	}
+
 	for _, err := range []error{
 		within("CallTimeout", r.CallTimeout, 100*time.Millisecond, 5*time.Minute),
 		within("PromoteAfter", r.PromoteAfter, r.CallTimeout+1, 10*time.Minute),

@@ -39,6 +39,7 @@ func (t *leaderState) facts(s sample, now time.Duration) *Facts {
 	if f.Leads {
 		f.LedFor = max(0, now-t.since)
 	}
+
 	progress := map[raftlog.ReplicaID]raftlog.Progress{}
 	for _, p := range s.status.Progress {
 		progress[p.Replica] = p
@@ -46,6 +47,8 @@ func (t *leaderState) facts(s sample, now time.Duration) *Facts {
 	for _, m := range s.members {
 		f.Members = append(f.Members, t.known(m, s, progress, now))
 	}
+
+	// This is a second loop because successor searches the complete member list.
 	for i := range f.Members {
 		if k := &f.Members[i]; k.Liveness.Draining() || f.successor(k.Node) != nil {
 			k.Assigned = s.load(k.Node)
@@ -75,6 +78,7 @@ func (t *leaderState) known(m metastore.Member, s sample, progress map[raftlog.R
 		k.Announced = s.newest
 		k.Unreachable = -1
 	}
+
 	p, ok := progress[m.Replica]
 	ticks := func(n int) time.Duration { return time.Duration(n) * s.tick }
 	switch {

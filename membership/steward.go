@@ -102,6 +102,7 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 	}
 	cfg.Every = cmp.Or(cfg.Every, time.Second)
 	cfg.FlushEvery = cmp.Or(cfg.FlushEvery, 5*time.Second)
+
 	s := &Steward{cfg: cfg, start: cfg.Clock.Now(), poke: make(chan struct{}, 1), confLock: make(chan struct{}, 1)}
 	s.mu.calling = map[raftlog.NodeID]bool{}
 	s.mu.reported = map[string]string{}
@@ -119,6 +120,7 @@ func (s *Steward) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() { s.pulse(ctx) })
+
 	for {
 		if err := clock.Sleep(ctx, s.cfg.Clock, s.cfg.Every, s.poke); err != nil {
 			return err
@@ -130,15 +132,18 @@ func (s *Steward) Run(ctx context.Context) error {
 // Wake starts the next pass without waiting for the interval. It does not block.
 func (s *Steward) Wake() { notify.Wake(s.poke) }
 
+// pulse checks for a process pause once a second, until ctx is done.
 func (s *Steward) pulse(ctx context.Context) {
 	ticker := s.cfg.Clock.NewTicker(time.Second)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ticker.C():
 		case <-ctx.Done():
 			return
 		}
+
 		s.mu.Lock()
 		if s.mu.leader != nil {
 			s.mu.leader.pulse(s.now())
@@ -159,19 +164,23 @@ func (s *Steward) pass(ctx context.Context, running *sync.WaitGroup) {
 	if s.cfg.Meta.Barrier(ctx) != nil || !s.begin(st.Term) {
 		return
 	}
+
 	s.flush(ctx)
 	f := s.Facts()
 	if !f.Leads {
 		return
 	}
+
 	s.count(f)
 	s.raiseVersion(ctx, f)
 	s.markDead(ctx, f)
 	s.rejectConflicts(ctx, f)
 	s.noteStrays(f)
+
 	for _, change := range []func(*Facts) *raftlog.Change{Seats, Strays, Standby} {
 		_ = s.changeConf(ctx, change) // the next pass retries
 	}
+
 	s.probeMembers(ctx, f, running)
 	s.advanceDecommissions(ctx, f)
 }
@@ -191,6 +200,7 @@ func (s *Steward) begin(term raftlog.Term) bool {
 	if st := s.cfg.Group.Status(); st.Term != term || st.Role != raftlog.RoleLeaderActive {
 		return false
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.leader == nil || s.mu.leader.term != term {
@@ -206,7 +216,7 @@ func (s *Steward) begin(term raftlog.Term) bool {
 // Facts returns this node's current view of the cluster. Facts.Leads is false unless the node
 // leads and has passed a read barrier in its term.
 func (s *Steward) Facts() *Facts {
-	take := sample{
+	snapshot := sample{
 		rules:        s.cfg.Rules,
 		self:         s.cfg.Place.Node,
 		segmentBytes: s.cfg.Place.SegmentBytes,
@@ -218,13 +228,14 @@ func (s *Steward) Facts() *Facts {
 		applied:      s.cfg.Meta.NewestApplied(),
 		load:         s.load,
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.mu.leader
 	if t == nil {
 		t = newLeaderState(0)
 	}
-	return t.facts(take, s.now())
+	return t.facts(snapshot, s.now())
 }
 
 // load returns the number of partition replicas on a node. On error it returns 1, which
@@ -244,6 +255,7 @@ func (s *Steward) Gauges() Gauges {
 	return s.mu.gauges
 }
 
+// count updates the gauges, except those that markDead and noteStrays maintain.
 func (s *Steward) count(f *Facts) {
 	var g Gauges
 	for i := range f.Members {
@@ -261,6 +273,7 @@ func (s *Steward) count(f *Facts) {
 			g.Leaving++
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g.Spared = s.mu.gauges.Spared
@@ -306,6 +319,16 @@ func (s *Steward) emit(e Event) {
 	}
 }
 
+// noteReport records text as the last report on subject, and reports whether it differs from the
+// previous one.
+func (s *Steward) noteReport(subject, text string) (changed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	changed = s.mu.reported[subject] != text
+	s.mu.reported[subject] = text
+	return changed
+}
+
 // Plan returns the steps that a decommission of node would take and the conditions that block
 // it. It works on any member and uses the local metadata, which may be stale. See
 // PlanDecommission for errors.
@@ -332,10 +355,12 @@ func (s *Steward) Next(node raftlog.NodeID) Next {
 		leader, _ := s.cfg.Meta.Leader()
 		f = Outline(s.cfg.Rules, s.cfg.Meta.ClusterVersion(), s.cfg.Meta.Members(), s.cfg.Group.Status().Conf, leader, s.load)
 	}
+
 	if node == s.cfg.Place.Node {
 		b.Asked = true
 		b.Known, b.Count = s.cfg.Backlog()
 	}
+
 	n := NextStep(f, node, b)
 	if n.Step == StepBacklog && !b.Asked && n.Blocked == 0 {
 		n.Reason = "" // the node may already have reported to the leader

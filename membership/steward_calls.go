@@ -27,21 +27,20 @@ func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]
 		return s.order(ctx, req)
 	case MethodJoin:
 		var j JoinRequest
-		if j, err = DecodeJoinRequest(req); err == nil {
-			reply, err = s.join(ctx, j)
-			break
+		if j, err = DecodeJoinRequest(req); err != nil {
+			return nil, decodeError(method, err)
 		}
-		err = decodeError(method, err)
+		reply, err = s.join(ctx, j)
 	case MethodPromote, MethodHeartbeat:
 		var m MemberRequest
-		if m, err = DecodeMemberRequest(req); err == nil {
-			reply, err = s.serve(ctx, method, m)
-			break
+		if m, err = DecodeMemberRequest(req); err != nil {
+			return nil, decodeError(method, err)
 		}
-		err = decodeError(method, err)
+		reply, err = s.serve(ctx, method, m)
 	default:
 		err = &metastore.UnsupportedError{Call: method}
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +55,7 @@ func (s *Steward) handleBacklog(ctx context.Context, req []byte) ([]byte, error)
 	if err != nil {
 		return nil, decodeError(MethodBacklog, err)
 	}
+
 	a := BacklogAnswer{Node: s.cfg.Place.Node, Nonce: s.cfg.Nonce}
 	if q.Draining && s.cfg.Meta.Barrier(ctx) == nil {
 		a.Draining, a.Count = s.cfg.Backlog()
@@ -77,14 +77,17 @@ func (s *Steward) tombstoneReply(nonce raftlog.Nonce, name string) (Reply, bool,
 // learns of leaders, so it points to each of its last known members in turn.
 func (s *Steward) redirect() Reply {
 	r := Reply{Kind: ReplyNotLeader}
-	if r.Leader, _ = s.cfg.Meta.Leader(); r.Leader == s.cfg.Place.Node {
+	r.Leader, _ = s.cfg.Meta.Leader()
+	if r.Leader == s.cfg.Place.Node {
 		r.Leader = 0 // this node is about to become active or to step down
 	}
+
 	members := s.cfg.Meta.Members()
 	if r.Leader == 0 && s.cfg.Out != nil && s.cfg.Out() {
 		r.Addr = s.nextKnownAddr(members)
 		return r
 	}
+
 	for _, m := range members {
 		if m.Node == r.Leader && r.Leader != 0 {
 			r.Addr = s.addrOf(m)
@@ -102,6 +105,7 @@ func (s *Steward) nextKnownAddr(members []metastore.Member) string {
 	if len(members) == 0 {
 		return ""
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.nextAddr++
@@ -140,22 +144,30 @@ func (s *Steward) accepted(m metastore.Member, status Status, reason string, all
 
 // join handles a join request.
 func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
-	if reply, is, err := s.tombstoneReply(r.Nonce, r.Name); is || err != nil {
+	if reply, removed, err := s.tombstoneReply(r.Nonce, r.Name); removed || err != nil {
 		return reply, err
 	}
+
 	f := s.Facts()
 	if !f.Leads {
 		return s.redirect(), nil
 	}
+
 	var asked Asked
-	if old := f.byName(r.Name); old != nil && old.Name == r.Name && old.Nonce != r.Nonce {
+	old := f.byName(r.Name)
+	nameInUse := old != nil && old.Name == r.Name && old.Nonce != r.Nonce
+	if nameInUse {
 		if old.Pending {
+			// Apply the holder's heartbeat first. Otherwise it would look like one that was sent
+			// after this request.
 			s.markUrgent()
 			s.flush(ctx)
-			if f = s.Facts(); !f.Leads || f.member(old.Node) == nil {
+			f = s.Facts()
+			if !f.Leads || f.member(old.Node) == nil {
 				return s.redirect(), nil
 			}
 		}
+
 		old = f.member(old.Node)
 		s.mu.Lock()
 		if s.mu.leader != nil && !old.Pending {
@@ -163,6 +175,7 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 		}
 		s.mu.Unlock()
 	}
+
 	a := Admit(f, r, nil, asked)
 	switch a.Verdict {
 	case VerdictMember:
@@ -234,6 +247,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 		Replaces: a.Replaces,
 		Seen:     a.Seen,
 	})
+
 	var older *metastore.OlderReleaseError
 	var removed *metastore.RemovedError
 	var notLeader *raftlog.NotLeaderError
@@ -242,6 +256,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 		s.noteHeartbeat(m, r.Newest)
 		s.cfg.Problems.Forget(problem.JoinRefused, problem.Subject{Node: m.Name})
 		s.Wake()
+
 		kind := EventAdmitted
 		if a.Replaces != 0 {
 			kind = EventReplaced
@@ -268,6 +283,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 // it logged.
 func (s *Steward) logRejected(r JoinRequest, what, why string) bool {
 	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: r.Name}, "at "+r.Addr+": "+why)
+
 	s.mu.Lock()
 	last, known := s.mu.rejected[r.Nonce]
 	now := s.now()
@@ -281,6 +297,7 @@ func (s *Steward) logRejected(r JoinRequest, what, why string) bool {
 		s.mu.rejected[r.Nonce] = now
 	}
 	s.mu.Unlock()
+
 	if !quiet {
 		s.cfg.Logger.Warn(what, zap.String("name", r.Name), zap.String("addr", r.Addr), zap.String("why", why))
 	}
@@ -289,9 +306,10 @@ func (s *Steward) logRejected(r JoinRequest, what, why string) bool {
 
 // serve handles a heartbeat or promotion request.
 func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Reply, error) {
-	if reply, is, err := s.tombstoneReply(r.Nonce, ""); is || err != nil {
+	if reply, removed, err := s.tombstoneReply(r.Nonce, ""); removed || err != nil {
 		return reply, err
 	}
+
 	f := s.Facts()
 	if !f.Leads {
 		s.Wake() // if this node was just elected, the next pass initializes its leader state
@@ -301,6 +319,7 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 	if k == nil || k.Nonce != r.Nonce {
 		return Reply{}, raftlog.Refused(fmt.Errorf("membership: %v with nonce %v is not a member", r.Node, r.Nonce))
 	}
+
 	s.noteHeartbeat(k.Member, r.Newest)
 	if method == MethodPromote {
 		s.mu.Lock()
@@ -310,9 +329,11 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 		s.mu.Unlock()
 		return s.promote(ctx, k)
 	}
+
 	if err := s.updateAddr(ctx, k.Member, r.Addr); err != nil {
 		return Reply{}, err
 	}
+
 	status := StatusStaged
 	if k.Seat == SeatVoter {
 		status = StatusVoter
@@ -344,10 +365,11 @@ func (s *Steward) noteHeartbeat(m metastore.Member, newest metastore.CommandType
 	if t == nil {
 		return
 	}
-	news := m.Liveness.Dead || m.Liveness.Newest != newest || m.Liveness.Stamp == 0
-	first := t.newest[m.Node] != newest // it may allow a new cluster version
+
+	changesRecord := m.Liveness.Dead || m.Liveness.Newest != newest || m.Liveness.Stamp == 0
+	newAnnouncement := t.newest[m.Node] != newest // it may allow a new cluster version
 	t.noteHeartbeat(m.Node, newest, s.now())
-	if news && (first || !s.mu.urgent) {
+	if changesRecord && (newAnnouncement || !s.mu.urgent) {
 		s.mu.urgent = true
 		s.Wake()
 	}

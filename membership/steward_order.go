@@ -19,6 +19,7 @@ func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	if o.ClusterID != s.cfg.Place.ClusterID || o.Epoch != s.cfg.Place.Epoch {
 		return nil, raftlog.Refused(fmt.Errorf("membership: the request is for another cluster, %v", o.ClusterID))
 	}
+
 	switch o.Kind {
 	case OrderPromote:
 		err = s.Promote(ctx, o.Node)
@@ -27,6 +28,7 @@ func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	case OrderTransfer:
 		err = s.Transfer(ctx, o.Node)
 	}
+
 	a, ok := o.answer(err)
 	if a.Kind == OrderElsewhere {
 		s.Wake() // if this node was just elected, start leading sooner
@@ -49,6 +51,7 @@ func (s *Steward) Promote(ctx context.Context, node raftlog.NodeID) error {
 	if k == nil {
 		return &NoVoteError{Node: node, Why: DeferredNoRecord, Reason: "it is not a member"}
 	}
+
 	p, err := s.tryPromote(ctx, k)
 	switch {
 	case err != nil:
@@ -67,6 +70,7 @@ func (s *Steward) tryPromote(ctx context.Context, k *Known) (p Promotion, err er
 		}
 		return nil
 	})
+
 	switch {
 	case errors.Is(err, errNoChange):
 		s.noteDeferred(k, p)
@@ -90,12 +94,7 @@ func (s *Steward) noteDeferred(k *Known, p Promotion) {
 	if p.Status != StatusDeferred {
 		return
 	}
-	key := "vote of " + k.Node.String()
-	s.mu.Lock()
-	is := s.mu.reported[key] != p.Why.String()
-	s.mu.reported[key] = p.Why.String()
-	s.mu.Unlock()
-	if is {
+	if s.noteReport("vote of "+k.Node.String(), p.Why.String()) {
 		s.cfg.Logger.Debug("deferred a learner's promotion", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("why", p.Reason))
 		s.emit(Event{Kind: EventDeferred, Node: k.Node, Name: k.Name, Reason: p.Reason})
 	}
@@ -112,6 +111,7 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 	if err != nil {
 		return err
 	}
+
 	var refused error
 	err = s.changeConf(ctx, func(f *Facts) *raftlog.Change {
 		var c raftlog.Change
@@ -123,6 +123,7 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 	if refused != nil {
 		return refused
 	}
+
 	if err == nil {
 		s.cfg.Logger.Info("removed a replica without a member record from the metadata group", zap.Stringer("replica", replica))
 		s.emit(Event{Kind: EventForgotten, Reason: fmt.Sprintf("%v was removed from the metadata group", replica)})
@@ -144,6 +145,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	if why := f.cannotLead(node); why != "" {
 		return &TransferError{Node: node, Reason: why}
 	}
+
 	err := s.cfg.Group.TransferLeadership(ctx, f.member(node).Replica)
 	switch {
 	case errors.Is(err, raftlog.ErrTransferFailed), errors.Is(err, raftlog.ErrNoTarget):
@@ -151,6 +153,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	case err != nil:
 		return err
 	}
+
 	for {
 		leader, changed := s.cfg.Meta.Leader()
 		switch leader {
@@ -160,6 +163,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 		default:
 			return &TransferError{Node: node, Reason: fmt.Sprintf("%v was elected instead", leader)}
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -24,6 +24,7 @@ func (s *Steward) flush(ctx context.Context) {
 	if s.cfg.Meta.ClusterVersion() < since.Membership {
 		return // the heartbeat command is not available yet
 	}
+
 	members := s.cfg.Meta.Members()
 	s.mu.Lock()
 	t := s.mu.leader
@@ -32,9 +33,11 @@ func (s *Steward) flush(ctx context.Context) {
 		s.mu.Unlock()
 		return
 	}
+
 	s.mu.flushed = proposed
 	s.mu.urgent = false
 	t.noteHeartbeat(s.cfg.Place.Node, s.cfg.Newest, proposed)
+
 	var beats []metastore.Heartbeat
 	var nodes []raftlog.NodeID
 	for _, m := range members {
@@ -49,7 +52,9 @@ func (s *Steward) flush(ctx context.Context) {
 		}
 	}
 	s.mu.Unlock()
+
 	_, err := s.cfg.Meta.RecordHeartbeats(ctx, beats) // a removed member learns of it from its next heartbeat
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
@@ -65,15 +70,15 @@ func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
 		s.logBehind(f)
 		return
 	}
+
 	if err := s.cfg.Meta.SetVersion(ctx, v); err != nil {
 		s.failed("raise the cluster version", err)
 		return
 	}
 	s.cfg.Logger.Info("raised the cluster version", zap.Uint64("version", v))
 	s.emit(Event{Kind: EventVersion, Reason: fmt.Sprint(v)})
-	s.mu.Lock()
-	s.mu.urgent = true // record the members' announced command types now
-	s.mu.Unlock()
+
+	s.markUrgent() // record the members' announced command types now
 }
 
 // logBehind logs the members that block a version upgrade, once all have had time to send a
@@ -83,6 +88,7 @@ func (s *Steward) logBehind(f *Facts) {
 	if f.LedFor < f.Rules.PromoteAfter || len(names) == 0 {
 		return
 	}
+
 	s.mu.Lock()
 	last := s.mu.behind
 	s.mu.behind = names
@@ -111,6 +117,7 @@ func (s *Steward) markDead(ctx context.Context, f *Facts) {
 		s.cfg.Logger.Error("unresponsive voters are not marked dead", zap.Stringer("why", j))
 		s.emit(Event{Kind: EventSpared, Reason: j.String()})
 	}
+
 	if len(j.Marks) == 0 || f.Version < since.Membership {
 		return
 	}
@@ -119,6 +126,7 @@ func (s *Steward) markDead(ctx context.Context, f *Facts) {
 		s.failed("mark members dead", err)
 		return
 	}
+
 	for i, m := range j.Marks {
 		k := f.member(m.Node)
 		if i < len(results) && results[i] == nil {
@@ -134,6 +142,7 @@ func (s *Steward) rejectConflicts(ctx context.Context, f *Facts) {
 	s.mu.Lock()
 	lost := s.mu.leader.lostClaims(f)
 	s.mu.Unlock()
+
 	for _, a := range lost {
 		_, err := s.cfg.Meta.Admit(ctx, a)
 		if !errors.Is(err, metastore.ErrNonceRefused) {
@@ -151,18 +160,15 @@ func (s *Steward) rejectConflicts(ctx context.Context, f *Facts) {
 // reportRejected reports a permanent rejection once, even if both the join handler and a pass
 // detect it.
 func (s *Steward) reportRejected(name string, nonce raftlog.Nonce, holder raftlog.NodeID) {
-	key := "refused " + nonce.String()
-	s.mu.Lock()
-	is := s.mu.reported[key] == ""
-	s.mu.reported[key] = "refused"
-	s.mu.Unlock()
-	if !is {
+	if !s.noteReport("refused "+nonce.String(), "refused") {
 		return
 	}
+
 	s.cfg.Logger.Error("permanently rejected a joining node that has the name of a live member",
 		zap.String("name", name),
 		zap.Stringer("holder", holder))
-	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: name}, "a second node has asked to join with the name of this live member; give it another name and an empty directory")
+	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: name},
+		"a second node has asked to join with the name of this live member; give it another name and an empty directory")
 	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
 }
 
@@ -174,16 +180,14 @@ func (s *Steward) noteStrays(f *Facts) {
 		if f.byReplica(r) != nil {
 			continue
 		}
+
 		strays++
-		s.mu.Lock()
-		is := s.mu.reported[r.String()] == ""
-		s.mu.reported[r.String()] = "stray"
-		s.mu.Unlock()
-		if is {
+		if s.noteReport(r.String(), "stray") {
 			s.cfg.Logger.Error("a metadata voter has no member record: remove it with Forget", zap.Stringer("replica", r))
 			s.emit(Event{Kind: EventStray, Reason: fmt.Sprintf("%v is a metadata voter without a member record: remove it with Forget", r)})
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.gauges.Strays = strays
@@ -200,6 +204,7 @@ func (s *Steward) changeConf(ctx context.Context, decide func(*Facts) *raftlog.C
 	case <-ctx.Done():
 		return raftlog.Retry(context.Cause(ctx))
 	}
+
 	f := s.Facts()
 	if !f.Leads {
 		return s.notLeader()
@@ -208,6 +213,7 @@ func (s *Steward) changeConf(ctx context.Context, decide func(*Facts) *raftlog.C
 	if c == nil {
 		return errNoChange
 	}
+
 	s.cfg.Random(c.ID[:])
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -217,6 +223,7 @@ func (s *Steward) changeConf(ctx context.Context, decide func(*Facts) *raftlog.C
 		s.failed("change the configuration", err)
 		return err
 	}
+
 	s.cfg.Logger.Info("changed the metadata group's configuration",
 		zap.Any("voters", c.Voters),
 		zap.Any("learners", c.Learners),
@@ -243,30 +250,39 @@ func (s *Steward) probeMembers(ctx context.Context, f *Facts, running *sync.Wait
 	for i := range f.Members {
 		k := &f.Members[i]
 		drains := k.Liveness.Draining() && f.successor(k.Node) == nil
-		of := s.decisionBasis() // must be read before the request
+		basis := s.decisionBasis() // must be read before the request
 		if k.Self && drains {
 			draining, count := s.cfg.Backlog()
-			s.noteBacklog(k.Node, Backlog{true, draining, count}, of)
+			s.noteBacklog(k.Node, Backlog{true, draining, count}, basis)
 			continue
 		}
-		if k.Self || (!drains && (k.Seat != SeatLearner || k.Liveness.Observer)) || !s.beginCall(k.Node) {
+
+		promotable := k.Seat == SeatLearner && !k.Liveness.Observer
+		needsProbe := !k.Self && (drains || promotable)
+		if !needsProbe || !s.beginCall(k.Node) {
 			continue
 		}
-		node := k.Node
+
 		req := BacklogRequest{Node: k.Node, Nonce: k.Nonce, Draining: drains}
-		running.Go(func() {
-			b, reached := s.requestBacklog(ctx, req)
-			b.Asked = drains
-			s.noteBacklog(node, b, of)
-			s.endCall(node, !reached)
-			if reached {
-				_ = clock.Sleep(ctx, s.cfg.Clock, probeInterval, nil)
-			} // after a failure, retry at once so that FailureMemory does not expire between calls
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			delete(s.mu.calling, node)
-		})
+		running.Go(func() { s.probe(ctx, req, basis) })
 	}
+}
+
+// probe sends req and records the result. The node cannot be probed again until probe returns.
+func (s *Steward) probe(ctx context.Context, req BacklogRequest, basis metastore.Judged) {
+	b, reached := s.requestBacklog(ctx, req)
+	b.Asked = req.Draining
+	s.noteBacklog(req.Node, b, basis)
+	s.endCall(req.Node, !reached)
+
+	// After a failure the next pass retries, so that FailureMemory does not expire between calls.
+	if reached {
+		_ = clock.Sleep(ctx, s.cfg.Clock, probeInterval, nil)
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.mu.calling, req.Node)
 }
 
 func (s *Steward) beginCall(node raftlog.NodeID) bool {
@@ -296,15 +312,15 @@ func (s *Steward) decisionBasis() metastore.Judged {
 	return metastore.Judged{Term: s.mu.leader.termOf(), Departures: departures}
 }
 
-// noteBacklog stores the result of a backlog request, even a failed one. of holds the term and
+// noteBacklog stores the result of a backlog request, even a failed one. basis holds the term and
 // the number of decommission state changes from before the request. A result from an earlier
 // term is dropped: the decommission may have been canceled meanwhile, and this node may have
 // skipped that entry by installing a snapshot.
-func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, of metastore.Judged) {
+func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, basis metastore.Judged) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.leader != nil && s.mu.leader.term == of.Term {
-		s.mu.leader.backlogs[node] = backlogReport{b, of.Departures}
+	if s.mu.leader != nil && s.mu.leader.term == basis.Term {
+		s.mu.leader.backlogs[node] = backlogReport{b, basis.Departures}
 	}
 }
 
@@ -314,10 +330,12 @@ func (s *Steward) requestBacklog(ctx context.Context, q BacklogRequest) (b Backl
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer s.cfg.Clock.AfterFunc(s.cfg.Rules.CallTimeout, cancel).Stop()
+
 	bytes, err := s.cfg.Caller.Call(ctx, q.Node, MethodBacklog, q.Encode())
 	if err != nil {
 		return Backlog{}, false
 	}
+
 	a, err := DecodeBacklogAnswer(bytes)
 	switch {
 	case err != nil: // the node is not yet part of the cluster
@@ -332,40 +350,43 @@ func (s *Steward) requestBacklog(ctx context.Context, q BacklogRequest) (b Backl
 func (s *Steward) advanceDecommissions(ctx context.Context, f *Facts) {
 	for i := range f.Members {
 		k := &f.Members[i]
-		of := s.decisionBasis()
+		basis := s.decisionBasis()
 		s.mu.Lock()
-		b := s.mu.leader.backlogOf(k, of.Departures)
+		b := s.mu.leader.backlogOf(k, basis.Departures)
 		s.mu.Unlock()
+
 		n := NextStep(f, k.Node, b)
 		if n.Step == StepNone {
 			continue
 		}
 		if n.Step == StepMove && s.cfg.Stuck != nil {
-			if b, is := s.cfg.Stuck(k.Node); is {
-				n.Blocked = b.Code
-				n.Reason = b.Reason
+			if block, stuck := s.cfg.Stuck(k.Node); stuck {
+				n.Blocked = block.Code
+				n.Reason = block.Reason
 			}
 		}
+
 		s.reportStep(k, n)
-		if s.runStep(ctx, k, n, b, of) {
+		if s.runStep(ctx, k, n, b, basis) {
 			s.Wake() // the next step may be possible at once
 			return   // f is now stale
 		}
 	}
 }
 
-// runStep performs decommission step n and reports whether it changed anything. of identifies
+// runStep performs decommission step n and reports whether it changed anything. basis identifies
 // the state on which n was decided.
-func (s *Steward) runStep(ctx context.Context, k *Known, n Next, b Backlog, of metastore.Judged) bool {
+func (s *Steward) runStep(ctx context.Context, k *Known, n Next, b Backlog, basis metastore.Judged) bool {
 	var err error
 	switch n.Step {
 	case StepDrain:
 		err = s.cfg.Meta.SetDeparture(ctx, k.Node, k.Nonce, metastore.Drains)
 	case StepMark:
-		err = s.cfg.Meta.MarkLeaving(ctx, k.Node, k.Nonce, of)
+		err = s.cfg.Meta.MarkLeaving(ctx, k.Node, k.Nonce, basis)
 	case StepTransfer:
 		err = s.cfg.Group.Resign(ctx, s.successors(k)...)
 	case StepLeave:
+		// Decide again under confLock, because the configuration may have changed since n was decided.
 		err = s.changeConf(ctx, func(f *Facts) *raftlog.Change {
 			if n := NextStep(f, k.Node, b); n.Step == StepLeave {
 				return &n.Change
@@ -380,6 +401,7 @@ func (s *Steward) runStep(ctx context.Context, k *Known, n Next, b Backlog, of m
 	default:
 		return false
 	}
+
 	if err != nil {
 		s.failed(n.Step.String(), err)
 	}
@@ -394,8 +416,11 @@ func (s *Steward) successors(leaver *Known) (to []raftlog.ReplicaID) {
 	for _, p := range s.cfg.Group.Status().Progress {
 		match[p.Replica] = p.Match
 	}
+
 	for i := range f.Members {
-		if k := &f.Members[i]; k.Node != leaver.Node && k.Seat == SeatVoter && !k.Liveness.Draining() && f.alive(k) {
+		k := &f.Members[i]
+		otherVoter := k.Node != leaver.Node && k.Seat == SeatVoter
+		if otherVoter && !k.Liveness.Draining() && f.alive(k) {
 			to = append(to, k.Replica)
 		}
 	}
@@ -409,17 +434,15 @@ func (s *Steward) reportStep(k *Known, n Next) {
 	if n.Reason != "" {
 		text += ": " + n.Reason
 	}
-	news := text
+
+	state := text
 	if n.Step == StepMove {
-		news = n.Step.String() + n.Blocked.String() // ignore changes in the replica count
+		state = n.Step.String() + n.Blocked.String() // ignore changes in the replica count
 	}
-	s.mu.Lock()
-	is := s.mu.reported[k.Node.String()] != news
-	s.mu.reported[k.Node.String()] = news
-	s.mu.Unlock()
-	if !is {
+	if !s.noteReport(k.Node.String(), state) {
 		return
 	}
+
 	s.cfg.Logger.Info("decommissioning a member", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("next", text))
 	kind := EventStep
 	if n.Blocked != 0 {

@@ -32,15 +32,18 @@ func (l *ToLeader) callLeader(ctx context.Context, timeout time.Duration, method
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer l.Clock.AfterFunc(timeout, cancel).Stop()
+
 	to, _ := l.Leader()
 	for range 1 + maxHints {
 		if to == 0 {
 			break
 		}
+
 		b, err := l.callNode(ctx, to, method, req)
 		if err != nil {
 			return Reply{}, fmt.Errorf("membership: request to %v: %w", to, err)
 		}
+
 		reply, err := DecodeReply(b)
 		if err != nil || reply.Kind != ReplyNotLeader || reply.Leader == to {
 			return reply, err

@@ -26,6 +26,7 @@ func NextVersion(f *Facts) uint64 {
 	if !f.Leads {
 		return f.Version
 	}
+
 	var oldest metastore.CommandType
 	first := true
 	for i := range f.Members {
@@ -38,6 +39,7 @@ func NextVersion(f *Facts) uint64 {
 			first = false
 		}
 	}
+
 	if !f.quorum(f.Conf, func(k *Known) bool { return k.Announced > 0 }) {
 		return f.Version
 	}
@@ -65,6 +67,7 @@ func Behind(f *Facts) (names []string) {
 	if !f.Leads || f.Version >= metastore.NewestVersion {
 		return nil
 	}
+
 	for i := range f.Members {
 		k := &f.Members[i]
 		if !k.gone() && metastore.VersionOf(f.supported(k)) < metastore.NewestVersion {
