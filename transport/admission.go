@@ -21,15 +21,18 @@ func (id Identity) Validate() error {
 //
 // The cluster name is checked first, so that a peer that does not know it learns nothing else.
 func Admit(mine, theirs Identity) Refusal {
+	bothHaveClusterID := mine.ClusterID != [16]byte{} && theirs.ClusterID != [16]byte{}
+	sameNode := mine.Node != 0 && mine.Node == theirs.Node && mine.ClusterID == theirs.ClusterID
+	otherProcess := mine.Process != theirs.Process && mine.Process != 0 && theirs.Process != 0
+
 	switch {
 	case mine.Cluster != theirs.Cluster:
 		return RefusedCluster
 	case theirs.Validate() != nil:
 		return RefusedProtocol
-	case mine.ClusterID != [16]byte{} && theirs.ClusterID != [16]byte{} && mine.ClusterID != theirs.ClusterID:
+	case bothHaveClusterID && mine.ClusterID != theirs.ClusterID:
 		return RefusedClusterID
-	case mine.Node != 0 && mine.Node == theirs.Node && mine.ClusterID == theirs.ClusterID &&
-		mine.Process != theirs.Process && mine.Process != 0 && theirs.Process != 0:
+	case sameNode && otherProcess:
 		return RefusedClone
 	}
 	return 0

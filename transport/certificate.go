@@ -18,6 +18,7 @@ func (c *credentials) checkUsage(listens bool) error {
 			return errors.New("the private key does not match the certificate")
 		}
 	}
+
 	switch usage := leaf.ExtKeyUsage; {
 	case len(usage)+len(leaf.UnknownExtKeyUsage) == 0, slices.Contains(usage, x509.ExtKeyUsageAny):
 	case listens && !slices.Contains(usage, x509.ExtKeyUsageServerAuth):
@@ -37,6 +38,7 @@ func (c *credentials) checkRenewal(old *credentials, now time.Time) error {
 	if leaf.Equal(old.cert.Leaf) && !c.roots.Equal(old.roots) {
 		return nil // withdrawing trust in an authority must always take effect
 	}
+
 	if now.Before(leaf.NotBefore) {
 		return fmt.Errorf("the certificate is not valid before %v", leaf.NotBefore)
 	}
@@ -82,11 +84,14 @@ func (c *credentials) verifyPeer(chain []*x509.Certificate, usage x509.ExtKeyUsa
 	if c.clients == nil || usage != x509.ExtKeyUsageClientAuth {
 		return false, verifyChain(chain, c.roots, usage, now)
 	}
+
 	asClient := verifyChain(chain, c.clients, usage, now)
 	if asClient == nil {
 		return true, nil
 	}
-	if err = verifyChain(chain, c.roots, usage, now); errors.As(err, new(x509.UnknownAuthorityError)) {
+
+	err = verifyChain(chain, c.roots, usage, now)
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
 		err = asClient // may say more, such as that it has expired
 	}
 	return false, err
@@ -111,6 +116,7 @@ func (c *credentials) parseClients(now time.Time) error {
 	if len(all) == 0 {
 		return errors.New("file contains no certificate")
 	}
+
 	own, err := c.chain()
 	if err != nil {
 		return err

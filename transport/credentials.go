@@ -55,6 +55,7 @@ func (s Secrets) list() (all []secret, err error) {
 	if n := len(s.Members); n < 1 || n > maxMemberSecrets {
 		return nil, fmt.Errorf("Secrets.Members has %d secrets, want 1 to %d", n, maxMemberSecrets)
 	}
+
 	fields := map[string]string{} // by secret
 	add := func(field, user string, values [][]byte) {
 		for i, v := range values {
@@ -68,6 +69,7 @@ func (s Secrets) list() (all []secret, err error) {
 			all = append(all, secret{bytes.Clone(v), user})
 		}
 	}
+
 	add("Members", "", s.Members)
 	for _, user := range slices.Sorted(maps.Keys(s.Clients)) {
 		if len(user) < 1 || len(user) > maxShort {
@@ -75,6 +77,7 @@ func (s Secrets) list() (all []secret, err error) {
 		}
 		add(fmt.Sprintf("Clients[%q]", user), user, s.Clients[user])
 	}
+
 	if n := len(all) - len(s.Members); n > maxClientSecrets {
 		return nil, fmt.Errorf("Secrets.Clients has %d secrets, want at most %d", n, maxClientSecrets)
 	}
@@ -100,7 +103,9 @@ func (t *throttle) run(now time.Time, reload func()) {
 	if !due {
 		return
 	}
+
 	reload()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.running = false
@@ -121,6 +126,7 @@ func (t *TCP) loadSecrets() error {
 	if err != nil {
 		return fmt.Errorf("transport: LoadSecrets: %w", err)
 	}
+
 	if old := t.secrets.current.Swap(&all); old != nil && !slices.EqualFunc(*old, all, secret.equal) {
 		t.cfg.Logger.Info("new secrets are in use", zap.Int("secrets", len(all)))
 	}
@@ -145,6 +151,7 @@ func (t *TCP) currentSecrets() []secret {
 			}
 		})
 	}
+
 	if all := t.secrets.current.Load(); all != nil {
 		return *all
 	}
@@ -185,6 +192,7 @@ func (p *proof) holds(secrets []secret, current *credentials, now time.Time) boo
 	if p.secret.value != nil && !slices.ContainsFunc(secrets, p.secret.equal) {
 		return false
 	}
+
 	if !p.client {
 		now = p.at
 	}
@@ -192,6 +200,7 @@ func (p *proof) holds(secrets []secret, current *credentials, now time.Time) boo
 	if p.chain == nil || (p.verified == current && !slices.ContainsFunc(p.chain, expired)) {
 		return true
 	}
+
 	p.verified = current
 	client, err := current.verifyPeer(p.chain, p.usage, now)
 	return err == nil && client == p.client
@@ -201,20 +210,25 @@ func (p *proof) holds(secrets []secret, current *credentials, now time.Time) boo
 // watch because a reload may block.
 func (t *TCP) review() {
 	for sleep(t.ctx, t.ctx, t.cfg.Clock, reviewEvery) {
-		conns := t.openConns() // first: a later one may have proved a newer credential
+		// List the connections before loading the credentials. A connection that is opened later
+		// may have proved a credential that is newer than those loaded here.
+		conns := t.openConns()
 		if len(conns) == 0 {
 			continue
 		}
+
 		var current *credentials
 		if t.keys != nil {
 			current = t.keys.get()
 		}
 		secrets := t.currentSecrets()
 		now := t.cfg.Clock.Now()
+
 		for _, c := range conns {
 			if !c.proof.holds(secrets, current, now) {
 				p := c.peer.Load()
-				t.notices.note(cmp.Or(p.User, "a member")+" (withdrawn)", "closed connections whose credential is no longer accepted", zap.String("name", p.Name), zap.String("user", p.User))
+				t.notices.note(cmp.Or(p.User, "a member")+" (withdrawn)", "closed connections whose credential is no longer accepted",
+					zap.String("name", p.Name), zap.String("user", p.User))
 				c.close(errWithdrawn)
 			}
 		}

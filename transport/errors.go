@@ -43,11 +43,13 @@ func RemoteErrorOf(err error) *RemoteError {
 	if err == nil {
 		return nil
 	}
+
 	result := &RemoteError{Message: err.Error()}
 	var remote *RemoteError
 	if errors.As(err, &remote) {
 		result.Message = remote.Message // keep the code out of the message
 	}
+
 	var coded interface{ ErrorCode() string }
 	if errors.As(err, &coded) {
 		result.Code = coded.ErrorCode()

@@ -117,6 +117,7 @@ func decodeFrame(b []byte, limit int) (frameKind, []byte, error) {
 	if len(b) < frameHeaderSize {
 		return 0, nil, fmt.Errorf("%w: frame of %d bytes", errFormat, len(b))
 	}
+
 	kind, n, err := parseFrameHeader(b, limit)
 	payload := b[frameHeaderSize:]
 	switch {
@@ -139,6 +140,7 @@ func readFrame(r io.Reader, h *[frameHeaderSize]byte, limit int) (frameKind, []b
 	if err != nil {
 		return 0, nil, err
 	}
+
 	payload, err := readPayload(r, n)
 	if err != nil {
 		return 0, nil, err
@@ -156,6 +158,7 @@ func skipRequest(r *bufio.Reader, n int) (id uint64, err error) {
 	if _, err := io.ReadFull(r, h[:]); err != nil {
 		return 0, err
 	}
+
 	sum := codec.UpdateChecksum(codec.Checksum(h[:5]), h[frameHeaderSize:])
 	for n -= 8; n > 0; {
 		part, err := r.Peek(min(n, r.Size()))
@@ -163,9 +166,10 @@ func skipRequest(r *bufio.Reader, n int) (id uint64, err error) {
 			return 0, err
 		}
 		sum = codec.UpdateChecksum(sum, part)
-		n = n - len(part)
+		n -= len(part)
 		_, _ = r.Discard(len(part)) // it is buffered
 	}
+
 	if sum != binary.LittleEndian.Uint32(h[5:]) {
 		return 0, errChecksum
 	}
@@ -178,6 +182,7 @@ func readPayload(r io.Reader, n int) ([]byte, error) {
 	if n == 0 {
 		return nil, nil
 	}
+
 	b := make([]byte, min(n, 1<<20))
 	for have := 0; ; {
 		m, err := io.ReadFull(r, b[have:])
@@ -191,6 +196,7 @@ func readPayload(r io.Reader, n int) ([]byte, error) {
 		if have == n {
 			return b, nil
 		}
+
 		grown := make([]byte, min(n, 4*have))
 		copy(grown, b)
 		b = grown
@@ -289,6 +295,7 @@ func decodeOutcome(b []byte) (outcome, error) {
 	}
 	o.code = d.short()
 	o.message = string(d.Rest())
+
 	if o.status > statusNotExecuted {
 		return o, fmt.Errorf("%w: outcome status %d", errFormat, o.status)
 	}

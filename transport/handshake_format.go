@@ -122,6 +122,7 @@ func parseHandshakeHeader(h [handshakeHeaderSize]byte) (handshakeHeader, error) 
 	if [4]byte(h[:]) != magic {
 		return handshakeHeader{}, errMagic
 	}
+
 	g := handshakeHeader{
 		newest: h[4],
 		oldest: h[5],
@@ -131,6 +132,7 @@ func parseHandshakeHeader(h [handshakeHeaderSize]byte) (handshakeHeader, error) 
 		crc:    binary.LittleEndian.Uint32(h[10:]),
 		raw:    h,
 	}
+
 	switch {
 	case g.oldest > g.newest:
 		return g, fmt.Errorf("%w: versions %d to %d", errFormat, g.oldest, g.newest)
@@ -157,6 +159,7 @@ func readHandshake(r io.Reader) (handshakeHeader, []byte, error) {
 	if [4]byte(h[:]) != magic {
 		return handshakeHeader{}, nil, errMagic
 	}
+
 	if _, err := io.ReadFull(r, h[len(magic):]); err != nil {
 		return handshakeHeader{}, nil, err
 	}
@@ -164,6 +167,7 @@ func readHandshake(r io.Reader) (handshakeHeader, []byte, error) {
 	if err != nil || !g.compatible() {
 		return g, nil, err
 	}
+
 	body := make([]byte, g.length)
 	if _, err := io.ReadFull(r, body); err != nil {
 		return g, nil, err

@@ -63,6 +63,7 @@ func (m *Memory) Start(id Identity, h Handler) error {
 	if err := id.Validate(); err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.mu.closed {
@@ -71,6 +72,7 @@ func (m *Memory) Start(id Identity, h Handler) error {
 	if m.self.Load() != nil {
 		return errStarted
 	}
+
 	m.mu.h = guarded{h: h, log: zap.NewNop()}
 	m.self.Store(newSelf(m.addr, id)) // before peers can reach this node
 	if err := m.net.register(m); err != nil {
@@ -88,6 +90,7 @@ func (m *Memory) SetIdentity(id Identity) {
 	if id.Validate() != nil || m.self.Load() == nil {
 		return
 	}
+
 	m.self.Store(newSelf(m.addr, id))
 	for _, c := range m.openConns() {
 		if Admit(id, c.otherThan(m).self.Load().Identity) != 0 {
@@ -107,11 +110,13 @@ func (m *Memory) Close() error {
 	m.mu.Lock()
 	m.mu.closed = true
 	m.mu.Unlock()
+
 	m.net.unregister(m)
 	m.cancel()
 	for _, c := range m.openConns() {
 		c.sever(fmt.Errorf("%w: %w", ErrInterrupted, ErrClosed))
 	}
+
 	m.wg.Wait()
 	return nil
 }
@@ -143,12 +148,14 @@ func (m *Memory) Send(to string, class Class, frame []byte) {
 	if class >= NumClasses {
 		return
 	}
+
 	me := m.self.Load()
 	dst := m.net.node(to)
 	if me == nil || dst == nil || m.ctx.Err() != nil || len(frame) > DefaultMaxFrame {
 		m.stats.classes[class].dropped.add(1, len(frame))
 		return
 	}
+
 	m.stats.classes[class].sent.add(1, len(frame))
 	for _, ft := range m.net.frameTransits(m.addr, to, class) {
 		encoded := appendFrame(make([]byte, 0, frameHeaderSize+len(frame)), frameMessage, nil, frame)
@@ -189,6 +196,7 @@ func (m *Memory) inbox(from string, class Class) *inbox {
 	key := inboxKey{from, class}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	in := m.mu.inboxes[key]
 	if in == nil {
 		in = &inbox{m: m, key: key, wake: make(chan struct{}, 1)}
@@ -212,6 +220,7 @@ func (in *inbox) put(d delivery) {
 	copy(in.waiting[i+1:], in.waiting[i:])
 	in.waiting[i] = d
 	in.mu.Unlock()
+
 	poke(in.wake)
 }
 
@@ -253,10 +262,12 @@ func (in *inbox) next() (d delivery, wait time.Duration, ok bool) {
 	if len(in.waiting) == 0 {
 		return d, 0, false
 	}
+
 	d = in.waiting[0]
 	if wait = d.at.Sub(in.m.net.clk.Now()); wait > 0 {
 		return d, wait, true
 	}
+
 	in.waiting[0] = delivery{}
 	in.waiting = in.waiting[1:]
 	return d, 0, true
@@ -266,11 +277,13 @@ func (in *inbox) deliver(h guarded, d delivery) {
 	if cut, _ := in.m.net.isCut(in.key.from, in.m.addr); cut || d.src.ctx.Err() != nil {
 		return
 	}
+
 	_, frame, err := decodeFrame(d.frame, DefaultMaxFrame)
 	if err != nil {
 		in.m.stats.corrupt.Add(1)
 		return
 	}
+
 	if !bytes.Equal(in.sender, d.sender) {
 		if in.peer, err = decodePeer(d.sender); err != nil {
 			return
@@ -281,6 +294,7 @@ func (in *inbox) deliver(h guarded, d delivery) {
 		in.m.stats.refused.Add(1)
 		return
 	}
+
 	in.m.stats.classes[in.key.class].received.add(1, len(frame))
 	// If the handler panics, the frame is lost, as it would be over TCP.
 	_ = h.frame(in.peer, in.key.class, frame)
@@ -296,6 +310,7 @@ func sleep(a, b context.Context, clk clock.Clock, d time.Duration) bool {
 	if d <= 0 {
 		return a.Err() == nil && b.Err() == nil
 	}
+
 	t := clk.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -13,12 +13,14 @@ func (m *Memory) Call(ctx context.Context, to, method string, req []byte) ([]byt
 	if err := checkRequest(method, req, DefaultMaxFrame); err != nil {
 		return nil, callError(ErrUnreachable, to, method, err)
 	}
+
 	ctx, cancel := withCallTimeout(ctx)
 	defer cancel()
 	me := m.self.Load()
 	if err := m.ended(ctx); err != nil || me == nil {
 		return nil, callError(ErrUnreachable, to, method, err)
 	}
+
 	m.stats.calls.Add(1)
 	dst := m.net.node(to)
 	resp, kind, err := m.roundTrip(ctx, me, dst, to, method, req)
@@ -41,20 +43,23 @@ func (m *Memory) ended(ctx context.Context) error {
 func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, method string, req []byte) (resp []byte, kind, err error) {
 	prefix := appendRequest(nil, 0, remaining(ctx, m.net.clk), method)
 	encoded := appendFrame(nil, frameRequest, prefix, req)
-	there := m.net.callTransit(m.addr, to)
-	there.apply(encoded)
-	if !m.sleepUntil(ctx, there.at) {
+	outbound := m.net.callTransit(m.addr, to)
+	outbound.apply(encoded)
+	if !m.sleepUntil(ctx, outbound.at) {
 		return nil, ErrInterrupted, m.ended(ctx)
 	}
-	if cut, _ := m.net.isCut(m.addr, to); there.lost || cut {
+	if cut, _ := m.net.isCut(m.addr, to); outbound.lost || cut {
 		return nil, ErrInterrupted, m.awaitCancel(ctx)
 	}
+
+	// As on a real network, the caller learns of a failure at the peer only if the reset arrives.
 	if dst == nil {
 		if !m.awaitReset(ctx, to) {
 			return nil, ErrUnreachable, m.awaitCancel(ctx)
 		}
 		return nil, ErrUnreachable, nil
 	}
+
 	served, refusal := dst.serveCall(me, encoded)
 	if served == nil {
 		if !m.awaitReset(ctx, to) {
@@ -66,6 +71,7 @@ func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, metho
 		return nil, ErrInterrupted, nil
 	}
 	defer m.abandon(served, to)
+
 	select {
 	case answer := <-served.answer:
 		return m.receive(ctx, to, answer)
@@ -90,11 +96,13 @@ func (m *Memory) receive(ctx context.Context, to string, answer []byte) (resp []
 	if cut, _ := m.net.isCut(to, m.addr); back.lost || cut {
 		return nil, ErrInterrupted, m.awaitCancel(ctx)
 	}
+
 	k, payload, err := decodeFrame(answer, DefaultMaxFrame+requestFields)
 	if err != nil {
 		m.stats.corrupt.Add(1)
 		return nil, ErrInterrupted, nil
 	}
+
 	if k == frameResponse {
 		return payload, nil, nil
 	}
@@ -145,6 +153,7 @@ func (m *Memory) serveCall(from *self, encoded []byte) (*servedCall, Refusal) {
 	if err != nil {
 		return nil, 0
 	}
+
 	peer, err := decodePeer(from.encoded)
 	if err != nil {
 		return nil, 0
@@ -153,6 +162,7 @@ func (m *Memory) serveCall(from *self, encoded []byte) (*servedCall, Refusal) {
 		m.stats.refused.Add(1)
 		return nil, r.Told()
 	}
+
 	ctx, cancel := withTimeout(m.ctx, req.timeout)
 	c := &servedCall{cancel: cancel, answer: make(chan []byte, 1)}
 	ok := m.spawn(func(h guarded) {
@@ -162,6 +172,7 @@ func (m *Memory) serveCall(from *self, encoded []byte) (*servedCall, Refusal) {
 		if err == nil {
 			err = checkResponse(resp, DefaultMaxFrame)
 		}
+
 		if err != nil {
 			c.answer <- appendFrame(nil, frameFailure, appendOutcome(nil, outcomeOf(err)), nil)
 			return

@@ -24,7 +24,8 @@ type memConn struct {
 	net          *Network
 	client       *Memory
 	server       *Memory
-	there, back  memPipe // client to server, server to client
+	toServer     memPipe
+	toClient     memPipe
 	severed      chan struct{}
 	serverCtx    context.Context
 	cancelServer context.CancelFunc
@@ -45,12 +46,12 @@ func (c *memConn) otherThan(m *Memory) *Memory {
 // uses reports whether the stream depends on the given direction of the network.
 func (c *memConn) uses(from, to string) bool {
 	d := direction{from, to}
-	return d == direction{c.there.from, c.there.to} || d == direction{c.back.from, c.back.to}
+	return d == direction{c.toServer.from, c.toServer.to} || d == direction{c.toClient.from, c.toClient.to}
 }
 
 // isCutLocked reports whether either direction is cut. The caller holds net.mu.
 func (c *memConn) isCutLocked() bool {
-	return c.net.mu.cuts[direction{c.there.from, c.there.to}] || c.net.mu.cuts[direction{c.back.from, c.back.to}]
+	return c.net.mu.cuts[direction{c.toServer.from, c.toServer.to}] || c.net.mu.cuts[direction{c.toClient.from, c.toClient.to}]
 }
 
 // startCutTimerLocked breaks the stream if it is still cut after memPeerTimeout. The caller
@@ -59,6 +60,7 @@ func (c *memConn) startCutTimerLocked() {
 	if c.deadline != nil {
 		c.deadline.Stop()
 	}
+
 	c.deadline = c.net.clk.AfterFunc(memPeerTimeout, func() {
 		c.net.mu.Lock()
 		cut := c.isCutLocked()
@@ -80,8 +82,10 @@ func (c *memConn) sever(why error) {
 	close(c.severed)
 	stop := c.stopWatching
 	c.mu.Unlock()
+
 	c.cancelServer()
 	stop()
+
 	c.net.mu.Lock()
 	delete(c.net.mu.streams, c)
 	if c.deadline != nil {
@@ -141,6 +145,8 @@ func (p *memPipe) push(piece memPiece) (bool, error) {
 	case piece.end == nil && p.bytes >= memWindow:
 		return false, nil
 	}
+
+	// Latency varies, but a stream's data must arrive in order.
 	if piece.at.Before(p.last) {
 		piece.at = p.last
 	}
@@ -160,6 +166,7 @@ func (p *memPipe) pull(b []byte) (n int, wait time.Duration, err error) {
 	if len(p.chunks) == 0 {
 		return 0, 0, nil
 	}
+
 	head := &p.chunks[0]
 	if wait := head.at.Sub(p.net.clk.Now()); wait > 0 {
 		return 0, wait, nil
@@ -167,6 +174,7 @@ func (p *memPipe) pull(b []byte) (n int, wait time.Duration, err error) {
 	if head.end != nil {
 		return 0, 0, head.end
 	}
+
 	n = copy(b, head.data)
 	head.data = head.data[n:]
 	p.bytes -= n
@@ -202,6 +210,7 @@ func (s *memStream) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
+
 	for {
 		if err := s.ended(); err != nil {
 			return 0, err
@@ -211,10 +220,12 @@ func (s *memStream) Read(b []byte) (int, error) {
 			waitFor(s, healed)
 			continue
 		}
+
 		n, wait, err := s.in.pull(b)
 		if n > 0 || err != nil {
 			return n, err
 		}
+
 		if wait == 0 {
 			waitFor(s, s.in.readable)
 			continue
@@ -232,6 +243,7 @@ func (s *memStream) Write(b []byte) (int, error) {
 		if err := s.ended(); err != nil {
 			return written, err
 		}
+
 		piece := append([]byte(nil), b[written:min(len(b), written+memChunk)]...)
 		ok, err := s.out.push(memPiece{data: piece})
 		if err != nil {
@@ -279,12 +291,14 @@ func (s *memStream) Close() error {
 	if s.closed.Err() != nil {
 		return nil
 	}
+
 	if s.server {
 		_ = s.CloseWrite() // fails only if the stream is already broken
 		s.in.refuse()
 		s.close()
 		return nil
 	}
+
 	s.close()
 	s.c.sever(ErrInterrupted)
 	return nil
@@ -300,6 +314,7 @@ func (m *Memory) OpenStream(ctx context.Context, to, method string) (Stream, err
 	if err := m.ended(ctx); err != nil || me == nil {
 		return fail(err)
 	}
+
 	dst := m.net.node(to)
 	if err := m.handshake(ctx, to); err != nil {
 		return fail(err)
@@ -311,6 +326,7 @@ func (m *Memory) OpenStream(ctx context.Context, to, method string) (Stream, err
 		dst.stats.refused.Add(1)
 		return fail(&HandshakeError{Addr: to, Reason: r.Told()})
 	}
+
 	s, err := m.connect(ctx, me, dst, method)
 	if err != nil {
 		return fail(err)
@@ -323,6 +339,7 @@ func (m *Memory) OpenStream(ctx context.Context, to, method string) (Stream, err
 func (m *Memory) handshake(ctx context.Context, to string) error {
 	ctx, cancel := context.WithTimeout(ctx, DefaultDialTimeout)
 	defer cancel()
+
 	for _, way := range []direction{{m.addr, to}, {to, m.addr}} {
 		at := m.net.streamArrival(way.from, way.to)
 		if !m.sleepUntil(ctx, at) {
@@ -335,22 +352,26 @@ func (m *Memory) handshake(ctx context.Context, to string) error {
 	return nil
 }
 
+// connect creates a stream to dst, starts its handler, and returns the client's end.
 func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method string) (Stream, error) {
 	peer, err := decodePeer(me.encoded)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &memConn{net: m.net, client: m, server: dst, severed: make(chan struct{})}
-	c.there.init(m.net, m.addr, dst.addr)
-	c.back.init(m.net, dst.addr, m.addr)
+	c.toServer.init(m.net, m.addr, dst.addr)
+	c.toClient.init(m.net, dst.addr, m.addr)
 	c.serverCtx, c.cancelServer = withTimeout(dst.ctx, remaining(ctx, m.net.clk))
 	c.stopWatching = func() bool { return true }
+
 	m.net.mu.Lock()
 	m.net.mu.streams[c] = struct{}{}
 	if c.isCutLocked() {
 		c.startCutTimerLocked()
 	}
 	m.net.mu.Unlock()
+
 	for _, side := range []*Memory{m, dst} {
 		side.mu.Lock()
 		side.mu.conns[c] = struct{}{}
@@ -361,21 +382,25 @@ func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method stri
 			return nil, m.ended(ctx)
 		}
 	}
-	srv := &memStream{c: c, in: &c.there, out: &c.back, server: true}
+
+	srv := &memStream{c: c, in: &c.toServer, out: &c.toClient, server: true}
 	srv.closed, srv.close = context.WithCancel(context.Background())
 	if !dst.spawn(func(h guarded) { dst.serveStream(h, peer, method, srv) }) {
 		c.sever(ErrInterrupted)
 		return nil, m.ended(ctx)
 	}
+
 	stop := context.AfterFunc(ctx, func() { c.sever(fmt.Errorf("%w: %w", ErrInterrupted, ctx.Err())) })
 	c.mu.Lock()
 	c.stopWatching = stop
 	severed := c.why != nil
 	c.mu.Unlock()
 	if severed {
+		// sever ran before stopWatching was set, so it could not stop the watch.
 		stop()
 	}
-	cl := &memStream{c: c, in: &c.back, out: &c.there}
+
+	cl := &memStream{c: c, in: &c.toClient, out: &c.toServer}
 	cl.closed, cl.close = context.WithCancel(context.Background())
 	return cl, nil
 }
@@ -384,6 +409,7 @@ func (m *Memory) serveStream(h guarded, from Peer, method string, s *memStream) 
 	m.stats.streamsServed.Add(1)
 	err := h.stream(s.c.serverCtx, from, method, s)
 	s.c.cancelServer()
+
 	end := outcomeOf(err).err()
 	if end == nil {
 		end = io.EOF
@@ -391,6 +417,7 @@ func (m *Memory) serveStream(h guarded, from Peer, method string, s *memStream) 
 	_, _ = s.out.push(memPiece{end: end}) // no effect if the handler called CloseWrite
 	s.in.refuse()
 	s.close()
+
 	m.mu.Lock()
 	delete(m.mu.conns, s.c)
 	m.mu.Unlock()

@@ -171,11 +171,13 @@ type transit struct {
 func (n *Network) frameTransits(from, to string, class Class) []transit {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	f := n.mu.faults
 	link := n.linkLocked(from, to, lane(class))
 	if n.mu.cuts[direction{from, to}] || link.chance(f.Loss) {
 		return nil
 	}
+
 	at := n.clk.Now().Add(link.latency(f))
 	if link.chance(f.Reorder) {
 		at = at.Add(1 + time.Duration(link.rng.Int64N(int64(4*max(f.MaxLatency, time.Millisecond)))))
@@ -185,6 +187,7 @@ func (n *Network) frameTransits(from, to string, class Class) []transit {
 		}
 		link.last = at
 	}
+
 	transits := []transit{link.newTransit(f, at)}
 	if link.chance(f.Duplicate) {
 		transits = append(transits, link.newTransit(f, at.Add(link.latency(f))))

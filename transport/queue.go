@@ -61,6 +61,7 @@ func (q *sendQueue) appendLocked(it item) {
 		q.items = q.items[:n]
 		q.head = 0
 	}
+
 	q.items = append(q.items, it)
 	if len(q.items)-q.head == 1 {
 		q.filled.Signal()
@@ -75,6 +76,7 @@ func (q *sendQueue) offer(it item) (ok, start bool) {
 	if q.closed || !q.fitsLocked(&it) {
 		return false, false
 	}
+
 	q.addLocked(it)
 	start = !q.running
 	q.running = true
@@ -95,6 +97,7 @@ func (q *sendQueue) put(ctx context.Context, it item) bool {
 func (q *sendQueue) reserve(ctx context.Context, it *item) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if !q.closed && !q.fitsLocked(it) {
 		defer context.AfterFunc(ctx, q.wake)()
 	}
@@ -104,6 +107,7 @@ func (q *sendQueue) reserve(ctx context.Context, it *item) bool {
 	if q.closed || ctx.Err() != nil {
 		return false
 	}
+
 	q.cost += it.cost()
 	return true
 }
@@ -164,12 +168,14 @@ func (q *sendQueue) ping() {
 func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	for q.head == len(q.items) && !q.pingDue && !q.closed && !stopped() {
 		q.filled.Wait()
 	}
 	if q.closed || stopped() {
 		return dst, false
 	}
+
 	if q.pingDue {
 		q.pingDue = false
 		dst = append(dst, item{kind: framePing})
@@ -180,6 +186,7 @@ func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bo
 		took += it.cost()
 		dst = append(dst, it)
 	}
+
 	if q.head == len(q.items) {
 		q.items = q.items[:0]
 		q.head = 0
@@ -221,6 +228,7 @@ func (q *sendQueue) drain() []item {
 	clear(q.items)
 	q.items = q.items[:0]
 	q.head = 0
+
 	for i := range items {
 		q.cost -= items[i].cost()
 	}

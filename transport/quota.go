@@ -25,7 +25,7 @@ type UserLimits struct {
 
 const (
 	// connShare is the number of connections that it takes to use up a user's bytes, so that a
-	// frozen client does not stall its fleet.
+	// frozen client does not stall the user's other clients.
 	connShare = 4
 	// smallMessage is the size up to which a message has priority. It covers heartbeats and
 	// acknowledgments, which must get past records that wait for a slow partition.
@@ -67,11 +67,13 @@ type quota struct {
 func (t *TCP) openQuota(user string) *quota {
 	t.accounts.mu.Lock()
 	defer t.accounts.mu.Unlock()
+
 	a := t.accounts.byUser[user]
 	if a == nil {
 		a = &account{user: user}
 		t.accounts.byUser[user] = a
 	}
+
 	if a.conns >= t.cfg.UserLimits.Connections {
 		t.stats.limited.Add(1)
 		return nil
@@ -80,12 +82,13 @@ func (t *TCP) openQuota(user string) *quota {
 	return &quota{t: t, account: a}
 }
 
-// close returns all that the connection holds. Its goroutines must have ended.
+// close releases all that the connection holds. Its goroutines must have ended.
 func (q *quota) close() {
 	if q == nil {
 		return
 	}
 	q.release(q.bytes)
+
 	q.t.accounts.mu.Lock()
 	defer q.t.accounts.mu.Unlock()
 	q.account.conns--
@@ -94,8 +97,8 @@ func (q *quota) close() {
 	}
 }
 
-// fullLocked reports whether the user, or the connection, holds times its limit. Below that, one
-// message of any size fits.
+// fullLocked reports whether the user or the connection has reached its byte limit multiplied by
+// times. Below that, one message of any size fits.
 func (q *quota) fullLocked(times int) bool {
 	limit := times * q.t.cfg.UserLimits.Bytes
 	return q.account.bytes >= limit || q.bytes >= limit/connShare
@@ -107,6 +110,7 @@ func (q *quota) admit(ctx context.Context, n int) bool {
 	a := q.account
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for q.fullLocked(2) && ctx.Err() == nil {
 		freed := a.freed.Wait()
 		a.mu.Unlock()
@@ -116,6 +120,7 @@ func (q *quota) admit(ctx context.Context, n int) bool {
 		}
 		a.mu.Lock()
 	}
+
 	return q.takeLocked(n, 1)
 }
 
@@ -124,7 +129,8 @@ func (q *quota) takeLocked(n, times int) bool {
 		q.t.stats.limited.Add(1)
 		return false
 	}
-	q.account.bytes, q.bytes = q.account.bytes+n, q.bytes+n
+	q.account.bytes += n
+	q.bytes += n
 	return true
 }
 
@@ -151,7 +157,8 @@ func (q *quota) release(n int) {
 	}
 	q.account.mu.Lock()
 	defer q.account.mu.Unlock()
-	q.account.bytes, q.bytes = q.account.bytes-n, q.bytes-n
+	q.account.bytes -= n
+	q.bytes -= n
 	q.account.freed.Broadcast()
 }
 
@@ -160,6 +167,7 @@ func (q *quota) beginCall() bool {
 	if q == nil {
 		return true
 	}
+
 	q.account.mu.Lock()
 	defer q.account.mu.Unlock()
 	if q.account.calls >= q.t.cfg.UserLimits.Requests {

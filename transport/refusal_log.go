@@ -42,6 +42,7 @@ func (l *refusalLog) due(peer string) bool {
 	now := l.clk.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if last, ok := l.logged[peer]; ok && now.Sub(last) < refusalLogEvery {
 		return false
 	}
@@ -58,6 +59,7 @@ func (l *refusalLog) evictLocked(now time.Time) bool {
 	if now.Sub(l.full) < refusalLogEvery {
 		return false
 	}
+
 	for p, last := range l.logged {
 		if now.Sub(last) >= refusalLogEvery {
 			delete(l.logged, p)
@@ -66,6 +68,7 @@ func (l *refusalLog) evictLocked(now time.Time) bool {
 	if len(l.logged) < maxRefusalPeers {
 		return true
 	}
+
 	l.full = now
 	l.log.Warn("too many refused peers to log individually", zap.Int("logged", maxRefusalPeers))
 	return false

@@ -44,19 +44,19 @@ type presence struct {
 	addr    string // its advertised address, or ""
 	conns   map[*conn]struct{}
 
-	rival      uint64 // the last conflicting process
-	rivalSince time.Time
-	probed     time.Time // when addr was last dialed because of a conflict
+	conflicting   uint64 // the last conflicting process
+	conflictSince time.Time
+	probed        time.Time // when addr was last dialed because of a conflict
 }
 
-// contestedLocked records a conflicting process and reports whether the conflict has lasted too
+// noteConflictLocked records a conflicting process and reports whether the conflict has lasted too
 // long to be a restart.
-func (p *presence) contestedLocked(rival uint64, now time.Time, limit time.Duration) bool {
-	if p.rival != rival {
-		p.rival = rival
-		p.rivalSince = now
+func (p *presence) noteConflictLocked(conflicting uint64, now time.Time, limit time.Duration) bool {
+	if p.conflicting != conflicting {
+		p.conflicting = conflicting
+		p.conflictSince = now
 	}
-	return now.Sub(p.rivalSince) > limit
+	return now.Sub(p.conflictSince) > limit
 }
 
 // probeAddrLocked returns the address to probe, or "" if it is unknown or was probed recently.
@@ -75,6 +75,7 @@ func (r *roster) enter(c *conn) error {
 	if peer.Node == 0 || peer.Process == 0 {
 		return nil // not a member yet
 	}
+
 	who := nodeName{peer.Node, peer.Name, peer.User}
 	r.mu.Lock()
 	p := r.byNode[who]
@@ -87,22 +88,28 @@ func (r *roster) enter(c *conn) error {
 		r.mu.Unlock()
 		return nil
 	}
+
 	other := p.process
 	now := r.t.cfg.Clock.Now()
-	clones := p.contestedLocked(peer.Process, now, 2*r.t.cfg.PeerTimeout)
+	clones := p.noteConflictLocked(peer.Process, now, 2*r.t.cfg.PeerTimeout)
 	var replaced map[*conn]struct{}
 	probeAddr := ""
 	if c.dialed {
+		// The process that responds at the dialed address takes precedence.
 		replaced = p.conns
-		p.process, p.rival, p.conns = peer.Process, p.process, map[*conn]struct{}{c: {}}
+		p.conflicting = p.process
+		p.process = peer.Process
+		p.conns = map[*conn]struct{}{c: {}}
 		p.addr = peer.Addr
 	} else {
 		probeAddr = p.probeAddrLocked(now, r.t.cfg.KeepAlive)
 	}
 	r.mu.Unlock()
+
 	if clones {
 		r.t.noteClone(peer, other)
 	}
+	// Closing a connection calls leave, so r.mu must not be held here.
 	for old := range replaced {
 		old.close(errReplaced)
 	}
@@ -117,9 +124,9 @@ func (r *roster) enter(c *conn) error {
 
 // probe dials addr to learn which process is there now.
 func (t *TCP) probe(addr string) {
-	nothing := new(sendQueue)
-	nothing.init(0)
-	if c, err := t.dial(t.ctx, linkTo{addr, lane(Control)}, nothing, nil); err == nil {
+	empty := new(sendQueue)
+	empty.init(0)
+	if c, err := t.dial(t.ctx, linkTo{addr, lane(Control)}, empty, nil); err == nil {
 		c.close(errProbeDone)
 	}
 }
@@ -130,6 +137,7 @@ func (r *roster) leave(c *conn) {
 	if peer == nil {
 		return
 	}
+
 	who := nodeName{peer.Node, peer.Name, peer.User}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -137,6 +145,7 @@ func (r *roster) leave(c *conn) {
 	if p == nil {
 		return
 	}
+
 	delete(p.conns, c)
 	if len(p.conns) == 0 {
 		delete(r.byNode, who)

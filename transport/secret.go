@@ -146,6 +146,7 @@ func (c *conn) knock() error {
 	if _, err := c.recvHandshakeSized(msgChallenge, nonceSize); err != nil {
 		return err
 	}
+
 	if err := c.sendHandshake(msgProof, s.mac(labelProof, s.transcript, nil)); err != nil {
 		return err
 	}
@@ -167,6 +168,7 @@ func (c *conn) challenge(secrets []secret) error {
 	if err != nil {
 		return err
 	}
+
 	for _, candidate := range secrets {
 		s.key = deriveKey(candidate.value, c.t.self.Load().Cluster)
 		if s.verify(labelProof, nil, proof) {

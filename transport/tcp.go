@@ -55,6 +55,7 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	cfg.Secret = bytes.Clone(cfg.Secret)
 	t := &TCP{cfg: cfg, refusals: newRefusalLog(cfg.Logger, cfg.Clock), notices: newRefusalLog(cfg.Logger, cfg.Clock)}
 	t.roster = roster{t: t, byNode: make(map[nodeName]*presence)}
@@ -65,6 +66,7 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 		t.secrets.current.Store(&[]secret{{value: cfg.Secret}})
 	}
 	t.accounts.byUser = make(map[string]*account)
+
 	addr := cfg.Advertise
 	if addr == "" && cfg.Listener != nil {
 		addr = cfg.Listener.Addr().String()
@@ -81,6 +83,7 @@ func (t *TCP) Start(id Identity, h Handler) error {
 	if err := id.Validate(); err != nil {
 		return err
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.mu.closed {
@@ -89,6 +92,7 @@ func (t *TCP) Start(id Identity, h Handler) error {
 	if t.self.Load() != nil {
 		return errStarted
 	}
+
 	if t.cfg.TLS != nil {
 		var err error
 		if t.keys, err = newKeyring(t, id.Name); err != nil {
@@ -98,6 +102,7 @@ func (t *TCP) Start(id Identity, h Handler) error {
 	if err := t.loadSecrets(); err != nil {
 		return err
 	}
+
 	ln := t.cfg.Listener
 	if ln == nil && t.cfg.Listen != "" {
 		var err error
@@ -109,9 +114,11 @@ func (t *TCP) Start(id Identity, h Handler) error {
 			t.addr.Store(&addr)
 		}
 	}
+
 	t.mu.h = guarded{h: h, log: t.cfg.Logger}
 	t.mu.listener = ln
 	t.self.Store(newSelf(t.Addr(), id))
+
 	if ln != nil {
 		t.wg.Go(func() { t.accept(ln) })
 	}
@@ -146,6 +153,7 @@ func (t *TCP) Close() error {
 	t.mu.closed = true
 	ln := t.mu.listener
 	t.mu.Unlock()
+
 	var err error
 	if first {
 		t.cancel()
@@ -162,6 +170,7 @@ func (t *TCP) Close() error {
 			c.close(ErrClosed)
 		}
 	}
+
 	t.wg.Wait()
 	if first {
 		for _, l := range t.allLinks() {
@@ -230,12 +239,14 @@ func (t *TCP) untrack(c *conn) {
 func (t *TCP) watch() {
 	ticker := t.cfg.Clock.NewTicker(t.cfg.KeepAlive)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-t.ctx.Done():
 			return
 		case <-ticker.C():
 		}
+
 		for _, c := range t.openConns() {
 			c.tick()
 		}
@@ -255,7 +266,9 @@ func (t *TCP) Send(to string, class Class, frame []byte) {
 	if class >= NumClasses {
 		return
 	}
-	if len(frame) <= t.cfg.MaxFrame && t.self.Load() != nil && t.link(to, lane(class)).offer(item{kind: frameMessage, body: frame}) {
+
+	sendable := len(frame) <= t.cfg.MaxFrame && t.self.Load() != nil
+	if sendable && t.link(to, lane(class)).offer(item{kind: frameMessage, body: frame}) {
 		return
 	}
 	t.stats.classes[class].dropped.add(1, len(frame))
@@ -267,11 +280,13 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 	if err := checkRequest(method, req, t.cfg.MaxFrame); err != nil {
 		return fail(ErrUnreachable, err)
 	}
+
 	ctx, cancel := withCallTimeout(ctx)
 	defer cancel()
 	if err := t.ended(ctx); err != nil {
 		return fail(ErrUnreachable, err)
 	}
+
 	t.stats.calls.Add(1)
 	l := t.link(to, laneCalls)
 	c := l.begin()
@@ -283,9 +298,11 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 		}
 		return fail(ErrUnreachable, errQueueFull)
 	}
+
 	select {
 	case <-c.done:
 	case <-ctx.Done():
+		// Only a request that was never written is known not to have been executed.
 		if l.giveUp(c) {
 			return fail(ErrUnreachable, ctx.Err())
 		}
@@ -295,6 +312,7 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 		}
 		<-c.done // the response arrived concurrently
 	}
+
 	if c.kind != nil {
 		return fail(c.kind, c.err)
 	}

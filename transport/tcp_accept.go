@@ -33,6 +33,7 @@ func (t *TCP) accept(ln net.Listener) {
 			}
 			continue
 		}
+
 		if t.ctx.Err() != nil {
 			return
 		}
@@ -50,12 +51,14 @@ func (t *TCP) accept(ln net.Listener) {
 func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	stopClose := context.AfterFunc(t.ctx, func() { waiting.drop(st, ErrClosed) })
 	defer stopClose()
+
 	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
 	c, err := t.handshakeInbound(st.raw)
 	timer.Stop()
 	if c != nil {
 		defer c.quota.close()
 	}
+
 	if why := waiting.leave(st); why != nil {
 		err = why
 	}
@@ -73,7 +76,9 @@ func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 		}
 		return
 	}
+
 	stopClose()
+	// SetIdentity checks only tracked connections, and may have run during the handshake.
 	c.recheckPeer()
 	t.stats.accepted.Add(1)
 	t.serve(c)
@@ -87,6 +92,7 @@ func (t *TCP) serve(c *conn) {
 		c.close(c.send())
 		c.out.close()
 	})
+
 	switch c.lane {
 	case laneCalls:
 		t.serveCalls(c, h)
@@ -131,6 +137,7 @@ func (t *TCP) serveCalls(c *conn, h guarded) {
 		}
 		return unexpected(kind, c.lane)
 	}))
+
 	c.out.close() // unblock handlers that are waiting for space
 	running.wg.Wait()
 }
@@ -185,6 +192,7 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request, si
 		c.quota.release(size)
 		return c.rejectCall(req.id)
 	}
+
 	peer := *c.peer.Load()
 	running.wg.Go(func() {
 		t.stats.callsServed.Add(1)
@@ -193,13 +201,15 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request, si
 		if err == nil {
 			err = checkResponse(resp, t.cfg.MaxFrame)
 		}
+
 		it := item{kind: frameResponse, prefix: appendID(nil, req.id), body: resp}
 		if err != nil {
 			it = item{kind: frameFailure, prefix: appendOutcome(it.prefix, outcomeOf(err))}
 		}
-		for !c.quota.hold(&it) { // the second is small
+		for !c.quota.hold(&it) { // the replacement is small, so hold always accepts it
 			it = item{kind: frameFailure, prefix: appendOutcome(appendID(nil, req.id), outcomeOf(responseDropped{}))}
 		}
+
 		// Drop the response if the caller's deadline passes before there is space. End the call
 		// before sending the response, so that it does not count against the caller's next
 		// call.

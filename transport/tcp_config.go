@@ -129,6 +129,7 @@ func (c TCPConfig) withDefaults() TCPConfig {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)
 		}
 	}
+
 	setDefault(&c.MaxFrame, DefaultMaxFrame)
 	setDefault(&c.QueueBytes.Control, 16<<20)
 	setDefault(&c.QueueBytes.Append, 64<<20)
@@ -136,6 +137,7 @@ func (c TCPConfig) withDefaults() TCPConfig {
 	setDefault(&c.QueueBytes.Calls, 64<<20)
 	setDefault(&c.QueueBytes.Answers, 64<<20)
 	setDefault(&c.QueueBytes.Stream, 256<<10)
+
 	setDefault(&c.DialTimeout, DefaultDialTimeout)
 	setDefault(&c.HandshakeTimeout, 3*time.Second)
 	setDefault(&c.Backoff.Min, 20*time.Millisecond)
@@ -143,6 +145,7 @@ func (c TCPConfig) withDefaults() TCPConfig {
 	setDefault(&c.KeepAlive, time.Second)
 	setDefault(&c.PeerTimeout, 5*c.KeepAlive)
 	setDefault(&c.IdleTimeout, max(5*time.Minute, c.PeerTimeout))
+
 	setDefault(&c.MaxHandshakes, 128)
 	setDefault(&c.MaxCalls, 16384)
 	setDefault(&c.UserLimits.Connections, 10_000)
@@ -171,12 +174,21 @@ func (c TCPConfig) validate() error {
 	bad := func(field string, value any, want string) error {
 		return fmt.Errorf("transport: TCPConfig.%s is %v, want %s", field, value, want)
 	}
+
 	if err := c.validateAddresses(bad); err != nil {
 		return err
 	}
 	if err := c.validateTrust(bad); err != nil {
 		return err
 	}
+
+	if err := c.validateLimits(bad); err != nil {
+		return err
+	}
+	return c.validateDurations(bad)
+}
+
+func (c TCPConfig) validateLimits(bad func(field string, value any, want string) error) error {
 	for _, f := range []struct {
 		name       string
 		v, lo, hi  int
@@ -203,6 +215,11 @@ func (c TCPConfig) validate() error {
 			return bad(f.name, f.v, fmt.Sprintf("%d to %d%s", f.lo, f.hi, unit))
 		}
 	}
+
+	return nil
+}
+
+func (c TCPConfig) validateDurations(bad func(field string, value any, want string) error) error {
 	for _, f := range []struct {
 		name      string
 		v, lo, hi time.Duration
@@ -229,6 +246,7 @@ func (c TCPConfig) validateTrust(bad func(field string, value any, want string) 
 	if c.Secret != nil && c.LoadSecrets != nil {
 		return bad("Secret", "set", "nil when LoadSecrets is set")
 	}
+
 	if c.TLS == nil {
 		return nil
 	}
@@ -238,6 +256,7 @@ func (c TCPConfig) validateTrust(bad func(field string, value any, want string) 
 	if c.ServerTLS != nil || c.ClientTLS != nil {
 		return bad("TLS", "set", "nil when ServerTLS or ClientTLS is set")
 	}
+
 	for _, f := range c.TLS.files() {
 		if textfile.IsKeyMaterial(f.path) {
 			return bad("TLS."+f.field, "(redacted)", "a file path, not the file's contents")
@@ -261,12 +280,14 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 			return bad("Advertise", fmt.Sprintf("%q", c.Advertise), "host:port that peers can dial")
 		}
 	}
+
 	if c.Listener != nil {
 		if c.Listen != "" {
 			return bad("Listen", fmt.Sprintf("%q", c.Listen), "an empty address when Listener is set")
 		}
 		return nil
 	}
+
 	if c.Listen == "" {
 		return nil
 	}
@@ -275,7 +296,8 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 		return bad("Listen", fmt.Sprintf("%q", c.Listen), "host:port")
 	}
 	ip, err := netip.ParseAddr(host)
-	if everywhere := host == "" || (err == nil && ip.IsUnspecified()); everywhere && c.Advertise == "" {
+	wildcard := host == "" || (err == nil && ip.IsUnspecified())
+	if wildcard && c.Advertise == "" {
 		return bad("Advertise", `""`, fmt.Sprintf("host:port that peers can dial, because Listen %q is a wildcard address", c.Listen))
 	}
 	return nil

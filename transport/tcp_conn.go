@@ -97,6 +97,7 @@ func (c *conn) close(why error) {
 		if c.out != nil {
 			c.out.kick()
 		}
+
 		c.t.untrack(c)
 		c.t.roster.leave(c)
 	})
@@ -114,6 +115,7 @@ func (c *conn) recheckPeer() {
 // tick sends a ping and checks the connection's timeouts. It is called every KeepAlive.
 func (c *conn) tick() {
 	c.out.ping()
+
 	w := &c.watched
 	limit := int(c.t.cfg.PeerTimeout / c.t.cfg.KeepAlive)
 	// A reader that is not blocked in Read is running a handler or applying backpressure, so
@@ -122,6 +124,7 @@ func (c *conn) tick() {
 	// A stream's reader may apply backpressure indefinitely.
 	w.stuck = stagnant(w.stuck, &w.writes, &c.writes, c.writing.Load() && c.lane != laneStream)
 	w.idle = stagnant(w.idle, &w.used, &c.used, c.busy != nil && !c.busy())
+
 	switch {
 	case w.silent >= limit:
 		c.close(errSilent)
@@ -133,14 +136,14 @@ func (c *conn) tick() {
 }
 
 // stagnant returns the number of consecutive ticks in which counter has not changed, given the
-// previous number (looks) and the counter's previous value (seen). It returns 0 if counts is
+// previous number (ticks) and the counter's previous value (seen). It returns 0 if counts is
 // false.
-func stagnant(looks int, seen *uint64, counter *atomic.Uint64, counts bool) int {
+func stagnant(ticks int, seen *uint64, counter *atomic.Uint64, counts bool) int {
 	now := counter.Load()
 	same := now == *seen
 	*seen = now
 	if same && counts {
-		return looks + 1
+		return ticks + 1
 	}
 	return 0
 }
@@ -187,6 +190,7 @@ func (c *conn) readFrame(limit int) (frameKind, []byte, error) {
 		if c.quota.admit(c.ctx, n) {
 			break
 		}
+
 		id, err := skipRequest(c.br, n)
 		if err == nil {
 			err = c.rejectCall(id)
@@ -198,11 +202,13 @@ func (c *conn) readFrame(limit int) (frameKind, []byte, error) {
 	return readFrame(c.br, &c.header, limit)
 }
 
+// reidentify handles an identity frame, which a dialer sends after its identity has changed.
 func (c *conn) reidentify(payload []byte) error {
 	p, err := decodePeer(payload)
 	if err != nil {
 		return err
 	}
+
 	if err = c.accept(p); err == nil {
 		err = c.t.roster.enter(c)
 	}
@@ -210,6 +216,7 @@ func (c *conn) reidentify(payload []byte) error {
 		c.t.noteRefusal(c.under.RemoteAddr(), err)
 		return err
 	}
+
 	if c.closed() {
 		c.t.roster.leave(c) // it closed before it was registered
 	}
@@ -229,6 +236,7 @@ func (c *conn) send() error {
 		if items, ok = c.out.take(items[:0], writeBatch, c.closed); !ok {
 			return nil
 		}
+
 		err := w.writeAll(items)
 		c.out.release(items)
 		c.quota.sent(items...)
@@ -237,6 +245,7 @@ func (c *conn) send() error {
 			c.unsent = callsWaiting(items)
 			return err
 		}
+
 		c.releaseFrames(items)
 		clear(items)
 	}
@@ -273,6 +282,7 @@ func (c *conn) countWritten(items []item, err error) {
 	if c.lane >= laneCalls {
 		return
 	}
+
 	frames := 0
 	bytes := 0
 	for i := range items {
@@ -281,6 +291,7 @@ func (c *conn) countWritten(items []item, err error) {
 			bytes += len(items[i].body)
 		}
 	}
+
 	k := &c.t.stats.classes[c.lane]
 	if err != nil {
 		k.dropped.add(frames, bytes)
@@ -315,6 +326,7 @@ func (w *frameWriter) writeAll(items []item) error {
 	if err := w.sendIdentity(); err != nil {
 		return err
 	}
+
 	for i := range items {
 		it := &items[i]
 		if it.call != nil && !it.call.state.CompareAndSwap(callWaiting, callSent) {
@@ -337,17 +349,21 @@ func (w *frameWriter) sendIdentity() error {
 	return w.add(&item{kind: frameIdentity, body: me.encoded})
 }
 
+// add appends a frame to the batch. It writes the batch first if that is full.
 func (w *frameWriter) add(it *item) error {
 	small := len(it.body) < copyBelow
 	need := frameHeaderSize + len(it.prefix)
 	if small {
 		need += len(it.body)
 	}
-	if len(w.scratch)+need > cap(w.scratch) || len(w.vec) >= maxVector || w.size >= maxWrite {
+
+	batchFull := len(w.scratch)+need > cap(w.scratch) || len(w.vec) >= maxVector || w.size >= maxWrite
+	if batchFull {
 		if err := w.flush(); err != nil {
 			return err
 		}
 	}
+
 	w.scratch = appendFrameHeader(w.scratch, it.kind, it.prefix, it.body)
 	w.scratch = append(w.scratch, it.prefix...)
 	w.size += need
@@ -355,6 +371,7 @@ func (w *frameWriter) add(it *item) error {
 		w.scratch = append(w.scratch, it.body...)
 		return nil
 	}
+
 	for rest := it.body; len(rest) > 0; {
 		part := rest[:min(len(rest), maxWrite)]
 		rest = rest[len(part):]
@@ -383,11 +400,14 @@ func (w *frameWriter) flush() error {
 	if len(w.vec) == 0 {
 		return nil
 	}
+
 	w.c.writing.Store(true)
+	// WriteTo consumes its receiver. It gets a copy of the slice, so that vec can be reused.
 	w.writing = w.vec
 	_, err := w.writing.WriteTo(w.c.wire)
 	w.c.writing.Store(false)
 	w.c.writes.Add(1)
+
 	clear(w.vec)
 	w.vec = w.vec[:0]
 	w.scratch = w.scratch[:0]

@@ -35,6 +35,7 @@ func (c *conn) recvHandshake(kinds ...handshakeKind) (handshakeHeader, []byte, e
 	case !slices.Contains(kinds, g.kind):
 		return g, nil, fmt.Errorf("%w: handshake message kind %d", errFormat, g.kind)
 	}
+
 	if c.auth != nil && !c.auth.note(g, body) {
 		return g, nil, fmt.Errorf("%w: version or connection type changed during the handshake", errFormat)
 	}
@@ -56,6 +57,7 @@ func (c *conn) initAuth(secret []byte) error {
 		return nil
 	}
 	c.auth = newAuthenticator(secret, c.t.self.Load().Cluster)
+
 	tc, ok := c.wire.(*tls.Conn)
 	if !ok || c.wire == c.under {
 		return nil // no TLS, or the application's own, which may end before the peer
@@ -81,11 +83,14 @@ func (c *conn) readIdentity(label string, body []byte) error {
 
 // accept checks the peer's identity and records it.
 func (c *conn) accept(p Peer) error {
-	// A node that can be dialed is a member. One that has tried a former secret of the members,
-	// which is now a client's, goes on to its next.
-	if p.User = c.proof.user(p.Name); p.User != "" && (p.Addr != "" || c.lane != laneCalls) {
+	// Only a member has an address or opens connections other than for calls. A member may have
+	// tried a former secret of the members that now belongs to a client. The refusal makes it
+	// try its next secret.
+	p.User = c.proof.user(p.Name)
+	if p.User != "" && (p.Addr != "" || c.lane != laneCalls) {
 		return &HandshakeError{Addr: p.Addr, Reason: RefusedName, Err: fmt.Errorf("%w: user %q", errNotMember, p.User)}
 	}
+
 	r := c.checkPeer(p)
 	if r == RefusedClone {
 		c.t.noteClone(p, c.t.self.Load().Process)
@@ -93,6 +98,7 @@ func (c *conn) accept(p Peer) error {
 	if r != 0 {
 		return &HandshakeError{Addr: p.Addr, Reason: r, Err: described(p)}
 	}
+
 	c.peer.Store(&p)
 	return nil
 }
@@ -140,8 +146,10 @@ func (t *TCP) handshakeInbound(under net.Conn) (*conn, error) {
 		}
 		c.wire = tc
 	}
+
 	c.out = new(sendQueue)
 	c.out.init(t.cfg.QueueBytes.Answers)
+
 	err := c.admitInbound()
 	var refused *HandshakeError
 	if errors.As(err, &refused) {
@@ -150,26 +158,32 @@ func (t *TCP) handshakeInbound(under net.Conn) (*conn, error) {
 	return c, err
 }
 
+// admitInbound runs the acceptor's handshake after TLS: the join secret, then the identities.
 func (c *conn) admitInbound() error {
 	secrets := c.t.currentSecrets()
 	if len(secrets) > 0 {
+		// The dialer's secret is not known yet. challenge replaces the key with the one that it proves.
 		if err := c.initAuth(secrets[0].value); err != nil {
 			return err
 		}
 	}
+
 	g, body, err := c.recvHandshake(msgHello, msgKnock)
 	if err != nil {
 		return err
 	}
 	c.lane = g.lane
-	if knocked := g.kind == msgKnock; knocked != (c.auth != nil) {
+
+	knocked := g.kind == msgKnock
+	needsSecret := c.auth != nil
+	if knocked != needsSecret {
 		why := errNoProof
 		if knocked {
 			why = errNoSecret
 		}
 		return &HandshakeError{Reason: RefusedSecret, Err: why}
 	}
-	if c.auth != nil {
+	if needsSecret {
 		if len(body) != nonceSize {
 			return fmt.Errorf("%w: nonce of %d bytes", errFormat, len(body))
 		}
@@ -180,9 +194,11 @@ func (c *conn) admitInbound() error {
 			return err
 		}
 	}
+
 	if c.lane == laneStream {
 		c.out.budget = c.t.cfg.QueueBytes.Stream
 	}
+
 	if err := c.readIdentity(labelHello, body); err != nil {
 		return err
 	}
@@ -194,6 +210,7 @@ func (c *conn) admitInbound() error {
 	if err := c.t.roster.enter(c); err != nil {
 		return err
 	}
+
 	err = c.sendHandshake(msgWelcome, c.auth.sign(labelWelcome, c.t.self.Load().encoded))
 	c.auth = nil
 	return err
@@ -205,15 +222,16 @@ var (
 )
 
 // handshakeOutbound runs the dialer's handshake.
-func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, to linkTo, offer secret) (*conn, error) {
+func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, to linkTo, joinSecret secret) (*conn, error) {
 	c := t.newConn(under, under)
 	addr := to.addr
 	c.lane = to.lane
 	c.dialed = true
-	c.proof.secret = offer
+	c.proof.secret = joinSecret
 	if t.cfg.PeerName != nil {
 		c.expected = t.cfg.PeerName(addr)
 	}
+
 	if err := c.admitOutbound(ctx, addr); err != nil {
 		c.cancel(err)
 		return nil, handshakeError(addr, err)
@@ -221,6 +239,7 @@ func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, to linkTo, 
 	return c, nil
 }
 
+// admitOutbound runs the dialer's handshakes in order: TLS, the join secret, then the identities.
 func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 	if cfg := c.clientTLS(addr); cfg != nil {
 		tc := tls.Client(c.under, cfg)
@@ -232,6 +251,7 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 		}
 		c.wire = tc
 	}
+
 	if err := c.initAuth(c.proof.secret.value); err != nil {
 		return err
 	}
@@ -240,10 +260,12 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 			return err
 		}
 	}
+
 	c.sentIdentity = c.t.self.Load()
 	if err := c.sendHandshake(msgHello, c.auth.sign(labelHello, c.sentIdentity.encoded)); err != nil {
 		return err
 	}
+
 	_, body, err := c.recvHandshake(msgWelcome)
 	if err != nil {
 		return err

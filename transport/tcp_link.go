@@ -76,6 +76,7 @@ func (t *TCP) link(addr string, l lane) *link {
 	if k != nil {
 		return k
 	}
+
 	t.links.Lock()
 	defer t.links.Unlock()
 	if k = t.links.m[key]; k == nil {
@@ -176,11 +177,14 @@ func (l *link) interrupt(err error) {
 		}
 	}
 	l.mu.Unlock()
+
 	for _, c := range sent {
 		c.settle(nil, ErrInterrupted, err)
 	}
 }
 
+// run is the link's goroutine. It dials and sends until the queue is closed, or is empty while
+// there is no connection.
 func (l *link) run() {
 	for !l.q.stopIfEmpty() {
 		c, err := l.connect()
@@ -190,6 +194,7 @@ func (l *link) run() {
 		}
 		l.useConn(c)
 	}
+
 	if l.t.ctx.Err() != nil {
 		l.lose(ErrClosed)
 	}
@@ -222,6 +227,7 @@ func (l *link) inStartupGrace(err error) bool {
 	if l.connected || !errors.As(err, &dial) || dial.Op != "dial" {
 		return false
 	}
+
 	now := l.t.cfg.Clock.Now()
 	if l.missing.IsZero() {
 		l.missing = now
@@ -244,16 +250,19 @@ func (l *link) useConn(c *conn) {
 		l.t.stats.reconnects.Add(1)
 	}
 	l.connected = true
+
 	began := clk.Now()
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
 	c.close(c.send())
 	reader.Wait()
+
 	why := context.Cause(c.ctx)
 	l.interrupt(why)
 	for _, call := range c.unsent {
 		l.abandon(call, why)
 	}
+
 	if clk.Now().Sub(began) >= l.t.cfg.PeerTimeout {
 		l.failures = 0
 	}
@@ -270,6 +279,7 @@ func (l *link) take(kind frameKind, payload []byte) error {
 	if l.lane != laneCalls || (kind != frameResponse && kind != frameFailure) {
 		return unexpected(kind, l.lane)
 	}
+
 	id, rest, err := decodeID(payload)
 	if err != nil {
 		return err
@@ -281,6 +291,7 @@ func (l *link) take(kind frameKind, payload []byte) error {
 		}
 		rest = nil
 	}
+
 	c := l.finish(id)
 	if c == nil {
 		return nil // its caller gave up
@@ -299,17 +310,20 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 	t.stats.dials.Add(1)
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.DialTimeout)
 	defer cancel()
+
 	c, err := t.dialWithSecrets(ctx, to)
 	if err == nil {
 		c.out = out
 		c.busy = busy
 		if err = t.roster.enter(c); err == nil && t.track(c) {
+			// SetIdentity checks only tracked connections, and may have run during the handshake.
 			c.recheckPeer()
 			return c, nil
 		}
 		c.close(ErrClosed)
 		err = context.Cause(c.ctx)
 	}
+
 	t.stats.dialFailures.Add(1)
 	if ctx.Err() != nil && !errors.Is(err, ErrClosed) {
 		err = fmt.Errorf("%w (%v)", err, ctx.Err())
@@ -326,6 +340,7 @@ func (t *TCP) dialWithSecrets(ctx context.Context, to linkTo) (c *conn, err erro
 	if len(secrets) == 0 {
 		return t.dialAndHandshake(ctx, to, secret{})
 	}
+
 	for i := 0; i < len(secrets) && secrets[i].user == ""; i++ {
 		c, err = t.dialAndHandshake(ctx, to, secrets[i])
 		if refused, ok := errors.AsType[*HandshakeError](err); !ok || refused.Reason != RefusedSilently {
@@ -335,7 +350,7 @@ func (t *TCP) dialWithSecrets(ctx context.Context, to linkTo) (c *conn, err erro
 	return c, err
 }
 
-func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, offer secret) (*conn, error) {
+func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, joinSecret secret) (*conn, error) {
 	network := "tcp"
 	if netaddr.IsSocket(to.addr) {
 		network = "unix"
@@ -344,9 +359,10 @@ func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, offer secret) (*c
 	if err != nil {
 		return nil, err
 	}
+
 	// The handshake's I/O can be interrupted only by closing the connection.
 	stop := context.AfterFunc(ctx, func() { _ = under.Close() })
-	c, err := t.handshakeOutbound(ctx, under, to, offer)
+	c, err := t.handshakeOutbound(ctx, under, to, joinSecret)
 	if !stop() && err == nil {
 		err = ctx.Err()
 	}

@@ -53,41 +53,43 @@ func (s *pendingConns) admit(raw net.Conn) *pendingConn {
 		s.mu.Unlock()
 		return nil
 	}
+
 	s.ending++
-	var out *pendingConn
+	var victim *pendingConn
 	if s.all.Len() >= s.max {
-		out = s.victimLocked()
-		s.removeLocked(out, errTooManyHandshakes)
+		victim = s.victimLocked()
+		s.removeLocked(victim, errTooManyHandshakes)
 	}
 	st.elem = s.all.PushBack(st)
 	s.byHost[st.host]++
 	s.mu.Unlock()
-	if out != nil {
-		_ = out.raw.Close()
+
+	if victim != nil {
+		_ = victim.raw.Close()
 	}
 	return st
 }
 
 // victimLocked returns the oldest connection of the host that has the most.
 func (s *pendingConns) victimLocked() *pendingConn {
-	var out *pendingConn
+	var victim *pendingConn
 	for e := s.all.Front(); e != nil; e = e.Next() {
 		st := e.Value.(*pendingConn)
-		if out == nil || s.byHost[st.host] > s.byHost[out.host] {
-			out = st
+		if victim == nil || s.byHost[st.host] > s.byHost[victim.host] {
+			victim = st
 		}
-		if s.byHost[out.host] > s.all.Len()/2 {
+		if s.byHost[victim.host] > s.all.Len()/2 {
 			break // no other host can have more
 		}
 	}
-	return out
+	return victim
 }
 
 func (s *pendingConns) drop(st *pendingConn, why error) {
 	s.mu.Lock()
-	was := s.removeLocked(st, why)
+	removed := s.removeLocked(st, why)
 	s.mu.Unlock()
-	if was {
+	if removed {
 		_ = st.raw.Close()
 	}
 }
@@ -96,6 +98,7 @@ func (s *pendingConns) removeLocked(st *pendingConn, why error) bool {
 	if st.elem == nil {
 		return false
 	}
+
 	s.all.Remove(st.elem)
 	st.elem = nil
 	st.why = why
@@ -122,6 +125,7 @@ func hostOf(a net.Addr) string {
 	if a == nil {
 		return "unknown" // a custom net.Conn may have no address
 	}
+
 	host, _, err := net.SplitHostPort(a.String())
 	if err != nil {
 		return a.String()
@@ -130,7 +134,9 @@ func hostOf(a net.Addr) string {
 	if err != nil {
 		return host
 	}
-	if ip = ip.Unmap().WithZone(""); ip.Is4() {
+
+	ip = ip.Unmap().WithZone("")
+	if ip.Is4() {
 		return ip.String()
 	}
 	network, _ := ip.Prefix(64) // 64 fits every IPv6 address

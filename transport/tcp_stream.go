@@ -20,14 +20,14 @@ type tcpStream struct {
 	pieces chan []byte // closed at the end of the peer's data
 	end    error       // valid once pieces is closed
 
-	rest       []byte          // unread data; owned by the reader
-	unwanted   chan struct{}   // closed when incoming data is to be discarded
-	close1     sync.Once       // closes unwanted
-	writing    context.Context // canceled when the connection closes or writes end
-	stopWrites context.CancelFunc
-	finished   atomic.Bool // the peer's handler has returned
-	writeEnded atomic.Bool
-	putting    sync.Mutex // held while queueing data, so that none follows the end frame
+	rest        []byte          // unread data; owned by the reader
+	unwanted    chan struct{}   // closed when incoming data is to be discarded
+	discardOnce sync.Once       // closes unwanted
+	writing     context.Context // canceled when the connection closes or writes end
+	stopWrites  context.CancelFunc
+	finished    atomic.Bool // the peer's handler has returned
+	writeEnded  atomic.Bool
+	putting     sync.Mutex // held while queueing data, so that none follows the end frame
 }
 
 func newTCPStream(c *conn) *tcpStream {
@@ -46,6 +46,7 @@ func (s *tcpStream) receive() error {
 			close(s.pieces)
 		}
 	}
+
 	err := s.c.receive(maxData, func(kind frameKind, payload []byte) error {
 		switch {
 		case kind == frameData && open:
@@ -72,7 +73,8 @@ func (s *tcpStream) receive() error {
 		}
 		return nil
 	})
-	finish(ErrInterrupted)
+
+	finish(ErrInterrupted) // no effect if the peer has already ended its data
 	return err
 }
 
@@ -81,6 +83,7 @@ func (s *tcpStream) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
+
 	for len(s.rest) == 0 {
 		if s.isUnwanted() {
 			return 0, io.ErrClosedPipe
@@ -98,6 +101,7 @@ func (s *tcpStream) Read(b []byte) (int, error) {
 			return 0, s.end
 		}
 	}
+
 	n := copy(b, s.rest)
 	s.rest = s.rest[n:]
 	return n, nil
@@ -130,6 +134,7 @@ func (s *tcpStream) Write(b []byte) (int, error) {
 		if written == len(b) {
 			return written, nil
 		}
+
 		piece := append([]byte(nil), b[written:min(len(b), written+maxData)]...)
 		if s.put(piece) {
 			written += len(piece)
@@ -155,7 +160,9 @@ func (s *tcpStream) CloseWrite() error {
 	if s.c.closed() {
 		return s.broken()
 	}
+
 	if !s.writeEnded.Swap(true) {
+		// Stop the writes first: a Write that waits for queue space holds putting.
 		s.stopWrites()
 		s.putting.Lock()
 		defer s.putting.Unlock()
@@ -176,7 +183,13 @@ func (s *tcpStream) Close() error {
 	return nil
 }
 
-func (s *tcpStream) discard() { s.close1.Do(func() { close(s.unwanted); s.stopWrites() }) }
+// discard drops all further incoming data and unblocks Read and Write.
+func (s *tcpStream) discard() {
+	s.discardOnce.Do(func() {
+		close(s.unwanted)
+		s.stopWrites()
+	})
+}
 
 // OpenStream implements Transport.
 func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error) {
@@ -187,9 +200,11 @@ func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error)
 	if err := t.ended(ctx); err != nil {
 		return fail(err)
 	}
+
 	dialCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
+
 	out := new(sendQueue)
 	out.init(t.cfg.QueueBytes.Stream)
 	out.force(item{kind: frameOpen, prefix: appendOpen(nil, remaining(ctx, t.cfg.Clock), method)})
@@ -200,6 +215,7 @@ func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error)
 		}
 		return fail(err)
 	}
+
 	s := newTCPStream(c)
 	if !t.spawn(func() { t.runStream(ctx, c, s) }) {
 		c.close(ErrClosed)
@@ -213,6 +229,7 @@ func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error)
 func (t *TCP) runStream(ctx context.Context, c *conn, s *tcpStream) {
 	stop := context.AfterFunc(ctx, func() { c.close(ctx.Err()) })
 	defer stop()
+
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		c.close(c.send())
@@ -229,16 +246,20 @@ func (t *TCP) serveStream(c *conn, h guarded) error {
 	if err != nil {
 		return err
 	}
+
 	s := newTCPStream(c)
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(s.receive()) })
+
 	t.stats.streamsServed.Add(1)
 	ctx, cancel := withTimeout(c.ctx, timeout)
 	err = h.stream(ctx, *c.peer.Load(), method, s)
 	cancel()
+
 	s.writeEnded.Store(true)
 	s.discard()
 	c.out.force(item{kind: frameFinish, prefix: appendOutcome(nil, outcomeOf(err))})
+
 	// Closing now could discard data that the peer has not read. Wait for it to disconnect.
 	linger := t.cfg.Clock.AfterFunc(t.cfg.PeerTimeout, func() { c.close(ErrInterrupted) })
 	reader.Wait()
@@ -250,6 +271,7 @@ func (t *TCP) serveStream(c *conn, h guarded) error {
 func (t *TCP) readOpen(c *conn) (timeout time.Duration, method string, err error) {
 	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { c.close(errTooSlow) })
 	defer timer.Stop()
+
 	for {
 		kind, payload, err := readFrame(c.br, &c.header, requestFields)
 		switch {

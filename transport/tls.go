@@ -123,6 +123,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 		}
 	}
 	sameClients := old != nil && bytes.Equal(old.clientFile, c.clientFile)
+
 	if k.cfg.Load != nil {
 		var err error
 		if c.cert, c.roots, err = k.callLoad(); err != nil {
@@ -133,6 +134,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 		}
 		return c, k.check(c, old, "Load", "a function", name)
 	}
+
 	for i, f := range k.cfg.files() {
 		var err error
 		if c.files[i], err = textfile.ReadPEM(f.path); err != nil {
@@ -142,6 +144,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 	if sameClients && slices.EqualFunc(old.files[:], c.files[:], bytes.Equal) {
 		return old, nil
 	}
+
 	var err error
 	if c.cert, err = tls.X509KeyPair(c.files[0], c.files[1]); err != nil {
 		return nil, &TLSError{"CertFile", k.cfg.CertFile, fmt.Errorf("with KeyFile %q: %w", k.cfg.KeyFile, err)}
@@ -188,6 +191,7 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 	case k.t.cfg.Clock.Now().After(leaf.NotAfter):
 		return &TLSError{field, value, fmt.Errorf("the certificate expired at %v", leaf.NotAfter)}
 	}
+
 	now := k.t.cfg.Clock.Now()
 	err := c.checkUsage(k.t.cfg.Listen != "" || k.t.cfg.Listener != nil)
 	if err == nil && old != nil {
@@ -196,11 +200,13 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 	if err != nil {
 		return &TLSError{field, value, err}
 	}
+
 	if path := k.cfg.ClientCAFile; path != "" {
 		if err := c.parseClients(now); err != nil {
 			return &TLSError{"ClientCAFile", path, err}
 		}
 	}
+
 	if from := c.cert.Leaf.NotBefore; now.Before(from) {
 		k.t.cfg.Logger.Warn("certificate is not valid yet; peers reject it until then", zap.Time("not_before", from))
 	}
@@ -209,27 +215,27 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 
 // server returns the TLS configuration for accepted connections. Session tickets are disabled,
 // so that each connection is verified against the current CAs.
-func (k *keyring) server(of *proof) *tls.Config {
+func (k *keyring) server(peer *proof) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.SupportedProtos, protocolName) {
 			return nil, errors.New("client does not offer this protocol by ALPN")
 		}
-		cfg := k.config(of, "", x509.ExtKeyUsageClientAuth)
+		cfg := k.config(peer, "", x509.ExtKeyUsageClientAuth)
 		cfg.ClientAuth = tls.RequireAnyClientCert // VerifyConnection verifies it; this way CA names are not disclosed
 		return cfg, nil
 	}}
 }
 
-func (k *keyring) client(of *proof, expected string) *tls.Config {
-	cfg := k.config(of, expected, x509.ExtKeyUsageServerAuth)
+func (k *keyring) client(peer *proof, expected string) *tls.Config {
+	cfg := k.config(peer, expected, x509.ExtKeyUsageServerAuth)
 	// VerifyConnection verifies the certificate, by node name rather than host name. No server
 	// name is sent, because it would be in the clear.
 	cfg.InsecureSkipVerify = true
 	return cfg
 }
 
-// config returns a TLS configuration that records the peer's certificate in of.
-func (k *keyring) config(of *proof, expected string, usage x509.ExtKeyUsage) *tls.Config {
+// config returns a TLS configuration that records the peer's certificate in peer.
+func (k *keyring) config(peer *proof, expected string, usage x509.ExtKeyUsage) *tls.Config {
 	c := k.get()
 	now := k.t.cfg.Clock.Now
 	return &tls.Config{
@@ -239,14 +245,15 @@ func (k *keyring) config(of *proof, expected string, usage x509.ExtKeyUsage) *tl
 		Certificates:           []tls.Certificate{c.cert},
 		SessionTicketsDisabled: true,
 		VerifyConnection: func(state tls.ConnectionState) (err error) {
-			of.chain = state.PeerCertificates
-			of.usage = usage
-			of.at = now()
-			of.verified = c
-			if of.client, err = c.verifyPeer(of.chain, usage, of.at); err != nil {
+			peer.chain = state.PeerCertificates
+			peer.usage = usage
+			peer.at = now()
+			peer.verified = c
+			if peer.client, err = c.verifyPeer(peer.chain, usage, peer.at); err != nil {
 				return err
 			}
-			leaf := of.chain[0]
+
+			leaf := peer.chain[0]
 			if expected != "" && !slices.Contains(leaf.DNSNames, expected) {
 				return fmt.Errorf("reached a node whose certificate is for %q, not %q", leaf.DNSNames, expected)
 			}
@@ -267,10 +274,12 @@ func (c *conn) clientTLS(addr string) *tls.Config {
 	if k := c.t.keys; k != nil {
 		return k.client(&c.proof, c.expected)
 	}
+
 	cfg := c.t.cfg.ClientTLS
 	if cfg == nil || cfg.ServerName != "" {
 		return cfg
 	}
+
 	// Default ServerName to the host, as tls.Dial does.
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

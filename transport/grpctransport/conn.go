@@ -63,6 +63,7 @@ func (c *conn) Read(p []byte) (n int, err error) {
 		}
 		c.unread = chunk.Value
 	}
+
 	n = copy(p, c.unread)
 	c.unread = c.unread[n:]
 	return n, nil
@@ -72,9 +73,11 @@ func (c *conn) Write(p []byte) (n int, err error) {
 	defer contain(c.end, &err)
 	for chunk := range slices.Chunk(p, maxChunk) {
 		// Stats handlers may use a message after SendMsg returns.
-		if err := c.stream.SendMsg(wrapperspb.Bytes(bytes.Clone(chunk))); err == io.EOF {
+		err := c.stream.SendMsg(wrapperspb.Bytes(bytes.Clone(chunk)))
+		if err == io.EOF {
 			return n, io.ErrClosedPipe // the server ended the RPC; Read returns why
-		} else if err != nil {
+		}
+		if err != nil {
 			return n, err
 		}
 		n += len(chunk)

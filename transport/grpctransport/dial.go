@@ -34,6 +34,7 @@ func Dialer(options ...grpc.DialOption) func(ctx context.Context, network, addr 
 		if network == "unix" {
 			target = "unix:" + addr
 		}
+
 		c, err := dial(ctx, target, options)
 		if err != nil {
 			return nil, fmt.Errorf("grpctransport: dial %s: %w", addr, err)
@@ -47,10 +48,11 @@ func dial(ctx context.Context, target string, options []grpc.DialOption) (net.Co
 	if err != nil {
 		return nil, err
 	}
-	// The stream outlives ctx, and must not send the metadata of whoever caused the dial.
-	life, end := context.WithCancelCause(context.Background())
+
+	// The stream outlives ctx, and must not send the metadata of the request that caused the dial.
+	streamCtx, end := context.WithCancelCause(context.Background())
 	stop := context.AfterFunc(ctx, func() { end(nil) })
-	c, err := open(life, end, client)
+	c, err := open(streamCtx, end, client)
 	if !stop() {
 		err = ctx.Err()
 	}
@@ -59,7 +61,8 @@ func dial(ctx context.Context, target string, options []grpc.DialOption) (net.Co
 		_ = client.Close()
 		return nil, err
 	}
-	go closeAfterShutdown(life, client, drainTime)
+
+	go closeAfterShutdown(streamCtx, client, drainTime)
 	return c, nil
 }
 
@@ -84,6 +87,7 @@ func open(ctx context.Context, end context.CancelCauseFunc, client *grpc.ClientC
 	if err != nil {
 		return nil, err
 	}
+
 	if header, _ := s.Header(); len(header.Get(acceptHeader)) > 0 {
 		return newConn(s, end), nil
 	}

@@ -33,6 +33,7 @@ var registerDescriptor = sync.OnceValue(func() error {
 	if _, err := protoregistry.GlobalFiles.FindFileByPath(protoFile); err == nil {
 		return nil
 	}
+
 	chunk := proto.String(".google.protobuf.BytesValue")
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
 		Name:       proto.String(protoFile),

@@ -36,9 +36,11 @@ func Register(server grpc.ServiceRegistrar) (*Service, error) {
 			return nil, fmt.Errorf("%w: the server has the service %s", ErrInUse, serviceName)
 		}
 	}
+
 	if err := registerDescriptor(); err != nil {
 		return nil, fmt.Errorf("grpctransport: describe the service: %w", err)
 	}
+
 	s := new(Service)
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: serviceName,
@@ -78,6 +80,7 @@ func (s *Service) connect(_ any, stream grpc.ServerStream) error {
 	if err := stream.SendHeader(metadata.Pairs(acceptHeader, "1")); err != nil {
 		return err
 	}
+
 	ctx, end := context.WithCancelCause(stream.Context())
 	defer end(nil)
 	select {
@@ -87,6 +90,7 @@ func (s *Service) connect(_ any, stream grpc.ServerStream) error {
 	case <-l.closed:
 		return errNoNode
 	}
+
 	if errors.Is(context.Cause(ctx), errPanic) {
 		return status.Error(codes.Internal, errPanic.Error()) // the details are not for the client
 	}

@@ -27,6 +27,7 @@ func callAnswered(t *testing.T, net Network) {
 			return req, nil
 		}
 	})
+
 	for i, size := range []int{0, 1, 100_000, min(4<<20, net.MaxFrame)} {
 		req := pattern(i, size)
 		resp, err := a.Call(within(t), b.Addr(), name(i), bytes.Clone(req))
@@ -64,9 +65,11 @@ func responseTooLarge(t *testing.T, net Network) {
 			return []byte(method), nil
 		}
 	})
+
 	_, err := a.Call(within(t), b.Addr(), "big", nil)
 	var remote *transport.RemoteError
 	require.ErrorAs(t, err, &remote)
+
 	resp, err := a.Call(within(t), b.Addr(), "small", nil)
 	require.NoError(t, err)
 	require.Equal(t, "small", string(resp))
@@ -89,6 +92,7 @@ func callDeadline(t *testing.T, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
+
 	var err error
 	// Find a deadline that is long enough to reach the handler on this machine.
 	for d := 100 * time.Millisecond; len(began) == 0 && d < time.Minute; d *= 2 {
@@ -97,6 +101,7 @@ func callDeadline(t *testing.T, net Network) {
 		cancel()
 		require.Error(t, err)
 	}
+
 	// Either side may notice first.
 	var remote *transport.RemoteError
 	if !errors.As(err, &remote) {
@@ -117,6 +122,7 @@ func callDeadlines(t *testing.T, net Network) {
 			return nil, nil
 		}
 	})
+
 	const slack = time.Minute // for slow machines
 	for _, allowed := range []time.Duration{time.Hour, 0} {
 		ctx := context.Background()
@@ -126,6 +132,7 @@ func callDeadlines(t *testing.T, net Network) {
 			ctx, cancel = context.WithTimeout(ctx, allowed)
 			want = allowed
 		}
+
 		due := clock.System().Now().Add(want)
 		_, err := a.Call(ctx, b.Addr(), "m", nil)
 		cancel()
@@ -138,6 +145,7 @@ func callCancelled(t *testing.T, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
+
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
 	go func() {
@@ -145,6 +153,7 @@ func callCancelled(t *testing.T, net Network) {
 		result <- err
 	}()
 	next(t, began)
+
 	cancel()
 	err := next(t, result)
 	require.ErrorIs(t, err, transport.ErrInterrupted)
@@ -161,6 +170,7 @@ func callEnded(t *testing.T, net Network) {
 			return nil, nil
 		}
 	})
+
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	_, err := a.Call(ctx, b.Addr(), "m", nil)
@@ -169,6 +179,7 @@ func callEnded(t *testing.T, net Network) {
 	_, err = a.OpenStream(ctx, b.Addr(), "m")
 	require.ErrorIs(t, err, transport.ErrUnreachable)
 	require.ErrorIs(t, err, context.Canceled)
+
 	_, err = a.Call(within(t), b.Addr(), "m", nil)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, calls.Load())
@@ -187,11 +198,13 @@ func callErrors(t *testing.T, net Network) {
 		"wrapped": {Code: "gone", Message: "while serving: no topic"},
 		"passed":  {Code: "behind", Message: "at 7"},
 	}
+
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
 			return []byte("ignored"), failures[method]
 		}
 	})
+
 	for method, w := range want {
 		_, err := a.Call(within(t), b.Addr(), method, nil)
 		var remote *transport.RemoteError
@@ -211,9 +224,11 @@ func callPanics(t *testing.T, net Network) {
 			return []byte(method), nil
 		}
 	})
+
 	_, err := a.Call(within(t), b.Addr(), "bad", nil)
 	var remote *transport.RemoteError
 	require.ErrorAs(t, err, &remote)
+
 	resp, err := a.Call(within(t), b.Addr(), "good", nil)
 	require.NoError(t, err)
 	require.Equal(t, "good", string(resp))
@@ -232,6 +247,7 @@ func callsOverlap(t *testing.T, net Network) {
 			return req, nil
 		}
 	})
+
 	results := make(chan error, slow)
 	for i := range slow {
 		go func() {
@@ -245,8 +261,10 @@ func callsOverlap(t *testing.T, net Network) {
 	for range slow {
 		next(t, arrived)
 	}
+
 	_, err := a.Call(within(t), b.Addr(), "fast", nil)
 	require.NoError(t, err)
+
 	close(release)
 	for range slow {
 		require.NoError(t, next(t, results))
@@ -269,12 +287,14 @@ func closeServer(t *testing.T, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
+
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(within(t), b.Addr(), "m", nil)
 		result <- err
 	}()
 	next(t, began)
+
 	require.NoError(t, b.Close())
 	require.Error(t, next(t, ended), "Close ends the contexts of handlers")
 	err := next(t, result)
@@ -298,14 +318,17 @@ func callOnce(t *testing.T, net Network) {
 			return wait(ctx, from, method, req)
 		}
 	})
+
 	_, err := a.Call(within(t), b.Addr(), "first", nil)
 	require.NoError(t, err)
+
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(within(t), b.Addr(), "once", nil)
 		result <- err
 	}()
 	next(t, began)
+
 	require.NoError(t, b.Close())
 	methods := make(chan string, 1000)
 	begin(t, net.Again(b.Addr()), identity("b"), func(n *node) {
@@ -314,9 +337,11 @@ func callOnce(t *testing.T, net Network) {
 			return nil, nil
 		}
 	})
+
 	err = next(t, result)
 	require.ErrorIs(t, err, transport.ErrInterrupted)
 	require.NotErrorIs(t, err, transport.ErrUnreachable, "it was executed")
+
 	eventually(t, "calls reach the new process", func() bool {
 		_, err := a.Call(within(t), b.Addr(), "next", nil)
 		return err == nil
@@ -330,12 +355,14 @@ func closeCaller(t *testing.T, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(began, ended))
+
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(within(t), b.Addr(), "m", nil)
 		result <- err
 	}()
 	next(t, began)
+
 	require.NoError(t, a.Close())
 	err := next(t, result)
 	require.ErrorIs(t, err, transport.ErrInterrupted)

@@ -23,6 +23,7 @@ func framesInOrder(t *testing.T, net Network) {
 			a.Send(b.Addr(), class, append(f, pattern(n, n%100)...))
 		}
 	})
+
 	var want [transport.NumClasses]uint32
 	for range 3 * count {
 		f := next(t, b.frames)
@@ -66,11 +67,13 @@ func framesAreCopies(t *testing.T, net Network) {
 			clear(data) // the handler owns it
 		}
 	}
+
 	a := begin(t, net.New(), identity("a"))
 	var peers []*node
 	for i := range 3 {
 		peers = append(peers, begin(t, net.New(), identity(name(i)), spoil))
 	}
+
 	for _, size := range []int{10, 20 << 10} {
 		f := pattern(size, size)
 		for range 5 {
@@ -97,6 +100,7 @@ func framePanics(t *testing.T, net Network) {
 			record <- frame{from, class, data}
 		}
 	})
+
 	a.Send(b.Addr(), transport.Append, []byte("bad"))
 	eventually(t, "frames arrive again", func() bool {
 		a.Send(b.Addr(), transport.Append, []byte("good"))
@@ -120,17 +124,20 @@ func bulkDelaysNothing(t *testing.T, net Network) {
 			record <- frame{from, class, data}
 		}
 	})
+
 	const bulks = 40
 	for i := range bulks {
 		a.Send(b.Addr(), transport.Bulk, pattern(i, min(256<<10, net.MaxFrame)))
 	}
 	next(t, blocked) // later bulk frames are now blocked too
+
 	for _, class := range []transport.Class{transport.Control, transport.Append} {
 		a.Send(b.Addr(), class, []byte("urgent"))
 		require.Equal(t, class, next(t, b.frames).class)
 	}
 	_, err := a.Call(within(t), b.Addr(), "m", nil)
 	require.NoError(t, err)
+
 	close(release)
 	for range bulks {
 		require.Equal(t, transport.Bulk, next(t, b.frames).class)

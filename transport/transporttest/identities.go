@@ -31,6 +31,7 @@ func refused(t *testing.T, from, to *node) *transport.HandshakeError {
 	for _, class := range classes() {
 		from.Send(to.Addr(), class, []byte("intruder"))
 	}
+
 	_, err := from.OpenStream(within(t), to.Addr(), "m")
 	require.ErrorIs(t, err, transport.ErrUnreachable)
 	_, err = from.Call(within(t), to.Addr(), "m", nil)
@@ -58,12 +59,15 @@ func clusterIDs(t *testing.T, net Network) {
 		i.ClusterID[0] = id
 		return i
 	}
+
 	var reached atomic.Int64
 	one := begin(t, net.New(), withID("one", 1))
 	none := begin(t, net.New(), withID("none", 0))
 	two := begin(t, net.New(), withID("two", 2), countAll(&reached))
+
 	require.Equal(t, transport.RefusedClusterID, refused(t, one, two).Reason)
 	require.Zero(t, reached.Load())
+
 	for _, pair := range [][2]*node{{one, none}, {none, one}, {none, two}} {
 		_, err := pair[0].Call(within(t), pair[1].Addr(), "m", nil)
 		require.NoError(t, err)
@@ -82,6 +86,7 @@ func identityLater(t *testing.T, net Network) {
 		_, err := a.Call(within(t), b.Addr(), "m", nil)
 		return err
 	}
+
 	require.NoError(t, call())
 	require.Equal(t, identity("a"), next(t, froms).Identity)
 	a.Send(b.Addr(), transport.Append, nil)

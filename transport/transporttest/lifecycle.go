@@ -20,9 +20,11 @@ func starting(t *testing.T, net Network) {
 	a := net.New()
 	t.Cleanup(func() { _ = a.Close() })
 	n := &node{Transport: a}
+
 	a.Send(net.Nobody, transport.Control, nil) // dropped
 	_, err := a.Call(within(t), net.Nobody, "m", nil)
 	require.ErrorIs(t, err, transport.ErrUnreachable)
+
 	for _, bad := range []transport.Identity{{Name: "a"}, {Cluster: "c"}, {Cluster: strings.Repeat("c", 256), Name: "a"}} {
 		require.Error(t, a.Start(bad, n))
 	}
@@ -43,8 +45,10 @@ func useAfterClose(t *testing.T, net Network) {
 	a, b := two(t, net)
 	_, err := a.Call(within(t), b.Addr(), "m", nil)
 	require.NoError(t, err)
+
 	require.NoError(t, a.Close())
 	require.NoError(t, a.Close())
+
 	for _, to := range []string{b.Addr(), net.Nobody} {
 		a.Send(to, transport.Control, []byte("x"))
 		_, err = a.Call(within(t), to, "m", nil)
@@ -53,6 +57,7 @@ func useAfterClose(t *testing.T, net Network) {
 		_, err = a.OpenStream(within(t), to, "m")
 		require.ErrorIs(t, err, transport.ErrClosed)
 	}
+
 	a.SetIdentity(identity("a"))
 	_ = a.Stats()
 	require.ErrorIs(t, a.Start(identity("a"), a), transport.ErrClosed)
@@ -65,6 +70,7 @@ func peerRestarts(t *testing.T, net Network) {
 		require.NoError(t, err)
 		a.Send(b.Addr(), transport.Append, []byte("before"))
 		next(t, b.frames)
+
 		require.NoError(t, b.Close())
 		_, err = a.Call(within(t), b.Addr(), "m", nil)
 		require.Error(t, err)
@@ -85,6 +91,7 @@ func peerRestarts(t *testing.T, net Network) {
 			b.Send(a.Addr(), transport.Control, []byte("from b"))
 			return len(a.frames) > 0 && next(t, a.frames).from.Process == restart
 		})
+
 		for len(b.frames) > 0 {
 			next(t, b.frames)
 		}
@@ -104,10 +111,12 @@ func manyUsers(t *testing.T, net Network) {
 			n.frame = func(transport.Peer, transport.Class, []byte) { frames.Add(1) }
 		}))
 	}
+
 	const users, rounds = 9, 60
 	errs := make(chan error, users)
 	together(users, func(i int) {
-		from, to := nodes[i%3], nodes[(i+1+i/3%2)%3]
+		from := nodes[i%3]
+		to := nodes[(i+1+i/3%2)%3]
 		for r := range rounds {
 			from.Send(to.Addr(), classes()[r%3], pattern(i, r*10))
 			want := fmt.Sprintf("m%d:%d", i, r)
@@ -119,6 +128,7 @@ func manyUsers(t *testing.T, net Network) {
 		}
 		errs <- nil
 	})
+
 	for range users {
 		require.NoError(t, next(t, errs))
 	}
@@ -170,12 +180,14 @@ func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to 
 			return nil
 		}
 	})
+
 	asked := make(chan struct{})
 	go func() {
 		defer close(asked)
 		ask(a, b.Addr())
 	}()
 	next(t, began)
+
 	closed := make(chan bool, 2)
 	for range 2 {
 		go func() {
@@ -191,6 +203,7 @@ func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to 
 	for range 1000 {
 		runtime.Gosched()
 	}
+
 	close(release)
 	require.True(t, next(t, closed), "Close returned before the handler of a %s", what)
 	require.True(t, next(t, closed), "the second Close returned before the handler of a %s", what)
@@ -203,6 +216,7 @@ func closeWhileBusy(t *testing.T, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.frame = func(transport.Peer, transport.Class, []byte) {}
 	})
+
 	stop := make(chan struct{})
 	var users sync.WaitGroup
 	use := func(f func()) {
@@ -217,6 +231,7 @@ func closeWhileBusy(t *testing.T, net Network) {
 			}
 		})
 	}
+
 	var times atomic.Int64
 	busy := make(chan struct{})
 	worked := func() {
@@ -224,8 +239,10 @@ func closeWhileBusy(t *testing.T, net Network) {
 			close(busy)
 		}
 	}
+
 	for _, pair := range [][2]*node{{a, b}, {b, a}} {
-		from, to := pair[0], pair[1].Addr()
+		from := pair[0]
+		to := pair[1].Addr()
 		use(func() {
 			if _, err := from.Call(within(t), to, "m", pattern(1, 1000)); err == nil {
 				worked()
@@ -247,6 +264,7 @@ func closeWhileBusy(t *testing.T, net Network) {
 		})
 	}
 	next(t, busy)
+
 	together(4, func(i int) {
 		if err := []*node{a, b}[i%2].Close(); err != nil {
 			t.Error(err)
@@ -263,6 +281,7 @@ func shareNothing(t *testing.T, net Network) {
 	_, err := a.Call(within(t), b.Addr(), "m", nil)
 	require.NoError(t, err)
 	require.Zero(t, c.Stats(), "counters of a bystander")
+
 	a.SetIdentity(transport.Identity{Cluster: "conformance", Name: "a", Node: 5})
 	froms := make(chan transport.Peer, 1)
 	d := begin(t, net.New(), identity("d"), func(n *node) {
@@ -274,6 +293,7 @@ func shareNothing(t *testing.T, net Network) {
 	_, err = c.Call(within(t), d.Addr(), "m", nil)
 	require.NoError(t, err)
 	require.Equal(t, identity("c"), next(t, froms).Identity)
+
 	require.NoError(t, a.Close())
 	_, err = c.Call(within(t), b.Addr(), "m", nil)
 	require.NoError(t, err, "closing one leaves others alone")

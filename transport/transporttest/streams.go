@@ -38,14 +38,17 @@ func streamEcho(t *testing.T, net Network) {
 			_, err := s.Write(want)
 			written <- errors.Join(err, s.CloseWrite())
 		}()
+
 		got, err := io.ReadAll(s)
 		require.NoError(t, err)
 		require.NoError(t, next(t, written))
 		require.Equal(t, size, len(got))
 		require.True(t, bytes.Equal(want, got), "data changed in transit")
+
 		n, err := s.Read(make([]byte, 1))
 		require.Zero(t, n)
 		require.Equal(t, io.EOF, err, "Read keeps returning EOF")
+
 		require.NoError(t, s.Close())
 		require.NoError(t, s.Close())
 		_, err = s.Write([]byte("x"))
@@ -67,10 +70,12 @@ func streamHalves(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	s := open(t, a, b, "m")
 	got, err := io.ReadAll(s)
 	require.NoError(t, err)
 	require.Equal(t, "done asking", string(got))
+
 	_, err = s.Write(pattern(1, 300_000))
 	require.NoError(t, err, "the handler still reads")
 	require.NoError(t, s.CloseWrite())
@@ -90,6 +95,7 @@ func streamBackPressure(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	s := open(t, a, b, "slow")
 	var written atomic.Int64
 	result := make(chan error, 1)
@@ -105,8 +111,10 @@ func streamBackPressure(t *testing.T, net Network) {
 		}
 		result <- s.CloseWrite()
 	}()
+
 	waitUntilStalled(t, a, b, &written)
 	require.Less(t, written.Load(), int64(size), "the writer must block while the peer is not reading")
+
 	close(release)
 	require.NoError(t, next(t, result))
 	got, err := io.ReadAll(s)
@@ -119,7 +127,9 @@ func streamBackPressure(t *testing.T, net Network) {
 func waitUntilStalled(t *testing.T, a, b *node, written *atomic.Int64) {
 	t.Helper()
 	eventually(t, "something is written", func() bool { return written.Load() > 0 })
-	for seen, still := int64(0), 0; still < 200; still++ {
+
+	var seen int64
+	for still := 0; still < 200; still++ {
 		_, err := a.Call(within(t), b.Addr(), "m", pattern(1, 10_000))
 		require.NoError(t, err)
 		if now := written.Load(); now != seen {
@@ -141,6 +151,7 @@ func streamErrors(t *testing.T, net Network) {
 			return fmt.Errorf("then: %w", &coded{"damaged", "bad segment"})
 		}
 	})
+
 	got, err := io.ReadAll(open(t, a, b, "error"))
 	require.Equal(t, "so far", string(got))
 	var remote *transport.RemoteError
@@ -160,6 +171,7 @@ func streamHandlerCloses(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	got, err := io.ReadAll(open(t, a, b, "m"))
 	require.NoError(t, err)
 	require.True(t, bytes.Equal(pattern(1, 300_000), got))
@@ -169,6 +181,7 @@ func streamHandlerLeaves(t *testing.T, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(context.Context, transport.Peer, string, transport.Stream) error { return nil }
 	})
+
 	s := open(t, a, b, "m")
 	for err := error(nil); err == nil; {
 		_, err = s.Write(pattern(1, 100_000)) // must not block forever
@@ -199,9 +212,11 @@ func streamBroken(t *testing.T, net Network) {
 			return nil // the stream is already broken
 		}
 	})
+
 	s := open(t, a, b, "m")
 	_, err := io.ReadFull(s, make([]byte, 5))
 	require.NoError(t, err)
+
 	require.NoError(t, b.Close())
 	err = readUntilError(s)
 	require.ErrorIs(t, err, transport.ErrInterrupted)
@@ -222,9 +237,11 @@ func streamOpenerCloses(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	s := open(t, a, b, "m")
 	_, err := io.ReadFull(s, make([]byte, 5))
 	require.NoError(t, err)
+
 	require.NoError(t, a.Close())
 	err = readUntilError(s)
 	require.ErrorIs(t, err, transport.ErrInterrupted)
@@ -243,12 +260,14 @@ func streamContext(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
 	_, err = io.ReadFull(s, make([]byte, 5))
 	require.NoError(t, err)
+
 	reading := make(chan error, 1)
 	go func() { reading <- readUntilError(s) }()
 	cancel()
@@ -270,9 +289,11 @@ func streamClosed(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	s := open(t, a, b, "m")
 	_, err := io.ReadFull(s, make([]byte, 5))
 	require.NoError(t, err)
+
 	require.NoError(t, s.Close())
 	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
 }
@@ -287,21 +308,25 @@ func streamCloseFrees(t *testing.T, net Network) {
 			return nil
 		}
 	})
+
 	ctx, cancel := context.WithCancel(context.Background()) // no deadline, so only Close ends the stream
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
+
 	var written atomic.Int64
 	errs := make(chan error, 2)
 	go func() { errs <- writeUntilError(s, &written) }()
 	go func() { errs <- readUntilError(s) }()
 	waitUntilStalled(t, a, b, &written)
+
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
 	require.NoError(t, next(t, closed), "Close waits for the writer")
 	for range 2 {
 		require.NotErrorIs(t, next(t, errs), io.EOF)
 	}
+
 	close(release)
 	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
 }
@@ -320,11 +345,13 @@ func handlerCloseFrees(t *testing.T, net Network) {
 			return nil
 		}
 	})
+
 	ctx, cancel := context.WithCancel(context.Background()) // no deadline, so only Close ends the stream
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
 	waitUntilStalled(t, a, b, &written)
+
 	close(closing)
 	require.Error(t, next(t, freed))
 	_ = s.Close()
@@ -340,12 +367,14 @@ func streamEndsWhileWritten(t *testing.T, net Network) {
 			return err
 		}
 	})
+
 	for range 20 {
 		s := open(t, a, b, "m")
 		var written atomic.Int64
 		stopped := make(chan error, 1)
 		go func() { stopped <- writeUntilError(s, &written) }()
 		require.NoError(t, next(t, flows))
+
 		require.NoError(t, s.CloseWrite())
 		require.Error(t, next(t, stopped))
 		got, err := io.ReadAll(s)
