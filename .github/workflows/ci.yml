@@ -26,6 +26,11 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: .ci/run
+      # The stage s3 gets SeaweedFS from conda-forge, because Debian has no package of it.
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: .ci/run full
 
