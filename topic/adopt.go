@@ -51,6 +51,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 	if ctx == nil {
 		return storage.Adopted{}, ErrNoContext
 	}
+
 	got, err := storage.Adopt(storage.AdoptConfig{
 		FS:          cfg.FS,
 		Dir:         cfg.Dir,
@@ -68,6 +69,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 			return checkIncarnation(f, cfg.Incarnation)
 		},
 	})
+
 	var refused *storage.AdoptError
 	var damage *storage.DamageError
 	var format *storage.FormatError
@@ -79,7 +81,8 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 		return got, raftlog.Retry(err)
 	case ctx.Err() != nil && errors.Is(err, ctx.Err()):
 		return storage.Adopted{}, raftlog.Retry(fmt.Errorf("topic: adopt %q: %w", cfg.Entry, ctx.Err()))
-	case errors.As(err, &refused), errors.As(err, &damage), errors.As(err, &format), errors.As(err, &recovering), errors.Is(err, storage.ErrNotQuarantined):
+	case errors.As(err, &refused), errors.As(err, &damage), errors.As(err, &format), errors.As(err, &recovering),
+		errors.Is(err, storage.ErrNotQuarantined):
 		return got, raftlog.Refused(err)
 	}
 	return got, raftlog.Retry(err)
@@ -93,11 +96,17 @@ func checkIncarnation(f *storage.FrameView, inc storage.Incarnation) (checked bo
 	default:
 		return false, nil
 	}
+
 	b, rest, err := batch.Read(f.Payload)
-	switch {
-	case err != nil:
+	if err != nil {
 		return false, err
-	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate) || (f.Verdict == storage.VerdictData && b.Count() != f.Count):
+	}
+
+	wantsData := f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate
+	wrongKind := (b.Kind() == KindData) != wantsData
+	wrongCount := f.Verdict == storage.VerdictData && b.Count() != f.Count
+	switch {
+	case len(rest) > 0 || wrongKind || wrongCount:
 		return false, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records",
 			b.Count(), b.Kind(), len(rest), f.Count)
 	case b.Incarnation() != inc:

@@ -41,25 +41,30 @@ func (m *Manager) awaitArchived(ctx context.Context, r *replica, before storage.
 	if m.archiveHold(r) >= before {
 		return nil
 	}
+
 	if s, err := m.archiving.State(); err == nil && s.Failure == "" {
 		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout/2)
 		defer cancel()
 		_ = m.awaitPoint(ctx) // the hold shows the result
 	}
+
 	if held := m.archiveHold(r); held < before {
 		return &ext.Refusal{Code: refusedHeld, Text: fmt.Sprintf("the archive holds partition %d from offset %d", r.Partition, held)}
 	}
 	return nil
 }
 
-// saveBefore waits briefly for a point before t is deleted or gets a size limit, which no hold delays. It
-// logs a failure, since an archive must not keep anyone from freeing a disk.
+// saveBefore waits briefly for a restore point before t is deleted or gets a size limit, because both
+// remove records regardless of holds. It only logs a failure, since an archive must not keep an
+// operator from freeing disk space.
 func (m *Manager) saveBefore(ctx context.Context, t *metastore.Topic, deletes bool) {
 	if t.State != metastore.TopicActive || reserved.IsHidden(t.Name) { // a hidden part is deleted after its topic
 		return
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, archiving.Patience(ctx, min(m.cfg.CallTimeout/2, maxSaveWait)))
 	defer cancel()
+
 	save := m.save
 	if m.cfg.Meta.IsMirror() {
 		save = m.askToSave
@@ -77,12 +82,13 @@ func (m *Manager) saveBeforeLimit(ctx context.Context, t *metastore.Topic, r met
 	}
 }
 
-// save has a point written, if the topic is archived. It does not wait for an archive that is behind.
+// save requests a restore point, if the topic is archived. It does not wait for an archive that is behind.
 func (m *Manager) save(ctx context.Context, r archiving.Save) error {
 	s, err := m.archiving.State()
 	if err != nil || !s.On() {
 		return err
 	}
+
 	t, err := m.cfg.Meta.TopicByIncarnation(r.Topic)
 	switch {
 	case err == nil && s.Exclude.Has(t.Name):
@@ -98,18 +104,21 @@ func (m *Manager) askToSave(ctx context.Context, r archiving.Save) (err error) {
 	if m.cfg.Meta.Require(since.ArchiveLineage) != nil {
 		return nil
 	}
+
 	members := m.cfg.Meta.Members()
 	results := make(chan error, len(members))
 	ctx, cancel := context.WithCancel(ctx)
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	defer cancel()
+	defer cancel() // runs before Wait, so that the first success ends the other calls
+
 	for _, member := range members {
 		calls.Go(func() {
 			_, err := m.archiving.Env.Peers.Call(ctx, member.Node, archiving.Method, r.Encode())
 			results <- err
 		})
 	}
+
 	for range members {
 		failure := <-results
 		if failure == nil {
@@ -138,6 +147,7 @@ func (m *Manager) awaitPoint(ctx context.Context) error {
 		default:
 			ticket, err = m.archiving.Await(ctx, s, ticket)
 		}
+
 		switch {
 		case err == nil && ticket.Done:
 			return nil
@@ -153,6 +163,7 @@ func (m *Manager) awaitPoint(ctx context.Context) error {
 func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
 	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
+
 	var response []byte
 	var err error
 	if r, ok := archiving.DecodeSave(req); ok {
@@ -162,6 +173,7 @@ func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
 	} else {
 		response, err = m.archiving.Serve(ctx, req)
 	}
+
 	if err != nil {
 		return request.EncodeError(err)
 	}

@@ -76,6 +76,7 @@ func (h brokerHost) Append(ctx context.Context, p ext.Partition, encoded []byte,
 	if err != nil {
 		return err
 	}
+
 	_, end := h.m.server.traceCommit(ctx, r, encoded)
 	err = r.part.AppendChecked(batch.Of(encoded), partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = h.m.reopen(r, a.Err)
@@ -120,6 +121,7 @@ func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Part
 		}
 		return request.DecodeWith(wire.DecodeOffsets, response)
 	}
+
 	r, err := h.local(p)
 	if err != nil {
 		return offsets{}, err
@@ -141,6 +143,7 @@ func (h brokerHost) fetch(
 		}
 		return decodeFetched(response)
 	}
+
 	r, err := h.local(p)
 	if err != nil {
 		return partition.Fetched{}, err

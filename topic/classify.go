@@ -36,27 +36,32 @@ func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, q
 	switch method {
 	case wire.MethodTime, access.BrokerMethod, forward.MethodCollect:
 		n.Anyone()
+
 	case forward.MethodForward:
 		if r, err := forward.DecodeRequest(req); !n.Fail(err) {
 			for _, b := range r.Batches {
 				classifyBatch(n, b.Address, b.Data, stores)
 			}
 		}
+
 	case wire.MethodProduce:
 		if a, _, body, err := wire.DecodeAddress(req); !n.Fail(err) {
 			if _, data, err := wire.DecodeProduce(body); !n.Fail(err) {
 				classifyBatch(n, a, data, stores)
 			}
 		}
+
 	case wire.MethodFetch:
 		classifyAddressed(n, permit.View, req)
 	case wire.MethodOffsets, wire.MethodSince, methodAwait:
 		classifyAddressed(n, auth.Describe, req)
 	case wire.MethodSeal, wire.MethodClose:
 		classifyAddressed(n, auth.Delete, req)
+
 	case methodFeature:
 		if a, id, body, err := wire.DecodeAddress(req); !n.Fail(err) {
-			switch id, p := ext.ID(id), (ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}); id {
+			p := ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}
+			switch id := ext.ID(id); id {
 			case ext.Queues:
 				queues.Classify(ctx, n, p, body)
 			case ext.Stores:
@@ -65,8 +70,10 @@ func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, q
 				classifyFeature(n, id, p, body)
 			}
 		}
+
 	case archiving.Method:
 		archiving.Classify(n, req)
+
 	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress,
 		wire.MethodFill, wire.MethodFrames, wire.MethodAside:
 		n.MembersOnly()
@@ -118,7 +125,7 @@ func classifyCleanup(n *permit.Needs, p ext.Partition, body []byte) {
 	}
 	switch cleanupOp(body[0]) {
 	case cleanupDelete:
-		if n.IsMachine(p.Incarnation) { // whoever writes a snapshot trims the log behind it
+		if n.IsMachine(p.Incarnation) { // the client that writes a snapshot also trims the log before it
 			n.Log(auth.Write, p.Incarnation)
 		} else {
 			n.Log(auth.Delete, p.Incarnation)

@@ -56,6 +56,7 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 			Allowed: "false; write tombstones to a compacted topic without retention",
 		}
 	}
+
 	a := address{Incarnation: t.Incarnation, Partition: p.Partition}
 	possible, err := m.requestCleanup(ctx, a, cleanupDelete, before)
 	if out, ok := errors.AsType[*OutOfRangeError](err); ok {
@@ -68,6 +69,7 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 	case possible < before:
 		return fmt.Errorf("%w from offset %d", ErrRecordsHeld, possible)
 	}
+
 	m.syncReplica(ctx, a)
 	return nil
 }
@@ -88,6 +90,7 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	var calls errgroup.Group // an error in one partition must not cancel the others
 	calls.SetLimit(32)
 	for _, p := range t.Partitions {
@@ -101,6 +104,7 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 					return err
 				}
 			}
+
 			m.syncReplica(ctx, a)
 			return nil
 		})
@@ -156,6 +160,7 @@ func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, a
 		Body:       wire.AppendOffset([]byte{byte(op)}, at),
 		Idempotent: true,
 	})
+
 	switch refusal, _ := errors.AsType[*ext.Refusal](err); {
 	case refusal != nil && refusal.Code == refusedHeld:
 		return 0, fmt.Errorf("%w: %s", ErrRecordsHeld, refusal.Text)
@@ -168,12 +173,16 @@ func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, a
 }
 
 func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) ([]byte, error) {
-	if len(request) != 9 || cleanupOp(request[0]) < cleanupDelete || cleanupOp(request[0]) > cleanupRoll || wire.ReadOffset(request[1:]) < 0 {
+	valid := len(request) == 9 &&
+		cleanupOp(request[0]) >= cleanupDelete && cleanupOp(request[0]) <= cleanupRoll &&
+		wire.ReadOffset(request[1:]) >= 0
+	if !valid {
 		return nil, wire.Malformed("invalid cleanup request of %d bytes", len(request))
 	}
 	if _, err := r.activeTerm(); err != nil {
 		return nil, err
 	}
+
 	serve := m.serveDelete
 	switch cleanupOp(request[0]) {
 	case cleanupCompact:
@@ -182,6 +191,7 @@ func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) 
 		rolled, err := m.serveRoll(ctx, r, wire.ReadOffset(request[1:]) == 1)
 		return wire.AppendOffset(nil, rolled), err
 	}
+
 	o, err := r.offsets(ctx, true)
 	if err != nil {
 		return nil, err
@@ -197,8 +207,10 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	case before <= o.Start:
 		return before, nil
 	}
+
 	var held ext.Hold
-	switch err := r.part.ViewState(func(s *partition.State) { held = s.Hold() }); {
+	err := r.part.ViewState(func(s *partition.State) { held = s.Hold() })
+	switch {
 	case err != nil:
 		return 0, err
 	case held.Offset < before && m.cfg.Meta.Require(since.Holds) != nil:
@@ -209,7 +221,8 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	if err := m.awaitArchived(ctx, r, before); err != nil {
 		return 0, err
 	}
-	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, r.now()))
+
+	err = m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, r.now()))
 	if err == nil && r.part.KnownStart() < before { // a queue, child topic or backup now needs the records
 		err = raftlog.Unknown(wire.WithoutOutcome(ErrRecordsHeld))
 	}
@@ -224,10 +237,12 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 	if err := m.awaitArchived(ctx, r, min(target, o.End)); err != nil {
 		return 0, err
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
+
 	l := m.enableCompaction(r)
-	first := target > o.End
+	first := target > o.End // compactTopic begins with the largest possible offset
 	policy, err := l.policy()
 	if err == nil && policy.Off && m.barrier(ctx) == nil { // the caller's metadata may be ahead
 		policy, err = l.policy()
@@ -235,9 +250,11 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 	if err != nil || policy.Off {
 		return target, request.ReadError(err)
 	}
+
 	if target, err = r.part.FirstYoung(policy.MinLag, min(target, o.End)); err != nil {
 		return 0, err
 	}
+
 	for {
 		changed := r.part.Changed()
 		var clean storage.Offset
@@ -257,6 +274,7 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 		if err != nil || clean >= target {
 			return 0, err
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -278,10 +296,13 @@ func (m *Manager) serveRoll(ctx context.Context, r *replica, ifDue bool) (storag
 		last := r.rolled.Load()
 		now := clock.System().Now()
 		age, err := r.part.CommandAge()
-		if step == 0 || age < step || (last != nil && now.Sub(*last) < step/2) || !r.rolled.CompareAndSwap(last, &now) {
+		due := step != 0 && age >= step
+		rolledRecently := last != nil && now.Sub(*last) < step/2
+		if !due || rolledRecently || !r.rolled.CompareAndSwap(last, &now) {
 			return 0, err
 		}
 	}
+
 	return 1, m.commit(ctx, r, r.part.RollEntry())
 }
 

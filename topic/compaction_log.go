@@ -33,8 +33,10 @@ func (m *Manager) enableCompaction(r *replica) *compactedLog {
 	if l := r.compaction.Load(); l != nil {
 		return l
 	}
+
 	r.part.EnableCompaction()
 	r.compaction.CompareAndSwap(nil, &compactedLog{PassLog: r.part.PassLog(r.Leads), m: m, r: r})
+
 	w := &m.compactor
 	w.started.Do(func() {
 		w.Env = m.env
@@ -106,11 +108,13 @@ func (l *compactedLog) mayFinish(ctx context.Context) error {
 func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
 	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
 	defer cancel()
+
 	if c.Op == compact.OpFinish {
 		if err := l.mayFinish(ctx); err != nil {
 			return err
 		}
 	}
+
 	err := l.m.commit(ctx, l.r, batch.NewCommand(l.r.Incarnation, ext.Compaction, c.Encode(), l.r.now()))
 	if err == nil {
 		l.m.compactor.Copied.Add(uint64(len(c.Batches)))

@@ -129,6 +129,7 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = zap.NewNop()
 	}
+
 	c.CallTimeout = cmp.Or(c.CallTimeout, 10*time.Second)
 	c.FetchWait = cmp.Or(c.FetchWait, 5*time.Second)
 	c.MaxPendingBytes = cmp.Or(c.MaxPendingBytes, 32<<20)
@@ -169,6 +170,7 @@ func (c Config) validate() error {
 		return errors.New("topic: Config.Node is 0: want the id of this node")
 	case c.Caller == nil:
 		return errors.New("topic: Config.Caller is nil: want a client for other nodes")
+
 	case c.CallTimeout < 100*time.Millisecond || c.CallTimeout > 10*time.Minute:
 		return fmt.Errorf("topic: Config.CallTimeout is %v: want 100 ms to 10 min", c.CallTimeout)
 	case c.FetchWait < 10*time.Millisecond || c.FetchWait > time.Minute:

@@ -59,6 +59,7 @@ func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOp
 func (d *deleter) deleteTopic(ctx context.Context, name string, grace time.Duration) error {
 	ctx, cancel, err := d.m.whileOpen(ctx)
 	defer cancel()
+
 	var t metastore.Topic
 	if err == nil {
 		// Stale metadata could name an earlier incarnation. Deleting that would succeed without
@@ -71,6 +72,7 @@ func (d *deleter) deleteTopic(ctx context.Context, name string, grace time.Durat
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
+
 	return d.deleteIncarnation(ctx, t, grace)
 }
 
@@ -88,9 +90,11 @@ func (h brokerHost) Delete(ctx context.Context, t metastore.Topic) error {
 // deleteIncarnation deletes t, and never a later topic of the same name.
 func (d *deleter) deleteIncarnation(ctx context.Context, t metastore.Topic, grace time.Duration) error {
 	d.m.saveBefore(ctx, &t, true)
+
 	if grace != 0 {
 		return d.retireTopic(ctx, &t, grace)
 	}
+
 	if t.State != metastore.TopicDeleting {
 		if err := d.cfg.Meta.SetTopicDeleting(ctx, t.Incarnation); err != nil {
 			return request.Explain(ctx, err, "delete %q", t.Name)
@@ -112,6 +116,7 @@ func (d *deleter) finishDelete(ctx context.Context, t *metastore.Topic) error {
 	if err != nil {
 		return err
 	}
+
 	err = eachPartition(&final, func(a address, p metastore.Partition) error { return d.seal(ctx, t.Name, a, p) })
 	if err != nil {
 		return err
@@ -168,6 +173,7 @@ func (m *Manager) callLeader(
 	case to.node == 0:
 		return raftlog.Retry(&raftlog.NotLeaderError{Group: p.Group})
 	}
+
 	response, err := m.call(ctx, to.node, method, append(a.Append(nil, 0), body...), 0)
 	if err == nil {
 		_, err = request.DecodeResponse(response)
@@ -190,6 +196,7 @@ func (d *deleter) run() {
 	seen := map[unfinished]*retry{}
 	inactive := map[raftlog.Incarnation]metastore.Topic{}
 	var cursor metastore.TopicCursor
+
 	clock.Loop(d.life, d.cfg.Clock, d.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := d.cfg.Meta.Watch()
 		changes, _ := d.cfg.Meta.TopicChanges(&cursor)
@@ -199,6 +206,7 @@ func (d *deleter) run() {
 				inactive[c.Incarnation] = *c.New
 			}
 		}
+
 		switch waiting, grace := d.finishDue(inactive, seen); {
 		case waiting:
 			return clock.Wake{After: finishEvery}
@@ -214,6 +222,7 @@ func (d *deleter) run() {
 func (d *deleter) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
 	now := d.cfg.Clock.Now()
 	deleting := map[unfinished]bool{}
+
 	var group sync.WaitGroup
 	slots := make(chan struct{}, finishAtOnce)
 	for _, t := range inactive {
@@ -221,6 +230,7 @@ func (d *deleter) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, se
 			grace = true
 			continue
 		}
+
 		key := unfinished{t.Incarnation, t.State}
 		deleting[key] = true
 		due := seen[key]
@@ -231,6 +241,7 @@ func (d *deleter) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, se
 		if now.Before(due.at) {
 			continue
 		}
+
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
@@ -240,6 +251,7 @@ func (d *deleter) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, se
 		})
 	}
 	group.Wait()
+
 	for i := range seen {
 		if !deleting[i] {
 			delete(seen, i)

@@ -36,9 +36,12 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 			m.Liveness.Departure = metastore.Drains
 		}
 	}
+
 	p := newPlanner(drained, withoutMovesTo(topics, node))
 	p.shrink(math.MaxInt)
 	p.drain(math.MaxInt)
+
+	// The planner counts moves in progress as finished, so its plan does not list them.
 	var of Plan
 	for i := range p.parts {
 		pp := &p.parts[i]
@@ -60,6 +63,7 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 			})
 		}
 	}
+
 	for _, m := range p.plan.Moves {
 		if m.From == node {
 			of.Moves = append(of.Moves, m)
@@ -82,6 +86,7 @@ func withoutMovesTo(topics []metastore.Topic, node raftlog.NodeID) []metastore.T
 		if !slices.ContainsFunc(t.Partitions, to) {
 			continue
 		}
+
 		t.Partitions = slices.Clone(t.Partitions)
 		for k := range t.Partitions {
 			if to(t.Partitions[k]) {
@@ -138,12 +143,20 @@ func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
 	if uint(what.Partition) >= uint(len(t.Partitions)) || t.Partitions[what.Partition].Group != what.Group {
 		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q does not belong to %v", what.Partition, t.Name, what.Group))
 	}
+
 	a := address{Incarnation: what.Incarnation, Partition: what.Partition}
 	p := t.Partitions[what.Partition]
-	longer := &LongerCopyError{TopicPartition{Topic: t.Name, Partition: what.Partition}, what.Replica, what.End.Last, what.End.Term, what.End.Commit}
+	longer := &LongerCopyError{
+		TopicPartition: TopicPartition{Topic: t.Name, Partition: what.Partition},
+		Replica:        what.Replica,
+		Last:           what.End.Last,
+		Term:           what.End.Term,
+		Commit:         what.End.Commit,
+	}
 	if len(p.Replicas) == 0 { // lost in a forced recovery: only this copy remains
 		return longer
 	}
+
 	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d is reachable", t.Name, what.Partition))
 	for _, node := range c.replicaNodes(a, p) {
 		var left wire.LeftStatus
@@ -160,6 +173,7 @@ func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
 		case err == nil:
 			return nil
 		}
+
 		failed = raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("topic: check whether %v has left %s/%d: %w",
 			what.Replica, t.Name, what.Partition, err)))
 		if ctx.Err() != nil {
@@ -199,6 +213,7 @@ func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.Replic
 	if have := r.Where().Group; have != g {
 		return 0, raftlog.Refused(fmt.Errorf("topic: replica belongs to %v, but the request is for %v", have, g))
 	}
+
 	read, err := r.Group.ReadIndex(ctx) // at least every earlier commit index
 	if err != nil {
 		return 0, request.ReadError(err)
@@ -212,6 +227,7 @@ func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.Replic
 	case end.Commit > read:
 		return wire.LeftLonger, nil
 	}
+
 	term, err := r.Group.Log().Term(end.Last)
 	switch {
 	case errors.Is(err, storage.ErrCompacted): // removed by a committed retention entry
@@ -229,6 +245,7 @@ func (c *removalCheck) serveLeft(ctx context.Context, r *replica, _ byte, body [
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, c.cfg.Clock, c.cfg.CallTimeout)
 	defer cancel()
 	left, err := r.left(ctx, g, id, end)

@@ -97,6 +97,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err := m.cfg.Meta.Require(since.Extensions); err != nil {
 		return nil, err
 	}
+
 	retrier := request.Retrier{
 		Clock:    m.cfg.Clock,
 		Again:    request.NoEffect,
@@ -108,6 +109,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	} else if q.Idempotent {
 		retrier.Again = request.Transient
 	}
+
 	var response []byte
 	err = retrier.Do(ctx, func() (err error) {
 		if response, err = h.attempt(ctx, q); errors.Is(err, ErrSealed) || errors.Is(err, ErrRetired) {
@@ -134,6 +136,7 @@ func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, er
 		if err == nil {
 			return t.Partitions[a.Partition], nil
 		}
+
 		if !current {
 			err = h.m.barrier(ctx)
 		}
@@ -150,6 +153,7 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	to := m.leaderOf(a, p)
 	switch {
 	case q.Node != 0:
@@ -159,24 +163,30 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	case to.node == 0:
 		return nil, m.orLost(p, &raftlog.NotLeaderError{Group: p.Group})
 	}
+
+	// Cancel the call as soon as the local replica learns of a new leader. The old one may never respond.
 	attempt, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if r := m.informed(a); r != nil && q.Node == 0 {
 		go func() { r.awaitOtherLeader(attempt, to); cancel() }()
 	}
+
 	req := append(a.Append(make([]byte, 0, wire.AddressSize+len(q.Body)), byte(q.Feature)), q.Body...)
 	response, err := m.call(attempt, to.node, methodFeature, req, cmp.Or(q.Timeout, m.cfg.CallTimeout)-m.cfg.CallTimeout)
 	if err == nil {
 		response, err = request.DecodeResponse(response)
 	}
+
 	switch {
 	case q.Node != 0:
 	case ctx.Err() == nil:
 		m.noteRoute(a, p, to.node, err)
 	case err != nil && ctx.Err() == context.DeadlineExceeded:
-		// The deadline may merely be short, so the next call asks another replica, and returns if that says so.
+		// The deadline may merely be short. The next call tries another replica, which redirects it
+		// back if to.node still leads.
 		m.noteRoute(a, p, to.node, raftlog.Retry(err))
 	}
+
 	switch {
 	case err != nil && ctx.Err() == nil && errors.Is(err, context.Canceled):
 		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
@@ -209,6 +219,8 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 	if err := h.m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
+
+	// These features need no server that is bound to a leader's term.
 	switch id {
 	case featureResume:
 		return r.serveResume(request)
@@ -226,6 +238,7 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 		}
 		return nil, errNoServer
 	}
+
 	if id > ext.MaxID {
 		return nil, wire.Malformed("unknown feature %d", id)
 	}
@@ -283,6 +296,7 @@ func (r *replica) serveResume(req []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if epoch := ext.EpochOf(term); epoch != m.Epoch {
 		if m.Offset, err = r.part.Resume(m); err != nil {
 			return nil, request.ReadError(wire.WithoutOutcome(err))

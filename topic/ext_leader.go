@@ -51,6 +51,7 @@ func (r *replica) activeTerm() (storage.Term, error) {
 			Node:   local.NodeOf(r.Where(), lead.Leader),
 		}
 	}
+
 	if lead.Role == raftlog.RoleLeaderStarting {
 		return 0, ErrNotReadable
 	}
@@ -64,17 +65,21 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	key := serverKey{r, term, id}
 	x := &h.m.ext
 	if l, ok := x.running.Load(key); ok {
 		return l.(*extLeader), nil
 	}
+
 	if err := h.m.cfg.Meta.Require(since.Extensions); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
+	// Load the partition's state now, because View cannot report an error.
 	if err := r.part.ViewState(func(*partition.State) {}); err != nil {
 		return nil, err
 	}
+
 	x.Lock()
 	defer x.Unlock()
 	if l, ok := x.running.Load(key); ok {
@@ -83,11 +88,13 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	if x.newServer[id] == nil {
 		return nil, errNoServer
 	}
+
 	life, cancel := context.WithCancel(h.m.life)
 	l := &extLeader{serverKey: key, m: h.m, life: life}
 	l.server = x.newServer[id](l)
 	x.running.Store(key, l)
 	x.started.Store(true)
+
 	started := h.Go(func() {
 		defer x.running.Delete(key)
 		h.Go(func() { l.awaitEnd(); cancel() })
@@ -120,13 +127,16 @@ func (l *extLeader) handle(ctx context.Context, req []byte) ([]byte, error) {
 	if l.life.Err() != nil {
 		return nil, raftlog.ErrLeadershipLost
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.life, cancel)()
+
 	response, err := l.server.Handle(ctx, req)
 	if err == nil || l.life.Err() == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return response, err
 	}
+
 	if request.IsUnknown(err) { // the caller did not cancel, so it must not see context.Canceled
 		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
 	}
@@ -146,9 +156,11 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 	if ctx.Err() != nil {
 		return nil, raftlog.Retry(ctx.Err())
 	}
+
 	done := make(chan raftlog.Proposal, 1)
 	entry := batch.NewCommand(l.replica.Incarnation, l.id, command, l.replica.now())
 	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
+
 	select {
 	case p := <-done:
 		if p.Err != nil {
@@ -188,6 +200,7 @@ func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {
 func (h extHost) supervise() {
 	ticker := h.m.cfg.Clock.NewTicker(superviseEvery)
 	defer ticker.Stop()
+
 	var rota local.Rota[*replica]
 	var led <-chan struct{}
 	for pass := 0; ; pass++ {
@@ -196,9 +209,11 @@ func (h extHost) supervise() {
 		case <-h.m.life.Done():
 			return
 		}
+
 		previous := led
 		led = h.m.led.Wait()
-		rota.Pass(h.m.ext.started.Swap(false) || pass%superviseAll == 0 || notify.Closed(previous), h.m.allReplicas, h.superviseReplica)
+		fullPass := h.m.ext.started.Swap(false) || pass%superviseAll == 0 || notify.Closed(previous)
+		rota.Pass(fullPass, h.m.allReplicas, h.superviseReplica)
 	}
 }
 
@@ -210,13 +225,16 @@ func (h extHost) superviseReplica(r *replica) bool {
 	if r.shut.Load() {
 		return true // an undelete changes no leadership, so it causes no full pass
 	}
+
 	ids, err := r.part.Features()
-	if ids = h.m.withFanout(r, ids); len(ids) == 0 {
+	ids = h.m.withFanout(r, ids)
+	if len(ids) == 0 {
 		return err != nil
 	}
 	if t, staged := h.m.cfg.Meta.StagedTopic(r.Name); staged && t.Incarnation == r.Incarnation {
 		return true // imported state waits until the restore is complete
 	}
+
 	for _, id := range ids {
 		if id == ext.Holds {
 			h.m.expireLeases(r)
@@ -224,6 +242,7 @@ func (h extHost) superviseReplica(r *replica) bool {
 			_, _ = h.leader(r, id)
 		}
 	}
+
 	if entry := r.part.TrimDue(); entry != nil {
 		_ = r.part.Enqueue(entry, func(error) {})
 	}
@@ -238,12 +257,14 @@ func (l *extLeader) Append(ctx context.Context, encoded, span []byte) error {
 	if b.Kind() != KindData || b.HasClauses() || b.Producer().ID != 0 {
 		return batch.Corrupt("a relayed batch must hold plain records without a producer")
 	}
+
 	clause := batch.ClauseRelay
 	if l.id == ext.Fanout {
 		clause = batch.ClauseFanout
 	} else if err := l.replica.deliveries.Wait(ctx, l.m.cfg.Clock); err != nil {
 		return err
 	}
+
 	_, err = l.replica.append(ctx, b.WithClause(clause, span).Bytes())
 	return l.m.reopen(l.replica, err)
 }

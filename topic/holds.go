@@ -23,6 +23,7 @@ func (m *Manager) holder(r *replica, h ext.Hold) string {
 	case ext.Holds:
 		return "backup " + h.Name
 	}
+
 	_, all := m.cfg.Meta.Attachments(r.Incarnation)
 	for _, a := range all {
 		if child, err := m.cfg.Meta.TopicByIncarnation(a.Child); err == nil && a.Epoch == h.Epoch {
@@ -42,6 +43,7 @@ func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
 	if err := m.cfg.Meta.Require(since.Holds); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
+
 	return &extLeader{
 		serverKey: serverKey{r, term, ext.Holds},
 		m:         m,
@@ -70,6 +72,7 @@ func (m *Manager) expireLeases(r *replica) {
 	var expired []hold.Lease
 	now := r.now()
 	_ = r.part.ViewState(func(s *partition.State) { expired = s.Holds().Expired(now) }) // already loaded
+
 	for _, l := range expired {
 		if l.Renewed >= r.part.Cutoff(hold.TTL) && l.Renewed <= now.UnixMilli() { // the clocks were set forward
 			continue
@@ -89,10 +92,12 @@ func (m *Manager) saveBoundaries(ctx context.Context, r *replica) error {
 	if err != nil || m.cfg.Meta.Require(since.Holds) != nil {
 		return err
 	}
+
 	marks, err := r.part.UnsavedBoundaries(ext.EpochOf(term))
 	if err != nil {
 		r.Logger(m.cfg.Logger).Warn("cannot find where a forced recovery reused offsets; older positions will restart", zap.Error(err))
 	}
+
 	for _, mark := range marks {
 		if err := m.commit(ctx, r, batch.NewCommand(r.Incarnation, ext.Holds, hold.EndEpoch(mark), r.now())); err != nil {
 			return err

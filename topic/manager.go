@@ -110,6 +110,21 @@ func Open(cfg Config) (*Manager, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, raftlog.Refused(err)
 	}
+
+	m := newManager(cfg)
+	m.startWorkers()
+	if cfg.Meta.IsMirror() {
+		return m, nil // a client holds no replicas
+	}
+
+	m.running.Go(newReconciler(m).run)
+	m.running.Go(m.deleter.run)
+	m.running.Go((&moveScheduler{&m.cfg, m.life, m.mover, m.lostNodes}).run)
+	return m, nil
+}
+
+// newManager builds a manager without its workers. cfg must be valid.
+func newManager(cfg Config) *Manager {
 	m := &Manager{
 		cfg:       cfg.guarded(),
 		scanned:   make(chan struct{}),
@@ -119,8 +134,11 @@ func Open(cfg Config) (*Manager, error) {
 	m.life, m.stop = context.WithCancelCause(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
+
 	m.moves.cfg = &m.cfg
-	m.deleter, m.removals, m.server = deleter{&m.cfg, m.life, m}, removalCheck{&m.cfg, m}, server{&m.cfg, m}
+	m.deleter = deleter{&m.cfg, m.life, m}
+	m.removals = removalCheck{&m.cfg, m}
+	m.server = server{&m.cfg, m}
 	m.quarantined = quarantine{
 		cfg:      &m.cfg,
 		life:     m.life,
@@ -130,30 +148,14 @@ func Open(cfg Config) (*Manager, error) {
 		hasLeft:  m.removals.hasLeft,
 		forget:   func() { m.keep(m.alive) },
 	}
+
 	m.trace = m.cfg.Trace.internal()
 	m.propagator = m.cfg.propagator()
 	m.producers = m.newProducers()
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
 	m.sender.Problems = cfg.Problems
 	m.forwarded = m.server.newForwardServer()
-	rc := &reconciler{
-		m:        m,
-		retries:  map[address]*retry{},
-		reopens:  map[address]*retry{},
-		dirs:     map[storage.Incarnation]*topicDir{},
-		held:     map[storage.ReplicaID]heldReplica{},
-		fills:    map[storage.ReplicaID]*fill{},
-		repairs:  map[address]*logRepair{},
-		restores: map[address]*lostLog{},
-	}
-	m.startWorkers()
-	if cfg.Meta.IsMirror() {
-		return m, nil
-	}
-	m.running.Go(rc.run)
-	m.running.Go(m.deleter.run)
-	m.running.Go((&moveScheduler{&m.cfg, m.life, m.mover, m.lostNodes}).run)
-	return m, nil
+	return m
 }
 
 // Close stops the manager with its producers and readers, whose calls end with ErrClosed. It
@@ -171,6 +173,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 		return ErrNoContext
 	}
 	m.end(nil)
+
 	m.mu.Lock()
 	replicas := m.mu.replicas
 	m.mu.replicas = map[address]*replica{}
@@ -178,6 +181,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	for _, r := range replicas {
 		r.part.Close()
 	}
+
 	return m.producers.AwaitCallbacks(ctx)
 }
 
@@ -200,6 +204,7 @@ func (m *Manager) fail(reason error) {
 	if m.cfg.Meta.Failed() != nil {
 		also = append(also, metastore.ErrUnavailable)
 	}
+
 	m.end(ext.Stopped(reason, also...))
 	for _, r := range m.allReplicas() {
 		r.Group.SetDamaged(true) // it then leads only if no other replica can
@@ -284,6 +289,7 @@ func (m *Manager) caughtUp(ctx context.Context) error {
 		return nil
 	default:
 	}
+
 	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
 	select {
@@ -291,6 +297,7 @@ func (m *Manager) caughtUp(ctx context.Context) error {
 		return nil
 	case <-bounded.Done():
 	}
+
 	err := ctx.Err()
 	if err == nil {
 		err = context.Cause(bounded)
@@ -315,6 +322,7 @@ func (m *Manager) startWorkers() {
 		Peers:      peerClient{m},
 		TrustClock: c.TrustClock,
 	}
+
 	m.time = clustertime.New(m.env)
 	m.archiving = &archiving.Member{Env: m.env, Time: m.time}
 	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.moves.noteProgress, OnPass: m.moves.keep}
@@ -331,12 +339,18 @@ func (m *Manager) startWorkers() {
 		RebuildSnapshot: partition.RebuildSnapshot,
 		OnDamage:        m.noteDamage,
 	}
+
 	if c.Meta.IsMirror() { // no reconciler drops the cached state of deleted topics
 		m.running.Go(func() {
-			clock.Loop(m.life, c.Clock, nil, func() (next clock.Wake) { _, next.On = c.Meta.Watch(); m.keep(m.alive); return next })
+			clock.Loop(m.life, c.Clock, nil, func() clock.Wake {
+				_, changed := c.Meta.Watch()
+				m.keep(m.alive)
+				return clock.Wake{On: changed}
+			})
 		})
 		return
 	}
+
 	collector := &gc.Collector{
 		Env:      m.env,
 		Owner:    &m.quarantined,
@@ -345,6 +359,7 @@ func (m *Manager) startWorkers() {
 		Scanned:  m.scanned,
 		Detached: &m.detached,
 	}
+
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
 	m.running.Go(m.time.Run)

@@ -77,6 +77,7 @@ func (m *Manager) Moves() []MoveStatus {
 		if err != nil {
 			continue
 		}
+
 		s := MoveStatus{
 			MoveProgress: progressOf(&t, &mv),
 			Group:        mv.Group,
@@ -84,6 +85,7 @@ func (m *Manager) Moves() []MoveStatus {
 			Started:      mv.Target.Started.Time(),
 			Stuck:        mv.Target.Stuck,
 		}
+
 		m.moves.mu.Lock()
 		if p, ok := m.moves.known[address{Incarnation: mv.Incarnation, Partition: mv.Partition}]; ok && p.To == s.To {
 			s.MoveProgress = p
@@ -113,6 +115,7 @@ func (b *moveTracker) noteProgress(r *local.Replica, phase move.Phase, why strin
 	if place.Target == nil || phase == 0 {
 		return
 	}
+
 	p := MoveProgress{
 		TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition},
 		Incarnation:    r.Incarnation,
@@ -125,6 +128,7 @@ func (b *moveTracker) noteProgress(r *local.Replica, phase move.Phase, why strin
 	if !b.note(r.Address, p) {
 		return
 	}
+
 	r.Logger(b.cfg.Logger).Debug("replica move changed phase",
 		zap.Stringer("phase", p.Phase),
 		zap.Stringer("to", p.To),
@@ -185,6 +189,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if err != nil {
 		return err
 	}
+
 	p := t.Partitions[at.Partition]
 	request := metastore.MoveRequest{Incarnation: t.Incarnation, Partition: at.Partition, Generation: p.Generation, To: to}
 	for _, a := range p.Replicas {
@@ -192,15 +197,18 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 			request.Remove = a.Replica
 		}
 	}
+
 	if from != 0 && request.Remove == 0 {
 		return raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v has no replica of %v", ErrNoReplica, from, at)))
 	}
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
 	}
-	if pl := newPlanner(m.cfg.Meta.Members(), []metastore.Topic{t}); p.Target == nil && !pl.hasQuorum(&pl.parts[at.Partition], -1) {
+	pl := newPlanner(m.cfg.Meta.Members(), []metastore.Topic{t})
+	if p.Target == nil && !pl.hasQuorum(&pl.parts[at.Partition], -1) {
 		return ErrNoMajority
 	}
+
 	_, err = m.cfg.Meta.StartMove(ctx, request) // fails if the partition changed since the checks above
 	return err
 }
@@ -228,6 +236,7 @@ func (s *moveScheduler) run() {
 		if clock.Sleep(s.life, s.cfg.Clock, planAfter, nil) != nil {
 			return clock.Wake{}
 		}
+
 		_, changed := s.cfg.Meta.Watch()
 		leader, elected := s.cfg.Meta.Leader()
 		wake := clock.Wake{On: changed, Or: elected}
@@ -250,14 +259,17 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 	if s.cfg.Meta.ClusterVersion() < since.Moves {
 		return nil
 	}
+
 	ctx, cancel := clock.WithTimeout(s.life, s.cfg.Clock, s.cfg.CallTimeout)
 	defer cancel()
+
 	if len(s.planned(memo)) == 0 { // the common case needs no linearizable read
 		return nil
 	}
 	if err := s.cfg.Meta.Barrier(ctx); err != nil {
 		return err
 	}
+
 	for _, p := range s.planned(memo) {
 		_, err := s.cfg.Meta.StartMove(ctx, p.MoveRequest)
 		if err != nil && !errors.Is(err, metastore.ErrStale) {

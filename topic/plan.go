@@ -112,27 +112,34 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 	p := &planner{byID: map[raftlog.NodeID]*planNode{}}
 	for i := range members {
 		m := &members[i]
-		p.node(m.Node).drains = m.Liveness.Draining()
-		p.node(m.Node).open = m.Liveness.TakesReplicas()
-		p.node(m.Node).dead, p.node(m.Node).zone = m.Liveness.Down(), m.Zone
+		n := p.node(m.Node)
+		n.drains = m.Liveness.Draining()
+		n.open = m.Liveness.TakesReplicas()
+		n.dead = m.Liveness.Down()
+		n.zone = m.Zone
 		if !m.Liveness.Draining() {
 			p.staying++
 		}
 	}
+
 	for i := range members {
 		if old := members[i].Liveness.Replaces; old != 0 && p.byID[old] != nil {
 			p.byID[old].successor = max(p.byID[old].successor, members[i].Node)
 		}
 	}
+
 	for i := range topics {
 		for k := range topics[i].Partitions {
 			p.add(&topics[i], &topics[i].Partitions[k])
 		}
 	}
+
+	// Partitions and nodes are sorted so that the plan does not depend on the order of the inputs.
 	slices.SortFunc(p.parts, func(a, b planPartition) int {
 		return cmp.Or(cmp.Compare(a.topic.Name, b.topic.Name),
 			slices.Compare(a.topic.Incarnation[:], b.topic.Incarnation[:]), cmp.Compare(a.part.Index, b.part.Index))
 	})
+
 	for _, n := range p.byID {
 		p.nodes = append(p.nodes, n)
 	}
@@ -150,6 +157,7 @@ func (p *planner) node(id raftlog.NodeID) *planNode {
 	return n
 }
 
+// add records a partition with the replicas that it will have after its move in progress, if any.
 func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 	pp := planPartition{topic: t, part: part, places: slices.Clone(part.Replicas), busy: !t.State.Kept()}
 	if part.Target != nil {
@@ -157,20 +165,25 @@ func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 			p.inProgress++
 		}
 		pp.busy = true
-		if i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove }); i >= 0 && part.Target.Add.Node == 0 {
-			pp.places = slices.Delete(pp.places, i, i+1)
-		} else if i >= 0 {
-			pp.places[i] = part.Target.Add
-		} else {
+
+		i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove })
+		switch {
+		case i < 0: // the move only adds a replica
 			pp.places = append(pp.places, part.Target.Add)
+		case part.Target.Add.Node == 0: // the move only removes one
+			pp.places = slices.Delete(pp.places, i, i+1)
+		default:
+			pp.places[i] = part.Target.Add
 		}
 	}
+
 	for i, a := range pp.places {
 		p.count(t, a.Node, i, +1)
 	}
 	p.parts = append(p.parts, pp)
 }
 
+// count adjusts the load of a node for a replica at index place. Index 0 is the preferred leader.
 func (p *planner) count(t *metastore.Topic, id raftlog.NodeID, place, by int) {
 	n := p.node(id)
 	n.holds += by
@@ -200,6 +213,7 @@ func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why Plan
 		From:   from.Node,
 		Reason: why,
 	})
+
 	p.count(pp.topic, from.Node, place, -1)
 	p.count(pp.topic, to, place, +1)
 	pp.places[place] = metastore.Assignment{Node: to}
@@ -218,6 +232,7 @@ func (p *planner) repair(limit int) {
 		if to == nil {
 			continue
 		}
+
 		p.plan.Moves = append(p.plan.Moves, PlannedMove{
 			MoveRequest: metastore.MoveRequest{
 				Incarnation: pp.topic.Incarnation,
@@ -228,6 +243,7 @@ func (p *planner) repair(limit int) {
 			Topic:  pp.topic.Name,
 			Reason: ForRepair,
 		})
+
 		p.count(pp.topic, to.id, len(pp.places), +1)
 		pp.places = append(pp.places, metastore.Assignment{Node: to.id})
 		pp.busy = true
@@ -241,11 +257,13 @@ func (p *planner) drain(limit int) {
 		if !pp.topic.State.Kept() {
 			continue
 		}
+
 		for place := 0; place < len(pp.places); place++ {
 			from := p.node(pp.places[place].Node)
 			if !from.drains {
 				continue
 			}
+
 			to := p.destination(pp, from)
 			switch {
 			case to == nil && p.hasSurplus(pp): // surplus, so shrink removes it later
@@ -273,12 +291,18 @@ func (p *planner) destination(pp *planPartition, from *planNode) *planNode {
 	if to := p.byID[from.successor]; to != nil && to.open && pp.on(to.id) < 0 {
 		return to
 	}
+
 	var best *planNode
 	for _, n := range p.nodes {
 		if !n.open || pp.on(n.id) >= 0 {
 			continue
 		}
-		if best == nil || cmp.Or(p.stuck[n.id]-p.stuck[best.id], p.crowding(pp, n, from)-p.crowding(pp, best, from), n.holds-best.holds) < 0 {
+		better := best == nil || cmp.Or(
+			p.stuck[n.id]-p.stuck[best.id],
+			p.crowding(pp, n, from)-p.crowding(pp, best, from),
+			n.holds-best.holds,
+		) < 0
+		if better {
 			best = n
 		}
 	}
@@ -297,6 +321,7 @@ func (p *planner) balance() bool {
 	least := slices.Clone(open)
 	slices.SortStableFunc(open, func(a, b *planNode) int { return cmp.Compare(b.holds, a.holds) })
 	slices.SortStableFunc(least, func(a, b *planNode) int { return cmp.Compare(a.holds, b.holds) })
+
 	for _, from := range open {
 		for _, to := range least {
 			if from.holds-to.holds < 2 {
@@ -322,12 +347,18 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 		}
 		return worse
 	}
+
 	for i := range p.parts {
 		pp := &p.parts[i]
 		at := pp.on(from.id)
-		if pp.busy || at < 0 || pp.on(to.id) >= 0 || p.crowding(pp, to, from) > p.crowding(pp, from, from) || !p.hasQuorum(pp, -1) {
+		if pp.busy || at < 0 || pp.on(to.id) >= 0 {
 			continue
 		}
+		crowdsZone := p.crowding(pp, to, from) > p.crowding(pp, from, from)
+		if crowdsZone || !p.hasQuorum(pp, -1) {
+			continue
+		}
+
 		if best == nil || rank(pp, at) > rank(best, place) {
 			best = pp
 			place = at

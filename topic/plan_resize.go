@@ -25,6 +25,7 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 	}
 	p.drain(limit)
 	p.rebuild(limit, policy.lost)
+
 	if policy.balance {
 		p.spread(limit)
 		for len(p.plan.Moves)+p.inProgress < limit && p.balance() {
@@ -90,6 +91,7 @@ func (p *planner) shrink(limit int) {
 		if !p.hasSurplus(pp) || !p.mayStart(pp, limit) {
 			continue
 		}
+
 		worst := 0
 		for place := range pp.places {
 			if slices.Compare(p.removalRank(pp, place), p.removalRank(pp, worst)) > 0 {
@@ -128,6 +130,7 @@ func (p *planner) remove(pp *planPartition, place int, why PlanReason) {
 		From:   from.Node,
 		Reason: why,
 	})
+
 	p.count(pp.topic, from.Node, place, -1)
 	pp.places = slices.Delete(pp.places, place, place+1)
 	pp.busy = true
@@ -186,9 +189,11 @@ func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
 	policy := planPolicy{shrink: meta.ClusterVersion() >= since.Resizing, balance: !s.cfg.NoBalance}
 	policy.lost, _ = s.lostNodes(members)
 	policy.stuck = s.mover.StuckMoves()
+
 	if memo.holdsFor(members, policy) && needNoMoves(changes, members, policy) && (!policy.balance || s.balanced(members)) {
 		return nil
 	}
+
 	p := newPlanner(members, meta.Topics())
 	moves := p.run(metastore.MaxMoves, policy).Moves
 	memo.settled = len(moves)+p.inProgress == 0
@@ -197,6 +202,7 @@ func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
 	return moves
 }
 
+// holdsFor reports whether the last plan was settled, and made for the same members and policy.
 func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bool {
 	return memo.settled && memo.policy.shrink == policy.shrink && slices.Equal(memo.policy.lost, policy.lost) &&
 		slices.EqualFunc(memo.members, members, func(a, b metastore.Member) bool {
@@ -213,6 +219,7 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, po
 			topics = append(topics, *c.New)
 		}
 	}
+
 	p := newPlanner(members, topics)
 	if policy.balance {
 		p.spread(metastore.MaxMoves)
@@ -234,5 +241,6 @@ func (s *moveScheduler) balanced(members []metastore.Member) bool {
 		}
 		loads = append(loads, replicas)
 	}
+
 	return len(loads) == 0 || slices.Max(loads)-slices.Min(loads) < 2
 }

@@ -81,6 +81,7 @@ func (q *quarantine) list(ctx context.Context) ([]Quarantined, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all := make([]Quarantined, 0, len(dirs))
 	for _, d := range dirs {
 		if ctx.Err() != nil {
@@ -93,7 +94,7 @@ func (q *quarantine) list(ctx context.Context) ([]Quarantined, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, Quarantined{e, q.fateOf(&e), q.of(&e)})
+		all = append(all, Quarantined{e, q.fateOf(&e), q.whyKept(&e)})
 	}
 	return all, nil
 }
@@ -194,6 +195,7 @@ func (q *quarantine) reclaim(ctx context.Context, dir string) (Reclaimed, error)
 	if err != nil {
 		return Reclaimed{}, err
 	}
+
 	if what.Replica != 0 {
 		if err := q.hasLeft(ctx, what); err != nil {
 			return Reclaimed{}, unconfirmed(&e, err)
@@ -203,6 +205,7 @@ func (q *quarantine) reclaim(ctx context.Context, dir string) (Reclaimed, error)
 	if err != nil {
 		return Reclaimed{}, unconfirmed(&e, err)
 	}
+
 	got := Reclaimed{Incarnation: e.Incarnation, Replica: what.Replica}
 	done, err := q.cfg.Store.DestroyQuarantined(p, e.Dir, what.Group)
 	got.Dirs = done.Dirs
@@ -211,6 +214,7 @@ func (q *quarantine) reclaim(ctx context.Context, dir string) (Reclaimed, error)
 	if len(got.Dirs) > 0 {
 		q.detached.Broadcast() // the collector then drops the replicas from the journal
 	}
+
 	switch {
 	case err != nil:
 		return got, raftlog.Retry(wire.WithoutOutcome(err))
@@ -245,12 +249,14 @@ func (q *quarantine) reclaimable(ctx context.Context, e *storage.QuarantineEntry
 	refuse := func(why QuarantineReason, format string, args ...any) (gc.Garbage, error) {
 		return gc.Garbage{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
 	}
+
 	if e.Incarnation.IsZero() {
 		return refuse(QuarantineNameless, "the directory name contains no topic incarnation")
 	}
 	if e.Foreign != nil && e.Files > 0 {
 		return refuse(QuarantineForeign, "%v", e.Foreign)
 	}
+
 	if err := q.barrier(ctx); err != nil {
 		return gc.Garbage{}, unconfirmed(e, err)
 	}
@@ -267,6 +273,7 @@ func (q *quarantine) reclaimable(ctx context.Context, e *storage.QuarantineEntry
 	case uint(e.Partition) >= uint(len(t.Partitions)):
 		return refuse(QuarantineUnknown, "the topic %q has no partition %d", t.Name, e.Partition)
 	}
+
 	return gc.Garbage{
 		Incarnation: e.Incarnation,
 		Replica:     e.Replica,
@@ -280,10 +287,13 @@ func (q *quarantine) noteReclaimed(got Reclaimed) {
 	if len(got.Dirs) == 0 {
 		return
 	}
+
 	q.stats.reclaimedDirs.Add(uint64(len(got.Dirs)))
 	q.stats.reclaimedBytes.Add(uint64(got.Bytes))
 	q.cfg.Logger.Info("removed the data of a deleted topic or moved replica",
-		zap.Stringer("incarnation", got.Incarnation), zap.Stringer("replica", got.Replica), zap.Strings("dirs", got.Dirs), zap.Int64("bytes", got.Bytes))
+		zap.Stringer("incarnation", got.Incarnation), zap.Stringer("replica", got.Replica),
+		zap.Strings("dirs", got.Dirs), zap.Int64("bytes", got.Bytes))
+
 	if q.cfg.OnReclaimed != nil {
 		q.callbackMu.Lock()
 		defer q.callbackMu.Unlock()
@@ -338,8 +348,8 @@ type quarantine struct {
 	totals map[storage.ReasonKind]QuarantineTotal
 }
 
-// of returns why a directory was kept, or nil.
-func (q *quarantine) of(e *storage.QuarantineEntry) error {
+// whyKept returns why a directory was kept, or nil.
+func (q *quarantine) whyKept(e *storage.QuarantineEntry) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err := q.why[reclaimKey{e.Incarnation, 0}]; err != nil || !e.OfReplica {
@@ -377,6 +387,7 @@ func (q *quarantine) Scan() {
 	if err != nil {
 		return // the following pass reports the error
 	}
+
 	seen := map[string]int64{}
 	totals := map[storage.ReasonKind]QuarantineTotal{}
 	for _, d := range dirs {
@@ -395,12 +406,14 @@ func (q *quarantine) Scan() {
 			bytes = e.Bytes
 			q.notify(Quarantined{QuarantineEntry: e, Fate: q.fateOf(&e)})
 		}
+
 		seen[d.Dir] = bytes
 		t := totals[d.Reason.Kind]
-		t.Dirs = t.Dirs + 1
-		t.Bytes = t.Bytes + bytes
+		t.Dirs++
+		t.Bytes += bytes
 		totals[d.Reason.Kind] = t
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.bytes = seen

@@ -32,8 +32,9 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 	if max(from, 0) >= start {
 		return
 	}
+
 	defer r.frames.Seek(NoOffset)
-	for more, leading := true, true; more; more, leading = r.frames.Skip(), false {
+	for leading := true; ; leading = false {
 		f, err := r.frames.Read()
 		begins := batch.CompactionOf(f.Payload).Op == compact.OpBegin
 		if begins || (err != nil && err != io.EOF) {
@@ -41,6 +42,9 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 		}
 		if begins {
 			r.next = r.survivors.from
+			return
+		}
+		if !r.frames.Skip() {
 			return
 		}
 	}
@@ -52,6 +56,7 @@ func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, er
 		if err := request.Interrupted(ctx, r.life); err != nil {
 			return compact.Command{}, err
 		}
+
 		switch f, err := r.frames.Read(); {
 		case errors.Is(err, storage.ErrNotQuarantined):
 			return compact.Command{}, raftlog.Refused(err)
@@ -78,6 +83,7 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 	s := r.survivors
 	r.frames.Seek(NoOffset)
 	defer r.frames.Seek(NoOffset)
+
 	for first := r.frames.Next(); s.pass == 0; {
 		switch c, err := r.nextCommand(ctx); {
 		case err == io.EOF:
@@ -106,6 +112,7 @@ func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, erro
 			return batch.Batch{}, err
 		}
 	}
+
 	for r.next < s.cut {
 		if s.keep.From > r.next { // records are missing; Skip continues at s.keep.From
 			return batch.Batch{}, r.damaged(r.frames.Next(), cmp.Or(s.damage, batch.Corrupt("compacted records are missing")))
@@ -118,6 +125,7 @@ func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, erro
 				return b, nil
 			}
 		}
+
 		switch c, err := r.nextCommand(ctx); {
 		case err == io.EOF:
 			s.keep.From = s.cut
@@ -127,6 +135,7 @@ func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, erro
 			s.keep = compact.Command{From: c.From, Batches: slices.Clone(c.Batches)}
 		}
 	}
+
 	r.survivors = nil
 	r.frames.Seek(s.cut)
 	return batch.Batch{}, io.EOF

@@ -82,6 +82,7 @@ func (q *quarantine) read(from QuarantineSource) (*QuarantineReader, error) {
 	case err != nil:
 		return nil, raftlog.Retry(err)
 	}
+
 	r := NewQuarantineReader(frames, from.From)
 	r.life = q.life
 	return r, nil
@@ -137,10 +138,12 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 	if err := request.Interrupted(ctx, r.life); err != nil {
 		return ReadRecord{}, err
 	}
+
 	for {
 		if r.ended {
 			return ReadRecord{}, io.EOF
 		}
+
 		for r.it.Next() {
 			if r.it.Offset() < r.next {
 				continue
@@ -154,6 +157,7 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 			r.inside = true
 			return ReadRecord{}, r.damaged(r.frames.Next()-1, err)
 		}
+
 		b, err := r.batch(ctx)
 		if err != nil {
 			return ReadRecord{}, err
@@ -171,10 +175,12 @@ func (r *QuarantineReader) batch(ctx context.Context) (batch.Batch, error) {
 			return b, err
 		}
 	}
+
 	for {
 		if err := request.Interrupted(ctx, r.life); err != nil {
 			return batch.Batch{}, err
 		}
+
 		f, err := r.frames.Read()
 		var damage *storage.DamageError
 		switch {
@@ -190,6 +196,7 @@ func (r *QuarantineReader) batch(ctx context.Context) (batch.Batch, error) {
 		case f.Verdict != storage.VerdictData || f.NextOffset() <= r.next:
 			continue
 		}
+
 		r.next = max(r.next, f.BaseOffset)
 		b, err := r.batchOf(&f)
 		if err != nil {
@@ -212,6 +219,7 @@ func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
 	case !r.of.IsZero() && r.of != b.Incarnation():
 		return b, batch.Corrupt("batch belongs to incarnation %v, but earlier batches to %v", b.Incarnation(), r.of)
 	}
+
 	r.of = b.Incarnation()
 	b.SetBaseOffset(f.BaseOffset)
 	return b, nil
@@ -238,6 +246,7 @@ func (r *QuarantineReader) Skip() bool {
 		r.next = max(r.next, r.survivors.keep.From)
 		return true
 	}
+
 	if r.inside {
 		r.inside = false
 		r.it.Stop()

@@ -143,6 +143,7 @@ func (m *Manager) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Re
 	if err != nil {
 		return rs.done, request.Explain(ctx, err, "restore to %q", cfg.Topic)
 	}
+
 	if m.cfg.OnRestored != nil {
 		m.quarantined.callbackMu.Lock()
 		defer m.quarantined.callbackMu.Unlock()
@@ -176,12 +177,14 @@ func (rs *restore) run(ctx context.Context) error {
 	if storage.ValidateName(rs.cfg.Topic) != nil { // before anything is read
 		return &metastore.InvalidError{Field: "Topic.Name", Value: fmt.Sprintf("%.80q", rs.cfg.Topic), Allowed: allowedName}
 	}
+
 	if err := rs.survey(ctx); err != nil {
 		return err
 	}
 	if err := rs.checkLost(); err != nil {
 		return err
 	}
+
 	if err := rs.make(ctx); err != nil {
 		return err
 	}
@@ -190,6 +193,7 @@ func (rs *restore) run(ctx context.Context) error {
 		rs.done.Records += rs.done.Partitions[i].Restored
 		rs.m.stats.restored.Add(rs.done.Partitions[i].Restored - rs.done.Partitions[i].Found)
 	}
+
 	var differs *RestoreError
 	if err != nil && !errors.As(err, &differs) {
 		err = rs.fail(RestoreInterrupted, -1, err, "%s", wire.ErrorText(err))
@@ -202,14 +206,16 @@ func (rs *restore) survey(ctx context.Context) error {
 	best := map[uint32]RestoredPartition{}
 	rs.sources = map[uint32]QuarantineSource{}
 	partitions := max(rs.cfg.Config.Partitions, 1)
-	named := rs.cfg.Config.Partitions
-	var life storage.Incarnation // from the directory names
+	named := rs.cfg.Config.Partitions   // 0 if the caller gave no count
+	var incarnation storage.Incarnation // from the directory names
+
 	for _, dir := range rs.cfg.Dirs {
 		e, err := rs.m.quarantined.describe(dir)
 		if err != nil {
 			return err
 		}
-		life = cmp.Or(life, e.Incarnation)
+		incarnation = cmp.Or(incarnation, e.Incarnation)
+
 		for _, l := range e.Logs {
 			source := QuarantineSource{Dir: e.Dir, Partition: l.Partition, Replica: l.Replica}
 			p, err := rs.scanLog(ctx, source)
@@ -233,12 +239,14 @@ func (rs *restore) survey(ctx context.Context) error {
 	if len(best) == 0 {
 		return rs.fail(RestoreNothing, -1, nil, "no partition log found in %q", rs.cfg.Dirs)
 	}
+
 	rs.counted = named != 0
-	life = cmp.Or(rs.done.Incarnation, life) // trust the batches over the names
-	if t, err := rs.m.cfg.Meta.TopicByIncarnation(life); err == nil && named == 0 {
+	incarnation = cmp.Or(rs.done.Incarnation, incarnation) // trust the batches over the names
+	if t, err := rs.m.cfg.Meta.TopicByIncarnation(incarnation); err == nil && named == 0 {
 		partitions = max(partitions, uint32(len(t.Partitions)))
 		rs.counted = len(t.Partitions) > 0
 	}
+
 	for i := range partitions {
 		p := best[i]
 		p.Partition = i
@@ -259,10 +267,12 @@ func (rs *restore) scanLog(ctx context.Context, source QuarantineSource) (p Rest
 		return p, err
 	}
 	defer r.Close()
+
 	p.Partition = source.Partition
 	p.Dir = r.frames.Log().Dir
 	p.Start = r.Offset()
 	p.End = r.Offset()
+
 	for {
 		record, lost, err := r.recordOrLost(ctx)
 		if err == io.EOF {
@@ -275,16 +285,17 @@ func (rs *restore) scanLog(ctx context.Context, source QuarantineSource) (p Rest
 			p.Lost = append(p.Lost, *lost)
 			continue
 		}
-		p.Records = p.Records + 1
+		p.Records++
 		p.End = record.Offset + 1
 	}
-	is := r.Incarnation()
-	of := &rs.done.Incarnation
-	if !is.IsZero() && !of.IsZero() && is != *of {
-		return p, rs.fail(RestoreMixed, -1, nil, "the records in %s belong to incarnation %v, but others to %v", p.Dir, is, *of)
+
+	found := r.Incarnation()
+	earlier := rs.done.Incarnation
+	if !found.IsZero() && !earlier.IsZero() && found != earlier {
+		return p, rs.fail(RestoreMixed, -1, nil, "the records in %s belong to incarnation %v, but others to %v", p.Dir, found, earlier)
 	}
-	if of.IsZero() {
-		*of = is
+	if earlier.IsZero() {
+		rs.done.Incarnation = found
 	}
 	return p, nil
 }
@@ -296,8 +307,10 @@ func (r *QuarantineReader) recordOrLost(ctx context.Context) (ReadRecord, *LostR
 	if !errors.As(err, &damage) {
 		return record, nil, err
 	}
+
 	lost := &LostRange{From: damage.Offset, To: NoOffset, Err: err}
-	if r.ended = !r.Skip(); !r.ended {
+	r.ended = !r.Skip()
+	if !r.ended {
 		lost.To = r.Offset()
 	}
 	return record, lost, nil
@@ -308,6 +321,7 @@ func (rs *restore) checkLost() error {
 	if rs.cfg.Partial {
 		return nil
 	}
+
 	for i := range rs.done.Partitions {
 		switch p := &rs.done.Partitions[i]; {
 		case p.Dir == "":
@@ -317,6 +331,7 @@ func (rs *restore) checkLost() error {
 				wire.ErrorText(p.Lost[0].Err))
 		}
 	}
+
 	if !rs.counted {
 		return rs.fail(RestoreUncounted, -1, nil, "the old topic's partition count is unknown, and other nodes may hold more than the %d here; "+
 			"give the number (Config.Partitions), or a partial restore (Partial) copies only these", len(rs.done.Partitions))
@@ -329,6 +344,7 @@ func (rs *restore) make(ctx context.Context) error {
 	name := rs.cfg.Topic
 	config := rs.cfg.Config
 	config.Partitions = uint32(len(rs.done.Partitions))
+
 	var err error
 	if rs.cfg.Resume {
 		rs.done.Topic, err = rs.m.active(ctx, name)
@@ -340,6 +356,7 @@ func (rs *restore) make(ctx context.Context) error {
 			return err
 		}
 	}
+
 	rs.done.Topic, err = rs.m.createTopic(ctx, name, config)
 	if err != nil && rs.done.Topic.Name != "" {
 		err = rs.fail(RestoreInterrupted, -1, err, "%s", wire.ErrorText(err))
@@ -361,12 +378,14 @@ func (rs *restore) appendAll(ctx context.Context) (err error) {
 		defer cancel()
 		_ = rs.producer.Close(closing)
 	}()
+
 	if rs.copier, err = rs.producer.NewCopier(ctx, rs.cfg.Topic); err != nil {
 		return err
 	}
 	if have, want := rs.copier.Incarnation(), rs.done.Topic.Incarnation; have != want {
 		return fmt.Errorf("topic: %q was recreated during the restore: incarnation %v, want %v", rs.cfg.Topic, have, want)
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var group sync.WaitGroup
@@ -394,11 +413,13 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 		return err
 	}
 	defer r.Close()
+
 	if rs.cfg.Resume {
 		if err := rs.compare(ctx, p, r); err != nil {
 			return err
 		}
 	}
+
 	var chunk []Record
 	size := 0
 	limit := rs.copier.BatchBytes(p.Partition)
@@ -412,6 +433,7 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 			chunk = chunk[:0]
 			size = 0
 		}
+
 		if err == io.EOF {
 			return nil
 		}
@@ -419,7 +441,7 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 			return err
 		}
 		chunk = append(chunk, record.Record)
-		size = size + n
+		size += n
 	}
 }
 
@@ -429,6 +451,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 	differs := func(format string, args ...any) error {
 		return rs.fail(RestoreDiffers, int(p.Partition), nil, format, args...)
 	}
+
 	at := TopicPartition{Topic: rs.cfg.Topic, Partition: p.Partition}
 	end, err := rs.m.newReader(ctx, at, FromEnd())
 	if err != nil {
@@ -440,6 +463,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 		return err
 	}
 	defer there.Close()
+
 	if there.address.Incarnation != rs.done.Topic.Incarnation || end.address.Incarnation != there.address.Incarnation {
 		return fmt.Errorf("topic: %q was recreated during the restore", rs.cfg.Topic)
 	}
@@ -449,6 +473,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 	if end.Offset() == 0 {
 		return nil
 	}
+
 	for have, err := range there.Records(ctx) {
 		if err != nil {
 			return err
@@ -460,8 +485,9 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 		if err == io.EOF || !sameRecord(&have.Record, &want.Record) {
 			return differs("the record at offset %d differs from the quarantined log", have.Offset)
 		}
-		p.Restored = p.Restored + 1
-		p.Found = p.Found + 1
+
+		p.Restored++
+		p.Found++
 		if have.Offset+1 >= end.Offset() {
 			break
 		}
@@ -496,7 +522,8 @@ func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []R
 	case err != nil:
 		return err
 	case at[0].Offset != storage.Offset(p.Restored):
-		return rs.fail(RestoreDiffers, int(p.Partition), nil, "records were appended at offset %d instead of %d: another producer is writing to the topic", at[0].Offset, p.Restored)
+		return rs.fail(RestoreDiffers, int(p.Partition), nil,
+			"records were appended at offset %d instead of %d: another producer is writing to the topic", at[0].Offset, p.Restored)
 	}
 	p.Restored += uint64(len(records))
 	return nil

@@ -96,6 +96,7 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 	if err := m.caughtUp(ctx); err != nil {
 		return nil, err
 	}
+
 	t, err := m.active(ctx, p.Topic)
 	if err == nil && request.CheckPartition(&t, p.Partition) != nil { // the local metadata may be stale
 		if err = m.barrier(ctx); err == nil {
@@ -108,6 +109,7 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 	if err != nil {
 		return nil, err
 	}
+
 	r := &Reader{
 		address: address{Incarnation: t.Incarnation, Partition: p.Partition},
 		m:       m,
@@ -135,6 +137,7 @@ func (r *Reader) start(ctx context.Context, at Start) error {
 	if err != nil {
 		return err
 	}
+
 	switch kind {
 	case tap.AtFirst:
 		r.next = o.Start
@@ -204,6 +207,7 @@ func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecor
 				yield(ReadRecord{}, request.Explain(ctx, err, "read %v from offset %d on", r, r.next))
 				return false
 			}
+
 			record := ReadRecord{Record: *r.it.Record(), Offset: r.it.Offset()}
 			record.Headers = slices.Clone(record.Headers)
 			r.next = record.Offset + 1
@@ -216,6 +220,7 @@ func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecor
 			yield(ReadRecord{}, err)
 			return false
 		}
+
 		r.next = max(r.next, b.BaseOffset()+storage.Offset(b.Count()))
 		data = rest
 	}
@@ -269,6 +274,7 @@ func (v *View) Next() bool {
 		if v.it.Err() != nil || len(v.rest) == 0 {
 			return false
 		}
+
 		var b batch.Batch
 		b, v.rest = batch.Split(v.rest)
 		v.it.Reset(b)
@@ -302,6 +308,7 @@ func checkFetched(f partition.Fetched, from storage.Offset) error {
 		if err != nil {
 			return raftlog.Retry(wire.WithoutOutcome(err))
 		}
+
 		end := b.BaseOffset() + storage.Offset(b.Count())
 		if b.Kind() != KindData || (b.BaseOffset() > next && !b.IsCompacted()) || end <= next {
 			return raftlog.Retry(fmt.Errorf("topic: fetch returned batch [%d, %d) for offset %d", b.BaseOffset(), end, next))
@@ -309,6 +316,7 @@ func checkFetched(f partition.Fetched, from storage.Offset) error {
 		next = end
 		data = rest
 	}
+
 	if next != f.Next || next > f.HighWatermark {
 		return raftlog.Retry(fmt.Errorf("topic: fetch returned records up to offset %d with high watermark %d, but next offset %d",
 			next, f.HighWatermark, f.Next))

@@ -32,6 +32,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 	if ctx == nil {
 		return partition.Fetched{}, request.Explain(ctx, ErrNoContext, "read %v", r)
 	}
+
 	ctx, end := r.m.trace.Begin(ctx, request.Operation{
 		Name:      OpFetch,
 		Topic:     r.name,
@@ -40,6 +41,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 	})
 	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()
+
 	f, err := r.await(ctx, maxBytes)
 	err = request.Explain(ctx, err, "read %v from offset %d on", r, r.next)
 	end(err)
@@ -62,6 +64,7 @@ func (r *Reader) retry(ctx context.Context, attempt func() error) error {
 	})
 }
 
+// await polls until there are records.
 func (r *Reader) await(ctx context.Context, maxBytes int) (f partition.Fetched, err error) {
 	for err == nil && len(f.Data) == 0 {
 		err = r.retry(ctx, func() (err error) { f, err = r.poll(ctx, maxBytes); return err })
@@ -85,6 +88,7 @@ func (r *Reader) poll(ctx context.Context, maxBytes int) (partition.Fetched, err
 	case err != nil && !final(err):
 		f, err = r.fetchRemote(ctx, req)
 	}
+
 	if err == nil {
 		err = checkFetched(f, r.next)
 	}
@@ -111,6 +115,7 @@ func (r *Reader) compare(ctx context.Context, req partition.FetchRequest) (parti
 	if end, err := replica.part.HighWatermark(); err != nil || end > req.From {
 		return nothing, nil
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() {
@@ -120,12 +125,14 @@ func (r *Reader) compare(ctx context.Context, req partition.FetchRequest) (parti
 		case <-ctx.Done():
 		}
 	})
+
 	f, err := r.fetchFrom(ctx, req, 0)
 	cancel()
 	watch.Wait()
 	if err != nil && !final(err) {
 		return nothing, nil
 	}
+
 	r.behind = err == nil && len(f.Data) > 0
 	r.remoteIndex++
 	return f, err
@@ -138,10 +145,12 @@ func (r *Reader) fetchLocal(ctx context.Context, req partition.FetchRequest) (pa
 	if replica == nil {
 		return partition.Fetched{}, ErrNoReplica
 	}
+
 	timer := r.m.cfg.Clock.NewTimer(localReplicaWait)
 	defer timer.Stop()
 	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.FetchWait)
 	defer cancel()
+
 	for {
 		changed := replica.part.Changed()
 		f, err := replica.fetch(ctx, req, r.buf)
@@ -159,6 +168,7 @@ func (r *Reader) fetchLocal(ctx context.Context, req partition.FetchRequest) (pa
 		case !errors.As(err, &behind) && !errors.Is(err, ErrNotReadable):
 			return partition.Fetched{}, err
 		}
+
 		select {
 		case <-changed:
 		case <-timer.C():
@@ -185,6 +195,7 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 	if node == 0 {
 		return partition.Fetched{}, ErrNoReplica
 	}
+
 	body := encodeFetch(r.address, fetchCall{req, uint32(wait.Milliseconds())})
 	response, err := r.m.call(ctx, node, wire.MethodFetch, body, wait)
 	var f partition.Fetched
@@ -199,6 +210,7 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 		}
 		return partition.Fetched{}, request.ReadError(err)
 	}
+
 	if len(f.Data) > 0 {
 		r.m.stats.fetchedRemote.Add(1)
 	}
@@ -248,6 +260,7 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()
+
 	var o offsets
 	var wait time.Duration
 	err := r.retry(ctx, func() (err error) {
@@ -288,6 +301,7 @@ func (r *Reader) offsetsLocal(ctx context.Context, q query, wait time.Duration) 
 	case replica.shut.Load():
 		return offsets{}, request.ErrUndeleting
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, wait)
 	defer cancel()
 	o, err := replica.offsets(ctx, q.linearizable)

@@ -39,6 +39,7 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 	if err == nil {
 		err = s.m.cfg.Meta.Require(since.Extensions)
 	}
+
 	topics := make([]metastore.Topic, len(names))
 	for i := 0; i < len(names) && err == nil; i++ {
 		topics[i], err = s.m.active(ctx, names[i])
@@ -99,6 +100,7 @@ func (l *tapLog) poll(ctx context.Context, offset storage.Offset) (storage.NodeI
 		local = nil
 		l.skipLocal = false
 	}
+
 	if local != nil {
 		o, err := r.m.awaitEnd(ctx, local, offset, l.localWait(offset))
 		if o.End > offset {
@@ -108,6 +110,7 @@ func (l *tapLog) poll(ctx context.Context, offset storage.Offset) (storage.NodeI
 			remoteWait = 0 // only check that the local replica is not cut off
 		}
 	}
+
 	if l.remote != 0 && l.remoteEnd > offset {
 		return l.remote, nil
 	}
@@ -115,6 +118,7 @@ func (l *tapLog) poll(ctx context.Context, offset storage.Offset) (storage.NodeI
 	if node != 0 || final(err) {
 		return node, err
 	}
+
 	l.remote = 0
 	r.remoteIndex++
 	if err == nil {
@@ -144,6 +148,7 @@ func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage
 	if node == 0 || ctx.Err() != nil {
 		return 0, ErrNoReplica
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
 	var localEnd, remoteEnd offsets
@@ -154,10 +159,12 @@ func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage
 			}
 		})
 	}
+
 	req := wire.EncodeAwait(l.r.address, offset, wait)
 	response, err := m.call(ctx, node, methodAwait, req, wait)
 	cancel()
 	watch.Wait()
+
 	if err == nil {
 		remoteEnd, err = request.DecodeWith(wire.DecodeOffsets, response)
 	}
@@ -174,6 +181,7 @@ func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage
 func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offset, wait time.Duration) (offsets, error) {
 	timer := m.cfg.Clock.NewTimer(wait)
 	defer timer.Stop()
+
 	for {
 		changed := r.part.Changed()
 		if r.Ending.Load() || r.shut.Load() {
@@ -183,6 +191,7 @@ func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offse
 		if err != nil || o.End > offset {
 			return o, err
 		}
+
 		select {
 		case <-changed:
 		case <-timer.C():
@@ -213,6 +222,7 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Positio
 		Partition: int(r.address.Partition),
 		Bytes:     maxBytes,
 	})
+
 	f, err := l.fetch(ctx, node, partition.FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})
 	if err == nil {
 		err = checkFetched(f, from.Offset)
@@ -221,6 +231,7 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Positio
 		err = batch.CheckDeletes(&from.Guard, from.Offset, f.Data)
 	}
 	end(err)
+
 	l.remote = 0
 	var out *OutOfRangeError
 	switch local := node == r.m.cfg.Node; {
@@ -241,6 +252,7 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Positio
 		l.remote = node
 		l.remoteEnd = f.HighWatermark
 	}
+
 	from.Offset = f.Next
 	var origin compact.Origin
 	if len(f.Data) > 0 {
@@ -258,16 +270,19 @@ func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req partition.F
 		}
 		return decodeFetched(response)
 	}
+
 	local := m.replica(l.r.address)
 	if local == nil {
 		return partition.Fetched{}, ErrNoReplica
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, localReplicaWait)
 	defer cancel()
 	buf := m.buffers.Get()
 	defer m.buffers.Put(buf)
+
 	f, err := local.fetch(ctx, req, buf.Bytes)
 	buf.Bytes = f.Buf
-	f.Data = append([]byte(nil), f.Data...)
+	f.Data = append([]byte(nil), f.Data...) // the buffer returns to the pool
 	return f, err
 }

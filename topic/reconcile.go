@@ -55,6 +55,19 @@ type reconciler struct {
 	pause    time.Duration // after a pass that failed as a whole
 }
 
+func newReconciler(m *Manager) *reconciler {
+	return &reconciler{
+		m:        m,
+		retries:  map[address]*retry{},
+		reopens:  map[address]*retry{},
+		dirs:     map[storage.Incarnation]*topicDir{},
+		held:     map[storage.ReplicaID]heldReplica{},
+		fills:    map[storage.ReplicaID]*fill{},
+		repairs:  map[address]*logRepair{},
+		restores: map[address]*lostLog{},
+	}
+}
+
 // retry is the backoff state of a failed operation.
 type retry struct {
 	pause time.Duration
@@ -73,12 +86,15 @@ type topicDir struct {
 func (rc *reconciler) run() {
 	rc.startBy = rc.m.cfg.Clock.Now().Add(rc.m.cfg.StartupSweepWait)
 	rc.heldIDs = map[storage.Incarnation]map[storage.ReplicaID]bool{}
+
 	var failed <-chan struct{}
 	clock.Loop(rc.m.life, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := rc.m.cfg.Meta.Watch()
 		previous := failed
 		failed = rc.m.needsPass.Wait()
-		next, err := rc.pass(rc.m.life, notify.Closed(previous) || rc.pause > 0 || !rc.scanned)
+
+		fullPass := notify.Closed(previous) || rc.pause > 0 || !rc.scanned
+		next, err := rc.pass(rc.m.life, fullPass)
 		if err != nil && rc.m.life.Err() == nil {
 			rc.pause = nextPause(rc.pause)
 			next = rc.pause
@@ -104,15 +120,43 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	if err != nil {
 		return 0, err
 	}
-	assigned := s.assigned
-	var missing []metastore.NodeAssignment
+
+	// The steps that close replicas come first, so that this pass can open their replacements. Their
+	// errors are returned last, so that they delay no other replica.
 	foreignErr := rc.reconcileForeign(ctx)
-	rc.closeFailed(ctx, assigned)
-	moved := rc.detachMoved(ctx, &s)
+	rc.closeFailed(ctx, s.assigned)
+	movedErr := rc.detachMoved(ctx, &s)
 	if s.all {
 		rc.reconcileFills(ctx)
 	}
-	restore := rc.reconcileRestores(ctx, assigned)
+	restoreWait := rc.reconcileRestores(ctx, s.assigned)
+
+	missing := rc.updateOpen(s.assigned)
+	rc.forgetUnassigned(&s)
+	if s.deleted {
+		rc.m.keep(rc.m.alive)
+	}
+
+	next := rc.openAll(ctx, missing)
+	if len(rc.restores) > 0 && restoreWait == 0 { // this pass found a replica without its log
+		restoreWait = firstRetry
+	}
+	for _, wait := range [...]time.Duration{scanWait, restoreWait} {
+		if wait > 0 && (next == 0 || wait < next) {
+			next = wait
+		}
+	}
+
+	purgeErr := rc.purge(ctx, &s)
+	if err := errors.Join(foreignErr, movedErr, purgeErr); err != nil {
+		return 0, err
+	}
+	return next, nil
+}
+
+// updateOpen passes the current placement and topic state to the open replicas. It returns the
+// assignments whose partitions have no open replica.
+func (rc *reconciler) updateOpen(assigned []metastore.NodeAssignment) (missing []metastore.NodeAssignment) {
 	for _, a := range assigned {
 		r := rc.m.replica(addressOf(a))
 		if r == nil {
@@ -122,6 +166,7 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 		if r.ID != a.Replica {
 			continue // the earlier replica must be closed first
 		}
+
 		r.Relocate(&a.Topic.Partitions[a.Partition.Index])
 		rc.m.mover.Check(&r.Replica)
 		r.follow(a.Topic.State)
@@ -129,6 +174,12 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 			rc.m.enableCompaction(r)
 		}
 	}
+	return missing
+}
+
+// forgetUnassigned drops the failures, backoffs and finished repairs of the topics in s that have
+// no replica on this node anymore.
+func (rc *reconciler) forgetUnassigned(s *scope) {
 	for at := range rc.retries {
 		if s.unassigned(at.Incarnation) {
 			rc.clearFailure(at)
@@ -144,22 +195,6 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 			delete(rc.reopens, at)
 		}
 	}
-	if s.deleted {
-		rc.m.keep(rc.m.alive)
-	}
-	next := rc.openAll(ctx, missing)
-	if len(rc.restores) > 0 && restore == 0 { // this pass found a replica without its log
-		restore = firstRetry
-	}
-	for _, wait := range [...]time.Duration{scanWait, restore} {
-		if wait > 0 && (next == 0 || wait < next) {
-			next = wait
-		}
-	}
-	if err := errors.Join(foreignErr, moved, rc.purge(ctx, &s)); err != nil {
-		return 0, err
-	}
-	return next, nil
 }
 
 // keep drops cached routes and producer state of deleted topics.
@@ -171,6 +206,7 @@ func (m *Manager) keep(lookUp func(storage.Incarnation) bool) {
 		}
 		return known[i]
 	}
+
 	m.routes.Keep(alive)
 	m.producers.Keep(alive)
 }
@@ -197,6 +233,7 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 			due = append(due, a)
 		}
 	}
+
 	errs := make([]error, len(due))
 	dirs := rc.makeDirs(ctx, due, errs)
 	var group sync.WaitGroup
@@ -212,6 +249,7 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 		})
 	}
 	group.Wait()
+
 	if ctx.Err() != nil {
 		return 0
 	}
@@ -226,7 +264,8 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 	return rc.nextRetry()
 }
 
-// makeDirs makes the directory of each topic once.
+// makeDirs makes the directory of each topic once. It returns the directory of each assignment, and
+// stores a failure in errs at the assignment's index.
 func (rc *reconciler) makeDirs(ctx context.Context, due []metastore.NodeAssignment, errs []error) []string {
 	dirs := make([]string, len(due))
 	failed := map[storage.Incarnation]error{}
@@ -242,6 +281,7 @@ func (rc *reconciler) makeDirs(ctx context.Context, due []metastore.NodeAssignme
 			failed[inc] = err
 			continue
 		}
+
 		d.replicas[a.Replica] = true
 		rc.holdAssigned(a)
 		dirs[i] = d.Dir
@@ -277,6 +317,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	rc.m.time.Await(rc.m.life) // or the replica might stamp records with a wrong clock
 	part, err := partition.New(partition.Config{
 		Topic:           a.Topic.Name,
@@ -290,6 +331,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	r.part = part
 	if a.Topic.HasGaps() {
 		rc.m.enableCompaction(r)
@@ -298,6 +340,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	r.Lead.Store(&local.Leadership{})
 	r.Ending.Store(a.Topic.State == metastore.TopicDeleting)
 	r.shut.Store(a.Topic.State != metastore.TopicActive)
+
 	begin := beginOf(a, dir)
 	r.Group, err = rc.m.cfg.Host.OpenGroup(raftlog.GroupOptions{
 		Group:     a.Partition.Group,
@@ -316,9 +359,11 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		part.Close()
 		return err
 	}
+
 	part.Bind(r.Group)
 	r.Group.Log().OnForeign(func(err error) { rc.noteForeign(r.Incarnation, r, err) })
 	r.Group.Log().OnDamage(func(first storage.Index) { rc.m.repairer.Suspect(&r.Replica, first) })
+
 	rc.m.mu.Lock()
 	rc.m.mu.replicas[r.Address] = r
 	rc.m.mu.Unlock()
@@ -337,11 +382,13 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 		rc.clearFailure(at)
 		return
 	}
+
 	rc.later(at)
 	rc.m.mu.Lock()
 	known := rc.m.mu.failures[at]
 	rc.m.mu.failures[at] = err
 	rc.m.mu.Unlock()
+
 	if known == nil || known.Error() != err.Error() {
 		rc.m.cfg.Logger.Error("failed to open replica; will retry",
 			zap.String("topic", a.Topic.Name), zap.Uint32("partition", a.Partition.Index),
@@ -383,7 +430,9 @@ func (rc *reconciler) nextScope(all bool) (s scope, err error) {
 	meta := rc.m.cfg.Meta
 	node := rc.m.cfg.Node
 	changes, rescanned := meta.TopicChanges(&rc.cursor)
-	s.all = all || rescanned || len(rc.retries)+len(rc.fills)+len(rc.restores) > 0 || meta.Failed() != nil
+	waiting := len(rc.retries)+len(rc.fills)+len(rc.restores) > 0
+	s.all = all || rescanned || waiting || meta.Failed() != nil
+
 	s.topics = map[storage.Incarnation]bool{}
 	if s.all {
 		s.deleted = true
@@ -393,6 +442,7 @@ func (rc *reconciler) nextScope(all bool) (s scope, err error) {
 			s.add(c, node)
 		}
 	}
+
 	for _, a := range s.assigned {
 		s.topics[a.Topic.Incarnation] = true
 	}
@@ -405,6 +455,7 @@ func (s *scope) add(c metastore.TopicChange, node storage.NodeID) {
 		s.deleted = true
 		return
 	}
+
 	for _, p := range c.New.Partitions {
 		if id, ok := p.On(node); ok {
 			target := p.Target.Adds() && p.Target.Add.Replica == id

@@ -66,10 +66,17 @@ func (rc *reconciler) reconcileFills(ctx context.Context) {
 		case rc.m.life.Err() == nil && !errors.Is(f.err, logcopy.ErrNoFill):
 			f.Log().Warn("log copy failed; will retry when the leader requests it", zap.Error(f.err))
 		}
+
 		f.Drop()
 		f.r.behind.Store(0)
 		delete(rc.fills, id)
 	}
+
+	rc.startFills()
+}
+
+// startFills starts log copies for the replicas that need one, up to fillsAtOnce in total.
+func (rc *reconciler) startFills() {
 	rc.m.mu.RLock()
 	var behind []*replica
 	for _, r := range rc.m.mu.replicas {
@@ -78,9 +85,10 @@ func (rc *reconciler) reconcileFills(ctx context.Context) {
 		}
 	}
 	rc.m.mu.RUnlock()
+
 	for _, r := range behind {
 		if len(rc.fills) >= fillsAtOnce {
-			r.behind.Store(0)
+			r.behind.Store(0) // its leader will prompt it again
 			continue
 		}
 		rc.fills[r.ID] = rc.m.startFill(r, raftlog.NodeID(r.behind.Load()))
@@ -105,6 +113,7 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
+
 	var installed bool
 	if !f.Given {
 		err := rc.m.cfg.Host.ResetGroup(ctx, f.r.ID, f.Begin, f.Cut.Term)
@@ -124,6 +133,7 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 			return false
 		}
 	}
+
 	if err := rc.m.cfg.Host.CloseGroup(ctx, f.r.ID); err != nil {
 		f.Log().Warn("failed to close replica to install its log copy", zap.Error(err))
 		rc.later(f.r.Address)
@@ -136,6 +146,7 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 			return false
 		}
 	}
+
 	rc.forget(f.r)
 	return true
 }
@@ -169,6 +180,7 @@ func (rc *reconciler) forget(r *replica) {
 		delete(rc.m.mu.replicas, r.Address)
 	}
 	rc.m.mu.Unlock()
+
 	r.part.Close()
 	rc.m.opened.Broadcast()
 	r.Changed.Broadcast()

@@ -56,12 +56,14 @@ func (rc *reconciler) reconcileForeign(ctx context.Context) error {
 	all := rc.foreign.all
 	rc.foreign.all = nil
 	rc.foreign.Unlock()
+
 	var errs []error
 	for _, met := range all {
 		d := rc.dirs[met.incarnation]
 		if d == nil || d.gone {
 			continue
 		}
+
 		open := met.under != nil && rc.m.replica(met.under.Address) == met.under
 		if !open {
 			// If the marker is unreadable now, the next attempt to open a log reports it again.
@@ -70,6 +72,7 @@ func (rc *reconciler) reconcileForeign(ctx context.Context) error {
 				continue
 			}
 		}
+
 		if err := rc.quarantineForeign(ctx, d, met.marker); err != nil {
 			errs = append(errs, fmt.Errorf("topic: quarantine %s: %w", d.Dir, err))
 			rc.noteForeign(met.incarnation, nil, met.marker)
@@ -81,8 +84,10 @@ func (rc *reconciler) reconcileForeign(ctx context.Context) error {
 // quarantineForeign closes the replicas in a directory with a bad incarnation marker, and
 // quarantines it.
 func (rc *reconciler) quarantineForeign(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
-	rc.m.cfg.Logger.Error("topic directory has a wrong or missing incarnation marker; quarantining it and copying its logs from other replicas",
+	rc.m.cfg.Logger.Error("topic directory has a wrong or missing incarnation marker; "+
+		"quarantining it and copying its logs from other replicas",
 		zap.String("dir", d.Dir), zap.Error(marker))
+
 	rc.m.mu.Lock()
 	var open []*replica
 	for at, r := range rc.m.mu.replicas {
@@ -96,11 +101,13 @@ func (rc *reconciler) quarantineForeign(ctx context.Context, d *topicDir, marker
 		rc.forget(r)
 	}
 	rc.endFills(d.Incarnation)
+
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
 	if err := d.eachReplica(func(id storage.ReplicaID) error { return rc.m.cfg.Host.CloseGroup(ctx, id) }); err != nil {
 		return err
 	}
+
 	if err := rc.quarantine(d.TopicDir, marker.Kind, marker.Error()); err != nil {
 		return err
 	}
@@ -115,6 +122,7 @@ func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDi
 	if d != nil && !d.gone {
 		return d, nil
 	}
+
 	dir, err := rc.m.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
 	if marker := local.ForeignMarker(err); marker != nil {
 		d = rc.dir(storage.TopicDir{Dir: marker.Dir, Name: t.Name, Incarnation: t.Incarnation})
@@ -126,6 +134,7 @@ func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDi
 	if err != nil {
 		return nil, err
 	}
+
 	d = rc.dir(storage.TopicDir{Dir: dir, Name: t.Name, Incarnation: t.Incarnation})
 	d.gone = false
 	return d, nil

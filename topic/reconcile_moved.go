@@ -39,6 +39,7 @@ func (rc *reconciler) detachMoved(ctx context.Context, s *scope) error {
 	if !rc.scanned {
 		rc.holdEarlier(assigned)
 	}
+
 	dead := make(map[storage.ReplicaID]*replica) // nil if not open
 	for _, ids := range within(s, rc.heldIDs) {
 		for id := range ids {
@@ -57,6 +58,7 @@ func (rc *reconciler) flushAndDetach(ctx context.Context, dead map[storage.Repli
 		return nil
 	}
 	rc.noteUnwritten(dead)
+
 	var group sync.WaitGroup
 	errs := make(chan error, len(dead))
 	slots := make(chan struct{}, openAtOnce)
@@ -81,6 +83,7 @@ func (rc *reconciler) flushAndDetach(ctx context.Context, dead map[storage.Repli
 	group.Wait()
 	close(gone)
 	close(errs)
+
 	if len(gone) > 0 {
 		rc.m.detached.Broadcast()
 	}
@@ -114,6 +117,7 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 		h.unwritten = true
 		rc.held[id] = h
 	}
+
 	open := 0
 	for id, r := range dead {
 		if r != nil {
@@ -124,6 +128,7 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 	if open == len(dead) {
 		return
 	}
+
 	for _, st := range rc.m.cfg.Host.Replicas() {
 		if _, is := dead[st.Replica]; is && st.Hard.Commit > st.Log.LastIndex {
 			mark(st.Replica)
@@ -136,6 +141,7 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h heldReplica, r *replica) error {
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
 	defer cancel()
+
 	if r != nil {
 		err := r.Group.Flush(ctx)
 		if err != nil && ctx.Err() != nil {
@@ -144,6 +150,7 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 		rc.forget(r) // waiters move on to other replicas
 		return err
 	}
+
 	if !h.unwritten {
 		return nil
 	}
@@ -169,6 +176,7 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 	} else if err != nil {
 		return err
 	}
+
 	part, err := partition.New(partition.Config{
 		Topic:       t.Name,
 		Incarnation: h.incarnation,
@@ -179,6 +187,7 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 		return err
 	}
 	defer part.Close()
+
 	if err := rc.m.cfg.Host.CloseGroup(ctx, id); err != nil { // an earlier attempt may have left it open
 		return err
 	}
@@ -188,6 +197,7 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 	} else if err != nil {
 		return err
 	}
+
 	part.Bind(g)
 	return g.Flush(ctx) // detaching or retrying closes the group
 }

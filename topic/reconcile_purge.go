@@ -37,6 +37,7 @@ func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 			rc.m.detached.Broadcast()
 		}
 	}
+
 	if purged {
 		rc.m.keep(rc.m.alive) // entries may have been cached during this pass
 	}
@@ -51,6 +52,7 @@ func (rc *reconciler) startupScan(ctx context.Context) (time.Duration, error) {
 	if rc.scanned {
 		return 0, nil
 	}
+
 	now := rc.m.cfg.Clock.Now()
 	if wait := rc.scanAt.Sub(now); wait > 0 {
 		return wait, nil
@@ -59,6 +61,7 @@ func (rc *reconciler) startupScan(ctx context.Context) (time.Duration, error) {
 	if late && rc.scanAt.IsZero() {
 		return rc.postponeScan("it did not succeed within StartupSweepWait", nil)
 	}
+
 	err := rc.scanDirs(ctx)
 	switch {
 	case err == nil:
@@ -93,11 +96,23 @@ func (rc *reconciler) scanDirs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lives := map[string]storage.Incarnation{} // assigned topics, by directory
+
+	assignedDirs, err := rc.classifyDirs(found, assigned)
+	if err != nil {
+		return err
+	}
+	return rc.holdJournaled(assignedDirs)
+}
+
+// classifyDirs returns the incarnations of the assigned topics, by directory. It quarantines misnamed
+// directories, and records the remaining ones for purge.
+func (rc *reconciler) classifyDirs(found []storage.TopicDir, assigned []metastore.NodeAssignment) (map[string]storage.Incarnation, error) {
 	named := map[storage.Incarnation]string{}
 	for _, a := range assigned {
 		named[a.Topic.Incarnation] = a.Topic.Name
 	}
+
+	assignedDirs := map[string]storage.Incarnation{}
 	for _, t := range found {
 		name, ok := named[t.Incarnation]
 		switch {
@@ -105,24 +120,30 @@ func (rc *reconciler) scanDirs(ctx context.Context) error {
 			if t.Foreign != nil {
 				rc.m.cfg.Logger.Error("topic directory's name does not match its incarnation marker", zap.String("dir", t.Dir), zap.Error(t.Foreign))
 			}
-			lives[t.Dir] = t.Incarnation
+			assignedDirs[t.Dir] = t.Incarnation
 		case ok || t.Name == "": // no replica can have been opened in it
 			if err := rc.quarantine(t, storage.ReasonMisnamed, "its name is not <topic>@<incarnation>"); err != nil {
-				return err
+				return nil, err
 			}
 		default:
 			rc.dir(t)
 		}
 	}
+	return assignedDirs, nil
+}
+
+// holdJournaled records the live replicas of the journal that are in assignedDirs or another known directory.
+func (rc *reconciler) holdJournaled(assignedDirs map[string]storage.Incarnation) error {
 	states := rc.m.cfg.Host.Replicas()
 	if states == nil { // a directory must not move while its replicas are unknown
 		return raftlog.Retry(raftlog.ErrClosed)
 	}
+
 	for _, st := range states {
 		if st.Status != storage.ReplicaLive {
 			continue
 		}
-		if inc, ok := lives[path.Dir(st.Dir)]; ok {
+		if inc, ok := assignedDirs[path.Dir(st.Dir)]; ok {
 			rc.hold(st.Replica, inc, st.Group)
 		}
 		for _, d := range rc.dirs {
@@ -150,6 +171,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	case err == nil && t.State == metastore.TopicDeleted:
 		kind = storage.ReasonDeleted
 		text = "its topic was deleted"
+
 		if rc.m.cfg.QuarantineGrace > 0 { // the records may be restored later, and after a crash some are only in the journal
 			closed := rc.heldOf(d.Incarnation)
 			maps.DeleteFunc(closed, func(_ storage.ReplicaID, open *replica) bool { return open != nil })
@@ -166,6 +188,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 			return false, err
 		}
 	}
+
 	if err := rc.detachAll(ctx, d); err != nil {
 		return false, err
 	}

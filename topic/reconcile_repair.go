@@ -32,12 +32,14 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 	if rc.m.cfg.Host.Failed() != nil {
 		return // the host can open nothing anymore
 	}
+
 	var failed []*replica
 	for _, a := range assigned {
 		if r := rc.m.replica(addressOf(a)); r != nil && r.Failed() != nil && rc.due(r.Address) {
 			failed = append(failed, r)
 		}
 	}
+
 	errs := make([]error, len(failed))
 	var group sync.WaitGroup
 	slots := make(chan struct{}, openAtOnce)
@@ -51,6 +53,7 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 		})
 	}
 	group.Wait()
+
 	for i, r := range failed {
 		rc.noteFailed(r, errs[i])
 	}
@@ -73,12 +76,14 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	last.pause = nextPause(last.pause)
 	last.at = now.Add(last.pause)
 	rc.retries[r.Address] = &retry{pause: last.pause, at: last.at}
+
 	log := r.Logger(rc.m.cfg.Logger)
 	if closing != nil {
 		log.Warn("cannot close failed replica; will retry", zap.Error(closing))
 		return
 	}
 	log.Error("replica failed; will reopen it", zap.Error(r.Failed()), zap.Duration("in", last.pause))
+
 	if h, ok := rc.held[r.ID]; ok { // the end of its log may not be synced
 		h.unwritten = true
 		rc.held[r.ID] = h
@@ -90,6 +95,7 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	r.part.Close()
 	rc.m.opened.Broadcast()
 	r.Changed.Broadcast()
+
 	rc.startRepair(r.Name, r.Where(), r.Address, r.ID, r.Failed())
 }
 
@@ -114,6 +120,7 @@ func (rc *reconciler) startRepair(topic string, place metastore.Partition, at ad
 	if !errors.As(refused, &damage) {
 		return
 	}
+
 	last := rc.repairs[at]
 	if last == nil {
 		rc.m.repairer.Damages.Add(1)
@@ -123,6 +130,7 @@ func (rc *reconciler) startRepair(topic string, place metastore.Partition, at ad
 		rc.restore(topic, place, at, replica, refused)
 		return
 	}
+
 	d := &logRepair{done: make(chan struct{})}
 	if last != nil {
 		if rc.m.cfg.Clock.Now().Before(last.again) {
@@ -133,9 +141,11 @@ func (rc *reconciler) startRepair(topic string, place metastore.Partition, at ad
 	d.pause = backoff.Next(d.pause, firstRetry, maxRepairPause)
 	d.again = rc.m.cfg.Clock.Now().Add(d.pause)
 	rc.repairs[at] = d
+
 	p := repair.Target{Address: at, Group: place.Group, Replica: replica, Others: rc.m.env.Others(place, 0)}
 	log := rc.m.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", replica))
 	log.Warn("cannot open corrupt replica log; repairing it from other replicas", zap.Error(damage))
+
 	rc.m.running.Go(func() {
 		defer rc.m.needsPass.Broadcast()
 		defer close(d.done)
@@ -161,6 +171,7 @@ func (rc *reconciler) repairDone(at address) bool {
 	if d == nil {
 		return true
 	}
+
 	select {
 	case <-d.done:
 		if d.got > 0 {
@@ -205,10 +216,12 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 	if len(rc.restores) == 0 {
 		return 0
 	}
+
 	wanted := make(map[address]*metastore.NodeAssignment, len(assigned))
 	for i := range assigned {
 		wanted[addressOf(assigned[i])] = &assigned[i]
 	}
+
 	now := rc.m.cfg.Clock.Now()
 	busy := len(rc.fills)
 	for _, s := range rc.restores {
@@ -216,6 +229,7 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 			busy++
 		}
 	}
+
 	for at, s := range rc.restores {
 		a := wanted[at]
 		if a == nil || a.Replica != s.r.ID || a.Topic.State == metastore.TopicDeleting {
@@ -223,6 +237,7 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 			delete(rc.restores, at)
 			continue
 		}
+
 		s.r.Place.Store(&a.Partition)
 		if s.fill != nil && s.fill.ended() {
 			if rc.restored(ctx, s) {
@@ -233,11 +248,15 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 			s.pause = nextPause(s.pause)
 			s.again = now.Add(s.pause)
 		}
+
 		if s.fill == nil && !now.Before(s.again) && busy < fillsAtOnce {
 			s.fill = rc.m.startFill(s.r, 0)
 			busy++
 		}
-		if wait := max(s.again.Sub(now), firstRetry); (s.fill == nil || s.fill.ended()) && (next == 0 || wait < next) {
+
+		copying := s.fill != nil && !s.fill.ended() // a copy wakes the reconciler when it ends
+		wait := max(s.again.Sub(now), firstRetry)
+		if !copying && (next == 0 || wait < next) {
 			next = wait
 		}
 	}
@@ -255,8 +274,10 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 		s.end()
 		return false
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
+
 	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)
 	has, known := rc.hasCopy(f)
 	if err == nil || (f.Given && has) {
@@ -265,6 +286,7 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 		rc.m.stats.fills.Add(1)
 		return true
 	}
+
 	f.Log().Warn("failed to install the replacement for a lost log", zap.Error(err))
 	switch raftlog.OutcomeOf(err) {
 	case raftlog.OutcomeUnknown:

@@ -26,7 +26,7 @@ type replica struct {
 	m          *Manager
 	part       *partition.Partition
 	compaction atomic.Pointer[compactedLog] // nil unless the topic is or was compacted
-	rolled     atomic.Pointer[time.Time]    // when a state machine was last let erase its commands
+	rolled     atomic.Pointer[time.Time]    // when serveRoll last found a state machine's commands due for erasure
 	deliveries cut.Gate                     // pauses deliveries to other partitions during a backup
 
 	// shut is set while the topic is not active. The replica then serves no reads or writes,
@@ -43,6 +43,7 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	if s.Failed != nil {
 		defer m.needsPass.Broadcast()
 	}
+
 	last := r.Lead.Load()
 	now := &local.Leadership{
 		Role:     s.Role,
@@ -51,16 +52,18 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 		Failed:   s.Failed,
 		Conf:     s.ConfIndex,
 		Learners: len(s.Conf.VotersOutgoing)+len(s.Conf.Learners) > 0,
+		Heard:    last.Heard || s.Leader != 0,
+		Since:    last.Since,
 	}
-	now.Heard = last.Heard || s.Leader != 0
-	now.Since = last.Since
-	if now.Role != last.Role || now.Term != last.Term {
+	newRoleOrTerm := now.Role != last.Role || now.Term != last.Term
+	if newRoleOrTerm {
 		now.Since = m.cfg.Clock.Now()
 	}
 	r.Lead.Store(now)
+
 	r.part.Wake()
 	r.Changed.Broadcast()
-	if now.Role.IsLeader() && (now.Role != last.Role || now.Term != last.Term || now.Conf != last.Conf) {
+	if now.Role.IsLeader() && (newRoleOrTerm || now.Conf != last.Conf) {
 		m.led.Broadcast()
 		m.mover.Check(&r.Replica)
 	}
@@ -143,6 +146,7 @@ func (r *replica) fetch(ctx context.Context, req partition.FetchRequest, buf []b
 		if r.shut.Load() {
 			return partition.Fetched{Buf: buf}, request.ErrUndeleting
 		}
+
 		f, err := r.part.Fetch(req, buf)
 		if err != nil || len(f.Data) > 0 {
 			return f, err
@@ -160,12 +164,14 @@ func (r *replica) followers(of *PartitionStatus, presentTicks int) {
 	if !r.Leads() {
 		return
 	}
+
 	place := r.Where()
 	s := r.Group.Status()
 	var end storage.Index // not s.Last, which may be a tick newer than s.Progress
 	for _, p := range s.Progress {
 		end = max(end, p.Match)
 	}
+
 	for _, p := range s.Progress {
 		if p.Replica == r.ID {
 			continue
@@ -177,6 +183,7 @@ func (r *replica) followers(of *PartitionStatus, presentTicks int) {
 			}
 		}
 	}
+
 	for _, u := range s.Unsettled {
 		if node := local.NodeOf(place, u); node != 0 {
 			of.Unsettled = append(of.Unsettled, node)

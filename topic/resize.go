@@ -19,8 +19,10 @@ import (
 func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
+
 	var t metastore.Topic
-	if err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Partitions = total })); err == nil {
+	err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Partitions = total }))
+	if err == nil {
 		t, err = m.findNow(ctx, name)
 	}
 	before := len(t.Partitions)
@@ -30,6 +32,7 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 	if err != nil {
 		return metastore.Topic{}, request.Explain(ctx, err, "add partitions to %q", name)
 	}
+
 	added := t
 	added.Partitions = t.Partitions[before:]
 	if err := m.awaitLeaders(ctx, &added); err != nil {
@@ -46,6 +49,7 @@ func (m *Manager) coverAdded(ctx context.Context, t metastore.Topic) error {
 	if err := m.cfg.Meta.Session(ctx); err != nil {
 		return err
 	}
+
 	grown := []metastore.Topic{t}
 	_, attachments := m.cfg.Meta.Attachments(t.Incarnation)
 	for _, a := range attachments {
@@ -53,6 +57,7 @@ func (m *Manager) coverAdded(ctx context.Context, t metastore.Topic) error {
 			grown = append(grown, child)
 		}
 	}
+
 	m.ext.Lock()
 	covers := m.ext.afterAdd
 	m.ext.Unlock()
@@ -85,6 +90,7 @@ func firstTerm(a metastore.NodeAssignment) raftlog.Term {
 func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
+
 	var t metastore.Topic
 	if err == nil {
 		t, err = m.findNow(ctx, name)
@@ -92,8 +98,11 @@ func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32)
 	if err == nil {
 		t, err = m.cfg.Meta.SetReplicas(ctx, t.Incarnation, replicas)
 	}
-	if store, absent := m.cfg.Meta.Topic(reserved.HiddenPart(t.Incarnation)); err == nil && absent == nil {
-		_ = m.cfg.Meta.CopyReplicas(ctx, store.Incarnation, t.Incarnation) // the store repeats it, but a decommission may follow at once
+
+	store, lookupErr := m.cfg.Meta.Topic(reserved.HiddenPart(t.Incarnation))
+	if err == nil && lookupErr == nil {
+		// The topic's hidden store would copy the count itself later, but a decommission may follow at once.
+		_ = m.cfg.Meta.CopyReplicas(ctx, store.Incarnation, t.Incarnation)
 	}
 	return t, request.Explain(ctx, err, "set the replicas of %q", name)
 }
@@ -104,6 +113,7 @@ func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, 
 	if m.cfg.NoBalance || m.cfg.RebuildAfter < 0 || m.cfg.Meta.ClusterVersion() < since.Resizing {
 		return nil, 0
 	}
+
 	for _, member := range members {
 		if !member.Liveness.Down() {
 			continue

@@ -27,8 +27,10 @@ import (
 func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Retention) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
+
 	var t metastore.Topic
-	if err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Retention = r })); err == nil {
+	err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Retention = r }))
+	if err == nil {
 		t, err = m.active(ctx, name)
 	}
 	if err == nil {
@@ -45,6 +47,7 @@ func (m *Manager) UpdateTopic(ctx context.Context, name string, change func(*met
 		if err != nil {
 			return err
 		}
+
 		saving := change
 		if change != nil { // the metadata refuses nil
 			saving = func(c *metastore.TopicConfig) {
@@ -67,6 +70,7 @@ func (r *replica) retention(s *PartitionStatus) {
 	for i := range segments {
 		s.LogBytes += segments[i].Bytes
 	}
+
 	if why := r.Retains.Load(); why != nil && r.Leads() {
 		s.RetentionWaits = *why
 	}
@@ -145,6 +149,7 @@ func (p retained) Propose(ctx context.Context, entry []byte) {
 	m := p.m
 	r := p.r
 	kind := batch.Of(entry).Kind()
+
 	var err error
 	if kind == KindLogStart {
 		err = m.saveBoundaries(ctx, r)
@@ -152,6 +157,7 @@ func (p retained) Propose(ctx context.Context, entry []byte) {
 	if err == nil {
 		err = m.commit(ctx, r, entry)
 	}
+
 	if err != nil && m.life.Err() == nil {
 		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))
 	}

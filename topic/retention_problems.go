@@ -29,6 +29,7 @@ func (m *Manager) erasureProblem(s *PartitionStatus) (_ problem.Problem, found b
 	if what == nil {
 		return problem.Problem{}, false
 	}
+
 	detail := fmt.Sprintf("topic %s: %s", s.Topic, *what)
 	if s.HeldBy != "" {
 		detail += fmt.Sprintf("; %s holds it from offset %d", s.HeldBy, s.HeldFrom)

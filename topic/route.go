@@ -28,6 +28,7 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 		}
 		return target{}
 	}
+
 	node, sure := m.routes.FindOther(a, m.current(a, p), m.cfg.Node, m.cfg.Clock.Now())
 	return target{node: node, sure: sure}
 }
@@ -39,7 +40,11 @@ func (m *Manager) informed(a address) *replica {
 	if r == nil {
 		return nil
 	}
-	if l := r.Lead.Load(); l.Role == raftlog.RoleResigned || l.Role == raftlog.RoleRemoved || (l.Role == raftlog.RoleObserver && !l.Heard) {
+
+	l := r.Lead.Load()
+	left := l.Role == raftlog.RoleResigned || l.Role == raftlog.RoleRemoved
+	notReached := l.Role == raftlog.RoleObserver && !l.Heard
+	if left || notReached {
 		return nil
 	}
 	return r
@@ -59,6 +64,7 @@ func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeI
 	if m.informed(a) != nil {
 		return // the local replica tracks the leader
 	}
+
 	p = m.current(a, p)
 	var notLeader *raftlog.NotLeaderError
 	switch {

@@ -28,6 +28,7 @@ func Salvage(store *storage.Store) (all []Salvaged, failed error) {
 		if !isTopic || !end.Damaged || slices.ContainsFunc(end.Confs, shared) {
 			continue
 		}
+
 		incarnation, _ := st.Incarnation()
 		partition, _ := st.Partition()
 		s := Salvaged{TopicPartition: TopicPartition{Topic: name, Partition: partition}}

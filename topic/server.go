@@ -93,6 +93,8 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	if len(req) > 0 && req[0] > wire.Version {
 		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", req[0], wire.Version)}
 	}
+
+	// These methods address the node, not one of its replicas.
 	switch {
 	case ctx == nil:
 		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
@@ -107,6 +109,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	case method == archiving.Method:
 		return m.serveArchiving(ctx, req), nil
 	}
+
 	serve := m.calls()[method]
 	if serve == nil && method != wire.MethodTime {
 		return nil, &metastore.UnsupportedError{Call: method}
@@ -118,6 +121,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	if method == wire.MethodTime {
 		return m.time.Serve(body)
 	}
+
 	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
 	r, err := m.server.serving(a)
@@ -136,6 +140,7 @@ func (s *server) serving(a address) (*replica, error) {
 	if r := s.m.replica(a); r != nil {
 		return r, nil
 	}
+
 	t, err := s.cfg.Meta.TopicByIncarnation(a.Incarnation)
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
@@ -160,6 +165,7 @@ func (s *server) serveProduce(ctx context.Context, r *replica, _ byte, body []by
 		// The caller knows a newer leader than this replica does.
 		return nil, &raftlog.NotLeaderError{Group: r.Where().Group}
 	}
+
 	s.m.stats.served.Add(1)
 	ctx, end := s.traceCommit(ctx, r, batch)
 	base, err := r.append(ctx, batch)
@@ -176,6 +182,7 @@ func (s *server) traceCommit(ctx context.Context, r *replica, encoded []byte) (c
 	if s.m.trace == nil {
 		return ctx, request.Untraced
 	}
+
 	op := request.Operation{
 		Name:      OpCommit,
 		Topic:     r.part.Config().Topic,
@@ -194,11 +201,13 @@ func (s *server) serveFetch(ctx context.Context, r *replica, _ byte, body []byte
 	if err != nil {
 		return nil, err
 	}
+
 	wait := min(time.Duration(call.waitMillis)*time.Millisecond, s.cfg.FetchWait)
 	ctx, cancel := clock.WithTimeout(ctx, s.cfg.Clock, wait)
 	defer cancel()
 	buf := s.m.buffers.Get()
 	defer s.m.buffers.Put(buf)
+
 	f, err := r.fetch(ctx, call.FetchRequest, buf.Bytes)
 	buf.Bytes = f.Buf
 	if errors.Is(err, request.ErrUndeleting) {
@@ -212,6 +221,7 @@ func (s *server) serveFetch(ctx context.Context, r *replica, _ byte, body []byte
 	if err != nil {
 		return nil, request.ReadError(err)
 	}
+
 	response := make([]byte, fetchedHead+len(f.Data))
 	putFetched(response, f)
 	copy(response[fetchedHead:], f.Data)
@@ -237,6 +247,7 @@ func (s *server) serveSince(ctx context.Context, r *replica, _ byte, body []byte
 	if err := s.m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
+
 	o, err := r.offsets(ctx, true)
 	if err == nil {
 		err = r.part.Since(&o, stamp)
@@ -256,6 +267,7 @@ func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, re
 	if err == nil {
 		return response, nil
 	}
+
 	if cause := context.Cause(ctx); ctx.Err() != nil && errors.Is(cause, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
@@ -301,8 +313,10 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	case ctx == nil:
 		return fmt.Errorf("stream of %v: %w", from, ErrNoContext)
 	}
+
 	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
+
 	req := make([]byte, wire.FillRequestSize)
 	if _, err := io.ReadFull(s, req); err != nil {
 		return raftlog.Retry(fmt.Errorf("topic: read log copy request from %v: %w", from, err))
@@ -311,6 +325,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	if err != nil {
 		return fmt.Errorf("stream of %v: %w", from, err)
 	}
+
 	r, done, err := m.server.copySource(from, method, q)
 	if err == nil {
 		err = send(ctx, r, q, s)
@@ -335,6 +350,7 @@ func (s *server) copySource(from raftlog.NodeID, method string, q wire.FillReque
 		return nil, nil, raftlog.Retry(fmt.Errorf("%w: already sending %d log copies", ErrOverloaded, fillsServed))
 	}
 	done = func() { <-s.m.copySlots }
+
 	if q.Group == raftlog.MetadataGroup && method == wire.MethodFrames {
 		if r = s.m.repairer.Metadata(); r == nil {
 			err = ErrNoReplica
@@ -345,6 +361,7 @@ func (s *server) copySource(from raftlog.NodeID, method string, q wire.FillReque
 			r = &open.Replica
 		}
 	}
+
 	if err == nil {
 		err = checkSource(r, from, q)
 	}
@@ -391,6 +408,7 @@ func (s *server) submitForwarded(ctx context.Context, b forward.Batch, to forwar
 func (s *server) appendForwarded(ctx context.Context, r *replica, data []byte, to forward.Reporter) {
 	s.m.stats.served.Add(1)
 	_, end := s.traceCommit(ctx, r, data)
+
 	call := partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = s.m.reopen(r, a.Err)
 		end(a.Err)
@@ -413,6 +431,7 @@ func (s *server) reportRefusal(r *replica, to forward.Reporter) {
 		to.Report(resultOf(partition.Ack{Err: ErrPartitionClosed}))
 		return
 	}
+
 	s.m.running.Go(func() {
 		ctx, cancel := clock.WithTimeout(s.m.life, s.cfg.Clock, s.cfg.CallTimeout)
 		defer cancel()
@@ -445,6 +464,7 @@ func decodeFetch(body []byte) (c fetchCall, err error) {
 	if len(body) != 24 {
 		return c, wire.Malformed("fetch request of %d bytes", len(body))
 	}
+
 	c.From = wire.ReadOffset(body)
 	c.Seen = wire.ReadOffset(body[8:])
 	size := binary.LittleEndian.Uint32(body[16:])
@@ -461,7 +481,8 @@ const fetchedHead = wire.HeadSize + 24
 
 // putFetched writes the head of a response into the first fetchedHead bytes.
 func putFetched(b []byte, f partition.Fetched) {
-	b[0], b[1] = wire.Version, wire.CodeNone
+	b[0] = wire.Version
+	b[1] = wire.CodeNone
 	binary.LittleEndian.PutUint64(b[2:], uint64(f.Start))
 	binary.LittleEndian.PutUint64(b[10:], uint64(f.HighWatermark))
 	binary.LittleEndian.PutUint64(b[18:], uint64(f.Next))
@@ -477,6 +498,7 @@ func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 	if len(body) < 24 {
 		return f, raftlog.Retry(wire.Malformed("fetch response of %d bytes", len(body)))
 	}
+
 	f.Start = wire.ReadOffset(body)
 	f.HighWatermark = wire.ReadOffset(body[8:])
 	f.Next = wire.ReadOffset(body[16:])

@@ -23,7 +23,7 @@ import (
 // records are taken by holes: compacted batches that are empty, which readers never see.
 //
 // featureLoad addresses the partition itself. The response is empty, and the request
-// is a access.Chunk:
+// is an access.Chunk:
 //
 //	 0    8  from
 //	 8    8  to
@@ -50,6 +50,7 @@ func (s stager) Discard(ctx context.Context, i storage.Incarnation) error {
 	if err != nil {
 		return request.MapClosed(ctx, err)
 	}
+
 	t, err := meta.TopicByIncarnation(i)
 	if err == nil && t.State == metastore.TopicDeleting {
 		err = s.m.deleter.finishDelete(ctx, &t)
@@ -113,6 +114,7 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 	if _, err := r.activeTerm(); err != nil {
 		return err
 	}
+
 	c := access.Chunk{
 		From:       wire.ReadOffset(request),
 		To:         wire.ReadOffset(request[8:]),
@@ -127,16 +129,19 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 			m.enableCompaction(r)
 		}
 	}
+
 	records := m.builders.GetRecords()
 	now := r.now().UnixMilli()
 	if _, steady := r.part.Config().Clock.(clustertime.Steady); steady {
-		now = math.MaxInt64 // an earlier append time would shorten them
+		now = math.MaxInt64 // deadlines count from append times, so an earlier time would shorten them
 	}
 	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), now, records)
 	m.builders.PutRecords(records)
 	if err != nil {
 		return err
 	}
+
+	// A repeated request finds some or all of its entries already appended.
 	end, err := r.part.HighWatermark()
 	if err != nil {
 		return err

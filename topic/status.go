@@ -65,6 +65,7 @@ func (m *Manager) Status() []PartitionStatus {
 	if err != nil {
 		return nil
 	}
+
 	all := make([]PartitionStatus, 0, len(assigned))
 	for _, a := range assigned {
 		s := PartitionStatus{
@@ -75,34 +76,43 @@ func (m *Manager) Status() []PartitionStatus {
 			Replica:     a.Replica,
 			Target:      a.Target,
 		}
+
 		at := addressOf(a)
 		if r := m.replica(at); r != nil {
-			s.Role = r.Lead.Load().Role
-			s.Term = r.Lead.Load().Term
-			s.Leader, _ = r.Leader()
-			s.Start = r.part.KnownStart()
-			hw, err := r.part.HighWatermark()
-			s.HighWatermark = hw
-			s.Readable = err == nil
-			r.followers(&s, m.env.PresentTicks())
-			r.retention(&s)
-			s.MessageIDs, _ = r.part.MessageIDs()
-			if s.Role.IsLeader() {
-				if h := r.part.KnownHold(); h.Offset < hw {
-					s.HeldBy = m.holder(r, h)
-					s.HeldFrom = max(h.Offset, s.Start)
-				}
-			}
-			s.Err = r.Failed()
-			if d := r.Damage.Load(); d != nil {
-				s.Damage = d.Reason
-			}
+			m.describeOpen(r, &s)
 		} else {
 			s.Err = m.failure(at)
 		}
 		all = append(all, s)
 	}
 	return all
+}
+
+// describeOpen sets the fields of s that only an open replica has.
+func (m *Manager) describeOpen(r *replica, s *PartitionStatus) {
+	s.Role = r.Lead.Load().Role
+	s.Term = r.Lead.Load().Term
+	s.Leader, _ = r.Leader()
+
+	s.Start = r.part.KnownStart()
+	hw, err := r.part.HighWatermark()
+	s.HighWatermark = hw
+	s.Readable = err == nil
+
+	r.followers(s, m.env.PresentTicks())
+	r.retention(s)
+	s.MessageIDs, _ = r.part.MessageIDs()
+	if s.Role.IsLeader() {
+		if h := r.part.KnownHold(); h.Offset < hw {
+			s.HeldBy = m.holder(r, h)
+			s.HeldFrom = max(h.Offset, s.Start)
+		}
+	}
+
+	s.Err = r.Failed()
+	if d := r.Damage.Load(); d != nil {
+		s.Damage = d.Reason
+	}
 }
 
 // Stats are counters since Open.
@@ -191,12 +201,14 @@ func (m *Manager) report() (r status.Report) {
 	if err := m.MetadataDamage(); err != nil {
 		r.Faults = append(r.Faults, status.Fault{Group: raftlog.MetadataGroup, Text: err.Error()})
 	}
+
 	for _, s := range m.Status() {
 		r.Replicas++
 		r.LogBytes += s.LogBytes
 		if err := cmp.Or(s.Err, s.Damage); err != nil {
 			r.Faults = append(r.Faults, status.Fault{Group: s.Group, Text: fmt.Sprintf("%.300s", err)})
 		}
+
 		switch {
 		case s.Err != nil:
 		case s.Role.IsLeader():
@@ -211,6 +223,7 @@ func (m *Manager) report() (r status.Report) {
 			r.Following = append(r.Following, s.Group)
 		}
 	}
+
 	for _, mv := range m.Moves() {
 		if mv.Phase != 0 {
 			r.Moves = append(r.Moves, status.Move{
@@ -220,6 +233,7 @@ func (m *Manager) report() (r status.Report) {
 			})
 		}
 	}
+
 	totals := m.QuarantineTotals()
 	for _, kind := range slices.Sorted(maps.Keys(totals)) {
 		r.Quarantine = append(r.Quarantine, status.Quarantine{Kind: kind, Dirs: totals[kind].Dirs, Bytes: totals[kind].Bytes})
@@ -238,6 +252,7 @@ func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 		Lag:      s.Lag,
 		Silent:   s.Silent,
 	}
+
 	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
 	if r != nil {
 		r.reportProgress(&l)
@@ -246,6 +261,7 @@ func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 			l.MessageIDLimit = limit
 		}
 	}
+
 	for _, id := range [...]ext.ID{ext.Groups, ext.Queues} {
 		if running, ok := m.ext.running.Load(serverKey{r, s.Term, id}); ok {
 			if server, ok := running.(*extLeader).server.(status.Reporter); ok {
@@ -264,6 +280,7 @@ func (r *replica) reportProgress(l *status.Leader) {
 	for _, p := range s.Progress {
 		last = max(last, p.Match)
 	}
+
 	for _, p := range s.Progress {
 		if p.Match < last {
 			if l.Behind == nil {
@@ -273,6 +290,7 @@ func (r *replica) reportProgress(l *status.Leader) {
 			l.Behind[local.NodeOf(place, p.Replica)] = p.Match
 		}
 	}
+
 	for _, voters := range [][]storage.ReplicaID{s.Conf.Voters, s.Conf.VotersOutgoing} {
 		if place.Target != nil && len(voters) > 0 {
 			nodes := make([]storage.NodeID, len(voters))

@@ -38,13 +38,16 @@ func (m *Manager) CreateTopic(ctx context.Context, name string, config metastore
 func (m *Manager) createTopic(ctx context.Context, name string, config metastore.TopicConfig) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
+
 	var t metastore.Topic
-	if err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name)); err == nil {
+	err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name))
+	if err == nil {
 		t, err = m.cfg.Meta.CreateTopic(ctx, metastore.TopicSpec{Name: name, Config: config})
 	}
 	if err != nil {
 		return metastore.Topic{}, request.Explain(ctx, err, "create %q", name)
 	}
+
 	return t, request.Explain(ctx, m.awaitLeaders(ctx, &t), "%q was created; wait for its leaders", name)
 }
 
@@ -86,6 +89,7 @@ func eachPartition(t *metastore.Topic, f func(address, metastore.Partition) erro
 	)
 	failed := make(chan struct{})
 	slots := make(chan struct{}, partitionsAtOnce)
+
 	for _, p := range t.Partitions {
 		select {
 		case <-failed:
@@ -100,6 +104,7 @@ func eachPartition(t *metastore.Topic, f func(address, metastore.Partition) erro
 		}
 		break
 	}
+
 	group.Wait()
 	return first
 }
@@ -114,6 +119,8 @@ func (m *Manager) awaitLeaders(ctx context.Context, t *metastore.Topic) error {
 	})
 }
 
+// awaitLeader waits until a partition has a leader. It watches the local replica, or polls other
+// nodes if none is assigned to this one.
 func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partition) error {
 	_, mine := p.On(m.cfg.Node)
 	timeout := m.cfg.CallTimeout / 10 // the first node tried may be unreachable
@@ -124,6 +131,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 		if t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation); err == nil && isOver(t.State) {
 			return raftlog.Unknown(wire.WithoutOutcome(ErrTopicDeleted)) // it was created
 		}
+
 		r := m.replica(a)
 		switch {
 		case r != nil:
@@ -138,7 +146,8 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 				continue
 			case <-ctx.Done():
 			}
-		case mine:
+
+		case mine: // the reconciler has not opened the replica yet
 			select {
 			case <-opened:
 				continue
@@ -146,6 +155,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 				continue
 			case <-ctx.Done():
 			}
+
 		default:
 			p := m.current(a, p)
 			node, _ := m.routes.Find(a, p, m.cfg.Clock.Now())
@@ -153,6 +163,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			if err == nil {
 				return nil
 			}
+
 			if request.IsUnknown(err) {
 				timeout = backoff.Next(timeout, 0, m.cfg.CallTimeout)
 			}
@@ -161,6 +172,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			m.routes.Failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), other)
 			b.Wait(ctx, m.cfg.Clock, known)
 		}
+
 		if ctx.Err() != nil {
 			return raftlog.UnknownCause(ctx)
 		}
@@ -188,6 +200,7 @@ func (m *Manager) active(ctx context.Context, name string) (metastore.Topic, err
 			t, err = m.find(ctx, name)
 		}
 	}
+
 	if err == nil && t.State != metastore.TopicActive {
 		err = t.Refusal()
 	}

@@ -87,6 +87,7 @@ func (c *Config) propagator() *trace.Propagator {
 	if c.Propagator == nil {
 		return nil
 	}
+
 	host := c.Propagator
 	site := hostcall.NewSite(c.Logger, "Propagator")
 	return &trace.Propagator{

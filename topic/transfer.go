@@ -46,12 +46,14 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 	if err != nil {
 		return err
 	}
+
 	a := address{Incarnation: t.Incarnation, Partition: at.Partition}
 	p := m.current(a, t.Partitions[at.Partition])
 	r, err := successor(p, at, to)
 	if err != nil {
 		return err
 	}
+
 	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
 	return request.Retrier{Clock: m.cfg.Clock, Again: missedLeader}.Do(bounded, func() error { return m.tryTransfer(bounded, a, p, r) })
@@ -85,6 +87,7 @@ func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partit
 	case to.node == 0:
 		return &raftlog.NotLeaderError{Group: p.Group}
 	}
+
 	response, err := m.call(ctx, to.node, wire.MethodTransfer, wire.EncodeTransfer(a, r), 0)
 	if err == nil {
 		_, err = request.DecodeResponse(response)
@@ -110,6 +113,7 @@ func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 	if r.ID == to {
 		return nil
 	}
+
 	err := r.Group.TransferLeadership(ctx, to)
 	switch {
 	case errors.Is(err, raftlog.ErrTransferFailed), errors.Is(err, raftlog.ErrNoTarget):
@@ -117,6 +121,7 @@ func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 	case err != nil:
 		return err
 	}
+
 	for {
 		changed := r.Changed.Wait()
 		switch now := r.Lead.Load(); {

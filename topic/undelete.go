@@ -66,6 +66,12 @@ func isOver(s metastore.TopicState) bool {
 	return s != metastore.TopicActive && s != metastore.TopicRestoring
 }
 
+// isSoftDeleted reports whether the topic is deleted with a grace period, whether or not all its
+// partitions are closed yet.
+func isSoftDeleted(s metastore.TopicState) bool {
+	return s == metastore.TopicRetiring || s == metastore.TopicRetired
+}
+
 // refuses returns why r serves no reads or writes according to the local metadata, or nil.
 func (m *Manager) refuses(r *replica) error {
 	switch {
@@ -86,6 +92,7 @@ func (m *Manager) refusal(ctx context.Context, r *replica) error {
 	if err := m.refuses(r); err == nil || r.Ending.Load() {
 		return err
 	}
+
 	if err := m.cfg.Meta.Barrier(ctx); err != nil {
 		return raftlog.Retry(fmt.Errorf("%w: %w", request.ErrUndeleting, wire.WithoutOutcome(err)))
 	}
@@ -105,12 +112,14 @@ func (d *deleter) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
+
 	var got metastore.Topic
 	for {
 		got, err = d.cfg.Meta.RetireTopic(ctx, t, now.Stamp(), grace)
 		if !errors.Is(err, metastore.ErrStale) || raftlog.OutcomeOf(err) != raftlog.OutcomeRefused {
 			break
 		}
+		// The topic has changed since it was read.
 		if *t, err = d.m.findNow(ctx, name); err != nil {
 			break
 		}
@@ -118,6 +127,7 @@ func (d *deleter) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
+
 	if err := d.awaitRetired(ctx, &got); err != nil {
 		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", name)))
 	}
@@ -155,11 +165,14 @@ func (m *Manager) UndeleteTopic(ctx context.Context, name string) (metastore.Top
 func (d *deleter) undeleteTopic(ctx context.Context, name string) (metastore.Topic, error) {
 	ctx, cancel, err := d.m.whileOpen(ctx)
 	defer cancel()
+
 	var t metastore.Topic
 	for err == nil {
-		if t, err = d.m.findNow(ctx, name); err != nil || (t.State != metastore.TopicRetiring && t.State != metastore.TopicRetired) {
+		t, err = d.m.findNow(ctx, name)
+		if err != nil || !isSoftDeleted(t.State) {
 			break
 		}
+
 		err = d.cfg.Meta.RestoreTopic(ctx, t.Incarnation, t.Deletion.Number)
 		if err == nil {
 			t.State = metastore.TopicRestoring
@@ -172,6 +185,7 @@ func (d *deleter) undeleteTopic(ctx context.Context, name string) (metastore.Top
 			err = nil // the state changed concurrently; read it again
 		}
 	}
+
 	switch {
 	case err != nil:
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
@@ -183,12 +197,14 @@ func (d *deleter) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	case t.State == metastore.TopicDeleting:
 		return metastore.Topic{}, request.Explain(ctx, ErrTopicDeleted, "undelete %q: it is too late", name)
 	}
+
 	if err := d.finishRestore(ctx, &t); errors.Is(err, errSealedForever) {
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
-		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q (continues in the background)",
-			name)))
+		err = request.Explain(ctx, err, "undelete %q (continues in the background)", name)
+		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(err))
 	}
+
 	if now, err := d.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
 		t = now
 	}
@@ -202,10 +218,12 @@ func (d *deleter) openActive(ctx context.Context, t metastore.Topic) error {
 	if number <= t.Deletion.Number {
 		return nil // no recovery can have left a partition closed
 	}
+
 	if err := d.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errSealedForever) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
-		return raftlog.Retry(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is not deleted, but some of its partitions may be closed", t.Name)))
+		err = request.Explain(ctx, err, "undelete %q: it is not deleted, but some of its partitions may be closed", t.Name)
+		return raftlog.Retry(wire.WithoutOutcome(err))
 	}
 	return nil
 }
@@ -217,10 +235,12 @@ func (m *Manager) reopen(r *replica, err error) error {
 	if err == nil || !errors.As(err, &closed) {
 		return err
 	}
+
 	number := m.cfg.Meta.TakenBack(r.Incarnation)
 	if number < closed.Number {
 		return err
 	}
+
 	if r.reopening.CompareAndSwap(false, true) {
 		if err := r.part.Restore(number, func(error) { r.reopening.Store(false) }); err != nil {
 			r.reopening.Store(false)
@@ -237,11 +257,13 @@ func (d *deleter) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 		if !errors.Is(err, errSuperseded) && !errors.Is(err, metastore.ErrStale) {
 			return err
 		}
+
 		if err := d.m.barrier(ctx); err != nil {
 			return err
 		}
 		now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation)
-		if e != nil || now.Deletion.First <= t.Deletion.First || (now.State != metastore.TopicRetiring && now.State != metastore.TopicRetired) {
+		deletedAgain := e == nil && now.Deletion.First > t.Deletion.First && isSoftDeleted(now.State)
+		if !deletedAgain {
 			return err
 		}
 		*t = now
@@ -274,12 +296,13 @@ var errSuperseded = errors.New("topic was concurrently undeleted or deleted")
 
 // errSealedForever reports a partition that was sealed by a deletion without a grace period,
 // whose record a forced recovery lost.
-var errSealedForever = raftlog.Refused(errors.New("a partition is permanently sealed by a deletion that a forced recovery lost: delete the topic"))
+var errSealedForever = raftlog.Refused(errors.New(
+	"a partition is permanently sealed by a deletion that a forced recovery lost: delete the topic"))
 
-// ended returns why a sealed partition cannot be reopened: errSuperseded if the topic is
+// whySealed returns why a sealed partition cannot be reopened: errSuperseded if the topic is
 // deleted or unknown, and otherwise errSealedForever. Any other error means that the lookup
 // failed.
-func (d *deleter) ended(ctx context.Context, i storage.Incarnation) error {
+func (d *deleter) whySealed(ctx context.Context, i storage.Incarnation) error {
 	if err := d.m.barrier(ctx); err != nil {
 		return err
 	}
@@ -299,19 +322,24 @@ func (d *deleter) ended(ctx context.Context, i storage.Incarnation) error {
 func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
 	body := encodeClose(kind, number)
 	return eachPartition(t, func(a address, p metastore.Partition) error {
+		// persist retries every error, so an attempt that must not be repeated sets final and returns nil.
 		var final error
 		err := d.persist(ctx, t.Name, p, func() error {
 			if len(d.m.current(a, p).Replicas) == 0 {
 				return nil
 			}
+
 			err := d.m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if errors.Is(err, ErrSealed) {
-				if err = d.ended(ctx, t.Incarnation); errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
+				err = d.whySealed(ctx, t.Incarnation)
+				if errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
 					final = fmt.Errorf("%s/%d: %w", t.Name, p.Index, err)
 					return nil
 				}
 			}
-			if now, e := d.cfg.Meta.TopicByIncarnation(t.Incarnation); err != nil && e == nil {
+
+			now, lookupErr := d.cfg.Meta.TopicByIncarnation(t.Incarnation)
+			if err != nil && lookupErr == nil {
 				if over, why := superseded(kind, number, &now); over {
 					final = why
 					return nil
@@ -328,9 +356,10 @@ func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
 	s := now.State
 	n := now.Deletion.Number
-	if kind == KindRetire && (s == metastore.TopicRetiring || s == metastore.TopicRetired) {
+	if kind == KindRetire && isSoftDeleted(s) {
 		n = now.Deletion.First
 	}
+
 	switch {
 	case s == metastore.TopicDeleting, s == metastore.TopicDeleted, n > number:
 		return true, errSuperseded
@@ -393,7 +422,7 @@ func (d *deleter) graceOver(t *metastore.Topic) bool {
 	now, known := d.m.time.Read()
 	from := t.Deletion.At.Time()
 	until := t.Deletion.Until.Time()
-	return known && (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && now.Since(from) > until.Sub(from)
+	return known && isSoftDeleted(t.State) && now.Since(from) > until.Sub(from)
 }
 
 // unfinished is the backoff key of a pending deletion or undelete. It omits the deletion's number,
@@ -407,6 +436,7 @@ type unfinished struct {
 func (d *deleter) tryFinish(t *metastore.Topic) {
 	ctx, cancel := clock.WithTimeout(d.life, d.cfg.Clock, finishTry)
 	defer cancel()
+
 	var err error
 	switch t.State {
 	case metastore.TopicDeleting:
@@ -420,6 +450,7 @@ func (d *deleter) tryFinish(t *metastore.Topic) {
 			err = d.finishRetire(ctx, t)
 		}
 	}
+
 	if err != nil && !errors.Is(err, errSuperseded) && d.life.Err() == nil {
 		d.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry",
 			zap.String("topic", t.Name),

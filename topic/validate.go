@@ -42,6 +42,7 @@ func (m *Manager) Validate(ctx context.Context, topic string, records ...Record)
 	if ctx == nil {
 		return ErrNoContext
 	}
+
 	for i := 0; m.cfg.Validate != nil && i < len(records); i++ {
 		if err := m.cfg.Validate(ctx, topic, records[i]); err != nil {
 			if ctx.Err() != nil { // the validator may have been interrupted

@@ -126,6 +126,7 @@ func (c *chain) read(readers []io.Reader) error {
 	if len(readers) == 0 || slices.Contains(readers, nil) {
 		return &metastore.InvalidError{Field: "archives", Value: "none or nil", Allowed: "at least one reader"}
 	}
+
 	for _, r := range readers {
 		buffered := bufio.NewReader(r)
 		for {
@@ -138,12 +139,14 @@ func (c *chain) read(readers []io.Reader) error {
 				return err
 			}
 			c.bytes += f.size
+
 			if _, err := buffered.Peek(1); err == io.EOF {
 				break
 			} else if err != nil {
 				return f.readError(err)
 			}
 		}
+
 		known, ok := r.(*archiving.Chain)
 		if !ok {
 			continue
@@ -170,6 +173,7 @@ func (c *chain) readArchive(f *frameReader) error {
 	if err := f.readPreamble(); err != nil {
 		return err
 	}
+
 	order := frameOrder[f.version]
 	records := slices.Index(order, frameBatches)
 	for at := -1; ; {
@@ -177,15 +181,21 @@ func (c *chain) readArchive(f *frameReader) error {
 		if err != nil {
 			return err
 		}
+
 		last := at
-		if at = slices.Index(order, kind); at < max(last, 0) || (at == 0) != (last < 0) {
+		at = slices.Index(order, kind)
+		outOfOrder := at < max(last, 0) // includes an unknown kind
+		misplacedHeader := (at == 0) != (last < 0)
+		if outOfOrder || misplacedHeader {
 			return f.corrupt(fmt.Errorf("%w: unexpected kind %d", errMalformed, kind))
 		}
+
 		d := codec.NewDecoder(body, errMalformed)
 		accept := c.readFrame(f.version, kind, &d)
 		if err := d.End(); err != nil {
 			return f.corrupt(err)
 		}
+
 		if c.keep && at > 0 && at < records {
 			c.state[kind] = append(c.state[kind], bytes.Clone(body))
 		}
@@ -210,39 +220,48 @@ func (c *chain) readFrame(version byte, kind frameKind, d *codec.Decoder) (accep
 			d.Failf("a setting of version 3 in version %d", version)
 		}
 		return func() error { return c.begin(h) }
+
 	case frameGroup:
 		g := readGroup(d)
 		c.follow(d, frameKey{kind, g.group, g.topic, 0})
 		c.expect(d, g.topic, len(g.offsets))
+
 	case frameQueues:
 		c.readQueues(d)
+
 	case frameRedrive, frameLedgers:
 		t, p := c.readPartition(d)
 		c.follow(d, frameKey{kind, "", t, p})
 		if slices.ContainsFunc(readRedrives(d, kind), func(r redrive) bool { return r.topic >= len(c.seen) }) {
 			d.Failf("a dead-letter topic is not in the header")
 		}
+
 	case frameScheduled:
 		t, p := c.readPartition(d)
 		c.follow(d, frameKey{kind, "", t, p})
 		if slices.ContainsFunc(readScheduled(d), func(s scheduled) bool { return s.topic >= len(c.seen) }) {
 			d.Failf("a scheduler is not in the header")
 		}
+
 	case frameAttachment:
 		a := readAttachment(d)
 		c.follow(d, frameKey{kind, "", a.child, 0})
 		c.expect(d, a.child, len(a.partitions))
 		c.expect(d, a.parent, len(a.partitions))
+
 	case frameUndelivered:
 		c.readPartition(d)
 		eachBatch(d, d.Rest(), func(topic.Batch) {})
+
 	case frameBatches:
 		if !c.skim {
 			return c.readBatches(d)
 		}
+
 	case frameLost:
 		c.follow(d, frameKey{kind: kind})
 		c.lost += int64(d.UvarintMax(math.MaxInt64 - uint64(c.lost)))
+
 	case frameEnd:
 		c.readEnd(d)
 	}
@@ -266,7 +285,9 @@ func (c *chain) expect(d *codec.Decoder, topic, n int) {
 
 // readPartition reads the index of a topic and one of its partitions.
 func (c *chain) readPartition(d *codec.Decoder) (topic, partition int) {
-	if topic, partition = readIndex(d), readIndex(d); topic >= len(c.seen) || partition >= len(c.seen[topic]) {
+	topic = readIndex(d)
+	partition = readIndex(d)
+	if topic >= len(c.seen) || partition >= len(c.seen[topic]) {
 		d.Failf("partition %d of topic %d is not in the header", partition, topic)
 	}
 	return topic, partition

@@ -115,16 +115,20 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	if c.incremental {
 		return nil, fmt.Errorf("%w: the first archive is an increment", ErrChain)
 	}
+
 	r.noteOwners(&c.header)
 	maps.DeleteFunc(r.refused, func(name string, _ error) bool {
 		return !slices.ContainsFunc(c.header.topics, func(t topicHeader) bool { return t.name == name })
 	})
+
 	wanted := map[string]bool{}
 	names := map[string]bool{}
 	for _, t := range r.renamedFirst(c.header.topics) {
 		if !r.wants(t.name) || (r.last != nil && !r.last.has(&t)) {
 			continue
 		}
+
+		// Two names that differ only in case cannot coexist.
 		name := strings.ToLower(r.nameOf(t.name))
 		err := r.checkKind(t)
 		if err == nil && names[name] {
@@ -134,6 +138,7 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 				Allowed: "distinct names",
 			}
 		}
+
 		if err == nil {
 			wanted[t.name] = true
 			names[name] = true
@@ -187,6 +192,7 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 			return wrap(err, "restore %q", t.name)
 		}
 	}
+
 	for q := range r.queuesOf(c) {
 		state := q.decode()
 		if err := r.Meta.Require(state.Format.Version()); err != nil {
@@ -202,11 +208,13 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 			}
 		}
 	}
+
 	for a := range r.attachmentsOf(c) {
 		if err := r.Meta.Require(since.RestoredAttachments); err != nil {
 			return wrap(err, "restore the attachment of %q (see RestoreConfig.NoAttachments)", c.header.topics[a.child].name)
 		}
 	}
+
 	var names []string
 	for g := range r.groupsOf(c) {
 		names = append(names, g.group)
@@ -217,6 +225,7 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 			return wrap(err, "restore group %q (see RestoreConfig.NoGroups)", g.group)
 		}
 	}
+
 	restore := r.groups.Internals().Restore
 	return r.runAll(ctx, tasks(slices.Compact(names), func(ctx context.Context, name string) error {
 		return wrap(restore(ctx, name, nil), "check the groups")

@@ -138,7 +138,16 @@ func (c *cutter) cut(ctx context.Context) error {
 	if err := c.find(ctx); err != nil {
 		return err
 	}
-	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeRedrives, c.writeScheduled, c.writeAttachments, c.writeUndelivered} {
+
+	writers := []func(context.Context) error{
+		c.writeGroups,
+		c.writeQueues,
+		c.writeRedrives,
+		c.writeScheduled,
+		c.writeAttachments,
+		c.writeUndelivered,
+	}
+	for _, write := range writers {
 		if err := write(ctx); err != nil {
 			return err
 		}
@@ -185,7 +194,9 @@ func (c *cutter) find(ctx context.Context) error {
 // their commands. The local metadata must be newer than the cut.
 func (c *cutter) noteVersion() {
 	for i, t := range c.topics {
-		if kind := reserved.Kind(t.Name, t.Config); kind != "" && kind != reserved.Prefix+"state." && c.Meta.Require(since.VersionedBackups) == nil {
+		kind := reserved.Kind(t.Name, t.Config)
+		libraryStore := kind != "" && kind != reserved.Prefix+"state."
+		if libraryStore && c.Meta.Require(since.VersionedBackups) == nil {
 			c.header.topics[i].needs = c.Meta.ClusterVersion()
 		}
 	}
@@ -246,7 +257,8 @@ func (c *cutter) findCoordinators(ctx context.Context) (all []*coordinator, err 
 func (c *cutter) topicsChanged() bool {
 	for i, t := range c.topics {
 		now, _ := c.Meta.TopicByIncarnation(t.Incarnation)
-		if revision, _ := c.Meta.Attachments(t.Incarnation); revision != c.revisions[i] || len(now.Partitions) > len(t.Partitions) || c.lacksStore(&t) {
+		revision, _ := c.Meta.Attachments(t.Incarnation)
+		if revision != c.revisions[i] || len(now.Partitions) > len(t.Partitions) || c.lacksStore(&t) {
 			return true
 		}
 	}
@@ -430,7 +442,9 @@ func (c *cutter) consistent() bool {
 
 // sent reports whether the source of a stream is outside the cut or has the cause of a mark.
 func (c *cutter) sent(stream copystate.Stream, mark copystate.Mark) bool {
-	switch o, from := c.coordinatorOf(stream.Source), c.parts[stream.Source]; {
+	o := c.coordinatorOf(stream.Source)
+	from := c.parts[stream.Source]
+	switch {
 	case o != nil:
 		return o.late.transactions.Committed(stream.Channel, mark)
 	case from == nil:
@@ -472,6 +486,7 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 			}
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		var all []groupOffsets
 		for _, t := range groups[name].Topics {
@@ -479,6 +494,7 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 			if views == nil {
 				continue
 			}
+
 			g := groupOffsets{name, views[0].topic, slices.Repeat([]storage.Offset{-1}, len(views)), nil}
 			for p, slot := range t.Slots[:min(len(t.Slots), len(views))] {
 				g.setMetadata(p, slot.Metadata)
@@ -489,6 +505,7 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 			}
 			all = append(all, g)
 		}
+
 		slices.SortFunc(all, func(a, b groupOffsets) int { return a.topic - b.topic })
 		for _, g := range all {
 			c.frames.add(frameGroup, g.encode())

@@ -97,7 +97,10 @@ var frameOrder = map[byte][]frameKind{
 	version4: slices.Insert(slices.Clone(orderWithState), slices.Index(orderWithState, frameRedrive)+1, frameLedgers),
 }
 
-var orderWithState = []frameKind{frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd}
+var orderWithState = []frameKind{
+	frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment,
+	frameUndelivered, frameBatches, frameLost, frameEnd,
+}
 
 // An archiveID is random and not zero.
 type archiveID [16]byte
@@ -304,6 +307,7 @@ func (h *header) readSettings(d *codec.Decoder) {
 			return
 		}
 		last[0], last[1] = i, key
+
 		c := &h.topics[i].config
 		before := *c
 		switch key {
@@ -332,6 +336,8 @@ func (h *header) readSettings(d *codec.Decoder) {
 				continue
 			}
 		}
+
+		// A valid setting has either changed the configuration or continued the loop.
 		if *c == before {
 			d.Failf("setting %d is unknown or zero", key)
 		}

@@ -75,20 +75,25 @@ func (h *holds) renew(ctx context.Context) (left int) {
 	h.mu.Lock()
 	all := slices.Collect(maps.Keys(h.from))
 	h.mu.Unlock()
+
 	_ = fetch.Each(ctx, len(all), func(ctx context.Context, i int) error {
 		r := h.request(cut.OpRenew, all[i])
 		if r.From == ext.NoHold {
 			r.Op = cut.OpRelease
 		}
+
 		ctx, cancel := clock.WithTimeout(ctx, h.Clock, h.CallTimeout)
 		defer cancel()
-		if _, err := cut.Call(ctx, h.source, all[i], r); r.Op == cut.OpRelease && (err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused) {
+		_, err := cut.Call(ctx, h.source, all[i], r)
+		released := r.Op == cut.OpRelease && (err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused)
+		if released {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			delete(h.from, all[i])
 		}
 		return nil
 	})
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.from)

@@ -69,7 +69,8 @@ func restored(node *stele.Node) bool {
 	return c.state == claimDone && c != startedEmpty
 }
 
-var errHeld = raftlog.Retry(errors.New("backup: no topic can be created until the new cluster has been restored; see the problems of its nodes"))
+var errHeld = raftlog.Retry(errors.New(
+	"backup: no topic can be created until the new cluster has been restored; see the problems of its nodes"))
 
 // holdTopics implements archiving.Backup.Hold.
 func holdTopics(ctx context.Context, node *stele.Node) error {
@@ -120,7 +121,8 @@ func origin(ctx context.Context, node *stele.Node) (archiving.Origin, error) {
 func startEmpty(ctx context.Context, node *stele.Node) error {
 	err := node.Internals().Meta.SwapSetting(ctx, claimKey, undecided.String(), startedEmpty.String())
 	if errors.Is(err, metastore.ErrStale) {
-		return raftlog.Retry(errors.New("backup: this node finds nothing to restore, but a restore has begun: give all nodes the same source, or empty all data directories"))
+		return raftlog.Retry(errors.New("backup: this node finds nothing to restore, but a restore has begun: " +
+			"give all nodes the same source, or empty all data directories"))
 	}
 	return wrap(err, "record that the cluster starts empty")
 }

@@ -96,13 +96,15 @@ func (r *restore) restoreRedrives(ctx context.Context) error {
 			i := readIndex(d)
 			p := uint32(readIndex(d))
 			all := readRedrives(d, kind)
+
 			if t := r.stagedAt(i); t != nil && !r.cfg.NoQueues {
 				steps = append(steps, func(ctx context.Context) error {
 					return wrap(r.importLedgers(ctx, t.partition(p), all), "restore the queues of %s/%d", t.Name, p)
 				})
 			} else if live, ok := r.liveAt(i); ok && t == nil && int(p) < len(live.Partitions) && r.Meta.Require(since.DeadLetterLedgers) == nil {
 				steps = append(steps, func(ctx context.Context) error {
-					return wrap(r.mergeLedgers(ctx, ext.Partition{Incarnation: live.Incarnation, Index: p}, all), "tell %s/%d of its restored dead letters", live.Name, p)
+					to := ext.Partition{Incarnation: live.Incarnation, Index: p}
+					return wrap(r.mergeLedgers(ctx, to, all), "tell %s/%d of its restored dead letters", live.Name, p)
 				})
 			}
 		}

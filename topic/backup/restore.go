@@ -155,6 +155,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	if err := r.load(ctx, archives); err != nil {
 		return err
 	}
+
 	if err := cmp.Or(r.checkNames(&r.chain.trailer), r.firstRefusal()); err != nil {
 		return err
 	}
@@ -163,14 +164,25 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 			return err
 		}
 	}
-	// Retention is set last, when the holds of queues and children are in place.
-	for _, step := range []func(context.Context) error{
-		r.finishPartitions, r.restoreSettings, r.restoreUndelivered, r.restoreQueues, r.rewindStores, r.restoreRedrives, r.restoreSchedulers, r.restoreAttachments, r.restoreGroups,
-	} {
+
+	steps := []func(context.Context) error{
+		r.finishPartitions,
+		r.restoreSettings,
+		r.restoreUndelivered,
+		r.restoreQueues,
+		r.rewindStores,
+		r.restoreRedrives,
+		r.restoreSchedulers,
+		r.restoreAttachments,
+		r.restoreGroups,
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
+
+	// Retention is set last, when the holds of queues and children are in place.
 	for _, h := range r.chain.header.topics {
 		if t := r.staged[h.name]; t != nil {
 			if err := r.bounded(ctx, func(ctx context.Context) error { return r.configure(ctx, t, h.config) }); err != nil {
@@ -244,6 +256,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	if err := r.Time.SetLag(ctx, r.nameOf(h.name), h.config, h.lag); err != nil {
 		return err
 	}
+
 	t := r.staged[h.name]
 	if t == nil {
 		if err := r.discardLeftStore(ctx, r.nameOf(h.name)); err != nil {
@@ -265,6 +278,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		t = &stagedTopic{Topic: created, replicas: config.Replicas}
 		r.staged[h.name] = t
 	}
+
 	// A topic must be compacted to take batches with gaps. No pass runs while it is staged.
 	if h.hasGaps() && !t.Config.Compact {
 		changed, err := r.Meta.UpdateTopic(ctx, t.Incarnation, func(c *metastore.TopicConfig) { c.Compact = true })
@@ -273,6 +287,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		}
 		t.Topic = changed
 	}
+
 	if len(t.Partitions) < len(h.from) {
 		grow := r.Meta.AddPartitions
 		if t.Config.Compact {
@@ -284,6 +299,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		}
 		t.Topic = grown
 	}
+
 	// The window is set now, so that the topic records its growth in later archives.
 	if window := h.config.DeduplicationWindow; window != t.Config.DeduplicationWindow {
 		changed, err := r.Meta.SetDeduplicationWindow(ctx, t.Incarnation, window)
@@ -292,7 +308,9 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		}
 		t.Topic = changed
 	}
-	t.header, t.header.from = h, nil
+
+	t.header = h
+	t.header.from = nil
 	t.tails = append(t.tails, make([]tail, len(h.from)-len(t.tails))...)
 	return nil
 }

@@ -34,8 +34,10 @@ func (r *restore) restoreUndelivered(ctx context.Context) error {
 			continue
 		}
 		c := access.Chunk{From: t.tails[p].end, To: setOffsets(data, t.tails[p].end), Batches: data}
-		t.tails[p].end, chunks[t.partition(p)] = c.To, append(chunks[t.partition(p)], c)
+		t.tails[p].end = c.To
+		chunks[t.partition(p)] = append(chunks[t.partition(p)], c)
 	}
+
 	var steps []task
 	for to, all := range chunks {
 		steps = append(steps, func(ctx context.Context) (err error) {
@@ -111,23 +113,27 @@ func (r *restore) restoreAttachments(ctx context.Context) error {
 	if len(all) == 0 {
 		return nil
 	}
+
 	err := r.runAll(ctx, tasks(all, func(ctx context.Context, a attachment) error {
 		parent := r.stagedAt(a.parent)
 		child := r.stagedAt(a.child)
 		return wrap(r.Meta.RestoreAttachment(ctx, parent.Incarnation, child.Incarnation, a.delay), "attach %q to %q", child.Name, parent.Name)
 	}))
 	if err == nil {
+		// addAttachment reads the new attachments from the local metadata.
 		err = wrap(r.bounded(ctx, r.Meta.Barrier), "list attachments")
 	}
 	if err != nil {
 		return err
 	}
+
 	states := map[ext.Partition]*fanstate.State{}
 	for _, a := range all {
 		if err := r.addAttachment(states, a); err != nil {
 			return err
 		}
 	}
+
 	var steps []task
 	for to, s := range states {
 		slices.SortFunc(s.Cursors, func(a, b fanstate.Cursor) int { return cmp.Compare(a.Epoch, b.Epoch) })
@@ -147,17 +153,20 @@ func (r *restore) addAttachment(states map[ext.Partition]*fanstate.State, a atta
 	if len(stored) != 1 {
 		return wrap(topic.ErrTopicDeleted, "attach %q to %q", child.Name, parent.Name)
 	}
+
 	for i, x := range a.partitions {
 		p := uint32(i)
 		if x.anchor > x.next || x.next > parent.tails[p].end {
 			return fmt.Errorf("%w: %q is at offset %d of %s/%d, which ends at %d",
 				ErrCorrupt, child.Name, x.next, parent.Name, p, parent.tails[p].end)
 		}
+
 		anchor := ext.Mark{Epoch: parent.epochs[p], Offset: x.anchor}
 		at := fanstate.Position{Mark: ext.Mark{Epoch: anchor.Epoch, Offset: x.next}, Lost: x.lost}
 		s := cmp.Or(states[parent.partition(p)], &fanstate.State{Revision: parentRevision})
 		s.Cursors = append(s.Cursors, fanstate.Cursor{Epoch: stored[0].Epoch, Anchor: anchor, Position: at})
-		states[parent.partition(p)], states[child.partition(p)] = s, fanstate.RestoredChild(childRevision, stored[0].Epoch, at)
+		states[parent.partition(p)] = s
+		states[child.partition(p)] = fanstate.RestoredChild(childRevision, stored[0].Epoch, at)
 	}
 	return nil
 }

@@ -96,16 +96,20 @@ func (c *seriesCut) describe() {
 		Paused: c.paused,
 		Ends:   archiving.Offsets{},
 	}
+
 	settings := header{time: time.UnixMilli(0), topics: slices.Clone(c.header.topics)}
 	var ranges []byte
 	for i, views := range c.byTopic {
 		t := &settings.topics[i]
-		t.from, t.restarts, t.lag = make([]storage.Offset, len(views)), false, t.lag/1000 // the lag follows the drift of clocks
+		t.from = make([]storage.Offset, len(views))
+		t.restarts = false
+		t.lag /= 1000 // the lag follows the drift of clocks
 		for _, v := range views {
 			ranges = appendNumbers(ranges, v.start, v.end)
 			c.info.Ends[v.Partition] = v.end
 		}
 	}
+
 	digest := sha256.New()
 	for _, f := range append(frames{{frameHeader, settings.encode()}, {frameEnd, ranges}}, c.frames...) {
 		digest.Write(appendNumbers(nil, int(f.kind), len(f.body)))

@@ -97,9 +97,12 @@ func (b *writer) run(ctx context.Context) error {
 	if err := b.plan(ctx); err != nil {
 		return err
 	}
+
 	begin := b.beginWithoutCut
 	if b.Meta.Require(since.Holds) == nil {
-		begin, b.out.version, b.holds = b.beginAtCut, version2, b.startHolds(ctx, &b.header)
+		b.holds = b.startHolds(ctx, &b.header)
+		b.out.version = version2
+		begin = b.beginAtCut
 		defer b.holds.close(ctx)
 	}
 	if err := begin(ctx); err != nil {

@@ -81,11 +81,13 @@ func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) 
 		for _, in := range one.req.Topics {
 			partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(in.Partitions))
 			one.resp.Topics = append(one.resp.Topics, kmsg.OffsetCommitResponseTopic{Topic: in.Topic, Partitions: partitions})
+
 			var t *metastore.Topic
 			failed := denied
 			if failed == nil {
 				t, failed = c.topic(ctx, Read, in.Topic)
 			}
+
 			for i, p := range in.Partitions {
 				var slot groupstate.Slot
 				out := &partitions[i]
@@ -102,6 +104,7 @@ func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) 
 			}
 		}
 	}
+
 	if len(accepted) == 0 {
 		return
 	}
@@ -344,12 +347,14 @@ func (c *call) deleteOffsets(ctx context.Context, req *kmsg.OffsetDeleteRequest)
 	if err != nil {
 		return nil, err
 	}
+
 	var offsets offsetSet
 	for _, in := range req.Topics {
 		t, failed := c.topic(ctx, Read, in.Topic)
 		if failed == nil && subscribed(t) {
 			failed = errSubscribed
 		}
+
 		out := kmsg.OffsetDeleteResponseTopic{Topic: in.Topic}
 		for _, p := range in.Partitions {
 			err := failed
@@ -363,6 +368,7 @@ func (c *call) deleteOffsets(ctx context.Context, req *kmsg.OffsetDeleteRequest)
 		}
 		results = append(results, out)
 	}
+
 	if len(offsets.topics) == 0 {
 		return results, nil
 	}

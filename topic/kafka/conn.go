@@ -106,6 +106,7 @@ func (s *server) serveConn(socket net.Conn) {
 	closeSocket := sync.OnceValue(socket.Close)
 	defer closeSocket()
 	context.AfterFunc(ctx, func() { _ = closeSocket() })
+
 	c := &conn{
 		server:   s,
 		socket:   socket,
@@ -126,6 +127,7 @@ func (s *server) serveConn(socket net.Conn) {
 		}
 		cancel()
 	}
+
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	writer.Go(func() {
@@ -141,6 +143,8 @@ func (s *server) serveConn(socket net.Conn) {
 			notify.Wake(c.answered)
 		}
 	})
+
+	// This runs before writer.Wait, and lets the writer end once it has freed the remaining calls.
 	defer close(c.calls)
 	c.end(s.handling.Do(c.readRequests))
 }

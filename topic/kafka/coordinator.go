@@ -304,6 +304,7 @@ func everyone(*member) bool { return true }
 func (k *coordinator) publish(name string, previous groupstate.MemberID, roster *groupstate.Roster) (groupstate.MemberID, error) {
 	ctx, cancel := withTimeout(k.life, leaseTimeout)
 	defer cancel()
+
 	id := groupstate.MemberID(k.env.Rand()>>12) + 1
 	r := groupstate.Request{
 		Op:     groupstate.OpHold,
@@ -314,6 +315,7 @@ func (k *coordinator) publish(name string, previous groupstate.MemberID, roster 
 		_, err := k.call(ctx, r)
 		return id, err
 	}
+
 	r.Op = groupstate.OpPublish
 	r.ID = previous
 	r.Roster = roster
@@ -324,6 +326,8 @@ func (k *coordinator) publish(name string, previous groupstate.MemberID, roster 
 	if r.Unlisted, err = k.unlisted(ctx, name, roster); err != nil {
 		return 0, err
 	}
+
+	// A roster above MaxRoster is not sent, and counts as refused.
 	err = groupstate.ErrLimit
 	if roster.Size() <= groupstate.MaxRoster {
 		_, err = k.call(ctx, r)

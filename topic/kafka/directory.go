@@ -86,10 +86,12 @@ func (d *directory) after(ctx context.Context, round uint64) (*view, error) {
 	case <-ctx.Done():
 		return nil, raftlog.Retry(ctx.Err())
 	}
+
 	old := d.current.Load()
 	if old.round > round {
 		return old, nil
 	}
+
 	env := d.host.Env()
 	members := env.Meta.Members()
 	reports := make([]*access.Report, len(members))
@@ -107,6 +109,7 @@ func (d *directory) after(ctx context.Context, round uint64) (*view, error) {
 	if ctx.Err() != nil {
 		return nil, raftlog.Retry(ctx.Err())
 	}
+
 	v := old.next(members, reports, now())
 	d.current.Store(v)
 	return v, nil

@@ -106,6 +106,7 @@ func codeOf(err error, retry int16) int16 {
 	if r, ok := errors.AsType[*refusal](err); ok {
 		return r.code
 	}
+
 	switch {
 	case is[*topic.OutOfRangeError](err):
 		return errOffsetOutOfRange
@@ -126,6 +127,7 @@ func codeOf(err error, retry int16) int16 {
 		return errInvalidReplicationFactor
 	case is[*metastore.InvalidError](err):
 		return errInvalidRequest
+
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
 		return errPolicyViolation
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown && retry == errNotLeader:

@@ -49,15 +49,20 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 		resp.ErrorCode = errFetchSessionIDNotFound
 		return
 	}
+
 	wait := min(max(millis(req.MaxWaitMillis), 0), maxFetchWait)
 	deadline := now().Add(wait)
 	ctx, cancel := withTimeout(ctx, wait+requestTimeout)
 	defer cancel()
+
 	parts, failed := c.planFetch(ctx, req, resp)
 	buf := c.buffers.Get()
 	c.release = func() { c.buffers.Put(buf) }
 	limit := min(max(int(req.MaxBytes), 1), maxFetchBytes)
-	for due, counted := failed || len(req.Topics) == 0, 0; ; {
+
+	due := failed || len(req.Topics) == 0
+	counted := 0 // bytes that were read and dropped while waiting
+	for {
 		urgent, need := c.readAll(ctx, parts, limit, &buf.Bytes)
 		size := len(buf.Bytes)
 		left := deadline.Sub(now())
@@ -72,11 +77,13 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 			}
 			return
 		}
+
 		c.buffers.Put(buf)
 		c.reserved.shrink(0)
 		if c.cost > freeBytes { // look at c.charged.wanted again
 			left = min(left, stallTimeout)
 		}
+
 		var err error
 		switch {
 		case need > 0:
@@ -93,6 +100,7 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 			}
 			c.awaitRecords(ctx, parts, left)
 		}
+
 		buf = c.buffers.Get()
 		if err != nil {
 			for _, p := range parts {
@@ -174,16 +182,21 @@ func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records
 		if start == 0 {
 			room = max(room, 1)
 		}
+
 		full, err := c.read(ctx, p, room, records)
-		if need, p.need = p.need, 0; need > 0 {
+		need = p.need
+		p.need = 0
+		if need > 0 {
 			return false, need
 		}
 		if full && room >= limit-start {
 			limit = 0 // the other partitions report only their range
 		}
+
 		p.bytes = [2]int{start, len(*records)}
 		p.out.ErrorCode = codeOf(err, errNotLeader)
-		urgent = urgent || full || p.behind || err != nil || p.counted+len(*records)-start > max(int(p.in.PartitionMaxBytes), 0)
+		overPartitionLimit := p.counted+len(*records)-start > max(int(p.in.PartitionMaxBytes), 0)
+		urgent = urgent || full || p.behind || err != nil || overPartitionLimit
 	}
 	return urgent, 0
 }

@@ -112,12 +112,15 @@ func (c *call) describeNative(g *groupstate.Group, m groupstate.Member) kmsg.Des
 		if err != nil || !slices.Contains(m.Topics, owned.Incarnation) {
 			continue
 		}
+
 		partitions := kmsg.ConsumerMemberAssignmentTopic{Topic: t.Name}
 		for _, s := range owned.Slots {
 			partitions.Partitions = append(partitions.Partitions, int32(s.Index))
 		}
-		subscription.Topics, assignment.Topics = append(subscription.Topics, t.Name), append(assignment.Topics, partitions)
+		subscription.Topics = append(subscription.Topics, t.Name)
+		assignment.Topics = append(assignment.Topics, partitions)
 	}
+
 	node, _ := c.env.Meta.Member(m.Node)
 	return kmsg.DescribeGroupsResponseGroupMember{
 		MemberID:         fmt.Sprint(m.ID),
@@ -139,16 +142,19 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 	if err != nil {
 		return
 	}
+
 	names = slices.DeleteFunc(names, func(name string) bool {
 		e := v.brokerOf(name)
 		return e == nil || e.node != c.env.Node || !c.may(ctx, Describe, "", name)
 	})
+
 	groups := make([]kmsg.DescribeGroupsResponseGroup, len(names))
 	errs := make([]error, len(names))
 	c.each(ctx, len(names), func(i int) {
 		groups[i].Group = names[i]
 		_, errs[i] = c.describeGroup(ctx, &groups[i], false)
 	})
+
 	for i, g := range groups {
 		if errs[i] != nil {
 			resp.ErrorCode = groupCodeOf(errs[i])

@@ -58,6 +58,7 @@ func (c *call) listOffset(
 	if err != nil {
 		return err
 	}
+
 	log := c.host.Open(t, p.Index)
 	start, end, err := log.Bounds(ctx)
 	switch {
@@ -72,6 +73,7 @@ func (c *call) listOffset(
 	case timestamp < newestRecord:
 		return refuse(errUnsupportedVersion, "timestamp %d is not supported", timestamp)
 	}
+
 	search := timeSearch{&c.times, early, p, log, start, end, presentationOf(t, false).appendTimes}
 	found := noMatch
 	if timestamp == newestRecord {

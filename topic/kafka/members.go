@@ -135,15 +135,18 @@ func (c *call) newMember(req *kmsg.JoinGroupRequest) (*member, int16) {
 			RebalanceTimeout: millis(req.RebalanceTimeoutMillis),
 		},
 	}
+
 	long := func(p kmsg.JoinGroupRequestProtocol) bool { return len(p.Name) > groupstate.MaxProtocol }
 	switch {
 	case m.SessionTimeout < c.cfg.MinSessionTimeout || m.SessionTimeout > maxSession:
 		return nil, errInvalidSessionTimeout
 	case len(m.Instance) > math.MaxInt16: // older versions of the responses could not hold it
 		return nil, errInvalidRequest
-	case req.ProtocolType == "" || len(req.ProtocolType) > groupstate.MaxProtocol || len(req.Protocols) > maxProtocols || slices.ContainsFunc(req.Protocols, long):
+	case req.ProtocolType == "" || len(req.ProtocolType) > groupstate.MaxProtocol,
+		len(req.Protocols) > maxProtocols || slices.ContainsFunc(req.Protocols, long):
 		return nil, errInconsistentGroupProtocol
 	}
+
 	if m.RebalanceTimeout <= 0 {
 		m.RebalanceTimeout = m.SessionTimeout
 	}

@@ -142,6 +142,7 @@ func (c *claim) grow(ctx context.Context, n int) error {
 	if n <= c.bytes {
 		return nil
 	}
+
 	m := c.on
 	m.mu.Lock()
 	if m.growLocked(c, n, true) {
@@ -151,15 +152,19 @@ func (c *claim) grow(ctx context.Context, n int) error {
 	w := &waiter{c, n, make(chan struct{})}
 	m.waiters = append(m.waiters, w)
 	m.mu.Unlock()
+
 	for {
 		m.evict()
 		err := clock.Sleep(ctx, clock.System(), stallTimeout/4, w.granted)
+
+		// The memory may have been granted just as ctx ended, so only the claim shows the result.
 		m.mu.Lock()
 		granted := c.bytes == n
 		if !granted && err != nil {
 			m.waiters = slices.DeleteFunc(m.waiters, func(other *waiter) bool { return other == w })
 		}
 		m.mu.Unlock()
+
 		switch {
 		case granted:
 			return nil

@@ -217,6 +217,7 @@ func (c *call) convert(
 	defer c.converters.give(turn)
 	conv := c.getConverter()
 	defer c.putConverter(conv)
+
 	info := topic.BatchInfo{Incarnation: t.Incarnation, Producer: producer, Codec: b.storedCodec(t.value(compressionType))}
 	at := c.env.Clock.Now()
 	checkTimestamp := t.timestampCheck(at.UnixMilli())
@@ -232,6 +233,7 @@ func (c *call) convert(
 	if producer.ID != 0 && c.atVersion5() {
 		batch = entry.Of(batch).WithResume().Bytes()
 	}
+
 	taken, err = c.appends.take(ctx, len(batch))
 	return batch, taken, err
 }

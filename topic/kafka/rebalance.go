@@ -288,7 +288,9 @@ func (g *membership) rebalance(at time.Time) {
 	if g.phase == joining {
 		return
 	}
-	g.phase, g.deadline = joining, at.Add(g.patience())
+
+	g.deadline = at.Add(g.patience())
+	g.phase = joining
 	for _, m := range g.members {
 		if m.sync != nil {
 			m.interrupt(at, errRebalanceInProgress)
@@ -431,13 +433,16 @@ func (g *membership) completeJoin(at time.Time) {
 	if absent && at.Before(g.deadline) {
 		return
 	}
+
 	g.deadline = at.Add(g.patience())
 	if leader < 0 {
 		return
 	}
+
 	g.members[0], g.members[leader] = g.members[leader], g.members[0]
 	g.generation++
-	g.phase, g.protocol = assigning, g.vote()
+	g.protocol = g.vote()
+	g.phase = assigning
 	for _, m := range g.members {
 		m.heard = at
 		m.known = true

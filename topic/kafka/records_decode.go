@@ -117,6 +117,7 @@ func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, 
 	case err != nil:
 		return nil, refuse(errInvalidRecord, "cannot decompress the batch: %v", err)
 	}
+
 	defer func() { clear(c.headers[:cap(c.headers)]) }()
 	c.builder.Reset(at)
 	d := newDecoder(records)
@@ -131,6 +132,7 @@ func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, 
 		}
 		c.builder.Append(&r)
 	}
+
 	if d.Len() > 0 {
 		return nil, errMalformedRecords
 	}

@@ -89,6 +89,7 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	if w.start >= 0 && (offset-w.base > math.MaxInt32 || (w.appendTimes && r.Timestamp.UnixMilli() != w.first)) {
 		w.close()
 	}
+
 	ms := r.Timestamp.UnixMilli()
 	header := 0
 	if w.start < 0 {
@@ -98,13 +99,18 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 		w.count = 0
 		header = batchHeader
 	}
-	size := 1 + varintSize(ms-w.first) + varintSize(int64(offset-w.base)) + nullableSize(len(r.Key)) + nullableSize(len(r.Value)) + varintSize(int64(len(r.Headers)))
+
+	size := 1 + // the attributes byte
+		varintSize(ms-w.first) + varintSize(int64(offset-w.base)) +
+		nullableSize(len(r.Key)) + nullableSize(len(r.Value)) +
+		varintSize(int64(len(r.Headers)))
 	for _, h := range r.Headers {
 		size += nullableSize(len(h.Key)) + nullableSize(len(h.Value))
 	}
 	if !force && len(w.out)+header+nullableSize(size) > limit {
 		return false
 	}
+
 	b := w.out
 	if w.start < 0 {
 		w.start = len(b)
@@ -117,6 +123,7 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	for _, h := range r.Headers {
 		b = appendNullable(append(binary.AppendVarint(b, int64(len(h.Key))), h.Key...), h.Value)
 	}
+
 	w.out = b
 	w.last = offset
 	w.newest = max(w.newest, ms)

@@ -69,6 +69,7 @@ func describeTopic(cfg metastore.TopicConfig, names []string, synonyms bool) (al
 		if len(names) > 0 && !slices.Contains(names, name) {
 			continue
 		}
+
 		s := settings[name]
 		source := o.source(name)
 		out := kmsg.DescribeConfigsResponseResourceConfig{
@@ -78,6 +79,7 @@ func describeTopic(cfg metastore.TopicConfig, names []string, synonyms bool) (al
 			IsDefault:  source == kmsg.ConfigSourceDefaultConfig,
 			ConfigType: s.kind,
 		}
+
 		if synonyms && !out.IsDefault {
 			out.ConfigSynonyms = append(out.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{
 				Name:   name,

@@ -103,6 +103,7 @@ func thin(spans []span) []span {
 	if len(spans) <= maxSpans {
 		return spans
 	}
+
 	best := 0
 	length := storage.Offset(math.MaxInt64)
 	for i := range len(spans) - 1 {
@@ -111,7 +112,10 @@ func thin(spans []span) []span {
 			length = n
 		}
 	}
-	if s, next := spans[best], &spans[best+1]; s.to == next.from {
+
+	s := spans[best]
+	next := &spans[best+1]
+	if s.to == next.from {
 		next.from = s.from
 		next.newest = max(s.newest, next.newest)
 	}
@@ -224,6 +228,7 @@ func (s *timeSearch) examine(read tap.Read, at storage.Offset, floor *int64, vis
 		if b, rest, err = topic.ReadBatch(rest); err != nil {
 			return false, err
 		}
+
 		newest := b.MaxTimestamp()
 		seen.newest = max(seen.newest, newest)
 		if s.appendTimes {
@@ -232,6 +237,7 @@ func (s *timeSearch) examine(read tap.Read, at storage.Offset, floor *int64, vis
 		if !more || newest < *floor {
 			continue
 		}
+
 		for records.Reset(b); more && records.Next(); {
 			m := match{records.Offset(), newest}
 			if !s.appendTimes {
@@ -245,6 +251,7 @@ func (s *timeSearch) examine(read tap.Read, at storage.Offset, floor *int64, vis
 			return false, err
 		}
 	}
+
 	s.index.add(s.partition, seen, s.start)
 	return more, nil
 }

@@ -127,6 +127,7 @@ func normalize(name, value string) (string, error) {
 	if !known {
 		return "", refuse(errInvalidConfig, "unknown topic configuration %.80q", name)
 	}
+
 	v := strings.TrimSpace(value)
 	ok := false
 	want := itoa(s.lo) + " to " + itoa(s.hi)
@@ -152,6 +153,7 @@ func normalize(name, value string) (string, error) {
 			return strings.Contains(p, "\n") || (s.choices != nil && !slices.Contains(s.choices, p))
 		})
 	}
+
 	if !ok {
 		return "", refuse(errInvalidConfig, "%s is %.80q: want %s", name, value, want)
 	}
@@ -308,6 +310,7 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 	if err := edit(o); err != nil {
 		return cfg, err
 	}
+
 	switch n := int(o.number(minInSync)); {
 	case o[minInSync] != before[minInSync] && n > quorum(replicas) && n <= replicas:
 		return cfg, refuse(errInvalidConfig, "%s is %d, but a write is acknowledged once %d of %d replicas have it",
@@ -315,6 +318,7 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 	case o.number(minLagMillis) > o.number(maxLagMillis):
 		return cfg, refuse(errInvalidConfig, "%s exceeds %s", minLagMillis, maxLagMillis)
 	}
+
 	cfg = o.withCleanup(cfg)
 	if limit, set := o[maxMessageBytes]; limit != before[maxMessageBytes] {
 		cfg.MaxBatchBytes = 0
@@ -325,10 +329,13 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 			cfg.MaxRecordBytes = cfg.MaxBatchBytes
 		}
 	}
+
 	if complete {
 		cfg.Properties = o.properties(cfg.Properties)
 		return cfg, nil
 	}
+
+	// Without Properties, a value that the native settings cannot express would be lost.
 	stored := overridesOf(cfg)
 	for _, name := range settingNames {
 		if o.value(name) != stored.value(name) && (cfg.Compact || name != tombstoneMillis) {
@@ -366,6 +373,7 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 	case len(*value) > maxValueBytes:
 		return refuse(errInvalidConfig, "%.80q has %d bytes, the limit is %d", name, len(*value), maxValueBytes)
 	}
+
 	if known && op != kmsg.IncrementalAlterConfigOpSet {
 		if s.kind != kmsg.ConfigTypeList {
 			return refuse(errInvalidConfig, "%s is not a list, and can only be set or deleted", name)
@@ -378,6 +386,7 @@ func (o overrides) change(op kmsg.IncrementalAlterConfigOp, name string, value *
 		}
 		value = new(strings.Join(list, ","))
 	}
+
 	v, err := normalize(name, *value)
 	if err == nil {
 		o[name] = v

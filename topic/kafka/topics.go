@@ -37,10 +37,12 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 	for _, in := range req.Topics {
 		named[in.Topic]++
 	}
+
 	c.each(ctx, len(req.Topics), func(i int) {
 		out := &resp.Topics[i]
 		out.Default()
 		out.Topic = req.Topics[i].Topic
+
 		t := metastore.Topic{}
 		err := errRepeated
 		if named[out.Topic] == 1 {
@@ -50,6 +52,7 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		if err != nil {
 			return
 		}
+
 		out.TopicID = c.idOf(&t)
 		out.NumPartitions = int32(t.Config.Partitions)
 		out.ReplicationFactor = int16(t.Config.Replicas)
@@ -146,7 +149,9 @@ func (c *call) nameTaken(name string, cause error) error {
 
 // topicConfig translates a creation request. Kafka's -1 selects the default.
 func (s *server) topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cfg metastore.TopicConfig, err error) {
-	switch n, replicas := in.NumPartitions, int(in.ReplicationFactor); {
+	n := in.NumPartitions
+	replicas := int(in.ReplicationFactor)
+	switch {
 	case len(in.ReplicaAssignment) > 0:
 		return cfg, errAssignment
 	case n != -1 && (n < 1 || n > metastore.MaxPartitions):
@@ -154,6 +159,7 @@ func (s *server) topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cf
 	case replicas != -1 && (replicas < 1 || replicas > members):
 		return cfg, refuse(errInvalidReplicationFactor, "replication factor %d: want 1 to %d", replicas, members)
 	}
+
 	cfg.Partitions = uint32(cmp.Or(max(int(in.NumPartitions), 0), s.cfg.DefaultPartitions))
 	cfg.Replicas = uint32(max(in.ReplicationFactor, 0))
 	return configure(cfg, cmp.Or(int(cfg.Replicas), min(members, defaultReplicas)), s.atVersion5(), func(o overrides) (err error) {
