@@ -178,6 +178,7 @@ func (n *Node) CreateTopic(ctx context.Context, name string, cfg TopicConfig) (T
 	if err != nil {
 		return Topic{}, err
 	}
+
 	n.awaitPlacement(ctx, p, cfg)
 	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.CreateTopic(ctx, name, cfg) })
 }
@@ -199,6 +200,7 @@ func (n *Node) ListTopics(ctx context.Context) ([]Topic, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all, err := p.topics.ListTopics(ctx)
 	return slices.DeleteFunc(all, unlisted), err
 }
@@ -297,6 +299,7 @@ func (n *Node) SetDeduplicationWindow(ctx context.Context, name string, window t
 		if err != nil {
 			return Topic{}, err
 		}
+
 		return p.meta.SetDeduplicationWindow(ctx, t.Incarnation, window)
 	})
 }
@@ -308,6 +311,7 @@ func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if cfg.MaxBufferedBytes == 0 {
 		cfg.MaxBufferedBytes = n.cfg.limits().Producer
 	}

@@ -101,6 +101,7 @@ func (c *ClientConfig) config() (Config, error) {
 		MemoryPercent: c.MemoryPercent,
 		DeleteGrace:   c.DeleteGrace,
 	}.withDefaults()
+
 	switch n := len(c.Addrs); {
 	case n < 1 || n > maxJoin:
 		return cfg, &ConfigError{"Addrs", n, fmt.Sprintf("1 to %d addresses", maxJoin)}
@@ -111,11 +112,13 @@ func (c *ClientConfig) config() (Config, error) {
 	case cfg.LogHandler != nil:
 		return cfg, &ConfigError{"LogHandler", fmt.Sprintf("%T", cfg.LogHandler), "nil when Logger is set"}
 	}
+
 	for i, addr := range c.Addrs {
 		if !cfg.checkAddr(addr) {
 			return cfg, &ConfigError{fmt.Sprintf("Addrs[%d]", i), addr, dialableRule}
 		}
 	}
+
 	return cfg, cmp.Or(cfg.validateSecurity(), cfg.validateRanges())
 }
 
@@ -155,6 +158,7 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name))
 	guard := cfg.guardHostCode()
 	n := &Node{
@@ -172,10 +176,12 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	n.problems = problem.NewList(cfg.Name)
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
+
 	if err := n.connect(ctx); err != nil {
 		n.cancel()
 		return nil, withStartupOutcome(err)
 	}
+
 	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
 	n.events.start()
 	return n, nil
@@ -190,6 +196,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	if err := n.net.Transport.Start(n.identity(0), client); err != nil {
 		return fmt.Errorf("stele: start the network: %w", err)
 	}
+
 	p := &parts{}
 	defer func() {
 		if err == nil {
@@ -203,13 +210,15 @@ func (n *Node) connect(ctx context.Context) (err error) {
 		}
 		err = errors.Join(err, n.net.Close())
 	}()
+
 	if p.meta, err = n.openMirror(ctx, client); err != nil {
 		return err
 	}
 	n.client.ClusterID, _ = p.meta.Mirrored()
 	n.client.Epoch = p.meta.Epoch()
 	n.net.Transport.SetIdentity(n.identity(client.Join(n.client.Node, p.meta)))
-	if p.topics, err = topic.Open(topic.Config{
+
+	p.topics, err = topic.Open(topic.Config{
 		Meta:            p.meta,
 		Node:            n.client.Node,
 		Caller:          n.net,
@@ -223,15 +232,18 @@ func (n *Node) connect(ctx context.Context) (err error) {
 		Validate:        n.cfg.Validate,
 		DeleteGrace:     n.cfg.DeleteGrace,
 		MaxPendingBytes: n.cfg.limits().Pending,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
+
 	n.openServices(p)
 	n.events.setBaseline(p.meta.Topics(), n.members(p))
 	n.parts.Store(p)
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
 		return err
 	}
+
 	n.running.Go(func() { n.net.Probe(n.ctx) })
 	n.running.Go(func() { _ = n.followMembers(n.ctx, p, n.client.Node) }) // until the node closes
 	n.running.Go(func() { n.watchFailure(p) })
@@ -241,11 +253,13 @@ func (n *Node) connect(ctx context.Context) (err error) {
 			n.fail(n.net.Fenced())
 		}
 	})
+
 	client.AwaitPath(ctx)
 	n.log.Info("connected as a client", zap.Stringer("cluster_id", n.client.ClusterID))
 	return nil
 }
 
+// openMirror fetches a client's copy of the metadata. Without a deadline in ctx, it gives up after defaultWait.
 func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore.Store, error) {
 	bounded := ctx
 	if _, ok := ctx.Deadline(); !ok {
@@ -253,6 +267,7 @@ func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore
 		bounded, cancel = clock.WithTimeout(ctx, n.clock, defaultWait)
 		defer cancel()
 	}
+
 	meta, err := metastore.OpenMirror(bounded, metastore.Config{
 		Caller:         client,
 		Clock:          n.clock,
@@ -274,7 +289,8 @@ func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore
 type clientFencedError struct{ cause EpochFencedError }
 
 func (e *clientFencedError) Error() string {
-	return fmt.Sprintf("stele: fenced: a forced recovery took the cluster from epoch %d to %d, and may have reused offsets: close the client and connect again",
+	return fmt.Sprintf("stele: fenced: a forced recovery took the cluster from epoch %d to %d, and may have reused offsets: "+
+		"close the client and connect again",
 		e.cause.Epoch, e.cause.Current)
 }
 
@@ -299,12 +315,14 @@ func (n *Node) requireMember(call string) error {
 // clientReadiness reports whether a client is in contact with a member that knows the
 // metadata leader.
 func (n *Node) clientReadiness(meta *metastore.Store, leader raftlog.NodeID) Readiness {
-	switch unreached, all := n.net.Unreached(); {
+	unreached, all := n.net.Unreached()
+	switch {
 	case leader != 0 && all:
 		return Readiness{LeaderSilent, "no member can be reached at the address that it advertises: " + strings.Join(unreached, "; ")}
 	case leader != 0:
 		return Readiness{Ready, strings.Join(append(n.net.BrokenLinks(), unreached...), "; ")}
 	}
+
 	reason := "no member that knows the metadata leader has responded lately"
 	if _, err := meta.Mirrored(); err != nil {
 		reason += ": " + err.Error()

@@ -318,6 +318,7 @@ func (c Config) asSingle() (Config, error) {
 	default:
 		c.Transport = transport.NewNetwork(0, nil).Transport(localAddr)
 	}
+
 	c.InitialMembers = []Peer{{Name: c.Name, Addr: cmp.Or(c.Advertise, localAddr)}}
 	return c, nil
 }
@@ -327,12 +328,15 @@ func (c Config) withDefaults() Config {
 		c.Name = cmp.Or(c.Name, defaultName)
 	}
 	c.Cluster = cmp.Or(c.Cluster, defaultCluster)
+
 	c.Tick = cmp.Or(c.Tick, defaultTick)
 	c.ContactTimeout = cmp.Or(c.ContactTimeout, 5*time.Second)
 	c.CallTimeout = cmp.Or(c.CallTimeout, defaultCallTimeout)
 	c.ElectionTicks = cmp.Or(c.ElectionTicks, 10)
 	c.HeartbeatTicks = cmp.Or(c.HeartbeatTicks, 2)
 	c.MaxVersion = cmp.Or(c.MaxVersion, metastore.NewestVersion)
+
+	// The memory budget comes before the sizes that are derived from it.
 	if c.MemoryBytes == 0 && c.MemoryPercent != 0 {
 		c.MemoryBytes = membudget.ProcessLimit().Budget(c.MemoryPercent)
 	}
@@ -342,11 +346,13 @@ func (c Config) withDefaults() Config {
 	c.IngressBytes = cmp.Or(c.IngressBytes, 256<<20)
 	c.DiskReserve = cmp.Or(c.DiskReserve, 256<<20)
 	c.DiskStallTimeout = cmp.Or(c.DiskStallTimeout, 2*time.Second)
+
 	c.VerifyInterval = cmp.Or(c.VerifyInterval, 24*time.Hour)
 	c.VerifyBytesPerSecond = cmp.Or(c.VerifyBytesPerSecond, 8<<20)
 	c.StartupSweepWait = cmp.Or(c.StartupSweepWait, time.Minute)
 	c.SweepInterval = cmp.Or(c.SweepInterval, 10*time.Minute)
 	c.MetadataCheckInterval = cmp.Or(c.MetadataCheckInterval, 10*time.Minute)
+
 	switch {
 	case c.Logger == nil && c.LogHandler != nil:
 		c.Logger = zap.New(NewSlogCore(c.LogHandler), zap.AddCaller())
@@ -357,6 +363,8 @@ func (c Config) withDefaults() Config {
 	if c.FS == nil {
 		c.FS = storage.DiskFS()
 	}
+
+	// Advertise and Listen default to each other, but the address in InitialMembers comes first.
 	if c.Advertise == "" {
 		c.Advertise = c.self().Addr
 	}
@@ -377,7 +385,8 @@ func (c *Config) limits() membudget.Limits { return membudget.Derive(c.MemoryByt
 // warnOfMemoryLimit logs a budget that the process has no memory for.
 func (c *Config) warnOfMemoryLimit() {
 	if limit := membudget.ProcessLimit(); limit.Bytes != 0 && c.MemoryBytes > limit.Bytes {
-		c.Logger.Warn("the memory budget is above the memory limit of the process; raise the limit, or set Config.MemoryPercent or a lower MemoryBytes",
+		c.Logger.Warn("the memory budget is above the memory limit of the process; "+
+			"raise the limit, or set Config.MemoryPercent or a lower MemoryBytes",
 			zap.Int64("budget", c.MemoryBytes), zap.Int64("limit", limit.Bytes), zap.String("source", limit.Source))
 	}
 }
@@ -426,6 +435,7 @@ func (c *Config) validate() error {
 	if c.Dir == "" {
 		return &ConfigError{"Dir", c.Dir, "a directory"}
 	}
+
 	if err := c.validateMembers(); err != nil {
 		return err
 	}
@@ -437,6 +447,7 @@ func (c *Config) validate() error {
 			return &ConfigError{"Listen", c.Listen, "host:port; the host may be empty. For a Unix socket, set Listener"}
 		}
 	}
+
 	if c.LogHandler != nil { // withDefaults clears it unless Logger is also set
 		return &ConfigError{"LogHandler", fmt.Sprintf("%T", c.LogHandler), "nil when Logger is set"}
 	}
@@ -467,6 +478,7 @@ func (c *Config) checkInitialMembers(founding *membership.Founding) error {
 	if founding == nil || len(c.InitialMembers) == 0 {
 		return nil
 	}
+
 	var have, want []string
 	for _, p := range c.InitialMembers {
 		have = append(have, p.Name)
@@ -476,6 +488,7 @@ func (c *Config) checkInitialMembers(founding *membership.Founding) error {
 	}
 	slices.Sort(have)
 	slices.Sort(want)
+
 	if slices.Equal(have, want) {
 		return nil
 	}
@@ -515,6 +528,7 @@ func (c *Config) transport(nameAt func(addr string) string, onClone func(transpo
 	if c.Transport != nil {
 		return c.Transport, nil
 	}
+
 	queue := c.limits().SendQueue
 	limits := c.UserLimits
 	limits.Bytes = cmp.Or(limits.Bytes, c.limits().User)
@@ -584,6 +598,7 @@ func (c *Config) validateMembers() error {
 		return &ConfigError{"InitialMembers", n, fmt.Sprintf("1 to %d members, or Join; for a single node, leave Cluster or Name empty",
 			maxMembers)}
 	}
+
 	names := map[string]string{}
 	addrs := map[string]bool{}
 	for i, p := range c.InitialMembers {
@@ -598,14 +613,14 @@ func (c *Config) validateMembers() error {
 			return &ConfigError{field + ".Addr", p.Addr, fmt.Sprintf("an address of 1 to %d bytes", maxAddr)}
 		case addrs[p.Addr]:
 			return &ConfigError{field + ".Addr", p.Addr, "a unique address"}
+		case c.Transport == nil && !c.dialable(p.Addr):
+			return &ConfigError{field + ".Addr", p.Addr, dialableRule}
 		}
-		if c.Transport == nil {
-			if !c.dialable(p.Addr) {
-				return &ConfigError{field + ".Addr", p.Addr, dialableRule}
-			}
-		}
-		names[strings.ToLower(p.Name)], addrs[p.Addr] = p.Name, true
+
+		names[strings.ToLower(p.Name)] = p.Name
+		addrs[p.Addr] = true
 	}
+
 	if c.self().Name == "" {
 		return &ConfigError{"Name", c.Name, "the name of one of InitialMembers"}
 	}
@@ -622,6 +637,7 @@ func (c *Config) validateJoin() error {
 	if n := len(c.Join); n > maxJoin {
 		return &ConfigError{"Join", n, fmt.Sprintf("1 to %d addresses", maxJoin)}
 	}
+
 	for i, addr := range c.Join {
 		field := fmt.Sprintf("Join[%d]", i)
 		if addr == "" || len(addr) > maxAddr {
@@ -631,13 +647,15 @@ func (c *Config) validateJoin() error {
 			return &ConfigError{field, addr, dialableRule}
 		}
 	}
+
 	if (c.Transport == nil && !c.dialable(c.Advertise)) || len(c.Advertise) > maxAddr {
 		return &ConfigError{"Advertise", c.Advertise, dialableRule}
 	}
 	return nil
 }
 
-const dialableRule = "host:port that peers can dial, with a port of 1 to 65535; with Dialer also a Unix socket path that starts with /, ./ or @"
+const dialableRule = "host:port that peers can dial, with a port of 1 to 65535; " +
+	"with Dialer also a Unix socket path that starts with /, ./ or @"
 
 // dialable reports whether an address names one host and one port, or a Unix socket
 // for the host's Dialer.
@@ -645,6 +663,7 @@ func (c *Config) dialable(addr string) bool {
 	if netaddr.IsSocket(addr) {
 		return c.Dialer != nil
 	}
+
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || host == "" {
 		return false
@@ -652,47 +671,68 @@ func (c *Config) dialable(addr string) bool {
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
 		return false
 	}
+
 	n, err := strconv.ParseUint(port, 10, 16)
 	return err == nil && n > 0
 }
 
+// validateRanges returns the error of the first numeric field that is out of range.
 func (c *Config) validateRanges() error {
 	election := time.Duration(c.ElectionTicks) * c.Tick
-	for _, r := range []struct {
-		field       string
-		value       any
-		ok          bool
-		description string
-	}{
-		{"Tick", c.Tick, c.Tick >= 5*time.Millisecond && c.Tick <= 10*time.Second, "5ms to 10s"},
-		{"ElectionTicks", c.ElectionTicks, c.ElectionTicks >= 3 && c.ElectionTicks <= 1000, "3 to 1000"},
-		{"HeartbeatTicks", c.HeartbeatTicks, c.HeartbeatTicks >= 1 && c.HeartbeatTicks <= c.ElectionTicks/2, "1 to half of ElectionTicks"},
-		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 2*election, fmt.Sprintf("at least two election timeouts (%v)", 2*election)},
-		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 100*time.Millisecond && c.ContactTimeout <= 24*time.Hour, "100ms to 24h"},
-		{"CallTimeout", c.CallTimeout, c.CallTimeout >= 100*time.Millisecond && c.CallTimeout <= 10*time.Minute, "100ms to 10m"},
-		{"MemoryPercent", c.MemoryPercent, c.MemoryPercent >= 0 && c.MemoryPercent <= 100, "0, or 1 to 100"},
-		{"MemoryBytes", c.MemoryBytes, c.MemoryBytes >= membudget.Min && c.MemoryBytes <= membudget.Max, "128 MiB to 1 TiB"},
-		{"JournalBytes", c.JournalBytes, c.JournalBytes >= 16<<10 && c.JournalBytes <= 1<<30, "16 KiB to 1 GiB"},
-		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || (c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30), "4 KiB to 1 GiB"},
-		{"MaxOpenFiles", c.MaxOpenFiles, c.MaxOpenFiles == 0 || (c.MaxOpenFiles >= 8 && c.MaxOpenFiles <= 1<<20), "8 to 1048576"},
-		{"DiskReserve", c.DiskReserve, c.DiskReserve < 0 || (c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40), "1 MiB to 1 TiB, or negative for none"},
-		{"IngressBytes", c.IngressBytes, c.IngressBytes >= 1<<20 && c.IngressBytes <= 16<<30, "1 MiB to 16 GiB"},
-		{"DiskStallTimeout", c.DiskStallTimeout, c.DiskStallTimeout >= 100*time.Millisecond && c.DiskStallTimeout <= time.Hour, "100ms to 1h"},
-		{"DeleteGrace", c.DeleteGrace, c.DeleteGrace == 0 || (c.DeleteGrace >= metastore.MinDeleteGrace && c.DeleteGrace <= metastore.MaxDeleteGrace), "0, or 1s to 87600h"},
-		{"EraseWithin", c.EraseWithin, c.EraseWithin == 0 || (c.EraseWithin >= time.Hour && c.EraseWithin <= metastore.MaxDeleteGrace), "0, or 1h to 87600h"},
-		{"VerifyInterval", c.VerifyInterval, c.VerifyInterval >= time.Minute && c.VerifyInterval <= 10_000*time.Hour, "1m to 10000h"},
-		{"VerifyBytesPerSecond", c.VerifyBytesPerSecond, c.VerifyBytesPerSecond >= 64<<10 && c.VerifyBytesPerSecond <= 64<<30, "64 KiB to 64 GiB"},
-		{"StartupSweepWait", c.StartupSweepWait, c.StartupSweepWait >= time.Second && c.StartupSweepWait <= 10*time.Minute, "1s to 10m"},
-		{"RebuildAfter", c.RebuildAfter, c.RebuildAfter <= 0 || c.RebuildAfter >= time.Second, "1s or more, or negative to disable it"},
-		{"QuarantineGrace", c.QuarantineGrace, c.QuarantineGrace == 0 || (c.QuarantineGrace >= metastore.MinDeleteGrace && c.QuarantineGrace <= metastore.MaxDeleteGrace), "0, or 1s to 87600h"},
-		{"SweepInterval", c.SweepInterval, c.SweepInterval >= time.Second && c.SweepInterval <= 24*time.Hour, "1s to 24h"},
-		{"MetadataCheckInterval", c.MetadataCheckInterval, c.MetadataCheckInterval >= time.Second && c.MetadataCheckInterval <= 24*time.Hour, "1s to 24h"},
-		{"MaxVersion", c.MaxVersion, c.MaxVersion >= 1 && c.MaxVersion <= metastore.NewestVersion, fmt.Sprintf("1 to %d", metastore.NewestVersion)},
-		{"UncommittedBytes", c.UncommittedBytes, c.UncommittedBytes >= 64<<10 && c.UncommittedBytes <= 1<<30, "64 KiB to 1 GiB"},
-	} {
-		if !r.ok {
-			return &ConfigError{r.field, r.value, r.description}
-		}
+	validReserve := c.DiskReserve < 0 || (c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40)
+	validRebuild := c.RebuildAfter <= 0 || c.RebuildAfter >= time.Second
+
+	return cmp.Or(
+		checkRange("Tick", c.Tick, 5*time.Millisecond, 10*time.Second, "5ms to 10s"),
+		checkRange("ElectionTicks", c.ElectionTicks, 3, 1000, "3 to 1000"),
+		checkRange("HeartbeatTicks", c.HeartbeatTicks, 1, c.ElectionTicks/2, "1 to half of ElectionTicks"),
+		checkField("ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 2*election,
+			fmt.Sprintf("at least two election timeouts (%v)", 2*election)),
+		checkRange("ContactTimeout", c.ContactTimeout, 100*time.Millisecond, 24*time.Hour, "100ms to 24h"),
+		checkRange("CallTimeout", c.CallTimeout, 100*time.Millisecond, 10*time.Minute, "100ms to 10m"),
+
+		checkRange("MemoryPercent", c.MemoryPercent, 0, 100, "0, or 1 to 100"),
+		checkRange("MemoryBytes", c.MemoryBytes, membudget.Min, membudget.Max, "128 MiB to 1 TiB"),
+		checkRange("JournalBytes", c.JournalBytes, 16<<10, 1<<30, "16 KiB to 1 GiB"),
+		checkRangeIfSet("SegmentBytes", c.SegmentBytes, 4<<10, 1<<30, "4 KiB to 1 GiB"),
+		checkRangeIfSet("MaxOpenFiles", c.MaxOpenFiles, 8, 1<<20, "8 to 1048576"),
+		checkField("DiskReserve", c.DiskReserve, validReserve, "1 MiB to 1 TiB, or negative for none"),
+		checkRange("IngressBytes", c.IngressBytes, 1<<20, 16<<30, "1 MiB to 16 GiB"),
+		checkRange("DiskStallTimeout", c.DiskStallTimeout, 100*time.Millisecond, time.Hour, "100ms to 1h"),
+
+		checkRangeIfSet("DeleteGrace", c.DeleteGrace, metastore.MinDeleteGrace, metastore.MaxDeleteGrace, "0, or 1s to 87600h"),
+		checkRangeIfSet("EraseWithin", c.EraseWithin, time.Hour, metastore.MaxDeleteGrace, "0, or 1h to 87600h"),
+		checkRange("VerifyInterval", c.VerifyInterval, time.Minute, 10_000*time.Hour, "1m to 10000h"),
+		checkRange("VerifyBytesPerSecond", c.VerifyBytesPerSecond, 64<<10, 64<<30, "64 KiB to 64 GiB"),
+		checkRange("StartupSweepWait", c.StartupSweepWait, time.Second, 10*time.Minute, "1s to 10m"),
+		checkField("RebuildAfter", c.RebuildAfter, validRebuild, "1s or more, or negative to disable it"),
+		checkRangeIfSet("QuarantineGrace", c.QuarantineGrace, metastore.MinDeleteGrace, metastore.MaxDeleteGrace, "0, or 1s to 87600h"),
+		checkRange("SweepInterval", c.SweepInterval, time.Second, 24*time.Hour, "1s to 24h"),
+		checkRange("MetadataCheckInterval", c.MetadataCheckInterval, time.Second, 24*time.Hour, "1s to 24h"),
+
+		checkRange("MaxVersion", c.MaxVersion, 1, metastore.NewestVersion, fmt.Sprintf("1 to %d", metastore.NewestVersion)),
+		checkRange("UncommittedBytes", c.UncommittedBytes, 64<<10, 1<<30, "64 KiB to 1 GiB"),
+	)
+}
+
+// checkField returns a *ConfigError unless the value is valid.
+func checkField(field string, value any, valid bool, allowed string) error {
+	if !valid {
+		return &ConfigError{field, value, allowed}
 	}
 	return nil
+}
+
+// checkRange returns a *ConfigError unless the value is from low to high, inclusive.
+func checkRange[T cmp.Ordered](field string, value, low, high T, allowed string) error {
+	return checkField(field, value, value >= low && value <= high, allowed)
+}
+
+// checkRangeIfSet is like checkRange, but also accepts zero.
+func checkRangeIfSet[T cmp.Ordered](field string, value, low, high T, allowed string) error {
+	var zero T
+	if value == zero {
+		return nil
+	}
+	return checkRange(field, value, low, high, allowed)
 }

@@ -143,12 +143,14 @@ func (n *Node) PlanDecommission(ctx context.Context, name string, opts Decommiss
 	return p.planDecommission(m, opts.Force || m.Liveness.Departure.Forced(), true)
 }
 
+// planDecommission combines the plan for the metadata group with the moves of m's replicas. See planDrain for fresh.
 func (p *parts) planDecommission(m metastore.Member, force, fresh bool) (DecommissionPlan, error) {
 	seats, err := p.steward.Plan(m.Node, force)
 	if err != nil {
 		return DecommissionPlan{}, err
 	}
 	plan := DecommissionPlan{Name: m.Name, Node: m.Node, Steps: seats.Steps, Blocked: seats.Blocked}
+
 	replicas := p.planDrain(m.Node, fresh)
 	for _, move := range replicas.Moves {
 		plan.Moves = append(plan.Moves, ReplicaMove{TopicPartition{Topic: move.Topic, Partition: move.Partition}, move.To})
@@ -194,14 +196,20 @@ func (p *parts) planDrain(node NodeID, fresh bool) drainPlan {
 	d := &p.drainCache.mu
 	d.Lock()
 	defer d.Unlock()
+
 	now := clock.System().Now()
-	last, ok := d.plans[node]
-	if ok && (last.changes == changes || (!fresh && now.Sub(last.made) < planShare*last.took)) {
-		return last
+	if last, ok := d.plans[node]; ok {
+		current := last.changes == changes
+		recentEnough := !fresh && now.Sub(last.made) < planShare*last.took
+		if current || recentEnough {
+			return last
+		}
 	}
+
 	if len(d.plans) >= maxPlans || d.plans == nil {
 		d.plans = map[NodeID]drainPlan{}
 	}
+
 	members := p.meta.Members()
 	topics := p.meta.Topics()
 	plan := drainPlan{
@@ -222,6 +230,7 @@ func withoutMajority(members []metastore.Member, topics []metastore.Topic, node 
 	for i := range members {
 		alive[members[i].Node] = !members[i].Liveness.Down()
 	}
+
 	for _, t := range topics {
 		for i, part := range t.Partitions {
 			here := false
@@ -246,10 +255,12 @@ func moveBlock(plan drainPlan) (Block, bool) {
 		return Block{
 			Code: BlockMajority,
 			Reason: fmt.Sprintf(
-				"%d partitions cannot be moved because they have no majority of live replicas (%s): restart their nodes, or see PlanRecovery if those are permanently lost",
+				"%d partitions cannot be moved because they have no majority of live replicas (%s): "+
+					"restart their nodes, or see PlanRecovery if those are permanently lost",
 				len(plan.noMajority), formatPartitions(plan.noMajority)),
 		}, true
 	}
+
 	var replicas []TopicPartition
 	for _, r := range plan.Blocked {
 		replicas = append(replicas, r.TopicPartition)
@@ -301,6 +312,7 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 	if err := n.awaitVersion(ctx, p, func() error { return p.meta.Require(since.Membership) }); err != nil {
 		return nil, err
 	}
+
 	if m.Liveness.Departure == Stays && !opts.WhenPossible {
 		plan, err := p.planDecommission(m, opts.Force, true)
 		if err != nil {
@@ -310,17 +322,22 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 			return nil, &BlockedError{name, plan.Blocked}
 		}
 	}
+
 	to := Drains
 	if opts.Force {
 		to = DrainsForced
 	}
-	switch have := m.Liveness.Departure; {
-	case have == to, have.Forced(), have == Leaves && !opts.Force:
-	default:
-		if err := p.meta.SetDeparture(ctx, m.Node, m.Nonce, to); err != nil && !errors.Is(err, metastore.ErrMemberLeaving) {
+
+	// A repeated call can force a running decommission, but never takes the force back.
+	have := m.Liveness.Departure
+	requested := have == to || have.Forced() || (have == Leaves && !opts.Force)
+	if !requested {
+		err := p.meta.SetDeparture(ctx, m.Node, m.Nonce, to)
+		if err != nil && !errors.Is(err, metastore.ErrMemberLeaving) {
 			return nil, err
 		}
 	}
+
 	return &Decommission{node: n, parts: p, member: m}, nil
 }
 
@@ -351,9 +368,11 @@ func (p *parts) progress(m metastore.Member) (at Progress, err error) {
 	if at.Replicas, _, err = p.meta.Load(m.Node); err != nil || !m.Liveness.Draining() {
 		return at, err
 	}
+
 	next := p.steward.Next(m.Node)
 	at.Step = next.Step
 	at.Reason = next.Reason
+
 	plan, err := p.planDecommission(m, m.Liveness.Departure.Forced(), false)
 	at.Blocked = plan.Blocked
 	return at, err
@@ -394,10 +413,10 @@ func (o *Decommission) Progress() (Progress, error) {
 }
 
 func (p Progress) String() string {
-	switch {
-	case p.Done:
+	if p.Done {
 		return p.Name + " has been removed from the cluster"
 	}
+
 	text := fmt.Sprintf("%s %v, with %d replicas", p.Name, p.Departure, p.Replicas)
 	if p.Step != membership.StepNone {
 		text += "; next: " + p.Next()
@@ -427,6 +446,7 @@ func (o *Decommission) Wait(ctx context.Context) error {
 	if err := checkContext(ctx, "Decommission.Wait"); err != nil {
 		return err
 	}
+
 	for {
 		_, changed := o.parts.meta.Watch()
 		at, on := o.node.readiness()
@@ -441,6 +461,7 @@ func (o *Decommission) Wait(ctx context.Context) error {
 		case o.node.failure() != nil:
 			return raftlog.Unknown(o.node.ended())
 		}
+
 		select {
 		case <-changed:
 		case <-on.own:

@@ -87,13 +87,18 @@ func (n *Node) watchDisk(ctx context.Context) {
 	for ctx.Err() == nil {
 		space, err := n.store.Space()
 		n.recordSpace(space, err)
+
 		s := n.diskStatus()
 		if p := n.parts.Load(); p != nil && (s.Full || wasFull) {
 			wasFull = s.Full
 			p.host.SetDiskFull(fullError(s))
 		}
+
 		every := diskPoll
-		if backed := n.store.BackedReserve(s.Reserve); s.Full || s.left() < 4*s.Reserve || s.Ballast < backed/2-backed/8 {
+		backed := n.store.BackedReserve(s.Reserve)
+		lowSpace := s.Full || s.left() < 4*s.Reserve
+		lowBallast := s.Ballast < backed/2-backed/8
+		if lowSpace || lowBallast {
 			every = diskPollSoon
 		}
 		_ = clock.Sleep(ctx, clock.System(), every, n.disk.full) // the loop checks ctx
@@ -110,6 +115,7 @@ func (n *Node) degraded(p *parts) string {
 	if err := n.store.Shortage(); err != nil {
 		problems = append(problems, shortageReason(err))
 	}
+
 	if p.topics.HasFailedReplicas() {
 		failed := slices.DeleteFunc(p.topics.Status(), func(s PartitionStatus) bool { return s.Err == nil })
 		if len(failed) > 0 {
@@ -117,6 +123,7 @@ func (n *Node) degraded(p *parts) string {
 				len(failed), failed[0].Topic, failed[0].Partition, failed[0].Err))
 		}
 	}
+
 	if why := p.topics.Internals().Clocks(); why != "" {
 		problems = append(problems, why)
 	}
@@ -145,8 +152,10 @@ func (n *Node) recordSpace(space storage.Space, err error) {
 		}
 		return
 	}
+
 	n.disk.err.Store(nil)
 	n.disk.space.Store(&space)
+
 	fields := []zap.Field{zap.Int64("free", space.Free), zap.Int64("ballast", space.Ballast), zap.Int64("reserve", space.Reserve)}
 	switch wasLow := before != nil && before.Low; {
 	case space.Low && !wasLow:

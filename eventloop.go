@@ -104,22 +104,61 @@ const (
 )
 
 // eventNames holds the field name of each event.
-var eventNames = [numEvents]string{"ReadinessChanged", "LeaderChanged", "ReplicaFailed", "MemberChanged", "MembershipNoticed", "MoveChanged", "DamageChanged", "Reclaimed", "Quarantined", "ReclaimRefused", "Restored", "NodeFailed", "TopicCreated", "TopicDeleted", "TopicRetired", "TopicUndeleted", "PeerFenced", "MetadataSplit"}
+var eventNames = [numEvents]string{
+	readinessChanged:  "ReadinessChanged",
+	leaderChanged:     "LeaderChanged",
+	replicaFailed:     "ReplicaFailed",
+	memberChanged:     "MemberChanged",
+	membershipNoticed: "MembershipNoticed",
+	moveChanged:       "MoveChanged",
+	damageChanged:     "DamageChanged",
+	reclaimed:         "Reclaimed",
+	quarantined:       "Quarantined",
+	reclaimRefused:    "ReclaimRefused",
+	restored:          "Restored",
+	nodeFailed:        "NodeFailed",
+	topicCreated:      "TopicCreated",
+	topicDeleted:      "TopicDeleted",
+	topicRetired:      "TopicRetired",
+	topicUndeleted:    "TopicUndeleted",
+	peerFenced:        "PeerFenced",
+	metadataSplit:     "MetadataSplit",
+}
 
+// none reports whether no callback is set.
 func (e *Events) none() bool {
-	return e.ReadinessChanged == nil && e.LeaderChanged == nil && e.ReplicaFailed == nil && e.MemberChanged == nil &&
-		e.MembershipNoticed == nil && e.MoveChanged == nil && e.DamageChanged == nil && e.Reclaimed == nil && e.ReclaimRefused == nil &&
-		e.Quarantined == nil && e.Restored == nil &&
-		e.NodeFailed == nil && e.TopicCreated == nil && e.TopicDeleted == nil && e.TopicRetired == nil && e.TopicUndeleted == nil && e.PeerFenced == nil && e.MetadataSplit == nil
+	return e.ReadinessChanged == nil &&
+		e.LeaderChanged == nil &&
+		e.ReplicaFailed == nil &&
+		e.MemberChanged == nil &&
+		e.MembershipNoticed == nil &&
+		e.MoveChanged == nil &&
+		e.DamageChanged == nil &&
+		e.Reclaimed == nil &&
+		e.Quarantined == nil &&
+		e.ReclaimRefused == nil &&
+		e.Restored == nil &&
+		e.NodeFailed == nil &&
+		e.TopicCreated == nil &&
+		e.TopicDeleted == nil &&
+		e.TopicRetired == nil &&
+		e.TopicUndeleted == nil &&
+		e.PeerFenced == nil &&
+		e.MetadataSplit == nil
 }
 
 func newEventLoop(n *Node) *eventLoop {
-	l := &eventLoop{node: n, events: n.cfg.Events, wake: make(chan struct{}, 1), done: make(chan struct{})}
-	l.topics = map[storage.Incarnation]metastore.Topic{}
-	l.groups = map[raftlog.GroupID]groupPlacement{}
-	l.leaders = map[raftlog.GroupID]groupState{}
-	l.failures = map[raftlog.GroupID]string{}
-	l.members = map[NodeID]Member{}
+	l := &eventLoop{
+		node:     n,
+		events:   n.cfg.Events,
+		wake:     make(chan struct{}, 1),
+		done:     make(chan struct{}),
+		topics:   map[storage.Incarnation]metastore.Topic{},
+		groups:   map[raftlog.GroupID]groupPlacement{},
+		leaders:  map[raftlog.GroupID]groupState{},
+		failures: map[raftlog.GroupID]string{},
+		members:  map[NodeID]Member{},
+	}
 	l.mu.pending = map[raftlog.GroupID]groupState{}
 	return l
 }
@@ -138,10 +177,12 @@ func (l *eventLoop) recordStep(_ *raftlog.Core, e *raftlog.Effects) {
 	if s == nil {
 		return
 	}
+
 	l.mu.Lock()
-	last, waits := l.mu.pending[s.Group]
+	last, unreported := l.mu.pending[s.Group]
 	next := groupState{s.Term, s.Leader, s.Failed}
-	if waits && last.leader != 0 && (last.leader != next.leader || last.term != next.term) {
+	changed := last.leader != next.leader || last.term != next.term
+	if unreported && last.leader != 0 && changed {
 		l.superseded.Add(1)
 	}
 	if next.failed == nil {
@@ -149,6 +190,7 @@ func (l *eventLoop) recordStep(_ *raftlog.Core, e *raftlog.Effects) {
 	}
 	l.mu.pending[s.Group] = next
 	l.mu.Unlock()
+
 	notify.Wake(l.wake)
 }
 
@@ -170,8 +212,9 @@ func (l *eventLoop) recordTopic(t Topic) {
 	last := l.topics[t.Incarnation].Partitions
 	l.topics[t.Incarnation] = t
 	if len(last) > 0 && len(t.Partitions) > 0 && &last[0] == &t.Partitions[0] {
-		return
+		return // the same slice, so the placement has not changed
 	}
+
 	for _, p := range t.Partitions {
 		replicas := p.Replicas
 		if p.Target.Adds() {
@@ -196,7 +239,9 @@ func (l *eventLoop) run() {
 	defer close(l.done)
 	timer := clock.System().NewTimer(pollInterval)
 	defer timer.Stop()
+
 	for l.node.ctx.Err() == nil {
+		// Take the channels before reporting, so that a change during a callback starts another round.
 		readiness, on := l.node.readiness()
 		parts := l.node.parts.Load()
 		var topics <-chan struct{}
@@ -204,10 +249,12 @@ func (l *eventLoop) run() {
 		if parts != nil {
 			changes, topics = parts.meta.Watch()
 		}
+
 		l.reportNode(readiness)
 		if parts != nil {
 			l.reportCluster(parts, changes)
 		}
+
 		var again <-chan time.Time
 		if l.events.ReplicaFailed != nil || l.events.ReadinessChanged != nil || l.events.MemberChanged != nil {
 			timer.Reset(pollInterval)
@@ -232,6 +279,7 @@ func (l *eventLoop) reportNode(r Readiness) {
 			l.call(readinessChanged, func() { f(ReadinessChange{from, r}) })
 		}
 	}
+
 	if l.failed {
 		return
 	}
@@ -250,21 +298,27 @@ func (l *eventLoop) reportCluster(p *parts, changes uint64) {
 	pending := l.mu.pending // read before the topics, so that an unknown group belongs to a deleted topic
 	l.mu.pending = map[raftlog.GroupID]groupState{}
 	l.mu.Unlock()
+
 	if _, placed := l.groups[raftlog.MetadataGroup]; !placed || changes != l.changes {
 		l.changes = changes
 		l.placeMetadata(p.meta.Members())
 	}
+
 	l.reportTopics(l.changedTopics(p.meta))
 	if l.events.MemberChanged != nil {
 		l.reportMembers(l.node.members(p))
 	}
 	l.reportQueued()
+
 	for _, id := range slices.Sorted(maps.Keys(pending)) {
 		if at, ok := l.groups[id]; ok {
 			l.reportGroup(id, at, pending[id])
 		}
 	}
-	if l.events.ReplicaFailed != nil && p.host != nil && p.failure() == nil && (len(l.failures) > 0 || p.topics.HasFailedReplicas()) {
+
+	// A replica that cannot be opened takes no raft step, so recordStep never sees its failure.
+	watchReplicas := l.events.ReplicaFailed != nil && p.host != nil && p.failure() == nil
+	if watchReplicas && (len(l.failures) > 0 || p.topics.HasFailedReplicas()) {
 		for _, s := range p.topics.Status() {
 			l.reportFailure(s.Group, TopicPartition{Topic: s.Topic, Partition: s.Partition}, s.Err)
 		}
@@ -278,6 +332,7 @@ func (l *eventLoop) changedTopics(meta *metastore.Store) (gone, now []Topic) {
 		l.following = true
 		deleted = maps.Clone(l.topics)
 	}
+
 	changes, _ := meta.TopicChanges(&l.cursor)
 	for _, c := range changes {
 		if c.New != nil {
@@ -298,6 +353,7 @@ func (l *eventLoop) reportTopics(gone, now []Topic) {
 			l.call(topicDeleted, func() { f(t) })
 		}
 	}
+
 	for _, t := range now {
 		last, known := l.topics[t.Incarnation]
 		l.recordTopic(t)
@@ -307,23 +363,30 @@ func (l *eventLoop) reportTopics(gone, now []Topic) {
 		if f := l.events.TopicCreated; (!known || unlisted(last)) && f != nil {
 			l.call(topicCreated, func() { f(t) })
 		}
-		was := isRetired(last.State)
-		is := isRetired(t.State)
-		back := t
-		// The topic was undeleted and deleted again since the last report. Report both, so that
-		// every TopicRetired is followed by its end, even if the topic never became writable in
-		// between.
-		if was && is && last.Deletion.At != t.Deletion.At {
-			was = false
-			back.State = TopicActive
-			back.Deletion = Deletion{Number: last.Deletion.Number}
-		}
-		if f := l.events.TopicUndeleted; isRetired(last.State) && back.State == TopicActive && f != nil {
-			l.call(topicUndeleted, func() { f(back) })
-		}
-		if f := l.events.TopicRetired; is && !was && f != nil {
-			l.call(topicRetired, func() { f(t) })
-		}
+		l.reportSoftDeletion(last, t)
+	}
+}
+
+// reportSoftDeletion calls TopicUndeleted and TopicRetired for a topic whose last reported state was last.
+func (l *eventLoop) reportSoftDeletion(last, t Topic) {
+	was := isRetired(last.State)
+	is := isRetired(t.State)
+
+	// If the topic was undeleted and deleted again since the last report, report both, so that
+	// every TopicRetired is followed by its end, even if the topic never became writable in
+	// between.
+	deletedAgain := was && is && last.Deletion.At != t.Deletion.At
+	undeleted := t
+	if deletedAgain {
+		undeleted.State = TopicActive
+		undeleted.Deletion = Deletion{Number: last.Deletion.Number}
+	}
+
+	if f := l.events.TopicUndeleted; f != nil && was && undeleted.State == TopicActive {
+		l.call(topicUndeleted, func() { f(undeleted) })
+	}
+	if f := l.events.TopicRetired; f != nil && is && (!was || deletedAgain) {
+		l.call(topicRetired, func() { f(t) })
 	}
 }
 
@@ -352,13 +415,17 @@ func (l *eventLoop) placeMetadata(members []metastore.Member) {
 func (l *eventLoop) reportMembers(now []Member) {
 	gone := maps.Clone(l.members)
 	for _, m := range now {
-		m.Liveness.Stamp, m.Liveness.Newest = 0, 0 // these change with heartbeats
+		// These change with heartbeats, which cause no event.
+		m.Liveness.Stamp = 0
+		m.Liveness.Newest = 0
+
 		delete(gone, m.Node)
 		if last := l.members[m.Node]; m != last {
 			l.members[m.Node] = m
 			l.call(memberChanged, func() { l.events.MemberChanged(MemberChange{From: last, To: m}) })
 		}
 	}
+
 	for _, node := range slices.Sorted(maps.Keys(gone)) {
 		delete(l.members, node)
 		l.call(memberChanged, func() { l.events.MemberChanged(MemberChange{From: gone[node]}) })
@@ -369,11 +436,13 @@ func (l *eventLoop) reportGroup(id raftlog.GroupID, at groupPlacement, n groupSt
 	if id != raftlog.MetadataGroup { // its failure is reported as NodeFailed
 		l.reportFailure(id, at.TopicPartition, n.failed)
 	}
+
 	last := l.leaders[id]
 	if n.leader == last.leader && (n.leader == 0 || n.term == last.term) {
 		return
 	}
 	l.leaders[id] = n
+
 	change := LeaderChange{TopicPartition: at.TopicPartition, Term: n.term}
 	for _, r := range at.replicas {
 		if r.Replica == n.leader {
@@ -393,6 +462,7 @@ func (l *eventLoop) reportFailure(id raftlog.GroupID, at TopicPartition, err err
 	if l.failures[id] == err.Error() {
 		return
 	}
+
 	l.failures[id] = err.Error()
 	if f := l.events.ReplicaFailed; f != nil {
 		l.call(replicaFailed, func() { f(ReplicaFailure{at, err}) })
@@ -404,10 +474,12 @@ func (l *eventLoop) call(e event, call func()) {
 	if l.node.ctx.Err() != nil {
 		return
 	}
+
 	l.calls[e].Add(1)
 	now := clock.System().Now()
 	l.busySince.Store(&now)
 	defer l.busySince.Store(nil)
+
 	var running sync.WaitGroup // a separate goroutine contains runtime.Goexit
 	running.Go(func() { l.invoke(e, call) })
 	running.Wait()
@@ -488,6 +560,7 @@ func (l *eventLoop) enqueue(callback func()) {
 	}
 	l.mu.queue = append(l.mu.queue, callback)
 	l.mu.Unlock()
+
 	notify.Wake(l.wake)
 }
 
@@ -497,6 +570,7 @@ func (l *eventLoop) reportQueued() {
 	queue := l.mu.queue
 	l.mu.queue = nil
 	l.mu.Unlock()
+
 	for _, callback := range queue {
 		callback()
 	}

@@ -129,16 +129,20 @@ func (c MemberChange) Kinds() (kinds []MemberChangeKind) {
 	if to.Node == 0 {
 		return []MemberChangeKind{MemberRemoved}
 	}
+
 	joined := from.Node == 0
 	add(joined && to.Liveness.Replaces == 0, MemberJoined)
 	add(joined && to.Liveness.Replaces != 0, MemberReplaced)
+
 	add(to.Seat == SeatLearner && from.Seat == SeatNone, MemberStaged)
 	add(to.Seat == SeatVoter && from.Seat != SeatVoter, MemberPromoted)
 	add(to.Seat != SeatVoter && from.Seat == SeatVoter, MemberDemoted)
 	add(!joined && to.Seat == SeatNone && from.Seat != SeatNone, MemberOut)
+
 	add(!joined && to.Addr != from.Addr, MemberMoved)
 	add(to.Liveness.Dead && !from.Liveness.Dead, MemberDead)
 	add(!joined && from.Liveness.Dead && !to.Liveness.Dead, MemberAlive)
+
 	was := from.Liveness.Departure
 	is := to.Liveness.Departure
 	add((is == Drains || is == DrainsForced) && was == Stays, MemberDraining)

@@ -37,6 +37,7 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 	if n.client != nil { // it has no replicas
 		return n.WaitReady(ctx)
 	}
+
 	check := n.inSync()
 	for {
 		r, on := n.readiness()
@@ -50,6 +51,7 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return raftlog.Retry(fmt.Errorf("%w: not in sync: %s: %w", ErrNotReady, check.Missing(), ctx.Err()))
 		}
+
 		select {
 		case <-check.Done():
 		case <-on.own:
@@ -98,6 +100,8 @@ func (n *Node) startInSyncCheck() *insync.Check {
 			return n.parts.Load().topics.Internals().ReadIndex(ctx, topic, partition)
 		},
 	})
+
+	// Shutdown sets closed under the lock before it waits for n.running, so it cannot miss this goroutine.
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.mu.closed {
@@ -139,6 +143,7 @@ func (p StopPlan) String() string {
 	if len(p.Partitions) > 0 {
 		offline = append(offline, fmt.Sprintf("%d partition(s) (%s)", len(p.Partitions), formatPartitions(p.Partitions)))
 	}
+
 	if p.Safe() {
 		return p.Name + " can stop"
 	}
@@ -158,13 +163,15 @@ func (n *Node) PlanStop(ctx context.Context, name string) (StopPlan, error) {
 	if err != nil {
 		return StopPlan{}, err
 	}
+
 	var outage insync.Outage
-	if err := n.whileOpen(ctx, p, func(ctx context.Context) (err error) {
+	err = n.whileOpen(ctx, p, func(ctx context.Context) (err error) {
 		if outage, err = insync.PlanStop(ctx, p.view(), m.Node, n.statusSource(), n.catchUpTime()); err != nil {
 			return raftlog.Retry(fmt.Errorf("stele: plan the stop of %s: %w", name, err))
 		}
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return StopPlan{}, err
 	}
 	return stopPlan(m.Name, m.Node, outage), nil
@@ -198,6 +205,7 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 	if n.client != nil || p == nil || n.ended() != nil {
 		return nil
 	}
+
 	err := n.whileOpen(ctx, p, func(ctx context.Context) error {
 		source := n.statusSource()
 		why := "the other members have not been checked yet"
@@ -214,8 +222,9 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 		}
 		return nil
 	})
+
 	if n.ended() != nil {
-		return nil
+		return nil // a node that has closed or failed meanwhile is part of no majority
 	}
 	return err
 }

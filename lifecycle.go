@@ -39,6 +39,7 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 	}
 	leader := n.toLeader(p, place)
 	log := n.log.Named("membership")
+
 	run := func(f func(context.Context) error) {
 		n.running.Go(func() {
 			var removed *membership.RemovedError
@@ -48,12 +49,15 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 			}
 		})
 	}
+
 	n.running.Go(func() { n.net.Probe(n.ctx) })
 	n.running.Go(func() { n.net.RecordImpairments(n.ctx) })
 	run(p.steward.Run)
+
 	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: request, Logger: log})
 	n.heartbeater.Store(heartbeater)
 	run(heartbeater.Run)
+
 	if !n.cfg.Observer {
 		run(membership.NewPromoter(membership.PromoterConfig{
 			ToLeader: leader,
@@ -64,9 +68,11 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 			Conf:     func() raftlog.ConfState { return p.meta.GroupStatus().Conf },
 		}).Run)
 	}
+
 	joiner := n.joiner(p)
 	n.memberJoiner.Store(joiner)
 	run(func(ctx context.Context) error { return joiner.Run(ctx, joined) })
+
 	run(func(ctx context.Context) error { return n.followMembers(ctx, p, place.Node) })
 	run(func(ctx context.Context) error { return n.leaderless.watch(ctx, p.meta.Leader) })
 	run(func(ctx context.Context) error { return n.seed(ctx, p.meta) })
@@ -93,10 +99,13 @@ func (n *Node) whileOpen(ctx context.Context, p *parts, call func(context.Contex
 	defer cancel()
 	defer context.AfterFunc(n.ctx, cancel)()
 	defer context.AfterFunc(p.topics.Internals().Env().Life, cancel)()
+
 	err := call(ctx)
 	if err == nil || OutcomeOf(err) == OutcomeRefused {
 		return err
 	}
+
+	// If the node has ended, report that as the cause, but keep the outcome of the call.
 	ended := n.ended()
 	switch {
 	case ended == nil:
@@ -147,6 +156,7 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 		Clock:        n.clock,
 		Logger:       n.log.Named("membership"),
 	}
+
 	if p != nil {
 		cfg.Leader = p.meta.Leader
 		cfg.Out = func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.addressesChanged(p) }
@@ -162,6 +172,7 @@ func (n *Node) addressesChanged(p *parts) bool {
 	if p.meta.AppliedCaughtUp() {
 		return false
 	}
+
 	for _, m := range p.meta.Members() {
 		addr, configured := n.cfg.addrOf(m.Name)
 		if m.Name == n.cfg.Name {
@@ -202,6 +213,7 @@ func (l *leaderless) total() time.Duration {
 func (l *leaderless) note(none bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	now := clock.System().Now()
 	switch {
 	case none && l.since.IsZero():
@@ -309,6 +321,7 @@ type drainer interface {
 func (d *drainGate) backlog(members memberSource, topics drainer, self NodeID) (draining bool, bytes uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	m, ok := members.Member(self)
 	if !ok || !m.Liveness.Draining() {
 		return false, 0
@@ -336,6 +349,7 @@ func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 			n.net.LearnPlanTag(meta.Recoveries(), n.identity)
 		}
 		p.gate.resume(meta, p.topics, self)
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -354,6 +368,7 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	for {
 		_, changed := meta.Watch()
 		seeded, err := meta.Seed(ctx, n.cfg.InitialState)
@@ -369,6 +384,7 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 			n.log.Error("cannot create the cluster's initial state", zap.Error(err))
 			return err
 		}
+
 		if clock.Sleep(ctx, clock.System(), seedRetryDelay, changed) != nil || ctx.Err() != nil {
 			return ctx.Err()
 		}

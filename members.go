@@ -103,6 +103,7 @@ func (n *Node) DescribeCluster(ctx context.Context) (Cluster, error) {
 	if err := p.meta.Barrier(ctx); err != nil {
 		return Cluster{}, err
 	}
+
 	leader, _ := p.meta.Leader()
 	return Cluster{
 		ID:         n.ids().ClusterID,
@@ -123,6 +124,7 @@ func (p *parts) member(name string) (m metastore.Member, err error) {
 			m = have
 		}
 	}
+
 	if m.Node == 0 {
 		tombstone, _, err := p.meta.TombstoneNamed(name)
 		if err != nil {
@@ -169,6 +171,7 @@ func (n *Node) Promote(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.admin.Promote(ctx, m.Node) })
 	if e := (*NoVoteError)(nil); errors.As(err, &e) {
 		e.Name = m.Name

@@ -27,6 +27,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 	if n.client != nil {
 		return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name, n.clientMetrics()...)
 	}
+
 	return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name,
 		metrics.Node.From(n.nodeStats),
 		metrics.Problems.From(func() ([]problem.Problem, bool) { return n.knownProblems(), true }),
@@ -99,15 +100,16 @@ func (n *Node) nodeStats() (metrics.NodeStats, bool) {
 	for e, name := range eventNames {
 		events[name] = n.events.calls[e].Load()
 	}
-	older, rivals := n.net.Rejected()
+	olderEpoch, otherPlan := n.net.Rejected()
 	p := n.parts.Load()
+
 	return metrics.NodeStats{
 		ClocksDisagree:   p != nil && p.topics.Internals().Clocks() != "",
 		Ready:            ready,
 		JoinAttempts:     n.joinRequests.Load(),
 		Fenced:           n.net.Fenced() != nil,
-		FencedPeers:      older,
-		RivalPeers:       rivals,
+		FencedPeers:      olderEpoch,
+		RivalPeers:       otherPlan,
 		DiskFree:         disk.Free,
 		DiskBallast:      disk.Ballast,
 		DiskFull:         disk.Full,
@@ -127,6 +129,7 @@ func (n *Node) clusterStats(p *parts) metrics.ClusterStats {
 		Strays:     gauges.Strays,
 		Leaderless: n.leaderless.total(),
 	}
+
 	for _, m := range n.members(p) {
 		s.Seats[m.Seat]++
 		if m.Liveness.Dead {
@@ -136,11 +139,13 @@ func (n *Node) clusterStats(p *parts) metrics.ClusterStats {
 			s.Leaving++
 		}
 	}
+
 	for _, at := range p.decommissions() {
 		if len(at.Blocked) > 0 {
 			s.Blocked++
 		}
 	}
+
 	for _, t := range p.meta.Topics() {
 		if isRetired(t.State) {
 			s.RetiredTopics++

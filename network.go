@@ -14,6 +14,7 @@ import (
 // newNetwork returns the node's network, which reports with this package's errors and events.
 func (n *Node) newNetwork() *peers.Network {
 	onFenced := queued(n.events, peerFenced, n.cfg.Events.PeerFenced)
+
 	return peers.New(peers.Config{
 		Cluster:     n.cfg.Cluster,
 		Name:        n.cfg.Name,
@@ -55,7 +56,9 @@ func (n *Node) newNetwork() *peers.Network {
 
 // diskImpairment returns the disk health that the node reports to its peers.
 func (n *Node) diskImpairment() metastore.Impairment {
-	switch disk, p := n.diskStatus(), n.parts.Load(); {
+	disk := n.diskStatus()
+	p := n.parts.Load()
+	switch {
 	case disk.Full:
 		return metastore.DiskFull
 	case disk.Stalled > 0, p != nil && p.failure() != nil:

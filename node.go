@@ -63,9 +63,9 @@ type Node struct {
 
 	problems    *problem.List
 	credentials *credwatch.Watch
-	surveyed    atomic.Pointer[[]problem.Problem] // the derived ones of the last survey
-	orphaned    atomic.Pointer[[]problem.Problem] // the recurring jobs that it found without a queue
-	split       atomic.Pointer[MetadataSplit]     // the last that this node found as the leader
+	surveyed    atomic.Pointer[[]problem.Problem] // the problems that the last survey derived from the members' reports
+	orphaned    atomic.Pointer[[]problem.Problem] // the recurring jobs that the last survey found without a queue
+	split       atomic.Pointer[MetadataSplit]     // the last split that this node found as the metadata leader
 
 	unregisterMetrics func()
 
@@ -139,6 +139,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
 	}
+
+	// These depend on which fields are unset, so read them before the defaults are applied.
 	single := cfg.single()
 	growJournal := cfg.JournalBytes == 0
 	growBallast := cfg.DiskReserve == 0
@@ -152,12 +154,14 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name)) // inherited by all components
 	guard := cfg.guardHostCode()
 	if err := ctx.Err(); err != nil {
 		return nil, raftlog.Retry(err)
 	}
 	cfg.warnOfMemoryLimit()
+
 	disk := newDiskWatch()
 	store, err := storage.Open(storage.Config{
 		FS:              cfg.FS,
@@ -177,6 +181,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, withStartupOutcome(err)
 	}
+
 	n := &Node{
 		cfg:    cfg,
 		guard:  guard,
@@ -196,11 +201,13 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
+
 	if err := n.start(ctx); err != nil {
 		n.cancel()
 		n.running.Wait()
 		return nil, withStartupOutcome(errors.Join(err, store.Close()))
 	}
+
 	n.running.Go(func() { n.watchDisk(n.ctx) })
 	n.running.Go(n.watchProblems)
 	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
@@ -233,9 +240,12 @@ func withStartupOutcome(err error) error {
 	case errors.Is(err, ErrLocked), errors.As(err, &network), shortage.Is(err):
 		return raftlog.Retry(err)
 	}
+
 	var damage *DamageError
 	if errors.As(err, &damage) {
-		err = fmt.Errorf("stele: %w; the node may have lost acknowledged data: move the directory away and start the node with an empty one, so that it rejoins and copies the data from its peers (not possible in a single-node cluster)", err)
+		err = fmt.Errorf("stele: %w; the node may have lost acknowledged data: "+
+			"move the directory away and start the node with an empty one, "+
+			"so that it rejoins and copies the data from its peers (not possible in a single-node cluster)", err)
 	}
 	return raftlog.Refused(err)
 }
@@ -251,22 +261,8 @@ func (n *Node) start(ctx context.Context) error {
 	if n.net.Transport, err = n.cfg.transport(n.net.NameAt, n.noteClone); err != nil {
 		return err
 	}
-	var caller membership.Caller = n.net
-	if n.single {
-		caller = localGenesis{n}
-	}
-	n.genesis = membership.NewGenesis(membership.GenesisConfig{
-		Cluster: n.cfg.bootstrapKey(),
-		Name:    n.cfg.Name,
-		Peers:   n.cfg.peers(),
-		Nonce:   id.Nonce,
-		State:   state,
-		Save:    n.saveGenesis,
-		Caller:  caller,
-		Clock:   n.clock,
-		Logger:  n.log.Named("membership"),
-		Random:  func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
-	})
+
+	n.genesis = n.newGenesis(id.Nonce, state)
 	if n.single && !state.Belongs() {
 		if _, err := n.genesis.Run(ctx); err != nil {
 			return errors.Join(err, n.net.Transport.Close())
@@ -274,6 +270,7 @@ func (n *Node) start(ctx context.Context) error {
 		state = n.genesis.State()
 	}
 	n.net.Genesis = n.genesis
+
 	n.process = newProcessID()
 	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.process}
 	if state.Belongs() {
@@ -285,12 +282,15 @@ func (n *Node) start(ctx context.Context) error {
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
 		return errors.Join(err, n.net.Transport.Close())
 	}
+
 	n.running.Go(n.stopWhenFenced)
 	if id.Fenced > id.Epoch {
+		// An earlier run was fenced. Open succeeds, but the node only reports that failure.
 		n.net.Fence(peers.Fencing{Epoch: id.Epoch, Current: id.Fenced}, "")
 		n.fail(n.net.Fenced())
 		return nil
 	}
+
 	if state.Belongs() {
 		if err := n.assemble(ctx, state); err != nil {
 			n.unregisterMetrics()
@@ -298,9 +298,31 @@ func (n *Node) start(ctx context.Context) error {
 		}
 		return nil
 	}
+
 	n.store.RetryShortages(n.ctx.Done())
 	n.running.Go(n.bootstrapOrJoin)
 	return nil
+}
+
+// newGenesis returns the node's side of the cluster bootstrap, which continues from the stored state.
+func (n *Node) newGenesis(nonce raftlog.Nonce, state membership.State) *membership.Genesis {
+	var caller membership.Caller = n.net
+	if n.single {
+		caller = localGenesis{n}
+	}
+
+	return membership.NewGenesis(membership.GenesisConfig{
+		Cluster: n.cfg.bootstrapKey(),
+		Name:    n.cfg.Name,
+		Peers:   n.cfg.peers(),
+		Nonce:   nonce,
+		State:   state,
+		Save:    n.saveGenesis,
+		Caller:  caller,
+		Clock:   n.clock,
+		Logger:  n.log.Named("membership"),
+		Random:  func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
+	})
 }
 
 // localGenesis delivers a single node's bootstrap requests to the node itself, so that Open can
@@ -332,6 +354,7 @@ func (n *Node) bootstrapOrJoin() {
 	if n.ctx.Err() != nil {
 		return
 	}
+
 	if other := (*membership.SettingsError)(nil); errors.As(err, &other) {
 		err = cmp.Or(settings{other.Want}.check(&n.cfg, "the cluster's value"), err)
 	}
@@ -339,6 +362,7 @@ func (n *Node) bootstrapOrJoin() {
 		n.net.Transport.SetIdentity(n.identity(peers.PlanTag(state)))
 		err = n.assemble(n.ctx, state)
 	}
+
 	if errors.As(err, new(syscall.Errno)) { // its disk has failed, which is no fault of a caller
 		err = raftlog.Retry(err)
 	}
@@ -351,12 +375,14 @@ func (n *Node) fail(err error) {
 	if err == nil || n.ctx.Err() != nil {
 		return
 	}
+
 	var removed *RemovedError
 	if errors.As(err, &removed) { // the normal end of a decommission
 		n.log.Info("the node was removed from the cluster", zap.String("why", removed.Reason))
 	} else {
 		n.log.Error("the node has failed", zap.Error(err))
 	}
+
 	n.mu.Lock()
 	if n.mu.failed == nil {
 		n.mu.failed = err
@@ -387,26 +413,21 @@ func (n *Node) saveGenesis(s membership.State) error {
 	return n.store.SetIdentity(id)
 }
 
-// assemble opens the components of a node that is a member.
+// assemble opens the components of a node that is a member, and starts its background tasks.
 func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if err := n.cfg.checkInitialMembers(state.Adopted); err != nil {
 		return err
 	}
+
 	id := n.store.Identity()
 	place, _ := state.Place(n.cfg.Name, id.Nonce)
 	genesis := genesisOf(state, n.cfg.Name, id.Nonce)
-	metaDir := n.cfg.FS.PathJoin(n.store.Dir(), metaName)
-	if err := n.store.FS().MkdirAll(metaDir, 0o755); err != nil {
-		return fmt.Errorf("stele: create %s: %w", metaDir, err)
-	}
-	kept, err := loadSettings(n.store.FS(), metaDir, &n.cfg, place.SegmentBytes)
+	stored, err := n.applySettings(place.SegmentBytes)
 	if err != nil {
 		return err
 	}
-	if err := n.store.SetSegmentSize(kept.segmentBytes); err != nil {
-		return fmt.Errorf("stele: settings in %s: %w", metaDir, err)
-	}
-	place.SegmentBytes = kept.segmentBytes
+	place.SegmentBytes = stored.segmentBytes
+
 	members := [][]metastore.Member{genesis.Members}
 	if r := state.Recovered; r != nil { // the local metadata may be empty or stale
 		members = append(members, membersOf(r))
@@ -414,108 +435,19 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.net.Join(place, state, members)
 
 	p := &parts{opened: n.clock.Now()}
-	fail := func(err error) error {
-		if p.topics != nil {
-			err = errors.Join(err, p.topics.Close())
-		}
-		if p.host != nil {
-			p.host.Abort()
-		}
-		if p.meta != nil {
-			err = errors.Join(err, p.meta.Close())
-		}
-		return err
-	}
-	groups := n.cfg.raftlog(id.Node, n.store, n.net)
-	groups.StepHook = stepHooks(n.events.stepHook(), invariant.From(ctx).Step)
 	elections := electionlog.New(n.log.Named("raftlog"))
-	groups.StepHook = stepHooks(groups.StepHook, elections.Observe)
-	groups.Clock = n.clock
-	groups.Loops = cmp.Or(invariant.From(ctx).Loops, raftLoops(runtime.GOMAXPROCS(0)))
-	groups.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
-		open := n.parts.Load()
-		return open != nil && open.meta.ReplicaDead(g, r)
-	}
-	groups.OnDisk = n.signalChange
-	groups.Sleep = func() bool {
-		open := n.parts.Load()
-		return open != nil && open.meta.ClusterVersion() >= since.Sleep
-	}
-	if p.host, err = raftlog.Open(groups); err != nil {
+	if p.host, err = raftlog.Open(n.hostConfig(ctx, id.Node, elections.Observe)); err != nil {
 		return err
 	}
-	if p.meta, err = metastore.Open(ctx, metastore.Config{
-		Host:              p.host,
-		FS:                n.store.FS(),
-		Dir:               n.cfg.FS.PathJoin(metaDir, "db"),
-		Node:              id.Node,
-		Replica:           place.Replica,
-		Genesis:           genesis,
-		Caller:            n.net,
-		Streamer:          peers.MetaStreams{Net: n.net},
-		Clock:             n.clock,
-		ContactTimeout:    n.cfg.ContactTimeout,
-		ProposeTimeout:    n.cfg.CallTimeout,
-		BarrierTimeout:    min(max(5*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), time.Minute),
-		AttemptTimeout:    min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
-		Logger:            n.log.Named("metastore"),
-		Newest:            metastore.NewestOf(n.cfg.MaxVersion),
-		Behind:            n.outdatedMembers,
-		StateHashInterval: n.cfg.MetadataCheckInterval,
-		OnStateSplit:      n.noteSplit,
-	}); err != nil {
-		return fail(err)
+	if err := n.openParts(ctx, p, place, genesis); err != nil {
+		return p.abandon(err)
 	}
-	if n.single && n.Addr() == localAddr && len(p.meta.Members()) != 1 {
-		return fail(&ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"})
-	}
-	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
-	if p.topics, err = topic.Open(topic.Config{
-		Meta:                 p.meta,
-		Host:                 p.host,
-		Store:                n.store,
-		Node:                 id.Node,
-		Caller:               n.net,
-		Streamer:             peers.TopicStreams{Net: n.net},
-		Clock:                n.clock,
-		Problems:             n.problems,
-		CallTimeout:          n.cfg.CallTimeout,
-		Logger:               n.log.Named("topic"),
-		Trace:                n.cfg.Trace,
-		Propagator:           n.cfg.Propagator,
-		Validate:             n.cfg.Validate,
-		NoBalance:            n.cfg.NoRebalance,
-		NoHandBack:           n.cfg.NoLeaderRebalance,
-		OnMove:               queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
-		TrustClock:           n.cfg.TrustClock,
-		DeleteGrace:          n.cfg.DeleteGrace,
-		EraseWithin:          n.cfg.EraseWithin,
-		RebuildAfter:         n.cfg.RebuildAfter,
-		MaxPendingBytes:      n.cfg.limits().Pending,
-		OnDamage:             queued(n.events, damageChanged, n.cfg.Events.DamageChanged),
-		VerifyInterval:       n.cfg.VerifyInterval,
-		VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
-		OnReclaimed:          queued(n.events, reclaimed, n.cfg.Events.Reclaimed),
-		OnReclaimRefused:     queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
-		OnQuarantined:        queued(n.events, quarantined, n.cfg.Events.Quarantined),
-		OnRestored:           queued(n.events, restored, n.cfg.Events.Restored),
-		StartupSweepWait:     n.cfg.StartupSweepWait,
-		SweepInterval:        n.cfg.SweepInterval,
-		QuarantineGrace:      n.cfg.QuarantineGrace,
-	}); err != nil {
-		return fail(err)
-	}
-	n.openServices(p)
-	if err := n.openIngress(p); err != nil {
-		return fail(err)
-	}
-	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
-		return fail(err)
-	}
-	p.admin = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
+
+	// Storing the components makes them visible to the event loop, which needs its baseline first.
 	n.events.setBaseline(p.meta.Topics(), n.members(p))
 	n.parts.Store(p)
 	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})
+
 	n.running.Go(func() { elections.Run(n.ctx, p.meta) })
 	n.running.Go(func() { n.announceZone(p.meta, id.Node) })
 	n.startMemberTasks(p, place, state.Joined != nil || state.Recovered != nil)
@@ -523,17 +455,165 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	return nil
 }
 
+func (n *Node) metaDir() string { return n.cfg.FS.PathJoin(n.store.Dir(), metaName) }
+
+// applySettings loads or creates the directory's fixed settings, and applies them to the store.
+// joined is the segment size of the cluster that the node joined, or 0.
+func (n *Node) applySettings(joined int64) (settings, error) {
+	dir := n.metaDir()
+	if err := n.store.FS().MkdirAll(dir, 0o755); err != nil {
+		return settings{}, fmt.Errorf("stele: create %s: %w", dir, err)
+	}
+
+	stored, err := loadSettings(n.store.FS(), dir, &n.cfg, joined)
+	if err != nil {
+		return settings{}, err
+	}
+	if err := n.store.SetSegmentSize(stored.segmentBytes); err != nil {
+		return settings{}, fmt.Errorf("stele: settings in %s: %w", dir, err)
+	}
+	return stored, nil
+}
+
+// openParts opens the components that build on p.host, each after those that it uses. After an
+// error, the caller must call p.abandon.
+func (n *Node) openParts(ctx context.Context, p *parts, place membership.Joined, genesis metastore.Genesis) (err error) {
+	if p.meta, err = metastore.Open(ctx, n.metastoreConfig(p, place, genesis)); err != nil {
+		return err
+	}
+	noNetwork := n.single && n.Addr() == localAddr
+	if noNetwork && len(p.meta.Members()) != 1 {
+		return &ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"}
+	}
+
+	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
+	if p.topics, err = topic.Open(n.topicConfig(p)); err != nil {
+		return err
+	}
+	n.openServices(p)
+	if err := n.openIngress(p); err != nil {
+		return err
+	}
+
+	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
+		return err
+	}
+	p.admin = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
+	return nil
+}
+
+// abandon closes the components that were opened before err occurred. It returns err joined with their errors.
+func (p *parts) abandon(err error) error {
+	if p.topics != nil {
+		err = errors.Join(err, p.topics.Close())
+	}
+	if p.host != nil {
+		p.host.Abort()
+	}
+	if p.meta != nil {
+		err = errors.Join(err, p.meta.Close())
+	}
+	return err
+}
+
+// hostConfig returns the configuration of the raft host. observe is the last of its step hooks.
+func (n *Node) hostConfig(ctx context.Context, self NodeID, observe func(*raftlog.Core, *raftlog.Effects)) raftlog.Config {
+	cfg := n.cfg.raftlog(self, n.store, n.net)
+	cfg.StepHook = stepHooks(n.events.stepHook(), invariant.From(ctx).Step)
+	cfg.StepHook = stepHooks(cfg.StepHook, observe)
+	cfg.Clock = n.clock
+	cfg.Loops = cmp.Or(invariant.From(ctx).Loops, raftLoops(runtime.GOMAXPROCS(0)))
+	cfg.OnDisk = n.signalChange
+
+	// The host starts before the metadata store, so these report false until all components are open.
+	cfg.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
+		p := n.parts.Load()
+		return p != nil && p.meta.ReplicaDead(g, r)
+	}
+	cfg.Sleep = func() bool {
+		p := n.parts.Load()
+		return p != nil && p.meta.ClusterVersion() >= since.Sleep
+	}
+	return cfg
+}
+
+func (n *Node) metastoreConfig(p *parts, place membership.Joined, genesis metastore.Genesis) metastore.Config {
+	election := time.Duration(n.cfg.ElectionTicks) * n.cfg.Tick
+
+	return metastore.Config{
+		Host:              p.host,
+		FS:                n.store.FS(),
+		Dir:               n.cfg.FS.PathJoin(n.metaDir(), "db"),
+		Node:              n.store.Identity().Node,
+		Replica:           place.Replica,
+		Genesis:           genesis,
+		Caller:            n.net,
+		Streamer:          peers.MetaStreams{Net: n.net},
+		Clock:             n.clock,
+		ContactTimeout:    n.cfg.ContactTimeout,
+		ProposeTimeout:    n.cfg.CallTimeout,
+		BarrierTimeout:    min(max(5*time.Second, 2*election), time.Minute),
+		AttemptTimeout:    min(max(2*time.Second, 2*election), 10*time.Minute),
+		Logger:            n.log.Named("metastore"),
+		Newest:            metastore.NewestOf(n.cfg.MaxVersion),
+		Behind:            n.outdatedMembers,
+		StateHashInterval: n.cfg.MetadataCheckInterval,
+		OnStateSplit:      n.noteSplit,
+	}
+}
+
+func (n *Node) topicConfig(p *parts) topic.Config {
+	return topic.Config{
+		Meta:        p.meta,
+		Host:        p.host,
+		Store:       n.store,
+		Node:        n.store.Identity().Node,
+		Caller:      n.net,
+		Streamer:    peers.TopicStreams{Net: n.net},
+		Clock:       n.clock,
+		Problems:    n.problems,
+		CallTimeout: n.cfg.CallTimeout,
+		Logger:      n.log.Named("topic"),
+		Trace:       n.cfg.Trace,
+		Propagator:  n.cfg.Propagator,
+		Validate:    n.cfg.Validate,
+
+		NoBalance:            n.cfg.NoRebalance,
+		NoHandBack:           n.cfg.NoLeaderRebalance,
+		TrustClock:           n.cfg.TrustClock,
+		DeleteGrace:          n.cfg.DeleteGrace,
+		EraseWithin:          n.cfg.EraseWithin,
+		RebuildAfter:         n.cfg.RebuildAfter,
+		MaxPendingBytes:      n.cfg.limits().Pending,
+		VerifyInterval:       n.cfg.VerifyInterval,
+		VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
+		StartupSweepWait:     n.cfg.StartupSweepWait,
+		SweepInterval:        n.cfg.SweepInterval,
+		QuarantineGrace:      n.cfg.QuarantineGrace,
+
+		OnMove:           queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
+		OnDamage:         queued(n.events, damageChanged, n.cfg.Events.DamageChanged),
+		OnReclaimed:      queued(n.events, reclaimed, n.cfg.Events.Reclaimed),
+		OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
+		OnQuarantined:    queued(n.events, quarantined, n.cfg.Events.Quarantined),
+		OnRestored:       queued(n.events, restored, n.cfg.Events.Restored),
+	}
+}
+
 // openServices opens the features that run on members and clients alike.
 func (n *Node) openServices(p *parts) {
 	states := statehost.Config{MemoryBytes: n.cfg.MemoryBytes, SegmentBytes: cmp.Or(n.cfg.SegmentBytes, defaultSegment)}
 	if n.store != nil {
-		states.FS, states.Dir = n.store.FS(), n.cfg.FS.PathJoin(n.store.Dir(), "state")
+		states.FS = n.store.FS()
+		states.Dir = n.cfg.FS.PathJoin(n.store.Dir(), "state")
 	}
 	p.states = statehost.NewService(p.topics, states)
+
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
 	p.declarer.Topics = p.topics
 	p.declarer.Queues = p.queues
 	p.queues.UseStores(p.states)
+
 	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
 	p.groups = group.NewService(p.topics)
 	p.txns = txn.NewService(p.topics, p.groups)
@@ -559,6 +639,7 @@ func (n *Node) ready() (*parts, error) {
 	closed := n.mu.closed
 	failed := n.mu.failed
 	n.mu.Unlock()
+
 	switch p := n.parts.Load(); {
 	case closed:
 		return nil, raftlog.Retry(ErrClosed)
@@ -591,6 +672,7 @@ func (n *Node) Close(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.Close"); err != nil {
 		return err
 	}
+
 	n.beginShutdown(func(p *parts) error { return p.host.Close(ctx) })
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
@@ -605,6 +687,7 @@ func (n *Node) Abort() {
 	if p := n.parts.Load(); p != nil && p.host != nil && n.isClosed() {
 		_ = abort(p) // interrupts the leadership transfers of a running Close
 	}
+
 	n.beginShutdown(abort)
 	<-n.closed
 	_ = n.awaitCallbacks(context.Background())
@@ -632,6 +715,7 @@ func (n *Node) beginShutdown(endHost func(*parts) error) {
 	first := !n.mu.closed
 	n.mu.closed = true
 	n.mu.Unlock()
+
 	if first {
 		go func() {
 			defer close(n.closed)
@@ -640,11 +724,14 @@ func (n *Node) beginShutdown(endHost func(*parts) error) {
 	}
 }
 
+// shutdown stops the node and releases its resources. endHost closes or aborts the raft host.
 func (n *Node) shutdown(endHost func(*parts) error) error {
+	// Wait for the background tasks first: bootstrapOrJoin may still be opening components.
 	n.cancel()
 	n.running.Wait()
 	n.signalChange()
 	n.unregisterMetrics()
+
 	var errs []error
 	if p := n.parts.Load(); p != nil {
 		if p.host != nil {
@@ -655,6 +742,7 @@ func (n *Node) shutdown(endHost func(*parts) error) error {
 	} else {
 		errs = append(errs, n.net.Close())
 	}
+
 	if n.store != nil {
 		errs = append(errs, n.store.Close())
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// A Problem is a condition of the cluster or the application that needs a person if it lasts. The manual's
+// A Problem is a condition of the cluster or the application that needs an operator if it lasts. The manual's
 // page "Problems" lists the codes.
 type Problem struct {
 	// Code names the kind of problem, such as "node_down". Codes are stable, and later releases add more.
@@ -53,6 +53,7 @@ func (n *Node) Problems(ctx context.Context) ([]Problem, error) {
 	if err := checkContext(ctx, "Node.Problems"); err != nil {
 		return nil, err
 	}
+
 	found := n.survey(ctx).Problems
 	switch {
 	case n.isClosed():
@@ -60,6 +61,7 @@ func (n *Node) Problems(ctx context.Context) ([]Problem, error) {
 	case ctx.Err() != nil:
 		return nil, raftlog.Retry(ctx.Err())
 	}
+
 	var all []Problem
 	for _, p := range found {
 		all = append(all, problemOf(p))
@@ -88,10 +90,12 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	for _, m := range n.Members() {
 		members = append(members, status.Member{Member: m.Member, Seat: m.Seat.String()})
 	}
-	if !source.Client && !slices.ContainsFunc(members, func(m status.Member) bool { return m.Node == source.Node }) {
+	isSelf := func(m status.Member) bool { return m.Node == source.Node }
+	if !source.Client && !slices.ContainsFunc(members, isSelf) {
 		self := metastore.Member{Node: source.Node, Name: n.Name(), Addr: n.Addr()} // joining or removed
 		members = append(members, status.Member{Member: self, Seat: SeatNone.String()})
 	}
+
 	source.Gather(ctx, members)
 	s := status.Survey{
 		Cluster: source.Cluster,
@@ -101,13 +105,15 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 		Archive: n.components().Backups().Archive,
 	}
 	if ctx.Err() != nil {
-		return s // the members that it missed are not down
+		return s // a diagnosis would count the members that had no time to respond as down
 	}
+
 	derived := status.Diagnose(&s)
 	n.problems.Date(derived)
 	n.surveyed.Store(&derived)
 	orphaned := status.OrphanedJobs(&s)
 	n.orphaned.Store(&orphaned)
+
 	all := slices.Concat(n.problems.Own(), derived)
 	for _, m := range s.Members {
 		all = append(all, m.Problems...)
@@ -119,13 +125,14 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 // callbackPatience is how long a callback of Config.Events may run before its node counts as degraded.
 const callbackPatience = time.Minute
 
-// findProblems returns what a member's own state shows, given the size of its logs. Every survey asks for it.
+// findProblems returns the problems in a member's own state, given the size of its logs. It runs for every survey.
 func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	p := n.parts.Load()
 	self := problem.Subject{Node: n.Name()}
 	if p == nil || n.client != nil {
 		return nil
 	}
+
 	if space := n.disk.space.Load(); space != nil {
 		all = status.DiskProblems(self, *space, logBytes)
 	}
@@ -136,6 +143,7 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v",
 			busy.Round(time.Second))))
 	}
+
 	if split := n.split.Load(); split != nil && split.Index > p.meta.StateHashStats().AgreedIndex {
 		all = append(all, problem.MetadataSplit.Of(problem.Subject{}, split.Said))
 	}
@@ -143,6 +151,7 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 		all = append(all, problem.UpgradeUnfinished.Of(problem.Subject{Node: name}, fmt.Sprintf("the cluster has version %d",
 			p.meta.ClusterVersion())))
 	}
+
 	if p.meta.GroupStatus().Role.IsLeader() { // only it knows what a step waits for
 		for _, at := range p.decommissions() {
 			if at.Step == StepBacklog || slices.ContainsFunc(at.Blocked, func(b Block) bool { return b.Code != BlockBusy }) {
@@ -155,8 +164,8 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 
 func (n *Node) noteSplit(s MetadataSplit) {
 	n.split.Store(&s)
-	if tell := queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit); tell != nil {
-		tell(s)
+	if report := queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit); report != nil {
+		report(s)
 	}
 }
 
@@ -164,7 +173,7 @@ func (n *Node) noteClone(p transport.Peer) {
 	n.problems.Note(problem.NodeCloned, problem.Subject{Node: p.Name}, "one of them advertises "+p.Addr)
 }
 
-// surveyInterval is how often a member surveys the cluster unasked, for start times and the metric.
+// surveyInterval is how often a member surveys the cluster in the background, for Problem.Since and the metric.
 const surveyInterval = 30 * time.Second
 
 func (n *Node) watchProblems() {
@@ -173,8 +182,8 @@ func (n *Node) watchProblems() {
 	}
 }
 
-// knownProblems returns the problems that the node knows without asking: those of its components and clients,
-// and the derived ones of its last survey.
+// knownProblems returns the problems that the node knows without contacting others: those of its components
+// and clients, and those that its last survey derived.
 func (n *Node) knownProblems() []problem.Problem {
 	all := n.problems.All()
 	if derived := n.surveyed.Load(); derived != nil && n.client == nil {
@@ -192,10 +201,12 @@ func (n *Node) sendProblems(p *parts) {
 			continue
 		}
 		had = len(own) > 0
+
 		request, err := status.Report{Problems: own}.Encode()
 		if err != nil {
 			continue // only a clock beyond the year 9999 has no encoding
 		}
+
 		ctx, cancel := clock.WithTimeout(n.ctx, clock.System(), problem.ClientInterval/2)
 		var calls sync.WaitGroup
 		for _, m := range p.meta.Members() {

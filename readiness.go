@@ -23,7 +23,7 @@ const (
 	WaitingForMembers ReadinessCode = "waiting-for-members" // the cluster has not been bootstrapped yet
 	Joining           ReadinessCode = "joining"             // the node has not been admitted yet
 	NoLeader          ReadinessCode = "no-leader"           // no metadata leader is known
-	LeaderSilent      ReadinessCode = "leader-silent"       // no message from the metadata leader for ContactTimeout, or a client reaches no member
+	LeaderSilent      ReadinessCode = "leader-silent"       // metadata leader silent for ContactTimeout, or a client reaches no member
 	CatchingUp        ReadinessCode = "catching-up"         // the local metadata may be stale
 	DiskStalled       ReadinessCode = "disk-stalled"        // the disk is unresponsive, or file descriptors or space ran out
 	Removed           ReadinessCode = "removed"             // no longer a member; see RemovedError
@@ -85,12 +85,14 @@ func (s signals) wait(again <-chan time.Time, ended ...<-chan struct{}) {
 	}
 }
 
+// readiness returns the node's readiness, and the channels on which to wait for a change.
 func (n *Node) readiness() (r Readiness, on signals) {
 	n.mu.Lock()
 	closed := n.mu.closed
 	failed := n.mu.failed
 	on.own = n.mu.changed.Wait()
 	n.mu.Unlock()
+
 	p := n.parts.Load()
 	var removed *RemovedError
 	var fenced *EpochFencedError
@@ -110,6 +112,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	case p == nil:
 		return Readiness{WaitingForMembers, n.notMemberReason()}, on
 	}
+
 	var leader NodeID
 	leader, on.leader = p.meta.Leader() // subscribe before checking for a failure, which signals this channel
 	if err := p.failure(); err != nil {
@@ -118,12 +121,14 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	if n.client != nil {
 		return n.clientReadiness(p.meta, leader), on
 	}
+
 	if late := p.host.Stalled(); late > 0 {
 		if err := n.store.Shortage(); err != nil {
 			return Readiness{DiskStalled, shortageReason(err)}, on
 		}
 		return Readiness{DiskStalled, fmt.Sprintf("a journal write has been blocked for %v", late)}, on
 	}
+
 	group := p.meta.GroupStatus()
 	facts := membership.ReadyFacts{
 		Removed:      group.Role == raftlog.RoleRemoved,
@@ -163,16 +168,18 @@ func (n *Node) noLeaderReason() string {
 	if j == nil {
 		return text
 	}
-	taken, is := j.Taken()
+
+	taken, listed := j.Taken()
 	switch err := j.Waiting(); {
 	case err != nil:
 		return text + ": " + err.Error()
-	case !is:
+	case !listed:
 		return text
 	case taken.Reason != "":
 		return fmt.Sprintf("%s: the leader %s lists this node at %s but cannot reach it there: %s", text, taken.By, n.Addr(), taken.Reason)
 	}
-	return fmt.Sprintf("%s: the leader %s lists this node at %s, but no raft message has arrived: check that other nodes can reach that address", text, taken.By, n.Addr())
+	return fmt.Sprintf("%s: the leader %s lists this node at %s, but no raft message has arrived: "+
+		"check that other nodes can reach that address", text, taken.By, n.Addr())
 }
 
 // notMemberReason explains why the node is not a member yet, with the last error for each unreachable
@@ -181,6 +188,7 @@ func (n *Node) notMemberReason() string {
 	if err := n.store.Shortage(); err != nil {
 		return shortageReason(err)
 	}
+
 	text := n.genesis.Waiting()
 	if text == "" {
 		return "opening the node's metadata and partitions"
@@ -205,6 +213,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.WaitReady"); err != nil {
 		return err
 	}
+
 	timer := clock.System().NewTimer(n.cfg.Tick)
 	defer timer.Stop()
 	for {
@@ -223,6 +232,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 			timer.Reset(n.cfg.Tick)
 			again = timer.C()
 		}
+
 		on.wait(again, n.ctx.Done(), ctx.Done())
 		if ctx.Err() != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %v: %w", ErrNotReady, n.Readiness(), ctx.Err()))
@@ -247,10 +257,13 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 		defer timer.Stop()
 		limit = timer.C()
 	}
+
 	for expired := false; ; {
+		// Take each channel before reading the state that it signals, so that no change is missed.
 		n.mu.Lock()
 		nodeChanged := n.mu.changed.Wait()
 		n.mu.Unlock()
+
 		var changed, leaderChanged <-chan struct{}
 		p, err := n.ready()
 		if err == nil {
@@ -261,12 +274,14 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 		} else if !errors.Is(err, ErrNotReady) {
 			return nil, err
 		}
+
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("%w: %w", err, ctx.Err())
 		}
 		if expired {
 			return nil, err
 		}
+
 		select {
 		case <-changed:
 		case <-nodeChanged:
@@ -284,6 +299,7 @@ func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
 	if err := checkContext(ctx, call); err != nil {
 		return nil, err
 	}
+
 	return n.await(ctx, func(p *parts) (<-chan struct{}, error) {
 		if p.meta.AppliedCaughtUp() {
 			return nil, nil
@@ -314,28 +330,7 @@ func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) 
 // closed after [Closed] or when ctx ends, which also ends the goroutine that feeds it.
 func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 	changes := make(chan Readiness, 1)
-	serve := func() {
-		defer close(changes)
-		timer := clock.System().NewTimer(pollInterval)
-		defer timer.Stop()
-		var sent ReadinessCode
-		for {
-			r, on := n.readiness()
-			if r.Code != sent {
-				sent = r.Code
-				select {
-				case <-changes:
-				default:
-				}
-				changes <- r
-			}
-			if r.Code == Closed || ctx == nil || ctx.Err() != nil {
-				return
-			}
-			timer.Reset(pollInterval)
-			on.wait(timer.C(), n.ctx.Done(), ctx.Done())
-		}
-	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.closed {
@@ -343,8 +338,36 @@ func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 		close(changes)
 		return changes
 	}
-	n.running.Go(serve)
+
+	n.running.Go(func() { n.sendReadiness(ctx, changes) })
 	return changes
+}
+
+// sendReadiness feeds the channel of ReadinessChanges, and closes it.
+func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
+	defer close(changes)
+	timer := clock.System().NewTimer(pollInterval)
+	defer timer.Stop()
+
+	var sent ReadinessCode
+	for {
+		r, on := n.readiness()
+		if r.Code != sent {
+			sent = r.Code
+			// Drop an unread value. There is no other sender, so the send then cannot block.
+			select {
+			case <-changes:
+			default:
+			}
+			changes <- r
+		}
+		if r.Code == Closed || ctx == nil || ctx.Err() != nil {
+			return
+		}
+
+		timer.Reset(pollInterval)
+		on.wait(timer.C(), n.ctx.Done(), ctx.Done())
+	}
 }
 
 // ReadyHandler returns a handler for readiness probes and load balancers. It responds with 200
@@ -365,6 +388,7 @@ func probeHandler(probe func() (ok bool, code, reason string)) http.Handler {
 			http.Error(w, "want GET or HEAD", http.StatusMethodNotAllowed)
 			return
 		}
+
 		ok, code, reason := probe()
 		status := http.StatusServiceUnavailable
 		if ok {
@@ -377,6 +401,7 @@ func probeHandler(probe func() (ok bool, code, reason string)) http.Handler {
 		if err != nil { // strings always marshal
 			status = http.StatusInternalServerError
 		}
+
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Cache-Control", "no-store")
 		w.WriteHeader(status)
@@ -389,6 +414,7 @@ func (n *Node) failure() error {
 	n.mu.Lock()
 	err := n.mu.failed
 	n.mu.Unlock()
+
 	if p := n.parts.Load(); err == nil && p != nil {
 		err = p.failure()
 	}

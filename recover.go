@@ -97,6 +97,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 		return Survey{}, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+
 	off, err := storage.ReadOffline(cfg.FS, cfg.Dir)
 	if err != nil {
 		return Survey{}, err
@@ -108,6 +109,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	if err := cfg.checkIdentity(id); err != nil {
 		return Survey{}, err
 	}
+
 	state, err := membership.DecodeState(id.Genesis)
 	if err != nil {
 		return Survey{}, err
@@ -129,6 +131,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	if s.SegmentBytes, err = segmentBytesOf(cfg, place.SegmentBytes); err != nil {
 		return Survey{}, err
 	}
+
 	meta, err := readMetadata(cfg, off, state, place.Replica)
 	if err != nil {
 		return Survey{}, err
@@ -139,6 +142,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	if r := state.Recovered; r != nil {
 		s.Plan = r.Plan // the metadata may predate that recovery
 	}
+
 	for _, st := range off.Replicas {
 		var machine raftlog.Index
 		if st.Replica == place.Replica {
@@ -160,6 +164,7 @@ func segmentBytesOf(cfg *Config, otherwise int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	s, err := decodeSettings(path, text)
 	return s.segmentBytes, err
 }
@@ -184,6 +189,7 @@ func readMetadata(cfg *Config, off *storage.Offline, state membership.State, rep
 			st = have
 		}
 	}
+
 	return metastore.ReadOffline(metastore.OfflineConfig{
 		FS:      cfg.FS,
 		Dir:     metaDB(cfg),
@@ -232,12 +238,14 @@ func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	if err := plan.Check(); err != nil {
 		return err
 	}
+
 	offline := cfg.offlineStorage()
 	offline.Recover = true
 	store, err := storage.Open(offline)
 	if err != nil {
 		return withStartupOutcome(fmt.Errorf("stele: recover %s: %w", cfg.Dir, err))
 	}
+
 	r := &recovery{cfg: &cfg, store: store, plan: plan}
 	if err := errors.Join(r.apply(), store.Close()); err != nil {
 		return fmt.Errorf("stele: recover %s: %w", cfg.Dir, err)
@@ -267,6 +275,7 @@ func Salvage(cfg Config) ([]Salvaged, error) {
 	if err != nil {
 		return nil, withStartupOutcome(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
 	}
+
 	all, err := topic.Salvage(store)
 	if err = errors.Join(err, store.Close()); err != nil {
 		return all, raftlog.Unknown(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
@@ -306,12 +315,15 @@ func (r *recovery) apply() error {
 	if err != nil {
 		return err
 	}
+
+	// Mark the directory before changing it, so that the node cannot be opened half recovered after a crash.
 	id := r.store.Identity()
 	id.Fenced = 0
 	id.Recovering = storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID}
 	if err := r.store.SetIdentity(id); err != nil {
 		return raftlog.Unknown(err)
 	}
+
 	if len(frames) > 0 {
 		if err := r.store.WriteRound(frames); err != nil {
 			return raftlog.Unknown(err)
@@ -322,6 +334,8 @@ func (r *recovery) apply() error {
 			return raftlog.Unknown(err)
 		}
 	}
+
+	// One write removes the mark and enters the new epoch.
 	id.Recovering = storage.Recovering{}
 	id.Epoch = r.plan.To
 	id.Genesis = r.plan.State(r.state, r.node).Encode()
@@ -341,16 +355,22 @@ func (r *recovery) check() (done bool, err error) {
 	if r.state, err = membership.DecodeState(id.Genesis); err != nil {
 		return false, withStartupOutcome(err)
 	}
+
 	begun := id.Recovering
-	switch r.node = r.plan.Of(id.Nonce); {
+	otherPlanBegun := begun.Epoch != 0 && id.Fenced == 0 && begun != (storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID})
+	applied := begun.Epoch == 0 && r.state.Recovered != nil && r.state.Recovered.Plan == r.plan.ID
+
+	r.node = r.plan.Of(id.Nonce)
+	switch {
 	case r.node == nil:
-		return mismatch("the plan does not include this directory of %q (nonce %v): the directory was not surveyed, or was wiped since; if its data is needed and the plan has not been applied anywhere, plan again with its survey", id.Name, id.Nonce)
+		return mismatch("the plan does not include this directory of %q (nonce %v): the directory was not surveyed, or was wiped since; "+
+			"if its data is needed and the plan has not been applied anywhere, plan again with its survey", id.Name, id.Nonce)
 	case membership.ID(id.ClusterID) != r.plan.ClusterID || id.Node != r.node.Node:
 		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v",
 			id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
-	case begun.Epoch != 0 && id.Fenced == 0 && begun != (storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID}):
+	case otherPlanBegun:
 		return false, withStartupOutcome(id.Unfinished(r.cfg.Dir))
-	case begun.Epoch == 0 && r.state.Recovered != nil && r.state.Recovered.Plan == r.plan.ID:
+	case applied:
 		return true, nil
 	case id.Epoch != r.plan.From:
 		return mismatch("the directory is in recovery epoch %d, the plan is for epoch %d", id.Epoch, r.plan.From)
@@ -366,20 +386,24 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 	for _, st := range r.store.Replicas() {
 		states[st.Replica] = st
 	}
+
 	for _, f := range r.node.Forced {
 		st, ok := states[f.Replica]
 		end := raftlog.LogEndOf(st, 0)
+		asSurveyed := ok && st.Group == f.Group && !end.SetAside && end.Last == f.Last && end.LastTerm() == f.LastTerm
 		switch {
 		case ok && end.LastTerm() == f.Term:
 			continue // written by an earlier attempt
-		case !ok || st.Group != f.Group || end.SetAside || end.Last != f.Last || end.LastTerm() != f.LastTerm:
+		case !asSurveyed:
 			return nil, &RecoveryError{
 				Code: RefusedMismatch,
 				Reason: fmt.Sprintf(
-					"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: the node has run or lost power since the survey; survey and plan again",
+					"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: "+
+						"the node has run or lost power since the survey; survey and plan again",
 					f.Replica, f.Group, end.Last, end.LastTerm(), f.Last, f.LastTerm),
 			}
 		}
+
 		var data [][]byte
 		if f.Group == raftlog.MetadataGroup {
 			command, err := r.plan.Command()
@@ -394,6 +418,7 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 		}
 		frames = append(frames, raftlog.ForcedFrame(st, entries))
 	}
+
 	for _, id := range r.node.SetAside {
 		if st, ok := states[id]; ok && st.Status == storage.ReplicaLive {
 			frames = append(frames, storage.Frame{Kind: storage.FrameSetAside, Group: st.Group, Replica: id})
@@ -435,13 +460,16 @@ func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metasto
 	if f == nil {
 		return g
 	}
+
 	if state.Recovered != nil {
 		node, _ := f.Node(name, nonce)
 		if place.Replica != raftlog.ReplicaID(node) {
 			return g // a recovery discarded its metadata
 		}
-		g.Epoch, g.Recovered = 0, place.Epoch
+		g.Epoch = 0
+		g.Recovered = place.Epoch
 	}
+
 	for i, m := range f.Members {
 		g.Members = append(g.Members, metastore.Member{
 			Node:    raftlog.NodeID(i + 1),
@@ -504,11 +532,14 @@ func (e *EpochFencedError) Error() string {
 	if e.By != "" {
 		by = fmt.Sprintf(" (reported by %q)", e.By)
 	}
+
 	if e.Plan != ([16]byte{}) {
-		return fmt.Sprintf("stele: not recovered: the forced recovery to epoch %d includes this node, whose directory is in epoch %d%s: apply plan %x to it, and do not empty it, because it may hold the only copy of some data",
+		return fmt.Sprintf("stele: not recovered: the forced recovery to epoch %d includes this node, whose directory is in epoch %d%s: "+
+			"apply plan %x to it, and do not empty it, because it may hold the only copy of some data",
 			e.Current, e.Epoch, by, e.Plan)
 	}
-	return fmt.Sprintf("stele: fenced: the cluster moved to recovery epoch %d without this node, whose directory is in epoch %d%s; if the recovery plan includes this node, apply it to the directory; otherwise the node can rejoin only with an empty one",
+	return fmt.Sprintf("stele: fenced: the cluster moved to recovery epoch %d without this node, whose directory is in epoch %d%s; "+
+		"if the recovery plan includes this node, apply it to the directory; otherwise the node can rejoin only with an empty one",
 		e.Current, e.Epoch, by)
 }
 
@@ -523,11 +554,13 @@ func (n *Node) stopWhenFenced() {
 	if !ok {
 		return
 	}
+
 	err := (*EpochFencedError)(&f)
 	n.fail(err)
 	if p := n.parts.Load(); p != nil {
 		p.host.Abort()
 	}
+
 	id := n.store.Identity()
 	id.Fenced = err.Current
 	if err.Plan != ([16]byte{}) {
@@ -536,5 +569,6 @@ func (n *Node) stopWhenFenced() {
 	if n.store.SetIdentity(id) != nil {
 		n.log.Error("cannot record in the data directory that the node is fenced; it may start unfenced")
 	}
+
 	n.net.AnnounceEpoch(n.ctx, err.Current)
 }

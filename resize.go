@@ -71,6 +71,7 @@ func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	if !matters || n.client != nil || n.cfg.MaxVersion < since.Resizing || p.versionHeld.Load() {
 		return
 	}
+
 	wait := placementWait
 	if p.meta.ClusterVersion() > 1 { // some members may never have a zone
 		if wait = min(zoneWait, zoneWait-n.clock.Now().Sub(p.opened)); wait <= 0 {
@@ -82,15 +83,19 @@ func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	}
 	bounded, cancel := clock.WithTimeout(ctx, n.clock, wait)
 	defer cancel()
+
 	p.steward.Wake()
-	zonePending := func(m metastore.Member) bool { return n.cfg.Zone != "" && m.Zone == "" }
+	lacksZone := func(m metastore.Member) bool { return n.cfg.Zone != "" && m.Zone == "" }
 	_, err := n.await(bounded, func(*parts) (<-chan struct{}, error) {
 		_, changed := p.meta.Watch()
-		if v := p.meta.ClusterVersion(); v <= 1 || (v >= since.Resizing && slices.ContainsFunc(p.meta.Members(), zonePending)) {
+		version := p.meta.ClusterVersion()
+		zonesPending := version >= since.Resizing && slices.ContainsFunc(p.meta.Members(), lacksZone)
+		if version <= 1 || zonesPending {
 			return changed, ErrNotReady
 		}
 		return nil, nil
 	})
+
 	if err != nil && ctx.Err() == nil && wait == placementWait {
 		p.versionHeld.Store(true)
 	}

@@ -49,7 +49,10 @@ func decodeSettings(path string, text []byte) (settings, error) {
 			Reason: fmt.Sprintf("settings version %d; this release supports up to %d", version, settingsVersion),
 		}
 	}
-	if _, err := fmt.Sscanf(string(text), "stele settings %d\nsegment-bytes %d\n", &version, &s.segmentBytes); err != nil || !bytes.Equal(s.encode(), text) {
+
+	// Encoding the parsed values again verifies the checksum and every other byte.
+	_, err = fmt.Sscanf(string(text), "stele settings %d\nsegment-bytes %d\n", &version, &s.segmentBytes)
+	if err != nil || !bytes.Equal(s.encode(), text) {
 		return settings{}, &DamageError{Path: path, Reason: "truncated or corrupt settings file"}
 	}
 	return s, nil
@@ -77,6 +80,7 @@ func loadSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (setti
 	if err != nil {
 		return s, fmt.Errorf("stele: settings in %s: %w", path, err)
 	}
+
 	return s, s.check(cfg, "the value stored in "+cfg.Dir)
 }
 
@@ -111,9 +115,12 @@ func writeSettings(fsys storage.FS, dir string, s settings) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+
 	if err := fsys.Rename(path+"~", path); err != nil {
 		return err
 	}
+
+	// The rename is durable only once the directory is synced.
 	d, err := fsys.OpenDir(dir)
 	if err != nil {
 		return err

@@ -60,6 +60,7 @@ func (n *Node) Status() Status {
 		Readiness: n.Readiness(),
 		Disk:      n.diskStatus(),
 	}
+
 	if p := n.parts.Load(); p != nil {
 		s.MetadataLeader, _ = p.meta.Leader()
 		s.Metadata = p.meta.GroupStatus()
@@ -94,6 +95,7 @@ func (n *Node) report() (r status.Report) {
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	n.problems.SetFound(append(r.Problems, n.findProblems(r.LogBytes)...))
+
 	r.Readiness = string(ready.Code)
 	r.Reason = ready.Reason
 	r.DiskFree = n.diskStatus().Free
@@ -101,6 +103,7 @@ func (n *Node) report() (r status.Report) {
 	r.Stop = n.turn.State()
 	r.Problems = n.problems.All()
 	r.EraseWithin = n.cfg.EraseWithin
+
 	for _, l := range n.net.Links() {
 		if l.Via != "" {
 			r.Relays = append(r.Relays, l.Via)
@@ -120,6 +123,7 @@ func (p *parts) lostPartitions() (all []TopicPartition) {
 	if len(gone) == 0 {
 		return nil
 	}
+
 	for _, t := range p.meta.Topics() {
 		for _, part := range t.Partitions {
 			if gone[part.Group] {

@@ -43,6 +43,7 @@ func (n *Node) observeCredentials() *credwatch.Watch {
 		ServerTLS:   c.ServerTLS,
 		ClientTLS:   c.ClientTLS,
 	})
+
 	c.TLS = w.TLS
 	c.LoadSecrets = w.LoadSecrets
 	return w
@@ -57,6 +58,7 @@ func (c *Config) validateSecurity() error {
 		}
 		return &ConfigError{"ServerTLS", value, "set together with ClientTLS, or neither"}
 	}
+
 	const none = "none when Transport is set"
 	switch n := len(c.Secret); {
 	case c.TLS != nil && c.Transport != nil:
@@ -84,6 +86,7 @@ func (c *Config) validateSecurity() error {
 	case c.ServerTLS != nil:
 		return &ConfigError{"TLS", "set", "none when ServerTLS and ClientTLS are set"}
 	}
+
 	for _, f := range []struct{ field, path string }{
 		{"TLS.CertFile", c.TLS.CertFile}, {"TLS.KeyFile", c.TLS.KeyFile}, {"TLS.CAFile", c.TLS.CAFile},
 	} {

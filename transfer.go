@@ -33,6 +33,7 @@ func (n *Node) TransferLeadership(ctx context.Context, of TopicPartition, to str
 	if err != nil {
 		return err
 	}
+
 	if of == (TopicPartition{}) {
 		err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.admin.Transfer(ctx, m.Node) })
 		if e := (*TransferError)(nil); errors.As(err, &e) {

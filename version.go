@@ -34,14 +34,20 @@ func (n *Node) awaitVersion(ctx context.Context, p *parts, op func() error) erro
 	for awaited := uint64(0); ; {
 		err := op()
 		var low *ClusterVersionError
-		if !errors.As(err, &low) || OutcomeOf(err) != OutcomeRetry || low.Needs > n.cfg.MaxVersion || low.Needs <= awaited {
+		if !errors.As(err, &low) || OutcomeOf(err) != OutcomeRetry {
 			return err
 		}
+		// Waiting cannot help if this node does not support the version, or has already waited for it.
+		if low.Needs > n.cfg.MaxVersion || low.Needs <= awaited {
+			return err
+		}
+
 		awaited = low.Needs
-		if _, err := n.await(ctx, func(*parts) (<-chan struct{}, error) {
+		_, err = n.await(ctx, func(*parts) (<-chan struct{}, error) {
 			_, changed := p.meta.Watch()
 			return changed, p.meta.Require(awaited)
-		}); err != nil {
+		})
+		if err != nil {
 			return fmt.Errorf("stele: wait for the cluster version: %w", err)
 		}
 	}
