@@ -98,6 +98,7 @@ func (c Config) validate() error {
 			Allowed: fmt.Sprint("up to ", archiving.MaxExclude),
 		}
 	}
+
 	for _, name := range c.exclusions() {
 		if storage.ValidateName(strings.TrimSuffix(name, "*")) != nil {
 			return &stele.InvalidError{

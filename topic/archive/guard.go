@@ -18,82 +18,93 @@ import (
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
 
-// The writer lists the markers every minute. It keeps its own in place, and reports the histories of other
-// clusters that have run at the same time as this one.
+// Each history has a marker object, which records when it began and which history it replaces. The writer lists
+// the markers every minute. It rewrites its own if that is missing or corrupt, and reports conflicting histories:
+// those that another cluster has written to the same store while this one was running.
 
-// A neighbor is what the writer knows of a history.
-type neighbor struct {
+// A knownHistory is what the writer knows of a history.
+type knownHistory struct {
 	marker
-	last  uint64    // the number of its last point, or 0
-	wrote time.Time // when that began
-	grew  bool      // it has gained a point since the writer first saw it
+	last      uint64    // the number of its last point, or 0
+	lastBegan time.Time // when its last point began
+	grew      bool      // it has gained a point since the writer first saw it
 }
 
-// neighbors are the histories in a store by name, including the writer's.
-type neighbors map[string]*neighbor
+// knownHistories holds the histories in a store by name, including the writer's own.
+type knownHistories map[string]*knownHistory
 
 // descends reports whether a history replaces another, directly or not.
-func (all neighbors) descends(history, from string) bool {
+func (all knownHistories) descends(history, from string) bool {
 	for range all {
-		n := all[history]
-		if n == nil {
+		h := all[history]
+		if h == nil {
 			return false
 		}
-		if history = n.replaces; history == from {
+		history = h.replaces
+		if history == from {
 			return true
 		}
 	}
 	return false
 }
 
-// isRival reports whether another cluster has written a history since own began. Clocks may be wrong, so times
-// decide only between histories that are not related.
-func (all neighbors) isRival(history, own string) bool {
-	n := all[history]
+// conflicts reports whether another cluster has written to history since own began. Clocks may be wrong, so
+// times are compared only if neither history descends from the other.
+func (all knownHistories) conflicts(history, own string) bool {
+	h := all[history]
 	began := all[own].time
 	switch {
-	case history == own, n.last == 0 && !n.grew: // a history without points misleads no restore
+	case history == own, h.last == 0 && !h.grew: // a restore cannot choose a history without points
 		return false
-	case n.grew, all.descends(history, own):
+	case h.grew, all.descends(history, own):
 		return true
 	case all.descends(own, history):
 		return false
 	}
-	return !n.time.Before(began) || n.wrote.After(began)
+
+	return !h.time.Before(began) || h.lastBegan.After(began)
 }
 
-// guard runs until ctx ends. It ignores failures of the store, which the points and inspect report.
+// guard checks for conflicting histories until ctx ends. It ignores failures of the store, because inspect
+// and the writing of points report them.
 func (t *turn) guard(ctx context.Context) {
 	shared := t.Problems.Track(problem.ArchiveShared)
 	defer shared.End()
+
 	var own string
-	var all neighbors
+	var all knownHistories
 	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, t.Clock, inspectEvery, nil) {
 		s, err := t.local.State()
 		if err != nil || s.Claim != t.claim || s.Number == 0 {
 			continue
 		}
+
 		if own != s.History {
 			own = s.History
-			all = neighbors{}
+			all = knownHistories{}
 		}
-		if t.survey(ctx, s, all) != nil {
+		if t.refreshHistories(ctx, s, all) != nil {
 			continue
 		}
-		rivals := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(name string) bool { return !all.isRival(name, own) })
-		if len(rivals) == 0 {
+
+		conflicting := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(name string) bool { return !all.conflicts(name, own) })
+		if len(conflicting) == 0 {
 			shared.End()
 			continue
 		}
-		shared.Fail(problem.Subject{}, fmt.Errorf("this cluster writes history %s, and another has written %s", own, strings.Join(rivals, ", ")))
-		// A point shows the rival that this cluster is alive, and a restore that the rival has not replaced it.
-		t.outdo.Store(true)
+		shared.Fail(problem.Subject{},
+			fmt.Errorf("this cluster writes history %s, and another has written %s", own, strings.Join(conflicting, ", ")))
+
+		// Write a restore point now, even without new records. Otherwise the other cluster, or a
+		// later restore, could conclude that this cluster has stopped and was replaced.
+		t.forcePoint.Store(true)
 		t.rounds.wanted.Broadcast()
 	}
 }
 
-// survey brings the neighbors up to date, at a request for each and one more.
-func (t *turn) survey(ctx context.Context, s archiving.State, all neighbors) error {
+// refreshHistories updates all from the store. Once the histories are known, that takes one listing and at
+// most one request for each.
+func (t *turn) refreshHistories(ctx context.Context, s archiving.State, all knownHistories) error {
 	own, err := t.keepMarker(ctx, s)
 	if err != nil {
 		return err
@@ -102,15 +113,18 @@ func (t *turn) survey(ctx context.Context, s archiving.State, all neighbors) err
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(all, func(name string, _ *neighbor) bool { return !slices.Contains(names, name) })
-	all[s.History] = &neighbor{marker: own}
+
+	maps.DeleteFunc(all, func(name string, _ *knownHistory) bool { return !slices.Contains(names, name) })
+	all[s.History] = &knownHistory{marker: own}
+
 	for _, name := range names {
-		switch n := all[name]; {
-		case n == nil:
-			err = t.store.meet(ctx, name, all)
-		case name != s.History && !all.isRival(name, s.History):
-			_, err = t.store.get(ctx, pointsOf(name).manifest(n.last+1), maxTail)
-			n.grew = err == nil
+		switch h := all[name]; {
+		case h == nil:
+			err = t.store.loadHistory(ctx, name, all)
+		case name != s.History && !all.conflicts(name, s.History):
+			// Points are numbered consecutively, so one request shows whether the history has grown.
+			_, err = t.store.get(ctx, pointsOf(name).manifest(h.last+1), maxTail)
+			h.grew = err == nil
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -119,37 +133,40 @@ func (t *turn) survey(ctx context.Context, s archiving.State, all neighbors) err
 	return nil
 }
 
-// meet adds a history to the neighbors. It leaves out other programs' objects.
-func (c *client) meet(ctx context.Context, history string, all neighbors) error {
+// loadHistory reads the marker and the last point of a history, and adds it to all. It ignores a name that
+// does not have the form of a history's, because other programs may keep objects in the store.
+func (c *client) loadHistory(ctx context.Context, history string, all knownHistories) error {
 	began, ok := beganAt(history)
 	if !ok {
 		return nil
 	}
+
 	m, err := c.marker(ctx, history)
 	if isUnreadable(err) {
 		m = marker{time: began}
 	} else if err != nil {
 		return err
 	}
+
 	numbers, err := c.numbers(ctx, pointsOf(history))
 	if err != nil {
 		return err
 	}
-	n := &neighbor{marker: m}
+	h := &knownHistory{marker: m}
 	if len(numbers) > 0 {
-		n.last = numbers[len(numbers)-1]
-		last, err := c.manifest(ctx, pointsOf(history), n.last)
+		h.last = numbers[len(numbers)-1]
+		last, err := c.manifest(ctx, pointsOf(history), h.last)
 		if err == nil {
-			n.wrote = last.began
+			h.lastBegan = last.began
 		} else if !isUnreadable(err) {
 			return err
 		}
 	}
-	all[history] = n
+	all[history] = h
 	return nil
 }
 
-// isUnreadable reports whether an object is damaged or from a later release.
+// isUnreadable reports whether err means that an object is missing, corrupt or from a later release.
 func isUnreadable(err error) bool {
 	return isDamage(err) || (errors.Is(err, errors.ErrUnsupported) && !isUnusable(err))
 }
@@ -168,21 +185,26 @@ func (t *turn) keepMarker(ctx context.Context, s archiving.State) (marker, error
 	if !isDamage(damage) {
 		return m, damage
 	}
-	// A store that has lost the points too gets a new history.
+
+	// If the last point is gone too, the marker is not repaired, because the writer starts a new history.
 	if _, err := t.store.get(ctx, pointsOf(s.History).manifest(s.Number), maxTail); err != nil {
 		return m, err
 	}
+
 	if errors.Is(damage, backup.ErrCorrupt) {
 		if err := t.store.delete(ctx, key); err != nil {
 			return m, err
 		}
 	}
-	began, _ := beganAt(s.History) // this cluster has named it
+
+	began, _ := beganAt(s.History) // cannot fail, because this cluster chose the name
 	m = marker{replaces: s.Parent, time: began.Add(time.Second - time.Millisecond)}
 	if err := t.store.ensure(ctx, key, m.encode()); err != nil {
 		return m, err
 	}
+
 	t.Logger.Error("the marker of the archive's history was damaged, and has been written again", zap.Error(damage))
-	_, _ = t.change(ctx, func(s *archiving.State) { t.noteBreak(s, "the marker was written again: "+damage.Error()) }) // it is logged
+	// An error is ignored, because the repair is already in the log.
+	_, _ = t.change(ctx, func(s *archiving.State) { t.noteBreak(s, "the marker was written again: "+damage.Error()) })
 	return m, nil
 }

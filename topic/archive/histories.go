@@ -69,6 +69,7 @@ func (c *client) contents(ctx context.Context) (s contents, err error) {
 	if s.names, err = c.historyNames(ctx); err != nil {
 		return contents{}, err
 	}
+
 	s.inventories = map[string]*inventory{}
 	for _, name := range s.names {
 		inventory, err := c.restorable(ctx, name)
@@ -78,6 +79,7 @@ func (c *client) contents(ctx context.Context) (s contents, err error) {
 		if len(inventory.points) == 0 {
 			continue
 		}
+
 		h, err := c.history(ctx, inventory)
 		if err != nil {
 			return contents{}, err
@@ -88,6 +90,7 @@ func (c *client) contents(ctx context.Context) (s contents, err error) {
 	if len(s.all) == 0 {
 		return s, c.checkRoot(ctx)
 	}
+
 	for i, old := range s.all {
 		for _, h := range s.all {
 			if h.replaces(old) {

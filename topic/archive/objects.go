@@ -122,7 +122,9 @@ func (u *uploader) Write(b []byte) (int, error) {
 			u.m.tail = append(make([]byte, 0, partBytes), u.m.tail...)
 		}
 		n := min(len(rest), partBytes-len(u.m.tail))
-		if u.m.tail, rest = append(u.m.tail, rest[:n]...), rest[n:]; len(u.m.tail) == partBytes {
+		u.m.tail = append(u.m.tail, rest[:n]...)
+		rest = rest[n:]
+		if len(u.m.tail) == partBytes {
 			u.flush()
 		}
 	}

@@ -51,6 +51,7 @@ func (r *reader) pass(ctx context.Context, c *client, h *inventory, pointParts [
 	if err != nil {
 		return lack{err}
 	}
+
 	if r.history != at.History {
 		r.abandon()
 		r.history = at.History
@@ -62,9 +63,11 @@ func (r *reader) pass(ctx context.Context, c *client, h *inventory, pointParts [
 		r.root = root
 		maps.DeleteFunc(r.parts, func(n uint64, _ part) bool { return n <= root })
 	}
+
 	if err := r.checkListing(ctx, c, h, pointParts, at); err != nil {
 		return err
 	}
+
 	older := min(r.fresh, at.Number+1)
 	if h.bases[root] != nil {
 		older = max(older, root+1)
@@ -78,6 +81,7 @@ func (r *reader) pass(ctx context.Context, c *client, h *inventory, pointParts [
 			return err
 		}
 	}
+
 	return r.reread(ctx, c, h, older-root, every.Hours())
 }
 

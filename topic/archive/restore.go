@@ -58,6 +58,7 @@ func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cf
 	if err != nil {
 		return err
 	}
+
 	s := source{client: c}
 	open := func(ctx context.Context) ([]io.Reader, error) {
 		p, err := m.choosePoint(ctx, c, q, len(cfg.Topics) == 0)
@@ -67,12 +68,14 @@ func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cf
 		if p.History != s.point.History || p.Number != s.point.Number {
 			s = source{client: c, point: p}
 		}
+
 		chain, err := s.open(ctx)
 		if err != nil {
 			return nil, err
 		}
 		return []io.Reader{chain}, nil
 	}
+
 	for {
 		s.opened = false
 		err := backup.RestoreOnce(ctx, node, cfg, open)
@@ -324,6 +327,7 @@ func Records(ctx context.Context, store Store, p Point, topic string) iter.Seq2[
 			return
 		}
 		defer chain.Close()
+
 		var records batch.Records
 		next := map[uint32]storage.Offset{}
 		errStopped := errors.New("stopped")
@@ -334,16 +338,20 @@ func Records(ctx context.Context, store Store, p Point, topic string) iter.Seq2[
 					return err
 				}
 				for records.Reset(b); records.Next(); {
-					if at := records.Offset(); at >= next[partition] {
-						next[partition] = at + 1
-						if !yield(stele.TopicRecord{
-							Record:    clone(*records.Record()),
-							Topic:     topic,
-							Partition: partition,
-							Offset:    at,
-						}, nil) {
-							return errStopped
-						}
+					at := records.Offset()
+					if at < next[partition] {
+						continue
+					}
+					next[partition] = at + 1
+
+					record := stele.TopicRecord{
+						Record:    clone(*records.Record()),
+						Topic:     topic,
+						Partition: partition,
+						Offset:    at,
+					}
+					if !yield(record, nil) {
+						return errStopped
 					}
 				}
 			}

@@ -47,7 +47,8 @@ func (m member) awaitPast(ctx context.Context, t time.Time) error {
 	return nil
 }
 
-var errIgnored = errors.New("this node is told to restore a point of the running cluster, which takes effect only when all disks are empty, " +
+var errIgnored = errors.New("this node is told to restore a point of the running cluster, " +
+	"which takes effect only when all disks are empty, " +
 	"and then gives up everything since: empty them now if that is intended, and otherwise restart it with -restore-archive auto")
 
 // reportIgnored lists a problem, until the node closes, if q selects an earlier point of the cluster's own history.

@@ -53,7 +53,8 @@ func (c *client) checkRoot(ctx context.Context) error {
 
 // rootError explains a failure to read the bucket's root, which the credentials may not allow.
 func rootError(location string, err error) error {
-	return fmt.Errorf("archive: look for histories at %s, where release 0.4.0 wrote them; to skip that, give the URL's path as ?prefix=PATH/: %w", location, err)
+	return fmt.Errorf("archive: look for histories at %s, where release 0.4.0 wrote them; "+
+		"to skip that, give the URL's path as ?prefix=PATH/: %w", location, err)
 }
 
 // historiesAtRoot returns the histories at the bucket's root, if there is one and it can be listed. A new
@@ -94,7 +95,8 @@ func (t *turn) locate(ctx context.Context) error {
 		return rootError(location, err)
 	}
 	t.store = root
-	t.misplaced = archiving.Text(misplacedText + location + ": remove the path to stay there, or give it as ?prefix=PATH/ to start a new history")
+	t.misplaced = archiving.Text(misplacedText + location + ": remove the path to stay there, " +
+		"or give it as ?prefix=PATH/ to start a new history")
 	t.Logger.Warn("continuing the archive at the bucket's root", zap.String("reason", t.misplaced))
 	return nil
 }

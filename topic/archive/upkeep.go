@@ -71,7 +71,9 @@ func (t *turn) baseDue() bool {
 	if t.last == nil || u.busy.Load() || clock.System().Now().Before(u.nextBase) {
 		return false
 	}
-	return u.broken || s.Damaged() || s.NewBytes >= max(s.BaseBytes, minChainBytes) || (s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep))
+
+	longChain := s.NewBytes >= max(s.BaseBytes, minChainBytes)
+	return u.broken || s.Damaged() || longChain || (s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep))
 }
 
 // startBase writes the base of the last point, and closes its cut.

@@ -129,7 +129,8 @@ func (c *client) has(ctx context.Context, key string) error {
 // inspect reports what keeps this node's store from being the cluster's, until ctx ends. err is that of a probe.
 func (a *Archiver) inspect(ctx context.Context, err error) {
 	trackers := map[*problem.Kind]*problem.Tracker{}
-	for _, k := range []*problem.Kind{problem.ArchiveStoreDiffers, problem.ArchiveRefused, problem.ArchiveStoreUnusable, problem.ArchiveStoreDown} {
+	kinds := []*problem.Kind{problem.ArchiveStoreDiffers, problem.ArchiveRefused, problem.ArchiveStoreUnusable, problem.ArchiveStoreDown}
+	for _, k := range kinds {
 		trackers[k] = a.Problems.Track(k)
 		defer trackers[k].End()
 	}

@@ -58,13 +58,13 @@ var errReplaced = raftlog.Retry(errors.New("archive: another node has become the
 // A turn is the time for which a node is the writer.
 type turn struct {
 	*Archiver
-	claim   uint64
-	rounds  rounds
-	failing atomic.Pointer[streak] // nil after a success
-	upkeep  upkeep
-	refused *problem.Tracker
-	doubt   atomic.Bool // the store may lack the last point
-	outdo   atomic.Bool // a point is wanted even if nothing has changed
+	claim      uint64
+	rounds     rounds
+	failing    atomic.Pointer[streak] // nil after a success
+	upkeep     upkeep
+	refused    *problem.Tracker
+	doubt      atomic.Bool // the store may lack the last point
+	forcePoint atomic.Bool // a point is wanted even if nothing has changed
 
 	// locate sets these before the first point and any upkeep.
 	store     *client
@@ -291,7 +291,7 @@ func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.
 	}
 	info := cut.Info()
 	t.paused += info.Paused
-	forced := t.outdo.Swap(false) || cfg.Base
+	forced := t.forcePoint.Swap(false) || cfg.Base
 	if (t.last == nil && len(info.Ends) == 0) || (t.last != nil && t.last.digest == info.Digest && !forced) {
 		if err = t.recheck(ctx); err == nil {
 			err = t.set(ctx, func(s *archiving.State) { verify(s, info.Began) })
@@ -390,17 +390,19 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 	case len(m.Missed) > 0:
 		loss = fmt.Sprintf("tombstones were removed before they were archived, so point %d has all of %q again", m.number, m.Missed)
 	}
+
 	err := t.set(ctx, func(s *archiving.State) {
 		s.Number = m.number
 		s.Last = m.id
 		s.Pending = nil
-		s.NewBytes = s.NewBytes + m.Bytes
+		s.NewBytes += m.Bytes
 		verify(s, m.began)
 		if m.number == 1 {
 			s.BaseTime = s.Verified
 			s.BaseBytes = m.Bytes
 			s.NewBytes = 0
 		}
+
 		s.Lost += uint64(m.Lost)
 		if loss != "" {
 			t.noteBreak(s, loss)
@@ -409,6 +411,7 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 	if err != nil {
 		return err
 	}
+
 	t.last = m
 	m.tail = nil
 	if loss != "" {

@@ -104,7 +104,8 @@ func (s *sender) delivery(to fanstate.Position, b batch) send.Request {
 // skipTo moves a position past removed records.
 func skipTo(at fanstate.Position, start storage.Offset) fanstate.Position {
 	if at.Offset < start {
-		at.Offset, at.Lost = start, at.Lost+uint64(start-at.Offset)
+		at.Lost += uint64(start - at.Offset)
+		at.Offset = start
 	}
 	return at
 }

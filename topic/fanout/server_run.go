@@ -89,7 +89,8 @@ func (s *server) reportDeletion() {
 	final := false
 	switch s.describe(s.leader.Partition().Incarnation).State {
 	case metastore.TopicDeleting, metastore.TopicDeleted:
-		end, final = s.leader.AwaitClose(), true // records in flight may still commit
+		end = s.leader.AwaitClose() // records in flight may still commit
+		final = true
 	case metastore.TopicRetiring, metastore.TopicRetired:
 		_, end, _ = s.leader.Bounds() // the end of the grace period reports it again
 	}

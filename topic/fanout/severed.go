@@ -95,7 +95,7 @@ func (w *linkWatch) review(s severed) {
 	}
 }
 
-// current returns a topic or its heir.
+// current returns a topic, or the restored topic that has replaced it.
 func (w *linkWatch) current(id storage.Incarnation) metastore.Topic {
 	t, ok := lineage.Heir(w.env.Meta, id)
 	if !ok {

@@ -106,6 +106,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 	for _, m := range g.Members {
 		info.Members = append(info.Members, Member{ID: uint64(m.ID), Name: m.Name, Node: m.Node})
 	}
+
 	var topics []*metastore.Topic
 	var slots []groupstate.Slot
 	unlisted := map[string]bool{}
@@ -114,6 +115,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 		if err != nil || t.State != metastore.TopicActive {
 			continue
 		}
+
 		unlisted[t.Name] = g.Unlisted(t.Incarnation)
 		for i := range t.Partitions {
 			slot := groupstate.Slot{Index: uint32(i), Position: ext.Oldest()}
@@ -125,6 +127,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 			info.Rebalancing = info.Rebalancing || slot.Owner != slot.Target
 		}
 	}
+
 	info.Partitions = make([]Partition, len(slots))
 	fetch.Gather(s.env.Clock, len(slots), func(i int) {
 		p := &info.Partitions[i]
@@ -133,6 +136,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 			p.Lag = 0
 		}
 	})
+
 	slices.SortStableFunc(info.Partitions, func(a, b Partition) int { return cmp.Compare(a.Topic, b.Topic) })
 	for _, p := range info.Partitions {
 		info.Lag += p.Lag

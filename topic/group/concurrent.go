@@ -167,7 +167,8 @@ func (d *dispatcher) add(t *task) {
 		w.ctx, w.cancel = k.whileOwned(d.ctx)
 		d.windows[k] = w
 	}
-	t.window, w.tasks = w, append(w.tasks, t)
+	t.window = w
+	w.tasks = append(w.tasks, t)
 	w.active++
 	d.countQueued(t, 1)
 	var previous *task
@@ -280,7 +281,8 @@ func (d *dispatcher) retireLocked(t *task) *task {
 	}
 	for len(w.tasks) > 0 && w.tasks[0].done {
 		d.markLocked(k, w.tasks[0].record.after)
-		w.tasks[0], w.tasks = nil, w.tasks[1:]
+		w.tasks[0] = nil
+		w.tasks = w.tasks[1:]
 	}
 	w.active--
 	if w.active == 0 {
@@ -307,7 +309,9 @@ func (d *dispatcher) updateLocked(k *claim, w *window) {
 	if k.throttled {
 		scale = 2
 	}
-	if full := k.busy && (scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued || w.retrying >= d.cfg.Concurrency); full != k.throttled {
+
+	full := k.busy && (scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued || w.retrying >= d.cfg.Concurrency)
+	if full != k.throttled {
 		k.throttled = full
 		d.updateStreamLocked(k)
 	}

@@ -79,7 +79,8 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte, error) {
 	var result any
 	var err error
-	if (r.Op == groupstate.OpCommit || r.Op == groupstate.OpOverwrite || r.Op == groupstate.OpStore) && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
+	storesOffsets := r.Op == groupstate.OpCommit || r.Op == groupstate.OpOverwrite || r.Op == groupstate.OpStore
+	if storesOffsets && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
 		result, err = c.leader.Propose(ctx, r.Encode())
 	} else {
 		done := make(chan struct{})
@@ -133,7 +134,8 @@ func (c *coordinator) announce(command groupstate.Request) {
 
 // heartbeat renews a session, then waits for its assignment to change after r.Revision.
 func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]byte, error) {
-	for began, first := now(), true; ; first = false {
+	began := now()
+	for first := true; ; first = false {
 		var out groupstate.Response
 		var changed <-chan struct{}
 		var hold time.Duration
@@ -146,6 +148,8 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 			if s.expired {
 				return
 			}
+
+			// Only the arrival of the request shows that the member is alive. Later wake-ups do not.
 			if first {
 				s.heard = now()
 			}
@@ -155,6 +159,7 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 			changed = s.changed.Wait()
 			hold = m.Timeout / heartbeatsPerSession
 		})
+
 		left := hold - now().Sub(began)
 		switch {
 		case changed == nil:
@@ -162,6 +167,7 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 		case out.Group != nil || left <= 0:
 			return out.Encode(), nil
 		}
+
 		if err := clock.Sleep(ctx, c.env.Clock, left, changed); err != nil {
 			return nil, raftlog.Retry(err)
 		}
@@ -202,10 +208,16 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 	type member struct{ group, name string }
 	var expelled []member
 	wait = maxPass
+
 	c.view(func(state *groupstate.State) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		maps.DeleteFunc(c.rosters, func(name string, _ *roster) bool { g := state.Group(name); return g == nil || len(g.Members) == 0 })
+
+		maps.DeleteFunc(c.rosters, func(name string, _ *roster) bool {
+			g := state.Group(name)
+			return g == nil || len(g.Members) == 0
+		})
+
 		at := now()
 		for g := range state.Groups() {
 			if len(g.Members) == 0 {
@@ -217,6 +229,7 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 				if left >= 0 {
 					continue
 				}
+
 				if !s.expired {
 					expelled = append(expelled, member{g.Name, m.Name})
 				}
@@ -225,6 +238,7 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 			}
 		}
 	})
+
 	for _, m := range expelled {
 		c.expelled.Add(1)
 		c.env.Logger.Warn("consumer session expired", zap.String("group", m.group), zap.String("member", m.name))

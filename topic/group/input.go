@@ -26,7 +26,8 @@ func (s *Service) homeOf(ctx context.Context, c *Consumer, name string) (home ex
 	case c.cfg.Concurrency > 1:
 		return home, "", invalid.Field("ConsumerConfig.Concurrency", c.cfg.Concurrency, "1, because a transaction takes its records in order")
 	case c.cfg.retries():
-		return home, "", invalid.Field("ConsumerConfig.RetryDelay", c.cfg.RetryDelay, "0, and no MaxAttempts or DeadLetter, because only Consumer.Run retries")
+		return home, "", invalid.Field("ConsumerConfig.RetryDelay", c.cfg.RetryDelay,
+			"0, and no MaxAttempts or DeadLetter, because only Consumer.Run retries")
 	}
 	return c.client.to, c.cfg.Group, interrupted(ctx, c.life)
 }

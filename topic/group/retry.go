@@ -116,6 +116,7 @@ func (d *dispatcher) postpone(t *task) bool {
 	if d.cfg.exhausted(f) && d.letters == nil {
 		return false
 	}
+
 	k := t.record.claim
 	w := t.window
 	if w.patience == nil {
@@ -125,12 +126,14 @@ func (d *dispatcher) postpone(t *task) bool {
 		t.retrying = true
 		w.retrying++
 	}
+
 	d.mu.Lock()
 	d.updateLocked(k, w)
 	if k.revoking {
 		w.giveUp()
 	}
 	d.mu.Unlock()
+
 	d.waiting++
 	go func(ctx context.Context) {
 		t.processed = d.afterFailure(ctx, &t.record, f)

@@ -58,10 +58,12 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 	for joined := true; c.life.Err() == nil; {
 		var err error
 		timer := c.watchLease()
+
 		c.mu.Lock()
 		leave := c.mu.leaving && len(c.mu.claims) == 0
 		away := c.mu.away
 		c.mu.Unlock()
+
 		switch {
 		case leave:
 			if err = c.leave(c.life); err == nil {
@@ -83,6 +85,7 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 			err = c.join(c.life)
 			joined = err == nil
 		}
+
 		switch {
 		case err == nil:
 			pause = backoff.Request{}
@@ -99,6 +102,7 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 		default:
 			pause.Wait(c.life, c.service.env.Clock, nil)
 		}
+
 		timer.Stop()
 		c.checkTopics()
 	}

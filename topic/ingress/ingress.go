@@ -78,6 +78,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 			Allowed: "an FS, a Dir and MaxBytes of at least 0",
 		}
 	}
+
 	host := m.Internals()
 	s := &Service{host: host, env: host.Env(), router: outbox.NewRouter(m), opened: clock.System().Now()}
 	log := s.env.Logger.Named("ingress")
@@ -96,6 +97,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	if err = cmp.Or(err, s.openGate(cfg)); err != nil {
 		return nil, fmt.Errorf("ingress: open: %w", err)
 	}
+
 	s.dispatcher = outbox.Dispatcher{
 		Life:     s.env.Life,
 		Host:     host,
@@ -106,8 +108,10 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 		What:     "accepted records, which only this node has",
 	}
 	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
+
 	copystate.Serve(host)
 	host.Archiving.ServeFlush(s.Flush)
+
 	if s.env.ErasureStep > 0 && s.spool.HasFiles() {
 		s.start()
 	}
@@ -136,15 +140,18 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 			err = fmt.Errorf("ingress: accept for %.179q: %w", name, err)
 		}
 	}()
+
 	if err := s.awaitMetadata(ctx); err != nil {
 		return Delivery{}, err
 	}
+
 	buffer := s.router.NewBuffer(topic.MaxRecordSize + outbox.RecordOverhead)
 	if err := buffer.Add(ctx, name, partition, records); err != nil || len(records) == 0 {
 		return Delivery{}, err
 	}
 	items := buffer.Items()
 	targets := outbox.Targets(items)
+
 	w, err := s.admit(items)
 	if err != nil {
 		if errors.Is(err, ErrBacklogFull) {
@@ -152,6 +159,7 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 		}
 		return Delivery{}, err
 	}
+
 	s.start()
 	select {
 	case err = <-w.Done:
@@ -163,6 +171,7 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 	if err != nil {
 		return Delivery{}, err
 	}
+
 	s.accepted.Add(uint64(len(records)))
 	return Delivery{s, targets, w.Sequence}, nil
 }

@@ -38,10 +38,12 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 	if err := cmp.Or(checkCall(ctx, name), opts.check()); err != nil {
 		return nil, err
 	}
+
 	c := leasestate.Command{Name: name}
 	c.TTL = cmp.Or(opts.TTL, 10*time.Second).Truncate(time.Millisecond)
 	c.Value = opts.Value
 	l := s.newLease(&c)
+
 	inDoubt := false
 	defer func() {
 		if queued := c.Token != 0; err != nil && (inDoubt || queued) { // others need not wait for the TTL
@@ -52,6 +54,7 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 			}
 		}
 	}()
+
 	var sent time.Time
 	var r leasestate.Response
 	attempt := func() (err error) {
@@ -61,6 +64,7 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 		inDoubt = inDoubt || request.IsUnknown(err)
 		return err
 	}
+
 	retrier := request.Retrier{Clock: monotonic, Again: func(err error) bool { return wait && !s.isFinal(err) }}
 	for pause := new(backoff.Request); ; {
 		switch err = retrier.Do(ctx, attempt); {

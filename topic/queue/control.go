@@ -119,6 +119,7 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
+
 	search := postponed.Search{Partition: s.leader.Partition().Index}
 	waiting := map[storage.Offset]bool{}
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
@@ -130,6 +131,7 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 			}
 		}
 	})
+
 	slices.Sort(search.Offsets)
 	for more := len(search.Offsets) > 0; more && err == nil; {
 		search.Shelf.Cursor, err = s.findOnShelf(ctx, search)
@@ -140,6 +142,7 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 	if err != nil {
 		return nil, unchanged(err)
 	}
+
 	verdicts := bytes.Repeat([]byte{queuestate.Gone}, len(op.Items))
 	for i, item := range op.Items {
 		if waiting[item.Offset] {

@@ -42,6 +42,7 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 	source := s.leader.Partition()
 	from := topic.TopicPartition{Topic: s.topicName(), Partition: source.Index}
 	span = copystate.Span{Stream: copystate.Stream{Source: source, Channel: uint64(letters.Channel)}, First: letters.failures[0].Mark}
+
 	var read *chunk
 	var batch topic.BatchBuilder
 	batch.Reset(s.env.Clock.Now())
@@ -55,6 +56,7 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 			}
 			record = read.record(f.Offset)
 		}
+
 		origin := deadletter.Origin{
 			TopicPartition: from,
 			Offset:         f.Offset,
@@ -70,5 +72,6 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 		batch.Append(&r)
 		span.Last = f.Mark
 	}
+
 	return span, batch.Build(topic.BatchInfo{Incarnation: target.Incarnation}), nil
 }

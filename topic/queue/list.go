@@ -207,6 +207,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
+
 	from := queuestate.Slot{Due: queuestate.Millis(op.Items[0].Lease.Sequence), Offset: op.Items[0].Offset}
 	var v jobView
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
@@ -222,6 +223,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 			v.canceled = slices.Clone(q.Tombstones())
 		}
 	})
+
 	s.view(func(st *queuestate.State) {
 		v.origin = time.UnixMilli(int64(st.Wall))
 		if st.Wall == 0 {
@@ -229,6 +231,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 		}
 		v.origin = v.origin.Add(-duration(st.Now))
 	})
+
 	onDisk := stage == queuestate.StageDelayed && (from.Due != 0 || len(v.entries) == 0)
 	if err == nil && onDisk {
 		v.entries, err = s.readShelf(ctx, v.shelf, from)
@@ -236,6 +239,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	if err != nil {
 		return nil, err
 	}
+
 	page, err := s.buildJobPage(v, onDisk)
 	return page.encode(), err
 }
@@ -278,13 +282,16 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 		if size >= pageBytes {
 			break
 		}
+
 		page.more = true
-		page.next = (queuestate.Slot{Offset: e.Offset + 1})
+		page.next = queuestate.Slot{Offset: e.Offset + 1}
 		if onDisk {
 			page.next = e.Slot
 		}
+
 		job := Job{Offset: e.Offset, Attempts: int(e.Attempts), Error: e.Cause}
-		switch _, canceled := slices.BinarySearch(v.canceled, e.Offset); {
+		_, canceled := slices.BinarySearch(v.canceled, e.Offset)
+		switch {
 		case canceled, onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
 			continue
 		case e.Body != "":
@@ -300,6 +307,7 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 			}
 			job.Record = flat.Read(newDecoder(read.record(e.Offset)))
 		}
+
 		if job.Error == "" && e.Attempts > 0 {
 			job.Error = s.lastErrors.get(s.failedJob(v.id, e.Offset))
 		}
@@ -307,7 +315,7 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 			job.Until = v.origin.Add(duration(e.Due))
 		}
 		page.jobs = append(page.jobs, job)
-		size = size + job.Size()
+		size += job.Size()
 	}
 	return page, nil
 }

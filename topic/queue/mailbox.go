@@ -166,11 +166,13 @@ func (m *mailbox) scanRun(
 		return at, err
 	}
 	defer r.Close()
+
 	for size := firstRead; at < m.offsets.To && !skip.Has(at); size = min(2*size, lastRead) {
 		v, err := r.Fetch(ctx, size)
 		if err != nil {
 			return at, err
 		}
+
 		for v.Next() && v.Offset() < m.offsets.To {
 			if skip.Has(v.Offset()) {
 				continue

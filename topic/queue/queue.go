@@ -40,7 +40,8 @@ func (q *Queue) partition(p uint32) ext.Partition {
 
 func (q *Queue) annotate(err *error, action string) {
 	if errors.Is(*err, topic.ErrTopicDeleted) {
-		q.refusals.Add(&q.service.env, q.topic, q.home.Incarnation, "the receipts and offsets of queue "+q.settings.Name+" are not those of the restored topic")
+		q.refusals.Add(&q.service.env, q.topic, q.home.Incarnation,
+			"the receipts and offsets of queue "+q.settings.Name+" are not those of the restored topic")
 	}
 	annotate(err, action, q.topic, q.settings.Name)
 }
@@ -75,6 +76,7 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 	if err != nil {
 		return Status{}, err
 	}
+
 	s.Config = configOf(q.settings)
 	format := q.service.newest()
 	var mu sync.Mutex
@@ -83,8 +85,10 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 		if err != nil {
 			return err
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
+
 		d := newDecoder(response)
 		for _, sum := range []*int64{&s.Depth, &s.Leased, &s.Delayed, &s.Failed, &s.Acked, &s.DeadLettered, &s.Removed} {
 			*sum += int64(d.Uvarint())

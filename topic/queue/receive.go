@@ -241,7 +241,9 @@ func (pl *poller) update(p uint32, r report) {
 	s.doubted = (s.doubted && !r.committed) || (!r.watch && unknown(r.err))
 	switch {
 	case refused(r.err):
-		s.available, s.doubted = 1, false // each Receive is to get the error from its own request
+		// Each Receive is to get the error from its own request.
+		s.available = 1
+		s.doubted = false
 	case r.err != nil:
 		s.err = r.err
 		s.pause = backoff.Next(s.pause, 10*time.Millisecond, backoff.MaxRequest)

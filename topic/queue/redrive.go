@@ -228,6 +228,7 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 	if len(out.pending) == 0 {
 		return nil
 	}
+
 	n, run := nextRun(out.pending, t.Settled)
 	done, doubt, err := d.offer(ctx, p, run, out.pending[:n])
 	if err != nil {
@@ -241,6 +242,7 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 		}
 		return nil
 	}
+
 	t.known = false
 	switch err := d.know(ctx, p); {
 	case err != nil && doubt:

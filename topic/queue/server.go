@@ -72,6 +72,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	if format > s.newest() && format > s.commandFormat() {
 		return nil, errBehind
 	}
+
 	switch op.Kind {
 	case kindWatch:
 		return s.watch(ctx, op.Queue)
@@ -105,6 +106,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 			return nil, nil
 		}
 	}
+
 	return s.answer(ctx, &request{format: format, limit: limit, op: op})
 }
 
@@ -139,7 +141,8 @@ func (s *server) status(format queuestate.Format, id queuestate.Token, withOldes
 		c := q.Counts(end)
 		response = queuestate.AppendUints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
 		if format >= queuestate.V2 {
-			more = queuestate.AppendDefinitions(queuestate.AppendUints(nil, q.Discarded), []queuestate.Definition{{Settings: q.Settings, Paused: q.Paused}}, format)
+			more = queuestate.AppendDefinitions(queuestate.AppendUints(nil, q.Discarded),
+				[]queuestate.Definition{{Settings: q.Settings, Paused: q.Paused}}, format)
 		}
 		if format >= queuestate.V3 {
 			more = queuestate.AppendUints(more, q.Canceled)

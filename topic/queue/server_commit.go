@@ -262,6 +262,7 @@ func (c *committer) choose(r *request) error {
 	if len(candidates) == 0 {
 		return err
 	}
+
 	type choice struct {
 		item     queuestate.Item
 		from, to int // in data
@@ -276,6 +277,7 @@ func (c *committer) choose(r *request) error {
 		if next.Retry {
 			held = &retry
 		}
+
 		item := queuestate.Item{Offset: next.Offset}
 		record := []byte(next.Body)
 		if next.Body == "" {
@@ -290,19 +292,23 @@ func (c *committer) choose(r *request) error {
 				record = nil
 			}
 		}
+
 		if data == nil {
 			data = make([]byte, 0, min(len(record), responseBytes/len(candidates))*len(candidates))
 		}
 		choices = append(choices, choice{item, len(data), len(data) + len(record)})
-		if data = append(data, record...); len(data) >= responseBytes {
+		data = append(data, record...)
+		if len(data) >= responseBytes {
 			break
 		}
 	}
 	if len(choices) == 0 {
 		return err
 	}
+
 	c.schedules[def.ID].Take(candidates[:len(choices)])
 	slices.SortFunc(choices, func(a, b choice) int { return cmp.Compare(a.item.Offset, b.item.Offset) })
+
 	r.timing = timingOf(def.Settings)
 	r.chosen = make([]queuestate.Item, len(choices))
 	r.records = make([][]byte, len(choices))
@@ -322,6 +328,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 		Ops:    make([]queuestate.Op, 0, 2*len(batch)),
 	}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
+
 	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= since.QueueFormat3
 	for _, r := range batch {
 		command.Format = max(command.Format, r.format)
@@ -335,6 +342,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Lease, Queue: r.op.Queue, Items: r.chosen})
 		}
 	}
+
 	value, err := c.leader.Propose(ctx, command.Encode())
 	if err != nil {
 		for _, r := range batch {
@@ -342,9 +350,12 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 		}
 		return err
 	}
+
 	c.grace = 0
 	result := value.(queuestate.Result)
 	c.count(result)
+
+	// The results are in the order of the operations, so this loop must mirror the one above.
 	ops := result.Ops
 	for _, r := range batch {
 		var own queuestate.OpResult
@@ -363,6 +374,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 		}
 		r.done <- own
 	}
+
 	if result.Removed > 0 {
 		c.log().Warn("records were removed from the topic before a queue settled them", zap.Uint64("records", result.Removed))
 	}

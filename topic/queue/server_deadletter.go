@@ -55,6 +55,7 @@ type deadLetters struct {
 func (s *server) relayFailures(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
+
 	streams := send.Group[queuestate.Token]{
 		Life:   ctx,
 		Sender: s.env.Sender,
@@ -72,6 +73,7 @@ func (s *server) relayFailures(ctx context.Context) {
 			}
 		},
 	}
+
 	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
 		failed := s.failed.Wait()
 		s.view(func(st *queuestate.State) {

@@ -56,7 +56,8 @@ func (s *server) reportIdle(ctx context.Context, id queuestate.Token, key labele
 	for clock.Sleep(ctx, s.env.Clock, idleCheck, nil) == nil {
 		settled, idle := s.idleElsewhere(ctx, id)
 		if idle && settled == before {
-			tracker.Fail(problem.Subject{Topic: key.Topic, Queue: key.Name}, fmt.Errorf("jobs are waiting in partition %d, and no worker holds any", s.leader.Partition().Index))
+			tracker.Fail(problem.Subject{Topic: key.Topic, Queue: key.Name},
+				fmt.Errorf("jobs are waiting in partition %d, and no worker holds any", s.leader.Partition().Index))
 		} else {
 			tracker.End()
 		}

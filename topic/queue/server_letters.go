@@ -298,6 +298,7 @@ func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bo
 	if err := s.viewQueue(id, func(q *queuestate.Queue, _, _ storage.Offset) { settings = q.Settings }); err != nil {
 		return 0, err
 	}
+
 	c := s.counts.get(id, s.env.Problems)
 	select {
 	case c.turn <- struct{}{}:
@@ -305,9 +306,12 @@ func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bo
 	case <-ctx.Done():
 		return 0, raftlog.Retry(ctx.Err())
 	}
+
 	own := metastore.Topic{Name: s.topicName(), Incarnation: s.leader.Partition().Incarnation}
 	letters, err := s.env.Meta.Topic(settings.DeadLetter)
-	if settings.DeadLetter == "" || errors.Is(err, metastore.ErrTopicNotFound) || (err == nil && letters.State != metastore.TopicActive) {
+	noTopic := settings.DeadLetter == "" || errors.Is(err, metastore.ErrTopicNotFound)
+	inactive := err == nil && letters.State != metastore.TopicActive
+	if noTopic || inactive {
 		c.tally = tally{}
 		err = nil
 	} else if err == nil {
@@ -320,6 +324,7 @@ func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bo
 	if err != nil {
 		return 0, err
 	}
+
 	n := uint64(len(c.tally.waiting))
 	c.publish(n, problem.Subject{Topic: own.Name, Queue: settings.Name}, settings.DeadLetter)
 	return n, nil

@@ -165,6 +165,7 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 	if err != nil || t.State != metastore.TopicActive {
 		return false, err
 	}
+
 	var plans []parkPlan
 	known := p.queues
 	leaving := map[queuestate.Token][]storage.Offset{}
@@ -178,6 +179,7 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 			}
 			p.queues[q.ID] = notes
 			notes.update(st, q)
+
 			if needsParker(st, q) {
 				plan := planParking(st, q, notes, deletes)
 				plans = append(plans, plan)
@@ -186,6 +188,7 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		}
 	})
 	p.leaving.Store(&leaving)
+
 	for _, plan := range plans {
 		parked, parkErr := p.park(ctx, plan)
 		resumed, err := p.resume(ctx, plan)

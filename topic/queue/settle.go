@@ -97,6 +97,7 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 	if err := q.service.check(ctx); err != nil {
 		return err
 	}
+
 	items := map[uint32][]queuestate.Item{}
 	for i := range messages {
 		r := &messages[i].Receipt
@@ -105,6 +106,7 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 		}
 		items[r.partition.Index] = append(items[r.partition.Index], r.item)
 	}
+
 	var stale, changed atomic.Int64
 	partitions := slices.Collect(maps.Keys(items))
 	err := eachPartition(len(partitions), func(i uint32) error {
@@ -125,6 +127,8 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 		}
 		return nil
 	})
+
+	// A failure is not a definite refusal if some of the messages may have been settled.
 	switch {
 	case err != nil && changed.Load() > 0:
 		return raftlog.Unknown(err)

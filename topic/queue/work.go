@@ -51,6 +51,7 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 	case ctx == nil:
 		return q.service.check(ctx)
 	}
+
 	all, stop := errgroup.WithContext(ctx)
 	for range workers {
 		all.Go(func() error {

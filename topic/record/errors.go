@@ -70,7 +70,8 @@ var ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tomb
 
 // ErrLost reports that a forced recovery left no replica of a partition. The outcome is Retry,
 // because the topic may be recreated.
-var ErrLost = errors.New("topic: a forced recovery left no replica of the partition: copy the other partitions of its topic elsewhere, then delete the topic")
+var ErrLost = errors.New("topic: a forced recovery left no replica of the partition: " +
+	"copy the other partitions of its topic elsewhere, then delete the topic")
 
 // ErrDraining rejects new records on a node that is being decommissioned. Records that it
 // accepted earlier are still delivered. Retry on another node.
@@ -279,4 +280,5 @@ func (e *ValidationError) Is(target error) bool { return target == raftlog.ErrRe
 
 // ErrDeduplicationFull rejects a record with a new message ID because its partition holds the
 // maximum number of IDs. Space is freed as they expire. The outcome is Retry.
-var ErrDeduplicationFull = raftlog.Retry(errors.New("topic: the partition cannot remember more message IDs: shorten the deduplication window, add partitions or raise the memory budget"))
+var ErrDeduplicationFull = raftlog.Retry(errors.New("topic: the partition cannot remember more message IDs: " +
+	"shorten the deduplication window, add partitions or raise the memory budget"))

@@ -97,10 +97,12 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 	if saved != nil && !slices.ContainsFunc(saved, func(p *progress) bool { return slices.Contains(cfg.Topics, p.name) }) {
 		return nil, cfg.Cursor.invalid(fmt.Sprintf("a cursor of one of Topics, not of %.80q", saved[0].name))
 	}
+
 	r := &Reader{cfg: cfg, source: m.Internals(), streams: map[*fetch.Stream]*progress{}}
 	if !cfg.StopAtEnd {
 		_, r.metadata = r.source.Env().Meta.Watch()
 	}
+
 	topics, err := r.source.Topics(ctx, cfg.Topics...)
 	if err != nil {
 		return nil, err
@@ -112,6 +114,7 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 		}
 		r.topics = append(r.topics, p)
 	}
+
 	r.life, r.close = context.WithCancelCause(r.source.Env().Life)
 	r.fetcher = fetch.New(r.life, r.source, turnRecords)
 	r.startAll(ctx, topics)
@@ -210,6 +213,7 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 			if notify.Closed(r.metadata) {
 				r.startAdded()
 			}
+
 			var record Record
 			step, ok := r.fetcher.Next(&record.Record)
 			switch s := step.Stream; {

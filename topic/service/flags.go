@@ -103,7 +103,8 @@ func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bo
 		joins := o.Name == "peers" && (value == "" || own.Lookup("join").Value.String() != "")
 		if ok && !joins && !cmdline.Given(own, o.Name) && err == nil {
 			if o.Name == "http" && strings.ContainsAny(value, ",/") {
-				err = cmdline.Usagef("STELE_HTTP is a list or URL, as the stele command takes it, but a service listens there: unset it, or give -http host:port")
+				err = cmdline.Usagef("STELE_HTTP is a list or URL, as the stele command takes it, but a service listens there: " +
+					"unset it, or give -http host:port")
 			} else if failed := own.Set(o.Name, value); failed != nil {
 				err = cmdline.Usagef("%s=%q: %v", variableOf(o.Name), value, failed)
 			}

@@ -71,6 +71,7 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 	if p.options, err = parse(f, args, os.LookupEnv, cfg); err != nil {
 		return err
 	}
+
 	var listener net.Listener
 	if p.serve != "" {
 		if listener, err = net.Listen("tcp", p.serve); err != nil {
@@ -78,9 +79,12 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 		}
 		defer listener.Close()
 	}
+
 	if p.Daemon, err = daemon.Start(ctx, &p.node, f.Output(), applicationStarting); err != nil {
 		return err
 	}
+
+	// The application outlives ctx until WaitToStop returns.
 	life, fail := context.WithCancelCause(context.WithoutCancel(ctx))
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
@@ -92,6 +96,7 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 		case <-life.Done():
 		}
 	})
+
 	web := &http.Server{Handler: p, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
 	var starting sync.WaitGroup
 	if listener != nil {
@@ -102,6 +107,7 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 			fail(err)
 		}
 	})
+
 	err = p.Watch(life, signals)
 	fail(nil)
 	if err == nil && context.Cause(life) != context.Canceled {
@@ -148,6 +154,7 @@ func (o *options) drainTime() time.Duration { return 2*(o.drain+closeTime) + tim
 // stop drains the requests and then the workers, and closes the node. A signal aborts it.
 func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *sync.WaitGroup) error {
 	p.SetUnready(&daemon.Unready{Code: "stopping", Reason: "the application is stopping"})
+
 	drained := make(chan error, 1)
 	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), p.drainTime())
 	defer cancel()
@@ -158,6 +165,7 @@ func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *syn
 			p.Log.Warn("some requests of the application were not completed", zap.Error(err))
 		}
 		_ = web.Close()
+
 		starting.Wait()
 		var err error
 		if s := p.service.Load(); s != nil {
@@ -167,6 +175,7 @@ func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *syn
 		}
 		drained <- err
 	}()
+
 	var err error
 	select {
 	case err = <-drained:

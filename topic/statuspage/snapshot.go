@@ -179,7 +179,8 @@ func (b builder) addTopic(t *stele.Topic) {
 	row := &topicRow{Topic: t, Health: partitionCondition(status.InSync)}
 	for i := range t.Partitions {
 		p := &partition{Topic: t, Index: uint32(i), place: &t.Partitions[i]}
-		b.partitions[p.place.Group], row.partitions = p, append(row.partitions, p)
+		b.partitions[p.place.Group] = p
+		row.partitions = append(row.partitions, p)
 	}
 	b.Topics = append(b.Topics, row)
 	b.Partitions = append(b.Partitions, row.partitions...)

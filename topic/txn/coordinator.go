@@ -184,6 +184,7 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 // Run delivers committed transactions.
 func (c *coordinator) Run(ctx context.Context) {
 	c.host.Go(func() { clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake { return c.logProgress(ctx) }) })
+
 	d := outbox.Dispatcher{
 		Life:     ctx,
 		Host:     c.host,
@@ -193,6 +194,7 @@ func (c *coordinator) Run(ctx context.Context) {
 		Logger:   c.env.Logger.Named("txn"),
 		What:     "committed transactions",
 	}
+
 	var seen copystate.Mark
 	var backlog int64
 	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
@@ -209,11 +211,13 @@ func (c *coordinator) Run(ctx context.Context) {
 				}
 			}
 		})
+
 		for _, to := range targets {
 			d.Wake(to)
 		}
 		return clock.Wake{On: changed}
 	})
+
 	c.backlog.Add(-backlog)
 }
 

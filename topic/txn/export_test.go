@@ -19,13 +19,13 @@ func (tx *Tx) Place() Place {
 
 // HoldOffers keeps a pool's small transactions queued until release is called.
 func HoldOffers(of access.Pool[Tx]) (release func()) {
-	offers := of.(*pool).offers
-	for range maxOffers {
-		offers <- struct{}{}
+	tries := of.(*pool).tries
+	for range maxTries {
+		tries <- struct{}{}
 	}
 	return func() {
-		for range maxOffers {
-			offers.release()
+		for range maxTries {
+			tries.release()
 		}
 	}
 }

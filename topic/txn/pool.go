@@ -28,8 +28,8 @@ const (
 	// These bound the transactions of one commit, and their bytes.
 	maxMembers    = 128
 	maxSharedSize = 256 << 10
-	// maxOffers bounds the offers in flight, and also the small commits that wait for room.
-	maxOffers = 16
+	// maxTries bounds the non-blocking commits in flight, and also the small commits that wait for backlog space.
+	maxTries = 16
 	// shareWait is how long transactions wait for the previous commit, so that they share the next.
 	shareWait = 5 * time.Millisecond
 )
@@ -37,17 +37,21 @@ const (
 // A pool runs transactions that have no name, consumer or order. From cluster version 7, the small
 // ones that arrive during a commit are merged into the next, which is one log entry.
 //
-// Sharing must not make one transaction suffer for another:
+// A non-blocking commit (txnstate.OpOffer) is refused if the coordinator's backlog is full, whereas
+// txnstate.OpCommit waits for space. Three rules keep one transaction from delaying or failing another:
 //
-//   - A shared commit is an offer, which does not wait for room. If it is refused, its members go on
-//     alone. Each tries the other coordinators before it waits for room.
-//   - A commit that is late holds back the next only for shareWait, which takes another coordinator.
-//   - Wait names the partitions of its own transaction.
+//   - A shared commit is non-blocking. If it is refused, its transactions are retried separately.
+//     Each tries the other coordinators before it waits for backlog space.
+//   - A slow commit delays the next only for shareWait. The next then uses another coordinator.
+//   - Wait covers only the partitions of its own transaction.
 type pool struct {
 	base     *Transactor // of its transactions; it has no session
 	sessions sessions
 
-	calls, running, offers, waits semaphore
+	calls   semaphore // calls of Transact
+	running semaphore // functions in progress, and commits that are not shared
+	tries   semaphore // non-blocking commits in flight
+	waits   semaphore // small commits that wait for backlog space
 
 	mu         sync.Mutex // also guards the member of each attempt
 	queue      []*attempt
@@ -56,17 +60,17 @@ type pool struct {
 
 // A member is the part of an attempt that only a pool uses.
 type member struct {
-	items []copystate.Item
-	party *party // nil while it is queued
-	sent  bool   // in a request that may commit it
-	left  bool   // its caller no longer waits, so it is not sent again
+	items     []copystate.Item
+	batch     *commitBatch // nil while it is queued
+	sent      bool         // in a request that may commit it
+	withdrawn bool         // its caller no longer waits, so it is not sent again
 }
 
-// A party is the attempts that share a commit.
-type party struct {
+// A commitBatch holds the attempts that are committed by one request.
+type commitBatch struct {
 	members []*attempt
-	present int             // members that have not left
-	ctx     context.Context // ends when all have
+	waiting int             // members that are not withdrawn
+	ctx     context.Context // ends when all members are withdrawn
 	cancel  context.CancelFunc
 }
 
@@ -92,8 +96,8 @@ func (s *Service) newPool() access.Pool[Tx] {
 	p := &pool{
 		calls:    make(semaphore, maxCalls),
 		running:  make(semaphore, maxRunning),
-		offers:   make(semaphore, maxOffers),
-		waits:    make(semaphore, maxOffers),
+		tries:    make(semaphore, maxTries),
+		waits:    make(semaphore, maxTries),
 		sessions: sessions{service: s, homes: map[ext.Partition]*home{}},
 	}
 	p.base = &Transactor{service: s, life: s.env.Life, pool: p}
@@ -106,27 +110,33 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 	if err := p.base.interrupted(ctx); err != nil {
 		return err
 	}
+
 	if err := p.calls.acquire(ctx); err != nil {
 		return err
 	}
 	defer p.calls.release()
+
 	if err := p.running.acquire(ctx); err != nil {
 		return err
 	}
+
 	tx := p.base.Begin()
 	running := true
 	defer func() {
 		tx.Abort()
 		if a := tx.attempt; a != nil && !notify.Closed(a.done) {
-			p.leave(a, true)
+			p.withdraw(a, true)
 		}
 		if running {
 			p.running.release()
 		}
 	}()
+
 	if err := f(ctx, tx); err != nil {
 		return err
 	}
+
+	// A small transaction frees its slot before it commits, so that more than maxRunning can share a commit.
 	if tx.checkOpen() == nil && p.shares(tx) {
 		running = false
 		p.running.release()
@@ -148,65 +158,71 @@ func (p *pool) spawn(f func()) {
 // submit starts the attempt of tx.
 func (p *pool) submit(tx *Tx, a *attempt) {
 	if !p.shares(tx) {
-		alone := p.alone(a)
+		alone := p.batchOfOne(a)
 		p.spawn(func() { p.finish(alone, p.send(alone, txnstate.OpCommit)) })
 		return
 	}
+
 	p.mu.Lock()
 	p.queue = append(p.queue, a)
 	idle := !p.collecting
 	p.collecting = true
 	p.mu.Unlock()
+
 	if idle {
 		p.spawn(p.collect)
 	}
 }
 
-// leave stops sending an attempt, and reports whether it is certain not to be committed. Unless
-// forced, it does nothing if that is not certain.
-func (p *pool) leave(a *attempt, force bool) bool {
+// withdraw stops sending an attempt, and reports whether it is certain not to be committed. If the
+// attempt may have been committed, withdraw does nothing unless force is set.
+func (p *pool) withdraw(a *attempt, force bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if a.sent && !force {
 		return false
 	}
-	a.left = true
-	if a.party == nil {
+
+	a.withdrawn = true
+	if a.batch == nil {
 		p.queue = slices.DeleteFunc(p.queue, func(other *attempt) bool { return other == a })
 		return true
 	}
-	a.party.present--
-	if a.party.present == 0 {
-		a.party.cancel()
+
+	a.batch.waiting--
+	if a.batch.waiting == 0 {
+		a.batch.cancel()
 	}
 	return !a.sent
 }
 
-func (p *pool) newPartyLocked(members []*attempt) *party {
-	g := &party{members: members}
-	g.ctx, g.cancel = context.WithCancel(p.base.life)
+func (p *pool) newBatchLocked(members []*attempt) *commitBatch {
+	b := &commitBatch{members: members}
+	b.ctx, b.cancel = context.WithCancel(p.base.life)
 	for _, a := range members {
-		a.party = g
-		if !a.left {
-			g.present++
+		a.batch = b
+		if !a.withdrawn {
+			b.waiting++
 		}
 	}
-	if g.present == 0 {
-		g.cancel()
+
+	if b.waiting == 0 {
+		b.cancel()
 	}
-	return g
+	return b
 }
 
-func (p *pool) alone(a *attempt) *party {
+func (p *pool) batchOfOne(a *attempt) *commitBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.newPartyLocked([]*attempt{a})
+	return p.newBatchLocked([]*attempt{a})
 }
 
 // next takes the members of the next commit from the queue. If there are none, collecting ends.
-func (p *pool) next() *party {
+func (p *pool) next() *commitBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	n := 0
 	for size := 0; n < min(len(p.queue), maxMembers) && size < maxSharedSize; n++ {
 		size += txnstate.Size(p.queue[n].items...)
@@ -215,99 +231,108 @@ func (p *pool) next() *party {
 		p.collecting = false
 		return nil
 	}
-	g := p.newPartyLocked(slices.Clone(p.queue[:n]))
+
+	b := p.newBatchLocked(slices.Clone(p.queue[:n]))
 	p.queue = slices.Delete(p.queue, 0, n)
-	return g
+	return b
 }
 
-// collect offers the queued transactions until there are none.
+// collect sends the queued transactions in batches until the queue is empty.
 func (p *pool) collect() {
 	for {
-		p.offers <- struct{}{} // each is released when the node closes, at the latest
-		g := p.next()
-		if g == nil {
-			p.offers.release()
+		p.tries <- struct{}{} // each is released when the node closes, at the latest
+		b := p.next()
+		if b == nil {
+			p.tries.release()
 			return
 		}
+
 		answered := make(chan struct{})
 		p.spawn(func() {
-			r := p.send(g, txnstate.OpOffer)
-			p.offers.release()
+			r := p.send(b, txnstate.OpOffer)
+			p.tries.release()
 			close(answered)
-			p.conclude(g, r)
+			p.conclude(b, r)
 		})
 		_ = clock.Sleep(p.base.life, p.base.service.env.Clock, shareWait, answered)
 	}
 }
 
-// conclude finishes a party after its first offer.
-func (p *pool) conclude(g *party, r result) {
+// conclude finishes a batch, given the result of its first non-blocking commit.
+func (p *pool) conclude(b *commitBatch, r result) {
 	if r.mayHaveCommitted() {
-		p.finish(g, r)
+		p.finish(b, r)
 		return
 	}
-	if len(g.members) == 1 {
-		p.finish(g, p.findRoom(g, r))
+	if len(b.members) == 1 {
+		p.finish(b, p.retryIfFull(b, r))
 		return
 	}
-	g.cancel()
-	for _, a := range g.members {
-		alone := p.alone(a)
-		p.spawn(func() { p.finish(alone, p.findRoom(alone, p.offer(alone))) })
+
+	// Nothing was committed. One transaction may have caused the refusal, so each is retried separately.
+	b.cancel()
+	for _, a := range b.members {
+		alone := p.batchOfOne(a)
+		p.spawn(func() { p.finish(alone, p.retryIfFull(alone, p.tryCommit(alone))) })
 	}
 }
 
-func (p *pool) offer(g *party) result {
-	if err := p.offers.acquire(g.ctx); err != nil {
+// tryCommit sends a non-blocking commit.
+func (p *pool) tryCommit(b *commitBatch) result {
+	if err := p.tries.acquire(b.ctx); err != nil {
 		return result{err: p.unsent(err)}
 	}
-	defer p.offers.release()
-	return p.send(g, txnstate.OpOffer)
+	defer p.tries.release()
+	return p.send(b, txnstate.OpOffer)
 }
 
-// findRoom returns r, the result of an offer, unless that found no room. It then makes the offer to
-// the other coordinators, and at last waits for room at one.
-func (p *pool) findRoom(g *party, r result) result {
+// retryIfFull returns r, the result of a non-blocking commit, unless the backlog was full. In that case
+// it tries the other coordinators, and finally waits for backlog space at one.
+func (p *pool) retryIfFull(b *commitBatch, r result) result {
 	full := func() bool { return errors.Is(r.err, ErrBacklogFull) }
 	for refusals := 1; full() && p.sessions.mayTryAnother(refusals); refusals++ {
-		r = p.offer(g)
+		r = p.tryCommit(b)
 	}
 	if !full() {
 		return r
 	}
-	ctx, cancel := clock.WithTimeout(g.ctx, p.base.service.env.Clock, maxHold)
+
+	ctx, cancel := clock.WithTimeout(b.ctx, p.base.service.env.Clock, maxHold)
 	defer cancel()
 	if p.waits.acquire(ctx) != nil {
 		return r
 	}
 	defer p.waits.release()
-	return p.send(g, txnstate.OpCommit)
+	return p.send(b, txnstate.OpCommit)
 }
 
-// send makes one request for the members that have not left.
-func (p *pool) send(g *party, op txnstate.Op) (r result) {
-	t, err := p.sessions.take(g.ctx)
+// send makes one request for the members that are not withdrawn.
+func (p *pool) send(b *commitBatch, op txnstate.Op) (r result) {
+	t, err := p.sessions.take(b.ctx)
 	if err != nil {
 		return result{err: p.unsent(err)}
 	}
 	defer func() { p.sessions.put(t, r.err) }()
+
 	var targets []ext.Partition
-	for _, a := range g.members {
+	for _, a := range b.members {
 		targets = append(targets, a.targets...)
 	}
-	if err := t.awaitReplicas(g.ctx, targets); err != nil {
+	if err := t.awaitReplicas(b.ctx, targets); err != nil {
 		return result{err: p.unsent(err)}
 	}
-	present := p.setSent(g, true)
-	if len(present) == 0 {
+
+	outputs := p.setSent(b, true)
+	if len(outputs) == 0 {
 		return result{err: raftlog.Retry(context.Canceled)}
 	}
-	items, err := outbox.Combine(present)
+
+	items, err := outbox.Combine(outputs)
 	if err != nil {
 		r.err = raftlog.Refused(err)
 	} else {
 		t.sequence++
-		r = t.decide(g.ctx, txnstate.Request{
+		r = t.decide(b.ctx, txnstate.Request{
 			Op:       op,
 			Session:  t.session,
 			Nonce:    t.nonce,
@@ -315,8 +340,9 @@ func (p *pool) send(g *party, op txnstate.Op) (r result) {
 			Items:    items,
 		})
 	}
+
 	if !r.mayHaveCommitted() {
-		p.setSent(g, false)
+		p.setSent(b, false)
 	}
 	return r
 }
@@ -332,12 +358,12 @@ func (p *pool) unsent(err error) error {
 	return err
 }
 
-// setSent marks the members that have not left, and returns their items.
-func (p *pool) setSent(g *party, sent bool) (items [][]copystate.Item) {
+// setSent marks the members that are not withdrawn, and returns their items.
+func (p *pool) setSent(b *commitBatch, sent bool) (items [][]copystate.Item) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, a := range g.members {
-		if !a.left {
+	for _, a := range b.members {
+		if !a.withdrawn {
 			a.sent = sent
 			items = append(items, a.items)
 		}
@@ -345,15 +371,18 @@ func (p *pool) setSent(g *party, sent bool) (items [][]copystate.Item) {
 	return items
 }
 
-// finish gives the result to the members that have not left.
-func (p *pool) finish(g *party, r result) {
-	g.cancel()
+// finish gives the result to the members that are not withdrawn.
+func (p *pool) finish(b *commitBatch, r result) {
+	b.cancel()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, a := range g.members {
-		if !a.left {
-			a.items, a.party, a.sent = nil, nil, true // it can no longer be withdrawn
-			a.shared = len(g.members) > 1
+	for _, a := range b.members {
+		if !a.withdrawn {
+			a.items = nil
+			a.batch = nil
+			a.sent = true // it can no longer be withdrawn
+			a.shared = len(b.members) > 1
 			a.settle(p.base.service, noInput{}, r)
 			close(a.done)
 		}

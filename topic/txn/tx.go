@@ -160,19 +160,22 @@ func (tx *Tx) commit(ctx context.Context) error {
 			return err
 		}
 	}
+
 	a := tx.attempt
 	select {
 	case <-a.done:
 	case <-ctx.Done():
 	}
+
 	switch {
 	case notify.Closed(a.done):
-	case tx.t.pool != nil && tx.t.pool.leave(a, false):
+	case tx.t.pool != nil && tx.t.pool.withdraw(a, false):
 		tx.attempt = nil
 		return raftlog.Retry(fmt.Errorf("no coordinator has taken the transaction: %w", ctx.Err()))
 	default:
 		return raftlog.UnknownCause(ctx)
 	}
+
 	switch {
 	case !errors.Is(a.err, ErrBacklogFull):
 		tx.output = nil
@@ -197,7 +200,8 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 		if err := cmp.Or(t.interrupted(ctx), outbox.CheckTargets(t.service.env.Meta, a.targets...)); err != nil {
 			return err
 		}
-		a.items, tx.attempt = r.Items, a
+		a.items = r.Items
+		tx.attempt = a
 		t.pool.submit(tx, a)
 		return nil
 	}

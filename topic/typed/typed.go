@@ -134,7 +134,9 @@ func (t Topic[T]) Consumer(handle func(context.Context, T) error) func(context.C
 
 // HandleRecord is like [Topic.Consumer], but handle also gets the record, with its Partition, Offset,
 // Key, Headers and AppendTime.
-func (t Topic[T]) HandleRecord(handle func(context.Context, T, stele.ConsumerRecord) error) func(context.Context, stele.ConsumerRecord) error {
+func (t Topic[T]) HandleRecord(
+	handle func(context.Context, T, stele.ConsumerRecord) error,
+) func(context.Context, stele.ConsumerRecord) error {
 	return func(ctx context.Context, r stele.ConsumerRecord) error {
 		v, err := t.Decode(r.Record)
 		if err != nil {

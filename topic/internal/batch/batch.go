@@ -58,6 +58,7 @@ func CheckKnown(data []byte) error {
 func (b Batch) CheckHeader() error {
 	size := int64(binary.LittleEndian.Uint32(b.data[offRecordsSize:]))
 	count := int64(b.Count())
+
 	switch err := b.checkFormat(); {
 	case err != nil:
 		return err
@@ -83,6 +84,10 @@ func (b Batch) CheckHeader() error {
 		return b.checkCommand()
 	case b.Kind() != record.KindData:
 		return Corrupt("unknown kind %d", b.Kind())
+	}
+
+	// The remaining checks apply to data batches.
+	switch {
 	case b.Codec() > newestCodec:
 		return Corrupt("unknown codec %d", b.Codec())
 	case size > maxRecordsSize:

@@ -121,7 +121,8 @@ func newBatch(kind record.Kind, info Info, records []byte) Batch {
 // initBatch writes kind and info into the zeroed header of data.
 func initBatch(data []byte, kind record.Kind, info Info) Batch {
 	binary.LittleEndian.PutUint32(data[offLength:], uint32(len(data)))
-	data[offFormat], data[offKind] = batchFormat, byte(kind)
+	data[offFormat] = batchFormat
+	data[offKind] = byte(kind)
 	binary.LittleEndian.PutUint64(data[offProducer:], uint64(info.Producer.ID))
 	binary.LittleEndian.PutUint32(data[offEpoch:], uint32(info.Producer.Epoch))
 	binary.LittleEndian.PutUint64(data[offSequence:], uint64(info.Producer.First))

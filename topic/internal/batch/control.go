@@ -154,5 +154,6 @@ func IsEssential(entry []byte, essential func(ext.ID, []byte) bool) bool {
 		return essential(id, b.Command())
 	}
 	kind := b.Kind()
-	return kind == record.KindSeal || kind == record.KindRetire || kind == record.KindLogStart || kind == record.KindExpire || kind == record.KindRewind
+	return kind == record.KindSeal || kind == record.KindRetire || kind == record.KindLogStart ||
+		kind == record.KindExpire || kind == record.KindRewind
 }

@@ -61,17 +61,19 @@ func (k *keeper) tick() time.Duration {
 	if k.began.IsZero() {
 		k.began = monotonic()
 	}
+
 	leader, _ := k.env.Meta.Leader()
 	saved := k.checkpoint()
 	if k.due(saved) {
 		started := monotonic()
 		own := instantOf(k.env.Clock.Now())
-		k.polled = (time.Time{})
+		k.polled = time.Time{}
 		if k.update(leader, saved) {
 			k.polled = started
 			k.own = own
 		}
 	}
+
 	r, known := k.Read()
 	if known || k.impatient() {
 		k.ready()
@@ -80,6 +82,7 @@ func (k *keeper) tick() time.Duration {
 		k.pause = backoff.Next(k.pause, 5*time.Millisecond, tickEvery/4)
 		return k.pause
 	}
+
 	why := r.Disagreement()
 	if why != "" && !k.warned {
 		k.env.Logger.Warn("clocks disagree; check their synchronization", zap.String("reason", why))
@@ -125,11 +128,13 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	shares := k.shares()
 	leads := leader == k.env.Node
 	known := k.current.Load() != nil
+
 	nodes := k.others()
 	if shares && !leads && known {
 		nodes = slices.DeleteFunc(nodes, func(n raftlog.NodeID) bool { return n != leader })
 	}
 	p := k.poll(k.env.Life, nodes, "", !known)
+
 	own := k.current.Load().lineAt(p.at)
 	l := own
 	copied := shares && p.newest != nil && p.newest.shared &&
@@ -143,9 +148,11 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 		}
 		return copied
 	}
+
 	if _, enough := p.majority(); !enough && l == nil && (saved == nil || !k.impatient()) {
 		return false
 	}
+
 	p.synchronized = k.synchronized()
 	p.mayHold = k.env.Meta.ClusterVersion() >= since.ClockHolds
 	next := advance(l, saved, p.vote, shares, leads)
@@ -159,6 +166,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	if !shares || !leads {
 		return voted
 	}
+
 	ctx, cancel := clock.WithTimeout(k.env.Life, k.env.Clock, callTimeout)
 	defer cancel()
 	return k.env.Meta.SetSetting(ctx, settingKey, string(next.checkpoint(p.vote).append(nil))) == nil && voted

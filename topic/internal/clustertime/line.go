@@ -225,7 +225,8 @@ func (l *line) count(i int, d time.Duration) {
 
 // differs reports whether other nodes should copy l without delay if they have old.
 func (l *line) differs(old *line) bool {
-	return l.lag != old.lag || l.shared != old.shared || l.hold != old.hold || (l.spread > 0) != (old.spread > 0) || !slices.Equal(l.steps, old.steps)
+	return l.lag != old.lag || l.shared != old.shared || l.hold != old.hold ||
+		(l.spread > 0) != (old.spread > 0) || !slices.Equal(l.steps, old.steps)
 }
 
 // narrow removes the uncertainty that copying has added to l, using the local line and clock

@@ -1,6 +1,6 @@
 // Package lineage tells which topic takes the place of a deleted one.
 //
-// A restored topic is a new incarnation, but it is the heir of the topic in its backup, and of all
+// A restored topic is a new incarnation, but it is the successor of the topic in its backup, and of all
 // others that were restored from that. The incarnation itself says so:
 //
 //	0    8  random

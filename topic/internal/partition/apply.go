@@ -174,9 +174,11 @@ func (p *Partition) load(next storage.Index) (err error) {
 			p.applied.start = storage.LogStart{}
 		}
 	}()
+
 	if !p.waitBound() {
 		return record.ErrPartitionClosed
 	}
+
 	a := &p.applied
 	log := p.group.Log()
 	at := log.Position()
@@ -184,12 +186,14 @@ func (p *Partition) load(next storage.Index) (err error) {
 		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, but the next entry to apply is %d",
 			p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
 	}
+
 	size, err := p.loadSnapshot(at)
 	if err != nil {
 		return err
 	}
 	a.restart(size)
 	a.state.builders = p.cfg.Builders
+
 	for i := max(a.state.index, at.StartIndex) + 1; i <= at.LastIndex; {
 		entries, err := log.Entries(i, at.LastIndex+1, replayBytes)
 		if err != nil {
@@ -200,6 +204,7 @@ func (p *Partition) load(next storage.Index) (err error) {
 		}
 		i += storage.Index(len(entries))
 	}
+
 	if a.state.next != at.NextOffset {
 		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, but replaying it gives offset %d",
 			p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)

@@ -64,6 +64,7 @@ func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.
 		Wanted: wanted,
 		Now:    l.p.Cutoff(policy.TombstoneAge) + policy.TombstoneAge.Milliseconds(),
 	}
+
 	err := l.p.ViewState(func(s *State) {
 		f.State = *s.Compaction()
 		f.Active = s.machines[ext.Compaction] != nil
@@ -75,14 +76,16 @@ func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.
 	if err != nil {
 		return f, err
 	}
+
 	if err := l.addTimes(&f); err != nil {
 		return f, err
 	}
+
 	segments, err := log.Segments()
 	for _, s := range segments {
 		if s.First >= f.Current.Begin {
 			f.Segments = append(f.Segments, s)
-			f.LogBytes = f.LogBytes + s.Bytes
+			f.LogBytes += s.Bytes
 		}
 	}
 	if err == nil && f.Active && f.RetainBytes > 0 && f.LogBytes > f.RetainBytes {

@@ -53,6 +53,7 @@ var errCorruptSnapshot = errors.New("topic: corrupt producer state")
 
 // AppendSnapshot encodes the state.
 func (s *State) AppendSnapshot(buf []byte) []byte {
+	// Use the oldest format that can represent the state.
 	format := byte(snapshotFormat)
 	if s.closing.last > 0 {
 		format = snapshotRetired
@@ -60,6 +61,7 @@ func (s *State) AppendSnapshot(buf []byte) []byte {
 	if !s.timeline.isZero() {
 		format = snapshotTimeline
 	}
+
 	buf = append(s.machines.append(buf), format)
 	buf = binary.AppendUvarint(buf, uint64(s.index))
 	buf = binary.AppendUvarint(buf, uint64(s.next))
@@ -70,6 +72,7 @@ func (s *State) AppendSnapshot(buf []byte) []byte {
 	if format == snapshotTimeline {
 		buf = s.timeline.append(buf)
 	}
+
 	p := s.producers
 	buf = binary.AppendUvarint(buf, uint64(p.now))
 	buf = binary.AppendUvarint(buf, uint64(p.forgottenID))
@@ -98,6 +101,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 	if len(data) == 0 || data[0] < snapshotFormat || data[0] > snapshotTimeline {
 		return nil, fmt.Errorf("%w: unknown format", errCorruptSnapshot)
 	}
+
 	decoder := codec.NewLenientDecoder(data[1:], errCorruptSnapshot)
 	c := &decoder
 	s := NewState(incarnation)
@@ -115,6 +119,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 	if data[0] == snapshotTimeline {
 		s.timeline = decodeTimeline(c, s.next)
 	}
+
 	s.producers.now = int64(c.UvarintMax(math.MaxInt64))
 	s.producers.forgottenID = record.ProducerID(c.Uvarint())
 	s.producers.forgottenEpoch = record.ProducerEpoch(c.UvarintMax(math.MaxUint32))
@@ -122,6 +127,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 	if c.Failed() || n > uint64(c.Len())/minProducerSize {
 		return nil, fmt.Errorf("%w: invalid header", errCorruptSnapshot)
 	}
+
 	for i := range n {
 		x := decodeProducer(c, s.producers.now, s.next)
 		if c.Failed() || s.producers.byID[x.id] != nil {
@@ -133,6 +139,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 		s.producers.byID[x.id] = x
 		s.producers.pushNewest(x)
 	}
+
 	if c.Len() != 0 {
 		return nil, fmt.Errorf("%w: %d trailing bytes", errCorruptSnapshot, c.Len())
 	}

@@ -57,6 +57,7 @@ func (s *State) Apply(index storage.Index, kind storage.EntryKind, data []byte) 
 	case len(data) == 0:
 		return Decision{Verdict: storage.VerdictEmpty, Base: s.next}
 	}
+
 	b, rest, err := batch.Read(data)
 	switch {
 	case err != nil:
@@ -81,6 +82,7 @@ func (s *State) Apply(index storage.Index, kind storage.EntryKind, data []byte) 
 	case b.Kind() == record.KindRewind:
 		return s.applyRewind(b)
 	}
+
 	if err := s.closing.refuses(); err != nil {
 		return s.refuse(err)
 	}

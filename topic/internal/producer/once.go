@@ -64,6 +64,7 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 		defer func() { end(err) }()
 	}
 	m.record[0] = p.env.Propagator.Carry(ctx, topic, m.record[:])[0]
+
 	switch {
 	case id == "" || len(id) > messageid.MaxID:
 		err = &metastore.InvalidError{
@@ -83,6 +84,7 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 	if err == nil {
 		return at, m.status == messageid.Duplicate, nil
 	}
+
 	if m.inDoubt && !request.IsUnknown(err) {
 		err = raftlog.Unknown(wire.WithoutOutcome(request.Wrap("the record may have been appended", err)))
 	}
@@ -134,6 +136,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 	}
 	n := uint32(len(v.queues))
 	home := PartitionOf(key, n)
+
 	m.terms = messageid.Terms{
 		Mode:       messageid.Probe,
 		Window:     uint32(v.topic.Config.DeduplicationWindow.Milliseconds()),
@@ -148,6 +151,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 		if q.cleared.Load() == n {
 			continue
 		}
+
 		switch at, err := p.sendMessage(ctx, q, m, []record.Record{{Headers: m.header[:]}}); {
 		case err != nil:
 			return at, notSent(err)
@@ -157,6 +161,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 			return at, nil
 		}
 	}
+
 	m.terms.Mode = messageid.Write
 	return p.sendMessage(ctx, p.openQueue(v, home, writeLane), m, m.record[:])
 }

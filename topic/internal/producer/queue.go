@@ -105,6 +105,7 @@ func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 	if pieces[0].async {
 		done = ctx.Done()
 	}
+
 	q.mu.Lock()
 	var out []completion
 	for _, c := range pieces {
@@ -115,11 +116,13 @@ func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 			out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 			continue
 		}
+
 		if q.p.cfg.Acks == record.AcksNone && c.condition == nil && q.lane == plainLane {
 			out = append(out, completion{c, result{base: record.NoOffset}})
 			c = c.detach(q)
 			done = nil
 		}
+
 		c.since = since
 		if q.p.env.Trace != nil {
 			c.values = ctx
@@ -225,7 +228,9 @@ func (q *queue) pumpLocked(out []completion) []completion {
 			q.p.env.Stats.Retries.Add(1)
 			b.pooled = nil // an earlier attempt may still read it
 		}
-		b.inFlight, b.sent, b.behind = true, true, q.mu.inFlight > 0
+		b.inFlight = true
+		b.sent = true
+		b.behind = q.mu.inFlight > 0
 		b.ticket = q.p.gate.enter()
 		q.mu.inFlight++
 		q.mu.serial = to.Local == nil && !q.p.canForward()
@@ -281,6 +286,7 @@ func (q *queue) buildBatchLocked() *pendingBatch {
 		b.pooled = bufpool.Get(batch.HeaderSize + size)
 		builder.EncodeInto(b.pooled)
 	}
+
 	n := 0
 	room := min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
 	b.values = q.p.life
@@ -307,6 +313,7 @@ claiming:
 			for i := range c.records {
 				builder.Append(&c.records[i])
 			}
+
 			c.state = callClaimed
 			c.batch = b
 			c.place = len(b.calls)
@@ -325,6 +332,7 @@ claiming:
 	}
 	q.dequeueLocked(n)
 	q.waiting.Add(-int64(b.size))
+
 	b.data = builder.Build(batch.Info{
 		Incarnation: q.Incarnation,
 		Codec:       q.p.cfg.Codec,
@@ -335,6 +343,7 @@ claiming:
 		bufpool.Put(b.pooled)
 		b.pooled = nil
 	}
+
 	if condition != nil {
 		b.data = batch.Of(b.data).WithCondition(*condition).Bytes()
 	}
@@ -342,6 +351,7 @@ claiming:
 		b.terms.Writer = uint32(request.Rand())
 		b.data = withTerms(b.data, b.terms)
 	}
+
 	b.first = q.mu.next
 	b.numbered = true
 	if q.mu.identity.id != 0 {
@@ -386,7 +396,8 @@ func (q *queue) dequeueLocked(n int) {
 	clear(q.mu.calls[:n])
 	q.mu.dequeued += n
 	if n == len(q.mu.calls) {
-		n, q.mu.calls = 0, q.mu.calls[:0] // reuse the slice
+		n = 0
+		q.mu.calls = q.mu.calls[:0] // reuse the slice
 	}
 	q.mu.calls = q.mu.calls[n:]
 }

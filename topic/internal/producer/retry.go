@@ -22,7 +22,8 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 	outcome := raftlog.OutcomeOf(err)
 	var fenced *record.FencedError
 	switch {
-	case errors.Is(err, record.ErrTopicIncarnationMismatch), errors.Is(err, record.ErrSealed), errors.Is(err, record.ErrRetired), errors.Is(err, record.ErrTopicDeleted):
+	case errors.Is(err, record.ErrTopicIncarnationMismatch), errors.Is(err, record.ErrSealed),
+		errors.Is(err, record.ErrRetired), errors.Is(err, record.ErrTopicDeleted):
 		if !errors.Is(err, record.ErrTopicIncarnationMismatch) && !errors.Is(err, record.ErrTopicDeleted) {
 			err = fmt.Errorf("%w (%w)", record.ErrTopicDeleted, err)
 		}

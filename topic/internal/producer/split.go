@@ -38,6 +38,7 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 	var keyless *queue
 	byPartition := map[uint32]*share{}
 	for i := range records {
+		// All records without a key go to one partition.
 		q := keyless
 		if q == nil || records[i].Key != nil {
 			q = p.choose(v, records[i].Key)
@@ -45,6 +46,7 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 		if records[i].Key == nil {
 			keyless = q
 		}
+
 		sh := byPartition[q.Partition]
 		if sh == nil {
 			sh = &share{queue: q}
@@ -53,9 +55,11 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 		}
 		sh.indexes = append(sh.indexes, i)
 	}
+
 	if len(s.shares) == 1 {
 		return p.produce(ctx, s.shares[0].queue, records)
 	}
+
 	for _, sh := range s.shares {
 		selected := make([]record.Record, len(sh.indexes))
 		for i, index := range sh.indexes {

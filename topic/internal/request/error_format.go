@@ -84,6 +84,7 @@ func sentinel(code byte) error {
 	case codeTrimmed:
 		return wire.ErrTrimmed
 	}
+
 	return nil
 }
 
@@ -131,6 +132,7 @@ func classify(err error) (byte, []uint64) {
 	case errors.As(err, &diskFull):
 		return codeDiskFull, []uint64{uint64(diskFull.Left), uint64(diskFull.Reserve)}
 	}
+
 	for code := codeIncarnation; code <= codeTrimmed; code++ {
 		if errors.Is(err, sentinel(code)) {
 			return code, nil
@@ -210,6 +212,7 @@ func typed(code byte, f [maxErrorFields]uint64) error {
 	case codeDiskFull:
 		return &raftlog.DiskFullError{Left: int64(f[0]), Reserve: int64(f[1])}
 	}
+
 	return sentinel(code)
 }
 

@@ -81,14 +81,16 @@ func (n *Node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 		<-ctx.Done()
 		return nil, raftlog.UnknownCause(ctx)
 	}
+
 	c.mu.Lock()
-	meet := c.incoming
+	intercept := c.incoming
 	c.mu.Unlock()
-	if meet != nil {
-		if err := meet(n.ID, to, method); err != nil {
+	if intercept != nil {
+		if err := intercept(n.ID, to, method); err != nil {
 			return nil, err
 		}
 	}
+
 	var response []byte
 	var err error
 	if strings.HasPrefix(method, "topic.") {
@@ -96,6 +98,8 @@ func (n *Node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 	} else {
 		response, err = target.Meta.HandleCall(ctx, n.ID, method, request)
 	}
+
+	// The request has been handled, but its response can still be lost.
 	if c.Node(to) != target {
 		return nil, raftlog.Unknown(errors.New("the connection broke"))
 	}

@@ -156,6 +156,7 @@ func RequireRange(t *testing.T, n *Node, top metastore.Topic, index uint32, star
 	for at := range want {
 		end = max(end, at+1)
 	}
+
 	Settle(t, "it has all", func() bool {
 		g := n.Group(top.Incarnation, index)
 		if g == nil {
@@ -164,11 +165,14 @@ func RequireRange(t *testing.T, n *Node, top metastore.Topic, index uint32, star
 		_, readable := g.Readable()
 		return readable && g.Log().NextOffset() >= end
 	})
+
+	partition := ext.Partition{Incarnation: top.Incarnation, Index: index}
 	for at := start; at < end; {
-		fetched, err := n.Topics.Internals().Fetch(t.Context(), n.ID, ext.Partition{Incarnation: top.Incarnation, Index: index}, at, 1<<20, new([]byte))
+		fetched, err := n.Topics.Internals().Fetch(t.Context(), n.ID, partition, at, 1<<20, new([]byte))
 		require.NoError(t, err)
 		data := fetched.Batches
 		require.NotEmpty(t, data)
+
 		for len(data) > 0 {
 			var b topic.Batch
 			b, data, err = topic.ReadBatch(data)

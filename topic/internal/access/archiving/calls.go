@@ -121,6 +121,7 @@ func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	switch r.op {
 	case opAdvance:
 		return nil, m.serveAdvance(ctx, r.offsets)
@@ -134,6 +135,8 @@ func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 		}
 		return nil, raftlog.Retry(errors.New("archive: the node's ingress has not started"))
 	}
+
+	// Only the archive's writer serves the remaining operations.
 	w := m.writer.Load()
 	switch {
 	case w == nil, r.op == opPing && !(*w).Healthy(r.ticket.Claim):
@@ -141,6 +144,7 @@ func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 	case r.op == opPing:
 		return nil, nil
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, LongPoll)
 	defer cancel()
 	t, err := (*w).Await(ctx, r.ticket)

@@ -102,6 +102,7 @@ func (s *State) encode() []byte {
 func decodeState(b []byte) (s State, err error) {
 	d := newDecoder(b)
 	excludes := d.Version(versionExcluding) == versionExcluding
+
 	s.revision = d.Uvarint()
 	s.Every = readDuration(d)
 	s.MaxHold = readDuration(d)
@@ -109,6 +110,7 @@ func decodeState(b []byte) (s State, err error) {
 	s.Claim = d.Uvarint()
 	s.Verified = readInt(d)
 	s.Released = d.Bool()
+
 	s.History = d.String(maxText)
 	s.Parent = d.String(maxText)
 	s.Epoch = d.Uvarint()
@@ -119,9 +121,11 @@ func decodeState(b []byte) (s State, err error) {
 		d.Fill(id[:])
 		s.Pending = append(s.Pending, id)
 	}
+
 	s.BaseTime = readInt(d)
 	s.BaseBytes = readInt(d)
 	s.NewBytes = readInt(d)
+
 	s.Lost = d.Uvarint()
 	s.Breaks = d.Uvarint()
 	s.BreakTime = readInt(d)
@@ -134,6 +138,7 @@ func decodeState(b []byte) (s State, err error) {
 			s.Exclude = append(s.Exclude, d.String(maxText))
 		}
 	}
+
 	if err := d.End(); err != nil {
 		return State{}, err
 	}

@@ -43,21 +43,25 @@ func (s *Survey) Committed(ctx context.Context, partitions []ext.Partition) map[
 			}
 		}
 	}
+
 	requests := map[storage.NodeID][]byte{}
 	for node, asked := range byNode {
 		requests[node] = appendPartitions(newRequest(opSurvey), asked)
 	}
 	responses := s.callAll(ctx, requests)
+
 	views := map[ext.Partition][]view{}
 	for node, asked := range byNode {
 		got, err := decodeViews(responses[node])
-		if s.silent[node] = err != nil || len(got) != len(asked); s.silent[node] {
+		s.silent[node] = err != nil || len(got) != len(asked)
+		if s.silent[node] {
 			continue
 		}
 		for i, p := range asked {
 			views[p] = append(views[p], got[i])
 		}
 	}
+
 	entries := map[ext.Partition]Entry{}
 	for p, all := range views {
 		if e, ok := committed(all); ok {

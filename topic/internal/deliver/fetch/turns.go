@@ -107,8 +107,10 @@ func (f *Fetcher) rotate() *lane {
 		if len(f.mu.line) == 0 {
 			return nil
 		}
+
 		l := f.mu.line[0]
-		f.mu.line[0], f.mu.line = nil, f.mu.line[1:]
+		f.mu.line[0] = nil
+		f.mu.line = f.mu.line[1:]
 		l.inLine = false
 		if l.life.Err() == nil {
 			f.current = l
@@ -116,7 +118,9 @@ func (f *Fetcher) rotate() *lane {
 	}
 	l := f.current
 	if l.walker == nil {
-		if l.walker, f.spare = f.spare, nil; l.walker == nil {
+		l.walker = f.spare
+		f.spare = nil
+		if l.walker == nil {
 			l.walker = new(walker)
 		}
 		l.walker.reset(l.chunks[0])

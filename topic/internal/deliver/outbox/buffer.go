@@ -80,6 +80,7 @@ func (b *Buffer) Topic() string { return b.first }
 func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, records []topic.Record) error {
 	t, err := b.router.Topic(ctx, name)
 	if err == nil && partition != nil && *partition >= uint32(len(t.Partitions)) {
+		// The local metadata may not show a recently added partition yet.
 		if err = b.router.env.Meta.Barrier(ctx); err != nil {
 			return raftlog.Retry(fmt.Errorf("look up partition %d of %q: %w", *partition, name, err))
 		}
@@ -88,6 +89,7 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 	if err != nil {
 		return err
 	}
+
 	records = b.router.env.Propagator.Carry(ctx, name, records)
 	if err := b.router.env.Admit.Check(ctx, &t, records...); err != nil {
 		return err
@@ -97,6 +99,7 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 			return err
 		}
 	}
+
 	size := b.size
 	for i := range records {
 		size += records[i].Size() + RecordOverhead
@@ -104,11 +107,13 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 	if size > b.limit {
 		return &topic.TooLargeError{Record: -1, Size: size, Max: b.limit}
 	}
+
 	for i := range records {
 		if err := CheckLost(&t, t.Partitions[b.choose(&t, partition, records[i].Key)]); err != nil {
 			return err
 		}
 	}
+
 	b.size = size
 	if len(records) > 0 && b.first == "" {
 		b.first = name

@@ -109,7 +109,9 @@ func (s *Spool) recover(seg *segment, last bool) ([]placed, error) {
 	if err != nil {
 		return nil, err
 	}
-	if seg.size, seg.corrupt = c.end, c.gaps || (c.torn && !last); seg.corrupt {
+	seg.size = c.end
+	seg.corrupt = c.gaps || (c.torn && !last)
+	if seg.corrupt {
 		s.corrupt++
 		s.cfg.Logger.Error("corrupt ingress file; undelivered records in its damaged part are lost", zap.String("file", seg.path))
 	}

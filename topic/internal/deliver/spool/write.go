@@ -135,6 +135,7 @@ func (s *Spool) write(items []copystate.Item) (refs []ref, err error) {
 			return nil, raftlog.Retry(err)
 		}
 	}
+
 	seg := w.segments[len(w.segments)-1]
 	frame, places := encodeFrame(seg.number, seg.size, items)
 	end := seg.size + len(frame)
@@ -142,6 +143,7 @@ func (s *Spool) write(items []copystate.Item) (refs []ref, err error) {
 		frame = append(frame, make([]byte, fill)...)
 		w.filled = end + fill
 	}
+
 	if _, err = w.file.WriteAt(frame, int64(seg.size)); err == nil {
 		err = w.file.SyncData()
 	}
@@ -150,6 +152,7 @@ func (s *Spool) write(items []copystate.Item) (refs []ref, err error) {
 		s.cfg.Logger.Error("ingress write failed", zap.Error(w.err))
 		return nil, raftlog.Unknown(w.err)
 	}
+
 	seg.size = end
 	for _, p := range places {
 		refs = append(refs, p.in(seg))
@@ -262,6 +265,7 @@ func (s *Spool) moveItems(from *segment) error {
 		}
 	}
 	s.mu.Unlock()
+
 	var items []copystate.Item
 	for to, refs := range live {
 		read, err := s.read(to, refs)
@@ -273,9 +277,11 @@ func (s *Spool) moveItems(from *segment) error {
 	if len(items) == 0 {
 		return nil
 	}
+
 	refs, err := s.write(items)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// The lock was released during the copy, so an item may have left its queue since.
 	for i, r := range refs {
 		if q := s.mu.queues[items[i].To]; q != nil {
 			if at := q.search(r.sequence); at < len(q.refs) && q.refs[at].sequence == r.sequence {

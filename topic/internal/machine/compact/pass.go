@@ -146,6 +146,7 @@ func (l Limits) copySurvivors(
 ) error {
 	p := &s.Pending
 	c := Command{Op: OpKeep, Revision: p.Begin, From: p.Covered(), Clean: clean}
+
 	keep := func(r Record) bool {
 		switch {
 		case r.Offset >= clean:
@@ -157,6 +158,7 @@ func (l Limits) copySurvivors(
 		}
 		return true
 	}
+
 	emit := func(batch []byte, end storage.Offset) error {
 		if len(c.Batches) > 0 && len(c.Batches)+len(batch) > l.KeepBytes {
 			if err := log.Propose(ctx, c); err != nil {
@@ -169,6 +171,7 @@ func (l Limits) copySurvivors(
 		c.Batches = append(c.Batches, batch...)
 		return nil
 	}
+
 	if err := log.Filter(ctx, Range{&s.Current, from, p.Cut}, Origin{clean, p.Horizon}, keep, emit); err != nil {
 		return err
 	}

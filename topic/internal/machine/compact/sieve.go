@@ -98,17 +98,21 @@ func (s *sieve) markDirty(ctx context.Context, low, width uint64) (fits bool, er
 			s.dirtyRange.To = r.Offset
 			return false
 		}
+
 		n++
 		if r.Offset < s.resume {
 			s.dirty.next = n
 		}
+
 		if r.Key == nil {
 			return true
 		}
 		key := digestOf(r.Key)
+		// The subtraction wraps around for a hash below low, so one comparison checks both bounds.
 		if uint64(binary.BigEndian.Uint32(key[:]))-low >= width {
 			return true
 		}
+
 		if previous, known := s.latest[key]; known {
 			s.dirty.set(previous)
 		} else if fits = len(s.latest) < s.Keys || width == 1; !fits {

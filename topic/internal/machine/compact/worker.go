@@ -87,10 +87,12 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 			return 0, err
 		}
 	}
+
 	pass := &f.Pending
 	if pass.Begin == 0 || f.Hold < pass.Clean || f.Off || f.Unrecorded {
 		return checkEvery, nil
 	}
+
 	now := clock.System().Now()
 	if p.waitingFor != pass.Begin {
 		p.waitingFor = pass.Begin
@@ -102,9 +104,13 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 		p.missing = missing
 		p.advanced = now
 	}
-	if waited := now.Sub(p.waitingSince); missing > 0 && waited < followerPatience && now.Sub(p.advanced) < followerStall {
+
+	// Wait for lagging followers, but for a limited time and only while they make progress.
+	waited := now.Sub(p.waitingSince)
+	if missing > 0 && waited < followerPatience && now.Sub(p.advanced) < followerStall {
 		return waited, nil
 	}
+
 	term, err := p.Replica.Group.Log().Term(pass.Begin - 1)
 	if err == nil {
 		err = p.Propose(w.Env.Life, Command{Op: OpFinish, Revision: pass.Begin, To: pass.Cut, Term: term})

@@ -76,7 +76,8 @@ func (g *Group) memberIndex() map[MemberID]int {
 	index := map[MemberID]int{}
 	for _, t := range g.Topics {
 		for i := range t.Slots {
-			index[t.Slots[i].Owner], index[t.Slots[i].Target] = 0, 0
+			index[t.Slots[i].Owner] = 0
+			index[t.Slots[i].Target] = 0
 		}
 	}
 	for i := range g.Members {

@@ -114,11 +114,16 @@ func (s *State) hold(r Request) error {
 	case r.Op == OpPublish && holder != r.ID:
 		return ErrNotMember
 	}
-	if size := r.Roster.Size(); size > MaxRoster {
+
+	size := r.Roster.Size()
+	if size > MaxRoster {
 		return exceeded("bytes of members", size, MaxRoster)
-	} else if err := s.admit("bytes of members", size-g.Roster.Size(), maxAllRosters, func(g *Group) int { return g.Roster.Size() }); err != nil {
+	}
+	rosterSize := func(g *Group) int { return g.Roster.Size() }
+	if err := s.admit("bytes of members", size-g.Roster.Size(), maxAllRosters, rosterSize); err != nil {
 		return err
 	}
+
 	g.Members = []Member{r.Member}
 	g.setRoster(r.Roster)
 	for _, id := range r.Unlisted {

@@ -265,6 +265,7 @@ func Decode(b []byte) (ext.Machine, error) {
 // Encode returns the encoding of r.
 func (r Request) Encode() []byte {
 	b := codec.AppendBytes([]byte{version, byte(r.Op)}, r.Group)
+
 	switch r.Op {
 	case OpJoin:
 		b = appendList(appendMember(b, r.Member), r.Topics, appendTopic)
@@ -277,7 +278,10 @@ func (r Request) Encode() []byte {
 	case OpRestore:
 		b = appendList(appendUint(b, r.Revision), r.Topics, appendAnnotated)
 	case OpPublish:
-		b = appendList(appendRoster(appendMember(appendUint(b, r.ID), r.Member), r.Roster), r.Unlisted, appendIncarnation)
+		b = appendUint(b, r.ID)
+		b = appendMember(b, r.Member)
+		b = appendRoster(b, r.Roster)
+		b = appendList(b, r.Unlisted, appendIncarnation)
 	case OpReset, OpErase, OpSeek:
 		b = appendList(appendUint(b, r.Revision), r.Topics, appendTopic)
 	case OpDelete:
@@ -303,6 +307,7 @@ func DecodeRequest(b []byte) (Request, error) {
 	d := codec.NewDecoder(b, ErrMalformed)
 	d.Version(version)
 	r := Request{Op: Op(d.Byte()), Group: readGroupName(&d)}
+
 	switch r.Op {
 	case OpJoin:
 		r.Member = readMember(&d)
@@ -349,6 +354,7 @@ func DecodeRequest(b []byte) (Request, error) {
 	default:
 		d.Failf("operation %d", r.Op)
 	}
+
 	if len(r.Topics) > r.Op.MaxTopics() {
 		d.Failf("%d topics", len(r.Topics))
 	}

@@ -150,6 +150,7 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 	if err != nil {
 		return Response{}, err
 	}
+
 	switch r.Op {
 	case OpCommit:
 		return Response{Fenced: s.commit(r)}, nil

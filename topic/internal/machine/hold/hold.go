@@ -1,5 +1,5 @@
 // Package hold is the state machine of feature ext.Holds: what a partition remembers
-// for parties that keep their position elsewhere.
+// for readers that keep their position elsewhere.
 //
 // A [Lease] keeps the records that a running backup needs from being removed. Its owner renews it,
 // and the leader releases it once the renewals stop.
@@ -66,22 +66,28 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 			l.Renewed = e.Stamp
 			return nil, s.acquire(l)
 		}
+
 	case opRelease:
 		id := d.Uvarint()
 		if d.End() == nil {
 			s.leases = slices.DeleteFunc(s.leases, func(l Lease) bool { return l.ID == id })
 		}
+
 	case opBoundary:
 		m := readMark(d)
 		n := len(s.boundaries)
 		if d.End() == nil && (n == 0 || s.boundaries[n-1].Epoch < m.Epoch) {
 			s.boundaries = append(s.boundaries[max(n+1-maxBoundaries, 0):], m)
 		}
+
 	case opImport:
-		if i := (Import{ext.ID(d.Byte()), d.Rest()}); d.End() == nil && (i.Feature == ext.Queues || i.Feature == ext.Fanout || i.Feature == ext.Relay) {
+		i := Import{ext.ID(d.Byte()), d.Rest()}
+		importable := i.Feature == ext.Queues || i.Feature == ext.Fanout || i.Feature == ext.Relay
+		if d.End() == nil && importable {
 			return i, nil
 		}
 		d.Failf("import of another feature")
+
 	default:
 		d.Failf("operation %d", op)
 	}

@@ -139,6 +139,7 @@ func (s *State) Check(t Terms, ids []Digest) Results {
 	if t.Mode == Probe && t.Partitions > s.fence {
 		return nil
 	}
+
 	first := s.expired(t.Now, t.Window)
 	unknown := New
 	room := int(t.Limit) - (s.Len() - first)
@@ -150,6 +151,7 @@ func (s *State) Check(t Terms, ids []Digest) Results {
 	case t.Mode == Probe:
 		unknown = Cleared
 	}
+
 	results := make(Results, len(ids))
 	whole := true
 	seen := make(map[Digest]int, len(ids))
@@ -161,6 +163,7 @@ func (s *State) Check(t Terms, ids []Digest) Results {
 			continue
 		}
 		seen[id] = i
+
 		switch at := s.ids.find(id); {
 		case at >= first && s.ids.at(at).writer == t.Writer && t.Mode == Write:
 			*r = Result{Appended, s.ids.at(at).offset}
@@ -174,6 +177,7 @@ func (s *State) Check(t Terms, ids []Digest) Results {
 		}
 		whole = whole && r.Status == New
 	}
+
 	if whole {
 		return nil
 	}

@@ -98,7 +98,8 @@ func (t *table) drop(n int) {
 	t.first = t.first + uint32(n)
 	t.skip = t.skip + n
 	for ; t.skip >= blockEntries; t.skip -= blockEntries {
-		t.blocks[0], t.blocks = nil, t.blocks[1:]
+		t.blocks[0] = nil
+		t.blocks = t.blocks[1:]
 	}
 	if t.n == 0 {
 		*t = table{}

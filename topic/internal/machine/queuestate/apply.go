@@ -154,10 +154,11 @@ func (s *step) issue() Token {
 }
 
 func (s *step) apply(op Op) (r OpResult) {
+	needsDefinition := op.Kind == Create || op.Kind == Replay || (op.Kind == Update && s.format >= V2)
 	switch {
 	case op.Kind == Sync:
 		return OpResult{Err: s.sync(op.Token, op.Definitions)}
-	case (op.Kind == Create || op.Kind == Replay || (op.Kind == Update && s.format >= V2)) && len(op.Definitions) != 1:
+	case needsDefinition && len(op.Definitions) != 1:
 		return OpResult{Err: ErrMalformed}
 	case op.Kind == Recount && s.format >= V2:
 		for _, q := range s.Queues {
@@ -168,6 +169,7 @@ func (s *step) apply(op Op) (r OpResult) {
 		r.Token, r.Err = s.create(op.Definitions[0])
 		return r
 	}
+
 	q, err := s.Queue(op.Queue)
 	if err != nil {
 		return OpResult{Err: err}
@@ -175,6 +177,7 @@ func (s *step) apply(op Op) (r OpResult) {
 	if (s.format < V2 && op.Kind > Sync) || s.format < op.Kind.Format() {
 		return OpResult{Err: ErrMalformed}
 	}
+
 	switch op.Kind {
 	case Lease:
 		return s.lease(q, op.Items)
@@ -284,10 +287,12 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 	case i < 0:
 		return Stale
 	}
+
 	r := &q.records[i]
 	if held := r.status == leased || (r.expired && s.format >= V2); !held || r.lease != item.Lease {
 		return Stale
 	}
+
 	switch op.Kind {
 	case Ack:
 		q.set(i, settled)

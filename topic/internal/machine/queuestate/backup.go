@@ -27,7 +27,8 @@ func (s *State) ConfirmDelivered(channel uint64, last Token) {
 func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e ext.Entry) {
 	s.Format = max(s.Format, catalog.Format, V2)
 	s.Revision = Token{}
-	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
+	// sync cannot fail for a valid catalog.
+	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition)))
 }
 
 // Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued anew, so
@@ -40,6 +41,7 @@ func (s *State) Restore(epoch uint32, rename func(topic string) string) {
 		s.issued++
 		return Token{Epoch: epoch, Sequence: s.issued}
 	}
+
 	for _, q := range s.Queues {
 		s.Revision = issue()
 		q.ID = s.Revision
@@ -49,13 +51,15 @@ func (s *State) Restore(epoch uint32, rename func(topic string) string) {
 		q.DeadLetter = rename(q.DeadLetter)
 		q.formerDeadLetter = rename(q.formerDeadLetter)
 	}
+
+	// Failures get their tokens after all queues, so that the queue IDs do not depend on a partition's failures.
 	for _, q := range s.Queues {
 		for i := range q.Failed {
 			q.Failed[i].Mark = issue()
 		}
 		for i := range q.records {
 			r := &q.records[i]
-			r.lease = (Token{})
+			r.lease = Token{}
 			r.expired = false
 			if r.status == leased {
 				r.status = ready

@@ -99,10 +99,12 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 			return ErrMalformed
 		}
 	}
+
 	queues := make([]*Queue, len(catalog))
 	for i, def := range catalog {
 		q, err := s.Queue(def.ID)
-		if err != nil {
+		isNew := err != nil
+		if isNew {
 			q = new(Queue)
 		}
 		if s.format >= V2 {
@@ -110,7 +112,8 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 			q.Restored = def.Restored
 			q.Paused = def.Paused
 		}
-		if err != nil {
+
+		if isNew {
 			q.Definition = def
 			s.restart(q)
 		} else if def.Generation.Compare(q.Generation) > 0 {
@@ -119,6 +122,7 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 		}
 		queues[i] = q
 	}
+
 	s.Revision = revision
 	s.Queues = queues
 	return nil

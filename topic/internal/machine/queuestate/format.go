@@ -329,6 +329,7 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 	q.DeadLettered = d.Uvarint()
 	q.Removed = d.Uvarint()
 	q.next = ReadOffset(d)
+
 	for i := range d.CountMax(q.room(), 6) {
 		r := record{
 			offset:   ReadOffset(d),
@@ -343,6 +344,7 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 		}
 		q.records = append(q.records, r)
 	}
+
 	for range d.CountMax(q.room(), 5) {
 		f := Failure{Offset: ReadOffset(d), Attempts: d.Uvarint32(), Mark: copystate.ReadMark(d), Rejected: d.Bool()}
 		if format >= V2 {
@@ -350,6 +352,7 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 		}
 		q.Failed = append(q.Failed, f)
 	}
+
 	if format >= V2 {
 		q.Discarded = d.Uvarint()
 		q.formerDeadLetter = d.String(maxName)
@@ -357,11 +360,13 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 	if format >= V3 {
 		q.Canceled = d.Uvarint()
 		for i := range d.CountMax(maxTombstones, 1) {
-			if q.tombstones = append(q.tombstones, ReadOffset(d)); i > 0 && q.tombstones[i] <= q.tombstones[i-1] {
+			q.tombstones = append(q.tombstones, ReadOffset(d))
+			if i > 0 && q.tombstones[i] <= q.tombstones[i-1] {
 				d.Failf("tombstone %d is out of order", q.tombstones[i])
 			}
 		}
 	}
+
 	q.index()
 	return q
 }

@@ -24,12 +24,14 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	if n.Fail(err) {
 		return
 	}
+
 	if err := n.Meta.Require(since.TransactionRights); err != nil {
 		n.Fail(raftlog.Retry(errors.New(err.Error())))
 	}
 	if r.Nonce == 0 && r.Op != OpWait {
 		n.Fail(errNoNonce)
 	}
+
 	n.Coordinator(p.Incarnation)
 	switch r.Op {
 	case OpOpen:

@@ -124,12 +124,14 @@ func Decode(b []byte) (ext.Machine, error) {
 	if len(b) == 0 {
 		return s, nil
 	}
+
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	s.channel = d.Uvarint()
 	s.opened = SessionID(d.Uvarint())
 	s.last = copystate.ReadMark(&d)
 	s.discarded = copystate.ReadMark(&d)
+
 	for i := range d.CountMax(maxSessions, 9) {
 		o := session{
 			id:       SessionID(d.UvarintMax(uint64(s.opened))),
@@ -141,10 +143,12 @@ func Decode(b []byte) (ext.Machine, error) {
 			status:   readStatus(&d),
 			used:     copystate.ReadMark(&d),
 		}
-		if s.sessions = append(s.sessions, o); i > 0 && s.sessions[i-1].id >= o.id {
+		s.sessions = append(s.sessions, o)
+		if i > 0 && s.sessions[i-1].id >= o.id {
 			d.Failf("sessions are out of order")
 		}
 	}
+
 	for previous := (copystate.Item{}); d.Len() > 0 && !d.Failed(); {
 		item := copystate.ReadItem(&d)
 		if cmp.Or(compareTargets(previous.To, item.To), previous.Mark.Compare(item.Mark)) >= 0 {

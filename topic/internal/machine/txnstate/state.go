@@ -257,7 +257,9 @@ func (s *State) settle(r *Request) {
 		}
 		n := q.after(through.Mark)
 		freed := Size(q.items[:n]...)
-		q.items, q.size, s.size = slices.Delete(q.items, 0, n), q.size-freed, s.size-freed
+		q.items = slices.Delete(q.items, 0, n)
+		q.size -= freed
+		s.size -= freed
 		if len(q.items) == 0 {
 			delete(s.queues, through.To)
 		}

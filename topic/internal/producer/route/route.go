@@ -96,15 +96,17 @@ func (c *Cache) Failed(
 	if c.hints == nil {
 		c.hints = map[wire.Address]hint{}
 	}
+
 	h := c.hints[a]
 	if silent {
 		h.silent = node
 		h.since = now
 	}
-	named := says != nil && says.Node != 0 && says.Node != node
 	if now.Sub(h.since) >= avoidSilentFor {
 		h.silent = 0
 	}
+
+	named := says != nil && says.Node != 0 && says.Node != node
 	if named && says.Node != h.silent {
 		h.node = says.Node
 		h.guessed = time.Time{}

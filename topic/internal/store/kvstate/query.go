@@ -117,6 +117,7 @@ func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
 		}
 		q.After = m.floor
 	}
+
 	page := Response{Revision: q.After}
 	size := 0
 	scanned := 0
@@ -125,16 +126,17 @@ func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
 			page.Status = StatusMore
 			return false
 		}
+
 		d := codec.NewDecoder(stored, errMalformed)
 		for _, it := range readItems(&d) {
 			page.Revision = it.Revision
 			if q.contains(it.Key) {
 				it.Value = bytes.Clone(it.Value)
 				page.Items = append(page.Items, it)
-				size = size + it.Size()
+				size += it.Size()
 			}
 		}
-		scanned = scanned + len(stored)
+		scanned += len(stored)
 		err = damaged(d.End())
 		return err == nil
 	})

@@ -172,6 +172,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	if err != nil {
 		return Response{Status: StatusMalformed}.encode(), nil
 	}
+
 	t := change{s: s, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
 	var r Response
 	switch c.Type {
@@ -204,6 +205,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r.Revision = s.meta.revision
 	return r.encode(), nil
 }

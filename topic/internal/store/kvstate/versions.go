@@ -77,6 +77,7 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 	if size == 0 {
 		return nil
 	}
+
 	for len(v.byKey) > 0 && v.bytes+size > db.CacheBytes() {
 		v.evict()
 		missing, size = v.missing(ops)
@@ -84,6 +85,7 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 	if v.byKey == nil {
 		v.byKey = map[string]keyVersion{}
 	}
+
 	v.lookups++
 	slices.Sort(missing)
 	missing = slices.Compact(missing)
@@ -96,13 +98,14 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 		b.PeekAll(keys, func(i int, stored []byte) {
 			d := codec.NewDecoder(stored, errMalformed)
 			it := readItem(&d)
-			found[i] = (keyVersion{it.Revision, it.Expiry})
+			found[i] = keyVersion{it.Revision, it.Expiry}
 			if d.End() != nil {
 				err = damaged(d.End())
 			}
 		})
 		return found, err
 	})
+
 	for i := range found {
 		v.byKey[missing[i]] = found[i]
 		v.bytes += cost(missing[i])

@@ -183,6 +183,8 @@ func (t *table) encode() []byte {
 			broken = append(broken, name)
 		}
 	}
+
+	// Trailing sections are omitted if they are empty.
 	more := len(broken) > 0 || len(t.queues) > 0
 	if t.tick != 0 || more {
 		b = binary.AppendUvarint(b, t.tick)
@@ -193,10 +195,12 @@ func (t *table) encode() []byte {
 	if !more {
 		return b
 	}
+
 	b = binary.AppendUvarint(b, uint64(len(broken)))
 	for _, name := range broken {
 		b = codec.AppendBytes(b, name)
 	}
+
 	b = binary.AppendUvarint(b, uint64(len(t.queues)))
 	for _, name := range slices.Sorted(maps.Keys(t.queues)) {
 		b = appendQueue(codec.AppendBytes(b, name), t.queues[name])
@@ -216,6 +220,7 @@ func decodeTable(b []byte) (table, error) {
 	if d.Len() == 0 {
 		return t, d.End()
 	}
+
 	t.tick = d.Uvarint()
 	for _, name := range slices.Sorted(maps.Keys(t.leases)) {
 		l := t.leases[name]
@@ -225,6 +230,7 @@ func decodeTable(b []byte) (table, error) {
 	if d.Len() == 0 && t.tick != 0 {
 		return t, d.End()
 	}
+
 	for range d.CountMax(len(t.leases), 1) {
 		name := d.String(MaxName)
 		l, held := t.leases[name]
@@ -234,6 +240,7 @@ func decodeTable(b []byte) (table, error) {
 		}
 		t.leases[name] = l
 	}
+
 	for range d.CountMax(maxWaiters, 21) {
 		name := d.String(MaxName)
 		q := readQueue(&d)

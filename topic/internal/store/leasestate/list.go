@@ -53,7 +53,8 @@ func (s *store) list(request []byte) []byte {
 		return Response{Status: StatusMalformed}.encode()
 	}
 	s.mu.Lock()
-	leases, waiters := maps.Clone(s.table.leases), map[string]int{} // so that sorting does not delay renewals
+	leases := maps.Clone(s.table.leases) // so that sorting does not delay renewals
+	waiters := map[string]int{}
 	for name, q := range s.table.queues {
 		waiters[name] = len(q.waiters)
 	}

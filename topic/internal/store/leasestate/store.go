@@ -95,12 +95,15 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	if err != nil {
 		return Response{Status: StatusMalformed}.encode(), nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	tick := s.table.tick
 	token := s.table.leases[c.Name].Token
 	call := s.table.callOf(c.Name)
 	r := s.table.apply(c, e.Epoch, e.Offset)
+
 	now := monotonic.Now()
 	if s.table.tick != tick {
 		s.ticked = now
@@ -110,12 +113,14 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 			}
 		}
 	}
+
 	l, held := s.table.leases[c.Name]
 	if r.Status == StatusGranted {
 		s.timers[c.Name] = now.Add(l.TTL)
 	} else if !held {
 		delete(s.timers, c.Name)
 	}
+
 	if l.Token != token {
 		s.wake(subject{name: c.Name})
 		if held {

@@ -56,18 +56,21 @@ func (t *table) age(d time.Duration) {
 func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 	revision := stores.Revision(epoch, offset)
 	defer t.settle(c.Name, revision)
+
 	l, held := t.leases[c.Name]
 	switch {
 	case c.Op == OpAdvance:
 		if above := stores.EpochOf(c.Token) + 1; above > epoch+t.bias {
 			t.bias = above - epoch
 		}
+
 	case c.Op == OpTick:
 		if c.Renewal == t.tick {
 			t.age(c.TTL)
 			t.tick = revision
 		}
 		return Response{Status: StatusHeld}
+
 	case !held && (c.Op == OpAcquire || (c.Op.acquires() && t.queues[c.Name].admits(c))):
 		t.leave(c)
 		if len(t.leases) >= MaxLeases {
@@ -76,6 +79,7 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		l = c.Lease
 		l.Token = stores.Revision(epoch+t.bias, offset)
 		fallthrough
+
 	case held && ((c.Op.acquires() && c.Owner == l.Owner) || (c.Op == OpRenew && c.Token == l.Token)):
 		if !l.broken {
 			l.Renewal = revision
@@ -86,12 +90,15 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		if c.Op > OpTick { // older callers do not know the status
 			return t.describe(c.Name, StatusBroken)
 		}
+
 	case c.Op == OpQueue:
 		if ticket, ok := t.join(c, revision); ok {
 			return Response{Status: StatusQueued, Token: ticket}
 		}
+
 	case c.Op == OpSkip:
 		t.skip(c, revision)
+
 	case held && (c.Op == OpBreak || c.Op == OpRevoke) && (c.Token == 0 || c.Token == l.Token):
 		l.broken = true
 		t.leases[c.Name] = l
@@ -99,10 +106,13 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 			delete(t.leases, c.Name)
 		}
 		return Response{StatusBroken, l.Token, l.Value}
+
 	case c.Op == OpRelease && c.Owner != l.Owner:
 		t.leave(c)
+
 	case c.Op == OpRelease, c.Op == OpExpire && c.Renewal == l.Renewal:
 		delete(t.leases, c.Name)
 	}
+
 	return t.describe(c.Name, StatusHeld)
 }

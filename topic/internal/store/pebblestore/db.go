@@ -118,7 +118,9 @@ func (db *DB) update(f func() error) error {
 func (db *DB) pending() *Batch {
 	if db.batch == nil {
 		db.batch = newBatch(db.engine.pebble.NewIndexedBatch(), db.prefix)
-		db.batch.fills, db.batch.gaps, db.batch.walked = &db.gaps, &db.gaps.pending, db.gaps.hint
+		db.batch.fills = &db.gaps
+		db.batch.gaps = &db.gaps.pending
+		db.batch.walked = db.gaps.hint
 	}
 	return db.batch
 }

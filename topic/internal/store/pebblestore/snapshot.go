@@ -47,7 +47,8 @@ func (s snapshot) Close() error { return s.guard.Run(s.state.Close) }
 // WriteTo writes the snapshot. It calls w outside s.guard, whose calls may outlive a database
 // failure, so that w is not used after WriteTo returns.
 func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
-	for chunk, next := []byte{snapshotVersion}, firstKey; next != nil; chunk = chunk[:0] {
+	next := firstKey
+	for chunk := []byte{snapshotVersion}; next != nil; chunk = chunk[:0] {
 		err := s.guard.Run(func() error {
 			r := Reader{from: s.state, prefix: s.prefix}
 			first := next
@@ -65,8 +66,9 @@ func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
 		if err != nil {
 			return written, err
 		}
+
 		if next == nil {
-			chunk = append(chunk, 0)
+			chunk = append(chunk, 0) // an empty key ends the snapshot
 		}
 		n, err := w.Write(chunk)
 		written += int64(n)
@@ -88,12 +90,14 @@ func (db *DB) Restore(from io.Reader) error {
 	if err := db.update(empty); err != nil {
 		return err
 	}
+
 	r := bufio.NewReader(from)
 	if version, err := r.ReadByte(); err != nil {
 		return err
 	} else if version != snapshotVersion {
 		return fmt.Errorf("%w: version %d", errMalformed, version)
 	}
+
 	var key, value []byte
 	for done := false; !done; {
 		b := newBatch(new(pebble.Batch), db.prefix)
@@ -108,6 +112,7 @@ func (db *DB) Restore(from io.Reader) error {
 			if key[0] == 0 {
 				return fmt.Errorf("%w: reserved key", errMalformed)
 			}
+
 			if value, err = readField(r, value); err != nil {
 				return err
 			}
@@ -116,6 +121,7 @@ func (db *DB) Restore(from io.Reader) error {
 				return b.err
 			}
 		}
+
 		if err := db.update(func() error { return db.apply(b) }); err != nil {
 			return err
 		}

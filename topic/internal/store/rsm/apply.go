@@ -65,6 +65,7 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 			return false, err
 		}
 	}
+
 	at := position{incarnation: r.log.topic.Incarnation}
 	if len(stored) > 0 {
 		var err error
@@ -75,6 +76,7 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 	if at.incarnation != r.log.topic.Incarnation {
 		return false, r.refusePosition(ctx, "the machine was deleted or restored, or this is another cluster")
 	}
+
 	var mark ext.Mark
 	err := r.retry(ctx, func() (err error) {
 		mark, err = r.log.host.Resume(ctx, r.log.Commands(), ext.Mark{Epoch: at.recovery, Offset: at.next})
@@ -86,6 +88,7 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 	if mark.Offset < at.next {
 		return false, r.refusePosition(ctx, fmt.Sprintf("a forced recovery lost the commands from offset %d, which it has applied", mark.Offset))
 	}
+
 	at.recovery = mark.Epoch
 	r.state.Lock()
 	defer r.state.Unlock()
@@ -196,6 +199,7 @@ func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []res
 		if err != nil {
 			return nil, err
 		}
+
 		at.advance(c.next-1, e, len(record.Value))
 		if e.kind == kindMarker {
 			m, err := decodeMarker(record.Value)
@@ -205,6 +209,7 @@ func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []res
 			at.noteSnapshot(m.extent(), m.bytes)
 			continue
 		}
+
 		value, err := r.machine.Apply(Entry{
 			Command: record.Value,
 			Offset:  c.next - 1,

@@ -43,8 +43,8 @@ type courier struct {
 	timers  stall[slot]
 	heads   map[ext.Partition]stall[copystate.Mark]
 
-	survey   survey
-	bequests stall[storage.Incarnation]
+	survey    survey
+	redirects stall[storage.Incarnation]
 
 	recurring stall[slot]
 	warned    time.Time        // monotonic; of a rule that cannot be evaluated
@@ -118,7 +118,8 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 		return poll, nil
 	}
 	fire := command{op: opFire, now: uint64(max(reached.UnixMilli(), 0))}
-	first, left := h.floor, int64(h.floor.due-fire.now) // ms
+	first := h.floor
+	left := int64(h.floor.due - fire.now) // ms
 	wait := poll
 	if c.env.Meta.ClusterVersion() >= since.ClusterTime {
 		fire.op = opFireAll

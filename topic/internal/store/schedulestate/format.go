@@ -45,7 +45,7 @@ import (
 // The database, and so a snapshot, holds:
 //
 //	'c' | incarnation(16)                              destination(8)
-//	'd' | destination(8)                               topic | records | heir, unless 0
+//	'd' | destination(8)                               topic | records | successor, unless 0
 //	'g' | id                                           [from | to]; the gaps of a recurring item, in Unix ms
 //	'h'                                                totals | serial | fired | floor due | floor serial |
 //	                                                   wall floor due | wall floor serial, unless the rest is 0 |
@@ -129,7 +129,7 @@ type command struct {
 	moves     []Move
 	ifAbsent  bool
 	advances  []advance
-	bequest   bequest
+	redirect  redirect
 }
 
 // Add returns the command that schedules items.
@@ -272,7 +272,7 @@ func (c command) encode() []byte {
 	case opRecur, opRecurInGaps:
 		return appendList(b, c.advances, advance.append)
 	case opInherit:
-		return c.bequest.append(b)
+		return c.redirect.append(b)
 	case opSettle:
 		return c.progress[0].append(codec.AppendBool(b, c.discarded))
 	}
@@ -282,6 +282,7 @@ func (c command) encode() []byte {
 func decodeCommand(b []byte) (c command, _ error) {
 	d := codec.NewDecoder(b, ErrMalformed)
 	d.Version(version)
+
 	switch c.op = op(d.Byte()); c.op {
 	case opAdd:
 		c.now = d.UvarintMax(maxMillis)
@@ -296,7 +297,8 @@ func decodeCommand(b []byte) (c command, _ error) {
 		c.topics = readList(&d, readTopic)
 		c.wall = d.UvarintMax(maxMillis)
 		for i := range d.CountMax(fireRecords, 2) {
-			if c.named = append(c.named, slot{d.UvarintMax(wallBase - 1), d.Uvarint()}); i > 0 && c.named[i-1].compare(c.named[i]) >= 0 {
+			c.named = append(c.named, slot{d.UvarintMax(wallBase - 1), d.Uvarint()})
+			if i > 0 && c.named[i-1].compare(c.named[i]) >= 0 {
 				d.Failf("timers out of order")
 			}
 		}
@@ -315,7 +317,7 @@ func decodeCommand(b []byte) (c command, _ error) {
 		c.progress = readList(&d, readProgress)
 		c.moves = readList(&d, readMove)
 	case opInherit:
-		c.bequest = readBequest(&d)
+		c.redirect = readRedirect(&d)
 	default:
 		d.Failf("operation %d", c.op)
 	}

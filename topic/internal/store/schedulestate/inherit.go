@@ -17,10 +17,10 @@ import (
 )
 
 // When a destination is deleted and restored, the leader proposes inherit commands, from cluster
-// version 7. They move its due records to the outbox of the heir, as many at a time as a fire command
-// would. Each gets a new partition and mark, because the heir may have fewer partitions, and may have
-// received later marks. The last command makes the old destination stand for the heir, so that its
-// timers need not be rewritten.
+// version 7. They move its due records to the outbox of its successor, the restored topic, as many at a
+// time as a fire command would. Each gets a new partition and mark, because the successor may have fewer
+// partitions, and may have received later marks. The last command makes the old destination an alias of
+// the successor, so that its timers need not be rewritten.
 
 const (
 	// holdTime is how long due records wait for a missing topic to be restored.
@@ -31,15 +31,15 @@ const (
 
 var errHeld = errors.New("the topic is missing; unless a restore of it begins, they are discarded an hour after its deletion")
 
-// A bequest names the heir of a missing destination.
-type bequest struct {
+// A redirect names the successor of a missing destination.
+type redirect struct {
 	from storage.Incarnation
 	to   Topic
 }
 
-func (q bequest) append(b []byte) []byte { return q.to.append(append(b, q.from[:]...)) }
+func (q redirect) append(b []byte) []byte { return q.to.append(append(b, q.from[:]...)) }
 
-func readBequest(d *codec.Decoder) (q bequest) {
+func readRedirect(d *codec.Decoder) (q redirect) {
 	d.Fill(q.from[:])
 	q.to = readTopic(d)
 	if q.from == q.to.Incarnation {
@@ -48,12 +48,13 @@ func readBequest(d *codec.Decoder) (q bequest) {
 	return q
 }
 
-func (s *step) inherit(q bequest) {
+func (s *step) inherit(q redirect) {
 	old := s.numberOf(q.from)
 	if old == 0 {
 		return
 	}
-	heir := s.address(q.to)
+
+	successor := s.address(q.to)
 	out := s.newFiring()
 	moved := 0
 	size := 0
@@ -61,10 +62,10 @@ func (s *step) inherit(q bequest) {
 	for _, l := range s.lanesOf(old) {
 		var last copystate.Mark
 		s.outbox(l, s.stream(l), func(m copystate.Mark, record []byte) bool {
-			out.add(heir, l.outboxKey(m), record)
+			out.add(successor, l.outboxKey(m), record)
 			last = m
-			moved = moved + 1
-			size = size + len(record)
+			moved++
+			size += len(record)
 			return !full()
 		})
 		s.drop(l, last)
@@ -73,9 +74,10 @@ func (s *step) inherit(q bequest) {
 		}
 	}
 	out.finish()
+
 	if row := s.row(old); !full() && row.records > 0 {
-		row.heir = heir
-		s.row(heir).records++
+		row.successor = successor
+		s.row(successor).records++
 		s.writes.Delete(currentKey(q.from))
 	}
 }
@@ -105,7 +107,7 @@ type survey struct {
 	at              time.Time // monotonic; zero if it found work
 }
 
-// inherit addresses the records of missing topics to their heirs. Its errors are those of the database.
+// inherit addresses the records of missing topics to their successors. Its errors are those of the database.
 func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) error {
 	meta := c.env.Meta
 	now := clock.System().Now()
@@ -115,35 +117,38 @@ func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) 
 	if (unchanged && !last.at.IsZero()) || meta.ClusterVersion() < since.RestoredSuccessors {
 		return nil
 	}
+
 	topics, err := view(c.DB, (*tables).topics)
 	if err != nil {
 		return err
 	}
 	c.survey = survey{changes, h.serial, now}
-	inherited := c.sortOut(topics, now)
+	inherited := c.findRestored(topics, now)
 	if len(inherited) == 0 {
 		return nil
 	}
+
 	c.survey.at = time.Time{}
-	if c.bequests.observe(inherited[0]) < standby {
+	if c.redirects.observe(inherited[0]) < standby {
 		return nil
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
 	defer cancel()
 	for _, from := range inherited {
-		if c.bequeath(ctx, from) != nil {
+		if c.proposeRedirect(ctx, from) != nil {
 			break // the log or the metadata are unavailable, which is reported elsewhere
 		}
 	}
 	return nil
 }
 
-// sortOut returns the topics that have a usable heir, and notes which are missing without any.
-func (s *store) sortOut(topics []storage.Incarnation, now time.Time) (inherited []storage.Incarnation) {
+// findRestored returns the topics that have a usable successor, and notes which are missing without any.
+func (s *store) findRestored(topics []storage.Incarnation, now time.Time) (inherited []storage.Incarnation) {
 	missing := map[storage.Incarnation]time.Time{}
 	for _, id := range topics {
-		switch heir, ok := lineage.Heir(s.env.Meta, id); {
-		case lineage.Usable(heir):
+		switch successor, ok := lineage.Heir(s.env.Meta, id); {
+		case lineage.Usable(successor):
 			inherited = append(inherited, id)
 		case !ok && lineage.Missing(s.env.Meta, id):
 			missing[id] = s.missingSince(id, now)
@@ -153,7 +158,7 @@ func (s *store) sortOut(topics []storage.Incarnation, now time.Time) (inherited 
 	return inherited
 }
 
-// missingSince returns since when this replica has seen a topic missing without an heir, or else now.
+// missingSince returns since when this replica has seen a topic missing without a successor, or else now.
 func (s *store) missingSince(id storage.Incarnation, now time.Time) time.Time {
 	if all := s.missing.Load(); all != nil && !(*all)[id].IsZero() {
 		return (*all)[id]
@@ -161,19 +166,22 @@ func (s *store) missingSince(id storage.Incarnation, now time.Time) time.Time {
 	return now
 }
 
-func (s *store) bequeath(ctx context.Context, from storage.Incarnation) error {
+// proposeRedirect proposes one inherit command for a missing topic, if it has a usable successor.
+func (s *store) proposeRedirect(ctx context.Context, from storage.Incarnation) error {
 	meta := s.env.Meta
 	if _, unknown := meta.TopicByIncarnation(from); unknown != nil {
 		if err := meta.Barrier(ctx); err != nil {
 			return err
 		}
 	}
-	heir, _ := lineage.Heir(meta, from)
-	if !lineage.Usable(heir) {
+
+	successor, _ := lineage.Heir(meta, from)
+	if !lineage.Usable(successor) {
 		return nil
 	}
-	q := bequest{from, Topic{heir.Incarnation, uint32(len(heir.Partitions))}}
-	_, err := s.env.Handle.Propose(ctx, command{op: opInherit, bequest: q}.encode())
+
+	q := redirect{from, Topic{successor.Incarnation, uint32(len(successor.Partitions))}}
+	_, err := s.env.Handle.Propose(ctx, command{op: opInherit, redirect: q}.encode())
 	return err
 }
 

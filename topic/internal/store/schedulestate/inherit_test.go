@@ -20,7 +20,7 @@ var (
 )
 
 func inherit(from, to Topic) []byte {
-	return command{op: opInherit, bequest: bequest{from.Incarnation, to}}.encode()
+	return command{op: opInherit, redirect: redirect{from.Incarnation, to}}.encode()
 }
 
 func fireAt(now uint64) []byte { return command{op: opFire, now: now}.encode() }

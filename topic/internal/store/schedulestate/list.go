@@ -55,6 +55,7 @@ func (t *tables) list(from []byte, lag int64) []byte {
 	if bytes.Compare(from, floor) < 0 {
 		from = floor
 	}
+
 	var (
 		slots  []slot
 		timers []timer
@@ -67,13 +68,17 @@ func (t *tables) list(from []byte, lag int64) []byte {
 		}
 		slots = append(slots, slotOf(key))
 		timers = append(timers, t.readTimer(bytes.Clone(value)))
-		size = size + len(value)
+		size += len(value)
 		return true
 	})
+
 	b := appendUints(codec.AppendBytes(nil, next), uint64(len(timers)))
 	for i, tm := range timers {
 		to := t.destination(tm.destination)
-		b = codec.AppendBytes(appendUints(append(codec.AppendBytes(b, tm.id), to.Incarnation[:]...), slots[i].timeOfDay(lag)), tm.record)
+		b = codec.AppendBytes(b, tm.id)
+		b = append(b, to.Incarnation[:]...)
+		b = appendUints(b, slots[i].timeOfDay(lag))
+		b = codec.AppendBytes(b, tm.record)
 	}
 	return b
 }

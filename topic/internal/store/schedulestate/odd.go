@@ -24,7 +24,8 @@ func oddity(text string) string {
 	for i, field := range fields {
 		for term := range strings.SplitSeq(field, ",") {
 			if oddStep(term, cronFields[i].size) {
-				return fmt.Sprintf(`%q is no even interval, since the count of %ss starts again after %d; use "@every" with the interval, or list the values`,
+				return fmt.Sprintf(`%q is no even interval, since the count of %ss starts again after %d; `+
+					`use "@every" with the interval, or list the values`,
 					term, cronFields[i].unit, cronFields[i].size)
 			}
 		}
@@ -41,7 +42,8 @@ func oddity(text string) string {
 	case month == "*" && weekday == "*" && slices.Contains([]string{"29", "30", "31"}, day):
 		return fmt.Sprintf(`it skips the months without a day %s; use "L" for the last day, or give the months as "1-12"`, day)
 	case weekday != "*" && weekday != "?" && slices.Contains([]string{"1-7", "8-14", "15-21", "22-28"}, day):
-		return `it is due on those days of the month and also on those weekdays; give only the weekday and check the day in the handler, or list the days with commas`
+		return `it is due on those days of the month and also on those weekdays; ` +
+			`give only the weekday and check the day in the handler, or list the days with commas`
 	}
 	return ""
 }

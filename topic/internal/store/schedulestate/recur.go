@@ -97,6 +97,7 @@ func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
 		if first.After(now) {
 			return false
 		}
+
 		tm := t.readTimer(value)
 		it := t.readBody(tm)
 		r, err := rules.parse(it.Repeat)
@@ -104,17 +105,19 @@ func (t *tables) planRecur(floor slot, now time.Time) (p recurPlan) {
 			p.err = err
 			return true
 		}
+
 		occurrence := history{t.gaps(tm.id), it.Last}.choose(r, first, now)
 		next := r.next(occurrence)
 		if next.IsZero() {
 			p.err = errors.New("a rule has no next occurrence")
 			return true
 		}
+
 		if occurrence.After(first) {
 			p.skipping++
 		}
 		p.advances = append(p.advances, advance{at, uint64(occurrence.UnixMilli()), uint64(next.UnixMilli())})
-		size = size + len(value)
+		size += len(value)
 		return len(p.advances) < fireRecords && size < fireBytes
 	})
 	return p

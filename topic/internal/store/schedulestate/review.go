@@ -89,9 +89,11 @@ func (r *reviewer) pass(t *tables, now time.Time) (found findings) {
 		}
 		return back
 	}
+
 	if key, tm := t.find(r.suspect); key != nil && slotOf(key).recurs() {
 		look(slotOf(key), tm)
 	}
+
 	from := t.header().repeatFloor
 	items := 0
 	size := 0
@@ -101,14 +103,15 @@ func (r *reviewer) pass(t *tables, now time.Time) (found findings) {
 	if r.from.compare(from) > 0 {
 		from = r.from
 	}
+
 	r.from = slot{}
 	t.scanRecurring(from, func(at slot, value []byte) bool {
 		if items == fireRecords || size >= fireBytes {
 			r.from = at
 			return false
 		}
-		items = items + 1
-		size = size + len(value)
+		items++
+		size += len(value)
 		if back := look(at, t.readTimer(value)); back != 0 && back < at.timeOfDay(0) {
 			found.returns = append(found.returns, advance{slot: at, next: back})
 		}

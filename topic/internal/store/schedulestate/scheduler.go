@@ -164,21 +164,27 @@ func (s *step) apply(c command) bool {
 		for i := range c.items {
 			s.add(&c.items[i], c.now)
 		}
+
 	case opPut:
 		return s.put(c)
+
 	case opRecur, opRecurInGaps:
 		for _, a := range c.advances {
 			s.advance(a, c.op == opRecurInGaps)
 		}
+
 	case opCancel:
 		if !s.remove(c.id) {
 			return false
 		}
 		s.head.Canceled++
+
 	case opFire, opFireAll:
 		s.fire(c)
+
 	case opInherit:
-		s.inherit(c.bequest)
+		s.inherit(c.redirect)
+
 	case opSettle, opRebind:
 		for _, p := range c.progress {
 			s.settle(p, c.discarded)
@@ -221,7 +227,7 @@ func (s *step) finish() {
 			continue
 		}
 		s.writes.Delete(destinationKey(n))
-		if to.heir == 0 {
+		if to.successor == 0 {
 			s.writes.Delete(currentKey(to.Incarnation))
 		}
 	}
@@ -238,8 +244,8 @@ func (s *step) row(n uint64) *destination {
 
 // resolve returns the number of the destination for which n stands.
 func (s *step) resolve(n uint64) uint64 {
-	for s.row(n).heir != 0 {
-		n = s.row(n).heir
+	for s.row(n).successor != 0 {
+		n = s.row(n).successor
 	}
 	return n
 }
@@ -251,8 +257,8 @@ func (s *step) edit(n uint64) *destination { return s.row(s.resolve(n)) }
 func (s *step) release(n uint64) {
 	to := s.row(n)
 	to.records--
-	if to.records == 0 && to.heir != 0 {
-		s.release(to.heir)
+	if to.records == 0 && to.successor != 0 {
+		s.release(to.successor)
 	}
 }
 

@@ -59,16 +59,16 @@ func (h *header) admit(at slot) {
 // number, so that a restore need not rewrite them.
 type destination struct {
 	Topic
-	records uint64 // including one for each destination whose heir it is
-	// heir, unless it is 0, is the destination for which this one stands. It then has only timers, and
-	// no topic has its number.
-	heir uint64
+	records uint64 // including one for each destination whose successor it is
+	// successor, unless it is 0, is the destination of which this one is an alias. An alias has only
+	// timers, and no topic has its number.
+	successor uint64
 }
 
 func (to *destination) encode() []byte {
 	b := appendUints(to.append(nil), to.records)
-	if to.heir != 0 {
-		b = appendUints(b, to.heir)
+	if to.successor != 0 {
+		b = appendUints(b, to.successor)
 	}
 	return b
 }
@@ -137,8 +137,8 @@ func (t *tables) numberOf(id storage.Incarnation) (n uint64) {
 // destination returns the destination for which a number stands.
 func (t *tables) destination(n uint64) destination {
 	to := t.storedDestination(n)
-	for to.heir != 0 {
-		to = t.storedDestination(to.heir)
+	for to.successor != 0 {
+		to = t.storedDestination(to.successor)
 	}
 	return to
 }
@@ -147,7 +147,7 @@ func (t *tables) storedDestination(n uint64) (to destination) {
 	t.row(destinationKey(n), func(d *codec.Decoder) {
 		to = destination{Topic: readTopic(d), records: d.Uvarint()}
 		if d.Len() > 0 {
-			to.heir = d.Uvarint()
+			to.successor = d.Uvarint()
 		}
 	})
 	return to

@@ -98,7 +98,9 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 // call returns the response of the local copy, or else of any replica.
 func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 	s := search{request: q, wait: r.Wait, timeout: firstAttempt, reason: errNoResponse}
-	switch c, missed := h.serving(), h.choice.missed.Load(); {
+	c := h.serving()
+	missed := h.choice.missed.Load()
+	switch {
 	case c == nil:
 	case missed != nil:
 		h.checkLocal(c, *missed)
@@ -117,6 +119,7 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 	env := &h.service.env
 	began := clock.System().Now()
 	_, hasDeadline := ctx.Deadline()
+
 	again := false
 	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
 	err := retrier.Do(ctx, func() error {
@@ -125,9 +128,11 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 		if err != nil {
 			return err
 		}
+
 		var ok bool
 		response, ok = h.tryEach(ctx, nodes, &s)
-		switch late := clock.System().Now().Sub(began) > patience+s.wait; {
+		late := clock.System().Now().Sub(began) > patience+s.wait
+		switch {
 		case ok:
 			return nil
 		case isFinal(s.reason):
@@ -138,6 +143,7 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 			return raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w",
 				h.topic.Name, wire.WithoutOutcome(s.reason)))
 		}
+
 		again = true
 		return raftlog.Retry(s.reason)
 	})
@@ -166,16 +172,18 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	env := &h.service.env
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	outcomes := make(chan outcome, len(nodes))
 	q := s.request
 	timeout := s.timeout + s.wait
 	var silent []storage.NodeID // were asked, and have neither responded nor failed before their timeout
 	s.lost = 0
+
 	for asked, ended := 0, 0; ended < len(nodes); {
 		var turn <-chan time.Time
 		if asked < len(nodes) {
 			node := nodes[asked]
-			asked = asked + 1
+			asked++
 			silent = append(silent, node)
 			go func() {
 				response, err := h.attempt(attempts, node, q, timeout)
@@ -188,6 +196,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			defer timer.Stop()
 			turn = timer.C()
 		}
+
 		var o outcome
 		select {
 		case <-turn:
@@ -196,6 +205,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		case o = <-outcomes:
 			ended++
 		}
+
 		switch {
 		case o.node != 0 && o.err == nil:
 			h.choice.prefer(o.node, silent, env.Node)
@@ -217,6 +227,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		s.reason = o.err
 		silent = slices.DeleteFunc(silent, func(node storage.NodeID) bool { return node == o.node })
 	}
+
 	if len(silent) > 0 {
 		s.timeout = min(s.timeout+time.Second, max(env.CallTimeout, firstAttempt))
 	}

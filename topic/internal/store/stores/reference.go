@@ -60,7 +60,7 @@ func (r *Reference) Query(ctx context.Context, read Read) ([]byte, error) {
 	return r.call(ctx, func(h *Handle) ([]byte, error) { return h.Query(ctx, read) })
 }
 
-// call repeats f on the heirs of deleted stores, unless it may have had an effect.
+// call repeats f on the successors of deleted stores, unless it may have had an effect.
 func (r *Reference) call(ctx context.Context, f func(*Handle) ([]byte, error)) ([]byte, error) {
 	for {
 		h := r.handle.Load()
@@ -68,21 +68,21 @@ func (r *Reference) call(ctx context.Context, f func(*Handle) ([]byte, error)) (
 		if !errors.Is(deleted, topic.ErrTopicDeleted) || raftlog.OutcomeOf(deleted) != raftlog.OutcomeRefused {
 			return response, deleted
 		}
-		heir, why, err := r.heirOf(ctx, h)
+		successor, why, err := r.successorOf(ctx, h)
 		if err != nil {
 			return nil, err
 		}
-		if heir == nil {
+		if successor == nil {
 			r.refusals.Add(&h.service.env, h.topic.Name, h.topic.Incarnation, why)
 			return nil, deleted
 		}
-		r.handle.CompareAndSwap(h, heir)
+		r.handle.CompareAndSwap(h, successor)
 	}
 }
 
-// heirOf returns the store to move on to from a deleted one. If there is none, it returns nil, and
+// successorOf returns the store to move on to from a deleted one. If there is none, it returns nil, and
 // the reason if the store was restored.
-func (r *Reference) heirOf(ctx context.Context, h *Handle) (heir *Handle, why string, err error) {
+func (r *Reference) successorOf(ctx context.Context, h *Handle) (successor *Handle, why string, err error) {
 	if r.pinned != "" {
 		return nil, r.pinned, nil
 	}
@@ -94,19 +94,19 @@ func (r *Reference) heirOf(ctx context.Context, h *Handle) (heir *Handle, why st
 	if !lineage.Usable(t) {
 		return nil, "", nil
 	}
-	heir, err = h.service.Handle(t)
+	successor, err = h.service.Handle(t)
 	if err != nil || r.newest.Load() == 0 {
-		return heir, "", err
+		return successor, "", err
 	}
 	if meta.ClusterVersion() < since.RestoredSuccessors {
 		return nil, "following a restored store needs cluster version 7", nil
 	}
-	epoch, err := heir.epoch(ctx)
+	epoch, err := successor.epoch(ctx)
 	if err != nil {
 		return nil, "", err
 	}
 	if epoch <= EpochOf(r.newest.Load()) {
 		return nil, "the restored store would repeat revisions that the program has seen, as when a backup is restored twice", nil
 	}
-	return heir, "", nil
+	return successor, "", nil
 }

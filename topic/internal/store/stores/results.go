@@ -102,7 +102,8 @@ func (r *recorder) shrink(bytes int64) {
 func (r *recorder) dropLocked(bytes, before int64) {
 	for len(r.results) > 0 && (r.bytes.Load() > bytes || r.results[0].second < before) {
 		r.countLocked(-len(r.results[0].data) - resultOverhead)
-		r.results[0], r.results = result{}, r.results[1:]
+		r.results[0] = result{}
+		r.results = r.results[1:]
 	}
 }
 

@@ -100,6 +100,7 @@ func (w *worker) runCopy() error {
 	s := w.service
 	life, fail := context.WithCancelCause(w.life)
 	defer fail(nil)
+
 	var store Store
 	err := s.cfg.FS.MkdirAll(w.dir, 0o755)
 	if err == nil {
@@ -119,12 +120,14 @@ func (w *worker) runCopy() error {
 		s.env.Logger.Error("cannot open the local copy of a store", zap.String("topic", w.topic.Name), zap.Error(err))
 		return err
 	}
+
 	c := &localCopy{store: s.results.newRecorder(store)}
 	defer s.results.forget(c.store)
 	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
 	w.current.Store(c)
 	defer w.current.Store(nil)
 	defer context.AfterFunc(life, c.replica.Stop)()
+
 	<-c.replica.Done()
 	return errors.Join(cmp.Or(context.Cause(life), c.replica.Err()), s.site.Do(store.Close))
 }

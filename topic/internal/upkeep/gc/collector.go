@@ -89,6 +89,7 @@ func chooseGarbage(f sweepFacts) (all []Garbage) {
 			}
 		}
 	}
+
 	held := map[storage.ReplicaID]bool{}
 	for _, d := range f.quarantined {
 		if r, ok := d.Replica(); ok && d.Held() {
@@ -98,6 +99,7 @@ func chooseGarbage(f sweepFacts) (all []Garbage) {
 			addDead(d.Incarnation())
 		}
 	}
+
 	var moved []Garbage
 	for i := range f.replicas {
 		st := &f.replicas[i]
@@ -303,18 +305,21 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 			return err
 		}
 	}
+
 	p, err := c.Env.Meta.Confirm(ctx, what.Claim())
 	if err != nil {
 		return err
 	}
+
 	var got storage.Destroyed
 	add := func(d storage.Destroyed) {
 		got.Dirs = append(got.Dirs, d.Dirs...)
-		got.Bytes = got.Bytes + d.Bytes
+		got.Bytes += d.Bytes
 		for _, k := range d.Kept {
 			err = errors.Join(err, fmt.Errorf("%s is kept: %s", k.Dir, k.Reason))
 		}
 	}
+
 	ids := []storage.ReplicaID{what.Replica}
 	if what.Replica == 0 {
 		d, e := c.Env.Store.DestroyTopic(p)
@@ -329,6 +334,7 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 			err = errors.Join(err, e)
 		}
 	}
+
 	c.turns.of(what).reported = ""
 	c.Owner.Kept(what, nil)
 	c.Owner.Reclaimed(what, got)

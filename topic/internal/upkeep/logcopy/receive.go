@@ -119,11 +119,13 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 	watchdog := f.svc.Env.Clock.NewTimer(FillSilence)
 	defer watchdog.Stop()
 	defer watch(ctx, watchdog.C(), func() { cancel(errSenderSilent) })()
+
 	s, err := f.svc.Env.Peers.OpenStream(ctx, node, wire.MethodFill)
 	if err != nil {
 		return err
 	}
 	defer s.Close()
+
 	request := wire.FillRequest{Address: f.r.Address, Group: f.r.Where().Group, Replica: f.r.ID}
 	if f.staged != nil {
 		request.Next = f.staged.Next()
@@ -131,6 +133,7 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 	if _, err := s.Write(request.Encode()); err != nil {
 		return err
 	}
+
 	for first := true; ; first = false {
 		kind, body, err := wire.ReadFill(s, f.buf)
 		f.buf = body[:0]
@@ -141,6 +144,8 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 			return err
 		}
 		watchdog.Reset(FillSilence)
+
+		// The cut must be the first message and must not be repeated. A refusal may come at any time.
 		if first != (kind == wire.FillIsCut) && kind != wire.FillRefused {
 			return wire.Malformed("log copy message of kind %d is out of order", kind)
 		}
@@ -173,12 +178,14 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 	switch kind {
 	case wire.FillRefused:
 		return false, f.svc.Env.Peers.StreamError(body)
+
 	case wire.FillIsCut:
 		cut, err := wire.DecodeFillCut(body)
 		if err == nil {
 			err = f.begins(ctx, cut)
 		}
 		return false, err
+
 	case wire.FillFrames:
 		if err := f.staged.Append(body); err != nil {
 			f.unstored = true
@@ -190,6 +197,7 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 		f.r.Copied.Store(f.Got.Add(int64(len(body))))
 		f.svc.FilledIn.Add(uint64(len(body)))
 		return false, f.svc.In.Take(ctx, len(body))
+
 	case wire.FillState:
 		if len(f.state)+len(body) > storage.MaxAux {
 			return false, wire.Malformed("log copy with a state snapshot of more than %d bytes", storage.MaxAux)
@@ -197,6 +205,7 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 		f.state = append(f.state, body...)
 		return false, nil
 	}
+
 	err = f.finish()
 	f.unstored = f.unstored || err != nil
 	return true, err

@@ -25,10 +25,12 @@ func (mv *Mover) handBack() time.Duration {
 	if wait := handBackEvery - now.Sub(mv.lastHandBack); wait > 0 && !mv.lastHandBack.IsZero() {
 		return wait
 	}
+
 	misplaced := mv.misplaced()
 	if len(misplaced) == 0 {
 		return 0
 	}
+
 	mv.lastHandBack = now
 	chosen := handBacks(misplaced, max(handBackAtOnce, min(len(misplaced)/handBackShare, maxHandBacks)))
 	errs := make([]error, len(chosen))
@@ -41,6 +43,7 @@ func (mv *Mover) handBack() time.Duration {
 		})
 	}
 	group.Wait()
+
 	for i, p := range chosen {
 		if errs[i] == nil {
 			delete(mv.failed, p.Address)
@@ -71,6 +74,7 @@ func (mv *Mover) misplaced() []ledPartition {
 	for _, m := range mv.Env.Meta.Members() {
 		stays[m.Node] = !m.Liveness.Dead && !m.Liveness.Draining()
 	}
+
 	now := mv.Env.Clock.Now()
 	var all []ledPartition
 	for _, r := range mv.leading() {
@@ -83,6 +87,7 @@ func (mv *Mover) misplaced() []ledPartition {
 		if first.Node == mv.Env.Node || !stays[first.Node] {
 			continue
 		}
+
 		p := ledPartition{
 			Address:       r.Address,
 			led:           now.Sub(lead.Since),
@@ -101,6 +106,7 @@ func (mv *Mover) misplaced() []ledPartition {
 		}
 		all = append(all, p)
 	}
+
 	maps.DeleteFunc(mv.failed, func(a wire.Address, _ time.Time) bool {
 		return !slices.ContainsFunc(all, func(p ledPartition) bool { return p.Address == a })
 	})

@@ -104,6 +104,7 @@ func (mv *Mover) Run() {
 // next pass, or 0 for no limit.
 func (mv *Mover) pass() time.Duration {
 	mv.noteDead()
+
 	var next time.Duration
 	led := map[wire.Address]bool{}
 	var begun []chan struct{}
@@ -113,6 +114,7 @@ func (mv *Mover) pass() time.Duration {
 		}
 		led[r.Address] = true
 		next = moveEvery
+
 		w := mv.works[r.Address]
 		if w != nil && w.busy.Load() {
 			continue
@@ -121,6 +123,7 @@ func (mv *Mover) pass() time.Duration {
 			w = &moveWork{r: r, commit: r.Group.Status().Commit}
 			mv.works[r.Address] = w
 		}
+
 		done := make(chan struct{})
 		begun = append(begun, done)
 		w.busy.Store(true)
@@ -131,6 +134,7 @@ func (mv *Mover) pass() time.Duration {
 		})
 	}
 	mv.await(begun)
+
 	for a, w := range mv.works {
 		if w.busy.Load() {
 			next = moveEvery
@@ -140,6 +144,7 @@ func (mv *Mover) pass() time.Duration {
 		}
 	}
 	mv.OnPass(led)
+
 	if due := mv.handBack(); due > 0 && (next == 0 || due < next) {
 		next = due
 	}
@@ -291,6 +296,11 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 		}
 		return err
 	}
+	return mv.endMove(ctx, w, place, next)
+}
+
+// endMove records in the metadata that a move is finished or canceled.
+func (mv *Mover) endMove(ctx context.Context, w *moveWork, place metastore.Partition, next nextStep) error {
 	move := metastore.Move{
 		Incarnation: w.r.Incarnation,
 		Partition:   w.r.Partition,
@@ -301,6 +311,7 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 	if next.removed != 0 {
 		move.Target.Remove = next.removed
 	}
+
 	var err error
 	count := &mv.Moved
 	if next.step == stepFinish {
@@ -349,16 +360,19 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	if !s.Role.IsLeader() {
 		return &moveFacts{self: s.Replica, safe: true}
 	}
+
 	for _, r := range s.Conf.Learners {
 		if (place.Target == nil || place.Target.Add.Replica != r) && mv.Env.Meta.ReplicaDead(place.Group, r) {
 			f.orphans = append(f.orphans, r)
 		}
 	}
+
 	if place.Target == nil || !place.Target.Stuck {
 		w.stuck = time.Time{}
 	} else if w.stuck.IsZero() {
 		w.stuck = now
 	}
+
 	if place.Target == nil {
 		return f
 	}
@@ -366,25 +380,28 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		f.removal = mv.removalFacts(w, place, &s)
 		return f
 	}
+
 	f.destination = mv.destination(place.Target.Add.Node)
 	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
 		f.destination = destinationStuck
 	}
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
 	f.replacesLost = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
+
 	presentTicks := mv.Env.PresentTicks()
 	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
 	for _, p := range s.Progress {
-		if p.Replica == place.Target.Remove && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
+		responding := p.SinceContact >= 0 && p.SinceContact <= presentTicks
+		if p.Replica == place.Target.Remove && responding {
 			f.contested = f.replacesLost
 		}
 		switch p.Replica {
 		case place.Target.Add.Replica:
 			w.follow.observe(now, p.Match, s.Last)
-			f.caughtUp = w.follow.caughtUp() && p.SinceContact >= 0 && p.SinceContact <= presentTicks
+			f.caughtUp = w.follow.caughtUp() && responding
 		case s.Replica:
 		default:
-			if slices.Contains(s.Conf.Voters, p.Replica) && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
+			if slices.Contains(s.Conf.Voters, p.Replica) && responding {
 				f.successor = true
 			}
 		}

@@ -164,6 +164,7 @@ func (f *moveFacts) stepOfLearner() nextStep {
 	case destinationDead:
 		return nextStep{step: stepWait, phase: phaseFills, why: f.destination.String()}
 	}
+
 	swap := raftlog.Change{Voters: []storage.ReplicaID{add}}
 	switch {
 	case !f.caughtUp:

@@ -214,8 +214,10 @@ func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 		}
 	}
 	delete(nodes, 0)
+
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, pollTimeout)
 	defer cancel()
+
 	var mu sync.Mutex
 	var asking sync.WaitGroup
 	reports := map[moveID][]progress{}
@@ -231,6 +233,7 @@ func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 			if err != nil {
 				return
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			for _, p := range all {

@@ -127,7 +127,9 @@ func (s *scrubber) audit(r *local.Replica) {
 			wrong = !s.replace(r, sum, agreed, known[sum.First]) || wrong
 		case undecided:
 			wrong = true
-			s.damaged(r, sum.First, fmt.Errorf("topic: the replicas of %v differ in entries %d to %d, and no majority agrees; manual inspection needed", r.Address, sum.First, sum.Last))
+			s.damaged(r, sum.First, fmt.Errorf(
+				"topic: the replicas of %v differ in entries %d to %d, and no majority agrees; manual inspection needed",
+				r.Address, sum.First, sum.Last))
 		}
 	}
 	if !wrong && s.pending[r] == nil {

@@ -247,6 +247,7 @@ func (s *scrubber) verify() time.Duration {
 	if s.v == nil && !s.pick(now) {
 		return max(s.due.Sub(now), time.Millisecond)
 	}
+
 	n, err := s.v.Step(scrubStep)
 	s.Verified.Add(uint64(n))
 	var damage *storage.DamageError
@@ -265,6 +266,7 @@ func (s *scrubber) verify() time.Duration {
 	case err != nil:
 		s.v = nil
 	}
+
 	return max(s.pace.Due(now, int(n))-clock.PaceSlack, 0)
 }
 

@@ -79,6 +79,7 @@ func (rp *Repairer) fetchSnapshot(ctx context.Context, p Target, i storage.Index
 		if err == nil {
 			index, err = rp.Transfer.CheckSnapshot(data, p.Incarnation)
 		}
+
 		switch {
 		case err != nil:
 			last = preferFinal(last, err)
@@ -92,6 +93,7 @@ func (rp *Repairer) fetchSnapshot(ctx context.Context, p Target, i storage.Index
 			return nil, fmt.Errorf("topic: producer state of %v at entry %d: two other replicas disagree; manual inspection needed", p.Address, i)
 		}
 	}
+
 	if response == nil {
 		return nil, last
 	}

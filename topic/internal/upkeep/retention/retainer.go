@@ -111,25 +111,30 @@ func (rt *Retainer) pass(full bool) {
 		sizes:   map[segmentKey]commandSize{},
 	}
 	p.now, p.known = rt.Time.Read()
+
 	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
 	defer cancel()
 	var calls sync.WaitGroup
 	inspected := 0
+
 	erases := full && p.expires && rt.ErasureStep > 0
 	audits := erases && clock.System().Now().Sub(rt.audited) >= min(auditEvery, rt.ErasureStep/8)
 	if audits {
 		rt.audited = clock.System().Now()
 	}
+
 	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
 		r := part.Replica()
 		if rt.Env.Life.Err() != nil || (!full && rt.Env.Replicas.Get(r.Address) != r) {
 			return false
 		}
+
 		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation)
 		leads := err == nil && t.State == metastore.TopicActive && r.Lead.Load().Role == raftlog.RoleLeaderActive
 		if p.expires && (leads || t.Config.Retention.Age > 0) && inspected < inspectPerPass && part.Inspect() {
 			inspected++
 		}
+
 		age := t.Config.Retention.Age
 		urgent = inspected == inspectPerPass || (age > 0 && age/10 < Interval)
 		if !leads {
@@ -138,6 +143,7 @@ func (rt *Retainer) pass(full bool) {
 			r.Unerased.Store(nil)
 			return urgent
 		}
+
 		entries, why, oversized := rt.entriesDue(part, t.Config.Retention, &p)
 		if erases {
 			more, err := rt.eraseDue(part, t.Config)
@@ -146,6 +152,7 @@ func (rt *Retainer) pass(full bool) {
 				why = err.Error()
 			}
 		}
+
 		if audits || (erases && r.Unerased.Load() != nil) {
 			rt.audit(part, &t)
 		}
@@ -155,11 +162,13 @@ func (rt *Retainer) pass(full bool) {
 		if full {
 			r.HeldBack.Store(oversized || rt.overdue(part, age, &p))
 		}
+
 		for _, entry := range entries {
 			calls.Go(func() { part.Propose(ctx, entry) })
 		}
 		return urgent
 	})
+
 	rt.stamps = p.seen
 	if full {
 		rt.sizes = p.sizes
