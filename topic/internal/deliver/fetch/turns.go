@@ -103,6 +103,7 @@ func (f *Fetcher) rotate() *lane {
 	if l := f.current; l != nil && l.life.Err() == nil && !f.yieldLocked(l) {
 		return l
 	}
+
 	for f.current = nil; f.current == nil; {
 		if len(f.mu.line) == 0 {
 			return nil
@@ -116,6 +117,7 @@ func (f *Fetcher) rotate() *lane {
 			f.current = l
 		}
 	}
+
 	l := f.current
 	if l.walker == nil {
 		l.walker = f.spare
@@ -125,6 +127,7 @@ func (f *Fetcher) rotate() *lane {
 		}
 		l.walker.reset(l.chunks[0])
 	}
+
 	f.turn = turn{began: clock.System().Now()}
 	notify.Wake(l.wake)
 	f.room.Broadcast()
