@@ -101,10 +101,12 @@ func (a *applier) enqueue(g *Group, b applyBatch) {
 		b.end(err)
 		return
 	}
+
 	a.mu.queue = append(a.mu.queue, b)
 	start := !a.mu.running
 	a.mu.running = true
 	a.mu.Unlock()
+
 	if start {
 		g.host.appliers.add(g)
 	}
@@ -115,6 +117,7 @@ func (a *applier) enqueue(g *Group, b applyBatch) {
 func (a *applier) halt(err error) <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.mu.halted == nil {
 		a.mu.halted = err
 	}
@@ -140,6 +143,7 @@ func (a *applier) run(g *Group) {
 		if !more {
 			return
 		}
+
 		if cause := g.applyBatch(&batch); cause != nil {
 			err := &GroupFailedError{Group: g.id, Replica: g.replica, Cause: cause}
 			a.halt(err)
@@ -158,6 +162,7 @@ func (a *applier) next() (applyBatch, bool) {
 		a.mu.Unlock()
 		return b, true
 	}
+
 	rest := a.mu.queue
 	err := a.mu.halted
 	if len(rest) == 0 {
@@ -168,8 +173,11 @@ func (a *applier) next() (applyBatch, bool) {
 		a.mu.Unlock()
 		return applyBatch{}, false
 	}
+
+	// The applier was halted. Failing a batch runs proposal callbacks, so the lock is released first.
 	a.mu.queue = nil
 	a.mu.Unlock()
+
 	for i := range rest {
 		rest[i].end(err)
 	}
@@ -179,6 +187,7 @@ func (a *applier) next() (applyBatch, bool) {
 // applyBatch applies a batch, appends it to the log, and completes its proposals.
 func (g *Group) applyBatch(b *applyBatch) (err error) {
 	defer recoverInto(&err, "apply")
+
 	a := &g.applier
 	n := len(b.entries)
 	if cap(a.results) < n {
@@ -186,6 +195,7 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 	}
 	results := a.results[:n]
 	clear(results)
+
 	// A state machine that persists its own state may be ahead of the log.
 	known := 0
 	for known < n && b.entries[known].Index <= g.machineAt {
@@ -196,18 +206,22 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 			return fmt.Errorf("raftlog: apply: %w", err)
 		}
 	}
+
 	if err := g.appendLog(b.entries, results); err != nil {
 		return err
 	}
+
 	last := b.entries[n-1].Index
 	g.readers.served(g.host.ticks.Load())
 	// Reads complete based on g.applied, so the state machine must publish first.
 	g.machine.Applied(last)
 	g.applied.Store(uint64(last))
+
 	g.host.stats.applyBatches.Add(1)
 	g.host.stats.entriesApplied.Add(uint64(n))
 	done := applyDone{group: g, last: last, log: g.log.Position()}
 	g.host.mailbox.post(func(in *inbox) { in.of(g).applied = append(in.of(g).applied, done) })
+
 	for i, p := range b.waiting {
 		if p != nil {
 			b.waiting[i] = nil
@@ -228,6 +242,7 @@ func (g *Group) appendLog(entries []Entry, results []Result) error {
 		if e.Index <= at.LastIndex {
 			continue
 		}
+
 		le := storage.LogEntry{
 			Entry:      storage.Entry{Index: e.Index, Term: e.Term, Kind: e.Kind, Data: e.Data},
 			Verdict:    results[i].Verdict,
@@ -238,6 +253,7 @@ func (g *Group) appendLog(entries []Entry, results []Result) error {
 			// log must be identical on all replicas.
 			le.Verdict = verdictByKind(e)
 		}
+
 		if le.Verdict == VerdictData {
 			if results[i].BaseOffset != next {
 				return fmt.Errorf("raftlog: state machine gave entry %d offset %d, want %d", e.Index, results[i].BaseOffset, next)
@@ -247,6 +263,7 @@ func (g *Group) appendLog(entries []Entry, results []Result) error {
 		}
 		out = append(out, le)
 	}
+
 	err := g.log.Append(out)
 	clear(out)
 	g.applier.entries = out[:0]
@@ -289,12 +306,14 @@ type applyQueue struct {
 func (q *applyQueue) add(g *Group) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.next > 0 && len(q.groups) == cap(q.groups) {
 		n := copy(q.groups, q.groups[q.next:])
 		clear(q.groups[n:])
 		q.groups = q.groups[:n]
 		q.next = 0
 	}
+
 	q.groups = append(q.groups, g)
 	q.startLocked()
 }
@@ -317,10 +336,12 @@ func (q *applyQueue) work() {
 func (q *applyQueue) take(first bool) *Group {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.pending = q.pending && !first
 	if q.next == len(q.groups) {
 		return nil
 	}
+
 	g := q.groups[q.next]
 	q.groups[q.next] = nil
 	q.next++

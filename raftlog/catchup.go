@@ -100,10 +100,13 @@ func nextCatchUpStep(pr tracker.Progress, flights []flight) catchUpStep {
 func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
 	core := f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
-	if !ok || !f.group.loop.open(l) || !core.tail.evicted(Index(pr.Next)) || l.ticks < f.notBefore ||
-		l.holdsBack(f.group, f.replica, Index(pr.Next)-1) {
+	if !ok || !f.group.loop.open(l) || !core.tail.evicted(Index(pr.Next)) {
 		return logRead{}, false
 	}
+	if l.ticks < f.notBefore || l.holdsBack(f.group, f.replica, Index(pr.Next)-1) {
+		return logRead{}, false
+	}
+
 	r := logRead{log: f.group.log, lo: Index(pr.Next), hi: core.tail.prev + 1}
 	switch nextCatchUpStep(pr, f.flights) {
 	case stepProbe:
@@ -186,6 +189,7 @@ func (c *catchUp) update(g *Group) {
 			}
 		})
 	}
+
 	if len(g.loop.lagging) > 0 {
 		g.loop.lagging = slices.DeleteFunc(g.loop.lagging, c.updateFollower)
 	}
@@ -208,6 +212,7 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	core := f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
 	ok = ok && f.group.loop.open(l)
+
 	f.release(func(fl flight) bool {
 		acked := ok && fl.last <= Index(pr.Match)
 		if acked && f.window > 0 {
@@ -215,12 +220,14 @@ func (c *catchUp) updateFollower(f *follower) bool {
 		}
 		return acked || !ok
 	})
+
 	for i := range f.flights {
 		if fl := &f.flights[i]; l.ticks-fl.sent >= probeAfterHeartbeats*core.opts.HeartbeatTicks {
 			fl.sent = l.ticks
 			core.sendProbe(f.replica, fl.last, fl.lastTerm)
 		}
 	}
+
 	if f.queued {
 		return false
 	}
@@ -228,11 +235,14 @@ func (c *catchUp) updateFollower(f *follower) bool {
 		p.followers--
 		return true
 	}
-	if _, f.queued = f.nextRead(l, 0); f.queued {
+
+	_, f.queued = f.nextRead(l, 0)
+	if f.queued {
 		at := len(p.queue)
 		// These groups come first: a node is not ready without the metadata, and a group without
 		// a quorum takes no writes.
-		if f.urgent = f.group.id == MetadataGroup || core.quorumLags(); f.urgent {
+		f.urgent = f.group.id == MetadataGroup || core.quorumLags()
+		if f.urgent {
 			at = p.urgentQueued()
 		}
 		p.queue = slices.Insert(p.queue, at, f)
@@ -245,13 +255,17 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	if m.GetType() != pb.MsgAppResp || !m.GetReject() {
 		return
 	}
+
 	f := g.loop.follower(ReplicaID(m.GetFrom()))
 	index := Index(m.GetIndex())
 	if f == nil {
 		return
 	}
+
 	c.loop.exclusively(g, func() {
 		f.release(func(fl flight) bool {
+			// A rejection at prev is the response to the entries themselves. A rejection at last is
+			// the response to a message sent after them, so the follower did not store them.
 			f.diverged = f.diverged || (fl.bytes > 0 && index == fl.prev)
 			if fl.bytes > 0 && index == fl.last {
 				f.window = g.loop.core.opts.MaxMessageBytes
@@ -274,6 +288,7 @@ func (c *catchUp) schedule() {
 	if len(c.peers) == 0 {
 		return
 	}
+
 	cfg := &c.loop.h.cfg
 	now := cfg.Clock.Now()
 	window := int(cfg.MaxCatchUpBytes) / max(2, len(c.peers))
@@ -281,6 +296,7 @@ func (c *catchUp) schedule() {
 	if c.pacer.active(now) {
 		limit = min(limit, max(c.pacer.credit, int(cfg.MaxMessageBytes)/2)) // avoid bursts
 	}
+
 	for _, p := range c.peers {
 		if p.reading || len(p.queue) == 0 || p.inflight+limit > window {
 			continue
@@ -289,22 +305,27 @@ func (c *catchUp) schedule() {
 			c.startBatch(p, limit, now)
 		}
 	}
+
 	c.peers = slices.DeleteFunc(c.peers, func(p *catchUpPeer) bool { return p.followers == 0 })
 }
 
+// startBatch reads about limit bytes for the followers at the head of p's queue, outside the loop.
 func (c *catchUp) startBatch(p *catchUpPeer, limit int, now time.Time) {
 	var followers []*follower
 	var reads []logRead
 	share := limit / min(len(p.queue), maxBatchReads)
 	for len(p.queue) > 0 && len(reads) < maxBatchReads {
 		f := p.queue[0]
-		p.queue[0], p.queue = nil, p.queue[1:]
+		p.queue[0] = nil
+		p.queue = p.queue[1:]
+
 		r, ok := f.nextRead(c.loop, share)
 		if !ok {
 			f.queued = false
 			c.update(f.group)
 			continue
 		}
+
 		// Pin the entries in memory. Under load more would be evicted during every read, and
 		// the follower would never reach those in memory.
 		f.group.loop.core.tail.pinned += share * batchesPerWindow
@@ -314,6 +335,7 @@ func (c *catchUp) startBatch(p *catchUpPeer, limit int, now time.Time) {
 	if len(reads) == 0 {
 		return
 	}
+
 	p.reading = true
 	h := c.loop.h
 	h.wg.Go(func() {
@@ -334,6 +356,7 @@ func (c *catchUp) pace(started time.Time, followers []*follower, done []logRead)
 			c.pacer.sent(started, entriesSize(done[i].slice.entries))
 		}
 	}
+
 	h := c.loop.h
 	if wait := c.pacer.next.Sub(h.cfg.Clock.Now()); wait > 0 && wait < h.cfg.Tick {
 		h.cfg.Clock.AfterFunc(wait, h.mailbox.wake)
@@ -347,6 +370,7 @@ func (c *catchUp) finishBatch(p *catchUpPeer, followers []*follower, done []logR
 	for _, f := range followers {
 		f.group.loop.core.tail.pinned -= pinned
 	}
+
 	for i, f := range followers[:len(done)] {
 		f.queued = false
 		if f.group.loop.open(c.loop) {
@@ -357,6 +381,7 @@ func (c *catchUp) finishBatch(p *catchUpPeer, followers []*follower, done []logR
 	}
 }
 
+// send sends the result of a read to f and counts it as in flight.
 func (c *catchUp) send(f *follower, r *logRead) {
 	core := f.group.loop.core
 	s := &r.slice
@@ -364,11 +389,13 @@ func (c *catchUp) send(f *follower, r *logRead) {
 	if _, ok := core.followerProgress(f.replica); !ok {
 		return
 	}
+
 	if r.err != nil {
 		core.tail.failed(r.lo, r.err)
 		f.notBefore = now + core.opts.HeartbeatTicks
 		return
 	}
+
 	n := 0
 	if r.maxBytes == 0 {
 		core.sendProbe(f.replica, s.prev, s.prevTerm)
@@ -376,10 +403,12 @@ func (c *catchUp) send(f *follower, r *logRead) {
 		f.notBefore = now + 1
 		return
 	}
+
 	if r.findRun {
 		core.tail.run = r.run
 		f.diverged = false
 	}
+
 	fl := flight{prev: s.prev, last: s.prev + Index(n), bytes: entriesSize(s.entries[:n]), sent: now}
 	fl.lastTerm, _ = s.term(fl.last)
 	f.flights = append(f.flights, fl)
@@ -411,11 +440,13 @@ type pacer struct {
 func (p *pacer) wrote(now time.Time, bytes int) {
 	credit := p.credit + liveWriteFactor*bytes
 	if p.next.After(now) {
-		if owed := int(p.next.Sub(now).Seconds() * float64(p.window) * pacedWindowsPerSecond); credit >= owed {
-			credit = credit - owed
+		owed := int(p.next.Sub(now).Seconds() * float64(p.window) * pacedWindowsPerSecond)
+		if credit >= owed {
+			credit -= owed
 			p.next = now
 		}
 	}
+
 	p.lastWrite = now
 	p.credit = min(credit, p.window)
 }
@@ -429,6 +460,7 @@ func (p *pacer) sent(started time.Time, bytes int) {
 	if bytes == free || !p.active(started) {
 		return
 	}
+
 	if p.next.Before(started) {
 		p.next = started
 	}

@@ -58,6 +58,7 @@ type logRead struct {
 
 func (r *logRead) do() (err error) {
 	defer recoverInto(&err, "a log read")
+
 	s := &r.slice
 	s.prev = r.lo - 1
 	if s.prevTerm, err = r.log.Term(s.prev); err != nil || r.maxBytes == 0 {
@@ -66,6 +67,7 @@ func (r *logRead) do() (err error) {
 	if r.findRun {
 		r.run = findTermRun(r.log, s.prev, s.prevTerm)
 	}
+
 	entries, err := r.log.Entries(r.lo, r.hi, r.maxBytes)
 	s.entries = toRaftEntries(entries)
 	return err

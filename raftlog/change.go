@@ -61,6 +61,7 @@ func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 	refuse := func(r ReplicaID, reason string) error {
 		return &ChangeError{Group: group, Replica: r, Reason: reason}
 	}
+
 	if ch.ID == (ChangeID{}) {
 		return refuse(0, "missing change ID")
 	}
@@ -76,6 +77,8 @@ func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 			return refuse(r, "is not a valid replica ID or is listed twice")
 		}
 	}
+
+	// Check each replica's current role, and count the voters that the change leaves.
 	left := len(conf.Voters) + len(ch.Voters)
 	for _, r := range ch.Learners {
 		switch {
@@ -102,6 +105,7 @@ func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 			return refuse(r, "cannot be removed because it is not in the configuration")
 		}
 	}
+
 	if left <= 0 {
 		return refuse(0, "change would leave no voter")
 	}
@@ -131,10 +135,12 @@ func (ch *Change) encode() ([]byte, error) {
 			cc.Changes = append(cc.Changes, &pb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(uint64(r))})
 		}
 	}
+
 	// Removals come last so that no intermediate configuration lacks voters.
 	add(pb.ConfChangeAddNode, ch.Voters)
 	add(pb.ConfChangeAddLearnerNode, ch.Learners)
 	add(pb.ConfChangeRemoveNode, ch.Remove)
+
 	how := pb.ConfChangeTransitionAuto
 	if len(cc.Changes) > 1 {
 		how = pb.ConfChangeTransitionJointExplicit

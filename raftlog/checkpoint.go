@@ -28,6 +28,7 @@ func (h *Host) checkpoint(generation uint64, states []storage.ReplicaState) {
 // or the journal itself failed, the next journal write fails.
 func (l *loop) checkpointDone(err error) {
 	l.journal.checkpointing = false
+
 	var logs *storage.LogsFailedError
 	switch {
 	case errors.As(err, &logs):
@@ -65,9 +66,11 @@ func (w *rewinds) request(r ReplicaID, now time.Time) bool {
 		w.wanted = map[ReplicaID]bool{}
 	}
 	w.wanted[r] = true
+
 	if now.Before(w.next) {
 		return false
 	}
+
 	if now.Sub(w.next) > maxRewindPause {
 		w.pause = 0
 	}
@@ -91,6 +94,7 @@ func (l *loop) rewindLogs() {
 		if !ok || l.opening[r] != 0 || l.leaving[r] != nil {
 			continue
 		}
+
 		if st, ok = l.h.cfg.Store.RewindLog(st); ok {
 			l.dormant[r] = st
 			l.h.cfg.Logger.Info("rebuilding a failed log from the journal", zap.Stringer("replica", r), zap.Int("entries", len(st.Tail)))

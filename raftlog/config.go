@@ -131,11 +131,13 @@ func (c Config) withDefaults() Config {
 	if c.Rand == nil {
 		c.Rand = systemRand
 	}
+
 	setDefault(&c.Loops, 1)
 	setDefault(&c.Tick, 50*time.Millisecond)
 	setDefault(&c.StallTimeout, 2*time.Second)
 	setDefault(&c.ElectionTicks, 10)
 	setDefault(&c.HeartbeatTicks, 2)
+
 	setDefault(&c.MaxUncommittedBytes, 8<<20)
 	setDefault(&c.MaxUncommittedBytesPerNode, max(32<<20, c.MaxUncommittedBytes))
 	setDefault(&c.MaxUnwrittenBytes, 16<<20)
@@ -182,6 +184,7 @@ func (c Config) validate() error {
 	case c.MaxInflightBytes < c.MaxMessageBytes:
 		return &ConfigError{"MaxInflightBytes", c.MaxInflightBytes, "at least MaxMessageBytes"}
 	}
+
 	for _, f := range []struct {
 		name  string
 		value int64

@@ -118,6 +118,7 @@ func decodeConfChange(e *pb.Entry) (*pb.ConfChangeV2, error) {
 		}
 		return cc.AsV2(), nil
 	}
+
 	var cc pb.ConfChangeV2
 	if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
 		return nil, err
@@ -132,6 +133,7 @@ func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, err
 	if err != nil {
 		return conf, err
 	}
+
 	var cfg tracker.Config
 	var progress tracker.ProgressMap
 	if cc.LeaveJoint() {
@@ -144,6 +146,7 @@ func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, err
 	if err != nil {
 		return conf, err
 	}
+
 	change.Tracker.Config = cfg
 	change.Tracker.Progress = progress
 	return fromRaftConf(change.Tracker.ConfState()), nil

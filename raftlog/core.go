@@ -110,14 +110,14 @@ func (e *StateError) Error() string {
 //   - Every frame carries the term, the vote and the commit index.
 //   - A panic in raft fails only this group.
 type Core struct {
-	state  storage.ReplicaState // Conf and Log are kept current; the fields durable and tail supersede Hard and Tail
-	self   ReplicaID
-	opts   CoreOptions
-	node   *raft.RawNode
-	own    *wireMessage // see stepOwn
-	offers offers
-	tail   *tail
-	failed error
+	state        storage.ReplicaState // Conf and Log are kept current; the fields durable and tail supersede Hard and Tail
+	self         ReplicaID
+	opts         CoreOptions
+	node         *raft.RawNode
+	own          *wireMessage // see stepOwn
+	triedTargets triedTargets
+	tail         *tail
+	failed       error
 
 	// As of the last Ready.
 	hard      storage.HardState // may not be durable yet
@@ -185,15 +185,13 @@ type pendingAppend struct {
 // NewCore starts a replica from its recovered state. It raises the commit index to the applied
 // index, and the term to that of the last entry. It returns a *StateError if durable state is
 // missing.
-func NewCore(cfg CoreConfig) (c *Core, err error) {
+func NewCore(cfg CoreConfig) (*Core, error) {
 	opts := cfg.Options.withDefaults()
 	if err := opts.validate(); err != nil {
 		return nil, err
 	}
+
 	st := cfg.State
-	fail := func(format string, args ...any) (*Core, error) {
-		return nil, &StateError{Group: st.Group, Replica: st.Replica, Reason: fmt.Sprintf(format, args...)}
-	}
 	log := st.Log
 	applied := log.LastIndex
 	conf := st.Conf
@@ -205,37 +203,24 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 			conf = m.Conf
 		}
 	}
-	for i, e := range st.Tail {
-		if e.Index != log.LastIndex+Index(i)+1 {
-			return fail("journal has a gap: entry %d follows entry %d", e.Index, log.LastIndex+Index(i))
-		}
-		if e.Lost() {
-			return fail("the data of entry %d is lost", e.Index)
-		}
-	}
+
 	last := log.LastIndex
 	lastTerm := log.LastTerm
 	if n := len(st.Tail); n > 0 {
 		last = st.Tail[n-1].Index
 		lastTerm = st.Tail[n-1].Term
 	}
-	if commit > last {
-		return fail("entry %d was committed, but the log ends at %d", commit, last)
+	if err := checkRecovered(&st, applied, commit, last); err != nil {
+		return nil, err
 	}
-	if applied < log.StartIndex {
-		return nil, &StateError{
-			Group:       st.Group,
-			Replica:     st.Replica,
-			MachineLost: true,
-			Reason:      fmt.Sprintf("state machine is at index %d, but the log starts after %d", applied, log.StartIndex),
-		}
-	}
+
 	if lastTerm > st.Hard.Term {
 		st.Hard.Term = lastTerm
 		st.Hard.Vote = 0
 	}
 	st.Hard.Commit = commit
-	c = &Core{
+
+	c := &Core{
 		state: st,
 		self:  st.Replica,
 		opts:  opts,
@@ -265,13 +250,46 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 		reads:     readRounds{nonce: cfg.ReadNonce},
 	}
 	c.state.Tail = nil
+
 	if journaled := max(cfg.State.Hard.Commit, log.LastIndex); journaled < commit {
 		c.unjournaled = unjournaledCommit{after: c.tail.idOrPrev(journaled), last: commit}
 	}
+
 	if err := c.start(); err != nil {
 		return nil, err
 	}
 	return c, nil
+}
+
+// checkRecovered returns a *StateError unless st holds every entry after applied, up to at least
+// commit. last is the index of the last entry in st.
+func checkRecovered(st *storage.ReplicaState, applied, commit, last Index) error {
+	fail := func(format string, args ...any) error {
+		return &StateError{Group: st.Group, Replica: st.Replica, Reason: fmt.Sprintf(format, args...)}
+	}
+
+	log := st.Log
+	for i, e := range st.Tail {
+		if e.Index != log.LastIndex+Index(i)+1 {
+			return fail("journal has a gap: entry %d follows entry %d", e.Index, log.LastIndex+Index(i))
+		}
+		if e.Lost() {
+			return fail("the data of entry %d is lost", e.Index)
+		}
+	}
+
+	if commit > last {
+		return fail("entry %d was committed, but the log ends at %d", commit, last)
+	}
+	if applied < log.StartIndex {
+		return &StateError{
+			Group:       st.Group,
+			Replica:     st.Replica,
+			MachineLost: true,
+			Reason:      fmt.Sprintf("state machine is at index %d, but the log starts after %d", applied, log.StartIndex),
+		}
+	}
+	return nil
 }
 
 // confChangeHeadroom is added to raft's limit on uncommitted bytes, so that configuration changes fit
@@ -315,6 +333,7 @@ func (c *Core) Fail(cause error) {
 	if c.failed != nil {
 		return
 	}
+
 	c.failed = &GroupFailedError{Group: c.state.Group, Replica: c.self, Cause: cause}
 	c.proposals.fail(c.failed)
 	c.changes.lose(Unknown(c.failed))
@@ -328,6 +347,7 @@ func (c *Core) guard(what string, f func() error) {
 	if c.failed != nil {
 		return
 	}
+
 	defer func() {
 		if p := recover(); p != nil {
 			cause := fmt.Errorf("raftlog: panic in %s: %v", what, p)
@@ -337,6 +357,7 @@ func (c *Core) guard(what string, f func() error) {
 			c.Fail(cause)
 		}
 	}()
+
 	c.dirty = true
 	if err := f(); err != nil {
 		c.Fail(err)
@@ -349,7 +370,9 @@ func (c *Core) guard(what string, f func() error) {
 // raise its term in memory, and disrupt the group when the disk recovers.
 func (c *Core) Tick() {
 	c.ticks++
-	if !c.voteDelay.skipTick(c) && !c.retired && (c.disk != DiskStalled || c.isLeader()) {
+
+	paused := c.voteDelay.skipTick(c) || c.retired || (c.disk == DiskStalled && !c.isLeader())
+	if !paused {
 		c.replayDeferredTicks()
 		c.guard("tick", func() error {
 			c.node.Tick()
@@ -359,6 +382,7 @@ func (c *Core) Tick() {
 			return nil
 		})
 	}
+
 	c.afterTick()
 }
 
@@ -387,10 +411,12 @@ func (c *Core) Step(m *pb.Message) {
 	if c.contradictsUnjournaled(m) {
 		return
 	}
+
 	c.guard("step", func() error {
 		_ = c.node.Step(m) // fails only for a response from outside the configuration
 		return nil
 	})
+
 	c.contacts.heard(c, m)
 	if c.resignation.resigned && c.isLeader() {
 		c.advanceResignation() // it may have been waiting for a successor to respond
@@ -404,10 +430,11 @@ func (c *Core) Step(m *pb.Message) {
 // admits reports whether a message from the network may be passed to raft.
 func (c *Core) admits(m *pb.Message) bool {
 	from := ReplicaID(m.GetFrom())
-	if ReplicaID(m.GetTo()) != c.self || from == 0 || from == c.self ||
-		raft.IsLocalMsgTarget(m.GetFrom()) {
+	fromPeer := from != 0 && from != c.self && !raft.IsLocalMsgTarget(m.GetFrom())
+	if ReplicaID(m.GetTo()) != c.self || !fromPeer {
 		return false
 	}
+
 	switch m.GetType() {
 	case pb.MsgApp, pb.MsgHeartbeat, pb.MsgVote, pb.MsgPreVote:
 		// Accept any sender: a leader or candidate may have a configuration that this replica
@@ -444,6 +471,7 @@ func (c *Core) confirmLeader(m *pb.Message) {
 	if c.leaderConfirmed || c.failed != nil || (m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat) {
 		return
 	}
+
 	c.guard("status", func() error {
 		now := c.node.BasicStatus()
 		c.leaderConfirmed = m.GetTerm() == now.GetTerm() && m.GetFrom() == now.Lead &&
@@ -463,12 +491,14 @@ func (c *Core) Transfer(to ReplicaID) error {
 	if !c.status.Role.IsLeader() {
 		return c.notLeader()
 	}
+
 	if to == 0 {
-		to = c.offers.next(c)
+		to = c.triedTargets.next(c)
 	}
 	if to == 0 || to == c.self || !slices.Contains(c.conf.Voters, to) {
 		return Retry(ErrNoTarget)
 	}
+
 	c.guard("transfer", func() error {
 		c.node.TransferLeader(uint64(to))
 		return nil

@@ -27,6 +27,7 @@ func (c *Core) collectCommitted(e *Effects, entries []*pb.Entry) {
 		if out.Kind != storage.EntryNormal {
 			out.Conf = c.nextConfiguration(en)
 		}
+
 		if id := c.proposals.owner(out.Index, out.Term); id != 0 {
 			if e.Owners == nil {
 				e.Owners = e.newOwners(len(entries))
@@ -48,6 +49,7 @@ func (c *Core) nextConfiguration(en *pb.Entry) *ConfState {
 			p.changeID, _ = changeIDOf(change)
 		}
 	}
+
 	c.nextConf = p.conf
 	c.confs = append(c.confs, p)
 	conf := p.conf
@@ -67,6 +69,7 @@ func (c *Core) countBacklog() {
 			end = min(end, Index(entries[0].GetIndex())-1)
 		}
 	}
+
 	for c.counted < end {
 		c.counted++
 		c.backlog += entrySize(c.tail.entries[c.counted-c.tail.prev-1])
@@ -80,6 +83,7 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 	if c.failed != nil {
 		return
 	}
+
 	n := 0
 	for n < len(c.applying) && Index(c.applying[n].GetIndex()) <= index {
 		n++
@@ -89,6 +93,7 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 			index, pos.LastIndex, c.applied, len(c.applying)))
 		return
 	}
+
 	done := c.applying[:n:n]
 	c.applied = index
 	c.state.Log = pos
@@ -98,12 +103,15 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 	if n == 0 {
 		return
 	}
+
+	// Entries that are replayed from the log were never counted in the backlog.
 	for _, e := range done {
 		if Index(e.GetIndex()) > c.logged {
 			c.backlog -= entrySize(e)
 		}
 	}
 	c.proposals.applied(done)
+
 	c.guard("apply response", func() error {
 		return c.stepOwn(pb.MsgStorageApplyResp, raft.LocalApplyThread, done)
 	})
@@ -122,6 +130,7 @@ func (c *Core) switchConf() {
 				return nil
 			})
 		}
+
 		if listed(p.conf, c.self) {
 			// A removed replica rejoins only through a forced recovery. Its log then has the
 			// removal followed by the new configuration.
@@ -129,6 +138,7 @@ func (c *Core) switchConf() {
 		} else if listed(c.conf, c.self) {
 			c.removed = true
 		}
+
 		c.confApplied(&p)
 		if p.index > c.logged {
 			c.state.Conf = p.conf

@@ -52,6 +52,7 @@ func (c *Core) findBehind() {
 	if !c.isLeader() {
 		return
 	}
+
 	c.guard("progress", func() error {
 		c.node.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			if r := ReplicaID(id); r != c.self && Index(pr.Next) <= c.tail.start {
@@ -82,6 +83,7 @@ func (c *Core) follows(leader ReplicaID, term Term) bool {
 	if c.failed != nil || c.retired || c.hard.Term != term {
 		return false
 	}
+
 	var now raft.BasicStatus
 	c.guard("status", func() error {
 		now = c.node.BasicStatus()
@@ -125,10 +127,12 @@ func (c *Core) visitFollowers(f func(ReplicaID, tracker.Progress)) {
 	if c.failed != nil || !c.isLeader() || c.resignation.muted {
 		return
 	}
+
 	// isLeader reflects the last Ready; raft may have stepped down since.
 	if now := c.node.BasicStatus(); now.RaftState != raft.StateLeader || Term(now.GetTerm()) != c.hard.Term {
 		return
 	}
+
 	c.node.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if heard, _ := c.contacts.since(ReplicaID(id), c.ticks); heard >= 0 && heard <= 2*c.opts.ElectionTicks {
 			f(ReplicaID(id), pr)
@@ -159,17 +163,21 @@ func (c *Core) sendSlice(to ReplicaID, s *logSlice) int {
 	if !ok || !pr.RecentActive || Index(pr.Next) != s.prev+1 {
 		return 0
 	}
+
 	c.tail.loaded = s
 	defer func() { c.tail.loaded = nil }()
+
 	resume := &pb.Message{
 		Type: pb.MsgHeartbeatResp.Enum(),
 		From: new(uint64(to)),
 		To:   new(uint64(c.self)),
 		Term: new(uint64(c.hard.Term)),
 	}
-	for next := uint64(0); ok && pr.Next > next && Index(pr.Next) <= c.last && !pr.IsPaused(); pr, ok = c.followerProgress(to) {
+	// Each response releases at most one message. Stop when one does not advance the follower.
+	for next := uint64(0); ok && pr.Next > next && Index(pr.Next) <= c.last && !pr.IsPaused(); {
 		next = pr.Next
 		c.guard("catch-up", func() error { return c.node.Step(resume) })
+		pr, ok = c.followerProgress(to)
 	}
 	return s.taken
 }

@@ -25,13 +25,13 @@ type ChangeEvent struct {
 // If a change is proposed while another is unapplied, raft silently replaces it with an empty
 // entry. So only one is proposed at a time, and its entry is checked.
 type changeTracker struct {
-	changeID ChangeID // of the last queued change; zero for leaving a joint configuration
-	queued   bool     // its entry has not appeared in a Ready yet
-	index    Index    // of its entry
-	applied  int      // tick at which the configuration last changed
-	offered  bool     // this leader is outgoing and has already tried a transfer
-	waiting  []waitingChange
-	events   []ChangeEvent
+	changeID      ChangeID // of the last queued change; zero for leaving a joint configuration
+	queued        bool     // its entry has not appeared in a Ready yet
+	index         Index    // of its entry
+	applied       int      // tick at which the configuration last changed
+	triedTransfer bool     // this leader is outgoing and has already tried a transfer
+	waiting       []waitingChange
+	events        []ChangeEvent
 }
 
 // maxChangeIDs is how many IDs of applied changes a replica remembers.
@@ -59,12 +59,15 @@ func (c *Core) Change(id ProposalID, ch Change) {
 		k.end(id, err)
 		return
 	}
+
 	wait := waitingChange{id, ch.ID}
-	if known := ch.ID != (ChangeID{}); known && (slices.Contains(c.changeIDs, ch.ID) || (k.pending(c) && k.changeID == ch.ID)) {
+	isRetry := ch.ID != (ChangeID{}) && (slices.Contains(c.changeIDs, ch.ID) || (k.pending(c) && k.changeID == ch.ID))
+	if isRetry {
 		k.waiting = append(k.waiting, wait)
 		k.settle(c) // it may already be complete
 		return
 	}
+
 	if c.applied < c.termStart || !c.leaderActive() { // raft requires the entries of earlier terms to be applied
 		k.end(id, Retry(ErrNotActive))
 		return
@@ -73,11 +76,13 @@ func (c *Core) Change(id ProposalID, ch Change) {
 		k.end(id, Retry(ErrChangePending))
 		return
 	}
+
 	data, err := c.encodeChange(&ch)
 	if err != nil {
 		k.end(id, err)
 		return
 	}
+
 	// MaxUncommittedBytes does not apply: there is at most one change, and it is small.
 	k.waiting = append(k.waiting, wait)
 	c.queueChange(ch.ID, data)
@@ -105,6 +110,7 @@ func (c *Core) encodeChange(ch *Change) ([]byte, error) {
 	if err := ch.check(c.state.Group, c.conf, c.self); err != nil {
 		return nil, err
 	}
+
 	data, err := ch.encode()
 	if err == nil {
 		var cc *pb.ConfChangeV2
@@ -175,7 +181,7 @@ func (k *changeTracker) settle(c *Core) {
 		k.changeID = ChangeID{}
 		k.queued = false
 		k.index = 0
-		k.offered = false
+		k.triedTransfer = false
 	case len(k.waiting) > 0 && c.confSafe():
 		for _, changeID := range c.changeIDs {
 			k.endChange(changeID, nil)
@@ -199,16 +205,19 @@ func (c *Core) confApplied(p *pendingConf) {
 		}
 		return
 	}
+
 	c.conf = p.conf
 	c.confIndex = p.index
 	c.changes.applied = c.ticks
-	c.changes.offered = false
+	c.changes.triedTransfer = false
+
 	if p.changeID != (ChangeID{}) {
 		if len(c.changeIDs) == maxChangeIDs {
 			c.changeIDs = slices.Delete(c.changeIDs, 0, 1)
 		}
 		c.changeIDs = append(c.changeIDs, p.changeID)
 	}
+
 	if c.isLeader() {
 		// A replica with the next entry knows that the change is committed: the append carries
 		// the commit index, and one frame stores both.
@@ -246,24 +255,28 @@ func (c *Core) proposeInternal() {
 	if !c.leaderActive() || c.applied < c.termStart || k.pending(c) || c.mayChange() != nil {
 		return
 	}
+
 	if !isJoint(c.conf) {
 		if c.last < c.confSafeIndex && len(p.entries) == 0 {
 			p.queue(emptyEntry, &pb.Entry{})
 		}
 		return
 	}
+
 	// An outgoing leader first tries to transfer leadership; raft would just step down and wait
 	// for an election. The transfer waits a tick, because the successor must have applied the
 	// change.
-	if !slices.Contains(c.conf.Voters, c.self) && !k.offered {
+	if !slices.Contains(c.conf.Voters, c.self) && !k.triedTransfer {
 		if c.ticks <= k.applied+1 {
 			return
 		}
-		k.offered = true
+		k.triedTransfer = true
 		if to := c.bestSuccessor(); to != 0 && c.Transfer(to) == nil {
 			return
 		}
 	}
+
+	// A configuration entry without data leaves the joint configuration.
 	c.queueChange(ChangeID{}, nil)
 }
 
@@ -282,9 +295,11 @@ func (c *Core) Remove() {
 	if c.failed != nil || c.retired {
 		return
 	}
+
 	c.removed = true
 	c.retired = true
 	c.dirty = true
+
 	c.proposals.fail(ErrRemoved)
 	c.changes.lose(Unknown(ErrRemoved))
 	c.reads.fail(ErrRemoved)

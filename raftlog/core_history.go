@@ -77,6 +77,7 @@ func (c *Core) checkHistory(m *pb.Message) *storage.HistoryError {
 	if term < c.hard.Term {
 		return nil // raft ignores a deposed leader
 	}
+
 	switch m.GetType() {
 	case pb.MsgHeartbeat:
 		// The commit index of a heartbeat is at most what this replica has

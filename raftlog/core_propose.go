@@ -126,6 +126,7 @@ func (p *proposalTracker) flush(c *Core) {
 	if len(p.entries) == 0 {
 		return
 	}
+
 	entries := p.entries
 	ids := p.ids
 	p.entries = nil
@@ -134,6 +135,7 @@ func (p *proposalTracker) flush(c *Core) {
 	for _, e := range entries {
 		size += len(e.GetData())
 	}
+
 	var err error
 	c.guard("propose", func() error {
 		if c.resignation.resigned {
@@ -143,6 +145,7 @@ func (p *proposalTracker) flush(c *Core) {
 		err = c.stepOwn(pb.MsgProp, uint64(c.self), entries)
 		return nil
 	})
+
 	switch {
 	case c.failed != nil:
 		for _, id := range ids {
@@ -170,7 +173,10 @@ func (p *proposalTracker) flush(c *Core) {
 		p.base = c.last
 		p.term = c.hard.Term
 	}
-	p.entries, p.ids = emptied(entries), emptied(ids) // raft has copied the entries
+
+	// Raft has copied the entries, so the arrays can be reused.
+	p.entries = emptied(entries)
+	p.ids = emptied(ids)
 }
 
 func (p *proposalTracker) whyDropped(c *Core) error {
@@ -193,11 +199,14 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 		if len(unplaced) == 0 {
 			break
 		}
+
 		at := placement{id: unplaced[0], index: Index(e.GetIndex()), term: Term(e.GetTerm())}
-		theirs := len(e.GetData()) > 0 && EntryKind(e.GetType()) == storage.EntryNormal
-		if at.index <= p.base || at.term != p.term || theirs == isInternalEntry(at.id) {
+		hasUserData := len(e.GetData()) > 0 && EntryKind(e.GetType()) == storage.EntryNormal
+		sameKind := hasUserData != isInternalEntry(at.id)
+		if at.index <= p.base || at.term != p.term || !sameKind {
 			continue
 		}
+
 		unplaced = unplaced[1:]
 		switch at.id {
 		case emptyEntry:
@@ -208,6 +217,7 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 			p.events = append(p.events, ProposalEvent{ID: at.id, State: ProposalPlaced, Index: at.index, Term: at.term})
 		}
 	}
+
 	for _, id := range unplaced {
 		p.lose(id, placement{term: p.term}, Unknown(ErrLeadershipLost))
 	}
@@ -230,14 +240,17 @@ func (p *proposalTracker) settle(c *Core) {
 	if p.transferee != 0 {
 		p.noteTransfer(c)
 	}
+
 	if c.isLeader() {
 		return // proposals of earlier terms have already been settled
 	}
+
 	cause := ErrLeadershipLost
 	stalled := c.disk == DiskStalled
 	if stalled {
 		cause = ErrDiskStalled
 	}
+
 	kept := p.placed[:0]
 	for _, at := range p.placed {
 		if at.index <= c.hard.Commit && !stalled {
@@ -290,6 +303,7 @@ func (p *proposalTracker) fail(err error) {
 	for _, at := range p.placed {
 		p.lose(at.id, at, Unknown(err))
 	}
+
 	p.entries = nil
 	p.ids = nil
 	p.unplaced = nil

@@ -46,6 +46,7 @@ func (c *Core) Read(id ReadID) {
 		r.events = append(r.events, ReadEvent{ID: id, Err: Retry(ErrRemoved)})
 		return
 	}
+
 	r.queued = append(r.queued, waitingRead{id: id, since: c.ticks})
 }
 
@@ -78,12 +79,14 @@ func (r *readRounds) sendRequest(c *Core) {
 	r.sentAt = c.ticks
 	r.leader = ReplicaID(c.soft.Lead)
 	r.term = c.hard.Term
+
 	r.round++
 	for i := range r.inRound {
 		if r.inRound[i].first == 0 {
 			r.inRound[i].first = r.round
 		}
 	}
+
 	c.guard("read index", func() error {
 		c.node.ReadIndex(r.requestID())
 		return nil
@@ -98,22 +101,24 @@ func (r *readRounds) requestID() []byte {
 
 // confirmed handles a ReadIndex response.
 func (r *readRounds) confirmed(rs raft.ReadState) {
-	name := rs.RequestCtx
-	if len(name) != readRequestIDBytes || binary.BigEndian.Uint64(name) != r.nonce {
+	requestID := rs.RequestCtx
+	if len(requestID) != readRequestIDBytes || binary.BigEndian.Uint64(requestID) != r.nonce {
 		return
 	}
-	try := binary.BigEndian.Uint64(name[8:])
-	r.inRound = r.complete(r.inRound, try, Index(rs.Index))
-	r.queued = r.complete(r.queued, try, Index(rs.Index))
-	if try == r.round || len(r.inRound) == 0 {
+
+	attempt := binary.BigEndian.Uint64(requestID[8:])
+	r.inRound = r.complete(r.inRound, attempt, Index(rs.Index))
+	r.queued = r.complete(r.queued, attempt, Index(rs.Index)) // it may hold reads that wait for a retry
+	if attempt == r.round || len(r.inRound) == 0 {
 		r.active = false
 	}
 }
 
-func (r *readRounds) complete(list []waitingRead, try uint64, index Index) []waitingRead {
+// complete confirms the reads that arrived before the given attempt, and returns the others.
+func (r *readRounds) complete(list []waitingRead, attempt uint64, index Index) []waitingRead {
 	kept := list[:0]
 	for _, rd := range list {
-		if rd.first == 0 || rd.first > try {
+		if rd.first == 0 || rd.first > attempt {
 			kept = append(kept, rd)
 			continue
 		}
@@ -141,6 +146,7 @@ func (r *readRounds) tick(c *Core) {
 		r.queued = append(r.inRound, r.queued...)
 		r.inRound = nil
 	}
+
 	limit := c.ticks - readTimeoutElections*c.opts.ElectionTicks
 	r.inRound = r.expire(c, r.inRound, limit)
 	r.queued = r.expire(c, r.queued, limit)

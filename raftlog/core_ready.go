@@ -11,13 +11,16 @@ import (
 
 // HasEffects reports whether Effects would return any work.
 func (c *Core) HasEffects() bool {
-	if len(c.out) > 0 || c.proposals.waiting() || c.reads.waiting(c) ||
-		len(c.changes.events) > 0 || len(c.behind.pending) > 0 || (c.failed != nil && c.status.Role != RoleResigned) {
+	if len(c.out) > 0 || c.proposals.waiting() || c.reads.waiting(c) || len(c.changes.events) > 0 || len(c.behind.pending) > 0 {
 		return true
+	}
+	if c.failed != nil && c.status.Role != RoleResigned {
+		return true // the failure has not been reported yet
 	}
 	if c.failed != nil || !c.dirty {
 		return !c.statusReported
 	}
+
 	ready := false
 	c.guard("ready", func() error {
 		ready = c.node.HasReady()
@@ -34,6 +37,7 @@ func (c *Core) HasEffects() bool {
 // Effects stores in e the work that has accumulated since the last call.
 func (c *Core) Effects(e *Effects) {
 	e.reset()
+
 	c.proposals.flush(c)
 	c.reads.start(c)
 	c.guard("ready", func() error {
@@ -43,11 +47,14 @@ func (c *Core) Effects(e *Effects) {
 		}
 		return nil
 	})
+
 	c.proposals.settle(c)
 	c.changes.settle(c)
 	c.reads.settle(c)
 	c.findBehind()
+
 	if c.failed != nil {
+		// A failed Core writes, sends and applies nothing, not even part of a Ready.
 		*e = Effects{
 			Send:      e.Send[:0],
 			Proposals: e.Proposals,
@@ -57,11 +64,23 @@ func (c *Core) Effects(e *Effects) {
 			scratch:   e.scratch,
 		}
 	}
+	c.drainQueues(e)
+
+	if now := c.basicStatus(); !c.statusReported || c.status.changed(&now) {
+		c.statusReported = true
+		c.status = now
+		e.Status = new(now) // copied so that now stays on the stack when nothing has changed
+	}
+}
+
+// drainQueues moves the queued messages, events and read error to e.
+func (c *Core) drainQueues(e *Effects) {
 	if !c.retired {
 		e.Send = append(e.Send, c.out...)
 	}
 	clear(c.out)
 	c.out = c.out[:0]
+
 	e.Proposals = append(e.Proposals, c.proposals.events...)
 	c.proposals.events = c.proposals.events[:0]
 	e.Reads = append(e.Reads, c.reads.events...)
@@ -71,11 +90,6 @@ func (c *Core) Effects(e *Effects) {
 	e.Behind = append(e.Behind, c.behind.pending...)
 	c.behind.pending = c.behind.pending[:0]
 	e.OlderErr = c.tail.takeOlderErr()
-	if now := c.basicStatus(); !c.statusReported || c.status.changed(&now) {
-		c.statusReported = true
-		c.status = now
-		e.Status = new(now) // copied so that now stays on the stack when nothing has changed
-	}
 }
 
 // collect converts one Ready into effects.
@@ -94,6 +108,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 	if !raft.IsEmptySnap(rd.Snapshot) {
 		return fmt.Errorf("raftlog: unexpected snapshot from raft")
 	}
+
 	c.noteTermStart(rd.Entries)
 	c.leaderConfirmed = c.leaderConfirmed || c.leaderActive()
 	c.proposals.place(c, rd.Entries)
@@ -112,6 +127,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 			}
 		}
 	}
+
 	voted := c.hard.Term != before.Term || c.hard.Vote != before.Vote
 	if voted {
 		c.deferredTicks = 0 // raft has reset its timer
@@ -120,6 +136,9 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 		c.writeFrame(e, rd.Entries, voted)
 	}
 	c.countBacklog()
+
+	// Every message waits until the term and vote are durable. Responses to appends and votes
+	// also wait for the entries. This Ready's frame is pending by now, so they wait for it too.
 	if err := c.release(send, func(p *pendingAppend) bool { return p.vote }); err != nil {
 		return err
 	}
@@ -128,6 +147,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 			return err
 		}
 	}
+
 	if apply != nil {
 		c.collectCommitted(e, apply.GetEntries())
 	}
@@ -149,6 +169,7 @@ func (c *Core) noteTermStart(entries []*pb.Entry) {
 	if c.termStart != 0 {
 		return
 	}
+
 	for _, en := range entries {
 		if Term(en.GetTerm()) == c.hard.Term {
 			c.termStart = Index(en.GetIndex())
@@ -173,6 +194,7 @@ func (c *Core) writeFrame(e *Effects, entries []*pb.Entry, voted bool) {
 		},
 		Sync: sync,
 	}
+
 	c.pending = append(c.pending, pendingAppend{
 		seq:     c.seq,
 		hard:    c.hard,
@@ -191,6 +213,7 @@ func (c *Core) release(ms []*pb.Message, waits func(*pendingAppend) bool) error 
 	if err := c.checkVotes(ms); err != nil {
 		return err
 	}
+
 	for i := len(c.pending) - 1; i >= 0; i-- {
 		if p := &c.pending[i]; waits(p) {
 			if p.then == nil {
@@ -243,6 +266,7 @@ func (c *Core) stepOwn(kind pb.MessageType, from uint64, entries []*pb.Entry) er
 		c.own = new(wireMessage)
 		c.own.point(0)
 	}
+
 	w := c.own
 	w.kind = kind
 	w.to = uint64(c.self)

@@ -47,6 +47,7 @@ func (c *Core) Resign(successors ...ReplicaID) error {
 	case c.resignation.resigned:
 		return nil
 	}
+
 	c.resignation = resignation{resigned: true, successors: slices.Clone(successors), tried: c.resignation.tried[:0]}
 	c.dirty = true
 	c.advanceResignation()
@@ -63,6 +64,7 @@ func (c *Core) advanceResignation() {
 		*y = resignation{tried: y.tried[:0]}
 		return
 	}
+
 	if (y.muted || y.resigned) && !c.othersVote() {
 		// A pending change removed the last other voter, so this replica must remain leader.
 		y.muted = false
@@ -71,20 +73,25 @@ func (c *Core) advanceResignation() {
 	if y.muted || c.proposals.transferee != 0 || c.ticks < y.until {
 		return
 	}
+
 	stalled := c.disk == DiskStalled
 	if to := c.nextSuccessor(); to != 0 && (!stalled || len(y.tried) == 0) {
 		y.tried = append(y.tried, to)
 		_ = c.Transfer(to) // on error, the next tick tries another voter
 		return
 	}
+
 	if y.resigned && !stalled && len(c.contacts.peers) == 0 {
 		return // newly elected and no follower has responded yet; CheckQuorum bounds the wait
 	}
+
 	if stalled || y.resigned {
 		y.muted = c.othersVote()
 		y.resigned = y.resigned && y.muted // the last other voter may have been removed
 		return
 	}
+
+	// The disk is full or corrupt and no voter took over. Remain leader and try again later.
 	y.tried = y.tried[:0]
 	y.until = c.ticks + transferRetryElections*c.opts.ElectionTicks
 }
@@ -103,20 +110,21 @@ func (c *Core) nextSuccessor() ReplicaID {
 	return c.bestSuccessor(y.tried...)
 }
 
-// offers holds the voters that Core.Transfer has chosen in a term. None of them took over, or the
-// term would have ended.
-type offers struct {
+// triedTargets holds the voters that Core.Transfer has chosen in a term. None of them took over,
+// or the term would have ended.
+type triedTargets struct {
 	term Term
 	to   []ReplicaID
 }
 
 // next returns the best transfer target that has not had its turn, or 0 if there is no target.
-func (o *offers) next(c *Core) ReplicaID {
-	if o.term != c.hard.Term || c.bestSuccessor(o.to...) == 0 {
-		*o = offers{term: c.hard.Term}
+func (t *triedTargets) next(c *Core) ReplicaID {
+	if t.term != c.hard.Term || c.bestSuccessor(t.to...) == 0 {
+		*t = triedTargets{term: c.hard.Term}
 	}
-	to := c.bestSuccessor(o.to...)
-	o.to = append(o.to, to)
+
+	to := c.bestSuccessor(t.to...)
+	t.to = append(t.to, to)
 	return to
 }
 

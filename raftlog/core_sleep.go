@@ -22,10 +22,11 @@ func (c *Core) reading() bool {
 // from it. Each follower must be either up to date on a connected node, or silent on a
 // disconnected one, and the former must make a quorum.
 func (c *Core) leaderMaySleep(linked func(ReplicaID) bool) bool {
-	if !c.leaderActive() || c.disk != DiskGood || c.transferring() || c.confPending() || !c.confSafe() ||
-		!c.idle() || !c.quorum(linked) {
+	stableLeader := c.leaderActive() && c.disk == DiskGood && !c.transferring() && !c.confPending() && c.confSafe()
+	if !stableLeader || !c.idle() || !c.quorum(linked) {
 		return false
 	}
+
 	ok := true
 	c.node.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		switch r := ReplicaID(id); {
@@ -105,7 +106,9 @@ func (c *Core) dropLeader() { c.guard("forget leader", c.node.ForgetLeader) }
 
 // campaignIn starts a pre-vote if the replica is a voter, still in term, without a leader.
 func (c *Core) campaignIn(term Term) {
-	if role := c.role(); (role == RoleUnattached || role == RoleProspective) && c.hard.Term == term && c.disk != DiskStalled {
+	role := c.role()
+	leaderless := role == RoleUnattached || role == RoleProspective
+	if leaderless && c.hard.Term == term && c.disk != DiskStalled {
 		c.guard("campaign", c.node.Campaign)
 	}
 }
@@ -119,6 +122,7 @@ func successionRank(group GroupID, voters []ReplicaID, leader, self ReplicaID) i
 	if at < 0 {
 		return 0
 	}
+
 	// Placement is round-robin, so the group id is hashed.
 	return (at + int(uint64(group)*0x9e3779b97f4a7c15>>40)) % len(others)
 }
@@ -150,6 +154,7 @@ func (c *Core) silence() (shortest, longest int) {
 	if !c.isLeader() {
 		return c.ticks - c.leaderHeard, c.ticks - c.leaderHeard
 	}
+
 	shortest = c.ticks
 	for _, p := range c.contacts.peers {
 		shortest = min(shortest, c.ticks-p.heard)
@@ -162,13 +167,15 @@ func (c *Core) silence() (shortest, longest int) {
 // has nothing in progress that needs raft's timers.
 func (c *Core) mayCoast() bool {
 	_, longest := c.silence()
-	if c.failed != nil || c.removed || c.disk != DiskGood || c.soft.Lead == raft.None || c.reading() ||
-		longest >= min(c.opts.coastTicks()+c.opts.HeartbeatTicks, c.opts.ElectionTicks-1) {
+	healthy := c.failed == nil && !c.removed && c.disk == DiskGood
+	inContact := c.soft.Lead != raft.None && longest < min(c.opts.coastTicks()+c.opts.HeartbeatTicks, c.opts.ElectionTicks-1)
+	if !healthy || !inContact || c.reading() {
 		return false
 	}
 	if !c.isLeader() {
 		return c.leaderConfirmed
 	}
+
 	// A leader that has just woken does not know how far its followers' timers have run.
 	woken := slices.ContainsFunc(c.contacts.peers, func(p contact) bool { return p.indirect })
 	followers := len(c.conf.Voters) + len(c.conf.Learners) - 1

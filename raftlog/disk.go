@@ -26,8 +26,8 @@ func (e *DiskFullError) Unwrap() error { return ErrRetry }
 // critical reports whether space is so low that even small appends must be dropped.
 func (h *Host) critical(full *DiskFullError) bool { return full != nil && full.Left < h.backed(full)/4 }
 
-// backed returns the reserve that the limits for followers refer to. They must lie within the
-// ballast, which may be all the space that is left.
+// backed returns the part of the reserve from which the disk limits of followers are computed.
+// Those limits must lie within the ballast, which may be all the space that is left.
 func (h *Host) backed(full *DiskFullError) int64 { return h.cfg.Store.BackedReserve(full.Reserve) }
 
 // smallAppend is the size up to which an append may hold only control entries,
@@ -42,6 +42,7 @@ func (g *Group) hasDiskSpace(size int64) bool {
 	if full == nil || g.id == MetadataGroup || size <= smallAppend {
 		return !h.critical(full)
 	}
+
 	if size > h.room(full) {
 		return false
 	}
@@ -58,13 +59,14 @@ func (h *Host) room(full *DiskFullError) int64 {
 	return (full.Left - pending - h.backed(full)/8*3) / 2
 }
 
-// spaceForAppends returns what pings say of the disk: whether it lacks space for an append of the
-// usual size, and otherwise the bytes of entries that it has room for, or 0 if there is no limit.
+// spaceForAppends returns the disk state that pings report: whether the disk lacks space for an
+// append of the usual size, and otherwise how many bytes of entries fit, or 0 if there is no limit.
 func (h *Host) spaceForAppends() (refuses bool, room int64) {
 	full := h.full.Load()
 	if full == nil {
 		return false, 0
 	}
+
 	room = h.room(full)
 	if room <= 0 || room < min(h.cfg.MaxMessageBytes, h.backed(full)/8) {
 		return true, 0
@@ -101,10 +103,12 @@ func (l *loop) watchJournal() {
 	if q.writing {
 		q.writingTicks++
 	}
+
 	l.shortageTicks++
 	if l.h.cfg.Store.Shortage() == nil {
 		l.shortageTicks = 0
 	}
+
 	l.updateStall()
 }
 
@@ -115,6 +119,7 @@ func (l *loop) updateStall() {
 		l.endStall()
 		return
 	}
+
 	first := l.h.stalled.Swap(int64(late)) == 0
 	if first {
 		l.h.stats.stalls.Add(1)

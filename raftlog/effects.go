@@ -90,6 +90,7 @@ func (e *Effects) reset() {
 	if e.scratch != nil {
 		e.scratch.append = Append{}
 	}
+
 	*e = Effects{
 		Send:      e.Send[:0],
 		Proposals: e.Proposals[:0],

@@ -35,10 +35,12 @@ func (l *loop) repeatFirstCampaign(g *Group) {
 func (l *loop) campaignFirst(g *Group) {
 	l.processIfDirty(g)
 	core := g.loop.core
-	if core.last != creationIndex || core.hard.Vote != 0 || core.ticks >= l.h.cfg.ElectionTicks {
+	hadElection := core.last != creationIndex || core.hard.Vote != 0
+	if hadElection || core.ticks >= l.h.cfg.ElectionTicks {
 		g.loop.campaignsFirst = false
 		return
 	}
+
 	core.campaignIn(core.hard.Term)
 	l.touch(g)
 }
@@ -61,12 +63,14 @@ func (d *voteDelay) skipTick(c *Core) bool {
 		*d = voteDelay{}
 		return false
 	}
+
 	if slices.ContainsFunc(c.pending, func(p pendingAppend) bool { return p.vote }) {
 		d.syncing++
 		late := max(0, d.syncing-c.opts.HeartbeatTicks)
 		d.grace = voteGraceFactor * late
 		return late > 0
 	}
+
 	d.syncing = 0
 	if d.grace == 0 || c.soft.RaftState != raft.StateCandidate {
 		return false
@@ -100,9 +104,11 @@ func (k *contacts) find(r ReplicaID) *contact {
 // heard records a response to this leader in its current term.
 func (k *contacts) heard(c *Core, m *pb.Message) {
 	ack := m.GetType() == pb.MsgAppResp
-	if !c.isLeader() || (!ack && m.GetType() != pb.MsgHeartbeatResp) || Term(m.GetTerm()) != c.hard.Term {
+	isResponse := ack || m.GetType() == pb.MsgHeartbeatResp
+	if !c.isLeader() || !isResponse || Term(m.GetTerm()) != c.hard.Term {
 		return
 	}
+
 	from := ReplicaID(m.GetFrom())
 	p := k.find(from)
 	if p == nil {
@@ -112,9 +118,11 @@ func (k *contacts) heard(c *Core, m *pb.Message) {
 		k.peers = append(k.peers, contact{replica: from, caughtUp: -1})
 		p = &k.peers[len(k.peers)-1]
 	}
+
 	p.heard = c.ticks
 	p.indirect = false
 	c.deferredTicks = 0
+
 	if !ack || m.GetReject() {
 		return
 	}
@@ -137,6 +145,7 @@ func (c *Core) noteLeaderContact(m *pb.Message) {
 	if m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
 		return
 	}
+
 	lead := ReplicaID(c.soft.Lead)
 	term := Term(m.GetTerm())
 	if term > c.hard.Term || (term == c.hard.Term && (lead == 0 || lead == ReplicaID(m.GetFrom()))) {

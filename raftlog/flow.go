@@ -75,9 +75,11 @@ func (d *commitDelay) send(g *Group, node NodeID, m *pb.Message) {
 		d.out.add(node, g.id, m)
 		return
 	}
+
 	c := &g.loop.commits
 	now := d.clock.Now()
 	c.delayed = slices.DeleteFunc(c.delayed, func(old delayedCommit) bool { return old.m.GetTo() == m.GetTo() })
+
 	wait := false
 	if len(m.GetEntries()) > 0 {
 		c.pace.append(now)
@@ -88,6 +90,7 @@ func (d *commitDelay) send(g *Group, node NodeID, m *pb.Message) {
 		d.out.add(node, g.id, m)
 		return
 	}
+
 	c.delayed = append(c.delayed, delayedCommit{node, m})
 	if !c.listed {
 		c.listed = true
@@ -120,6 +123,7 @@ func (d *commitDelay) expire() {
 		if rest := c.until.Sub(now); len(c.delayed) > 0 && rest > 0 && rest <= maxCommitDelay {
 			return false
 		}
+
 		for _, late := range c.delayed {
 			d.out.add(late.node, g.id, late.m)
 		}
@@ -147,7 +151,7 @@ type resend struct {
 	prev    Index // index before its first entry
 	delay   int   // ticks from then until it may be repeated
 	sent    int   // tick
-	needs   int   // size of a later append that its node had no room for, or 0
+	needs   int   // size of a later append for which its node lacked disk space, or 0
 }
 
 func (g *groupLoop) resend(r ReplicaID) *resend {
@@ -160,8 +164,8 @@ func (g *groupLoop) resend(r ReplicaID) *resend {
 	return &g.resends[len(g.resends)-1]
 }
 
-// limitOf returns the link to a follower's node if that has limited room for the entries of g,
-// and otherwise nil.
+// limitOf returns the link to a follower's node if that node has limited disk space for the
+// entries of g, and otherwise nil.
 func (l *loop) limitOf(g *Group, to ReplicaID) *link {
 	if !l.links.anyLow || g.id == MetadataGroup {
 		return nil
@@ -193,6 +197,7 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	if m.GetType() != pb.MsgApp || len(m.GetEntries()) == 0 {
 		return true
 	}
+
 	to := ReplicaID(m.GetTo())
 	term := Term(m.GetTerm())
 	prev := Index(m.GetIndex())
@@ -200,9 +205,8 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	for _, e := range m.GetEntries() {
 		size += len(e.GetData())
 	}
+
 	s := g.loop.resend(to)
-	cfg := &l.h.cfg
-	delay := 0
 	if l.repeatsTooSoon(g, s, prev) {
 		return false
 	}
@@ -210,6 +214,9 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 		s.needs = size
 		return false
 	}
+
+	cfg := &l.h.cfg
+	delay := 0
 	if s.term == term && s.prev == prev {
 		delay = min(max(2*s.delay, cfg.HeartbeatTicks), maxResendElections*cfg.ElectionTicks)
 	}

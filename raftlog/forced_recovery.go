@@ -38,7 +38,7 @@ import (
 // catch-up need no special cases. The recovery is a single journal frame, so it is atomic
 // across crashes.
 //
-// The other surviving replicas are not reused, because they could elect a rival leader under an
+// The other surviving replicas are not reused, because they could elect a second leader under an
 // older configuration. They are detached, and their nodes get new replicas, with new IDs, from
 // the chosen one. The transport must compare recovery epochs to keep out lost nodes that
 // return.
@@ -87,6 +87,7 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 		e.Confs = []ConfState{}
 		return e
 	}
+
 	e.Terms = []TermStart{{st.Log.LastIndex, st.Log.LastTerm}}
 	conf := st.Conf
 	e.Confs = []ConfState{conf}
@@ -96,6 +97,7 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 		}
 		e.Last = entry.Index
 		e.Damaged = e.Damaged || entry.Lost()
+
 		if entry.Kind == storage.EntryNormal {
 			continue
 		}
@@ -113,7 +115,7 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 // the log files in order. Entry.Conf is correct if conf is the configuration as of above.
 func EntriesAbove(st ReplicaState, above Index, conf ConfState, files iter.Seq2[storage.Entry, error]) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		give := func(e storage.Entry) bool {
+		emit := func(e storage.Entry) bool {
 			if e.Index <= above {
 				return true
 			}
@@ -125,6 +127,7 @@ func EntriesAbove(st ReplicaState, above Index, conf ConfState, files iter.Seq2[
 			}
 			return yield(out, nil)
 		}
+
 		if above < st.Log.LastIndex {
 			for e, err := range files {
 				if err != nil {
@@ -134,13 +137,14 @@ func EntriesAbove(st ReplicaState, above Index, conf ConfState, files iter.Seq2[
 				if e.Index > st.Log.LastIndex {
 					break
 				}
-				if !give(e) {
+				if !emit(e) {
 					return
 				}
 			}
 		}
+
 		for _, e := range st.Tail {
-			if !give(e) {
+			if !emit(e) {
 				return
 			}
 		}
@@ -179,12 +183,12 @@ func (e *LogEnd) term(i Index) (Term, bool) {
 }
 
 // holds reports whether e has all entries that the other replica knows to be committed.
-func (e *LogEnd) holds(knows *LogEnd) bool {
-	if e.Commit >= knows.Commit {
+func (e *LogEnd) holds(other *LogEnd) bool {
+	if e.Commit >= other.Commit {
 		return true // committed prefixes never conflict
 	}
-	mine, ok := e.term(knows.Commit)
-	theirs, known := knows.term(knows.Commit)
+	mine, ok := e.term(other.Commit)
+	theirs, known := other.term(other.Commit)
 	return ok && known && mine == theirs
 }
 
@@ -198,15 +202,19 @@ func (e *LogEnd) isMember() bool {
 // none can. Among the replicas that hold every entry known to be committed, it picks the one
 // with the most up-to-date log, and then the lowest ID. It ignores damaged replicas.
 func ChooseSurvivor(all []LogEnd) int {
-	knows := -1
+	highest := -1 // the usable replica with the highest commit index
 	for i := range all {
-		if !all[i].SetAside && !all[i].Damaged && (knows < 0 || all[i].Commit > all[knows].Commit) {
-			knows = i
+		usable := !all[i].SetAside && !all[i].Damaged
+		if usable && (highest < 0 || all[i].Commit > all[highest].Commit) {
+			highest = i
 		}
 	}
+
 	chosen := -1
 	for i := range all {
-		if e := &all[i]; e.isMember() && !e.Damaged && e.holds(&all[knows]) && (chosen < 0 || e.better(&all[chosen])) {
+		e := &all[i]
+		eligible := e.isMember() && !e.Damaged && e.holds(&all[highest])
+		if eligible && (chosen < 0 || e.better(&all[chosen])) {
 			chosen = i
 		}
 	}
@@ -255,6 +263,7 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	refuse := func(format string, args ...any) ([]storage.Entry, error) {
 		return nil, &StateError{Group: st.Group, Replica: st.Replica, Reason: fmt.Sprintf(format, args...)}
 	}
+
 	end := LogEndOf(st, 0)
 	switch {
 	case !end.isMember():
@@ -264,6 +273,7 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	case term <= max(st.Hard.Term, end.LastTerm()):
 		return refuse("recovery term %d is not above the current term %d", term, max(st.Hard.Term, end.LastTerm()))
 	}
+
 	conf := end.Confs[len(end.Confs)-1]
 	last := end.Last
 	var entries []storage.Entry
@@ -274,27 +284,34 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 			conf = confAfter(conf, entries[len(entries)-1])
 		}
 	}
-	leave := func() {
+	leaveJoint := func() {
 		if len(conf.VotersOutgoing) > 0 {
 			add(storage.EntryConfChangeV2, nil)
 		}
 	}
-	leave()
+
+	// Raft accepts no other change while the configuration is joint.
+	leaveJoint()
 	change, err := soleVoterChange(conf, st.Replica)
 	if err != nil {
 		return refuse("%v", err)
 	}
 	if change != nil {
 		add(storage.EntryConfChangeV2, change)
-		leave()
+		leaveJoint()
 	}
-	if !slices.Equal(conf.Voters, []ReplicaID{st.Replica}) || len(conf.Learners)+len(conf.VotersOutgoing)+len(conf.LearnersNext) > 0 {
+
+	soleMember := slices.Equal(conf.Voters, []ReplicaID{st.Replica}) &&
+		len(conf.Learners)+len(conf.VotersOutgoing)+len(conf.LearnersNext) == 0
+	if !soleMember {
 		return refuse("recovery would result in configuration %+v", conf)
 	}
+
 	for _, d := range data {
 		add(storage.EntryNormal, d)
 	}
 	if len(entries) == 0 {
+		// ForcedFrame takes the new term from the last entry, so there must be one.
 		add(storage.EntryNormal, nil)
 	}
 	return entries, nil
@@ -307,6 +324,7 @@ func soleVoterChange(conf ConfState, r ReplicaID) ([]byte, error) {
 	add := func(kind pb.ConfChangeType, r ReplicaID) {
 		cc.Changes = append(cc.Changes, &pb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(uint64(r))})
 	}
+
 	if !slices.Contains(conf.Voters, r) {
 		add(pb.ConfChangeAddNode, r)
 	}
@@ -318,6 +336,7 @@ func soleVoterChange(conf ConfState, r ReplicaID) ([]byte, error) {
 	if len(cc.Changes) == 0 {
 		return nil, nil
 	}
+
 	how := pb.ConfChangeTransitionAuto
 	if len(cc.Changes) > 1 {
 		how = pb.ConfChangeTransitionJointExplicit

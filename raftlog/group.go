@@ -74,6 +74,7 @@ func (p *proposal) end(r Proposal) {
 	if r.Err != nil {
 		g.host.stats.proposalsFailed.Add(1)
 	}
+
 	var err error
 	defer func() {
 		if err != nil {
@@ -125,16 +126,20 @@ func (p *proposal) roundDone(err error) {
 	}
 }
 
+// submit passes p to the loop. A rejected proposal goes there too, because its callback must not
+// run on the caller's goroutine.
 func (g *Group) submit(p *proposal) {
 	if !raftCopiesProposals() {
 		p.data = slices.Clone(p.data)
 	}
+
 	data := p.data
 	size := int64(len(data) + proposalOverhead)
 	p.err = checkSize(data)
 	if full := g.host.full.Load(); p.err == nil && full != nil && (g.essential == nil || !g.essential(data)) {
 		p.full = full
 	}
+
 	if p.err == nil {
 		if g.reserve(size) {
 			p.size = size
@@ -143,6 +148,7 @@ func (g *Group) submit(p *proposal) {
 			p.err = Retry(ErrOverloaded)
 		}
 	}
+
 	if !g.host.mailbox.post(func(in *inbox) { in.of(g).proposals = append(in.of(g).proposals, p) }) {
 		// The loop has exited. Use a goroutine, because the caller may hold locks that done
 		// takes.
@@ -155,11 +161,13 @@ func (g *Group) submit(p *proposal) {
 func (g *Group) reserve(size int64) bool {
 	cfg := &g.host.cfg
 	node := &g.host.stats.uncommitted
+
 	mine := g.uncommitted.Add(size)
 	if mine > cfg.MaxUncommittedBytes && mine != size {
 		g.uncommitted.Add(-size)
 		return false
 	}
+
 	if all := node.Add(size) - g.host.stats.stuck.Load(); all > cfg.MaxUncommittedBytesPerNode && all != size {
 		node.Add(-size)
 		g.uncommitted.Add(-size)
@@ -174,6 +182,8 @@ func (g *Group) reserve(size int64) bool {
 // slices.
 func (g *Group) Status() Status {
 	g.wanted.Store(true)
+
+	// The applier may be ahead of the published status, and an applied entry is committed and durable.
 	s := g.loadStatus()
 	s.Applied = Index(g.applied.Load())
 	s.Commit = max(s.Commit, s.Applied)
@@ -315,23 +325,24 @@ func (g *Group) awaitEnd(ctx context.Context, done <-chan error) error {
 // position, the configuration as of Log.LastIndex, and the hard state, which may not be durable
 // yet. It fails with ErrRetry if the group is closed or ctx ends.
 func (g *Group) State(ctx context.Context) (storage.ReplicaState, error) {
-	answer := make(chan storage.ReplicaState, 1)
+	result := make(chan storage.ReplicaState, 1)
 	err := g.host.inLoop(ctx, func(done chan<- error) {
 		if !g.loop.open(g.host.loop) {
 			done <- Retry(ErrClosed)
 			return
 		}
+
 		st := g.loop.stateWithoutTail()
 		if g.loop.frozen == nil {
 			st.Hard = g.loop.core.hard
 		}
-		answer <- st
+		result <- st
 		done <- nil
 	})
 	if err != nil {
 		return storage.ReplicaState{}, Retry(err)
 	}
-	return <-answer, nil
+	return <-result, nil
 }
 
 // Flush waits until the commit index at the time of the call is applied, and then syncs the
@@ -343,6 +354,7 @@ func (g *Group) Flush(ctx context.Context) error {
 	if err != nil {
 		return Retry(err)
 	}
+
 	if err := g.log.Sync(); err != nil {
 		g.failSoon(err)
 		return Retry(err)
@@ -365,6 +377,7 @@ func (l *loop) flush(g *Group, done chan<- error) {
 		done <- err
 		return
 	}
+
 	g.loop.flushes = append(g.loop.flushes, flush{g.loop.core.hard.Commit, done})
 	l.completeFlushes(g)
 }

@@ -19,6 +19,7 @@ func (g *Group) ReadIndex(ctx context.Context) (Index, error) { return g.ReadInd
 func (g *Group) ReadIndexUntil(ctx context.Context, stop <-chan struct{}) (Index, error) {
 	r := g.reads.join(g)
 	defer r.leave()
+
 	select {
 	case <-r.done:
 		return r.index, r.err
@@ -44,7 +45,7 @@ func (r *read) end(index Index, err error) {
 	close(r.done)
 }
 
-// abandoned reports whether nobody waits for a read that has begun.
+// abandoned reports whether all callers of a read that has begun have returned.
 func (r *read) abandoned() bool { return r.callers.Load() == 0 }
 
 // leave notes that a caller returns.
@@ -75,6 +76,7 @@ type sharedReads struct {
 func (s *sharedReads) join(g *Group) *read {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.next == nil {
 		s.next = &read{group: g, done: make(chan struct{})}
 	}
@@ -89,6 +91,7 @@ func (s *sharedReads) postLocked() {
 	if r == nil || s.posted || s.ahead != nil {
 		return
 	}
+
 	s.posted = true
 	if g := r.group; !g.host.mailbox.post(func(in *inbox) { in.of(g).reads = append(in.of(g).reads, r) }) {
 		r.end(0, Retry(ErrClosed)) // also for all later callers

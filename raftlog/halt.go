@@ -45,6 +45,7 @@ func (l *loop) step(m inboundMessage) {
 	from := ReplicaID(m.m.GetFrom())
 	core := g.loop.core
 	core.Step(m.m)
+
 	switch err := core.Failed(); {
 	case err != nil:
 		if cause, ok := errors.AsType[*storage.HistoryError](err); ok {
@@ -83,6 +84,7 @@ func (l *loop) historyNotice(n inboundNotice) {
 	if core.Failed() != nil || core.retired || g.node(n.from) != n.node {
 		return
 	}
+
 	switch n.kind {
 	case noticeChecksum:
 		if n.start > core.lastCommitted().index {
@@ -116,12 +118,14 @@ func (l *loop) halt(g *Group, peer NodeID, leader ReplicaID, cause *storage.Hist
 	if l.h.Failed() != nil {
 		return
 	}
+
 	cause.Peer = peer
 	// Blocking the loop is harmless now, and the directory must be marked as halted before the
 	// leader is notified.
 	if err := l.h.cfg.Store.Halt(cause); err != nil {
 		l.h.cfg.Logger.Error("cannot mark the data directory as halted; do not restart the node with it", zap.Error(err))
 	}
+
 	l.h.stats.historyErrors.Add(1)
 	l.out.notify(peer, notice{
 		kind:  noticeHalted,
@@ -144,6 +148,7 @@ func (l *loop) checksum(g *Group, index Index, done func(sum uint32)) {
 	if index <= t.start {
 		return
 	}
+
 	l.exclusively(g, func() {
 		if len(l.checksumReads) >= maxChecksumReads {
 			return
@@ -164,8 +169,10 @@ func (l *loop) readChecksum() {
 			if err == nil && len(entries) == 1 && l.h.Failed() == nil {
 				r.done(entryChecksum(entries[0].Term, entries[0].Data))
 			}
+
 			l.checksumReads[0] = checksumRead{}
-			if l.checksumReads = l.checksumReads[1:]; len(l.checksumReads) > 0 {
+			l.checksumReads = l.checksumReads[1:]
+			if len(l.checksumReads) > 0 {
 				l.readChecksum()
 			}
 		}

@@ -53,6 +53,7 @@ func Open(cfg Config) (*Host, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	h := &Host{
 		cfg:      cfg,
 		mailbox:  newMailbox(cfg.Loops),
@@ -62,6 +63,7 @@ func Open(cfg Config) (*Host, error) {
 	}
 	h.mu.groups = map[ReplicaID]*Group{}
 	h.loop = newLoop(h)
+
 	rounds := h.loop.journal.rounds
 	h.wg.Go(func() { h.write(rounds) })
 	h.wg.Go(h.loop.run)
@@ -84,17 +86,24 @@ func (h *Host) Stats() Stats { return h.stats.snapshot() }
 // come from the wrong node for their sender, or exceed a memory or disk limit.
 func (h *Host) HandleFrame(from NodeID, frame []byte) {
 	h.stats.framesReceived.Add(1)
-	if isPing(frame) {
+
+	switch {
+	case isPing(frame):
 		h.handlePing(from, frame)
-		return
-	}
-	if isNotices(frame) {
+	case isNotices(frame):
 		h.handleNotices(from, frame)
-		return
+	default:
+		h.handleMessages(from, frame)
 	}
+}
+
+// handleMessages processes a frame of raft messages. If the frame is malformed, the messages
+// before the error are still delivered.
+func (h *Host) handleMessages(from NodeID, frame []byte) {
 	r, err := openFrame(frame)
 	messages := make([]inboundMessage, 0, 32) // on the stack
 	var strays []inboundNotice
+
 	h.mu.RLock()
 	for err == nil && r.more() {
 		var group GroupID
@@ -103,6 +112,7 @@ func (h *Host) HandleFrame(from NodeID, frame []byte) {
 		if group, m, size, err = r.next(); err != nil {
 			break
 		}
+
 		if g := h.addresseeLocked(from, group, m); g == nil {
 			h.stats.messagesStray.Add(1)
 			strays = h.stray(strays, from, group, m)
@@ -113,6 +123,7 @@ func (h *Host) HandleFrame(from NodeID, frame []byte) {
 		}
 	}
 	h.mu.RUnlock()
+
 	if err != nil {
 		h.stats.framesMalformed.Add(1)
 		h.cfg.Logger.Warn("dropped a malformed frame", zap.Stringer("from", from), zap.Error(err))
@@ -120,6 +131,7 @@ func (h *Host) HandleFrame(from NodeID, frame []byte) {
 	if len(messages) == 0 && len(strays) == 0 {
 		return
 	}
+
 	h.stats.messagesReceived.Add(uint64(len(messages)))
 	h.mailbox.post(func(in *inbox) {
 		for _, m := range messages {
@@ -136,6 +148,7 @@ func (h *Host) addresseeLocked(from NodeID, group GroupID, m *pb.Message) *Group
 	if g == nil || g.id != group {
 		return nil
 	}
+
 	switch g.node(ReplicaID(m.GetFrom())) {
 	case from:
 	case 0:
@@ -160,21 +173,26 @@ func (g *Group) admit(size int64) bool {
 	if size == 0 {
 		return true
 	}
+
 	cfg := &g.host.cfg
 	stats := &g.host.stats
 	unapplied := g.unapplied.Load()
 	mine := g.unwritten.Load() + unapplied
 	all := stats.unwritten.Load()
+
 	if !g.hasDiskSpace(size) {
 		return false
 	}
-	if (mine > 0 && mine+size > cfg.MaxUnwrittenBytes) || (all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode) {
+	groupFull := mine > 0 && mine+size > cfg.MaxUnwrittenBytes
+	nodeFull := all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode
+	if groupFull || nodeFull {
 		return false
 	}
 	// Slow state machines must not block groups that have applied everything.
 	if unapplied > 0 && stats.unapplied.Load()+size > cfg.MaxUnwrittenBytesPerNode {
 		return false
 	}
+
 	g.holdUnwritten(size)
 	return true
 }
@@ -213,6 +231,8 @@ func await[T any](ctx context.Context, h *Host, sent <-chan T) (got T, err error
 		return got, UnknownCause(ctx)
 	case <-h.loopDone:
 	}
+
+	// The loop may have sent the result just before it exited.
 	select {
 	case got = <-sent:
 		return got, nil

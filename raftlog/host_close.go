@@ -44,6 +44,7 @@ func (h *Host) Abort() {
 func (h *Host) resignAll(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	var waiting []*transfer
 	voters := 0
 	err := h.call(ctx, func() {
@@ -59,6 +60,7 @@ func (h *Host) resignAll(ctx context.Context) {
 	if err != nil {
 		return
 	}
+
 	limit := h.cfg.Tick * time.Duration(h.cfg.ElectionTicks+1) * time.Duration(voters+2)
 	defer h.cfg.Clock.AfterFunc(limit, cancel).Stop()
 	for _, t := range waiting {
@@ -89,8 +91,10 @@ func (h *Host) end(flush bool) {
 		return
 	}
 	defer close(h.ended)
+
 	close(h.stop)
 	h.wg.Wait()
+
 	if flush && !h.aborted.Load() && h.Failed() == nil {
 		if err := h.loop.finalCheckpoint(); err != nil {
 			h.cfg.Logger.Warn("cannot write a checkpoint at shutdown", zap.Error(err))
@@ -101,11 +105,13 @@ func (h *Host) end(flush bool) {
 // exit fails all pending requests when the loop stops.
 func (l *loop) exit() {
 	defer close(l.h.loopDone)
+
 	l.ticker.Stop()
 	l.commitTimer.Stop()
 	l.links.beat.Stop()
 	l.shards.stop()
 	close(l.journal.rounds)
+
 	l.rest = l.h.mailbox.close()
 	for i, s := range l.shards.all {
 		for _, d := range append(s.due, l.rest.shards[i].due...) {
@@ -116,6 +122,7 @@ func (l *loop) exit() {
 			l.taken.shards[i].refuse()
 		}
 	}
+
 	for _, g := range l.groups {
 		g.applier.halt(ErrClosed)
 		l.endWaiting(g, ErrClosed)
@@ -135,6 +142,7 @@ func (b *shardInput) refuse() {
 		}
 		p.end(Proposal{Err: err})
 	}
+
 	for _, r := range b.reads {
 		if r != nil {
 			r.end(0, Retry(ErrClosed))
@@ -144,6 +152,7 @@ func (b *shardInput) refuse() {
 
 // finalCheckpoint rotates the journal and writes a checkpoint. All goroutines have exited.
 func (l *loop) finalCheckpoint() error {
+	// The loop may have exited with finished writes and applies still in its mailbox.
 	if r := l.rest.round; r != nil && !r.rotate {
 		if l.roundWritten(r) {
 			for _, s := range l.shards.all {
@@ -157,14 +166,17 @@ func (l *loop) finalCheckpoint() error {
 			l.applied(a)
 		}
 	}
+
 	if l.h.Failed() != nil || l.journal.writing || l.journal.checkpointing || len(l.groups) > flushGroups {
 		return l.h.Failed()
 	}
+
 	states := l.capture()
 	generation, err := l.h.cfg.Store.Rotate(states, nil)
 	if err != nil {
 		return err
 	}
+
 	err = l.h.cfg.Store.Checkpoint(generation, states)
 	if logs := (*storage.LogsFailedError)(nil); errors.As(err, &logs) {
 		return nil // the checkpoint was written without the failed logs

@@ -47,8 +47,8 @@ type GroupOptions struct {
 	// vote, leader, transferee, readability or configuration changes. It runs on the host's
 	// loop and must not block or call the host, except to propose.
 	OnStatus func(Status)
-	// LazyCommits promises that whoever waits for entries on this replica calls
-	// Group.ExpectCommit or Group.ReadIndex. While nobody does, a follower on a host with many
+	// LazyCommits promises that every caller that waits for entries on this replica calls
+	// Group.ExpectCommit or Group.ReadIndex. While none does, a follower on a host with many
 	// busy groups may learn of a commit with the next entry, up to a heartbeat interval late.
 	// That saves a third of the messages.
 	LazyCommits bool
@@ -84,10 +84,12 @@ func (h *Host) OpenGroup(o GroupOptions) (*Group, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
+
 	st, err := h.claim(&o)
 	if err != nil {
 		return nil, err
 	}
+
 	g, err := h.prepare(&o, st)
 	ctx := context.Background()
 	if err != nil {
@@ -100,6 +102,7 @@ func (h *Host) OpenGroup(o GroupOptions) (*Group, error) {
 		})
 		return nil, err
 	}
+
 	if e := h.call(ctx, func() { err = h.loop.install(g) }); e != nil {
 		err = e
 	}
@@ -120,10 +123,12 @@ func (h *Host) RepairLog(group GroupID, replica ReplicaID, f func(*storage.Log) 
 		return err
 	}
 	defer func() { _ = h.call(context.Background(), func() { delete(h.loop.opening, replica) }) }()
+
 	log, err := h.cfg.Store.OpenDamagedLog(st)
 	if err != nil {
 		return fmt.Errorf("raftlog: log of %v: %w", replica, err)
 	}
+
 	err = f(log)
 	return errors.Join(err, log.Close())
 }
@@ -133,11 +138,11 @@ func (h *Host) RepairLog(group GroupID, replica ReplicaID, f func(*storage.Log) 
 // once it is durable. Replicas waits for the host's loop but not for the disk, so OnStatus must
 // not call it. It returns nil after the host is closed.
 func (h *Host) Replicas() []storage.ReplicaState {
-	answer := make(chan []storage.ReplicaState, 1)
-	if err := h.call(context.Background(), func() { answer <- h.loop.replicas() }); err != nil {
+	result := make(chan []storage.ReplicaState, 1)
+	if err := h.call(context.Background(), func() { result <- h.loop.replicas() }); err != nil {
 		return nil
 	}
-	return <-answer
+	return <-result
 }
 
 func (l *loop) replicas() []storage.ReplicaState {
@@ -152,6 +157,7 @@ func (l *loop) replicas() []storage.ReplicaState {
 		st.Tail = nil
 		states = append(states, st)
 	}
+
 	slices.SortFunc(states, func(a, b storage.ReplicaState) int { return cmp.Compare(a.Replica, b.Replica) })
 	return states
 }
@@ -164,16 +170,17 @@ type claimed struct {
 
 // claim reserves the replica and returns its recovered state.
 func (h *Host) claim(o *GroupOptions) (storage.ReplicaState, error) {
-	answer := make(chan claimed, 1)
+	result := make(chan claimed, 1)
 	ok := h.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() {
-			h.loop.claim(o, func(st storage.ReplicaState, err error) { answer <- claimed{st, err} })
+			h.loop.claim(o, func(st storage.ReplicaState, err error) { result <- claimed{st, err} })
 		})
 	})
 	if !ok {
 		return storage.ReplicaState{}, Retry(ErrClosed)
 	}
-	got, err := await(context.Background(), h, answer)
+
+	got, err := await(context.Background(), h, result)
 	if err != nil {
 		return storage.ReplicaState{}, err
 	}
@@ -236,6 +243,7 @@ func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error))
 			NextOffset: begin.NextOffset,
 		},
 	}
+
 	l.opening[o.Replica] = o.Group
 	l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
 		Kind:    storage.FrameCreated,
@@ -243,6 +251,7 @@ func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error))
 		Replica: o.Replica,
 		Begin:   &begin,
 	})
+
 	l.afterAll(func(err error) {
 		if err != nil {
 			delete(l.opening, o.Replica)
@@ -265,6 +274,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 	if err != nil {
 		return nil, fmt.Errorf("raftlog: log of %v: %w", o.Replica, err)
 	}
+
 	g := &Group{
 		host:      h,
 		shard:     h.nextShard(),
@@ -286,10 +296,12 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		g.loop.prewriter.allowed = o.Prewrite
 	}
 	g.UpdatePeers(o.Peers)
+
 	st.Log = log.Position()
 	applied := st.Log.LastIndex
 	machine := o.State
 	if machine != nil {
+		// An empty state machine starts where the log does, unless the log was trimmed or reset.
 		if machine.Index == 0 && st.Log.Reset == 0 && st.Log.StartIndex <= creationIndex {
 			machine = &AppliedState{Index: st.Log.StartIndex, Conf: machine.Conf}
 			if len(machine.Conf.Voters) == 0 {
@@ -300,34 +312,45 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		g.machineAt = machine.Index
 		applied = min(applied, machine.Index)
 	}
-	var core *Core
-	if o.Recover != nil {
-		err = o.Recover(log)
-	}
-	if err == nil {
-		core, err = NewCore(CoreConfig{
-			State:     st,
-			Machine:   machine,
-			Older:     log,
-			ReadNonce: h.cfg.Rand(),
-			Options:   h.cfg.coreOptions(),
-		})
-	}
-	if err == nil {
-		// Other errors, such as corruption, fail the group when raft reads the entry.
-		if e := core.tail.preload(); shortage.Is(e) {
-			err = Retry(e)
-		}
-	}
+
+	core, err := h.recoverCore(o, st, machine, log)
 	if err != nil {
 		_ = log.Close()
 		return nil, fmt.Errorf("raftlog: open %v: %w", o.Replica, err)
 	}
+
 	core.tail.deferred = true
 	g.loop.core = core
 	g.applied.Store(uint64(applied))
 	g.status.Store(&publishedStatus{Status: core.Status()})
 	return g, nil
+}
+
+// recoverCore calls GroupOptions.Recover, creates the Core, and loads the entries that the state
+// machine must apply again.
+func (h *Host) recoverCore(o *GroupOptions, st storage.ReplicaState, machine *AppliedState, log *storage.Log) (*Core, error) {
+	if o.Recover != nil {
+		if err := o.Recover(log); err != nil {
+			return nil, err
+		}
+	}
+
+	core, err := NewCore(CoreConfig{
+		State:     st,
+		Machine:   machine,
+		Older:     log,
+		ReadNonce: h.cfg.Rand(),
+		Options:   h.cfg.coreOptions(),
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	// Errors other than a shortage, such as corruption, fail the group when raft reads the entry.
+	if err := core.tail.preload(); shortage.Is(err) {
+		return nil, Retry(err)
+	}
+	return core, nil
 }
 
 // install adds the group to the loop.
@@ -339,15 +362,18 @@ func (l *loop) install(g *Group) error {
 	if l.dormant[g.replica].Status != storage.ReplicaLive {
 		return Refused(fmt.Errorf("%w: %v", ErrSetAside, g.replica))
 	}
+
 	delete(l.dormant, g.replica)
 	g.loop.position = len(l.groups)
 	l.groups = append(l.groups, g)
 	l.byID[g.id] = g
 	l.listAwake(g)
 	l.h.stats.groups.Add(1)
+
 	l.h.mu.Lock()
 	l.h.mu.groups[g.replica] = g
 	l.h.mu.Unlock()
+
 	g.loop.core.SetDisk(l.disk)
 	l.touch(g)
 	return nil

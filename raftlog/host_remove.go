@@ -30,7 +30,9 @@ func (h *Host) closeGroup(ctx context.Context, r ReplicaID, permanent bool) erro
 	if err := h.call(ctx, func() { g = h.loop.park(r) }); err != nil {
 		return err
 	}
+
 	if g != nil {
+		// The batch in progress still appends to the log, so it must finish before the log is closed.
 		select {
 		case <-g.applier.halt(ErrClosed):
 		case <-ctx.Done():
@@ -40,11 +42,12 @@ func (h *Host) closeGroup(ctx context.Context, r ReplicaID, permanent bool) erro
 			g.logger().Error("cannot sync the log while closing it", zap.Error(e))
 		}
 	}
-	answer := make(chan error, 1)
-	if err := h.call(ctx, func() { h.loop.settle(r, permanent, func(err error) { answer <- err }) }); err != nil {
+
+	result := make(chan error, 1)
+	if err := h.call(ctx, func() { h.loop.settle(r, permanent, func(err error) { result <- err }) }); err != nil {
 		return err
 	}
-	settled, err := await(ctx, h, answer)
+	settled, err := await(ctx, h, result)
 	if err != nil {
 		return err
 	}
@@ -72,6 +75,7 @@ func (l *loop) park(r ReplicaID) *Group {
 	if g == nil {
 		return l.parked[r]
 	}
+
 	l.wake(g)
 	delete(l.byID, g.id)
 	at := g.loop.position
@@ -81,8 +85,10 @@ func (l *loop) park(r ReplicaID) *Group {
 	l.groups[end] = nil
 	l.groups = l.groups[:end]
 	l.parked[r] = g
+
 	l.releaseHeld(g, len(g.loop.prewriter.held)) // before any frame that ends the replica
 	l.catchUp.update(g)
+
 	l.h.mu.Lock()
 	delete(l.h.mu.groups, r)
 	l.h.mu.Unlock()
@@ -91,6 +97,7 @@ func (l *loop) park(r ReplicaID) *Group {
 	} else {
 		l.h.stats.groups.Add(-1)
 	}
+
 	g.setUnapplied(0)
 	g.applier.halt(ErrClosed)
 	l.endWaiting(g, g.applier.halted()) // report an earlier failure, if any, instead of ErrClosed
@@ -116,11 +123,13 @@ func (l *loop) settle(r ReplicaID, permanent bool, done func(error)) {
 		}
 		return
 	}
+
 	st, known := l.dormant[r]
 	if g := l.parked[r]; g != nil {
 		st = g.loop.state()
 		known = true
 	}
+
 	switch {
 	case l.h.Failed() != nil:
 		done(Retry(l.h.Failed()))
@@ -158,6 +167,7 @@ func (l *loop) leave(st *storage.ReplicaState, permanent bool, done func(error))
 			Replica: r,
 		})
 	}
+
 	l.afterAll(func(err error) {
 		delete(l.leaving, r)
 		if err == nil {
@@ -209,6 +219,7 @@ func (h *Host) Destroy(ctx context.Context, r ReplicaID, p proof.Proof) (storage
 	if err != nil {
 		return storage.Destroyed{}, err
 	}
+
 	done, err := h.cfg.Store.DestroyReplica(p, st, h.cfg.Clock.Now())
 	switch {
 	case proof.IsRefused(err):
@@ -218,11 +229,12 @@ func (h *Host) Destroy(ctx context.Context, r ReplicaID, p proof.Proof) (storage
 	case len(done.Kept) > 0:
 		return done, Retry(fmt.Errorf("raftlog: the files of %v were not deleted: %s: %s", r, done.Kept[0].Dir, done.Kept[0].Reason))
 	}
-	answer := make(chan error, 1)
-	if err := h.call(ctx, func() { h.loop.destroy(r, func(err error) { answer <- err }) }); err != nil {
+
+	result := make(chan error, 1)
+	if err := h.call(ctx, func() { h.loop.destroy(r, func(err error) { result <- err }) }); err != nil {
 		return done, err
 	}
-	settled, err := await(ctx, h, answer)
+	settled, err := await(ctx, h, result)
 	if err != nil {
 		return done, err
 	}
@@ -249,6 +261,7 @@ func (l *loop) destroy(r ReplicaID, done func(error)) {
 		op.then = append(op.then, func() { l.destroy(r, done) })
 		return
 	}
+
 	st, err := l.setAsideReplica(r)
 	if err == nil && l.h.Failed() != nil {
 		err = Retry(l.h.Failed())
@@ -257,6 +270,7 @@ func (l *loop) destroy(r ReplicaID, done func(error)) {
 		done(err)
 		return
 	}
+
 	op := &leaving{permanent: true, done: []func(error){done}}
 	l.leaving[r] = op
 	l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
@@ -264,6 +278,7 @@ func (l *loop) destroy(r ReplicaID, done func(error)) {
 		Group:   st.Group,
 		Replica: r,
 	})
+
 	l.afterAll(func(err error) {
 		delete(l.leaving, r)
 		if err == nil {

@@ -31,14 +31,14 @@ var ErrResetHeld = errors.New("raftlog: the replica's log already has the snapsh
 // ErrOutcomeUnknown means that ctx ended or the host stopped; check Replicas, if necessary
 // after a restart.
 func (h *Host) ResetGroup(ctx context.Context, r ReplicaID, b Begin, term Term) error {
-	if err := h.inLoop(ctx, func(answer chan<- error) { answer <- h.loop.mayReset(r, &b) }); err != nil {
+	if err := h.inLoop(ctx, func(result chan<- error) { result <- h.loop.mayReset(r, &b) }); err != nil {
 		return err
 	}
 	if err := h.CloseGroup(ctx, r); err != nil {
 		return err
 	}
-	return h.inLoop(ctx, func(answer chan<- error) {
-		h.loop.reset(r, &b, term, func(err error) { answer <- err })
+	return h.inLoop(ctx, func(result chan<- error) {
+		h.loop.reset(r, &b, term, func(err error) { result <- err })
 	})
 }
 
@@ -50,18 +50,18 @@ func (h *Host) ResetGroup(ctx context.Context, r ReplicaID, b Begin, term Term) 
 // *ResetError and ErrUnknownReplica match ErrRefused, and ErrReplicaOpen matches ErrRetry.
 // ErrOutcomeUnknown means that ctx ended or the host stopped.
 func (h *Host) RestoreLog(ctx context.Context, r ReplicaID, b Begin, term Term) error {
-	return h.inLoop(ctx, func(answer chan<- error) {
-		h.loop.replaceLog(r, &b, term, true, func(err error) { answer <- err })
+	return h.inLoop(ctx, func(result chan<- error) {
+		h.loop.replaceLog(r, &b, term, true, func(err error) { result <- err })
 	})
 }
 
 // inLoop runs f on the loop and waits for one result, which may be sent after f returns.
-func (h *Host) inLoop(ctx context.Context, f func(answer chan<- error)) error {
-	answer := make(chan error, 1)
-	if err := h.call(ctx, func() { f(answer) }); err != nil {
+func (h *Host) inLoop(ctx context.Context, f func(result chan<- error)) error {
+	result := make(chan error, 1)
+	if err := h.call(ctx, func() { f(result) }); err != nil {
 		return err
 	}
-	got, err := await(ctx, h, answer)
+	got, err := await(ctx, h, result)
 	if err != nil {
 		return err
 	}
@@ -82,6 +82,7 @@ func (l *loop) mayReset(r ReplicaID, b *Begin) error {
 	if !known {
 		return Refused(fmt.Errorf("%w: %v", ErrUnknownReplica, r))
 	}
+
 	held, err := checkReset(st, b)
 	if err == nil && held && b.Index <= st.Hard.Commit {
 		err = heldError(r, b)
@@ -123,11 +124,13 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 		done(Refused(fmt.Errorf("%w: %v", ErrUnknownReplica, r)))
 		return
 	}
+
 	held, err := checkReset(st, b)
 	if err != nil {
 		done(err)
 		return
 	}
+
 	var after storage.ReplicaState
 	var frames []storage.Frame
 	if lost {
@@ -136,6 +139,7 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 	} else {
 		after, frames = resetFrames(st, b, term, held)
 	}
+
 	l.leaving[r] = &leaving{}
 	l.journal.filling.frames = append(l.journal.filling.frames, frames...)
 	l.afterAll(func(err error) {
@@ -146,6 +150,7 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 			op.end(Unknown(err))
 			return
 		}
+
 		l.dormant[r] = after
 		if held {
 			err = heldError(r, b)
@@ -169,6 +174,7 @@ func resetFrames(st storage.ReplicaState, b *Begin, term Term, held bool) (stora
 	if held {
 		hard.Commit = max(hard.Commit, b.Index)
 	}
+
 	if hard != st.Hard {
 		st.Hard = hard
 		frames = append(frames, storage.Frame{Kind: storage.FrameAppend, Group: st.Group, Replica: st.Replica, Hard: hard})

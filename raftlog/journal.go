@@ -75,6 +75,7 @@ func (q *journalQueue) add(g *Group, a *Append) {
 	r.bytes += size
 	r.urgent = r.urgent || a.Sync
 	g.holdUnwritten(size)
+
 	if at.round != q.number {
 		at.round = q.number
 		at.frame = len(r.frames)
@@ -84,6 +85,8 @@ func (q *journalQueue) add(g *Group, a *Append) {
 		r.acks = append(r.acks, ack{group: g, seq: a.Seq, bytes: size})
 		return
 	}
+
+	// The group already has a frame in this round.
 	r.acks[at.ack].seq = a.Seq
 	r.acks[at.ack].bytes += size
 	switch last := &r.frames[at.frame]; {
@@ -124,16 +127,20 @@ func (l *loop) startRound() {
 	if q.writing || l.h.failed.Load() != nil {
 		return
 	}
+
 	mark := q.idleTicks >= markAfterTicks && (q.unproven || len(r.frames) > 0)
 	if !r.urgent && !mark {
 		return
 	}
-	if ((q.full && q.grown >= q.carried) || q.cut) && !q.checkpointing {
+
+	rotationDue := q.cut || (q.full && q.grown >= q.carried)
+	if rotationDue && !q.checkpointing {
 		q.cut = false
 		r.rotate = true
 		r.states = l.capture()
 		r.raiseCommits()
 	}
+
 	q.unproven = r.urgent || r.rotate
 	q.idleTicks = 0
 	q.writing = true
@@ -235,8 +242,11 @@ func (h *Host) write(rounds <-chan *round) {
 		}
 		r.took = h.cfg.Clock.Now().Sub(start)
 		r.full = r.err == nil && store.NeedsRotation()
+
+		// The loop reuses the round once it is posted, so r must not be read after that.
 		idle := !r.urgent
 		h.mailbox.post(func(in *inbox) { in.round = r })
+
 		if idle || start.Sub(endSynced).Abs() >= syncEndEvery {
 			store.SyncEnd()
 			endSynced = h.cfg.Clock.Now()
@@ -252,11 +262,13 @@ const syncEndEvery = time.Second
 func (l *loop) roundWritten(r *round) bool {
 	l.journal.writing = false
 	l.noteRoundDone()
+
 	for i := range r.acks {
 		a := &r.acks[i]
 		a.group.holdUnwritten(-a.bytes)
 		a.bytes = 0
 	}
+
 	if r.err != nil {
 		l.failHost(r.err)
 	}
@@ -280,8 +292,10 @@ func (l *loop) roundDone(r *round) {
 		r.end(err)
 		return
 	}
+
 	l.countRound(r)
 	r.end(nil)
+
 	q.full = r.full
 	q.grown += r.size()
 	if r.rotate {
@@ -292,6 +306,7 @@ func (l *loop) roundDone(r *round) {
 		states := r.states
 		l.h.wg.Go(func() { l.h.checkpoint(generation, states) })
 	}
+
 	clear(r.frames)
 	clear(r.acks)
 	*r = round{frames: r.frames[:0], acks: r.acks[:0], waiters: r.waiters[:0]}
@@ -308,6 +323,7 @@ func (l *loop) durable(a ack, frames []storage.Frame) {
 		}
 		return
 	}
+
 	// A failed core stops tracking its durable state, possibly partway through this round.
 	// Track it here, so that a rotation loses nothing.
 	lg.freeze()
@@ -338,12 +354,14 @@ func (l *loop) countRound(r *round) {
 	s := &l.h.stats
 	s.rounds.Add(1)
 	s.roundFrames.Add(uint64(len(r.frames)))
+
 	var referenced int64
 	for i := range r.frames {
 		referenced += r.frames[i].Referenced()
 	}
 	s.roundBytes.Add(uint64(int64(r.bytes) - referenced))
 	s.prewrittenBytes.Add(uint64(referenced))
+
 	if r.rotate {
 		s.rotations.Add(1)
 	}
@@ -356,6 +374,7 @@ func applyFrame(st *storage.ReplicaState, f *storage.Frame) {
 	if f.Replica != st.Replica || f.Kind != storage.FrameAppend {
 		return
 	}
+
 	st.Hard = f.Hard
 	st.Hard.Commit = max(st.Hard.Commit, st.Log.LastIndex)
 	if len(f.Entries) > 0 {

@@ -46,7 +46,7 @@ const (
 
 func (k *link) up() bool { return k != nil && k.session != nil }
 
-// limited reports whether the node is heard and takes only k.room bytes of entries.
+// limited reports whether the node is reachable and accepts only k.room bytes of entries.
 func (k *link) limited() bool { return k != nil && k.remote != 0 && k.low }
 
 // take subtracts size bytes from k.room if it has them, and reports whether it did. The raft
@@ -59,7 +59,10 @@ func (k *link) take(size int64) bool {
 	return false
 }
 
-func (k *link) endSession() { k.session, k.local = nil, k.newID() }
+func (k *link) endSession() {
+	k.session = nil
+	k.local = k.newID()
+}
 
 // receive handles a ping at tick now and returns the records to act on.
 func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecord) {
@@ -77,6 +80,7 @@ func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecor
 	if k.up() && p.echo != k.local {
 		return 0, nil // sent before this session began
 	}
+
 	k.remote = p.session
 	k.process = p.process
 	k.heard = now
@@ -87,14 +91,17 @@ func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecor
 	if p.echo != k.local {
 		return events, nil
 	}
+
 	if !k.up() {
 		k.session = new(session)
 		events = linkUp
 	}
 	s := k.session
 	s.heard.Store(int64(now))
+
 	switch {
 	case p.sequence > s.received:
+		// A ping with records was lost, and records are not retransmitted.
 		k.endSession()
 		return linkReset, nil
 	case p.sequence < s.received:
@@ -127,7 +134,8 @@ func (k *link) nextPing(process uint64, limit int) ping {
 		p.sequence = s.sent
 		p.records = s.unsent[:n:n]
 		s.sent += uint64(n)
-		if s.unsent = s.unsent[n:]; len(s.unsent) == 0 {
+		s.unsent = s.unsent[n:]
+		if len(s.unsent) == 0 {
 			s.unsent = nil
 		}
 	}
@@ -215,6 +223,7 @@ func (p ping) encode() []byte {
 	if p.full {
 		flags |= pingFlagFull
 	}
+
 	b := append(make([]byte, 0, maxSleepRecordBytes), pingVersion)
 	b = appendUvarints(b, flags, p.process, p.session, p.echo, p.sequence)
 	for _, r := range p.records {
@@ -227,11 +236,13 @@ func decodePing(frame []byte) (p ping, err error) {
 	if !isPing(frame) {
 		return ping{}, fmt.Errorf("%w: version", errFrame)
 	}
+
 	r := frameReader{rest: frame[1:]}
 	var flags uint64
 	if !r.uvarints(&flags, &p.process, &p.session, &p.echo, &p.sequence) || p.session == 0 {
 		return ping{}, fmt.Errorf("%w: ping", errFrame)
 	}
+
 	p.busy = flags&pingFlagBusy != 0
 	p.full = flags&pingFlagFull != 0
 	if n := flags >> pingRoomShift & pingRoomMask; n > 0 {
@@ -239,12 +250,21 @@ func decodePing(frame []byte) (p ping, err error) {
 	}
 	p.timeout = time.Duration(uint32(flags>>pingTimeoutShift)) * time.Millisecond
 	p.receiver = NodeID(flags >> pingReceiverShift)
+
 	for r.more() {
 		var kind, group, from, to, periodID, term, index uint64
 		if !r.uvarints(&kind, &group, &from, &to, &periodID, &term, &index) {
 			return ping{}, fmt.Errorf("%w: sleep record", errFrame)
 		}
-		p.records = append(p.records, sleepRecord{sleepKind(kind), GroupID(group), ReplicaID(from), ReplicaID(to), periodID, Term(term), Index(index)})
+		p.records = append(p.records, sleepRecord{
+			kind:     sleepKind(kind),
+			group:    GroupID(group),
+			from:     ReplicaID(from),
+			to:       ReplicaID(to),
+			periodID: periodID,
+			term:     Term(term),
+			index:    Index(index),
+		})
 	}
 	return p, nil
 }

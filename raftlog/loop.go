@@ -108,11 +108,13 @@ func newLoop(h *Host) *loop {
 		prewriting:    map[*Group]int{},
 	}
 	l.shards.all = newShards(&h.cfg, l.out)
+
 	l.commitTimer = h.cfg.Clock.NewTimer(commitDelayTick)
 	l.commitTimer.Stop()
 	l.links.beat = h.cfg.Clock.NewTimer(h.cfg.Tick)
 	l.links.beat.Stop()
 	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
+
 	for _, st := range h.cfg.Store.Replicas() {
 		l.dormant[st.Replica] = st
 	}
@@ -149,6 +151,7 @@ func (l *loop) safely(f func()) {
 	if err == nil {
 		return
 	}
+
 	for _, s := range l.shards.all {
 		s.dirty = nil
 		s.clean = nil
@@ -168,24 +171,29 @@ func (l *loop) tick() {
 	if l.h.failed.Load() != nil {
 		return
 	}
+
 	l.ticks++
 	l.h.ticks.Store(int64(l.ticks))
 	l.journal.idleTicks++
 	l.watchJournal()
+
 	expire := l.ticks%(keepElections*l.h.cfg.ElectionTicks) == 0
 	if expire {
 		for _, s := range l.shards.all {
 			s.out.prune()
 		}
 	}
+
 	l.checkLinks()
 	l.awake = slices.DeleteFunc(l.awake, func(g *Group) bool {
 		s := &g.loop.sleep
-		if s.listed = g.loop.open(l) && s.period == nil && !l.trySleep(g); s.listed {
+		s.listed = g.loop.open(l) && s.period == nil && !l.trySleep(g)
+		if s.listed {
 			l.tickGroup(g, expire)
 		}
 		return !s.listed
 	})
+
 	l.runReviews()
 	l.sendPings(l.links.enabled && l.ticks%l.h.cfg.HeartbeatTicks == 0)
 }
@@ -195,6 +203,7 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	if expire {
 		core.tail.expire()
 	}
+
 	refresh := true
 	coasts := l.mayCoast(g)
 	l.releaseDue(g, !coasts)
@@ -207,9 +216,11 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	default:
 		core.Tick()
 	}
+
 	g.reads.pass(nil)
 	l.repeatFirstCampaign(g)
 	l.watchCommits(g)
+
 	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 		l.mark(g)
 	}
@@ -233,8 +244,11 @@ func (l *loop) mark(g *Group) {
 }
 
 func (l *loop) turn() {
+	// OnTurn callbacks run before the inbox is taken, so that their proposals are part of this turn.
 	l.h.mailbox.takeDue(l.shards.all)
 	l.runPhase((*loop).hasDue, (*loop).callDue)
+
+	// After a panic, taken still holds the rest of the previous inbox.
 	if l.taken == nil {
 		l.taken = l.h.mailbox.take(l.spare)
 		l.spare = nil
@@ -244,10 +258,12 @@ func (l *loop) turn() {
 	in.reset()
 	l.taken = nil
 	l.spare = in
+
 	l.runPhase((*loop).hasOutput, (*loop).processDirty)
 	if slices.ContainsFunc(l.shards.all, func(s *shard) bool { return len(s.dirty) > 0 }) {
 		l.h.mailbox.wake()
 	}
+
 	l.armCommitTimer()
 	if l.h.failed.Load() == nil {
 		l.catchUp.schedule()
@@ -267,6 +283,7 @@ func (l *loop) dispatch(in *inbox) {
 		l.roundDone(in.round)
 		in.round = nil
 	}
+
 	for i, n := range in.notices {
 		in.notices[i] = inboundNotice{}
 		if n.kind != 0 {
@@ -292,6 +309,7 @@ func (l *loop) dispatchShard(s *shard) {
 	if l.written != nil {
 		l.acknowledge(l.written, s)
 	}
+
 	in := &l.taken.shards[s.index]
 	for i, a := range in.applied {
 		in.applied[i] = applyDone{}
@@ -299,18 +317,21 @@ func (l *loop) dispatchShard(s *shard) {
 			l.applied(a)
 		}
 	}
+
 	for i, m := range in.messages {
 		in.messages[i] = inboundMessage{}
 		if m.group != nil {
 			l.message(m)
 		}
 	}
+
 	for i, p := range in.proposals {
 		in.proposals[i] = nil
 		if p != nil {
 			l.propose(p)
 		}
 	}
+
 	for i, r := range in.reads {
 		in.reads[i] = nil
 		if r != nil {
@@ -319,20 +340,26 @@ func (l *loop) dispatchShard(s *shard) {
 	}
 }
 
+// message handles a raft message from another node.
 func (l *loop) message(m inboundMessage) {
-	m.group.holdUnwritten(-m.size)
-	if m.group.loop.open(l) {
-		if !m.group.loop.sleepsThrough(m.m) {
-			l.touch(m.group)
-			l.noteReceived(m.group, m.m)
-			l.step(m)
-			l.catchUp.observe(m.group, m.m)
-		}
-		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {
-			node := m.node
-			n := notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from}
-			l.exclusively(m.group, func() { l.checkRemoved(node, n) })
-		}
+	g := m.group
+	g.holdUnwritten(-m.size)
+	if !g.loop.open(l) {
+		return
+	}
+
+	if !g.loop.sleepsThrough(m.m) {
+		l.touch(g)
+		l.noteReceived(g, m.m)
+		l.step(m)
+		l.catchUp.observe(g, m.m)
+	}
+
+	from := ReplicaID(m.m.GetFrom())
+	if l.h.cfg.Removed != nil && !g.loop.core.lists(from) {
+		node := m.node
+		n := notice{kind: noticeRemoved, group: g.id, from: g.replica, to: from}
+		l.exclusively(g, func() { l.checkRemoved(node, n) })
 	}
 }
 
@@ -356,11 +383,13 @@ func (l *loop) processDirty(s *shard) {
 		}
 	}
 	s.clean = work
+
 	if l.h.failed.Load() == nil {
 		s.out.flush()
 	}
 }
 
+// processEffects collects the effects of a group's core and carries them out.
 func (l *loop) processEffects(g *Group) {
 	e := &g.shard.effects
 	core := g.loop.core
@@ -368,13 +397,16 @@ func (l *loop) processEffects(g *Group) {
 	if hook := l.h.cfg.StepHook; hook != nil && l.h.failed.Load() == nil {
 		hook(core, e)
 	}
+
 	if e.Status != nil { // publish first: a caller may read it as soon as its request completes
 		l.publishStatus(g)
 		l.releaseAll(g)
 	}
+
 	if e.Append != nil {
 		l.write(g, e.Append)
 	}
+
 	for _, m := range e.Send {
 		if node := g.node(ReplicaID(m.GetTo())); node == 0 {
 			l.h.stats.messagesUnsent.Add(1)
@@ -382,6 +414,7 @@ func (l *loop) processEffects(g *Group) {
 			l.send(g, node, m)
 		}
 	}
+
 	for i := range e.Proposals {
 		l.proposalEvent(g, &e.Proposals[i])
 	}
@@ -389,15 +422,18 @@ func (l *loop) processEffects(g *Group) {
 		g.applier.enqueue(g, l.batch(g, e))
 	}
 	g.setUnapplied(int64(core.Backlog()))
+
 	for _, r := range e.Reads {
 		l.readEvent(g, r)
 	}
 	if core.retired {
 		l.completeReads(g)
 	}
+
 	for _, ev := range e.Changes {
 		l.changeEvent(g, ev)
 	}
+
 	for _, r := range e.Behind {
 		l.behind(g, r)
 	}
@@ -405,12 +441,14 @@ func (l *loop) processEffects(g *Group) {
 	if e.OlderErr != nil {
 		g.logger().Warn("cannot read entries for a lagging follower", zap.Error(e.OlderErr))
 	}
+
 	if e.Status != nil {
 		l.statusChanged(g, e.Status)
 	}
 	if len(g.loop.transfers) > 0 {
 		l.checkTransfers(g)
 	}
+
 	if err := core.Failed(); err != nil && !g.loop.ended {
 		l.wake(g)
 		l.groupFailed(g, err)
@@ -421,8 +459,10 @@ func (l *loop) processEffects(g *Group) {
 
 func (l *loop) applied(a applyDone) {
 	g := a.group
-	g.loop.core.tail.keep = int(min(l.h.cfg.KeepBytes, l.h.cfg.KeepBytesPerNode/int64(max(1, len(l.groups)))))
+	share := l.h.cfg.KeepBytesPerNode / int64(max(1, len(l.groups)))
+	g.loop.core.tail.keep = int(min(l.h.cfg.KeepBytes, share))
 	g.loop.core.Applied(a.last, a.log)
+
 	l.completeReads(g)
 	l.completeFlushes(g)
 	if g.loop.open(l) {
@@ -440,6 +480,7 @@ func (l *loop) statusChanged(g *Group, s *Status) {
 			l.h.stats.leadershipLost.Add(1)
 		}
 	}
+
 	if g.onStatus == nil {
 		return
 	}

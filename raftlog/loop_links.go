@@ -71,11 +71,13 @@ func (l *loop) checkLinks() {
 	if !l.enableLinks() {
 		return
 	}
+
 	for _, s := range l.shards.all {
 		for node := range s.out.peers {
 			l.link(node)
 		}
 	}
+
 	ks.anyBusy = false
 	ks.anyLow = false
 	for _, k := range ks.all {
@@ -86,8 +88,10 @@ func (l *loop) checkLinks() {
 		ks.anyBusy = ks.anyBusy || (k.up() && k.busy)
 		ks.anyLow = ks.anyLow || k.limited()
 	}
+
 	ks.all = slices.DeleteFunc(ks.all, func(k *link) bool {
-		return k.remote == 0 && k.sleepers == 0 && !slices.ContainsFunc(l.shards.all, func(s *shard) bool { return s.out.peers[k.node] != nil })
+		sendsTo := func(s *shard) bool { return s.out.peers[k.node] != nil }
+		return k.remote == 0 && k.sleepers == 0 && !slices.ContainsFunc(l.shards.all, sendsTo)
 	})
 	l.adaptBeat()
 }
@@ -106,10 +110,12 @@ func (l *loop) adaptBeat() {
 			shortest = min(shortest, k.timeout)
 		}
 	}
+
 	var interval time.Duration
 	if shortest < own.Truncate(time.Millisecond) && time.Duration(opts.coastTicks())*l.h.cfg.Tick > shortest/2 {
 		interval = max(shortest/4, time.Millisecond)
 	}
+
 	if old := ks.beatInterval.Swap(int64(interval)); interval != 0 && old != int64(interval) {
 		ks.beat.Reset(0)
 	}
@@ -121,12 +127,14 @@ func (l *loop) beat() {
 	if interval == 0 || l.h.Failed() != nil {
 		return
 	}
+
 	for _, g := range l.awake {
 		if g.loop.leading && g.loop.sleep.period == nil && g.loop.open(l) {
 			g.loop.core.stepLocal(pb.MsgBeat)
 			l.mark(g)
 		}
 	}
+
 	l.sendPings(true)
 	l.links.beat.Reset(interval)
 }
@@ -142,6 +150,8 @@ func (l *loop) sendPings(due bool) {
 	if !due {
 		return
 	}
+
+	// pingWhileBusy cannot read the links, so it gets a copy of this round without records.
 	round := make([]addressedPing, 0, len(ks.all))
 	for _, k := range ks.all {
 		if k.up() {
@@ -182,6 +192,7 @@ func (l *loop) pingWhileBusy() {
 	ks := &l.links
 	h := l.h
 	defer ks.late.Stop()
+
 	var last *[]addressedPing
 	var late time.Duration
 	for {
@@ -190,6 +201,7 @@ func (l *loop) pingWhileBusy() {
 			return
 		case <-ks.late.C():
 		}
+
 		if round := ks.lastRound.Load(); round != last {
 			last = round
 			late = 0
@@ -198,6 +210,7 @@ func (l *loop) pingWhileBusy() {
 		if last == nil || late > h.cfg.StallTimeout || h.Failed() != nil {
 			continue
 		}
+
 		ks.late.Reset(l.lateAfter())
 		if err := l.sendBusy(*last); err != nil {
 			h.mailbox.post(func(in *inbox) { in.calls = append(in.calls, func() { l.failHost(err) }) })
@@ -224,6 +237,7 @@ func (h *Host) handlePing(from NodeID, frame []byte) {
 	if !p.isFor(h.cfg.Node) {
 		return
 	}
+
 	h.mailbox.post(func(in *inbox) { in.calls = append(in.calls, func() { h.loop.receivePing(from, p) }) })
 }
 
@@ -231,11 +245,13 @@ func (l *loop) receivePing(from NodeID, p ping) {
 	if l.h.Failed() != nil || !l.enableLinks() {
 		return
 	}
+
 	k := l.link(from)
 	remote := k.remote
 	timeout := k.timeout
 	events, records := k.receive(p, l.ticks)
 	l.links.anyLow = l.links.anyLow || k.limited()
+
 	if k.remote != remote || k.timeout != timeout {
 		l.adaptBeat()
 	}
@@ -245,6 +261,7 @@ func (l *loop) receivePing(from NodeID, p ping) {
 	if events != 0 {
 		l.linkChanged(k, events)
 	}
+
 	for _, r := range records {
 		l.receiveSleepRecord(k, r)
 	}
@@ -261,10 +278,12 @@ func (l *loop) waitsForBusyNode(g *Group) bool {
 	if !l.links.anyBusy {
 		return false
 	}
+
 	busy := func(r ReplicaID) bool {
 		k := l.links.find(g.node(r))
 		return k.up() && k.busy
 	}
+
 	core := g.loop.core
 	if leader := core.status.Leader; leader != 0 && leader != g.replica {
 		return busy(leader)

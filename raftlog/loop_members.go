@@ -13,11 +13,13 @@ func (l *loop) transfer(g *Group, to ReplicaID, t *transfer) {
 		t.done <- Retry(ErrClosed)
 		return
 	}
+
 	l.wake(g)
 	if err := g.loop.core.Transfer(to); err != nil {
 		t.done <- l.withNode(g, err)
 		return
 	}
+
 	g.loop.transfers = append(g.loop.transfers, t)
 	l.touch(g)
 }
@@ -28,11 +30,13 @@ func (l *loop) resign(g *Group, successors []ReplicaID, t *transfer) {
 		t.done <- Retry(ErrClosed)
 		return
 	}
+
 	l.wake(g)
 	if err := g.loop.core.Resign(successors...); err != nil {
 		t.done <- l.withNode(g, err)
 		return
 	}
+
 	g.loop.transfers = append(g.loop.transfers, t)
 	l.touch(g)
 }
@@ -49,6 +53,7 @@ func (l *loop) checkTransfers(g *Group) {
 	case s.Role.IsLeader():
 		err = Retry(ErrTransferFailed)
 	}
+
 	kept := g.loop.transfers[:0]
 	for _, t := range g.loop.transfers {
 		switch {
@@ -73,6 +78,7 @@ func (l *loop) changeMembers(g *Group, ch Change, call *changeCall) {
 		call.done <- Retry(ErrClosed)
 		return
 	}
+
 	g.loop.lastProposal++
 	g.loop.changes[g.loop.lastProposal] = call
 	g.loop.core.Change(g.loop.lastProposal, ch)
@@ -111,26 +117,31 @@ func (l *loop) notice(n inboundNotice) {
 	if !g.loop.open(l) {
 		return
 	}
+
 	switch core := g.loop.core; {
 	case n.kind == noticeChecksum, n.kind == noticeConflict, n.kind == noticeHalted:
 		l.historyNotice(n)
 	case n.kind == noticeBehind:
 		l.touch(g)
-		if !core.NeedsSnapshot(n.from, n.term, n.start) || g.onBehind == nil {
-			return
-		}
-		var err error
-		func() {
-			defer recoverInto(&err, "OnBehind")
-			g.onBehind(n.node)
-		}()
-		if err != nil {
-			l.failGroup(g, err)
+		if core.NeedsSnapshot(n.from, n.term, n.start) && g.onBehind != nil {
+			l.callOnBehind(g, n.node)
 		}
 	case n.kind == noticeRemoved && !core.retired && core.Failed() == nil && l.acceptsRemoval(g):
 		g.logger().Info("this replica was removed from its group", zap.Stringer("peer", n.node))
 		core.Remove()
 		l.touch(g)
+	}
+}
+
+// callOnBehind calls GroupOptions.OnBehind, and fails the group if it panics.
+func (l *loop) callOnBehind(g *Group, leader NodeID) {
+	var err error
+	func() {
+		defer recoverInto(&err, "OnBehind")
+		g.onBehind(leader)
+	}()
+	if err != nil {
+		l.failGroup(g, err)
 	}
 }
 
@@ -155,10 +166,12 @@ func (l *loop) checkRemoved(node NodeID, n notice) {
 	if at, ok := l.removalChecks[n.to]; ok && l.ticks-at < every {
 		return
 	}
+
 	if len(l.removalChecks) >= maxRemovalChecks {
 		clear(l.removalChecks)
 	}
 	l.removalChecks[n.to] = l.ticks
+
 	if l.h.cfg.Removed(n.group, n.to) {
 		l.out.notify(node, n)
 	}
@@ -182,12 +195,14 @@ func (h *Host) handleNotices(from NodeID, frame []byte) {
 		h.stats.framesMalformed.Add(1)
 		h.cfg.Logger.Warn("dropped a malformed frame", zap.Stringer("from", from), zap.Error(err))
 	}
+
 	for _, n := range all {
 		g := h.group(n.to)
 		if g == nil || g.id != n.group {
 			continue
 		}
-		if lives := g.node(n.from); n.kind == noticeBehind && lives != 0 && lives != from {
+		expected := g.node(n.from)
+		if n.kind == noticeBehind && expected != 0 && expected != from {
 			continue
 		}
 		h.mailbox.post(func(in *inbox) { in.notices = append(in.notices, inboundNotice{group: g, notice: n, node: from}) })

@@ -52,6 +52,7 @@ func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 		}
 		return
 	}
+
 	p := g.loop.proposals[e.ID]
 	delete(g.loop.proposals, e.ID)
 	if p != nil {
@@ -61,12 +62,12 @@ func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 
 // withNode adds the leader's node to a *NotLeaderError.
 func (l *loop) withNode(g *Group, err error) error {
-	var elsewhere *NotLeaderError
-	if !errors.As(err, &elsewhere) || elsewhere.Leader == 0 || elsewhere.Node != 0 {
+	var notLeader *NotLeaderError
+	if !errors.As(err, &notLeader) || notLeader.Leader == 0 || notLeader.Node != 0 {
 		return err
 	}
 	// Copy it: the core may share one error among callers that are already reading it.
-	return &NotLeaderError{Group: elsewhere.Group, Leader: elsewhere.Leader, Node: g.node(elsewhere.Leader)}
+	return &NotLeaderError{Group: notLeader.Group, Leader: notLeader.Leader, Node: g.node(notLeader.Leader)}
 }
 
 func (l *loop) read(r *read) {
@@ -76,6 +77,7 @@ func (l *loop) read(r *read) {
 		r.end(0, Retry(ErrClosed))
 		return
 	}
+
 	g.loop.lastRead++
 	g.loop.reads[g.loop.lastRead] = r
 	l.touch(g)
@@ -85,6 +87,7 @@ func (l *loop) read(r *read) {
 func (l *loop) readEvent(g *Group, e ReadEvent) {
 	r := g.loop.reads[e.ID]
 	delete(g.loop.reads, e.ID)
+
 	switch {
 	case r == nil || r.abandoned():
 	case e.Err != nil:
@@ -113,6 +116,7 @@ func (l *loop) completeReads(g *Group) {
 			g.reads.pass(r)
 		}
 	}
+
 	clear(g.loop.confirmed[len(kept):])
 	g.loop.confirmed = kept
 }
@@ -124,6 +128,7 @@ func (l *loop) endWaiting(g *Group, err error) {
 		delete(g.loop.proposals, id)
 		p.end(Proposal{Err: Unknown(err)})
 	}
+
 	for id, r := range g.loop.reads {
 		delete(g.loop.reads, id)
 		g.loop.confirmed = append(g.loop.confirmed, r)
@@ -133,14 +138,17 @@ func (l *loop) endWaiting(g *Group, err error) {
 		r.end(0, Retry(err))
 	}
 	g.loop.confirmed = g.loop.confirmed[:0]
+
 	for _, f := range g.loop.flushes {
 		f.done <- err
 	}
 	g.loop.flushes = nil
+
 	for id, ch := range g.loop.changes {
 		delete(g.loop.changes, id)
 		ch.done <- Unknown(err)
 	}
+
 	for i, t := range g.loop.transfers {
 		g.loop.transfers[i] = nil
 		t.done <- Retry(err)

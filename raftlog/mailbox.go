@@ -92,10 +92,12 @@ func (m *mailbox) post(add func(*inbox)) bool {
 		m.mu.Unlock()
 		return false
 	}
+
 	first := !m.mu.posted
 	m.mu.posted = true
 	add(m.mu.filled)
 	m.mu.Unlock()
+
 	if first {
 		m.wake()
 	}
@@ -115,9 +117,11 @@ func (m *mailbox) wake() {
 func (m *mailbox) take(spare *inbox) *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	full := m.mu.filled
 	m.mu.filled = spare
 	m.mu.posted = false
+
 	for i := range full.shards {
 		spare.shards[i].due = full.shards[i].due
 		full.shards[i].due = nil
@@ -174,6 +178,7 @@ func (l *loop) callDue(s *shard) {
 		d := s.due[i]
 		s.due[i] = dueCall{}
 		l.callOne(d)
+
 		if i+1 < len(s.due) && l.h.cfg.Clock.Now().Sub(began) > maxDue {
 			n := copy(s.due, s.due[i+1:])
 			clear(s.due[n:])

@@ -58,10 +58,12 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 		p = &peerFrames{node: to}
 		o.peers[to] = p
 	}
+
 	size := 0
 	for _, e := range m.GetEntries() {
 		size += entrySize(e)
 	}
+
 	var err error
 	if class == ClassAppend && size >= largeMessage {
 		err = p.addLarge(group, m, size)
@@ -72,6 +74,7 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 		o.stats.messagesUnsent.Add(1)
 		return
 	}
+
 	if !p.queued {
 		p.queued = true
 		p.used = true
@@ -86,6 +89,8 @@ func (p *peerFrames) addLarge(group GroupID, m *pb.Message, size int) error {
 	if err != nil {
 		return err
 	}
+
+	// Smaller appends that were queued earlier must be sent first.
 	if earlier := p.frames[ClassAppend]; len(earlier) > 0 {
 		p.large = append(p.large, bufpool.Clone(earlier))
 		p.frames[ClassAppend] = earlier[:0]
@@ -104,6 +109,7 @@ func (o *outbox) addSmall(p *peerFrames, class uint8, group GroupID, m *pb.Messa
 	if err != nil {
 		return err
 	}
+
 	if len(frame) > o.maxFrame && before > 1 {
 		// Only a frame with a single message may exceed the limit.
 		o.sendLarge(p)
@@ -142,6 +148,7 @@ func (o *outbox) flush() {
 				p.frames[class] = nil
 			}
 		}
+
 		p.queued = false
 		o.dirty[i] = nil
 	}

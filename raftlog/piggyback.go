@@ -22,8 +22,8 @@ import (
 // The last two apply only to groups that coast: healthy ones on a host with many awake groups.
 // For followers with readers, see commitDelay.
 
-// hintNoReader, as the reject hint of a MsgAppResp that rejects nothing, tells the leader that
-// nobody waits for commits on the follower. Raft ignores the field in such a message.
+// hintNoReader, as the reject hint of a MsgAppResp that rejects nothing, reports to the leader that
+// no reader waits for commits on the follower. Raft ignores the field in such a message.
 var hintNoReader = new(uint64(1))
 
 // readerElections is for how many election timeouts after its last wait a reader still counts.
@@ -96,11 +96,14 @@ func (l *loop) send(g *Group, node NodeID, m *pb.Message) {
 			withhold = l.withholdHeartbeat(g, m)
 		}
 	}
+
 	if !withhold {
 		g.shard.commits.send(g, node, m)
 	}
 }
 
+// withholdAppend reports whether m only announces a commit that the follower can learn later, and
+// keeps m if so.
 func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
 	p := &g.loop.piggyback
 	core := g.loop.core
@@ -112,6 +115,7 @@ func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
 		}
 		return false
 	}
+
 	prev := Index(m.GetIndex())
 	commit := Index(m.GetCommit())
 	entries := Index(len(m.GetEntries()))
@@ -122,16 +126,20 @@ func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
 			w.timedAt = l.ticks
 		}
 	}
+
 	// An empty append with no new commit index is a probe, which must not wait.
 	announces := entries == 0 && w.announced < commit && commit <= prev
 	w.node = node
 	w.announced = max(w.announced, commit)
+
 	pace := &g.loop.commits.pace
 	interval := l.h.cfg.HeartbeatTicks
-	if !announces || !w.noReader || pace.pause > time.Duration(interval)*l.h.cfg.Tick || !l.mayCoast(g) {
+	entriesKeepComing := pace.pause <= time.Duration(interval)*l.h.cfg.Tick
+	if !announces || !w.noReader || !entriesKeepComing || !l.mayCoast(g) {
 		w.commit = nil // m supersedes it
 		return false
 	}
+
 	if w.commit == nil {
 		w.commitDue = l.ticks + interval
 	}
@@ -145,6 +153,7 @@ func (l *loop) withholdHeartbeat(g *Group, m *pb.Message) bool {
 	if w == nil {
 		return false
 	}
+
 	w.heartbeat = nil
 	// A context confirms a read, and extra heartbeats serve peers with shorter timeouts.
 	if l.ticks < w.heartbeatDue && len(m.GetContext()) == 0 && l.links.beatInterval.Load() == 0 && l.mayCoast(g) {
@@ -159,12 +168,14 @@ func (l *loop) withholdAck(g *Group, m *pb.Message) bool {
 	if m.GetReject() || m.GetIndex() == 0 {
 		return false
 	}
+
 	p := &g.loop.piggyback
 	ack := appendAck{ReplicaID(m.GetTo()), Term(m.GetTerm()), Index(m.GetIndex())}
 	if ack == p.acked && ack == p.repeat {
 		p.repeat = appendAck{} // if the first was lost, the leader's next probe gets a response
 		return true
 	}
+
 	p.acked = ack
 	if l.hasNoReader(g) {
 		m.RejectHint = hintNoReader
@@ -177,10 +188,11 @@ func (l *loop) withholdAck(g *Group, m *pb.Message) bool {
 func (l *loop) hasNoReader(g *Group) bool {
 	r := &g.readers
 	core := g.loop.core
-	if !r.reported || r.waiting.Load() || l.ticks-int(r.waited.Load()) <= readerElections*core.opts.ElectionTicks ||
-		!core.status.Readable || len(g.loop.confirmed) > 0 || !l.mayCoast(g) {
+	mayHaveReader := !r.reported || r.waiting.Load() || l.ticks-int(r.waited.Load()) <= readerElections*core.opts.ElectionTicks
+	if mayHaveReader || !core.status.Readable || len(g.loop.confirmed) > 0 || !l.mayCoast(g) {
 		return false
 	}
+
 	r.denied.Store(true)
 	return !r.waiting.Load() // either this sees a new reader, or ExpectCommit sees denied
 }
@@ -192,9 +204,12 @@ func (l *loop) noteReceived(g *Group, m *pb.Message) {
 	from := ReplicaID(m.GetFrom())
 	term := Term(m.GetTerm())
 	index := Index(m.GetIndex())
+
 	switch m.GetType() {
 	case pb.MsgApp:
-		if commit := Index(m.GetCommit()); len(m.GetEntries()) == 0 && core.hard.Commit < commit && commit <= index {
+		commit := Index(m.GetCommit())
+		announcesCommit := len(m.GetEntries()) == 0 && core.hard.Commit < commit && commit <= index
+		if announcesCommit {
 			p.repeat = appendAck{from, term, index}
 		}
 	case pb.MsgAppResp:
@@ -202,11 +217,14 @@ func (l *loop) noteReceived(g *Group, m *pb.Message) {
 		if w == nil || term != core.hard.Term {
 			return
 		}
+
 		if !m.GetReject() && w.timed != 0 && index >= w.timed {
 			w.timed = 0
 			w.heartbeatDue = w.timedAt + core.opts.coastTicks()
 		}
-		if w.noReader = !m.GetReject() && m.GetRejectHint() == *hintNoReader; !w.noReader {
+
+		w.noReader = !m.GetReject() && m.GetRejectHint() == *hintNoReader
+		if !w.noReader {
 			l.release(g, w, &w.commit)
 		}
 	case pb.MsgReadIndex:
@@ -244,7 +262,7 @@ func (l *loop) release(g *Group, w *withheld, m **pb.Message) {
 	*m = nil
 }
 
-// readers tracks whether anybody waits for a replica to apply entries.
+// readers tracks whether any reader waits for a replica to apply entries.
 type readers struct {
 	reported bool         // GroupOptions.LazyCommits
 	waiting  atomic.Bool  // ExpectCommit was called since entries were last applied
@@ -277,8 +295,9 @@ func (g *Group) ExpectCommit() {
 func (l *loop) requestCommit(g *Group) {
 	ack := g.loop.piggyback.acked
 	core := g.loop.core
-	if node := g.node(ack.to); node != 0 && g.loop.open(l) && core.failed == nil && !core.retired &&
-		ack.term == core.hard.Term && g.loop.sleep.period == nil {
+	node := g.node(ack.to)
+	running := g.loop.open(l) && core.failed == nil && !core.retired
+	if node != 0 && running && ack.term == core.hard.Term && g.loop.sleep.period == nil {
 		g.shard.out.add(node, g.id, &pb.Message{
 			Type:  pb.MsgAppResp.Enum(),
 			From:  new(uint64(g.replica)),

@@ -6,8 +6,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A busy group with GroupOptions.Prewrite writes its large entries once. They take a detour on
-// their way to the journal, which then stores references to them:
+// A busy group with GroupOptions.Prewrite writes its large entries once. They are written to the
+// partition log first, and the journal then stores references to them:
 //
 //	Effects.Append --> held --> storage.Log.Prewrite --> the next journal round --> Core.Appended
 //
@@ -34,13 +34,16 @@ func (l *loop) queueAppend(g *Group, a *Append) {
 	if w.allowed != nil && isPipelined(&a.Frame) {
 		w.busyUntil = l.ticks + l.h.cfg.ElectionTicks
 	}
+
 	// The second sync would only delay a writer that waits for each entry.
 	if len(w.held) == 0 && (l.ticks >= w.busyUntil || !g.log.WorthPrewriting(a.Frame)) {
 		l.journal.add(g, a)
 		return
 	}
+
 	g.holdUnwritten(dataSize(a.Frame.Entries))
-	if w.held = append(w.held, heldAppend{Append: *a}); len(w.held) == 1 {
+	w.held = append(w.held, heldAppend{Append: *a})
+	if len(w.held) == 1 {
 		l.advancePrewrites(g)
 	}
 }
@@ -63,6 +66,7 @@ func (l *loop) advancePrewrites(g *Group) {
 		l.releaseHeld(g, len(w.held))
 		return
 	}
+
 	l.prewriting[g] = l.ticks
 	l.h.wg.Go(func() {
 		if err := g.log.Prewrite(before, frames); err != nil {
@@ -81,17 +85,20 @@ func (w *prewriter) candidates(c *Core) (before []storage.Entry, frames []storag
 	if first < 0 || c.Failed() != nil {
 		return nil, nil
 	}
+
 	next := w.held[first].Frame.Entries[0].Index
-	if before = c.entriesBefore(w.held[first].Seq, next); !w.allows(before) {
+	before = c.entriesBefore(w.held[first].Seq, next)
+	if !w.allows(before) {
 		return nil, nil
 	}
+
 	for i := range w.held {
 		f := &w.held[i].Frame
 		if len(f.Entries) > 0 && (f.Entries[0].Index != next || !w.allows(f.Entries)) {
 			break
 		}
 		frames = append(frames, *f)
-		next = next + Index(len(f.Entries))
+		next += Index(len(f.Entries))
 	}
 	return before, frames
 }
@@ -106,10 +113,12 @@ func (w *prewriter) allows(entries []storage.Entry) bool {
 func (l *loop) prewriteDone(g *Group, frames []storage.Frame) {
 	delete(l.prewriting, g)
 	l.updateStall()
+
 	w := &g.loop.prewriter
 	if len(w.held) == 0 {
 		return // the group was closed, and the journal got the entries in full
 	}
+
 	for i := range frames {
 		w.held[i].Frame = frames[i]
 	}
@@ -122,6 +131,7 @@ func (l *loop) releaseHeld(g *Group, n int) {
 	w := &g.loop.prewriter
 	released := w.held[:n]
 	w.held = slices.Clone(w.held[n:])
+
 	for i := range released {
 		h := &released[i]
 		// A rotation may have recorded a later commit index meanwhile; see raiseCommits.
@@ -154,6 +164,7 @@ func (c *Core) entriesBefore(seq Seq, next Index) []storage.Entry {
 	cutAt := func(i Index) {
 		entries = slices.DeleteFunc(entries, func(e storage.Entry) bool { return e.Index >= i })
 	}
+
 	for i := range c.pending {
 		if p := &c.pending[i]; p.seq < seq && len(p.entries) > 0 {
 			cutAt(Index(p.entries[0].GetIndex()))

@@ -22,6 +22,7 @@ var raftCopiesProposals = sync.OnceValue(func() bool {
 	if disk.ApplySnapshot(&pb.Snapshot{Metadata: start}) != nil {
 		return false
 	}
+
 	node, err := raft.NewRawNode(&raft.Config{
 		ID:              1,
 		ElectionTick:    2,
@@ -34,10 +35,12 @@ var raftCopiesProposals = sync.OnceValue(func() bool {
 		return false
 	}
 	node.Advance(node.Ready()) // counts its own vote
+
 	data := []byte{1}
 	if node.Propose(data) != nil {
 		return false
 	}
+
 	for _, e := range node.Ready().Entries {
 		if got := e.GetData(); len(got) == 1 {
 			return &got[0] != &data[0]

@@ -48,6 +48,7 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 			Reason:  fmt.Sprintf(format, args...),
 		}
 	}
+
 	commit := max(st.Hard.Commit, st.Log.LastIndex)
 	switch {
 	case st.Status != storage.ReplicaLive:
@@ -64,10 +65,12 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	if _, err := newChanger(begin.Conf, begin.Index); err != nil {
 		return refuse("invalid snapshot configuration: %v", err)
 	}
+
 	term, has := durableTerm(&st, begin.Index)
 	if has && term != begin.Term && begin.Index == commit && commit > 0 {
 		return refuse("snapshot ends with term %d, but the locally committed entry has term %d", begin.Term, term)
 	}
+
 	held = has && term == begin.Term
 	if held && slices.ContainsFunc(st.Tail[begin.Index-st.Log.LastIndex:], storage.Entry.Lost) {
 		return refuse("it does not reach the entries whose data this replica acknowledged and lost")
@@ -123,10 +126,12 @@ func restoreFrames(st storage.ReplicaState, b *Begin, term Term) (storage.Replic
 	if have, ok := durableTerm(&st, b.Index); ok && have == b.Term {
 		rest = st.Tail[b.Index-st.Log.LastIndex:]
 	}
+
 	after, frames := resetFrames(st, b, term, false)
 	if len(rest) == 0 {
 		return after, frames
 	}
+
 	after.Tail = slices.Clone(rest)
 	return after, append(frames, storage.Frame{
 		Kind:    storage.FrameAppend,

@@ -14,6 +14,7 @@ func dropFront[T any](s []T, n int) []T {
 		}
 		return s[n:]
 	}
+
 	kept := copy(s, s[n:])
 	clear(s[kept:])
 	return s[:kept]

@@ -71,6 +71,7 @@ func (l *loop) runPhase(hasWork func(*loop, *shard) bool, p phase) {
 			ss.busy = append(ss.busy, s)
 		}
 	}
+
 	switch len(ss.busy) {
 	case 0:
 		return
@@ -78,6 +79,7 @@ func (l *loop) runPhase(hasWork func(*loop, *shard) bool, p phase) {
 		p(l, ss.busy[0])
 		return
 	}
+
 	ss.parallel = true
 	ss.running.Add(len(ss.busy))
 	for _, s := range ss.busy[1:] {
@@ -124,6 +126,7 @@ func (l *loop) collect(s *shard) {
 	}
 	clear(s.appends)
 	s.appends = s.appends[:0]
+
 	deferred := s.deferred
 	s.deferred = nil
 	for _, f := range deferred {

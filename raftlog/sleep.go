@@ -55,11 +55,16 @@ func (l *loop) trySleep(g *Group) bool {
 		s.last = core.last
 		s.quiet = 0
 	}
-	if !l.links.enabled || g.id == MetadataGroup || s.quiet <= l.h.cfg.ElectionTicks/2 ||
-		len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 || g.loop.piggyback.withholds() ||
-		!core.leaderMaySleep(func(r ReplicaID) bool { return l.links.find(g.node(r)).up() }) {
+
+	if !l.links.enabled || g.id == MetadataGroup || s.quiet <= l.h.cfg.ElectionTicks/2 {
 		return false
 	}
+	hasWork := len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 || g.loop.piggyback.withholds()
+	linked := func(r ReplicaID) bool { return l.links.find(g.node(r)).up() }
+	if hasWork || !core.leaderMaySleep(linked) {
+		return false
+	}
+
 	l.lastSleepID++
 	n := &sleepPeriod{id: l.lastSleepID, began: l.ticks - 1}
 	for _, r := range slices.Concat(core.conf.Voters, core.conf.Learners) {
@@ -73,6 +78,7 @@ func (l *loop) trySleep(g *Group) bool {
 		k := l.link(node)
 		n.partners = append(n.partners, partner{r, k, k.session})
 	}
+
 	for _, p := range n.partners {
 		p.send(sleepRecord{
 			kind:     recordSleep,
@@ -92,8 +98,11 @@ func (l *loop) sleep(g *Group, n *sleepPeriod) {
 	for _, p := range n.partners {
 		p.link.sleepers++
 	}
+
+	// A sleeping group gets no ticks, so its applied entries would never expire from memory.
 	t := g.loop.core.tail
 	t.evict(0, t.floor)
+
 	l.publishStatus(g)
 	l.h.stats.groupsAsleep.Add(1)
 }
@@ -106,6 +115,7 @@ func (l *loop) wake(g *Group) {
 	if n == nil {
 		return
 	}
+
 	s.period = nil
 	s.quiet = 0
 	core.ticks += l.ticks - n.began
@@ -114,6 +124,7 @@ func (l *loop) wake(g *Group) {
 			core.heardWhileAsleep(p.replica, l.ticks-int(p.session.heard.Load()))
 		}
 	}
+
 	l.exclusively(g, func() {
 		for _, p := range n.partners {
 			p.link.sleepers--
@@ -121,6 +132,7 @@ func (l *loop) wake(g *Group) {
 		}
 		l.listAwake(g)
 	})
+
 	l.publishStatus(g)
 	l.h.stats.groupsAsleep.Add(-1)
 }
@@ -192,6 +204,7 @@ func (n *sleepPeriod) age(s *Status, now int) {
 		}
 		return max(0, min(since+slept, now-int(p.session.heard.Load())))
 	}
+
 	s.Progress = slices.Clone(s.Progress)
 	for _, p := range n.partners {
 		if !s.Role.IsLeader() {
@@ -223,6 +236,7 @@ func (l *loop) linkChanged(k *link, events linkEvents) {
 			l.scheduleReview(g, 1)
 		}
 	}
+
 	slices.SortStableFunc(l.reviews, func(a, b *Group) int { return cmp.Compare(a.loop.sleep.reviewAt, b.loop.sleep.reviewAt) })
 }
 
@@ -241,6 +255,7 @@ func (l *loop) nodeLost(g *Group, node NodeID) {
 		core.dropLeader()
 		l.mark(g)
 		g.loop.sleep.lostTerm = core.hard.Term
+
 		// The voter that campaigns first waits until the others have noticed the loss too.
 		rank := successionRank(g.id, core.conf.Voters, leader, g.replica)
 		l.scheduleReview(g, cfg.HeartbeatTicks+rank*(cfg.ElectionTicks/2))
@@ -271,6 +286,7 @@ func (l *loop) runReviews() {
 		if s.reviewAt > l.ticks || *done == reviewsPerTick {
 			return false
 		}
+
 		*done++
 		if g.loop.open(l) {
 			l.review(g)

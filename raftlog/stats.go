@@ -126,6 +126,7 @@ func (c *counters) snapshot() Stats {
 		UnwrittenBytes:   c.unwritten.Load(),
 		UnappliedBytes:   c.unapplied.Load(),
 	}
+
 	s.SyncLatency = Histogram{Bounds: append([]time.Duration(nil), syncBounds[:]...), Sum: time.Duration(c.syncSum.Load())}
 	for i := range c.syncCounts {
 		s.SyncLatency.Counts = append(s.SyncLatency.Counts, c.syncCounts[i].Load())

@@ -243,6 +243,7 @@ func (c *Core) basicStatus() Status {
 		ConfPending: c.confPending(),
 		ConfSafe:    c.confSafe(),
 	}
+
 	s.SinceLeader = -1
 	if c.isLeader() {
 		c.unsettled(func(ReplicaID) { s.unsettled++ })
@@ -254,6 +255,7 @@ func (c *Core) basicStatus() Status {
 	if c.retired {
 		s.Leader = 0
 	}
+
 	switch s.Role {
 	case RoleLeaderActive:
 		s.Readable = true
@@ -307,6 +309,7 @@ func (c *Core) progress() []Progress {
 		})
 		return nil
 	})
+
 	slices.SortFunc(out, func(a, b Progress) int { return cmp.Compare(a.Replica, b.Replica) })
 	return out
 }

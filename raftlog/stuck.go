@@ -1,6 +1,6 @@
 package raftlog
 
-// A leader whose followers respond to heartbeats but cannot store entries stays in office and
+// A leader whose followers respond to heartbeats but cannot store entries remains leader and
 // commits nothing. Its proposals would fill MaxUncommittedBytesPerNode, which all groups need. So
 // they stop counting against that limit, as they would if the leader stepped down, and the group
 // takes no more until they are committed.
@@ -22,15 +22,18 @@ type commitWatch struct {
 func (l *loop) watchCommits(g *Group) {
 	w := &g.loop.commitWatch
 	core := g.loop.core
-	if len(g.loop.proposals) == 0 || !core.isLeader() || w.commit != core.hard.Commit || core.last <= w.commit {
+	waiting := len(g.loop.proposals) > 0 && core.isLeader() && core.last > w.commit
+	if !waiting || w.commit != core.hard.Commit {
 		w.commit = core.hard.Commit
 		w.ticks = 0
 		return
 	}
+
 	w.ticks++
 	if w.ticks < stuckElections*core.opts.ElectionTicks || g.id == MetadataGroup || g.loop.isStuck() {
 		return
 	}
+
 	w.term = core.hard.Term
 	w.until = core.last
 	for _, p := range g.loop.proposals {

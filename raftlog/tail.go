@@ -100,10 +100,12 @@ func (t *tail) evict(keep int, last Index) {
 	if n == 0 {
 		return
 	}
+
 	t.prevTerm = Term(t.entries[n-1].GetTerm())
 	t.prev += Index(n)
 	clear(t.entries[:n]) // safe because Entries returns copies
-	if t.entries = t.entries[n:]; len(t.entries) == 0 {
+	t.entries = t.entries[n:]
+	if len(t.entries) == 0 {
 		t.entries = nil
 	}
 }
@@ -139,6 +141,7 @@ func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if Index(hi) > t.last()+1 || lo >= hi {
 		return nil, raft.ErrUnavailable
 	}
+
 	if t.deferred && t.evicted(Index(lo)) {
 		if entries := t.loaded.take(Index(lo), maxSize); entries != nil {
 			return entries, nil
@@ -146,6 +149,7 @@ func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 		t.missed = true
 		return nil, raft.ErrCompacted
 	}
+
 	if Index(lo) <= t.prev {
 		return t.readOlder(Index(lo), min(Index(hi), t.prev+1), maxSize)
 	}
@@ -162,6 +166,7 @@ func copyEntries(from []*pb.Entry, maxSize uint64) []*pb.Entry {
 			break
 		}
 	}
+
 	out := make([]*pb.Entry, n)
 	copy(out, from)
 	return out
@@ -172,6 +177,7 @@ func (t *tail) readOlder(lo, hi Index, maxSize uint64) ([]*pb.Entry, error) {
 	if maxSize < uint64(math.MaxInt) {
 		limit = min(limit, int(maxSize))
 	}
+
 	entries, err := t.older.Entries(lo, hi, limit)
 	if err != nil || len(entries) == 0 || entries[0].Index != lo {
 		t.failed(lo, err)
@@ -266,14 +272,17 @@ func (t *tail) preload() (err error) {
 	if t.floor >= t.prev {
 		return nil
 	}
+
 	term := t.startTerm
 	if t.floor > t.start {
 		if term, err = t.older.Term(t.floor); err != nil {
 			return err
 		}
 	}
+
 	var entries []*pb.Entry
-	for next, size := t.floor+1, 0; next <= t.prev; {
+	size := 0
+	for next := t.floor + 1; next <= t.prev; {
 		read, err := t.older.Entries(next, t.prev+1, t.maxRead)
 		if err != nil || len(read) == 0 || read[0].Index != next {
 			return &OlderReadError{Index: next, Cause: err}
@@ -287,6 +296,7 @@ func (t *tail) preload() (err error) {
 		}
 		next += Index(len(read))
 	}
+
 	t.entries = append(entries, t.entries...)
 	t.prev = t.floor
 	t.prevTerm = term

@@ -102,11 +102,13 @@ func appendMessage(frame []byte, group GroupID, m *pb.Message) ([]byte, error) {
 	if _, ok := trafficClass(t); !ok {
 		return frame, fmt.Errorf("raftlog: message type %v cannot be sent", t)
 	}
+
 	b := append(frame, byte(t), messageFlags(m))
 	b = binary.AppendUvarint(b, uint64(group))
 	b = binary.AppendUvarint(b, m.GetFrom())
 	b = binary.AppendUvarint(b, m.GetTo())
 	b = binary.AppendUvarint(b, m.GetTerm())
+
 	flags := b[len(frame)+1]
 	if flags&flagPosition != 0 {
 		b = binary.AppendUvarint(b, m.GetIndex())
@@ -122,6 +124,7 @@ func appendMessage(frame []byte, group GroupID, m *pb.Message) ([]byte, error) {
 		b = binary.AppendUvarint(b, uint64(len(m.GetContext())))
 		b = append(b, m.GetContext()...)
 	}
+
 	if flags&flagEntries == 0 {
 		return b, nil
 	}
@@ -167,6 +170,7 @@ func appendEntries(b []byte, m *pb.Message) (_ []byte, ok bool) {
 		if e.GetIndex() != index || e.GetTerm() < term {
 			return nil, false
 		}
+
 		b = binary.AppendUvarint(b, uint64(len(e.GetData()))<<2|uint64(e.GetType())&3)
 		b = binary.AppendUvarint(b, e.GetTerm()-term)
 		b = append(b, e.GetData()...)
@@ -229,6 +233,7 @@ func (r *frameReader) next() (GroupID, *pb.Message, int, error) {
 		return 0, nil, 0, fmt.Errorf("%w: type %d, flags %#x", errFrame, r.rest[0], flags)
 	}
 	r.rest = r.rest[2:]
+
 	var group uint64
 	ok := r.uvarints(&group, &w.from, &w.to, &w.term)
 	if ok && flags&flagPosition != 0 {
@@ -241,6 +246,7 @@ func (r *frameReader) next() (GroupID, *pb.Message, int, error) {
 		ok = r.uvarints(&w.hint)
 	}
 	w.point(flags)
+
 	if ok && flags&flagContext != 0 {
 		var n uint64
 		ok = r.uvarints(&n)
@@ -250,6 +256,7 @@ func (r *frameReader) next() (GroupID, *pb.Message, int, error) {
 		}
 		w.Context = append([]byte(nil), context...)
 	}
+
 	size := 0
 	if ok && flags&flagEntries != 0 {
 		size, ok = r.entries(w)
@@ -267,6 +274,7 @@ func (w *wireMessage) point(flags byte) {
 	w.To = &w.to
 	w.From = &w.from
 	w.Term = &w.term
+
 	if flags&flagPosition != 0 {
 		w.Index = &w.index
 		w.LogTerm = &w.logTerm
@@ -299,6 +307,7 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 	if count > uint64(len(r.rest))/2 { // an entry takes at least two bytes
 		return 0, false
 	}
+
 	var slab []wireEntry
 	size := 0
 	term := w.logTerm
@@ -313,15 +322,17 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 		}
 		e := &slab[0]
 		slab = slab[1:]
-		var head, rise uint64
-		if !r.uvarints(&head, &rise) || head&3 > uint64(pb.EntryConfChangeV2) || math.MaxUint64-term < rise {
+
+		var head, termDelta uint64
+		if !r.uvarints(&head, &termDelta) || head&3 > uint64(pb.EntryConfChangeV2) || math.MaxUint64-term < termDelta {
 			return 0, false
 		}
 		data, ok := r.data(head >> 2)
 		if !ok {
 			return 0, false
 		}
-		term += rise
+
+		term += termDelta
 		size += len(data)
 		e.kind = pb.EntryType(head & 3)
 		e.term = term
@@ -332,6 +343,7 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 		e.Data = data
 		w.Entries = append(w.Entries, &e.Entry)
 	}
+
 	r.unpin(w.Entries, size)
 	return size, true
 }
@@ -342,6 +354,7 @@ func (r *frameReader) readContext(w *wireMessage, count uint64) (int, bool) {
 	if count != 1 || !r.uvarints(&head) || head&3 != 0 {
 		return 0, false
 	}
+
 	data, ok := r.data(head >> 2)
 	if !ok {
 		return 0, false
@@ -368,6 +381,7 @@ func (r *frameReader) unpin(entries []*pb.Entry, size int) {
 	if size == 0 || 2*size >= r.total {
 		return
 	}
+
 	own := make([]byte, 0, size)
 	for _, e := range entries {
 		if e.Data != nil {
@@ -443,11 +457,13 @@ func readNotices(frame []byte) ([]notice, error) {
 	if !isNotices(frame) {
 		return nil, fmt.Errorf("%w: version", errFrame)
 	}
+
 	r := frameReader{rest: frame[1:]}
 	var out []notice
 	for r.more() {
 		kind := noticeKind(r.rest[0])
 		r.rest = r.rest[1:]
+
 		var length uint64
 		ok := r.uvarints(&length)
 		var body []byte
@@ -457,15 +473,25 @@ func readNotices(frame []byte) ([]notice, error) {
 		if !ok {
 			return out, fmt.Errorf("%w: notice", errFrame)
 		}
+
 		if kind < noticeBehind || kind > noticeHalted {
 			continue
 		}
+
 		var group, from, to, term, start, sum uint64
 		fields := frameReader{rest: body}
 		if !fields.uvarints(&group, &from, &to, &term, &start) || (kind == noticeChecksum && !fields.uvarints(&sum)) {
 			return out, fmt.Errorf("%w: notice %d", errFrame, kind)
 		}
-		out = append(out, notice{kind, GroupID(group), ReplicaID(from), ReplicaID(to), Term(term), Index(start), uint32(sum)})
+		out = append(out, notice{
+			kind:  kind,
+			group: GroupID(group),
+			from:  ReplicaID(from),
+			to:    ReplicaID(to),
+			term:  Term(term),
+			start: Index(start),
+			sum:   uint32(sum),
+		})
 	}
 	return out, nil
 }
