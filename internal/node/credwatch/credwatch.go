@@ -42,29 +42,30 @@ func (e *PublicError) Error() string { return e.Err.Error() }
 // Unwrap returns the cause.
 func (e *PublicError) Unwrap() error { return e.Err }
 
-// A Watch follows the credentials of one node.
+// A Watch monitors the credentials of one node.
 type Watch struct {
 	// TLS and LoadSecrets replace those of the Config, for the transport.
 	TLS         *transport.TLS
 	LoadSecrets func() (transport.Secrets, error)
 
 	cfg     Config
-	current *bundle       // in use; owned by the one caller of offer
-	added   chan struct{} // signals a new follower
+	current *bundle       // in use; owned by the one caller of adopt
+	added   chan struct{} // signals a new extraCredential
 
 	mu             sync.Mutex // guards the rest, and is not held while host code runs
-	terms          []term
+	validities     []validity
 	loading        bool // TLS.Load is running
 	certs, secrets streak
-	followers      []*follower
+	extras         []*extraCredential
 }
 
 // New returns a Watch, which reports nothing until Run.
 func New(cfg Config) *Watch {
-	w := &Watch{cfg: cfg, TLS: cfg.TLS, terms: staticTerms(cfg, clock.System().Now()), added: make(chan struct{}, 1)}
+	w := &Watch{cfg: cfg, TLS: cfg.TLS, validities: staticValidities(cfg, clock.System().Now()), added: make(chan struct{}, 1)}
 	if cfg.TLS != nil && cfg.TLS.ClientCAFile != "" {
-		w.follow(func() ([]term, error) { return clientAuthority(cfg.TLS.ClientCAFile), nil })
+		w.addExtra(func() ([]validity, error) { return clientAuthority(cfg.TLS.ClientCAFile), nil })
 	}
+
 	if cfg.TLS != nil && cfg.TLS.Load != nil {
 		w.TLS = new(*cfg.TLS)
 		w.TLS.Load = w.load
@@ -75,28 +76,30 @@ func New(cfg Config) *Watch {
 	return w
 }
 
-// staticTerms returns the terms of the certificates in ServerTLS and ClientTLS, unless callbacks replace them.
-func staticTerms(cfg Config, now time.Time) (terms []term) {
+// staticValidities returns the validity periods of the certificates in ServerTLS and ClientTLS, unless callbacks replace them.
+func staticValidities(cfg Config, now time.Time) (validities []validity) {
 	server := cfg.ServerTLS
 	client := cfg.ClientTLS
 	if server == nil || client == nil {
 		return nil
 	}
+
 	add := func(source string, certs []tls.Certificate, roots *x509.CertPool) {
 		for _, cert := range certs {
 			b := &bundle{source: source, roots: roots}
 			if b.parse(cert) == nil { // otherwise no handshake succeeds
-				terms = append(terms, b.terms(now)...)
+				validities = append(validities, b.validities(now)...)
 			}
 		}
 	}
+
 	if !cfg.Client && server.GetCertificate == nil && server.GetConfigForClient == nil {
 		add("ServerTLS", server.Certificates, client.RootCAs)
 	}
 	if client.GetClientCertificate == nil {
 		add("ClientTLS", client.Certificates, cmp.Or(server.ClientCAs, client.RootCAs))
 	}
-	return terms
+	return validities
 }
 
 func (b *bundle) parse(cert tls.Certificate) (err error) {
@@ -116,30 +119,35 @@ func (w *Watch) Run(ctx context.Context, list *problem.List) {
 			return
 		}
 	}
+
 	expired := list.Track(problem.CertificateExpired)
 	expiring := list.Track(problem.CertificateExpiring)
 	invalid := list.Track(problem.CredentialsInvalid)
 	defer expired.End()
 	defer expiring.End()
 	defer invalid.End()
+
 	for {
 		if w.TLS != nil && w.TLS.Load == nil {
 			w.noteCerts(w.readFiles())
 		}
-		followed, failure := w.reloadFollowers()
+		extraValidities, failure := w.reloadExtras()
+
 		w.mu.Lock()
 		now := clock.System().Now()
 		at := now
 		if w.TLS != nil && !w.loading && w.certs.err == nil {
 			at = w.certs.last // without connections Load is not called, and its next result may be a renewed one
 		}
-		ended, ending := expiry(w.terms, at)
+		ended, ending := expiry(w.validities, at)
 		failure = errors.Join(w.certs.failure(), w.secrets.failure(), failure)
 		w.mu.Unlock()
-		alsoEnded, alsoEnding := expiry(followed, now)
+
+		alsoEnded, alsoEnding := expiry(extraValidities, now)
 		report(expired, cmp.Or(ended, alsoEnded))
 		report(expiring, cmp.Or(ending, alsoEnding))
 		report(invalid, failure)
+
 		if clock.Sleep(ctx, clock.System(), interval, w.added) != nil {
 			return
 		}
@@ -165,17 +173,19 @@ func (w *Watch) load() (tls.Certificate, *x509.CertPool, error) {
 	w.mu.Lock()
 	w.loading = true
 	w.mu.Unlock()
+
 	cert, roots, err := w.cfg.TLS.Load()
 	if err != nil {
 		w.noteCerts(errors.New("TLS.Load fails; the node's log has its error"))
 	} else {
-		w.noteCerts(w.offer(&bundle{source: "TLS.Load", roots: roots}, cert))
+		w.noteCerts(w.adopt(&bundle{source: "TLS.Load", roots: roots}, cert))
 	}
 	return cert, roots, err
 }
 
 func (w *Watch) loadSecrets() (transport.Secrets, error) {
 	secrets, err := w.cfg.LoadSecrets()
+
 	var failure error
 	public, isPublic := errors.AsType[*PublicError](err)
 	switch {
@@ -186,6 +196,7 @@ func (w *Watch) loadSecrets() (transport.Secrets, error) {
 	case w.try(transport.TCPConfig{LoadSecrets: func() (transport.Secrets, error) { return secrets, nil }}) != nil:
 		failure = errors.New("the new secrets are invalid; the node's log says why")
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.secrets.note(failure, clock.System().Now())
@@ -201,11 +212,13 @@ func (w *Watch) readFiles() error {
 			return err
 		}
 	}
+
 	b := &bundle{source: fmt.Sprintf("TLS.CertFile %q", w.TLS.CertFile), roots: x509.NewCertPool()}
 	cert, err := tls.X509KeyPair(files[0], files[1])
 	if err != nil {
 		return fmt.Errorf("%s with KeyFile %q: %w", b.source, w.TLS.KeyFile, err)
 	}
+
 	b.listed = textfile.Certificates(files[2])
 	for _, ca := range b.listed {
 		b.roots.AddCert(ca)
@@ -213,20 +226,22 @@ func (w *Watch) readFiles() error {
 	if len(b.listed) == 0 {
 		return fmt.Errorf("TLS.CAFile %q contains no certificate", w.TLS.CAFile)
 	}
-	return w.offer(b, cert)
+	return w.adopt(b, cert)
 }
 
-// offer completes b with cert, and takes it as the one in use unless the transport refuses it.
-func (w *Watch) offer(b *bundle, cert tls.Certificate) error {
+// adopt completes b with cert, and records it as the bundle in use unless the transport refuses it.
+func (w *Watch) adopt(b *bundle, cert tls.Certificate) error {
 	if err := b.parse(cert); err != nil {
 		return fmt.Errorf("%s: %w", b.source, err)
 	}
+
 	old := w.current
 	now := clock.System().Now()
 	same := old != nil && slices.EqualFunc(old.chain, b.chain, (*x509.Certificate).Equal) && old.roots.Equal(b.roots)
 	if same && now.After(b.chain[0].NotAfter) {
-		return nil // a problem of its own
+		return nil // reported as an expired certificate, not as a failed reload
 	}
+
 	load := func() (tls.Certificate, *x509.CertPool, error) { return cert, b.roots, nil }
 	err := w.try(transport.TCPConfig{TLS: &transport.TLS{Load: load, ClientCAFile: w.TLS.ClientCAFile}})
 	refusal, refused := errors.AsType[*transport.TLSError](err)
@@ -242,11 +257,12 @@ func (w *Watch) offer(b *bundle, cert tls.Certificate) error {
 		return fmt.Errorf("%s: the certificate does not verify against this node's authorities, for both server and client authentication",
 			b.source)
 	}
+
 	w.current = b
-	terms := b.terms(now)
+	validities := b.validities(now)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.terms = terms
+	w.validities = validities
 	return nil
 }
 

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// notice is the longest warning of a certificate's end.
-const notice = 21 * 24 * time.Hour
+// maxWarning is how long before its expiry a certificate is reported, at most.
+const maxWarning = 21 * 24 * time.Hour
 
 // The roles of certificates, which label the metric.
 const (
@@ -18,25 +18,25 @@ const (
 	roleAPI             = "api"
 )
 
-// A term is the validity of a certificate that the node depends on.
-type term struct {
+// A validity is the validity period of a certificate that the node depends on.
+type validity struct {
 	role        string
 	name        string // for the operator
 	from, until time.Time
 }
 
-// expiry describes the first of the terms to have ended, and the first of the others that ends within three weeks
-// or a quarter of its length, whichever is less. Each is nil if there is none.
-func expiry(terms []term, now time.Time) (expired, expiring error) {
-	byEnd := func(a, b term) int { return a.until.Compare(b.until) }
-	for _, t := range slices.SortedStableFunc(slices.Values(terms), byEnd) {
-		left := t.until.Sub(now)
-		end := t.until.UTC().Format(time.RFC3339)
+// expiry describes the certificate that expired first, and the first of the others that expires within three weeks
+// or a quarter of its validity period, whichever is less. Each is nil if there is none.
+func expiry(validities []validity, now time.Time) (expired, expiring error) {
+	byEnd := func(a, b validity) int { return a.until.Compare(b.until) }
+	for _, v := range slices.SortedStableFunc(slices.Values(validities), byEnd) {
+		left := v.until.Sub(now)
+		end := v.until.UTC().Format(time.RFC3339)
 		switch {
 		case left < 0 && expired == nil:
-			expired = fmt.Errorf("%s expired at %s", t.name, end)
-		case left >= 0 && left < min(notice, t.until.Sub(t.from)/4):
-			return expired, fmt.Errorf("%s expires at %s", t.name, end)
+			expired = fmt.Errorf("%s expired at %s", v.name, end)
+		case left >= 0 && left < min(maxWarning, v.until.Sub(v.from)/4):
+			return expired, fmt.Errorf("%s expires at %s", v.name, end)
 		}
 	}
 	return expired, nil
@@ -55,6 +55,7 @@ func (b *bundle) verify(at time.Time, usage x509.ExtKeyUsage) [][]*x509.Certific
 	if b.roots == nil {
 		return nil
 	}
+
 	opts := x509.VerifyOptions{
 		Roots:         b.roots,
 		Intermediates: x509.NewCertPool(),
@@ -68,12 +69,13 @@ func (b *bundle) verify(at time.Time, usage x509.ExtKeyUsage) [][]*x509.Certific
 	return paths
 }
 
-// terms returns those of the certificate and of its longest-lived path to an authority. If other authorities
-// have signed it, as they have a client's, the last of the listed ones stands for that path.
-func (b *bundle) terms(now time.Time) []term {
+// validities returns the validity periods of the certificate and of its longest-lived path to an authority. If it has
+// no such path, as a client's certificate may not, the listed authority that expires last is used instead.
+func (b *bundle) validities(now time.Time) []validity {
 	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 	leaf := b.chain[0]
 	paths := slices.Concat(b.verify(now, x509.ExtKeyUsageAny), b.verify(leaf.NotBefore, x509.ExtKeyUsageAny))
+
 	var authorities []*x509.Certificate
 	switch {
 	case len(paths) > 0:
@@ -83,15 +85,16 @@ func (b *bundle) terms(now time.Time) []term {
 	case len(b.listed) > 0:
 		authorities = append(authorities, slices.MaxFunc(b.listed, byEnd))
 	}
-	terms := []term{{roleNode, "the certificate of " + b.source, leaf.NotBefore, leaf.NotAfter}}
+
+	validities := []validity{{roleNode, "the certificate of " + b.source, leaf.NotBefore, leaf.NotAfter}}
 	for _, c := range authorities {
-		terms = append(terms, term{roleAuthority, fmt.Sprintf("the authority %q", c.Subject), c.NotBefore, c.NotAfter})
+		validities = append(validities, validity{roleAuthority, fmt.Sprintf("the authority %q", c.Subject), c.NotBefore, c.NotAfter})
 	}
-	return terms
+	return validities
 }
 
-// lasting is how long reloads must fail to be a problem. Files that are replaced one by one do not match for a moment.
-const lasting = 25 * time.Second
+// failureGrace is how long reloads must fail to be a problem. Files that are replaced one by one do not match for a moment.
+const failureGrace = 25 * time.Second
 
 // A streak is the latest run of failed reloads.
 type streak struct {
@@ -109,7 +112,7 @@ func (s *streak) note(err error, now time.Time) {
 
 // failure returns the last error if the reloads keep failing.
 func (s *streak) failure() error {
-	if s.last.Sub(s.first) < lasting {
+	if s.last.Sub(s.first) < failureGrace {
 		return nil
 	}
 	return s.err
