@@ -96,6 +96,7 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 	if err := checkRoot(dir, c.Init); err != nil {
 		return nil, err
 	}
+
 	holders, err := readHolders(dir, c.Add)
 	if err != nil {
 		return nil, err
@@ -106,6 +107,7 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 			return nil, err
 		}
 	}
+
 	var all []*pair
 	for _, role := range []Role{Members, Clients} {
 		if err := signAll(authorities[role], role, holders, c, now); err != nil {
@@ -113,10 +115,12 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 		}
 		all = append(all, authorities[role])
 	}
+
 	token, err := readToken(dir, c.NewToken)
 	if err != nil {
 		return nil, err
 	}
+
 	members := authorities[Members]
 	clients := authorities[Clients]
 	files := slices.Concat(members.files(), clients.files(), []file{
@@ -132,6 +136,7 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 		}
 		all = append(all, h.pair)
 	}
+
 	for _, f := range files {
 		if err := f.write(); err != nil {
 			return nil, err
@@ -143,7 +148,8 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 // List describes the certificates of a directory. It needs no keys.
 func List(dir string) ([]Entry, error) {
 	var all []*pair
-	for _, pattern := range []string{authoritiesDir + "/*.crt", string(Members) + "/*/" + CertFile, string(Clients) + "/*/" + CertFile, CertFile} {
+	patterns := []string{authoritiesDir + "/*.crt", string(Members) + "/*/" + CertFile, string(Clients) + "/*/" + CertFile, CertFile}
+	for _, pattern := range patterns {
 		paths, err := fs.Glob(os.DirFS(dir), pattern)
 		if err != nil {
 			return nil, err

@@ -138,6 +138,7 @@ func (p *pair) sign(template *x509.Certificate, by *pair) (err error) {
 			return err
 		}
 	}
+
 	parent := template
 	if by != p {
 		parent = by.chain[0]
@@ -150,6 +151,7 @@ func (p *pair) sign(template *x509.Certificate, by *pair) (err error) {
 	if err != nil {
 		return fmt.Errorf("%s: %w", p.certPath, err)
 	}
+
 	if p.chain == nil {
 		p.chain = []*x509.Certificate{cert}
 		p.state = Created

@@ -24,7 +24,8 @@ func (a *ArchiveFlags) define(f *flag.FlagSet) func() error {
 	location := f.String("archive", "", "back up continuously to this `location`, equal on all nodes: a shared directory, or a bucket's URL")
 	cmdline.DurationVar(f, &a.config.Every, "archive-every", 10*time.Second, "interval between the points of -archive")
 	cmdline.DurationVar(f, &a.config.Keep, "archive-keep", 7*24*time.Hour, "how far back -archive can be restored")
-	f.StringVar(&a.config.Exclude, "archive-exclude", "", "expendable `topics` that -archive leaves out, separated by commas; a final * matches any rest")
+	f.StringVar(&a.config.Exclude, "archive-exclude", "",
+		"expendable `topics` that -archive leaves out, separated by commas; a final * matches any rest")
 	restore := a.Restore.define(f)
 	return func() (err error) {
 		if *location == "" {

@@ -77,28 +77,19 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 			return nil, err
 		}
 	}
-	config := n.Config
-	if config.Logger == nil && config.LogHandler == nil {
-		config.Logger = newLogger(zapcore.AddSync(stderr), n.Level)
-	}
-	log := config.Logger
-	if log == nil {
-		log = zap.New(stele.NewSlogCore(config.LogHandler))
-	}
+
+	config, log := n.nodeConfig(stderr)
 	if n.rules != nil {
 		n.rules.log = log
 	}
-	if config.Metrics == nil {
-		registry := prometheus.NewRegistry()
-		registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-		config.Metrics = registry
-	}
+
 	node, err := stele.Open(ctx, config)
 	if errors.As(err, new(*stele.RecoveringError)) {
 		return nil, cmdline.Exit(cmdline.ExitApply, err.Error())
 	} else if err != nil {
 		return nil, err
 	}
+
 	d := &Daemon{
 		Node:    node,
 		Log:     log,
@@ -114,6 +105,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		node.Abort()
 		return nil, err
 	}
+
 	d.server = &http.Server{
 		Handler:           handler,
 		ReadHeaderTimeout: 5 * time.Second,
@@ -124,6 +116,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
 	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
 	d.stopKafka = n.kafka.serve(node, kafka, d.currentToken, d.failed)
+
 	d.followCredentials(node.Internals().Credentials)
 	if n.rules != nil {
 		watching, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -131,6 +124,25 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		go n.rules.watch(watching, node.Internals().Problems)
 	}
 	return d, nil
+}
+
+// nodeConfig returns n.Config with defaults for its logger and metrics, and the logger for the daemon's own messages.
+func (n *Flags) nodeConfig(stderr io.Writer) (stele.Config, *zap.Logger) {
+	config := n.Config
+	if config.Logger == nil && config.LogHandler == nil {
+		config.Logger = newLogger(zapcore.AddSync(stderr), n.Level)
+	}
+	log := config.Logger
+	if log == nil {
+		log = zap.New(stele.NewSlogCore(config.LogHandler))
+	}
+
+	if config.Metrics == nil {
+		registry := prometheus.NewRegistry()
+		registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+		config.Metrics = registry
+	}
+	return config, log
 }
 
 func listen(flag, addr string, secure *tls.Config) (net.Listener, error) {
@@ -177,7 +189,8 @@ func (d *Daemon) handler() (_ http.Handler, err error) {
 		case probesOnly && !slices.Contains([]string{"/ready", "/in-sync", "/metrics"}, r.URL.Path):
 			w.Header().Set("Content-Type", "application/json")
 			w.WriteHeader(http.StatusForbidden)
-			_, _ = io.WriteString(w, `{"error":"this node serves only probes and metrics: start it with -api-token-file, STELE_TOKEN or -insecure","outcome":"refused","code":"forbidden"}`+"\n")
+			_, _ = io.WriteString(w, `{"error":"this node serves only probes and metrics: `+
+				`start it with -api-token-file, STELE_TOKEN or -insecure","outcome":"refused","code":"forbidden"}`+"\n")
 		default:
 			d.admin.ServeHTTP(w, r)
 		}

@@ -56,26 +56,38 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	f.StringVar(&c.Dir, "dir", c.Dir, "data `directory` of this node (default "+n.DataRoot+"/NAME)")
 	f.StringVar(&c.Listen, "listen", c.Listen, "`address` to listen on for the other nodes (default that in -peers, or -advertise)")
 	f.StringVar(&n.HTTP, "http", n.HTTP, "`address` of the HTTP API (default that after @ in -peers; required with -join)")
-	f.StringVar(&c.Advertise, "advertise", c.Advertise, "`address` at which the others reach this node (default that in -peers; required with -join)")
-	join := f.String("join", strings.Join(c.Join, ","), "`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...")
+	f.StringVar(&c.Advertise, "advertise", c.Advertise,
+		"`address` at which the others reach this node (default that in -peers; required with -join)")
+	join := f.String("join", strings.Join(c.Join, ","),
+		"`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...")
 	f.BoolVar(&c.Observer, "observer", c.Observer, "hold partitions, and never vote on the metadata: for a node that joins")
 	f.StringVar(&n.Peers, "peers", n.Peers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
+
 	level := f.String("log", n.Level.String(), "`level` of the log: debug, info, warn or error")
 	f.BoolVar(&c.TrustClock, "trust-clock", c.TrustClock, "count a single node's downtime at once: for a container whose host keeps the time")
 	f.BoolVar(&n.Audit, "audit", n.Audit, "log who changes or reads data through the API, at level info")
-	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace, "how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
-	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin, "how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")
+	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace,
+		"how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
+	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin,
+		"how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")
 	f.StringVar(&c.Zone, "zone", c.Zone, "`name` of this node's rack or availability zone; replicas are spread over zones")
-	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute), "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
-	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second), "how long a clean stop may take before it becomes an abort")
-	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait, "how long to go on serving after a signal while a stop would cost a majority; a second signal ends the wait")
-	cmdline.DurationVar(f, &n.StopDelay, "stop-delay", n.StopDelay, "how long to go on serving after a signal while /ready fails, until a load balancer has noticed; it precedes -stop-wait")
-	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent, "memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0: 512 MiB")
+	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute),
+		"how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
+	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second),
+		"how long a clean stop may take before it becomes an abort")
+	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait,
+		"how long to go on serving after a signal while a stop would cost a majority; a second signal ends the wait")
+	cmdline.DurationVar(f, &n.StopDelay, "stop-delay", n.StopDelay,
+		"how long to go on serving after a signal while /ready fails, until a load balancer has noticed; it precedes -stop-wait")
+	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent,
+		"memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0: 512 MiB")
+
 	defineRequireJSON(f, c)
 	n.kafka.define(f)
 	secure := n.defineSecurity(f)
 	archive := n.Archive.define(f)
 	restrict := n.defineRoles(f)
+
 	return func() (err error) {
 		if c.Name == "" {
 			return cmdline.Usagef("-name is missing: one of the names in -peers, or with -join a new one")
@@ -86,7 +98,9 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		if err := cmp.Or(secure(), restrict(), n.kafka.check(), archive()); err != nil {
 			return err
 		}
-		switch c.Join = cmdline.Split(*join); {
+
+		c.Join = cmdline.Split(*join)
+		switch {
 		case len(c.Join) == 0:
 			err = n.completeInitial(cmdline.Given(f, "peers"))
 		case cmdline.Given(f, "peers"):
@@ -97,6 +111,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		if err != nil {
 			return err
 		}
+
 		return n.complete()
 	}
 }
@@ -152,6 +167,7 @@ func (n *Flags) completeInitial(given bool) error {
 			c.InitialMembers = append(c.InitialMembers, stele.Peer{Name: name, Addr: addr})
 		}
 	}
+
 	var names []string
 	for _, p := range peers {
 		names = append(names, p.Name)
@@ -163,9 +179,11 @@ func (n *Flags) completeInitial(given bool) error {
 	if c.Advertise != "" && c.Advertise != peers[i].Addr {
 		return cmdline.Usagef("-advertise %s: -peers has %s for %s, and the others dial that", c.Advertise, peers[i].Addr, c.Name)
 	}
-	if n.HTTP = cmp.Or(n.HTTP, peers[i].HTTP); n.HTTP == "" {
+	n.HTTP = cmp.Or(n.HTTP, peers[i].HTTP)
+	if n.HTTP == "" {
 		return cmdline.Usagef("-http is missing: the address of this node's HTTP API, or name=addr@http-addr in -peers")
 	}
+
 	n.Admin.Peers = peers
 	return nil
 }

@@ -95,26 +95,31 @@ func Retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func
 	log := node.Internals().Logger
 	waiting := node.Internals().Problems.Track(kind)
 	defer waiting.End()
+
 	logged := ""
 	for n := 0; ; n++ {
 		err := step(ctx)
 		if err == nil {
 			return nil
 		}
+
 		if ctx.Err() == nil {
 			if !again(err) {
 				return err
 			}
+
 			waiting.Fail(problem.Subject{}, err)
 			if err.Error() != logged {
 				log.Warn("the application cannot start yet", zap.Error(err))
 				logged = err.Error()
 			}
+
 			pause := backoff.Nth(n, firstPause, longestPause)
 			if clock.Sleep(ctx, clock.System(), pause, nil) == nil {
 				continue
 			}
 		}
+
 		if errors.Is(err, ctx.Err()) {
 			return err
 		}

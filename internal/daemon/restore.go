@@ -32,17 +32,22 @@ func (r *RestoreFlags) Given() bool { return len(r.Files) > 0 || r.store != nil 
 // define defines the flags. The returned function checks them after parsing. own is the store of -archive, or nil.
 func (r *RestoreFlags) define(f *flag.FlagSet) func(own archive.Store) error {
 	files := f.String("restore", "", "backup `files` that a new cluster is restored from, the full one first: path,...")
-	point := f.String("restore-archive", "", "the `point` of -archive that a new cluster is restored from: auto, which is the latest if there is one; "+
-		"or latest, a number, or the last before a time such as 2030-01-02T15:04:05Z, which HISTORY@ may precede")
+	point := f.String("restore-archive", "",
+		"the `point` of -archive that a new cluster is restored from: auto, which is the latest if there is one; "+
+			"or latest, a number, or the last before a time such as 2030-01-02T15:04:05Z, which HISTORY@ may precede")
 	from := f.String("restore-from", "", "`location` of the archive for -restore-archive, if it is not that of -archive")
-	f.StringVar(&r.query.Discard, "restore-discard", "", "`histories` of the archive whose newer data a restore may give up, as its refusal names them")
+	f.StringVar(&r.query.Discard, "restore-discard", "",
+		"`histories` of the archive whose newer data a restore may give up, as its refusal names them")
 	replicas := f.Uint("restore-replicas", 0, "`number` of replicas that a restore gives every topic; 0: as many as it had")
-	f.BoolVar(&r.config.NoRetention, "restore-no-retention", false, "restore topics without their retention limits, so that old records do not expire at once")
+	f.BoolVar(&r.config.NoRetention, "restore-no-retention", false,
+		"restore topics without their retention limits, so that old records do not expire at once")
 	f.BoolVar(&r.wait, "restore-wait", false, "after a restore, get ready only once -archive has a first point of the new cluster")
+
 	return func(own archive.Store) error {
 		r.Files = cmdline.Split(*files)
 		r.auto = *point == "auto"
 		r.config.Replicas = uint32(min(*replicas, math.MaxUint32))
+
 		switch {
 		case r.wait && own == nil:
 			return cmdline.Usagef("-restore-wait needs -archive")
@@ -57,6 +62,7 @@ func (r *RestoreFlags) define(f *flag.FlagSet) func(own archive.Store) error {
 		case r.auto && *from != "":
 			return cmdline.Usagef("-restore-archive auto restores from -archive: with -restore-from, name a point such as latest")
 		}
+
 		return r.setSource(*point, *from, own)
 	}
 }

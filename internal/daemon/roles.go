@@ -28,15 +28,21 @@ import (
 func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 	c := &n.Config
 	clientCA := cmdline.FileFlag(f, "tls-client-ca", "PEM `file` with the authorities whose certificates give only a client's rights")
-	keyring := cmdline.FileFlag(f, "keyring-file", "`file` with lines of USER SECRET, instead of -secret-file; the user "+membersUser+" has the members' secrets, newest first")
-	rules := cmdline.FileFlag(f, "rules-file", "`file` with lines of USERS NAMES OPERATIONS: all that clients, Kafka clients and the API may do")
-	f.IntVar(&c.UserLimits.Connections, "user-connections", c.UserLimits.Connections, "`number` of connections that one user's clients may have to this node (default 10000)")
-	f.IntVar(&c.UserLimits.Requests, "user-requests", c.UserLimits.Requests, "`number` of requests that one user's clients may have in progress on this node (default 100000)")
-	f.Func("user-bytes", "`size` of the buffers that one user's clients may hold on this node (default a quarter of its memory budget)", func(s string) error {
-		size, err := units.ParseBytes(s)
-		c.UserLimits.Bytes = int(min(size, 1<<30)) // Open rejects that much
-		return err
-	})
+	keyring := cmdline.FileFlag(f, "keyring-file",
+		"`file` with lines of USER SECRET, instead of -secret-file; the user "+membersUser+" has the members' secrets, newest first")
+	rules := cmdline.FileFlag(f, "rules-file",
+		"`file` with lines of USERS NAMES OPERATIONS: all that clients, Kafka clients and the API may do")
+	f.IntVar(&c.UserLimits.Connections, "user-connections", c.UserLimits.Connections,
+		"`number` of connections that one user's clients may have to this node (default 10000)")
+	f.IntVar(&c.UserLimits.Requests, "user-requests", c.UserLimits.Requests,
+		"`number` of requests that one user's clients may have in progress on this node (default 100000)")
+	f.Func("user-bytes",
+		"`size` of the buffers that one user's clients may hold on this node (default a quarter of its memory budget)",
+		func(s string) error {
+			size, err := units.ParseBytes(s)
+			c.UserLimits.Bytes = int(min(size, 1<<30)) // Open rejects that much
+			return err
+		})
 	return func() error {
 		if clientCA.Given() {
 			if c.TLS == nil {
@@ -78,7 +84,9 @@ func readKeyring(file *cmdline.File) (stele.Secrets, error) {
 	for i, line := range strings.Split(text, "\n") {
 		switch fields := strings.Fields(line); {
 		case len(fields) == 0, fields[0][0] == '#':
-		case len(fields) != 2 || len(fields[1]) < transport.MinSecret || len(fields[1]) > transport.MaxSecret || (fields[0][0] == '@' && fields[0] != membersUser):
+		case len(fields) != 2,
+			len(fields[1]) < transport.MinSecret || len(fields[1]) > transport.MaxSecret,
+			fields[0][0] == '@' && fields[0] != membersUser:
 			return s, fmt.Errorf("-keyring-file: line %d: want a user or %s, and a secret of %d to %d characters without spaces",
 				i+1, membersUser, transport.MinSecret, transport.MaxSecret)
 		case fields[0] == membersUser:

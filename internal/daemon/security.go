@@ -28,7 +28,8 @@ type securityFiles struct {
 // defineSecurity defines the security flags. The returned function applies them after parsing.
 func (n *Flags) defineSecurity(f *flag.FlagSet) func() error {
 	s := &securityFiles{
-		dir:      cmdline.FileFlag(f, "cert-dir", "this member's `directory` from the command cert: mutual TLS, clients' certificates, HTTPS and the API's token"),
+		dir: cmdline.FileFlag(f, "cert-dir",
+			"this member's `directory` from the command cert: mutual TLS, clients' certificates, HTTPS and the API's token"),
 		cert:     cmdline.FileFlag(f, "tls-cert", "PEM `file` with the certificate for mutual TLS between nodes; its DNS names include -name"),
 		key:      cmdline.FileFlag(f, "tls-key", "PEM `file` with the key of -tls-cert"),
 		ca:       cmdline.FileFlag(f, "tls-ca", "PEM `file` with the authorities that sign the nodes' certificates"),
@@ -37,7 +38,8 @@ func (n *Flags) defineSecurity(f *flag.FlagSet) func() error {
 		httpKey:  cmdline.FileFlag(f, "http-key", "PEM `file` with the key of -http-cert"),
 		token:    cmdline.FileFlag(f, "api-token-file", "`file` with the bearer token that the API requires, except for /ready and /in-sync"),
 	}
-	f.BoolVar(&n.Admin.Insecure, "insecure", n.Admin.Insecure, "without a token, serve the whole API to everyone, instead of only probes and metrics")
+	f.BoolVar(&n.Admin.Insecure, "insecure", n.Admin.Insecure,
+		"without a token, serve the whole API to everyone, instead of only probes and metrics")
 	hosts := f.String("http-hosts", strings.Join(n.Admin.Hosts, ","), "further domain `names` under which the API is served: name,...")
 	return func() error {
 		n.Admin.Hosts = cmdline.Split(*hosts)

@@ -13,7 +13,8 @@ import (
 )
 
 // NoLeaderHint says what to do about metadata without a leader.
-const NoLeaderHint = "Start the nodes of a majority of the voters. If they are lost for good see `recover -h`, and \"Forced recovery\" in docs/recovery.md"
+const NoLeaderHint = "Start the nodes of a majority of the voters. " +
+	"If they are lost for good see `recover -h`, and \"Forced recovery\" in docs/recovery.md"
 
 // warnAfter is how long a member may see no leader before that is logged.
 const warnAfter = 15 * time.Second
@@ -48,7 +49,8 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 	for {
 		r := d.Node.Readiness()
 		if leaderless.long(r.Code, time.Now()) {
-			d.Log.Warn("no leader of the metadata for "+warnAfter.String()+": a majority of the voters is not up, or does not reach this node. Do not empty its directory: it may hold what is left. "+NoLeaderHint,
+			d.Log.Warn("no leader of the metadata for "+warnAfter.String()+": a majority of the voters is not up, "+
+				"or does not reach this node. Do not empty its directory: it may hold what is left. "+NoLeaderHint,
 				zap.String("dir", d.flags.Config.Dir))
 		}
 		if r != last {

@@ -152,7 +152,8 @@ func (g *Gate) decide(ctx context.Context, a auth.Access) (bool, error) {
 	if g.authorize == nil {
 		return true, nil
 	}
-	plain, now := a.Addr == nil && a.TLS == nil, g.clock.Now() // an Addr may not be comparable
+	plain := a.Addr == nil && a.TLS == nil // an Addr may not be comparable
+	now := g.clock.Now()
 	g.mu.Lock()
 	round := g.roundLocked(now)
 	known := plain && g.allowed[a]

@@ -37,6 +37,7 @@ func (l *List) SetClient(user string, client uint64, reported []Problem) {
 		if k == nil || !k.OfClients {
 			continue
 		}
+
 		if user != "" {
 			r.Detail = "reported by user " + quote(user) + ": " + r.Detail
 		}
@@ -46,6 +47,7 @@ func (l *List) SetClient(user string, client uint64, reported []Problem) {
 		c.problems = append(c.problems, p)
 		c.counts[p.Code] += 1 + p.More
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	u := l.clients[user]
@@ -53,6 +55,7 @@ func (l *List) SetClient(user string, client uint64, reported []Problem) {
 		u = &userClients{map[uint64]fromClient{}, map[uint64]fromClient{}}
 		l.clients[user] = u
 	}
+
 	delete(u.listed, client)
 	delete(u.counted, client)
 	if len(c.problems) > 0 {

@@ -24,9 +24,10 @@ var (
 		Advice: "Remove the cause that the detail gives. A node that starts or joins becomes ready by itself.",
 	}
 	NodeDegraded = &Kind{
-		Code:   "node_degraded",
-		Title:  "Node {node} is degraded",
-		Advice: "Remove the cause that the detail gives: synchronize a wrong clock, repair a broken link, check the disk, or fix a callback that blocks.",
+		Code:  "node_degraded",
+		Title: "Node {node} is degraded",
+		Advice: "Remove the cause that the detail gives: " +
+			"synchronize a wrong clock, repair a broken link, check the disk, or fix a callback that blocks.",
 	}
 	NodeOutdated = &Kind{
 		Code:   "node_outdated",
@@ -76,14 +77,16 @@ var (
 		Advice: "Remove the cause that the detail gives, and restart the node.",
 	}
 	MessageIDsCrowded = &Kind{
-		Code:   "message_ids_crowded",
-		Title:  "Topic {topic} has little room for message IDs",
-		Advice: "Shorten its deduplication window with `stele configure`, which frees room at the next write. Or add partitions with `stele resize`.",
+		Code:  "message_ids_crowded",
+		Title: "Topic {topic} has little room for message IDs",
+		Advice: "Shorten its deduplication window with `stele configure`, which frees room at the next write. " +
+			"Or add partitions with `stele resize`.",
 	}
 	DataQuarantined = &Kind{
-		Code:   "data_quarantined",
-		Title:  "Node {node} has data in quarantine that needs a decision",
-		Advice: "Run `stele quarantine list` against that node, and save what you need with `stele quarantine restore`. Then run `stele quarantine reclaim`; if it refuses, stop the node and give it `-dir` and `-yes`.",
+		Code:  "data_quarantined",
+		Title: "Node {node} has data in quarantine that needs a decision",
+		Advice: "Run `stele quarantine list` against that node, and save what you need with `stele quarantine restore`. " +
+			"Then run `stele quarantine reclaim`; if it refuses, stop the node and give it `-dir` and `-yes`.",
 	}
 	ArchiveBehind = &Kind{
 		Code:   "archive_behind",
@@ -94,7 +97,8 @@ var (
 		Code:     "archive_blocked",
 		Critical: true,
 		Title:    "Topic {topic} stops the archive of all topics",
-		Advice:   "Start the nodes that `stele partitions -topic {topic} -local` lists. If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
+		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists. " +
+			"If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
 	}
 	ArchiveUnprotected = &Kind{
 		Code:   "archive_unprotected",
@@ -105,25 +109,29 @@ var (
 		Code:     "archive_damaged",
 		Critical: true,
 		Title:    "The archive is damaged until a new full backup is written",
-		Advice:   "The writer takes one by itself; `stele archive status` shows if that fails. Find what changed the store, such as a lifecycle rule or a bad disk.",
+		Advice: "The writer takes one by itself; `stele archive status` shows if that fails. " +
+			"Find what changed the store, such as a lifecycle rule or a bad disk.",
 	}
 	ArchiveShared = &Kind{
 		Code:     "archive_shared",
 		Critical: true,
 		Title:    "Another cluster has written to the archive's store",
-		Advice:   "Give the other cluster a location of its own, and then delete its history, which the detail names. Until then, a restore must name the right history.",
+		Advice: "Give the other cluster a location of its own, and then delete its history, which the detail names. " +
+			"Until then, a restore must name the right history.",
 	}
 	ArchiveStoreDiffers = &Kind{
 		Code:     "archive_store_differs",
 		Critical: true,
 		Title:    "The store of node {node} lacks the archive's last point",
-		Advice:   "Give all nodes the same store, and check that a shared directory is mounted. If the store that has the point is gone, run `stele archive disable` to have a new history started.",
+		Advice: "Give all nodes the same store, and check that a shared directory is mounted. " +
+			"If the store that has the point is gone, run `stele archive disable` to have a new history started.",
 	}
 	ArchiveStoreUnusable = &Kind{
 		Code:     "archive_store_unusable",
 		Critical: true,
 		Title:    "The archive's store refuses node {node}",
-		Advice:   "Waiting will not help. Check that the bucket exists, that the node may create, read, list and delete objects, and that the store has conditional writes or hard links.",
+		Advice: "Waiting will not help. Check that the bucket exists, that the node may create, read, list and delete objects, " +
+			"and that the store has conditional writes or hard links.",
 	}
 	ArchiveStoreDown = &Kind{
 		Code:   "archive_store_down",
@@ -164,10 +172,11 @@ var (
 		Advice: "Let the holder that the detail names catch up, or remove it. See `stele queues` and `stele attachments -topic {topic}`.",
 	}
 	ErasureLate = &Kind{
-		Code:   "erasure_late",
-		After:  time.Minute,
-		Title:  "Deleted data may outlast EraseWithin",
-		Advice: "Remove the cause that the detail gives, such as a hold or a full disk. Give all members the same `-erase-within`. A state machine must be open on a member.",
+		Code:  "erasure_late",
+		After: time.Minute,
+		Title: "Deleted data may outlast EraseWithin",
+		Advice: "Remove the cause that the detail gives, such as a hold or a full disk. Give all members the same `-erase-within`. " +
+			"A state machine must be open on a member.",
 	}
 	CleanupFailing = &Kind{
 		Code:   "cleanup_failing",
@@ -176,20 +185,23 @@ var (
 		Advice: "Remove the cause that the detail gives. The log grows until then.",
 	}
 	DeliveryFailing = &Kind{
-		Code:   "delivery_failing",
-		After:  time.Minute,
-		Title:  "Node {node} cannot deliver records to topic {topic}",
-		Advice: "Remove the cause that the detail gives; the records wait until then. If the topic was deleted by mistake, run `stele undelete -topic {topic}`.",
+		Code:  "delivery_failing",
+		After: time.Minute,
+		Title: "Node {node} cannot deliver records to topic {topic}",
+		Advice: "Remove the cause that the detail gives; the records wait until then. " +
+			"If the topic was deleted by mistake, run `stele undelete -topic {topic}`.",
 	}
 	ScheduledDiscarded = &Kind{
-		Code:   "scheduled_discarded",
-		Title:  "Scheduled records are discarded, because topic {topic} was deleted",
-		Advice: "Restore the topic, or cancel its items with `stele schedule cancel`. A new topic with its name gets only items that are added again. The entry ends ten minutes after the last loss.",
+		Code:  "scheduled_discarded",
+		Title: "Scheduled records are discarded, because topic {topic} was deleted",
+		Advice: "Restore the topic, or cancel its items with `stele schedule cancel`. " +
+			"A new topic with its name gets only items that are added again. The entry ends ten minutes after the last loss.",
 	}
 	AttachmentLost = &Kind{
-		Code:   "attachment_lost",
-		Title:  "Topic {topic} is no longer attached, because it or its parent was restored alone",
-		Advice: "Run `stele attach -child {topic}` with the parent and delay that the detail gives. Records from before that are not copied. Otherwise the entry ends a day after the deletion.",
+		Code:  "attachment_lost",
+		Title: "Topic {topic} is no longer attached, because it or its parent was restored alone",
+		Advice: "Run `stele attach -child {topic}` with the parent and delay that the detail gives. " +
+			"Records from before that are not copied. Otherwise the entry ends a day after the deletion.",
 	}
 	UpgradeUnfinished = &Kind{
 		Code:   "upgrade_unfinished",
@@ -204,9 +216,10 @@ var (
 		Advice: "Remove the cause that the detail gives, or run `stele decommission -name {node} -cancel`.",
 	}
 	JoinRefused = &Kind{
-		Code:   "join_refused",
-		Title:  "The cluster refuses node {node}",
-		Advice: "Correct what the detail names and restart that node, or stop it. The entry ends ten minutes after its last attempt at the latest.",
+		Code:  "join_refused",
+		Title: "The cluster refuses node {node}",
+		Advice: "Correct what the detail names and restart that node, or stop it. " +
+			"The entry ends ten minutes after its last attempt at the latest.",
 	}
 	NodeCloned = &Kind{
 		Code:     "node_cloned",
@@ -218,12 +231,14 @@ var (
 		Code:     "metadata_split",
 		Critical: true,
 		Title:    "The voters' metadata differs and has no majority, so no node can join",
-		Advice:   "Take a backup. Then stop the nodes whose metadata is corrupt, and force a recovery from the others. If you cannot tell which, restore.",
+		Advice: "Take a backup. Then stop the nodes whose metadata is corrupt, and force a recovery from the others. " +
+			"If you cannot tell which, restore.",
 	}
 	KafkaCrowded = &Kind{
-		Code:   "kafka_crowded",
-		Title:  "Node {node} refuses Kafka clients, because it has too many connections",
-		Advice: "Stop the clients that leak connections, or raise `kafka.Config.MaxConnections`. The entry ends ten minutes after the last refusal.",
+		Code:  "kafka_crowded",
+		Title: "Node {node} refuses Kafka clients, because it has too many connections",
+		Advice: "Stop the clients that leak connections, or raise `kafka.Config.MaxConnections`. " +
+			"The entry ends ten minutes after the last refusal.",
 	}
 )
 
@@ -266,7 +281,8 @@ var (
 		After:     time.Minute,
 		OfClients: true,
 		Title:     "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
-		Advice:    "Fix the handler, or give the group a dead-letter topic. To skip the record, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
+		Advice: "Fix the handler, or give the group a dead-letter topic. " +
+			"To skip the record, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
 	}
 	ConsumerHung = &Kind{
 		Code:      "consumer_hung",
@@ -280,34 +296,39 @@ var (
 		Critical:  true,
 		OfClients: true,
 		Title:     "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
-		Advice:    "Remove the cause that the detail gives. If retention has removed the records, run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
+		Advice: "Remove the cause that the detail gives. " +
+			"If retention has removed the records, run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
 	}
 	RecurrenceUnknown = &Kind{
-		Code:   "recurrence_unknown",
-		After:  time.Minute,
-		Title:  "Node {node} cannot compute when an item of {topic} recurs",
-		Advice: "Give the node a time zone database, as by importing `time/tzdata`, or cancel the item. It waits unless another replica has its zone.",
+		Code:  "recurrence_unknown",
+		After: time.Minute,
+		Title: "Node {node} cannot compute when an item of {topic} recurs",
+		Advice: "Give the node a time zone database, as by importing `time/tzdata`, or cancel the item. " +
+			"It waits unless another replica has its zone.",
 	}
 	JobsWaiting = &Kind{
-		Code:   "jobs_waiting",
-		After:  5 * time.Minute,
-		Title:  "No worker takes the jobs of queue {queue} of {topic}",
-		Advice: "Start a worker. If the queue is no longer used, stop what adds its jobs, and run `stele queue delete -topic {topic} -name {queue}`.",
+		Code:  "jobs_waiting",
+		After: 5 * time.Minute,
+		Title: "No worker takes the jobs of queue {queue} of {topic}",
+		Advice: "Start a worker. If the queue is no longer used, stop what adds its jobs, " +
+			"and run `stele queue delete -topic {topic} -name {queue}`.",
 	}
 	RecurringJobsWaiting = JobsWaiting.variant("For a recurring job",
 		"Start a worker. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`, "+
 			"and then `stele queue delete -topic {topic} -name {queue}`.")
 	RecurringJobOrphaned = &Kind{
-		Code:   "recurring_job_orphaned",
-		After:  time.Minute,
-		Title:  "Recurring job {job} is still scheduled, but {topic} has no queue",
-		Advice: "Start the program that has the job. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`.",
+		Code:  "recurring_job_orphaned",
+		After: time.Minute,
+		Title: "Recurring job {job} is still scheduled, but {topic} has no queue",
+		Advice: "Start the program that has the job. " +
+			"If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`.",
 	}
 	RecurringJobFailing = &Kind{
 		Code:      "recurring_job_failing",
 		OfClients: true,
 		Title:     "Recurring job {job} keeps failing",
-		Advice:    "Remove the cause that the detail gives, or raise the job's timeout. The entry ends with the next success; to try at once, run `stele recurring run -name {job}`.",
+		Advice: "Remove the cause that the detail gives, or raise the job's timeout. " +
+			"The entry ends with the next success; to try at once, run `stele recurring run -name {job}`.",
 	}
 	RecurringJobHung = &Kind{
 		Code:      "recurring_job_hung",
@@ -318,14 +339,16 @@ var (
 		Advice:    "Restart that node, and make the handler return when its context ends.",
 	}
 	RecurringRuleOdd = &Kind{
-		Code:   "recurring_rule_odd",
-		Title:  "An item of {topic} does not recur as its rule suggests",
-		Advice: "Make the change that the detail proposes: in the program that adds the item, or with `stele schedule add` and `stele schedule cancel`.",
+		Code:  "recurring_rule_odd",
+		Title: "An item of {topic} does not recur as its rule suggests",
+		Advice: "Make the change that the detail proposes: " +
+			"in the program that adds the item, or with `stele schedule add` and `stele schedule cancel`.",
 	}
 	DeadLettersWaiting = &Kind{
-		Code:   "dead_letters_waiting",
-		Title:  "Queue {queue} of {topic} has dead letters",
-		Advice: "See why with `stele queue dead-letters -topic {topic} -name {queue}`. Then send them back with `stele queue redrive`, or give them up with `stele queue discard`.",
+		Code:  "dead_letters_waiting",
+		Title: "Queue {queue} of {topic} has dead letters",
+		Advice: "See why with `stele queue dead-letters -topic {topic} -name {queue}`. " +
+			"Then send them back with `stele queue redrive`, or give them up with `stele queue discard`.",
 	}
 	DeadLettersBlocked = &Kind{
 		Code:      "dead_letters_blocked",
@@ -333,7 +356,8 @@ var (
 		After:     30 * time.Second,
 		OfClients: true,
 		Title:     "Failed records of {topic} cannot be written to their dead-letter topic",
-		Advice:    "Create or undelete the topic that the detail names, or remove the other cause that it gives. The records are kept until then.",
+		Advice: "Create or undelete the topic that the detail names, or remove the other cause that it gives. " +
+			"The records are kept until then.",
 	}
 	RestoreFailed = &Kind{
 		Code:     "restore_failed",
@@ -352,7 +376,8 @@ var (
 		Code:     "archive_ambiguous",
 		Critical: true,
 		Title:    "The archive has a history that this cluster does not continue",
-		Advice:   "If that history has the right data, empty all data directories and start with `-restore-archive HISTORY@latest`. Remove the wrong one with `stele archive delete`.",
+		Advice: "If that history has the right data, empty all data directories and start with " +
+			"`-restore-archive HISTORY@latest`. Remove the wrong one with `stele archive delete`.",
 	}
 	CertificateExpiring = &Kind{
 		Code:      "certificate_expiring",
@@ -365,13 +390,15 @@ var (
 		Critical:  true,
 		OfClients: true,
 		Title:     "A certificate of node {node} has expired",
-		Advice:    "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node. Until then, new connections fail.",
+		Advice: "Renew the certificate that the detail names, as with `stele cert renew`, and copy it to the node. " +
+			"Until then, new connections fail.",
 	}
 	CredentialsInvalid = &Kind{
 		Code:      "credentials_invalid",
 		OfClients: true,
 		Title:     "Node {node} cannot reload its certificates or secrets",
-		Advice:    "Remove the cause that the detail or the node's log gives. The node uses the last valid credentials, and cannot restart until then.",
+		Advice: "Remove the cause that the detail or the node's log gives. " +
+			"The node uses the last valid credentials, and cannot restart until then.",
 	}
 	RulesInvalid = &Kind{
 		Code:   "rules_invalid",

@@ -21,11 +21,13 @@ func archiveProblems(s *Survey, partitions map[storage.GroupID]*Partition) (all 
 	if a == nil {
 		return nil
 	}
+
 	since := func(k *problem.Kind, detail string, began time.Time) {
 		p := k.Of(problem.Subject{}, detail)
 		p.Since = began
 		all = append(all, p)
 	}
+
 	topics := archivedTopics(s)
 	if a.Behind {
 		detail := "It is " + a.Age.Round(time.Second).String() + " behind"
@@ -35,6 +37,7 @@ func archiveProblems(s *Survey, partitions map[storage.GroupID]*Partition) (all 
 		since(problem.ArchiveBehind, detail+": "+cmp.Or(a.Failure, "a large point is being written, or no node archives"), a.Verified)
 		all = append(all, blockers(topics, partitions)...)
 	}
+
 	if a.Point == 0 && slices.ContainsFunc(topics, func(t *metastore.Topic) bool { return !t.IsSystem() }) {
 		since(problem.ArchiveUnprotected, a.Failure, a.Verified)
 	}

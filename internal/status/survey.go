@@ -141,10 +141,12 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 		}
 		return all[g]
 	}
+
 	for i := range s.Members {
 		m := &s.Members[i]
 		states[m.Node], _ = m.State()
 		for j, l := range m.Leaders {
+			// A deposed leader may still report the partition, so the highest term wins.
 			if p := at(l.Group); p.Report == nil || p.Report.Term < l.Term {
 				p.Leader = m.Name
 				p.Report = &m.Leaders[j]
@@ -158,6 +160,7 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 			p.Faults = append(p.Faults, m.Name+": "+f.Text)
 		}
 	}
+
 	for _, t := range s.Topics {
 		for _, place := range t.Partitions {
 			at(place.Group).assess(place.Replicas, int(t.Config.Replicas), states)
@@ -183,6 +186,7 @@ func (p *Partition) assess(replicas []metastore.Assignment, want int, members ma
 		}
 		p.Down = append(p.Down, down)
 	}
+
 	switch {
 	case len(replicas) == 0:
 		p.State = Lost

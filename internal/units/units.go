@@ -27,7 +27,9 @@ func ParseDuration(s string) (time.Duration, error) {
 		if err != nil || hours > (1<<63-1-total)/unit {
 			return 0, invalid
 		}
-		if total, rest = total+hours*unit, m[3]; rest == "" {
+		total += hours * unit
+		rest = m[3]
+		if rest == "" {
 			return total, nil
 		}
 	}

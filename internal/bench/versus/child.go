@@ -70,7 +70,8 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	ctx, cancel := context.WithTimeout(ctx, j.timeout+5*time.Second)
 	defer cancel()
 	out := filepath.Join(dir, "result.json")
-	cmd := exec.CommandContext(ctx, self, "-child", string(cell), "-dir", dir, "-out", out, "-timeout", j.timeout.String(), "-cpuprofile", profile)
+	cmd := exec.CommandContext(ctx, self, "-child", string(cell), "-dir", dir, "-out", out, "-timeout", j.timeout.String(),
+		"-cpuprofile", profile)
 	cmd.Stdout = log
 	cmd.Stderr = log
 	if limit := j.cell.DiskLimit; limit > 0 {

@@ -16,6 +16,7 @@ func (r *run) fill(ctx context.Context) (perPartition int64, err error) {
 	cell.Sync = false
 	perPartition = max(1, r.LoadBytes/int64(r.ValueSize)/int64(r.Partitions))
 	window := max(1, min(4096, 8*mib/r.ValueSize)/r.Partitions)
+
 	start := time.Now()
 	values := randomValues(r.ValueSize, 256)
 	var writers errgroup.Group
@@ -36,7 +37,9 @@ func (r *run) fill(ctx context.Context) (perPartition int64, err error) {
 	if err := writers.Wait(); err != nil {
 		return 0, fmt.Errorf("write the backlog: %w", err)
 	}
-	r.Extra["load_s"], r.Extra["loaded"] = time.Since(start).Seconds(), float64(perPartition)*float64(r.Partitions)
+
+	r.Extra["load_s"] = time.Since(start).Seconds()
+	r.Extra["loaded"] = float64(perPartition) * float64(r.Partitions)
 	return perPartition, nil
 }
 
@@ -118,7 +121,9 @@ func (r *run) coldRead(ctx context.Context) error {
 	if used, err = r.readAll(ctx, consumer, n); err != nil {
 		return err
 	}
-	r.Extra["warm_ops_per_s"], r.Extra["warm_disk_read_mib"] = float64(records)/used.seconds, used.read/mib
-	r.Extra["warm_p99_us"], r.Extra["baseline_p99_us"] = warm.quantile(.99), baseline.quantile(.99)
+	r.Extra["warm_ops_per_s"] = float64(records) / used.seconds
+	r.Extra["warm_disk_read_mib"] = used.read / mib
+	r.Extra["warm_p99_us"] = warm.quantile(.99)
+	r.Extra["baseline_p99_us"] = baseline.quantile(.99)
 	return l.err()
 }

@@ -35,6 +35,7 @@ func (r *run) dedup(ctx context.Context) error {
 	if err := r.touch(ctx); err != nil {
 		return err
 	}
+
 	var plain, once phase
 	if err := new(phase).run(ctx, r, d, true, r.Warmup); err != nil {
 		return err
@@ -47,8 +48,10 @@ func (r *run) dedup(ctx context.Context) error {
 			return err
 		}
 	}
+
 	r.setUsage(plain.usage, plain.records)
-	r.Extra["plain_ops_per_s"], r.Extra["plain_cpu_s_per_mop"] = r.OpsPerS, r.CPUSPerMop
+	r.Extra["plain_ops_per_s"] = r.OpsPerS
+	r.Extra["plain_cpu_s_per_mop"] = r.CPUSPerMop
 	r.setUsage(once.usage, once.records)
 	r.setLatency(&once.latency)
 	r.API = "ProduceOnce"

@@ -30,7 +30,8 @@ type dragonboatSubject struct {
 }
 
 func init() {
-	for _, name := range []string{"dragonboat", "raft", "rsm", "transport", "logdb", "config", "raftpb", "server", "utils", "settings", "pebblekv"} {
+	loggers := []string{"dragonboat", "raft", "rsm", "transport", "logdb", "config", "raftpb", "server", "utils", "settings", "pebblekv"}
+	for _, name := range loggers {
 		logger.GetLogger(name).SetLevel(logger.CRITICAL)
 	}
 }
@@ -55,7 +56,8 @@ func (s *dragonboatSubject) Note(bool) string {
 	return fmt.Sprintf("dragonboat %s; one group per partition, called in process on the leader; a state machine that only counts; "+
 		"no snapshots; Pebble log store with Shards=%d, ExecShards=%d and %d MiB write buffers, synced before the ack; "+
 		"100 ms heartbeats, 1 s election timeout; %s",
-		moduleVersion("github.com/lni/dragonboat/v3"), c.LogDB.Shards, c.Engine.ExecShards, c.LogDB.KVWriteBufferSize/mib, transportNote(s.inMemory))
+		moduleVersion("github.com/lni/dragonboat/v3"), c.LogDB.Shards, c.Engine.ExecShards, c.LogDB.KVWriteBufferSize/mib,
+		transportNote(s.inMemory))
 }
 
 func transportNote(inMemory bool) string {
@@ -69,11 +71,13 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 	if !durable {
 		return fmt.Errorf("unsynced writes: %w", errors.ErrUnsupported)
 	}
+
 	s.routes = newRoutes(nodes, partitions)
 	addrs, err := addresses(dir, nodes)
 	if err != nil {
 		return err
 	}
+
 	members := map[uint64]dragonboat.Target{}
 	for i, addr := range addrs {
 		members[uint64(i+1)] = addr
@@ -88,6 +92,7 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 		}
 		s.hosts = append(s.hosts, host)
 	}
+
 	s.sessions = make([][]*client.Session, partitions)
 	for p := range partitions {
 		for i, host := range s.hosts {
@@ -104,6 +109,7 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 			s.sessions[p] = append(s.sessions[p], host.GetNoOPSession(c.ClusterID))
 		}
 	}
+
 	for p := range partitions {
 		if err := s.Refresh(ctx, p); err != nil {
 			return err

@@ -48,6 +48,7 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	s.routes = newRoutes(nodes, 1)
 	s.members = make([]*embed.Etcd, nodes)
 	s.next = make([]atomic.Uint64, partitions)
+
 	addrs, err := addresses(dir, 2*nodes)
 	if err != nil {
 		return err
@@ -56,10 +57,12 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	if err != nil {
 		return err
 	}
+
 	var cluster []string
 	for i := range nodes {
 		cluster = append(cluster, nodeName(i)+"=http://"+public[i])
 	}
+
 	var starters errgroup.Group
 	for i := range nodes {
 		c := embed.NewConfig()
@@ -74,6 +77,7 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		c.MaxTxnOps = 1024
 		c.UnsafeNoFsync = !durable
 		c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+
 		starters.Go(func() error {
 			member, err := embed.StartEtcd(c)
 			if err != nil {
@@ -91,6 +95,7 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	if err := starters.Wait(); err != nil {
 		return err
 	}
+
 	for i, member := range s.members {
 		var client *clientv3.Client
 		if s.inProcess {
@@ -100,6 +105,7 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		}
 		s.clients = append(s.clients, client)
 	}
+
 	return s.Refresh(ctx, 0)
 }
 

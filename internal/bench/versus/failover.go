@@ -114,6 +114,7 @@ func (r *run) stopLeader(ctx context.Context, stop func(LeaderStopper, context.C
 	if err := r.touch(ctx); err != nil {
 		return err
 	}
+
 	var p *probe
 	if !idle {
 		p = r.startProbe(ctx)
@@ -122,6 +123,7 @@ func (r *run) stopLeader(ctx context.Context, stop func(LeaderStopper, context.C
 	if err := sleep(ctx, r.Warmup); err != nil {
 		return err
 	}
+
 	start := time.Now()
 	meter := startMeter(r.dir)
 	how, err := stop(stopper, ctx, 0)
@@ -130,6 +132,7 @@ func (r *run) stopLeader(ctx context.Context, stop func(LeaderStopper, context.C
 	}
 	r.Note += result.ModeNote + how
 	r.Extra["stop_ms"] = milliseconds(time.Since(start))
+
 	if idle {
 		p = r.startProbe(ctx)
 		defer p.stop()
@@ -139,9 +142,11 @@ func (r *run) stopLeader(ctx context.Context, stop func(LeaderStopper, context.C
 	}
 	r.Extra["errors_seen"] = float64(p.failed.Load())
 	p.stop()
+
 	r.setUsage(meter(), 0)
 	gap, end := longestGap(p.acks, start)
-	r.Extra["gap_ms"], r.Extra["failover_ms"] = milliseconds(gap), milliseconds(end.Sub(start))
+	r.Extra["gap_ms"] = milliseconds(gap)
+	r.Extra["failover_ms"] = milliseconds(end.Sub(start))
 	r.Extra["try_ms"] = milliseconds(probeInterval)
 	return nil
 }

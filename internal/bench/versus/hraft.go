@@ -122,8 +122,12 @@ func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, dura
 	}
 	if s.inMemory {
 		_, r.transport = raft.NewInmemTransportWithTimeout(member.Address, 2*time.Second)
-	} else if r.transport, err = raft.NewTCPTransportWithLogger(listen, net.TCPAddrFromAddrPort(netip.MustParseAddrPort(string(member.Address))), 3, 10*time.Second, logger); err != nil {
-		return nil, err
+	} else {
+		advertise := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(string(member.Address)))
+		r.transport, err = raft.NewTCPTransportWithLogger(listen, advertise, 3, 10*time.Second, logger)
+		if err != nil {
+			return nil, err
+		}
 	}
 	cache, err := raft.NewLogCache(hraftBatch, r.store)
 	if err != nil {

@@ -49,8 +49,10 @@ func (r *run) idle(ctx context.Context) error {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	descriptors, _ := os.ReadDir("/proc/self/fd") // Linux only
-	r.Extra["rss_mib"], r.Extra["heap_inuse_mib"] = rssMiB(), float64(memory.HeapInuse)/mib
-	r.Extra["goroutines"], r.Extra["fds"] = float64(runtime.NumGoroutine()), float64(len(descriptors))
+	r.Extra["rss_mib"] = rssMiB()
+	r.Extra["heap_inuse_mib"] = float64(memory.HeapInuse) / mib
+	r.Extra["goroutines"] = float64(runtime.NumGoroutine())
+	r.Extra["fds"] = float64(len(descriptors))
 	r.Extra["write_bytes_per_s"] = used.written / used.seconds
 	return nil
 }

@@ -45,7 +45,8 @@ func (r *run) repeat(h *histogram, f func() error) (float64, error) {
 }
 
 func (r *run) setQuantiles(name string, h *histogram) {
-	r.Extra[name+"_p50_us"], r.Extra[name+"_p99_us"] = h.quantile(.5), h.quantile(.99)
+	r.Extra[name+"_p50_us"] = h.quantile(.5)
+	r.Extra[name+"_p99_us"] = h.quantile(.99)
 }
 
 // A diskTest writes files concurrently, with a sync after each block.
@@ -85,10 +86,12 @@ func (r *run) runDiskTest(test diskTest, blockSize int) error {
 		}
 		defer os.Remove(f.Name())
 		defer f.Close()
+
 		if err := preallocate(f, size); err != nil {
 			return err
 		}
-		for offset, fill := int64(0), alignedBlock(mib); test.overwrite && offset < size; offset += mib {
+		fill := alignedBlock(mib)
+		for offset := int64(0); test.overwrite && offset < size; offset += mib {
 			if _, err := f.WriteAt(fill, offset); err != nil {
 				return err
 			}
@@ -98,6 +101,7 @@ func (r *run) runDiskTest(test diskTest, blockSize int) error {
 		}
 		files = append(files, f)
 	}
+
 	var h histogram
 	var writers errgroup.Group
 	rates := make([]float64, len(files))
@@ -112,6 +116,7 @@ func (r *run) runDiskTest(test diskTest, blockSize int) error {
 						return io.EOF
 					}
 				}
+
 				if _, err := f.WriteAt(block, offset); err != nil {
 					return err
 				}
@@ -122,6 +127,7 @@ func (r *run) runDiskTest(test diskTest, blockSize int) error {
 		})
 	}
 	err := writers.Wait()
+
 	for _, rate := range rates {
 		r.Extra[test.name+test.rateKey] += rate * float64(blockSize) / 1e6
 	}

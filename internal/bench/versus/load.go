@@ -107,6 +107,7 @@ func (l *load) startClosedLoop(ctx context.Context, s Subject, c result.Cell, la
 		}
 		return nil
 	}
+
 	l.api = "Produce"
 	write := func(p, i int) error { return s.Produce(ctx, p, l.value(i)) }
 	if c.Batch > 1 {
@@ -117,6 +118,7 @@ func (l *load) startClosedLoop(ctx context.Context, s Subject, c result.Cell, la
 		l.api = "ProduceBatch"
 		write = func(p, i int) error { return batcher.ProduceBatch(ctx, p, l.values[i%256:][:c.Batch]) }
 	}
+
 	for _, lane := range lanes {
 		for worker := range lane.window {
 			l.workers.Go(func() {

@@ -23,6 +23,7 @@ func execute(args []string) error {
 	if config := os.Getenv(natsNodeVariable); config != "" {
 		return runNATSNode(config)
 	}
+
 	o, err := defaultOptions().with(args)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -34,20 +35,27 @@ func execute(args []string) error {
 	case o.child != "":
 		return runChild(o)
 	}
+
 	parts, err := planFor(o, args)
 	if err != nil {
 		return err
 	}
 	if o.list {
-		var total time.Duration
-		for _, p := range parts {
-			fmt.Printf("%-12s %3d runs %5.0f s\n", p.name, len(p.jobs), p.estimate().Seconds())
-			total += p.estimate()
-		}
-		fmt.Printf("%-21s %5.0f s\n", "total", total.Seconds())
+		printEstimates(parts)
 		return nil
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	return (&runner{options: o, machine: describeMachine()}).runParts(ctx, parts)
+}
+
+// printEstimates prints the expected run time of each part, and their total.
+func printEstimates(parts []part) {
+	var total time.Duration
+	for _, p := range parts {
+		fmt.Printf("%-12s %3d runs %5.0f s\n", p.name, len(p.jobs), p.estimate().Seconds())
+		total += p.estimate()
+	}
+	fmt.Printf("%-21s %5.0f s\n", "total", total.Seconds())
 }

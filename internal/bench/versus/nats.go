@@ -253,6 +253,7 @@ func (n natsNode) start() (*server.Server, error) {
 	if err := errors.Join(clientErr, clusterErr); err != nil {
 		return nil, err
 	}
+
 	options := &server.Options{
 		ServerName: n.Name,
 		Host:       client.Addr().String(),
@@ -274,6 +275,7 @@ func (n natsNode) start() (*server.Server, error) {
 	for _, addr := range n.Routes {
 		options.Routes = append(options.Routes, &url.URL{Scheme: "nats-route", Host: addr})
 	}
+
 	srv, err := server.NewServer(options)
 	if err == nil {
 		srv.Start()

@@ -57,37 +57,45 @@ func defaultOptions() options {
 func (o *options) flags() *flag.FlagSet {
 	f := flag.NewFlagSet("versus", flag.ContinueOnError)
 	c := &o.cell
+
 	f.StringVar(&c.Mode, "mode", c.Mode, "one of "+names(modes))
 	f.StringVar(&o.subjects, "subjects", o.subjects, "all, or a list of "+names(subjects))
 	f.Var(&o.sizes, "value-size", "`list` of value sizes in bytes")
 	f.Var(&o.partitions, "partitions", "`list` of partition counts")
 	f.Var(&o.inflight, "inflight", "`list` of writes in flight over all partitions; workers in queue mode")
 	f.Var(&o.inflight, "producers", "alias of -inflight `list`")
+
 	f.DurationVar(&c.Warmup, "warmup", c.Warmup, "time before measuring")
 	f.DurationVar(&c.Duration, "duration", c.Duration, "time to measure")
 	f.BoolVar(&c.Durable, "durable", c.Durable, "sync on a quorum before acknowledging")
 	f.IntVar(&c.Batch, "batch", c.Batch, "records per write; per acknowledgement in group and queue modes")
-	f.IntVar(&c.PeerBatch, "peer-batch", c.PeerBatch, "in produce mode, `records` per write of all subjects but Stele, with as many records in flight")
+	f.IntVar(&c.PeerBatch, "peer-batch", c.PeerBatch,
+		"in produce mode, `records` per write of all subjects but Stele, with as many records in flight")
 	f.IntVar(&c.DiskLimit, "disk-limit", c.DiskLimit, "limit the disk to this many `MB/s` for all nodes together; needs root")
-	f.BoolVar(&c.Sync, "sync", c.Sync, "use blocking writes even if the subject can pipeline; in queue mode, receive and acknowledge in separate calls")
+	f.BoolVar(&c.Sync, "sync", c.Sync,
+		"use blocking writes even if the subject can pipeline; in queue mode, receive and acknowledge in separate calls")
 	f.StringVar(&c.Values, "values", c.Values, "json for values that compress; by default they are random bytes")
 	f.StringVar(&c.Codec, "codec", c.Codec, "compression of Stele's producers: "+names(codecs))
-	f.IntVar(&c.Arrivals, "arrivals", c.Arrivals, "in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
+	f.IntVar(&c.Arrivals, "arrivals", c.Arrivals,
+		"in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
 	f.IntVar(&c.Keys, "keys", c.Keys, "in put and cas modes, the `number` of keys of all writers together; by default each has 64")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
 	f.IntVar(&c.Rate, "rate", c.Rate, "records per second in latency and coldread modes")
+
 	f.IntVar(&o.reps, "reps", o.reps, "runs of each cell")
 	f.DurationVar(&o.timeout, "timeout", o.timeout, "time limit of a run")
 	f.Float64Var(&o.quiet, "quiet", o.quiet, "mark a run as noisy if other processes use over this `percent` of the CPUs; 0 disables")
 	f.IntVar(&o.retries, "retries", o.retries, "times to repeat a noisy run; if not 0, also wait up to a minute for a quiet machine")
+
 	f.BoolVar(&o.json, "json", o.json, "print a JSON line for each run instead of a summary")
 	f.StringVar(&o.out, "out", o.out, "append a JSON line for each run to `file`")
 	f.StringVar(&o.dir, "dir", o.dir, "`directory` for temporary data")
 	f.StringVar(&o.imageDir, "image-dir", o.imageDir, "`directory` for the contents of a limited disk, instead of -dir")
 	f.StringVar(&o.lock, "lock", o.lock, "lock `file` during runs")
 	f.DurationVar(&o.hold, "hold", o.hold, "release the lock between runs after this time")
+
 	f.StringVar(&o.plan, "plan", o.plan, "run each line of flags in `file`")
 	f.StringVar(&o.preset, "preset", o.preset, "run these `parts` of goals.plan, or all; other flags override its lines")
 	f.BoolVar(&o.list, "list", o.list, "print the parts with their estimated times, and exit")

@@ -13,7 +13,8 @@ func (r *run) restart(ctx context.Context) error {
 	if _, err := r.fill(ctx); err != nil {
 		return err
 	}
-	r.Extra["loaded_records"], r.Extra["loaded_mib"] = r.Extra["loaded"], r.Extra["loaded"]*float64(r.ValueSize)/mib
+	r.Extra["loaded_records"] = r.Extra["loaded"]
+	r.Extra["loaded_mib"] = r.Extra["loaded"] * float64(r.ValueSize) / mib
 	start := time.Now()
 	if err := r.subject.Close(); err != nil {
 		return fmt.Errorf("close: %w", err)

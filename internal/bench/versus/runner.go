@@ -63,6 +63,7 @@ func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Resu
 		if r.quiet > 0 && j.retries > 0 {
 			r.awaitQuiet(ctx)
 		}
+
 		res, err := r.runJob(ctx, j, speeds)
 		if ctx.Err() != nil {
 			return results, context.Cause(ctx)
@@ -70,11 +71,14 @@ func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Resu
 		if err != nil {
 			return results, err
 		}
-		if res.Noisy = res.Err == "" && r.quiet > 0 && res.OtherCPU > r.quiet; res.Noisy && j.retries > 0 {
+
+		res.Noisy = res.Err == "" && r.quiet > 0 && res.OtherCPU > r.quiet
+		if res.Noisy && j.retries > 0 {
 			j.retries--
 			jobs = append(jobs, j)
 		}
 		results = append(results, res)
+
 		line, err := json.Marshal(res)
 		if err != nil {
 			return results, err

@@ -186,6 +186,7 @@ func (r *run) schedule(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	l := newLoad(r.Cell, unlimited)
 	add := func(n, firstID int, due func(i int) time.Time) error {
 		return inBatches(n, func(from, to int) error {
@@ -198,11 +199,13 @@ func (r *run) schedule(ctx context.Context) error {
 			return scheduler.Add(ctx, items...)
 		})
 	}
+
 	meter := startMeter(r.dir)
 	tomorrow := time.Now().Add(24 * time.Hour)
 	if err := add(r.backlog(), 0, func(i int) time.Time { return tomorrow.Add(time.Duration(i) * time.Millisecond) }); err != nil {
 		return err
 	}
+
 	var late histogram
 	var received, early atomic.Int64
 	deliver := func(value []byte) {
@@ -213,15 +216,18 @@ func (r *run) schedule(ctx context.Context) error {
 		}
 		received.Add(1)
 	}
+
 	return r.withTailer(ctx, deliver, func(ctx context.Context) error {
 		n := int(r.Duration.Seconds() * float64(r.Rate))
 		start := time.Now().Add(2 * time.Second)
-		if err := add(n, r.backlog(), func(i int) time.Time { return start.Add(time.Duration(i) * time.Second / time.Duration(r.Rate)) }); err != nil {
+		due := func(i int) time.Time { return start.Add(time.Duration(i) * time.Second / time.Duration(r.Rate)) }
+		if err := add(n, r.backlog(), due); err != nil {
 			return err
 		}
 		if err := poll(ctx, time.Millisecond, func() bool { return received.Load() >= int64(n) }); err != nil {
 			return fmt.Errorf("received %d of %d records: %w", received.Load(), n, err)
 		}
+
 		r.setUsage(meter(), int64(r.backlog()+n))
 		r.setLatency(&late)
 		if early.Load() > 0 {

@@ -151,7 +151,8 @@ type steleRunQueue struct {
 }
 
 func (q *steleRunQueue) Note() string {
-	return "a queue with workers spread over the nodes; each calls Run, which waits until a record's ack is synced before it handles the next; no prefetch"
+	return "a queue with workers spread over the nodes; " +
+		"each calls Run, which waits until a record's ack is synced before it handles the next; no prefetch"
 }
 
 // Work counts a record when Run calls the handler again or returns, because both

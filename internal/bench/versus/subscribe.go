@@ -34,6 +34,7 @@ func (r *run) subscribe(ctx context.Context, workers int, create func(Subscriber
 	if _, err := r.fill(ctx); err != nil {
 		return err
 	}
+
 	passes := 0
 	note := ""
 	drainFor := func(d time.Duration) (total usage, records int64, err error) {
@@ -44,6 +45,7 @@ func (r *run) subscribe(ctx context.Context, workers int, create func(Subscriber
 				return total, records, err
 			}
 			note = s.Note()
+
 			limit := d - time.Duration(total.seconds*float64(time.Second))
 			used, n, err := r.drain(ctx, s, workers, limit)
 			if err == nil {
@@ -52,14 +54,17 @@ func (r *run) subscribe(ctx context.Context, workers int, create func(Subscriber
 			if err != nil {
 				return total, records, err
 			}
+
 			total = total.plus(1, used)
-			records = records + n
+			records += n
 		}
 		return total, records, nil
 	}
+
 	if _, _, err := drainFor(r.Warmup); err != nil {
 		return err
 	}
+
 	resetPeakRSS()
 	used, records, err := drainFor(r.Duration)
 	r.setUsage(used, records)
@@ -75,6 +80,7 @@ func (r *run) drain(ctx context.Context, s Subscription, workers int, limit time
 	if err != nil {
 		return usage{}, 0, err
 	}
+
 	work, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	var (
@@ -95,6 +101,7 @@ func (r *run) drain(ctx context.Context, s Subscription, workers int, limit time
 			stop(nil)
 		}
 	}
+
 	for worker := range workers {
 		group.Go(func() { stop(s.Work(work, worker, count)) })
 	}
@@ -102,6 +109,7 @@ func (r *run) drain(ctx context.Context, s Subscription, workers int, limit time
 	if records == 0 {
 		return used, 0, fmt.Errorf("acknowledged %d of %d records: %w", acked.Load(), backlog, context.Cause(work))
 	}
+
 	pending, err := s.Pending(ctx)
 	if err == nil && records > backlog-pending {
 		err = fmt.Errorf("counted %d acknowledgements, but %d of %d records are pending", records, pending, backlog)

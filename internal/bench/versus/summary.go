@@ -15,6 +15,7 @@ func printSummary(w io.Writer, results []result.Result) {
 	for _, s := range result.Group(results) {
 		fmt.Fprintf(w, "%-13s %-17s v=%-5d p=%-4d if=%-4d b=%-4d n=%d",
 			s.Mode, s.Subject, s.ValueSize, s.Partitions, s.Inflight, s.Batch, len(s.Runs))
+
 		if len(s.Runs) > 0 {
 			fmt.Fprintf(w, " %8.0f op/s  p50 %6.2f p99 %6.2f ms  cpu %6.2f s/Mop %5.1f%%  rss %4.0f MiB  start %.1f s  other %.0f%%",
 				s.Median(result.Rate), s.Median(result.P50), s.Median(result.P99), s.Median(result.CPU),
@@ -34,6 +35,7 @@ func printSummary(w io.Writer, results []result.Result) {
 				fmt.Fprintf(w, " %s=%.4g", key, s.Median(result.Extra(key)))
 			}
 		}
+
 		if s.PeerBatch > 0 {
 			fmt.Fprintf(w, " peer-batch=%d", s.PeerBatch)
 		}
@@ -52,6 +54,7 @@ func printSummary(w io.Writer, results []result.Result) {
 		if s.DiskLimit > 0 {
 			fmt.Fprintf(w, " disk-limit=%d", s.DiskLimit)
 		}
+
 		if !s.Durable {
 			fmt.Fprint(w, " UNSYNCED")
 		}

@@ -111,6 +111,7 @@ func (s *steleSubject) OpenPair(ctx context.Context, partitions int, handlers *p
 			return pair{}, err
 		}
 	}
+
 	note := "one atomic Service.Transact, with callers on all nodes"
 	setup := func(context.Context, *service.Service) error { return nil }
 	if handlers != nil {
@@ -130,6 +131,7 @@ func (s *steleSubject) OpenPair(ctx context.Context, partitions int, handlers *p
 			return nil
 		}
 	}
+
 	for _, node := range s.nodes {
 		started, err := service.Start(ctx, node, service.Config{}, setup)
 		if err != nil {
@@ -137,6 +139,7 @@ func (s *steleSubject) OpenPair(ctx context.Context, partitions int, handlers *p
 		}
 		s.services = append(s.services, started)
 	}
+
 	write := func(caller int, value []byte) error {
 		record := stele.Record{Key: binary.LittleEndian.AppendUint64(nil, rand.Uint64()), Value: value}
 		return s.services[caller%len(s.services)].Transact(ctx, func(ctx context.Context, tx *stele.Tx) error {

@@ -122,11 +122,13 @@ func merge[C any](fields []field[C], current, declared, defaults C, last owned, 
 			values = []string{f.text(&defaults)}
 		}
 		ours := slices.Contains(values, has) || (!known && has == wants)
+
 		p.during[f.name] = values
 		p.after[f.name] = values
 		if has != wants && ours {
 			p.pending = append(p.pending, f.name)
 		}
+
 		switch {
 		case has == wants && ours:
 			p.during[f.name] = []string{has}

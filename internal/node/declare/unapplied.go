@@ -17,13 +17,14 @@ import (
 const recheckInterval = 30 * time.Second
 
 // awaitOperator lists the named fields as a problem, until each has its declared value or another new one, the
-// target is deleted, or life ends.
-func (t *target[C]) awaitOperator(life context.Context, c clock.Clock, list *problem.List, names []string) {
+// target is deleted, or lifetime ends.
+func (t *target[C]) awaitOperator(lifetime context.Context, c clock.Clock, list *problem.List, names []string) {
 	unapplied := list.Track(problem.SettingsUnapplied)
 	defer unapplied.End()
+
 	var first *C
-	for pause := time.Duration(0); len(names) > 0 && clock.Sleep(life, c, pause, nil) == nil; pause = recheckInterval {
-		ctx, cancel := clock.WithTimeout(life, c, attemptTime)
+	for pause := time.Duration(0); len(names) > 0 && clock.Sleep(lifetime, c, pause, nil) == nil; pause = recheckInterval {
+		ctx, cancel := clock.WithTimeout(lifetime, c, attemptTime)
 		current, err := t.read(ctx)
 		cancel()
 		if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
@@ -32,6 +33,7 @@ func (t *target[C]) awaitOperator(life context.Context, c clock.Clock, list *pro
 		if err != nil {
 			continue
 		}
+
 		if first == nil {
 			first = &current
 		}
@@ -47,6 +49,7 @@ func (t *target[C]) awaitOperator(life context.Context, c clock.Clock, list *pro
 		if len(differences) == 0 {
 			return
 		}
+
 		detail := strings.Join(differences, "; ")
 		if t.queue != "" {
 			detail = "queue " + t.queue + ": " + detail

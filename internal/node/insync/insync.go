@@ -55,7 +55,7 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 		return nil, "it is not a member"
 	}
 	me := v.Members[i]
-	voteDue := len(v.Conf.Voters) < membership.Rules{}.WithDefaults().MaxVoters
+
 	alive := map[raftlog.NodeID]bool{}
 	replaced := map[raftlog.NodeID]bool{}
 	for _, m := range v.Members {
@@ -65,9 +65,13 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 			missing = "it has not taken over its predecessor's vote on the metadata"
 		}
 	}
-	if missing == "" && voteDue && !me.Liveness.Observer && !me.Liveness.Draining() && !slices.Contains(v.Conf.Voters, me.Replica) {
+
+	voteDue := len(v.Conf.Voters) < membership.Rules{}.WithDefaults().MaxVoters
+	mayVote := !me.Liveness.Observer && !me.Liveness.Draining()
+	if missing == "" && voteDue && mayVote && !slices.Contains(v.Conf.Voters, me.Replica) {
 		missing = "it has no vote on the metadata yet"
 	}
+
 	var inherited []Partition
 	for p := range v.partitions {
 		switch {
@@ -78,6 +82,7 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 			own = append(own, p)
 		}
 	}
+
 	if len(inherited) > 0 {
 		missing = fmt.Sprintf("it has not taken over %d replica(s) of its predecessor, such as %v", len(inherited), inherited[0])
 	}
@@ -161,6 +166,7 @@ func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) 
 	if missing != "" {
 		return missing
 	}
+
 	own = slices.DeleteFunc(own, func(p Partition) bool { return caughtUp[p.Group] })
 	errs := make([]error, len(own))
 	slots := make(chan struct{}, readsAtOnce)
@@ -175,6 +181,7 @@ func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) 
 		})
 	}
 	reads.Wait()
+
 	var behind []Partition
 	for i, p := range own {
 		caughtUp[p.Group] = errs[i] == nil

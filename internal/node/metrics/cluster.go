@@ -24,7 +24,8 @@ var Cluster = Table[ClusterStats]{
 	}, "seat"),
 	Gauge("members_dead", "Members marked dead.", func(s ClusterStats) int { return s.Dead }),
 	Gauge("members_leaving", "Members being decommissioned.", func(s ClusterStats) int { return s.Leaving }),
-	Gauge("members_spared", "Unresponsive voters not marked dead because too few would remain (metadata leader only).", func(s ClusterStats) int { return s.Spared }),
+	Gauge("members_spared", "Unresponsive voters not marked dead because too few would remain (metadata leader only).",
+		func(s ClusterStats) int { return s.Spared }),
 	Gauge("members_stray", "Metadata voters without a member record (metadata leader only).", func(s ClusterStats) int { return s.Strays }),
 	Gauge("members_blocked", "Decommissions waiting for an operator.", func(s ClusterStats) int { return s.Blocked }),
 	Gauge("topics_retired", "Deleted topics in their grace period.", func(s ClusterStats) int { return s.RetiredTopics }),
@@ -52,12 +53,15 @@ var Metadata = Table[*metastore.Store]{
 			emit(float64(n), i.String())
 		}
 	}, "reason"),
-	CounterVec("metadata_checks_total", "Metadata comparisons led by the node: agreed, split, no_majority, lost.", func(s *metastore.Store, emit Emit) {
-		emitAll(emit, s.StateHashStats().Rounds)
-	}, "result"),
-	CounterVec("confirmations_total", "Deletion confirmations requested: confirmed, unread, not_so, held, no_majority, dissent.", func(s *metastore.Store, emit Emit) {
-		stats := s.ConfirmStats()
-		emit(float64(stats.Confirmed), "confirmed")
-		emitAll(emit, stats.Refused)
-	}, "result"),
+	CounterVec("metadata_checks_total", "Metadata comparisons led by the node: agreed, split, no_majority, lost.",
+		func(s *metastore.Store, emit Emit) {
+			emitAll(emit, s.StateHashStats().Rounds)
+		}, "result"),
+	CounterVec("confirmations_total",
+		"Deletion confirmations requested: confirmed, unread, not_so, held, no_majority, dissent.",
+		func(s *metastore.Store, emit Emit) {
+			stats := s.ConfirmStats()
+			emit(float64(stats.Confirmed), "confirmed")
+			emitAll(emit, stats.Refused)
+		}, "result"),
 }

@@ -27,7 +27,8 @@ const (
 var ConsumerLag = Table[LagStats]{
 	GaugeVec("consumer_lag", "Uncommitted offsets of a consumer group that the node coordinates.", LagStats.series, "consumer_group"),
 	GaugeVec("consumer_topic_lag", "The same by topic.", LagStats.topicSeries, "consumer_group", "topic"),
-	Gauge("consumer_lag_unknown_partitions", "Partitions left out of the lag, counted once per group.", func(s LagStats) int { return s.unknown }),
+	Gauge("consumer_lag_unknown_partitions", "Partitions left out of the lag, counted once per group.",
+		func(s LagStats) int { return s.unknown }),
 }
 
 // LagStats is the snapshot of [ConsumerLag].

@@ -10,15 +10,18 @@ var Machines = Table[[]status.Machine]{
 	GaugeVec("state_failed", "1 if the node's copy has stopped with an error.", perMachine(func(m status.Machine) int {
 		return one(m.Failure != "")
 	}), "topic"),
-	GaugeVec("state_lag", "Entries in the node's replica of the log that its copy has not applied.", perMachine(func(m status.Machine) int64 { return m.Lag }), "topic"),
+	GaugeVec("state_lag", "Entries in the node's replica of the log that its copy has not applied.",
+		perMachine(func(m status.Machine) int64 { return m.Lag }), "topic"),
 	GaugeVec("state_items", "Keys, leases or scheduled records.", perMachine(func(m status.Machine) uint64 { return m.Items }), "topic"),
-	CounterVec("state_lost_total", "Scheduled records whose topic was deleted.", perMachine(func(m status.Machine) uint64 { return m.Lost }), "topic"),
+	CounterVec("state_lost_total", "Scheduled records whose topic was deleted.",
+		perMachine(func(m status.Machine) uint64 { return m.Lost }), "topic"),
 	CounterVec("state_snapshots_total", "Snapshots that the node has written.", perMachine(func(m status.Machine) uint64 {
 		return m.Snapshots
 	}), "topic"),
-	CounterVec("state_snapshot_failures_total", "Snapshots that failed. The log grows until one succeeds.", perMachine(func(m status.Machine) uint64 {
-		return m.SnapshotFailures
-	}), "topic"),
+	CounterVec("state_snapshot_failures_total", "Snapshots that failed. The log grows until one succeeds.",
+		perMachine(func(m status.Machine) uint64 {
+			return m.SnapshotFailures
+		}), "topic"),
 	CounterVec("state_restores_total", "Snapshots that the node has restored.", perMachine(func(m status.Machine) uint64 {
 		return m.Restores
 	}), "topic"),

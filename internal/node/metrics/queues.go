@@ -13,7 +13,8 @@ var Queues = Table[queue.Stats]{
 	Counter("queue_expired_total", "Leases that timed out.", func(s queue.Stats) uint64 { return s.Expired }),
 	Counter("queue_acked_total", "Jobs acknowledged.", func(s queue.Stats) uint64 { return s.Acked }),
 	Counter("queue_dead_lettered_total", "Jobs copied to a dead-letter topic.", func(s queue.Stats) uint64 { return s.DeadLettered }),
-	Counter("queue_removed_total", "Jobs whose records were removed from their topic before a queue settled them.", func(s queue.Stats) uint64 { return s.Removed }),
+	Counter("queue_removed_total", "Jobs whose records were removed from their topic before a queue settled them.",
+		func(s queue.Stats) uint64 { return s.Removed }),
 }
 
 // QueueLoads covers the same by queue.
@@ -26,11 +27,12 @@ var QueueLoads = Table[status.QueueLoads]{
 			emit(float64(j.Failed), k.Topic, k.Name, "failed")
 		}
 	}, "topic", "queue", "state"),
-	GaugeVec("queue_oldest_job_age_seconds", "Age of the oldest unfinished job in partitions led by the node.", func(s status.QueueLoads, emit Emit) {
-		for k, j := range deepest(s.Jobs) {
-			emit(j.OldestAge.Seconds(), k.Topic, k.Name)
-		}
-	}, "topic", "queue"),
+	GaugeVec("queue_oldest_job_age_seconds", "Age of the oldest unfinished job in partitions led by the node.",
+		func(s status.QueueLoads, emit Emit) {
+			for k, j := range deepest(s.Jobs) {
+				emit(j.OldestAge.Seconds(), k.Topic, k.Name)
+			}
+		}, "topic", "queue"),
 	CounterVec("queue_finished_total", "Jobs that ended in partitions led by the node.", func(s status.QueueLoads, emit Emit) {
 		for k, f := range s.Finished {
 			emit(float64(f.Acked.Load()), k.Topic, k.Name, "acked")

@@ -10,16 +10,18 @@ import (
 var Raft = Table[raftlog.Stats]{
 	Gauge("groups", "Raft groups running on the node.", func(s raftlog.Stats) int64 { return int64(s.Groups) }),
 	Gauge("groups_asleep", "Idle raft groups that send no heartbeats.", func(s raftlog.Stats) int64 { return int64(s.GroupsAsleep) }),
-	Counter("history_errors_total", "Times this node or a follower of it halted with a rolled-back or conflicting history.", func(s raftlog.Stats) uint64 {
-		return s.HistoryErrors
-	}),
+	Counter("history_errors_total", "Times this node or a follower of it halted with a rolled-back or conflicting history.",
+		func(s raftlog.Stats) uint64 {
+			return s.HistoryErrors
+		}),
 	Gauge("groups_failed", "Raft groups that have failed on the node.", func(s raftlog.Stats) int64 { return int64(s.GroupsFailed) }),
 	Gauge("uncommitted_bytes", "Proposed bytes waiting for a quorum.", func(s raftlog.Stats) int64 { return s.UncommittedBytes }),
 	Counter("journal_rounds_total", "Journal group commits.", func(s raftlog.Stats) uint64 { return s.Rounds }),
 	Counter("journal_bytes_total", "Entry bytes written to the journal.", func(s raftlog.Stats) uint64 { return s.RoundBytes }),
-	Counter("journal_referenced_bytes_total", "Entry bytes written once, to a partition log; the journal only refers to them.", func(s raftlog.Stats) uint64 {
-		return s.PrewrittenBytes
-	}),
+	Counter("journal_referenced_bytes_total", "Entry bytes written once, to a partition log; the journal only refers to them.",
+		func(s raftlog.Stats) uint64 {
+			return s.PrewrittenBytes
+		}),
 	Counter("journal_rotations_total", "Journal file rotations.", func(s raftlog.Stats) uint64 { return s.Rotations }),
 	Counter("journal_stalls_total", "Group commits slower than DiskStallTimeout.", func(s raftlog.Stats) uint64 { return s.Stalls }),
 	Counter("checkpoints_total", "Checkpoints written.", func(s raftlog.Stats) uint64 { return s.Checkpoints }),

@@ -18,7 +18,8 @@ var Topics = Table[topic.Stats]{
 	Counter("produce_forward_calls_total", "Calls that carried forwarded batches or collected their results.", func(s topic.Stats) uint64 {
 		return s.ForwardCalls
 	}),
-	Counter("produce_lost_records_total", "Records that failed, or may have, after AcksLeader or AcksNone acknowledged them.", func(s topic.Stats) uint64 { return s.Lost }),
+	Counter("produce_lost_records_total", "Records that failed, or may have, after AcksLeader or AcksNone acknowledged them.",
+		func(s topic.Stats) uint64 { return s.Lost }),
 	Counter("validation_rejections_total", "Calls that Config.Validate rejected.", func(s topic.Stats) uint64 { return s.Invalid }),
 	Counter("produce_served_total", "Batches accepted from other nodes.", func(s topic.Stats) uint64 { return s.Served }),
 	Counter("fetched_local_total", "Fetches served by a local replica.", func(s topic.Stats) uint64 { return s.FetchedLocal }),
@@ -31,12 +32,15 @@ var Topics = Table[topic.Stats]{
 	}),
 	Counter("reclaimed_bytes_total", "Bytes removed by garbage collection.", func(s topic.Stats) uint64 { return s.ReclaimedBytes }),
 	Counter("restored_records_total", "Records restored from quarantine.", func(s topic.Stats) uint64 { return s.Restored }),
-	Counter("removed_bytes_total", "Log bytes released by retention, compaction and DeleteRecords.", func(s topic.Stats) uint64 { return s.Removed }),
+	Counter("removed_bytes_total", "Log bytes released by retention, compaction and DeleteRecords.",
+		func(s topic.Stats) uint64 { return s.Removed }),
 	Counter("append_conflicts_total", "Conditional appends that were refused.", func(s topic.Stats) uint64 { return s.Conflicts }),
-	Counter("produce_duplicates_total", "Calls of ProduceOnce that found their message ID.", func(s topic.Stats) uint64 { return s.Duplicates }),
-	Counter("produce_deduplication_full_total", "Calls of ProduceOnce refused because a partition held too many message IDs.", func(s topic.Stats) uint64 {
-		return s.DeduplicationFull
-	}),
+	Counter("produce_duplicates_total", "Calls of ProduceOnce that found their message ID.",
+		func(s topic.Stats) uint64 { return s.Duplicates }),
+	Counter("produce_deduplication_full_total", "Calls of ProduceOnce refused because a partition held too many message IDs.",
+		func(s topic.Stats) uint64 {
+			return s.DeduplicationFull
+		}),
 	Counter("compactions_total", "Compaction passes finished.", func(s topic.Stats) uint64 { return s.Compactions }),
 	Counter("compaction_failures_total", "Compaction attempts that failed and will be retried.", func(s topic.Stats) uint64 {
 		return s.CompactionFailures
@@ -91,7 +95,8 @@ func metadataLag(s raftlog.Status) raftlog.Index { return s.Commit - min(s.Appli
 var Replicas = Table[ReplicaStats]{
 	Gauge("groups_led", "Groups that the node leads, including the metadata.", func(s ReplicaStats) int { return s.led }),
 	Gauge("replicas_failed", "Local replicas that have stopped or cannot be opened.", func(s ReplicaStats) int { return s.failed }),
-	Gauge("replicas_silent", "Replicas of partitions that the node leads, silent for two election timeouts.", func(s ReplicaStats) int { return s.silent }),
+	Gauge("replicas_silent", "Replicas of partitions that the node leads, silent for two election timeouts.",
+		func(s ReplicaStats) int { return s.silent }),
 	Gauge("logs_damaged", "Logs with unrepaired corruption.", func(s ReplicaStats) int { return s.damaged }),
 	Gauge("retention_waits", "Partitions led by the node whose retention is paused.", func(s ReplicaStats) int { return s.waits }),
 	Gauge("message_ids", "Message IDs that the local replicas hold in memory.", func(s ReplicaStats) int { return s.messageIDs }),
@@ -121,7 +126,8 @@ var Quarantine = Table[QuarantineStats]{
 // quarantineKinds lists the kinds with their own series. The rest count as "other".
 var quarantineKinds = [...]storage.ReasonKind{
 	storage.ReasonOther, storage.ReasonDeleted, storage.ReasonUnknown, storage.ReasonMovedAway, storage.ReasonLonger,
-	storage.ReasonMisnamed, storage.ReasonUnmarked, storage.ReasonForeign, storage.ReasonDamaged, storage.ReasonAdopted, storage.ReasonRecovery,
+	storage.ReasonMisnamed, storage.ReasonUnmarked, storage.ReasonForeign, storage.ReasonDamaged, storage.ReasonAdopted,
+	storage.ReasonRecovery,
 }
 
 func byKind(value func(topic.QuarantineTotal) float64) func(QuarantineStats, Emit) {

@@ -30,7 +30,7 @@ import (
 
 const (
 	// clientMethod is metastore.MethodMirror for a client that knows only an address.
-	// Releases without clients pass the prefix "member" on even if a stranger calls, and
+	// Releases without clients pass the prefix "member" on even if a non-member calls, and
 	// so reject it as unsupported.
 	clientMethod = "member.client"
 	// clientPrefix is the top byte of clients' node IDs. A member's would have it after

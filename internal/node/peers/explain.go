@@ -54,7 +54,8 @@ func describeHandshake(cluster string, h *transport.HandshakeError) string {
 	}
 	switch h.Reason {
 	case transport.RefusedSilently, transport.RefusedCluster:
-		return fmt.Sprintf("responded, but not as a member of cluster %q: check the cluster's name, the secret and the certificates on both nodes%s", cluster, because)
+		return fmt.Sprintf("responded, but not as a member of cluster %q: "+
+			"check the cluster's name, the secret and the certificates on both nodes%s", cluster, because)
 	case transport.RefusedSecret:
 		return "responded, but authentication failed: the secret must be the same on all nodes" + because
 	case transport.RefusedTLS:

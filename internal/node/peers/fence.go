@@ -54,17 +54,17 @@ type fence struct {
 	onOlderPeer func(FencedPeer) // called whenever an older-epoch peer is logged
 	peers       atomic.Uint64    // calls of onOlderPeer
 
-	rivals atomic.Uint64 // logged contacts from rival recoveries to the same epoch
+	conflicts atomic.Uint64 // logged contacts from conflicting recoveries to the same epoch
 
 	mu     sync.Mutex
 	logged map[rejection]time.Time // when each rejection was last logged
 }
 
 // rejection identifies a rejected peer and the cause, because an older-epoch peer may return
-// moments later as a member of a rival recovery.
+// moments later as a member of a conflicting recovery.
 type rejection struct {
-	node  uint64
-	rival bool
+	node        uint64
+	conflicting bool
 }
 
 const (
@@ -98,9 +98,9 @@ func (n *Network) Fenced() error {
 	return nil
 }
 
-// Rejected counts the logged contacts by nodes of older epochs and of rival recoveries.
-func (n *Network) Rejected() (older, rivals uint64) {
-	return n.fence.peers.Load(), n.fence.rivals.Load()
+// Rejected counts the logged contacts by nodes of older epochs and of conflicting recoveries.
+func (n *Network) Rejected() (older, conflicts uint64) {
+	return n.fence.peers.Load(), n.fence.conflicts.Load()
 }
 
 // Fence fences this node, once. at is the address that reported the epoch, if any.
@@ -131,7 +131,7 @@ func (n *Network) checkEpoch(from transport.Peer) error {
 		n.fence.older(from, r.epoch, status == statusIncluded)
 		return n.cfg.FencedError(Fencing{Epoch: epoch, Current: r.epoch})
 	case planTag != 0 && r.planTag.Load() != 0 && planTag != r.planTag.Load():
-		n.fence.rival(from, r.epoch)
+		n.fence.noteConflict(from, r.epoch)
 		return raftlog.Refused(fmt.Errorf("stele: %q reached epoch %d through a different forced recovery than %q", r.cfg.Name, epoch, from.Name))
 	}
 	return nil
@@ -190,10 +190,10 @@ func (f *fence) due(by rejection) bool {
 	return due
 }
 
-// rival records contact from a peer of another recovery to the same epoch.
-func (f *fence) rival(from transport.Peer, epoch uint64) {
+// noteConflict records contact from a peer of another recovery to the same epoch.
+func (f *fence) noteConflict(from transport.Peer, epoch uint64) {
 	if f.due(rejection{from.Node, true}) {
-		f.rivals.Add(1)
+		f.conflicts.Add(1)
 		const what = "rejected a peer from another forced recovery to the same epoch: there are two clusters, and one must be abandoned"
 		f.log.Error(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("epoch", epoch))
 		f.problems.Note(problem.JoinRefused, problem.Subject{Node: from.Name}, what)

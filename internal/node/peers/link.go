@@ -90,12 +90,15 @@ func (ls links) nextRound(turn uint64) (probes []path) {
 			l.viaMissed = 0
 		}
 	}
+
 	for _, to := range nodes {
 		l := ls[to]
 		probes = append(probes, path{to, 0})
 		if l.via != 0 {
 			probes = append(probes, path{to, l.via})
 		}
+
+		// Other relays are tried only when neither the direct path nor the current relay responds.
 		if l.missed < brokenAfter || (l.via != 0 && l.viaMissed < brokenAfter) {
 			continue
 		}

@@ -183,6 +183,7 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	if err := n.Fenced(); err != nil {
 		return nil, err
 	}
+
 	answer, err := n.callCompatible(ctx, to, addr, method, req)
 	if method == membership.Method || method == membership.MethodJoin || method == clientMethod {
 		err = explain(ctx, n.cfg.Cluster, addr, err)
@@ -190,30 +191,35 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	if method == membership.Method {
 		n.genesisErrors.Store(addr, err)
 	}
-	if err == nil {
-		return answer, nil
+	if err != nil {
+		return nil, n.handleCallError(addr, method, err)
 	}
+	return answer, nil
+}
+
+// handleCallError gives the error of a call its outcome: retry, refused or unknown. It also acts on a fencing response.
+func (n *Network) handleCallError(addr, method string, err error) error {
 	var remote *transport.RemoteError
 	var large *transport.TooLargeError
 	switch {
 	case errors.As(err, &remote) && strings.HasPrefix(remote.Code, fenceCode):
 		n.handleFenceCode(addr, remote.Code)
-		return nil, raftlog.Refused(err)
+		return raftlog.Refused(err)
 	case errors.As(err, &remote) && remote.Code == codeUnsupported:
-		return nil, &metastore.UnsupportedError{Call: method, Cause: err}
+		return &metastore.UnsupportedError{Call: method, Cause: err}
 	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRetry.String():
-		return nil, raftlog.Retry(err)
+		return raftlog.Retry(err)
 	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRefused.String():
 		if denied := permit.ParseDenial(remote.Message); denied != nil {
-			return nil, denied
+			return denied
 		}
-		return nil, raftlog.Refused(err)
+		return raftlog.Refused(err)
 	case errors.As(err, &large):
-		return nil, raftlog.Refused(err)
+		return raftlog.Refused(err)
 	case errors.Is(err, transport.ErrUnreachable):
-		return nil, raftlog.Retry(err)
+		return raftlog.Retry(err)
 	}
-	return nil, raftlog.Unknown(err)
+	return raftlog.Unknown(err)
 }
 
 // codedError adds a wire code to a handler's error.

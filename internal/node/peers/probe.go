@@ -110,8 +110,10 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 	p := n.prober
 	members := *r.peers.Load()
 	down := r.down()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for node := range p.mu.links {
 		if _, ok := members[node]; !ok {
 			delete(p.mu.links, node)
@@ -127,28 +129,33 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 	for node, l := range p.mu.links {
 		l.down = slices.Contains(down, node)
 	}
+
 	if newRound {
 		for node, l := range p.mu.links {
 			if rt := p.route(node); rt != nil && rt.answered.Swap(false) {
 				l.answered(rt.via)
 			}
 		}
+
 		p.mu.round++
 		due = p.mu.links.nextRound(p.mu.round + uint64(r.self))
 		if addr, ok := n.relayAddr(entrance); ok && r.nodeAt(addr) == 0 {
 			due = append(due, p.mu.links.entranceProbes()...)
 		}
+
 		p.mu.probed.Broadcast()
 		clear(p.mu.early)
 		p.forgetClientsLocked()
 		n.abandonSilentLocked()
 	}
+
 	for node, now := range p.mu.early {
 		if now {
 			due = append(due, path{to: node})
 			p.mu.early[node] = false
 		}
 	}
+
 	n.publishLocked()
 	return due
 }

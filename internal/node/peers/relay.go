@@ -98,7 +98,8 @@ func (n *Network) callRelay(ctx context.Context, relay string, e envelope, req [
 	}
 	kind := transport.ErrInterrupted
 	switch code := remote.Code; {
-	case code == raftlog.OutcomeRetry.String(), code == raftlog.OutcomeRefused.String(), code == codeUnsupported, strings.HasPrefix(code, fenceCode):
+	case code == raftlog.OutcomeRetry.String(), code == raftlog.OutcomeRefused.String(), code == codeUnsupported,
+		strings.HasPrefix(code, fenceCode):
 		kind = transport.ErrUnreachable
 	}
 	return nil, fmt.Errorf("call %s through %s: %w: %s", e.method, relay, kind, remote.Message)
@@ -217,12 +218,14 @@ func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error
 	if e.origin.User == "" {
 		keys = keys[:1]
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.held[keys[0]] >= budget || (len(keys) > 1 && r.held[keys[1]] >= budget/2) {
 		r.refused.Add(1)
 		return nil, raftlog.Retry(errors.New("stele: the relay is busy"))
 	}
+
 	for _, k := range keys {
 		r.held[k] += cost
 	}

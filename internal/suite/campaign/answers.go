@@ -56,13 +56,13 @@ func broken(node string, patient context.Context, err error) *failure {
 	return &failure{kind: kind, node: node, sentence: cause(err)}
 }
 
-// isDial: nobody was reached, so nothing can have happened.
+// isDial reports whether connecting failed, so that the request had no effect.
 func isDial(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"
 }
 
-// told reads the answer of a status that is not 200.
+// told parses a response whose status is not 200.
 func told(node, status string, text []byte) *failure {
 	var a struct{ Outcome, Error string }
 	if json.Unmarshal(text, &a) != nil || a.Outcome == "" {

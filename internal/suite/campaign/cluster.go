@@ -94,7 +94,7 @@ func (c *cluster) after(node int) int {
 	return node
 }
 
-// freePorts finds ports of loopback that nobody has now.
+// freePorts finds ports of loopback that are not in use.
 func freePorts(n int) (ports []int, err error) {
 	for range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -118,7 +118,7 @@ type node struct {
 	process *process // nil: it does not run
 }
 
-// process is one life of a node.
+// process is one run of a node.
 type process struct {
 	*exec.Cmd
 	ended chan struct{} // closed when it has, with its error
@@ -181,8 +181,8 @@ func (n *node) signal(s syscall.Signal) error {
 func (n *node) pause() error  { return n.signal(syscall.SIGSTOP) }
 func (n *node) resume() error { return n.signal(syscall.SIGCONT) }
 
-// fallen returns why a node that nobody stopped does not run any more.
-func (n *node) fallen() error {
+// unexpectedExit returns an error if the node's process has exited without being stopped.
+func (n *node) unexpectedExit() error {
 	n.mu.Lock()
 	p := n.process
 	n.mu.Unlock()
@@ -358,6 +358,7 @@ func (in *inspection) judge(topic string, ends []int64, replicas int) error {
 	if in.Damaged {
 		return errors.New("inspect: damage, but exit status 0")
 	}
+
 	compared := 0
 	for _, p := range in.Compared {
 		if p.Topic != topic {
@@ -371,6 +372,7 @@ func (in *inspection) judge(topic string, ends []int64, replicas int) error {
 	if compared != len(ends) {
 		return fmt.Errorf("inspect: %d partitions were compared, want %d", compared, len(ends))
 	}
+
 	holders := make([]int, len(ends))
 	for _, d := range in.Directories {
 		for _, g := range d.Groups {

@@ -28,6 +28,7 @@ type fault struct {
 // allFaults are the faults that rounds choose from.
 func allFaults() []fault {
 	return []fault{
+		// Crashes.
 		{name: "kill -9 a node", victims: 1, majority: true, strike: kill, heal: start},
 		{
 			name:     "kill -9 a node that leads",
@@ -47,6 +48,8 @@ func allFaults() []fault {
 			heal:     startTwice,
 		},
 		{name: "kill -9 all nodes, again while they start", victims: -1, strike: kill, heal: startTwice},
+
+		// Paused processes.
 		{
 			name:     "SIGSTOP a node",
 			victims:  1,
@@ -64,6 +67,8 @@ func allFaults() []fault {
 		},
 		{name: "SIGSTOP two nodes", victims: 2, strike: pause, heal: resume},
 		{name: "SIGSTOP a node and kill -9 another", victims: 2, strike: pauseAndKill, heal: resumeAndStart},
+
+		// Graceful restarts.
 		{
 			name:     "restart a node that leads",
 			victims:  1,
@@ -74,6 +79,8 @@ func allFaults() []fault {
 		},
 		{name: "restart all nodes", victims: -1, strike: stop, heal: start},
 		{name: "restart one node after the other", victims: -1, strike: rolling, heal: start},
+
+		// Network partitions.
 		{
 			name:     "cut a node off",
 			network:  true,

@@ -275,6 +275,7 @@ func (h *harm) twoLeaveAtOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	one, s, err := h.leader(ctx)
 	if err != nil {
 		return err
@@ -284,6 +285,7 @@ func (h *harm) twoLeaveAtOnce(ctx context.Context) error {
 		return err
 	}
 	two := h.cluster.nodes[i]
+
 	return h.do(ctx, fmt.Sprintf("decommission %s, which leads, and %s at once, and start both again",
 		one.name, two.name), func(ctx context.Context) error {
 		for _, n := range []*node{one, two} {

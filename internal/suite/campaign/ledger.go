@@ -81,7 +81,7 @@ func newLedger(partitions int) *ledger {
 	return l
 }
 
-// issue returns n numbers that nobody has.
+// issue returns n unused record numbers.
 func (l *ledger) issue(n int) []number {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,16 +103,18 @@ func (l *ledger) violate(format string, args ...any) {
 // unordered is the writer of records that are sent at the same time.
 const unordered = -1
 
-// acknowledge notes that writer was told of a record's place.
+// acknowledge notes that a record of writer was acknowledged at a position.
 func (l *ledger) acknowledge(writer int, n number, at place) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.counts.Acked++
 	if at.partition < 0 || at.partition >= len(l.partitions) || at.offset < 0 {
 		l.violate("record %d: acknowledged at partition %d, offset %d", n, at.partition, at.offset)
 		return
 	}
 	l.pauses.acknowledged(at.partition, time.Now())
+
 	f := &l.fates[n]
 	p := &l.partitions[at.partition]
 	f.told = acked
@@ -127,6 +129,7 @@ func (l *ledger) acknowledge(writer int, n number, at place) {
 		}
 		p.pending[at.offset] = n
 	}
+
 	if writer == unordered {
 		return
 	}
@@ -166,7 +169,7 @@ func (l *ledger) sentences() []string {
 	return said
 }
 
-// unknown notes that nobody knows whether a record was appended.
+// unknown notes that a record's outcome is unknown.
 func (l *ledger) unknown(n number) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -177,6 +180,7 @@ func (l *ledger) unknown(n number) {
 func (l *ledger) read(n number, at place, node string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	p := &l.partitions[at.partition]
 	switch end := int64(len(p.seen)); {
 	case n >= number(len(l.fates)):
@@ -191,6 +195,7 @@ func (l *ledger) read(n number, at place, node string) {
 		l.violate("record %d was read from %s at %v: the one before was at %d", n, node, at, end-1)
 		return
 	}
+
 	p.seen = append(p.seen, n)
 	l.counts.Read++
 	f := &l.fates[n]
@@ -200,6 +205,7 @@ func (l *ledger) read(n number, at place, node string) {
 	f.seen = true
 	f.partition = int16(at.partition)
 	f.offset = at.offset
+
 	if f.told == rejected {
 		l.violate("record %d was read from %s at %v: its producer was told that nothing happened", n, node, at)
 	}

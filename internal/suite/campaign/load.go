@@ -171,7 +171,7 @@ func (w *load) produce(ctx context.Context, writer, node, partition int, numbers
 	return false
 }
 
-// post sends a request. Nothing: nobody was reached, so nothing can have happened.
+// post sends a request. The result nothing means that it reached no node, and so had no effect.
 func (w *load) post(ctx context.Context, node, url string, body []byte) (text string, nothing bool, f *failure) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 	if err != nil {
@@ -193,8 +193,8 @@ func (w *load) post(ctx context.Context, node, url string, body []byte) (text st
 	return string(all), false, nil
 }
 
-// settle reads an answer as examples/cluster describes it. One that is not
-// whole says nothing.
+// settle enters a produce response, in the format of examples/cluster, into the ledger.
+// An incomplete response leaves the outcome of all its records unknown.
 func (w *load) settle(since int, node string, writer int, numbers []number, text string) bool {
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 	if lines[len(lines)-1] != fmt.Sprintf("end %d", len(numbers)) {
@@ -204,6 +204,7 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 		}
 		return false
 	}
+
 	clean := true
 	for _, line := range lines[:len(lines)-1] {
 		words := strings.SplitN(line, " ", 4)
@@ -214,6 +215,7 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 		}
 		run := numbers[:count]
 		numbers = numbers[count:]
+
 		if words[0] == "ok" {
 			partition, err1 := strconv.Atoi(words[2])
 			offset, err2 := strconv.ParseInt(words[3], 10, 64)
@@ -226,6 +228,7 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 			}
 			continue
 		}
+
 		clean = false
 		w.ledger.failed(since, &failure{typed, node, words[0], strings.Join(words[2:], " ")}, count)
 		for _, n := range run {
@@ -272,12 +275,14 @@ func (w *load) follow(ctx context.Context, partition, at int) {
 func (w *load) read(ctx context.Context, node, partition int, from int64) (int64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	n := w.cluster.nodes[node]
 	url := fmt.Sprintf("http://%s/topics/%s/records?partition=%d&from=%d&follow=true", n.http, w.topic, partition, from)
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return from, err
 	}
+
 	silence := time.AfterFunc(patience/2, cancel)
 	defer silence.Stop()
 	answer, err := w.http.Do(req)
@@ -292,6 +297,7 @@ func (w *load) read(ctx context.Context, node, partition int, from int64) (int64
 		}
 		return from, told(n.name, answer.Status, text)
 	}
+
 	lines := bufio.NewReaderSize(answer.Body, 256<<10)
 	for {
 		text, err := lines.ReadBytes('\n')
@@ -299,6 +305,7 @@ func (w *load) read(ctx context.Context, node, partition int, from int64) (int64
 			return from, broken(n.name, ctx, err)
 		}
 		silence.Reset(patience / 2)
+
 		var line struct {
 			Offset         int64
 			Value          string
@@ -311,6 +318,7 @@ func (w *load) read(ctx context.Context, node, partition int, from int64) (int64
 		if line.Next != nil {
 			return from, &failure{kind: typed, node: n.name, outcome: line.Outcome, sentence: line.Error}
 		}
+
 		word, _, _ := strings.Cut(line.Value, " ")
 		id, err := strconv.ParseUint(word, 10, 64)
 		if err != nil || line.Offset != from {

@@ -24,6 +24,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	var o options
 	flag.IntVar(&o.rounds, "rounds", 30, "how many rounds")
 	flag.IntVar(&o.first, "first", 0, "number of the first round")
@@ -38,10 +39,12 @@ func main() {
 	flag.StringVar(&o.network, "network", "auto", "auto: namespaces and cut links if root on Linux; on: those or an error; off: loopback")
 	flag.StringVar(&o.dir, "dir", "", "where the nodes have their directories (default: a temporary one, which goes away if all is well)")
 	flag.StringVar(&o.binary, "binary", "", "the program examples/cluster (default: it is built)")
-	flag.StringVar(&o.old, "old", "", "for -story upgrade: that program as of an earlier release (default: it is built from the history of this repository)")
+	flag.StringVar(&o.old, "old", "",
+		"for -story upgrade: that program as of an earlier release (default: it is built from the history of this repository)")
 	flag.Uint64Var(&o.oldVersion, "old.version", oldVersion, "the newest cluster version that -old supports")
 	flag.StringVar(&o.out, "out", "", "append a JSON line for each round to this file")
 	flag.Parse()
+
 	if known(o.story) {
 		o.nodes = storyOf(o.story).nodes
 	}
@@ -49,6 +52,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "campaign:", err)
 		os.Exit(2)
 	}
+
 	if err := run(ctx, o); err != nil {
 		fmt.Fprintln(os.Stderr, "campaign:", err)
 		os.Exit(1)
@@ -121,25 +125,17 @@ func run(ctx context.Context, o options) (err error) {
 			return err
 		}
 	}
-	if o.binary == "" {
-		o.binary = filepath.Join(o.dir, "cluster")
-		build := exec.CommandContext(ctx, "go", "build", "-o", o.binary, "github.com/stelelog/stele/examples/cluster")
-		build.Stdout = os.Stderr
-		build.Stderr = os.Stderr
-		if err := build.Run(); err != nil {
-			return fmt.Errorf("build examples/cluster: %w", err)
-		}
+
+	if err := o.buildMissing(ctx); err != nil {
+		return err
 	}
-	if o.story == upgradeName && o.old == "" {
-		if o.old, err = buildOld(ctx, o.dir); err != nil {
-			return err
-		}
-	}
+
 	w, err := o.newNetwork()
 	if err != nil {
 		return err
 	}
 	defer w.close()
+
 	c := &campaign{options: o, ledger: newLedger(o.partitions), prober: &http.Client{Timeout: 4 * time.Second}}
 	if o.out != "" {
 		f, err := os.OpenFile(o.out, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -149,10 +145,12 @@ func run(ctx context.Context, o options) (err error) {
 		defer f.Close()
 		c.report = json.NewEncoder(f)
 	}
+
 	if c.cluster, err = newCluster(o.binary, o.dir, o.nodes, o.spare(), w); err != nil {
 		return err
 	}
 	defer c.cluster.killAll()
+
 	what := fmt.Sprintf("rounds %d to %d", o.first, o.first+o.rounds-1)
 	if o.story != "" {
 		what = o.story
@@ -161,6 +159,7 @@ func run(ctx context.Context, o options) (err error) {
 		what = fmt.Sprintf("load for %v", o.soakFor)
 	}
 	fmt.Printf("campaign: seed %d, %s, %d nodes in %s, links can be cut: %v\n", o.seed, what, o.nodes, o.dir, w.tag != "")
+
 	err = c.run(ctx)
 	c.summarize()
 	if err == nil && !kept {
@@ -170,6 +169,26 @@ func run(ctx context.Context, o options) (err error) {
 		err = fmt.Errorf("%w\nthe directories and logs are in %s", err, o.dir)
 	}
 	return err
+}
+
+// buildMissing builds the programs that the campaign needs and that no flag has named.
+func (o *options) buildMissing(ctx context.Context) (err error) {
+	if o.binary == "" {
+		o.binary = filepath.Join(o.dir, "cluster")
+		build := exec.CommandContext(ctx, "go", "build", "-o", o.binary, "github.com/stelelog/stele/examples/cluster")
+		build.Stdout = os.Stderr
+		build.Stderr = os.Stderr
+		if err := build.Run(); err != nil {
+			return fmt.Errorf("build examples/cluster: %w", err)
+		}
+	}
+
+	if o.story == upgradeName && o.old == "" {
+		if o.old, err = buildOld(ctx, o.dir); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (o *options) newNetwork() (*network, error) {
@@ -310,6 +329,7 @@ func (c *campaign) round(ctx context.Context, r *round) error {
 			r.victims = []int{leads}
 		}
 	}
+
 	out := report{Seed: c.seed, Round: r.number, Fault: r.String()}
 	struckAt := time.Now()
 	if err := r.fault.strike(ctx, c.cluster, r); err != nil {
@@ -321,6 +341,7 @@ func (c *campaign) round(ctx context.Context, r *round) error {
 		}
 		out.ServedAfter = time.Since(struckAt).Seconds()
 	}
+
 	if err := wait(ctx, r.hold-time.Since(struckAt)); err != nil {
 		return err
 	}
@@ -332,6 +353,7 @@ func (c *campaign) round(ctx context.Context, r *round) error {
 		return fmt.Errorf("%v: healed: %w", r, err)
 	}
 	out.HealedAfter = time.Since(healedAt).Seconds()
+
 	var violations []string
 	out.counts, violations = c.ledger.sums()
 	c.note(out)
@@ -344,7 +366,7 @@ func (c *campaign) round(ctx context.Context, r *round) error {
 // healed waits until everything serves again.
 func (c *campaign) healed(ctx context.Context) error {
 	for _, i := range c.cluster.members() {
-		if err := c.cluster.nodes[i].fallen(); err != nil {
+		if err := c.cluster.nodes[i].unexpectedExit(); err != nil {
 			return err
 		}
 	}
@@ -432,7 +454,8 @@ func (c *campaign) summarize() {
 		fmt.Printf("campaign: %d rounds; the others served after %s, all served %s after it healed\n",
 			len(c.reports), spread(served), spread(healed))
 	}
-	fmt.Printf("campaign: %d records sent: %d acknowledged, %d unknown, %d rejected, %d of them refused; %d read; %d acknowledged and unread; %s lost; %d violations\n",
+	fmt.Printf("campaign: %d records sent: %d acknowledged, %d unknown, %d rejected, %d of them refused; %d read; "+
+		"%d acknowledged and unread; %s lost; %d violations\n",
 		sums.Sent, sums.Acked, sums.Unknown, sums.Rejected, sums.Refused, sums.Read, c.ledger.unread(), connections(sums.Lost), len(violations))
 	if c.story != "" {
 		fmt.Printf("campaign: the longest pause in acknowledged writes of a partition: %d ms\n", c.longest.Milliseconds())

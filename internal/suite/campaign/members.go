@@ -70,7 +70,7 @@ func (s *clusterState) last(seat, but string) (name string) {
 	return name
 }
 
-// find is the newest life of a name.
+// find returns the newest incarnation of a name.
 func (s *clusterState) find(name string) (last memberState) {
 	for _, m := range s.Members {
 		if m.Name == name && m.ID >= last.ID {

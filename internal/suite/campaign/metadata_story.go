@@ -23,6 +23,7 @@ func metadataStory(ctx context.Context, c *campaign) error {
 	for _, i := range c.cluster.members() {
 		writers.Go(func() { w.write(writing, i) })
 	}
+
 	for _, way := range []struct {
 		name string
 		stop func(*node) error
@@ -49,6 +50,7 @@ func metadataStory(ctx context.Context, c *campaign) error {
 				return err
 			}
 		}
+
 		fmt.Printf("campaign: %s the leader: metadata writes paused for %s\n", way.name, spread(pauses))
 	}
 	return nil

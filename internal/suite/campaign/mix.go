@@ -36,6 +36,7 @@ func mixStory(ctx context.Context, c *campaign) error {
 		h := &harm{c, rng}
 		members := c.cluster.members()
 		outsiders := c.cluster.outsiders()
+
 		var err error
 		all := possible(len(members), len(outsiders))
 		if rng.IntN(3) == 0 {
@@ -50,6 +51,7 @@ func mixStory(ctx context.Context, c *campaign) error {
 		if err != nil {
 			return fmt.Errorf("round %d: %w", number, err)
 		}
+
 		if (i+1)%c.inspect == 0 && i+1 < c.rounds {
 			if err := c.cluster.until(ctx, (*clusterState).settled); err != nil {
 				return err
@@ -62,6 +64,7 @@ func mixStory(ctx context.Context, c *campaign) error {
 			}
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, changeBound)
 	defer cancel()
 	return c.cluster.until(ctx, (*clusterState).settled)

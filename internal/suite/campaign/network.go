@@ -45,6 +45,7 @@ func (w *network) build(n int) error {
 	); err != nil {
 		return err
 	}
+
 	for i := range n {
 		ns := w.namespace(i)
 		outer := fmt.Sprintf("%sv%d", w.tag, i)

@@ -308,6 +308,7 @@ func (l *pipelineLedger) checkIngress() {
 func (l *pipelineLedger) incomplete() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	var rejects []number
 	for i, o := range l.orders {
 		if o.seen && len(o.attempts) == 0 {
@@ -320,6 +321,7 @@ func (l *pipelineLedger) incomplete() string {
 	if got := slices.Sorted(slices.Values(l.logs[failedTopic][0])); !slices.Equal(got, rejects) {
 		return fmt.Sprintf("the %d dead letters are not the %d rejected orders", len(got), len(rejects))
 	}
+
 	for p, want := range l.logs[ordersTopic] {
 		for _, topic := range l.copies {
 			if got := l.logs[topic][p]; !slices.Equal(got, want) {

@@ -304,7 +304,9 @@ func (r pipelineRun) drain(ctx context.Context) error {
 
 // readAgain reads a topic from its start to its end.
 func (r pipelineRun) readAgain(ctx context.Context, topic string) error {
-	node, cursor, atEnd := 2, "", false // begins with a newcomer
+	node := 2 // begins with a newcomer
+	cursor := ""
+	atEnd := false
 	return r.until(ctx, func(ctx context.Context) string {
 		node = r.cluster.after(node)
 		if cursor, atEnd = r.p.readPage(ctx, node, topic, cursor); !atEnd {

@@ -29,7 +29,7 @@ func (c *campaign) soak(ctx context.Context) error {
 		}
 		line := fmt.Sprintf("%6.0fs", time.Since(begun).Seconds())
 		for i, n := range c.cluster.nodes {
-			if err := n.fallen(); err != nil {
+			if err := n.unexpectedExit(); err != nil {
 				return err
 			}
 			u, err := c.usage(ctx, i)

@@ -79,16 +79,18 @@ func (c *campaign) inGoodOrder(ctx context.Context, name string, stopping []stri
 	return c.stepIn(ctx, phase{name, true, stopping}, f)
 }
 
-// stepIn does one step, and says how long it took, and for how long each partition
-// took nothing meanwhile.
+// stepIn runs one step, and reports its duration and each partition's longest pause
+// in acknowledgements.
 func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Context) error) error {
 	name := p.name
 	c.ledger.begin(p)
 	before, _ := c.ledger.sums()
 	c.ledger.markPauses()
+
 	begun := time.Now()
 	err := f(ctx)
 	took := time.Since(begun)
+
 	pauses := c.ledger.longestPauses()
 	after, violations := c.ledger.sums()
 	r := stepReport{
@@ -102,6 +104,7 @@ func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Conte
 		r.Pauses = append(r.Pauses, p.Milliseconds())
 	}
 	c.longest = max(c.longest, slices.Max(pauses))
+
 	fmt.Printf("%6.2fs  %s: longest pauses %s ms; %d acknowledged, %d unknown, %d rejected; %s lost\n",
 		took.Seconds(), name, inMilliseconds(pauses), r.Acked, r.Unknown, r.Rejected, connections(r.Lost))
 	if c.report != nil {
@@ -110,8 +113,9 @@ func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Conte
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
+
 	for _, i := range c.cluster.members() {
-		if err := c.cluster.nodes[i].fallen(); err != nil {
+		if err := c.cluster.nodes[i].unexpectedExit(); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}

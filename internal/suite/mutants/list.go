@@ -68,6 +68,8 @@ func parseList(file, text string) (list []*mutant, err error) {
 		if len(list) == 0 {
 			return nil, fmt.Errorf("%s: a field before the first name", pos)
 		}
+
+		// Lines that begin with two tabs continue the field.
 		for ; i+1 < len(lines) && strings.HasPrefix(lines[i+1], "\t\t"); i++ {
 			line += "\n" + lines[i+1]
 		}
@@ -76,6 +78,7 @@ func parseList(file, text string) (list []*mutant, err error) {
 			return nil, fmt.Errorf("%s: %w", pos, err)
 		}
 	}
+
 	for _, m := range list {
 		if m.pkg == "" || len(m.edits) == 0 || (m.run == "") == (m.redundant == "") {
 			return nil, fmt.Errorf("%s: an entry needs in, find, and either test or redundant", m.pos)

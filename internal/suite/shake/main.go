@@ -67,6 +67,7 @@ func shake(packages []string) error {
 	if err := os.MkdirAll(filepath.Join(out, "failed"), 0o755); err != nil {
 		return err
 	}
+
 	tests, err := build(out, packages)
 	if err != nil {
 		return err
@@ -75,6 +76,7 @@ func shake(packages []string) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	until := time.Now().Add(*period)
@@ -88,6 +90,7 @@ func shake(packages []string) error {
 		})
 	}
 	running.Wait()
+
 	fmt.Printf("%d runs of %d tests\n", h.runs, len(tests))
 	if h.failures > 0 {
 		errs = append(errs, fmt.Errorf("%d failed", h.failures))
@@ -109,17 +112,20 @@ func build(out string, packages []string) (tests []test, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	const format = "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{.Dir}}{{end}}"
 	listed, err := output("go", append([]string{"list", "-f", format}, packages...)...)
 	if err != nil {
 		return nil, err
 	}
+
 	for line := range strings.Lines(listed) {
 		pkg, source, _ := strings.Cut(strings.TrimSpace(line), " ")
 		binary := filepath.Join(out, flat(pkg)+".test")
 		if _, err := output("go", "test", "-c", "-vet=off", fmt.Sprint("-race=", *race), "-overlay", overlay, "-o", binary, pkg); err != nil {
 			return nil, err
 		}
+
 		names, err := output(binary, "-test.list", *match)
 		if err != nil {
 			return nil, err
@@ -128,6 +134,7 @@ func build(out string, packages []string) (tests []test, err error) {
 			tests = append(tests, test{pkg: pkg, name: name, binary: binary, source: source})
 		}
 	}
+
 	if len(tests) == 0 {
 		return nil, fmt.Errorf("-run %q: no such test in %v", *match, packages)
 	}

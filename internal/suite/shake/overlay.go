@@ -15,7 +15,8 @@ var patches = []struct{ file, before, after string }{
 	{"runtime/proc.go", "const randomizeScheduler = raceenabled", "const randomizeScheduler = true"},
 	{"runtime/chan.go", "\tchansend(c, elem, true, sys.GetCallerPC())\n", "\tchansend(c, elem, true, sys.GetCallerPC()); Shake()\n"},
 	{"runtime/chan.go", "\tchanrecv(c, elem, true)\n", "\tchanrecv(c, elem, true); Shake()\n"},
-	{"runtime/chan.go", "\treturn chansend(c, elem, false, sys.GetCallerPC())\n", "\tselected = chansend(c, elem, false, sys.GetCallerPC()); Shake(); return\n"},
+	{"runtime/chan.go", "\treturn chansend(c, elem, false, sys.GetCallerPC())\n",
+		"\tselected = chansend(c, elem, false, sys.GetCallerPC()); Shake(); return\n"},
 	{"runtime/chan.go", "\t\tgoready(gp, 3)\n\t}\n", "\t\tgoready(gp, 3)\n\t}; Shake()\n"}, // the end of close
 	{"runtime/select.go", "nsends, nrecvs int, block bool) (int, bool) {\n", "nsends, nrecvs int, block bool) (int, bool) { Shake()\n"},
 	{"sync/mutex.go", "import (\n", "import (\"runtime\"\n"},
@@ -103,6 +104,7 @@ func writeOverlay(goroot, module, dir string) (string, error) {
 		}
 		return filepath.Join(goroot, "src", file)
 	}
+
 	texts := map[string]string{}
 	for _, p := range patches {
 		if _, read := texts[p.file]; !read && p.before != "" {
@@ -117,6 +119,7 @@ func writeOverlay(goroot, module, dir string) (string, error) {
 		}
 		texts[p.file] = strings.Replace(texts[p.file], p.before, p.after, 1)
 	}
+
 	replace := map[string]string{}
 	for file, text := range texts {
 		changed := filepath.Join(dir, flat(strings.TrimPrefix(file, "./"))+".txt")
@@ -125,6 +128,7 @@ func writeOverlay(goroot, module, dir string) (string, error) {
 		}
 		replace[source(file)] = changed
 	}
+
 	path := filepath.Join(dir, "overlay.json")
 	return path, writeJSON(path, map[string]any{"Replace": replace})
 }

@@ -40,12 +40,13 @@ type readCall struct {
 	done  bool
 }
 
-// client makes some calls and comes back.
+// client makes some random calls and schedules its next run.
 func (w *world) client() {
 	if w.faults.clientEvery == 0 {
 		return
 	}
 	w.after(w.exp(w.faults.clientEvery), event{kind: evClient})
+
 	g := w.groups[w.rng.IntN(len(w.groups))]
 	r := w.leaderOf(g)
 	if r == nil || w.chance(0.1) {
@@ -57,6 +58,7 @@ func (w *world) client() {
 	if r.core == nil || r.n.pausedUntil > w.now {
 		return
 	}
+
 	switch p := w.rng.Float64(); {
 	case p < 0.75:
 		for range 1 + w.rng.IntN(4) {
@@ -153,6 +155,7 @@ func (w *world) proposalEvent(r *replica, ev raftlog.ProposalEvent) {
 		w.violate("R14", "%s: proposal %d ends twice or elsewhere", r.name, ev.ID)
 		return
 	}
+
 	p.err = ev.Err
 	switch ev.State {
 	case raftlog.ProposalPlaced:

@@ -44,11 +44,11 @@ func (w *world) watchDisk(n *node) {
 	if n.disk.writing {
 		n.disk.ticks++
 	}
-	w.tellDisk(n)
+	w.reportDisk(n)
 }
 
-// tellDisk tells the cores what the disk is good for.
-func (w *world) tellDisk(n *node) {
+// reportDisk notifies the cores when the disk becomes stalled, full or good.
+func (w *world) reportDisk(n *node) {
 	d := &n.disk
 	now := raftlog.DiskGood
 	switch {
@@ -118,46 +118,52 @@ func (w *world) kickDisk(n *node) {
 	}
 }
 
-// synced is the return of a round's sync.
+// synced handles the completion of a round's sync.
 func (w *world) synced(n *node) {
 	d := &n.disk
-	if !d.writing || d.stalledUntil > w.now {
-		if d.writing {
-			w.after(d.stalledUntil-w.now, event{kind: evDisk, node: n.index, life: n.life})
-		}
+	if !d.writing {
 		return
 	}
+	if d.stalledUntil > w.now {
+		w.after(d.stalledUntil-w.now, event{kind: evDisk, node: n.index, life: n.life})
+		return
+	}
+
 	round := d.round
 	d.writing = false
 	d.round = nil
 	d.ticks = 0
-	w.tellDisk(n)
+	w.reportDisk(n)
 	w.trace.note(w.now, n.name(), "synced", uint64(len(round)), 0, 0, 0)
+
 	for _, wr := range round {
 		wr.keep()
 	}
+
 	for i, wr := range round {
-		if lastOf(round, i) && wr.tells() {
+		if lastOf(round, i) && wr.awaited() {
 			w.result.Steps++
 			wr.r.core.Appended(w.mutateSynced(wr))
 		}
 	}
 	for i, wr := range round {
-		if lastOf(round, i) && wr.tells() {
+		if lastOf(round, i) && wr.awaited() {
 			w.pump(wr.r)
 		}
 	}
+
 	for _, wr := range round {
 		if wr.then != nil && !wr.r.gone {
 			wr.then()
 		}
 	}
+
 	w.startRound(n)
 }
 
-// tells reports whether the replica waits to hear of it: it may be closed, or
-// open anew.
-func (wr *write) tells() bool { return wr.r.core != nil && wr.seq != 0 && wr.opening == wr.r.opening }
+// awaited reports whether the replica waits for the write. It may have been closed
+// or reopened since.
+func (wr *write) awaited() bool { return wr.r.core != nil && wr.seq != 0 && wr.opening == wr.r.opening }
 
 // lastOf reports whether round[i] is its replica's last frame there.
 func lastOf(round []write, i int) bool {

@@ -13,11 +13,11 @@ type group struct {
 	index    int
 	id       raftlog.GroupID
 	own      bool       // its state machine keeps a state of its own
-	replicas []*replica // every stint there ever was, by id
+	replicas []*replica // every replica that the group ever had, by id
 	kept     []*replica // that were not destroyed
 	members  membership
 
-	leaders   map[raftlog.Term]reign
+	leaders   map[raftlog.Term]termLeader
 	votes     map[ballot]raftlog.ReplicaID
 	logs      [][]seenEntry // by index: every (term, hash) that any log ever had there
 	committed raftlog.Index // known to be committed by anyone
@@ -26,8 +26,8 @@ type group struct {
 	acked     raftlog.Index // highest entry reported applied to its proposer
 }
 
-// reign is who leads a term: a process, not just a replica.
-type reign struct {
+// termLeader identifies the leader of a term: a process, not just a replica.
+type termLeader struct {
 	replica raftlog.ReplicaID
 	life    uint64
 }
@@ -48,7 +48,7 @@ func newGroup(w *world, index int) *group {
 		index:     index,
 		id:        raftlog.GroupID(index + 1),
 		own:       index%2 == 1,
-		leaders:   map[raftlog.Term]reign{},
+		leaders:   map[raftlog.Term]termLeader{},
 		votes:     map[ballot]raftlog.ReplicaID{},
 		logs:      make([][]seenEntry, 2),
 		committed: 1,
@@ -64,9 +64,9 @@ func newGroup(w *world, index int) *group {
 	return g
 }
 
-// replicaID is the id of the stint of that number, from 0.
-func (g *group) replicaID(stint int) raftlog.ReplicaID {
-	return raftlog.ReplicaID(1000*(g.index+1) + stint + 1)
+// replicaID returns the ID of the group's replica with that ordinal, counted from 0.
+func (g *group) replicaID(ordinal int) raftlog.ReplicaID {
+	return raftlog.ReplicaID(1000*(g.index+1) + ordinal + 1)
 }
 
 func (g *group) byID(id uint64) *replica {
@@ -77,26 +77,28 @@ func (g *group) byID(id uint64) *replica {
 	return g.replicas[i]
 }
 
-// addReplica begins a stint: with the group's creation, or with nothing.
+// addReplica adds a replica on n. If created, it starts with the group's initial state, and otherwise empty.
 func (g *group) addReplica(n *node, created bool) *replica {
-	stint := len(g.replicas)
+	ordinal := len(g.replicas)
 	r := &replica{
 		w:    g.w,
 		n:    n,
 		g:    g,
-		id:   g.replicaID(stint),
+		id:   g.replicaID(ordinal),
 		name: fmt.Sprintf("n%d.g%d", n.index+1, g.index+1),
 	}
+
 	if created {
 		r.durable = newHistory()
 		r.states = []uint64{1}
 		r.hard.Term = 1
 		r.hard.Commit = 1
 	} else {
-		r.name += fmt.Sprintf("#%d", stint+1)
+		r.name += fmt.Sprintf("#%d", ordinal+1)
 		r.durable = historyAt(0, 0, 0)
 		r.states = []uint64{0}
 	}
+
 	at := r.durable.base
 	r.said = r.durable.clone()
 	r.logSynced = at
@@ -107,18 +109,20 @@ func (g *group) addReplica(n *node, created bool) *replica {
 	r.promised = r.hard
 	r.entryHard = r.hard
 	r.last = r.hard
+
 	g.replicas = append(g.replicas, r)
 	g.kept = append(g.kept, r)
 	n.replicas = append(n.replicas, r)
 	return r
 }
 
-// journalled checks a frame as it is handed out, against all that its replica
-// said before and against every other log.
+// journalled checks a frame on its way to the journal against its replica's earlier
+// frames and against every other log.
 func (r *replica) journalled(f frame, before raftlog.Status) {
 	w := r.w
 	g := r.g
 	w.trace.note(w.now, r.name, "journals", uint64(f.Hard.Term), uint64(f.Hard.Vote), uint64(f.Hard.Commit), uint64(len(f.Entries)))
+
 	switch {
 	case f.Hard.Term < r.last.Term:
 		w.violate("R8", "%s: term falls from %d to %d", r.name, r.last.Term, f.Hard.Term)
@@ -127,6 +131,7 @@ func (r *replica) journalled(f frame, before raftlog.Status) {
 	case f.Hard.Commit < r.last.Commit:
 		w.violate("R8", "%s: commit falls from %d to %d", r.name, r.last.Commit, f.Hard.Commit)
 	}
+
 	leads := before.Role.IsLeader() && r.status.Role.IsLeader() && before.Term == r.status.Term
 	for i, e := range f.Entries {
 		if i == 0 {
@@ -142,6 +147,7 @@ func (r *replica) journalled(f frame, before raftlog.Status) {
 	if w.violation != nil {
 		return
 	}
+
 	if f.Hard.Commit > r.said.last() {
 		w.violate("R9", "%s: commit %d beyond its log, which ends at %d", r.name, f.Hard.Commit, r.said.last())
 		return
@@ -221,6 +227,7 @@ func (r *replica) sends(m *pb.Message) {
 	w := r.w
 	g := r.g
 	term := raftlog.Term(m.GetTerm())
+
 	switch m.GetType() {
 	case pb.MsgPreVote, pb.MsgReadIndex:
 		return
@@ -230,10 +237,12 @@ func (r *replica) sends(m *pb.Message) {
 		}
 		return
 	}
+
 	if term > r.promised.Term {
 		w.violate("R3", "%s: %s of term %d leaves, term %d is durable", r.name, m.GetType(), term, r.promised.Term)
 		return
 	}
+
 	switch {
 	case m.GetType() == pb.MsgVote:
 		r.votes(term, r.id)
@@ -245,6 +254,7 @@ func (r *replica) sends(m *pb.Message) {
 			w.violate("R3", "%s: acknowledges entry %d, %d is durable", r.name, i, r.durable.last())
 			return
 		}
+
 		l := g.byID(m.GetTo())
 		if l == nil || l.core == nil || !l.status.Role.IsLeader() || l.status.Term != term {
 			return
@@ -280,12 +290,13 @@ func (r *replica) durableVote(h hardState) {
 	r.promised = h
 }
 
-// changed checks what observers are told.
+// changed checks a status change that the replica reports.
 func (r *replica) changed(before raftlog.Status) {
 	w := r.w
 	g := r.g
 	now := r.status
 	w.trace.note(w.now, r.name, now.Role.String(), uint64(now.Term), uint64(now.Leader), uint64(now.Commit), uint64(now.Last))
+
 	if before.Role != 0 && !raftlog.LegalTransition(before.Role, now.Role) {
 		w.violate("R29", "%s: goes from %v to %v", r.name, before.Role, now.Role)
 	}
@@ -295,17 +306,19 @@ func (r *replica) changed(before raftlog.Status) {
 		}
 		r.handedOver = false
 	}
-	r.members.told(r)
+
+	r.members.checkStatus(r)
 	if !now.Role.IsLeader() {
 		r.placed = 0
 		return
 	}
-	if was, ok := g.leaders[now.Term]; ok && was != (reign{r.id, r.n.life}) {
+
+	if was, ok := g.leaders[now.Term]; ok && was != (termLeader{r.id, r.n.life}) {
 		w.violate("R1", "%s in its life %d leads term %d, which %v led in its life %d", r.name, r.n.life, now.Term, was.replica, was.life)
 		return
 	} else if !ok {
 		w.result.Elections++
-		g.leaders[now.Term] = reign{r.id, r.n.life}
+		g.leaders[now.Term] = termLeader{r.id, r.n.life}
 		if !r.said.holds(g.committed, g.hashes[g.committed]) {
 			w.violate("R6", "%s: leads term %d without the committed entry %d", r.name, now.Term, g.committed)
 		}

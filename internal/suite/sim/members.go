@@ -27,7 +27,7 @@ type confPoint struct {
 	conf  raftlog.ConfState
 }
 
-// wish is a change that somebody asked for, once or again.
+// wish is a requested configuration change. Retries share it.
 type wish struct {
 	change    raftlog.Change
 	index     raftlog.Index // where it was applied; 0: it was not
@@ -77,6 +77,7 @@ func (m *membership) committed(g *group, e raftlog.Entry) {
 	if e.Conf == nil || sameConf(before, *e.Conf) {
 		return
 	}
+
 	w := g.w
 	now := *e.Conf
 	w.result.Changes++
@@ -89,6 +90,7 @@ func (m *membership) committed(g *group, e raftlog.Entry) {
 			m.listed = append(m.listed, id)
 		}
 	}
+
 	var cc pb.ConfChangeV2
 	if proto.Unmarshal(e.Data, &cc) != nil || len(cc.GetContext()) != 17 {
 		return
@@ -114,16 +116,16 @@ func (g *group) wasOut(id raftlog.ReplicaID) bool {
 	return slices.Contains(g.members.listed, id) && !inConf(g.conf(), id)
 }
 
-// agrees compares what a replica is told with what all are.
+// agrees checks that an entry leads to the same configuration on r as on all other replicas.
 func (m *membership) agrees(r *replica, e raftlog.Entry) {
 	if want := r.g.confAt(e.Index); !sameConf(want, *e.Conf) {
 		r.w.violate("R11", "%s: entry %d leads to %+v here, elsewhere to %+v", r.name, e.Index, *e.Conf, want)
 	}
 }
 
-// bury notes that a replica is out of its group for good, as those know who ask
-// a leader. Some are destroyed then, some run on.
-func (m *membership) bury(g *group, id raftlog.ReplicaID) {
+// markRemoved notes that a leader has reported a replica as permanently removed.
+// Some such replicas are then destroyed, and others keep running.
+func (m *membership) markRemoved(g *group, id raftlog.ReplicaID) {
 	if m.dead[id] {
 		return
 	}
@@ -224,9 +226,9 @@ func (v *memberView) appended(r *replica, e storage.Entry, leads bool) {
 	v.confs = append(v.confs, e.Index)
 }
 
-// told checks what a leader says of its configuration, and lets those act on it
-// who wait for that.
-func (v *memberView) told(r *replica) {
+// checkStatus checks what a leader reports about its configuration, and marks the
+// replicas that have left it as removed.
+func (v *memberView) checkStatus(r *replica) {
 	s := &r.status
 	g := r.g
 	if !s.Role.IsLeader() || !s.ConfSafe {
@@ -249,12 +251,12 @@ func (v *memberView) told(r *replica) {
 	}
 	for _, id := range g.members.listed {
 		if !inConf(s.Conf, id) && !inConf(g.conf(), id) {
-			g.members.bury(g, id)
+			g.members.markRemoved(g, id)
 		}
 	}
 }
 
-// changeEvent holds a leader to its word.
+// changeEvent checks the reported outcome of a configuration change against what the group has committed.
 func (w *world) changeEvent(r *replica, ev raftlog.ChangeEvent) {
 	c := &w.changes[ev.ID-firstChange]
 	w.trace.note(w.now, r.name, "change ends", uint64(ev.ID-firstChange)+1, boolBit(ev.Err == nil), 0, 0)
@@ -262,6 +264,7 @@ func (w *world) changeEvent(r *replica, ev raftlog.ChangeEvent) {
 		w.violate("R17", "%s: change %d ends twice or elsewhere", r.name, ev.ID-firstChange+1)
 		return
 	}
+
 	c.done = true
 	switch wi := c.wish; {
 	case ev.Err == nil:
@@ -275,9 +278,10 @@ func (w *world) changeEvent(r *replica, ev raftlog.ChangeEvent) {
 		case !r.g.quorum(at.conf, func(o *replica) bool { return o.promised.Commit >= at.index }):
 			w.violate("R20", "%s: change %d is told to be done before a quorum knows", r.name, ev.ID-firstChange+1)
 		}
+
 		for _, id := range wi.change.Remove {
 			if !inConf(r.g.conf(), id) {
-				r.g.members.bury(r.g, id)
+				r.g.members.markRemoved(r.g, id)
 			}
 		}
 	case errors.Is(ev.Err, raftlog.ErrRetry), errors.Is(ev.Err, raftlog.ErrRefused):
@@ -298,7 +302,8 @@ func (w *world) change(r *replica, wi *wish) {
 	wi.open++
 	w.changes = append(w.changes, changeCall{r: r, life: r.n.life, wish: wi})
 	n := len(w.changes)
-	w.trace.note(w.now, r.name, "changes", uint64(n), uint64(len(wi.change.Learners)), uint64(len(wi.change.Voters)), uint64(len(wi.change.Remove)))
+	w.trace.note(w.now, r.name, "changes", uint64(n), uint64(len(wi.change.Learners)), uint64(len(wi.change.Voters)),
+		uint64(len(wi.change.Remove)))
 	w.result.Steps++
 	r.core.Change(firstChange+raftlog.ProposalID(n-1), wi.change)
 	w.pump(r)
@@ -317,9 +322,9 @@ func (w *world) resign(r *replica, successors ...raftlog.ReplicaID) error {
 	return err
 }
 
-// stranger has a replica that speaks up and is out told so, by a node where
-// nobody knows it.
-func (w *world) stranger(r *replica, m *pb.Message) {
+// rejectRemoved notifies the sender of m that it was removed, if it was and r no longer
+// has it in its configuration.
+func (w *world) rejectRemoved(r *replica, m *pb.Message) {
 	g := r.g
 	from := g.byID(m.GetFrom())
 	if from == nil || !g.members.dead[from.id] || w.opts.Mutant == MutantNotTold {
@@ -328,14 +333,14 @@ func (w *world) stranger(r *replica, m *pb.Message) {
 	if !r.gone && (r.core == nil || inConf(g.confAt(r.members.at), from.id)) {
 		return
 	}
-	w.tell(r.n, from, func() {
+	w.notify(r.n, from, func() {
 		from.core.Remove()
 		w.pump(from)
 	})
 }
 
-// tell sends what nodes tell each other beside raft.
-func (w *world) tell(from *node, to *replica, do func()) {
+// notify simulates a message between nodes outside raft. It may be lost or delayed.
+func (w *world) notify(from *node, to *replica, do func()) {
 	if w.net.cut[from.index][to.n.index] || w.chance(w.faults.drop) {
 		return
 	}
@@ -346,7 +351,7 @@ func (w *world) tell(from *node, to *replica, do func()) {
 	w.after(d, event{kind: evTold, node: to.n.index, r: to, heal: do})
 }
 
-func (w *world) told(e event) {
+func (w *world) notified(e event) {
 	switch n := w.nodes[e.node]; {
 	case !n.up || e.r.core == nil:
 	case n.pausedUntil > w.now:

@@ -59,6 +59,7 @@ func (w *world) mutateDisk(r *replica) {
 	if r.n.life == 1 {
 		return
 	}
+
 	switch w.opts.Mutant {
 	case MutantVoteLost:
 		r.hard.Vote = 0
@@ -110,7 +111,8 @@ func (w *world) comeBack(r *replica) {
 	w.trace.note(w.now, r.name, "comes back", uint64(r.id), 0, 0, 0)
 	r.gone = false
 	delete(r.g.members.dead, r.id)
-	r.g.kept, r.n.replicas = append(r.g.kept, r), append(r.n.replicas, r)
+	r.g.kept = append(r.g.kept, r)
+	r.n.replicas = append(r.n.replicas, r)
 	r.durable = historyAt(0, 0, 0)
 	r.states = []uint64{0}
 	r.entries = nil

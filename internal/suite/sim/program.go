@@ -68,7 +68,8 @@ func (w *world) newWish(g *group, conf raftlog.ConfState) *wish {
 	case p < 0.55 && len(conf.Voters) < 5:
 		ch.Voters = one(conf.Learners)
 	case p < 0.75:
-		ch.Voters, ch.Remove = one(conf.Learners), one(conf.Voters)
+		ch.Voters = one(conf.Learners)
+		ch.Remove = one(conf.Voters)
 	case p < 0.85:
 		ch.Remove = one(everyone(conf))
 	case p < 0.92:
@@ -111,14 +112,15 @@ func (w *world) newcomer(g *group) raftlog.ReplicaID {
 	return r.id
 }
 
-// mustBeSettled demands that a group of which replicas came and went comes to
-// rest: no joint configuration, all voters know of the last change, and those
-// that are out have heard so if they had a vote, and disturb nobody.
+// mustBeSettled checks that a group converges after configuration changes: it is not
+// joint, all voters know of the last change, removed voters know of their removal,
+// and no removed replica disrupts the leader.
 func (g *group) mustBeSettled() {
 	w := g.w
 	if !w.opts.Members || w.violation != nil {
 		return
 	}
+
 	settled := w.runUntil(10*second, func() bool {
 		l := w.leaderOf(g)
 		return l != nil && l.status.Settled
@@ -130,6 +132,7 @@ func (g *group) mustBeSettled() {
 	if len(g.conf().VotersOutgoing) > 0 {
 		w.violate("R19", "group %d: still joint: %+v", g.id, g.conf())
 	}
+
 	believes := func(r *replica) bool {
 		conf := g.confAt(r.members.at)
 		return g.members.dead[r.id] && r.core != nil && slices.Contains(voters(conf), r.id) && r.status.Role != raftlog.RoleRemoved
@@ -140,6 +143,7 @@ func (g *group) mustBeSettled() {
 			w.violate("R20", "%s: is out, and %v", r.name, r.status.Role)
 		}
 	}
+
 	l := w.leaderOf(g)
 	if l == nil {
 		w.violate("R20", "group %d: its leader went, though nothing happened", g.id)

@@ -45,7 +45,7 @@ func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 	term := r.status.Term
 	start := r.core.Status().LogStart
 	w.trace.note(w.now, r.name, "says behind", uint64(id), uint64(term), 0, 0)
-	w.tell(r.n, to, func() {
+	w.notify(r.n, to, func() {
 		if to.core.NeedsSnapshot(leader, term, start) && !to.fetching {
 			w.fetch(to, r)
 		}

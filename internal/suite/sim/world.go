@@ -180,7 +180,7 @@ func (w *world) handleWorld(e event) {
 	case evGhost:
 		w.net.ghost()
 	case evTold:
-		w.told(e)
+		w.notified(e)
 	}
 }
 
@@ -198,7 +198,7 @@ func (w *world) deliver(n *node, e event) {
 	}
 	r := e.r
 	m := e.m
-	w.stranger(r, m)
+	w.rejectRemoved(r, m)
 	if r.core == nil {
 		return
 	}
@@ -249,6 +249,7 @@ func (w *world) effects(r *replica) {
 		w.violate("R22", "%s failed: %v", r.name, err)
 		return
 	}
+
 	before := r.status
 	if fx.Status != nil {
 		r.status = *fx.Status
@@ -261,6 +262,7 @@ func (w *world) effects(r *replica) {
 	if fx.Status != nil {
 		r.changed(before)
 	}
+
 	for _, m := range fx.Send {
 		r.sends(m)
 		w.net.send(r, m)
@@ -268,6 +270,7 @@ func (w *world) effects(r *replica) {
 	if len(fx.Apply) > 0 {
 		w.enqueueApply(r, batch{entries: fx.Apply, owners: fx.Owners})
 	}
+
 	for _, ev := range fx.Proposals {
 		w.proposalEvent(r, ev)
 	}
@@ -281,6 +284,7 @@ func (w *world) effects(r *replica) {
 	for _, to := range fx.Behind {
 		w.behind(r, to)
 	}
+
 	w.startRound(r.n)
 }
 

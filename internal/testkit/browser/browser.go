@@ -172,7 +172,8 @@ func (b *Tab) Fill(name, value string) {
 
 func (b *Tab) press(label string) {
 	b.t.Helper()
-	find := fmt.Sprintf(`[...document.querySelectorAll('a, button')].filter(e => e.textContent.trim().replace(/ [\d,]+$/, '') == %q || e.textContent == %[1]q)`, label)
+	find := fmt.Sprintf(`[...document.querySelectorAll('a, button')]`+
+		`.filter(e => e.textContent.trim().replace(/ [\d,]+$/, '') == %q || e.textContent == %[1]q)`, label)
 	require.NotEqual(b.t, "0", b.Eval(find+".length"), "no %q in:\n%s", label, b.Text())
 	b.Eval(find + "[0].click()")
 }

@@ -64,6 +64,7 @@ func (fs *FS) cloneLocked() *FS {
 	img := New(fs.rng.Uint64())
 	img.ticks = fs.ticks
 	img.size = fs.size
+
 	seen := map[*inode]*inode{}
 	var clone func(*inode) *inode
 	clone = func(n *inode) *inode {
@@ -73,6 +74,7 @@ func (fs *FS) cloneLocked() *FS {
 		if c := seen[n]; c != nil {
 			return c
 		}
+
 		c := n.cloneContent()
 		seen[n] = c
 		for name, child := range n.entries {
@@ -83,6 +85,7 @@ func (fs *FS) cloneLocked() *FS {
 		}
 		return c
 	}
+
 	img.root = clone(fs.root)
 	for _, c := range fs.pending {
 		cc := &change{emptied: clone(c.emptied)}

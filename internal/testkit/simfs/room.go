@@ -2,11 +2,10 @@ package simfs
 
 import "math"
 
-// SetSize makes the disk so large, in bytes; 0 makes it as large as nobody
-// counts. What makes a file longer, or a new one, fails with ENOSPC when there
-// is no room, a write after as many whole pages as there is room for. A disk may
-// become smaller than what is on it, as if somebody else had filled it. Images
-// are of the same size.
+// SetSize sets the size of the disk in bytes; 0 removes the limit. Creating or
+// extending a file fails with ENOSPC when the disk is full, a write after as many
+// whole pages as fit. The size may be less than the disk's contents, as if another
+// program had filled it. Images have the same size.
 func (fs *FS) SetSize(size int64) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()

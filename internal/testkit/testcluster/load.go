@@ -150,11 +150,13 @@ func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partit
 		return
 	}
 	defer p.Close(ctx)
+
 	for n := 0; ctx.Err() == nil; n++ {
 		l.mu.Lock()
 		l.tried++
 		id := l.tried
 		l.mu.Unlock()
+
 		var records []stele.Record
 		var values []string
 		for r := range 1 + n%3 {
@@ -165,6 +167,7 @@ func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partit
 				records[r].Headers = []stele.Header{{Key: "padding", Value: bytes.Repeat([]byte(v), (9000+id%2000)/len(v))}}
 			}
 		}
+
 		positions, err := p.ProduceTo(ctx, l.topic, uint32((i+k+n)%partitions), records...)
 		switch code := node.Readiness().Code; {
 		case err == nil:
@@ -174,6 +177,7 @@ func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partit
 		case !errors.Is(err, stele.ErrRetry) && !errors.Is(err, stele.ErrRefused) && !errors.Is(err, stele.ErrOutcomeUnknown):
 			l.c.T.Errorf("an error without an outcome: %v", err)
 		}
+
 		l.Think(ctx, think)
 		l.AwaitResume(ctx)
 	}

@@ -11,6 +11,7 @@ import (
 // where they overlap. It returns how many records the longest logs hold in all.
 func (c *Cluster) CompareOffline() (records int) {
 	c.T.Helper()
+
 	frames := map[storage.GroupID]map[storage.Index]storage.OfflineFrame{}
 	ends := map[storage.GroupID]storage.Offset{}
 	for _, m := range c.members {
@@ -22,6 +23,7 @@ func (c *Cluster) CompareOffline() (records int) {
 				all = map[storage.Index]storage.OfflineFrame{}
 				frames[r.Group] = all
 			}
+
 			for _, a := range c.offlineLog(m, o, r) {
 				if b, ok := all[a.Index]; ok {
 					same := a.Term == b.Term && a.Verdict == b.Verdict && a.BaseOffset == b.BaseOffset && string(a.Payload) == string(b.Payload)
@@ -32,6 +34,7 @@ func (c *Cluster) CompareOffline() (records int) {
 			}
 		}
 	}
+
 	for g, end := range ends {
 		if g != storage.MetadataGroup {
 			records += int(end)

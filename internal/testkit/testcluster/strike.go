@@ -33,6 +33,7 @@ func (c *Cluster) powerLossAt(i int, n int64, whom func() []int) (await func(d t
 	disks := map[int]*simfs.FS{}
 	fs := c.members[i].FS
 	at := fs.Ops() + n
+
 	strike := func() {
 		all := whom()
 		for _, j := range all {
@@ -42,12 +43,14 @@ func (c *Cluster) powerLossAt(i int, n int64, whom func() []int) (await func(d t
 			disks[j] = c.members[j].FS.Image(simfs.Random)
 		}
 	}
+
 	fs.SetHook(func(op simfs.Op) error {
 		if op.Seq >= at {
 			once.Do(func() { strike(); close(struck) })
 		}
 		return nil
 	})
+
 	return func(d time.Duration) bool {
 		timer := time.NewTimer(d)
 		defer timer.Stop()
@@ -58,6 +61,7 @@ func (c *Cluster) powerLossAt(i int, n int64, whom func() []int) (await func(d t
 			once.Do(func() { came = false; strike(); close(struck) })
 			<-struck
 		}
+
 		fs.SetHook(nil)
 		for j, disk := range disks {
 			c.end(j, disk)

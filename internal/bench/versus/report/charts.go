@@ -75,8 +75,10 @@ func (c chart) svg() []byte {
 	text := func(x, y int, attributes, s string) {
 		fmt.Fprintf(&body, `<text x="%d" y="%d" %s>%s</text>`+"\n", x, y, attributes, html.EscapeString(s))
 	}
+
 	text(margin, 30, `font-size="18" font-weight="bold"`, c.title)
 	text(margin, 50, `fill="#57606a"`, c.subtitle)
+
 	top := headerHeight
 	bottom := headerHeight
 	for i, p := range c.panels {
@@ -84,8 +86,10 @@ func (c chart) svg() []byte {
 		if i%2 == 0 {
 			top = bottom
 		}
+
 		text(left, top+13, `font-size="13" font-weight="bold"`, p.title)
 		text(left, top+30, `fill="#57606a"`, p.detail)
+
 		var longest float64
 		for _, b := range p.bars {
 			longest = max(longest, b.value, 1e-9)
@@ -97,6 +101,7 @@ func (c chart) svg() []byte {
 			if b.subject == stele {
 				color = "#0969da"
 			}
+
 			rect := func(value, opacity float64) {
 				fmt.Fprintf(&body, `<rect x="%d" y="%d" width="%.1f" height="%d" fill="%s" fill-opacity="%g"/>`+"\n",
 					x, y, value/longest*barWidth, barHeight, color, opacity)
@@ -110,8 +115,10 @@ func (c chart) svg() []byte {
 			text(x-8, y+12, `text-anchor="end"`, displayName(b.subject))
 			text(x+int(b.value/longest*barWidth)+6, y+12, `font-size="11"`, b.label)
 		}
+
 		bottom = max(bottom, top+panelHeader+len(p.bars)*row+panelGap)
 	}
+
 	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" width="%[1]d" height="%[2]d" viewBox="0 0 %[1]d %[2]d" `+
 		`role="img" font-family="Helvetica, Arial, sans-serif" font-size="12" fill="#1f2328">
 <title>%[3]s</title>

@@ -46,11 +46,13 @@ func report(files []string, docs string) error {
 	if len(results) == 0 {
 		return errors.New("no results; usage: report [-docs dir] results.jsonl")
 	}
+
 	all := workloads(results)
 	if docs == "" {
 		fmt.Print(markdown(all), settingsTable(all))
 		return nil
 	}
+
 	path := filepath.Join(filepath.Dir(files[0]), pageName)
 	old, err := os.ReadFile(path)
 	if err != nil {
@@ -60,6 +62,7 @@ func report(files []string, docs string) error {
 	if err != nil {
 		return err
 	}
+
 	return errors.Join(
 		os.WriteFile(path, []byte(page), 0o644),
 		os.WriteFile(filepath.Join(docs, "throughput.svg"), throughputChart(all).svg(), 0o644),

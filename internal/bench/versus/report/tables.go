@@ -52,23 +52,28 @@ func extra(heading, key string, scale float64) column {
 
 func markdown(all []*workload) string {
 	var text strings.Builder
-	arrivals, closed := split(inModes(all, "produce", "propose", "put", "cas", "get", "transact"), func(w *workload) bool { return w.Arrivals > 0 })
+	calls := inModes(all, "produce", "propose", "put", "cas", "get", "transact")
+	arrivals, closed := split(calls, func(w *workload) bool { return w.Arrivals > 0 })
 	blocking, pipelined := split(inModes(closed, "produce"), func(w *workload) bool { return w.Sync })
+
 	for _, t := range []table{
 		machineTable(all),
 		rateTable("Blocking Produce, calls per second", blocking, p50, p99, cpu),
 		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu),
 		rateTable("Writes to two topics, calls per second", inModes(closed, "transact"), p50, p99, cpu),
-		rateTable("Writes to two topics with a queue and a group: jobs per second, and the time until they start", inModes(all, "transact-work"), p50, p99, cpu),
+		rateTable("Writes to two topics with a queue and a group: jobs per second, and the time until they start",
+			inModes(all, "transact-work"), p50, p99, cpu),
 		subjectTable("Independent arrivals", arrivals, column{"Calls/s", result.Rate}, p50, p99, cpu),
 		rateTable("Produce, records per second", onDisk(pipelined, false), p50, p99, cpu, written),
 		rateTable("Produce on a limited disk, records per second", onDisk(pipelined, true), p50, p99, cpu, written),
 		keyedTable(all),
 		subjectTable("ProduceAsync without a limit on records in flight", inModes(all, "flood"), column{"Records/s", result.Rate},
 			extra("With the limit", "throttled_ops_per_s", 1), extra("Share", "share", 1), peak),
-		subjectTable("Blocking writes through one node, with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
+		subjectTable("Blocking writes through one node, with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate},
+			extra("Without IDs", "plain_ops_per_s", 1),
 			extra("Share", "share", 1), cpu, extra("CPU s/M without IDs", "plain_cpu_s_per_mop", 1)),
-		subjectTable("Large state", inModes(all, "keys", "snapshot"), column{"Seconds", func(r result.Result) float64 { return r.Seconds }}, peak),
+		subjectTable("Large state", inModes(all, "keys", "snapshot"),
+			column{"Seconds", func(r result.Result) float64 { return r.Seconds }}, peak),
 		subjectTable("Scheduled records", inModes(all, "schedule"), column{"Late, p50 ms", result.P50}, column{"Late, p99 ms", result.P99}, peak),
 		rateTable("Produce with a live consumer, records received per second", inModes(all, "live"), p50, p99, cpu),
 		subjectTable("Latency from producer to consumer", inModes(all, "latency"),
@@ -78,13 +83,16 @@ func markdown(all []*workload) string {
 		rateTable("Read, records per second", inModes(all, "consume"), cpu),
 		subjectTable("Reads beside writes", inModes(all, "coldread"),
 			column{"Cold records/s", result.Rate}, extra("Warm records/s", "warm_ops_per_s", 1), extra("MiB from disk, cold", "disk_read_mib", 1),
-			extra("Write p99 ms, no reader", "baseline_p99_us", 1e-3), column{"Write p99 ms, cold", result.P99}, extra("Write p99 ms, warm", "warm_p99_us", 1e-3)),
-		subjectTable("Failover", inModes(all, "failover", "idle-failover", "handover"), extra("Longest gap between acknowledgements, ms", "gap_ms", 1)),
+			extra("Write p99 ms, no reader", "baseline_p99_us", 1e-3), column{"Write p99 ms, cold", result.P99},
+			extra("Write p99 ms, warm", "warm_p99_us", 1e-3)),
+		subjectTable("Failover", inModes(all, "failover", "idle-failover", "handover"),
+			extra("Longest gap between acknowledgements, ms", "gap_ms", 1)),
 		subjectTable("Idle partitions", inModes(all, "idle"),
 			column{"Create and write to each, s", func(r result.Result) float64 { return r.Extra["create_s"] + r.Extra["touch_s"] }},
 			column{"Idle CPU, % of a core", func(r result.Result) float64 { return r.CPUPct }},
 			extra("Resident MiB", "rss_mib", 1), extra("Heap MiB", "heap_inuse_mib", 1)),
-		subjectTable("Restart", inModes(all, "restart"), extra("Close s", "close_s", 1), extra("Open until the first acknowledgement, s", "restart_first_ack_s", 1), peak),
+		subjectTable("Restart", inModes(all, "restart"), extra("Close s", "close_s", 1),
+			extra("Open until the first acknowledgement, s", "restart_first_ack_s", 1), peak),
 		problemTable(all),
 	} {
 		text.WriteString(t.String())
@@ -140,6 +148,7 @@ func rateTable(title string, all []*workload, costs ...column) table {
 	for _, c := range costs {
 		header = append(header, c.heading+": Stele / lowest peer")
 	}
+
 	t := table{title, [][]string{append(header, "Runs")}}
 	for _, w := range all {
 		row := []string{w.String()}
@@ -152,10 +161,12 @@ func rateTable(title string, all []*workload, costs ...column) table {
 			}
 			row = append(row, rate)
 		}
+
 		if peers := w.rankedPeers(result.Rate); ours != nil && len(peers) > 0 {
 			ratio = withRange(rates(ours).Over(rates(peers[len(peers)-1])), "**%s**")
 		}
 		row = append(row, ratio)
+
 		for _, c := range costs {
 			lowest := append(w.rankedPeers(c.metric), nil)[0]
 			row = append(row, median(ours, c.metric)+" / "+median(lowest, c.metric))
@@ -181,7 +192,8 @@ func keyedTable(all []*workload) table {
 		if direct != nil {
 			share = fmt.Sprintf("**%.0f%%**", 100*keyed.Median(result.Rate)/direct.Median(result.Rate))
 		}
-		t.add(w.String(), median(keyed, result.Rate), median(direct, result.Rate), share, median(keyed, result.P50), median(keyed, result.P99), runs(keyed))
+		t.add(w.String(), median(keyed, result.Rate), median(direct, result.Rate), share, median(keyed, result.P50),
+			median(keyed, result.P99), runs(keyed))
 	}
 	return t
 }

@@ -82,8 +82,37 @@ func (w *workload) rankedPeers(m result.Metric) []*result.Series {
 
 // String describes the parameters that matter in the workload's mode.
 func (w *workload) String() string {
+	terms := w.modeTerms()
+
+	if w.Keys > 0 {
+		terms = append(terms, count(w.Keys, "key"))
+	}
+	if w.Values == "json" {
+		terms = append(terms, "JSON")
+	}
+	if w.Codec != "" {
+		terms = append(terms, "codec "+w.Codec)
+	}
+	if w.Delay > 0 {
+		terms = append(terms, fmt.Sprintf("%g ms of delay", float64(w.Delay.Microseconds())/1e3))
+	}
+	if w.Nodes != 3 {
+		terms = append(terms, count(w.Nodes, "node"))
+	}
+	if w.DiskLimit > 0 {
+		terms = append(terms, thousands(w.DiskLimit)+" MB/s disk")
+	}
+	if !w.Durable {
+		terms = append(terms, "unsynced")
+	}
+	return strings.Join(terms, ", ")
+}
+
+// modeTerms describes the parameters whose meaning depends on the mode.
+func (w *workload) modeTerms() []string {
 	size := byteSize(int64(w.ValueSize))
 	partitions := count(w.Partitions, "partition")
+
 	var terms []string
 	switch w.Mode {
 	case "produce", "keyed", "dedup", "live", "flood":
@@ -129,34 +158,14 @@ func (w *workload) String() string {
 	default:
 		terms = []string{partitions}
 	}
+
 	if w.Arrivals > 0 {
 		terms = []string{w.Mode, size, thousands(w.Arrivals) + " calls/s"}
 		if w.Partitions > 1 {
 			terms = append(terms, partitions)
 		}
 	}
-	if w.Keys > 0 {
-		terms = append(terms, count(w.Keys, "key"))
-	}
-	if w.Values == "json" {
-		terms = append(terms, "JSON")
-	}
-	if w.Codec != "" {
-		terms = append(terms, "codec "+w.Codec)
-	}
-	if w.Delay > 0 {
-		terms = append(terms, fmt.Sprintf("%g ms of delay", float64(w.Delay.Microseconds())/1e3))
-	}
-	if w.Nodes != 3 {
-		terms = append(terms, count(w.Nodes, "node"))
-	}
-	if w.DiskLimit > 0 {
-		terms = append(terms, thousands(w.DiskLimit)+" MB/s disk")
-	}
-	if !w.Durable {
-		terms = append(terms, "unsynced")
-	}
-	return strings.Join(terms, ", ")
+	return terms
 }
 
 func displayName(subject string) string {
