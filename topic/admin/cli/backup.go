@@ -34,10 +34,12 @@ func runBackup(ctx context.Context, args []string, con console) error {
 	out := f.String("out", "", "backup `file` to create")
 	since := f.String("since", "", "backup `file` to continue (default: a full backup)")
 	query := f.params(operation("backup"))
+
 	return f.ask(args, func() string { return missing("-out", *out == "") }, func(c *client.Client) error {
 		if _, err := os.Lstat(*out); !errors.Is(err, fs.ErrNotExist) {
 			return cmp.Or(err, fmt.Errorf("%s exists", *out))
 		}
+
 		var previous backup.Summary
 		if *since != "" {
 			files, err := openBackups([]string{*since})
@@ -49,11 +51,13 @@ func runBackup(ctx context.Context, args []string, con console) error {
 				return err
 			}
 		}
+
 		response, err := post(ctx, c, "/backup", query(), strings.NewReader(string(previous.Cursor)))
 		if err != nil {
 			return err
 		}
 		defer response.Body.Close()
+
 		var s backup.Summary
 		err = createFile(*out, func(w io.Writer) (err error) {
 			m := startMeter(con.err, "received", io.TeeReader(response.Body, w), 0)
@@ -64,6 +68,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 			}
 			return err
 		})
+
 		if err == nil {
 			err = f.show(written{*out, append([]string{}, s.Topics...), s.Bytes, uint64(s.Lost)}, "wrote %s to %s (%d bytes)\n",
 				api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
@@ -141,6 +146,7 @@ func (f *flags) sendArchives(
 		defer m.stop()
 		return send(m)
 	}
+
 	var restored api.RestoredBackup
 	err := metered(func(r io.Reader) error {
 		response, err := post(ctx, c, "/restore", query, r)
@@ -153,6 +159,7 @@ func (f *flags) sendArchives(
 		}
 		return nil
 	})
+
 	if refusal := err; client.TooLarge(refusal) {
 		fmt.Fprintln(f.io.err, "a proxy limits the size of a request: sending pieces")
 		err = metered(func(r io.Reader) (err error) {
@@ -163,6 +170,7 @@ func (f *flags) sendArchives(
 	if err != nil {
 		return err
 	}
+
 	return f.show(restored, "restored %s as of %s: %s\n",
 		api.Plural(len(restored.Topics), "topic", "topics"), taken.Format(time.RFC3339), strings.Join(restored.Topics, " "))
 }

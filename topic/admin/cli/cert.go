@@ -60,8 +60,10 @@ func runCertStep(step string, args []string, io console) error {
 	if err := f.parse(args, false); err != nil {
 		return err
 	}
+
 	var err error
-	switch change.Add, err = wanted.requests(); {
+	change.Add, err = wanted.requests()
+	switch {
 	case err != nil:
 		return err
 	case *dir == "":
@@ -71,6 +73,7 @@ func runCertStep(step string, args []string, io console) error {
 	case (step == "init" || step == "add") && len(change.Add) == 0:
 		return cmdline.Usagef("-members or -clients is missing")
 	}
+
 	var entries []certdir.Entry
 	if step == "list" {
 		entries, err = certdir.List(*dir)
@@ -113,6 +116,7 @@ func (c *certFlags) requests() ([]certdir.Request, error) {
 	members := cmdline.Split(c.members)
 	clients := cmdline.Split(c.clients)
 	hosts := cmdline.Split(c.hosts)
+
 	if len(members) == 0 && (c.shared || len(hosts) > 0) {
 		return nil, cmdline.Usagef("-hosts and -shared need -members")
 	}
@@ -128,6 +132,7 @@ func (c *certFlags) requests() ([]certdir.Request, error) {
 			return nil, cmdline.Usagef("-hosts %q: want a host name or IP address, without a scheme or port", host)
 		}
 	}
+
 	hosts = append(hosts, "localhost", "127.0.0.1", "::1")
 	var requests []certdir.Request
 	for _, name := range members {

@@ -98,7 +98,9 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 	https := f.Bool("https", false, "connect over HTTPS, trusting the system's authorities")
 	ca := cmdline.FileFlag(f.FlagSet, "http-ca", "connect over HTTPS, trusting the authorities in this PEM `file`")
 	token := cmdline.FileFlag(f.FlagSet, "api-token-file", "`file` with the API's bearer token")
-	dir := cmdline.FileFlag(f.FlagSet, "cert-dir", "the operator's or a member's `directory` from the command cert, for -http-ca and -api-token-file ["+certDirVariable+"]")
+	dir := cmdline.FileFlag(f.FlagSet, "cert-dir",
+		"the operator's or a member's `directory` from the command cert, for -http-ca and -api-token-file ["+certDirVariable+"]")
+
 	return func() (c client.Credentials, err error) {
 		dir.Path = cmp.Or(dir.Path, os.Getenv(certDirVariable))
 		if dir.Given() && certdir.IsRoot(dir.Path) {
@@ -110,6 +112,7 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 		if own := dir.In(certdir.TokenFile); dir.Given() && !token.Given() && own.Exists() {
 			token = own
 		}
+
 		if ca.Given() {
 			text, err := ca.PEM()
 			if err != nil {
@@ -122,6 +125,7 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 		} else if *https {
 			c.TLS = &tls.Config{}
 		}
+
 		c.Token, err = token.Secret()
 		c.Token = cmp.Or(c.Token, f.io.token)
 		return c, err

@@ -72,7 +72,8 @@ func commands() []command {
 		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
 		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
 		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup file", runBackup},
-		{"archive", "status|points|verify|read|restore|...", "watch the archive (the continuous backup), and restore to a point in time", runArchive},
+		{"archive", "status|points|verify|read|restore|...",
+			"watch the archive (the continuous backup), and restore to a point in time", runArchive},
 		{"restore", "FILE...", "create the topics that backup files hold", runRestore},
 		{"status", "", "who leads what, and who is behind", runStatus},
 		{"health", "", "what is wrong, and what to do", runHealth},
@@ -90,6 +91,7 @@ func commands() []command {
 		{"completion", "bash|zsh|fish", "print a script that completes commands and flags", runCompletion},
 		{"recover", "-dirs DIR,... [-yes] | STEP ...", "make a cluster again whose majority is lost", runRecover},
 	}...)
+
 	slices.SortFunc(all, func(a, b command) int { return cmp.Compare(a.name, b.name) })
 	return all
 }

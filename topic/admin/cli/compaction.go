@@ -24,6 +24,7 @@ func runPut(ctx context.Context, args []string, io console) error {
 	value := f.String("value", "", "the record's `value`")
 	tombstone := f.Bool("delete", false, "write a tombstone instead of a value")
 	next := f.Int64("if-next", 0, "append only if this is the partition's next `offset`")
+
 	return f.ask(args, func() string {
 		switch {
 		case *tombstone == f.given("value"):
@@ -40,6 +41,7 @@ func runPut(ctx context.Context, args []string, io console) error {
 		if f.given("if-next") {
 			request.IfNext = next
 		}
+
 		var at api.PutAnswer
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, "/put"), nil, request, &at); err != nil {
 			return err

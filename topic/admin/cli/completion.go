@@ -126,6 +126,8 @@ func runCompletion(ctx context.Context, args []string, con console) error {
 	for _, before := range slices.Backward(slices.Sorted(maps.Keys(all))) {
 		fmt.Fprintf(&cases, sh.match, before, strings.Join(all[before], " "))
 	}
-	_, err := strings.NewReplacer("{cli}", con.name, "{fn}", "_"+con.name+"_complete", "{cases}", cases.String()).WriteString(con.out, sh.script)
+
+	placeholders := strings.NewReplacer("{cli}", con.name, "{fn}", "_"+con.name+"_complete", "{cases}", cases.String())
+	_, err := placeholders.WriteString(con.out, sh.script)
 	return err
 }

@@ -49,10 +49,12 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	c := consuming{out: bufio.NewWriterSize(io.out, 64<<10), errs: io.err, name: io.name}
 	f.StringVar(&c.topic, "topic", "", "`name` of the topic")
 	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
-	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end, an `offset`, -N for the last N, an RFC 3339 time, or a time such as '1h ago'")
+	f.StringVar(&c.from, "from", "start",
+		"where to begin in each partition: start, end, an `offset`, -N for the last N, an RFC 3339 time, or a time such as '1h ago'")
 	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
 	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
+
 	return f.ask(args, func() string {
 		switch _, err := api.ParseOrigin(c.from); {
 		case c.topic == "":
@@ -182,8 +184,8 @@ type piece struct {
 	last bool   // there is no more
 }
 
-// stream prints what one node has to give. opening bounds only the time until
-// that begins.
+// stream prints the records that one node sends. The context opening bounds only the
+// wait for the response to begin.
 func (c *consuming) stream(
 	ctx, opening context.Context,
 	remote *client.Client,
@@ -194,6 +196,7 @@ func (c *consuming) stream(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	opened := context.AfterFunc(opening, cancel)
+
 	q := url.Values{
 		"partition": {api.Itoa(partition)},
 		"from":      {from},
@@ -208,6 +211,7 @@ func (c *consuming) stream(
 	if !opened() {
 		return got, &client.RemoteError{Outcome: stele.OutcomeRetry, Text: opening.Err().Error(), Answered: false}
 	}
+
 	got.next = answer.Header.Get(api.OffsetHeader)
 	r := bufio.NewReaderSize(answer.Body, 256<<10)
 	for {
@@ -219,6 +223,7 @@ func (c *consuming) stream(
 				Answered: false,
 			}
 		}
+
 		var line struct {
 			api.RecordLine
 			api.LastLine
@@ -241,6 +246,7 @@ func (c *consuming) stream(
 		case line.Next != nil:
 			return piece{api.Itoa(*line.Next), true}, nil
 		}
+
 		if !c.print(&line.RecordLine, text, r.Buffered() == 0) {
 			return got, nil
 		}

@@ -23,7 +23,7 @@ type flags struct {
 
 func newFlags(name, about string, out console) *flags {
 	f := &flags{FlagSet: flag.NewFlagSet(name, flag.ContinueOnError), io: out}
-	f.SetOutput(io.Discard) // errors are told by run
+	f.SetOutput(io.Discard) // errors are reported by run
 	f.Usage = func() {
 		var list strings.Builder
 		f.SetOutput(&list)

@@ -35,6 +35,7 @@ func runInspect(_ context.Context, args []string, io console) error {
 	if f.NArg() == 0 {
 		return cmdline.Usagef("want one directory or several")
 	}
+
 	var all inspect.Inspection
 	for _, dir := range f.Args() {
 		d := inspect.Dir(filepath.Clean(dir))
@@ -45,6 +46,7 @@ func runInspect(_ context.Context, args []string, io console) error {
 	if len(all.Directories) > 1 {
 		all.Compare()
 	}
+
 	if *asJSON {
 		enc := json.NewEncoder(io.out)
 		enc.SetIndent("", "  ")
@@ -54,6 +56,7 @@ func runInspect(_ context.Context, args []string, io console) error {
 	} else if err := all.Print(io.out); err != nil {
 		return err
 	}
+
 	switch {
 	case all.Damaged:
 		return errors.New(all.Verdict())

@@ -35,6 +35,7 @@ func runPutKey(ctx context.Context, args []string, con console) error {
 	text := f.String("value", "", "the `value`")
 	stdin := f.Bool("stdin", false, "read the value from standard input")
 	f.destructive()
+
 	return f.ask(args, func() string {
 		if *stdin == f.given("value") {
 			return "want either -value or -stdin"
@@ -51,6 +52,7 @@ func runPutKey(ctx context.Context, args []string, con console) error {
 		if len(value) > kv.MaxValueSize {
 			return fmt.Errorf("the value has more than %d bytes", kv.MaxValueSize)
 		}
+
 		query := given()
 		path := "/kv/" + url.PathEscape(query.Get("store")) + "/entry"
 		query.Del("store")

@@ -86,6 +86,7 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 	if a.Local != "" {
 		fmt.Fprintf(out, "As %s knows it, which may be old: no leader of the metadata was found\n\n", a.Local)
 	}
+
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tID\tSEAT\tSTATE\tHEARD\tADDRESS\tREPLICAS\tMOVES")
 	for _, m := range a.Members {
@@ -95,6 +96,7 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
+
 	for _, m := range a.Moves {
 		if m.To == "" {
 			fmt.Fprintf(out, "%s/%d drops its replica on %s\n", m.Topic, m.Partition, m.From)
@@ -106,12 +108,14 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 		}
 		fmt.Fprintf(out, "%s/%d is on its way to %s%s\n", m.Topic, m.Partition, m.To, instead)
 	}
+
 	for _, m := range a.Members {
 		printLeaving((&api.LeavingInfo{Name: m.Name, Next: m.Next, Blocked: m.Blocked}), out)
 	}
 	for _, r := range a.Strays {
 		fmt.Fprintf(out, "replica %d is in the metadata's group, and no member is it: forget -replica %d\n", r, r)
 	}
+
 	printRecovery(a, out)
 	fmt.Fprintf(out, "cluster %s\n", a.ClusterID)
 	return nil
@@ -169,6 +173,7 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 	whenPossible := f.Bool("when-possible", false, "begin also if something is in the way, and go on when that is gone")
 	wait := f.Bool("wait", false, "return when the node is out, however long that takes")
 	f.destructive()
+
 	return f.ask(args, func() string {
 		switch {
 		case *name == "":
@@ -188,23 +193,15 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 			}
 			return f.show(a, "%s stays\n", a.Name)
 		}
+
 		q := url.Values{}
 		if *force {
 			q.Set("force", "true")
 		}
 		if *plan {
-			var a api.PlanAnswer
-			if err := c.CallJSON(ctx, http.MethodGet, path, q, nil, &a); err != nil {
-				return err
-			}
-			if err := f.showPlan(&a); err != nil {
-				return err
-			}
-			if len(a.Blocked) > 0 && !*whenPossible {
-				return cmdline.Exit(cmdline.ExitBlocked, a.Name+" cannot leave as things are")
-			}
-			return nil
+			return f.planDecommission(ctx, c, path, q, *whenPossible)
 		}
+
 		if *whenPossible {
 			q.Set("when-possible", "true")
 		}
@@ -218,19 +215,35 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 		if err := f.showAs(begun, func(w io.Writer) { printDeparture(&begun.DepartureAnswer, w) }); err != nil || !*wait {
 			return err
 		}
-		return f.watchOut(ctx, c, begun.DepartureAnswer)
+		return f.watchDecommission(ctx, c, begun.DepartureAnswer)
 	})
 }
 
-// watchOut tells how a node leaves, until it is no member any more. It asks the
-// nodes in turn: the one that leaves ends, and who cannot answer is passed over
-// for as long as another one can.
-func (f *flags) watchOut(ctx context.Context, c *client.Client, last api.DepartureAnswer) error {
+// planDecommission shows what a decommission would do. It fails if that is blocked, unless whenPossible is set.
+func (f *flags) planDecommission(ctx context.Context, c *client.Client, path string, q url.Values, whenPossible bool) error {
+	var a api.PlanAnswer
+	if err := c.CallJSON(ctx, http.MethodGet, path, q, nil, &a); err != nil {
+		return err
+	}
+	if err := f.showPlan(&a); err != nil {
+		return err
+	}
+
+	if len(a.Blocked) > 0 && !whenPossible {
+		return cmdline.Exit(cmdline.ExitBlocked, a.Name+" cannot leave as things are")
+	}
+	return nil
+}
+
+// watchDecommission prints the progress of a decommission until the node is no longer a member.
+// The leaving node stops eventually, so the client skips nodes that do not respond.
+func (f *flags) watchDecommission(ctx context.Context, c *client.Client, last api.DepartureAnswer) error {
 	for {
 		var a api.ClusterAnswer
 		if err := c.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a); err != nil {
 			return fmt.Errorf("the decommission goes on, and where it stands is not known: %w", err)
 		}
+
 		m, ok := memberByID(&a, last.ID)
 		switch {
 		case !ok:
@@ -242,7 +255,8 @@ func (f *flags) watchOut(ctx context.Context, c *client.Client, last api.Departu
 			}, "%s is out\n", last.Name)
 		case m.Departure == "":
 			return fmt.Errorf("the decommission of %s was taken back", last.Name)
-		case m.Departure != last.Departure || uint64(m.Replicas) != last.Replicas || m.Next != last.Next || !slices.Equal(m.Blocked, last.Blocked):
+		case m.Departure != last.Departure || uint64(m.Replicas) != last.Replicas ||
+			m.Next != last.Next || !slices.Equal(m.Blocked, last.Blocked):
 			last.Departure = m.Departure
 			last.Replicas = uint64(m.Replicas)
 			last.Next = m.Next
@@ -251,6 +265,7 @@ func (f *flags) watchOut(ctx context.Context, c *client.Client, last api.Departu
 				return err
 			}
 		}
+
 		if clock.Sleep(ctx, clock.System(), 500*time.Millisecond, nil) != nil {
 			return ctx.Err()
 		}
@@ -311,6 +326,7 @@ func printRecovery(a *api.ClusterAnswer, out io.Writer) {
 	if epoch := api.HeldBy(a.Recoveries); epoch != 0 {
 		held = fmt.Sprintf("what was set aside is held: recover end-hold -epoch %d", epoch)
 	}
-	fmt.Fprintf(out, "recovery epoch %d, plan %s of %s: left behind %s; %s from one replica, %d lost; %s\n", r.Epoch, r.Plan, r.Planned.Format(time.RFC3339),
+	fmt.Fprintf(out, "recovery epoch %d, plan %s of %s: left behind %s; %s from one replica, %d lost; %s\n",
+		r.Epoch, r.Plan, r.Planned.Format(time.RFC3339),
 		api.Plural(len(r.LeftBehind), "node", "nodes"), api.Plural(r.Forced, "partition went on", "partitions went on"), r.Lost, held)
 }

@@ -66,12 +66,15 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	p := producing{maxBytes: batchBytes}
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
-	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
+	f.StringVar(&p.separator, "key-separator", "",
+		"what is before the first `separator` of a line is its key (default none: lines have no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
+
 	return f.ask(args, func() string {
 		var err error
-		switch p.acks, err = api.ParseAcks(*acks); {
+		p.acks, err = api.ParseAcks(*acks)
+		switch {
 		case err != nil:
 			return "-" + err.Error()
 		case p.topic == "":
@@ -84,14 +87,14 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		p.client = c
 		start := time.Now()
 		err := p.run(ctx, io.in)
+
 		seconds := max(time.Since(start).Seconds(), 1e-9)
 		text := fmt.Sprintf("%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n",
 			p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
 		if p.repeats > 0 {
 			text += fmt.Sprintf("%d of them were sent again and may be there twice\n", p.repeats)
 		}
-		err = cmp.Or(err, f.show(map[string]int64{"records": p.acked, "bytes": p.bytes, "repeated": p.repeats}, "%s", text))
-		return err
+		return cmp.Or(err, f.show(map[string]int64{"records": p.acked, "bytes": p.bytes, "repeated": p.repeats}, "%s", text))
 	})
 }
 

@@ -197,7 +197,7 @@ func quarantinedName(q *api.QuarantinedInfo) string {
 	return q.Dir
 }
 
-// showQuarantined tells a person all of it, and what may be done; held is as of heldBy.
+// showQuarantined prints all details, and what an operator can do; held is as of heldBy.
 func showQuarantined(q *api.QuarantinedInfo, out io.Writer, held uint64) {
 	fmt.Fprintf(out, "%s\n  why: %s (%s), since %s\n", quarantinedName(q), q.Reason, orDash(q.Kind), quarantinedSince(q))
 	if q.Topic != "" {
@@ -216,13 +216,14 @@ func showQuarantined(q *api.QuarantinedInfo, out io.Writer, held uint64) {
 	fmt.Fprintf(out, "  %s\n", quarantineAdvice(q, held))
 }
 
-// quarantineAdvice is what may be done with it.
+// quarantineAdvice returns what an operator can do with a quarantined directory.
 func quarantineAdvice(q *api.QuarantinedInfo, held uint64) string {
 	const giveUp = "nobody can prove that it is over, so that only a person can give it up, with the node stopped: reclaim -dir"
 	byHand := "it can be read and restored; " + giveUp
 	if len(q.Logs) == 0 {
 		byHand = giveUp
 	}
+
 	switch stele.Fate(q.Fate) {
 	case stele.FateDeleted:
 		if held != 0 {
@@ -257,6 +258,7 @@ func runQuarantineShow(ctx context.Context, args []string, io console) error {
 	from := f.Uint64("from", 0, "begin at this `offset`")
 	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	asJSON := f.Bool("json", false, "print JSON")
+
 	return f.ask(args, func() string {
 		switch {
 		case *entry == "":
@@ -278,6 +280,7 @@ func runQuarantineShow(ctx context.Context, args []string, io console) error {
 		if *partition < 0 {
 			return showEntry(ctx, c, *dir, *entry, *asJSON, io.out)
 		}
+
 		out := &shownRecords{out: bufio.NewWriterSize(io.out, 64<<10), json: *asJSON, left: *n}
 		source := stele.QuarantineSource{
 			Dir:       short(*entry),
@@ -350,11 +353,13 @@ func (s *shownRecords) online(ctx context.Context, c *client.Client, source stel
 	if s.left > 0 {
 		q.Set("n", api.Itoa(s.left))
 	}
+
 	answer, err := c.Do(ctx, c.Addrs[0], http.MethodGet, quarantinePath(source.Dir, "/records"), q, nil)
 	if err != nil {
 		return err
 	}
 	defer answer.Body.Close()
+
 	dec := json.NewDecoder(answer.Body)
 	for {
 		var l struct {
@@ -378,11 +383,14 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 	f := newFlags("quarantine restore", quarantineRestoreAbout, io)
 	entries := f.String("entry", "", "`names` of directories, all of one life of a topic: a,b,c")
 	name := f.String("topic", "", "`name` of the new topic")
-	partitions := f.Uint("partitions", 0, "how many partitions it gets; 0: as many as the old one, if that is known. Keys keep\ntheir partitions only if it is the number that that one had")
+	partitions := f.Uint("partitions", 0,
+		"how many partitions it gets; 0: as many as the old one, if that is known. Keys keep\n"+
+			"their partitions only if it is the number that that one had")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
 	partial := f.Bool("partial", false, "restore what there is, although partitions are missing or damaged")
 	resume := f.Bool("resume", false, "go on with a restore that was interrupted")
 	asJSON := f.Bool("json", false, "print what was done as JSON")
+
 	return f.ask(args, func() string {
 		switch {
 		case *entries == "":
@@ -397,6 +405,7 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 		if err := oneNode(c); err != nil {
 			return err
 		}
+
 		request := api.RestoreRequest{
 			Topic:      *name,
 			Partitions: uint32(*partitions),
@@ -407,10 +416,12 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 		for _, e := range strings.Split(*entries, ",") {
 			request.Dirs = append(request.Dirs, short(e))
 		}
+
 		var a api.RestoreAnswer
 		if err := c.CallJSON(ctx, http.MethodPost, "/quarantine/restore", nil, request, &a); err != nil {
 			return withRestoreFlags(err)
 		}
+
 		if *asJSON {
 			if err := writeIndented(io.out, a); err != nil {
 				return err
@@ -437,7 +448,8 @@ func withRestoreFlags(err error) error {
 }
 
 func printRestore(a *api.RestoreAnswer, out io.Writer) {
-	fmt.Fprintf(out, "%s: %s in %s\n", a.Topic, api.Plural(a.Records, "record", "records"), api.Plural(len(a.Partitions), "partition", "partitions"))
+	fmt.Fprintf(out, "%s: %s in %s\n", a.Topic, api.Plural(a.Records, "record", "records"),
+		api.Plural(len(a.Partitions), "partition", "partitions"))
 	for _, p := range a.Partitions {
 		switch {
 		case p.Dir == "":

@@ -78,12 +78,13 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 	f.StringVar(&cfg.Dir, "dir", "", "data `directory` of the stopped node")
 	entry := f.String("entry", "", "`name` of the directory, as list prints it, or topics/NAME")
 	f.StringVar(&cfg.Topic, "topic", "", "`name` of the topic that it is of")
-	life := f.String("incarnation", "", "`id` of the topic's life, 32 hexadecimal digits")
+	incarnation := f.String("incarnation", "", "`id` of the topic's life, 32 hexadecimal digits")
 	replica := f.Uint64("replica", 0, "the files of one log are in it, of this replica's `number`")
 	partition := f.Uint64("partition", 0, "with -replica: of this partition's `number`")
 	yes := f.Bool("yes", false, "do it")
+
 	return f.ask(args, func() string {
-		id, err := storage.ParseIncarnation(*life)
+		id, err := storage.ParseIncarnation(*incarnation)
 		switch {
 		case f.json():
 			return "-json does not go with adopt"
@@ -96,6 +97,7 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 		case *partition > math.MaxUint32:
 			return fmt.Sprintf("-partition %d: want a number from 0", *partition)
 		}
+
 		cfg.Incarnation = id
 		cfg.Entry = *entry
 		cfg.DryRun = !*yes
@@ -107,6 +109,7 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 		if err != nil {
 			return err
 		}
+
 		for _, l := range got.Logs {
 			fmt.Fprintf(io.out, "  partition %d: replica %d, whole, offsets %d to %d\n", l.Partition, l.Replica, l.Start, l.End)
 		}

@@ -82,10 +82,12 @@ func runQueue(ctx context.Context, args []string, io console) error {
 		action = args[0]
 		args = args[1:]
 	}
+
 	steps := generated("queue")
 	if i := slices.Index(namesOf(steps), action); i >= 0 {
 		return steps[i].run(ctx, args, io)
 	}
+
 	io.words.addSteps(append(namesOf(steps), "list", "receive", "ack", "nack", "extend", "reject")...)
 	f := newFlags("queue", queueAbout+"\nThese explain their own flags with -h:\n\n"+synopsis("queue", steps), io)
 	topic := f.String("topic", "", "`name` of the topic")
@@ -94,6 +96,7 @@ func runQueue(ctx context.Context, args []string, io console) error {
 	for flag, usage := range queueFlags() {
 		f.Func(flag, usage, func(value string) error { query.Add(flag, value); return nil })
 	}
+
 	return f.ask(args, func() string {
 		return cmp.Or(missing("the action", action == ""), missing("-topic", *topic == ""), missing("-name", *name == "" && action != "list"))
 	}, func(c *client.Client) error {
@@ -136,7 +139,7 @@ func (f *flags) listQueues(ctx context.Context, c *client.Client, topic string, 
 	return w.Flush()
 }
 
-// noteLetters tells how many dead letters of a queue wait, if any. A column would break the scripts
+// noteLetters prints how many dead letters of a queue wait, if any. A column would break the scripts
 // that read the last one of a list.
 func (f *flags) noteLetters(topic, queue string, waiting *api.Letters) {
 	if waiting != nil && *waiting > 0 {

@@ -101,7 +101,8 @@ func runRecoverAll(args []string, io console) error {
 	f := newFlags("recover", recoverAbout, io)
 	list := f.String("dirs", "", "`directories` of all nodes that are left, in one call: DIR,DIR,...")
 	yes := f.Bool("yes", false, "do what the plan says, to all of them")
-	file := f.String("plan", "", "the new `file` in which -yes keeps the plan, to apply it again after a crash (default recovery-plan-EPOCH.json)")
+	file := f.String("plan", "",
+		"the new `file` in which -yes keeps the plan, to apply it again after a crash (default recovery-plan-EPOCH.json)")
 	if err := f.parse(args, false); err != nil {
 		return err
 	}
@@ -158,7 +159,8 @@ func unlessBegun(err error, surveys []stele.Survey, dirs []string) error {
 	if len(behind) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w; if recovery %d was interrupted, go on with its plan %v, which -yes had kept in recovery-plan-%d.json or in the file that -plan named: {cli} recover apply -plan FILE -dir DIR, for %s",
+	return fmt.Errorf("%w; if recovery %d was interrupted, go on with its plan %v, "+
+		"which -yes had kept in recovery-plan-%d.json or in the file that -plan named: {cli} recover apply -plan FILE -dir DIR, for %s",
 		err, newest.Epoch, newest.Plan, newest.Epoch, strings.Join(behind, " and "))
 }
 
@@ -286,7 +288,8 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	}
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("%w: if it is the plan of a recovery that was interrupted, go on with {cli} recover apply -plan %s -dir DIR, for each directory; else name another file by -plan", err, file)
+		return fmt.Errorf("%w: if it is the plan of a recovery that was interrupted, "+
+			"go on with {cli} recover apply -plan %s -dir DIR, for each directory; else name another file by -plan", err, file)
 	}
 	if err != nil {
 		return err

@@ -29,7 +29,8 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		}
 		line("  %s (%v, at %s) %s; replicas set aside: %d", n.Name, n.Node, n.Addr, what, len(n.SetAside))
 	}
-	line("\nExcluded for good, because no directory was given. If one is still readable, stop and add it: it may have data that the others lack")
+	line("\nExcluded for good, because no directory was given. " +
+		"If one is still readable, stop and add it: it may have data that the others lack")
 	for _, m := range p.LeftBehind {
 		line("  %s (%v, at %s)", m.Name, m.Node, m.Addr)
 	}
@@ -87,7 +88,9 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	for _, n := range p.Nodes {
 		join = append(join, n.Addr)
 	}
-	line("\nTo grow the cluster again, start nodes on empty directories, with new names or those of the lost nodes:\n  node -name NAME -join %s -advertise ITS_ADDRESS -http ...", strings.Join(join, ","))
+	line("\nTo grow the cluster again, start nodes on empty directories, with new names or those of the lost nodes:\n"+
+		"  node -name NAME -join %s -advertise ITS_ADDRESS -http ...", strings.Join(join, ","))
 	line("Without -join, they join only if one of their -peers has survived. Otherwise they create a second, empty cluster.")
-	line("\nKeep the excluded nodes off, so that they cannot contact the survivors. Delete their directories only after you have checked the recovered cluster.\n")
+	line("\nKeep the excluded nodes off, so that they cannot contact the survivors. " +
+		"Delete their directories only after you have checked the recovered cluster.\n")
 }

@@ -91,6 +91,7 @@ func runRulesCan(_ context.Context, args []string, io console) error {
 	f.StringVar(&asked.Group, "group", "", "`name` of a consumer group")
 	f.StringVar(&asked.Store, "store", "", "`name` of a key-value store, lease set, scheduler or state machine")
 	f.StringVar(&asked.Producer, "producer", "", "`name` of a producer or transactor")
+
 	text, rules, err := parseRulesFlags(f, args)
 	if err != nil {
 		return err
@@ -102,10 +103,12 @@ func runRulesCan(_ context.Context, args []string, io console) error {
 	if err != nil {
 		return err
 	}
+
 	if line := rules.Line(a); line > 0 {
 		rule := strings.Join(strings.Fields(strings.Split(text, "\n")[line-1]), " ")
 		return f.show(ruleAnswer{true, line, rule}, "yes, by line %d: %s\n", line, rule)
 	}
+
 	if err := f.show(ruleAnswer{}, "no\n"); err != nil {
 		return err
 	}

@@ -209,7 +209,8 @@ func (v *view) mixed() error {
 	if len(all) < 2 {
 		return nil
 	}
-	text := fmt.Sprintf("these nodes are of %d clusters. One has to be given up, or the addresses are not what was meant: ask the nodes of one alone", len(all))
+	text := fmt.Sprintf("these nodes are of %d clusters. "+
+		"One has to be given up, or the addresses are not what was meant: ask the nodes of one alone", len(all))
 	for _, c := range all {
 		text += "\n  " + c.String()
 	}
@@ -287,7 +288,7 @@ type groupView struct {
 	known     api.PartitionInfo          // of a partition, as the nodes that answer know it
 }
 
-// led is who leads, or why nobody is known to.
+// led names the leader, or says why none is known.
 func (g *groupView) led() string {
 	switch {
 	case g.known.Lost:
@@ -304,7 +305,8 @@ func (g *groupView) note() string {
 	case led == "lost":
 		return "is lost: a forced recovery left no replica of it; copy the other partitions of its topic elsewhere, then delete it"
 	case led == "unreachable":
-		return "is unreachable: it is on " + strings.Join(g.known.On, ", ") + ", and none of them answers; start their nodes, or if they are lost for good see `{cli} recover -h`"
+		return "is unreachable: it is on " + strings.Join(g.known.On, ", ") +
+			", and none of them answers; start their nodes, or if they are lost for good see `{cli} recover -h`"
 	case led == "none" && g.topic == "":
 		return "has no leader: nothing of the cluster can be changed. " + daemon.NoLeaderHint
 	case led == "none":
@@ -334,6 +336,7 @@ func (v *view) groups() []*groupView {
 				gv = &groupView{topic: g.Topic, partition: g.Partition, on: map[string]api.GroupAnswer{}}
 				all[g.Group] = gv
 			}
+
 			gv.on[n.Name] = g
 			if g.Term > gv.term || (g.Term == gv.term && gv.leader == "") {
 				gv.term = g.Term
@@ -343,6 +346,7 @@ func (v *view) groups() []*groupView {
 			gv.watermark = max(gv.watermark, g.HighWatermark)
 		}
 	}
+
 	for _, p := range v.newest().Known {
 		gv := all[p.Group]
 		if gv == nil {
@@ -351,6 +355,7 @@ func (v *view) groups() []*groupView {
 		}
 		gv.known = p
 	}
+
 	return slices.SortedFunc(maps.Values(all), func(a, b *groupView) int {
 		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.partition, b.partition))
 	})

@@ -59,7 +59,8 @@ func runCreate(ctx context.Context, args []string, io console) error {
 func keepFlags(f *flags) func() api.KeepRequest {
 	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0: none")
 	bytes := new(int64)
-	cmdline.BytesVar(f.FlagSet, bytes, "keep-bytes", "remove the oldest records of a partition as long as this `size` stays, such as 10GB; 0: none")
+	cmdline.BytesVar(f.FlagSet, bytes, "keep-bytes",
+		"remove the oldest records of a partition as long as this `size` stays, such as 10GB; 0: none")
 	return func() api.KeepRequest { return api.Keeps(stele.Retention{Age: *age, Bytes: *bytes}) }
 }
 
@@ -89,7 +90,9 @@ type changedTopic struct {
 
 func runDelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("delete", deleteAbout, io)
-	grace := f.Duration("grace", 0, "keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. Without this flag the node's -delete-grace counts")
+	grace := f.Duration("grace", 0,
+		"keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. "+
+			"Without this flag the node's -delete-grace counts")
 	f.destructive()
 	return f.askTopic(args, func(c *client.Client, topic string) error {
 		q := url.Values{}

@@ -19,7 +19,8 @@ type build struct {
 }
 
 func runVersion(_ context.Context, args []string, con console) error {
-	f := newFlags("version", "Version shows with which Stele this program was built. It asks no node: `{cli} members` shows the cluster's version.", con)
+	f := newFlags("version",
+		"Version shows with which Stele this program was built. It asks no node: `{cli} members` shows the cluster's version.", con)
 	f.Bool("json", false, "print JSON")
 	if err := f.parse(args, false); err != nil {
 		return err

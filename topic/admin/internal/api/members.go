@@ -15,7 +15,7 @@ type ClusterAnswer struct {
 	Members   []MemberInfo `json:"members"`
 	Moves     []MoveInfo   `json:"moves"`
 	Strays    []uint64     `json:"strays,omitempty"` // replicas in the metadata's group that no member is
-	// Local names the node that answered from what it has, asking nobody: it may be old.
+	// Local names the node that responded from its local metadata, which may be stale.
 	Local string `json:"local,omitempty"`
 	// Recoveries are those that were forced, by epoch.
 	Recoveries []RecoveryInfo `json:"recoveries,omitempty"`
@@ -34,7 +34,7 @@ type MemberInfo struct {
 	Seat      string    `json:"seat"` // voter, learner or none, in the metadata's raft group
 	Observer  bool      `json:"observer,omitempty"`
 	State     string    `json:"state"` // see stateOf
-	Heard     time.Time `json:"heard"` // last, by the clock of whoever led the metadata then
+	Heard     time.Time `json:"heard"` // last contact, by the clock of the metadata leader at that time
 	Addr      string    `json:"addr"`
 	Zone      string    `json:"zone,omitempty"`
 	Replicas  int       `json:"replicas"`  // of partitions
@@ -106,7 +106,7 @@ func seatOf(s stele.Seat) string {
 }
 
 // stateOf says how a member is: alive or dead, how far it is on its way out, and
-// which new life takes its place, if one does.
+// which new incarnation takes its place, if one does.
 func stateOf(l stele.Liveness, successor stele.NodeID) string {
 	switch {
 	case successor != 0:
@@ -133,7 +133,7 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 	for _, r := range c.Strays {
 		a.Strays = append(a.Strays, uint64(r))
 	}
-	names := NamesOfMembers(c.Members)
+
 	at := map[stele.NodeID]int{}
 	successor := map[stele.NodeID]stele.NodeID{}
 	for _, m := range c.Members {
@@ -156,6 +156,7 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 		}
 		a.Members = append(a.Members, info)
 	}
+
 	if i, ok := at[c.Leader]; ok {
 		a.Leader = c.Members[i].Name
 	}
@@ -165,11 +166,19 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 			a.Members[i].Blocked = BlocksOf(l.Blocked)
 		}
 	}
+
+	a.addPlacement(topics, at, NamesOfMembers(c.Members))
+	return a
+}
+
+// addPlacement counts each member's replicas and lists the moves in progress. at maps a node to its index in a.Members.
+func (a *ClusterAnswer) addPlacement(topics []stele.Topic, at map[stele.NodeID]int, names map[stele.NodeID]string) {
 	of := func(id stele.NodeID, f func(*MemberInfo)) {
 		if i, ok := at[id]; ok {
 			f(&a.Members[i])
 		}
 	}
+
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			for _, r := range p.Replicas {
@@ -178,6 +187,7 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 			if p.Target == nil {
 				continue
 			}
+
 			move := MoveInfo{Topic: t.Name, Partition: p.Index, To: names[p.Target.Add.Node]}
 			of(p.Target.Add.Node, func(m *MemberInfo) { m.MovesIn++ })
 			for _, r := range p.Replicas {
@@ -189,10 +199,9 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 			a.Moves = append(a.Moves, move)
 		}
 	}
-	return a
 }
 
-// NamesOfMembers are the members' names; of several lives of a name each has its
+// NamesOfMembers are the members' names; of several incarnations of a name each has its
 // id behind it.
 func NamesOfMembers(members []stele.Member) map[stele.NodeID]string {
 	lives := map[string]int{}

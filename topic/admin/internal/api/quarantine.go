@@ -69,6 +69,7 @@ func QuarantinedOf(q *stele.Quarantined) QuarantinedInfo {
 		Bytes:  q.Bytes,
 		Logs:   []quarantinedLogInfo{},
 	}
+
 	if q.ReasonErr != nil {
 		info.Reason = "not known: " + q.ReasonErr.Error()
 	}
@@ -86,6 +87,7 @@ func QuarantinedOf(q *stele.Quarantined) QuarantinedInfo {
 	} else if q.Kept != nil {
 		info.Kept = q.Kept.Error()
 	}
+
 	for _, l := range q.Logs {
 		info.Logs = append(info.Logs, quarantinedLogInfo{l.Partition, uint64(l.Replica), l.Bytes, int64(l.Start)})
 	}

@@ -63,7 +63,19 @@ func QueueOf(name string, s stele.QueueStatus) Queue {
 	c := s.Config
 	c.RetryDelay, c.MaxRetryDelay = queuestate.RetryDelays(c.RetryDelay, c.MaxRetryDelay)
 	return Queue{
-		QueueStatus{name, s.Depth, s.Leased, s.Delayed, s.Failed, s.OldestAge.String(), s.Acked, s.DeadLettered, s.Removed, s.Canceled, s.Paused, nil},
+		QueueStatus{
+			Name:         name,
+			Depth:        s.Depth,
+			Leased:       s.Leased,
+			Delayed:      s.Delayed,
+			Failed:       s.Failed,
+			OldestAge:    s.OldestAge.String(),
+			Acked:        s.Acked,
+			DeadLettered: s.DeadLettered,
+			Removed:      s.Removed,
+			Canceled:     s.Canceled,
+			Paused:       s.Paused,
+		},
 		c.Visibility.String(), c.DeadLetter, c.MaxAttempts, c.RetryDelay.String(), c.MaxRetryDelay.String(), c.Timeout.String(), c.DeleteFinished,
 	}
 }
@@ -121,8 +133,18 @@ func DeadLetterOf(l *stele.QueueDeadLetter, c Content) DeadLetter {
 	case l.Rejected:
 		state = "rejected"
 	}
-	// Anyone who may write to the dead-letter topic can make up a long error.
-	return DeadLetter{int64(l.Offset), c, l.Origin.Partition, int64(l.Origin.Offset), state, l.Attempts, fmt.Sprintf("%.1024s", l.Error), l.Time.UTC()}
+
+	return DeadLetter{
+		Offset:          int64(l.Offset),
+		Content:         c,
+		OriginPartition: l.Origin.Partition,
+		OriginOffset:    int64(l.Origin.Offset),
+		State:           state,
+		Attempts:        l.Attempts,
+		// Anyone who may write to the dead-letter topic can make up a long error.
+		Error:  fmt.Sprintf("%.1024s", l.Error),
+		Failed: l.Time.UTC(),
+	}
 }
 
 // Redriven is the result of a redrive.

@@ -57,7 +57,17 @@ func AnswerOf(t stele.Topic) TopicAnswer {
 	if t.Config.Compact {
 		compaction = Compaction{true, t.Config.TombstoneAge.String()}
 	}
-	return TopicAnswer{t.Name, t.Incarnation.String(), t.State.String(), t.Config.Partitions, t.Config.Replicas, until, Keeps(t.Config.Retention), compaction}
+
+	return TopicAnswer{
+		Name:        t.Name,
+		Incarnation: t.Incarnation.String(),
+		State:       t.State.String(),
+		Partitions:  t.Config.Partitions,
+		Replicas:    t.Config.Replicas,
+		Until:       until,
+		KeepRequest: Keeps(t.Config.Retention),
+		Compaction:  compaction,
+	}
 }
 
 func (k KeepRequest) String() string {

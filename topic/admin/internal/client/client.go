@@ -249,7 +249,8 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	if err != nil || told.Error == "" {
 		return nil, foreignError(addr, answer, text, isHarmless(method, content))
 	}
-	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // an answer; whoever wants another one asks again later
+	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone {
+		// These responses are definite, so the client does not retry. The caller may try again later.
 		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true, told.Code}
 	}
 	return nil, told.err()

@@ -11,12 +11,13 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
-// DecodeResults reads what encodeResults wrote, for n records. Whatever else it
-// is given, it takes nothing for acknowledged: the error is unknown.
+// DecodeResults reads what encodeResults wrote, for n records. Any other input
+// acknowledges no record, and gives an error whose outcome is unknown.
 func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 	broken := func(format string, args ...any) error {
 		return &RemoteError{stele.OutcomeUnknown, "the answer: " + fmt.Sprintf(format, args...), true, ""}
 	}
+
 	var results []api.Result
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
@@ -26,6 +27,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 		if err != nil || count < 0 || count > n {
 			return nil, broken("line %q", lines.Text())
 		}
+
 		switch string(word) {
 		case "end":
 			if count != n || len(results) != n {
@@ -49,6 +51,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 				results = append(results, api.Result{Err: err})
 			}
 		}
+
 		if len(results) > n {
 			return nil, broken("it is about more than %d records", n)
 		}

@@ -65,7 +65,8 @@ func Mount(s *server.Server) {
 	c := &console{
 		server: s,
 		ops:    map[string]*server.Op{},
-		policy: "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; img-src data:; style-src " + webpage.Hash(style),
+		policy: "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; " +
+			"img-src data:; style-src " + webpage.Hash(style),
 	}
 	for _, o := range server.Operations() {
 		c.ops[o.Name] = o

@@ -97,7 +97,8 @@ func (p *page) showGroupProblems(group string) {
 				n.Skip = link("do", "op", "skipRecord", "group", group, "topic", of.Topic, "partition", *of.Partition, "offset", *of.Offset)
 			}
 			if len(p.Problems) < recordsShown && p.May("browse") {
-				n.Record = p.start("browse", "topic", of.Topic, "partition", api.Itoa(*of.Partition), "from", api.Itoa(*of.Offset), "n", "1", "max-bytes", stuckBytes)
+				n.Record = p.start("browse", "topic", of.Topic, "partition", api.Itoa(*of.Partition),
+					"from", api.Itoa(*of.Offset), "n", "1", "max-bytes", stuckBytes)
 			}
 		}
 		p.Problems = append(p.Problems, n)

@@ -145,6 +145,7 @@ func Dir(dir string) *directory {
 		Quarantined: []quarantine{},
 		Damage:      []string{},
 	}
+
 	if err := IsNodeDir(dir); err != nil {
 		d.unread(err)
 		return d
@@ -155,11 +156,13 @@ func Dir(dir string) *directory {
 		return d
 	}
 	defer unlock()
+
 	off, err := storage.ReadOffline(storage.DiskFS(), dir)
 	if err != nil {
 		d.note(err)
 		return d
 	}
+
 	id := off.Identity
 	d.Identity = &identity{id.Name, id.Cluster, id.ClusterID.String(), uint64(id.Node), id.Nonce.String(), id.Epoch, ""}
 	if err := id.Unfinished(dir); err != nil {
@@ -167,6 +170,7 @@ func Dir(dir string) *directory {
 	} else if id.Fenced != 0 {
 		d.Identity.Recovery = fmt.Sprintf("its node was fenced: the cluster went on without it in recovery epoch %d", id.Fenced)
 	}
+
 	for _, t := range off.Tables {
 		line := table{File: t.Path, Generation: t.Generation}
 		if t.Err != nil {
@@ -184,6 +188,7 @@ func Dir(dir string) *directory {
 	for _, q := range off.Quarantined {
 		d.Quarantined = append(d.Quarantined, quarantine{q.Dir, string(q.Reason.Kind), q.Reason.Text})
 	}
+
 	for _, st := range off.Replicas {
 		g, err := inspectGroup(off, st)
 		if err != nil {
@@ -237,7 +242,7 @@ func LockStopped(dir string) (unlock func(), err error) {
 	disk := storage.DiskFS()
 	name := filepath.Join(dir, "LOCK")
 	if _, err := disk.Stat(name); err != nil {
-		return func() {}, nil // perhaps a copy; what is missing is told by reading
+		return func() {}, nil // perhaps a copy; reading it reports what is missing
 	}
 	lock, err := disk.Lock(name)
 	switch {
@@ -250,7 +255,7 @@ func LockStopped(dir string) (unlock func(), err error) {
 }
 
 // filesOf lists the files of a log, which are in a directory below if it was
-// copied from another node; what cannot be read is told elsewhere.
+// copied from another node; what cannot be read is reported elsewhere.
 func filesOf(dir string) []segment {
 	files := []segment{}
 	_ = filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {

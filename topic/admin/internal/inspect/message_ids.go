@@ -41,6 +41,7 @@ func (m *messageIDs) admit(b topic.Batch) bool {
 	if terms == nil {
 		return true
 	}
+
 	le := binary.LittleEndian
 	mode := terms[0]
 	partitions := le.Uint32(terms[5:])
@@ -51,6 +52,7 @@ func (m *messageIDs) admit(b topic.Batch) bool {
 		m.fence = max(m.fence, partitions)
 		return false
 	}
+
 	if m.known == nil {
 		m.known = map[string]bool{}
 	}
@@ -63,9 +65,13 @@ func (m *messageIDs) admit(b topic.Batch) bool {
 			m.known[id] = true
 		}
 	}
-	if mode != idsWrite || (len(m.queue)-before == int(b.Count()) && len(m.queue) <= limit && partitions >= m.fence) {
+
+	allNew := len(m.queue)-before == int(b.Count())
+	if mode != idsWrite || (allNew && len(m.queue) <= limit && partitions >= m.fence) {
 		return true
 	}
+
+	// A refused batch leaves none of its IDs behind.
 	for _, e := range m.queue[before:] {
 		delete(m.known, e.id)
 	}

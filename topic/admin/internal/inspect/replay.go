@@ -93,6 +93,7 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	case len(data) == 0:
 		return storage.VerdictEmpty, none, r.next
 	}
+
 	b, rest, err := topic.ReadBatch(data)
 	switch {
 	case err != nil || len(rest) > 0 || b.Incarnation() != r.incarnation:
@@ -102,6 +103,7 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	case r.closed():
 		return storage.VerdictRefused, none, r.next
 	}
+
 	behind := b.Stamp() < r.latest
 	r.latest = max(r.latest, b.Stamp())
 	r.producers.Advance(b.Stamp())
@@ -117,6 +119,7 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	case behind:
 		return storage.VerdictRefused, none, r.next
 	}
+
 	base := r.next
 	r.producers.Appended(b.Producer(), b.Count(), base)
 	if conflicts(b, base) || !r.relayed.admit(b) || !r.attachment.admit(b.Bytes()) || !r.ids.admit(b) {

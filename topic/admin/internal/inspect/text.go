@@ -7,7 +7,7 @@ import (
 	"text/tabwriter"
 )
 
-// Print tells a person what was found.
+// Print writes the findings as text for an operator.
 func (all *Inspection) Print(out io.Writer) error {
 	for _, d := range all.Directories {
 		if err := d.print(out); err != nil {
@@ -31,6 +31,7 @@ func (d *directory) print(out io.Writer) error {
 		fmt.Fprintf(out, ": node %s, id %d, of cluster %s (%s)", id.Name, id.Node, id.Cluster, id.ClusterID)
 	}
 	fmt.Fprintln(out)
+
 	if d.Identity != nil {
 		if d.Identity.Epoch > 0 {
 			fmt.Fprintf(out, "  in recovery epoch %d\n", d.Identity.Epoch)
@@ -41,6 +42,7 @@ func (d *directory) print(out io.Writer) error {
 		d.printJournal(out)
 		fmt.Fprintf(out, "  replicas: %d; topic directories: %d, and %d in quarantine\n", len(d.Groups), len(d.Topics), len(d.Quarantined))
 	}
+
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(d.Groups) > 0 {
 		fmt.Fprintln(w, "  GROUP\tREPLICA\tTERM\tENTRIES\tOFFSETS\tFILES\tSHA256 OF RECORDS\t")
@@ -60,6 +62,7 @@ func (d *directory) print(out io.Writer) error {
 	if aside > 0 {
 		fmt.Fprintf(out, "  set aside, as their topics were deleted, they moved to other nodes, or a forced recovery ended them: %d\n", aside)
 	}
+
 	if len(d.Damage)+len(d.CannotRead) == 0 {
 		fmt.Fprintln(out, "  no damage")
 	}
@@ -72,7 +75,7 @@ func (d *directory) print(out io.Writer) error {
 	return nil
 }
 
-// printJournal tells which generations there are, and where replay begins.
+// printJournal prints which generations there are, and where replay begins.
 func (d *directory) printJournal(out io.Writer) {
 	for _, f := range d.Journal {
 		what := "free"

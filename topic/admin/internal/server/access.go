@@ -55,6 +55,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			limitTime(w, r)
 			writeError(w, &requestError{status, stele.OutcomeRefused, text})
 		}
+
 		if host := hostName(r.Host); !hostAllowed(host, hosts) {
 			reject(http.StatusForbidden, fmt.Sprintf("host %.255q is not served: add it to the node's -http-hosts, or to admin.Config.Hosts",
 				host), nil)
@@ -64,6 +65,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			reject(http.StatusForbidden, "cross-origin browser requests are not served", nil)
 			return
 		}
+
 		switch user, err := s.authenticate(r); {
 		case err != nil:
 			w.Header().Set("WWW-Authenticate", "Bearer")

@@ -17,7 +17,8 @@ const backupType = "application/octet-stream"
 func backupOps() []declaration {
 	return append([]declaration{
 		streaming("backup", "POST /backup", Read, backupType, (*Server).backup,
-			"write a backup file\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").consumes(backupType).
+			"write a backup file\nThe body is empty, or the cursor of the backup to continue. A late error is in the trailer Backup-Error.").
+			consumes(backupType).
 			needs(auth.Read, toReadBackedUp).form(overviewPage),
 		yields[api.RestoredBackup](streaming("restore", "POST /restore", Change, "", (*Server).restore,
 			"create the topics of the backup files in the body")).consumes(backupType),
@@ -54,7 +55,7 @@ func (t *transfer) Write(p []byte) (int, error) {
 // untilStop returns the request's context, which also ends when the node stops.
 func (s *Server) untilStop(r *http.Request) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(r.Context())
-	stop := context.AfterFunc(s.life, cancel)
+	stop := context.AfterFunc(s.lifetime, cancel)
 	return ctx, func() { stop(); cancel() }
 }
 

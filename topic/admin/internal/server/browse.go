@@ -146,11 +146,13 @@ func visitRecords(
 	if first >= end {
 		return nil
 	}
+
 	reader, err := readerNear(ctx, node, tp, stele.FromOffset(first))
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
+
 	for size := 16 << 10; reader.Offset() < end; size = min(4*size, 1<<20) {
 		view, err := reader.Fetch(ctx, size)
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 
 func controlOps() []declaration {
 	return []declaration{
+		// Queues.
 		unary("pauseQueue", "POST "+queuePath+"/pause", Change, controlling((*stele.Queue).Pause),
 			"stop a queue from handing out jobs\nLeased jobs can finish, and producers are not affected.").
 			command("queue pause", func(w io.Writer, in queueRef, _ empty) {
@@ -24,13 +25,16 @@ func controlOps() []declaration {
 			command("queue resume", func(w io.Writer, in queueRef, _ empty) {
 				fmt.Fprintf(w, "resumed %s\n", in.Queue)
 			}).needs(auth.Alter).form(queuePage),
-		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze), "delay leased jobs without using up an attempt").
+		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze),
+			"delay leased jobs without using up an attempt").
 			command("queue snooze", nil).needs(auth.Read),
 		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
 			"drop a waiting, leased or delayed job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
 			effect((*Server).cancelJobEffect).command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
 			fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
 		}).confirm("queue").needs(auth.Alter).form(queuePage),
+
+		// Schedulers.
 		unary("addScheduled", "POST /schedules/{store}/entry", Change, (*Server).addScheduled,
 			"schedule a record, once or repeatedly\nIt replaces the waiting one with the same ID.").
 			effect((*Server).addScheduledEffect).command("schedule add", func(w io.Writer, in addScheduledIn, a api.Added) {

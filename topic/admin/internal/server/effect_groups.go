@@ -49,11 +49,13 @@ func (s *Server) moveEffect(ctx context.Context, in resetIn, g stele.GroupInfo, 
 	if err != nil {
 		return e, err
 	}
+
 	starts := to.starts(len(t.Partitions))
 	old := slices.DeleteFunc(g.Partitions, func(p stele.GroupPartition) bool {
 		_, moves := starts[p.Partition]
 		return p.Topic != in.Topic || !moves
 	})
+
 	e.Summary = fmt.Sprintf("moves the group %s in %d of the %s of %s",
 		in.Group, len(starts), api.Plural(len(t.Partitions), "partition", "partitions"), in.Topic)
 	describeMembers(&e, g)
@@ -62,6 +64,7 @@ func (s *Server) moveEffect(ctx context.Context, in resetIn, g stele.GroupInfo, 
 	} else {
 		e.Note("the group has no offsets in this topic yet")
 	}
+
 	offsets, err := s.locate(ctx, in.Topic, starts)
 	if err != nil {
 		return withoutCounts(e, err)

@@ -62,12 +62,14 @@ func (s *Server) endHoldEffect(ctx context.Context, in endHoldIn) (e api.Effect,
 	if err != nil {
 		return e, err
 	}
+
 	switch held := api.HeldBy(api.RecoveriesOf(c.Recoveries)); {
 	case held == 0:
 		return api.Effect{Summary: "releases nothing: no recovery holds data", Harmless: true}, nil
 	case held > epoch:
 		return api.Effect{Summary: fmt.Sprintf("releases nothing: the recovery of epoch %d holds the data too", held), Harmless: true}, nil
 	}
+
 	e.Summary = "lets the nodes permanently remove the data that forced recoveries have kept"
 	dirs := api.Count{What: "directories in quarantine"}
 	bytes := api.Count{What: "bytes in them"}
@@ -81,6 +83,7 @@ func (s *Server) endHoldEffect(ctx context.Context, in endHoldIn) (e api.Effect,
 			bytes.N += q.Bytes
 		}
 	}
+
 	e.Counts = []api.Count{dirs, bytes}
 	e.Note("they may hold the last copy of records that a recovery has lost")
 	return e, nil

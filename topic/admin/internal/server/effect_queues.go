@@ -90,20 +90,24 @@ func (s *Server) deleteQueueEffect(ctx context.Context, in queueRef) (e api.Effe
 	if err != nil {
 		return e, err
 	}
+
 	e.Summary = fmt.Sprintf("deletes %s and its progress", in.phrase())
 	e.Note("a program that declares it creates it again when it starts: by default it then delivers all stored records again")
 	create := in.command("create", oldSettings[queueSettings](&e, c, stele.QueueConfig{})...)
+
 	count(ctx, &e, part{"its jobs", func(ctx context.Context, e *api.Effect) error {
 		b, err := s.backlogOf(ctx, q, in.Topic)
 		if err != nil {
 			return err
 		}
+
 		var stored stele.Offset
 		for _, r := range b.ranges {
 			stored += r.End - r.Start
 		}
 		e.Count("unfinished jobs dropped", b.status.Depth)
 		e.Count("stored records that a new queue delivers", int64(stored))
+
 		if b.oldest != nil {
 			e.UndoWith(append(create, "-from", "end")...)
 		}
@@ -183,12 +187,14 @@ func (s *Server) configureQueueEffect(ctx context.Context, in configureQueueIn) 
 	if err != nil {
 		return e, err
 	}
+
 	flags := oldSettings[queueSettings](&e, old, c)
 	e.Summary = fmt.Sprintf("changes %s of %s", api.Plural(len(e.Old), "setting", "settings"), in.phrase())
 	e.Harmless = true
 	if len(flags) > 0 {
 		e.UndoWith(in.command("configure", flags...)...)
 	}
+
 	var parts []part
 	if old.DeadLetter != "" && c.DeadLetter != old.DeadLetter {
 		e.Note("the queue no longer lists or redrives the dead letters in %s", old.DeadLetter)
@@ -197,7 +203,8 @@ func (s *Server) configureQueueEffect(ctx context.Context, in configureQueueIn) 
 	}
 	if c.DeleteFinished && !old.DeleteFinished {
 		e.Note("records go once all queues of the topic have finished them, and the undo does not bring them back")
-		e.Harmless, parts = false, append(parts, part{"its finished jobs", func(ctx context.Context, e *api.Effect) error {
+		e.Harmless = false
+		parts = append(parts, part{"its finished jobs", func(ctx context.Context, e *api.Effect) error {
 			return s.describeFinished(ctx, e, q, in.Topic)
 		}})
 	}

@@ -30,6 +30,7 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 	if err != nil {
 		return e, err
 	}
+
 	keys := api.Count{What: "keys deleted"}
 	size := 0
 	var old []kv.Entry
@@ -41,12 +42,14 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 			keys.AtLeast = true
 			break
 		}
+
 		keys.N++
 		size += len(entry.Key) + len(entry.Value)
 		if keys.N <= maxOldKeys && size <= maxOldBytes {
 			old = append(old, entry)
 		}
 	}
+
 	e.Summary = "deletes keys of the store " + in.Store
 	e.Counts = []api.Count{keys}
 	e.Harmless = keys.N == 0
@@ -104,6 +107,7 @@ func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e a
 	if err != nil || !found {
 		return e, false, err
 	}
+
 	e.Summary = fmt.Sprintf("%s a record of the scheduler %s that is due at %s", verb, in.Store, when(it.At))
 	e.Private = true
 	content, _ := api.ContentOf(&it.Record, maxOldBytes)
@@ -111,12 +115,14 @@ func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e a
 	e.Was("repeat", cmp.Or(it.Repeat, "-"))
 	e.Was("key", content.KeyText())
 	e.Was("value", content.ValueText())
+
 	key := string(it.Record.Key)
 	value := string(it.Record.Value)
 	if len(it.Record.Headers) > 0 || !fitsCommand(in.ID, key, value) {
 		e.Note("the command cannot add it again: it has headers, control characters or too many bytes")
 		return e, true, nil
 	}
+
 	words := []string{"schedule", "add", "-store", in.Store, "-id", in.ID, "-topic", it.Topic}
 	for _, flag := range [][2]string{{"-key", key}, {"-value", value}, {"-repeat", it.Repeat}} {
 		if flag[1] != "" {

@@ -166,21 +166,25 @@ func (s *Server) reconfigureEffect(
 	if err != nil {
 		return e, err
 	}
+
 	flags := oldSettings[topicSettings](&e, old, c)
 	e.Summary = fmt.Sprintf("changes %s of the topic %s", api.Plural(len(e.Old), "setting", "settings"), name)
 	e.Harmless = declare.IsSafe(old, c)
 	if len(flags) > 0 {
 		e.UndoWith(append([]string{"configure", "-topic", name}, flags...)...)
 	}
+
 	if c.Compact && !old.Compact {
 		e.Note("compaction removes every record but the latest of its key, and the undo does not bring them back")
 		s.newLoss(ctx, t).describeCompaction(ctx, &e)
 	}
+
 	byAge := tightens(old.Retention.Age, c.Retention.Age)
 	bySize := tightens(old.Retention.Bytes, c.Retention.Bytes)
 	if !byAge && !bySize {
 		return e, nil
 	}
+
 	e.Note("records go within seconds, and the undo does not bring them back")
 	l := s.newLoss(ctx, t)
 	if bySize {

@@ -30,9 +30,11 @@ func groupOps() []declaration {
 					fmt.Fprintln(w, name)
 				}
 			}),
-		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").command("group describe", printGroup),
+		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").
+			command("group describe", printGroup),
 		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
-			"set the offsets of a group that has no members\nLater records are consumed again, and earlier ones are skipped. For a running group, use group seek.").
+			"set the offsets of a group that has no members\n"+
+				"Later records are consumed again, and earlier ones are skipped. For a running group, use group seek.").
 			effect((*Server).resetEffect).command("group reset", nil).confirm("group").needs(auth.Alter).form(groupPage),
 		unary("seekGroup", "POST /groups/{group}/seek", Change, (*Server).seekGroup,
 			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").
@@ -216,7 +218,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, f func(context.C
 	var last api.AnswerError
 	err := f(ctx, out)
 	if err != nil {
-		if s.life.Err() != nil {
+		if s.lifetime.Err() != nil {
 			err = errStopping
 		}
 		last = ErrorOf(err)

@@ -17,14 +17,17 @@ func jobOps() []declaration {
 			command("queue jobs", printPage[jobsIn]("PARTITION OFFSET ATTEMPTS UNTIL ERROR KEY VALUE", func(j api.Job) []any {
 				return []any{j.Partition, j.Offset, j.Attempts, when(j.Until), cmp.Or(j.Error, "-"), j.KeyText(), j.ValueText()}
 			})),
-		unary("listDeadLetters", "GET "+queuePath+"/dead-letters", Read, (*Server).listDeadLetters, "list a queue's waiting dead letters with their errors").
+		unary("listDeadLetters", "GET "+queuePath+"/dead-letters", Read, (*Server).listDeadLetters,
+			"list a queue's waiting dead letters with their errors").
 			command("queue dead-letters", printLetters),
 		unary("redrive", "POST "+queuePath+"/redrive", Change, (*Server).redrive,
 			"send dead letters back to their queue\nBy default it sends all that wait. Each letter is sent once, so it is safe to repeat.").
-			effect((*Server).redriveEffect).command("queue redrive", printRedriven).confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
+			effect((*Server).redriveEffect).command("queue redrive", printRedriven).
+			confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
 		unary("discard", "POST "+queuePath+"/discard", Change, (*Server).discard,
 			"give up dead letters\nThey no longer wait, and cannot be redriven. Choose them by offset, key or error, or take all.").
-			effect((*Server).discardEffect).command("queue discard", printDiscarded).confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
+			effect((*Server).discardEffect).command("queue discard", printDiscarded).
+			confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
 	)
 }
 

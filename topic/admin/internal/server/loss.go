@@ -108,7 +108,8 @@ func (l *loss) describe(ctx context.Context, e *api.Effect) {
 
 // describeCompaction adds to e those whose dead letters compaction would remove.
 func (l *loss) describeCompaction(ctx context.Context, e *api.Effect) {
-	l.compacts, l.below[0] = true, math.MaxInt64 // dead letters are in partition 0
+	l.compacts = true
+	l.below[0] = math.MaxInt64 // dead letters are in partition 0
 	count(ctx, e, part{"dead letters of queues", l.queueLetters}, part{"dead letters of groups", l.groupLetters})
 }
 
@@ -201,7 +202,8 @@ func (l *loss) groupLetters(ctx context.Context, e *api.Effect) error {
 	}
 	end := min(l.cut(0), r.End)
 	groups := map[string]bool{}
-	err := visitRecords(ctx, l.node, stele.TopicPartition{Topic: l.topic.Name}, max(end-lastLetters, r.Start), end, func(_ stele.Offset, r *stele.Record) bool {
+	tp := stele.TopicPartition{Topic: l.topic.Name}
+	err := visitRecords(ctx, l.node, tp, max(end-lastLetters, r.Start), end, func(_ stele.Offset, r *stele.Record) bool {
 		for _, h := range r.Headers {
 			if h.Key == deadletter.Group {
 				groups[string(h.Value)] = true

@@ -18,18 +18,24 @@ func memberOps() []declaration {
 	const leave = " /members/{member}/decommission"
 	return []declaration{
 		unary("listMembers", "GET /members", Describe, (*Server).members, "list the members and the replica moves in progress"),
-		unary("planStop", "GET /members/{member}/stop", Describe, (*Server).planStop, "say whether a node can stop now, and what would go offline"),
+		unary("planStop", "GET /members/{member}/stop", Describe, (*Server).planStop,
+			"say whether a node can stop now, and what would go offline"),
 		unary("planDecommission", "GET"+leave, Describe, (*Server).planDecommission, "show the steps of a decommission, and what blocks them"),
 		unary("decommission", "POST"+leave, Change, (*Server).decommission,
-			"remove a node from the cluster\nIts replicas move to the others, and its directory can never return. If repeated, it returns the progress.").
+			"remove a node from the cluster\n"+
+				"Its replicas move to the others, and its directory can never return. If repeated, it returns the progress.").
 			effect((*Server).decommissionEffect).status(http.StatusAccepted).confirm("member").form(overviewPage),
 		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission").form(overviewPage),
 		unary("promote", "POST /members/{member}/promote", Change, (*Server).promote, "give a node its vote, or say why it has none yet\n"+
 			"A node asks for its vote itself, every two seconds, unless it is an observer.").command("promote", printDone),
 		unary("transferMetadata", "POST /metadata/leader", Change, (*Server).transferMetadata, "transfer the metadata's leadership"),
-		unary("transferPartition", "POST /topics/{topic}/leader", Change, (*Server).transferPartition, "transfer a partition's leadership, temporarily"),
-		unary("forgetReplica", "DELETE /strays/{replica}", Change, (*Server).forget, "remove a metadata replica that belongs to no member").effect((*Server).forgetEffect),
-		unary("endHold", "DELETE /recoveries/{epoch}/hold", Change, (*Server).endHold, "release the data that forced recoveries up to an epoch have kept").effect((*Server).endHoldEffect),
+		unary("transferPartition", "POST /topics/{topic}/leader", Change, (*Server).transferPartition,
+			"transfer a partition's leadership, temporarily"),
+		unary("forgetReplica", "DELETE /strays/{replica}", Change, (*Server).forget, "remove a metadata replica that belongs to no member").
+			effect((*Server).forgetEffect),
+		unary("endHold", "DELETE /recoveries/{epoch}/hold", Change, (*Server).endHold,
+			"release the data that forced recoveries up to an epoch have kept").
+			effect((*Server).endHoldEffect),
 	}
 }
 

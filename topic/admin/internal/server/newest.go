@@ -65,25 +65,12 @@ func (b *browser) newestFirst(ctx context.Context, first, last uint32) error {
 		}
 		begun[p] = offset
 	}
-	tails := make([]*tail, last-first+1)
-	for i := range tails {
-		tails[i] = &tail{
-			TopicPartition: stele.TopicPartition{Topic: b.in.Topic, Partition: first + uint32(i)},
-			window:         1,
-			oldest:         math.MaxInt64,
-		}
+
+	tails, err := b.openTails(ctx, first, last, begun)
+	if err != nil {
+		return err
 	}
-	for some := range slices.Chunk(tails, tailsAtOnce) {
-		failures := make([]error, len(some))
-		var opening sync.WaitGroup
-		for i, t := range some {
-			opening.Go(func() { failures[i] = b.open(ctx, t, begun) })
-		}
-		opening.Wait()
-		if err := cmp.Or(failures...); err != nil {
-			return err
-		}
-	}
+
 	for open := slices.Clone(tails); ; {
 		open = slices.DeleteFunc(open, (*tail).done)
 		if len(open) == 0 {
@@ -93,10 +80,37 @@ func (b *browser) newestFirst(ctx context.Context, first, last uint32) error {
 			b.page.Cursor = cursorOf(tails)
 			return nil
 		}
-		if err := b.advance(ctx, slices.MaxFunc(open, func(x, y *tail) int { return cmp.Compare(x.front(), y.front()) })); err != nil {
+
+		newest := slices.MaxFunc(open, func(x, y *tail) int { return cmp.Compare(x.front(), y.front()) })
+		if err := b.advance(ctx, newest); err != nil {
 			return err
 		}
 	}
+}
+
+// openTails opens the partitions from first to last, tailsAtOnce at a time. begun holds the cursor's offsets.
+func (b *browser) openTails(ctx context.Context, first, last uint32, begun map[uint32]stele.Offset) ([]*tail, error) {
+	tails := make([]*tail, last-first+1)
+	for i := range tails {
+		tails[i] = &tail{
+			TopicPartition: stele.TopicPartition{Topic: b.in.Topic, Partition: first + uint32(i)},
+			window:         1,
+			oldest:         math.MaxInt64,
+		}
+	}
+
+	for some := range slices.Chunk(tails, tailsAtOnce) {
+		failures := make([]error, len(some))
+		var opening sync.WaitGroup
+		for i, t := range some {
+			opening.Go(func() { failures[i] = b.open(ctx, t, begun) })
+		}
+		opening.Wait()
+		if err := cmp.Or(failures...); err != nil {
+			return nil, err
+		}
+	}
+	return tails, nil
 }
 
 func cursorOf(tails []*tail) string {

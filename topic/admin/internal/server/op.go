@@ -77,8 +77,11 @@ const (
 
 // Operations returns all declarations, and the dry runs of those with an effect.
 func Operations() (all []*Op) {
-	for _, d := range slices.Concat(topicOps(), settingsOps(), recordOps(), groupOps(), progressOps(), queueOps(), jobOps(), storeOps(), keyOps(),
-		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps()) {
+	declarations := slices.Concat(
+		topicOps(), settingsOps(), recordOps(), groupOps(), progressOps(), queueOps(), jobOps(), storeOps(), keyOps(),
+		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps(),
+	)
+	for _, d := range declarations {
 		o := d.op()
 		all = append(all, o)
 		if o.HasEffect() {
@@ -138,7 +141,8 @@ func unary[In, Out any](
 
 // command generates a command. print may be nil.
 func (t typed[In, Out]) command(name string, print func(io.Writer, In, Out)) typed[In, Out] {
-	t.Command, t.Print = name, func(w io.Writer, in, out any) {
+	t.Command = name
+	t.Print = func(w io.Writer, in, out any) {
 		result, _ := out.(Out)
 		if print != nil { // out is nil for none
 			print(w, *in.(*In), result)
@@ -194,7 +198,7 @@ func WasSent(err error) bool { return errors.As(err, new(sentError)) }
 
 // serve handles a request on an operation's route.
 func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
-	// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
+	// Ignoring the body of `curl -X DELETE -d grace=72h` would delete permanently.
 	if o.Body == nil && o.Consumes == "" && readJSON(w, r, &struct{}{}) != nil {
 		return badRequest("%s takes no body: put parameters in the URL", o.Route)
 	}

@@ -35,7 +35,8 @@ func OpenAPI() []byte {
 		codes = append(codes, c.code)
 	}
 	fields := named["AnswerError"]["properties"].(object)
-	fields["code"], fields["outcome"] = object{"type": "string", "examples": codes}, object{
+	fields["code"] = object{"type": "string", "examples": codes}
+	fields["outcome"] = object{
 		"type": "string",
 		"enum": []string{"retry", "refused", "unknown"},
 	}
@@ -69,12 +70,13 @@ type schemas map[string]object
 
 func (s schemas) operation(o *Op) object {
 	success := object{"description": "Success."}
-	params := []object{}
 	if o.Result != nil {
 		success["content"] = content(o.Produces, s.of(o.Result))
 	} else if o.Produces != "" {
 		success["content"] = content(o.Produces, object{})
 	}
+
+	params := []object{}
 	for _, p := range o.Params {
 		param := object{
 			"name":        p.Name,
@@ -96,6 +98,7 @@ func (s schemas) operation(o *Op) object {
 	if o.plain == nil {
 		params = append(params, object{"$ref": "#/components/parameters/timeout"})
 	}
+
 	op := object{
 		"operationId": o.Name,
 		"summary":     o.Summary,

@@ -64,11 +64,13 @@ func pageOf[V, T any](in paging, read func(cursor string) (access.Page[V], error
 	if err != nil || malformed != nil {
 		return p.page, errCursor
 	}
+
 	for at, more := string(decoded), true; more; more = at != "" {
 		from, err := read(at)
 		if err != nil {
 			return p.page, err
 		}
+
 		for i, v := range from.Items {
 			switch {
 			case skip > 0:

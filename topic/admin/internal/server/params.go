@@ -81,23 +81,10 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 // Parse returns a pointer to the operation's input, and the request's timeout. Names that the
 // operation does not have are an error, so that a mistyped one does not go unnoticed.
 func (o *Op) Parse(values url.Values) (_ any, timeout time.Duration, _ error) {
-	for _, name := range slices.Sorted(maps.Keys(values)) {
-		i := slices.IndexFunc(o.Params, func(p Param) bool { return p.Name == name })
-		switch given := values[name]; {
-		case i < 0 && name != "timeout":
-			var known []string
-			for _, p := range o.Params {
-				if !p.InPath {
-					known = append(known, p.Name)
-				}
-			}
-			return nil, 0, badRequest("unknown parameter %q: there are %q", name, append(known, "timeout"))
-		case len(given) > 1:
-			return nil, 0, badRequest("parameter %q is given %d times: want it once", name, len(given))
-		case given[0] == "" && o.Method() != http.MethodGet && (i < 0 || !o.Params[i].empty):
-			return nil, 0, badRequest("parameter %q is empty: give it a value or omit it", name)
-		}
+	if err := o.checkNames(values); err != nil {
+		return nil, 0, err
 	}
+
 	in := reflect.New(o.in)
 	for _, p := range o.Params {
 		switch text := values.Get(p.Name); {
@@ -109,6 +96,7 @@ func (o *Op) Parse(values url.Values) (_ any, timeout time.Duration, _ error) {
 			return nil, 0, badRequest("%s is missing", p.Name)
 		}
 	}
+
 	text := cmp.Or(values.Get("timeout"), defaultTimeout.String())
 	timeout, err := units.ParseDuration(text)
 	if err != nil || timeout <= 0 || timeout > api.MaxTimeout {
@@ -117,11 +105,34 @@ func (o *Op) Parse(values url.Values) (_ any, timeout time.Duration, _ error) {
 	return in.Interface(), timeout, nil
 }
 
+// checkNames rejects parameters that are unknown, repeated, or empty where that is not allowed.
+func (o *Op) checkNames(values url.Values) error {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		i := slices.IndexFunc(o.Params, func(p Param) bool { return p.Name == name })
+		switch given := values[name]; {
+		case i < 0 && name != "timeout":
+			var known []string
+			for _, p := range o.Params {
+				if !p.InPath {
+					known = append(known, p.Name)
+				}
+			}
+			return badRequest("unknown parameter %q: there are %q", name, append(known, "timeout"))
+		case len(given) > 1:
+			return badRequest("parameter %q is given %d times: want it once", name, len(given))
+		case given[0] == "" && o.Method() != http.MethodGet && (i < 0 || !o.Params[i].empty):
+			return badRequest("parameter %q is empty: give it a value or omit it", name)
+		}
+	}
+	return nil
+}
+
 func (p *Param) set(field reflect.Value, text string) (err error) {
 	if field.Kind() == reflect.Pointer {
 		field.Set(reflect.New(p.Type))
 		field = field.Elem()
 	}
+
 	want := func(what string) error { return fmt.Errorf("%s=%q: want %s", p.Name, text, what) }
 	switch v := field.Addr().Interface().(type) {
 	case encoding.TextUnmarshaler:

@@ -18,6 +18,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 	if err != nil {
 		return api.ProblemList{}, err
 	}
+
 	r := ctx.Value(requestKey{}).(*http.Request).WithContext(ctx)
 	list := api.ProblemList{Problems: []api.Problem{}}
 	for _, p := range found {
@@ -37,6 +38,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 				Worker: of.Worker,
 			},
 		}
+
 		if p.Critical {
 			out.Severity = api.Critical
 		}

@@ -19,7 +19,8 @@ import (
 func progressOps() []declaration {
 	return []declaration{
 		unary("listGroupLags", "GET /lag", Describe, (*Server).listGroupLags,
-			"list all consumer groups, the largest lag first\nIt needs no quorum: it adds up what the reachable members report.").command("groups", printGroupLags),
+			"list all consumer groups, the largest lag first\nIt needs no quorum: it adds up what the reachable members report.").
+			command("groups", printGroupLags),
 		unary("skipRecord", "POST /groups/{group}/skip", Change, (*Server).skipRecord,
 			"skip the record at which a group is stuck\nIt is refused unless that is the group's next record, so it is safe to repeat.").
 			effect((*Server).skipEffect).command("group skip", printDone).confirm("group").needs(auth.Alter).form(groupPage),

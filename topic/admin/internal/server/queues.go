@@ -34,10 +34,13 @@ type empty struct{}
 func queueOps() []declaration {
 	return []declaration{
 		unary("listAllQueues", "GET /queues", Describe, (*Server).listAllQueues,
-			"list the work queues of all topics\nIt needs no quorum: it adds up what the reachable members report.").command("queues", printAllQueues),
+			"list the work queues of all topics\nIt needs no quorum: it adds up what the reachable members report.").
+			command("queues", printAllQueues),
 		unary("listQueues", "GET /topics/{topic}/queues", Describe, (*Server).listQueues, "show the status of a topic's queues"),
-		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").command("queue describe", printFields),
-		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").command("queue create", nil).needs(auth.Create, queueSettingNeeds),
+		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").
+			command("queue describe", printFields),
+		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").
+			command("queue create", nil).needs(auth.Create, queueSettingNeeds),
 		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
 			"change some of a queue's settings\nThe others are written back as they were read, and 0 or an empty text selects the default.\n"+
 				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").
@@ -47,7 +50,9 @@ func queueOps() []declaration {
 			effect((*Server).deleteQueueEffect).command("queue delete", nil).confirm("queue").needs(auth.Delete),
 		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs").needs(auth.Read),
 		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs").needs(auth.Read),
-		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject), "send leased jobs to the dead-letter topic").needs(auth.Read),
+		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject),
+			"send leased jobs to the dead-letter topic").
+			needs(auth.Read),
 		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue").needs(auth.Read),
 		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases").needs(auth.Read),
 		unary("replayQueue", "POST "+queuePath+"/replay", Change, (*Server).replay,
@@ -156,6 +161,7 @@ const reportTimeout = 1500 * time.Millisecond
 func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
+
 	source := s.node.Internals().Status()
 	members := s.node.Members()
 	reports := make([]status.Report, len(members))
@@ -165,6 +171,7 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 		calls.Go(func() { reports[i], failures[i] = source.Ask(ctx, m.Node) })
 	}
 	calls.Wait()
+
 	list := api.QueueList{Queues: []api.QueueSummary{}}
 	leaders := map[uint64]status.Leader{}
 	for i, r := range reports {
@@ -172,40 +179,47 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 			list.Silent = append(list.Silent, members[i].Name)
 		}
 		for _, l := range r.Leaders {
+			// A deposed leader may still report the partition, so the highest term wins.
 			if l.Term >= leaders[uint64(l.Group)].Term {
 				leaders[uint64(l.Group)] = l
 			}
 		}
 	}
+
 	for _, t := range source.Topics {
-		sums := map[string]api.QueueSummary{}
-		counted := map[string]int{}
-		for _, p := range t.Partitions {
-			for _, q := range leaders[uint64(p.Group)].Queues {
-				sum := sums[q.Name]
-				counted[q.Name]++
-				if q.Letters != nil {
-					sum.WaitingLetters = new(api.Letters(*q.Letters))
-				}
-				sums[q.Name] = api.QueueSummary{
-					Topic:          t.Name,
-					Name:           q.Name,
-					Depth:          sum.Depth + q.Depth,
-					Leased:         sum.Leased + q.Leased,
-					Delayed:        sum.Delayed + q.Delayed,
-					DeadLettered:   sum.DeadLettered + q.DeadLettered,
-					Paused:         sum.Paused || q.Paused,
-					Partial:        counted[q.Name] < len(t.Partitions),
-					WaitingLetters: sum.WaitingLetters,
-				}
-			}
-		}
-		list.Queues = slices.AppendSeq(list.Queues, maps.Values(sums))
+		list.Queues = slices.AppendSeq(list.Queues, maps.Values(sumQueues(t, leaders)))
 	}
 	slices.SortFunc(list.Queues, func(a, b api.QueueSummary) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Name, b.Name))
 	})
 	return list, nil
+}
+
+// sumQueues adds up, by queue name, what the leaders of a topic's partitions report.
+func sumQueues(t stele.Topic, leaders map[uint64]status.Leader) map[string]api.QueueSummary {
+	sums := map[string]api.QueueSummary{}
+	counted := map[string]int{}
+	for _, p := range t.Partitions {
+		for _, q := range leaders[uint64(p.Group)].Queues {
+			sum := sums[q.Name]
+			counted[q.Name]++
+			if q.Letters != nil {
+				sum.WaitingLetters = new(api.Letters(*q.Letters))
+			}
+			sums[q.Name] = api.QueueSummary{
+				Topic:          t.Name,
+				Name:           q.Name,
+				Depth:          sum.Depth + q.Depth,
+				Leased:         sum.Leased + q.Leased,
+				Delayed:        sum.Delayed + q.Delayed,
+				DeadLettered:   sum.DeadLettered + q.DeadLettered,
+				Paused:         sum.Paused || q.Paused,
+				Partial:        counted[q.Name] < len(t.Partitions),
+				WaitingLetters: sum.WaitingLetters,
+			}
+		}
+	}
+	return sums
 }
 
 func printAllQueues(w io.Writer, _ none, list api.QueueList) {
@@ -241,7 +255,7 @@ func (s *Server) receive(ctx context.Context, in receiveIn) ([]api.QueueMessage,
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	defer context.AfterFunc(s.life, cancel)()
+	defer context.AfterFunc(s.lifetime, cancel)()
 	messages, err := q.Receive(ctx, or(in.Max, 1))
 	if err != nil && ctx.Err() == nil {
 		return nil, err
@@ -279,7 +293,9 @@ type settleIn struct {
 	Receipts receipts `param:"receipts,required,private" help:"comma-separated <receipts> from receive"`
 }
 
-func settling(settle func(*stele.Queue, context.Context, ...stele.QueueMessage) error) func(*Server, context.Context, settleIn) (empty, error) {
+func settling(
+	settle func(*stele.Queue, context.Context, ...stele.QueueMessage) error,
+) func(*Server, context.Context, settleIn) (empty, error) {
 	return func(s *Server, ctx context.Context, in settleIn) (empty, error) {
 		return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error { return settle(q, ctx, in.Receipts...) })
 	}
@@ -290,7 +306,9 @@ type delayIn struct {
 	For time.Duration `param:"for" help:"<duration> of the delay or extension"`
 }
 
-func delaying(delay func(*stele.Queue, context.Context, time.Duration, ...stele.QueueMessage) error) func(*Server, context.Context, delayIn) (empty, error) {
+func delaying(
+	delay func(*stele.Queue, context.Context, time.Duration, ...stele.QueueMessage) error,
+) func(*Server, context.Context, delayIn) (empty, error) {
 	return func(s *Server, ctx context.Context, in delayIn) (empty, error) {
 		return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error { return delay(q, ctx, in.For, in.Receipts...) })
 	}

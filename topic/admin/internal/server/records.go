@@ -20,15 +20,19 @@ import (
 func recordOps() []declaration {
 	return []declaration{
 		streaming("produce", "POST /topics/{topic}/records", Change, "text/plain", (*Server).produce,
-			"append the lines of the body as records\nThe response has a line for each run of equal results; see docs/admin.md.").consumes("text/plain").needs(auth.Write),
+			"append the lines of the body as records\nThe response has a line for each run of equal results; see docs/admin.md.").
+			consumes("text/plain").needs(auth.Write),
 		yields[api.RecordLine](streaming("consume", "GET /topics/{topic}/records", Read, ndjson, (*Server).consume,
 			"stream a partition's records\nThe last line has next, the offset at which to continue, and any error.")),
-		unary("put", "POST /topics/{topic}/put", Change, (*Server).put, "append one keyed record\nA null value is a tombstone.").needs(auth.Write),
-		unary("deleteRecords", "DELETE /topics/{topic}/records", Change, (*Server).deleteRecords, "permanently delete a partition's records below an offset").
+		unary("put", "POST /topics/{topic}/put", Change, (*Server).put, "append one keyed record\nA null value is a tombstone.").
+			needs(auth.Write),
+		unary("deleteRecords", "DELETE /topics/{topic}/records", Change, (*Server).deleteRecords,
+			"permanently delete a partition's records below an offset").
 			effect((*Server).trimEffect).command("trim", func(w io.Writer, in trimIn, _ none) {
 			fmt.Fprintf(w, "deleted the records of %s/%d before offset %d\n", in.Topic, in.Partition, in.Before)
 		}).confirm("topic").needs(auth.Delete),
-		unary("offsets", "GET /topics/{topic}/offsets", Describe, (*Server).offsets, "show each partition's start and end offset").command("offsets", printOffsets),
+		unary("offsets", "GET /topics/{topic}/offsets", Describe, (*Server).offsets, "show each partition's start and end offset").
+			command("offsets", printOffsets),
 		unary("scan", "GET /topics/{topic}/scan", Read, (*Server).scan, "read a page of all partitions, resumably"),
 		unary("browse", "GET /topics/{topic}/browse", Read, (*Server).browse, "find records by offset, time or key").
 			command("records", printPage[browseIn]("PARTITION OFFSET TIME KEY VALUE", recordRow)),
@@ -101,7 +105,7 @@ func (s *Server) sendRecords(
 ) error {
 	ctx, stop := context.WithCancelCause(r.Context())
 	defer stop(nil)
-	defer context.AfterFunc(s.life, func() { stop(errStopping) })()
+	defer context.AfterFunc(s.lifetime, func() { stop(errStopping) })()
 
 	w.Header().Set("Content-Type", ndjson)
 	w.Header().Set(api.OffsetHeader, api.Itoa(from))

@@ -202,7 +202,8 @@ func (s *Server) runRecurring(ctx context.Context, in runRecurringIn) (api.Reque
 		return api.RequestedRun{}, err
 	}
 	if state := jobState(status); state != "idle" && state != "retrying" && !in.Force {
-		return api.RequestedRun{}, &requestError{http.StatusConflict, stele.OutcomeRefused, fmt.Sprintf("the job is %s; with force, a run is added anyway", state)}
+		text := fmt.Sprintf("the job is %s; with force, a run is added anyway", state)
+		return api.RequestedRun{}, &requestError{http.StatusConflict, stele.OutcomeRefused, text}
 	}
 	producer, err := s.theProducer(stele.AcksQuorum)
 	if err != nil {

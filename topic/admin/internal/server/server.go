@@ -30,21 +30,21 @@ const (
 
 // Server is the HTTP API of one node.
 type Server struct {
-	node     *stele.Node
-	config   Config
-	token    atomic.Pointer[string] // replaces config.Token, unless that is empty
-	gate     *permit.Gate
-	cluster  string
-	log      *zap.Logger
-	mux      *http.ServeMux
-	handler  http.Handler    // mux behind the guard
-	requests atomic.Uint64   // numbers the entries of the audit log
-	life     context.Context // ends when the node is to stop
-	endLife  context.CancelFunc
-	bodies   budget
-	desk     desk
-	uploads  uploads
-	producer struct {
+	node        *stele.Node
+	config      Config
+	token       atomic.Pointer[string] // replaces config.Token, unless that is empty
+	gate        *permit.Gate
+	cluster     string
+	log         *zap.Logger
+	mux         *http.ServeMux
+	handler     http.Handler    // mux behind the guard
+	requests    atomic.Uint64   // numbers the entries of the audit log
+	lifetime    context.Context // ends when the node is to stop
+	endLifetime context.CancelFunc
+	bodies      budget
+	desk        requestCounter
+	uploads     uploads
+	producer    struct {
 		sync.Mutex
 		byAcks [stele.AcksNone + 1]*stele.Producer // nil before the first record
 	}
@@ -63,7 +63,8 @@ func New(node *stele.Node, config Config) *Server {
 	s.token.Store(&config.Token)
 	s.bodies.left = maxBodies
 	s.uploads.byID = map[string]*upload{}
-	s.life, s.endLife = context.WithCancel(context.Background())
+	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
+
 	s.mux = http.NewServeMux()
 	s.handler = s.guard(s.mux)
 	for _, o := range Operations() {
@@ -71,6 +72,7 @@ func New(node *stele.Node, config Config) *Server {
 			s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error { return s.serve(o, w, r) })
 			continue
 		}
+
 		h := o.plain(s)
 		s.Handle(o.Route, func(w http.ResponseWriter, r *http.Request) error {
 			err := s.authorize(r, o, request{})
@@ -80,6 +82,7 @@ func New(node *stele.Node, config Config) *Server {
 			return err
 		})
 	}
+
 	s.Handle("POST "+queuePath+"/{action}", func(_ http.ResponseWriter, r *http.Request) error {
 		return badRequest("action %q: want receive, ack, nack, extend, reject or replay", r.PathValue("action"))
 	})
@@ -172,7 +175,7 @@ func (b *budget) give(n int64) {
 func (s *Server) theProducer(acks stele.Acks) (*stele.Producer, error) {
 	s.producer.Lock()
 	defer s.producer.Unlock()
-	if s.life.Err() != nil {
+	if s.lifetime.Err() != nil {
 		return nil, errStopping
 	}
 	if s.producer.byAcks[acks] == nil {

@@ -134,7 +134,7 @@ func TestAPI(t *testing.T) {
 		require.Equal(t, c.status, status, "%s: %.300s", c.request, text)
 		require.Contains(t, text, c.want, c.request)
 	}
-	l.endLife()
+	l.endLifetime()
 	for _, request := range []string{"GET /ready", "POST /topics/lines/records"} {
 		method, path, _ := strings.Cut(request, " ")
 		status, text := l.do(t, method, path, "a\n")
@@ -172,7 +172,7 @@ func TestFollow(t *testing.T) {
 		require.NoError(t, json.Unmarshal(text, &line))
 		require.EqualValues(t, i, line.Offset)
 	}
-	l.endLife()
+	l.endLifetime()
 	rest, err := io.ReadAll(stays)
 	require.NoError(t, err)
 	require.Equal(t, `{"next":2,"error":"the node is stopping","outcome":"retry","code":"stopping"}`+"\n", string(rest))

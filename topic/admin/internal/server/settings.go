@@ -14,14 +14,18 @@ import (
 
 func settingsOps() []declaration {
 	return []declaration{
-		unary("topicSettings", "GET /topics/{topic}/settings", Describe, (*Server).topicSettings, "show a topic's settings").command("settings", printFields),
+		unary("topicSettings", "GET /topics/{topic}/settings", Describe, (*Server).topicSettings, "show a topic's settings").
+			command("settings", printFields),
 		unary("configureTopic", "PATCH /topics/{topic}/settings", Change, (*Server).configureTopic,
-			"change some of a topic's settings\nThe others stay, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
-			effect((*Server).configureTopicEffect).command("configure", printFields).confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
+			"change some of a topic's settings\n"+
+				"The others stay, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
+			effect((*Server).configureTopicEffect).command("configure", printFields).
+			confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
 		unary("listPartitions", "GET /topics/{topic}/partitions", Describe, (*Server).listPartitions,
 			"show which nodes hold each partition").command("partitions", printPartitions),
 		unary("moveReplica", "POST /topics/{topic}/moves", Change, (*Server).moveReplica,
-			"move a partition's replica to another node\nIt returns when the move has begun. The balancer may follow with another move.").command("move", printDone).form(topicPage),
+			"move a partition's replica to another node\nIt returns when the move has begun. The balancer may follow with another move.").
+			command("move", printDone).form(topicPage),
 	}
 }
 

@@ -66,7 +66,7 @@ func (s *Server) ready(w http.ResponseWriter, _ *http.Request) {
 	if !r.Ready() {
 		status = http.StatusServiceUnavailable
 	}
-	if s.life.Err() != nil {
+	if s.lifetime.Err() != nil {
 		status = http.StatusServiceUnavailable
 		answer.Code = stele.Closed
 		answer.Reason = "the node is stopping"
@@ -93,7 +93,7 @@ func (n *Config) members(known []stele.Member) []api.MemberAnswer {
 			at[m.Name] = i
 			all = append(all, api.MemberAnswer{})
 		}
-		all[i] = api.MemberAnswer{Name: m.Name, Addr: m.Addr, HTTP: web[m.Name]} // of several lives of a name the newest
+		all[i] = api.MemberAnswer{Name: m.Name, Addr: m.Addr, HTTP: web[m.Name]} // the newest incarnation of a name wins
 	}
 	return all
 }

@@ -8,59 +8,59 @@ import (
 	"sync"
 )
 
-// desk counts the requests that a server works on, and takes no more in when the
+// requestCounter counts the requests in progress, and admits no more once the
 // node stops. It is safe for concurrent use.
-type desk struct {
+type requestCounter struct {
 	sync.Mutex
 	busy  int
-	empty chan struct{} // nil: it takes requests in; closed when none is worked on any more
+	empty chan struct{} // nil until close is called; closed when the last request has ended
 }
 
-// enter takes a request in; leave is called behind it.
-func (d *desk) enter() bool {
-	d.Lock()
-	defer d.Unlock()
-	if d.empty != nil {
+// enter reports whether a request is admitted. If so, the caller must call leave when it ends.
+func (c *requestCounter) enter() bool {
+	c.Lock()
+	defer c.Unlock()
+	if c.empty != nil {
 		return false
 	}
-	d.busy++
+	c.busy++
 	return true
 }
 
-func (d *desk) leave() {
-	d.Lock()
-	defer d.Unlock()
-	d.busy--
-	if d.busy == 0 && d.empty != nil {
-		close(d.empty)
+func (c *requestCounter) leave() {
+	c.Lock()
+	defer c.Unlock()
+	c.busy--
+	if c.busy == 0 && c.empty != nil {
+		close(c.empty)
 	}
 }
 
-// close takes no more in. The channel is closed when what was taken in has ended.
-func (d *desk) close() <-chan struct{} {
-	d.Lock()
-	defer d.Unlock()
-	if d.empty == nil {
-		d.empty = make(chan struct{})
-		if d.busy == 0 {
-			close(d.empty)
+// close stops admitting requests. The channel is closed when all admitted requests have ended.
+func (c *requestCounter) close() <-chan struct{} {
+	c.Lock()
+	defer c.Unlock()
+	if c.empty == nil {
+		c.empty = make(chan struct{})
+		if c.busy == 0 {
+			close(c.empty)
 		}
 	}
-	return d.empty
+	return c.empty
 }
 
 // lastOfConnection has the client send no more on this connection if the node stops:
 // what it sends while connections are closed is lost, and it would not know whether
 // anything came of it. It is called before the answer begins.
 func (s *Server) lastOfConnection(w http.ResponseWriter) {
-	if s.life.Err() != nil {
+	if s.lifetime.Err() != nil {
 		w.Header().Set("Connection", "close")
 	}
 }
 
 // Close implements admin.Handler.Close.
 func (s *Server) Close(ctx context.Context) error {
-	s.endLife()
+	s.endLifetime()
 	answered := s.desk.close()
 	err := s.closeProducers(ctx)
 	select {

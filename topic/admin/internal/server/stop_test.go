@@ -61,7 +61,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 
 	stopped := make(chan error, 1)
 	go func() { stopped <- errors.Join(l.Close(t.Context()), web.Shutdown(t.Context())) }()
-	<-l.life.Done()
+	<-l.lifetime.Done()
 	l.desk.close() // as it does
 	for _, c := range []connection{open, dial()} {
 		send(c, "c\n")

@@ -29,6 +29,7 @@ func storeOps() []declaration {
 			command("stores", func(w io.Writer, _ none, all []api.Store) {
 				table(w, "KIND NAME TOPIC", all, func(s api.Store) []any { return []any{s.Kind, s.Name, s.Topic} })
 			}),
+
 		unary("listKeys", "GET /kv/{store}/entries", Read, (*Server).listKeys, "list the keys and values of a key-value store").
 			command("kv list", printPage[prefixIn]("KEY REVISION EXPIRES VALUE", func(e api.Entry) []any {
 				return []any{e.KeyText(), e.Revision, when(e.Expires), e.ValueText()}
@@ -41,6 +42,7 @@ func storeOps() []declaration {
 			fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted)
 		}).confirm("store").
 			needs(auth.Write).form(kvPage),
+
 		unary("listLeases", "GET /leases/{store}/entries", Read, (*Server).listLeases, "list the leases that are held").
 			command("lease list", printPage[prefixIn](leaseColumns, leaseRow)),
 		unary("getLease", "GET /leases/{store}/entry", Read, (*Server).getLease, "show who holds a lease").
@@ -48,7 +50,9 @@ func storeOps() []declaration {
 		unary("breakLease", "POST /leases/{store}/break", Change, (*Server).breakLease,
 			"take a lease from its holder\nIt can no longer be renewed, and passes on when it is released or expires.").
 			effect((*Server).breakLeaseEffect).command("lease break", printBroken).confirm("store").needs(auth.Write).form(leasePage),
-		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled, "list the scheduled records, the recurring ones first").
+
+		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled,
+			"list the scheduled records, the recurring ones first").
 			command("schedule list", printPage[scheduledIn](scheduledColumns, scheduledRow)),
 		unary("getScheduled", "GET /schedules/{store}/entry", Read, (*Server).getScheduled, "show a scheduled record").
 			command("schedule get", func(w io.Writer, _ idIn, it api.Scheduled) {

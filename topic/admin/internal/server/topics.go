@@ -29,7 +29,8 @@ func topicOps() []declaration {
 		unary("listTopics", "GET /topics", Describe, (*Server).listTopics, "list the topics").command("topics", printTopics),
 		unary("describeTopic", "GET /topics/{topic}", Describe, (*Server).describeTopic, "describe a topic"),
 		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic,
-			"create a topic\nThe body and all its fields are optional. A parameter takes precedence over a field.").status(http.StatusCreated).needs(auth.Create),
+			"create a topic\nThe body and all its fields are optional. A parameter takes precedence over a field.").
+			status(http.StatusCreated).needs(auth.Create),
 		unary("deleteTopic", "DELETE /topics/{topic}", Change, (*Server).deleteTopic,
 			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").
 			effect((*Server).deleteTopicEffect).confirm("topic").needs(auth.Delete).form(overviewPage),
@@ -39,7 +40,8 @@ func topicOps() []declaration {
 			effect((*Server).resizeEffect).needs(auth.Alter),
 		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").
 			effect((*Server).setRetentionEffect).needs(auth.Alter),
-		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic, "remove superseded records from a compacted topic now").
+		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic,
+			"remove superseded records from a compacted topic now").
 			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }).needs(auth.Alter),
 	}
 }

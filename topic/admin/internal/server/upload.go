@@ -25,12 +25,17 @@ func uploadOps() []declaration {
 		unary("beginUpload", "POST /restore/uploads", Change, (*Server).beginUpload,
 			"begin a restore whose files follow in pieces\nIt is for a proxy that limits the size of a body."),
 		unary("continueUpload", "PUT /restore/uploads/{upload}", Change, (*Server).continueUpload,
-			"send a piece of an upload, of up to 1 MiB\nIt is safe to repeat. After the last piece, repeat it with end and no body until the response has done. "+
+			"send a piece of an upload, of up to 1 MiB\n"+
+				"It is safe to repeat. After the last piece, repeat it with end and no body until the response has done. "+
 				"A node that does not have the upload responds with upload_not_found.").consumes(backupType),
 	}
 }
 
-var errNoUpload = &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "this node does not have the upload: another node began it, or it has expired"}
+var errNoUpload = &requestError{
+	http.StatusServiceUnavailable,
+	stele.OutcomeRetry,
+	"this node does not have the upload: another node began it, or it has expired",
+}
 
 // An upload is a restore that runs between requests, and reads their bodies.
 type upload struct {
@@ -119,12 +124,13 @@ func (s *Server) beginUpload(_ context.Context, in restoreIn) (api.Upload, error
 	id := s.uploads.add(u)
 	if id == "" {
 		s.desk.leave()
-		return api.Upload{}, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, fmt.Sprintf("the node has %d uploads in progress", maxUploads)}
+		text := fmt.Sprintf("the node has %d uploads in progress", maxUploads)
+		return api.Upload{}, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, text}
 	}
 	go func() {
 		defer s.desk.leave()
 		defer close(u.done)
-		restored, err := backup.Restore(s.life, s.node, cfg, &uploadReader{ctx: s.life, pieces: u.pieces})
+		restored, err := backup.Restore(s.lifetime, s.node, cfg, &uploadReader{ctx: s.lifetime, pieces: u.pieces})
 		u.topics = restored.Topics
 		u.err = err
 	}()
@@ -144,12 +150,15 @@ func (s *Server) continueUpload(ctx context.Context, in pieceIn) (api.Upload, er
 	if u == nil {
 		return api.Upload{}, errNoUpload
 	}
+
 	select {
 	case u.turn <- struct{}{}:
 		defer func() { <-u.turn }()
 	case <-ctx.Done():
 		return api.Upload{}, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "another piece of the upload is waiting"}
 	}
+
+	// A piece below u.received is a retry. It matches no case, and only gets the current state.
 	switch {
 	case in.Offset > u.received, in.End != (len(in.Body) == 0), in.End && in.Offset != u.received, !in.End && u.ended:
 		return api.Upload{}, badRequest("the upload has %d bytes: want a piece at that offset, or its end", u.received)
@@ -170,6 +179,7 @@ func (s *Server) continueUpload(ctx context.Context, in pieceIn) (api.Upload, er
 		case <-ctx.Done():
 		}
 	}
+
 	if !u.isDone() {
 		return api.Upload{ID: in.Upload, Received: u.received}, nil
 	}
