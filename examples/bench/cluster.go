@@ -19,10 +19,10 @@ import (
 
 const (
 	topicName = "bench"
-	patience  = 2 * time.Minute // for anything that has to happen
+	patience  = 2 * time.Minute // the timeout of each wait
 )
 
-// cluster is the nodes in this process and what goes through them.
+// cluster holds the nodes in this process and the tally of their records.
 type cluster struct {
 	cell
 	dir     string
@@ -48,6 +48,7 @@ func startCluster(ctx context.Context, c cell) (*cluster, error) {
 	if dir, err = filepath.Abs(dir); err != nil {
 		return nil, err
 	}
+
 	k := &cluster{cell: c, dir: dir, files: &countingFS{FS: storage.DiskFS()}, sent: make([]tally, c.Partitions)}
 	if err := k.start(ctx); err != nil {
 		return nil, errors.Join(err, k.remove())
@@ -58,6 +59,7 @@ func startCluster(ctx context.Context, c cell) (*cluster, error) {
 func (k *cluster) start(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+
 	var peers []stele.Peer
 	var listeners []net.Listener
 	for i := range k.Nodes {
@@ -68,6 +70,7 @@ func (k *cluster) start(ctx context.Context) error {
 		listeners = append(listeners, l)
 		peers = append(peers, stele.Peer{Name: fmt.Sprintf("node-%d", i+1), Addr: l.Addr().String()})
 	}
+
 	for i, p := range peers {
 		m := &member{cfg: stele.Config{
 			Cluster:        "bench",
@@ -85,6 +88,7 @@ func (k *cluster) start(ctx context.Context) error {
 	if err := k.waitReady(ctx); err != nil {
 		return err
 	}
+
 	_, err := k.members[0].node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: uint32(k.Partitions), Replicas: uint32(k.Nodes)})
 	if err != nil {
 		return err
@@ -132,7 +136,7 @@ func (k *cluster) waitVersion(ctx context.Context) error {
 	return nil
 }
 
-// leaders returns who leads each partition; nil: nobody.
+// leaders returns the leader of each partition, or nil for a partition without one.
 func (k *cluster) leaders() []*member {
 	leaders := make([]*member, k.Partitions)
 	for _, m := range k.members {
@@ -159,6 +163,7 @@ func (k *cluster) waitLeaders(ctx context.Context) error {
 		if missing == 0 {
 			return nil
 		}
+
 		select {
 		case <-time.After(2 * time.Millisecond):
 		case <-ctx.Done():
@@ -167,26 +172,28 @@ func (k *cluster) waitLeaders(ctx context.Context) error {
 	}
 }
 
-// ways returns the member through which the records of each partition go.
-func (k *cluster) ways() []*member {
-	ways := k.leaders()
+// routes returns the member through which the records of each partition go.
+func (k *cluster) routes() []*member {
+	routes := k.leaders()
 	if k.Via == "leader" {
-		return ways
+		return routes
 	}
-	for p, leader := range ways {
+
+	for p, leader := range routes {
 		for i := range k.members {
 			if m := k.members[(p+i)%len(k.members)]; m != leader {
-				ways[p] = m
+				routes[p] = m
 			}
 		}
 	}
-	return ways
+	return routes
 }
 
-// close closes the nodes in good order, for the next start.
+// close closes the nodes gracefully, so that they can be reopened.
 func (k *cluster) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+
 	var errs []error
 	for _, m := range k.members {
 		if m.producer != nil {
@@ -194,6 +201,7 @@ func (k *cluster) close() error {
 			m.producer = nil
 		}
 	}
+
 	for _, m := range k.members {
 		if m.node != nil {
 			errs = append(errs, m.node.Close(ctx))
@@ -216,7 +224,7 @@ func (k *cluster) reopen(ctx context.Context) error {
 	return k.waitLeaders(ctx)
 }
 
-// remove ends the cluster for good, so nothing need be handed over.
+// remove deletes the cluster. It aborts the nodes, because no leadership needs to be transferred.
 func (k *cluster) remove() error {
 	for _, m := range k.members {
 		if m.node != nil {

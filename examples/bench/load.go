@@ -41,14 +41,14 @@ const (
 	over
 )
 
-// lane is a share of the load: the partitions that a goroutine of its own
-// produces to in turn, and how many records it has on their way.
+// lane is one goroutine's share of the load: the partitions that it produces
+// to in turn, and how many records it keeps in flight.
 type lane struct {
 	partitions []int
 	window     int
 }
 
-// lanes divides what is to be in flight.
+// lanes divides the records in flight among goroutines.
 func lanes(partitions, inflight int) (ls []lane) {
 	n := min(partitions, inflight)
 	for i := range n {
@@ -63,19 +63,21 @@ func lanes(partitions, inflight int) (ls []lane) {
 
 func startPump(ctx context.Context, k *cluster, inflight int, limit int64) *pump {
 	p := &pump{k: k, limit: limit}
-	ways := k.ways()
+	routes := k.routes()
 	shares := lanes(k.Partitions, inflight)
 	if k.Via == "keyed" {
 		shares = []lane{{window: inflight}}
 	}
+
 	for _, l := range shares {
 		p.running.Go(func() {
 			own := new(latencies)
 			if l.window == 1 && k.Via != "keyed" {
-				p.one(ctx, ways, l, own)
+				p.produceSync(ctx, routes, l, own)
 			} else {
-				p.many(ctx, ways, l, own)
+				p.produceAsync(ctx, routes, l, own)
 			}
+
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.all.merge(own)
@@ -84,8 +86,8 @@ func startPump(ctx context.Context, k *cluster, inflight int, limit int64) *pump
 	return p
 }
 
-// more takes a number for the next record; false: there is none.
-func (p *pump) more() (uint64, bool) {
+// nextNumber returns the number of the next record, or false if the load has ended.
+func (p *pump) nextNumber() (uint64, bool) {
 	if p.phase.Load() == over {
 		return 0, false
 	}
@@ -93,8 +95,8 @@ func (p *pump) more() (uint64, bool) {
 	return uint64(n), p.limit == 0 || n <= p.limit
 }
 
-// answered counts a record. false: the lane is to end.
-func (p *pump) answered(own *latencies, partition int, number uint64, took time.Duration, err error) bool {
+// noteResult counts a record or stores its error, and reports whether the lane continues.
+func (p *pump) noteResult(own *latencies, partition int, number uint64, took time.Duration, err error) bool {
 	if err != nil {
 		p.phase.Store(over)
 		p.mu.Lock()
@@ -104,6 +106,7 @@ func (p *pump) answered(own *latencies, partition int, number uint64, took time.
 		}
 		return false
 	}
+
 	p.k.sent[partition].add(number)
 	p.acked.Add(1)
 	if p.phase.Load() == measured {
@@ -112,26 +115,27 @@ func (p *pump) answered(own *latencies, partition int, number uint64, took time.
 	return true
 }
 
-// one has one record on its way, and waits.
-func (p *pump) one(ctx context.Context, ways []*member, l lane, own *latencies) {
+// produceSync sends one record at a time, and waits for each.
+func (p *pump) produceSync(ctx context.Context, routes []*member, l lane, own *latencies) {
 	value := newValue(p.k.ValueSize)
 	for i := 0; ; i++ {
-		number, ok := p.more()
+		number, ok := p.nextNumber()
 		if !ok {
 			return
 		}
+
 		partition := l.partitions[i%len(l.partitions)]
 		binary.LittleEndian.PutUint64(value, number)
 		began := time.Now()
-		_, err := ways[partition].producer.ProduceTo(ctx, topicName, uint32(partition), stele.Record{Value: value})
-		if !p.answered(own, partition, number, time.Since(began), err) {
+		_, err := routes[partition].producer.ProduceTo(ctx, topicName, uint32(partition), stele.Record{Value: value})
+		if !p.noteResult(own, partition, number, time.Since(began), err) {
 			return
 		}
 	}
 }
 
-// slot is one of the records that are on their way: the callback fills in what
-// became of it and hands it back. Nothing is allocated for a record here.
+// slot holds one record in flight. Its callback stores the result and frees the
+// slot, so the load generator allocates nothing for a record.
 type slot struct {
 	value     []byte
 	number    uint64
@@ -142,8 +146,8 @@ type slot struct {
 	done      func(stele.Position, error)
 }
 
-// many keeps a window of records on their way.
-func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies) {
+// produceAsync keeps a window of records in flight.
+func (p *pump) produceAsync(ctx context.Context, routes []*member, l lane, own *latencies) {
 	free := make(chan *slot, l.window)
 	for range l.window {
 		s := &slot{value: newValue(p.k.ValueSize), partition: -1}
@@ -151,32 +155,35 @@ func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies)
 			s.partition = int(at.Partition)
 			s.took = time.Since(s.began)
 			s.err = err
-			free <- s // there is room for all of them
+			free <- s // never blocks: the channel can hold all slots
 		}
 		free <- s
 	}
-	out := l.window
-	for i := 0; out > 0; i++ {
+
+	// Once the load has ended, each slot is dropped as it returns, until none is in flight.
+	inUse := l.window
+	for i := 0; inUse > 0; i++ {
 		s := <-free
-		goOn := s.partition < 0 || p.answered(own, s.partition, s.number, s.took, s.err)
+		goOn := s.partition < 0 || p.noteResult(own, s.partition, s.number, s.took, s.err)
 		number := uint64(0)
 		ok := false
 		if goOn {
-			number, ok = p.more()
+			number, ok = p.nextNumber()
 		}
 		if !ok {
-			out--
+			inUse--
 			continue
 		}
+
 		s.number = number
 		binary.LittleEndian.PutUint64(s.value, number)
 		s.began = time.Now()
 		if p.k.Via == "keyed" {
-			ways[0].producer.ProduceAsync(ctx, topicName, stele.Record{Key: s.value[:8], Value: s.value}, s.done)
+			routes[0].producer.ProduceAsync(ctx, topicName, stele.Record{Key: s.value[:8], Value: s.value}, s.done)
 			continue
 		}
 		partition := l.partitions[i%len(l.partitions)]
-		ways[partition].producer.ProduceToAsync(ctx, topicName, uint32(partition), stele.Record{Value: s.value}, s.done)
+		routes[partition].producer.ProduceToAsync(ctx, topicName, uint32(partition), stele.Record{Value: s.value}, s.done)
 	}
 }
 
@@ -193,6 +200,7 @@ func (p *pump) wait() error {
 		p.phase.Store(over)
 	}
 	p.running.Wait()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.err

@@ -14,7 +14,7 @@
 //
 // # Modes
 //
-//	produce   a closed loop: -inflight records are on their way at any time, in
+//	produce   a closed loop: -inflight records are in flight at any time, in
 //	          equal shares for all partitions. One second of warm-up is not
 //	          counted. With one in flight of a partition the call is
 //	          Producer.ProduceTo, which waits; else it is ProduceToAsync.
@@ -78,6 +78,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
+
 	o, err := parse(os.Args[1:])
 	if err == nil {
 		err = profiled(o, func() error { return run(ctx, o) })
@@ -128,7 +129,8 @@ func parse(args []string) (o options, err error) {
 	f.BoolVar(&o.asJSON, "json", false, "print a line of JSON for each cluster instead of the table")
 	f.StringVar(&o.cpuProfile, "cpuprofile", "", "write a processor profile of the whole run to this file")
 	f.StringVar(&o.memProfile, "memprofile", "", "write a profile of all allocations of the run to this file")
-	_ = f.Parse(args) // it exits
+
+	_ = f.Parse(args) // an error exits the program
 	for list, into := range map[*string]*[]int{partitions: &o.partitions, sizes: &o.valueSizes, inflight: &o.inflight} {
 		if *into, err = numbers(*list); err != nil {
 			return o, err
@@ -161,6 +163,7 @@ func (o options) validate() error {
 	case o.duration <= 0 || o.load < 1:
 		return fmt.Errorf("-duration %v, -load %d: want more than 0", o.duration, o.load)
 	}
+
 	for _, size := range o.valueSizes {
 		if size < 8 || size > 1<<20 {
 			return fmt.Errorf("-value-size %d: want 8 to %d", size, 1<<20)
@@ -169,7 +172,7 @@ func (o options) validate() error {
 	return nil
 }
 
-// modes are what measures, by name.
+// modes holds the measuring function of each mode.
 var modes = map[string]func(context.Context, cell, *cluster) (result, error){
 	"produce":  produce,
 	"consume":  consume,
@@ -197,6 +200,7 @@ func run(ctx context.Context, o options) error {
 				if err != nil {
 					return fmt.Errorf("%s, %d partitions, %d B, %d in flight: %w", o.mode, partitions, size, inflight, err)
 				}
+
 				results = append(results, r)
 				if o.asJSON {
 					if err := r.writeJSON(os.Stdout); err != nil {
@@ -206,6 +210,7 @@ func run(ctx context.Context, o options) error {
 			}
 		}
 	}
+
 	if o.asJSON {
 		return nil
 	}
@@ -224,6 +229,7 @@ func measure(ctx context.Context, c cell) (r result, err error) {
 			err = e
 		}
 	}()
+
 	if err := k.waitVersion(ctx); err != nil {
 		return r, err
 	}
@@ -243,6 +249,7 @@ func profiled(o options, f func() error) (err error) {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	if o.memProfile != "" {
 		out, e := os.Create(o.memProfile)
 		if e != nil {
@@ -257,5 +264,6 @@ func profiled(o options, f func() error) (err error) {
 			out.Close()
 		}()
 	}
+
 	return f()
 }

@@ -40,7 +40,7 @@ func (l *latencies) merge(o *latencies) {
 	l.count += o.count
 }
 
-// quantile returns what a share q of all took at most, in milliseconds.
+// quantile returns the q-quantile of the latencies, in milliseconds.
 func (l *latencies) quantile(q float64) float64 {
 	want := uint64(q * float64(l.count))
 	seen := uint64(0)
@@ -54,20 +54,22 @@ func (l *latencies) quantile(q float64) float64 {
 	return 0
 }
 
-// sample is what was used up to some moment.
+// sample holds the cumulative counters at one moment.
 type sample struct {
-	at              time.Time
-	cpu             time.Duration // user and system, of this process
-	allocs          uint64        // heap objects
-	written         int64         // bytes, to files
-	rounds          float64       // of the journals
-	batches, inThem float64       // and the records in them
+	at      time.Time
+	cpu     time.Duration // user and system, of this process
+	allocs  uint64        // heap objects
+	written int64         // bytes, to files
+	rounds  float64       // of the journals
+	batches float64       // produced
+	records float64       // in those batches
 }
 
 func (k *cluster) sample() sample {
 	var mem runtime.MemStats
 	runtime.ReadMemStats(&mem)
 	s := sample{at: time.Now(), cpu: cpuTime(), allocs: mem.Mallocs, written: k.files.written.Load()}
+
 	for _, m := range k.members {
 		if m.node == nil {
 			continue
@@ -76,6 +78,7 @@ func (k *cluster) sample() sample {
 		if err != nil {
 			continue
 		}
+
 		for _, f := range families {
 			v := f.GetMetric()[0].GetCounter().GetValue()
 			switch f.GetName() {
@@ -84,7 +87,7 @@ func (k *cluster) sample() sample {
 			case "stele_produced_batches_total":
 				s.batches += v
 			case "stele_produced_records_total":
-				s.inThem += v
+				s.records += v
 			}
 		}
 	}

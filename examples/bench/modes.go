@@ -20,6 +20,7 @@ import (
 func produce(ctx context.Context, c cell, k *cluster) (result, error) {
 	p := startPump(ctx, k, c.Inflight, 0)
 	pause(ctx, min(c.duration, time.Second))
+
 	from := k.sample()
 	before := p.acked.Load()
 	p.phase.CompareAndSwap(warmUp, measured)
@@ -28,9 +29,11 @@ func produce(ctx context.Context, c cell, k *cluster) (result, error) {
 	p.await(ctx, before+3*int64(max(c.Inflight, c.Partitions)))
 	after := p.acked.Load()
 	to := k.sample()
+
 	if err := p.wait(); err != nil {
 		return result{}, err
 	}
+
 	r := result{cell: c, P50: p.all.quantile(.5), P99: p.all.quantile(.99), P999: p.all.quantile(.999)}
 	r.account(from, to, after-before)
 	return r, k.readBack(ctx, &r)
@@ -47,6 +50,7 @@ func consume(ctx context.Context, c cell, k *cluster) (result, error) {
 	if err := fill(ctx, k); err != nil {
 		return result{}, err
 	}
+
 	r := result{cell: c}
 	from := k.sample()
 	if err := k.readBack(ctx, &r); err != nil {
@@ -74,13 +78,14 @@ func (k *cluster) readBack(ctx context.Context, r *result) error {
 	return errors.Join(errs...)
 }
 
-// compare reads a partition.
+// compare reads a partition, and checks its count and sum against sent.
 func (m *member) compare(ctx context.Context, partition uint32, sent *tally) error {
 	reader, err := m.node.NewReader(ctx, stele.TopicPartition{Topic: topicName, Partition: partition}, stele.FromStart())
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
+
 	records := uint64(0)
 	sum := uint64(0)
 	for records < sent.records.Load() {
@@ -96,6 +101,7 @@ func (m *member) compare(ctx context.Context, partition uint32, sent *tally) err
 			return err
 		}
 	}
+
 	if records != sent.records.Load() || sum != sent.sum.Load() {
 		return fmt.Errorf("%d records with the sum %d were acknowledged, %d with %d were read",
 			sent.records.Load(), sent.sum.Load(), records, sum)
@@ -103,7 +109,7 @@ func (m *member) compare(ctx context.Context, partition uint32, sent *tally) err
 	return nil
 }
 
-// fetch does not wait for ever for records that are not there.
+// fetch reads with a timeout, so that a lost record fails the run instead of blocking it.
 func fetch(ctx context.Context, r *stele.Reader) (*topic.View, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -117,9 +123,11 @@ func idle(ctx context.Context, c cell, k *cluster) (result, error) {
 	}
 	pause(ctx, min(c.duration, time.Second))
 	debug.FreeOSMemory()
+
 	from := k.sample()
 	pause(ctx, c.duration)
 	to := k.sample()
+
 	var mem runtime.MemStats
 	runtime.ReadMemStats(&mem)
 	r := result{cell: c, Goroutines: runtime.NumGoroutine(), HeapMiB: float64(mem.HeapInuse) / (1 << 20)}
@@ -138,6 +146,7 @@ func failover(ctx context.Context, c cell, k *cluster) (result, error) {
 			survivors = append(survivors, m)
 		}
 	}
+
 	gone := make(chan struct{})
 	acked := make([]time.Time, c.Partitions)
 	errs := make([]error, c.Partitions)
@@ -146,6 +155,7 @@ func failover(ctx context.Context, c cell, k *cluster) (result, error) {
 		probing.Go(func() { acked[p], errs[p] = k.probe(ctx, survivors[p%len(survivors)], p, gone) })
 	}
 	pause(ctx, c.duration/2)
+
 	began := time.Now()
 	victim.producer = nil
 	victim.node.Abort()
@@ -155,6 +165,8 @@ func failover(ctx context.Context, c cell, k *cluster) (result, error) {
 	if err := errors.Join(errs...); err != nil {
 		return result{}, err
 	}
+
+	// Only the partitions that the victim led had an outage.
 	var outages []time.Duration
 	for p, m := range leaders {
 		if m == victim {
@@ -163,6 +175,7 @@ func failover(ctx context.Context, c cell, k *cluster) (result, error) {
 	}
 	slices.Sort(outages)
 	r := result{cell: c, Outage: ms(outages[len(outages)/2]), WorstOutage: ms(outages[len(outages)-1])}
+
 	began = time.Now()
 	if err := victim.open(ctx, nil); err != nil {
 		return r, err
@@ -171,11 +184,12 @@ func failover(ctx context.Context, c cell, k *cluster) (result, error) {
 		return r, err
 	}
 	r.Back = ms(time.Since(began))
+
 	return r, k.readBack(ctx, &r)
 }
 
-// probe produces one record after the other, and returns when the first one was
-// acknowledged that was begun after gone was closed.
+// probe produces one record at a time. It returns the time of the acknowledgement
+// of the first record that it sent after gone was closed.
 func (k *cluster) probe(ctx context.Context, via *member, partition int, gone <-chan struct{}) (time.Time, error) {
 	value := newValue(k.ValueSize)
 	for number := uint64(1); ; number++ {
@@ -185,6 +199,7 @@ func (k *cluster) probe(ctx context.Context, via *member, partition int, gone <-
 			last = true
 		default:
 		}
+
 		binary.LittleEndian.PutUint64(value, number)
 		_, err := via.producer.ProduceTo(ctx, topicName, uint32(partition), stele.Record{Value: value})
 		if err != nil {
@@ -201,17 +216,20 @@ func restart(ctx context.Context, c cell, k *cluster) (result, error) {
 	if err := fill(ctx, k); err != nil {
 		return result{}, err
 	}
+
 	r := result{cell: c}
 	began := time.Now()
 	if err := k.close(); err != nil {
 		return r, err
 	}
 	r.Close = ms(time.Since(began))
+
 	began = time.Now()
 	if err := k.reopen(ctx); err != nil {
 		return r, err
 	}
 	r.Ready = ms(time.Since(began))
+
 	if err := startPump(ctx, k, 1, 1).wait(); err != nil {
 		return r, err
 	}

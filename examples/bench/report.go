@@ -53,15 +53,17 @@ func (r *result) account(from, to sample, records int64) {
 	if records == 0 {
 		return
 	}
+
 	n := float64(records)
 	bytes := float64(records) * float64(r.ValueSize)
 	r.MBPerS = bytes / r.Seconds / 1e6
 	r.CPUPerMillion = (to.cpu - from.cpu).Seconds() / n * 1e6
 	r.WrittenPerByte = float64(to.written-from.written) / bytes
 	r.AllocsPerRecord = float64(to.allocs-from.allocs) / n
+
 	if batches := to.batches - from.batches; batches > 0 {
-		r.PerBatch = (to.inThem - from.inThem) / batches
-		// Each round of a leader has one of each other node beside it.
+		r.PerBatch = (to.records - from.records) / batches
+		// The rounds are those of all nodes, and every node writes each batch.
 		r.BatchesPerRound = batches * float64(r.Nodes) / (to.rounds - from.rounds)
 	}
 }
@@ -121,6 +123,7 @@ func writeTable(w io.Writer, mode string, results []result) error {
 		head = append(head, c.name)
 	}
 	fmt.Fprintln(t, strings.Join(append(head, "read back", ""), "\t"))
+
 	for i := range results {
 		r := &results[i]
 		fmt.Fprintf(t, "%d\t%d\t%d\t%d\t", r.Nodes, r.Partitions, r.ValueSize, r.Inflight)

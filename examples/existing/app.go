@@ -39,6 +39,7 @@ func (a *app) setup(ctx context.Context, s *service.Service) error {
 	if err != nil {
 		return err
 	}
+
 	s.Work(signups.Name, welcomeQueue, 4, signups.Worker(a.welcome))
 	a.producer.Store(producer)
 	return nil
@@ -69,11 +70,13 @@ func (a *app) signUp(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "want an address in the form field email", http.StatusBadRequest)
 		return
 	}
+
 	producer := a.producer.Load()
 	if producer == nil {
 		http.Error(w, "the service is starting", http.StatusServiceUnavailable)
 		return
 	}
+
 	if _, err := signups.Produce(r.Context(), producer, to.Address); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return

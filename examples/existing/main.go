@@ -73,7 +73,7 @@ func run(ctx context.Context, o options, logger *slog.Logger) (err error) {
 		defer cancel()
 		err = errors.Join(err, step(ctx))
 	}
-	life, fail := context.WithCancelCause(ctx)
+	lifetime, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
 	o.node.LogHandler = logger.Handler()
@@ -114,15 +114,16 @@ func run(ctx context.Context, o options, logger *slog.Logger) (err error) {
 		fail(server.Serve(listener))
 	}()
 
-	workers, err = service.Start(life, node, service.Config{Wait: true}, a.setup)
-	if err != nil && life.Err() == nil {
+	workers, err = service.Start(lifetime, node, service.Config{Wait: true}, a.setup)
+	if err != nil && lifetime.Err() == nil {
 		return err
 	}
-	<-life.Done()
+
+	<-lifetime.Done()
 	if ctx.Err() != nil {
 		return nil // asked to stop
 	}
-	return context.Cause(life)
+	return context.Cause(lifetime)
 }
 
 // logMail stands in for the service's mail client.

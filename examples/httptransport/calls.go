@@ -18,12 +18,13 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Call implements transport.Transport: a POST, its answer.
+// Call implements transport.Transport with one POST request.
 func (t *Transport) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
 	if len(req) > t.cfg.MaxFrame {
 		err := &transport.TooLargeError{Size: len(req), Max: t.cfg.MaxFrame}
 		return nil, t.callError(ctx, transport.ErrUnreachable, to, method, err)
 	}
+
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, transport.DefaultCallTimeout)
@@ -33,6 +34,7 @@ func (t *Transport) Call(ctx context.Context, to, method string, req []byte) ([]
 		return nil, t.callError(ctx, transport.ErrUnreachable, to, method, err)
 	}
 	defer t.wg.Done()
+
 	t.count(func(s *transport.Stats) { s.Calls++ })
 	answer, kind, err := t.post(ctx, to, method, req)
 	var remote *transport.RemoteError
@@ -45,18 +47,21 @@ func (t *Transport) Call(ctx context.Context, to, method string, req []byte) ([]
 	return answer, nil
 }
 
-// post returns, with an error, ErrUnreachable or ErrInterrupted.
+// post sends the request. After a failure other than the handler's, kind is ErrUnreachable or ErrInterrupted.
 func (t *Transport) post(ctx context.Context, to, method string, req []byte) (answer []byte, kind, err error) {
-	asking, cancel := context.WithCancel(ctx)
+	requestCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
+
 	// Before there is a connection, nothing can have been executed. net/http
 	// tries a POST again only if no byte of it was written.
 	var connected atomic.Bool
-	r, err := http.NewRequestWithContext(httptrace.WithClientTrace(asking, &httptrace.ClientTrace{
+	traced := httptrace.WithClientTrace(requestCtx, &httptrace.ClientTrace{
 		GetConn: func(string) { connected.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
-	}), http.MethodPost, to+pathCall, bytes.NewReader(req))
+	})
+
+	r, err := http.NewRequestWithContext(traced, http.MethodPost, to+pathCall, bytes.NewReader(req))
 	if err != nil {
 		return nil, transport.ErrUnreachable, err
 	}
@@ -66,6 +71,7 @@ func (t *Transport) post(ctx context.Context, to, method string, req []byte) (an
 		r.Header.Set(headerTimeout, time.Until(deadline).String())
 	}
 	r.Header.Set(headerSum, sum(req))
+
 	resp, err := t.cfg.HTTP.RoundTrip(r)
 	if err != nil {
 		if connected.Load() {
@@ -81,11 +87,12 @@ func (t *Transport) readAnswer(to string, resp *http.Response) (answer []byte, k
 	ours := resp.Header.Get(headerVersion) != ""
 	switch {
 	case !ours && resp.StatusCode >= 500:
-		// A proxy, or a middleware of the host: who knows how far it came.
+		// A proxy or the host's middleware responded, so the handler may have run.
 		return nil, transport.ErrInterrupted, errors.New(resp.Status)
 	case !ours || (resp.StatusCode != statusAnswer && resp.StatusCode != statusFailed):
 		return nil, transport.ErrUnreachable, rejected(to, resp)
 	}
+
 	body, err := io.ReadAll(io.LimitReader(resp.Body, int64(t.cfg.MaxFrame)+1))
 	switch {
 	case err != nil:
@@ -105,7 +112,7 @@ func (t *Transport) readAnswer(to string, resp *http.Response) (answer []byte, k
 	return body, nil, nil
 }
 
-// serveCall answers one.
+// serveCall passes a call to the handler and writes its response.
 func (t *Transport) serveCall(w http.ResponseWriter, r *http.Request, from transport.Peer) {
 	timeout, err := time.ParseDuration(r.Header.Get(headerTimeout))
 	method, err2 := url.QueryUnescape(r.Header.Get(headerMethod))
@@ -113,10 +120,12 @@ func (t *Transport) serveCall(w http.ResponseWriter, r *http.Request, from trans
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
+
 	// r.Context() ends when the caller hangs up.
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
+
 	// The deadlines that the host gave its server are meant for its pages.
 	conn := http.NewResponseController(w)
 	deadline, _ := ctx.Deadline()
@@ -132,16 +141,18 @@ func (t *Transport) serveCall(w http.ResponseWriter, r *http.Request, from trans
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
+
 	t.count(func(s *transport.Stats) { s.CallsServed++ })
 	answer, err := t.guarded(ctx, from, method, req)
 	if t.ctx.Err() != nil {
-		// What the handler says now is about this Close, not about the call.
-		// The caller sees the connection end: perhaps executed.
+		// The handler's result may only reflect the Close. Drop the connection, which
+		// the caller reports as a call that may have been executed.
 		panic(http.ErrAbortHandler)
 	}
 	if err == nil && len(answer) > t.cfg.MaxFrame {
 		err = fmt.Errorf("httptransport: an answer of %d bytes is over the limit of %d", len(answer), t.cfg.MaxFrame)
 	}
+
 	status := statusAnswer
 	if err != nil {
 		e := transport.RemoteErrorOf(err)
@@ -149,6 +160,7 @@ func (t *Transport) serveCall(w http.ResponseWriter, r *http.Request, from trans
 		status = statusFailed
 		answer = []byte(e.Message)
 	}
+
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(len(answer)))
 	w.Header().Set(headerSum, sum(answer))
@@ -156,8 +168,7 @@ func (t *Transport) serveCall(w http.ResponseWriter, r *http.Request, from trans
 	_, _ = w.Write(answer) // an error is the caller's to see
 }
 
-// guarded calls the handler: a bug in it is no reason to end the host, nor for
-// the caller to wait.
+// guarded calls the handler, and turns a panic into an error for the caller.
 func (t *Transport) guarded(ctx context.Context, from transport.Peer, method string, req []byte) (answer []byte, err error) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -168,9 +179,9 @@ func (t *Transport) guarded(ctx context.Context, from transport.Peer, method str
 	return t.handler.HandleCall(ctx, from, method, req)
 }
 
-// callError says what became of a request: kind is ErrUnreachable (certainly
-// not executed) or ErrInterrupted (perhaps executed). That Close or the
-// caller's context ended it says more than what HTTP saw of that.
+// callError returns the error of a failed call. kind is ErrUnreachable (not
+// executed) or ErrInterrupted (possibly executed). If Close or ctx ended the
+// call, that replaces the less informative HTTP error as the cause.
 func (t *Transport) callError(ctx context.Context, kind error, to, method string, cause error) error {
 	switch {
 	case t.ctx.Err() != nil:
@@ -178,6 +189,7 @@ func (t *Transport) callError(ctx context.Context, kind error, to, method string
 	case ctx.Err() != nil:
 		cause = ctx.Err()
 	}
+
 	if errors.Is(cause, kind) {
 		return fmt.Errorf("%s of %s: %w", method, to, cause)
 	}
@@ -189,5 +201,5 @@ var (
 	errChecksum = errors.New("httptransport: damaged on the way")
 )
 
-// sum finds what TCP's own checksum misses.
+// sum returns the CRC-32C of a body, which detects corruption that TCP's checksum misses.
 func sum(body []byte) string { return strconv.FormatUint(uint64(crc32.Checksum(body, castagnoli)), 16) }

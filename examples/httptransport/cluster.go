@@ -28,6 +28,8 @@ func startCluster(ctx context.Context) (_ *cluster, err error) {
 			err = errors.Join(err, c.close())
 		}
 	}()
+
+	// All hosts listen first, because each node needs the addresses of all initial members.
 	for i := range nodes {
 		h, err := listen("127.0.0.1:0")
 		if err != nil {
@@ -36,6 +38,7 @@ func startCluster(ctx context.Context) (_ *cluster, err error) {
 		c.hosts = append(c.hosts, h)
 		c.peers = append(c.peers, stele.Peer{Name: fmt.Sprint("node-", i+1), Addr: h.transport.Addr()})
 	}
+
 	for i := range c.hosts {
 		if err := c.open(ctx, i); err != nil {
 			return nil, err
@@ -46,6 +49,7 @@ func startCluster(ctx context.Context) (_ *cluster, err error) {
 			return nil, err
 		}
 	}
+
 	_, err = c.hosts[0].node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: partitions, Replicas: nodes})
 	return c, err
 }
@@ -63,17 +67,19 @@ func (c *cluster) open(ctx context.Context, i int) (err error) {
 	if err != nil {
 		return err
 	}
+
 	h.serve()
 	return nil
 }
 
-// restart is the program of a host that was closed running again.
+// restart starts a stopped host again, on the same address and directory.
 func (c *cluster) restart(ctx context.Context, i int) error {
 	h, err := listen(c.hosts[i].addr)
 	if err != nil {
 		return err
 	}
 	c.hosts[i] = h
+
 	if err := c.open(ctx, i); err != nil {
 		return err
 	}
@@ -118,6 +124,7 @@ func (c *cluster) produce(ctx context.Context, from, to int) ([partitions][]stri
 		return sent, err
 	}
 	defer producer.Close(ctx)
+
 	for p := range partitions {
 		var records []stele.Record
 		for n := from + p; n < to; n += partitions {
@@ -144,6 +151,7 @@ func (c *cluster) readAll(ctx context.Context, via int) ([partitions][]string, e
 		}
 		last := end.Offset()
 		end.Close()
+
 		reader, err := c.hosts[via].node.NewReader(ctx, tp, stele.FromStart())
 		if err != nil {
 			return read, err

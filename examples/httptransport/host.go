@@ -38,6 +38,7 @@ func (h *host) serve() {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /hello", h.hello)
 	mux.Handle("/stele/", h.transport) // this line joins the log's network to it
+
 	h.server = &http.Server{Handler: mux}
 	go func() {
 		defer close(h.served)
@@ -67,7 +68,7 @@ func (h *host) close(ctx context.Context) error {
 	return errors.Join(h.node.Close(ctx), h.stop())
 }
 
-// abort is as good as a crash.
+// abort stops the host like a crash.
 func (h *host) abort() error {
 	h.node.Abort()
 	return h.stop()

@@ -14,7 +14,7 @@ import (
 // a query.
 const (
 	headerVersion = "Stele-Version" // in every request, and in every answer that is ours
-	headerPeer    = "Stele-Peer"    // who speaks: url.Values of what encodePeer writes
+	headerPeer    = "Stele-Peer"    // the sender's identity, as the url.Values that introduce writes
 	headerRefused = "Stele-Refused" // in a 403: a transport.Refusal
 	headerMethod  = "Stele-Method"  // of a call
 	headerTimeout = "Stele-Timeout" // of a call: a duration, because clocks differ
@@ -24,7 +24,7 @@ const (
 	version = "1"
 )
 
-// introduce writes who this node is.
+// introduce writes this node's identity to the headers of a request.
 func (t *Transport) introduce(h http.Header) {
 	id := t.self.Load()
 	h.Set(headerVersion, version)
@@ -48,11 +48,13 @@ func parsePeer(h http.Header) (p transport.Peer, err error) {
 	p.Addr = v.Get("addr")
 	p.Cluster = v.Get("cluster")
 	p.Name = v.Get("name")
+
 	id, err := hex.DecodeString(v.Get("cluster-id"))
 	if err != nil || len(id) != len(p.ClusterID) {
 		return p, fmt.Errorf("httptransport: cluster id %q", v.Get("cluster-id"))
 	}
 	copy(p.ClusterID[:], id)
+
 	for key, n := range map[string]*uint64{"node": &p.Node, "epoch": &p.Epoch, "process": &p.Process} {
 		if *n, err = strconv.ParseUint(v.Get(key), 10, 64); err != nil {
 			return p, fmt.Errorf("httptransport: %s: %w", key, err)
@@ -61,8 +63,8 @@ func parsePeer(h http.Header) (p transport.Peer, err error) {
 	return p, p.Validate()
 }
 
-// admit judges who sent a request; it returns what a peer is told that is
-// refused, 0 for yes.
+// admit checks the sender of a request. It returns the refusal to send to the
+// peer, or 0 if the peer is admitted.
 func (t *Transport) admit(h http.Header) (transport.Peer, transport.Refusal) {
 	v := h.Get(headerVersion)
 	p, err := parsePeer(h)
@@ -72,13 +74,14 @@ func (t *Transport) admit(h http.Header) (transport.Peer, transport.Refusal) {
 	case v != version:
 		return p, transport.RefusedVersion
 	}
+
 	if refused := transport.Admit(*t.self.Load(), p.Identity); refused != 0 {
 		return p, refused.Told()
 	}
 	return p, 0
 }
 
-// refusal reads a 403.
+// refusal returns the reason in the headers of a 403 response.
 func refusal(h http.Header) transport.Refusal {
 	n, err := strconv.ParseUint(h.Get(headerRefused), 10, 8)
 	if err != nil || n == 0 {

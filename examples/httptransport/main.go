@@ -38,6 +38,7 @@ func run(ctx context.Context, out io.Writer, records int) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
+
 	sent, err := c.produce(ctx, 0, records/2)
 	if err != nil {
 		return err
@@ -57,6 +58,7 @@ func run(ctx context.Context, out io.Writer, records int) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if err := c.restart(ctx, victim); err != nil {
 		return err
 	}
@@ -64,6 +66,7 @@ func run(ctx context.Context, out io.Writer, records int) (err error) {
 	if err != nil {
 		return err
 	}
+
 	for p := range sent {
 		want := append(sent[p], more[p]...)
 		if !slices.Equal(want, read[p]) {

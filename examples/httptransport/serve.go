@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// What is asked for is the last element of the path.
+// The last element of the path selects the kind of request.
 const (
 	pathCall = "call"
 	pathLink = "link"
@@ -31,6 +31,7 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer t.wg.Done()
+
 	from, refused := t.admit(r.Header)
 	if refused != 0 {
 		t.count(func(s *transport.Stats) { s.Refused++ })
@@ -38,6 +39,7 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusForbidden)
 		return
 	}
+
 	switch path.Base(r.URL.Path) {
 	case pathCall:
 		t.serveCall(w, r, from)
@@ -48,8 +50,8 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// rejected reads an answer that says that no handler was called. What speaks
-// without headerVersion is somebody else.
+// rejected returns the error for a response to a request that reached no handler.
+// A response without headerVersion does not come from this transport.
 func rejected(to string, answer *http.Response) error {
 	switch {
 	case answer.Header.Get(headerVersion) == "":

@@ -15,24 +15,25 @@
 //	             class, so that bulk never delays a heartbeat
 //	OpenStream   GET /stele/link, upgraded: a connection for each stream
 //
-// Calls are requests like others, which the host's middleware, logs and figures
-// see. An upgraded connection is as good as one of TCP, so a transport.TCP is
-// given them, by its Dialer and Listener, and does the rest: queues, pings,
-// back-off, back-pressure (upgrade.go). Who is content to see no calls gives it
-// those too, and needs upgrade.go only.
+// Calls are ordinary requests, which the host's middleware, logs and metrics
+// see. Upgraded connections go to a transport.TCP through its Dialer and
+// Listener, and it does the rest: queues, pings, back-off and back-pressure
+// (upgrade.go). A host that need not see the calls can send those through it
+// too, and then needs only upgrade.go.
 //
 // # What an error of a call says
 //
-// No connection, or a status that says so: certainly not executed. An answer:
-// executed. Anything between: perhaps. So nothing here may make a call twice;
-// net/http repeats a POST only if no byte of it was written.
+// A call was not executed if there was no connection, or if the status says so.
+// It was executed if the handler's response arrived. In all other cases it may
+// have been, so nothing here may send a call twice. net/http repeats a POST only
+// if no byte of it was written.
 //
 // # What the host must know
 //
 // HTTP/1.1 on both sides: an upgrade needs it. Middleware must let a
 // ResponseController find the connection (method Unwrap). The timeouts of the
-// server, meant for pages, are lifted for these requests. The identity keeps
-// strangers out by mistake, not by malice: for that, give the server and
+// server, meant for pages, are lifted for these requests. The identity check
+// rejects misconfigured peers, but not attackers: for that, give the server and
 // Config.HTTP certificates, and use https in the addresses.
 //
 // # Goroutines
@@ -94,18 +95,18 @@ func NewHTTP() *http.Transport {
 
 // Transport is a transport.Transport that is also an http.Handler.
 type Transport struct {
-	cfg     Config
-	doorway *doorway
-	links   *transport.TCP                     // frames and streams
-	handler transport.Handler                  // set once, before self
-	self    atomic.Pointer[transport.Identity] // nil before Start
-	ctx     context.Context                    // ends when Close begins
-	cancel  context.CancelFunc
+	cfg      Config
+	listener *upgradeListener
+	links    *transport.TCP                     // frames and streams
+	handler  transport.Handler                  // set once, before self
+	self     atomic.Pointer[transport.Identity] // nil before Start
+	ctx      context.Context                    // ends when Close begins
+	cancel   context.CancelFunc
 
 	mu struct {
 		sync.Mutex
 		closed bool
-		stats  transport.Stats // of what is not the links'
+		stats  transport.Stats // what links does not count
 	}
 	// wg counts requests that are served and calls that are made. It only grows
 	// under mu while not closed.
@@ -115,7 +116,7 @@ type Transport struct {
 var _ transport.Transport = (*Transport)(nil)
 
 // New makes a Transport. Mount it, then give it to the node, which starts and
-// closes it; between requests that come too early or too late are told so.
+// closes it. Requests before Start or after Close get the status 503.
 func New(cfg Config) (*Transport, error) {
 	if cfg.HTTP == nil {
 		cfg.HTTP = NewHTTP()
@@ -129,11 +130,12 @@ func New(cfg Config) (*Transport, error) {
 	if n := len(cfg.Addr); n > maxAddr {
 		return nil, fmt.Errorf("httptransport: Config.Addr has %d bytes, want at most %d", n, maxAddr)
 	}
-	t := &Transport{cfg: cfg, doorway: newDoorway(cfg.Addr)}
+
+	t := &Transport{cfg: cfg, listener: newUpgradeListener(cfg.Addr)}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	var err error
 	t.links, err = transport.NewTCP(transport.TCPConfig{
-		Listener: t.doorway,
+		Listener: t.listener,
 		Dialer:   t.dial,
 		MaxFrame: cfg.MaxFrame,
 		Logger:   zap.New(stele.NewSlogCore(cfg.Log.Handler())),
@@ -194,19 +196,20 @@ func (t *Transport) count(what func(s *transport.Stats)) {
 }
 
 // Close implements transport.Transport. Everything that can block looks at
-// t.ctx, or at the doorway, which the links close.
+// t.ctx, or at the listener, which the links close.
 func (t *Transport) Close() error {
 	t.mu.Lock()
 	t.mu.closed = true
 	t.cancel()
 	t.mu.Unlock()
+
 	err := t.links.Close()
 	t.wg.Wait()
 	t.cfg.HTTP.CloseIdleConnections()
 	return err
 }
 
-// enter makes Close wait for a t.wg.Done; false after Close, and before Start.
+// enter registers a request, which Close awaits until t.wg.Done. It returns false before Start and after Close.
 func (t *Transport) enter() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -217,7 +220,7 @@ func (t *Transport) enter() bool {
 	return true
 }
 
-// mayBegin is enter with the reason.
+// mayBegin is like enter, but returns why a call cannot begin.
 func (t *Transport) mayBegin(ctx context.Context) error {
 	switch {
 	case ctx.Err() != nil && t.ctx.Err() == nil:

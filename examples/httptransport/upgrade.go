@@ -17,9 +17,9 @@ const (
 	handshakeTime = 5 * time.Second
 )
 
-// doorway is the listener of a transport.TCP that listens nowhere: it gives it
-// the connections that the host's server upgraded.
-type doorway struct {
+// upgradeListener is a net.Listener without a port. It gives a transport.TCP
+// the connections that the host's server has upgraded.
+type upgradeListener struct {
 	addr   urlAddr
 	conns  chan net.Conn
 	closed chan struct{}
@@ -32,31 +32,31 @@ type urlAddr string
 func (urlAddr) Network() string  { return "tcp" }
 func (a urlAddr) String() string { return string(a) }
 
-func newDoorway(addr string) *doorway {
-	return &doorway{addr: urlAddr(addr), conns: make(chan net.Conn), closed: make(chan struct{})}
+func newUpgradeListener(addr string) *upgradeListener {
+	return &upgradeListener{addr: urlAddr(addr), conns: make(chan net.Conn), closed: make(chan struct{})}
 }
 
-func (d *doorway) Addr() net.Addr { return d.addr }
+func (l *upgradeListener) Addr() net.Addr { return l.addr }
 
-func (d *doorway) Accept() (net.Conn, error) {
+func (l *upgradeListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-d.conns:
+	case c := <-l.conns:
 		return c, nil
-	case <-d.closed:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-func (d *doorway) Close() error {
-	d.once.Do(func() { close(d.closed) })
+func (l *upgradeListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
 	return nil
 }
 
-// pass hands a connection over, which belongs to whoever accepts from then on.
-func (d *doorway) pass(c net.Conn) {
+// pass hands a connection to Accept, whose caller then owns it.
+func (l *upgradeListener) pass(c net.Conn) {
 	select {
-	case d.conns <- c:
-	case <-d.closed:
+	case l.conns <- c:
+	case <-l.closed:
 		_ = c.Close()
 	}
 }
@@ -68,12 +68,14 @@ func (t *Transport) serveLink(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusUpgradeRequired)
 		return
 	}
+
 	raw, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil { // HTTP/2, or a middleware that hides the connection
 		t.cfg.Log.Error("cannot upgrade a connection", "error", err)
 		w.WriteHeader(http.StatusNotImplemented)
 		return
 	}
+
 	welcome := &http.Response{
 		StatusCode: http.StatusSwitchingProtocols,
 		ProtoMajor: 1,
@@ -87,11 +89,12 @@ func (t *Transport) serveLink(w http.ResponseWriter, r *http.Request) {
 	_ = raw.SetWriteDeadline(time.Now().Add(handshakeTime))
 	err = welcome.Write(raw)
 	_ = raw.SetWriteDeadline(time.Time{})
-	if err != nil || buffered.Reader.Buffered() > 0 { // a peer waits for the answer
+	if err != nil || buffered.Reader.Buffered() > 0 { // a correct peer sends nothing before the response
 		_ = raw.Close()
 		return
 	}
-	t.doorway.pass(raw)
+
+	t.listener.pass(raw)
 }
 
 // dial is the dialer of the transport.TCP: it asks a peer for an upgrade.
@@ -102,10 +105,12 @@ func (t *Transport) dial(ctx context.Context, _, to string) (net.Conn, error) {
 	}
 	r.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {upgradeTo}}
 	t.introduce(r.Header)
+
 	answer, err := t.cfg.HTTP.RoundTrip(r)
 	if err != nil {
 		return nil, err
 	}
+
 	wire, ok := answer.Body.(io.ReadWriteCloser)
 	switch {
 	case answer.StatusCode != http.StatusSwitchingProtocols || !ok:
@@ -118,8 +123,8 @@ func (t *Transport) dial(ctx context.Context, _, to string) (net.Conn, error) {
 	return upgraded{wire, urlAddr(to)}, nil
 }
 
-// upgraded is what the host's client has of a connection. A transport.TCP ends
-// waiting by closing, and needs no deadlines.
+// upgraded is the client's end of an upgraded connection. It needs no deadlines,
+// because a transport.TCP interrupts a wait by closing the connection.
 type upgraded struct {
 	io.ReadWriteCloser
 	to urlAddr

@@ -60,6 +60,7 @@ func run(ctx context.Context, c *demo.Cluster) (err error) {
 	if err := errors.Join(<-done, <-done); err != nil {
 		return err
 	}
+
 	node, err := c.Restart(ctx, victim)
 	if err != nil {
 		return err
@@ -72,6 +73,7 @@ func verify(ctx context.Context, node *stele.Node) error {
 	if err != nil {
 		return err
 	}
+
 	want := 0
 	for change, err := range store.WatchKey(ctx, "visits", 0) {
 		if err != nil {
@@ -85,6 +87,7 @@ func verify(ctx context.Context, node *stele.Node) error {
 			break
 		}
 	}
+
 	fmt.Printf("ok: the restarted node has seen each of %d increments once\n", increments)
 	return nil
 }

@@ -65,8 +65,10 @@ func run(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	h := newHost(out, dir)
 	defer h.abort()
+
 	steps := []func(context.Context) error{h.bootstrap, h.join, h.markDead, h.missDeletion, h.inspectQuarantine, h.decommission}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -95,6 +97,7 @@ func (h *host) open(ctx context.Context, name string) error {
 		cfg.InitialMembers = nil
 		cfg.Join = []string{"a", "b", "c"}
 	}
+
 	node, err := stele.Open(ctx, cfg)
 	if err != nil {
 		return err
@@ -113,6 +116,7 @@ func (h *host) bootstrap(ctx context.Context) error {
 	if _, err := h.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
 		return err
 	}
+
 	producer, err := h.nodes["a"].NewProducer(stele.ProducerConfig{})
 	if err != nil {
 		return err
@@ -123,6 +127,7 @@ func (h *host) bootstrap(ctx context.Context) error {
 	if err := producer.Close(ctx); err != nil {
 		return err
 	}
+
 	return h.nodes["c"].WaitInSync(ctx)
 }
 
@@ -136,6 +141,7 @@ func (h *host) join(ctx context.Context) error {
 		return err
 	}
 	fmt.Fprintln(h.out, "d is a", member(d, "d").Seat)
+
 	if err := d.WaitInSync(ctx); err != nil {
 		return err
 	}
@@ -173,6 +179,7 @@ func (h *host) markDead(ctx context.Context) error {
 		return err
 	}
 	fmt.Fprintln(h.out, plan)
+
 	if err := h.nodes["c"].Close(ctx); err != nil {
 		return err
 	}
@@ -194,6 +201,8 @@ func (h *host) missDeletion(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// Cut c off before it starts, so that it cannot catch up yet.
 	for name := range h.nodes {
 		h.network.Cut(name, "c")
 	}
@@ -201,10 +210,12 @@ func (h *host) missDeletion(ctx context.Context) error {
 		return err
 	}
 	c := h.nodes["c"]
+
 	show := func() {
 		fmt.Fprintf(h.out, "c has caught up: %v, knows the new topic: %v\n", c.AppliedCaughtUp(), c.Topics()[0].Incarnation == orders.Incarnation)
 	}
 	show()
+
 	h.network.HealAll()
 	if err := c.WaitReady(ctx); err != nil {
 		return err
@@ -221,6 +232,7 @@ func (h *host) inspectQuarantine(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	c := h.nodes["c"]
 	reader, err := c.ReadQuarantined(ctx, stele.QuarantineSource{Dir: q.Dir})
 	if err != nil {
@@ -233,6 +245,7 @@ func (h *host) inspectQuarantine(ctx context.Context) error {
 		}
 		fmt.Fprintf(h.out, "c quarantined %q: %s\n", record.Value, q.Reason.Text)
 	}
+
 	reader.Close() // a directory that is being read cannot be reclaimed
 	_, err = c.ReclaimQuarantined(ctx, q.Dir)
 	return err
@@ -248,10 +261,12 @@ func (h *host) decommission(ctx context.Context) error {
 	if err := until(ctx, recovered); err != nil {
 		return err
 	}
+
 	reader, err := h.nodes["d"].NewReader(ctx, stele.TopicPartition{Topic: "orders"}, stele.FromStart())
 	if err != nil {
 		return err
 	}
+
 	if _, err := h.nodes["a"].Decommission(ctx, "d", stele.DecommissionOptions{}); err != nil {
 		return err
 	}

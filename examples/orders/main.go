@@ -110,6 +110,7 @@ func (sh *shop) postOrder(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, fmt.Sprintf("want a JSON order with an ID of up to %d bytes", maxIDBytes), http.StatusBadRequest)
 		return
 	}
+
 	err = sh.service.Transact(r.Context(), func(ctx context.Context, tx *stele.Tx) error {
 		if err := orders.Add(ctx, tx, o); err != nil {
 			return err
@@ -134,6 +135,7 @@ func (sh *shop) getOrder(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
+
 	if err := json.NewEncoder(w).Encode(json.RawMessage(entry.Value)); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}

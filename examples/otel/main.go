@@ -25,6 +25,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	provider := sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter))
 	if err := errors.Join(run(ctx, dir, provider), provider.Shutdown(ctx), os.RemoveAll(dir)); err != nil {
 		log.Fatal(err)
@@ -40,6 +41,7 @@ func run(ctx context.Context, dir string, provider trace.TracerProvider) error {
 	if _, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
 		return err
 	}
+
 	tracer := provider.Tracer("shop")
 	if err := checkout(ctx, node, tracer); err != nil {
 		return err
@@ -53,6 +55,7 @@ func checkout(ctx context.Context, node *stele.Node, tracer trace.Tracer) error 
 		return err
 	}
 	defer producer.Close(ctx)
+
 	ctx, span := tracer.Start(ctx, "checkout")
 	defer span.End()
 	_, err = producer.Produce(ctx, "orders", stele.Record{Value: []byte("one teapot")})
@@ -69,6 +72,7 @@ func ship(ctx context.Context, node *stele.Node, tracer trace.Tracer) error {
 		return err
 	}
 	defer consumer.Close(ctx)
+
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	err = consumer.Run(running, func(ctx context.Context, r stele.ConsumerRecord) error {

@@ -23,6 +23,7 @@ func traceHook(provider trace.TracerProvider) topic.Trace {
 		if !trace.SpanContextFromContext(ctx).IsValid() {
 			return ctx, nil
 		}
+
 		ctx, span := tracer.Start(ctx, op.Name+" "+op.Topic, trace.WithAttributes(
 			attribute.String("messaging.system", "stele"),
 			attribute.String("messaging.operation.name", op.Name),
@@ -32,11 +33,15 @@ func traceHook(provider trace.TracerProvider) topic.Trace {
 			span.SetAttributes(attribute.String("messaging.destination.partition.id", strconv.Itoa(op.Partition)))
 		}
 		if op.Consumer != "" {
-			span.SetAttributes(attribute.String("messaging.consumer.group.name", op.Consumer), attribute.Int64("messaging.stele.offset", int64(op.Offset)))
+			span.SetAttributes(
+				attribute.String("messaging.consumer.group.name", op.Consumer),
+				attribute.Int64("messaging.stele.offset", int64(op.Offset)),
+			)
 		}
 		if op.Records > 0 {
 			span.SetAttributes(attribute.Int("messaging.batch.message_count", op.Records))
 		}
+
 		return ctx, func(err error) {
 			if err != nil {
 				span.SetStatus(codes.Error, err.Error())

@@ -32,10 +32,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
+
 	configs, err := configure(dir)
 	if err != nil {
 		return err
@@ -47,6 +49,7 @@ func run(ctx context.Context) error {
 		}
 		defer nodes[i].Abort()
 	}
+
 	for _, node := range nodes {
 		if err := setUp(ctx, node); err != nil {
 			return err

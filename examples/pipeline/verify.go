@@ -13,6 +13,7 @@ func verify(ctx context.Context, node *stele.Node) error {
 		if err := awaitOrders(ctx, node, topic); err != nil {
 			return fmt.Errorf("%s: %w", topic, err)
 		}
+
 		ranges, err := node.Offsets(ctx, topic)
 		if err != nil {
 			return err
@@ -36,6 +37,7 @@ func awaitOrders(ctx context.Context, node *stele.Node, topic string) error {
 		return err
 	}
 	defer reader.Close()
+
 	seen := map[string]bool{}
 	for record, err := range reader.Records(ctx) {
 		if err != nil {

@@ -16,7 +16,7 @@ const (
 	nodes      = 3
 	partitions = 6
 	topicName  = "lines"
-	patience   = time.Minute // for anything that has to happen
+	patience   = time.Minute // the timeout of each wait
 )
 
 // cluster is three nodes in this process.
@@ -40,6 +40,8 @@ func startCluster(ctx context.Context) (*cluster, error) {
 		return nil, err
 	}
 	c := &cluster{dir: dir}
+
+	// Listen first, because each node needs the addresses of all initial members.
 	var peers []stele.Peer
 	var listeners []net.Listener
 	for i := range nodes {
@@ -50,6 +52,7 @@ func startCluster(ctx context.Context) (*cluster, error) {
 		listeners = append(listeners, l)
 		peers = append(peers, stele.Peer{Name: fmt.Sprintf("node-%d", i+1), Addr: l.Addr().String()})
 	}
+
 	for i, p := range peers {
 		m := &member{cfg: stele.Config{
 			Cluster:        "quickstart",
@@ -63,12 +66,14 @@ func startCluster(ctx context.Context) (*cluster, error) {
 			return nil, err
 		}
 	}
+
 	for _, m := range c.members {
 		if err := m.waitReady(ctx); err != nil {
 			c.close()
 			return nil, err
 		}
 	}
+
 	_, err = c.members[0].node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: partitions, Replicas: nodes})
 	if err != nil {
 		c.close()
@@ -103,6 +108,7 @@ func (c *cluster) close() {
 			}
 		}
 	}
+
 	if err := os.RemoveAll(c.dir); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
@@ -131,11 +137,14 @@ func (c *cluster) crash(ctx context.Context, w *writer, part int) (outage, error
 		}
 	}
 	o.node = victim.cfg.Name
+
+	// The writer must not go down with the victim.
 	if victim == w.via {
 		if err := w.move(ctx, c.other(victim)); err != nil {
 			return o, err
 		}
 	}
+
 	died := time.Now()
 	victim.died = true
 	victim.node.Abort()
@@ -144,6 +153,7 @@ func (c *cluster) crash(ctx context.Context, w *writer, part int) (outage, error
 		return o, err
 	}
 	o.leaderFor = time.Since(died)
+
 	if err := victim.start(ctx, nil); err != nil {
 		return o, err
 	}
@@ -154,7 +164,7 @@ func (c *cluster) crash(ctx context.Context, w *writer, part int) (outage, error
 	return o, nil
 }
 
-// leads counts the partitions that, as s has it, a member leads or nobody does.
+// leads counts the partitions in s that have m as their leader, or no leader.
 func leads(s stele.Status, m *member) (n int) {
 	for _, p := range s.Partitions {
 		if p.Leader == m.id || p.Leader == 0 {
@@ -198,7 +208,7 @@ func (c *cluster) other(m *member) *member {
 	return nil
 }
 
-// until looks every few milliseconds whether cond holds.
+// until polls cond until it holds. what describes it in the error after a timeout.
 func until(ctx context.Context, cond func() bool, what string) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

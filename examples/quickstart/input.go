@@ -29,11 +29,13 @@ func input(args []string) ([][]byte, error) {
 	case args[0] == "-":
 		return readLines(os.Stdin)
 	}
+
 	f, err := os.Open(args[0])
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
+
 	lines, err := readLines(f)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", args[0], err)
@@ -54,12 +56,14 @@ func readLines(r io.Reader) ([][]byte, error) {
 		if err == io.EOF && len(line) == 0 {
 			return lines, nil
 		}
+
 		if err == nil {
 			line = line[:len(line)-1]
 		}
 		if len(line) > maxLine {
 			return nil, fmt.Errorf("line %d has %d bytes: a record holds at most %d", len(lines)+1, len(line), maxLine)
 		}
+
 		lines = append(lines, line)
 		if err == io.EOF {
 			return lines, nil

@@ -57,6 +57,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := startCluster(ctx)
 	if err != nil {
 		return err
@@ -73,6 +74,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := verify(ctx, w, report); err != nil {
 		return err
 	}
@@ -101,6 +103,7 @@ func drive(ctx context.Context, c *cluster, w *writer) (*report, error) {
 			return nil, err
 		}
 	}
+
 	r.elapsed = time.Since(start)
 	return r, nil
 }

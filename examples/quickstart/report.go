@@ -31,6 +31,7 @@ func (r *report) String() string {
 		fmt.Fprintf(&b, "  aborted     %s, which %s: %.2fs without a leader, ready again after %.2fs\n",
 			o.node, o.why, o.leaderFor.Seconds(), o.back.Seconds())
 	}
+
 	fmt.Fprintf(&b, "  read back   through %s, which was never closed\n", r.readVia)
 	fmt.Fprintf(&b, "  lost        %d\n", r.lost)
 	fmt.Fprintf(&b, "  duplicated  %d\n", r.duplicated)
@@ -43,7 +44,7 @@ func (r *report) String() string {
 	return b.String()
 }
 
-// count is a number of things.
+// count formats n with a noun in the singular or plural.
 func count(n int, thing string) string {
 	if n == 1 {
 		return "1 " + thing
@@ -61,6 +62,7 @@ func startProgress(w *writer, total int) *progress {
 	if info, err := os.Stderr.Stat(); err == nil && info.Mode()&os.ModeCharDevice != 0 {
 		again = "\r"
 	}
+
 	go func() {
 		defer close(p.stopped)
 		tick := time.NewTicker(200 * time.Millisecond)

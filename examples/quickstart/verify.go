@@ -16,7 +16,7 @@ import (
 type tally struct {
 	count int
 	hash  hash.Hash
-	each  map[[32]byte]int // how often each record
+	each  map[[32]byte]int // occurrences of each record, by its hash
 }
 
 func newTally() *tally { return &tally{hash: sha256.New(), each: map[[32]byte]int{}} }
@@ -41,6 +41,7 @@ func verify(ctx context.Context, w *writer, r *report) error {
 		if err != nil {
 			return fmt.Errorf("read partition %d: %w", p, err)
 		}
+
 		for record, n := range want.each {
 			r.lost += max(0, n-got.each[record])
 		}
@@ -52,6 +53,7 @@ func verify(ctx context.Context, w *writer, r *report) error {
 				p, want.count, want.hash.Sum(nil), got.count, got.hash.Sum(nil)))
 		}
 	}
+
 	r.readVia = w.via.cfg.Name
 	slices.Sort(r.different)
 	return nil
@@ -61,6 +63,7 @@ func verify(ctx context.Context, w *writer, r *report) error {
 func readBack(ctx context.Context, via *member, partition int) (*tally, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+
 	tp := stele.TopicPartition{Topic: topicName, Partition: uint32(partition)}
 	end, err := via.node.NewReader(ctx, tp, stele.FromEnd())
 	if err != nil {
@@ -68,11 +71,13 @@ func readBack(ctx context.Context, via *member, partition int) (*tally, error) {
 	}
 	last := end.Offset()
 	end.Close()
+
 	reader, err := via.node.NewReader(ctx, tp, stele.FromStart())
 	if err != nil {
 		return nil, err
 	}
 	defer reader.Close()
+
 	t := newTally()
 	for reader.Offset() < last {
 		view, err := reader.Fetch(ctx, 1<<20)

@@ -21,7 +21,7 @@ type writer struct {
 	bytes int64
 	sent  atomic.Int64 // acknowledged
 
-	mu       sync.RWMutex // held to read while a call is under way
+	mu       sync.RWMutex // read-locked while a call is in flight
 	via      *member
 	producer *stele.Producer
 }
@@ -32,6 +32,7 @@ func newWriter(ctx context.Context, c *cluster, lines [][]byte) (*writer, error)
 	for _, l := range lines {
 		w.bytes += int64(len(l))
 	}
+
 	first := c.members[0]
 	victims := map[*member]bool{c.mostPartitions(first): true, c.metadataLeader(first): true}
 	for _, m := range c.members {
@@ -42,7 +43,7 @@ func newWriter(ctx context.Context, c *cluster, lines [][]byte) (*writer, error)
 	return w, w.move(ctx, c.other(c.mostPartitions(first)))
 }
 
-// move goes on through another node once no call is under way.
+// move switches to a producer on another node once no call is in flight.
 func (w *writer) move(ctx context.Context, to *member) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -51,6 +52,7 @@ func (w *writer) move(ctx context.Context, to *member) error {
 			return err
 		}
 	}
+
 	p, err := to.node.NewProducer(stele.ProducerConfig{})
 	if err != nil {
 		return err
@@ -70,6 +72,7 @@ func (w *writer) send(ctx context.Context, part, parts int) <-chan error {
 	for p := range partitions {
 		wg.Go(func() { errs <- w.sendPartition(ctx, p, from, to) })
 	}
+
 	done := make(chan error, 1)
 	go func() {
 		wg.Wait()
@@ -101,8 +104,11 @@ func (w *writer) sendPartition(ctx context.Context, p, from, to int) error {
 		size = 0
 		return nil
 	}
-	for i := from + (p-from%partitions+partitions)%partitions; i < to; i += partitions {
-		if len(batch) == batchLines || (size > 0 && size+len(w.lines[i]) > batchBytes) {
+
+	first := from + (p-from%partitions+partitions)%partitions // the first line in the range that belongs to p
+	for i := first; i < to; i += partitions {
+		full := len(batch) == batchLines || (size > 0 && size+len(w.lines[i]) > batchBytes)
+		if full {
 			if err := flush(); err != nil {
 				return err
 			}

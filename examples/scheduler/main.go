@@ -33,6 +33,7 @@ func run(ctx context.Context, c *demo.Cluster) error {
 	if err != nil {
 		return err
 	}
+
 	return verify(ctx, nodes[1], expected, func() {
 		fmt.Println("crashing", nodes[0].Name())
 		nodes[0].Abort()
@@ -45,6 +46,7 @@ func remind(ctx context.Context, node *stele.Node) (map[string]time.Time, error)
 	if err != nil {
 		return nil, err
 	}
+
 	expected := map[string]time.Time{}
 	var items []schedule.Item
 	for i := range orders {
@@ -55,6 +57,7 @@ func remind(ctx context.Context, node *stele.Node) (map[string]time.Time, error)
 	if err := s.Add(ctx, items...); err != nil {
 		return nil, err
 	}
+
 	for paid := 0; paid < orders; paid += 10 {
 		canceled, err := s.Cancel(ctx, items[paid].ID)
 		if err != nil {
@@ -74,6 +77,7 @@ func verify(ctx context.Context, node *stele.Node, expected map[string]time.Time
 		return err
 	}
 	defer reader.Close()
+
 	total := len(expected)
 	for r, err := range reader.Records(ctx) {
 		if err != nil {
@@ -82,6 +86,7 @@ func verify(ctx context.Context, node *stele.Node, expected map[string]time.Time
 		if due, ok := expected[string(r.Key)]; !ok || time.Now().Before(due) {
 			return fmt.Errorf("reminder %s is early, canceled or repeated", r.Key)
 		}
+
 		delete(expected, string(r.Key))
 		if len(expected) == total/2 {
 			crash()
@@ -90,6 +95,7 @@ func verify(ctx context.Context, node *stele.Node, expected map[string]time.Time
 			break
 		}
 	}
+
 	fmt.Printf("%d reminders arrived once and not early, %d were canceled\n", total, orders-total)
 	return nil
 }

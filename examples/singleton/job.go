@@ -16,6 +16,7 @@ func runSingleton(ctx context.Context, node *stele.Node, step func(lease.Token) 
 	if err != nil {
 		return err
 	}
+
 	// The default is 10 s. A smaller TTL fails over sooner, and tolerates shorter outages.
 	return leases.Run(ctx, "billing", lease.Options{TTL: 3 * time.Second}, func(ctx context.Context, token lease.Token) error {
 		for ctx.Err() == nil {

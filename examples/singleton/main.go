@@ -37,6 +37,7 @@ func run(ctx context.Context, c *demo.Cluster) error {
 	running, stop := context.WithCancelCause(ctx)
 	defer jobs.Wait()
 	defer stop(nil) // releases the lease before the nodes close
+
 	for i, node := range c.Nodes {
 		jobs.Go(func() {
 			err := runSingleton(running, node, func(token lease.Token) error {

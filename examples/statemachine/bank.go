@@ -26,6 +26,7 @@ func (b Bank) Apply(e state.Entry) (int, error) {
 	if err := json.Unmarshal(e.Command, &t); err != nil {
 		return 0, err
 	}
+
 	if t.From != "" {
 		if b[t.From] < t.Amount {
 			return 0, errInsufficientFunds

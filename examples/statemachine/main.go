@@ -83,6 +83,7 @@ func run(ctx context.Context, c *demo.Cluster) error {
 			return err
 		}
 	}
+
 	if err := branches[1].replica.Snapshot(ctx); err != nil {
 		return err
 	}
@@ -97,10 +98,12 @@ func verify(ctx context.Context, b *branch) error {
 	if err := b.openBank(ctx); err != nil {
 		return err
 	}
+
 	var balances Bank
 	if err := b.replica.Read(ctx, func() { balances = maps.Clone(b.bank) }); err != nil {
 		return err
 	}
+
 	fmt.Println("balances on the restarted node:", balances)
 	if want := (Bank{"savings": 0, "checking": funds}); !maps.Equal(balances, want) {
 		return fmt.Errorf("the balances should be %v", want)

@@ -36,6 +36,7 @@ func (l *lock) Lock(ctx context.Context) (<-chan struct{}, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	put := kv.Put(l.key, l.opts.Value)
 	ttl := time.Duration(0)
 	if l.opts.DeleteOnUnlock {
@@ -46,17 +47,18 @@ func (l *lock) Lock(ctx context.Context) (<-chan struct{}, error) {
 		return nil, errors.Join(err, held.Release(ctx))
 	}
 
-	tenure, end := context.WithCancel(held.Context())
+	holding, end := context.WithCancel(held.Context())
 	done := make(chan error, 1)
 	go func() {
 		select {
 		case <-l.opts.RenewLock:
-		case <-l.store.life.Done():
-		case <-tenure.Done():
+		case <-l.store.lifetime.Done():
+		case <-holding.Done():
 		}
 		end()
 	}()
-	go func() { done <- l.hold(tenure, held, put, revision) }()
+	go func() { done <- l.hold(holding, held, put, revision) }()
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unlock = func(ctx context.Context) error {
@@ -68,15 +70,17 @@ func (l *lock) Lock(ctx context.Context) (<-chan struct{}, error) {
 			return ctx.Err()
 		}
 	}
-	return tenure.Done(), nil
+	return holding.Done(), nil
 }
 
-// hold waits for the end of a tenure, and cleans up.
-func (l *lock) hold(tenure context.Context, held *lease.Lease, put kv.Op, revision kv.Revision) (err error) {
+// hold waits until holding ends, and then releases the lease. With DeleteOnUnlock, it keeps the
+// value alive until then and deletes it.
+func (l *lock) hold(holding context.Context, held *lease.Lease, put kv.Op, revision kv.Revision) (err error) {
 	if l.opts.DeleteOnUnlock {
-		revision = l.store.keepAlive(tenure, put, l.opts.TTL, revision)
+		revision = l.store.keepAlive(holding, put, l.opts.TTL, revision)
 	}
-	<-tenure.Done()
+	<-holding.Done()
+
 	ctx, cancel := context.WithTimeout(context.Background(), l.opts.TTL)
 	defer cancel()
 	if l.opts.DeleteOnUnlock {
@@ -93,6 +97,7 @@ func (l *lock) Unlock(ctx context.Context) error {
 	unlock := l.unlock
 	l.unlock = nil
 	l.mu.Unlock()
+
 	if unlock == nil {
 		return nil
 	}

@@ -35,12 +35,14 @@ func connect(ctx context.Context, endpoints []string, options valkeyrie.Config) 
 		return nil, &store.InvalidConfigurationError{Store: StoreName, Config: options}
 	}
 	cfg = cmp.Or(cfg, new(Config))
+
 	clientConfig := cfg.Client
 	clientConfig.Addrs = endpoints
 	client, err := stele.Connect(ctx, clientConfig)
 	if err != nil {
 		return nil, err
 	}
+
 	s, err := New(ctx, client, cmp.Or(cfg.Name, "valkeyrie"))
 	if err != nil {
 		client.Abort()
@@ -56,8 +58,8 @@ type Store struct {
 	leases *lease.Set
 	client *stele.Node // nil if the node is the caller's
 
-	life  context.Context
-	close context.CancelFunc
+	lifetime context.Context
+	close    context.CancelFunc
 }
 
 // New returns the store with the given name, and creates it if it does not exist.
@@ -69,7 +71,7 @@ func New(ctx context.Context, node *stele.Node, name string) (_ *Store, err erro
 	if s.leases, err = lease.Open(ctx, node, name, lease.Config{}); err != nil {
 		return nil, err
 	}
-	s.life, s.close = context.WithCancel(context.Background())
+	s.lifetime, s.close = context.WithCancel(context.Background())
 	return s, nil
 }
 
@@ -152,7 +154,7 @@ func (s *Store) put(ctx context.Context, op kv.Op, opts *store.WriteOptions) (kv
 	opts = cmp.Or(opts, new(store.WriteOptions))
 	revision, err := s.keys.Commit(ctx, op.WithTTL(opts.TTL))
 	if err == nil && opts.KeepAlive && opts.TTL > 0 {
-		go s.keepAlive(s.life, op, opts.TTL, revision)
+		go s.keepAlive(s.lifetime, op, opts.TTL, revision)
 	}
 	return revision, translate(err)
 }
@@ -166,7 +168,8 @@ func (s *Store) keepAlive(stop context.Context, put kv.Op, ttl time.Duration, re
 			return revision
 		case <-time.After(ttl / 3):
 		}
-		ctx, cancel := context.WithTimeout(s.life, ttl) // stop would leave the revision unknown
+
+		ctx, cancel := context.WithTimeout(s.lifetime, ttl) // stop would leave the revision unknown
 		next, err := s.keys.Commit(ctx, put.WithTTL(ttl).If(revision))
 		cancel()
 		if err != nil {
@@ -209,8 +212,10 @@ func (s *Store) list(ctx context.Context, prefix string) (pairs []*store.KVPair,
 		for _, e := range page.Entries {
 			pairs = append(pairs, pairOf(e))
 		}
+
 		first = cmp.Or(first, page.Revision)
-		if cfg.After = page.Next; cfg.After == "" {
+		cfg.After = page.Next
+		if cfg.After == "" {
 			return pairs, first, err
 		}
 	}

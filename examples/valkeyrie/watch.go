@@ -13,6 +13,7 @@ import (
 // Watch sends a key's value, and then each new one. A deletion is a pair with a nil value.
 // The channel is closed when ctx ends, the store is closed or the receiver is too far behind.
 func (s *Store) Watch(ctx context.Context, key string, _ *store.ReadOptions) (<-chan *store.KVPair, error) {
+	// Read the revision first: if the key is absent, a watch from there cannot miss its creation.
 	revision, err := s.keys.Revision(ctx)
 	if err != nil {
 		return nil, err
@@ -21,6 +22,7 @@ func (s *Store) Watch(ctx context.Context, key string, _ *store.ReadOptions) (<-
 	if err != nil && !errors.Is(err, kv.ErrNotFound) {
 		return nil, err
 	}
+
 	return stream(ctx, s, func(ctx context.Context) iter.Seq[*store.KVPair] {
 		return func(yield func(*store.KVPair) bool) {
 			if first.Revision != 0 && !yield(pairOf(first)) {
@@ -42,6 +44,7 @@ func (s *Store) WatchTree(ctx context.Context, directory string, _ *store.ReadOp
 	if err != nil {
 		return nil, err
 	}
+
 	return stream(ctx, s, func(ctx context.Context) iter.Seq[[]*store.KVPair] {
 		return func(yield func([]*store.KVPair) bool) {
 			for err == nil && yield(pairs) {
@@ -61,7 +64,8 @@ func stream[T any](ctx context.Context, s *Store, values func(context.Context) i
 		defer close(out)
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(s.life, cancel)()
+		defer context.AfterFunc(s.lifetime, cancel)()
+
 		for v := range values(ctx) {
 			select {
 			case out <- v:

@@ -31,6 +31,7 @@ func toMessage(r stele.ConsumerRecord) *message.Message {
 	} else {
 		m.UUID = fmt.Sprintf("%s/%d/%d", r.Topic, r.Partition, r.Offset)
 	}
+
 	for _, h := range headers {
 		m.Metadata.Set(h.Key, string(h.Value))
 	}

@@ -44,9 +44,11 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
+
 	// A received message may be published again after its Ack has ended its context.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(messages[0].Context()), timeout)
 	defer cancel()
+
 	records := make([]stele.Record, len(messages))
 	for i, m := range messages {
 		records[i] = toRecord(m)
@@ -54,6 +56,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 			records[i].Key = p.cfg.Key(m)
 		}
 	}
+
 	if err := ensureTopic(ctx, p.node, topic, p.cfg.Topic); err != nil {
 		return err
 	}

@@ -29,9 +29,9 @@ type SubscriberConfig struct {
 // A Subscriber implements message.Subscriber and message.SubscribeInitializer. It is
 // safe for concurrent use.
 type Subscriber struct {
-	node *stele.Node
-	cfg  SubscriberConfig
-	life context.Context
+	node     *stele.Node
+	cfg      SubscriberConfig
+	lifetime context.Context
 
 	mu      sync.Mutex // orders running.Add before stop
 	stop    context.CancelFunc
@@ -43,13 +43,13 @@ func NewSubscriber(node *stele.Node, cfg SubscriberConfig) *Subscriber {
 	cfg.NackDelay = cmp.Or(cfg.NackDelay, 100*time.Millisecond)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 	s := &Subscriber{node: node, cfg: cfg}
-	s.life, s.stop = context.WithCancel(context.Background())
+	s.lifetime, s.stop = context.WithCancel(context.Background())
 	return s
 }
 
 // SubscribeInitialize creates the topic if it is missing.
 func (s *Subscriber) SubscribeInitialize(topic string) error {
-	ctx, cancel := context.WithTimeout(s.life, timeout)
+	ctx, cancel := context.WithTimeout(s.lifetime, timeout)
 	defer cancel()
 	return ensureTopic(ctx, s.node, topic, s.cfg.Topic)
 }
@@ -58,21 +58,27 @@ func (s *Subscriber) SubscribeInitialize(topic string) error {
 // are committed, when ctx ends, the Subscriber is closed or a permanent error occurs.
 func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	s.mu.Lock()
-	if s.life.Err() != nil {
+	if s.lifetime.Err() != nil {
 		s.mu.Unlock()
 		return nil, stele.ErrClosed
 	}
 	s.running.Add(1)
 	s.mu.Unlock()
+
 	ctx, cancel := context.WithCancel(ctx)
-	detach := context.AfterFunc(s.life, cancel)
-	done := func() { detach(); cancel(); s.running.Done() }
+	detach := context.AfterFunc(s.lifetime, cancel)
+	done := func() {
+		detach()
+		cancel()
+		s.running.Done()
+	}
 
 	consumer, err := s.join(ctx, topic)
 	if err != nil {
 		done()
 		return nil, err
 	}
+
 	out := make(chan *message.Message)
 	go func() {
 		defer done()
@@ -101,7 +107,7 @@ func (s *Subscriber) join(ctx context.Context, topic string) (*stele.Consumer, e
 
 // deliver sends a record until it is acknowledged or ctx ends.
 func (s *Subscriber) deliver(ctx context.Context, r stele.ConsumerRecord, out chan<- *message.Message) error {
-	for !offer(ctx, toMessage(r), out) {
+	for !deliverOnce(ctx, toMessage(r), out) {
 		select {
 		case <-time.After(s.cfg.NackDelay):
 		case <-ctx.Done():
@@ -111,16 +117,18 @@ func (s *Subscriber) deliver(ctx context.Context, r stele.ConsumerRecord, out ch
 	return nil
 }
 
-// offer sends a message and reports whether it was acknowledged.
-func offer(ctx context.Context, m *message.Message, out chan<- *message.Message) bool {
+// deliverOnce sends a message and reports whether it was acknowledged.
+func deliverOnce(ctx context.Context, m *message.Message, out chan<- *message.Message) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	m.SetContext(ctx)
+
 	select {
 	case out <- m:
 	case <-ctx.Done():
 		return false
 	}
+
 	select {
 	case <-m.Acked():
 	case <-m.Nacked():

@@ -20,6 +20,7 @@ func startCluster(ctx context.Context, dir string) (nodes []*stele.Node, err err
 		}
 		peers[i] = stele.Peer{Name: fmt.Sprint("node-", i), Addr: listeners[i].Addr().String()}
 	}
+
 	for i, peer := range peers {
 		node, err := stele.Open(ctx, stele.Config{
 			Name:           peer.Name,
@@ -34,6 +35,7 @@ func startCluster(ctx context.Context, dir string) (nodes []*stele.Node, err err
 		}
 		nodes = append(nodes, node)
 	}
+
 	for _, node := range nodes {
 		if err := node.WaitReady(ctx); err != nil {
 			return nodes, err

@@ -36,10 +36,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
+
 	nodes, err := startCluster(ctx, dir)
 	for _, node := range nodes {
 		defer node.Abort()
@@ -47,6 +49,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if err := submit(ctx, nodes[0]); err != nil {
 		return err
 	}
@@ -59,6 +62,7 @@ func run(ctx context.Context) error {
 			fmt.Println("crashing node-0")
 			nodes[0].Abort()
 		}
+
 		task, err := strconv.Atoi(string(m.Value))
 		if err != nil {
 			return queue.Permanent(err) // another attempt would not help
@@ -69,6 +73,7 @@ func run(ctx context.Context) error {
 		done[task].Store(true)
 		return nil
 	}
+
 	config := stele.QueueConfig{
 		Visibility:  2 * time.Second,
 		RetryDelay:  100 * time.Millisecond,
@@ -84,6 +89,7 @@ func run(ctx context.Context) error {
 		}
 		queues = append(queues, q)
 	}
+
 	for i := range 12 {
 		workers.Go(func() { _ = queues[i%3].Run(ctx, handle) }) // until its node stops
 	}
@@ -96,6 +102,7 @@ func submit(ctx context.Context, node *stele.Node) error {
 			return err
 		}
 	}
+
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	if err != nil {
 		return err
@@ -118,6 +125,7 @@ func verify(ctx context.Context, q *stele.Queue, done []atomic.Bool) error {
 	if err != nil {
 		return err
 	}
+
 	for task := range done {
 		if task != poison && !done[task].Load() {
 			return fmt.Errorf("task %d was not done", task)

@@ -40,14 +40,16 @@ func Run(f func(context.Context, *Cluster) error) error {
 		name := fmt.Sprint("node-", i+1)
 		peers[i] = stele.Peer{Name: name, Addr: listener.Addr().String()}
 		c.configs[i] = stele.Config{
-			Name:           name,
-			Dir:            filepath.Join(dir, name),
+			Name: name,
+			Dir:  filepath.Join(dir, name),
+			// The slice is shared, and complete before any node opens.
 			InitialMembers: peers,
 			Listener:       listener,
 			JournalBytes:   4 << 20,
 			DiskReserve:    4 << 20, // small files for a short run
 		}
 	}
+
 	defer func() {
 		for _, node := range c.Nodes {
 			if node != nil {
@@ -60,6 +62,7 @@ func Run(f func(context.Context, *Cluster) error) error {
 			return err
 		}
 	}
+
 	for _, node := range c.Nodes {
 		if err := node.WaitReady(ctx); err != nil {
 			return err
