@@ -100,6 +100,7 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 		archiver := continueArchive(ctx, t, nodes[0], dir)
 		defer archiver.Close()
 		checkStage(ctx, t, nodes[n-Records], lastStage)
+		checkVersion7(ctx, t, nodes[n-Records], dir)
 		if n > Records {
 			resumeMail(ctx, t, nodes[0])
 		}

@@ -22,7 +22,12 @@ import (
 	"github.com/stelelog/stele/topic/topictest"
 )
 
-const version6Fixture = "testdata/50933c56.zip"
+// sinceVersion6 runs a test on each fixture that has the state of version6.go.
+func sinceVersion6(t *testing.T, test func(t *testing.T, fixture string)) {
+	for _, release := range []string{"50933c56", "06d3e9c1"} {
+		t.Run(release, func(t *testing.T) { test(t, "testdata/"+release+".zip") })
+	}
+}
 
 // A stage is a column of the table in version6.go.
 type stage struct {
@@ -58,25 +63,30 @@ var stages = [...]stage{{
 
 var lastStage = stages[len(stages)-1]
 
-func TestReleasedBackupOfVersion6Restores(t *testing.T) {
+func TestReleasedBackupOfVersion6Restores(t *testing.T) { sinceVersion6(t, restoreVersion6Backup) }
+
+func restoreVersion6Backup(t *testing.T, fixture string) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		dir := unpack(t, version6Fixture, "closed")
+		dir := unpack(t, fixture, "closed")
 		node := topictest.Start(t, 1).Node(0)
 		_, err := backup.Restore(ctx, node, backup.RestoreConfig{}, readBackups(t, dir, Version6Backup)...)
 		require.NoError(t, err)
 		checkRestored(ctx, t, node)
+		checkVersion7(ctx, t, node, dir)
 		checkStage(ctx, t, node, lastStage)
 		resumeMail(ctx, t, node)
 	})
 }
 
-func TestReleasedArchiveRestores(t *testing.T) {
+func TestReleasedArchiveRestores(t *testing.T) { sinceVersion6(t, restoreArchive) }
+
+func restoreArchive(t *testing.T, fixture string) {
 	for i, want := range stages {
 		t.Run(fmt.Sprint("stage", i+1), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx := t.Context()
-				dir := unpack(t, version6Fixture, "closed")
+				dir := unpack(t, fixture, "closed")
 				store := archive.Dir(filepath.Join(dir, ArchiveDir))
 				numbers := stagePoints(t, dir)
 				_, last, err := archive.Verify(ctx, store, "")
@@ -89,6 +99,7 @@ func TestReleasedArchiveRestores(t *testing.T) {
 				_, err = archive.Restore(ctx, node, store, point, backup.RestoreConfig{})
 				require.NoError(t, err)
 				checkRestored(ctx, t, node)
+				checkVersion7(ctx, t, node, dir)
 				checkStage(ctx, t, node, want)
 				if want.queue.Paused {
 					resumeMail(ctx, t, node)

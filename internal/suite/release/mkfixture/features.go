@@ -49,6 +49,7 @@ func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
 	w.backup(release.PartialBackup, backup.Config{Topics: topics, Since: cursor})
 	w.queue()
 	w.version5()
+	w.version7() // first, so that the backup and the archive of version6 hold it
 	w.version6()
 	w.hold()
 	w.deliveries(spare)

@@ -1,6 +1,6 @@
 // Stele operates any service that embeds Stele and serves package admin's handler.
 //
-//	go install github.com/stelelog/stele/topic/admin/cmd/stele@latest
+//	go install github.com/stelelog/stele/topic/admin/cmd/stele@main
 //	export STELE_HTTP=https://orders-0.internal:8100/admin STELE_TOKEN=...
 //	stele status
 //

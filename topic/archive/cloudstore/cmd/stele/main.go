@@ -1,6 +1,6 @@
 // Stele is the stele command with archives in S3, Google Cloud Storage and Azure Blob Storage.
 //
-//	go install github.com/stelelog/stele/topic/archive/cloudstore/cmd/stele@latest
+//	go install github.com/stelelog/stele/topic/archive/cloudstore/cmd/stele@main
 //	stele archive points -store 's3://backups?prefix=shop/'
 //
 // Otherwise it equals github.com/stelelog/stele/topic/admin/cmd/stele.
