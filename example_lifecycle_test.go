@@ -1,0 +1,189 @@
+package stele_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/transport"
+)
+
+// A node with an empty directory joins through any member, and serves as a learner.
+func ExampleOpen_join() {
+	ctx := context.Background()
+	cluster := startCluster(ctx, "a", "b", "c")
+	defer cluster.stop()
+
+	node, err := stele.Open(ctx, stele.Config{
+		Cluster:   "shop",
+		Name:      "d",
+		Dir:       filepath.Join(cluster.dir, "d"),
+		Transport: cluster.network.Transport("d"), // for TCP, set Advertise instead
+		Join:      []string{"a", "b"},
+	})
+	check(err)
+	defer node.Close(ctx)
+
+	check(node.WaitReady(ctx))
+	fmt.Println(len(node.Members()), "members") // 4 members
+}
+
+// A learner asks for a vote by itself. WaitInSync returns once it has one.
+func ExampleNode_WaitInSync_promotion() {
+	ctx := context.Background()
+	cluster := startCluster(ctx, "a", "b", "c")
+	defer cluster.stop()
+
+	node := cluster.open(ctx, stele.Config{Name: "d", Join: []string{"a"}})
+	check(node.WaitInSync(ctx))
+
+	for _, member := range node.Members() {
+		if member.Name == "d" {
+			fmt.Println("d is a", member.Seat) // d is a voter
+		}
+	}
+}
+
+// A node restarts with the metadata that it had. Act on Topics or Members only once it has caught up.
+func ExampleNode_AppliedCaughtUp() {
+	ctx := context.Background()
+	cluster := startCluster(ctx, "a", "b", "c")
+	defer cluster.stop()
+
+	check(cluster.nodes["c"].Close(ctx))
+	_, err := cluster.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{Replicas: 2})
+	check(err)
+
+	node := cluster.open(ctx, stele.Config{Name: "c", InitialMembers: cluster.initial})
+	if !node.AppliedCaughtUp() {
+		check(node.WaitReady(ctx))
+	}
+	fmt.Println(node.AppliedCaughtUp(), node.Topics()[0].Name) // true orders
+}
+
+// Any node can decommission any other. Its replicas move away before it is removed.
+func ExampleNode_Decommission() {
+	ctx := context.Background()
+	cluster := startCluster(ctx, "a", "b", "c", "d")
+	defer cluster.stop()
+	node := cluster.nodes["a"]
+
+	leaving, err := node.Decommission(ctx, "d", stele.DecommissionOptions{})
+	check(err) // a *stele.BlockedError if it could not finish
+	check(leaving.Wait(ctx))
+
+	fmt.Println(len(node.Members()), "members") // 3 members
+}
+
+// With QuarantineGrace, a deleted topic's records can still be read on the nodes that had them.
+func ExampleNode_Quarantine() {
+	ctx := context.Background()
+	quarantined := make(chan stele.Quarantined, 1)
+	node, cleanup := openWithTopic(ctx, stele.Config{
+		QuarantineGrace: time.Hour,
+		Events:          stele.Events{Quarantined: func(q stele.Quarantined) { quarantined <- q }},
+	}, "orders")
+	defer cleanup()
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	check(err)
+	_, err = producer.Produce(ctx, "orders", stele.Record{Value: []byte("order 1")})
+	check(err)
+	check(node.DeleteTopic(ctx, "orders"))
+	<-quarantined
+
+	entries, err := node.Quarantine(ctx)
+	check(err)
+	reader, err := node.ReadQuarantined(ctx, stele.QuarantineSource{Dir: entries[0].Dir})
+	check(err)
+	defer reader.Close()
+	for record, err := range reader.Records(ctx) {
+		check(err)
+		fmt.Printf("%s\n", record.Value) // order 1
+	}
+}
+
+// These examples wait for the cluster's timers, so they run here, in virtual time.
+func TestLifecycleExamples(t *testing.T) {
+	for want, example := range map[string]func(){
+		"4 members":    ExampleOpen_join,
+		"d is a voter": ExampleNode_WaitInSync_promotion,
+		"true orders":  ExampleNode_AppliedCaughtUp,
+		"3 members":    ExampleNode_Decommission,
+		"order 1":      ExampleNode_Quarantine,
+	} {
+		out, err := os.Create(filepath.Join(t.TempDir(), "output"))
+		require.NoError(t, err)
+		synctest.Test(t, func(*testing.T) {
+			defer func(stdout *os.File) { os.Stdout = stdout }(os.Stdout)
+			os.Stdout = out
+			example()
+		})
+		require.NoError(t, out.Close())
+
+		got, err := os.ReadFile(out.Name())
+		require.NoError(t, err)
+		require.Equal(t, want+"\n", string(got))
+	}
+}
+
+// An exampleCluster runs nodes in one process, on a network in memory.
+type exampleCluster struct {
+	dir     string
+	network *transport.Network
+	initial []stele.Peer
+	nodes   map[string]*stele.Node
+}
+
+func startCluster(ctx context.Context, names ...string) *exampleCluster {
+	dir, err := os.MkdirTemp("", "stele")
+	check(err)
+	c := &exampleCluster{
+		dir:     dir,
+		network: transport.NewNetwork(1, nil),
+		nodes:   map[string]*stele.Node{},
+	}
+
+	for _, name := range names {
+		c.initial = append(c.initial, stele.Peer{Name: name, Addr: name})
+	}
+	for _, name := range names {
+		c.open(ctx, stele.Config{Name: name, InitialMembers: c.initial})
+	}
+	for _, node := range c.nodes {
+		check(node.WaitInSync(ctx))
+	}
+	return c
+}
+
+func (c *exampleCluster) open(ctx context.Context, cfg stele.Config) *stele.Node {
+	cfg.Cluster = "shop"
+	cfg.Dir = filepath.Join(c.dir, cfg.Name)
+	cfg.Transport = c.network.Transport(cfg.Name)
+	node, err := stele.Open(ctx, cfg)
+	check(err)
+
+	c.nodes[cfg.Name] = node
+	return node
+}
+
+func (c *exampleCluster) stop() {
+	for _, node := range c.nodes {
+		node.Abort()
+	}
+	check(os.RemoveAll(c.dir))
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
