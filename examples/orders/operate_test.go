@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 const token = "the-operators-token"
@@ -39,6 +40,7 @@ type process struct {
 
 // newSite installs the programs, unless ORDERS_BIN names a directory that has them.
 func newSite(t *testing.T) *site {
+	longtest.SkipSlow(t) // builds two programs, and waits in real time
 	s := &site{T: t, bin: os.Getenv("ORDERS_BIN"), dir: t.TempDir(), nodes: map[string]*process{}}
 	if s.bin == "" {
 		s.bin = t.TempDir()

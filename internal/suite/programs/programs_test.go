@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 var (
-	programs      = flag.Uint64("programs", longtest.Sizes[uint64](1, 2, 12), "random membership programs to run")
+	programs      = flag.Uint64("programs", longtest.Sizes[uint64](0, 2, 12), "random membership programs to run")
 	programsSeed  = flag.Uint64("programs.seed", 1, "of the first of them; the next one has the next seed")
 	programsSteps = flag.String("programs.steps", "", "run these steps alone, such as 0-4,7; a step is the same whatever runs before it")
 	programsLog   = flag.Bool("programs.log", false, "show what the nodes log")
@@ -72,6 +72,9 @@ func TestMembershipPrograms(t *testing.T) {
 			outages = n
 		}
 	})
+	if n == 0 {
+		longtest.SkipSlow(t)
+	}
 	for seed := *programsSeed; seed < *programsSeed+n; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Run("steps", func(t *testing.T) { runProgram(t, seed) })

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +22,9 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
+// lastRelease is the one whose directories the quick suite opens.
+const lastRelease = "06d3e9c1"
+
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
 	require.NoError(t, err)
@@ -28,7 +32,7 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 	for _, fixture := range fixtures {
 		for _, kind := range []string{"closed", "crashed"} {
 			t.Run(filepath.Base(fixture)+"/"+kind, func(t *testing.T) {
-				if kind == "closed" {
+				if kind == "closed" || !strings.Contains(fixture, lastRelease) {
 					longtest.SkipSlow(t)
 				}
 				synctest.Test(t, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
@@ -82,6 +83,7 @@ func restoreVersion6Backup(t *testing.T, fixture string) {
 func TestReleasedArchiveRestores(t *testing.T) { sinceVersion6(t, restoreArchive) }
 
 func restoreArchive(t *testing.T, fixture string) {
+	longtest.SkipSlow(t)
 	for i, want := range stages {
 		t.Run(fmt.Sprint("stage", i+1), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -27,11 +27,11 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	case q.Type == RequestWatch:
 		r, err = s.watch(ctx, q)
 	case q.Type == RequestGet:
-		r, err = q.get(s.DB)
+		r, err = readKey(s.DB, q)
 	case q.Type == RequestGetMany:
-		r, err = pebblestore.View(s.DB, q.getMany)
+		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readKeys(r, q) })
 	default:
-		r, err = pebblestore.View(s.DB, q.list)
+		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readPage(r, q) })
 	}
 	if slices.ContainsFunc(r.Items, func(it Item) bool { return it.Expiry != 0 }) {
 		if err == nil && q.Type != RequestWatch {
@@ -55,7 +55,10 @@ func storedItem(key string, stored []byte) (Item, error) {
 	return it, damaged(d.End())
 }
 
-func (q Request) get(db *pebblestore.DB) (Response, error) {
+// The functions below are not methods of Request, which would make the compiler instantiate
+// Pebble's generics again in every package that uses a kv.Store.
+
+func readKey(db *pebblestore.DB, q Request) (Response, error) {
 	stored, err := db.Get(itemKey(q.First))
 	if stored == nil || err != nil {
 		return Response{}, err
@@ -64,7 +67,7 @@ func (q Request) get(db *pebblestore.DB) (Response, error) {
 	return Response{Items: []Item{it}}, err
 }
 
-func (q Request) getMany(r *pebblestore.Reader) (Response, error) {
+func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 	m, err := readMeta(r)
 	all := Response{Revision: m.revision}
 	size := 0
@@ -82,7 +85,7 @@ func (q Request) getMany(r *pebblestore.Reader) (Response, error) {
 	return all, err
 }
 
-func (q Request) list(r *pebblestore.Reader) (Response, error) {
+func readPage(r *pebblestore.Reader, q Request) (Response, error) {
 	m, err := readMeta(r)
 	page := Response{Revision: m.revision}
 	size := 0
@@ -103,8 +106,8 @@ func (q Request) list(r *pebblestore.Reader) (Response, error) {
 	return page, err
 }
 
-// history returns the next changes. Its status is StatusMore if it has not read to the end.
-func (q Request) history(r *pebblestore.Reader, t *traces) (Response, error) {
+// readHistory returns the next changes. Its status is StatusMore if it has not read to the end.
+func readHistory(r *pebblestore.Reader, q Request, t *traces) (Response, error) {
 	m, err := readMeta(r)
 	switch {
 	case err != nil:
@@ -150,7 +153,7 @@ func (s *store) watch(ctx context.Context, q Request) (Response, error) {
 	defer timer.Stop()
 	for late := false; ; {
 		w := s.watchers.add(q) // before the read, to miss no commit
-		page, err := pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return q.history(r, &s.traces) })
+		page, err := pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readHistory(r, q, &s.traces) })
 		idle := err == nil && page.Status == StatusOK && len(page.Items) == 0
 		if idle && !late {
 			select {

@@ -1,4 +1,4 @@
-package insync_test
+package clustertest
 
 import (
 	"context"
