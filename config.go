@@ -72,6 +72,11 @@ type Config struct {
 	// joins, or rejoins with a wiped disk. An observer holds partition replicas like any other
 	// node.
 	Observer bool
+	// Disposable says that this node's disk may vanish when its process stops, as on a machine that an
+	// autoscaler or a deploy replaces. [Node.WaitToStop] then hands over the node's replicas and vote,
+	// and [Node.Accept] waits for replication. If the node dies, its replicas are rebuilt within two
+	// minutes, and it is removed after half an hour. It takes full effect at cluster version 8.
+	Disposable bool
 	// MaxVersion is the highest cluster version that this node supports. Lower it to allow a
 	// rollback to an older release. While the node is a member, features of later versions fail
 	// with a *ClusterVersionError that names it. Open rejects a directory that has been used at

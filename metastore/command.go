@@ -101,6 +101,8 @@ func (d *decoder) laterCommand(kind CommandType) command {
 		return d.markDead()
 	case typeSetDeparture:
 		return setDeparture{raftlog.NodeID(d.Uvarint()), d.id16(), d.departure()}
+	case typeChangeMember:
+		return d.changeMember()
 	case typeRemoveMember:
 		return removeMember{raftlog.NodeID(d.Uvarint())}
 

@@ -204,6 +204,7 @@ func (c recovery) recoverMembers(t *tx) (behind []raftlog.NodeID) {
 		if i < 0 {
 			behind = append(behind, m.Node)
 			m.Liveness.Dead = true
+			m.Liveness.Automatic = false // a fenced node stays out
 			if !m.Liveness.Leaving() {
 				m.Liveness.Departure = DrainsForced
 			}

@@ -85,6 +85,8 @@ import (
 //	61 set deduplication  incarnation:id window         as field 16; 0: none
 //	64 swap setting    key:str value:str old:str, then as 40      only if the setting is old
 //	70 copy replicas   incarnation:id from:id           the replica count of another topic, and its minimum
+//	73 change member   as 14, then disposable(1) automatic(1) seen:id      version 8; seen: the first 16 bytes of
+//	                   the sha256 of {node departure(1) dead(1) disposable(1) automatic(1)} of all members
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -110,6 +112,7 @@ import (
 //	'f'                        format         layout version, newest command type applied
 //	'h' node(u64)              liveness       1 flags(1) departure(1) stamp newest replaces
 //	                                          flags: 1 dead, 2 observer, plus 4 x impairment; absent for a new initial member
+//	                                          from version 8 also 32 disposable, 64 automatic
 //	                                          departure: as in the command; 4 (version 3): leaves, forced
 //	'i' name                   named producer 1 id epoch token:id       the holder's token
 //	'k'                        cluster        1 cluster-id:id epoch cluster-version
@@ -124,6 +127,7 @@ import (
 //	                                          the second list is the group's initial configuration; move 1: in progress
 //	                                          (replica and node 0: it only removes); move 2: it is stuck
 //	'r' node(u64)              removed        1 nonce:id name:str
+//	                                          2 as 1                            version 8: it left automatically
 //	's' key                    setting        value
 //	't' incarnation            topic          1 state(1) name:str config
 //	                                          2 state(1) name:str config number first stamp until
@@ -231,6 +235,7 @@ const (
 	partitionVersion = 2 // newest version of a partition record
 	topicVersion     = 7 // newest version of a topic record
 	memberVersion    = 2 // newest version of a member record
+	removalVersion   = 2 // newest version of the record of a removed node
 	commandVersion   = 1
 	responseVersion  = 1
 )
@@ -304,13 +309,16 @@ const (
 	typeVersion6     CommandType = 62
 	typeSwapSetting  CommandType = 64
 	typeCopyReplicas CommandType = 70
-	// typeVersion7 is not a command. The types above it require version 7.
+	// typeVersion7 is not a command. It announces support for version 7.
 	typeVersion7 CommandType = 71
+	// typeVersion8 is not a command. The types above it require version 8.
+	typeVersion8     CommandType = 72
+	typeChangeMember CommandType = 73
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeVersion7
+const NewestCommand = typeChangeMember
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

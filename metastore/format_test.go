@@ -90,6 +90,7 @@ func goldenCommands() []command {
 		growTopic{addPartitions{inc(7), 300}},
 		swapSetting{setSetting{"k", "new"}, "old", settleTopics{true, []raftlog.Incarnation{inc(7)}}},
 		copyReplicas{inc(8), inc(7)},
+		changeMember{setDeparture{2, raftlog.Nonce{2}, Drains}, true, true, [16]byte{7}},
 	}
 }
 
@@ -117,7 +118,7 @@ func goldenResponses() []proposeResponse {
 		{index: 8, err: named(ErrTopicExists, "Orders")},
 		{index: 9, err: invalid("TopicConfig.Replicas", 4, "1 to 3")},
 		{index: 10, err: &ProducerFencedError{"billing", 3, 300}},
-		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3, 0}, ""}},
+		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3, 0, false, false}, ""}},
 		{index: 12, value: []error{nil, stale, &RemovedError{3, "node-3"}}},
 		{index: 13, value: movedPartition()},
 		{index: 14, value: true},
@@ -420,8 +421,8 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))
 	f.Add(byte(6), append([]byte{2, 7, 0, 1}, huge...))
-	f.Add(byte(9), appendLiveness(nil, Liveness{1000, NewestCommand, true, true, LeavesForced, 3, DiskFailing}))
-	f.Add(byte(10), removal{raftlog.Nonce{3}, "node-3"}.encode())
+	f.Add(byte(9), appendLiveness(nil, Liveness{1000, NewestCommand, true, true, LeavesForced, 3, DiskFailing, true, true}))
+	f.Add(byte(10), removal{raftlog.Nonce{3}, "node-3", true}.encode())
 	f.Add(byte(11), encodeBanned(3))
 	f.Fuzz(func(t *testing.T, which byte, b []byte) {
 		d := newDecoder(b)

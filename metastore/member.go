@@ -49,6 +49,12 @@ type Liveness struct {
 	Replaces raftlog.NodeID
 	// Impairment is why it gets no new replicas, apart from Dead and Departure.
 	Impairment Impairment
+	// Disposable is set if the member's disk may vanish when its process stops. It is always false
+	// on a client, and so is Automatic.
+	Disposable bool
+	// Automatic is set if no operator asked for the Departure: the member is disposable, and is
+	// stopping or has long been dead.
+	Automatic bool
 }
 
 // Draining reports whether the member is draining or leaving, and so gets no new replicas.
@@ -101,6 +107,8 @@ type Tombstone struct {
 	Nonce   raftlog.Nonce
 	Name    string // "" if Refused
 	Refused bool   // the node was rejected and never became a member
+	// Automatic is Liveness.Automatic as of the removal. Such a machine may join again as a new member.
+	Automatic bool
 }
 
 // Size limits of member fields, in bytes.
@@ -150,9 +158,12 @@ func (d *decoder) memberRecord() Member {
 
 // Flags of a liveness record.
 const (
-	flagDead     = 1
-	flagObserver = 2
-	// The bits above hold the impairment.
+	flagDead       = 1
+	flagObserver   = 2
+	flagDisposable = 32
+	flagAutomatic  = 64
+
+	// The three bits in between hold the impairment.
 	impairmentShift = 2
 )
 
@@ -164,6 +175,13 @@ func appendLiveness(b []byte, l Liveness) []byte {
 	if l.Observer {
 		flags |= flagObserver
 	}
+	if l.Disposable {
+		flags |= flagDisposable
+	}
+	if l.Automatic {
+		flags |= flagAutomatic
+	}
+
 	b = append(b, recordVersion, flags, byte(l.Departure))
 	return appendUint(appendUint(appendUint(b, uint64(l.Stamp)), uint64(l.Newest)), uint64(l.Replaces))
 }
@@ -171,7 +189,8 @@ func appendLiveness(b []byte, l Liveness) []byte {
 func (d *decoder) liveness() Liveness {
 	d.Version(recordVersion)
 	flags := d.Byte()
-	if Impairment(flags>>impairmentShift) > DiskFailing {
+	impairment := Impairment((flags &^ (flagDisposable | flagAutomatic)) >> impairmentShift)
+	if impairment > DiskFailing {
 		d.Failf("liveness with flags %#x", flags)
 	}
 
@@ -182,7 +201,9 @@ func (d *decoder) liveness() Liveness {
 		Stamp:      Stamp(d.Uvarint()),
 		Newest:     d.commandType(),
 		Replaces:   raftlog.NodeID(d.Uvarint()),
-		Impairment: Impairment(flags >> impairmentShift),
+		Impairment: impairment,
+		Disposable: flags&flagDisposable != 0,
+		Automatic:  flags&flagAutomatic != 0,
 	}
 }
 
@@ -198,17 +219,26 @@ func (d *decoder) commandType() CommandType { return CommandType(d.UvarintMax(1<
 
 // removal is the record of a node that was removed.
 type removal struct {
-	Nonce raftlog.Nonce
-	Name  string
+	Nonce     raftlog.Nonce
+	Name      string
+	Automatic bool
+}
+
+func (r removal) tombstone(node raftlog.NodeID) *Tombstone {
+	return &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name, Automatic: r.Automatic}
 }
 
 func (r removal) encode() []byte {
-	return codec.AppendBytes(append([]byte{recordVersion}, r.Nonce[:]...), r.Name)
+	version := byte(1)
+	if r.Automatic {
+		version = 2
+	}
+	return codec.AppendBytes(append([]byte{version}, r.Nonce[:]...), r.Name)
 }
 
 func (d *decoder) removal() removal {
-	d.Version(recordVersion)
-	return removal{d.id16(), d.String(maxMemberName)}
+	version := d.Version(removalVersion)
+	return removal{d.id16(), d.String(maxMemberName), version == 2}
 }
 
 // encodeBanned encodes the record of a nonce that may never join again.

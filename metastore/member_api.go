@@ -251,7 +251,11 @@ func (d *departureTracker) proposeLocked(term raftlog.Term, g group, data []byte
 	})
 }
 
-// isDeparture reports whether an encoded command is a setDeparture.
+// isDeparture reports whether an encoded command can change a member's departure.
 func isDeparture(command []byte) bool {
-	return len(command) >= 2 && CommandType(binary.BigEndian.Uint16(command)) == typeSetDeparture
+	if len(command) < 2 {
+		return false
+	}
+	kind := CommandType(binary.BigEndian.Uint16(command))
+	return kind == typeSetDeparture || kind == typeChangeMember
 }

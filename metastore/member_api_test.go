@@ -261,7 +261,7 @@ func TestTheGroupFollowsTheMembers(t *testing.T) {
 		tombstone, ok, err := s.Tombstone(m.Nonce)
 		require.NoError(t, err)
 		require.True(t, ok)
-		require.Equal(t, Tombstone{4, m.Nonce, "node-4", false}, tombstone)
+		require.Equal(t, Tombstone{4, m.Nonce, "node-4", false, false}, tombstone)
 		byNode, ok, err := s.TombstoneOf(4)
 		require.NoError(t, err)
 		require.True(t, ok)

@@ -283,11 +283,15 @@ func (c setDeparture) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, named(err, m.Name)
 	}
-	if next == m.Liveness.Departure {
+
+	// Only an operator requests the other values, and thereby takes an automatic departure over.
+	automatic := m.Liveness.Automatic && c.Departure == Leaves
+	if next == m.Liveness.Departure && automatic == m.Liveness.Automatic {
 		return nil, nil
 	}
 
 	m.Liveness.Departure = next
+	m.Liveness.Automatic = automatic
 	t.putLiveness(m)
 	t.changes = append(t.changes, change{members: true, departure: true})
 	return nil, nil
@@ -340,7 +344,7 @@ func (c removeMember) apply(t *tx) (any, error) {
 	for _, table := range []byte{tableMember, tableLiveness, tableLoad} {
 		t.remove(keyNode(table, c.Node))
 	}
-	t.put(keyNode(tableRemoved, c.Node), removal{m.Nonce, m.Name}.encode())
+	t.put(keyNode(tableRemoved, c.Node), removal{m.Nonce, m.Name, m.Liveness.Automatic}.encode())
 	t.put(keyNonce(tableBanned, m.Nonce), encodeBanned(c.Node))
 	t.changes = append(t.changes, change{members: true})
 	return nil, nil

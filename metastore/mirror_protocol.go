@@ -102,6 +102,9 @@ func (u *mirrorUpdate) encode() []byte {
 
 	b = appendUint(b, uint64(len(u.members)))
 	for _, m := range u.members {
+		// Clients need not be upgraded with the members, and released ones reject these flags.
+		m.Liveness.Disposable = false
+		m.Liveness.Automatic = false
 		b = appendLiveness(append(b, encodeMember(m)...), m.Liveness)
 	}
 

@@ -206,7 +206,7 @@ func (m *model) admit(c admit) (any, error) {
 		m.refused[c.Nonce] = true
 		return nil, ErrNonceRefused
 	}
-	is := Member{m.node, c.Name, c.Nonce, m.replica, c.Addr, Liveness{c.Stamp, c.Newest, false, c.Observer, Stays, holder.Node, NotImpaired}, ""}
+	is := Member{m.node, c.Name, c.Nonce, m.replica, c.Addr, Liveness{c.Stamp, c.Newest, false, c.Observer, Stays, holder.Node, NotImpaired, false, false}, ""}
 	m.members[is.Node] = is
 	m.node++
 	m.replica++
@@ -230,6 +230,9 @@ func (m *model) needs() CommandType {
 	}
 	if m.version == 6 {
 		return typeVersion7 - 1
+	}
+	if m.version == 7 {
+		return typeVersion8 - 1
 	}
 	return NewestCommand
 }

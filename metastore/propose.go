@@ -180,7 +180,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 // duplicate of another command could undo a newer change.
 func idempotent(c command) bool {
 	switch c.kind() {
-	case typeSetAddress, typeSetSetting, typeSetDeparture, typeSetReplicas, typeSetZone:
+	case typeSetAddress, typeSetSetting, typeSetDeparture, typeChangeMember, typeSetReplicas, typeSetZone:
 		return false
 	}
 	return true

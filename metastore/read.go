@@ -143,7 +143,7 @@ func (s *Store) Tombstone(nonce raftlog.Nonce) (tombstone Tombstone, ok bool, er
 		case node == 0:
 			return &Tombstone{Nonce: nonce, Refused: true}
 		}
-		return &Tombstone{Node: node, Nonce: nonce, Name: must(t, keyNode(tableRemoved, node), (*decoder).removal).Name}
+		return must(t, keyNode(tableRemoved, node), (*decoder).removal).tombstone(node)
 	})
 }
 
@@ -153,7 +153,7 @@ func (s *Store) Tombstone(nonce raftlog.Nonce) (tombstone Tombstone, ok bool, er
 func (s *Store) TombstoneOf(node raftlog.NodeID) (tombstone Tombstone, ok bool, err error) {
 	return readOptional(s.machine.db, func(t *tx) *Tombstone {
 		if r, removed := t.removed(node); removed {
-			return &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
+			return r.tombstone(node)
 		}
 		return nil
 	})
@@ -175,7 +175,7 @@ func (s *Store) TombstoneNamed(name string) (tombstone Tombstone, ok bool, err e
 			}
 
 			if r.Name == name { // keys are in ascending node ID order
-				newest = &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
+				newest = r.tombstone(node)
 			}
 			return nil
 		}))

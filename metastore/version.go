@@ -15,7 +15,8 @@ import (
 //	                    system, staged and compacted topics, resizing, zones
 //	5  types up to 61   new commands of queues, groups and holds in partitions
 //	6  types up to 70   swapping settings, copying replicas; new commands in stores and queues
-//	7  later types
+//	7  type 71          new commands in stores and queues
+//	8  later types      disposable members, preferred leaders
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -23,7 +24,7 @@ const (
 	firstVersion = 1 // the version of every new cluster
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 7
+	NewestVersion = 8
 )
 
 // VersionOf returns the highest cluster version supported by a build with the given newest
@@ -31,6 +32,8 @@ const (
 func VersionOf(newest CommandType) uint64 {
 	switch {
 	case newest >= NewestCommand:
+		return 8
+	case newest >= typeVersion7:
 		return 7
 	case newest >= typeCopyReplicas:
 		return 6
@@ -62,6 +65,8 @@ func NewestOf(version uint64) CommandType {
 		return typeSetDeduplication
 	case version == 6:
 		return typeCopyReplicas
+	case version == 7:
+		return typeVersion7
 	}
 	return NewestCommand
 }
@@ -82,8 +87,10 @@ func (c CommandType) needs() uint64 {
 		return 5
 	case c <= typeCopyReplicas:
 		return 6
+	case c <= typeVersion7:
+		return 7
 	}
-	return 7
+	return 8
 }
 
 // allowedAt returns a *ClusterVersionError if c requires a higher cluster version.

@@ -79,3 +79,12 @@ const (
 	RecurrenceInGaps   = 7 // recurring items whose local time does not exist
 	SharedCommits      = 7 // concurrent transactions share a commit
 )
+
+// Cluster version 8, which no release has yet.
+const (
+	CheckedDepartures = 8 // a decommission starts only if the members are still as its plan saw them
+	Disposal          = 8 // members whose disks are disposable
+	LeaderBalance     = 8 // changing a partition's preferred leader
+	FencedCommands    = 8 // state machines refuse the commands of a deposed leader
+	StateLoads        = 8 // loading existing state into an empty state machine
+)
