@@ -17,7 +17,7 @@ func archiveOps() []declaration {
 		unary("describeArchive", "GET /archive", Describe, (*Server).describeArchive,
 			"show how recent the archive is\nThis is the node's own view, which needs no quorum.").command("archive status", printArchive),
 		unary("syncArchive", "POST /archive/sync", Change, (*Server).syncArchive,
-			"wait until everything acknowledged is archived").command("archive sync", printDone).form(overviewPage),
+			"wait until everything acknowledged is archived").command("archive sync", printDone).op().form(overviewPage),
 		unary("disableArchive", "POST /archive/disable", Change, (*Server).disableArchive,
 			"stop holding records for the archive\nRestart the nodes without archiving first, or they turn it on again.").
 			effect((*Server).disableArchiveEffect).command("archive disable", printDone),

@@ -16,7 +16,7 @@ type historyRef struct {
 func deleteHistoryOp() declaration {
 	return unary("deleteHistory", "DELETE /archive/histories/{history}", Change, (*Server).deleteHistory,
 		"delete an old history from the archive's store\nThe cluster's own is refused. If the timeout ends it midway, repeat it.").
-		effect((*Server).deleteHistoryEffect).command("archive delete", printDone).confirm("history").needs(auth.Manage)
+		effect((*Server).deleteHistoryEffect).command("archive delete", printDone).op().confirm("history").needs(auth.Manage)
 }
 
 func (s *Server) deleteHistory(ctx context.Context, in historyRef) (api.OrderAnswer, error) {

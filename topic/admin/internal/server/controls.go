@@ -20,19 +20,19 @@ func controlOps() []declaration {
 			"stop a queue from handing out jobs\nLeased jobs can finish, and producers are not affected.").
 			command("queue pause", func(w io.Writer, in queueRef, _ empty) {
 				fmt.Fprintf(w, "paused %s\n", in.Queue)
-			}).needs(auth.Alter).form(queuePage),
+			}).op().needs(auth.Alter).form(queuePage),
 		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "end the pause of a queue").
 			command("queue resume", func(w io.Writer, in queueRef, _ empty) {
 				fmt.Fprintf(w, "resumed %s\n", in.Queue)
-			}).needs(auth.Alter).form(queuePage),
+			}).op().needs(auth.Alter).form(queuePage),
 		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze),
 			"delay leased jobs without using up an attempt").
-			command("queue snooze", nil).needs(auth.Read),
+			command("queue snooze", nil).op().needs(auth.Read),
 		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
 			"drop a waiting, leased or delayed job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
 			effect((*Server).cancelJobEffect).command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
 			fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
-		}).confirm("queue").needs(auth.Alter).form(queuePage),
+		}).op().confirm("queue").needs(auth.Alter).form(queuePage),
 
 		// Schedulers.
 		unary("addScheduled", "POST /schedules/{store}/entry", Change, (*Server).addScheduled,
@@ -43,12 +43,12 @@ func controlOps() []declaration {
 			} else {
 				fmt.Fprintf(w, "%q is already scheduled\n", in.ID)
 			}
-		}).needs(auth.Write, onTopics(auth.Write, "topic")),
+		}).op().needs(auth.Write, onTopics(auth.Write, "topic")),
 		unary("cancelScheduled", "DELETE /schedules/{store}/entry", Change, (*Server).cancelScheduled,
 			"remove a scheduled or recurring record\nA program that declares a recurring one adds it again when it starts.").
 			effect((*Server).cancelScheduledEffect).command("schedule cancel", func(w io.Writer, in idIn, _ empty) {
 			fmt.Fprintf(w, "canceled %q\n", in.ID)
-		}).confirm("store").
+		}).op().confirm("store").
 			needs(auth.Write).form(schedulePage),
 	}
 }

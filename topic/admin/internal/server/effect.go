@@ -26,7 +26,7 @@ import (
 //
 // An error of find fails a dry run, but never the operation, which may be what repairs the cause.
 func (t typed[In, Out]) effect(find func(*Server, context.Context, In) (api.Effect, error)) typed[In, Out] {
-	t.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) {
+	t.o.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) {
 		e, err := find(s, ctx, *in.(*In))
 		if more := len(e.Dependents) - maxDependents; more > 1 {
 			e.Dependents = append(e.Dependents[:maxDependents], fmt.Sprint(more, " more"))

@@ -21,10 +21,10 @@ func attachmentOps() []declaration {
 		unary("attach", "PUT /topics/{topic}/attachments/{child}", Change, (*Server).attach,
 			"copy new records to a child topic, optionally after a delay\nBoth topics must exist and have the same number of partitions.").
 			command("attach", nil).
-			needs(auth.Read, onTopics(auth.Write, "child"), onTopics(auth.Alter, "child")),
+			op().needs(auth.Read, onTopics(auth.Write, "child"), onTopics(auth.Alter, "child")),
 		unary("detach", "DELETE /topics/{topic}/attachments/{child}", Change, (*Server).detach,
 			"stop copying to a child topic\nWaiting records are not copied.").
-			effect((*Server).detachEffect).command("detach", nil).confirm("child").needs(auth.Describe, onTopics(auth.Alter, "child")),
+			effect((*Server).detachEffect).command("detach", nil).op().confirm("child").needs(auth.Describe, onTopics(auth.Alter, "child")),
 		unary("listAttachments", "GET /topics/{topic}/attachments", Describe, (*Server).listAttachments,
 			"list a topic's parent or children, with their lag").
 			command("attachments", func(w io.Writer, _ topicRef, all []api.Attachment) {

@@ -35,13 +35,13 @@ func groupOps() []declaration {
 		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
 			"set the offsets of a group that has no members\n"+
 				"Later records are consumed again, and earlier ones are skipped. For a running group, use group seek.").
-			effect((*Server).resetEffect).command("group reset", nil).confirm("group").needs(auth.Alter).form(groupPage),
+			effect((*Server).resetEffect).command("group reset", nil).op().confirm("group").needs(auth.Alter).form(groupPage),
 		unary("seekGroup", "POST /groups/{group}/seek", Change, (*Server).seekGroup,
 			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").
-			effect((*Server).seekEffect).command("group seek", nil).confirm("group").needs(auth.Alter).form(groupPage),
+			effect((*Server).seekEffect).command("group seek", nil).op().confirm("group").needs(auth.Alter).form(groupPage),
 		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
 			"delete a group that has no members, and its offsets").
-			effect((*Server).deleteGroupEffect).command("group delete", nil).confirm("group").needs(auth.Delete).form(overviewPage),
+			effect((*Server).deleteGroupEffect).command("group delete", nil).op().confirm("group").needs(auth.Delete).form(overviewPage),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
 			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")).
 			needs(auth.Read, onTopics(permit.View, "topic")),

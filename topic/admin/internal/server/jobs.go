@@ -23,11 +23,11 @@ func jobOps() []declaration {
 		unary("redrive", "POST "+queuePath+"/redrive", Change, (*Server).redrive,
 			"send dead letters back to their queue\nBy default it sends all that wait. Each letter is sent once, so it is safe to repeat.").
 			effect((*Server).redriveEffect).command("queue redrive", printRedriven).
-			confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
+			op().confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
 		unary("discard", "POST "+queuePath+"/discard", Change, (*Server).discard,
 			"give up dead letters\nThey no longer wait, and cannot be redriven. Choose them by offset, key or error, or take all.").
 			effect((*Server).discardEffect).command("queue discard", printDiscarded).
-			confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
+			op().confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
 	)
 }
 

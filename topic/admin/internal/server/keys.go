@@ -17,10 +17,10 @@ import (
 func keyOps() []declaration {
 	return []declaration{
 		unary("putKey", "PUT /kv/{store}/entry", Change, (*Server).putKey, "set the value of a key to the body\nIt replaces the key's TTL.").
-			effect((*Server).putKeyEffect).consumes("application/octet-stream").needs(auth.Write),
+			effect((*Server).putKeyEffect).op().consumes("application/octet-stream").needs(auth.Write),
 		unary("deleteKey", "DELETE /kv/{store}/entry", Change, (*Server).deleteKey, "delete one key").effect((*Server).deleteKeyEffect).
 			command("kv delete", func(w io.Writer, _ changeKeyIn, d api.DeletedKeys) { fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted) }).
-			needs(auth.Write),
+			op().needs(auth.Write),
 	}
 }
 

@@ -24,8 +24,8 @@ func memberOps() []declaration {
 		unary("decommission", "POST"+leave, Change, (*Server).decommission,
 			"remove a node from the cluster\n"+
 				"Its replicas move to the others, and its directory can never return. If repeated, it returns the progress.").
-			effect((*Server).decommissionEffect).status(http.StatusAccepted).confirm("member").form(overviewPage),
-		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission").form(overviewPage),
+			effect((*Server).decommissionEffect).op().status(http.StatusAccepted).confirm("member").form(overviewPage),
+		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission").op().form(overviewPage),
 		unary("promote", "POST /members/{member}/promote", Change, (*Server).promote, "give a node its vote, or say why it has none yet\n"+
 			"A node asks for its vote itself, every two seconds, unless it is an observer.").command("promote", printDone),
 		unary("transferMetadata", "POST /metadata/leader", Change, (*Server).transferMetadata, "transfer the metadata's leadership"),

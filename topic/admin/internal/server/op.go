@@ -22,7 +22,7 @@ import (
 // An Op declares an operation. Its route, access check, audit entry, command, console form and
 // OpenAPI description all follow from the declaration:
 //
-//	unary(name, route, Change, call, text).effect(find).command("queue x", print).confirm("queue").needs(auth.Alter).form(queuePage)
+//	unary(name, route, Change, call, text).effect(find).command("queue x", print).op().confirm("queue").needs(auth.Alter).form(queuePage)
 //
 // effect and command come first, since they know the types of the input and result.
 type Op struct {
@@ -120,8 +120,11 @@ func newOp[In any](name, route string, access Access, text string) *Op {
 // none is the input of an operation without parameters, or its result if it responds with 204.
 type none struct{}
 
-// A typed is an Op with one result.
-type typed[In, Out any] struct{ *Op }
+// A typed is an Op with one result. It does not embed the Op, because the compiler would generate all of
+// its methods for each operation, which doubles the time to build this package.
+type typed[In, Out any] struct{ o *Op }
+
+func (t typed[In, Out]) op() *Op { return t.o }
 
 // unary declares an operation with one result. The first line of text is its summary.
 func unary[In, Out any](
@@ -141,8 +144,8 @@ func unary[In, Out any](
 
 // command generates a command. print may be nil.
 func (t typed[In, Out]) command(name string, print func(io.Writer, In, Out)) typed[In, Out] {
-	t.Command = name
-	t.Print = func(w io.Writer, in, out any) {
+	t.o.Command = name
+	t.o.Print = func(w io.Writer, in, out any) {
 		result, _ := out.(Out)
 		if print != nil { // out is nil for none
 			print(w, *in.(*In), result)

@@ -17,14 +17,14 @@ type waiter interface{ Wait(context.Context) error }
 func pipelineOps() []declaration {
 	return []declaration{
 		unary("transact", "POST /transactions", Change, storing("committed", (*Server).transact), "write to several topics atomically").
-			needsOnly(toWriteRecords),
+			op().needsOnly(toWriteRecords),
 		unary("accept", "POST /ingress", Change, storing("accepted", (*Server).acceptRecords),
 			"store records for one topic on this node, which delivers them later").
-			needsOnly(toWriteRecords),
+			op().needsOnly(toWriteRecords),
 		unary("flushIngress", "POST /ingress/flush", Change, (*Server).flushIngress,
 			"wait until a node has delivered the records that it accepted").
 			command("flush", printDone).
-			needs(auth.Describe),
+			op().needs(auth.Describe),
 	}
 }
 

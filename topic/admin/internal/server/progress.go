@@ -23,7 +23,7 @@ func progressOps() []declaration {
 			command("groups", printGroupLags),
 		unary("skipRecord", "POST /groups/{group}/skip", Change, (*Server).skipRecord,
 			"skip the record at which a group is stuck\nIt is refused unless that is the group's next record, so it is safe to repeat.").
-			effect((*Server).skipEffect).command("group skip", printDone).confirm("group").needs(auth.Alter).form(groupPage),
+			effect((*Server).skipEffect).command("group skip", printDone).op().confirm("group").needs(auth.Alter).form(groupPage),
 	}
 }
 

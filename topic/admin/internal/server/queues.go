@@ -40,24 +40,25 @@ func queueOps() []declaration {
 		unary("describeQueue", "GET "+queuePath, Describe, (*Server).describeQueue, "show a queue's status and settings").
 			command("queue describe", printFields),
 		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").
-			command("queue create", nil).needs(auth.Create, queueSettingNeeds),
+			command("queue create", nil).op().needs(auth.Create, queueSettingNeeds),
 		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
 			"change some of a queue's settings\nThe others are written back as they were read, and 0 or an empty text selects the default.\n"+
 				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").
-			effect((*Server).configureQueueEffect).command("queue configure", printFields).confirm("queue").
+			effect((*Server).configureQueueEffect).command("queue configure", printFields).op().confirm("queue").
 			needs(auth.Alter, queueSettingNeeds).form(queuePage).showing("describeQueue"),
 		unary("deleteQueue", "DELETE "+queuePath, Change, (*Server).deleteQueue, "delete a queue and its progress").
-			effect((*Server).deleteQueueEffect).command("queue delete", nil).confirm("queue").needs(auth.Delete),
-		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs").needs(auth.Read),
-		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs").needs(auth.Read),
+			effect((*Server).deleteQueueEffect).command("queue delete", nil).op().confirm("queue").needs(auth.Delete),
+		unary("receiveJobs", "POST "+queuePath+"/receive", Change, (*Server).receive, "lease jobs").op().needs(auth.Read),
+		unary("ackJobs", "POST "+queuePath+"/ack", Change, settling((*stele.Queue).Ack), "acknowledge leased jobs").op().needs(auth.Read),
 		unary("rejectJobs", "POST "+queuePath+"/reject", Change, settling((*stele.Queue).Reject),
 			"send leased jobs to the dead-letter topic").
-			needs(auth.Read),
-		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue").needs(auth.Read),
-		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases").needs(auth.Read),
+			op().needs(auth.Read),
+		unary("nackJobs", "POST "+queuePath+"/nack", Change, delaying((*stele.Queue).Nack), "return leased jobs to the queue").
+			op().needs(auth.Read),
+		unary("extendLeases", "POST "+queuePath+"/extend", Change, delaying((*stele.Queue).Extend), "extend leases").op().needs(auth.Read),
 		unary("replayQueue", "POST "+queuePath+"/replay", Change, (*Server).replay,
 			"restart a queue at a position\nLater jobs are delivered again, and earlier ones are skipped.").
-			effect((*Server).replayEffect).command("queue replay", nil).confirm("queue").needs(auth.Alter).form(queuePage),
+			effect((*Server).replayEffect).command("queue replay", nil).op().confirm("queue").needs(auth.Alter).form(queuePage),
 	}
 }
 

@@ -25,12 +25,12 @@ func recordOps() []declaration {
 		yields[api.RecordLine](streaming("consume", "GET /topics/{topic}/records", Read, ndjson, (*Server).consume,
 			"stream a partition's records\nThe last line has next, the offset at which to continue, and any error.")),
 		unary("put", "POST /topics/{topic}/put", Change, (*Server).put, "append one keyed record\nA null value is a tombstone.").
-			needs(auth.Write),
+			op().needs(auth.Write),
 		unary("deleteRecords", "DELETE /topics/{topic}/records", Change, (*Server).deleteRecords,
 			"permanently delete a partition's records below an offset").
 			effect((*Server).trimEffect).command("trim", func(w io.Writer, in trimIn, _ none) {
 			fmt.Fprintf(w, "deleted the records of %s/%d before offset %d\n", in.Topic, in.Partition, in.Before)
-		}).confirm("topic").needs(auth.Delete),
+		}).op().confirm("topic").needs(auth.Delete),
 		unary("offsets", "GET /topics/{topic}/offsets", Describe, (*Server).offsets, "show each partition's start and end offset").
 			command("offsets", printOffsets),
 		unary("scan", "GET /topics/{topic}/scan", Read, (*Server).scan, "read a page of all partitions, resumably"),

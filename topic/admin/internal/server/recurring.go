@@ -33,12 +33,12 @@ func recurringOps() []declaration {
 		unary("listRecurring", "GET /recurring", Read, (*Server).listRecurring, "list a service's recurring jobs, with their last and next runs").
 			command("recurring list", func(w io.Writer, _ listRecurringIn, all []api.RecurringJob) {
 				table(w, "NAME RULE STATE PENDING NEXT LAST-DUE LAST-RUN TOOK RESULT", all, recurringRow)
-			}).needsOnly(toReadRecurring),
+			}).op().needsOnly(toReadRecurring),
 		unary("runRecurring", "POST /recurring/{name}/run", Change, (*Server).runRecurring,
 			"run a recurring job now\nIts schedule stays as it is. It does not wait for the run.").
 			command("recurring run", func(w io.Writer, in runRecurringIn, _ api.RequestedRun) {
 				fmt.Fprintf(w, "queued a run of %s; `stele recurring list` shows its result\n", in.Name)
-			}).needsOnly(toRunRecurring),
+			}).op().needsOnly(toRunRecurring),
 	}
 }
 

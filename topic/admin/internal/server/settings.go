@@ -20,12 +20,12 @@ func settingsOps() []declaration {
 			"change some of a topic's settings\n"+
 				"The others stay, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
 			effect((*Server).configureTopicEffect).command("configure", printFields).
-			confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
+			op().confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
 		unary("listPartitions", "GET /topics/{topic}/partitions", Describe, (*Server).listPartitions,
 			"show which nodes hold each partition").command("partitions", printPartitions),
 		unary("moveReplica", "POST /topics/{topic}/moves", Change, (*Server).moveReplica,
 			"move a partition's replica to another node\nIt returns when the move has begun. The balancer may follow with another move.").
-			command("move", printDone).form(topicPage),
+			command("move", printDone).op().form(topicPage),
 	}
 }
 

@@ -40,7 +40,7 @@ func storeOps() []declaration {
 			"delete the keys that begin with a prefix\nUp to 10,000 keys and 4 MiB go in one change, and more in several.").
 			effect((*Server).deleteKeysEffect).command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) {
 			fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted)
-		}).confirm("store").
+		}).op().confirm("store").
 			needs(auth.Write).form(kvPage),
 
 		unary("listLeases", "GET /leases/{store}/entries", Read, (*Server).listLeases, "list the leases that are held").
@@ -49,7 +49,7 @@ func storeOps() []declaration {
 			command("lease get", func(w io.Writer, _ leaseIn, l api.Lease) { table(w, leaseColumns, []api.Lease{l}, leaseRow) }),
 		unary("breakLease", "POST /leases/{store}/break", Change, (*Server).breakLease,
 			"take a lease from its holder\nIt can no longer be renewed, and passes on when it is released or expires.").
-			effect((*Server).breakLeaseEffect).command("lease break", printBroken).confirm("store").needs(auth.Write).form(leasePage),
+			effect((*Server).breakLeaseEffect).command("lease break", printBroken).op().confirm("store").needs(auth.Write).form(leasePage),
 
 		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled,
 			"list the scheduled records, the recurring ones first").

@@ -30,19 +30,19 @@ func topicOps() []declaration {
 		unary("describeTopic", "GET /topics/{topic}", Describe, (*Server).describeTopic, "describe a topic"),
 		unary("createTopic", "POST /topics/{topic}", Change, (*Server).createTopic,
 			"create a topic\nThe body and all its fields are optional. A parameter takes precedence over a field.").
-			status(http.StatusCreated).needs(auth.Create),
+			op().status(http.StatusCreated).needs(auth.Create),
 		unary("deleteTopic", "DELETE /topics/{topic}", Change, (*Server).deleteTopic,
 			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").
-			effect((*Server).deleteTopicEffect).confirm("topic").needs(auth.Delete).form(overviewPage),
+			effect((*Server).deleteTopicEffect).op().confirm("topic").needs(auth.Delete).form(overviewPage),
 		unary("undeleteTopic", "POST /topics/{topic}/undelete", Change, (*Server).undeleteTopic,
-			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted).needs(auth.Delete).form(topicPage),
+			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted).op().needs(auth.Delete).form(topicPage),
 		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count").
-			effect((*Server).resizeEffect).needs(auth.Alter),
+			effect((*Server).resizeEffect).op().needs(auth.Alter),
 		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").
-			effect((*Server).setRetentionEffect).needs(auth.Alter),
+			effect((*Server).setRetentionEffect).op().needs(auth.Alter),
 		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic,
 			"remove superseded records from a compacted topic now").
-			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }).needs(auth.Alter),
+			command("compact", func(w io.Writer, in topicRef, _ none) { fmt.Fprintf(w, "compacted %s\n", in.Topic) }).op().needs(auth.Alter),
 	}
 }
 

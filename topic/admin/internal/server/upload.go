@@ -27,7 +27,7 @@ func uploadOps() []declaration {
 		unary("continueUpload", "PUT /restore/uploads/{upload}", Change, (*Server).continueUpload,
 			"send a piece of an upload, of up to 1 MiB\n"+
 				"It is safe to repeat. After the last piece, repeat it with end and no body until the response has done. "+
-				"A node that does not have the upload responds with upload_not_found.").consumes(backupType),
+				"A node that does not have the upload responds with upload_not_found.").op().consumes(backupType),
 	}
 }
 

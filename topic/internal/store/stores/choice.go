@@ -147,5 +147,5 @@ func (h *Handle) catchesUp(c *localCopy, within time.Duration) bool {
 	ctx, cancel := clock.WithTimeout(s.env.Life, s.env.Clock, within)
 	defer cancel()
 	end, err := s.host.LocalEnd(ctx, nil, h.log.Commands())
-	return err == nil && c.replica.Await(ctx, end) == nil
+	return err == nil && replicaOf(c).Await(ctx, end) == nil
 }

@@ -43,7 +43,7 @@ func (h *Handle) tryLocal(ctx context.Context, c *localCopy, q request) (respons
 		q.next, err = s.host.LocalEnd(ctx, stop, h.log.Commands())
 	}
 	if err == nil {
-		err = c.replica.UseBriefly(ctx, stop, q.next, func() (err error) { response, err = h.answer(ctx, c, q); return err })
+		err = replicaOf(c).UseBriefly(ctx, stop, q.next, func() (err error) { response, err = h.answer(ctx, c, q); return err })
 	}
 	late = err != nil && (notify.Closed(stop) || ctx.Err() == context.DeadlineExceeded)
 	if late {
@@ -55,7 +55,7 @@ func (h *Handle) tryLocal(ctx context.Context, c *localCopy, q request) (respons
 // serving returns the local copy if it has caught up, or nil.
 func (h *Handle) serving() *localCopy {
 	if w := h.worker.Load(); w != nil {
-		if c := w.current.Load(); c != nil && c.replica.Serving() {
+		if c := w.current.Load(); c != nil && replicaOf(c).Serving() {
 			return c
 		}
 	}
@@ -70,14 +70,14 @@ func (h *Handle) serve(ctx context.Context, q request) (response []byte, err err
 	}
 	switch q.op {
 	case opResult:
-		if err = c.replica.Await(ctx, q.next); err == nil {
+		if err = replicaOf(c).Await(ctx, q.next); err == nil {
 			return h.answer(ctx, c, q)
 		}
 	case opLinearizableQuery:
-		q.next, err = c.replica.End(ctx)
+		q.next, err = replicaOf(c).End(ctx)
 	}
 	if err == nil {
-		err = c.replica.Use(ctx, q.next, func(ctx context.Context) (err error) { response, err = h.answer(ctx, c, q); return err })
+		err = replicaOf(c).Use(ctx, q.next, func(ctx context.Context) (err error) { response, err = h.answer(ctx, c, q); return err })
 	}
 	if err != nil {
 		return nil, raftlog.Retry(wire.WithoutOutcome(err))
@@ -88,7 +88,7 @@ func (h *Handle) serve(ctx context.Context, q request) (response []byte, err err
 // answer returns the response of a copy that has applied the entries below q.next.
 func (h *Handle) answer(ctx context.Context, c *localCopy, q request) (response []byte, err error) {
 	if q.op == opEpoch {
-		return binary.AppendUvarint(nil, uint64(c.replica.NextEpoch())), nil
+		return binary.AppendUvarint(nil, uint64(replicaOf(c).NextEpoch())), nil
 	}
 	if q.op != opResult {
 		err = h.service.site.Do(func() (err error) { response, err = c.store.Query(ctx, q.body); return err })

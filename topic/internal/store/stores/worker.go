@@ -33,8 +33,12 @@ type worker struct {
 // A localCopy is a store while it is open.
 type localCopy struct {
 	store   *recorder
-	replica *rsm.Replica[struct{}]
+	replica interface{ Stop() } // see replicaOf
 }
+
+// replicaOf returns the replica of c. If the field had that type, the compiler would instantiate all
+// of its methods again in every package that uses a stele.Node.
+func replicaOf(c *localCopy) *rsm.Replica[struct{}] { return c.replica.(*rsm.Replica[struct{}]) }
 
 // startWorker and retireWorker are called only by Service.run, which must not wait for a disk.
 func (h *Handle) startWorker(kind Kind) {
@@ -126,16 +130,16 @@ func (w *worker) runCopy() error {
 	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
 	w.current.Store(c)
 	defer w.current.Store(nil)
-	defer context.AfterFunc(life, c.replica.Stop)()
+	defer context.AfterFunc(life, replicaOf(c).Stop)()
 
-	<-c.replica.Done()
-	return errors.Join(cmp.Or(context.Cause(life), c.replica.Err()), s.site.Do(store.Close))
+	<-replicaOf(c).Done()
+	return errors.Join(cmp.Or(context.Cause(life), replicaOf(c).Err()), s.site.Do(store.Close))
 }
 
 func (w *worker) status() status.Machine {
 	m := status.Machine{Topic: w.topic.Name}
 	if c := w.current.Load(); c != nil {
-		m = c.replica.Status()
+		m = replicaOf(c).Status()
 	}
 	if m.Serving {
 		w.failure.Store(nil)
