@@ -23,15 +23,16 @@ const (
 // A link is what probes have shown about the paths to one peer. It counts rounds
 // rather than time, so that a pause of this process breaks no link. It does no I/O.
 type link struct {
-	seen    bool                 // the peer has answered directly at least once
-	missed  int                  // direct probes since the last answer
-	streak  int                  // consecutive answers to direct probes
-	relays  bool                 // the peer's release takes part in relaying
-	reaches []raftlog.NodeID     // the nodes that the peer can relay to
-	disk    metastore.Impairment // as the peer last reported it
-	down    bool                 // the metadata list the peer as down
-	failure error                // of the last direct probe, unless it was answered
-	checked time.Time            // when a caller last probed the silent peer
+	seen      bool                 // the peer has answered directly at least once
+	missed    int                  // direct probes since the last answer
+	streak    int                  // consecutive answers to direct probes
+	relays    bool                 // the peer's release takes part in relaying
+	reaches   []raftlog.NodeID     // the nodes that the peer can relay to
+	disk      metastore.Impairment // as the peer last reported it
+	down      bool                 // the metadata list the peer as down
+	failure   error                // of the last direct probe, unless it was answered
+	displaced bool                 // another node has answered a probe at its address, and the peer none since
+	checked   time.Time            // when a caller last probed the silent peer
 
 	via       raftlog.NodeID // the relay in use; 0 for the direct path
 	viaMissed int            // probes through via since the last answer
@@ -41,9 +42,10 @@ type link struct {
 func (l *link) up() bool { return l.seen && l.missed < brokenAfter }
 
 // silent reports whether the peer is known not to answer: no path has worked for more than patience
-// rounds, or none ever has and the metadata agree. The latter spares a new node the wait.
+// rounds, or none ever has and the metadata agree. The latter spares a new node the wait. A peer whose
+// address another node has taken is silent at once, or that node's responses would count as its own.
 func (l *link) silent(patience int) bool {
-	return l.via == 0 && (l.missed > patience || (!l.seen && l.down))
+	return l.via == 0 && (l.displaced || l.missed > patience || (!l.seen && l.down))
 }
 
 // answered records that the peer responded through via, or directly if via is 0.

@@ -132,7 +132,7 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 
 	if newRound {
 		for node, l := range p.mu.links {
-			if rt := p.route(node); rt != nil && rt.answered.Swap(false) {
+			if rt := p.route(node); rt != nil && rt.answered.Swap(false) && !l.displaced {
 				l.answered(rt.via)
 			}
 		}
@@ -173,14 +173,14 @@ func (n *Network) probe(ctx context.Context, along path) {
 	switch remote, _ := errors.AsType[*transport.RemoteError](err); {
 	case err == nil:
 		if reply, err = decodeProbeReply(b); err != nil || reply.node != along.to {
-			n.prober.noteFailure(ctx, along, cmp.Or(err, errOtherNode))
+			n.noteFailure(ctx, along, cmp.Or(err, errOtherNode))
 			return
 		}
 	case remote != nil && strings.HasPrefix(remote.Code, fenceCode):
 		n.handleFenceCode(addr, remote.Code)
 		return
 	case remote == nil || along.via != 0 || (remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String()):
-		n.prober.noteFailure(ctx, along, err)
+		n.noteFailure(ctx, along, err)
 		return
 	} // otherwise an older release has answered
 	p := n.prober
@@ -190,12 +190,14 @@ func (n *Network) probe(ctx context.Context, along path) {
 	if l == nil {
 		return
 	}
+
+	via := l.via
+	silent := l.silent(n.patience())
 	if along.via == 0 {
 		l.relays = err == nil
 		l.reaches = reply.reaches
+		l.displaced = false
 	}
-	via := l.via
-	silent := l.silent(n.patience())
 	before := l.impairment(metastore.NeverReached)
 	l.disk = reply.disk
 	l.answered(along.via)

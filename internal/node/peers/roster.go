@@ -108,15 +108,26 @@ func (r *roster) peer(node raftlog.NodeID) (Peer, bool) {
 	return p, ok
 }
 
-// nameAt returns the name of the member at an address, or "". A member and its replacement have
-// the same name.
-func (r *roster) nameAt(addr string) string {
-	for _, p := range *r.peers.Load() {
-		if p.Addr == addr {
-			return p.Name
+// nameAt returns the name of the member at an address, or "" if there is none or the address may
+// have passed to another. A member and its replacement have the same name.
+func (r *roster) nameAt(addr string) (name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for node, p := range *r.peers.Load() {
+		if p.Addr != addr {
+			continue
 		}
+
+		// All of the disposable members that a returning node knows may be gone.
+		disposable := slices.ContainsFunc(r.mu.members, func(m metastore.Member) bool { return m.Node == node && m.Liveness.Disposable })
+		shared := name != "" && name != p.Name
+		if disposable || shared || slices.Contains(r.mu.unknown, addr) {
+			return ""
+		}
+		name = p.Name
 	}
-	return ""
+	return name
 }
 
 // nodeAt returns the newest member at an address, or 0.
@@ -136,6 +147,7 @@ func (r *roster) setMembers(members []metastore.Member) {
 	for _, m := range members {
 		if _, seen := r.mu.first[m.Node]; !seen {
 			r.mu.first[m.Node] = m.Addr
+			r.mu.unknown = slices.DeleteFunc(r.mu.unknown, func(addr string) bool { return addr == m.Addr })
 		}
 		delete(r.mu.fromLeader, m.Node)
 	}

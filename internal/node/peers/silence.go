@@ -42,11 +42,16 @@ func (n *Network) abandonSilentLocked() {
 }
 
 // noteFailure keeps the reason why a direct probe failed, unless it only ran out of time.
-func (p *prober) noteFailure(ctx context.Context, along path, err error) {
+func (n *Network) noteFailure(ctx context.Context, along path, err error) {
+	p := n.prober
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l := p.mu.links[along.to]; l != nil && along.via == 0 && ctx.Err() == nil {
 		l.failure = err
+		if errors.Is(err, errOtherNode) {
+			l.displaced = true
+			n.publishLocked()
+		}
 	}
 }
 

@@ -33,7 +33,7 @@ func codeOf(err error) string {
 	return raftlog.OutcomeOf(err).String()
 }
 
-// firstVersion is the only cluster version whose request formats differ from today's.
+// firstVersion is the cluster version whose request formats every release reads.
 const firstVersion = 1
 
 // encodings returns the encoding of req to send first, and the fallback, if any. announced returns
