@@ -45,7 +45,7 @@ func Classify(n needs, request []byte) {
 	case typeGenesis, typeNoop, typeSetAddress, typeSetVersion, typeAdmit, typeAdmitUnreached, typeHeartbeats, typeMarkDead,
 		typeSetDeparture, typeRemoveMember, typeSetZone, typeSetImpairment, typeRecover, typeEndHold, typeHashState, typeStateAgreed,
 		typeStartMove, typeFinishMove, typeCancelMove, typeFinishRemoval, typeSetMoveStuck, typeChangeMember,
-		typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
+		typeAdmitDisposable, typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
 		n.MembersOnly()
 	}
 }

@@ -95,6 +95,8 @@ func (d *decoder) laterCommand(kind CommandType) command {
 	switch kind {
 	case typeAdmit:
 		return d.admit()
+	case typeAdmitDisposable:
+		return d.admitDisposable()
 	case typeHeartbeats:
 		return d.heartbeats()
 	case typeMarkDead:

@@ -243,7 +243,7 @@ func randomMemberCommand(r *rand.Rand, state memView) command {
 	switch {
 	case k == 0:
 		nonce := raftlog.Nonce{byte(4 + r.IntN(30))}
-		return admit{Admission{fmt.Sprint("node-", 1+r.IntN(9)), nonce, "new:1", NewestCommand, r.IntN(2) == 0, m.Node, m.Liveness.Stamp}, Stamp(r.IntN(9))}
+		return admit{Admission{fmt.Sprint("node-", 1+r.IntN(9)), nonce, "new:1", NewestCommand, r.IntN(2) == 0, m.Node, m.Liveness.Stamp, false}, Stamp(r.IntN(9))}
 	case k == 1:
 		return heartbeats{{Heartbeat{m.Node, m.Nonce, NewestCommand}, Stamp(r.IntN(9))}, {Heartbeat{1, raftlog.Nonce{1}, NewestCommand}, 1}}
 	case k == 2:

@@ -87,6 +87,7 @@ import (
 //	70 copy replicas   incarnation:id from:id           the replica count of another topic, and its minimum
 //	73 change member   as 14, then disposable(1) automatic(1) seen:id      version 8; seen: the first 16 bytes of
 //	                   the sha256 of {node departure(1) dead(1) disposable(1) automatic(1)} of all members
+//	75 admit disposable  as 11, then impairment(1)      0 none  1 never reached
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -312,13 +313,14 @@ const (
 	// typeVersion7 is not a command. It announces support for version 7.
 	typeVersion7 CommandType = 71
 	// typeVersion8 is not a command. The types above it require version 8.
-	typeVersion8     CommandType = 72
-	typeChangeMember CommandType = 73
+	typeVersion8        CommandType = 72
+	typeChangeMember    CommandType = 73
+	typeAdmitDisposable CommandType = 75
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeChangeMember
+const NewestCommand = typeAdmitDisposable
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

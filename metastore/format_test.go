@@ -46,7 +46,7 @@ func goldenCommands() []command {
 		setSetting{"key", "value"},
 		createTopic{inc(7), "small", TopicConfig{Partitions: 3, MaxRecordBytes: 1 << 10}},
 		setVersion{2},
-		admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeSeed, true, 3, 900}, 1000},
+		admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeSeed, true, 3, 900, false}, 1000},
 		heartbeats{{Heartbeat{1, raftlog.Nonce{1}, 19}, 1000}, {Heartbeat{2, raftlog.Nonce{2}, 19}, 1001}},
 		markDead{{1, 1000}, {3, 0}},
 		setDeparture{2, raftlog.Nonce{2}, DrainsForced},
@@ -80,7 +80,7 @@ func goldenCommands() []command {
 		settleTopics{true, []raftlog.Incarnation{inc(7), inc(8)}},
 		restoreAttachment{attach{inc(7), inc(8), time.Hour, 0}},
 		setImpairment{4, DiskFull},
-		admitUnreached{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeSetMoveStuck, true, 0, 0}, 1000}},
+		admitUnreached{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeSetMoveStuck, true, 0, 0, false}, 1000}},
 		setMoveStuck{inc(7), 3, 300, true},
 		createTopic{inc(7), "orders", TopicConfig{DeduplicationWindow: time.Minute}},
 		seed{Topics: []createTopic{{inc(7), "orders", TopicConfig{DeduplicationWindow: time.Minute}}}},
@@ -91,6 +91,7 @@ func goldenCommands() []command {
 		swapSetting{setSetting{"k", "new"}, "old", settleTopics{true, []raftlog.Incarnation{inc(7)}}},
 		copyReplicas{inc(8), inc(7)},
 		changeMember{setDeparture{2, raftlog.Nonce{2}, Drains}, true, true, [16]byte{7}},
+		admitDisposable{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeAdmitDisposable, false, 0, 0, true}, 1000}, NeverReached},
 	}
 }
 
@@ -246,11 +247,11 @@ func goldenStateV2(t *testing.T) memView {
 	v := goldenState(t)
 	for _, c := range []command{
 		setVersion{2},
-		admit{Admission{"node-3", raftlog.Nonce{3}, "host:3", typeEndHold, true, 0, 0}, 1000},
+		admit{Admission{"node-3", raftlog.Nonce{3}, "host:3", typeEndHold, true, 0, 0, false}, 1000},
 		startMove{MoveRequest{inc(1), 0, 0, 3, 13}, 1001},
 		finishMove{endMove{inc(1), 0, 1, 20}},
 		startMove{MoveRequest{inc(1), 1, 0, 3, 0}, 1002},
-		admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeEndHold, false, 0, 0}, 1003},
+		admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeEndHold, false, 0, 0, false}, 1003},
 		setDeparture{4, raftlog.Nonce{4}, Drains}, setDeparture{4, raftlog.Nonce{4}, Leaves}, removeMember{4},
 		heartbeats{{Heartbeat{1, raftlog.Nonce{1}, typeEndHold}, 2000}}, markDead{{1, 2000}}, setDeparture{2, raftlog.Nonce{2}, DrainsForced},
 		seed{},
@@ -258,7 +259,7 @@ func goldenStateV2(t *testing.T) memView {
 		_, err := v.exec(t, c)
 		require.NoError(t, err, "%T", c)
 	}
-	_, err := v.exec(t, admit{Admission{"node-1", raftlog.Nonce{5}, "host:5", typeEndHold, false, 1, 7}, 2001})
+	_, err := v.exec(t, admit{Admission{"node-1", raftlog.Nonce{5}, "host:5", typeEndHold, false, 1, 7, false}, 2001})
 	require.ErrorIs(t, err, ErrNonceRefused)
 	_, err = v.exec(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}}, nil})
 	require.NoError(t, err)

@@ -98,7 +98,7 @@ func (c setImpairment) apply(t *tx) (any, error) {
 // AdmitUnreached is like Admit, but a new member starts as NeverReached. It requires
 // cluster version 5.
 func (s *Store) AdmitUnreached(ctx context.Context, a Admission) (Member, error) {
-	return s.admit(ctx, admitUnreached{admit{a, s.stamp()}})
+	return s.admit(ctx, a, NeverReached)
 }
 
 type admitUnreached struct{ admit }

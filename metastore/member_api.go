@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"sync"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -22,10 +23,19 @@ func (s *Store) stamp() Stamp { return Stamp(max(s.config.Clock.Now().UnixMilli(
 // Errors: ErrNameTaken, *OlderReleaseError, *RemovedError, *InvalidError, and ErrNonceRefused
 // if the node was rejected before or the member to replace has sent a heartbeat since a.Seen.
 func (s *Store) Admit(ctx context.Context, a Admission) (Member, error) {
-	return s.admit(ctx, admit{a, s.stamp()})
+	return s.admit(ctx, a, NotImpaired)
 }
 
-func (s *Store) admit(ctx context.Context, c command) (Member, error) {
+func (s *Store) admit(ctx context.Context, a Admission, i Impairment) (Member, error) {
+	plain := admit{a, s.stamp()}
+	var c command = plain
+	switch {
+	case a.Disposable && s.ClusterVersion() >= since.Disposal:
+		c = admitDisposable{plain, i}
+	case i == NeverReached:
+		c = admitUnreached{plain}
+	}
+
 	v, err := s.proposeAsLeader(ctx, c)
 	if err != nil {
 		return Member{}, err

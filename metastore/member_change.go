@@ -96,3 +96,25 @@ func digestMembers(members []Member) [16]byte {
 	sum := sha256.Sum256(b)
 	return [16]byte(sum[:])
 }
+
+// admitDisposable admits a member that is disposable from the start. If it had to say so later, a
+// machine that dies while it joins would stay a member for ever.
+type admitDisposable struct {
+	admit
+	Impairment Impairment // NotImpaired or NeverReached
+}
+
+func (admitDisposable) kind() CommandType { return typeAdmitDisposable }
+
+func (c admitDisposable) appendBody(b []byte) []byte {
+	return append(c.admit.appendBody(b), byte(c.Impairment))
+}
+
+func (d *decoder) admitDisposable() (c admitDisposable) {
+	c.admit = d.admit()
+	c.Disposable = true
+	c.Impairment = Impairment(d.UvarintMax(uint64(NeverReached)))
+	return c
+}
+
+func (c admitDisposable) apply(t *tx) (any, error) { return c.admitAs(t, c.Impairment) }

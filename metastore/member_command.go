@@ -19,6 +19,8 @@ type Admission struct {
 	// if the name is free. Seen is that member's Liveness.Stamp at the time of the decision.
 	Replaces raftlog.NodeID
 	Seen     Stamp
+	// Disposable sets Liveness.Disposable. It is ignored below cluster version 8.
+	Disposable bool
 }
 
 // admit adds a member. It does not change the raft configuration.
@@ -98,6 +100,7 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 			Observer:   c.Observer,
 			Replaces:   holder.Node,
 			Impairment: i,
+			Disposable: c.Disposable,
 		},
 	}
 
@@ -279,7 +282,11 @@ func (c setDeparture) apply(t *tx) (any, error) {
 		return nil, err
 	}
 
-	next, err := m.Liveness.Departure.to(c.Departure, t.cluster().Version >= since.ForcedDeparture)
+	requested := c.Departure
+	if m.Liveness.Automatic && m.Liveness.Leaving() && requested == Drains {
+		requested = Leaves // it is past draining, but the operator's request must still keep it out
+	}
+	next, err := m.Liveness.Departure.to(requested, t.cluster().Version >= since.ForcedDeparture)
 	if err != nil {
 		return nil, named(err, m.Name)
 	}

@@ -40,7 +40,7 @@ func (v memView) mustReject(t *testing.T, c command) error {
 
 // admitNode returns the admission of node n under a free name.
 func admitNode(n int) admit {
-	return admit{Admission{fmt.Sprint("node-", n), raftlog.Nonce{byte(n)}, fmt.Sprintf("node-%d:7942", n), NewestCommand, false, 0, 0}, Stamp(100 * n)}
+	return admit{Admission{fmt.Sprint("node-", n), raftlog.Nonce{byte(n)}, fmt.Sprintf("node-%d:7942", n), NewestCommand, false, 0, 0, false}, Stamp(100 * n)}
 }
 
 // heartbeatOf returns a heartbeat of node n with its test nonce.
@@ -135,7 +135,7 @@ func TestANonceGetsOneNodeID(t *testing.T) {
 func TestOnlyASilentMemberIsReplaced(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atVersion2(t)
 	v.mustApply(t, heartbeatOf(3, 700))
-	fresh := admit{Admission{"node-3", raftlog.Nonce{33}, "node-3:7942", NewestCommand, false, 0, 0}, 1000}
+	fresh := admit{Admission{"node-3", raftlog.Nonce{33}, "node-3:7942", NewestCommand, false, 0, 0, false}, 1000}
 	require.ErrorIs(t, v.mustReject(t, fresh), ErrNameTaken, "the admission does not name the old member")
 	fresh.Replaces, fresh.Seen = 2, 700
 	require.ErrorIs(t, v.mustReject(t, fresh), ErrNameTaken, "the decision was about another member")

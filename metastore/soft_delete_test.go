@@ -174,7 +174,7 @@ func TestARetiredTopicIsKept(t *testing.T) {
 		have := x.load(1).Leads + x.load(2).Leads + x.load(3).Leads
 		require.NoError(t, checkPartitionLimit(x, x.members(), uint32(MaxClusterPartitions-have)))
 		require.Error(t, checkPartitionLimit(x, x.members(), uint32(MaxClusterPartitions-have)+1), "it counts")
-		v.mustApply(t, admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", NewestCommand, false, 0, 0}, 1000})
+		v.mustApply(t, admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", NewestCommand, false, 0, 0, false}, 1000})
 		p := newTx(v).partition(inc(1), 0)
 		moved := v.mustApply(t, startMove{MoveRequest{inc(1), 0, 0, 4, p.Replicas[2].Replica}, 1}).(Partition)
 		v.mustApply(t, finishMove{endMove{inc(1), 0, 1, moved.Target.Add.Replica}})

@@ -242,7 +242,9 @@ func followedReplicas(minimum uint32, members []Member) uint32 {
 // followCluster updates the replica counts of the topics that track the cluster's size, after a
 // command that may have changed it. There are no such topics below version 4.
 func (t *tx) followCluster(after CommandType) {
-	if after != typeAdmit && after != typeSetDeparture && after != typeChangeMember && after != typeRecover && after != typeSetImpairment {
+	switch after {
+	case typeAdmit, typeAdmitDisposable, typeSetDeparture, typeChangeMember, typeRecover, typeSetImpairment:
+	default:
 		return
 	}
 

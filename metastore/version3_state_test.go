@@ -24,7 +24,7 @@ func TestVersion3StatesMatchTheFirstRelease(t *testing.T) {
 			create := createTopic{i, fmt.Sprint("topic-", i[0]), TopicConfig{Partitions: r.Uint32N(4), Replicas: r.Uint32N(3)}}
 			choices := []command{
 				create, create, endHold{0}, setRetention{i, Retention{Bytes: r.Int64N(3)}},
-				admit{Admission{fmt.Sprint("node-", n), nonce, "host:1", typeStateAgreed, false, 0, 0}, 0},
+				admit{Admission{fmt.Sprint("node-", n), nonce, "host:1", typeStateAgreed, false, 0, 0, false}, 0},
 				setDeparture{node, nonce, Departure(r.IntN(2))}, markDead{{node, 0}}, setAddress{node, nonce, "host:2"},
 			}
 			if _, p, err := newTx(v).partitionOf(i, 0); err == nil && p.Target == nil {
