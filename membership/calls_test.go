@@ -31,6 +31,8 @@ var sampleCalls = []struct {
 }{
 	{"join", JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Addr: "d:1", Newest: 19, Observer: true, SegmentBytes: 64 << 20}.Encode(),
 		func(b []byte) (any, error) { return DecodeJoinRequest(b) }, JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Addr: "d:1", Newest: 19, Observer: true, SegmentBytes: 64 << 20}},
+	{"join, disposable", JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Disposable: true}.Encode(),
+		func(b []byte) (any, error) { return DecodeJoinRequest(b) }, JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Disposable: true}},
 	{"member", MemberRequest{Node: 4, Nonce: raftlog.Nonce{4}, Addr: "d:1", Newest: 300}.Encode(),
 		func(b []byte) (any, error) { return DecodeMemberRequest(b) }, MemberRequest{Node: 4, Nonce: raftlog.Nonce{4}, Addr: "d:1", Newest: 300}},
 	{"backlog request", BacklogRequest{Node: 4, Nonce: raftlog.Nonce{4}, Draining: true}.Encode(),

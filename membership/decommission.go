@@ -142,6 +142,7 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 		return Next{Step: StepBacklog, Reason: "it has not yet stopped accepting records"}
 	case b.Known && b.Count > 0:
 		return Next{Step: StepBacklog, Reason: fmt.Sprintf("it has %d bytes of accepted records that are not yet acknowledged", b.Count)}
+	case !b.Known && k.Liveness.Dead && k.Liveness.Disposable: // it acknowledged nothing that was only on its disk
 	case !b.Known && k.Liveness.Dead && !forced:
 		return Next{
 			Step:    StepBacklog,
@@ -208,7 +209,7 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 		return Next{Step: StepLeave, Change: change} // MinVoters does not apply to learners
 	}
 
-	if s := f.standby(); s != nil {
+	if s := f.standbyFor(k); s != nil {
 		change.Voters = []raftlog.ReplicaID{s.Replica}
 	}
 
@@ -370,11 +371,22 @@ func (k *Known) force() {
 	}
 }
 
-// assumeOthersLeave marks all draining members other than k as leaving.
+// assumeOthersLeave marks all draining members other than k as leaving, and passes their votes to standbys.
 func (f *Facts) assumeOthersLeave(k *Known) {
 	for i := range f.Members {
-		if o := &f.Members[i]; o != k && o.Liveness.Draining() {
-			o.Liveness.Departure = metastore.Leaves
+		o := &f.Members[i]
+		if o == k || !o.Liveness.Draining() {
+			continue
+		}
+		o.Liveness.Departure = metastore.Leaves
+
+		if o.Seat != SeatVoter || f.votingSuccessor(o) != nil {
+			continue
+		}
+		if s := f.standbyFor(o); s != nil {
+			f.Conf = f.confAfter(*passVote(o, s))
+			o.Seat = SeatLearner
+			s.Seat = SeatVoter
 		}
 	}
 }

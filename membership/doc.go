@@ -23,7 +23,7 @@
 //	      │                                              ▼
 //	      │                                           learner ◀────────┐
 //	      │                                              │ member.promote, every 2 s
-//	      ▼                                              ▼             │ dead for 10 min:
+//	      ▼                                              ▼             │ dead for 1 min:
 //	    voter ◀───────────────────────────────────────  voter ─────────┘ demoted
 //	      │
 //	      │ member.heartbeat, every 5 s; marked dead after 30 s without one
@@ -102,8 +102,9 @@
 // cluster its quorum.
 //
 // There are at most five voters. Further learners are standbys and keep requesting promotion. A
-// standby replaces a voter that leaves, or one that is dead and has had no raft contact for ten
-// minutes. The dead voter is demoted in the same joint change, not removed. A new incarnation
+// standby replaces a voter that leaves, or one that is dead and has had no raft contact for a
+// minute. The dead voter is demoted in the same joint change, not removed. The function Standby
+// has these rules, and those that spread the votes over zones. A new incarnation
 // replaces its unresponsive predecessor in one joint change, but only after every other voter
 // has durably committed the previous change. Otherwise the loss of one more disk could lose
 // both changes.

@@ -55,7 +55,7 @@ func TestRules(t *testing.T) {
 	require.NoError(t, Rules{}.WithDefaults().Validate())
 	require.Equal(t, Rules{
 		DeadAfter: 30 * time.Second, ReplaceAfter: 30 * time.Second, PromoteAfter: 12 * time.Second, CallTimeout: 10 * time.Second,
-		FailureMemory: 12 * time.Second, CaughtUpWithin: 5 * time.Second, MaxVoters: 5, MinVoters: 3, VotePasses: 10 * time.Minute,
+		FailureMemory: 12 * time.Second, CaughtUpWithin: 5 * time.Second, MaxVoters: 5, MinVoters: 3, VotePasses: time.Minute,
 	}, Rules{}.WithDefaults())
 	for field, r := range map[string]Rules{
 		"Rules.PromoteAfter": {PromoteAfter: 10 * time.Second}, // not above CallTimeout

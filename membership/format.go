@@ -38,6 +38,7 @@ import (
 // Between members, and from joining nodes:
 //
 //	JoinRequest    = 1 flags(1: 1 observer) name:str nonce addr:str newest segment-bytes
+//	JoinRequest    = 3, then as 1                      of a disposable node
 //	MemberRequest  = 1 node nonce addr:str newest
 //	BacklogRequest = 1 flags(1: 1 draining) node nonce
 //	BacklogAnswer  = 1 flags(1: 1 draining) node nonce count

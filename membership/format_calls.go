@@ -23,9 +23,18 @@ func flagOf(on bool) byte {
 	return 0
 }
 
+// disposableForm replaces the version byte of a join request if the node is disposable. The rest is
+// unchanged. Builds before cluster version 8 refuse it, and are then sent its OlderForm.
+const disposableForm = 3
+
 // Encode returns the wire encoding of j.
 func (j JoinRequest) Encode() []byte {
-	b := codec.AppendBytes([]byte{formatVersion, flagOf(j.Observer)}, j.Name)
+	form := byte(formatVersion)
+	if j.Disposable {
+		form = disposableForm
+	}
+
+	b := codec.AppendBytes([]byte{form, flagOf(j.Observer)}, j.Name)
 	b = codec.AppendBytes(append(b, j.Nonce[:]...), j.Addr)
 	b = binary.AppendUvarint(b, uint64(j.Newest))
 	return binary.AppendUvarint(b, uint64(j.SegmentBytes))
@@ -36,7 +45,13 @@ func (j JoinRequest) Encode() []byte {
 // Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 	r := newReader(b)
-	r.version()
+	j.Disposable = len(b) > 0 && b[0] == disposableForm
+	if j.Disposable {
+		r.Byte()
+	} else {
+		r.version()
+	}
+
 	j.Observer = r.Bool()
 	j.Name = r.string()
 	r.Fill(j.Nonce[:])

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -23,9 +24,15 @@ func Calls() map[string]uint64 {
 // OlderForm converts a request encoded by this build to the encoding of an older cluster
 // version. ok is false if that version has no different encoding. It does not modify req.
 func OlderForm(version uint64, method string, req []byte) (older []byte, ok bool) {
-	if method != Method || version >= askForm || len(req) == 0 || req[0] != askForm {
+	if len(req) == 0 {
 		return nil, false
 	}
+	newAsk := method == Method && req[0] == askForm && version < askForm
+	newJoin := method == MethodJoin && req[0] == disposableForm && version < since.Disposal
+	if !newAsk && !newJoin {
+		return nil, false
+	}
+
 	older = slices.Clone(req)
 	older[0] = formatVersion
 	return older, true

@@ -57,3 +57,9 @@ func TestCallsAreHandled(t *testing.T) {
 	_, err := s.HandleCall(t.Context(), "member.other", []byte{1})
 	require.ErrorContains(t, err, `does not support method "member.other"`)
 }
+
+func TestADisposableNodeCanAskAnOlderLeader(t *testing.T) {
+	older, ok := OlderForm(1, MethodJoin, JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Disposable: true}.Encode())
+	require.True(t, ok)
+	require.Equal(t, JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}}.Encode(), older)
+}

@@ -24,6 +24,8 @@ type JoinerConfig struct {
 	Addr     string // this node's address, which is never tried
 	Newest   metastore.CommandType
 	Observer bool
+	// Disposable is as in JoinRequest.
+	Disposable bool
 	// SegmentBytes is this node's log segment size. Zero accepts the cluster's.
 	SegmentBytes int64
 	Peers        []string // seed addresses
@@ -122,6 +124,7 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 		Addr:         j.cfg.Addr,
 		Newest:       j.cfg.Newest,
 		Observer:     j.cfg.Observer,
+		Disposable:   j.cfg.Disposable,
 		SegmentBytes: j.cfg.SegmentBytes,
 	}.Encode()
 

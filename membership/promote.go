@@ -29,7 +29,7 @@ const (
 	DeferredNewLeader                       // the leader has led for less than PromoteAfter
 	DeferredUnreachable                     // a call to the member failed within FailureMemory
 	DeferredBehind                          // the member is not caught up
-	DeferredStandby                         // there are already MaxVoters voters
+	DeferredStandby                         // there are already MaxVoters voters, or one more would crowd a zone
 	DeferredChanging                        // another configuration change is in progress
 	DeferredOldLife                         // the incarnation being replaced is responsive or not yet leaving
 	DeferredQuorum                          // the new configuration would have no live majority
@@ -50,6 +50,7 @@ func (d Deferral) String() string {
 //   - The latest call to the learner failed within FailureMemory.
 //   - The learner is not caught up.
 //   - There are already MaxVoters voters.
+//   - The learner is disposable, and with its vote one of three or more zones would have half of them.
 //   - Another configuration change is in progress.
 //
 // A new incarnation replaces its predecessor as a voter in one joint change, regardless of
@@ -75,6 +76,9 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	takesOver := old != nil && old.Seat == SeatVoter
 	if !takesOver && len(f.Conf.Voters) >= f.Rules.MaxVoters {
 		return deferred(DeferredStandby, "it is a standby: there are already %d voters of at most %d", len(f.Conf.Voters), f.Rules.MaxVoters)
+	}
+	if zone := f.voteWithheld(k); !takesOver && zone != "" {
+		return deferred(DeferredStandby, "it is a standby: with its vote, the loss of zone %s would stop the cluster", zone)
 	}
 	if ok, why := f.canChangeConf(); !ok {
 		return deferred(DeferredChanging, "%s", why)
@@ -145,55 +149,6 @@ func (f *Facts) confAfter(c raftlog.Change) raftlog.ConfState {
 	to.Voters = append(to.Voters, c.Voters...)
 	to.Learners = append(to.Learners, c.Learners...)
 	return to
-}
-
-// Standby returns a change that promotes a waiting learner (a standby) in place of a dead voter
-// that has had no raft contact for VotePasses. The dead voter is demoted, not removed. Standby
-// returns nil if no change is due.
-func Standby(f *Facts) *raftlog.Change {
-	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
-		return nil
-	}
-
-	for i := range f.Members {
-		k := &f.Members[i]
-		otherVoter := k.Seat == SeatVoter && !k.Self
-		longDead := k.Liveness.Dead && k.Idle >= f.Rules.VotePasses
-		if !otherVoter || !longDead {
-			continue
-		}
-		if f.votingSuccessor(k) != nil {
-			// Its vote is kept for the new incarnation of the same node.
-			continue
-		}
-
-		standby := f.standby()
-		if standby == nil {
-			return nil
-		}
-		c := raftlog.Change{Voters: []raftlog.ReplicaID{standby.Replica}, Learners: []raftlog.ReplicaID{k.Replica}}
-		if !f.quorum(f.confAfter(c), f.alive) {
-			return nil
-		}
-		return &c
-	}
-	return nil
-}
-
-// standby returns the oldest member that is eligible for promotion and has requested it, or
-// nil. It skips new incarnations that will take over their predecessor's vote.
-func (f *Facts) standby() *Known {
-	for i := range f.Members {
-		k := &f.Members[i]
-		if why, _ := f.ineligible(k); why != 0 || k.Abstains || k.Silent > f.Rules.DeadAfter {
-			continue
-		}
-		if old := f.member(k.Liveness.Replaces); old != nil && old.Seat == SeatVoter {
-			continue
-		}
-		return k
-	}
-	return nil
 }
 
 // Seats returns a change that adds as learners the members that are not in the configuration,

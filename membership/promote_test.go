@@ -86,8 +86,8 @@ func TestStandbyReplacesDeadVoter(t *testing.T) {
 		want   *raftlog.Change
 	}{
 		{"the dead one is demoted", func(f *Facts) {}, take},
-		{"after ten minutes of silence in raft", func(f *Facts) { f.Members[2].Idle = 10*time.Minute - 1 }, nil},
-		{"at ten minutes", func(f *Facts) { f.Members[2].Idle = 10 * time.Minute }, take},
+		{"after a minute of silence in raft", func(f *Facts) { f.Members[2].Idle = time.Minute - 1 }, nil},
+		{"at a minute", func(f *Facts) { f.Members[2].Idle = time.Minute }, take},
 		{"not if it is not marked dead", func(f *Facts) { f.Members[2].Liveness.Dead = false }, nil},
 		{"the second, if the first is behind", func(f *Facts) { f.Members[5].CaughtUp = false }, &raftlog.Change{Voters: []raftlog.ReplicaID{107}, Learners: []raftlog.ReplicaID{103}}},
 		{"an observer does not stand by", func(f *Facts) { f.Members[5].Liveness.Observer, f.Members[6].Liveness.Observer = true, true }, nil},

@@ -34,8 +34,8 @@ type Rules struct {
 	// MinVoters is the minimum number of voters that an unforced decommission leaves. Default
 	// 3; range 1 to 9.
 	MinVoters int
-	// VotePasses is the time without raft contact after which a learner takes over a dead
-	// voter's vote. Default 10 min; range 10 s to 24 h.
+	// VotePasses is the time without raft contact after which a dead voter can lose its vote; see
+	// Standby. Default 1 min; range 10 s to 24 h.
 	VotePasses time.Duration
 }
 
@@ -61,7 +61,7 @@ func (r Rules) WithDefaults() Rules {
 	r.CallTimeout = cmp.Or(r.CallTimeout, 10*time.Second)
 	r.FailureMemory = cmp.Or(r.FailureMemory, 12*time.Second)
 	r.CaughtUpWithin = cmp.Or(r.CaughtUpWithin, 5*time.Second)
-	r.VotePasses = cmp.Or(r.VotePasses, 10*time.Minute)
+	r.VotePasses = cmp.Or(r.VotePasses, time.Minute)
 	r.MaxVoters = cmp.Or(r.MaxVoters, 5)
 	r.MinVoters = cmp.Or(r.MinVoters, 3)
 	return r

@@ -183,6 +183,7 @@ func (s *Steward) pass(ctx context.Context, running *sync.WaitGroup) {
 
 	s.probeMembers(ctx, f, running)
 	s.advanceDecommissions(ctx, f)
+	s.resignIfStopping(ctx)
 }
 
 // stepDown discards the leader state.

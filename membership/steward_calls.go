@@ -239,13 +239,14 @@ func (s *Steward) updateAddr(ctx context.Context, m metastore.Member, addr strin
 // admit proposes a new member. The next pass adds it as a learner.
 func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply, error) {
 	m, err := s.cfg.Meta.Admit(ctx, metastore.Admission{
-		Name:     r.Name,
-		Nonce:    r.Nonce,
-		Addr:     r.Addr,
-		Newest:   r.Newest,
-		Observer: r.Observer,
-		Replaces: a.Replaces,
-		Seen:     a.Seen,
+		Name:       r.Name,
+		Nonce:      r.Nonce,
+		Addr:       r.Addr,
+		Newest:     r.Newest,
+		Observer:   r.Observer,
+		Replaces:   a.Replaces,
+		Seen:       a.Seen,
+		Disposable: r.Disposable,
 	})
 
 	var older *metastore.OlderReleaseError

@@ -408,6 +408,22 @@ func (s *Steward) runStep(ctx context.Context, k *Known, n Next, b Backlog, basi
 	return err == nil
 }
 
+// resignIfStopping transfers leadership early from a disposable member, which may be killed before
+// its replicas have moved. The next leader can then pass on its vote.
+func (s *Steward) resignIfStopping(ctx context.Context) {
+	f := s.Facts()
+	self := f.member(s.cfg.Place.Node)
+	if self == nil || !f.leaderShouldResign(self) {
+		return
+	}
+
+	if to := s.successors(self); len(to) > 0 {
+		if err := s.cfg.Group.Resign(ctx, to...); err != nil {
+			s.failed(StepTransfer.String(), err)
+		}
+	}
+}
+
 // successors returns the voters that can take over leadership from leaver, most caught-up
 // first.
 func (s *Steward) successors(leaver *Known) (to []raftlog.ReplicaID) {

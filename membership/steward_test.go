@@ -137,11 +137,11 @@ func TestAtMostFiveVoters(t *testing.T) {
 		require.Len(t, w.voters(), 5)
 		require.Len(t, w.learners(), 3)
 
-		// A dead voter loses its vote after ten minutes but keeps its record.
+		// A dead voter loses its vote after a minute but keeps its record.
 		dead := w.voters()[4]
 		w.node(dead).stop()
-		waited := w.await(11*time.Minute, func() bool { return !slices.Contains(w.voters(), dead) }, "its vote passes on")
-		require.GreaterOrEqual(t, waited, 10*time.Minute-time.Second)
+		waited := w.await(2*time.Minute, func() bool { return !slices.Contains(w.voters(), dead) }, "its vote passes on")
+		require.GreaterOrEqual(t, waited, time.Minute-time.Second)
 		require.Len(t, w.voters(), 5)
 		require.Contains(t, w.learners(), dead, "demoted, not removed")
 		w.start(dead, w.node(dead).disk)
@@ -452,19 +452,19 @@ func TestDecommissionWaitsForBacklogReport(t *testing.T) {
 		knows, count := false, uint64(5)
 		d.drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return knows, count }
 		require.NoError(t, w.drain("d", metastore.Drains))
-		stays := func(why string) {
+		stays := func(among func() []string, why string) {
 			t.Helper()
 			virtual.Sleep(5 * time.Minute)
-			require.Contains(t, w.voters(), "d", why)
+			require.Contains(t, among(), "d", why)
 			require.Equal(t, metastore.Drains, w.member("d").Liveness.Departure, why)
 		}
-		stays("it does not know yet that it is draining")
+		stays(w.voters, "it does not know yet that it is draining")
 		w.mu.Lock()
 		knows = true
 		w.mu.Unlock()
-		stays("it has produces to answer")
+		stays(w.voters, "it has produces to answer")
 		d.stop()
-		stays("it is dead and says nothing")
+		stays(w.learners, "it is dead and says nothing") // the fourth voter is demoted
 		require.Equal(t, 1, w.countEvents(EventBlocked), "it is said, once")
 		w.start("d", d.disk) // a new process has no backlog
 		w.await(2*time.Minute, func() bool { return w.member("d").Node == 0 }, "it went")

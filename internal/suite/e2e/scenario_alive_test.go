@@ -156,13 +156,13 @@ func TestTwoOfFiveAreMarkedDead(t *testing.T) {
 	})
 }
 
-// Seven members have five votes. A standby replaces a dead voter after ten minutes, and the dead
+// Seven members have five votes. A standby replaces a dead voter after a minute, and the dead
 // one becomes a learner. A standby replaces a decommissioned voter at once.
 //
 // Property: J18
 func TestAStandbyTakesAVote(t *testing.T) {
 	if longtest.Quick() {
-		t.Skip("eleven minutes of seven nodes")
+		t.Skip("three minutes of seven nodes")
 	}
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 103}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -178,7 +178,7 @@ func TestAStandbyTakesAVote(t *testing.T) {
 		leader := c.MetadataLeader()
 		dead := (leader + 1) % 5
 		c.PowerLoss(dead)
-		c.Sleep(9*time.Minute + 50*time.Second)
+		c.Sleep(50 * time.Second)
 		require.Equal(t, stele.SeatVoter, seat(c, leader, dead))
 		c.Eventually(func() bool {
 			return seat(c, leader, dead) == stele.SeatLearner && (seat(c, leader, 5) == stele.SeatVoter) != (seat(c, leader, 6) == stele.SeatVoter)
