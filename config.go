@@ -75,7 +75,7 @@ type Config struct {
 	// Disposable says that this node's disk may vanish when its process stops, as on a machine that an
 	// autoscaler or a deploy replaces. [Node.WaitToStop] then hands over the node's replicas and vote,
 	// and [Node.Accept] waits for replication. If the node dies, its replicas are rebuilt within two
-	// minutes, and it is removed after half an hour. It takes full effect at cluster version 8.
+	// minutes, and it is removed after ten. It takes full effect at cluster version 8.
 	Disposable bool
 	// MaxVersion is the highest cluster version that this node supports. Lower it to allow a
 	// rollback to an older release. While the node is a member, features of later versions fail

@@ -183,7 +183,7 @@ type drainPlan struct {
 	took       time.Duration
 }
 
-const maxPlans = 8
+const maxPlans = 32
 
 // planShare limits the time spent on planning: a stale plan is recomputed only once its age is
 // planShare times its computation time.
@@ -298,7 +298,8 @@ func formatPartitions(partitions []TopicPartition) string {
 //
 // A decommission that is blocked from the start fails with a *BlockedError, unless
 // opts.WhenPossible is set. One that becomes blocked later, for example because the node dies,
-// waits; Progress gives the reason.
+// waits; Progress gives the reason. From cluster version 8, concurrent calls are judged one
+// after another, so only as many succeed as nodes can leave.
 //
 //	Refused  *NoMemberError, *BlockedError
 //	Retry    *ClusterVersionError, also in a new cluster until all members
@@ -313,32 +314,63 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 		return nil, err
 	}
 
-	if m.Liveness.Departure == Stays && !opts.WhenPossible {
-		plan, err := p.planDecommission(m, opts.Force, true)
-		if err != nil {
+	for {
+		err := p.beginDecommission(ctx, m, opts)
+		if err == nil {
+			return &Decommission{node: n, parts: p, member: m}, nil
+		}
+		if !errors.Is(err, metastore.ErrStale) {
 			return nil, err
 		}
-		if len(plan.Blocked) > 0 {
-			return nil, &BlockedError{name, plan.Blocked}
+
+		// The members have changed since the plan, as by another decommission.
+		if err := p.meta.Barrier(ctx); err != nil {
+			return nil, err
 		}
 	}
+}
 
+// beginDecommission plans m's decommission on the local metadata, and proposes it.
+func (p *parts) beginDecommission(ctx context.Context, m metastore.Member, opts DecommissionOptions) error {
+	seen := p.meta.Members() // read first, so that the plan is at least this recent
+	i := slices.IndexFunc(seen, func(o metastore.Member) bool { return o.Node == m.Node })
+	if i < 0 {
+		return nil // another call has removed it meanwhile
+	}
+	m = seen[i]
+
+	have := m.Liveness.Departure
 	to := Drains
 	if opts.Force {
 		to = DrainsForced
 	}
 
-	// A repeated call can force a running decommission, but never takes the force back.
-	have := m.Liveness.Departure
-	requested := have == to || have.Forced() || (have == Leaves && !opts.Force)
-	if !requested {
-		err := p.meta.SetDeparture(ctx, m.Node, m.Nonce, to)
-		if err != nil && !errors.Is(err, metastore.ErrMemberLeaving) {
-			return nil, err
+	if have == Stays && !opts.WhenPossible {
+		plan, err := p.planDecommission(m, opts.Force, true)
+		if err != nil {
+			return err
+		}
+		if len(plan.Blocked) > 0 {
+			return &BlockedError{m.Name, plan.Blocked}
+		}
+		if p.meta.ClusterVersion() >= since.CheckedDepartures {
+			m.Liveness.Departure = to
+			return p.meta.ChangeMember(ctx, seen, m)
 		}
 	}
 
-	return &Decommission{node: n, parts: p, member: m}, nil
+	// A repeated call can force a running decommission, but never takes the force back. It takes an
+	// automatic one over, which the node would otherwise cancel at its next start.
+	requested := have == to || have.Forced() || (have == Leaves && !opts.Force)
+	if requested && !m.Liveness.Automatic {
+		return nil
+	}
+
+	err := p.meta.SetDeparture(ctx, m.Node, m.Nonce, to)
+	if errors.Is(err, metastore.ErrMemberLeaving) {
+		return nil
+	}
+	return err
 }
 
 // Decommissions returns the progress of all running decommissions, from this node's metadata,

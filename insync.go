@@ -21,8 +21,9 @@ import (
 // A node is in sync when it
 //
 //   - is ready,
-//   - has its vote on the metadata, unless it is an observer or five others vote,
-//   - has taken over the replicas of its predecessor, if it started on an empty disk, and
+//   - has its vote on the metadata, unless it is an observer or a standby,
+//   - has taken over the replicas of its predecessor, if it started on an empty disk,
+//   - has seen the replicas of silent disposable members rebuilt, as far as there are nodes for them, and
 //   - has caught up in each of its replicas to within two election timeouts.
 //
 // Partitions whose majority is on dead nodes are ignored. Once in sync, a node stays so
@@ -85,8 +86,10 @@ func (n *Node) InSyncHandler() http.Handler {
 // startInSyncCheck is called once, through n.inSync.
 func (n *Node) startInSyncCheck() *insync.Check {
 	check := insync.NewCheck(insync.Config{
-		Within: n.catchUpTime(),
-		Clock:  n.clock,
+		Within:   n.catchUpTime(),
+		Clock:    n.clock,
+		Rebuilds: !n.cfg.NoRebalance && n.cfg.RebuildAfter >= 0,
+		Source:   n.statusSource,
 		View: func(ctx context.Context) (NodeID, insync.View, error) {
 			r := n.Readiness()
 			p := n.parts.Load()
@@ -197,12 +200,23 @@ func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
 //
 // It logs once a minute what a stop would take offline. If ctx ends first, the error says so too,
 // and has the outcome Retry.
+//
+// With Config.Disposable, a member instead decommissions itself, once three other live members
+// would stay, or as many as a topic has replicas. WaitToStop then returns nil only when the node
+// has been removed and nothing depends on its disk. If ctx ends or the node fails first, the error
+// says what is left and has the outcome Unknown: the hand-over goes on until the node is closed,
+// and a restart with the same directory cancels it.
 func (n *Node) WaitToStop(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.WaitToStop"); err != nil {
 		return err
 	}
 	p := n.parts.Load()
-	if n.client != nil || p == nil || n.ended() != nil {
+	switch {
+	case n.client != nil || p == nil:
+		return nil
+	case n.cfg.Disposable:
+		return n.handOver(ctx, p)
+	case n.ended() != nil:
 		return nil
 	}
 

@@ -16,6 +16,7 @@ func (n *Node) Internals() adapter.Node {
 		Parts:         n.components(),
 		Await:         n.awaitComponents,
 		Status:        n.statusSource,
+		ReadyProbe:    n.readyProbe,
 		Survey:        n.survey,
 		Problems:      n.problems,
 		RequireMember: n.requireMember,

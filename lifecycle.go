@@ -22,6 +22,7 @@ import (
 //
 //	prober        checks the links to other members; the leader records impairments
 //	steward       controls membership while this node leads the metadata
+//	disposal      begins and cancels the decommissions of disposable members
 //	heartbeater   sends heartbeats to the metadata leader
 //	promoter      requests promotion to voter, unless this node is an observer
 //	joiner        locates the cluster after a loss of contact
@@ -52,6 +53,7 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 
 	n.running.Go(func() { n.net.Probe(n.ctx) })
 	n.running.Go(func() { n.net.RecordImpairments(n.ctx) })
+	n.running.Go(func() { p.disposal.Run(n.ctx) })
 	run(p.steward.Run)
 
 	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: request, Logger: log})
@@ -147,6 +149,7 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 		Addr:         n.Addr(),
 		Newest:       metastore.NewestOf(n.cfg.MaxVersion),
 		Observer:     n.cfg.Observer,
+		Disposable:   n.cfg.Disposable,
 		SegmentBytes: n.cfg.SegmentBytes,
 		Peers:        n.cfg.joinPeers(),
 		Caller:       joinCaller{n},
@@ -290,54 +293,6 @@ func (g metaGroup) TransferLeadership(ctx context.Context, to raftlog.ReplicaID)
 	return g.meta.Group().TransferLeadership(ctx, to)
 }
 
-// backlog returns a function that reports whether this node is draining, and the bytes of
-// accepted records that it has not yet acknowledged or delivered.
-func (p *parts) backlog(self raftlog.NodeID) func() (draining bool, count uint64) {
-	return func() (bool, uint64) {
-		draining, bytes := p.gate.backlog(p.meta, p.topics, self)
-		if draining {
-			bytes += p.ingress.Drain()
-		}
-		return draining, bytes
-	}
-}
-
-// drainGate stops and resumes produce requests as the node's decommissioning state changes. Its
-// mutex makes reading the state and acting on it atomic, so that a stale read cannot undo a
-// newer decision.
-type drainGate struct{ mu sync.Mutex }
-
-type memberSource interface {
-	Member(NodeID) (metastore.Member, bool)
-}
-
-type drainer interface {
-	Drain() uint64
-	Undrain()
-}
-
-// backlog stops produce requests if the node is draining, and returns the bytes of those still
-// in flight.
-func (d *drainGate) backlog(members memberSource, topics drainer, self NodeID) (draining bool, bytes uint64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-
-	m, ok := members.Member(self)
-	if !ok || !m.Liveness.Draining() {
-		return false, 0
-	}
-	return true, topics.Drain()
-}
-
-// resume accepts produce requests again unless the node is draining.
-func (d *drainGate) resume(members memberSource, topics drainer, self NodeID) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if m, ok := members.Member(self); ok && !m.Liveness.Draining() {
-		topics.Undrain() // in case a decommission was canceled
-	}
-}
-
 // followMembers applies membership changes to the network's address book and to whether producers
 // accept records, until ctx ends.
 func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
@@ -348,7 +303,7 @@ func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 			n.net.SetMembers(members)
 			n.net.LearnPlanTag(meta.Recoveries(), n.identity)
 		}
-		p.gate.resume(meta, p.topics, self)
+		p.gate.update(meta, p.topics, self)
 
 		select {
 		case <-changed:

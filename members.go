@@ -152,7 +152,7 @@ const (
 	DeferredNewLeader   Deferral = membership.DeferredNewLeader   // the leader was elected too recently
 	DeferredUnreachable Deferral = membership.DeferredUnreachable // a recent request to it failed
 	DeferredBehind      Deferral = membership.DeferredBehind      // it has not caught up
-	DeferredStandby     Deferral = membership.DeferredStandby     // there are already five voters
+	DeferredStandby     Deferral = membership.DeferredStandby     // there are already five voters, or one more would crowd a zone
 	DeferredChanging    Deferral = membership.DeferredChanging    // another membership change is in progress
 	DeferredOldLife     Deferral = membership.DeferredOldLife     // the member that it replaces is still active or not yet leaving
 	DeferredQuorum      Deferral = membership.DeferredQuorum      // too few of the resulting voters would be alive

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/node/declare"
+	"github.com/stelelog/stele/internal/node/disposal"
 	"github.com/stelelog/stele/internal/node/electionlog"
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/node/peers"
@@ -92,7 +93,7 @@ type Node struct {
 }
 
 // parts holds the components that exist once the node is a member of a cluster. A client has nil
-// for host, ingress, steward and admin.
+// for host, ingress, steward, admin and disposal.
 type parts struct {
 	host       *raftlog.Host
 	meta       *metastore.Store
@@ -106,6 +107,7 @@ type parts struct {
 	ingress    *ingress.Service
 	steward    *membership.Steward
 	admin      *membership.Orders
+	disposal   *disposal.Agent
 	drainCache drainCache
 	gate       drainGate
 
@@ -499,6 +501,8 @@ func (n *Node) openParts(ctx context.Context, p *parts, place membership.Joined,
 		return err
 	}
 	p.admin = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
+	p.disposal = n.newDisposalAgent(p, place.Node)
+	p.gate.notice = cmp.Or(n.membershipInterval(), drainNotice)
 	return nil
 }
 

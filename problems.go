@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/zones"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -152,7 +153,13 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 			p.meta.ClusterVersion())))
 	}
 
-	if p.meta.GroupStatus().Role.IsLeader() { // only it knows what a step waits for
+	if group := p.meta.GroupStatus(); group.Role.IsLeader() { // only it has current votes, and knows what a step waits for
+		members := p.meta.Members()
+		if zone := zones.Indispensable(members, group.Conf.Voters); zone != "" {
+			all = append(all, problem.ZoneIndispensable.Of(problem.Subject{}, fmt.Sprintf("zone %s has %d of the %d votes on the metadata",
+				zone, zones.Votes(members, group.Conf.Voters, zone), len(group.Conf.Voters))))
+		}
+
 		for _, at := range p.decommissions() {
 			if at.Step == StepBacklog || slices.ContainsFunc(at.Blocked, func(b Block) bool { return b.Code != BlockBusy }) {
 				all = append(all, problem.DecommissionStuck.Of(problem.Subject{Node: at.Name}, at.String()))

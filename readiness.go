@@ -373,11 +373,19 @@ func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
 // ReadyHandler returns a handler for readiness probes and load balancers. It responds with 200
 // if the node is ready and 503 otherwise. The body is the [Readiness] as JSON: {"code": ...,
 // "reason": ...}. It contacts no other node and keeps working after Close.
-func (n *Node) ReadyHandler() http.Handler {
-	return probeHandler(func() (ok bool, code, reason string) {
-		r := n.Readiness()
-		return r.Ready(), string(r.Code), r.Reason
-	})
+//
+// A node that is being decommissioned also responds with 503 and the code "draining", from the time
+// that its last replica has left. Five seconds later it begins to refuse writes with [ErrDraining].
+func (n *Node) ReadyHandler() http.Handler { return probeHandler(n.readyProbe) }
+
+// readyProbe is Readiness for load balancers. A drained node stays ready for all other
+// purposes: it still reads, votes and can cancel its decommission.
+func (n *Node) readyProbe() (ok bool, code, reason string) {
+	r := n.Readiness()
+	if p := n.parts.Load(); r.Ready() && p.gate.closing() {
+		return false, "draining", "the node is leaving the cluster, and its last replica has moved"
+	}
+	return r.Ready(), string(r.Code), r.Reason
 }
 
 // probeHandler serves the result of probe as 200 or 503, with a JSON body.

@@ -29,6 +29,8 @@ type Node struct {
 	Await func(ctx context.Context, call string, version uint64) (Parts, error)
 	// Status returns the node's current view for the status page.
 	Status func() status.Source
+	// ReadyProbe returns what stele.Node.ReadyHandler responds.
+	ReadyProbe func() (ok bool, code, reason string)
 	// Survey asks all members for their reports, and lists the problems.
 	Survey func(context.Context) status.Survey
 	// Problems takes those of the node's components.

@@ -14,8 +14,12 @@ var (
 		Code:  "node_down",
 		Title: "Node {node} does not respond",
 		Advice: "Start it or repair its network. If it was started with an empty directory, wait. " +
-			"Only if it is gone for good, and no new node has its name, run `stele decommission -name {node}`.",
+			"Only if it is gone for good, and no new node has its name, add a node in its place and " +
+			"run `stele decommission -name {node} -force`. That loses the records that it took with Accept and has not delivered.",
 	}
+	NodeDisposable = NodeDown.variant("If it is disposable",
+		"Start it or another node in its place. Its replicas are rebuilt, and it is removed ten minutes after its death. "+
+			"If it stays longer, `stele decommission -name {node}` removes it or says what still depends on it.")
 	NodeReplaced = NodeDown.variant("If a new node runs under its name",
 		"Wait: the new node {node} takes over, and the old one is then removed. Do not decommission the name, for that removes the new node.")
 	NodeNotReady = &Kind{
@@ -214,6 +218,26 @@ var (
 		After:  time.Minute,
 		Title:  "The decommission of node {node} cannot finish",
 		Advice: "Remove the cause that the detail gives, or run `stele decommission -name {node} -cancel`.",
+	}
+	StopWaiting = &Kind{
+		Code:  "stop_waiting",
+		After: 10 * time.Second,
+		Title: "Node {node} was told to stop, but cannot hand over its replicas",
+		Advice: "Add a node, or remove the other cause that the detail gives. Until then, keep this node's disk. " +
+			"Make deploys add nodes before they remove any.",
+	}
+	DisposalPending = &Kind{
+		Code:  "disposal_pending",
+		After: time.Minute,
+		Title: "The cluster does not treat node {node} as disposable yet",
+		Advice: "Finish the upgrade, or let the node deliver its records, as the detail says. " +
+			"Until then, stop nodes one at a time, and decommission those that die.",
+	}
+	ZoneIndispensable = &Kind{
+		Code:   "zone_indispensable",
+		After:  time.Minute,
+		Title:  "The loss of one zone would stop the cluster",
+		Advice: "Add nodes that may vote in the other zones, until those have three together. The votes then spread by themselves.",
 	}
 	JoinRefused = &Kind{
 		Code:  "join_refused",
@@ -423,6 +447,9 @@ var Kinds = []*Kind{
 	DiskFull,
 	UpgradeUnfinished,
 	DecommissionStuck,
+	StopWaiting,
+	DisposalPending,
+	ZoneIndispensable,
 	JoinRefused,
 	NodeCloned,
 	MetadataSplit,
@@ -479,4 +506,4 @@ var Kinds = []*Kind{
 }
 
 // variants lists the kinds that share the code of one in Kinds.
-var variants = []*Kind{NodeReplaced, RecurringJobsWaiting}
+var variants = []*Kind{NodeReplaced, NodeDisposable, RecurringJobsWaiting}

@@ -60,6 +60,8 @@ func memberProblems(m *Member, members []Member) (all []problem.Problem) {
 		kind := problem.NodeDown
 		if slices.ContainsFunc(members, m.replacedBy) {
 			kind = problem.NodeReplaced
+		} else if m.Liveness.Disposable {
+			kind = problem.NodeDisposable
 		}
 		all = append(all, kind.Of(node, detail))
 	case Outdated:

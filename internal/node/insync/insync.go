@@ -4,6 +4,7 @@
 package insync
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -66,11 +68,7 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 		}
 	}
 
-	voteDue := len(v.Conf.Voters) < membership.Rules{}.WithDefaults().MaxVoters
-	mayVote := !me.Liveness.Observer && !me.Liveness.Draining()
-	if missing == "" && voteDue && mayVote && !slices.Contains(v.Conf.Voters, me.Replica) {
-		missing = "it has no vote on the metadata yet"
-	}
+	missing = cmp.Or(missing, missingVote(v, me))
 
 	var inherited []Partition
 	for p := range v.partitions {
@@ -90,6 +88,49 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 		return nil, missing
 	}
 	return own, ""
+}
+
+// missingVote returns the change of votes for which me must wait, or "". It asks the leader's own rules.
+func missingVote(v View, me metastore.Member) string {
+	f := membership.Outline(membership.Rules{}, 0, v.Members, v.Conf, 0, func(raftlog.NodeID) uint64 { return 0 })
+
+	mayVote := !me.Liveness.Observer && !me.Liveness.Draining()
+	p := membership.Promote(f, me.Node, me.Nonce)
+	if mayVote && p.Status != membership.StatusVoter && p.Why != membership.DeferredStandby {
+		return "it has no vote on the metadata yet"
+	}
+
+	// The next machine may be terminated as soon as this one is in sync.
+	if c := membership.Standby(f); c != nil {
+		for _, m := range v.Members {
+			if m.Liveness.Dead && m.Liveness.Disposable && slices.Contains(c.Learners, m.Replica) {
+				return "the dead member " + m.Name + " still has a vote on the metadata"
+			}
+		}
+	}
+	return ""
+}
+
+// missingRebuilds describes the replicas of silent disposable members that can be rebuilt, or returns "".
+func missingRebuilds(v View, responds func(raftlog.NodeID) bool) string {
+	var waiting []Partition
+	for p := range v.partitions {
+		var lost, spare bool
+		for _, m := range v.Members {
+			holds := slices.ContainsFunc(p.Replicas, func(a metastore.Assignment) bool { return a.Node == m.Node })
+			lost = lost || (holds && m.Liveness.Disposable && !responds(m.Node))
+			spare = spare || (!holds && m.Liveness.TakesReplicas() && responds(m.Node))
+		}
+
+		if lost && spare && count(p.Replicas, responds) > len(p.Replicas)/2 {
+			waiting = append(waiting, p)
+		}
+	}
+
+	if len(waiting) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d replica(s) of silent disposable members have not been rebuilt, such as %v", len(waiting), waiting[0])
 }
 
 func count(replicas []metastore.Assignment, f func(raftlog.NodeID) bool) (n int) {
@@ -117,6 +158,9 @@ type Config struct {
 	// a comparison of offsets, this can hold under continuous writes.
 	Within time.Duration
 	Clock  clock.Clock
+	// Rebuilds says that the cluster rebuilds the replicas of dead members. Source is then used to find silent ones.
+	Rebuilds bool
+	Source   func() status.Source
 }
 
 // A Check follows a node until it is in sync. Its methods are safe for concurrent use.
@@ -192,5 +236,24 @@ func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) 
 	if len(behind) > 0 {
 		return fmt.Sprintf("%d replica(s) have not caught up, such as %v", len(behind), behind[0])
 	}
-	return ""
+	return c.awaitedRebuilds(ctx, self, v)
+}
+
+// awaitedRebuilds returns the rebuilds that must finish before another disk may vanish, or "".
+func (c *Check) awaitedRebuilds(ctx context.Context, self raftlog.NodeID, v View) string {
+	up := map[raftlog.NodeID]bool{}
+	anyDisposable := false
+	for _, m := range v.Members {
+		up[m.Node] = !m.Liveness.Down()
+		anyDisposable = anyDisposable || m.Liveness.Disposable
+	}
+	if !c.cfg.Rebuilds || !anyDisposable {
+		return ""
+	}
+	if missing := missingRebuilds(v, func(n raftlog.NodeID) bool { return up[n] }); missing != "" {
+		return missing
+	}
+
+	// A replacement can get here before the metadata shows that its predecessor is gone.
+	return missingRebuilds(v, gather(ctx, v, self, c.cfg.Source()).responded)
 }

@@ -18,6 +18,8 @@ func cluster(n int, placements ...[]raftlog.NodeID) (v View) {
 		v.Members = append(v.Members, metastore.Member{Node: raftlog.NodeID(i), Replica: raftlog.ReplicaID(i), Name: fmt.Sprint(i)})
 		if i <= 5 {
 			v.Conf.Voters = append(v.Conf.Voters, raftlog.ReplicaID(i))
+		} else {
+			v.Conf.Learners = append(v.Conf.Learners, raftlog.ReplicaID(i))
 		}
 	}
 	t := metastore.Topic{Name: "t", State: metastore.TopicActive}

@@ -38,6 +38,7 @@ var drills = slices.Concat(
 	archiveDrills,
 	restoreDrills,
 	membershipDrills,
+	disposalDrills,
 	partitionDrills,
 	storageDrills,
 	erasureDrills,

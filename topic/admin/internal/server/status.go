@@ -22,10 +22,10 @@ func nodeOps() []declaration {
 	}
 	const jsonType = "application/json"
 	local := unary("nodeStatus", "GET /status", Describe, (*Server).status, "describe this node and its replicas")
-	local.local = true
+	local.op().local = true
 	problems := unary("listProblems", "GET /problems", Describe, (*Server).problems,
 		"list what is wrong, the critical problems first\nIt needs no quorum. Only a user who may read a problem's subject gets its detail.")
-	problems.local = true
+	problems.op().local = true
 	return []declaration{
 		local,
 		problems,
@@ -57,13 +57,13 @@ func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
 
 // ready answers 200 if the node can serve, else 503, and why.
 func (s *Server) ready(w http.ResponseWriter, _ *http.Request) {
-	r := s.node.Readiness()
+	ok, code, reason := s.node.Internals().ReadyProbe()
 	answer := struct {
 		Code   stele.ReadinessCode `json:"code"`
 		Reason string              `json:"reason,omitempty"`
-	}{r.Code, r.Reason}
+	}{stele.ReadinessCode(code), reason}
 	status := http.StatusOK
-	if !r.Ready() {
+	if !ok {
 		status = http.StatusServiceUnavailable
 	}
 	if s.lifetime.Err() != nil {

@@ -25,6 +25,8 @@ func (s *fakeNode) Member(NodeID) (metastore.Member, bool) {
 	return m, true
 }
 
+func (s *fakeNode) Load(NodeID) (replicas, leads uint64, err error) { return 0, 0, nil }
+
 func (s *fakeNode) Drain() uint64 { s.shut = true; return 0 }
 func (s *fakeNode) Undrain()      { s.shut = false }
 
@@ -49,7 +51,7 @@ func TestDrainGateIgnoresStaleReads(t *testing.T) {
 			other()
 		}
 	}
-	follow := func() { d.resume(s, s, 1) }
+	follow := func() { d.update(s, s, 1) }
 	ask := func() { _, _ = d.backlog(s, s, 1) }
 
 	meanwhile(metastore.Drains, follow, func() {

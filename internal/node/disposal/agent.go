@@ -1,0 +1,165 @@
+package disposal
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// retryDelay is the time between passes while something is due. A change of the metadata ends it early.
+const retryDelay = time.Second
+
+var (
+	errBacklog     = errors.New("records that it accepted earlier are still only on its disk")
+	errNotCaughtUp = errors.New("its metadata has not caught up")
+)
+
+// Config connects an Agent to its node.
+type Config struct {
+	Meta       *metastore.Store
+	Self       raftlog.NodeID
+	Disposable bool
+	Backlog    func() bool // reports whether accepted records are only on this node's disk
+	Problems   *problem.List
+}
+
+// An Agent keeps its node's member record in line with the node's configuration and with Stop. On
+// the metadata leader, it also begins the removal of dead members. It is safe for concurrent use.
+type Agent struct {
+	cfg      Config
+	wake     chan struct{}
+	stopping atomic.Bool
+	obstacle atomic.Pointer[error]
+
+	deadSince map[raftlog.NodeID]time.Time // owned by Run
+}
+
+// NewAgent returns an agent that does nothing before Run.
+func NewAgent(cfg Config) *Agent {
+	a := &Agent{cfg: cfg, wake: make(chan struct{}, 1)}
+	a.obstacle.Store(&errNotCaughtUp)
+	return a
+}
+
+// Stop makes the node leave as soon as enough members would stay. Only a restart takes that back.
+func (a *Agent) Stop() {
+	a.stopping.Store(true)
+	notify.Wake(a.wake)
+}
+
+// Obstacle returns why the last pass could not update the node's record or begin its departure, or nil.
+func (a *Agent) Obstacle() error { return *a.obstacle.Load() }
+
+// Run works until ctx ends. It must be called once.
+func (a *Agent) Run(ctx context.Context) {
+	meta := a.cfg.Meta
+	unmarked := a.cfg.Problems.Track(problem.DisposalPending)
+
+	clock.Loop(ctx, clock.System(), meta.CaughtUp(), func() clock.Wake {
+		_, changed := meta.Watch()
+		wake := clock.Wake{On: changed, Or: a.wake}
+		members := meta.Members()
+		i := slices.IndexFunc(members, func(m metastore.Member) bool { return m.Node == a.cfg.Self })
+		if i < 0 {
+			return wake
+		}
+		self := members[i]
+
+		err := a.updateSelf(ctx, members, self)
+		a.obstacle.Store(&err)
+		if err != nil && a.cfg.Disposable && !self.Liveness.Disposable {
+			unmarked.Fail(problem.Subject{Node: self.Name}, err)
+		} else {
+			unmarked.End()
+		}
+
+		a.noteDead(members)
+		if leader, _ := meta.Leader(); leader == self.Node {
+			a.removeAbandoned(ctx, members, self)
+		}
+
+		if err != nil || len(a.deadSince) > 0 {
+			wake.After = retryDelay
+		}
+		return wake
+	})
+}
+
+// updateSelf proposes the desired record of this node, and returns what is still in the way.
+func (a *Agent) updateSelf(ctx context.Context, members []metastore.Member, self metastore.Member) (obstacle error) {
+	meta := a.cfg.Meta
+	p := process{
+		disposable: a.cfg.Disposable,
+		backlog:    a.cfg.Backlog(),
+		stopping:   a.stopping.Load(),
+	}
+	if p.stopping && !self.Liveness.Draining() {
+		obstacle = checkRemaining(members, meta.Topics(), self.Node)
+		p.mayLeave = obstacle == nil
+	}
+
+	next := self
+	next.Liveness = desired(self.Liveness, p)
+	if p.disposable && p.backlog && !next.Liveness.Disposable {
+		obstacle = errors.Join(obstacle, errBacklog)
+	}
+
+	switch {
+	case next == self:
+		return obstacle
+	case p.mayLeave && meta.ClusterVersion() < since.Disposal:
+		// During an upgrade, an ordinary decommission still saves the replicas.
+		return meta.SetDeparture(ctx, self.Node, self.Nonce, metastore.Drains)
+	}
+	return errors.Join(obstacle, meta.ChangeMember(ctx, members, next))
+}
+
+// noteDead records since when this node has seen each disposable member dead.
+func (a *Agent) noteDead(members []metastore.Member) {
+	dead := map[raftlog.NodeID]time.Time{}
+	for _, m := range members {
+		if !m.Liveness.Dead || !m.Liveness.Disposable {
+			continue
+		}
+
+		at, known := a.deadSince[m.Node]
+		if !known {
+			at = clock.System().Now()
+		}
+		dead[m.Node] = at
+	}
+	a.deadSince = dead
+}
+
+// removeAbandoned begins the decommission of one dead member on which nothing depends.
+func (a *Agent) removeAbandoned(ctx context.Context, members []metastore.Member, self metastore.Member) {
+	meta := a.cfg.Meta
+	for _, m := range members {
+		seen, dead := a.deadSince[m.Node]
+		if !dead {
+			continue
+		}
+
+		// Leaders may be replaced faster than removeAfter, so the heartbeats' timestamps count too. A
+		// wrong clock can only hasten the removal of a member that holds nothing.
+		deadFor := max(clock.System().Now().Sub(seen), self.Liveness.Stamp.Time().Sub(m.Liveness.Stamp.Time()))
+		replicas, _, err := meta.Load(m.Node)
+		if err != nil || !abandoned(m.Liveness, deadFor, replicas) || checkRemaining(members, meta.Topics(), m.Node) != nil {
+			continue
+		}
+
+		m.Liveness.Departure = metastore.Drains
+		m.Liveness.Automatic = true
+		_ = meta.ChangeMember(ctx, members, m) // the next pass retries, and node_down lists the member meanwhile
+		return
+	}
+}
