@@ -385,6 +385,9 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
 		f.destination = destinationStuck
 	}
+	if yields(place, mv.liveness) {
+		f.destination = destinationYields
+	}
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
 	f.replacesLost = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
 

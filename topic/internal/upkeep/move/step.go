@@ -53,6 +53,7 @@ const (
 	destinationLost                // dead for lostAfter
 	destinationLeaving             // draining, or not a member
 	destinationStuck               // alive, but the move has been stuck for lostAfter
+	destinationYields              // the move is in the way of a more urgent one; see yields
 )
 
 // moveFacts is the state of a move and its raft group, from which stepOf chooses the next step.
@@ -116,7 +117,7 @@ func stepOf(f *moveFacts) nextStep {
 		return f.stepOfLearner()
 	}
 	switch f.destination {
-	case destinationLost, destinationLeaving, destinationStuck:
+	case destinationLost, destinationLeaving, destinationStuck, destinationYields:
 		return nextStep{step: stepCancel, phase: phaseCancelled, why: f.destination.String()}
 	case destinationDead:
 		return nextStep{step: stepWait, phase: phaseStarted, why: f.destination.String()}
@@ -158,7 +159,7 @@ func (f *moveFacts) stepOfLearner() nextStep {
 	add := f.target.Add.Replica
 	old := f.target.Remove
 	switch f.destination {
-	case destinationLost, destinationLeaving, destinationStuck:
+	case destinationLost, destinationLeaving, destinationStuck, destinationYields:
 		back := raftlog.Change{Remove: []storage.ReplicaID{add}}
 		return nextStep{step: stepChange, phase: phaseCancelled, change: back, why: f.destination.String()}
 	case destinationDead:
@@ -215,6 +216,8 @@ func (d destination) String() string {
 		return "the destination is leaving the cluster"
 	case destinationStuck:
 		return "the move has been stuck for too long"
+	case destinationYields:
+		return "a replica on a disposable node must be replaced first"
 	}
 	return fmt.Sprintf("destination(%d)", uint8(d))
 }

@@ -18,9 +18,10 @@ import (
 )
 
 // The metadata leader watches all moves, because a partition without a leader cannot report its
-// own. It observes only progress, not causes:
+// own.
 //
 //	no progress for 30 s     the move is marked stuck and frees its slot
+//	a known obstacle         the same, at the next poll; see obstructed
 //	progress after all       the mark is cleared
 //	marked for 2 min         the partition's leader takes the new replica out of the group
 //	                         and then cancels the move, which is planned again
@@ -184,6 +185,9 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 		now[id] = b
 		advanced := b.observe(reports[id]) && seen
 		stuck := b.idle >= stuckAfter || (m.Target.Stuck && !advanced)
+		if p, ok := mv.partitionOf(m); ok && obstructed(p, mv.liveness) {
+			stuck = true
+		}
 		if stuck == m.Target.Stuck {
 			continue
 		}
@@ -202,15 +206,23 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 	return now
 }
 
+// partitionOf returns the partition of a move, unless its topic is gone.
+func (mv *Mover) partitionOf(m metastore.Move) (metastore.Partition, bool) {
+	t, err := mv.Env.Meta.TopicByIncarnation(m.Incarnation)
+	if err != nil || int(m.Partition) >= len(t.Partitions) {
+		return metastore.Partition{}, false
+	}
+	return t.Partitions[m.Partition], true
+}
+
 // poll collects progress from the nodes that take part in moves, ignoring failed calls.
 func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 	nodes := map[storage.NodeID]bool{}
 	for _, m := range moves {
 		nodes[m.Target.Add.Node] = true
-		if t, err := mv.Env.Meta.TopicByIncarnation(m.Incarnation); err == nil && int(m.Partition) < len(t.Partitions) {
-			for _, a := range t.Partitions[m.Partition].Replicas {
-				nodes[a.Node] = true
-			}
+		p, _ := mv.partitionOf(m)
+		for _, a := range p.Replicas {
+			nodes[a.Node] = true
 		}
 	}
 	delete(nodes, 0)
