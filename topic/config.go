@@ -113,7 +113,8 @@ type Config struct {
 	// to nodes that join. The metadata leader's setting applies.
 	NoBalance bool
 	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt
-	// on other nodes. A negative value or NoBalance disables that. Default 15 min.
+	// on other nodes. A negative value or NoBalance disables that. Default 15 min, or 20 s
+	// for a disposable member.
 	RebuildAfter time.Duration
 	// NoHandBack stops this node from transferring leadership back to preferred leaders. Moves
 	// may still transfer it.
@@ -138,7 +139,6 @@ func (c Config) withDefaults() Config {
 	c.VerifyBytesPerSecond = cmp.Or(c.VerifyBytesPerSecond, 8<<20)
 	c.StartupSweepWait = cmp.Or(c.StartupSweepWait, time.Minute)
 	c.SweepInterval = cmp.Or(c.SweepInterval, 10*time.Minute)
-	c.RebuildAfter = cmp.Or(c.RebuildAfter, 15*time.Minute)
 	if c.Rand == nil {
 		c.Rand = request.Rand
 	}

@@ -38,8 +38,11 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 	}
 
 	p := newPlanner(drained, withoutMovesTo(topics, node))
-	p.shrink(math.MaxInt)
-	p.drain(math.MaxInt)
+
+	// Whether the node may leave is for the membership rules to say, and the caller may be about to force it.
+	p.node(node).mayStay = slices.ContainsFunc(members, func(m metastore.Member) bool { return m.Node == node && m.Liveness.Automatic })
+	p.each(p.shrink, math.MaxInt)
+	p.each(p.drain, math.MaxInt)
 
 	// The planner counts moves in progress as finished, so its plan does not list them.
 	var of Plan

@@ -70,6 +70,10 @@ type Plan struct {
 //     It prefers the most unevenly spread topic, and moves preferred leaders if the source has
 //     more of those.
 //
+// Partitions whose majority is dead or draining come before all others, and nothing is spread or
+// balanced while replicas move off such nodes. A topic that follows the cluster does not shrink
+// for a member that may be unable to leave; all members but observers count as voters for that.
+//
 // At most limit moves are in progress, not counting stuck ones, and at most one per partition.
 // A partition without a majority on live, reachable nodes does not move. Nothing moves to a
 // node that is dead, impaired or draining, or already holds the partition. A dead node keeps
@@ -85,14 +89,19 @@ type planner struct {
 	parts      []planPartition        // by topic name, incarnation and index
 	inProgress int                    // moves that are not stuck
 	stuck      map[raftlog.NodeID]int // recent moves that got stuck, by destination
-	staying    uint32                 // number of members that are not draining
+	staying    int                    // number of members that are not draining
+	unforced   []*planNode            // the members that drain without force or a replacement
+	evacuating bool                   // a move off a dead or draining node is planned, or in progress and not stuck
 	plan       Plan
 }
 
 type planNode struct {
 	id         raftlog.NodeID
 	drains     bool
+	mayStay    bool // it drains, but may be unable to leave, or does so unasked; its replicas need successors
 	dead       bool
+	lost       bool // dead for so long that its replicas are rebuilt
+	disposable bool
 	zone       string
 	open       bool           // it may receive replicas
 	successor  raftlog.NodeID // the node that replaces it, or 0
@@ -117,9 +126,7 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 		n.open = m.Liveness.TakesReplicas()
 		n.dead = m.Liveness.Down()
 		n.zone = m.Zone
-		if !m.Liveness.Draining() {
-			p.staying++
-		}
+		n.disposable = m.Liveness.Disposable
 	}
 
 	for i := range members {
@@ -127,6 +134,8 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 			p.byID[old].successor = max(p.byID[old].successor, members[i].Node)
 		}
 	}
+
+	p.noteDepartures(members)
 
 	for i := range topics {
 		for k := range topics[i].Partitions {
@@ -167,6 +176,10 @@ func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 		pp.busy = true
 
 		i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove })
+		if i >= 0 && !part.Target.Stuck && p.node(pp.places[i].Node).departs() {
+			p.evacuating = true
+		}
+
 		switch {
 		case i < 0: // the move only adds a replica
 			pp.places = append(pp.places, part.Target.Add)
@@ -218,68 +231,34 @@ func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why Plan
 	p.count(pp.topic, to, place, +1)
 	pp.places[place] = metastore.Assignment{Node: to}
 	pp.busy = true
+	p.evacuating = p.evacuating || p.byID[from.Node].departs()
 }
 
-// repair plans replicas for partitions that have too few. A partition without any has nothing
+// repair plans a replica for a partition that has too few. A partition without any has nothing
 // to copy from.
-func (p *planner) repair(limit int) {
-	for i := range p.parts {
-		pp := &p.parts[i]
-		if len(pp.places) >= int(pp.topic.Config.Replicas) || !p.mayStart(pp, limit) {
-			continue
-		}
-		to := p.destination(pp, nil)
-		if to == nil {
-			continue
-		}
-
-		p.plan.Moves = append(p.plan.Moves, PlannedMove{
-			MoveRequest: metastore.MoveRequest{
-				Incarnation: pp.topic.Incarnation,
-				Partition:   pp.part.Index,
-				Generation:  pp.part.Generation,
-				To:          to.id,
-			},
-			Topic:  pp.topic.Name,
-			Reason: ForRepair,
-		})
-
-		p.count(pp.topic, to.id, len(pp.places), +1)
-		pp.places = append(pp.places, metastore.Assignment{Node: to.id})
-		pp.busy = true
+func (p *planner) repair(pp *planPartition, limit int) {
+	if len(pp.places) >= p.wanted(pp) || !p.mayStart(pp, limit) {
+		return
 	}
-}
-
-// drain plans moves off draining nodes, and records the replicas that are blocked.
-func (p *planner) drain(limit int) {
-	for i := range p.parts {
-		pp := &p.parts[i]
-		if !pp.topic.State.Kept() {
-			continue
-		}
-
-		for place := 0; place < len(pp.places); place++ {
-			from := p.node(pp.places[place].Node)
-			if !from.drains {
-				continue
-			}
-
-			to := p.destination(pp, from)
-			switch {
-			case to == nil && p.hasSurplus(pp): // surplus, so shrink removes it later
-			case to == nil && p.expendable(pp, place):
-				if p.mayStart(pp, limit) {
-					p.remove(pp, place, ForDrain)
-					place--
-				}
-			case to == nil:
-				at := TopicPartition{Topic: pp.topic.Name, Partition: pp.part.Index}
-				p.plan.Blocked = append(p.plan.Blocked, BlockedReplica{at, from.id})
-			case p.mayStart(pp, limit):
-				p.move(pp, place, to.id, ForDrain)
-			}
-		}
+	to := p.destination(pp, nil)
+	if to == nil {
+		return
 	}
+
+	p.plan.Moves = append(p.plan.Moves, PlannedMove{
+		MoveRequest: metastore.MoveRequest{
+			Incarnation: pp.topic.Incarnation,
+			Partition:   pp.part.Index,
+			Generation:  pp.part.Generation,
+			To:          to.id,
+		},
+		Topic:  pp.topic.Name,
+		Reason: ForRepair,
+	})
+
+	p.count(pp.topic, to.id, len(pp.places), +1)
+	pp.places = append(pp.places, metastore.Assignment{Node: to.id})
+	pp.busy = true
 }
 
 // destination returns the best node for a replica that leaves from, or nil. from is nil for an
@@ -355,7 +334,7 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 			continue
 		}
 		crowdsZone := p.crowding(pp, to, from) > p.crowding(pp, from, from)
-		if crowdsZone || !p.hasQuorum(pp, -1) {
+		if crowdsZone || !p.hasQuorum(pp, -1) || p.losesDisk(pp) {
 			continue
 		}
 

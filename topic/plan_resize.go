@@ -19,25 +19,52 @@ type planPolicy struct {
 // run plans up to limit moves, the most urgent first.
 func (p *planner) run(limit int, policy planPolicy) Plan {
 	p.stuck = policy.stuck
-	p.repair(limit)
-	if policy.shrink {
-		p.shrink(limit)
+	for _, id := range policy.lost {
+		p.node(id).lost = true
 	}
-	p.drain(limit)
-	p.rebuild(limit, policy.lost)
 
-	if policy.balance {
-		p.spread(limit)
-		for len(p.plan.Moves)+p.inProgress < limit && p.balance() {
+	for _, pp := range p.urgent() {
+		p.repair(pp, limit)
+		if policy.shrink {
+			p.shrink(pp, limit)
+		}
+		p.evacuate(pp, limit)
+	}
+
+	p.each(p.repair, limit)
+	if policy.shrink {
+		p.each(p.shrink, limit)
+	}
+	p.each(p.drain, limit)
+
+	// A disposable node may stop at any time, and cannot wait for long copies to free their slots.
+	if slices.ContainsFunc(p.nodes, func(n *planNode) bool { return n.disposable }) {
+		limit -= limit / 2
+	}
+
+	// Balancing would take bandwidth from an evacuation, and slots from its next moves.
+	if policy.balance && !p.evacuating {
+		p.each(p.spread, limit)
+		for p.hasSlot(limit) && p.balance() {
 		}
 	}
 	return p.plan
 }
 
+// each applies a step of planning to every partition.
+func (p *planner) each(step func(pp *planPartition, limit int), limit int) {
+	for i := range p.parts {
+		step(&p.parts[i], limit)
+	}
+}
+
+// hasSlot reports whether fewer than limit moves are planned or in progress.
+func (p *planner) hasSlot(limit int) bool { return len(p.plan.Moves)+p.inProgress < limit }
+
 // mayStart reports whether a move of pp can begin and make progress. Without a
 // quorum it would only occupy one of the limited slots.
 func (p *planner) mayStart(pp *planPartition, limit int) bool {
-	return !pp.busy && len(p.plan.Moves)+p.inProgress < limit && p.hasQuorum(pp, -1)
+	return !pp.busy && p.hasSlot(limit) && p.hasQuorum(pp, -1)
 }
 
 // hasQuorum reports whether most replicas, except the one at index ignore, are on live nodes.
@@ -68,52 +95,32 @@ func (p *planner) crowding(pp *planPartition, n, leaving *planNode) (count int) 
 	return count
 }
 
-// hasSurplus reports whether pp has more replicas than its topic needs. If that count depends
-// on the cluster size, it uses the count that will apply once a planned drain has begun.
+// hasSurplus reports whether pp has more replicas than its topic needs.
 func (p *planner) hasSurplus(pp *planPartition) bool {
-	want := pp.topic.Config.Replicas
-	if least := pp.topic.MinReplicas; least != 0 {
-		want = max(least, min(want, p.staying))
-	}
-	return want > 0 && len(pp.places) > int(want)
+	want := p.wanted(pp)
+	return want > 0 && len(pp.places) > want
 }
 
-// expendable reports whether a draining replica that has nowhere to go can be removed
-// although it is not surplus. That happens when the only spare node is dead.
-func (p *planner) expendable(pp *planPartition, place int) bool {
-	return pp.topic.MinReplicas != 0 && len(pp.places) > 2 && p.hasQuorum(pp, place)
-}
-
-// shrink plans the removal of one replica from each partition with a surplus.
-func (p *planner) shrink(limit int) {
-	for i := range p.parts {
-		pp := &p.parts[i]
-		if !p.hasSurplus(pp) || !p.mayStart(pp, limit) {
-			continue
-		}
-
-		worst := 0
-		for place := range pp.places {
-			if slices.Compare(p.removalRank(pp, place), p.removalRank(pp, worst)) > 0 {
-				worst = place
-			}
-		}
-		p.remove(pp, worst, ForShrink)
+// shrink plans the removal of one replica from a partition with a surplus.
+func (p *planner) shrink(pp *planPartition, limit int) {
+	if !p.hasSurplus(pp) || !p.mayStart(pp, limit) {
+		return
 	}
+
+	worst := 0
+	for place := range pp.places {
+		if slices.Compare(p.removalRank(pp, place), p.removalRank(pp, worst)) > 0 {
+			worst = place
+		}
+	}
+	p.remove(pp, worst, ForShrink)
 }
 
 // removalRank orders replicas for removal: dead, draining, in a crowded zone, not the preferred
 // leader, on the most loaded node.
 func (p *planner) removalRank(pp *planPartition, place int) []int {
 	n := p.byID[pp.places[place].Node]
-	state := 0
-	if n.dead {
-		state += 2
-	}
-	if n.drains {
-		state++
-	}
-	return []int{state, p.crowding(pp, n, n), min(place, 1), n.holds}
+	return []int{n.departureRank(), p.crowding(pp, n, n), min(place, 1), n.holds}
 }
 
 // remove plans a move that only removes the replica at place.
@@ -134,39 +141,23 @@ func (p *planner) remove(pp *planPartition, place int, why PlanReason) {
 	p.count(pp.topic, from.Node, place, -1)
 	pp.places = slices.Delete(pp.places, place, place+1)
 	pp.busy = true
+	p.evacuating = p.evacuating || p.byID[from.Node].departs()
 	if place == 0 {
 		p.byID[pp.places[0].Node].leads++
 	}
 }
 
-// rebuild plans copies on spare nodes of the replicas on lost nodes.
-func (p *planner) rebuild(limit int, lost []raftlog.NodeID) {
-	for _, id := range lost {
-		for i := range p.parts {
-			pp := &p.parts[i]
-			if place := pp.on(id); place >= 0 && p.mayStart(pp, limit) {
-				if to := p.destination(pp, p.byID[id]); to != nil {
-					p.move(pp, place, to.id, ForRepair)
-				}
-			}
-		}
-	}
-}
-
 // spread plans moves from crowded zones to less crowded ones. Each lowers the number
 // of replica pairs that share a zone, and balance never raises it, so planning ends.
-func (p *planner) spread(limit int) {
-	for i := range p.parts {
-		pp := &p.parts[i]
-		for place, a := range slices.Backward(pp.places) {
-			from := p.byID[a.Node]
-			crowding := p.crowding(pp, from, from)
-			if crowding == 0 || !from.open || !p.mayStart(pp, limit) {
-				continue
-			}
-			if to := p.destination(pp, from); to != nil && p.crowding(pp, to, from) < crowding {
-				p.move(pp, place, to.id, ForBalance)
-			}
+func (p *planner) spread(pp *planPartition, limit int) {
+	for place, a := range slices.Backward(pp.places) {
+		from := p.byID[a.Node]
+		crowding := p.crowding(pp, from, from)
+		if crowding == 0 || !from.open || !p.mayStart(pp, limit) || p.losesDisk(pp) {
+			continue
+		}
+		if to := p.destination(pp, from); to != nil && p.crowding(pp, to, from) < crowding {
+			p.move(pp, place, to.id, ForBalance)
 		}
 	}
 }
@@ -185,7 +176,7 @@ type planMemo struct {
 func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
 	meta := s.cfg.Meta
 	changes, _ := meta.TopicChanges(&memo.cursor)
-	members := meta.Members()
+	members := s.members()
 	policy := planPolicy{shrink: meta.ClusterVersion() >= since.Resizing, balance: !s.cfg.NoBalance}
 	policy.lost, _ = s.lostNodes(members)
 	policy.stuck = s.mover.StuckMoves()
@@ -200,6 +191,19 @@ func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
 	memo.members = members
 	memo.policy = policy
 	return moves
+}
+
+// members returns the members, with every learner marked as an observer: neither has a vote that
+// could keep it from leaving.
+func (s *moveScheduler) members() []metastore.Member {
+	learners := s.cfg.Meta.GroupStatus().Conf.Learners
+	members := slices.Clone(s.cfg.Meta.Members())
+	for i := range members {
+		if slices.Contains(learners, members[i].Replica) {
+			members[i].Liveness.Observer = true
+		}
+	}
+	return members
 }
 
 // holdsFor reports whether the last plan was settled, and made for the same members and policy.
@@ -222,7 +226,7 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, po
 
 	p := newPlanner(members, topics)
 	if policy.balance {
-		p.spread(metastore.MaxMoves)
+		p.each(p.spread, metastore.MaxMoves)
 	}
 	policy.balance = false
 	return len(p.run(metastore.MaxMoves, policy).Moves)+p.inProgress == 0

@@ -107,6 +107,14 @@ func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32)
 	return t, request.Explain(ctx, err, "set the replicas of %q", name)
 }
 
+// The defaults of Config.RebuildAfter.
+const (
+	rebuildAfter = 15 * time.Minute
+	// With the 30 s until the dead mark, rebuildDisposableAfter fits twice into two minutes, because a
+	// metadata leader whose process has just started counts from the beginning.
+	rebuildDisposableAfter = 20 * time.Second
+)
+
 // lostNodes returns the members that have been dead for RebuildAfter, and how long
 // to wait for the next one, or 0 if there is none.
 func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
@@ -118,7 +126,12 @@ func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, 
 		if !member.Liveness.Down() {
 			continue
 		}
-		if left := m.cfg.RebuildAfter - m.mover.DeadFor(member.Node); left <= 0 {
+
+		after := rebuildAfter
+		if member.Liveness.Disposable {
+			after = rebuildDisposableAfter
+		}
+		if left := cmp.Or(m.cfg.RebuildAfter, after) - m.mover.DeadFor(member.Node); left <= 0 {
 			lost = append(lost, member.Node)
 		} else if next == 0 || left < next {
 			next = max(left, planEvery)
