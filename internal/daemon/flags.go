@@ -71,8 +71,10 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin,
 		"how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")
 	f.StringVar(&c.Zone, "zone", c.Zone, "`name` of this node's rack or availability zone; replicas are spread over zones")
+	rebuildAfter := c.RebuildAfter
 	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute),
 		"how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
+	c.RebuildAfter = rebuildAfter // the default is only for the help: as a setting, it would also hold for disposable nodes
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second),
 		"how long a clean stop may take before it becomes an abort")
 	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait,
