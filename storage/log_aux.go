@@ -73,10 +73,10 @@ func (l *Log) commitAux(i Index) error {
 // RewriteAux durably replaces the corrupt snapshot at the position's AuxIndex. data must be its
 // original content. It is safe for concurrent use.
 func (l *Log) RewriteAux(i Index, data []byte) error {
-	l.syncing.Lock() // no Sync is renaming a snapshot
-	defer l.syncing.Unlock()
 	l.writing.Lock()
 	defer l.writing.Unlock()
+	l.syncing.Lock() // no Sync is renaming a snapshot
+	defer l.syncing.Unlock()
 
 	if err := l.failed(); err != nil {
 		return err
