@@ -57,6 +57,9 @@ func (s *Store) fetchSnapshots() {
 
 			var wasted bool
 			st, wasted = s.catchUp(leader, st)
+			if st != nil && st.kept {
+				return // another transfer would overwrite it
+			}
 			if !wasted {
 				pause = 0
 				continue
@@ -88,6 +91,10 @@ func (s *Store) catchUp(leader raftlog.NodeID, st *staging) (rest *staging, wast
 
 	if s.lifetime.Err() != nil {
 		return nil, false
+	}
+	if st != nil && st.kept {
+		log.Warn("installation of a metadata snapshot was interrupted; the next start completes or discards it", zap.Error(err))
+		return st, false
 	}
 	log.Warn("metadata snapshot failed; will retry", zap.Error(err))
 	if st != nil && errors.Is(err, errInterrupted) {
@@ -194,12 +201,14 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 	switch {
 	case err == nil:
 		if err := st.use(c); err != nil {
+			st.kept = true
 			return err // the database failed or was closed; the next Open finishes the switch
 		}
 		s.hashes.reset(st.at, st.hash)
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
 		// The node is stopping or its journal failed. Keep the record of the pending snapshot:
 		// the next Open finds out whether the log reset is durable.
+		st.kept = true
 		if failed := s.config.Host.Failed(); failed != nil {
 			s.fail(failed)
 		}

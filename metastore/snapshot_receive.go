@@ -20,6 +20,8 @@ type staging struct {
 	buffered   []pair
 	size       int     // bytes in buffered
 	hash       *digest // expected hash; nil if the cluster version has no state hashes
+
+	kept bool // the log may have been reset to it, so only the next Open may discard it
 }
 
 type pair struct{ key, value []byte }
