@@ -54,10 +54,20 @@ func (s *Service) staying() bool {
 	return ok && !self.Liveness.Draining()
 }
 
-func (s *Service) admit(items []copystate.Item) (*spool.Write, error) {
+// closed reports whether Drain was called, also by an earlier run, for a decommission that may still be in progress.
+func (g *gate) closed() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.running
+}
+
+// admit appends items unless the node is draining. With untilDrain, it goes on until Drain is called.
+func (s *Service) admit(items []copystate.Item, untilDrain bool) (*spool.Write, error) {
 	s.gate.admitting.Add(1)
 	defer s.gate.admitting.Add(-1)
-	if !s.staying() {
+
+	open := untilDrain && !s.gate.closed()
+	if !open && !s.staying() {
 		return nil, topic.ErrDraining
 	}
 	return s.spool.Append(items)

@@ -3,7 +3,9 @@
 // through stele.Node.Accept.
 //
 // Accepting needs no leader and no other node. The price is that an undelivered record
-// lives on one disk: it waits while its node is down, and is lost with that disk.
+// lives on one disk: it waits while its node is down, and is lost with that disk. A
+// disposable node therefore acknowledges records only after their delivery. They still pass
+// through its disk, which keeps them behind those of earlier calls.
 //
 // The first record starts a goroutine that writes, and sleeps while there is nothing to
 // write. Each partition with undelivered records has another.
@@ -29,6 +31,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/deliver/spool"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 const (
@@ -51,6 +54,9 @@ type Config struct {
 	// MaxBytes bounds the backlog. One partition may use a quarter, and one topic three
 	// quarters of what the others leave. The default is 256 MiB.
 	MaxBytes int64
+	// Disposable makes Accept wait for delivery, as it also does while the node's member record has
+	// Liveness.Disposable.
+	Disposable bool
 }
 
 // A Service is a node's ingress. Its methods are safe for concurrent use.
@@ -63,6 +69,7 @@ type Service struct {
 	gate       gate
 	opened     time.Time
 	start      func()
+	disposable bool // by the configuration
 
 	accepted, full atomic.Uint64
 }
@@ -80,7 +87,13 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 	}
 
 	host := m.Internals()
-	s := &Service{host: host, env: host.Env(), router: outbox.NewRouter(m), opened: clock.System().Now()}
+	s := &Service{
+		host:       host,
+		env:        host.Env(),
+		router:     outbox.NewRouter(m),
+		opened:     clock.System().Now(),
+		disposable: cfg.Disposable,
+	}
 	log := s.env.Logger.Named("ingress")
 	s.spool, err = spool.Open(spool.Config{
 		FS:           cfg.FS,
@@ -124,7 +137,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 }
 
 // Accept stores all of the records or none, and returns when they are synced to the
-// local disk. It needs cluster version 4. See stele.Node.Accept for details.
+// local disk, or on a disposable node delivered. It needs cluster version 4. See stele.Node.Accept for details.
 func (s *Service) Accept(ctx context.Context, topic string, records ...topic.Record) (Delivery, error) {
 	return s.accept(ctx, topic, nil, records)
 }
@@ -152,7 +165,9 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 	items := buffer.Items()
 	targets := outbox.Targets(items)
 
-	w, err := s.admit(items)
+	self, member := s.env.Meta.Member(s.env.Node)
+	disposable := s.disposable || self.Liveness.Disposable
+	w, err := s.admit(items, member && disposable)
 	if err != nil {
 		if errors.Is(err, ErrBacklogFull) {
 			s.full.Add(1)
@@ -173,7 +188,26 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 	}
 
 	s.accepted.Add(uint64(len(records)))
-	return Delivery{s, targets, w.Sequence}, nil
+	d := Delivery{s, targets, w.Sequence}
+	if disposable {
+		return Delivery{}, s.awaitDelivery(ctx, d)
+	}
+	return d, nil
+}
+
+// awaitDelivery waits for d until ctx ends, or for CallTimeout if ctx has no deadline.
+func (s *Service) awaitDelivery(ctx context.Context, d Delivery) error {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
+		defer cancel()
+	}
+
+	err := d.Wait(ctx)
+	if err == nil || errors.Is(err, topic.ErrTopicDeleted) {
+		return err
+	}
+	return raftlog.Unknown(wire.WithoutOutcome(err)) // the records are stored, whatever has failed
 }
 
 // awaitMetadata lets a starting node catch up, unless it appears to be cut off.
@@ -251,12 +285,17 @@ type Stats struct {
 	Discarded    uint64 // records whose topic was deleted
 	Failures     uint64 // delivery attempts
 	Full         uint64 // calls that returned ErrBacklogFull
-	BacklogBytes int64  // counted against Config.MaxBytes now
+	BacklogBytes int64  // counted against Config.MaxBytes now; with Config.Disposable, only what earlier runs left
 	CorruptFiles int    // found at startup
 }
 
 // Stats returns the node's counters.
 func (s *Service) Stats() Stats {
+	backlog := s.spool.Backlog()
+	if s.disposable {
+		backlog = s.spool.Inherited() // the rest has not been acknowledged
+	}
+
 	d := s.dispatcher.Counters
 	return Stats{
 		Accepted:     s.accepted.Load(),
@@ -264,7 +303,7 @@ func (s *Service) Stats() Stats {
 		Discarded:    d.Discarded.Load(),
 		Failures:     d.Failures.Load(),
 		Full:         s.full.Load(),
-		BacklogBytes: s.spool.Backlog(),
+		BacklogBytes: backlog,
 		CorruptFiles: s.spool.Corrupt(),
 	}
 }

@@ -62,6 +62,9 @@ func Open(cfg Config) (*Spool, error) {
 			}
 		}
 	}
+
+	s.opened = s.mu.issued
+	s.mu.inherited = s.mu.size
 	return s, nil
 }
 

@@ -58,6 +58,7 @@ type Spool struct {
 	cfg      Config
 	stream   storage.Incarnation // random; takes the place of a source topic
 	corrupt  int                 // segments found corrupt by Open
+	opened   uint64              // the highest sequence at the end of Open
 	writer   writer
 	appended notify.Signal
 	settled  notify.Signal
@@ -69,6 +70,7 @@ type Spool struct {
 		queues            map[ext.Partition]*queue
 		topics            map[storage.Incarnation]int64 // sums over their queues
 		size              int64                         // sum over queues
+		inherited         int64                         // the part of size that Open found
 		progress          map[ext.Partition]uint64      // sequences delivered or discarded, but not yet written to disk
 	}
 }
@@ -194,6 +196,9 @@ func (s *Spool) Settle(to ext.Partition, through copystate.Mark, discarded bool)
 	}
 	for q := s.mu.queues[to]; q != nil && len(q.refs) > 0 && q.refs[0].sequence <= through.Sequence; q.refs = q.refs[1:] {
 		s.chargeLocked(to, int(q.refs[0].count(-1).size), -1)
+		if q.refs[0].sequence <= s.opened {
+			s.mu.inherited -= int64(q.refs[0].size) + limitOverhead
+		}
 	}
 	s.mu.progress[to] = through.Sequence
 	if discarded {
@@ -241,6 +246,13 @@ func (s *Spool) Backlog() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mu.size
+}
+
+// Inherited returns the part of the backlog that earlier runs left, in bytes. It never grows.
+func (s *Spool) Inherited() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.inherited
 }
 
 // Corrupt returns the number of corrupt files that Open found.
