@@ -74,6 +74,9 @@ type Delivery = ingress.Delivery
 // knows. After a restart it first waits a few seconds for current metadata. Records
 // are discarded if their topic is deleted, even if the name is used again.
 //
+// With Config.Disposable, Accept returns only once the records are replicated, so it needs their
+// partitions' leaders. It waits until ctx ends, or for Config.CallTimeout if ctx has no deadline.
+//
 // A call is atomic and holds up to 16 MiB. Keys select partitions as for a Producer. The
 // records are copied. Accept needs cluster version 4.
 //
@@ -114,9 +117,10 @@ func (n *Node) FlushIngress(ctx context.Context) error {
 func (n *Node) openIngress(p *parts) (err error) {
 	fs := n.store.FS()
 	p.ingress, err = ingress.Open(p.topics, ingress.Config{
-		FS:       fs,
-		Dir:      fs.PathJoin(n.store.Dir(), "ingress"),
-		MaxBytes: n.cfg.IngressBytes,
+		FS:         fs,
+		Dir:        fs.PathJoin(n.store.Dir(), "ingress"),
+		MaxBytes:   n.cfg.IngressBytes,
+		Disposable: n.cfg.Disposable,
 	})
 	return err
 }
