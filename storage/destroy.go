@@ -214,6 +214,10 @@ func isReplicaBase(base string) bool {
 // destroyReplica quarantines a replica's directory if it is in topics/, and then deletes all of
 // the replica's quarantined directories.
 func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error) {
+	if st.Group == MetadataGroup {
+		return s.destroyMetadata(st.Replica)
+	}
+
 	topic, base, ok := topicOf(st.Dir)
 	name, inc, named := parseTopicBase(base)
 	replica := strings.TrimPrefix(st.Dir, topic+"/")
@@ -228,6 +232,33 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 	}
 
 	return s.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc && q.replica == replica })
+}
+
+// destroyMetadata deletes what QuarantineMetadata has moved. It never uses the replica's Dir, which
+// now holds the log of its successor.
+func (s *logSet) destroyMetadata(r ReplicaID) (all Destroyed, err error) {
+	s.destroying.Lock()
+	defer s.destroying.Unlock()
+
+	bases, err := s.quarantinedAs(metadataStem(r))
+	if err != nil {
+		return all, err
+	}
+
+	root := s.fs.PathJoin(s.root, quarantineDir)
+	for _, base := range bases {
+		bytes, err := s.unlink(s.fs.PathJoin(root, base))
+		all.Bytes += bytes
+		if err != nil {
+			return all, err
+		}
+		all.Dirs = append(all.Dirs, quarantineDir+"/"+base)
+	}
+
+	if err := syncDir(s.fs, root); !isMissing(err) {
+		return all, err
+	}
+	return all, nil
 }
 
 // quarantineReplica moves a replica's directory from its topic directory to quarantine.
@@ -271,7 +302,7 @@ func (s *logSet) quarantineReplica(
 // QuarantineReplica moves the directory of a detached replica to quarantine and gives it its own
 // marker (INCARNATION file). The rest of the topic stays. It returns nil if the directory does
 // not exist, and a *MarkerError, without moving anything, if the topic directory's marker does
-// not match.
+// not match. If why needs an operator, it also replaces the reason of a directory that was moved earlier.
 //
 // The move and the files are durable on success. After another error the move may or may not
 // have happened. It is safe for concurrent use.
@@ -287,6 +318,9 @@ func (s *Store) QuarantineReplica(st ReplicaState, why Reason) error {
 	}
 
 	path, err := s.logs.path(st.Dir)
+	if err == nil && why.Kind.HeldForPerson() {
+		err = s.logs.replaceReason(base+"."+replica, why)
+	}
 	if err == nil {
 		err = s.logs.syncBelow(path)
 	}

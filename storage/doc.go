@@ -53,6 +53,7 @@
 //	<dir>/topics/<name>@<incarnation>/<partition>.<replica>/<reset>.reset/   after a reset
 //	<dir>/quarantine/<name>@<incarnation>~<n>/REASON
 //	<dir>/quarantine/<name>@<incarnation>.<partition>.<replica>~<n>/REASON
+//	<dir>/quarantine/meta.<replica>~<n>/REASON    after joining as a new member: renew.go
 //	<dir>/reserve/<n>.ballast    shortened to free space on a full disk: reserve.go
 //
 // # Concurrency

@@ -67,6 +67,11 @@ func LockDir(fsys FS, dir string) (io.Closer, error) {
 // it may be open. It returns nil if the directory does not exist. The move is durable on
 // success; after an error it may or may not have happened.
 func (s *Store) QuarantineDir(name string, reason Reason) error {
+	return s.quarantineAs(name, name, reason)
+}
+
+// quarantineAs is QuarantineDir with another name in quarantine.
+func (s *Store) quarantineAs(name, stem string, reason Reason) error {
 	from, err := s.logs.path(name)
 	if err != nil {
 		return err
@@ -85,7 +90,7 @@ func (s *Store) QuarantineDir(name string, reason Reason) error {
 		return err
 	}
 
-	if err := s.logs.moveToQuarantine(from, name, reason); err != nil {
+	if err := s.logs.moveToQuarantine(from, stem, reason); err != nil {
 		return fmt.Errorf("storage: quarantine %s: %w", name, err)
 	}
 	return nil

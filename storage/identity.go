@@ -13,7 +13,7 @@ import (
 // Identity identifies the node that owns a data directory. A new directory has only the nonce
 // and the names. The rest is set when the node joins a cluster.
 type Identity struct {
-	Nonce     Nonce  // random ID of this data directory; immutable
+	Nonce     Nonce  // random ID of this data directory; only Renew changes it
 	Name      string // the node's configured name; immutable
 	Cluster   string // the cluster's name; immutable
 	ClusterID ClusterID
@@ -170,12 +170,16 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 
 // newIdentity durably writes the identity of a new directory, with a random nonce.
 func newIdentity(fsys FS, dir, name, cluster string, random func() uint64) (Identity, error) {
-	id := Identity{Name: name, Cluster: cluster}
-	for id.Nonce.IsZero() {
-		binary.BigEndian.PutUint64(id.Nonce[:8], random())
-		binary.BigEndian.PutUint64(id.Nonce[8:], random())
-	}
+	id := Identity{Nonce: newNonce(random), Name: name, Cluster: cluster}
 	return id, replaceFile(fsys, fsys.PathJoin(dir, identityFile), encodeIdentity(id))
+}
+
+func newNonce(random func() uint64) (nonce Nonce) {
+	for nonce.IsZero() {
+		binary.BigEndian.PutUint64(nonce[:8], random())
+		binary.BigEndian.PutUint64(nonce[8:], random())
+	}
+	return nonce
 }
 
 // check compares the identity with what was configured.
@@ -222,7 +226,11 @@ func (h *dataDir) set(id Identity) error {
 	if err := old.check(path, id.Name, id.Cluster); err != nil {
 		return err
 	}
+	return h.writeLocked(id)
+}
 
+func (h *dataDir) writeLocked(id Identity) error {
+	path := h.fs.PathJoin(h.dir, identityFile)
 	text := encodeIdentity(id)
 	if len(text) > maxSealedText {
 		return fmt.Errorf("storage: %s: size %d exceeds the limit of %d bytes", path, len(text), maxSealedText)

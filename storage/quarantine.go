@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -96,6 +97,32 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 		return err
 	}
 	return syncDir(s.fs, s.fs.PathDir(from))
+}
+
+// quarantinedAs returns the names of the directories that were moved to quarantine as stem.
+func (s *logSet) quarantinedAs(stem string) ([]string, error) {
+	bases, err := subdirs(s.fs, s.fs.PathJoin(s.root, quarantineDir))
+	return slices.DeleteFunc(bases, func(base string) bool {
+		have, _, ok := parseQuarantined(base)
+		return !ok || have != stem[:min(len(stem), maxQuarantined)]
+	}), err
+}
+
+// replaceReason durably rewrites the REASON of the directories that were moved to quarantine as stem.
+func (s *logSet) replaceReason(stem string, reason Reason) error {
+	if err := reason.Kind.validate(); err != nil {
+		return err
+	}
+	s.destroying.Lock()
+	defer s.destroying.Unlock()
+
+	bases, err := s.quarantinedAs(stem)
+	for _, base := range bases {
+		if err := replaceFile(s.fs, s.fs.PathJoin(s.root, quarantineDir, base, reasonFile), encodeReason(stem, reason)); err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // nextNumber returns a number higher than any in use for stem.
