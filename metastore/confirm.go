@@ -1,6 +1,7 @@
 package metastore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,7 +76,8 @@ func IncarnationDead(i raftlog.Incarnation) Claim {
 
 // ReplicaRemoved returns the claim that the metadata no longer assigns replica r to the
 // partition with group g. The metadata records this only after the raft group has removed r. A
-// caller that destroys the replica also checks with the group itself.
+// caller that destroys the replica also checks with the group itself. From cluster version 8, g may
+// be the metadata group, and r the replica of a removed member.
 func ReplicaRemoved(g raftlog.GroupID, r raftlog.ReplicaID) Claim {
 	return Claim{Kind: proof.RemovedReplica, Group: uint64(g), Replica: uint64(r)}
 }
@@ -167,7 +169,7 @@ const confirmLinger = 200 * time.Millisecond
 // malformed claim, *ClusterVersionError below version 3, and ErrUnavailable if the local
 // metadata has failed.
 func (s *Store) Confirm(ctx context.Context, c Claim) (proof.Proof, error) {
-	if err := checkClaim(c); err != nil {
+	if err := cmp.Or(checkClaim(c), s.checkClaimedGroup(c)); err != nil {
 		return proof.Proof{}, err
 	}
 	if s.Failed() != nil {
@@ -202,7 +204,12 @@ func checkClaim(c Claim) error {
 	if err := c.Validate(); err != nil {
 		return invalid("Claim", c.String(), "an incarnation, or a replica of a group")
 	}
-	if c.Group == uint64(raftlog.MetadataGroup) {
+	return nil
+}
+
+// checkClaimedGroup rejects a claim about a metadata replica while members may run a release that cannot decode it.
+func (s *Store) checkClaimedGroup(c Claim) error {
+	if c.Group == uint64(raftlog.MetadataGroup) && s.ClusterVersion() < since.Disposal {
 		return invalid("Claim.Group", c.Group, "the group of a partition")
 	}
 	return nil
@@ -370,8 +377,12 @@ func (s *Store) checkLocally(c Claim) (f claimCheck, err error) {
 }
 
 // respondToConfirm returns this replica's vote on q. It waits up to AttemptTimeout for q.Index
-// to be applied. An error has the outcome Retry.
+// to be applied. An error has the outcome Retry, unless the claim is invalid.
 func (s *Store) respondToConfirm(ctx context.Context, q confirmRequest) (confirmResponse, error) {
+	if err := s.checkClaimedGroup(q.Claim); err != nil {
+		return confirmResponse{}, err
+	}
+
 	a := confirmResponse{Nonce: q.Nonce, Replica: s.config.Replica}
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
