@@ -29,6 +29,8 @@ import (
 //	detached replica of a topic      the replica is removed    by a linearizable read, its
 //	that exists                                                group does not list it and
 //	                                                           has all of its entries
+//	metadata replica of the member   the replica is removed
+//	that this directory was before
 //
 // The local metadata only selects candidates. metastore.Store.Confirm obtains the proof from a
 // majority of voters, and package storage checks each removal against it. An unknown
@@ -75,6 +77,7 @@ type sweepFacts struct {
 	removed     func(storage.GroupID, storage.ReplicaID) bool
 	// unmoved holds the topics whose directories are not in quarantine yet.
 	unmoved map[storage.Incarnation]bool
+	first   storage.ReplicaID // see Collector.FirstReplica
 }
 
 // chooseGarbage returns the candidates for removal according to the local metadata, deleted topics
@@ -103,6 +106,10 @@ func chooseGarbage(f sweepFacts) (all []Garbage) {
 	var moved []Garbage
 	for i := range f.replicas {
 		st := &f.replicas[i]
+		if st.Group == storage.MetadataGroup && st.Replica < f.first && f.removed(st.Group, st.Replica) {
+			moved = append(moved, Garbage{Replica: st.Replica, Group: st.Group})
+		}
+
 		inc, ok := st.Incarnation()
 		if st.Status != storage.ReplicaSetAside || !ok {
 			continue
@@ -152,6 +159,8 @@ type Collector struct {
 	Grace    time.Duration   // how long a deleted topic stays in quarantine
 	Scanned  <-chan struct{} // closed when the first pass may run
 	Detached *notify.Signal  // there may be new garbage
+	// FirstReplica is as in topic.Config: local replicas with lower IDs are those of a former member.
+	FirstReplica storage.ReplicaID
 
 	turns turns         // retry state of refused removals
 	wait  time.Duration // backoff while no removal can be confirmed
@@ -185,6 +194,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 		}
 		return c.later(), false
 	}
+	c.quarantineFormer(all)
 	c.Owner.Scan() // after candidates, so that nothing is removed unreported
 	for _, gone := range c.turns.keep(all) {
 		c.Owner.Kept(gone, nil)
@@ -216,6 +226,27 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 		next = limit
 	}
 	return min(next, limit), waiting
+}
+
+// quarantineFormer moves the partition replicas of a former member to quarantine, where an operator
+// can read them for as long as their removal is not confirmed.
+func (c *Collector) quarantineFormer(all []Garbage) {
+	former := map[storage.ReplicaID]bool{}
+	for _, what := range all {
+		if what.Group > storage.MetadataGroup && what.Replica < c.FirstReplica {
+			former[what.Replica] = true
+		}
+	}
+	if len(former) == 0 {
+		return
+	}
+
+	why := storage.Reason{Kind: storage.ReasonMovedAway, Text: "it belonged to a member that was removed", At: c.Env.Clock.Now()}
+	for _, st := range c.Env.Host.Replicas() {
+		if former[st.Replica] && c.Env.Life.Err() == nil {
+			_ = c.Env.Store.QuarantineReplica(st, why) // reclaim makes the same move, and reports its error
+		}
+	}
 }
 
 // withoutGraced drops the topics that are still in their grace period, and returns the longest
@@ -285,6 +316,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 		quarantined: dirs,
 		replicas:    states,
 		unmoved:     unmoved,
+		first:       c.FirstReplica,
 		removed:     c.Env.Meta.ReplicaDead,
 		dead:        func(i storage.Incarnation) bool { return state(i) == metastore.TopicDeleted },
 		lives: func(i storage.Incarnation) bool {
@@ -296,7 +328,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 
 // reclaim has a majority of the metadata voters confirm that data is garbage, and then destroys it.
 func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
-	if what.Replica != 0 {
+	if what.Replica != 0 && what.Group != storage.MetadataGroup {
 		longer, err := c.Owner.HasLeft(ctx, what)
 		if longer {
 			return c.holdCopy(what, err)
