@@ -94,6 +94,9 @@ type Config struct {
 	// QuarantineGrace is how long the data of a deleted topic stays in quarantine: 0, the
 	// default, to 10 years.
 	QuarantineGrace time.Duration
+	// FirstReplica is the ID of the metadata replica with which this node joined, or 0. Local replicas
+	// with lower IDs were left by a removed member (see storage.Store.Renew), and go to quarantine.
+	FirstReplica storage.ReplicaID
 	// FillBytesPerSecond limits the total rate at which this node receives log copies for new
 	// replicas, and separately the rate at which it sends them: 1 MiB to 64 GiB. Default 64
 	// MiB.

@@ -358,6 +358,8 @@ func (m *Manager) startWorkers() {
 		Grace:    c.QuarantineGrace,
 		Scanned:  m.scanned,
 		Detached: &m.detached,
+
+		FirstReplica: c.FirstReplica,
 	}
 
 	m.running.Go(m.mover.Run)

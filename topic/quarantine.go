@@ -303,10 +303,10 @@ func (q *quarantine) noteReclaimed(got Reclaimed) {
 
 // Reclaimed describes the disk space freed for a deleted topic or a removed replica.
 type Reclaimed struct {
-	Incarnation storage.Incarnation
-	Replica     storage.ReplicaID // 0 for all local data of the incarnation
-	Dirs        []string          // removed directories, relative to the data directory
-	Bytes       int64             // total size of their files
+	Incarnation storage.Incarnation // zero for the metadata of a former member
+	Replica     storage.ReplicaID   // 0 for all local data of the incarnation
+	Dirs        []string            // removed directories, relative to the data directory
+	Bytes       int64               // total size of their files
 }
 
 // ReclaimRefusal explains why the data of a topic or replica has not been removed yet.
