@@ -131,6 +131,9 @@ func tombstoneReason(t *metastore.Tombstone, name string) string {
 		return fmt.Sprintf("this node is permanently rejected because a live member is already named %q; "+
 			"restart it with another name and an empty directory", name)
 	}
+	if t.Automatic {
+		return "this node was removed automatically: it joins as a new member when it is started again as a disposable node"
+	}
 	return "this node was removed from the cluster: it can rejoin only with an empty directory"
 }
 

@@ -123,6 +123,7 @@ type Reply struct {
 	Reason string // human-readable explanation of a deferral, rejection or problem
 
 	// These fields are set with ReplyAccepted if the caller is a member. Otherwise Node is 0.
+	// With ReplyRemoved, the first four identify the responder, and are set only if the removal was automatic.
 	Node      raftlog.NodeID
 	Replica   raftlog.ReplicaID // in the metadata group
 	ClusterID raftlog.ClusterID
@@ -155,8 +156,13 @@ type Reached struct {
 }
 
 // RemovedError reports that this incarnation of the node was removed or permanently rejected.
-// The node can join again only with an empty data directory. It matches raftlog.ErrRefused.
-type RemovedError struct{ Reason string }
+// It matches raftlog.ErrRefused.
+type RemovedError struct {
+	Reason string
+	// Rejoinable is set if a disposable node was removed automatically. It joins as a new member when
+	// it is closed and opened again. Any other node can join again only with an empty data directory.
+	Rejoinable bool
+}
 
 func (e *RemovedError) Error() string { return "membership: not admitted: " + e.Reason }
 

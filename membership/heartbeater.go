@@ -69,7 +69,7 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 				retry = backoff.Next(retry, minHeartbeatRetry, maxHeartbeatRetry)
 				wait = min(wait, retry)
 			case reply.Kind == ReplyRemoved:
-				return &RemovedError{reply.Reason}
+				return reply.removedError()
 			case reply.Kind == ReplyAccepted:
 				retry = 0
 				h.behind.Store(&reply.Behind)

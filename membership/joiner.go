@@ -177,7 +177,7 @@ func (j *Joiner) follow(walk *Walk, from string, r Reply) error {
 		}
 		walk.Hint(r.Addr)
 	case ReplyRemoved:
-		return &RemovedError{r.Reason}
+		return r.removedError()
 	case ReplyOlderRelease:
 		return &OlderReleaseError{j.cfg.Newest, r.Need}
 	case ReplyOtherSettings:

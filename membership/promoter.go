@@ -51,7 +51,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 			case err != nil:
 				p.cfg.Logger.Debug("no response to a promotion request", zap.Error(err))
 			case reply.Kind == ReplyRemoved:
-				return &RemovedError{reply.Reason}
+				return reply.removedError()
 			case reply.Kind == ReplyAccepted:
 				p.report(reply)
 			}

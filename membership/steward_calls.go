@@ -70,7 +70,15 @@ func (s *Steward) tombstoneReply(nonce raftlog.Nonce, name string) (Reply, bool,
 	if err != nil || !ok {
 		return Reply{}, false, err
 	}
-	return Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&t, name)}, true, nil
+
+	r := Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&t, name)}
+	if t.Automatic {
+		r.Node = s.cfg.Place.Node
+		r.Replica = s.cfg.Place.Replica
+		r.ClusterID = s.cfg.Place.ClusterID
+		r.Epoch = s.cfg.Place.Epoch
+	}
+	return r, true, nil
 }
 
 // redirect returns a reply that points to the leader, if it is known. A removed node no longer
@@ -206,6 +214,10 @@ func (s *Steward) rejectOlder(r JoinRequest, need metastore.CommandType, reason 
 // rejoin handles a join request from an existing member. The request counts as a heartbeat and
 // may change only the member's address.
 func (s *Steward) rejoin(ctx context.Context, r JoinRequest, k *Known) (Reply, error) {
+	if k.Liveness.Automatic && k.Liveness.Leaving() {
+		return s.accepted(k.Member, StatusDeferred, "it is being removed", true), nil
+	}
+
 	s.noteHeartbeat(k.Member, r.Newest)
 	if err := s.updateAddr(ctx, k.Member, r.Addr); err != nil {
 		return Reply{}, err
@@ -269,6 +281,9 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 		s.reportRejected(r.Name, r.Nonce, a.Replaces)
 		return Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&metastore.Tombstone{Refused: true}, r.Name)}, nil
 	case errors.As(err, &removed):
+		if reply, ok, err := s.tombstoneReply(r.Nonce, r.Name); ok || err != nil {
+			return reply, err // only the tombstone says whether the removal was automatic
+		}
 		return Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&metastore.Tombstone{}, r.Name)}, nil
 	case errors.As(err, &older):
 		return s.rejectOlder(r, older.Needs, older.Error()), nil // the version was raised concurrently
