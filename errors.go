@@ -72,8 +72,8 @@ type (
 	// higher version (Found) than this node supports (Know). The outcome is Refused.
 	NewerStateError = metastore.NewerStateError
 	// RemovedError reports that the node was permanently removed from the cluster or refused
-	// admission, with the Reason. It can join again only with an empty data directory. The
-	// outcome is Refused.
+	// admission, with the Reason. If Rejoinable is set, close the node and open it again: it then
+	// joins as a new member. Otherwise that takes an empty data directory. The outcome is Refused.
 	RemovedError = membership.RemovedError
 	// DamageError reports corrupt or unreadable data on disk, with its Path, Offset and Reason.
 	DamageError = storage.DamageError

@@ -142,7 +142,9 @@ func (n *Node) toLeader(p *parts, place membership.Joined) membership.ToLeader {
 
 // joiner returns a Joiner for the configured addresses. For a member it also uses the known
 // members' addresses. p is nil if the node is not a member yet.
-func (n *Node) joiner(p *parts) *membership.Joiner {
+func (n *Node) joiner(p *parts) *membership.Joiner { return membership.NewJoiner(n.joinerConfig(p)) }
+
+func (n *Node) joinerConfig(p *parts) membership.JoinerConfig {
 	cfg := membership.JoinerConfig{
 		Name:         n.cfg.Name,
 		Nonce:        n.store.Identity().Nonce,
@@ -165,7 +167,7 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 		cfg.Out = func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.addressesChanged(p) }
 		cfg.Known = n.net.Addrs
 	}
-	return membership.NewJoiner(cfg)
+	return cfg
 }
 
 // addressesChanged reports whether a starting node is configured with addresses that differ from

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 )
 
@@ -18,7 +19,7 @@ func (n *Node) newNetwork() *peers.Network {
 	return peers.New(peers.Config{
 		Cluster:     n.cfg.Cluster,
 		Name:        n.cfg.Name,
-		Nonce:       n.ids().Nonce,
+		Nonce:       func() raftlog.Nonce { return n.ids().Nonce },
 		Initial:     n.cfg.peers(),
 		CheckAddr:   n.cfg.checkAddr,
 		Logger:      n.log,

@@ -72,6 +72,7 @@ type Node struct {
 
 	joinRequests atomic.Uint64 // join requests sent
 	leaderless   leaderless
+	inquiring    atomic.Pointer[string] // why a disposable member has not opened its components yet, or nil
 
 	initialJoiner atomic.Pointer[membership.Joiner]      // used until the node is a member
 	memberJoiner  atomic.Pointer[membership.Joiner]      // used by a member; nil before
@@ -133,6 +134,9 @@ func (p *parts) hostFailure() error {
 // up, and for the cluster version that they need. They wait until the context
 // ends, or for 30 seconds if it has no deadline, and then return ErrNotReady or
 // a *ClusterVersionError.
+//
+// A member with Config.Disposable opens its metadata in the background, once it has asked whether it
+// is still a member. If it was removed automatically, it joins as a new one.
 //
 // Errors include *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError,
 // *FormatError, *DamageError, *HistoryError and network errors. After an error, nothing is left
@@ -265,7 +269,7 @@ func (n *Node) start(ctx context.Context) error {
 	}
 
 	n.genesis = n.newGenesis(id.Nonce, state)
-	if n.single && !state.Belongs() {
+	if n.single && !state.Belongs() && !renewed(id) {
 		if _, err := n.genesis.Run(ctx); err != nil {
 			return errors.Join(err, n.net.Transport.Close())
 		}
@@ -275,7 +279,7 @@ func (n *Node) start(ctx context.Context) error {
 
 	n.process = newProcessID()
 	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.process}
-	if state.Belongs() {
+	if state.Belongs() || renewed(id) {
 		identity = n.identity(peers.PlanTag(state))
 	}
 	if err := n.net.Transport.Start(identity, n.net); err != nil {
@@ -293,6 +297,10 @@ func (n *Node) start(ctx context.Context) error {
 		return nil
 	}
 
+	if renewed(id) || (n.cfg.Disposable && id.Node != 0) {
+		n.startReturn(state)
+		return nil
+	}
 	if state.Belongs() {
 		if err := n.assemble(ctx, state); err != nil {
 			n.unregisterMetrics()
@@ -349,10 +357,11 @@ func (n *Node) identity(planTag uint64) transport.Identity {
 }
 
 // bootstrapOrJoin bootstraps a cluster with the initial members, or joins an existing one.
-func (n *Node) bootstrapOrJoin() {
-	joiner := n.joiner(nil)
-	n.initialJoiner.Store(joiner)
-	state, err := membership.Enter(n.ctx, n.genesis, joiner)
+func (n *Node) bootstrapOrJoin() { n.enter(n.joinerConfig(nil)) }
+
+// enter makes the node a member unless it is one, and opens its components.
+func (n *Node) enter(cfg membership.JoinerConfig) {
+	state, err := n.becomeMember(cfg)
 	if n.ctx.Err() != nil {
 		return
 	}
@@ -380,6 +389,7 @@ func (n *Node) fail(err error) {
 
 	var removed *RemovedError
 	if errors.As(err, &removed) { // the normal end of a decommission
+		removed.Rejoinable = n.mayRenew(err)
 		n.log.Info("the node was removed from the cluster", zap.String("why", removed.Reason))
 	} else {
 		n.log.Error("the node has failed", zap.Error(err))
@@ -407,6 +417,11 @@ func (n *Node) saveGenesis(s membership.State) error {
 		place, ok := s.Place(n.cfg.Name, id.Nonce)
 		if !ok {
 			return errors.New("stele: the initial configuration does not include this data directory")
+		}
+		if renewed(id) {
+			if err := n.prepareRejoin(id, place); err != nil {
+				return err
+			}
 		}
 		id.Node = place.Node
 		id.ClusterID = place.ClusterID
@@ -594,6 +609,7 @@ func (n *Node) topicConfig(p *parts) topic.Config {
 		StartupSweepWait:     n.cfg.StartupSweepWait,
 		SweepInterval:        n.cfg.SweepInterval,
 		QuarantineGrace:      n.cfg.QuarantineGrace,
+		FirstReplica:         n.firstReplica(),
 
 		OnMove:           queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
 		OnDamage:         queued(n.events, damageChanged, n.cfg.Events.DamageChanged),

@@ -107,6 +107,8 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		return Readiness{Fenced, failed.Error()}, on
 	case failed != nil:
 		return Readiness{Failed, withStartupOutcome(failed).Error()}, on
+	case p == nil && n.inquiring.Load() != nil:
+		return Readiness{NoLeader, n.notMemberReason()}, on
 	case p == nil && n.isJoining():
 		return Readiness{Joining, n.notMemberReason()}, on
 	case p == nil:
@@ -139,6 +141,9 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	}
 	switch membership.Ready(facts, n.cfg.ContactTimeout) {
 	case membership.UnreadyRemoved: // the node is about to request the cause from the cluster
+		if n.cfg.Disposable { // the cause decides whether the host should reopen it
+			return Readiness{NoLeader, "this node has left the metadata group, and is asking the cluster why"}, on
+		}
 		return Readiness{Removed, "this node was removed from the metadata group and can rejoin only with an empty directory"}, on
 	case membership.UnreadyNoLeader:
 		return Readiness{NoLeader, n.noLeaderReason()}, on
@@ -187,6 +192,9 @@ func (n *Node) noLeaderReason() string {
 func (n *Node) notMemberReason() string {
 	if err := n.store.Shortage(); err != nil {
 		return shortageReason(err)
+	}
+	if why := n.inquiring.Load(); why != nil {
+		return *why
 	}
 
 	text := n.genesis.Waiting()

@@ -60,7 +60,7 @@ import (
 // Config describes the local node. All fields are required.
 type Config struct {
 	Cluster, Name string
-	Nonce         raftlog.Nonce
+	Nonce         func() raftlog.Nonce
 	Initial       []Peer // configured initial members
 	CheckAddr     func(addr string) bool
 	Logger        *zap.Logger
@@ -272,6 +272,7 @@ func (n *Network) deliverFrame(from transport.Peer, frame []byte) {
 // address.
 func (n *Network) recordContact(from transport.Peer) {
 	if from.ClusterID != [16]byte{} && !isClient(from.Node) && n.cfg.CheckAddr(from.Addr) {
+		n.known(from) // records the address, at which a returning member can ask
 		n.Genesis.Meet(from.Name, from.Addr)
 	}
 }
@@ -335,7 +336,7 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 		return p.Meta.HandleCall(ctx, raftlog.NodeID(from.Node), metastore.MethodMirror, req)
 	case prefix == "member" && p == nil:
 		n.recordContact(from)
-		return membership.Unconfigured(n.cfg.Nonce), nil
+		return membership.Unconfigured(n.cfg.Nonce()), nil
 	case prefix == "member":
 		n.known(from)                                 // records the peer's address
 		return p.Steward.HandleCall(ctx, method, req) // non-members may call too, to join
