@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -60,6 +61,9 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 			case stele.Failed:
 				return fmt.Errorf("the node cannot go on: %v", r)
 			case stele.Removed: // where a decommission ends
+				if d.rejoinable(ctx) {
+					return cmdline.Exit(cmdline.ExitFailed, r.Reason) // supervisors restart it
+				}
 				return cmdline.Exit(cmdline.ExitRemoved, r.Reason)
 			case stele.Fenced:
 				return cmdline.Exit(cmdline.ExitFenced, r.Reason)
@@ -79,6 +83,13 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 		case <-tick.C:
 		}
 	}
+}
+
+// rejoinable reports whether a removed node joins again at its next start. A disposable node reports
+// its removal only once it knows the cause, so this does not block.
+func (d *Daemon) rejoinable(ctx context.Context) bool {
+	var removed *stele.RemovedError
+	return d.flags.Config.Disposable && errors.As(d.Node.WaitReady(ctx), &removed) && removed.Rejoinable
 }
 
 // stopping is the response of /ready from the start of Flags.StopDelay.
