@@ -28,8 +28,7 @@ func (n *Node) newDisposalAgent(p *parts, self NodeID) *disposal.Agent {
 }
 
 // handOver is WaitToStop for a disposable member. It returns nil only once the node has been removed.
-func (n *Node) handOver(ctx context.Context, p *parts) error {
-	p.disposal.Stop()
+func (n *Node) handOver(ctx context.Context) error {
 	waiting := n.problems.Track(problem.StopWaiting)
 	defer waiting.End()
 	warnAt := clock.System().Now().Add(problem.StopWaiting.After)
@@ -41,7 +40,7 @@ func (n *Node) handOver(ctx context.Context, p *parts) error {
 			return nil
 		}
 
-		state, begun := n.handOverState(p)
+		state, begun := n.requestDeparture()
 		if ended != nil {
 			n.log.Error("the node has not finished its hand-over; keep its disk if you can", zap.String("state", state))
 			return raftlog.Unknown(fmt.Errorf("stele: the hand-over of %s has not finished: %s: %w", n.Name(), state, ended))
@@ -61,8 +60,14 @@ func (n *Node) handOver(ctx context.Context, p *parts) error {
 	}
 }
 
-// handOverState describes how far this node's decommission is, or why it has not begun.
-func (n *Node) handOverState(p *parts) (state string, begun bool) {
+// requestDeparture tells the agent to leave. It describes how far the decommission is, or why it has not begun.
+func (n *Node) requestDeparture() (state string, begun bool) {
+	p := n.parts.Load()
+	if p == nil {
+		return n.notMemberReason(), false
+	}
+	p.disposal.Stop()
+
 	if self, ok := p.meta.Member(n.ids().Node); ok && self.Liveness.Draining() {
 		at, err := p.progress(self)
 		if err != nil {

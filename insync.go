@@ -212,11 +212,11 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 	}
 	p := n.parts.Load()
 	switch {
-	case n.client != nil || p == nil:
+	case n.client != nil:
 		return nil
-	case n.cfg.Disposable:
-		return n.handOver(ctx, p)
-	case n.ended() != nil:
+	case n.cfg.Disposable && n.ids().Node != 0: // its disk can hold replicas before its components are open
+		return n.handOver(ctx)
+	case p == nil || n.ended() != nil:
 		return nil
 	}
 
