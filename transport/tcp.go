@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/netaddr"
 )
 
 // TCP is a Transport over TCP, or over the connections of a custom Dialer and Listener. Each
@@ -288,7 +290,13 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 	}
 
 	t.stats.calls.Add(1)
-	l := t.link(to, laneCalls)
+	var l *link
+	if netaddr.WantsRedial(ctx) {
+		l = t.newLink(linkTo{to, laneCalls})
+		defer l.q.close() // which ends its connection
+	} else {
+		l = t.link(to, laneCalls)
+	}
 	c := l.begin()
 	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remaining(ctx, t.cfg.Clock), method)
 	if !l.offer(item{kind: frameRequest, prefix: prefix, body: req, call: c}) {

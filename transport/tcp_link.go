@@ -80,12 +80,17 @@ func (t *TCP) link(addr string, l lane) *link {
 	t.links.Lock()
 	defer t.links.Unlock()
 	if k = t.links.m[key]; k == nil {
-		k = &link{t: t, linkTo: key, calls: make(map[uint64]*call)}
-		k.q.init(t.cfg.QueueBytes.of(l))
-		k.q.closed = t.ctx.Err() != nil
+		k = t.newLink(key)
 		t.links.m[key] = k
 	}
 	return k
+}
+
+func (t *TCP) newLink(to linkTo) *link {
+	l := &link{t: t, linkTo: to, calls: make(map[uint64]*call)}
+	l.q.init(t.cfg.QueueBytes.of(to.lane))
+	l.q.closed = t.ctx.Err() != nil
+	return l
 }
 
 // pruneLinks removes the links that have had no connection and no use for IdleTimeout, once

@@ -1,0 +1,15 @@
+package netaddr
+
+import "context"
+
+type redialKey struct{}
+
+// WithRedial marks a call to an address that may stand for several nodes, such as a DNS name or a
+// load balancer. The TCP transport gives such a call a connection of its own, because a cached one
+// would always reach the same node. Other transports may ignore the mark.
+func WithRedial(ctx context.Context) context.Context {
+	return context.WithValue(ctx, redialKey{}, true)
+}
+
+// WantsRedial reports whether ctx derives from a result of WithRedial.
+func WantsRedial(ctx context.Context) bool { return ctx.Value(redialKey{}) != nil }
