@@ -54,6 +54,8 @@ var sampleCalls = []struct {
 	{"removed", Reply{Kind: ReplyRemoved, Reason: "was removed"}.Encode(), decodeReply, Reply{Kind: ReplyRemoved, Reason: "was removed"}},
 	{"other settings", Reply{Kind: ReplyOtherSettings, Reason: "other", SegmentBytes: 4096}.Encode(), decodeReply, Reply{Kind: ReplyOtherSettings, Reason: "other", SegmentBytes: 4096}},
 	{"older release", Reply{Kind: ReplyOlderRelease, Reason: "too old", Need: 19}.Encode(), decodeReply, Reply{Kind: ReplyOlderRelease, Reason: "too old", Need: 19}},
+	{"reservation", sampleReservation.encode(), func(b []byte) (any, error) { return decodeReservation(b) }, sampleReservation},
+	{"candidate", sampleCandidate.encode(), func(b []byte) (any, error) { return decodeCandidate(b) }, sampleCandidate},
 	{"state of who joined", State{Renounced: true, Bound: raftlog.Nonce{1}, Joined: &Joined{raftlog.ClusterID{0xc1}, 1, 4, 300, 64 << 20}}.Encode(),
 		func(b []byte) (any, error) { return DecodeState(b) }, State{Renounced: true, Bound: raftlog.Nonce{1}, Joined: &Joined{raftlog.ClusterID{0xc1}, 1, 4, 300, 64 << 20}}},
 	{"state of who founded", State{Adopted: sampleFounding()}.Encode(),
@@ -166,6 +168,12 @@ func FuzzCalls(f *testing.F) {
 		}
 		if v, err := DecodeBacklogAnswer(b); err == nil {
 			again(v.Encode(), v, func(b []byte) (any, error) { return DecodeBacklogAnswer(b) })
+		}
+		if v, err := decodeReservation(b); err == nil {
+			again(v.encode(), v, func(b []byte) (any, error) { return decodeReservation(b) })
+		}
+		if v, err := decodeCandidate(b); err == nil {
+			again(v.encode(), v, func(b []byte) (any, error) { return decodeCandidate(b) })
 		}
 		if v, err := DecodeOrder(b); err == nil {
 			again(v.Encode(), v, decodeOrder)

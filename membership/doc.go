@@ -67,11 +67,15 @@
 // is bound to. An incarnation that sees a Founding without its own nonce durably renounces
 // bootstrapping and responds accordingly. The member may then adopt the Founding.
 //
+// Nodes without initial members create a cluster only when Genesis.Bootstrap is called on one of
+// them. bootstrap.go describes that protocol.
+//
 // # Joining
 //
 // A Joiner tries the addresses of recent leaders, newest first, and then its configured peers.
 // A node that is not the leader redirects it; one attempt follows at most four redirects. An
-// error or timeout from one peer does not end the attempt. A removed node no longer learns of
+// error from one peer does not end the attempt, and a silent one is not waited for before the
+// next is tried. A removed node no longer learns of
 // leaders, so it redirects to the members that it last knew. The leader decides with Admit:
 //
 //	joining node                          reply               code

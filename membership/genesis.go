@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -30,7 +31,7 @@ type Caller interface {
 type GenesisConfig struct {
 	Cluster string
 	Name    string // this node's name; it must be in Peers unless Peers is empty
-	Peers   []Peer // the initial members, including this node; if empty, the node only joins
+	Peers   []Peer // the initial members, including this node; if empty, the node joins or waits for Bootstrap
 	Nonce   raftlog.Nonce
 	State   State // the state that was last saved
 	// Save must persist the state, including its directory entry, before it returns.
@@ -40,6 +41,10 @@ type GenesisConfig struct {
 	Logger *zap.Logger
 	// Random fills p with random bytes. It generates the cluster ID and a process ID.
 	Random func(p []byte)
+	// Addr returns this node's advertised address. If it is nil, the node takes no part in Bootstrap.
+	Addr func() string
+	// Observer keeps Bootstrap from making this node an initial member.
+	Observer bool
 
 	Rounds      int           // request rounds between pauses; default 3
 	RoundEvery  time.Duration // default 1 s
@@ -80,6 +85,8 @@ type Genesis struct {
 	wake    chan struct{} // wakes Run after a possible state change
 	adopted chan struct{} // closed when the node adopts a cluster's initial configuration
 
+	reserving atomic.Bool // see candidate
+
 	mu struct {
 		shortage.Mutex // held across Save
 		member         *Member
@@ -87,6 +94,7 @@ type Genesis struct {
 		notListed      bool
 		others         []string // addresses of members of a cluster that does not list this incarnation
 		obstacles      []Obstacle
+		token          [16]byte // see candidate
 	}
 	// waiting caches the results of Waiting and State, so that they do not block on a slow
 	// Save. It is locked after mu or on its own.
@@ -107,6 +115,7 @@ func NewGenesis(cfg GenesisConfig) *Genesis {
 		g.process = g.process<<8 | uint64(b)
 	}
 
+	cfg.Random(g.mu.token[:])
 	g.mu.member = NewMember(cfg.Cluster, cfg.Name, cfg.Nonce, cfg.Peers, cfg.State)
 	g.mu.notListed = cfg.State.Renounced || len(cfg.Peers) == 0
 	if cfg.State.Adopted != nil {
@@ -220,8 +229,19 @@ func (g *Genesis) update(change func(m *Member) (changed bool)) error {
 	return nil
 }
 
+// saveError returns the error of a Save that has failed, if any.
+func (g *Genesis) saveError() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.mu.broken
+}
+
 // HandleCall handles a peer's bootstrap request. Any state change is durable before it returns.
 func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
+	if isReservation(req) && g.cfg.Addr != nil {
+		return g.handleReservation(req)
+	}
+
 	ask, err := DecodeAsk(req)
 	if err != nil {
 		return nil, decodeError(Method, err)
@@ -352,7 +372,7 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		return g.result()
 	}
 
-	if err := g.tryBootstrap(ctx, round, peers, ask); err != nil {
+	if err := g.tryBootstrap(ctx, round, ask); err != nil {
 		return nil, err
 	}
 	return g.result()
@@ -361,7 +381,7 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 // tryBootstrap creates the initial configuration if this member may bootstrap the cluster and no
 // peer blocks it in this round. The configuration is durable before it is sent to the peers. ask
 // is the round's request.
-func (g *Genesis) tryBootstrap(ctx context.Context, round *Round, peers []Peer, ask Ask) error {
+func (g *Genesis) tryBootstrap(ctx context.Context, round *Round, ask Ask) error {
 	var founded *Founding
 	err := g.update(func(m *Member) bool {
 		g.mu.obstacles = nil
@@ -378,24 +398,41 @@ func (g *Genesis) tryBootstrap(ctx context.Context, round *Round, peers []Peer, 
 	}
 
 	if founded != nil {
-		g.cfg.Logger.Info("bootstrapped the cluster", zap.Stringer("cluster_id", founded.ClusterID), zap.Int("members", len(founded.Members)))
-		offer := ask
-		offer.Kind = AskOffer
-		offer.Founding = founded
-		g.callAll(ctx, peers, offer)
+		g.offer(ctx, ask, founded)
 	}
 	return nil
 }
 
+// offer sends the initial configuration that this node has created to its members, once. ask
+// identifies the sender.
+func (g *Genesis) offer(ctx context.Context, ask Ask, f *Founding) {
+	g.cfg.Logger.Info("bootstrapped the cluster", zap.Stringer("cluster_id", f.ClusterID), zap.Int("members", len(f.Members)))
+
+	var peers []Peer
+	for _, m := range f.Members {
+		peers = append(peers, Peer{Name: m.Name, Addr: m.Addr})
+	}
+	ask.Kind = AskOffer
+	ask.Founding = f
+	g.callAll(ctx, peers, ask)
+}
+
 // pollFounding requests the cluster's initial configuration from each initial member, without
 // trying to bootstrap. A joining node keeps polling, because it may be listed in a cluster that
-// cannot elect a leader without it.
-func (g *Genesis) pollFounding(ctx context.Context) {
+// cannot elect a leader without it. A node that Bootstrap has reserved polls the addresses at
+// which it tries to join.
+func (g *Genesis) pollFounding(ctx context.Context, joinAddrs func() []string) {
 	g.mu.Lock()
 	peers := g.mu.member.peers
 	ask := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
 	ask.Kind = AskGenesis
+
+	if len(peers) == 0 && !g.State().Bound.IsZero() {
+		for _, addr := range joinAddrs() {
+			peers = append(peers, Peer{Addr: addr})
+		}
+	}
 
 	for _, a := range g.callAll(ctx, peers, ask) {
 		if a == nil || a.Kind != AnswerGenesis {
@@ -499,16 +536,18 @@ func (g *Genesis) callAll(ctx context.Context, peers []Peer, ask Ask) []*Answer 
 }
 
 func (g *Genesis) call(ctx context.Context, addr string, ask Ask) (*Answer, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer g.cfg.Clock.AfterFunc(g.cfg.PeerTimeout, cancel).Stop()
-
-	b, err := g.cfg.Caller.CallAddr(ctx, addr, Method, ask.Encode())
+	b, err := g.send(ctx, addr, ask.Encode())
 	if err != nil {
 		return nil, err
 	}
 	a, err := DecodeAnswer(b)
 	return &a, err
+}
+
+func (g *Genesis) send(ctx context.Context, addr string, req []byte) ([]byte, error) {
+	ctx, cancel := clock.WithTimeout(ctx, g.cfg.Clock, g.cfg.PeerTimeout)
+	defer cancel()
+	return g.cfg.Caller.CallAddr(ctx, addr, Method, req)
 }
 
 var errOtherFounder = errors.New("membership: this node has accepted another node's bootstrap attempt, which is still active")

@@ -30,7 +30,7 @@ type JoinerConfig struct {
 	SegmentBytes int64
 	Peers        []string // seed addresses
 	Caller       Caller
-	// Known returns the member addresses in the local metadata, which may be stale. They are
+	// Known returns addresses from the local metadata or from discovery, which may be stale. They are
 	// tried after Peers. It may be nil.
 	Known func() []string
 	// CheckAddr validates an address for the transport. If it is nil, all addresses are valid.
@@ -128,40 +128,89 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 		SegmentBytes: j.cfg.SegmentBytes,
 	}.Encode()
 
-	peers := j.cfg.Peers
-	if j.cfg.Known != nil {
-		peers = slices.Concat(peers, j.cfg.Known())
+	addrs := j.addrs()
+	walk := NewWalk(addrs, &j.leaders, j.cfg.Addr, j.cfg.CheckAddr)
+
+	// However many addresses are dead, all have been tried after about one PeerTimeout.
+	return j.search(ctx, walk, req, j.cfg.PeerTimeout/time.Duration(max(len(addrs), 4)))
+}
+
+// addrs returns the addresses to try after those of recent leaders.
+func (j *Joiner) addrs() []string {
+	if j.cfg.Known == nil {
+		return j.cfg.Peers
 	}
-	walk := NewWalk(peers, &j.leaders, j.cfg.Addr, j.cfg.CheckAddr)
+	return slices.Concat(j.cfg.Peers, j.cfg.Known())
+}
+
+// joinResponse is the result of one request of an attempt.
+type joinResponse struct {
+	index int // in LeaderlessError.Tried
+	reply Reply
+	err   error
+}
+
+// search sends req to the addresses of walk until a leader accepts it. It goes on to the next address
+// after each response, or after hedge without one, and leaves the earlier requests in flight.
+func (j *Joiner) search(ctx context.Context, walk *Walk, req []byte, hedge time.Duration) (Reply, error) {
+	responses := make(chan joinResponse)
+	inFlight := 0
+	ctx, cancel := context.WithCancel(ctx)
+	defer func() {
+		cancel()
+		for range inFlight {
+			<-responses
+		}
+	}()
+	timer := j.cfg.Clock.NewTimer(hedge)
+	defer timer.Stop()
 
 	leaderless := &LeaderlessError{}
 	failure := error(leaderless)
 	for {
-		addr, ok := walk.Next()
-		if !ok {
+		if addr, ok := walk.Next(); ok {
+			index := len(leaderless.Tried)
+			leaderless.Tried = append(leaderless.Tried, Tried{Addr: addr})
+			inFlight++
+			timer.Reset(hedge)
+			go func() {
+				reply, err := j.call(ctx, addr, req)
+				responses <- joinResponse{index, reply, err}
+			}()
+		}
+		if inFlight == 0 {
 			return Reply{}, failure
 		}
 
-		reply, err := j.call(ctx, addr, req)
-		tried := Tried{Addr: addr, Answer: reply.Kind, Err: err}
+		var r joinResponse
+		select {
+		case r = <-responses:
+			inFlight--
+		case <-timer.C():
+			continue
+		}
+
+		reply := r.reply
+		tried := &leaderless.Tried[r.index]
+		tried.Answer = reply.Kind
+		tried.Err = r.err
 		switch {
 		case ctx.Err() != nil:
 			return Reply{}, raftlog.UnknownCause(ctx)
-		case err != nil:
-			j.cfg.Logger.Debug("no response to a join request", zap.String("addr", addr), zap.Error(err))
+		case r.err != nil:
+			j.cfg.Logger.Debug("no response to a join request", zap.String("addr", tried.Addr), zap.Error(r.err))
 		case reply.Kind == ReplyAccepted && reply.Node != 0:
-			j.leaders.Remember(addr)
+			j.leaders.Remember(tried.Addr)
 			j.learn(reply)
-			j.acceptedBy = addr
+			j.acceptedBy = tried.Addr
 			return reply, nil
 		default:
 			if reply.Addr == "" {
 				reply.Addr = j.members[reply.Leader]
 			}
 			tried.Names = reply.Addr
-			failure = worse(failure, j.follow(walk, addr, reply))
+			failure = worse(failure, j.follow(walk, tried.Addr, reply))
 		}
-		leaderless.Tried = append(leaderless.Tried, tried)
 	}
 }
 
@@ -389,9 +438,12 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 		}
 
 		// The cluster may list this node and be unable to elect a leader without it.
-		g.pollFounding(ctx)
+		g.pollFounding(ctx, j.addrs)
 		if g.State().Belongs() {
 			return g.State(), nil
+		}
+		if err := g.saveError(); err != nil {
+			return g.State(), err
 		}
 
 		if err := clock.Sleep(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {

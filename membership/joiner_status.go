@@ -39,7 +39,16 @@ func (e *LeaderlessError) Error() string {
 	for _, t := range e.Tried {
 		all = append(all, t.String())
 	}
-	return ErrNoLeader.Error() + ": " + cmp.Or(strings.Join(all, "; "), "no peer addresses to try")
+	return ErrNoLeader.Error() + ": " + cmp.Or(summarize(all), "no peer addresses to try")
+}
+
+// summarize joins the first items of a list, which discovery can make very long, and counts the rest.
+func summarize(items []string) string {
+	const shown = 16
+	if len(items) <= shown {
+		return strings.Join(items, "; ")
+	}
+	return fmt.Sprintf("%s; and %d more", strings.Join(items[:shown], "; "), len(items)-shown)
 }
 
 // Unwrap makes the error match ErrNoLeader.

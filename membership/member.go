@@ -74,7 +74,7 @@ func (f *Founding) Node(name string, nonce raftlog.Nonce) (raftlog.NodeID, bool)
 // State is a node's bootstrap state. It must be durable before any response that depends on it
 // is sent.
 type State struct {
-	Bound     raftlog.Nonce   // the bootstrapping node (founder) whose probe was last accepted
+	Bound     raftlog.Nonce   // the bootstrapping node (founder) whose probe or reservation was last accepted
 	Left      []raftlog.Nonce // earlier founders, whose probes are now rejected
 	Renounced bool            // the node saw a cluster that does not list it, and will never bootstrap
 	// At most one of Adopted and Joined is set, and it never changes.
@@ -270,10 +270,12 @@ func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed
 	if m.State.Belongs() {
 		return LearnedAdopted, false
 	}
-	if len(m.peers) == 0 {
-		return LearnedNotListed, false // not an initial member, even if f lists it
+	_, listed := f.lists(m.self.Name, m.nonce)
+	reserved := listed && f.Founder == m.State.Bound
+	if len(m.peers) == 0 && !reserved {
+		return LearnedNotListed, false // only Bootstrap can make this node an initial member
 	}
-	if _, ok := f.lists(m.self.Name, m.nonce); !ok {
+	if !listed {
 		return LearnedNotListed, m.renounce()
 	}
 
