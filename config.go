@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/bufpool"
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -38,9 +39,9 @@ type Peer struct {
 
 // Config configures a Node. Only Dir is required, and a zero field selects its default.
 //
-// Without InitialMembers and Join the node is a cluster of one. It opens no port
+// Without InitialMembers, Join and Discover the node is a cluster of one. It opens no port
 // unless it is given an address; reopen it with Listen to let other nodes join.
-// A Config that sets both Cluster and Name must also set InitialMembers or Join,
+// A Config that sets both Cluster and Name must also set one of the three,
 // so that a missing member list cannot start a second cluster by accident.
 //
 // Open copies the Config. Values that it points to, such as TLS and Transport, must not be
@@ -50,8 +51,8 @@ type Config struct {
 	// different cluster names reject each other's connections. The default is "stele".
 	Cluster string
 	// Name identifies the node and must be unique in the cluster. The rules for Cluster apply.
-	// It is required with InitialMembers, which must list it, and with Join. Otherwise the
-	// default is "node-1".
+	// It is required with InitialMembers, which must list it. With Join or Discover, the default
+	// is the machine's name without its domain. Otherwise it is "node-1".
 	Name string
 	// Dir is the node's data directory. It is created if missing and locked while the node is
 	// open. Each node needs its own.
@@ -65,9 +66,18 @@ type Config struct {
 	InitialMembers []Peer
 	// Join lists 1 to 64 addresses of nodes of a running cluster, and excludes InitialMembers.
 	// A node with an empty directory requests admission there until it succeeds. A member uses
-	// them only to find the cluster after losing contact. Any subset of the members will do,
-	// and it may include this node.
+	// them to find the cluster after losing contact, and to notice a second cluster of its name.
+	// Any subset of the members will do, and it may include this node. A DNS name stands for all
+	// of its addresses. If every node has Join, [Node.Bootstrap] creates the cluster.
 	Join []string
+	// Discover returns up to 1024 addresses of the cluster's nodes, including those that are not
+	// ready. It replaces or adds to Join, and has the same rules. Stale addresses do no harm, except
+	// that Node.Bootstrap waits for them.
+	//
+	// It is called about every two seconds while the node looks for its cluster, and otherwise
+	// every 30 seconds, possibly concurrently. ctx ends after ten seconds. If the call fails,
+	// panics or takes longer, the node uses the previous result. Close does not wait for it.
+	Discover func(ctx context.Context) ([]string, error)
 	// Observer keeps the node from ever voting in the metadata group. It applies when the node
 	// joins, or rejoins with a wiped disk. An observer holds partition replicas like any other
 	// node.
@@ -106,8 +116,9 @@ type Config struct {
 	NoLeaderRebalance bool
 
 	// Advertise is the address at which other nodes reach this one. The default is its address
-	// in InitialMembers. With Join, the default is the address of Listen or Listener, if that
-	// has a host and a port. If Transport is set, it defines the address.
+	// in InitialMembers. With Join or Discover, the default is the address of Listen or Listener.
+	// A missing host is then the address of the machine's first network interface, and without
+	// either field the port is that of Join[0]. If Transport is set, it defines the address.
 	Advertise string
 	// Listen is the TCP address to listen on. The default is this node's address in
 	// InitialMembers, or Advertise. It is ignored if Transport is set.
@@ -305,7 +316,7 @@ const (
 // single reports whether c, before defaults are applied, describes a node that
 // forms a cluster by itself.
 func (c *Config) single() bool {
-	return len(c.InitialMembers) == 0 && len(c.Join) == 0 && (c.Cluster == "" || c.Name == "")
+	return len(c.InitialMembers) == 0 && !c.discovers() && (c.Cluster == "" || c.Name == "")
 }
 
 // asSingle makes the node its own only initial member. A node without an address
@@ -331,6 +342,9 @@ func (c Config) asSingle() (Config, error) {
 func (c Config) withDefaults() Config {
 	if c.single() {
 		c.Name = cmp.Or(c.Name, defaultName)
+	}
+	if c.discovers() && c.Name == "" {
+		c.Name = discovery.MachineName()
 	}
 	c.Cluster = cmp.Or(c.Cluster, defaultCluster)
 
@@ -373,14 +387,17 @@ func (c Config) withDefaults() Config {
 	if c.Advertise == "" {
 		c.Advertise = c.self().Addr
 	}
-	if c.Listen == "" && c.Listener == nil {
-		c.Listen = c.Advertise
-	}
 	if c.Advertise == "" && c.Transport == nil {
 		c.Advertise = c.Listen
 		if c.Listener != nil {
 			c.Advertise = c.Listener.Addr().String()
 		}
+		if c.discovers() {
+			c.Advertise = discovery.MachineAddr(c.Advertise, c.Join)
+		}
+	}
+	if c.Listen == "" && c.Listener == nil {
+		c.Listen = c.Advertise
 	}
 	return c
 }
@@ -596,7 +613,7 @@ func newProcessID() uint64 {
 const nameRule = "1 to 179 letters, digits, '.', '_' or '-', and neither \".\" nor \"..\""
 
 func (c *Config) validateMembers() error {
-	if len(c.Join) > 0 {
+	if c.discovers() {
 		return c.validateJoin()
 	}
 	if n := len(c.InitialMembers); n < 1 || n > maxMembers {
@@ -634,10 +651,10 @@ func (c *Config) validateMembers() error {
 
 func (c *Config) validateJoin() error {
 	if n := len(c.InitialMembers); n > 0 {
-		return &ConfigError{"InitialMembers", n, "none when Join is set"}
+		return &ConfigError{"InitialMembers", n, "none when Join is set, or Discover"}
 	}
 	if len(c.InitialState.Settings)+len(c.InitialState.Topics) > 0 {
-		return &ConfigError{"InitialState", "set", "none when Join is set; only initial members create it"}
+		return &ConfigError{"InitialState", "set", "none when Join is set, or Discover; only initial members create it"}
 	}
 	if n := len(c.Join); n > maxJoin {
 		return &ConfigError{"Join", n, fmt.Sprintf("1 to %d addresses", maxJoin)}

@@ -154,6 +154,7 @@ func (n *Node) joinerConfig(p *parts) membership.JoinerConfig {
 		Disposable:   n.cfg.Disposable,
 		SegmentBytes: n.cfg.SegmentBytes,
 		Peers:        n.cfg.joinPeers(),
+		Known:        func() []string { return n.discovery.Recent(n.ctx) },
 		Caller:       joinCaller{n},
 		CheckAddr:    n.cfg.checkAddr,
 		Reached:      n.net.Reach,
@@ -165,7 +166,7 @@ func (n *Node) joinerConfig(p *parts) membership.JoinerConfig {
 	if p != nil {
 		cfg.Leader = p.meta.Leader
 		cfg.Out = func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.addressesChanged(p) }
-		cfg.Known = n.net.Addrs
+		cfg.Known = func() []string { return append(n.net.Addrs(), n.discovery.Recent(n.ctx)...) }
 	}
 	return cfg
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/node/declare"
+	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/internal/node/disposal"
 	"github.com/stelelog/stele/internal/node/electionlog"
 	"github.com/stelelog/stele/internal/node/insync"
@@ -70,7 +71,8 @@ type Node struct {
 
 	unregisterMetrics func()
 
-	joinRequests atomic.Uint64 // join requests sent
+	discovery    *discovery.Source // nil on a client
+	joinRequests atomic.Uint64     // join requests sent
 	leaderless   leaderless
 	inquiring    atomic.Pointer[string] // why a disposable member has not opened its components yet, or nil
 
@@ -207,6 +209,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
+	n.discovery = n.newDiscovery()
 
 	if err := n.start(ctx); err != nil {
 		n.cancel()
@@ -216,6 +219,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 
 	n.running.Go(func() { n.watchDisk(n.ctx) })
 	n.running.Go(n.watchProblems)
+	n.running.Go(func() { n.discovery.Run(n.ctx) })
+	n.running.Go(n.watchDiscovery)
 	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
 	n.events.start()
 	return n, nil
@@ -332,6 +337,9 @@ func (n *Node) newGenesis(nonce raftlog.Nonce, state membership.State) *membersh
 		Clock:   n.clock,
 		Logger:  n.log.Named("membership"),
 		Random:  func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
+
+		Addr:     n.Addr,
+		Observer: n.cfg.Observer,
 	})
 }
 

@@ -130,6 +130,9 @@ const callbackPatience = time.Minute
 func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	p := n.parts.Load()
 	self := problem.Subject{Node: n.Name()}
+	if err := n.clusterNotFound(); err != nil {
+		return []problem.Problem{problem.ClusterNotFound.Of(self, err.Error())}
+	}
 	if p == nil || n.client != nil {
 		return nil
 	}

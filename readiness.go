@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -200,6 +201,9 @@ func (n *Node) notMemberReason() string {
 	text := n.genesis.Waiting()
 	if text == "" {
 		return "opening the node's metadata and partitions"
+	}
+	if err := n.clusterNotFound(); err != nil {
+		return fmt.Sprintf("%s, but no member responds. %s The last attempt: %v", text, problem.ClusterNotFound.Advice, err)
 	}
 	if j := n.initialJoiner.Load(); j != nil && j.Waiting() != nil {
 		text += ": " + j.Waiting().Error()

@@ -251,6 +251,26 @@ var (
 		Title:    "Two processes run as node {node}",
 		Advice:   "Stop the one whose data directory is a copy, and delete that directory. The entry ends ten minutes later.",
 	}
+	ClusterNotFound = &Kind{
+		Code:     "cluster_not_found",
+		Critical: true,
+		Title:    "Node {node} finds no cluster to join",
+		Advice: "First check that discovery lists the members, and that they are running and reachable. " +
+			"Only if the cluster is new or has lost every disk, run `stele init` or call `Node.Bootstrap`, once.",
+	}
+	ClusterDuplicated = &Kind{
+		Code:     "cluster_duplicated",
+		Critical: true,
+		Title:    "Node {node} discovers another cluster with the same name",
+		Advice: "New nodes may join either, and clusters never merge. If both are wanted, correct the discovery. " +
+			"Otherwise save what you need from one with `stele backup`, stop all of its nodes, and then start them with empty directories.",
+	}
+	DiscoveryFailing = &Kind{
+		Code:   "discovery_failing",
+		Title:  "Discovery fails on node {node}",
+		Advice: "Remove the cause that the detail gives. Until then, new nodes may not find the cluster.",
+		After:  time.Minute,
+	}
 	MetadataSplit = &Kind{
 		Code:     "metadata_split",
 		Critical: true,
@@ -452,6 +472,9 @@ var Kinds = []*Kind{
 	ZoneIndispensable,
 	JoinRefused,
 	NodeCloned,
+	ClusterNotFound,
+	ClusterDuplicated,
+	DiscoveryFailing,
 	MetadataSplit,
 	KafkaCrowded,
 	PartitionsLost,

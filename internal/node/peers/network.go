@@ -47,6 +47,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
@@ -184,11 +185,17 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 		return nil, err
 	}
 
+	// Only a configured or known member's address is sure to stand for one node.
+	discovered := (method == membership.Method || method == membership.MethodJoin) && to == 0 && n.NameAt(addr) == ""
+	if discovered {
+		ctx = netaddr.WithRedial(ctx)
+	}
+
 	answer, err := n.callCompatible(ctx, to, addr, method, req)
 	if method == membership.Method || method == membership.MethodJoin || method == clientMethod {
 		err = explain(ctx, n.cfg.Cluster, addr, err)
 	}
-	if method == membership.Method {
+	if method == membership.Method && !discovered {
 		n.genesisErrors.Store(addr, err)
 	}
 	if err != nil {

@@ -219,7 +219,7 @@ func TestWhatNeedsAMember(t *testing.T) {
 			}
 			cancel()
 		}
-		require.Equal(t, strings.Fields(`Accept AcceptTo Decommission EndHold FlushIngress Forget MoveReplica PlanDecommission
+		require.Equal(t, strings.Fields(`Accept AcceptTo Bootstrap Decommission EndHold FlushIngress Forget MoveReplica PlanDecommission
 			PlanStop Promote Quarantine ReadQuarantined ReclaimQuarantined RestoreQuarantined TransferLeadership`), refused)
 		require.ErrorAs(t, kafka.Serve(ctx, n, make(idleListener), kafka.Config{}), new(*stele.MemberOnlyError))
 

@@ -51,6 +51,7 @@ var drills = slices.Concat(
 	letterDrills,
 	applicationDrills,
 	identityDrills,
+	discoveryDrills,
 	securityDrills,
 )
 

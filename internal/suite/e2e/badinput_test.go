@@ -212,8 +212,8 @@ func TestConfigsThatCannotBe(t *testing.T) {
 			cfg.InitialState.Topics = []stele.TopicSpec{{Name: "orders"}}
 		}, "Config.InitialState"},
 		{"nowhere to be reached", func(cfg *stele.Config) {
-			cfg.InitialMembers, cfg.Join, cfg.Listen = nil, []string{"b:1"}, ":7942"
-		}, `Config.Advertise = ":7942": want host:port`},
+			cfg.InitialMembers, cfg.Join, cfg.Listen = nil, []string{"127.0.0.1:1"}, ":0"
+		}, `Config.Advertise = "127.0.0.1:0": want host:port`},
 		{"itself in another case", func(cfg *stele.Config) { cfg.Name = "A" }, `Config.Name = "A": want the name of one of InitialMembers`},
 		{"an address twice", func(cfg *stele.Config) {
 			cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: "b", Addr: cfg.InitialMembers[0].Addr})

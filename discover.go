@@ -1,0 +1,84 @@
+package stele
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/discovery"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/membership"
+)
+
+const (
+	// discoveryInterval is how often a member looks for another cluster of its name.
+	discoveryInterval = 30 * time.Second
+	// duplicateRounds is for how many rounds it then remembers one. A name that a Dialer resolves may
+	// lead to another node each time.
+	duplicateRounds = 3
+)
+
+// discovers reports whether the node looks for its cluster, instead of having initial members.
+func (c *Config) discovers() bool { return len(c.Join) > 0 || c.Discover != nil }
+
+// newDiscovery returns the source of addresses, which the caller must run. It precedes the start of the transport.
+func (n *Node) newDiscovery() *discovery.Source {
+	cfg := discovery.Config{
+		Join:      n.cfg.Join,
+		Discover:  n.cfg.Discover,
+		Advertise: n.cfg.Advertise,
+		CheckAddr: n.cfg.checkAddr,
+		Logger:    n.log,
+	}
+	if n.cfg.Transport == nil { // otherwise that defines the addresses
+		cfg.Lookup = net.DefaultResolver.LookupNetIP
+	}
+
+	source := discovery.New(cfg)
+	n.cfg.Dialer = source.ObserveDialer(n.cfg.Dialer)
+	return source
+}
+
+// watchDiscovery reports a second cluster, and a callback whose failure would keep new nodes out.
+func (n *Node) watchDiscovery() {
+	failing := n.problems.Track(problem.DiscoveryFailing)
+	defer failing.End()
+	duplicate := n.problems.Track(problem.ClusterDuplicated)
+	defer duplicate.End()
+
+	remember := 0
+	for n.cfg.discovers() && clock.Sleep(n.ctx, clock.System(), discoveryInterval, nil) == nil && n.failure() == nil {
+		addrs := n.discovery.Recent(n.ctx)
+		if err := n.discovery.Err(); err != nil && n.cfg.Discover != nil { // Join may name nodes that have left long ago
+			failing.Fail(problem.Subject{}, err)
+		} else {
+			failing.End()
+		}
+
+		if others := n.net.OtherCluster(n.ctx, addrs); len(others) > 0 {
+			duplicate.Fail(problem.Subject{}, fmt.Errorf("the other cluster has nodes at %s", strings.Join(others, ", ")))
+			remember = duplicateRounds
+		} else if remember--; remember <= 0 {
+			duplicate.End()
+		}
+	}
+}
+
+// clusterNotFound returns the result of a waiting node's last attempt to join, if no member responded.
+func (n *Node) clusterNotFound() error {
+	joiner := n.initialJoiner.Load()
+	if joiner == nil || !n.cfg.discovers() || n.genesis.State().Belongs() {
+		return nil
+	}
+
+	attempt, ok := errors.AsType[*membership.LeaderlessError](joiner.Waiting())
+	isMember := func(t membership.Tried) bool { return t.Answer == membership.ReplyNotLeader }
+	if !ok || slices.ContainsFunc(attempt.Tried, isMember) {
+		return nil
+	}
+	return errors.Join(n.discovery.Err(), attempt)
+}
