@@ -217,3 +217,8 @@ func NamesOfMembers(members []stele.Member) map[stele.NodeID]string {
 	}
 	return names
 }
+
+// BootstrapAnswer is the result of a bootstrap. Created is false if the cluster already existed.
+type BootstrapAnswer struct {
+	Created bool `json:"created"`
+}

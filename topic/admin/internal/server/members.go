@@ -17,6 +17,7 @@ type memberRef struct {
 func memberOps() []declaration {
 	const leave = " /members/{member}/decommission"
 	return []declaration{
+		bootstrapOp(),
 		unary("listMembers", "GET /members", Describe, (*Server).members, "list the members and the replica moves in progress"),
 		unary("planStop", "GET /members/{member}/stop", Describe, (*Server).planStop,
 			"say whether a node can stop now, and what would go offline"),
