@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/topic/archive"
 )
@@ -61,7 +62,8 @@ func (d *Daemon) stopArchive(ctx context.Context) {
 		return
 	}
 	defer a.Close()
-	if d.Node.Internals().Backups().Archive == nil {
+	removed := d.Node.Readiness().Code == stele.Removed // the remaining members archive its writes
+	if removed || d.Node.Internals().Backups().Archive == nil {
 		return
 	}
 	if err := d.Node.Internals().Topics.Internals().AwaitPoint(ctx); err != nil {

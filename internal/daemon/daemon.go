@@ -46,6 +46,8 @@ type Daemon struct {
 	stopRules func() // nil without -rules-file
 	token     atomic.Pointer[string]
 	archiver  atomic.Pointer[archive.Archiver]
+
+	handOverDue atomic.Bool // a disposable node was asked to stop
 }
 
 // Unready is the response of /ready while the program, rather than its node, cannot serve.
@@ -197,10 +199,17 @@ func (d *Daemon) handler() (_ http.Handler, err error) {
 	}), err
 }
 
-// Stop completes the API's requests and ends its streams. It then closes the node, which transfers
+// Stop hands over a disposable node, if WaitToStop was called, and closes the daemon. An unfinished
+// hand-over is an error.
+func (d *Daemon) Stop(signals <-chan os.Signal) error {
+	unfinished := d.handOver(signals)
+	return errors.Join(unfinished, d.close(signals))
+}
+
+// close completes the API's requests and ends its streams. It then closes the node, which transfers
 // its leaderships, while new requests are still told to use another node. Only then does it close
 // connections. It aborts after the stop timeout, or on a signal.
-func (d *Daemon) Stop(signals <-chan os.Signal) error {
+func (d *Daemon) close(signals <-chan os.Signal) error {
 	defer d.stopKafka()
 	if d.stopRules != nil {
 		defer d.stopRules()

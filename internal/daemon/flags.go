@@ -16,6 +16,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/node/discovery"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/admin"
 )
 
@@ -24,6 +26,9 @@ const (
 	LocalPeers = "a=127.0.0.1:7101@127.0.0.1:8101,b=127.0.0.1:7102@127.0.0.1:8102,c=127.0.0.1:7103@127.0.0.1:8103"
 	LocalHTTP  = "127.0.0.1:8101,127.0.0.1:8102,127.0.0.1:8103"
 )
+
+// joinHTTP is the default of -http for a node that joins. The stele command tries it by default.
+const joinHTTP = "127.0.0.1:8101"
 
 // Flags is the command line of a node. What is set before Define is the default.
 type Flags struct {
@@ -51,16 +56,19 @@ type Flags struct {
 // name and completes n. It returns a *cmdline.UsageError for an invalid command line.
 func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	c := &n.Config
-	f.StringVar(&c.Name, "name", c.Name, "`name` of this node: one of -peers, or with -join its own")
+	f.StringVar(&c.Name, "name", c.Name, "`name` of this node: one of -peers, or with -join its own (default the machine's)")
 	f.StringVar(&c.Cluster, "cluster", c.Cluster, "`name` of the cluster: nodes of another one are refused")
 	f.StringVar(&c.Dir, "dir", c.Dir, "data `directory` of this node (default "+n.DataRoot+"/NAME)")
 	f.StringVar(&c.Listen, "listen", c.Listen, "`address` to listen on for the other nodes (default that in -peers, or -advertise)")
-	f.StringVar(&n.HTTP, "http", n.HTTP, "`address` of the HTTP API (default that after @ in -peers; required with -join)")
+	f.StringVar(&n.HTTP, "http", n.HTTP, "`address` of the HTTP API (default that after @ in -peers; with -join "+joinHTTP+")")
 	f.StringVar(&c.Advertise, "advertise", c.Advertise,
-		"`address` at which the others reach this node (default that in -peers; required with -join)")
+		"`address` at which the others reach this node (default that in -peers; with -join -listen, or the machine's)")
 	join := f.String("join", strings.Join(c.Join, ","),
-		"`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...")
+		"`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...; a DNS name may list many")
 	f.BoolVar(&c.Observer, "observer", c.Observer, "hold partitions, and never vote on the metadata: for a node that joins")
+	f.BoolVar(&c.Disposable, "disposable", c.Disposable,
+		"the disk may vanish with the process, so a stop first hands over the replicas and the vote; requires -stop-wait")
+	f.Uint64Var(&c.MaxVersion, "max-version", c.MaxVersion, "highest cluster `version` to allow, so that a rollback stays possible; 0: newest")
 	f.StringVar(&n.Peers, "peers", n.Peers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
 
 	level := f.String("log", n.Level.String(), "`level` of the log: debug, info, warn or error")
@@ -78,7 +86,8 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second),
 		"how long a clean stop may take before it becomes an abort")
 	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait,
-		"how long to go on serving after a signal while a stop would cost a majority; a second signal ends the wait")
+		"how long to go on serving after a signal while a stop would cost a majority, "+
+			"or with -disposable to hand over; a second signal ends the wait")
 	cmdline.DurationVar(f, &n.StopDelay, "stop-delay", n.StopDelay,
 		"how long to go on serving after a signal while /ready fails, until a load balancer has noticed; it precedes -stop-wait")
 	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent,
@@ -91,6 +100,11 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	restrict := n.defineRoles(f)
 
 	return func() (err error) {
+		c.Join = cmdline.Split(*join)
+		joins := len(c.Join) > 0 || c.Discover != nil
+		if joins {
+			c.Name = cmp.Or(c.Name, discovery.MachineName())
+		}
 		if c.Name == "" {
 			return cmdline.Usagef("-name is missing: one of the names in -peers, or with -join a new one")
 		}
@@ -101,10 +115,11 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 			return err
 		}
 
-		c.Join = cmdline.Split(*join)
 		switch {
-		case len(c.Join) == 0:
+		case !joins:
 			err = n.completeInitial(cmdline.Given(f, "peers"))
+		case cmdline.Given(f, "peers") && len(c.Join) == 0:
+			err = cmdline.Usagef("-peers: this program discovers its cluster, which `stele init` creates")
 		case cmdline.Given(f, "peers"):
 			err = cmdline.Usagef("-join and -peers: a cluster is joined, or founded")
 		default:
@@ -136,16 +151,18 @@ func defineRequireJSON(f *flag.FlagSet, config *stele.Config) {
 	})
 }
 
-// completeJoin checks the command line of a node that joins.
+// completeJoin fills in the defaults of a node that joins.
 func (n *Flags) completeJoin() error {
-	switch {
-	case n.Config.Advertise == "":
-		return cmdline.Usagef("-advertise is missing: the address at which the others reach this node")
-	case n.HTTP == "":
-		return cmdline.Usagef("-http is missing: the address of this node's HTTP API")
+	c := &n.Config
+	if c.Advertise == "" && c.Listener == nil && c.Transport == nil {
+		if c.Advertise = discovery.MachineAddr(c.Listen, c.Join); c.Advertise == "" {
+			return cmdline.Usagef("-advertise is missing: the address at which the others reach this node, or -listen :PORT")
+		}
 	}
-	n.Config.InitialMembers = nil
-	n.Admin.Peers = []admin.Peer{{Name: n.Config.Name, Addr: n.Config.Advertise, HTTP: n.HTTP}}
+
+	c.InitialMembers = nil
+	n.HTTP = cmp.Or(n.HTTP, joinHTTP)
+	n.Admin.Peers = []admin.Peer{{Name: c.Name, Addr: c.Advertise, HTTP: n.HTTP}}
 	return nil
 }
 
@@ -202,6 +219,10 @@ func (n *Flags) complete() error {
 		return cmdline.Usagef("-http: the API is https:// with -http-cert and -http-key, and http:// without")
 	case n.StopTimeout <= 0:
 		return cmdline.Usagef("-stop-timeout %v: want more than 0", n.StopTimeout)
+	case n.Config.Disposable && n.StopWait <= 0:
+		return cmdline.Usagef("-disposable requires -stop-wait: the time that a stop has to hand over this node's data, such as 10m")
+	case n.Config.MaxVersion > metastore.NewestVersion:
+		return cmdline.Usagef("-max-version %d: want 1 to %d, or 0 for the newest", n.Config.MaxVersion, metastore.NewestVersion)
 	}
 	for i, p := range n.Admin.Peers {
 		if addr, _, err := cmdline.HTTPAddr(p.HTTP); err == nil {

@@ -115,24 +115,51 @@ func (d *Daemon) delayStop(ctx context.Context, signals <-chan os.Signal) {
 // WaitToStop first waits for Flags.StopDelay, so that what follows is decided just before the stop.
 // It returns when the node can stop without an outage, after Flags.StopWait, on a signal, or
 // when ctx ends. Watch calls it after a signal.
+//
+// A disposable node leaves the second wait to Stop. That wait ends with the node's removal, after
+// which the program could no longer complete its requests or acknowledge its jobs.
 func (d *Daemon) WaitToStop(ctx context.Context, signals <-chan os.Signal) {
 	d.delayStop(ctx, signals)
+	if d.flags.Config.Disposable {
+		d.handOverDue.Store(true)
+		return
+	}
 	if d.flags.StopWait <= 0 {
 		return
 	}
+
 	d.Log.Info("waiting until the stop costs no majority; another signal ends the wait", zap.Duration("limit", d.flags.StopWait))
+	if err := d.waitForNode(ctx, signals); err != nil {
+		d.Log.Warn("stopping without waiting any longer", zap.Error(err))
+	}
+}
+
+// handOver moves a disposable node's replicas and vote to other nodes, if it was asked to stop.
+func (d *Daemon) handOver(signals <-chan os.Signal) error {
+	if !d.handOverDue.Load() {
+		return nil
+	}
+
+	d.Log.Info("handing over the replicas and the vote; another signal ends the wait", zap.Duration("limit", d.flags.StopWait))
+	if err := d.waitForNode(context.Background(), signals); err != nil {
+		return fmt.Errorf("%w; keep %s if you can, for the cluster may still need it. "+
+			"Start new nodes before old ones stop, and allow enough -stop-wait (now %v)", err, d.flags.Config.Dir, d.flags.StopWait)
+	}
+	return nil
+}
+
+// waitForNode calls stele.Node.WaitToStop, and interrupts it after Flags.StopWait or on a signal.
+func (d *Daemon) waitForNode(ctx context.Context, signals <-chan os.Signal) error {
 	ctx, cancel := context.WithTimeout(ctx, d.flags.StopWait)
 	defer cancel()
+
 	result := make(chan error, 1)
 	go func() { result <- d.Node.WaitToStop(ctx) }()
-	var err error
 	select {
-	case err = <-result:
+	case err := <-result:
+		return err
 	case <-signals:
 		cancel()
-		err = <-result
-	}
-	if err != nil {
-		d.Log.Warn("stopping without waiting any longer", zap.Error(err))
+		return <-result
 	}
 }

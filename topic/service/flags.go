@@ -3,7 +3,6 @@ package service
 import (
 	"cmp"
 	"flag"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/topic/admin"
 )
 
@@ -48,9 +48,8 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 		return nil, cmdline.Usagef("-drain %v: want 1ms to 7 days", o.drain)
 	}
 	if c := &o.node.Config; c.Name == "" {
-		if cmdline.Given(own, "peers") || own.Lookup("join").Value.String() != "" || len(c.InitialMembers) > 0 {
-			host, _ := os.Hostname() // finish reports an empty name
-			c.Name, _, _ = strings.Cut(host, ".")
+		if cmdline.Given(own, "peers") || own.Lookup("join").Value.String() != "" || len(c.InitialMembers) > 0 || c.Discover != nil {
+			c.Name = discovery.MachineName() // finish reports an empty name
 		} else {
 			c.Name = "a"
 			o.node.Peers = alonePeers

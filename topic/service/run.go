@@ -40,6 +40,8 @@ func Main(cfg stele.Config, setup Setup) {
 
 // Run runs a service until ctx ends, and returns nil after a clean stop. It handles no signals.
 // It first goes on serving for -stop-delay and, with -stop-wait, while its stop would cost a majority.
+// With -disposable it stops the application after the delay, and then hands over the node's data. If
+// that takes longer than -stop-wait, it returns an error.
 //
 // It adds the service's flags to f and parses args. A flag that is not given is read from its
 // variable, such as STELE_PEERS for -peers, and otherwise from cfg. STELE_TOKEN holds the admin

@@ -20,7 +20,8 @@ Node runs one node until SIGTERM or Ctrl-C; a second one aborts. All nodes get
 the same -peers, and the cluster is founded when all of them were up once.
 
 With -join in place of -peers a node with an empty directory becomes a member of
-a cluster that runs. Started again, it is still the one that it became.
+a cluster that runs. Started again, it is still the one that it became. If all
+nodes have -join, such as one DNS name, they wait until init creates the cluster.
 
 Without a token or -insecure, -http serves only probes and metrics.
 
@@ -86,6 +87,9 @@ func runNode(ctx context.Context, args []string, io console) error {
 		prepared <- err
 	}()
 	err = d.Watch(life, signals)
+	if ctx.Err() != nil && n.Config.Disposable { // the caller's way to ask for a stop
+		d.WaitToStop(life, signals)
+	}
 	fail()
 	err = errors.Join(err, <-prepared)
 	return errors.Join(err, d.Stop(signals))
