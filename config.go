@@ -19,7 +19,6 @@ import (
 
 	"github.com/stelelog/stele/internal/bufpool"
 	"github.com/stelelog/stele/internal/netaddr"
-	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -343,9 +342,6 @@ func (c Config) withDefaults() Config {
 	if c.single() {
 		c.Name = cmp.Or(c.Name, defaultName)
 	}
-	if c.discovers() && c.Name == "" {
-		c.Name = discovery.MachineName()
-	}
 	c.Cluster = cmp.Or(c.Cluster, defaultCluster)
 
 	c.Tick = cmp.Or(c.Tick, defaultTick)
@@ -387,17 +383,14 @@ func (c Config) withDefaults() Config {
 	if c.Advertise == "" {
 		c.Advertise = c.self().Addr
 	}
+	if c.Listen == "" && c.Listener == nil {
+		c.Listen = c.Advertise
+	}
 	if c.Advertise == "" && c.Transport == nil {
 		c.Advertise = c.Listen
 		if c.Listener != nil {
 			c.Advertise = c.Listener.Addr().String()
 		}
-		if c.discovers() {
-			c.Advertise = discovery.MachineAddr(c.Advertise, c.Join)
-		}
-	}
-	if c.Listen == "" && c.Listener == nil {
-		c.Listen = c.Advertise
 	}
 	return c
 }

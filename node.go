@@ -152,7 +152,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	single := cfg.single()
 	growJournal := cfg.JournalBytes == 0
 	growBallast := cfg.DiskReserve == 0
-	cfg = cfg.withDefaults()
+	cfg = cfg.withMachineDefaults().withDefaults()
 	if single {
 		var err error
 		if cfg, err = cfg.asSingle(); err != nil {
