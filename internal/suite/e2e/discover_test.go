@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -27,8 +28,8 @@ type machines struct {
 }
 
 func (m *machines) open(i int, cfg stele.Config) *stele.Node {
-	cfg.Name = fmt.Sprint("n", i)
-	cfg.Listener = m.network.Listen(cfg.Name + ":1")
+	cfg.Name = cmp.Or(cfg.Name, fmt.Sprint("n", i))
+	cfg.Listener = m.network.Listen(fmt.Sprint("n", i, ":1"))
 	cfg.Dir = "data"
 	cfg.JournalBytes = 1 << 20
 	cfg.DiskReserve = -1
@@ -205,5 +206,53 @@ func TestRollingRestartFromInitialMembersToDiscovery(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		require.Equal(t, stele.Joining, nodes[0].Readiness().Code)
+	})
+}
+
+func TestJoinAtTheAddressOfADeadMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &machines{t: t}
+		cfg := stele.Config{Join: machineAddrs("n", 3)}
+		nodes := []*stele.Node{m.open(0, cfg), m.open(1, cfg), m.open(2, cfg)}
+		_, err := nodes[0].Bootstrap(t.Context(), stele.BootstrapOptions{})
+		require.NoError(t, err)
+		serves(t, nodes)
+
+		nodes[0].Abort()
+		cfg.Name = "successor"
+		nodes[0] = m.open(0, cfg)
+		requireOneCluster(t, 15*time.Second, nodes...)
+	})
+}
+
+// The other two elect a leader, which then answers the third one's request to join.
+func TestInitialMemberMissesTheResultOfBootstrap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &machines{t: t}
+		var founder atomic.Pointer[stele.Node]
+		var healed atomic.Bool
+		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+			node := founder.Load()
+			created := node != nil && !node.Status().ClusterID.IsZero()
+			if created && !healed.Load() && addr != "n1:1" {
+				addr = "dead:1"
+			}
+			return m.dial(ctx, network, addr)
+		}
+		nodes := []*stele.Node{
+			m.open(0, stele.Config{Join: machineAddrs("n", 3), Dialer: dial}),
+			m.open(1, stele.Config{Join: []string{"n0:1"}}),
+			m.open(2, stele.Config{Join: []string{"n0:1"}, Dialer: dial}),
+		}
+		founder.Store(nodes[0])
+		_, err := nodes[0].Bootstrap(t.Context(), stele.BootstrapOptions{})
+		require.NoError(t, err)
+		requireOneCluster(t, 10*time.Second, nodes[:2]...)
+		require.Equal(t, stele.Joining, nodes[2].Readiness().Code)
+
+		healed.Store(true)
+		requireOneCluster(t, 20*time.Second, nodes...)
+		serves(t, nodes)
+		require.Len(t, nodes[2].Members(), 3)
 	})
 }
