@@ -13,7 +13,7 @@ import (
 // only to be skipped.
 func TestPrograms(t *testing.T) {
 	longtest.Skip(t)
-	for _, name := range []string{"kvstore", "pipeline", "scheduler", "singleton", "statemachine", "workqueue"} {
+	for _, name := range []string{"fleet", "kvstore", "pipeline", "scheduler", "singleton", "statemachine", "workqueue"} {
 		t.Run(name, func(t *testing.T) {
 			out, err := exec.CommandContext(t.Context(), "go", "run", "./"+name).CombinedOutput()
 			require.NoError(t, err, "%s", out)
