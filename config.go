@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/bufpool"
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -341,6 +342,9 @@ func (c Config) asSingle() (Config, error) {
 func (c Config) withDefaults() Config {
 	if c.single() {
 		c.Name = cmp.Or(c.Name, defaultName)
+	}
+	if c.discovers() && c.Name == "" {
+		c.Name = discovery.MachineName()
 	}
 	c.Cluster = cmp.Or(c.Cluster, defaultCluster)
 

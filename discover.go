@@ -1,7 +1,6 @@
 package stele
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -26,15 +25,10 @@ const (
 // discovers reports whether the node looks for its cluster, instead of having initial members.
 func (c *Config) discovers() bool { return len(c.Join) > 0 || c.Discover != nil }
 
-// withMachineDefaults gives a node that discovers its cluster the machine's name and address. It is
+// withMachineDefaults gives a node that discovers its cluster the machine's address. It is
 // apart from withDefaults, because a client has Join too and must not listen.
 func (c Config) withMachineDefaults() Config {
-	if !c.discovers() {
-		return c
-	}
-
-	c.Name = cmp.Or(c.Name, discovery.MachineName())
-	if c.Advertise == "" && c.Transport == nil {
+	if c.discovers() && c.Advertise == "" && c.Transport == nil {
 		listen := c.Listen
 		if c.Listener != nil {
 			listen = c.Listener.Addr().String()

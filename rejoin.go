@@ -90,7 +90,7 @@ func (n *Node) returnConfig(last lastView) membership.JoinerConfig {
 		for _, m := range last.others {
 			addrs = append(addrs, m.Addr)
 		}
-		return addrs
+		return append(addrs, n.discovery.Recent(n.ctx)...)
 	}
 	return cfg
 }

@@ -60,7 +60,7 @@ func (g *Genesis) Bootstrap(ctx context.Context, expect int, discover func(conte
 		var jitter [1]byte
 		g.cfg.Random(jitter[:])
 		pause := g.cfg.RoundEvery/2 + g.cfg.RoundEvery*time.Duration(jitter[0])/256
-		if err := clock.Sleep(ctx, g.cfg.Clock, pause, g.adopted); err != nil {
+		if err := clock.Sleep(ctx, g.cfg.Clock, pause, nil); err != nil {
 			return false, raftlog.Retry(fmt.Errorf("membership: this call has not created a cluster: %v: %w", obstacle, err))
 		}
 	}
@@ -69,6 +69,10 @@ func (g *Genesis) Bootstrap(ctx context.Context, expect int, discover func(conte
 
 // attempt runs the protocol once. It returns nil if it has created the cluster.
 func (g *Genesis) attempt(ctx context.Context, expect int, discover func(context.Context) ([]string, error)) error {
+	g.mu.Lock()
+	nonce := g.cfg.Nonce // Renew changes it
+	g.mu.Unlock()
+
 	addrs, incomplete := discover(ctx)
 	first, err := g.survey(ctx, slices.Concat([]string{g.cfg.Addr()}, addrs))
 	if err != nil {
@@ -77,7 +81,7 @@ func (g *Genesis) attempt(ctx context.Context, expect int, discover func(context
 	if incomplete != nil {
 		return incomplete // a member may be among the missing addresses
 	}
-	if first[0].nonce != g.cfg.Nonce {
+	if first[0].nonce != nonce {
 		return fmt.Errorf("this node advertises %s, where %s responds", g.cfg.Addr(), first[0].name)
 	}
 
@@ -94,13 +98,13 @@ func (g *Genesis) attempt(ctx context.Context, expect int, discover func(context
 		return err
 	}
 
-	founding := &Founding{Founder: g.cfg.Nonce, Members: chooseFounders(first[0], nodes)}
+	founding := &Founding{Founder: nonce, Members: chooseFounders(first[0], nodes)}
 	g.cfg.Random(founding.ClusterID[:])
 	if err := g.commit(ctx, nodes, founding); err != nil {
 		return err
 	}
 
-	g.offer(ctx, Ask{Name: g.cfg.Name, Nonce: g.cfg.Nonce}, founding)
+	g.offer(ctx, Ask{Name: g.cfg.Name, Nonce: nonce}, founding)
 	return nil
 }
 
@@ -163,14 +167,14 @@ func (g *Genesis) commit(ctx context.Context, nodes []candidate, founding *Found
 	defer g.reserving.Store(false)
 
 	for _, c := range nodes {
-		if _, err := g.send(ctx, c.addr, reservation{founder: g.cfg.Nonce, token: c.token}.encode()); err != nil {
+		if _, err := g.send(ctx, c.addr, reservation{founder: founding.Founder, token: c.token}.encode()); err != nil {
 			return fmt.Errorf("reserve %s: %w", c.name, err)
 		}
 	}
 
 	joined := false
 	err := g.update(func(m *Member) (changed bool) {
-		if joined = m.State.Belongs(); !joined {
+		if joined = m.State.Belongs() || m.State.Renounced; !joined {
 			m.State.Adopted = founding
 		}
 		return !joined
@@ -187,6 +191,12 @@ func (g *Genesis) handleReservation(req []byte) ([]byte, error) {
 	q, err := decodeReservation(req)
 	if err != nil {
 		return nil, decodeError(Method, err)
+	}
+
+	// After Renew, the directory holds data that only its former cluster can judge.
+	if s := g.State(); s.Renounced && !s.Belongs() {
+		return nil, raftlog.Retry(fmt.Errorf("%s waits to join a cluster that it has known; "+
+			"only if that is lost, move its directory away and restart it", g.cfg.Name))
 	}
 
 	var self candidate

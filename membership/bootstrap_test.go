@@ -249,6 +249,7 @@ func TestBootstrapNamesItsObstacle(t *testing.T) {
 		"found 2 of the 3 expected nodes (a; b)": func(c *GenesisConfig) { c.Observer = true },
 		"c (c) has initial members":              func(c *GenesisConfig) { c.Peers = three },
 		"another segment size":                   func(c *GenesisConfig) { c.Cluster = "other" },
+		"a cluster that it has known":            func(c *GenesisConfig) { c.State.Renounced = true },
 		"two nodes have the name":                func(c *GenesisConfig) { c.Name = "B" },
 		"c advertises b, where b responds":       func(c *GenesisConfig) { c.Addr = func() string { return "b" } },
 		"nowhere: no response":                   func(c *GenesisConfig) { c.Addr = func() string { return "nowhere" } },
