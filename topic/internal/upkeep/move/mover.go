@@ -391,6 +391,7 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
 	f.replacesLost = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
 
+	accepted := false
 	presentTicks := mv.Env.PresentTicks()
 	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
 	for _, p := range s.Progress {
@@ -406,9 +407,11 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		default:
 			if slices.Contains(s.Conf.Voters, p.Replica) && responding {
 				f.successor = true
+				accepted = accepted || mv.liveness(local.NodeOf(place, p.Replica)).Impairment != metastore.DiskFull
 			}
 		}
 	}
+	f.declined = f.successor && !accepted
 	return f
 }
 

@@ -23,8 +23,10 @@ import (
 //	              {A B N}             finish the move in the metadata
 //	none          {A B N}             none; O's node detaches its replica
 //
-// With a single replica, N first becomes a second voter, then takes over, and then O is
-// removed. If the destination dies or drains, the learner is removed and the move canceled.
+// If O leads and is the only replica, or the others have full disks, N first becomes another
+// voter, then takes over, and then O is removed.
+//
+// If the destination dies or drains, the learner is removed and the move canceled.
 //
 // A move is canceled only while N is in no configuration. It finishes only when no quorum can
 // revert to a configuration with O (ConfSafe), because O's node then detaches it permanently.
@@ -67,6 +69,7 @@ type moveFacts struct {
 	destination  destination
 	caughtUp     bool // the new replica keeps up with the leader
 	successor    bool // another voter is responsive and could lead
+	declined     bool // all such voters have full disks, so they decline a transfer
 	replacesLost bool // the new replica's node replaces the old one's, whose disk is lost
 	contested    bool // replacesLost, but the old replica still responds
 	removal      removalFacts
@@ -132,6 +135,8 @@ func (f *moveFacts) stepOfVoter() nextStep {
 	switch {
 	case !f.isMember(old):
 		return nextStep{step: stepFinish, phase: phaseFinished, why: "the new replica has replaced the old one"}
+	case old == f.self && f.successor && !f.declined && !f.caughtUp: // the new replica may have died
+		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the old replica"}
 	case old == f.self:
 		return nextStep{
 			step:  stepTransfer,
@@ -172,6 +177,7 @@ func (f *moveFacts) stepOfLearner() nextStep {
 		return nextStep{step: stepWait, phase: phaseFills, why: "the new replica is not caught up"}
 	case f.contested:
 		return nextStep{step: stepWait, phase: phaseSwaps, why: "the node being replaced is still responding"}
+	case old == f.self && f.declined: // only the new replica can take over
 	case old == f.self && f.successor:
 		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the old replica"}
 	case old == f.self && len(f.conf.Voters) > 1:

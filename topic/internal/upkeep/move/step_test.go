@@ -47,6 +47,8 @@ func factsOf(t *testing.T, line string) *moveFacts {
 			f.contested = true
 		case "successor":
 			f.successor = true
+		case "declined":
+			f.declined = true
 		case "unsettled":
 			f.unsettled = arg()
 		case "orphans":
@@ -103,6 +105,9 @@ func TestStepOfAMove(t *testing.T) {
 		"123+4 self 1 add 4 for 3 caught contested":              "wait",
 		"123+4 self 3 add 4 for 3 caught successor":              "transfer 0",
 		"123+4 self 3 add 4 for 3 caught successor unsettled 12": "transfer 0",
+		"123+4 self 3 add 4 for 3 caught successor declined":     "change vote 4",
+		"1234 self 3 add 4 for 3 caught successor declined":      "transfer 4",
+		"1234 self 3 add 4 for 3 successor":                      "transfer 0",
 		"1234/123 self 1 add 4 for 3":                            "wait",
 		"124 self 1 add 4 for 3":                                 "finish",
 		"124 self 1 add 4 for 3 unsafe":                          "wait",
