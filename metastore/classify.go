@@ -44,7 +44,7 @@ func Classify(n needs, request []byte) {
 		n.Manage()
 	case typeGenesis, typeNoop, typeSetAddress, typeSetVersion, typeAdmit, typeAdmitUnreached, typeHeartbeats, typeMarkDead,
 		typeSetDeparture, typeRemoveMember, typeSetZone, typeSetImpairment, typeRecover, typeEndHold, typeHashState, typeStateAgreed,
-		typeStartMove, typeFinishMove, typeCancelMove, typeFinishRemoval, typeSetMoveStuck, typeChangeMember,
+		typeStartMove, typeFinishMove, typeCancelMove, typeFinishRemoval, typeSetMoveStuck, typeChangeMember, typePreferLeader,
 		typeAdmitDisposable, typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
 		n.MembersOnly()
 	}

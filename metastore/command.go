@@ -114,6 +114,8 @@ func (d *decoder) laterCommand(kind CommandType) command {
 		return finishMove{d.endMove()}
 	case typeCancelMove:
 		return cancelMove{d.endMove()}
+	case typePreferLeader:
+		return preferLeader{d.id16(), d.Uvarint32(), d.Uvarint(), raftlog.ReplicaID(d.Uvarint())}
 
 	case typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
 		return d.seed(kind)

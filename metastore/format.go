@@ -87,6 +87,7 @@ import (
 //	70 copy replicas   incarnation:id from:id           the replica count of another topic, and its minimum
 //	73 change member   as 14, then disposable(1) automatic(1) seen:id      version 8; seen: the first 16 bytes of
 //	                   the sha256 of {node departure(1) dead(1) disposable(1) automatic(1)} of all members
+//	74 prefer leader   incarnation:id partition generation replica      version 8
 //	75 admit disposable  as 11, then impairment(1)      0 none  1 never reached
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
@@ -315,6 +316,7 @@ const (
 	// typeVersion8 is not a command. The types above it require version 8.
 	typeVersion8        CommandType = 72
 	typeChangeMember    CommandType = 73
+	typePreferLeader    CommandType = 74
 	typeAdmitDisposable CommandType = 75
 )
 

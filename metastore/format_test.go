@@ -92,6 +92,7 @@ func goldenCommands() []command {
 		copyReplicas{inc(8), inc(7)},
 		changeMember{setDeparture{2, raftlog.Nonce{2}, Drains}, true, true, [16]byte{7}},
 		admitDisposable{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeAdmitDisposable, false, 0, 0, true}, 1000}, NeverReached},
+		preferLeader{inc(7), 3, 300, 16},
 	}
 }
 
