@@ -74,7 +74,7 @@ func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, q
 	case archiving.Method:
 		archiving.Classify(n, req)
 
-	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress,
+	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress, move.MethodDisk,
 		wire.MethodFill, wire.MethodFrames, wire.MethodAside:
 		n.MembersOnly()
 	}

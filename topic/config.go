@@ -113,14 +113,14 @@ type Config struct {
 	// EraseWithin is stele.Config.EraseWithin: 0, or 1 h to 10 years.
 	EraseWithin time.Duration
 	// NoBalance stops replicas from moving unless their node drains. By default they also move
-	// to nodes that join. The metadata leader's setting applies.
+	// to nodes that join, and off nearly full disks. The metadata leader's setting applies.
 	NoBalance bool
 	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt
 	// on other nodes. A negative value or NoBalance disables that. Default 15 min, or 20 s
 	// for a disposable member.
 	RebuildAfter time.Duration
-	// NoHandBack stops this node from transferring leadership back to preferred leaders. Moves
-	// may still transfer it.
+	// NoHandBack stops this node from transferring leadership back to preferred leaders and, while
+	// it leads the metadata, from evening those out. Moves may still transfer leadership.
 	NoHandBack bool
 	// Rand generates IDs. The default is the system's random source.
 	Rand func() uint64

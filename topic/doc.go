@@ -114,7 +114,7 @@
 //
 // # Moves
 //
-// Replicas move while their partition serves: when a node drains or joins, or on
+// Replicas move while their partition serves: when a node drains, joins or fills up, or on
 // [Manager.MoveReplica]. The metadata leader chooses moves with [Planned] and records each as
 // the partition's target. The partition's leader then reconfigures its group step by step.
 //
@@ -125,9 +125,11 @@
 //
 // A move is canceled if its destination drains or has been dead for two minutes, or if the
 // topic is deleted. The replicas of a dead node stay assigned to it for Config.RebuildAfter.
+// A move that delays the replacement of a disposable node is canceled at once.
 //
 // A partition's first replica is its preferred leader. Unless its node is draining, it gets
-// the leadership back once it has caught up.
+// the leadership back once it has caught up. When no replicas move, the metadata leader reorders
+// them to even out the preferred leaders.
 //
 // # Deletion
 //

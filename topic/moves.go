@@ -9,8 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -175,7 +173,11 @@ var ErrNoMajority = raftlog.Retry(errors.New("topic: the partition has no majori
 // *NoPartitionError, ErrNoReplica (Refused) if from has no replica, ErrEnoughReplicas
 // (Refused), or ErrNoMajority (Retry).
 func (m *Manager) MoveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
-	return m.perform(ctx, func(ctx context.Context) error { return m.moveReplica(ctx, at, from, to) }, "move %v from %v to %v", at, from, to)
+	// The planner may change the partition's preferred leader between the checks and the proposal.
+	retrier := request.Retrier{Clock: m.cfg.Clock, Again: request.On(metastore.ErrStale), Patience: m.cfg.CallTimeout}
+	return m.perform(ctx, func(ctx context.Context) error {
+		return retrier.Do(ctx, func() error { return m.moveReplica(ctx, at, from, to) })
+	}, "move %v from %v to %v", at, from, to)
 }
 
 func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
@@ -211,74 +213,4 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 
 	_, err = m.cfg.Meta.StartMove(ctx, request) // fails if the partition changed since the checks above
 	return err
-}
-
-// A moveScheduler starts the moves that the planner wants.
-type moveScheduler struct {
-	cfg       *Config
-	life      context.Context
-	mover     *move.Mover
-	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
-}
-
-const (
-	// planEvery is the planner's pause after a move failed to start.
-	planEvery = time.Second
-	// planAfter lets metadata changes accumulate, because planning may examine every partition.
-	planAfter = 200 * time.Millisecond
-)
-
-// run starts planned moves while this node leads the metadata. It plans after every
-// metadata change.
-func (s *moveScheduler) run() {
-	var memo planMemo
-	clock.Loop(s.life, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
-		if clock.Sleep(s.life, s.cfg.Clock, planAfter, nil) != nil {
-			return clock.Wake{}
-		}
-
-		_, changed := s.cfg.Meta.Watch()
-		leader, elected := s.cfg.Meta.Leader()
-		wake := clock.Wake{On: changed, Or: elected}
-		if leader == s.cfg.Node {
-			_, wake.After = s.lostNodes(s.cfg.Meta.Members())
-			if err := s.plan(&memo); err != nil && s.life.Err() == nil {
-				s.cfg.Logger.Debug("failed to start a replica move", zap.Error(err))
-				wake.After = planEvery
-			}
-		} else {
-			memo = planMemo{}
-		}
-		return wake
-	})
-}
-
-// plan starts the moves that are due. A move rejected as stale is planned again when the newer
-// metadata arrives.
-func (s *moveScheduler) plan(memo *planMemo) error {
-	if s.cfg.Meta.ClusterVersion() < since.Moves {
-		return nil
-	}
-
-	ctx, cancel := clock.WithTimeout(s.life, s.cfg.Clock, s.cfg.CallTimeout)
-	defer cancel()
-
-	if len(s.planned(memo)) == 0 { // the common case needs no linearizable read
-		return nil
-	}
-	if err := s.cfg.Meta.Barrier(ctx); err != nil {
-		return err
-	}
-
-	for _, p := range s.planned(memo) {
-		_, err := s.cfg.Meta.StartMove(ctx, p.MoveRequest)
-		if err != nil && !errors.Is(err, metastore.ErrStale) {
-			return fmt.Errorf("topic: move %s/%d from %v to %v: %w", p.Topic, p.Partition, p.From, p.To, err)
-		}
-		if err == nil {
-			s.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
-				zap.Stringer("from", p.From), zap.Stringer("to", p.To), zap.Stringer("for", p.Reason))
-		}
-	}
-	return nil
 }

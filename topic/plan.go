@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
 )
 
 // PlanReason is the purpose of a planned move.
@@ -14,7 +15,7 @@ type PlanReason uint8
 const (
 	// ForDrain empties a draining node.
 	ForDrain PlanReason = 1
-	// ForBalance evens out replicas across nodes and zones.
+	// ForBalance evens out replicas across nodes and zones, or relieves a nearly full disk.
 	ForBalance PlanReason = 2
 	// ForRepair adds a missing replica after a forced recovery, a raised replica count or the
 	// loss of a node.
@@ -78,6 +79,7 @@ type Plan struct {
 // A partition without a majority on live, reachable nodes does not move. Nothing moves to a
 // node that is dead, impaired or draining, or already holds the partition. A dead node keeps
 // its replicas, since it may return; a Manager rebuilds them after Config.RebuildAfter.
+// A Manager also takes account of free disk space, which Planned does not know.
 func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Plan {
 	return newPlanner(members, topics).run(limit, planPolicy{shrink: true, balance: true})
 }
@@ -104,10 +106,14 @@ type planNode struct {
 	disposable bool
 	zone       string
 	open       bool           // it may receive replicas
+	gives      bool           // balancing may take its replicas: it is open, or would be if its disk were not full
 	successor  raftlog.NodeID // the node that replaces it, or 0
 	holds      int
 	leads      int // partitions for which it is the preferred leader
 	holdsTopic map[raftlog.Incarnation]int
+	leadsTopic map[raftlog.Incarnation]int
+	disk       *move.Disk // nil if unknown
+	bytes      int64      // of the logs that it holds
 }
 
 type planPartition struct {
@@ -115,6 +121,7 @@ type planPartition struct {
 	part   *metastore.Partition
 	places []metastore.Assignment // the replicas after its move
 	busy   bool                   // a move is in progress or planned
+	bytes  int64                  // of its largest replica; 0 if it is empty or unknown
 }
 
 func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
@@ -125,6 +132,7 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 		n.drains = m.Liveness.Draining()
 		n.open = m.Liveness.TakesReplicas()
 		n.dead = m.Liveness.Down()
+		n.gives = n.open || (m.Liveness.Impairment == metastore.DiskFull && !n.departs())
 		n.zone = m.Zone
 		n.disposable = m.Liveness.Disposable
 	}
@@ -160,7 +168,11 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 func (p *planner) node(id raftlog.NodeID) *planNode {
 	n := p.byID[id]
 	if n == nil {
-		n = &planNode{id: id, holdsTopic: map[raftlog.Incarnation]int{}}
+		n = &planNode{
+			id:         id,
+			holdsTopic: map[raftlog.Incarnation]int{},
+			leadsTopic: map[raftlog.Incarnation]int{},
+		}
 		p.byID[id] = n
 	}
 	return n
@@ -191,18 +203,19 @@ func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 	}
 
 	for i, a := range pp.places {
-		p.count(t, a.Node, i, +1)
+		p.count(&pp, a.Node, i, +1)
 	}
 	p.parts = append(p.parts, pp)
 }
 
 // count adjusts the load of a node for a replica at index place. Index 0 is the preferred leader.
-func (p *planner) count(t *metastore.Topic, id raftlog.NodeID, place, by int) {
+func (p *planner) count(pp *planPartition, id raftlog.NodeID, place, by int) {
 	n := p.node(id)
 	n.holds += by
-	n.holdsTopic[t.Incarnation] += by
+	n.holdsTopic[pp.topic.Incarnation] += by
+	n.bytes += int64(by) * n.sizeOf(pp)
 	if place == 0 {
-		n.leads += by
+		n.countLeader(pp, by)
 	}
 }
 
@@ -227,8 +240,8 @@ func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why Plan
 		Reason: why,
 	})
 
-	p.count(pp.topic, from.Node, place, -1)
-	p.count(pp.topic, to, place, +1)
+	p.count(pp, from.Node, place, -1)
+	p.count(pp, to, place, +1)
 	pp.places[place] = metastore.Assignment{Node: to}
 	pp.busy = true
 	p.evacuating = p.evacuating || p.byID[from.Node].departs()
@@ -256,7 +269,7 @@ func (p *planner) repair(pp *planPartition, limit int) {
 		Reason: ForRepair,
 	})
 
-	p.count(pp.topic, to.id, len(pp.places), +1)
+	p.count(pp, to.id, len(pp.places), +1)
 	pp.places = append(pp.places, metastore.Assignment{Node: to.id})
 	pp.busy = true
 }
@@ -271,14 +284,23 @@ func (p *planner) destination(pp *planPartition, from *planNode) *planNode {
 		return to
 	}
 
-	var best *planNode
+	// A copy that does not fit would fail, so room outranks even zones.
+	if to := p.bestNode(pp, from, func(n *planNode) bool { return n.pressureWith(pp) < full }); to != nil {
+		return to
+	}
+	return p.bestNode(pp, from, func(*planNode) bool { return true })
+}
+
+// bestNode returns the best of the eligible nodes that can take the replica that leaves from, or nil.
+func (p *planner) bestNode(pp *planPartition, from *planNode, eligible func(*planNode) bool) (best *planNode) {
 	for _, n := range p.nodes {
-		if !n.open || pp.on(n.id) >= 0 {
+		if !n.open || pp.on(n.id) >= 0 || !eligible(n) {
 			continue
 		}
 		better := best == nil || cmp.Or(
 			p.stuck[n.id]-p.stuck[best.id],
 			p.crowding(pp, n, from)-p.crowding(pp, best, from),
+			int(n.pressureWith(pp)-best.pressureWith(pp)),
 			n.holds-best.holds,
 		) < 0
 		if better {
@@ -291,17 +313,12 @@ func (p *planner) destination(pp *planPartition, from *planNode) *planNode {
 // balance plans one move between nodes whose loads differ by two or more, and reports whether
 // it found one.
 func (p *planner) balance() bool {
-	var open []*planNode
-	for _, n := range p.nodes {
-		if n.open {
-			open = append(open, n)
-		}
-	}
-	least := slices.Clone(open)
-	slices.SortStableFunc(open, func(a, b *planNode) int { return cmp.Compare(b.holds, a.holds) })
+	most := slices.DeleteFunc(slices.Clone(p.nodes), func(n *planNode) bool { return !n.gives })
+	least := slices.DeleteFunc(slices.Clone(p.nodes), func(n *planNode) bool { return !n.open })
+	slices.SortStableFunc(most, func(a, b *planNode) int { return cmp.Compare(b.holds, a.holds) })
 	slices.SortStableFunc(least, func(a, b *planNode) int { return cmp.Compare(a.holds, b.holds) })
 
-	for _, from := range open {
+	for _, from := range most {
 		for _, to := range least {
 			if from.holds-to.holds < 2 {
 				break
@@ -333,8 +350,7 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 		if pp.busy || at < 0 || pp.on(to.id) >= 0 {
 			continue
 		}
-		crowdsZone := p.crowding(pp, to, from) > p.crowding(pp, from, from)
-		if crowdsZone || !p.hasQuorum(pp, -1) || p.losesDisk(pp) {
+		if to.pressureWith(pp) > roomy || !p.mayBalance(pp, from, to) {
 			continue
 		}
 
@@ -344,4 +360,11 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 		}
 	}
 	return best, place
+}
+
+// mayBalance reports whether a replica of pp may move although it need not. A partition that is losing a
+// disposable disk must stay free to replace that.
+func (p *planner) mayBalance(pp *planPartition, from, to *planNode) bool {
+	crowdsZone := p.crowding(pp, to, from) > p.crowding(pp, from, from)
+	return !crowdsZone && p.hasQuorum(pp, -1) && !p.losesDisk(pp)
 }

@@ -3,22 +3,25 @@ package topic
 import (
 	"slices"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
 )
 
 // planPolicy selects the optional parts of a plan.
 type planPolicy struct {
-	shrink  bool                   // remove surplus replicas
-	balance bool                   // spread replicas over zones and nodes
-	lost    []raftlog.NodeID       // dead nodes whose replicas are rebuilt
-	stuck   map[raftlog.NodeID]int // recent moves that got stuck, by destination
+	shrink  bool                          // remove surplus replicas
+	balance bool                          // spread replicas over zones and nodes
+	lost    []raftlog.NodeID              // dead nodes whose replicas are rebuilt
+	stuck   map[raftlog.NodeID]int        // recent moves that got stuck, by destination
+	disks   map[raftlog.NodeID]*move.Disk // of the members that have reported one
+	leaders bool                          // even out the preferred leaders
 }
 
 // run plans up to limit moves, the most urgent first.
 func (p *planner) run(limit int, policy planPolicy) Plan {
 	p.stuck = policy.stuck
+	p.noteDisks(policy.disks)
 	for _, id := range policy.lost {
 		p.node(id).lost = true
 	}
@@ -43,7 +46,7 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 	}
 
 	// Balancing would take bandwidth from an evacuation, and slots from its next moves.
-	if policy.balance && !p.evacuating {
+	if policy.balance && p.relieve(limit) && !p.evacuating {
 		p.each(p.spread, limit)
 		for p.hasSlot(limit) && p.balance() {
 		}
@@ -138,12 +141,12 @@ func (p *planner) remove(pp *planPartition, place int, why PlanReason) {
 		Reason: why,
 	})
 
-	p.count(pp.topic, from.Node, place, -1)
+	p.count(pp, from.Node, place, -1)
 	pp.places = slices.Delete(pp.places, place, place+1)
 	pp.busy = true
 	p.evacuating = p.evacuating || p.byID[from.Node].departs()
 	if place == 0 {
-		p.byID[pp.places[0].Node].leads++
+		p.byID[pp.places[0].Node].countLeader(pp, +1)
 	}
 }
 
@@ -153,98 +156,13 @@ func (p *planner) spread(pp *planPartition, limit int) {
 	for place, a := range slices.Backward(pp.places) {
 		from := p.byID[a.Node]
 		crowding := p.crowding(pp, from, from)
-		if crowding == 0 || !from.open || !p.mayStart(pp, limit) || p.losesDisk(pp) {
+		if crowding == 0 || !from.gives || !p.mayStart(pp, limit) {
 			continue
 		}
-		if to := p.destination(pp, from); to != nil && p.crowding(pp, to, from) < crowding {
+
+		fits := func(n *planNode) bool { return n.pressureWith(pp) < full && p.mayBalance(pp, from, n) }
+		if to := p.bestNode(pp, from, fits); to != nil && p.crowding(pp, to, from) < crowding {
 			p.move(pp, place, to.id, ForBalance)
 		}
 	}
-}
-
-// planMemo lets the planner skip topics that needed no move and have not changed.
-// Apart from load balance, whether a partition needs a move depends only on its
-// topic, the members and the policy.
-type planMemo struct {
-	cursor  metastore.TopicCursor
-	settled bool // the last plan was empty, with no move in progress
-	members []metastore.Member
-	policy  planPolicy
-}
-
-// planned returns the moves to start now.
-func (s *moveScheduler) planned(memo *planMemo) []PlannedMove {
-	meta := s.cfg.Meta
-	changes, _ := meta.TopicChanges(&memo.cursor)
-	members := s.members()
-	policy := planPolicy{shrink: meta.ClusterVersion() >= since.Resizing, balance: !s.cfg.NoBalance}
-	policy.lost, _ = s.lostNodes(members)
-	policy.stuck = s.mover.StuckMoves()
-
-	if memo.holdsFor(members, policy) && needNoMoves(changes, members, policy) && (!policy.balance || s.balanced(members)) {
-		return nil
-	}
-
-	p := newPlanner(members, meta.Topics())
-	moves := p.run(metastore.MaxMoves, policy).Moves
-	memo.settled = len(moves)+p.inProgress == 0
-	memo.members = members
-	memo.policy = policy
-	return moves
-}
-
-// members returns the members, with every learner marked as an observer: neither has a vote that
-// could keep it from leaving.
-func (s *moveScheduler) members() []metastore.Member {
-	learners := s.cfg.Meta.GroupStatus().Conf.Learners
-	members := slices.Clone(s.cfg.Meta.Members())
-	for i := range members {
-		if slices.Contains(learners, members[i].Replica) {
-			members[i].Liveness.Observer = true
-		}
-	}
-	return members
-}
-
-// holdsFor reports whether the last plan was settled, and made for the same members and policy.
-func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bool {
-	return memo.settled && memo.policy.shrink == policy.shrink && slices.Equal(memo.policy.lost, policy.lost) &&
-		slices.EqualFunc(memo.members, members, func(a, b metastore.Member) bool {
-			a.Liveness.Stamp = b.Liveness.Stamp // ignore heartbeats
-			return a == b
-		})
-}
-
-// needNoMoves reports whether the changed topics need no move, except for load balance.
-func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, policy planPolicy) bool {
-	var topics []metastore.Topic
-	for _, c := range changes {
-		if c.New != nil {
-			topics = append(topics, *c.New)
-		}
-	}
-
-	p := newPlanner(members, topics)
-	if policy.balance {
-		p.each(p.spread, metastore.MaxMoves)
-	}
-	policy.balance = false
-	return len(p.run(metastore.MaxMoves, policy).Moves)+p.inProgress == 0
-}
-
-// balanced reports whether the members that accept replicas differ by at most one.
-func (s *moveScheduler) balanced(members []metastore.Member) bool {
-	var loads []uint64
-	for _, member := range members {
-		if !member.Liveness.TakesReplicas() {
-			continue
-		}
-		replicas, _, err := s.cfg.Meta.Load(member.Node)
-		if err != nil {
-			return false
-		}
-		loads = append(loads, replicas)
-	}
-
-	return len(loads) == 0 || slices.Max(loads)-slices.Min(loads) < 2
 }

@@ -14,7 +14,7 @@ import (
 
 // placedOn returns a partition whose replica IDs equal their node IDs.
 func placedOn(index int, nodes ...int) metastore.Partition {
-	p := metastore.Partition{Index: uint32(index)}
+	p := metastore.Partition{Index: uint32(index), Group: raftlog.GroupID(index)}
 	for _, n := range nodes {
 		p.Replicas = append(p.Replicas, metastore.Assignment{Replica: raftlog.ReplicaID(n), Node: raftlog.NodeID(n)})
 	}

@@ -63,14 +63,7 @@ func (m *Manager) UpdateTopic(ctx context.Context, name string, change func(*met
 
 // retention fills in the size and retention fields of s.
 func (r *replica) retention(s *PartitionStatus) {
-	segments, err := r.Group.Log().Segments()
-	if err != nil {
-		return
-	}
-	for i := range segments {
-		s.LogBytes += segments[i].Bytes
-	}
-
+	s.LogBytes = r.LogBytes()
 	if why := r.Retains.Load(); why != nil && r.Leads() {
 		s.RetentionWaits = *why
 	}

@@ -53,6 +53,7 @@ func Calls() map[string]uint64 {
 		access.BrokerMethod:   4,
 		move.MethodProgress:   5,
 		archiving.Method:      6,
+		move.MethodDisk:       since.FreeSpace,
 	}
 }
 
@@ -104,6 +105,8 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return m.forwarded.Collect(ctx, from, req)
 	case method == move.MethodProgress:
 		return append(wire.ResponseHead(0), m.mover.Progress()...), nil
+	case method == move.MethodDisk:
+		return append(wire.ResponseHead(0), m.mover.LocalDisk()...), nil
 	case method == access.BrokerMethod:
 		return m.brokerReport().Encode(), nil
 	case method == archiving.Method:

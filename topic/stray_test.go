@@ -72,7 +72,7 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 		} {
 			asked := 0
 			for _, method := range topic.CallsHandled() {
-				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || method == "topic.moves" || method == "topic.archive" || f.only != nil && !slices.Contains(f.only, method) {
+				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || method == "topic.moves" || method == "topic.disk" || method == "topic.archive" || f.only != nil && !slices.Contains(f.only, method) {
 					continue // those name no partition
 				}
 				batch := rig.Encode(topic.BatchInfo{Incarnation: f.life}, someTime, rig.Record("strange"))

@@ -131,7 +131,7 @@ func CallsHandled() (names []string) {
 	for name := range (&Manager{}).calls() {
 		names = append(names, name)
 	}
-	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect", "topic.broker", "topic.moves", "topic.archive")
+	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect", "topic.broker", "topic.moves", "topic.disk", "topic.archive")
 }
 
 // ForeignRequest returns a well-formed request of any RPC or stream method, for the given

@@ -85,6 +85,7 @@ const (
 	CheckedDepartures = 8 // a decommission starts only if the members are still as its plan saw them
 	Disposal          = 8 // members whose disks are disposable
 	LeaderBalance     = 8 // changing a partition's preferred leader
+	FreeSpace         = 8 // moves take account of the members' disks
 	FencedCommands    = 8 // state machines refuse the commands of a deposed leader
 	StateLoads        = 8 // loading existing state into an empty state machine
 )

@@ -94,6 +94,15 @@ func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 	return peers
 }
 
+// LogBytes returns the size of the replica's log, or 0 if that cannot be read.
+func (r *Replica) LogBytes() (bytes int64) {
+	segments, _ := r.Group.Log().Segments()
+	for _, s := range segments {
+		bytes += s.Bytes
+	}
+	return bytes
+}
+
 // Leads reports whether the replica is the leader.
 func (r *Replica) Leads() bool { return r.Lead.Load().Role.IsLeader() }
 

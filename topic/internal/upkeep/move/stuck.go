@@ -227,32 +227,42 @@ func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 	}
 	delete(nodes, 0)
 
+	reports := map[moveID][]progress{}
+	for _, body := range mv.callAll(nodes, MethodProgress, mv.Progress) {
+		all, err := decodeProgress(body)
+		if err != nil {
+			continue
+		}
+		for _, p := range all {
+			reports[p.moveID] = append(reports[p.moveID], p)
+		}
+	}
+	return reports
+}
+
+// callAll sends an empty request to the nodes concurrently, and returns the bodies of their responses,
+// with nil for a failed call. local responds for this node.
+func (mv *Mover) callAll(nodes map[storage.NodeID]bool, method string, local func() []byte) map[storage.NodeID][]byte {
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, pollTimeout)
 	defer cancel()
 
 	var mu sync.Mutex
-	var asking sync.WaitGroup
-	reports := map[moveID][]progress{}
+	var calls sync.WaitGroup
+	bodies := map[storage.NodeID][]byte{}
 	for node := range nodes {
-		asking.Go(func() {
+		calls.Go(func() {
 			var body []byte
 			if node == mv.Env.Node {
-				body = mv.Progress()
+				body = local()
 			} else {
-				body, _ = mv.Env.Peers.Call(ctx, node, MethodProgress, nil)
-			}
-			all, err := decodeProgress(body)
-			if err != nil {
-				return
+				body, _ = mv.Env.Peers.Call(ctx, node, method, nil)
 			}
 
 			mu.Lock()
 			defer mu.Unlock()
-			for _, p := range all {
-				reports[p.moveID] = append(reports[p.moveID], p)
-			}
+			bodies[node] = body
 		})
 	}
-	asking.Wait()
-	return reports
+	calls.Wait()
+	return bodies
 }

@@ -1,0 +1,232 @@
+package topic
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
+)
+
+// A moveScheduler starts the moves that the planner wants.
+type moveScheduler struct {
+	cfg       *Config
+	life      context.Context
+	mover     *move.Mover
+	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
+}
+
+const (
+	// planEvery is the planner's pause after a move failed to start.
+	planEvery = time.Second
+	// planAfter lets metadata changes accumulate, because planning may examine every partition.
+	planAfter = 200 * time.Millisecond
+	// disksEvery is how often the members are asked for their disk space, apart from before balancing.
+	disksEvery = 15 * time.Second
+)
+
+// run starts planned moves while this node leads the metadata. It plans after every
+// metadata change.
+func (s *moveScheduler) run() {
+	var memo planMemo
+	clock.Loop(s.life, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
+		if clock.Sleep(s.life, s.cfg.Clock, planAfter, nil) != nil {
+			return clock.Wake{}
+		}
+
+		_, changed := s.cfg.Meta.Watch()
+		leader, elected := s.cfg.Meta.Leader()
+		wake := clock.Wake{On: changed, Or: elected}
+		if leader == s.cfg.Node {
+			_, nextLost := s.lostNodes(s.cfg.Meta.Members())
+			wake.After = min(cmp.Or(nextLost, disksEvery), disksEvery)
+			if err := s.plan(&memo); err != nil && s.life.Err() == nil {
+				s.cfg.Logger.Debug("failed to start a replica move or to change a preferred leader", zap.Error(err))
+				wake.After = planEvery
+			}
+		} else {
+			memo = planMemo{}
+		}
+		return wake
+	})
+}
+
+// plan starts the moves that are due. A move rejected as stale is planned again when the newer
+// metadata arrives.
+func (s *moveScheduler) plan(memo *planMemo) error {
+	if s.cfg.Meta.ClusterVersion() < since.Moves {
+		return nil
+	}
+
+	if clock.System().Now().Sub(memo.measured) >= disksEvery {
+		s.measure(memo)
+	}
+
+	moves, leaders := s.planned(memo)
+	if len(moves)+len(leaders) == 0 { // the common case needs no linearizable read
+		return nil
+	}
+
+	// Balancing needs the disk of a node that has just joined. More urgent moves do not wait for a slow member.
+	if len(moves) > 0 && moves[0].Reason == ForBalance {
+		s.measure(memo)
+	}
+
+	ctx, cancel := clock.WithTimeout(s.life, s.cfg.Clock, s.cfg.CallTimeout)
+	defer cancel()
+	if err := s.cfg.Meta.Barrier(ctx); err != nil {
+		return err
+	}
+
+	moves, leaders = s.planned(memo)
+	for _, c := range leaders {
+		err := s.cfg.Meta.PreferLeader(ctx, c.topic.Incarnation, *c.part, c.leader)
+		if err != nil && !errors.Is(err, metastore.ErrStale) {
+			return fmt.Errorf("topic: make %v the preferred leader of %s/%d: %w", c.leader, c.topic.Name, c.part.Index, err)
+		}
+	}
+
+	for _, p := range moves {
+		_, err := s.cfg.Meta.StartMove(ctx, p.MoveRequest)
+		if err != nil && !errors.Is(err, metastore.ErrStale) {
+			return fmt.Errorf("topic: move %s/%d from %v to %v: %w", p.Topic, p.Partition, p.From, p.To, err)
+		}
+		if err == nil {
+			s.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
+				zap.Stringer("from", p.From), zap.Stringer("to", p.To), zap.Stringer("for", p.Reason))
+		}
+	}
+	return nil
+}
+
+// measure updates what is known of the members' disks.
+func (s *moveScheduler) measure(memo *planMemo) {
+	if s.cfg.Meta.ClusterVersion() < since.FreeSpace || len(s.cfg.Meta.Members()) < 2 {
+		return
+	}
+
+	disks := s.mover.Disks(memo.disks)
+	if cramped(memo.disks) || cramped(disks) {
+		memo.settled = false
+	}
+	memo.disks = disks
+	memo.measured = clock.System().Now()
+}
+
+// planMemo lets the planner skip topics that needed no move and have not changed.
+// Apart from load balance, whether a partition needs a move depends only on its
+// topic, the members and the policy.
+type planMemo struct {
+	cursor  metastore.TopicCursor
+	settled bool // the last plan was empty, with no move in progress
+	members []metastore.Member
+	policy  planPolicy
+
+	disks    map[raftlog.NodeID]*move.Disk
+	measured time.Time // monotonic
+}
+
+// planned returns the moves to start now or, once all moves have ended, the preferred leaders to change.
+func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []leaderChange) {
+	meta := s.cfg.Meta
+	changes, _ := meta.TopicChanges(&memo.cursor)
+	members := s.members()
+	policy := planPolicy{
+		shrink:  meta.ClusterVersion() >= since.Resizing,
+		balance: !s.cfg.NoBalance,
+		stuck:   s.mover.StuckMoves(),
+		disks:   memo.disks,
+		leaders: !s.cfg.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
+	}
+	policy.lost, _ = s.lostNodes(members)
+
+	if memo.holdsFor(members, policy) {
+		if len(changes) == 0 || (needNoMoves(changes, members, policy) && s.balanced(members, policy)) {
+			return nil, nil
+		}
+	}
+
+	p := newPlanner(members, meta.Topics())
+	moves = p.run(metastore.MaxMoves, policy).Moves
+	if policy.leaders && len(moves)+p.inProgress == 0 {
+		leaders = p.balanceLeaders()
+	}
+
+	memo.settled = len(moves)+p.inProgress+len(leaders) == 0
+	memo.members = members
+	memo.policy = policy
+	return moves, leaders
+}
+
+// members returns the members, with every learner marked as an observer: neither has a vote that
+// could keep it from leaving.
+func (s *moveScheduler) members() []metastore.Member {
+	learners := s.cfg.Meta.GroupStatus().Conf.Learners
+	members := slices.Clone(s.cfg.Meta.Members())
+	for i := range members {
+		if slices.Contains(learners, members[i].Replica) {
+			members[i].Liveness.Observer = true
+		}
+	}
+	return members
+}
+
+// holdsFor reports whether the last plan was settled, and made for the same members and policy.
+func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bool {
+	sameVersion := memo.policy.shrink == policy.shrink && memo.policy.leaders == policy.leaders
+	return memo.settled && sameVersion && slices.Equal(memo.policy.lost, policy.lost) && maps.Equal(memo.policy.stuck, policy.stuck) &&
+		slices.EqualFunc(memo.members, members, func(a, b metastore.Member) bool {
+			a.Liveness.Stamp = b.Liveness.Stamp // ignore heartbeats
+			return a == b
+		})
+}
+
+// needNoMoves reports whether the changed topics need no move or other leaders, except for load balance.
+func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, policy planPolicy) bool {
+	var topics []metastore.Topic
+	for _, c := range changes {
+		if c.New != nil {
+			topics = append(topics, *c.New)
+		}
+	}
+
+	p := newPlanner(members, topics)
+	if policy.leaders && p.balanceTopicLeaders() > 0 {
+		return false
+	}
+	if policy.balance {
+		p.each(p.spread, metastore.MaxMoves)
+	}
+	policy.balance = false
+	policy.disks = nil // they decide where a needed replica goes, not whether
+	return len(p.run(metastore.MaxMoves, policy).Moves)+p.inProgress == 0
+}
+
+// balanced reports whether the members that accept replicas differ by at most one in what the policy evens out.
+func (s *moveScheduler) balanced(members []metastore.Member, policy planPolicy) bool {
+	var replicas, leaders []uint64
+	for _, member := range members {
+		if !member.Liveness.TakesReplicas() {
+			continue
+		}
+		holds, leads, err := s.cfg.Meta.Load(member.Node)
+		if err != nil {
+			return false
+		}
+		replicas = append(replicas, holds)
+		leaders = append(leaders, leads)
+	}
+
+	even := func(loads []uint64) bool { return len(loads) == 0 || slices.Max(loads)-slices.Min(loads) < 2 }
+	return (!policy.balance || even(replicas)) && (!policy.leaders || even(leaders))
+}

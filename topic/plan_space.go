@@ -1,0 +1,160 @@
+package topic
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
+)
+
+// pressure is how full a disk is. A node gives up replicas from nearlyFull on, and balancing leaves
+// its destination roomy. The level in between keeps replicas from moving back and forth.
+type pressure int
+
+const (
+	roomy      pressure = iota
+	filling             // logs take over 70% of the space that they can have
+	nearlyFull          // over 80%; this includes every disk that is reported as running out
+	full                // over 95%; this includes every disk that is below its reserve
+)
+
+// pressureOf returns the pressure on a disk with that many bytes of logs. An unknown disk is roomy.
+func pressureOf(d *move.Disk, bytes int64) pressure {
+	if d == nil {
+		return roomy
+	}
+
+	switch free := d.Capacity - bytes; {
+	case free < margin(d):
+		return full
+	case free < max(d.Capacity/5, d.Reserve/2):
+		return nearlyFull
+	case free < max(d.Capacity/10*3, d.Reserve/4*3):
+		return filling
+	}
+	return roomy
+}
+
+// margin returns the bytes by which the free space of a disk may fluctuate. It is 0 for an unknown disk.
+func margin(d *move.Disk) int64 {
+	if d == nil {
+		return 0
+	}
+	return max(d.Capacity/20, d.Reserve/8)
+}
+
+// cramped reports whether disk space may affect a plan: with one more replica, some disk would not be roomy.
+func cramped(disks map[raftlog.NodeID]*move.Disk) bool {
+	var largest int64
+	used := map[*move.Disk]int64{}
+	for _, d := range disks {
+		for _, bytes := range d.Logs {
+			largest = max(largest, bytes)
+			used[d] += bytes
+		}
+	}
+
+	for _, d := range disks {
+		if pressureOf(d, used[d]+largest) > roomy {
+			return true
+		}
+	}
+	return false
+}
+
+// noteDisks works out the size of each partition, and what the nodes hold after the moves in progress.
+func (p *planner) noteDisks(disks map[raftlog.NodeID]*move.Disk) {
+	sizes := map[raftlog.GroupID]int64{}
+	for id, d := range disks {
+		p.node(id).disk = d
+		for group, bytes := range d.Logs {
+			sizes[group] = max(sizes[group], bytes)
+		}
+	}
+
+	for i := range p.parts {
+		pp := &p.parts[i]
+		pp.bytes = sizes[pp.part.Group]
+		for _, a := range pp.places {
+			n := p.byID[a.Node]
+			n.bytes += n.sizeOf(pp)
+		}
+	}
+}
+
+// sizeOf returns the bytes that a replica of pp takes on n, or would take.
+func (n *planNode) sizeOf(pp *planPartition) int64 {
+	if n.disk == nil {
+		return pp.bytes
+	}
+	return cmp.Or(n.disk.Logs[pp.part.Group], pp.bytes)
+}
+
+func (n *planNode) pressure() pressure { return pressureOf(n.disk, n.bytes) }
+
+// pressureWith returns the pressure on n if it also had a replica of pp.
+func (n *planNode) pressureWith(pp *planPartition) pressure {
+	return pressureOf(n.disk, n.bytes+pp.bytes)
+}
+
+// relieve plans moves off nearly full nodes, and reports whether all possible ones are planned. Each leaves
+// its destination under less pressure than its source was, so planning ends.
+func (p *planner) relieve(limit int) (done bool) {
+	done = true
+	sources := slices.Clone(p.nodes)
+	for p.hasSlot(limit) {
+		sources = slices.DeleteFunc(sources, func(n *planNode) bool { return !n.gives || n.pressure() < nearlyFull })
+		if len(sources) == 0 {
+			return done
+		}
+
+		// The fullest goes first each time, so that all share in a new disk.
+		slices.SortStableFunc(sources, func(a, b *planNode) int {
+			return cmp.Or(cmp.Compare(b.pressure(), a.pressure()), cmp.Compare(a.disk.Capacity-a.bytes, b.disk.Capacity-b.bytes))
+		})
+		pp, to := p.relief(sources[0])
+		if pp == nil || pp.busy {
+			done = done && pp == nil
+			sources = sources[1:]
+			continue
+		}
+		p.move(pp, pp.on(sources[0].id), to.id, ForBalance)
+	}
+	return false
+}
+
+// relief returns the largest replica that another node has room for, and that node, or nil. It returns
+// a busy partition if that is worth waiting for: small replicas that left in its place would come back.
+func (p *planner) relief(from *planNode) (best *planPartition, to *planNode) {
+	worth := func(pp *planPartition) int64 {
+		if pp.busy {
+			return from.sizeOf(pp)/2 - 1
+		}
+		return from.sizeOf(pp)
+	}
+
+	for i := range p.parts {
+		pp := &p.parts[i]
+		if pp.on(from.id) < 0 || (best != nil && worth(pp) <= worth(best)) {
+			continue
+		}
+
+		// An empty replica frees nothing, but on a full disk it cannot take writes.
+		helps := pp.bytes > 0 || from.pressure() == full
+		stuck := pp.part.Target != nil && pp.part.Target.Stuck
+		if !helps || stuck || !pp.topic.State.Kept() {
+			continue
+		}
+
+		// Without the margin, two nodes at the same threshold would pass a replica back and forth.
+		fits := func(n *planNode) bool {
+			return pressureOf(n.disk, n.bytes+pp.bytes+margin(n.disk)) < from.pressure() && p.mayBalance(pp, from, n)
+		}
+		if n := p.bestNode(pp, from, fits); n != nil {
+			best = pp
+			to = n
+		}
+	}
+	return best, to
+}
