@@ -96,14 +96,15 @@ type Config struct {
 	// bootstrapped. Set it on every initial member.
 	InitialState InitialState
 
-	// NoRebalance disables the moves that spread replicas evenly over nodes and zones, and also
-	// RebuildAfter. Replicas still move off a decommissioned node, and are added and removed to
+	// NoRebalance disables the moves that spread replicas evenly over nodes and zones or relieve
+	// full disks, and also RebuildAfter. Replicas still move off a decommissioned node, and are added and removed to
 	// match a topic's replica count. The metadata leader's value applies, so set it on all
 	// nodes or on none.
 	NoRebalance bool
 	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt on
 	// spare nodes, at most eight at a time: 1 s or more, or negative to disable it. The
-	// metadata leader's value applies. It requires cluster version 4. Default 15 min.
+	// metadata leader's value applies. It requires cluster version 4. Default 15 min, or 20 s
+	// if the dead node is Disposable.
 	RebuildAfter time.Duration
 	// Zone names the node's failure domain, such as a rack or an availability zone, with
 	// the same characters as Name. The replicas of a partition are spread over as many
@@ -112,7 +113,8 @@ type Config struct {
 	Zone string
 	// NoLeaderRebalance disables the return of leadership to each partition's preferred leader,
 	// the first of its Replicas. By default, leadership returns a few partitions at a time,
-	// once that replica has been healthy for a while. Set it on all nodes or on none.
+	// once that replica has been healthy for a while, and from cluster version 8 the preferred
+	// leaders are evened out over the nodes. Set it on all nodes or on none.
 	NoLeaderRebalance bool
 
 	// Advertise is the address at which other nodes reach this one. The default is its address
