@@ -85,8 +85,12 @@ func (n *Node) readLastView(state membership.State) lastView {
 // returnConfig configures a joiner that also tries the nodes that have contacted this one, and the last known members.
 func (n *Node) returnConfig(last lastView) membership.JoinerConfig {
 	cfg := n.joinerConfig(nil)
+	discovered := cfg.Known
 	cfg.Known = func() []string {
 		addrs := n.net.Addrs()
+		if discovered != nil {
+			addrs = append(addrs, discovered()...)
+		}
 		for _, m := range last.others {
 			addrs = append(addrs, m.Addr)
 		}
