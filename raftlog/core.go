@@ -156,6 +156,7 @@ type Core struct {
 	disk        DiskState
 	resignation resignation
 	voteDelay   voteDelay
+	suspect     bool // its node avoids leadership; see suspect.go
 
 	unjournaled unjournaledCommit
 
@@ -167,6 +168,7 @@ type Core struct {
 
 	ticks          int
 	leaderHeard    int    // tick of the last message from a leader, or 0
+	lastLed        int    // last tick as leader, or 0
 	dirty          bool   // raft was called since the last Ready was taken
 	status         Status // as last returned by Effects
 	statusReported bool
@@ -387,6 +389,10 @@ func (c *Core) Tick() {
 }
 
 func (c *Core) afterTick() {
+	if c.isLeader() {
+		c.lastLed = c.ticks
+	}
+
 	c.forgetLeader()
 	c.advanceResignation()
 	c.proposeInternal()
@@ -447,11 +453,17 @@ func (c *Core) admits(m *pb.Message) bool {
 		// Replication to that follower would stop.
 		return m.GetReject() || m.GetIndex() != 0 || Term(m.GetTerm()) > c.hard.Term
 	case pb.MsgVoteResp, pb.MsgPreVoteResp:
+		if m.GetType() == pb.MsgPreVoteResp && !m.GetReject() && c.yieldsElection() {
+			return false
+		}
 		// A stalled replica must not win, but a rejection may carry a higher term.
 		return m.GetTerm() != 0 && (c.disk != DiskStalled || m.GetReject())
 	case pb.MsgHeartbeatResp, pb.MsgReadIndexResp:
 		return m.GetTerm() != 0 // raft drops those from outside its configuration
 	case pb.MsgTimeoutNow:
+		if c.suspect {
+			return false // it could not replicate
+		}
 		// It skips pre-vote, so a stale one would be disruptive. Accept it only from the
 		// current leader, and only with a healthy disk.
 		return from == c.status.Leader && Term(m.GetTerm()) == c.hard.Term && c.disk == DiskGood

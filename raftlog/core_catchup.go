@@ -1,6 +1,8 @@
 package raftlog
 
 import (
+	"slices"
+
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
@@ -41,6 +43,13 @@ func (b *behind) note(r ReplicaID, now, every int) {
 	}
 	b.reported = append(b.reported, behindReport{r, now})
 	b.pending = append(b.pending, r)
+}
+
+// awaitsSnapshot reports whether the leader has lately found that follower r needs a snapshot.
+func (c *Core) awaitsSnapshot(r ReplicaID) bool {
+	return slices.ContainsFunc(c.behind.reported, func(b behindReport) bool {
+		return b.replica == r && c.ticks-b.at <= 2*behindEvery*c.opts.ElectionTicks
+	})
 }
 
 // findBehind finds the followers that need a snapshot, if raft has requested one.

@@ -54,16 +54,21 @@ func (c *Core) heardRecently(r ReplicaID) bool {
 
 // quorum reports whether this replica and those for which ok is true are a quorum.
 func (c *Core) quorum(ok func(ReplicaID) bool) bool {
+	return isQuorum(c.conf, func(r ReplicaID) bool { return r == c.self || ok(r) })
+}
+
+// isQuorum reports whether the replicas for which ok is true are a quorum of conf.
+func isQuorum(conf ConfState, ok func(ReplicaID) bool) bool {
 	majority := func(voters []ReplicaID) bool {
 		n := 0
 		for _, r := range voters {
-			if r == c.self || ok(r) {
+			if ok(r) {
 				n++
 			}
 		}
 		return n > len(voters)/2
 	}
-	return majority(c.conf.Voters) && (!isJoint(c.conf) || majority(c.conf.VotersOutgoing))
+	return majority(conf.Voters) && (!isJoint(conf) || majority(conf.VotersOutgoing))
 }
 
 // heardWhileAsleep records a contact with the node of r that happened the given number of ticks

@@ -171,6 +171,23 @@
 // milliseconds per sync stays below StallTimeout and moves no leadership. A false alarm
 // costs one transfer per leadership.
 //
+// # Stalled replication
+//
+// A network may lose appends and still carry heartbeats. A follower that responds, waits
+// neither for its disk nor for a snapshot, and acknowledges nothing new for 10 s (or five
+// election timeouts, if that is longer) is stalled. Host.ReplicationStalls lists it after
+// three times as long.
+//
+// A leader that cannot commit because of such followers waits one more second per MiB of
+// uncommitted entries, up to ten. Its node then becomes suspect. The leader resigns if the
+// other voters can elect one of themselves that is not suspect. Each resignation quadruples
+// the extra wait, so that a large entry on a slow link commits in the end.
+//
+// A suspect node keeps the leaderships in which it still commits. It declines transfers, and
+// wins an election only if no other replica has within six election timeouts. After a minute,
+// it starts to send probes of Config.MaxMessageBytes in ClassBulk. It is suspect until they
+// reach a quorum, or until it restarts.
+//
 // # Loss of a majority
 //
 // A group makes no progress without a majority. An operator can force one replica to

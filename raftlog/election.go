@@ -88,6 +88,9 @@ type contact struct {
 	caughtUp int   // tick, or -1 if it has not caught up yet
 	match    Index // highest index that it acknowledged in this term
 	indirect bool  // it has not responded since the leader resumed heartbeats after being idle
+
+	hints  uint64 // of its last response to a heartbeat
+	waited int    // ticks for which it has been receptive and lacked entries, since match rose
 }
 
 func (k *contacts) reset() { k.peers = k.peers[:0] }
@@ -123,8 +126,15 @@ func (k *contacts) heard(c *Core, m *pb.Message) {
 	p.indirect = false
 	c.deferredTicks = 0
 
+	if !ack {
+		p.hints = m.GetRejectHint()
+	}
 	if !ack || m.GetReject() {
 		return
+	}
+
+	if Index(m.GetIndex()) > p.match {
+		p.waited = 0
 	}
 	p.match = max(p.match, Index(m.GetIndex()))
 	if p.match >= c.last {

@@ -35,6 +35,8 @@ type Host struct {
 	ticks    atomic.Int64                  // loop.ticks, for other goroutines
 	opened   atomic.Uint64                 // number of groups that were assigned to a shard
 
+	replicationStalls atomic.Pointer[[]ReplicationStall] // nil if there are none
+
 	ending  atomic.Bool   // shutdown has begun
 	stop    chan struct{} // closed to stop the loop
 	ended   chan struct{} // closed when shutdown is complete

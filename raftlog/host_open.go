@@ -375,6 +375,7 @@ func (l *loop) install(g *Group) error {
 	l.h.mu.Unlock()
 
 	g.loop.core.SetDisk(l.disk)
+	g.loop.core.suspect = l.suspects.group != nil
 	l.touch(g)
 	return nil
 }

@@ -35,6 +35,9 @@ type loop struct {
 
 	shortageTicks int // for which the store has lacked descriptors or space
 
+	suspects suspects
+	stalls   []ReplicationStall // found so far in this tick
+
 	groups        []*Group // open
 	ticks         int
 	removalChecks map[ReplicaID]int // tick of the last call to Config.Removed for each unknown sender
@@ -106,6 +109,7 @@ func newLoop(h *Host) *loop {
 		leaving:       map[ReplicaID]*leaving{},
 		byID:          map[GroupID]*Group{},
 		prewriting:    map[*Group]int{},
+		suspects:      suspects{peers: map[NodeID]int{}},
 	}
 	l.shards.all = newShards(&h.cfg, l.out)
 
@@ -194,6 +198,8 @@ func (l *loop) tick() {
 		return !s.listed
 	})
 
+	l.watchSuspects()
+	l.publishStalls()
 	l.runReviews()
 	l.sendPings(l.links.enabled && l.ticks%l.h.cfg.HeartbeatTicks == 0)
 }
@@ -348,6 +354,7 @@ func (l *loop) message(m inboundMessage) {
 		return
 	}
 
+	l.noteSuspect(g, m.node, m.m)
 	if !g.loop.sleepsThrough(m.m) {
 		l.touch(g)
 		l.noteReceived(g, m.m)

@@ -13,6 +13,10 @@ func (l *loop) transfer(g *Group, to ReplicaID, t *transfer) {
 		t.done <- Retry(ErrClosed)
 		return
 	}
+	if _, suspect := l.suspects.peers[g.node(to)]; suspect && g.loop.leading {
+		t.done <- errSuspectTarget // an attempt would pause writes for an election timeout
+		return
+	}
 
 	l.wake(g)
 	if err := g.loop.core.Transfer(to); err != nil {
@@ -121,6 +125,8 @@ func (l *loop) notice(n inboundNotice) {
 	switch core := g.loop.core; {
 	case n.kind == noticeChecksum, n.kind == noticeConflict, n.kind == noticeHalted:
 		l.historyNotice(n)
+	case n.kind == noticeProbe, n.kind == noticeProbed:
+		l.probeNotice(n)
 	case n.kind == noticeBehind:
 		l.touch(g)
 		if core.NeedsSnapshot(n.from, n.term, n.start) && g.onBehind != nil {

@@ -85,6 +85,10 @@ func (p *piggyback) withholds() bool {
 
 // send sends a message of g to node, unless it can be withheld.
 func (l *loop) send(g *Group, node NodeID, m *pb.Message) {
+	if hasHints(m) {
+		l.addHints(g, m)
+	}
+
 	withhold := false
 	if g.id != MetadataGroup {
 		switch m.GetType() {

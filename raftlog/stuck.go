@@ -11,18 +11,28 @@ const stuckElections = 3
 // commitWatch finds out whether a leader is stuck.
 type commitWatch struct {
 	commit Index
-	ticks  int // since the commit index changed or a proposal was first pending
+	ticks  int // for which the leader has had uncommitted entries and the same commit index
 
 	// The leader of term is stuck while its commit index is below until.
 	term  Term
 	until Index
+
+	// For resignIfStalled.
+	timeout      int // ticks
+	resignations int // recent ones
+	resignedAt   int // tick of the last
 }
 
 // watchCommits is called for each tick of g.
 func (l *loop) watchCommits(g *Group) {
 	w := &g.loop.commitWatch
 	core := g.loop.core
-	waiting := len(g.loop.proposals) > 0 && core.isLeader() && core.last > w.commit
+	leads := core.isLeader() && core.failed == nil
+	if leads {
+		l.watchFollowers(g)
+	}
+
+	waiting := leads && core.last > w.commit
 	if !waiting || w.commit != core.hard.Commit {
 		w.commit = core.hard.Commit
 		w.ticks = 0
@@ -30,7 +40,10 @@ func (l *loop) watchCommits(g *Group) {
 	}
 
 	w.ticks++
-	if w.ticks < stuckElections*core.opts.ElectionTicks || g.id == MetadataGroup || g.loop.isStuck() {
+	l.resignIfStalled(g)
+
+	holdsProposals := len(g.loop.proposals) > 0 && g.id != MetadataGroup
+	if !holdsProposals || w.ticks < stuckElections*core.opts.ElectionTicks || g.loop.isStuck() {
 		return
 	}
 

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -27,7 +28,8 @@ import (
 // bit 0 is Reject. The first entry of a MsgApp has index + 1, and its term is
 // relative to the log term. Terms never decrease in a log, so the differences are
 // small and unsigned. Snapshots are not sent in frames. A MsgAppResp without Reject
-// may have the hint 1, which receivers may ignore (see hintNoReader).
+// may have the hint 1, which receivers may ignore (see hintNoReader). They may also ignore
+// the hint of a heartbeat or its response: bit 0 is hintBusy, and bit 1 hintSuspect.
 //
 // Notices are messages about replicas that nodes exchange outside raft. They have
 // their own frame version, which builds without notices drop:
@@ -42,9 +44,12 @@ import (
 //	3 checksum  sum is the IEEE CRC-32 of the entry's data, seeded with its term
 //	4 conflict  leader "from" does not have the entry
 //	5 halted    "from" has halted because of the entry
+//	6 probe     "from" tests whether a large frame arrives; padding follows
+//	7 probed    "from" has received a probe of "to"
 //
 // In kinds 3 to 5, start is the index of a committed entry and term is 0 (see
-// halt.go). Only kind 3 has sum.
+// halt.go). Only kind 3 has sum. In kinds 6 and 7, which releases up to 0.5.0 skip,
+// term and start are 0. Padding has kind 0, a length, and that many arbitrary bytes.
 const (
 	frameVersion  = 1
 	noticeVersion = 2
@@ -418,11 +423,14 @@ func (r *frameReader) bytes(n uint64) ([]byte, bool) {
 type noticeKind byte
 
 const (
+	noticePadding  noticeKind = 0
 	noticeBehind   noticeKind = 1
 	noticeRemoved  noticeKind = 2
 	noticeChecksum noticeKind = 3
 	noticeConflict noticeKind = 4
 	noticeHalted   noticeKind = 5
+	noticeProbe    noticeKind = 6
+	noticeProbed   noticeKind = 7
 )
 
 // notice is a message about a replica that nodes exchange outside raft.
@@ -452,6 +460,15 @@ func appendNotice(frame []byte, n notice) []byte {
 	return append(frame, b...)
 }
 
+// appendPadding appends size bytes of padding to a frame of notices. They are random, so that a
+// transport cannot compress them.
+func appendPadding(frame []byte, size int) []byte {
+	frame = binary.AppendUvarint(append(frame, byte(noticePadding)), uint64(size))
+	frame = append(frame, make([]byte, size)...)
+	_, _ = rand.Read(frame[len(frame)-size:]) // never returns an error
+	return frame
+}
+
 // readNotices decodes a frame of notices, skipping unknown kinds.
 func readNotices(frame []byte) ([]notice, error) {
 	if !isNotices(frame) {
@@ -474,7 +491,7 @@ func readNotices(frame []byte) ([]notice, error) {
 			return out, fmt.Errorf("%w: notice", errFrame)
 		}
 
-		if kind < noticeBehind || kind > noticeHalted {
+		if kind < noticeBehind || kind > noticeProbed {
 			continue
 		}
 

@@ -259,6 +259,20 @@ func TestNoticesGolden(t *testing.T) {
 	require.Equal(t, goldenNotices(), got)
 }
 
+func TestProbeNoticesGolden(t *testing.T) {
+	all := []notice{
+		{kind: noticeProbe, group: 2, from: 3, to: 4},
+		{kind: noticeProbed, group: 2, from: 4, to: 3},
+	}
+	want, err := os.ReadFile("testdata/notices-probe.v2")
+	require.NoError(t, err)
+	require.Equal(t, want, encodeNotices(all))
+
+	got, err := readNotices(appendPadding(want, 300))
+	require.NoError(t, err)
+	require.Equal(t, all, got)
+}
+
 // Unknown notice kinds and extra fields are skipped. Builds without notices drop the whole
 // frame.
 func TestNoticesOfLaterBuilds(t *testing.T) {
@@ -280,6 +294,7 @@ func TestNoticesOfLaterBuilds(t *testing.T) {
 // Property: S11
 func FuzzNotices(f *testing.F) {
 	f.Add(encodeNotices(goldenNotices()))
+	f.Add(appendPadding(encodeNotices([]notice{{kind: noticeProbe}}), 3))
 	f.Add([]byte{noticeVersion})
 	f.Add([]byte{noticeVersion, 1, 0xff, 0xff, 0xff, 0xff, 0x0f, 0})
 	f.Fuzz(func(t *testing.T, frame []byte) {
