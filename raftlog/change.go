@@ -20,7 +20,8 @@ var (
 )
 
 // ChangeID identifies a configuration change. Choose it at random, and reuse it when retrying
-// the same change.
+// the same change. Group.ChangeMembers replaces a zero ID with a random one, and then does not
+// recognize a retry.
 type ChangeID [16]byte
 
 func (id ChangeID) String() string { return hex.EncodeToString(id[:]) }

@@ -159,6 +159,7 @@ type Core struct {
 	suspect     bool // its node avoids leadership; see suspect.go
 
 	unjournaled unjournaledCommit
+	leaderStart Index // start of the leader's log, as of the last notice that this replica is behind it
 
 	// These determine Status.Readable.
 	leaderConfirmed bool  // a current leader has confirmed the commit index since the start

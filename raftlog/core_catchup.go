@@ -79,6 +79,8 @@ func (c *Core) NeedsSnapshot(leader ReplicaID, term Term, start Index) bool {
 	if !c.follows(leader, term) {
 		return false
 	}
+
+	c.leaderStart = start
 	if c.durableCommit() >= start {
 		c.ackCommitted(leader)
 		return false

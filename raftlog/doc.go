@@ -2,7 +2,8 @@
 // applies their entries to state machines that the caller supplies.
 //
 // It is a building block of a Stele node. Programs that produce and consume
-// records use package stele instead.
+// records use package stele instead. For a replicated state machine, package
+// topic/state needs far less code, and brings snapshots and membership.
 //
 // # Layers
 //
@@ -81,8 +82,10 @@
 // same reason, a replica that has applied its own removal keeps voting until the
 // removal is confirmed (Config.Removed, Host.Retire).
 //
-// A replica that is added after its group was created starts with no configuration
-// and no entries. It follows any leader, and does not campaign until it is a voter.
+// To add a replica, open it with GroupOptions.Join, add it as a learner, and promote it
+// when it has caught up, as the example does. It follows any leader, replays the log,
+// and does not campaign until it is a voter. Only a program that calls Group.TrimLog
+// needs snapshots. Status.NeedsSnapshot says that a replica waits for one.
 //
 // # Snapshots
 //

@@ -70,8 +70,8 @@ func (p *peer) HandleStream(context.Context, transport.Peer, string, transport.S
 	return errors.New("nobody streams")
 }
 
-// open starts one of three nodes. It signals changed when the leader may have changed.
-func (p *peer) open(dir string, changed chan<- struct{}) (err error) {
+// open starts a node.
+func (p *peer) open(dir string) (err error) {
 	p.dict.values = map[string]string{}
 	if p.store, err = storage.Open(storage.Config{Dir: dir, Name: p.id.String(), Cluster: "hello"}); err != nil {
 		return err
@@ -85,17 +85,12 @@ func (p *peer) open(dir string, changed chan<- struct{}) (err error) {
 	p.group, err = p.host.OpenGroup(raftlog.GroupOptions{
 		Group:   2, // group 1 is reserved for metadata
 		Replica: raftlog.ReplicaID(p.id),
-		Peers:   map[raftlog.ReplicaID]raftlog.NodeID{1: 1, 2: 2, 3: 3},
-		// The initial state, which must be the same on all listed replicas.
+		Peers:   map[raftlog.ReplicaID]raftlog.NodeID{1: 1, 2: 2, 3: 3, 4: 4},
+		// The initial state, which must be the same on all replicas.
 		Create:  &raftlog.Begin{Dir: "dictionary", Index: 1, Term: 1, Conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{1, 2, 3}}},
+		Join:    true, // a replica that it does not list waits to be added, and then replays the log
 		Machine: &p.dict,
 		State:   &raftlog.AppliedState{}, // the dictionary is not persisted, so replay the whole log
-		OnStatus: func(raftlog.Status) {
-			select {
-			case changed <- struct{}{}:
-			default: // OnStatus must not block, and a signal is already pending
-			}
-		},
 	})
 	return err
 }
@@ -106,27 +101,50 @@ func (p *peer) close(ctx context.Context) {
 	_ = p.store.Close()
 }
 
-// put proposes an entry on the leader until it is applied. Putting twice is harmless here;
-// otherwise, do not retry after ErrOutcomeUnknown.
-func put(peers []*peer, changed <-chan struct{}, entry string) (result any, err error) {
-	for {
+// catchUp waits until all acknowledged entries are applied on this node.
+func (p *peer) catchUp(ctx context.Context) error {
+	return retry(func() error {
+		_, err := p.group.ReadIndex(ctx)
+		return err
+	})
+}
+
+// put returns once an entry is durable on a majority and applied on the leader.
+func put(leader *raftlog.Group, entry string) error {
+	done := make(chan raftlog.Proposal, 1)
+	leader.Propose([]byte(entry), func(p raftlog.Proposal) { done <- p })
+
+	p := <-done
+	if p.Err == nil {
+		fmt.Println("put", entry, "size", p.Result.Value)
+	}
+	return p.Err
+}
+
+// onLeader retries f on the replica that leads.
+func onLeader(peers []*peer, f func(*raftlog.Group) error) error {
+	return retry(func() error {
 		for _, p := range peers {
-			if !p.group.Status().Role.IsLeader() {
-				continue
-			}
-			done := make(chan raftlog.Proposal, 1)
-			p.group.Propose([]byte(entry), func(p raftlog.Proposal) { done <- p })
-			r := <-done
-			if r.Err == nil || raftlog.OutcomeOf(r.Err) == raftlog.OutcomeRefused {
-				return r.Result.Value, r.Err
+			if p.group.Status().Role.IsLeader() {
+				return f(p.group)
 			}
 		}
-		<-changed
+		return raftlog.ErrRetry
+	})
+}
+
+// retry calls f until it succeeds or is refused.
+func retry(f func() error) error {
+	for {
+		if err := f(); err == nil || errors.Is(err, raftlog.ErrRefused) {
+			return err
+		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// This example replicates a state machine on three nodes over an in-memory network. Use
-// transport.NewTCP for a real one.
+// This example replicates a state machine on three nodes over an in-memory network, and adds a
+// fourth. Use transport.NewTCP for a real one.
 func Example() {
 	check := func(err error) {
 		if err != nil {
@@ -138,23 +156,30 @@ func Example() {
 	check(err)
 	defer os.RemoveAll(dir)
 
-	network, changed := transport.NewNetwork(1, nil), make(chan struct{}, 1)
+	network := transport.NewNetwork(1, nil)
 	var peers []*peer
-	for id := raftlog.NodeID(1); id <= 3; id++ {
+	for id := raftlog.NodeID(1); id <= 4; id++ {
 		p := &peer{id: id, net: network.Transport(id.String())}
-		check(p.open(filepath.Join(dir, id.String()), changed))
+		check(p.open(filepath.Join(dir, id.String())))
 		defer p.close(ctx)
 		peers = append(peers, p)
 	}
 
+	// Putting twice is harmless here; otherwise, do not retry after ErrOutcomeUnknown.
 	for _, entry := range []string{"colour=red", "colour=blue"} {
-		size, err := put(peers, changed, entry) // durable on two nodes of three
-		check(err)
-		fmt.Println("put", entry, "size", size)
+		check(onLeader(peers, func(g *raftlog.Group) error { return put(g, entry) }))
 	}
+
+	// A change that is retried with the same ID takes effect once.
+	change := func(ch raftlog.Change) {
+		check(onLeader(peers, func(g *raftlog.Group) error { return g.ChangeMembers(ctx, ch) }))
+	}
+	change(raftlog.Change{ID: raftlog.ChangeID{1}, Learners: []raftlog.ReplicaID{4}})
+	check(peers[3].catchUp(ctx))
+	change(raftlog.Change{ID: raftlog.ChangeID{2}, Voters: []raftlog.ReplicaID{4}})
+
 	for _, p := range peers {
-		_, err := p.group.ReadIndex(ctx) // waits until all acknowledged entries are applied here
-		check(err)
+		check(p.catchUp(ctx))
 		fmt.Println(p.id, "says", p.dict.get("colour"))
 	}
 	// Output:
@@ -163,4 +188,5 @@ func Example() {
 	// n1 says blue
 	// n2 says blue
 	// n3 says blue
+	// n4 says blue
 }

@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -288,6 +289,10 @@ func (g *Group) String() string { return fmt.Sprintf("%v/%v", g.id, g.replica) }
 // change of several replicas uses a joint configuration, which the current leader leaves
 // automatically. A leader cannot remove or demote itself.
 func (g *Group) ChangeMembers(ctx context.Context, ch Change) error {
+	if ch.ID == (ChangeID{}) {
+		_, _ = rand.Read(ch.ID[:]) // never returns an error
+	}
+
 	call := &changeCall{done: make(chan error, 1)}
 	if err := g.host.call(ctx, func() { g.host.loop.changeMembers(g, ch, call) }); err != nil {
 		return err

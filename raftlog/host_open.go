@@ -18,10 +18,21 @@ type GroupOptions struct {
 	// Peers maps replicas to their nodes; see Group.UpdatePeers.
 	Peers map[ReplicaID]NodeID
 	// Create, if not nil, is the initial state to use if the store does not have the replica.
-	// It is made durable before the replica can vote. For an initial member of the group,
-	// Create.Conf must list the replica. A replica that is added later starts at index 0 with
-	// no configuration, and does not campaign until it has received one from the leader.
+	// It is made durable before the replica can vote. Create.Conf lists the initial members of
+	// the group, which must all pass the same state. Create.Dir is the directory of the log
+	// within the store; the default is "groups/<Group>-<Replica>".
+	//
+	// A replica that is added later either sets Join, or passes a state with index 0 and no
+	// configuration. It then needs a snapshot; see OnBehind.
 	Create *Begin
+	// Join allows a Create that does not list the replica. Pass the same Create as the initial
+	// members did, at every start; they may set Join too. Once Group.ChangeMembers has added the
+	// replica, it replays the leader's log, and needs a snapshot only if that log was trimmed. It
+	// does not campaign until it is a voter.
+	//
+	// If such a replica is removed and opened again, its role may be RoleObserver instead of
+	// RoleRemoved, until Config.Removed confirms the removal.
+	Join bool
 	// Machine receives the committed entries. It is required.
 	Machine StateMachine
 	// State is the position of a state machine that persists its own state. The state machine
@@ -41,11 +52,12 @@ type GroupOptions struct {
 	// OnBehind, if not nil, is called when the leader reports that this replica needs entries
 	// that are no longer in the leader's log. The owner should fetch a snapshot from that node
 	// and call Host.ResetGroup; until then the call repeats periodically. It runs on the host's
-	// loop and must not block or call the host.
+	// loop and must not block or call the host. If it is nil, the host logs an error. In both
+	// cases Status.NeedsSnapshot is set.
 	OnBehind func(leader NodeID)
 	// OnStatus, if not nil, is called with the initial status and whenever the role, term,
-	// vote, leader, transferee, readability or configuration changes. It runs on the host's
-	// loop and must not block or call the host, except to propose.
+	// vote, leader, transferee, readability, configuration or need for a snapshot changes. It runs
+	// on the host's loop and must not block or call the host, except to propose.
 	OnStatus func(Status)
 	// LazyCommits promises that every caller that waits for entries on this replica calls
 	// Group.ExpectCommit or Group.ReadIndex. While none does, a follower on a host with many
@@ -66,8 +78,12 @@ func (o *GroupOptions) validate() error {
 		return Refused(fmt.Errorf("raftlog: GroupOptions: group %v, replica %v: IDs must not be 0", o.Group, o.Replica))
 	case o.Machine == nil:
 		return Refused(fmt.Errorf("raftlog: GroupOptions.Machine of %v is nil", o.Group))
-	case o.Create != nil && !beginsEmpty(o.Create) && !listed(o.Create.Conf, o.Replica):
-		return Refused(fmt.Errorf("raftlog: GroupOptions.Create of %v does not list %v", o.Group, o.Replica))
+	case o.Create != nil && (o.Create.Reset != 0 || o.Create.Log != nil):
+		return Refused(fmt.Errorf("raftlog: GroupOptions.Create of %v must not set Reset or Log", o.Group))
+	case o.Join && (o.Create == nil || len(o.Create.Conf.Voters) == 0):
+		return Refused(fmt.Errorf("raftlog: GroupOptions.Join of %v needs the initial voters in Create", o.Group))
+	case !o.Join && o.Create != nil && !beginsEmpty(o.Create) && !listed(o.Create.Conf, o.Replica):
+		return Refused(fmt.Errorf("raftlog: GroupOptions.Create of %v does not list %v, and Join is not set", o.Group, o.Replica))
 	}
 	return nil
 }
@@ -228,6 +244,7 @@ func (l *loop) busy(o *GroupOptions) bool {
 // create writes the replica's initial state to the journal.
 func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error)) {
 	begin := *o.Create
+	begin.Dir = cmp.Or(begin.Dir, fmt.Sprintf("groups/%d-%d", o.Group, o.Replica))
 	st := storage.ReplicaState{
 		Group:   o.Group,
 		Replica: o.Replica,
@@ -264,7 +281,7 @@ func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error))
 }
 
 // creationIndex is the index at which the logs of a group's initial members begin. Replicas
-// that are added later begin at 0. A log begins later only after a trim or a reset, so an empty
+// that wait for a snapshot begin at 0. A log begins later only after a trim or a reset, so an empty
 // state machine with such a log has lost its state.
 const creationIndex Index = 1
 
@@ -305,7 +322,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		if machine.Index == 0 && st.Log.Reset == 0 && st.Log.StartIndex <= creationIndex {
 			machine = &AppliedState{Index: st.Log.StartIndex, Conf: machine.Conf}
 			if len(machine.Conf.Voters) == 0 {
-				machine.Conf = st.Conf // no change was applied yet
+				machine.Conf = o.initialConf(&st)
 			}
 		}
 		g.ownState = true
@@ -326,6 +343,16 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 	return g, nil
 }
 
+// initialConf returns the configuration at the start of an untrimmed log. The store has only the
+// one at its end, which is the same until the members change. Without Join, Create is not
+// promised to be the same at every start.
+func (o *GroupOptions) initialConf(st *storage.ReplicaState) ConfState {
+	if o.Join {
+		return o.Create.Conf
+	}
+	return st.Conf
+}
+
 // recoverCore calls GroupOptions.Recover, creates the Core, and loads the entries that the state
 // machine must apply again.
 func (h *Host) recoverCore(o *GroupOptions, st storage.ReplicaState, machine *AppliedState, log *storage.Log) (*Core, error) {
@@ -344,6 +371,10 @@ func (h *Host) recoverCore(o *GroupOptions, st storage.ReplicaState, machine *Ap
 	})
 	if err != nil {
 		return nil, err
+	}
+
+	if o.Join && !listed(o.Create.Conf, o.Replica) {
+		core.removed = false // it may not have reached the entry that adds it
 	}
 
 	// Errors other than a shortage, such as corruption, fail the group when raft reads the entry.

@@ -207,8 +207,11 @@ func (l *loop) left(r ReplicaID, permanent bool) {
 // replica from the journal. The store checks p, which must prove that the replica is obsolete
 // and its ID will not be reused. Destroy returns what was deleted, even with an error.
 //
+// Only package metastore issues proofs. A program without it calls SetAside and then removes the
+// replica's directory itself. A small record of the replica then stays in the journal.
+//
 // The error matches ErrRefused if the replica does not exist (ErrUnknownReplica), p does not
-// cover it (proof.ErrRefused), or it was not detached. Other errors match ErrRetry or
+// cover it, or it was not detached. Other errors match ErrRetry or
 // ErrOutcomeUnknown. The files may then be gone already; repeat the call to update the journal.
 func (h *Host) Destroy(ctx context.Context, r ReplicaID, p proof.Proof) (storage.Destroyed, error) {
 	var st storage.ReplicaState

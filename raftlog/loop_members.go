@@ -129,7 +129,7 @@ func (l *loop) notice(n inboundNotice) {
 		l.probeNotice(n)
 	case n.kind == noticeBehind:
 		l.touch(g)
-		if core.NeedsSnapshot(n.from, n.term, n.start) && g.onBehind != nil {
+		if core.NeedsSnapshot(n.from, n.term, n.start) {
 			l.callOnBehind(g, n.node)
 		}
 	case n.kind == noticeRemoved && !core.retired && core.Failed() == nil && l.acceptsRemoval(g):
@@ -141,6 +141,14 @@ func (l *loop) notice(n inboundNotice) {
 
 // callOnBehind calls GroupOptions.OnBehind, and fails the group if it panics.
 func (l *loop) callOnBehind(g *Group, leader NodeID) {
+	if g.onBehind == nil {
+		if !g.loop.core.status.NeedsSnapshot {
+			g.logger().Error("this replica needs a snapshot, but GroupOptions.OnBehind is not set; " +
+				"a new replica can replay an untrimmed log with GroupOptions.Join")
+		}
+		return
+	}
+
 	var err error
 	func() {
 		defer recoverInto(&err, "OnBehind")

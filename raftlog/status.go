@@ -78,6 +78,9 @@ type Status struct {
 	// has not committed in its term. After a restart, it is false until the replica has heard
 	// from a current leader and has reapplied everything that it may have exposed before.
 	Readable bool
+	// NeedsSnapshot reports that the replica lacks entries that its leader's log does not have. It
+	// makes no progress until Host.ResetGroup installs a snapshot; see GroupOptions.OnBehind.
+	NeedsSnapshot bool
 
 	Conf ConfState // as of Applied; read-only
 	// ConfIndex is the index of the entry that established Conf, or 0 if it was applied before
@@ -115,7 +118,7 @@ type Progress struct {
 // changed reports whether t differs from s in a way that Effects.Status reports.
 func (s *Status) changed(t *Status) bool {
 	return s.Role != t.Role || s.Term != t.Term || s.Vote != t.Vote || s.Leader != t.Leader ||
-		s.Transferee != t.Transferee || s.Readable != t.Readable ||
+		s.Transferee != t.Transferee || s.Readable != t.Readable || s.NeedsSnapshot != t.NeedsSnapshot ||
 		s.ConfIndex != t.ConfIndex || s.ConfPending != t.ConfPending || s.ConfSafe != t.ConfSafe ||
 		s.unsettled != t.unsettled
 }
@@ -244,6 +247,7 @@ func (c *Core) basicStatus() Status {
 		ConfSafe:    c.confSafe(),
 	}
 
+	s.NeedsSnapshot = c.durableCommit() < c.leaderStart
 	s.SinceLeader = -1
 	if c.isLeader() {
 		c.unsettled(func(ReplicaID) { s.unsettled++ })
