@@ -15,8 +15,8 @@ type Outage int
 const (
 	// NoMessages loses all of the group's messages.
 	NoMessages Outage = iota
-	// NoCommits loses only the acknowledgements of entries. The leader stays and serves reads, and
-	// each write has an unknown outcome: it commits once the outage ends.
+	// NoCommits loses only the acknowledgements of entries. A leader serves reads, and may resign after
+	// 10 s. Each write has an unknown outcome: it commits once the outage ends.
 	NoCommits
 )
 
