@@ -140,6 +140,9 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	if space := n.disk.space.Load(); space != nil {
 		all = status.DiskProblems(self, *space, logBytes)
 	}
+	if stalls := p.host.ReplicationStalls(); len(stalls) > 0 {
+		all = append(all, status.StallProblems(stalls, p.meta.Members(), p.meta.Topics())...)
+	}
 	if orphaned := n.orphaned.Load(); orphaned != nil { // as of its last survey
 		all = append(all, *orphaned...)
 	}

@@ -169,6 +169,13 @@ var (
 		Title:    "The disk of node {node} is full, so it rejects writes",
 		Advice:   DiskLow.Advice,
 	}
+	ReplicationStalled = &Kind{
+		Code:     "replication_stalled",
+		Critical: true,
+		Title:    "Entries from node {node} do not reach other nodes, although its heartbeats do",
+		Advice: "Make the network between them carry large messages: check the MTU of tunnels, " +
+			"the size limits of proxies and of a custom transport, and the bandwidth. Replication then resumes by itself.",
+	}
 	RetentionHeld = &Kind{
 		Code:   "retention_held",
 		After:  time.Minute,
@@ -483,6 +490,7 @@ var Kinds = []*Kind{
 	PartitionsUnderReplicated,
 	PartitionsImpaired,
 	PartitionsLagging,
+	ReplicationStalled,
 	MoveStuck,
 	RetentionHeld,
 	CleanupFailing,

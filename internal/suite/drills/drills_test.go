@@ -40,6 +40,7 @@ var drills = slices.Concat(
 	membershipDrills,
 	disposalDrills,
 	partitionDrills,
+	replicationDrills,
 	storageDrills,
 	erasureDrills,
 	deliveryDrills,
