@@ -112,6 +112,7 @@ type program struct {
 	metrics   *prometheus.Registry
 	cues      *cues
 	bursts    bursts
+	holes     *testcluster.BlackHoles
 
 	began  time.Time
 	script []string
@@ -135,9 +136,11 @@ func runProgram(t *testing.T, seed uint64) {
 	metrics := prometheus.NewRegistry()
 	blocked := new(sync.Map)
 	cues := newCues(seed)
+	holes := new(testcluster.BlackHoles)
 	opts.Config = func(cfg *stele.Config) {
 		drawConfig(seed, cfg)
 		cues.watch(cfg)
+		cfg.Transport = holes.Wrap(cfg.Transport)
 		cfg.Metrics, cfg.Transport = metrics, testcluster.Firewall{Transport: cfg.Transport, Blocked: blocked}
 	}
 	steps := chosenSteps(t, 10+rng.IntN(10))
@@ -150,6 +153,7 @@ func runProgram(t *testing.T, seed uint64) {
 			c: c, seed: seed, load: map[int]*testcluster.Load{}, ids: map[int]stele.NodeID{}, asked: map[int]bool{},
 			out: map[int]bool{}, cut: map[int]bool{}, topics: map[string]string{}, began: time.Now(),
 			rng: rng, metrics: metrics, cues: cues, resized: map[string]bool{}, wipes: map[int]int{}, abandoned: map[disk]bool{},
+			holes: holes,
 		}
 		defer func() {
 			cues.endSlowSyncs()

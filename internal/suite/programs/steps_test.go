@@ -46,6 +46,7 @@ var programSteps = []programStep{
 	{"stall a target", 4, func(p *program) bool { return len(p.stallers()) > 0 && len(p.members(p.ill)) == 0 }, (*program).stallTarget},
 	{"take the quorum from one group at a time", 8, (*program).always, (*program).takeQuorums},
 	{"slow the journals", 3, func(p *program) bool { return p.acksWorkload() != nil && len(p.members(p.ill)) == 0 }, (*program).probeAcks},
+	{"lose large messages", 4, func(p *program) bool { return p.mayFail() && len(p.members(p.ill)) == 0 }, (*program).loseLargeMessages},
 }
 
 func (p *program) step(n int) {
