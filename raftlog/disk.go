@@ -104,7 +104,7 @@ func (l *loop) watchJournal() {
 		q.writingTicks++
 	}
 
-	l.shortageTicks++
+	l.shortageTicks += l.stride
 	if l.h.cfg.Store.Shortage() == nil {
 		l.shortageTicks = 0
 	}

@@ -138,6 +138,9 @@
 // readers may learn of a commit from the next append (GroupOptions.LazyCommits). Timeouts
 // do not change.
 //
+// A host without peers ticks only once a second while all but the metadata group sleep
+// and nothing is being written.
+//
 // Pings carry the sender's election timeout, so hosts may differ in their timing. A
 // slower host sends heartbeats and pings as often as the fastest one needs them.
 //

@@ -18,6 +18,7 @@ import (
 type loop struct {
 	h       *Host
 	ticker  clock.Ticker
+	stride  int    // its interval, in units of Config.Tick; above 1 while the host rests
 	taken   *inbox // being dispatched
 	spare   *inbox // nil while taken is set
 	written *round // taken.round, if its frames are to be acknowledged
@@ -99,6 +100,7 @@ func newLoop(h *Host) *loop {
 	l := &loop{
 		h:             h,
 		ticker:        h.cfg.Clock.NewTicker(h.cfg.Tick),
+		stride:        1,
 		spare:         newInbox(h.cfg.Loops),
 		out:           newFrameSender(h.cfg.Sender, &h.stats),
 		journal:       newJournalQueue(),
@@ -202,6 +204,7 @@ func (l *loop) tick() {
 	l.publishStalls()
 	l.runReviews()
 	l.sendPings(l.links.enabled && l.ticks%l.h.cfg.HeartbeatTicks == 0)
+	l.beginRest()
 }
 
 func (l *loop) tickGroup(g *Group, expire bool) {
@@ -275,6 +278,7 @@ func (l *loop) turn() {
 		l.catchUp.schedule()
 	}
 	l.startRound()
+	l.endRest()
 }
 
 // dispatch dispatches the contents of an inbox. It clears each item first, so that it can resume

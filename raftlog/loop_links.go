@@ -159,6 +159,10 @@ func (l *loop) sendPings(due bool) {
 		}
 	}
 	ks.lastRound.Store(&round)
+	if len(round) == 0 {
+		ks.late.Stop() // there is nothing to repeat, and a resting host is always late
+		return
+	}
 	ks.late.Reset(l.lateAfter())
 }
 
