@@ -50,7 +50,8 @@ type StewardConfig struct {
 	Tick  time.Duration // the raft group's tick interval
 	// Every is the interval between reconciliation passes. Default 1 s.
 	Every time.Duration
-	// FlushEvery is the interval at which heartbeats are written to the log. Default 5 s.
+	// FlushEvery is the interval at which heartbeats are written to the log. Default 5 s. A sole
+	// member takes twelve times as long.
 	FlushEvery time.Duration
 }
 

@@ -382,10 +382,9 @@ func (s *Steward) noteHeartbeat(m metastore.Member, newest metastore.CommandType
 		return
 	}
 
-	changesRecord := m.Liveness.Dead || m.Liveness.Newest != newest || m.Liveness.Stamp == 0
 	newAnnouncement := t.newest[m.Node] != newest // it may allow a new cluster version
 	t.noteHeartbeat(m.Node, newest, s.now())
-	if changesRecord && (newAnnouncement || !s.mu.urgent) {
+	if changesRecord(m, newest) && (newAnnouncement || !s.mu.urgent) {
 		s.mu.urgent = true
 		s.Wake()
 	}

@@ -29,7 +29,7 @@ func (s *Steward) flush(ctx context.Context) {
 	s.mu.Lock()
 	t := s.mu.leader
 	proposed := s.now()
-	if t == nil || (!s.mu.urgent && proposed-s.mu.flushed < s.cfg.FlushEvery) {
+	if t == nil || (!s.mu.urgent && proposed-s.mu.flushed < s.flushInterval(members, t)) {
 		s.mu.Unlock()
 		return
 	}
@@ -62,6 +62,23 @@ func (s *Steward) flush(ctx context.Context) {
 		return
 	}
 	t.flushed(nodes, proposed)
+}
+
+// soleFlushFactor is how many times less often a sole member records its heartbeat.
+const soleFlushFactor = 12
+
+// flushInterval returns the time between flushes. The heartbeat of a sole member is only displayed,
+// unless it changes the member's record or decides a joiner's claim to its name.
+func (s *Steward) flushInterval(members []metastore.Member, t *leaderState) time.Duration {
+	if len(members) != 1 || len(t.claims) > 0 || changesRecord(members[0], s.cfg.Newest) {
+		return s.cfg.FlushEvery
+	}
+	return soleFlushFactor * s.cfg.FlushEvery
+}
+
+// changesRecord reports whether a heartbeat of m that announces newest does more than advance a timestamp.
+func changesRecord(m metastore.Member, newest metastore.CommandType) bool {
+	return m.Liveness.Dead || m.Liveness.Newest != newest || m.Liveness.Stamp == 0
 }
 
 func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
