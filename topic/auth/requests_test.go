@@ -117,7 +117,7 @@ func (c *cluster) methodRequests() []request {
 		{"meta.propose", []byte{0, 2, 1}, members},
 		{"meta.propose", []byte{0xff, 0xff, 1}, members},
 	}
-	for _, method := range strings.Fields("link.probe fence.why member.client meta.mirror status.report topic.time topic.broker topic.collect") {
+	for _, method := range strings.Fields("link.probe link.limit link.part fence.why member.client meta.mirror status.report topic.time topic.broker topic.collect") {
 		all = append(all, request{method, nil, served})
 	}
 	methods := slices.Concat(slices.Collect(maps.Keys(topic.Calls())), slices.Collect(maps.Keys(metastore.Calls())), slices.Collect(maps.Keys(membership.Calls())),

@@ -68,7 +68,7 @@ type Config struct {
 	Report        func() status.Report
 	Problems      *problem.List               // takes those of clients
 	Disk          func() metastore.Impairment // NotImpaired, DiskFull or DiskFailing
-	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target
+	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target, and also heldResponses
 	NoRelay       bool                        // behave like a release that neither probes nor relays
 	CallTimeout   time.Duration               // the node's; calls to a silent peer end sooner
 
@@ -110,18 +110,23 @@ type Network struct {
 	relay         relay
 	joins         joinPaths
 	entrance      atomic.Pointer[string] // nil unless a client has one
+	limit         atomic.Int64           // see Limit
+	held          heldResponses
 }
 
 // New returns the Network of a node that is not yet in a cluster.
 func New(cfg Config) *Network {
 	n := &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.Problems, cfg.OnFencedPeer), prober: newProber()}
 	n.relay.held = map[relayKey]int{}
+	n.held.maxBytes = cfg.RelayBytes
+	n.held.patience = cfg.CallTimeout
 	n.joins.silent = map[string]bool{}
 	return n
 }
 
 // Close closes the transport and waits for relayed streams to end.
 func (n *Network) Close() error {
+	defer n.held.clear()
 	defer n.relay.pumps.Wait()
 	return n.Transport.Close()
 }
@@ -192,6 +197,9 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	}
 
 	answer, err := n.callCompatible(ctx, to, addr, method, req)
+	if err != nil {
+		answer, err = n.collect(ctx, to, addr, err)
+	}
 	if method == membership.Method || method == membership.MethodJoin || method == clientMethod {
 		err = explain(ctx, n.cfg.Cluster, addr, err)
 	}
@@ -240,7 +248,7 @@ func (e codedError) Unwrap() error { return e.error }
 func (e codedError) ErrorCode() string { return e.code }
 
 func (n *Network) coded(err error) codedError {
-	if e, ok := err.(codedError); ok { // by the relay
+	if e, ok := err.(codedError); ok { // by the relay, or by respond
 		return e
 	}
 	if epoch, ok := n.cfg.FencedEpoch(err); ok {
@@ -310,7 +318,7 @@ func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method st
 	if err := n.admit(ctx, from, method, req); err != nil {
 		return nil, err
 	}
-	answer, err := n.route(ctx, from, true, method, req)
+	answer, err := n.respond(ctx, from, true, method, req)
 	if err != nil {
 		return nil, n.coded(err)
 	}
@@ -333,6 +341,10 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	prefix, _, _ := strings.Cut(method, ".")
 	p := n.parts.Load()
 	switch {
+	case method == limitMethod:
+		return nil, nil
+	case method == partMethod:
+		return n.held.part(req, n.Limit())
 	case method == probeMethod && !n.cfg.NoRelay:
 		return n.answerProbe(from, direct)
 	case method == relayMethod && !n.cfg.NoRelay:

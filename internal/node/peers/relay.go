@@ -369,7 +369,7 @@ func (n *Network) accept(relay transport.Peer, e envelope) (transport.Peer, erro
 }
 
 func (n *Network) deliverCall(ctx context.Context, origin transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
-	resp, err := n.route(ctx, origin, direct, method, req)
+	resp, err := n.respond(ctx, origin, direct, method, req)
 	if err != nil {
 		return nil, codedError{err, relayedCode + n.coded(err).code}
 	}

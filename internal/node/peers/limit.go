@@ -1,0 +1,58 @@
+package peers
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/transport"
+)
+
+const (
+	// limitMethod is the call by which a node learns its transport's limit. Its request is ignored.
+	limitMethod = "link.limit"
+	// limitTimeout bounds that call on a transport that tries to deliver it.
+	limitTimeout = time.Second
+)
+
+// oversized is the request of limitMethod. It is never written, so unlike an allocation at each
+// start, it takes no memory and does not count toward the host's heap.
+var oversized [msglimit.Full + 1]byte
+
+// Limit returns the size limit of the transport's messages. It is msglimit.None before LearnLimit.
+func (n *Network) Limit() msglimit.Limit { return msglimit.Limit(n.limit.Load()) }
+
+// LearnLimit finds the size limit of a started transport. The interface has no method for that, but
+// a transport refuses an oversized call unsent, and names its limit.
+func (n *Network) LearnLimit(ctx context.Context) {
+	// The result lasts for the node's life, so it must not depend on the caller's deadline.
+	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), limitTimeout)
+	defer cancel()
+
+	// Calling itself keeps the request off the network if the transport has no limit.
+	_, err := n.Transport.Call(ctx, n.Transport.Addr(), limitMethod, oversized[:])
+	refusal, refused := errors.AsType[*transport.TooLargeError](err)
+	if member, ok := n.relayAddr(entrance); ok && !refused {
+		// A client's own address may be invalid. With an ended context, this call is not sent either.
+		cancel()
+		_, err = n.Transport.Call(ctx, member, limitMethod, oversized[:])
+		refusal, refused = errors.AsType[*transport.TooLargeError](err)
+	}
+	if !refused {
+		return
+	}
+
+	limit := msglimit.Of(refusal.Max)
+	n.limit.Store(int64(limit))
+	switch size := zap.Int("message_bytes", refusal.Max); {
+	case limit == msglimit.None:
+	case limit < msglimit.Supported:
+		n.cfg.Logger.Warn("the transport's messages are too small for some features; allow at least 1 MiB", size)
+	default:
+		n.cfg.Logger.Info("the transport limits the size of messages; writes that do not fit are refused", size)
+	}
+}
