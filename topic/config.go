@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -84,6 +85,10 @@ type Config struct {
 	// in bytes: see PartitionConfig. Default 32 MiB. Compaction uses up to twice
 	// as much for its key map, once per node.
 	MaxPendingBytes int
+	// MaxMessageBytes is the size limit of the network's requests and raft frames: 0, the default,
+	// for none, or at least 4 KiB. Some features need 1 MiB. Batches are kept within it, and a write
+	// that cannot fit is refused with a *TooLargeError. Responses may be larger.
+	MaxMessageBytes int
 	// StartupSweepWait is how long a starting node delays opening replicas while its metadata
 	// catches up and it scans the data from earlier runs. After that the scan is postponed. 1 s
 	// to 10 min. Default 1 min.
@@ -148,6 +153,8 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+func (c *Config) limit() msglimit.Limit { return msglimit.Of(c.MaxMessageBytes) }
+
 // guarded returns c with panics in its callbacks recovered and logged.
 func (c Config) guarded() Config {
 	c.OnMove = hostcall.Callback(c.Logger, "OnMove", c.OnMove)
@@ -180,6 +187,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("topic: Config.FetchWait is %v: want 10 ms to 1 min", c.FetchWait)
 	case c.MaxPendingBytes < 1 || c.MaxPendingBytes > 1<<30:
 		return fmt.Errorf("topic: Config.MaxPendingBytes is %d: want 1 to %d", c.MaxPendingBytes, 1<<30)
+	case c.MaxMessageBytes != 0 && c.MaxMessageBytes < msglimit.Min:
+		return fmt.Errorf("topic: Config.MaxMessageBytes is %d: want 0, or at least %d", c.MaxMessageBytes, msglimit.Min)
 	case c.StartupSweepWait < time.Second || c.StartupSweepWait > 10*time.Minute:
 		return fmt.Errorf("topic: Config.StartupSweepWait is %v: want 1 s to 10 min", c.StartupSweepWait)
 	case c.DeleteGrace != 0 && (c.DeleteGrace < metastore.MinDeleteGrace || c.DeleteGrace > metastore.MaxDeleteGrace):

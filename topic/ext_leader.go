@@ -157,8 +157,12 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 		return nil, raftlog.Retry(ctx.Err())
 	}
 
-	done := make(chan raftlog.Proposal, 1)
 	entry := batch.NewCommand(l.replica.Incarnation, l.id, command, l.replica.now())
+	if err := l.m.cfg.limit().CheckEntry(len(entry)); err != nil {
+		return nil, err
+	}
+
+	done := make(chan raftlog.Proposal, 1)
 	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
 
 	select {

@@ -154,6 +154,7 @@ func newManager(cfg Config) *Manager {
 	m.producers = m.newProducers()
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
 	m.sender.Problems = cfg.Problems
+	m.sender.Limit = cfg.limit()
 	m.forwarded = m.server.newForwardServer()
 	return m
 }

@@ -370,7 +370,8 @@ func (rs *restore) make(ctx context.Context) error {
 
 // appendAll restores all partitions, several at a time, and returns the first error.
 func (rs *restore) appendAll(ctx context.Context) (err error) {
-	if rs.producer, err = rs.m.producers.New(producer.Config{}); err != nil {
+	codec := rs.m.cfg.limit().CopyCodec(MaxRecordSize)
+	if rs.producer, err = rs.m.producers.New(producer.Config{Codec: codec}); err != nil {
 		return err
 	}
 	defer func() { // ctx may have ended, so wait for batches in flight with a fresh timeout

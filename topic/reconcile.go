@@ -324,6 +324,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		Partition:       a.Partition.Index,
 		Incarnation:     a.Topic.Incarnation,
 		MaxPendingBytes: rc.m.cfg.MaxPendingBytes,
+		Limit:           rc.m.cfg.limit(),
 		Clock:           stamps,
 		Builders:        &rc.m.builders,
 		OnLogStart:      func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },

@@ -205,6 +205,7 @@ func (s *server) serveFetch(ctx context.Context, r *replica, _ byte, body []byte
 		return nil, err
 	}
 
+	call.MaxBytes = s.cfg.limit().Half(call.MaxBytes)
 	wait := min(time.Duration(call.waitMillis)*time.Millisecond, s.cfg.FetchWait)
 	ctx, cancel := clock.WithTimeout(ctx, s.cfg.Clock, wait)
 	defer cancel()
@@ -264,6 +265,10 @@ func (s *server) serveSince(ctx context.Context, r *replica, _ byte, body []byte
 // call sends a request to another node and returns the undecoded response. It times out after
 // CallTimeout plus extra.
 func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, request []byte, extra time.Duration) ([]byte, error) {
+	if err := m.cfg.limit().CheckRequest(len(request)); err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
 	defer cancel()
 	response, err := m.cfg.Caller.Call(ctx, to, method, request)

@@ -72,10 +72,19 @@ func (s stager) Roll(ctx context.Context, p ext.Partition, ifDue bool) (bool, er
 	return rolled == 1, err
 }
 
-func (s stager) Load(ctx context.Context, p ext.Partition, c access.Chunk) error {
-	body := append(wire.AppendOffset(wire.AppendOffset(nil, c.From), c.To), c.Batches...)
-	_, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureLoad, Body: body, Idempotent: true})
-	return err
+func (s stager) Load(ctx context.Context, p ext.Partition, whole access.Chunk) error {
+	chunks, err := partition.CutChunk(whole, s.m.cfg.limit())
+	if err != nil {
+		return err
+	}
+
+	for _, c := range chunks {
+		body := append(wire.AppendOffset(wire.AppendOffset(nil, c.From), c.To), c.Batches...)
+		if _, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureLoad, Body: body, Idempotent: true}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s stager) Import(ctx context.Context, p ext.Partition, id ext.ID, state ext.Machine) error {

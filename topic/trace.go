@@ -92,6 +92,7 @@ func (c *Config) propagator() *trace.Propagator {
 	site := hostcall.NewSite(c.Logger, "Propagator")
 	return &trace.Propagator{
 		Meta:  c.Meta,
+		Limit: c.limit(),
 		Begin: c.Trace.internal().Begin,
 		Inject: func(ctx context.Context) (headers []Header) {
 			site.Run(func() { headers = host.Inject(ctx) })

@@ -55,4 +55,6 @@ func (m *Manager) Validate(ctx context.Context, topic string, records ...Record)
 	return nil
 }
 
-func (m *Manager) admission() admit.Rules { return admit.Rules{Validate: m.Validate} }
+func (m *Manager) admission() admit.Rules {
+	return admit.Rules{Validate: m.Validate, Limit: m.cfg.limit()}
+}

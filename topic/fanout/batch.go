@@ -6,6 +6,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	entry "github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/clustertime"
 )
 
@@ -26,8 +27,8 @@ type encoder struct {
 	out topic.BatchBuilder
 }
 
-// read merges the parent's due batches from an offset. The first is never split, and
-// sets the codec.
+// read merges the parent's due batches from an offset. The first sets the codec, and is split only
+// if it was written under a higher limit of the transport.
 func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	now, confirmed := s.env.Time.Read()
 	if !confirmed && s.link.Delay > 0 {
@@ -50,7 +51,11 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	e.out.Reset(time.Time{}) // the child stamps the batch
 	info := topic.BatchInfo{Incarnation: s.link.Child, Codec: source.Codec()}
 	limit := min(int(s.describe(s.link.Parent).Config.MaxBatchBytes), maxBytes)
-	next, whole := e.add(source, from, 2*topic.MaxBatchSize)
+	firstLimit := 2 * topic.MaxBatchSize
+	if !entry.Of(source.Bytes()).Fits(s.env.Admit.Limit) {
+		firstLimit = maxBytes
+	}
+	next, whole := e.add(source, from, firstLimit)
 	for whole && len(rest) > 0 {
 		if source, rest, err = topic.ReadBatch(rest); err != nil {
 			return batch{}, err
@@ -68,13 +73,13 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 }
 
 // add appends the records of source from an offset while the batch stays within limit
-// bytes. It returns the offset to continue at, and whether all of them fit.
+// bytes, which its first record may exceed. It returns the offset to continue at, and whether all of them fit.
 func (e *encoder) add(source topic.Batch, from storage.Offset, limit int) (next storage.Offset, whole bool) {
 	for e.in.Reset(source); e.in.Next(); {
 		if e.in.Offset() < from {
 			continue
 		}
-		if e.out.Size()+e.in.Record().Size()+batchMargin > limit {
+		if e.out.Count() > 0 && e.out.Size()+e.in.Record().Size()+batchMargin > limit {
 			return e.in.Offset(), false
 		}
 		e.out.Append(e.in.Record())

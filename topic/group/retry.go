@@ -56,7 +56,7 @@ func (c *Consumer) openDeadLetter(ctx context.Context) (*topic.Producer, error) 
 	if err != nil {
 		return nil, err
 	}
-	return c.service.topics.NewProducer(topic.ProducerConfig{})
+	return c.service.topics.NewProducer(topic.ProducerConfig{Codec: c.service.env.Admit.Limit.CopyCodec(topic.MaxRecordSize)})
 }
 
 func (c *Consumer) checkDeadLetter(ctx context.Context) error {
@@ -194,6 +194,7 @@ func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
 		}
 		limit = int(t.Config.MaxRecordBytes)
 	}
+	limit = run.service.env.Admit.Limit.Growth(&r.Record, limit)
 	_, err := run.letters.ProduceTo(ctx, run.cfg.DeadLetter, 0, deadletter.New(r.Record, from, limit))
 	return err
 }

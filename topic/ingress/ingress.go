@@ -163,6 +163,9 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 		return Delivery{}, err
 	}
 	items := buffer.Items()
+	if err := outbox.CheckSizes(s.env.Admit.Limit, items); err != nil {
+		return Delivery{}, err
+	}
 	targets := outbox.Targets(items)
 
 	self, member := s.env.Meta.Member(s.env.Node)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -221,12 +222,17 @@ func (c *call) convert(
 	info := topic.BatchInfo{Incarnation: t.Incarnation, Producer: producer, Codec: b.storedCodec(t.value(compressionType))}
 	at := c.env.Clock.Now()
 	checkTimestamp := t.timestampCheck(at.UnixMilli())
+	rules := c.env.Admit
+	rules.Limit = msglimit.None // the whole batch is checked instead, after compression
 	batch, err = conv.toNative(b, info, at, func(r *topic.Record) error {
 		if err := checkTimestamp(r); err != nil {
 			return err
 		}
-		return c.env.Admit.Check(ctx, t.Topic, *r)
+		return rules.Check(ctx, t.Topic, *r)
 	})
+	if err == nil {
+		err = c.env.Admit.Limit.CheckBatch(len(batch))
+	}
 	if err != nil {
 		return nil, 0, err
 	}

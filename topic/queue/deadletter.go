@@ -65,7 +65,8 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 			Rejected:       f.Rejected,
 			Cause:          f.Cause,
 		}
-		r := deadletter.New(flat.Read(newDecoder(record)), origin, topic.MaxRecordSize)
+		r := flat.Read(newDecoder(record))
+		r = deadletter.New(r, origin, s.env.Admit.Limit.Growth(&r, topic.MaxRecordSize))
 		if batch.Count() > 0 && batch.Size()+r.Size() > maxBytes {
 			break
 		}
@@ -73,5 +74,5 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 		span.Last = f.Mark
 	}
 
-	return span, batch.Build(topic.BatchInfo{Incarnation: target.Incarnation}), nil
+	return span, batch.Build(topic.BatchInfo{Incarnation: target.Incarnation, Codec: s.env.Admit.Limit.CopyCodec(batch.Size())}), nil
 }

@@ -128,7 +128,7 @@ func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadL
 
 // appendCopy sends a letter back without settling it.
 func (m *mailbox) appendCopy(ctx context.Context, l DeadLetter) error {
-	producer, err := m.topics.NewProducer(topic.ProducerConfig{})
+	producer, err := m.topics.NewProducer(topic.ProducerConfig{Codec: m.env.Admit.Limit.CopyCodec(l.Size())})
 	if err != nil {
 		return err
 	}
@@ -291,7 +291,7 @@ func (s *Service) batchOf(to ext.Partition, letters []pendingLetter) []byte {
 	for i := range letters {
 		b.Append(&letters[i].record)
 	}
-	return b.Build(topic.BatchInfo{Incarnation: to.Incarnation})
+	return b.Build(topic.BatchInfo{Incarnation: to.Incarnation, Codec: s.env.Admit.Limit.CopyCodec(b.Size())})
 }
 
 // retry repeats an idempotent attempt until ctx ends.

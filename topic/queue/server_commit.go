@@ -223,7 +223,7 @@ func (c *committer) gather(r *request) (batch []*request) {
 			batch = append(batch, r)
 			size = size + r.size()
 		}
-		if n == maxOps || size >= commandBytes || len(c.requests) == 0 {
+		if n == maxOps || size >= c.env.Admit.Limit.Quarter(commandBytes) || len(c.requests) == 0 {
 			return batch
 		}
 		r = <-c.requests
@@ -298,7 +298,7 @@ func (c *committer) choose(r *request) error {
 		}
 		choices = append(choices, choice{item, len(data), len(data) + len(record)})
 		data = append(data, record...)
-		if len(data) >= responseBytes {
+		if len(data) >= c.env.Admit.Limit.Quarter(responseBytes) {
 			break
 		}
 	}

@@ -205,7 +205,7 @@ func (p *parker) park(ctx context.Context, plan parkPlan) (bool, error) {
 	if plan.parking {
 		return true, p.flush(ctx, plan.queue, false)
 	}
-	tasks, err := p.readBodies(plan.delayed, p.queues[plan.queue].tooLarge)
+	tasks, err := p.readBodies(plan.delayed, p.env.Admit.Limit.Quarter(parkBytes), p.queues[plan.queue].tooLarge)
 	if err != nil || len(tasks) == 0 {
 		return false, err
 	}
@@ -240,7 +240,7 @@ func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) 
 	}
 	all := itemsOf(tasks)
 	absent := first
-	tasks, err := p.readBodies(tasks, map[storage.Offset]bool{})
+	tasks, err := p.readBodies(tasks, parkBytes, map[storage.Offset]bool{})
 	if err == nil && len(tasks) > 0 {
 		if err = p.propose(ctx, postponed.Put(p.leader.Partition().Index, parks, shelf, tasks)); err == nil {
 			return p.submit(ctx, queuestate.Op{Kind: queuestate.Parked, Queue: queue, Items: itemsOf(tasks)})
@@ -261,11 +261,11 @@ func itemsOf(tasks []queuestate.Task) []queuestate.Item {
 	return items
 }
 
-// readBodies returns a batch of the first tasks, with bodies. It adds to tooLarge those that
-// it leaves out for their size.
-func (p *parker) readBodies(tasks []queuestate.Task, tooLarge map[storage.Offset]bool) (batch []queuestate.Task, err error) {
+// readBodies returns a batch of the first tasks, with bodies, which is closed after maxBytes. It adds to
+// tooLarge those that it leaves out for their size.
+func (p *parker) readBodies(tasks []queuestate.Task, maxBytes int, tooLarge map[storage.Offset]bool) (batch []queuestate.Task, err error) {
 	var read *chunk
-	for i, size := 0, 0; i < len(tasks) && size < parkBytes; i++ {
+	for i, size := 0, 0; i < len(tasks) && size < maxBytes; i++ {
 		t := tasks[i]
 		if t.Body == "" {
 			if read.record(t.Offset) == nil {
@@ -291,6 +291,7 @@ func (p *parker) resume(ctx context.Context, plan parkPlan) (bool, error) {
 	if query.Shelf.ID == 0 {
 		return false, nil
 	}
+	query.Bytes = p.env.Admit.Limit.Half(query.Bytes) // the tasks return in one command
 	tasks, next, err := p.query(ctx, query)
 	if err != nil {
 		return false, err

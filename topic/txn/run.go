@@ -89,7 +89,8 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 	began := now()
 	output := tx.output
 	all := len(records)
-	for ; len(records) > 0 && output.Size() < runSize && now().Sub(began) < runTime; records = records[1:] {
+	limit := t.service.env.Admit.Limit
+	for ; len(records) > 0 && output.Size() < limit.Quarter(runSize) && now().Sub(began) < runTime; records = records[1:] {
 		output.Save()
 		if err := f(tx, &records[0]); err != nil {
 			output.Restore()
@@ -97,6 +98,10 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 				err = t.salvage(ctx, tx, err)
 			}
 			return nil, err
+		}
+		if len(records) < all && output.Size() > limit.Half(MaxSize) {
+			output.Restore() // this record's output may fit the transport only in a transaction of its own
+			break
 		}
 		if err := tx.Consumed(records[0]); err != nil {
 			return nil, err

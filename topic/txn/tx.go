@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
@@ -124,7 +125,8 @@ func (tx *Tx) abort(cause error) {
 //
 // The outcome of an error tells what to do:
 //
-//	Refused  The transaction is aborted: ErrFenced, group.ErrRevoked, topic.ErrTopicDeleted.
+//	Refused  The transaction is aborted: ErrFenced, group.ErrRevoked, topic.ErrTopicDeleted,
+//	         or a *topic.TooLargeError if it does not fit one message of the host's transport.
 //	Retry    It is still open: ErrBacklogFull. Call Commit again, or Abort.
 //	Unknown  If ctx ended, the commit continues. Call Commit again for the result.
 //
@@ -240,7 +242,15 @@ func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstat
 
 // decide sends a commit until it is decided or ctx ends.
 func (t *Transactor) decide(ctx context.Context, q txnstate.Request) result {
-	r, err := t.insist(ctx, q.Encode()) // sorts the items, as the response numbers them
+	body := q.Encode() // sorts the items, as the response numbers them
+
+	// Once the request is sent, only the coordinator's log can refuse it for certain.
+	limit := t.service.env.Admit.Limit
+	if err := cmp.Or(limit.CheckEntry(batch.CommandOverhead+len(body)), outbox.CheckSizes(limit, q.Items)); err != nil {
+		return result{by: t, err: err}
+	}
+
+	r, err := t.insist(ctx, body)
 	switch {
 	case permit.IsDenial(err) && !errors.Is(err, raftlog.ErrOutcomeUnknown): // no attempt reached the coordinator
 		err = raftlog.Refused(err)

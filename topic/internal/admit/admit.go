@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/record"
@@ -19,6 +20,10 @@ import (
 type Rules struct {
 	// Validate applies the application's record validator.
 	Validate func(ctx context.Context, topic string, records ...record.Record) error
+	// Limit is the size limit of the transport's messages. Features also size their batches by it.
+	Limit msglimit.Limit
+	// CompressedSize returns the size of a batch that holds only r. It is nil unless the writer compresses.
+	CompressedSize func(r record.Record) int
 }
 
 // Check returns why t does not take the records, or nil.
@@ -26,7 +31,7 @@ func (r Rules) Check(ctx context.Context, t *metastore.Topic, records ...record.
 	if err := Topic(t); err != nil {
 		return err
 	}
-	if err := Size(records, int(t.Config.MaxRecordBytes)); err != nil {
+	if err := r.Size(t, records); err != nil {
 		return err
 	}
 	if reserved.HoldsMachine(t) {
@@ -93,11 +98,19 @@ func libraryOnly(ctx context.Context, name string) error {
 	return &metastore.InvalidError{Field: "topic", Value: name, Allowed: reserved.Allowed}
 }
 
-// Size returns a *record.TooLargeError if a record exceeds limit bytes.
-func Size(records []record.Record, limit int) error {
+// Size returns a *record.TooLargeError if a record is too large for t or for the transport.
+func (r Rules) Size(t *metastore.Topic, records []record.Record) error {
+	topicMax := int(t.Config.MaxRecordBytes)
+	plainMax := r.Limit.Records(topicMax)
 	for i := range records {
-		if n := records[i].Size(); n > limit {
-			return &record.TooLargeError{Record: i, Size: n, Max: limit}
+		switch n := records[i].Size(); {
+		case n <= plainMax:
+		case r.CompressedSize == nil && plainMax < topicMax:
+			return r.Limit.CheckRecord(i, n)
+		case n > topicMax:
+			return &record.TooLargeError{Record: i, Size: n, Max: topicMax}
+		case r.Limit.CheckBatch(r.CompressedSize(records[i])) != nil:
+			return r.Limit.CheckRecord(i, n)
 		}
 	}
 	return nil

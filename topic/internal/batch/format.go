@@ -106,6 +106,8 @@ const (
 	rewindSize      = 81
 
 	offFeature = 80
+	// CommandOverhead is what an entry adds to the command in it, in bytes.
+	CommandOverhead = offFeature + 1
 
 	batchFormat = 1
 

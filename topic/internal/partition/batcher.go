@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -50,6 +51,7 @@ type batcher struct {
 	maxBytes    int
 	maxInFlight int // entries
 	maxFlying   int // limit of their bytes; a single entry may exceed it
+	limit       msglimit.Limit
 	clock       clock.Clock
 	builders    *batch.Builders
 	latest      atomic.Int64 // last applied append time, Unix ms
@@ -183,7 +185,7 @@ func (b *batcher) reserveLocked(size int) error {
 
 // makeRoomLocked ensures that there is an open batch with space for size bytes.
 func (b *batcher) makeRoomLocked(size int) {
-	if b.mu.open != nil && b.mu.open.Size()+size > record.TargetBatchSize {
+	if b.mu.open != nil && b.mu.open.Size()+size > b.limit.Records(record.TargetBatchSize) {
 		b.closeOpenLocked()
 	}
 	if b.mu.open == nil {
@@ -218,6 +220,10 @@ func (b *batcher) closeOpenLocked() {
 // enqueue queues an entry of its own. It closes the open batch first, to keep the order of
 // calls.
 func (b *batcher) enqueue(data []byte, size int, call Waiter) error {
+	if err := b.limit.CheckEntry(len(data)); err != nil {
+		return err // raft would resend it for ever, and commit nothing after it
+	}
+
 	b.mu.Lock()
 	if err := b.reserveLocked(size); err != nil {
 		b.mu.Unlock()

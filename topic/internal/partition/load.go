@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
@@ -64,6 +65,41 @@ func LoadEntries(
 	}
 	skipTo(c.To)
 	return entries, nil
+}
+
+// CutChunk divides a chunk of restored batches into consecutive chunks that each fit a request. The error
+// is a *record.TooLargeError if one record alone does not.
+func CutChunk(c access.Chunk, limit msglimit.Limit) ([]access.Chunk, error) {
+	if limit.CheckBatch(len(c.Batches)) == nil {
+		return []access.Chunk{c}, nil
+	}
+
+	var chunks []access.Chunk
+	open := access.Chunk{From: c.From}
+	for data := c.Batches; len(data) > 0; {
+		b, rest, err := batch.Read(data)
+		if err != nil {
+			return nil, err
+		}
+		data = rest
+
+		pieces, err := b.Cut(limit)
+		if err != nil {
+			return nil, err
+		}
+		for _, piece := range pieces {
+			full := limit.CheckBatch(len(open.Batches)+len(piece.Bytes())) != nil
+			if full && len(open.Batches) > 0 {
+				chunks = append(chunks, open)
+				open = access.Chunk{From: open.To}
+			}
+			open.Batches = append(open.Batches, piece.Bytes()...)
+			open.To = piece.End()
+		}
+	}
+
+	open.To = c.To
+	return append(chunks, open), nil
 }
 
 // NeedsHoles reports whether a chunk has a batch from a compaction pass.

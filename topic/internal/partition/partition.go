@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -32,6 +33,9 @@ type Config struct {
 	Clock            clock.Clock
 	OnLogStart       func(start storage.LogStart, bytes int64)
 	Builders         *batch.Builders
+
+	// Limit is that of the node's transport. Only a topic.Manager sets it.
+	Limit msglimit.Limit
 }
 
 func (c Config) withDefaults() Config {
@@ -123,6 +127,7 @@ func New(cfg Config) (*Partition, error) {
 			maxBytes:    cfg.MaxPendingBytes,
 			maxInFlight: cfg.MaxInFlight,
 			maxFlying:   cfg.MaxInFlightBytes,
+			limit:       cfg.Limit,
 		},
 		bound:  make(chan struct{}),
 		closed: make(chan struct{}),

@@ -217,9 +217,19 @@ func (l *PassLog) Filter(
 		builder.SetStamp(b.Stamp())
 		out := batch.Of(builder.Build(batch.Info{Incarnation: b.Incarnation(), Codec: b.Codec()})).WithClause(batch.ClauseCompacted, origin)
 		out.SetBaseOffset(base)
-		if err := out.CheckHeader(); err != nil { // it is about to become the only copy
+
+		pieces, err := out.Cut(l.p.cfg.Limit) // b may have been written under a higher limit
+		if err != nil {
 			return false, err
 		}
-		return true, emit(out.Bytes(), out.End())
+		for _, piece := range pieces {
+			if err := piece.CheckHeader(); err != nil { // it is about to become the only copy
+				return false, err
+			}
+			if err := emit(piece.Bytes(), piece.End()); err != nil {
+				return false, err
+			}
+		}
+		return true, nil
 	})
 }

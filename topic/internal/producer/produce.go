@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -204,9 +205,19 @@ func (p *Producer) prepare(ctx context.Context, topic string, records []record.R
 	}
 	v, err := p.view(ctx, topic)
 	if err == nil {
-		err = p.env.Admit.Check(ctx, &v.topic, records...)
+		err = p.admit.Check(ctx, &v.topic, records...)
 	}
 	return v, err
+}
+
+// compressedSize implements admit.Rules.CompressedSize. Such a record is compressed twice, because it
+// may be acknowledged before its batch is built.
+func (p *Producer) compressedSize(r record.Record) int {
+	builder := p.env.Builders.Get(p.env.Clock.Now())
+	defer p.env.Builders.Put(builder)
+
+	builder.Append(&r)
+	return len(builder.Build(batch.Info{Codec: p.cfg.Codec}))
 }
 
 // prepareTo looks up the topic and checks that it has the partition and accepts the records.

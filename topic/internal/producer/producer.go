@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -92,6 +93,7 @@ type Producer struct {
 	pool    *Pool
 	env     *Env
 	cfg     Config
+	admit   admit.Rules     // the node's, for this producer's codec
 	life    context.Context // ends when the producer is closed
 	stop    context.CancelCauseFunc
 	running sync.WaitGroup
@@ -131,6 +133,12 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 		return nil, raftlog.Refused(err)
 	}
 	p := &Producer{pool: pool, env: &pool.env, cfg: cfg}
+	p.cfg.MaxBatchBytes = p.env.Admit.Limit.Records(cfg.MaxBatchBytes)
+	p.admit = p.env.Admit
+	if cfg.Codec != record.CodecNone {
+		p.admit.CompressedSize = p.compressedSize
+	}
+
 	p.buffer.max = cfg.MaxBufferedBytes
 	p.buffer.fail = cfg.FailWhenFull
 	p.backlog.max = cfg.MaxBufferedBytes

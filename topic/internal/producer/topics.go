@@ -7,7 +7,6 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -215,7 +214,7 @@ func (c *Copier) BatchBytes(partition uint32) int { return c.p.queueFor(c.view, 
 
 // Append is like ProduceTo.
 func (c *Copier) Append(ctx context.Context, partition uint32, records []record.Record) ([]record.Position, error) {
-	if err := admit.Size(records, int(c.view.topic.Config.MaxRecordBytes)); err != nil {
+	if err := c.p.admit.Size(&c.view.topic, records); err != nil {
 		return nil, err
 	}
 	return c.p.produce(ctx, c.p.queueFor(c.view, partition), records)

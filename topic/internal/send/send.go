@@ -22,6 +22,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/problem"
 )
 
@@ -85,6 +86,8 @@ type Stream struct {
 type Sender struct {
 	// Problems may be nil. Set it before the first stream runs.
 	Problems *problem.List
+	// Limit is that of the node's transport. Set it before the first stream runs.
+	Limit msglimit.Limit
 
 	clock   clock.Clock
 	timeout time.Duration
@@ -202,7 +205,7 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 func (s *Sender) next(source Source, maxBytes int) (Request, error) {
 	s.reads <- struct{}{}
 	defer func() { <-s.reads }()
-	return source.Next(maxBytes)
+	return source.Next(s.Limit.Half(maxBytes))
 }
 
 // A Group runs a stream for each key that has records to send, and no goroutine otherwise.

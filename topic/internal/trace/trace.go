@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -35,6 +36,7 @@ const (
 // A Propagator continues traces through records. A nil one does nothing.
 type Propagator struct {
 	Meta    *metastore.Store
+	Limit   msglimit.Limit
 	Inject  func(context.Context) []record.Header
 	Extract func(context.Context, []record.Header) context.Context
 	Begin   func(context.Context, Operation) (context.Context, func(error))
@@ -61,7 +63,7 @@ func (p *Propagator) Carry(ctx context.Context, topic string, records []record.R
 	records = slices.Clone(records)
 	for i, r := range records {
 		r.Headers = merge(r.Headers, headers)
-		if r.Size() <= limit {
+		if r.Size() <= p.Limit.Growth(&records[i], limit) {
 			records[i] = r
 		}
 	}

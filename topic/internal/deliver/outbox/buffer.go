@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -169,6 +170,17 @@ func (b *Buffer) Items() []copystate.Item {
 		items = append(items, copystate.Item{To: to, Batch: batch.Build(topic.BatchInfo{Incarnation: to.Incarnation})})
 	}
 	return items
+}
+
+// CheckSizes returns a *topic.TooLargeError if the transport could not deliver one of items. An item
+// cannot be divided, because it has one position in its stream.
+func CheckSizes(limit msglimit.Limit, items []copystate.Item) error {
+	for i := range items {
+		if err := limit.CheckBatch(len(items[i].Batch)); err != nil {
+			return fmt.Errorf("the records for partition %d: %w", items[i].To.Index, err)
+		}
+	}
+	return nil
 }
 
 // Targets returns the partitions of items.

@@ -26,7 +26,8 @@ func (s *store) Run(ctx context.Context) {
 	var aging sync.WaitGroup
 	defer aging.Wait()
 	aging.Go(func() { s.ageHistory(ctx) })
-	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
+	maxNamed := max(s.env.Admit.Limit.Half(maxExpired*MaxKey)/MaxKey, 1) // the keys of one command
+	for ctx.Err() == nil {                                         // this also handles the ignored errors of Sleep
 		next := s.nextExpiry.Load()
 		inDoubt := s.time.InDoubt()
 		now, known := s.time.Reached()
@@ -41,7 +42,7 @@ func (s *store) Run(ctx context.Context) {
 			continue
 		}
 		standby := s.env.Standby()
-		named, wait := s.timers.Take(maxExpired, standby, clockCheck)
+		named, wait := s.timers.Take(maxNamed, standby, clockCheck)
 		if inDoubt {
 			wait = min(wait, expiryPause)
 		}
