@@ -46,6 +46,7 @@ type ClientConfig struct {
 	ClientTLS *tls.Config
 	// Transport replaces the built-in TCP transport. It need not accept connections. The
 	// client starts it, and closes it. If Connect fails, the caller should close it.
+	// Its messages need the same size limit as the members'; see [Config.Transport].
 	Transport transport.Transport
 
 	// Logger or LogHandler receives the client's log. By default, nothing is logged.
@@ -214,6 +215,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	if p.meta, err = n.openMirror(ctx, client); err != nil {
 		return err
 	}
+	n.learnMessageLimit(ctx)
 	n.client.ClusterID, _ = p.meta.Mirrored()
 	n.client.Epoch = p.meta.Epoch()
 	n.net.Transport.SetIdentity(n.identity(client.Join(n.client.Node, p.meta)))
@@ -232,6 +234,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 		Validate:        n.cfg.Validate,
 		DeleteGrace:     n.cfg.DeleteGrace,
 		MaxPendingBytes: n.cfg.limits().Pending,
+		MaxMessageBytes: int(n.net.Limit()),
 	})
 	if err != nil {
 		return err

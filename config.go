@@ -162,6 +162,10 @@ type Config struct {
 	ServerTLS, ClientTLS *tls.Config
 	// Transport replaces the built-in TCP transport. The node starts and closes it. If Open
 	// fails, the caller should close it, as for Listener.
+	//
+	// It should carry messages of 32 MiB, and must carry 1 MiB, with the same limit on all members
+	// and clients. A record may have 1 KiB less than that limit. A larger one is refused with a
+	// *TooLargeError, and so is any other atomic write that does not fit one message.
 	Transport transport.Transport
 
 	// FS replaces the operating system's file system, for tests.

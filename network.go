@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/since"
@@ -53,6 +54,21 @@ func (n *Node) newNetwork() *peers.Network {
 			}
 		},
 	})
+}
+
+// learnMessageLimit finds the size limit of the host's transport. The built-in one carries all that a node sends.
+func (n *Node) learnMessageLimit(ctx context.Context) {
+	if n.cfg.Transport != nil {
+		n.net.LearnLimit(ctx)
+	}
+}
+
+// fitRaftMessages makes raft merge no more entries and messages than the transport carries.
+func (n *Node) fitRaftMessages(cfg *raftlog.Config) {
+	if limit := n.net.Limit(); limit != msglimit.None {
+		cfg.MaxMessageBytes = int64(limit.Half(512 << 10))
+		cfg.MaxFrameBytes = limit.Half(1 << 20)
+	}
 }
 
 // diskImpairment returns the disk health that the node reports to its peers.

@@ -290,6 +290,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.net.Transport.Start(identity, n.net); err != nil {
 		return fmt.Errorf("stele: start the network: %w", err)
 	}
+	n.learnMessageLimit(ctx)
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
 		return errors.Join(err, n.net.Transport.Close())
 	}
@@ -551,6 +552,7 @@ func (n *Node) hostConfig(ctx context.Context, self NodeID, observe func(*raftlo
 	cfg.Clock = n.clock
 	cfg.Loops = cmp.Or(invariant.From(ctx).Loops, raftLoops(runtime.GOMAXPROCS(0)))
 	cfg.OnDisk = n.signalChange
+	n.fitRaftMessages(&cfg)
 
 	// The host starts before the metadata store, so these report false until all components are open.
 	cfg.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
@@ -612,6 +614,7 @@ func (n *Node) topicConfig(p *parts) topic.Config {
 		EraseWithin:          n.cfg.EraseWithin,
 		RebuildAfter:         n.cfg.RebuildAfter,
 		MaxPendingBytes:      n.cfg.limits().Pending,
+		MaxMessageBytes:      int(n.net.Limit()),
 		VerifyInterval:       n.cfg.VerifyInterval,
 		VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
 		StartupSweepWait:     n.cfg.StartupSweepWait,
