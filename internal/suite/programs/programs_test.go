@@ -139,6 +139,7 @@ func runProgram(t *testing.T, seed uint64) {
 	holes := new(testcluster.BlackHoles)
 	opts.Config = func(cfg *stele.Config) {
 		drawConfig(seed, cfg)
+		limitMessages(t, seed, cfg)
 		cues.watch(cfg)
 		cfg.Transport = holes.Wrap(cfg.Transport)
 		cfg.Metrics, cfg.Transport = metrics, testcluster.Firewall{Transport: cfg.Transport, Blocked: blocked}
@@ -195,6 +196,7 @@ func runProgram(t *testing.T, seed uint64) {
 				p.setQuiet(!p.quiet)
 			}
 			p.step(n)
+			p.writeOversized(n)
 			p.interrupt()
 			require.Empty(c.T, c.Violations(), "seed %d, step %d", seed, n)
 		}
