@@ -27,7 +27,7 @@ func (s *store) Run(ctx context.Context) {
 	defer aging.Wait()
 	aging.Go(func() { s.ageHistory(ctx) })
 	maxNamed := max(s.env.Admit.Limit.Half(maxExpired*MaxKey)/MaxKey, 1) // the keys of one command
-	for ctx.Err() == nil {                                         // this also handles the ignored errors of Sleep
+	for ctx.Err() == nil {                                               // this also handles the ignored errors of Sleep
 		next := s.nextExpiry.Load()
 		inDoubt := s.time.InDoubt()
 		now, known := s.time.Reached()
