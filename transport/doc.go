@@ -88,9 +88,11 @@
 //	            stuck for PeerTimeout or idle for IdleTimeout
 //	review      one with TLS or LoadSecrets; closes connections whose
 //	            credentials were withdrawn
+//	host        one per call to a custom connection that is not a socket
 //
 // A lane is a kind of connection: a traffic class, calls, or a stream. Close stops all
-// goroutines and waits for them, including handlers. TCP never holds two of its locks at once.
+// goroutines and waits for them, including handlers, but abandons those that a custom connection
+// blocks. TCP never holds two of its locks at once.
 //
 // Memory runs one goroutine per sending peer and class, and one per call or stream being
 // served.

@@ -49,6 +49,8 @@ type TCP struct {
 		conns    map[*conn]struct{}
 	}
 	wg sync.WaitGroup
+	// hostCloses has a channel as key for each hostConn that is closing.
+	hostCloses sync.Map
 }
 
 // NewTCP validates cfg and returns a transport. It does nothing until Start is called.
@@ -148,7 +150,8 @@ func (t *TCP) Addr() string { return *t.addr.Load() }
 // Stats implements Transport.
 func (t *TCP) Stats() Stats { return t.stats.snapshot() }
 
-// Close implements Transport.
+// Close implements Transport. It waits for a custom Dialer and Listener, but at most 100 ms for
+// the methods of their connections.
 func (t *TCP) Close() error {
 	t.mu.Lock()
 	first := !t.mu.closed
@@ -159,21 +162,24 @@ func (t *TCP) Close() error {
 	var err error
 	if first {
 		t.cancel()
-		if ln == nil {
-			ln = t.cfg.Listener // Start was not called
-		}
-		if ln != nil {
-			err = ln.Close()
-		}
 		for _, l := range t.allLinks() {
 			l.q.close()
 		}
 		for _, c := range t.openConns() {
 			c.close(ErrClosed)
 		}
+
+		// The listener comes last, because a host's may wait for its connections.
+		if ln == nil {
+			ln = t.cfg.Listener // Start was not called
+		}
+		if ln != nil {
+			err = ln.Close()
+		}
 	}
 
 	t.wg.Wait()
+	t.awaitHostCloses()
 	if first {
 		for _, l := range t.allLinks() {
 			l.lose(ErrClosed) // items queued while no goroutine was running

@@ -24,6 +24,7 @@ func (t *TCP) accept(ln net.Listener) {
 		raw, err := ln.Accept()
 		if err == nil {
 			pause = minAcceptPause
+			raw = t.asSocket(raw)
 			st := waiting.admit(raw)
 			if st == nil {
 				t.noteRefusal(raw.RemoteAddr(), errTooManyHandshakes)

@@ -27,7 +27,7 @@ type TCPConfig struct {
 	// nor Listener is set, the transport only dials.
 	Listen string
 	// Advertise is the address that peers dial. The default is the listener's address. It is
-	// required if Listen is a wildcard address.
+	// required if Listen is a wildcard address. With a Dialer, it need not be a host:port.
 	Advertise string
 	// Listener is used instead of Listen, and Close closes it. Unless Advertise is set, peers
 	// dial its address, which may have any form that Dialer accepts, up to 255 bytes.
@@ -35,6 +35,9 @@ type TCPConfig struct {
 	// Dialer opens connections and must honor ctx. The network is "unix" for a socket
 	// path that starts with "/", "./", "../" or "@", and otherwise "tcp". The default
 	// dials only TCP.
+	//
+	// The connections of Dialer and Listener need not support deadlines. A method that is still
+	// blocked 100 ms after its connection was closed is left behind on its goroutine.
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
 	// TLS enables mutual TLS with node names in the certificates. Start reads its files. The
 	// default is no TLS.
@@ -64,7 +67,7 @@ type TCPConfig struct {
 
 	// Logger receives the transport's logs. The default discards them.
 	Logger *zap.Logger
-	// Clock defaults to the system clock.
+	// Clock is for this module's tests. Leave it nil for the system clock.
 	Clock clock.Clock
 	// Rand supplies backoff jitter. It is not called concurrently. The default is randomly
 	// seeded.
@@ -122,12 +125,6 @@ func (c TCPConfig) withDefaults() TCPConfig {
 	}
 	if c.Rand == nil {
 		c.Rand = seededRand()
-	}
-	if c.Dialer == nil {
-		// Addresses also come from peers, so local sockets are reached only on request.
-		c.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
-		}
 	}
 
 	setDefault(&c.MaxFrame, DefaultMaxFrame)
@@ -275,7 +272,10 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 	if len(c.Advertise) > maxShort {
 		return bad("Advertise", fmt.Sprintf("%d bytes long", len(c.Advertise)), fmt.Sprintf("at most %d", maxShort))
 	}
-	if c.Advertise != "" && (c.Listener == nil || !netaddr.IsSocket(c.Advertise)) {
+
+	forDialer := c.Dialer != nil && c.Advertise != c.Listen && !netaddr.IsWildcard(c.Advertise)
+	socket := c.Listener != nil && netaddr.IsSocket(c.Advertise)
+	if c.Advertise != "" && !forDialer && !socket {
 		if host, port, err := net.SplitHostPort(c.Advertise); err != nil || host == "" || port == "" || port == "0" {
 			return bad("Advertise", fmt.Sprintf("%q", c.Advertise), "host:port that peers can dial")
 		}

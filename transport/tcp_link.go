@@ -355,12 +355,25 @@ func (t *TCP) dialWithSecrets(ctx context.Context, to linkTo) (c *conn, err erro
 	return c, err
 }
 
-func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, joinSecret secret) (*conn, error) {
+func (t *TCP) dialSocket(ctx context.Context, addr string) (net.Conn, error) {
+	if t.cfg.Dialer == nil {
+		// Addresses also come from peers, so local sockets are reached only on request.
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	}
+
 	network := "tcp"
-	if netaddr.IsSocket(to.addr) {
+	if netaddr.IsSocket(addr) {
 		network = "unix"
 	}
-	under, err := t.cfg.Dialer(ctx, network, to.addr)
+	raw, err := t.cfg.Dialer(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return t.asSocket(raw), nil
+}
+
+func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, joinSecret secret) (*conn, error) {
+	under, err := t.dialSocket(ctx, to.addr)
 	if err != nil {
 		return nil, err
 	}

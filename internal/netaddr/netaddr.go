@@ -2,6 +2,7 @@
 package netaddr
 
 import (
+	"net"
 	"path/filepath"
 	"strings"
 )
@@ -16,4 +17,16 @@ func IsSocket(addr string) bool {
 		}
 	}
 	return filepath.IsAbs(addr)
+}
+
+// IsWildcard reports whether addr is a TCP address that leaves the choice of the interface or the
+// port to the system, such as ":7942", "0.0.0.0:7942" or "10.0.0.1:0". It identifies no node.
+func IsWildcard(addr string) bool {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return false
+	}
+
+	ip := net.ParseIP(host)
+	return host == "" || ip.IsUnspecified() || (ip != nil && port == "0")
 }
