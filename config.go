@@ -129,9 +129,9 @@ type Config struct {
 	// should close it: Open leaves it open and usable after ErrLocked or a field that is
 	// out of range, but may have closed it after other errors.
 	Listener net.Listener
-	// Dialer replaces net.Dialer for outgoing connections. With a Dialer and a
-	// Listener, an address may be the path of a Unix socket that starts with "/",
-	// "./", "../" or "@". The network is then "unix", and otherwise "tcp".
+	// Dialer replaces net.Dialer for outgoing connections. It must return when ctx ends. Addresses
+	// may then have any form, such as "node-a", except wildcards such as ":7942". The network is
+	// "unix" for an address that starts with "/", "./", "../" or "@", and otherwise "tcp".
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
 	// TLS enables mutual TLS between nodes, whose certificates must contain their names. By
 	// default, connections are not encrypted.
@@ -469,7 +469,7 @@ func (c *Config) validate() error {
 	}
 	if c.Transport == nil && c.Listener == nil {
 		if _, port, err := net.SplitHostPort(c.Listen); err != nil || port == "" {
-			return &ConfigError{"Listen", c.Listen, "host:port; the host may be empty. For a Unix socket, set Listener"}
+			return &ConfigError{"Listen", c.Listen, "host:port; the host may be empty. For a Unix socket or another network, set Listener"}
 		}
 	}
 
@@ -680,13 +680,16 @@ func (c *Config) validateJoin() error {
 }
 
 const dialableRule = "host:port that peers can dial, with a port of 1 to 65535; " +
-	"with Dialer also a Unix socket path that starts with /, ./ or @"
+	"with Dialer also a Unix socket path, or any other address that is not a wildcard"
 
-// dialable reports whether an address names one host and one port, or a Unix socket
-// for the host's Dialer.
+// dialable reports whether an address names one host and one port, or is for the host's
+// Dialer to judge.
 func (c *Config) dialable(addr string) bool {
+	if c.Dialer != nil {
+		return addr != "" && !netaddr.IsWildcard(addr) // Advertise may have defaulted to a wildcard
+	}
 	if netaddr.IsSocket(addr) {
-		return c.Dialer != nil
+		return false
 	}
 
 	host, port, err := net.SplitHostPort(addr)

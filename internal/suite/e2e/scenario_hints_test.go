@@ -95,7 +95,7 @@ func TestAHintThatCannotBeDialledIsIgnored(t *testing.T) {
 	}
 	last := &redirector{}
 	good := listen(last)
-	bad := []string{"127.0.0.1:0", "0.0.0.0:7942", ":7942", "nowhere", "127.0.0.1:70000", strings.Repeat("n", 257) + ":7942"}
+	bad := []string{"127.0.0.1:0", "0.0.0.0:7942", ":7942", "[::]:7942", "[::1]:0", strings.Repeat("n", 257) + ":7942"}
 	var peers []string
 	for _, at := range append(slices.Clone(bad), good) {
 		peers = append(peers, listen(&redirector{at: at}))
@@ -109,6 +109,9 @@ func TestAHintThatCannotBeDialledIsIgnored(t *testing.T) {
 			mu.Lock()
 			dialled[addr] = true
 			mu.Unlock()
+			if slices.Contains(bad, addr) {
+				return nil, net.ErrClosed
+			}
 			return (&net.Dialer{}).DialContext(ctx, network, addr)
 		},
 	})
