@@ -1,5 +1,5 @@
 // Package wrap guards the host's network and metrics code with hostcall. Each
-// function returns nil for nil. Connections and streams are not wrapped.
+// function returns nil for nil. Package transport guards connections.
 package wrap
 
 import (
@@ -114,7 +114,37 @@ func (t *guardedTransport) Call(ctx context.Context, to, method string, req []by
 
 func (t *guardedTransport) OpenStream(ctx context.Context, to, method string) (s transport.Stream, err error) {
 	err = t.site.DoContext(ctx, func() error { s, err = t.host.OpenStream(ctx, to, method); return err })
-	return s, err
+	if err != nil {
+		return nil, err
+	}
+
+	open, cancel := context.WithCancel(ctx)
+	return &stream{s, t.site, open, cancel}, nil
+}
+
+// stream guards a stream that the node opened. One that it serves blocks the transport's Close.
+type stream struct {
+	host   transport.Stream
+	site   *hostcall.Site
+	open   context.Context // ends with the stream's context or Close
+	cancel context.CancelFunc
+}
+
+func (s *stream) Read(p []byte) (n int, err error) {
+	err = s.site.DoContext(s.open, func() error { n, err = s.host.Read(p); return err })
+	return n, err
+}
+
+func (s *stream) Write(p []byte) (n int, err error) {
+	err = s.site.DoContext(s.open, func() error { n, err = s.host.Write(p); return err })
+	return n, err
+}
+
+func (s *stream) CloseWrite() error { return s.site.DoContext(s.open, s.host.CloseWrite) }
+
+func (s *stream) Close() error {
+	s.cancel()
+	return s.site.Do(s.host.Close)
 }
 
 func (t *guardedTransport) Stats() (stats transport.Stats) {
