@@ -156,11 +156,17 @@ func (m *Memory) Send(to string, class Class, frame []byte) {
 		return
 	}
 
+	in := dst.inbox(m.addr, class)
+	if in.full() {
+		m.stats.classes[class].dropped.add(1, len(frame))
+		return
+	}
+
 	m.stats.classes[class].sent.add(1, len(frame))
 	for _, ft := range m.net.frameTransits(m.addr, to, class) {
 		encoded := appendFrame(make([]byte, 0, frameHeaderSize+len(frame)), frameMessage, nil, frame)
 		ft.apply(encoded)
-		dst.inbox(m.addr, class).put(delivery{at: ft.at, src: m, sender: me.encoded, frame: encoded})
+		in.put(delivery{at: ft.at, src: m, sender: me.encoded, frame: encoded})
 	}
 }
 
@@ -177,6 +183,7 @@ type inbox struct {
 
 	mu      sync.Mutex
 	waiting []delivery // sorted by arrival time, then by insertion
+	cost    int        // of waiting, in bytes
 
 	// The sender's last identity, encoded and decoded. Only run uses these fields.
 	sender []byte
@@ -210,8 +217,18 @@ func (m *Memory) inbox(from string, class Class) *inbox {
 	return in
 }
 
+// inboxBytes is the size at which an inbox takes no more frames. It matches TCP's default queues.
+const inboxBytes = 64 << 20
+
+func (in *inbox) full() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.cost >= inboxBytes
+}
+
 func (in *inbox) put(d delivery) {
 	in.mu.Lock()
+	in.cost += itemOverhead + len(d.frame)
 	i := len(in.waiting)
 	for i > 0 && in.waiting[i-1].at.After(d.at) {
 		i--
@@ -268,6 +285,7 @@ func (in *inbox) next() (d delivery, wait time.Duration, ok bool) {
 		return d, wait, true
 	}
 
+	in.cost -= itemOverhead + len(d.frame)
 	in.waiting[0] = delivery{}
 	in.waiting = in.waiting[1:]
 	return d, 0, true
