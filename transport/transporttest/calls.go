@@ -6,16 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
-func callAnswered(t *testing.T, net Network) {
+func callAnswered(t *check, net Network) {
 	type asked struct {
 		from   transport.Peer
 		method string
@@ -23,7 +21,7 @@ func callAnswered(t *testing.T, net Network) {
 	seen := make(chan asked, 1)
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
-			seen <- asked{from, method}
+			put(t, seen, asked{from, method})
 			return req, nil
 		}
 	})
@@ -38,7 +36,7 @@ func callAnswered(t *testing.T, net Network) {
 	}
 }
 
-func callSelf(t *testing.T, net Network) {
+func callSelf(t *check, net Network) {
 	a := begin(t, net.New(), identity("a"))
 	resp, err := a.Call(within(t), a.Addr(), "me", []byte("x"))
 	require.NoError(t, err)
@@ -47,7 +45,7 @@ func callSelf(t *testing.T, net Network) {
 	require.Equal(t, "y", string(next(t, a.frames).data))
 }
 
-func callTooLarge(t *testing.T, net Network) {
+func callTooLarge(t *check, net Network) {
 	a, b := two(t, net)
 	_, err := a.Call(within(t), b.Addr(), "m", make([]byte, net.MaxFrame+1))
 	var tooLarge *transport.TooLargeError
@@ -56,7 +54,7 @@ func callTooLarge(t *testing.T, net Network) {
 	require.ErrorIs(t, err, transport.ErrUnreachable)
 }
 
-func responseTooLarge(t *testing.T, net Network) {
+func responseTooLarge(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
 			if method == "big" {
@@ -77,26 +75,26 @@ func responseTooLarge(t *testing.T, net Network) {
 
 // blockingCall installs a call handler that blocks until its context is done and reports the
 // error.
-func blockingCall(began chan<- context.Context, ended chan<- error) func(*node) {
+func blockingCall(t *check, began chan<- context.Context, ended chan<- error) func(*node) {
 	return func(n *node) {
 		n.call = func(ctx context.Context, _ transport.Peer, _ string, _ []byte) ([]byte, error) {
-			began <- ctx
+			put(t, began, ctx)
 			<-ctx.Done()
-			ended <- ctx.Err()
+			put(t, ended, ctx.Err())
 			return nil, ctx.Err()
 		}
 	}
 }
 
-func callDeadline(t *testing.T, net Network) {
+func callDeadline(t *check, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
-	a, b := two(t, net, blockingCall(began, ended))
+	a, b := two(t, net, blockingCall(t, began, ended))
 
 	var err error
 	// Find a deadline that is long enough to reach the handler on this machine.
 	for d := 100 * time.Millisecond; len(began) == 0 && d < time.Minute; d *= 2 {
-		ctx, cancel := context.WithTimeout(context.Background(), d)
+		ctx, cancel := context.WithTimeout(t.ctx, d)
 		_, err = a.Call(ctx, b.Addr(), "m", nil)
 		cancel()
 		require.Error(t, err)
@@ -113,19 +111,22 @@ func callDeadline(t *testing.T, net Network) {
 	require.Error(t, next(t, ended))
 }
 
-func callDeadlines(t *testing.T, net Network) {
+// deadlineRounding allows a transport to send timeouts in whole seconds.
+const deadlineRounding = time.Second
+
+func callDeadlines(t *check, net Network) {
 	deadlines := make(chan time.Time, 1)
 	a, b := two(t, net, func(n *node) {
 		n.call = func(ctx context.Context, _ transport.Peer, _ string, _ []byte) ([]byte, error) {
 			deadline, _ := ctx.Deadline()
-			deadlines <- deadline
+			put(t, deadlines, deadline)
 			return nil, nil
 		}
 	})
 
-	const slack = time.Minute // for slow machines
 	for _, allowed := range []time.Duration{time.Hour, 0} {
-		ctx := context.Background()
+		begun := now()
+		ctx := t.ctx
 		cancel := context.CancelFunc(func() {})
 		want := transport.DefaultCallTimeout
 		if allowed > 0 {
@@ -133,20 +134,23 @@ func callDeadlines(t *testing.T, net Network) {
 			want = allowed
 		}
 
-		due := clock.System().Now().Add(want)
 		_, err := a.Call(ctx, b.Addr(), "m", nil)
 		cancel()
 		require.NoError(t, err)
-		require.WithinDuration(t, due, next(t, deadlines), slack)
+
+		// The timeout starts at some time during the call, however slow the machine is.
+		earliest := begun.Add(want - deadlineRounding)
+		latest := now().Add(want + deadlineRounding)
+		require.WithinRange(t, next(t, deadlines), earliest, latest, "the handler's deadline, for a timeout of %v", want)
 	}
 }
 
-func callCancelled(t *testing.T, net Network) {
+func callCancelled(t *check, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
-	a, b := two(t, net, blockingCall(began, ended))
+	a, b := two(t, net, blockingCall(t, began, ended))
 
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(t.ctx)
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(ctx, b.Addr(), "m", nil)
@@ -162,7 +166,7 @@ func callCancelled(t *testing.T, net Network) {
 	require.ErrorIs(t, next(t, ended), context.Canceled)
 }
 
-func callEnded(t *testing.T, net Network) {
+func callEnded(t *check, net Network) {
 	var calls atomic.Int64
 	a, b := two(t, net, func(n *node) {
 		n.call = func(context.Context, transport.Peer, string, []byte) ([]byte, error) {
@@ -171,7 +175,7 @@ func callEnded(t *testing.T, net Network) {
 		}
 	})
 
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(t.ctx)
 	cancel()
 	_, err := a.Call(ctx, b.Addr(), "m", nil)
 	require.ErrorIs(t, err, transport.ErrUnreachable)
@@ -185,7 +189,7 @@ func callEnded(t *testing.T, net Network) {
 	require.EqualValues(t, 1, calls.Load())
 }
 
-func callErrors(t *testing.T, net Network) {
+func callErrors(t *check, net Network) {
 	failures := map[string]error{
 		"plain":   errors.New("it broke"),
 		"coded":   &coded{"not_leader", "ask n2"},
@@ -215,11 +219,11 @@ func callErrors(t *testing.T, net Network) {
 	}
 }
 
-func callPanics(t *testing.T, net Network) {
+func callPanics(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
 			if method == "bad" {
-				panic("handler bug")
+				panic(handlerPanic)
 			}
 			return []byte(method), nil
 		}
@@ -234,15 +238,15 @@ func callPanics(t *testing.T, net Network) {
 	require.Equal(t, "good", string(resp))
 }
 
-func callsOverlap(t *testing.T, net Network) {
+func callsOverlap(t *check, net Network) {
 	const slow = 50
 	arrived := make(chan struct{}, slow)
 	release := make(chan struct{})
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, req []byte) ([]byte, error) {
 			if method == "slow" {
-				arrived <- struct{}{}
-				<-release
+				put(t, arrived, struct{}{})
+				t.await(release)
 			}
 			return req, nil
 		}
@@ -251,7 +255,7 @@ func callsOverlap(t *testing.T, net Network) {
 	results := make(chan error, slow)
 	for i := range slow {
 		go func() {
-			resp, err := a.Call(within(t), b.Addr(), "slow", []byte{byte(i)})
+			resp, err := a.Call(lasting(t), b.Addr(), "slow", []byte{byte(i)})
 			if err == nil && (len(resp) != 1 || resp[0] != byte(i)) {
 				err = fmt.Errorf("call %d got the answer %v", i, resp)
 			}
@@ -271,7 +275,7 @@ func callsOverlap(t *testing.T, net Network) {
 	}
 }
 
-func unreachable(t *testing.T, net Network) {
+func unreachable(t *check, net Network) {
 	a := begin(t, net.New(), identity("a"))
 	for range 3 {
 		a.Send(net.Nobody, transport.Append, []byte("lost"))
@@ -283,14 +287,14 @@ func unreachable(t *testing.T, net Network) {
 	}
 }
 
-func closeServer(t *testing.T, net Network) {
+func closeServer(t *check, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
-	a, b := two(t, net, blockingCall(began, ended))
+	a, b := two(t, net, blockingCall(t, began, ended))
 
 	result := make(chan error, 1)
 	go func() {
-		_, err := a.Call(within(t), b.Addr(), "m", nil)
+		_, err := a.Call(lasting(t), b.Addr(), "m", nil)
 		result <- err
 	}()
 	next(t, began)
@@ -304,10 +308,10 @@ func closeServer(t *testing.T, net Network) {
 
 // callOnce checks that a transport does not resend an unanswered request on a new connection,
 // which could execute it twice.
-func callOnce(t *testing.T, net Network) {
+func callOnce(t *check, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
-	patient := blockingCall(began, ended)
+	patient := blockingCall(t, began, ended)
 	a, b := two(t, net, func(n *node) {
 		patient(n)
 		wait := n.call
@@ -324,7 +328,7 @@ func callOnce(t *testing.T, net Network) {
 
 	result := make(chan error, 1)
 	go func() {
-		_, err := a.Call(within(t), b.Addr(), "once", nil)
+		_, err := a.Call(lasting(t), b.Addr(), "once", nil)
 		result <- err
 	}()
 	next(t, began)
@@ -333,7 +337,7 @@ func callOnce(t *testing.T, net Network) {
 	methods := make(chan string, 1000)
 	begin(t, net.Again(b.Addr()), identity("b"), func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
-			methods <- method
+			put(t, methods, method)
 			return nil, nil
 		}
 	})
@@ -351,14 +355,14 @@ func callOnce(t *testing.T, net Network) {
 	}
 }
 
-func closeCaller(t *testing.T, net Network) {
+func closeCaller(t *check, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
-	a, b := two(t, net, blockingCall(began, ended))
+	a, b := two(t, net, blockingCall(t, began, ended))
 
 	result := make(chan error, 1)
 	go func() {
-		_, err := a.Call(within(t), b.Addr(), "m", nil)
+		_, err := a.Call(lasting(t), b.Addr(), "m", nil)
 		result <- err
 	}()
 	next(t, began)
@@ -368,4 +372,107 @@ func closeCaller(t *testing.T, net Network) {
 	require.ErrorIs(t, err, transport.ErrInterrupted)
 	require.ErrorIs(t, err, transport.ErrClosed)
 	require.Error(t, next(t, ended), "the handler's context is canceled")
+}
+
+func failedCallOnce(t *check, net Network) {
+	var executed atomic.Int64
+	a, b := two(t, net, func(n *node) {
+		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
+			executed.Add(1)
+			switch method {
+			case "panic":
+				panic(handlerPanic)
+			case "unreachable":
+				return nil, transport.ErrUnreachable // as from a handler that forwards the call
+			}
+			return nil, errors.New("it broke")
+		}
+	})
+
+	for _, method := range []string{"error", "panic", "unreachable"} {
+		_, err := a.Call(within(t), b.Addr(), method, nil)
+		require.EqualValues(t, 1, executed.Swap(0), "executions of one call")
+		require.Error(t, err)
+		require.NotErrorIs(t, err, transport.ErrUnreachable, "it was executed")
+	}
+}
+
+// brokenCallOnce interrupts a call while its peer stays reachable, so that a retry would succeed.
+func brokenCallOnce(t *check, net Network) {
+	var executed atomic.Int64
+	release := make(chan struct{})
+	a := begin(t, net.New(), withID("a", 1))
+	b := begin(t, net.New(), withID("b", 1), func(n *node) {
+		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
+			if method == "once" {
+				executed.Add(1)
+				t.await(release)
+			}
+			return nil, nil
+		}
+	})
+	reachable := func() bool {
+		_, err := a.Call(within(t), b.Addr(), "m", nil)
+		return err == nil
+	}
+	eventually(t, "a call succeeds", reachable) // some clients retry only on a reused connection
+
+	result := make(chan error, 1)
+	go func() {
+		_, err := a.Call(lasting(t), b.Addr(), "once", nil)
+		result <- err
+	}()
+	eventually(t, "the call is executed", func() bool { return executed.Load() > 0 })
+
+	if net.Break != nil {
+		net.Break()
+	} else {
+		b.SetIdentity(withID("b", 2))
+		b.SetIdentity(withID("b", 1))
+	}
+	eventually(t, "calls succeed again", reachable)
+
+	close(release)
+	require.NotErrorIs(t, next(t, result), transport.ErrUnreachable, "it was executed")
+	require.EqualValues(t, 1, executed.Load(), "executions of one call")
+}
+
+func callLeavesHandler(t *check, net Network) {
+	ctx, cancel := context.WithCancel(lasting(t))
+	defer cancel()
+	a, b := two(t, net, func(n *node) {
+		n.call = func(context.Context, transport.Peer, string, []byte) ([]byte, error) {
+			cancel()
+			t.await(nil) // a handler that ignores its context
+			return nil, nil
+		}
+	})
+
+	_, err := a.Call(ctx, b.Addr(), "m", nil)
+	require.ErrorIs(t, err, context.Canceled)
+	_, err = a.Call(expiring(t, 20*time.Millisecond), b.Addr(), "m", nil)
+	require.Error(t, err)
+}
+
+func callsAreCopies(t *check, net Network) {
+	const count, size = 10, 100
+	requests := make(chan []byte, count)
+	a, b := two(t, net, func(n *node) {
+		n.call = func(_ context.Context, _ transport.Peer, _ string, req []byte) ([]byte, error) {
+			put(t, requests, req)
+			return bytes.Clone(req), nil
+		}
+	})
+
+	var responses [][]byte
+	for i := range count {
+		resp, err := a.Call(within(t), b.Addr(), "m", pattern(i, size))
+		require.NoError(t, err)
+		responses = append(responses, resp)
+	}
+
+	for i, resp := range responses {
+		require.True(t, bytes.Equal(pattern(i, size), next(t, requests)), "a request changed after its delivery")
+		require.True(t, bytes.Equal(pattern(i, size), resp), "a response changed after its delivery")
+	}
 }

@@ -2,7 +2,8 @@ package transporttest
 
 import (
 	"encoding/binary"
-	"testing"
+	"sync/atomic"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -13,7 +14,7 @@ func classes() []transport.Class {
 	return []transport.Class{transport.Control, transport.Append, transport.Bulk}
 }
 
-func framesInOrder(t *testing.T, net Network) {
+func framesInOrder(t *check, net Network) {
 	const count = 2000
 	a, b := two(t, net)
 	together(3, func(i int) {
@@ -37,7 +38,7 @@ func framesInOrder(t *testing.T, net Network) {
 	}
 }
 
-func frameSizes(t *testing.T, net Network) {
+func frameSizes(t *check, net Network) {
 	a, b := two(t, net)
 	for i, size := range []int{0, 1, 8<<10 - 1, 8 << 10, 64<<10 + 1, 1<<20 - 1, net.MaxFrame} {
 		if size > net.MaxFrame {
@@ -51,7 +52,7 @@ func frameSizes(t *testing.T, net Network) {
 	}
 }
 
-func frameTooLarge(t *testing.T, net Network) {
+func frameTooLarge(t *check, net Network) {
 	a, b := two(t, net)
 	a.Send(b.Addr(), transport.Append, make([]byte, net.MaxFrame+1))
 	a.Send(b.Addr(), transport.Append, []byte("next"))
@@ -59,11 +60,11 @@ func frameTooLarge(t *testing.T, net Network) {
 	require.EqualValues(t, 1, a.Stats().Classes[transport.Append].FramesDropped)
 }
 
-func framesAreCopies(t *testing.T, net Network) {
+func framesAreCopies(t *check, net Network) {
 	spoil := func(n *node) {
 		record := n.frames
 		n.frame = func(from transport.Peer, class transport.Class, data []byte) {
-			record <- frame{from, class, append([]byte(nil), data...)}
+			put(t, record, frame{from, class, append([]byte(nil), data...)})
 			clear(data) // the handler owns it
 		}
 	}
@@ -90,14 +91,14 @@ func framesAreCopies(t *testing.T, net Network) {
 	}
 }
 
-func framePanics(t *testing.T, net Network) {
+func framePanics(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		record := n.frames
 		n.frame = func(from transport.Peer, class transport.Class, data []byte) {
 			if string(data) == "bad" {
-				panic("handler bug")
+				panic(handlerPanic)
 			}
-			record <- frame{from, class, data}
+			put(t, record, frame{from, class, data})
 		}
 	})
 
@@ -108,7 +109,7 @@ func framePanics(t *testing.T, net Network) {
 	})
 }
 
-func bulkDelaysNothing(t *testing.T, net Network) {
+func bulkDelaysNothing(t *check, net Network) {
 	release := make(chan struct{})
 	blocked := make(chan struct{}, 1)
 	a, b := two(t, net, func(n *node) {
@@ -119,9 +120,9 @@ func bulkDelaysNothing(t *testing.T, net Network) {
 				case blocked <- struct{}{}:
 				default:
 				}
-				<-release
+				t.await(release)
 			}
-			record <- frame{from, class, data}
+			put(t, record, frame{from, class, data})
 		}
 	})
 
@@ -141,5 +142,27 @@ func bulkDelaysNothing(t *testing.T, net Network) {
 	close(release)
 	for range bulks {
 		require.Equal(t, transport.Bulk, next(t, b.frames).class)
+	}
+}
+
+func framesOneAtATime(t *check, net Network) {
+	var running atomic.Int64
+	a, b := two(t, net, func(n *node) {
+		n.frame = func(transport.Peer, transport.Class, []byte) {
+			if running.Add(1) > 1 {
+				t.Errorf("HandleFrame was called concurrently for one peer and class")
+			}
+			t.pause(2 * time.Millisecond)
+			running.Add(-1)
+			put(t, n.frames, frame{})
+		}
+	})
+
+	const count = 10
+	for range count {
+		a.Send(b.Addr(), transport.Append, []byte("x"))
+	}
+	for range count {
+		next(t, b.frames)
 	}
 }

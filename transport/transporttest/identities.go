@@ -3,7 +3,6 @@ package transporttest
 import (
 	"context"
 	"sync/atomic"
-	"testing"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,8 +25,7 @@ func countAll(reached *atomic.Int64) func(*node) {
 }
 
 // refused sends every kind of traffic and returns the call's error.
-func refused(t *testing.T, from, to *node) *transport.HandshakeError {
-	t.Helper()
+func refused(t *check, from, to *node) *transport.HandshakeError {
 	for _, class := range classes() {
 		from.Send(to.Addr(), class, []byte("intruder"))
 	}
@@ -42,7 +40,7 @@ func refused(t *testing.T, from, to *node) *transport.HandshakeError {
 	return handshake
 }
 
-func otherCluster(t *testing.T, net Network) {
+func otherCluster(t *check, net Network) {
 	var reached atomic.Int64
 	other := transport.Identity{Cluster: "secret-orders", Name: "secret-1", ClusterID: [16]byte{7}}
 	a := begin(t, net.New(), identity("a"))
@@ -53,13 +51,14 @@ func otherCluster(t *testing.T, net Network) {
 	require.Zero(t, reached.Load())
 }
 
-func clusterIDs(t *testing.T, net Network) {
-	withID := func(name string, id byte) transport.Identity {
-		i := identity(name)
-		i.ClusterID[0] = id
-		return i
-	}
+// withID returns an identity with a cluster ID.
+func withID(name string, id byte) transport.Identity {
+	i := identity(name)
+	i.ClusterID[0] = id
+	return i
+}
 
+func clusterIDs(t *check, net Network) {
 	var reached atomic.Int64
 	one := begin(t, net.New(), withID("one", 1))
 	none := begin(t, net.New(), withID("none", 0))
@@ -74,11 +73,11 @@ func clusterIDs(t *testing.T, net Network) {
 	}
 }
 
-func identityLater(t *testing.T, net Network) {
+func identityLater(t *check, net Network) {
 	froms := make(chan transport.Peer, 100)
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, from transport.Peer, _ string, _ []byte) ([]byte, error) {
-			froms <- from
+			put(t, froms, from)
 			return nil, nil
 		}
 	})
@@ -116,4 +115,40 @@ func identityLater(t *testing.T, net Network) {
 	// Restoring the identity restores communication.
 	b.SetIdentity(identity("b"))
 	eventually(t, "a is accepted", func() bool { return call() == nil })
+}
+
+func identityIgnored(t *check, net Network) {
+	early := net.New()
+	early.SetIdentity(identity("too early"))
+	a := begin(t, early, identity("a"))
+	b := begin(t, net.New(), identity("b"))
+
+	a.SetIdentity(transport.Identity{Cluster: "conformance", Node: 5})
+	a.Send(b.Addr(), transport.Control, nil)
+	require.Equal(t, identity("a"), next(t, b.frames).from.Identity)
+}
+
+func identityBreaksStreams(t *check, net Network) {
+	a := begin(t, net.New(), withID("a", 1))
+	b := begin(t, net.New(), identity("b"))
+	s := open(t, a, b, "echo")
+	_, err := s.Write([]byte("x"))
+	require.NoError(t, err)
+	_, err = s.Read(make([]byte, 1))
+	require.NoError(t, err)
+
+	b.SetIdentity(withID("b", 2))
+	require.ErrorIs(t, readUntilError(s), transport.ErrInterrupted)
+}
+
+func cloneRefused(t *check, net Network) {
+	var reached atomic.Int64
+	id := withID("a", 1)
+	id.Node = 7
+	original := begin(t, net.New(), id, countAll(&reached))
+	id.Process++
+	clone := begin(t, net.New(), id)
+
+	require.Equal(t, transport.RefusedClone, refused(t, clone, original).Reason)
+	require.Zero(t, reached.Load())
 }

@@ -4,11 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
@@ -16,10 +17,10 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-func starting(t *testing.T, net Network) {
+func starting(t *check, net Network) {
 	a := net.New()
 	t.Cleanup(func() { _ = a.Close() })
-	n := &node{Transport: a}
+	n := &node{Transport: a, t: t}
 
 	a.Send(net.Nobody, transport.Control, nil) // dropped
 	_, err := a.Call(within(t), net.Nobody, "m", nil)
@@ -41,7 +42,7 @@ func starting(t *testing.T, net Network) {
 	require.ErrorIs(t, never.Start(identity("b"), n), transport.ErrClosed)
 }
 
-func useAfterClose(t *testing.T, net Network) {
+func useAfterClose(t *check, net Network) {
 	a, b := two(t, net)
 	_, err := a.Call(within(t), b.Addr(), "m", nil)
 	require.NoError(t, err)
@@ -59,11 +60,11 @@ func useAfterClose(t *testing.T, net Network) {
 	}
 
 	a.SetIdentity(identity("a"))
-	_ = a.Stats()
+	require.EqualValues(t, 2, a.Stats().Classes[transport.Control].FramesDropped, "frames dropped after Close")
 	require.ErrorIs(t, a.Start(identity("a"), a), transport.ErrClosed)
 }
 
-func peerRestarts(t *testing.T, net Network) {
+func peerRestarts(t *check, net Network) {
 	a, b := two(t, net)
 	for restart := uint64(2); restart < 5; restart++ {
 		_, err := a.Call(within(t), b.Addr(), "m", nil)
@@ -103,7 +104,7 @@ func peerRestarts(t *testing.T, net Network) {
 	}
 }
 
-func manyUsers(t *testing.T, net Network) {
+func manyUsers(t *check, net Network) {
 	var frames atomic.Int64
 	var nodes []*node
 	for i := range 3 {
@@ -135,7 +136,7 @@ func manyUsers(t *testing.T, net Network) {
 	eventually(t, "all frames", func() bool { return frames.Load() == users*rounds })
 }
 
-func closeWaits(t *testing.T, net Network) {
+func closeWaits(t *check, net Network) {
 	for _, what := range []struct {
 		name string
 		ask  func(a *node, to string)
@@ -159,14 +160,14 @@ func closeWaits(t *testing.T, net Network) {
 
 // closeWaitsFor closes a transport while a handler is running and checks that Close waits for
 // it.
-func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to string)) {
+func closeWaitsFor(t *check, net Network, what string, ask func(a *node, to string)) {
 	began := make(chan struct{}, 100)
 	release := make(chan struct{})
 	var returned, over, late atomic.Bool
 	handle := func() {
 		late.Store(late.Load() || over.Load())
-		began <- struct{}{}
-		<-release // a slow handler that ignores its context
+		put(t, began, struct{}{})
+		t.await(release) // a slow handler that ignores its context
 		returned.Store(true)
 	}
 	a, b := two(t, net, func(n *node) {
@@ -200,7 +201,7 @@ func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to 
 		_, err := b.Call(within(t), a.Addr(), "m", nil)
 		return errors.Is(err, transport.ErrClosed)
 	})
-	for range 1000 {
+	for range 1000 { // not a pause: the second Close may wait for a mutex, which stops virtual time
 		runtime.Gosched()
 	}
 
@@ -211,7 +212,7 @@ func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to 
 	require.False(t, late.Load(), "a handler of a %s was called after Close", what)
 }
 
-func closeWhileBusy(t *testing.T, net Network) {
+func closeWhileBusy(t *check, net Network) {
 	ignore := goleak.IgnoreCurrent()
 	a, b := two(t, net, func(n *node) {
 		n.frame = func(transport.Peer, transport.Class, []byte) {}
@@ -221,12 +222,17 @@ func closeWhileBusy(t *testing.T, net Network) {
 	var users sync.WaitGroup
 	use := func(f func()) {
 		users.Go(func() {
-			for {
+			for round := 1; ; round++ {
 				select {
 				case <-stop:
 					return
+				case <-t.ctx.Done():
+					return
 				default:
 					f()
+				}
+				if round%16 == 0 {
+					t.pause(time.Duration(round) * 50 * time.Microsecond) // virtual time must pass even if f fails at once
 				}
 			}
 		})
@@ -265,17 +271,19 @@ func closeWhileBusy(t *testing.T, net Network) {
 	}
 	next(t, busy)
 
-	together(4, func(i int) {
-		if err := []*node{a, b}[i%2].Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	closed := make(chan error, 4)
+	for _, n := range []*node{a, b, a, b} {
+		go func() { closed <- n.Close() }()
+	}
+	for range cap(closed) {
+		require.NoError(t, next(t, closed))
+	}
 	close(stop)
 	users.Wait()
 	require.NoError(t, goleak.Find(ignore), "Close left goroutines")
 }
 
-func shareNothing(t *testing.T, net Network) {
+func shareNothing(t *check, net Network) {
 	a, b := two(t, net)
 	c := begin(t, net.New(), identity("c"))
 	_, err := a.Call(within(t), b.Addr(), "m", nil)
@@ -286,7 +294,7 @@ func shareNothing(t *testing.T, net Network) {
 	froms := make(chan transport.Peer, 1)
 	d := begin(t, net.New(), identity("d"), func(n *node) {
 		n.call = func(_ context.Context, from transport.Peer, _ string, _ []byte) ([]byte, error) {
-			froms <- from
+			put(t, froms, from)
 			return nil, nil
 		}
 	})
@@ -299,4 +307,46 @@ func shareNothing(t *testing.T, net Network) {
 	require.NoError(t, err, "closing one leaves others alone")
 	require.EqualValues(t, 2, c.Stats().Calls)
 	require.Zero(t, c.Stats().CallsServed)
+}
+
+func countersGrow(t *check, net Network) {
+	a, b := two(t, net)
+	var last transport.Stats
+	compare := func() {
+		stats := a.Stats()
+		requireNoLess(t, "Stats", reflect.ValueOf(last), reflect.ValueOf(stats))
+		last = stats
+	}
+
+	for _, pair := range [][2]*node{{a, b}, {b, a}} {
+		from := pair[0]
+		to := pair[1]
+		from.Send(to.Addr(), transport.Append, []byte("x"))
+		next(t, to.frames)
+		_, err := from.Call(within(t), to.Addr(), "m", nil)
+		require.NoError(t, err)
+		open(t, from, to, "echo")
+		compare()
+	}
+
+	for _, n := range []*node{b, a} {
+		require.NoError(t, n.Close())
+		compare()
+	}
+}
+
+// requireNoLess compares all the counters in two values of one type.
+func requireNoLess(t *check, name string, before, after reflect.Value) {
+	switch before.Kind() {
+	case reflect.Struct:
+		for i := range before.NumField() {
+			requireNoLess(t, name+"."+before.Type().Field(i).Name, before.Field(i), after.Field(i))
+		}
+	case reflect.Array:
+		for i := range before.Len() {
+			requireNoLess(t, fmt.Sprintf("%s[%d]", name, i), before.Index(i), after.Index(i))
+		}
+	case reflect.Uint64:
+		require.GreaterOrEqual(t, after.Uint(), before.Uint(), "%s decreased", name)
+	}
 }

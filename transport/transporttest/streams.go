@@ -2,12 +2,14 @@ package transporttest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync/atomic"
-	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -20,15 +22,14 @@ func echo(s transport.Stream) error {
 	return err
 }
 
-func open(t *testing.T, a, b *node, method string) transport.Stream {
-	t.Helper()
-	s, err := a.OpenStream(within(t), b.Addr(), method)
+func open(t *check, a, b *node, method string) transport.Stream {
+	s, err := a.OpenStream(lasting(t), b.Addr(), method)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	return s
 }
 
-func streamEcho(t *testing.T, net Network) {
+func streamEcho(t *check, net Network) {
 	a, b := two(t, net)
 	for i, size := range []int{0, 1, 100_000, 4 << 20} {
 		s := open(t, a, b, "echo")
@@ -58,7 +59,7 @@ func streamEcho(t *testing.T, net Network) {
 	}
 }
 
-func streamHalves(t *testing.T, net Network) {
+func streamHalves(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			_, err := s.Write([]byte("done asking"))
@@ -66,7 +67,7 @@ func streamHalves(t *testing.T, net Network) {
 				return err
 			}
 			got, err := io.ReadAll(s)
-			n.frames <- frame{data: got}
+			put(t, n.frames, frame{data: got})
 			return err
 		}
 	})
@@ -82,12 +83,12 @@ func streamHalves(t *testing.T, net Network) {
 	require.True(t, bytes.Equal(pattern(1, 300_000), next(t, b.frames).data))
 }
 
-func streamBackPressure(t *testing.T, net Network) {
+func streamBackPressure(t *check, net Network) {
 	const size = 32 << 20
 	release := make(chan struct{})
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
-			<-release
+			t.await(release)
 			n, err := io.Copy(io.Discard, s)
 			if err == nil {
 				_, err = fmt.Fprint(s, n)
@@ -124,8 +125,7 @@ func streamBackPressure(t *testing.T, net Network) {
 
 // waitUntilStalled waits until a writer has blocked or finished: it makes no progress during
 // many calls.
-func waitUntilStalled(t *testing.T, a, b *node, written *atomic.Int64) {
-	t.Helper()
+func waitUntilStalled(t *check, a, b *node, written *atomic.Int64) {
 	eventually(t, "something is written", func() bool { return written.Load() > 0 })
 
 	var seen int64
@@ -139,14 +139,14 @@ func waitUntilStalled(t *testing.T, a, b *node, written *atomic.Int64) {
 	}
 }
 
-func streamErrors(t *testing.T, net Network) {
+func streamErrors(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, method string, s transport.Stream) error {
 			if _, err := s.Write([]byte("so far")); err != nil {
 				return err
 			}
 			if method == "panic" {
-				panic("handler bug")
+				panic(handlerPanic)
 			}
 			return fmt.Errorf("then: %w", &coded{"damaged", "bad segment"})
 		}
@@ -163,7 +163,7 @@ func streamErrors(t *testing.T, net Network) {
 	require.ErrorAs(t, err, &remote)
 }
 
-func streamHandlerCloses(t *testing.T, net Network) {
+func streamHandlerCloses(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			defer s.Close()
@@ -177,15 +177,13 @@ func streamHandlerCloses(t *testing.T, net Network) {
 	require.True(t, bytes.Equal(pattern(1, 300_000), got))
 }
 
-func streamHandlerLeaves(t *testing.T, net Network) {
+func streamHandlerLeaves(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(context.Context, transport.Peer, string, transport.Stream) error { return nil }
 	})
 
 	s := open(t, a, b, "m")
-	for err := error(nil); err == nil; {
-		_, err = s.Write(pattern(1, 100_000)) // must not block forever
-	}
+	_ = writeUntilError(t, s, new(atomic.Int64)) // must not block forever
 	n, err := s.Read(make([]byte, 1))
 	require.Zero(t, n)
 	require.Equal(t, io.EOF, err)
@@ -201,14 +199,14 @@ func readUntilError(s transport.Stream) error {
 	}
 }
 
-func streamBroken(t *testing.T, net Network) {
+func streamBroken(t *check, net Network) {
 	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			_, _ = s.Write([]byte("hello"))
 			err := readUntilError(s)
 			<-ctx.Done()
-			ended <- err
+			put(t, ended, err)
 			return nil // the stream is already broken
 		}
 	})
@@ -226,14 +224,14 @@ func streamBroken(t *testing.T, net Network) {
 	require.NotErrorIs(t, err, io.EOF)
 }
 
-func streamOpenerCloses(t *testing.T, net Network) {
+func streamOpenerCloses(t *check, net Network) {
 	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			_, _ = s.Write([]byte("hello"))
 			err := readUntilError(s)
 			<-ctx.Done()
-			ended <- err
+			put(t, ended, err)
 			return err
 		}
 	})
@@ -249,19 +247,19 @@ func streamOpenerCloses(t *testing.T, net Network) {
 	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
 }
 
-func streamContext(t *testing.T, net Network) {
+func streamContext(t *check, net Network) {
 	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			_, _ = s.Write([]byte("hello"))
 			<-ctx.Done()
 			err := readUntilError(s)
-			ended <- err
+			put(t, ended, err)
 			return err
 		}
 	})
 
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
@@ -278,14 +276,14 @@ func streamContext(t *testing.T, net Network) {
 	require.NoError(t, s.Close())
 }
 
-func streamClosed(t *testing.T, net Network) {
+func streamClosed(t *check, net Network) {
 	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			_, _ = s.Write([]byte("hello"))
 			err := readUntilError(s)
 			<-ctx.Done()
-			ended <- err
+			put(t, ended, err)
 			return err
 		}
 	})
@@ -298,25 +296,25 @@ func streamClosed(t *testing.T, net Network) {
 	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
 }
 
-func streamCloseFrees(t *testing.T, net Network) {
+func streamCloseFrees(t *check, net Network) {
 	release := make(chan struct{})
 	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
-			<-release // read nothing until released
-			ended <- readUntilError(s)
+			t.await(release) // read nothing until released
+			put(t, ended, readUntilError(s))
 			return nil
 		}
 	})
 
-	ctx, cancel := context.WithCancel(context.Background()) // no deadline, so only Close ends the stream
+	ctx, cancel := context.WithCancel(t.ctx) // no deadline, so only Close ends the stream
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
 
 	var written atomic.Int64
 	errs := make(chan error, 2)
-	go func() { errs <- writeUntilError(s, &written) }()
+	go func() { errs <- writeUntilError(t, s, &written) }()
 	go func() { errs <- readUntilError(s) }()
 	waitUntilStalled(t, a, b, &written)
 
@@ -331,22 +329,22 @@ func streamCloseFrees(t *testing.T, net Network) {
 	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
 }
 
-func handlerCloseFrees(t *testing.T, net Network) {
+func handlerCloseFrees(t *check, net Network) {
 	var written atomic.Int64
 	freed := make(chan error, 1)
 	closing := make(chan struct{})
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			stopped := make(chan error, 1)
-			go func() { stopped <- writeUntilError(s, &written) }()
-			<-closing
+			go func() { stopped <- writeUntilError(t, s, &written) }()
+			t.await(closing)
 			_ = s.Close()
-			freed <- next(t, stopped)
+			put(t, freed, next(t, stopped))
 			return nil
 		}
 	})
 
-	ctx, cancel := context.WithCancel(context.Background()) // no deadline, so only Close ends the stream
+	ctx, cancel := context.WithCancel(t.ctx) // no deadline, so only Close ends the stream
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
@@ -357,12 +355,12 @@ func handlerCloseFrees(t *testing.T, net Network) {
 	_ = s.Close()
 }
 
-func streamEndsWhileWritten(t *testing.T, net Network) {
+func streamEndsWhileWritten(t *check, net Network) {
 	flows := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
 			_, err := io.CopyN(io.Discard, s, 100_000)
-			flows <- err
+			put(t, flows, err)
 			_, err = io.Copy(io.Discard, s)
 			return err
 		}
@@ -372,7 +370,7 @@ func streamEndsWhileWritten(t *testing.T, net Network) {
 		s := open(t, a, b, "m")
 		var written atomic.Int64
 		stopped := make(chan error, 1)
-		go func() { stopped <- writeUntilError(s, &written) }()
+		go func() { stopped <- writeUntilError(t, s, &written) }()
 		require.NoError(t, next(t, flows))
 
 		require.NoError(t, s.CloseWrite())
@@ -384,12 +382,76 @@ func streamEndsWhileWritten(t *testing.T, net Network) {
 	}
 }
 
-func writeUntilError(s transport.Stream, written *atomic.Int64) error {
-	for {
-		n, err := s.Write(pattern(1, 1000))
+func writeUntilError(t *check, s transport.Stream, written *atomic.Int64) error {
+	piece := pattern(1, 1000)
+	for range 1 << 20 {
+		n, err := s.Write(piece)
 		written.Add(int64(n))
-		if err != nil {
+		if err = cmp.Or(err, t.ctx.Err()); err != nil {
 			return err
 		}
 	}
+
+	t.Errorf("Stream.Write took a gigabyte when it had to block or fail")
+	return io.ErrNoProgress
+}
+
+func streamIntroduced(t *check, net Network) {
+	a, b := two(t, net, func(n *node) {
+		n.stream = func(ctx context.Context, from transport.Peer, method string, _ transport.Stream) error {
+			if deadline, ok := ctx.Deadline(); ok && deadline.Sub(now()) < 30*time.Minute {
+				t.Errorf("the handler's deadline is earlier than that of OpenStream")
+			}
+			put(t, n.frames, frame{from: from, data: []byte(method)})
+			return nil
+		}
+	})
+
+	a.SetIdentity(withID("a", 1))
+	open(t, a, b, "topic.copy")
+	got := next(t, b.frames)
+	require.Equal(t, transport.Peer{Addr: a.Addr(), Identity: withID("a", 1)}, got.from)
+	require.Equal(t, "topic.copy", string(got.data))
+}
+
+func streamDeadline(t *check, net Network) {
+	var began, ended atomic.Int64
+	a, b := two(t, net, func(n *node) {
+		n.stream = func(ctx context.Context, _ transport.Peer, _ string, _ transport.Stream) error {
+			began.Add(1)
+			t.await(ctx.Done())
+			ended.Add(1)
+			t.await(nil) // its return must not be what ends the stream
+			return nil
+		}
+	})
+
+	// Find a deadline that is long enough to reach the handler on this machine.
+	for d := 50 * time.Millisecond; began.Load() == 0; d *= 2 {
+		require.Less(t, d, waitTimeout, "no stream reached the handler")
+		if s, err := a.OpenStream(expiring(t, d), b.Addr(), "m"); err == nil {
+			t.Cleanup(func() { _ = s.Close() })
+			require.ErrorIs(t, readUntilError(s), transport.ErrInterrupted)
+		}
+	}
+	eventually(t, "the handler's context ends", func() bool { return ended.Load() == began.Load() })
+}
+
+func streamCopies(t *check, net Network) {
+	a, b := two(t, net)
+	s := open(t, a, b, "echo")
+	want := pattern(1, 100_000)
+	go func() {
+		buffer := make([]byte, 1000)
+		for piece := range slices.Chunk(want, len(buffer)) {
+			copy(buffer, piece)
+			_, _ = s.Write(buffer) // the reader sees a failure
+			clear(buffer)
+		}
+		_ = s.CloseWrite()
+	}()
+
+	got, err := io.ReadAll(s)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(want, got), "the peer read what the buffer held after Write returned")
 }

@@ -7,6 +7,8 @@
 //		}})
 //	}
 //
+// It checks the rules in the comments of transport.Transport, Handler and Stream.
+//
 // The network under test must not inject faults. Each subtest gets a new Network and closes
 // every transport that it creates. The suite waits for events, for at most 30 s each, rather
 // than for time to pass. It can therefore run over a real network or, with Suite.In, in a
@@ -19,6 +21,8 @@ package transporttest
 import (
 	"context"
 	"fmt"
+	"os"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,6 +43,10 @@ type Network struct {
 	Nobody string
 	// MaxFrame is the size limit of frames, requests and responses, in bytes.
 	MaxFrame int
+	// Break, if set, breaks all open connections, while their transports keep running. Set it if
+	// SetIdentity does not close the connections that carry calls: the suite then has no other way
+	// to interrupt a call to a live peer, and see whether it is repeated.
+	Break func()
 }
 
 // Suite describes the implementation under test.
@@ -50,22 +58,37 @@ type Suite struct {
 	In func(t *testing.T, body func(t *testing.T))
 }
 
-// Run runs every subtest.
+// Run runs every subtest. A failure names the rule, and the methods that did not return. Once
+// failures have taken three minutes, Run skips the rest, so that it ends before go test times out.
 func Run(t *testing.T, s Suite) {
-	in := s.In
-	if in == nil {
-		in = func(t *testing.T, body func(t *testing.T)) { body(t) }
-	}
+	var wasted atomic.Int64 // nanoseconds
 	for _, sub := range subtests() {
 		t.Run(sub.name, func(t *testing.T) {
-			in(t, func(t *testing.T) { sub.run(t, s.Make(t)) })
+			if time.Duration(wasted.Load()) >= realTimeout {
+				t.Skip("correct the earlier failures first")
+			}
+
+			begun := now()
+			failure := s.verify(t, sub, realTimeout)
+			if failure == "" {
+				return
+			}
+			took := now().Sub(begun)
+			wasted.Add(int64(took))
+
+			sentence := fmt.Sprintf("the transport fails the check %q: %s", sub.name, failure)
+			t.Error(sentence)
+			if took >= hangTimeout && !testing.Verbose() {
+				// The test's log is printed only after the caller's cleanups, which may hang too.
+				fmt.Fprintln(os.Stderr, sentence)
+			}
 		})
 	}
 }
 
 type subtest struct {
 	name string
-	run  func(t *testing.T, n Network)
+	run  func(t *check, n Network)
 }
 
 func subtests() []subtest {
@@ -76,6 +99,12 @@ func subtests() []subtest {
 		{"receivers own their frames", framesAreCopies},
 		{"a frame handler's panic is recovered", framePanics},
 		{"bulk does not delay control, append or calls", bulkDelaysNothing},
+		{"frames are handled one at a time", framesOneAtATime},
+		{"Send does not block", sendReturnsAtOnce},
+		{"a queue is bounded", queueIsBounded},
+		{"a full control queue delays nothing else", fullQueueDelaysNothing(transport.Control)},
+		{"a full append queue delays nothing else", fullQueueDelaysNothing(transport.Append)},
+		{"a full bulk queue delays nothing else", fullQueueDelaysNothing(transport.Bulk)},
 		{"a call is answered", callAnswered},
 		{"a node can call itself", callSelf},
 		{"a request over the limit is not sent", callTooLarge},
@@ -91,6 +120,10 @@ func subtests() []subtest {
 		{"a peer restarts", peerRestarts},
 		{"closing the server interrupts calls", closeServer},
 		{"an interrupted call is not retried", callOnce},
+		{"a failed call is not retried", failedCallOnce},
+		{"a call is not retried on a new connection", brokenCallOnce},
+		{"a call ends without its handler", callLeavesHandler},
+		{"receivers own requests and responses", callsAreCopies},
 		{"closing the caller interrupts calls", closeCaller},
 		{"bytes flow both ways in a stream", streamEcho},
 		{"either side may end its half first", streamHalves},
@@ -105,9 +138,16 @@ func subtests() []subtest {
 		{"closing a stream unblocks its reader and writer", streamCloseFrees},
 		{"a handler's Close unblocks its writer", handlerCloseFrees},
 		{"no data follows CloseWrite", streamEndsWhileWritten},
+		{"a stream's handler learns the peer and method", streamIntroduced},
+		{"a deadline ends a stream at both sides", streamDeadline},
+		{"Write does not retain its argument", streamCopies},
 		{"another cluster is refused and learns nothing", otherCluster},
 		{"cluster ids must agree once both are known", clusterIDs},
 		{"an identity can be learned later", identityLater},
+		{"an early or invalid identity is ignored", identityIgnored},
+		{"a new identity breaks the streams of rejected peers", identityBreaksStreams},
+		{"another process of the same node is refused", cloneRefused},
+		{"counters never decrease", countersGrow},
 		{"starting", starting},
 		{"use after close", useAfterClose},
 		{"concurrent use", manyUsers},
@@ -120,6 +160,7 @@ func subtests() []subtest {
 // node is a transport with a handler that records received frames.
 type node struct {
 	transport.Transport
+	t      *check
 	frames chan frame
 	// call and stream, if set before Start, replace the default echo handlers.
 	call   func(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error)
@@ -139,7 +180,7 @@ func (n *node) HandleFrame(from transport.Peer, class transport.Class, data []by
 		n.frame(from, class, data)
 		return
 	}
-	n.frames <- frame{from, class, data}
+	put(n.t, n.frames, frame{from, class, data})
 }
 
 func (n *node) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
@@ -150,6 +191,7 @@ func (n *node) HandleCall(ctx context.Context, from transport.Peer, method strin
 }
 
 func (n *node) HandleStream(ctx context.Context, from transport.Peer, method string, s transport.Stream) error {
+	s = watchedStream{s, n.t}
 	if n.stream != nil {
 		return n.stream(ctx, from, method, s)
 	}
@@ -161,9 +203,8 @@ func identity(name string) transport.Identity {
 }
 
 // begin starts a transport as a node and closes it when the test ends.
-func begin(t *testing.T, tr transport.Transport, id transport.Identity, configure ...func(*node)) *node {
-	t.Helper()
-	n := &node{Transport: tr, frames: make(chan frame, 1<<14)}
+func begin(t *check, tr transport.Transport, id transport.Identity, configure ...func(*node)) *node {
+	n := &node{Transport: tr, t: t, frames: make(chan frame, 1<<14)}
 	for _, c := range configure {
 		c(n)
 	}
@@ -173,35 +214,38 @@ func begin(t *testing.T, tr transport.Transport, id transport.Identity, configur
 }
 
 // two starts nodes a and b. configure applies to b.
-func two(t *testing.T, net Network, configure ...func(*node)) (a, b *node) {
-	t.Helper()
+func two(t *check, net Network, configure ...func(*node)) (a, b *node) {
 	return begin(t, net.New(), identity("a")), begin(t, net.New(), identity("b"), configure...)
 }
 
-const waitTimeout = 30 * time.Second
+// handlerPanic explains itself, because it ends the process if the transport does not recover it.
+const handlerPanic = "transporttest: the transport must recover the panics of its Handler"
 
 // within returns a context that bounds a test's wait.
-func within(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+func within(t *check) context.Context { return expiring(t, waitTimeout) }
+
+// lasting returns a context for an operation that something other than its deadline must end.
+func lasting(t *check) context.Context { return expiring(t, time.Hour) }
+
+func expiring(t *check, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.ctx, d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
 // next waits for a value.
-func next[T any](t *testing.T, c <-chan T) T {
-	t.Helper()
+func next[T any](t *check, c <-chan T) T {
 	select {
 	case v := <-c:
 		return v
 	case <-within(t).Done():
-		require.FailNow(t, "timed out waiting for a value")
+		require.FailNow(t, "an expected frame, request or result did not arrive"+t.blocked())
 		panic("unreachable")
 	}
 }
 
 // eventually polls try until it returns true.
-func eventually(t *testing.T, what string, try func() bool) {
-	t.Helper()
+func eventually(t *check, what string, try func() bool) {
 	ctx := within(t)
 	ticker := clock.System().NewTicker(2 * time.Millisecond)
 	defer ticker.Stop()
