@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
+	"sync"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/transport"
@@ -26,8 +26,15 @@ type client struct {
 func (c *Cluster) Connect(configure ...func(*stele.ClientConfig)) *stele.Node {
 	c.t.Helper()
 	name := fmt.Sprint("client-", len(c.clients))
-	cl := &client{addr: name + clientPort, cutFrom: map[int]bool{}}
+	cl := &client{addr: name + ":0", cutFrom: map[int]bool{}}
 	cfg := stele.ClientConfig{Cluster: c.sim.Config(0).Cluster, Name: name, Transport: c.sim.Net.Transport(cl.addr)}
+	if c.host != nil {
+		tr := c.hostTransport(name, "")
+		tr.from = cl.addr // a client's transport may have no address
+		cfg.Transport = tr
+	}
+	c.clientAddrs.Store(cfg.Transport.Addr(), nil)
+
 	for i := range min(c.Len(), maxAddrs) {
 		cfg.Addrs = append(cfg.Addrs, c.sim.Member(i).Addr)
 	}
@@ -45,21 +52,24 @@ func (c *Cluster) Connect(configure ...func(*stele.ClientConfig)) *stele.Node {
 	return cl.node
 }
 
-// clientPort ends the addresses of clients.
-const clientPort = ":0"
-
 // restricting is a member's transport that takes each client for the user of its name.
-type restricting struct{ transport.Transport }
+type restricting struct {
+	transport.Transport
+	clientAddrs *sync.Map
+}
 
 func (t restricting) Start(id transport.Identity, h transport.Handler) error {
-	return t.Transport.Start(id, restricted{h})
+	return t.Transport.Start(id, restricted{h, t.clientAddrs})
 }
 
 // restricted handles only calls, since clients send nothing else.
-type restricted struct{ transport.Handler }
+type restricted struct {
+	transport.Handler
+	clientAddrs *sync.Map
+}
 
 func (h restricted) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
-	if strings.HasPrefix(from.Addr, "client-") && strings.HasSuffix(from.Addr, clientPort) {
+	if _, isClient := h.clientAddrs.Load(from.Addr); isClient {
 		from.User = from.Name
 	}
 	return h.Handler.HandleCall(ctx, from, method, req)
@@ -88,10 +98,10 @@ func (c *Cluster) CutClient(node *stele.Node, nodes ...int) {
 func (c *Cluster) applyClientCuts() {
 	for _, cl := range c.clients {
 		for i := range c.Len() {
-			set := c.sim.Net.Heal
+			set := c.links.Heal
 			addr := c.sim.Member(i).Addr
 			if cl.cutFrom[-1] || cl.cutFrom[i] {
-				set = c.sim.Net.Cut
+				set = c.links.Cut
 			}
 			set(cl.addr, addr)
 			set(addr, cl.addr)

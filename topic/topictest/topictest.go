@@ -8,7 +8,7 @@
 //	c.Kill(c.Leader("orders", 0))
 //
 // A cluster started inside [testing/synctest.Test] runs in virtual time, where
-// timeouts and retention cost no waiting.
+// timeouts and retention cost no waiting. [StartOn] runs a cluster on the host's own transport.
 //
 // Compared with production defaults, raft ticks every 20 ms, journal and segment
 // files are 1 MiB, and a new or wiped node is admitted after about a second.
@@ -27,6 +27,7 @@ import (
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/transport"
 )
 
 const (
@@ -47,6 +48,11 @@ type Cluster struct {
 	cuts     map[link]bool // links cut by Cut and CutOneWay
 	clients  []*client
 
+	links       links
+	host        *hostNetwork          // nil unless the cluster is from StartOn
+	transports  []transport.Transport // all that the host has supplied
+	clientAddrs sync.Map              // keyed by the Addr of each client's transport
+
 	mu    sync.Mutex
 	nodes []*stele.Node // the latest process of each node
 }
@@ -60,6 +66,20 @@ type link struct{ from, to int }
 // The configure functions are applied to a node's configuration each time it
 // starts. They must not change its name, members, directory, FS or Transport.
 func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
+	t.Helper()
+	return StartOn(t, n, nil, configure...)
+}
+
+// StartOn is like Start, but the nodes communicate over the host's transports. To test a Dialer
+// and a Listener, pass them to [transport.NewTCP]. If newTransport is nil, the network is simulated.
+//
+// newTransport is called on the test's goroutine for each start of a node or client. It returns an
+// unstarted transport whose Addr is final, and the cluster closes it. addr is empty the first
+// time. At a restart it is the node's address, which must not change.
+//
+// Partitions and cuts drop traffic above the transport, whose connections stay open. Real
+// sockets do not work in virtual time.
+func StartOn(t testing.TB, n int, newTransport func(name, addr string) transport.Transport, configure ...func(*stele.Config)) *Cluster {
 	t.Helper()
 	if n < 1 {
 		t.Fatalf("topictest: Start with %d nodes: want at least 1", n)
@@ -81,16 +101,26 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 			if cfg.MaxVersion != 0 {
 				version = min(version, cfg.MaxVersion)
 			}
-			if cfg.Transport != nil && (cfg.Authorize != nil || cfg.MaxVersion == 0) {
-				cfg.Transport = restricting{cfg.Transport}
-			}
 		},
 	})
 	t.Cleanup(func() {
 		for _, i := range c.running() {
 			c.Node(i).Abort()
 		}
+		for _, tr := range c.transports {
+			_ = tr.Close() // its node may have failed to start
+		}
 	})
+
+	c.links = c.sim.Net
+	if newTransport != nil {
+		c.host = &hostNetwork{newTransport: newTransport, unstarted: map[int]transport.Transport{}}
+		c.links = c.host
+	}
+	for i := range founders {
+		c.assignAddr(i)
+	}
+
 	// Node 0 founds the cluster. Started last, it succeeds at its first attempt.
 	for i := founders - 1; i >= 0; i-- {
 		c.open(i)
@@ -172,6 +202,7 @@ func (c *Cluster) Wipe(i int) {
 func (c *Cluster) Add() int {
 	c.t.Helper()
 	i := c.sim.Add()
+	c.assignAddr(i)
 	c.mu.Lock()
 	c.nodes = append(c.nodes, nil)
 	c.mu.Unlock()
@@ -311,8 +342,17 @@ func (c *Cluster) waitVersion(want uint64) {
 func (c *Cluster) open(i int) {
 	c.t.Helper()
 	c.applyCuts()
+
+	cfg := c.sim.Config(i)
+	if c.host != nil {
+		cfg.Transport = c.nextTransport(i)
+	}
+	if cfg.Transport != nil && (cfg.Authorize != nil || cfg.MaxVersion == 0) {
+		cfg.Transport = restricting{cfg.Transport, &c.clientAddrs}
+	}
+
 	ctx := invariant.With(context.Background(), &invariant.Watch{FastMembership: true, Clock: c.sim.Clock(i)})
-	if err := c.sim.OpenContext(ctx, i, c.sim.Config(i)); err != nil {
+	if err := c.sim.OpenContext(ctx, i, cfg); err != nil {
 		c.t.Fatalf("topictest: start node %d: %v", i, err)
 	}
 	c.mu.Lock()
@@ -326,9 +366,9 @@ func (c *Cluster) applyCuts() {
 			from := c.sim.Member(i).Addr
 			to := c.sim.Member(j).Addr
 			if c.reaches(i, j) {
-				c.sim.Net.Heal(from, to)
+				c.links.Heal(from, to)
 			} else {
-				c.sim.Net.Cut(from, to)
+				c.links.Cut(from, to)
 			}
 		}
 	}
