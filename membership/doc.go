@@ -7,7 +7,7 @@
 //
 // "Group 1" is the metadata raft group. "The leader" is its leader. Errors are classified by
 // raftlog.ErrRetry (nothing happened; try again), raftlog.ErrRefused (nothing happened;
-// retrying will not help) and raftlog.ErrUnknown (the operation may have taken effect).
+// retrying will not help) and raftlog.ErrOutcomeUnknown (the operation may have taken effect).
 //
 // # Node lifecycle
 //
@@ -192,4 +192,10 @@
 // Steward.HandleCall runs on the transport's goroutines and never waits for the calling node.
 // The lock order is Steward.confLock, Steward.mu. Only confLock is held across calls to the
 // metadata, raft or the network, for the duration of a configuration change.
+//
+// # Defaults
+//
+// In every configuration, a nil Logger discards the log, a nil Random is crypto/rand, and a zero
+// Newest is metastore.NewestCommand. Clock is for this module's tests; leave it nil. If a required
+// function or interface is nil, NewSteward, Enter or the driver's Run returns a *ConfigError.
 package membership

@@ -2,7 +2,6 @@ package membership_test
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log"
@@ -13,9 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.uber.org/zap"
-
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -55,11 +51,11 @@ func open(network *transport.Network, dir, name string, initial []membership.Pee
 	}
 	n.genesis = membership.NewGenesis(membership.GenesisConfig{
 		Cluster: "hello", Name: name, Peers: initial, Nonce: id.Nonce, State: state, Save: n.save,
-		Caller: n, Clock: clock.System(), Logger: zap.NewNop(), Random: random, RoundEvery: 50 * time.Millisecond,
+		Caller: n, RoundEvery: 50 * time.Millisecond,
 	})
 	joiner := membership.NewJoiner(membership.JoinerConfig{
-		Name: name, Nonce: id.Nonce, Addr: name, Newest: metastore.NewestCommand, Peers: others, Caller: n,
-		Leader: n.leader, Reached: n.reached, Clock: clock.System(), Logger: zap.NewNop(), Every: 50 * time.Millisecond,
+		Name: name, Nonce: id.Nonce, Addr: name, Peers: others, Caller: n,
+		Leader: n.leader, Reached: n.reached, Every: 50 * time.Millisecond,
 	})
 	if err := n.net.Start(transport.Identity{Cluster: "hello", Name: name}, n); err != nil {
 		return nil, err
@@ -108,9 +104,8 @@ func (n *node) run(ctx context.Context, joiner *membership.Joiner) error {
 	}
 	n.meta.Store(meta)
 	steward, err := membership.NewSteward(membership.StewardConfig{
-		Place: place, Nonce: id.Nonce, Newest: metastore.NewestCommand, Meta: meta, Group: group{meta}, Caller: n,
-		Backlog: func() (bool, uint64) { return true, 0 }, // this example has no producers
-		Clock:   clock.System(), Logger: zap.NewNop(), Random: random, Tick: tick, Every: 50 * time.Millisecond,
+		Place: place, Nonce: id.Nonce, Meta: meta, Group: group{meta}, Caller: n,
+		Tick: tick, Every: 50 * time.Millisecond,
 		// Shorter than the defaults, to keep the example fast.
 		Rules: membership.Rules{CallTimeout: 500 * time.Millisecond, PromoteAfter: time.Second},
 	})
@@ -118,11 +113,11 @@ func (n *node) run(ctx context.Context, joiner *membership.Joiner) error {
 		return err
 	}
 	n.steward.Store(steward)
-	says := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.name, Newest: metastore.NewestCommand}
-	to := membership.ToLeader{Self: place.Node, Leader: meta.Leader, Here: steward.HandleCall, Caller: n, Clock: clock.System()}
-	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: to, Says: says, Logger: zap.NewNop()})
+	says := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.name}
+	to := membership.ToLeader{Self: place.Node, Leader: meta.Leader, Here: steward.HandleCall, Caller: n}
+	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: to, Says: says})
 	promoter := membership.NewPromoter(membership.PromoterConfig{
-		ToLeader: to, Says: says, Replica: place.Replica, Logger: zap.NewNop(), Every: 100 * time.Millisecond,
+		ToLeader: to, Says: says, Replica: place.Replica, Every: 100 * time.Millisecond,
 		Conf: func() raftlog.ConfState { return meta.GroupStatus().Conf },
 	})
 	loops := []func() error{
@@ -159,8 +154,6 @@ func (g group) Resign(ctx context.Context, successors ...raftlog.ReplicaID) erro
 func (g group) TransferLeadership(ctx context.Context, to raftlog.ReplicaID) error {
 	return g.Group().TransferLeadership(ctx, to)
 }
-
-func random(p []byte) { _, _ = rand.Read(p) }
 
 // save persists the bootstrap state.
 func (n *node) save(s membership.State) error {

@@ -27,7 +27,7 @@ type Caller interface {
 	CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error)
 }
 
-// GenesisConfig configures a Genesis. Fields with a default may be zero.
+// GenesisConfig configures a Genesis. Cluster, Name, Nonce, Save and Caller must be set.
 type GenesisConfig struct {
 	Cluster string
 	Name    string // this node's name; it must be in Peers unless Peers is empty
@@ -107,6 +107,7 @@ type Genesis struct {
 
 // NewGenesis returns a Genesis. It sends no requests until Run is called.
 func NewGenesis(cfg GenesisConfig) *Genesis {
+	cfg.defaultDependencies()
 	g := &Genesis{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), adopted: make(chan struct{})}
 
 	var p [8]byte
@@ -310,6 +311,10 @@ func (g *Genesis) verifyFounder(ctx context.Context, ask Ask) (bound raftlog.Non
 // and returns it. It returns a *NotListedError if a cluster exists that does not list this
 // incarnation, the cause of ctx if ctx is done, or the error from Save.
 func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
+	if err := g.cfg.checkDependencies(); err != nil {
+		return nil, err
+	}
+
 	for round := uint64(1); ; round++ {
 		if done, err := g.runRound(ctx, round); done != nil || err != nil {
 			return done, err

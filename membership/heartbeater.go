@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// HeartbeaterConfig configures a Heartbeater. All fields except the durations must be set.
+// HeartbeaterConfig configures a Heartbeater. All fields except Clock, Logger and the durations must be set.
 type HeartbeaterConfig struct {
 	ToLeader
 	Says   MemberRequest // the request to send
@@ -31,6 +31,7 @@ type Heartbeater struct {
 
 // NewHeartbeater returns a Heartbeater. It sends nothing until Run is called.
 func NewHeartbeater(cfg HeartbeaterConfig) *Heartbeater {
+	cfg.defaultDependencies()
 	cfg.Every = cmp.Or(cfg.Every, 5*time.Second)
 	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	return &Heartbeater{cfg: cfg}
@@ -54,6 +55,10 @@ const (
 // Run sends a heartbeat at each interval and whenever the leader changes. It returns the cause
 // of ctx when ctx is done, or a *RemovedError if this node was removed.
 func (h *Heartbeater) Run(ctx context.Context) error {
+	if err := h.cfg.checkDependencies(); err != nil {
+		return err
+	}
+
 	req := h.cfg.Says.Encode()
 	var retry time.Duration
 	for {

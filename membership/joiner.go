@@ -16,8 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// JoinerConfig configures a Joiner. Name, Nonce, Addr, Newest, Peers, Caller, Clock and Logger
-// must be set.
+// JoinerConfig configures a Joiner. Name, Nonce, Addr, Peers and Caller must be set.
 type JoinerConfig struct {
 	Name     string
 	Nonce    raftlog.Nonce
@@ -66,6 +65,7 @@ type Joiner struct {
 
 // NewJoiner returns a Joiner. It sends no requests.
 func NewJoiner(cfg JoinerConfig) *Joiner {
+	cfg.defaultDependencies()
 	cfg.Every = cmp.Or(cfg.Every, 2*time.Second)
 	cfg.PeerTimeout = cmp.Or(cfg.PeerTimeout, 2*time.Second)
 	cfg.Leaderless = cmp.Or(cfg.Leaderless, 15*time.Second)
@@ -118,6 +118,10 @@ var ErrNoLeader = raftlog.Retry(errors.New("membership: no peer is the cluster's
 // *OlderReleaseError, *DeferredError or *LeaderlessError, in that order of precedence. If ctx
 // is done, it wraps the cause of ctx.
 func (j *Joiner) Once(ctx context.Context) (Reply, error) {
+	if err := j.cfg.checkDependencies(); err != nil {
+		return Reply{}, err
+	}
+
 	req := JoinRequest{
 		Name:         j.cfg.Name,
 		Nonce:        j.cfg.Nonce,
@@ -322,6 +326,10 @@ func logKey(err error) string {
 //
 // Run returns the cause of ctx or a *RemovedError.
 func (j *Joiner) Run(ctx context.Context, fresh bool) error {
+	if err := cmp.Or(j.cfg.checkDependencies(), required("Leader", j.cfg.Leader != nil)); err != nil {
+		return err
+	}
+
 	j.member = true
 	delay := j.cfg.Leaderless
 	if fresh {
@@ -401,6 +409,10 @@ func (j *Joiner) recordAttempt(ctx context.Context, r Reply, err error) error {
 // Enter retries indefinitely. Its error is a *RemovedError, a *SettingsError, the cause of ctx,
 // or the error from Save.
 func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
+	if err := cmp.Or(g.cfg.checkDependencies(), j.cfg.checkDependencies()); err != nil {
+		return State{}, err
+	}
+
 	if s := g.State(); s.Belongs() {
 		return s, nil
 	}

@@ -99,10 +99,10 @@ func displayName(name string, node raftlog.NodeID) string {
 // Orders sends an operator's requests from any member to the leader. Its methods are safe for
 // concurrent use. In addition to the errors that they document, they return errors that match:
 //
-//	raftlog.ErrRetry    there is no leader (ErrNoLeader), or it is unreachable
-//	raftlog.ErrRefused  the leader's build does not support orders
-//	raftlog.ErrUnknown  ctx is done, Timeout passed or leadership was lost; the
-//	                    order may still take effect and is safe to repeat
+//	raftlog.ErrRetry           there is no leader (ErrNoLeader), or it is unreachable
+//	raftlog.ErrRefused         the leader's build does not support orders
+//	raftlog.ErrOutcomeUnknown  ctx is done, Timeout passed or leadership was lost; the
+//	                           order may still take effect and is safe to repeat
 type Orders struct {
 	ToLeader
 	Place   Joined
@@ -132,6 +132,10 @@ const orderRetryDelay = 200 * time.Millisecond
 
 // send retries until a leader handles the order or the timeout passes.
 func (o *Orders) send(ctx context.Context, order Order) error {
+	if err := o.checkDependencies(); err != nil {
+		return err
+	}
+
 	order.ClusterID = o.Place.ClusterID
 	order.Epoch = o.Place.Epoch
 
@@ -141,7 +145,7 @@ func (o *Orders) send(ctx context.Context, order Order) error {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer o.Clock.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) }).Stop()
+	defer orSystemClock(o.Clock).AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) }).Stop()
 
 	for {
 		_, changed := o.Leader()
@@ -153,7 +157,7 @@ func (o *Orders) send(ctx context.Context, order Order) error {
 			return err
 		}
 
-		if end := clock.Sleep(ctx, o.Clock, orderRetryDelay, changed); end != nil {
+		if end := clock.Sleep(ctx, orSystemClock(o.Clock), orderRetryDelay, changed); end != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %w", ErrNoLeader, end))
 		}
 	}

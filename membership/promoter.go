@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// PromoterConfig configures a Promoter. All fields except the durations must be set.
+// PromoterConfig configures a Promoter. All fields except Clock, Logger and the durations must be set.
 type PromoterConfig struct {
 	ToLeader
 	Says    MemberRequest // the request to send
@@ -32,6 +32,7 @@ type Promoter struct {
 
 // NewPromoter returns a Promoter. It sends nothing until Run is called.
 func NewPromoter(cfg PromoterConfig) *Promoter {
+	cfg.defaultDependencies()
 	cfg.Every = cmp.Or(cfg.Every, 2*time.Second)
 	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	return &Promoter{cfg: cfg}
@@ -41,6 +42,10 @@ func NewPromoter(cfg PromoterConfig) *Promoter {
 // demotion. It returns the cause of ctx when ctx is done, or a *RemovedError if this node was
 // removed.
 func (p *Promoter) Run(ctx context.Context) error {
+	if err := cmp.Or(p.cfg.checkDependencies(), required("Conf", p.cfg.Conf != nil)); err != nil {
+		return err
+	}
+
 	req := p.cfg.Says.Encode()
 	for {
 		if SeatOf(p.cfg.Conf(), p.cfg.Replica) == SeatLearner {

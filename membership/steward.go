@@ -16,8 +16,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// StewardConfig configures a Steward. Rules, Every, FlushEvery and the functions documented as
-// optional may be zero. All other fields must be set.
+// StewardConfig configures a Steward. Place, Nonce, Meta, Group and Caller must be set, and so
+// must Tick if raftlog.Config.Tick is. Without Backlog, a decommission waits for no records.
 type StewardConfig struct {
 	Place  Joined // this node's identity in its cluster
 	Nonce  raftlog.Nonce
@@ -94,8 +94,9 @@ type Gauges struct {
 // NewSteward returns a Steward, or a *ConfigError if a setting is out of range. Call Run to
 // start it.
 func NewSteward(cfg StewardConfig) (*Steward, error) {
+	cfg.defaultDependencies()
 	cfg.Rules = cfg.Rules.WithDefaults()
-	if err := cfg.Rules.Validate(); err != nil {
+	if err := cmp.Or(cfg.Rules.Validate(), cfg.checkDependencies()); err != nil {
 		return nil, err
 	}
 	if cfg.Tick <= 0 {

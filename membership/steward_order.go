@@ -133,7 +133,7 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 
 // Transfer transfers metadata leadership to a voter and returns nil once that node leads. It
 // returns a *TransferError if the node cannot take over, or a *raftlog.NotLeaderError if this
-// node is not the leader. If ctx is done, the error matches raftlog.ErrUnknown.
+// node is not the leader. If ctx is done, the error matches raftlog.ErrOutcomeUnknown.
 func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	f := s.Facts()
 	if !f.Leads {

@@ -15,7 +15,7 @@ type NodeCaller interface {
 	Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error)
 }
 
-// ToLeader routes a member's requests to the leader. All fields must be set.
+// ToLeader routes a member's requests to the leader. All fields except Clock must be set.
 type ToLeader struct {
 	Self raftlog.NodeID
 	// Leader returns the leader known to the local replica and a channel that is closed when it
