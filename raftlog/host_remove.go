@@ -207,8 +207,8 @@ func (l *loop) left(r ReplicaID, permanent bool) {
 // replica from the journal. The store checks p, which must prove that the replica is obsolete
 // and its ID will not be reused. Destroy returns what was deleted, even with an error.
 //
-// Only package metastore issues proofs. A program without it calls SetAside and then removes the
-// replica's directory itself. A small record of the replica then stays in the journal.
+// p comes from metastore.Store.Confirm. Without a metastore, remove the directory yourself after
+// SetAside. A small record of the replica then remains in the journal.
 //
 // The error matches ErrRefused if the replica does not exist (ErrUnknownReplica), p does not
 // cover it, or it was not detached. Other errors match ErrRetry or

@@ -53,8 +53,8 @@ type KeptDir struct {
 // an operator ([QuarantinedDir.Held]); use DestroyQuarantined for those.
 //
 // The deletion is durable on success. After an I/O error it may be partial, and the call can be
-// repeated. If p is rejected, nothing changes and the error is a *proof.Error that matches
-// proof.ErrRefused. DestroyTopic blocks on disk I/O and is safe for concurrent use.
+// repeated. p comes from metastore.Store.Confirm. If it is rejected, nothing changes and the error
+// says why. DestroyTopic blocks on disk I/O and is safe for concurrent use.
 func (s *Store) DestroyTopic(p proof.Proof) (Destroyed, error) {
 	id := s.dataDir.current()
 	inc, err := p.DeadIncarnation(id.ClusterID, id.Epoch)

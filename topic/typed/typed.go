@@ -5,7 +5,7 @@
 //	var orders = typed.JSON("orders", func(o Order) string { return o.ID })
 //
 //	orders.Produce(ctx, producer, order)
-//	queue.Run(ctx, orders.Worker(ship))
+//	shipping.Run(ctx, orders.Worker(ship))
 //
 // [Topic.HandleJob] and [Topic.HandleRecord] also show a handler the offset, the headers and a job's
 // attempt. [JSONStore] gives a type to the values of a store.

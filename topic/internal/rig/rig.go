@@ -1,4 +1,4 @@
-// Package rig runs topic.Managers for the tests of package topic and of the packages below it.
+// Package rig runs topic managers for the tests of package topic and of the packages below it.
 //
 // Its nodes have neither membership nor a transport. Unlike with testcluster, a test therefore
 // sets the cluster version and the members' states itself, and can see, drop or change every call
