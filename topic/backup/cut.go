@@ -35,7 +35,8 @@ import (
 //  1. Queues and plain group offsets. The output of a finished task is read later.
 //  2. Transactions, each coordinator together with the offsets that they moved.
 //  3. The ends of schedulers, which forget a record after it was delivered, and of children,
-//     each with its position in the parent.
+//     each with its position in the parent. The ends of the commands of the host's state
+//     machines, because a load's entry needs its chunks.
 //  4. The ends of all other partitions.
 //
 // This leaves one case: a transaction, dead letter or scheduled record that is missing from
@@ -45,6 +46,9 @@ const (
 	firstPause  = 900 * time.Millisecond
 	maxAttempts = 10
 )
+
+// hostMachine is the reserved.Kind of the topics of package topic/state.
+const hostMachine = reserved.Prefix + "state."
 
 var errMoving = raftlog.Retry(errors.New("backup: found no consistent cut, because deliveries or changes of topics kept crossing it"))
 
@@ -190,14 +194,20 @@ func (c *cutter) find(ctx context.Context) error {
 	return errMoving
 }
 
-// noteVersion keeps the library's stores from being restored into a cluster whose replicas would skip
-// their commands. The local metadata must be newer than the cut.
+// noteVersion keeps stores and state machines from being restored into a cluster whose replicas cannot
+// apply their commands. The local metadata must be newer than the cut.
 func (c *cutter) noteVersion() {
 	for i, t := range c.topics {
 		kind := reserved.Kind(t.Name, t.Config)
-		libraryStore := kind != "" && kind != reserved.Prefix+"state."
+		libraryStore := kind != "" && kind != hostMachine
 		if libraryStore && c.Meta.Require(since.VersionedBackups) == nil {
 			c.header.topics[i].needs = c.Meta.ClusterVersion()
+		}
+
+		// Only its log shows whether a machine has had a leader or a load, and the header precedes that.
+		const leadersAndLoads = max(since.FencedCommands, since.StateLoads)
+		if kind == hostMachine && c.Meta.Require(leadersAndLoads) == nil {
+			c.header.topics[i].needs = leadersAndLoads
 		}
 	}
 }
@@ -270,8 +280,8 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 	if c.coordinators, err = c.findCoordinators(ctx); err != nil {
 		return err
 	}
-	var paused, catalogs, queues, schedulers, children, targets, others []*view
-	for _, views := range c.byTopic {
+	var paused, catalogs, queues, commands, children, targets, others []*view
+	for i, views := range c.byTopic {
 		if slices.ContainsFunc(views, func(v *view) bool { return v.hasQueues }) {
 			catalogs = append(catalogs, views[0])
 			queues = append(queues, views[1:]...)
@@ -286,8 +296,8 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 		switch _, all := c.Meta.Attachments(views[0].Incarnation); {
 		case len(all) == 1 && all[0].Child == views[0].Incarnation:
 			children = append(children, views...)
-		case views[0].schedules():
-			schedulers = append(schedulers, views[0])
+		case views[0].schedules(), reserved.Kind(c.topics[i].Name, c.topics[i].Config) == hostMachine:
+			commands = append(commands, views[0])
 			others = append(others, views[1:]...)
 		case receives:
 			targets = append(targets, views...)
@@ -313,7 +323,7 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 			return c.readCoordinator(ctx, o.Partition, &o.early)
 		})...),
 		reading(c.coordinators, func(ctx context.Context, o *coordinator) error { return c.readCoordinator(ctx, o.Partition, &o.late) }),
-		reading(schedulers, c.readEnd),
+		reading(commands, c.readEnd),
 		reading(children, c.readEnd),
 		reading(append(targets, others...), c.readEnd),
 	)
