@@ -14,6 +14,9 @@
 // Commands and snapshots are stored in the topic "_stele.state.NAME", which is replicated,
 // repaired, backed up and deleted like any other. The package takes snapshots as the log
 // grows, trims the log behind them, and streams them to copies that are new or far behind.
+//
+// [Replica.Lead] serves programs in which one node decides for all, and [Replica.Load] brings
+// existing state into a new machine.
 package state
 
 import (
@@ -46,8 +49,8 @@ var (
 	// was deleted or restored from a backup, or a forced recovery lost commands that it had
 	// applied. Empty its database and open it again to rebuild it. The outcome is Refused.
 	ErrPosition = rsm.ErrPosition
-	// ErrNoSnapshot means that a forced recovery kept a trimmed log without its snapshots.
-	// Restore a backup. The outcome is Refused.
+	// ErrNoSnapshot means that a forced recovery kept a trimmed log without its snapshots,
+	// or lost what was loaded. Restore a backup. The outcome is Refused.
 	ErrNoSnapshot = rsm.ErrNoSnapshot
 	// ErrResultLost means that a command was applied, but this node fell so far behind that
 	// it restored a later snapshot and never saw the result. Do not repeat the command.
@@ -91,11 +94,14 @@ type Machine[R any] interface {
 // Durable is implemented by a Machine that keeps its state in its own database. Such a
 // machine resumes where it stopped, instead of restoring a snapshot at every start.
 //
-// A position is about 50 opaque bytes. It identifies the log, its recovery epoch and an
+// A position is about 50 to 80 opaque bytes. It identifies the log, its recovery epoch and an
 // offset. The log holds each proposal once, so nothing else is needed to avoid duplicates.
 type Durable interface {
 	// Position returns the position that was last committed, or nil for an empty database.
 	// If Restore is not atomic, it must remove the position before it changes anything.
+	//
+	// A database without a position counts as empty, whatever it holds: its data reaches no
+	// other node, and Restore overwrites it. Use [Replica.Load] for existing data.
 	Position() ([]byte, error)
 	// Commit stores position atomically with the effects of the calls of Apply and Restore
 	// since the last Commit. It need not sync: what a crash loses is applied again.
@@ -129,6 +135,7 @@ type Config struct {
 
 // A Replica applies the commands of a machine on one node. It is safe for concurrent use.
 type Replica[R any] struct {
+	node    *stele.Node
 	topic   string
 	engine  *rsm.Replica[R]
 	untrack func()
@@ -173,7 +180,13 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 	engine := rsm.Start(log, adapt(m), rsm.Config{SnapshotBytes: cfg.SnapshotBytes})
 	machines := parts.States.Internals()
 	closed := make(chan struct{})
-	r := &Replica[R]{topic, engine, sync.OnceFunc(machines.Track(engine.Status)), sync.OnceFunc(func() { close(closed) })}
+	r := &Replica[R]{
+		node:    node,
+		topic:   topic,
+		engine:  engine,
+		untrack: sync.OnceFunc(machines.Track(engine.Status)),
+		release: sync.OnceFunc(func() { close(closed) }),
+	}
 	go func() {
 		<-engine.Done()
 		log.Close()

@@ -87,8 +87,8 @@ func withCluster(t *testing.T, nodes int, test func(fixture)) {
 	synctest.Test(t, func(t *testing.T) { test(newFixture(t, nodes)) })
 }
 
-func newFixture(t *testing.T, nodes int) fixture {
-	f := feature.Start(t, nodes)
+func newFixture(t *testing.T, nodes int, configure ...func(*stele.Config)) fixture {
+	f := feature.Start(t, nodes, configure...)
 	return fixture{f, t, f.Ctx}
 }
 

@@ -18,32 +18,43 @@ import (
 // follow brings the machine up to date and keeps it so. It returns why it stopped.
 func (r *Replica[R]) follow(ctx context.Context) error {
 	resumed, err := r.resume(ctx)
-	for again := false; err == nil; resumed, again = false, true {
-		if err = r.catchUpAndApply(ctx, resumed, again); errors.Is(err, errTrimmed) {
+	for trimmed := false; err == nil; resumed = false {
+		err = r.catchUpAndApply(ctx, resumed, trimmed)
+		trimmed = errors.Is(err, errTrimmed)
+		if trimmed || errors.Is(err, errLoadDue) {
 			err = nil
 		}
 	}
 	return err
 }
 
-// catchUpAndApply restores a snapshot, unless the machine has resumed or the log is complete and has
-// none. It then applies entries until that fails.
-func (r *Replica[R]) catchUpAndApply(ctx context.Context, resumed, again bool) (err error) {
+// catchUpAndApply restores a snapshot or the load that is due, unless the machine has resumed or the log
+// is complete and has neither. It then applies entries until that fails. trimmed says that a trim ended the last call.
+func (r *Replica[R]) catchUpAndApply(ctx context.Context, resumed, trimmed bool) (err error) {
+	load := r.dueLoad
+	r.dueLoad = nil
+
 	var m *marker
 	from := r.progress().next
 	if !resumed {
-		if m, err = r.reader.findSnapshot(ctx); err != nil {
+		if m, err = r.reader.findSnapshot(ctx, load); err != nil {
 			return err
 		}
 	}
 	if m != nil {
 		from = m.next
 	}
-	defer r.holdLog(ctx, from, again)()
+	loading := load != nil && m == load
+
+	defer r.holdLog(ctx, from, trimmed)()
 	if m != nil {
-		if err := r.restore(ctx, *m); err != nil {
-			return err
-		}
+		err = r.restore(ctx, *m)
+	}
+	if loading && errors.Is(err, ErrFailed) {
+		return fmt.Errorf("%w (if no node can restore what Load was given, delete the topic %s and load again)", err, r.log.topic.Name)
+	}
+	if err != nil {
+		return err
 	}
 	return r.applyLog(ctx)
 }
@@ -99,7 +110,7 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 // refusePosition returns the error for a stored position that is not in the log. It is ErrPosition
 // only if the state can be rebuilt, because the owner will then discard the state.
 func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
-	if _, err := r.reader.findSnapshot(ctx); err != nil {
+	if _, err := r.reader.findSnapshot(ctx, nil); err != nil {
 		return err
 	}
 	return fmt.Errorf("%w: %s", ErrPosition, why)
@@ -183,12 +194,15 @@ func (r *Replica[R]) applySome(ctx context.Context, c *cursor) (more bool, err e
 	if err == nil {
 		err = r.commit(results)
 	}
+	if err == nil && r.dueLoad != nil {
+		err = errLoadDue
+	}
 	r.state.readable = readable && err == nil
 	return ctx.Err() != nil, err
 }
 
-// applyFetched applies the fetched entries until ctx ends, and returns the results that local
-// proposers wait for.
+// applyFetched applies the fetched entries until ctx ends or a load is due, and returns the results
+// that local proposers wait for.
 func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []result[R], _ error) {
 	for at := &r.state.position; ctx.Err() == nil; {
 		record, err := c.step()
@@ -200,6 +214,12 @@ func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []res
 			return nil, err
 		}
 
+		if e.kind == kindLoad {
+			if r.dueLoad, err = at.loadAt(c.next-1, e, record.Value); r.dueLoad != nil || err != nil {
+				return results, err // the position passes the entry only together with Restore
+			}
+		}
+
 		at.advance(c.next-1, e, len(record.Value))
 		if e.kind == kindMarker {
 			m, err := decodeMarker(record.Value)
@@ -207,6 +227,11 @@ func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []res
 				return nil, err
 			}
 			at.noteSnapshot(m.extent(), m.bytes)
+		}
+		if !at.admits(e) {
+			if e.session == r.session { // only commands have a session, so this one was fenced off
+				results = append(results, result[R]{sequence: e.sequence, err: at.checkTerm(e.term)})
+			}
 			continue
 		}
 
@@ -220,7 +245,7 @@ func (r *Replica[R]) applyFetched(ctx context.Context, c *cursor) (results []res
 			return nil, fmt.Errorf("%w: Apply: %w (offset %d)", ErrFailed, wire.WithoutOutcome(f), c.next-1)
 		}
 		if e.session == r.session {
-			results = append(results, result[R]{e.sequence, value, err})
+			results = append(results, result[R]{e.sequence, value, err, err != nil})
 		}
 	}
 	return results, nil

@@ -22,6 +22,18 @@ import (
 //	position     version(1) | incarnation(16) | recovery epoch | progress
 //	progress     next offset | tag | base | epoch | bytes | last extent | previous extent
 //	extent       next offset | first chunk | size
+//
+// Cluster version 8 adds three kinds. Until a log has one of them, its control is zero and is left
+// out, so that older clients can read its markers.
+//
+//	partition 0  key    kinds 3 and 4: as above | term
+//	             value  kind 3: nothing
+//	                    kind 4: the command
+//	                    kind 5: as for kind 2, with a progress of zeros
+//
+//	progress     as above | control
+//	control      term | id of the load(8) | still empty(1)
+//	term         token | id(8)
 const version = 1
 
 var errMalformed = raftlog.Refused(errors.New("state: malformed data, or data of a newer release"))
@@ -31,7 +43,12 @@ type kind uint8
 const (
 	kindCommand kind = 1
 	kindMarker  kind = 2
+	kindLead    kind = 3 // begins a term
+	kindFenced  kind = 4 // a command that counts only within its term
+	kindLoad    kind = 5 // a marker that every replica restores, if the machine is empty
 )
+
+func (k kind) hasTerm() bool { return k == kindLead || k == kindFenced }
 
 // An envelope is the metadata of a log entry, stored as its record's key.
 type envelope struct {
@@ -39,6 +56,7 @@ type envelope struct {
 	tag      uint32 // from the topic's incarnation; not 0
 	recovery uint32 // the cluster's recovery epoch
 	proposal
+	term Term // zero unless kind.hasTerm
 }
 
 // A proposal identifies a command to the replica that waits for its result. It is zero
@@ -59,7 +77,7 @@ func (m *marker) extent() extent { return extent{m.next, m.first, m.size} }
 // A chunkKey is the key of a part of a snapshot.
 type chunkKey struct {
 	id     uint64
-	next   storage.Offset // first entry that the snapshot lacks
+	next   storage.Offset // first entry that the snapshot lacks; 0 for a load
 	number uint64
 }
 
@@ -81,16 +99,44 @@ func readOffset(d *codec.Decoder) storage.Offset { return storage.Offset(readInt
 
 func (e envelope) encode() []byte {
 	b := appendUints(append(make([]byte, 0, 32), version, byte(e.kind)), uint64(e.tag), uint64(e.recovery))
-	return appendUints(binary.LittleEndian.AppendUint64(b, e.session), e.sequence)
+	b = appendUints(binary.LittleEndian.AppendUint64(b, e.session), e.sequence)
+	if e.kind.hasTerm() {
+		b = e.term.append(b)
+	}
+	return b
 }
 
 func decodeEnvelope(b []byte) (envelope, error) {
 	d := newDecoder(b)
-	e := envelope{kind(d.Byte()), d.Uvarint32(), d.Uvarint32(), proposal{d.Fixed64(), d.Uvarint()}}
-	if e.kind != kindCommand && e.kind != kindMarker {
+	e := envelope{kind(d.Byte()), d.Uvarint32(), d.Uvarint32(), proposal{d.Fixed64(), d.Uvarint()}, Term{}}
+	if e.kind < kindCommand || e.kind > kindLoad {
 		d.Failf("entry of kind %d", e.kind)
 	}
+	if e.kind.hasTerm() {
+		e.term = readTerm(&d)
+	}
 	return e, d.End()
+}
+
+func (t Term) append(b []byte) []byte {
+	return binary.LittleEndian.AppendUint64(appendUints(b, t.token), t.id)
+}
+
+func readTerm(d *codec.Decoder) Term { return Term{d.Uvarint(), d.Fixed64()} }
+
+func (c control) append(b []byte) []byte {
+	if c == (control{}) {
+		return b
+	}
+	b = binary.LittleEndian.AppendUint64(c.term.append(b), c.load)
+	return codec.AppendBool(b, c.stillEmpty)
+}
+
+func readControl(d *codec.Decoder) control {
+	if d.Len() == 0 {
+		return control{}
+	}
+	return control{readTerm(d), d.Fixed64(), d.Bool()}
 }
 
 func (p *progress) append(b []byte) []byte {
@@ -98,12 +144,12 @@ func (p *progress) append(b []byte) []byte {
 	for _, e := range [...]extent{p.last, p.previous} {
 		b = appendUints(b, uint64(e.next), uint64(e.first), uint64(e.size))
 	}
-	return b
+	return p.control.append(b)
 }
 
 func readProgress(d *codec.Decoder) progress {
 	readExtent := func() extent { return extent{readOffset(d), readOffset(d), readInt(d)} }
-	return progress{readOffset(d), d.Uvarint32(), d.Uvarint32(), d.Uvarint32(), readInt(d), readExtent(), readExtent()}
+	return progress{readOffset(d), d.Uvarint32(), d.Uvarint32(), d.Uvarint32(), readInt(d), readExtent(), readExtent(), readControl(d)}
 }
 
 func (p *position) encode() []byte {

@@ -113,15 +113,18 @@ func abort(p *topic.Producer) {
 // Append commits a command, once, and returns its offset. The caller releases the hold when it has
 // the command's result, so that its next command can share a batch with those that are waiting.
 func (l *Log) Append(ctx context.Context, command []byte) (storage.Offset, producer.Hold, error) {
-	return l.append(ctx, kindCommand, proposal{}, command)
+	return l.append(ctx, envelope{kind: kindCommand}, command)
 }
 
-func (l *Log) append(ctx context.Context, k kind, p proposal, value []byte) (storage.Offset, producer.Hold, error) {
+// append commits an entry. It sets the tag and the recovery epoch of e.
+func (l *Log) append(ctx context.Context, e envelope, value []byte) (storage.Offset, producer.Hold, error) {
 	if len(value) > MaxCommand {
 		return 0, producer.Hold{}, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
 	}
-	key := envelope{k, tagOf(l.topic.Incarnation), uint32(l.env.Meta.Epoch()), p}.encode()
-	return l.produce(ctx, l.producer, commands, topic.Record{Key: key, Value: value})
+
+	e.tag = tagOf(l.topic.Incarnation)
+	e.recovery = uint32(l.env.Meta.Epoch())
+	return l.produce(ctx, l.producer, commands, topic.Record{Key: e.encode(), Value: value})
 }
 
 func tagOf(id storage.Incarnation) uint32 { return binary.LittleEndian.Uint32(id[:]) | 1 }

@@ -12,8 +12,8 @@ type position struct {
 	progress
 }
 
-// progress is this package's own part of the replicated state: the log position and the latest
-// snapshots. It depends on the log alone.
+// progress is this package's own part of the replicated state: the log position, the latest
+// snapshots, the leader and the load. It depends on the log alone.
 type progress struct {
 	next storage.Offset
 
@@ -23,6 +23,24 @@ type progress struct {
 
 	bytes          int64 // of the entries after the last snapshot
 	last, previous extent
+
+	control
+}
+
+// control is the part of progress that only the entries of cluster version 8 make other than zero.
+type control struct {
+	term       Term   // of the current leader; zero if there has been none
+	load       uint64 // the id of the snapshot that was loaded; 0 if none was
+	stillEmpty bool   // the log has entries, but none has reached the machine
+}
+
+// isEmpty reports whether the machine may be loaded. One whose log begins with a marker may not:
+// the formats of version 5 cannot tell a replica that restores or resumes that no command followed.
+func (p *progress) isEmpty() bool { return p.next == 0 || p.stillEmpty }
+
+// admits reports whether an entry is a command that the machine must apply.
+func (p *progress) admits(e envelope) bool {
+	return e.kind == kindCommand || (e.kind == kindFenced && e.term == p.term)
 }
 
 // An extent locates a snapshot. It is zero if there is none: a snapshot of an empty log would allow
@@ -44,6 +62,14 @@ func (p *progress) advance(offset storage.Offset, e envelope, size int) {
 		p.last = extent{}
 		p.previous = extent{}
 	}
+
+	if e.kind != kindMarker {
+		p.stillEmpty = p.isEmpty() && !p.admits(e)
+	}
+	if e.kind == kindLead && e.term.token >= p.term.token {
+		p.term = e.term
+	}
+
 	p.next = offset + 1
 	p.tag = e.tag
 	p.bytes += int64(size + entryOverhead)
@@ -58,6 +84,24 @@ func (p *progress) noteSnapshot(s extent, covered int64) {
 		p.last = s
 		p.bytes = max(p.bytes-covered, 0)
 	}
+}
+
+// noteLoad records the load whose entry p has just passed, and reports whether it counts.
+func (p *progress) noteLoad(m marker) bool {
+	if !p.isEmpty() {
+		return false
+	}
+
+	// A trim to this extent keeps the load's entry, and the very next snapshot supersedes it.
+	chunks := extent{p.next - 1, m.first, m.size}
+	p.noteSnapshot(chunks, p.bytes)
+	if p.last != chunks {
+		return false // a snapshot of the empty machine has overtaken it, so its chunks may be trimmed
+	}
+
+	p.load = m.id
+	p.stillEmpty = false
+	return true
 }
 
 // snapshotDue reports whether the log has grown by threshold bytes and by the size of the

@@ -34,7 +34,8 @@ type Config struct {
 // A Replica applies a log to a Machine on one node. It is safe for concurrent use.
 type Replica[R any] struct {
 	log           *Log
-	reader        reader // for the goroutine that applies entries
+	reader        reader  // for the goroutine that applies entries
+	dueLoad       *marker // the load that this goroutine has reached and must restore next, or nil
 	machine       Machine[R]
 	durable       Durable // nil unless machine implements Durable
 	serve         func(context.Context)
@@ -80,6 +81,7 @@ type result[R any] struct {
 	sequence uint64
 	value    R
 	err      error
+	rejected bool // err comes from the machine
 }
 
 // A waiter is a local proposal that waits for its result.
@@ -210,6 +212,10 @@ func (r *Replica[R]) resolve(res result[R]) {
 // Propose commits a command and returns the result of applying it. rejected reports
 // whether err comes from the machine.
 func (r *Replica[R]) Propose(ctx context.Context, command []byte) (value R, rejected bool, err error) {
+	return r.propose(ctx, envelope{kind: kindCommand}, command)
+}
+
+func (r *Replica[R]) propose(ctx context.Context, e envelope, command []byte) (value R, rejected bool, err error) {
 	w := &waiter[R]{offset: math.MaxInt64, done: make(chan struct{})}
 	r.mu.Lock()
 	r.mu.sequence++
@@ -221,25 +227,60 @@ func (r *Replica[R]) Propose(ctx context.Context, command []byte) (value R, reje
 	if err != nil {
 		return value, false, err
 	}
-	offset, hold, err := r.log.append(ctx, kindCommand, proposal{r.session, sequence}, command)
+
+	e.proposal = proposal{r.session, sequence}
+	offset, hold, err := r.log.append(ctx, e, command)
 	defer hold.Release()
-	switch stopped := r.Err(); {
-	case err == nil:
+	if err == nil {
 		err = r.awaitResult(ctx, w, sequence, offset)
-	case stopped != nil && request.IsUnknown(err): // the owner has closed the log
-		err = raftlog.Unknown(wire.WithoutOutcome(stopped))
-	case stopped != nil:
-		err = stopped
+	} else {
+		err = r.appendError(err)
 	}
+
 	if err != nil {
 		r.mu.Lock()
 		delete(r.mu.waiters, sequence)
 		r.mu.Unlock()
 	}
 	if notify.Closed(w.done) {
-		return w.value, w.err != nil && w.err != ErrResultLost, w.err
+		return w.value, w.rejected, w.err
 	}
 	return value, false, err
+}
+
+// appendError replaces the error of an append by the reason why the replica has stopped, if it has.
+func (r *Replica[R]) appendError(err error) error {
+	stopped := r.Err()
+	if stopped != nil && request.IsUnknown(err) { // the owner has closed the log
+		return raftlog.Unknown(wire.WithoutOutcome(stopped))
+	}
+	return cmp.Or(stopped, err)
+}
+
+// appendControl commits an entry that is no command, and returns the progress at some time after it.
+// That shows the entry's effect even if the replica has skipped it by restoring a snapshot.
+func (r *Replica[R]) appendControl(ctx context.Context, e envelope, value []byte) (progress, error) {
+	if err := r.Err(); err != nil {
+		return progress{}, err
+	}
+
+	offset, hold, err := r.log.append(ctx, e, value)
+	hold.Release()
+	if err != nil {
+		return progress{}, r.appendError(err)
+	}
+
+	p, err := r.awaitProgress(ctx, offset+1)
+	if err != nil {
+		return progress{}, raftlog.Unknown(err)
+	}
+	return p, nil
+}
+
+// awaitProgress returns the progress once the entries below next are applied.
+func (r *Replica[R]) awaitProgress(ctx context.Context, next storage.Offset) (p progress, err error) {
+	err = r.Read(ctx, next, func() { p = r.state.position.progress })
+	return p, err
 }
 
 func (r *Replica[R]) awaitResult(ctx context.Context, w *waiter[R], sequence uint64, offset storage.Offset) error {

@@ -18,6 +18,12 @@
 // After the marker, the writer trims both partitions to the snapshot before. The log thus
 // keeps one interval for replicas that lag. A slower replica starts again from a newer snapshot.
 // While a replica restores and catches up, it holds the log as a backup does, for up to an hour.
+//
+// # Leaders and loads
+//
+// The log of a host's machine may also name a leader, whose commands count only until the next
+// one (lead.go), and may begin with a snapshot from elsewhere (load.go). Replicas decide both
+// from the log alone, and keep what they have decided in positions and markers.
 package rsm
 
 import (
@@ -44,6 +50,10 @@ var (
 	ErrNoSnapshot = raftlog.Refused(errors.New("state: no snapshot covers the start of the log; restore a backup"))
 	// ErrResultLost means that a command was applied, but its result is not known.
 	ErrResultLost = raftlog.Unknown(errors.New("state: the command was applied, but its result is no longer known"))
+	// ErrLoaded means that a load was refused, because another has succeeded.
+	ErrLoaded = raftlog.Refused(errors.New("state: the machine has already been loaded"))
+	// ErrNotEmpty means that a load was refused, because the machine was used without one.
+	ErrNotEmpty = raftlog.Refused(errors.New("state: cannot load a machine that already has commands or snapshots"))
 )
 
 // An Entry is a committed command. It is the same on every replica.

@@ -27,22 +27,30 @@ type snapshotWriter struct {
 // writeSnapshot stores a snapshot that was taken at p, and returns the offset of the entry that
 // commits it.
 func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Writer) error) (storage.Offset, error) {
-	producer, err := l.manager.NewProducer(topic.ProducerConfig{Codec: topic.CodecS2})
+	m, err := l.writeChunks(ctx, p, write)
 	if err != nil {
 		return 0, err
 	}
-	defer abort(producer)
-	w := &snapshotWriter{ctx: ctx, log: l, producer: producer, marker: marker{id: l.env.Rand(), progress: p}}
-	if err := write(w); err != nil && w.err == nil {
-		return 0, err
-	}
-	w.flush()
-	if w.err != nil {
-		return 0, w.err
-	}
-	offset, hold, err := l.append(ctx, kindMarker, proposal{}, w.marker.encode())
+
+	offset, hold, err := l.append(ctx, envelope{kind: kindMarker}, m.encode())
 	hold.Release()
 	return offset, err
+}
+
+// writeChunks stores the chunks of a snapshot or a load. They have no effect until the marker that it
+// returns, whose id is not 0, is in the log.
+func (l *Log) writeChunks(ctx context.Context, p progress, write func(io.Writer) error) (marker, error) {
+	producer, err := l.manager.NewProducer(topic.ProducerConfig{Codec: topic.CodecS2})
+	if err != nil {
+		return marker{}, err
+	}
+	defer abort(producer)
+	w := &snapshotWriter{ctx: ctx, log: l, producer: producer, marker: marker{id: l.env.Rand() | 1, progress: p}}
+	if err := write(w); err != nil && w.err == nil {
+		return marker{}, err
+	}
+	w.flush()
+	return w.marker, w.err
 }
 
 func (w *snapshotWriter) Write(p []byte) (n int, _ error) {
@@ -118,7 +126,7 @@ func (r *snapshotReader) nextChunk() error {
 		return err
 	}
 	key, err := decodeChunkKey(record.Key)
-	if err == nil && key == (chunkKey{m.id, m.next, r.chunks}) {
+	if err == nil && key.id == m.id && key.number == r.chunks {
 		r.buf = record.Value
 		r.chunks = r.chunks + 1
 		r.size = r.size + int64(len(r.buf))
@@ -145,13 +153,14 @@ func (r reader) newSearch(ctx context.Context) (s search, err error) {
 
 // findSnapshot returns a snapshot from which the log continues. It returns nil if there is
 // none and the log is complete, and otherwise ErrNoSnapshot.
-func (r reader) findSnapshot(ctx context.Context) (*marker, error) {
+// If load is not nil, the result is that load or, if its chunks are gone, a later snapshot.
+func (r reader) findSnapshot(ctx context.Context, load *marker) (*marker, error) {
 	for failed := (search{}); ; {
 		s, err := r.newSearch(ctx)
 		if err != nil {
 			return nil, err
 		}
-		m, err := s.run(ctx)
+		m, err := s.run(ctx, load)
 		switch {
 		case errors.Is(err, errTrimmed):
 		case m != nil || err != nil || s.start[commands] == 0:
@@ -166,7 +175,14 @@ func (r reader) findSnapshot(ctx context.Context) (*marker, error) {
 
 // run searches for a snapshot. It first tries the one that wrote the newest chunk, whose commit
 // entry (marker) is near the end of the log.
-func (s *search) run(ctx context.Context) (*marker, error) {
+func (s *search) run(ctx context.Context, load *marker) (*marker, error) {
+	if load != nil {
+		if ok, err := s.canRestore(ctx, *load); ok || err != nil {
+			return load, err
+		}
+		s.start[commands] = max(s.start[commands], load.next) // anything earlier leads to the load again
+	}
+
 	if s.start[snapshots] == s.end[snapshots] {
 		return nil, nil
 	}
@@ -197,16 +213,22 @@ func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, er
 		if err != nil {
 			return nil, err
 		}
-		if m.next < s.start[commands] || m.first < s.start[snapshots] || m.last >= s.end[snapshots] {
-			continue
-		}
-		// The snapshot's offsets may have been reused. If the last chunk is there, so are the
-		// others.
-		if last, err := s.chunkAt(ctx, m.last); err != nil || last.id == m.id {
+		if ok, err := s.canRestore(ctx, m); ok || err != nil {
 			return &m, err
 		}
 	}
 	return nil, nil
+}
+
+// canRestore reports whether the topic has a snapshot's chunks and the entries after it.
+func (s *search) canRestore(ctx context.Context, m marker) (bool, error) {
+	if m.next < s.start[commands] || m.first < s.start[snapshots] || m.last >= s.end[snapshots] {
+		return false, nil
+	}
+
+	// The snapshot's offsets may have been reused. If the last chunk is there, so are the others.
+	last, err := s.chunkAt(ctx, m.last)
+	return err == nil && last.id == m.id, err
 }
 
 func (r reader) chunkAt(ctx context.Context, offset storage.Offset) (chunkKey, error) {

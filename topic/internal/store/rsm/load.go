@@ -1,0 +1,93 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/request"
+)
+
+// A load is written like a snapshot: chunks first, and then one entry, which decides it for all replicas.
+// Whether it counts depends on the entries before it, so a search for a snapshot passes it by. A replica
+// restores it on reaching its entry.
+
+var (
+	// errLoadDue interrupts the applying of entries, so that the replica restores its dueLoad.
+	errLoadDue = errors.New("state: a load is due")
+
+	errLoadOvertaken = raftlog.Retry(errors.New("state: nothing was loaded, because a snapshot was taken meanwhile"))
+)
+
+// loadAt returns the snapshot to restore for the next entry, which is a load, or nil if that does not count.
+func (p *progress) loadAt(offset storage.Offset, e envelope, value []byte) (*marker, error) {
+	m, err := decodeMarker(value)
+	if err != nil {
+		return nil, err
+	}
+
+	after := *p
+	after.advance(offset, e, len(value))
+	if !after.noteLoad(m) {
+		return nil, nil
+	}
+	m.progress = after
+	return &m, nil
+}
+
+// checkEmpty returns why the machine cannot be loaded, or nil.
+func (p *progress) checkEmpty() error {
+	switch {
+	case p.load != 0:
+		return ErrLoaded
+	case !p.isEmpty():
+		return ErrNotEmpty
+	}
+	return nil
+}
+
+// Load makes every replica of an empty machine restore a snapshot, and returns once this one has.
+// The cluster must have version since.StateLoads.
+func (r *Replica[R]) Load(ctx context.Context, snapshot func() (io.WriterTo, error)) error {
+	// A program may call Load at every start, long after its old state is gone.
+	end, err := r.End(ctx)
+	if err != nil {
+		return err
+	}
+	p, err := r.awaitProgress(ctx, end)
+	if err = cmp.Or(err, p.checkEmpty()); err != nil {
+		return err
+	}
+
+	m, err := r.log.writeChunks(ctx, progress{}, func(w io.Writer) error {
+		return r.runSnapshot(func() error { return copySnapshot(w, snapshot) })
+	})
+	if err != nil {
+		if request.IsUnknown(err) {
+			err = raftlog.Retry(err) // chunks alone load nothing
+		}
+		return r.appendError(err)
+	}
+
+	p, err = r.appendControl(ctx, envelope{kind: kindLoad}, m.encode())
+	if err != nil || p.load == m.id {
+		return err
+	}
+	return cmp.Or(p.checkEmpty(), errLoadOvertaken)
+}
+
+func copySnapshot(w io.Writer, snapshot func() (io.WriterTo, error)) (err error) {
+	source, err := snapshot()
+	if err != nil {
+		return err
+	}
+	if c, ok := source.(io.Closer); ok {
+		defer func() { err = errors.Join(err, c.Close()) }()
+	}
+
+	_, err = source.WriteTo(w)
+	return err
+}
