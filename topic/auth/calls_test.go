@@ -273,6 +273,9 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 			return then(state.Open(ctx, n, "s", nothing{}, state.Config{}))(func(r *state.Replica[int]) error { defer r.Close(ctx); return f(r) })
 		}
 	}
+	lead := func(r *state.Replica[int]) error {
+		return then(r.Lead(ctx, 1))(func(l *state.Leader[int]) error { return cmp.Or(errOf(l.Propose(ctx, nil)), l.Read(ctx, nil)) })
+	}
 	return []call{
 		{"kv.Open", "create kv:s", func() (err error) { store, err = kv.Open(ctx, n, "s", kv.Config{}); return err }},
 		{"kv.Put", "write kv:s", func() error { return errOf(store.Put(ctx, "k", nil)) }},
@@ -322,6 +325,8 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 		{"schedule.Status", "view schedule:s", func() error { return errOf(later.Status(ctx)) }},
 		{"schedule.Cancel", "write schedule:s", func() error { return errOf(later.Cancel(ctx, "i")) }},
 		{"state.Open", "create state:s, +view state:s", machine(func(*state.Replica[int]) error { return nil })},
+		{"state.Load", "write state:s, +view state:s", machine(func(r *state.Replica[int]) error { return r.Load(ctx, nothing{}.Snapshot) })},
+		{"state.Lead Leader.Propose Leader.Read", "write state:s, +view state:s", machine(lead)},
 		{"state.Propose", "write state:s, +view state:s", machine(func(r *state.Replica[int]) error { return errOf(r.Propose(ctx, []byte("c"))) })},
 		{"state.Read", "view state:s", machine(func(r *state.Replica[int]) error { return r.Read(ctx, func() {}) })},
 		{"state.Snapshot", "write state:s, +view state:s", machine(func(r *state.Replica[int]) error { return r.Snapshot(ctx) })},
@@ -370,7 +375,7 @@ func TestEveryMethodIsTried(t *testing.T) {
 		"": new(stele.Node), "Producer.": new(stele.Producer), "Reader.": new(stele.Reader), "TopicReader.": new(stele.TopicReader),
 		"Consumer.": new(stele.Consumer), "Transactor.": new(stele.Transactor), "Tx.": new(stele.Tx), "Queue.": new(stele.Queue),
 		"kv.": new(kv.Store), "lease.": new(lease.Set), "Lease.": new(lease.Lease), "schedule.": new(schedule.Scheduler),
-		"state.": new(state.Replica[int]), "Service.": new(service.Service),
+		"state.": new(state.Replica[int]), "Leader.": new(state.Leader[int]), "Service.": new(service.Service),
 	} {
 		for method := range reflect.TypeOf(handle).Methods() {
 			assert.True(t, slices.Contains(listed, prefix+method.Name), "add %s to calls, with what it needs", prefix+method.Name)

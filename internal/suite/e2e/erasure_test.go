@@ -162,6 +162,7 @@ func (e *erasure) plant() (remove func()) {
 	doomed, err := kv.Open(ctx, node, "doomed", kv.Config{})
 	require.NoError(e.T, err)
 	e.ok(doomed.Put(ctx, "k", e.value("deleted store")))
+	require.NoError(e.T, e.machines[0].Load(ctx, func() (io.WriterTo, error) { return bytes.NewReader(e.value("loaded state")), nil }))
 	e.ok(e.machines[0].Propose(ctx, e.value("command")))
 
 	scheduler, err := schedule.Open(ctx, node, "later", schedule.Config{})
