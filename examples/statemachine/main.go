@@ -1,7 +1,9 @@
-// Statemachine replicates the balances of a bank. The part to copy is bank.go.
+// Statemachine replicates the balances of a bank. The machine is in bank.go; load.go brings in
+// existing state, and leader.go lets one node decide. The folder replicatedmap has a smaller program.
 //
-// It runs three nodes. Two race to empty an account while the third crashes. That node
-// then restarts, restores a snapshot and checks the balances.
+// It runs three nodes, which load the balances of an old system. Two race to empty an account while
+// the third crashes. They then lead in turn, and the first one's late command is refused. The third
+// node restarts, restores a snapshot and checks the balances.
 //
 //	go run ./examples/statemachine
 package main
@@ -13,6 +15,7 @@ import (
 	"fmt"
 	"log"
 	"maps"
+	"strings"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/internal/demo"
@@ -50,15 +53,16 @@ func (b *branch) transfer(ctx context.Context, t Transfer) (balance int, err err
 }
 
 func run(ctx context.Context, c *demo.Cluster) error {
+	oldSnapshot := fmt.Sprintf(`{"savings": %d}`, funds)
 	branches := make([]branch, len(c.Nodes))
 	for i, node := range c.Nodes {
 		branches[i].node = node
 		if err := branches[i].openBank(ctx); err != nil {
 			return err
 		}
-	}
-	if _, err := branches[0].transfer(ctx, Transfer{To: "savings", Amount: funds}); err != nil {
-		return err
+		if err := branches[i].load(ctx, strings.NewReader(oldSnapshot)); err != nil {
+			return err
+		}
 	}
 
 	// Each transfer is applied once, so the results count the transfers that succeeded.
@@ -84,6 +88,10 @@ func run(ctx context.Context, c *demo.Cluster) error {
 		}
 	}
 
+	if err := payInterest(ctx, &branches[1], &branches[2]); err != nil {
+		return err
+	}
+
 	if err := branches[1].replica.Snapshot(ctx); err != nil {
 		return err
 	}
@@ -105,7 +113,7 @@ func verify(ctx context.Context, b *branch) error {
 	}
 
 	fmt.Println("balances on the restarted node:", balances)
-	if want := (Bank{"savings": 0, "checking": funds}); !maps.Equal(balances, want) {
+	if want := (Bank{"savings": 0, "checking": funds, "interest": funds / 10}); !maps.Equal(balances, want) {
 		return fmt.Errorf("the balances should be %v", want)
 	}
 	return nil
