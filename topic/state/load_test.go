@@ -74,7 +74,7 @@ func TestALoadReachesEveryCopyOnce(t *testing.T) {
 		}
 
 		f.trimAll(r)
-		require.Positive(f, f.start(0, r.Topic(), 1))
+		f.Until("this replica has trimmed the chunks too", func() bool { return f.start(0, r.Topic(), 1) > 0 })
 		require.Equal(f, want, f.items(1))
 		require.ErrorIs(f, f.open(1, new(list), state.Config{}).Load(f.ctx, unused), state.ErrLoaded)
 	})
