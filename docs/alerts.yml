@@ -1,5 +1,6 @@
 # Prometheus alert rules for Stele. The thresholds are starting points.
-# SteleProblem fires for every code in problems.md, with its severity. The others cover what has none.
+# SteleProblem fires for every code in problems.md, with its severity, on members and clients, unless the problem is accepted.
+# The others cover what has none.
 groups:
   - name: stele
     rules:

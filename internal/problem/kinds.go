@@ -76,9 +76,10 @@ var (
 		Advice: "Start the nodes of those partitions. A stuck move is planned again once its partition can cancel it.",
 	}
 	MachineStopped = &Kind{
-		Code:   "machine_stopped",
-		Title:  "The state of {topic} has stopped on node {node}",
-		Advice: "Remove the cause that the detail gives, and restart the node.",
+		Code:      "machine_stopped",
+		OfClients: true,
+		Title:     "The state of {topic} has stopped on node {node}",
+		Advice:    "Remove the cause that the detail gives, and restart the node.",
 	}
 	MessageIDsCrowded = &Kind{
 		Code:  "message_ids_crowded",
@@ -290,6 +291,69 @@ var (
 		Title: "Node {node} refuses Kafka clients, because it has too many connections",
 		Advice: "Stop the clients that leak connections, or raise `kafka.Config.MaxConnections`. " +
 			"The entry ends ten minutes after the last refusal.",
+	}
+)
+
+// The explanations of stopped work that name only its symptom. See [Rule].
+var (
+	JobsFailing = &Kind{
+		Code:     "jobs_failing",
+		Critical: true,
+		After:    10 * time.Minute,
+		Title:    "No job of queue {queue} of {topic} succeeds",
+		Advice: "Remove the cause that the detail gives, or cancel the jobs that cannot succeed with `stele queue cancel`. " +
+			"The entry ends with the next success.",
+	}
+	JobsTimingOut = JobsFailing.variant("Seven minutes after a timeout",
+		"Repair what the handler waits for, or raise the queue's `Timeout`. The entry ends with the next success.").after(7 * time.Minute)
+	HandlerHung = &Kind{
+		Code:      "handler_hung",
+		Critical:  true,
+		OfClients: true,
+		Title:     "The program's code for {worker} on node {node} does not return",
+		Advice: "Repair what it waits for, or restart that process. " +
+			"If a handler needs this long, raise its queue's `Timeout` or its consumer's `ProcessTimeout`.",
+	}
+	GroupDeadLettering = &Kind{
+		Code:      "group_dead_lettering",
+		Critical:  true,
+		After:     10 * time.Minute,
+		OfClients: true,
+		Title:     "Group {group} on node {node} sends all records of {topic} to its dead-letter topic",
+		Advice: "Remove the cause that the detail gives. To handle the records again, move the group back with `stele group seek`. " +
+			"The entry ends with the next success, or ten minutes after the last dead letter.",
+	}
+	GroupLosingRecords = &Kind{
+		Code:  "group_losing_records",
+		After: 5 * time.Minute,
+		Title: "Group {group} has no members, and records of {topic} were removed before it read them",
+		Advice: "Start its consumers with `SkipRemoved`, or first move it to the start of each such partition with `stele group seek`. " +
+			"If the group is no longer used, run `stele group delete -group {group}`.",
+	}
+	ConsumersCrashing = &Kind{
+		Code:     "consumers_crashing",
+		Critical: true,
+		After:    10 * time.Minute,
+		Title:    "The members of group {group} keep dying or leaving at offset {offset} of partition {partition} of {topic}",
+		Advice: "Find the cause in their logs, and fix the handler. It is this record or one soon after it. " +
+			"To skip this one, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
+	}
+	CallsFailing = &Kind{
+		Code:      "calls_failing",
+		Critical:  true,
+		After:     2 * time.Minute,
+		OfClients: true,
+		Title:     "All calls of the program on node {node} to {topic} are refused",
+		Advice: "Remove the cause that the detail gives. " +
+			"If the topic was deleted by mistake, run `stele undelete -topic {topic}` or restore it. " +
+			"The entry ends with the next success, or ten minutes after the last call.",
+	}
+	CallbackFailing = &Kind{
+		Code:      "callback_failing",
+		After:     5 * time.Minute,
+		OfClients: true,
+		Title:     "Every call of {worker} on node {node} panics",
+		Advice:    "Fix the callback; the node's log has its stack. The entry ends with the next success, or ten minutes after the last panic.",
 	}
 )
 
@@ -520,6 +584,13 @@ var Kinds = []*Kind{
 	PartitionBlocked,
 	RecurrenceUnknown,
 	JobsWaiting,
+	JobsFailing,
+	HandlerHung,
+	GroupDeadLettering,
+	GroupLosingRecords,
+	ConsumersCrashing,
+	CallsFailing,
+	CallbackFailing,
 	RecurringJobOrphaned,
 	RecurringJobFailing,
 	RecurringJobHung,
@@ -537,4 +608,4 @@ var Kinds = []*Kind{
 }
 
 // variants lists the kinds that share the code of one in Kinds.
-var variants = []*Kind{NodeReplaced, NodeDisposable, RecurringJobsWaiting}
+var variants = []*Kind{NodeReplaced, NodeDisposable, RecurringJobsWaiting, JobsTimingOut}

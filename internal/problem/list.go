@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -20,14 +21,23 @@ const (
 // A List holds the problems that a node's components and its clients have reported. It is safe for concurrent
 // use. A nil List ignores them.
 type List struct {
-	node string
+	node     string
+	streaks  streaks
+	accepted atomic.Pointer[[]Acceptance]
 
 	mu      sync.Mutex
-	failing map[*Tracker]entry
+	failing map[*Tracker]tracked
+	calls   map[*Calls]callSample
+	stalled []Problem     // by the last call of SetStalled
 	found   map[key]entry // by the last call of SetFound
 	notes   map[key]note
 	clients map[string]*userClients
 	derived map[key]time.Time // when Date first saw each problem
+}
+
+type tracked struct {
+	subject Subject
+	facts   Progress
 }
 
 type entry struct {
@@ -42,7 +52,14 @@ type note struct {
 
 // NewList returns the empty list of the node with a name.
 func NewList(node string) *List {
-	return &List{node: node, failing: map[*Tracker]entry{}, notes: map[key]note{}, clients: map[string]*userClients{}}
+	return &List{
+		node:    node,
+		streaks: streaks{open: map[key]Progress{}},
+		failing: map[*Tracker]tracked{},
+		calls:   map[*Calls]callSample{},
+		notes:   map[key]note{},
+		clients: map[string]*userClients{},
+	}
 }
 
 // Node returns the name of the list's node.
@@ -71,14 +88,33 @@ func (t *Tracker) Fail(s Subject, err error) {
 		return
 	}
 	s.Node = l.node
-	p := t.kind.Of(s, err.Error())
-	p.Since = clock.System().Now()
+	text := err.Error()
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if last, ok := l.failing[t]; ok && last.Subject == p.Subject {
-		p.Since = last.Since
+	e := l.failing[t]
+	if e.subject != s {
+		e = tracked{subject: s}
 	}
-	l.failing[t] = entry{p, t.kind.After}
+	e.facts.Fail(clock.System().Now(), text)
+	e.facts.Blocked = true
+	l.failing[t] = e
+}
+
+// Retry reports that another attempt begins, which may be slow. Its time counts only if it fails too.
+func (t *Tracker) Retry() {
+	l := t.list
+	if l == nil {
+		return
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if e, ok := l.failing[t]; ok {
+		e.facts.Blocked = false
+		e.facts.LastFailure = clock.System().Now() // it has held until now
+		l.failing[t] = e
+	}
 }
 
 // End ends the problem, if there is one. The Tracker can be used again.
@@ -105,6 +141,13 @@ func (l *List) SetFound(all []Problem) {
 		found[p.key()] = entry{p, kindOf(p.Code).After}
 	}
 	l.found = found
+}
+
+// SetStalled replaces the problems of the queues and groups that the node's last survey found without progress.
+func (l *List) SetStalled(all []Problem) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stalled = all
 }
 
 // Note reports an event whose end the node may never see, such as a peer's attempt. The problem lasts until
@@ -144,9 +187,16 @@ func (l *List) forgetNotesLocked(now time.Time) {
 // Own returns the problems of this node's components.
 func (l *List) Own() []Problem {
 	now := clock.System().Now()
-	var all []Problem
+	all := l.streaks.problems(l.node, now)
+
 	l.mu.Lock()
-	for _, e := range slices.AppendSeq(slices.Collect(maps.Values(l.failing)), maps.Values(l.found)) {
+	all = slices.Concat(all, l.stalled, l.hungLocked(now))
+	for t, e := range l.failing {
+		if p, stopped := (Rule{Failing: t.kind}).Judge(e.subject, e.facts, now); stopped {
+			all = append(all, p)
+		}
+	}
+	for _, e := range l.found {
 		if now.Sub(e.Since) >= e.after {
 			all = append(all, e.Problem)
 		}
@@ -156,7 +206,8 @@ func (l *List) Own() []Problem {
 		all = append(all, n.Problem)
 	}
 	l.mu.Unlock()
-	return Limit(Merge(all), PerCode)
+
+	return Limit(Merge(l.Accept(all)), PerCode)
 }
 
 // All returns the problems of this node's components and of its clients.
@@ -176,12 +227,14 @@ func (l *List) All() []Problem {
 		}
 	}
 	l.mu.Unlock()
-	all = Limit(Merge(all), PerCode)
+
+	all = Limit(Merge(l.Accept(all)), PerCode)
 	for i, p := range slices.Backward(all) {
 		all[i].More += unlisted[p.Code]
+		all[i].Accepted = p.Accepted && unlisted[p.Code] == 0 // it now stands for unknown subjects too
 		delete(unlisted, p.Code)
 	}
-	return all
+	return l.Accept(all)
 }
 
 // Date gives each derived problem that has no start time the one from which all calls of Date have seen it.

@@ -4,6 +4,14 @@
 // knows of one puts it in its node's [List]. Those that follow from the members' reports, such as a partition
 // without a leader, are derived in package status. Problems are kept only in memory, and nothing that decides
 // on readiness may read them.
+//
+// Work that stops is found by its symptom. Whatever takes work keeps a [Progress], and [Rule.Judge] turns that
+// into a problem. The facts are gathered in one of four ways:
+//
+//	Tracker       a loop that retries one thing: a worker, a record, a delivery
+//	List.Failed   attempts that no loop owns: writes, dead letters, callbacks
+//	Calls         the host's code, which may never return
+//	status.Watch  queues and groups, whose workers may be absent
 package problem
 
 import (
@@ -38,6 +46,12 @@ func (k Kind) variant(when, advice string) *Kind {
 	return &k
 }
 
+// after returns k with another delay.
+func (k Kind) after(d time.Duration) *Kind {
+	k.After = d
+	return &k
+}
+
 // kindOf returns the kind with a code, or nil.
 func kindOf(code string) *Kind {
 	for _, k := range Kinds {
@@ -67,6 +81,7 @@ type Problem struct {
 	Title, Advice string
 	Detail        string `json:",omitempty"` // the last error, which can hold records
 	More          int    `json:",omitempty"` // further problems with this code that were left out
+	Accepted      bool   `json:",omitempty"` // see Acceptance
 }
 
 // maxDetail bounds Problem.Detail, and maxName each name of a Subject, in bytes.
@@ -118,10 +133,13 @@ type key struct {
 func (p *Problem) key() key { return key{p.Code, p.Subject} }
 
 // Merge returns the problems without repetitions, the critical ones first and then the oldest. Of equal ones it
-// keeps the oldest. It reorders its argument.
+// keeps the oldest. Accepted ones come last. It reorders its argument.
 func Merge(all []Problem) []Problem {
 	severity := func(p Problem) int {
-		if p.Critical {
+		switch {
+		case p.Accepted:
+			return 2
+		case p.Critical:
 			return 0
 		}
 		return 1
@@ -138,16 +156,23 @@ func Merge(all []Problem) []Problem {
 }
 
 // Limit keeps the first n problems of each code, and counts the others in the More of the last that it keeps.
+// Accepted problems are counted apart, so that they hide no others.
 func Limit(all []Problem, n int) (kept []Problem) {
-	count := map[string]int{}
-	last := map[string]int{}
+	type class struct {
+		code     string
+		accepted bool
+	}
+	count := map[class]int{}
+	last := map[class]int{}
+
 	for _, p := range all {
-		if count[p.Code] >= n {
-			kept[last[p.Code]].More += 1 + p.More
+		c := class{p.Code, p.Accepted}
+		if count[c] >= n {
+			kept[last[c]].More += 1 + p.More
 			continue
 		}
-		count[p.Code]++
-		last[p.Code] = len(kept)
+		count[c]++
+		last[c] = len(kept)
 		kept = append(kept, p)
 	}
 	return kept
