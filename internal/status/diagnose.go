@@ -23,7 +23,7 @@ func Diagnose(s *Survey) (all []problem.Problem) {
 	all = append(all, erasureProblems(s.Members)...)
 	partitions := s.Partitions()
 	for i := range s.Topics {
-		all = append(all, topicProblems(&s.Topics[i], partitions)...)
+		all = append(all, topicProblems(&s.Topics[i], partitions, s.New)...)
 	}
 	return append(all, archiveProblems(s, partitions)...)
 }
@@ -71,14 +71,20 @@ func memberProblems(m *Member, members []Member) (all []problem.Problem) {
 	default:
 		all = append(all, problem.NodeNotReady.Of(node, string(state)+": "+detail))
 	}
-	for _, machine := range m.Machines {
-		if machine.Failure != "" {
-			all = append(all, problem.MachineStopped.Of(problem.Subject{Node: m.Name, Topic: machine.Topic}, machine.Failure))
-		}
-	}
+	all = append(all, StoppedMachines(m.Name, m.Machines)...)
 	for _, q := range m.Quarantine {
 		if q.Held() {
 			all = append(all, problem.DataQuarantined.Of(node, fmt.Sprintf("%d bytes of %s data", q.Bytes, q.Kind)))
+		}
+	}
+	return all
+}
+
+// StoppedMachines returns the problems of the state machines and stores on a member or client.
+func StoppedMachines(node string, machines []Machine) (all []problem.Problem) {
+	for _, m := range machines {
+		if m.Failure != "" {
+			all = append(all, problem.MachineStopped.Of(problem.Subject{Node: node, Topic: m.Topic}, m.Failure))
 		}
 	}
 	return all
@@ -116,12 +122,13 @@ var partitionKinds = map[PartitionState]*problem.Kind{
 }
 
 // topicProblems returns at most one problem of each kind, for all of a topic's partitions.
-func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition) (all []problem.Problem) {
+func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition, isNew map[storage.GroupID]bool) (all []problem.Problem) {
 	affected := map[*problem.Kind][]uint32{}
 	fault := ""
 	for _, place := range t.Partitions {
 		p := partitions[place.Group]
-		if k := partitionKinds[p.State]; k != nil {
+		opening := isNew[place.Group] && p.nodesUp && len(p.Faults) == 0
+		if k := partitionKinds[p.State]; k != nil && !opening {
 			affected[k] = append(affected[k], place.Index)
 		}
 		if len(p.Faults) > 0 { // in any state, for a failed replica is also a missing one

@@ -20,12 +20,7 @@ type GroupLag struct {
 // Groups returns the consumer groups whose coordinators have reported, the largest lag first.
 // partitions is the result of Partitions.
 func (s *Survey) Groups(partitions map[storage.GroupID]*Partition) (all []GroupLag) {
-	active := map[storage.Incarnation]*metastore.Topic{}
-	for i, t := range s.Topics {
-		if t.State == metastore.TopicActive {
-			active[t.Incarnation] = &s.Topics[i]
-		}
-	}
+	active := s.activeTopics()
 	for _, coordinator := range partitions {
 		if coordinator.Report == nil {
 			continue
@@ -55,4 +50,14 @@ func (g *GroupLag) add(t *metastore.Topic, offsets []storage.Offset, partitions 
 			g.Incomplete = true
 		}
 	}
+}
+
+func (s *Survey) activeTopics() map[storage.Incarnation]*metastore.Topic {
+	active := map[storage.Incarnation]*metastore.Topic{}
+	for i, t := range s.Topics {
+		if t.State == metastore.TopicActive {
+			active[t.Incarnation] = &s.Topics[i]
+		}
+	}
+	return active
 }

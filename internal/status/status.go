@@ -31,6 +31,10 @@ type Report struct {
 	EraseWithin       time.Duration `json:",omitempty"`
 	// Problems are those of the node's components and of its clients.
 	Problems []problem.Problem `json:",omitempty"`
+	// Accepted is what the node's settings accept.
+	Accepted []problem.Acceptance `json:",omitempty"`
+	// Histories are those of the queues and groups that the node has seen failing. See Watch.
+	Histories []History `json:",omitempty"`
 }
 
 // Stop is the state of a node that wants to stop. It is empty for other nodes.
@@ -72,6 +76,16 @@ type Queue struct {
 	Paused                                      bool   `json:",omitempty"`
 	// Letters counts the dead letters that wait in all partitions. Only partition 0 has it, once it has counted.
 	Letters *uint64 `json:",omitempty"`
+
+	// The rest is for a Watch. Releases up to 0.5.0 leave it out.
+	Ready     bool   `json:",omitempty"` // a worker could lease a job
+	Canceled  uint64 `json:",omitempty"`
+	Retries   uint64 `json:",omitempty"` // failed attempts of the unfinished jobs
+	LastLease uint64 `json:",omitempty"` // rises when one of those is leased
+	// Failures counts those that workers have reported to this leader, and Timeouts those among them that
+	// reached the time limit. Error is the last, which can hold a record.
+	Failures, Timeouts uint64 `json:",omitempty"`
+	Error              string `json:",omitempty"`
 }
 
 // MaxLetters is the number at which a count of dead letters stops.
@@ -83,6 +97,7 @@ type ConsumerGroup struct {
 	Members     int
 	Rebalancing bool
 	Topics      []Positions
+	Revision    uint64 `json:",omitempty"` // changes when a member joins or leaves
 }
 
 // Positions are a consumer group's next offsets in a topic, by partition. A negative
@@ -90,6 +105,9 @@ type ConsumerGroup struct {
 type Positions struct {
 	Topic   storage.Incarnation
 	Offsets []storage.Offset
+	// Grants has the revision at which each partition got its owner, or 0 if it has none. Releases up to 0.5.0
+	// leave it out.
+	Grants []uint64 `json:",omitempty"`
 }
 
 // A Fault is a problem with a local replica.

@@ -31,6 +31,8 @@ type Survey struct {
 	Topics        []metastore.Topic
 	Members       []Member
 	Archive       *Archive // nil if there is none
+	// New holds the partitions that were created moments ago.
+	New map[storage.GroupID]bool
 	// Problems are those that the nodes report and those that Diagnose finds.
 	Problems []problem.Problem
 }
@@ -126,6 +128,7 @@ type Partition struct {
 	Faults []string
 
 	followed bool // some replica knows a leader
+	nodesUp  bool // the nodes of all replicas respond
 }
 
 // Known reports whether the partition's offsets are known.
@@ -174,10 +177,12 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 func (p *Partition) assess(replicas []metastore.Assignment, want int, members map[storage.NodeID]MemberState) {
 	live := 0
 	mayBeLed := p.followed
+	p.nodesUp = len(replicas) > 0
 	for _, a := range replicas {
 		state, known := members[a.Node]
 		mayBeLed = mayBeLed || state == Outdated
 		down := !known || state.Down()
+		p.nodesUp = p.nodesUp && !down
 		if p.Report != nil {
 			down = slices.Contains(p.Report.Silent, a.Node)
 		}

@@ -7,7 +7,9 @@ var Problems = Table[[]problem.Problem]{
 	GaugeVec("problems", "Problems that need an operator, as this node knows them.", func(all []problem.Problem, emit Emit) {
 		counts := map[string]int{}
 		for _, p := range all {
-			counts[p.Code] += 1 + p.More
+			if !p.Accepted {
+				counts[p.Code] += 1 + p.More
+			}
 		}
 		for _, k := range problem.Kinds {
 			severity := "warning"

@@ -14,6 +14,12 @@ func (n *Network) report(from transport.Peer) ([]byte, error) {
 		for i := range r.Problems {
 			r.Problems[i].Detail = ""
 		}
+		r.Histories = nil
+		for _, l := range r.Leaders {
+			for i := range l.Queues {
+				l.Queues[i].Error = ""
+			}
+		}
 		for i, m := range r.Machines {
 			if m.Failure != "" {
 				r.Machines[i].Failure = "only members get the error"

@@ -1,0 +1,103 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+)
+
+// longestRestart is the longest time between two crashes that belong together. Kubernetes waits up to five
+// minutes before it restarts a container.
+const longestRestart = 7 * time.Minute
+
+// A SlotState is what a survey says of one partition of a consumer group, besides its offset.
+type SlotState struct {
+	Revision uint64 // of the group
+	Grant    uint64 // see Positions.Grants
+	// Next is the first record that the group has not finished. Unlike its offset, it is never negative.
+	Next storage.Offset
+}
+
+func (p *pass) observeGroups(active map[storage.Incarnation]*metastore.Topic) {
+	for _, coordinator := range p.partitions {
+		if coordinator.Report == nil {
+			continue
+		}
+		for _, g := range coordinator.Report.Consumers {
+			for _, positions := range g.Topics {
+				if t := active[positions.Topic]; t != nil {
+					p.observeSlots(&g, t, positions)
+				}
+			}
+		}
+	}
+}
+
+// observeSlots follows a group in the partitions of one topic.
+func (p *pass) observeSlots(g *ConsumerGroup, t *metastore.Topic, positions Positions) {
+	// A Kafka client that assigns itself partitions is no member, and has no interest in the others.
+	hasCommitted := slices.ContainsFunc(positions.Offsets, func(o storage.Offset) bool { return o >= 0 })
+
+	for i, offset := range positions.Offsets[:min(len(positions.Offsets), len(t.Partitions))] {
+		partition := p.partitions[t.Partitions[i].Group]
+		if !partition.Known() || offset >= partition.Report.End {
+			continue
+		}
+		log := partition.Report
+
+		h, continued := p.recall(Taker{Topic: t.Incarnation, Group: g.Name, Partition: uint32(i)}, int64(offset))
+		slot := SlotState{Revision: g.Revision, Next: offset}
+		if i < len(positions.Grants) {
+			slot.Grant = positions.Grants[i]
+		}
+		if offset < 0 {
+			slot.Next = log.Start
+			if continued && g.Members == 0 && !hasCommitted {
+				slot.Next = h.Slot.Next
+			}
+		}
+		if !continued {
+			h.Slot = slot
+		}
+
+		h.followSlot(slot, g.Members, log, p.now)
+		p.remember(h)
+		p.judgeSlot(problem.Subject{Topic: t.Name, Group: g.Name}, h, log.Start)
+	}
+}
+
+// followSlot accounts for the state of a partition in which a group has committed nothing since the last one.
+// An owner that stays reports for itself, because only it knows of pauses, snoozes and slow handlers.
+func (h *History) followSlot(slot SlotState, members int, log *Leader, now time.Time) {
+	last := h.Slot
+	h.Slot = slot
+	if now.Sub(h.Progress.LastFailure) > longestRestart {
+		h.Progress = problem.Progress{Due: h.Progress.Due}
+	}
+
+	ownerLeft := last.Grant != 0 && slot.Grant != last.Grant
+	cameAndLeft := members == 0 && slot.Revision != last.Revision
+	hasRecords := max(slot.Next, log.Start) < log.End
+	if hasRecords && (ownerLeft || cameAndLeft) {
+		h.Progress.Fail(now, "each member that gets the partition leaves or dies without a commit")
+	}
+
+	h.setDue(members == 0 && slot.Next < log.Start, now)
+}
+
+// judgeSlot lists the problem of a group in a partition whose log begins at start.
+func (p *pass) judgeSlot(s problem.Subject, h History, start storage.Offset) {
+	if lost := h.Progress; !lost.Due.IsZero() {
+		lost.Error = fmt.Sprintf("the group is at offset %d of partition %d, which now starts at %d", h.Slot.Next, h.Taker.Partition, start)
+		p.judge(problem.Rule{Absent: problem.GroupLosingRecords}, s, lost)
+	}
+
+	s.HasRecord = true
+	s.Partition = h.Taker.Partition
+	s.Offset = int64(h.Slot.Next)
+	p.judge(problem.Rule{Failing: problem.ConsumersCrashing, Failures: leastFailures}, s, h.Progress)
+}
