@@ -241,6 +241,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	}
 
 	n.openServices(p)
+	n.progress.SetBaseline(p.meta.Topics())
 	n.events.setBaseline(p.meta.Topics(), n.members(p))
 	n.parts.Store(p)
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/internal/node/membudget"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -276,6 +277,11 @@ type Config struct {
 	// a sixth of this time. The manual's page "Erasure" has the exceptions. The range is 1 h to 10
 	// years. The default, 0, sets no limit.
 	EraseWithin time.Duration
+	// AcceptedProblems lists up to 256 problems that are part of the design; see [Problem.Accepted]. An entry
+	// is a code, followed by any of node, topic, queue, group and worker, as in
+	// "jobs_waiting,topic=reports,queue=nightly". Names may be percent-encoded. An entry holds for the whole
+	// cluster while this node responds, so give all members the same.
+	AcceptedProblems []string
 	// VerifyInterval is how often the node verifies the checksums of all its partition and
 	// metadata logs. Corrupt data is repaired from another replica; see Events.DamageChanged.
 	// Default 24 h, 1 min to 10,000 h.
@@ -704,11 +710,15 @@ func (c *Config) dialable(addr string) bool {
 	return err == nil && n > 0
 }
 
-// validateRanges returns the error of the first numeric field that is out of range.
+// validateRanges returns the error of the first field that is out of range.
 func (c *Config) validateRanges() error {
 	election := time.Duration(c.ElectionTicks) * c.Tick
 	validReserve := c.DiskReserve < 0 || (c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40)
 	validRebuild := c.RebuildAfter <= 0 || c.RebuildAfter >= time.Second
+
+	if _, err := problem.ParseAcceptances(c.AcceptedProblems); err != nil {
+		return &ConfigError{"AcceptedProblems", c.AcceptedProblems, err.Error()}
+	}
 
 	return cmp.Or(
 		checkRange("Tick", c.Tick, 5*time.Millisecond, 10*time.Second, "5ms to 10s"),

@@ -18,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -487,9 +488,11 @@ func (l *eventLoop) call(e event, call func()) {
 
 func (l *eventLoop) invoke(e event, call func()) {
 	l.goroutine.Store(goroutineID())
+	subject := problem.Subject{Worker: "callback Events." + eventNames[e]}
 	defer func() {
 		if r := recover(); r != nil {
 			l.panics.Add(1)
+			l.node.problems.Failed(problem.CallbackFailing, subject, "")
 			l.node.log.Error("an Events callback panicked",
 				zap.String("event", eventNames[e]),
 				zap.Any("panic", r),
@@ -497,6 +500,7 @@ func (l *eventLoop) invoke(e event, call func()) {
 		}
 	}()
 	call()
+	l.node.problems.Succeeded(problem.CallbackFailing, subject)
 }
 
 // busy returns how long the current callback has been running, or 0.

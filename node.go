@@ -30,6 +30,7 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -64,6 +65,8 @@ type Node struct {
 	turn    insync.Turn
 
 	problems    *problem.List
+	accepted    []problem.Acceptance
+	progress    status.Watch
 	credentials *credwatch.Watch
 	surveyed    atomic.Pointer[[]problem.Problem] // the problems that the last survey derived from the members' reports
 	orphaned    atomic.Pointer[[]problem.Problem] // the recurring jobs that the last survey found without a queue
@@ -206,6 +209,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	n.events = newEventLoop(n)
 	n.problems = problem.NewList(cfg.Name)
+	n.accepted, _ = problem.ParseAcceptances(cfg.AcceptedProblems) // they have been validated
+	n.problems.SetAccepted(n.accepted)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
@@ -470,6 +475,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 
 	// Storing the components makes them visible to the event loop, which needs its baseline first.
+	n.progress.SetBaseline(p.meta.Topics())
 	n.events.setBaseline(p.meta.Topics(), n.members(p))
 	n.parts.Store(p)
 	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})

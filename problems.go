@@ -33,6 +33,9 @@ type Problem struct {
 	Detail string
 	// More counts further problems with this code that the list leaves out.
 	More int
+	// Accepted says that a member's Config.AcceptedProblems covers the problem. It is then listed last, and counts
+	// neither for the exit status of stele health nor for the metric stele_problems.
+	Accepted bool
 }
 
 // A ProblemSubject is what a [Problem] is about. Fields that do not apply are zero, and all are for the cluster.
@@ -80,6 +83,7 @@ func problemOf(p problem.Problem) Problem {
 		Advice:   p.Advice,
 		Detail:   p.Detail,
 		More:     p.More,
+		Accepted: p.Accepted,
 		Subject:  ProblemSubject{s.Node, s.Topic, s.Queue, s.Group, s.Worker, s.HasRecord, s.Partition, Offset(s.Offset)},
 	}
 }
@@ -109,7 +113,19 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 		return s // a diagnosis would count the members that had no time to respond as down
 	}
 
-	derived := status.Diagnose(&s)
+	var accepted []problem.Acceptance
+	for i := range members {
+		accepted = append(accepted, members[i].Accepted...)
+	}
+	n.problems.SetAccepted(accepted)
+
+	now := clock.System().Now()
+	s.New = n.progress.NewPartitions(s.Topics, now)
+	if !source.Client { // it surveys too rarely, and gets the members' results
+		n.problems.SetStalled(n.progress.Observe(&s, now))
+	}
+
+	derived := n.problems.Accept(status.Diagnose(&s))
 	n.problems.Date(derived)
 	n.surveyed.Store(&derived)
 	orphaned := status.OrphanedJobs(&s)
@@ -119,12 +135,27 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	for _, m := range s.Members {
 		all = append(all, m.Problems...)
 	}
-	s.Problems = problem.Limit(problem.Merge(all), problem.PerCode)
+	s.Problems = problem.Limit(problem.Merge(n.problems.Accept(all)), problem.PerCode)
 	return s
 }
 
 // callbackPatience is how long a callback of Config.Events may run before its node counts as degraded.
 const callbackPatience = time.Minute
+
+// blockedEvents returns a problem of kind k if a callback of Config.Events hangs.
+func (n *Node) blockedEvents(k *problem.Kind, s problem.Subject) []problem.Problem {
+	now := clock.System().Now()
+	busy := n.events.busy()
+	facts := problem.Progress{
+		Deadline: now.Add(callbackPatience - busy),
+		Error:    fmt.Sprintf("a callback of Config.Events has blocked all later events for %v", busy.Round(time.Second)),
+	}
+
+	if p, stopped := (problem.Rule{Hung: k}).Judge(s, facts, now); stopped {
+		return []problem.Problem{p}
+	}
+	return nil
+}
 
 // findProblems returns the problems in a member's own state, given the size of its logs. It runs for every survey.
 func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
@@ -146,10 +177,7 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	if orphaned := n.orphaned.Load(); orphaned != nil { // as of its last survey
 		all = append(all, *orphaned...)
 	}
-	if busy := n.events.busy(); busy > callbackPatience {
-		all = append(all, problem.NodeDegraded.Of(self, fmt.Sprintf("a callback of Config.Events has blocked all later events for %v",
-			busy.Round(time.Second))))
-	}
+	all = append(all, n.blockedEvents(problem.NodeDegraded, self)...)
 
 	if split := n.split.Load(); split != nil && split.Index > p.meta.StateHashStats().AgreedIndex {
 		all = append(all, problem.MetadataSplit.Of(problem.Subject{}, split.Said))
@@ -189,8 +217,11 @@ func (n *Node) noteClone(p transport.Peer) {
 // surveyInterval is how often a member surveys the cluster in the background, for Problem.Since and the metric.
 const surveyInterval = 30 * time.Second
 
+// firstSurvey comes sooner, so that members which crash in turn pass on what they know. See status.Watch.
+const firstSurvey = 5 * time.Second
+
 func (n *Node) watchProblems() {
-	for clock.Sleep(n.ctx, clock.System(), surveyInterval, nil) == nil {
+	for wait := firstSurvey; clock.Sleep(n.ctx, clock.System(), wait, nil) == nil; wait = surveyInterval {
 		n.survey(n.ctx)
 	}
 }
@@ -209,6 +240,9 @@ func (n *Node) knownProblems() []problem.Problem {
 func (n *Node) sendProblems(p *parts) {
 	had := false
 	for clock.Sleep(n.ctx, clock.System(), problem.ClientInterval, nil) == nil {
+		blocked := n.blockedEvents(problem.HandlerHung, problem.Subject{Node: n.Name(), Worker: "callback Events"})
+		n.problems.SetFound(append(blocked, status.StoppedMachines(n.Name(), p.states.Status())...))
+
 		own := n.problems.Own()
 		if len(own) == 0 && !had {
 			continue

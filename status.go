@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -102,6 +103,8 @@ func (n *Node) report() (r status.Report) {
 	r.Clients = n.net.Clients()
 	r.Stop = n.turn.State()
 	r.Problems = n.problems.All()
+	r.Accepted = n.accepted
+	r.Histories = n.progress.Histories(clock.System().Now())
 	r.EraseWithin = n.cfg.EraseWithin
 
 	for _, l := range n.net.Links() {
