@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/group"
@@ -30,6 +31,9 @@ const (
 	// records that have calls which timed out and still run.
 	maxCalls = 3
 	maxHung  = 1000
+	// timedOut begins the error of a handler that has reached its limit. Leaders recognize it, also from the
+	// workers of other releases.
+	timedOut = "the handler timed out"
 )
 
 // Run is one worker: it calls handle for one message at a time. Call it from several
@@ -47,7 +51,7 @@ const (
 //
 // Without Config.Timeout, handle runs on the calling goroutine. Its context and its
 // lease end after an hour or Config.Visibility, whichever is longer. If it still does
-// not return, that is logged and the worker keeps waiting. With a Timeout, handle runs
+// not return, that is a problem, and the worker keeps waiting. With a Timeout, handle runs
 // on a goroutine of its own and its context ends after that time. If it has not
 // returned a second later, the attempt fails and the worker goes on without it.
 //
@@ -151,7 +155,7 @@ func (w *worker) process(ctx context.Context, m Message) error {
 			overdue.Store(m.timing.timeout == 0 && errors.Is(reason, context.DeadlineExceeded))
 			cancel(reason)
 			if overdue.Load() && clock.Sleep(running, env.Clock, timeoutGrace, nil) == nil {
-				w.warn("queue handler ignores the end of its context and blocks its worker; set QueueConfig.Timeout", m, reason)
+				w.reportHung(running, m, reason)
 			}
 		})
 	}).Stop()
@@ -160,9 +164,20 @@ func (w *worker) process(ctx context.Context, m Message) error {
 	}
 	err := w.service.handler.Do(func() error { return w.handle(ctx, m) })
 	if err != nil && overdue.Load() {
-		err = fmt.Errorf("the handler timed out: %w; the limit is %v, since the queue has no Timeout", err, m.timing.handlingLimit())
+		err = fmt.Errorf(timedOut+": %w; the limit is %v, since the queue has no Timeout", err, m.timing.handlingLimit())
 	}
 	return err
+}
+
+// reportHung lists the handler of m as a problem until running ends.
+func (w *worker) reportHung(running context.Context, m Message, reason error) {
+	w.warn("queue handler ignores the end of its context and blocks its worker; set QueueConfig.Timeout", m, reason)
+
+	name := w.settings.Name
+	hung := w.service.env.Problems.Track(problem.HandlerHung)
+	hung.Fail(problem.Subject{Worker: "queue " + w.topic + "/" + name, Topic: w.topic, Queue: name},
+		fmt.Errorf("the job at offset %d of partition %d has passed the limit of %v", m.Offset, m.Partition, m.timing.handlingLimit()))
+	context.AfterFunc(running, hung.End)
 }
 
 func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
@@ -192,13 +207,13 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 	select {
 	case err := <-result:
 		if err != nil && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
-			err = fmt.Errorf("the handler timed out: %w; the queue's Timeout is %v", err, timeout)
+			err = fmt.Errorf(timedOut+": %w; the queue's Timeout is %v", err, timeout)
 		}
 		return err
 	case <-timer.C():
 	}
 	defer close(left)
-	err := fmt.Errorf("the handler timed out after %v and has not returned", timeout)
+	err := fmt.Errorf(timedOut+" after %v and has not returned", timeout)
 	if w.hung.add(at, 1).records >= maxHung {
 		w.fatal = raftlog.Unknown(&group.RecordError{Topic: w.topic, Partition: m.Partition, Offset: m.Offset, Err: err})
 	}

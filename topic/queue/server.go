@@ -30,6 +30,7 @@ type server struct {
 	requests chan *request
 	watchers watchers
 	counts   letterCounts // of partition 0
+	outcomes outcomes
 
 	failed    notify.Signal // there are dead letters to relay
 	postponed notify.Signal // the parker may have work
@@ -40,7 +41,13 @@ type server struct {
 }
 
 func (s *Service) newServer(l ext.Leader) ext.Server {
-	return &server{Service: s, leader: l, requests: make(chan *request, maxOps), watchers: newWatchers()}
+	return &server{
+		Service:  s,
+		leader:   l,
+		requests: make(chan *request, maxOps),
+		watchers: newWatchers(),
+		outcomes: outcomes{byQueue: map[queuestate.Token]outcome{}},
+	}
 }
 
 func (s *server) Run(ctx context.Context) {

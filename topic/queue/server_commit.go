@@ -137,7 +137,6 @@ func (c *committer) startClock() {
 func (c *committer) run(ctx context.Context) {
 	defer c.setDepth(0)
 	defer c.publish(nil)
-	defer c.sampler.followIdle(c.server, nil)
 	c.schedules = map[queuestate.Token]*queuestate.Schedule{}
 	c.startClock()
 	var pause time.Duration
@@ -366,6 +365,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			own = ops[0]
 			ops = ops[1:]
 			c.rememberError(&r.op, own.Verdicts)
+			c.countFailure(&r.op, own.Verdicts)
 		}
 		if len(r.chosen) > 0 {
 			ops[0].Verdicts = own.Verdicts // both fail or neither does

@@ -2,7 +2,6 @@ package queue
 
 import (
 	"cmp"
-	"context"
 	"sync"
 	"time"
 
@@ -25,7 +24,6 @@ type sample struct {
 	totals queuestate.Totals
 	oldest storage.Offset // the first record that the queue holds, or topic.NoOffset
 	stamp  int64          // its append time in Unix ms, or 0 if unknown
-	due    bool           // a worker could lease a job
 }
 
 // loads collects the samples of the node's servers, so that a scrape reads no partition.
@@ -64,7 +62,6 @@ type sampler struct {
 	topic string
 	taken time.Time
 	last  map[queuestate.Token]sample
-	idle  map[queuestate.Token]context.CancelFunc // ends reportIdle
 }
 
 // take samples the queues, unless it has just done so. It reads a record only if a queue's oldest
@@ -85,7 +82,6 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 				counts: q.Counts(end),
 				totals: q.Totals,
 				oldest: oldestOf(q, start, end),
-				due:    q.Available(end) > 0,
 			}
 		}
 	})
@@ -106,7 +102,6 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		}
 		next[id] = q
 	}
-	p.followIdle(s, next)
 	p.last = next
 	p.taken = now
 	s.publish(next)

@@ -267,6 +267,20 @@ func (q *Queue) Counts(end storage.Offset) Counts {
 	}
 }
 
+// Deliveries returns the number of failed attempts of the records in the state, and the sequence of their
+// newest lease.
+func (q *Queue) Deliveries() (failed, lastLease uint64) {
+	for i := range q.records {
+		r := &q.records[i]
+		lastLease = max(lastLease, r.lease.Sequence)
+		failed += uint64(r.attempts)
+		if r.status == leased && r.attempts > 0 {
+			failed-- // the last still runs
+		}
+	}
+	return failed, lastLease
+}
+
 // set changes the status of q.records[i], after any change of its due time.
 func (q *Queue) set(i int, to status) {
 	r := &q.records[i]
