@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -26,6 +27,7 @@ type claim struct {
 	life     context.Context // ends with the ownership
 	endLife  context.CancelFunc
 	handled  *status.Handled
+	calls    *problem.Calls // of the handler
 
 	// Guarded by consumer.mu.
 	revoking   bool          // delivers nothing more
@@ -111,6 +113,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 					processed: s.Position,
 					delivered: s.Position,
 					last:      -1,
+					calls:     c.newCalls(topics[i].Name),
 				}
 				k.life, k.endLife = context.WithCancel(c.life)
 				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})

@@ -132,6 +132,7 @@ func (d *dispatcher) step() {
 	case t := <-d.recovered:
 		d.waiting = d.waiting - 1
 		d.due = append(d.due, t)
+		d.reportRetry(&t.record)
 	case <-d.returned:
 		d.running = d.running - 1
 		d.hung = d.hung - 1

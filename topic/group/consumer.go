@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
@@ -35,6 +36,7 @@ type Consumer struct {
 	fetcher *fetch.Fetcher
 	letters *topic.Producer // nil without Config.DeadLetter
 	log     *zap.Logger
+	batches *problem.Calls // the results of Poll, while the application has them
 
 	life    context.Context // of the membership
 	endLife context.CancelFunc
@@ -59,6 +61,7 @@ type Consumer struct {
 		except    map[topic.TopicPartition]bool // to pausedAll
 		closing   bool
 		inRun     bool
+		inBatch   bool            // counted in batches
 		missing   []ext.Partition // assigned, but not in the metadata
 		leaving   bool            // the member takes no partitions, and leaves when it has none
 		away      bool            // and does not rejoin before the next Poll or Run
@@ -93,6 +96,7 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		return nil, err
 	}
 	c.listed = c.topics
+	c.batches = c.newCalls("")
 	if c.client, err = s.client(ctx, cfg.Group, true); err != nil {
 		return nil, err
 	}
@@ -164,6 +168,7 @@ func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.endBatchLocked()
 	if len(partitions) == 0 {
 		c.mu.pausedAll = paused
 		clear(c.mu.except)
@@ -192,6 +197,7 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 	c.mu.Lock()
 	again := c.mu.closing
 	c.mu.closing = true
+	c.endBatchLocked()
 	c.stopIdleTimerLocked()
 	c.mu.Unlock()
 	if again {

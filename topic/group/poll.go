@@ -87,6 +87,7 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 		}
 		c.mu.Unlock()
 	}
+
 	var r Record
 	if err := c.next(ctx, &r); err != nil {
 		if c.endsBatch(err) {
@@ -94,13 +95,16 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 		}
 		return nil, wrap(err, "poll", c.cfg.Group)
 	}
+
 	records := append(make([]Record, 0, c.poller.size), r)
 	for size := r.Size(); len(records) < c.cfg.MaxPollRecords && size < fetch.TurnBytes && c.tryNext(&r); size += r.Size() {
 		records = append(records, r)
 	}
+
 	c.poller.size = len(records)
 	patience = c.cfg.ProcessTimeout
 	c.service.records.Add(uint64(len(records)))
+	c.beginBatch()
 	return records, nil
 }
 

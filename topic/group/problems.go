@@ -3,10 +3,12 @@ package group
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 )
 
 // An obstacle is a record that a claim cannot get past, as listed among the node's problems. It is
@@ -56,6 +58,7 @@ func (o *obstacle) end() {
 
 // endPassedLocked ends the problems of the records that k has processed.
 func (k *claim) endPassedLocked() {
+	k.consumer.endBatchLocked()
 	if k.failing.offset < k.processed.Offset {
 		k.failing.end()
 	}
@@ -64,11 +67,93 @@ func (k *claim) endPassedLocked() {
 	}
 }
 
-// reportFailure notes that the handler of r has failed.
+// at reports whether the record at offset is the obstacle.
+func (o *obstacle) at(offset storage.Offset) bool { return o.present && o.offset == offset }
+
+// reportSuccess notes that the handler of r has succeeded.
+func (c *Consumer) reportSuccess(r *Record) {
+	if list := c.service.env.Problems; c.letters != nil {
+		list.Succeeded(problem.GroupDeadLettering, r.claim.topicSubject())
+	} else if c.cfg.ProcessTimeout != 0 {
+		list.Succeeded(problem.RecordFailing, r.claim.subject(r.Offset))
+	}
+}
+
+// reportFailure notes that the handler of r has returned an error.
 func (c *Consumer) reportFailure(site *hostcall.Site, r *Record, err error) {
 	text := "the handler failed"
-	site.Run(func() { text = err.Error() }) // the error's methods are the host's code
+	snoozed := false
+	site.Run(func() { // the error's methods are the host's code
+		text = err.Error()
+		if p, ok := errors.AsType[deadletter.Postponement](err); ok && !errors.Is(err, deadletter.ErrPermanent) {
+			_, snoozed = p.Postpone()
+		}
+	})
+	if err == ErrProcessTimeout { // the claim has ended, so the node counts these
+		c.service.env.Problems.Failed(problem.RecordFailing, r.claim.subject(r.Offset), text)
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r.claim.failing.report(r.claim, problem.RecordFailing, r.Offset, errors.New(text))
+	failing := &r.claim.failing
+	if !snoozed || !c.cfg.retries() { // without retries, a snooze ends Run like any error
+		failing.report(r.claim, problem.RecordFailing, r.Offset, errors.New(text))
+	} else if failing.at(r.Offset) {
+		failing.end()
+	}
+}
+
+// reportRetry notes that the delay of r is over. The wait for a free handler, and a slow call, are no failures.
+func (c *Consumer) reportRetry(r *Record) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if failing := &r.claim.failing; failing.at(r.Offset) {
+		failing.tracker.Retry()
+	}
+}
+
+// reportDeadLetter notes that a record of k was given up.
+func (run runner) reportDeadLetter(k *claim, cause error) {
+	text := "the handler failed"
+	run.site.Run(func() { text = cause.Error() })
+	run.service.env.Problems.Failed(problem.GroupDeadLettering, k.topicSubject(), text)
+}
+
+func (k *claim) topicSubject() problem.Subject {
+	return problem.Subject{Group: k.consumer.cfg.Group, Topic: k.topic.Name}
+}
+
+// maxHandling is how long the application may take over records, if there is no Config.ProcessTimeout, before
+// that is a problem. It equals the default limit of a queue's job.
+const maxHandling = time.Hour
+
+// newCalls returns a watch on the application's handling of a topic's records, or of any if topic is empty.
+func (c *Consumer) newCalls(topic string) *problem.Calls {
+	list := c.service.env.Problems
+	limit := maxHandling
+	if c.cfg.ProcessTimeout != 0 {
+		limit = c.cfg.ProcessTimeout + c.cfg.RevokeTimeout
+		if c.cfg.DeadLetter != "" && topic != "" {
+			list = nil // dispatcher.watch reports such a call, with its record
+		}
+	}
+	return list.Calls(problem.Subject{Worker: "group " + c.cfg.Group, Group: c.cfg.Group, Topic: topic}, limit)
+}
+
+// beginBatch notes that Poll hands records to the application.
+func (c *Consumer) beginBatch() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.drivers == 0 && !c.mu.closing { // a transactor's calls are watched one by one
+		c.mu.inBatch = true
+		c.batches.Begin()
+	}
+}
+
+// endBatchLocked notes that the application has shown life since the last Poll.
+func (c *Consumer) endBatchLocked() {
+	if c.mu.inBatch {
+		c.mu.inBatch = false
+		c.batches.End()
+	}
 }

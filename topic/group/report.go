@@ -13,7 +13,7 @@ func (c *coordinator) Report(l *status.Leader) {
 	room := maxReported
 	c.view(func(s *groupstate.State) {
 		for g := range s.Groups() {
-			group := status.ConsumerGroup{Name: g.Name, Members: len(g.Members)}
+			group := status.ConsumerGroup{Name: g.Name, Members: len(g.Members), Revision: uint64(g.Revision)}
 			for _, t := range g.Topics {
 				if g.Unlisted(t.Incarnation) {
 					continue
@@ -24,6 +24,7 @@ func (c *coordinator) Report(l *status.Leader) {
 					group.Rebalancing = group.Rebalancing || slot.Owner != slot.Target
 					if room >= 0 {
 						positions.Offsets = append(positions.Offsets, slot.Position.Offset)
+						positions.Grants = append(positions.Grants, uint64(slot.Grant))
 					}
 				}
 				group.Topics = append(group.Topics, positions)

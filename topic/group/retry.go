@@ -167,6 +167,7 @@ func (run runner) setAside(ctx context.Context, log *zap.Logger, r *Record, f fa
 		run.mu.Unlock()
 		if err = run.deadLetter(ctx, r, f); err == nil {
 			k.handled.DeadLettered.Add(1)
+			run.reportDeadLetter(k, f.cause)
 			log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(f.cause))
 			return true
 		}

@@ -93,6 +93,7 @@ func (c *Consumer) comeBack() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopIdleTimerLocked()
+	c.endBatchLocked()
 	if c.mu.away {
 		c.mu.away = false
 		c.called.set()
@@ -106,8 +107,12 @@ func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, 
 			return p.Process(ctx, c.cfg.Group, r.Topic, topic.Position{Partition: r.Partition, Offset: r.Offset}, &r.Record, handler)
 		}
 	}
+
+	r.claim.calls.Begin()
+	defer r.claim.calls.End()
 	if timedOut, err = c.limit(ctx, site, r, f); err == nil {
 		r.claim.handled.Processed.Add(1)
+		c.reportSuccess(r)
 	} else if timedOut || (ctx.Err() == nil && err != drain.ErrHeld) {
 		r.claim.handled.Failed.Add(1)
 		c.reportFailure(site, r, err)
