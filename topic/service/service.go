@@ -40,8 +40,11 @@ const (
 	// A failed worker restarts after firstPause, and after up to longestPause if it keeps failing.
 	firstPause   = 250 * time.Millisecond
 	longestPause = 30 * time.Second
-	// steadyTime is how long a restarted worker must run for its problem to end.
+	// steadyTime is how long a restarted worker must outlast its failed runs for its problem to end.
 	steadyTime = 10 * time.Second
+	// usefulRun is how long a run must last to count as a success, even if it ends with an error. It exceeds the
+	// usual timeouts of connections.
+	usefulRun = 3 * time.Minute
 	// closeTime bounds the last commit of a consumer, and its leaving the group.
 	closeTime = 2 * time.Second
 )
@@ -262,27 +265,33 @@ func (s *Service) supervise(w worker) {
 	name := w.subject.Worker
 	failing := s.Node.Internals().Problems.Track(problem.WorkerFailing)
 	defer failing.End()
-	steady := steadyTime
+
+	var longest time.Duration // of the runs since the last useful one
 	c := clock.System()
 	site := hostcall.NewSite(s.log, name)
 	failures := s.failures.WithLabelValues(strings.ToValidUTF8(name, "?"))
+
 	for pause := time.Duration(0); clock.Sleep(s.life, c, pause, nil) == nil; {
 		began := c.Now()
-		recovered := c.AfterFunc(steady, failing.End)
+		failing.Retry()
+		recovered := c.AfterFunc(longest+steadyTime, failing.End)
 		err := site.DoApart(func() error { return w.run(s.life) })
 		recovered.Stop()
 		if err == nil || s.life.Err() != nil {
 			return
 		}
+
 		ran := c.Now().Sub(began)
 		if ran > longestPause {
 			pause = 0
 		}
-		steady = steadyTime
-		if pause > 0 { // it fails repeatedly, and may take as long to fail again
-			steady += ran
+		longest = max(longest, ran) // it may take as long to fail again
+		if ran > usefulRun {
+			longest = 0
+			failing.End()
 		}
 		site.Run(func() { failing.Fail(w.subject, err) }) // the error's methods are the host's code
+
 		pause = backoff.Next(pause, firstPause, longestPause)
 		failures.Inc()
 		s.log.Warn("worker failed and will restart", zap.String("worker", name), zap.Duration("after", pause), zap.Error(err))
