@@ -27,6 +27,7 @@ func (m *Manager) newProducers() *producer.Pool {
 		CallTimeout: c.CallTimeout,
 		Trace:       m.trace,
 		Propagator:  m.propagator,
+		Problems:    c.Problems,
 		Stats:       &m.stats.Stats,
 		Builders:    &m.builders,
 		Admit:       m.admission(),

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/trace"
 )
 
@@ -142,6 +143,10 @@ func (tx *Tx) Commit(ctx context.Context) (err error) {
 		})
 		defer func() { end(err) }()
 	}
+	if output := tx.output; output != nil {
+		defer func() { request.AccountCommit(tx.t.service.env.Problems, output.Topic(), err) }()
+	}
+
 	if err := tx.commit(ctx); err != nil {
 		return fmt.Errorf("txn: commit: %w", err)
 	}

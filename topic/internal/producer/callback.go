@@ -5,9 +5,11 @@ import (
 	"reflect"
 	"runtime"
 	"runtime/debug"
+	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -26,10 +28,18 @@ func (p *Producer) runCallback(done func(record.Position, error), at record.Posi
 	defer func() {
 		if r := recover(); r != nil {
 			p.env.Logger.Error("a callback of ProduceAsync panicked", zap.Any("panic", r), zap.ByteString("stack", debug.Stack()))
+			p.env.Problems.Failed(problem.CallbackFailing, problem.Subject{Worker: callbackName}, "")
 		}
 	}()
 	done(at, err)
+	p.env.Problems.Succeeded(problem.CallbackFailing, problem.Subject{Worker: callbackName})
 }
+
+// A callback is listed among the problems as callbackName. It hangs after callbackLimit.
+const (
+	callbackName  = "callback ProduceAsync"
+	callbackLimit = 10 * time.Minute
+)
 
 // maxSpare is the largest capacity at which an empty list of callbacks is reused.
 const maxSpare = 1024
@@ -38,6 +48,7 @@ const maxSpare = 1024
 type callbackList struct {
 	endings []completion
 	next    int
+	calls   *problem.Calls // nil before the first
 }
 
 // callBack runs the callbacks of ended calls until none is left. inCallback looks for its stack
@@ -51,7 +62,12 @@ func (q *queue) callBack() {
 			go q.callBack()
 		}
 	}()
+
 	box := &q.running
+	if box.calls == nil {
+		box.calls = q.p.env.Problems.Calls(problem.Subject{Worker: callbackName, Topic: q.topic}, callbackLimit)
+	}
+
 	for {
 		for box.next < len(box.endings) {
 			e := box.endings[box.next]
@@ -86,6 +102,9 @@ func (q *queue) callBackOne(e completion) {
 	done := e.call.done
 	q.p.backlog.release(q.p.backlogCharge(e.call.size))
 	e.call.free()
+
+	q.running.calls.Begin()
+	defer q.running.calls.End()
 	q.p.runCallback(done, q.position(e.base, 0), e.err)
 }
 

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -34,6 +35,7 @@ type Env struct {
 	CallTimeout time.Duration
 	Trace       request.Trace
 	Propagator  *trace.Propagator // may be nil
+	Problems    *problem.List     // may be nil
 	Stats       *Stats
 	Builders    *batch.Builders
 	Admit       admit.Rules

@@ -480,6 +480,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		q.mu.advanced = q.p.env.Clock.Now()
 		q.p.advanced.Store(q.mu.advanced.UnixNano())
 		q.failedAt.Store(nil)
+		request.Account(q.p.env.Problems, q.topic, nil)
 	}
 	if conflict { // final for every copy of the batch, and leaves no gap in the sequence
 		b.unknown = false

@@ -245,6 +245,8 @@ func (q *queue) annotate(err error) error {
 	if err == nil {
 		return nil
 	}
+	request.Account(q.p.env.Problems, q.topic, err)
+
 	var noLeader *record.NoLeaderError
 	var said *request.CallError
 	if errors.As(err, &noLeader) || errors.As(err, &said) {

@@ -58,6 +58,7 @@ func (p *Producer) lookUp(ctx context.Context, name string, v *topicView) (*topi
 	for {
 		t, err := p.env.Topics.Active(ctx, name)
 		if err != nil {
+			request.Account(p.env.Problems, name, err)
 			var retired *metastore.TopicRetiredError
 			if errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, metastore.ErrTopicDeleting) || errors.As(err, &retired) {
 				p.forget(name, v)

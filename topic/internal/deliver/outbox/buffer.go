@@ -87,6 +87,7 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 		}
 		t, err = b.router.Topic(ctx, name)
 	}
+	request.Account(b.router.env.Problems, name, err)
 	if err != nil {
 		return err
 	}
