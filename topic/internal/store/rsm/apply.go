@@ -165,6 +165,9 @@ func (r *Replica[R]) applyLog(ctx context.Context) error {
 // applyTurn is how long entries are applied before reads and proposers get their turn.
 const applyTurn = 100 * time.Millisecond
 
+// applyLimit is how long a turn may take, with its wait for the host's reads, before that is a problem.
+const applyLimit = 10 * time.Minute
+
 // applyNext waits for entries, and applies and commits them.
 func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) error {
 	err := c.fetch(ctx)
@@ -181,6 +184,9 @@ func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) error {
 
 // applySome applies and commits fetched entries for one turn, and reports whether any may be left.
 func (r *Replica[R]) applySome(ctx context.Context, c *cursor) (more bool, err error) {
+	r.turns.Begin()
+	defer r.turns.End()
+
 	r.state.Lock()
 	defer r.state.Unlock()
 	ctx, cancel := clock.WithTimeout(ctx, r.log.env.Clock, applyTurn)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -43,6 +44,7 @@ type Replica[R any] struct {
 	session       uint64
 	logger        *zap.Logger
 	site          *hostcall.Site
+	turns         *problem.Calls // of applySome
 
 	stop         context.CancelCauseFunc
 	done         chan struct{}
@@ -108,6 +110,7 @@ func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 	r.state.machineLock = newMachineLock()
 	r.durable, _ = m.(Durable)
 	r.site = hostcall.NewSite(r.logger, "state machine")
+	r.turns = l.env.Problems.Calls(problem.Subject{Worker: "state machine " + l.topic.Name, Topic: l.topic.Name}, applyLimit)
 	r.mu.waiters = map[uint64]*waiter[R]{}
 	var ctx context.Context
 	ctx, r.stop = context.WithCancelCause(l.env.Life)
@@ -224,6 +227,9 @@ func (r *Replica[R]) propose(ctx context.Context, e envelope, command []byte) (v
 		r.mu.waiters[sequence] = w
 	}
 	r.mu.Unlock()
+	if errors.Is(err, topic.ErrTopicDeleted) {
+		request.Account(r.log.env.Problems, r.log.topic.Name, topic.ErrTopicDeleted)
+	}
 	if err != nil {
 		return value, false, err
 	}

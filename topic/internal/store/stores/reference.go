@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/lineage"
+	calls "github.com/stelelog/stele/topic/internal/request"
 )
 
 // A Reference is a program's hold on a store. When that is deleted and restored, the reference may
@@ -65,6 +66,10 @@ func (r *Reference) call(ctx context.Context, f func(*Handle) ([]byte, error)) (
 	for {
 		h := r.handle.Load()
 		response, deleted := f(h)
+		if deleted == nil {
+			calls.Account(h.service.env.Problems, h.topic.Name, nil)
+			return response, nil
+		}
 		if !errors.Is(deleted, topic.ErrTopicDeleted) || raftlog.OutcomeOf(deleted) != raftlog.OutcomeRefused {
 			return response, deleted
 		}
@@ -74,6 +79,7 @@ func (r *Reference) call(ctx context.Context, f func(*Handle) ([]byte, error)) (
 		}
 		if successor == nil {
 			r.refusals.Add(&h.service.env, h.topic.Name, h.topic.Incarnation, why)
+			calls.Account(h.service.env.Problems, h.topic.Name, deleted)
 			return nil, deleted
 		}
 		r.handle.CompareAndSwap(h, successor)
