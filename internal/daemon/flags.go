@@ -78,6 +78,11 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		"how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
 	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin,
 		"how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")
+	f.Func("accept-problems", "`problems` that do not count for health or the alert, with spaces between them, "+
+		"such as jobs_waiting,topic=reports,queue=nightly", func(list string) error {
+		c.AcceptedProblems = slices.Concat(c.AcceptedProblems, strings.Fields(list))
+		return nil
+	})
 	f.StringVar(&c.Zone, "zone", c.Zone, "`name` of this node's rack or availability zone; replicas are spread over zones")
 	rebuildAfter := c.RebuildAfter
 	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute),

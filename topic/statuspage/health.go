@@ -68,6 +68,12 @@ func (s *snapshot) addProblems(all []problem.Problem) {
 		if p.More > 0 {
 			row.Text += ", and " + strconv.Itoa(p.More) + " more like it"
 		}
+		if p.Accepted {
+			row.Text += " (accepted)"
+			s.Problems = append(s.Problems, row)
+			continue
+		}
+
 		s.Problems = append(s.Problems, row)
 		s.Health.Level = max(s.Health.Level, warning)
 		if p.Critical {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,6 +39,9 @@ func problemsText(all []api.Problem) string {
 	}
 	var text strings.Builder
 	for _, p := range all {
+		if p.Accepted {
+			text.WriteString("accepted ")
+		}
 		fmt.Fprintf(&text, "%s %s, since %s: %s\n", p.Severity, p.Code, p.Since.UTC().Format(time.RFC3339), p.Title)
 		if p.Detail != "" {
 			fmt.Fprintf(&text, "  %q\n", p.Detail) // it can hold control characters from records
@@ -52,6 +56,7 @@ func problemsText(all []api.Problem) string {
 
 // verdict returns the error that gives health its exit status.
 func verdict(all []api.Problem) error {
+	all = slices.DeleteFunc(slices.Clone(all), func(p api.Problem) bool { return p.Accepted })
 	for _, p := range all {
 		if p.Severity == api.Critical {
 			return cmdline.Exit(cmdline.ExitCritical, "there are critical problems")

@@ -10,7 +10,13 @@ import (
 )
 
 func TestHealthExitStatus(t *testing.T) {
-	for problems, want := range map[string]int{``: 0, `{"severity":"warning"}`: 8, `{"severity":"warning"},{"severity":"critical"}`: 9} {
+	for problems, want := range map[string]int{
+		``:                       0,
+		`{"severity":"warning"}`: 8,
+		`{"severity":"warning"},{"severity":"critical"}`:                 9,
+		`{"severity":"warning"},{"severity":"critical","accepted":true}`: 8,
+		`{"severity":"critical","accepted":true,"title":"problems"}`:     0,
+	} {
 		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			fmt.Fprintf(w, `{"problems":[%s]}`, problems)

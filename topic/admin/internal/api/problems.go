@@ -23,6 +23,7 @@ type Problem struct {
 	Detail   string         `json:"detail,omitempty"` // only for a user who may read the subject
 	Advice   string         `json:"advice"`
 	More     int            `json:"more,omitempty"`
+	Accepted bool           `json:"accepted,omitempty"`
 }
 
 // A ProblemSubject is what a Problem is about. Partition and Offset are set if that is a record.

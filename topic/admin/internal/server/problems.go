@@ -30,6 +30,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 			Title:    p.Title,
 			Advice:   p.Advice,
 			More:     p.More,
+			Accepted: p.Accepted,
 			Subject: api.ProblemSubject{
 				Node:   of.Node,
 				Topic:  of.Topic,
