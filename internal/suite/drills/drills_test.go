@@ -47,6 +47,7 @@ var drills = slices.Concat(
 	restoredDrills,
 	rulesDrills,
 	workerDrills,
+	progressDrills,
 	recurringDrills,
 	removedJobDrills,
 	letterDrills,

@@ -76,6 +76,9 @@ func TestReportingWakesNoPartition(t *testing.T) {
 			f.Write(name, 0, feature.Words("a")...)
 		}
 		f.OK(f.Node(0).CreateQueue(f.Ctx, "t0", "q", stele.QueueConfig{}))
+		absent, err := f.Node(0).NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"t1"}})
+		require.NoError(f, err)
+		require.NoError(f, absent.Close(f.Ctx))
 		virtual.Sleep(10 * time.Second)
 		awake := func() float64 {
 			return testcluster.Gathered(t, registry, "stele_groups") - testcluster.Gathered(t, registry, "stele_groups_asleep")

@@ -76,12 +76,16 @@ type application struct {
 	attempts  map[string]int          // calls of handlers, by value
 	handled   map[string]chan struct{}
 	hung      *stele.Consumer
+
+	due          []dueValue
+	failedWrites map[stele.TopicPartition][]time.Time // since the last success
 }
 
 func newApplication() *application {
 	a := &application{
 		released: make(chan struct{}), producers: map[int]*stele.Producer{}, acked: map[string][]string{},
 		attempts: map[string]int{}, handled: map[string]chan struct{}{}, offsets: map[string]stele.Offset{},
+		failedWrites: map[stele.TopicPartition][]time.Time{},
 	}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	a.release = sync.OnceFunc(func() { close(a.released) })
@@ -257,6 +261,7 @@ func (a *application) produce(ctx context.Context, i int, tp stele.TopicPartitio
 	a.mu.Unlock()
 	value = a.newValue(kind)
 	at, err := producer.ProduceTo(ctx, tp.Topic, tp.Partition, stele.Record{Key: []byte("key"), Value: []byte(value)})
+	a.noteWrite(tp, value, err)
 	if err == nil {
 		a.acknowledge(tp.Topic, value)
 		a.mu.Lock()

@@ -340,6 +340,7 @@ func (o *outage) hold() {
 		o.probe(time.Since(began))
 	}
 	background.Wait()
+	o.checkListed()
 	last := o.look()
 	actual := *last // a joiner may have got in although that was not promised
 	actual.down = slices.DeleteFunc(slices.Clone(last.down), func(i int) bool { return i >= o.founders })

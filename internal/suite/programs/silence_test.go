@@ -1,0 +1,97 @@
+package programs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele"
+)
+
+// listedWithin is how long work may stand still without a problem. It exceeds the five minutes of jobs_waiting and
+// two surveys.
+const listedWithin = 7 * time.Minute
+
+// takerNeeds has the topics whose values the application handles, with the other topics that this needs.
+var takerNeeds = map[string][]string{
+	"tasks":     nil,
+	"events":    {"+coord"},
+	"purchases": {"+coord", "invoices"},
+}
+
+// A dueValue is an entry in the ledger of work: a value that was acknowledged.
+type dueValue struct {
+	value string
+	at    stele.TopicPartition
+	since time.Time
+}
+
+// overdue returns the values that no handler has been given for long.
+func (a *application) overdue() []dueValue {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(a.due), func(v dueValue) bool {
+		_, taken := takerNeeds[v.at.Topic]
+		return !taken || a.attempts[v.value] > 0 || time.Since(v.since) < listedWithin
+	})
+}
+
+// checkListed is the converse of the probes: where the ledger shows no progress, promised or not, every healthy
+// node must list a problem that explains it.
+func (o *outage) checkListed() {
+	stalled := map[string]string{} // a value by topic
+	for _, v := range o.app.overdue() {
+		if !o.app.stuck(v.at) { // a handler that hangs is merely slow for its first hour
+			stalled[v.at.Topic] = v.value
+		}
+	}
+	for _, tp := range o.app.unwritable() {
+		stalled[tp.Topic] = "a write"
+	}
+
+	for _, i := range o.faults.all(o.faults.healthy) {
+		all, err := o.c.Node(i).Problems(context.Background())
+		for topic, what := range stalled {
+			o.promised["listed"]++
+			if !slices.ContainsFunc(all, func(p stele.Problem) bool { return explains(p, topic) }) {
+				o.fail("listed", "%s has waited in %s for %v, but node %d lists only %+v (%v)", what, topic, listedWithin, i, all, err)
+			}
+		}
+	}
+}
+
+// explains reports whether p can stop the work on a topic. An outage always has a problem, so those that a cluster
+// is meant to ride out, such as one node that is down, do not count.
+func explains(p stele.Problem, topic string) bool {
+	switch p.Code {
+	case "no_ready_node", "node_not_ready", "disk_full", "node_degraded":
+		return true
+	case "partitions_under_replicated", "partitions_lagging", "dead_letters_waiting":
+		return false
+	}
+	return p.Subject.Topic == topic || slices.Contains(takerNeeds[topic], p.Subject.Topic)
+}
+
+// noteWrite enters the result of a write in the ledger.
+func (a *application) noteWrite(tp stele.TopicPartition, value string, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err != nil {
+		a.failedWrites[tp] = append(a.failedWrites[tp], time.Now())
+		return
+	}
+	delete(a.failedWrites, tp)
+	a.due = append(a.due, dueValue{value, tp, time.Now()})
+}
+
+// unwritable returns the partitions in which all writes have failed for long.
+func (a *application) unwritable() (all []stele.TopicPartition) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for tp, times := range a.failedWrites {
+		if times[len(times)-1].Sub(times[0]) >= listedWithin {
+			all = append(all, tp)
+		}
+	}
+	return all
+}
