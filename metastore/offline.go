@@ -114,6 +114,7 @@ func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 	if err != nil {
 		return nil, err
 	}
+	// This only rejects a newer or corrupt state, before anything is replayed onto it.
 	if _, _, err := loadState(base, NewestCommand); err != nil {
 		return nil, err
 	}
@@ -147,6 +148,7 @@ func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 	o.ClusterID = c.cluster.ID
 	o.Epoch = c.cluster.Epoch
 	o.Members = c.members
+	// Recoveries are sorted by epoch, so the last plan started the current one.
 	for _, r := range c.recoveries {
 		o.Plan = r.Plan
 	}

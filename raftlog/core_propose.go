@@ -129,6 +129,7 @@ func (p *proposalTracker) flush(c *Core) {
 
 	entries := p.entries
 	ids := p.ids
+	// Detach the queue first. If raft panics, Fail would report its proposals as safe to retry.
 	p.entries = nil
 	p.ids = nil
 	size := 0
@@ -170,6 +171,7 @@ func (p *proposalTracker) flush(c *Core) {
 			}
 		}
 		p.unplaced = append(p.unplaced, ids...)
+		// c.last excludes these entries until collect has seen the next Ready.
 		p.base = c.last
 		p.term = c.hard.Term
 	}

@@ -200,6 +200,7 @@ func Open(cfg Config) (*Store, error) {
 		return nil, errors.Join(err, h.close())
 	}
 
+	// Once the node has joined, a missing journal is corruption, and is not created anew.
 	joined := id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil
 	j, replicas, err := openJournal(cfg, spare.growth, joined)
 	if err != nil {
@@ -218,6 +219,7 @@ func Open(cfg Config) (*Store, error) {
 
 	spare.resume(useOfStates(replicas))
 	s.logs.clearUnfinished()
+	// This deletes nothing yet. It records the rows with which the next checkpoint compares.
 	s.logs.checkpointed(replicas)
 	s.mu.replicas = replicas
 	return s, nil

@@ -97,6 +97,7 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 	}
 	c.listed = c.topics
 	c.batches = c.newCalls("")
+	// This creates the coordinators' hidden topic if the group is the cluster's first.
 	if c.client, err = s.client(ctx, cfg.Group, true); err != nil {
 		return nil, err
 	}
@@ -118,6 +119,7 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		s.source.Go(func() { _ = c.leave(s.env.Life) }) // in case the join took effect
 		return nil, err
 	}
+	// Revision 0 is answered at once, so the consumer normally returns with its lease and assignment.
 	revision, _ := c.heartbeat(ctx, 0) // repeated in the background if it fails
 	s.consumers.Add(1)
 	c.spawn(func() { c.keepSession(revision) })

@@ -180,6 +180,7 @@ func (n *Network) probe(ctx context.Context, along path) {
 		n.handleFenceCode(addr, remote.Code)
 		return
 	case remote == nil || along.via != 0 || (remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String()):
+		// A direct "unsupported" or refusal comes from a live peer of an older release. All else is a failure.
 		n.noteFailure(ctx, along, err)
 		return
 	} // otherwise an older release has answered
@@ -198,6 +199,7 @@ func (n *Network) probe(ctx context.Context, along path) {
 		l.reaches = reply.reaches
 		l.displaced = false
 	}
+	// impairment returns its argument while there is no path, so regaining one counts as a change.
 	before := l.impairment(metastore.NeverReached)
 	l.disk = reply.disk
 	l.answered(along.via)

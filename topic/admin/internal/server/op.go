@@ -311,6 +311,7 @@ func (s *Server) perform(
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
+	// The body is read first, because the rights for a pipeline write depend on its records.
 	if err := s.authorize(r, o, request{values, body}); err != nil {
 		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, body)), zap.Error(err))...)
 		return err
@@ -327,6 +328,7 @@ func (s *Server) perform(
 	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))
 	}
+	// An offset past the end may be a Unix time that was given by mistake.
 	if outside, ok := errors.AsType[*stele.OutOfRangeError](err); ok && outside.Offset > outside.End {
 		err = noted(err, api.UnixTimeNote(outside.Offset))
 	}
