@@ -1,0 +1,252 @@
+package fleet
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+)
+
+func (f *fleet) create(topic string) {
+	f.Helper()
+	feature.On(f, f.first()).Create(topic, stele.TopicConfig{Partitions: 4})
+}
+
+// member returns the newest member with m's name, or the zero value.
+func (f *fleet) member(m *machine) (newest stele.Member) {
+	for _, member := range f.first().Members() {
+		if member.Name == m.name {
+			newest = member
+		}
+	}
+	return newest
+}
+
+func (f *fleet) replicasOf(node stele.NodeID) uint64 {
+	n, _, err := f.first().Internals().Meta.Load(node)
+	require.NoError(f, err)
+	return n
+}
+
+func TestOnlyAsManyConcurrentDecommissionsStartAsCanFinish(t *testing.T) {
+	for _, c := range []struct{ size, calls, want int }{{4, 3, 1}, {8, 6, 5}}[:longtest.Sizes(1, 2, 2)] {
+		run(t, options{size: c.size}, func(f *fleet) {
+			f.create("orders")
+			ctx := f.within(5 * time.Minute)
+			errs := make([]error, c.calls)
+			var calls sync.WaitGroup
+			for i, m := range f.all()[:c.calls] {
+				calls.Go(func() {
+					var d *stele.Decommission
+					if d, errs[i] = m.node().Decommission(ctx, m.name, stele.DecommissionOptions{}); errs[i] == nil {
+						errs[i] = d.Wait(ctx)
+					}
+				})
+			}
+			calls.Wait()
+
+			unblocked := slices.DeleteFunc(errs, func(err error) bool { return errors.As(err, new(*stele.BlockedError)) })
+			require.Equal(f, make([]error, c.want), unblocked)
+		})
+	}
+}
+
+func TestADrainingNodeFailsItsProbeBeforeItRefusesWrites(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 3}, func(f *fleet) {
+		f.create("orders")
+		m := f.all()[2]
+		id := f.member(m).Node
+		ctx := f.within(5 * time.Minute)
+		ready := func() bool {
+			w := httptest.NewRecorder()
+			m.node().ReadyHandler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+			return w.Code == http.StatusOK
+		}
+
+		_, err := f.first().Decommission(ctx, m.name, stele.DecommissionOptions{WhenPossible: true})
+		require.NoError(f, err)
+		virtual.Sleep(20 * time.Second)
+		require.True(f, ready(), "its replicas have nowhere to go")
+		require.NoError(f, produce(ctx, m.node(), "a"))
+
+		f.launch(1)
+		f.until(time.Minute, "the probe fails", func() bool { return !ready() })
+		virtual.Sleep(3500 * time.Millisecond)
+		require.Zero(f, f.replicasOf(id))
+		require.NoError(f, produce(ctx, m.node(), "b"))
+		f.until(time.Minute, "it is removed", func() bool { return m.node().Readiness().Code == stele.Removed })
+	})
+}
+
+func TestAReplacedNodeLosesItsVote(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 3, configure: slowTicks}, func(f *fleet) {
+		f.create("orders")
+		old := f.all()
+		f.terminate(old[0])
+		virtual.Sleep(2 * time.Minute)
+		require.Equal(f, []int{3}, f.votes(), "never two voters")
+
+		f.waitInSync(f.launch(1)...)
+		virtual.Sleep(16 * time.Minute) // RebuildAfter
+		f.terminate(old[1])
+		require.NoError(f, produce(f.within(time.Minute), f.first(), "a"))
+		f.waitInSync(f.launch(1)...)
+
+		// Follow the advice for both.
+		problems, err := f.first().Problems(f.Context())
+		require.NoError(f, err)
+		advised := 0
+		for _, p := range problems {
+			if p.Code != "node_down" {
+				continue
+			}
+			advised++
+			require.Contains(f, p.Advice, "`stele decommission -name "+p.Subject.Node+" -force`")
+			d, err := f.first().Decommission(f.within(time.Minute), p.Subject.Node, stele.DecommissionOptions{Force: true})
+			require.NoError(f, err)
+			require.NoError(f, d.Wait(f.within(5*time.Minute)))
+		}
+		require.Equal(f, 2, advised)
+		require.NoError(f, f.checkCopies())
+	})
+}
+
+func TestVotesReturnToAZoneAfterItsOutage(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 9, zones: threeZones, configure: slowTicks}, func(f *fleet) {
+		for _, zone := range threeZones[:2] {
+			f.awaitVotes(1, 2, 2)
+			f.crash(f.in(zone)...)
+			f.awaitVotes(2, 3)
+			f.start(f.in(zone)...)
+			f.waitInSync(f.in(zone)...)
+		}
+	})
+}
+
+func TestDisposableNodesSkipFourVotersInThreeZones(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 3, zones: threeZones, disposable: true}, func(f *fleet) {
+		f.waitInSync(f.launch(1)...)
+		require.False(f, virtual.Until(30*time.Second, 100*time.Millisecond, func() bool { return f.votes()[2] > 1 }))
+
+		fifth := f.launch(1)
+		f.awaitVotes(1, 2, 2)
+		f.retire(fifth...)
+		f.awaitVotes(1, 1, 1)
+	})
+}
+
+func TestThreeStayIfAllAreStopped(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 6, disposable: true}, func(f *fleet) {
+		f.create("orders")
+		all := f.all()
+		for i, err := range f.stop(time.Minute, all...) {
+			if err == nil {
+				f.terminate(all[i])
+				continue
+			}
+			require.ErrorContains(f, err, "add a node")
+			f.start(all[i])
+		}
+
+		require.Len(f, f.all(), 3)
+		f.waitInSync(f.all()...)
+		require.NoError(f, f.checkCopies())
+	})
+}
+
+func TestARestartCancelsOnlyTheNodesOwnDeparture(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 4, disposable: true}, func(f *fleet) {
+		f.create("orders")
+		m := f.all()[3]
+		id := f.member(m).Node
+		interrupt := func() {
+			require.ErrorIs(f, f.stop(time.Second, m)[0], stele.ErrOutcomeUnknown)
+			require.Equal(f, stele.Drains, f.member(m).Liveness.Departure)
+		}
+
+		interrupt()
+		f.start(m)
+		virtual.Sleep(30 * time.Second)
+		require.Equal(f, id, f.member(m).Node)
+		require.Equal(f, stele.Stays, f.member(m).Liveness.Departure)
+
+		interrupt()
+		d, err := f.first().Decommission(f.within(time.Minute), m.name, stele.DecommissionOptions{})
+		require.NoError(f, err)
+		f.start(m)
+		require.NoError(f, d.Wait(f.within(time.Minute)))
+	})
+}
+
+func TestADeadDisposableNodeIsRebuiltAndRemoved(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 3, disposable: true, configure: slowTicks}, func(f *fleet) {
+		f.create("orders")
+		m := f.all()[0]
+		died := time.Now()
+		f.terminate(m)
+
+		f.waitInSync(f.launch(1)...)
+		require.Less(f, time.Since(died), 2*time.Minute)
+		require.NoError(f, f.checkCopies())
+		require.Equal(f, stele.SeatLearner, f.member(m).Seat)
+
+		f.until(10*time.Minute, "it is removed", func() bool { return len(f.first().Members()) == 3 })
+	})
+}
+
+func TestADeadNodeWithTheLastCopyStays(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 4, disposable: true, configure: slowTicks}, func(f *fleet) {
+		on := feature.On(f, f.first())
+		on.Create("single", stele.TopicConfig{Partitions: 4, Replicas: 1})
+		for p := range uint32(4) {
+			on.Write("single", p, record("a"))
+		}
+
+		m := f.all()[3]
+		f.crash(m)
+		virtual.Sleep(12 * time.Minute)
+		require.Equal(f, stele.Stays, f.member(m).Liveness.Departure)
+
+		f.start(m)
+		require.Len(f, feature.On(f, f.first()).Read("single"), 4)
+	})
+}
+
+func TestAStopHandsOverDuringAnUpgrade(t *testing.T) {
+	longtest.SkipSlow(t)
+	old := func(cfg *stele.Config) { cfg.MaxVersion = since.Disposal - 1 }
+	run(t, options{size: 4, disposable: true, configure: old}, func(f *fleet) {
+		f.create("orders")
+		f.retire(f.all()[0])
+		require.NoError(f, f.checkCopies())
+	})
+}
+
+func TestAMemberThatIsStillStartingReportsNoHandOver(t *testing.T) {
+	run(t, options{size: 3, disposable: true}, func(f *fleet) {
+		m := f.all()[0]
+		f.crash(m)
+		f.split(m)
+		f.start(m)
+		require.ErrorIs(f, f.stop(time.Second, m)[0], stele.ErrOutcomeUnknown)
+	})
+}
