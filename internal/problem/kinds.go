@@ -162,7 +162,7 @@ var (
 		Code:   "disk_low",
 		After:  time.Minute,
 		Title:  "The disk of node {node} is running out",
-		Advice: "Free or add space, add a node, or remove records with `stele retain`, `trim` or `delete`.",
+		Advice: "Free or add space, add a node in its zone, or remove records with `stele retain`, `trim` or `delete`.",
 	}
 	DiskFull = &Kind{
 		Code:     "disk_full",
