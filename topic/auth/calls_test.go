@@ -354,7 +354,7 @@ func finalCalls(ctx context.Context, n *stele.Node) []call {
 
 // The other methods. Those in local need no right.
 var (
-	memberOnly = strings.Fields(`Accept AcceptTo FlushIngress Decommission PlanDecommission PlanStop Promote Forget MoveReplica
+	memberOnly = strings.Fields(`Accept AcceptTo Bootstrap FlushIngress Decommission PlanDecommission PlanStop Promote Forget MoveReplica
 		TransferLeadership EndHold Quarantine ReadQuarantined ReclaimQuarantined RestoreQuarantined`)
 	local = strings.Fields(`Abort Close Addr Name AppliedCaughtUp Decommissions InSyncHandler ReadyHandler Internals Members
 		Problems Readiness ReadinessChanges WaitToStop Status Topics

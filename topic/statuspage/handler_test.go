@@ -129,7 +129,7 @@ func TestMovesAndQuarantine(t *testing.T) {
 		fillTables()
 		virtual.Sleep(10 * time.Second)
 		page := request(Handler(c.Node(0)), "GET", "").Body.String()
-		require.Regexp(t, `orders/7 node-2 node-3 Jan 1 00:00 UTC copying: .* [1-9]\d*$`, section(t, page, "moves"))
+		require.Regexp(t, `orders/7 node-2 node-3 Jan 1 00:00 UTC stuck copying: .* [1-9]\d*$`, section(t, page, "moves"))
 		require.Contains(t, page, `title="Not responding">node-3</s>`)
 		require.Contains(t, section(t, page, "quarantine"), "node-1 misnamed needs a decision 1 ")
 		require.Contains(t, section(t, page, "health"), "Node node-1 has data in quarantine")

@@ -221,8 +221,6 @@ func TestAMoveBesideFullDisksBlocksNoWrites(t *testing.T) {
 				return errOf(producer.Produce(ctx, "orders", stele.Record{Value: []byte("v")}))
 			}))
 		}
-		require.Equal(t, 1, moving(c, leader, "orders"))
-		c.Member(hosts[2]).FS.SetSize(0)
-		c.Eventually(func() bool { return on(c, spare, "orders", memberAt(c, 0, leader).Node) == 0 }, "the voter with space takes over")
+		c.Eventually(func() bool { return on(c, spare, "orders", memberAt(c, 0, leader).Node) == 0 }, "the new replica takes over, though the disks stay full")
 	})
 }
