@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -101,6 +102,7 @@ func (f *forkedCluster) recover(rng *rand.Rand) {
 //
 // Property: I11, R33, P9
 func TestRetiredPartitionsStayClosed(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 17))
 		f := &forkedCluster{t: t, state: seeded(t, testGenesis(3)).atVersion2(t)}

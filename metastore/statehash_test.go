@@ -478,6 +478,7 @@ func TestSnapshotResumesFromAnotherNode(t *testing.T) {
 //
 // Property: R24, X5
 func TestLogIsKeptAfterTheAgreedState(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 17)
 		c.change = func(config *metastore.Config) { config.TrimLogBytes = 256 << 10 }

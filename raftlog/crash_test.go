@@ -120,6 +120,7 @@ func pad(i int) string { return string(make([]byte, i*37%600)) }
 //
 // Property: S1, R22, P9
 func TestClusterLosesPower(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range uint64(seeds(16, 3)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			bubble(t, func(t *testing.T) { losePower(t, seed) })

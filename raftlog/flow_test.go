@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -67,6 +68,7 @@ func (c *cluster) catchesUpWithin(limit time.Duration, n *node) {
 }
 
 func TestLeaderBacksOff(t *testing.T) {
+	longtest.SkipSlow(t)
 	const round = resendGroups * resendEntry // one message per group
 	// An append is repeated after 0, 2, 4, 8, 16, 32 and then every 40 ticks, so it is sent at most
 	// 10 times in the first 10 s, which are 200 ticks, and 5 times in the next. Heartbeats and

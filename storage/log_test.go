@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )
@@ -238,6 +239,7 @@ func TestLogRefusesWhatDoesNotContinueIt(t *testing.T) {
 //
 // Property: P2
 func TestLogAgainstAModel(t *testing.T) {
+	longtest.SkipSlow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		entries := history(rapid.Uint64().Draw(t, "history"), 300, rapid.SampledFrom([]int{10, 200, 9000}).Draw(t, "payload"))
 		fs := simfs.New(rapid.Uint64().Draw(t, "disk"))

@@ -100,6 +100,7 @@ func (s *scheduler) run(all ...func()) uint64 {
 //
 // Property: I6, I5
 func TestPurgeBesideOpen(t *testing.T) {
+	longtest.SkipSlow(t)
 	runs := *purges
 	if testing.Short() {
 		runs = min(runs, 200)

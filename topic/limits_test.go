@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -59,6 +60,7 @@ func TestLimitsOfTopics(t *testing.T) {
 
 // Both the global and a topic's size limit apply.
 func TestRecordsThatAreTooLarge(t *testing.T) {
+	longtest.SkipSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("any", 1)

@@ -72,6 +72,7 @@ func randomEntries(rng *rand.Rand, h *history) {
 //
 // Property: P1, P2, P4, P5, R11
 func TestReplicasAgree(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range seeds(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(uint64(seed), 1))

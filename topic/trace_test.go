@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -85,6 +86,7 @@ func (s *spans) check(t *testing.T) map[string]int {
 //
 // Property: L2
 func TestSpansAreBalanced(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

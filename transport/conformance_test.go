@@ -10,12 +10,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/transporttest"
 )
 
 // Property: L1, L2, L3, L4
 func TestMemoryConformance(t *testing.T) {
+	longtest.SkipSlow(t)
 	transporttest.Run(t, transporttest.Suite{
 		In: func(t *testing.T, body func(t *testing.T)) { synctest.Test(t, body) },
 		Make: func(*testing.T) transporttest.Network {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/transporttest"
@@ -114,6 +115,7 @@ func TestTLSRotation(t *testing.T) {
 }
 
 func TestTLSAndSecretConformance(t *testing.T) {
+	longtest.SkipSlow(t)
 	if testing.Short() {
 		t.Skip("the suite runs over plain TCP")
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/transporttest"
 )
@@ -104,6 +105,7 @@ func loopback(t *testing.T, addr string, change ...func(*transport.TCPConfig)) *
 }
 
 func TestTLSConformance(t *testing.T) {
+	longtest.SkipSlow(t)
 	if testing.Short() {
 		t.Skip("the suite runs over plain TCP")
 	}

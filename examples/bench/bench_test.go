@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -27,6 +29,7 @@ func tiny(t *testing.T, mode string) cell {
 // cluster. That what was acknowledged was read back is checked by the modes
 // themselves.
 func TestModes(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	ctx := context.Background()
 	k, err := startCluster(ctx, tiny(t, "all"))
@@ -77,6 +80,7 @@ func TestModes(t *testing.T) {
 // A record that was acknowledged and is not there, or is another one, is an
 // error.
 func TestReadBackTells(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	ctx := context.Background()
 	c := tiny(t, "produce")

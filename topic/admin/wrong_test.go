@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
@@ -286,6 +287,7 @@ func TestOnlyHarmlessJSONIsIndented(t *testing.T) {
 
 // Following the cursors yields the records in the reverse order of writing.
 func TestNewestFirstMergesPartitions(t *testing.T) {
+	longtest.SkipSlow(t)
 	withHost(t, func(h *host) {
 		h.Create("t", stele.TopicConfig{Partitions: 4})
 		random, records, want := rand.New(rand.NewPCG(1, 2)), map[uint32][]stele.Record{}, map[string][]int{}

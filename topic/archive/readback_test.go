@@ -27,6 +27,7 @@ func invertMiddle(b []byte) []byte { return invertAt(len(b) / 2)(b) }
 func firstHalf(b []byte) []byte { return b[:len(b)/2] }
 
 func TestDamageIsReportedAndHealed(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, c := range map[string]struct {
 		key    string
 		damage func([]byte) []byte

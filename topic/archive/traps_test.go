@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -267,6 +268,7 @@ func TestDeletedPointIsReportedAndReplacedByABase(t *testing.T) {
 
 // pulsar#21737: a read failed as the local copy was removed.
 func TestSlowBaseKeepsItsRecordsWhilePointsContinue(t *testing.T) {
+	longtest.SkipSlow(t)
 	run(t, 1, brief, func(s *site) {
 		for range 9 { // more than the writer buffers
 			s.Write("t", 0, large(8)...)

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
@@ -448,6 +449,7 @@ var onlyLooks = regexp.MustCompile(`^\+?(view|describe) `)
 // Each call fails without any one of the accesses that it needs, and succeeds with just those. An
 // access marked + is needed only after the call has changed something, or for a part of its result.
 func TestCallsOfClients(t *testing.T) {
+	longtest.SkipSlow(t)
 	eachSetup(t, 1, func(c *cluster) {
 		n := c.connect(c.config("worker"))
 		for _, call := range calls(c.Ctx, n) {

@@ -21,6 +21,7 @@ import (
 )
 
 func TestChainRestoresEverything(t *testing.T) {
+	longtest.SkipSlow(t)
 	withSites(t, 1, 3, func(t *testing.T, source, target *site) {
 		source.create("orders", stele.TopicConfig{Partitions: 3, MaxBatchBytes: 1 << 16, MaxRecordBytes: 1 << 12})
 		source.create("table", stele.TopicConfig{Compact: true, TombstoneAge: time.Hour})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 )
@@ -32,6 +33,7 @@ func header(r stele.Record, key string) string {
 }
 
 func TestEveryEndingOfAHandlerLeadsToADeadLetter(t *testing.T) {
+	longtest.SkipSlow(t)
 	const timeout = "the handler exceeded ProcessTimeout of 1s"
 	for name, c := range map[string]struct {
 		end             func(ctx context.Context, call int) error

@@ -135,6 +135,7 @@ func (h *history) check(f *fixture, tasks int) {
 
 // Property: Q1, Q2, Q3
 func TestFaults(t *testing.T) {
+	longtest.SkipSlow(t)
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			lose := func(cfg *stele.Config) { cfg.Transport = &lossy{Transport: cfg.Transport} }

@@ -156,6 +156,7 @@ func TestLatestOnlyDropsStaleRetriesButNoRedrive(t *testing.T) {
 }
 
 func TestNoOverlapRunsInOrderThroughADeployAndACut(t *testing.T) {
+	longtest.SkipSlow(t)
 	feature.Run(t, 3, func(f *feature.Fixture) {
 		f.Allow(time.Hour)
 		var log runLog

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -29,6 +30,7 @@ func allocated(f func()) int64 {
 
 // Listing topics or replicas allocates, so allocated bytes reveal a scan in any component.
 func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
+	longtest.SkipSlow(t)
 	const topics, partitions = 200, 4
 	synctest.Test(t, func(t *testing.T) {
 		node := topictest.Start(t, 1, func(c *stele.Config) {

@@ -156,6 +156,7 @@ func TestManyClientsStartAndAreKilled(t *testing.T) {
 // The client knows one address. Each member dies in turn, so also the one that it follows,
 // the metadata leader and its group's coordinator.
 func TestClientOutlivesEveryMember(t *testing.T) {
+	longtest.SkipSlow(t)
 	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
 		n := c.Connect(func(cfg *stele.ClientConfig) { cfg.Addrs = cfg.Addrs[:1] })
 		f := newFleet(ctx, n)

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -155,6 +156,7 @@ func (h *history) record(t *testing.T, seed uint64) {
 
 // Property: T5, K1
 func TestLinearizable(t *testing.T) {
+	longtest.SkipSlow(t)
 	register := porcupine.Model{Init: func() any { return "" }, Step: step}
 	for seed := range *seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -58,8 +59,11 @@ var drills = slices.Concat(
 )
 
 func TestDrills(t *testing.T) {
-	for _, d := range drills {
+	for i, d := range drills {
 		t.Run(d.code, func(t *testing.T) {
+			if i >= len(clusterDrills) {
+				longtest.SkipSlow(t) // together they take many seconds
+			}
 			if d.skip != nil {
 				d.skip(t)
 			}

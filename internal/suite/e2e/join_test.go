@@ -36,6 +36,7 @@ func holds(c *testcluster.Cluster, i int, topic string) (n int) {
 // A node joins under load. It gets a metadata snapshot, the log and a vote, and holds partitions
 // of new topics.
 func TestANodeJoins(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{Seed: 21}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

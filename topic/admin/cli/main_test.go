@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 // asProgram makes the test binary be the program: the tests start it as node
@@ -46,6 +47,7 @@ func mustRun(t *testing.T, in string, args ...string) string {
 }
 
 func TestUsage(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, c := range []struct {
 		args string
 		code int

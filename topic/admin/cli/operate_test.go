@@ -144,6 +144,7 @@ func TestOperateAService(t *testing.T) {
 
 // Every command that talks to a node has -json, and no help text has a placeholder left.
 func TestEveryCommandHasHelp(t *testing.T) {
+	longtest.SkipSlow(t)
 	all := namesOf(commands())
 	for _, o := range server.Operations() {
 		if strings.Contains(o.Command, " ") {

@@ -10,12 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
 // A directory that nobody knows is listed, looked at, and restored as a topic. The
 // cluster cannot say that it is over; a person can, when the node is stopped.
 func TestQuarantineCommands(t *testing.T) {
+	longtest.SkipSlow(t)
 	t.Parallel()
 	l := startLone(t)
 	l.waitVersion(t)

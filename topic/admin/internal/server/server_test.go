@@ -20,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -76,6 +77,7 @@ func (l *lone) do(t *testing.T, method, path, body string) (int, string) {
 }
 
 func TestAPI(t *testing.T) {
+	longtest.SkipSlow(t)
 	l := startLone(t)
 	for _, c := range []struct {
 		request, body string

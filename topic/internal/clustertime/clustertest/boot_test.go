@@ -93,6 +93,7 @@ func TestKeysThatMayHaveExpiredAreNotServed(t *testing.T) {
 }
 
 func TestDowntimeCountsBesideAClockThatIsNotSet(t *testing.T) {
+	longtest.SkipSlow(t)
 	for unset := range 2 {
 		t.Run(fmt.Sprint("node ", unset), func(t *testing.T) {
 			run(t, 3, func(s site) {

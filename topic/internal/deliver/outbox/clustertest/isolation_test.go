@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 // strand creates a topic and returns its partitions that are then cut off with node 3.
@@ -24,6 +25,7 @@ func (f *fixture) strand(name string, partitions uint32) (lost, available []uint
 }
 
 func TestUnavailableTopicLeavesBacklogForOthers(t *testing.T) {
+	longtest.SkipSlow(t)
 	run(t, 3, func(f *fixture) {
 		tr := f.transactor(stele.TransactorConfig{})
 		f.WaitReady(f.Add())
