@@ -139,7 +139,10 @@ func (w writer) kafkaGroup() {
 		})).(*kmsg.JoinGroupResponse)
 		return joined.ErrorCode == 0
 	})
-	assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{{Topic: release.PaymentsTopic, Partitions: []int32{0, 1}}}}
+
+	assignment := kmsg.ConsumerMemberAssignment{
+		Topics: []kmsg.ConsumerMemberAssignmentTopic{{Topic: release.PaymentsTopic, Partitions: []int32{0, 1}}},
+	}
 	synced := must(k.Call(&kmsg.SyncGroupRequest{
 		Version:         1,
 		Group:           release.KafkaGroup,
@@ -147,6 +150,7 @@ func (w writer) kafkaGroup() {
 		MemberID:        joined.MemberID,
 		GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: joined.MemberID, MemberAssignment: assignment.AppendTo(nil)}},
 	})).(*kmsg.SyncGroupResponse)
+
 	committed := must(k.Call(&kmsg.OffsetCommitRequest{
 		Version:    5,
 		Group:      release.KafkaGroup,

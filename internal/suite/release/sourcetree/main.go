@@ -131,16 +131,19 @@ func drive(ctx context.Context, node *stele.Node) error {
 		}
 		defer c.kill()
 	}
+
 	if err := node.WaitReady(ctx); err != nil {
 		return err
 	}
 	if _, err := node.CreateTopic(ctx, topic, stele.TopicConfig{Partitions: partitions}); err != nil {
 		return err
 	}
+
 	want, err := write(ctx, node, children[1])
 	if err != nil {
 		return err
 	}
+
 	got, err := readDigest(ctx, node)
 	if err != nil {
 		return err
@@ -153,6 +156,7 @@ func drive(ctx context.Context, node *stele.Node) error {
 		}
 		sums = append(sums, got)
 	}
+
 	if !slices.Equal(sums, []string{want, want, want}) {
 		return fmt.Errorf("wrote %s, read %v", want, sums)
 	}
@@ -177,10 +181,12 @@ func write(ctx context.Context, node *stele.Node, victim *child) (string, error)
 	if len(paths) < 3 {
 		return "", fmt.Errorf("%s has fewer than three files", *src)
 	}
+
 	p, err := node.NewProducer(stele.ProducerConfig{})
 	if err != nil {
 		return "", err
 	}
+
 	var d digest
 	results := make(chan error, len(paths))
 	size := 0
@@ -193,6 +199,7 @@ func write(ctx context.Context, node *stele.Node, victim *child) (string, error)
 				return "", err
 			}
 		}
+
 		r := stele.Record{Key: []byte(path)}
 		if r.Value, err = fs.ReadFile(tree, path); err != nil {
 			return "", err
@@ -201,11 +208,13 @@ func write(ctx context.Context, node *stele.Node, victim *child) (string, error)
 		size += len(r.Value)
 		p.ProduceAsync(ctx, topic, r, func(_ stele.Position, err error) { results <- err })
 	}
+
 	for range paths {
 		if err := <-results; err != nil {
 			return "", err
 		}
 	}
+
 	fmt.Printf("wrote %d files, %d MiB\n", len(paths), size>>20)
 	return d.sum(), p.Close(ctx)
 }
@@ -214,6 +223,7 @@ func readDigest(ctx context.Context, node *stele.Node) (string, error) {
 	if err := node.WaitReady(ctx); err != nil {
 		return "", err
 	}
+
 	var d digest
 	for i := range uint32(partitions) {
 		tp := stele.TopicPartition{Topic: topic, Partition: i}
@@ -222,11 +232,13 @@ func readDigest(ctx context.Context, node *stele.Node) (string, error) {
 			return "", err
 		}
 		end.Close()
+
 		r, err := node.NewReader(ctx, tp, stele.FromStart())
 		if err != nil {
 			return "", err
 		}
 		defer r.Close()
+
 		for r.Offset() < end.Offset() {
 			batch, err := r.Fetch(ctx, 1<<20)
 			if err != nil {
