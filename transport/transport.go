@@ -122,7 +122,7 @@ type Stream interface {
 // Frames, requests and responses share one size limit, which must be the same on all nodes; streams
 // have none. A node needs DefaultMaxFrame (32 MiB) for its largest writes. It works with a limit down
 // to 1 MiB, and then refuses the writes that do not fit. It learns the limit after Start, from the
-// *TooLargeError of an oversized Call to Addr, so Call should check the size before anything else.
+// *TooLargeError of an oversized Call to Addr, so Call must check the size before anything else.
 type Transport interface {
 	// Start starts listening and serving. It may succeed only once. If it returns an error,
 	// nothing was started. It rejects an identity that fails Identity.Validate, and returns ErrClosed

@@ -47,11 +47,13 @@ func callSelf(t *check, net Network) {
 
 func callTooLarge(t *check, net Network) {
 	a, b := two(t, net)
-	_, err := a.Call(within(t), b.Addr(), "m", make([]byte, net.MaxFrame+1))
-	var tooLarge *transport.TooLargeError
-	require.ErrorAs(t, err, &tooLarge)
-	require.Equal(t, transport.TooLargeError{Size: net.MaxFrame + 1, Max: net.MaxFrame}, *tooLarge)
-	require.ErrorIs(t, err, transport.ErrUnreachable)
+	for _, to := range []string{b.Addr(), a.Addr()} { // a node learns the limit from its own address
+		_, err := a.Call(within(t), to, "m", make([]byte, net.MaxFrame+1))
+		var tooLarge *transport.TooLargeError
+		require.ErrorAs(t, err, &tooLarge)
+		require.Equal(t, transport.TooLargeError{Size: net.MaxFrame + 1, Max: net.MaxFrame}, *tooLarge)
+		require.ErrorIs(t, err, transport.ErrUnreachable)
+	}
 }
 
 func responseTooLarge(t *check, net Network) {
