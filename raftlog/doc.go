@@ -185,7 +185,8 @@
 // three times as long.
 //
 // A leader that cannot commit because of such followers waits one more second per MiB of
-// uncommitted entries, up to ten. Its node then becomes suspect. The leader resigns if the
+// uncommitted entries, up to ten, or longer if a timed probe shows a slow link.
+// Its node then becomes suspect. The leader resigns if the
 // other voters can elect one of themselves that is not suspect. Each resignation quadruples
 // the extra wait, so that a large entry on a slow link commits in the end.
 //

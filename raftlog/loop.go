@@ -37,6 +37,7 @@ type loop struct {
 	shortageTicks int // for which the store has lacked descriptors or space
 
 	suspects suspects
+	speeds   map[NodeID]speedSample
 	stalls   []ReplicationStall // found so far in this tick
 
 	groups        []*Group // open
@@ -111,6 +112,7 @@ func newLoop(h *Host) *loop {
 		leaving:       map[ReplicaID]*leaving{},
 		byID:          map[GroupID]*Group{},
 		prewriting:    map[*Group]int{},
+		speeds:        map[NodeID]speedSample{},
 		suspects:      suspects{peers: map[NodeID]int{}},
 	}
 	l.shards.all = newShards(&h.cfg, l.out)

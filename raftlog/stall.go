@@ -121,8 +121,8 @@ func (l *loop) watchFollowers(g *Group) {
 	}
 }
 
-// commitTimeout returns the ticks for which a leader may fail to commit bytes of entries. A large
-// entry on a slow link looks like a lost one, so the time allowed for the size quadruples with
+// commitTimeout returns the ticks for which a leader may fail to commit bytes of entries. A link
+// can be slower than its timed probe shows, so the time allowed for the size quadruples with
 // each recent resignation. At first it is at most one period.
 func commitTimeout(period, bytes, resignations int) int {
 	forSize := int64(period) * int64(min(bytes, slowLinkBytes)) / slowLinkBytes
@@ -134,13 +134,18 @@ func (l *loop) resignIfStalled(g *Group) {
 	w := &g.loop.commitWatch
 	core := g.loop.core
 	period := l.h.cfg.stallPeriod()
+	uncommitted := func() int { return entriesSize(core.tail.above(min(core.hard.Commit, core.tail.last()))) }
+	if w.ticks == period/4 && uncommitted() >= sampleBytes {
+		l.sampleLinks(g)
+	}
+
 	if w.ticks == period {
 		// The other voters may each have led for as long as this one did.
 		if l.ticks-w.resignedAt > forgetAfterPeriods*period+len(core.conf.Voters)*w.timeout {
 			w.resignations = 0
 		}
-		uncommitted := core.tail.above(min(core.hard.Commit, core.tail.last()))
-		w.timeout = commitTimeout(period, entriesSize(uncommitted), w.resignations)
+		bytes := uncommitted()
+		w.timeout = max(commitTimeout(period, bytes, w.resignations), l.transferTicks(g, bytes))
 	}
 	if w.ticks < max(period, w.timeout) || core.resignation.resigned || !core.lostAppendsBlockCommit(period) {
 		return

@@ -157,10 +157,16 @@ func TestALeaderStaysIfAnotherWouldDoNoBetter(t *testing.T) {
 	}
 }
 
-// slowLinks gives each peer and class a queue that drains at rate bytes per second.
-func slowLinks(network raftlog.Sender, rate int) raftlog.Sender {
+// slowLinks gives each peer and class a queue that drains at rate bytes per second. With
+// fastProbes, ClassBulk is exempt.
+func slowLinks(network raftlog.Sender, rate int, fastProbes bool) raftlog.Sender {
 	free := map[[2]uint64]time.Time{}
 	return senderFunc(func(to raftlog.NodeID, class uint8, frame []byte) {
+		if fastProbes && class == raftlog.ClassBulk {
+			network.Send(to, class, frame)
+			return
+		}
+
 		link := [2]uint64{uint64(to), uint64(class)}
 		wait := max(0, time.Until(free[link])) + time.Duration(len(frame))*time.Second/time.Duration(rate)
 		free[link] = time.Now().Add(wait)
@@ -170,15 +176,20 @@ func slowLinks(network raftlog.Sender, rate int) raftlog.Sender {
 
 func TestALargeEntryCommitsOnASlowLink(t *testing.T) {
 	longtest.SkipSlow(t)
-	for _, tc := range []struct{ bytes, rate, elections int }{
-		{16 << 20, 1_000_000, 0},
-		{1 << 20, 30_000, 2},
-		{4 << 20, 30_000, 9}, // 140 s need three resignations of each voter
+	for _, tc := range []struct {
+		bytes, rate, elections int
+		fastProbes             bool
+	}{
+		{16 << 20, 1_000_000, 0, true},
+		{12 << 20, 200_000, 0, false},
+		{4 << 20, 30_000, 0, false},
+		{1 << 20, 30_000, 2, true},
+		{4 << 20, 30_000, 9, true}, // 140 s need three resignations of each voter
 	} {
 		t.Run(fmt.Sprint(tc), func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				c := newCluster(t, 1, 3, 1)
-				c.config = func(cfg *raftlog.Config) { cfg.Sender = slowLinks(cfg.Sender, tc.rate) }
+				c.config = func(cfg *raftlog.Config) { cfg.Sender = slowLinks(cfg.Sender, tc.rate, tc.fastProbes) }
 				defer c.stopAll()
 				c.startAll()
 				c.mustPropose(1, "first")

@@ -104,12 +104,17 @@ func (l *loop) probeVoters(g *Group) {
 		if p.replica == g.replica || !votes(core.conf, p.replica) || reached(p.replica) {
 			continue
 		}
-
-		// Over TCP, a lost packet holds up its connection for good, so a probe must not share one
-		// with heartbeats or acknowledgements.
-		probe := appendNotice([]byte{noticeVersion}, notice{kind: noticeProbe, group: g.id, from: g.replica, to: p.replica})
-		l.out.give(p.node, ClassBulk, appendPadding(probe, int(l.h.cfg.MaxMessageBytes)))
+		l.sendProbe(g, p.replica, 0, int(l.h.cfg.MaxMessageBytes))
 	}
+}
+
+// sendProbe sends size bytes to a replica of g, whose acknowledgement repeats id.
+func (l *loop) sendProbe(g *Group, to ReplicaID, id Index, size int) {
+	probe := appendNotice([]byte{noticeVersion}, notice{kind: noticeProbe, group: g.id, from: g.replica, to: to, start: id})
+
+	// Over TCP, a lost packet holds up its connection for good, so a probe must not share one
+	// with heartbeats or acknowledgements.
+	l.out.give(g.node(to), ClassBulk, appendPadding(probe, size))
 }
 
 // probeNotice handles a probe or its acknowledgement.
@@ -118,7 +123,9 @@ func (l *loop) probeNotice(n inboundNotice) {
 	s := &l.suspects
 	switch {
 	case n.kind == noticeProbe:
-		l.out.notify(n.node, notice{kind: noticeProbed, group: g.id, from: g.replica, to: n.from})
+		l.out.notify(n.node, notice{kind: noticeProbed, group: g.id, from: g.replica, to: n.from, start: n.start})
+	case n.start != 0: // too small to end a suspicion
+		l.noteSample(n.node, int(n.start))
 	case g == s.group && votes(g.loop.core.conf, n.from) && !slices.Contains(s.reached, n.from):
 		s.reached = append(s.reached, n.from)
 	}

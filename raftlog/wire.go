@@ -49,7 +49,8 @@ import (
 //
 // In kinds 3 to 5, start is the index of a committed entry and term is 0 (see
 // halt.go). Only kind 3 has sum. In kinds 6 and 7, which releases up to 0.5.0 skip,
-// term and start are 0. Padding has kind 0, a length, and that many arbitrary bytes.
+// term is 0, and start identifies a timed probe or is 0.
+// Padding has kind 0, a length, and that many arbitrary bytes.
 const (
 	frameVersion  = 1
 	noticeVersion = 2
