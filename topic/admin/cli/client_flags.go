@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/certdir"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )
 
@@ -25,7 +26,7 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		if f.io.json != nil {
 			*f.io.json = f.json()
 		}
-		creds, err := secure()
+		creds, access, err := secure()
 		if err != nil {
 			return nil, err
 		}
@@ -51,6 +52,12 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		case c.Timeout <= 0:
 			return nil, cmdline.Usagef("-timeout %v: want more than 0", c.Timeout)
 		}
+
+		// An address from the environment counts too, for it may have been set for this command alone.
+		if f.given("http") || *addrs != daemon.LocalHTTP {
+			access = append([]string{"-http", *addrs}, access...)
+		}
+		f.io.target.set(access)
 		return c, nil
 	}
 }
@@ -93,16 +100,25 @@ func (f *flags) askTopic(args []string, do func(c *client.Client, topic string) 
 const certDirVariable = "STELE_CERT_DIR"
 
 // clientSecurityFlags defines a client's security flags. The returned function
-// reads their files after parsing.
-func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
+// reads their files after parsing. It also returns the flags that are in effect, as arguments.
+func clientSecurityFlags(f *flags) func() (client.Credentials, []string, error) {
 	https := f.Bool("https", false, "connect over HTTPS, trusting the system's authorities")
 	ca := cmdline.FileFlag(f.FlagSet, "http-ca", "connect over HTTPS, trusting the authorities in this PEM `file`")
 	token := cmdline.FileFlag(f.FlagSet, "api-token-file", "`file` with the API's bearer token")
 	dir := cmdline.FileFlag(f.FlagSet, "cert-dir",
 		"the operator's or a member's `directory` from the command cert, for -http-ca and -api-token-file ["+certDirVariable+"]")
 
-	return func() (c client.Credentials, err error) {
+	return func() (c client.Credentials, args []string, err error) {
 		dir.Path = cmp.Or(dir.Path, os.Getenv(certDirVariable))
+		if *https {
+			args = append(args, "-https")
+		}
+		for _, file := range []*cmdline.File{ca, token, dir} {
+			if file.Given() && file.Exists() { // what names no file may be a secret that was given by mistake
+				args = append(args, file.Name(), file.Path)
+			}
+		}
+
 		if dir.Given() && certdir.IsRoot(dir.Path) {
 			dir = dir.In(certdir.OperatorDir)
 		}
@@ -116,11 +132,11 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 		if ca.Given() {
 			text, err := ca.PEM()
 			if err != nil {
-				return c, err
+				return c, nil, err
 			}
 			c.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 			if !c.TLS.RootCAs.AppendCertsFromPEM(text) {
-				return c, errors.New(ca.Name() + ": the file holds no PEM certificate")
+				return c, nil, errors.New(ca.Name() + ": the file holds no PEM certificate")
 			}
 		} else if *https {
 			c.TLS = &tls.Config{}
@@ -128,6 +144,6 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, error) {
 
 		c.Token, err = token.Secret()
 		c.Token = cmp.Or(c.Token, f.io.token)
-		return c, err
+		return c, args, err
 	}
 }

@@ -41,11 +41,14 @@ type console struct {
 	name, http, token string
 	insecure          bool
 	json              *bool       // set by -json
+	target            *target     // set once the flags of a client are parsed
 	words             *vocabulary // set while completion asks for help
 }
 
-// named puts the program's name into a help text or message.
-func (c console) named(text string) string { return strings.ReplaceAll(text, "{cli}", c.name) }
+// named puts the program's name into a help text or message, and directs its commands to this run's cluster.
+func (c console) named(text string) string {
+	return strings.ReplaceAll(c.target.addToAdvice(text), "{cli}", c.name)
+}
 
 // command is one sub-command. It parses its arguments itself.
 type command struct {
@@ -143,6 +146,7 @@ func run(ctx context.Context, args []string, io console) int {
 		return cmdline.ExitUsage
 	}
 	io.json = new(bool)
+	io.target = new(target)
 	err := all[i].run(ctx, args[1:], io)
 	code := cmdline.ExitCode(err)
 	switch {

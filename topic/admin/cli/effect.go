@@ -49,6 +49,7 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		if err != nil {
 			return e, fmt.Errorf("dry run: %w", err)
 		}
+		f.io.target.addToUndo(&e)
 		return e, nil
 	}
 	if f.isTrue("dry-run") {
@@ -70,6 +71,8 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 	if err != nil {
 		return f.failedChange(err)
 	}
+
+	response = f.io.target.addToResponse(response)
 	var with api.WithEffect
 	err = json.Unmarshal(response, &with)
 	if err == nil && v != nil {
@@ -111,6 +114,7 @@ const (
 func (f *flags) failedChange(err error) error {
 	if failed, ok := errors.AsType[*client.EffectError](err); ok {
 		fmt.Fprintln(f.io.err, mayHaveEffect)
+		f.io.target.addToUndo(failed.Effect)
 		f.report(*failed.Effect)
 	} else if client.RemoteOutcome(err) == stele.OutcomeUnknown {
 		fmt.Fprintln(f.io.err, effectUnknown)

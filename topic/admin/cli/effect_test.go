@@ -71,6 +71,12 @@ func (o operator) effect(command string) (e api.Effect) {
 	} else {
 		require.Equal(o, e.Text("cluster"), errs, command)
 	}
+
+	for i, undo := range e.Undo {
+		var found bool
+		e.Undo[i], found = strings.CutSuffix(undo, " -http "+o.url)
+		require.True(o, found, "%s goes to another cluster", undo)
+	}
 	return e
 }
 

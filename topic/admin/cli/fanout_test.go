@@ -22,9 +22,9 @@ func TestAttachAndDetach(t *testing.T) {
 	run("attach -topic later -child now", 1, "cycle")
 	run("put -topic now -key a -value 1", 0, "at offset 0")
 	run("attachments -topic now", 0, `now +later +1h0m0s +1 +0\n`)
-	const effect = "effect: stops copying now to later\n  waiting records skipped: 1\n" +
+	effect := "effect: stops copying now to later\n  waiting records skipped: 1\n" +
 		"  note: attaching it again copies only the records that follow\n  old delay: 1h0m0s\n" +
-		"  undo: cluster attach -topic now -child later -delay 1h0m0s\n"
+		"  undo: cluster attach -topic now -child later -delay 1h0m0s -http " + addr + "\n"
 	run("detach -topic now -child later -dry-run", 0, "^"+effect+"dry run: nothing was changed\n$")
 	code, out, errs := runHere(t.Context(), nil, "detach", "-topic", "now", "-child", "later", "-http", addr)
 	require.Zero(t, code, errs)

@@ -167,6 +167,9 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		}
 		var text bytes.Buffer
 		o.Print(&text, in, result)
+		if o.Command == "recurring run" { // the text of other commands can hold records, which must stay as they are
+			return f.show(response, "%s", io.named(text.String()))
+		}
 		return f.show(response, "%s", &text)
 	})
 }

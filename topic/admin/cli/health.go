@@ -26,6 +26,12 @@ func runHealth(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodGet, "/problems", nil, nil, &list); err != nil {
 			return err
 		}
+		for i := range list.Problems {
+			p := &list.Problems[i]
+			p.Advice = io.target.addToAdvice(p.Advice)
+			p.Detail = io.target.addToAdvice(p.Detail)
+		}
+
 		if err := f.show(list, "%s", problemsText(list.Problems)); err != nil {
 			return err
 		}

@@ -268,7 +268,8 @@ func (v *view) print(out io.Writer) error {
 				leads++
 			}
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", name, leads, len(n.Groups), n.http, strings.TrimSuffix(string(n.Code)+": "+n.Reason, ": "))
+		readiness := strings.TrimSuffix(string(n.Code)+": "+v.io.named(n.Reason), ": ")
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", name, leads, len(n.Groups), n.http, readiness)
 	}
 	if err := w.Flush(); err != nil {
 		return err

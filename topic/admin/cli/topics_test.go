@@ -35,7 +35,7 @@ func TestDeleteWithGrace(t *testing.T) {
 	l := startLone(t)
 	web := strings.TrimPrefix(l.url, "http://")
 	mustRun(t, "", "create", "-topic", "brief", "-http", web)
-	require.Regexp(t, "^deleted brief; until 2\\S+Z `cluster undelete -topic brief` brings it back\n$",
+	require.Regexp(t, "^deleted brief; until 2\\S+Z `cluster undelete -topic brief -http \\S+` brings it back\n$",
 		mustRun(t, "", "delete", "-topic", "brief", "-grace", "72h", "-http", web))
 	require.Equal(t, "deleted brief\n", mustRun(t, "", "delete", "-topic", "brief", "-http", web))
 }

@@ -83,8 +83,11 @@ func (e *Effect) Was(name, value string) { e.Old = append(e.Old, Value{name, val
 
 var plainWord = regexp.MustCompile(`^[\w.,:=/@+-]+$`)
 
-// UndoWith adds a command, whose words it quotes for a POSIX shell.
-func (e *Effect) UndoWith(words ...string) {
+// UndoWith adds a command.
+func (e *Effect) UndoWith(words ...string) { e.Undo = append(e.Undo, ShellWords(words...)) }
+
+// ShellWords joins words, which it quotes for a POSIX shell.
+func ShellWords(words ...string) string {
 	quoted := make([]string, len(words))
 	for i, word := range words {
 		quoted[i] = word
@@ -92,7 +95,7 @@ func (e *Effect) UndoWith(words ...string) {
 			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		}
 	}
-	e.Undo = append(e.Undo, strings.Join(quoted, " "))
+	return strings.Join(quoted, " ")
 }
 
 // Text formats the effect for a person. program is the name of the command.
