@@ -365,7 +365,8 @@ var (
 		After:     time.Minute,
 		OfClients: true,
 		Title:     "The application cannot start on node {node}",
-		Advice:    "Remove the cause that the detail gives: start the nodes that are down, or finish the upgrade. Setup is repeated by itself.",
+		Advice: "Remove the cause that the detail gives: start the nodes that are down, finish the upgrade, or undelete the topic. " +
+			"Setup is repeated by itself.",
 	}
 	SettingsUnapplied = &Kind{
 		Code:      "settings_unapplied",

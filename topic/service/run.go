@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // Main is [Run] for a main function. It parses the command line with flag.CommandLine, so the
@@ -53,8 +54,9 @@ func Main(cfg stele.Config, setup Setup) {
 // that the service has gained since release 0.4.0, whose variable then sets the service's.
 //
 // While the restore fails, or setup fails with an error of Stele whose outcome is Retry or Unknown,
-// the node keeps voting and reports the reason at /ready, and the step is repeated. Any other error
-// of setup stops the service.
+// the node keeps voting and reports the reason at /ready, and the step is repeated. So is a setup
+// that fails with a *stele.TopicRetiredError, so that the topic can be undeleted. Any other error of
+// setup stops the service.
 func Run(ctx context.Context, f *flag.FlagSet, args []string, cfg stele.Config, setup Setup) error {
 	return run(ctx, nil, f, args, cfg, setup)
 }
@@ -145,8 +147,19 @@ func (p *process) start(ctx context.Context, setup Setup) error {
 				p.Log.Info("the application has started", zap.String("serve", p.serve))
 			}
 		}
-		return err
+		return awaitUndelete(err)
 	})
+}
+
+// awaitUndelete gives the outcome Retry, and advice, to an error about a topic in its grace period. If the
+// service exited instead, no node would be left to undelete the topic.
+func awaitUndelete(err error) error {
+	deleted, ok := errors.AsType[*stele.TopicRetiredError](err)
+	if !ok {
+		return err
+	}
+	return raftlog.Retry(fmt.Errorf("%w; run `stele undelete -topic %s`, or give up its records with `stele delete -topic %[2]s -grace 0`",
+		err, deleted.Name))
 }
 
 // drainTime bounds the stop of the application. Handlers get o.drain after the requests have had it,
