@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/certdir"
@@ -96,6 +97,9 @@ func (f *flags) askTopic(args []string, do func(c *client.Client, topic string) 
 	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error { return do(c, *topic) })
 }
 
+// tokenVariable is where the stele command gets Config.Token. Another program may not.
+const tokenVariable = "STELE_TOKEN"
+
 // certDirVariable is the default of -cert-dir. A service reads it too.
 const certDirVariable = "STELE_CERT_DIR"
 
@@ -144,6 +148,12 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, []string, error) 
 
 		c.Token, err = token.Secret()
 		c.Token = cmp.Or(c.Token, f.io.token)
+		switch {
+		case token.Given():
+			c.TokenSource = token.Name()
+		case c.Token != "" && c.Token == strings.TrimSpace(os.Getenv(tokenVariable)):
+			c.TokenSource = tokenVariable
+		}
 		return c, args, err
 	}
 }

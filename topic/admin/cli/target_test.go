@@ -65,3 +65,20 @@ func TestAdviceReachesTheSameCluster(t *testing.T) {
 		require.Contains(t, out, strings.ReplaceAll(advice, "@", " -http "+addr))
 	}
 }
+
+func TestARefusalNamesTheSourceOfTheToken(t *testing.T) {
+	addr, _ := fake(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusUnauthorized)
+		_ = json.NewEncoder(w).Encode(api.AnswerError{Error: "wrong token", Outcome: "refused"})
+	})
+
+	_, out := runIn(t, addr, "topics")
+	require.NotContains(t, out, "STELE_TOKEN", "the program has it from elsewhere")
+
+	t.Setenv("STELE_TOKEN", testToken+"\n")
+	_, out = runIn(t, addr, "topics")
+	require.Contains(t, out, "refused the token from STELE_TOKEN")
+
+	_, out = runIn(t, addr, "topics", "-api-token-file", saveToken(t))
+	require.Contains(t, out, "refused the token from -api-token-file")
+}

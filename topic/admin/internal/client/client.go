@@ -38,6 +38,8 @@ type Client struct {
 type Credentials struct {
 	TLS   *tls.Config // if nil, requests use plain HTTP
 	Token string      // if empty, no token is sent
+	// TokenSource names the variable or flag that gave Token, for the message of a refusal. It may be empty.
+	TokenSource string
 }
 
 // New returns a client for the nodes at addrs, each host:port[/prefix].
@@ -248,6 +250,9 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	}
 	if err != nil || told.Error == "" {
 		return nil, foreignError(addr, answer, text, isHarmless(method, content))
+	}
+	if answer.StatusCode == http.StatusUnauthorized && c.creds.TokenSource != "" {
+		told.Error = fmt.Sprintf("%s refused the token from %s: %s", addr, c.creds.TokenSource, told.Error)
 	}
 	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone {
 		// These responses are definite, so the client does not retry. The caller may try again later.
