@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -76,6 +77,7 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
 	var started []appending
+	room := maxRecordErrors
 	var forwards sync.WaitGroup
 	defer forwards.Wait() // a later request must not overtake them
 	for i, in := range req.Topics {
@@ -88,6 +90,10 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 			failed := err
 			if failed == nil {
 				failed = c.startAppend(ctx, t, p, &a, &forwards)
+			}
+			if e, ok := errors.AsType[*invalidRecordsError](failed); ok { // the request's batches share the bound
+				e.records = slices.Clone(e.records[:min(len(e.records), max(room, 1))])
+				room -= len(e.records)
 			}
 			if failed != nil {
 				c.refusals.note(in.Topic, p)
@@ -280,8 +286,13 @@ func (c *call) awaitAppend(ctx context.Context, a appending) error {
 	if e, ok := errors.AsType[*topic.OutOfOrderError](r.err); ok && e.First+topic.Sequence(a.count) <= e.Next && !c.atVersion5() {
 		a.out.ErrorCode = errDuplicateSequence // appended too long ago for its offset to be known
 	}
-	if e, ok := errors.AsType[*recordError](r.err); ok && a.out.ErrorCode != errMessageTooLarge {
-		a.out.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: int32(e.index), ErrorMessage: a.out.ErrorMessage}}
+	if e, ok := errors.AsType[*invalidRecordsError](r.err); ok {
+		for _, invalid := range e.records {
+			a.out.ErrorRecords = append(a.out.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{
+				RelativeOffset: int32(invalid.index),
+				ErrorMessage:   messageOf(invalid.err),
+			})
+		}
 	}
 	if r.err == nil && a.topic.value(timestampType) == logAppendTime {
 		a.out.LogAppendTime = c.appendTime(ctx, a.to, r.base)

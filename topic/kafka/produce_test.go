@@ -293,3 +293,29 @@ func TestSmallBudget(t *testing.T) {
 		require.Equal(t, 4, f.end(0, "t"))
 	})
 }
+
+func TestEveryInvalidRecordIsNamed(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		c := f.dial(0)
+		require.Zero(t, c.createTopic("table", "cleanup.policy=compact"))
+		keyed := stele.Record{Key: []byte("k")}
+		var keyless stele.Record
+
+		request := produceRequest("table", 0, batchOf(keyless, keyed, keyless, keyless, keyed))
+		many := produceRequest("table", 0, batchOf(make([]stele.Record, 2*maxRecordErrors)...)).Topics[0]
+		request.Topics = append(request.Topics, many, many)
+		results := c.do(request).(*kmsg.ProduceResponse).Topics
+
+		var named []int32
+		for _, r := range results[0].Partitions[0].ErrorRecords {
+			named = append(named, r.RelativeOffset)
+			require.Contains(t, *r.ErrorMessage, "key")
+		}
+		require.Equal(t, []int32{0, 2, 3}, named)
+		require.Equal(t, errInvalidRecord, results[0].Partitions[0].ErrorCode)
+		require.Len(t, results[1].Partitions[0].ErrorRecords, maxRecordErrors-3)
+		require.Len(t, results[2].Partitions[0].ErrorRecords, 1)
+		require.Equal(t, outcome{0, 0}, c.produce("table", batchOf(keyed)), "nothing was appended")
+	})
+}

@@ -123,16 +123,26 @@ func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, 
 	d := newDecoder(records)
 	base := int64(be.Uint64(b[offFirstTimestamp:]))
 	var r topic.Record
-	for i := range b.count() {
+	var invalid []recordError
+	for i := 0; i < b.count() && len(invalid) < maxRecordErrors; i++ {
 		if !c.readRecord(&d, base, &r) {
 			return nil, errMalformedRecords
 		}
-		if err := check(&r); err != nil {
-			return nil, &recordError{i, admit.At(i, err)}
+
+		err := check(&r)
+		switch code := codeOf(err, errNotLeader); {
+		case code == errInvalidRecord, code == errInvalidTimestamp:
+			invalid = append(invalid, recordError{i, admit.At(i, err)})
+		case err != nil: // Kafka's other codes concern the whole batch
+			return nil, admit.At(i, err)
+		case invalid == nil:
+			c.builder.Append(&r)
 		}
-		c.builder.Append(&r)
 	}
 
+	if invalid != nil {
+		return nil, &invalidRecordsError{invalid}
+	}
 	if d.Len() > 0 {
 		return nil, errMalformedRecords
 	}
@@ -142,13 +152,19 @@ func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, 
 	return c.builder.Build(info), nil
 }
 
-// A recordError is the refusal of a batch because of one of its records.
+// maxRecordErrors bounds the invalid records that a response names, for a small compressed batch can hold a million.
+const maxRecordErrors = 1000
+
+// An invalidRecordsError is the refusal of a batch because of one or more of its records. The first gives it its code.
+type invalidRecordsError struct{ records []recordError }
+
 type recordError struct {
 	index int
-	error
+	err   error
 }
 
-func (e *recordError) Unwrap() error { return e.error }
+func (e *invalidRecordsError) Error() string { return e.records[0].err.Error() }
+func (e *invalidRecordsError) Unwrap() error { return e.records[0].err }
 
 // readRecord decodes a record, which borrows from d and c.
 func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {
