@@ -7,7 +7,7 @@ import "context"
 //
 // For an existing topic, it applies the settings that differ from cfg, and logs those that it keeps:
 //
-//   - It keeps a setting that was changed by other means, as by an operator.
+//   - It keeps a setting that was changed by other means, as by an operator, to a value that was not declared.
 //   - It never lowers a limit, shortens retention or a window, or changes Compact, Partitions or
 //     Replicas. Use UpdateTopic, AddPartitions or SetReplicas for that.
 //   - On a client it changes nothing.

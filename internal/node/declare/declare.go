@@ -253,6 +253,26 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 	return nil
 }
 
+// record returns the stored form of who set what. A client cannot read it, and gets none.
+func (t *target[C]) record(meta *metastore.Store) (string, error) {
+	if meta.IsMirror() {
+		return "", nil
+	}
+	setting, _, err := meta.Setting(settingKey(t.topic, t.queue))
+	return setting, err
+}
+
+// compare calls merge with the current configuration and the result of record.
+func (t *target[C]) compare(fields []field[C], current C, setting string) plan[C] {
+	of, last, err := decode(setting)
+	if err != nil || of != t.incarnation {
+		last = nil
+	}
+
+	var zero C
+	return merge(fields, current, t.stored(t.declared, current), t.stored(zero, current), last, t.isNew)
+}
+
 // apply makes one attempt to bring the settings in line with the declaration.
 func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.Logger) (p plan[C], err error) {
 	if err := meta.Barrier(ctx); err != nil {
@@ -262,19 +282,13 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 	if err != nil {
 		return p, err
 	}
-	var last owned
-	key := settingKey(t.topic, t.queue)
-	setting := ""
-	if !meta.IsMirror() {
-		if setting, _, err = meta.Setting(key); err != nil {
-			return p, err
-		}
-		if of, values, err := decode(setting); err == nil && of == t.incarnation {
-			last = values
-		}
+	setting, err := t.record(meta)
+	if err != nil {
+		return p, err
 	}
-	var zero C
-	p = merge(t.fields, current, t.stored(t.declared, current), t.stored(zero, current), last, t.isNew)
+
+	key := settingKey(t.topic, t.queue)
+	p = t.compare(t.fields, current, setting)
 	for _, k := range p.kept {
 		log.Warn("a setting differs from its declaration and is kept", zap.String("setting", k.field),
 			zap.String("current", k.current), zap.String("declared", k.declared), zap.String("why", k.why))

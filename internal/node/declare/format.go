@@ -31,6 +31,10 @@ var errMalformed = errors.New("malformed record of declared settings")
 // owned maps the name of a field to the values that a declaration may have given it.
 type owned map[string][]string
 
+// requested follows the name of a field, for the declared values that were left to an operator. Releases that
+// do not know such an entry drop it, and the operator's change then counts as the operator's choice.
+const requested = ".requested"
+
 func settingKey(topic, queue string) string {
 	return fmt.Sprintf("_stele.declared.%x", sha256.Sum256([]byte(topic+"/"+queue)))
 }

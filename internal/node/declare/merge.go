@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/metastore"
@@ -102,7 +103,7 @@ type plan[C any] struct {
 	config  C
 	changed []string // names of the fields in which config differs from the current one
 	kept    []difference
-	// pending names the fields that differ although no operator has chosen their value. It includes changed.
+	// pending names the fields that differ, unless an operator has overridden this very declaration. It includes changed.
 	pending []string
 	// during is stored before config is applied, and after afterwards, so that an interrupted
 	// change is not taken for an operator's.
@@ -110,8 +111,8 @@ type plan[C any] struct {
 }
 
 // merge decides which declared values to apply. A field belongs to the program while it has a value
-// that a declaration gave it. Without a record of that, it does if it has its default or the
-// declared value. isNew allows the changes that are unsafe for existing records.
+// that a declaration gave it, or requested from an operator. Without a record of that, it does if it has
+// its default or the declared value. isNew allows the changes that are unsafe for existing records.
 func merge[C any](fields []field[C], current, declared, defaults C, last owned, isNew bool) plan[C] {
 	p := plan[C]{config: current, during: owned{}, after: owned{}}
 	for _, f := range fields {
@@ -121,13 +122,26 @@ func merge[C any](fields []field[C], current, declared, defaults C, last owned, 
 		if !known {
 			values = []string{f.text(&defaults)}
 		}
-		ours := slices.Contains(values, has) || (!known && has == wants)
+		requests := last[f.name+requested]
+
+		// An older build that restarts must not undo what an operator has done for a newer one.
+		granted := slices.Contains(requests, has)
+		declaredBefore := slices.Contains(values, wants) || slices.Contains(requests, wants)
+		ours := slices.Contains(values, has) || (!known && has == wants) || (granted && !declaredBefore)
+
+		losesRecords := strings.HasPrefix(f.name, "Retention.") && f.safe(&current, &declared)
+		mayOverride := wants == f.text(&defaults) || (slices.Contains(values, wants) && !losesRecords)
+		overridden := mayOverride && !ours && !granted
+		if has != wants && !overridden {
+			p.pending = append(p.pending, f.name)
+			requests = []string{wants}
+			if granted {
+				requests = append(requests, has)
+			}
+		}
 
 		p.during[f.name] = values
 		p.after[f.name] = values
-		if has != wants && ours {
-			p.pending = append(p.pending, f.name)
-		}
 
 		switch {
 		case has == wants && ours:
@@ -143,6 +157,12 @@ func merge[C any](fields []field[C], current, declared, defaults C, last owned, 
 			p.changed = append(p.changed, f.name)
 			p.during[f.name] = []string{has, wants}
 			p.after[f.name] = []string{wants}
+			requests = nil
+		}
+
+		if len(requests) > 0 {
+			p.during[f.name+requested] = requests
+			p.after[f.name+requested] = requests
 		}
 	}
 	return p

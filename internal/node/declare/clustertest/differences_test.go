@@ -1,0 +1,56 @@
+package clustertest
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+)
+
+// problemsAfter returns the codes and details that are listed after a time.
+func problemsAfter(f *feature.Fixture, d time.Duration) (text string) {
+	time.Sleep(d)
+	f.Allow(time.Minute)
+	all, err := f.Node(0).Problems(f.Ctx)
+	require.NoError(f, err)
+	for _, p := range all {
+		text += p.Code + ": " + p.Detail + "\n"
+	}
+	return text
+}
+
+func TestALongerRetentionIsInForceOrAProblem(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		const short = 10 * time.Minute
+		deploy := func(age time.Duration) time.Duration {
+			return ensureTopic(f, stele.TopicConfig{Retention: stele.Retention{Age: age}}).Retention.Age
+		}
+		configure := func(age time.Duration) { f.OK(f.Node(0).SetRetention(f.Ctx, "t", stele.Retention{Age: age})) }
+		const listed = `settings_unapplied: Retention.Age is "10m0s"`
+
+		deploy(7 * day)
+		require.Equal(f, 7*day, deploy(short))
+		configure(short)
+		require.Equal(f, short, deploy(7*day), "the old build restarts")
+		require.Contains(f, problemsAfter(f, 70*time.Second), listed)
+		deploy(short)
+		require.Equal(f, 90*day, deploy(90*day), "the operator only did what the program declared")
+
+		configure(100 * day)
+		deploy(90 * day)
+		require.Empty(f, problemsAfter(f, 70*time.Second), "an override that loses nothing")
+
+		configure(short)
+		require.Equal(f, short, deploy(90*day), "the operator's own choice")
+		require.Contains(f, problemsAfter(f, 70*time.Second), listed)
+		deploy(short)
+		require.Empty(f, problemsAfter(f, time.Second))
+
+		f.Use(f.Connect())
+		require.Equal(f, short, deploy(90*day))
+		require.Contains(f, problemsAfter(f, 2*time.Minute), `settings_unapplied: reported by user client-0: Retention.Age is "10m0s"`)
+	})
+}
