@@ -375,6 +375,14 @@ var (
 		Title:     "Node {node} declares settings for {topic} that it may not apply",
 		Advice:    "Make the change that the detail names with `stele configure`, `resize` or `queue configure`, or correct the program.",
 	}
+	DeclarationReplaced = &Kind{
+		Code:      "declaration_replaced",
+		After:     10 * time.Minute, // builds differ during a deploy
+		OfClients: true,
+		Title:     "What node {node} declares for {topic} is no longer in force",
+		Advice: "Finish or withdraw the deploy that declares otherwise, and then restart one process that has the right declaration. " +
+			"If an operator made the change, undo it or correct the program.",
+	}
 	WorkerFailing = &Kind{
 		Code:      "worker_failing",
 		Critical:  true,
@@ -578,6 +586,7 @@ var Kinds = []*Kind{
 	ArchiveBreak,
 	SetupWaiting,
 	SettingsUnapplied,
+	DeclarationReplaced,
 	WorkerFailing,
 	HandleStale,
 	RecordFailing,

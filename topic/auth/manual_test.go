@@ -93,7 +93,9 @@ func TestTheManualsRightsAreNeeded(t *testing.T) {
 					err := w.live(users[who])
 					require.NotEmpty(t, w.denied(), "the user's life ended with %v", err)
 					// A copy of a state machine goes on without its hold, and fails only if it is slower than the trimming.
-					require.Equal(t, r != right{"store:ledger", "read"}, err != nil, "%v", err)
+					// A recurring job goes on without checking its rule, so that the rights of earlier releases suffice.
+					goesOn := r == right{"store:ledger", "read"} || r == right{"store:billing.recurring", "view"}
+					require.Equal(t, !goesOn, err != nil, "%v", err)
 				})
 			})
 		}

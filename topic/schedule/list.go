@@ -34,7 +34,14 @@ func (s *Scheduler) All(ctx context.Context) iter.Seq2[Item, error] {
 
 // Internals is reserved for the packages of this module. Its result may change in any release.
 func Internals() access.Schedules[Scheduler, Item] {
-	return access.Schedules[Scheduler, Item]{List: (*Scheduler).list}
+	return access.Schedules[Scheduler, Item]{
+		List: (*Scheduler).list,
+		Peek: (*Scheduler).peek,
+	}
+}
+
+func (s *Scheduler) peek(ctx context.Context, id string) (Item, bool, error) {
+	return s.get(ctx, stores.Read{Request: []byte(id), Stale: true})
 }
 
 func (s *Scheduler) list(ctx context.Context, cursor string) (access.Page[Item], error) {

@@ -301,7 +301,12 @@ func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
 	if err := checkID(ctx, "Scheduler.Get", id); err != nil {
 		return Item{}, false, err
 	}
-	response, err := s.store.Query(ctx, stores.Read{Request: []byte(id)})
+	return s.get(ctx, stores.Read{Request: []byte(id)})
+}
+
+// get reads the item whose ID is the request.
+func (s *Scheduler) get(ctx context.Context, read stores.Read) (Item, bool, error) {
+	response, err := s.store.Query(ctx, read)
 	if err != nil || len(response) == 0 {
 		return Item{}, false, err
 	}
@@ -309,7 +314,7 @@ func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
 	if err != nil {
 		return Item{}, false, err
 	}
-	it.ID = id
+	it.ID = string(read.Request)
 	return s.item(ctx, it), true, nil
 }
 

@@ -168,6 +168,10 @@ func (r *repeater) work(ctx context.Context) error {
 	}
 	all, ctx := errgroup.WithContext(ctx)
 	all.Go(func() error { return r.service.untilDeleted(ctx, scheduler) })
+	all.Go(func() error {
+		r.watchRule(ctx, scheduler)
+		return nil
+	})
 	if r.keepsRuns {
 		all.Go(func() error { return r.watchRuns(ctx) })
 	}

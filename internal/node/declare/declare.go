@@ -2,8 +2,8 @@
 // line with the declarations without undoing what an operator has set.
 //
 // A change that cannot be made at once, as during a rolling upgrade, continues in a goroutine that
-// ends with the node. It also lists the changes that are left to an operator as a problem. There is at
-// most one for each topic and queue.
+// ends with the node. It then lists the declared settings that are not in force as a problem. There is
+// at most one for each topic and queue.
 package declare
 
 import (
@@ -47,7 +47,8 @@ type target[C any] struct {
 	topic, queue string
 	incarnation  storage.Incarnation
 	declared     C
-	isNew        bool // this node created it without some of the declared settings
+	isNew        bool   // this node created it without some of the declared settings
+	recorded     string // the result of record when the settings were last compared
 	fields       []field[C]
 	stored       func(c, current C) C
 	read         func(context.Context) (C, error)
@@ -233,9 +234,10 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 		return err != nil, nil
 	}
 	again, err := attempt(ctx, log)
-	if err != nil || (!again && len(left) == 0) {
+	if err != nil {
 		return err
 	}
+
 	life, stop := context.WithCancel(env.Life)
 	if earlier, ok := d.pending.Swap(key, &stop); ok {
 		(*earlier.(*context.CancelFunc))()
@@ -248,7 +250,7 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 				again, _ = attempt(life, log)
 			}
 		}
-		t.awaitOperator(life, env.Clock, env.Problems, left)
+		t.watch(life, env.Clock, env.Meta, env.Problems, left)
 	})
 	return nil
 }
@@ -313,8 +315,9 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 		}
 		log.Info("applied the declared settings", zap.Strings("settings", p.changed))
 	}
-	if after := p.after.encode(t.incarnation); after != setting {
-		err = meta.SetSetting(ctx, key, after)
+	t.recorded = p.after.encode(t.incarnation)
+	if t.recorded != setting {
+		err = meta.SetSetting(ctx, key, t.recorded)
 	}
 	return p, err
 }

@@ -10,20 +10,34 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
 
-// recheckInterval is how often settings that wait for an operator are read again.
+// recheckInterval is how often settings are compared with their declaration.
 const recheckInterval = 30 * time.Second
 
-// awaitOperator lists the named fields as a problem, until each has its declared value or another new one, the
-// target is deleted, or lifetime ends.
-func (t *target[C]) awaitOperator(lifetime context.Context, c clock.Clock, list *problem.List, names []string) {
+// watch lists the declared settings that are not in force, until the target is deleted or lifetime ends. left names
+// those that could not be applied. It changes nothing, for two builds would take turns for as long as both run.
+func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metastore.Store, list *problem.List, left []string) {
 	unapplied := list.Track(problem.SettingsUnapplied)
 	defer unapplied.End()
+	replaced := list.Track(problem.DeclarationReplaced)
+	defer replaced.End()
 
-	var first *C
-	for pause := time.Duration(0); len(names) > 0 && clock.Sleep(lifetime, c, pause, nil) == nil; pause = recheckInterval {
+	differs := len(left) > 0
+	for pause := time.Duration(0); clock.Sleep(lifetime, c, pause, nil) == nil; pause = recheckInterval {
+		if _, err := meta.TopicByIncarnation(t.incarnation); errors.Is(err, metastore.ErrTopicNotFound) {
+			return
+		}
+
+		// Reading a queue wakes its partitions, so that waits until another declaration has changed the record.
+		setting, err := t.record(meta)
+		unchanged := t.queue != "" && !differs && setting == t.recorded
+		if err != nil || unchanged {
+			continue
+		}
+
 		ctx, cancel := clock.WithTimeout(lifetime, c, attemptTime)
 		current, err := t.read(ctx)
 		cancel()
@@ -34,26 +48,35 @@ func (t *target[C]) awaitOperator(lifetime context.Context, c clock.Clock, list 
 			continue
 		}
 
-		if first == nil {
-			first = &current
-		}
-		declared := t.stored(t.declared, current)
-		var differences []string
-		for _, f := range t.fields {
-			has := f.text(&current)
-			wants := f.text(&declared)
-			if slices.Contains(names, f.name) && has != wants && has == f.text(first) {
-				differences = append(differences, fmt.Sprintf("%s is %q and declared as %q", f.name, has, wants))
-			}
-		}
-		if len(differences) == 0 {
-			return
-		}
+		pending := t.compare(t.fields, current, setting).pending
+		differs = len(pending) > 0
+		t.recorded = setting
 
-		detail := strings.Join(differences, "; ")
-		if t.queue != "" {
-			detail = "queue " + t.queue + ": " + detail
-		}
-		unapplied.Fail(problem.Subject{Topic: t.topic, Queue: t.queue}, errors.New(detail))
+		left = slices.DeleteFunc(left, func(name string) bool { return !slices.Contains(pending, name) })
+		others := slices.DeleteFunc(pending, func(name string) bool { return slices.Contains(left, name) })
+		t.report(unapplied, current, left)
+		t.report(replaced, current, others)
 	}
+}
+
+// report lists the named fields as a problem, or ends it if there are none.
+func (t *target[C]) report(tracker *problem.Tracker, current C, names []string) {
+	if len(names) == 0 {
+		tracker.End()
+		return
+	}
+
+	declared := t.stored(t.declared, current)
+	var differences []string
+	for _, f := range t.fields {
+		if slices.Contains(names, f.name) {
+			differences = append(differences, fmt.Sprintf("%s is %q and declared as %q", f.name, f.text(&current), f.text(&declared)))
+		}
+	}
+
+	detail := strings.Join(differences, "; ")
+	if t.queue != "" {
+		detail = "queue " + t.queue + ": " + detail
+	}
+	tracker.Fail(problem.Subject{Topic: t.topic, Queue: t.queue}, errors.New(detail))
 }

@@ -41,6 +41,18 @@ var recurringDrills = []drill{{
 		return node, release
 	},
 }, {
+	code: "declaration_replaced", subject: reportJob, detail: `the rule is "@monthly"`, longer: 10 * time.Minute, skip: longtest.SkipSlow,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		node := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick = 250 * time.Millisecond }).Node(0)
+		deploy := func(rule string) *service.Service {
+			defer time.Sleep(10 * time.Second)
+			return repeatReport(t, node, rule, service.RepeatConfig{}, func() error { return nil })
+		}
+		deploy("@every 1d") // it is stored in another spelling
+		require.NoError(t, deploy("@monthly").Stop(t.Context()))
+		return node, func() { deploy("@every 1d") }
+	},
+}, {
 	code: "recurring_rule_odd", subject: stele.ProblemSubject{Topic: "_stele.schedule.recurring"}, detail: `item "report" has the rule "*/120 * * * *"`,
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		node := topictest.Start(t, 1).Node(0)

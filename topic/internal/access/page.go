@@ -19,4 +19,6 @@ type Leases[Set, Entry any] struct {
 // Schedules is the result of schedule.Internals.
 type Schedules[Scheduler, Item any] struct {
 	List func(s *Scheduler, ctx context.Context, cursor string) (Page[Item], error)
+	// Peek is Get from any replica. It may be stale, and wakes no idle partition.
+	Peek func(s *Scheduler, ctx context.Context, id string) (Item, bool, error)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 // problemsAfter returns the codes and details that are listed after a time.
@@ -52,5 +53,23 @@ func TestALongerRetentionIsInForceOrAProblem(t *testing.T) {
 		f.Use(f.Connect())
 		require.Equal(f, short, deploy(90*day))
 		require.Contains(f, problemsAfter(f, 2*time.Minute), `settings_unapplied: reported by user client-0: Retention.Age is "10m0s"`)
+	})
+}
+
+func TestTheSettingsOfAWithdrawnCanaryAreAProblem(t *testing.T) {
+	longtest.SkipSlow(t)
+	feature.Run(t, 3, func(f *feature.Fixture) {
+		deploy := func(node int, d time.Duration) {
+			f.Via = node
+			ensureTopic(f, stele.TopicConfig{})
+			ensureQueue(f, stele.QueueConfig{Timeout: d})
+		}
+		deploy(0, time.Hour)
+		deploy(1, time.Second)
+		require.Empty(f, problemsAfter(f, 5*time.Minute), "a deploy")
+		require.Contains(f, problemsAfter(f, 6*time.Minute), `declaration_replaced: queue q: Timeout is "1s" and declared as "1h0m0s"`)
+
+		deploy(1, time.Hour)
+		require.Empty(f, problemsAfter(f, time.Minute))
 	})
 }
