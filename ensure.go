@@ -25,7 +25,8 @@ func (n *Node) EnsureTopic(ctx context.Context, name string, cfg TopicConfig) (T
 }
 
 // EnsureQueue declares a work queue on a topic, as [Node.EnsureTopic] does a topic. It never turns
-// on DeleteFinished for an existing queue, and uses cfg.Start only for a new one.
+// on DeleteFinished for an existing queue, and uses cfg.Start only for a new one. It keeps DeadLetter
+// while letters wait in that topic.
 //
 // Errors are those of [Node.CreateQueue], except ErrQueueExists.
 func (n *Node) EnsureQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {

@@ -54,6 +54,10 @@ type target[C any] struct {
 	read         func(context.Context) (C, error)
 	// write replaces the configuration from with to. It may return errChanged.
 	write func(ctx context.Context, from, to C) error
+	// hold, if not nil, names the fields that must keep their current value for now, and says why.
+	hold    func(ctx context.Context, current C) (names []string, why string)
+	held    []string // its last result
+	whyHeld string
 }
 
 var errChanged = raftlog.Retry(errors.New("the settings were changed concurrently"))
@@ -191,6 +195,9 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 			return s.Config, err
 		},
 		write: func(ctx context.Context, _, to queue.Config) error { return q.SetConfig(ctx, to) },
+		hold: func(ctx context.Context, current queue.Config) ([]string, string) {
+			return holdForLetters(ctx, q, current, cfg)
+		},
 	})
 	if err != nil {
 		return nil, err
@@ -290,7 +297,10 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 	}
 
 	key := settingKey(t.topic, t.queue)
-	p = t.compare(t.fields, current, setting)
+	if t.hold != nil && !meta.IsMirror() {
+		t.held, t.whyHeld = t.hold(ctx, current)
+	}
+	p = t.compare(frozen(t.fields, t.held), current, setting)
 	for _, k := range p.kept {
 		log.Warn("a setting differs from its declaration and is kept", zap.String("setting", k.field),
 			zap.String("current", k.current), zap.String("declared", k.declared), zap.String("why", k.why))

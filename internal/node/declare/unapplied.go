@@ -74,6 +74,10 @@ func (t *target[C]) report(tracker *problem.Tracker, current C, names []string) 
 		}
 	}
 
+	if len(t.held) > 0 && slices.Contains(names, t.held[0]) {
+		differences = append(differences, t.whyHeld)
+	}
+
 	detail := strings.Join(differences, "; ")
 	if t.queue != "" {
 		detail = "queue " + t.queue + ": " + detail

@@ -73,3 +73,34 @@ func TestTheSettingsOfAWithdrawnCanaryAreAProblem(t *testing.T) {
 		require.Empty(f, problemsAfter(f, time.Minute))
 	})
 }
+
+func TestADeclarationLeavesNoDeadLettersBehind(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		for _, name := range []string{"t", "old", "new"} {
+			f.Create(name, stele.TopicConfig{})
+		}
+		q, err := f.Current().EnsureQueue(f.Ctx, "t", "q", stele.QueueConfig{DeadLetter: "old", MaxAttempts: 9})
+		require.NoError(f, err)
+		f.Write("t", 0, feature.Words("bad")...)
+		jobs, err := q.Receive(f.Ctx, 1)
+		require.NoError(f, err)
+		require.NoError(f, q.Reject(f.Ctx, jobs...))
+		f.Until("the letter has arrived", func() bool { return f.Text("old") == "bad" })
+
+		require.Equal(f, 9, ensureQueue(f, stele.QueueConfig{})().MaxAttempts)
+		next := stele.QueueConfig{DeadLetter: "new", Timeout: time.Minute}
+		got := ensureQueue(f, next)()
+		require.Equal(f, "old", got.DeadLetter)
+		require.Equal(f, time.Minute, got.Timeout)
+		listed := problemsAfter(f, 90*time.Second)
+		require.Contains(f, listed, "dead_letters_waiting: 1 waiting in old")
+		require.Contains(f, listed, `settings_unapplied: queue q: DeadLetter is "old" and declared as "new"; first redrive or discard`)
+
+		require.NoError(f, q.DiscardLetter(f.Ctx, 0))
+		require.Equal(f, "new", ensureQueue(f, next)().DeadLetter)
+		require.Empty(f, problemsAfter(f, 90*time.Second))
+
+		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "new"))
+		require.Equal(f, "old", ensureQueue(f, stele.QueueConfig{DeadLetter: "old"})().DeadLetter, "a deleted topic holds nothing back")
+	})
+}
