@@ -383,6 +383,13 @@ var (
 		Advice: "Finish or withdraw the deploy that declares otherwise, and then restart one process that has the right declaration. " +
 			"If an operator made the change, undo it or correct the program.",
 	}
+	DelayShortened = &Kind{
+		Code:      "delay_shortened",
+		OfClients: true,
+		Title:     "A handler on node {node} postpones records of {topic} for longer than it can",
+		Advice: "The record returns after 7 days. Have the handler postpone it again until it is due, or use a scheduler. " +
+			"The entry ends ten minutes after the last such delay.",
+	}
 	WorkerFailing = &Kind{
 		Code:      "worker_failing",
 		Critical:  true,
@@ -587,6 +594,7 @@ var Kinds = []*Kind{
 	SetupWaiting,
 	SettingsUnapplied,
 	DeclarationReplaced,
+	DelayShortened,
 	WorkerFailing,
 	HandleStale,
 	RecordFailing,

@@ -3,6 +3,7 @@ package auth
 import (
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/storage"
@@ -31,6 +32,8 @@ func punctuationMistake(word string) string {
 		return "a name without quotes"
 	case strings.ContainsAny(word, ";|[]{}"):
 		return "names that are separated by commas, without brackets"
+	case strings.ContainsFunc(word, func(r rune) bool { return !unicode.IsGraphic(r) }):
+		return "a name without invisible characters"
 	}
 	return ""
 }
@@ -39,6 +42,10 @@ func userMistake(user string) string {
 	switch {
 	case strings.HasPrefix(strings.ToLower(user), "user:"):
 		return "the user's name, without User:"
+	case strings.HasSuffix(user, ":"):
+		return "the user's name, without a colon after it"
+	case strings.HasPrefix(user, "//"):
+		return "# to begin a comment"
 	case strings.HasPrefix(user, "@"):
 		return "the name of a client's user; members have every right, and users have no groups"
 	}

@@ -123,6 +123,7 @@ func TestMistakes(t *testing.T) {
 		`u "orders" read`: "quotes", `'u' orders read`: "quotes", `u group:"g" read`: "quotes",
 		"u a;b read": "commas", "u;v a read": "commas", "u [a] read": "commas",
 		"User:api a read": "without User:", "@members a read": "members",
+		"api: orders write": "without a colon", "//api a read": "comment", "api\u200b a read": "invisible",
 		"u .* read": "regular expression", "u order? read": "A-Z", "u store:kv/config read": "A-Z", "u topic:+coord read": "A-Z",
 		"u queue:a/b write": "on a queue", "u group:g create": "on a group", "u producer:p read": "on a producer",
 	} {

@@ -36,6 +36,7 @@ const (
 // A failure is the latest error of a record's handler.
 type failure struct {
 	cause     error
+	shortened error // see deadletter.Postponement
 	attempts  int
 	delay     time.Duration // before the next attempt
 	permanent bool
@@ -97,6 +98,7 @@ func (d *dispatcher) judge(t *task, cause error) failure {
 		f.permanent = errors.Is(cause, deadletter.ErrPermanent)
 		if p, ok := errors.AsType[deadletter.Postponement](cause); ok && !f.permanent {
 			f.delay, f.snoozed = p.Postpone()
+			f.shortened = p.Shortened()
 		}
 	})
 	if !f.snoozed {
@@ -148,6 +150,12 @@ func (run runner) afterFailure(ctx context.Context, r *Record, f failure) (proce
 	log := run.log.With(zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)), zap.Int("attempt", f.attempts))
 	if run.cfg.exhausted(f) {
 		return run.setAside(ctx, log, r, f)
+	}
+	if f.shortened != nil {
+		list := run.service.env.Problems
+		subject := problem.Subject{Node: list.Node(), Topic: r.claim.name().Topic, Group: run.cfg.Group}
+		list.Note(problem.DelayShortened, subject, f.shortened.Error())
+		log.Warn("consumer handler asked for too long a delay", zap.Error(f.shortened))
 	}
 	if !f.snoozed {
 		log.Warn("consumer handler failed; retrying", zap.Error(f.cause))

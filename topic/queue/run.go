@@ -97,19 +97,24 @@ func Permanent(err error) error {
 // towards Config.MaxAttempts. The result is an error even if err is nil. A consumer
 // group that retries follows it too, as it does Snooze.
 func RetryAfter(delay time.Duration, err error) error {
-	delay = min(max(delay, 0), maxWait)
+	limited := min(max(delay, 0), maxWait)
 	if err == nil {
-		err = fmt.Errorf("retry after %v", delay)
+		err = fmt.Errorf("retry after %v", limited)
 	}
-	return &verdict{err: err, delay: delay}
+	return &verdict{err: err, delay: limited, requested: delay}
 }
 
 // Snooze returns an error with which Run's handler postpones its message by delay, without using up
 // an attempt and without a log entry. delay is limited to between 0 and 7 days. Below cluster version
-// 6, it acts as [RetryAfter].
+// 6, it acts as [RetryAfter]. For both, a longer delay is logged, and listed as the problem delay_shortened.
 func Snooze(delay time.Duration) error {
-	delay = min(max(delay, 0), maxWait)
-	return &verdict{err: fmt.Errorf("snoozed for %v", delay), delay: delay, snooze: true}
+	limited := min(max(delay, 0), maxWait)
+	return &verdict{
+		err:       fmt.Errorf("snoozed for %v", limited),
+		delay:     limited,
+		requested: delay,
+		snooze:    true,
+	}
 }
 
 // A verdict is an error that says what is to become of its record.
@@ -118,6 +123,7 @@ type verdict struct {
 	permanent bool
 	snooze    bool
 	delay     time.Duration
+	requested time.Duration // delay before it was limited
 }
 
 func (v *verdict) Error() string { return v.err.Error() }
@@ -128,6 +134,14 @@ func (v *verdict) Is(target error) bool { return v.permanent && target == deadle
 
 // Postpone lets them follow RetryAfter and Snooze.
 func (v *verdict) Postpone() (time.Duration, bool) { return v.delay, v.snooze }
+
+// Shortened implements deadletter.Postponement.
+func (v *verdict) Shortened() error {
+	if v.requested <= maxWait {
+		return nil
+	}
+	return fmt.Errorf("a delay of %v was shortened to 7 days", v.requested)
+}
 
 // A worker is one call of Run.
 type worker struct {
@@ -283,6 +297,12 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 		op.Cause = deadletter.Cause(failure)
 		errors.As(failure, &v)
 	})
+	if v != nil && v.Shortened() != nil {
+		list := w.service.env.Problems
+		list.Note(problem.DelayShortened, problem.Subject{Node: list.Node(), Topic: w.topic, Queue: w.settings.Name}, v.Shortened().Error())
+		w.warn("queue handler asked for too long a delay", m, v.Shortened())
+	}
+
 	switch {
 	case v == nil && stopping:
 		op.Kind = queuestate.Release

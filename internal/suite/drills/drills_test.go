@@ -52,6 +52,7 @@ var drills = slices.Concat(
 	recurringDrills,
 	removedJobDrills,
 	letterDrills,
+	delayDrills,
 	applicationDrills,
 	identityDrills,
 	discoveryDrills,

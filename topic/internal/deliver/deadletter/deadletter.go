@@ -35,6 +35,8 @@ type Postponement interface {
 	error
 	// Postpone returns the delay, and whether the attempt is not to count.
 	Postpone() (delay time.Duration, snooze bool)
+	// Shortened returns a warning if the handler asked for a longer delay, and otherwise nil.
+	Shortened() error
 }
 
 // IsRedriven reports whether r is a dead letter that was sent back, or a copy of one.
