@@ -86,7 +86,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	f.StringVar(&c.Zone, "zone", c.Zone, "`name` of this node's rack or availability zone; replicas are spread over zones")
 	rebuildAfter := c.RebuildAfter
 	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute),
-		"how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
+		"how long a node is dead before its replicas are rebuilt elsewhere; if unset, 20s for a disposable node; negative disables it")
 	c.RebuildAfter = rebuildAfter // the default is only for the help: as a setting, it would also hold for disposable nodes
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second),
 		"how long a clean stop may take before it becomes an abort")

@@ -18,7 +18,8 @@ var (
 			"run `stele decommission -name {node} -force`. That loses the records that it took with Accept and has not delivered.",
 	}
 	NodeDisposable = NodeDown.variant("If it is disposable",
-		"Start it or another node in its place. Its replicas are rebuilt, and it is removed ten minutes after its death. "+
+		"Unless it has been replaced, start it or another node in its place. "+
+			"Its replicas are rebuilt, and it is removed ten minutes after its death. "+
 			"If it stays longer, `stele decommission -name {node}` removes it or says what still depends on it.")
 	NodeReplaced = NodeDown.variant("If a new node runs under its name",
 		"Wait: the new node {node} takes over, and the old one is then removed. Do not decommission the name, for that removes the new node.")
