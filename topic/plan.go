@@ -161,6 +161,10 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 		p.nodes = append(p.nodes, n)
 	}
 	slices.SortFunc(p.nodes, func(a, b *planNode) int { return cmp.Compare(a.id, b.id) })
+
+	for _, n := range p.unforced {
+		n.mayStay = n.mayStay || p.holdsImmovable(n)
+	}
 	return p
 }
 

@@ -36,6 +36,15 @@ func (p *planner) noteDepartures(members []metastore.Member) {
 	}
 }
 
+// holdsImmovable reports whether n has a replica with nowhere to go, of a topic whose count is fixed.
+func (p *planner) holdsImmovable(n *planNode) bool {
+	return slices.ContainsFunc(p.parts, func(pp planPartition) bool {
+		pp.places = pp.part.Replicas // the destination of a move in progress may have failed
+		fixed := pp.topic.MinReplicas == 0 && pp.topic.State.Kept()
+		return fixed && pp.on(n.id) >= 0 && !p.hasSurplus(&pp) && p.destination(&pp, n) == nil
+	})
+}
+
 // wanted returns the number of replicas that pp should have. The metadata lowers a count that follows
 // the cluster as soon as a member drains, so the members that may have to stay are added back.
 func (p *planner) wanted(pp *planPartition) int {

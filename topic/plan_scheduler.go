@@ -162,7 +162,8 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 		leaders = p.balanceLeaders()
 	}
 
-	memo.settled = len(moves)+p.inProgress+len(leaders) == 0
+	// A topic that blocks a drain also decides whether the others keep their replicas on that node.
+	memo.settled = len(moves)+p.inProgress+len(leaders)+len(p.plan.Blocked) == 0
 	memo.members = members
 	memo.policy = policy
 	return moves, leaders
