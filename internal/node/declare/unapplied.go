@@ -27,8 +27,13 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 
 	differs := len(left) > 0
 	for pause := time.Duration(0); clock.Sleep(lifetime, c, pause, nil) == nil; pause = recheckInterval {
-		if _, err := meta.TopicByIncarnation(t.incarnation); errors.Is(err, metastore.ErrTopicNotFound) {
+		switch found, err := meta.TopicByIncarnation(t.incarnation); {
+		case errors.Is(err, metastore.ErrTopicNotFound), err == nil && found.State == metastore.TopicDeleted:
 			return
+		case err == nil && found.State != metastore.TopicActive: // it may yet be undeleted
+			unapplied.End()
+			replaced.End()
+			continue
 		}
 
 		// Reading a queue wakes its partitions, so that waits until another declaration has changed the record.

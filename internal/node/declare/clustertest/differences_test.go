@@ -56,6 +56,18 @@ func TestALongerRetentionIsInForceOrAProblem(t *testing.T) {
 	})
 }
 
+func TestADifferenceIsListedAgainAfterAnUndelete(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		ensureTopic(f, stele.TopicConfig{Retention: stele.Retention{Age: 7 * day}})
+		ensureTopic(f, stele.TopicConfig{Retention: stele.Retention{Age: day}})
+		require.NoError(f, f.Node(0).DeleteTopic(f.Ctx, "t", stele.WithGrace(time.Hour)))
+		require.NotContains(f, problemsAfter(f, 2*time.Minute), "settings_unapplied")
+
+		f.OK(f.Node(0).UndeleteTopic(f.Ctx, "t"))
+		require.Contains(f, problemsAfter(f, 2*time.Minute), "settings_unapplied")
+	})
+}
+
 func TestTheSettingsOfAWithdrawnCanaryAreAProblem(t *testing.T) {
 	longtest.SkipSlow(t)
 	feature.Run(t, 3, func(f *feature.Fixture) {
