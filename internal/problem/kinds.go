@@ -176,7 +176,8 @@ var (
 		Critical: true,
 		Title:    "Entries from node {node} do not reach other nodes, although its heartbeats do",
 		Advice: "Make the network between them carry large messages: check the MTU of tunnels, " +
-			"the size limits of proxies and of a custom transport, and the bandwidth. Replication then resumes by itself.",
+			"the size limits of proxies and of a custom transport, and the bandwidth. Replication then resumes by itself. " +
+			"If the others run release 0.5.0 or older, they cannot confirm that: upgrade them, or restart this node.",
 	}
 	RetentionHeld = &Kind{
 		Code:   "retention_held",
