@@ -185,8 +185,12 @@ func TestALargeEntryCommitsOnASlowLink(t *testing.T) {
 		{4 << 20, 30_000, 0, false},
 		{1 << 20, 30_000, 2, true},
 		{4 << 20, 30_000, 9, true}, // 140 s need three resignations of each voter
+		{4 << 20, 3_000, 18, true}, // outlasts any suspicion; the timeout grows for six resignations of each voter
 	} {
 		t.Run(fmt.Sprint(tc), func(t *testing.T) {
+			if tc.elections > 9 {
+				longtest.Skip(t)
+			}
 			bubble(t, func(t *testing.T) {
 				c := newCluster(t, 1, 3, 1)
 				c.config = func(cfg *raftlog.Config) { cfg.Sender = slowLinks(cfg.Sender, tc.rate, tc.fastProbes) }

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/topictest"
+	"github.com/stelelog/stele/transport"
 )
 
 func ExampleQueue_Jobs() {
@@ -87,6 +88,14 @@ func TestJobsListsEveryStateWithoutLeasing(t *testing.T) {
 	})
 }
 
+// lockstep delays all calls alike, so that concurrent callers all read before any of them writes.
+type lockstep struct{ transport.Transport }
+
+func (l lockstep) Call(ctx context.Context, to, method string, request []byte) ([]byte, error) {
+	time.Sleep(50 * time.Millisecond)
+	return l.Transport.Call(ctx, to, method, request)
+}
+
 func TestRedriveLetterBelowVersion7(t *testing.T) {
 	feature.Run(t, 1, func(on *feature.Fixture) {
 		f := newFixture(on.TB, on.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeadLetter: "dead"})
@@ -121,7 +130,9 @@ func TestRedriveLetterBelowVersion7(t *testing.T) {
 			require.Equal(f, step.redriven, redriven)
 			require.Equal(f, step.want, state())
 		}
+		f.use(on.Connect(func(c *stele.ClientConfig) { c.Transport = lockstep{c.Transport} }))
 		require.Equal(f, 2, f.redriveTogether())
+		f.use(on.Node(0))
 		require.Equal(f, "0:true 1:true 2:true waiting:0212", state())
 
 		require.ErrorAs(f, errOf(f.q.RedriveLetter(f.ctx, 3)), new(*stele.InvalidError))

@@ -269,7 +269,7 @@ type uneven struct {
 
 func (u *uneven) Call(ctx context.Context, to, method string, request []byte) ([]byte, error) {
 	random := rand.New(rand.NewPCG(1, u.calls.Add(1)))
-	time.Sleep(time.Duration(random.IntN(200)) * time.Millisecond)
+	time.Sleep(time.Duration(random.IntN(800)) * time.Millisecond)
 	return u.Transport.Call(ctx, to, method, request)
 }
 
@@ -282,7 +282,7 @@ func TestABackupDuringALoadHasAllOfItOrNothing(t *testing.T) {
 		var backups sync.WaitGroup
 		for i := range files { // the load finds them at all stages
 			backups.Go(func() { assert.NoError(f, errOf(backup.Write(f.ctx, client, &files[i], backup.Config{}))) })
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(60 * time.Millisecond)
 		}
 		require.NoError(f, r.Load(f.ctx, listOf("old")))
 		backups.Wait()
