@@ -46,6 +46,9 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 		ctx, cancel := clock.WithTimeout(lifetime, c, attemptTime)
 		current, err := t.read(ctx)
 		cancel()
+		if errors.Is(err, metastore.ErrTopicNotFound) { // the next round sees whether that is for good
+			continue
+		}
 		if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 			return
 		}
