@@ -13,7 +13,8 @@ var (
 	NodeDown = &Kind{
 		Code:  "node_down",
 		Title: "Node {node} does not respond",
-		Advice: "Start it or repair its network. If it was started with an empty directory, wait. " +
+		Advice: "Start it or repair its network, which must also carry large packets: check the MTU of tunnels. " +
+			"If it was started with an empty directory, wait. " +
 			"Only if it is gone for good, and no new node has its name, add a node in its place and " +
 			"run `stele decommission -name {node} -force`. That loses the records that it took with Accept and has not delivered.",
 	}
@@ -57,9 +58,10 @@ var (
 		Advice: "Ask another node. If that has their status, repair the network between this node and their leader.",
 	}
 	PartitionsUnderReplicated = &Kind{
-		Code:   "partitions_under_replicated",
-		Title:  "Topic {topic} has partitions with too few live replicas",
-		Advice: "Start or replace the nodes that are down, or add a node; see `stele partitions -topic {topic}`.",
+		Code:  "partitions_under_replicated",
+		Title: "Topic {topic} has partitions with too few live replicas",
+		Advice: "Start or replace the nodes that are down, or add a node; see `stele partitions -topic {topic}`. " +
+			"If a running node does not respond, check its network and the MTU of tunnels.",
 	}
 	PartitionsImpaired = &Kind{
 		Code:   "partitions_impaired",
@@ -177,7 +179,7 @@ var (
 		Title:    "Entries from node {node} do not reach other nodes, although its heartbeats do",
 		Advice: "Make the network between them carry large messages: check the MTU of tunnels, " +
 			"the size limits of proxies and of a custom transport, and the bandwidth. Replication then resumes by itself. " +
-			"If the others run release 0.5.0 or older, they cannot confirm that: upgrade them, or restart this node.",
+			"Nodes of an older release cannot confirm that: upgrade them, or restart this node.",
 	}
 	RetentionHeld = &Kind{
 		Code:   "retention_held",

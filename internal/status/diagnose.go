@@ -2,7 +2,9 @@ package status
 
 import (
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/units"
@@ -125,11 +127,15 @@ var partitionKinds = map[PartitionState]*problem.Kind{
 func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition, isNew map[storage.GroupID]bool) (all []problem.Problem) {
 	affected := map[*problem.Kind][]uint32{}
 	fault := ""
+	missing := map[string]bool{}
 	for _, place := range t.Partitions {
 		p := partitions[place.Group]
 		opening := isNew[place.Group] && p.nodesUp && len(p.Faults) == 0
 		if k := partitionKinds[p.State]; k != nil && !opening {
 			affected[k] = append(affected[k], place.Index)
+		}
+		for _, name := range p.missing {
+			missing[name] = true
 		}
 		if len(p.Faults) > 0 { // in any state, for a failed replica is also a missing one
 			affected[problem.PartitionsImpaired] = append(affected[problem.PartitionsImpaired], place.Index)
@@ -146,6 +152,10 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 		detail := fmt.Sprintf("%d of %d partitions, from partition %d.", len(indexes), len(t.Partitions), indexes[0])
 		if k == problem.PartitionsImpaired {
 			detail += fault
+		}
+		// No other problem names a node that answers the survey, but whose batched raft messages are lost.
+		if k == problem.PartitionsUnderReplicated && len(missing) > 0 {
+			detail += " No response from the replicas on " + strings.Join(slices.Sorted(maps.Keys(missing)), ", ") + "."
 		}
 		all = append(all, k.Of(problem.Subject{Topic: t.Name}, detail))
 	}

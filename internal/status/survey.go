@@ -127,8 +127,9 @@ type Partition struct {
 	Down   []bool  // for each replica
 	Faults []string
 
-	followed bool // some replica knows a leader
-	nodesUp  bool // the nodes of all replicas respond
+	missing  []string // the members whose replicas are down
+	followed bool     // some replica knows a leader
+	nodesUp  bool     // the nodes of all replicas respond
 }
 
 // Known reports whether the partition's offsets are known.
@@ -138,6 +139,7 @@ func (p *Partition) Known() bool { return p.Report != nil && !p.Report.Starting 
 func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 	all := map[storage.GroupID]*Partition{}
 	states := map[storage.NodeID]MemberState{}
+	names := map[storage.NodeID]string{}
 	at := func(g storage.GroupID) *Partition {
 		if all[g] == nil {
 			all[g] = new(Partition)
@@ -148,6 +150,7 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 	for i := range s.Members {
 		m := &s.Members[i]
 		states[m.Node], _ = m.State()
+		names[m.Node] = m.Name
 		for j, l := range m.Leaders {
 			// A deposed leader may still report the partition, so the highest term wins.
 			if p := at(l.Group); p.Report == nil || p.Report.Term < l.Term {
@@ -166,7 +169,13 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 
 	for _, t := range s.Topics {
 		for _, place := range t.Partitions {
-			at(place.Group).assess(place.Replicas, int(t.Config.Replicas), states)
+			p := at(place.Group)
+			p.assess(place.Replicas, int(t.Config.Replicas), states)
+			for i, a := range place.Replicas {
+				if name, known := names[a.Node]; known && p.Down[i] {
+					p.missing = append(p.missing, name)
+				}
+			}
 		}
 	}
 	return all

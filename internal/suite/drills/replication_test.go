@@ -4,10 +4,12 @@ import (
 	"context"
 	"net"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -33,18 +35,7 @@ var replicationDrills = []drill{{
 	subject: stele.ProblemSubject{Node: "node-0"},
 	skip:    longtest.SkipSlow,
 	cause: func(t *testing.T) (*stele.Node, func()) { // TCP connections stop at their first large packet
-		var pipes pipenet.Network
-		var broken atomic.Bool
-		c := startSimulated(t, 3, func(cfg *stele.Config) {
-			cfg.Listener = pipes.Listen(cfg.Transport.Addr())
-			cfg.Dialer = pipes.Dial
-			cfg.Transport = nil
-			if cfg.Name == "node-0" {
-				through := tunnel{cfg.Listener, &pipes, &broken}
-				cfg.Listener = through
-				cfg.Dialer = through.dial
-			}
-		})
+		c, broken := startWithTunnel(t)
 		survivesWrongMTU(c, func() { broken.Store(true) })
 		return c.Node(1), func() { broken.Store(false) }
 	},
@@ -63,7 +54,50 @@ var replicationDrills = []drill{{
 		c.Start(2)
 		return c.Node(0), holes.Heal
 	},
+}, {
+	code:    "partitions_under_replicated",
+	subject: topicT,
+	detail:  "No response from the replicas on node-0.",
+	skip:    longtest.Skip,
+	cause: func(t *testing.T) (*stele.Node, func()) { // with many partitions, even a batch of heartbeats is too large
+		const partitions = 450
+		c, broken := startWithTunnel(t)
+		c.MustCreate(1, "t", partitions)
+		producer, err := c.Node(1).NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+
+		for _, lossy := range []bool{false, true} {
+			broken.Store(lossy)
+			ctx := feature.On(t, c.Node(1)).Within(30 * time.Second)
+			var writes sync.WaitGroup
+			for partition := range uint32(partitions) {
+				writes.Go(func() {
+					_, err := producer.ProduceTo(ctx, "t", partition, feature.Padded("a", 2*mtu))
+					assert.NoError(t, err)
+				})
+			}
+			writes.Wait()
+		}
+		return c.Node(1), func() { broken.Store(false) }
+	},
 }}
+
+// startWithTunnel starts three nodes on TCP transports. Node 0 is behind a tunnel.
+func startWithTunnel(t *testing.T) (c *testcluster.Cluster, broken *atomic.Bool) {
+	var pipes pipenet.Network
+	broken = new(atomic.Bool)
+	c = startSimulated(t, 3, func(cfg *stele.Config) {
+		cfg.Listener = pipes.Listen(cfg.Transport.Addr())
+		cfg.Dialer = pipes.Dial
+		cfg.Transport = nil
+		if cfg.Name == "node-0" {
+			through := tunnel{cfg.Listener, &pipes, broken}
+			cfg.Listener = through
+			cfg.Dialer = through.dial
+		}
+	})
+	return c, broken
+}
 
 func startWithBlackHoles(t *testing.T) (*testcluster.Cluster, *testcluster.BlackHoles) {
 	holes := new(testcluster.BlackHoles)
