@@ -188,6 +188,9 @@ func TestALargeEntryCommitsOnASlowLink(t *testing.T) {
 		{4 << 20, 3_000, 18, true}, // outlasts any suspicion; the timeout grows for six resignations of each voter
 	} {
 		t.Run(fmt.Sprint(tc), func(t *testing.T) {
+			if tc.bytes > 1<<20 && testing.Short() {
+				t.Skip("copying the entry takes seconds under the race detector")
+			}
 			if tc.elections > 9 {
 				longtest.Skip(t)
 			}
