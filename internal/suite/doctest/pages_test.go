@@ -93,9 +93,12 @@ func TestLinks(t *testing.T) {
 func TestREADME(t *testing.T) {
 	text := read(t, "README.md")
 	require.LessOrEqual(t, strings.Count(text, "\n"), 150, "move details from the README to docs/")
+	require.Contains(t, text, "](docs/README.md)")
+
+	index := read(t, "docs/README.md")
 	for _, page := range pages(t) {
-		if page != "README.md" && !strings.Contains(text, "]("+page+")") {
-			t.Errorf("README.md does not link to %s", page)
+		if name := path.Base(page); name != "README.md" && !strings.Contains(index, "]("+name+")") {
+			t.Errorf("docs/README.md does not link to %s", page)
 		}
 	}
 }
