@@ -41,8 +41,8 @@ type DB struct {
 	updated chan struct{}
 	batch   *Batch // since the last Commit, or nil
 
-	gaps   gaps
-	recent recentReads
+	gaps       gaps
+	generation *generation
 }
 
 // Open opens or creates the local copy of a store.
@@ -68,6 +68,8 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		done:    make(chan struct{}),
 		updates: make(chan func()),
 		updated: make(chan struct{}, 1),
+
+		generation: new(generation),
 	}
 	db.gaps.hints = make(chan gap, maxHints)
 	memory.stores.Add(1)
@@ -197,7 +199,7 @@ func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 // value may be modified afterwards. It is safe for concurrent use, and cheaper than View, whose
 // snapshot takes the database's lock twice.
 func (db *DB) Get(key []byte) ([]byte, error) {
-	value, err := db.recent.get(key, func() ([]byte, error) {
+	value, err := db.engine.recent.get(db.generation, key, func() ([]byte, error) {
 		return pebbledb.Query(db.engine.guard, func() ([]byte, error) {
 			r := Reader{from: db.engine.pebble, prefix: db.prefix}
 			value := r.Get(key)
@@ -215,7 +217,7 @@ func (db *DB) Get(key []byte) ([]byte, error) {
 
 // apply shows a batch to readers. It must be called by update.
 func (db *DB) apply(b *Batch) error {
-	return db.recent.write(func() error { return db.engine.apply(b.writes) })
+	return db.generation.write(func() error { return db.engine.apply(b.writes) })
 }
 
 // capture returns the committed state. It must be called through the guard. It fails once the store

@@ -34,6 +34,7 @@ func prefixOf(dirName string) []byte {
 type engine struct {
 	guard  *pebbledb.Guard
 	pebble *pebble.DB
+	recent recentReads
 	fs     storage.FS
 	dir    string
 	users  int // guarded by Memory.mu

@@ -19,7 +19,7 @@ import (
 const minMemtable = 256 << 10
 
 // Memory holds what the stores of a node share: a database, and with it the memtables, the
-// block cache and the file descriptors. Each store gets of these what its load calls for.
+// caches and the file descriptors. Each store gets of these what its load calls for.
 // Nothing is allocated while none is open. Memory is safe for concurrent use.
 //
 // A database per store would isolate their failures, but takes eight descriptors and 256 KiB even
@@ -35,6 +35,7 @@ type Memory struct {
 	shared  *engine        // nil unless it has users
 	own     []*engine      // the open databases that stores keep for themselves
 	cache   *pebble.Cache  // nil unless engines > 0
+	recent  recentReads    // likewise
 	engines int
 }
 
@@ -52,7 +53,9 @@ func sharedDir(fs storage.FS, storeDir string) string {
 func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memtable int64) (*engine, error) {
 	m.engines++
 	if m.engines == 1 {
-		m.cache = pebble.NewCache(m.budget / 6) // Pebble subtracts the memtables
+		recent := m.budget / 256
+		m.recent = newRecentReads(recent)
+		m.cache = pebble.NewCache(m.budget/6 - recent) // Pebble subtracts the memtables
 	}
 	e, err := openEngine(fs, dir, logger, m.cache, memtable)
 	if err != nil {
@@ -60,6 +63,7 @@ func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memta
 		return nil, err
 	}
 	e.users = 1
+	e.recent = m.recent
 	return e, nil
 }
 
@@ -68,6 +72,7 @@ func (m *Memory) noteClosedLocked() {
 	if m.engines == 0 {
 		m.cache.Unref()
 		m.cache = nil
+		m.recent = nil
 	}
 }
 

@@ -232,7 +232,7 @@ func TestLargeDatabaseOfAnEarlierReleaseStays(t *testing.T) {
 	env, f := envOf(t, n.fs, "state/old")
 	e, prefix, err := n.memory.attach(env, 1)
 	require.NoError(t, err)
-	f.DB = &DB{engine: e, prefix: prefix}
+	f.DB = &DB{engine: e, prefix: prefix, generation: new(generation)}
 	require.Equal(t, want, f.mustContent())
 	require.Nil(t, n.memory.shared)
 	require.NoError(t, n.memory.release(e, true))

@@ -6,45 +6,38 @@ import (
 	"sync/atomic"
 )
 
-// A store's recent reads take about 256 KiB at most.
 const (
-	recentSlots = 512
 	recentBytes = 448 // of a key and its value
+	slotBytes   = 640 // at most, with its recentRead and the allocator's rounding
 )
 
 var recentSeed = maphash.MakeSeed()
 
-// recentReads remembers small values that were read since the last write, so that a key that many
-// callers read costs one call into Pebble. It is safe for concurrent use by readers and one writer.
-type recentReads struct {
-	// generation counts the beginnings and ends of writes, so it is odd during one.
-	generation atomic.Uint64
-	slots      [recentSlots]atomic.Pointer[recentRead]
-}
+// recentReads remembers small values that were read since their store's last write, so that a key that many
+// callers read costs one call into Pebble. The stores of a node share it. It is safe for concurrent use.
+type recentReads []atomic.Pointer[recentRead]
 
 type recentRead struct {
+	store      *generation // identifies an open store, without keeping it in memory once it is closed
 	generation uint64
 	key, value []byte
 }
 
-// write calls f, which changes what readers see.
-func (r *recentReads) write(f func() error) error {
-	r.generation.Add(1)
-	defer r.generation.Add(1)
-	return f()
-}
+// newRecentReads returns a cache that takes up to size bytes.
+func newRecentReads(size int64) recentReads { return make(recentReads, max(size/slotBytes, 1)) }
 
-// get returns a key's value, from read unless it is remembered. The value must not be modified.
-func (r *recentReads) get(key []byte, read func() ([]byte, error)) ([]byte, error) {
-	generation := r.generation.Load()
-	slot := &r.slots[maphash.Bytes(recentSeed, key)%recentSlots]
-	if e := slot.Load(); e != nil && e.generation == generation && bytes.Equal(e.key, key) {
+// get returns the value of a store's key, from read unless it is remembered. The value must not be modified.
+func (r recentReads) get(store *generation, key []byte, read func() ([]byte, error)) ([]byte, error) {
+	generation := store.Load()
+	hash := maphash.Bytes(recentSeed, key) ^ maphash.Comparable(recentSeed, store)
+	slot := &r[hash%uint64(len(r))]
+	if e := slot.Load(); e != nil && e.store == store && e.generation == generation && bytes.Equal(e.key, key) {
 		return e.value, nil
 	}
+
 	value, err := read()
-	// If a write has begun meanwhile, no later reader has this generation.
-	if err == nil && generation%2 == 0 && len(key)+len(value) <= recentBytes {
-		slot.Store(&recentRead{generation, key, value})
+	if err == nil && store.unchangedSince(generation) && len(key)+len(value) <= recentBytes {
+		slot.Store(&recentRead{store, generation, key, value})
 	}
 	return value, err
 }

@@ -85,7 +85,7 @@ func (db *DB) Restore(from io.Reader) error {
 	empty := func() error {
 		db.discard()
 		db.gaps.forget()
-		return db.recent.write(func() error { return db.engine.clear(db.prefix) })
+		return db.generation.write(func() error { return db.engine.clear(db.prefix) })
 	}
 	if err := db.update(empty); err != nil {
 		return err
