@@ -292,6 +292,7 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 		if r.Index == MaxDeleted || size >= MaxBytes {
 			r.Status = StatusMore
 			r.Items = []Item{{Key: it.Key}}
+			end = it.Key
 			return false
 		}
 		if it.Expiry != 0 {
@@ -302,6 +303,7 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 		size = size + len(it.Key) + len(it.Value)
 		return true
 	})
+	b.Emptied(itemKey(first), itemsEnd(end), r.Index)
 	t.record()
 	return r, err
 }

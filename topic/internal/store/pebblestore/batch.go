@@ -91,14 +91,17 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 // no bound. The arguments of f are valid until it returns. It may write to the batch, which
 // does not affect the scan.
 //
-// Scan steps over deleted keys until they are compacted, or until a Commit follows a scan that
-// has met many in a row. To consume keys like a queue, it is cheaper to start behind the last one deleted.
+// Scan steps over deleted keys until they are compacted, or until a scan has met many
+// in a row. To consume keys like a queue, it is cheaper to start behind the last one deleted.
 func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 	if r.err != nil || (end != nil && bytes.Compare(first, end) >= 0) {
 		return
 	}
 	r.scanStored(r.stored(first), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })
 }
+
+// Steps returns how many keys, also deleted ones, the reader's scans have passed. A seek counts as several.
+func (r *Reader) Steps() int { return r.steps }
 
 // A Batch holds the writes since the last Commit. Its reads see them. It copies its arguments.
 type Batch struct {
@@ -129,6 +132,14 @@ func (b *Batch) Set(key, value []byte) {
 
 // Delete deletes a key, if it exists.
 func (b *Batch) Delete(key []byte) { b.fail(b.writes.Delete(b.stored(key), nil)) }
+
+// Emptied says that the batch has deleted the n keys of [first, end) one by one. If they are many, Commit
+// steps over them, so that no later scan has to.
+func (b *Batch) Emptied(first, end []byte, n int) {
+	if 2*n >= minGap { // a key and its deletion take a step each
+		b.walked(gap{first: slices.Concat(b.prefix, first), end: b.storedEnd(end)})
+	}
+}
 
 // DeleteRange deletes the keys in [first, end). Each call slows all reads until the next
 // flush, so it is for rare and large deletions.

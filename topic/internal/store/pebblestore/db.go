@@ -183,13 +183,19 @@ func (db *DB) CacheBytes() int {
 // If the database fails, View returns while f may still be running.
 func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 	return pebbledb.Query(db.engine.guard, func() (result T, err error) {
+		seen := db.generation.Load()
 		s, known, err := db.captureWithGaps()
 		if err != nil {
 			return result, err
 		}
 		defer func() { err = errors.Join(err, s.Close()) }()
 		defer contain(&err)
-		r := Reader{from: s, prefix: db.prefix, gaps: known, walked: db.gaps.hint}
+
+		r := Reader{from: s, prefix: db.prefix, gaps: known}
+		r.walked = func(found gap) {
+			db.gaps.hint(found)
+			db.gaps.share(found, db.generation, seen)
+		}
 		result, err = f(&r)
 		return result, r.firstError(err)
 	})
@@ -217,7 +223,10 @@ func (db *DB) Get(key []byte) ([]byte, error) {
 
 // apply shows a batch to readers. It must be called by update.
 func (db *DB) apply(b *Batch) error {
-	return db.generation.write(func() error { return db.engine.apply(b.writes) })
+	return db.generation.write(func() error {
+		db.gaps.show()
+		return db.engine.apply(b.writes)
+	})
 }
 
 // capture returns the committed state. It must be called through the guard. It fails once the store
@@ -261,7 +270,6 @@ func (db *DB) Commit(position []byte) error {
 		if b.err != nil {
 			return b.err
 		}
-		db.gaps.show()
 		if err := db.apply(b); err != nil {
 			return err
 		}

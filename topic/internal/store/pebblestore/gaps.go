@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sort"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -13,7 +14,8 @@ import (
 // Pebble steps over deleted keys until they are compacted, so a program that keeps listing and deleting
 // the first keys of a range would walk all earlier ones each time. A DB therefore remembers long gaps
 // between its keys. A scan that has walked one leaves a hint, the next Commit measures the gap, and later
-// scans seek past it. Gaps are local and in memory, and have no effect on results.
+// scans seek past it. That Commit may never come, so a View also shows the gap to other views until then.
+// Gaps are local and in memory, and have no effect on results.
 const (
 	// minGap is the number of steps from which a gap is remembered. A seek counts as seekSteps.
 	minGap    = 128
@@ -34,6 +36,12 @@ type gapList []gap
 // from returns the index of the first gap that ends after key.
 func (l gapList) from(key []byte) int {
 	return sort.Search(len(l), func(i int) bool { return bytes.Compare(l[i].end, key) > 0 })
+}
+
+// covers reports whether g is within one of the gaps.
+func (l gapList) covers(g gap) bool {
+	i := l.from(g.first)
+	return i < len(l) && bytes.Compare(l[i].first, g.first) <= 0 && bytes.Compare(g.end, l[i].end) <= 0
 }
 
 // with returns l with g, which replaces the gaps that it overlaps. It reuses l.
@@ -61,6 +69,11 @@ type gaps struct {
 	changed bool
 	shown   atomic.Pointer[gapList] // for View; immutable, and replaced before it ceases to be true
 	hints   chan gap                // were empty when a scan walked them
+
+	mu struct { // held to replace shown
+		sync.Mutex
+		shared bool // shown has gaps from share, which fill knows nothing of
+	}
 }
 
 // fill splits the gap in which a key is set, if there is one.
@@ -84,17 +97,38 @@ func (g *gaps) fill(key []byte) {
 
 func keyAfter(key []byte) []byte { return slices.Concat(key, []byte{0}) }
 
+// show replaces the gaps that views use by the pending ones.
 func (g *gaps) show() {
-	if g.changed {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	if g.changed || g.mu.shared {
 		g.changed = false
+		g.mu.shared = false
 		g.shown.Store(new(slices.Clone(g.pending)))
 	}
 }
 
 func (g *gaps) forget() {
 	g.pending = nil
-	g.changed = false
-	g.shown.Store(nil)
+	g.changed = true
+	g.show()
+}
+
+// share shows other views a gap that one has walked in the generation seen. It is safe for concurrent use.
+// A write withdraws the gap by calling show, after it has advanced the generation and before it sets a key.
+func (g *gaps) share(walked gap, store *generation, seen uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	var known gapList
+	if shown := g.shown.Load(); shown != nil {
+		known = *shown
+	}
+	if store.unchangedSince(seen) && !known.covers(walked) {
+		g.mu.shared = true
+		g.shown.Store(new(slices.Clone(known).with(walked)))
+	}
 }
 
 // hint passes on a gap that a scan has walked, unless too many are waiting. It is safe for concurrent use.

@@ -164,3 +164,44 @@ func TestAViewSeesAKeyThatMovesThroughGaps(t *testing.T) {
 	done.Store(true)
 	viewers.Wait()
 }
+
+func TestAStoreWithoutWritesWalksAGapOnce(t *testing.T) {
+	f := open(t, simfs.New(1))
+	defer f.Close()
+	all := numbered("k", 0, 1000)
+	f.change(all[500:501], all)
+	f.commit()
+
+	_, steps := f.list("a", "z", 10)
+	require.Greater(t, steps, len(all))
+	keys, steps := f.list("a", "z", 10)
+	require.Equal(t, all[500:501], keys)
+	require.Less(t, steps, minGap)
+
+	for len(f.gaps.hints) > 0 { // as if there had been too many
+		<-f.gaps.hints
+	}
+	f.change(all[501:502], nil)
+	f.commit()
+	keys, _ = f.list("a", "z", 10)
+	require.Equal(t, all[500:502], keys)
+}
+
+func TestAViewThatACommitOvertookSharesNoGap(t *testing.T) {
+	f := open(t, simfs.New(1))
+	defer f.Close()
+	all := numbered("k", 0, 1000)
+	f.change(nil, all)
+	f.commit()
+
+	f.change(all[500:501], nil)
+	keys, err := View(f.DB, func(r *Reader) ([]string, error) {
+		err := f.Commit([]byte{2})
+		return list(r, "a", "z", 10), err
+	})
+	require.NoError(t, err)
+	require.Empty(t, keys)
+
+	keys, _ = f.list("a", "z", 10)
+	require.Equal(t, all[500:501], keys)
+}
