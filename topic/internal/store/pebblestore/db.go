@@ -1,7 +1,8 @@
 // Package pebblestore keeps the state of a [stores.Store] in Pebble.
 //
 // A store embeds a [DB], which has all its methods but Apply, Query and Run. Apply calls
-// [Update] or [DB.Write], and the others call [View]. Keys that begin with a zero byte are reserved.
+// [Update] or [DB.Write], and the others call [View]. Keys that begin with a zero byte are local:
+// snapshots leave them out, and Restore deletes them. A store may keep derived data under [LocalKey].
 //
 // The stores of a node share one Pebble database; see [Memory]. If that fails, they all stop and
 // are opened again. It has no write-ahead log, because each store's topic is one. A crash
@@ -80,6 +81,9 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 	})
 	return db, nil
 }
+
+// LocalKey returns the local key with a name, which must not begin with 'p', like that of the position.
+func LocalKey(name []byte) []byte { return append([]byte{0}, name...) }
 
 // Damaged returns an error that makes the node rebuild the store.
 func Damaged(format string, args ...any) error {

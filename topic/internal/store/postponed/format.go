@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
 // Formats, from cluster version 5, in the notation of package lease. A size in parentheses
@@ -23,6 +24,12 @@ import (
 //
 //	key       't' | partition(4) | shelf(8) | due(8) | offset(8)
 //	value     parks | attempts | body
+//
+// The index is in local keys, which no other replica or release reads. Another layout needs other letters.
+//
+//	0 | 'i'                                                            the position at which it was complete
+//	0 | 't' | partition(4) | shelf(8)                                  due of the cursor at the last trim
+//	0 | 't' | partition(4) | shelf(8) | bucket(8) | offset(8) | due(8) nothing
 const version = 1
 
 var errMalformed = raftlog.Refused(errors.New("queue: malformed data of postponed tasks"))
@@ -119,6 +126,10 @@ func taskKey(partition uint32, shelf uint64, s queuestate.Slot) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(shelfKey(partition, shelf), uint64(s.Due)), uint64(s.Offset))
 }
 
+func shelfOf(key []byte) (partition uint32, shelf uint64) {
+	return binary.BigEndian.Uint32(key[1:]), binary.BigEndian.Uint64(key[5:])
+}
+
 func slotOf(key []byte) queuestate.Slot {
 	return queuestate.Slot{
 		Due:    queuestate.Millis(binary.BigEndian.Uint64(key[13:])),
@@ -129,4 +140,29 @@ func slotOf(key []byte) queuestate.Slot {
 // afterCursor returns the least key of the tasks that a queue has not read back yet.
 func afterCursor(partition uint32, s queuestate.Shelf) []byte {
 	return append(taskKey(partition, s.ID, s.Cursor), 0)
+}
+
+var indexedKey = pebblestore.LocalKey([]byte{'i'})
+
+// indexKey returns the least key of a shelf's index.
+func indexKey(partition uint32, shelf uint64) []byte {
+	return pebblestore.LocalKey(shelfKey(partition, shelf))
+}
+
+func entryKey(partition uint32, shelf uint64, bucket queuestate.Millis, s queuestate.Slot) []byte {
+	key := binary.BigEndian.AppendUint64(indexKey(partition, shelf), uint64(bucket))
+	key = binary.BigEndian.AppendUint64(key, uint64(s.Offset))
+	return binary.BigEndian.AppendUint64(key, uint64(s.Due))
+}
+
+func entryOf(key []byte) (bucket queuestate.Millis, _ queuestate.Slot) {
+	return queuestate.Millis(binary.BigEndian.Uint64(key[14:])), queuestate.Slot{
+		Offset: storage.Offset(binary.BigEndian.Uint64(key[22:])),
+		Due:    queuestate.Millis(binary.BigEndian.Uint64(key[30:])),
+	}
+}
+
+// firstEntry is like afterCursor for the index.
+func firstEntry(partition uint32, s queuestate.Shelf) []byte {
+	return entryKey(partition, s.ID, s.Cursor.Due, queuestate.Slot{})
 }

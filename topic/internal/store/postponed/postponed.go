@@ -15,11 +15,14 @@ import (
 	"encoding/hex"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
@@ -77,14 +80,26 @@ func Kind(memory *pebblestore.Memory) stores.Kind {
 			if err != nil {
 				return nil, err
 			}
-			return &store{db, env}, nil
+
+			s := &store{DB: db, env: env}
+			if err := s.checkIndex(); err != nil {
+				_ = db.Close() // err is the cause
+				return nil, err
+			}
+			return s, nil
 		},
 	}
 }
 
 type store struct {
 	*pebblestore.DB
-	env stores.Env
+	env     stores.Env
+	indexed atomic.Bool // every committed task is in the index
+
+	mu struct { // held to update or commit, because the backfill does so too
+		shortage.Mutex
+		uncommitted bool // commands were applied since the last Commit
+	}
 }
 
 func (s *store) Apply(e rsm.Entry) ([]byte, error) {
@@ -92,12 +107,20 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	if malformed != nil {
 		return nil, nil
 	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.uncommitted = true
+
 	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
 		for _, t := range c.tasks {
 			b.Set(taskKey(c.partition, c.shelves[0].ID, t.Slot), append(queuestate.AppendUints(nil, c.parks, uint64(t.Attempts)), t.Body...))
 		}
-		if c.op != opPut {
-			trim(b, c)
+		if c.op == opPut {
+			addToIndex(b, c.partition, c.shelves[0].ID, c.tasks)
+		} else {
+			trimIndex(b, c)
+			trim(b, c, shelfKey, afterCursor)
 		}
 		if c.op == opRewind {
 			b.Scan(shelfKey(c.partition, 0), shelfKey(c.partition+1, 0), func(key, value []byte) bool {
@@ -112,14 +135,15 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 }
 
 // trim deletes a partition's tasks, except those after each queue's cursor and those of queues that
-// first stored a task after c was made.
-func trim(b *pebblestore.Batch, c command) {
-	from := shelfKey(c.partition, 0)
+// first stored a task after c was made. It also serves their index: start returns the least key of a shelf,
+// and kept the least that stays.
+func trim(b *pebblestore.Batch, c command, start func(uint32, uint64) []byte, kept func(uint32, queuestate.Shelf) []byte) {
+	from := start(c.partition, 0)
 	for _, s := range c.shelves {
-		b.DeleteRange(from, afterCursor(c.partition, s))
-		from = shelfKey(c.partition, s.ID+1)
+		b.DeleteRange(from, kept(c.partition, s))
+		from = start(c.partition, s.ID+1)
 	}
-	if end := shelfKey(c.partition, c.parks+1); !slices.Equal(from, end) {
+	if end := start(c.partition, c.parks+1); !slices.Equal(from, end) {
 		b.DeleteRange(from, end)
 	}
 }
@@ -156,8 +180,12 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 
 // Run deletes the store once its topic is permanently deleted. Until then, it keeps the store's
 // replica count at the topic's: the store has the only copy of some records, and must not keep a
-// cluster from shrinking.
+// cluster from shrinking. It also completes the index.
 func (s *store) Run(ctx context.Context) {
+	var indexing sync.WaitGroup
+	defer indexing.Wait()
+	indexing.Go(func() { s.backfill(ctx) })
+
 	var owner ext.Partition
 	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
 	if err != nil || copy(owner.Incarnation[:], id) != len(owner.Incarnation) {

@@ -123,6 +123,10 @@ func TestSearchContinuesAtItsCursor(t *testing.T) {
 		require.NoError(t, err)
 		return fmt.Sprintf("%x", response)
 	}
+	require.Equal(t, []string{"01f29a0ca59c01", "000000"}, []string{next(), next()})
+
+	s.(*store).indexed.Store(false)
+	q.Shelf.Cursor = task(1).Slot
 	require.Equal(t, []string{"00ca9a0ca19c01", "01f29a0ca59c01", "000000"}, []string{next(), next(), next()})
 }
 

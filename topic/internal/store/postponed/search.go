@@ -15,8 +15,10 @@ import (
 //	response  found(1) | slot
 const searchTag = 2
 
-// searchKeys bounds the tasks that one Search examines.
-const searchKeys = 20_000
+const (
+	searchKeys = 20_000 // bounds the tasks that one Search examines
+	nearbyKeys = 32     // tasks that cost about as much to read as one offset does to look up
+)
 
 // A Search looks for the first task with one of some offsets among those that follow a queue's read cursor.
 type Search struct {
@@ -57,20 +59,40 @@ func ReadFound(b []byte) (found bool, at queuestate.Slot, _ error) {
 }
 
 func (s *store) search(q Search) ([]byte, error) {
+	indexed := s.indexed.Load() // before the view, which then has the whole index
 	return pebblestore.View(s.DB, func(r *pebblestore.Reader) ([]byte, error) {
-		var stop queuestate.Slot
-		found := false
-		n := 0
-		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, _ []byte) bool {
-			at := slotOf(key)
-			_, found = slices.BinarySearch(q.Offsets, at.Offset)
-			n++
-			if found || n == searchKeys {
-				stop = at
-				return false
-			}
-			return true
-		})
-		return stop.Append(codec.AppendBool(nil, found)), nil
+		found, at := find(r, q, indexed)
+		return at.Append(codec.AppendBool(nil, found)), nil
 	})
+}
+
+// find returns the results of ReadFound.
+func find(r *pebblestore.Reader, q Search, indexed bool) (bool, queuestate.Slot) {
+	if !indexed {
+		return scan(r, q, searchKeys)
+	}
+
+	// A caller with several offsets repeats its search after each match. Looking all of them up each
+	// time would take quadratic work, while tasks that were postponed together are close to each other.
+	if len(q.Offsets) > 1 {
+		if found, at := scan(r, q, min(nearbyKeys*len(q.Offsets), searchKeys)); found {
+			return true, at
+		}
+	}
+	return lookUp(r, q)
+}
+
+// scan answers a search by reading up to limit tasks.
+func scan(r *pebblestore.Reader, q Search, limit int) (found bool, stop queuestate.Slot) {
+	r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, _ []byte) bool {
+		at := slotOf(key)
+		_, found = slices.BinarySearch(q.Offsets, at.Offset)
+		limit--
+		if found || limit == 0 {
+			stop = at
+			return false
+		}
+		return true
+	})
+	return found, stop
 }
