@@ -47,8 +47,7 @@ func (q *Queue) setPaused(ctx context.Context, kind queuestate.Kind) error {
 // It returns false if the queue has no such job: it was settled, has failed for the last time, or
 // was never produced. After an error with the outcome Unknown, the job may have been canceled.
 //
-// Finding a job that was postponed to disk takes time in proportion to the number of those. A
-// partition remembers up to 65,536 canceled jobs that are on disk or were never delivered, each
+// A partition remembers up to 65,536 canceled jobs that are on disk or were never delivered, each
 // until its turn comes, and refuses to cancel more.
 //
 // It needs cluster version 6. Errors include ErrNotFound, *metastore.InvalidError and
