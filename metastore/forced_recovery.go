@@ -1,6 +1,7 @@
 package metastore
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -151,7 +152,7 @@ func (c recovery) check() error {
 		}
 	}
 
-	if !slices.IsSortedFunc(c.Forced, func(a, b ForcedGroup) int { return int(a.Group) - int(b.Group) }) || !slices.IsSorted(c.Lost) {
+	if !slices.IsSortedFunc(c.Forced, func(a, b ForcedGroup) int { return cmp.Compare(a.Group, b.Group) }) || !slices.IsSorted(c.Lost) {
 		return invalid("Recovery.Forced", len(c.Forced), "group IDs in ascending order")
 	}
 	return nil

@@ -170,3 +170,17 @@ func randomRecovery(r *rand.Rand, c *catalog, epoch uint64) recovery {
 	}
 	return cmd
 }
+
+// The epoch is in the high bits of an ID, which an int may not have.
+func TestRecoveryOrdersGroupsOfDifferentEpochs(t *testing.T) {
+	for _, epoch := range []uint64{1, maxEpoch} {
+		earlier := ForcedGroup{9, 12}
+		later := ForcedGroup{raftlog.GroupID(makeID(epoch, 2)), 13}
+		c := goldenRecovery()
+
+		c.Forced = []ForcedGroup{earlier, later}
+		require.NoError(t, c.check())
+		c.Forced = []ForcedGroup{later, earlier}
+		require.Error(t, c.check())
+	}
+}
