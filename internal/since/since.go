@@ -85,6 +85,8 @@ const (
 	CheckedDepartures = 8 // a decommission starts only if the members are still as its plan saw them
 	Disposal          = 8 // members whose disks are disposable
 	LeaderBalance     = 8 // changing a partition's preferred leader
+	ClockSetbacks     = 8 // cluster time knows how far clocks went back, and continues through a restore
+	ExpiryChecks      = 8 // key-value commands that stop at a key whose TTL has passed
 	FreeSpace         = 8 // moves take account of the members' disks
 	FencedCommands    = 8 // state machines refuse the commands of a deposed leader
 	StateLoads        = 8 // loading existing state into an empty state machine
