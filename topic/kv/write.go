@@ -56,7 +56,7 @@ func (s *Store) DeletePrefix(ctx context.Context, prefix string) (deleted int, _
 		return 0, err
 	}
 	for c := (kvstate.Command{Type: kvstate.CommandDeleteRange, First: prefix, End: prefixEnd(prefix)}); ; {
-		r, err := s.propose(ctx, c)
+		r, err := s.proposeChecked(ctx, c)
 		if err != nil && deleted > 0 {
 			err = raftlog.Unknown(wire.WithoutOutcome(err))
 		}
@@ -168,10 +168,7 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 	if size > MaxCommitSize {
 		return 0, invalid.Field("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))
 	}
-	if err := s.checkExpiry(ctx, c.Ops); err != nil {
-		return 0, err
-	}
-	r, err := s.propose(ctx, c)
+	r, err := s.proposeChecked(ctx, c)
 	if r.Status != kvstate.StatusConflict {
 		return Revision(r.Revision), err
 	}

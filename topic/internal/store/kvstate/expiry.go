@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/clustertime"
+	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
 const (
@@ -59,7 +60,8 @@ func (s *store) Run(ctx context.Context) {
 	}
 }
 
-var errExpiring = raftlog.Retry(errors.New("kv: the key has expired while the store was down, and is about to be deleted"))
+// ErrExpiring means that a call has to wait for the removal of a key.
+var ErrExpiring = raftlog.Retry(errors.New("kv: the key has expired while the store was down, and is about to be deleted"))
 
 // checkExpiry returns an error if one of the items may have expired while the store was down. Only a command
 // makes a key absent, so such a key can be reported neither way. In a running store, that is brief, and the key
@@ -80,7 +82,43 @@ func (s *store) checkExpiry(items []Item) error {
 	case inDoubt:
 		return clustertime.ErrInDoubt
 	}
-	return errExpiring
+	return ErrExpiring
+}
+
+// findOverdue returns the first key that stops a command by Command.Checked, or nil.
+func (s *store) findOverdue(c Command, now int64) ([]Item, error) {
+	passed := func(expiry int64) bool { return expiry != 0 && expiry <= now }
+	if !c.Checked || !passed(s.meta.nextExpiry) {
+		return nil, nil
+	}
+
+	if c.Type == CommandCommit {
+		if err := s.versions.load(s.DB, c.Ops); err != nil {
+			return nil, err
+		}
+		for _, op := range c.Ops {
+			if v := s.versions.byKey[op.Key]; op.Conditional && passed(v.expiry) {
+				return []Item{{Key: op.Key, Revision: v.revision}}, nil
+			}
+		}
+		return nil, nil
+	}
+
+	// A view would lack the commands since the last Commit.
+	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) (found []Item, err error) {
+		var keys, size int
+		b.Scan(itemKey(c.First), itemsEnd(c.End), func(key, stored []byte) bool {
+			var it Item
+			it, err = storedItem(string(key[1:]), stored)
+			if passed(it.Expiry) {
+				found = []Item{{Key: it.Key, Revision: it.Revision}}
+			}
+			keys++
+			size += len(it.Key) + len(it.Value)
+			return err == nil && found == nil && keys < MaxDeleted && size < MaxBytes
+		})
+		return found, err
+	})
 }
 
 // proposeExpiry proposes to delete the named keys and those that are due, and reports whether there

@@ -19,6 +19,8 @@ import (
 //	response  status(1) | revision | index | items
 //	item      action(1) | revision | expiry | key | value
 //
+// From cluster version 8, types 1 and 5 may have the bit 0x80, for Command.Checked.
+//
 // A command's result is a response. The database has these keys:
 //
 //	'a'                    version(1) | revision | time; from cluster version 7
@@ -91,6 +93,9 @@ const (
 	CommandAge CommandType = 6
 )
 
+// checkedBit marks the type of a command that is Checked.
+const checkedBit = 0x80
+
 // A Command is an entry of a store's log.
 type Command struct {
 	Type         CommandType
@@ -98,6 +103,10 @@ type Command struct {
 	Ops          []Op
 	Now          int64
 	First, End   string // an empty End is no bound
+
+	// Checked makes a CommandCommit or CommandDeleteRange end with StatusOverdue, and no effect, if its result
+	// depends on a key whose TTL has passed at the command's time. It needs cluster version 8.
+	Checked bool
 }
 
 // Encode returns the command's bytes.
@@ -106,7 +115,11 @@ func (c Command) Encode() []byte {
 	for _, op := range c.Ops {
 		size += 24 + len(op.Key) + len(op.Value)
 	}
-	b := appendUvarints(append(make([]byte, 0, size), version, byte(c.Type)), c.HistoryBytes, uint64(len(c.Ops)))
+	kind := byte(c.Type)
+	if c.Checked {
+		kind |= checkedBit
+	}
+	b := appendUvarints(append(make([]byte, 0, size), version, kind), c.HistoryBytes, uint64(len(c.Ops)))
 	for _, op := range c.Ops {
 		b = appendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
 		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
@@ -124,6 +137,10 @@ func decodeCommand(b []byte) (Command, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	c := Command{Type: CommandType(d.Byte()), HistoryBytes: d.UvarintMax(MaxHistory)}
+	if c.Type == CommandCommit|checkedBit || c.Type == CommandDeleteRange|checkedBit {
+		c.Type &^= checkedBit
+		c.Checked = true
+	}
 	if c.Type < CommandCommit || c.Type > CommandAge || (c.Type == CommandConfigure && c.HistoryBytes < MinHistory) {
 		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
 	}
@@ -214,6 +231,7 @@ const (
 	StatusCompacted               // Revision is the oldest that a watch can start after
 	StatusUnknown                 // the store never had the requested revision; Revision is its current one
 	StatusMalformed
+	StatusOverdue // see Command.Checked; the item has the key and its revision
 )
 
 // A Response answers a command or a request.
@@ -248,7 +266,7 @@ func (r Response) encode() []byte {
 func DecodeResponse(b []byte) (Response, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	r := Response{Status(d.Byte()), d.Uvarint(), int(d.UvarintMax(MaxDeleted)), readItems(&d)}
-	if r.Status > StatusMalformed {
+	if r.Status > StatusOverdue {
 		d.Failf("status %d", r.Status)
 	}
 	return r, d.End()

@@ -174,6 +174,10 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	}
 
 	t := change{s: s, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
+	if overdue, err := s.findOverdue(c, t.now); err != nil || overdue != nil {
+		return Response{Status: StatusOverdue, Items: overdue}.encode(), err
+	}
+
 	var r Response
 	switch c.Type {
 	case CommandCommit:

@@ -165,7 +165,9 @@ func FuzzFormats(f *testing.F) {
 	require.Equal(f, "01050000000000020161026263", hex.EncodeToString(getMany))
 	age, mark := Command{Type: CommandAge, Now: 300}.Encode(), ageMark{5, 300}.encode()
 	require.Equal(f, "01060000ac02 0105ac02", fmt.Sprintf("%x %x", age, mark))
-	for _, data := range [][]byte{command, age, mark, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
+	checked := Command{Type: CommandDeleteRange, First: "a", End: "b", Checked: true}.Encode()
+	require.Equal(f, "0185000001610162", hex.EncodeToString(checked))
+	for _, data := range [][]byte{command, checked, age, mark, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
 		f.Add(data)
 	}
 	offset := storage.Offset(4)

@@ -22,3 +22,8 @@ func (h *Handle) Require(ctx context.Context, version uint64) error {
 	}
 	return meta.Require(version)
 }
+
+// Supports reports whether the cluster is known to have a version. It does not block.
+func (r *Reference) Supports(version uint64) bool {
+	return r.handle.Load().service.env.Meta.ClusterVersion() >= version
+}
