@@ -2,7 +2,6 @@ package topic
 
 import (
 	"context"
-	"math"
 	"slices"
 
 	"github.com/stelelog/stele/internal/since"
@@ -10,7 +9,6 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/hold"
 	"github.com/stelelog/stele/topic/internal/partition"
@@ -140,11 +138,7 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 	}
 
 	records := m.builders.GetRecords()
-	now := r.now().UnixMilli()
-	if _, steady := r.part.Config().Clock.(clustertime.Steady); steady {
-		now = math.MaxInt64 // deadlines count from append times, so an earlier time would shorten them
-	}
-	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), now, records)
+	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), r.part.Cutoff, records)
 	m.builders.PutRecords(records)
 	if err != nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -220,6 +221,12 @@ func (c *chain) readFrame(version byte, kind frameKind, d *codec.Decoder) (accep
 			d.Failf("a setting of version 3 in version %d", version)
 		}
 		return func() error { return c.begin(h) }
+
+	case frameClocks:
+		c.follow(d, frameKey{kind: kind})
+		if err := clustertime.CheckPast(d.Rest()); err != nil {
+			d.Failf("%v", err)
+		}
 
 	case frameGroup:
 		g := readGroup(d)

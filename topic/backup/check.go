@@ -95,7 +95,10 @@ func (r *restore) checkLast(ctx context.Context, c *chain) error {
 		}
 	}
 	r.last = &c.trailer
-	return r.checkState(ctx, c)
+	if err := r.checkState(ctx, c); err != nil {
+		return err
+	}
+	return r.inheritClocks(ctx, c) // already now, because loads keep message IDs by their age
 }
 
 // wants reports whether a topic is to be restored.

@@ -130,6 +130,9 @@ func (c *cutter) writeHead(b *writer) error {
 	if slices.ContainsFunc(c.frames, func(f frame) bool { return f.kind == frameLedgers }) {
 		b.out.version = version4
 	}
+	if c.clocks != nil {
+		b.out.version = version5
+	}
 	err := b.out.write(frameHeader, b.header.encode())
 	for i := 0; i < len(c.frames) && err == nil; i++ {
 		err = b.out.write(c.frames[i].kind, c.frames[i].body)
@@ -144,6 +147,7 @@ func (c *cutter) cut(ctx context.Context) error {
 	}
 
 	writers := []func(context.Context) error{
+		c.writeClocks,
 		c.writeGroups,
 		c.writeQueues,
 		c.writeRedrives,

@@ -15,14 +15,15 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
-// An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 11, 10, 6 and 7, in
+// An archive is a preamble and frames: the header, the state (kinds 12, 2, 5, 9, 11, 10, 6 and 7, in
 // this order), the batches, the loss if there is any, and the end. Version 1, which is
 // written below cluster version 5, has only kinds 1 to 4. Version 3 has setting 18 or 19, and
 // is written only from cluster version 6. Version 4 has kind 11, and is written only from
-// cluster version 7. Fixed-size integers are little-endian.
+// cluster version 7. Version 5 has kind 12, and is written only from cluster version 8.
+// Fixed-size integers are little-endian.
 //
 //	preamble    0    8  "STELEBAK"
-//	            8    1  version   1 to 4
+//	            8    1  version   1 to 5
 //
 //	frame       0    4  n         size of the body, at most 32 MiB
 //	            4    1  kind
@@ -56,6 +57,7 @@ import (
 //	10 marks   topic | partition | list of scheduler's topic | epoch | sequence of its last record
 //	11 ledgers topic | partition | list of dead-letter topic | channel | ledger of package copystate,
 //	           with epoch 0; in place of kind 9 if letters were discarded, or redriven out of turn
+//	12 clocks  how the cluster's clocks were set, if they were: a line of package clustertime
 //
 // Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
 // 6 and 9 to 11 are sorted by their leading fields. Only the state of a chain's last archive is
@@ -69,6 +71,7 @@ const (
 	version2 = 2
 	version3 = 3
 	version4 = 4
+	version5 = 5
 	maxBody  = 32 << 20
 )
 
@@ -87,6 +90,7 @@ const (
 	frameRedrive     frameKind = 9
 	frameScheduled   frameKind = 10
 	frameLedgers     frameKind = 11
+	frameClocks      frameKind = 12
 )
 
 // frameOrder lists the kinds of each version in the order in which they appear.
@@ -94,8 +98,11 @@ var frameOrder = map[byte][]frameKind{
 	version1: {frameHeader, frameGroup, frameBatches, frameEnd},
 	version2: orderWithState,
 	version3: orderWithState,
-	version4: slices.Insert(slices.Clone(orderWithState), slices.Index(orderWithState, frameRedrive)+1, frameLedgers),
+	version4: orderWithLedgers,
+	version5: slices.Insert(slices.Clone(orderWithLedgers), 1, frameClocks),
 }
+
+var orderWithLedgers = slices.Insert(slices.Clone(orderWithState), slices.Index(orderWithState, frameRedrive)+1, frameLedgers)
 
 var orderWithState = []frameKind{
 	frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment,

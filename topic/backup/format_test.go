@@ -126,6 +126,22 @@ func TestGoldenArchiveWithLedgers(t *testing.T) {
 	}
 }
 
+func TestGoldenArchiveWithClocks(t *testing.T) {
+	clocks := frame{frameClocks, []byte{1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 100, 14, 0}} // one step
+	with := func(more ...frame) []frame { return slices.Insert(stateFrames(), 1, more...) }
+	_, err := Verify(bytes.NewReader(golden(t, "clocks.v5", encodeVersion(version5, with(clocks)))))
+	require.NoError(t, err)
+
+	for _, archive := range [][]byte{
+		encodeVersion(version4, with(clocks)),
+		encodeVersion(version5, with(clocks, clocks)),
+		encodeVersion(version5, with(frame{frameClocks, clocks.body[:5]})),
+	} {
+		_, err = Verify(bytes.NewReader(archive))
+		require.ErrorIs(t, err, ErrCorrupt)
+	}
+}
+
 func TestGoldenArchiveWithState(t *testing.T) {
 	archive := golden(t, "archive.v2", encodeVersion(version2, stateFrames()))
 	synctest.Test(t, func(t *testing.T) {

@@ -167,6 +167,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 
 	steps := []func(context.Context) error{
 		r.finishPartitions,
+		r.restoreClocks,
 		r.restoreSettings,
 		r.restoreUndelivered,
 		r.restoreQueues,

@@ -65,9 +65,11 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 	}
 	c.writer = &writer{
 		cluster:  s.cluster,
-		header:   newHeader(s.Time.Now()),
 		restarts: map[string]bool{},
 		exclude:  cfg.Exclude,
+	}
+	if err := c.startHeader(ctx); err != nil {
+		return nil, err
 	}
 	if !cfg.Base {
 		c.writer.since = c.since

@@ -89,11 +89,14 @@ type writer struct {
 	topics  []metastore.Topic // sorted by name
 	copies  []*partitionCopy  // by topic and partition
 	header  header
+	clocks  []byte  // the body of frameClocks, or nil
 	trailer trailer // advances with the copy
 }
 
 func (b *writer) run(ctx context.Context) error {
-	b.header = newHeader(b.Clock.Now())
+	if err := b.startHeader(ctx); err != nil {
+		return err
+	}
 	if err := b.plan(ctx); err != nil {
 		return err
 	}

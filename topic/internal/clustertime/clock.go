@@ -46,7 +46,8 @@ type Clock struct {
 	env     *local.Env
 	current atomic.Pointer[anchor] // nil until the time is known
 	asked   atomic.Pointer[anchor] // on a client, the last result of ask
-	tried   chan struct{}          // closed when the time is known, or has not been for patience
+	past    atomic.Pointer[cachedPast]
+	tried   chan struct{} // closed when the time is known, or has not been for patience
 }
 
 // New returns a node's clock. A member must call Run.
@@ -57,6 +58,15 @@ func New(env *local.Env) *Clock {
 // Read returns the time. The result is false on a client, below cluster version 3, and for a
 // moment after a start. c may be nil.
 func (c *Clock) Read() (Reading, bool) {
+	r, ok := c.present()
+	if ok {
+		r.line = r.line.with(c.lastRestore())
+	}
+	return r, ok
+}
+
+// present is Read for callers that need no ages. It never reads the metadata.
+func (c *Clock) present() (Reading, bool) {
 	if c == nil {
 		return Reading{}, false
 	}
@@ -69,7 +79,7 @@ func (c *Clock) Read() (Reading, bool) {
 
 // Now returns the append time for a batch: Reading.Stamp, or the local time if there is no reading.
 func (c *Clock) Now() time.Time {
-	if r, ok := c.Read(); ok {
+	if r, ok := c.present(); ok {
 		return r.Stamp()
 	}
 	return c.Clock.Now()
@@ -85,19 +95,10 @@ func (c *Clock) Cutoff(age time.Duration) int64 {
 
 // Disagreement is Reading.Disagreement, or "" without a reading.
 func (c *Clock) Disagreement() string {
-	if r, ok := c.Read(); ok {
+	if r, ok := c.present(); ok {
 		return r.Disagreement()
 	}
 	return ""
-}
-
-// InDoubt is Reading.InDoubt, also on a client. It is false if the time is not known.
-func (c *Clock) InDoubt(ctx context.Context) bool {
-	if c == nil || !c.shares() {
-		return false
-	}
-	r, err := c.Fetch(ctx)
-	return err == nil && r.InDoubt()
 }
 
 // Await waits until the node has had its chance to learn the time, which normally takes a round
@@ -156,10 +157,15 @@ func (c *Clock) shares() bool { return c.env.Meta.ClusterVersion() >= since.Clus
 // lineOf returns the current line of a topic's store, or of the cluster if topic is empty. It
 // returns nil if that is not known.
 func (c *Clock) lineOf(topic string) *line {
-	l := c.current.Load().lineAt(monotonic())
-	if l == nil || topic == "" {
+	r, ok := c.Read()
+	if !ok {
+		return nil
+	}
+	l := &r.line
+	if topic == "" {
 		return l
 	}
+
 	ahead, err := c.ahead(topic)
 	if err != nil {
 		return nil
@@ -174,15 +180,12 @@ func (c *Clock) Serve(request []byte) ([]byte, error) {
 	if len(request) == 0 {
 		return response, nil
 	}
-	topic, holds, err := decodeRequest(request)
+	topic, format, err := decodeRequest(request)
 	if err != nil {
 		return nil, raftlog.Refused(err)
 	}
 	if l := c.lineOf(topic); l != nil {
-		if !holds {
-			l.hold = 0
-			l.floor = 0
-		}
+		l.limit(format)
 		response = l.append(response)
 	}
 	return response, nil

@@ -16,11 +16,12 @@ func TestNothingIsOldBeforeTheTimeIsKnown(t *testing.T) {
 }
 
 func TestClientsOfOlderReleasesGetNoHold(t *testing.T) {
-	c := New(&local.Env{Clock: clock.System()})
-	c.current.Store(&anchor{line{steady: span{epoch, epoch}, hold: maxTime}, monotonic()})
-	for holds, want := range map[bool]byte{false: version, true: withHold} {
-		response, err := c.Serve(append(appendVersion(nil, holds), 0))
+	for _, format := range []byte{version, withHold, withSetback} {
+		c := New(&local.Env{Clock: clock.System()})
+		c.current.Store(&anchor{line{steady: span{epoch, epoch}, hold: maxTime, setback: day, restored: 1}, monotonic()})
+		c.past.Store(new(cachedPast))
+		response, err := c.Serve([]byte{format, 0})
 		require.NoError(t, err)
-		require.Equal(t, want, response[len(wire.EncodeClock(time.Time{}))])
+		require.Equal(t, format, response[len(wire.EncodeClock(time.Time{}))])
 	}
 }

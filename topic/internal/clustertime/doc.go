@@ -2,6 +2,17 @@
 // with it: TTLs, delays, retention ages, deduplication windows and grace periods. Leases are not;
 // they trust no wall clock at all.
 //
+// # The rule
+//
+// A duration counts the time for which the cluster has run, by monotonic clocks, plus its downtime.
+// Setting the clocks changes only the time of day. Downtime is how far the clocks at a start are past
+// the last time that the cluster saved, and a restore is a start from the time of its backup. Clocks
+// that are behind that time add nothing. Either they or the saved time were wrong, so until they pass
+// it or are known to be synchronized, an outage in which they may have been set forward again counts
+// without that difference, and not at all if the difference exceeds a week.
+//
+// # Two times
+//
 // The cluster has two times:
 //
 //	steady  advances with the monotonic clocks, and by the time that the whole cluster was down
@@ -33,7 +44,7 @@
 // did. [Timers] ends the new ones on time in either case.
 //
 // A clock that is behind the checkpoint at a start has not been set, and the line runs on without it;
-// see resume.go.
+// see resume.go. restore.go carries the line through a backup.
 //
 // Run is the package's only lasting goroutine.
 package clustertime

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -16,7 +17,7 @@ import (
 //
 //	line      version(1) | revision | shared(1) | agreed(1) | alone(1) | spread |
 //	          earliest steady time | latest steady time | lag | count | { at | by | doubt }... |
-//	          in version 2, hold | floor
+//	          from version 2, hold | floor | in version 3, setback | restored
 //	request   address (zero) | version(1) | topic
 //	response  the node's clock, in Unix ms (8) | line, if it has one
 //
@@ -24,19 +25,22 @@ import (
 // of the cluster if the topic is empty. Older releases send the address alone and get the clock
 // alone, and ignore the rest of a request.
 //
-// Version 2 needs cluster version 7. A line has it only if its fields are not 0, and in a response only if the
-// request has it, since clients can be of older releases.
+// Versions 2 and 3 need cluster versions 7 and 8. A line has the lowest that holds its fields, and in a response
+// at most that of the request, since clients can be of older releases.
 //
 // From cluster version 6, the metadata has these settings:
 //
 //	stele.time       the checkpoint: a line
 //	stele.time/HASH  how far a restored store is ahead of steady time, as decimal ms; HASH is the
 //	                 SHA-256 of its topic's name, in hex
+//	stele.time.past  from cluster version 8, what the last restore adds to the line: a line; see restore.go
 const (
-	version    = 1
-	withHold   = 2
-	settingKey = "stele.time"
-	clockSize  = 8
+	version     = 1
+	withHold    = 2
+	withSetback = 3
+	pastKey     = "stele.time.past"
+	settingKey  = "stele.time"
+	clockSize   = 8
 )
 
 var errMalformed = errors.New("topic: malformed cluster time")
@@ -46,32 +50,62 @@ func keyOf(topic string) string {
 }
 
 func (l *line) append(b []byte) []byte {
-	holds := l.hold != 0 || l.floor != 0
-	b = binary.AppendUvarint(appendVersion(b, holds), l.revision)
+	format := l.format()
+	b = binary.AppendUvarint(append(b, format), l.revision)
 	b = codec.AppendBool(codec.AppendBool(codec.AppendBool(b, l.shared), l.agreed), l.alone)
 	b = binary.AppendUvarint(appendDurations(b, l.spread, l.steady.earliest, l.steady.latest, l.lag), uint64(len(l.steps)))
 	for _, s := range l.steps {
 		b = appendDurations(b, s.at, s.by, s.doubt)
 	}
-	if holds {
+	if format >= withHold {
 		b = appendDurations(b, l.hold, l.floor)
+	}
+	if format >= withSetback {
+		b = binary.AppendUvarint(appendDurations(b, l.setback), l.restored)
 	}
 	return b
 }
 
-func appendVersion(b []byte, holds bool) []byte {
-	if holds {
-		return append(b, withHold)
+// format returns the lowest version that holds l.
+func (l *line) format() byte {
+	switch {
+	case l.setback != 0 || l.restored != 0:
+		return withSetback
+	case l.hold != 0 || l.floor != 0:
+		return withHold
 	}
-	return append(b, version)
+	return version
 }
 
-func readVersion(d *codec.Decoder) (holds bool) {
+// formatOf returns the highest version that the members of a cluster read.
+func formatOf(clusterVersion uint64) byte {
+	switch {
+	case clusterVersion >= since.ClockSetbacks:
+		return withSetback
+	case clusterVersion >= since.ClockHolds:
+		return withHold
+	}
+	return version
+}
+
+// limit clears the fields that a version lacks.
+func (l *line) limit(format byte) {
+	if format < withSetback {
+		l.setback = 0
+		l.restored = 0
+	}
+	if format < withHold {
+		l.hold = 0
+		l.floor = 0
+	}
+}
+
+func readVersion(d *codec.Decoder) byte {
 	v := d.Byte()
-	if v != version && v != withHold {
+	if v < version || v > withSetback {
 		d.Failf("version %d", v)
 	}
-	return v == withHold
+	return v
 }
 
 func appendDurations(b []byte, all ...time.Duration) []byte {
@@ -83,7 +117,7 @@ func appendDurations(b []byte, all ...time.Duration) []byte {
 
 func decodeLine(b []byte) (*line, error) {
 	d := codec.NewDecoder(b, errMalformed)
-	holds := readVersion(&d)
+	format := readVersion(&d)
 	next := func() time.Duration { return time.Duration(d.Varint()) }
 	l := &line{
 		revision: d.Uvarint(),
@@ -101,9 +135,13 @@ func decodeLine(b []byte) (*line, error) {
 			d.Failf("negative downtime")
 		}
 	}
-	if holds {
+	if format >= withHold {
 		l.hold = next()
 		l.floor = next()
+	}
+	if format >= withSetback {
+		l.setback = next()
+		l.restored = d.Uvarint()
 	}
 	if l.steady.latest < l.steady.earliest {
 		d.Failf("an empty span")
@@ -111,16 +149,16 @@ func decodeLine(b []byte) (*line, error) {
 	return l, d.End()
 }
 
-func encodeRequest(topic string, holds bool) []byte {
-	return codec.AppendBytes(appendVersion(wire.Address{}.Append(nil, 0), holds), topic)
+func encodeRequest(topic string, format byte) []byte {
+	return codec.AppendBytes(append(wire.Address{}.Append(nil, 0), format), topic)
 }
 
 // decodeRequest decodes what follows the address.
-func decodeRequest(b []byte) (topic string, holds bool, _ error) {
+func decodeRequest(b []byte) (topic string, format byte, _ error) {
 	d := codec.NewDecoder(b, errMalformed)
-	holds = readVersion(&d)
+	format = readVersion(&d)
 	topic = d.String(storage.MaxNameLength)
-	return topic, holds, d.End()
+	return topic, format, d.End()
 }
 
 // decodeResponse returns a nil line if the node has none.

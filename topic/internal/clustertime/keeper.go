@@ -112,14 +112,7 @@ func (k *keeper) checkpoint() *line {
 	if !k.shares() {
 		return nil
 	}
-	value, ok, err := k.env.Meta.Setting(settingKey)
-	if err != nil || !ok {
-		return nil
-	}
-	l, err := decodeLine([]byte(value))
-	if err != nil {
-		return nil
-	}
+	l, _ := k.savedLine(settingKey)
 	return l
 }
 
@@ -155,6 +148,8 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 
 	p.synchronized = k.synchronized()
 	p.mayHold = k.env.Meta.ClusterVersion() >= since.ClockHolds
+	p.measures = k.env.Meta.ClusterVersion() >= since.ClockSetbacks
+	p.past = k.lastRestore()
 	next := advance(l, saved, p.vote, shares, leads)
 	if l != nil && (next.wall().earliest-l.wall().earliest).Abs() > Tolerance {
 		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected",
@@ -176,9 +171,9 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 func advance(running, saved *line, v vote, shares, leads bool) (next line) {
 	switch {
 	case running != nil && (running.shared || saved == nil):
-		next = *running
+		next = running.with(v.past)
 	case saved != nil:
-		next = saved.resume(v)
+		next = saved.with(v.past).resume(v)
 		running = nil
 	default:
 		next = begin(v)
@@ -221,7 +216,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 	p := poll{vote: vote{clocks: []span{{own, own}}, nodes: len(nodes) + 1}, at: monotonic()}
 	ctx, cancel := clock.WithTimeout(ctx, c.Clock, callTimeout)
 	defer cancel()
-	request := encodeRequest(topic, c.env.Meta.ClusterVersion() >= since.ClockHolds)
+	request := encodeRequest(topic, formatOf(c.env.Meta.ClusterVersion()))
 	var (
 		calls sync.WaitGroup
 		mu    sync.Mutex

@@ -45,8 +45,10 @@ type vote struct {
 	clocks []span // of those that responded; the first is the local one
 	nodes  int
 
-	synchronized bool // the local clock is known to be right
-	mayHold      bool // the cluster has version 7
+	synchronized bool  // the local clock is known to be right
+	mayHold      bool  // the cluster has version 7
+	measures     bool  // it has version 8, and keeps line.setback
+	past         *line // of the last restore, or nil
 }
 
 // majority returns the span from the time that a majority of the nodes has reached to the time
@@ -115,6 +117,10 @@ type line struct {
 	hold  instant // the steady time until which clocks that are behind are not followed, or 0
 	floor instant // the latest wall time at which a hold has ended
 
+	// From version 8.
+	setback  time.Duration // how far the clocks were behind in the last hold, less what they have made up; 0 if unknown
+	restored uint64        // the revision of the last restore that the line includes; see restore.go
+
 	// The result of the last vote.
 	agreed bool
 	alone  bool          // there was no other clock to read
@@ -162,6 +168,7 @@ func (l line) correct(v vote) line {
 // step moves the wall time. A step back takes back downtime that is in doubt.
 func (l *line) step(by time.Duration) {
 	l.lag += by
+	l.setback = max(l.setback-max(by, 0), 0)
 	for i, back := len(l.steps)-1, -by; i >= 0 && back > 0; i-- {
 		taken := min(back, l.steps[i].doubt)
 		l.steps[i].doubt -= taken
@@ -225,7 +232,7 @@ func (l *line) count(i int, d time.Duration) {
 
 // differs reports whether other nodes should copy l without delay if they have old.
 func (l *line) differs(old *line) bool {
-	return l.lag != old.lag || l.shared != old.shared || l.hold != old.hold ||
+	return l.lag != old.lag || l.shared != old.shared || l.hold != old.hold || l.restored != old.restored ||
 		(l.spread > 0) != (old.spread > 0) || !slices.Equal(l.steps, old.steps)
 }
 

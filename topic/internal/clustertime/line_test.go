@@ -90,11 +90,15 @@ func FuzzFormats(f *testing.F) {
 	l := line{revision: 3, steady: span{100, 101}, lag: -2, steps: []step{{50, 7, 4}}, shared: true, alone: true, spread: 1}
 	held := l
 	held.hold, held.floor = 5, 6
+	setBack := held
+	setBack.setback = 7
+	setBack.restored = 8
 	for golden, data := range map[string][]byte{
-		"010301000102c801ca010301640e08":     l.append(nil),
-		"020301000102c801ca010301640e080a0c": held.append(nil),
-		"010161":                             encodeRequest("a", false)[len(encodeRequest("", false))-2:],
-		"020161":                             encodeRequest("a", true)[len(encodeRequest("", true))-2:],
+		"010301000102c801ca010301640e08":         l.append(nil),
+		"020301000102c801ca010301640e080a0c":     held.append(nil),
+		"030301000102c801ca010301640e080a0c0e08": setBack.append(nil),
+		"010161":                                 encodeRequest("a", version)[len(encodeRequest("", version))-2:],
+		"020161":                                 encodeRequest("a", withHold)[len(encodeRequest("", withHold))-2:],
 	} {
 		require.Equal(f, golden, hex.EncodeToString(data))
 		f.Add(data)
@@ -107,6 +111,8 @@ func FuzzFormats(f *testing.F) {
 			require.NoError(t, err)
 			require.Equal(t, l, again)
 			r := Reading{advance(nil, l, voteOf(epoch, 1, 0), true, true), epoch}
+			past, _ := r.line.inherit(*l, today)
+			r.line = r.line.with(&past)
 			r.Trusting().Since(time.UnixMilli(r.Cutoff(time.Hour)))
 		}
 	})

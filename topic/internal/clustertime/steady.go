@@ -62,7 +62,7 @@ func (s Steady) refresh() error {
 
 // read returns the time on the store's line.
 func (s Steady) read() (Reading, bool) {
-	r, ok := s.cluster.Read()
+	r, ok := s.cluster.present()
 	if ok {
 		if !s.offset.final.Load() {
 			_ = s.refresh() // the last value stays
@@ -109,7 +109,7 @@ func (s Steady) Reached() (time.Time, bool) {
 
 // InDoubt reports whether deadlines between Reached and Now may have passed.
 func (s Steady) InDoubt() bool {
-	r, _ := s.cluster.Read()
+	r, _ := s.cluster.present()
 	return r.InDoubt()
 }
 

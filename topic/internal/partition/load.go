@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"time"
 
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/raftlog"
@@ -16,13 +17,15 @@ import (
 )
 
 // LoadEntries validates a chunk of restored batches and returns the entries that append it, with
-// base offsets set. Append times are kept unless they are later than now. Message IDs are kept if
-// c.MessageIDs is set.
+// base offsets set. Message IDs are kept if c.MessageIDs is set and they are within their window, by Partition.Cutoff.
+//
+// Append times are kept even if they are in the future, since it may be the clocks that are wrong. A rewind
+// then corrects them, in a way that is undone if so.
 func LoadEntries(
 	c access.Chunk,
 	to storage.Incarnation,
 	compacted bool,
-	now int64,
+	cutoff func(age time.Duration) int64,
 	records *batch.Records,
 ) (entries []batch.Batch, err error) {
 	if c.From < 0 || c.To < c.From || c.To > access.MaxLoadOffset {
@@ -58,7 +61,7 @@ func LoadEntries(
 			return nil, err
 		}
 		skipTo(b.BaseOffset())
-		add(b.CopyFor(to, min(b.Stamp(), now)), compacted, restoredTerms(b, now))
+		add(b.CopyFor(to, b.Stamp()), compacted, restoredTerms(b, cutoff))
 	}
 	if compacted && next < c.To && len(c.Batches) > 0 { // without any, the records have expired
 		return nil, batch.Corrupt("a restored range of a compacted partition ends with offsets that have no records")

@@ -31,14 +31,16 @@ func loadedBatch(base storage.Offset, stamp int64, deltas ...uint32) []byte {
 	return out.Bytes()
 }
 
+func cutoffAt500(age time.Duration) int64 { return 500 - age.Milliseconds() }
+
 func TestLoadedEntriesApplyOnce(t *testing.T) {
 	const far = math.MaxUint32 + 10
 	to := storage.Incarnation{1}
 	chunk := access.Chunk{To: far + 5, Batches: slices.Concat(loadedBatch(far, 100, 0, 3), loadedBatch(far+4, 900, 0))}
-	entries, err := LoadEntries(chunk, to, true, 500, new(batch.Records))
+	entries, err := LoadEntries(chunk, to, true, cutoffAt500, new(batch.Records))
 	require.NoError(t, err)
 	require.Len(t, entries, 4, "two holes and two batches")
-	require.Equal(t, []int64{100, 500}, []int64{entries[2].Stamp(), entries[3].Stamp()})
+	require.Equal(t, []int64{100, 900}, []int64{entries[2].Stamp(), entries[3].Stamp()})
 
 	s := NewState(to)
 	require.Error(t, loadError(s.Apply(1, storage.EntryNormal, entries[1].Bytes()).Err), "out of order")
@@ -50,10 +52,10 @@ func TestLoadedEntriesApplyOnce(t *testing.T) {
 	}
 	require.Equal(t, chunk.To, s.next)
 
-	_, err = LoadEntries(chunk, to, false, 500, new(batch.Records))
+	_, err = LoadEntries(chunk, to, false, cutoffAt500, new(batch.Records))
 	require.ErrorIs(t, err, record.ErrCorruptBatch, "a hole inside a batch of a plain topic")
 	chunk.To++
-	_, err = LoadEntries(chunk, to, true, 500, new(batch.Records))
+	_, err = LoadEntries(chunk, to, true, cutoffAt500, new(batch.Records))
 	require.ErrorIs(t, err, record.ErrCorruptBatch, "a compacted partition that ends with a hole")
 }
 
@@ -68,7 +70,7 @@ func FuzzLoadEntries(f *testing.F) {
 		}
 		s := NewState(storage.Incarnation{1})
 		s.next = storage.Offset(from)
-		entries, err := LoadEntries(access.Chunk{From: s.next, To: storage.Offset(to), Batches: data}, s.incarnation, compacted, 500, new(batch.Records))
+		entries, err := LoadEntries(access.Chunk{From: s.next, To: storage.Offset(to), Batches: data}, s.incarnation, compacted, cutoffAt500, new(batch.Records))
 		if err != nil {
 			require.ErrorIs(t, err, record.ErrCorruptBatch)
 			return

@@ -217,9 +217,9 @@ func (a *idAppend) finish(base storage.Offset) messageid.Results {
 
 // restoredTerms returns the optional header field with which a batch from a backup keeps its
 // message IDs, or nil if it has none that are within the deduplication window.
-func restoredTerms(b batch.Batch, now int64) []byte {
+func restoredTerms(b batch.Batch, cutoff func(time.Duration) int64) []byte {
 	terms, err := messageid.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
-	if err != nil || b.Stamp() < now-int64(terms.Window) {
+	if err != nil || b.Stamp() < cutoff(time.Duration(terms.Window)*time.Millisecond) {
 		return nil
 	}
 	terms.Mode = messageid.Restore

@@ -1,0 +1,148 @@
+package clustertest
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+// withJob adds a job that a queue postpones.
+func (c *countdown) withJob(name string) *countdown {
+	topic := name + "-jobs"
+	c.Create(topic, stele.TopicConfig{Partitions: 1})
+	c.Write(topic, 0, stele.Record{})
+	q, err := c.Current().CreateQueue(c.Ctx, topic, "q", stele.QueueConfig{})
+	require.NoError(c, err)
+	jobs, err := q.Receive(c.Ctx, 1)
+	require.NoError(c, err)
+	require.NoError(c, q.Nack(c.Ctx, time.Until(c.due), jobs...))
+
+	c.ended["job"] = func() bool {
+		q, err := c.Current().OpenQueue(c.Ctx, topic, "q")
+		require.NoError(c, err)
+		jobs, err := q.ReceiveWithin(c.Ctx, 1, 500*time.Millisecond)
+		require.NoError(c, err)
+		return len(jobs) > 0
+	}
+	return c
+}
+
+func TestDowntimeCountsAfterAFastClockWasCorrected(t *testing.T) {
+	longtest.SkipSlow(t)
+	for _, ran := range []time.Duration{time.Minute, 6 * time.Minute} {
+		t.Run(fmt.Sprint("after ", ran), func(t *testing.T) {
+			runIn(t, 2035, 3, func(s site) {
+				s.setClocks(8 * time.Hour)
+				virtual.Sleep(15 * time.Second)
+				s.outage(time.Second, 0)
+				virtual.Sleep(ran)
+				over, left := s.all("over", time.Hour).withJob("over"), s.deadlines("left", 15*time.Hour).withJob("left")
+				s.outage(14*time.Hour, 0)
+				require.True(s, over.ended["TTL"]())
+				virtual.Sleep(sweep)
+				over.require(true)
+				left.require(false)
+			})
+		})
+	}
+}
+
+// replace restores a backup into a new cluster whose clock is off.
+func (s site) replace(offset time.Duration) {
+	var file bytes.Buffer
+	s.OK(backup.Write(s.Ctx, s.Connect(), &file, backup.Config{}))
+	s.Kill(0)
+
+	*s.Fixture = *feature.Start(s.TB, 1)
+	s.setClocks(offset)
+	virtual.Sleep(3 * time.Second)
+	s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, &file))
+}
+
+func TestDurationsSurviveARestoreWithSlowClocks(t *testing.T) {
+	longtest.SkipSlow(t)
+	for name, correct := range map[string]func(site){
+		"corrected while it runs": func(s site) { s.setClocks(0) },
+		"by a restart":            func(s site) { s.outage(time.Second, 0) },
+		"by the next restore":     func(site) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runIn(t, 2035, 1, func(s site) {
+				const d = 2 * time.Minute
+				before := s.all("before", d).withJob("before")
+				s.replace(-30 * day)
+				meanwhile := s.all("meanwhile", d).withJob("meanwhile")
+				virtual.Sleep(15 * time.Second)
+				correct(s)
+				virtual.Sleep(5 * time.Second)
+				s.replace(0)
+				replaced := time.Now()
+				delete(before.ended, "grace") // backups have no deleted topics
+				delete(meanwhile.ended, "grace")
+
+				virtual.Sleep(time.Until(before.due) - 5*time.Second)
+				before.require(false)
+				meanwhile.require(false)
+				virtual.Sleep(time.Until(replaced.Add(d + time.Minute + sweep))) // a child topic looks at the time once a minute
+				before.require(true)
+				meanwhile.require(true)
+			})
+		})
+	}
+}
+
+func TestAKeyHasExpiredForWhicheverCallComesFirst(t *testing.T) {
+	for name, first := range map[string]func(site, *kv.Store, kv.Revision){
+		"Create": func(s site, keys *kv.Store, _ kv.Revision) { s.OK(keys.Create(s.Ctx, "k", nil)) },
+		"Update": func(s site, keys *kv.Store, r kv.Revision) {
+			require.ErrorIs(s, feature.ErrOf(keys.Update(s.Ctx, "k", nil, r)), kv.ErrConflict)
+		},
+		"DeleteIf": func(s site, keys *kv.Store, r kv.Revision) {
+			require.ErrorIs(s, keys.DeleteIf(s.Ctx, "k", r), kv.ErrConflict)
+		},
+		"Check": func(s site, keys *kv.Store, _ kv.Revision) {
+			s.OK(keys.Commit(s.Ctx, kv.Put("other", nil), kv.Check("0", 0), kv.Check("k", 0)))
+		},
+		"DeletePrefix": func(s site, keys *kv.Store, _ kv.Revision) {
+			deleted, err := keys.DeletePrefix(s.Ctx, "k")
+			require.NoError(s, err)
+			require.Equal(s, 1, deleted)
+		},
+		"List": func(s site, keys *kv.Store, _ kv.Revision) {
+			page, err := keys.List(s.Ctx, "k", kv.ListConfig{})
+			require.NoError(s, err)
+			require.Len(s, page.Entries, 1)
+		},
+	} {
+		for _, version := range []uint64{7, 8} {
+			if version == 7 && name == "DeletePrefix" {
+				continue // it counts expired keys there
+			}
+			t.Run(fmt.Sprint(name, " in version ", version), func(t *testing.T) {
+				if name != "Update" {
+					longtest.SkipSlow(t)
+				}
+				run(t, 3, func(s site) {
+					ops := []kv.Op{kv.Put("k", nil).WithTTL(time.Minute), kv.Put("kept", nil)}
+					for i := range 1000 { // these take several commands to expire, and go first
+						ops = append(ops, kv.Put(fmt.Sprint(i), nil).WithTTL(time.Minute))
+					}
+					revision, err := s.keys().Commit(s.Ctx, ops...)
+					require.NoError(s, err)
+					s.outage(day, 0)
+					first(s, s.keys(), revision)
+				}, func(cfg *stele.Config) { cfg.MaxVersion = version })
+			})
+		}
+	}
+}
