@@ -47,8 +47,8 @@ var (
 	ErrOff = archiving.ErrOff
 	// ErrNoPoint reports that no point matches a query.
 	ErrNoPoint = raftlog.Refused(errors.New("archive: no such point"))
-	// ErrAmbiguous reports that a store has several histories, and the query names none. The
-	// error lists them.
+	// ErrAmbiguous reports that a store has several histories, and the query names none, or that several
+	// points fit Query.Before. The error lists them.
 	ErrAmbiguous = raftlog.Refused(errors.New("archive: the store has several histories"))
 )
 

@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,7 +44,8 @@ type Query struct {
 	// other clusters do not count if the store has a label, or a history of the cluster that calls RestoreOnce.
 	History string
 	// Before, if not zero, selects the last point that has nothing from this time or later. If History
-	// is empty, that may be in a replaced history.
+	// is empty, that may be in a replaced history. If the clocks were set back, and so passed this time
+	// more than once, the error is ErrAmbiguous and names the points.
 	Before time.Time
 	// Number, if not zero, selects a point by its number. Before must then be zero.
 	Number uint64
@@ -145,43 +145,6 @@ func (c *client) point(ctx context.Context, h *inventory, n uint64) (Point, erro
 	return m.point(), nil
 }
 
-// search returns the last point that ended by a time.
-func (c *client) search(ctx context.Context, h *inventory, before time.Time) (uint64, error) {
-	points := slices.Clone(h.usable())
-	last := points[len(points)-1]
-	var after Point
-	var damage error
-	lo, hi := 0, len(points)
-	for lo < hi {
-		middle := lo + (hi-lo)/2
-		switch p, err := c.point(ctx, h, points[middle]); {
-		case isDamage(err): // it is then a gap
-			points = slices.Delete(points, middle, middle+1)
-			hi = hi - 1
-			damage = err
-		case err != nil:
-			return 0, err
-		case p.Until.After(before):
-			hi = middle
-			after = p
-		default:
-			lo = middle + 1
-		}
-	}
-	if lo == 0 {
-		return 0, cmp.Or(damage, fmt.Errorf("%w before %s: history %s begins at %s", ErrNoPoint, format(before), h.history, format(after.Until)))
-	}
-	n := points[lo-1]
-	next := last + 1
-	if lo < len(points) {
-		next = points[lo]
-	}
-	if next != n+1 { // the right point may be one of those
-		return 0, cmp.Or(damage, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, n+1, next-1))
-	}
-	return n, nil
-}
-
 func format(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
 
 // Points yields the points of a history, newest first, and stops after an error. If history is empty, it
@@ -213,7 +176,7 @@ func (c *client) choose(ctx context.Context, q Query) (*inventory, error) {
 	if err != nil {
 		return nil, err
 	}
-	h, err := s.choose("", q.Before)
+	h, err := c.chooseAt(ctx, s, "", q.Before)
 	return s.inventories[h.Name], err
 }
 

@@ -106,7 +106,7 @@ func (m member) choosePoint(ctx context.Context, c *client, q Query, whole bool)
 	}
 	h := History{Name: q.History}
 	if h.Name == "" {
-		if h, err = s.choose(m.cluster(), q.Before); err != nil {
+		if h, err = c.chooseAt(ctx, s, m.cluster(), q.Before); err != nil {
 			return Point{}, err
 		}
 	}
