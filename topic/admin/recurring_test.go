@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/service"
 )
@@ -31,7 +32,7 @@ func TestRunARecurringJobNow(t *testing.T) {
 			h.Until(state, func() bool { return list()[1].State == state })
 			return list()[1]
 		}
-		night := time.Date(2000, 1, 1, 2, 0, 0, 0, time.UTC)
+		night := time.Date(virtual.Year, 1, 1, 2, 0, 0, 0, time.UTC)
 		require.Equal(h, api.RecurringJob{Name: "report", Rule: "0 2 * * *", Next: night, State: "idle"}, list()[1])
 
 		run := get[api.RequestedRun](h, "POST /recurring/report/run")

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
 )
@@ -68,7 +69,7 @@ func TestAMonthlyJobSurvivesOutagesClockChangesAndRestores(t *testing.T) {
 	longtest.SkipSlow(t)
 	withCluster(t, 1, func(f fixture) {
 		const day = 24 * time.Hour
-		month := func(m time.Month) time.Time { return time.Date(2000, m, 1, 0, 0, 0, 0, time.UTC) } // virtual time starts in January
+		month := func(m time.Month) time.Time { return time.Date(virtual.Year, m, 1, 0, 0, 0, 0, time.UTC) } // virtual time starts in January
 		job := schedule.Item{ID: "bill", Topic: "out", Repeat: "@monthly"}
 		restartAt := func(ahead time.Duration) schedule.Item {
 			f.Kill(0)

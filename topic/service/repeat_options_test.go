@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/topictest"
@@ -141,7 +142,7 @@ func TestLatestOnlyDropsStaleRetriesButNoRedrive(t *testing.T) {
 			return nil
 		}))
 		at := func(n time.Duration) time.Time {
-			return time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).Add(n * 10 * time.Second)
+			return time.Date(virtual.Year, 1, 1, 0, 0, 0, 0, time.UTC).Add(n * 10 * time.Second)
 		}
 		time.Sleep(time.Until(at(3)) + 7*time.Second)
 		require.NoError(f, q.Pause(f.Ctx))

@@ -67,7 +67,6 @@ type fleet struct {
 // run starts a fleet, and calls test once its cluster is in sync.
 func run(t *testing.T, opts options, test func(*fleet)) {
 	synctest.Test(t, func(t *testing.T) {
-		time.Sleep(time.Until(time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC))) // in 2000, clocks would count as not set
 		f := &fleet{
 			T:       t,
 			options: opts,

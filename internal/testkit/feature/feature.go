@@ -17,7 +17,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -44,7 +43,7 @@ type Fixture struct {
 // Run calls test with a new cluster, in virtual time.
 func Run(t *testing.T, nodes int, test func(*Fixture), configure ...func(*stele.Config)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { test(Start(t, nodes, configure...)) })
+	virtual.Test(t, func(t *testing.T) { test(Start(t, nodes, configure...)) })
 }
 
 // Start is like topictest.Start, but keeps the default Tick: in virtual time, a shorter one

@@ -20,7 +20,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -117,7 +116,7 @@ func New(opts Options) *Cluster {
 // Run runs f in a bubble. It ends whatever f leaves running.
 func Run(t *testing.T, opts Options, f func(c *Cluster)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := New(opts)
 		c.T = t
 		defer func() {

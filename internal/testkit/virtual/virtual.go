@@ -1,4 +1,4 @@
-// Package virtual provides waits for tests inside a testing/synctest bubble.
+// Package virtual provides the date and waits for tests inside a testing/synctest bubble.
 //
 // Timers in a bubble start together and have round periods. A test that sleeps for a round
 // duration wakes with them and may see their work half done, such as a removed file whose event

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,10 +16,9 @@ import (
 	"github.com/stelelog/stele/topic/schedule"
 )
 
-// runIn is run in a later year than 2000, where virtual time starts.
+// runIn is run in another year.
 func runIn(t *testing.T, theYear, nodes int, test func(site)) {
-	synctest.Test(t, func(t *testing.T) {
-		time.Sleep(time.Until(date(theYear)))
+	virtual.TestIn(t, theYear, func(t *testing.T) {
 		f := feature.Start(t, nodes, func(cfg *stele.Config) { cfg.Tick = 200 * time.Millisecond })
 		f.Allow(100 * day)
 		test(site{f})
@@ -199,6 +197,23 @@ func TestAClusterThatIsBornAtAFixedDateKeepsItsData(t *testing.T) {
 	})
 }
 
+// The tests of users run in 2000, where virtual time starts.
+func TestDurationsHoldInTheYear2000(t *testing.T) {
+	for name, event := range map[string]func(site){
+		"an outage":    func(s site) { s.outage(20*time.Second, 0) },
+		"a slow start": func(s site) { s.outage(0, -day) },
+		"a restore":    func(s site) { s.replace(0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runIn(t, 2000, 1, func(s site) {
+				c := s.deadlines("a", 40*time.Second)
+				event(s)
+				c.endsOnTime(sweep)
+			})
+		})
+	}
+}
+
 func TestARightClockIsFollowedAfterAWrongCheckpoint(t *testing.T) {
 	runIn(t, 2035, 1, func(s site) {
 		s.Create("due", stele.TopicConfig{Partitions: 1})
@@ -283,7 +298,7 @@ func TestARecurringItemThatWaitsForTheClocksIsListed(t *testing.T) {
 			return fmt.Sprint(all)
 		}
 		require.Equal(s, "[]", listed(30*day))
-		require.Contains(s, listed(0), "it waits until 2000-01-31T01:00:00Z")
+		require.Contains(s, listed(0), "it waits until 2028-01-31T01:00:00Z")
 		s.OK(s.scheduler().Cancel(s.Ctx, "job"))
 		require.NoError(s, s.scheduler().Add(s.Ctx, job))
 		require.Equal(s, "[]", listed(0))
