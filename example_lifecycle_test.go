@@ -7,12 +7,12 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -122,7 +122,7 @@ func TestLifecycleExamples(t *testing.T) {
 	} {
 		out, err := os.Create(filepath.Join(t.TempDir(), "output"))
 		require.NoError(t, err)
-		synctest.Test(t, func(*testing.T) {
+		virtual.Test(t, func(*testing.T) {
 			defer func(stdout *os.File) { os.Stdout = stdout }(os.Stdout)
 			os.Stdout = out
 			example()

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -21,7 +21,7 @@ import (
 //
 // Property: I9
 func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 1, 91, nil)
 		n := c.Node(1)
 		rig.Settle(t, "caught up", func() bool { return n.Meta.Barrier(t.Context()) == nil })

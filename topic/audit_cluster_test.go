@@ -3,16 +3,16 @@ package topic_test
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestMetadataDigestsAreNotKept(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 1, 1)
 		c.Segment = 4 << 10
 		c.StartAll()

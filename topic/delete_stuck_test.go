@@ -3,12 +3,12 @@ package topic_test
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
@@ -16,7 +16,7 @@ import (
 // Topics that cannot be sealed because their only node is down do not delay the deletion of
 // another.
 func TestDeletionsThatWaitHoldUpNoOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		last := "none"
 		for i := range 30 {

@@ -4,19 +4,19 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestErrorsSayWhatTheyAreAbout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 4)
 		n := c.Node(1)
@@ -89,7 +89,7 @@ func TestErrorsSayWhatTheyAreAbout(t *testing.T) {
 
 // A missing leader is reported by partition name, not by group ID.
 func TestNoLeaderErrorNamesThePartition(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
 		c.StartAll()

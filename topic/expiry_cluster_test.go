@@ -2,13 +2,13 @@ package topic_test
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -85,7 +85,7 @@ func (c *agingCluster) powerCycle() {
 }
 
 func TestExpiryOfQuietTopic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 4, time.Second)
 		c.Crash(3, simfs.Strict)
 		c.writeRecords(10)
@@ -106,7 +106,7 @@ func TestExpiryOfQuietTopic(t *testing.T) {
 }
 
 func TestExpiryOfSlowTopic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 4, 10*time.Second)
 		created := map[storage.Index]bool{}
 		for i := range storage.Offset(100) {
@@ -140,7 +140,7 @@ func TestExpiryAfterFutureStamp(t *testing.T) {
 		version uint64
 	}{"three nodes": {3, 4}, "one node": {1, 4}, "written at version 3": {3, 3}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := newAgingCluster(t, tc.nodes, tc.version, time.Minute)
 				c.writeRecords(1)
 				rig.Pass(time.Second)
@@ -190,7 +190,7 @@ func TestExpiryIsNeverEarly(t *testing.T) {
 		"single node behind":    {1, -year, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := newAgingCluster(t, tc.nodes, 4, 20*time.Second)
 				c.skew(tc.writing)
 				c.writeRecords(150) // more than a segment
@@ -208,7 +208,7 @@ func TestExpiryIsNeverEarly(t *testing.T) {
 
 // A single node cannot tell a clock that is behind from stamps that are ahead.
 func TestExpiryAfterMistakenCorrection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 1, 4, time.Hour)
 		written := time.Now()
 		c.writeRecords(2)
@@ -224,7 +224,7 @@ func TestExpiryAfterMistakenCorrection(t *testing.T) {
 }
 
 func TestExpiryPassesCorruptSegment(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 1, 4, 5*time.Second)
 		c.writeRecords(150)
 		first := c.Segments(1)[0]
@@ -235,7 +235,7 @@ func TestExpiryPassesCorruptSegment(t *testing.T) {
 }
 
 func TestExpiryGoesOnWithoutClockMajority(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 4, 20*time.Second)
 		c.writeRecords(1)
 		c.Crash(3, simfs.Kill)
@@ -249,7 +249,7 @@ func TestExpiryGoesOnWithoutClockMajority(t *testing.T) {
 
 // A reopened leader does not know the last stamp when it proposes its first batch.
 func TestExpiryAfterRestartWithSlowClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 3, 3, 2*time.Minute)
 		c.writeRecords(1)
 		rig.Pass(80 * time.Second)

@@ -5,7 +5,6 @@ import (
 	"io"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -120,7 +120,7 @@ func TestForeignDirectoryIsReplaced(t *testing.T) {
 	} {
 		for _, open := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, open %v", name, open), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { replaced(t, s.kinds, s.do, open) })
+				virtual.Test(t, func(t *testing.T) { replaced(t, s.kinds, s.do, open) })
 			})
 		}
 	}

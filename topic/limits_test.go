@@ -7,12 +7,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -21,7 +21,7 @@ import (
 
 // On every node, a refusal names the field, its value and the allowed range.
 func TestLimitsOfTopics(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 0)
 		for _, n := range c.Running() {
@@ -61,7 +61,7 @@ func TestLimitsOfTopics(t *testing.T) {
 // Both the global and a topic's size limit apply.
 func TestRecordsThatAreTooLarge(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("any", 1)
 		made, err := c.Node(1).Topics.CreateTopic(t.Context(), "small", metastore.TopicConfig{MaxRecordBytes: 100})
@@ -95,7 +95,7 @@ func TestRecordsThatAreTooLarge(t *testing.T) {
 
 // Every call that takes a context refuses a nil one.
 func TestANilContextIsRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		_, n, calls := startCalls(t)
 		var none context.Context
 		p := rig.NewProducer(t, n, topic.ProducerConfig{})
@@ -123,7 +123,7 @@ func TestANilContextIsRefused(t *testing.T) {
 // Property: P9, L4
 func TestCloseDuringEverything(t *testing.T) {
 	for seed := range runs(5) {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := rig.Start(t, 3, seed)
 			c.Create("orders", 2)
 			n := c.Node(2)

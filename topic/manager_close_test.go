@@ -3,11 +3,11 @@ package topic_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -61,7 +61,7 @@ func startCalls(t *testing.T) (*rig.Cluster, *rig.Node, map[string]func(context.
 }
 
 func TestAContextThatHasEndedDoesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, n, calls := startCalls(t)
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -87,7 +87,7 @@ func TestAContextThatHasEndedDoesNothing(t *testing.T) {
 }
 
 func TestCallsOfWhatIsClosedSaySo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		_, n, calls := startCalls(t)
 		require.NoError(t, n.Topics.Close())
 		calls["new producer"] = func(context.Context) error { _, err := n.Topics.NewProducer(topic.ProducerConfig{}); return err }
@@ -107,7 +107,7 @@ func TestCallsOfWhatIsClosedSaySo(t *testing.T) {
 //
 // Property: P9
 func TestCallsThatWaitEndWithTheManager(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, n, calls := startCalls(t)
 		require.NoError(t, calls["fetch"](t.Context()))
 		c.Isolate(n.ID, true)

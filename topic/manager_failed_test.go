@@ -5,7 +5,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -21,7 +21,7 @@ import (
 
 // A failed replica reports its cause in the status and to producers.
 func TestAReplicaThatFailedSaysWhy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 2, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
 		c.StartAll()
@@ -61,7 +61,7 @@ func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 //
 // Property: P7
 func TestAReplicaThatFailedIsOpenedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 1, 1)
 		logger, logged := observer.New(zap.ErrorLevel)
 		c.Config = func(cfg *topic.Config) { cfg.Logger = zap.New(logger) }

@@ -3,13 +3,13 @@ package topic_test
 import (
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -29,7 +29,7 @@ func (l *pausedClock) Now() time.Time { return l.Clock.Now().Add(time.Duration(l
 //
 // Property: M3, H2
 func TestPauseRestartsDeadDestinationTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*pausedClock{}
 		c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
 			clocks[cfg.Node] = &pausedClock{Clock: clock.System()}

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -48,7 +48,7 @@ func TestATopicIsDeletedWhileAReplicaMoves(t *testing.T) {
 				continue
 			}
 			t.Run(fmt.Sprintf("%v, %d bytes, %s is down", m.phase, m.bytes, down), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { deleteAt(t, m, down) })
+				virtual.Test(t, func(t *testing.T) { deleteAt(t, m, down) })
 			})
 		}
 	}

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -34,7 +34,7 @@ func requireFrom(t *testing.T, n *rig.Node, top metastore.Topic, start storage.O
 func TestAReplicaMoves(t *testing.T) {
 	for _, what := range []string{"a follower", "the leader", "the only one"} {
 		t.Run(what, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
 				var phases []topic.MovePhase
 				c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
@@ -135,7 +135,7 @@ func TestAReplicaMoves(t *testing.T) {
 //
 // Property: M3
 func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, nil)
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)
@@ -165,7 +165,7 @@ func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
 
 // MoveReplica cannot exceed the topic's replica count.
 func TestAPartitionHasEnoughReplicas(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, nil)
 		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 2})
 		require.NoError(t, err)
@@ -183,7 +183,7 @@ func TestAPartitionHasEnoughReplicas(t *testing.T) {
 //
 // Property: M1, M2
 func TestANodeIsEmptiedAndFilled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 4, 1)
 		c.Config = func(cfg *topic.Config) { cfg.NoHandBack = true }
 		c.StartAll()
@@ -241,7 +241,7 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 	longtest.SkipSlow(t)
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				x := &chaos{Cluster: rig.New(t, 4, 100+seed), partitions: 2}
 				x.acked, x.shown = map[topic.Position]string{}, map[topic.Position]string{}
 				x.Config = func(cfg *topic.Config) {
@@ -296,7 +296,7 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 
 // A node regains its leaderships gradually after an outage, but not while it drains.
 func TestLeadershipsAreHandedBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 9)
 		leads := func() map[raftlog.NodeID]int {

@@ -8,12 +8,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -31,7 +31,7 @@ func dirsOf(n *rig.Node) (names []string) {
 }
 
 func TestTopicsAreListedAndDescribed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		made := c.Create("orders", 4)
 		for _, n := range c.Running() {
@@ -53,7 +53,7 @@ func TestTopicsAreListedAndDescribed(t *testing.T) {
 }
 
 func TestManyPartitionsOpenQuickly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		<-c.Node(1).Meta.CaughtUp()
 		begun := time.Now()
@@ -83,7 +83,7 @@ func TestManyPartitionsOpenQuickly(t *testing.T) {
 
 // Property: C1
 func TestNothingIsOpenedBeforeTheMetadataHasCaughtUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 2)
 		c.CrashAll(simfs.Strict, 1, 2, 3)
@@ -107,7 +107,7 @@ func TestNothingIsOpenedBeforeTheMetadataHasCaughtUp(t *testing.T) {
 //
 // Property: I11
 func TestALeaderThatMissesTheDeletionTakesNoRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		orders := c.Create("orders", 1)
 		deaf := c.Leader("orders", 0)
@@ -145,7 +145,7 @@ func TestALeaderThatMissesTheDeletionTakesNoRecords(t *testing.T) {
 }
 
 func TestDeletedTopicsTakeNoRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 3)
 		var mu sync.Mutex
@@ -199,7 +199,7 @@ func TestDeletedTopicsTakeNoRecords(t *testing.T) {
 }
 
 func TestDeletionWaitsForAQuorum(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		// The partition's group has no quorum, the metadata has one.
@@ -230,7 +230,7 @@ func TestDeletionWaitsForAQuorum(t *testing.T) {
 
 // Blocked calls end when another node deletes the topic.
 func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		n := c.Running()[int(c.Leader("orders", 0).ID)%3]
@@ -261,7 +261,7 @@ func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
 
 // Property: I4
 func TestRecreatedTopicsShareNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
@@ -298,7 +298,7 @@ func TestRecreatedTopicsShareNothing(t *testing.T) {
 }
 
 func TestStrangeDirectoriesAreMovedAside(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)
 		c.Crash(1, simfs.Strict)
@@ -320,7 +320,7 @@ func TestStrangeDirectoriesAreMovedAside(t *testing.T) {
 
 // Property: L4
 func TestCallsEndWithTheirContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		n := c.Node(1)

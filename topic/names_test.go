@@ -3,10 +3,10 @@ package topic_test
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -15,7 +15,7 @@ import (
 
 // Every call rejects an invalid name as invalid.
 func TestNamesThatNoTopicHas(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		n := c.Node(1)
 		p := rig.NewProducer(t, n, topic.ProducerConfig{})

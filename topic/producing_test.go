@@ -8,12 +8,12 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -165,7 +165,7 @@ func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, checke
 func TestProducersOverAnUnsteadyGroup(t *testing.T) {
 	for seed := range seeds(30) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { runFlakyGroup(t, uint64(seed)) })
+			virtual.Test(t, func(t *testing.T) { runFlakyGroup(t, uint64(seed)) })
 		})
 	}
 }

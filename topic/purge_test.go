@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -36,7 +36,7 @@ func requireSetAside(c *rig.Cluster, id storage.NodeID, replicas int) {
 func TestReplicasOfDeletedTopicsAreSetAside(t *testing.T) {
 	for _, down := range []bool{false, true} {
 		t.Run(fmt.Sprint("down ", down), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := rig.Start(t, 3, 1)
 				c.Create("orders", 2)
 				p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})

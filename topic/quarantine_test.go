@@ -8,13 +8,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -143,7 +143,7 @@ func readQuarantined(n *rig.Node, from topic.QuarantineSource) (all []topic.Reco
 //
 // Property: X1
 func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 1, 71, nil)
 		n := c.Node(1)
 		rig.Settle(t, "caught up", func() bool { return n.Meta.Barrier(t.Context()) == nil })
@@ -249,7 +249,7 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 // Corruption is reported with its position. A partial restore copies the records around it and
 // lists the loss.
 func TestPartialRestoreSkipsCorruption(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 1, 72)
 		c.Segment = 8 << 10
 		c.StartAll()
@@ -305,7 +305,7 @@ func TestPartialRestoreSkipsCorruption(t *testing.T) {
 //
 // Property: P4
 func TestRestoreResumes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 3, 73, nil)
 		n := c.Node(1)
 		want := variedBatches("zero", 60)
@@ -381,7 +381,7 @@ func TestRestoreResumes(t *testing.T) {
 //
 // Property: X1, X2
 func TestReclaimNamesOneDirectory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 4, 74, nil)
 		made := c.Create("orders", 1)
 		from, to := c.On("orders", 0)[2], c.Off("orders", 0)
@@ -528,7 +528,7 @@ func reclaimedBut(n *rig.Node, dir string) func() bool {
 // Each process reports each quarantined directory once, including existing ones, and counts it
 // by kind until it is removed.
 func TestQuarantineIsReportedAndCounted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		var seen []topic.Quarantined
 		var restored []topic.Restored

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -58,7 +58,7 @@ func (s *session) fetch(t *testing.T) {
 //
 // Property: P3, P6
 func TestSessionsWhileALearnerTakesOver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, func(cfg *topic.Config) {
 			cfg.FillBytesPerSecond = 1 << 20
 			cfg.CallTimeout, cfg.FetchWait = time.Second, 200*time.Millisecond

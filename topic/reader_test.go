@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -18,7 +18,7 @@ import (
 )
 
 func TestReadersStartWhereTheyAreTold(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
 		require.NoError(t, err)
@@ -74,7 +74,7 @@ func TestReadersStartWhereTheyAreTold(t *testing.T) {
 }
 
 func TestReadersWaitAtTheEnd(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
 		require.NoError(t, err)
@@ -113,7 +113,7 @@ func TestReadersWaitAtTheEnd(t *testing.T) {
 
 // Property: P3
 func TestASessionNeverGoesBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout, cfg.FetchWait = time.Second, 500*time.Millisecond }
 		c.StartAll()
@@ -169,7 +169,7 @@ func TestASessionNeverGoesBack(t *testing.T) {
 }
 
 func TestOffsetsThatAreNotThere(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 2, Replicas: 1})
 		require.NoError(t, err)
@@ -191,7 +191,7 @@ func TestOffsetsThatAreNotThere(t *testing.T) {
 }
 
 func TestPartitionsThatAreNotThere(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 2)
 		for _, n := range c.Running() {

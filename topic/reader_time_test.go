@@ -5,7 +5,6 @@ import (
 	"sort"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -55,7 +55,7 @@ func batchesOf(n *rig.Node, at topic.TopicPartition) (all []stamped, end storage
 //
 // Property: P1, P8
 func TestReadersBeginAtATime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 4, 1)
 		c.Config = func(cfg *topic.Config) {
 			late := &rig.LateClock{Clock: clock.System()}
@@ -141,7 +141,7 @@ func TestReadersBeginAtATime(t *testing.T) {
 // Property: S10
 func TestASearchForATimeReadsLittle(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)
 		var read atomic.Int64

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -49,7 +49,7 @@ func keepsLive(n *rig.Node, id storage.ReplicaID) bool {
 //
 // Property: R27, S5
 func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 4, 68, nil)
 		c.Create("others", 4)
 		from, _, old := movedWhileDown(c, t)
@@ -72,7 +72,7 @@ func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 //
 // Property: M5
 func TestPartitionReturnsBeforeStartupScan(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 4, 69, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
 		from, to, old := movedWhileDown(c, t)
 		c.Isolate(from, true)
@@ -94,7 +94,7 @@ func TestPartitionReturnsBeforeStartupScan(t *testing.T) {
 //
 // Property: M5, S5
 func TestACopyThatFailedBeforeItMovedIsWrittenOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 4, 70, nil)
 		made := c.Create("orders", 1)
 		c.Create("others", 4)

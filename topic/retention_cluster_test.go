@@ -5,7 +5,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -94,7 +94,7 @@ func bytesOf(c *rig.Cluster, id raftlog.NodeID, top metastore.Topic) (size int64
 // Property: S9, P1, P2, P4, R9, R24, X1
 func TestRetentionByBytesUnderLoad(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newRetaining(t, 4, 1, nil)
 		const keep, segment = 512 << 10, 256 << 10
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Retention: metastore.Retention{Bytes: keep}})
@@ -193,7 +193,7 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 //
 // Property: S9, R24
 func TestLogCopyResumesAfterTrim(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 3, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
 		c.UpgradeTo(3)
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
@@ -248,7 +248,7 @@ func TestLogCopyResumesAfterTrim(t *testing.T) {
 //
 // Property: S9, P8
 func TestRetentionByAgeIgnoresAWrongClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		off := map[raftlog.NodeID]time.Duration{}
 		c := newRetaining(t, 3, 2, off)
 		const age = 90 * time.Second
@@ -307,7 +307,7 @@ func TestRetentionByAgeIgnoresAWrongClock(t *testing.T) {
 //
 // Property: C9
 func TestRetentionNeedsAVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 1, 3, nil)
 		keep := metastore.Retention{Bytes: 1}
 		var version *metastore.ClusterVersionError

@@ -3,11 +3,11 @@ package topic_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -15,7 +15,7 @@ import (
 
 // A node that is receiving a replica reaches the leader before that replica has heard from it.
 func TestANewReplicaDoesNotHideTheLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, nil)
 		top := c.Create("orders", 1)
 		on, to := c.On("orders", 0), c.Node(c.Off("orders", 0))

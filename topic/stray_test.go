@@ -4,11 +4,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -21,7 +21,7 @@ import (
 //
 // Property: I8, I4
 func TestRequestsForOthersAreDropped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 92, nil)
 		old := c.Create("orders", 1)
 		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))

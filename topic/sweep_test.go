@@ -7,12 +7,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -98,7 +98,7 @@ func isClean(n *rig.Node) bool {
 //
 // Property: I4, I5, X1
 func TestWhatWasDeletedIsReclaimed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 3, 61, nil)
 		var lives []storage.Incarnation
 		var want []string
@@ -156,7 +156,7 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 //
 // Property: X2
 func TestWhatIsNotConfirmedStays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 3, 62, nil)
 		c.Create("orders", 1)
 		rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 1 })
@@ -195,7 +195,7 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 
 // Nothing is removed until the cluster's oldest member is upgraded.
 func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		checked := &reclaimLog{}
 		c := rig.StartForMoves(t, 3, 63, checked.config)
 		c.Create("orders", 1)
@@ -220,7 +220,7 @@ func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 //
 // Property: M5
 func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, checked := startReclaiming(t, 4, 64, nil)
 		made := c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
@@ -296,7 +296,7 @@ func replicaDir(n *rig.Node, id storage.ReplicaID) string {
 //
 // Property: M5
 func TestAListedReplicaHasNotLeft(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 65, nil)
 		made := c.Create("orders", 1)
 		c.Leader("orders", 0)
@@ -324,7 +324,7 @@ func TestAListedReplicaHasNotLeft(t *testing.T) {
 // Property: X4
 func TestNothingIsOpenedBeforeStartupScan(t *testing.T) {
 	for _, heals := range []time.Duration{30 * time.Second, 90 * time.Second} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c, _ := startReclaiming(t, 3, 66, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
 			c.Create("gone", 1)
 			rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 1 })
@@ -375,7 +375,7 @@ func TestNothingIsOpenedBeforeStartupScan(t *testing.T) {
 //
 // Property: X4
 func TestLateNodePostponesStartupScan(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 67, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
 		c.Create("gone", 1)
 		rig.Settle(t, "held", func() bool { return len(c.Node(3).Topics.Status()) == 1 })

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
@@ -20,7 +20,7 @@ import (
 // Property: I4, X2
 func TestStuckClaimsDoNotStarveOthers(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := startReclaiming(t, 3, 68, nil)
 		n := c.Node(3)
 		const bad = 70

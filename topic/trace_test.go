@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -89,7 +90,7 @@ func TestSpansAreBalanced(t *testing.T) {
 	longtest.SkipSlow(t)
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				var s spans
 				x := newChaosWith(t, 2000+seed, func(cfg *topic.Config) { cfg.Trace = s.trace })
 				rng := rand.New(rand.NewPCG(seed, 3))
@@ -119,7 +120,7 @@ func TestSpansAreBalanced(t *testing.T) {
 
 // Each kind of call is traced with its attributes and outcome.
 func TestSpansSayWhatHappens(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var s spans
 		c := rig.New(t, 4, 1)
 		c.Config = func(cfg *topic.Config) { cfg.Trace = s.trace }

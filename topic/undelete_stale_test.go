@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -24,7 +24,7 @@ import (
 // Property: I11, I4
 func TestDeleteUsesCurrentIncarnation(t *testing.T) {
 	for _, grace := range []time.Duration{0, time.Minute} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c, _ := newUndeletes(t, 3, 1)
 			old := c.Create("orders", 1)
 			lead, _ := c.Node(1).Meta.Leader()
@@ -71,7 +71,7 @@ func createAt(c *rig.Cluster, n *rig.Node, name string) metastore.Topic {
 //
 // Property: I11, P9
 func TestALateUndeleteOfARetiredTopic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		top := c.Create("orders", 1)
 		n := c.Node(1)
@@ -107,7 +107,7 @@ func TestALateUndeleteOfARetiredTopic(t *testing.T) {
 //
 // Property: P9, I11
 func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		var top metastore.Topic
 		for i, alone := 0, true; alone; i++ { // no node may close all partitions by itself
@@ -155,7 +155,7 @@ func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
 // Property: P9
 func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 	for _, deleting := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c, _ := newUndeletes(t, 3, 1)
 			top := c.Create("orders", 2)
 			lead := c.Leader("orders", 1)
@@ -200,7 +200,7 @@ func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 //
 // Property: P9, C9
 func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*atomic.Int64{1: {}, 2: {}, 3: {}}
 		c := rig.StartForMoves(t, 3, 1, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
 		c.Create("orders", 1)

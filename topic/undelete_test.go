@@ -10,13 +10,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -67,7 +67,7 @@ func describeOn(n *rig.Node, t *testing.T, name string) metastore.Topic {
 //
 // Property: I11, I1, I3, P1, P2, P4, P6, C6
 func TestDeleteAndUndelete(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		top := c.Create("orders", 1)
 		var want []string
@@ -201,7 +201,7 @@ func TestDeleteAndUndelete(t *testing.T) {
 //
 // Property: I11, C4
 func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		top := c.Create("orders", 1)
 		deaf := c.Leader("orders", 0)
@@ -260,7 +260,7 @@ func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 //
 // Property: I4, I5, C7, M4
 func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		kept, lost := c.Create("kept", 1), c.Create("lost", 1)
 		send := func(n *rig.Node, name, value string) {
@@ -308,7 +308,7 @@ func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 //
 // Property: S9, X1, I11, P9
 func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, clocks := newUndeletes(t, 3, 1)
 		top := c.Create("orders", 1)
 		c.Create("other", 1)
@@ -365,7 +365,7 @@ func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
 //
 // Property: I11, X1
 func TestUndeleteAgainstPurge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		const topics = 24
 		name := func(i int) string { return fmt.Sprintf("topic-%02d", i) }
@@ -426,7 +426,7 @@ func TestUndeleteAgainstPurge(t *testing.T) {
 //
 // Property: D1, M1, M4
 func TestANodeIsEmptiedOfATopicInItsGrace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 4, 1)
 		top := c.Create("orders", 2)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
@@ -467,7 +467,7 @@ func TestANodeIsEmptiedOfATopicInItsGrace(t *testing.T) {
 //
 // Property: I11, P9
 func TestUndeleteWithoutAQuorum(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 5, 1)
 		var top metastore.Topic
 		var down []raftlog.NodeID
@@ -533,7 +533,7 @@ func TestUndeleteWithoutAQuorum(t *testing.T) {
 //
 // Property: C9, P9
 func TestInvalidGrace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 1, 1, func(cfg *topic.Config) { cfg.DeleteGrace = 10 * time.Second })
 		c.Create("orders", 1)
 		n := c.Node(1)
@@ -567,7 +567,7 @@ func TestInvalidGrace(t *testing.T) {
 func TestUndeleteUnderFaults(t *testing.T) {
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { deletionsInTrouble(t, seed) })
+			virtual.Test(t, func(t *testing.T) { deletionsInTrouble(t, seed) })
 		})
 	}
 }

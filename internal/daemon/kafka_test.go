@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -60,7 +60,7 @@ func kafkaOf(t *testing.T, token string, args ...string) (visible func(user, pas
 }
 
 func TestKafkaUsersLogInWithTheirSecrets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		secret := func(of string) string { return fmt.Sprintf("secret-of-%s-0123456789", of) }
 		lines := func(mailer string) string {
 			return fmt.Sprintf("@members %s\nmailer %s\nother %s", secret("members"), secret(mailer), secret("other"))

@@ -12,13 +12,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/archive"
 )
 
@@ -39,7 +39,7 @@ func TestOperator(t *testing.T) {
 	for i := range uint64(n) {
 		seed := *operatorSeed + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				o := &operator{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), store: newStore("own"), outcomes: outcomes, nodes: 1}
 				if seed%4 == 0 {
 					o.nodes = 3

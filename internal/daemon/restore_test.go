@@ -12,7 +12,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -23,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -192,7 +192,7 @@ var discardAdvice = regexp.MustCompile(`-restore-discard \S+`)
 
 func TestRestoreFlagsLeftInPlaceRollNothingBack(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "full.bak")
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		for _, scheme := range []string{"other", "first", "second"} {
 			newStore(scheme)
 		}
@@ -233,7 +233,7 @@ func TestRestoreFlagsLeftInPlaceRollNothingBack(t *testing.T) {
 }
 
 func TestStagingIsRefreshedEveryNight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		newStore("production")
 		newStore("staging")
 		production := deploy(t, "-archive production://")
@@ -250,7 +250,7 @@ func TestStagingIsRefreshedEveryNight(t *testing.T) {
 }
 
 func TestRestoreWithOtherReplicasAndRetention(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		newStore("production")
 		d := newDeployment(t, "shop", 3, 0)
 		require.Nil(t, d.start("-archive production://"))
@@ -274,7 +274,7 @@ func TestRestoreWithOtherReplicasAndRetention(t *testing.T) {
 }
 
 func TestRestoreWaitsForTheFirstPoint(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		const line = "-archive own:// -restore-archive auto -restore-wait"
 		store := newStore("own")
 		require.NoError(t, archive.Init(t.Context(), store, "shop"))

@@ -18,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 )
 
@@ -37,7 +38,7 @@ func parse(n *Flags, args ...string) error {
 }
 
 func TestRulesFileIsReloaded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		path := write(t, filepath.Join(t.TempDir(), "rules"), "w,banned a read")
 		n := &Flags{Config: stele.Config{Authorize: func(_ context.Context, a auth.Access) bool { return a.User != "banned" }}}
 		require.NoError(t, parse(n, "-rules-file", path))
@@ -62,7 +63,7 @@ func TestRulesFileIsReloaded(t *testing.T) {
 }
 
 func TestInvalidRulesAreAProblemUntilCorrected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		path := write(t, filepath.Join(t.TempDir(), "rules"), "w a read")
 		n, list := new(Flags), problem.NewList("a")
 		require.NoError(t, parse(n, "-rules-file", path))
@@ -120,7 +121,7 @@ func TestKeyringFile(t *testing.T) {
 }
 
 func TestMistakesInTheRulesAreAProblemUntilCorrected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		path := write(t, filepath.Join(t.TempDir(), "rules"), "w a read\nw hunter2/ read")
 		n, list := new(Flags), problem.NewList("a")
 		require.NoError(t, parse(n, "-rules-file", path))

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -25,6 +24,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
@@ -62,7 +62,7 @@ func newHost(t *testing.T, nodes int) *host {
 }
 
 func withHost(t *testing.T, test func(*host)) {
-	synctest.Test(t, func(t *testing.T) { test(newHost(t, 1)) })
+	virtual.Test(t, func(t *testing.T) { test(newHost(t, 1)) })
 }
 
 const bearer = "Authorization: Bearer " + token

@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 	"github.com/stelelog/stele/topic/auth"
@@ -49,7 +49,7 @@ func validRequest(o *server.Op) string {
 }
 
 func TestAViewerMayDoAllButChange(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		rules, err := auth.ParseRules("token * view")
 		require.NoError(t, err)
 		h := authorizing(t, rules.Authorize)
@@ -62,7 +62,7 @@ func TestAViewerMayDoAllButChange(t *testing.T) {
 }
 
 func TestEveryOperationIsAuthorized(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := authorizing(t, new(auth.Rules).Authorize)
 		for _, o := range server.Operations() {
 			request := validRequest(o)
@@ -74,7 +74,7 @@ func TestEveryOperationIsAuthorized(t *testing.T) {
 }
 
 func TestOperationsNeedWhatClientsNeed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var asked []string
 		h := authorizing(t, func(_ context.Context, a auth.Access) bool {
 			asked = append(asked, strings.Join(strings.Fields(fmt.Sprintln(a.Operation, a.StoreKind, cmp.Or(a.Topic, a.Group, a.Store), a.Queue)), " "))

@@ -12,13 +12,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/archive"
@@ -117,7 +117,7 @@ func TestAuditLogHasOldValuesButNoKeys(t *testing.T) {
 }
 
 func TestEffectShowsOnlyWhatTheUserMaySee(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := authorizing(t, func(_ context.Context, a auth.Access) bool {
 			return a.Operation != auth.Read && a.Operation != auth.Describe
 		})
@@ -159,7 +159,7 @@ func TestConsoleShowsTheEffectBeforeItActs(t *testing.T) {
 }
 
 func TestEffectWithADeadPartition(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := newHost(t, 3)
 		h.Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1, Retention: stele.Retention{Age: time.Hour}})
 		for p := range 3 {
@@ -209,7 +209,7 @@ func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
 			if name != "at once" {
 				longtest.SkipSlow(t)
 			}
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				h := newHost(t, 3)
 				h.Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
 				store := archive.Dir(t.TempDir())
@@ -240,7 +240,7 @@ func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
 }
 
 func TestDeletionSaysWhatTheArchiveLacks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := newHost(t, 1)
 		h.Create("t", stele.TopicConfig{Partitions: 1, Replicas: 1})
 		dir := t.TempDir() + "/archive"

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 )
 
@@ -36,7 +36,7 @@ func TestProblemDetailNeedsReadAccess(t *testing.T) {
 }
 
 func TestProblemDetailIsAuthorized(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := authorizing(t, func(_ context.Context, a auth.Access) bool {
 			return a.Operation == auth.Describe || a.Operation == auth.Read && (a.Topic == "open" || a.Group == "open")
 		})

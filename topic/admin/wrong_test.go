@@ -14,7 +14,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -24,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
@@ -177,7 +177,7 @@ func TestEveryLinkedOperationHasAForm(t *testing.T) {
 }
 
 func TestOverviewNeedsNoQuorum(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := newHost(t, 3)
 		h.Create("t", stele.TopicConfig{})
 		require.NoError(h, h.Node(0).ResetGroup(h.Ctx, "g", "t", stele.FromStart()))
@@ -248,7 +248,7 @@ func TestReloadingAResultRepeatsNothing(t *testing.T) {
 }
 
 func TestResultBehindALoadBalancer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := newHost(t, 2)
 		h.Create("t", stele.TopicConfig{Replicas: 1})
 		h.OK(h.Node(0).CreateQueue(h.Ctx, "t", "q", stele.QueueConfig{}))

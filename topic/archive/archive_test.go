@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -18,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 )
@@ -274,7 +274,7 @@ func TestAnotherNodeTakesOver(t *testing.T) {
 }
 
 func TestWriterThatCannotReachTheStoreResigns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newSite(feature.Start(t, 2), new(bucket.Memory), Config{})
 		s.Create("t", stele.TopicConfig{})
 		s.store.SetFault(bucket.Down)

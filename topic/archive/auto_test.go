@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,6 +13,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -40,7 +40,7 @@ func (s *site) auto() error {
 
 // openShop calls test with a cluster "shop" that has started empty under auto, and has archived "a".
 func openShop(t *testing.T, nodes int, test func(*site)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newCluster(t, "shop", nodes, new(bucket.Memory))
 		require.NoError(t, Init(s.Ctx, s.store, "shop"))
 		require.NoError(t, s.auto())

@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -38,7 +38,7 @@ func newSite(f *feature.Fixture, store *bucket.Memory, cfg Config) *site {
 
 // run calls test once every node archives, and the first point is written.
 func run(t *testing.T, nodes int, cfg Config, test func(*site), configure ...func(*stele.Config)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newSite(feature.Start(t, nodes, configure...), new(bucket.Memory), cfg)
 		s.Create("t", stele.TopicConfig{})
 		for i := range nodes {

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // listed returns the cluster's problems with a code, or all if that is empty.
@@ -41,7 +41,7 @@ func withStores(t *testing.T, nodes int) (s *site, stores []*bucket.Memory) {
 }
 
 func TestMembersWithDifferentStoresDoNotSplitTheArchive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, stores := withStores(t, 3)
 		writer := s.writer()
 		s.Via = (writer + 1) % 3
@@ -85,7 +85,7 @@ func TestRollingRestartMovesTheArchive(t *testing.T) {
 }
 
 func TestDisableGivesUpAStoreThatDiedWithItsNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, stores := withStores(t, 3)
 		writer := s.writer()
 		s.Via = (writer + 1) % 3

@@ -15,7 +15,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -28,6 +27,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/auth"
 )
@@ -99,7 +99,7 @@ func eachSetup(t *testing.T, quick int, test func(*cluster)) {
 			if i >= quick {
 				longtest.SkipSlow(t)
 			}
-			synctest.Test(t, func(t *testing.T) { test(start(t, s, 3)) })
+			virtual.Test(t, func(t *testing.T) { test(start(t, s, 3)) })
 		})
 	}
 }

@@ -10,13 +10,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/schedule"
 	"github.com/stelelog/stele/topic/service"
@@ -58,7 +58,7 @@ func TestTheManualsRightsSuffice(t *testing.T) {
 	for who, rights := range manualsRights(t) {
 		t.Run(who, func(t *testing.T) {
 			require.Empty(t, must(auth.ParseRules(rulesOf(rights))).Mistakes())
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				w := newWorld(t, longtest.Sizes(1, 3, 3), rulesOf(rights))
 				require.NoError(t, w.live(users[who]))
 				time.Sleep(5 * time.Second) // a partition that was just added lacks its followers for a moment
@@ -88,7 +88,7 @@ func TestTheManualsRightsAreNeeded(t *testing.T) {
 				fewer[i].operation = "describe"
 			}
 			t.Run(fmt.Sprint(who, " without ", r), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				virtual.Test(t, func(t *testing.T) {
 					w := newWorld(t, 1, rulesOf(fewer))
 					err := w.live(users[who])
 					require.NotEmpty(t, w.denied(), "the user's life ended with %v", err)
@@ -139,7 +139,7 @@ func expect(holds bool, what string) {
 }
 
 func TestATeamsRuleCoversOnlyItsRecurringJobs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, "worker billing.* all")
 		require.NoError(t, w.live(users["Runs it with all options of s.RepeatWith"]))
 		require.Empty(t, w.denied())

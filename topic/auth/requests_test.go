@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +15,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
@@ -161,7 +161,7 @@ func TestRequestsOfEachMethod(t *testing.T) {
 }
 
 func TestClientCredentialCannotJoin(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		for _, s := range []setup{{tls: true}, {}} {
 			c := start(t, s, 1)
 			cfg, client := c.configs[0], c.config("worker")
@@ -178,7 +178,7 @@ func TestClientCredentialCannotJoin(t *testing.T) {
 // These requests are valid, but only the library's servers send them. With each, a user could act
 // beyond its rights.
 func TestRequestsOfFeatures(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{relayed: true}, 2)
 		c.Create("in", stele.TopicConfig{Partitions: 2, Replicas: 2})
 		c.OK(c.nodes[0].NewTransactor(c.Ctx, stele.TransactorConfig{}))
@@ -242,7 +242,7 @@ func TestRequestsOfFeatures(t *testing.T) {
 
 // A commit in another's session would make the owner's next commit pass for a duplicate.
 func TestSessionsBelongToTheirTransactor(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1)
 		c.Create("in", stele.TopicConfig{Replicas: 1})
 		c.authorize(func(_ context.Context, a auth.Access) bool { return a.User == "worker" })

@@ -18,12 +18,13 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/transport"
 )
 
 func TestDeniedTopicFailsNoOtherBatch(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1)
 		c.Create("mine", stele.TopicConfig{Replicas: 1})
 		c.Create("theirs", stele.TopicConfig{Replicas: 1})
@@ -63,7 +64,7 @@ func TestDeniedTopicFailsNoOtherBatch(t *testing.T) {
 
 // A commit whose response was lost may have happened, although its repetition is denied.
 func TestDenialAfterLostResponseIsUnknown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1)
 		c.Create("in", stele.TopicConfig{Replicas: 1})
 		cfg, own := c.config("worker"), &lossy{}
@@ -97,7 +98,7 @@ func (l *lossy) Call(ctx context.Context, to, method string, req []byte) ([]byte
 }
 
 func TestWithdrawnRightEndsLoops(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1)
 		c.Create("in", stele.TopicConfig{Replicas: 1})
 		n := c.connect(c.config("worker"))
@@ -116,7 +117,7 @@ func TestWithdrawnRightEndsLoops(t *testing.T) {
 }
 
 func TestFaultyHookDeniesAndStallsNobodyElse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1)
 		c.Create("in", stele.TopicConfig{Replicas: 1})
 		worker, other := c.connect(c.config("worker")), c.connect(c.config("other"))
@@ -158,7 +159,7 @@ func TestFaultyHookDeniesAndStallsNobodyElse(t *testing.T) {
 // A member of an earlier release knows no client secrets, and refuses those who prove one. They reach
 // its partitions through another member, which decides for it.
 func TestOlderMemberGivesNoRights(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 2, func(cfg *stele.Config) {
 			cfg.MaxVersion = 5
 			if cfg.Name == "node-1" {
@@ -182,7 +183,7 @@ func TestOlderMemberGivesNoRights(t *testing.T) {
 }
 
 func TestFullUserWaitsToConnect(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1, func(cfg *stele.Config) { cfg.UserLimits.Connections = 1 })
 		time.AfterFunc(10*time.Second, c.connect(c.config("worker")).Abort)
 		began := time.Now()
@@ -239,7 +240,7 @@ func TestMigration(t *testing.T) {
 			if s.tls {
 				longtest.SkipSlow(t)
 			}
-			synctest.Test(t, func(t *testing.T) { migrate(t, s) })
+			virtual.Test(t, func(t *testing.T) { migrate(t, s) })
 		})
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"testing"
 	"testing/iotest"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -18,6 +17,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func TestChainRestoresEverything(t *testing.T) {
@@ -129,7 +129,7 @@ func TestRandomCompactedChains(t *testing.T) {
 
 // Below cluster version 5 there are no holds.
 func TestSourceChangesDuringBackup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		source, target := start(t, 1, atVersion4), start(t, 1, atVersion4)
 		source.create("log", stele.TopicConfig{})
 		source.create("table", stele.TopicConfig{Compact: true})
@@ -173,7 +173,7 @@ func TestIncrementRefusesWhatItCannotContinue(t *testing.T) {
 		}, ErrGap},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				s := start(t, 1)
 				s.create("log", stele.TopicConfig{})
 				s.create("table", stele.TopicConfig{Compact: true, TombstoneAge: time.Second})
@@ -200,7 +200,7 @@ func recoverIf(t *testing.T, recovering *bool) func(*stele.Config) {
 }
 
 func TestIncrementAfterForcedRecovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		recovering := false
 		s := start(t, 3, recoverIf(t, &recovering))
 		s.create("log", stele.TopicConfig{})
@@ -288,7 +288,7 @@ type failingWriter struct{ err error }
 func (w failingWriter) Write([]byte) (int, error) { return 0, w.err }
 
 func TestFailures(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 3)
 		s.create("log", stele.TopicConfig{Replicas: 1})
 		archive, _ := s.backup("")
@@ -323,7 +323,7 @@ func largeArchive(source *site) ([]byte, []string) {
 }
 
 func TestCrashOfRestoringNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		archive, want := largeArchive(start(t, 1))
 		var mu sync.Mutex
 		var events []string

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -18,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 )
 
@@ -41,7 +41,7 @@ func start(t *testing.T, nodes int, configure ...func(*stele.Config)) *site {
 
 // withSites runs a test in virtual time with two clusters.
 func withSites(t *testing.T, sourceNodes, targetNodes int, test func(t *testing.T, source, target *site)) {
-	synctest.Test(t, func(t *testing.T) { test(t, start(t, sourceNodes), start(t, targetNodes)) })
+	virtual.Test(t, func(t *testing.T) { test(t, start(t, sourceNodes), start(t, targetNodes)) })
 }
 
 func (s *site) node() *stele.Node { return s.Current() }

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -21,6 +20,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -144,7 +144,7 @@ func TestGoldenArchiveWithClocks(t *testing.T) {
 
 func TestGoldenArchiveWithState(t *testing.T) {
 	archive := golden(t, "archive.v2", encodeVersion(version2, stateFrames()))
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		summary, err := Restore(s.ctx, s.node(), RestoreConfig{}, bytes.NewReader(archive))
 		require.NoError(t, err)
@@ -165,7 +165,7 @@ func TestRestoreBoundsOffsets(t *testing.T) {
 	s := &end.topics[0].partitions[1]
 	s.start, s.end.Offset = 1<<48-1, 1<<48-1
 	f[5].body = end.encode()
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		require.ErrorContains(t, s.restore(RestoreConfig{}, encodeFrames(f)), "2^44 offsets")
 		require.Empty(t, s.names())
@@ -240,7 +240,7 @@ func golden(t *testing.T, name string, got []byte) []byte {
 
 func TestGoldenArchive(t *testing.T) {
 	archive := golden(t, "archive.v1", encodeFrames(goldenFrames()))
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		summary, err := Restore(s.ctx, s.node(), RestoreConfig{}, bytes.NewReader(archive))
 		require.NoError(t, err)
@@ -294,7 +294,7 @@ func TestDamagedArchives(t *testing.T) {
 		_, err := Verify(bytes.NewReader(flipped(bit)))
 		refused(t, err, bit)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		random := rand.New(rand.NewPCG(1, 2))
 		for n := len(archive) - 1; n >= 0; n -= longtest.Pick(50, 1) {

@@ -3,12 +3,12 @@ package backup
 import (
 	"bytes"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/internal/machine/hold"
 )
 
@@ -40,7 +40,7 @@ func TestSlowBackupHoldsItsRecords(t *testing.T) {
 }
 
 func TestRetentionBytesOvertakesBackup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1, func(c *stele.Config) { c.SegmentBytes = 256 << 10 })
 		s.create("log", stele.TopicConfig{Retention: stele.Retention{Bytes: 1 << 20}})
 		overtake := func() *trigger {
@@ -87,7 +87,7 @@ func TestIncrementAcceptsLoss(t *testing.T) {
 }
 
 func TestHoldOfCrashedBackupExpires(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		s.create("log", stele.TopicConfig{Retention: stele.Retention{Age: time.Minute}})
 		s.write("log", 0, numbers(0, 3)...)

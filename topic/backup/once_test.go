@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,12 +14,13 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 )
 
 // intoNewCluster calls test with a new cluster and the archive of a topic "t".
 func intoNewCluster(t *testing.T, nodes int, test func(f *feature.Fixture, archive []byte)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		old := feature.Start(t, 1)
 		old.Create("t", stele.TopicConfig{})
 		old.Write("t", 0, feature.Words("a b c")...)

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +15,7 @@ import (
 func TestSettledLettersStaySettled(t *testing.T) {
 	for name, lost := range map[string][]string{"both": {"jobs", "dead"}, "jobs": {"jobs"}, "dead": {"dead"}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				s := start(t, 1)
 				s.create("jobs", stele.TopicConfig{})
 				s.create("dead", stele.TopicConfig{})
@@ -47,7 +46,7 @@ func TestSettledLettersStaySettled(t *testing.T) {
 func TestTheReleasedFormatReturnsOnceNoLetterWaits(t *testing.T) {
 	for name, lost := range map[string][]string{"both": {"jobs", "dead"}, "jobs": {"jobs"}, "dead": {"dead"}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				s := start(t, 1)
 				s.create("jobs", stele.TopicConfig{Partitions: 2})
 				s.create("dead", stele.TopicConfig{})

@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -295,7 +296,7 @@ func TestGroupIsRestoredInOneEntry(t *testing.T) {
 
 // Positions and tokens carry the epoch of forced recovery, which differs between clusters.
 func TestServiceMovesBetweenRecoveryEpochs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		recovering := false
 		recovered, fresh := start(t, 3, recoverIf(t, &recovering)), start(t, 1)
 		for i := range 3 {
@@ -352,7 +353,7 @@ func TestRestoreChecksBeforeLoading(t *testing.T) {
 }
 
 func TestRoundsLeakNoGoroutines(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		for i := range 100 { // each of the 16 coordinators keeps its goroutines once it is used
 			transactor, err := s.node().NewTransactor(s.ctx, stele.TransactorConfig{Name: strconv.Itoa(i)})

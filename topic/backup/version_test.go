@@ -2,17 +2,17 @@ package backup
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
 )
 
 func TestStoreNeedsTheVersionOfItsBackup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		source, old := start(t, 1), start(t, 1, func(c *stele.Config) { c.MaxVersion = 5 })
 		source.create("t", stele.TopicConfig{})
 		source.ok(kv.Open(source.ctx, source.node(), "s", kv.Config{}))
@@ -23,7 +23,7 @@ func TestStoreNeedsTheVersionOfItsBackup(t *testing.T) {
 }
 
 func TestWriteRecordsItsSuccess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := start(t, 1)
 		s.create("t", stele.TopicConfig{})
 		last := func() time.Time { return s.node().Internals().Topics.Internals().Archiving.Status().LastBackup }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -13,6 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -36,7 +36,7 @@ func (f *fixture) init(t testing.TB, node *stele.Node, cfg stele.TopicConfig) *f
 }
 
 func withCluster(t *testing.T, nodes int, cfg stele.TopicConfig, test func(*fixture, *topictest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := new(fixture)
 		c := feature.Start(t, nodes, func(cfg *stele.Config) {
 			f.metrics = prometheus.NewRegistry()

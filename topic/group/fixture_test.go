@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/group"
 )
 
@@ -27,7 +27,7 @@ type fixture struct {
 }
 
 func run(t *testing.T, nodes int, partitions uint32, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := &fixture{Fixture: feature.Start(t, nodes, configure...), t: t}
 		f.ctx = f.Ctx
 		f.create(stele.TopicConfig{Partitions: partitions})

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -61,7 +62,7 @@ func start(t *testing.T, nodes int, configure ...func(*stele.Config)) *fixture {
 }
 
 func run(t *testing.T, nodes int, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := start(t, nodes, configure...)
 		f.create("t", stele.TopicConfig{})
 		test(t, f)

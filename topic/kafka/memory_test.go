@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func elapsed(f func()) time.Duration {
@@ -152,7 +153,7 @@ func TestWaitingCommitsAreStoredTogether(t *testing.T) {
 
 // TestClaimsNeverDeadlock has claims grow in steps beyond the whole budget.
 func TestClaimsNeverDeadlock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := newMemory(1 << 20)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()

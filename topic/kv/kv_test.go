@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/topictest"
@@ -97,7 +98,7 @@ func expect(t *testing.T, next func() (string, error), changes ...string) {
 func errOf[T any](_ T, err error) error { return err }
 
 func withCluster(t *testing.T, nodes int, test func(*testing.T, *topictest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) { test(t, feature.Start(t, nodes).Cluster) })
+	virtual.Test(t, func(t *testing.T) { test(t, feature.Start(t, nodes).Cluster) })
 }
 
 func TestConditions(t *testing.T) {

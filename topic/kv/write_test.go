@@ -6,13 +6,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/topictest"
@@ -91,7 +91,7 @@ func TestModify(t *testing.T) {
 }
 
 func TestKeysBelowClusterVersion6(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := open(t, feature.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 5 }).Node(0), kv.Config{})
 		require.NoError(t, errOf(s.Modify(s.ctx, "a", func(e kv.Entry) (kv.Op, error) { return kv.Put(e.Key, nil), nil })))
 		require.ErrorAs(t, errOf(s.DeletePrefix(s.ctx, "a")), new(*stele.ClusterVersionError))

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -20,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/topictest"
@@ -53,7 +53,7 @@ func (u user) acquire(name string) *lease.Lease {
 func errOf[T any](_ T, err error) error { return err }
 
 func withCluster(t *testing.T, nodes int, test func(*testing.T, *topictest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) { test(t, feature.Start(t, nodes).Cluster) })
+	virtual.Test(t, func(t *testing.T) { test(t, feature.Start(t, nodes).Cluster) })
 }
 
 func withFaults(t *testing.T, seed uint64, test func(*testing.T, *testcluster.Cluster)) {

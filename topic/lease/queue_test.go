@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/topictest"
@@ -226,7 +227,7 @@ func TestBreaksAndWaitersAfterARestore(t *testing.T) {
 }
 
 func TestLeasesBelowClusterVersion6(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := open(t, feature.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 5 }).Node(0))
 		first := s.acquire("a")
 		var all sync.WaitGroup

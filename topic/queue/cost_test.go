@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -127,7 +128,7 @@ func TestCostOfADeliveryDoesNotGrow(t *testing.T) {
 			}
 			var costs [2]cost
 			for i, n := range []int{c.size, 10 * c.size} {
-				synctest.Test(t, func(t *testing.T) {
+				virtual.Test(t, func(t *testing.T) {
 					// A checkpoint, which visits every partition, is not to fall into the measurement.
 					node := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.JournalBytes = 100*time.Millisecond, 64<<20 }).Node(0)
 					costs[i] = c.run(newFixture(t, node, stele.TopicConfig{}, stele.QueueConfig{}), n)

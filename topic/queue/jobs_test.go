@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -20,6 +19,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/topictest"
@@ -169,7 +169,7 @@ func TestUnavailablePartitionsDelayNoOthers(t *testing.T) {
 	const each = 5
 	for _, fault := range []string{"dead", "silent"} {
 		t.Run(fault, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				var taps [4]*tap
 				var addrs [4]string
 				c := topictest.Start(t, 4, func(cfg *stele.Config) {
@@ -221,7 +221,7 @@ func TestUnavailablePartitionsDelayNoOthers(t *testing.T) {
 }
 
 func TestSetConfig(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := topictest.Start(t, 2, func(cfg *stele.Config) { cfg.Tick = 100 * time.Millisecond })
 		f := newFixture(t, c.Node(0), stele.TopicConfig{Partitions: 2}, stele.QueueConfig{})
 		f.produce(1, numbered(0, 2)...)
@@ -283,7 +283,7 @@ func TestHandlerVerdicts(t *testing.T) {
 	require.NoError(t, queue.Permanent(nil))
 	for _, version := range []uint64{4, 5} {
 		for _, dead := range []string{"", "dead"} {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.MaxVersion = 100*time.Millisecond, version })
 				f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeadLetter: dead})
 				f.produce(0, numbered(0, 1)...)
@@ -339,7 +339,7 @@ func TestHungHandlerDelaysOnlyItsTask(t *testing.T) {
 
 func TestHungHandlerWithoutTimeout(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
 		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.Logger = 250*time.Millisecond, zap.New(core) })
 		f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{Visibility: 15 * time.Minute})
@@ -365,7 +365,7 @@ func TestHungHandlerWithoutTimeout(t *testing.T) {
 // A record that is not settled keeps the entries behind it, and the status says so.
 func TestEntriesBehindAHeldRecord(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.SegmentBytes = 100*time.Millisecond, 1<<20 })
 		f := newFixture(t, c.Node(0), stele.TopicConfig{Retention: stele.Retention{Bytes: 1 << 20}}, stele.QueueConfig{})
 		status := func() stele.PartitionStatus {
@@ -489,7 +489,7 @@ func TestRunNamesTheRecordWhenTooManyHandlersHang(t *testing.T) {
 }
 
 func TestUpgradeKeepsLeasesAndDelays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		version := uint64(4)
 		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.MaxVersion = 100*time.Millisecond, version })
 		f := newFixture(t, c.Node(0), stele.TopicConfig{Partitions: 2}, stele.QueueConfig{Visibility: 10 * time.Second})

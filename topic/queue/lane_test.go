@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
 )
@@ -55,7 +56,7 @@ func (t *tap) hold() (release func()) {
 // withRemoteLeader runs test on a node that does not lead the only partition, which
 // has n records. The first of them is already acknowledged.
 func withRemoteLeader(t *testing.T, n int, test func(*fixture, *tap)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		taps := map[string]*tap{}
 		c := topictest.Start(t, 2, func(cfg *stele.Config) {
 			taps[cfg.Name] = &tap{Transport: cfg.Transport}

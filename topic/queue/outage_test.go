@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
 )
@@ -115,7 +115,7 @@ func TestARepeatedCallDoesNotMistakeAPostponedTaskForASettledOne(t *testing.T) {
 	for name, settle := range map[string]func(*stele.Queue, context.Context, ...stele.QueueMessage) error{
 		"Ack": (*stele.Queue).Ack, "Reject": (*stele.Queue).Reject,
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c, network := feature.Start(t, 1).Cluster, new(losesNext)
 			client := c.Connect(func(cfg *stele.ClientConfig) { network.Transport, cfg.Transport = cfg.Transport, network })
 			f := newFixture(t, client, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true, Visibility: time.Second, DeadLetter: "dead"})

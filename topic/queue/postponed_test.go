@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +15,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
 	"github.com/stelelog/stele/topic/topictest"
@@ -115,7 +115,7 @@ func TestPostponedTasksDelayAndPinNothing(t *testing.T) {
 }
 
 func TestPostponedTasksSurviveLeaderChanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		const n = 6000
 		c := topictest.Start(t, 3, func(cfg *stele.Config) { cfg.Tick = 100 * time.Millisecond })
 		f := newFixture(t, c.Connect(), stele.TopicConfig{}, stele.QueueConfig{Visibility: time.Hour})
@@ -227,7 +227,7 @@ func TestBackupHasPostponedTasks(t *testing.T) {
 }
 
 func TestTheStoreOfPostponedTasksFollowsItsTopic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		reported := map[string]bool{}
 		note := func(t stele.Topic) {

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -41,7 +42,7 @@ func newFixture(t testing.TB, node *stele.Node, tc stele.TopicConfig, qc stele.Q
 }
 
 func withNode(t *testing.T, tc stele.TopicConfig, qc stele.QueueConfig, test func(*fixture, *topictest.Cluster)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := feature.Start(t, 1).Cluster
 		test(newFixture(t, c.Node(0), tc, qc), c)
 	})
@@ -367,7 +368,7 @@ func TestBadInput(t *testing.T) {
 }
 
 func TestNeedsClusterVersion4(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		node := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 3 }).Node(0)
 		require.NoError(t, errOf(node.CreateTopic(t.Context(), "tasks", stele.TopicConfig{})))
 		require.ErrorAs(t, errOf(node.CreateQueue(t.Context(), "tasks", "q", stele.QueueConfig{})), new(*stele.ClusterVersionError))

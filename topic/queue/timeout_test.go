@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -23,7 +23,7 @@ func TestTheErrorOfATimeoutNamesTheLimit(t *testing.T) {
 			if timeout == 0 {
 				longtest.Skip(t)
 			}
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick = 250 * time.Millisecond })
 				f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{Timeout: timeout, DeadLetter: "dead", MaxAttempts: 1})
 				f.ctx = t.Context()

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/transport"
 )
@@ -28,7 +29,7 @@ type fixture struct {
 var orders = []string{"orders"}
 
 func run(t *testing.T, nodes int, cfg stele.TopicConfig, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := &fixture{Fixture: feature.Start(t, nodes, configure...)}
 		f.Create("orders", cfg)
 		f.OK(f.Node(0).Offsets(f.Ctx, "orders")) // waits for the cluster version

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -19,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
@@ -33,7 +33,7 @@ type fixture struct {
 }
 
 func withCluster(t *testing.T, nodes int, test func(fixture)) {
-	synctest.Test(t, func(t *testing.T) { test(newFixture(t, nodes)) })
+	virtual.Test(t, func(t *testing.T) { test(newFixture(t, nodes)) })
 }
 
 func newFixture(t *testing.T, nodes int) fixture {

@@ -3,13 +3,13 @@ package service
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -55,7 +55,7 @@ func TestInvalidWorkersFailTheStart(t *testing.T) {
 }
 
 func TestDeniedWorkersFailTheStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		rules, err := auth.ParseRules("* t,u describe\n* queue:t/q,topic:u,group:g read\n* queue:t/other view")
 		require.NoError(t, err)
 		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Authorize = rules.Authorize })

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -236,7 +235,7 @@ func TestTheLastRunCountsOnlyFailures(t *testing.T) {
 }
 
 func TestRepeatWithChecksItsOptionsAndRights(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		withCfg := func(cfg RepeatConfig) func(*Service) {
 			return func(s *Service) {
 				s.RepeatWith("job", "@daily", cfg, func(context.Context, time.Time) error { return nil })

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/state"
 )
@@ -231,7 +231,7 @@ func TestLeadAndLoadCheckTheirArguments(t *testing.T) {
 }
 
 func TestLeadAndLoadNeedVersion8(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		version := uint64(7)
 		f := newFixture(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = version })
 		r := f.open(0, new(list), state.Config{})

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/state"
@@ -198,7 +198,7 @@ func TestALoadWithoutItsChunksIsNotSkipped(t *testing.T) {
 
 func TestErasureRemovesALoadAndKeepsItsEffect(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1, func(cfg *stele.Config) {
 			cfg.EraseWithin = time.Hour
 			cfg.Tick = 250 * time.Millisecond

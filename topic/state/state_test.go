@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/state"
 )
@@ -84,7 +85,7 @@ type fixture struct {
 }
 
 func withCluster(t *testing.T, nodes int, test func(fixture)) {
-	synctest.Test(t, func(t *testing.T) { test(newFixture(t, nodes)) })
+	virtual.Test(t, func(t *testing.T) { test(newFixture(t, nodes)) })
 }
 
 func newFixture(t *testing.T, nodes int, configure ...func(*stele.Config)) fixture {

@@ -2,13 +2,13 @@ package statehost_test
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/schedule"
@@ -23,7 +23,7 @@ func must[T any](v T, err error) T {
 }
 
 func TestMetricsDescribeEachStore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		registry := prometheus.NewRegistry()
 		ctx, node := t.Context(), topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.Metrics = 100*time.Millisecond, registry }).Node(0)
 		must(node.CreateTopic(ctx, "t", stele.TopicConfig{Partitions: 1, DeduplicationWindow: time.Hour}))

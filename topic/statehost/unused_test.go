@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
@@ -83,7 +84,7 @@ func (t countingTransport) Call(ctx context.Context, to, method string, req []by
 }
 
 func TestUnusedFeaturesCostNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		configs := map[string]stele.Config{}
 		c := topictest.Start(t, 3, func(cfg *stele.Config) {

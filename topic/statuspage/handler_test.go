@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -38,7 +37,7 @@ func request(h http.Handler, method, query string) *httptest.ResponseRecorder {
 }
 
 func TestPageFollowsTheCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := topictest.Start(t, 3, func(c *stele.Config) { c.Tick = 0 })
 		ctx, node := t.Context(), c.Node(0)
 		h := Handler(node)
@@ -122,7 +121,7 @@ func startWithSpare(t *testing.T) (c *topictest.Cluster, fillTables func()) {
 }
 
 func TestMovesAndQuarantine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, fillTables := startWithSpare(t)
 		_, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 8})
 		require.NoError(t, err)
@@ -154,7 +153,7 @@ type panicking struct{ state.Machine[int] }
 func (panicking) Apply(state.Entry) (int, error) { panic("<b>bug</b>") }
 
 func TestPageShowsAFailedStateMachine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		node := topictest.Start(t, 1).Node(0)
 		r, err := state.Open(t.Context(), node, "bank", panicking{}, state.Config{})
 		require.NoError(t, err)

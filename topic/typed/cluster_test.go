@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"math"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/topictest"
@@ -31,7 +31,7 @@ type rig struct {
 
 // run calls f in virtual time, with a context that ends if the test hangs.
 func run(t *testing.T, nodes int, f func(*testing.T, context.Context, rig)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := topictest.Start(t, nodes)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -32,7 +31,7 @@ func allocated(f func()) int64 {
 func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
 	longtest.SkipSlow(t)
 	const topics, partitions = 200, 4
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		node := topictest.Start(t, 1, func(c *stele.Config) {
 			c.Tick = 0
 			c.Events.ReplicaFailed = func(f stele.ReplicaFailure) { t.Error(f) }

@@ -9,11 +9,12 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func newSource(cfg Config) *Source {
@@ -77,7 +78,7 @@ func TestBrokenCallbackLeavesTheEarlierAddresses(t *testing.T) {
 		"ended its goroutine": func(*testing.T) { runtime.Goexit() },
 		"16 calls":            func(t *testing.T) { <-t.Context().Done() },
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			var calls atomic.Int32
 			s := newSource(Config{Discover: func(context.Context) ([]string, error) {
 				if calls.Add(1) > 1 {

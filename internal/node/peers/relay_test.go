@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -100,7 +101,7 @@ func (tr *triangle) start(t *testing.T, members []metastore.Member, connect func
 }
 
 func runTriangle(t *testing.T, f func(*testing.T, *triangle)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		tr := &triangle{net: transport.NewNetwork(1, nil), block: make(chan struct{})}
 		var members []metastore.Member
 		for i := 1; i <= 3; i++ {

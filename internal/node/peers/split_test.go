@@ -7,7 +7,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -79,7 +79,7 @@ func TestSplitResponseIsCollectedThroughARelay(t *testing.T) {
 }
 
 func TestHeldResponsesAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		h := heldResponses{maxBytes: 30, patience: 10 * time.Second}
 		add := func(user string) remainder { return h.add(transport.Peer{User: user}, make([]byte, 10)) }
 		ask := func(r remainder) error {

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"maps"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -59,7 +59,7 @@ func TestEveryCallOfAnOlderNode(t *testing.T) {
 		newNetwork().coded(raftlog.Refused(errors.New("membership: malformed: version 2, this build knows 1"))), // version 1 itself
 		newNetwork().coded(&metastore.UnsupportedError{Call: "any"}),
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			net := transport.NewNetwork(1, clock.System())
 			old := &olderNode{refusal: refusal}
 			n := newNetwork()

@@ -7,11 +7,12 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -91,7 +92,7 @@ func TestARoundIsTheSameAgain(t *testing.T) {
 // TestPausesAreFound: those between two records, and one that goes on, each of its
 // partition; what was before the mark counts no more.
 func TestPausesAreFound(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		l := newLedger(2)
 		l.issue(9)
 		l.acknowledge(1, 0, place{0, 0})

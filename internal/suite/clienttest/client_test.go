@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kafka"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -22,7 +22,7 @@ import (
 // simulate runs f with three members in virtual time. ctx ends after ten minutes.
 func simulate(t *testing.T, f func(ctx context.Context, t *testing.T, c *topictest.Cluster), configure ...func(*stele.Config)) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		slow := func(cfg *stele.Config) { cfg.Tick = 0 } // the default

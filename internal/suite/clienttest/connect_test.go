@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -92,7 +92,7 @@ func (olderRelease) HandleCall(context.Context, transport.Peer, string, []byte) 
 }
 
 func TestConnectToAnOlderRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		network := transport.NewNetwork(0, nil)
 		old := network.Transport("old:1")
 		require.NoError(t, old.Start(transport.Identity{Cluster: "stele", Name: "old"}, olderRelease{}))

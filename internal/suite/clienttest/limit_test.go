@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -20,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/queue"
@@ -38,7 +38,7 @@ type limited struct {
 }
 
 func runLimited(t *testing.T, limit int, test func(*limited)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := &limited{limit: limit, random: rand.NewChaCha8([32]byte{})}
 		f.Fixture = feature.Start(t, 3, func(cfg *stele.Config) { cfg.Transport = f.restrict(t, cfg.Transport) })
 		f.Create("t", stele.TopicConfig{})

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -161,7 +160,7 @@ func TestLinearizable(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			var h history
-			synctest.Test(t, func(t *testing.T) { h.record(t, seed) })
+			virtual.Test(t, func(t *testing.T) { h.record(t, seed) })
 			t.Logf("%d swaps, %d compactions", h.swaps.Load(), h.compactions.Load())
 			require.NotZero(t, h.swaps.Load())
 			require.NotZero(t, h.compactions.Load())
@@ -173,7 +172,7 @@ func TestLinearizable(t *testing.T) {
 }
 
 func TestIdleStoreForgetsDeletedKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		ctx, node := t.Context(), topictest.Start(t, 1).Node(0)
 		_, err := node.CreateTopic(ctx, topic, stele.TopicConfig{Compact: true, TombstoneAge: time.Second})
 		require.NoError(t, err)

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -139,7 +138,7 @@ func init() { _ = os.Setenv("ZONEINFO", zones) } // without it the drill fails
 var zoneFile = "TZif" + string(make([]byte, 16+4*4)) + "\x00\x00\x00\x01" + "\x00\x00\x00\x04" + string(make([]byte, 6)) + "UTC\x00"
 
 func TestAnOperatorsSettingIsNoProblem(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f, declared := feature.Start(t, 1), stele.TopicConfig{Partitions: 1, Retention: stele.Retention{Age: time.Hour}}
 		f.OK(f.Node(0).EnsureTopic(f.Ctx, "t", declared))
 		f.OK(f.Node(0).SetRetention(f.Ctx, "t", stele.Retention{Age: 2 * time.Hour}))

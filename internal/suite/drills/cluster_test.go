@@ -2,7 +2,6 @@ package drills
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -57,7 +56,7 @@ func kill(nodes ...int) func(*testing.T) (*stele.Node, func()) {
 }
 
 func TestAReplacedDiskGetsNoAdviceToRemoveTheNewNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := startSimulated(t, 3, func(*stele.Config) {})
 		node, old := c.Node(0), c.Node(2).Status().Node
 		_, err := node.EnsureTopic(t.Context(), "t", stele.TopicConfig{Partitions: 4})

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -71,7 +70,7 @@ func TestDrills(t *testing.T) {
 			if d.real {
 				d.run(t)
 			} else {
-				synctest.Test(t, d.run)
+				virtual.Test(t, d.run)
 			}
 		})
 	}

@@ -5,7 +5,6 @@ import (
 	"io"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -88,7 +87,7 @@ func rejectBadJob(_ context.Context, m stele.QueueMessage) error {
 
 func TestANewLeaderListsDeadLettersWhenItStarts(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			f := feature.Start(t, nodes)
 			f.Create("t", stele.TopicConfig{Partitions: 1})
 			f.Create("dead", stele.TopicConfig{})

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -129,7 +128,7 @@ func onBoth(t *testing.T, k taker, b behavior, test func(*stage)) {
 			continue // a member has all rights
 		}
 		t.Run(fmt.Sprint(k.name, "/", b, "/", place), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(startStage(t, k, b, place == "client")) })
+			virtual.Test(t, func(t *testing.T) { test(startStage(t, k, b, place == "client")) })
 		})
 	}
 }
@@ -210,7 +209,7 @@ func takerNamed(name string) taker {
 }
 
 func TestASnoozeInAGroupIsNoProblem(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { startStage(t, takerNamed("group"), snoozes, false).expectSilence(2 * time.Minute) })
+	virtual.Test(t, func(t *testing.T) { startStage(t, takerNamed("group"), snoozes, false).expectSilence(2 * time.Minute) })
 }
 
 // progressDrills has one case of the table for each of its own codes, for the shorter suites.
@@ -241,7 +240,7 @@ func staged(taker string, b behavior, want verdict, subject stele.ProblemSubject
 }
 
 func TestClientsGetNoErrorsOfJobs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := startStage(t, takerNamed("queue"), fails, false)
 		s.problems()
 		virtual.Sleep(time.Minute)

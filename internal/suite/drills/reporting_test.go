@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -45,7 +44,7 @@ func TestTheMetricFollowsTheProblems(t *testing.T) {
 }
 
 func TestClientsGetNoErrorsThatCanHoldRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := startWithStoppedMachine(t)
 		f.Create("t", stele.TopicConfig{})
 		f.Write("t", 0, feature.Words("bad")...)

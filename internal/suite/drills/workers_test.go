@@ -5,13 +5,13 @@ import (
 	"io"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/queue"
@@ -80,7 +80,7 @@ var workerDrills = []drill{{
 }}
 
 func TestHealthyWorkersAreNoProblem(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		node := startWithRecords(t).Node(0)
 		require.NoError(t, createWorkQueue(t, node, "paused").Pause(t.Context()))
 		handlers := map[string]func(context.Context, stele.QueueMessage) error{

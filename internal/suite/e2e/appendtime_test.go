@@ -2,15 +2,15 @@ package e2e
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
 func TestEveryReaderReportsAppendTimes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		ctx, node := t.Context(), topictest.Start(t, 1).Node(0)
 		must := func(err error) {
 			t.Helper()

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -20,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/topictest"
@@ -324,7 +324,7 @@ func TestOnlyProduceOnceDeduplicates(t *testing.T) {
 
 // A call that is canceled while the disk is full leaves its batch, and the others go on.
 func TestProduceOnceWaitsForAFullDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, ctx := topictest.Start(t, 1), t.Context()
 		require.NoError(t, errOf(c.Node(0).CreateTopic(ctx, "once", stele.TopicConfig{DeduplicationWindow: time.Hour})))
 		p, err := c.Node(0).NewProducer(stele.ProducerConfig{})

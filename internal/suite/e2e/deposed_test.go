@@ -3,7 +3,6 @@ package e2e
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -20,7 +19,7 @@ import (
 // added. It must not conclude from their absence that they were removed.
 func TestDeposedLeaderFinishesNoRemoval(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		ctx, c := t.Context(), topictest.Start(t, 3)
 		_, err := c.Node(0).CreateTopic(ctx, "orders", stele.TopicConfig{Partitions: 6, Replicas: 2})
 		require.NoError(t, err)

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -19,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // machines runs nodes with the TCP transport in virtual time. Node i has the address "ni:1".
@@ -72,7 +72,7 @@ func requireOneCluster(t *testing.T, within time.Duration, nodes ...*stele.Node)
 }
 
 func TestOnlyBootstrapCreatesACluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		cfg := stele.Config{Discover: func(context.Context) ([]string, error) { return machineAddrs("n", 4), nil }}
 		nodes := []*stele.Node{m.open(0, cfg), m.open(1, cfg), m.open(2, cfg)}
@@ -115,7 +115,7 @@ func TestOnlyBootstrapCreatesACluster(t *testing.T) {
 }
 
 func TestBootstrapErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		alone := stele.BootstrapOptions{Expect: 1}
 		_, err := m.open(0, stele.Config{Join: []string{"n0:1"}, Observer: true}).Bootstrap(t.Context(), alone)
@@ -134,7 +134,7 @@ func TestBootstrapErrors(t *testing.T) {
 
 // The Dialer takes each node first to itself, and then to the others in turn.
 func TestJoinThroughANameThatTheDialerResolves(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		addrs := machineAddrs("n", longtest.Sizes(3, 9, 9))
 		nodes := []*stele.Node{m.open(0, stele.Config{})}
@@ -154,7 +154,7 @@ func TestJoinThroughANameThatTheDialerResolves(t *testing.T) {
 
 // Discovery works once. It lists 500 dead addresses and one that another cluster has reused before the member's.
 func TestStaleDiscoveryDoesNotHoldUpJoining(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		m.open(0, stele.Config{})
 		member := m.open(1, stele.Config{Cluster: "shop", InitialMembers: []stele.Peer{{Name: "n1", Addr: "n1:1"}}})
@@ -177,7 +177,7 @@ func TestStaleDiscoveryDoesNotHoldUpJoining(t *testing.T) {
 }
 
 func TestRollingRestartFromInitialMembersToDiscovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		founders := []stele.Peer{{Name: "n0", Addr: "n0:1"}, {Name: "n1", Addr: "n1:1"}, {Name: "n2", Addr: "n2:1"}}
 		disks := []*simfs.FS{simfs.New(0), simfs.New(1), simfs.New(2)}
@@ -210,7 +210,7 @@ func TestRollingRestartFromInitialMembersToDiscovery(t *testing.T) {
 }
 
 func TestJoinAtTheAddressOfADeadMember(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		cfg := stele.Config{Join: machineAddrs("n", 3)}
 		nodes := []*stele.Node{m.open(0, cfg), m.open(1, cfg), m.open(2, cfg)}
@@ -227,7 +227,7 @@ func TestJoinAtTheAddressOfADeadMember(t *testing.T) {
 
 // The other two elect a leader, which then answers the third one's request to join.
 func TestInitialMemberMissesTheResultOfBootstrap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		var founder atomic.Pointer[stele.Node]
 		var healed atomic.Bool

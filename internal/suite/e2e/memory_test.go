@@ -2,11 +2,11 @@ package e2e
 
 import (
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -21,7 +21,7 @@ func TestMemoryBudgetRange(t *testing.T) {
 
 func TestMemoryBudgetSizesProducers(t *testing.T) {
 	for explicit, want := range map[int]int{0: 16 << 20, 1 << 20: 1 << 20} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := topictest.Start(t, 2, func(cfg *stele.Config) { cfg.MemoryBytes = 128 << 20 })
 			ctx, node := t.Context(), c.Node(0)
 			_, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{})

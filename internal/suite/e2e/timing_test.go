@@ -3,20 +3,20 @@ package e2e
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
 // After each restart, every partition keeps its leader under load.
 func TestTickChangesInARollingRestart(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		const partitions = 96
 		tick := 50 * time.Millisecond
 		c := topictest.Start(t, 3, func(cfg *stele.Config) { cfg.Tick = tick })

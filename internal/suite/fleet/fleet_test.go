@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -66,7 +65,7 @@ type fleet struct {
 
 // run starts a fleet, and calls test once its cluster is in sync.
 func run(t *testing.T, opts options, test func(*fleet)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := &fleet{
 			T:       t,
 			options: opts,

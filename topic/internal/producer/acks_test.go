@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -19,7 +20,7 @@ import (
 // Property: P8
 func TestAcksLeaderSurvivesPowerLossOfTheLeader(t *testing.T) {
 	for _, remote := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := newForwardCluster(t, 1, 2)
 			leader, follower, n := c.roles()
 			if !remote {
@@ -47,7 +48,7 @@ func TestAcksLeaderSurvivesPowerLossOfTheLeader(t *testing.T) {
 // Property: P8
 func TestFlushAndProduceIfWaitForAQuorum(t *testing.T) {
 	for _, acks := range []topic.Acks{topic.AcksLeader, topic.AcksNone} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := newForwardCluster(t, 1, 2)
 			_, follower, n := c.roles()
 			p := c.claimedProducer(n, topic.ProducerConfig{Acks: acks})
@@ -72,7 +73,7 @@ func TestFlushAndProduceIfWaitForAQuorum(t *testing.T) {
 }
 
 func TestAcksNoneCountsLostRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 2)
 		_, _, n := c.roles()
 		_, err := n.Topics.NewProducer(topic.ProducerConfig{Acks: 3})

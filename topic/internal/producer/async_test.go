@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -55,7 +56,7 @@ func (a *callbackLog) next(wait time.Duration) func(topic.Position, error) {
 func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 	for _, from := range []string{"the leader", "a follower", "a node without a replica"} {
 		t.Run(from, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				rng := rand.New(rand.NewPCG(1, 1))
 				c := rig.New(t, 4, 1)
 				c.Config = func(cfg *topic.Config) { cfg.CallTimeout = 2 * time.Second }
@@ -91,7 +92,7 @@ func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 //
 // Property: P6
 func TestExpiredRecordKeepsCallbackOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
 		c.StartAll()
@@ -126,7 +127,7 @@ func TestExpiredRecordKeepsCallbackOrder(t *testing.T) {
 //
 // Property: L4
 func TestCallbacksMayProduce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 2)
 		for _, n := range c.Running() {
@@ -158,7 +159,7 @@ func TestCallbacksMayProduce(t *testing.T) {
 //
 // Property: P6
 func TestFlushWaitsForWhatCameBefore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 4)
 		for _, n := range c.Running() {
@@ -217,7 +218,7 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 
 // A full buffer gives a typed error at once.
 func TestFailWhenFull(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: true})
@@ -257,7 +258,7 @@ func TestFailWhenFull(t *testing.T) {
 //
 // Property: L4
 func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 4 << 10})
@@ -292,7 +293,7 @@ func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 //
 // Property: L4
 func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
@@ -312,7 +313,7 @@ func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
 //
 // Property: L2
 func TestCloseWaitsForCallbacks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})

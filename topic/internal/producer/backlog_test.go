@@ -4,18 +4,18 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestCallbackBacklogIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 16 << 10})
@@ -36,7 +36,7 @@ func TestCallbackBacklogIsBounded(t *testing.T) {
 func TestSmallCallsAreBoundedByNumber(t *testing.T) {
 	const calls, most = 40_000, 32 << 10
 	for _, failWhenFull := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := rig.Start(t, 1, 1)
 			c.Create("orders", 1)
 			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{FailWhenFull: failWhenFull})
@@ -72,7 +72,7 @@ func TestSmallCallsAreBoundedByNumber(t *testing.T) {
 
 func TestCallbackBacklogRejectsOnlyAsyncCalls(t *testing.T) {
 	for _, failWhenFull := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := rig.Start(t, 1, 1)
 			c.Create("orders", 1)
 			p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: failWhenFull})

@@ -4,12 +4,12 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -21,7 +21,7 @@ import (
 //
 // Property: P4
 func TestExpiredBatchLeavesNoSequenceGap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		late := &rig.LateClock{Clock: clock.System()}
 		c.Config = func(cfg *topic.Config) { cfg.Clock, cfg.CallTimeout, cfg.NoHandBack = late, 2*time.Second, true }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -88,7 +89,7 @@ func noError(t *testing.T) func(topic.Position, error) {
 func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 	for seed := range *forwardSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := newForwardCluster(t, 4, 3-uint32(seed%2))
 				var calls atomic.Uint64
 				c.intercept(func(_ context.Context, _ string, next func() ([]byte, error)) ([]byte, error) {
@@ -138,7 +139,7 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 }
 
 func TestStuckPartitionsDoNotHoldUpOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 9, 2)
 		_, follower, n := c.roles()
 		healthy, err := n.Topics.CreateTopic(t.Context(), "healthy", metastore.TopicConfig{Partitions: 3, Replicas: 1})
@@ -165,7 +166,7 @@ func TestStuckPartitionsDoNotHoldUpOthers(t *testing.T) {
 }
 
 func TestForwardingLeavesASilentLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 3)
 		leader := c.Leader("orders", 0)
 		n := c.Follower(c.orders.Partitions[0], leader)
@@ -179,7 +180,7 @@ func TestForwardingLeavesASilentLeader(t *testing.T) {
 }
 
 func TestProducerFollowsLeaderTransfer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 2)
 		for role := range 3 {
 			leader, follower, outside := c.roles()
@@ -202,7 +203,7 @@ func TestProducerFollowsLeaderTransfer(t *testing.T) {
 
 // TestKeyedProductionCounts guards the cost of 512 keyed records in flight.
 func TestKeyedProductionCounts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		const records = 8192
 		c := newForwardCluster(t, 32, 3)
 		n := c.Node(1)
@@ -229,7 +230,7 @@ func TestKeyedProductionCounts(t *testing.T) {
 
 // One of the pipelined requests of a call is refused, or the call is canceled.
 func TestPipelinedCallLeavesNoHole(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 2)
 		_, n, _ := c.roles()
 		records, values := sequentialRecords(20, 900)
@@ -263,7 +264,7 @@ func TestPipelinedCallLeavesNoHole(t *testing.T) {
 // A failed collect call says nothing about the batch, so an anonymous producer must
 // not send it again.
 func TestFailedCollectIsUnknown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 1, 2)
 		_, n, _ := c.roles()
 		var failed atomic.Bool

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -21,7 +22,7 @@ import (
 //
 // Property: P6
 func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Leader("orders", 0), topic.ProducerConfig{MaxBatchBytes: 1 << 10})

@@ -2,19 +2,19 @@ package producer_test
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A replaced producer gets no new epoch, so it cannot fence its successor.
 func TestAReplacedProducerDoesNotFenceTheNewerOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		late := &rig.LateClock{Clock: clock.System()}
 		c.Config = func(cfg *topic.Config) { cfg.Clock = late }

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/producer"
@@ -19,7 +19,7 @@ import (
 //
 // Property: P4
 func TestALateLookUpChangesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		first := c.Create("orders", 1)
 		n := c.Node(1)
@@ -47,7 +47,7 @@ func TestALateLookUpChangesNothing(t *testing.T) {
 func TestFailedQueueDoesNotReuseSequences(t *testing.T) {
 	for _, name := range []string{"", "biller"} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := rig.Start(t, 3, 1)
 				c.Create("orders", 1)
 				leader := c.Leader("orders", 0)
@@ -76,7 +76,7 @@ func TestFailedQueueDoesNotReuseSequences(t *testing.T) {
 
 // Property: I10
 func TestProducersForgetDeletedTopics(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("kept", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})

@@ -2,10 +2,10 @@ package producer_test
 
 import (
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
@@ -16,7 +16,7 @@ func produceOne(t *testing.T, p *topic.Producer) error {
 }
 
 func TestProducerNameFollowsCreationOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		for name, first := range map[string]func(older, newer *topic.Producer){
@@ -38,7 +38,7 @@ func TestProducerNameFollowsCreationOrder(t *testing.T) {
 }
 
 func TestProducerNameClaim(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		cfg := topic.ProducerConfig{Name: "biller"}

@@ -4,11 +4,11 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
 )
@@ -22,7 +22,7 @@ func remoteAndLocal(c *forwardCluster, cfg topic.ProducerConfig) (p *topic.Produ
 }
 
 func TestSlowPartitionDoesNotExpireItsQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 2, 3)
 		p, remote, _ := remoteAndLocal(c, topic.ProducerConfig{MaxBatchBytes: 1 << 10, MaxInFlight: 1})
 		var calls atomic.Int64
@@ -43,7 +43,7 @@ func TestSlowPartitionDoesNotExpireItsQueue(t *testing.T) {
 }
 
 func TestOverloadedPartitionWaitsWhileOthersAdvance(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := newForwardCluster(t, 2, 3)
 		p, remote, local := remoteAndLocal(c, topic.ProducerConfig{})
 		c.intercept(func(context.Context, string, func() ([]byte, error)) ([]byte, error) {

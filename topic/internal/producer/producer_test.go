@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -36,7 +37,7 @@ func TestKeysGoWhereKafkaPutsThem(t *testing.T) {
 }
 
 func TestRecordsOfOneCallGoToTheirPartitions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 5)
 		p := rig.NewProducer(t, c.Node(2), topic.ProducerConfig{MaxBatchBytes: 1 << 10, Codec: topic.CodecS2})
@@ -84,7 +85,7 @@ func TestRecordsOfOneCallGoToTheirPartitions(t *testing.T) {
 }
 
 func TestCallsShareBatches(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		for _, n := range c.Running() {
@@ -109,7 +110,7 @@ func TestCallsShareBatches(t *testing.T) {
 
 // Property: M2
 func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
 		c.StartAll()
@@ -151,7 +152,7 @@ func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 
 // Property: P4
 func TestLostResponsesCauseNoDuplicates(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }
 		c.StartAll()
@@ -176,7 +177,7 @@ func TestLostResponsesCauseNoDuplicates(t *testing.T) {
 }
 
 func TestNewerProducersOfANameFenceOlderOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 2)
 		old := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Name: "biller"})
@@ -199,7 +200,7 @@ func TestNewerProducersOfANameFenceOlderOnes(t *testing.T) {
 }
 
 func TestProducersSurviveBeingForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 1, 1)
 		late := &rig.LateClock{Clock: clock.System()}
 		c.Config = func(cfg *topic.Config) { cfg.Clock = late }
@@ -221,7 +222,7 @@ func TestProducersSurviveBeingForgotten(t *testing.T) {
 }
 
 func TestAnonymousProducersAreNotRepeated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }
 		c.StartAll()
@@ -254,7 +255,7 @@ func TestAnonymousProducersAreNotRepeated(t *testing.T) {
 }
 
 func TestCloseFlushes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
@@ -291,7 +292,7 @@ func TestCloseFlushes(t *testing.T) {
 }
 
 func TestAFullBufferHoldsCallsBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10})
@@ -313,7 +314,7 @@ func TestAFullBufferHoldsCallsBack(t *testing.T) {
 
 // A canceled call withdraws its unsent records. Records already sent have an unknown outcome.
 func TestGivingUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		leader := c.Leader("orders", 0)
@@ -355,7 +356,7 @@ func TestGivingUp(t *testing.T) {
 
 // A nil callback is allowed, and a panicking one affects nothing else.
 func TestCallbacks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.ErrorLevel)
 		c := rig.New(t, 3, 1)
 		c.Config = func(cfg *topic.Config) { cfg.Logger = zap.New(core) }

@@ -5,11 +5,11 @@ import (
 	"math"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -25,7 +25,7 @@ import (
 func TestProducersElsewhereFollowTheLeader(t *testing.T) {
 	for _, from := range []string{"a follower", "a node without a replica"} {
 		t.Run(from, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := rig.Start(t, 4, 1)
 				made, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 1, Replicas: 3})
 				require.NoError(t, err)
@@ -72,7 +72,7 @@ func leadsBut(c *rig.Cluster, other *rig.Node, name string) bool {
 
 // The first attempt after the outage goes to a replica that does not lead.
 func TestAnOutageThatIsOverDelaysNoRetry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 4, 1)
 		made, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 1, Replicas: 3})
 		require.NoError(t, err)

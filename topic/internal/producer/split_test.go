@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -26,7 +26,7 @@ func sequentialRecords(n, size int) (records []topic.Record, values []string) {
 }
 
 func TestSplitCallIsAdmittedWhole(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 1, 1)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{MaxBufferedBytes: 4_000_000, FailWhenFull: true})
@@ -39,7 +39,7 @@ func TestSplitCallIsAdmittedWhole(t *testing.T) {
 }
 
 func TestSplitCallIsRejectedWhole(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 1)
 		n := c.Node(c.Leader("orders", 0).ID%3 + 1)
@@ -69,7 +69,7 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 		{"canceled", false, nil, 3},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := rig.Start(t, 3, 1)
 				c.Create("orders", 1)
 				n := c.Node(c.Leader("orders", 0).ID%3 + 1)
@@ -104,7 +104,7 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 // Several batches are in flight when the leader is cut off. The first is refused
 // by the next leader, so the others must not be renumbered and sent again.
 func TestSplitCallDropsPipelinedBatches(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		// The leader admits one batch and rejects the second as overload.
 		c.Config = func(cfg *topic.Config) { cfg.MaxPendingBytes, cfg.NoHandBack = 1500, true }

@@ -2,16 +2,16 @@ package producer
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func TestOnlySustainedLoadStaysLonger(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var s sticky
 		// fill returns the KiB that go to one partition.
 		fill := func(limit int) (kib int64) {

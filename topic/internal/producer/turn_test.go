@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -17,7 +17,7 @@ import (
 // canceled by then.
 func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecAuto} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := rig.Start(t, 3, 1)
 			orders := c.Create("orders", 1)
 			n := c.Leader("orders", 0)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -18,7 +19,7 @@ import (
 //
 // Property: H7
 func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 3, 1, nil)
 		c.Create("orders", 2)
 		var producers []*topic.Producer

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -53,7 +54,7 @@ func countedContext(parent context.Context) (counted, context.CancelFunc) {
 //
 // Property: L4
 func TestCallsOfAContextEndWithIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		orders := c.Create("orders", 1)
 		n := c.Leader("orders", 0)
@@ -126,7 +127,7 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 
 // ProduceToAsync uses the given partition regardless of the key.
 func TestProduceToAsync(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		c.Create("orders", 3)
 		n := c.Node(1)

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -46,7 +46,7 @@ func TestRetrier(t *testing.T) {
 		{"no deadline", Transient, false, []error{busy}, 150 * ms, raftlog.ErrRetry, "busy"},
 		{"closed", Transient, true, []error{closes}, 0, raftlog.ErrRetry, record.ErrClosed.Error()},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			life, closeNode := context.WithCancel(t.Context())
 			defer closeNode()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 const timeout = 10 * time.Second
@@ -60,7 +61,7 @@ func (g *gauge) send(ctx context.Context) error {
 }
 
 func TestUnresponsiveDestination(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, stuck := New(clock.System(), timeout), &gauge{delay: time.Hour}
 		s.SetBudget(4 << 20)
 		core, logs := observer.New(zap.WarnLevel)
@@ -97,7 +98,7 @@ func TestUnresponsiveDestination(t *testing.T) {
 
 func TestManyUnresponsiveTopics(t *testing.T) {
 	const topics, budget = 30, 4
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, stuck := New(clock.System(), timeout), &gauge{delay: time.Hour}
 		s.SetBudget(budget << 20)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -121,7 +122,7 @@ func TestManyUnresponsiveTopics(t *testing.T) {
 }
 
 func TestBudgetBoundsResponsiveDestination(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, g := New(clock.System(), timeout), &gauge{delay: 10 * time.Millisecond}
 		s.SetBudget(4 << 20)
 		var streams sync.WaitGroup
@@ -134,7 +135,7 @@ func TestBudgetBoundsResponsiveDestination(t *testing.T) {
 }
 
 func TestGroupRunsAgainAfterALateWake(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var opened, failures atomic.Uint64
 		g := Group[int]{Life: t.Context(), Sender: New(clock.System(), timeout), Go: func(f func()) bool { go f(); return true }}
 		g.Open = func(key int) Stream {

@@ -6,13 +6,13 @@ import (
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -65,7 +65,7 @@ func start(t *testing.T) *topictest.Cluster {
 
 // A node that cannot copy its backlog is ready, but not in sync.
 func TestReadyButBehind(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		require.True(t, planStop(t, c.Node(0), "node-1").Safe())
 		c.Stop(2)
@@ -113,7 +113,7 @@ func TestReadyButBehind(t *testing.T) {
 
 // The next node stops the moment that a wiped one is in sync.
 func TestWipedNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		_, err := c.Node(0).CreateTopic(t.Context(), "more", stele.TopicConfig{Partitions: 10})
 		require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestWipedNode(t *testing.T) {
 // A wiped node shares its address with its predecessor, which stays a member while
 // partitions without a majority list it. Traffic for the predecessor disturbs nothing.
 func TestWipedNodeKeepsLeaders(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var changes atomic.Int64
 		c := topictest.Start(t, 3, func(cfg *stele.Config) {
 			cfg.NoLeaderRebalance = true
@@ -162,7 +162,7 @@ func TestWipedNodeKeepsLeaders(t *testing.T) {
 }
 
 func TestPlanStopOfRelay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		c.Cut(1, 2)
 		time.Sleep(10 * time.Second)
@@ -176,7 +176,7 @@ func TestPlanStopOfRelay(t *testing.T) {
 
 // A topic in its deletion grace period is kept, but must not keep a rollout from going on.
 func TestRolloutBesideADeletedTopic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders", stele.WithGrace(time.Hour)))
 		c.Stop(2)

@@ -3,13 +3,13 @@ package clustertest
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -33,7 +33,7 @@ func terminate(t *testing.T, c *topictest.Cluster, nodes ...int) <-chan int {
 }
 
 func TestWaitToStopWhileAnotherNodeIsDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		for name, replicas := range map[string]uint32{"single": 1, "double": 2} {
 			_, err := c.Node(0).CreateTopic(t.Context(), name, stele.TopicConfig{Partitions: 3, Replicas: replicas})
@@ -55,7 +55,7 @@ func TestWaitToStopWhileAnotherNodeIsDown(t *testing.T) {
 }
 
 func TestNodesThatStopTogetherTakeTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		closed := terminate(t, c, 1, 2)
 		first := <-closed
@@ -67,7 +67,7 @@ func TestNodesThatStopTogetherTakeTurns(t *testing.T) {
 }
 
 func TestPlanStopCountsALeavingNodeAsDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := start(t)
 		require.NoError(t, waitToStop(t, c.Node(2), time.Second))
 		require.False(t, planStop(t, c.Node(0), "node-1").Safe())
@@ -84,7 +84,7 @@ func TestDeletingTheClusterDoesNotHang(t *testing.T) {
 		"one is down":     {[]int{0}, []int{1, 2}, 0},
 		"a majority down": {[]int{0, 1}, []int{2}, 0},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			c := start(t)
 			for _, i := range tc.down {
 				c.Kill(i)

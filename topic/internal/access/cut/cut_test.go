@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -42,7 +42,7 @@ func FuzzFormats(f *testing.F) {
 }
 
 func TestGateOpensByItself(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var g Gate
 		g.pause(1, time.Second)
 		g.pause(2, MaxPause)

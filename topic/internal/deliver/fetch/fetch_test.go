@@ -7,13 +7,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -117,7 +117,7 @@ func drain(f *fetch.Fetcher) (steps []string) {
 }
 
 func TestPartitionsTakeTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := newSource(t, 3, 3, 1).fetcher(2, fetch.Stream{})
 		require.Equal(t, strings.Fields("0/0 0/1 1/0 1/1 2/0 2/1 0/2 1/2 2/2"), drain(f))
 	})
@@ -125,7 +125,7 @@ func TestPartitionsTakeTurns(t *testing.T) {
 
 func TestBuffersStayWithinTheBudget(t *testing.T) {
 	const partitions, batch, budget = 20, 16 << 10, 64 << 10
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newSource(t, partitions, 1, batch)
 		s.share = 4 * budget
 		f := s.fetcher(1, fetch.Stream{})
@@ -135,7 +135,7 @@ func TestBuffersStayWithinTheBudget(t *testing.T) {
 }
 
 func TestAHungNodeDelaysOnlyItsPartitions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newSource(t, 4, 1, 1)
 		s.hung = []uint32{0, 2}
 		require.Equal(t, []string{"1/0", "3/0"}, drain(s.fetcher(1, fetch.Stream{})))
@@ -143,7 +143,7 @@ func TestAHungNodeDelaysOnlyItsPartitions(t *testing.T) {
 }
 
 func TestRemovedRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newSource(t, 1, 4, 1)
 		s.start = 3
 		require.Equal(t, []string{fmt.Sprintf("%T", &topic.OutOfRangeError{})}, drain(s.fetcher(1, fetch.Stream{})))
@@ -154,7 +154,7 @@ func TestRemovedRecords(t *testing.T) {
 }
 
 func TestGatherOvertakesCallsThatHang(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		began := time.Now()
 		fetch.Gather(clock.System(), 500, func(int) { time.Sleep(time.Minute); calls.Add(1) })

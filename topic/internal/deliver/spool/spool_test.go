@@ -9,7 +9,6 @@ import (
 	"slices"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -75,7 +75,7 @@ func (f *fixture) deliver(i uint32) []string {
 //
 // Property: F1
 func TestPowerLoss(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		for seed := range *seeds {
 			f, rng, n := newFixture(t, seed), rand.New(rand.NewPCG(seed, 0)), 0
 			var acked [3][]string
@@ -140,7 +140,7 @@ func TestLimits(t *testing.T) {
 }
 
 func TestRestoredDirectoryDiscardsNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1)
 		require.NoError(t, f.accept("a", 0, 0))
 		backup := f.fs.Image(simfs.Strict)

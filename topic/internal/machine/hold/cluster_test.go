@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -45,7 +45,7 @@ func (c client) attach(child string, delay time.Duration) {
 }
 
 func TestQueueEntriesEvictNoRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		scale := longtest.Pick(1, 8)
 		jobs, limit := 750*scale, int64(64<<10*scale)
 		c := client{feature.Start(t, 1, func(c *stele.Config) { c.SegmentBytes = limit / 16 })}
@@ -76,7 +76,7 @@ func TestQueueEntriesEvictNoRecords(t *testing.T) {
 }
 
 func TestCompactTopicOfParent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := client{feature.Start(t, 1)}
 		c.OK(c.Current().CreateTopic(t.Context(), "parent", stele.TopicConfig{Compact: true}))
 		erase := func(key string) error {
@@ -107,7 +107,7 @@ func TestPositionsSurviveForcedRecovery(t *testing.T) {
 		"compaction": {Compact: true}, "retention": {}, "both": {Compact: true, Retention: stele.Retention{Age: time.Hour}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				recovering := false
 				cluster := topictest.Start(t, 3, func(c *stele.Config) {
 					c.SegmentBytes, c.Tick = 4<<10, 100*time.Millisecond

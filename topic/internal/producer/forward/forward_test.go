@@ -71,7 +71,7 @@ func newServer() (*Server, chan Reporter) {
 }
 
 func TestSlowBatchIsCollectedLater(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, slow := newServer()
 		response, err := s.Forward(t.Context(), 1, sampleRequest(2, 0))
 		require.NoError(t, err)
@@ -91,7 +91,7 @@ func TestSlowBatchIsCollectedLater(t *testing.T) {
 }
 
 func TestUncollectedResultsExpire(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, _ := newServer()
 		_, err := s.Forward(t.Context(), 1, sampleRequest(2, 0))
 		require.NoError(t, err)
@@ -102,7 +102,7 @@ func TestUncollectedResultsExpire(t *testing.T) {
 }
 
 func TestRequestsAreSubmittedInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, slow := newServer()
 		for _, id := range []uint64{5, 3, 2, 1} { // 4 is lost
 			go s.Forward(t.Context(), 1, sampleRequest(id, id-1))

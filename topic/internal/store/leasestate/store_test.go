@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/store/stores"
@@ -33,7 +33,7 @@ func apply(t testing.TB, s *store, offset storage.Offset, c Command) Status {
 var acquire = Command{OpAcquire, "a", Lease{Owner: [16]byte{7}, TTL: time.Second, Value: []byte("v")}}
 
 func TestARenewalDefeatsAnExpiryInFlight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newStore(t)
 		require.Equal(t, StatusGranted, apply(t, s, 0, acquire))
 		expiries, wait := s.overdue(0)
@@ -102,7 +102,7 @@ func FuzzFormats(f *testing.F) {
 }
 
 func TestTicksCarryTheAgeOverARestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s, long := newStore(t), acquire
 		long.TTL = time.Minute
 		apply(t, s, 0, long)

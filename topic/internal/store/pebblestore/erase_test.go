@@ -12,13 +12,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A snapshot keeps an old value in a table of the last level, which no compaction would choose again.
 func TestRewriteDropsWhatASnapshotHasKept(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		const secret = "Zq8#xV1!pL5&mT3^"
 		n := newNode(t, simfs.New(1))
 		f, env := n.open("s"), ext.Env{Life: t.Context(), ErasureStep: time.Hour}
@@ -70,7 +71,7 @@ func (fs roundFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
 
 // Expiries and timers are the last keys of their stores, and each is higher than those before it.
 func TestRewriteEndsWhileKeysAscend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		f := newNode(t, simfs.New(1)).open("s")
 		defer f.Close()
 		f.fill(1, "s")

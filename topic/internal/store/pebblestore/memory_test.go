@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
@@ -119,7 +120,7 @@ func TestClosedStoreRefusesReads(t *testing.T) {
 }
 
 func TestDiscardFreesSpace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		n := newNode(t, simfs.New(1))
 		small, large := n.filled("small"), n.open("large")
 		random, value := rand.NewChaCha8([32]byte{}), make([]byte, 64<<10)
@@ -145,7 +146,7 @@ func TestFailedDatabaseLeavesNothingBehind(t *testing.T) {
 		kind simfs.OpKind
 		file string
 	}{{simfs.OpCreate, ".sst"}, {simfs.OpWrite, ".sst"}, {simfs.OpSync, ".sst"}, {simfs.OpWrite, "MANIFEST"}, {simfs.OpRead, ".sst"}} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			n := newNode(t, simfs.New(1))
 			require.NoError(t, n.filled("idle").closeWithNode())
 			idle, busy := n.open("idle"), n.open("busy")
@@ -190,7 +191,7 @@ func TestFailedOpenLeavesNothingBehind(t *testing.T) {
 	stored := simfs.New(1)
 	require.NoError(t, newNode(t, stored).filled("a").closeWithNode())
 	for step, failed := int64(1), true; failed; step++ {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			n := newNode(t, stored.Image(simfs.Kill))
 			var steps atomic.Int64
 			n.fs.SetHook(func(op simfs.Op) error {

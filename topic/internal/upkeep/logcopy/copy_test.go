@@ -8,13 +8,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -58,7 +58,7 @@ func stagedDirs(c *rig.Cluster, id raftlog.NodeID) (dirs []string) {
 //
 // Property: R24
 func TestLogCopyResumesFromAnotherSender(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var got atomic.Int64
 		broken := map[raftlog.NodeID]bool{}
@@ -83,7 +83,7 @@ func TestLogCopyResumesFromAnotherSender(t *testing.T) {
 
 // A node that cannot store a copy backs off.
 func TestLogCopyBacksOffOnAFullDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var refused atomic.Int64
 		c.Disks[to].SetHook(func(op simfs.Op) error {
@@ -109,7 +109,7 @@ func TestLogCopyBacksOffOnAFullDisk(t *testing.T) {
 
 // Installing a copy times out while the replica closes, before the journal has the reset.
 func TestLogCopyIsInstalledAfterADiskStall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var copying atomic.Bool
 		var stalls atomic.Int64
@@ -137,7 +137,7 @@ func TestAFillOfANodeThatLosesPower(t *testing.T) {
 	longtest.Skip(t)
 	for _, at := range []int64{1, 1_000_000, 3_000_000, -1} {
 		t.Run(fmt.Sprint("after ", at, " bytes"), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c, top, to, want := filledPartition(t)
 				var got atomic.Int64
 				reached := make(chan struct{})
@@ -171,7 +171,7 @@ func TestAFillOfANodeThatLosesPower(t *testing.T) {
 func TestAFillPassesOverDamage(t *testing.T) {
 	for _, where := range []string{"on the wire", "on the disk"} {
 		t.Run(where, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c, top, to, want := filledPartition(t)
 				leader := c.Leader("orders", 0)
 				var fromLeader, fromOthers, damaged atomic.Int64

@@ -3,11 +3,11 @@ package logcopy_test
 import (
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -21,7 +21,7 @@ func TestLogCopiesShareTheRateLimit(t *testing.T) {
 	const rate = 1 << 20
 	for _, what := range []string{"of two senders", "of one sender"} {
 		t.Run(what, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				c := rig.StartForMoves(t, 5, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = rate })
 				_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 12, Replicas: 1})
 				require.NoError(t, err)

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -36,7 +36,7 @@ func sendAs(n *rig.Node, top metastore.Topic, p topic.ProducerBatch, value strin
 //
 // Property: R24, P4
 func TestLogCopyIncludesProducerState(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, nil)
 		c.UpgradeTo(3)
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Retention: metastore.Retention{Bytes: 2 << 20}})
@@ -104,7 +104,7 @@ func TestLogCopyIncludesProducerState(t *testing.T) {
 //
 // Property: R24
 func TestLogCopyRejectsMismatchedSnapshot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, nil)
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)

@@ -2,12 +2,12 @@ package repair_test
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/rig"
@@ -15,7 +15,7 @@ import (
 
 func TestAuditReachesTheNewestSegments(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := &repairCluster{Cluster: rig.New(t, 3, 1)}
 		d.Segment = 4 << 10
 		d.Config = func(cfg *topic.Config) { cfg.VerifyInterval, cfg.VerifyBytesPerSecond = time.Minute, 1<<30 }

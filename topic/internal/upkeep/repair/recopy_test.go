@@ -5,13 +5,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -44,7 +44,7 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 		"an old side file":       {5, 9, func(d *repairCluster) error { return remove(d, d.Files(2, ".aux")) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				d := newRepairCluster(t, 10, 1)
 				d.UpgradeTo(3)
 				_, err := d.Node(1).Topics.SetRetention(t.Context(), "orders", metastore.Retention{Bytes: 1 << 20})

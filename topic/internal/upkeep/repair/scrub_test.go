@@ -11,13 +11,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -138,7 +138,7 @@ func (d *repairCluster) readHere(id raftlog.NodeID) (refused int) {
 //
 // Property: S4
 func TestDamageIsFoundAndRepaired(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 1, *damageMiB)
 		rng := rand.New(rand.NewPCG(1, 1))
 		for id := raftlog.NodeID(1); id <= 3; id++ {
@@ -166,7 +166,7 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 // Property: S4
 func TestVerificationFindsUnreadCorruption(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 2, 1)
 		disk, paths := d.Disks[2], d.Segments(2)
 		require.Greater(t, len(paths), 3)
@@ -194,7 +194,7 @@ func TestVerificationFindsUnreadCorruption(t *testing.T) {
 //
 // Property: S4
 func TestOneBitAtATime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 6, *damageMiB)
 		for k := range *damageFlips {
 			rng := rand.New(rand.NewPCG(uint64(k), 6))
@@ -221,7 +221,7 @@ func TestOneBitAtATime(t *testing.T) {
 //
 // Property: S4
 func TestRepairWaitsForASource(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 3, 1)
 		var cut sync.Map
 		cut.Store("all", true)
@@ -267,7 +267,7 @@ func TestRepairWaitsForASource(t *testing.T) {
 // Property: S4
 func TestReplicasRepairEachOther(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 4, 1)
 		for k := range d.Segments(1) {
 			for id := raftlog.NodeID(1); id <= 3; id++ {
@@ -302,7 +302,7 @@ func TestReplicasRepairEachOther(t *testing.T) {
 //
 // Property: S4
 func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 5, 1)
 		for what, spoil := range map[string]func(disk *simfs.FS, last string) error{
 			"bits":   func(disk *simfs.FS, last string) error { return disk.Flip(last, 2_000, 3) },
@@ -365,7 +365,7 @@ func (d *repairCluster) forge(id raftlog.NodeID, k int, bit byte) {
 // Property: S4
 func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 7, 4) // segments are larger than one repair request
 		want := d.content(1)
 		for id := raftlog.NodeID(1); id <= 3; id++ {
@@ -406,7 +406,7 @@ func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 // Property: S4
 func TestRepairNeedsTwoAgreeingSources(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 8, 1)
 		want := d.content(1)
 		leader := d.Leader("orders", 0).ID

@@ -4,13 +4,13 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -23,7 +23,7 @@ import (
 // Property: S4
 func TestCorruptSnapshotIsRebuilt(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 9, 5)
 		d.closeAll() // checkpoint the applied state
 		require.Len(t, d.Files(2, ".aux"), 1)
