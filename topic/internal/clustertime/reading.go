@@ -74,6 +74,11 @@ func (r Reading) Since(t time.Time) time.Duration {
 		wall = wall - length - s.by
 		if then > wall && then <= wall+s.by && otherwise <= 0 {
 			otherwise = passed - stepSpread // a node had not heard of the step
+
+			// So close to the step, t is not from an earlier pass of the clocks, but from after the last checkpoint.
+			if then > wall+Tolerance && then <= wall+pollEvery+stepSpread {
+				return otherwise
+			}
 		}
 	}
 	if then > wall+Tolerance {

@@ -104,3 +104,13 @@ func TestASlowClockThatIsOutvotedMakesUpNoDowntime(t *testing.T) {
 		require.Equal(t, v.best(), resumed.wall().earliest)
 	}
 }
+
+func TestAStampAfterTheLastCheckpointIsNotAgedByACorrection(t *testing.T) {
+	l := line{steady: span{today, today}, floor: today, shared: true}.correct(voteOf(today, 1, -30*day))
+	l.steady = l.steady.add(time.Hour)
+	stamp := timeOf(l.wall().earliest + pollEvery)
+
+	now := today + time.Hour + time.Minute
+	l = restart(l, voteOf(now, 1, 0))
+	require.Less(t, Reading{l, now}.Since(stamp), time.Minute)
+}

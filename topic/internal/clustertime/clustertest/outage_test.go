@@ -66,7 +66,7 @@ func (s site) replace(offset time.Duration) {
 	*s.Fixture = *feature.Start(s.TB, 1)
 	s.setClocks(offset)
 	virtual.Sleep(3 * time.Second)
-	s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, &file))
+	s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, bytes.NewReader(file.Bytes())))
 }
 
 func TestDurationsSurviveARestoreWithSlowClocks(t *testing.T) {
