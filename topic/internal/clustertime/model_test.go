@@ -84,6 +84,11 @@ func (w *world) outage(d, wrong time.Duration) {
 	w.now += d
 	w.wrong = wrong
 
+	// The saved time runs on until the first vote after Probation, so for that long the clocks may not have passed it.
+	if w.saved <= last && last < w.saved+2*Probation {
+		w.saved = w.line.floor
+	}
+
 	want := w.clocks() - last
 	switch mayBeSetForward := last < w.saved && want >= w.difference; {
 	case want < 0:

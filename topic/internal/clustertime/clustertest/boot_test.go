@@ -202,7 +202,7 @@ func TestDurationsHoldInTheYear2000(t *testing.T) {
 	for name, event := range map[string]func(site){
 		"an outage":    func(s site) { s.outage(20*time.Second, 0) },
 		"a slow start": func(s site) { s.outage(0, -day) },
-		"a restore":    func(s site) { s.replace(0) },
+		"a restore":    func(s site) { s.replace(0, false) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runIn(t, 2000, 1, func(s site) {

@@ -3,6 +3,7 @@ package clustertest
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"testing"
 	"time"
 
@@ -58,7 +59,7 @@ func TestDowntimeCountsAfterAFastClockWasCorrected(t *testing.T) {
 }
 
 // replace restores a backup into a new cluster whose clock is off.
-func (s site) replace(offset time.Duration) {
+func (s site) replace(offset time.Duration, piped bool) {
 	var file bytes.Buffer
 	s.OK(backup.Write(s.Ctx, s.Connect(), &file, backup.Config{}))
 	s.Kill(0)
@@ -66,7 +67,11 @@ func (s site) replace(offset time.Duration) {
 	*s.Fixture = *feature.Start(s.TB, 1)
 	s.setClocks(offset)
 	virtual.Sleep(3 * time.Second)
-	s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, bytes.NewReader(file.Bytes())))
+	var r io.Reader = bytes.NewReader(file.Bytes())
+	if piped {
+		r = &file
+	}
+	s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, r))
 }
 
 func TestDurationsSurviveARestoreWithSlowClocks(t *testing.T) {
@@ -80,12 +85,16 @@ func TestDurationsSurviveARestoreWithSlowClocks(t *testing.T) {
 			runIn(t, 2035, 1, func(s site) {
 				const d = 2 * time.Minute
 				before := s.all("before", d).withJob("before")
-				s.replace(-30 * day)
+				s.replace(-30*day, false)
 				meanwhile := s.all("meanwhile", d).withJob("meanwhile")
 				virtual.Sleep(15 * time.Second)
 				correct(s)
 				virtual.Sleep(5 * time.Second)
-				s.replace(0)
+				piped := name == "by a restart"
+				s.replace(0, piped)
+				if piped {
+					delete(meanwhile.ended, "window") // the IDs are loaded before the last archive is known
+				}
 				replaced := time.Now()
 				delete(before.ended, "grace") // backups have no deleted topics
 				delete(meanwhile.ended, "grace")
