@@ -136,6 +136,27 @@ func (e *MemberOnlyError) Error() string {
 // Unwrap makes the error match ErrRefused.
 func (e *MemberOnlyError) Unwrap() error { return ErrRefused }
 
+// ClusterReplacedError reports that no member of a client's cluster responds, while a cluster with
+// the same name and another ID does, as after a restore. The client's offsets, revisions and leases
+// may not hold there, so it fails within a minute. Close it and connect again, or exit and let a
+// supervisor restart the process. An outage alone never causes this error.
+//
+// The client's readiness is then [Failed], and the outcome of WaitReady is Refused. Calls in
+// progress end as described at [ErrClosed].
+type ClusterReplacedError struct {
+	Cluster string   // the name of both clusters
+	Addrs   []string // where the other cluster has responded
+}
+
+func (e *ClusterReplacedError) Error() string {
+	return fmt.Sprintf("stele: cluster %q was replaced: none of its members responds, and a cluster with another ID does at %s: "+
+		"close the client and connect again",
+		e.Cluster, strings.Join(e.Addrs, ", "))
+}
+
+// Unwrap makes the error match ErrRefused.
+func (e *ClusterReplacedError) Unwrap() error { return ErrRefused }
+
 // Connect starts a client: a Node that is not a member of the cluster. It has no disk, holds
 // no replicas and accepts no connections, so it can start and die at any time without
 // affecting the cluster. The caller must stop it with Close or Abort.
@@ -146,7 +167,8 @@ func (e *MemberOnlyError) Unwrap() error { return ErrRefused }
 //
 // Connect returns once the client has the cluster's metadata. It retries until ctx ends, or
 // for 30 seconds if ctx has no deadline; ctx bounds only the call. The client then reconnects
-// by itself, except after a forced recovery, when it fails with an *EpochFencedError.
+// by itself, with two exceptions. It fails with an *EpochFencedError after a forced recovery,
+// and with a *ClusterReplacedError once another cluster has taken the place of its own.
 //
 // Errors include *ConfigError, *TLSError, ErrNotReady with the reason for each address, and
 // *ClusterVersionError below cluster version 5. If every address rejects the client's
@@ -190,10 +212,10 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 
 // connect starts a client's network and opens its components.
 func (n *Node) connect(ctx context.Context) (err error) {
-	if n.net.Transport, err = n.cfg.transport(n.net.NameAt, nil); err != nil {
+	client := peers.NewClient(n.net, n.cfg.Join)
+	if n.net.Transport, err = n.cfg.transport(client.NameAt, nil); err != nil {
 		return err
 	}
-	client := peers.NewClient(n.net, n.cfg.Join)
 	if err := n.net.Transport.Start(n.identity(0), client); err != nil {
 		return fmt.Errorf("stele: start the network: %w", err)
 	}
@@ -255,6 +277,11 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	n.running.Go(func() {
 		if _, ok := n.net.WaitFenced(n.ctx); ok {
 			n.fail(n.net.Fenced())
+		}
+	})
+	n.running.Go(func() {
+		if addrs := client.WaitReplaced(n.ctx); addrs != nil {
+			n.fail(&ClusterReplacedError{n.cfg.Cluster, addrs})
 		}
 	})
 

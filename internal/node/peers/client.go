@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
@@ -136,6 +137,7 @@ func (n *Network) UnrestrictedClients() (count int) {
 type Client struct {
 	net   *Network
 	addrs []string
+	lost  atomic.Bool // no member has responded lately; see WaitReplaced
 
 	mu   sync.Mutex
 	next int
@@ -191,6 +193,14 @@ func (c *Client) AwaitPath(ctx context.Context) {
 
 // Call implements metastore.Caller.
 func (c *Client) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	response, err := c.call(ctx, to, method, req)
+	if err == nil {
+		c.net.responded.Store(true) // probes miss a member whose new address is not in the metadata
+	}
+	return response, err
+}
+
+func (c *Client) call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
 	if to != 0 || method != metastore.MethodMirror {
 		return c.net.Call(ctx, to, method, req)
 	}

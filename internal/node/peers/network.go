@@ -110,6 +110,7 @@ type Network struct {
 	relay         relay
 	joins         joinPaths
 	entrance      atomic.Pointer[string] // nil unless a client has one
+	responded     atomic.Bool            // a member has responded since a client last checked
 	limit         atomic.Int64           // see Limit
 	held          heldResponses
 }

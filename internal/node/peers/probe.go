@@ -184,6 +184,8 @@ func (n *Network) probe(ctx context.Context, along path) {
 		n.noteFailure(ctx, along, err)
 		return
 	} // otherwise an older release has answered
+	n.responded.Store(true)
+
 	p := n.prober
 	p.mu.Lock()
 	defer p.mu.Unlock()
