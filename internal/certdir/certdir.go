@@ -60,7 +60,9 @@ type Change struct {
 	Add      []Request
 	Renew    bool // sign all certificates again
 	NewToken bool
-	Valid    time.Duration // of the certificates that are signed
+	// Valid is how long the certificates that are signed last. If it is 0, they last for DefaultValid, and at
+	// least as long as those that they replace.
+	Valid time.Duration
 }
 
 // A State says what Apply has done to a certificate.
@@ -137,8 +139,11 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 		all = append(all, h.pair)
 	}
 
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
 	for _, f := range files {
-		if err := f.write(); err != nil {
+		if err := f.write(dir); err != nil {
 			return nil, err
 		}
 	}
@@ -148,7 +153,13 @@ func Apply(dir string, c Change, now time.Time) ([]Entry, error) {
 // List describes the certificates of a directory. It needs no keys.
 func List(dir string) ([]Entry, error) {
 	var all []*pair
-	patterns := []string{authoritiesDir + "/*.crt", string(Members) + "/*/" + CertFile, string(Clients) + "/*/" + CertFile, CertFile}
+	patterns := []string{
+		authoritiesDir + "/" + string(Clients) + ".crt",
+		authoritiesDir + "/" + string(Members) + ".crt",
+		string(Members) + "/*/" + CertFile,
+		string(Clients) + "/*/" + CertFile,
+		CertFile,
+	}
 	for _, pattern := range patterns {
 		paths, err := fs.Glob(os.DirFS(dir), pattern)
 		if err != nil {

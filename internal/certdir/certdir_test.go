@@ -121,3 +121,32 @@ func TestMistakesAreRefusedAndChangeNothing(t *testing.T) {
 		require.Equal(t, before, contents(t, dir), want)
 	}
 }
+
+func TestOnlyAnExplicitValidityBringsAnExpiryNearer(t *testing.T) {
+	dir := t.TempDir()
+	until := func(c Change, now time.Time) time.Time {
+		return textfile.Certificates([]byte(apply(t, dir, c, now)["members/a/tls.crt"]))[0].NotAfter
+	}
+
+	end := until(Change{Init: true, Add: first.Add, Valid: 5 * year}, start)
+	require.Equal(t, end, until(Change{Renew: true}, start.Add(year)))
+	require.Equal(t, end, until(Change{Add: []Request{{Members, "a", []string{"api"}}}}, start.Add(year)))
+	require.Equal(t, end.Add(DefaultValid), until(Change{Renew: true}, end))
+	require.Equal(t, end.Add(time.Hour), until(Change{Renew: true, Valid: time.Hour}, end))
+}
+
+func TestOtherProgramsFilesAreIgnored(t *testing.T) {
+	dir := t.TempDir()
+	for path := range apply(t, dir, first, start) {
+		for ; path != "."; path = filepath.Dir(path) {
+			for _, name := range []string{".DS_Store", "._" + filepath.Base(path)} {
+				require.NoError(t, os.WriteFile(filepath.Join(dir, filepath.Dir(path), name), []byte("other"), 0o600))
+			}
+		}
+	}
+
+	apply(t, dir, Change{Renew: true}, start)
+	entries, err := List(dir)
+	require.NoError(t, err)
+	require.Len(t, entries, 4)
+}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/stelelog/stele/internal/fileowner"
 	"github.com/stelelog/stele/internal/textfile"
 )
 
@@ -94,14 +95,15 @@ type file struct {
 	text []byte
 }
 
-// write replaces the file at once, unless it has the text already. A new file is for its owner alone, and an
-// existing one keeps its permissions.
-func (f file) write() error {
+// write replaces the file at once, unless it has the text already. An existing file keeps its owner and mode.
+// A new one is for the owner of its directory alone, and a new directory for the owner of top.
+func (f file) write(top string) error {
 	if old, err := os.ReadFile(f.path); err == nil && bytes.Equal(old, f.text) {
 		return nil
 	}
+
 	dir := filepath.Dir(f.path)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fileowner.MkdirAll(dir, 0o700, top); err != nil {
 		return err
 	}
 	next, err := os.CreateTemp(dir, ".new")
@@ -109,9 +111,14 @@ func (f file) write() error {
 		return err
 	}
 	defer os.Remove(next.Name())
-	_, err = next.Write(f.text)
-	if old, statErr := os.Stat(f.path); statErr == nil {
-		err = errors.Join(err, next.Chmod(old.Mode()))
+
+	if exists(f.path) {
+		err = fileowner.Keep(next.Name(), f.path)
+	} else {
+		err = fileowner.Inherit(next.Name(), dir)
+	}
+	if err == nil {
+		_, err = next.Write(f.text)
 	}
 	if err := errors.Join(err, next.Sync(), next.Close()); err != nil {
 		return err

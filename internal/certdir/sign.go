@@ -1,6 +1,7 @@
 package certdir
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -64,13 +65,19 @@ func signAll(authority *pair, role Role, holders []*holder, c Change, now time.T
 			due = append(due, h)
 		}
 	}
-	if authority.chain == nil || ((c.Renew || len(due) > 0) && authority.chain[0].NotAfter.Before(now.Add(c.Valid+year/2))) {
+
+	valid := cmp.Or(c.Valid, DefaultValid)
+	if authority.chain == nil || ((c.Renew || len(due) > 0) && authority.chain[0].NotAfter.Before(now.Add(valid+year/2))) {
 		if err := authority.sign(authorityTemplate(authority, role, now), authority); err != nil {
 			return err
 		}
 	}
 	for _, h := range due {
-		if err := h.sign(h.template(now, c.Valid), authority); err != nil {
+		template := h.template(now, valid)
+		if c.Valid == 0 && h.chain != nil && h.chain[0].NotAfter.After(template.NotAfter) {
+			template.NotAfter = h.chain[0].NotAfter
+		}
+		if err := h.sign(template, authority); err != nil {
 			return err
 		}
 	}

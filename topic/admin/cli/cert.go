@@ -55,7 +55,8 @@ func runCertStep(step string, args []string, io console) error {
 		f.BoolVar(&change.NewToken, "token", false, "also replace the API's token")
 	}
 	if step != "list" {
-		cmdline.DurationVar(f.FlagSet, &change.Valid, "valid", change.Valid, "how long new certificates last")
+		cmdline.DurationVar(f.FlagSet, &change.Valid, "valid", change.Valid,
+			"how long new certificates last; unless it is given, none ends sooner than the one that it replaces")
 	}
 	if err := f.parse(args, false); err != nil {
 		return err
@@ -72,6 +73,10 @@ func runCertStep(step string, args []string, io console) error {
 		return cmdline.Usagef("-valid %s: want 1m to %s", units.FormatDuration(change.Valid), units.FormatDuration(certdir.MaxValid))
 	case (step == "init" || step == "add") && len(change.Add) == 0:
 		return cmdline.Usagef("-members or -clients is missing")
+	}
+
+	if !f.given("valid") {
+		change.Valid = 0 // which keeps a later expiry
 	}
 
 	var entries []certdir.Entry
