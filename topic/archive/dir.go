@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"iter"
 	"os"
 	"path"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/fileowner"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // partial is the folder of a Dir that holds files while they are written.
@@ -43,15 +45,30 @@ func (d *dir) mounted() error {
 	if !d.used.Load() {
 		return nil
 	}
-	f, err := os.Open(d.root)
-	if err == nil {
-		defer f.Close()
-		_, err = f.Readdirnames(1)
+	if _, err := os.Stat(filepath.Join(d.root, partial)); err == nil {
+		return nil
 	}
-	if err == io.EOF || errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s is missing or empty: check that it is mounted, or create any file in it to start a new archive there", d.root)
+
+	// A copy may lack that folder, since it is empty.
+	entries, err := os.ReadDir(d.root)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	return err
+	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !isForeign(e.Name()) }) {
+		return nil
+	}
+	return fmt.Errorf("%s is missing or empty: check that it is mounted, or start a new archive there with "+
+		"`stele archive init -store LOCATION -cluster NAME`", d.root)
+}
+
+// leaveToOwner gives what Init has created to the directory's owner, in case root has run it for a service.
+func (d *dir) leaveToOwner() error {
+	for _, name := range []string{partial, probeKey, labelKey} {
+		if err := fileowner.Inherit(filepath.Join(d.root, name), d.root); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return raftlog.Retry(fmt.Errorf("archive: %w", err))
+		}
+	}
+	return nil
 }
 
 // unlessUnmounted returns err, or the error of mounted if that is why a file is missing.
@@ -170,6 +187,8 @@ func (d *dir) List(ctx context.Context, prefix string) iter.Seq2[string, error] 
 			switch {
 			case key == top && errors.Is(err, fs.ErrNotExist):
 				return cmp.Or(d.mounted(), ctx.Err())
+			case err != nil && key != top && isForeign(key): // such as a folder that only root may read
+				return fs.SkipDir
 			case err != nil:
 				return err
 			case key != top && !strings.HasPrefix(key, prefix):

@@ -110,7 +110,7 @@ func historyName(now time.Time, random uint64) string {
 // namePrefix begins the name of every history of this millennium, and historyKey matches their objects.
 const namePrefix = "2"
 
-var historyKey = regexp.MustCompile(`^(\d{8}T\d{6}Z-[0-9a-f]{8})/`)
+var historyKey = regexp.MustCompile(`^(` + historyPattern + `)/`)
 
 func originKey(history string) string { return history + "/origin" }
 

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/stelelog/stele/storage"
 )
 
 // A History is the series of points of one cluster.
@@ -111,7 +109,7 @@ func (c *client) historyNames(ctx context.Context) ([]string, error) {
 	if err != nil && !c.listsOnlyFolders(ctx) {
 		return nil, err
 	}
-	names = slices.DeleteFunc(append(names, folders...), func(name string) bool { return storage.ValidateName(name) != nil })
+	names = append(names, folders...)
 	slices.Sort(names)
 	return slices.Compact(names), nil
 }
@@ -138,7 +136,7 @@ func (c *client) historyFolders(ctx context.Context) ([]string, error) {
 				return nil, err
 			}
 			match := historyKey.FindStringSubmatch(key)
-			if match == nil {
+			if match == nil || isForeign(key) {
 				foreign++
 			} else if !slices.Contains(names, match[1]) {
 				names = append(names, match[1])

@@ -34,7 +34,8 @@ func missingLabel(cluster string) error {
 // with its label, and no other cluster begins a history there. Init needs no cluster. Repeating it changes nothing.
 //
 // Call it once, when the store is set up, and not at each start: it cannot tell a new location from a mistyped one.
-// The directory of a [Dir] must exist, so one below a mount point is never labeled while it is not mounted.
+// The directory of a [Dir] must exist, so one below a mount point is never labeled while it is not mounted. If root
+// calls Init, the new files go to the directory's owner.
 //
 // It returns ErrLabel if the store has the label of another cluster, or only the histories of others. Other errors
 // include ErrUnsafeStore and those of [Histories].
@@ -57,6 +58,9 @@ func Init(ctx context.Context, store Store, cluster string) error {
 	}
 	if err == nil && label != cluster {
 		return foreignLabel(label, cluster)
+	}
+	if d, ok := store.(*dir); ok && err == nil {
+		return d.leaveToOwner()
 	}
 	return err
 }

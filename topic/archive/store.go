@@ -248,14 +248,14 @@ func (c *client) get(ctx context.Context, key string, size int) ([]byte, error) 
 	return call(ctx, c, "read", key, timeoutFor(size), func(ctx context.Context) ([]byte, error) { return c.store.Get(ctx, key) })
 }
 
-// list returns the rest of each key that starts with prefix, sorted.
+// list returns the rest of each key that starts with prefix, sorted. It leaves out other programs' objects.
 func (c *client) list(ctx context.Context, prefix string) ([]string, error) {
 	return call(ctx, c, "list", prefix, listTimeout, func(ctx context.Context) (names []string, _ error) {
 		for key, err := range c.store.List(ctx, prefix) {
 			if err != nil {
 				return nil, err
 			}
-			if name, ok := strings.CutPrefix(key, prefix); ok {
+			if name, ok := strings.CutPrefix(key, prefix); ok && !isForeign(key) {
 				names = append(names, name)
 			}
 		}

@@ -63,10 +63,10 @@ func TestThePathIsThePrefix(t *testing.T) {
 	}
 
 	archive.Register(scheme, open)
-	require.NoError(t, root.Create(t.Context(), "histories/old", []byte("marker")))
+	require.NoError(t, root.Create(t.Context(), "histories/20300101T000000Z-0000abcd", []byte("marker")))
 	store, err := archive.Open(t.Context(), scheme+"://backups/new?signature=secret")
 	require.NoError(t, err)
 	_, err = archive.Find(t.Context(), store, archive.Query{})
-	require.ErrorContains(t, err, scheme+"://backups has history old")
+	require.ErrorContains(t, err, scheme+"://backups has history 20300101T000000Z-0000abcd")
 	require.NotContains(t, err.Error(), "secret")
 }
