@@ -12,7 +12,7 @@
 // # Goroutines
 //
 // [Start] runs two, which watch the writer and the store. On the writer, a third writes points, a fourth takes
-// a base or reads back and deletes objects, and two more look for other histories. Each request to the store has
+// a base or reads back and deletes objects, and three more look for other histories. Each request to the store has
 // its own, so that a store that ignores its context blocks nothing else.
 package archive
 

@@ -186,6 +186,7 @@ func (t *turn) write(ctx context.Context) {
 	startGuard := sync.OnceFunc(func() {
 		guarding.Go(func() { t.guard(ctx) })
 		guarding.Go(func() { t.tend(ctx) })
+		guarding.Go(func() { t.watchErasure(ctx) })
 	})
 	var retry time.Duration
 	for ctx.Err() == nil {

@@ -1,0 +1,66 @@
+package archive
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+func (s *site) lateErasure() (detail string) {
+	for _, p := range s.archivers[0].Problems.Own() {
+		if p.Code == problem.ErasureLate.Code {
+			detail += p.Detail
+		}
+	}
+	return detail
+}
+
+func TestOldHistoriesAreReportedUntilTheyAreErased(t *testing.T) {
+	longtest.SkipSlow(t)
+	synctest.Test(t, func(t *testing.T) {
+		store := new(bucket.Memory)
+		require.NoError(t, Init(t.Context(), store, "shop"))
+		boot := func(word string) *site {
+			s := newSite(feature.Start(t, 1, func(c *stele.Config) {
+				c.Cluster = "shop"
+				c.EraseWithin = time.Hour
+			}), store, Config{Keep: 5 * time.Minute})
+			require.NoError(t, s.auto())
+			s.save(word)
+			return s
+		}
+
+		var old []string
+		for _, word := range []string{"a", "b"} {
+			s := boot(word)
+			old = append(old, s.status().History)
+			s.Kill(0)
+			time.Sleep(time.Second)
+		}
+		s := boot("c")
+
+		// Two clusters have died during their first backup.
+		unfinished := historyName(time.Now(), 1)
+		require.NoError(t, store.Create(s.Ctx, originKey(unfinished), origin{cluster: "shop"}.encode()))
+		require.NoError(t, store.Create(s.Ctx, originKey(historyName(time.Now(), 2)), origin{cluster: "bank"}.encode()))
+
+		time.Sleep(5 * time.Minute)
+		require.Empty(t, s.lateErasure(), "a restore may still want them")
+
+		time.Sleep(14 * time.Minute)
+		for _, history := range append(old, unfinished) {
+			require.Contains(t, s.lateErasure(), "`stele archive delete -history "+history+"`")
+			require.NoError(t, s.deleteHistory(history), "nothing else has deleted it")
+			time.Sleep(3 * time.Minute)
+		}
+		require.Empty(t, s.lateErasure())
+	})
+}
