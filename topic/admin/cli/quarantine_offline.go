@@ -98,6 +98,7 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 			return fmt.Sprintf("-partition %d: want a number from 0", *partition)
 		}
 
+		cfg.FS = newOwnerFS(cfg.Dir)
 		cfg.Incarnation = id
 		cfg.Entry = *entry
 		cfg.DryRun = !*yes

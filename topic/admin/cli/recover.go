@@ -260,7 +260,7 @@ func configOf(dir string) (stele.Config, error) {
 	if err != nil {
 		return stele.Config{}, err
 	}
-	return stele.Config{Cluster: off.Identity.Cluster, Name: off.Identity.Name, Dir: dir}, nil
+	return stele.Config{Cluster: off.Identity.Cluster, Name: off.Identity.Name, Dir: dir, FS: newOwnerFS(dir)}, nil
 }
 
 func applyTo(dir string, plan *stele.RecoveryPlan, out io.Writer) error {
