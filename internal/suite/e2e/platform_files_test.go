@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/kv"
 )
 
 func TestPlatformFilesAreIgnored(t *testing.T) {
@@ -36,12 +37,19 @@ func TestPlatformFilesAreIgnored(t *testing.T) {
 		c.StartAll()
 		mustCreate(c, 0, "orders", 1)
 		value := produceTo(c, 0, "orders", 0, 1)
+		store, err := kv.Open(t.Context(), c.Node(0), "config", kv.Config{})
+		require.NoError(t, err)
+		revision, err := store.Put(t.Context(), "limit", nil)
+		require.NoError(t, err)
 		c.Close(0)
 
 		litter("/data")
 		c.StartAll()
 		c.Sleep(5 * time.Second)
 		require.Equal(t, []string{value}, readAll(c, 0, "orders", 0))
+		store, err = kv.Open(t.Context(), c.Node(0), "config", kv.Config{})
+		require.NoError(t, err)
+		require.NoError(t, store.DeleteIf(t.Context(), "limit", revision))
 		for name := range added {
 			_, err := fs.Stat(name)
 			require.NoError(t, err)

@@ -3,6 +3,7 @@ package pebblestore
 import (
 	"cmp"
 	"errors"
+	"regexp"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -49,10 +50,17 @@ func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte
 	return shared, prefix, nil
 }
 
-// filesOf returns the paths and the total size of the files in a store's directory.
+// pebbleFile matches the files of a database, and not those that other programs leave beside them.
+var pebbleFile = regexp.MustCompile(`^(\d+\.(sst|log|blob)|(MANIFEST|OPTIONS)-\d+|(marker|temporary)\..+|CURRENT|LOCK)$`)
+
+// filesOf returns the paths and the total size of the database files in a store's directory.
 func filesOf(env stores.Env) (files []string, size int64, _ error) {
 	names, err := env.FS.List(env.Dir)
 	for _, name := range names {
+		if !pebbleFile.MatchString(name) {
+			continue
+		}
+
 		path := env.FS.PathJoin(env.Dir, name)
 		info, err := env.FS.Stat(path)
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -185,10 +186,13 @@ func (s *Service) runsHere(t *metastore.Topic) (Kind, bool) {
 
 func dirName(id storage.Incarnation) string { return fmt.Sprintf("%x", id[:]) }
 
+// storeDir matches the directories of stores, and what RemoveDir leaves in a crash. Other programs' files stay.
+var storeDir = regexp.MustCompile(`^[0-9a-f]{32}$|^\w+` + regexp.QuoteMeta(removedSuffix) + `$`)
+
 // removeOrphans removes the stores that left this node while it was down.
 func (s *Service) removeOrphans() {
 	names, err := s.cfg.FS.List(s.cfg.Dir)
-	names = slices.DeleteFunc(names, func(name string) bool { return name == SharedDir })
+	names = slices.DeleteFunc(names, func(name string) bool { return !storeDir.MatchString(name) })
 	s.mu.Lock()
 	for id, h := range s.handles {
 		if h.worker.Load() != nil {
