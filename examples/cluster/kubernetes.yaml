@@ -1,8 +1,10 @@
-# Runs this example on Kubernetes. Build an image that has sh and, on its PATH, the
-# result of `CGO_ENABLED=0 go build ./examples/cluster`. Put its name below, with a tag
-# that never changes or a digest, then:
+# Runs this example on Kubernetes. Build an image from the Dockerfile beside this file.
+# Put its name below, with a tag that never changes or a digest. The certificate needs
+# every name in -http-hosts, so set your namespace and DOMAIN in the first line:
 #
-#   stele cert init -shared -members $(seq -s, -f stele-%g 0 19) -hosts stele-api,stele-api.NAMESPACE.svc
+#   ns=default domain=cluster.local
+#   names() { echo "$1,$1.$ns,$1.$ns.svc,$1.$ns.svc.$domain"; }
+#   stele cert init -shared -members $(seq -s, -f stele-%g 0 19) -hosts "$(names stele-api),$(names stele-http)"
 #   kubectl create secret generic stele --from-file=certs/members/shared
 #   kubectl apply -f kubernetes.yaml
 #   kubectl exec stele-0 -- cluster archive init -store /archive -cluster example
@@ -13,14 +15,15 @@
 # 1000 of every pod may write. Or use a bucket; see docs/archive.md.
 #
 # For a program built on package topic/service, replace `cluster node` with its name and
-# `-serve :8080`, give that port a Service, and run `stele archive init` with its cluster.
+# `-serve :8080`, add that port to stele-http, and run `stele archive init` with its cluster.
 #
 # Workers connect to stele:7100. Give them a directory from `stele cert add -clients
 # USER`, never the Secret stele, and list what they may do in the rules below; see
 # docs/security.md. Changes to the certificates and rules need no restart. A cluster that
 # runs without TLS cannot turn it on by a rollout: delete all of its pods at once.
 #
-# Operators use the Service stele-api, over HTTPS, with `-cert-dir
+# Applications use the Service stele-http, which leads only to ready pods. Operators use
+# stele-api, which also leads to those that start or stop, over HTTPS with `-cert-dir
 # certs/operator`. Before scaling down, decommission the pod with the highest
 # ordinal; afterwards, delete its volume claim.
 apiVersion: v1
@@ -50,6 +53,15 @@ metadata:
   name: stele-api
 spec:
   publishNotReadyAddresses: true # without a quorum no pod is ready, and operators need one most
+  selector: {app: stele}
+  ports:
+    - {name: http, port: 8100}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: stele-http
+spec:
   selector: {app: stele}
   ports:
     - {name: http, port: 8100}
@@ -88,7 +100,7 @@ spec:
     spec:
       # A rollout deletes a pod even if another is down. The node then goes on serving until its
       # stop costs no majority, for at most -stop-wait. This period is a minute longer.
-      # -stop-delay covers the time in which Services still send requests to a deleted pod.
+      # -stop-delay covers the time in which stele-http still sends requests to a deleted pod.
       terminationGracePeriodSeconds: 86460
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       affinity:
@@ -124,9 +136,10 @@ spec:
               *) set -- -join "stele-0.$at,stele-1.$at,stele-2.$at" ;;
               esac
               api=stele-api.$NAMESPACE
+              app=stele-http.$NAMESPACE
               exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
                 -stop-delay 5s -stop-wait 24h -memory-percent 50 -archive /archive -restore-archive auto \
-                -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN" \
+                -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN,$app,$app.svc,$app.svc.$DOMAIN" \
                 -cert-dir /etc/stele -rules-file /etc/stele/rules
           ports:
             - {name: peers, containerPort: 7100}

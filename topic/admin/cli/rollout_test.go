@@ -28,7 +28,12 @@ import (
 
 // fromManifest returns the part of the StatefulSet manifest that pattern captures.
 func fromManifest(t *testing.T, pattern string) string {
-	text, err := os.ReadFile("../../../examples/cluster/kubernetes.yaml")
+	return fromExample(t, "kubernetes.yaml", pattern)
+}
+
+// fromExample returns the part of a file of examples/cluster that pattern captures.
+func fromExample(t *testing.T, file, pattern string) string {
+	text, err := os.ReadFile("../../../examples/cluster/" + file)
 	require.NoError(t, err)
 	match := regexp.MustCompile(pattern).FindSubmatch(text)
 	require.NotNil(t, match, pattern)
@@ -41,7 +46,10 @@ func TestManifestCommand(t *testing.T) {
 	}
 	certs := t.TempDir()
 	create := strings.Replace(fromManifest(t, `stele (cert init .*)`), "$(seq -s, -f stele-%g 0 19)", "stele-0,stele-2,stele-3,stele-10", 1)
-	mustRun(t, "", append(strings.Fields(create), "-dir", certs)...)
+	variables := strings.ReplaceAll(fromManifest(t, `(?s)#   (ns=.*?)stele cert init`), "#   ", "")
+	expanded, err := exec.Command("sh", "-c", variables+"echo "+create).Output()
+	require.NoError(t, err)
+	mustRun(t, "", append(strings.Fields(string(expanded)), "-dir", certs)...)
 	secrets := filepath.Join(certs, fromManifest(t, `--from-file=certs/(\S+)`))
 	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(fromManifest(t, `(?s)rules: \|\n(.*?)\n---`)), 0o600))
 	script := strings.Replace(fromManifest(t, `(?s)- \|\n(.*?)\n +ports:`), "exec cluster node", "echo", 1)
@@ -58,6 +66,8 @@ func TestManifestCommand(t *testing.T) {
 		require.NoError(t, err, pod)
 		require.Equal(t, pod, n.Config.Name)
 		require.NotEmpty(t, n.Admin.Token)
+		require.Subset(t, n.Admin.Hosts, []string{"stele-api.default.svc", "stele-http.default.svc"})
+		requireCertified(t, secrets, append(n.Admin.Hosts, "stele-api", "stele-http"))
 		for _, probe := range []string{"/in-sync", "/ready"} {
 			overHTTPS := strings.Contains(fromManifest(t, `httpGet: \{path: `+probe+`(.*)`), "scheme: HTTPS")
 			require.Equal(t, n.TLS != nil, overHTTPS, probe)
