@@ -77,15 +77,24 @@ func setup(ctx context.Context, s *service.Service) error {
 	return nil
 }
 
-// sendEmail confirms an order. The directory "mail" stands in for a mail server.
+// sendEmail confirms an order. The directory "mail" stands in for a mail service, and the
+// file's name for the idempotency key by which such a service drops a repeated message.
 func sendEmail(_ context.Context, o Order) error {
+	file := "mail/" + url.PathEscape(o.ID)
+	if sent, _ := os.ReadFile(file); len(sent) > 0 {
+		return nil
+	}
+
 	text := fmt.Sprintf("To: %s\n\nThanks for ordering %s", o.Email, o.Item)
-	return os.WriteFile("mail/"+url.PathEscape(o.ID), []byte(text), 0o600)
+	return os.WriteFile(file, []byte(text), 0o600)
 }
 
-// indexOrder copies an order into the store that getOrder reads.
+// indexOrder copies an order into the store that getOrder reads. The first with an ID wins.
 func (sh *shop) indexOrder(ctx context.Context, r stele.ConsumerRecord) error {
-	_, err := sh.byID.Put(ctx, string(r.Key), r.Value)
+	_, err := sh.byID.Create(ctx, string(r.Key), r.Value)
+	if errors.Is(err, kv.ErrExists) {
+		return nil
+	}
 	return err
 }
 
@@ -102,7 +111,8 @@ func (sh *shop) report(ctx context.Context, due time.Time) error {
 	return nil
 }
 
-// postOrder writes an order and the job of sending its e-mail: both, or neither.
+// postOrder writes an order and the job of sending its e-mail: both, or neither. A client that
+// retries writes both again, so their handlers are idempotent by the order's ID.
 func (sh *shop) postOrder(w http.ResponseWriter, r *http.Request) {
 	var o Order
 	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodyBytes)).Decode(&o)
@@ -124,7 +134,7 @@ func (sh *shop) postOrder(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusOK)
 }
 
-// getOrder responds with the latest order that has the ID.
+// getOrder responds with the order that has the ID.
 func (sh *shop) getOrder(w http.ResponseWriter, r *http.Request) {
 	entry, err := sh.byID.Get(r.Context(), r.PathValue("id"))
 	if errors.Is(err, kv.ErrNotFound) {
