@@ -10,7 +10,8 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// A record that keeps failing is retried in place and then set aside, and the group moves on.
+// A record that keeps failing is retried in place and then set aside, and the group moves on. A second
+// group processes such records again.
 func ExampleConsumerConfig_deadLetter() {
 	ctx := context.Background()
 	node, cleanup := openOrders(ctx, "garbled", "paid")
@@ -40,10 +41,34 @@ func ExampleConsumerConfig_deadLetter() {
 	if !errors.Is(err, context.Canceled) {
 		log.Fatal(err)
 	}
+
+	// Later, the handler has been fixed.
+	running, stop = context.WithCancel(ctx)
+	defer stop()
+	err = processAgain(running, node, func(_ context.Context, record stele.ConsumerRecord) error {
+		fmt.Printf("%s, again\n", record.Value)
+		stop()
+		return nil
+	})
+	if !errors.Is(err, context.Canceled) {
+		log.Fatal(err)
+	}
 	// Output:
 	// garbled
 	// garbled
 	// paid
+	// garbled, again
+}
+
+// processAgain passes the dead letters of the group "billing" to handle, until that fails or ctx ends.
+func processAgain(ctx context.Context, node *stele.Node, handle func(context.Context, stele.ConsumerRecord) error) error {
+	letters, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "billing-again", Topics: []string{"billing-failed"}})
+	if err != nil {
+		return err
+	}
+	defer letters.Close(context.WithoutCancel(ctx))
+
+	return letters.Run(ctx, handle)
 }
 
 // Move a group while its consumer runs. Here that also ends a pause, because the consumer loses
