@@ -56,6 +56,7 @@ func flagRows(defaults string) (rows []string) {
 	for _, entry := range strings.Split("\n"+defaults, "\n  -")[1:] {
 		name, usage, _ := strings.Cut(entry, "\t")
 		name = strings.ReplaceAll(strings.TrimSpace(name), "|", `\|`)
+		usage = strings.TrimPrefix(usage, "duration: ") // the first column says so
 		rows = append(rows, fmt.Sprintf("| `-%s` | %s |\n", name, escapeCell.Replace(strings.Join(strings.Fields(usage), " "))))
 	}
 	return rows
