@@ -8,7 +8,8 @@ var (
 		Code:     "no_ready_node",
 		Critical: true,
 		Title:    "No reachable node is ready",
-		Advice:   "Start the nodes that are down. Only if the disks of a majority are lost, force a recovery or restore.",
+		Advice: "Start the nodes that are down. Only if the disks of a majority are lost, force a recovery, or restore: " +
+			"stop all nodes, empty all data directories, and then start them.",
 	}
 	NodeDown = &Kind{
 		Code:  "node_down",
@@ -124,7 +125,8 @@ var (
 		Code:     "archive_shared",
 		Critical: true,
 		Title:    "Another cluster has written to the archive's store",
-		Advice: "Give the other cluster a location of its own, and then delete its history, which the detail names. " +
+		Advice: "First find out which history has the right data, with `stele archive histories` and `stele archive read`: " +
+			"it may be the other. Stop the wrong cluster or give it a location of its own, and only then delete its history. " +
 			"Until then, a restore must name the right history.",
 	}
 	ArchiveStoreDiffers = &Kind{
@@ -270,6 +272,10 @@ var (
 		Advice: "First check that discovery lists the members, and that they are running and reachable. " +
 			"Only if the cluster is new or has lost every disk, run `stele init` or call `Node.Bootstrap`, once.",
 	}
+	ClusterLost = ClusterNotFound.variant("If a node has seen the cluster",
+		"Start the members that still have their data, and check that they are reachable. "+
+			"If none is left, stop all nodes, empty all data directories, also those that were empty at their last start, "+
+			"and then start them as after the loss of every disk.")
 	ClusterDuplicated = &Kind{
 		Code:     "cluster_duplicated",
 		Critical: true,
@@ -507,6 +513,13 @@ var (
 		Title:    "The archive's store on node {node} lacks this cluster's label",
 		Advice:   "Mount the store, or give this cluster one of its own. If it is new, label it with `stele archive init`.",
 	}
+	ArchiveReplaced = &Kind{
+		Code:     "archive_replaced",
+		Critical: true,
+		Title:    "Node {node} has old data: another cluster has replaced this one",
+		Advice: "To continue with the newer data, stop all nodes, and start them on the other cluster's disks or with empty data directories. " +
+			"To give it up, run `stele archive reinstate -discard HISTORY`, as the detail names it. Until then, nothing is archived.",
+	}
 	ArchiveAmbiguous = &Kind{
 		Code:     "archive_ambiguous",
 		Critical: true,
@@ -621,6 +634,7 @@ var Kinds = []*Kind{
 	DeadLettersBlocked,
 	RestoreFailed,
 	ArchiveRefused,
+	ArchiveReplaced,
 	ArchiveAmbiguous,
 	CertificateExpiring,
 	CertificateExpired,
@@ -630,4 +644,4 @@ var Kinds = []*Kind{
 }
 
 // variants lists the kinds that share the code of one in Kinds.
-var variants = []*Kind{NodeReplaced, NodeDisposable, RecurringJobsWaiting, JobsTimingOut}
+var variants = []*Kind{NodeReplaced, NodeDisposable, ClusterLost, RecurringJobsWaiting, JobsTimingOut}
