@@ -81,17 +81,26 @@ func (n *Node) watchDiscovery() {
 	}
 }
 
-// clusterNotFound returns the result of a waiting node's last attempt to join, if no member responded.
-func (n *Node) clusterNotFound() error {
+// clusterNotFound returns the result of a waiting node's last attempt to enter a cluster, if no member
+// responded and none will form by itself. The kind of problem has the advice.
+func (n *Node) clusterNotFound() (*problem.Kind, error) {
 	joiner := n.initialJoiner.Load()
-	if joiner == nil || !n.cfg.discovers() || n.genesis.State().Belongs() {
-		return nil
+	if joiner == nil || n.genesis.State().Belongs() {
+		return nil, nil
+	}
+	if names := n.genesis.Renounced(); len(names) > 0 {
+		return problem.ClusterLost, fmt.Errorf("these nodes have seen an earlier cluster, and form no new one: %s", strings.Join(names, ", "))
 	}
 
 	attempt, ok := errors.AsType[*membership.LeaderlessError](joiner.Waiting())
 	isMember := func(t membership.Tried) bool { return t.Answer == membership.ReplyNotLeader }
 	if !ok || slices.ContainsFunc(attempt.Tried, isMember) {
-		return nil
+		return nil, nil
 	}
-	return errors.Join(n.discovery.Err(), attempt)
+
+	kind := problem.ClusterNotFound
+	if n.genesis.State().Renounced { // Bootstrap would not help
+		kind = problem.ClusterLost
+	}
+	return kind, errors.Join(n.discovery.Err(), attempt)
 }

@@ -161,8 +161,8 @@ func (n *Node) blockedEvents(k *problem.Kind, s problem.Subject) []problem.Probl
 func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	p := n.parts.Load()
 	self := problem.Subject{Node: n.Name()}
-	if err := n.clusterNotFound(); err != nil {
-		return []problem.Problem{problem.ClusterNotFound.Of(self, err.Error())}
+	if kind, err := n.clusterNotFound(); err != nil {
+		return []problem.Problem{kind.Of(self, err.Error())}
 	}
 	if p == nil || n.client != nil {
 		return nil

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -202,8 +201,8 @@ func (n *Node) notMemberReason() string {
 	if text == "" {
 		return "opening the node's metadata and partitions"
 	}
-	if err := n.clusterNotFound(); err != nil {
-		return fmt.Sprintf("%s, but no member responds. %s The last attempt: %v", text, problem.ClusterNotFound.Advice, err)
+	if kind, err := n.clusterNotFound(); err != nil {
+		return fmt.Sprintf("%s, but no member responds. %s The last attempt: %v", text, kind.Advice, err)
 	}
 	if j := n.initialJoiner.Load(); j != nil && j.Waiting() != nil {
 		text += ": " + j.Waiting().Error()

@@ -87,7 +87,7 @@ type AnswerKind uint8
 const (
 	AnswerUnconfigured AnswerKind = 1 // the responder knows no cluster
 	AnswerGenesis      AnswerKind = 2 // Answer.Founding is the cluster's initial configuration
-	AnswerRenounced    AnswerKind = 3 // response to AskShow: the responder will never bootstrap a cluster
+	AnswerRenounced    AnswerKind = 3 // the responder has seen a cluster, and will never bootstrap one
 	AnswerNo           AnswerKind = 4 // the request is rejected
 	AnswerMember       AnswerKind = 5 // the responder is in a cluster but has no initial configuration to offer; join instead
 )

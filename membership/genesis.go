@@ -85,7 +85,8 @@ type Genesis struct {
 	wake    chan struct{} // wakes Run after a possible state change
 	adopted chan struct{} // closed when the node adopts a cluster's initial configuration
 
-	reserving atomic.Bool // see candidate
+	reserving atomic.Bool              // see candidate
+	renounced atomic.Pointer[[]string] // see Renounced
 
 	mu struct {
 		shortage.Mutex // held across Save
@@ -165,6 +166,18 @@ func (g *Genesis) Waiting() string {
 	g.waiting.Lock()
 	defer g.waiting.Unlock()
 	return g.waiting.text
+}
+
+// Renounced returns the names of the initial members that keep this node from forming a cluster,
+// as of the last round. They have seen an earlier cluster, and wait for it until their directories
+// are emptied, because its silence does not show that it is lost. The result is empty if this node
+// is in a cluster, or has seen one itself.
+func (g *Genesis) Renounced() []string {
+	names := g.renounced.Load()
+	if s := g.State(); names == nil || s.Belongs() || s.Renounced {
+		return nil
+	}
+	return slices.Clone(*names)
 }
 
 // publishLocked updates the results of Waiting and State. Call it after every change that
@@ -359,6 +372,7 @@ func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error
 		}
 	}
 	askInto(peers)
+	g.renounced.Store(new(round.renounced()))
 
 	if f := round.Genesis(); f != nil {
 		if err := g.learn(ctx, f); err != nil {

@@ -181,6 +181,11 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 		return answer, false
 	}
 
+	if m.State.Renounced && ask.Kind != AskShow {
+		answer.Kind = AnswerRenounced // so that the sender can tell its operator why no cluster forms
+		return answer, false
+	}
+
 	switch ask.Kind {
 	case AskGenesis:
 		answer.Kind = AnswerUnconfigured
@@ -214,7 +219,7 @@ func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 	}
 
 	fromFounder := len(m.peers) > 0 && ask.Name == m.peers[0].Name
-	if !fromFounder || m.State.Renounced || slices.Contains(m.State.Left, ask.Nonce) {
+	if !fromFounder || slices.Contains(m.State.Left, ask.Nonce) {
 		answer.Kind = AnswerNo
 		return answer, false
 	}
@@ -388,6 +393,17 @@ func (r *Round) Exists() bool {
 		}
 	}
 	return false
+}
+
+// renounced returns the names of the peers that responded that they will never take part in a
+// bootstrap.
+func (r *Round) renounced() (names []string) {
+	for _, p := range r.m.peers {
+		if r.answers[p.Name].Kind == AnswerRenounced {
+			names = append(names, p.Name)
+		}
+	}
+	return names
 }
 
 // Join records that a cluster has admitted this node. joined is false if the node already
