@@ -37,6 +37,8 @@ type Node struct {
 	Problems *problem.List
 	// RequireMember returns a *stele.MemberOnlyError for call if the node is a client.
 	RequireMember func(call string) error
+	// HoldClients makes clients wait to read or write on this node, until reason is nil.
+	HoldClients func(reason error) (previous error)
 	// Logger is the node's logger.
 	Logger *zap.Logger
 	// Gate asks Config.Authorize.

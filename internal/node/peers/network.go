@@ -113,6 +113,7 @@ type Network struct {
 	responded     atomic.Bool            // a member has responded since a client last checked
 	limit         atomic.Int64           // see Limit
 	held          heldResponses
+	clientHold    atomic.Pointer[error] // see HoldClients
 }
 
 // New returns the Network of a node that is not yet in a cluster.
@@ -375,6 +376,9 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case "meta":
 		return p.Meta.HandleCall(ctx, node, method, req)
 	case "topic":
+		if err := n.checkHold(from); err != nil {
+			return nil, err
+		}
 		return p.Topics.HandleCall(ctx, node, method, req)
 	}
 	return nil, &metastore.UnsupportedError{Call: method}
