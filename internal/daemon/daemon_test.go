@@ -6,14 +6,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 // That there is no leader is said when it lasts, once, and again the next time.
 func TestNoLeaderIsSaidOnce(t *testing.T) {

@@ -109,7 +109,7 @@ func (o *operator) firstDay() {
 	require.NotNil(o, why, "it is ready without a label")
 	require.Contains(o, why.Reason, "stele archive init")
 	require.NoError(o, archive.Init(o.Context(), o.store, "shop"))
-	require.Nil(o, o.production.settle(""))
+	require.Nil(o, o.production.settle())
 	require.Empty(o, o.production.text())
 	o.work()
 }
@@ -306,7 +306,7 @@ func (o *operator) restore(want string, goesBack, behind bool) bool {
 		require.NotNil(o, o.production.start(o.flags), "it is ready without its store")
 		o.note("waited for the store")
 		o.store.SetFault(nil)
-		time.Sleep(2 * longestPause)
+		time.Sleep(2*longestPause + 25*time.Second) // the last refusal stands while it watches for signs of life
 		why = o.production.settle("restore_failed")
 	}
 	if why != nil && goesBack && discardAdvice.MatchString(why.Reason) {

@@ -34,12 +34,7 @@ func (r *RestoreFlags) Unready() *Unready {
 func (d *Daemon) Prepare(ctx context.Context, next *Unready) error {
 	r := &d.flags.Archive.Restore
 	if r.Given() {
-		d.SetUnready(r.Unready())
-		if err := d.Node.WaitReady(ctx); err != nil {
-			return err
-		}
-		attempt := func(ctx context.Context) error { return r.attempt(ctx, d.Node, d.flags.Archive.Store) }
-		if err := d.Repeat(ctx, "restore_failed", problem.RestoreFailed, func(error) bool { return true }, attempt); err != nil {
+		if err := d.restore(ctx, r); err != nil {
 			return err
 		}
 	}
@@ -53,6 +48,24 @@ func (d *Daemon) Prepare(ctx context.Context, next *Unready) error {
 	}
 	d.SetUnready(next)
 	return nil
+}
+
+// restore returns once the cluster has the data that the flags ask for.
+func (d *Daemon) restore(ctx context.Context, r *RestoreFlags) error {
+	d.SetUnready(r.Unready())
+	if r.auto { // the node serves a moment before archive.RestoreAuto is called, which ends this hold
+		_ = d.Node.Internals().HoldClients(errors.New("its data is not yet known to be current; see the problems of the nodes"))
+	}
+	if err := d.Node.WaitReady(ctx); err != nil {
+		return err
+	}
+
+	attempt := func(ctx context.Context) error { return r.attempt(ctx, d.Node, d.flags.Archive.Store) }
+	notReplaced := func(err error) bool { return !errors.Is(err, archive.ErrReplaced) }
+	if err := d.Repeat(ctx, "restore_failed", problem.RestoreFailed, notReplaced, attempt); notReplaced(err) {
+		return err
+	}
+	return d.Repeat(ctx, "replaced", problem.ArchiveReplaced, func(error) bool { return true }, attempt)
 }
 
 // awaitFirstPoint reports no problem of its own, since the archive lists both the wait and its failures.

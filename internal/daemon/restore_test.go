@@ -47,6 +47,8 @@ func parseArchive(line string) (*Flags, error) {
 type deployment struct {
 	*feature.Fixture
 	sim       *testcluster.Cluster
+	fleet     bool // its nodes are disposable, and discover each other
+	started   bool
 	daemons   []*Daemon
 	stop      context.CancelFunc
 	preparing sync.WaitGroup
@@ -54,19 +56,71 @@ type deployment struct {
 
 // newDeployment returns a cluster with empty disks, whose clocks are ahead by an offset.
 func newDeployment(t *testing.T, cluster string, nodes int, offset time.Duration) *deployment {
-	sim := testcluster.New(testcluster.Options{Nodes: nodes, NoMetadataHashes: true, Config: func(c *stele.Config) { c.Cluster = cluster }})
-	sim.T = t
-	for i := range nodes {
-		sim.SetClock(i, offset)
+	d := &deployment{Fixture: feature.On(t, nil)}
+	configure := func(c *stele.Config) {
+		c.Cluster = cluster
+		if d.fleet {
+			c.InitialMembers = nil
+			c.Join = d.addrs()
+			c.Disposable = true
+		}
 	}
-	d := &deployment{Fixture: feature.On(t, nil), sim: sim}
+	d.sim = testcluster.New(testcluster.Options{Nodes: nodes, NoMetadataHashes: true, Config: configure})
+	d.sim.T = t
+	d.setClocks(offset)
 	d.Allow(1000 * time.Hour)
 	t.Cleanup(d.kill)
 	return d
 }
 
-// start starts all nodes with flags, and returns the result of settle.
+// withEmptyDisks kills a cluster "shop", which keeps its disks, and returns a new one at the same addresses.
+func (d *deployment) withEmptyDisks(offset time.Duration) *deployment {
+	d.kill()
+	next := newDeployment(d.sim.T, "shop", d.sim.Size(), offset)
+	next.sim.Net = d.sim.Net
+	next.fleet = d.fleet
+	return next
+}
+
+func (d *deployment) setClocks(offset time.Duration) {
+	for i := range d.sim.Size() {
+		d.sim.SetClock(i, offset)
+	}
+}
+
+func (d *deployment) addrs() (all []string) {
+	for i := range d.sim.Size() {
+		all = append(all, d.sim.Member(i).Addr)
+	}
+	return all
+}
+
+// connect returns a new client of the cluster "shop", which the caller must stop.
+func (d *deployment) connect() *stele.Node {
+	d.Helper()
+	name := fmt.Sprint("client-", time.Now().UnixNano())
+	client, err := stele.Connect(d.Within(time.Minute), stele.ClientConfig{
+		Cluster:   "shop",
+		Name:      name,
+		Addrs:     d.addrs(),
+		Transport: d.sim.Net.Transport(name + ":0"),
+	})
+	require.NoError(d, err)
+	return client
+}
+
+// start starts all nodes with flags, and returns nil once they are ready, or why they refuse.
 func (d *deployment) start(line string) *Unready {
+	d.boot(line)
+	if d.fleet && !d.started {
+		d.OK(d.Current().Bootstrap(d.Within(time.Minute), stele.BootstrapOptions{Expect: d.sim.Size()}))
+	}
+	d.started = true
+	return d.settle("restore_failed", "replaced")
+}
+
+// boot starts all nodes with flags.
+func (d *deployment) boot(line string) {
 	ctx, stop := context.WithCancel(d.Ctx)
 	d.stop = stop
 	for i := range d.sim.Size() {
@@ -79,18 +133,17 @@ func (d *deployment) start(line string) *Unready {
 		d.preparing.Go(func() { _ = daemon.Prepare(ctx, nil) }) // a failure leaves it unready
 	}
 	d.Use(d.sim.Node(0))
-	return d.settle("restore_failed")
 }
 
-// settle returns nil once all nodes are ready. It returns their reason once all have a code, or after two minutes.
-func (d *deployment) settle(code string) (why *Unready) {
+// settle returns nil once all nodes are ready. It returns their reason once all have one of some codes, or after two minutes.
+func (d *deployment) settle(codes ...string) (why *Unready) {
 	for range 1200 {
 		ready, failed := 0, 0
 		for _, daemon := range d.daemons {
 			switch reason := daemon.unready.Load(); {
 			case reason == nil:
 				ready++
-			case reason.Code == code:
+			case slices.Contains(codes, reason.Code):
 				failed++
 				fallthrough
 			default:

@@ -87,6 +87,7 @@ const (
 	LeaderBalance     = 8 // changing a partition's preferred leader
 	ClockSetbacks     = 8 // cluster time knows how far clocks went back, and continues through a restore
 	ExpiryChecks      = 8 // key-value commands that stop at a key whose TTL has passed
+	SignsOfLife       = 8 // an idle archive writer shows that its cluster is alive
 	FreeSpace         = 8 // moves take account of the members' disks
 	FencedCommands    = 8 // state machines refuse the commands of a deposed leader
 	StateLoads        = 8 // loading existing state into an empty state machine

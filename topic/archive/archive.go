@@ -12,8 +12,8 @@
 // # Goroutines
 //
 // [Start] runs two, which watch the writer and the store. On the writer, a third writes points, a fourth takes
-// a base or reads back and deletes objects, and three more look for other histories. Each request to the store has
-// its own, so that a store that ignores its context blocks nothing else.
+// a base or reads back and deletes objects, three more look for other histories, and one leaves signs of life. Each
+// request to the store has its own, so that a store that ignores its context blocks nothing else.
 package archive
 
 import (
@@ -143,6 +143,15 @@ func (m member) current(ctx context.Context) (archiving.State, error) {
 		return archiving.State{}, request.ReadError(err)
 	}
 	return m.local.State()
+}
+
+// currentSetting returns a cluster-wide setting after a linearizable read.
+func (m member) currentSetting(ctx context.Context, key string) (string, error) {
+	if err := m.Meta.Barrier(ctx); err != nil {
+		return "", request.ReadError(err)
+	}
+	text, _, err := m.Meta.Setting(key)
+	return text, err
 }
 
 // An Archiver makes its node a candidate for writing the archive.

@@ -2,10 +2,13 @@ package archive
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
@@ -13,16 +16,25 @@ import (
 // RestoreAuto gives a cluster the data that it should have, on its first day as after the loss of all disks. Call
 // it on every member at every start, before [Start] with the same store, and before creating or opening anything.
 //
-//   - A cluster that has run before continues, even if the store is unavailable.
-//   - A new one is restored to the latest point of its history, as by [RestoreOnce].
+//   - A cluster that has run before continues, unless the store shows that it was replaced. If the store does not
+//     respond within 5 seconds, it continues, and its writer asks before the next point.
+//   - A new one is restored to the latest point of its history, as by [RestoreOnce]. It first watches the store for
+//     25 seconds, which several calls can add up, to see that the old cluster has stopped.
 //   - It starts empty only if the store has no history and the label of [Init].
 //
 // Anything else is an error, such as a store that is unavailable, not mounted or of another cluster. Do not start
 // the application then, and call RestoreAuto again. Meanwhile no topic can be created, not even by a client, as that
-// would end the chance of a restore. Errors include ErrLabel and those of RestoreOnce.
+// would end the chance of a restore. Errors include ErrLabel, ErrReplaced, ErrClusterAlive and those of RestoreOnce.
+// Clients wait to read or write on this node during the call, and after the two errors that concern another cluster.
 //
 // From then on the cluster archives only to a store that has its label or its history, and it labels the latter.
-func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.RestoreConfig) error {
+func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.RestoreConfig) (err error) {
+	if node != nil { // connect rejects that, but returns only once the node serves
+		hold := node.Internals().HoldClients
+		previous := hold(errUnchecked)
+		defer func() { hold(clientsWaitFor(err, previous)) }()
+	}
+
 	m, err := connect(ctx, node, "archive.RestoreAuto", 1)
 	if err != nil {
 		return err
@@ -42,7 +54,41 @@ func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.
 		}
 	}
 	m.Meta.HoldTopics(nil) // a cluster that has run before may yet delete all of its topics
-	return m.requireLabel(ctx)
+	if err := m.requireLabel(ctx); err != nil {
+		return err
+	}
+	return m.checkCurrent(ctx, c)
+}
+
+var errUnchecked = errors.New("it is checking that its data is current")
+
+// clientsWaitFor returns the reason for which clients wait after RestoreAuto has had a result, or nil.
+func clientsWaitFor(result, previous error) error {
+	if result == nil || errors.Is(result, ErrReplaced) || errors.Is(result, ErrClusterAlive) {
+		return result
+	}
+	return previous
+}
+
+// checkCurrent returns an error if another cluster, rather than this one, should serve.
+func (m member) checkCurrent(ctx context.Context, c *client) error {
+	if m.Meta.Require(since.Archive) != nil {
+		return nil // it has never been archived
+	}
+	s, err := m.current(ctx)
+	if err != nil {
+		return err
+	}
+	if s.Claim != 0 && m.isAlive(ctx, s) {
+		return nil // only this node starts, and a rolling restart must not stop a cluster that serves
+	}
+
+	if neverArchived := s.BaseBytes == 0 && !s.On(); neverArchived {
+		if err := m.finishTakeover(ctx, c); err != nil {
+			return err
+		}
+	}
+	return m.checkReplaced(ctx, c)
 }
 
 func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreConfig) error {
@@ -66,13 +112,25 @@ func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreCo
 	case err != nil:
 		return err
 	case restore:
-		return RestoreOnce(ctx, m.node, c.store, Query{}, cfg)
+		return m.restoreLatest(ctx, c, s, cfg)
 	}
 	if err := backup.Internals().StartEmpty(ctx, m.node); err != nil {
 		return err
 	}
 	m.Logger.Info("the archive has this cluster's label and no history, so the cluster starts empty")
 	return nil
+}
+
+// restoreLatest restores the current history of a store, once its cluster is known to have stopped.
+func (m member) restoreLatest(ctx context.Context, c *client, s contents, cfg backup.RestoreConfig) error {
+	h, err := s.choose(m.cluster(), time.Time{})
+	if err != nil {
+		return err
+	}
+	if err := m.awaitSilence(ctx, c, h); err != nil {
+		return err
+	}
+	return RestoreOnce(ctx, m.node, c.store, Query{}, cfg)
 }
 
 // decide reports whether a new cluster is restored or starts empty, or why it can do neither.

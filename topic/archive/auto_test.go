@@ -231,7 +231,7 @@ func TestReplacementDoesNotDependOnClocks(t *testing.T) {
 		staging := newCluster(s.TB, "shop", 1, s.store)
 		staging.SetClock(0, 48*time.Hour)
 		time.Sleep(time.Minute)
-		require.NoError(s, staging.auto())
+		require.NoError(s, staging.restore(Query{}))
 		saveAhead(staging, 48*time.Hour, "test")
 		s.save("d")
 		require.ErrorIs(s, s.replaced().auto(), ErrAmbiguous, "a copy whose clock is ahead")

@@ -28,14 +28,14 @@ func TestDeleteHistory(t *testing.T) {
 		}
 		require.ErrorContains(s, s.deleteHistory(old[0]), "only just been replaced")
 		time.Sleep(replacedFor)
-		objects := s.store.Keys("")
+		objects := s.store.Keys("Z-") // those of all histories, without the sign of life
 		require.ErrorIs(s, s.deleteHistory(s.status().History), ErrHistoryNeeded)
 		require.ErrorContains(s, s.deleteHistory(old[1]), "delete that first")
 		for _, name := range []string{"", "histories", "..", old[0][:8]} {
 			require.ErrorIs(s, s.deleteHistory(name), ErrNoPoint)
 		}
 		s.OK(DeleteHistory(s.Ctx, s.Current(), old[0], DeleteConfig{DryRun: true}))
-		require.Equal(s, objects, s.store.Keys(""))
+		require.Equal(s, objects, s.store.Keys("Z-"))
 
 		for _, fails := range []string{"/points/00000000000000000001", "/origin"} {
 			s.store.SetFault(func(_ context.Context, r bucket.Request, do func() error) error {

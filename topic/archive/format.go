@@ -22,6 +22,7 @@ import (
 //
 //	probe                                 shows that Create is conditional
 //	label                                 names the cluster that the store is for; optional
+//	signs/<crc32c of cluster>/<random>    a sign of life, which holds only the magic; from cluster version 8
 //	histories/<history>                   a marker
 //	<history>/origin                      names its cluster, and what it replaces; optional
 //	<history>/points/<n>                  the manifest of an increment; that of point 1 is a full backup
@@ -113,6 +114,15 @@ const namePrefix = "2"
 var historyKey = regexp.MustCompile(`^(` + historyPattern + `)/`)
 
 func originKey(history string) string { return history + "/origin" }
+
+// signsOf returns the prefix of a cluster's signs of life. A cluster's name may have characters that a key may not.
+func signsOf(cluster string) string {
+	return fmt.Sprintf("signs/%08x/", codec.Checksum([]byte(cluster)))
+}
+
+func signKey(cluster string, random uint64) string {
+	return fmt.Sprintf("%s%020d", signsOf(cluster), random)
+}
 
 // An origin says whose a history is.
 type origin struct {

@@ -121,6 +121,9 @@ func (t *turn) refreshHistories(ctx context.Context, s archiving.State, all know
 		switch h := all[name]; {
 		case h == nil:
 			err = t.store.loadHistory(ctx, name, all)
+			if all.descends(name, s.History) {
+				t.forcePoint.Store(true) // even without points, that history would stop this cluster's next start
+			}
 		case name != s.History && !all.conflicts(name, s.History):
 			// Points are numbered consecutively, so one request shows whether the history has grown.
 			_, err = t.store.get(ctx, pointsOf(name).manifest(h.last+1), maxTail)

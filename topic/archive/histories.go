@@ -151,7 +151,22 @@ func (c *client) historyFolders(ctx context.Context) ([]string, error) {
 
 // history describes a history that has points.
 func (c *client) history(ctx context.Context, inventory *inventory) (History, error) {
-	h := History{Name: inventory.history, end: inventory.points[len(inventory.points)-1]}
+	h, err := c.lineage(ctx, inventory.history)
+	if err != nil {
+		return h, err
+	}
+
+	h.end = inventory.points[len(inventory.points)-1]
+	if h.First, err = c.firstReadable(ctx, inventory, inventory.usable()); err != nil {
+		return h, err
+	}
+	h.Last, err = c.lastReadable(ctx, inventory)
+	return h, err
+}
+
+// lineage describes a history by its marker and origin.
+func (c *client) lineage(ctx context.Context, name string) (History, error) {
+	h := History{Name: name}
 	m, err := c.marker(ctx, h.Name)
 	switch {
 	case err == nil:
@@ -173,11 +188,7 @@ func (c *client) history(ctx context.Context, inventory *inventory) (History, er
 	case !isDamage(err):
 		return h, err
 	}
-	if h.First, err = c.firstReadable(ctx, inventory, inventory.usable()); err != nil {
-		return h, err
-	}
-	h.Last, err = c.lastReadable(ctx, inventory)
-	return h, err
+	return h, nil
 }
 
 // firstReadable returns the first of some points that is not damaged. It gives up after a few, with the zero Point.

@@ -20,14 +20,18 @@ import (
 // tendEvery is how often the writer reads the origin and the label.
 const tendEvery = time.Hour
 
-// writeOrigin creates the origin of a history that is about to get its first point.
-func (t *turn) writeOrigin(ctx context.Context) error {
-	if t.Meta.Require(since.ArchiveLineage) != nil {
+// writeLineage creates the marker and the origin of the history of s, which is about to get its first point.
+func (m member) writeLineage(ctx context.Context, c *client, s archiving.State) error {
+	if err := c.ensure(ctx, markersPrefix+s.History, marker{s.Parent, m.Time.Now()}.encode()); err != nil {
+		return err
+	}
+	if m.Meta.Require(since.ArchiveLineage) != nil {
 		return nil
 	}
-	o := origin{cluster: t.cluster(), replaces: t.state.Parent}
+
+	o := origin{cluster: m.cluster(), replaces: s.Parent}
 	if o.replaces != "" {
-		parent, err := t.store.restorable(ctx, o.replaces)
+		parent, err := c.restorable(ctx, o.replaces)
 		if err != nil {
 			return err
 		}
@@ -35,7 +39,7 @@ func (t *turn) writeOrigin(ctx context.Context) error {
 			o.last = parent.points[len(parent.points)-1]
 		}
 	}
-	return t.store.ensure(ctx, originKey(t.state.History), o.encode())
+	return c.ensure(ctx, originKey(s.History), o.encode())
 }
 
 // tend runs until ctx ends. It ignores failures of the store, which the points and inspect report.

@@ -146,6 +146,13 @@ func (c *client) patient(stalled func(since time.Time, err error)) *client {
 	return &p
 }
 
+// impatient returns a client for work that can do without the store.
+func (c *client) impatient() *client {
+	p := *c
+	p.patience = writePatience
+	return &p
+}
+
 func newClient(store Store, patience time.Duration) (*client, error) {
 	if store == nil {
 		return nil, &stele.InvalidError{Field: "store", Value: "nil", Allowed: "a Store"}

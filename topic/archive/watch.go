@@ -79,10 +79,10 @@ func (a *Archiver) ping(ctx context.Context, s archiving.State) error {
 }
 
 // isAlive reports whether the writer of s is still at work, healthy or not. To await its first round has no effect.
-func (a *Archiver) isAlive(ctx context.Context, s archiving.State) bool {
-	ctx, cancel := clock.WithTimeout(ctx, a.Clock, archiving.LongPoll+watchEvery)
+func (m member) isAlive(ctx context.Context, s archiving.State) bool {
+	ctx, cancel := clock.WithTimeout(ctx, m.Clock, archiving.LongPoll+watchEvery)
 	defer cancel()
-	_, err := a.local.Await(ctx, s, archiving.Ticket{Claim: s.Claim, Round: 1})
+	_, err := m.local.Await(ctx, s, archiving.Ticket{Claim: s.Claim, Round: 1})
 	return err == nil
 }
 

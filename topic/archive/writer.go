@@ -53,7 +53,7 @@ const (
 	minRest = 50 * time.Millisecond
 )
 
-var errReplaced = raftlog.Retry(errors.New("archive: another node has become the writer"))
+var errNotWriter = raftlog.Retry(errors.New("archive: another node has become the writer"))
 
 // A turn is the time for which a node is the writer.
 type turn struct {
@@ -62,6 +62,7 @@ type turn struct {
 	rounds     rounds
 	failing    atomic.Pointer[streak] // nil after a success
 	upkeep     upkeep
+	guarding   sync.WaitGroup
 	refused    *problem.Tracker
 	doubt      atomic.Bool // the store may lack the last point
 	forcePoint atomic.Bool // a point is wanted even if nothing has changed
@@ -92,7 +93,7 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 	var err error
 	t.state, err = a.update(ctx, func(s *archiving.State) error {
 		if s.Claim != seen.Claim || s.Last != seen.Last {
-			return errReplaced
+			return errNotWriter
 		}
 		if !s.On() && s.Number == 0 {
 			s.Verified = a.Time.Now().UnixMilli()
@@ -156,7 +157,7 @@ func (m member) update(ctx context.Context, change func(*archiving.State) error)
 func (t *turn) change(ctx context.Context, change func(*archiving.State)) (archiving.State, error) {
 	return t.update(ctx, func(s *archiving.State) error {
 		if s.Claim != t.claim {
-			return errReplaced
+			return errNotWriter
 		}
 		change(s)
 		return nil
@@ -181,12 +182,11 @@ func (t *turn) set(ctx context.Context, change func(*archiving.State)) error {
 func (t *turn) write(ctx context.Context) {
 	defer t.upkeep.reader.abandon()
 	defer t.upkeep.running.Wait()
-	var guarding sync.WaitGroup
-	defer guarding.Wait()
+	defer t.guarding.Wait()
 	startGuard := sync.OnceFunc(func() {
-		guarding.Go(func() { t.guard(ctx) })
-		guarding.Go(func() { t.tend(ctx) })
-		guarding.Go(func() { t.watchErasure(ctx) })
+		t.guarding.Go(func() { t.guard(ctx) })
+		t.guarding.Go(func() { t.tend(ctx) })
+		t.guarding.Go(func() { t.watchErasure(ctx) })
 	})
 	var retry time.Duration
 	for ctx.Err() == nil {
@@ -227,7 +227,7 @@ func (t *turn) fail(ctx context.Context, began time.Time, err error) {
 		began = earlier.first
 	}
 	first := t.failing.CompareAndSwap(earlier, &streak{began, clock.System().Now()}) && earlier == nil
-	if ctx.Err() != nil || errors.Is(err, errReplaced) {
+	if ctx.Err() != nil || errors.Is(err, errNotWriter) {
 		return
 	}
 	if first {
@@ -263,7 +263,7 @@ func (t *turn) patient(ctx context.Context) *client {
 
 // round brings the archive up to date, and returns how long it has paused deliveries.
 func (t *turn) round(ctx context.Context) (paused time.Duration, err error) {
-	if !t.resumed {
+	if !t.resumed || t.inDoubt() {
 		if err := t.resume(ctx); err != nil {
 			return 0, err
 		}
@@ -351,9 +351,8 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 
 // announce names the history, unless an earlier attempt has, and creates its marker and origin.
 func (t *turn) announce(ctx context.Context) error {
-	now := t.Time.Now()
 	if t.state.History == "" {
-		name := historyName(now, t.Rand())
+		name := historyName(t.Time.Now(), t.Rand())
 		restored := backup.Internals().Restored(t.node)
 		others, err := t.store.list(ctx, markersPrefix)
 		if err != nil {
@@ -376,10 +375,7 @@ func (t *turn) announce(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := t.store.ensure(ctx, markersPrefix+t.state.History, marker{t.state.Parent, now}.encode()); err != nil {
-		return err
-	}
-	return t.writeOrigin(ctx)
+	return t.writeLineage(ctx, t.store, t.state)
 }
 
 // advance makes m, which is in the store, the last point.
@@ -476,6 +472,9 @@ func (t *turn) resume(ctx context.Context) (err error) {
 	if err := t.admit(ctx, t.store); err != nil {
 		return err
 	}
+	if err := t.awaitCurrent(ctx); err != nil {
+		return err
+	}
 	if t.series == nil {
 		series, err := backup.Internals().NewSeries(ctx, t.node)
 		if err == nil {
@@ -486,6 +485,7 @@ func (t *turn) resume(ctx context.Context) (err error) {
 			return err
 		}
 		t.series = series
+		t.guarding.Go(func() { t.keepSigning(ctx) })
 	}
 	if err := t.set(ctx, t.noteMisplaced); err != nil { // no change of unknown outcome can follow this
 		return err
@@ -556,11 +556,7 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 		case s.Number > 0:
 			s.Parent = s.History
 		}
-		s.History = name
-		s.Epoch = epoch
-		s.Number = 0
-		s.Last = archiving.ID{}
-		s.Pending = nil
+		beginHistory(s, name, epoch)
 		t.noteBreak(s, why+"; history "+name+" follows")
 	})
 	t.last = nil
@@ -568,6 +564,15 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 		t.Logger.Error("the archive starts a new history", zap.String("history", name), zap.String("reason", why))
 	}
 	return err
+}
+
+// beginHistory gives a state a history that has no point yet.
+func beginHistory(s *archiving.State, name string, epoch uint64) {
+	s.History = name
+	s.Epoch = epoch
+	s.Number = 0
+	s.Last = archiving.ID{}
+	s.Pending = nil
 }
 
 // rounds lets callers wait for a round that begins after their call. It is safe for concurrent use.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"io"
+	"path"
 	"testing"
 	"time"
 
@@ -11,6 +12,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
@@ -36,6 +39,20 @@ var restoreDrills = []drill{
 		require.NoError(t, archive.RestoreAuto(a.Ctx, a.Node(0), a.store, backup.RestoreConfig{}))
 		a.restart(0)
 		return a.Node(0), func() { require.NoError(t, archive.Init(a.Ctx, a.store, "test")) }
+	}},
+	{code: "archive_replaced", detail: "stele archive reinstate -discard 2", cause: func(t *testing.T) (*stele.Node, func()) {
+		a := startArchived(t, 1, archive.Config{})
+		a.archivers[0].Close()
+		next := feature.Start(t, 1)
+		require.NoError(t, archive.RestoreAuto(a.Ctx, next.Node(0), a.store, backup.RestoreConfig{}))
+		next.Kill(0)
+		newer := path.Base(a.store.Keys("histories/")[1])
+
+		a.store.SetFault(bucket.Down)
+		require.NoError(t, archive.RestoreAuto(a.Ctx, a.Node(0), a.store, backup.RestoreConfig{}))
+		a.mend()
+		a.restart(0)
+		return a.Node(0), func() { a.OK(archive.Reinstate(a.Ctx, a.Node(0), archive.ReinstateConfig{Discard: newer})) }
 	}},
 	{code: "archive_ambiguous", detail: "the store has 2", cause: func(t *testing.T) (*stele.Node, func()) {
 		lost := startArchived(t, 1, archive.Config{})

@@ -1,0 +1,292 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+)
+
+// A cluster was replaced if a restore would no longer give its data, but that of another cluster of its name. Under
+// RestoreAuto it asks the store about that when it starts, and keeps the verdict in a cluster-wide setting:
+//
+//	verdict     the application     the writer
+//	current     starts              writes
+//	unchecked   starts              asks the store first
+//	replaced    does not start      writes no point, for that would void the replacement
+//
+// No verdict stops an application that runs, or a node that restarts while its cluster serves.
+
+// ErrReplaced refuses [RestoreAuto] in a cluster whose data is out of date, because another has continued its history.
+// That happens when old disks return after a restore. Empty them, or call [Reinstate]. The outcome is Refused.
+var ErrReplaced = raftlog.Refused(errors.New("archive: this cluster was replaced"))
+
+const (
+	// reachTimeout is how long a start waits for the store's first response, and checkTimeout for all others.
+	reachTimeout = 5 * time.Second
+	checkTimeout = 2 * time.Minute
+)
+
+// A verdict says whether a cluster was replaced. The zero value says that it is current.
+type verdict struct {
+	doubtful bool   // it is unchecked or replaced
+	own      string // the history that the cluster had; with another, it is unchecked
+	by       string // the history that has replaced it; empty if it is unchecked
+	parent   string // the history that a new one must replace, to be the only current one
+}
+
+// refusal returns ErrReplaced if v says so of a cluster with a state.
+func (v verdict) refusal(s archiving.State) error {
+	if v.by == "" || v.own != s.History {
+		return nil
+	}
+
+	where := "on the disks that wrote it, or with empty data directories"
+	if v.by != v.parent {
+		where = "on the disks that wrote it, for the store has no point of it"
+	}
+	return fmt.Errorf("%w: history %s has gone on without these disks. To continue with its data, stop all nodes, and start them %s. "+
+		"To give it up and continue with these disks, run `stele archive reinstate -discard %[2]s`", ErrReplaced, v.by, where)
+}
+
+// lastHistory returns the history that has the data of a cluster, or "" if none does.
+func lastHistory(s archiving.State) string {
+	if s.Number == 0 {
+		return s.Parent
+	}
+	return s.History
+}
+
+// judge returns the verdict on a cluster that has a state and an epoch of forced recovery. announced are the histories
+// that name the cluster's as their parent, and have no point yet.
+func (s contents) judge(cluster string, state archiving.State, epoch uint64, announced []History) verdict {
+	replaced := func(by, parent string) verdict {
+		return verdict{
+			doubtful: true,
+			own:      state.History,
+			by:       by,
+			parent:   parent,
+		}
+	}
+
+	h, found := s.named(state.History)
+	if !found && state.Number == 0 {
+		h, found = s.named(state.Parent)
+	}
+
+	if !found || h.ReplacedBy != "" {
+		// A parent that has not gone on has nothing newer. Without the cluster's own origin, only clocks tell that.
+		began, _ := beganAt(state.History)
+		isBehind := func(old History) bool {
+			return old.Name == state.Parent && old.Last.Time.Before(began.Add(time.Second))
+		}
+		current := slices.DeleteFunc(s.current(cluster), isBehind)
+		if len(current) == 0 {
+			return verdict{} // the store is new, or an old copy
+		}
+
+		i := slices.IndexFunc(current, func(next History) bool { return found && descends(s.all, next, h.Name) })
+		by := current[max(i, 0)].Name
+		return replaced(by, by)
+	}
+
+	// The disks may be older copies of those that wrote the history. A forced recovery goes back on purpose.
+	known := state.Number + uint64(min(len(state.Pending), 1))
+	if h.Name == state.History && h.end > known && state.Epoch == epoch {
+		return replaced(h.Name, h.Name)
+	}
+
+	for _, next := range announced {
+		if next.replaces(h) { // it may have acknowledged writes during its first full backup
+			return replaced(next.Name, h.Name)
+		}
+	}
+	return verdict{}
+}
+
+// isPlainlyCurrent reports whether nothing follows the last point of a state. Unlike contents, it lists no points, so an
+// ordinary start takes about one request for each history.
+func (c *client) isPlainlyCurrent(ctx context.Context, s archiving.State) (bool, error) {
+	names, err := c.list(ctx, markersPrefix)
+	if err != nil || !slices.Contains(names, lastHistory(s)) {
+		return false, err
+	}
+
+	for _, name := range names {
+		if _, isHistory := beganAt(name); !isHistory || name == s.History {
+			continue
+		}
+		m, err := c.marker(ctx, name)
+		if isDamage(err) || m.replaces == lastHistory(s) {
+			return false, nil
+		} else if err != nil {
+			return false, err
+		}
+	}
+	if s.History == "" {
+		return true, nil
+	}
+
+	if _, err := c.get(ctx, pointsOf(s.History).manifest(s.Number+1), maxTail); !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	if s.Number == 0 {
+		return true, nil
+	}
+	_, err = c.get(ctx, pointsOf(s.History).manifest(s.Number), maxTail) // otherwise both may have expired
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// announcedAfter returns the histories without points that name one as their parent.
+func (c *client) announcedAfter(ctx context.Context, s contents, parent string) (all []History, _ error) {
+	for _, name := range s.names {
+		if _, hasPoints := s.named(name); hasPoints {
+			continue
+		}
+		h, err := c.lineage(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		if h.parent == parent {
+			all = append(all, h)
+		}
+	}
+	return all, nil
+}
+
+// askStore returns the store's verdict on the cluster.
+func (m member) askStore(ctx context.Context, c *client) (verdict, error) {
+	before, err := m.current(ctx)
+	if err != nil {
+		return verdict{}, err
+	}
+	if lastHistory(before) == "" && (before.BaseBytes > 0 || backup.Internals().Restored(m.node)) {
+		return verdict{}, nil // it knowingly begins beside the other histories, which tend reports
+	}
+	if plain, err := c.isPlainlyCurrent(ctx, before); err != nil || plain {
+		return verdict{}, err
+	}
+
+	s, err := c.contents(ctx)
+	if err != nil && !errors.Is(err, ErrNoPoint) { // no restore uses the histories at a bucket's root
+		return verdict{}, err
+	}
+	announced, err := c.announcedAfter(ctx, s, before.History)
+	if err != nil {
+		return verdict{}, err
+	}
+
+	after, err := m.current(ctx)
+	if err != nil || after.History != before.History || after.Number != before.Number {
+		return verdict{}, err // another member has passed this check meanwhile, and s may lack what it wrote
+	}
+	return s.judge(m.cluster(), after, m.Meta.Epoch(), announced), nil
+}
+
+// askStoreAtStart is askStore with a sign of life before its last read; see takeover.go. It fails if the store is down,
+// or is not the cluster's.
+func (m member) askStoreAtStart(ctx context.Context, c *client) (verdict, error) {
+	limit := checkTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, deadline.Sub(clock.System().Now())/2) // the caller must succeed without the store
+	}
+	ctx, cancel := clock.WithTimeout(ctx, m.Clock, limit)
+	defer cancel()
+
+	// A missing mount is waited for too. That gives the members that have the store time to record their verdict.
+	reaching, reached := clock.WithTimeout(ctx, m.Clock, reachTimeout)
+	defer reached()
+	for err := m.admit(reaching, c); err != nil; err = m.admit(reaching, c) {
+		if clock.Sleep(reaching, m.Clock, lookEvery, nil) != nil {
+			return verdict{}, err
+		}
+	}
+
+	// A replaced cluster leaves no sign, which would keep its successor from being restored.
+	if v, err := m.askStore(ctx, c); err != nil || v.doubtful {
+		return v, err
+	}
+	signing, signed := clock.WithTimeout(ctx, m.Clock, reachTimeout)
+	defer signed()
+	if err := m.sign(signing, c); err != nil {
+		return verdict{}, err
+	}
+	return m.askStore(ctx, c)
+}
+
+// checkReplaced returns ErrReplaced if the store says so, or is unavailable and said so when it was last asked.
+func (m member) checkReplaced(ctx context.Context, c *client) error {
+	v, err := m.askStoreAtStart(ctx, c.impatient())
+	if err == nil {
+		err = m.Meta.SetSetting(ctx, verdictKey, v.encode())
+	} else {
+		m.Logger.Warn("cannot ask the archive's store whether this cluster was replaced; the writer will", zap.Error(err))
+		err = m.Meta.SwapSetting(ctx, verdictKey, "", verdict{doubtful: true}.encode())
+	}
+	if err != nil && !errors.Is(err, metastore.ErrStale) {
+		return err
+	}
+
+	v, s, err := m.recordedVerdict(ctx)
+	if err != nil {
+		return err
+	}
+	return v.refusal(s)
+}
+
+// recordedVerdict returns the cluster's verdict and state, after a linearizable read.
+func (m member) recordedVerdict(ctx context.Context) (v verdict, s archiving.State, err error) {
+	text, err := m.currentSetting(ctx, verdictKey)
+	if err == nil {
+		v, err = decodeVerdict(text)
+	}
+	if err == nil {
+		s, err = m.local.State()
+	}
+	return v, s, err
+}
+
+// inDoubt reports whether the local copy of the verdict is other than current.
+func (m member) inDoubt() bool {
+	text, _, _ := m.Meta.Setting(verdictKey) // without its metadata, a node archives nothing
+	return text != ""
+}
+
+// awaitCurrent returns nil once the cluster is known not to have been replaced.
+func (t *turn) awaitCurrent(ctx context.Context) error {
+	replaced := t.Problems.Track(problem.ArchiveReplaced)
+	defer replaced.End()
+
+	for t.inDoubt() {
+		v, err := t.askStore(ctx, t.store)
+		if err == nil {
+			err = t.Meta.SetSetting(ctx, verdictKey, v.encode())
+		}
+		if err != nil || !v.doubtful {
+			return err
+		}
+
+		refusal := v.refusal(archiving.State{History: v.own})
+		replaced.Fail(problem.Subject{}, refusal)
+		t.noteFailure(ctx, archiving.Text(refusal.Error()))
+		t.failing.Store(nil) // another writer would do no better
+		if err := clock.Sleep(ctx, t.Clock, inspectEvery, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}

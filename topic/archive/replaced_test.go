@@ -1,0 +1,152 @@
+package archive
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
+)
+
+// succeed kills a cluster, and lets another take its place, acknowledge "b" and die. It returns that one's history.
+func (s *site) succeed() string {
+	s.Helper()
+	for i := range s.Len() {
+		s.Kill(i)
+	}
+
+	next := newCluster(s.TB, "shop", 1, s.store)
+	defer next.Kill(0)
+	require.NoError(s, RestoreAuto(s.Ctx, next.Current(), s.store, backup.RestoreConfig{Replicas: 1}))
+	next.archive(0, next.Current())
+	next.put("b")
+	time.Sleep(11 * time.Second)
+	return next.status().History
+}
+
+func (s *site) reinstate(cfg ReinstateConfig) bool {
+	s.Helper()
+	reinstated, err := Reinstate(s.Ctx, s.Current(), cfg)
+	require.NoError(s, err)
+	return reinstated
+}
+
+func TestReplacedClusterStartsOnlyIfReinstated(t *testing.T) {
+	for name, archived := range map[string]bool{"by an archived one": true, "by one without a point": false} {
+		t.Run(name, func(t *testing.T) {
+			openShop(t, 1, func(s *site) {
+				if !archived {
+					s.failRequests("create", "/points/")
+				}
+				newer := s.succeed()
+				require.ErrorContains(s, s.reboot(), "stele archive reinstate -discard "+newer)
+				s.Kill(0)
+				s.store.SetFault(bucket.Down)
+				require.ErrorIs(s, s.reboot(), ErrReplaced, "it remembers")
+				s.store.SetFault(nil)
+
+				_, err := Reinstate(s.Ctx, s.Current(), ReinstateConfig{Discard: s.status().History})
+				require.ErrorAs(s, err, new(*stele.InvalidError))
+				require.True(s, s.reinstate(ReinstateConfig{Discard: newer, DryRun: true}))
+				require.True(s, s.reinstate(ReinstateConfig{Discard: newer}))
+				require.False(s, s.reinstate(ReinstateConfig{Discard: newer}))
+
+				require.NoError(s, s.auto())
+				s.Use(s.Connect())
+				s.put("c")
+				s.Use(s.Node(0))
+				time.Sleep(inspectEvery + time.Second)
+				require.Empty(s, s.listed(""))
+				require.Equal(s, "a c", s.scanned(Query{}, "t"))
+			})
+		})
+	}
+}
+
+func TestReplacedClusterThatStartedWithoutTheStoreServesButWritesNoPoint(t *testing.T) {
+	longtest.SkipSlow(t)
+	openShop(t, 3, func(s *site) {
+		newer := s.succeed()
+		s.store.SetFault(bucket.Down)
+		require.NoError(s, s.reboot())
+		s.put("c")
+		s.store.SetFault(nil)
+		time.Sleep(40 * time.Second)
+		require.Len(s, s.listed("archive_replaced"), 1)
+		require.Empty(s, s.listed("archive_shared"))
+		require.Equal(s, "a b", s.scanned(Query{}, "t"))
+
+		other := (s.writer() + 1) % 3
+		s.Kill(other)
+		s.Restart(other)
+		require.NoError(s, RestoreAuto(s.Ctx, s.Node(other), s.store, backup.RestoreConfig{}), "its cluster serves")
+
+		require.True(s, s.reinstate(ReinstateConfig{Discard: newer}))
+		s.sync()
+		require.Empty(s, s.listed("archive_replaced"))
+		require.Equal(s, "a c", s.scanned(Query{}, "t"))
+	})
+}
+
+func TestOrdinaryRestartNeedsLittleOfTheStore(t *testing.T) {
+	openShop(t, 1, func(s *site) {
+		s.Kill(0)
+		s.Restart(0)
+		s.failRequests("list", namePrefix+"0") // the objects of any history
+		require.NoError(s, <-s.autoInBackground())
+		m, err := connect(s.Ctx, s.Current(), "test", 1)
+		require.NoError(s, err)
+		require.False(s, m.inDoubt())
+
+		s.store.SetFault(func(ctx context.Context, _ bucket.Request, _ func() error) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		require.NoError(s, RestoreAuto(s.Within(2*time.Second), s.Current(), s.store, backup.RestoreConfig{}))
+		require.True(s, m.inDoubt())
+	})
+}
+
+func TestJudge(t *testing.T) {
+	began := time.Unix(1_800_000_000, 0)
+	name := historyName(began, 1)
+	running := archiving.State{History: name, Parent: "old", Number: 5}
+	writing := running
+	writing.Pending = []archiving.ID{{1}, {2}}
+	recovered := running
+	recovered.Epoch = 1
+	restored := archiving.State{History: name, Parent: "old"}
+
+	own := func(end uint64, by string) History { return History{Name: name, end: end, ReplacedBy: by} }
+	old := func(until time.Duration) History { return History{Name: "old", Last: Point{Time: began.Add(until)}} }
+	next := History{Name: "next", parent: name}
+	for story, c := range map[string]struct {
+		state archiving.State
+		all   []History
+		by    string
+	}{
+		"it is current":                      {running, []History{own(5, "")}, ""},
+		"it went on beside a copy":           {running, []History{own(5, ""), next}, ""},
+		"it was replaced beside a stray":     {running, []History{own(5, "next"), {Name: "stray"}, next}, "next"},
+		"it was replaced and deleted":        {running, []History{{Name: "later", parent: "next"}}, "later"},
+		"the store is new":                   {running, nil, ""},
+		"the store was another cluster's":    {running, []History{{Name: "other", Cluster: "staging"}}, ""},
+		"the store is an old copy":           {running, []History{old(-time.Hour)}, ""},
+		"it was a copy, and was deleted":     {running, []History{old(time.Hour)}, "old"},
+		"its disks are old snapshots":        {running, []History{own(6, "")}, name},
+		"it died while it wrote a point":     {writing, []History{own(6, "")}, ""},
+		"its snapshots had a pending point":  {writing, []History{own(7, "")}, name},
+		"a forced recovery went back":        {recovered, []History{own(7, "")}, ""},
+		"it has no point yet":                {restored, []History{old(-time.Hour)}, ""},
+		"another restore got a point first":  {restored, []History{{Name: "old", ReplacedBy: "twin"}, {Name: "twin", parent: "old"}}, "twin"},
+		"it started empty, and another then": {archiving.State{}, []History{{Name: "twin"}}, "twin"},
+	} {
+		require.Equal(t, c.by, contents{all: c.all}.judge("shop", c.state, 0, nil).by, story)
+	}
+}

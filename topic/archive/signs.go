@@ -1,0 +1,85 @@
+package archive
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/since"
+)
+
+// An idle cluster writes no points, so it would look dead. Its writer therefore keeps replacing a small object, its
+// sign of life. A sign has a random name and no time, since clocks may be wrong: only a change shows life.
+
+// signEvery is how often the writer replaces its sign. It is no setting, because other clusters rely on it.
+const signEvery = 10 * time.Second
+
+// maxSigns bounds the signs in a store that refuses deletions.
+const maxSigns = 16
+
+// signs returns the sorted names of a cluster's signs.
+func (c *client) signs(ctx context.Context, cluster string) ([]string, error) {
+	names, err := c.list(ctx, signsOf(cluster))
+	return slices.DeleteFunc(names, func(name string) bool {
+		_, isSign := parseNumber(name)
+		return !isSign
+	}), err
+}
+
+// sign replaces the cluster's signs with a new one. Concurrent calls leave at least one, since each deletes only
+// those that are older than its own.
+func (m member) sign(ctx context.Context, c *client) error {
+	if m.Meta.Require(since.SignsOfLife) != nil {
+		return nil
+	}
+
+	cluster := m.cluster()
+	older, err := c.signs(ctx, cluster)
+	if err != nil {
+		return err
+	}
+	if len(older) >= maxSigns {
+		older = older[1:] // deleting the others is a change too
+	} else if err := c.ensure(ctx, signKey(cluster, m.Rand()), []byte(magic)); err != nil {
+		return err
+	}
+
+	for _, name := range older {
+		if err := c.delete(ctx, signsOf(cluster)+name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepSigning leaves signs until ctx ends, if the cluster uses RestoreAuto or the store was labeled for that. It does
+// not depend on points, which a full backup or an unavailable topic can delay for hours.
+func (t *turn) keepSigning(ctx context.Context) {
+	failing := t.Problems.Track(problem.ArchiveStoreDown)
+	defer failing.End()
+
+	label, err := t.store.label(ctx)
+	for err != nil && clock.Sleep(ctx, t.Clock, watchEvery, nil) == nil {
+		label, err = t.store.label(ctx)
+	}
+	labeled := label == t.cluster()
+
+	for pause := time.Duration(0); clock.Sleep(ctx, t.Clock, pause, nil) == nil; {
+		pause = signEvery
+		if !labeled && !t.requiresLabel() {
+			continue
+		}
+
+		brief, cancel := clock.WithTimeout(ctx, t.Clock, signEvery) // one request that hangs must not look like death
+		err := t.sign(brief, t.store)
+		cancel()
+		if err == nil {
+			failing.End()
+			continue
+		}
+		failing.Fail(problem.Subject{}, err)
+		pause = watchEvery
+	}
+}
