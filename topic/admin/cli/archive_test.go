@@ -101,7 +101,17 @@ func TestInitAndDeleteHistory(t *testing.T) {
 
 	archiver, old := start(lost.node)
 	archiver.Close()
+	require.NoError(t, archive.RestoreOnce(t.Context(), lone.node, store, archive.Query{}, backup.RestoreConfig{})) // RestoreAuto takes 25 s
 	_, own := start(lone.node)
+
+	require.ErrorIs(t, archive.RestoreAuto(t.Context(), lost.node, store, backup.RestoreConfig{}), archive.ErrReplaced)
+	reinstate := "archive reinstate -http " + strings.TrimPrefix(lost.url, "http://") + " -discard "
+	run(reinstate+old, 1, own+", the history that has replaced")
+	run(reinstate+own+" -dry-run", 0, "without what history "+own)
+	run(reinstate+own, 0, "reinstated the cluster")
+	run(reinstate+own, 0, "changed nothing")
+	require.NoError(t, archive.RestoreAuto(t.Context(), lost.node, store, backup.RestoreConfig{}))
+
 	run("archive histories STORE", 0, "(?m)^"+own+`( +\S+){3} *$`) // a script tells the current one by its four words
 	run("archive histories STORE -clusters", 0, old+" .* "+own+" +"+cluster+"\n")
 	run("archive delete NODE -history "+own, 1, "is this cluster's")

@@ -22,6 +22,7 @@ func archiveOps() []declaration {
 			"stop holding records for the archive\nRestart the nodes without archiving first, or they turn it on again.").
 			effect((*Server).disableArchiveEffect).command("archive disable", printDone),
 		deleteHistoryOp(),
+		reinstateOp(),
 	}
 }
 
