@@ -27,9 +27,10 @@ var (
 	operatorSeed = flag.Uint64("operators.seed", 1, "the first of them")
 )
 
-// TestOperator plays an operator who loses all disks, goes back in time, leaves flags in place and copies them to
-// staging, while the store fails and clocks are wrong. After each start, the cluster has exactly what its flags
-// promise, or it is not ready and says why. It may refuse only for a cause that the test has given it.
+// TestOperator plays an operator who loses some disks or all, brings old ones back, goes back in time, leaves flags
+// in place and copies them to staging, while a client runs, the store fails and clocks are wrong. After each start, the
+// cluster has exactly what its flags promise, or it is not ready and says why.
+// It may refuse only for a cause that the test has given it.
 func TestOperator(t *testing.T) {
 	n := *operators
 	if n == 0 {
@@ -44,8 +45,11 @@ func TestOperator(t *testing.T) {
 				if seed%4 == 0 {
 					o.nodes = 3
 				}
-				o.firstDay()
-				steps := []func(){o.work, o.restart, o.outage, o.damage, o.damage, o.clone, o.clone, o.startEmpty, o.tidy, o.lose, o.lose, o.lose, o.lose, o.lose}
+				o.firstDay(seed)
+				steps := []func(){
+					o.work, o.restart, o.restart, o.outage, o.damage, o.damage, o.clone, o.clone, o.startEmpty, o.tidy,
+					o.lose, o.lose, o.lose, o.lose, o.loseSome, o.loseSome, o.bringBack, o.bringBack, o.runAhead,
+				}
 				for range longtest.Sizes(6, 16, 16) {
 					steps[o.IntN(len(steps))]()
 				}
@@ -75,6 +79,8 @@ type operator struct {
 	clock      time.Duration // how far its clock is ahead
 	flags      string
 	words      int
+	client     client
+	shelf      []oldDisks
 
 	saved   string   // all that production has archived
 	moments []moment // that can be restored, oldest first
@@ -82,6 +88,7 @@ type operator struct {
 
 	// These are the causes for which a start may be refused.
 	stale   bool              // flags name a point, and a cluster that they restored has been archived
+	reset   bool              // clocks were set, so that a time may have come twice
 	rivals  bool              // the store may have several current histories
 	damaged map[string][]byte // the objects as they were
 }
@@ -99,12 +106,43 @@ func (o *operator) note(outcome string, details ...any) {
 	o.Log(append([]any{outcome}, details...)...)
 }
 
+const month = 30 * 24 * time.Hour
+
 func (o *operator) anyClock() time.Duration {
-	return []time.Duration{0, 0, 0, -3 * time.Hour, 3 * time.Hour}[o.IntN(5)]
+	offsets := []time.Duration{0, 0, 0, -3 * time.Hour, 3 * time.Hour, -month}
+	if o.production.topic.Retention.Age == 0 { // nothing tells such a boot from a month of downtime, in which records expire
+		offsets = append(offsets, month)
+	}
+	return offsets[o.IntN(len(offsets))]
 }
 
-func (o *operator) firstDay() {
+// setClock sets the clocks of production.
+func (o *operator) setClock(offset time.Duration) {
+	o.Log("the clocks are at", offset)
+	o.production.setClocks(offset)
+	o.clock = offset
+	o.reset = true
+	o.moments = nil // the times of two clocks may overlap
+}
+
+// runAhead sets the clocks of the running cluster a month ahead, and then corrects them.
+func (o *operator) runAhead() {
+	o.note("ran ahead")
+	for _, offset := range []time.Duration{month, 0} {
+		o.setClock(offset)
+		time.Sleep(30 * time.Second)
+		o.work()
+	}
+}
+
+func (o *operator) firstDay(seed uint64) {
 	o.flags, o.damaged, o.production = autoFlags, map[string][]byte{}, newDeployment(o.T, "shop", o.nodes, 0)
+	o.production.fleet = seed%8 >= 3 && seed%8 < 7 // half of the seeds of each size
+	if seed%3 != 0 {
+		o.production.topic.Retention.Age = 7 * 24 * time.Hour
+	}
+	o.Log("fleet:", o.production.fleet, "retention:", o.production.topic.Retention.Age)
+
 	why := o.production.start(o.flags)
 	require.NotNil(o, why, "it is ready without a label")
 	require.Contains(o, why.Reason, "stele archive init")
@@ -117,12 +155,19 @@ func (o *operator) firstDay() {
 // work archives another word.
 func (o *operator) work() {
 	o.words++
-	o.production.save(fmt.Sprint("w", o.words))
+	word := fmt.Sprint("w", o.words)
+	want := strings.TrimSpace(o.saved + " " + word)
+	o.production.save(word)
+	o.awaitClient(word)
+	require.Equal(o, want, o.production.text())
+
 	status, err := archive.Describe(o.Context(), o.production.Current())
 	require.NoError(o, err)
-	o.saved, o.ours = o.production.text(), append(o.ours, status.History)
+	o.saved, o.ours = want, append(o.ours, status.History)
 	time.Sleep(time.Second)
-	o.moments = append(o.moments, moment{time.Now().Add(o.clock), status.History, o.saved})
+	if now := time.Now().Add(o.clock); now.Sub(status.Verified).Abs() < time.Minute { // a cluster follows a wrong clock late
+		o.moments = append(o.moments, moment{now, status.History, o.saved})
+	}
 	time.Sleep(time.Second)
 }
 
@@ -141,6 +186,9 @@ func (o *operator) unmounted(_ context.Context, r bucket.Request, _ func() error
 func (o *operator) restart() {
 	o.note("restarted")
 	o.production.kill()
+	if o.IntN(3) == 0 {
+		o.setClock(o.anyClock())
+	}
 	faults := []bucket.Fault{nil, bucket.Down}
 	if o.flags == autoFlags {
 		faults = append(faults, o.unmounted)
@@ -197,11 +245,20 @@ func (o *operator) repair() {
 func (o *operator) clone() {
 	name := []string{"shop", "staging"}[o.IntN(2)]
 	staging := newDeployment(o.T, name, 1, o.anyClock())
+	staging.topic = o.production.topic
 	defer staging.kill()
 	if why := staging.start(o.flags); why != nil {
 		o.note("staging was refused", name, why.Reason)
+		if strings.Contains(why.Reason, "was alive") {
+			o.note("restarted beside a clone")
+			o.production.kill()
+			time.Sleep(45 * time.Second)
+			o.restart()
+			require.NotNil(o, staging.settle("restore_failed"))
+		}
 		return
 	}
+	require.False(o, name == "shop" && o.flags == autoFlags, "a clone was restored beside production")
 	require.Equal(o, o.saved, staging.text())
 	if name == "shop" {
 		o.note("staging shared the store")
@@ -262,6 +319,11 @@ func (o *operator) tidy() {
 
 // lose loses all disks, and starts a new cluster.
 func (o *operator) lose() {
+	o.shelve()
+	o.replace()
+}
+
+func (o *operator) replace() {
 	o.production.kill()
 	time.Sleep(time.Second)
 	want, goesBack := o.saved, false
@@ -271,6 +333,9 @@ func (o *operator) lose() {
 	case 1:
 		o.flags, o.stale = toOwn+"-restore-archive latest", false
 	case 2, 3:
+		if len(o.moments) == 0 {
+			break
+		}
 		m := o.moments[o.IntN(len(o.moments))]
 		o.flags, o.stale = toOwn+"-restore-archive "+m.time.UTC().Format(time.RFC3339Nano), false
 		want, goesBack = m.text, true
@@ -284,7 +349,7 @@ func (o *operator) lose() {
 		o.recover()
 	}
 	if o.clock != before {
-		o.moments = nil // the times of two clocks may overlap
+		o.setClock(o.clock)
 	}
 	o.work()
 	if refused && o.IntN(3) > 0 { // the operator has learned from it
@@ -297,7 +362,7 @@ func (o *operator) lose() {
 // restore reports whether a new cluster gets ready with the flags. If so, it must have want.
 func (o *operator) restore(want string, goesBack, behind bool) bool {
 	o.Log("lost all disks; starting with", o.flags, "and a clock at", o.clock)
-	o.production = newDeployment(o.T, "shop", o.nodes, o.clock)
+	o.production = o.production.withEmptyDisks(o.clock)
 	var why *Unready
 	if fault := []bucket.Fault{nil, nil, bucket.Down, o.unmounted}[o.IntN(4)]; fault == nil {
 		why = o.production.start(o.flags)
@@ -316,6 +381,7 @@ func (o *operator) restore(want string, goesBack, behind bool) bool {
 	if why == nil {
 		require.Equal(o, want, o.production.text())
 		o.note("restored")
+		o.saved = want
 		o.stale = o.stale || goesBack
 		return true
 	}
@@ -328,6 +394,8 @@ func (o *operator) restore(want string, goesBack, behind bool) bool {
 		o.note("refused a time in the future")
 	case o.stale && (says("would roll back") || says("no such point")):
 		o.note("refused flags that were left in place")
+	case o.reset && (goesBack || o.stale) && says("clocks were set back"):
+		o.note("refused a time that came twice")
 	case o.rivals && says("several histories"):
 		o.note("refused to choose a history")
 	case len(o.damaged) > 0:
@@ -339,8 +407,7 @@ func (o *operator) restore(want string, goesBack, behind bool) bool {
 }
 
 func (o *operator) redeploy(flags string) *Unready {
-	o.production.kill()
-	o.flags, o.production = flags, newDeployment(o.T, "shop", o.nodes, o.clock)
+	o.flags, o.production = flags, o.production.withEmptyDisks(o.clock)
 	return o.production.start(flags)
 }
 

@@ -3,7 +3,6 @@ package daemon
 import (
 	"regexp"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,6 +10,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/archive"
 )
 
@@ -19,7 +19,7 @@ func withShop(t *testing.T, test func(*deployment, *bucket.Memory)) {
 	longtest.SkipSlow(t)
 	for name, fleet := range map[string]bool{"peers": false, "fleet": true} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				store := newStore("own")
 				require.NoError(t, archive.Init(t.Context(), store, "shop"))
 

@@ -47,7 +47,8 @@ func parseArchive(line string) (*Flags, error) {
 type deployment struct {
 	*feature.Fixture
 	sim       *testcluster.Cluster
-	fleet     bool // its nodes are disposable, and discover each other
+	fleet     bool              // its nodes are disposable, and discover each other
+	topic     stele.TopicConfig // of "t"
 	started   bool
 	daemons   []*Daemon
 	stop      context.CancelFunc
@@ -59,6 +60,9 @@ func newDeployment(t *testing.T, cluster string, nodes int, offset time.Duration
 	d := &deployment{Fixture: feature.On(t, nil)}
 	configure := func(c *stele.Config) {
 		c.Cluster = cluster
+		c.Tick = 400 * time.Millisecond // these clusters are mostly idle, so heartbeats would be most of the cost
+		c.ElectionTicks = 4
+		c.HeartbeatTicks = 1
 		if d.fleet {
 			c.InitialMembers = nil
 			c.Join = d.addrs()
@@ -79,6 +83,7 @@ func (d *deployment) withEmptyDisks(offset time.Duration) *deployment {
 	next := newDeployment(d.sim.T, "shop", d.sim.Size(), offset)
 	next.sim.Net = d.sim.Net
 	next.fleet = d.fleet
+	next.topic = d.topic
 	return next
 }
 
@@ -179,7 +184,7 @@ func (d *deployment) kill() {
 // text returns the words in the topic "t", which it declares as an application would.
 func (d *deployment) text() string {
 	d.Helper()
-	d.OK(d.Current().EnsureTopic(d.Ctx, "t", stele.TopicConfig{}))
+	d.OK(d.Current().EnsureTopic(d.Ctx, "t", d.topic))
 	return d.Text("t")
 }
 
