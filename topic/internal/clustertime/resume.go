@@ -93,6 +93,8 @@ func (l *line) downtime(now instant) time.Duration {
 	switch {
 	case crosses(firstCheckpoint):
 		return 0
+	case l.setback != 0 && now < l.floor && gap > maxCorrection:
+		return 0 // the clocks may have been corrected to just before the floor, as in another time zone
 	case l.hold == 0 && !crosses(l.floor):
 		return gap
 	case l.setback == 0:

@@ -114,3 +114,10 @@ func TestAStampAfterTheLastCheckpointIsNotAgedByACorrection(t *testing.T) {
 	l = restart(l, voteOf(now, 1, 0))
 	require.Less(t, Reading{l, now}.Since(stamp), time.Minute)
 }
+
+func TestACorrectionThatEndsJustBeforeTheSavedTimeIsNoDowntime(t *testing.T) {
+	l := line{steady: span{today, today}}
+	l.follow(30 * day)
+	require.Zero(t, l.downtime(today-3*time.Hour))
+	require.Equal(t, day, l.downtime(today-29*day))
+}
