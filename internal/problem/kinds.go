@@ -311,7 +311,8 @@ var (
 		Critical: true,
 		After:    10 * time.Minute,
 		Title:    "No job of queue {queue} of {topic} succeeds",
-		Advice: "Remove the cause that the detail gives, or cancel the jobs that cannot succeed with `stele queue cancel`. " +
+		Advice: "Remove the cause that the detail gives. `stele queue jobs -topic {topic} -name {queue} -state delayed` lists the failed jobs, " +
+			"and `stele queue cancel` drops one that cannot succeed. " +
 			"The entry ends with the next success.",
 	}
 	JobsTimingOut = JobsFailing.variant("Seven minutes after a timeout",
@@ -337,7 +338,7 @@ var (
 		Code:  "group_losing_records",
 		After: 5 * time.Minute,
 		Title: "Group {group} has no members, and records of {topic} were removed before it read them",
-		Advice: "Start its consumers with `SkipRemoved`, or first move it to the start of each such partition with `stele group seek`. " +
+		Advice: "Start its consumers with `SkipRemoved`, or first move it on in each such partition, as the detail says. " +
 			"If the group is no longer used, run `stele group delete -group {group}`.",
 	}
 	ConsumersCrashing = &Kind{
@@ -347,6 +348,24 @@ var (
 		Title:    "The members of group {group} keep dying or leaving at offset {offset} of partition {partition} of {topic}",
 		Advice: "Find the cause in their logs, and fix the handler. It is this record or one soon after it. " +
 			"To skip this one, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
+	}
+	GroupNotCommitting = &Kind{
+		Code:      "group_not_committing",
+		After:     time.Hour, // as long as a handler may take
+		OfClients: true,
+		Title:     "Group {group} has members, but commits nothing in partition {partition} of {topic}",
+		Advice: "Make the loop around `Poll` commit what it has handled, or set `AutoCommit`. Look for errors that it drops. " +
+			"Until then, a restart repeats all of those records.",
+	}
+	KafkaNotCommitting = GroupNotCommitting.variant("For Kafka consumers, five minutes after retention has passed their offset",
+		"Resume or repair the consumers, and make them commit. If they keep their offsets elsewhere, accept this problem.",
+	).after(5 * time.Minute)
+	NodeCrashing = &Kind{
+		Code:  "node_crashing",
+		After: 10 * time.Minute,
+		Title: "Node {node} keeps crashing",
+		Advice: "Find the cause in its log or its supervisor's, such as a lack of memory or a record that ends the process. " +
+			"`stele groups` and `stele queues` show what is stuck. The entry ends after ten minutes without a crash, or with a clean restart.",
 	}
 	CallsFailing = &Kind{
 		Code:      "calls_failing",
@@ -391,6 +410,7 @@ var (
 		OfClients: true,
 		Title:     "What node {node} declares for {topic} is no longer in force",
 		Advice: "Finish or withdraw the deploy that declares otherwise, and then restart one process that has the right declaration. " +
+			"A client cannot change settings, so use `stele configure` or `queue configure` for it. " +
 			"If an operator made the change, undo it or correct the program.",
 	}
 	DelayShortened = &Kind{
@@ -466,6 +486,7 @@ var (
 	}
 	RecurringJobFailing = &Kind{
 		Code:      "recurring_job_failing",
+		After:     5 * time.Minute,
 		OfClients: true,
 		Title:     "Recurring job {job} keeps failing",
 		Advice: "Remove the cause that the detail gives, or raise the job's timeout. " +
@@ -489,8 +510,10 @@ var (
 		Code:  "dead_letters_waiting",
 		Title: "Queue {queue} of {topic} has dead letters",
 		Advice: "See why with `stele queue dead-letters -topic {topic} -name {queue}`. " +
-			"Then send them back with `stele queue redrive`, or give them up with `stele queue discard`.",
+			"Then send them back with `stele queue redrive -topic {topic} -name {queue}`, or give them up with `stele queue discard`.",
 	}
+	DeadLettersLeft = DeadLettersWaiting.variant("If they are in its former dead-letter topic",
+		"Switch to that topic as the detail says, and run `stele queue redrive -topic {topic} -name {queue}` or discard them. Then switch back.")
 	DeadLettersBlocked = &Kind{
 		Code:      "dead_letters_blocked",
 		Critical:  true,
@@ -567,6 +590,7 @@ var Kinds = []*Kind{
 	NodeNotReady,
 	NodeDegraded,
 	NodeOutdated,
+	NodeCrashing,
 	DiskLow,
 	DiskFull,
 	UpgradeUnfinished,
@@ -624,6 +648,7 @@ var Kinds = []*Kind{
 	GroupDeadLettering,
 	GroupLosingRecords,
 	ConsumersCrashing,
+	GroupNotCommitting,
 	CallsFailing,
 	CallbackFailing,
 	RecurringJobOrphaned,
@@ -644,4 +669,4 @@ var Kinds = []*Kind{
 }
 
 // variants lists the kinds that share the code of one in Kinds.
-var variants = []*Kind{NodeReplaced, NodeDisposable, ClusterLost, RecurringJobsWaiting, JobsTimingOut}
+var variants = []*Kind{NodeReplaced, NodeDisposable, ClusterLost, RecurringJobsWaiting, JobsTimingOut, KafkaNotCommitting, DeadLettersLeft}

@@ -28,8 +28,8 @@ type List struct {
 	mu      sync.Mutex
 	failing map[*Tracker]tracked
 	calls   map[*Calls]callSample
-	stalled []Problem     // by the last call of SetStalled
-	found   map[key]entry // by the last call of SetFound
+	stalled []Problem       // by the last call of SetStalled
+	found   map[key]Problem // by the last call of SetFound
 	notes   map[key]note
 	clients map[string]*userClients
 	derived map[key]time.Time // when Date first saw each problem
@@ -38,11 +38,6 @@ type List struct {
 type tracked struct {
 	subject Subject
 	facts   Progress
-}
-
-type entry struct {
-	Problem
-	after time.Duration
 }
 
 type note struct {
@@ -74,11 +69,23 @@ func (l *List) Node() string {
 // size of a List is therefore bounded by the loops that run. A Tracker is safe for concurrent use.
 type Tracker struct {
 	list *List
-	kind *Kind
+	rule Rule
 }
 
 // Track returns a Tracker for a kind of problem.
-func (l *List) Track(k *Kind) *Tracker { return &Tracker{l, k} }
+func (l *List) Track(k *Kind) *Tracker { return l.TrackBy(Rule{Failing: k}) }
+
+// TrackBy returns a Tracker whose facts are judged by a rule.
+func (l *List) TrackBy(r Rule) *Tracker { return &Tracker{l, r} }
+
+// Set replaces the facts, for a taker that stores them itself. It does not add the node to the subject.
+func (t *Tracker) Set(s Subject, facts Progress) {
+	if l := t.list; l != nil {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.failing[t] = tracked{s, facts}
+	}
+}
 
 // Fail reports that the subject has failed with an error, on this node. The problem is listed once failures of
 // the same subject have lasted for the kind's After, without a call of End.
@@ -130,7 +137,7 @@ func (t *Tracker) End() {
 // have had it for its kind's After.
 func (l *List) SetFound(all []Problem) {
 	now := clock.System().Now()
-	found := make(map[key]entry, len(all))
+	found := make(map[key]Problem, len(all))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range all {
@@ -138,7 +145,7 @@ func (l *List) SetFound(all []Problem) {
 		if last, ok := l.found[p.key()]; ok {
 			p.Since = last.Since
 		}
-		found[p.key()] = entry{p, kindOf(p.Code).After}
+		found[p.key()] = p
 	}
 	l.found = found
 }
@@ -192,13 +199,13 @@ func (l *List) Own() []Problem {
 	l.mu.Lock()
 	all = slices.Concat(all, l.stalled, l.hungLocked(now))
 	for t, e := range l.failing {
-		if p, stopped := (Rule{Failing: t.kind}).Judge(e.subject, e.facts, now); stopped {
+		if p, stopped := t.rule.Judge(e.subject, e.facts, now); stopped {
 			all = append(all, p)
 		}
 	}
-	for _, e := range l.found {
-		if now.Sub(e.Since) >= e.after {
-			all = append(all, e.Problem)
+	for _, p := range l.found {
+		if kindOf(p.Code).lasted(p.Since, now) {
+			all = append(all, p)
 		}
 	}
 	l.forgetNotesLocked(now)

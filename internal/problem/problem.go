@@ -95,11 +95,7 @@ func (k *Kind) Of(s Subject, detail string) Problem {
 	for _, name := range []*string{&s.Node, &s.Topic, &s.Queue, &s.Group, &s.Worker} {
 		*name = clip(*name, maxName)
 	}
-	fill := strings.NewReplacer(
-		"{node}", quote(s.Node), "{topic}", quote(s.Topic), "{queue}", quote(s.Queue), "{group}", quote(s.Group), "{worker}", quote(s.Worker),
-		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")), "{scheduler}", quote(strings.TrimSuffix(s.Topic, "."+s.Queue)),
-		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10),
-	)
+	fill := s.placeholders()
 	return Problem{
 		Code:     k.Code,
 		Critical: k.Critical,
@@ -108,6 +104,17 @@ func (k *Kind) Of(s Subject, detail string) Problem {
 		Advice:   fill.Replace(k.Advice),
 		Detail:   clip(detail, maxDetail),
 	}
+}
+
+// Fill replaces the placeholders of [Kind] in a text, for a detail that holds a command.
+func (s Subject) Fill(text string) string { return s.placeholders().Replace(text) }
+
+func (s Subject) placeholders() *strings.Replacer {
+	return strings.NewReplacer(
+		"{node}", quote(s.Node), "{topic}", quote(s.Topic), "{queue}", quote(s.Queue), "{group}", quote(s.Group), "{worker}", quote(s.Worker),
+		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")), "{scheduler}", quote(strings.TrimSuffix(s.Topic, "."+s.Queue)),
+		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10),
+	)
 }
 
 func clip(text string, bytes int) string {

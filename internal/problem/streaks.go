@@ -1,6 +1,7 @@
 package problem
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -62,6 +63,21 @@ func (l *List) Succeeded(k *Kind, s Subject) {
 	defer all.mu.Unlock()
 	delete(all.open, key{k.Code, s})
 	all.present.Store(len(all.open) > 0)
+}
+
+// Passed ends the failures of Failed for the records of a partition that precede the one in s.
+func (l *List) Passed(k *Kind, s Subject) {
+	if l == nil || !l.streaks.present.Load() {
+		return
+	}
+
+	l.streaks.mu.Lock()
+	defer l.streaks.mu.Unlock()
+	maps.DeleteFunc(l.streaks.open, func(open key, _ Progress) bool {
+		earlier := open.subject.Offset < s.Offset
+		open.subject.Offset = s.Offset
+		return earlier && open == key{k.Code, s}
+	})
 }
 
 // dropShortestLocked makes room, so that many subjects that fail once cannot displace one that keeps failing.
