@@ -17,9 +17,6 @@ import (
 )
 
 const (
-	// failingTime is how long a job's runs must have failed for that to be a problem. With LatestOnly, such
-	// a job may never become a dead letter.
-	failingTime = 5 * time.Minute
 	// watchEvery is how often each node looks at the last run.
 	watchEvery = 30 * time.Second
 	// keepTime bounds the storing of a run, and keepWait how long its result waits for that. A queue waits only
@@ -117,23 +114,35 @@ func (r *repeater) lastRun(ctx context.Context) (recurring.Run, error) {
 // watchRuns reports the job as a problem while its runs fail. Every node does, under the same subject, since the
 // next run may be on any. It fails only if it is denied the store.
 func (r *repeater) watchRuns(ctx context.Context) error {
-	problems := r.service.Node.Internals().Problems
-	defer problems.Forget(problem.RecurringJobFailing, r.subject())
+	failing := r.service.Node.Internals().Problems.Track(problem.RecurringJobFailing)
+	defer failing.End()
+
 	for wait := time.Duration(0); clock.Sleep(ctx, clock.System(), wait, nil) == nil; wait = watchEvery {
 		last, err := r.lastRun(ctx)
 		if _, denied := errors.AsType[*stele.DeniedError](err); denied {
 			return err
 		}
-		switch {
-		case err != nil: // the store's outage is a problem of its own
-		case last.Failures > 0 && last.Failing >= failingTime:
-			detail := fmt.Sprintf("failures in a row: %d; the last, on node %s: %s", last.Failures, last.Node, last.Error)
-			problems.Note(problem.RecurringJobFailing, r.subject(), detail)
-		default:
-			problems.Forget(problem.RecurringJobFailing, r.subject())
+		if err == nil { // the store's outage is a problem of its own
+			failing.Set(r.subject(), progressOf(last))
 		}
 	}
 	return nil
+}
+
+// progressOf returns the facts about a job, given its last run. Its queue's do not suffice: with LatestOnly, a
+// failed occurrence is skipped, which looks like a success.
+func progressOf(last recurring.Run) problem.Progress {
+	if last.Failures == 0 {
+		return problem.Progress{}
+	}
+
+	ended := last.Started.Add(last.Took)
+	return problem.Progress{
+		Failures:     last.Failures,
+		FirstFailure: ended.Add(-last.Failing),
+		LastFailure:  ended,
+		Error:        fmt.Sprintf("failures in a row: %d; the last, on node %s: %s", last.Failures, last.Node, last.Error),
+	}
 }
 
 // probeRuns reads the last run, and makes a write that changes nothing.

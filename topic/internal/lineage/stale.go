@@ -10,9 +10,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// staleAfter is how long a program has to drop a handle that has failed.
-const staleAfter = 10 * time.Second
-
 // Refusals reports a handle that a program keeps using although another topic has the name of its
 // own. The zero value is ready, and safe for concurrent use.
 type Refusals struct {
@@ -31,7 +28,10 @@ func (r *Refusals) Add(env *ext.Env, name string, topic storage.Incarnation, why
 	}
 	now := clock.System().Now()
 	r.first.CompareAndSwap(nil, &now)
-	if now.Sub(*r.first.Load()) >= staleAfter {
-		env.Problems.Note(problem.HandleStale, problem.Subject{Node: env.Problems.Node(), Topic: name}, why)
+
+	subject := problem.Subject{Node: env.Problems.Node(), Topic: name}
+	facts := problem.Progress{FirstFailure: *r.first.Load(), LastFailure: now}
+	if _, stopped := (problem.Rule{Failing: problem.HandleStale}).Judge(subject, facts, now); stopped {
+		env.Problems.Note(problem.HandleStale, subject, why) // a handle is never closed, so the problem must lapse
 	}
 }
