@@ -14,6 +14,12 @@ import (
 
 // Diagnose returns the problems that follow from a survey. Most have no start time. It is a pure function.
 func Diagnose(s *Survey) (all []problem.Problem) {
+	// A node that finds no cluster has no quorum to lose, and does not become ready by itself.
+	notFound := func(p problem.Problem) bool { return p.Code == problem.ClusterNotFound.Code }
+	if len(s.Members) == 1 && slices.ContainsFunc(s.Members[0].Problems, notFound) {
+		return nil
+	}
+
 	anyReady := false
 	for i := range s.Members {
 		anyReady = anyReady || s.Members[i].Readiness == ready

@@ -98,6 +98,7 @@ type ConsumerGroup struct {
 	Rebalancing bool
 	Topics      []Positions
 	Revision    uint64 `json:",omitempty"` // changes when a member joins or leaves
+	Kafka       bool   `json:",omitempty"` // its members are Kafka clients
 }
 
 // Positions are a consumer group's next offsets in a topic, by partition. A negative

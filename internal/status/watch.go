@@ -61,6 +61,7 @@ type pass struct {
 	shared     map[Taker][]History // by the members
 	observed   map[Taker]bool
 	hung       map[problem.Subject]bool // topics and queues with a handler that hangs
+	named      map[problem.Subject]bool // those whose failures are listed under the name of a recurring job
 	found      []problem.Problem
 }
 
@@ -101,6 +102,7 @@ func newPass(s *Survey, now time.Time) *pass {
 		shared:     map[Taker][]History{},
 		observed:   map[Taker]bool{},
 		hung:       map[problem.Subject]bool{},
+		named:      map[problem.Subject]bool{},
 	}
 
 	for i := range s.Members {
@@ -109,8 +111,12 @@ func newPass(s *Survey, now time.Time) *pass {
 			p.shared[h.Taker] = append(p.shared[h.Taker], h)
 		}
 		for _, found := range s.Members[i].Problems {
-			if found.Code == problem.HandlerHung.Code {
-				p.hung[problem.Subject{Topic: found.Subject.Topic, Queue: found.Subject.Queue}] = true
+			queue := problem.Subject{Topic: found.Subject.Topic, Queue: found.Subject.Queue}
+			switch found.Code {
+			case problem.HandlerHung.Code:
+				p.hung[queue] = true
+			case problem.RecurringJobFailing.Code, problem.RecurringJobHung.Code:
+				p.named[queue] = true
 			}
 		}
 	}

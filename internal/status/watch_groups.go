@@ -64,15 +64,15 @@ func (p *pass) observeSlots(g *ConsumerGroup, t *metastore.Topic, positions Posi
 			h.Slot = slot
 		}
 
-		h.followSlot(slot, g.Members, log, p.now)
+		h.followSlot(slot, g, log, p.now)
 		p.remember(h)
-		p.judgeSlot(problem.Subject{Topic: t.Name, Group: g.Name}, h, log.Start)
+		p.judgeSlot(problem.Subject{Topic: t.Name, Group: g.Name}, h, log.Start, g.Kafka)
 	}
 }
 
 // followSlot accounts for the state of a partition in which a group has committed nothing since the last one.
 // An owner that stays reports for itself, because only it knows of pauses, snoozes and slow handlers.
-func (h *History) followSlot(slot SlotState, members int, log *Leader, now time.Time) {
+func (h *History) followSlot(slot SlotState, g *ConsumerGroup, log *Leader, now time.Time) {
 	last := h.Slot
 	h.Slot = slot
 	if now.Sub(h.Progress.LastFailure) > longestRestart {
@@ -80,24 +80,35 @@ func (h *History) followSlot(slot SlotState, members int, log *Leader, now time.
 	}
 
 	ownerLeft := last.Grant != 0 && slot.Grant != last.Grant
-	cameAndLeft := members == 0 && slot.Revision != last.Revision
+	cameAndLeft := g.Members == 0 && slot.Revision != last.Revision
 	hasRecords := max(slot.Next, log.Start) < log.End
 	if hasRecords && (ownerLeft || cameAndLeft) {
 		h.Progress.Fail(now, "each member that gets the partition leaves or dies without a commit")
 	}
 
-	h.setDue(members == 0 && slot.Next < log.Start, now)
+	// A Kafka client that commits nothing looks the same as a paused one, so only a loss counts.
+	h.setDue((g.Members == 0 || g.Kafka) && slot.Next < log.Start, now)
 }
 
 // judgeSlot lists the problem of a group in a partition whose log begins at start.
-func (p *pass) judgeSlot(s problem.Subject, h History, start storage.Offset) {
-	if lost := h.Progress; !lost.Due.IsZero() {
-		lost.Error = fmt.Sprintf("the group is at offset %d of partition %d, which now starts at %d", h.Slot.Next, h.Taker.Partition, start)
-		p.judge(problem.Rule{Absent: problem.GroupLosingRecords}, s, lost)
+func (p *pass) judgeSlot(s problem.Subject, h History, start storage.Offset, kafka bool) {
+	record := s
+	record.HasRecord = true
+	record.Partition = h.Taker.Partition
+	record.Offset = int64(h.Slot.Next)
+	p.judge(problem.Rule{Failing: problem.ConsumersCrashing, Failures: leastFailures}, record, h.Progress)
+
+	lost := h.Progress
+	if lost.Due.IsZero() {
+		return
 	}
 
-	s.HasRecord = true
-	s.Partition = h.Taker.Partition
-	s.Offset = int64(h.Slot.Next)
-	p.judge(problem.Rule{Failing: problem.ConsumersCrashing, Failures: leastFailures}, s, h.Progress)
+	lost.Error = fmt.Sprintf("the group is at offset %d of partition %d, which now starts at %d", h.Slot.Next, h.Taker.Partition, start)
+	if kafka {
+		p.judge(problem.Rule{Absent: problem.KafkaNotCommitting}, record, lost)
+		return
+	}
+
+	lost.Error += record.Fill("; `stele group seek -group {group} -topic {topic} -partition {partition} -to start` moves it there")
+	p.judge(problem.Rule{Absent: problem.GroupLosingRecords}, s, lost)
 }

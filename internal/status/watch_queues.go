@@ -107,7 +107,9 @@ func (p *pass) judgeQueue(s problem.Subject, q *queueSum, facts problem.Progress
 	}
 	if _, ok := recurring.JobOfQueue(s.Topic, s.Queue); ok {
 		absent.Absent = problem.RecurringJobsWaiting
-		failing = problem.Rule{} // its runs are reported under the job's name
+	}
+	if p.named[s] { // not all recurring jobs are: some keep no runs, and a crash stores none
+		failing = problem.Rule{}
 	}
 
 	// Workers that hang are not absent, and their queue must not be deleted.

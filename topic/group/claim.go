@@ -44,6 +44,7 @@ type claim struct {
 
 	failing, blocked obstacle // a record whose handler fails, and one that was removed
 	unlettered       obstacle // one whose dead letter cannot be appended
+	uncommitted      obstacle // the first that the application has polled past without a commit
 }
 
 func (k *claim) owned() bool { return k.life.Err() == nil }
@@ -116,6 +117,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 					calls:     c.newCalls(topics[i].Name),
 				}
 				k.life, k.endLife = context.WithCancel(c.life)
+				c.service.env.Problems.Passed(problem.RecordFailing, k.subject(s.Position.Offset))
 				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
 				if c.cfg.ResumeOnRevoke && !c.mu.pausedAll {
 					delete(c.mu.except, k.name())

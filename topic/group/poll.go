@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -45,6 +46,7 @@ type poller struct {
 	claim  *claim     // of the last step; may be nil
 	failed fetch.Step // not yet reported, if Err is set
 	size   int        // of the last result of Poll
+	warned bool       // of settings that Poll ignores
 }
 
 // takeTurn begins a call of Poll or Run, even if ctx has ended.
@@ -80,13 +82,17 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	}
 	patience := c.cfg.idleTimeout()
 	defer func() { c.endTurn(patience) }()
-	if c.cfg.AutoCommit {
-		c.mu.Lock()
-		for _, k := range c.mu.claims {
+	c.warnOfRunSettings()
+
+	c.mu.Lock()
+	for _, k := range c.mu.claims {
+		if c.cfg.AutoCommit {
 			c.markLocked(k, k.delivered)
+		} else {
+			k.reportUncommittedLocked()
 		}
-		c.mu.Unlock()
 	}
+	c.mu.Unlock()
 
 	var r Record
 	if err := c.next(ctx, &r); err != nil {
@@ -106,6 +112,14 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	c.service.records.Add(uint64(len(records)))
 	c.beginBatch()
 	return records, nil
+}
+
+// warnOfRunSettings logs, once, that Poll ignores settings which the consumer has.
+func (c *Consumer) warnOfRunSettings() {
+	if !c.poller.warned && (c.cfg.retries() || c.cfg.Concurrency > 1) {
+		c.poller.warned = true
+		c.log.Warn("DeadLetter, MaxAttempts, the retry delays and Concurrency apply only to Consumer.Run, and not to Poll or Transform")
+	}
 }
 
 // next waits for a record. The application has none in progress, so this is where
@@ -226,6 +240,9 @@ func (c *Consumer) streamFailed() error {
 		c.stallLocked(k, err)
 		return nil
 	default:
+		if isRemoval(err) { // the caller may drop the error and try again for ever
+			k.blocked.report(k, problem.PartitionBlocked, k.delivered.Offset, err)
+		}
 		k.stopFetching()
 		c.updateStreamLocked(k)
 	}

@@ -59,6 +59,7 @@ func (o *obstacle) end() {
 // endPassedLocked ends the problems of the records that k has processed.
 func (k *claim) endPassedLocked() {
 	k.consumer.endBatchLocked()
+	k.uncommitted.end()
 	if k.failing.offset < k.processed.Offset {
 		k.failing.end()
 	}
@@ -138,6 +139,15 @@ func (c *Consumer) newCalls(topic string) *problem.Calls {
 		}
 	}
 	return list.Calls(problem.Subject{Worker: "group " + c.cfg.Group, Group: c.cfg.Group, Topic: topic}, limit)
+}
+
+var errUncommitted = errors.New("the program keeps calling Poll, and has not committed the records that it got")
+
+// reportUncommittedLocked notes that the application polls again, if it has left records of k uncommitted.
+func (k *claim) reportUncommittedLocked() {
+	if k.processed.Before(k.delivered) && !k.uncommitted.present {
+		k.uncommitted.report(k, problem.GroupNotCommitting, max(k.processed.Offset, 0), errUncommitted)
+	}
 }
 
 // beginBatch notes that Poll hands records to the application.

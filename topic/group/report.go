@@ -14,6 +14,7 @@ func (c *coordinator) Report(l *status.Leader) {
 	c.view(func(s *groupstate.State) {
 		for g := range s.Groups() {
 			group := status.ConsumerGroup{Name: g.Name, Members: len(g.Members), Revision: uint64(g.Revision)}
+			group.Kafka = g.Roster != nil && len(g.Members) > 0
 			for _, t := range g.Topics {
 				if g.Unlisted(t.Incarnation) {
 					continue
