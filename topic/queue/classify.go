@@ -96,7 +96,8 @@ func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, 
 		if err != nil {
 			return "", err
 		}
-		return nameInStatus(response)
+		settings, err := settingsInStatus(response)
+		return settings.Name, err
 	})
 	switch {
 	case err == nil:
@@ -109,15 +110,15 @@ func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, 
 	return name
 }
 
-// nameInStatus returns the queue's name from a response to kindStatus in format V2.
-func nameInStatus(response []byte) (string, error) {
+// settingsInStatus returns the queue's settings from a response to kindStatus in format V2.
+func settingsInStatus(response []byte) (queuestate.Settings, error) {
 	d := newDecoder(response)
 	for range 9 { // the counts and the age
 		d.Uvarint()
 	}
 	defs := queuestate.ReadDefinitions(d, queuestate.V2)
 	if d.Err() != nil || len(defs) != 1 {
-		return "", queuestate.ErrMalformed
+		return queuestate.Settings{}, queuestate.ErrMalformed
 	}
-	return defs[0].Name, nil
+	return defs[0].Settings, nil
 }

@@ -20,6 +20,9 @@ func Internals() access.Queues[Queue, Config, Job] {
 		Backlogs: (*Queue).backlogs,
 		ReplayAt: (*Queue).replayAt,
 		List:     (*Queue).list,
+
+		PeekConfig: (*Queue).peekConfig,
+		HasLetters: (*Queue).hasLetters,
 	}
 }
 

@@ -48,7 +48,7 @@ const (
 )
 
 // staleStatus, as the max messages of kindStatus, lets the leader answer without confirming its leadership,
-// which would wake the replicas. Only release 0.5.0 sends it.
+// which would wake the replicas. Releases up to 0.4.0 ignore it.
 const staleStatus = 1
 
 // backlogStatus, as the max messages of kindStatus, asks for the queue's oldest offset after the other
