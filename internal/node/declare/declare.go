@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -52,10 +53,14 @@ type target[C any] struct {
 	fields       []field[C]
 	stored       func(c, current C) C
 	read         func(context.Context) (C, error)
+	// peek, if not nil, is like read but wakes no partition. It needs a request to another node.
+	peek func(context.Context) (C, error)
+	// review, if not nil, reports the dead letters that a change has left behind.
+	review func(ctx context.Context, current C, left *problem.Tracker)
 	// write replaces the configuration from with to. It may return errChanged.
 	write func(ctx context.Context, from, to C) error
 	// hold, if not nil, names the fields that must keep their current value for now, and says why.
-	hold    func(ctx context.Context, current C) (names []string, why string)
+	hold    func(ctx context.Context, current, declared C) (names []string, why string)
 	held    []string // its last result
 	whyHeld string
 }
@@ -182,6 +187,13 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 	if err != nil {
 		return nil, err
 	}
+
+	letters := &letterGuard{
+		meta:        d.Topics.Internals().Env().Meta,
+		queue:       q,
+		subject:     problem.Subject{Topic: topicName, Queue: name},
+		incarnation: t.Incarnation,
+	}
 	err = follow(ctx, d, target[queue.Config]{
 		topic:       topicName,
 		queue:       name,
@@ -194,10 +206,10 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 			s, err := q.Status(ctx)
 			return s.Config, err
 		},
-		write: func(ctx context.Context, _, to queue.Config) error { return q.SetConfig(ctx, to) },
-		hold: func(ctx context.Context, current queue.Config) ([]string, string) {
-			return holdForLetters(ctx, q, current, cfg)
-		},
+		peek:   func(ctx context.Context) (queue.Config, error) { return queue.Internals().PeekConfig(q, ctx) },
+		write:  letters.write,
+		hold:   letters.hold,
+		review: letters.review,
 	})
 	if err != nil {
 		return nil, err
@@ -298,7 +310,7 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 
 	key := settingKey(t.topic, t.queue)
 	if t.hold != nil && !meta.IsMirror() {
-		t.held, t.whyHeld = t.hold(ctx, current)
+		t.held, t.whyHeld = t.hold(ctx, current, t.declared)
 	}
 	p = t.compare(frozen(t.fields, t.held), current, setting)
 	for _, k := range p.kept {

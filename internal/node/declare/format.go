@@ -21,6 +21,8 @@ import (
 //	str     = length | bytes
 //
 // Sizes in parentheses are in bytes, and other numbers are uvarints.
+//
+// A letterGuard stores a former dead-letter topic in the same form, with "/former" after the queue's name.
 const (
 	formatVersion = 1
 	maxText       = 8 << 10

@@ -12,10 +12,15 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
 )
 
-// recheckInterval is how often settings are compared with their declaration.
-const recheckInterval = 30 * time.Second
+const (
+	// recheckInterval is how often settings are compared with their declaration.
+	recheckInterval = 30 * time.Second
+	// peekEvery is the number of those intervals between two requests for settings that seem unchanged.
+	peekEvery = 4
+)
 
 // watch lists the declared settings that are not in force, until the target is deleted or lifetime ends. left names
 // those that could not be applied. It changes nothing, for two builds would take turns for as long as both run.
@@ -24,8 +29,16 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 	defer unapplied.End()
 	replaced := list.Track(problem.DeclarationReplaced)
 	defer replaced.End()
+	letters := list.Track(problem.DeadLettersLeft)
+	defer letters.End()
+
+	read := t.read
+	if t.peek != nil {
+		read = t.peek
+	}
 
 	differs := len(left) > 0
+	rounds := 0
 	for pause := time.Duration(0); clock.Sleep(lifetime, c, pause, nil) == nil; pause = recheckInterval {
 		switch found, err := meta.TopicByIncarnation(t.incarnation); {
 		case errors.Is(err, metastore.ErrTopicNotFound), err == nil && found.State == metastore.TopicDeleted:
@@ -33,20 +46,22 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 		case err == nil && found.State != metastore.TopicActive: // it may yet be undeleted
 			unapplied.End()
 			replaced.End()
+			letters.End()
 			continue
 		}
 
-		// Reading a queue wakes its partitions, so that waits until another declaration has changed the record.
+		// The record shows other declarations at no cost. It does not show a deletion, and a client has none.
+		rounds++
 		setting, err := t.record(meta)
-		unchanged := t.queue != "" && !differs && setting == t.recorded
-		if err != nil || unchanged {
+		unchanged := t.peek != nil && !differs && setting == t.recorded
+		if err != nil || (unchanged && rounds%peekEvery != 0) {
 			continue
 		}
 
 		ctx, cancel := clock.WithTimeout(lifetime, c, attemptTime)
-		current, err := t.read(ctx)
+		current, err := read(ctx)
 		cancel()
-		if errors.Is(err, metastore.ErrTopicNotFound) { // the next round sees whether that is for good
+		if errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, topic.ErrTopicDeleted) { // the next round sees whether that is for good
 			continue
 		}
 		if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
@@ -64,6 +79,12 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 		others := slices.DeleteFunc(pending, func(name string) bool { return slices.Contains(left, name) })
 		t.report(unapplied, current, left)
 		t.report(replaced, current, others)
+
+		if t.review != nil && !meta.IsMirror() {
+			ctx, cancel := clock.WithTimeout(lifetime, c, recheckInterval)
+			t.review(ctx, current, letters)
+			cancel()
+		}
 	}
 }
 

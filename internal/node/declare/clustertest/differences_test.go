@@ -1,6 +1,8 @@
 package clustertest
 
 import (
+	"runtime/pprof"
+	"strings"
 	"testing"
 	"time"
 
@@ -114,5 +116,37 @@ func TestADeclarationLeavesNoDeadLettersBehind(t *testing.T) {
 
 		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "new"))
 		require.Equal(f, "old", ensureQueue(f, stele.QueueConfig{DeadLetter: "old"})().DeadLetter, "a deleted topic holds nothing back")
+	})
+}
+
+func TestAClientNoticesAReplacedQueueSetting(t *testing.T) {
+	longtest.SkipSlow(t)
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		ensureTopic(f, stele.TopicConfig{})
+		ensureQueue(f, stele.QueueConfig{Timeout: time.Hour})
+		f.OK(f.Connect().EnsureQueue(f.Ctx, "t", "q", stele.QueueConfig{Timeout: time.Hour}))
+		require.Empty(f, problemsAfter(f, time.Minute))
+
+		ensureQueue(f, stele.QueueConfig{Timeout: time.Second})
+		require.Contains(f, problemsAfter(f, 13*time.Minute), `declaration_replaced: reported by user client-0: queue q: Timeout is "1s"`)
+	})
+}
+
+func TestTheComparisonEndsWithItsQueue(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		comparing := func() bool {
+			var stacks strings.Builder
+			require.NoError(f, pprof.Lookup("goroutine").WriteTo(&stacks, 1))
+			return strings.Contains(stacks.String(), "declare/unapplied.go")
+		}
+
+		f.Create("t", stele.TopicConfig{})
+		ensureQueue(f, stele.QueueConfig{})
+		time.Sleep(time.Second)
+		require.True(f, comparing())
+
+		require.NoError(f, f.Node(0).DeleteQueue(f.Ctx, "t", "q"))
+		time.Sleep(2 * time.Minute)
+		require.False(f, comparing())
 	})
 }
