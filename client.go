@@ -183,6 +183,15 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	}
 
 	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name))
+	given := Config{
+		Transport:     config.Transport,
+		Dialer:        config.Dialer,
+		ClientTLS:     config.ClientTLS,
+		MemoryBytes:   config.MemoryBytes,
+		MemoryPercent: config.MemoryPercent,
+	}
+	given.warnOfIgnored(cfg.Logger)
+
 	guard := cfg.guardHostCode()
 	n := &Node{
 		cfg:     cfg,

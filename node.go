@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/node/crashes"
 	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/node/declare"
 	"github.com/stelelog/stele/internal/node/discovery"
@@ -63,6 +64,7 @@ type Node struct {
 	guard   *hostcall.Guard
 	inSync  func() *insync.Check // starts the check at the first call
 	turn    insync.Turn
+	orderly atomic.Bool // Close was called
 
 	problems    *problem.List
 	accepted    []problem.Acceptance
@@ -152,6 +154,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 
 	// These depend on which fields are unset, so read them before the defaults are applied.
+	given := cfg
 	single := cfg.single()
 	growJournal := cfg.JournalBytes == 0
 	growBallast := cfg.DiskReserve == 0
@@ -172,6 +175,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, raftlog.Retry(err)
 	}
 	cfg.warnOfMemoryLimit()
+	given.warnOfIgnored(cfg.Logger)
 
 	disk := newDiskWatch()
 	store, err := storage.Open(storage.Config{
@@ -220,6 +224,10 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.cancel()
 		n.running.Wait()
 		return nil, withStartupOutcome(errors.Join(err, store.Close()))
+	}
+
+	if err := crashes.Start(cfg.FS, store.Dir(), n.problems, clock.System().Now()); err != nil {
+		n.log.Info("cannot note the start, so a crash may not be counted", zap.Error(err))
 	}
 
 	n.running.Go(func() { n.watchDisk(n.ctx) })
@@ -710,6 +718,7 @@ func (n *Node) Close(ctx context.Context) error {
 		return err
 	}
 
+	n.orderly.Store(true)
 	n.beginShutdown(func(p *parts) error { return p.host.Close(ctx) })
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
@@ -781,6 +790,9 @@ func (n *Node) shutdown(endHost func(*parts) error) error {
 	}
 
 	if n.store != nil {
+		if n.orderly.Load() {
+			_ = crashes.Stop(n.cfg.FS, n.store.Dir()) // at worst, this stop counts as a crash
+		}
 		errs = append(errs, n.store.Close())
 	}
 	return errors.Join(errs...)
