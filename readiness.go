@@ -146,7 +146,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		}
 		return Readiness{Removed, "this node was removed from the metadata group and can rejoin only with an empty directory"}, on
 	case membership.UnreadyNoLeader:
-		return Readiness{NoLeader, n.noLeaderReason()}, on
+		return Readiness{NoLeader, n.noLeaderReason(p)}, on
 	case membership.UnreadySilent:
 		if facts.SinceContact < 0 {
 			return Readiness{LeaderSilent, "no message from the metadata leader yet"}, on
@@ -167,7 +167,7 @@ func (n *Node) isJoining() bool {
 
 // noLeaderReason explains why no metadata leader is known, using the responses to the node's join
 // requests.
-func (n *Node) noLeaderReason() string {
+func (n *Node) noLeaderReason(p *parts) string {
 	const text = "the metadata group has no leader known to this node"
 	j := n.memberJoiner.Load()
 	if j == nil {
@@ -182,6 +182,8 @@ func (n *Node) noLeaderReason() string {
 		return text
 	case taken.Reason != "":
 		return fmt.Sprintf("%s: the leader %s lists this node at %s but cannot reach it there: %s", text, taken.By, n.Addr(), taken.Reason)
+	case n.clock.Now().Sub(p.opened) < n.cfg.ContactTimeout: // every join passes through this state
+		return fmt.Sprintf("%s: the leader %s lists this node at %s, and its first raft message is awaited", text, taken.By, n.Addr())
 	}
 	return fmt.Sprintf("%s: the leader %s lists this node at %s, but no raft message has arrived: "+
 		"check that other nodes can reach that address", text, taken.By, n.Addr())
