@@ -22,6 +22,7 @@ type options struct {
 	node  daemon.Flags
 	serve string
 	drain time.Duration
+	flags *flag.FlagSet // the service's own
 }
 
 // parse defines the service's flags in f, and parses them with those that f already has.
@@ -38,6 +39,7 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 		Audit:    true,
 	}}
 	own := flag.NewFlagSet("", flag.ContinueOnError)
+	o.flags = own
 	finish := o.node.Define(own)
 	own.StringVar(&o.serve, "serve", "127.0.0.1:8080", "`address` of the application's HTTP server; empty for none")
 	cmdline.DurationVar(own, &o.drain, "drain", defaultDrain, "how long requests, and then handlers, may continue once the service stops")
@@ -110,6 +112,21 @@ func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bo
 		}
 	})
 	return err
+}
+
+// unknownVariables returns the names in an environment that look like those of flags, but are not.
+func (o *options) unknownVariables(environment []string) (names []string) {
+	known := []string{"STELE_TOKEN", "STELE_CONFIRM"}
+	o.flags.VisitAll(func(f *flag.Flag) { known = append(known, variableOf(f.Name)) })
+
+	for _, entry := range environment {
+		name, _, _ := strings.Cut(entry, "=")
+		ofKubernetes := strings.Contains(name, "_SERVICE_") || strings.Contains(name, "_PORT") // for a Service named stele
+		if strings.HasPrefix(name, "STELE_") && !ofKubernetes && !slices.Contains(known, name) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 func variableOf(name string) string {

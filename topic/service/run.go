@@ -87,6 +87,9 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 	if p.Daemon, err = daemon.Start(ctx, &p.node, f.Output(), applicationStarting); err != nil {
 		return err
 	}
+	if names := p.unknownVariables(os.Environ()); len(names) > 0 {
+		p.Log.Warn("some variables match no flag of Stele; -h lists them all", zap.Strings("ignored", names))
+	}
 
 	// The application outlives ctx until WaitToStop returns.
 	life, fail := context.WithCancelCause(context.WithoutCancel(ctx))

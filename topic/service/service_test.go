@@ -185,6 +185,7 @@ func TestFlagsAndVariables(t *testing.T) {
 	require.Len(t, o.node.Config.InitialMembers, 1)
 	require.Equal(t, 50, o.node.Config.MemoryPercent)
 	require.False(t, o.node.Admin.Insecure)
+	require.Equal(t, []string{"STELE_ARCHIV"}, o.unknownVariables([]string{"STELE_ARCHIV=a", "STELE_ARCHIVE=a", "STELE_PORT=1", "HOME=/"}))
 
 	env := map[string]string{"STELE_NAME": "a", "STELE_PEERS": peers, "STELE_RESTORE": "x,y", "STELE_TOKEN": "t\n", "STELE_COLOR": "unused"}
 	o, err = parseWith(env, "-name", "b", "-color", "red", "-observer")

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
@@ -71,6 +73,9 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 		return metastore.Topic{}, err
 	case !reserved.HoldsMachine(&found[0]):
 		return metastore.Topic{}, fmt.Errorf("%w: %q does not hold a state machine", metastore.ErrTopicExists, name)
+	case replicas != 0 && replicas != found[0].Config.Replicas:
+		host.Env().Logger.Warn("Replicas applies only to a new store or state machine; change it with stele resize",
+			zap.String("topic", name), zap.Uint32("current", found[0].Config.Replicas), zap.Uint32("declared", replicas))
 	}
 	return found[0], nil
 }
