@@ -18,6 +18,7 @@ type ArchiveFlags struct {
 	Store   archive.Store // nil if the cluster is not archived
 	Restore RestoreFlags
 	config  archive.Config
+	tuned   bool // a flag has changed config
 }
 
 // define defines the flags. The returned function checks them after parsing, and sets Store.
@@ -28,7 +29,9 @@ func (a *ArchiveFlags) define(f *flag.FlagSet) func() error {
 	f.StringVar(&a.config.Exclude, "archive-exclude", "",
 		"expendable `topics` that -archive leaves out, separated by commas; a final * matches any rest")
 	restore := a.Restore.define(f)
+	defaults := a.config
 	return func() (err error) {
+		a.tuned = a.config != defaults
 		if *location == "" {
 			return restore(nil)
 		}
@@ -42,6 +45,9 @@ func (a *ArchiveFlags) define(f *flag.FlagSet) func() error {
 // startArchive starts archiving if the flags ask for it, once the node is ready.
 func (d *Daemon) startArchive(ctx context.Context) error {
 	if d.flags.Archive.Store == nil {
+		if d.flags.Archive.tuned {
+			d.Log.Warn("-archive-every, -archive-keep and -archive-exclude have no effect without -archive")
+		}
 		return nil
 	}
 	if err := d.Node.WaitReady(ctx); err != nil {
