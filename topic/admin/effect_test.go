@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"html"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"regexp"
@@ -25,6 +27,9 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/kv"
 )
+
+// here ends the commands that a host prints.
+const here = " -http https://localhost/ops/stele"
 
 // dryRun checks that the effect of a request has some texts, and returns it.
 func (h *host) dryRun(request string, texts ...string) api.Effect {
@@ -85,7 +90,7 @@ func TestEffectOfRetention(t *testing.T) {
 		require.True(h, h.dryRun("PATCH /topics/t/settings?keep-age=2h", "old keep-age: 1h0m0s\n").Harmless)
 		h.dryRun("PATCH /topics/t/settings?keep-bytes=1", "estimated", "records deleted: 4\n")
 		require.False(h, h.dryRun("PATCH /topics/t/settings?compact=true", "-compact=false").Harmless)
-		e := h.dryRun("PATCH /topics/t/settings?keep-age=30s", "records deleted: 3\n", "which has not consumed 3 of", "undo: stele configure -topic t -keep-age 1h0m0s\n")
+		e := h.dryRun("PATCH /topics/t/settings?keep-age=30s", "records deleted: 3\n", "which has not consumed 3 of", "undo: stele configure -topic t -keep-age 1h0m0s"+here+"\n")
 		require.False(h, e.Harmless)
 		require.Equal(h, &e, get[api.WithEffect](h, `PUT /topics/t/retention {"keep_age":"30s"}`).Effect)
 		status, _ := h.do("PATCH /dry-run/topics/t/settings?keep-age=1ms", bearer)
@@ -97,7 +102,7 @@ func TestAuditLogHasOldValuesButNoKeys(t *testing.T) {
 	withHost(t, func(h *host) {
 		h.populate()
 		e := get[api.WithEffect](h, "POST /groups/totals/seek?topic=orders&to=end").Effect
-		require.Equal(h, []string{"group seek -group totals -topic orders -to 0=1,1=1,2=1"}, e.Undo)
+		require.Equal(h, []string{"group seek -group totals -topic orders -to 0=1,1=1,2=1" + here}, e.Undo)
 		require.Equal(h, *e, h.logged("request started"), "a crash during the operation must not lose them")
 		require.Equal(h, *e, h.logged("request ended"))
 
@@ -165,14 +170,14 @@ func TestEffectWithADeadPartition(t *testing.T) {
 		for p := range 3 {
 			h.do(fmt.Sprintf("POST /topics/t/records?partition=%d a\nb\n", p), bearer)
 		}
-		h.dryRun("POST /members/"+h.Node(2).Name()+"/decommission?force=true", "replicas moved: 1\n", "-cancel\n")
+		h.dryRun("POST /members/"+h.Node(2).Name()+"/decommission?force=true", "replicas moved: 1\n", "-cancel"+here+"\n")
 		h.Kill(2)
 		h.Until("a metadata leader", func() bool { status, _ := h.do("GET /topics?timeout=1s", bearer); return status == 200 })
 		began := time.Now()
 		e := get[api.WithEffect](h, "PATCH /topics/t/settings?keep-age=30m").Effect
 		require.Less(t, time.Since(began), 4*time.Second)
 		require.Contains(t, e.Text("stele"), "not known: the number of records")
-		require.Equal(t, []string{"configure -topic t -keep-age 1h0m0s"}, e.Undo)
+		require.Equal(t, []string{"configure -topic t -keep-age 1h0m0s" + here}, e.Undo)
 
 		status, body := h.do("DELETE /topics/t", bearer)
 		var failure struct {
@@ -225,7 +230,7 @@ func TestADeletionNamesThePointThatUndoesIt(t *testing.T) {
 				undo := h.logged("request ended").Undo[0]
 				require.Contains(h, body, undo)
 				var q archive.Query
-				require.NoError(h, q.UnmarshalText([]byte(regexp.MustCompile(`-point (\S+) -topics t$`).FindStringSubmatch(undo)[1])))
+				require.NoError(h, q.UnmarshalText([]byte(regexp.MustCompile(`-point (\S+) -topics t` + here + `$`).FindStringSubmatch(undo)[1])))
 				p, err := archive.Find(h.Ctx, store, q)
 				require.NoError(h, err)
 				var values []string
@@ -274,6 +279,32 @@ func TestEffectsOnAClient(t *testing.T) {
 			var got api.WithEffect
 			require.NoError(h, json.Unmarshal([]byte(body), &got))
 			require.Equal(h, &want, got.Effect, body)
+		}
+	})
+}
+
+func TestAnUndoNamesTheAddressOfItsRequest(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.Create("t", stele.TopicConfig{})
+		ctx := context.WithValue(h.Ctx, http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 81})
+
+		for _, c := range []struct{ url, proto, shown, logged string }{
+			{"http://localhost:82", "", "localhost:82", "localhost:82"},
+			{"http://localhost", "http", "localhost", "localhost"},
+			{"http://localhost:82", "https", "https://localhost:82", "https://localhost:82"},
+			{"https://user:secret@localhost:82", "", "https://localhost:82", "https://localhost:82"},
+			{"http://127.0.0.2:82", "", "127.0.0.2:82", "127.0.0.1:81"},
+		} {
+			r := httptest.NewRequestWithContext(ctx, "DELETE", c.url+"/ops/stele/topics/t?grace=1h", nil)
+			r.Header.Set("Authorization", "Bearer "+token)
+			r.Header.Set("Prefer", api.PreferEffect)
+			r.Header.Set("X-Forwarded-Proto", c.proto)
+			w := httptest.NewRecorder()
+			h.mux.ServeHTTP(w, r)
+
+			require.Contains(h, w.Body.String(), `"undelete -topic t -http `+c.shown+`/ops/stele"`)
+			require.Equal(h, []string{"undelete -topic t -http " + c.logged + "/ops/stele"}, h.logged("request ended").Undo)
+			h.OK(h.Node(0).UndeleteTopic(h.Ctx, "t"))
 		}
 	})
 }

@@ -99,7 +99,7 @@ func TestStuckRecordIsShownAndSkipped(t *testing.T) {
 		group := h.page(h.linkOf(overview, "Group g is stuck at offset 1"))
 		require.Contains(h, html.UnescapeString(group), "{\n  \"id\": 7,\n  \"cents\": \"many\"\n}")
 		require.Contains(h, group, "cannot unmarshal")
-		require.Contains(h, group, "<code>stele group skip -group g -topic t -partition 0 -offset 1</code>", "advice that is safe to repeat")
+		require.Contains(h, group, "<code>stele group skip -group g -topic t -partition 0 -offset 1"+here+"</code>", "advice that is safe to repeat")
 		_, limited := h.do("GET /console/group?group=g", "Cookie: user=describe")
 		require.Contains(h, limited, "is stuck")
 		require.NotRegexp(h, "many|unmarshal|Skip this", limited)
@@ -108,7 +108,7 @@ func TestStuckRecordIsShownAndSkipped(t *testing.T) {
 		form.Set("confirm", "g")
 		status, result := h.send(form)
 		require.Equal(h, http.StatusSeeOther, status, result)
-		require.Contains(h, h.page(result), "undo: stele group seek -group g -topic t -partition 0 -to 1")
+		require.Contains(h, h.page(result), "undo: stele group seek -group g -topic t -partition 0 -to 1"+here)
 		h.Until("the group goes on", func() bool { return h.offset("g") == 3 })
 		require.Contains(h, h.page(""), "No problems")
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -29,11 +28,8 @@ func (t *target) set(words []string) {
 
 // addToUndo adds the flags to the commands of an effect.
 func (t *target) addToUndo(e *api.Effect) {
-	if t == nil {
-		return
-	}
-	for i := range e.Undo {
-		e.Undo[i] += t.flags
+	if t != nil {
+		*e = e.WithFlags(t.flags)
 	}
 }
 
@@ -52,25 +48,17 @@ func (t *target) addToResponse(response json.RawMessage) json.RawMessage {
 	return bytes.Replace(response, found.Effect.Undo, undo, 1)
 }
 
-var quotedCommand = regexp.MustCompile("`(?:stele|{cli}) [a-z](?:[^`']|'[^']*')*`")
-
 // addToAdvice adds the flags to each command between backquotes that calls a node.
 func (t *target) addToAdvice(text string) string {
 	if t == nil || t.flags == "" {
 		return text
 	}
 
-	return quotedCommand.ReplaceAllStringFunc(text, func(quoted string) string {
-		words := strings.Fields(strings.Trim(quoted, "`"))[1:]
+	return api.AddFlags(text, t.flags, func(words []string) bool {
 		accepted, isStep := t.commands()[strings.Join(words[:min(2, len(words))], " ")]
 		if !isStep {
 			accepted = t.commands()[words[0]]
 		}
-
-		callsNode := slices.Contains(accepted, "-https") // a node has -http too
-		if !callsNode || slices.Contains(words, "-h") {
-			return quoted
-		}
-		return strings.TrimSuffix(quoted, "`") + t.flags + "`"
+		return slices.Contains(accepted, "-https") // a node has -http too
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -81,4 +82,12 @@ func TestARefusalNamesTheSourceOfTheToken(t *testing.T) {
 
 	_, out = runIn(t, addr, "topics", "-api-token-file", saveToken(t))
 	require.Contains(t, out, "refused the token from -api-token-file")
+}
+
+func TestTheServerAddsFlagsToTheSameCommands(t *testing.T) {
+	var own target
+	own.set([]string{"-http", "a:1"})
+	for _, k := range problem.Kinds {
+		require.Equal(t, own.addToAdvice(k.Advice), api.AddFlags(k.Advice, own.flags, api.AdviceCallsNode))
+	}
 }

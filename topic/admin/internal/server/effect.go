@@ -128,11 +128,11 @@ func (s *Server) effectBefore(ctx context.Context, o *Op, in any, timeout time.D
 }
 
 // withEffectField returns the fields of an audit entry, with the effect if there is one.
-func withEffectField(fields []zap.Field, e *api.Effect) []zap.Field {
+func (s *Server) withEffectField(r *http.Request, fields []zap.Field, e *api.Effect) []zap.Field {
 	if e == nil {
 		return fields
 	}
-	return append(slices.Clip(fields), zap.Reflect("effect", e.WithoutPrivate()))
+	return append(slices.Clip(fields), zap.Reflect("effect", e.WithoutPrivate().WithFlags(s.auditFlags(r))))
 }
 
 // visible returns what the user of r may see of the effect of an operation on subject.
@@ -145,7 +145,7 @@ func (s *Server) visible(r *http.Request, subject auth.Access, e api.Effect) api
 	if len(e.Dependents) > 0 && !s.allows(r, auth.Access{Operation: auth.Describe}) {
 		e.Dependents = []string{api.Plural(len(e.Dependents), "object", "objects") + ", whose names need access to describe the cluster"}
 	}
-	return e
+	return e.WithFlags(responseFlags(r))
 }
 
 // withEffect returns the JSON object of a result or error, with the field effect.

@@ -322,8 +322,10 @@ func (s *Server) perform(
 	}
 	if o.Access > Describe {
 		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
-		s.log.Info("request started", withEffectField(fields, effect)...)
-		defer func() { s.log.Info("request ended", append(withEffectField(fields, effect), outcomeFields(err)...)...) }()
+		s.log.Info("request started", s.withEffectField(r, fields, effect)...)
+		defer func() {
+			s.log.Info("request ended", append(s.withEffectField(r, fields, effect), outcomeFields(err)...)...)
+		}()
 	}
 	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))

@@ -20,6 +20,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 	}
 
 	r := ctx.Value(requestKey{}).(*http.Request).WithContext(ctx)
+	flags := responseFlags(r)
 	list := api.ProblemList{Problems: []api.Problem{}}
 	for _, p := range found {
 		of := p.Subject
@@ -28,7 +29,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 			Severity: api.Warning,
 			Since:    p.Since,
 			Title:    p.Title,
-			Advice:   p.Advice,
+			Advice:   api.AddFlags(p.Advice, flags, api.AdviceCallsNode),
 			More:     p.More,
 			Accepted: p.Accepted,
 			Subject: api.ProblemSubject{
@@ -49,7 +50,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 			out.Subject.Offset = &offset
 		}
 		if p.Detail != "" && s.mayRead(r, of) {
-			out.Detail = p.Detail
+			out.Detail = api.AddFlags(p.Detail, flags, api.AdviceCallsNode)
 		}
 		list.Problems = append(list.Problems, out)
 	}
