@@ -5,12 +5,15 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 var discoveryDrills = []drill{{
@@ -87,4 +90,25 @@ func mustBootstrap(t *testing.T, node *stele.Node) *stele.Node {
 	require.NoError(t, err)
 	require.True(t, created)
 	return node
+}
+
+func TestTheFirstDayHasNoMisleadingAdvice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r registry
+		r.list("a:1")
+		a := r.open(t, "a")
+		time.Sleep(10 * time.Second)
+		all, err := a.Problems(t.Context())
+		require.NoError(t, err)
+		require.Len(t, all, 1)
+		require.Equal(t, "cluster_not_found", all[0].Code)
+
+		require.NoError(t, mustBootstrap(t, a).WaitReady(t.Context()))
+		b := r.open(t, "b")
+		require.True(t, virtual.Until(time.Minute, time.Millisecond, func() bool {
+			at := b.Readiness()
+			require.NotContains(t, at.Reason, "check that")
+			return at.Code == stele.Ready
+		}))
+	})
 }

@@ -48,6 +48,7 @@ var drills = slices.Concat(
 	rulesDrills,
 	workerDrills,
 	progressDrills,
+	unreportedDrills,
 	recurringDrills,
 	removedJobDrills,
 	letterDrills,
@@ -59,6 +60,7 @@ var drills = slices.Concat(
 )
 
 func TestDrills(t *testing.T) {
+	startShell(t)
 	for i, d := range drills {
 		t.Run(d.code, func(t *testing.T) {
 			if i >= len(clusterDrills) {

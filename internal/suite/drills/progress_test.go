@@ -37,19 +37,20 @@ type verdict struct {
 }
 
 var (
-	cannot   = verdict{} // the taker cannot behave so
-	unseen   = verdict{} // no member knows that work is due; see "What has no code" in the manual
-	job      = verdict{"jobs_failing", 15}
-	stuck    = verdict{"record_failing", 3}
-	lettered = verdict{"group_dead_lettering", 15}
-	crashing = verdict{"consumers_crashing", 15}
-	losing   = verdict{"group_losing_records", 15}
-	worker   = verdict{"worker_failing", 5}
-	hung     = verdict{"handler_hung", 70}
-	blocked  = verdict{"handler_hung", 15}
-	stopped  = verdict{"machine_stopped", 2}
-	refused  = verdict{"calls_failing", 5}
-	callback = verdict{"callback_failing", 15}
+	cannot     = verdict{} // the taker cannot behave so
+	unseen     = verdict{} // no member knows that work is due; see "What has no code" in the manual
+	job        = verdict{"jobs_failing", 15}
+	stuck      = verdict{"record_failing", 3}
+	lettered   = verdict{"group_dead_lettering", 15}
+	crashing   = verdict{"consumers_crashing", 15}
+	losing     = verdict{"group_losing_records", 15}
+	worker     = verdict{"worker_failing", 5}
+	hung       = verdict{"handler_hung", 70}
+	blocked    = verdict{"handler_hung", 15}
+	stopped    = verdict{"machine_stopped", 2}
+	refused    = verdict{"calls_failing", 5}
+	restarting = verdict{"node_crashing", 15} // whatever kills a member; only a worker can be staged to do so
+	callback   = verdict{"callback_failing", 15}
 )
 
 var takers = []taker{{
@@ -78,7 +79,7 @@ var takers = []taker{{
 }, {
 	name:    "worker",
 	setup:   (*process).loop,
-	faults:  [...]verdict{worker, worker, unseen, worker, worker, unseen, unseen, worker},
+	faults:  [...]verdict{worker, worker, unseen, worker, worker, restarting, unseen, worker},
 	healthy: []behavior{flaky, slowFlaky, deployed},
 }, {
 	name:    "state machine",
@@ -145,6 +146,7 @@ func hasCode(all []stele.Problem, code string) bool {
 
 func TestWorkThatStopsIsListedUntilItsAdviceIsFollowed(t *testing.T) {
 	longtest.Skip(t)
+	startShell(t)
 	for _, k := range takers {
 		for i, want := range k.faults {
 			if want.code != "" {
@@ -154,30 +156,45 @@ func TestWorkThatStopsIsListedUntilItsAdviceIsFollowed(t *testing.T) {
 	}
 }
 
-func (s *stage) expect(want verdict) {
-	if s.taker.name == "event callback" && s.behavior == hangs && !s.onClient {
-		want.code = "node_degraded"
-	}
-
+// await returns the first problem with a code, which must be listed in time.
+func (s *stage) await(want verdict) stele.Problem {
 	var all []stele.Problem
 	listed := func() bool {
 		all = s.problems()
 		return hasCode(all, want.code)
 	}
+
 	began := time.Now()
-	require.True(s, virtual.Until(want.minutes*time.Minute, 15*time.Second, listed), "no %s in %+v", want.code, all)
+	ok := virtual.Until(want.minutes*time.Minute, 15*time.Second, listed)
+	require.True(s, ok, "no %s in %+v", want.code, all)
 	require.LessOrEqual(s, time.Since(began), want.minutes*time.Minute)
 	s.Logf("%s after %v", want.code, time.Since(began).Round(time.Second))
+	return all[slices.IndexFunc(all, func(p stele.Problem) bool { return p.Code == want.code })]
+}
 
+func (s *stage) expect(want verdict) {
+	if s.taker.name == "event callback" && s.behavior == hangs && !s.onClient {
+		want.code = "node_degraded"
+	}
+	if want == restarting && s.onClient {
+		return // see unseen
+	}
+	s.await(want)
+
+	var all []stele.Problem
 	if s.behavior == hangs {
 		virtual.Sleep(7 * time.Minute)
-		require.True(s, listed())
+		all = s.problems()
+		require.True(s, hasCode(all, want.code))
 		require.False(s, hasCode(all, "jobs_waiting"), "nothing advises to delete the queue")
 	}
 
 	before := s.successes.Load()
 	s.followAdvice(want.code)
-	recovered := func() bool { return !listed() && len(all) == 0 && s.successes.Load() > before }
+	recovered := func() bool {
+		all = s.problems()
+		return len(all) == 0 && s.successes.Load() > before
+	}
 	ok := virtual.Until(4*time.Minute, 15*time.Second, recovered)
 	require.True(s, ok, "%d successes, and the problems %+v", s.successes.Load()-before, all)
 }

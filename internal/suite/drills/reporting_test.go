@@ -75,6 +75,7 @@ func TestReportingWakesNoPartition(t *testing.T) {
 			f.Write(name, 0, feature.Words("a")...)
 		}
 		f.OK(f.Node(0).CreateQueue(f.Ctx, "t0", "q", stele.QueueConfig{}))
+		f.OK(f.Node(0).EnsureQueue(f.Ctx, "t0", "q", stele.QueueConfig{DeleteFinished: true})) // it stays unapplied
 		absent, err := f.Node(0).NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"t1"}})
 		require.NoError(f, err)
 		require.NoError(f, absent.Close(f.Ctx))
@@ -86,6 +87,12 @@ func TestReportingWakesNoPartition(t *testing.T) {
 		require.LessOrEqual(f, before, 3.0, "only the metadata's replicas are awake")
 		for i := range f.Len() {
 			f.OK(f.Node(i).Problems(f.Ctx))
+			require.Equal(f, before, awake())
+		}
+
+		virtual.Sleep(19 * time.Second) // the declaration is compared again after 30 s
+		for range 20 {
+			virtual.Sleep(100 * time.Millisecond)
 			require.Equal(f, before, awake())
 		}
 	}, func(cfg *stele.Config) { cfg.Metrics = registry })

@@ -146,9 +146,16 @@ func (s *stage) followAdvice(code string) {
 	s.repair()
 	s.denying.Store(false)
 
+	if s.behavior == kills && !s.onClient { // the fix is deployed with a clean restart, as node_crashing advises
+		for _, p := range s.processes {
+			s.Stop(p.index)
+			p.crash()
+		}
+	}
+
 	p := s.processes[0]
 	if s.behavior == absent && s.taker.needs != "" {
-		s.OK(s.Node(0).UndeleteTopic(s.Ctx, s.taker.needs))
+		s.runPrinted(code, "undelete")
 	}
 
 	// A deletion stops a machine for good. After the undeletion, handle_stale asks for the restart.
