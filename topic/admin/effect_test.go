@@ -150,6 +150,7 @@ func TestConsoleShowsTheEffectBeforeItActs(t *testing.T) {
 		}
 		lag := func() int64 { return get[api.Group](h, "GET /groups/totals").Lag }
 		e := h.dryRun("POST /groups/totals/seek?topic=orders&to=end")
+		e.Undo[0] = strings.Replace(e.Undo[0], "https://", "", 1) // the origin of the form says so
 		page := submit("to=end&shown=")
 		require.Contains(h, page, e.Text("stele"))
 		shown := "&shown=" + url.QueryEscape(regexp.MustCompile(`name="shown" value="([^"]+)"`).FindStringSubmatch(page)[1])

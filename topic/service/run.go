@@ -161,8 +161,8 @@ func awaitUndelete(err error) error {
 	if !ok {
 		return err
 	}
-	return raftlog.Retry(fmt.Errorf("%w; run `stele undelete -topic %s`, or give up its records with `stele delete -topic %[2]s -grace 0`",
-		err, deleted.Name))
+	return raftlog.Retry(fmt.Errorf("%w; against this cluster, run `stele undelete -topic %s`, "+
+		"or give up its records with `stele delete -topic %[2]s -grace 0`", err, deleted.Name))
 }
 
 // drainTime bounds the stop of the application. Handlers get o.drain after the requests have had it,

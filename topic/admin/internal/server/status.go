@@ -56,12 +56,12 @@ func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
 }
 
 // ready answers 200 if the node can serve, else 503, and why.
-func (s *Server) ready(w http.ResponseWriter, _ *http.Request) {
+func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
 	ok, code, reason := s.node.Internals().ReadyProbe()
 	answer := struct {
 		Code   stele.ReadinessCode `json:"code"`
 		Reason string              `json:"reason,omitempty"`
-	}{stele.ReadinessCode(code), reason}
+	}{stele.ReadinessCode(code), api.AddFlags(reason, responseFlags(r), api.AdviceCallsNode)}
 	status := http.StatusOK
 	if !ok {
 		status = http.StatusServiceUnavailable
