@@ -177,7 +177,7 @@ func (s *stage) expect(want verdict) {
 		want.code = "node_degraded"
 	}
 	if want == restarting && s.onClient {
-		return // see unseen
+		s.Skip("a client has no lasting identity")
 	}
 	s.await(want)
 

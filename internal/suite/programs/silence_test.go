@@ -39,22 +39,28 @@ func (a *application) overdue() []dueValue {
 // checkListed is the converse of the probes: where the ledger shows no progress, promised or not, every healthy
 // node must list a problem that explains it.
 func (o *outage) checkListed() {
-	stalled := map[string]string{} // a value by topic
+	stalled := map[stele.TopicPartition]string{} // what waits
 	for _, v := range o.app.overdue() {
 		if !o.app.stuck(v.at) { // a handler that hangs is merely slow for its first hour
-			stalled[v.at.Topic] = v.value
+			stalled[v.at] = v.value
 		}
 	}
 	for _, tp := range o.app.unwritable() {
-		stalled[tp.Topic] = "a write"
+		stalled[tp] = "a write"
 	}
 
+	placement := o.look().partitions
+	isDown := func(i int) bool { return slices.Contains(o.faults.down, i) }
 	for _, i := range o.faults.all(o.faults.healthy) {
 		all, err := o.c.Node(i).Problems(context.Background())
-		for topic, what := range stalled {
+		for tp, what := range stalled {
+			voters := placement[tp].voters
+			live := slices.DeleteFunc(slices.Clone(voters), isDown)
+			majorityDead := len(voters) > 0 && len(live) <= len(voters)/2
+
 			o.promised["listed"]++
-			if !slices.ContainsFunc(all, func(p stele.Problem) bool { return explains(p, topic) }) {
-				o.fail("listed", "%s has waited in %s for %v, but node %d lists only %+v (%v)", what, topic, listedWithin, i, all, err)
+			if !slices.ContainsFunc(all, func(p stele.Problem) bool { return explains(p, tp.Topic, majorityDead) }) {
+				o.fail("listed", "%s has waited in %v for %v, but node %d lists only %+v (%v)", what, tp, listedWithin, i, all, err)
 			}
 		}
 	}
@@ -62,7 +68,11 @@ func (o *outage) checkListed() {
 
 // explains reports whether p can stop the work on a topic. An outage always has a problem, so those that a cluster
 // is meant to ride out, such as one node that is down, do not count.
-func explains(p stele.Problem, topic string) bool {
+func explains(p stele.Problem, topic string, majorityDead bool) bool {
+	if majorityDead { // the cause is known, so another fault of the same outage must not stand in for it
+		return p.Code == "partitions_offline" && p.Subject.Topic == topic
+	}
+
 	switch p.Code {
 	case "no_ready_node", "node_not_ready", "disk_full", "node_degraded":
 		return true
