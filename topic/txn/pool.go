@@ -3,9 +3,9 @@ package txn
 import (
 	"context"
 	"errors"
+	"runtime"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
@@ -30,8 +30,6 @@ const (
 	maxSharedSize = 256 << 10
 	// maxTries bounds the non-blocking commits in flight, and also the small commits that wait for backlog space.
 	maxTries = 16
-	// shareWait is how long transactions wait for the previous commit, so that they share the next.
-	shareWait = 5 * time.Millisecond
 )
 
 // A pool runs transactions that have no name, consumer or order. From cluster version 7, the small
@@ -42,11 +40,12 @@ const (
 //
 //   - A shared commit is non-blocking. If it is refused, its transactions are retried separately.
 //     Each tries the other coordinators before it waits for backlog space.
-//   - A slow commit delays the next only for shareWait. The next then uses another coordinator.
+//   - A slow commit delays the next only for a shareWait. The next then uses another coordinator.
 //   - Wait covers only the partitions of its own transaction.
 type pool struct {
-	base     *Transactor // of its transactions; it has no session
-	sessions sessions
+	base      *Transactor // of its transactions; it has no session
+	sessions  sessions
+	shareWait shareWait
 
 	calls   semaphore // calls of Transact
 	running semaphore // functions in progress, and commits that are not shared
@@ -248,22 +247,34 @@ func (p *pool) collect() {
 		}
 
 		answered := make(chan struct{})
-		p.spawn(func() {
-			r := p.send(b, txnstate.OpOffer)
-			p.tries.release()
-			close(answered)
-			p.conclude(b, r)
-		})
-		_ = clock.Sleep(p.base.life, p.base.service.env.Clock, shareWait, answered)
+		p.spawn(func() { p.offer(b, answered) })
+		_ = clock.Sleep(p.base.life, p.base.service.env.Clock, p.shareWait.limit(), answered)
 	}
 }
 
-// conclude finishes a batch, given the result of its first non-blocking commit.
-func (p *pool) conclude(b *commitBatch, r result) {
-	if r.mayHaveCommitted() {
-		p.finish(b, r)
+// offer makes the first non-blocking commit of a batch, and closes answered when the next batch may leave.
+func (p *pool) offer(b *commitBatch, answered chan<- struct{}) {
+	began := now()
+	r := p.send(b, txnstate.OpOffer)
+	p.tries.release()
+	if !r.mayHaveCommitted() {
+		close(answered)
+		p.retry(b, r)
 		return
 	}
+
+	p.shareWait.observe(now().Sub(began))
+	p.finish(b, r)
+	if len(b.members) > 1 {
+		// Yield to the callers, whose next transactions would otherwise just miss the next commit.
+		runtime.Gosched()
+		runtime.Gosched()
+	}
+	close(answered)
+}
+
+// retry finishes a batch whose first non-blocking commit has failed with r.
+func (p *pool) retry(b *commitBatch, r result) {
 	if len(b.members) == 1 {
 		p.finish(b, p.retryIfFull(b, r))
 		return
