@@ -88,6 +88,8 @@ type Sender struct {
 	Problems *problem.List
 	// Limit is that of the node's transport. Set it before the first stream runs.
 	Limit msglimit.Limit
+	// Demand is for the sources of streams to consult.
+	Demand Demand
 
 	clock   clock.Clock
 	timeout time.Duration

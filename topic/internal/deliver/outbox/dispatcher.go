@@ -61,7 +61,7 @@ func (d *Dispatcher) open(to ext.Partition) send.Stream {
 	t, _ := d.Host.Env().Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
 	log := d.Logger.WithLazy(zap.String("topic", t.Name), zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
 	return send.Stream{
-		Source:   target{d, to, log},
+		Source:   target{d, to, t.Name, log},
 		Topic:    t.Name,
 		What:     d.What,
 		Logger:   log,
@@ -72,8 +72,9 @@ func (d *Dispatcher) open(to ext.Partition) send.Stream {
 // A target is the send.Source of one partition's items.
 type target struct {
 	*Dispatcher
-	to  ext.Partition
-	log *zap.Logger
+	to    ext.Partition
+	topic string
+	log   *zap.Logger
 }
 
 func (t target) Next(maxBytes int) (r send.Request, err error) {
@@ -94,6 +95,9 @@ func (t target) Next(maxBytes int) (r send.Request, err error) {
 	r.Send = func(ctx context.Context) error { return t.deliver(ctx, stream, batch, marks, counts) }
 	if len(batch) < maxBytes/4 {
 		r.Wait = func(ctx context.Context) {
+			if t.Host.Env().Sender.Demand.Has(t.topic) {
+				return
+			}
 			t.Waiters.Linger(ctx, t.Host.Env().Clock, t.Counters.pace.linger(began, clock.System().Now(), t.Counters.Delivered.Load()))
 		}
 	}
