@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/send"
 )
 
 const (
@@ -269,8 +270,21 @@ func (l *extLeader) Append(ctx context.Context, encoded, span []byte) error {
 		return err
 	}
 
+	if queues, ok := l.queueServer().(ext.Expecter); ok && len(encoded) <= send.SmallRequest {
+		done := queues.Expect(int(b.Count()))
+		defer func() { done(err == nil) }()
+	}
+
 	_, err = l.replica.append(ctx, b.WithClause(clause, span).Bytes())
 	return l.m.reopen(l.replica, err)
+}
+
+// queueServer returns the server of the partition's queues in this term, or nil.
+func (l *extLeader) queueServer() ext.Server {
+	if queues, ok := l.m.ext.running.Load(serverKey{l.replica, l.term, ext.Queues}); ok {
+		return queues.(*extLeader).server
+	}
+	return nil
 }
 
 // withFanout adds ext.Fanout to the features of a partition of an attached topic. Its

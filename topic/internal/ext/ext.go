@@ -126,6 +126,12 @@ type Server interface {
 	Handle(ctx context.Context, request []byte) ([]byte, error)
 }
 
+// An Expecter is the Server of Queues, which prepares for records that are not committed yet.
+type Expecter interface {
+	// Expect is called before an Appender proposes a small batch, and done with the result. Neither may block.
+	Expect(records int) (done func(appended bool))
+}
+
 // A Leader is one term of leadership of a partition. The entries of all earlier
 // terms have been applied. Its methods are safe for concurrent use.
 type Leader interface {
