@@ -37,6 +37,11 @@ func (c *chunk) record(o storage.Offset) []byte {
 	return c.data[c.bounds[o-c.base]:c.bounds[o-c.base+1]]
 }
 
+func (c *chunk) isRedriven(o storage.Offset) bool {
+	_, ok := c.only[o]
+	return ok
+}
+
 func (c *chunk) size() int {
 	if c == nil {
 		return 0

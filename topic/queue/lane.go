@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -17,12 +18,17 @@ import (
 // stallTime is the age of a request after which new calls no longer wait behind it.
 const stallTime = 250 * time.Millisecond
 
+// gatherTime is the longest that a request waits for the calls of idle workers.
+const gatherTime = 20 * time.Millisecond
+
 var errStalled = errors.New("the partition is slow to answer")
 
 // A call acknowledges records of one partition, leases others, or both.
 type call struct {
 	acks  []queuestate.Item // at most queuestate.MaxUnsettled
 	limit int               // of records to lease; at most queuestate.MaxUnsettled
+	// patient marks the acknowledgement of a worker that has nothing else to do. It may wait for the next lease.
+	patient bool
 
 	done      chan struct{} // closed once reply is set
 	abandoned bool
@@ -39,23 +45,27 @@ type reply struct {
 // A lane has one request to a partition in flight. The calls that arrive
 // meanwhile share the next. It holds at most one call per blocked caller.
 type lane struct {
-	waiting []*call
-	sent    time.Time      // monotonic; of the latest request
-	asleep  sync.WaitGroup // callers that have a reply and have not run since
+	waiting  []*call
+	gathered chan struct{}  // while the next request waits for calls; closed to end that
+	sent     time.Time      // monotonic; of the latest request
+	asleep   sync.WaitGroup // callers that have a reply and have not run since
 }
 
 // lanes holds the busy lanes of a queue.
 type lanes struct {
 	mu          sync.Mutex // also guards the lanes and their calls
 	byPartition map[uint32]*lane
+
+	abandoned atomic.Int64  // calls whose callers have left, and whose leases may have yet to be released
+	released  notify.Signal // abandoned has fallen
 }
 
-// exchange makes one attempt to acknowledge acks and lease up to limit records.
+// exchange makes one attempt at c.
 // The request outlives ctx, so that what it leases for a caller that has left is
 // released at once. Unless patience is 0, the caller also leaves if the request has
 // taken that long and another can be served.
-func (q *Queue) exchange(ctx context.Context, p uint32, acks []queuestate.Item, limit int, patience time.Duration) reply {
-	c := &call{acks: acks, limit: limit, done: make(chan struct{})}
+func (q *Queue) exchange(ctx context.Context, p uint32, c *call, patience time.Duration) reply {
+	c.done = make(chan struct{})
 	l := q.enqueue(p, c)
 	if l == nil {
 		return reply{err: raftlog.Retry(ext.Ended(q.service.env.Life))}
@@ -113,7 +123,41 @@ func (q *Queue) enqueue(p uint32, c *call) *lane {
 		q.lanes.byPartition[p] = l
 	}
 	l.waiting = append(l.waiting, c)
+	if l.gathered != nil && !q.expectsCallLocked(p, l) {
+		close(l.gathered)
+		l.gathered = nil
+	}
 	return l
+}
+
+// expectsCallLocked reports whether the lane's next request should wait for another call.
+func (q *Queue) expectsCallLocked(p uint32, l *lane) bool {
+	urgent := slices.ContainsFunc(l.waiting, func(c *call) bool { return !c.patient })
+	return len(l.waiting) > 0 && q.poller.expectsCall(p, !urgent)
+}
+
+// gather waits for the calls of idle workers. They wake one after another, and the first would otherwise get
+// a quorum write to itself. Likewise, a lease would wait behind a write that holds only an acknowledgement.
+func (q *Queue) gather(p uint32, l *lane) {
+	busy := q.poller.busy.Wait()
+	var gathered chan struct{}
+	q.lanes.mu.Lock()
+	if q.expectsCallLocked(p, l) {
+		gathered = make(chan struct{})
+	}
+	l.gathered = gathered
+	q.lanes.mu.Unlock()
+	if gathered == nil {
+		return
+	}
+
+	timer := q.service.env.Clock.NewTimer(gatherTime)
+	defer timer.Stop()
+	select {
+	case <-gathered:
+	case <-busy: // also when the workers stop or the node closes
+	case <-timer.C():
+	}
 }
 
 // abandon withdraws c and returns its error, or nil if c already has a reply.
@@ -128,18 +172,39 @@ func (q *Queue) abandon(l *lane, c *call, cause error) error {
 		return raftlog.Retry(cause)
 	}
 	c.abandoned = true
+	q.lanes.abandoned.Add(1)
 	return raftlog.Unknown(cause)
+}
+
+// awaitAbandoned waits, for at most patience, until the leases of abandoned calls are released.
+func (q *Queue) awaitAbandoned() {
+	env := &q.service.env
+	ctx, cancel := clock.WithTimeout(env.Life, env.Clock, patience)
+	defer cancel()
+
+	clock.Loop(ctx, env.Clock, nil, func() clock.Wake {
+		released := q.lanes.released.Wait()
+		if q.lanes.abandoned.Load() == 0 {
+			cancel()
+		}
+		return clock.Wake{On: released}
+	})
 }
 
 // drive sends a lane's calls until none is waiting.
 func (q *Queue) drive(p uint32, l *lane) {
 	for {
+		q.gather(p, l)
 		calls, acks, limit := q.dequeue(p, l)
 		if len(calls) == 0 {
 			return
 		}
-		if spare := q.answer(l, calls, q.send(p, acks, limit)); len(spare) > 0 {
-			q.service.host.Go(func() { _ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) }) // otherwise the leases expire
+		if spare, abandoned := q.answer(l, calls, q.send(p, acks, limit)); abandoned > 0 {
+			q.service.host.Go(func() {
+				_ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) // otherwise the leases expire
+				q.lanes.abandoned.Add(-abandoned)
+				q.lanes.released.Broadcast()
+			})
 		}
 		// Workers with short tasks call again as soon as they run. Without this wait
 		// the first of them would get a request, and a quorum write, to itself.
@@ -177,6 +242,7 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	request := newRequest(format, q.partition(p), limit, op)
 	request.Once = true
 	var available int
+	began := clock.System().Now()
 	response, err := q.service.host.Call(q.service.env.Life, request)
 	r.err = err
 	if err == nil {
@@ -184,13 +250,19 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	}
 	r.more = available > 0
 	if limit > 0 {
-		q.poller.update(p, report{committed: r.err == nil, available: available, err: r.err})
+		q.poller.update(p, report{
+			committed: r.err == nil,
+			leased:    len(r.messages) > 0,
+			took:      clock.System().Now().Sub(began),
+			available: available,
+			err:       r.err,
+		})
 	}
 	return r
 }
 
-// answer divides r among calls, in order, and returns the messages that are left.
-func (q *Queue) answer(l *lane, calls []*call, r reply) []Message {
+// answer divides r among calls, in order, and returns the messages that are left by abandoned calls.
+func (q *Queue) answer(l *lane, calls []*call, r reply) (spare []Message, abandoned int64) {
 	q.lanes.mu.Lock()
 	defer q.lanes.mu.Unlock()
 	for _, c := range calls {
@@ -199,12 +271,14 @@ func (q *Queue) answer(l *lane, calls []*call, r reply) []Message {
 		if r.err == nil {
 			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
 		}
-		if !c.abandoned {
+		if c.abandoned {
+			abandoned++
+		} else {
 			n := min(c.limit, len(r.messages))
 			c.messages, r.messages = r.messages[:n:n], r.messages[n:]
 			l.asleep.Add(1)
 			close(c.done)
 		}
 	}
-	return r.messages
+	return r.messages, abandoned
 }

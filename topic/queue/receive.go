@@ -6,20 +6,24 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A node leases from one partition until it has asked for turnRecords or turnTime
-// has passed, so that its workers share requests. Then the next partition has a turn.
+// has passed, so that its workers share requests. Then the next partition has a turn. Each change costs
+// the workers a quorum write, so up to turnCredit of the time that they wait for requests does not count.
 const (
 	turnRecords = 512
 	turnTime    = 50 * time.Millisecond
+	turnCredit  = 200 * time.Millisecond
 )
 
 // anyPartition lets pick choose freely.
@@ -31,12 +35,15 @@ type poller struct {
 	// wake holds a token for one waiting Receive, which passes it on if there is more
 	// to do. A record therefore does not wake every idle worker.
 	wake chan struct{}
+	idle atomic.Int64  // callers that wait for wake
+	busy notify.Signal // idle has fallen to 0
 
 	mu      sync.Mutex
-	sources []source  // by partition
-	next    int       // the partition after the one that has the turn
-	left    int       // records in this turn
-	ends    time.Time // of this turn; monotonic
+	sources []source      // by partition
+	next    int           // the partition after the one that has the turn
+	left    int           // records in this turn
+	ends    time.Time     // of this turn; monotonic
+	credit  time.Duration // by which ends may still move
 }
 
 type source struct {
@@ -45,6 +52,9 @@ type source struct {
 	err       error         // of the last request
 	pause     time.Duration // before the next watch
 	doubted   bool          // it must commit something before a worker is sent there
+
+	leasing chan struct{} // closed by the next report, if pick has sent a worker there
+	leased  [2]time.Time  // monotonic; of the last two responses with records, the older first
 }
 
 func (s source) usable() bool { return s.available > 0 && !s.doubted }
@@ -53,6 +63,8 @@ func (s source) usable() bool { return s.available > 0 && !s.doubted }
 type report struct {
 	watch     bool
 	committed bool
+	leased    bool
+	took      time.Duration
 	available int
 	err       error
 }
@@ -89,7 +101,7 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 	for p, found := range q.survey(ctx) {
 		r := reply{more: found.available > 0, err: found.err}
 		for r.more && len(r.messages) == 0 { // the first records may be canceled, or another queue's
-			r = q.exchange(ctx, uint32(p), nil, limit, patience)
+			r = q.exchange(ctx, uint32(p), &call{limit: limit}, patience)
 		}
 		switch {
 		case len(r.messages) > 0 || refused(r.err):
@@ -129,7 +141,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 			return nil, q.poller.explain(err)
 		}
 		if p, ok := q.pick(limit, anyPartition); ok {
-			r := q.exchange(ctx, p, nil, limit, wait)
+			r := q.exchange(ctx, p, &call{limit: limit}, wait)
 			if len(r.messages) > 0 || refused(r.err) {
 				return r.messages, r.err
 			}
@@ -143,13 +155,31 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 				continue
 			}
 		}
-		select {
-		case <-timeout:
+		if !q.awaitWake(ctx, timeout) {
 			return nil, nil
-		case <-q.poller.wake:
-		case <-ctx.Done():
-		case <-q.service.env.Life.Done():
 		}
+	}
+}
+
+// awaitWake waits as an idle worker. It returns false once timeout has a value.
+func (q *Queue) awaitWake(ctx context.Context, timeout <-chan time.Time) bool {
+	q.addIdle(1)
+	defer q.addIdle(-1)
+
+	select {
+	case <-timeout:
+		return false
+	case <-q.poller.wake:
+	case <-ctx.Done():
+	case <-q.service.env.Life.Done():
+	}
+	return true
+}
+
+func (q *Queue) addIdle(n int) {
+	q.service.env.Sender.Demand.Add(q.topic, n)
+	if q.poller.idle.Add(int64(n)) == 0 {
+		q.poller.busy.Broadcast()
 	}
 }
 
@@ -172,9 +202,13 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 		pl.next = p + 1
 		pl.left = turnRecords
 		pl.ends = now.Add(turnTime)
+		pl.credit = turnCredit
 	}
 	pl.left -= limit
 	pl.sources[p].available -= limit
+	if pl.sources[p].leasing == nil {
+		pl.sources[p].leasing = make(chan struct{})
+	}
 	if pl.sources[p].usable() || slices.ContainsFunc(pl.sources, source.usable) {
 		nudge(pl.wake)
 	}
@@ -202,27 +236,35 @@ func (q *Queue) scan() int {
 		case s.usable() && first < 0:
 			first = p
 		case !s.usable() && !s.watched:
-			pause := s.pause
-			probe := s.doubted
-			s.watched = q.service.host.Go(func() { q.watch(uint32(p), pause, probe) })
+			known := *s
+			s.watched = q.service.host.Go(func() { q.watch(uint32(p), known) })
 		}
 	}
 	return first
 }
 
-// watch makes one long poll of a partition. If probe is set and it has records, watch
+// watch makes one long poll of a partition. If it is doubted and has records, watch
 // then has it commit an empty acknowledgement.
-func (q *Queue) watch(p uint32, pause time.Duration, probe bool) {
+func (q *Queue) watch(p uint32, known source) {
 	env := &q.service.env
-	if pause > 0 {
-		_ = clock.Sleep(env.Life, env.Clock, pause, nil) // the call reports a closed node
+	if known.pause > 0 {
+		_ = clock.Sleep(env.Life, env.Clock, known.pause, nil) // the call reports a closed node
 	}
-	request := newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: kindWatch, Queue: q.id})
+	if known.leasing != nil {
+		// Until the lease is committed, each watch would report its records again and wake more workers.
+		_ = clock.Sleep(env.Life, env.Clock, turnTime, known.leasing)
+	}
+
+	origin := 0
+	if q.service.leads(q.partition(p)) {
+		origin = localWatch
+	}
+	request := newRequest(q.service.format(), q.partition(p), origin, queuestate.Op{Kind: kindWatch, Queue: q.id})
 	request.Once = true
 	request.Timeout = pollTime + min(env.CallTimeout, pollTime)
 	response, err := q.service.host.Call(env.Life, request)
 	r := report{watch: true, available: int(newDecoder(response).UvarintMax(queuestate.MaxUnsettled)), err: err}
-	if probe && r.available > 0 {
+	if known.doubted && r.available > 0 {
 		request = newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
 		request.Once = true
 		_, r.err = q.service.host.Call(env.Life, request)
@@ -235,7 +277,22 @@ func (pl *poller) update(p uint32, r report) {
 	defer nudge(pl.wake)
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
+
+	if int(p) == pl.next-1 {
+		credit := min(r.took, pl.credit)
+		pl.credit -= credit
+		pl.ends = pl.ends.Add(credit)
+	}
+
 	s := &pl.sources[p]
+	if s.leasing != nil {
+		close(s.leasing)
+		s.leasing = nil
+	}
+	if r.leased {
+		s.leased = [2]time.Time{s.leased[1], clock.System().Now()}
+	}
+
 	s.available = r.available
 	s.watched = s.watched && !r.watch
 	s.doubted = (s.doubted && !r.committed) || (!r.watch && unknown(r.err))
@@ -251,6 +308,19 @@ func (pl *poller) update(p uint32, r report) {
 		s.err = nil
 		s.pause = 0
 	}
+}
+
+// expectsCall reports whether an idle worker is about to lease from a partition. If patient is set, it is
+// enough that records have been arriving there in quick succession.
+func (pl *poller) expectsCall(p uint32, patient bool) bool {
+	pl.mu.Lock()
+	defer pl.mu.Unlock()
+	if pl.idle.Load() == 0 || int(p) >= len(pl.sources) {
+		return false
+	}
+
+	s := &pl.sources[p]
+	return s.usable() || (patient && clock.System().Now().Sub(s.leased[0]) < 2*gatherTime)
 }
 
 // doubt is called when a request has stalled. Partitions tend to fail together, so

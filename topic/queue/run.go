@@ -38,7 +38,8 @@ const (
 
 // Run is one worker: it calls handle for one message at a time. Call it from several
 // goroutines or nodes for more workers. Workers on one node share their quorum writes.
-// No message is leased ahead of its worker.
+// No message is leased ahead of its worker. While messages arrive in quick succession and other
+// workers on the node are idle, an acknowledgement waits up to 20 ms to share the next lease's write.
 //
 // If handle returns nil, the message is acknowledged. If it returns an error or
 // panics, that is logged and the message is retried after Config.RetryDelay; see
@@ -63,16 +64,29 @@ func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) e
 	if handle == nil {
 		return invalid.Field("handle", "<nil>", "a function")
 	}
-	w := &worker{Queue: q, handle: q.traced(handle)}
+	return q.run(ctx, handle, nil)
+}
+
+// run is Run. It also returns, with nil, if prefetch has too many workers.
+func (q *Queue) run(ctx context.Context, handle func(context.Context, Message) error, prefetch *prefetcher) error {
+	w := &worker{Queue: q, handle: q.traced(handle), prefetch: prefetch}
 	defer w.settling.Wait()
+
 	var next []Message // leased along with the last acknowledgement
 	for w.fatal == nil {
-		if len(next) == 0 {
+		for len(next) == 0 {
+			recheck, ok := prefetch.keep()
+			if !ok {
+				return nil
+			}
+
 			var err error
-			if next, err = q.Receive(ctx, 1); err != nil {
+			if next, err = q.receive(ctx, 1, recheck); err != nil {
+				q.annotate(&err, "receive from")
 				return err
 			}
 		}
+
 		m := next[0]
 		m.timing = cmp.Or(m.timing, timingOf(q.settings))
 		next = w.finish(ctx, m, w.process(ctx, m))
@@ -147,6 +161,7 @@ func (v *verdict) Shortened() error {
 type worker struct {
 	*Queue
 	handle   func(context.Context, Message) error
+	prefetch *prefetcher    // nil without WorkConfig.Prefetch
 	settling sync.WaitGroup // results that wait for a slow partition
 	fatal    error
 }
@@ -173,6 +188,16 @@ func (w *worker) process(ctx context.Context, m Message) error {
 			}
 		})
 	}).Stop()
+
+	// The lease is extended during this wait, and the handler's Timeout begins after it.
+	if w.prefetch != nil {
+		arrived := clock.System().Now()
+		if !w.prefetch.acquire(ctx) {
+			return errHandlersBusy
+		}
+		defer w.prefetch.release(arrived)
+	}
+
 	if m.timing.timeout > 0 {
 		return w.callWithTimeout(ctx, m)
 	}
@@ -292,6 +317,11 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 	if failure == nil {
 		return op
 	}
+	if failure == errHandlersBusy { // errors.Is would run the host's code
+		op.Kind = queuestate.Release
+		return op
+	}
+
 	var v *verdict
 	w.service.handler.Run(func() { // the error's methods are the host's code too
 		op.Cause = deadletter.Cause(failure)
@@ -336,24 +366,26 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 func (w *worker) finish(ctx context.Context, m Message, failure error) (next []Message) {
 	env := &w.service.env
 	op := w.decide(m, failure, ctx.Err() != nil)
-	limit := 0
+	var ack call
 	if failure == nil && ctx.Err() == nil {
 		if _, ok := w.pick(1, int(m.Partition)); ok {
-			limit = 1
+			ack.limit = 1
+		} else {
+			ack.patient = true
 		}
 	}
 	const unsettled = "could not settle a queue message; it may be delivered again"
 	ctx = context.WithoutCancel(ctx)
 	first, cancel := clock.WithTimeout(ctx, env.Clock, patience)
 	defer cancel()
-	_, next, err := w.settleIn(first, m.Partition, op, limit)
+	_, next, err := w.settleIn(first, m.Partition, op, ack)
 	switch {
 	case err != nil && first.Err() != nil: // the other partitions need this worker
 		w.poller.doubt()
 		w.settling.Go(func() {
 			ctx, cancel := clock.WithTimeout(ctx, env.Clock, env.CallTimeout)
 			defer cancel()
-			if _, _, err := w.settleIn(ctx, m.Partition, op, 0); err != nil {
+			if _, _, err := w.settleIn(ctx, m.Partition, op, call{}); err != nil {
 				w.warn(unsettled, m, err)
 			}
 		})

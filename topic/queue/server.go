@@ -29,6 +29,7 @@ type server struct {
 	leader   ext.Leader
 	requests chan *request
 	watchers watchers
+	incoming incoming
 	counts   letterCounts // of partition 0
 	outcomes outcomes
 
@@ -82,7 +83,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 
 	switch op.Kind {
 	case kindWatch:
-		return s.watch(ctx, op.Queue)
+		return s.watch(ctx, op.Queue, limit == localWatch)
 	case kindStatus:
 		if limit != staleStatus {
 			if err := s.leader.Barrier(ctx); err != nil {
@@ -137,7 +138,7 @@ func (s *server) viewQueue(id queuestate.Token, f func(q *queuestate.Queue, star
 }
 
 func (s *server) available(id queuestate.Token) (n int, err error) {
-	err = s.viewQueue(id, func(q *queuestate.Queue, _, end storage.Offset) { n = q.Available(end) })
+	err = s.viewQueue(id, func(q *queuestate.Queue, _, end storage.Offset) { n = q.Available(s.incoming.leasableEnd(q, end)) })
 	return n, err
 }
 

@@ -41,6 +41,9 @@ type request struct {
 	records [][]byte          // by chosen item
 	timing  timing            // of the queue, if records were chosen
 	done    chan queuestate.OpResult
+
+	incoming int   // how many items at the end of chosen were not committed yet, and so not read
+	channel  uint8 // of the queue
 }
 
 // leases reports whether r asks for records.
@@ -80,7 +83,7 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 		var available int // only a hint
 		_ = s.viewQueue(r.op.Queue, func(q *queuestate.Queue, _, end storage.Offset) {
 			// If the settings have just changed, either visibility may have applied.
-			available = q.Available(end)
+			available = q.Available(s.incoming.leasableEnd(q, end))
 			r.timing.visibility = min(r.timing.visibility, q.Visibility)
 		})
 		return r.timing.append(appendMessages(result.Verdicts, available, r.chosen, r.records, result), r.format), nil
@@ -250,13 +253,15 @@ func (c *committer) choose(r *request) error {
 	var (
 		candidates []queuestate.Candidate
 		def        queuestate.Definition
+		committed  storage.Offset
 	)
 	err := c.viewQueue(r.op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
 		def = q.Definition
+		committed = end
 		if c.schedules[q.ID] == nil {
 			c.schedules[q.ID] = new(queuestate.Schedule)
 		}
-		candidates = c.schedules[q.ID].Peek(q, start, end, r.limit)
+		candidates = c.schedules[q.ID].Peek(q, start, c.incoming.leasableEnd(q, end), r.limit)
 	})
 	if len(candidates) == 0 {
 		return err
@@ -279,7 +284,9 @@ func (c *committer) choose(r *request) error {
 
 		item := queuestate.Item{Offset: next.Offset}
 		record := []byte(next.Body)
-		if next.Body == "" {
+		if !next.Retry && next.Offset >= committed {
+			r.incoming++
+		} else if next.Body == "" {
 			if (*held).record(next.Offset) == nil {
 				if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
 					break
@@ -308,6 +315,7 @@ func (c *committer) choose(r *request) error {
 	c.schedules[def.ID].Take(candidates[:len(choices)])
 	slices.SortFunc(choices, func(a, b choice) int { return cmp.Compare(a.item.Offset, b.item.Offset) })
 
+	r.channel = def.Channel
 	r.timing = timingOf(def.Settings)
 	r.chosen = make([]queuestate.Item, len(choices))
 	r.records = make([][]byte, len(choices))
@@ -371,6 +379,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			ops[0].Verdicts = own.Verdicts // both fail or neither does
 			own = ops[0]
 			ops = ops[1:]
+			c.readIncoming(ctx, r, own)
 		}
 		r.done <- own
 	}

@@ -38,6 +38,7 @@ type Service struct {
 	topics  *topic.Manager
 	host    ext.Host
 	env     ext.Env
+	leads   func(ext.Partition) bool
 	handler *hostcall.Site
 	cache   cache
 	loads   loads
@@ -69,6 +70,10 @@ func NewService(topics *topic.Manager, cacheBytes int) *Service {
 		host:   host,
 		env:    host.Env(),
 		cache:  cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}},
+	}
+	s.leads = func(p ext.Partition) bool {
+		_, ok := host.Leads(p)
+		return ok
 	}
 	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
 	host.Serve(ext.Queues, s.newServer)
@@ -225,6 +230,16 @@ func (s *Service) handle(t metastore.Topic, def queuestate.Definition) *Queue {
 		}
 	}
 	return s.shared[key]
+}
+
+// idleWorkers returns how many callers on this node wait for a queue's records.
+func (s *Service) idleWorkers(key identity) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if q := s.shared[key]; q != nil {
+		return int(q.poller.idle.Load())
+	}
+	return 0
 }
 
 // resolve returns the position of start in each partition.

@@ -116,7 +116,7 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 				Queue: q.id,
 				Wait:  millis(wait),
 				Items: chunk,
-			}, 0)
+			}, call{})
 			if err == nil || unknown(err) {
 				changed.Add(1)
 			}
@@ -139,11 +139,12 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 }
 
 // settleIn sends op to one partition and returns the number of stale receipts. The
-// first attempt of an Ack also leases up to limit records.
-func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, limit int) (stale int64, leased []Message, err error) {
+// first attempt of an Ack is first, with the items of op.
+func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first call) (stale int64, leased []Message, err error) {
 	var r reply
 	if op.Kind == queuestate.Ack {
-		r = q.exchange(ctx, p, op.Items, limit, 0)
+		first.acks = op.Items
+		r = q.exchange(ctx, p, &first, 0)
 	}
 	if op.Kind != queuestate.Ack || (r.err != nil && !unknown(r.err) && !refused(r.err)) {
 		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.service.format(), q.partition(p), 0, op))

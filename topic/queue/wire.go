@@ -55,6 +55,10 @@ const staleStatus = 1
 // fields. Releases up to 0.4.0 ignore it.
 const backlogStatus = 2
 
+// localWatch, as the max messages of kindWatch, says that it comes from the leader's own node. Releases up
+// to 0.5.0 ignore it.
+const localWatch = 1
+
 func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {
 	f = max(f, op.Kind.Format())
 	return ext.Request{

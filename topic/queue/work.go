@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
+	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // WorkConfig configures [Queue.Work]. The zero value is valid.
@@ -22,6 +23,14 @@ type WorkConfig struct {
 	// SkipRedriven acknowledges, without calling the handler, the copies that a child topic gets when dead
 	// letters of its parent are redriven. The queue's own redriven letters are still handled.
 	SkipRedriven bool
+	// Prefetch is how many messages may be leased in addition to Workers, from 0, the default, to 4,096.
+	// Handlers then wait neither for leases nor for acknowledgements, which speeds up jobs that take
+	// less than 25 ms. Only such jobs make the number grow towards this limit.
+	//
+	// A message that finds no free handler within 100 ms, or when Work stops, returns to the queue without
+	// using an attempt. Until then it can start even after Pause or Cancel. If the node crashes, each
+	// leased message uses an attempt, although no handler may have seen it.
+	Prefetch int
 }
 
 const defaultDrain = 10 * time.Second
@@ -30,6 +39,9 @@ const defaultDrain = 10 * time.Second
 func (c WorkConfig) Validate() error {
 	if c.Workers < 0 || c.Workers > 100_000 {
 		return invalid.Field("WorkConfig.Workers", c.Workers, "1 to 100000")
+	}
+	if c.Prefetch < 0 || c.Prefetch > queuestate.MaxUnsettled {
+		return invalid.Field("WorkConfig.Prefetch", c.Prefetch, "0 to 4096")
 	}
 	return checkWait("WorkConfig.Drain", cmp.Or(c.Drain, defaultDrain), time.Millisecond)
 }
@@ -53,23 +65,35 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 	}
 
 	all, stop := errgroup.WithContext(ctx)
-	for range workers {
+	var prefetch *prefetcher
+	start := func() {
+		if stop.Err() != nil {
+			return // it could lease a message before it notices
+		}
 		all.Go(func() error {
 			return drain.Run(stop, q.service.env.Clock, grace, func(ctx context.Context, gate *drain.Gate) error {
-				err := q.Run(ctx, func(ctx context.Context, m Message) error {
+				err := q.run(ctx, func(ctx context.Context, m Message) error {
 					if cfg.SkipRedriven && deadletter.IsRedriven(&m.Record) {
 						return nil
 					}
 					return gate.Call(ctx, func() error {
 						return q.service.handler.DoApart(func() error { return handle(ctx, m) })
 					})
-				})
+				}, prefetch)
 				if ctx.Err() != nil {
 					return nil
 				}
 				return err
 			})
 		})
+	}
+	if cfg.Prefetch > 0 {
+		prefetch = newPrefetcher(q.service.env.Clock, workers, cfg.Prefetch, start)
+		defer q.awaitAbandoned() // closing the node now could cost many messages an attempt
+	}
+
+	for range workers {
+		start()
 	}
 	return all.Wait()
 }
