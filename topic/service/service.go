@@ -302,7 +302,13 @@ func (s *Service) supervise(w worker) {
 // under the supervision of Go. It opens the queue anew at each restart, so it follows a topic that
 // is restored from a backup.
 func (s *Service) Work(topic, name string, workers int, handle func(context.Context, stele.QueueMessage) error) {
-	cfg := queue.WorkConfig{Workers: workers, Drain: s.drain}
+	s.WorkWith(topic, name, queue.WorkConfig{Workers: workers}, handle)
+}
+
+// WorkWith is Work with all the settings of [queue.WorkConfig], such as Prefetch. cfg.Drain defaults
+// to the service's, and is limited to it.
+func (s *Service) WorkWith(topic, name string, cfg queue.WorkConfig, handle func(context.Context, stele.QueueMessage) error) {
+	cfg.Drain = min(cmp.Or(cfg.Drain, s.drain), s.drain)
 	w := worker{
 		subject: problem.Subject{Worker: "queue " + topic + "/" + name, Topic: topic, Queue: name},
 		invalid: cmp.Or(checkNames("topic", topic), checkNames("name", name), cfg.Validate(), checkFunc("handle", handle != nil)),
