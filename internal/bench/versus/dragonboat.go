@@ -24,6 +24,7 @@ type dragonboatSubject struct {
 	smallStore bool // use the small-memory log store instead of the default
 	sharded    bool // use the default 16 logs instead of one, whose syncs all groups share
 
+	network
 	routes
 	hosts    []*dragonboat.NodeHost
 	sessions [][]*client.Session // by partition and node
@@ -72,19 +73,29 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 		return fmt.Errorf("unsynced writes: %w", errors.ErrUnsupported)
 	}
 
+	if s.inMemory && s.delay > 0 {
+		return fmt.Errorf("delay without TCP: %w", errors.ErrUnsupported)
+	}
+
 	s.routes = newRoutes(nodes, partitions)
 	addrs, err := addresses(dir, nodes)
 	if err != nil {
 		return err
 	}
 
+	public, err := s.expose(addrs)
+	if err != nil {
+		return err
+	}
+
 	members := map[uint64]dragonboat.Target{}
-	for i, addr := range addrs {
+	for i, addr := range public {
 		members[uint64(i+1)] = addr
 		host, err := dragonboat.NewNodeHost(config.NodeHostConfig{
 			NodeHostDir:    filepath.Join(dir, nodeName(i)),
 			RTTMillisecond: 100,
 			RaftAddress:    addr,
+			ListenAddress:  addrs[i],
 			Expert:         s.expertConfig(),
 		})
 		if err != nil {
@@ -183,6 +194,7 @@ func (s *dragonboatSubject) CloseLeader(ctx context.Context, p int) (string, err
 }
 
 func (s *dragonboatSubject) Close() error {
+	defer s.closeRelays()
 	var hosts sync.WaitGroup
 	for i, host := range s.hosts {
 		if !s.stopped[i].Load() {

@@ -79,6 +79,7 @@ func (o *options) flags() *flag.FlagSet {
 	f.IntVar(&c.Arrivals, "arrivals", c.Arrivals,
 		"in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
 	f.IntVar(&c.Keys, "keys", c.Keys, "in put and cas modes, the `number` of keys of all writers together; by default each has 64")
+	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in transact-work mode, the `jobs` that each of Stele's nodes may lease ahead")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
@@ -179,7 +180,7 @@ func validate(c result.Cell) error {
 		atLeast("value-size", c.ValueSize, 1), atLeast("partitions", c.Partitions, 1), atLeast("inflight", c.Inflight, 1),
 		atLeast("nodes", c.Nodes, 1), atLeast("batch", c.Batch, 1), atLeast("rate", c.Rate, 1),
 		atLeast("peer-batch", c.PeerBatch, 0), atLeast("disk-limit", c.DiskLimit, 0),
-		atLeast("arrivals", c.Arrivals, 0), atLeast("delay", c.Delay, 0), atLeast("keys", c.Keys, 0),
+		atLeast("arrivals", c.Arrivals, 0), atLeast("delay", c.Delay, 0), atLeast("keys", c.Keys, 0), atLeast("prefetch", c.Prefetch, 0),
 		atLeast("warmup", c.Warmup, 0), atLeast("duration", c.Duration, time.Millisecond))
 }
 

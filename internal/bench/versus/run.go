@@ -74,6 +74,7 @@ func (r *run) start(ctx context.Context) error {
 	r.subject = subjects[r.Subject]()
 	if s, ok := r.subject.(*steleSubject); ok {
 		s.codec = codecs[r.Codec]
+		s.prefetch = r.Prefetch
 	}
 	r.Note = r.subject.Note(r.Durable)
 	if r.Delay > 0 {

@@ -19,7 +19,8 @@ var codecs = map[string]stele.Codec{"auto": stele.CodecAuto, "s2": stele.CodecS2
 
 // steleSubject is a Stele cluster with default settings and one topic.
 type steleSubject struct {
-	codec stele.Codec
+	codec    stele.Codec
+	prefetch int
 
 	network
 	routes

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/bench/versus/result"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 )
 
@@ -118,9 +119,10 @@ func (s *steleSubject) OpenPair(ctx context.Context, partitions int, handlers *p
 		if _, err := s.nodes[0].CreateQueue(ctx, "jobs", "versus", stele.QueueConfig{}); err != nil {
 			return pair{}, err
 		}
-		note += fmt.Sprintf("; each node has %d queue workers and a member of the group", pairWorkers)
+		note += fmt.Sprintf("; each node has %d queue workers, a Prefetch of %d and a member of the group", pairWorkers, s.prefetch)
+		work := queue.WorkConfig{Workers: pairWorkers, Prefetch: s.prefetch}
 		setup = func(_ context.Context, s *service.Service) error {
-			s.Work("jobs", "versus", pairWorkers, func(_ context.Context, m stele.QueueMessage) error {
+			s.WorkWith("jobs", "versus", work, func(_ context.Context, m stele.QueueMessage) error {
 				handlers.job(m.Value)
 				return nil
 			})

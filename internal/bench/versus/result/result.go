@@ -32,6 +32,7 @@ type Cell struct {
 	Arrivals int           `json:"arrivals,omitempty"` // independent calls per second, instead of Inflight callers
 	Delay    time.Duration `json:"delay_ns,omitempty"` // one way, between nodes
 	Keys     int           `json:"keys,omitempty"`     // of all writers together; zero for 64 each
+	Prefetch int           `json:"prefetch,omitempty"` // jobs that each of Stele's nodes may lease ahead of its workers
 }
 
 // HasSubject reports whether the cell's mode measures a subject, and not the machine.
