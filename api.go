@@ -250,6 +250,8 @@ func WithGrace(grace time.Duration) DeleteOption { return topic.WithGrace(grace)
 // After the grace period, the error is ErrTopicNotFound or ErrTopicDeleted. If ctx ends or a
 // partition has no quorum, the outcome is Unknown: an undeletion that has begun completes when
 // the quorum returns, even after the grace period. The call is idempotent.
+//
+// A race with the end of the grace period is decided once for the whole cluster.
 func (n *Node) UndeleteTopic(ctx context.Context, name string) (Topic, error) {
 	p, err := n.serving(ctx, "Node.UndeleteTopic")
 	if err != nil {
@@ -290,6 +292,8 @@ func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topi
 //
 // Errors include ErrTopicNotFound, *InvalidError and *ClusterVersionError. If ctx ends, the
 // outcome is Unknown. The call is idempotent.
+//
+// The new window also applies to the IDs that a partition still holds at its next ProduceOnce.
 func (n *Node) SetDeduplicationWindow(ctx context.Context, name string, window time.Duration) (Topic, error) {
 	return request(ctx, n, "Node.SetDeduplicationWindow", func(p *parts) (Topic, error) {
 		t, err := p.meta.FindTopic(ctx, name)

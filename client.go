@@ -173,6 +173,15 @@ func (e *ClusterReplacedError) Unwrap() error { return ErrRefused }
 // Errors include *ConfigError, *TLSError, ErrNotReady with the reason for each address, and
 // *ClusterVersionError below cluster version 5. If every address rejects the client's
 // credentials or cluster name, Connect fails at once with the outcome Refused.
+//
+// If an address has not responded after 100 ms, Connect tries the next one too. It takes about a
+// second if the client must relay. An idle client requests metadata changes every two seconds, and
+// causes no disk write. On a client, Status lists no partitions, Decommissions is empty, WaitInSync
+// acts as WaitReady, and GroupMember.Node is a random ID.
+//
+// A killed client leaves about 250 bytes in each partition that one of its producers wrote to. A
+// partition keeps at most 10,000 producers, and its next write drops those that have been idle for 24
+// hours.
 func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	if err := checkContext(ctx, "Connect"); err != nil {
 		return nil, err

@@ -45,6 +45,14 @@ func (n *Node) DeleteRecords(ctx context.Context, tp TopicPartition, before Offs
 // has begun continues.
 //
 // It fails with *InvalidError unless the topic has TopicConfig.Compact.
+//
+// It waits for the result on one replica, so others may show it a little later. If records are held,
+// it waits a few seconds and then returns ErrRecordsHeld with the holder's name.
+//
+// A new leader resumes an interrupted pass, and a replica that was down for a whole pass gets a new
+// copy of the log. A pass's key map takes at most an eighth of Config.MemoryBytes. Over 16 million new
+// records may take several passes. Passes that start because of age are at least a second apart for
+// each MiB of log. PartitionStatus.RetentionWaits shows why a pass fails.
 func (n *Node) CompactTopic(ctx context.Context, name string) error {
 	return n.perform(ctx, "Node.CompactTopic", func(p *parts) error { return p.topics.CompactTopic(ctx, name) })
 }

@@ -17,6 +17,15 @@ import "context"
 //
 // Errors are those of [Node.CreateTopic]. ErrTopicExists means that another spelling of the name,
 // or an unfinished restore, has it. A topic that is being deleted is an error too.
+//
+// A setting belongs to the program while it has the value that a declaration last gave it. If none
+// has, as after a restore, it belongs to the program if it has its default or the declared value. If
+// an operator applies a declared value, the next new declaration may change it again. A return to the
+// previous declaration is left to the operator, because it looks like the restart of an old build.
+//
+// An operator's value is not listed as a problem if the program leaves that setting at its default. A
+// member also does not list it until the declaration changes, unless it keeps fewer records than
+// declared.
 func (n *Node) EnsureTopic(ctx context.Context, name string, cfg TopicConfig) (Topic, error) {
 	return request(ctx, n, "Node.EnsureTopic", func(p *parts) (Topic, error) {
 		n.awaitPlacement(ctx, p, cfg)
@@ -29,6 +38,8 @@ func (n *Node) EnsureTopic(ctx context.Context, name string, cfg TopicConfig) (T
 // while letters wait in that topic.
 //
 // Errors are those of [Node.CreateQueue], except ErrQueueExists.
+//
+// Only members notice that a declared setting of a queue was replaced later.
 func (n *Node) EnsureQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {
 	return request(ctx, n, "Node.EnsureQueue", func(p *parts) (*Queue, error) { return p.declarer.Queue(ctx, topic, name, cfg) })
 }

@@ -44,6 +44,13 @@ var (
 // and no children. Attachments need cluster version 4.
 //
 // Errors include ErrAttachCycle, ErrAttachConflict, ErrTopicNotFound and *InvalidError.
+//
+// A change that Attach or Detach stored before it failed completes in the background. Repeat the call
+// to wait for it.
+//
+// A delayed child rejects a node's writes from the moment that node learns of the attachment. Dead
+// letters for it wait until it is detached. Added partitions are copied from offset 0, and
+// AddPartitions is refused while a child is deleted with a grace period.
 func (n *Node) Attach(ctx context.Context, parent, child string, cfg AttachConfig) error {
 	return n.perform(ctx, "Node.Attach", func(p *parts) error { return p.fanout.Attach(ctx, parent, child, cfg) })
 }

@@ -713,6 +713,10 @@ func (n *Node) ready() (*parts, error) {
 //
 // Close is idempotent. A later call waits again and returns the result of the
 // shutdown; after Abort it does nothing.
+//
+// Close gives up within about 250 ms of the end of ctx. It always waits for the callbacks of ServerTLS
+// and ClientTLS, for at most 100 ms for a connection, and never for Validate or the Propagator. Abort
+// waits for blocked host code without a limit, except for connections.
 func (n *Node) Close(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.Close"); err != nil {
 		return err

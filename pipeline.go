@@ -56,6 +56,9 @@ func (n *Node) NewTransactor(ctx context.Context, cfg TransactorConfig) (*Transa
 //
 // It leaves the group and returns an error when ctx ends, f fails or the node closes.
 // See [txn.Transactor.Run] and [Node.NewConsumer] for the errors.
+//
+// After a ProcessTimeout the partitions have moved, so the next owner also repeats the records since
+// the last commit.
 func (n *Node) Transform(ctx context.Context, cfg ConsumerConfig, f TransformFunc) error {
 	cfg.Name = cmp.Or(cfg.Name, n.cfg.Name)
 	return n.perform(ctx, "Node.Transform", func(p *parts) error { return p.txns.Transform(ctx, cfg, f) })
@@ -83,6 +86,18 @@ type Delivery = ingress.Delivery
 //	Refused  ErrTopicNotFound, *TooLargeError, *ValidationError, ErrKeyRequired
 //	Retry    ErrBacklogFull, ErrDraining, ErrPartitionLost, *DiskFullError, or an unknown topic while cut off
 //	Unknown  ctx ended, the node closed or the disk failed; a repeated call may duplicate
+//
+// Records are checked only when they are accepted. Concurrent calls share a sync. Under load,
+// deliveries are batched for up to 50 ms unless a caller waits. In the backlog, a call counts with its
+// records and about 340 bytes per partition.
+//
+// After a crash, the node may have forgotten a topic that was created just before. An older copy of
+// the directory ingress repeats no records, and new ones are delivered unless the clock was set back
+// too.
+//
+// A disposable node that is being decommissioned accepts records for as long as its producers work. If
+// its disk is lost, a call with the outcome Unknown may have reached only some of its partitions. Its
+// metric of the backlog counts only what earlier runs left.
 func (n *Node) Accept(ctx context.Context, topic string, records ...Record) (Delivery, error) {
 	return n.accept(ctx, "Node.Accept", func(s *ingress.Service) (Delivery, error) { return s.Accept(ctx, topic, records...) })
 }

@@ -77,6 +77,10 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // without a response is resent with the same sequence numbers, and so without duplicates, until
 // it gets one or the producer is closed. Successive calls for one partition are appended in
 // order.
+//
+// While four or more batches are in flight, those under 64 KiB wait and grow, for at most 0.5 ms per
+// batch in flight and 20 ms in all. Records without a key start at a random partition, and move on
+// after 16 KiB, or 256 KiB under sustained load.
 type Producer producer.Producer
 
 // Produce appends records and returns their positions, in the same order. The records are then
@@ -169,6 +173,10 @@ func (p *Producer) ProduceIf(ctx context.Context, tp TopicPartition, next storag
 //
 // Errors are those of Produce, ErrDeduplicationFull, and *metastore.InvalidError for an
 // invalid ID, a topic without a window or a producer with a Name.
+//
+// A write without a response is resent for half of the window, and then fails with the outcome
+// Unknown. For one window after AddPartitions, a record that maps to another partition than before
+// takes an extra round trip to the old one. Afterwards, each producer makes that trip once.
 func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, record Record) (at Position, duplicate bool, err error) {
 	return (*producer.Producer)(p).ProduceOnce(ctx, topic, id, record)
 }

@@ -28,6 +28,8 @@ type committer struct {
 //
 // If a partition was lost since the last Poll, Commit commits the others and returns
 // ErrRevoked. If ctx ends, the commit continues in the background.
+//
+// Commit waits at most until the session ends. If ctx has already ended, it commits nothing.
 func (c *Consumer) Commit(ctx context.Context) error {
 	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {
 		for _, k := range c.mu.claims {

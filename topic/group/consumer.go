@@ -74,6 +74,9 @@ type Consumer struct {
 
 // NewConsumer joins a group. The consumer must be closed; ctx bounds only the call.
 // Errors include *metastore.InvalidError, metastore.ErrTopicNotFound and ErrLimit.
+//
+// The dead-letter topic must exist only if the group is new. A topic's first consumer needs all of its
+// partitions, unless Start is FromStart.
 func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {

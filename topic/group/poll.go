@@ -76,6 +76,9 @@ func (c *Consumer) endTurn(patience time.Duration) {
 //
 // Poll rides out failures of other nodes. After ctx ends or a *topic.OutOfRangeError,
 // the consumer remains usable. topic.ErrTopicDeleted and topic.ErrClosed are permanent.
+//
+// A turn ends after MaxPollRecords records, 1 MiB or about 100 ms. If the backlogs do not fit the
+// consumer's buffers together, only the time or the end of a read ends it.
 func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	if err := c.takeTurn(ctx); err != nil {
 		return nil, wrap(err, "poll", c.cfg.Group)

@@ -23,6 +23,9 @@ import (
 // and commits the processed records, for up to two seconds if ctx has ended. A failed record
 // and those after it are delivered again, to the next Run or the next owner. The consumer
 // stays in the group until Close, or for Config.IdleTimeout.
+//
+// With Concurrency, a record that waits behind a busy key counts 256 bytes more than its size. A
+// partition pauses when 1 MiB waits, and all partitions pause when 16 MiB waits in total.
 func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record) error) error {
 	if handler == nil {
 		return invalid.Field("handler", "nil", "a function")

@@ -91,6 +91,13 @@ type Config struct {
 // topic is deleted, its methods return stele.ErrTopicDeleted. They work again when a backup of the
 // topic is restored, from cluster version 7 on, unless that would repeat revisions that they
 // have returned.
+//
+// A call is served by the node's own replica, if it has one. If that lags for half of the call's time,
+// or about half a second, the other replicas are tried too. Later calls do not wait for it until it
+// has caught up. Leases and schedulers do the same.
+//
+// After a crash, a replica applies the last few megabytes again. When over half of the keys are
+// deleted, the topic shrinks within a few minutes.
 type Store struct {
 	handle *stores.Reference
 	stale  bool

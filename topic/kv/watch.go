@@ -42,6 +42,10 @@ type Event struct {
 // The watch continues through failures of other nodes. It ends when the loop does, or with an
 // error: [ErrCompacted], [ErrUnknownRevision], that of ctx, stele.ErrTopicDeleted or
 // stele.ErrClosed.
+//
+// A watch from a revision before the history continues if none of its keys has changed in between. A
+// replica knows that from a summary of the key ranges written since it started. After a restart, or if
+// many similar keys did change, it may not be sure, and returns ErrCompacted.
 func (s *Store) Watch(ctx context.Context, prefix string, after Revision) iter.Seq2[Change, error] {
 	return s.watch(ctx, prefix, prefixEnd(prefix), after, checkKey("prefix", prefix, 0))
 }

@@ -130,6 +130,9 @@ func (o Op) If(revision Revision) Op {
 //
 // The key exists until the store commits its removal, which it does once ttl has passed.
 // Setting the nodes' clocks does not change that.
+//
+// While the cluster's downtime is in doubt, a call that concerns a key that may have expired fails
+// with the outcome Retry. A client first waits until its deadline, or for 30 s.
 func (o Op) WithTTL(ttl time.Duration) Op {
 	o.ttl = ttl
 	return o

@@ -23,6 +23,10 @@ const leaveTime = 100 * time.Millisecond
 //
 // Waiters are served in the order of their arrival, or below cluster version 6 in no particular
 // order. One that does not respond within 2 s of its turn is passed over until it does.
+//
+// A waiter costs three writes, however long it waits. Up to 17 dead waiters in a row delay the others
+// by 4 s, and up to 273 by 6 s. A restart of the set's replicas adds a few seconds to a dead holder's
+// lease, plus any time in which no replica ran.
 func (s *Set) Acquire(ctx context.Context, name string, opts Options) (*Lease, error) {
 	return s.acquire(ctx, name, opts, true)
 }

@@ -39,6 +39,11 @@ type Config struct {
 	// DeadLetter names another existing topic, whose partition 0 receives each
 	// rejected or exhausted record exactly once. If empty, records are retried
 	// until they are acknowledged.
+	//
+	// A letter keeps its key, value, timestamp and headers, regardless of that topic's size limits. The
+	// stele- headers replace earlier ones. They are left out if the record would exceed 16 MiB or the
+	// transport's limit, and such a letter cannot be redriven. While the topic is unavailable, a partition
+	// keeps 4 MiB of error texts. If this field changes, a letter in flight can arrive in both topics.
 	DeadLetter string
 	// MaxAttempts is the number of deliveries after which a record is exhausted,
 	// from 1 to 1,000,000. It requires DeadLetter, and then defaults to 5.
@@ -52,7 +57,11 @@ type Config struct {
 	// RetryDelay, whichever is longer.
 	MaxRetryDelay time.Duration
 	// Timeout limits a call of Run's handler, from 1 ms to 7 days. A worker does not
-	// wait for a handler that ignores it; see Queue.Run. By default there is none.
+	// wait for a handler that ignores it; see Queue.Run. By default,
+	// the handler's context ends after an hour or Visibility, whichever is longer.
+	//
+	// A node leaves at most three hung calls behind for one job. Its further attempts of that job fail at
+	// once.
 	Timeout time.Duration
 
 	// DeleteFinished deletes records from the topic, whatever their age, once all

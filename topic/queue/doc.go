@@ -18,4 +18,15 @@
 // definitions. They end with the leadership. A node with waiting workers runs one
 // long poll per queue and partition. Concurrent calls of Receive and Ack on a node
 // share one request per queue and partition.
+//
+// # Delays and postponed jobs
+//
+// Delays and leases run on while a partition is down. Afterwards, workers get a second to extend their
+// leases.
+//
+// A retry that is postponed to disk waits at least 0.3 s. It counts as Delayed, but not for OldestAge.
+// A job whose leases always expire is never postponed. Postponed jobs return up to 1.5 MiB at a time
+// per partition, divided among the queues. Those that a forced recovery loses count as Removed. While
+// the store is unavailable, the jobs that were being copied to it wait, and others stay in the topic.
+// Its partitions appear in a node's status, in plans and in metrics.
 package queue

@@ -138,6 +138,9 @@ func (q *Queue) Redrive(ctx context.Context) (n int, err error) {
 
 // RedriveIf is like Redrive, for the waiting letters that match selects. It calls match once for each, oldest
 // first, on the calling goroutine. match must not change the letter. It needs cluster version 7.
+//
+// Each partition remembers the letters that no longer wait in up to 131,072 separate runs, and backups
+// include them.
 func (q *Queue) RedriveIf(ctx context.Context, match func(DeadLetter) bool) (n int, err error) {
 	defer q.annotate(&err, "redrive")
 	return q.settleIf(ctx, false, match)

@@ -144,6 +144,8 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 //
 // Postponed tasks can outlive their records in the topic. Unless from is FromEnd, a
 // replay from a partition's first record keeps those, with their times and attempts.
+//
+// If the topic has dropped the records of only some postponed jobs, the others can then arrive twice.
 func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 	defer q.annotate(&err, "replay")
 	starts, err := q.replayStarts(ctx, from)

@@ -68,6 +68,13 @@ type Record struct {
 
 // A Reader reads whole topics. Only Close may be called concurrently with its
 // other methods.
+//
+// A partition's turn lasts up to 1,000 records or about 100 ms, and each partition has a goroutine. A
+// reader or consumer buffers up to a quarter of its share of memory, plus about one read per node. A
+// read is at most 512 KiB, but at least one batch.
+//
+// Retention cannot pass a reader that began with FromStart until it has read a record of that
+// partition.
 type Reader struct {
 	cfg     Config
 	source  tap.Source

@@ -91,6 +91,14 @@ type Item struct {
 // A Scheduler is a handle on a set of scheduled records. It is safe for concurrent use and
 // needs no closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted, until a
 // backup of that topic is restored.
+//
+// A restored scheduler follows the renaming of topics that are restored with it. Its other records go
+// to the original topic, or to one restored from that, which may already have some of them. The due
+// records of a deleted topic wait an hour for its restore, and a restart of the nodes starts that hour
+// again.
+//
+// After clocks that were ahead are corrected, a recurring item returns to the present within about 20
+// s. A node that lacks an item's time zone leaves it to the other replicas.
 type Scheduler struct {
 	env    ext.Env
 	router *outbox.Router

@@ -59,6 +59,9 @@ func (s *Service) Repeat(name, rule string, handle func(ctx context.Context, due
 // RepeatWith is [Service.Repeat] with options. It also keeps the result of the last run, in the key-value
 // store "recurring-runs", for `stele recurring list`. A job whose runs have failed for five minutes is listed
 // by [stele.Node.Problems]. NoOverlap uses the lease name of the set "recurring-runs".
+//
+// A client cannot change the Timeout of an existing job. It notices that its rule was replaced only if
+// it may view the scheduler.
 func (s *Service) RepeatWith(name, rule string, cfg RepeatConfig, handle func(ctx context.Context, due time.Time) error) {
 	s.repeat(&repeater{
 		service:   s,

@@ -103,6 +103,9 @@ type Service struct {
 // arguments. On a client it spends up to 5 seconds trying the rights of Work, Consume and Repeat, and
 // fails with a *stele.DeniedError if one is denied. Any other failure of a worker, such as a missing
 // queue or quorum, is handled as [Service.Go] describes.
+//
+// Without a majority, setup's first error comes at the deadline of ctx, or after 30 s if it has none.
+// Even with Wait, Start does not wait for a deleted topic to be undeleted.
 func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Service, error) {
 	switch {
 	case node == nil:
@@ -224,6 +227,9 @@ func (s *Service) Stop(ctx context.Context) error {
 // an error or panics before that, this is logged and counted under name, and it runs again after a
 // pause that grows from 250 ms to 30 s. While it keeps failing, [stele.Node.Problems] lists it as
 // worker_failing. After Stop, Go does nothing.
+//
+// The problem ends when a run outlasts the failed ones by 10 s. A run of over three minutes counts as
+// a success, however it ends.
 func (s *Service) Go(name string, run func(context.Context) error) {
 	s.add(worker{subject: problem.Subject{Worker: name}, invalid: checkFunc("worker", run != nil), run: run})
 }

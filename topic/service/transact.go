@@ -15,6 +15,10 @@ import (
 // Up to 32 calls run f at a time, and further ones wait. Concurrent transactions of up to 16 KiB
 // share a commit. Transactions of successive calls may reach a partition in either order, unless
 // the first is followed by [stele.Tx.Wait].
+//
+// A shared commit prefers a coordinator that this node leads. It waits at most 5 ms for the previous
+// commit and then takes another coordinator, so an unavailable one holds up only the calls of one
+// commit. Tx.Wait waits only for the transaction's own partitions.
 func (s *Service) Transact(ctx context.Context, f func(context.Context, *stele.Tx) error) error {
 	pool, err := s.transactors.get(ctx, s.Node)
 	if err != nil {

@@ -69,6 +69,8 @@ func (r *Replica[R]) Lead(ctx context.Context, token uint64) (*Leader[R], error)
 // Propose is like [Replica.Propose]. If the command reaches the log after a successor's Lead, no node
 // passes it to Apply, and the error is [ErrDeposed]. A command whose outcome is Unknown is applied
 // before the successor's Lead returns, or never.
+//
+// If l was deposed and this node restores a snapshot that skips the command, the outcome is Unknown.
 func (l *Leader[R]) Propose(ctx context.Context, command []byte) (R, error) {
 	value, rejected, err := l.replica.engine.ProposeAs(ctx, l.term, command)
 	if rejected {

@@ -30,6 +30,9 @@ var (
 // Load can be repeated after any error, also if its outcome is Unknown. It needs cluster version 8.
 // Errors include [ErrLoaded], [ErrNotEmpty], *stele.InvalidError, *stele.ClusterVersionError and those
 // of Propose.
+//
+// Load may follow Lead. snapshot may also return an *os.File, but nothing then checks the file before
+// all copies restore it.
 func (r *Replica[R]) Load(ctx context.Context, snapshot func() (io.WriterTo, error)) error {
 	if snapshot == nil {
 		return invalid.Field("snapshot", "nil", "a function")

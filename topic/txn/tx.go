@@ -132,6 +132,13 @@ func (tx *Tx) abort(cause error) {
 //	Unknown  If ctx ended, the commit continues. Call Commit again for the result.
 //
 // Repeating Commit never repeats the transaction.
+//
+// A coordinator takes no more output for a partition that has 2 MiB undelivered, or for a topic that
+// has a third of what other topics leave. That topic's available partitions still get one transaction
+// at a time. Commit waits up to two seconds for buffer space before it returns ErrBacklogFull. In a
+// growing cluster, it also waits for the coordinator's replicas.
+//
+// Unless a caller waits, deliveries are batched for up to 2 ms, or up to 50 ms on a busy node.
 func (tx *Tx) Commit(ctx context.Context) (err error) {
 	if p := tx.t.service.env.Propagator; p != nil && tx.output != nil {
 		var end func(error)

@@ -27,6 +27,10 @@ type Service struct {
 
 // Register adds the service to a server, usually a *grpc.Server. As for any service,
 // gRPC requires that this happens before Serve.
+//
+// Messages use the default codec. Reflection describes the service, from the host's generated copy if
+// it links one. A panic in a stream that an interceptor has wrapped is logged through grpclog and ends
+// that connection; recovery interceptors do not see it.
 func Register(server grpc.ServiceRegistrar) (*Service, error) {
 	// gRPC exits the process on a duplicate.
 	if s, ok := server.(interface {
