@@ -1,9 +1,9 @@
-// Package backup copies topics from a running cluster to an archive, and restores
-// archives into a cluster with the same offsets.
+// Package backup copies topics from a running cluster to a backup file, and restores
+// backups into a cluster with the same offsets.
 //
-// An archive holds the settings of its topics, their records with append times, the
+// A backup holds the settings of its topics, their records with append times, the
 // offsets of consumer groups, and work queues and attachments with their progress. It is
-// either full, or an increment that continues an earlier archive. A full archive followed
+// either full, or an increment that continues an earlier backup. A full backup followed
 // by its increments is a chain.
 //
 // A backup includes every record acknowledged before [Write] was called. It is one
@@ -34,11 +34,11 @@ import (
 
 // These errors have the outcome Refused.
 var (
-	// ErrCorrupt reports input that is damaged, truncated or not an archive. If it is
+	// ErrCorrupt reports input that is damaged, truncated or not a backup. If it is
 	// truncated, the error also matches io.ErrUnexpectedEOF.
 	ErrCorrupt = raftlog.Refused(errors.New("backup: corrupt archive"))
-	// ErrChain reports an archive that does not continue the one before it, because
-	// archives are missing, repeated or out of order.
+	// ErrChain reports a backup that does not continue the one before it, because
+	// backups are missing, repeated or out of order.
 	ErrChain = raftlog.Refused(errors.New("backup: broken chain of archives"))
 	// ErrGap reports that a partition no longer has what a backup must copy: records or
 	// tombstones were removed, or a forced recovery reused offsets. Take a full backup, or
@@ -52,12 +52,12 @@ var (
 // A Cursor is the end of a backup, as text that can be stored anywhere.
 type Cursor string
 
-// A Summary describes an archive or a chain.
+// A Summary describes a backup or a chain.
 type Summary struct {
 	Time        time.Time // when the last backup began
-	Topics      []string  // of the last archive, sorted; from Restore, the topics created
-	Incremental bool      // the first archive is an increment, so an earlier one is needed
-	Bytes       int64     // size of all archives
+	Topics      []string  // of the last backup, sorted; from Restore, the topics created
+	Incremental bool      // the first backup is an increment, so an earlier one is needed
+	Bytes       int64     // size of all backups
 	Cursor      Cursor    // the Config.Since of the next increment
 	// Lost counts the records that were removed before they could be backed up; see
 	// Config.AcceptLoss.

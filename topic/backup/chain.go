@@ -24,8 +24,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
-// Verify reads archives to their end and checks their checksums, structure and order.
-// It needs no cluster. Unlike [Restore], it accepts an increment as the first archive.
+// Verify reads backups to their end and checks their checksums, structure and order.
+// It needs no cluster. Unlike [Restore], it accepts an increment as the first backup.
 //
 // Errors include ErrCorrupt, ErrChain, errors.ErrUnsupported for the format of a newer
 // release, and those of the readers.
@@ -39,9 +39,9 @@ func Verify(archives ...io.Reader) (Summary, error) {
 
 // A sink receives the validated content of a chain.
 type sink interface {
-	// begin starts an archive.
+	// begin starts a backup.
 	begin(h *header) error
-	// state is called when the archive's state has been read, before its batches.
+	// state is called when the backup's state has been read, before its batches.
 	state() error
 	// batches receives borrowed batches of a partition, which end at end.
 	batches(topic int, partition uint32, data []byte, end storage.Offset) error
@@ -53,7 +53,7 @@ func (discard) begin(*header) error                               { return nil }
 func (discard) state() error                                      { return nil }
 func (discard) batches(int, uint32, []byte, storage.Offset) error { return nil }
 
-// state is what an archive holds besides settings and records. It keeps the bodies of its
+// state is what a backup holds besides settings and records. It keeps the bodies of its
 // frames, which have been validated, because they are smaller than their meaning.
 type state map[frameKind][][]byte
 
@@ -68,14 +68,14 @@ func (s state) decoders(kind frameKind) iter.Seq[*codec.Decoder] {
 	}
 }
 
-// A chain reads and validates archives. Its fields describe the last one.
+// A chain reads and validates backups. Its fields describe the last one.
 type chain struct {
 	sink        sink
 	keep        bool // the state, instead of only validating it
 	skim        bool // skip the batches; all readers are io.Seekers
 	archives    int
 	bytes, lost int64
-	incremental bool // the first archive is
+	incremental bool // the first backup is
 
 	header  header
 	state   state
@@ -95,7 +95,7 @@ type frameKey struct {
 
 // An extent is what has been read of a partition.
 type extent struct {
-	start    storage.Offset // in the previous archive
+	start    storage.Offset // in the previous backup
 	end      storage.Offset
 	minStart storage.Offset // below it, offsets are missing that compaction does not explain
 }
@@ -122,7 +122,7 @@ func summarize(h *header, t *trailer, incremental bool, bytes, lost int64) Summa
 	return s
 }
 
-// read reads one or more archives from each reader.
+// read reads one or more backups from each reader.
 func (c *chain) read(readers []io.Reader) error {
 	if len(readers) == 0 || slices.Contains(readers, nil) {
 		return &metastore.InvalidError{Field: "archives", Value: "none or nil", Allowed: "at least one reader"}
@@ -346,7 +346,7 @@ func (t *trailer) find(name string) *topicEnd {
 	return nil
 }
 
-// has reports whether the archive has this incarnation of a topic.
+// has reports whether the backup has this incarnation of a topic.
 func (t *trailer) has(h *topicHeader) bool {
 	e := t.find(h.name)
 	return e != nil && e.incarnation == h.incarnation

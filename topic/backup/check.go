@@ -77,7 +77,7 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 	return r.checkLast(ctx, &c)
 }
 
-// checkLast checks c's current archive, which is the last, against the cluster.
+// checkLast checks c's current backup, which is the last, against the cluster.
 func (r *restore) checkLast(ctx context.Context, c *chain) error {
 	wanted, err := r.selectTopics(c)
 	if err == nil {
@@ -113,7 +113,7 @@ func (r *restore) wants(name string) bool {
 	return (len(r.cfg.Topics) == 0 || slices.Contains(r.cfg.Topics, name)) && (r.last == nil || r.last.find(name) != nil)
 }
 
-// selectTopics returns the topics to restore from c's current archive.
+// selectTopics returns the topics to restore from c's current backup.
 func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	if c.incremental {
 		return nil, fmt.Errorf("%w: the first archive is an increment", ErrChain)
@@ -178,7 +178,7 @@ func (r *restore) checkKind(t topicHeader) error {
 	}
 }
 
-// checkNames checks that the last archive has the topics that the configuration names.
+// checkNames checks that the last backup has the topics that the configuration names.
 func (r *restore) checkNames(last *trailer) error {
 	for _, name := range slices.Concat(r.cfg.Topics, slices.Sorted(maps.Keys(r.cfg.Rename))) {
 		if last.find(name) == nil {
@@ -188,7 +188,7 @@ func (r *restore) checkNames(last *trailer) error {
 	return nil
 }
 
-// checkState checks that the cluster can take the state of c's current archive.
+// checkState checks that the cluster can take the state of c's current backup.
 func (r *restore) checkState(ctx context.Context, c *chain) error {
 	for _, t := range c.header.topics {
 		if err := r.Meta.Require(t.needs); err != nil && r.wants(t.name) {

@@ -29,7 +29,7 @@ type partitionCopy struct {
 	w         *writer
 	topic     int
 	continues bool           // the previous backup has the topic
-	first     storage.Offset // lowest offset of this archive that a restore keeps
+	first     storage.Offset // lowest offset of this backup that a restore keeps
 	target    storage.Offset // the copy ends with the first batch that reaches it
 }
 

@@ -105,7 +105,7 @@ type coordinatorState struct {
 	transactions *txnstate.State
 }
 
-// beginAtCut starts an archive of version 2 or 3.
+// beginAtCut starts a backup of version 2 or 3.
 func (b *writer) beginAtCut(ctx context.Context) error {
 	c := cutter{writer: b}
 	if err := c.cut(ctx); err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
-// An archive is a preamble and frames: the header, the state (kinds 12, 2, 5, 9, 11, 10, 6 and 7, in
+// A backup is a preamble and frames: the header, the state (kinds 12, 2, 5, 9, 11, 10, 6 and 7, in
 // this order), the batches, the loss if there is any, and the end. Version 1, which is
 // written below cluster version 5, has only kinds 1 to 4. Version 3 has setting 18 or 19, and
 // is written only from cluster version 6. Version 4 has kind 11, and is written only from
@@ -28,12 +28,12 @@ import (
 //	frame       0    4  n         size of the body, at most 32 MiB
 //	            4    1  kind
 //	            5    n  body
-//	          5+n    4  crc32c    of the archive up to here, without earlier checksums
+//	          5+n    4  crc32c    of the backup up to here, without earlier checksums
 //
 // In the bodies, numbers are uvarints, a string is a length and bytes, and a list is a
 // count and elements. Times and ages are in milliseconds.
 //
-//	1 header   id (16) | parent id (16; zero in a full archive) | time | list of topics |
+//	1 header   id (16) | parent id (16; zero in a full backup) | time | list of topics |
 //	           any number of settings, sorted; none in version 1
 //	    topic  name | incarnation (16) | replicas (0: default) | max batch bytes |
 //	           max record bytes | retention age | retention bytes | compact (1) |
@@ -42,7 +42,7 @@ import (
 //	           10 max compaction lag, 11 properties (a string), 12 was compacted (1),
 //	           16 deduplication window, 17 how far the time of day is ahead of a store's
 //	           append times (a signed varint; only from cluster version 6), 18 starts over (1),
-//	           which drops what earlier archives have under the topic's name, 19 the cluster
+//	           which drops what earlier backups have under the topic's name, 19 the cluster
 //	           version that a store's commands may need, from 6
 //	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record) |
 //	           each partition's commit metadata, unless all are empty; none in version 1
@@ -60,7 +60,7 @@ import (
 //	12 clocks  how the cluster's clocks were set, if they were: a line of package clustertime
 //
 // Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
-// 6 and 9 to 11 are sorted by their leading fields. Only the state of a chain's last archive is
+// 6 and 9 to 11 are sorted by their leading fields. Only the state of a chain's last backup is
 // restored. The offsets of a partition's batches rise. Offsets are missing only in a
 // topic that is or was compacted, or below the partition's start.
 //
@@ -129,14 +129,14 @@ type topicHeader struct {
 
 	wasCompacted bool   // and is not any more
 	lag          int64  // ms; see clustertime.Steady.Lag
-	restarts     bool   // it does not continue the topic of the same name in the previous archive
+	restarts     bool   // it does not continue the topic of the same name in the previous backup
 	needs        uint64 // the cluster version that a restore requires, or 0
 }
 
 // hasGaps reports whether offsets may be missing between the topic's records.
 func (h *topicHeader) hasGaps() bool { return h.config.Compact || h.wasCompacted }
 
-// version returns the version of an archive with this header and a cut.
+// version returns the version of a backup with this header and a cut.
 func (h *header) version() byte {
 	if slices.ContainsFunc(h.topics, func(t topicHeader) bool { return t.restarts || t.needs != 0 }) {
 		return version3
@@ -152,7 +152,7 @@ type groupOffsets struct {
 	metadata []string         // by partition; nil if all are empty
 }
 
-// An attachment links two topics of an archive.
+// An attachment links two topics of a backup.
 type attachment struct {
 	child, parent int
 	delay         time.Duration
@@ -165,7 +165,7 @@ type progress struct {
 	lost         uint64
 }
 
-// A trailer says where an archive ends.
+// A trailer says where a backup ends.
 type trailer struct {
 	id     archiveID
 	topics []topicEnd

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// A frameWriter writes one archive. Calls of write may be concurrent.
+// A frameWriter writes one backup. Calls of write may be concurrent.
 type frameWriter struct {
 	mu      sync.Mutex
 	w       io.Writer
@@ -49,7 +49,7 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	return wrap(err, "write the archive")
 }
 
-// A frameReader reads one archive.
+// A frameReader reads one backup.
 type frameReader struct {
 	r *bufio.Reader
 	// skip, if not nil, advances r by n bytes. The batches are then not read.

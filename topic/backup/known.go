@@ -20,7 +20,7 @@ type headOnly struct{ discard }
 
 func (headOnly) state() error { return errHeadRead }
 
-// readHead returns the header, state and end of a chain's last archive, without reading its records.
+// readHead returns the header, state and end of a chain's last backup, without reading its records.
 func readHead(known *archiving.Chain) (*chain, error) {
 	r := known.Head()
 	defer r.Close()
@@ -36,7 +36,7 @@ func readHead(known *archiving.Chain) (*chain, error) {
 	return c, nil
 }
 
-// A scanner is a sink that passes on the batches of one topic of the last archive.
+// A scanner is a sink that passes on the batches of one topic of the last backup.
 type scanner struct {
 	discard
 	chain       chain

@@ -32,7 +32,7 @@ const (
 // return nil once the topics are there. In a cluster that was restored like this, it returns nil
 // at once, without calling open.
 //
-// open returns the archives. RestoreOnce closes those that implement io.Closer. It is enough if
+// open returns the backups. RestoreOnce closes those that implement io.Closer. It is enough if
 // open succeeds on one node. If the restoring node dies, another call starts over after 15 seconds.
 //
 // After an error the cluster is not known to be restored: do not start the application, and call

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/store/postponed"
 )
 
-// The store of a topic's postponed tasks is a hidden topic that follows its owner into an
-// archive and out of it. It is cut after the queues, so it has all the tasks that they have
+// The store of a topic's postponed tasks is a hidden topic that follows its owner into a
+// backup and out of it. It is cut after the queues, so it has all the tasks that they have
 // parked. A restore ends its log with commands that remove the later ones.
 
 // storeOf returns the store of a topic's postponed tasks, if it has one.
@@ -37,7 +37,7 @@ func (c *cutter) lacksStore(t *metastore.Topic) bool {
 	return ok && c.topicOf(store.Incarnation) == nil
 }
 
-// noteOwners remembers which topic each store in an archive would belong to.
+// noteOwners remembers which topic each store in a backup would belong to.
 func (r *restore) noteOwners(h *header) {
 	r.owners = map[string]string{}
 	for _, t := range h.topics {

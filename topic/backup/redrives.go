@@ -112,7 +112,7 @@ func (r *restore) restoreRedrives(ctx context.Context) error {
 	return r.runAll(ctx, steps)
 }
 
-// liveAt returns a topic of the last archive if the cluster still has that incarnation.
+// liveAt returns a topic of the last backup if the cluster still has that incarnation.
 func (r *restore) liveAt(topic int) (metastore.Topic, bool) {
 	t, err := r.Meta.TopicByIncarnation(r.chain.header.topics[topic].incarnation)
 	return t, err == nil && t.State == metastore.TopicActive

@@ -11,12 +11,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Only the last archive of a chain decides what is restored, and a stream does not tell which that
+// Only the last backup of a chain decides what is restored, and a stream does not tell which that
 // is until it ends. A topic that the cluster refuses is therefore left out, and fails the restore
-// only if no later archive drops it.
+// only if no later backup drops it.
 
 // refuse leaves t out because of err, which may be nil. It returns err instead if that is not t's
-// fault, or if t is known to be in the last archive.
+// fault, or if t is known to be in the last backup.
 func (r *restore) refuse(t topicHeader, err error) error {
 	if err == nil || (raftlog.OutcomeOf(err) != raftlog.OutcomeRefused && !errors.Is(err, metastore.ErrTooFewNodes)) {
 		return err
@@ -31,7 +31,7 @@ func (r *restore) refuse(t topicHeader, err error) error {
 	return nil
 }
 
-// firstRefusal returns why a topic of the current archive is left out, or nil.
+// firstRefusal returns why a topic of the current backup is left out, or nil.
 func (r *restore) firstRefusal() error {
 	if len(r.refused) == 0 {
 		return nil
@@ -39,8 +39,8 @@ func (r *restore) firstRefusal() error {
 	return r.refused[slices.Min(slices.Collect(maps.Keys(r.refused)))]
 }
 
-// state warns if the restore would fail with the current archive, unless preview has checked the last.
-// In a long chain it checks ever fewer archives.
+// state warns if the restore would fail with the current backup, unless preview has checked the last.
+// In a long chain it checks ever fewer backups.
 func (r *restore) state() error {
 	if n := r.chain.archives; r.last != nil || (n > 8 && n&(n-1) != 0) {
 		return nil
@@ -55,7 +55,7 @@ func (r *restore) state() error {
 	return r.loading.Err()
 }
 
-// renamedFirst orders topics so that of two with one name, the one that the last archive must have
+// renamedFirst orders topics so that of two with one name, the one that the last backup must have
 // gets it.
 func (r *restore) renamedFirst(topics []topicHeader) []topicHeader {
 	var renamed, others []topicHeader

@@ -26,10 +26,10 @@ import (
 
 // RestoreConfig configures [Restore]. The zero value restores everything as it was.
 type RestoreConfig struct {
-	// Topics lists the topics to restore, by their names in the archive. If empty, all
-	// topics of the last archive are restored.
+	// Topics lists the topics to restore, by their names in the backup. If empty, all
+	// topics of the last backup are restored.
 	Topics []string
-	// Rename maps names in the archive to the names to create. It also applies to
+	// Rename maps names in the backup to the names to create. It also applies to
 	// attachments, to the dead-letter topics of queues and to scheduled records. The topic of a
 	// state machine or store must keep its prefix, such as "_stele.kv.", and no other may get one.
 	Rename map[string]string
@@ -47,10 +47,10 @@ type RestoreConfig struct {
 }
 
 // Restore creates the topics of a chain as they were at its last backup, with the same
-// offsets. It takes the full archive first and then its increments in order. A reader
-// may hold several archives back to back.
+// offsets. It takes the full backup first and then its increments in order. A reader
+// may hold several backups back to back.
 //
-// The topics stay hidden until all archives have been verified and loaded. They then
+// The topics stay hidden until all backups have been verified and loaded. They then
 // appear together, with their group offsets, queues and attachments, and are durable on a
 // quorum. After an error none is visible and Restore may be repeated, unless the outcome is Unknown, in
 // which case all or none are.
@@ -66,10 +66,10 @@ type RestoreConfig struct {
 //
 // If all readers are files or *bytes.Reader, Restore checks the chain against the cluster before it
 // loads any record. Other readers give the same result, but only once they end, because a later
-// archive may drop a topic that the cluster refuses. Restore then logs a warning early.
+// backup may drop a topic that the cluster refuses. Restore then logs a warning early.
 //
 // Errors include those of [Verify], stele.ErrTopicExists, stele.ErrGroupActive,
-// stele.ErrTopicNotFound for a name in cfg that the last archive lacks,
+// stele.ErrTopicNotFound for a name in cfg that the last backup lacks,
 // *stele.ClusterVersionError and *stele.InvalidError.
 func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives ...io.Reader) (Summary, error) {
 	c, err := connect(ctx, node, "backup.Restore")
@@ -81,7 +81,7 @@ func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives 
 	})
 }
 
-// restore loads the archives into staged topics, and calls publish with those.
+// restore loads the backups into staged topics, and calls publish with those.
 func (c *cluster) restore(
 	ctx context.Context,
 	cfg RestoreConfig,
@@ -115,11 +115,11 @@ type restore struct {
 	*cluster
 	cfg    RestoreConfig
 	chain  chain
-	staged map[string]*stagedTopic // by name in the archive
-	owners map[string]string       // the topic of each store of postponed tasks, by names in the archive
-	last   *trailer                // of the last archive, if that is known in advance
+	staged map[string]*stagedTopic // by name in the backup
+	owners map[string]string       // the topic of each store of postponed tasks, by names in the backup
+	last   *trailer                // of the last backup, if that is known in advance
 
-	refused map[string]error // why topics of the current archive are left out; see refusal.go
+	refused map[string]error // why topics of the current backup are left out; see refusal.go
 
 	offsets, bytes int64 // given to loads so far
 	skipped        atomic.Int64
@@ -194,7 +194,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	return nil
 }
 
-// begin makes the staged topics match an archive's header.
+// begin makes the staged topics match a backup's header.
 func (r *restore) begin(h *header) error {
 	wanted, err := r.selectTopics(&r.chain)
 	if err != nil {
@@ -301,7 +301,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		t.Topic = grown
 	}
 
-	// The window is set now, so that the topic records its growth in later archives.
+	// The window is set now, so that the topic records its growth in later backups.
 	if window := h.config.DeduplicationWindow; window != t.Config.DeduplicationWindow {
 		changed, err := r.Meta.SetDeduplicationWindow(ctx, t.Incarnation, window)
 		if err != nil {
@@ -372,7 +372,7 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 	return err
 }
 
-// restoreSettings gives the topics the last archive's settings, except those of configure.
+// restoreSettings gives the topics the last backup's settings, except those of configure.
 func (r *restore) restoreSettings(ctx context.Context) error {
 	var steps []task
 	for _, h := range r.chain.header.topics {

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
-// stagedAt returns the staged topic for an index into the last archive, or nil.
+// stagedAt returns the staged topic for an index into the last backup, or nil.
 func (r *restore) stagedAt(topic int) *stagedTopic {
 	return r.staged[r.chain.header.topics[topic].name]
 }
@@ -52,7 +52,7 @@ func (r *restore) restoreUndelivered(ctx context.Context) error {
 
 // partitionQueues are the queues of one partition.
 type partitionQueues struct {
-	topic     string // in the archive
+	topic     string // in the backup
 	partition uint32
 	state     []byte
 }
@@ -62,7 +62,7 @@ func (q partitionQueues) decode() *queuestate.State {
 	return m.(*queuestate.State)
 }
 
-// queuesOf returns the queues to restore from c's current archive.
+// queuesOf returns the queues to restore from c's current backup.
 func (r *restore) queuesOf(c *chain) iter.Seq[partitionQueues] {
 	return func(yield func(partitionQueues) bool) {
 		for d := range c.state.decoders(frameQueues) {
@@ -96,7 +96,7 @@ func (r *restore) warnOfDeadLetters(t *stagedTopic, s *queuestate.State) {
 	}
 }
 
-// attachmentsOf returns the attachments to restore from c's current archive.
+// attachmentsOf returns the attachments to restore from c's current backup.
 func (r *restore) attachmentsOf(c *chain) iter.Seq[attachment] {
 	return func(yield func(attachment) bool) {
 		for d := range c.state.decoders(frameAttachment) {
@@ -171,7 +171,7 @@ func (r *restore) addAttachment(states map[ext.Partition]*fanstate.State, a atta
 	return nil
 }
 
-// groupsOf returns the offsets to restore from c's current archive, by group.
+// groupsOf returns the offsets to restore from c's current backup, by group.
 func (r *restore) groupsOf(c *chain) iter.Seq[groupOffsets] {
 	return func(yield func(groupOffsets) bool) {
 		for d := range c.state.decoders(frameGroup) {

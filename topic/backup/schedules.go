@@ -15,7 +15,7 @@ import (
 )
 
 // A scheduler's log is cut before its destinations, so it may list records as undelivered
-// that they hold. An archive therefore notes each partition's last mark from each scheduler,
+// that they hold. A backup therefore notes each partition's last mark from each scheduler,
 // and a restore ends the log with a command that applies them.
 
 // A scheduled says how far a partition has received the records of a scheduler.

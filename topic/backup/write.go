@@ -74,7 +74,7 @@ func (c *cluster) noteSuccess(ctx context.Context, began time.Time) {
 	}
 }
 
-// A writer writes one archive.
+// A writer writes one backup.
 type writer struct {
 	*cluster
 	cfg   Config
@@ -123,7 +123,7 @@ func newHeader(now time.Time) header {
 // isCut reports whether the partitions end at one cut, which the copy must not pass.
 func (b *writer) isCut() bool { return b.out.version >= version2 }
 
-// finish copies the records, from a number of partitions at a time, and ends the archive.
+// finish copies the records, from a number of partitions at a time, and ends the backup.
 func (b *writer) finish(ctx context.Context, atOnce int) error {
 	// Retention.Bytes ignores holds, so its topics cannot wait.
 	limit := func(p *partitionCopy) int64 { return min(b.topics[p.topic].Config.Retention.Bytes, 1) }
@@ -219,7 +219,7 @@ func portable(t *metastore.Topic) metastore.TopicConfig {
 	return c
 }
 
-// beginWithoutCut starts an archive of version 1, whose partitions end at different times.
+// beginWithoutCut starts a backup of version 1, whose partitions end at different times.
 func (b *writer) beginWithoutCut(ctx context.Context) error {
 	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
 		return err
