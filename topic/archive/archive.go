@@ -170,6 +170,29 @@ type Archiver struct {
 // ctx bounds only the call, which waits until the node serves. A store that is unavailable or refuses
 // this node is no error, but an entry in the node's problems.
 // Errors include ErrUnsafeStore, *stele.InvalidError and *stele.MemberOnlyError.
+//
+// Another member takes over when the writer closes, 5 s after it dies, or once it has failed for about
+// 45 s. That member's store must have the last point, so different stores never split the archive.
+// Each member checks that every minute. Errors are logged without the user information and queries of
+// URLs.
+//
+// A point does not wake unchanged partitions. A topic that lost tombstones is archived again in full.
+// Points continue while a base is written. The base holds records as any backup does, and starts over
+// if a topic is deleted. A backup over 1 MiB waits out outages of the store of up to five minutes
+// each.
+//
+// Everything before a base is deleted once the base is older than Keep plus a day, or twice Keep if
+// that is less. The margin is for restores in progress, and one that outlasts it fails.
+//
+// The writer reads back each base at once. Every hour, or quarter of Keep if that is less, it lists
+// the points since and reads the new ones. It reads the older ones again in rotation, up to 1,000
+// backups and 1 GiB an hour. After it finds corruption, nothing expires until a new base has been read
+// back. It checks and repairs the history's marker every minute, though a restore works without one.
+//
+// If another cluster writes to the store, the writer adds a point every minute even while idle, so
+// that the other history does not count as its replacement. That cannot help in the cluster's last
+// minute. A history never replaces that of a cluster with another name, and none begins under another
+// cluster's label.
 func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Archiver, error) {
 	a := &Archiver{cfg: cfg.withDefaults()}
 	err := a.cfg.validate()

@@ -25,6 +25,12 @@ import (
 // ErrRollback refuses a restore at start that would discard newer data in the store, as a setting left from
 // an earlier restore would. The error names the histories to put in Query.Discard if that is intended. The
 // outcome is Refused.
+//
+// These restores are refused:
+//
+//   - A point of a history that another has continued, after a restore or a forced recovery.
+//   - A number without a history, if the current history continues another and has later points.
+//   - Backup files or another store, if the cluster's own store has newer data by the two clusters' clocks.
 var ErrRollback = raftlog.Refused(errors.New("archive: the restore would roll back newer data"))
 
 // maxClockLead is how far Query.Before may be ahead of the cluster's time, for a caller that passes its own.

@@ -13,6 +13,9 @@
 //
 // Each SDK finds its credentials in its usual places; see https://gocloud.dev/howto/blob. They must allow
 // creating, reading, listing and deleting objects. The build tags nos3, nogcs and noazure leave an SDK out.
+//
+// If an S3 server returns no checksums, the SDK logs each read until the URL has
+// response_checksum_validation=when_required. The archive has checksums of its own.
 package cloudstore
 
 import (
