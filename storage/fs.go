@@ -40,6 +40,11 @@ func (diskFS) Truncate(name string, size int64) error { return os.Truncate(name,
 // journal and for busy logs. [DiskFS] implements it, with support for ext4 and XFS
 // on Linux with 4 KiB pages. Any other FS, including struct{ FS }{DiskFS()}, gets
 // buffered writes.
+//
+// A log is busy after 128 KiB of writes, or 768 KiB if buffers are short, until its writes pause for
+// 0.2 s. DiskFS copies writes of 32 KiB or more to a transparent huge page, unless the kernel disables
+// those, because virtual disks take contiguous memory faster. That needs up to 8 MiB per process,
+// outside the Go heap and the memory budget.
 type DirectFS interface {
 	FS
 	// OpenDirect opens an existing file for direct writes (O_DIRECT). Other
