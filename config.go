@@ -64,6 +64,9 @@ type Config struct {
 	//
 	// After that the names are fixed. To change an address, reopen every node with the new
 	// list. A member whose disk was wiped rejoins as a new node; see Join.
+	//
+	// If all of them lose their disks, they can bootstrap a second cluster. A member that joined later
+	// prevents this only if it reaches the first of them, which takes about a second, before all are up.
 	InitialMembers []Peer
 	// Join lists 1 to 64 addresses of nodes of a running cluster, and excludes InitialMembers.
 	// A node with an empty directory requests admission there until it succeeds. A member uses
@@ -87,6 +90,15 @@ type Config struct {
 	// autoscaler or a deploy replaces. [Node.WaitToStop] then hands over the node's replicas and vote,
 	// and [Node.Accept] waits for replication. If the node dies, its replicas are rebuilt within two
 	// minutes, and it is removed after ten. It takes full effect at cluster version 8.
+	//
+	// At every start, such a member asks its configured addresses and the members that it knew whether it
+	// was removed. It never creates or joins another cluster, and reports no-leader while it reaches no
+	// member. It stops asking after ten minutes, or if it reaches only members without a leader. If it
+	// learns of its removal later, it ends with RemovedError.Rejoinable.
+	//
+	// A node that joins again quarantines its old metadata and replicas. A replica is deleted only once
+	// its partition has all of its committed records. After a crash midway, the next start continues, but
+	// may know only the configured addresses.
 	Disposable bool
 	// MaxVersion is the highest cluster version that this node supports. Lower it to allow a
 	// rollback to an older release. While the node is a member, features of later versions fail
@@ -154,6 +166,11 @@ type Config struct {
 	//
 	// It is called concurrently. If it panics, or has not returned after a second, the access is
 	// denied and ctx ends. An access that it has allowed may be repeated for a second without a call.
+	//
+	// Up to 64 calls run at once for one user, and other users do not wait for them. A denied request has
+	// the outcome Refused, or possibly Unknown if the right was withdrawn between two attempts. A denial
+	// of "view" names the operation "read". Each denial is logged once a minute, up to 10 per user and 100
+	// in all.
 	Authorize func(ctx context.Context, a auth.Access) bool
 	// UserLimits bounds what the clients of one user hold on this node. The defaults are 10,000
 	// connections, 100,000 requests and a quarter of MemoryBytes, at most 512 MiB.
@@ -205,12 +222,18 @@ type Config struct {
 	ElectionTicks int
 	// HeartbeatTicks is the interval of a leader's heartbeats, in ticks. Default 2, 1 to half
 	// of ElectionTicks.
+	//
+	// With over 64 active partitions on a node, healthy ones use twice this value plus one, at most half
+	// of ElectionTicks.
 	HeartbeatTicks int
 	// ContactTimeout is how long a node stays ready without a message from the metadata leader.
 	// Default 5 s, 100 ms to 24 h, and at least twice the election timeout.
 	ContactTimeout time.Duration
 	// CallTimeout limits one request between nodes. Default 10 s, 100 ms to 10 min. A learner's
 	// reachability check uses at most 10 s.
+	//
+	// A node that has not responded for half of it, and at least 5 s, counts as silent. Requests to it
+	// then end within 2 s, and go to other nodes until it responds to a probe.
 	CallTimeout time.Duration
 
 	// MemoryBytes is the memory budget of the node. It sizes the replication
@@ -231,6 +254,8 @@ type Config struct {
 	// files are in use, or more while checkpoints lag. A restart reads the newest into memory.
 	// The range is 16 KiB to 1 GiB. By default files start at 2 MiB and grow with the node's
 	// data to a quarter of MemoryBytes, at most 128 MiB and a 32nd of the disk space that is left.
+	//
+	// A file is reused only when both checkpoint copies are past it, and up to two free files are kept.
 	JournalBytes int64
 	// SegmentBytes is the size at which a partition log starts a new segment file, 4 KiB to 1
 	// GiB. Replicas have identical files, so the value is fixed for a data directory and must
@@ -248,6 +273,11 @@ type Config struct {
 	// on Windows. The journal, the metadata database, connections and files being
 	// read or written at the moment need descriptors in addition. Lower it if the
 	// process runs more than three nodes.
+	//
+	// Direct I/O takes up to an eighth more, and the stores' database about 128. Deleted files take up to
+	// a quarter more while their space is freed gradually. They are freed at once beyond that, with FS, or
+	// if less space is left than they hold plus twice DiskReserve. A partition whose file does not fit in
+	// the limit buffers up to 64 KiB before it opens the file.
 	MaxOpenFiles int
 	// DiskReserve is the disk space, in bytes, that records may not use. When less is left,
 	// writes and new topics fail with a *DiskFullError until space is freed; see
@@ -259,6 +289,13 @@ type Config struct {
 	//
 	// With the default, the preallocated part starts at 16 MiB and grows with the node's data.
 	// Set the field to preallocate the whole half from the start.
+	//
+	// The default grows with what the node held at its start plus all that it has written since, and each
+	// replica counts as 8 KiB. It is complete at 28 MiB of that, and the default journal at 64 MiB.
+	//
+	// Another program can take released space. The node therefore releases an eighth when the disk is
+	// nearly full, then only what a write needs, and keeps the last quarter for its next start. Leaders
+	// send it only the records that leave 3/8 of the reserve free, or less while the default is small.
 	DiskReserve int64
 	// IngressBytes bounds the records that [Node.Accept] has stored but not delivered.
 	// One partition may use a quarter. The default is 256 MiB, the range 1 MiB to 16 GiB.

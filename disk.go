@@ -39,6 +39,9 @@ func (d DiskStatus) left() int64 { return d.Free + d.Ballast }
 
 // DiskFullError rejects records and new topics because the leader's disk has only Left bytes
 // available, less than its Reserve. The outcome is Retry.
+//
+// A write returns it after Config.CallTimeout or at its deadline, if leadership could not move. The
+// outcome is Unknown instead if an attempt had no response by then.
 type DiskFullError = raftlog.DiskFullError
 
 // ErrDiskStalled reports that the leader's disk is not responding. The outcome is Retry, or

@@ -61,6 +61,9 @@ type Events struct {
 	Restored func(Restored)
 	// NodeFailed is called when the node stops serving until it is reopened. It gets the error
 	// that WaitReady returns, such as an *EpochFencedError.
+	//
+	// A node whose metadata has failed hands over its partitions, but its replicas vote until Close. If
+	// Pebble panicked or reported a fatal error, its goroutines and caches stay until the process exits.
 	NodeFailed func(error)
 	// TopicCreated is called when this node applies a topic's creation. It is not called for
 	// the topics known at Open; see [Node.ListTopics]. The last calls before a crash may be

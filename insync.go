@@ -206,6 +206,9 @@ func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
 // has been removed and nothing depends on its disk. If ctx ends or the node fails first, the error
 // says what is left and has the outcome Unknown: the hand-over goes on until the node is closed,
 // and a restart with the same directory cancels it.
+//
+// A node that is made disposable, and stopped before it has delivered its earlier Accept backlog,
+// leaves as if an operator had decommissioned it.
 func (n *Node) WaitToStop(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.WaitToStop"); err != nil {
 		return err

@@ -42,6 +42,27 @@ var (
 //	Retry    ErrMovePending, ErrTooManyMoves, ErrMemberDead, ErrMemberDraining,
 //	         ErrNoMajority
 //	Unknown  ctx ended; the move may have been recorded
+//
+// A move is stuck after 30 s without progress, or within seconds if its destination is unreachable or
+// draining or its partition loses its majority. It is canceled after 2 min, unless it only removes a
+// replica or the partition has no majority. A canceled move that MoveReplica started is not repeated.
+// Disposable nodes cannot wait that long, so any move is canceled at once in these cases:
+//
+//   - Its destination is disposable and marked dead.
+//   - Its partition is on a disposable node that is stopping or down, and its destination is down,
+//     or is impaired while the move is stuck.
+//   - Its partition is on a disposable node that is stopping, and its source is a live node that stays.
+//
+// Automatic moves start in this order:
+//
+//  1. Partitions without a majority apart from dead and draining nodes, fewest other copies first.
+//  2. Partitions on a disposable node that is stopping or dead.
+//  3. Changes of replica counts, then other decommissions and rebuilds.
+//  4. The relief of full disks.
+//  5. Spreading over zones and balancing, which wait while replicas leave dead or draining nodes.
+//
+// With disposable nodes, the last two kinds start only while fewer than four replicas move. That
+// leaves capacity for a node that stops.
 func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to string) error {
 	p, source, err := n.findMember(ctx, "Node.MoveReplica", from)
 	if err != nil {

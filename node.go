@@ -148,6 +148,9 @@ func (p *parts) hostFailure() error {
 // Errors include *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError,
 // *FormatError, *DamageError, *HistoryError and network errors. After an error, nothing is left
 // running or locked, but Config.Listener and Config.Transport may still be open.
+//
+// A lack of file descriptors or disk space can fail a starting node, during a write of Open or a
+// metadata replay of over 64 MiB. Open the node again in that case.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err

@@ -233,6 +233,15 @@ func PlanRecovery(surveys ...Survey) (*RecoveryPlan, error) {
 //	Refused  *RecoveryError, with RefusedMismatch if the directory differs from its
 //	         survey; *RecoveringError if another plan was begun; the errors of Open
 //	Unknown  any other error; apply the plan again
+//
+// The recovered cluster may forget a recent delete or undelete. If that leaves an active topic with
+// closed partitions, a write or UndeleteTopic reopens them, unless a deletion without a grace period
+// sealed them. A node with Survey.Damaged gets another node's metadata and keeps its partitions. IDs
+// and terms become large, because their top bits hold the recovery epoch.
+//
+// Accept, transactions and schedules refuse records for a lost partition. That includes scheduled
+// records without a key, which could go to any partition. Records that they stored before the recovery
+// wait until the topic is deleted.
 func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	cfg = cfg.withDefaults()
 	if err := plan.Check(); err != nil {
@@ -265,6 +274,8 @@ type Salvaged = topic.Salvaged
 // Salvage uses cfg.Cluster, Name, Dir, FS and JournalBytes. It returns the partitions that it has
 // changed, durably, even if it fails for others, and may be repeated. Errors include ErrLocked,
 // *IdentityError and *DamageError. It cannot replace a batch whose header is damaged too.
+//
+// The message IDs of a lost batch are forgotten.
 func Salvage(cfg Config) ([]Salvaged, error) {
 	cfg = cfg.withDefaults()
 	var store *storage.Store

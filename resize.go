@@ -36,6 +36,17 @@ func (n *Node) AddPartitions(ctx context.Context, name string, total uint32) (To
 //
 // Errors are *InvalidError, [ErrTopicNotFound] and, below version 4,
 // *ClusterVersionError.
+//
+// A replica is removed only once the remaining ones have a quorum.
+//
+// The default shrinks, down to Topic.MinReplicas, when a forced decommission or that of a node without
+// a vote leaves fewer than three nodes. A dead node costs no replica. Neither does a decommission that
+// waits for another node, although TopicConfig.Replicas already shows the lower count. A node that was
+// never reached does not count towards the default.
+//
+// If the only spare node is dead or impaired, a single decommission that nothing else blocks goes
+// ahead. A topic with the default then has two replicas until a node can take the third. A disposable
+// node that stops always waits for its successor.
 func (n *Node) SetReplicas(ctx context.Context, name string, replicas uint32) (Topic, error) {
 	return request(ctx, n, "Node.SetReplicas", func(p *parts) (Topic, error) { return p.topics.SetReplicas(ctx, name, replicas) })
 }

@@ -13,6 +13,15 @@ import (
 // files; alternatively, Load returns the certificate and the trusted authorities. The
 // certificate must have the node's name among its DNS names. ClientCAFile holds the authorities
 // whose certificates give only a client's rights. Renewed certificates are loaded without a restart.
+//
+// PEM files may be UTF-8 or UTF-16, with or without a byte order mark. Errors and logs omit keys and
+// secrets.
+//
+// Within two minutes, [Node.Problems] reports an expiring certificate or authority, and reloads that
+// keep failing. Load and Config.LoadSecrets are not called for that check, and their errors appear
+// only in the log. Of the authorities in a pool, only one that has signed the node's certificate is
+// checked. The Certificates of Config.ServerTLS and ClientTLS are checked too, unless a callback can
+// replace them.
 type TLS = transport.TLS
 
 // TLSError reports an unusable certificate, key or authority, with the Field of TLS and the

@@ -85,6 +85,10 @@ type Handler struct{ server *server.Server }
 
 // New returns a Handler for node, which need not be ready. It returns a *stele.ConfigError if cfg is
 // invalid.
+//
+// The console shows an error in place of a part that it cannot read within 4 s. Its forms for settings
+// send only those that were changed, and it keeps the last 100 results. A restore that arrives in
+// pieces waits two minutes for the next one.
 func New(node *stele.Node, cfg Config) (*Handler, error) {
 	if node == nil {
 		return nil, &stele.ConfigError{Field: "admin.New's node", Value: "nil", Allowed: "an open node"}

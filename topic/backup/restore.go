@@ -71,6 +71,22 @@ type RestoreConfig struct {
 // Errors include those of [Verify], stele.ErrTopicExists, stele.ErrGroupActive,
 // stele.ErrTopicNotFound for a name in cfg that the last backup lacks,
 // *stele.ClusterVersionError and *stele.InvalidError.
+//
+// A failed restore may leave groups without offsets. Given only files, Restore skips the records that
+// later increments delete, except in topics with a deduplication window. The end offsets of all
+// partitions may add up to 2^44, and 2^26 more for each byte of records.
+//
+// Restored topics keep their start offsets and the holes of compaction, and null stays distinct from
+// empty. They differ from the originals in these ways:
+//
+//   - Records that were superseded between increments stay until the next compaction.
+//     TombstoneAge starts again.
+//   - An append time in the target's future becomes the time of the restore, as do those after it.
+//   - A group's offset below a partition's start becomes the oldest record; see Summary.Skipped.
+//     A group that had missed removed tombstones gets no ErrMissedDelete.
+//   - Settled dead letters do not wait again, but discarded ones may be listed as redriven.
+//     Redrive passes over letters from before a Rename of the queue's topic.
+//   - The first CreateQueue or Attach keeps the progress and applies its settings, even if they differ.
 func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives ...io.Reader) (Summary, error) {
 	c, err := connect(ctx, node, "backup.Restore")
 	if err != nil {

@@ -45,6 +45,9 @@ type Config struct {
 //
 // Errors include ErrGap, ErrRecreated, stele.ErrTopicNotFound, stele.ErrTopicDeleted,
 // *stele.InvalidError and those of w.
+//
+// Batches keep their producer's compression. A client that may not restore cannot record the time of
+// the backup for the cluster's metric, and logs a warning.
 func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (Summary, error) {
 	since, err := parseCursor(cfg.Since)
 	if err != nil {

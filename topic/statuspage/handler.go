@@ -28,6 +28,22 @@ const maxAge = time.Second
 // The page is a single self-contained document, so the handler works at any path. It
 // is safe for concurrent use, does nothing between requests, and queries the other
 // members at most once a second. If node is nil, it responds with status 503.
+//
+// The page refreshes every two seconds and wakes no idle partition. A member that takes over 1.5 s to
+// report is shown as unreachable, and a node that is cut off shows only its own side. Tables list
+// problems first, 25 rows at a time. A partition has one of these states:
+//
+//	in sync           It has a leader, and all replicas respond.
+//	lagging           A replica is more than 10,000 entries behind.
+//	impaired          A replica has failed or is being repaired.
+//	under-replicated  Fewer replicas respond than the topic requires.
+//	not reported      Its leader may be on a node that sent no report.
+//	offline           No reachable node knows a leader that has a majority.
+//	lost              A forced recovery left no replica.
+//
+// Figures are not linearizable, and ≥ marks a sum that lacks some partitions. Groups and queues
+// without a reachable leader are not listed. In the table of moves, a node that is struck out does not
+// respond. The chart covers up to five minutes, and is sampled only while the page is open.
 func Handler(node *stele.Node) http.Handler {
 	return &handler{node: node, lock: make(chan struct{}, 1)}
 }

@@ -116,6 +116,20 @@ func runStep(ctx context.Context, args []string, f *flags, want string, steps []
 // Run runs the command that args name, without the program's own name, and returns the exit code.
 // The command ends when ctx does. Only "node" and "join" handle signals. If ctx can never end, a
 // command that deletes, skips or resets prints a warning before SIGINT or SIGTERM takes its course.
+//
+// A change is sent only to a node that has just responded. -api-token-file takes precedence over
+// STELE_TOKEN. "status" asks each node itself, so it needs all of them in -http or in
+// admin.Config.Peers. If a handler succeeds just as "group skip" runs, the records that follow may be
+// delivered again. "produce" sends up to 1 MiB at a time, and fails for a single line above a proxy's
+// limit.
+//
+// Tables show text that could control a terminal as a quoted Go string, while "consume", "scan" and
+// "kv get" print raw bytes. A search for a key reads up to 64 MiB per page. The column DEAD-LETTERED
+// is a lifetime total. Waiting letters are counted up to 10,000, and in "queues" that count can be a
+// minute old.
+//
+// With -json, an error has a code of the API or one of these: usage, unreachable, not_confirmed, and
+// blocked for exit status 5.
 func Run(ctx context.Context, cfg Config, args []string) int {
 	return run(ctx, args, console{
 		in:       cmp.Or[io.Reader](cfg.Stdin, os.Stdin),
