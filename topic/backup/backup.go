@@ -36,10 +36,10 @@ import (
 var (
 	// ErrCorrupt reports input that is damaged, truncated or not a backup. If it is
 	// truncated, the error also matches io.ErrUnexpectedEOF.
-	ErrCorrupt = raftlog.Refused(errors.New("backup: corrupt archive"))
+	ErrCorrupt = raftlog.Refused(errors.New("backup: corrupt backup"))
 	// ErrChain reports a backup that does not continue the one before it, because
 	// backups are missing, repeated or out of order.
-	ErrChain = raftlog.Refused(errors.New("backup: broken chain of archives"))
+	ErrChain = raftlog.Refused(errors.New("backup: broken chain of backups"))
 	// ErrGap reports that a partition no longer has what a backup must copy: records or
 	// tombstones were removed, or a forced recovery reused offsets. Take a full backup, or
 	// see Config.AcceptLoss.

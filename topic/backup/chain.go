@@ -153,7 +153,7 @@ func (c *chain) read(readers []io.Reader) error {
 			continue
 		}
 		if last, err := parseCursor(Cursor(known.Cursor)); err != nil || last.id != c.header.id {
-			return fmt.Errorf("%w: archive %d is not the expected last one", ErrChain, c.archives)
+			return fmt.Errorf("%w: backup %d is not the expected last one", ErrChain, c.archives)
 		}
 	}
 	return nil
@@ -373,7 +373,7 @@ func (c *chain) begin(h header) error {
 	if c.archives == 1 {
 		c.incremental = h.parent != archiveID{}
 	} else if h.parent != c.header.id {
-		return fmt.Errorf("%w: archive %d, taken at %s, does not continue archive %d, taken at %s", ErrChain,
+		return fmt.Errorf("%w: backup %d, taken at %s, does not continue backup %d, taken at %s", ErrChain,
 			c.archives, h.time.UTC().Format(time.RFC3339), c.archives-1, c.header.time.UTC().Format(time.RFC3339))
 	}
 	c.header = h
@@ -387,7 +387,7 @@ func (c *chain) begin(h header) error {
 		}
 		for p, from := range t.from {
 			if from != spans[p].end.Offset && (c.archives > 1 || !c.incremental) {
-				return fmt.Errorf("%w: archive %d continues %s/%d at offset %d instead of %d",
+				return fmt.Errorf("%w: backup %d continues %s/%d at offset %d instead of %d",
 					ErrChain, c.archives, t.name, p, from, spans[p].end.Offset)
 			}
 			c.seen[i] = append(c.seen[i], extent{spans[p].start, from, spans[p].start})

@@ -71,7 +71,7 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 	}
 	for i, a := range archives {
 		if _, err := a.(io.Seeker).Seek(starts[i], io.SeekStart); err != nil {
-			return wrap(err, "rewind an archive")
+			return wrap(err, "rewind a backup")
 		}
 	}
 	return r.checkLast(ctx, &c)
@@ -116,7 +116,7 @@ func (r *restore) wants(name string) bool {
 // selectTopics returns the topics to restore from c's current backup.
 func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	if c.incremental {
-		return nil, fmt.Errorf("%w: the first archive is an increment", ErrChain)
+		return nil, fmt.Errorf("%w: the first backup is an increment", ErrChain)
 	}
 
 	r.noteOwners(&c.header)
@@ -182,7 +182,7 @@ func (r *restore) checkKind(t topicHeader) error {
 func (r *restore) checkNames(last *trailer) error {
 	for _, name := range slices.Concat(r.cfg.Topics, slices.Sorted(maps.Keys(r.cfg.Rename))) {
 		if last.find(name) == nil {
-			return fmt.Errorf("backup: the last archive lacks %q: %w", name, stele.ErrTopicNotFound)
+			return fmt.Errorf("backup: the last backup lacks %q: %w", name, stele.ErrTopicNotFound)
 		}
 	}
 	return nil

@@ -19,7 +19,7 @@ func (c *cutter) writeClocks(context.Context) error {
 
 func (r *restore) restoreClocks(ctx context.Context) error { return r.inheritClocks(ctx, &r.chain) }
 
-// inheritClocks continues the time of c's current archive, so that ages and deadlines do not depend on
+// inheritClocks continues the time of c's current backup, so that ages and deadlines do not depend on
 // how the clocks of either cluster were set. It may be repeated.
 func (r *restore) inheritClocks(ctx context.Context, c *chain) error {
 	var past []byte

@@ -239,7 +239,7 @@ func readHeader(d *codec.Decoder) (h header) {
 	d.Fill(h.parent[:])
 	h.time = time.UnixMilli(int64(d.UvarintMax(math.MaxInt64)))
 	if h.id == (archiveID{}) {
-		d.Failf("the archive has no id")
+		d.Failf("the backup has no id")
 	}
 	var t topicHeader
 	budget := metastore.MaxClusterPartitions

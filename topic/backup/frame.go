@@ -46,7 +46,7 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	if err == nil && written < len(f.buf) {
 		err = io.ErrShortWrite
 	}
-	return wrap(err, "write the archive")
+	return wrap(err, "write the backup")
 }
 
 // A frameReader reads one backup.
@@ -70,7 +70,7 @@ func (f *frameReader) readError(err error) error {
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
 		return f.corrupt(io.ErrUnexpectedEOF)
 	}
-	return wrap(err, "read archive %d", f.number)
+	return wrap(err, "read backup %d", f.number)
 }
 
 func (f *frameReader) readPreamble() error {
@@ -81,7 +81,7 @@ func (f *frameReader) readPreamble() error {
 	case string(b[:len(magic)]) != magic:
 		return f.corrupt(errors.New("not a Stele backup"))
 	case frameOrder[b[len(magic)]] == nil:
-		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w",
+		return raftlog.Refused(fmt.Errorf("backup: backup %d has version %d, and this release reads up to %d: %w",
 			f.number, b[len(magic)], version5, errors.ErrUnsupported))
 	}
 	f.version = b[len(magic)]

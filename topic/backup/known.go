@@ -26,11 +26,11 @@ func readHead(known *archiving.Chain) (*chain, error) {
 	defer r.Close()
 	c := &chain{sink: headOnly{}, keep: true, archives: 1}
 	if err := c.readArchive(&frameReader{r: bufio.NewReader(r), number: 1}); err != errHeadRead {
-		return nil, wrap(err, "the last archive")
+		return nil, wrap(err, "the last backup")
 	}
 	var err error
 	if c.trailer, err = parseCursor(Cursor(known.Cursor)); err != nil || c.trailer.id != c.header.id {
-		return nil, fmt.Errorf("%w: the last archive is not the expected one", ErrChain)
+		return nil, fmt.Errorf("%w: the last backup is not the expected one", ErrChain)
 	}
 	c.incremental = false
 	return c, nil
@@ -59,7 +59,7 @@ func scan(known *archiving.Chain, name string, visit func(partition uint32, batc
 	}
 	e := last.trailer.find(name)
 	if e == nil {
-		return fmt.Errorf("backup: the last archive lacks %q: %w", name, stele.ErrTopicNotFound)
+		return fmt.Errorf("backup: the last backup lacks %q: %w", name, stele.ErrTopicNotFound)
 	}
 	s := &scanner{incarnation: e.incarnation, visit: visit}
 	s.chain.sink = s

@@ -178,7 +178,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 		}
 	}()
 	if err != nil {
-		return wrap(err, "open the archives")
+		return wrap(err, "open the backups")
 	}
 	id := max(c.Rand(), 1)
 	swap := func(ctx context.Context, from, to claim, publish ...raftlog.Incarnation) error {

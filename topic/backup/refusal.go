@@ -50,7 +50,7 @@ func (r *restore) state() error {
 		err = r.checkState(r.loading, &r.chain)
 	}
 	if err != nil && r.loading.Err() == nil {
-		r.Logger.Warn("the restore will fail unless a later archive removes the cause", zap.Int("archive", r.chain.archives), zap.Error(err))
+		r.Logger.Warn("the restore will fail unless a later backup removes the cause", zap.Int("archive", r.chain.archives), zap.Error(err))
 	}
 	return r.loading.Err()
 }

@@ -227,7 +227,7 @@ func (r *restore) begin(h *header) error {
 			continue
 		}
 		if err := r.discard(t); err != nil {
-			return wrap(err, "drop %q, which archive %d lacks", t.Name, r.chain.archives)
+			return wrap(err, "drop %q, which backup %d lacks", t.Name, r.chain.archives)
 		}
 		delete(r.staged, name)
 	}
