@@ -49,6 +49,8 @@ type claim struct {
 
 func (k *claim) owned() bool { return k.life.Err() == nil }
 
+func (k *claim) pausedLocked() bool { return k.consumer.mu.pausedAll != k.consumer.mu.except[k.name()] }
+
 func (k *claim) partition() ext.Partition {
 	return ext.Partition{Incarnation: k.topic.Incarnation, Index: k.index}
 }
@@ -141,7 +143,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 
 // updateStreamLocked starts or stops fetching, as the state of k requires.
 func (c *Consumer) updateStreamLocked(k *claim) {
-	if k.revoking || k.throttled || k.stalled || !k.owned() || c.mu.pausedAll != c.mu.except[k.name()] {
+	if k.revoking || k.throttled || k.stalled || !k.owned() || k.pausedLocked() {
 		k.stopFetching()
 	} else if k.stream == nil {
 		ctx, stop := context.WithCancel(k.life)

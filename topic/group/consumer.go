@@ -183,6 +183,9 @@ func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) err
 	}
 	for _, k := range c.mu.claims {
 		c.updateStreamLocked(k)
+		if k.pausedLocked() { // the program may hold a record until it resumes
+			k.uncommitted.end()
+		}
 	}
 	return nil
 }

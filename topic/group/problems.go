@@ -145,7 +145,7 @@ var errUncommitted = errors.New("the program keeps calling Poll, and has not com
 
 // reportUncommittedLocked notes that the application polls again, if it has left records of k uncommitted.
 func (k *claim) reportUncommittedLocked() {
-	if k.processed.Before(k.delivered) && !k.uncommitted.present {
+	if k.processed.Before(k.delivered) && !k.uncommitted.present && !k.pausedLocked() {
 		k.uncommitted.report(k, problem.GroupNotCommitting, max(k.processed.Offset, 0), errUncommitted)
 	}
 }

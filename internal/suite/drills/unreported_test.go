@@ -29,6 +29,16 @@ var unreportedDrills = []drill{{
 		return f.Node(0), func() { require.NoError(t, consumer.Commit(f.Ctx)) }
 	},
 }, {
+	code:    "group_not_committing",
+	subject: firstRecord,
+	longer:  time.Hour,
+	skip:    longtest.Skip,
+	cause: func(t *testing.T) (*stele.Node, func()) { // a pause is no problem
+		f := startWithRecord(t, stele.Retention{})
+		consumer := pollAndDrop(f, f.Node(0))
+		return f.Node(0), func() { require.NoError(t, consumer.Pause()) }
+	},
+}, {
 	code:    "partition_blocked",
 	subject: firstRecord,
 	cause: func(t *testing.T) (*stele.Node, func()) {
