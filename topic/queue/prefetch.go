@@ -65,6 +65,17 @@ func (p *prefetcher) keep() (recheck <-chan time.Time, ok bool) {
 	return p.shrunk, true
 }
 
+// surplus reports whether a worker should end instead of leasing its next message.
+func (p *prefetcher) surplus() bool {
+	if p == nil {
+		return false
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.workers > p.target
+}
+
 // acquire waits until the handler may be called. Unless it returns false, the caller must call release afterwards.
 func (p *prefetcher) acquire(ctx context.Context) bool {
 	select {

@@ -2,6 +2,7 @@ package queue_test
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -112,5 +113,15 @@ func TestStoppingAwaitsLeasesInFlight(t *testing.T) {
 
 		stop()
 		f.requireUnused(4)
+	})
+}
+
+func TestPrefetchEndsWhenABacklogTurnsSlow(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+		defer f.startPrefetching()()
+		f.produce(0, slices.Repeat([]stele.Record{{Value: []byte("30ms")}}, 200)...)
+
+		time.Sleep(time.Second + time.Millisecond)
+		require.EqualValues(f, prefetching.Workers, f.status().Leased)
 	})
 }

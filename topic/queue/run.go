@@ -367,7 +367,7 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	env := &w.service.env
 	op := w.decide(m, failure, ctx.Err() != nil)
 	var ack call
-	if failure == nil && ctx.Err() == nil {
+	if failure == nil && ctx.Err() == nil && !w.prefetch.surplus() {
 		if _, ok := w.pick(1, int(m.Partition)); ok {
 			ack.limit = 1
 		} else {
