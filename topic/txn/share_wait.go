@@ -25,6 +25,10 @@ type shareWait struct {
 
 // observe accounts for the duration of a commit.
 func (w *shareWait) observe(took time.Duration) {
+	if took > maxShareWait {
+		return // a slow coordinator must not make the callers wait longer for it
+	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.last > 0 {

@@ -15,7 +15,7 @@ func TestShareWaitGrowsWithLoadAndNotWithDistance(t *testing.T) {
 	require.Equal(t, minShareWait, w.limit())
 
 	w.observe(time.Minute)
-	require.Equal(t, 3*minShareWait, w.limit(), "one stall")
+	require.Equal(t, minShareWait, w.limit(), "a stall")
 
 	for range 50 {
 		w.observe(5 * time.Millisecond)
