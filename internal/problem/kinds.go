@@ -411,7 +411,7 @@ var (
 		Title:     "What node {node} declares for {topic} is no longer in force",
 		Advice: "Finish or withdraw the deploy that declares otherwise, and then restart one process that has the right declaration. " +
 			"A client cannot change settings, so use `stele configure` or `queue configure` for it. " +
-			"If an operator made the change, undo it or correct the program.",
+			"If an operator made the change, undo it, correct the program or accept this problem.",
 	}
 	DelayShortened = &Kind{
 		Code:      "delay_shortened",
