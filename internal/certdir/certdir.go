@@ -11,6 +11,7 @@
 package certdir
 
 import (
+	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -248,12 +249,16 @@ func readHolders(dir string, add []Request) ([]*holder, error) {
 
 // readToken returns the contents of the token's file, or new ones.
 func readToken(dir string, replace bool) ([]byte, error) {
-	token, err := textfile.Read(filepath.Join(dir, OperatorDir, TokenFile))
+	const advice = "copy it from a member's directory, or replace it with `cert renew -token`"
+	path := filepath.Join(dir, OperatorDir, TokenFile)
+	token, err := textfile.Read(path)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case replace, missing && !exists(filepath.Join(dir, string(Members))):
 		return []byte(rand.Text() + "\n"), nil
 	case missing:
-		return nil, fmt.Errorf("%w: copy it from a member's directory, or replace it with `cert renew -token`", err)
+		return nil, fmt.Errorf("%w: %s", err, advice)
+	case err == nil && len(bytes.TrimSpace(token)) == 0: // it would overwrite the members' copies
+		return nil, fmt.Errorf("%s is empty: %s", path, advice)
 	}
 	return token, err
 }

@@ -106,6 +106,9 @@ func TestMistakesAreRefusedAndChangeNothing(t *testing.T) {
 		"directory of one node":        {nil, "members/a", first},
 		"has no authorities":           {nil, "typo", Change{Add: first.Add}},
 		"differ only in case":          {nil, "", Change{Add: []Request{{Clients, "Mailer", []string{"Mailer"}}}}},
+		"token is empty": {func(dir string) error {
+			return os.Truncate(filepath.Join(dir, "operator/token"), 0)
+		}, "", first},
 		"from another authority": {func(dir string) error {
 			return os.CopyFS(filepath.Join(dir, "members/b"), os.DirFS(filepath.Join(other, "members/b")))
 		}, "", Change{Renew: true, Valid: year}},
