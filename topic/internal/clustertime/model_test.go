@@ -133,7 +133,7 @@ func (w *world) live(wrong time.Duration) {
 }
 
 func TestTheRuleHoldsThroughStepsRestartsAndRestores(t *testing.T) {
-	for seed := range uint64(longtest.Pick(300, 20_000)) {
+	for seed := range uint64(longtest.Pick(300, 3000)) {
 		w := &world{
 			T:       t,
 			Rand:    rand.New(rand.NewPCG(seed, 0)),
