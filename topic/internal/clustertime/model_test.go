@@ -90,7 +90,8 @@ func (w *world) outage(d, wrong time.Duration) {
 	}
 
 	want := w.clocks() - last
-	switch mayBeSetForward := last < w.saved && want >= w.difference; {
+	longAndCaughtUp := want > 7*day && w.clocks() >= w.saved-day
+	switch mayBeSetForward := last < w.saved && (want >= w.difference || longAndCaughtUp); {
 	case want < 0:
 		w.saved = last
 		w.difference = -want
@@ -126,7 +127,7 @@ func (w *world) restore() {
 func (w *world) live(wrong time.Duration) {
 	for range 1 + w.IntN(4) {
 		if w.IntN(3) > 0 {
-			w.outage(w.pick(3*time.Minute, 2*time.Hour, 14*time.Hour, 3*day), wrong)
+			w.outage(w.pick(3*time.Minute, 2*time.Hour, 14*time.Hour, 3*day, 8*day), wrong)
 		}
 		w.run(w.pick(70*time.Second, 20*time.Minute, 5*time.Hour), wrong)
 	}

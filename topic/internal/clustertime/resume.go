@@ -12,6 +12,9 @@ const firstCheckpoint = 1_767_225_600 * time.Second
 // maxCorrection separates a clock that was merely wrong, as by a time zone, from one that may start at a fixed date.
 const maxCorrection = 7 * 24 * time.Hour
 
+// maxShortfall is how far behind a correction may leave the clocks, as by a time zone.
+const maxShortfall = 24 * time.Hour
+
 // checkpoint returns l as it is saved. If the majority's clocks are seconds apart, l may be following a slow
 // one, so the checkpoint's span reaches up to the others.
 func (l line) checkpoint(v vote) *line {
@@ -93,7 +96,7 @@ func (l *line) downtime(now instant) time.Duration {
 	switch {
 	case crosses(firstCheckpoint):
 		return 0
-	case l.setback != 0 && now < l.floor && gap > maxCorrection:
+	case l.setback != 0 && now < l.floor && l.floor-now <= maxShortfall && gap > maxCorrection:
 		return 0 // the clocks may have been corrected to just before the floor, as in another time zone
 	case l.hold == 0 && !crosses(l.floor):
 		return gap

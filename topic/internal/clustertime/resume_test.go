@@ -120,4 +120,5 @@ func TestACorrectionThatEndsJustBeforeTheSavedTimeIsNoDowntime(t *testing.T) {
 	l.follow(30 * day)
 	require.Zero(t, l.downtime(today-3*time.Hour))
 	require.Equal(t, day, l.downtime(today-29*day))
+	require.Equal(t, 8*day, l.downtime(today-22*day))
 }
