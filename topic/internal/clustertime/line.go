@@ -196,7 +196,7 @@ func (l *line) remember(s step) {
 			least = i
 		}
 	}
-	l.steps[least+1].by += max(l.steps[least].by, 0)
+	l.steps[least+1].by = min(l.steps[least+1].by+max(l.steps[least].by, 0), maxTime)
 	l.steps[least+1].doubt += l.steps[least].doubt
 	l.steps = slices.Delete(l.steps, least, least+1)
 }

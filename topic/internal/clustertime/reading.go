@@ -51,7 +51,7 @@ func (r Reading) Cutoff(age time.Duration) int64 {
 	var skipped time.Duration
 	for _, s := range r.line.steps {
 		if ago := r.line.steady.earliest - s.at; ago < age || (s.by > 0 && ago-stepSpread < age) {
-			skipped = max(skipped+s.by, 0)
+			skipped = min(max(skipped+s.by, 0), maxTime)
 		}
 	}
 	return (r.wall().earliest - skipped).Milliseconds() - age.Milliseconds()
@@ -71,7 +71,7 @@ func (r Reading) Since(t time.Time) time.Duration {
 		}
 		end = s.at
 		passed = passed + length
-		wall = wall - length - s.by
+		wall = max(wall-length, -maxTime) - s.by
 		if then > wall && then <= wall+s.by && otherwise <= 0 {
 			otherwise = passed - stepSpread // a node had not heard of the step
 

@@ -95,8 +95,12 @@ func (l line) with(added *line) line {
 	for _, s := range added.steps {
 		// The backup may be of this cluster, or have been restored before.
 		same := func(k step) bool { return k.by == s.by && (k.at-s.at).Abs() <= stepSpread }
-		if !slices.ContainsFunc(known, same) {
+		switch i := slices.IndexFunc(l.steps, s.sameOrigin); {
+		case slices.ContainsFunc(known, same):
+		case i < 0:
 			all = append(all, s)
+		case s.by > all[i].by:
+			all[i] = s
 		}
 	}
 	slices.SortStableFunc(all, func(a, b step) int { return cmp.Compare(a.at, b.at) })
@@ -106,6 +110,13 @@ func (l line) with(added *line) line {
 		l.remember(s)
 	}
 	return l
+}
+
+// sameOrigin reports whether two long steps lead from the same time. If no downtime counts, each call of inherit
+// yields a step from the backup's time to the present, which includes those of the calls before it.
+func (s step) sameOrigin(k step) bool {
+	long := min(s.by, k.by) > maxCorrection
+	return long && k.doubt == 0 && ((s.at-s.by)-(k.at-k.by)).Abs() <= stepSpread
 }
 
 // A cachedPast is the setting of the last restore. It is valid until topics change, as when a restore publishes them.
