@@ -45,7 +45,7 @@ type Query struct {
 	History string
 	// Before, if not zero, selects the last point that has nothing from this time or later. If History
 	// is empty, that may be in a replaced history. If the clocks were set back, and so passed this time
-	// more than once, the error is ErrAmbiguous and names the points.
+	// more than once, or were ahead at the next point, the error is ErrAmbiguous and names the points.
 	Before time.Time
 	// Number, if not zero, selects a point by its number. Before must then be zero.
 	Number uint64

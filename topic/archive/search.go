@@ -10,11 +10,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/backup"
 )
 
 // The times of points are not sorted, because clocks get set back. A point fits a time if it ended by then and the
 // next one did not. If several fit, the store does not tell which clocks were right, so the caller has to choose.
+// The same goes if the next point is from clocks that were ahead, since it may have ended by then as well.
 
 // searchWidth is how many points of a range a search reads before it narrows the range. A week can have 60,000,
 // of up to a megabyte each. Wrong times that lie wholly between two of the samples are passed over.
@@ -33,7 +35,7 @@ func (e *ambiguousTime) Error() string {
 	for _, p := range e.points {
 		list = append(list, fmt.Sprintf("%s@%d (%s)", p.History, p.Number, format(p.Until)))
 	}
-	return fmt.Sprintf("archive: the clocks were set back, so several points are the last before %s; name one of these, "+
+	return fmt.Sprintf("archive: the clocks were set back or ran ahead, so several points may be the last before %s; name one of these, "+
 		"which are in the order of writing: %s", format(e.before), strings.Join(list, ", "))
 }
 
@@ -72,6 +74,13 @@ func (c *client) chooseAt(ctx context.Context, s contents, cluster string, befor
 			if err != nil && !errors.Is(err, ErrNoPoint) && !isUnrestorable(err) { // damage to one history hides no other
 				return History{}, err
 			}
+			if n := len(points); n > 0 && points[n-1].Number == h.Last.Number && next.First.Number == 1 {
+				later, _, err := c.sample(ctx, s.inventories[next.Name], before)
+				if err != nil && !isUnrestorable(err) {
+					return History{}, err
+				}
+				points = append(points, lastAhead(h.Last, later, before, clock.System().Now())...)
+			}
 			all = append(points, all...)
 		}
 		if i < 0 {
@@ -109,6 +118,7 @@ func (c *client) fitting(ctx context.Context, h *inventory, before time.Time) (f
 			return nil, cmp.Or(damage, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, p.Number+1, next-1))
 		default:
 			found = append(found, p)
+			found = append(found, lastAhead(p, read[i+1:], before, clock.System().Now())...)
 		}
 	}
 
@@ -119,6 +129,26 @@ func (c *client) fitting(ctx context.Context, h *inventory, before time.Time) (f
 		return nil, damage
 	}
 	return nil, fmt.Errorf("%w before %s: history %s begins at %s", ErrNoPoint, format(before), h.history, format(read[0].Until))
+}
+
+// lastAhead returns the last of the points right after a fit that are from clocks that were ahead, if there are any.
+// A later point with an earlier time shows that, and so does a leap over the present.
+func lastAhead(fit Point, later []Point, before, now time.Time) []Point {
+	for i, p := range later {
+		switch {
+		case !p.Until.After(before):
+			return nil // a later point fits, and includes them
+		case later[0].Until.Sub(p.Until) > maxClockLead:
+			return later[i-1 : i]
+		}
+	}
+
+	// If the fit is in the future too, the caller's clock says nothing about these.
+	future := now.Add(maxClockLead)
+	if len(later) > 0 && later[0].Until.After(future) && !fit.Until.After(future) {
+		return later[len(later)-1:]
+	}
+	return nil
 }
 
 // sample returns points from all over a history in order, with all of those around which the clocks passed a time

@@ -52,10 +52,15 @@ func TestATimeThatTheClocksPassedTwiceIsRefused(t *testing.T) {
 					require.NoError(s, s.restore(Query{}))
 				}
 				s.save("c", "d", "e", "f")
+				meanwhile := time.Now()
+				if offset > 0 {
+					require.Equal(s, []string{"a b", "a b c d e f"}, s.candidates(meanwhile), "no point has the right time yet")
+				}
 				s.followClock(0)
 				s.save("g")
 
 				if offset > 0 {
+					require.Equal(s, []string{"a b", "a b c d e f"}, s.candidates(meanwhile))
 					require.Equal(s, "a", s.scanned(Query{Before: early.Add(-time.Millisecond)}, "t"))
 					require.Equal(s, []string{"a b", "a b c d e f g"}, s.candidates(time.Now()))
 				} else {
@@ -88,7 +93,7 @@ func TestASearchReadsAPartOfALongHistory(t *testing.T) {
 		reads.Add(1)
 		return do()
 	})
-	for before, want := range map[int64][]uint64{1: {1}, 1234: {1234}, 2450: {2400}, 2521: {2400, 2521}, 9999: {2400, 5000}} {
+	for before, want := range map[int64][]uint64{1: {1}, 1234: {1234}, 2450: {2400, 2520}, 2521: {2400, 2521}, 9999: {2400, 5000}} {
 		points, err := c.fitting(t.Context(), h, time.Unix(before, 0))
 		require.NoError(t, err)
 		var got []uint64
