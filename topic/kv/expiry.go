@@ -23,11 +23,11 @@ const removalPatience = 30 * time.Second
 // proposeChecked is like propose, but agrees with reads on which keys have expired.
 func (s *Store) proposeChecked(ctx context.Context, c kvstate.Command) (kvstate.Response, error) {
 	conditional := slices.ContainsFunc(c.Ops, func(op kvstate.Op) bool { return op.Conditional })
-	switch {
-	case c.Type == kvstate.CommandCommit && !conditional:
-	case s.handle.Supports(since.ExpiryChecks):
-		c.Checked = true
-	default:
+	dependsOnKeys := conditional || c.Type != kvstate.CommandCommit
+	if dependsOnKeys && s.handle.Supports(since.ExpiryChecks) {
+		c.Now, c.Checked = s.handle.Now(ctx)
+	}
+	if !c.Checked {
 		if err := s.readConditions(ctx, c.Ops); err != nil {
 			return kvstate.Response{}, err
 		}
@@ -58,7 +58,7 @@ func (s *Store) proposeChecked(ctx context.Context, c kvstate.Command) (kvstate.
 	}
 }
 
-// readConditions reads the keys of conditions, in a cluster whose commands cannot tell which need it. The reads
+// readConditions reads the keys of conditions, for a command that cannot tell which need it. The reads
 // may be stale, which costs no round to a quorum: a replica serves none before it has caught up after a start.
 func (s *Store) readConditions(ctx context.Context, ops []kvstate.Op) error {
 	for _, op := range ops {

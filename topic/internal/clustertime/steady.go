@@ -98,8 +98,11 @@ func (s Steady) Now() time.Time {
 	if !ok {
 		return s.Clock.Now()
 	}
-	return timeOf(r.line.steady.latest + r.line.doubt())
+	return r.line.storeTime()
 }
+
+// storeTime returns the steady time as if the downtime that is in doubt counted.
+func (l *line) storeTime() time.Time { return timeOf(l.steady.latest + l.doubt()) }
 
 // Reached returns the time up to which deadlines have passed, or false if that is not known.
 func (s Steady) Reached() (time.Time, bool) {

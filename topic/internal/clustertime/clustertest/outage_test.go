@@ -116,6 +116,11 @@ func TestAKeyHasExpiredForWhicheverCallComesFirst(t *testing.T) {
 		"Update": func(s site, keys *kv.Store, r kv.Revision) {
 			require.ErrorIs(s, feature.ErrOf(keys.Update(s.Ctx, "k", nil, r)), kv.ErrConflict)
 		},
+		"Update by a client": func(s site, _ *kv.Store, r kv.Revision) {
+			keys, err := kv.Open(s.Ctx, s.Connect(), "keys", kv.Config{})
+			require.NoError(s, err)
+			require.ErrorIs(s, feature.ErrOf(keys.Update(s.Ctx, "k", nil, r)), kv.ErrConflict)
+		},
 		"DeleteIf": func(s site, keys *kv.Store, r kv.Revision) {
 			require.ErrorIs(s, keys.DeleteIf(s.Ctx, "k", r), kv.ErrConflict)
 		},

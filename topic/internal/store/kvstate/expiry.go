@@ -86,8 +86,8 @@ func (s *store) checkExpiry(items []Item) error {
 }
 
 // findOverdue returns the first key that stops a command by Command.Checked, or nil.
-func (s *store) findOverdue(c Command, now int64) ([]Item, error) {
-	passed := func(expiry int64) bool { return expiry != 0 && expiry <= now }
+func (s *store) findOverdue(c Command) ([]Item, error) {
+	passed := func(expiry int64) bool { return expiry != 0 && expiry <= c.Now }
 	if !c.Checked || !passed(s.meta.nextExpiry) {
 		return nil, nil
 	}

@@ -19,7 +19,7 @@ import (
 //	response  status(1) | revision | index | items
 //	item      action(1) | revision | expiry | key | value
 //
-// From cluster version 8, types 1 and 5 may have the bit 0x80, for Command.Checked.
+// From cluster version 8, types 1 and 5 may have the bit 0x80, for Command.Checked. A time then ends the command.
 //
 // A command's result is a response. The database has these keys:
 //
@@ -105,7 +105,8 @@ type Command struct {
 	First, End   string // an empty End is no bound
 
 	// Checked makes a CommandCommit or CommandDeleteRange end with StatusOverdue, and no effect, if its result
-	// depends on a key whose TTL has passed at the command's time. It needs cluster version 8.
+	// depends on a key whose TTL has passed at Now. The append time would not do, because a restore may raise it.
+	// It needs cluster version 8.
 	Checked bool
 }
 
@@ -130,6 +131,9 @@ func (c Command) Encode() []byte {
 	case CommandDeleteRange:
 		b = codec.AppendBytes(codec.AppendBytes(b, c.First), c.End)
 	}
+	if c.Checked {
+		b = appendUvarints(b, uint64(c.Now))
+	}
 	return b
 }
 
@@ -144,6 +148,7 @@ func decodeCommand(b []byte) (Command, error) {
 	if c.Type < CommandCommit || c.Type > CommandAge || (c.Type == CommandConfigure && c.HistoryBytes < MinHistory) {
 		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
 	}
+
 	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
 	for i := range c.Ops {
 		op := Op{Action(d.Byte()), d.Bool(), d.Uvarint(), int64(d.UvarintMax(uint64(MaxTTL.Milliseconds()))), d.String(MaxKey), d.Bytes(MaxValue)}
@@ -158,6 +163,9 @@ func decodeCommand(b []byte) (Command, error) {
 	case CommandDeleteRange:
 		c.First = d.String(MaxKey)
 		c.End = d.String(MaxKey)
+	}
+	if c.Checked {
+		c.Now = int64(d.UvarintMax(math.MaxInt64))
 	}
 	return c, d.End()
 }

@@ -174,7 +174,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	}
 
 	t := change{s: s, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
-	if overdue, err := s.findOverdue(c, t.now); err != nil || overdue != nil {
+	if overdue, err := s.findOverdue(c); err != nil || overdue != nil {
 		return Response{Status: StatusOverdue, Items: overdue}.encode(), err
 	}
 

@@ -145,6 +145,24 @@ func TestRevisionsOutliveTheirCache(t *testing.T) {
 	apply(0, []Op{{Action: ActionCheck, Conditional: true, Key: "cached"}})
 }
 
+// A restore may raise append times.
+func TestACheckedCommandIgnoresItsAppendTime(t *testing.T) {
+	for now, want := range map[int64]Status{99: StatusOK, 100: StatusOverdue} {
+		for _, appended := range []int64{1, 1000} {
+			s := openStore(t, simfs.New(1), "db")
+			put := Command{Type: CommandCommit, Ops: []Op{{Action: ActionPut, Key: "k", TTL: 100}}}
+			_, err := s.Apply(rsm.Entry{Command: put.Encode(), Time: time.UnixMilli(0)})
+			require.NoError(t, err)
+
+			op := Op{Action: ActionPut, Key: "k", Conditional: true, Revision: stores.Revision(0, 0)}
+			update := Command{Type: CommandCommit, Ops: []Op{op}, Checked: true, Now: now}
+			result, err := s.Apply(rsm.Entry{Command: update.Encode(), Offset: 1, Time: time.UnixMilli(appended)})
+			require.NoError(t, err)
+			require.Equal(t, want, Status(result[0]))
+		}
+	}
+}
+
 func FuzzFormats(f *testing.F) {
 	s := openStore(f, simfs.New(1), "db")
 	command := Command{Type: CommandCommit, Ops: []Op{{ActionPut, true, 0, 2, "a", []byte("v")}}}.Encode()
@@ -165,8 +183,8 @@ func FuzzFormats(f *testing.F) {
 	require.Equal(f, "01050000000000020161026263", hex.EncodeToString(getMany))
 	age, mark := Command{Type: CommandAge, Now: 300}.Encode(), ageMark{5, 300}.encode()
 	require.Equal(f, "01060000ac02 0105ac02", fmt.Sprintf("%x %x", age, mark))
-	checked := Command{Type: CommandDeleteRange, First: "a", End: "b", Checked: true}.Encode()
-	require.Equal(f, "0185000001610162", hex.EncodeToString(checked))
+	checked := Command{Type: CommandDeleteRange, First: "a", End: "b", Checked: true, Now: 300}.Encode()
+	require.Equal(f, "0185000001610162ac02", hex.EncodeToString(checked))
 	for _, data := range [][]byte{command, checked, age, mark, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
 		f.Add(data)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
 	calls "github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
@@ -37,6 +38,7 @@ type Handle struct {
 
 	written atomic.Int64 // offset after the newest command of this node
 	choice  choice
+	time    clustertime.Estimate
 	worker  atomic.Pointer[worker] // nil unless the store runs here
 }
 

@@ -51,6 +51,16 @@ func (r *Reference) Require(ctx context.Context, version uint64) error {
 	return r.handle.Load().Require(ctx, version)
 }
 
+// Now returns about the time of a store that keeps deadlines, in ms, or false if that is not known.
+func (r *Reference) Now(ctx context.Context) (int64, bool) {
+	if ctx == nil {
+		return 0, false
+	}
+	h := r.handle.Load()
+	now, ok := h.time.Now(ctx, h.service.env.Time, h.topic.Name)
+	return max(now.UnixMilli(), 0), ok
+}
+
 // Propose is like [Handle.Propose].
 func (r *Reference) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return r.call(ctx, func(h *Handle) ([]byte, error) { return h.Propose(ctx, command) })
