@@ -540,7 +540,7 @@ var (
 		Code:     "archive_replaced",
 		Critical: true,
 		Title:    "Node {node} has old data: another cluster has replaced this one",
-		Advice: "To continue with the newer data, stop all nodes, and start them on the other cluster's disks or with empty data directories. " +
+		Advice: "To continue with the other cluster's data, stop all nodes, and start them as the detail says. " +
 			"To give it up, run `stele archive reinstate -discard HISTORY`, as the detail names it. Until then, nothing is archived.",
 	}
 	ArchiveAmbiguous = &Kind{
