@@ -41,7 +41,8 @@ type Daemon struct {
 	admin     *admin.Handler
 	server    *http.Server
 	unready   atomic.Pointer[Unready]
-	failed    chan error // receives the errors of the listeners
+	failed    chan error    // receives the errors of the listeners
+	heldKafka *heldListener // nil without -kafka and -restore-archive auto
 	stopKafka func()
 	stopRules func() // nil without -rules-file
 	token     atomic.Pointer[string]
@@ -117,6 +118,11 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 	d.Log.Info("serving", zap.String("node", node.Name()), zap.String("peers_reach_it_at", node.Addr()),
 		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
 	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
+
+	if kafka != nil && n.Archive.Restore.auto { // Kafka clients dial brokers directly, whatever /ready says
+		d.heldKafka = holdListener(kafka)
+		kafka = d.heldKafka
+	}
 	d.stopKafka = n.kafka.serve(node, kafka, d.currentToken, d.failed)
 
 	d.followCredentials(node.Internals().Credentials)

@@ -66,6 +66,32 @@ func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, token func() string
 	return func() { cancel(); running.Wait(); _ = l.Close() }
 }
 
+// A heldListener accepts no connection until release is called. They wait in the backlog meanwhile.
+type heldListener struct {
+	net.Listener
+	released chan struct{}
+	release  func()
+}
+
+func holdListener(l net.Listener) *heldListener {
+	released := make(chan struct{})
+	return &heldListener{
+		Listener: l,
+		released: released,
+		release:  sync.OnceFunc(func() { close(released) }),
+	}
+}
+
+func (l *heldListener) Accept() (net.Conn, error) {
+	<-l.released
+	return l.Listener.Accept()
+}
+
+func (l *heldListener) Close() error {
+	defer l.release()
+	return l.Listener.Close()
+}
+
 func sameSecret(a, b []byte) bool {
 	x, y := sha256.Sum256(a), sha256.Sum256(b)
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1

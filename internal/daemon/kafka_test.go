@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"net"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -13,8 +15,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -87,4 +91,40 @@ func TestKafkaUsersLogInWithTheirSecrets(t *testing.T) {
 		require.Equal(t, "emails public", open("mailer", secret("new")))
 		require.Equal(t, "refused", open("mailer", ""), "there is no token to match")
 	})
+}
+
+func TestKafkaClientsWaitUntilTheDataIsCurrent(t *testing.T) {
+	longtest.SkipSlow(t)
+	require.NoError(t, archive.Init(t.Context(), newStore("own"), "stele"))
+	start := func() *Daemon {
+		flags, err := parseArchive(autoFlags)
+		require.NoError(t, err)
+		flags.Config = stele.Config{Name: "a", Dir: t.TempDir()}
+		flags.HTTP = "127.0.0.1:0"
+		flags.kafka.addr = "127.0.0.1:0"
+		flags.StopTimeout = time.Minute
+
+		d, err := Start(t.Context(), flags, io.Discard, nil)
+		require.NoError(t, err)
+		require.NoError(t, d.Node.WaitReady(t.Context()))
+		return d
+	}
+	require.NoError(t, start().Stop(nil), "a held listener does not delay a stop")
+
+	d := start()
+	defer func() { require.NoError(t, d.Stop(nil)) }()
+	c, err := net.Dial("tcp", d.heldKafka.Addr().String())
+	require.NoError(t, err)
+	defer c.Close()
+	_, err = c.Write(kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.MetadataRequest{Version: 1}, 1))
+	require.NoError(t, err)
+
+	read := func(within time.Duration) error {
+		require.NoError(t, c.SetReadDeadline(time.Now().Add(within)))
+		_, err := c.Read(make([]byte, 1))
+		return err
+	}
+	require.ErrorIs(t, read(500*time.Millisecond), os.ErrDeadlineExceeded)
+	require.NoError(t, d.Prepare(t.Context(), nil))
+	require.NoError(t, read(20*time.Second))
 }

@@ -38,6 +38,10 @@ func (d *Daemon) Prepare(ctx context.Context, next *Unready) error {
 			return err
 		}
 	}
+	if d.heldKafka != nil {
+		d.heldKafka.release()
+	}
+
 	if err := d.startArchive(ctx); err != nil {
 		return err
 	}
