@@ -58,7 +58,7 @@ func (t *turn) findOverdue(ctx context.Context) (string, error) {
 	}
 
 	now := t.Time.Now()
-	cutoff := now.Add(-2*t.cfg.Keep - min(t.cfg.Keep, maxGrace))
+	cutoff := time.UnixMilli(t.Time.Cutoff(min(t.cfg.Keep, maxGrace) + 2*t.cfg.Keep)) // a step of the clocks ages nothing
 	for _, name := range s.names {
 		h, hasPoints := s.named(name)
 		if !hasPoints { // it may have the parts of an unfinished backup, or of an interrupted deletion

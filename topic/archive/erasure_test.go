@@ -64,3 +64,28 @@ func TestOldHistoriesAreReportedUntilTheyAreErased(t *testing.T) {
 		require.Empty(t, s.lateErasure())
 	})
 }
+
+func TestCorrectedClocksMakeNoHistoryOverdue(t *testing.T) {
+	longtest.SkipSlow(t)
+	openShop(t, 1, func(s *site) {
+		s = s.replaced()
+		s.SetClock(0, -30*24*time.Hour)
+		follows := func(offset time.Duration) {
+			m, err := connect(s.Ctx, s.Current(), "test", 1)
+			require.NoError(s, err)
+			for (time.Until(m.Time.Now()) - offset).Abs() > time.Hour {
+				require.NoError(s, s.Ctx.Err(), "the cluster's time does not follow its clock")
+				time.Sleep(time.Second)
+			}
+		}
+		follows(-30 * 24 * time.Hour)
+		require.NoError(s, s.auto())
+		s.save("b")
+
+		s.SetClock(0, 0)
+		follows(0)
+		overdue, err := s.archivers[0].turn.Load().findOverdue(s.Ctx)
+		require.NoError(s, err)
+		require.Empty(s, overdue)
+	})
+}
