@@ -219,6 +219,7 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 	life, stop := context.WithCancel(a.Life)
 	var running sync.WaitGroup
 	running.Go(func() { a.watch(life) })
+	running.Go(func() { a.watchSigns(life) })
 	running.Go(func() { a.inspect(life, probed) })
 	a.close = sync.OnceFunc(func() { stop(); running.Wait(); withdraw() })
 	return a, nil

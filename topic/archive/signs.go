@@ -16,6 +16,9 @@ import (
 // signEvery is how often the writer replaces its sign. It is no setting, because other clusters rely on it.
 const signEvery = 10 * time.Second
 
+// watchSignsEvery is how often the other members look for a new sign. Twice that must be less than silenceNeeded.
+const watchSignsEvery = signEvery + time.Second
+
 // maxSigns bounds the signs in a store that refuses deletions.
 const maxSigns = 16
 
@@ -82,4 +85,38 @@ func (t *turn) keepSigning(ctx context.Context) {
 		failing.Fail(problem.Subject{}, err)
 		pause = watchEvery
 	}
+}
+
+// watchSigns signs in place of a writer that does not, until ctx ends. An idle writer with a broken mount keeps its role
+// for minutes, and the cluster must not look dead meanwhile.
+func (a *Archiver) watchSigns(ctx context.Context) {
+	var seen []string
+	for pause := time.Duration(0); clock.Sleep(ctx, a.Clock, pause, nil) == nil; pause = watchSignsEvery {
+		if a.turn.Load() != nil || !a.requiresLabel() {
+			continue
+		}
+		if signs, err := a.signIfUnchanged(ctx, seen); err == nil { // inspect reports failures of the store
+			seen = signs
+		}
+	}
+}
+
+// signIfUnchanged replaces the cluster's signs if they are those seen before, and returns the present ones.
+func (a *Archiver) signIfUnchanged(ctx context.Context, seen []string) ([]string, error) {
+	ctx, cancel := clock.WithTimeout(ctx, a.Clock, signEvery)
+	defer cancel()
+
+	signs, err := a.store.signs(ctx, a.cluster())
+	if err != nil || len(signs) == 0 || !slices.Equal(signs, seen) { // a store without signs may not be mounted
+		return signs, err
+	}
+
+	// Neither a replaced cluster nor a survivor without a quorum may prevent a restore.
+	if v, _, err := a.recordedVerdict(ctx); err != nil || v.doubtful {
+		return signs, err
+	}
+	if err := a.sign(ctx, a.store); err != nil {
+		return nil, err
+	}
+	return a.store.signs(ctx, a.cluster())
 }

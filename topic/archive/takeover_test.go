@@ -3,6 +3,7 @@ package archive
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -152,5 +153,38 @@ func TestSignsAreBoundedAndTheirFailureIsListed(t *testing.T) {
 		})
 		time.Sleep(time.Minute)
 		require.Len(s, s.store.Keys("signs/"), maxSigns)
+	})
+}
+
+// A mount is one member's access to a store, which can turn read-only.
+type mount struct {
+	Store
+	readOnly atomic.Bool
+}
+
+func (m *mount) Create(ctx context.Context, key string, data []byte) error {
+	if m.readOnly.Load() {
+		return bucket.ErrDown
+	}
+	return m.Store.Create(ctx, key, data)
+}
+
+func TestCloneBesideAWriterWithABrokenMount(t *testing.T) {
+	longtest.SkipSlow(t)
+	openShop(t, 3, func(s *site) {
+		var mounts [3]mount
+		for i := range mounts {
+			mounts[i].Store = s.store
+			s.archivers[i].Close()
+			a, err := Start(s.Ctx, s.Node(i), &mounts[i], s.cfg)
+			require.NoError(s, err)
+			s.archivers[i] = a
+			s.Cleanup(a.Close)
+		}
+		s.sync()
+
+		mounts[s.writer()].readOnly.Store(true)
+		clone := newCluster(s.TB, "shop", 1, s.store)
+		require.ErrorIs(s, RestoreAuto(clone.Ctx, clone.Current(), s.store, backup.RestoreConfig{Replicas: 1}), ErrClusterAlive)
 	})
 }
