@@ -17,7 +17,8 @@ import (
 // it on every member at every start, before [Start] with the same store, and before creating or opening anything.
 //
 //   - A cluster that has run before continues, unless the store shows that it was replaced. If the store does not
-//     respond within 5 seconds, it continues, and its writer asks before the next point.
+//     respond within 5 seconds, it continues, and its writer asks before the next point. Once the store has shown a
+//     possible successor, its failures are errors with the outcome Retry.
 //   - A new one is restored to the latest point of its history, as by [RestoreOnce]. It first watches the store for
 //     25 seconds, which several calls can add up, to see that the old cluster has stopped.
 //   - It starts empty only if the store has no history and the label of [Init].
@@ -25,13 +26,15 @@ import (
 // Anything else is an error, such as a store that is unavailable, not mounted or of another cluster. Do not start
 // the application then, and call RestoreAuto again. Meanwhile no topic can be created, not even by a client, as that
 // would end the chance of a restore. Errors include ErrLabel, ErrReplaced, ErrClusterAlive and those of RestoreOnce.
-// Clients wait to read or write on this node during the call, and after the two errors that concern another cluster.
+// Clients wait to read or write on this node during the call, and after the errors that concern another cluster.
 //
 // From then on the cluster archives only to a store that has its label or its history, and it labels the latter.
 func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.RestoreConfig) (err error) {
+	var previous error
+
 	if node != nil { // connect rejects that, but returns only once the node serves
 		hold := node.Internals().HoldClients
-		previous := hold(errUnchecked)
+		previous = hold(errUnchecked)
 		defer func() { hold(clientsWaitFor(err, previous)) }()
 	}
 
@@ -57,21 +60,27 @@ func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.
 	if err := m.requireLabel(ctx); err != nil {
 		return err
 	}
-	return m.checkCurrent(ctx, c)
+	return m.checkCurrent(ctx, c, concernsOther(previous))
 }
 
 var errUnchecked = errors.New("it is checking that its data is current")
 
+// concernsOther reports whether an error says that another cluster may have newer data.
+func concernsOther(err error) bool {
+	return errors.Is(err, ErrReplaced) || errors.Is(err, ErrClusterAlive) || errors.Is(err, errSuspect)
+}
+
 // clientsWaitFor returns the reason for which clients wait after RestoreAuto has had a result, or nil.
 func clientsWaitFor(result, previous error) error {
-	if result == nil || errors.Is(result, ErrReplaced) || errors.Is(result, ErrClusterAlive) {
+	if result == nil || concernsOther(result) {
 		return result
 	}
 	return previous
 }
 
-// checkCurrent returns an error if another cluster, rather than this one, should serve.
-func (m member) checkCurrent(ctx context.Context, c *client) error {
+// checkCurrent returns an error if another cluster, rather than this one, should serve. A node that it has refused
+// does not follow a member that started unchecked.
+func (m member) checkCurrent(ctx context.Context, c *client, refused bool) error {
 	if m.Meta.Require(since.Archive) != nil {
 		return nil // it has never been archived
 	}
@@ -79,7 +88,7 @@ func (m member) checkCurrent(ctx context.Context, c *client) error {
 	if err != nil {
 		return err
 	}
-	if s.Claim != 0 && m.isAlive(ctx, s) {
+	if !refused && s.Claim != 0 && m.isAlive(ctx, s) {
 		return nil // only this node starts, and a rolling restart must not stop a cluster that serves
 	}
 

@@ -29,8 +29,17 @@ func (m member) writeLineage(ctx context.Context, c *client, s archiving.State) 
 		return nil
 	}
 
-	o := origin{cluster: m.cluster(), replaces: s.Parent}
-	if o.replaces != "" {
+	restored, err := m.restoredPoint(ctx, s) // the parent may have gone on since
+	if err != nil {
+		return err
+	}
+
+	o := origin{
+		cluster:  m.cluster(),
+		replaces: s.Parent,
+		last:     restored,
+	}
+	if o.replaces != "" && o.last == 0 {
 		parent, err := c.restorable(ctx, o.replaces)
 		if err != nil {
 			return err

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -48,11 +49,14 @@ func Reinstate(ctx context.Context, node *stele.Node, cfg ReinstateConfig) (rein
 		if s.History != v.own {
 			return nil // a concurrent call has done it
 		}
-		s.Parent = v.parent
+		s.Parent = cmp.Or(v.parent, v.by)
 		s.Claim = 0 // a writer has the old history in memory
 		s.Failure = ""
 		beginHistory(s, name, m.Meta.Epoch())
 		return nil
 	})
+	if err == nil && state.BaseBytes == 0 { // it now replaces all of its parent, not only the points that it restored
+		err = m.Meta.SetSetting(ctx, takeoverKey, takeover{done: true}.encode())
+	}
 	return err == nil, err
 }

@@ -24,6 +24,7 @@ import (
 //	verdict     the application     the writer
 //	current     starts              writes
 //	unchecked   starts              asks the store first
+//	suspect     does not start      asks the store first
 //	replaced    does not start      writes no point, for that would void the replacement
 //
 // No verdict stops an application that runs, or a node that restarts while its cluster serves.
@@ -32,17 +33,26 @@ import (
 // That happens when old disks return after a restore. Empty them, or call [Reinstate]. The outcome is Refused.
 var ErrReplaced = raftlog.Refused(errors.New("archive: this cluster was replaced"))
 
+// errSuspect keeps a fault of the store from undoing what the store has already shown.
+var errSuspect = raftlog.Retry(errors.New("archive: this cluster may have been replaced"))
+
 const (
 	// reachTimeout is how long a start waits for the store's first response, and checkTimeout for all others.
 	reachTimeout = 5 * time.Second
 	checkTimeout = 2 * time.Minute
 )
 
-// A verdict says whether a cluster was replaced. The zero value says that it is current.
+// A verdict says whether a cluster was replaced. The zero value says that it is current. Otherwise:
+//
+//	by      parent
+//	empty   empty    unchecked
+//	empty   set      suspect, because of that history
+//	set     empty    replaced, but nothing proves that by descends from the cluster's history
+//	set     set      replaced
 type verdict struct {
-	doubtful bool   // it is unchecked or replaced
+	doubtful bool   // it is not known to be current
 	own      string // the history that the cluster had; with another, it is unchecked
-	by       string // the history that has replaced it; empty if it is unchecked
+	by       string // the history that has replaced it
 	parent   string // the history that a new one must replace, to be the only current one
 }
 
@@ -50,6 +60,13 @@ type verdict struct {
 func (v verdict) refusal(s archiving.State) error {
 	if v.by == "" || v.own != s.History {
 		return nil
+	}
+
+	if v.parent == "" {
+		return fmt.Errorf("%w, or the store is the wrong one: it has history %s, but does not show that this continues the cluster's. "+
+			"Keep these disks, which may have the only copy of the newest data. Check -archive, and see `stele archive histories`. "+
+			"To continue with these disks, run `stele archive reinstate -discard %[2]s`. To continue with that history, stop all nodes, "+
+			"and start them on other disks, with empty data directories", ErrReplaced, v.by)
 	}
 
 	where := "on the disks that wrote it, or with empty data directories"
@@ -69,8 +86,8 @@ func lastHistory(s archiving.State) string {
 }
 
 // judge returns the verdict on a cluster that has a state and an epoch of forced recovery. announced are the histories
-// that name the cluster's as their parent, and have no point yet.
-func (s contents) judge(cluster string, state archiving.State, epoch uint64, announced []History) verdict {
+// that name the cluster's as their parent, and have no point yet. restored is the result of restoredPoint.
+func (s contents) judge(cluster string, state archiving.State, epoch, restored uint64, announced []History) verdict {
 	replaced := func(by, parent string) verdict {
 		return verdict{
 			doubtful: true,
@@ -86,19 +103,26 @@ func (s contents) judge(cluster string, state archiving.State, epoch uint64, ann
 	}
 
 	if !found || h.ReplacedBy != "" {
-		// A parent that has not gone on has nothing newer. Without the cluster's own origin, only clocks tell that.
-		began, _ := beganAt(state.History)
-		isBehind := func(old History) bool {
-			return old.Name == state.Parent && old.Last.Time.Before(began.Add(time.Second))
-		}
-		current := slices.DeleteFunc(s.current(cluster), isBehind)
-		if len(current) == 0 {
-			return verdict{} // the store is new, or an old copy
+		current := s.current(cluster)
+		for _, next := range current {
+			if (found && descends(s.all, next, h.Name)) || s.continues(next, state) {
+				return replaced(next.Name, next.Name)
+			}
 		}
 
-		i := slices.IndexFunc(current, func(next History) bool { return found && descends(s.all, next, h.Name) })
-		by := current[max(i, 0)].Name
-		return replaced(by, by)
+		// An ancestor that has not gone on has nothing newer. Without the cluster's own origin, only clocks tell that.
+		began, _ := beganAt(state.History)
+		for _, other := range current {
+			if isBehind := !found && !other.Last.Time.IsZero() && other.Last.Time.Before(began.Add(time.Second)); !isBehind {
+				return replaced(other.Name, "")
+			}
+		}
+		return verdict{} // the store is new, an earlier location or an old copy
+	}
+
+	// The old cluster has returned and gone on, since this one could not announce itself.
+	if restored > 0 && h.Name == state.Parent && h.end > restored {
+		return replaced(h.Name, h.Name)
 	}
 
 	// The disks may be older copies of those that wrote the history. A forced recovery goes back on purpose.
@@ -115,40 +139,79 @@ func (s contents) judge(cluster string, state archiving.State, epoch uint64, ann
 	return verdict{}
 }
 
-// isPlainlyCurrent reports whether nothing follows the last point of a state. Unlike contents, it lists no points, so an
-// ordinary start takes about one request for each history.
-func (c *client) isPlainlyCurrent(ctx context.Context, s archiving.State) (bool, error) {
+// follows reports whether h began from the last point of a state, or from a later one.
+func (h History) follows(s archiving.State) bool {
+	wentOn := h.parentLast != 0 && h.parentLast < s.Number
+	return h.parent != "" && h.parent == lastHistory(s) && !wentOn
+}
+
+// continues reports whether h or one of its ancestors in the store follows a state.
+func (s contents) continues(h History, state archiving.State) bool {
+	for range s.all { // a bound, in case markers form a cycle
+		if h.follows(state) {
+			return true
+		}
+		h, _ = s.named(h.parent)
+	}
+	return false
+}
+
+// glance reports whether plainly nothing follows the last point of a state. It returns a history that seems to, even
+// with an error. Unlike contents, it takes about one request for each history at an ordinary start.
+func (c *client) glance(ctx context.Context, cluster string, s archiving.State, restored uint64) (plain bool, successor string, _ error) {
 	names, err := c.list(ctx, markersPrefix)
-	if err != nil || !slices.Contains(names, lastHistory(s)) {
-		return false, err
+	if err != nil || lastHistory(s) == "" {
+		return false, "", err
 	}
 
+	plain = slices.Contains(names, lastHistory(s))
 	for _, name := range names {
 		if _, isHistory := beganAt(name); !isHistory || name == s.History {
 			continue
 		}
 		m, err := c.marker(ctx, name)
-		if isDamage(err) || m.replaces == lastHistory(s) {
-			return false, nil
-		} else if err != nil {
-			return false, err
+		switch {
+		case isDamage(err):
+			plain = false
+		case err != nil:
+			return false, "", err
+		case m.replaces == lastHistory(s):
+			// A clone that gave way leaves its marker for ever, which must not make each start depend on the store.
+			if h, err := c.lineage(ctx, name); err != nil || (h.mayBeOf(cluster) && h.follows(s)) {
+				return false, name, err
+			}
+			plain = false
+		}
+	}
+
+	if restored > 0 {
+		points, err := c.numbers(ctx, pointsOf(s.Parent)) // the one after restored may have expired
+		if err != nil {
+			return false, "", err
+		}
+		if len(points) > 0 && points[len(points)-1] > restored {
+			return false, s.Parent, nil
 		}
 	}
 	if s.History == "" {
-		return true, nil
+		return plain, "", nil
 	}
 
-	if _, err := c.get(ctx, pointsOf(s.History).manifest(s.Number+1), maxTail); !errors.Is(err, fs.ErrNotExist) {
-		return false, err
+	_, err = c.get(ctx, pointsOf(s.History).manifest(s.Number+1), maxTail)
+	switch {
+	case err == nil && len(s.Pending) == 0:
+		return false, s.History, nil
+	case !errors.Is(err, fs.ErrNotExist):
+		return false, "", err
+	case s.Number == 0:
+		return plain, "", nil
 	}
-	if s.Number == 0 {
-		return true, nil
-	}
+
 	_, err = c.get(ctx, pointsOf(s.History).manifest(s.Number), maxTail) // otherwise both may have expired
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+		return false, "", nil
 	}
-	return err == nil, err
+	return plain && err == nil, "", err
 }
 
 // announcedAfter returns the histories without points that name one as their parent.
@@ -177,7 +240,16 @@ func (m member) askStore(ctx context.Context, c *client) (verdict, error) {
 	if lastHistory(before) == "" && (before.BaseBytes > 0 || backup.Internals().Restored(m.node)) {
 		return verdict{}, nil // it knowingly begins beside the other histories, which tend reports
 	}
-	if plain, err := c.isPlainlyCurrent(ctx, before); err != nil || plain {
+	restored, err := m.restoredPoint(ctx, before)
+	if err != nil {
+		return verdict{}, err
+	}
+
+	plain, successor, err := c.glance(ctx, m.cluster(), before, restored)
+	if successor != "" {
+		err = errors.Join(err, m.recordSuspicion(ctx, before.History, successor))
+	}
+	if err != nil || plain {
 		return verdict{}, err
 	}
 
@@ -194,7 +266,28 @@ func (m member) askStore(ctx context.Context, c *client) (verdict, error) {
 	if err != nil || after.History != before.History || after.Number != before.Number {
 		return verdict{}, err // another member has passed this check meanwhile, and s may lack what it wrote
 	}
-	return s.judge(m.cluster(), after, m.Meta.Epoch(), announced), nil
+	return s.judge(m.cluster(), after, m.Meta.Epoch(), restored, announced), nil
+}
+
+// recordSuspicion keeps members from starting unchecked while one reads the whole store, or after that has failed.
+func (m member) recordSuspicion(ctx context.Context, own, successor string) error {
+	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), m.Clock, reachTimeout) // the store may have used up ctx
+	defer cancel()
+
+	suspect := verdict{
+		doubtful: true,
+		own:      own,
+		parent:   successor,
+	}
+	for {
+		v, s, err := m.recordedVerdict(ctx)
+		if err != nil || v == suspect || v.refusal(s) != nil {
+			return err
+		}
+		if err := m.Meta.SwapSetting(ctx, verdictKey, v.encode(), suspect.encode()); !errors.Is(err, metastore.ErrStale) {
+			return err
+		}
+	}
 }
 
 // askStoreAtStart is askStore with a sign of life before its last read; see takeover.go. It fails if the store is down,
@@ -223,18 +316,19 @@ func (m member) askStoreAtStart(ctx context.Context, c *client) (verdict, error)
 	signing, signed := clock.WithTimeout(ctx, m.Clock, reachTimeout)
 	defer signed()
 	if err := m.sign(signing, c); err != nil {
-		return verdict{}, err
+		m.Logger.Warn("cannot leave a sign of life in the archive's store; the writer will", zap.Error(err))
+		return verdict{doubtful: true}, nil // a store that only reads has still cleared any suspicion
 	}
 	return m.askStore(ctx, c)
 }
 
 // checkReplaced returns ErrReplaced if the store says so, or is unavailable and said so when it was last asked.
-func (m member) checkReplaced(ctx context.Context, c *client) error {
-	v, err := m.askStoreAtStart(ctx, c.impatient())
-	if err == nil {
+func (m member) checkReplaced(ctx context.Context, c *client) (err error) {
+	v, unanswered := m.askStoreAtStart(ctx, c.impatient())
+	if unanswered == nil {
 		err = m.Meta.SetSetting(ctx, verdictKey, v.encode())
 	} else {
-		m.Logger.Warn("cannot ask the archive's store whether this cluster was replaced; the writer will", zap.Error(err))
+		m.Logger.Warn("cannot ask the archive's store whether this cluster was replaced", zap.Error(unanswered))
 		err = m.Meta.SwapSetting(ctx, verdictKey, "", verdict{doubtful: true}.encode())
 	}
 	if err != nil && !errors.Is(err, metastore.ErrStale) {
@@ -244,6 +338,12 @@ func (m member) checkReplaced(ctx context.Context, c *client) error {
 	v, s, err := m.recordedVerdict(ctx)
 	if err != nil {
 		return err
+	}
+
+	suspect := v.by == "" && v.parent != "" && v.own == s.History
+	if suspect && unanswered != nil {
+		return fmt.Errorf("%w by history %s, and waits for the store to tell: %v. If the store is lost, start once without -restore-archive",
+			errSuspect, v.parent, unanswered)
 	}
 	return v.refusal(s)
 }

@@ -138,6 +138,7 @@ func TestJudge(t *testing.T) {
 		"the store is new":                   {running, nil, ""},
 		"the store was another cluster's":    {running, []History{{Name: "other", Cluster: "staging"}}, ""},
 		"the store is an old copy":           {running, []History{old(-time.Hour)}, ""},
+		"the store has only a grandparent":   {running, []History{{Name: "older", Last: old(-time.Hour).Last}}, ""},
 		"it was a copy, and was deleted":     {running, []History{old(time.Hour)}, "old"},
 		"its disks are old snapshots":        {running, []History{own(6, "")}, name},
 		"it died while it wrote a point":     {writing, []History{own(6, "")}, ""},
@@ -147,6 +148,94 @@ func TestJudge(t *testing.T) {
 		"another restore got a point first":  {restored, []History{{Name: "old", ReplacedBy: "twin"}, {Name: "twin", parent: "old"}}, "twin"},
 		"it started empty, and another then": {archiving.State{}, []History{{Name: "twin"}}, "twin"},
 	} {
-		require.Equal(t, c.by, contents{all: c.all}.judge("shop", c.state, 0, nil).by, story)
+		require.Equal(t, c.by, contents{all: c.all}.judge("shop", c.state, 0, 0, nil).by, story)
 	}
+}
+
+func TestRefusalSaysToKeepTheDisksUnlessDescentIsProved(t *testing.T) {
+	state := archiving.State{History: "own", Number: 5}
+	advice := func(all ...History) string {
+		return contents{all: all}.judge("shop", state, 0, 0, nil).refusal(state).Error()
+	}
+
+	const keep = "Keep these disks"
+	require.Contains(t, advice(History{Name: "stray"}), keep)
+	require.Contains(t, advice(History{Name: "fork", parent: "own", parentLast: 4}), keep)
+	require.NotContains(t, advice(History{Name: "next", parent: "own", ReplacedBy: "last"}, History{Name: "last", parent: "next"}), keep)
+}
+
+// overtake restores a cluster that cannot announce itself, and lets the old one return, archive "c" and die.
+func (s *site) overtake() (restored *site) {
+	restored = s.replaced()
+	s.failRequests("create", "")
+	require.NoError(s, <-restored.autoInBackground())
+	restored.put("b")
+
+	s.store.SetFault(nil)
+	require.NoError(s, s.reboot())
+	s.save("c")
+	s.Kill(0)
+	return restored
+}
+
+func TestUnannouncedClusterIsReplacedIfItsParentGoesOn(t *testing.T) {
+	openShop(t, 1, func(s *site) {
+		parent := s.status().History
+		s = s.overtake()
+		s.Kill(0)
+		require.ErrorIs(s, s.reboot(), ErrReplaced)
+
+		require.True(s, s.reinstate(ReinstateConfig{Discard: parent}))
+		require.NoError(s, s.auto())
+		s.sync()
+		require.Equal(s, "a b", s.scanned(Query{}, "t"))
+	})
+}
+
+func TestLateAnnouncementReplacesOnlyWhatWasRestored(t *testing.T) {
+	openShop(t, 1, func(s *site) {
+		s = s.overtake()
+		m, err := connect(s.Ctx, s.Current(), "test", 1)
+		require.NoError(s, err)
+		require.NoError(s, m.Meta.SetSetting(s.Ctx, verdictKey, "")) // as if its writer had asked before the other's return
+
+		s.archive(0, s.Current())
+		s.sync()
+		_, err = Find(s.Ctx, s.store, Query{})
+		require.ErrorIs(s, err, ErrAmbiguous)
+	})
+}
+
+func TestFaultOfTheStoreDoesNotHideASuccessor(t *testing.T) {
+	openShop(t, 1, func(s *site) {
+		newer := s.succeed()
+		s.failRequests("list", newer)
+		err := s.reboot()
+		require.ErrorContains(s, err, "may have been replaced by history "+newer)
+		require.Equal(s, stele.OutcomeRetry, stele.OutcomeOf(err))
+
+		s.Kill(0)
+		s.store.SetFault(bucket.Down)
+		require.ErrorContains(s, s.reboot(), newer, "it remembers")
+		s.store.SetFault(nil)
+		require.ErrorIs(s, s.auto(), ErrReplaced)
+	})
+}
+
+func TestRefusedNodeDoesNotFollowOneThatStartedUnchecked(t *testing.T) {
+	longtest.SkipSlow(t)
+	openShop(t, 3, func(s *site) {
+		s.succeed()
+		for i := range s.Len() {
+			s.Restart(i)
+		}
+		s.WaitReady()
+		require.NoError(s, RestoreAuto(s.Ctx, s.Node(1), new(bucket.Memory), backup.RestoreConfig{}), "its mount is late")
+		require.ErrorIs(s, <-s.autoInBackground(), ErrReplaced)
+
+		s.archive(1, s.Node(1))
+		time.Sleep(2 * takeOverAfter)
+		require.Equal(s, 1, s.writer())
+		require.ErrorIs(s, <-s.autoInBackground(), ErrReplaced)
+	})
 }

@@ -191,3 +191,21 @@ func (m member) announceEarly(ctx context.Context, c *client) error {
 	}
 	return m.writeLineage(ctx, c.impatient(), s)
 }
+
+// restoredPoint returns the number of the point of s.Parent at which the cluster took over. It returns 0 if it did
+// not, or has since had a point of its own.
+func (m member) restoredPoint(ctx context.Context, s archiving.State) (uint64, error) {
+	if s.Parent == "" || s.BaseBytes > 0 {
+		return 0, nil
+	}
+
+	text, err := m.currentSetting(ctx, takeoverKey)
+	if err != nil {
+		return 0, err
+	}
+	t, err := decodeTakeover(text)
+	if err != nil || !t.done || t.seen.history != s.Parent {
+		return 0, err
+	}
+	return t.seen.end, nil
+}
