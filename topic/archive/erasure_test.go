@@ -2,7 +2,6 @@ package archive
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -12,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func (s *site) lateErasure() (detail string) {
@@ -25,7 +25,7 @@ func (s *site) lateErasure() (detail string) {
 
 func TestOldHistoriesAreReportedUntilTheyAreErased(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		store := new(bucket.Memory)
 		require.NoError(t, Init(t.Context(), store, "shop"))
 		boot := func(word string) *site {

@@ -5,12 +5,12 @@ import (
 	"path"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // litter puts other programs' files into every folder of the store, and returns their keys.
@@ -27,7 +27,7 @@ func (s *site) litter() (added []string) {
 }
 
 func TestOtherProgramsFilesAreIgnored(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := newCluster(t, "shop", 1, new(bucket.Memory))
 		s.litter()
 		require.NoError(t, Init(s.Ctx, s.store, "shop"))

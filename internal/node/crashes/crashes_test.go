@@ -3,13 +3,13 @@ package crashes
 import (
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func TestOnlyALongSeriesOfCrashesIsListed(t *testing.T) {
@@ -22,7 +22,7 @@ func TestOnlyALongSeriesOfCrashesIsListed(t *testing.T) {
 		"rare crashes": {every: time.Hour},
 		"deploys":      {every: 3 * time.Minute, clean: true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			fs := vfs.NewMem()
 			var list *problem.List
 			for range 6 {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"iter"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -14,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/state"
@@ -45,8 +45,10 @@ func startWaiting(ctx context.Context, n *stele.Node) map[string]chan error {
 
 	results := map[string]chan error{}
 	for name, call := range map[string]func() error{
-		"queue":        func() error { return queue.Run(ctx, func(context.Context, stele.QueueMessage) error { return nil }) },
-		"consumer":     func() error { return consumer.Run(ctx, func(context.Context, stele.ConsumerRecord) error { return nil }) },
+		"queue": func() error { return queue.Run(ctx, func(context.Context, stele.QueueMessage) error { return nil }) },
+		"consumer": func() error {
+			return consumer.Run(ctx, func(context.Context, stele.ConsumerRecord) error { return nil })
+		},
 		"reader":       func() error { return errOf(reader.Fetch(ctx, 1)) },
 		"topic reader": func() error { return firstError(scanner.Records(ctx)) },
 		"watch":        func() error { return firstError(store.Watch(ctx, "l", revision)) },
@@ -129,7 +131,7 @@ func (s *site) open(cluster, name, addr string, disk *simfs.FS) *stele.Node {
 
 func TestOnlyASuccessorEndsAClient(t *testing.T) {
 	longtest.SkipSlow(t)
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := &site{t: t, issue: newAuthority()}
 		disk := simfs.New(1)
 		own := s.open("shop", "a", "first:1", disk)

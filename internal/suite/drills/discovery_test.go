@@ -5,7 +5,6 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -93,7 +92,7 @@ func mustBootstrap(t *testing.T, node *stele.Node) *stele.Node {
 }
 
 func TestTheFirstDayHasNoMisleadingAdvice(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		var r registry
 		r.list("a:1")
 		a := r.open(t, "a")
