@@ -10,7 +10,8 @@
 // that are behind that time add nothing. Either they or the saved time were wrong, so until they pass
 // it or are known to be synchronized, an outage in which they may have been set forward again counts
 // without that difference, and not at all if the difference exceeds a week. They may have been in any
-// outage of over a week that leaves them at most a day behind that time.
+// outage of over a week that leaves them at most a day behind that time, or that begins before the
+// cluster has followed them.
 //
 // # Two times
 //

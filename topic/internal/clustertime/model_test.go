@@ -127,7 +127,11 @@ func (w *world) restore() {
 func (w *world) live(wrong time.Duration) {
 	for range 1 + w.IntN(4) {
 		if w.IntN(3) > 0 {
-			w.outage(w.pick(3*time.Minute, 2*time.Hour, 14*time.Hour, 3*day, 8*day), wrong)
+			long := w.pick(3*day, 8*day)
+			if w.line.hold != 0 {
+				long = 3 * day // the model has no holds, in which over a week is taken for a new fixed date; see keptTime
+			}
+			w.outage(w.pick(3*time.Minute, 2*time.Hour, 14*time.Hour, long), wrong)
 		}
 		w.run(w.pick(70*time.Second, 20*time.Minute, 5*time.Hour), wrong)
 	}
