@@ -36,10 +36,10 @@ type Handle struct {
 	topic   metastore.Topic
 	log     *rsm.Log
 
-	written atomic.Int64 // offset after the newest command of this node
-	choice  choice
-	time    clustertime.Estimate
-	worker  atomic.Pointer[worker] // nil unless the store runs here
+	written   atomic.Int64 // offset after the newest command of this node
+	choice    choice
+	storeTime clustertime.Estimate
+	worker    atomic.Pointer[worker] // nil unless the store runs here
 }
 
 // Topic returns the name of the store's topic.

@@ -57,7 +57,7 @@ func (r *Reference) Now(ctx context.Context) (int64, bool) {
 		return 0, false
 	}
 	h := r.handle.Load()
-	now, ok := h.time.Now(ctx, h.service.env.Time, h.topic.Name)
+	now, ok := h.storeTime.Now(ctx, h.service.env.Time, h.topic.Name)
 	return max(now.UnixMilli(), 0), ok
 }
 
