@@ -35,6 +35,6 @@ func TestWorkWithPrefetchesAndKeepsTheServicesDrain(t *testing.T) {
 		status, err := q.Status(f.Ctx)
 		require.NoError(f, err)
 		require.EqualValues(f, 2, status.Leased)
-		require.NoError(f, s.Stop(f.Within(5 * time.Second)))
+		require.NoError(f, s.Stop(f.Within(5*time.Second)))
 	})
 }
