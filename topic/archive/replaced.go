@@ -110,10 +110,11 @@ func (s contents) judge(cluster string, state archiving.State, epoch, restored u
 			}
 		}
 
-		// An ancestor that has not gone on has nothing newer. Without the cluster's own origin, only clocks tell that.
+		// A parent that has not gone on has nothing newer. Without the cluster's own origin, only clocks tell that.
+		// Any other history may be a descendant, however early its clocks were.
 		began, _ := beganAt(state.History)
 		for _, other := range current {
-			if isBehind := !found && !other.Last.Time.IsZero() && other.Last.Time.Before(began.Add(time.Second)); !isBehind {
+			if isBehind := other.Name == state.Parent && other.Last.Time.Before(began.Add(time.Second)); !isBehind {
 				return replaced(other.Name, "")
 			}
 		}

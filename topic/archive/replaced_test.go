@@ -138,7 +138,7 @@ func TestJudge(t *testing.T) {
 		"the store is new":                   {running, nil, ""},
 		"the store was another cluster's":    {running, []History{{Name: "other", Cluster: "staging"}}, ""},
 		"the store is an old copy":           {running, []History{old(-time.Hour)}, ""},
-		"the store has only a grandparent":   {running, []History{{Name: "older", Last: old(-time.Hour).Last}}, ""},
+		"an ancestor, or slow clocks":        {running, []History{{Name: "older", Last: old(-time.Hour).Last}}, "older"},
 		"it was a copy, and was deleted":     {running, []History{old(time.Hour)}, "old"},
 		"its disks are old snapshots":        {running, []History{own(6, "")}, name},
 		"it died while it wrote a point":     {writing, []History{own(6, "")}, ""},
