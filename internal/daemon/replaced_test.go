@@ -2,6 +2,8 @@ package daemon
 
 import (
 	"regexp"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -83,15 +85,14 @@ func TestVolumesAreMissingForOneBoot(t *testing.T) {
 // loseAllBut loses two disks of three, and later wipes the survivor's while the others run. The nodes must say what is left to do.
 func (d *deployment) loseAllBut(survivor int, line string) {
 	d.Helper()
-	requireAdvice := func(code, advice string) {
+	requireAdvice := func(advice string, codes ...string) {
 		for i := range 3 {
 			all, err := d.sim.Node(i).Problems(d.Ctx)
 			require.NoError(d, err)
-			advised := map[string]string{}
-			for _, p := range all {
-				advised[p.Code] = p.Advice
+			advises := func(p stele.Problem) bool {
+				return slices.Contains(codes, p.Code) && strings.Contains(p.Advice, advice)
 			}
-			require.Contains(d, advised[code], advice, "node %d lists %v", i, all)
+			require.True(d, slices.ContainsFunc(all, advises), "node %d lists %v", i, all)
 		}
 	}
 	const emptyAll = "stop all nodes, empty all data directories"
@@ -101,7 +102,7 @@ func (d *deployment) loseAllBut(survivor int, line string) {
 	d.sim.Wipe((survivor + 2) % 3)
 	d.boot(line)
 	time.Sleep(10 * time.Second)
-	requireAdvice("no_ready_node", emptyAll)
+	requireAdvice(emptyAll, "no_ready_node", "cluster_not_found") // a disposable survivor at first responds like a new node
 
 	advice := emptyAll
 	if d.fleet { // its empty nodes have promised nothing
@@ -112,7 +113,7 @@ func (d *deployment) loseAllBut(survivor int, line string) {
 	d.sim.Start(survivor)
 	for range 2 { // neither silence nor a restart makes them forget the cluster
 		time.Sleep(time.Minute)
-		requireAdvice("cluster_not_found", advice)
+		requireAdvice(advice, "cluster_not_found")
 		for i := range 3 {
 			require.Contains(d, d.sim.Node(i).Readiness().Reason, advice)
 		}

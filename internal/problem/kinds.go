@@ -270,7 +270,8 @@ var (
 		Critical: true,
 		Title:    "Node {node} finds no cluster to join",
 		Advice: "First check that discovery lists the members, and that they are running and reachable. " +
-			"Only if the cluster is new or has lost every disk, run `stele init` or call `Node.Bootstrap`, once.",
+			"Only if the cluster is new or has lost every disk, run `stele init` or call `Node.Bootstrap`, once. " +
+			"If it has lost a majority of its disks, force a recovery, or restore: stop all nodes, empty all data directories, and do that step.",
 	}
 	ClusterLost = ClusterNotFound.variant("If a node has seen the cluster",
 		"Start the members that still have their data, and check that they are reachable. "+
