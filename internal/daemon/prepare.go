@@ -26,7 +26,7 @@ func (r *RestoreFlags) Unready() *Unready {
 	if !r.Given() {
 		return nil
 	}
-	return &Unready{Code: "restoring", Reason: "the cluster is restored if it is new"}
+	return &Unready{Code: "restoring", Reason: "the cluster is restored if it is new; auto first waits 25 s for signs of life of the old one"}
 }
 
 // Prepare restores the cluster and starts archiving, as far as the flags ask for it, and then calls SetUnready with

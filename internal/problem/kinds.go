@@ -15,7 +15,7 @@ var (
 		Code:  "node_down",
 		Title: "Node {node} does not respond",
 		Advice: "Start it or repair its network, which must also carry large packets: check the MTU of tunnels. " +
-			"If it was started with an empty directory, wait. " +
+			"If it was started with an empty directory and a majority still has its data, wait. " +
 			"Only if it is gone for good, and no new node has its name, add a node in its place and " +
 			"run `stele decommission -name {node} -force`. That loses the records that it took with Accept and has not delivered.",
 	}
@@ -529,7 +529,7 @@ var (
 		Critical: true,
 		After:    5 * time.Second,
 		Title:    "Node {node} cannot restore the cluster, so it is not ready",
-		Advice:   "Remove the cause that the detail gives. The node keeps trying.",
+		Advice:   "Remove the cause that the detail gives. The node keeps trying, unless the detail asks for a restart.",
 	}
 	ArchiveRefused = &Kind{
 		Code:     "archive_refused",
