@@ -67,6 +67,7 @@ var replicationDrills = []drill{{
 		require.NoError(t, err)
 
 		for _, lossy := range []bool{false, true} {
+			c.Sleep(10 * time.Second) // the partitions sleep, and so all wake at once
 			broken.Store(lossy)
 			ctx := feature.On(t, c.Node(1)).Within(30 * time.Second)
 			var writes sync.WaitGroup
