@@ -35,7 +35,7 @@ func AddFlags(text, flags string, callsNode func(words []string) bool) string {
 // AdviceCallsNode reports whether a command in the advice of a problem takes -http.
 func AdviceCallsNode(words []string) bool {
 	if words[0] == "archive" && len(words) > 1 {
-		return !slices.Contains([]string{"histories", "init", "verify"}, words[1])
+		return !slices.Contains([]string{"histories", "init", "read", "verify"}, words[1])
 	}
 	return words[0] != "cert" && words[0] != "rules"
 }
