@@ -364,7 +364,7 @@ var (
 		Transactor.Begin Tx.Abort kv.Topic lease.Topic Lease.Token Lease.Context schedule.Topic
 		state.ReadLocal state.Topic state.Done state.Err state.Close Service.Stop Service.Go`)
 	// ofUsers are tried by TestTheManualsRightsSuffice.
-	ofUsers = strings.Fields(`Service.Producer Service.Transact Service.Work Service.Consume Service.Repeat Service.RepeatWith`)
+	ofUsers = strings.Fields(`Service.Producer Service.Transact Service.Work Service.WorkWith Service.Consume Service.Repeat Service.RepeatWith`)
 )
 
 func TestEveryMethodIsTried(t *testing.T) {
@@ -461,6 +461,7 @@ func TestCallsOfClients(t *testing.T) {
 				}
 				c.grant(needs, missing)
 				time.Sleep(time.Second) // until the members have forgotten what was allowed
+				synctest.Wait()         // for the tick of a held lease, which is due at the same instant
 				before := c.contents()
 				c.checkDenied(strings.Replace(missing, "view ", "read ", 1), call.do, call.name)
 				assert.Equal(c, before, c.contents(), call.name)
