@@ -253,7 +253,10 @@ func TestGoldenArchive(t *testing.T) {
 			s.Restart(0)
 			s.WaitReady()
 		}
-		time.Sleep(10 * time.Second) // the table is older than its TombstoneAge, so a pass is due
+		// A pass is due after TombstoneAge. The time since 1970 does not count, for that clock was never set.
+		s.Allow(2 * time.Hour)
+		s.ctx = s.Ctx
+		time.Sleep(time.Hour + 10*time.Second)
 		require.Equal(t, []string{"0/4 at 5000", "0/10000000000 at 5000"}, places(s.content("table")))
 		s.write("log", 1, keyed("a")...)
 		require.Contains(t, s.content("log")[3], "1/5 at")
