@@ -304,6 +304,11 @@ func (o *operator) tidy() {
 		deleted = false
 		for _, h := range all {
 			_, err := archive.DeleteHistory(o.Context(), o.production.Current(), h.Name, archive.DeleteConfig{})
+			if err != nil && strings.Contains(err.Error(), "only just been replaced") {
+				// Old disks under slow clocks resume before the replacement, which is recent for two minutes on either side.
+				time.Sleep(4 * time.Minute)
+				_, err = archive.DeleteHistory(o.Context(), o.production.Current(), h.Name, archive.DeleteConfig{})
+			}
 			if errors.Is(err, archive.ErrHistoryNeeded) {
 				continue
 			}
