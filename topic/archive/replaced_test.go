@@ -89,6 +89,7 @@ func TestReplacedClusterThatStartedWithoutTheStoreServesButWritesNoPoint(t *test
 
 		require.True(s, s.reinstate(ReinstateConfig{Discard: newer}))
 		s.sync()
+		time.Sleep(watchEvery + time.Millisecond) // if another member has taken over, the former writer notices by then
 		require.Empty(s, s.listed("archive_replaced"))
 		require.Equal(s, "a c", s.scanned(Query{}, "t"))
 	})
