@@ -110,6 +110,19 @@ func TestDurationsSurviveARestoreWithSlowClocks(t *testing.T) {
 	}
 }
 
+func TestRestoredDeadlinesPassWhileTheClocksStaySlow(t *testing.T) {
+	longtest.SkipSlow(t)
+	runIn(t, 2035, 1, func(s site) {
+		restored := s.deadlines("restored", 6*time.Minute)
+		virtual.Sleep(5 * time.Minute) // a timer that starts again at the restore is then too late
+		s.replace(-30*day, false)
+		restored.require(false)
+
+		virtual.Sleep(time.Minute + sweep)
+		restored.require(true)
+	})
+}
+
 func TestAKeyHasExpiredForWhicheverCallComesFirst(t *testing.T) {
 	for name, first := range map[string]func(site, *kv.Store, kv.Revision){
 		"Create": func(s site, keys *kv.Store, _ kv.Revision) { s.OK(keys.Create(s.Ctx, "k", nil)) },
