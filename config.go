@@ -62,7 +62,7 @@ type Config struct {
 	// the same list, in any order. Addresses must be distinct, and so must names, ignoring
 	// case. The cluster forms once all of them are running.
 	//
-	// After that the names are fixed. To change an address, reopen every node with the new
+	// After that the names are fixed. To change an address, reopen that node with the new
 	// list. A member whose disk was wiped rejoins as a new node; see Join.
 	//
 	// If all of them lose their disks, they can bootstrap a second cluster. A member that joined later

@@ -27,7 +27,7 @@ type (
 	//	MaxAttempts     deliveries before a record goes to DeadLetter; default 5
 	//	RetryDelay      Run's delay after a first failure, then doubled; default 1 s
 	//	MaxRetryDelay   default 1 min
-	//	Timeout         limits one call of Run's handler; default none
+	//	Timeout         limits one call of Run's handler; default 1 h, or Visibility if longer
 	//	DeleteFinished  deletes records that all queues of the topic have settled
 	QueueConfig = queue.Config
 	// QueueMessage is one delivery of a record by a Queue. It embeds the Record and adds its

@@ -37,7 +37,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 	f.IntVar(&c.UserLimits.Requests, "user-requests", c.UserLimits.Requests,
 		"`number` of requests that one user's clients may have in progress on this node (default 100000)")
 	f.Func("user-bytes",
-		"`size` of the buffers that one user's clients may hold on this node (default a quarter of its memory budget)",
+		"`size` of the buffers that one user's clients may hold on this node (default a quarter of its memory budget, at most 512 MiB)",
 		func(s string) error {
 			size, err := units.ParseBytes(s)
 			c.UserLimits.Bytes = int(min(size, 1<<30)) // Open rejects that much

@@ -293,7 +293,7 @@ func (m member) flushIngress(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// Disable ends archiving for the cluster: no records are held for it, and its metrics disappear. Call it
+// Disable ends archiving for the cluster: no records are held for it, and its metrics are 0. Call it
 // after every Archiver has been closed, because one that runs turns it on again. The store keeps its
 // objects, and a later Start continues the history.
 func Disable(ctx context.Context, node *stele.Node) error {

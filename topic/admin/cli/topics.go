@@ -66,7 +66,7 @@ func keepFlags(f *flags) func() api.KeepRequest {
 
 const retainAbout = `
 Retain changes what a topic keeps; without -keep-age and -keep-bytes that is
-everything. Whole segments go, within some seconds, and do not come back.
+everything. Records go within some seconds, and do not come back.
 `
 
 func runRetain(ctx context.Context, args []string, io console) error {

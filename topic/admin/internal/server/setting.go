@@ -32,7 +32,7 @@ type (
 		MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered (default 5)"`
 		RetryDelay     *time.Duration `param:"retry-delay" help:"<duration> before the first retry"`
 		MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
-		Timeout        *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: none"`
+		Timeout        *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: an hour or the visibility, if longer"`
 		DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have finished their jobs"`
 	}
 )
