@@ -2,13 +2,11 @@ package topic
 
 import (
 	"context"
-	"slices"
 
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/hold"
 	"github.com/stelelog/stele/topic/internal/partition"
@@ -143,12 +141,5 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 	if err != nil {
 		return err
 	}
-
-	// A repeated request finds some or all of its entries already appended.
-	end, err := r.part.HighWatermark()
-	if err != nil {
-		return err
-	}
-	entries = slices.DeleteFunc(entries, func(e batch.Batch) bool { return e.End() <= end })
 	return r.part.AppendLoaded(ctx, entries)
 }

@@ -82,6 +82,7 @@ const maxMerged = record.TargetBatchSize / 16
 type Waiter struct {
 	first  int // index of its first record in the batch
 	count  int
+	loaded bool // the entry repeats a rewind from a backup, so it keeps its time
 	Done   func(Ack)
 	Synced func() // if not nil, called when the batch is in the local journal
 }
@@ -265,7 +266,9 @@ func (b *batcher) proposeAndUnlock() {
 		group := b.mu.group
 		b.mu.Unlock()
 		b.proposed = max(b.proposed, b.latest.Load())
-		if rewind {
+		if e.one[0].loaded {
+			b.proposed = 0
+		} else if rewind {
 			b.proposed = b.clock.Now().UnixMilli()
 		}
 		if e.builder != nil {

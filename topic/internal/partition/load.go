@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/msglimit"
@@ -115,9 +116,79 @@ func NeedsHoles(c access.Chunk) bool {
 	return false
 }
 
-// AppendLoaded proposes entries in order, pipelined up to the partition's limit, and waits for
-// them.
+var errLoading = raftlog.Retry(errors.New("topic: an earlier request is still restoring the partition"))
+
+// AppendLoaded appends those of the entries that the partition lacks, and waits for them.
+//
+// Each keeps its append time, because state machines decide by it. A backup has no rewinds, so one is
+// inserted wherever the times decrease.
 func (p *Partition) AppendLoaded(ctx context.Context, entries []batch.Batch) error {
+	// A rewind has no condition, so a concurrent request could put one behind later records.
+	if !p.loading.TryLock() {
+		return errLoading
+	}
+	defer p.loading.Unlock()
+
+	// A repeated request finds some or all of its entries already appended.
+	end, err := p.HighWatermark()
+	if err != nil {
+		return err
+	}
+	entries = slices.DeleteFunc(entries, func(e batch.Batch) bool { return e.End() <= end })
+
+	for len(entries) > 0 {
+		n := sortedRun(entries)
+		if err := p.rewindFor(ctx, entries[0]); err != nil {
+			return err
+		}
+		if err := p.appendRun(ctx, entries[:n]); err != nil {
+			return err
+		}
+		entries = entries[n:]
+	}
+	return nil
+}
+
+// sortedRun returns how many of the first entries can follow one check for a rewind. Holes have no
+// append time, so a run that starts with them ends with them.
+func sortedRun(entries []batch.Batch) int {
+	latest := entries[0].Stamp()
+	for i, e := range entries {
+		if e.Stamp() == 0 {
+			continue
+		}
+		if latest == 0 || e.Stamp() < latest {
+			return i
+		}
+		latest = e.Stamp()
+	}
+	return len(entries)
+}
+
+// rewindFor sets the append time back to that of e, if e is the next entry and earlier than the last.
+// If the state is not loaded yet, such an entry is refused with errStampBehind, and the request is repeated.
+func (p *Partition) rewindFor(ctx context.Context, e batch.Batch) error {
+	p.applied.Lock()
+	s := p.applied.state
+	isNext := s != nil && s.next == e.BaseOffset()
+	due := isNext && e.Stamp() > 0 && e.Stamp() < s.producers.now
+	fits := due && len(s.timeline.corrections) < maxCorrections // beyond that, raised times are better than no restore
+	p.applied.Unlock()
+	if !fits {
+		return nil
+	}
+
+	// It is provisional, because a backup does not say whether a second clock confirmed it.
+	rewind := batch.NewRewind(p.cfg.Incarnation, true, time.UnixMilli(e.Stamp()))
+	result := make(chan error, 1)
+	if err := p.batches.enqueue(rewind, len(rewind), Waiter{loaded: true, Done: func(a Ack) { result <- a.Err }}); err != nil {
+		return err
+	}
+	return Await(ctx, result)
+}
+
+// appendRun proposes entries in order, pipelined up to the partition's limit, and waits for them.
+func (p *Partition) appendRun(ctx context.Context, entries []batch.Batch) error {
 	results := make(chan error, len(entries))
 	call := Waiter{Done: func(a Ack) { results <- loadError(a.Err) }}
 	for pending := 0; len(entries) > 0 || pending > 0; {

@@ -91,6 +91,7 @@ type Partition struct {
 	batches batcher
 	applied applier
 	expiry  expiryState
+	loading sync.Mutex // held by AppendLoaded
 
 	compacted atomic.Bool              // see Compacted
 	published atomic.Pointer[timeline] // nil until applied or read from the log

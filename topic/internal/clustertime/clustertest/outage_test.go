@@ -123,6 +123,39 @@ func TestRestoredDeadlinesPassWhileTheClocksStaySlow(t *testing.T) {
 	})
 }
 
+func TestARestoreKeepsAppendTimesThatWereSetBack(t *testing.T) {
+	longtest.SkipSlow(t)
+	runIn(t, 2035, 1, func(s site) {
+		s.Create("t", stele.TopicConfig{Partitions: 1})
+		offsets := []time.Duration{0, 8 * time.Hour, 0, 0, time.Hour, 0}
+		for _, offset := range offsets {
+			s.setClocks(offset)
+			virtual.Sleep(2 * time.Minute)
+			s.Write("t", 0, stele.Record{Value: make([]byte, 300<<10)}) // so that some start a chunk and others do not
+		}
+
+		appendTimes := func() (times []int64) {
+			r, err := s.Current().NewReader(s.Ctx, stele.TopicPartition{Topic: "t"}, stele.FromStart())
+			require.NoError(s, err)
+			defer r.Close()
+			for len(times) < len(offsets) {
+				view, err := r.Fetch(s.Ctx, 1<<20)
+				require.NoError(s, err)
+				for view.Next() {
+					times = append(times, view.AppendTime().UnixMilli())
+				}
+			}
+			return times
+		}
+		want := appendTimes()
+		require.Less(s, want[2], want[1])
+		require.Less(s, want[5], want[4])
+
+		s.replace(0, false)
+		require.Equal(s, want, appendTimes())
+	})
+}
+
 func TestAKeyHasExpiredForWhicheverCallComesFirst(t *testing.T) {
 	for name, first := range map[string]func(site, *kv.Store, kv.Revision){
 		"Create": func(s site, keys *kv.Store, _ kv.Revision) { s.OK(keys.Create(s.Ctx, "k", nil)) },
