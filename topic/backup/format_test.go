@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -154,6 +155,19 @@ func TestGoldenArchiveWithState(t *testing.T) {
 		require.Len(t, s.values("child"), 4)
 		require.Equal(t, []string{"parent/0=2"}, s.groupOffsets("g"))
 		require.EqualValues(t, 2, s.queueStatus(s.queue("parent", stele.QueueConfig{})).Depth)
+	})
+}
+
+func TestUndeliveredOutputDoesNotSetTheAppendTimeBack(t *testing.T) {
+	frames := stateFrames()
+	undelivered := frames[slices.IndexFunc(frames, func(f frame) bool { return f.kind == frameUndelivered })]
+	batch.Of(undelivered.body[len(appendNumbers(nil, 1, 0)):]).SetStamp(1000) // its writer's clock was slow
+
+	virtual.Test(t, func(t *testing.T) {
+		s := start(t, 1)
+		require.NoError(t, s.restore(RestoreConfig{}, encodeVersion(version2, frames)))
+		lines := s.content("parent")
+		require.Contains(t, lines[len(lines)-1], "0/3 at 5000:")
 	})
 }
 

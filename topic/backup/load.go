@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // A long chain has a small frame per partition and increment. Loading each alone would cost a round of
@@ -26,8 +27,23 @@ const (
 type tail struct {
 	end     storage.Offset // of the batches that were sent or wait
 	sent    storage.Offset
+	stamp   int64         // append time of the last batch, in Unix ms
 	waiting []byte        // batches
 	done    chan struct{} // closed if the last chunk that was sent is loaded; nil if there is none
+}
+
+// extend returns the chunk that appends batches which are in no log. Their times are only those of
+// their writers' clocks, so it raises them: the partition would take an earlier time for a
+// correction of its own, and age its records and message IDs.
+func (t *tail) extend(batches []byte) access.Chunk {
+	for b, rest, err := batch.Read(batches); err == nil; b, rest, err = batch.Read(rest) {
+		t.stamp = max(t.stamp, b.Stamp())
+		b.SetStamp(t.stamp)
+	}
+
+	from := t.end
+	t.end = setOffsets(batches, from)
+	return access.Chunk{From: from, To: t.end, Batches: batches}
 }
 
 // load reads the chain into staged topics, and returns the first error of either side.
@@ -63,6 +79,11 @@ func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) 
 	}
 	if len(data) >= chunkBytes { // it may be as large as a request can be
 		r.send(t, p)
+	}
+	for rest := data; len(rest) > 0; {
+		var b batch.Batch
+		b, rest = batch.Split(rest)
+		last.stamp = b.Stamp()
 	}
 	last.end = end
 	last.waiting = append(last.waiting, data...)
@@ -109,7 +130,7 @@ func (r *restore) send(t *stagedTopic, p uint32) {
 	name := t.Name
 	to := t.partition(p)
 	done := make(chan struct{})
-	t.tails[p] = tail{end: last.end, sent: last.end, done: done}
+	t.tails[p] = tail{end: last.end, sent: last.end, stamp: last.stamp, done: done}
 	r.pending = r.pending - len(last.waiting)
 	r.loads.Go(func() error {
 		defer r.sending.Release(weight)

@@ -81,7 +81,6 @@ type RestoreConfig struct {
 //
 //   - Records that were superseded between increments stay until the next compaction.
 //     TombstoneAge starts again.
-//   - An append time in the target's future becomes the time of the restore, as do those after it.
 //   - A group's offset below a partition's start becomes the oldest record; see Summary.Skipped.
 //     A group that had missed removed tombstones gets no ErrMissedDelete.
 //   - Settled dead letters do not wait again, but discarded ones may be listed as redriven.

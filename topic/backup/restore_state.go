@@ -33,9 +33,7 @@ func (r *restore) restoreUndelivered(ctx context.Context) error {
 		if t == nil {
 			continue
 		}
-		c := access.Chunk{From: t.tails[p].end, To: setOffsets(data, t.tails[p].end), Batches: data}
-		t.tails[p].end = c.To
-		chunks[t.partition(p)] = append(chunks[t.partition(p)], c)
+		chunks[t.partition(p)] = append(chunks[t.partition(p)], t.tails[p].extend(data))
 	}
 
 	var steps []task

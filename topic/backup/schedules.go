@@ -2,13 +2,10 @@ package backup
 
 import (
 	"context"
-	"encoding/binary"
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/store/schedulestate"
@@ -98,13 +95,6 @@ func (r *restore) appendCommands(ctx context.Context, t *stagedTopic, commands .
 	for _, command := range commands {
 		b.Append(new(rsm.CommandRecord(t.Incarnation, uint32(r.Meta.Epoch()), command)))
 	}
-	end := t.tails[0].end
-	c := access.Chunk{
-		From:    end,
-		To:      end + storage.Offset(b.Count()),
-		Batches: b.Build(topic.BatchInfo{Incarnation: t.Incarnation}),
-	}
-	binary.LittleEndian.PutUint64(c.Batches, uint64(end)) // the base offset, which is outside the checksum
-	t.tails[0].end = c.To
+	c := t.tails[0].extend(b.Build(topic.BatchInfo{Incarnation: t.Incarnation}))
 	return wrap(r.bounded(ctx, func(ctx context.Context) error { return r.loader.Load(ctx, t.partition(0), c) }), "restore %q", t.Name)
 }
