@@ -95,9 +95,6 @@ func (p *program) crashOnCue(q *cue, members []int, all bool, during func()) (do
 		if !all {
 			maps.DeleteFunc(traps, func(i int, _ *testcluster.Trap) bool { return i != member })
 		}
-		for i := range traps {
-			p.cues.crashed.Store(p.c.Member(i).FS, true)
-		}
 		testcluster.StrikeTogether(slices.Collect(maps.Values(traps))...)
 		return nil
 	}

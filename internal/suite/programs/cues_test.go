@@ -137,6 +137,9 @@ func (s *cues) fileOperation(fs *simfs.FS, op simfs.Op) error {
 	return err
 }
 
+// crashing makes the syncs behind acknowledgements fail on a disk, also those that are under way.
+func (s *cues) crashing(fs *simfs.FS) { s.crashed.Store(fs, true) }
+
 func (s *cues) syncTime() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -136,6 +136,7 @@ func runProgram(t *testing.T, seed uint64) {
 	metrics := prometheus.NewRegistry()
 	blocked := new(sync.Map)
 	cues := newCues(seed)
+	opts.Crashing = cues.crashing
 	holes := new(testcluster.BlackHoles)
 	opts.Config = func(cfg *stele.Config) {
 		drawConfig(seed, cfg)

@@ -46,6 +46,9 @@ type Options struct {
 	Config func(*stele.Config)
 	// Applied, if not nil, is called on a member's goroutines before it applies each entry.
 	Applied func(i int, group raftlog.GroupID, e *raftlog.Entry)
+	// Crashing, if not nil, is called with a member's disk before its crash image is taken. The process
+	// uses that disk for a moment longer. Crashing may be called repeatedly, and on any goroutine.
+	Crashing func(disk *simfs.FS)
 	// DrawLoops gives each member 1 to 4 raft loops, depending on Seed.
 	DrawLoops bool
 	// NoMetadataHashes turns off the costly comparison of the members' metadata after
@@ -354,6 +357,11 @@ func (c *Cluster) takeDown(i int) {
 	c.mu.Lock()
 	c.mu.down[i] = true
 	c.mu.Unlock()
+
+	if c.opts.Crashing != nil {
+		c.opts.Crashing(c.members[i].FS)
+	}
+
 	for _, p := range c.members {
 		c.Net.Cut(c.members[i].Addr, p.Addr)
 	}
