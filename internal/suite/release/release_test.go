@@ -105,6 +105,7 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 		defer archiver.Close()
 		checkStage(ctx, t, nodes[n-Records], lastStage)
 		checkVersion7(ctx, t, nodes[n-Records], dir)
+		checkVersion8(ctx, t, nodes[n-Records], dir)
 		if n > Records {
 			resumeMail(ctx, t, nodes[0])
 		}

@@ -75,6 +75,7 @@ func restoreVersion6Backup(t *testing.T, fixture string) {
 		require.NoError(t, err)
 		checkRestored(ctx, t, node)
 		checkVersion7(ctx, t, node, dir)
+		checkVersion8(ctx, t, node, dir)
 		checkStage(ctx, t, node, lastStage)
 		resumeMail(ctx, t, node)
 	})
@@ -102,6 +103,7 @@ func restoreArchive(t *testing.T, fixture string) {
 				require.NoError(t, err)
 				checkRestored(ctx, t, node)
 				checkVersion7(ctx, t, node, dir)
+				checkVersion8(ctx, t, node, dir)
 				checkStage(ctx, t, node, want)
 				if want.queue.Paused {
 					resumeMail(ctx, t, node)

@@ -49,8 +49,9 @@ func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
 	w.backup(release.PartialBackup, backup.Config{Topics: topics, Since: cursor})
 	w.queue()
 	w.version5()
-	w.version7() // first, so that the backup and the archive of version6 hold it
-	w.version6()
+	w.version7()
+	w.version8()
+	w.version6() // after those, so that its backup and archive hold their state
 	w.hold()
 	w.deliveries(spare)
 	w.awaitStuckMove()
