@@ -80,7 +80,7 @@ const (
 	SharedCommits      = 7 // concurrent transactions share a commit
 )
 
-// Cluster version 8, which no release has yet.
+// Cluster version 8, supported from release 0.6.0.
 const (
 	CheckedDepartures = 8 // a decommission starts only if the members are still as its plan saw them
 	Disposal          = 8 // members whose disks are disposable

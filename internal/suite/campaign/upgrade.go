@@ -17,8 +17,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "06d3e9c1"
-	oldVersion = 7
+	oldCommit  = "ba08801a"
+	oldVersion = 8
 )
 
 // buildOld builds the program of an earlier release from the history of the

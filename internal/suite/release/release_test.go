@@ -23,7 +23,7 @@ import (
 )
 
 // lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "06d3e9c1"
+const lastRelease = "ba08801a"
 
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
