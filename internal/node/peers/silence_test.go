@@ -53,3 +53,19 @@ func TestAClientCannotFence(t *testing.T) {
 		require.Error(t, n.Fenced())
 	})
 }
+
+func TestAPeerWhoseAddressWasTakenIsSilentAtOnce(t *testing.T) {
+	runTriangle(t, func(t *testing.T, tr *triangle) {
+		n := tr.nodes[1]
+		silent := func() bool { return n.prober.route(2).silent.Load() }
+
+		n.noteFailure(t.Context(), path{to: 2}, transport.ErrUnreachable)
+		require.False(t, silent(), "one failed probe shows nothing")
+
+		n.noteFailure(t.Context(), path{to: 2}, errOtherNode)
+		require.True(t, silent())
+
+		n.probe(t.Context(), path{to: 2})
+		require.False(t, silent(), "the peer itself has answered")
+	})
+}
