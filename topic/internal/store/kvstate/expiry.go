@@ -63,6 +63,9 @@ func (s *store) Run(ctx context.Context) {
 // ErrExpiring means that a call has to wait for the removal of a key.
 var ErrExpiring = raftlog.Retry(errors.New("kv: the key has expired while the store was down, and is about to be deleted"))
 
+// hasPassed reports whether an expiry is due at now. Both are in Unix milliseconds, and an expiry of 0 is none.
+func hasPassed(expiry, now int64) bool { return expiry != 0 && expiry <= now }
+
 // checkExpiry returns an error if one of the items may have expired while the store was down. Only a command
 // makes a key absent, so such a key can be reported neither way. In a running store, that is brief, and the key
 // is served.
@@ -77,7 +80,7 @@ func (s *store) checkExpiry(items []Item) error {
 	inDoubt := steady.InDoubt()
 	now := steady.Now().UnixMilli()
 	switch {
-	case !slices.ContainsFunc(items, func(it Item) bool { return it.Expiry != 0 && it.Expiry <= now }):
+	case !slices.ContainsFunc(items, func(it Item) bool { return hasPassed(it.Expiry, now) }):
 		return nil
 	case inDoubt:
 		return clustertime.ErrInDoubt
@@ -87,8 +90,7 @@ func (s *store) checkExpiry(items []Item) error {
 
 // findOverdue returns the first key that stops a command by Command.Checked, or nil.
 func (s *store) findOverdue(c Command) ([]Item, error) {
-	passed := func(expiry int64) bool { return expiry != 0 && expiry <= c.Now }
-	if !c.Checked || !passed(s.meta.nextExpiry) {
+	if !c.Checked || !hasPassed(s.meta.nextExpiry, c.Now) {
 		return nil, nil
 	}
 
@@ -97,7 +99,7 @@ func (s *store) findOverdue(c Command) ([]Item, error) {
 			return nil, err
 		}
 		for _, op := range c.Ops {
-			if v := s.versions.byKey[op.Key]; op.Conditional && passed(v.expiry) {
+			if v := s.versions.byKey[op.Key]; op.Conditional && hasPassed(v.expiry, c.Now) {
 				return []Item{{Key: op.Key, Revision: v.revision}}, nil
 			}
 		}
@@ -110,7 +112,7 @@ func (s *store) findOverdue(c Command) ([]Item, error) {
 		b.Scan(itemKey(c.First), itemsEnd(c.End), func(key, stored []byte) bool {
 			var it Item
 			it, err = storedItem(string(key[1:]), stored)
-			if passed(it.Expiry) {
+			if hasPassed(it.Expiry, c.Now) {
 				found = []Item{{Key: it.Key, Revision: it.Revision}}
 			}
 			keys++

@@ -163,6 +163,18 @@ func TestACheckedCommandIgnoresItsAppendTime(t *testing.T) {
 	}
 }
 
+// Every replica makes this check for every write.
+func TestTheCheckForOverdueKeysDoesNotAllocate(t *testing.T) {
+	s := openStore(t, simfs.New(1), "db").(*store)
+	put := Command{Type: CommandCommit, Ops: []Op{{Action: ActionPut, Key: "k"}}}
+
+	require.Zero(t, testing.AllocsPerRun(100, func() {
+		if found, err := s.findOverdue(put); found != nil || err != nil {
+			t.Error(found, err)
+		}
+	}))
+}
+
 func FuzzFormats(f *testing.F) {
 	s := openStore(f, simfs.New(1), "db")
 	command := Command{Type: CommandCommit, Ops: []Op{{ActionPut, true, 0, 2, "a", []byte("v")}}}.Encode()
