@@ -40,7 +40,8 @@ type DB struct {
 	// One goroutine runs all updates, because a new one would grow its stack for each.
 	updates chan func()
 	updated chan struct{}
-	batch   *Batch // since the last Commit, or nil
+	batch   *Batch  // since the last Commit, or nil
+	sorter  *sorter // the latest writes, which batch still lacks; or nil
 
 	gaps       gaps
 	generation *generation
@@ -121,7 +122,13 @@ func (db *DB) update(f func() error) error {
 	return db.engine.guard.Err()
 }
 
+// pending returns the batch with all writes since the last Commit.
 func (db *DB) pending() *Batch {
+	if db.sorter != nil {
+		db.sorter.close()
+		db.sorter = nil
+	}
+
 	if db.batch == nil {
 		db.batch = newBatch(db.engine.pebble.NewIndexedBatch(), db.prefix)
 		db.batch.fills = &db.gaps
@@ -132,6 +139,7 @@ func (db *DB) pending() *Batch {
 }
 
 func (db *DB) discard() {
+	db.sorter = nil
 	if db.batch != nil {
 		_ = db.batch.writes.Close() // fails only if it is closed
 		db.batch = nil
@@ -165,14 +173,17 @@ func contain(err *error) {
 }
 
 // Write is like Update for a function that reads nothing. A batch is only memory until Commit, so
-// f runs on the caller's goroutine, which is cheaper.
+// f runs on the caller's goroutine, which is cheaper. The batch may report an error only at a later call.
 func (db *DB) Write(f func(Writer)) error {
 	if notify.Closed(db.engine.guard.Failed()) {
 		return db.engine.guard.Err()
 	}
-	b := db.pending()
-	f(b)
-	return b.err
+
+	if db.sorter == nil {
+		db.sorter = newSorter(db.pending())
+	}
+	f(db.sorter)
+	return db.batch.err
 }
 
 // CacheBytes returns how much memory the store may use for a cache of its own. That is less
