@@ -197,6 +197,19 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	return next
 }
 
+// transferWouldReturn reports whether a departing leader must first remove another voter: all live
+// voters depart, and one of them is ready to, so it would pass leadership on at once. No leader would
+// then last long enough to learn a backlog or to promote a learner.
+func (f *Facts) transferWouldReturn() bool {
+	stays := func(k *Known) bool { return f.alive(k) && !k.Liveness.Draining() }
+	canLeave := func(k *Known) bool {
+		return f.alive(k) && k.Assigned == 0 && f.leave(k, k.Liveness.Departure.Forced()).Step == StepLeave
+	}
+
+	others := f.otherVoters()
+	return !slices.ContainsFunc(others, stays) && slices.ContainsFunc(others, canLeave)
+}
+
 // leave returns the step that removes k from the configuration. If a learner is waiting for a
 // vote (a standby), the same change promotes it.
 func (f *Facts) leave(k *Known, forced bool) Next {

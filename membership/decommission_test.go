@@ -185,6 +185,26 @@ func TestPlanDecommission(t *testing.T) {
 	require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
 }
 
+func TestADepartingLeaderWaitsOnlyForAVoterThatCanLeave(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(members []Known)
+		waits  bool
+	}{
+		"all drain":           {func([]Known) {}, true},
+		"one stays":           {func(m []Known) { m[1].Liveness.Departure = metastore.Stays }, false},
+		"one stays, but dead": {func(m []Known) { m[1].Liveness.Departure = metastore.Stays; dead(&m[1]) }, true},
+		"all hold replicas":   {func(m []Known) { m[1].Assigned = 1; m[2].Assigned = 1; m[3].Assigned = 1 }, false},
+		"too few would stay":  {func(m []Known) { m[0].Liveness.Departure = metastore.Leaves }, false},
+	} {
+		f := factsOf(4, 4)
+		for i := range f.Members {
+			f.Members[i].Liveness.Departure = metastore.Drains
+		}
+		c.change(f.Members)
+		require.Equal(t, c.waits, f.transferWouldReturn(), name)
+	}
+}
+
 // Property: D6
 func TestForget(t *testing.T) {
 	f := factsOf(4, 4)

@@ -384,6 +384,9 @@ func (s *Steward) advanceDecommissions(ctx context.Context, f *Facts) {
 		}
 
 		s.reportStep(k, n)
+		if n.Step == StepTransfer && f.transferWouldReturn() {
+			continue
+		}
 		if s.runStep(ctx, k, n, b, basis) {
 			s.Wake() // the next step may be possible at once
 			return   // f is now stale

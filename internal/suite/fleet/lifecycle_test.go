@@ -62,6 +62,33 @@ func TestOnlyAsManyConcurrentDecommissionsStartAsCanFinish(t *testing.T) {
 	}
 }
 
+func TestLeadershipDoesNotCircleAmongDrainingVoters(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 5}, func(f *fleet) {
+		voters := f.all()
+		learners := f.launch(3)
+		f.waitInSync(learners...)
+		virtual.Sleep(20 * time.Second) // until the learners may be promoted
+
+		staying := learners[0].node()
+		term := func() int { return int(staying.Internals().Meta.Group().Status().Term) }
+		before := term()
+
+		ctx := f.within(2 * time.Minute)
+		var started []*stele.Decommission
+		for _, m := range voters {
+			d, err := staying.Decommission(ctx, m.name, stele.DecommissionOptions{})
+			require.NoError(f, err)
+			started = append(started, d)
+		}
+
+		for _, d := range started {
+			require.NoError(f, d.Wait(ctx))
+		}
+		require.Equal(f, before+1, term(), "leadership passes once, to a node that stays")
+	})
+}
+
 func TestADrainingNodeFailsItsProbeBeforeItRefusesWrites(t *testing.T) {
 	longtest.SkipSlow(t)
 	run(t, options{size: 3}, func(f *fleet) {
