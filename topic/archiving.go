@@ -135,7 +135,7 @@ func (m *Manager) awaitPoint(ctx context.Context) error {
 	return request.ReadError(request.Retrier{
 		Clock: m.cfg.Clock,
 		Again: request.NotRefused,
-		Life:  m.life,
+		Life:  m.lifetime,
 	}.Do(ctx, func() error {
 		s, err := m.archiving.State()
 		switch {
@@ -161,7 +161,7 @@ func (m *Manager) awaitPoint(ctx context.Context) error {
 }
 
 func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
-	ctx, cancel := request.Bind(ctx, m.life)
+	ctx, cancel := request.Bind(ctx, m.lifetime)
 	defer cancel()
 
 	var response []byte

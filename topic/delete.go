@@ -27,9 +27,9 @@ import (
 
 // A deleter deletes and undeletes topics, and finishes the operations that their callers abandoned.
 type deleter struct {
-	cfg  *Config
-	life context.Context
-	m    *Manager // looks up topics and reaches their leaders
+	cfg      *Config
+	lifetime context.Context
+	m        *Manager // looks up topics and reaches their leaders
 }
 
 // DeleteTopic deletes a topic. Once it returns nil, this incarnation of the topic acknowledges
@@ -140,7 +140,7 @@ func (d *deleter) seal(ctx context.Context, name string, a address, p metastore.
 
 // persist repeats an idempotent request to a partition until it succeeds or ctx ends.
 func (d *deleter) persist(ctx context.Context, what string, p metastore.Partition, attempt func() error) error {
-	if err := (request.Retrier{Clock: d.cfg.Clock, Again: request.Always, Life: d.m.life}).Do(ctx, attempt); err != nil {
+	if err := (request.Retrier{Clock: d.cfg.Clock, Again: request.Always, Life: d.m.lifetime}).Do(ctx, attempt); err != nil {
 		return raftlog.Unknown(fmt.Errorf("%s/%d: %w", what, p.Index, err))
 	}
 	return nil
@@ -197,7 +197,7 @@ func (d *deleter) run() {
 	inactive := map[raftlog.Incarnation]metastore.Topic{}
 	var cursor metastore.TopicCursor
 
-	clock.Loop(d.life, d.cfg.Clock, d.cfg.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(d.lifetime, d.cfg.Clock, d.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := d.cfg.Meta.Watch()
 		changes, _ := d.cfg.Meta.TopicChanges(&cursor)
 		for _, c := range changes {

@@ -44,7 +44,7 @@ type extHost struct{ m *Manager }
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
 	return ext.Env{
-		Life:        h.m.life,
+		Life:        h.m.lifetime,
 		Node:        c.Node,
 		Meta:        c.Meta,
 		Clock:       c.Clock,
@@ -101,7 +101,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	retrier := request.Retrier{
 		Clock:    m.cfg.Clock,
 		Again:    request.NoEffect,
-		Life:     m.life,
+		Life:     m.lifetime,
 		Patience: m.cfg.CallTimeout + q.Timeout,
 	}
 	if q.Once {

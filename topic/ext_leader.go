@@ -37,9 +37,9 @@ type serverKey struct {
 // extLeader implements ext.Leader.
 type extLeader struct {
 	serverKey
-	m      *Manager
-	life   context.Context // ends with the leadership
-	server ext.Server
+	m        *Manager
+	lifetime context.Context // ends with the leadership
+	server   ext.Server
 }
 
 // activeTerm returns the term in which r leads and has applied all earlier entries.
@@ -90,8 +90,8 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 		return nil, errNoServer
 	}
 
-	life, cancel := context.WithCancel(h.m.life)
-	l := &extLeader{serverKey: key, m: h.m, life: life}
+	lifetime, cancel := context.WithCancel(h.m.lifetime)
+	l := &extLeader{serverKey: key, m: h.m, lifetime: lifetime}
 	l.server = x.newServer[id](l)
 	x.running.Store(key, l)
 	x.started.Store(true)
@@ -99,8 +99,8 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	started := h.Go(func() {
 		defer x.running.Delete(key)
 		h.Go(func() { l.awaitEnd(); cancel() })
-		l.server.Run(life)
-		<-life.Done()
+		l.server.Run(lifetime)
+		<-lifetime.Done()
 	})
 	if !started {
 		cancel()
@@ -118,23 +118,23 @@ func (l *extLeader) awaitEnd() {
 		case <-changed:
 		case <-r.part.Done():
 			return
-		case <-l.life.Done():
+		case <-l.lifetime.Done():
 			return
 		}
 	}
 }
 
 func (l *extLeader) handle(ctx context.Context, req []byte) ([]byte, error) {
-	if l.life.Err() != nil {
+	if l.lifetime.Err() != nil {
 		return nil, raftlog.ErrLeadershipLost
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(l.life, cancel)()
+	defer context.AfterFunc(l.lifetime, cancel)()
 
 	response, err := l.server.Handle(ctx, req)
-	if err == nil || l.life.Err() == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+	if err == nil || l.lifetime.Err() == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return response, err
 	}
 
@@ -211,7 +211,7 @@ func (h extHost) supervise() {
 	for pass := 0; ; pass++ {
 		select {
 		case <-ticker.C():
-		case <-h.m.life.Done():
+		case <-h.m.lifetime.Done():
 			return
 		}
 
@@ -224,7 +224,7 @@ func (h extHost) supervise() {
 
 // superviseReplica reports whether r is a leader that has, or may have, feature state.
 func (h extHost) superviseReplica(r *replica) bool {
-	if !r.Leads() || h.m.life.Err() != nil || notify.Closed(r.part.Done()) {
+	if !r.Leads() || h.m.lifetime.Err() != nil || notify.Closed(r.part.Done()) {
 		return false
 	}
 	if r.shut.Load() {
@@ -299,7 +299,7 @@ func (m *Manager) withFanout(r *replica, ids []ext.ID) []ext.ID {
 func (l *extLeader) AwaitClose() storage.Offset {
 	select {
 	case <-l.replica.part.Done():
-	case <-l.m.life.Done():
+	case <-l.m.lifetime.Done():
 	}
 	return l.replica.part.LastHighWatermark()
 }

@@ -47,7 +47,7 @@ func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
 	return &extLeader{
 		serverKey: serverKey{r, term, ext.Holds},
 		m:         m,
-		life:      m.life,
+		lifetime:  m.lifetime,
 	}, r.part.ViewState(func(*partition.State) {})
 }
 

@@ -91,9 +91,9 @@ type Manager struct {
 	forwarded *forward.Server
 	compactor compactor
 
-	life    context.Context // ends when the manager is closed or has failed
-	stop    context.CancelCauseFunc
-	running sync.WaitGroup
+	lifetime context.Context // ends when the manager is closed or has failed
+	stop     context.CancelCauseFunc
+	running  sync.WaitGroup
 
 	mu struct {
 		sync.RWMutex
@@ -119,7 +119,7 @@ func Open(cfg Config) (*Manager, error) {
 
 	m.running.Go(newReconciler(m).run)
 	m.running.Go(m.deleter.run)
-	m.running.Go((&moveScheduler{&m.cfg, m.life, m.mover, m.lostNodes}).run)
+	m.running.Go((&moveScheduler{&m.cfg, m.lifetime, m.mover, m.lostNodes}).run)
 	return m, nil
 }
 
@@ -131,17 +131,17 @@ func newManager(cfg Config) *Manager {
 		copySlots: make(chan struct{}, fillsServed),
 	}
 	m.buffers.MaxBytes = 2 * maxFetchBytes
-	m.life, m.stop = context.WithCancelCause(context.Background())
+	m.lifetime, m.stop = context.WithCancelCause(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
 
 	m.moves.cfg = &m.cfg
-	m.deleter = deleter{&m.cfg, m.life, m}
+	m.deleter = deleter{&m.cfg, m.lifetime, m}
 	m.removals = removalCheck{&m.cfg, m}
 	m.server = server{&m.cfg, m}
 	m.quarantined = quarantine{
 		cfg:      &m.cfg,
-		life:     m.life,
+		lifetime: m.lifetime,
 		stats:    &m.stats,
 		detached: &m.detached,
 		barrier:  m.barrier,
@@ -192,7 +192,7 @@ func (m *Manager) end(cause error) {
 	m.mu.Lock()
 	m.mu.closed = true
 	m.mu.Unlock()
-	m.producers.Abort(ext.Ended(m.life))
+	m.producers.Abort(ext.Ended(m.lifetime))
 	m.running.Wait()
 }
 
@@ -230,7 +230,7 @@ func (m *Manager) failure(a address) error {
 }
 
 // begin returns an error if the manager is closed, or ctx is nil or has ended.
-func (m *Manager) begin(ctx context.Context) error { return request.Interrupted(ctx, m.life) }
+func (m *Manager) begin(ctx context.Context) error { return request.Interrupted(ctx, m.lifetime) }
 
 // whileOpen returns a context that also ends when the manager is closed. It fails if that has
 // happened, or ctx is nil or has ended.
@@ -238,7 +238,7 @@ func (m *Manager) whileOpen(ctx context.Context) (context.Context, context.Cance
 	if err := m.begin(ctx); err != nil {
 		return ctx, func() {}, err
 	}
-	ctx, cancel := request.Bind(ctx, m.life)
+	ctx, cancel := request.Bind(ctx, m.lifetime)
 	return ctx, cancel, nil
 }
 
@@ -318,7 +318,7 @@ func (m *Manager) startWorkers() {
 		Clock:      c.Clock,
 		Logger:     c.Logger,
 		Rand:       c.Rand,
-		Life:       m.life,
+		Life:       m.lifetime,
 		Replicas:   replicaSet{m},
 		Peers:      peerClient{m},
 		TrustClock: c.TrustClock,
@@ -343,7 +343,7 @@ func (m *Manager) startWorkers() {
 
 	if c.Meta.IsMirror() { // no reconciler drops the cached state of deleted topics
 		m.running.Go(func() {
-			clock.Loop(m.life, c.Clock, nil, func() clock.Wake {
+			clock.Loop(m.lifetime, c.Clock, nil, func() clock.Wake {
 				_, changed := c.Meta.Watch()
 				m.keep(m.alive)
 				return clock.Wake{On: changed}

@@ -21,7 +21,7 @@ import (
 // A moveScheduler starts the moves that the planner wants.
 type moveScheduler struct {
 	cfg       *Config
-	life      context.Context
+	lifetime  context.Context
 	mover     *move.Mover
 	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
 }
@@ -39,8 +39,8 @@ const (
 // metadata change.
 func (s *moveScheduler) run() {
 	var memo planMemo
-	clock.Loop(s.life, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
-		if clock.Sleep(s.life, s.cfg.Clock, planAfter, nil) != nil {
+	clock.Loop(s.lifetime, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
+		if clock.Sleep(s.lifetime, s.cfg.Clock, planAfter, nil) != nil {
 			return clock.Wake{}
 		}
 
@@ -50,7 +50,7 @@ func (s *moveScheduler) run() {
 		if leader == s.cfg.Node {
 			_, nextLost := s.lostNodes(s.cfg.Meta.Members())
 			wake.After = min(cmp.Or(nextLost, disksEvery), disksEvery)
-			if err := s.plan(&memo); err != nil && s.life.Err() == nil {
+			if err := s.plan(&memo); err != nil && s.lifetime.Err() == nil {
 				s.cfg.Logger.Debug("failed to start a replica move or to change a preferred leader", zap.Error(err))
 				wake.After = planEvery
 			}
@@ -82,7 +82,7 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 		s.measure(memo)
 	}
 
-	ctx, cancel := clock.WithTimeout(s.life, s.cfg.Clock, s.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(s.lifetime, s.cfg.Clock, s.cfg.CallTimeout)
 	defer cancel()
 	if err := s.cfg.Meta.Barrier(ctx); err != nil {
 		return err

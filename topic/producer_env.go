@@ -19,7 +19,7 @@ func (m *Manager) newProducers() *producer.Pool {
 	c := &m.cfg
 	return producer.NewPool(producer.Env{
 		Node:        c.Node,
-		Life:        m.life,
+		Life:        m.lifetime,
 		Meta:        c.Meta,
 		Clock:       c.Clock,
 		Logger:      c.Logger,

@@ -333,7 +333,7 @@ type reclaimKey struct {
 // caches what the collector has found.
 type quarantine struct {
 	cfg      *Config
-	life     context.Context
+	lifetime context.Context
 	stats    *counters
 	detached *notify.Signal
 	barrier  func(context.Context) error

@@ -53,7 +53,7 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 // nextCommand returns the next compaction command that can be read, or io.EOF.
 func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, error) {
 	for {
-		if err := request.Interrupted(ctx, r.life); err != nil {
+		if err := request.Interrupted(ctx, r.lifetime); err != nil {
 			return compact.Command{}, err
 		}
 

@@ -30,14 +30,14 @@ type QuarantineSource struct {
 // which records it includes. It is not safe for concurrent use. The directory cannot be removed
 // until Close is called.
 type QuarantineReader struct {
-	frames *storage.QuarantineReader
-	life   context.Context
-	closed bool
-	next   storage.Offset
-	it     batch.Records
-	of     storage.Incarnation // incarnation of all batches; zero until one is read
-	ended  bool                // corruption extends to the end of the log; see recordOrLost
-	inside bool                // the last error was a bad batch in a valid frame
+	frames   *storage.QuarantineReader
+	lifetime context.Context
+	closed   bool
+	next     storage.Offset
+	it       batch.Records
+	of       storage.Incarnation // incarnation of all batches; zero until one is read
+	ended    bool                // corruption extends to the end of the log; see recordOrLost
+	inside   bool                // the last error was a bad batch in a valid frame
 
 	survivors *survivors // nil unless compacted records may remain to be read
 }
@@ -84,7 +84,7 @@ func (q *quarantine) read(from QuarantineSource) (*QuarantineReader, error) {
 	}
 
 	r := NewQuarantineReader(frames, from.From)
-	r.life = q.life
+	r.lifetime = q.lifetime
 	return r, nil
 }
 
@@ -92,7 +92,7 @@ func (q *quarantine) read(from QuarantineSource) (*QuarantineReader, error) {
 // closes frames. Use it with [storage.Offline] in place of Manager.ReadQuarantined when the
 // node is stopped.
 func NewQuarantineReader(frames *storage.QuarantineReader, from storage.Offset) *QuarantineReader {
-	r := &QuarantineReader{frames: frames, life: context.Background(), next: from}
+	r := &QuarantineReader{frames: frames, lifetime: context.Background(), next: from}
 	if from > 0 {
 		frames.Seek(from)
 	}
@@ -135,7 +135,7 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 	if r.closed {
 		return ReadRecord{}, raftlog.Retry(fmt.Errorf("%w (%w)", ErrClosed, storage.ErrClosed))
 	}
-	if err := request.Interrupted(ctx, r.life); err != nil {
+	if err := request.Interrupted(ctx, r.lifetime); err != nil {
 		return ReadRecord{}, err
 	}
 
@@ -177,7 +177,7 @@ func (r *QuarantineReader) batch(ctx context.Context) (batch.Batch, error) {
 	}
 
 	for {
-		if err := request.Interrupted(ctx, r.life); err != nil {
+		if err := request.Interrupted(ctx, r.lifetime); err != nil {
 			return batch.Batch{}, err
 		}
 

@@ -515,7 +515,7 @@ func sameRecord(a, b *Record) bool {
 // append appends one batch of records, retrying while the outcome is Retry.
 func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []Record) error {
 	var at []Position
-	err := request.Retrier{Clock: rs.m.cfg.Clock, Again: request.NoEffect, Life: rs.m.life}.Do(ctx, func() (err error) {
+	err := request.Retrier{Clock: rs.m.cfg.Clock, Again: request.NoEffect, Life: rs.m.lifetime}.Do(ctx, func() (err error) {
 		at, err = rs.copier.Append(ctx, p.Partition, records)
 		return err
 	})

@@ -57,8 +57,8 @@ type Reader struct {
 	name    string
 	place   metastore.Partition
 
-	life  context.Context
-	close context.CancelFunc
+	lifetime context.Context
+	close    context.CancelFunc
 
 	next        storage.Offset
 	seen        atomic.Int64 // highest watermark seen
@@ -116,7 +116,7 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 		name:    p.Topic,
 		place:   t.Partitions[p.Partition],
 	}
-	r.life, r.close = context.WithCancel(m.life)
+	r.lifetime, r.close = context.WithCancel(m.lifetime)
 	if err := r.start(ctx, start); err != nil {
 		r.close()
 		return nil, err
@@ -203,7 +203,7 @@ func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecor
 			if r.it.Offset() < r.next {
 				continue
 			}
-			if err := request.Interrupted(ctx, r.life); err != nil {
+			if err := request.Interrupted(ctx, r.lifetime); err != nil {
 				yield(ReadRecord{}, request.Explain(ctx, err, "read %v from offset %d on", r, r.next))
 				return false
 			}
@@ -331,7 +331,7 @@ func (r *Reader) String() string {
 
 // closed returns why the reader cannot continue, or nil.
 func (r *Reader) closed(ctx context.Context) error {
-	if err := request.Interrupted(ctx, r.life); err != nil {
+	if err := request.Interrupted(ctx, r.lifetime); err != nil {
 		return err
 	}
 	t, err := r.m.cfg.Meta.TopicByIncarnation(r.address.Incarnation)

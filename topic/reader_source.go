@@ -39,7 +39,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 		Partition: int(r.address.Partition),
 		Bytes:     maxBytes,
 	})
-	ctx, cancel := request.Bind(ctx, r.life)
+	ctx, cancel := request.Bind(ctx, r.lifetime)
 	defer cancel()
 
 	f, err := r.await(ctx, maxBytes)
@@ -51,7 +51,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 // retry repeats attempt until it succeeds or its error is final, ctx ends, or the reader or its
 // topic is closed.
 func (r *Reader) retry(ctx context.Context, attempt func() error) error {
-	retrier := request.Retrier{Clock: r.m.cfg.Clock, Again: func(err error) bool { return !final(err) }, Life: r.life}
+	retrier := request.Retrier{Clock: r.m.cfg.Clock, Again: func(err error) bool { return !final(err) }, Life: r.lifetime}
 	return retrier.Do(ctx, func() error {
 		if err := r.closed(ctx); err != nil {
 			return err
@@ -258,7 +258,7 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 
 // offsets requests the offsets described by q from any replica, retrying until ctx ends.
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
-	ctx, cancel := request.Bind(ctx, r.life)
+	ctx, cancel := request.Bind(ctx, r.lifetime)
 	defer cancel()
 
 	var o offsets

@@ -49,11 +49,11 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 
 func (s tapSource) Open(t *metastore.Topic, partition uint32) tap.Log {
 	return &tapLog{r: Reader{
-		address: address{Incarnation: t.Incarnation, Partition: partition},
-		m:       s.m,
-		name:    t.Name,
-		place:   t.Partitions[partition],
-		life:    s.m.life,
+		address:  address{Incarnation: t.Incarnation, Partition: partition},
+		m:        s.m,
+		name:     t.Name,
+		place:    t.Partitions[partition],
+		lifetime: s.m.lifetime,
 	}}
 }
 

@@ -88,14 +88,14 @@ func (rc *reconciler) run() {
 	rc.heldIDs = map[storage.Incarnation]map[storage.ReplicaID]bool{}
 
 	var failed <-chan struct{}
-	clock.Loop(rc.m.life, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(rc.m.lifetime, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := rc.m.cfg.Meta.Watch()
 		previous := failed
 		failed = rc.m.needsPass.Wait()
 
 		fullPass := notify.Closed(previous) || rc.pause > 0 || !rc.scanned
-		next, err := rc.pass(rc.m.life, fullPass)
-		if err != nil && rc.m.life.Err() == nil {
+		next, err := rc.pass(rc.m.lifetime, fullPass)
+		if err != nil && rc.m.lifetime.Err() == nil {
 			rc.pause = nextPause(rc.pause)
 			next = rc.pause
 			rc.m.cfg.Logger.Warn("failed to reconcile replicas with the metadata", zap.Error(err), zap.Duration("again_in", next))
@@ -318,7 +318,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		return err
 	}
 
-	rc.m.time.Await(rc.m.life) // or the replica might stamp records with a wrong clock
+	rc.m.time.Await(rc.m.lifetime) // or the replica might stamp records with a wrong clock
 	part, err := partition.New(partition.Config{
 		Topic:           a.Topic.Name,
 		Partition:       a.Partition.Index,

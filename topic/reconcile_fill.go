@@ -34,7 +34,7 @@ type fill struct {
 
 // startFill starts copying a log for a replica that its leader cannot catch up through raft.
 func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
-	ctx, cancel := context.WithCancel(m.life)
+	ctx, cancel := context.WithCancel(m.lifetime)
 	f := &fill{Fill: m.bootstrap.NewFill(&r.Replica), r: r, cancel: cancel, done: make(chan struct{})}
 	m.running.Go(func() {
 		defer cancel()
@@ -63,7 +63,7 @@ func (rc *reconciler) reconcileFills(ctx context.Context) {
 			if !rc.install(ctx, f) {
 				continue // retry in a later pass
 			}
-		case rc.m.life.Err() == nil && !errors.Is(f.err, logcopy.ErrNoFill):
+		case rc.m.lifetime.Err() == nil && !errors.Is(f.err, logcopy.ErrNoFill):
 			f.Log().Warn("log copy failed; will retry when the leader requests it", zap.Error(f.err))
 		}
 

@@ -153,7 +153,7 @@ func (rc *reconciler) startRepair(topic string, place metastore.Partition, at ad
 			d.got, err = rc.m.repairer.RepairLog(p, l)
 			return err
 		})
-		if d.err != nil && rc.m.life.Err() == nil {
+		if d.err != nil && rc.m.lifetime.Err() == nil {
 			log.Error("failed to repair replica log", zap.Error(d.err), zap.Int64("bytes", d.got))
 		} else if d.err == nil {
 			log.Info("repaired replica log; reopening it", zap.Int64("bytes", d.got))
@@ -267,7 +267,7 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 	f := s.fill
 	if f.err != nil {
-		if rc.m.life.Err() == nil {
+		if rc.m.lifetime.Err() == nil {
 			f.Log().Warn("failed to copy a replacement for a lost log; will retry", zap.Error(f.err))
 		}
 		rc.noteForeign(s.r.Incarnation, nil, f.err)

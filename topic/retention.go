@@ -151,7 +151,7 @@ func (p retained) Propose(ctx context.Context, entry []byte) {
 		err = m.commit(ctx, r, entry)
 	}
 
-	if err != nil && m.life.Err() == nil {
+	if err != nil && m.lifetime.Err() == nil {
 		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))
 	}
 	if err == nil && kind == KindRewind {

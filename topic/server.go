@@ -125,7 +125,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return m.time.Serve(body)
 	}
 
-	ctx, cancel := request.Bind(ctx, m.life)
+	ctx, cancel := request.Bind(ctx, m.lifetime)
 	defer cancel()
 	r, err := m.server.serving(a)
 	var response []byte
@@ -322,7 +322,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 		return fmt.Errorf("stream of %v: %w", from, ErrNoContext)
 	}
 
-	ctx, cancel := request.Bind(ctx, m.life)
+	ctx, cancel := request.Bind(ctx, m.lifetime)
 	defer cancel()
 
 	req := make([]byte, wire.FillRequestSize)
@@ -395,7 +395,7 @@ func checkSource(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) erro
 }
 
 func (s *server) newForwardServer() *forward.Server {
-	return &forward.Server{Clock: s.cfg.Clock, Keep: s.cfg.CallTimeout, Done: s.m.life.Done(), Submit: s.submitForwarded}
+	return &forward.Server{Clock: s.cfg.Clock, Keep: s.cfg.CallTimeout, Done: s.m.lifetime.Done(), Submit: s.submitForwarded}
 }
 
 // submitForwarded starts to append one batch of a forward request.
@@ -441,7 +441,7 @@ func (s *server) reportRefusal(r *replica, to forward.Reporter) {
 	}
 
 	s.m.running.Go(func() {
-		ctx, cancel := clock.WithTimeout(s.m.life, s.cfg.Clock, s.cfg.CallTimeout)
+		ctx, cancel := clock.WithTimeout(s.m.lifetime, s.cfg.Clock, s.cfg.CallTimeout)
 		defer cancel()
 		to.Report(resultOf(partition.Ack{Err: cmp.Or(s.m.refusal(ctx, r), request.ErrUndeleting)}))
 	})

@@ -434,7 +434,7 @@ type unfinished struct {
 
 // tryFinish takes the next step of an unfinished deletion or undelete.
 func (d *deleter) tryFinish(t *metastore.Topic) {
-	ctx, cancel := clock.WithTimeout(d.life, d.cfg.Clock, finishTry)
+	ctx, cancel := clock.WithTimeout(d.lifetime, d.cfg.Clock, finishTry)
 	defer cancel()
 
 	var err error
@@ -451,7 +451,7 @@ func (d *deleter) tryFinish(t *metastore.Topic) {
 		}
 	}
 
-	if err != nil && !errors.Is(err, errSuperseded) && d.life.Err() == nil {
+	if err != nil && !errors.Is(err, errSuperseded) && d.lifetime.Err() == nil {
 		d.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry",
 			zap.String("topic", t.Name),
 			zap.Stringer("state", t.State),

@@ -100,9 +100,9 @@ func TestReadBackTells(t *testing.T) {
 	require.ErrorIs(t, k.readBack(soon, &result{}), context.DeadlineExceeded)
 }
 
-func TestLanes(t *testing.T) {
-	require.Equal(t, []lane{{[]int{0, 2, 4}, 1}, {[]int{1, 3}, 1}}, lanes(5, 2))
-	require.Equal(t, []lane{{[]int{0}, 3}, {[]int{1}, 3}}, lanes(2, 7))
+func TestLoadShares(t *testing.T) {
+	require.Equal(t, []loadShare{{[]int{0, 2, 4}, 1}, {[]int{1, 3}, 1}}, loadShares(5, 2))
+	require.Equal(t, []loadShare{{[]int{0}, 3}, {[]int{1}, 3}}, loadShares(2, 7))
 }
 
 func TestLatencies(t *testing.T) {

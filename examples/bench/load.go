@@ -41,18 +41,18 @@ const (
 	over
 )
 
-// lane is one goroutine's share of the load: the partitions that it produces
+// loadShare is one goroutine's share of the load: the partitions that it produces
 // to in turn, and how many records it keeps in flight.
-type lane struct {
+type loadShare struct {
 	partitions []int
 	window     int
 }
 
-// lanes divides the records in flight among goroutines.
-func lanes(partitions, inflight int) (ls []lane) {
+// loadShares divides the records in flight among goroutines.
+func loadShares(partitions, inflight int) (ls []loadShare) {
 	n := min(partitions, inflight)
 	for i := range n {
-		l := lane{window: max(1, inflight/partitions)}
+		l := loadShare{window: max(1, inflight/partitions)}
 		for p := i; p < partitions; p += n {
 			l.partitions = append(l.partitions, p)
 		}
@@ -64,9 +64,9 @@ func lanes(partitions, inflight int) (ls []lane) {
 func startPump(ctx context.Context, k *cluster, inflight int, limit int64) *pump {
 	p := &pump{k: k, limit: limit}
 	routes := k.routes()
-	shares := lanes(k.Partitions, inflight)
+	shares := loadShares(k.Partitions, inflight)
 	if k.Via == "keyed" {
-		shares = []lane{{window: inflight}}
+		shares = []loadShare{{window: inflight}}
 	}
 
 	for _, l := range shares {
@@ -95,7 +95,7 @@ func (p *pump) nextNumber() (uint64, bool) {
 	return uint64(n), p.limit == 0 || n <= p.limit
 }
 
-// noteResult counts a record or stores its error, and reports whether the lane continues.
+// noteResult counts a record or stores its error, and reports whether the loadShare continues.
 func (p *pump) noteResult(own *latencies, partition int, number uint64, took time.Duration, err error) bool {
 	if err != nil {
 		p.phase.Store(over)
@@ -116,7 +116,7 @@ func (p *pump) noteResult(own *latencies, partition int, number uint64, took tim
 }
 
 // produceSync sends one record at a time, and waits for each.
-func (p *pump) produceSync(ctx context.Context, routes []*member, l lane, own *latencies) {
+func (p *pump) produceSync(ctx context.Context, routes []*member, l loadShare, own *latencies) {
 	value := newValue(p.k.ValueSize)
 	for i := 0; ; i++ {
 		number, ok := p.nextNumber()
@@ -147,7 +147,7 @@ type slot struct {
 }
 
 // produceAsync keeps a window of records in flight.
-func (p *pump) produceAsync(ctx context.Context, routes []*member, l lane, own *latencies) {
+func (p *pump) produceAsync(ctx context.Context, routes []*member, l loadShare, own *latencies) {
 	free := make(chan *slot, l.window)
 	for range l.window {
 		s := &slot{value: newValue(p.k.ValueSize), partition: -1}

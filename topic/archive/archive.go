@@ -216,11 +216,11 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 		return nil, &stele.InvalidError{Field: "node", Value: "a node with an Archiver", Allowed: "one Archiver per node"}
 	}
 	a.Logger = a.Logger.Named("archive")
-	life, stop := context.WithCancel(a.Life)
+	lifetime, stop := context.WithCancel(a.Life)
 	var running sync.WaitGroup
-	running.Go(func() { a.watch(life) })
-	running.Go(func() { a.watchSigns(life) })
-	running.Go(func() { a.inspect(life, probed) })
+	running.Go(func() { a.watch(lifetime) })
+	running.Go(func() { a.watchSigns(lifetime) })
+	running.Go(func() { a.inspect(lifetime, probed) })
 	a.close = sync.OnceFunc(func() { stop(); running.Wait(); withdraw() })
 	return a, nil
 }

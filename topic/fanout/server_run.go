@@ -54,10 +54,10 @@ func (s *server) updateSenders(ctx context.Context, senders map[metastore.Attach
 	}
 	for _, a := range all {
 		if i := find(a.Epoch); i >= 0 && senders[a] == nil {
-			life, stop := context.WithCancel(ctx)
+			lifetime, stop := context.WithCancel(ctx)
 			senders[a] = stop
 			workers.Go(func() {
-				s.newSender(a, cursors[i].Anchor).run(life)
+				s.newSender(a, cursors[i].Anchor).run(lifetime)
 				_, current := s.env.Meta.Attachments(a.Parent)
 				if ctx.Err() == nil && !slices.ContainsFunc(current, func(b metastore.Attachment) bool { return b.Epoch == a.Epoch }) {
 					s.confirmed.Delete(a.Epoch)

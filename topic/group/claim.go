@@ -19,15 +19,15 @@ import (
 // A claim is a consumer's side of one grant. It stays in Consumer.mu.claims until a
 // heartbeat omits the grant, so that a late response cannot revive it.
 type claim struct {
-	consumer *Consumer
-	topic    *metastore.Topic
-	index    uint32
-	member   groupstate.MemberID
-	grant    groupstate.Revision
-	life     context.Context // ends with the ownership
-	endLife  context.CancelFunc
-	handled  *status.Handled
-	calls    *problem.Calls // of the handler
+	consumer    *Consumer
+	topic       *metastore.Topic
+	index       uint32
+	member      groupstate.MemberID
+	grant       groupstate.Revision
+	lifetime    context.Context // ends with the ownership
+	endLifetime context.CancelFunc
+	handled     *status.Handled
+	calls       *problem.Calls // of the handler
 
 	// Guarded by consumer.mu.
 	revoking   bool          // delivers nothing more
@@ -47,7 +47,7 @@ type claim struct {
 	uncommitted      obstacle // the first that the application has polled past without a commit
 }
 
-func (k *claim) owned() bool { return k.life.Err() == nil }
+func (k *claim) owned() bool { return k.lifetime.Err() == nil }
 
 func (k *claim) pausedLocked() bool { return k.consumer.mu.pausedAll != k.consumer.mu.except[k.name()] }
 
@@ -118,7 +118,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 					last:      -1,
 					calls:     c.newCalls(topics[i].Name),
 				}
-				k.life, k.endLife = context.WithCancel(c.life)
+				k.lifetime, k.endLifetime = context.WithCancel(c.lifetime)
 				c.service.env.Problems.Passed(problem.RecordFailing, k.subject(s.Position.Offset))
 				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
 				if c.cfg.ResumeOnRevoke && !c.mu.pausedAll {
@@ -146,7 +146,7 @@ func (c *Consumer) updateStreamLocked(k *claim) {
 	if k.revoking || k.throttled || k.stalled || !k.owned() || k.pausedLocked() {
 		k.stopFetching()
 	} else if k.stream == nil {
-		ctx, stop := context.WithCancel(k.life)
+		ctx, stop := context.WithCancel(k.lifetime)
 		k.stream = &fetch.Stream{Topic: k.topic, Index: k.index, From: k.delivered, SkipRemoved: c.cfg.SkipRemoved}
 		k.stopStream = stop
 		c.fetcher.Start(ctx, k.stream)
@@ -172,7 +172,7 @@ func (c *Consumer) revokeLocked(k *claim) {
 			c.loseLocked(k)
 		}
 	})
-	context.AfterFunc(k.life, func() { timer.Stop() })
+	context.AfterFunc(k.lifetime, func() { timer.Stop() })
 }
 
 func (c *Consumer) releaseIfIdleLocked(k *claim) {
@@ -185,7 +185,7 @@ func (c *Consumer) releaseIfIdleLocked(k *claim) {
 func (c *Consumer) releaseLocked(k *claim) {
 	if k.owned() {
 		c.service.revoked.Add(1)
-		k.endLife()
+		k.endLifetime()
 		k.stopFetching()
 		c.committer.urgent.set()
 	}
@@ -196,7 +196,7 @@ func (c *Consumer) loseLocked(k *claim) {
 	if k.owned() {
 		c.service.lost.Add(1)
 		c.mu.lost[k.name()] = c.mu.lost[k.name()] || k.committed.Before(k.delivered)
-		k.endLife()
+		k.endLifetime()
 		k.stopFetching()
 		c.poller.revoke.set()
 		c.committer.urgent.set()

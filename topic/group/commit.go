@@ -89,7 +89,7 @@ func revoked(p topic.TopicPartition) error { return fmt.Errorf("%v: %w", p, ErrR
 // commit stores the positions that choose adds to want. choose is called with c.mu
 // held, and returns an error if it had to omit any.
 func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.Position) error) error {
-	if err := interrupted(ctx, c.life); err != nil {
+	if err := interrupted(ctx, c.lifetime); err != nil {
 		return wrap(err, "commit", c.cfg.Group)
 	}
 	want := map[*claim]ext.Position{}
@@ -103,11 +103,11 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.P
 		}
 		c.markLocked(k, at)
 	}
-	closed := c.life.Err() != nil // then choose saw no claim as owned
+	closed := c.lifetime.Err() != nil // then choose saw no claim as owned
 	c.mu.Unlock()
 	err := c.await(ctx, want)
 	if err == nil && closed {
-		err = raftlog.Unknown(ext.Ended(c.life))
+		err = raftlog.Unknown(ext.Ended(c.lifetime))
 	} else if err == nil && omitted != nil {
 		err = outcome(omitted)
 	}
@@ -147,23 +147,23 @@ func (c *Consumer) await(ctx context.Context, want map[*claim]ext.Position) (err
 		case <-settled:
 		case <-ctx.Done():
 			return unknown(ctx, "the coordinator has not answered")
-		case <-c.life.Done():
-			return raftlog.Unknown(ext.Ended(c.life))
+		case <-c.lifetime.Done():
+			return raftlog.Unknown(ext.Ended(c.lifetime))
 		}
 	}
 }
 
 func (c *Consumer) commitLoop() {
 	clk := c.service.env.Clock
-	for c.life.Err() == nil {
+	for c.lifetime.Err() == nil {
 		select {
 		case <-c.committer.dirty:
-			_ = clock.Sleep(c.life, clk, c.cfg.CommitInterval, c.committer.urgent)
+			_ = clock.Sleep(c.lifetime, clk, c.cfg.CommitInterval, c.committer.urgent)
 		case <-c.committer.urgent:
-		case <-c.life.Done():
+		case <-c.lifetime.Done():
 		}
-		if c.life.Err() == nil {
-			_ = request.Retrier{Clock: clk, Again: request.Always}.Do(c.life, c.sendCommits) // it fails only when the consumer ends
+		if c.lifetime.Err() == nil {
+			_ = request.Retrier{Clock: clk, Again: request.Always}.Do(c.lifetime, c.sendCommits) // it fails only when the consumer ends
 		}
 	}
 }
@@ -193,7 +193,7 @@ func (c *Consumer) sendCommits() error {
 	if len(claims) == 0 {
 		return nil
 	}
-	response, err := c.client.call(c.life, r)
+	response, err := c.client.call(c.lifetime, r)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.settled.Broadcast()
@@ -215,13 +215,13 @@ func (c *Consumer) sendCommits() error {
 	return nil
 }
 
-// interrupted returns an error if ctx or life has ended.
-func interrupted(ctx, life context.Context) error {
+// interrupted returns an error if ctx or lifetime has ended.
+func interrupted(ctx, lifetime context.Context) error {
 	switch {
 	case ctx == nil:
 		return topic.ErrNoContext
-	case life.Err() != nil:
-		if err := context.Cause(life); !errors.Is(err, context.Canceled) {
+	case lifetime.Err() != nil:
+		if err := context.Cause(lifetime); !errors.Is(err, context.Canceled) {
 			return err
 		}
 		return errClosed

@@ -38,11 +38,11 @@ type Consumer struct {
 	log     *zap.Logger
 	batches *problem.Calls // the results of Poll, while the application has them
 
-	life    context.Context // of the membership
-	endLife context.CancelFunc
-	open    context.Context // of deliveries; ends first
-	fail    context.CancelCauseFunc
-	running sync.WaitGroup
+	lifetime    context.Context // of the membership
+	endLifetime context.CancelFunc
+	open        context.Context // of deliveries; ends first
+	fail        context.CancelCauseFunc
+	running     sync.WaitGroup
 
 	poller    poller
 	committer committer
@@ -113,11 +113,11 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 			return nil, err
 		}
 	}
-	c.life, c.endLife = context.WithCancel(s.env.Life)
-	c.open, c.fail = context.WithCancelCause(c.life)
-	c.fetcher = fetch.New(c.life, s.source, cfg.MaxPollRecords)
+	c.lifetime, c.endLifetime = context.WithCancel(s.env.Life)
+	c.open, c.fail = context.WithCancelCause(c.lifetime)
+	c.fetcher = fetch.New(c.lifetime, s.source, cfg.MaxPollRecords)
 	if err := c.join(ctx); err != nil {
-		c.endLife()
+		c.endLifetime()
 		c.closeDeadLetter()
 		s.source.Go(func() { _ = c.leave(s.env.Life) }) // in case the join took effect
 		return nil, err
@@ -217,7 +217,7 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 	ctx, cancel := c.withGrace(ctx, c.cfg.SessionTimeout)
 	defer cancel()
 	err = cmp.Or(err, c.flush(ctx))
-	c.endLife()
+	c.endLifetime()
 	c.running.Wait()
 	c.closeDeadLetter()
 	return wrap(cmp.Or(err, c.leave(ctx)), "close", c.cfg.Group)

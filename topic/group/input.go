@@ -29,7 +29,7 @@ func (s *Service) homeOf(ctx context.Context, c *Consumer, name string) (home ex
 		return home, "", invalid.Field("ConsumerConfig.RetryDelay", c.cfg.RetryDelay,
 			"0, and no MaxAttempts or DeadLetter, because only Consumer.Run retries")
 	}
-	return c.client.to, c.cfg.Group, interrupted(ctx, c.life)
+	return c.client.to, c.cfg.Group, interrupted(ctx, c.lifetime)
 }
 
 // input implements txnstate.Input.

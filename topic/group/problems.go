@@ -28,7 +28,7 @@ func (o *obstacle) report(k *claim, kind *problem.Kind, offset storage.Offset, e
 	c := k.consumer
 	if o.tracker == nil {
 		o.tracker = c.service.env.Problems.Track(kind)
-		context.AfterFunc(k.life, func() {
+		context.AfterFunc(k.lifetime, func() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			o.end()

@@ -78,7 +78,7 @@ func (c *Consumer) checkDeadLetter(ctx context.Context) error {
 // closeDeadLetter abandons the letters in flight. Their records are not committed.
 func (c *Consumer) closeDeadLetter() {
 	if c.letters != nil {
-		_ = c.letters.Close(c.life)
+		_ = c.letters.Close(c.lifetime)
 	}
 }
 
@@ -249,7 +249,7 @@ func (c *Consumer) stallLocked(k *claim, err error) {
 	k.blocked.report(k, problem.PartitionBlocked, k.delivered.Offset, err)
 	c.service.source.Go(func() {
 		c.log.Error("consumer cannot continue in a partition until the group is moved or SkipRemoved is set", zap.Error(err))
-		if clock.Sleep(k.life, c.service.env.Clock, stallPause, nil) == nil {
+		if clock.Sleep(k.lifetime, c.service.env.Clock, stallPause, nil) == nil {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			k.stalled = false

@@ -79,7 +79,7 @@ func (run runner) call(ctx context.Context, r *Record) (processed bool, err erro
 // whileOwned returns a context that ends with ctx or with the ownership of k.
 func (k *claim) whileOwned(ctx context.Context) (context.Context, context.CancelFunc) {
 	owned, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(k.life, cancel)
+	stop := context.AfterFunc(k.lifetime, cancel)
 	return owned, func() { stop(); cancel() }
 }
 

@@ -55,7 +55,7 @@ func (c *Consumer) leave(ctx context.Context) error {
 // has expired.
 func (c *Consumer) keepSession(known groupstate.Revision) {
 	var pause backoff.Request
-	for joined := true; c.life.Err() == nil; {
+	for joined := true; c.lifetime.Err() == nil; {
 		var err error
 		timer := c.watchLease()
 
@@ -66,7 +66,7 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 
 		switch {
 		case leave:
-			if err = c.leave(c.life); err == nil {
+			if err = c.leave(c.lifetime); err == nil {
 				c.mu.Lock()
 				c.mu.leaving = false
 				c.mu.Unlock()
@@ -75,14 +75,14 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 				known = 0
 			}
 		case joined:
-			known, err = c.heartbeat(c.life, known)
+			known, err = c.heartbeat(c.lifetime, known)
 		case away:
 			select {
 			case <-c.called:
-			case <-c.life.Done():
+			case <-c.lifetime.Done():
 			}
 		default:
-			err = c.join(c.life)
+			err = c.join(c.lifetime)
 			joined = err == nil
 		}
 
@@ -98,9 +98,9 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 			joined = false
 		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused && !c.skips(err):
 			c.fail(err)
-			<-c.life.Done() // the timer still has to end the lease
+			<-c.lifetime.Done() // the timer still has to end the lease
 		default:
-			pause.Wait(c.life, c.service.env.Clock, nil)
+			pause.Wait(c.lifetime, c.service.env.Clock, nil)
 		}
 
 		timer.Stop()

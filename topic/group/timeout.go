@@ -75,7 +75,7 @@ func (c *Consumer) stopIdleTimerLocked() {
 // stepAwayLocked gives up all partitions and the membership until comeBack. It reports
 // false if they are already gone.
 func (c *Consumer) stepAwayLocked() bool {
-	if c.mu.away || c.life.Err() != nil {
+	if c.mu.away || c.lifetime.Err() != nil {
 		return false
 	}
 	c.mu.away = true

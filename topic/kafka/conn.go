@@ -101,7 +101,7 @@ type protocolError struct{ error }
 func violation(format string, args ...any) error { return protocolError{fmt.Errorf(format, args...)} }
 
 func (s *server) serveConn(socket net.Conn) {
-	ctx, cancel := context.WithCancel(s.life)
+	ctx, cancel := context.WithCancel(s.lifetime)
 	defer cancel()
 	closeSocket := sync.OnceValue(socket.Close)
 	defer closeSocket()

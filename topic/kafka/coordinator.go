@@ -282,7 +282,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 			})
 			renewed = began
 		default:
-			err = clock.Sleep(k.life, clock.System(), leaseRenewal-began.Sub(renewed), g.wake)
+			err = clock.Sleep(k.lifetime, clock.System(), leaseRenewal-began.Sub(renewed), g.wake)
 		}
 	}
 	code := errNotCoordinator
@@ -293,7 +293,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 		code = errGroupMaxSizeReached
 	}
 	k.update(g, func() { g.remove(now(), code, everyone) })
-	if k.life.Err() == nil {
+	if k.lifetime.Err() == nil {
 		k.log.Warn("cannot coordinate a consumer group", zap.String("group", g.name), zap.Error(err))
 	}
 }
@@ -302,7 +302,7 @@ func everyone(*member) bool { return true }
 
 // publish replaces a group's holder with a new one, and stores its roster.
 func (k *coordinator) publish(name string, previous groupstate.MemberID, roster *groupstate.Roster) (groupstate.MemberID, error) {
-	ctx, cancel := withTimeout(k.life, leaseTimeout)
+	ctx, cancel := withTimeout(k.lifetime, leaseTimeout)
 	defer cancel()
 
 	id := groupstate.MemberID(k.env.Rand()>>12) + 1
@@ -360,7 +360,7 @@ func (k *coordinator) unlisted(ctx context.Context, name string, roster *groupst
 }
 
 func (k *coordinator) callBefore(deadline time.Time, r groupstate.Request) error {
-	ctx, cancel := withTimeout(k.life, deadline.Sub(now()))
+	ctx, cancel := withTimeout(k.lifetime, deadline.Sub(now()))
 	defer cancel()
 	_, err := k.call(ctx, r)
 	return err

@@ -40,7 +40,7 @@ func FuzzRequest(f *testing.F) {
 	parts, err := awaitNode(f.Context(), node)
 	require.NoError(f, err)
 	s := newServer(node, parts, cfg)
-	s.life = f.Context()
+	s.lifetime = f.Context()
 	s.host.Advertise(cfg.Advertise)
 	f.Cleanup(s.running.Wait)
 

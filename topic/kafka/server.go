@@ -89,8 +89,8 @@ type server struct {
 	replicas func() []topic.PartitionStatus // the local ones
 	log      *zap.Logger
 
-	life    context.Context
-	running sync.WaitGroup
+	lifetime context.Context
+	running  sync.WaitGroup
 
 	directory   *directory
 	producers   *producerIDs
@@ -155,10 +155,10 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 	defer withdraw()
 	defer s.running.Wait()
 	var stop context.CancelCauseFunc
-	s.life, stop = context.WithCancelCause(ctx)
+	s.lifetime, stop = context.WithCancelCause(ctx)
 	defer stop(nil)
 	defer context.AfterFunc(s.env.Life, func() { stop(ext.Ended(s.env.Life)) })()
-	context.AfterFunc(s.life, func() { _ = closeListener() })
+	context.AfterFunc(s.lifetime, func() { _ = closeListener() })
 	s.log.Info("serving Kafka clients", zap.Stringer("listen", l.Addr()), zap.String("advertise", s.cfg.Advertise))
 
 	var open atomic.Int64
@@ -166,14 +166,14 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 	for {
 		c, err := l.Accept()
 		if err != nil {
-			if s.life.Err() != nil {
-				return context.Cause(s.life)
+			if s.lifetime.Err() != nil {
+				return context.Cause(s.lifetime)
 			}
 			if t := (interface{ Temporary() bool })(nil); !errors.As(err, &t) || !t.Temporary() {
 				return err
 			}
 			s.log.Warn("cannot accept a connection", zap.Error(err))
-			pause.Wait(s.life, clock.System(), nil)
+			pause.Wait(s.lifetime, clock.System(), nil)
 			continue
 		}
 		pause = backoff.Request{}

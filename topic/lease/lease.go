@@ -61,8 +61,8 @@ func (l *Lease) abandon() {
 func (l *Lease) begin(token Token, sent time.Time) {
 	l.token = token
 	l.ctx, l.end = context.WithCancelCause(context.Background())
-	life := l.set.handle.Life()
-	detach := context.AfterFunc(life, func() { l.end(ext.Ended(life)) })
+	lifetime := l.set.handle.Life()
+	detach := context.AfterFunc(lifetime, func() { l.end(ext.Ended(lifetime)) })
 	go func() {
 		defer detach()
 		for l.ctx.Err() == nil {

@@ -22,11 +22,11 @@ type Queue struct {
 	topic   string
 	// settings are as first seen. But for the name, they are current only while the
 	// cluster uses queuestate.V1, which cannot change them.
-	settings queuestate.Settings
-	poller   poller
-	lanes    lanes
-	hung     hungCalls
-	refusals lineage.Refusals
+	settings   queuestate.Settings
+	poller     poller
+	callQueues callQueues
+	hung       hungCalls
+	refusals   lineage.Refusals
 }
 
 type identity struct {

@@ -76,11 +76,11 @@ type Record struct {
 // Retention cannot pass a reader that began with FromStart until it has read a record of that
 // partition.
 type Reader struct {
-	cfg     Config
-	source  tap.Source
-	fetcher *fetch.Fetcher
-	life    context.Context
-	close   context.CancelCauseFunc
+	cfg      Config
+	source   tap.Source
+	fetcher  *fetch.Fetcher
+	lifetime context.Context
+	close    context.CancelCauseFunc
 
 	topics   []*progress
 	streams  map[*fetch.Stream]*progress // not finished
@@ -122,8 +122,8 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 		r.topics = append(r.topics, p)
 	}
 
-	r.life, r.close = context.WithCancelCause(r.source.Env().Life)
-	r.fetcher = fetch.New(r.life, r.source, turnRecords)
+	r.lifetime, r.close = context.WithCancelCause(r.source.Env().Life)
+	r.fetcher = fetch.New(r.lifetime, r.source, turnRecords)
 	r.startAll(ctx, topics)
 	if err := r.interrupted(ctx); err != nil {
 		r.Close()
@@ -183,7 +183,7 @@ func (r *Reader) start(p *progress, t *metastore.Topic, index int, bounded func(
 		Bounded:     bounded,
 	}
 	r.streams[s] = p
-	r.fetcher.Start(r.life, s)
+	r.fetcher.Start(r.lifetime, s)
 }
 
 // startAdded starts streams for added partitions.
@@ -251,7 +251,7 @@ func (r *Reader) receive(ctx context.Context) {
 	case <-r.fetcher.Ready():
 	case <-r.metadata:
 	case <-ctx.Done():
-	case <-r.life.Done():
+	case <-r.lifetime.Done():
 	}
 }
 
@@ -279,8 +279,8 @@ func (r *Reader) interrupted(ctx context.Context) error {
 	switch {
 	case ctx == nil:
 		return topic.ErrNoContext
-	case r.life.Err() != nil:
-		if err := context.Cause(r.life); err != context.Canceled {
+	case r.lifetime.Err() != nil:
+		if err := context.Cause(r.lifetime); err != context.Canceled {
 			return err
 		}
 		return raftlog.Retry(topic.ErrClosed)

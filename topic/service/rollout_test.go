@@ -99,7 +99,7 @@ func TestServiceWaitsForItsTurnToStop(t *testing.T) {
 	require.NoError(t, <-pods[0].exit)
 
 	pods[2].stop()
-	require.Never(t, func() bool { return last.life.Err() != nil }, 2*time.Second, 100*time.Millisecond, "it works on while a node is down")
+	require.Never(t, func() bool { return last.lifetime.Err() != nil }, 2*time.Second, 100*time.Millisecond, "it works on while a node is down")
 	pods[0] = start(0)
 	require.NoError(t, <-pods[2].exit)
 

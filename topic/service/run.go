@@ -92,15 +92,15 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 	}
 
 	// The application outlives ctx until WaitToStop returns.
-	life, fail := context.WithCancelCause(context.WithoutCancel(ctx))
+	lifetime, fail := context.WithCancelCause(context.WithoutCancel(ctx))
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	waiting.Go(func() {
 		select {
 		case <-ctx.Done():
-			p.WaitToStop(life, nil)
+			p.WaitToStop(lifetime, nil)
 			fail(nil)
-		case <-life.Done():
+		case <-lifetime.Done():
 		}
 	})
 
@@ -110,15 +110,15 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 		go func() { fail(fmt.Errorf("-serve: %w", web.Serve(listener))) }()
 	}
 	starting.Go(func() {
-		if err := p.start(life, setup); err != nil {
+		if err := p.start(lifetime, setup); err != nil {
 			fail(err)
 		}
 	})
 
-	err = p.Watch(life, signals)
+	err = p.Watch(lifetime, signals)
 	fail(nil)
-	if err == nil && context.Cause(life) != context.Canceled {
-		err = context.Cause(life)
+	if err == nil && context.Cause(lifetime) != context.Canceled {
+		err = context.Cause(lifetime)
 	}
 	return errors.Join(err, p.stop(signals, web, &starting))
 }

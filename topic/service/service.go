@@ -84,10 +84,10 @@ type Service struct {
 	transactors transactors
 	producer    sharedProducer
 
-	started chan struct{} // closed when setup has succeeded
-	life    context.Context
-	stop    context.CancelFunc
-	workers sync.WaitGroup
+	started  chan struct{} // closed when setup has succeeded
+	lifetime context.Context
+	stop     context.CancelFunc
+	workers  sync.WaitGroup
 
 	mu      sync.Mutex
 	running map[string]int // workers by name
@@ -157,7 +157,7 @@ func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prom
 		started:  make(chan struct{}),
 		running:  map[string]int{},
 	}
-	s.life, s.stop = context.WithCancel(context.Background())
+	s.lifetime, s.stop = context.WithCancel(context.Background())
 	err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
 	s.mu.Lock()
 	workers := s.initial
@@ -241,7 +241,7 @@ func (s *Service) add(w worker) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.life.Err() != nil {
+	if s.lifetime.Err() != nil {
 		return
 	}
 	if !s.isSetUp {
@@ -253,7 +253,7 @@ func (s *Service) add(w worker) {
 		select {
 		case <-s.started:
 			s.supervise(w)
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 		}
 	})
 }
@@ -277,13 +277,13 @@ func (s *Service) supervise(w worker) {
 	site := hostcall.NewSite(s.log, name)
 	failures := s.failures.WithLabelValues(strings.ToValidUTF8(name, "?"))
 
-	for pause := time.Duration(0); clock.Sleep(s.life, c, pause, nil) == nil; {
+	for pause := time.Duration(0); clock.Sleep(s.lifetime, c, pause, nil) == nil; {
 		began := c.Now()
 		failing.Retry()
 		recovered := c.AfterFunc(longest+steadyTime, failing.End)
-		err := site.DoApart(func() error { return w.run(s.life) })
+		err := site.DoApart(func() error { return w.run(s.lifetime) })
 		recovered.Stop()
-		if err == nil || s.life.Err() != nil {
+		if err == nil || s.lifetime.Err() != nil {
 			return
 		}
 

@@ -99,7 +99,7 @@ func (s *Service) newPool() access.Pool[Tx] {
 		waits:    make(semaphore, maxTries),
 		sessions: sessions{service: s, homes: map[ext.Partition]*home{}},
 	}
-	p.base = &Transactor{service: s, life: s.env.Life, pool: p}
+	p.base = &Transactor{service: s, lifetime: s.env.Life, pool: p}
 	return p
 }
 
@@ -197,7 +197,7 @@ func (p *pool) withdraw(a *attempt, force bool) bool {
 
 func (p *pool) newBatchLocked(members []*attempt) *commitBatch {
 	b := &commitBatch{members: members}
-	b.ctx, b.cancel = context.WithCancel(p.base.life)
+	b.ctx, b.cancel = context.WithCancel(p.base.lifetime)
 	for _, a := range members {
 		a.batch = b
 		if !a.withdrawn {
@@ -248,7 +248,7 @@ func (p *pool) collect() {
 
 		answered := make(chan struct{})
 		p.spawn(func() { p.offer(b, answered) })
-		_ = clock.Sleep(p.base.life, p.base.service.env.Clock, p.shareWait.limit(), answered)
+		_ = clock.Sleep(p.base.lifetime, p.base.service.env.Clock, p.shareWait.limit(), answered)
 	}
 }
 
@@ -361,7 +361,7 @@ func (p *pool) send(b *commitBatch, op txnstate.Op) (r result) {
 // unsent returns the error of a commit that err prevented.
 func (p *pool) unsent(err error) error {
 	switch {
-	case p.base.life.Err() != nil:
+	case p.base.lifetime.Err() != nil:
 		return p.base.closed()
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
 		return raftlog.Retry(err)

@@ -48,14 +48,14 @@ func (t *Transactor) Run(ctx context.Context, f Func) error {
 	t.endTurn()
 	polling, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(t.life, cancel)()
+	defer context.AfterFunc(t.lifetime, cancel)()
 	driver := t.service.groups.Internals().Drive(t.consumer)
 	defer driver.Stop()
 	committing, stop := driver.Graceful(ctx)
 	defer stop()
 	for {
 		records, err := t.consumer.Poll(polling)
-		if err != nil && t.life.Err() != nil {
+		if err != nil && t.lifetime.Err() != nil {
 			return t.closed()
 		}
 		for err == nil && len(records) > 0 {

@@ -30,14 +30,14 @@ type Config struct {
 // the order of their commits. It is safe for concurrent use; for parallel commits,
 // open several.
 type Transactor struct {
-	service  *Service
-	consumer *group.Consumer
-	home     ext.Partition
-	session  txnstate.SessionID
-	nonce    uint64 // shows that the session is this transactor's
-	life     context.Context
-	endLife  context.CancelFunc
-	pool     *pool // if not nil, it commits the transactions, and there is no session
+	service     *Service
+	consumer    *group.Consumer
+	home        ext.Partition
+	session     txnstate.SessionID
+	nonce       uint64 // shows that the session is this transactor's
+	lifetime    context.Context
+	endLifetime context.CancelFunc
+	pool        *pool // if not nil, it commits the transactions, and there is no session
 
 	turn     chan struct{} // held until a commit is decided
 	sequence uint64        // guarded by turn
@@ -70,7 +70,7 @@ func (t *Transactor) open(ctx context.Context, r txnstate.Request) (err error) {
 	}
 	t.session = response.Session
 	t.nonce = r.Nonce
-	t.life, t.endLife = context.WithCancel(t.service.env.Life)
+	t.lifetime, t.endLifetime = context.WithCancel(t.service.env.Life)
 	return nil
 }
 
@@ -94,7 +94,7 @@ func (t *Transactor) Close(ctx context.Context) error {
 	if err == nil {
 		defer t.endTurn()
 	}
-	if t.life.Err() != nil {
+	if t.lifetime.Err() != nil {
 		return nil
 	}
 	t.end()
@@ -104,9 +104,9 @@ func (t *Transactor) Close(ctx context.Context) error {
 	return nil
 }
 
-// end ends the transactor's life, and closes its session in the background.
+// end ends the transactor's lifetime, and closes its session in the background.
 func (t *Transactor) end() {
-	t.endLife()
+	t.endLifetime()
 	t.service.host.Go(func() { // if this fails, the session is evicted in time
 		_, _ = t.call(t.service.env.Life, txnstate.Request{Op: txnstate.OpClose, Session: t.session, Nonce: t.nonce}.Encode())
 	})
@@ -129,14 +129,14 @@ func (t *Transactor) takeTurn(ctx context.Context) error {
 
 func (t *Transactor) endTurn() { <-t.turn }
 
-// closed returns the error for a transactor whose life has ended.
-func (t *Transactor) closed() error { return raftlog.Retry(ext.Ended(t.life)) }
+// closed returns the error for a transactor whose lifetime has ended.
+func (t *Transactor) closed() error { return raftlog.Retry(ext.Ended(t.lifetime)) }
 
 func (t *Transactor) interrupted(ctx context.Context) error {
 	switch {
 	case ctx == nil:
 		return topic.ErrNoContext
-	case t.life.Err() != nil:
+	case t.lifetime.Err() != nil:
 		return t.closed()
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
@@ -183,7 +183,7 @@ func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition)
 		if have >= want {
 			return nil
 		}
-		_ = clock.Sleep(ctx, env.Clock, backoff.MaxRequest, t.life.Done())
+		_ = clock.Sleep(ctx, env.Clock, backoff.MaxRequest, t.lifetime.Done())
 		if err := t.interrupted(ctx); err != nil {
 			return fmt.Errorf("the coordinator has %d of %d replicas: %w", have, home.Config.Replicas, err)
 		}

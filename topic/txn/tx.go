@@ -229,7 +229,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	t.sequence++
 	r.Sequence = t.sequence
 	started := t.service.host.Go(func() {
-		a.settle(t.service, tx.input, t.decide(t.life, r))
+		a.settle(t.service, tx.input, t.decide(t.lifetime, r))
 		t.endTurn()
 		close(a.done)
 	})
@@ -267,8 +267,8 @@ func (t *Transactor) decide(ctx context.Context, q txnstate.Request) result {
 	case permit.IsDenial(err) && !errors.Is(err, raftlog.ErrOutcomeUnknown): // no attempt reached the coordinator
 		err = raftlog.Refused(err)
 	case err != nil || r.Status == txnstate.Forgotten:
-		if t.life.Err() != nil {
-			err = ext.Ended(t.life)
+		if t.lifetime.Err() != nil {
+			err = ext.Ended(t.lifetime)
 		}
 		err = raftlog.Unknown(cmp.Or(err, ErrFenced))
 	case r.Status == txnstate.OK:

@@ -24,7 +24,7 @@ func (r *run) fill(ctx context.Context) (perPartition int64, err error) {
 		writers.Go(func() error {
 			l := &load{values: values}
 			l.remaining.Store(perPartition)
-			if err := l.startClosedLoop(ctx, r.subject, cell, []lane{{[]int{p}, window}}); err != nil {
+			if err := l.startClosedLoop(ctx, r.subject, cell, []loadShare{{[]int{p}, window}}); err != nil {
 				return err
 			}
 			l.workers.Wait()

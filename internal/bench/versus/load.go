@@ -80,15 +80,15 @@ func (l *load) err() error {
 	return nil
 }
 
-// A lane is a set of partitions that are written in turn and share a window.
-type lane struct {
+// A loadShare is a set of partitions that are written in turn and share a window.
+type loadShare struct {
 	partitions []int
 	window     int // writes in flight
 }
 
-// lanes divides the writes in flight among the partitions.
-func lanes(partitions, inflight int) []lane {
-	all := make([]lane, min(partitions, inflight))
+// loadShares divides the writes in flight among the partitions.
+func loadShares(partitions, inflight int) []loadShare {
+	all := make([]loadShare, min(partitions, inflight))
 	for p := range partitions {
 		all[p%len(all)].partitions = append(all[p%len(all)].partitions, p)
 	}
@@ -99,11 +99,11 @@ func lanes(partitions, inflight int) []lane {
 }
 
 // startClosedLoop keeps c.Inflight writes in flight.
-func (l *load) startClosedLoop(ctx context.Context, s Subject, c result.Cell, lanes []lane) error {
+func (l *load) startClosedLoop(ctx context.Context, s Subject, c result.Cell, loadShares []loadShare) error {
 	if async, ok := s.(AsyncProducer); ok && !c.Sync && c.Inflight > 1 && c.Batch == 1 {
 		l.api = "ProduceAsync"
-		for _, lane := range lanes {
-			l.startPipeline(ctx, async, lane)
+		for _, loadShare := range loadShares {
+			l.startPipeline(ctx, async, loadShare)
 		}
 		return nil
 	}
@@ -119,12 +119,12 @@ func (l *load) startClosedLoop(ctx context.Context, s Subject, c result.Cell, la
 		write = func(p, i int) error { return batcher.ProduceBatch(ctx, p, l.values[i%256:][:c.Batch]) }
 	}
 
-	for _, lane := range lanes {
-		for worker := range lane.window {
+	for _, loadShare := range loadShares {
+		for worker := range loadShare.window {
 			l.workers.Go(func() {
 				for i := worker; l.next(ctx); i++ {
 					start := time.Now()
-					l.finish(start, c.Batch, write(lane.partitions[i%len(lane.partitions)], i))
+					l.finish(start, c.Batch, write(loadShare.partitions[i%len(loadShare.partitions)], i))
 				}
 			})
 		}
@@ -145,15 +145,15 @@ func (l *load) await(ctx context.Context, w pendingWrite) {
 	l.finish(w.start, 1, w.err)
 }
 
-func (l *load) startPipeline(ctx context.Context, s AsyncProducer, lane lane) {
-	window := make(chan struct{}, lane.window)
-	pending := make(chan pendingWrite, lane.window)
+func (l *load) startPipeline(ctx context.Context, s AsyncProducer, loadShare loadShare) {
+	window := make(chan struct{}, loadShare.window)
+	pending := make(chan pendingWrite, loadShare.window)
 	l.workers.Go(func() {
 		defer close(pending)
 		for i := 0; l.next(ctx); i++ {
 			window <- struct{}{}
 			start := time.Now()
-			future, err := s.ProduceAsync(ctx, lane.partitions[i%len(lane.partitions)], l.value(i))
+			future, err := s.ProduceAsync(ctx, loadShare.partitions[i%len(loadShare.partitions)], l.value(i))
 			pending <- pendingWrite{future, err, start}
 		}
 	})

@@ -21,7 +21,7 @@ func (r *run) produce(ctx context.Context) error {
 	}
 	c := withPeerBatch(r.Cell)
 	l := newLoad(c, unlimited)
-	if err := l.startClosedLoop(ctx, r.subject, c, lanes(c.Partitions, c.Inflight)); err != nil {
+	if err := l.startClosedLoop(ctx, r.subject, c, loadShares(c.Partitions, c.Inflight)); err != nil {
 		return err
 	}
 	return r.observe(ctx, l, &l.acked, &l.latency)
@@ -56,7 +56,7 @@ func (r *run) live(ctx context.Context) error {
 	l := newLoad(r.Cell, unlimited)
 	var received atomic.Int64
 	return r.withTailer(ctx, func([]byte) { received.Add(1) }, func(ctx context.Context) error {
-		if err := l.startClosedLoop(ctx, r.subject, r.Cell, lanes(r.Partitions, r.Inflight)); err != nil {
+		if err := l.startClosedLoop(ctx, r.subject, r.Cell, loadShares(r.Partitions, r.Inflight)); err != nil {
 			return err
 		}
 		err := r.observe(ctx, l, &received, &l.latency)

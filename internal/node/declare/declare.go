@@ -257,19 +257,19 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 		return err
 	}
 
-	life, stop := context.WithCancel(env.Life)
+	lifetime, stop := context.WithCancel(env.Life)
 	if earlier, ok := d.pending.Swap(key, &stop); ok {
 		(*earlier.(*context.CancelFunc))()
 	}
 	host.Go(func() {
 		defer d.pending.CompareAndDelete(key, &stop)
 		defer stop()
-		for n := 0; again && clock.Sleep(life, env.Clock, backoff.Nth(n, time.Second, 5*time.Second), nil) == nil; n++ {
+		for n := 0; again && clock.Sleep(lifetime, env.Clock, backoff.Nth(n, time.Second, 5*time.Second), nil) == nil; n++ {
 			if env.Meta.Require(since.Declarations) == nil {
-				again, _ = attempt(life, log)
+				again, _ = attempt(lifetime, log)
 			}
 		}
-		t.watch(life, env.Clock, env.Meta, env.Problems, left)
+		t.watch(lifetime, env.Clock, env.Meta, env.Problems, left)
 	})
 	return nil
 }

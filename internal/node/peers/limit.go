@@ -29,7 +29,7 @@ func (n *Network) Limit() msglimit.Limit { return msglimit.Limit(n.limit.Load())
 // LearnLimit finds the size limit of a started transport. The interface has no method for that, but
 // a transport refuses an oversized call unsent, and names its limit.
 func (n *Network) LearnLimit(ctx context.Context) {
-	// The result lasts for the node's life, so it must not depend on the caller's deadline.
+	// The result lasts for the node's lifetime, so it must not depend on the caller's deadline.
 	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), limitTimeout)
 	defer cancel()
 

@@ -248,7 +248,7 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 // new is read soon.
 func (w *load) follow(ctx context.Context, partition, at int) {
 	next := int64(0)
-	lives := 0
+	advances := 0
 	for node := w.cluster.after(at); ctx.Err() == nil; node = w.cluster.after(node) {
 		since := w.ledger.now()
 		reached, err := w.read(ctx, node, partition, next)
@@ -257,12 +257,12 @@ func (w *load) follow(ctx context.Context, partition, at int) {
 			w.ledger.failed(since, f, 0)
 		}
 		if reached > next {
-			lives++
+			advances++
 		}
 		next = reached
-		if at == readersEach-1 && lives == 10 {
+		if at == readersEach-1 && advances == 10 {
 			next = 0
-			lives = 0
+			advances = 0
 		}
 		if err != nil && wait(ctx, 50*time.Millisecond) != nil {
 			return

@@ -94,17 +94,17 @@ func (g *group) mustAgree() {
 // mustEnd demands that every call on a process that still lives has ended.
 func (w *world) mustEnd() {
 	for i, p := range w.props {
-		if p.state < proposalAcked && p.r.core != nil && p.r.n.life == p.life {
+		if p.state < proposalAcked && p.r.core != nil && p.r.n.boot == p.boot {
 			w.violate("R14", "%s: proposal %d has no outcome", p.r.name, i+1)
 		}
 	}
 	for i, c := range w.reads {
-		if !c.done && c.r.core != nil && c.r.n.life == c.life {
+		if !c.done && c.r.core != nil && c.r.n.boot == c.boot {
 			w.violate("R25", "%s: read %d never ended", c.r.name, i+1)
 		}
 	}
 	for i, c := range w.changes {
-		if !c.done && c.r.core != nil && c.r.n.life == c.life {
+		if !c.done && c.r.core != nil && c.r.n.boot == c.boot {
 			w.violate("R17", "%s: change %d never ended", c.r.name, i+1)
 		}
 	}

@@ -22,7 +22,7 @@ const (
 // proposal is one write, named by its first eight bytes.
 type proposal struct {
 	r         *replica
-	life      uint64
+	boot      uint64
 	state     proposalState
 	index     raftlog.Index
 	term      raftlog.Term
@@ -34,7 +34,7 @@ type proposal struct {
 // readCall is one linearizable read.
 type readCall struct {
 	r     *replica
-	life  uint64
+	boot  uint64
 	floor raftlog.Index // acknowledged before it began
 	at    raftlog.Index // confirmed, waits to be applied; 0: not yet
 	done  bool
@@ -80,7 +80,7 @@ func (w *world) propose(r *replica, size int) raftlog.ProposalID {
 	data := make([]byte, max(size, 8))
 	id := raftlog.ProposalID(len(w.props) + 1)
 	binary.LittleEndian.PutUint64(data, uint64(id))
-	w.props = append(w.props, proposal{r: r, life: r.n.life, bytes: len(data)})
+	w.props = append(w.props, proposal{r: r, boot: r.n.boot, bytes: len(data)})
 	w.result.Steps++
 	w.trace.note(w.now, r.name, "proposes", uint64(id), uint64(len(data)), 0, 0)
 	r.core.Propose(id, data)
@@ -102,7 +102,7 @@ func (w *world) read(r *replica) {
 	if r.core == nil || r.n.pausedUntil > w.now {
 		return
 	}
-	w.reads = append(w.reads, readCall{r: r, life: r.n.life, floor: r.g.acked})
+	w.reads = append(w.reads, readCall{r: r, boot: r.n.boot, floor: r.g.acked})
 	id := raftlog.ReadID(len(w.reads))
 	w.trace.note(w.now, r.name, "reads", uint64(id), uint64(r.g.acked), 0, 0)
 	w.result.Steps++
@@ -118,7 +118,7 @@ func (w *world) readEvent(r *replica, ev raftlog.ReadEvent) {
 	c := &w.reads[ev.ID-1]
 	w.trace.note(w.now, r.name, "read ends", uint64(ev.ID), uint64(ev.Index), 0, 0)
 	switch {
-	case c.done || c.at != 0 || c.r != r || c.life != r.n.life:
+	case c.done || c.at != 0 || c.r != r || c.boot != r.n.boot:
 		w.violate("R25", "%s: read %d ends twice or elsewhere", r.name, ev.ID)
 	case ev.Err != nil:
 		c.done = true
@@ -151,7 +151,7 @@ func (w *world) answerReads(r *replica) {
 func (w *world) proposalEvent(r *replica, ev raftlog.ProposalEvent) {
 	p := &w.props[ev.ID-1]
 	w.trace.note(w.now, r.name, "proposal is", uint64(ev.ID), uint64(ev.State), uint64(ev.Index), uint64(ev.Term))
-	if p.state >= proposalAcked || p.r != r || p.life != r.n.life {
+	if p.state >= proposalAcked || p.r != r || p.boot != r.n.boot {
 		w.violate("R14", "%s: proposal %d ends twice or elsewhere", r.name, ev.ID)
 		return
 	}
@@ -208,7 +208,7 @@ func (w *world) committedProposal(e raftlog.Entry) {
 // acknowledge tells a proposer of its entry.
 func (w *world) acknowledge(r *replica, id raftlog.ProposalID, e raftlog.Entry) {
 	p := &w.props[id-1]
-	if p.state != proposalPlaced || p.index != e.Index || p.term != e.Term || p.r != r || p.life != r.n.life ||
+	if p.state != proposalPlaced || p.index != e.Index || p.term != e.Term || p.r != r || p.boot != r.n.boot ||
 		binary.LittleEndian.Uint64(e.Data) != uint64(id) {
 		w.violate("R11", "%s: entry %d of term %d is told to proposal %d: %+v", r.name, e.Index, e.Term, id, *p)
 		return

@@ -100,7 +100,7 @@ func (w *world) startRound(n *node) {
 	d.writing = true
 	d.round = d.waiting
 	d.waiting = nil
-	w.after(w.roundTime(d), event{kind: evDisk, node: n.index, life: n.life})
+	w.after(w.roundTime(d), event{kind: evDisk, node: n.index, boot: n.boot})
 }
 
 func (w *world) roundTime(d *disk) int64 {
@@ -114,7 +114,7 @@ func (w *world) roundTime(d *disk) int64 {
 // kickDisk ends the round of a disk that was stalled.
 func (w *world) kickDisk(n *node) {
 	if n.up && n.disk.writing {
-		w.after(millisecond, event{kind: evDisk, node: n.index, life: n.life})
+		w.after(millisecond, event{kind: evDisk, node: n.index, boot: n.boot})
 	}
 }
 
@@ -125,7 +125,7 @@ func (w *world) synced(n *node) {
 		return
 	}
 	if d.stalledUntil > w.now {
-		w.after(d.stalledUntil-w.now, event{kind: evDisk, node: n.index, life: n.life})
+		w.after(d.stalledUntil-w.now, event{kind: evDisk, node: n.index, boot: n.boot})
 		return
 	}
 
@@ -208,7 +208,7 @@ func (r *replica) keep(f storage.Frame) {
 // checkpoint captures how far logs are, as a rotation does; checkpointed is
 // when they and the table are synced.
 func (w *world) checkpoint(n *node, e event) {
-	if !n.up || n.life != e.life {
+	if !n.up || n.boot != e.boot {
 		return
 	}
 	type point struct{ reset, index uint64 }
@@ -221,7 +221,7 @@ func (w *world) checkpoint(n *node, e event) {
 	w.after(w.exp(20*millisecond), event{
 		kind: evCheckpointed,
 		node: n.index,
-		life: n.life,
+		boot: n.boot,
 		heal: func() {
 			for i, r := range replicas {
 				if r.gone || r.core == nil || r.reset != captured[i].reset {
@@ -240,7 +240,7 @@ func (w *world) checkpoint(n *node, e event) {
 }
 
 func (w *world) checkpointed(n *node, e event) {
-	if n.up && n.life == e.life {
+	if n.up && n.boot == e.boot {
 		e.heal()
 	}
 }

@@ -29,7 +29,7 @@ type group struct {
 // termLeader identifies the leader of a term: a process, not just a replica.
 type termLeader struct {
 	replica raftlog.ReplicaID
-	life    uint64
+	boot    uint64
 }
 
 type ballot struct {
@@ -313,12 +313,12 @@ func (r *replica) changed(before raftlog.Status) {
 		return
 	}
 
-	if was, ok := g.leaders[now.Term]; ok && was != (termLeader{r.id, r.n.life}) {
-		w.violate("R1", "%s in its life %d leads term %d, which %v led in its life %d", r.name, r.n.life, now.Term, was.replica, was.life)
+	if was, ok := g.leaders[now.Term]; ok && was != (termLeader{r.id, r.n.boot}) {
+		w.violate("R1", "%s in its life %d leads term %d, which %v led in its life %d", r.name, r.n.boot, now.Term, was.replica, was.boot)
 		return
 	} else if !ok {
 		w.result.Elections++
-		g.leaders[now.Term] = termLeader{r.id, r.n.life}
+		g.leaders[now.Term] = termLeader{r.id, r.n.boot}
 		if !r.said.holds(g.committed, g.hashes[g.committed]) {
 			w.violate("R6", "%s: leads term %d without the committed entry %d", r.name, now.Term, g.committed)
 		}

@@ -23,13 +23,13 @@ const (
 )
 
 // event is something that happens at a virtual time. Events of a node's
-// earlier life are void.
+// earlier boot are void.
 type event struct {
 	at   int64
 	seq  uint64 // order among events of one time
 	kind eventKind
 	node int
-	life uint64
+	boot uint64
 	r    *replica
 	m    *pb.Message
 	heal func()

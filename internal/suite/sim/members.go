@@ -38,7 +38,7 @@ type wish struct {
 // changeCall is one call of Change.
 type changeCall struct {
 	r    *replica
-	life uint64
+	boot uint64
 	wish *wish
 	done bool
 }
@@ -260,7 +260,7 @@ func (v *memberView) checkStatus(r *replica) {
 func (w *world) changeEvent(r *replica, ev raftlog.ChangeEvent) {
 	c := &w.changes[ev.ID-firstChange]
 	w.trace.note(w.now, r.name, "change ends", uint64(ev.ID-firstChange)+1, boolBit(ev.Err == nil), 0, 0)
-	if c.done || c.r != r || c.life != r.n.life {
+	if c.done || c.r != r || c.boot != r.n.boot {
 		w.violate("R17", "%s: change %d ends twice or elsewhere", r.name, ev.ID-firstChange+1)
 		return
 	}
@@ -300,7 +300,7 @@ func (w *world) change(r *replica, wi *wish) {
 		return // it made room for another
 	}
 	wi.open++
-	w.changes = append(w.changes, changeCall{r: r, life: r.n.life, wish: wi})
+	w.changes = append(w.changes, changeCall{r: r, boot: r.n.boot, wish: wi})
 	n := len(w.changes)
 	w.trace.note(w.now, r.name, "changes", uint64(n), uint64(len(wi.change.Learners)), uint64(len(wi.change.Voters)),
 		uint64(len(wi.change.Remove)))

@@ -56,7 +56,7 @@ func (w *world) mutateSynced(wr write) raftlog.Seq {
 
 // mutateDisk breaks what a restart finds.
 func (w *world) mutateDisk(r *replica) {
-	if r.n.life == 1 {
+	if r.n.boot == 1 {
 		return
 	}
 

@@ -14,7 +14,7 @@ import (
 type node struct {
 	w           *world
 	index       int
-	life        uint64 // of the process, from 1
+	boot        uint64 // counts the starts of the process, from 1
 	up          bool
 	restarting  bool // a restart is planned, or was overtaken
 	pausedUntil int64
@@ -98,10 +98,10 @@ func (w *world) start(n *node) {
 	}
 	n.up = true
 	n.restarting = false
-	n.life++
+	n.boot++
 	n.pausedUntil = 0
 	n.disk.restart()
-	w.trace.note(w.now, n.name(), "starts", n.life, 0, 0, 0)
+	w.trace.note(w.now, n.name(), "starts", n.boot, 0, 0, 0)
 	for _, r := range n.replicas {
 		r.w.mutateDisk(r)
 		r.open()
@@ -109,8 +109,8 @@ func (w *world) start(n *node) {
 			return
 		}
 	}
-	w.after(w.between(0, n.tick), event{kind: evTick, node: n.index, life: n.life})
-	w.after(w.exp(w.faults.checkpointEvery), event{kind: evCheckpoint, node: n.index, life: n.life})
+	w.after(w.between(0, n.tick), event{kind: evTick, node: n.index, boot: n.boot})
+	w.after(w.exp(w.faults.checkpointEvery), event{kind: evCheckpoint, node: n.index, boot: n.boot})
 	for _, r := range n.replicas {
 		w.pump(r)
 	}
@@ -123,7 +123,7 @@ func (w *world) crash(n *node, keep bool) {
 	if !n.up {
 		return
 	}
-	w.trace.note(w.now, n.name(), "crashes", n.life, uint64(len(n.disk.round)), boolBit(keep), 0)
+	w.trace.note(w.now, n.name(), "crashes", n.boot, uint64(len(n.disk.round)), boolBit(keep), 0)
 	w.result.Crashes++
 	n.up = false
 	if keep {
@@ -276,7 +276,7 @@ func (w *world) applyNext(r *replica) {
 		return
 	}
 	r.busy = true
-	w.after(w.exp(w.faults.applyTime), event{kind: evApplied, node: r.n.index, life: r.n.life, r: r})
+	w.after(w.exp(w.faults.applyTime), event{kind: evApplied, node: r.n.index, boot: r.n.boot, r: r})
 }
 
 // applyDone does what the applier of a group does: machine, log, answers.

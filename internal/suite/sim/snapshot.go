@@ -58,7 +58,7 @@ func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 func (w *world) fetch(to, from *replica) {
 	to.fetching = true
 	opening := to.opening
-	life := to.n.life
+	boot := to.n.boot
 	var early *snapshot
 	if from.core != nil && w.chance(0.5) {
 		early = from.snapshot()
@@ -66,7 +66,7 @@ func (w *world) fetch(to, from *replica) {
 	w.after(w.between(5*millisecond, 300*millisecond), event{
 		kind: evHeal,
 		heal: func() {
-			if to.core == nil || to.opening != opening || to.n.life != life {
+			if to.core == nil || to.opening != opening || to.n.boot != boot {
 				return
 			}
 			to.fetching = false

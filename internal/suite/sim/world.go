@@ -133,8 +133,8 @@ func (w *world) handle(e event) {
 		return
 	}
 	n := w.nodes[e.node]
-	if e.life != n.life || !n.up {
-		if e.kind == evDeliver && e.life == 0 && n.up {
+	if e.boot != n.boot || !n.up {
+		if e.kind == evDeliver && e.boot == 0 && n.up {
 			w.deliver(n, e)
 		}
 		return
@@ -228,7 +228,7 @@ func (w *world) pump(r *replica) {
 	}
 	if !r.pumpDue {
 		r.pumpDue = true
-		w.after(w.between(0, 2*millisecond), event{kind: evPump, node: r.n.index, life: r.n.life, r: r})
+		w.after(w.between(0, 2*millisecond), event{kind: evPump, node: r.n.index, boot: r.n.boot, r: r})
 	}
 }
 

@@ -73,10 +73,10 @@ type confAt struct {
 	conf  raftlog.ConfState
 }
 
-// life holds the observed state of one process.
-type life struct {
+// processHistory holds the observed state of one process.
+type processHistory struct {
 	name     string
-	replicas map[raftlog.ReplicaID]*replicaLife
+	replicas map[raftlog.ReplicaID]*replicaHistory
 }
 
 // A replicaName identifies a replica in a violation. It is formatted only then.
@@ -90,7 +90,7 @@ func (n replicaName) String() string {
 	return fmt.Sprintf("%s, %v of %v", n.member, n.replica, n.group)
 }
 
-type replicaLife struct {
+type replicaHistory struct {
 	core    *raftlog.Core // a reset opens the replica anew
 	hard    storage.HardState
 	applied raftlog.Index                  // last index released for applying, or 0
@@ -121,7 +121,7 @@ func (h *history) violations() []string {
 // watch returns the hooks for member i's next process.
 func (c *Cluster) watch(i int) *invariant.Watch {
 	m := c.members[i] // the list grows when a member is added
-	l := &life{name: m.Name, replicas: map[raftlog.ReplicaID]*replicaLife{}}
+	l := &processHistory{name: m.Name, replicas: map[raftlog.ReplicaID]*replicaHistory{}}
 	w := &invariant.Watch{
 		Clock: c.Clock(i),
 		Step: func(core *raftlog.Core, e *raftlog.Effects) {
@@ -163,7 +163,7 @@ func (c *Cluster) watch(i int) *invariant.Watch {
 	return w
 }
 
-func (h *history) state(l *life, at raftlog.Index, hash uint64, err error) {
+func (h *history) state(l *processHistory, at raftlog.Index, hash uint64, err error) {
 	if err != nil {
 		h.violate("metadata", "%s at %d: %v", l.name, at, err)
 	}
@@ -173,7 +173,7 @@ func (h *history) state(l *life, at raftlog.Index, hash uint64, err error) {
 	h.states[at] = hash
 }
 
-func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlog.Effects) {
+func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status, e *raftlog.Effects) {
 	g := h.groups[s.Group]
 	if g == nil {
 		g = &groupHistory{
@@ -191,7 +191,7 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 	who := replicaName{l.name, s.Replica, s.Group}
 	r := l.replicas[s.Replica]
 	if r == nil {
-		r = &replicaLife{hard: storage.HardState{Term: g.said[s.Replica]}}
+		r = &replicaHistory{hard: storage.HardState{Term: g.said[s.Replica]}}
 		l.replicas[s.Replica] = r
 		if s.Term < r.hard.Term {
 			h.violate("R8", "%s: begins in term %d and spoke in %d", who, s.Term, r.hard.Term)
@@ -256,7 +256,7 @@ func (h *history) begins(g *groupHistory, who replicaName, s *raftlog.Status) {
 }
 
 // commits checks that a quorum has acknowledged a leader's commit index.
-func (h *history) commits(g *groupHistory, r *replicaLife, who replicaName, s *raftlog.Status) {
+func (h *history) commits(g *groupHistory, r *replicaHistory, who replicaName, s *raftlog.Status) {
 	if r.leads != s.Term { // committed before this leadership
 		r.leads = s.Term
 		return
@@ -281,7 +281,7 @@ func (g *groupHistory) list(c raftlog.ConfState) {
 	}
 }
 
-func (h *history) append(g *groupHistory, r *replicaLife, who replicaName, a *raftlog.Append) {
+func (h *history) append(g *groupHistory, r *replicaHistory, who replicaName, a *raftlog.Append) {
 	if a == nil || a.Frame.Kind != storage.FrameAppend {
 		return
 	}
@@ -346,7 +346,7 @@ func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who replicaName,
 	g.votes[v] = to
 }
 
-func (h *history) apply(g *groupHistory, r *replicaLife, who replicaName, e *raftlog.Entry) {
+func (h *history) apply(g *groupHistory, r *replicaHistory, who replicaName, e *raftlog.Entry) {
 	if r.applied != 0 && e.Index != r.applied+1 {
 		h.violate("R11", "%s: applies %d after %d", who, e.Index, r.applied)
 	}

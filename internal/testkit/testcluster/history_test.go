@@ -135,14 +135,14 @@ func TestHistoryFindsABrokenNode(t *testing.T) {
 		"who was out is in again":              {[]step{one.applying(to(5, 1, 2, 3), to(6, 1, 2), to(7, 1, 2, 3))}, "R12"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h, lives := newHistory(), map[int]*life{}
+			h, processes := newHistory(), map[int]*processHistory{}
 			for i, s := range c.steps {
 				require.Empty(t, h.violations(), "before step %d", i)
-				if lives[s.by] == nil {
-					lives[s.by] = &life{name: fmt.Sprint("process ", s.by), replicas: map[raftlog.ReplicaID]*replicaLife{}}
+				if processes[s.by] == nil {
+					processes[s.by] = &processHistory{name: fmt.Sprint("process ", s.by), replicas: map[raftlog.ReplicaID]*replicaHistory{}}
 				}
 				s.status.Replica = s.replica
-				h.step(lives[s.by], nil, &s.status, &s.effects)
+				h.step(processes[s.by], nil, &s.status, &s.effects)
 			}
 			if c.want == "" {
 				require.Empty(t, h.violations())

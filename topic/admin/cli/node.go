@@ -75,20 +75,20 @@ func runNode(ctx context.Context, args []string, io console) error {
 	if err != nil {
 		return err
 	}
-	life, fail := context.WithCancel(ctx)
+	lifetime, fail := context.WithCancel(ctx)
 	prepared := make(chan error, 1)
 	go func() {
-		err := d.Prepare(life, nil)
-		if life.Err() != nil {
+		err := d.Prepare(lifetime, nil)
+		if lifetime.Err() != nil {
 			err = nil
 		} else if err != nil {
 			fail()
 		}
 		prepared <- err
 	}()
-	err = d.Watch(life, signals)
+	err = d.Watch(lifetime, signals)
 	if ctx.Err() != nil && n.Config.Disposable { // the caller's way to ask for a stop
-		d.WaitToStop(life, signals)
+		d.WaitToStop(lifetime, signals)
 	}
 	fail()
 	err = errors.Join(err, <-prepared)

@@ -23,11 +23,11 @@ type stoppedError struct {
 func (e *stoppedError) Error() string   { return "the node has stopped: " + e.reason.Error() }
 func (e *stoppedError) Unwrap() []error { return e.matches }
 
-// Ended returns the error for a call that was interrupted by the end of life, which is the node's
+// Ended returns the error for a call that was interrupted by the end of lifetime, which is the node's
 // lifetime context (Env.Life) or derived from it. It matches ErrClosed, and the reason if the node
 // was removed or has failed. The caller adds the outcome (Retry or Unknown).
-func Ended(life context.Context) error {
-	if e, ok := errors.AsType[*stoppedError](context.Cause(life)); ok {
+func Ended(lifetime context.Context) error {
+	if e, ok := errors.AsType[*stoppedError](context.Cause(lifetime)); ok {
 		return e
 	}
 	return record.ErrClosed

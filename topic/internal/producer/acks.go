@@ -34,7 +34,7 @@ func (c *call) detach(q *queue) *call {
 // synced notes that b is in its leader's journal.
 func (q *queue) synced(b *pendingBatch) {
 	q.mu.Lock()
-	b.synced = b.synced || (b.inFlight && q.lane == plainLane)
+	b.synced = b.synced || (b.inFlight && q.queueKind == plainQueue)
 	q.unlock(q.pumpSoonLocked(q.gatherLocked(q.ackSyncedLocked(nil))))
 }
 

@@ -29,8 +29,8 @@ type claim struct {
 	granted chan struct{}
 }
 
-// acquire waits for n bytes until ctx or life ends. An empty budget grants any size.
-func (b *budget) acquire(ctx, life context.Context, n int) error {
+// acquire waits for n bytes until ctx or lifetime ends. An empty budget grants any size.
+func (b *budget) acquire(ctx, lifetime context.Context, n int) error {
 	b.mu.Lock()
 	if len(b.mu.waiting) == 0 && b.fitsLocked(n) {
 		b.mu.used += n
@@ -52,9 +52,9 @@ func (b *budget) acquire(ctx, life context.Context, n int) error {
 		full.Err = ctx.Err()
 		b.leave(c)
 		return full
-	case <-life.Done():
+	case <-lifetime.Done():
 		b.leave(c)
-		return raftlog.Retry(ext.Ended(life))
+		return raftlog.Retry(ext.Ended(lifetime))
 	}
 }
 
@@ -110,7 +110,7 @@ func (b *budget) grantLocked() {
 }
 
 // empty waits until all bytes have been released.
-func (b *budget) empty(ctx, life context.Context) error {
+func (b *budget) empty(ctx, lifetime context.Context) error {
 	for {
 		b.mu.Lock()
 		if b.mu.used == 0 {
@@ -123,8 +123,8 @@ func (b *budget) empty(ctx, life context.Context) error {
 		case <-emptied:
 		case <-ctx.Done():
 			return raftlog.UnknownCause(ctx)
-		case <-life.Done():
-			return raftlog.Unknown(ext.Ended(life))
+		case <-lifetime.Done():
+			return raftlog.Unknown(ext.Ended(lifetime))
 		}
 	}
 }

@@ -161,7 +161,7 @@ func (p *Producer) reserveCallback(ctx context.Context, size int) error {
 	case inCallback():
 		p.backlog.overdraw(size)
 	default:
-		return p.backlog.acquire(ctx, p.life, size)
+		return p.backlog.acquire(ctx, p.lifetime, size)
 	}
 	return nil
 }

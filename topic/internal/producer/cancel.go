@@ -250,7 +250,7 @@ func (q *queue) reencode(b *pendingBatch) error {
 		}
 	}
 	b.data = builder.Build(batch.Info{Incarnation: q.Incarnation, Codec: q.p.cfg.Codec, Producer: old.Producer()})
-	if q.lane != plainLane {
+	if q.queueKind != plainQueue {
 		b.data = withTerms(b.data, b.terms)
 	}
 	b.withdrawn = nil

@@ -27,7 +27,7 @@ type identity struct {
 // identifyLocked reports whether the queue has a usable producer ID and epoch. If not, the queue
 // resumes sending when it gets one.
 func (q *queue) identifyLocked() bool {
-	if q.p.cfg.Anonymous || q.lane != plainLane || (q.mu.identity.id != 0 && !q.mu.identity.used) {
+	if q.p.cfg.Anonymous || q.queueKind != plainQueue || (q.mu.identity.id != 0 && !q.mu.identity.used) {
 		return true
 	}
 	if q.mu.awaitingID {
@@ -81,7 +81,7 @@ func (p *Producer) identify() {
 		return
 	}
 	defer func() { <-p.name.turn }()
-	for p.life.Err() == nil {
+	for p.lifetime.Err() == nil {
 		next, err := p.allocate(last)
 		if err == nil {
 			p.identified(next)
@@ -96,7 +96,7 @@ func (p *Producer) identify() {
 			return
 		}
 		p.expireWaiting(err)
-		b.Wait(p.life, p.env.Clock, nil)
+		b.Wait(p.lifetime, p.env.Clock, nil)
 	}
 }
 
@@ -111,7 +111,7 @@ func (p *Producer) awaitTurn() bool {
 			return true
 		case <-ticker.C():
 			p.expireWaiting(errors.New("another producer of this name is waiting for an epoch"))
-		case <-p.life.Done():
+		case <-p.lifetime.Done():
 			return false
 		}
 	}
@@ -182,7 +182,7 @@ func (p *Producer) allocate(last identity) (identity, error) {
 	if p.name.holder > p.rank {
 		return identity{}, &record.FencedError{Producer: p.name.held.id, Epoch: last.epoch, Current: p.name.held.epoch}
 	}
-	id, epoch, err := p.env.Meta.AllocateProducer(p.life, metastore.ProducerRequest{
+	id, epoch, err := p.env.Meta.AllocateProducer(p.lifetime, metastore.ProducerRequest{
 		Name:  p.cfg.Name,
 		Token: last.token,
 		Held:  uint32(last.epoch),
@@ -225,8 +225,8 @@ func (p *Producer) claim(ctx context.Context) error {
 		case <-changed:
 		case <-ctx.Done():
 			return raftlog.UnknownCause(ctx)
-		case <-p.life.Done():
-			return raftlog.Unknown(ext.Ended(p.life))
+		case <-p.lifetime.Done():
+			return raftlog.Unknown(ext.Ended(p.lifetime))
 		}
 	}
 }

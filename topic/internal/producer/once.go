@@ -17,21 +17,21 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// A lane is one of a producer's queues for a partition. Batches with message IDs have no
+// A queueKind selects one of a producer's queues for a partition. Batches with message IDs have no
 // sequence numbers and cannot hold other records, so they travel apart. Their calls are
 // synchronous and of one record, and need no order.
-type lane uint8
+type queueKind uint8
 
 const (
-	plainLane lane = iota
-	writeLane      // records with message IDs
-	probeLane      // lookups of message IDs after the topic has grown
+	plainQueue queueKind = iota
+	writeQueue           // records with message IDs
+	probeQueue           // lookups of message IDs after the topic has grown
 )
 
 // A queueKey identifies an open queue.
 type queueKey struct {
 	wire.Address
-	lane lane
+	queueKind queueKind
 }
 
 // A message is the state of one ProduceOnce. See package dedup for the protocol.
@@ -147,7 +147,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 		if old == home {
 			continue
 		}
-		q := p.openQueue(v, old, probeLane)
+		q := p.openQueue(v, old, probeQueue)
 		if q.cleared.Load() == n {
 			continue
 		}
@@ -163,7 +163,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 	}
 
 	m.terms.Mode = messageid.Write
-	return p.sendMessage(ctx, p.openQueue(v, home, writeLane), m, m.record[:])
+	return p.sendMessage(ctx, p.openQueue(v, home, writeQueue), m, m.record[:])
 }
 
 // sendMessage makes one call for m, and sets m.status if that succeeds.
@@ -240,7 +240,7 @@ func (q *queue) failedMessagesLocked(out []completion, b *pendingBatch, err erro
 	if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return q.removeLocked(out, b, record.NoOffset, err)
 	}
-	b.unknown = b.unknown || (q.lane == writeLane && request.IsUnknown(err))
+	b.unknown = b.unknown || (q.queueKind == writeQueue && request.IsUnknown(err))
 	q.mu.recovering = true
 	return out
 }

@@ -140,12 +140,12 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 // awaitClauses waits up to CallTimeout for the cluster version that optional header fields of
 // batches need, which a new cluster reaches shortly after it starts.
 func (p *Producer) awaitClauses(ctx context.Context) error {
-	limit, cancel := clock.WithTimeout(p.life, p.env.Clock, p.env.CallTimeout)
+	limit, cancel := clock.WithTimeout(p.lifetime, p.env.Clock, p.env.CallTimeout)
 	defer cancel()
 	for {
 		_, changed := p.env.Meta.Watch()
 		err := p.env.Meta.Require(since.Clauses)
-		if end := request.Interrupted(ctx, p.life); err != nil && end != nil {
+		if end := request.Interrupted(ctx, p.lifetime); err != nil && end != nil {
 			return fmt.Errorf("%w: %w", end, err)
 		}
 		if err == nil || limit.Err() != nil {
@@ -249,7 +249,7 @@ func (p *Producer) refuses(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.closing {
-		return raftlog.Retry(ext.Ended(p.life))
+		return raftlog.Retry(ext.Ended(p.lifetime))
 	}
 	return p.mu.failed
 }
@@ -363,7 +363,7 @@ func (p *Producer) begin(ctx context.Context, q *queue, c *call) error {
 
 // reserve takes size bytes of the buffer.
 func (p *Producer) reserve(ctx context.Context, size int) error {
-	if err := p.buffer.acquire(ctx, p.life, size); err != nil {
+	if err := p.buffer.acquire(ctx, p.lifetime, size); err != nil {
 		return err
 	}
 	if p.pool.draining.Load() { // checked after acquiring, so that either Drain counts this call or the call sees Drain

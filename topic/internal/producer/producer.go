@@ -90,19 +90,19 @@ var _ = [partition.RememberedBatches - maxInFlight]struct{}{}
 
 // Producer implements topic.Producer.
 type Producer struct {
-	pool    *Pool
-	env     *Env
-	cfg     Config
-	admit   admit.Rules     // the node's, for this producer's codec
-	life    context.Context // ends when the producer is closed
-	stop    context.CancelCauseFunc
-	running sync.WaitGroup
-	buffer  budget // records without a result
-	backlog budget // asynchronous records whose callback has not started
-	name    *producerName
-	rank    int           // creation order within name, from 1
-	claimed notify.Signal // mu.identity or mu.failed changed
-	calls   callPool
+	pool     *Pool
+	env      *Env
+	cfg      Config
+	admit    admit.Rules     // the node's, for this producer's codec
+	lifetime context.Context // ends when the producer is closed
+	stop     context.CancelCauseFunc
+	running  sync.WaitGroup
+	buffer   budget // records without a result
+	backlog  budget // asynchronous records whose callback has not started
+	name     *producerName
+	rank     int           // creation order within name, from 1
+	claimed  notify.Signal // mu.identity or mu.failed changed
+	calls    callPool
 
 	forwards atomic.Bool   // all nodes understand forward requests
 	lost     atomic.Uint64 // acknowledged records that failed
@@ -143,7 +143,7 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	p.buffer.fail = cfg.FailWhenFull
 	p.backlog.max = cfg.MaxBufferedBytes
 	p.backlog.fail = cfg.FailWhenFull
-	p.life, p.stop = context.WithCancelCause(context.Background())
+	p.lifetime, p.stop = context.WithCancelCause(context.Background())
 	p.mu.views = map[string]*topicView{}
 	p.mu.queues = map[queueKey]*queue{}
 	p.mu.spent = map[wire.Address]identity{}
@@ -154,7 +154,7 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	defer pool.mu.Unlock()
 	if pool.mu.closed != nil {
 		p.stop(nil)
-		return nil, request.Explain(p.life, raftlog.Retry(pool.mu.closed), "new producer")
+		return nil, request.Explain(p.lifetime, raftlog.Retry(pool.mu.closed), "new producer")
 	}
 	pool.rankLocked(p)
 	pool.mu.producers[p] = true
@@ -204,7 +204,7 @@ func (p *Producer) Close(ctx context.Context) error {
 	p.mu.Lock()
 	p.mu.closing = true
 	p.mu.Unlock()
-	err := p.buffer.empty(ctx, p.life)
+	err := p.buffer.empty(ctx, p.lifetime)
 	p.abort(record.ErrClosed)
 	if told := p.awaitCallbacks(ctx); told != nil {
 		return cmp.Or(err, told) // it stays in the pool, which waits for its callbacks

@@ -39,10 +39,10 @@ import (
 //     is in doubt. Otherwise a delayed copy would be taken for the new owner of its numbers.
 type queue struct {
 	wire.Address
-	p     *Producer
-	topic string
-	place metastore.Partition
-	lane  lane
+	p         *Producer
+	topic     string
+	place     metastore.Partition
+	queueKind queueKind
 
 	topicLimit atomic.Uint32             // TopicConfig.MaxBatchBytes
 	cleared    atomic.Uint32             // the topic's partition count for which message ID lookups here can stop
@@ -117,7 +117,7 @@ func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 			continue
 		}
 
-		if q.p.cfg.Acks == record.AcksNone && c.condition == nil && q.lane == plainLane {
+		if q.p.cfg.Acks == record.AcksNone && c.condition == nil && q.queueKind == plainQueue {
 			out = append(out, completion{c, result{base: record.NoOffset}})
 			c = c.detach(q)
 			done = nil
@@ -289,7 +289,7 @@ func (q *queue) buildBatchLocked() *pendingBatch {
 
 	n := 0
 	room := min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
-	b.values = q.p.life
+	b.values = q.p.lifetime
 	b.calls = make([]*call, 0, room)
 	b.counts = make([]int, 0, room)
 	var condition *storage.Offset
@@ -347,7 +347,7 @@ claiming:
 	if condition != nil {
 		b.data = batch.Of(b.data).WithCondition(*condition).Bytes()
 	}
-	if q.lane != plainLane {
+	if q.queueKind != plainQueue {
 		b.terms.Writer = uint32(request.Rand())
 		b.data = withTerms(b.data, b.terms)
 	}
@@ -364,7 +364,7 @@ claiming:
 // inPlaceSizeLocked bounds the size of the next batch's records if it is worth
 // building in place, and returns 0 otherwise. The bound is loose for small records.
 func (q *queue) inPlaceSizeLocked() int {
-	if codec := q.p.cfg.Codec; (codec != record.CodecNone && codec != record.CodecAuto) || q.lane != plainLane {
+	if codec := q.p.cfg.Codec; (codec != record.CodecNone && codec != record.CodecAuto) || q.queueKind != plainQueue {
 		return 0
 	}
 	size := 0
@@ -486,7 +486,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		b.unknown = false
 		q.p.env.Stats.Conflicts.Add(1)
 		out = q.removeLocked(out, b, record.NoOffset, err)
-	} else if err == nil && q.lane != plainLane {
+	} else if err == nil && q.queueKind != plainQueue {
 		out = q.answerLocked(out, b, base, results)
 	} else if err == nil {
 		s := q.p.env.Stats

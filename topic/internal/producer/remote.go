@@ -68,14 +68,14 @@ func (q *queue) completeRemote(node storage.NodeID, b *pendingBatch, base storag
 // An idempotent producer abandons the attempt when the leader changes, since it can resend
 // safely. An anonymous one waits for the response.
 func (q *queue) callLeader(values context.Context, to Target, req []byte, timeout time.Duration) ([]byte, error) {
-	life := q.p.life
-	if values != life {
-		life = request.WithValues(life, values)
+	lifetime := q.p.lifetime
+	if values != lifetime {
+		lifetime = request.WithValues(lifetime, values)
 	}
 	if q.p.cfg.Anonymous {
-		return q.p.env.Router.Call(life, to.Node, wire.MethodProduce, req)
+		return q.p.env.Router.Call(lifetime, to.Node, wire.MethodProduce, req)
 	}
-	ctx, cancel := context.WithCancelCause(life)
+	ctx, cancel := context.WithCancelCause(lifetime)
 	var watch sync.WaitGroup
 	watch.Go(func() { q.watchLeader(ctx, cancel, to, timeout) })
 	response, err := q.p.env.Router.Call(ctx, to.Node, wire.MethodProduce, req)
@@ -298,7 +298,7 @@ func (a *attempt) share(err error) error {
 func (x *exchange) begin() (context.Context, []byte) {
 	p := x.link.p
 	env := x.link.p.env
-	ctx := p.life
+	ctx := p.lifetime
 	r := forward.Request{
 		ID:          x.id,
 		After:       x.after,
@@ -311,7 +311,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 		var values context.Context
 		values, a.endTrace = env.Trace.Begin(a.batch.values, a.queue.operation(request.OpForward, a.batch, x.link.node))
 		if i == 0 && env.Trace != nil {
-			ctx = request.WithValues(p.life, values)
+			ctx = request.WithValues(p.lifetime, values)
 		}
 	}
 	env.Stats.Forwarded.Add(uint64(len(x.attempts)))

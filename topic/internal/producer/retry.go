@@ -32,7 +32,7 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 	case errors.As(err, &fenced):
 		q.p.refuseCalls(err) // before any caller sees the error and writes elsewhere
 		return q.endLocked(out, err)
-	case q.lane != plainLane:
+	case q.queueKind != plainQueue:
 		return q.failedMessagesLocked(out, b, err)
 	case q.p.cfg.Anonymous:
 		if outcome != raftlog.OutcomeRetry {
@@ -98,7 +98,7 @@ func (q *queue) recover() {
 		q.mu.Unlock()
 		q.backOff(pause, tried)
 		q.mu.Lock()
-		if q.mu.ended != nil || q.p.life.Err() != nil {
+		if q.mu.ended != nil || q.p.lifetime.Err() != nil {
 			q.mu.running = false
 			q.mu.Unlock()
 			return
@@ -139,7 +139,7 @@ func (q *queue) backOff(d time.Duration, tried Target) {
 			return
 		}
 	}
-	_ = clock.Sleep(q.p.life, q.p.env.Clock, d, changed)
+	_ = clock.Sleep(q.p.lifetime, q.p.env.Clock, d, changed)
 }
 
 // settleLocked does the work that needs that no batch is in flight: it expires calls and renumbers
@@ -157,7 +157,7 @@ func (q *queue) settleLocked(out []completion) []completion {
 		q.mu.renew = false
 		q.mu.identity.used = true
 	}
-	if q.lane == writeLane {
+	if q.queueKind == writeQueue {
 		out = q.giveUpMessagesLocked(out)
 	}
 	return q.expireLocked(q.dropWithdrawnLocked(out))
@@ -331,7 +331,7 @@ func (q *queue) dropLocked() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	q.over.Store(true)
-	delete(p.mu.queues, queueKey{q.Address, q.lane})
+	delete(p.mu.queues, queueKey{q.Address, q.queueKind})
 	if spent := q.mu.identity; spent.id != 0 {
 		spent.used = true
 		p.mu.spent[q.Address] = spent

@@ -163,32 +163,32 @@ func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 	if q := v.queues[partition].Load(); q != nil && !q.over.Load() {
 		return q
 	}
-	q := p.openQueue(v, partition, plainLane)
+	q := p.openQueue(v, partition, plainQueue)
 	v.queues[partition].Store(q)
 	return q
 }
 
 // openQueue returns a partition's queue for one kind of batch, and creates it if necessary.
-func (p *Producer) openQueue(v *topicView, partition uint32, l lane) *queue {
+func (p *Producer) openQueue(v *topicView, partition uint32, kind queueKind) *queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}
-	q := p.mu.queues[queueKey{at, l}]
+	q := p.mu.queues[queueKey{at, kind}]
 	if q == nil {
 		q = newQueue(p, v, partition)
-		q.lane = l
+		q.queueKind = kind
 		switch {
 		case p.mu.failed != nil:
 			q.mu.ended = p.mu.failed
 		case p.mu.closed:
-			q.mu.ended = q.annotate(ext.Ended(p.life))
+			q.mu.ended = q.annotate(ext.Ended(p.lifetime))
 		case !p.env.Topics.Alive(at.Incarnation):
 			q.mu.ended = q.annotate(record.ErrTopicDeleted)
 		default:
-			if l == plainLane {
+			if kind == plainQueue {
 				q.mu.identity = p.mu.spent[at]
 			}
-			p.mu.queues[queueKey{at, l}] = q
+			p.mu.queues[queueKey{at, kind}] = q
 		}
 	}
 	return q

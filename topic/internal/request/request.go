@@ -17,23 +17,23 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Interrupted returns an error if ctx is nil, or if ctx or the lifetime context life has ended.
-func Interrupted(ctx, life context.Context) error {
+// Interrupted returns an error if ctx is nil, or if ctx or lifetime has ended.
+func Interrupted(ctx, lifetime context.Context) error {
 	switch {
 	case ctx == nil:
 		return record.ErrNoContext
-	case life.Err() != nil:
-		return raftlog.Retry(ext.Ended(life))
+	case lifetime.Err() != nil:
+		return raftlog.Retry(ext.Ended(lifetime))
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
 	}
 	return nil
 }
 
-// Bind returns a context that also ends when life does, with the cause ext.Ended(life).
-func Bind(ctx, life context.Context) (context.Context, context.CancelFunc) {
+// Bind returns a context that also ends when lifetime does, with the cause ext.Ended(lifetime).
+func Bind(ctx, lifetime context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(life, func() { cancel(ext.Ended(life)) })
+	stop := context.AfterFunc(lifetime, func() { cancel(ext.Ended(lifetime)) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 

@@ -51,17 +51,17 @@ func TestATruncatedErrorHasAnUnknownOutcome(t *testing.T) {
 }
 
 func TestClosingIsToldFromCanceling(t *testing.T) {
-	life, closeNode := context.WithCancel(t.Context())
-	canceled, cancel := request.Bind(t.Context(), life)
+	lifetime, closeNode := context.WithCancel(t.Context())
+	canceled, cancel := request.Bind(t.Context(), lifetime)
 	cancel()
-	bound, release := request.Bind(t.Context(), life)
+	bound, release := request.Bind(t.Context(), lifetime)
 	defer release()
-	require.NoError(t, request.Interrupted(bound, life))
-	require.ErrorIs(t, request.Interrupted(canceled, life), context.Canceled)
+	require.NoError(t, request.Interrupted(bound, lifetime))
+	require.ErrorIs(t, request.Interrupted(canceled, lifetime), context.Canceled)
 
 	closeNode()
 	<-bound.Done()
-	require.ErrorIs(t, request.Interrupted(t.Context(), life), record.ErrClosed)
+	require.ErrorIs(t, request.Interrupted(t.Context(), lifetime), record.ErrClosed)
 	for _, err := range []error{raftlog.Retry(context.Canceled), raftlog.Unknown(context.Canceled)} {
 		require.Equal(t, err, request.MapClosed(canceled, err))
 		got := request.MapClosed(bound, err)

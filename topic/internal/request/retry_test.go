@@ -47,7 +47,7 @@ func TestRetrier(t *testing.T) {
 		{"closed", Transient, true, []error{closes}, 0, raftlog.ErrRetry, record.ErrClosed.Error()},
 	} {
 		virtual.Test(t, func(t *testing.T) {
-			life, closeNode := context.WithCancel(t.Context())
+			lifetime, closeNode := context.WithCancel(t.Context())
 			defer closeNode()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
@@ -55,7 +55,7 @@ func TestRetrier(t *testing.T) {
 				ctx = t.Context()
 			}
 			began, n := time.Now(), -1
-			err := Retrier{Clock: clock.System(), Again: tc.again, Life: life, Patience: 100 * ms}.Do(ctx, func() error {
+			err := Retrier{Clock: clock.System(), Again: tc.again, Life: lifetime, Patience: 100 * ms}.Do(ctx, func() error {
 				switch n = min(n+1, len(tc.attempts)-1); tc.attempts[n] {
 				case hangs:
 					<-ctx.Done()

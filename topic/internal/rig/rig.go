@@ -51,7 +51,7 @@ type Cluster struct {
 	streams    []stream
 }
 
-// A Node is one life of a member of a Cluster.
+// A Node is a member of a Cluster, from one start to its stop.
 type Node struct {
 	Cluster *Cluster
 	ID      raftlog.NodeID

@@ -204,14 +204,14 @@ func (a *ClusterAnswer) addPlacement(topics []stele.Topic, at map[stele.NodeID]i
 // NamesOfMembers are the members' names; of several incarnations of a name each has its
 // id behind it.
 func NamesOfMembers(members []stele.Member) map[stele.NodeID]string {
-	lives := map[string]int{}
+	countByName := map[string]int{}
 	names := map[stele.NodeID]string{}
 	for _, m := range members {
-		lives[m.Name]++
+		countByName[m.Name]++
 	}
 	for _, m := range members {
 		names[m.Node] = m.Name
-		if lives[m.Name] > 1 {
+		if countByName[m.Name] > 1 {
 			names[m.Node] = fmt.Sprintf("%s (%d)", m.Name, m.Node)
 		}
 	}

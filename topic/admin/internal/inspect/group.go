@@ -145,15 +145,15 @@ func (s *groupScan) readTail() error {
 // topics/NAME@INCARNATION/PARTITION.REPLICA.
 func (g *group) setPlace(st storage.ReplicaState) (incarnation storage.Incarnation) {
 	parent, last := path.Split(st.Dir)
-	name, life, _ := strings.Cut(path.Base(parent), "@")
+	name, suffix, _ := strings.Cut(path.Base(parent), "@")
 	number, _, _ := strings.Cut(last, ".")
 	n, err := strconv.ParseUint(number, 10, 32)
 	if err == nil {
-		incarnation, err = storage.ParseIncarnation(life)
+		incarnation, err = storage.ParseIncarnation(suffix)
 	}
 	if err == nil {
 		g.Topic = name
-		g.Incarnation = life
+		g.Incarnation = suffix
 		g.Partition = uint32(n)
 	}
 	return incarnation

@@ -127,7 +127,7 @@ func (s *Server) planStop(ctx context.Context, in memberRef) (api.StopAnswer, er
 // cancelDecommission takes it back. A member that is not leaving stays.
 func (s *Server) cancelDecommission(ctx context.Context, in memberRef) (a api.DepartureAnswer, err error) {
 	name := in.Name
-	m, err := s.newestLife(ctx, name)
+	m, err := s.newestMember(ctx, name)
 	if err != nil {
 		return a, err
 	}
@@ -144,9 +144,9 @@ func (s *Server) cancelDecommission(ctx context.Context, in memberRef) (a api.De
 	return departureOf(d)
 }
 
-// newestLife is the member of a name; of several, as after the loss of a disk,
+// newestMember is the member of a name; of several, as after the loss of a disk,
 // the newest.
-func (s *Server) newestLife(ctx context.Context, name string) (stele.Member, error) {
+func (s *Server) newestMember(ctx context.Context, name string) (stele.Member, error) {
 	c, err := s.node.DescribeCluster(ctx)
 	if err != nil {
 		return stele.Member{}, err

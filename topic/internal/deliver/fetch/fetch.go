@@ -2,7 +2,7 @@
 //
 // Each partition has a goroutine that waits for records without holding a buffer. Reads from
 // one node are serialized by a lock (gate), so a node that hangs delays only the reads sent to
-// it. The goroutine appends what it has read (a chunk) to the partition's buffer (lane), which
+// it. The goroutine appends what it has read (a chunk) to the partition's buffer, which
 // then queues for its turn. While the Fetcher is over its memory budget, the goroutine keeps
 // the node's lock until that turn. A Fetcher therefore buffers its budget and about one chunk
 // per node, whatever the number of partitions.
@@ -44,15 +44,15 @@ type Fetcher struct {
 	reading     atomic.Int64  // goroutines that are reading or waiting for a node's read lock
 
 	// Owned by the caller of Next, which changes current with mu held.
-	current *lane
+	current *partitionBuffer
 	turn    turn
 	spare   *walker
 
 	mu struct {
 		sync.Mutex
 		gates map[storage.NodeID]*gate
-		line  []*lane // round-robin queue of the non-empty partition buffers, except current
-		bytes int     // buffered for all partitions
+		line  []*partitionBuffer // round-robin queue of the non-empty partition buffers, except current
+		bytes int                // buffered for all partitions
 	}
 }
 
@@ -62,11 +62,11 @@ type gate struct {
 	failed notify.Signal // a read timed out, so waiting streams choose a replica again
 }
 
-// New returns a Fetcher that has a share of the node's memory budget until life ends. It delivers
+// New returns a Fetcher that has a share of the node's memory budget until lifetime ends. It delivers
 // up to turnRecords records of one partition before it turns to the next.
-func New(life context.Context, source tap.Source, turnRecords int) *Fetcher {
+func New(lifetime context.Context, source tap.Source, turnRecords int) *Fetcher {
 	source.Share(1)
-	context.AfterFunc(life, func() { source.Share(-1) })
+	context.AfterFunc(lifetime, func() { source.Share(-1) })
 	f := &Fetcher{source: source, turnRecords: turnRecords, ready: make(chan struct{}, 1)}
 	f.mu.gates = map[storage.NodeID]*gate{}
 	return f
@@ -116,7 +116,7 @@ func (s *Stream) Name() topic.TopicPartition {
 func (f *Fetcher) Start(ctx context.Context, s *Stream) {
 	f.source.Go(func() {
 		r := f.newRun(ctx, s)
-		err := r.begin(r.lane.life)
+		err := r.begin(r.partitionBuffer.lifetime)
 		if s.Bounded != nil {
 			s.Bounded()
 		}
@@ -132,34 +132,34 @@ func (f *Fetcher) Start(ctx context.Context, s *Stream) {
 type run struct {
 	*Fetcher
 	*Stream
-	lane  *lane
-	log   tap.Log
-	at    ext.Position
-	end   storage.Offset
-	limit int  // size limit of the next read, in bytes; doubles with each read
-	fresh bool // began at the oldest record and has no position yet
-	pause backoff.Request
+	partitionBuffer *partitionBuffer
+	log             tap.Log
+	at              ext.Position
+	end             storage.Offset
+	limit           int  // size limit of the next read, in bytes; doubles with each read
+	fresh           bool // began at the oldest record and has no position yet
+	pause           backoff.Request
 }
 
 func (f *Fetcher) newRun(ctx context.Context, s *Stream) *run {
-	l := &lane{stream: s, parent: ctx, wake: make(chan struct{}, 1)}
-	l.life, l.stop = context.WithCancel(ctx)
-	context.AfterFunc(l.life, func() { f.remove(l) })
+	pb := &partitionBuffer{stream: s, parent: ctx, wake: make(chan struct{}, 1)}
+	pb.lifetime, pb.stop = context.WithCancel(ctx)
+	context.AfterFunc(pb.lifetime, func() { f.remove(pb) })
 	return &run{
-		Fetcher: f,
-		Stream:  s,
-		lane:    l,
-		log:     f.source.Open(s.Topic, s.Index),
-		end:     1<<63 - 1,
-		limit:   maxRead,
+		Fetcher:         f,
+		Stream:          s,
+		partitionBuffer: pb,
+		log:             f.source.Open(s.Topic, s.Index),
+		end:             1<<63 - 1,
+		limit:           maxRead,
 	}
 }
 
 // follow reads until the stream ends, which it already has if err is not nil.
 func (r *run) follow(err error) {
 	for err == nil && r.at.Offset < r.end {
-		if err = r.awaitDemand(r.lane); err == nil {
-			err = r.step(r.lane.life)
+		if err = r.awaitDemand(r.partitionBuffer); err == nil {
+			err = r.step(r.partitionBuffer.lifetime)
 		}
 	}
 	r.send(chunk{last: true, err: err})
@@ -212,7 +212,7 @@ func (r *run) step(ctx context.Context) error {
 		g.failed.Broadcast()
 	}
 	if err == nil {
-		r.awaitRoom(r.lane)
+		r.awaitRoom(r.partitionBuffer)
 	}
 	<-g.pass
 	if err == nil || !request.Transient(err) {
@@ -254,4 +254,4 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	return nil
 }
 
-func (r *run) send(c chunk) { r.push(r.lane, c, r.end) }
+func (r *run) send(c chunk) { r.push(r.partitionBuffer, c, r.end) }

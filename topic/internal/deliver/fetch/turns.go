@@ -31,15 +31,15 @@ type Step struct {
 	Err      error // the stream has failed, and must be stopped
 }
 
-// A lane is a partition's buffer. It holds what one reading goroutine (run) has read and Next has
+// A partitionBuffer holds what one reading goroutine (run) has read and Next has
 // not returned yet.
-type lane struct {
-	stream *Stream
-	parent context.Context // of the stream
-	life   context.Context // of the reading goroutine
-	stop   context.CancelFunc
-	wake   chan struct{} // signals that the goroutine may read again
-	walker *walker       // decodes chunks[0] once it is begun; owned by the caller of Next
+type partitionBuffer struct {
+	stream   *Stream
+	parent   context.Context // of the stream
+	lifetime context.Context // of the reading goroutine
+	stop     context.CancelFunc
+	wake     chan struct{} // signals that the goroutine may read again
+	walker   *walker       // decodes chunks[0] once it is begun; owned by the caller of Next
 
 	// Guarded by Fetcher.mu.
 	chunks   []chunk
@@ -69,20 +69,20 @@ func (f *Fetcher) Ready() <-chan struct{} { return f.ready }
 // Next returns the next step of some stream, or false if none is buffered. If the step
 // is a record, it is stored in r, which the caller may keep. Calls must not overlap.
 func (f *Fetcher) Next(r *topic.Record) (Step, bool) {
-	l := f.current
-	if l == nil || l.life.Err() != nil || f.turn.over(f.turnRecords) {
-		if l = f.rotate(); l == nil {
+	pb := f.current
+	if pb == nil || pb.lifetime.Err() != nil || f.turn.over(f.turnRecords) {
+		if pb = f.rotate(); pb == nil {
 			return Step{}, false
 		}
 	}
-	w := l.walker
+	w := pb.walker
 	if w.next(r) {
 		f.turn.records++
 		f.turn.bytes += r.Size()
-		return Step{Stream: l.stream, At: w.at, IsRecord: true, Stamp: w.stamp}, true
+		return Step{Stream: pb.stream, At: w.at, IsRecord: true, Stamp: w.stamp}, true
 	}
-	step := Step{Stream: l.stream, At: w.to, Skipped: w.skipped, Last: w.last, Err: w.err}
-	f.finish(l)
+	step := Step{Stream: pb.stream, At: w.to, Skipped: w.skipped, Last: w.last, Err: w.err}
+	f.finish(pb)
 	return step, true
 }
 
@@ -97,11 +97,11 @@ func (f *Fetcher) Release() {
 
 // rotate ends the current partition's turn if it can, and returns the partition buffer to continue
 // with, or nil.
-func (f *Fetcher) rotate() *lane {
+func (f *Fetcher) rotate() *partitionBuffer {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l := f.current; l != nil && l.life.Err() == nil && !f.yieldLocked(l) {
-		return l
+	if pb := f.current; pb != nil && pb.lifetime.Err() == nil && !f.yieldLocked(pb) {
+		return pb
 	}
 
 	for f.current = nil; f.current == nil; {
@@ -109,158 +109,158 @@ func (f *Fetcher) rotate() *lane {
 			return nil
 		}
 
-		l := f.mu.line[0]
+		pb := f.mu.line[0]
 		f.mu.line[0] = nil
 		f.mu.line = f.mu.line[1:]
-		l.inLine = false
-		if l.life.Err() == nil {
-			f.current = l
+		pb.inLine = false
+		if pb.lifetime.Err() == nil {
+			f.current = pb
 		}
 	}
 
-	l := f.current
-	if l.walker == nil {
-		l.walker = f.spare
+	pb := f.current
+	if pb.walker == nil {
+		pb.walker = f.spare
 		f.spare = nil
-		if l.walker == nil {
-			l.walker = new(walker)
+		if pb.walker == nil {
+			pb.walker = new(walker)
 		}
-		l.walker.reset(l.chunks[0])
+		pb.walker.reset(pb.chunks[0])
 	}
 
 	f.turn = turn{began: clock.System().Now()}
-	notify.Wake(l.wake)
+	notify.Wake(pb.wake)
 	f.room.Broadcast()
-	return l
+	return pb
 }
 
-// yieldLocked ends the round-robin turn of the partition buffer l in the middle of a read result
+// yieldLocked ends the round-robin turn of the partition buffer pb in the middle of a read result
 // (chunk), and reports whether it did. If the rest does not fit the memory budget, it is dropped
 // and read again. A batch is read whole, so in that case the turn first lasts its full time, which
 // bounds the rate of repeated reads.
-func (f *Fetcher) yieldLocked(l *lane) bool {
-	unpacked := l.walker.unpacked()
+func (f *Fetcher) yieldLocked(pb *partitionBuffer) bool {
+	unpacked := pb.walker.unpacked()
 	switch {
 	case len(f.mu.line) == 0:
 		f.turn = turn{began: clock.System().Now()}
 		return false
-	case f.mu.bytes+unpacked-l.unpacked <= f.budget():
-		f.resizeLocked(l, unpacked-l.unpacked)
-		l.unpacked = unpacked
-		f.enqueueLocked(l)
+	case f.mu.bytes+unpacked-pb.unpacked <= f.budget():
+		f.resizeLocked(pb, unpacked-pb.unpacked)
+		pb.unpacked = unpacked
+		f.enqueueLocked(pb)
 	case !f.turn.late():
 		f.turn = turn{began: f.turn.began, overtime: f.turn.overtime + f.turn.bytes}
 		return false
 	default:
-		l.stop()
-		f.resizeLocked(l, -l.size)
-		r := f.newRun(l.parent, l.stream)
-		r.at = l.walker.at
-		r.end = l.end
+		pb.stop()
+		f.resizeLocked(pb, -pb.size)
+		r := f.newRun(pb.parent, pb.stream)
+		r.at = pb.walker.at
+		r.end = pb.end
 		r.limit = f.turn.overtime + f.turn.bytes
 		f.source.Go(func() { r.follow(nil) })
 	}
 	return true
 }
 
-// finish ends the turn of the partition buffer l, whose first chunk has been delivered.
-func (f *Fetcher) finish(l *lane) {
+// finish ends the turn of the partition buffer pb, whose first chunk has been delivered.
+func (f *Fetcher) finish(pb *partitionBuffer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l.walker.last {
-		l.stop()
+	if pb.walker.last {
+		pb.stop()
 	}
-	l.walker.reset(chunk{})
+	pb.walker.reset(chunk{})
 	f.current = nil
-	f.spare = l.walker
-	l.walker = nil
-	if l.life.Err() != nil {
+	f.spare = pb.walker
+	pb.walker = nil
+	if pb.lifetime.Err() != nil {
 		return
 	}
-	f.resizeLocked(l, -len(l.chunks[0].batches)-l.unpacked)
-	l.chunks[0] = chunk{}
-	l.unpacked = 0
-	if l.chunks = l.chunks[1:]; len(l.chunks) > 0 {
-		f.enqueueLocked(l)
+	f.resizeLocked(pb, -len(pb.chunks[0].batches)-pb.unpacked)
+	pb.chunks[0] = chunk{}
+	pb.unpacked = 0
+	if pb.chunks = pb.chunks[1:]; len(pb.chunks) > 0 {
+		f.enqueueLocked(pb)
 	}
-	notify.Wake(l.wake)
+	notify.Wake(pb.wake)
 }
 
-func (f *Fetcher) enqueueLocked(l *lane) {
-	f.mu.line = append(f.mu.line, l)
-	l.inLine = true
+func (f *Fetcher) enqueueLocked(pb *partitionBuffer) {
+	f.mu.line = append(f.mu.line, pb)
+	pb.inLine = true
 }
 
-func (f *Fetcher) resizeLocked(l *lane, delta int) {
-	l.size += delta
+func (f *Fetcher) resizeLocked(pb *partitionBuffer, delta int) {
+	pb.size += delta
 	f.mu.bytes += delta
 	if delta < 0 {
 		f.room.Broadcast()
 	}
 }
 
-// push adds a chunk to the partition buffer l. l joins the round-robin queue unless it is already
+// push adds a chunk to the partition buffer pb. pb joins the round-robin queue unless it is already
 // there or is being delivered.
-func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
+func (f *Fetcher) push(pb *partitionBuffer, c chunk, end storage.Offset) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l.life.Err() != nil {
+	if pb.lifetime.Err() != nil {
 		return
 	}
-	l.chunks = append(l.chunks, c)
-	l.end = end
-	f.resizeLocked(l, len(c.batches))
-	if len(l.chunks) == 1 {
-		f.enqueueLocked(l)
+	pb.chunks = append(pb.chunks, c)
+	pb.end = end
+	f.resizeLocked(pb, len(c.batches))
+	if len(pb.chunks) == 1 {
+		f.enqueueLocked(pb)
 		notify.Wake(f.ready)
 	}
 }
 
 // remove discards a partition buffer whose context has ended.
-func (f *Fetcher) remove(l *lane) {
+func (f *Fetcher) remove(pb *partitionBuffer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l.inLine {
-		i := slices.Index(f.mu.line, l)
+	if pb.inLine {
+		i := slices.Index(f.mu.line, pb)
 		f.mu.line = slices.Delete(f.mu.line, i, i+1)
 	}
-	f.resizeLocked(l, -l.size)
-	l.chunks = nil
-	l.inLine = false
+	f.resizeLocked(pb, -pb.size)
+	pb.chunks = nil
+	pb.inLine = false
 }
 
-// awaitDemand waits until the partition buffer l needs another read: it is empty, or it is
+// awaitDemand waits until the partition buffer pb needs another read: it is empty, or it is
 // delivering its last chunk and no other partition is queued to keep the caller busy meanwhile.
-func (f *Fetcher) awaitDemand(l *lane) error {
+func (f *Fetcher) awaitDemand(pb *partitionBuffer) error {
 	for {
 		f.mu.Lock()
-		wanted := len(l.chunks) == 0 || (len(l.chunks) == 1 && f.current == l && len(f.mu.line) == 0 && f.mu.bytes <= f.budget())
+		wanted := len(pb.chunks) == 0 || (len(pb.chunks) == 1 && f.current == pb && len(f.mu.line) == 0 && f.mu.bytes <= f.budget())
 		f.mu.Unlock()
 		if wanted {
-			return l.life.Err()
+			return pb.lifetime.Err()
 		}
 		select {
-		case <-l.wake:
-		case <-l.life.Done():
-			return l.life.Err()
+		case <-pb.wake:
+		case <-pb.lifetime.Done():
+			return pb.lifetime.Err()
 		}
 	}
 }
 
-// awaitRoom waits while the partition buffer l is queued for its turn and the Fetcher is over its
+// awaitRoom waits while the partition buffer pb is queued for its turn and the Fetcher is over its
 // memory budget.
-func (f *Fetcher) awaitRoom(l *lane) {
-	for l.life.Err() == nil {
+func (f *Fetcher) awaitRoom(pb *partitionBuffer) {
+	for pb.lifetime.Err() == nil {
 		room := f.room.Wait()
 		f.mu.Lock()
-		full := l.inLine && f.mu.bytes > f.budget()
+		full := pb.inLine && f.mu.bytes > f.budget()
 		f.mu.Unlock()
 		if !full {
 			return
 		}
 		select {
 		case <-room:
-		case <-l.life.Done():
+		case <-pb.lifetime.Done():
 		}
 	}
 }

@@ -209,8 +209,8 @@ func (s *Spool) Settle(to ext.Partition, through copystate.Mark, discarded bool)
 }
 
 // Wait waits until the targets' durable items through a sequence are delivered or discarded, or ctx
-// or life ends. It reports whether those with that sequence may have been discarded.
-func (s *Spool) Wait(ctx, life context.Context, targets []ext.Partition, through uint64) (discarded bool, err error) {
+// or lifetime ends. It reports whether those with that sequence may have been discarded.
+func (s *Spool) Wait(ctx, lifetime context.Context, targets []ext.Partition, through uint64) (discarded bool, err error) {
 	for {
 		s.mu.Lock()
 		for ; len(targets) > 0; targets = targets[1:] {
@@ -228,8 +228,8 @@ func (s *Spool) Wait(ctx, life context.Context, targets []ext.Partition, through
 		case <-settled:
 		case <-ctx.Done():
 			return false, raftlog.UnknownCause(ctx)
-		case <-life.Done():
-			return false, raftlog.Unknown(ext.Ended(life))
+		case <-lifetime.Done():
+			return false, raftlog.Unknown(ext.Ended(lifetime))
 		}
 	}
 }

@@ -41,8 +41,8 @@ type engine struct {
 
 	writing sync.RWMutex // held exclusively by touch
 
-	life context.Context // ends at close
-	end  context.CancelFunc
+	lifetime context.Context // ends at close
+	end      context.CancelFunc
 }
 
 // openEngine opens or creates a database. A memtable starts at 256 KiB and grows only when it
@@ -60,7 +60,7 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 			Corrupt:   func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
 		}),
 	}
-	e.life, e.end = context.WithCancel(context.Background())
+	e.lifetime, e.end = context.WithCancel(context.Background())
 	opts := &pebble.Options{
 		Cache:         cache,
 		MemTableSize:  uint64(memtable),
@@ -145,7 +145,7 @@ func (e *engine) clear(prefix []byte) error {
 	}
 	if err == nil && size >= worthCompacting {
 		// Pebble would keep much of the range until there are other writes, as it does if this fails.
-		go e.guard.Run(func() error { return e.pebble.Compact(e.life, prefix, end, false) })
+		go e.guard.Run(func() error { return e.pebble.Compact(e.lifetime, prefix, end, false) })
 	}
 	return err
 }

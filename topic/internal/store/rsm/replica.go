@@ -75,8 +75,8 @@ type Replica[R any] struct {
 
 // A service is the period in which a replica serves, from catching up until the next Restore.
 type service struct {
-	life  context.Context
-	calls sync.WaitGroup
+	lifetime context.Context
+	calls    sync.WaitGroup
 }
 
 type result[R any] struct {
@@ -160,13 +160,13 @@ func (r *Replica[R]) retry(ctx context.Context, f func() error) error {
 
 // beginService admits reads and starts the background work. The result ends both.
 func (r *Replica[R]) beginService(ctx context.Context) (end func()) {
-	life, cancel := context.WithCancel(ctx)
-	s := &service{life: life}
+	lifetime, cancel := context.WithCancel(ctx)
+	s := &service{lifetime: lifetime}
 	r.setService(s)
-	s.calls.Go(func() { r.takeSnapshots(life) })
-	s.calls.Go(func() { r.eraseLog(life) })
+	s.calls.Go(func() { r.takeSnapshots(lifetime) })
+	s.calls.Go(func() { r.eraseLog(lifetime) })
 	if r.serve != nil {
-		s.calls.Go(func() { r.site.Run(func() { r.serve(life) }) })
+		s.calls.Go(func() { r.site.Run(func() { r.serve(lifetime) }) })
 	}
 	return func() {
 		r.setService(nil)
@@ -369,7 +369,7 @@ func (r *Replica[R]) Read(ctx context.Context, next storage.Offset, f func()) er
 			return nil
 		}
 		select { // the replica is about to stop serving, or ctx has ended
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 		case <-ctx.Done():
 		}
 	}
@@ -397,7 +397,7 @@ func (r *Replica[R]) Use(ctx context.Context, next storage.Offset, f func(contex
 	defer s.calls.Done()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.life, cancel)()
+	defer context.AfterFunc(s.lifetime, cancel)()
 	return f(ctx)
 }
 

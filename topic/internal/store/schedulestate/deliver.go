@@ -183,8 +183,8 @@ func (c *courier) wakeStreams(h header, standby time.Duration) error {
 	floors, err := view(c.DB, func(t *tables) map[ext.Partition]copystate.Mark {
 		all := map[ext.Partition]copystate.Mark{}
 		t.Scan([]byte{tableStreams}, []byte{tableStreams + 1}, func(key, value []byte) bool {
-			l := laneOf(key)
-			all[ext.Partition{Incarnation: t.destination(l.destination).Incarnation, Index: l.partition}] = t.readStream(value).floor
+			sid := streamOf(key)
+			all[ext.Partition{Incarnation: t.destination(sid.destination).Incarnation, Index: sid.partition}] = t.readStream(value).floor
 			return true
 		})
 		return all
@@ -203,20 +203,20 @@ func (c *courier) wakeStreams(h header, standby time.Duration) error {
 // A source is the send.Source of one partition's part of the outbox.
 type source struct {
 	*store
-	life      context.Context
+	lifetime  context.Context
 	to        ext.Partition
 	topic     string // its name, or its incarnation if it is unknown
 	logger    *zap.Logger
 	overtaken bool // another replica delivers the stream
 }
 
-func (s *store) openStream(life context.Context, to ext.Partition) send.Stream {
+func (s *store) openStream(lifetime context.Context, to ext.Partition) send.Stream {
 	t, _ := s.env.Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
 	logger := s.env.Logger.WithLazy(zap.String("scheduler", s.env.Topic.Name), zap.String("topic", t.Name),
 		zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
 	name := cmp.Or(t.Name, to.Incarnation.String())
 	return send.Stream{
-		Source: &source{store: s, life: life, to: to, topic: name, logger: logger},
+		Source: &source{store: s, lifetime: lifetime, to: to, topic: name, logger: logger},
 		Topic:  name,
 		What:   "scheduled records",
 		Logger: logger,
@@ -242,12 +242,12 @@ func (s *source) Next(maxBytes int) (send.Request, error) {
 }
 
 func (s *source) build(t *tables, maxBytes int) (d delivery) {
-	l := lane{t.numberOf(s.to.Incarnation), s.to.Index}
-	st := t.stream(l)
+	sid := streamID{t.numberOf(s.to.Incarnation), s.to.Index}
+	st := t.stream(sid)
 	d.span = copystate.Span{Stream: copystate.Stream{Source: ext.Partition{Incarnation: s.env.Topic.Incarnation}}, First: st.floor}
 	var b topic.BatchBuilder
 	b.Reset(s.env.Clock.Now())
-	t.outbox(l, st, func(m copystate.Mark, value []byte) bool {
+	t.outbox(sid, st, func(m copystate.Mark, value []byte) bool {
 		if b.Count() > 0 && b.Size()+len(value) > maxBytes {
 			return false
 		}
@@ -271,7 +271,7 @@ func (s *source) deliver(ctx context.Context, d delivery) error {
 		last = d.span.Last
 	}
 	settle := command{op: opSettle, discarded: discard, progress: []Progress{{s.to.Incarnation, s.to.Index, last}}}
-	ctx, cancel := clock.WithTimeout(s.life, s.env.Clock, s.env.CallTimeout) // the attempt may have used up its time
+	ctx, cancel := clock.WithTimeout(s.lifetime, s.env.Clock, s.env.CallTimeout) // the attempt may have used up its time
 	defer cancel()
 	if _, err := s.env.Handle.Propose(ctx, settle.encode()); err != nil {
 		return err
@@ -291,5 +291,5 @@ func (s *source) gone() bool {
 		_, err := s.env.Meta.TopicByIncarnation(s.to.Incarnation)
 		return errors.Is(err, metastore.ErrTopicNotFound)
 	}
-	return outbox.ProvenDead(s.life, s.env.Meta, s.to) || (unknown() && s.env.Meta.Barrier(s.life) == nil && unknown())
+	return outbox.ProvenDead(s.lifetime, s.env.Meta, s.to) || (unknown() && s.env.Meta.Barrier(s.lifetime) == nil && unknown())
 }

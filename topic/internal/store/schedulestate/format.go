@@ -400,22 +400,22 @@ func slotOf(key []byte) slot {
 	return slot{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:])}
 }
 
-// A lane identifies the stream to a partition of a destination.
-type lane struct {
+// A streamID identifies the stream to a partition of a destination.
+type streamID struct {
 	destination uint64
 	partition   uint32
 }
 
-func (l lane) key(table byte) []byte {
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64([]byte{table}, l.destination), l.partition)
+func (sid streamID) key(table byte) []byte {
+	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64([]byte{table}, sid.destination), sid.partition)
 }
 
-func laneOf(key []byte) lane {
-	return lane{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint32(key[9:])}
+func streamOf(key []byte) streamID {
+	return streamID{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint32(key[9:])}
 }
 
-func (l lane) outboxKey(m copystate.Mark) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(l.key(tableOutbox), m.Epoch), m.Sequence)
+func (sid streamID) outboxKey(m copystate.Mark) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(sid.key(tableOutbox), m.Epoch), m.Sequence)
 }
 
 func markOf(key []byte) copystate.Mark {

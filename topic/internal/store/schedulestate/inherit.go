@@ -59,16 +59,16 @@ func (s *step) inherit(q redirect) {
 	moved := 0
 	size := 0
 	full := func() bool { return moved == fireRecords || size >= fireBytes }
-	for _, l := range s.lanesOf(old) {
+	for _, sid := range s.streamsOf(old) {
 		var last copystate.Mark
-		s.outbox(l, s.stream(l), func(m copystate.Mark, record []byte) bool {
-			out.add(successor, l.outboxKey(m), record)
+		s.outbox(sid, s.stream(sid), func(m copystate.Mark, record []byte) bool {
+			out.add(successor, sid.outboxKey(m), record)
 			last = m
 			moved++
 			size += len(record)
 			return !full()
 		})
-		s.drop(l, last)
+		s.drop(sid, last)
 		if full() {
 			break
 		}
@@ -82,11 +82,11 @@ func (s *step) inherit(q redirect) {
 	}
 }
 
-// lanesOf returns the lanes of a destination that have records.
-func (t *tables) lanesOf(n uint64) (all []lane) {
+// streamsOf returns the streams of a destination that have records.
+func (t *tables) streamsOf(n uint64) (all []streamID) {
 	prefix := binary.BigEndian.AppendUint64([]byte{tableStreams}, n)
 	t.Scan(prefix, pebblestore.PrefixEnd(prefix), func(key, _ []byte) bool {
-		all = append(all, laneOf(key))
+		all = append(all, streamOf(key))
 		return true
 	})
 	return all
@@ -197,7 +197,7 @@ func (s *source) hold(failure error) error {
 	if meta.ClusterVersion() >= since.RestoredSuccessors && now.Sub(s.missingSince(id, now)) < holdTime {
 		return errHeld
 	}
-	if !s.gone() || meta.Barrier(s.life) != nil {
+	if !s.gone() || meta.Barrier(s.lifetime) != nil {
 		return failure
 	}
 	if _, ok := lineage.Heir(meta, id); ok {

@@ -70,7 +70,7 @@ func TestAnHeirGetsEachRecordOnceAndInOrder(t *testing.T) {
 
 	partition, through := topic.PartitionOf([]byte("k"), restoredAgain.Partitions), copystate.Mark{}
 	got, err := view(s.DB, func(t *tables) (values []string) {
-		l := lane{t.numberOf(restoredAgain.Incarnation), partition}
+		l := streamID{t.numberOf(restoredAgain.Incarnation), partition}
 		t.outbox(l, t.stream(l), func(m copystate.Mark, record []byte) bool {
 			t.decode(record, func(d *codec.Decoder) { values = append(values, string(flat.Read(d).Value)) })
 			through = m

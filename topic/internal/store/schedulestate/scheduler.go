@@ -352,11 +352,11 @@ func (s *step) fire(c command) {
 type firing struct {
 	step    *step
 	mark    copystate.Mark // of the last record
-	streams map[lane]stream
+	streams map[streamID]stream
 }
 
 func (s *step) newFiring() *firing {
-	return &firing{s, copystate.Mark{Epoch: s.entry.Epoch, Sequence: uint64(s.entry.Offset) << markShift}, map[lane]stream{}}
+	return &firing{s, copystate.Mark{Epoch: s.entry.Epoch, Sequence: uint64(s.entry.Offset) << markShift}, map[streamID]stream{}}
 }
 
 // add chooses a record's partition and mark. seed takes the place of a missing key.
@@ -368,31 +368,31 @@ func (f *firing) add(destination uint64, seed, record []byte) {
 	if key == nil {
 		key = seed
 	}
-	l := lane{destination, topic.PartitionOf(key, to.Partitions)}
-	st, ok := f.streams[l]
+	sid := streamID{destination, topic.PartitionOf(key, to.Partitions)}
+	st, ok := f.streams[sid]
 	if !ok {
-		st = s.stream(l)
+		st = s.stream(sid)
 	}
 	f.mark.Sequence++
 	st.records++
 	if st.records == 1 {
 		st.floor = f.mark
 	}
-	f.streams[l] = st
-	s.writes.Set(l.outboxKey(f.mark), record)
+	f.streams[sid] = st
+	s.writes.Set(sid.outboxKey(f.mark), record)
 	to.records++
 	s.head.Due++
 }
 
 func (f *firing) finish() {
-	for l, st := range f.streams {
-		f.step.writes.Set(l.key(tableStreams), st.encode())
+	for sid, st := range f.streams {
+		f.step.writes.Set(sid.key(tableStreams), st.encode())
 	}
 }
 
 // settle removes delivered or discarded records from the outbox.
 func (s *step) settle(p Progress, discarded bool) {
-	n := s.drop(lane{s.numberOf(p.Incarnation), p.Partition}, p.Through)
+	n := s.drop(streamID{s.numberOf(p.Incarnation), p.Partition}, p.Through)
 	if discarded {
 		s.head.Discarded += n
 	} else {
@@ -400,15 +400,15 @@ func (s *step) settle(p Progress, discarded bool) {
 	}
 }
 
-// drop removes the records of a lane up to a mark, and returns their number.
-func (s *step) drop(l lane, through copystate.Mark) (n uint64) {
-	st := s.stream(l)
-	s.outbox(l, st, func(m copystate.Mark, _ []byte) bool {
+// drop removes the records of a stream up to a mark, and returns their number.
+func (s *step) drop(sid streamID, through copystate.Mark) (n uint64) {
+	st := s.stream(sid)
+	s.outbox(sid, st, func(m copystate.Mark, _ []byte) bool {
 		st.floor = m
 		if m.Compare(through) > 0 {
 			return false
 		}
-		s.writes.Delete(l.outboxKey(m))
+		s.writes.Delete(sid.outboxKey(m))
 		n++
 		return true
 	})
@@ -417,11 +417,11 @@ func (s *step) drop(l lane, through copystate.Mark) (n uint64) {
 	}
 	st.records -= n
 	if st.records == 0 {
-		s.writes.Delete(l.key(tableStreams))
+		s.writes.Delete(sid.key(tableStreams))
 	} else {
-		s.writes.Set(l.key(tableStreams), st.encode())
+		s.writes.Set(sid.key(tableStreams), st.encode())
 	}
-	s.row(l.destination).records -= n
+	s.row(sid.destination).records -= n
 	s.head.Due -= n
 	return n
 }

@@ -231,15 +231,15 @@ func (t *tables) readStream(value []byte) (s stream) {
 	return s
 }
 
-func (t *tables) stream(l lane) (s stream) {
-	t.Peek(l.key(tableStreams), func(value []byte) { s = t.readStream(value) })
+func (t *tables) stream(sid streamID) (s stream) {
+	t.Peek(sid.key(tableStreams), func(value []byte) { s = t.readStream(value) })
 	return s
 }
 
 // outbox calls f for the records of a stream, in order, until it returns false.
-func (t *tables) outbox(l lane, s stream, f func(m copystate.Mark, record []byte) bool) {
+func (t *tables) outbox(sid streamID, s stream, f func(m copystate.Mark, record []byte) bool) {
 	if left := s.records; left > 0 {
-		t.Scan(l.outboxKey(s.floor), pebblestore.PrefixEnd(l.key(tableOutbox)), func(key, value []byte) bool {
+		t.Scan(sid.outboxKey(s.floor), pebblestore.PrefixEnd(sid.key(tableOutbox)), func(key, value []byte) bool {
 			left--
 			return f(markOf(key), value) && left > 0
 		})

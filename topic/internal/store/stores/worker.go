@@ -21,13 +21,13 @@ import (
 // A worker keeps the local copy of a store open, and removes it when the store leaves.
 type worker struct {
 	*Handle
-	kind    Kind
-	dir     string
-	life    context.Context
-	retire  context.CancelFunc
-	done    chan struct{}
-	current atomic.Pointer[localCopy]
-	failure atomic.Pointer[string] // why the last copy stopped
+	kind     Kind
+	dir      string
+	lifetime context.Context
+	retire   context.CancelFunc
+	done     chan struct{}
+	current  atomic.Pointer[localCopy]
+	failure  atomic.Pointer[string] // why the last copy stopped
 }
 
 // A localCopy is a store while it is open.
@@ -53,7 +53,7 @@ func (h *Handle) startWorker(kind Kind) {
 		dir:    s.cfg.FS.PathJoin(s.cfg.Dir, dirName(h.topic.Incarnation)),
 		done:   make(chan struct{}),
 	}
-	w.life, w.retire = context.WithCancel(s.env.Life)
+	w.lifetime, w.retire = context.WithCancel(s.env.Life)
 	h.worker.Store(w)
 	s.host.Go(func() {
 		defer close(w.done)
@@ -70,7 +70,7 @@ func (h *Handle) retireWorker() {
 	}
 }
 
-func (w *worker) retired() bool { return w.life.Err() != nil }
+func (w *worker) retired() bool { return w.lifetime.Err() != nil }
 
 func (w *worker) run() {
 	s := w.service
@@ -90,7 +90,7 @@ func (w *worker) run() {
 			pause = 0
 		}
 		pause = backoff.Next(pause, 100*time.Millisecond, 10*time.Second)
-		_ = clock.Sleep(w.life, s.env.Clock, pause, nil) // the loop checks w.life
+		_ = clock.Sleep(w.lifetime, s.env.Clock, pause, nil) // the loop checks w.lifetime
 	}
 	if s.env.Life.Err() == nil {
 		if err := s.removeDir(w.dir); err != nil {
@@ -102,7 +102,7 @@ func (w *worker) run() {
 // runCopy opens the store and applies its log. It returns why that ended.
 func (w *worker) runCopy() error {
 	s := w.service
-	life, fail := context.WithCancelCause(w.life)
+	lifetime, fail := context.WithCancelCause(w.lifetime)
 	defer fail(nil)
 
 	var store Store
@@ -130,10 +130,10 @@ func (w *worker) runCopy() error {
 	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
 	w.current.Store(c)
 	defer w.current.Store(nil)
-	defer context.AfterFunc(life, replicaOf(c).Stop)()
+	defer context.AfterFunc(lifetime, replicaOf(c).Stop)()
 
 	<-replicaOf(c).Done()
-	return errors.Join(cmp.Or(context.Cause(life), replicaOf(c).Err()), s.site.Do(store.Close))
+	return errors.Join(cmp.Or(context.Cause(lifetime), replicaOf(c).Err()), s.site.Do(store.Close))
 }
 
 func (w *worker) status() status.Machine {

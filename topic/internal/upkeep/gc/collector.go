@@ -162,13 +162,13 @@ type Collector struct {
 	// FirstReplica is as in topic.Config: local replicas with lower IDs are those of a former member.
 	FirstReplica storage.ReplicaID
 
-	turns turns         // retry state of refused removals
-	wait  time.Duration // backoff while no removal can be confirmed
+	retries retries       // retry state of refused removals
+	wait    time.Duration // backoff while no removal can be confirmed
 }
 
 // Run runs until the manager is closed. It starts after the reconciler's startup scan.
 func (c *Collector) Run() {
-	c.turns = turns{}
+	c.retries = retries{}
 	c.Owner.Scan()
 	var changed <-chan struct{}
 	clock.Loop(c.Env.Life, c.Env.Clock, c.Scanned, func() clock.Wake {
@@ -196,11 +196,11 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 	}
 	c.quarantineFormer(all)
 	c.Owner.Scan() // after candidates, so that nothing is removed unreported
-	for _, gone := range c.turns.keep(all) {
+	for _, gone := range c.retries.keep(all) {
 		c.Owner.Kept(gone, nil)
 	}
 	all, limit := c.withoutGraced(all, ends)
-	for n, what := range c.turns.due(all, c.Env.Clock.Now(), news) {
+	for n, what := range c.retries.due(all, c.Env.Clock.Now(), news) {
 		if n == claimsAtOnce {
 			return sweepPause, false
 		}
@@ -209,19 +209,19 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 			return lastSweepWait, false
 		}
 		if err == nil {
-			delete(c.turns, what)
+			delete(c.retries, what)
 			c.wait = 0
 			continue
 		}
 		c.note(what, err)
 		own := isClaimError(err)
-		c.turns.refused(what, c.Env.Clock.Now(), own)
+		c.retries.refused(what, c.Env.Clock.Now(), own)
 		if !own {
 			return c.later(), true // all other removals would fail the same way
 		}
 	}
 	c.wait = 0
-	next, waiting := c.turns.next(c.Env.Clock.Now())
+	next, waiting := c.retries.next(c.Env.Clock.Now())
 	if !waiting {
 		next = limit
 	}
@@ -260,7 +260,7 @@ func (c *Collector) withoutGraced(all []Garbage, ends map[storage.Incarnation]ti
 			due = append(due, what)
 			continue
 		}
-		c.turns.of(what).pause = 0
+		c.retries.of(what).pause = 0
 		c.Owner.Kept(what, raftlog.Retry(fmt.Errorf("QuarantineGrace keeps it until %s", end.UTC().Format(time.RFC3339))))
 		wait = min(wait, end.Sub(now))
 	}
@@ -367,7 +367,7 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 		}
 	}
 
-	c.turns.of(what).reported = ""
+	c.retries.of(what).reported = ""
 	c.Owner.Kept(what, nil)
 	c.Owner.Reclaimed(what, got)
 	if err != nil {
@@ -400,11 +400,11 @@ func (c *Collector) note(what Garbage, err error) {
 	if errors.As(err, &version) {
 		key = "version"
 	}
-	turn := c.turns.of(what)
-	if turn.reported == key {
+	retry := c.retries.of(what)
+	if retry.reported == key {
 		return
 	}
-	turn.reported = key
+	retry.reported = key
 	c.Env.Logger.Info("cannot remove the data of a deleted topic or moved replica yet", zap.Stringer("claim", what.Claim()), zap.Error(err))
 	c.Owner.Refused(what, reason, err)
 }

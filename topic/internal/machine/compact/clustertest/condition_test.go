@@ -27,7 +27,7 @@ func TestConditionalAppendsRace(t *testing.T) {
 			f.Net.SetFaults(transport.Faults{MinLatency: time.Millisecond, MaxLatency: 5 * time.Millisecond, CallLoss: 0.03})
 			for i := range 6 {
 				p := f.producer(i%3, stele.ProducerConfig{Anonymous: i >= 3})
-				for j := range 3 { // they share a lane; the last has no condition
+				for j := range 3 { // they share a queue; the last has no condition
 					writers.Go(func() {
 						var next stele.Offset
 						for k := range 15 {

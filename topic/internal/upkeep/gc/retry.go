@@ -7,25 +7,25 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// turns holds the retry state of refused removals.
-type turns map[Garbage]*turn
+// retries holds the retry state of refused removals.
+type retries map[Garbage]*retry
 
-// turn is the retry state of one removal.
-type turn struct {
+// retry is the retry state of one removal.
+type retry struct {
 	reported string        // the reason last reported
 	at       time.Time     // the last failed attempt, or zero
 	pause    time.Duration // backoff after at; 0 unless the failure was specific to this removal
 }
 
-func (t turns) of(what Garbage) *turn {
+func (t retries) of(what Garbage) *retry {
 	if t[what] == nil {
-		t[what] = &turn{}
+		t[what] = &retry{}
 	}
 	return t[what]
 }
 
 // keep forgets the candidates for removal that are not in all, and returns them.
-func (t turns) keep(all []Garbage) (gone []Garbage) {
+func (t retries) keep(all []Garbage) (gone []Garbage) {
 	here := make(map[Garbage]bool, len(all))
 	for _, what := range all {
 		here[what] = true
@@ -41,17 +41,17 @@ func (t turns) keep(all []Garbage) (gone []Garbage) {
 
 // due returns the removals to try now: new ones first, then the least recently tried. news means
 // that the metadata has changed, which restarts all backoffs.
-func (t turns) due(all []Garbage, now time.Time, news bool) (due []Garbage) {
+func (t retries) due(all []Garbage, now time.Time, news bool) (due []Garbage) {
 	last := map[Garbage]time.Time{}
 	for _, what := range all {
-		if turn := t[what]; turn != nil {
+		if retry := t[what]; retry != nil {
 			if news {
-				turn.pause = min(turn.pause, firstSweepWait)
+				retry.pause = min(retry.pause, firstSweepWait)
 			}
-			if now.Before(turn.at.Add(turn.pause)) {
+			if now.Before(retry.at.Add(retry.pause)) {
 				continue
 			}
-			last[what] = turn.at
+			last[what] = retry.at
 		}
 		due = append(due, what)
 	}
@@ -60,21 +60,21 @@ func (t turns) due(all []Garbage, now time.Time, news bool) (due []Garbage) {
 }
 
 // refused records a failed attempt. own means that the failure was specific to this removal.
-func (t turns) refused(what Garbage, now time.Time, own bool) {
-	turn := t.of(what)
-	turn.at = now
+func (t retries) refused(what Garbage, now time.Time, own bool) {
+	retry := t.of(what)
+	retry.at = now
 	if own {
-		turn.pause = backoff.Next(turn.pause, firstSweepWait, lastSweepWait)
+		retry.pause = backoff.Next(retry.pause, firstSweepWait, lastSweepWait)
 	}
 }
 
 // next returns the time until the next backoff ends, and whether there is one.
-func (t turns) next(now time.Time) (wait time.Duration, any bool) {
-	for _, turn := range t {
-		if turn.pause == 0 {
+func (t retries) next(now time.Time) (wait time.Duration, any bool) {
+	for _, retry := range t {
+		if retry.pause == 0 {
 			continue
 		}
-		if left := max(turn.at.Add(turn.pause).Sub(now), time.Millisecond); !any || left < wait {
+		if left := max(retry.at.Add(retry.pause).Sub(now), time.Millisecond); !any || left < wait {
 			wait = left
 			any = true
 		}

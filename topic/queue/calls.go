@@ -42,19 +42,19 @@ type reply struct {
 	err      error
 }
 
-// A lane has one request to a partition in flight. The calls that arrive
+// A callQueue has one request to a partition in flight. The calls that arrive
 // meanwhile share the next. It holds at most one call per blocked caller.
-type lane struct {
+type callQueue struct {
 	waiting  []*call
 	gathered chan struct{}  // while the next request waits for calls; closed to end that
 	sent     time.Time      // monotonic; of the latest request
 	asleep   sync.WaitGroup // callers that have a reply and have not run since
 }
 
-// lanes holds the busy lanes of a queue.
-type lanes struct {
-	mu          sync.Mutex // also guards the lanes and their calls
-	byPartition map[uint32]*lane
+// callQueues holds the busy callQueues of a queue.
+type callQueues struct {
+	mu          sync.Mutex // also guards the callQueues and their calls
+	byPartition map[uint32]*callQueue
 
 	abandoned atomic.Int64  // calls whose callers have left, and whose leases may have yet to be released
 	released  notify.Signal // abandoned has fallen
@@ -66,16 +66,16 @@ type lanes struct {
 // taken that long and another can be served.
 func (q *Queue) exchange(ctx context.Context, p uint32, c *call, patience time.Duration) reply {
 	c.done = make(chan struct{})
-	l := q.enqueue(p, c)
-	if l == nil {
+	cq := q.enqueue(p, c)
+	if cq == nil {
 		return reply{err: raftlog.Retry(ext.Ended(q.service.env.Life))}
 	}
 	if cause := q.await(ctx, c, patience); cause != nil {
-		if err := q.abandon(l, c, cause); err != nil {
+		if err := q.abandon(cq, c, cause); err != nil {
 			return reply{err: err}
 		}
 	}
-	l.asleep.Done()
+	cq.asleep.Done()
 	return c.reply
 }
 
@@ -106,47 +106,47 @@ func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) erro
 	}
 }
 
-// enqueue returns the lane that will answer c, or nil if the node is closed.
-func (q *Queue) enqueue(p uint32, c *call) *lane {
+// enqueue returns the callQueue that will answer c, or nil if the node is closed.
+func (q *Queue) enqueue(p uint32, c *call) *callQueue {
 	now := clock.System().Now()
-	q.lanes.mu.Lock()
-	defer q.lanes.mu.Unlock()
-	l := q.lanes.byPartition[p]
-	if l == nil || now.Sub(l.sent) > stallTime {
-		l = &lane{sent: now}
-		if !q.service.host.Go(func() { q.drive(p, l) }) {
+	q.callQueues.mu.Lock()
+	defer q.callQueues.mu.Unlock()
+	cq := q.callQueues.byPartition[p]
+	if cq == nil || now.Sub(cq.sent) > stallTime {
+		cq = &callQueue{sent: now}
+		if !q.service.host.Go(func() { q.drive(p, cq) }) {
 			return nil
 		}
-		if q.lanes.byPartition == nil {
-			q.lanes.byPartition = map[uint32]*lane{}
+		if q.callQueues.byPartition == nil {
+			q.callQueues.byPartition = map[uint32]*callQueue{}
 		}
-		q.lanes.byPartition[p] = l
+		q.callQueues.byPartition[p] = cq
 	}
-	l.waiting = append(l.waiting, c)
-	if l.gathered != nil && !q.expectsCallLocked(p, l) {
-		close(l.gathered)
-		l.gathered = nil
+	cq.waiting = append(cq.waiting, c)
+	if cq.gathered != nil && !q.expectsCallLocked(p, cq) {
+		close(cq.gathered)
+		cq.gathered = nil
 	}
-	return l
+	return cq
 }
 
-// expectsCallLocked reports whether the lane's next request should wait for another call.
-func (q *Queue) expectsCallLocked(p uint32, l *lane) bool {
-	urgent := slices.ContainsFunc(l.waiting, func(c *call) bool { return !c.patient })
-	return len(l.waiting) > 0 && q.poller.expectsCall(p, !urgent)
+// expectsCallLocked reports whether the callQueue's next request should wait for another call.
+func (q *Queue) expectsCallLocked(p uint32, cq *callQueue) bool {
+	urgent := slices.ContainsFunc(cq.waiting, func(c *call) bool { return !c.patient })
+	return len(cq.waiting) > 0 && q.poller.expectsCall(p, !urgent)
 }
 
 // gather waits for the calls of idle workers. They wake one after another, and the first would otherwise get
 // a quorum write to itself. Likewise, a lease would wait behind a write that holds only an acknowledgement.
-func (q *Queue) gather(p uint32, l *lane) {
+func (q *Queue) gather(p uint32, cq *callQueue) {
 	busy := q.poller.busy.Wait()
 	var gathered chan struct{}
-	q.lanes.mu.Lock()
-	if q.expectsCallLocked(p, l) {
+	q.callQueues.mu.Lock()
+	if q.expectsCallLocked(p, cq) {
 		gathered = make(chan struct{})
 	}
-	l.gathered = gathered
-	q.lanes.mu.Unlock()
+	cq.gathered = gathered
+	q.callQueues.mu.Unlock()
 	if gathered == nil {
 		return
 	}
@@ -161,18 +161,18 @@ func (q *Queue) gather(p uint32, l *lane) {
 }
 
 // abandon withdraws c and returns its error, or nil if c already has a reply.
-func (q *Queue) abandon(l *lane, c *call, cause error) error {
-	q.lanes.mu.Lock()
-	defer q.lanes.mu.Unlock()
+func (q *Queue) abandon(cq *callQueue, c *call, cause error) error {
+	q.callQueues.mu.Lock()
+	defer q.callQueues.mu.Unlock()
 	if notify.Closed(c.done) {
 		return nil
 	}
-	if i := slices.Index(l.waiting, c); i >= 0 {
-		l.waiting = slices.Delete(l.waiting, i, i+1)
+	if i := slices.Index(cq.waiting, c); i >= 0 {
+		cq.waiting = slices.Delete(cq.waiting, i, i+1)
 		return raftlog.Retry(cause)
 	}
 	c.abandoned = true
-	q.lanes.abandoned.Add(1)
+	q.callQueues.abandoned.Add(1)
 	return raftlog.Unknown(cause)
 }
 
@@ -183,41 +183,41 @@ func (q *Queue) awaitAbandoned() {
 	defer cancel()
 
 	clock.Loop(ctx, env.Clock, nil, func() clock.Wake {
-		released := q.lanes.released.Wait()
-		if q.lanes.abandoned.Load() == 0 {
+		released := q.callQueues.released.Wait()
+		if q.callQueues.abandoned.Load() == 0 {
 			cancel()
 		}
 		return clock.Wake{On: released}
 	})
 }
 
-// drive sends a lane's calls until none is waiting.
-func (q *Queue) drive(p uint32, l *lane) {
+// drive sends a callQueue's calls until none is waiting.
+func (q *Queue) drive(p uint32, cq *callQueue) {
 	for {
-		q.gather(p, l)
-		calls, acks, limit := q.dequeue(p, l)
+		q.gather(p, cq)
+		calls, acks, limit := q.dequeue(p, cq)
 		if len(calls) == 0 {
 			return
 		}
-		if spare, abandoned := q.answer(l, calls, q.send(p, acks, limit)); abandoned > 0 {
+		if spare, abandoned := q.answer(cq, calls, q.send(p, acks, limit)); abandoned > 0 {
 			q.service.host.Go(func() {
 				_ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) // otherwise the leases expire
-				q.lanes.abandoned.Add(-abandoned)
-				q.lanes.released.Broadcast()
+				q.callQueues.abandoned.Add(-abandoned)
+				q.callQueues.released.Broadcast()
 			})
 		}
 		// Workers with short tasks call again as soon as they run. Without this wait
 		// the first of them would get a request, and a quorum write, to itself.
-		l.asleep.Wait()
+		cq.asleep.Wait()
 	}
 }
 
 // dequeue removes the calls that fit in one request. If there are none, it
-// retires the lane.
-func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []queuestate.Item, limit int) {
-	q.lanes.mu.Lock()
-	defer q.lanes.mu.Unlock()
-	for _, c := range l.waiting {
+// retires the callQueue.
+func (q *Queue) dequeue(p uint32, cq *callQueue) (calls []*call, acks []queuestate.Item, limit int) {
+	q.callQueues.mu.Lock()
+	defer q.callQueues.mu.Unlock()
+	for _, c := range cq.waiting {
 		if len(acks)+len(c.acks) > queuestate.MaxUnsettled {
 			break
 		}
@@ -225,10 +225,10 @@ func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []queuestate.Ite
 		acks = append(acks, c.acks...)
 		limit = min(limit+c.limit, queuestate.MaxUnsettled)
 	}
-	l.waiting = slices.Delete(l.waiting, 0, len(calls))
-	l.sent = clock.System().Now()
-	if len(calls) == 0 && q.lanes.byPartition[p] == l {
-		delete(q.lanes.byPartition, p)
+	cq.waiting = slices.Delete(cq.waiting, 0, len(calls))
+	cq.sent = clock.System().Now()
+	if len(calls) == 0 && q.callQueues.byPartition[p] == cq {
+		delete(q.callQueues.byPartition, p)
 	}
 	return calls, acks, limit
 }
@@ -262,9 +262,9 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 }
 
 // answer divides r among calls, in order, and returns the messages that are left by abandoned calls.
-func (q *Queue) answer(l *lane, calls []*call, r reply) (spare []Message, abandoned int64) {
-	q.lanes.mu.Lock()
-	defer q.lanes.mu.Unlock()
+func (q *Queue) answer(cq *callQueue, calls []*call, r reply) (spare []Message, abandoned int64) {
+	q.callQueues.mu.Lock()
+	defer q.callQueues.mu.Unlock()
 	for _, c := range calls {
 		c.more = r.more
 		c.err = r.err
@@ -276,7 +276,7 @@ func (q *Queue) answer(l *lane, calls []*call, r reply) (spare []Message, abando
 		} else {
 			n := min(c.limit, len(r.messages))
 			c.messages, r.messages = r.messages[:n:n], r.messages[n:]
-			l.asleep.Add(1)
+			cq.asleep.Add(1)
 			close(c.done)
 		}
 	}
