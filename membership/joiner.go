@@ -203,7 +203,7 @@ func (j *Joiner) search(ctx context.Context, walk *Walk, req []byte, hedge time.
 			return Reply{}, raftlog.UnknownCause(ctx)
 		case r.err != nil:
 			j.cfg.Logger.Debug("no response to a join request", zap.String("addr", tried.Addr), zap.Error(r.err))
-		case reply.Kind == ReplyAccepted && reply.Node != 0:
+		case reply.Kind == ReplyAccepted && reply.Node != 0: // without an ID, admission is deferred
 			j.leaders.Remember(tried.Addr)
 			j.learn(reply)
 			j.acceptedBy = tried.Addr

@@ -107,7 +107,8 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	if m.applied().Index == 0 && (reset != 0 || start > config.Genesis.Begin().Index) {
 		return nil, ErrStateLost // check before seed creates a state that would hide the loss
 	}
-	m.watch = invariant.From(ctx).State
+
+	m.watch = invariant.From(ctx).State // only tests set it
 	if err := m.seed(config.Genesis); err != nil {
 		return nil, err
 	}
@@ -135,6 +136,8 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 		s.stop(ErrClosed)
 		return nil, classifyOpenError(err)
 	}
+
+	// Old states are kept until here, so that a group that cannot open deletes nothing.
 	if err := db.removeStale(); err != nil {
 		s.stop(ErrClosed)
 		return nil, err

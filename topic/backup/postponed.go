@@ -60,9 +60,9 @@ func storesLast(topics []topicHeader) []topicHeader {
 	return append(owners, stores...)
 }
 
-// discardLeftStore deletes the store that an unfinished restore to a name has left, which
+// discardLeftoverStore deletes the store that an unfinished restore to a name has left, which
 // no later one would replace.
-func (r *restore) discardLeftStore(ctx context.Context, name string) error {
+func (r *restore) discardLeftoverStore(ctx context.Context, name string) error {
 	if owner, ok := r.Meta.StagedTopic(name); ok {
 		if store, ok := r.Meta.StagedTopic(postponed.TopicOf(owner.Incarnation)); ok {
 			return r.loader.Discard(ctx, store.Incarnation)

@@ -267,7 +267,7 @@ func (r *restore) discard(t *stagedTopic) error {
 	return r.bounded(r.loading, func(ctx context.Context) error { return r.loader.Discard(ctx, t.Incarnation) })
 }
 
-// stage creates a topic or adds partitions to it.
+// stage creates the hidden topic for h, or updates it to accept this backup's records.
 func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	if err := r.Time.SetLag(ctx, r.nameOf(h.name), h.config, h.lag); err != nil {
 		return err
@@ -275,9 +275,11 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 
 	t := r.staged[h.name]
 	if t == nil {
-		if err := r.discardLeftStore(ctx, r.nameOf(h.name)); err != nil {
+		// The store is found through the leftover topic, which create deletes.
+		if err := r.discardLeftoverStore(ctx, r.nameOf(h.name)); err != nil {
 			return err
 		}
+
 		c := h.config // the rest follows in restoreSettings and configure
 		config := metastore.TopicConfig{
 			Partitions:     c.Partitions,
@@ -295,7 +297,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		r.staged[h.name] = t
 	}
 
-	// A topic must be compacted to take batches with gaps. No pass runs while it is staged.
+	// A topic must be compacted to take batches with gaps. No compaction runs while it is staged.
 	if h.hasGaps() && !t.Config.Compact {
 		changed, err := r.Meta.UpdateTopic(ctx, t.Incarnation, func(c *metastore.TopicConfig) { c.Compact = true })
 		if err != nil {
@@ -307,7 +309,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	if len(t.Partitions) < len(h.from) {
 		grow := r.Meta.AddPartitions
 		if t.Config.Compact {
-			grow = r.Meta.GrowTopic
+			grow = r.Meta.GrowTopic // AddPartitions refuses a compacted topic
 		}
 		grown, err := grow(ctx, t.Incarnation, h.config.Partitions)
 		if err != nil {
@@ -316,7 +318,8 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 		t.Topic = grown
 	}
 
-	// The window is set now, so that the topic records its growth in later backups.
+	// A later backup of the chain may add partitions. Only a topic with a window then remembers its
+	// earlier number of partitions, by which producers find older message IDs.
 	if window := h.config.DeduplicationWindow; window != t.Config.DeduplicationWindow {
 		changed, err := r.Meta.SetDeduplicationWindow(ctx, t.Incarnation, window)
 		if err != nil {

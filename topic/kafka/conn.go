@@ -194,48 +194,57 @@ func (c *conn) peek() (size int, key kmsg.Key, err error) {
 	}
 }
 
+// readRequest reads and starts the next request. Before the login it also responds. Afterwards
+// it queues the call for the goroutine that writes the responses.
 func (c *conn) readRequest() error {
 	size, key, err := c.peek()
 	if err != nil {
 		return err
 	}
+
+	// The size limit depends on the login, so an anonymous client is logged in first.
 	if c.login == awaitingHandshake && c.cfg.AllowAnonymous && key != kmsg.ApiVersions && key != kmsg.SASLHandshake {
 		c.login = loggedIn
 	}
+
 	limit := min(maxControlBytes, c.cfg.MaxRequestBytes)
-	cost := size * decodedRatio
+	decodedBytes := size * decodedRatio
 	produce := key == kmsg.Produce && c.login == loggedIn
 	if produce {
 		limit = c.cfg.MaxRequestBytes
-		cost = 0
+		decodedBytes = 0
 	} else if c.login != loggedIn {
 		limit = maxLoginBytes
 	}
-	if size < 2 || size > limit {
+	if size < 2 || size > limit { // the API key takes 2 bytes
 		return violation("request of %d bytes, the limit is %d", size, limit)
 	}
+
 	call := c.newCall()
-	queued := false
+	handedOver := false
 	defer func() {
-		if !queued {
+		if !handedOver {
 			call.free()
 		}
 	}()
-	if err := call.awaitTurn(key, cost); err != nil {
+
+	if err := call.awaitTurn(key, decodedBytes); err != nil {
 		return err
 	}
 	buf, err := call.readFrame(size)
 	if err != nil {
 		return err
 	}
+
 	frame := buf.Bytes
 	if produce { // its records are copied before start returns
 		defer c.frames.put(buf)
 	} else if c.login == loggedIn {
-		if err := call.charged.grow(c.ctx, cost); err != nil {
+		if err := call.charged.grow(c.ctx, decodedBytes); err != nil {
 			return err
 		}
 	}
+
 	if c.login == awaitingToken {
 		return c.acceptToken(frame)
 	}
@@ -245,11 +254,13 @@ func (c *conn) readRequest() error {
 	if produce {
 		call.uncharge()
 	}
+
 	if c.login != loggedIn { // the response may be followed by a bare token, or by closing
 		return call.respond()
 	}
-	queued = true
-	call.cost = int64(cost)
+
+	handedOver = true
+	call.cost = int64(decodedBytes)
 	c.queued.Add(call.cost)
 	c.pending.Add(1)
 	c.calls <- call

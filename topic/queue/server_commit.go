@@ -326,6 +326,7 @@ func (c *committer) choose(r *request) error {
 	return nil
 }
 
+// commit proposes batch as one command, and answers each of its requests.
 func (c *committer) commit(ctx context.Context, batch []*request) error {
 	command := queuestate.Command{
 		Format: c.format,
@@ -336,6 +337,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 
+	// Recount applies to commands from V2 on, but nodes know it only from since.QueueFormat3.
 	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= since.QueueFormat3
 	for _, r := range batch {
 		command.Format = max(command.Format, r.format)
@@ -343,7 +345,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Recount})
 		}
 		if r.op.Kind != queuestate.Lease {
-			command.Ops = append(command.Ops, c.allowParking(r.op))
+			command.Ops = append(command.Ops, c.delayForParking(r.op))
 		}
 		if len(r.chosen) > 0 {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Lease, Queue: r.op.Queue, Items: r.chosen})
@@ -376,7 +378,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			c.countFailure(&r.op, own.Verdicts)
 		}
 		if len(r.chosen) > 0 {
-			ops[0].Verdicts = own.Verdicts // both fail or neither does
+			ops[0].Verdicts = own.Verdicts // the operation and its lease fail together, so no error is lost
 			own = ops[0]
 			ops = ops[1:]
 			c.readIncoming(ctx, r, own)

@@ -123,8 +123,8 @@ func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, de
 	return plan
 }
 
-// allowParking lengthens the delay of a Nack or Snooze if the parker waits for one of its records.
-func (s *server) allowParking(op queuestate.Op) queuestate.Op {
+// delayForParking lengthens the delay of a Nack or Snooze if the parker waits for one of its records.
+func (s *server) delayForParking(op queuestate.Op) queuestate.Op {
 	if leaving := s.leaving.Load(); leaving != nil && (op.Kind == queuestate.Nack || op.Kind == queuestate.Snooze) {
 		for _, item := range op.Items {
 			if _, found := slices.BinarySearch((*leaving)[op.Queue], item.Offset); found {

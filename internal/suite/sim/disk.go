@@ -17,7 +17,7 @@ type disk struct {
 	slow         int64 // mean time of a round; 0: fast
 	stalledUntil int64
 	ticks        int  // that the round being written is under way
-	full         bool // the node thinks so
+	full         bool // reported to the cores as full; writes still succeed
 	told         raftlog.DiskState
 }
 

@@ -344,6 +344,7 @@ func (w *moveWork) changeID(ch *raftlog.Change, rand func() uint64) raftlog.Chan
 }
 
 // facts collects the state of a move and its raft group, from which stepOf chooses the next step.
+// It also records in w since when the move is stuck, and how far the new replica has caught up.
 func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *moveFacts {
 	s := w.r.Group.Status()
 	f := &moveFacts{
@@ -358,7 +359,7 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		}
 	}
 	if !s.Role.IsLeader() {
-		return &moveFacts{self: s.Replica, safe: true}
+		return &moveFacts{self: s.Replica, safe: true} // only the leader has steps to take
 	}
 
 	for _, r := range s.Conf.Learners {
@@ -391,7 +392,7 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
 	f.replacesLost = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
 
-	accepted := false
+	successorHasSpace := false
 	presentTicks := mv.Env.PresentTicks()
 	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
 	for _, p := range s.Progress {
@@ -403,15 +404,15 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		case place.Target.Add.Replica:
 			w.follow.observe(now, p.Match, s.Last)
 			f.caughtUp = w.follow.caughtUp() && responding
-		case s.Replica:
+		case s.Replica: // the leader is not its own successor
 		default:
 			if slices.Contains(s.Conf.Voters, p.Replica) && responding {
 				f.successor = true
-				accepted = accepted || mv.liveness(local.NodeOf(place, p.Replica)).Impairment != metastore.DiskFull
+				successorHasSpace = successorHasSpace || mv.liveness(local.NodeOf(place, p.Replica)).Impairment != metastore.DiskFull
 			}
 		}
 	}
-	f.declined = f.successor && !accepted
+	f.declined = f.successor && !successorHasSpace
 	return f
 }
 

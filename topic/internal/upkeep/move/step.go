@@ -61,9 +61,9 @@ const (
 // moveFacts is the state of a move and its raft group, from which stepOf chooses the next step.
 type moveFacts struct {
 	self         storage.ReplicaID
-	conf         storage.ConfState // as of the applied index
-	safe         bool              // a quorum knows durably that conf is committed
-	unsettled    []storage.ReplicaID
+	conf         storage.ConfState   // as of the applied index
+	safe         bool                // a quorum knows durably that conf is committed
+	unsettled    []storage.ReplicaID // voters that may not know that, except those given up
 	orphans      []storage.ReplicaID // learners that the metadata has permanently dropped
 	target       *metastore.Target
 	destination  destination

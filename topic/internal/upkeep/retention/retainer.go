@@ -96,18 +96,18 @@ type retentionPass struct {
 	expires bool // the cluster version allows single records to expire
 	now     clustertime.Reading
 	known   bool // now is set
-	seen    map[segmentKey]int64
+	stamps  map[segmentKey]int64
 	sizes   map[segmentKey]commandSize
 	scanned int64 // bytes read to fill sizes
 }
 
-// pass looks at the partitions that this node leads. Between full passes it may skip
-// those whose retention age is long compared with Interval.
+// pass visits the local replicas, and proposes what is due in those that this node leads. Between full
+// passes it may skip those that are not urgent, as when their retention age is long compared with Interval.
 func (rt *Retainer) pass(full bool) {
 	p := retentionPass{
 		full:    full,
 		expires: rt.Env.Meta.ClusterVersion() >= since.Expiry,
-		seen:    map[segmentKey]int64{},
+		stamps:  map[segmentKey]int64{},
 		sizes:   map[segmentKey]commandSize{},
 	}
 	p.now, p.known = rt.Time.Read()
@@ -124,6 +124,7 @@ func (rt *Retainer) pass(full bool) {
 	}
 
 	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
+		// A partial pass uses an earlier list, whose replicas may have closed since.
 		r := part.Replica()
 		if rt.Env.Life.Err() != nil || (!full && rt.Env.Replicas.Get(r.Address) != r) {
 			return false
@@ -169,7 +170,8 @@ func (rt *Retainer) pass(full bool) {
 		return urgent
 	})
 
-	rt.stamps = p.seen
+	// Only full passes fill the caches. Stamps are used only before since.Expiry, when all passes are full.
+	rt.stamps = p.stamps
 	if full {
 		rt.sizes = p.sizes
 	}
@@ -253,7 +255,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 				stamp, known = part.StampBefore(segments[i+1].Offset)
 			}
 			if known {
-				p.seen[key] = stamp
+				p.stamps[key] = stamp
 			}
 			return stamp, known
 		})
