@@ -220,9 +220,11 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 	if d.stopRules != nil {
 		defer d.stopRules()
 	}
+
 	timeout := d.flags.StopTimeout
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	aborted := make(chan struct{})
 	done := make(chan struct{})
 	go func() {
@@ -237,19 +239,23 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 		case <-done:
 		}
 	}()
+
 	requests, enough := context.WithTimeout(ctx, timeout/2) // a client that does not read, or waits for a quorum, gets half
 	if err := d.admin.Close(requests); err != nil {
 		d.Log.Warn("some requests were not completed", zap.Error(err))
 	}
 	enough()
+
 	last, enough := context.WithTimeout(ctx, timeout/5)
 	d.stopArchive(last)
 	enough()
+
 	err := errors.Join(d.Node.Close(ctx), d.server.Shutdown(ctx))
 	late := ctx.Err()
 	close(done)
 	<-aborted
 	_ = d.server.Close()
+
 	switch {
 	case errors.Is(late, context.DeadlineExceeded):
 		return fmt.Errorf("aborted: the stop took longer than %v", timeout)
@@ -258,6 +264,7 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 	case err != nil:
 		return fmt.Errorf("stop: %w", err)
 	}
+
 	d.Log.Info("stopped")
 	return nil
 }

@@ -32,6 +32,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 		"`file` with lines of USER SECRET, instead of -secret-file; the user "+membersUser+" has the members' secrets, newest first")
 	rules := cmdline.FileFlag(f, "rules-file",
 		"`file` with lines of USERS NAMES OPERATIONS: all that clients, Kafka clients and the API may do")
+
 	f.IntVar(&c.UserLimits.Connections, "user-connections", c.UserLimits.Connections,
 		"`number` of connections that one user's clients may have to this node (default 10000)")
 	f.IntVar(&c.UserLimits.Requests, "user-requests", c.UserLimits.Requests,
@@ -43,6 +44,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 			c.UserLimits.Bytes = int(min(size, 1<<30)) // Open rejects that much
 			return err
 		})
+
 	return func() error {
 		if clientCA.Given() {
 			if c.TLS == nil {
@@ -51,6 +53,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 			c.TLS = new(*c.TLS)
 			c.TLS.ClientCAFile = clientCA.Path
 		}
+
 		if keyring.Given() {
 			if cmdline.Given(f, "secret-file") {
 				return cmdline.Usagef("-keyring-file and -secret-file: move the secret to the keyring, as %q", membersUser+" SECRET")
@@ -65,6 +68,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 				return secrets, nil
 			}
 		}
+
 		if !rules.Given() {
 			return nil
 		}

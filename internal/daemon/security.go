@@ -85,6 +85,7 @@ func (n *Flags) applySecurity(s *securityFiles) error {
 	if clients := s.dir.In(certdir.ClientCAFile); s.dir.Given() && clients.Exists() {
 		n.Config.TLS.ClientCAFile = clients.Path
 	}
+
 	secret, err := s.secret.Secret()
 	if err != nil {
 		return err
@@ -95,6 +96,7 @@ func (n *Flags) applySecurity(s *securityFiles) error {
 		n.Config.Secret = nil
 		n.Config.LoadSecrets = reloadSecret(s.secret, secret)
 	}
+
 	token, err := s.token.Secret()
 	if err != nil {
 		return err
@@ -102,6 +104,7 @@ func (n *Flags) applySecurity(s *securityFiles) error {
 	n.Admin.Token = cmp.Or(token, n.Admin.Token)
 	n.tokenFile = s.token
 	n.Admin.Insecure = n.Admin.Insecure && n.Admin.Token == "" && n.Admin.Authenticate == nil
+
 	if !s.httpCert.Given() {
 		return nil
 	}

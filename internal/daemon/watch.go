@@ -45,6 +45,7 @@ func (s *silence) long(code stele.ReadinessCode, now time.Time) bool {
 func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
+
 	var last stele.Readiness
 	var leaderless silence
 	for {
@@ -54,6 +55,7 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 				"or does not reach this node. Do not empty its directory: it may hold what is left. "+NoLeaderHint,
 				zap.String("dir", d.flags.Config.Dir))
 		}
+
 		if r != last {
 			last = r
 			d.Log.Info(r.String())
@@ -71,6 +73,7 @@ func (d *Daemon) Watch(ctx context.Context, signals <-chan os.Signal) error {
 				return cmdline.Exit(cmdline.ExitApply, r.Reason)
 			}
 		}
+
 		select {
 		case s := <-signals:
 			d.Log.Info("stopping", zap.Stringer("signal", s))

@@ -22,6 +22,7 @@ func ParseDenial(text string) *auth.DeniedError {
 	if !ok {
 		return nil
 	}
+
 	e := &auth.DeniedError{Access: auth.Access{Via: auth.Client}}
 	a := &e.Access
 	fields := map[string]*string{
@@ -35,6 +36,7 @@ func ParseDenial(text string) *auth.DeniedError {
 		"producer":  &a.Producer,
 		"reason":    &e.Reason,
 	}
+
 	for more := true; more; {
 		key, rest, _ := strings.Cut(text, " ")
 		quoted, err := strconv.QuotedPrefix(rest)

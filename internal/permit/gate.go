@@ -187,10 +187,12 @@ var (
 func (g *Gate) ask(ctx context.Context, a auth.Access) (bool, error) {
 	u := g.enter(a.User)
 	defer g.leave(a.User)
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := g.clock.NewTimer(patience / patienceSteps)
 	defer timer.Stop()
+
 	var ok bool
 	done := make(chan error, 1)
 	for slot, steps := u.running, 0; steps < patienceSteps; {

@@ -140,9 +140,11 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 		if k := partitionKinds[p.State]; k != nil && !opening {
 			affected[k] = append(affected[k], place.Index)
 		}
+
 		for _, name := range p.missing {
 			missing[name] = true
 		}
+
 		if len(p.Faults) > 0 { // in any state, for a failed replica is also a missing one
 			affected[problem.PartitionsImpaired] = append(affected[problem.PartitionsImpaired], place.Index)
 			fault = " " + p.Faults[0]
@@ -154,11 +156,13 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 			affected[problem.MessageIDsCrowded] = append(affected[problem.MessageIDsCrowded], place.Index)
 		}
 	}
+
 	for k, indexes := range affected {
 		detail := fmt.Sprintf("%d of %d partitions, from partition %d.", len(indexes), len(t.Partitions), indexes[0])
 		if k == problem.PartitionsImpaired {
 			detail += fault
 		}
+
 		// No other problem names a node that answers the survey, but whose batched raft messages are lost.
 		if k == problem.PartitionsUnderReplicated && len(missing) > 0 {
 			detail += " No response from the replicas on " + strings.Join(slices.Sorted(maps.Keys(missing)), ", ") + "."

@@ -205,16 +205,19 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 	if err != nil {
 		return nil, err
 	}
+
 	probing, cancel := clock.WithTimeout(ctx, a.Clock, probeTimeout)
 	defer cancel()
 	probed := a.probe(probing)
 	if errors.Is(probed, ErrUnsafeStore) { // otherwise the writer probes again
 		return nil, probed
 	}
+
 	withdraw, ok := a.local.ServeWriter(candidate{a})
 	if !ok {
 		return nil, &stele.InvalidError{Field: "node", Value: "a node with an Archiver", Allowed: "one Archiver per node"}
 	}
+
 	a.Logger = a.Logger.Named("archive")
 	lifetime, stop := context.WithCancel(a.Life)
 	var running sync.WaitGroup

@@ -219,10 +219,12 @@ func (c *client) inventory(ctx context.Context, history string) (_ *inventory, e
 	if err != nil {
 		return nil, err
 	}
+
 	present := map[part]uint64{} // counts, at index 0
 	for _, p := range h.baseParts {
 		present[part{p.number, p.id, 0}]++
 	}
+
 	for m, err := range prefetch(ctx, uint64(len(h.baseNumbers)), manifestsAtOnce, func(ctx context.Context, i uint64) (*manifest, error) {
 		m, err := c.manifest(ctx, basesOf(history), h.baseNumbers[i])
 		if isDamage(err) {

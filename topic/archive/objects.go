@@ -81,6 +81,7 @@ func (c *client) upload(
 ) (*manifest, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	u := &uploader{
 		client: c,
 		folder: f,
@@ -95,12 +96,14 @@ func (c *client) upload(
 	}
 	u.uploads, u.ctx = errgroup.WithContext(ctx)
 	u.uploads.SetLimit(partsAtOnce)
+
 	var err error
 	if u.m.Written, err = write(u.ctx, u); err != nil {
 		cancel(err)
 	} else if len(u.m.tail) > maxTail {
 		u.flush()
 	}
+
 	if u.uploads.Wait() != nil || err != nil {
 		return nil, context.Cause(u.ctx) // the first error of either side
 	}

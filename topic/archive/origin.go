@@ -55,6 +55,7 @@ func (m member) writeLineage(ctx context.Context, c *client, s archiving.State) 
 func (t *turn) tend(ctx context.Context) {
 	ambiguous := t.Problems.Track(problem.ArchiveAmbiguous)
 	defer ambiguous.End()
+
 	var tended time.Time // monotonic
 	var labeled, listed bool
 	var own string // the history that had points at the last listing
@@ -64,6 +65,7 @@ func (t *turn) tend(ctx context.Context) {
 		if err != nil {
 			continue
 		}
+
 		due := clock.System().Now().Sub(tended) >= tendEvery || labeled != t.requiresLabel()
 		if due && s.Number > 0 && t.Meta.Require(since.ArchiveLineage) == nil {
 			required := t.requiresLabel()
@@ -74,6 +76,7 @@ func (t *turn) tend(ctx context.Context) {
 				listed = listed && intact && len(others) == 0
 			}
 		}
+
 		if s.Number > 0 && s.History != own {
 			own = s.History
 			listed = false
@@ -81,6 +84,7 @@ func (t *turn) tend(ctx context.Context) {
 		if listed && !t.store.lacksAny(ctx, others) {
 			continue
 		}
+
 		others, err = t.beside(ctx)
 		listed = err == nil
 		switch {

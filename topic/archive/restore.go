@@ -100,30 +100,36 @@ func (m member) choosePoint(ctx context.Context, c *client, q Query, whole bool)
 	if err := m.awaitPast(ctx, q.Before); err != nil {
 		return Point{}, err
 	}
+
 	s, err := c.contents(ctx)
 	if err != nil {
 		return Point{}, err
 	}
+
 	h := History{Name: q.History}
 	if h.Name == "" {
 		if h, err = c.chooseAt(ctx, s, m.cluster(), q.Before); err != nil {
 			return Point{}, err
 		}
 	}
+
 	inventory := s.inventories[h.Name]
 	if inventory == nil {
 		if inventory, err = c.named(ctx, h.Name); err != nil {
 			return Point{}, err
 		}
 	}
+
 	p, err := c.find(ctx, inventory, q)
 	if err != nil {
 		return Point{}, err
 	}
+
 	lost := discarded(s.concerning(m.cluster(), p), q, p)
 	if err := refuseRollback(lost, p, q.Discard); err != nil || !whole {
 		return p, err
 	}
+
 	// A history replaces only one. If the restored one is still current, the lost ones are copies that ran beside it,
 	// and it is those that the operator should be told to delete.
 	parent := p.History

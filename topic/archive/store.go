@@ -183,6 +183,7 @@ func call[T any](
 		if !request.NotRefused(err) {
 			return false
 		}
+
 		if failing.IsZero() {
 			failing = clock.System().Now()
 		}
@@ -193,6 +194,7 @@ func call[T any](
 		}
 		return lasted < c.patience
 	}
+
 	err = request.Retrier{Clock: clock.System(), Again: again}.Do(ctx, func() (err error) {
 		switch result, err = attempt(ctx, c, timeout, f); {
 		case err == nil:
@@ -202,6 +204,7 @@ func call[T any](
 		}
 		return raftlog.Retry(&storeError{op, key, err})
 	})
+
 	if due > writePatience && (err == nil || !request.NotRefused(err)) {
 		c.stalled(failing, nil)
 	}

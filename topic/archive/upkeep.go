@@ -215,6 +215,7 @@ func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, l
 	points := pointsOf(h.history)
 	bases := basesOf(h.history)
 	first := h.firstNeeded(last, cutoff)
+
 	var keys []string
 	for _, n := range h.points[:count(h.points, first)] { // oldest first, and before what they need
 		keys = append(keys, points.manifest(n))
@@ -222,11 +223,13 @@ func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, l
 	for _, n := range h.baseNumbers[:count(h.baseNumbers, first)] {
 		keys = append(keys, bases.manifest(n))
 	}
+
 	for f, parts := range map[folder][]part{points: pointParts, bases: h.baseParts} {
 		for len(parts) > 0 && parts[0].number <= last {
 			n := parts[0].number
 			same := parts[:leading(parts, func(p part) bool { return p.number == n })]
 			parts = parts[len(same):]
+
 			var owner archiving.ID // none, below first
 			if n >= first {
 				var err error
@@ -236,6 +239,7 @@ func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, l
 					return err
 				}
 			}
+
 			for _, p := range same {
 				if p.id != owner {
 					keys = append(keys, f.part(p))
@@ -243,6 +247,7 @@ func (c *client) collect(ctx context.Context, h *inventory, pointParts []part, l
 			}
 		}
 	}
+
 	for _, key := range keys {
 		if err := c.delete(ctx, key); err != nil {
 			return err

@@ -134,6 +134,7 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 		trackers[k] = a.Problems.Track(k)
 		defer trackers[k].End()
 	}
+
 	probed := clock.System().Now()
 	var s archiving.State
 	for {
@@ -144,6 +145,7 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 				tracker.End()
 			}
 		}
+
 		pause := inspectEvery
 		if err != nil || s.Number == 0 {
 			pause = reinspectEvery
@@ -151,6 +153,7 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 		if clock.Sleep(ctx, a.Clock, pause, nil) != nil {
 			return
 		}
+
 		s, _ = a.local.State() // without it, there is no point to look for
 		probes := err != nil || s.Failure != "" || clock.System().Now().Sub(probed) >= probeEvery
 		err = a.compare(ctx, s)

@@ -90,11 +90,13 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 	defer t.refused.End()
 	a.turn.Store(t)
 	defer a.turn.Store(nil)
+
 	var err error
 	t.state, err = a.update(ctx, func(s *archiving.State) error {
 		if s.Claim != seen.Claim || s.Last != seen.Last {
 			return errNotWriter
 		}
+
 		if !s.On() && s.Number == 0 {
 			s.Verified = a.Time.Now().UnixMilli()
 			s.Released = false
@@ -109,8 +111,10 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 	if err != nil {
 		return // watch tries again
 	}
+
 	t.upkeep.reader = reader{history: t.state.History, fresh: t.state.Number + 1, next: a.Rand()}
 	a.Logger.Info("this node now writes the archive")
+
 	writing, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { t.write(writing) })
@@ -118,6 +122,7 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 	}
 	stop()
 	running.Wait()
+
 	if ctx.Err() != nil && a.Life.Err() == nil {
 		brief, cancel := clock.WithTimeout(a.Life, a.Clock, watchEvery)
 		defer cancel()
@@ -183,11 +188,13 @@ func (t *turn) write(ctx context.Context) {
 	defer t.upkeep.reader.abandon()
 	defer t.upkeep.running.Wait()
 	defer t.guarding.Wait()
+
 	startGuard := sync.OnceFunc(func() {
 		t.guarding.Go(func() { t.guard(ctx) })
 		t.guarding.Go(func() { t.tend(ctx) })
 		t.guarding.Go(func() { t.watchErasure(ctx) })
 	})
+
 	var retry time.Duration
 	for ctx.Err() == nil {
 		number, wanted := t.rounds.begin()
@@ -196,6 +203,7 @@ func (t *turn) write(ctx context.Context) {
 		if t.series != nil { // the store has been located
 			startGuard()
 		}
+
 		if err != nil {
 			t.resumed = false
 			t.fail(ctx, began, err)
@@ -203,12 +211,14 @@ func (t *turn) write(ctx context.Context) {
 			_ = clock.Sleep(ctx, t.Clock, max(retry, restPerPause*paused), nil) // the loop checks ctx
 			continue
 		}
+
 		retry = 0
 		t.refused.End()
 		if t.failing.Swap(nil) != nil {
 			t.Logger.Info("archiving has resumed")
 		}
 		t.rounds.end(number)
+
 		_ = clock.Sleep(ctx, t.Clock, minRest, nil)
 		every := t.cfg.Every
 		if t.last == nil { // the first topic must not wait long
@@ -469,12 +479,14 @@ func (t *turn) resume(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	if err := t.admit(ctx, t.store); err != nil {
 		return err
 	}
 	if err := t.awaitCurrent(ctx); err != nil {
 		return err
 	}
+
 	if t.series == nil {
 		series, err := backup.Internals().NewSeries(ctx, t.node)
 		if err == nil {
@@ -487,9 +499,11 @@ func (t *turn) resume(ctx context.Context) (err error) {
 		t.series = series
 		t.guarding.Go(func() { t.keepSigning(ctx) })
 	}
+
 	if err := t.set(ctx, t.noteMisplaced); err != nil { // no change of unknown outcome can follow this
 		return err
 	}
+
 	why, err := t.findLast(ctx)
 	if why != "" {
 		err = t.startOver(ctx, why)

@@ -89,6 +89,7 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 	if len(fields) != 3 {
 		return &RuleError{Value: strings.Join(fields, " "), Allowed: "three fields: users, names and operations"}
 	}
+
 	operations := []Operation{Describe}
 	var rules []rule
 	for op := range strings.SplitSeq(fields[2], ",") {
@@ -106,6 +107,7 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, create, alter, delete, all, backup or manage"}
 		}
 	}
+
 	for name := range strings.SplitSeq(fields[1], ",") {
 		one, err := parseName(name)
 		if err != nil {
@@ -116,11 +118,13 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		r.note(line, name, nameMistake(one))
 		r.note(line, name+" "+fields[2], operationsMistake(one.kind, fields[2]))
 		rules = append(rules, one)
+
 		topic, _, exact := strings.Cut(one.name, "/")
 		if one.kind == "queue" {
 			rules = append(rules, rule{"topic", topic, !exact, []Operation{Describe}, line})
 		}
 	}
+
 	for user := range strings.SplitSeq(fields[0], ",") {
 		if user == "" || (user != "*" && strings.Contains(user, "*")) {
 			return &RuleError{Value: fields[0], Allowed: "the names of users, or *"}

@@ -53,6 +53,7 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 			return r.checkLast(ctx, c)
 		}
 	}
+
 	starts := make([]int64, len(archives))
 	for i, a := range archives {
 		switch a.(type) {
@@ -65,10 +66,12 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 			return nil // a pipe
 		}
 	}
+
 	c := chain{sink: discard{}, keep: true, skim: true}
 	if err := c.read(archives); err != nil {
 		return err
 	}
+
 	for i, a := range archives {
 		if _, err := a.(io.Seeker).Seek(starts[i], io.SeekStart); err != nil {
 			return wrap(err, "rewind a backup")

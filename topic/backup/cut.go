@@ -167,6 +167,7 @@ func (c *cutter) find(ctx context.Context) error {
 	if err := c.acquire(ctx); err != nil {
 		return err
 	}
+
 	var pause time.Duration
 	for attempt := range maxAttempts {
 		began := clock.System().Now()
@@ -174,6 +175,7 @@ func (c *cutter) find(ctx context.Context) error {
 			return err
 		}
 		c.paused += min(pause, clock.System().Now().Sub(began))
+
 		// A store of postponed tasks may have been trimmed past the queues of a slow attempt.
 		stale := clock.System().Now().Sub(began) >= postponed.TrimDelay &&
 			slices.ContainsFunc(c.topics, func(t metastore.Topic) bool { return reserved.IsHidden(t.Name) })
@@ -191,6 +193,7 @@ func (c *cutter) find(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		if pause = pauseAfter(attempt); pause > firstPause && attempt+1 < maxAttempts {
 			c.Logger.Warn("a backup found no consistent cut, and pauses deliveries for longer", zap.Duration("pause", pause))
 		}
@@ -284,12 +287,14 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 	if c.coordinators, err = c.findCoordinators(ctx); err != nil {
 		return err
 	}
+
 	var paused, catalogs, queues, commands, children, targets, others []*view
 	for i, views := range c.byTopic {
 		if slices.ContainsFunc(views, func(v *view) bool { return v.hasQueues }) {
 			catalogs = append(catalogs, views[0])
 			queues = append(queues, views[1:]...)
 		}
+
 		receives := pause > 0 && slices.ContainsFunc(views, c.receives)
 		for _, v := range views {
 			v.paused = receives
@@ -297,6 +302,7 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 		if receives {
 			paused = append(paused, views...)
 		}
+
 		switch _, all := c.Meta.Attachments(views[0].Incarnation); {
 		case len(all) == 1 && all[0].Child == views[0].Incarnation:
 			children = append(children, views...)
@@ -309,6 +315,7 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 			others = append(others, views...)
 		}
 	}
+
 	err = c.runAll(ctx, tasks(paused, func(ctx context.Context, v *view) error {
 		_, err := cut.Call(ctx, c.source, v.Partition, cut.Request{
 			Op:     cut.OpPause,
@@ -320,6 +327,7 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 	if err != nil {
 		return err
 	}
+
 	return c.run(ctx,
 		reading(queues, c.readQueues),
 		// No partition is ahead of a catalog that is read after it.

@@ -180,6 +180,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 	if err != nil {
 		return wrap(err, "open the backups")
 	}
+
 	id := max(c.Rand(), 1)
 	swap := func(ctx context.Context, from, to claim, publish ...raftlog.Incarnation) error {
 		err := c.Meta.SwapSetting(ctx, claimKey, from.String(), to.String(), publish...)
@@ -188,9 +189,11 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 		}
 		return wrap(err, "record the state of the restore")
 	}
+
 	if err := swap(ctx, last, claim{claimRunning, id}); err != nil {
 		return err
 	}
+
 	c.Logger.Info("restoring the cluster from a backup")
 	running, cancel := context.WithCancelCause(ctx)
 	var beating sync.WaitGroup
@@ -200,6 +203,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 	})
 	cancel(nil)
 	beating.Wait()
+
 	switch {
 	case err == nil:
 		c.Logger.Info("restored the cluster from a backup", zap.Int("topics", len(s.Topics)), zap.Time("taken", s.Time))
@@ -207,6 +211,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 	case errors.Is(context.Cause(running), errTakenOver):
 		return errTakenOver
 	}
+
 	brief, stop := clock.WithTimeout(context.WithoutCancel(ctx), c.Clock, beatEvery)
 	defer stop()
 	if errors.Is(swap(brief, claim{claimRunning, id}, claim{claimFailed, id}), errTakenOver) { // otherwise the others wait for takeOverAfter

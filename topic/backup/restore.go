@@ -215,12 +215,14 @@ func (r *restore) begin(h *header) error {
 	if err != nil {
 		return err
 	}
+
 	restarts := map[string]bool{}
 	for _, t := range h.topics {
 		if t.restarts {
 			restarts[t.name] = true
 		}
 	}
+
 	for name, t := range r.staged {
 		if wanted[name] && r.wants(name) && !restarts[name] {
 			continue
@@ -230,12 +232,14 @@ func (r *restore) begin(h *header) error {
 		}
 		delete(r.staged, name)
 	}
+
 	for _, t := range storesLast(h.topics) {
 		if staged := r.staged[t.name]; staged != nil && staged.matches(&t) {
 			continue
 		} else if staged != nil {
 			r.sendTopic(staged) // under the settings that they were written with
 		}
+
 		if wanted[t.name] && r.wants(t.name) { // a store's owner may just have been refused
 			err := r.bounded(r.loading, func(ctx context.Context) error { return r.stage(ctx, t) })
 			if err := r.refuse(t, wrap(err, "create %q", r.nameOf(t.name))); err != nil {

@@ -63,6 +63,7 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 	if c.since, err = parseCursor(Cursor(cfg.Since)); err != nil {
 		return nil, err
 	}
+
 	c.writer = &writer{
 		cluster:  s.cluster,
 		restarts: map[string]bool{},
@@ -74,10 +75,12 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 	if !cfg.Base {
 		c.writer.since = c.since
 	}
+
 	c.known = &snapshots{Survey: s.source.Archiving.NewSurvey(), earlier: s.last, used: map[snapshotKey]knownSnapshot{}}
 	if cfg.Lease || cfg.Base {
 		c.holds = c.startHolds(ctx, &c.header)
 	}
+
 	if err = c.plan(ctx); err == nil {
 		err = c.cut(ctx)
 	}
@@ -85,6 +88,7 @@ func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archivi
 		c.Close(ctx)
 		return nil, err
 	}
+
 	s.last = c.known.used
 	c.describe()
 	return c, nil

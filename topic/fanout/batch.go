@@ -34,6 +34,7 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	if !confirmed && s.link.Delay > 0 {
 		return batch{}, clustertime.ErrUnknown
 	}
+
 	data, err := s.leader.Fetch(from, min(s.readBytes, maxBytes))
 	if err != nil {
 		return batch{}, err
@@ -42,11 +43,13 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	if err != nil {
 		return batch{}, err
 	}
+
 	at := moment{time.UnixMilli(now.Cutoff(s.link.Delay)).Add(s.link.Delay), clock.System().Now(), end}
 	if wait := s.schedule.wait(source.BaseOffset(), source.Stamp(), at); wait > 0 {
 		s.readBytes = minRead
 		return batch{wait: wait}, nil
 	}
+
 	e := s.encoders.Get().(*encoder)
 	e.out.Reset(time.Time{}) // the child stamps the batch
 	info := topic.BatchInfo{Incarnation: s.link.Child, Codec: source.Codec()}
@@ -55,6 +58,7 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	if !entry.Of(source.Bytes()).Fits(s.env.Admit.Limit) {
 		firstLimit = maxBytes
 	}
+
 	next, whole := e.add(source, from, firstLimit)
 	for whole && len(rest) > 0 {
 		if source, rest, err = topic.ReadBatch(rest); err != nil {
@@ -65,6 +69,7 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 		}
 		next, whole = e.add(source, next, limit)
 	}
+
 	s.readBytes = max(min(2*(len(data)-len(rest)), topic.TargetBatchSize), minRead)
 	if e.out.Size() <= topic.TargetBatchSize {
 		defer s.encoders.Put(e)

@@ -55,6 +55,7 @@ func (s *sender) Next(maxBytes int) (send.Request, error) {
 		// Asking for the position takes no budget, so an unavailable child holds none.
 		return send.Request{Send: func(ctx context.Context) error { return s.call(ctx, fanstate.Request{Kind: fanstate.KindPosition}) }}, nil
 	}
+
 	at := *s.stored
 	if at == (fanstate.Position{}) {
 		at.Mark = s.anchor
@@ -67,9 +68,11 @@ func (s *sender) Next(maxBytes int) (send.Request, error) {
 			return s.deliver(ctx, at, batch{})
 		}}, nil
 	}
+
 	if old, _ := s.confirmed.Swap(s.link.Epoch, at); old != at {
 		s.moved.Broadcast()
 	}
+
 	changed := s.leader.Changed()
 	start, end, err := s.leader.Bounds()
 	switch {
@@ -80,6 +83,7 @@ func (s *sender) Next(maxBytes int) (send.Request, error) {
 	case at.Offset >= end:
 		return until(changed), nil
 	}
+
 	b, err := s.read(at.Offset, end, maxBytes)
 	if wait := b.wait; err != nil || wait > 0 {
 		return send.Request{Wait: func(ctx context.Context) { _ = clock.Sleep(ctx, s.env.Clock, wait, nil) }}, err

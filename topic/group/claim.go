@@ -93,6 +93,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 	old := c.mu.claims
 	c.mu.claims = make(map[ext.Partition]*claim, len(old))
 	c.mu.missing = nil
+
 	for i, t := range assignment {
 		for _, s := range t.Slots {
 			id := ext.Partition{Incarnation: t.Incarnation, Index: s.Index}
@@ -100,6 +101,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 				c.mu.missing = append(c.mu.missing, id)
 				continue // deleted, or undone by a forced recovery
 			}
+
 			k := old[id]
 			if k != nil && k.grant == s.Grant {
 				delete(old, id)
@@ -125,6 +127,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 					delete(c.mu.except, k.name())
 				}
 			}
+
 			c.mu.claims[id] = k
 			if s.Target != s.Owner {
 				c.revokeLocked(k)
@@ -132,6 +135,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 			c.updateStreamLocked(k)
 		}
 	}
+
 	for _, k := range old {
 		if k.owned() {
 			c.loseLocked(k)

@@ -175,6 +175,7 @@ func (c *Consumer) sendCommits() error {
 	claims := c.claimsLocked(func(k *claim) bool { return !k.released && (!k.owned() || k.committed.Before(k.processed)) })
 	for _, k := range claims {
 		r.ID = k.member // the same for all
+
 		// Release only once the position is confirmed. The retry of a request that did both
 		// would be fenced, and the commit would seem to have failed.
 		release := !k.owned() && !k.committed.Before(k.processed)
@@ -190,10 +191,12 @@ func (c *Consumer) sendCommits() error {
 	}
 	c.committer.sending = len(claims) > 0
 	c.mu.Unlock()
+
 	if len(claims) == 0 {
 		return nil
 	}
 	response, err := c.client.call(c.lifetime, r)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.settled.Broadcast()
@@ -201,6 +204,7 @@ func (c *Consumer) sendCommits() error {
 	if err != nil {
 		return err
 	}
+
 	c.service.commits.Add(1)
 	for i, k := range claims {
 		if fenced := response.Fenced; len(fenced) > 0 && fenced[0] == uint32(i) {

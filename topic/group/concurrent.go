@@ -106,6 +106,7 @@ func (d *dispatcher) step() {
 		d.resume(t)
 		return
 	}
+
 	var ready, canceled, closed, revoke <-chan struct{}
 	if d.cfg.Concurrency > 1 || d.running == 0 { // a single handler never overlaps with OnRevoke
 		revoke = d.poller.revoke
@@ -114,6 +115,7 @@ func (d *dispatcher) step() {
 		canceled = d.ctx.Done()
 		closed = d.open.Done()
 	}
+
 	if d.err == nil && d.running < d.cfg.Concurrency && d.queued < maxQueuedAll && len(d.finished) == 0 {
 		t := new(task)
 		ok, err := d.take(d.ctx, &t.record)
@@ -126,6 +128,7 @@ func (d *dispatcher) step() {
 		}
 		ready = d.fetcher.Ready()
 	}
+
 	select {
 	case t := <-d.finished:
 		d.finish(t)
@@ -280,11 +283,13 @@ func (d *dispatcher) retireLocked(t *task) *task {
 	if t.next == nil && t.key != nil {
 		delete(d.tails, *t.key)
 	}
+
 	for len(w.tasks) > 0 && w.tasks[0].done {
 		d.markLocked(k, w.tasks[0].record.after)
 		w.tasks[0] = nil
 		w.tasks = w.tasks[1:]
 	}
+
 	w.active--
 	if w.active == 0 {
 		w.cancel()
@@ -299,6 +304,7 @@ func (d *dispatcher) retireLocked(t *task) *task {
 			d.poller.revoke.set()
 		}
 	}
+
 	d.updateLocked(k, w)
 	return t.next
 }

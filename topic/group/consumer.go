@@ -82,10 +82,12 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	defer func() { err = wrap(err, "join", cfg.Group) }()
 	if self, ok := s.env.Meta.Member(s.env.Node); ok {
 		cfg.Name = cmp.Or(cfg.Name, self.Name)
 	}
+
 	c := &Consumer{
 		service:   s,
 		cfg:       cfg,
@@ -95,16 +97,19 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		poller:    poller{turn: make(chan struct{}, 1), revoke: newFlag()},
 		committer: committer{dirty: newFlag(), urgent: newFlag()},
 	}
+
 	if c.topics, err = s.findTopics(ctx, cfg); err != nil {
 		return nil, err
 	}
 	c.listed = c.topics
 	c.batches = c.newCalls("")
+
 	// This creates the coordinators' hidden topic if the group is the cluster's first.
 	if c.client, err = s.client(ctx, cfg.Group, true); err != nil {
 		return nil, err
 	}
 	c.client.timeout = min(2*cfg.SessionTimeout/heartbeatsPerSession, s.env.CallTimeout)
+
 	c.mu.claims = map[ext.Partition]*claim{}
 	c.mu.lost = map[topic.TopicPartition]bool{}
 	c.mu.except = map[topic.TopicPartition]bool{}
@@ -113,6 +118,7 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 			return nil, err
 		}
 	}
+
 	c.lifetime, c.endLifetime = context.WithCancel(s.env.Life)
 	c.open, c.fail = context.WithCancelCause(c.lifetime)
 	c.fetcher = fetch.New(c.lifetime, s.source, cfg.MaxPollRecords)
@@ -122,8 +128,10 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		s.source.Go(func() { _ = c.leave(s.env.Life) }) // in case the join took effect
 		return nil, err
 	}
+
 	// Revision 0 is answered at once, so the consumer normally returns with its lease and assignment.
 	revision, _ := c.heartbeat(ctx, 0) // repeated in the background if it fails
+
 	s.consumers.Add(1)
 	c.spawn(func() { c.keepSession(revision) })
 	c.spawn(c.commitLoop)
@@ -162,6 +170,7 @@ func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) err
 		if !slices.Contains(c.cfg.Topics, p.Topic) {
 			return invalid.Field("TopicPartition.Topic", fmt.Sprintf("%.80q", p.Topic), "one of ConsumerConfig.Topics")
 		}
+
 		t, _ := c.service.env.Meta.Topic(p.Topic)
 		n := uint32(len(t.Partitions))
 		if i := slices.IndexFunc(c.topics, func(t metastore.Topic) bool { return t.Name == p.Topic }); i >= 0 {
@@ -171,9 +180,11 @@ func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) err
 			return &topic.NoPartitionError{Topic: p.Topic, Partition: p.Partition, Partitions: n}
 		}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.endBatchLocked()
+
 	if len(partitions) == 0 {
 		c.mu.pausedAll = paused
 		clear(c.mu.except)
@@ -181,6 +192,7 @@ func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) err
 	for _, p := range partitions {
 		c.mu.except[p] = paused != c.mu.pausedAll
 	}
+
 	for _, k := range c.mu.claims {
 		c.updateStreamLocked(k)
 		if k.pausedLocked() { // the program may hold a record until it resumes

@@ -173,6 +173,7 @@ func (c *Consumer) tryNext(r *Record) bool {
 		if step.IsRecord && c.cfg.SkipRedriven && deadletter.IsRedriven(&r.Record) {
 			step.IsRecord = false // it is passed like a hole
 		}
+
 		c.mu.Lock()
 		k := c.claimOfLocked(step.Stream)
 		switch {
@@ -192,6 +193,7 @@ func (c *Consumer) tryNext(r *Record) bool {
 			}
 		}
 		c.mu.Unlock()
+
 		switch {
 		case k == nil:
 		case step.IsRecord:

@@ -40,6 +40,7 @@ func (r *roster) follow(g *groupstate.Group) {
 	if r.revision == g.Revision {
 		return
 	}
+
 	old := r.grants
 	r.revision = g.Revision
 	r.grants = make(map[storage.Incarnation][]grant, len(g.Topics))
@@ -51,6 +52,7 @@ func (r *roster) follow(g *groupstate.Group) {
 			delete(old, t.Incarnation)
 		}
 		grants = append(grants, make([]grant, len(t.Slots)-len(grants))...)
+
 		for i := range t.Slots {
 			s := &t.Slots[i]
 			if current := (grant{s.Owner, s.Grant, s.Owner != s.Target}); current != grants[i] {
@@ -61,6 +63,7 @@ func (r *roster) follow(g *groupstate.Group) {
 		}
 		r.grants[t.Incarnation] = grants
 	}
+
 	for _, grants := range old {
 		for _, gone := range grants {
 			r.wake(gone.owner)

@@ -131,6 +131,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	if known != 0 {
 		q.Timeout += interval
 	}
+
 	// The attempt must time out before ctx, so that the next one tries another node.
 	ctx, cancel := clock.WithTimeout(ctx, c.service.env.Clock, q.Timeout+interval/4)
 	defer cancel()
@@ -139,6 +140,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	if err != nil {
 		return 0, err
 	}
+
 	r, err := groupstate.DecodeResponse(b)
 	var topics []metastore.Topic
 	if err == nil && r.Group != nil {
@@ -147,6 +149,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	if err != nil {
 		return 0, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checkLeaseLocked()
@@ -155,6 +158,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 		c.adoptLocked(r.Group.Topics, topics)
 		known = r.Group.Revision
 	}
+
 	for _, p := range c.mu.missing {
 		if t, _ := c.service.env.Meta.TopicByIncarnation(p.Incarnation); int(p.Index) < len(t.Partitions) {
 			return 0, nil // added again; request the assignment anew

@@ -125,8 +125,10 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 	if c.cfg.ProcessTimeout == 0 {
 		return false, site.Do(func() error { return f(ctx) })
 	}
+
 	limited, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	fired := make(chan struct{})
 	timer := c.service.env.Clock.AfterFunc(c.cfg.ProcessTimeout, func() {
 		defer close(fired)
@@ -134,6 +136,7 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 		if c.letters != nil { // a partition that moves would lose its count of attempts
 			return
 		}
+
 		c.mu.Lock()
 		c.stepAwayLocked()
 		c.mu.Unlock()
@@ -141,10 +144,12 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 			zap.Stringer("partition", r.claim.name()),
 			zap.Int64("offset", int64(r.Offset)))
 	})
+
 	defer func() {
 		if timer.Stop() {
 			return
 		}
+
 		<-fired // or it could send the next call away
 		switch {
 		case c.letters == nil:
@@ -155,6 +160,7 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 			err = fmt.Errorf("%w of %v", ErrProcessTimeout, c.cfg.ProcessTimeout)
 		}
 	}()
+
 	return false, site.Do(func() error { return f(limited) })
 }
 

@@ -94,12 +94,14 @@ func (c *Consumer) followTopics() bool {
 		}
 	}
 	c.absent = absent
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if added {
 		c.listed = active
 		c.mu.leaving = true
 	}
+
 	for _, k := range c.mu.claims {
 		if added {
 			c.revokeLocked(k)

@@ -125,6 +125,7 @@ func (c *call) start(frame []byte) error {
 	key := kmsg.Key(d.int16())
 	version := d.int16()
 	c.correlation = d.int32()
+
 	api, ok := apis[key]
 	switch supported := ok && version >= api.min && version <= api.max; {
 	case d.Failed():
@@ -140,6 +141,7 @@ func (c *call) start(frame []byte) error {
 	case c.login != loggedIn && key != kmsg.ApiVersions && key != kmsg.SASLHandshake && key != kmsg.SASLAuthenticate:
 		return violation("%s request before authentication", key.Name())
 	}
+
 	req := key.Request()
 	req.SetVersion(version)
 	c.clientID = string(d.Take(uint64(max(d.int16(), 0))))
@@ -149,6 +151,7 @@ func (c *call) start(frame []byte) error {
 			d.Take(d.Uvarint())
 		}
 	}
+
 	body := d.Rest()
 	if key == kmsg.Produce && produceEntries(body, version) > maxEntries {
 		return violation("Produce request with more than %d topics and partitions", maxEntries)
@@ -159,6 +162,7 @@ func (c *call) start(frame []byte) error {
 	if n := entries(req); n > maxEntries {
 		return violation("%s request with %d entries, the limit is %d", key.Name(), n, maxEntries)
 	}
+
 	if !batchable(key) {
 		c.commits = nil // later ones must not overtake this request
 	}

@@ -178,11 +178,13 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 		if g.phase == assigning || g.phase == fencing {
 			return errRebalanceInProgress
 		}
+
 		m.commits++
 		r.ID = g.holder
 		held = g.held.Wait()
 		return 0
 	})
+
 	if vacant {
 		if stored, err := k.stored(ctx, r.Group); err == nil && stored == nil {
 			return errIllegalGeneration, true
@@ -191,20 +193,24 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 	if code != 0 {
 		return code, true
 	}
+
 	defer k.update(g, func() {
 		m.commits = m.commits - 1
 		m.heard = now()
 	})
+
 	if r.ID != 0 {
 		if _, err := k.call(ctx, r); !errors.Is(err, groupstate.ErrNotMember) {
 			return commitCodeOf(err), true
 		}
 	}
+
 	k.update(g, func() {
 		if g.holder == r.ID && g.unsaved == nil { // another node has taken over
 			g.remove(now(), errNotCoordinator, everyone)
 		}
 	})
+
 	select {
 	case <-held:
 		return 0, false
@@ -255,9 +261,11 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 	if err != nil && req.Version >= 2 {
 		return
 	}
+
 	if req.Topics == nil && g != nil {
 		req.Topics = c.committedPartitions(ctx, g)
 	}
+
 	seen := map[topic.TopicPartition]bool{} // each answer may have 4 KiB of metadata
 	for _, in := range req.Topics {
 		var t *metastore.Topic
@@ -265,6 +273,7 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 		if failed == nil {
 			t, failed = c.topic(ctx, Describe, in.Topic)
 		}
+
 		out := kmsg.OffsetFetchResponseTopic{Topic: in.Topic}
 		for _, index := range in.Partitions {
 			key := topic.TopicPartition{Topic: in.Topic, Partition: uint32(index)}
@@ -272,6 +281,7 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 				continue
 			}
 			seen[key] = true
+
 			at := groupstate.Slot{Position: ext.Oldest()}
 			failed := failed
 			if failed == nil {
@@ -280,6 +290,7 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 			if failed == errNoPartition || failed == errOffsetsTopic { // as in Kafka, it merely has no offset
 				failed = nil
 			}
+
 			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition{
 				Partition:   index,
 				Offset:      int64(at.Position.Offset),

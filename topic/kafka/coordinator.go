@@ -129,6 +129,7 @@ func (k *coordinator) with(ctx context.Context, name string, f func(*liveGroup) 
 	if code, ok := k.withLive(name, f); ok {
 		return code
 	}
+
 	k.awaitRelease(ctx, name) // or the members that have left would be restored
 	e, stored, err := k.locate(ctx, name)
 	if err == nil && e.node != k.env.Node {
@@ -140,16 +141,19 @@ func (k *coordinator) with(ctx context.Context, name string, f func(*liveGroup) 
 	if err != nil {
 		return groupCodeOf(err)
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if g := k.groups[name]; g != nil {
 		defer k.settleLocked(g)
 		return f(g)
 	}
+
 	g := &liveGroup{name: name, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	if stored != nil {
 		g.membership = restore(now(), stored.Roster)
 	}
+
 	restored := len(g.members) > 0
 	code := f(g)
 	if restored || len(g.members) > 0 {
@@ -255,6 +259,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 			delete(k.ending, g.name)
 		}
 	}()
+
 	var err error
 	for renewed := now(); err == nil; {
 		var roster *groupstate.Roster
@@ -264,6 +269,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 			}
 			return
 		}
+
 		switch began := now(); {
 		case roster != nil:
 			if holder, err = k.publish(g.name, holder, roster); err == nil {
@@ -285,6 +291,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 			err = clock.Sleep(k.lifetime, clock.System(), leaseRenewal-began.Sub(renewed), g.wake)
 		}
 	}
+
 	code := errNotCoordinator
 	switch {
 	case errors.Is(err, groupstate.ErrActive):
@@ -292,6 +299,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 	case errors.Is(err, groupstate.ErrLimit):
 		code = errGroupMaxSizeReached
 	}
+
 	k.update(g, func() { g.remove(now(), code, everyone) })
 	if k.lifetime.Err() == nil {
 		k.log.Warn("cannot coordinate a consumer group", zap.String("group", g.name), zap.Error(err))

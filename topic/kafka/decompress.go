@@ -45,9 +45,11 @@ func (d *decompressor) decompress(codec int, src []byte, limit int) (_ []byte, e
 	d.in.Reset(src)
 	defer d.in.Reset(nil)
 	d.out = d.out[:0]
+
 	if declaredSize(codec, src) > uint64(limit) {
 		return nil, errExpands
 	}
+
 	switch codec {
 	case codecNone:
 		if len(src) > limit {

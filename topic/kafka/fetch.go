@@ -133,6 +133,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 		if err == nil {
 			as = presentationOf(t, c.readsSnappy)
 		}
+
 		resp.Topics[i] = kmsg.FetchResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(in.Partitions))}
 		for j := range in.Partitions {
 			out := &resp.Topics[i].Partitions[j]
@@ -141,17 +142,20 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 			out.Partition = in.Partitions[j].Partition
 			out.HighWatermark = -1
 			out.RecordBatches = []byte{}
+
 			if err == errOffsetsTopic {
 				out.HighWatermark = 0
 				out.LastStableOffset = 0
 				out.LogStartOffset = 0
 				continue
 			}
+
 			out.ErrorCode = codeOf(err, errNotLeader)
 			if err != nil {
 				failed = true
 				continue
 			}
+
 			parts = append(parts, fetching{
 				topic: t,
 				as:    as,
@@ -161,6 +165,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 			})
 		}
 	}
+
 	if len(parts) < 2 {
 		return parts, failed
 	}
@@ -222,24 +227,29 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 	if p.route.changed == nil {
 		reads = c.remoteReads
 	}
+
 	turn, err := reads.take(ctx, 1)
 	if err != nil {
 		return false, err
 	}
 	defer reads.give(turn)
+
 	conv := c.getConverter()
 	scratch := c.buffers.Get()
 	defer c.putConverter(conv)
 	defer c.buffers.Put(scratch)
+
 	f, err := c.host.Fetch(ctx, p.route.node, p.route.Partition, from, room, &scratch.Bytes)
 	if err != nil {
 		return false, err
 	}
+
 	p.out.HighWatermark = int64(f.End)
 	p.out.LastStableOffset = int64(f.End)
 	p.out.LogStartOffset = int64(f.Start)
 	p.next = max(from, f.Next)
 	p.behind = p.next > from && p.next < f.End // a read ends at a batch, so it can be short of room
+
 	first := len(*records) == 0
 	*records, full, err = conv.toKafka(*records, f.Batches, from, room, first, p.as)
 	if n := len(*records); err == nil && first && !c.reserved.try(n) { // a part of the batch is better than waiting

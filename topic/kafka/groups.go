@@ -50,6 +50,7 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 	if _, ok := c.coordinator.withLive(out.Group, func(g *liveGroup) int16 { g.describe(out); return 0 }); ok {
 		return false, nil
 	}
+
 	g, err := c.coordinator.stored(ctx, out.Group)
 	if err == nil && members {
 		g, err = c.coordinator.withClients(ctx, g)
@@ -58,11 +59,13 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 		out.State = "Dead"
 		return false, err
 	}
+
 	out.ProtocolType = consumerProtocolType
 	out.State = "Empty"
 	if g.Roster != nil {
 		out.ProtocolType = g.Roster.ProtocolType
 	}
+
 	holder := g.Holder()
 	if holder == nil {
 		for _, m := range g.Members {
@@ -72,11 +75,13 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 		}
 		return false, nil
 	}
+
 	// Exporters ask the broker that listed the group, which need not be its coordinator.
 	if stored := restore(now(), g.Roster); len(stored.members) > 0 {
 		stored.describe(out)
 		return false, nil
 	}
+
 	v, err := c.directory.recent(ctx)
 	if remote = err == nil && holder.Node != c.env.Node && find(v.brokers, holder.Node) != nil; remote || (g.Roster != nil && !members) {
 		out.State = stable.String()

@@ -74,16 +74,19 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 			resp.MemberID = req.MemberID
 		}
 	}()
+
 	brief, cancel := withTimeout(ctx, requestTimeout)
 	defer cancel()
 	if resp.ErrorCode = groupCodeOf(c.checkGroup(brief, Read, req.Group)); resp.ErrorCode != 0 {
 		return
 	}
+
 	m, code := c.newMember(req)
 	resp.ErrorCode = code
 	if code != 0 {
 		return
 	}
+
 	reply := m.join
 	k := c.coordinator
 	var group *liveGroup
@@ -91,11 +94,13 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 		if m.known && m.Instance == "" && k.redeemLocked(req.Group, m.ID) {
 			m.known = false
 		}
+
 		old, code := g.admit(m, req.ProtocolType)
 		need := m.size()
 		if old != nil {
 			need -= old.size()
 		}
+
 		switch {
 		case code != 0:
 			return code
@@ -106,12 +111,14 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 			resp.MemberID = m.ID
 			return errMemberIDRequired
 		}
+
 		group = g
 		return g.join(now(), m, req.ProtocolType)
 	})
 	if resp.ErrorCode != 0 {
 		return
 	}
+
 	c.uncharge() // the other members must be able to join
 	select {
 	case *resp = <-reply:

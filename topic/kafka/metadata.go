@@ -27,6 +27,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	_ = c.catchUp(ctx) // without a quorum, old metadata is better than none
 	all := req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0)
 	unresolved := c.resolveIDs(ctx, req)
+
 	var names []string
 	if all {
 		for _, t := range c.node.Topics() {
@@ -39,12 +40,14 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	for _, t := range req.Topics {
 		names = append(names, *t.Topic)
 	}
+
 	var topics []*metastore.Topic
 	notCreated := c.createMissing(ctx, req)
 	for _, name := range distinct(names) {
 		if all && c.cfg.Authorize == nil && !c.may(ctx, Describe, name, "") {
 			continue // before it counts as a denial
 		}
+
 		t, err := c.topic(ctx, Describe, name)
 		internal := err == errOffsetsTopic || (err == nil && c.isReserved(name))
 		if internal {
@@ -56,6 +59,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 		if err != nil {
 			err = cmp.Or(notCreated[name], err)
 		}
+
 		out := kmsg.NewMetadataResponseTopic()
 		out.Topic = &name
 		out.IsInternal = internal
@@ -63,6 +67,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 		resp.Topics = append(resp.Topics, out)
 		topics = append(topics, t)
 	}
+
 	v := c.awaitLeaders(ctx, topics)
 	resp.ClusterID = new(c.clusterID())
 	resp.ControllerID = c.controller(v)
@@ -74,6 +79,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 			Rack:   e.rack(),
 		})
 	}
+
 	for i, t := range topics {
 		if t != nil {
 			resp.Topics[i].TopicID = c.idOf(t)
@@ -83,6 +89,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 			resp.Topics[i].Partitions = v.describeOffsetsTopic()
 		}
 	}
+
 	c.addOperations(ctx, req, resp)
 	resp.Topics = append(resp.Topics, unresolved...)
 }

@@ -74,12 +74,14 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 	}
 	ctx, cancel := withTimeout(c.ctx, timeout)
 	c.release = cancel
+
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
 	var started []appending
 	room := maxRecordErrors
 	var forwards sync.WaitGroup
 	defer forwards.Wait() // a later request must not overtake them
+
 	for i, in := range req.Topics {
 		t, err := c.writable(ctx, req, in.Topic)
 		resp.Topics[i] = kmsg.ProduceResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.ProduceResponseTopicPartition, len(in.Partitions))}
@@ -87,6 +89,7 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 			a := appending{out: &resp.Topics[i].Partitions[j], topic: t, done: make(chan appended, 1)}
 			a.out.Default()
 			a.out.Partition = p.Partition
+
 			failed := err
 			if failed == nil {
 				failed = c.startAppend(ctx, t, p, &a, &forwards)
@@ -102,12 +105,14 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 			started = append(started, a)
 		}
 	}
+
 	silent := req.Acks == 0
 	c.finish = func() (kmsg.Response, error) {
 		var failed error
 		for _, a := range started {
 			failed = cmp.Or(failed, c.awaitAppend(ctx, a))
 		}
+
 		if !silent {
 			return resp, nil
 		}
@@ -149,17 +154,20 @@ func (c *call) startAppend(
 		return err
 	}
 	a.to = to
+
 	if replicas := len(t.Partitions[to.Index].Replicas); quorum(replicas) < t.minReplicas {
 		return refuse(errNotEnoughReplicas, "%s is %d, and the partition has %d replicas", minInSync, t.minReplicas, replicas)
 	}
 	if limit := t.batchLimit(t.Config); int64(len(in.Records)) > limit {
 		return refuse(errMessageTooLarge, "the batch has %d bytes, and %s is %d", len(in.Records), maxMessageBytes, limit)
 	}
+
 	b, err := parseBatch(in.Records)
 	if err != nil {
 		return err
 	}
 	a.count = b.count()
+
 	var producer topic.ProducerBatch
 	id, epoch, sequence := b.producer()
 	if id >= 0 {
@@ -173,16 +181,19 @@ func (c *call) startAppend(
 		producer.Epoch = topic.ProducerEpoch(epoch)
 		producer.First = unwrap(sequence, topic.Sequence(next))
 	}
+
 	batch, taken, err := c.convert(ctx, t, b, producer)
 	if err != nil {
 		return err
 	}
+
 	result := a.done
 	appends := c.appends
 	if to.changed == nil {
 		forwards.Go(func() {
 			base, err := c.forward(ctx, to, batch)
 			appends.give(taken)
+
 			// Without a local replica, only the leader knows how often the sequence has wrapped.
 			if e, ok := errors.AsType[*topic.OutOfOrderError](err); ok && unwrap(sequence, e.Next) != producer.First {
 				producer.First = unwrap(sequence, e.Next)
@@ -191,6 +202,7 @@ func (c *call) startAppend(
 					appends.give(taken)
 				}
 			}
+
 			if err != nil {
 				c.refusals.note(t.Name, in)
 			}
@@ -198,6 +210,7 @@ func (c *call) startAppend(
 		})
 		return nil
 	}
+
 	err = untilAdmitted(ctx, func() error {
 		return c.host.Append(ctx, to.Partition, batch, func(base storage.Offset, err error) {
 			appends.give(taken)
@@ -276,12 +289,14 @@ func (c *call) awaitAppend(ctx context.Context, a appending) error {
 			r.err = raftlog.UnknownCause(ctx)
 		}
 	}
+
 	a.out.BaseOffset = int64(r.base)
 	a.out.ErrorCode = codeOf(r.err, errNotLeader)
 	a.out.ErrorMessage = messageOf(r.err)
 	if r.err != nil {
 		a.out.BaseOffset = -1
 	}
+
 	// Once a producer can resume at any sequence number, a low one is no proof of a duplicate.
 	if e, ok := errors.AsType[*topic.OutOfOrderError](r.err); ok && e.First+topic.Sequence(a.count) <= e.Next && !c.atVersion5() {
 		a.out.ErrorCode = errDuplicateSequence // appended too long ago for its offset to be known
@@ -294,9 +309,11 @@ func (c *call) awaitAppend(ctx context.Context, a appending) error {
 			})
 		}
 	}
+
 	if r.err == nil && a.topic.value(timestampType) == logAppendTime {
 		a.out.LogAppendTime = c.appendTime(ctx, a.to, r.base)
 	}
+
 	// Clients need the start to recover from this error. Otherwise it is not worth a remote call.
 	if a.to.changed != nil || a.out.ErrorCode == errUnknownProducerID {
 		if f, err := c.host.Fetch(ctx, a.to.node, a.to.Partition, 0, 0, nil); err == nil {

@@ -238,11 +238,13 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 		g.add(at, m, protocolType)
 		return 0
 	}
+
 	m.Instance = old.Instance
 	m.Assignment = old.Assignment
 	m.known = old.known
 	m.synced = old.synced
 	m.commits = old.commits
+
 	if m.ID != old.ID { // a static member has restarted, and keeps its assignment
 		old.interrupt(at, errFencedInstanceID)
 		m.replaces = old.ID
@@ -253,10 +255,12 @@ func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
 		g.save()
 		return 0
 	}
+
 	old.interrupt(at, errRebalanceInProgress)
 	unchanged := slices.EqualFunc(old.Protocols, m.Protocols, func(a, b groupstate.Protocol) bool {
 		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
 	})
+
 	// An unchanged member has only missed a response, unless it is the leader of a
 	// stable group, which rejoins when topics have changed.
 	*old = *m
@@ -462,6 +466,7 @@ func (g *membership) answer(at time.Time, m *member) {
 		m.sync = nil
 		m.heard = at
 	}
+
 	if m.join == nil {
 		return
 	}
@@ -473,6 +478,7 @@ func (g *membership) answer(at time.Time, m *member) {
 		LeaderID:     leader.ID,
 		MemberID:     m.ID,
 	}
+
 	switch {
 	case m != leader:
 	case g.phase == stable && m.replaces != "" && !m.canSkip: // it must not assign, so it cannot know that it leads
@@ -488,6 +494,7 @@ func (g *membership) answer(at time.Time, m *member) {
 			})
 		}
 	}
+
 	m.join <- resp
 	m.join = nil
 	m.heard = at

@@ -171,13 +171,16 @@ func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {
 	length := d.Varint()
 	end := int64(d.Len()) - length
 	d.Byte() // attributes
+
 	r.Timestamp = time.Time{}
 	if ms := base + d.Varint(); ms != noTimestamp {
 		r.Timestamp = time.UnixMilli(ms)
 	}
+
 	d.Varint() // offset delta; the log assigns offsets
 	r.Key = d.nullable()
 	r.Value = d.nullable()
+
 	r.Headers = nil
 	n := d.Varint()
 	if n < 0 || n > int64(d.Len()/2) || n > topic.MaxRecordSize/headerSize {
@@ -187,6 +190,7 @@ func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {
 		if i == len(c.headers) {
 			c.headers = append(c.headers, topic.Header{})
 		}
+
 		h := &c.headers[i]
 		key := d.nullable()
 		if key == nil {

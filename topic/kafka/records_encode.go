@@ -34,6 +34,7 @@ func (c *converter) toKafka(
 		if b, batches, err = topic.ReadBatch(batches); err != nil {
 			return out, false, err
 		}
+
 		size := batch.Batch(b).RecordsSize()
 		first := len(w.out) == len(out)
 		compress := as.codec != codecNone && len(b.Bytes()) <= size-size/8
@@ -41,11 +42,13 @@ func (c *converter) toKafka(
 			full = true // the next fetch would have to decode it again
 			break
 		}
+
 		if compress {
 			w.close()
 			w.codec = as.codec
 			c.large = c.large || size > maxFetchBytes
 		}
+
 		start := len(w.out)
 		for c.walk.Reset(b); !full && c.walk.Next(); {
 			r := c.walk.Record()
@@ -60,6 +63,7 @@ func (c *converter) toKafka(
 		if err := c.walk.Err(); err != nil {
 			return out, false, err
 		}
+
 		if compress {
 			w.close()
 			w.codec = codecNone
@@ -68,6 +72,7 @@ func (c *converter) toKafka(
 			}
 		}
 	}
+
 	w.close()
 	return w.out, full, nil
 }

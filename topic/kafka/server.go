@@ -137,8 +137,10 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 		remoteReads: newBudget(maxReads),
 		buffers:     local.Buffers{MaxBytes: 2 * maxFetchBytes},
 	}
+
 	s.codecs.New = func() any { return new(converter) }
 	s.coordinator = newCoordinator(s, parts.Groups, cfg.MemoryBytes/8)
+
 	s.handling = hostcall.NewSite(s.log, "kafka.Serve")
 	s.authenticate = hostcall.NewSite(s.log, "kafka.Config.Authenticate")
 	s.authenticateToken = hostcall.NewSite(s.log, "kafka.Config.AuthenticateToken")

@@ -105,6 +105,7 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 	if in.ResourceType != kmsg.ConfigResourceTypeTopic {
 		return refuse(errInvalidRequest, "only the configurations of topics can be altered")
 	}
+
 	c.caughtUp = nil // an earlier resource of the request may be the same topic
 	if err := c.catchUp(ctx); err != nil {
 		return err
@@ -113,11 +114,13 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 	if err != nil {
 		return err
 	}
+
 	complete := c.atVersion5()
 	edit := func(o overrides) error {
 		maps.DeleteFunc(o, func(name, _ string) bool {
 			return replace && (complete || name == retentionMillis || name == retentionBytes)
 		})
+
 		seen := map[string]bool{}
 		for _, entry := range in.Configs {
 			if seen[entry.Name] {
@@ -130,6 +133,7 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 		}
 		return nil
 	}
+
 	cfg, err := configure(t.Config, int(t.Config.Replicas), complete, edit)
 	unchanged := t.Config
 	switch unchanged.Retention = cfg.Retention; {
@@ -141,6 +145,7 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 		_, err = c.node.SetRetention(ctx, t.Name, cfg.Retention)
 		return err
 	}
+
 	_, failed := c.node.UpdateTopic(ctx, t.Name, func(current *metastore.TopicConfig) {
 		if cfg, err = configure(*current, int(current.Replicas), complete, edit); err == nil {
 			*current = cfg

@@ -194,11 +194,13 @@ func (s *timeSearch) scan(ctx context.Context, at, likely storage.Offset, floor 
 		if at >= s.end {
 			break
 		}
+
 		early := at < likely && !known
 		if early && s.early.Load() >= earlyScanBytes {
 			at = likely
 			continue
 		}
+
 		node, err := s.log.Await(ctx, at)
 		if err != nil {
 			return err
@@ -210,6 +212,7 @@ func (s *timeSearch) scan(ctx context.Context, at, likely storage.Offset, floor 
 		if early {
 			s.early.Add(int64(len(read.Batches)))
 		}
+
 		if more, err = s.examine(read, at, floor, visit); err != nil {
 			return refuse(errStorage, "%v", err)
 		}

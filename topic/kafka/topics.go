@@ -97,6 +97,7 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 	if !c.cfg.AutoCreateTopics || (req.Version >= 4 && !req.AllowAutoTopicCreation) {
 		return nil
 	}
+
 	var missing []string
 	for _, in := range req.Topics {
 		if _, err := c.env.Meta.Topic(*in.Topic); err != nil {
@@ -106,6 +107,7 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 		}
 	}
 	missing = distinct(missing)
+
 	ctx, cancel := withTimeout(ctx, electionWait)
 	defer cancel()
 	errs := make([]error, len(missing))
@@ -116,6 +118,7 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 			ReplicationFactor: -1,
 		}, false)
 	})
+
 	failed := map[string]error{}
 	for i, err := range errs {
 		if err != nil && codeOf(err, errLeaderNotAvailable) == errTopicAlreadyExists {
@@ -125,6 +128,7 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 			failed[missing[i]] = err
 		}
 	}
+
 	if len(missing) > 0 {
 		c.caughtUp = nil // another client may have been first
 	}

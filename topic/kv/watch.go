@@ -120,6 +120,7 @@ func (s *Store) pollAhead(ctx context.Context, q kvstate.Request, deliver func([
 	ctx, cancel := context.WithCancel(ctx)
 	pending := make(chan []kvstate.Item, 1)
 	var err error
+
 	go func() {
 		defer close(pending)
 		size := 0 // of the last items sent
@@ -131,21 +132,25 @@ func (s *Store) pollAhead(ctx context.Context, q kvstate.Request, deliver func([
 				default:
 				}
 			}
+
 			if earlier == nil {
 				size = 0
 			}
 			for _, it := range items {
 				size += it.Size()
 			}
+
 			pending <- append(earlier, items...)
 			return true
 		})
 	}()
+
 	defer func() {
 		cancel()
 		for range pending {
 		}
 	}()
+
 	for items := range pending {
 		if !deliver(items) {
 			return nil

@@ -69,6 +69,7 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 	c := &chunk{base: from, data: make([]byte, 0, min(limit, len(data)+len(data)/8)), bounds: []uint32{0}}
 	it := decoders.Get().(*topic.BatchRecords)
 	defer decoders.Put(it)
+
 	topicName := s.topicName()
 	full := false
 	for err == nil && len(data) > 0 && len(c.data) < fetchBytes && !full {
@@ -76,6 +77,7 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 		if b, data, err = topic.ReadBatch(data); err != nil {
 			break
 		}
+
 		for it.Reset(b); !full && it.Next(); {
 			if it.Offset() < from {
 				continue
@@ -87,6 +89,7 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 		}
 		err = it.Err()
 	}
+
 	if err == nil && c.record(from) == nil {
 		err = topic.ErrNotReadable
 	}

@@ -80,6 +80,7 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	if c.DeadLetter != "" {
 		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
 	}
+
 	first, longest := queuestate.RetryDelays(c.RetryDelay, c.MaxRetryDelay)
 	s := queuestate.Settings{
 		Name:           name,
@@ -89,6 +90,7 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 		Timeout:        millis(c.Timeout),
 		DeleteFinished: c.DeleteFinished,
 	}
+
 	// A default is stored as 0, so that spelling it out is the same configuration.
 	if usual, _ := queuestate.RetryDelays(0, 0); first != usual {
 		s.RetryDelay = millis(first)
@@ -96,6 +98,7 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	if _, usual := queuestate.RetryDelays(first, 0); longest != usual {
 		s.MaxRetryDelay = millis(longest)
 	}
+
 	switch {
 	case c.MaxAttempts < 0 || c.MaxAttempts > 1_000_000:
 		return s, invalid.Field("QueueConfig.MaxAttempts", c.MaxAttempts, "1 to 1000000")
@@ -106,6 +109,7 @@ func (c Config) settings(topicName, name string) (queuestate.Settings, error) {
 	case c.DeadLetter != "" && storage.ValidateName(c.DeadLetter) != nil:
 		return s, checkName("QueueConfig.DeadLetter", c.DeadLetter)
 	}
+
 	return s, cmp.Or(
 		checkWait("QueueConfig.Visibility", c.Visibility, minVisibility),
 		checkWait("QueueConfig.RetryDelay", first, time.Millisecond),

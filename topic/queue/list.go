@@ -86,15 +86,18 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 		q.annotate(&err, "list")
 		err = unchanged(err)
 	}()
+
 	stage := slices.Index(stages, JobState(state))
 	s := q.service
 	if stage < 0 {
 		return page, invalid.Field("state", state, "waiting, leased, delayed or failed")
 	}
+
 	var at jobCursor
 	if _, err := fmt.Sscanf(cursor, jobCursorFormat, &at.partition, &at.Due, &at.Offset); cursor != "" && (err != nil || at.Offset < 0) {
 		return page, invalid.Field("cursor", fmt.Sprintf("%.80q", cursor), "that of an earlier page")
 	}
+
 	n, err := s.partitions(ctx, q.home)
 	if err != nil {
 		return page, err
@@ -102,11 +105,13 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 	if err := s.env.Meta.Require(since.QueueFormat3); err != nil {
 		return page, err
 	}
+
 	for int(at.partition) < n {
 		read, err := q.readJobs(ctx, stage, at)
 		if err != nil {
 			return page, err
 		}
+
 		at.Slot = read.next
 		if !read.more {
 			at = jobCursor{partition: at.partition + 1}
@@ -114,6 +119,7 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 		if len(read.jobs) == 0 {
 			continue
 		}
+
 		page.Items = read.jobs
 		page.Next = at.String()
 		if read.next.Due == 0 { // the response lacks the slots of jobs on disk

@@ -224,10 +224,12 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 	if w.hung.add(at, 0).calls >= maxCalls {
 		return fmt.Errorf("%d earlier calls of the handler for this record have not returned", maxCalls)
 	}
+
 	c := w.service.env.Clock
 	timeout := duration(m.timing.timeout)
 	ctx, cancel := clock.WithTimeout(ctx, c, timeout)
 	defer cancel()
+
 	result := make(chan error)
 	left := make(chan struct{})
 	go func() { // closing the node does not wait for it
@@ -241,6 +243,7 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 		}()
 		err = w.service.handler.Do(func() error { return w.handle(ctx, m) })
 	}()
+
 	timer := c.NewTimer(timeout + timeoutGrace)
 	defer timer.Stop()
 	select {
@@ -251,6 +254,7 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 		return err
 	case <-timer.C():
 	}
+
 	defer close(left)
 	err := fmt.Errorf(timedOut+" after %v and has not returned", timeout)
 	if w.hung.add(at, 1).records >= maxHung {
@@ -366,6 +370,7 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 func (w *worker) finish(ctx context.Context, m Message, failure error) (next []Message) {
 	env := &w.service.env
 	op := w.decide(m, failure, ctx.Err() != nil)
+
 	var ack call
 	if failure == nil && ctx.Err() == nil && !w.prefetch.surplus() {
 		if _, ok := w.pick(1, int(m.Partition)); ok {
@@ -374,11 +379,13 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 			ack.patient = true
 		}
 	}
+
 	const unsettled = "could not settle a queue message; it may be delivered again"
 	ctx = context.WithoutCancel(ctx)
 	first, cancel := clock.WithTimeout(ctx, env.Clock, patience)
 	defer cancel()
 	_, next, err := w.settleIn(first, m.Partition, op, ack)
+
 	switch {
 	case err != nil && first.Err() != nil: // the other partitions need this worker
 		w.poller.doubt()

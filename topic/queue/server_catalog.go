@@ -41,6 +41,7 @@ func (s *server) spreadCatalog(ctx context.Context) {
 		for n := s.knownPartitions(s.leader.Partition()); len(stored) < n; {
 			stored = append(stored, queuestate.Token{})
 		}
+
 		var revision queuestate.Token
 		s.view(func(st *queuestate.State) { revision = s.revisionOf(st) })
 		stored[0] = revision
@@ -53,13 +54,16 @@ func (s *server) spreadCatalog(ctx context.Context) {
 				return nil
 			})
 		}
+
 		if slices.ContainsFunc(stored, behind) {
 			pause.Wait(ctx, s.env.Clock, nil)
 			continue
 		}
+
 		pause = backoff.Request{}
 		s.spread.Store(&coverage{revision, len(stored)})
 		s.synced.Broadcast()
+
 		select {
 		case <-revised:
 		case <-resized:

@@ -66,6 +66,7 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 	case <-ctx.Done():
 		return nil, raftlog.Retry(ctx.Err())
 	}
+
 	var result queuestate.OpResult
 	select {
 	case result = <-r.done:
@@ -76,6 +77,7 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 			return nil, raftlog.UnknownCause(ctx)
 		}
 	}
+
 	switch {
 	case result.Err != nil:
 		return nil, result.Err

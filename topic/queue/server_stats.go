@@ -74,6 +74,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 	if p.topic == "" {
 		p.topic = s.topicName()
 	}
+
 	next := map[queuestate.Token]sample{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
@@ -85,6 +86,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 			}
 		}
 	})
+
 	for id, q := range next {
 		last, known := p.last[id]
 		if known && last.oldest == q.oldest {
@@ -93,6 +95,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		if q.stamp == 0 && q.oldest != topic.NoOffset {
 			q.stamp, _ = s.appendTime(q.oldest) // tried again with the next sample
 		}
+
 		finished := s.loads.finished.Get(q.key)
 		if p.last != nil { // otherwise an earlier leader counted them
 			finished.Acked.Add(q.totals.Acked - last.totals.Acked)
@@ -102,6 +105,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		}
 		next[id] = q
 	}
+
 	p.last = next
 	p.taken = now
 	s.publish(next)

@@ -101,6 +101,7 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	if err = cmp.Or(err, admit.Ordinary(ctx, s.env.Meta, topicName)); err != nil {
 		return nil, err
 	}
+
 	t, found, err := s.open(ctx, topicName, name)
 	switch {
 	case err != nil && !errors.Is(err, ErrNotFound):
@@ -111,18 +112,21 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	default:
 		return s.handle(t, found), nil
 	}
+
 	if t.HasGaps() && !found.Restored { // a queue's hold keeps gaps out of its unfinished records
 		return nil, invalid.Field("topic", topicName, "a topic that has never been compacted")
 	}
 	if err := s.admit(ctx, settings); err != nil {
 		return nil, err
 	}
+
 	def := queuestate.Definition{Settings: settings}
 	if !found.Restored {
 		if def.Starts, err = s.resolve(ctx, t, cfg.Start); err != nil {
 			return nil, err
 		}
 	}
+
 	response, err := s.call(ctx, home(t), queuestate.Op{Kind: queuestate.Create, Definitions: []queuestate.Definition{def}})
 	if err != nil {
 		return nil, err
@@ -130,6 +134,7 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	if err := s.awaitSynced(ctx, home(t)); err != nil {
 		return nil, err
 	}
+
 	def.ID = copystate.ReadMark(newDecoder(response))
 	return s.handle(t, def), nil
 }

@@ -192,6 +192,7 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now clustertime.R
 		} else { // the occurrences of a recurring item belong to no caller's trace
 			it.Record = s.env.Propagator.Carry(ctx, it.Topic, []stele.Record{it.Record})[0]
 		}
+
 		if err == nil && (i == 0 || it.Topic != items[i-1].Topic) {
 			t, err = s.router.Topic(ctx, it.Topic)
 		}
@@ -201,6 +202,7 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now clustertime.R
 		if err != nil {
 			return nil, admit.At(i, err)
 		}
+
 		size += it.Record.Size() + len(it.ID) + len(it.Repeat) + itemOverhead
 		switch all[i] = it.stored(&t); {
 		case !onWall, it.Repeat != "":
@@ -210,6 +212,7 @@ func (s *Scheduler) prepare(ctx context.Context, items []Item, now clustertime.R
 			all[i].At = 0 // it has passed, or is not set
 		}
 	}
+
 	if size > MaxAddSize {
 		return nil, &stele.TooLargeError{Record: -1, Size: size, Max: MaxAddSize}
 	}

@@ -30,6 +30,7 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 	if cfg.MemoryBytes == 0 {
 		cfg.MemoryPercent = cmp.Or(cfg.MemoryPercent, 50)
 	}
+
 	token, _ := env("STELE_TOKEN")
 	o := &options{node: daemon.Flags{
 		Config:   cfg,
@@ -38,6 +39,7 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 		DataRoot: cmp.Or(cfg.Cluster, "stele") + "-data",
 		Audit:    true,
 	}}
+
 	own := flag.NewFlagSet("", flag.ContinueOnError)
 	o.flags = own
 	finish := o.node.Define(own)
@@ -46,9 +48,11 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 	if err := parseBoth(f, own, args, env); err != nil {
 		return nil, err
 	}
+
 	if o.drain < time.Millisecond || o.drain > 7*24*time.Hour {
 		return nil, cmdline.Usagef("-drain %v: want 1ms to 7 days", o.drain)
 	}
+
 	if c := &o.node.Config; c.Name == "" {
 		if cmdline.Given(own, "peers") || own.Lookup("join").Value.String() != "" || len(c.InitialMembers) > 0 || c.Discover != nil {
 			c.Name = discovery.MachineName() // finish reports an empty name
@@ -58,6 +62,7 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 			c.Dir = cmp.Or(c.Dir, o.node.DataRoot+"/alone")
 		}
 	}
+
 	if err := finish(); err != nil {
 		return o, err
 	}
@@ -88,6 +93,7 @@ func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bo
 	if err != nil {
 		return err
 	}
+
 	err = f.Parse(args)
 	if err == flag.ErrHelp {
 		return err
@@ -98,6 +104,7 @@ func parseBoth(f, own *flag.FlagSet, args []string, env func(string) (string, bo
 	if f.NArg() > 0 {
 		return cmdline.Usagef("unexpected argument %q", f.Arg(0))
 	}
+
 	own.VisitAll(func(o *flag.Flag) {
 		value, ok := env(variableOf(o.Name))
 		// A node that joins may share its variables with the initial members.

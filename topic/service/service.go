@@ -158,12 +158,14 @@ func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prom
 		running:  map[string]int{},
 	}
 	s.lifetime, s.stop = context.WithCancel(context.Background())
+
 	err := hostcall.NewSite(s.log, "setup").Do(func() error { return setup(ctx, s) })
 	s.mu.Lock()
 	workers := s.initial
 	s.initial = nil
 	s.isSetUp = true
 	s.mu.Unlock()
+
 	var invalid error
 	for _, w := range workers {
 		if w.invalid != nil {
@@ -174,10 +176,12 @@ func startOnce(ctx context.Context, node *stele.Node, cfg Config, failures *prom
 	if err == nil {
 		err = s.checkRights(ctx, workers)
 	}
+
 	if err != nil {
 		_ = s.Stop(ctx) // no worker has begun
 		return nil, fmt.Errorf("service: setup: %w", err)
 	}
+
 	close(s.started)
 	return s, nil
 }

@@ -165,10 +165,12 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 			Allowed: "0, or at least 1024",
 		}
 	}
+
 	parts, err := node.Internals().Await(ctx, "state.Open", since.Stores)
 	if err != nil {
 		return nil, err
 	}
+
 	t, err := rsm.Ensure(ctx, parts.Topics, topic, cfg.Replicas)
 	if err != nil {
 		return nil, err
@@ -177,6 +179,7 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 	if err != nil {
 		return nil, err
 	}
+
 	engine := rsm.Start(log, adapt(m), rsm.Config{SnapshotBytes: cfg.SnapshotBytes})
 	machines := parts.States.Internals()
 	closed := make(chan struct{})
@@ -187,6 +190,7 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 		untrack: sync.OnceFunc(machines.Track(engine.Status)),
 		release: sync.OnceFunc(func() { close(closed) }),
 	}
+
 	go func() {
 		<-engine.Done()
 		log.Close()
@@ -195,6 +199,7 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 			go machines.ReportStopped(topic, closed) // without keeping the machine in memory
 		}
 	}()
+
 	if err := engine.Await(ctx, 0); err != nil {
 		return nil, errors.Join(err, r.Close(context.WithoutCancel(ctx)))
 	}

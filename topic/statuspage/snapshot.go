@@ -139,6 +139,7 @@ type builder struct {
 func summarize(in status.Survey) *snapshot {
 	s := &snapshot{Cluster: in.Cluster, Self: in.Self, Archive: in.Archive}
 	b := builder{s, map[storage.NodeID]*member{}, map[storage.GroupID]*partition{}}
+
 	// System topics go last.
 	for _, system := range []bool{false, true} {
 		for i := range in.Topics {
@@ -147,10 +148,12 @@ func summarize(in status.Survey) *snapshot {
 			}
 		}
 	}
+
 	for _, r := range in.Members {
 		b.addMember(r)
 		s.Clients = max(s.Clients, r.Clients)
 	}
+
 	assessed := in.Partitions()
 	s.Groups = in.Groups(assessed)
 	for _, t := range s.Topics {
@@ -161,6 +164,7 @@ func summarize(in status.Survey) *snapshot {
 		}
 		b.addQueues(t)
 	}
+
 	slices.SortStableFunc(s.Members, func(a, b *member) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortStableFunc(s.Topics, func(a, b *topicRow) int { return cmp.Compare(b.Health.Level, a.Health.Level) })
 	slices.SortStableFunc(s.Partitions, func(a, b *partition) int { return cmp.Compare(b.State.Level, a.State.Level) })
@@ -171,6 +175,7 @@ func summarize(in status.Survey) *snapshot {
 	slices.SortStableFunc(s.Quarantine, func(a, b quarantineRow) int {
 		return cmp.Or(cmp.Compare(b.level(), a.level()), cmp.Compare(a.Node, b.Node))
 	})
+
 	s.addProblems(in.Problems)
 	return s
 }

@@ -88,9 +88,11 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 			return nil, err
 		}
 	}
+
 	if r.Op == txnstate.OpOffer {
 		request = txnstate.AsCommit(request)
 	}
+
 	short := c.reserve(ctx, r.Items, r.Op == txnstate.OpCommit)
 	if short == nil {
 		response, err := c.propose(ctx, request)
@@ -99,6 +101,7 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 			return response, err
 		}
 	}
+
 	// Only the log can refuse: another copy of the request may have been committed.
 	result, err := c.leader.Propose(ctx, txnstate.Request{
 		Op:       txnstate.OpDecline,
@@ -108,6 +111,7 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 	if err != nil {
 		return nil, err
 	}
+
 	response := result.(txnstate.Response)
 	if response.Status == txnstate.Full && short != nil && short.item >= 0 {
 		response.Blame(short.item)

@@ -40,8 +40,10 @@ func (q *quota) reserve(s *txnstate.State, items []copystate.Item, available []b
 		}
 		return &shortage{item: slices.IndexFunc(items, func(it copystate.Item) bool { return full[it.To] })}
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	total := int64(s.Backlog() + q.total)
 	if float64(total) >= topicQuota.Share*txnstate.MaxBacklog { // else no topic is past its share
 		topics := map[storage.Incarnation]int64{}
@@ -52,6 +54,7 @@ func (q *quota) reserve(s *txnstate.State, items []copystate.Item, available []b
 				partitions[to] += int64(size)
 			}
 		}
+
 		for i, item := range items {
 			u := send.Usage{Total: total, Topic: topics[item.To.Incarnation], Partition: partitions[item.To]}
 			atRisk := int64(txnstate.Size(item))
@@ -63,6 +66,7 @@ func (q *quota) reserve(s *txnstate.State, items []copystate.Item, available []b
 			}
 		}
 	}
+
 	q.addLocked(items, 1)
 	return nil
 }

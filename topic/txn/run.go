@@ -41,11 +41,13 @@ func (t *Transactor) Run(ctx context.Context, f Func) error {
 	if err := t.interrupted(ctx); err != nil {
 		return err
 	}
+
 	if err := t.takeTurn(ctx); err != nil { // an earlier Run may have left a commit
 		return err
 	}
 	t.Begin().input.Rewind()
 	t.endTurn()
+
 	polling, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(t.lifetime, cancel)()
@@ -53,11 +55,13 @@ func (t *Transactor) Run(ctx context.Context, f Func) error {
 	defer driver.Stop()
 	committing, stop := driver.Graceful(ctx)
 	defer stop()
+
 	for {
 		records, err := t.consumer.Poll(polling)
 		if err != nil && t.lifetime.Err() != nil {
 			return t.closed()
 		}
+
 		for err == nil && len(records) > 0 {
 			records, err = t.step(committing, records, func(tx *Tx, r *group.Record) error {
 				if err := t.interrupted(ctx); err != nil {

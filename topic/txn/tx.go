@@ -208,8 +208,10 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	if size := txnstate.Size(r.Items...); size > txnstate.MaxBacklog { // tens of thousands of partitions
 		return &topic.TooLargeError{Record: -1, Size: size, Max: txnstate.MaxBacklog}
 	}
+
 	a := &attempt{targets: outbox.Targets(r.Items), done: make(chan struct{})}
 	a.abandoned, a.abandon = context.WithCancel(context.Background())
+
 	if t.pool != nil {
 		if err := cmp.Or(t.interrupted(ctx), outbox.CheckTargets(t.service.env.Meta, a.targets...)); err != nil {
 			return err
@@ -219,6 +221,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 		t.pool.submit(tx, a)
 		return nil
 	}
+
 	if err := t.takeTurn(ctx); err != nil {
 		return err
 	}
@@ -226,6 +229,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 		t.endTurn()
 		return err
 	}
+
 	t.sequence++
 	r.Sequence = t.sequence
 	started := t.service.host.Go(func() {
@@ -237,6 +241,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 		t.endTurn()
 		return tx.t.closed()
 	}
+
 	tx.attempt = a
 	return nil
 }

@@ -105,6 +105,7 @@ func subtests() []subtest {
 		{"a full control queue delays nothing else", fullQueueDelaysNothing(transport.Control)},
 		{"a full append queue delays nothing else", fullQueueDelaysNothing(transport.Append)},
 		{"a full bulk queue delays nothing else", fullQueueDelaysNothing(transport.Bulk)},
+
 		{"a call is answered", callAnswered},
 		{"a node can call itself", callSelf},
 		{"a request over the limit is not sent", callTooLarge},
@@ -125,6 +126,7 @@ func subtests() []subtest {
 		{"a call ends without its handler", callLeavesHandler},
 		{"receivers own requests and responses", callsAreCopies},
 		{"closing the caller interrupts calls", closeCaller},
+
 		{"bytes flow both ways in a stream", streamEcho},
 		{"either side may end its half first", streamHalves},
 		{"a stream applies backpressure", streamBackPressure},
@@ -141,12 +143,14 @@ func subtests() []subtest {
 		{"a stream's handler learns the peer and method", streamIntroduced},
 		{"a deadline ends a stream at both sides", streamDeadline},
 		{"Write does not retain its argument", streamCopies},
+
 		{"another cluster is refused and learns nothing", otherCluster},
 		{"cluster ids must agree once both are known", clusterIDs},
 		{"an identity can be learned later", identityLater},
 		{"an early or invalid identity is ignored", identityIgnored},
 		{"a new identity breaks the streams of rejected peers", identityBreaksStreams},
 		{"another process of the same node is refused", cloneRefused},
+
 		{"counters never decrease", countersGrow},
 		{"starting", starting},
 		{"use after close", useAfterClose},

@@ -61,11 +61,13 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	if err != nil {
 		return err
 	}
+
 	log, err := os.Create(filepath.Join(filepath.Dir(dir), "last-"+j.cell.Subject+".log"))
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	// The child has some time to report its own timeout.
 	ctx, cancel := context.WithTimeout(ctx, j.timeout+5*time.Second)
 	defer cancel()
@@ -74,6 +76,7 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 		"-cpuprofile", profile)
 	cmd.Stdout = log
 	cmd.Stderr = log
+
 	if limit := j.cell.DiskLimit; limit > 0 {
 		err = slowdisk.Run(cmd, dir, float64(limit)*1e6)
 	} else {
@@ -82,6 +85,7 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	if err != nil {
 		return fmt.Errorf("child process: %w", err)
 	}
+
 	data, err := os.ReadFile(out)
 	if err != nil {
 		return err
@@ -99,6 +103,7 @@ func runChild(o options) error {
 	if err := validate(cell); err != nil {
 		return err
 	}
+
 	if o.profile != "" {
 		f, err := os.Create(o.profile)
 		if err != nil {
@@ -110,6 +115,7 @@ func runChild(o options) error {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	r := newRun(cell, o.dir)
 	var err error
 	if cell.DiskLimit > 0 {
@@ -122,9 +128,11 @@ func runChild(o options) error {
 		r.Err = err.Error()
 		r.Unsupported = errors.Is(err, errors.ErrUnsupported)
 	}
+
 	if s, ok := r.subject.(*natsSubject); ok {
 		s.killProcesses() // they would keep writing to the directory
 	}
+
 	data, err := json.Marshal(r.Result)
 	if err != nil {
 		return err

@@ -36,6 +36,7 @@ func (r *run) startProbe(ctx context.Context) *probe {
 		value      = randomValues(r.ValueSize, 1)[0]
 		p          = &probe{stop: func() { cancel(); writes.Wait() }}
 	)
+
 	write := func() {
 		sent := time.Now()
 		err := within(ctx, probeTimeout, func(ctx context.Context) error { return r.subject.Produce(ctx, 0, value) })
@@ -45,12 +46,14 @@ func (r *run) startProbe(ctx context.Context) *probe {
 			p.acks = append(p.acks, ack{sent, time.Now()})
 			return
 		}
+
 		p.failed.Add(1)
 		if refresher, ok := r.subject.(Refresher); ok && refreshing.TryLock() {
 			defer refreshing.Unlock()
 			_ = refresher.Refresh(ctx, 0) // fails only when the probe stops
 		}
 	}
+
 	writes.Go(func() {
 		for ctx.Err() == nil {
 			writes.Go(write)

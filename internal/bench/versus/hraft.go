@@ -120,6 +120,7 @@ func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, dura
 			return nil, err
 		}
 	}
+
 	if s.inMemory {
 		_, r.transport = raft.NewInmemTransportWithTimeout(member.Address, 2*time.Second)
 	} else {
@@ -129,10 +130,12 @@ func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, dura
 			return nil, err
 		}
 	}
+
 	cache, err := raft.NewLogCache(hraftBatch, r.store)
 	if err != nil {
 		return nil, err
 	}
+
 	c := raft.DefaultConfig()
 	c.LocalID = member.ID
 	c.Logger = logger

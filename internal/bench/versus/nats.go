@@ -65,6 +65,7 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	if err != nil {
 		return err
 	}
+
 	for i := range nodes {
 		node := natsNode{
 			Name:      nodeName(i),
@@ -79,11 +80,13 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 			return err
 		}
 	}
+
 	for i := range nodes {
 		if err := retry(ctx, natsTimeout, func(context.Context) error { return s.connect(i, addrs[i]) }); err != nil {
 			return err
 		}
 	}
+
 	// JetStream answers once it has a metadata leader.
 	err = retry(ctx, natsTimeout/5, func(ctx context.Context) error {
 		_, err := s.clients[0].AccountInfo(ctx)
@@ -92,6 +95,7 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	if err != nil {
 		return err
 	}
+
 	for p := range partitions {
 		s.streams = append(s.streams, fmt.Sprint("p", p))
 	}

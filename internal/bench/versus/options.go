@@ -157,6 +157,7 @@ func validate(c result.Cell) error {
 	if c.PeerBatch > 0 && (c.Mode != "produce" || c.Batch != 1 || c.Inflight%c.PeerBatch != 0) {
 		return fmt.Errorf("-peer-batch is %d, want a divisor of -inflight, with -mode produce and -batch 1", c.PeerBatch)
 	}
+
 	switch _, known := codecs[c.Codec]; {
 	case c.Codec != "" && !known:
 		return fmt.Errorf("-codec is %q, want one of %s", c.Codec, names(codecs))
@@ -165,6 +166,7 @@ func validate(c result.Cell) error {
 	case c.Arrivals > 0 && (!slices.Contains(arrivalModes, c.Mode) || c.Batch != 1 || c.PeerBatch > 0):
 		return fmt.Errorf("-arrivals is %d, want no batching and a -mode of %s", c.Arrivals, strings.Join(arrivalModes, ", "))
 	}
+
 	var forMode error
 	switch c.Mode {
 	case "latency", "coldread":
@@ -176,6 +178,7 @@ func validate(c result.Cell) error {
 	case "failover", "idle-failover", "handover":
 		forMode = atLeast("nodes", c.Nodes, 3)
 	}
+
 	return errors.Join(forMode,
 		atLeast("value-size", c.ValueSize, 1), atLeast("partitions", c.Partitions, 1), atLeast("inflight", c.Inflight, 1),
 		atLeast("nodes", c.Nodes, 1), atLeast("batch", c.Batch, 1), atLeast("rate", c.Rate, 1),

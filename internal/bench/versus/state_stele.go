@@ -116,10 +116,12 @@ func (r *run) keys(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	// Repeated values would compress. These are windows of one random buffer.
 	random := randomValues(16<<20+r.ValueSize, 1)[0]
 	key := func(i int) string { return fmt.Sprintf("%016d", i) }
 	value := func(i int) []byte { return random[i*r.ValueSize%(16<<20):][:r.ValueSize] }
+
 	write := func(n int, pick func(int) int) error {
 		return inBatches(n, func(from, to int) error {
 			var ops []kv.Op
@@ -131,6 +133,7 @@ func (r *run) keys(ctx context.Context) error {
 			return err
 		})
 	}
+
 	n := r.backlog()
 	meter := startMeter(r.dir)
 	if err := write(n, func(i int) int { return i }); err != nil {
@@ -139,6 +142,7 @@ func (r *run) keys(ctx context.Context) error {
 	if err := write(n/20, func(int) int { return rand.IntN(n) }); err != nil {
 		return err
 	}
+
 	err = inBatches(n, func(i, _ int) error {
 		e, err := store.Get(ctx, key(i))
 		if err == nil && !bytes.Equal(e.Value, value(i)) {
@@ -146,6 +150,7 @@ func (r *run) keys(ctx context.Context) error {
 		}
 		return err
 	})
+
 	r.setUsage(meter(), int64(n+n/20))
 	return err
 }

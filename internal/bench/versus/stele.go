@@ -45,6 +45,7 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	if !durable {
 		return fmt.Errorf("unsynced writes: %w", errors.ErrUnsupported)
 	}
+
 	s.routes = newRoutes(nodes, partitions)
 	addrs, err := addresses(dir, nodes)
 	if err != nil {
@@ -54,10 +55,12 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	if err != nil {
 		return err
 	}
+
 	var peers []stele.Peer
 	for i, addr := range public {
 		peers = append(peers, stele.Peer{Name: nodeName(i), Addr: addr})
 	}
+
 	for i, peer := range peers {
 		node, err := stele.Open(ctx, stele.Config{
 			Cluster:        "versus",
@@ -71,25 +74,30 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 		}
 		s.nodes = append(s.nodes, node)
 	}
+
 	for _, node := range s.nodes {
 		if err := node.WaitReady(ctx); err != nil {
 			return err
 		}
+
 		// A new cluster starts at an older version with a slower protocol.
 		// ListGroups waits until this node has seen version 4.
 		if _, err := node.ListGroups(ctx); err != nil {
 			return err
 		}
+
 		producer, err := node.NewProducer(stele.ProducerConfig{Codec: s.codec})
 		if err != nil {
 			return err
 		}
 		s.producers = append(s.producers, producer)
 	}
+
 	start := time.Now()
 	if err := s.createTopic(ctx, stele.TopicConfig{Partitions: uint32(partitions), Replicas: uint32(nodes)}); err != nil {
 		return err
 	}
+
 	// The cost of Status grows with the number of partitions.
 	interval := 5*time.Millisecond + time.Duration(partitions)*20*time.Microsecond
 	err = poll(ctx, interval, func() bool { return s.updateLeaders() >= partitions })

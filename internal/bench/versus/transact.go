@@ -70,17 +70,20 @@ func (r *run) transactAndWork(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	write := func(caller, _ int, value []byte) error {
 		value = slices.Clone(value)
 		binary.LittleEndian.PutUint64(value, uint64(time.Since(processStart)))
 		return p.write(caller, value)
 	}
+
 	await := func(n int64) error {
 		if err := poll(ctx, time.Millisecond, func() bool { return min(jobs.Load(), events.Load()) >= n }); err != nil {
 			return fmt.Errorf("received %d jobs and %d events of %d: %w", jobs.Load(), events.Load(), n, err)
 		}
 		return nil
 	}
+
 	// The first write shows that the handlers have started.
 	if err := write(0, 0, make([]byte, r.ValueSize)); err != nil {
 		return err
@@ -88,10 +91,12 @@ func (r *run) transactAndWork(ctx context.Context) error {
 	if err := await(1); err != nil {
 		return err
 	}
+
 	l := r.startBlocking(ctx, p.api, write)
 	if err := r.observe(ctx, l, &jobs, &latency); err != nil {
 		return err
 	}
+
 	r.Extra["lag_records"] = float64(1 + l.acked.Load() - jobs.Load())
 	if err := await(1 + l.acked.Load()); err != nil {
 		return err
@@ -163,10 +168,12 @@ func (s *natsSubject) OpenPair(ctx context.Context, partitions int, handlers *pa
 				policy = jetstream.AckAllPolicy
 				handle = handlers.event
 			}
+
 			consumer, err := s.newConsumer(ctx, p, jetstream.ConsumerConfig{Durable: "versus", AckPolicy: policy})
 			if err != nil {
 				return pair{}, err
 			}
+
 			_, err = consumer.Consume(func(m jetstream.Msg) {
 				handle(m.Data())
 				if policy == jetstream.AckExplicitPolicy || rand.IntN(100) == 0 {
@@ -178,6 +185,7 @@ func (s *natsSubject) OpenPair(ctx context.Context, partitions int, handlers *pa
 			}
 		}
 	}
+
 	write := func(_ int, value []byte) error {
 		p := rand.IntN(partitions)
 		job, err := s.ProduceAsync(ctx, p, value)

@@ -105,6 +105,7 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 		t, err = d.Topics.CreateTopic(ctx, name, basic)
 		isNew = err == nil
 	}
+
 	if exists := err; errors.Is(exists, metastore.ErrTopicExists) || permit.IsDenial(exists) {
 		switch t, err = d.describe(ctx, name); {
 		case errors.Is(err, metastore.ErrTopicNotFound): // another spelling or a restore has the name, or the user may not create it
@@ -116,6 +117,7 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 	if err != nil {
 		return metastore.Topic{}, err
 	}
+
 	meta := d.Topics.Internals().Env().Meta
 	_ = follow(ctx, d, target[topicConfig]{ // CreateTopic has validated cfg
 		topic:       name,
@@ -146,6 +148,7 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 			return changed
 		},
 	})
+
 	if now, err := meta.TopicByIncarnation(t.Incarnation); err == nil && now.State == metastore.TopicActive {
 		return now, nil // t stays as it is, for the calls above may go on in the background
 	}

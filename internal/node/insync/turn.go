@@ -53,6 +53,7 @@ const settleRounds = 4
 func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source, within time.Duration, blocked func(Outage)) error {
 	t.add(&t.waiters, 1)
 	defer t.add(&t.waiters, -1)
+
 	stopping := map[raftlog.NodeID]bool{} // as of each member's last report
 	judge := func(first sample) (sample, verdict) {
 		v := view()
@@ -62,6 +63,7 @@ func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source,
 		}
 		return last, verdictOf(v, source.Node, first, last, stopping)
 	}
+
 	var first sample
 	for rounds := 1; ; rounds++ {
 		last, v := judge(first)
@@ -75,14 +77,17 @@ func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source,
 			}
 			t.add(&t.claims, -1)
 		}
+
 		if ctx.Err() != nil { // which has cut the sample short
 			return ctx.Err()
 		}
+
 		first = last
 		if !v.cost.None() {
 			rounds = 0
 			blocked(v.cost)
 		}
+
 		if err := clock.Sleep(ctx, clock.System(), within/4+rand.N(within/2), nil); err != nil {
 			return err
 		}
@@ -115,9 +120,11 @@ func verdictOf(v View, self raftlog.NodeID, first, last sample, stopping map[raf
 			silent++
 		}
 	}
+
 	if stop > 0 && stay == 0 {
 		return verdict{shutdown: true, certain: silent == 0}
 	}
+
 	result := verdict{certain: true}
 	// matters reports whether a group can survive a stop at all, and still has a majority to lose.
 	matters := func(configs [][]raftlog.NodeID, hasLeader bool) bool {
@@ -130,6 +137,7 @@ func verdictOf(v View, self raftlog.NodeID, first, last sample, stopping map[raf
 		result.certain = result.certain && !offline
 		return !offline
 	}
+
 	outage := outageOf(v, self, first, last)
 	result.cost.Metadata = outage.Metadata && matters(v.metadataVoters(), last.ready[self])
 	for _, p := range outage.Partitions {

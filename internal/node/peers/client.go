@@ -237,15 +237,18 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 	first := c.next
 	patience := backoff.Nth(min(c.unusable, 8), firstHedge, probeTimeout)
 	c.mu.Unlock()
+
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	answers := make(chan answer, len(c.addrs))
 	asked := 0
 	waiting := 0
 	hedge := clock.System().NewTimer(firstHedge)
 	defer hedge.Stop()
+
 	for due := true; due || waiting > 0; {
 		if due && asked < len(c.addrs) && (asked == 0 || ctx.Err() == nil) {
 			i := (first + asked) % len(c.addrs)
@@ -257,6 +260,7 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 			asked = asked + 1
 			waiting = waiting + 1
 		}
+
 		select {
 		case <-hedge.C():
 			due = true

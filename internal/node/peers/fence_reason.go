@@ -41,6 +41,7 @@ func (n *Network) recoveryStatus(from transport.Peer) (status byte, plan [16]byt
 	case epoch+1 < r.epoch:
 		return statusExcluded, plan // a plan covers only the preceding epoch
 	}
+
 	if recovery := r.recovery; recovery != nil && recovery.Epoch == r.epoch {
 		for _, m := range recovery.Members {
 			if uint64(m.Node) == from.Node {
@@ -49,6 +50,7 @@ func (n *Network) recoveryStatus(from transport.Peer) (status byte, plan [16]byt
 		}
 		return statusExcluded, plan
 	}
+
 	p := n.parts.Load()
 	if p == nil {
 		return statusUnknown, plan
@@ -57,6 +59,7 @@ func (n *Network) recoveryStatus(from transport.Peer) (status byte, plan [16]byt
 		if past.Epoch != r.epoch {
 			continue
 		}
+
 		// A member that the recovery did not exclude was in its plan.
 		behind := slices.Contains(past.LeftBehind, raftlog.NodeID(from.Node))
 		if !behind && slices.ContainsFunc(p.Meta.Members(), func(m metastore.Member) bool { return uint64(m.Node) == from.Node }) {
@@ -85,6 +88,7 @@ func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 	if r == nil || isClient(uint64(r.self)) {
 		return f.Fencing
 	}
+
 	addrs := map[string]string{} // address to name
 	for _, peer := range *r.peers.Load() {
 		if peer.Name != n.cfg.Name && peer.Addr != "" {
@@ -94,9 +98,11 @@ func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 	if f.at != "" {
 		addrs[f.at] = f.By
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
+
 	var mu sync.Mutex
 	found := f.Fencing
 	var wg sync.WaitGroup
@@ -106,6 +112,7 @@ func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 			if failed != nil || len(answer) != 8+1+16 || answer[8] == statusUnknown {
 				return
 			}
+
 			epoch := binary.BigEndian.Uint64(answer)
 			mu.Lock()
 			defer mu.Unlock()
@@ -115,6 +122,7 @@ func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 			cancel()
 		})
 	}
+
 	wg.Wait()
 	return found
 }

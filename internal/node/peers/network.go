@@ -334,12 +334,14 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	if err := n.checkEpoch(from); err != nil {
 		return nil, err
 	}
+
 	if method == fenceMethod {
 		return n.handleFence(from, req)
 	}
 	if method == membership.Method {
 		return n.Genesis.HandleCall(ctx, req)
 	}
+
 	prefix, _, _ := strings.Cut(method, ".")
 	p := n.parts.Load()
 	switch {
@@ -371,6 +373,7 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case method == status.MethodProblems:
 		return nil, n.takeProblems(from, req)
 	}
+
 	node := raftlog.NodeID(from.Node)
 	switch prefix {
 	case "meta":

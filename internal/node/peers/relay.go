@@ -33,19 +33,23 @@ func (n *Network) call(ctx context.Context, to raftlog.NodeID, addr, method stri
 	if method == membership.MethodJoin {
 		return n.callJoin(ctx, addr, req)
 	}
+
 	// A node that is in no cluster answers no probes, but does answer membership calls.
 	if !strings.HasPrefix(method, "member.") {
 		if err := n.refuseSilent(ctx, to); err != nil {
 			return nil, err
 		}
 	}
+
 	rt := n.prober.route(to)
 	if rt == nil {
 		return n.Transport.Call(ctx, addr, method, req)
 	}
+
 	onRoute, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.ctx, cancel)()
+
 	sent := clock.System().Now()
 	resp, err := n.callVia(onRoute, path{to, rt.via}, addr, method, req)
 	switch {
@@ -280,6 +284,7 @@ func (n *Network) relayCall(ctx context.Context, from transport.Peer, req []byte
 	if err != nil {
 		return nil, err
 	}
+
 	if e.hop == toTarget {
 		origin, err := n.accept(from, e)
 		if err != nil {
@@ -290,15 +295,18 @@ func (n *Network) relayCall(ctx context.Context, from transport.Peer, req []byte
 	if r := n.roster.Load(); r != nil && e.to == r.self && e.method != relayMethod { // this node is a client's entrance
 		return n.deliverCall(ctx, from, true, e.method, body)
 	}
+
 	e, addr, err := n.readdress(from, e)
 	if err != nil {
 		return nil, err
 	}
+
 	release, err := n.relay.reserve(e, callCost+len(body), n.cfg.RelayBytes)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
+
 	resp, err := n.Transport.Call(ctx, addr, relayMethod, e.wrap(body))
 	n.relay.bytes.Add(uint64(len(body) + len(resp)))
 	if remote, ok := errors.AsType[*transport.RemoteError](err); ok {
@@ -316,6 +324,7 @@ func (n *Network) relayStream(ctx context.Context, from transport.Peer, in trans
 	if err != nil {
 		return err
 	}
+
 	if e.hop == toTarget {
 		origin, err := n.accept(from, e)
 		if err != nil {
@@ -323,20 +332,24 @@ func (n *Network) relayStream(ctx context.Context, from transport.Peer, in trans
 		}
 		return n.serve(ctx, origin, e.method, in)
 	}
+
 	e, addr, err := n.readdress(from, e)
 	if err != nil {
 		return err
 	}
+
 	release, err := n.relay.reserve(e, streamCost, n.cfg.RelayBytes)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	out, err := n.openRelay(ctx, addr, e)
 	if err != nil {
 		return raftlog.Retry(err)
 	}
 	defer out.Close()
+
 	// This ends at the latest when the transport closes in, after the handler returns.
 	n.relay.pumps.Go(func() {
 		size, err := io.Copy(out, in)
@@ -345,6 +358,7 @@ func (n *Network) relayStream(ctx context.Context, from transport.Peer, in trans
 			_ = out.CloseWrite() // the other direction reports a failure
 		}
 	})
+
 	size, err := io.Copy(in, out)
 	n.relay.bytes.Add(uint64(size))
 	return err

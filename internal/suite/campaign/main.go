@@ -209,18 +209,21 @@ func (c *campaign) run(ctx context.Context) error {
 			c.cluster.nodes[i].runs(c.cluster.binary, c.old)
 		}
 	}
+
 	if err := c.startAll(ctx); err != nil {
 		return err
 	}
 	if err := c.create(ctx); err != nil {
 		return err
 	}
+
 	ownLoad := c.story == pipelineName || c.story == resizeName
 	if ownLoad {
 		c.pause = max(c.pause, 200*time.Millisecond)
 	}
 	load := startLoad(ctx, c.cluster, c.ledger, topicName, c.seed+uint64(c.first), c.pause)
 	defer load.end()
+
 	work := c.allRounds
 	if ownLoad {
 		work = func(ctx context.Context) error { return storyOf(c.story).tell(ctx, c) }
@@ -231,9 +234,11 @@ func (c *campaign) run(ctx context.Context) error {
 	if c.soakFor > 0 {
 		work = c.soak
 	}
+
 	if err := work(ctx); err != nil {
 		return err
 	}
+
 	load.endWriting()
 	if err := c.allRead(ctx); err != nil {
 		return err

@@ -121,12 +121,14 @@ func (p *pipeline) send(ctx context.Context, node int, method, path string, body
 	if body != nil {
 		encoded, _ = json.Marshal(body) // maps and slices of strings and numbers
 	}
+
 	n := p.cluster.nodes[node]
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+n.http+path, bytes.NewReader(encoded))
 	if err != nil {
 		p.ledger.violate("%s %s: %v", method, path, err)
 		return nil, rejected
 	}
+
 	response, err := p.http.Do(req)
 	switch {
 	case isDial(err):
@@ -136,11 +138,13 @@ func (p *pipeline) send(ctx context.Context, node int, method, path string, body
 	case response.StatusCode < 300:
 		return response.Body, acked
 	}
+
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		return nil, nothing
 	}
+
 	f := told(n.name, response.Status, text)
 	if f.kind == garbled || (f.outcome == "refused" && response.StatusCode != http.StatusConflict) {
 		p.ledger.violate("%s %.60s: %v", method, path, f)

@@ -274,6 +274,7 @@ func (r pipelineRun) drain(ctx context.Context) error {
 	if err := r.untilCluster(ctx, (*clusterState).balanced); err != nil {
 		return err
 	}
+
 	r.p.stopWriters()
 	r.p.writers.Wait()
 	err := r.until(ctx, func(ctx context.Context) string {
@@ -287,13 +288,16 @@ func (r pipelineRun) drain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if err := r.readAgain(ctx, ordersTopic); err != nil {
 		return err
 	}
 	r.p.ledger.checkIngress()
+
 	if err := r.until(ctx, r.incomplete); err != nil {
 		return err
 	}
+
 	for _, topic := range append([]string{failedTopic}, r.p.ledger.copies...) { // finds surplus records
 		if err := r.readAgain(ctx, topic); err != nil {
 			return err

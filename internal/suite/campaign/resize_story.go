@@ -76,15 +76,18 @@ func (r resizeRun) resize(ctx context.Context, topic, field string, n int, choos
 	if err != nil {
 		return err
 	}
+
 	request := func(ctx context.Context, node int) answer {
 		return r.p.request(ctx, node, http.MethodPut, "/topics/"+topic+"/size", map[string]int{field: n}, nil)
 	}
+
 	var first sync.WaitGroup
 	defer first.Wait() // so that it cannot undo the next change
 	first.Go(func() { request(ctx, r.cluster.after(nodes[0])) })
 	if err := wait(ctx, time.Duration(r.rng.Int64N(int64(30*time.Millisecond)))); err != nil {
 		return err
 	}
+
 	for _, i := range nodes {
 		r.cluster.nodes[i].kill()
 	}
@@ -94,9 +97,11 @@ func (r resizeRun) resize(ctx context.Context, topic, field string, n int, choos
 	if err := r.startAll(ctx); err != nil {
 		return err
 	}
+
 	if topic == ordersTopic && field == "partitions" {
 		r.p.partitions = n
 	}
+
 	swaps := r.store.swaps.Load()
 	err = r.until(ctx, func(ctx context.Context) string {
 		switch {
@@ -112,6 +117,7 @@ func (r resizeRun) resize(ctx context.Context, topic, field string, n int, choos
 	if err != nil {
 		return err
 	}
+
 	return r.flows(ctx)
 }
 

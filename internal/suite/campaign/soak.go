@@ -23,10 +23,12 @@ func (c *campaign) soak(ctx context.Context) error {
 	for _, q := range quantities {
 		series[q.metric] = make([][]float64, len(c.cluster.nodes))
 	}
+
 	for time.Since(begun) < c.soakFor {
 		if err := wait(ctx, every); err != nil {
 			return err
 		}
+
 		line := fmt.Sprintf("%6.0fs", time.Since(begun).Seconds())
 		for i, n := range c.cluster.nodes {
 			if err := n.unexpectedExit(); err != nil {
@@ -36,6 +38,7 @@ func (c *campaign) soak(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
+
 			for _, q := range quantities {
 				series[q.metric][i] = append(series[q.metric][i], u[q.metric])
 			}
@@ -47,12 +50,14 @@ func (c *campaign) soak(ctx context.Context) error {
 				}
 			}
 		}
+
 		sums, violations := c.ledger.sums()
 		fmt.Printf("%s %d acknowledged\n", line, sums.Acked)
 		if len(violations) > 0 {
 			return errors.New(strings.Join(violations, "\n"))
 		}
 	}
+
 	return grown(series, c.cluster.nodes)
 }
 

@@ -210,14 +210,17 @@ func growStory(ctx context.Context, c *campaign) error {
 		if err != nil {
 			return err
 		}
+
 		want := min(len(c.cluster.members()), voteLimit)
 		if err := c.graceUntil(ctx, fmt.Sprintf("%d voters", want), func(s *clusterState) bool { return s.seats("voter") == want }); err != nil {
 			return err
 		}
 	}
+
 	if err := c.graceUntil(ctx, "the partitions are spread over all", (*clusterState).balanced); err != nil {
 		return err
 	}
+
 	// A standby, the node that leads the metadata, an initial member, and one
 	// that joined.
 	state, err := c.cluster.state(ctx)
@@ -237,6 +240,7 @@ func growStory(ctx context.Context, c *campaign) error {
 			return err
 		}
 	}
+
 	if len(state.Members) != 3 || state.seats("voter") != 3 {
 		return fmt.Errorf("not three voters are left: %v", state)
 	}

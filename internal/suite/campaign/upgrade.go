@@ -61,6 +61,7 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 	u := &upgrade{c, 0}
 	old := c.old
 	now := c.cluster.binary
+
 	steps := []struct {
 		what     string
 		node     int
@@ -77,6 +78,7 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 		{"restart c, of the earlier release", 2, false, old, old, true},
 		{"upgrade c", 2, false, old, now, false},
 	}
+
 	for _, s := range steps {
 		err := c.step(ctx, s.what, func(ctx context.Context) error {
 			if err := u.become(ctx, s.node, s.kill, s.from, s.to); err != nil {
@@ -94,9 +96,11 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 			return err
 		}
 	}
+
 	if err := c.stepUntil(ctx, "the cluster has the newest version", func(s *clusterState) bool { return s.Version == metastore.NewestVersion }); err != nil {
 		return err
 	}
+
 	fourth := c.cluster.outsiders()[0]
 	err := c.step(ctx, "start "+c.cluster.nodes[fourth].name, func(ctx context.Context) error {
 		if err := c.cluster.nodes[fourth].start(); err != nil {
@@ -107,6 +111,7 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 	if err != nil {
 		return err
 	}
+
 	return c.stepUntil(ctx, "all have what they are to have", (*clusterState).settled)
 }
 

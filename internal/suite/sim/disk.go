@@ -211,6 +211,7 @@ func (w *world) checkpoint(n *node, e event) {
 	if !n.up || n.boot != e.boot {
 		return
 	}
+
 	type point struct{ reset, index uint64 }
 	captured := make([]point, len(n.replicas))
 	replicas := slices.Clone(n.replicas)
@@ -218,6 +219,7 @@ func (w *world) checkpoint(n *node, e event) {
 		captured[i] = point{r.reset, uint64(r.logEnd())}
 		r.checkState()
 	}
+
 	w.after(w.exp(20*millisecond), event{
 		kind: evCheckpointed,
 		node: n.index,
@@ -227,6 +229,7 @@ func (w *world) checkpoint(n *node, e event) {
 				if r.gone || r.core == nil || r.reset != captured[i].reset {
 					continue
 				}
+
 				r.logSynced = max(r.logSynced, raftlog.Index(captured[i].index))
 				w.trim(r)
 				if r.g.own {
@@ -236,6 +239,7 @@ func (w *world) checkpoint(n *node, e event) {
 			}
 		},
 	})
+
 	w.after(w.exp(w.faults.checkpointEvery), e)
 }
 

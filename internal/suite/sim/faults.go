@@ -32,9 +32,11 @@ func (w *world) drawFaults() {
 	f.checkpointEvery = 500 * millisecond
 	f.core = raftlog.CoreOptions{ElectionTicks: electionTicks, HeartbeatTicks: heartbeatTicks, KeepBytes: 1}
 	f.stallTicks = []int{0, 2, 5, 20}[w.seed%4]
+
 	if w.opts.Quiet {
 		return
 	}
+
 	if w.opts.Storm {
 		f.every = 50 * millisecond
 		f.clientEvery = 20 * millisecond
@@ -49,10 +51,12 @@ func (w *world) drawFaults() {
 		}
 		return
 	}
+
 	f.lastFor = []int64{50 * millisecond, 500 * millisecond, 2 * second}
 	some := func() bool { return w.chance(0.5) }
 	f.every = []int64{200 * millisecond, second, 3 * second}[w.rng.IntN(3)]
 	f.clientEvery = []int64{10 * millisecond, 30 * millisecond, 100 * millisecond}[w.rng.IntN(3)]
+
 	f.crash = some()
 	f.power = some()
 	f.pause = some()
@@ -63,6 +67,7 @@ func (w *world) drawFaults() {
 	f.transfer = some()
 	f.skew = some()
 	f.lazy = some()
+
 	if some() {
 		f.drop = 0.2 * w.rng.Float64() * w.rng.Float64()
 	}
@@ -78,12 +83,14 @@ func (w *world) drawFaults() {
 	if some() {
 		f.olderError = 0.2
 	}
+
 	if some() {
 		f.applyTime = w.between(millisecond, 20*millisecond)
 	}
 	if some() {
 		f.checkpointEvery = w.between(50*millisecond, 5*second)
 	}
+
 	sizes := []int{1, 200, 2000, 1 << 20}
 	f.core.MaxMessageBytes = sizes[w.rng.IntN(len(sizes))]
 	f.core.MaxInflightBytes = max(f.core.MaxMessageBytes, sizes[w.rng.IntN(len(sizes))])
@@ -91,10 +98,12 @@ func (w *world) drawFaults() {
 	f.core.MaxApplyBytes = sizes[w.rng.IntN(len(sizes))]
 	f.core.KeepBytes = sizes[w.rng.IntN(len(sizes))]
 	f.core.MaxUncommittedBytes = []int{200, 5000, 1 << 20}[w.rng.IntN(3)]
+
 	if w.opts.Members {
 		f.memberEvery = []int64{50 * millisecond, 300 * millisecond, second}[w.rng.IntN(3)]
 		f.trim = w.chance(0.7)
 	}
+
 	if f.ghostEvery > 0 {
 		w.after(f.ghostEvery, event{kind: evGhost})
 	}
@@ -106,6 +115,7 @@ func (w *world) fault() {
 		return // all is healed
 	}
 	w.after(w.exp(w.faults.every), event{kind: evFault})
+
 	f := &w.faults
 	n := w.nodes[w.rng.IntN(len(w.nodes))]
 	if w.chance(0.3) {
@@ -113,6 +123,7 @@ func (w *world) fault() {
 			n = l.n
 		}
 	}
+
 	d := w.exp(f.lastFor[w.rng.IntN(len(f.lastFor))])
 	switch w.rng.IntN(7) {
 	case 0:

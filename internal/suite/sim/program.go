@@ -14,11 +14,13 @@ func (w *world) member() {
 		return
 	}
 	w.after(w.exp(w.faults.memberEvery), event{kind: evMember})
+
 	g := w.groups[w.rng.IntN(len(w.groups))]
 	if w.chance(0.03) {
 		w.oldSnapshot(g)
 		return
 	}
+
 	l := w.leaderOf(g)
 	if l == nil || w.chance(0.05) {
 		l = g.kept[w.rng.IntN(len(g.kept))]
@@ -26,6 +28,7 @@ func (w *world) member() {
 	if l.core == nil || l.n.pausedUntil > w.now {
 		return
 	}
+
 	m := &g.members
 	switch p := w.rng.Float64(); {
 	case p < 0.05:

@@ -132,6 +132,7 @@ func (w *world) handle(e event) {
 		w.handleWorld(e)
 		return
 	}
+
 	n := w.nodes[e.node]
 	if e.boot != n.boot || !n.up {
 		if e.kind == evDeliver && e.boot == 0 && n.up {
@@ -139,6 +140,7 @@ func (w *world) handle(e event) {
 		}
 		return
 	}
+
 	if n.pausedUntil > w.now {
 		if e.kind == evTick {
 			w.after(n.tick, e) // lost, as a stopped process loses them
@@ -147,6 +149,7 @@ func (w *world) handle(e event) {
 		}
 		return
 	}
+
 	switch e.kind {
 	case evTick:
 		w.tick(n)

@@ -259,10 +259,12 @@ func (fs *FS) Rename(oldname, newname string) error {
 	fail := func(err error) error {
 		return &os.LinkError{Op: "rename", Old: oldname, New: newname, Err: cause(err)}
 	}
+
 	if err := fs.begin(Op{Kind: OpRename, Path: oldname, To: newname}, nil); err != nil {
 		return fail(err)
 	}
 	defer fs.mu.Unlock()
+
 	n, err := fs.lookupLocked("rename", oldname)
 	if err != nil {
 		return fail(err)
@@ -275,6 +277,7 @@ func (fs *FS) Rename(oldname, newname string) error {
 	if err != nil {
 		return fail(err)
 	}
+
 	c := &change{edits: []edit{{from, oldBase, nil}, {to, newBase, n}}, nodes: []*inode{n}}
 	switch old := to.entries[newBase]; {
 	case old == n:
@@ -294,11 +297,13 @@ func (fs *FS) Rename(oldname, newname string) error {
 			c.emptied = old
 		}
 	}
+
 	if n.isDir() && from != to {
 		// As the kernel does: moves of directories wait for each other, or two
 		// that were never true at once could put each below the other.
 		c.nodes = append(c.nodes, fs.root)
 	}
+
 	fs.changeLocked(c)
 	return nil
 }

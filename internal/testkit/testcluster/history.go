@@ -128,12 +128,14 @@ func (c *Cluster) watch(i int) *invariant.Watch {
 			if e.Empty() {
 				return
 			}
+
 			s := core.Status()
 			if c.opts.Applied != nil {
 				for k := range e.Apply {
 					c.opts.Applied(i, s.Group, &e.Apply[k])
 				}
 			}
+
 			c.Acked(i, func() {
 				h := m.history // as of now: see Recovered
 				h.mu.Lock()
@@ -154,6 +156,7 @@ func (c *Cluster) watch(i int) *invariant.Watch {
 			})
 		},
 	}
+
 	if c.opts.DrawLoops {
 		w.Loops = 1 + rand.New(rand.NewPCG(c.opts.Seed, uint64(i))).IntN(4)
 	}
@@ -188,6 +191,7 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 		}
 		h.groups[s.Group] = g
 	}
+
 	who := replicaName{l.name, s.Replica, s.Group}
 	r := l.replicas[s.Replica]
 	if r == nil {
@@ -197,6 +201,7 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 			h.violate("R8", "%s: begins in term %d and spoke in %d", who, s.Term, r.hard.Term)
 		}
 	}
+
 	if r.core != core && r.core != nil && (r.core.Failed() != nil || s.Applied >= r.done) {
 		// A new state machine resumes at the end of the log. A failure may have rewound it, and closing
 		// drops the entries that wait to be applied.
@@ -206,15 +211,18 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 	if r.core != core && r.core != nil && s.LogStart > r.applied {
 		r.applied = s.Applied // it fell behind the leader's log start and was given a copy
 	}
+
 	if r.core != core || r.log == nil {
 		r.core = core
 		r.log = map[raftlog.Index]raftlog.Term{}
 	}
+
 	h.begins(g, who, s)
 	if len(g.confs) == 0 && len(s.Conf.Voters) > 0 {
 		g.confs = []confAt{{s.Applied, s.Conf}}
 		g.list(s.Conf)
 	}
+
 	h.append(g, r, who, e.Append)
 	for _, m := range e.Send {
 		h.sent(g, s.Replica, who, m)
@@ -225,12 +233,14 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 		}
 		h.apply(g, r, who, &e.Apply[i])
 	}
+
 	if s.Role.IsLeader() && s.Failed == nil {
 		h.leads(g, who, s)
 		h.commits(g, r, who, s)
 	} else {
 		r.leads = 0
 	}
+
 	r.commit = s.Commit
 	r.conf = s.Conf
 }
@@ -285,6 +295,7 @@ func (h *history) append(g *groupHistory, r *replicaHistory, who replicaName, a 
 	if a == nil || a.Frame.Kind != storage.FrameAppend {
 		return
 	}
+
 	was := r.hard
 	is := a.Frame.Hard
 	switch {
@@ -296,6 +307,7 @@ func (h *history) append(g *groupHistory, r *replicaHistory, who replicaName, a 
 		h.violate("R8", "%s: goes from commit %d to %d", who, was.Commit, is.Commit)
 	}
 	r.hard = is
+
 	for _, e := range a.Frame.Entries {
 		if was, ok := r.log[e.Index]; ok && was != e.Term {
 			for i := e.Index + 1; r.log[i] != 0; i++ {
@@ -304,6 +316,7 @@ func (h *history) append(g *groupHistory, r *replicaHistory, who replicaName, a 
 		}
 		r.log[e.Index] = e.Term
 	}
+
 	for i := was.Commit + 1; i <= is.Commit; i++ {
 		term, ok := r.log[i]
 		if !ok {

@@ -150,18 +150,22 @@ func run(ctx context.Context, args []string, io console) int {
 		}
 		return cmdline.ExitOK
 	}
+
 	if args[0] == "-version" || args[0] == "--version" {
 		args = append([]string{"version"}, args[1:]...)
 	}
+
 	all := commands()
 	i := slices.IndexFunc(all, func(c command) bool { return c.name == args[0] })
 	if i < 0 {
 		fmt.Fprintf(io.err, "%s: unknown command %q; `%[1]s -h` lists them\n", io.name, args[0])
 		return cmdline.ExitUsage
 	}
+
 	io.json = new(bool)
 	io.target = new(target)
 	err := all[i].run(ctx, args[1:], io)
+
 	code := cmdline.ExitCode(err)
 	switch {
 	case code == cmdline.ExitOK:
@@ -170,6 +174,7 @@ func run(ctx context.Context, args []string, io console) int {
 	default:
 		fmt.Fprintf(io.err, "%s %s: %s\n", io.name, args[0], io.named(err.Error()))
 	}
+
 	if code != cmdline.ExitOK && *io.json {
 		_ = writeLine(io.err, errorOf(err, io)) // there is nowhere to report it
 	}

@@ -97,6 +97,7 @@ func (c *consuming) partitions(ctx context.Context, only int64) ([]uint32, error
 func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 	ctx, c.cancel = context.WithCancel(ctx)
 	defer c.cancel()
+
 	bad := 0 // partitions that could not be read
 	var last error
 	failed := func(p uint32, err error) {
@@ -105,6 +106,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 		if c.left <= 0 {
 			return // it was stopped by that
 		}
+
 		bad++
 		last = fmt.Errorf("%s/%d: %w", c.topic, p, err)
 		if len(partitions) > 1 {
@@ -112,6 +114,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 			fmt.Fprintf(c.errs, "%s consume: %v\n", c.name, last)
 		}
 	}
+
 	if c.follow {
 		var wg sync.WaitGroup
 		for _, p := range partitions {
@@ -135,6 +138,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 			}
 		}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if bad > 0 && len(partitions) > 1 {

@@ -174,18 +174,21 @@ func (f *flags) confirm(ctx context.Context, dryRun func() (api.Effect, error)) 
 	if e.Harmless {
 		return nil
 	}
+
 	f.report(e)
 	declined := &client.RemoteError{Outcome: stele.OutcomeRefused, Answered: true, Code: "not_confirmed"}
 	if isRedirected(f.io.in) { // it may hold a script's data
 		declined.Text = "nothing was changed: " + confirmVariable + " is set, and there is no terminal to ask; -yes goes on"
 		return declined
 	}
+
 	fmt.Fprint(f.io.err, "Go on? [y/N] ")
 	answers := make(chan string, 1)
 	go func() {
 		line, _ := bufio.NewReader(f.io.in).ReadString('\n') // an error is no yes
 		answers <- strings.ToLower(strings.TrimSpace(line))
 	}()
+
 	select {
 	case answer := <-answers:
 		if answer == "y" || answer == "yes" {
@@ -193,6 +196,7 @@ func (f *flags) confirm(ctx context.Context, dryRun func() (api.Effect, error)) 
 		}
 	case <-ctx.Done():
 	}
+
 	declined.Text = "nothing was changed: it was not confirmed; -yes goes on without asking"
 	return declined
 }

@@ -118,6 +118,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 	if o.HasEffect() {
 		f.destructive()
 	}
+
 	return f.ask(args, func() string {
 		for _, p := range o.Params {
 			if p.Required && given().Get(p.Name) == "" {
@@ -134,6 +135,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 				query.Del(p.Name)
 			}
 		}
+
 		response := json.RawMessage("{}")
 		var err error
 		if o.HasEffect() {
@@ -144,6 +146,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		if err != nil {
 			return err
 		}
+
 		var result any
 		if o.Result != nil {
 			v := reflect.New(o.Result)
@@ -152,10 +155,12 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 			}
 			result = v.Elem().Interface()
 		}
+
 		in, _, err := o.Parse(given())
 		if err != nil {
 			return err
 		}
+
 		var with api.WithNote
 		if json.Unmarshal(response, &with) == nil && with.Note != "" { // a list has no fields
 			fmt.Fprintln(io.err, "note:", api.Printable(with.Note))
@@ -165,6 +170,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 				f.noteLetters(q.Topic, q.Name, q.WaitingLetters)
 			}
 		}
+
 		var text bytes.Buffer
 		o.Print(&text, in, result)
 		if o.Command == "recurring run" { // the text of other commands can hold records, which must stay as they are

@@ -68,13 +68,16 @@ func runNode(ctx context.Context, args []string, io console) error {
 	if err != nil {
 		return err
 	}
+
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
+
 	d, err := daemon.Start(ctx, n, io.err, n.Archive.Restore.Unready())
 	if err != nil {
 		return err
 	}
+
 	lifetime, fail := context.WithCancel(ctx)
 	prepared := make(chan error, 1)
 	go func() {
@@ -86,10 +89,12 @@ func runNode(ctx context.Context, args []string, io console) error {
 		}
 		prepared <- err
 	}()
+
 	err = d.Watch(lifetime, signals)
 	if ctx.Err() != nil && n.Config.Disposable { // the caller's way to ask for a stop
 		d.WaitToStop(lifetime, signals)
 	}
+
 	fail()
 	err = errors.Join(err, <-prepared)
 	return errors.Join(err, d.Stop(signals))

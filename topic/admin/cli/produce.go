@@ -243,6 +243,7 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 			results[i].Err = err
 		}
 	}
+
 	var lost, refused []line
 	for i, r := range results {
 		switch outcome := client.RemoteOutcome(r.Err); {
@@ -260,16 +261,19 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 			}
 			rest = append(rest, batch[i])
 		}
+
 		if why == nil || client.RemoteOutcome(r.Err) != stele.OutcomeRetry {
 			why = r.Err
 		}
 	}
+
 	switch {
 	case len(lost) > 0:
 		return nil, nil, fmt.Errorf("%s may or may not have been appended (-at-least-once sends such lines again): %w", describe(lost), why)
 	case len(refused) > 0:
 		return nil, nil, fmt.Errorf("%s refused: %w", describe(refused), why)
 	}
+
 	if err == nil && len(rest) > 0 { // it answered, and did not take them: perhaps another one does
 		p.client.GoOn()
 	}

@@ -96,6 +96,7 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine list", quarantineListAbout, io)
 	asJSON := f.Bool("json", false, "print one JSON object for each node")
 	dir := f.String("dir", "", "read the data `directory` of a stopped node")
+
 	return f.ask(args, nothing, func(c *client.Client) error {
 		var nodes []api.QuarantineAnswer
 		if *dir != "" {
@@ -105,12 +106,14 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 			}
 			nodes = append(nodes, a)
 		}
+
 		var failed error
 		var members []api.MemberAnswer
 		for _, addr := range c.Addrs {
 			if *dir != "" {
 				break
 			}
+
 			var a api.QuarantineAnswer
 			var status api.StatusAnswer
 			asked, cancel := context.WithTimeout(ctx, c.Timeout)
@@ -124,9 +127,11 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 				failed = errors.New("not all nodes answered")
 				continue
 			}
+
 			nodes = append(nodes, a)
 			members = append(members, status.Members...)
 		}
+
 		for i := range nodes {
 			if *asJSON {
 				if err := json.NewEncoder(io.out).Encode(nodes[i]); err != nil {
@@ -136,6 +141,7 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 				return err
 			}
 		}
+
 		if names := unlisted(members, nodes); names != "" {
 			how := "were not asked"
 			if failed != nil { // whose address that was is not known

@@ -106,6 +106,7 @@ func runRecoverAll(args []string, io console) error {
 	if err := f.parse(args, false); err != nil {
 		return err
 	}
+
 	dirs := cmdline.Split(*list)
 	switch {
 	case len(dirs) == 0:
@@ -113,6 +114,7 @@ func runRecoverAll(args []string, io console) error {
 	case !*yes && f.given("plan"):
 		return cmdline.Usagef("-plan goes with -yes: nothing is kept without it")
 	}
+
 	var surveys []stele.Survey
 	for _, dir := range dirs {
 		s, err := survey(dir)
@@ -121,6 +123,7 @@ func runRecoverAll(args []string, io console) error {
 		}
 		surveys = append(surveys, s)
 	}
+
 	plan, err := stele.PlanRecovery(surveys...)
 	if err != nil {
 		return unlessBegun(err, surveys, dirs)
@@ -128,16 +131,19 @@ func runRecoverAll(args []string, io console) error {
 	if *file == "" {
 		*file = fmt.Sprintf("recovery-plan-%d.json", plan.To)
 	}
+
 	printPlan(io.out, plan)
 	if !*yes {
 		fmt.Fprintln(io.out, "Nothing was changed. Add -yes to apply the plan.")
 		return nil
 	}
+
 	// Some directories may be done and others not when the machine stops, and then
 	// no other plan will do: so it is durable before the first one is begun.
 	if err := keepPlan(*file, plan); err != nil {
 		return fmt.Errorf("the plan could not be kept, nothing was changed: %w", err)
 	}
+
 	for i, dir := range dirs {
 		if err := applyTo(dir, plan, io.out); err != nil {
 			return fmt.Errorf("%w; it is left to do: {cli} recover apply -plan %s -dir DIR, for %s", err, *file, strings.Join(dirs[i:], " and "))

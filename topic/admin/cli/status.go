@@ -368,9 +368,11 @@ func (v *view) printGroups(out io.Writer) error {
 	if len(groups) == 0 {
 		return nil // no cluster yet; the nodes' readiness said why
 	}
+
 	if id := v.newest().ClusterID; id != "" {
 		fmt.Fprintf(out, "cluster %s\n", id)
 	}
+
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "\nGROUP\tLEADER\tTERM\tSTART\tEND\t%s\n", strings.Join(names, "\t"))
 	var notes []string
@@ -383,6 +385,7 @@ func (v *view) printGroups(out io.Writer) error {
 		if why := g.note(); why != "" {
 			notes = append(notes, name+" "+v.io.named(why))
 		}
+
 		for _, node := range names {
 			fmt.Fprintf(w, "\t%s", v.cell(g, node))
 			if r := g.on[node]; r.Error != "" {
@@ -396,6 +399,7 @@ func (v *view) printGroups(out io.Writer) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
+
 	for _, n := range notes {
 		fmt.Fprintln(out, n)
 	}

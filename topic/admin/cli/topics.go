@@ -22,9 +22,11 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
 	keep := keepFlags(f)
 	compaction := compactionFlags(f)
+
 	others := *operation("createTopic") // the flags above go in the body, which older nodes understand too
 	others.Params = slices.DeleteFunc(others.Params, func(p server.Param) bool { return f.Lookup(p.Flag) != nil })
 	settings := f.params(&others)
+
 	return f.ask(args, func() string {
 		switch {
 		case *topic == "":
@@ -46,6 +48,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), settings(), request, &t); err != nil {
 			return err
 		}
+
 		each := ""
 		if t.Partitions > 1 {
 			each = " each"

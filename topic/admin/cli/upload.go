@@ -24,6 +24,7 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 	if remote, ok := errors.AsType[*client.RemoteError](err); ok && remote.Outcome == stele.OutcomeRefused && remote.Code == "" {
 		err = tooLarge // the node's release has no uploads
 	}
+
 	path := "/restore/uploads/" + url.PathEscape(u.ID)
 	size := client.SafeBody
 	var rest []byte // read and not received
@@ -33,6 +34,7 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 				break
 			}
 		}
+
 		offset := u.Received
 		end := len(rest) == 0
 		err = repeatable(ctx, c, http.MethodPut, path, url.Values{
@@ -40,6 +42,7 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 			"end":    {fmt.Sprint(end)},
 		}, rest[:min(size, len(rest))], &u)
 		rest = rest[min(max(u.Received-offset, 0), int64(len(rest))):]
+
 		switch remote, _ := errors.AsType[*client.RemoteError](err); {
 		case client.TooLarge(err) && size > minPiece:
 			size = size / 2
@@ -49,6 +52,7 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 			err = fmt.Errorf("all was sent, so the topics may have been restored: %w", err)
 		}
 	}
+
 	return api.RestoredBackup{Topics: append([]string{}, u.Topics...)}, err
 }
 

@@ -46,6 +46,7 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 		codec = record.CodecS2
 		most = len(src) - len(src)/autoMinSaving
 	}
+
 	switch codec {
 	case record.CodecS2:
 		if need := s2.MaxEncodedLen(len(src)); len(p.scratch) < need {
@@ -66,6 +67,7 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 	default:
 		return src, record.CodecNone
 	}
+
 	if len(packed) > most {
 		return src, record.CodecNone
 	}

@@ -119,6 +119,7 @@ func decodeLine(b []byte) (*line, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	format := readVersion(&d)
 	next := func() time.Duration { return time.Duration(d.Varint()) }
+
 	l := &line{
 		revision: d.Uvarint(),
 		shared:   d.Bool(),
@@ -128,6 +129,7 @@ func decodeLine(b []byte) (*line, error) {
 		steady:   span{next(), next()},
 		lag:      next(),
 	}
+
 	for range d.CountMax(maxSteps, 3) {
 		s := step{next(), next(), next()}
 		l.steps = append(l.steps, s)
@@ -135,6 +137,7 @@ func decodeLine(b []byte) (*line, error) {
 			d.Failf("negative downtime")
 		}
 	}
+
 	if format >= withHold {
 		l.hold = next()
 		l.floor = next()
@@ -143,6 +146,7 @@ func decodeLine(b []byte) (*line, error) {
 		l.setback = next()
 		l.restored = d.Uvarint()
 	}
+
 	if l.steady.latest < l.steady.earliest {
 		d.Failf("an empty span")
 	}

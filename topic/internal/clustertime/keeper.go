@@ -214,6 +214,7 @@ type poll struct {
 func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, hurry bool) poll {
 	own := instantOf(c.Clock.Now())
 	p := poll{vote: vote{clocks: []span{{own, own}}, nodes: len(nodes) + 1}, at: monotonic()}
+
 	ctx, cancel := clock.WithTimeout(ctx, c.Clock, callTimeout)
 	defer cancel()
 	request := encodeRequest(topic, formatOf(c.env.Meta.ClusterVersion()))
@@ -222,6 +223,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 		mu    sync.Mutex
 		last  clock.Stopper // ends the wait for stragglers
 	)
+
 	for _, node := range nodes {
 		calls.Go(func() {
 			response, err := c.env.Peers.Call(ctx, node, wire.MethodTime, request)
@@ -233,6 +235,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 			if err != nil {
 				return
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			p.clocks = append(p.clocks, span{instantOf(there) - took, instantOf(there) + time.Millisecond})
@@ -240,6 +243,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 				l.steady.earliest -= took
 				p.newest = l
 			}
+
 			s, ok := p.majority()
 			if hurry && l != nil && l.shared {
 				cancel()
@@ -248,6 +252,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 			}
 		})
 	}
+
 	calls.Wait()
 	if last != nil {
 		last.Stop()

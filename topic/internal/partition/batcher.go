@@ -248,6 +248,7 @@ func (b *batcher) proposeAndUnlock() {
 		return
 	}
 	b.mu.busy = true
+
 	for len(b.mu.queue) > 0 && b.mayFlyLocked(b.mu.queue[0]) {
 		e := b.mu.queue[0]
 		b.mu.queue[0] = nil
@@ -256,6 +257,7 @@ func (b *batcher) proposeAndUnlock() {
 		} else {
 			b.mu.queue = b.mu.queue[1:]
 		}
+
 		if b.mu.inFlight == 0 {
 			b.proposed = 0 // b.latest has the last applied time, which may have been set back
 		}
@@ -265,27 +267,32 @@ func (b *batcher) proposeAndUnlock() {
 		b.mu.flying += e.size
 		group := b.mu.group
 		b.mu.Unlock()
+
 		b.proposed = max(b.proposed, b.latest.Load())
 		if e.one[0].loaded {
 			b.proposed = 0
 		} else if rewind {
 			b.proposed = b.clock.Now().UnixMilli()
 		}
+
 		if e.builder != nil {
 			e.builder.SetStamp(max(e.builder.Stamp(), b.proposed))
 			e.data = e.builder.Build(batch.Info{Incarnation: b.incarnation, Codec: b.codec})
 			b.builders.Put(e.builder)
 			e.builder = nil
 		}
+
 		if batch := batch.Of(e.data); batch.Stamp() < b.proposed {
 			batch.SetStamp(b.proposed)
 		}
 		b.proposed = batch.Of(e.data).Stamp()
+
 		if g, ok := group.(syncProposer); ok && e.one[0].Synced != nil {
 			g.ProposeSynced(e.data, e.one[0].Synced, e.proposed)
 		} else {
 			group.Propose(e.data, e.proposed)
 		}
+
 		b.mu.Lock()
 	}
 	b.mu.busy = false

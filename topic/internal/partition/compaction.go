@@ -96,11 +96,13 @@ func (p *Partition) ReadGeneration(g *compact.Generation, f *Fetched, maxBytes i
 		}
 		return err
 	}
+
 	index := g.Find(f.Next)
 	entries, err := p.group.Log().Entries(index, index+1, 1)
 	if err != nil {
 		return err
 	}
+
 	data := f.Buf[:0]
 	next := f.Next
 	for rest := batch.CompactionOf(entries[0].Data).Batches; len(rest) > 0; {
@@ -116,9 +118,11 @@ func (p *Partition) ReadGeneration(g *compact.Generation, f *Fetched, maxBytes i
 			next = b.End()
 		}
 	}
+
 	if len(data) == 0 {
 		return fmt.Errorf("entry %d has no records from offset %d", index, f.Next)
 	}
+
 	f.Buf = data
 	f.Data = data[:len(data):len(data)]
 	f.Next = next

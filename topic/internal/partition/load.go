@@ -32,6 +32,7 @@ func LoadEntries(
 	if c.From < 0 || c.To < c.From || c.To > access.MaxLoadOffset {
 		return nil, batch.Corrupt("invalid offset range [%d, %d) to restore", c.From, c.To)
 	}
+
 	next := c.From
 	add := func(b batch.Batch, sparse bool, terms []byte) {
 		b = b.WithCondition(next)
@@ -45,11 +46,13 @@ func LoadEntries(
 		entries = append(entries, b)
 		next = b.End()
 	}
+
 	skipTo := func(end storage.Offset) {
 		for next < end {
 			add(batch.NewHole(to, uint32(min(end-next, math.MaxUint32))), true, nil)
 		}
 	}
+
 	for rest := c.Batches; len(rest) > 0; {
 		var b batch.Batch
 		if b, rest, err = batch.Read(rest); err != nil {
@@ -61,9 +64,11 @@ func LoadEntries(
 		if err := records.CheckLoaded(b, compacted); err != nil {
 			return nil, err
 		}
+
 		skipTo(b.BaseOffset())
 		add(b.CopyFor(to, b.Stamp()), compacted, restoredTerms(b, cutoff))
 	}
+
 	if compacted && next < c.To && len(c.Batches) > 0 { // without any, the records have expired
 		return nil, batch.Corrupt("a restored range of a compacted partition ends with offsets that have no records")
 	}

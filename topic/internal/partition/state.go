@@ -92,6 +92,7 @@ func (s *State) Apply(index storage.Index, kind storage.EntryKind, data []byte) 
 func (s *State) applyData(b batch.Batch) Decision {
 	latest := s.producers.now
 	s.producers.Advance(b.Stamp())
+
 	base, duplicate, err := s.producers.Check(b.Producer(), b.Count())
 	if err != nil && b.Resumes() && s.producers.byID[b.Producer().ID] == nil {
 		err = nil
@@ -107,6 +108,7 @@ func (s *State) applyData(b batch.Batch) Decision {
 	case b.Stamp() < latest:
 		return s.refuse(errStampBehind)
 	}
+
 	d := Decision{Verdict: storage.VerdictData, Base: s.next, Count: b.Count()}
 	s.producers.Appended(b.Producer(), b.Count(), s.next)
 	if err := b.Conflict(s.next); err != nil {
@@ -115,11 +117,13 @@ func (s *State) applyData(b batch.Batch) Decision {
 	if err := s.admitRelayed(b, &d); err != nil {
 		return s.refuse(err)
 	}
+
 	plain := b.HasClauses() && s.machines.count() == 0
 	if err := s.admitMessageIDs(b); err != nil {
 		d = s.refuse(err)
 	}
 	d.snapshot = d.snapshot || (plain && s.machines.count() > 0) // a snapshot tells a restarted leader to load the state
+
 	s.next += storage.Offset(d.Count)
 	return d
 }

@@ -198,6 +198,7 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 		if b.counts[i] == 0 { // withdrawn
 			continue
 		}
+
 		r := messageid.Result{Status: messageid.Appended, Offset: base + storage.Offset(next)}
 		if results != nil {
 			r = results[next]
@@ -206,6 +207,7 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 		if r.Status == messageid.Appended {
 			appended++
 		}
+
 		if c != nil {
 			c.message.status = r.Status
 			c.message.inDoubt = c.message.inDoubt || b.unknown
@@ -214,6 +216,7 @@ func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Off
 			out = append(out, completion{c, result{base: r.Offset}})
 		}
 	}
+
 	s := q.p.env.Stats
 	if appended > 0 {
 		s.Batches.Add(1)

@@ -210,6 +210,7 @@ func (q *queue) pumpLocked(out []completion) []completion {
 		if !q.identifyLocked() {
 			return out
 		}
+
 		to := q.p.env.Router.Leader(q.Address, q.place)
 		if q.mu.inFlight > 0 && (to.Local != q.mu.to.Local || to.Node != q.mu.to.Node) {
 			return out
@@ -220,6 +221,7 @@ func (q *queue) pumpLocked(out []completion) []completion {
 			q.recoverLocked()
 			return out
 		}
+
 		if b == nil {
 			b = q.buildBatchLocked()
 		}
@@ -228,12 +230,14 @@ func (q *queue) pumpLocked(out []completion) []completion {
 			q.p.env.Stats.Retries.Add(1)
 			b.pooled = nil // an earlier attempt may still read it
 		}
+
 		b.inFlight = true
 		b.sent = true
 		b.behind = q.mu.inFlight > 0
 		b.ticket = q.p.gate.enter()
 		q.mu.inFlight++
 		q.mu.serial = to.Local == nil && !q.p.canForward()
+
 		if to.Local == nil {
 			q.sendRemote(b, to)
 		} else if err := q.sendLocal(b, to.Local); err != nil {
@@ -470,6 +474,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 	q.mu.inFlight--
 	b.inFlight = false
 	b.ticket.leave()
+
 	results, err := resultsOf(b, err)
 	_, conflict := errors.AsType[*record.ConflictError](err)
 	if err == nil || conflict {
@@ -482,6 +487,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		q.failedAt.Store(nil)
 		request.Account(q.p.env.Problems, q.topic, nil)
 	}
+
 	if conflict { // final for every copy of the batch, and leaves no gap in the sequence
 		b.unknown = false
 		q.p.env.Stats.Conflicts.Add(1)
@@ -505,6 +511,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		q.noteDiskFullLocked(err)
 		out = q.failedLocked(out, b, err)
 	}
+
 	if q.mu.recovering && q.mu.ended == nil {
 		q.recoverLocked()
 	}

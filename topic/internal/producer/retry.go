@@ -29,17 +29,21 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 		}
 		q.p.invalidate(q)
 		return q.endLocked(out, err)
+
 	case errors.As(err, &fenced):
 		q.p.refuseCalls(err) // before any caller sees the error and writes elsewhere
 		return q.endLocked(out, err)
+
 	case q.queueKind != plainQueue:
 		return q.failedMessagesLocked(out, b, err)
+
 	case q.p.cfg.Anonymous:
 		if outcome != raftlog.OutcomeRetry {
 			return q.removeLocked(out, b, record.NoOffset, err)
 		}
 		q.mu.recovering = true
 		return out
+
 	case q.needsNewIdentityLocked(b, err):
 		q.mu.recovering = true
 		q.mu.renew = true
@@ -48,11 +52,13 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 			return q.removeLocked(out, b, record.NoOffset, err)
 		}
 		return out
+
 	case outcome == raftlog.OutcomeRefused: // dropping it leaves a gap in the sequence
 		q.mu.recovering = true
 		q.mu.renew = true
 		return q.removeLocked(out, b, record.NoOffset, err)
 	}
+
 	b.unknown = b.unknown || outcome == raftlog.OutcomeUnknown
 	q.mu.recovering = true
 	return out

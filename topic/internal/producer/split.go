@@ -123,6 +123,7 @@ func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
 					cause = result.err
 				}
 			}
+
 			for i, index := range indexes[:count] {
 				positions[index] = record.Position{Partition: sh.queue.Partition, Offset: record.NoOffset}
 				if result.err == nil {
@@ -132,6 +133,7 @@ func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
 			indexes = indexes[count:]
 		}
 	}
+
 	switch {
 	case cause == nil:
 		return positions, nil

@@ -81,6 +81,7 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 		p.mu.Unlock()
 		return nil, false
 	}
+
 	v := &topicView{topic: t, stale: stale, sticky: new(sticky)}
 	old := p.mu.views[t.Name]
 	if old != nil && old.topic.Incarnation == t.Incarnation {
@@ -97,11 +98,14 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 	} else {
 		v.sticky.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
 	}
+
 	if len(v.queues) != len(t.Partitions) {
 		v.queues = make([]atomic.Pointer[queue], len(t.Partitions))
 	}
+
 	p.mu.views[t.Name] = v
 	p.mu.Unlock()
+
 	if old != nil {
 		p.end(func(i storage.Incarnation) bool { return i == old.topic.Incarnation })
 	}

@@ -150,15 +150,18 @@ func decodeError(code byte, body []byte) error {
 		}
 		return results
 	}
+
 	if len(body) < 2 || int(body[1]) > maxErrorFields || len(body) < 2+8*int(body[1]) {
 		return raftlog.Unknown(wire.Malformed("error response of %d bytes", len(body)))
 	}
+
 	var f [maxErrorFields]uint64
 	for i := range int(body[1]) {
 		f[i] = binary.LittleEndian.Uint64(body[2+8*i:])
 	}
 	text := body[2+8*int(body[1]):]
 	e := &peerError{text: string(text[:min(len(text), maxErrorText)]), is: typed(code, f)}
+
 	outcome := raftlog.Outcome(body[0])
 	if outcome > raftlog.OutcomeRefused {
 		outcome = raftlog.OutcomeUnknown
@@ -169,6 +172,7 @@ func decodeError(code byte, body []byte) error {
 	if e.is != nil {
 		e.is = wire.WithoutOutcome(e.is) // the sender wrapped it in another outcome
 	}
+
 	switch outcome {
 	case raftlog.OutcomeRetry:
 		return raftlog.Retry(e)

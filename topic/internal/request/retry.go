@@ -55,21 +55,25 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 		reason error
 		doubt  bool
 	)
+
 	for {
 		err := attempt()
 		if err == nil {
 			return nil
 		}
+
 		if IsUnknown(err) {
 			mark = raftlog.Unknown
 			doubt = true
 		}
+
 		again := r.Again(err)
 		end := r.ended(ctx)
 		// An attempt that was cut short says less than the one before it.
 		if reason == nil || end == nil || (!errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded)) {
 			reason = err
 		}
+
 		_, patient := ctx.Deadline()
 		switch {
 		case permit.IsDenial(err) && doubt: // the right was withdrawn after an attempt that may have had effect
@@ -83,6 +87,7 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 			pause.WaitAfter(ctx, r.Clock, err)
 			end = r.ended(ctx)
 		}
+
 		switch {
 		case end == nil:
 		case errors.Is(end, record.ErrClosed), reason.Error() == end.Error():

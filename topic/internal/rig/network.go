@@ -197,6 +197,7 @@ func (n *Node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 	if target == nil || !c.connected(n.ID, to) {
 		return nil, raftlog.Retry(errors.New("it cannot be reached"))
 	}
+
 	var here, there pipe
 	here.r, there.w = io.Pipe()
 	there.r, here.w = io.Pipe()
@@ -207,11 +208,13 @@ func (n *Node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 		there.out = c.wrapStream(to, n.ID, there.w)
 	}
 	c.mu.Unlock()
+
 	ctx, cancel := context.WithCancel(ctx)
 	gone := func() bool { return c.Node(to) != target || c.Node(n.ID) != n }
 	cut := func() bool { return !c.connected(n.ID, to) && ctx.Err() == nil && !gone() }
 	here.cut = cut
 	there.cut = cut
+
 	here.onRead = func(b []byte) error {
 		if gone() {
 			return errors.New("the stream broke")
@@ -224,10 +227,12 @@ func (n *Node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 		}
 		return nil
 	}
+
 	c.mu.Lock()
 	c.streams = append(c.streams, stream{n.ID, to, cancel})
 	c.mu.Unlock()
 	context.AfterFunc(ctx, func() { here.Close(); there.Close() })
+
 	go func() {
 		defer cancel()
 		defer there.Close()

@@ -119,14 +119,17 @@ func (c *Cluster) Start(id raftlog.NodeID) *Node {
 		SegmentSize:     cmp.Or(c.Segment, 256<<10),
 	})
 	require.NoError(c.T, err)
+
 	if self := store.Identity(); self.Node == 0 { // proofs name a cluster
 		self.ClusterID = c.genesis.ClusterID
 		self.Node = id
 		require.NoError(c.T, store.SetIdentity(self))
 	}
+
 	n := &Node{Cluster: c, ID: id, Store: store}
 	n.Host, err = raftlog.Open(raftlog.Config{Node: id, Store: store, Sender: n})
 	require.NoError(c.T, err)
+
 	require.NoError(c.T, fs.MkdirAll("data/meta", 0o755))
 	n.Meta, err = metastore.Open(c.T.Context(), metastore.Config{
 		Host:    n.Host,
@@ -138,6 +141,7 @@ func (c *Cluster) Start(id raftlog.NodeID) *Node {
 		Caller:  n,
 	})
 	require.NoError(c.T, err)
+
 	cfg := topic.Config{
 		Meta:     n.Meta,
 		Host:     n.Host,
@@ -151,6 +155,7 @@ func (c *Cluster) Start(id raftlog.NodeID) *Node {
 	}
 	n.Topics, err = topic.Open(cfg)
 	require.NoError(c.T, err)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.nodes[id] = n

@@ -124,10 +124,12 @@ func (s *Sender) SetBudget(bytes int) {
 func (s *Sender) Run(ctx context.Context, stream Stream) {
 	b := s.open(stream.Topic)
 	defer s.close(stream.Topic, b)
+
 	if stream.Problem == nil {
 		stream.Problem = problem.DeliveryFailing
 		stream.Subject = problem.Subject{Topic: stream.Topic}
 	}
+
 	failing := s.Problems.Track(stream.Problem)
 	failures := 0
 	reset := func() {
@@ -137,6 +139,7 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 		}
 	}
 	defer reset()
+
 	for ctx.Err() == nil {
 		r, err := s.attempt(ctx, b, stream.Source, failures == 0)
 		switch {
@@ -148,6 +151,7 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 			if stream.What != "" {
 				failing.Fail(stream.Subject, fmt.Errorf("%s: %w", stream.What, err))
 			}
+
 			if failures = min(failures+1, warnAfter); failures == warnAfter && b.warningDue(clock.System().Now()) {
 				stream.Logger.Warn("cannot deliver records; retrying", zap.String("destination", stream.Topic), zap.Error(err))
 			}
@@ -170,10 +174,12 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bool) (Request, error) {
 	g := grant{budget: b}
 	defer g.release()
+
 	maxBytes := SmallRequest
 	if merge && g.resize(largeRequest) {
 		maxBytes = largeRequest
 	}
+
 	r, err := s.next(source, maxBytes)
 	for err == nil && r.Bytes > SmallRequest {
 		need := r.Bytes
@@ -187,6 +193,7 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 		} else if need = int(b.limit); g.resize(need) {
 			break
 		}
+
 		// Free the batch while waiting. Holding part of the budget could deadlock.
 		r = Request{}
 		if err = g.acquire(ctx, need); err == nil {
@@ -196,9 +203,11 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 	if err != nil || r.Send == nil {
 		return r, err
 	}
+
 	if r.Bytes <= SmallRequest {
 		g.release()
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, s.clock, s.timeout)
 	defer cancel()
 	return r, r.Send(ctx)

@@ -223,6 +223,7 @@ func machineTable(all []*workload) table {
 		result.Machine
 		disk string
 	}
+
 	var setups []setup
 	bySetup := map[setup][]result.Result{}
 	for _, w := range all {
@@ -242,6 +243,7 @@ func machineTable(all []*workload) table {
 			}
 		}
 	}
+
 	t := table{"Machines", [][]string{{"Commit", "Go", "CPU", "Disk", "Synced writes, MB/s", "Runs"}}}
 	for _, s := range setups {
 		processor := ""
@@ -254,6 +256,7 @@ func machineTable(all []*workload) table {
 		}
 		t.add(cmp.Or(s.Commit, "–"), cmp.Or(s.Go, "–"), cmp.Or(processor, "–"), s.disk, cmp.Or(speed, "–"), thousands(len(bySetup[s])))
 	}
+
 	if len(setups) == 1 && setups[0].Machine == (result.Machine{}) {
 		return table{} // the results predate these fields
 	}

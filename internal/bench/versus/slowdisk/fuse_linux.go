@@ -65,9 +65,11 @@ func (s *server) work() error {
 		return err
 	}
 	defer unix.Munmap(memory)
+
 	// The data of a write lands on a block boundary, as direct I/O requires.
 	request := memory[blockSize-requestHeader-transferHeader:]
 	data := memory[blockSize:]
+
 	for fd := int(s.fuse.Fd()); ; {
 		switch _, err := unix.Read(fd, request); {
 		case err == unix.ENODEV, err == unix.ECONNABORTED, err == unix.EPERM && s.exited.Load():
@@ -80,10 +82,12 @@ func (s *server) work() error {
 		case err != nil:
 			return fmt.Errorf("read FUSE request: %w", err)
 		}
+
 		op := native.Uint32(request[4:])
 		if op == opForget || op == opBatchForget || op == opInterrupt {
 			continue // these have no reply
 		}
+
 		body, err := s.handle(op, request[requestHeader:], data)
 		var errno unix.Errno
 		if err != nil {
@@ -92,6 +96,7 @@ func (s *server) work() error {
 				errno = unix.EIO
 			}
 		}
+
 		var header [replyHeader]byte
 		native.PutUint32(header[0:], uint32(replyHeader+len(body)))
 		native.PutUint32(header[4:], -uint32(errno))
@@ -114,6 +119,7 @@ func (s *server) handle(op uint32, args, data []byte) ([]byte, error) {
 		native.PutUint32(reply[20:], maxTransfer)
 		native.PutUint16(reply[28:], maxTransfer/blockSize) // pages in a request
 		return reply, nil
+
 	case opGetattr:
 		reply := make([]byte, 104)
 		native.PutUint64(reply[0:], 1<<30) // seconds for which the attributes are valid
@@ -122,10 +128,12 @@ func (s *server) handle(op uint32, args, data []byte) ([]byte, error) {
 		native.PutUint32(reply[76:], unix.S_IFREG|0o600)
 		native.PutUint32(reply[80:], 1) // links
 		return reply, nil
+
 	case opOpen:
 		reply := make([]byte, 16)
 		native.PutUint32(reply[8:], openDirectIO)
 		return reply, nil
+
 	case opRead, opWrite:
 		offset := int64(native.Uint64(args[8:]))
 		size := int(native.Uint32(args[16:]))
@@ -134,16 +142,20 @@ func (s *server) handle(op uint32, args, data []byte) ([]byte, error) {
 		}
 		end := s.pacer.schedule(time.Now(), size)
 		defer func() { time.Sleep(time.Until(end)) }()
+
 		if op == opRead {
 			_, err := s.image.ReadAt(data[:size], offset)
 			return data[:size], err
 		}
+
 		_, err := s.image.WriteAt(data[:size], offset)
 		reply := make([]byte, 8)
 		native.PutUint32(reply, uint32(size))
 		return reply, err
+
 	case opFsync:
 		return nil, unix.Fdatasync(int(s.image.Fd()))
+
 	case opRelease:
 		return nil, nil
 	}

@@ -66,22 +66,26 @@ func Mount(dir string) (root string, err error) {
 	if own == parent {
 		return "", errors.New("the process has no mount namespace of its own")
 	}
+
 	file := filepath.Join(dir, "device")
 	root = filepath.Join(dir, "mount")
 	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Mkdir(root, 0o755)); err != nil {
 		return "", err
 	}
+
 	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=%d,group_id=%d", childFuse, unix.S_IFREG, os.Getuid(), os.Getgid())
 	err = unix.Mount("slowdisk", file, "fuse", unix.MS_NOSUID|unix.MS_NODEV, options)
 	unix.Close(childFuse) // so that I/O fails if the parent dies, rather than hangs
 	if err != nil {
 		return "", fmt.Errorf("mount FUSE: %w", err)
 	}
+
 	loop, err := attachLoop(file)
 	if err != nil {
 		return "", fmt.Errorf("attach a loop device: %w", err)
 	}
 	defer loop.Close()
+
 	// noinit_itable keeps the kernel from zeroing inode tables during the measurement.
 	if err := unix.Mount(loop.Name(), root, "ext4", unix.MS_NOSUID|unix.MS_NODEV, "noinit_itable"); err != nil {
 		return "", fmt.Errorf("mount ext4: %w", err)
@@ -99,16 +103,19 @@ func attachLoop(path string) (*os.File, error) {
 	if err := unix.Fstat(fd, new(unix.Stat_t)); err != nil { // tells the kernel the size
 		return nil, err
 	}
+
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer control.Close()
+
 	config := unix.LoopConfig{
 		Fd:   uint32(fd),
 		Size: blockSize,
 		Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR | unix.LO_FLAGS_DIRECT_IO},
 	}
+
 	for attempt := 1; ; attempt++ {
 		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		if err != nil {
@@ -118,6 +125,7 @@ func attachLoop(path string) (*os.File, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if err = unix.IoctlLoopConfigure(int(loop.Fd()), &config); err == nil {
 			return loop, nil
 		}

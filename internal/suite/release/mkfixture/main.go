@@ -25,6 +25,7 @@ func main() {
 func run(dir string, crash bool) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
+
 	var node, spare *stele.Node
 	for _, cfg := range release.Configs(dir) {
 		spare = node
@@ -37,18 +38,21 @@ func run(dir string, crash bool) (err error) {
 			defer func(n *stele.Node) { err = errors.Join(err, n.Close(ctx)) }(node)
 		}
 	}
+
 	for ctx.Err() == nil {
 		if c, err := node.DescribeCluster(ctx); err == nil && c.Version == metastore.NewestVersion {
 			break
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
+
 	if err := fill(ctx, node, release.DeletedTopic); err != nil {
 		return err
 	}
 	if err := node.DeleteTopic(ctx, release.DeletedTopic, stele.WithGrace(metastore.MaxDeleteGrace)); err != nil {
 		return err
 	}
+
 	if err := fill(ctx, node, release.LiveTopic); err != nil {
 		return err
 	}

@@ -47,8 +47,10 @@ func run() (err error) {
 	if *src == "" || *dir == "" {
 		return errors.New("-src and -dir are required")
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
+
 	if *addrs == "" {
 		if *addrs, err = freeAddrs(3); err != nil {
 			return err
@@ -58,14 +60,17 @@ func run() (err error) {
 	for i, addr := range strings.Split(*addrs, ",") {
 		cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: string(rune('a' + i)), Addr: addr})
 	}
+
 	node, err := stele.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
 	defer node.Abort()
+
 	if *name == "a" {
 		return drive(ctx, node)
 	}
+
 	// Answer each line with the topic's digest, until the parent exits.
 	for {
 		if _, err := fmt.Scanln(new(string)); err != nil {

@@ -68,12 +68,14 @@ func ContentOf(r *stele.Record, limit int) (c Content, size int) {
 		text, binary := TextOrBytes(b)
 		return text, bytes.Clone(binary)
 	}
+
 	c.Size = len(r.Value)
 	if !r.Timestamp.IsZero() {
 		c.Timestamp = r.Timestamp.UnixMilli()
 	}
 	c.Key, c.Key64 = take(r.Key, limit)
 	c.Value, c.Value64 = take(r.Value, limit)
+
 	const overhead = 16 // so that empty headers count
 	for _, h := range r.Headers {
 		limit -= len(h.Key) + overhead
@@ -81,6 +83,7 @@ func ContentOf(r *stele.Record, limit int) (c Content, size int) {
 			c.Cut = true
 			break
 		}
+
 		header := Header{Key: strings.Clone(h.Key)}
 		header.Value, header.Value64 = take(h.Value, limit)
 		c.Headers = append(c.Headers, header)

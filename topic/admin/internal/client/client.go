@@ -178,6 +178,7 @@ func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Va
 func (c *Client) send(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
 	reached := false
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { reached = true }}
+
 	if query == nil {
 		query = url.Values{}
 	}
@@ -185,6 +186,7 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 		left := max(time.Until(deadline)*3/4, time.Millisecond)
 		query.Set("timeout", min(left, api.MaxTimeout).String())
 	}
+
 	host, prefix, _ := strings.Cut(addr, "/")
 	if prefix != "" {
 		path = "/" + prefix + path
@@ -194,10 +196,12 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 	if c.creds.TLS != nil {
 		u.Scheme = "https"
 	}
+
 	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, trace), method, u.String(), content)
 	if err != nil {
 		return nil, &RemoteError{stele.OutcomeRefused, err.Error(), false, ""}
 	}
+
 	if c.creds.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.creds.Token)
 	}
@@ -206,6 +210,7 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 		req.ContentLength = body.rest.Size()
 		req.Header.Set("Expect", "100-continue")
 	}
+
 	answer, err := c.http.Do(req)
 	for range gatewayRepeats {
 		if err == nil && method == http.MethodGet && answer.StatusCode == http.StatusBadGateway {
@@ -213,6 +218,7 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 			answer, err = c.http.Do(req)
 		}
 	}
+
 	if err != nil {
 		outcome := stele.OutcomeUnknown
 		if !reached || isHarmless(method, content) {

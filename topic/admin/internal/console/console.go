@@ -71,6 +71,7 @@ func Mount(s *server.Server) {
 	for _, o := range server.Operations() {
 		c.ops[o.Name] = o
 	}
+
 	for _, entrance := range []string{"GET /{$}", "GET /console"} {
 		s.Handle(entrance, func(w http.ResponseWriter, _ *http.Request) error {
 			w.Header().Set("Location", "console/") // http.Redirect would lose the prefix
@@ -78,6 +79,7 @@ func Mount(s *server.Server) {
 			return nil
 		})
 	}
+
 	for pattern, fill := range map[string]func(*page){
 		"GET /console/{$}":    (*page).overview,
 		"GET /console/topic":  (*page).topic,
@@ -99,10 +101,12 @@ func Mount(s *server.Server) {
 				status:  http.StatusOK,
 			}
 			p.Cluster, p.Node = s.Names()
+
 			w.Header().Set("Cache-Control", "no-store")
 			w.Header().Set("Content-Security-Policy", c.policy)
 			w.Header().Set("Referrer-Policy", "same-origin")
 			w.Header().Set("X-Content-Type-Options", "nosniff")
+
 			fill(p)
 			return p.render()
 		})

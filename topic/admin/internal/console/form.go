@@ -161,11 +161,13 @@ func (p *page) submit() {
 	}
 	p.Query = p.r.PostForm
 	p.r.Body = http.NoBody
+
 	if !p.newForm() {
 		return
 	}
 	f := p.Form
 	values := p.formValues()
+
 	if f.HasEffect() && p.Query.Has("shown") && p.Query.Get("shown") != values.Encode() {
 		if err := p.preview(); err != nil {
 			p.status = server.StatusOf(err)
@@ -173,6 +175,7 @@ func (p *page) submit() {
 		}
 		return
 	}
+
 	if f.Confirm != "" && strings.TrimSpace(p.Query.Get("confirm")) != f.Typed {
 		p.status = http.StatusBadRequest
 		f.Error = &api.AnswerError{Error: "The name does not match.", Outcome: stele.OutcomeRefused.String()}
@@ -181,6 +184,7 @@ func (p *page) submit() {
 		}
 		return
 	}
+
 	if f.Streams() {
 		if err := p.download(values); err != nil {
 			p.status = server.StatusOf(err)
@@ -188,12 +192,14 @@ func (p *page) submit() {
 		}
 		return
 	}
+
 	id := p.Query.Get("form")
 	sub := p.sent.once(p.User.Name, cmp.Or(id, f.ID), func(sub *submission) { sub.outcome, sub.status = p.perform(values) })
 	if id != "" && sub.changed() { // a script sends none, and gets the result at once
 		p.showResult(sub)
 		return
 	}
+
 	p.status = sub.status
 	f.outcome = sub.outcome
 	if sub.changed() {

@@ -80,6 +80,7 @@ func (all *Inspection) Compare() {
 func compareGroups(groups []*group) *comparison {
 	longest := slices.MaxFunc(groups, func(a, b *group) int { return cmp.Compare(a.HighWatermark, b.HighWatermark) })
 	c := &comparison{End: longest.HighWatermark, Result: ResultEqual}
+
 	begun := 0
 	broken := 0
 	starts := 0
@@ -93,6 +94,7 @@ func compareGroups(groups []*group) *comparison {
 		if g.HighWatermark == 0 { // it has none of the records, wherever they begin
 			continue
 		}
+
 		begun++
 		if g.Start != longest.Start {
 			starts++
@@ -102,10 +104,12 @@ func compareGroups(groups []*group) *comparison {
 			passes++
 			continue
 		}
+
 		sum, ok := longest.sumAt(g.HighWatermark)
 		own, _ := g.sumAt(g.HighWatermark)
 		r.Same = ok && sum == own
 	}
+
 	different := slices.ContainsFunc(c.Replicas, func(r *comparedReplica) bool { return !r.Same })
 	switch {
 	case different:

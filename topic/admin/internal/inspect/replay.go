@@ -39,11 +39,13 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 	if op == compactionBegin || op == compactionDrop {
 		return storage.VerdictBoundary
 	}
+
 	if !r.closed() {
 		r.relayed.command(b.Bytes())
 		r.attachment.command(b.Bytes())
 		r.ids.command(b.Bytes())
 	}
+
 	fits := true
 	switch n := b.Deletion; b.Kind() {
 	case topic.KindSeal:
@@ -72,6 +74,7 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 			r.restored = true
 		}
 	}
+
 	if !fits {
 		return storage.VerdictRefused
 	}

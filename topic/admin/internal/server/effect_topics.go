@@ -24,14 +24,17 @@ func (s *Server) deleteTopicEffect(ctx context.Context, in deleteTopicIn) (e api
 	if err != nil {
 		return e, err
 	}
+
 	what := "the topic " + t.Name
 	if kind, name, ok := reserved.Split(t.Name); ok {
 		what += fmt.Sprintf(", which holds the %s store %s", kind, name)
 	}
+
 	e.Was("partitions", api.Itoa(t.Config.Partitions))
 	e.Was("replicas", api.Itoa(t.Config.Replicas))
 	defaults, _ := metastore.StoredConfig(t.Config, stele.TopicConfig{}) // they are valid
 	oldSettings[topicSettings](&e, t.Config, defaults)
+
 	if grace := s.graceOf(in); grace > 0 {
 		e.Summary = fmt.Sprintf("deletes, with a grace period of %v, %s", grace, what)
 		e.UndoWith("undelete", "-topic", t.Name)
@@ -44,6 +47,7 @@ func (s *Server) deleteTopicEffect(ctx context.Context, in deleteTopicIn) (e api
 			e.Note("this node knows no archive with it; with a grace period it could be undeleted")
 		}
 	}
+
 	l := s.newLoss(ctx, t)
 	l.whole = true
 	l.describe(ctx, &e)

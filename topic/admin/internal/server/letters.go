@@ -61,15 +61,18 @@ func (s *Server) listDeadLetters(ctx context.Context, in lettersIn) (api.Page[ap
 	if in.Cursor != "" {
 		from = stele.FromOffset(stele.Offset(offset))
 	}
+
 	q, err := s.node.OpenQueue(ctx, in.Topic, in.Queue)
 	if err != nil {
 		return p.page, err
 	}
+
 	list := q.WaitingLetters
 	read := 0
 	if in.All {
 		list = q.DeadLetters
 	}
+
 	for l, err := range list(ctx, from) {
 		switch {
 		case err != nil && p.page.Cursor == "":
@@ -82,6 +85,7 @@ func (s *Server) listDeadLetters(ctx context.Context, in lettersIn) (api.Page[ap
 		p.page.Cursor = api.Itoa(l.Offset + 1)
 		read = read + searchCost(&l.Record)
 	}
+
 	p.page.Cursor = ""
 	return p.page, nil
 }

@@ -161,6 +161,7 @@ func (l *loss) queueLetters(ctx context.Context, e *api.Effect) error {
 			}
 		}
 	}
+
 	found := make([]*api.Count, len(queues))
 	errs := make([]error, len(queues))
 	_ = fetch.Each(ctx, len(queues), func(ctx context.Context, i int) error { // an error must not stop the others
@@ -172,6 +173,7 @@ func (l *loss) queueLetters(ctx context.Context, e *api.Effect) error {
 		errs[i] = err
 		return nil
 	})
+
 	for i, letters := range found {
 		switch {
 		case letters == nil:

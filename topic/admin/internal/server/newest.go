@@ -170,6 +170,7 @@ func (b *browser) readWindow(ctx context.Context, t *tail) (cost int, _ error) {
 		}
 		n++
 		cost += searchCost(r)
+
 		if b.wants(r) {
 			content, size := api.ContentOf(r, int(b.MaxBytes))
 			if size > heldBytes {
@@ -179,11 +180,13 @@ func (b *browser) readWindow(ctx context.Context, t *tail) (cost int, _ error) {
 		}
 		return n <= maxWindow
 	})
+
 	if n > maxWindow { // it grew in a hole that compaction left
 		t.found = nil
 		t.window = t.window / 2
 		return 0, err
 	}
+
 	t.unread = min(from, t.unread)
 	t.oldest = oldest
 	if n <= maxWindow/2 {

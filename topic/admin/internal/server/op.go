@@ -205,6 +205,7 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 	if o.Body == nil && o.Consumes == "" && readJSON(w, r, &struct{}{}) != nil {
 		return badRequest("%s takes no body: put parameters in the URL", o.Route)
 	}
+
 	values, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return badRequest("malformed query: %v; separate parameters with & and percent-encode their values", err)
@@ -214,10 +215,12 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 			values.Add(p.Name, r.PathValue(p.Name))
 		}
 	}
+
 	if o.stream != nil {
 		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds records back until its buffer is full
 		return s.Stream(w, r, o, values)
 	}
+
 	result, effect, err := s.CallWithEffect(w, r, o, values)
 	switch {
 	case err != nil && effect != nil:
@@ -294,10 +297,12 @@ func (s *Server) perform(
 		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, nil)), zap.String("reason", err.text))...)
 		return err
 	}
+
 	// The library would wait for the node to join; the client can try another node.
 	if at := s.node.Readiness(); (at.Code == stele.Joining || at.Code == stele.WaitingForMembers) && !o.local && !values.Has("local") {
 		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, fmt.Sprintf("%v: %s", stele.ErrNotReady, at.Reason)}
 	}
+
 	in, timeout, err := o.Parse(values)
 	if err != nil {
 		return err
@@ -309,13 +314,16 @@ func (s *Server) perform(
 			return err
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
+
 	// The body is read first, because the rights for a pipeline write depend on its records.
 	if err := s.authorize(r, o, request{values, body}); err != nil {
 		s.log.Info("request denied", append(fields, zap.String("target", o.target(values, body)), zap.Error(err))...)
 		return err
 	}
+
 	var effect *api.Effect
 	if o.HasEffect() { // logged first, so that the old values survive a crash
 		effect = s.effectBefore(ctx, o, in, timeout)
@@ -327,9 +335,11 @@ func (s *Server) perform(
 			s.log.Info("request ended", append(s.withEffectField(r, fields, effect), outcomeFields(err)...)...)
 		}()
 	}
+
 	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))
 	}
+
 	// An offset past the end may be a Unix time that was given by mistake.
 	if outside, ok := errors.AsType[*stele.OutOfRangeError](err); ok && outside.Offset > outside.End {
 		err = noted(err, api.UnixTimeNote(outside.Offset))

@@ -30,6 +30,7 @@ func OpenAPI() []byte {
 		}
 		paths[o.Path()][strings.ToLower(o.Method())] = named.operation(o)
 	}
+
 	var codes []string
 	for _, c := range errorClasses {
 		codes = append(codes, c.code)
@@ -40,12 +41,14 @@ func OpenAPI() []byte {
 		"type": "string",
 		"enum": []string{"retry", "refused", "unknown"},
 	}
+
 	timeout := object{
 		"name":        "timeout",
 		"in":          "query",
 		"description": "how long to wait for other nodes, up to 5m",
 		"schema":      object{"type": "string", "default": defaultTimeout.String()},
 	}
+
 	text, _ := json.MarshalIndent(object{ // maps and strings always encode
 		"openapi":  "3.1.0",
 		"info":     object{"title": "Stele admin API", "version": "1", "description": apiAbout},
@@ -149,10 +152,12 @@ func (s schemas) of(t reflect.Type) object {
 	case k != reflect.Struct:
 		return object{"type": "integer", "format": "int64"} // generators take a plain one for 32 bits with a sign
 	}
+
 	name := t.Name()
 	if generic, argument, ok := strings.Cut(name, "["); ok {
 		name = strings.TrimSuffix(argument[strings.LastIndex(argument, ".")+1:], "]") + generic
 	}
+
 	if name = strings.ToUpper(name[:1]) + name[1:]; s[name] == nil {
 		fields := object{}
 		s[name] = object{"type": "object", "properties": fields}

@@ -52,6 +52,7 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 		if name == "" {
 			continue
 		}
+
 		p := Param{
 			Name:    name,
 			Flag:    cmp.Or(f.Tag.Get("flag"), name),
@@ -65,6 +66,7 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 		}
 		p.Help = strings.NewReplacer("<", "`", ">", "`").Replace(p.Help) // a tag cannot hold a backquote
 		p.Required = p.InPath || strings.Contains(options, "required")
+
 		if f.Type.Kind() == reflect.Pointer {
 			p.Type = f.Type.Elem()
 		}
@@ -73,6 +75,7 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 		} else if p.Type.Kind() == reflect.Uint32 {
 			p.Max = math.MaxUint32
 		}
+
 		all = append(all, p)
 	}
 	return all

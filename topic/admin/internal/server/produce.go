@@ -30,6 +30,7 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 	if err != nil {
 		return badRequest("%v", err)
 	}
+
 	if r.ContentLength > api.MaxBody {
 		return &requestError{http.StatusRequestEntityTooLarge, stele.OutcomeRefused,
 			fmt.Sprintf("the body has %d bytes: want at most %d", r.ContentLength, api.MaxBody)}
@@ -42,19 +43,23 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "too many records are on their way through this node"}
 	}
 	defer s.bodies.give(size)
+
 	body, err := readAll(w, r, api.MaxBody)
 	if err != nil {
 		return err
 	}
+
 	producer, err := s.theProducer(acks)
 	if err != nil {
 		return err
 	}
+
 	if n := bytes.Count(body, []byte("\n")); n > api.MaxRecords {
 		return badRequest("the body has %d lines: want at most %d", n, api.MaxRecords)
 	}
 	records := linesOf(body, in.Separator)
 	name := in.Topic
+
 	var results []api.Result
 	switch {
 	case in.Partition != nil:
@@ -69,6 +74,7 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 		results = byKey(ctx, producer, name, records)
 	}
 	s.explain(results, name)
+
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	limitTime(w, r)
 	s.lastOfConnection(w)

@@ -111,6 +111,7 @@ func (s *Server) status(_ context.Context, in statusIn) (api.StatusAnswer, error
 		names[m.Node] = m.Name
 		replicas[uint64(m.Replica)] = m.Name
 	}
+
 	a := api.StatusAnswer{
 		Name:      st.Name,
 		Addr:      st.Addr,
@@ -123,6 +124,7 @@ func (s *Server) status(_ context.Context, in statusIn) (api.StatusAnswer, error
 		Groups:    []api.GroupAnswer{},
 	}
 	a.Recoveries = api.RecoveriesOf(st.Recoveries)
+
 	only := in.Topic
 	if g := st.Metadata; g.Group != 0 {
 		line := api.GroupAnswer{
@@ -139,11 +141,13 @@ func (s *Server) status(_ context.Context, in statusIn) (api.StatusAnswer, error
 		}
 		a.Groups = append(a.Groups, line)
 	}
+
 	for _, g := range st.Partitions {
 		if only == "" || g.Topic == only {
 			a.Groups = append(a.Groups, api.PartitionAnswer(g, names))
 		}
 	}
+
 	a.Known = api.KnownPartitions(s.node.Topics(), st.Lost, names, only)
 	a.Leaving = api.LeavingOf(s.node.Decommissions())
 	return a, nil

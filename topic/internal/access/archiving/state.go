@@ -74,14 +74,17 @@ func (m *Member) Status() (b status.Backups) {
 	if m.Env.Meta.IsMirror() {
 		return b
 	}
+
 	value, _, _ := m.Env.Meta.Setting(backupKey) // without it, there is no time to report
 	if ms, err := strconv.ParseInt(value, 10, 64); err == nil {
 		b.LastBackup = time.UnixMilli(ms)
 	}
+
 	s, err := m.State()
 	if err != nil || !s.On() {
 		return b
 	}
+
 	var writer metastore.Member
 	if s.Claim != 0 {
 		writer, _ = m.Env.Meta.Member(s.Writer)
@@ -106,6 +109,7 @@ func (m *Member) Status() (b status.Backups) {
 	if s.Breaks > 0 {
 		b.Archive.BreakTime = time.UnixMilli(s.BreakTime)
 	}
+
 	age := m.Time.Now().Sub(b.Archive.Verified)
 	if now, ok := m.Time.Read(); ok {
 		age = now.Since(b.Archive.Verified)

@@ -196,8 +196,10 @@ func (r *run) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	r.reading.Add(1)
 	defer r.reading.Add(-1)
+
 	g, _ := r.gate(node)
 	select {
 	case g.pass <- struct{}{}:
@@ -207,6 +209,7 @@ func (r *run) step(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	err = r.read(ctx, node)
 	if errors.Is(err, context.DeadlineExceeded) {
 		g.failed.Broadcast()
@@ -215,10 +218,12 @@ func (r *run) step(ctx context.Context) error {
 		r.awaitRoom(r.partitionBuffer)
 	}
 	<-g.pass
+
 	if err == nil || !request.Transient(err) {
 		r.pause = backoff.Request{}
 		return err
 	}
+
 	r.pause.Wait(ctx, r.source.Env().Clock, nil)
 	return nil
 }

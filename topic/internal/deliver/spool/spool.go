@@ -112,6 +112,7 @@ type Write struct {
 func (s *Spool) Append(items []copystate.Item) (*Write, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	size := s.mu.size
 	for _, item := range items {
 		n := int64(len(item.Batch) + limitOverhead)
@@ -119,9 +120,11 @@ func (s *Spool) Append(items []copystate.Item) (*Write, error) {
 		if q := s.mu.queues[item.To]; q != nil {
 			u.Partition = q.size
 		}
+
 		if limit := s.cfg.Limit / targetShare; u.Partition > 0 && u.Partition >= limit {
 			return nil, fmt.Errorf("%w: %d bytes for partition %d, the limit is %d", outbox.ErrFull, u.Partition, item.To.Index, limit)
 		}
+
 		// Append contacts no other node, so a partition without a backlog counts as available.
 		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, 0) {
 			return nil, fmt.Errorf("%w: the topic has %d undelivered bytes, the most that one topic may use of the limit of %d",
@@ -129,15 +132,18 @@ func (s *Spool) Append(items []copystate.Item) (*Write, error) {
 		}
 		size += n
 	}
+
 	if s.mu.size > 0 && size > s.cfg.Limit {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", outbox.ErrFull, size, s.cfg.Limit)
 	}
+
 	s.mu.issued++
 	w := &Write{Sequence: s.mu.issued, Done: make(chan error, 1), items: items}
 	for i := range items {
 		items[i].Mark = copystate.Mark{Sequence: w.Sequence}
 		s.chargeLocked(items[i].To, len(items[i].Batch), 1)
 	}
+
 	s.mu.pending = append(s.mu.pending, w)
 	s.appended.Broadcast()
 	return w, nil

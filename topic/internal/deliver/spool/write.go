@@ -43,6 +43,7 @@ type writer struct {
 func (s *Spool) Run(ctx context.Context) {
 	late := s.cfg.Problems.Track(problem.ErasureLate)
 	defer late.End()
+
 	erase := make(chan struct{}, 1)
 	if s.cfg.ErasureStep > 0 {
 		var pacing sync.WaitGroup
@@ -53,6 +54,7 @@ func (s *Spool) Run(ctx context.Context) {
 			}
 		})
 	}
+
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		appended := s.appended.Wait()
@@ -60,6 +62,7 @@ func (s *Spool) Run(ctx context.Context) {
 		writes := len(s.mu.pending) > 0
 		progress := len(s.mu.progress) > 0
 		s.mu.Unlock()
+
 		if len(erase) > 0 {
 			<-erase
 			s.erase(late)
@@ -76,6 +79,7 @@ func (s *Spool) Run(ctx context.Context) {
 			s.clean()
 		}
 	}
+
 	if f := s.writer.file; f != nil {
 		_ = f.Close() // all that was acknowledged is synced
 	}

@@ -73,12 +73,14 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	case len(p.Extents) >= maxExtents:
 		return false, errIndexFull
 	}
+
 	resumed := p.Covered() > 0
 	dirty := Range{&f.Current, max(f.Current.Clean, f.Start), min(p.Cut, f.limit())}
 	if resumed {
 		dirty.To = p.Clean
 	}
 	dirty.From = min(dirty.From, dirty.To)
+
 	from := max(p.Covered(), f.Start)
 	superseded, clean, err := l.findSuperseded(ctx, log, dirty, from)
 	switch {
@@ -87,6 +89,7 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	case resumed && clean != p.Clean: // the previous leader had more memory, so start the pass again
 		return true, log.Propose(ctx, begin)
 	}
+
 	return true, l.copySurvivors(ctx, log, &f.State, from, superseded, clean)
 }
 

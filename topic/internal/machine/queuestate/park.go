@@ -224,6 +224,7 @@ func (s *step) resume(q *Queue, op *Op) {
 	if op.Shelf != shelf.ID || shelf.ID == 0 || q.counts[parking] > 0 {
 		return
 	}
+
 	q.tidy()
 	room, bytes, _ := s.Capacity(q)
 	var back []record
@@ -232,11 +233,13 @@ func (s *step) resume(q *Queue, op *Op) {
 		if t.Compare(shelf.Cursor) <= 0 {
 			continue
 		}
+
 		bytes -= len(t.Body) + BodyOverhead
 		if bytes < 0 || len(back) == room || t.Due > s.Now {
 			shelf.Next = t.Due
 			break
 		}
+
 		shelf.Cursor = t.Slot
 		shelf.Count = max(shelf.Count, 1) - 1
 		// After a replay or a forced recovery, the queue may get the record from the log too.
@@ -244,12 +247,14 @@ func (s *step) resume(q *Queue, op *Op) {
 			back = append(back, record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body})
 		}
 	}
+
 	if shelf.Next == 0 { // any records still counted were lost from the disk store
 		shelf.Count -= min(q.dropTombstones(0, q.next), shelf.Count)
 		q.Removed += shelf.Count
 		s.result.Removed += shelf.Count
 		shelf.Count = 0
 	}
+
 	q.records = append(q.records, back...)
 	slices.SortStableFunc(q.records, func(a, b record) int { return cmp.Compare(a.offset, b.offset) })
 	q.records = slices.CompactFunc(q.records, func(a, b record) bool { return a.offset == b.offset })

@@ -171,15 +171,18 @@ func (s *State) open(at copystate.Mark, r *Request) Response {
 			holder = o
 		}
 	}
+
 	if holder != nil {
 		if holder.id > r.Session { // a delayed request must not fence its successor
 			return Response{Status: Again, Session: s.opened}
 		}
 		holder.fenced = true
 	}
+
 	if len(s.sessions) >= maxSessions {
 		s.evict()
 	}
+
 	s.opened++
 	if s.opened == 1 {
 		s.channel = r.Nonce

@@ -27,6 +27,7 @@ func (s *store) Run(ctx context.Context) {
 	var aging sync.WaitGroup
 	defer aging.Wait()
 	aging.Go(func() { s.ageHistory(ctx) })
+
 	maxNamed := max(s.env.Admit.Limit.Half(maxExpired*MaxKey)/MaxKey, 1) // the keys of one command
 	for ctx.Err() == nil {                                               // this also handles the ignored errors of Sleep
 		next := s.nextExpiry.Load()
@@ -35,6 +36,7 @@ func (s *store) Run(ctx context.Context) {
 		if inDoubt || (known && (next == 0 || next > now.UnixMilli())) {
 			s.caughtUp.Store(!inDoubt)
 		}
+
 		if next == 0 {
 			select {
 			case <-s.expiryWake:
@@ -42,11 +44,13 @@ func (s *store) Run(ctx context.Context) {
 			}
 			continue
 		}
+
 		standby := s.env.Standby()
 		named, wait := s.timers.Take(maxNamed, standby, clockCheck)
 		if inDoubt {
 			wait = min(wait, expiryPause)
 		}
+
 		switch late := now.Sub(time.UnixMilli(next)); {
 		case len(named) > 0 || (known && late >= standby):
 			if !s.proposeExpiry(ctx, now, named) {

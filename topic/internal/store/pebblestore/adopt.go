@@ -22,18 +22,22 @@ func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte
 	if err := env.FS.MkdirAll(env.Dir, 0o755); err != nil {
 		return nil, nil, err
 	}
+
 	files, size, err := filesOf(env)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if size >= keepOwn {
 		own, err := m.openOwn(env, true)
 		return own, []byte{}, err
 	}
+
 	shared, err := m.acquire(env.FS, sharedDir(env.FS, env.Dir), env.Logger)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	prefix = prefixOf(env.FS.PathBase(env.Dir))
 	if len(files) > 0 {
 		if err = m.adopt(env, shared, prefix); err == nil {
@@ -43,6 +47,7 @@ func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte
 			err = env.FS.Remove(files[i])
 		}
 	}
+
 	if err != nil {
 		_ = m.release(shared, false) // err is the cause
 		return nil, nil, err

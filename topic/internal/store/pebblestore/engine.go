@@ -61,6 +61,7 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 		}),
 	}
 	e.lifetime, e.end = context.WithCancel(context.Background())
+
 	opts := &pebble.Options{
 		Cache:         cache,
 		MemTableSize:  uint64(memtable),
@@ -68,10 +69,12 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 		MaxOpenFiles:  128,
 		LBaseMaxBytes: 16 * memtable,
 	}
+
 	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
 	opts.L0CompactionThreshold = 12
 	opts.L0StopWritesThreshold = 24
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
+
 	if err := e.guard.Run(func() (err error) {
 		if e.pebble, err = e.guard.Open(dir, opts); err != nil {
 			return classify(err)

@@ -185,6 +185,7 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 		return
 	}
 	defer func() { r.fail(it.Close()) }()
+
 	// arrive accounts for the steps to a key from start, which is just after the previous one.
 	start := bytes.Clone(first)
 	counted := 0
@@ -197,6 +198,7 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 		r.steps = r.steps + steps - counted
 		counted = steps
 	}
+
 	for {
 		for it.First(); it.Valid(); it.Next() {
 			arrive(it.Key())
@@ -211,10 +213,12 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 			r.fail(err)
 			return
 		}
+
 		if last {
 			arrive(end)
 			return
 		}
+
 		lower, upper, last = r.stretch(upper, end)
 		it.SetBounds(lower, upper)
 	}

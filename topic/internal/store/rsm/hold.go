@@ -35,6 +35,7 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 		_, err := cut.Call(ctx, l.host, l.Commands(), lease)
 		return err
 	}
+
 	ctx, release = clock.WithTimeout(ctx, l.env.Clock, maxHold)
 	var renewed time.Time // monotonic
 	renew := func() {
@@ -45,6 +46,7 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 	if atOnce {
 		renew()
 	}
+
 	l.host.Go(func() {
 		defer release()
 		for end := storage.Offset(0); clock.Sleep(ctx, l.env.Clock, holdCheck, nil) == nil; {
@@ -56,6 +58,7 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 				end = current
 			}
 		}
+
 		if lease.Op != 0 {
 			_ = send(l.env.Life, cut.OpRelease) // otherwise it expires
 		}

@@ -51,13 +51,16 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 			overdue = untrimmed
 		}
 	}
+
 	failing := r.log.env.Problems.Track(problem.CleanupFailing)
 	defer failing.End()
+
 	for ctx.Err() == nil {
 		turn := r.isTurn(ctx)
 		if !turn {
 			failing.End() // some replica has taken the snapshot
 		}
+
 		switch {
 		case turn:
 			behind, err := r.snapshot(ctx)

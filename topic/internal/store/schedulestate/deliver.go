@@ -68,6 +68,7 @@ func (s *stall[P]) observe(p P) time.Duration {
 func (s *store) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
+
 	c := &courier{store: s, unknown: s.env.Problems.Track(problem.RecurrenceUnknown)}
 	defer c.unknown.End()
 	c.streams = send.Group[ext.Partition]{
@@ -76,6 +77,7 @@ func (s *store) Run(ctx context.Context) {
 		Open:   func(to ext.Partition) send.Stream { return s.openStream(ctx, to) },
 		Go:     func(f func()) bool { running.Go(f); return true },
 	}
+
 	running.Go(func() { s.review(ctx) })
 	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
 		standby := s.env.Standby()
@@ -85,6 +87,7 @@ func (s *store) Run(ctx context.Context) {
 			s.totals.Store(&h.Totals)
 			err = errors.Join(c.inherit(ctx, h, standby), c.wakeStreams(h, standby))
 		}
+
 		if err == nil && h.Waiting > 0 {
 			untilFire, fireErr := c.fire(ctx, h, standby)
 			untilRecur, recurErr := c.recur(ctx, h, standby)
@@ -93,6 +96,7 @@ func (s *store) Run(ctx context.Context) {
 		} else {
 			c.unknown.End()
 		}
+
 		switch {
 		case err != nil:
 			s.env.Fail(err)
@@ -117,6 +121,7 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 	if !known {
 		return poll, nil
 	}
+
 	fire := command{op: opFire, now: uint64(max(reached.UnixMilli(), 0))}
 	first := h.floor
 	left := int64(h.floor.due - fire.now) // ms
@@ -132,6 +137,7 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 		slices.SortFunc(fire.named, slot.compare)
 		fire.named = slices.Compact(fire.named)
 	}
+
 	switch {
 	case len(fire.named) > 0:
 	case left > 0:
@@ -141,11 +147,13 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 	case fire.now-h.fired < uint64(gather.Milliseconds()) && uint64(-left) < fire.now-h.fired: // the last command left none behind
 		return gather, nil
 	}
+
 	var err error
 	fire.topics, err = c.grownTopics(h, fire)
 	if err != nil {
 		return 0, err
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
 	defer cancel()
 	if _, err := c.env.Handle.Propose(ctx, fire.encode()); err != nil {

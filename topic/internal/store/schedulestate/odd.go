@@ -20,6 +20,7 @@ func oddity(text string) string {
 	if len(fields) < len(cronFields) {
 		return ""
 	}
+
 	fields = fields[len(fields)-len(cronFields):] // after the time zone
 	for i, field := range fields {
 		for term := range strings.SplitSeq(field, ",") {
@@ -30,11 +31,13 @@ func oddity(text string) string {
 			}
 		}
 	}
+
 	minute := fields[0]
 	hour := fields[1]
 	day := fields[2]
 	month := fields[3]
 	weekday := fields[4]
+
 	_, notOneHour := strconv.Atoi(hour)
 	switch {
 	case minute == "*" && (notOneHour == nil || (strings.HasPrefix(hour, "*/") && hour != "*/1")):

@@ -130,28 +130,33 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 		c.unknown.End()
 		return poll, nil
 	}
+
 	now := reading.Continued()
 	if left := time.UnixMilli(int64(h.repeatFloor.timeOfDay(0))).Sub(now); left > 0 {
 		c.unknown.End()
 		return min(max(left, time.Millisecond), poll), nil
 	}
+
 	plan, err := view(c.DB, func(t *tables) recurPlan { return t.planRecur(h.repeatFloor, now) })
 	if plan.err != nil {
 		c.unknown.Fail(problem.Subject{Topic: c.env.Topic.Name}, plan.err)
 	} else {
 		c.unknown.End()
 	}
+
 	if at := clock.System().Now(); plan.err != nil && at.Sub(c.warned) >= time.Minute {
 		c.warned = at
 		c.env.Logger.Warn("cannot compute the times of a recurring item; it waits for another replica",
 			zap.String("scheduler", c.env.Topic.Name), zap.Error(plan.err))
 	}
+
 	if err != nil || len(plan.advances) == 0 || c.recurring.observe(plan.advances[0].slot) < standby {
 		return poll, err
 	}
 	if c.proposeAdvances(ctx, plan.advances) != nil {
 		return poll, nil // the log is unavailable, which its partition reports
 	}
+
 	if plan.skipping > 0 {
 		c.env.Logger.Warn("recurring items have missed several occurrences; only the latest of each is delivered",
 			zap.String("scheduler", c.env.Topic.Name), zap.Int("items", plan.skipping))

@@ -39,9 +39,11 @@ func (s *store) review(ctx context.Context) {
 	odd := s.env.Problems.Track(problem.RecurringRuleOdd)
 	defer odd.End()
 	defer s.jobs.Store(nil)
+
 	_, name, _ := reserved.Split(s.env.Topic.Name)
 	_, hasJobs := recurring.TeamOf(name)
 	var r reviewer
+
 	for wait := reviewEvery; clock.Sleep(ctx, s.env.Clock, wait, nil) == nil; {
 		wait = reviewEvery
 		reading, known := s.env.Time.Read()
@@ -50,6 +52,7 @@ func (s *store) review(ctx context.Context) {
 			s.jobs.Store(nil)
 			continue
 		}
+
 		found, err := view(s.DB, func(t *tables) findings {
 			found := r.pass(t, reading.Continued())
 			if hasJobs {
@@ -58,6 +61,7 @@ func (s *store) review(ctx context.Context) {
 			return found
 		})
 		s.jobs.Store(&found.jobs)
+
 		switch {
 		case err != nil:
 			s.env.Fail(err)
@@ -67,6 +71,7 @@ func (s *store) review(ctx context.Context) {
 		default:
 			odd.End()
 		}
+
 		if len(found.returns) > 0 && s.proposeAdvances(ctx, found.returns) == nil { // otherwise a later pass does
 			wait = gather // the next page is likely to have more
 		}

@@ -71,6 +71,7 @@ func parseRule(text string) (rule, error) {
 	if len(text) > MaxRule {
 		return rule{}, fmt.Errorf("it is longer than %d bytes", MaxRule)
 	}
+
 	if interval, ok := strings.CutPrefix(text, "@every "); ok {
 		d, err := time.ParseDuration(interval)
 		if err == nil && (d < time.Second || d > 3660*24*time.Hour || d%time.Millisecond != 0) {
@@ -78,6 +79,7 @@ func parseRule(text string) (rule, error) {
 		}
 		return rule{every: d}, err
 	}
+
 	parser, err := cron.TryNewParser(cronSyntax)
 	if err != nil {
 		return rule{}, err
@@ -90,6 +92,7 @@ func parseRule(text string) (rule, error) {
 	if !ok {
 		return rule{}, errors.New("it names no times of day")
 	}
+
 	r := rule{civil: spec, zone: spec.Location}
 	spec.Location = time.UTC
 	if r.zone == time.Local {
@@ -123,6 +126,7 @@ func (r rule) next(after time.Time) time.Time {
 	if every := r.every.Milliseconds(); every > 0 {
 		return time.UnixMilli((after.UnixMilli()/every + 1) * every)
 	}
+
 	// Each round searches a period in which the zone's offset is constant.
 	for from := after.Truncate(time.Second).Add(time.Second); ; {
 		start, end := from.In(r.zone).ZoneBounds()
@@ -135,6 +139,7 @@ func (r rule) next(after time.Time) time.Time {
 				least = reached
 			}
 		}
+
 		match := r.civil.Next(least.Add(-time.Second).UTC())
 		if match.IsZero() {
 			return match
@@ -142,6 +147,7 @@ func (r rule) next(after time.Time) time.Time {
 		if match = match.Add(-offset); match.Before(from) {
 			return from
 		}
+
 		if !end.IsZero() && !end.After(from) { // ZoneBounds ends a leap year a day early
 			end = end.Add(24 * time.Hour)
 		}

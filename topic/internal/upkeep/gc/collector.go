@@ -194,16 +194,19 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 		}
 		return c.later(), false
 	}
+
 	c.quarantineFormer(all)
 	c.Owner.Scan() // after candidates, so that nothing is removed unreported
 	for _, gone := range c.retries.keep(all) {
 		c.Owner.Kept(gone, nil)
 	}
+
 	all, limit := c.withoutGraced(all, ends)
 	for n, what := range c.retries.due(all, c.Env.Clock.Now(), news) {
 		if n == claimsAtOnce {
 			return sweepPause, false
 		}
+
 		err := c.reclaim(ctx, what)
 		if c.Env.Life.Err() != nil {
 			return lastSweepWait, false
@@ -213,6 +216,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 			c.wait = 0
 			continue
 		}
+
 		c.note(what, err)
 		own := isClaimError(err)
 		c.retries.refused(what, c.Env.Clock.Now(), own)
@@ -220,6 +224,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 			return c.later(), true // all other removals would fail the same way
 		}
 	}
+
 	c.wait = 0
 	next, waiting := c.retries.next(c.Env.Clock.Now())
 	if !waiting {
@@ -290,6 +295,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 	if states == nil {
 		return nil, nil, raftlog.Retry(raftlog.ErrClosed)
 	}
+
 	state := func(i storage.Incarnation) metastore.TopicState {
 		t, err := c.Env.Meta.TopicByIncarnation(i)
 		if err != nil {
@@ -297,6 +303,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 		}
 		return t.State
 	}
+
 	// The reconciler detaches replicas and then moves their directory. Looking in topics/ first
 	// finds a directory that moves meanwhile in at least one place.
 	unmoved := map[storage.Incarnation]bool{}
@@ -312,6 +319,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 	if err != nil {
 		return nil, nil, err
 	}
+
 	return chooseGarbage(sweepFacts{
 		quarantined: dirs,
 		replicas:    states,

@@ -60,6 +60,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	since := f.svc.Env.Clock.Now()
 	got := int64(0)
 	pause := time.Duration(0)
+
 	for ctx.Err() == nil {
 		var last error
 		for _, node := range f.senders(leader) {
@@ -70,12 +71,14 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 			if ctx.Err() != nil {
 				return raftlog.Retry(context.Cause(ctx))
 			}
+
 			f.Log().Debug("log copy was interrupted", zap.Stringer("from", node), zap.Error(err))
 			last = err
 			if f.unstored && shortage.Is(err) {
 				break // another sender would not help
 			}
 		}
+
 		now := f.svc.Env.Clock.Now()
 		if n := f.Got.Load(); n > got {
 			got = n
@@ -84,6 +87,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 		if now.Sub(since) >= FillFutile {
 			return raftlog.Retry(fmt.Errorf("topic: log copy received no data for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
 		}
+
 		if f.unstored {
 			f.unstored = false
 			pause = backoff.Next(pause, backoff.MaxRequest, maxStorePause)
@@ -218,18 +222,21 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	if err != nil {
 		return err
 	}
+
 	f.Cut = cut
 	f.state = nil
 	if f.staged != nil && cut.First != f.staged.Next() {
 		f.Drop() // the sender has trimmed past the staged entries
 		return raftlog.Retry(wire.Malformed("log copy resumes at entry %d, not where it stopped", cut.First))
 	}
+
 	reset := f.Begin.Reset
 	if f.staged == nil {
 		for reset == 0 || reset == st.Log.Reset {
 			reset = f.svc.Env.Rand()
 		}
 	}
+
 	held, err := raftlog.CheckReset(st, storage.Begin{
 		Reset:      reset,
 		Index:      cut.Last,
@@ -250,6 +257,7 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	case cut.First != cut.Start.Index+1:
 		return wire.Malformed("log copy starts at entry %d, but its log at %d", cut.First, cut.Start.Index+1)
 	}
+
 	f.staged, err = f.svc.Env.Store.StageLog(st, reset, cut.Start)
 	if err == nil {
 		f.Begin.Reset = reset
@@ -281,6 +289,7 @@ func (f *Fill) finish() error {
 	case (cut.Aux != 0) != (len(f.state) > 0):
 		return wire.Malformed("log copy has %d bytes of state snapshot for entry %d", len(f.state), cut.Aux)
 	}
+
 	if cut.Aux != 0 {
 		index, err := f.svc.CheckSnapshot(f.state, f.r.Incarnation)
 		if err == nil && index != cut.Aux {
@@ -294,6 +303,7 @@ func (f *Fill) finish() error {
 			return err
 		}
 	}
+
 	// The staged log may start earlier than the last sender's, if another sender began it. The
 	// entry that trims that prefix was copied but is not applied here, so trim explicitly.
 	err := f.staged.TrimTo(cut.Start)
@@ -309,6 +319,7 @@ func (f *Fill) finish() error {
 		f.Drop()
 		return err
 	}
+
 	begin.Conf = cut.Conf
 	f.Begin = begin
 	f.state = nil

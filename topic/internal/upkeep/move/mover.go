@@ -243,11 +243,13 @@ func (mv *Mover) step(w *moveWork) {
 	defer cancel()
 	now := mv.Env.Clock.Now()
 	defer func() { w.commit = w.r.Group.Status().Commit }()
+
 	place := w.r.Where()
 	next := stepOf(mv.facts(w, place, now))
 	if next.step == stepNone {
 		return
 	}
+
 	mv.led.Store(w.r.Address, progress{
 		moveID:  moveID{place.Group, place.Generation},
 		phase:   next.phase,
@@ -257,6 +259,7 @@ func (mv *Mover) step(w *moveWork) {
 	if next.step == stepWait || (next.step == stepTransfer && clock.System().Now().Before(w.transferAt)) {
 		return
 	}
+
 	err := mv.Env.Meta.Barrier(ctx)
 	if err == nil && mv.refresh(w.r) && w.r.Leads() {
 		place = w.r.Where()
@@ -268,6 +271,7 @@ func (mv *Mover) step(w *moveWork) {
 			err = mv.take(ctx, w, place, again)
 		}
 	}
+
 	text := ""
 	if err != nil {
 		text = err.Error()

@@ -176,6 +176,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 	now := map[moveID]*best{}
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
 	defer cancel()
+
 	for _, m := range moves {
 		id := moveID{m.Group, m.Generation}
 		b, seen := known[id]
@@ -183,6 +184,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 			b = &best{}
 		}
 		now[id] = b
+
 		advanced := b.observe(reports[id]) && seen
 		stuck := b.idle >= stuckAfter || (m.Target.Stuck && !advanced)
 		if p, ok := mv.partitionOf(m); ok && obstructed(p, mv.liveness) {
@@ -191,6 +193,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 		if stuck == m.Target.Stuck {
 			continue
 		}
+
 		log := mv.Env.Logger.With(zap.Stringer("group", m.Group), zap.Stringer("to", m.Target.Add.Node))
 		if stuck && b.idle == stuckAfter {
 			mv.blame(m.Target.Add.Node) // before the planner can start another move

@@ -103,6 +103,7 @@ func (s *scrubber) audit(r *local.Replica) {
 	if len(mine) == 0 || len(place.Replicas) < 3 {
 		return // two replicas cannot outvote each other
 	}
+
 	known := map[storage.Index]map[raftlog.NodeID]storage.SegmentSum{}
 	for _, node := range s.Env.Others(place, 0) {
 		theirs, err := collectSums(mine[0].First, mine[len(mine)-1].First, func(first storage.Index) ([]storage.SegmentSum, error) {
@@ -113,6 +114,7 @@ func (s *scrubber) audit(r *local.Replica) {
 				zap.Stringer("other", node),
 				zap.Error(err))
 		}
+
 		for _, sum := range theirs {
 			if known[sum.First] == nil {
 				known[sum.First] = map[raftlog.NodeID]storage.SegmentSum{}
@@ -120,6 +122,7 @@ func (s *scrubber) audit(r *local.Replica) {
 			known[sum.First][node] = sum
 		}
 	}
+
 	wrong := false
 	for _, sum := range mine {
 		switch result, agreed := audit(sum, known[sum.First], len(place.Replicas)); result {
@@ -132,6 +135,7 @@ func (s *scrubber) audit(r *local.Replica) {
 				r.Address, sum.First, sum.Last))
 		}
 	}
+
 	if !wrong && s.pending[r] == nil {
 		s.markRepaired(r)
 	}
@@ -142,6 +146,7 @@ func (s *scrubber) audit(r *local.Replica) {
 func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum) bool {
 	reason := fmt.Errorf("topic: entries %d to %d of %v differ from those of the majority of replicas", mine.First, mine.Last, r.Address)
 	s.damaged(r, mine.First, reason)
+
 	kept, err := r.Group.Log().Preserve(mine)
 	if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return true
@@ -154,6 +159,7 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 	r.Logger(s.Env.Logger).Error("segment conflicts with the majority; replacing it and keeping a copy",
 		zap.String("copy", kept),
 		zap.Error(reason))
+
 	p := Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, agreed: true}
 	for node, sum := range others {
 		if sum == agreed {
@@ -161,6 +167,7 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 		}
 	}
 	slices.Sort(p.Others)
+
 	v := s.verifier(r, mine.First)
 	for v.Segment() == mine.First && s.Env.Life.Err() == nil {
 		last := v.Next()
@@ -169,6 +176,7 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 		if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 			return true
 		}
+
 		if err == nil {
 			_, err = v.Reread()
 		}
@@ -178,6 +186,7 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 		if err == nil && v.Segment() == mine.First && v.Next() == last {
 			err = errors.New("the repair did not take effect")
 		}
+
 		if err != nil {
 			s.damaged(r, last, fmt.Errorf("%w; repair from the majority failed: %w", reason, err))
 			r.Group.SetDamaged(true)

@@ -86,9 +86,11 @@ func (rp *Repairer) agreedFrames(ctx context.Context, p Target, v *storage.Verif
 			last = preferFinal(last, err)
 			continue
 		}
+
 		if p.agreed {
 			return frames, nil
 		}
+
 		for _, other := range responses {
 			// Responses end at frame boundaries, but may differ in length.
 			if n := min(len(frames), len(other)); bytes.Equal(frames[:n], other[:n]) {
@@ -97,6 +99,7 @@ func (rp *Repairer) agreedFrames(ctx context.Context, p Target, v *storage.Verif
 		}
 		responses = append(responses, frames)
 	}
+
 	switch len(responses) {
 	case 0:
 		return nil, last

@@ -163,6 +163,7 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 	for v.Segment() == begin {
 		n, err := v.Step(scrubStep)
 		s.Verified.Add(uint64(n))
+
 		var damage *storage.DamageError
 		switch {
 		case errors.As(err, &damage):
@@ -171,6 +172,7 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 				r.Group.SetDamaged(true)
 				return damage
 			}
+
 			last = v.Next()
 			if err := s.repair(r, v, damage); errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 				return nil
@@ -182,6 +184,7 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 		case n == 0:
 			return nil // the end of the log
 		}
+
 		if s.Env.Life.Err() != nil {
 			return raftlog.ErrClosed
 		}

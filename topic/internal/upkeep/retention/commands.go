@@ -35,9 +35,11 @@ func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, ke
 			p.sizes[key] = size
 		}
 	}
+
 	if n = keptBytes(segments, keep); n == 0 {
 		return 0, ""
 	}
+
 	held, hasQueues, err := part.Queues()
 	compacted, _ := part.Compaction() // the copies of an abandoned pass are commands too
 	if err != nil || (!hasQueues && !compacted) {
@@ -46,6 +48,7 @@ func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, ke
 	if !hasQueues {
 		held = 0
 	}
+
 	commands := make([]int64, len(segments))
 	for i, s := range slices.Backward(segments) {
 		end := part.Replica().Group.Log().Position().LastIndex + 1
@@ -54,6 +57,7 @@ func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, ke
 		}
 		commands[i] = rt.commandBytes(part, s, end, p)
 	}
+
 	n, excess := splitBytes(segments, commands, keep, held)
 	if excess > 0 && hasQueues && p.scanned < scanPerPass {
 		why = fmt.Sprintf("the entries of queues exceed their limit by %d bytes, and the record at offset %d is still needed", excess, held)

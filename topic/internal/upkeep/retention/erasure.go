@@ -70,10 +70,12 @@ func (rt *Retainer) audit(part Partition, t *metastore.Topic) {
 			why = fmt.Sprintf("partition %d still has %s from %s ago", r.Partition, what, units.FormatDuration(age.Round(time.Minute)))
 		}
 	}
+
 	if reserved.HoldsMachine(t) && r.Partition == 0 {
 		age, err := part.CommandAge()
 		check(late, "commands", age, err)
 	}
+
 	if keep := t.Config.Retention.Age; keep > 0 {
 		first := r.Group.Log().StartOffset()
 		if _, survivors := part.Compaction(); survivors {
@@ -82,10 +84,12 @@ func (rt *Retainer) audit(part Partition, t *metastore.Topic) {
 		age, err := part.RecordAge(first)
 		check(keep+late, "records", age, err)
 	}
+
 	if t.Config.Compact {
 		age, err := part.UncompactedAge()
 		check(t.Config.MinCompactionLag+late, "uncompacted records", age, err)
 	}
+
 	if why == "" {
 		r.Unerased.Store(nil)
 	} else {

@@ -208,6 +208,7 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 			why = err.Error()
 		}
 	}
+
 	if !p.known && keep.Age > 0 {
 		add(nil, clustertime.ErrUnknown)
 	}
@@ -218,6 +219,7 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 		add(part.ExpireDue(keep.Age))
 		keep.Age = 0 // segments are removed once their records have expired
 	}
+
 	compacted, survivors := part.Compaction()
 	if p.full && !survivors && (!keep.IsZero() || (compacted && part.Start() > 0) || part.Start() > part.Replica().Group.Log().StartOffset()) {
 		start, doubt, err := rt.due(part, keep, p)
@@ -240,6 +242,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 	if err != nil {
 		return start, "", err
 	}
+
 	n, why := rt.overBytes(part, segments, keep.Bytes, p)
 	n = max(n, expiredSegments(segments, part.Start()))
 	if compacted, _ := part.Compaction(); compacted && part.Start() > 0 {
@@ -247,6 +250,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 			n++
 		}
 	}
+
 	if keep.Age > 0 && p.known {
 		old := passed(segments, p.now.Cutoff(keep.Age+clustertime.Tolerance), func(i int) (int64, bool) {
 			key := segmentKey{r.ID, segments[i].First}
@@ -261,6 +265,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 		})
 		n = max(n, old)
 	}
+
 	if n == 0 {
 		return start, why, nil
 	}
