@@ -95,7 +95,7 @@ func (p *pump) nextNumber() (uint64, bool) {
 	return uint64(n), p.limit == 0 || n <= p.limit
 }
 
-// noteResult counts a record or stores its error, and reports whether the loadShare continues.
+// noteResult counts a record or stores its error, and reports whether its goroutine continues.
 func (p *pump) noteResult(own *latencies, partition int, number uint64, took time.Duration, err error) bool {
 	if err != nil {
 		p.phase.Store(over)

@@ -51,9 +51,9 @@ type callQueue struct {
 	asleep   sync.WaitGroup // callers that have a reply and have not run since
 }
 
-// callQueues holds the busy callQueues of a queue.
+// callQueues holds a callQueue for each partition that has a request in flight.
 type callQueues struct {
-	mu          sync.Mutex // also guards the callQueues and their calls
+	mu          sync.Mutex // also guards each callQueue and its calls
 	byPartition map[uint32]*callQueue
 
 	abandoned atomic.Int64  // calls whose callers have left, and whose leases may have yet to be released

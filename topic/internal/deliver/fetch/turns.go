@@ -134,7 +134,7 @@ func (f *Fetcher) rotate() *partitionBuffer {
 	return pb
 }
 
-// yieldLocked ends the round-robin turn of the partition buffer pb in the middle of a read result
+// yieldLocked ends the round-robin turn of pb in the middle of a read result
 // (chunk), and reports whether it did. If the rest does not fit the memory budget, it is dropped
 // and read again. A batch is read whole, so in that case the turn first lasts its full time, which
 // bounds the rate of repeated reads.
@@ -163,7 +163,7 @@ func (f *Fetcher) yieldLocked(pb *partitionBuffer) bool {
 	return true
 }
 
-// finish ends the turn of the partition buffer pb, whose first chunk has been delivered.
+// finish ends the turn of pb, whose first chunk has been delivered.
 func (f *Fetcher) finish(pb *partitionBuffer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -199,7 +199,7 @@ func (f *Fetcher) resizeLocked(pb *partitionBuffer, delta int) {
 	}
 }
 
-// push adds a chunk to the partition buffer pb. pb joins the round-robin queue unless it is already
+// push adds a chunk to pb. pb joins the round-robin queue unless it is already
 // there or is being delivered.
 func (f *Fetcher) push(pb *partitionBuffer, c chunk, end storage.Offset) {
 	f.mu.Lock()
@@ -229,7 +229,7 @@ func (f *Fetcher) remove(pb *partitionBuffer) {
 	pb.inLine = false
 }
 
-// awaitDemand waits until the partition buffer pb needs another read: it is empty, or it is
+// awaitDemand waits until pb needs another read: it is empty, or it is
 // delivering its last chunk and no other partition is queued to keep the caller busy meanwhile.
 func (f *Fetcher) awaitDemand(pb *partitionBuffer) error {
 	for {
@@ -247,7 +247,7 @@ func (f *Fetcher) awaitDemand(pb *partitionBuffer) error {
 	}
 }
 
-// awaitRoom waits while the partition buffer pb is queued for its turn and the Fetcher is over its
+// awaitRoom waits while pb is queued for its turn and the Fetcher is over its
 // memory budget.
 func (f *Fetcher) awaitRoom(pb *partitionBuffer) {
 	for pb.lifetime.Err() == nil {
