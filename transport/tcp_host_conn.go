@@ -63,6 +63,11 @@ func (c *hostConn) Read(p []byte) (int, error) {
 		r.n, r.err = c.Conn.Read(c.in)
 		return r
 	})
+
+	// The host's connection closes in the background. Until then, it can receive more from a peer that was rejected.
+	if c.open.Err() != nil {
+		return 0, net.ErrClosed
+	}
 	return copy(p, c.in[:max(0, min(r.n, size))]), r.err
 }
 
