@@ -138,7 +138,8 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	}
 
 	next := rc.openAll(ctx, missing)
-	if len(rc.restores) > 0 && restoreWait == 0 { // this pass found a replica without its log
+	if len(rc.restores) > 0 && restoreWait == 0 {
+		// openAll may have found a lost log, whose copy only the next pass starts.
 		restoreWait = firstRetry
 	}
 	for _, wait := range [...]time.Duration{scanWait, restoreWait} {

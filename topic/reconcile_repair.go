@@ -212,6 +212,8 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 
 // reconcileRestores starts, cancels and installs the copies for lost logs. It returns the
 // longest wait until the next call, or 0 for no limit.
+//
+// A replica that is not in assigned has left this node: while a log is lost, nextScope lists all assignments.
 func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastore.NodeAssignment) (next time.Duration) {
 	if len(rc.restores) == 0 {
 		return 0
@@ -250,7 +252,7 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 		}
 
 		if s.fill == nil && !now.Before(s.again) && busy < fillsAtOnce {
-			s.fill = rc.m.startFill(s.r, 0)
+			s.fill = rc.m.startFill(s.r, 0) // a closed replica knows no leader
 			busy++
 		}
 
@@ -298,7 +300,7 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 	return false
 }
 
-// end cancels the copy in progress and removes its staged files.
+// end cancels the copy in progress, and removes its staged files unless they may already be the log.
 func (s *lostLog) end() {
 	if s.fill == nil {
 		return

@@ -338,7 +338,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	return nil
 }
 
-// create creates the hidden heir of an archived topic, after discarding a hidden topic of its name.
+// create creates the hidden successor of an archived topic, after discarding a hidden topic of its name.
 func (r *restore) create(ctx context.Context, h topicHeader, config metastore.TopicConfig) (metastore.Topic, error) {
 	name := r.nameOf(h.name)
 	err := r.Meta.Barrier(ctx)

@@ -97,7 +97,7 @@ func (w *linkWatch) review(s severed) {
 
 // current returns a topic, or the restored topic that has replaced it.
 func (w *linkWatch) current(id storage.Incarnation) metastore.Topic {
-	t, ok := lineage.Heir(w.env.Meta, id)
+	t, ok := lineage.Successor(w.env.Meta, id)
 	if !ok {
 		t, _ = w.env.Meta.TopicByIncarnation(id) // an unknown topic is not usable
 	}

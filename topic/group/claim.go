@@ -121,13 +121,18 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 					calls:     c.newCalls(topics[i].Name),
 				}
 				k.lifetime, k.endLifetime = context.WithCancel(c.lifetime)
+
+				// Another owner may have got past the records that failed on this node.
 				c.service.env.Problems.Passed(problem.RecordFailing, k.subject(s.Position.Offset))
 				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
+
+				// A pause under an earlier grant does not apply to this one.
 				if c.cfg.ResumeOnRevoke && !c.mu.pausedAll {
 					delete(c.mu.except, k.name())
 				}
 			}
 
+			// Revoke first, so that a partition that is to go to another member starts no fetch.
 			c.mu.claims[id] = k
 			if s.Target != s.Owner {
 				c.revokeLocked(k)
@@ -136,6 +141,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 		}
 	}
 
+	// The coordinator has ended the grants of the remaining claims.
 	for _, k := range old {
 		if k.owned() {
 			c.loseLocked(k)

@@ -247,13 +247,13 @@ func (p *pool) collect() {
 		}
 
 		answered := make(chan struct{})
-		p.spawn(func() { p.offer(b, answered) })
+		p.spawn(func() { p.commitFirst(b, answered) })
 		_ = clock.Sleep(p.base.lifetime, p.base.service.env.Clock, p.shareWait.limit(), answered)
 	}
 }
 
-// offer makes the first non-blocking commit of a batch, and closes answered when the next batch may leave.
-func (p *pool) offer(b *commitBatch, answered chan<- struct{}) {
+// commitFirst makes the first non-blocking commit of a batch, and closes answered when the next batch may leave.
+func (p *pool) commitFirst(b *commitBatch, answered chan<- struct{}) {
 	began := now()
 	r := p.send(b, txnstate.OpOffer)
 	p.tries.release()

@@ -14,8 +14,8 @@
 // than for time to pass. It can therefore run over a real network or, with Suite.In, in a
 // testing/synctest bubble.
 //
-// The suite does not require detecting two connected processes of one node, which only
-// transport.TCP does.
+// A node must refuse another process that has its own node ID. The suite does not require that a
+// third node notices being connected to both, which only transport.TCP does.
 package transporttest
 
 import (

@@ -327,6 +327,10 @@ func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method st
 	return answer, nil
 }
 
+// route passes a call to its handler. direct is false for a call that another node has relayed.
+//
+// The order of the cases decides who may call what: only those after the check of serves are
+// reserved for members and clients. The earlier ones are open to other peers, or check for themselves.
 func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
 	if method == fenceReasonMethod { // its callers fail the epoch check
 		return n.handleFenceReason(from)
@@ -346,14 +350,14 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	p := n.parts.Load()
 	switch {
 	case method == limitMethod:
-		return nil, nil
+		return nil, nil // the caller only tests whether its transport carries the request
 	case method == partMethod:
 		return n.held.part(req, n.Limit())
 	case method == probeMethod && !n.cfg.NoRelay:
 		return n.answerProbe(from, direct)
 	case method == relayMethod && !n.cfg.NoRelay:
 		return n.relayCall(ctx, from, req)
-	case method == clientMethod && p == nil:
+	case method == clientMethod && p == nil: // it too has the prefix "member", so it must come first
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case method == clientMethod:
 		return p.Meta.HandleCall(ctx, raftlog.NodeID(from.Node), metastore.MethodMirror, req)

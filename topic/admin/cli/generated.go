@@ -107,6 +107,8 @@ func (f *flags) params(o *server.Op) func() url.Values {
 	}
 }
 
+// runOp runs the command that an operation declares: it defines a flag for each parameter, calls a
+// node and prints the response.
 func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 	f := newFlags(o.Command, strings.ToUpper(o.Summary[:1])+o.Summary[1:]+".\n"+o.About, io)
 	var given func() url.Values
@@ -156,6 +158,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 			result = v.Elem().Interface()
 		}
 
+		// The node has validated the parameters. They are parsed here only for Print.
 		in, _, err := o.Parse(given())
 		if err != nil {
 			return err
@@ -173,7 +176,9 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 
 		var text bytes.Buffer
 		o.Print(&text, in, result)
-		if o.Command == "recurring run" { // the text of other commands can hold records, which must stay as they are
+		if o.Command == "recurring run" {
+			// Its text suggests a command, which must reach the same cluster. The text of other
+			// commands can hold records, which must stay as they are.
 			return f.show(response, "%s", io.named(text.String()))
 		}
 		return f.show(response, "%s", &text)

@@ -42,12 +42,12 @@ func Missing(meta *metastore.Store, topic storage.Incarnation) bool {
 	return (err == nil && t.State == metastore.TopicDeleted) || errors.Is(err, metastore.ErrTopicNotFound)
 }
 
-// Heir returns the topic that has taken the place of a missing one, in the local metadata. It may be
+// Successor returns the topic that has taken the place of a missing one, in the local metadata. It may be
 // hidden by an unfinished restore, or deleted with a grace period; see [Usable].
 //
 // If the metadata do not know the missing topic, they must be current: otherwise the result may be
 // its predecessor.
-func Heir(meta *metastore.Store, of storage.Incarnation) (metastore.Topic, bool) {
+func Successor(meta *metastore.Store, of storage.Incarnation) (metastore.Topic, bool) {
 	if !Missing(meta, of) {
 		return metastore.Topic{}, false
 	}

@@ -33,7 +33,7 @@ func (s *State) applyCompaction(b batch.Batch) Decision {
 	}
 	if start, ok := d.value.(storage.LogStart); ok {
 		d.start = start
-		s.noteGeneration()
+		s.noteCompactionOutput()
 	}
 	return d
 }
@@ -61,9 +61,9 @@ func (p *Partition) HasSurvivors() bool {
 	return t != nil && t.compacted != nil
 }
 
-// noteGeneration stores the output of the last compaction pass in the timeline, where readers
-// find it.
-func (s *State) noteGeneration() {
+// noteCompactionOutput stores the output of the last compaction pass in the timeline, where
+// readers find it.
+func (s *State) noteCompactionOutput() {
 	if g := s.Compaction().Current; g.Begin != 0 {
 		s.timeline.compacted = &g
 	}

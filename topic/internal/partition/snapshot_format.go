@@ -21,7 +21,7 @@ import (
 //	uvarint  next offset          of the partition
 //	byte     sealed               0 or 1
 //	uvarint  last deletion        number of the latest deletion with a grace period;
-//	                              from format 2, where it is not 0
+//	                              from format 2; 0 only in format 3, and then open is 0
 //	byte     open                 1 if that deletion was undone, else 0; from format 2
 //	uvarint  first offset         that has not expired; format 3
 //	uvarint  number of corrections (format 3), and for each, oldest first
@@ -143,7 +143,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 	if c.Len() != 0 {
 		return nil, fmt.Errorf("%w: %d trailing bytes", errCorruptSnapshot, c.Len())
 	}
-	s.noteGeneration()
+	s.noteCompactionOutput()
 	return s, nil
 }
 

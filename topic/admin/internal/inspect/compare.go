@@ -21,8 +21,8 @@ type comparison struct {
 
 // Results of a comparison.
 const (
-	// resultEqual: all replicas have the same records, each as far as it goes,
-	// and at least two have any. One that lags is no damage.
+	// ResultEqual: all replicas have the same records, each as far as it goes,
+	// and either none or at least two have any. One that lags is not corrupt.
 	ResultEqual     = "equal"
 	resultDifferent = "different"
 	// resultPartly: the same records, as far as they could be read, and one could
@@ -37,7 +37,7 @@ type comparedReplica struct {
 	Start         int64  `json:"start_offset"`
 	HighWatermark int64  `json:"high_watermark"`  // up to which it was read, and compared
 	Broken        string `json:"error,omitempty"` // why it was not read to its end
-	Same          bool   `json:"same"`            // as the longest one, up to its high watermark
+	Same          bool   `json:"same"`            // no difference from the longest one was found
 }
 
 type placeKey struct {
@@ -76,15 +76,17 @@ func (all *Inspection) Compare() {
 	}
 }
 
-// compareGroups compares each replica with the longest one, up to its own end.
+// compareGroups compares each replica of a partition with the longest one, up to its own end.
+// A group is one directory's replica.
 func compareGroups(groups []*group) *comparison {
 	longest := slices.MaxFunc(groups, func(a, b *group) int { return cmp.Compare(a.HighWatermark, b.HighWatermark) })
 	c := &comparison{End: longest.HighWatermark, Result: ResultEqual}
 
-	begun := 0
+	// These count replicas. One with another start or compaction pass than the longest cannot be compared with it.
+	nonEmpty := 0
 	broken := 0
-	starts := 0
-	passes := 0
+	otherStart := 0
+	otherPass := 0
 	for _, g := range groups {
 		r := &comparedReplica{Start: g.Start, HighWatermark: g.HighWatermark, Broken: g.Broken, Same: true}
 		c.Replicas = append(c.Replicas, r)
@@ -95,13 +97,13 @@ func compareGroups(groups []*group) *comparison {
 			continue
 		}
 
-		begun++
+		nonEmpty++
 		if g.Start != longest.Start {
-			starts++
+			otherStart++
 			continue
 		}
 		if g.Compaction != longest.Compaction {
-			passes++
+			otherPass++
 			continue
 		}
 
@@ -119,13 +121,13 @@ func compareGroups(groups []*group) *comparison {
 		c.Why = "fewer than two replicas"
 	case broken > 0:
 		c.Result = resultPartly
-	case starts > 0:
+	case otherStart > 0:
 		c.Result = resultNotCompared
 		c.Why = "they begin at different offsets"
-	case passes > 0:
+	case otherPass > 0:
 		c.Result = resultNotCompared
 		c.Why = "they begin at different compaction passes"
-	case begun == 1:
+	case nonEmpty == 1:
 		c.Result = resultNotCompared
 		c.Why = "only one replica has records"
 	}

@@ -73,11 +73,12 @@ type Topic struct {
 
 // A Slot is a group's state for one partition.
 type Slot struct {
-	Index         uint32
-	Owner, Target MemberID
-	Grant         Revision // when Owner received the partition; 0 without an owner
-	Position      ext.Position
-	Metadata      string // committed with Position
+	Index    uint32
+	Owner    MemberID
+	Target   MemberID // the member that is to have the partition, or 0; if it differs, Owner must release it
+	Grant    Revision // when Owner received the partition; 0 without an owner
+	Position ext.Position
+	Metadata string // committed with Position
 }
 
 // Committed reports whether anything was committed to s.

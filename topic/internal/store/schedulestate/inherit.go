@@ -147,7 +147,7 @@ func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) 
 func (s *store) findRestored(topics []storage.Incarnation, now time.Time) (inherited []storage.Incarnation) {
 	missing := map[storage.Incarnation]time.Time{}
 	for _, id := range topics {
-		switch successor, ok := lineage.Heir(s.env.Meta, id); {
+		switch successor, ok := lineage.Successor(s.env.Meta, id); {
 		case lineage.Usable(successor):
 			inherited = append(inherited, id)
 		case !ok && lineage.Missing(s.env.Meta, id):
@@ -175,7 +175,7 @@ func (s *store) proposeRedirect(ctx context.Context, from storage.Incarnation) e
 		}
 	}
 
-	successor, _ := lineage.Heir(meta, from)
+	successor, _ := lineage.Successor(meta, from)
 	if !lineage.Usable(successor) {
 		return nil
 	}
@@ -200,7 +200,7 @@ func (s *source) hold(failure error) error {
 	if !s.gone() || meta.Barrier(s.lifetime) != nil {
 		return failure
 	}
-	if _, ok := lineage.Heir(meta, id); ok {
+	if _, ok := lineage.Successor(meta, id); ok {
 		return fmt.Errorf("the topic is being restored: %w", failure)
 	}
 	return nil

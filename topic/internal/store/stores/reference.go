@@ -103,9 +103,9 @@ func (r *Reference) successorOf(ctx context.Context, h *Handle) (successor *Hand
 		return nil, r.pinned, nil
 	}
 	meta := h.service.env.Meta
-	t, _ := lineage.Heir(meta, h.topic.Incarnation)
+	t, _ := lineage.Successor(meta, h.topic.Incarnation)
 	if !lineage.Usable(t) && meta.Barrier(ctx) == nil { // the restore may have returned on another node
-		t, _ = lineage.Heir(meta, h.topic.Incarnation)
+		t, _ = lineage.Successor(meta, h.topic.Incarnation)
 	}
 	if !lineage.Usable(t) {
 		return nil, "", nil

@@ -351,6 +351,11 @@ func (w *moveWork) changeID(ch *raftlog.Change, rand func() uint64) raftlog.Chan
 // It also records in w since when the move is stuck, and how far the new replica has caught up.
 func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *moveFacts {
 	s := w.r.Group.Status()
+	if !s.Role.IsLeader() {
+		// Only the leader has steps to take. Given safe and no target, stepOf returns none.
+		return &moveFacts{self: s.Replica, safe: true}
+	}
+
 	f := &moveFacts{
 		self:   s.Replica,
 		conf:   s.Conf,
@@ -361,9 +366,6 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		if !mv.givenUp(local.NodeOf(place, r)) {
 			f.unsettled = append(f.unsettled, r)
 		}
-	}
-	if !s.Role.IsLeader() {
-		return &moveFacts{self: s.Replica, safe: true} // only the leader has steps to take
 	}
 
 	for _, r := range s.Conf.Learners {
@@ -400,7 +402,7 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	presentTicks := mv.Env.PresentTicks()
 	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
 	for _, p := range s.Progress {
-		responding := p.SinceContact >= 0 && p.SinceContact <= presentTicks
+		responding := p.SinceContact >= 0 && p.SinceContact <= presentTicks // negative without any contact in this term
 		if p.Replica == place.Target.Remove && responding {
 			f.contested = f.replacesLost
 		}

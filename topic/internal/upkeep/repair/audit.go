@@ -170,7 +170,7 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 
 	v := s.verifier(r, mine.First)
 	for v.Segment() == mine.First && s.Env.Life.Err() == nil {
-		last := v.Next()
+		before := v.Next()
 		n, err := s.Repairer.repair(s.Env.Life, p, r.Group.Log(), v)
 		r.Repaired.Add(n)
 		if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
@@ -181,17 +181,20 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 			_, err = v.Reread()
 		}
 		if err == nil && v.Segment() == mine.First && v.Next() > agreed.Last {
-			_, err = v.Step(1) // truncates excess bytes
+			// The local segment is longer than the majority's. Verify what follows, which fails if it is corrupt.
+			_, err = v.Step(1)
 		}
-		if err == nil && v.Segment() == mine.First && v.Next() == last {
+		if err == nil && v.Segment() == mine.First && v.Next() == before {
 			err = errors.New("the repair did not take effect")
 		}
 
 		if err != nil {
-			s.damaged(r, last, fmt.Errorf("%w; repair from the majority failed: %w", reason, err))
+			s.damaged(r, before, fmt.Errorf("%w; repair from the majority failed: %w", reason, err))
 			r.Group.SetDamaged(true)
 			return false // the next round tries again
 		}
 	}
+
+	// The verifier checks only frames. It has put the segment's new digest in r.Sums, for this comparison.
 	return r.Sums.Has(agreed)
 }

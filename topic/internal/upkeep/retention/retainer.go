@@ -130,12 +130,14 @@ func (rt *Retainer) pass(full bool) {
 			return false
 		}
 
-		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation)
+		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation) // after an error, t has no retention
 		leads := err == nil && t.State == metastore.TopicActive && r.Lead.Load().Role == raftlog.RoleLeaderActive
 		if p.expires && (leads || t.Config.Retention.Age > 0) && inspected < inspectPerPass && part.Inspect() {
 			inspected++
 		}
 
+		// Once this pass may inspect no more, the rest are urgent so that the next pass reaches them.
+		// ExpireDue acts up to ten times per age, so full passes alone are too rare for a short one.
 		age := t.Config.Retention.Age
 		urgent = inspected == inspectPerPass || (age > 0 && age/10 < Interval)
 		if !leads {
