@@ -35,21 +35,29 @@
 //
 // Compiling once per entry would take most of the time. Instead, one overlay adds a
 // changed copy of each function, and the original calls that copy if the environment
-// variable STELE_MUTANT names the entry. Each test package is then compiled once.
+// variable STELE_MUTANT names the entry. Each test package is then compiled once, and
+// up to GOMAXPROCS of them run at a time.
 package main
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // attempts is how often a test may pass before a change counts as surviving.
@@ -78,12 +86,13 @@ func main() {
 	}
 }
 
-// A runner builds and runs the tests of the module in root.
+// A runner builds and runs the tests of the module in root. It is safe for concurrent use on
+// different test packages.
 type runner struct {
 	root, work string
 	overlay    string
 	timeout    time.Duration
-	passed     map[string]bool // tests that passed without a change
+	building   sync.Mutex // concurrent builds would each compile the packages that they share
 }
 
 // run tries each mutant and returns the failures.
@@ -93,24 +102,66 @@ func run(root string, list []*mutant, timeout time.Duration) error {
 		return err
 	}
 	defer os.RemoveAll(work)
-	r := &runner{root: root, work: work, timeout: timeout, passed: map[string]bool{}}
+
+	r := &runner{root: root, work: work, timeout: timeout}
 	if r.overlay, err = writeOverlay(root, work, list); err != nil {
 		return err
 	}
-	var failures []error
+
+	// As in go test, only different packages run concurrently: a package's tests may use fixed ports.
+	packages := byTestPackage(list)
+	failures := make([]error, len(packages))
+	workers, ctx := errgroup.WithContext(context.Background())
+	workers.SetLimit(runtime.GOMAXPROCS(0))
+	for i, mutants := range packages {
+		workers.Go(func() error {
+			failures[i] = r.tryAll(ctx, mutants)
+			if errors.Is(failures[i], errBuild) {
+				return errBuild // stops the other packages, which share the overlay
+			}
+			return nil
+		})
+	}
+	_ = workers.Wait() // its error is among the failures
+
+	err = errors.Join(failures...)
+	if err == nil {
+		log.Printf("ok: %d entries", len(list))
+	}
+	return err
+}
+
+// byTestPackage groups mutants by the package of their test. The largest groups come first, so
+// that none of them is left to run alone at the end.
+func byTestPackage(list []*mutant) [][]*mutant {
+	groups := map[string][]*mutant{}
 	for _, m := range list {
-		result, err := r.try(m)
+		groups[m.testPkg] = append(groups[m.testPkg], m)
+	}
+	return slices.SortedFunc(maps.Values(groups), func(a, b []*mutant) int {
+		return cmp.Or(cmp.Compare(len(b), len(a)), cmp.Compare(a[0].testPkg, b[0].testPkg))
+	})
+}
+
+// tryAll tries the mutants of one test package in order, until ctx ends, and returns the failures.
+func (r *runner) tryAll(ctx context.Context, mutants []*mutant) error {
+	passed := map[string]bool{}
+	var failures []error
+	for _, m := range mutants {
+		if ctx.Err() != nil {
+			break
+		}
+
+		result, err := r.try(m, passed)
 		if err != nil {
 			result = "FAILED"
 			failures = append(failures, fmt.Errorf("%s: %s: %w", m.pos, m.name, err))
 		}
 		log.Printf("%-70s %s", m.name, result)
+
 		if errors.Is(err, errBuild) {
 			break // the other entries share the overlay
 		}
-	}
-	if len(failures) == 0 {
-		log.Printf("ok: %d entries", len(list))
 	}
 	return errors.Join(failures...)
 }
@@ -125,8 +176,9 @@ var (
 	startTest  = regexp.MustCompile(`(?m)^=== RUN\s+(\S+)`)
 )
 
-// try returns a description of what catches m.
-func (r *runner) try(m *mutant) (string, error) {
+// try returns a description of what catches m. passed holds the tests of m's test package that
+// have passed without a change.
+func (r *runner) try(m *mutant, passed map[string]bool) (string, error) {
 	if m.redundant != "" {
 		return "redundant", r.build(m.pkg, "build")
 	}
@@ -145,12 +197,12 @@ func (r *runner) try(m *mutant) (string, error) {
 	case strings.Contains(out, "panic: test timed out"):
 		return "", fmt.Errorf("%w: %s", errTimeout, culprit(out))
 	}
-	if key := fmt.Sprint(m.testPkg, m.run, m.flags, m.long); !r.passed[key] {
+	if key := fmt.Sprint(m.run, m.flags, m.long); !passed[key] {
 		out, more, err := r.test(binary, m, "", 1)
 		if err != nil {
 			return "", fmt.Errorf("%w: %v\n%s", errBaseline, err, out[max(0, len(out)-4000):])
 		}
-		r.passed[key] = true
+		passed[key] = true
 		cpu = cpu + more
 	}
 	return fmt.Sprintf("%5.1fs  %s", cpu.Seconds(), culprit(out)), nil
@@ -158,6 +210,9 @@ func (r *runner) try(m *mutant) (string, error) {
 
 // build runs a go command in a package's directory, which may be in a nested module.
 func (r *runner) build(pkg string, args ...string) error {
+	r.building.Lock()
+	defer r.building.Unlock()
+
 	cmd := exec.Command("go", append(args, "-overlay", r.overlay)...)
 	cmd.Dir = filepath.Join(r.root, pkg)
 	if out, err := cmd.CombinedOutput(); err != nil {

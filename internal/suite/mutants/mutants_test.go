@@ -58,6 +58,12 @@ func TestSum(t *testing.T) {
 
 func TestBroken(t *testing.T) { t.Fail() }
 `)},
+		"q/q_test.go": {Data: []byte(`package q
+
+import "testing"
+
+func TestSum(t *testing.T) { t.Fail() }
+`)},
 	}))
 	entry := func(find, with, last string) string {
 		return find + with + "\n\tin p\n\tfind " + find + "\n\twith " + with + "\n\t" + last + "\n"
@@ -65,6 +71,9 @@ func TestBroken(t *testing.T) { t.Fail() }
 	const sum = "test p TestSum"
 	for text, want := range map[string]string{
 		entry("if n < 0 { continue }", "", sum) + entry("+=", "-=", sum) + entry("n < 0", "n <= 0", "redundant adds 0"): "",
+
+		// Each package has its own verdicts, also for a test of the same name.
+		entry("+=", "-=", sum) + entry("+=", "*=", "test q TestSum"): "does not pass without the change",
 
 		entry("min(sum, limit)", "sum", sum):             "survived",
 		entry("+=", "-=", "test p TestGone"):             "has no test TestGone",
