@@ -18,7 +18,7 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --privileged
-    timeout-minutes: 180
+    timeout-minutes: 360 # with empty caches, ".ci/run full" needs about three hours on two slow cores
     steps:
       - uses: actions/checkout@v4
         with:
