@@ -318,11 +318,13 @@ const (
 	typeChangeMember    CommandType = 73
 	typePreferLeader    CommandType = 74
 	typeAdmitDisposable CommandType = 75
+	// typeVersion9 is not a command. The types above it require version 9.
+	typeVersion9 CommandType = 76
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeAdmitDisposable
+const NewestCommand = typeVersion9
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

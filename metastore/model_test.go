@@ -234,6 +234,9 @@ func (m *model) needs() CommandType {
 	if m.version == 7 {
 		return typeVersion8 - 1
 	}
+	if m.version == 8 {
+		return typeVersion9 - 1
+	}
 	return NewestCommand
 }
 

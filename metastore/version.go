@@ -16,7 +16,8 @@ import (
 //	5  types up to 61   new commands of queues, groups and holds in partitions
 //	6  types up to 70   swapping settings, copying replicas; new commands in stores and queues
 //	7  type 71          new commands in stores and queues
-//	8  later types      disposable members, preferred leaders
+//	8  types up to 75   disposable members, preferred leaders
+//	9  later types
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -24,73 +25,51 @@ const (
 	firstVersion = 1 // the version of every new cluster
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 8
+	NewestVersion = 9
 )
+
+// newestAt has the newest command type of each cluster version. A released entry never changes, so
+// only an unreleased version may be tied to NewestCommand.
+var newestAt = [NewestVersion + 1]CommandType{
+	1: typeCreateLimited,
+	2: typeEndHold,
+	3: typeStateAgreed,
+	4: typeSettleTopics,
+	5: typeSetDeduplication,
+	6: typeCopyReplicas,
+	7: typeVersion7,
+	8: typeAdmitDisposable,
+	9: NewestCommand,
+}
 
 // VersionOf returns the highest cluster version supported by a build with the given newest
 // command type.
 func VersionOf(newest CommandType) uint64 {
-	switch {
-	case newest >= NewestCommand:
-		return 8
-	case newest >= typeVersion7:
-		return 7
-	case newest >= typeCopyReplicas:
-		return 6
-	case newest >= typeSetDeduplication:
-		return 5
-	case newest >= typeSettleTopics:
-		return 4
-	case newest >= typeStateAgreed:
-		return 3
-	case newest >= typeEndHold:
-		return 2
+	version := uint64(NewestVersion)
+	for version > firstVersion && newest < newestAt[version] {
+		version--
 	}
-	return firstVersion
+	return version
 }
 
 // NewestOf returns the newest command type proposed at a cluster version. As Config.Newest, it
 // makes a node act like the release of that version.
 func NewestOf(version uint64) CommandType {
-	switch {
-	case version < 2:
-		return typeCreateLimited
-	case version == 2:
-		return typeEndHold
-	case version == 3:
-		return typeStateAgreed
-	case version == 4:
-		return typeSettleTopics
-	case version == 5:
-		return typeSetDeduplication
-	case version == 6:
-		return typeCopyReplicas
-	case version == 7:
-		return typeVersion7
-	}
-	return NewestCommand
+	return newestAt[min(max(version, firstVersion), NewestVersion)]
 }
 
-// needs returns the cluster version that c requires. A recovery requires none: it raises the
-// version itself, and all survivors support it.
+// needs returns the cluster version that c requires.
 func (c CommandType) needs() uint64 {
-	switch {
-	case c <= typeSetVersion || c == typeRecover:
+	// These raise the version themselves, after all members or survivors have shown their support.
+	if c == typeSetVersion || c == typeRecover {
 		return firstVersion
-	case c <= typeEndHold:
-		return 2
-	case c <= typeStateAgreed:
-		return 3
-	case c <= typeSettleTopics:
-		return 4
-	case c <= typeSetDeduplication:
-		return 5
-	case c <= typeCopyReplicas:
-		return 6
-	case c <= typeVersion7:
-		return 7
 	}
-	return 8
+
+	version := uint64(firstVersion)
+	for version < NewestVersion && c > newestAt[version] {
+		version++
+	}
+	return version
 }
 
 // allowedAt returns a *ClusterVersionError if c requires a higher cluster version.
