@@ -17,7 +17,7 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "ba08801a"
+	oldCommit  = "9a258495"
 	oldVersion = 8
 )
 
