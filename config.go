@@ -87,7 +87,7 @@ type Config struct {
 	// node.
 	Observer bool
 	// Disposable says that this node's disk may vanish when its process stops, as on a machine that an
-	// autoscaler or a deploy replaces. [Node.WaitToStop] then hands over the node's replicas and vote,
+	// autoscaler or a deploy replaces. [Node.Shutdown] then hands over the node's replicas and vote,
 	// and [Node.Accept] waits for replication. If the node dies, its replicas are rebuilt within two
 	// minutes, and it is removed after ten. It takes full effect at cluster version 8.
 	//

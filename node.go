@@ -135,7 +135,7 @@ func (p *parts) hostFailure() error {
 
 // Open starts a node: it locks and recovers the data directory and starts listening. It does
 // not wait for other nodes; see [Node.WaitReady]. ctx bounds only the call. The caller must
-// stop the node with Close or Abort.
+// stop the node with [Node.Shutdown], Close or Abort.
 //
 // Methods that take a context wait for the node to join its cluster and catch
 // up, and for the cluster version that they need. They wait until the context
@@ -708,6 +708,9 @@ func (n *Node) ready() (*parts, error) {
 // for a hung disk sync even after ctx ends, because the directory must stay locked until the
 // sync returns.
 //
+// Prefer [Node.Shutdown] for a member of a cluster. Close does not check that the others can spare the
+// node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
+//
 // Close waits for host code only until ctx ends, and then returns an error that matches
 // ctx.Err(). If an Events function or ProduceAsync callback is blocked, the node is closed
 // regardless; both may call Close themselves. If other host code is blocked, such as the logger
@@ -784,6 +787,9 @@ func (n *Node) shutdown(endHost func(*parts) error) error {
 	n.running.Wait()
 	n.signalChange()
 	n.unregisterMetrics()
+	if n.orderly.Load() {
+		n.warnOfSkippedHandOver()
+	}
 
 	var errs []error
 	if p := n.parts.Load(); p != nil {

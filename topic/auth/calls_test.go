@@ -357,7 +357,7 @@ func finalCalls(ctx context.Context, n *stele.Node) []call {
 var (
 	memberOnly = strings.Fields(`Accept AcceptTo Bootstrap FlushIngress Decommission PlanDecommission PlanStop Promote Forget MoveReplica
 		TransferLeadership EndHold Quarantine ReadQuarantined ReclaimQuarantined RestoreQuarantined`)
-	local = strings.Fields(`Abort Close Addr Name AppliedCaughtUp Decommissions InSyncHandler ReadyHandler Internals Members
+	local = strings.Fields(`Abort Close Shutdown Addr Name AppliedCaughtUp Decommissions InSyncHandler ReadyHandler Internals Members
 		Problems Readiness ReadinessChanges WaitToStop Status Topics
 		Producer.Flush Producer.Close Reader.Offset Reader.AppendTime Reader.HighWatermark Reader.Close Reader.String
 		TopicReader.AppendTime TopicReader.Cursor TopicReader.Close Consumer.Assignment Consumer.Pause Consumer.Resume

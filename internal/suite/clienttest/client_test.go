@@ -193,7 +193,7 @@ func TestWhatNeedsAMember(t *testing.T) {
 		n := c.Connect()
 		var refused []string
 		for method, call := range reflect.ValueOf(n).Methods() {
-			if method.Name == "Close" || method.Name == "Abort" {
+			if method.Name == "Close" || method.Name == "Shutdown" || method.Name == "Abort" {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)

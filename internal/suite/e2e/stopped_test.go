@@ -302,7 +302,7 @@ func TestStoppedNodeInterruptsCalls(t *testing.T) {
 		require.ErrorIs(c.T, err, stele.ErrDraining)
 
 		// A new method that takes a context must be added to the table or to this list.
-		local := []string{"Bootstrap", "Close", "Problems", "WaitToStop", "ReadinessChanges", "Accept", "AcceptTo", "Quarantine", "ReadQuarantined", "RestoreQuarantined", "ReclaimQuarantined"}
+		local := []string{"Bootstrap", "Close", "Shutdown", "Problems", "WaitToStop", "ReadinessChanges", "Accept", "AcceptTo", "Quarantine", "ReadQuarantined", "RestoreQuarantined", "ReclaimQuarantined"}
 		for node, i := reflect.TypeOf(n), 0; i < node.NumMethod(); i++ {
 			if m := node.Method(i); m.Type.NumIn() > 1 && m.Type.In(1) == reflect.TypeFor[context.Context]() && !slices.Contains(local, m.Name) {
 				assert.NotNil(c.T, all["Node."+m.Name], "Node.%s is missing from blockingCallsOf", m.Name)
