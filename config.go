@@ -119,6 +119,10 @@ type Config struct {
 	// metadata leader's value applies. It requires cluster version 4. Default 15 min, or 20 s
 	// if the dead node is Disposable.
 	RebuildAfter time.Duration
+	// CopyRate limits the bytes per second that this node receives to move, rebuild and repair
+	// partition replicas, and separately those that it sends. It does not limit the replication of
+	// new records. Default 64 MiB, 1 KiB to 64 GiB.
+	CopyRate int64
 	// Zone names the node's failure domain, such as a rack or an availability zone, with
 	// the same characters as Name. The replicas of a partition are spread over as many
 	// zones as possible. It may change at a restart and takes effect at cluster version
@@ -415,6 +419,7 @@ func (c Config) withDefaults() Config {
 	c.DiskReserve = cmp.Or(c.DiskReserve, 256<<20)
 	c.DiskStallTimeout = cmp.Or(c.DiskStallTimeout, 2*time.Second)
 
+	c.CopyRate = cmp.Or(c.CopyRate, 64<<20)
 	c.VerifyInterval = cmp.Or(c.VerifyInterval, 24*time.Hour)
 	c.VerifyBytesPerSecond = cmp.Or(c.VerifyBytesPerSecond, 8<<20)
 	c.StartupSweepWait = cmp.Or(c.StartupSweepWait, time.Minute)
@@ -777,6 +782,7 @@ func (c *Config) validateRanges() error {
 
 		checkRangeIfSet("DeleteGrace", c.DeleteGrace, metastore.MinDeleteGrace, metastore.MaxDeleteGrace, "0, or 1s to 87600h"),
 		checkRangeIfSet("EraseWithin", c.EraseWithin, time.Hour, metastore.MaxDeleteGrace, "0, or 1h to 87600h"),
+		checkRange("CopyRate", c.CopyRate, 1<<10, 64<<30, "1 KiB to 64 GiB"),
 		checkRange("VerifyInterval", c.VerifyInterval, time.Minute, 10_000*time.Hour, "1m to 10000h"),
 		checkRange("VerifyBytesPerSecond", c.VerifyBytesPerSecond, 64<<10, 64<<30, "64 KiB to 64 GiB"),
 		checkRange("StartupSweepWait", c.StartupSweepWait, time.Second, 10*time.Minute, "1s to 10m"),

@@ -630,6 +630,7 @@ func (n *Node) topicConfig(p *parts) topic.Config {
 		DeleteGrace:          n.cfg.DeleteGrace,
 		EraseWithin:          n.cfg.EraseWithin,
 		RebuildAfter:         n.cfg.RebuildAfter,
+		FillBytesPerSecond:   n.cfg.CopyRate,
 		MaxPendingBytes:      n.cfg.limits().Pending,
 		MaxMessageBytes:      int(n.net.Limit()),
 		VerifyInterval:       n.cfg.VerifyInterval,

@@ -103,7 +103,7 @@ type Config struct {
 	// with lower IDs were left by a removed member (see storage.Store.Renew), and go to quarantine.
 	FirstReplica storage.ReplicaID
 	// FillBytesPerSecond limits the total rate at which this node receives log copies for new
-	// replicas, and separately the rate at which it sends them: 1 MiB to 64 GiB. Default 64
+	// replicas, and separately the rate at which it sends them: 1 KiB to 64 GiB. Default 64
 	// MiB.
 	FillBytesPerSecond int64
 	// VerifyInterval is how often all local partition and metadata logs are read and verified:
@@ -199,8 +199,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("topic: Config.QuarantineGrace is %v: want 0 to 10 years", c.QuarantineGrace)
 	case c.SweepInterval < time.Second || c.SweepInterval > 24*time.Hour:
 		return fmt.Errorf("topic: Config.SweepInterval is %v: want 1 s to 24 h", c.SweepInterval)
-	case c.FillBytesPerSecond < 1<<20 || c.FillBytesPerSecond > 64<<30:
-		return fmt.Errorf("topic: Config.FillBytesPerSecond is %d: want %d to %d", c.FillBytesPerSecond, 1<<20, int64(64<<30))
+	case c.FillBytesPerSecond < 1<<10 || c.FillBytesPerSecond > 64<<30:
+		return fmt.Errorf("topic: Config.FillBytesPerSecond is %d: want %d to %d", c.FillBytesPerSecond, 1<<10, int64(64<<30))
 	case c.VerifyInterval < time.Minute || c.VerifyInterval > 10_000*time.Hour:
 		return fmt.Errorf("topic: Config.VerifyInterval is %v: want 1 min to 10,000 h", c.VerifyInterval)
 	case c.VerifyBytesPerSecond < 64<<10 || c.VerifyBytesPerSecond > 64<<30:

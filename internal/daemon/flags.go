@@ -88,6 +88,8 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	cmdline.DurationVar(f, &c.RebuildAfter, "rebuild-after", cmp.Or(c.RebuildAfter, 15*time.Minute),
 		"how long a node is dead before its replicas are rebuilt elsewhere; if unset, 20s for a disposable node; negative disables it")
 	c.RebuildAfter = rebuildAfter // the default is only for the help: as a setting, it would also hold for disposable nodes
+	cmdline.BytesVar(f, &c.CopyRate, "copy-rate",
+		"`bytes` per second that this node sends, and that it receives, to move and repair replicas; 0: 64MiB")
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second),
 		"how long a clean stop may take before it becomes an abort")
 	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait,

@@ -22,12 +22,14 @@ func TestAClusterWorksAtTheEndsOfItsRanges(t *testing.T) {
 			c.CallTimeout, c.DiskStallTimeout, c.ContactTimeout = 100*time.Millisecond, 100*time.Millisecond, time.Second
 			c.JournalBytes, c.SegmentBytes, c.UncommittedBytes, c.DiskReserve = 16<<10, 4<<10, 64<<10, 1<<20
 			c.MemoryBytes = 128 << 20
+			c.CopyRate = 1 << 10
 			c.VerifyInterval, c.VerifyBytesPerSecond = time.Minute, 64<<10
 			c.DeleteGrace, c.StartupSweepWait, c.SweepInterval, c.MetadataCheckInterval = time.Second, time.Second, time.Second, time.Second
 		},
 		"highest": func(c *stele.Config) {
 			c.CallTimeout, c.DiskStallTimeout, c.ContactTimeout = 10*time.Minute, time.Hour, 24*time.Hour
 			c.UncommittedBytes, c.MemoryBytes = 1<<30, 1<<40
+			c.CopyRate = 64 << 30
 			c.VerifyInterval, c.VerifyBytesPerSecond = 10_000*time.Hour, 64<<30
 			c.DeleteGrace, c.StartupSweepWait, c.SweepInterval, c.MetadataCheckInterval = 87_600*time.Hour, 10*time.Minute, 24*time.Hour, 24*time.Hour
 		},

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -80,6 +81,47 @@ func TestLogCopiesShareTheRateLimit(t *testing.T) {
 				took, least := ended.Sub(begun), time.Duration(got-first)*time.Second/rate
 				require.Greater(t, took, least-time.Second/4)
 				require.Less(t, took, least*2, "and not much slower")
+			})
+		})
+	}
+}
+
+// One batch takes longer than a copy waits for a silent sender, and than a move may make no progress.
+func TestASlowCopyIsNeitherAbandonedNorStuck(t *testing.T) {
+	const rate, size = 4 << 10, 200 << 10
+	for _, slow := range []string{"sender", "receiver"} {
+		t.Run(slow, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				var limited raftlog.NodeID
+				c := rig.StartForMoves(t, 3, 1, func(cfg *topic.Config) {
+					if cfg.Node == limited {
+						cfg.FillBytesPerSecond = rate
+					}
+				})
+				top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
+				require.NoError(t, err)
+				from := c.On("orders", 0)[0]
+				to := c.Off("orders", 0)
+				limited = map[string]raftlog.NodeID{"sender": from, "receiver": to}[slow]
+				c.Crash(limited, simfs.Strict)
+				c.Start(limited)
+				rig.Pass(5 * time.Second)
+
+				load := c.Node(from).ProduceSteadily(t, "orders", 0, size)
+				rig.Pass(time.Millisecond)
+				want := load.End(t)
+
+				begun := time.Now()
+				require.NoError(t, c.Node(from).Topics.MoveReplica(t.Context(), rig.At("orders", 0), from, to))
+				require.True(t, virtual.Until(5*time.Minute, time.Second, func() bool {
+					for _, m := range c.Node(from).Meta.Moves() {
+						require.False(t, m.Target.Stuck)
+					}
+					return c.Node(to).Topics.Stats().Fills == 1
+				}))
+				require.InEpsilon(t, len(want)*size/rate, time.Since(begun).Seconds(), 0.2)
+				c.Moved("orders", 0)
+				rig.RequireOn(t, c.Node(to), top, 0, want)
 			})
 		})
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"sync/atomic"
 	"time"
 
@@ -20,8 +21,7 @@ import (
 )
 
 const (
-	// FillSilence is how long a log copy waits for data before it abandons the sender. It exceeds
-	// the time to transfer the largest batch at the lowest rate limit.
+	// FillSilence is how long a log copy waits for data before it abandons the sender.
 	FillSilence = 30 * time.Second
 	// FillFutile is how long a log copy keeps trying without progress. The leader triggers a new
 	// one if it is still needed.
@@ -118,36 +118,31 @@ func (f *Fill) senders(leader storage.NodeID) []storage.NodeID {
 
 // from copies the rest of the log from one node.
 func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	watchdog := f.svc.Env.Clock.NewTimer(FillSilence)
-	defer watchdog.Stop()
-	defer watch(ctx, watchdog.C(), func() { cancel(errSenderSilent) })()
-
-	s, err := f.svc.Env.Peers.OpenStream(ctx, node, wire.MethodFill)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-
 	request := wire.FillRequest{Address: f.r.Address, Group: f.r.Where().Group, Replica: f.r.ID}
 	if f.staged != nil {
 		request.Next = f.staged.Next()
 	}
-	if _, err := s.Write(request.Encode()); err != nil {
-		return err
-	}
+	return f.svc.Request(ctx, node, wire.MethodFill, request, FillSilence, func(s io.Reader) error { return f.receive(ctx, s) })
+}
+
+// receive handles the messages of one sender.
+func (f *Fill) receive(ctx context.Context, s io.Reader) error {
+	// A part of a message counts as progress, or a slow move would be canceled as stuck.
+	partial := 0
+	counted := readerFunc(func(b []byte) (int, error) {
+		n, err := s.Read(b)
+		partial += n
+		f.r.Copied.Store(f.Got.Load() + int64(len(f.state)+partial))
+		return n, err
+	})
 
 	for first := true; ; first = false {
-		kind, body, err := wire.ReadFill(s, f.buf)
+		kind, body, err := wire.ReadFill(counted, f.buf)
 		f.buf = body[:0]
+		partial = 0
 		if err != nil {
-			if ctx.Err() != nil {
-				err = context.Cause(ctx)
-			}
 			return err
 		}
-		watchdog.Reset(FillSilence)
 
 		// The cut must be the first message and must not be repeated. A refusal may come at any time.
 		if first != (kind == wire.FillIsCut) && kind != wire.FillRefused {
@@ -157,24 +152,6 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 			return err
 		}
 	}
-}
-
-var errSenderSilent = errors.New("topic: the sender of a log copy stopped responding")
-
-// watch calls f if the timer fires before ctx ends. The returned function stops the watch and
-// waits for it.
-func watch(ctx context.Context, timer <-chan time.Time, f func()) (wait func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		select {
-		case <-timer:
-			f()
-		case <-ctx.Done():
-		}
-	}()
-	return func() { cancel(); <-ended }
 }
 
 // take handles one message, and reports whether it was the last.
@@ -198,9 +175,9 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 			}
 			return false, err
 		}
-		f.r.Copied.Store(f.Got.Add(int64(len(body))))
+		f.Got.Add(int64(len(body)))
 		f.svc.FilledIn.Add(uint64(len(body)))
-		return false, f.svc.In.Take(ctx, len(body))
+		return false, nil
 
 	case wire.FillState:
 		if len(f.state)+len(body) > storage.MaxAux {

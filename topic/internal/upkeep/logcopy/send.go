@@ -38,14 +38,16 @@ func (svc *Service) SendFill(ctx context.Context, r *local.Replica, q wire.FillR
 			return raftlog.Retry(fmt.Errorf("topic: producer state of %v: %w", r.Address, err))
 		}
 	}
+
+	w = svc.Paced(ctx, w)
 	if err := wire.WriteFill(w, wire.FillIsCut, cut.Encode()); err != nil {
 		return err
 	}
-	if err := svc.sendFrames(ctx, r, &cut, w); err != nil {
+	if err := svc.sendFrames(r, &cut, w); err != nil {
 		return err
 	}
 	for len(state) > 0 {
-		part := state[:min(len(state), wire.FillChunk)]
+		part := state[:min(len(state), svc.Chunk())]
 		state = state[len(part):]
 		if err := wire.WriteFill(w, wire.FillState, part); err != nil {
 			return err
@@ -86,18 +88,15 @@ func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.Fill
 }
 
 // sendFrames sends the encoded entries from cut.First to cut.Last, without locking the log.
-func (svc *Service) sendFrames(ctx context.Context, r *local.Replica, cut *wire.FillCut, w io.Writer) error {
+func (svc *Service) sendFrames(r *local.Replica, cut *wire.FillCut, w io.Writer) error {
 	buf := svc.Buffers.Get()
 	defer svc.Buffers.Put(buf)
 	log := r.Group.Log()
 	for at := cut.First; at <= cut.Last; {
-		frames, next, err := log.Frames(at, cut.Last+1, wire.FillChunk, buf.Bytes[:0])
+		frames, next, err := log.Frames(at, cut.Last+1, svc.Chunk(), buf.Bytes[:0])
 		buf.Bytes = frames
 		if err != nil {
 			return raftlog.Retry(fmt.Errorf("topic: entry %d of %v: %w", at, r.Address, err))
-		}
-		if err := svc.Out.Take(ctx, len(frames)); err != nil {
-			return raftlog.Retry(err)
 		}
 		if err := wire.WriteFill(w, wire.FillFrames, frames); err != nil {
 			return err

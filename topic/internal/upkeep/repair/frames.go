@@ -8,7 +8,6 @@ import (
 	"io"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -23,7 +22,7 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	log := r.Group.Log()
 	var frames []byte
 	var err error
-	for _, most := range [...]int{wire.FillChunk, 1} { // later frames may be corrupt here too
+	for _, most := range [...]int{rp.Transfer.Chunk(), 1} { // later frames may be corrupt here too
 		frames, _, err = log.Frames(q.Next, log.Position().LastIndex+1, most, buf.Bytes[:0])
 		buf.Bytes = frames
 		if !errors.As(err, new(*storage.DamageError)) {
@@ -38,11 +37,8 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	case len(frames) == 0:
 		return raftlog.Retry(fmt.Errorf("topic: entry %d of %v: %w", q.Next, r.Address, storage.ErrBeyond))
 	}
-	if err := rp.Transfer.Out.Take(ctx, len(frames)); err != nil {
-		return raftlog.Retry(err)
-	}
 	rp.Transfer.FilledOut.Add(uint64(len(frames)))
-	return wire.WriteFill(w, wire.FillFrames, frames)
+	return wire.WriteFill(rp.Transfer.Paced(ctx, w), wire.FillFrames, frames)
 }
 
 // Target is a local replica to repair.
@@ -137,35 +133,19 @@ func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Targe
 		return nil, err
 	}
 	rp.Transfer.FilledIn.Add(uint64(len(frames)))
-	return frames, rp.Transfer.In.Take(ctx, len(frames))
+	return frames, nil
 }
 
-// request sends a request on a new stream and passes the response to read, within limit.
+// request is logcopy.Service.Request for the log of p.
 func (rp *Repairer) request(
 	ctx context.Context,
 	node raftlog.NodeID,
 	method string,
 	p Target,
 	next storage.Index,
-	limit time.Duration,
+	silence time.Duration,
 	read func(io.Reader) error,
 ) error {
-	ctx, cancel := clock.WithTimeout(ctx, rp.Env.Clock, limit)
-	defer cancel()
-	s, err := rp.Env.Peers.OpenStream(ctx, node, method)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
 	q := wire.FillRequest{Address: p.Address, Group: p.Group, Replica: p.Replica, Next: next}
-	if _, err := s.Write(q.Encode()); err != nil {
-		return err
-	}
-	if err := read(s); err != nil {
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-		return err
-	}
-	return nil
+	return rp.Transfer.Request(ctx, node, method, q, silence, read)
 }

@@ -29,10 +29,7 @@ func (rp *Repairer) SendSnapshot(ctx context.Context, r *local.Replica, q wire.F
 		return raftlog.Retry(fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, err))
 	}
 	for part := range slices.Chunk(data, wire.FillChunk) {
-		if err := rp.Transfer.Out.Take(ctx, len(part)); err != nil {
-			return raftlog.Retry(err)
-		}
-		if err := wire.WriteFill(w, wire.FillState, part); err != nil {
+		if err := wire.WriteFill(rp.Transfer.Paced(ctx, w), wire.FillState, part); err != nil {
 			return err
 		}
 		rp.Transfer.FilledOut.Add(uint64(len(part)))
@@ -72,8 +69,8 @@ func (rp *Repairer) fetchSnapshot(ctx context.Context, p Target, i storage.Index
 	last := error(wire.ErrNoReplica)
 	for _, node := range p.Others {
 		var data []byte
-		err := rp.request(ctx, node, wire.MethodAside, p, i, logcopy.FillFutile, func(s io.Reader) error {
-			return rp.readSnapshot(ctx, s, &data)
+		err := rp.request(ctx, node, wire.MethodAside, p, i, logcopy.FillSilence, func(s io.Reader) error {
+			return rp.readSnapshot(s, &data)
 		})
 		var index storage.Index
 		if err == nil {
@@ -100,7 +97,7 @@ func (rp *Repairer) fetchSnapshot(ctx context.Context, p Target, i storage.Index
 	return response, nil
 }
 
-func (rp *Repairer) readSnapshot(ctx context.Context, s io.Reader, data *[]byte) error {
+func (rp *Repairer) readSnapshot(s io.Reader, data *[]byte) error {
 	for {
 		kind, body, err := wire.ReadFill(s, nil)
 		switch {
@@ -115,8 +112,5 @@ func (rp *Repairer) readSnapshot(ctx context.Context, s io.Reader, data *[]byte)
 		}
 		*data = append(*data, body...)
 		rp.Transfer.FilledIn.Add(uint64(len(body)))
-		if err := rp.Transfer.In.Take(ctx, len(body)); err != nil {
-			return err
-		}
 	}
 }
