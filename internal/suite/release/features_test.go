@@ -144,7 +144,7 @@ func has(dir, name string) bool {
 }
 
 func TestReleasedBackupsRestore(t *testing.T) {
-	for _, release := range []string{"5b78e14", "6f787a1", "50933c56", "06d3e9c1", "ba08801a"} {
+	for _, release := range []string{"5b78e14", "6f787a1", "50933c56", "06d3e9c1", "ba08801a", "9a258495"} {
 		t.Run(release, func(t *testing.T) { restoreBackups(t, "testdata/"+release+".zip") })
 	}
 }

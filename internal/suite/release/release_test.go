@@ -23,7 +23,7 @@ import (
 )
 
 // lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "ba08801a"
+const lastRelease = "9a258495"
 
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
