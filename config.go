@@ -136,7 +136,8 @@ type Config struct {
 
 	// Advertise is the address at which other nodes reach this one. The default is its address
 	// in InitialMembers. With Join or Discover, the default is the address of Listen or Listener.
-	// A missing host is then the address of the machine's first network interface, and without
+	// A missing host is then the machine's address that Join lists or is reached from, or else its
+	// first. If it has several, Open resolves the names in Join for at most 2 s. Without
 	// either field the port is that of Join[0]. If Transport is set, it defines the address.
 	Advertise string
 	// Listen is the TCP address to listen on. The default is this node's address in

@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -27,13 +28,13 @@ func (c *Config) discovers() bool { return len(c.Join) > 0 || c.Discover != nil 
 
 // withMachineDefaults gives a node that discovers its cluster the machine's address. It is
 // apart from withDefaults, because a client has Join too and must not listen.
-func (c Config) withMachineDefaults() Config {
+func (c Config) withMachineDefaults(ctx context.Context) Config {
 	if c.discovers() && c.Advertise == "" && c.Transport == nil {
 		listen := c.Listen
 		if c.Listener != nil {
 			listen = c.Listener.Addr().String()
 		}
-		c.Advertise = discovery.MachineAddr(listen, c.Join)
+		c.Advertise = discovery.MachineAddr(ctx, listen, c.Join, c.Dialer != nil)
 	}
 	return c
 }

@@ -10,7 +10,7 @@ import (
 
 func TestOnlyMembersDefaultToTheMachine(t *testing.T) {
 	join := []string{"localhost:7942"}
-	member := Config{Join: join}.withMachineDefaults().withDefaults()
+	member := Config{Join: join}.withMachineDefaults(t.Context()).withDefaults()
 	require.Equal(t, discovery.MachineName(), member.Name)
 	require.Equal(t, "localhost:7942", member.Advertise)
 	require.Equal(t, "localhost:7942", member.Listen)

@@ -161,7 +161,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	single := cfg.single()
 	growJournal := cfg.JournalBytes == 0
 	growBallast := cfg.DiskReserve == 0
-	cfg = cfg.withMachineDefaults().withDefaults()
+	cfg = cfg.withMachineDefaults(ctx).withDefaults()
 	if single {
 		var err error
 		if cfg, err = cfg.asSingle(); err != nil {

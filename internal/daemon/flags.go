@@ -162,7 +162,7 @@ func defineRequireJSON(f *flag.FlagSet, config *stele.Config) {
 func (n *Flags) completeJoin() error {
 	c := &n.Config
 	if c.Advertise == "" && c.Listener == nil && c.Transport == nil {
-		if c.Advertise = discovery.MachineAddr(c.Listen, c.Join); c.Advertise == "" {
+		if c.Advertise = discovery.MachineAddr(context.Background(), c.Listen, c.Join, c.Dialer != nil); c.Advertise == "" {
 			return cmdline.Usagef("-advertise is missing: the address at which the others reach this node, or -listen :PORT")
 		}
 	}

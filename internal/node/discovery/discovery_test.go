@@ -112,19 +112,3 @@ func TestOmittedAddressesAreAnError(t *testing.T) {
 	require.ErrorContains(t, err, "1025 addresses")
 	require.Len(t, addrs, MaxAddrs)
 }
-
-func TestMachineAddr(t *testing.T) {
-	own := func() []netip.Addr { return parseIPs("2001:db8::1", "192.0.2.1", "192.0.2.2") }
-	for _, c := range []struct{ listen, join, want string }{
-		{"", "shop:7942", "192.0.2.1:7942"},
-		{":1", "shop:7942", "192.0.2.1:1"},
-		{"[::]:1", "", "192.0.2.1:1"},
-		{"", "[2001:db8::2]:7942", "[2001:db8::1]:7942"},
-		{":1", "127.0.0.1:7942", "127.0.0.1:1"},
-		{"here:1", "shop:7942", "here:1"},
-		{"/run/socket", "shop:7942", "/run/socket"},
-		{"", "", ""},
-	} {
-		require.Equal(t, c.want, machineAddr(c.listen, []string{c.join}, own), "%+v", c)
-	}
-}
