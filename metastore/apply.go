@@ -166,7 +166,12 @@ func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 // placePartitions chooses nodes for new partitions, allocates their group and replica IDs, and
 // updates the nodes' load.
 func placePartitions(t *tx, nodes []candidate, config TopicConfig) []Partition {
-	places := place(nodes, int(config.Partitions), int(config.Replicas))
+	choose := place
+	if t.avoid != nil {
+		choose = t.avoid.place
+	}
+
+	places := choose(nodes, int(config.Partitions), int(config.Replicas))
 	partitions := make([]Partition, len(places))
 	for i, on := range places {
 		p := Partition{Index: uint32(i), Group: raftlog.GroupID(t.next(counterGroup))}

@@ -23,32 +23,24 @@ func Classify(n needs, request []byte) {
 		n.MembersOnly()
 		return
 	}
-
-	switch c.kind() {
-	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeCreateExtended, typeCreateVersion5:
-		n.Create(c.(createTopic).Name, c.(createTopic).Config)
-	case typeAddPartitions, typeGrowTopic, typeSetReplicas, typeSetRetention, typeSetDeduplication, typeUpdateTopic, typeDetach:
-		n.Alter(subject(request))
-	case typeTopicDeleting, typeTopicDeleted, typeRetireTopic, typeStepTopic:
-		n.Delete(subject(request))
-	case typeAttach:
-		n.Copy(c.(attach).Parent, c.(attach).Child)
-		n.Alter(c.(attach).Child)
-	case typeCopyReplicas:
-		n.AlterPart(subject(request), c.(copyReplicas).From)
-	case typeAllocateProducer:
-		n.Producer(c.(allocateProducer).Name)
-	case typeSetSetting:
-		n.Setting(c.(setSetting).Key)
-	case typeStageTopic, typeSettleTopics, typeRestoreAttachment, typeSwapSetting: // restores
-		n.Manage()
-	case typeGenesis, typeNoop, typeSetAddress, typeSetVersion, typeAdmit, typeAdmitUnreached, typeHeartbeats, typeMarkDead,
-		typeSetDeparture, typeRemoveMember, typeSetZone, typeSetImpairment, typeRecover, typeEndHold, typeHashState, typeStateAgreed,
-		typeStartMove, typeFinishMove, typeCancelMove, typeFinishRemoval, typeSetMoveStuck, typeChangeMember, typePreferLeader,
-		typeAdmitDisposable, typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
-		n.MembersOnly()
-	}
+	c.kind().rules().access(n, c)
 }
 
-// subject returns the topic of a valid command whose body starts with an incarnation.
-func subject(command []byte) raftlog.Incarnation { return raftlog.Incarnation(command[3:]) }
+// The values of rules.access.
+
+func membersOnly(n needs, _ command)  { n.MembersOnly() }
+func mayManage(n needs, _ command)    { n.Manage() }
+func mayCreate(n needs, c command)    { n.Create(c.(createTopic).Name, c.(createTopic).Config) }
+func mayAlter(n needs, c command)     { n.Alter(subject(c)) }
+func mayAlterPart(n needs, c command) { n.AlterPart(subject(c), c.(copyReplicas).From) }
+func mayDelete(n needs, c command)    { n.Delete(subject(c)) }
+func mayProduce(n needs, c command)   { n.Producer(c.(allocateProducer).Name) }
+func maySet(n needs, c command)       { n.Setting(c.(setSetting).Key) }
+
+func mayAttach(n needs, c command) {
+	n.Copy(c.(attach).Parent, c.(attach).Child)
+	n.Alter(c.(attach).Child)
+}
+
+// subject returns the topic of a command whose body starts with an incarnation.
+func subject(c command) raftlog.Incarnation { return raftlog.Incarnation(c.appendBody(nil)) }

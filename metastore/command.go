@@ -26,22 +26,6 @@ func encodeCommand(c command) []byte {
 	return c.appendBody(append(b, commandVersion))
 }
 
-// essential reports whether an encoded command is accepted even on a full disk. All are, except
-// those that lead to more records. Moves are accepted because they are how a full node sheds
-// data.
-func essential(command []byte) bool {
-	if len(command) < 2 {
-		return false
-	}
-	switch CommandType(binary.BigEndian.Uint16(command)) {
-	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
-		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic, typeRestoreAttachment,
-		typeGrowTopic, typeCreateVersion5, typeSeedVersion5:
-		return false
-	}
-	return true
-}
-
 // decodeCommand is the inverse of encodeCommand. It returns an *UnknownCommandError for a type
 // above newest.
 func decodeCommand(b []byte, newest CommandType) (command, error) {
@@ -51,129 +35,32 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 		return nil, d.Err()
 	}
 
-	kind := CommandType(binary.BigEndian.Uint16(head))
+	kind := typeOf(head)
 	version := head[2]
-	if kind == 0 || kind > newest || kind.unassigned() || version == 0 || version > commandVersion {
+	if kind > newest || kind.unassigned() || version == 0 || version > commandVersion {
 		return nil, &UnknownCommandError{uint16(kind), version}
 	}
 
-	c := d.command(kind)
+	_, c := d.command(kind)
 	return c, d.End()
 }
 
-// unassigned reports whether c is a reserved number that has no command.
-func (c CommandType) unassigned() bool {
-	d := newDecoder(nil)
-	return c != typeNoop && d.command(c).kind() == typeNoop
-}
-
-func (d *decoder) command(kind CommandType) command {
-	switch kind {
-	case typeGenesis:
-		return d.genesis()
-	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeCreateExtended, typeCreateVersion5:
-		return d.createTopic(kind)
-	case typeTopicDeleting:
-		return topicDeleting{d.id16()}
-	case typeTopicDeleted:
-		return topicDeleted{d.id16()}
-	case typeAllocateProducer:
-		return d.allocateProducer()
-	case typeSetAddress:
-		return setAddress{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxAddr)}
-	case typeSetSetting:
-		return d.setSetting()
-	case typeSetVersion:
-		return setVersion{d.Uvarint()}
+// wrapped decodes a whole command inside another. allowed must reject the types that wrap commands,
+// which bounds the recursion.
+func (d *decoder) wrapped(allowed func(rules) bool) command {
+	head := d.Take(3)
+	if d.Err() != nil {
+		return noop{}
 	}
-	return d.laterCommand(kind)
-}
 
-// laterCommand decodes the commands added after cluster version 1. It returns noop for any other
-// type.
-func (d *decoder) laterCommand(kind CommandType) command {
-	switch kind {
-	case typeAdmit:
-		return d.admit()
-	case typeAdmitDisposable:
-		return d.admitDisposable()
-	case typeHeartbeats:
-		return d.heartbeats()
-	case typeMarkDead:
-		return d.markDead()
-	case typeSetDeparture:
-		return setDeparture{raftlog.NodeID(d.Uvarint()), d.id16(), d.departure()}
-	case typeChangeMember:
-		return d.changeMember()
-	case typeRemoveMember:
-		return removeMember{raftlog.NodeID(d.Uvarint())}
-
-	case typeStartMove:
-		return d.startMove()
-	case typeFinishMove:
-		return finishMove{d.endMove()}
-	case typeCancelMove:
-		return cancelMove{d.endMove()}
-	case typePreferLeader:
-		return preferLeader{d.id16(), d.Uvarint32(), d.Uvarint(), raftlog.ReplicaID(d.Uvarint())}
-
-	case typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
-		return d.seed(kind)
-	case typeSetDeduplication:
-		return d.setDeduplication()
-	case typeSetRetention:
-		return d.setRetention()
-	case typeRetireTopic:
-		return d.retireTopic()
-	case typeStepTopic:
-		return d.stepTopic()
-
-	case typeRecover:
-		return d.recovery()
-	case typeEndHold:
-		return endHold{d.UvarintMax(maxEpoch)}
-	case typeHashState:
-		return hashState{d.id16()}
-	case typeStateAgreed:
-		return d.stateAgreed()
-
-	case typeAddPartitions:
-		return addPartitions{d.id16(), d.Uvarint32()}
-	case typeSetReplicas:
-		return setReplicas{d.id16(), d.Uvarint32()}
-	case typeCopyReplicas:
-		return copyReplicas{d.id16(), d.id16()}
-	case typeFinishRemoval:
-		return finishRemoval{d.endMove()}
-
-	case typeAttach:
-		return attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}
-	case typeRestoreAttachment:
-		return restoreAttachment{attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}}
-	case typeDetach:
-		return detach{d.id16(), d.Uvarint()}
-
-	case typeStageTopic:
-		return stageTopic{d.createTopicBody()}
-	case typeUpdateTopic:
-		return updateTopic{d.id16(), d.config(), d.config()}
-	case typeGrowTopic:
-		return growTopic{addPartitions{d.id16(), d.Uvarint32()}}
-	case typeSettleTopics:
-		return d.settleTopics()
-	case typeSwapSetting:
-		return swapSetting{d.setSetting(), d.String(maxSettingValue), d.settleTopics()}
-
-	case typeSetImpairment:
-		return setImpairment{raftlog.NodeID(d.Uvarint()), Impairment(d.Byte())}
-	case typeAdmitUnreached:
-		return admitUnreached{d.admit()}
-	case typeSetMoveStuck:
-		return setMoveStuck{d.id16(), d.Uvarint32(), d.Uvarint(), d.Bool()}
-	case typeSetZone:
-		return setZone{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxZoneBytes)}
+	kind := typeOf(head)
+	if !allowed(kind.rules()) || head[2] != commandVersion {
+		d.Failf("command type %d version %d inside another command", kind, head[2])
+		return noop{}
 	}
-	return noop{}
+
+	_, c := d.command(kind)
+	return c
 }
 
 // noop changes only the applied index.

@@ -54,6 +54,11 @@ type Config struct {
 	// Behind returns the names of the members known to hold back the cluster version, for use
 	// in errors. It may be nil and must not block.
 	Behind func() []string
+	// Avoid returns the members that are stopping, and the disposable ones that started recently.
+	// Where enough other members exist, new partitions get no replica on the former, and at most a
+	// minority on the latter. From cluster version 9, the metadata leader calls it before it
+	// proposes new partitions, possibly concurrently. It must return within a second, and may be nil.
+	Avoid func(ctx context.Context) (stopping, recent []raftlog.NodeID)
 
 	// ContactTimeout is the maximum time since the last contact with the leader for this node
 	// to count as caught up: 100 ms to 24 h, default 5 s.

@@ -89,6 +89,8 @@ import (
 //	                   the sha256 of {node departure(1) dead(1) disposable(1) automatic(1)} of all members
 //	74 prefer leader   incarnation:id partition generation replica      version 8
 //	75 admit disposable  as 11, then impairment(1)      0 none  1 never reached
+//	77 place avoiding  n {node} n {node} command        version 9; stopping and recent members, and a whole
+//	                   command that creates, stages, seeds or grows topics
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -319,12 +321,13 @@ const (
 	typePreferLeader    CommandType = 74
 	typeAdmitDisposable CommandType = 75
 	// typeVersion9 is not a command. The types above it require version 9.
-	typeVersion9 CommandType = 76
+	typeVersion9      CommandType = 76
+	typePlaceAvoiding CommandType = 77
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeVersion9
+const NewestCommand = typePlaceAvoiding
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

@@ -93,6 +93,7 @@ func goldenCommands() []command {
 		changeMember{setDeparture{2, raftlog.Nonce{2}, Drains}, true, true, [16]byte{7}},
 		admitDisposable{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeAdmitDisposable, false, 0, 0, true}, 1000}, NeverReached},
 		preferLeader{inc(7), 3, 300, 16},
+		placeAvoiding{avoidance{[]raftlog.NodeID{1}, []raftlog.NodeID{4, 300}}, addPartitions{inc(7), 300}},
 	}
 }
 

@@ -1,7 +1,6 @@
 package metastore
 
 import (
-	"encoding/binary"
 	"fmt"
 	"sync"
 
@@ -190,7 +189,7 @@ func batchLen(entries []raftlog.Entry) int {
 }
 
 func isCommand(e raftlog.Entry, kind CommandType) bool {
-	return verdict(e) == raftlog.VerdictControl && len(e.Data) >= 2 && CommandType(binary.BigEndian.Uint16(e.Data)) == kind
+	return verdict(e) == raftlog.VerdictControl && typeOf(e.Data) == kind
 }
 
 func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) error {

@@ -2,7 +2,6 @@ package metastore
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 
 	"github.com/stelelog/stele/internal/since"
@@ -259,13 +258,4 @@ func (d *departureTracker) proposeLocked(term raftlog.Term, g group, data []byte
 		d.mu.Unlock()
 		done(p)
 	})
-}
-
-// isDeparture reports whether an encoded command can change a member's departure.
-func isDeparture(command []byte) bool {
-	if len(command) < 2 {
-		return false
-	}
-	kind := CommandType(binary.BigEndian.Uint16(command))
-	return kind == typeSetDeparture || kind == typeChangeMember
 }

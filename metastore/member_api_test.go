@@ -377,7 +377,7 @@ func TestEssentialCommands(t *testing.T) {
 	for _, c := range goldenCommands() {
 		var brings bool
 		switch c.(type) {
-		case createTopic, stageTopic, addPartitions, growTopic, attach, restoreAttachment, allocateProducer, seed:
+		case createTopic, stageTopic, addPartitions, growTopic, attach, restoreAttachment, allocateProducer, seed, placeAvoiding:
 			brings = true
 		}
 		require.Equal(t, !brings, essential(encodeCommand(c)), fmt.Sprintf("%T", c))

@@ -14,9 +14,12 @@ import (
 type candidate struct {
 	Node raftlog.NodeID
 	load
-	Dead bool // dead or impaired: used only to reach the replica count, never as preferred leader
-	Zone string
+	Dead       bool // dead, impaired or stopping: used only to reach the replica count, never as preferred leader
+	Zone       string
+	Disposable bool
 }
+
+func byReplicas(a, b candidate) int { return cmp.Compare(a.Replicas, b.Replicas) }
 
 // nonDraining returns the members that are neither draining nor leaving.
 func nonDraining(members []Member) []Member {
@@ -64,20 +67,32 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 		case l.Impairment != NotImpaired:
 			rank = 1
 		}
-		ranks[rank] = append(ranks[rank], candidate{Node: m.Node, load: t.load(m.Node), Zone: m.Zone})
+		ranks[rank] = append(ranks[rank], candidate{
+			Node:       m.Node,
+			load:       t.load(m.Node),
+			Zone:       m.Zone,
+			Disposable: m.Liveness.Disposable,
+		})
 	}
 	if living := len(members) - len(ranks[3]); living < replicas/2+1 {
 		return nil, fmt.Errorf("%w: %d of %d members are alive, too few for %d replicas", ErrTooFewNodes, living, len(members), replicas)
 	}
 
-	// Take all of the best nonempty rank, and from worse ranks only enough to reach the replica count.
+	if t.avoid != nil {
+		return bestOf(t.avoid.demoteStopping(ranks, replicas), replicas), nil
+	}
+	return bestOf(ranks[:], replicas), nil
+}
+
+// bestOf returns all of the best nonempty rank, and from worse ranks only enough to reach the replica count.
+func bestOf(ranks [][]candidate, replicas int) []candidate {
 	var nodes []candidate
 	for _, rank := range ranks {
 		if len(nodes) == 0 {
 			nodes = rank
 			continue
 		}
-		slices.SortStableFunc(rank, func(a, b candidate) int { return cmp.Compare(a.Replicas, b.Replicas) })
+		slices.SortStableFunc(rank, byReplicas)
 		for _, c := range rank[:min(len(rank), max(0, replicas-len(nodes)))] {
 			c.Dead = true
 			nodes = append(nodes, c)
@@ -85,7 +100,7 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	}
 
 	slices.SortFunc(nodes, func(a, b candidate) int { return cmp.Compare(a.Node, b.Node) })
-	return nodes, nil
+	return nodes
 }
 
 // place chooses distinct nodes for each partition, preferred leader first, and adds them to the

@@ -176,16 +176,6 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	}
 }
 
-// idempotent reports whether a duplicate of c is harmless, however late it is applied. A late
-// duplicate of another command could undo a newer change.
-func idempotent(c command) bool {
-	switch c.kind() {
-	case typeSetAddress, typeSetSetting, typeSetDeparture, typeChangeMember, typeSetReplicas, typeSetZone:
-		return false
-	}
-	return true
-}
-
 // unlessUnknown returns err, or an unknown outcome if unknownErr is set. unknownErr is the error of an
 // earlier attempt that may have taken effect.
 func unlessUnknown(unknownErr, err error) error {
@@ -327,9 +317,14 @@ func withCause(ctx context.Context, err error) error {
 
 // proposeLocal proposes to the local raft replica.
 func (s *Store) proposeLocal(ctx context.Context, data []byte) proposeResponse {
+	effect := typeOf(data).rules().effect
+	if effect == placesPartitions {
+		data = s.withAvoidance(ctx, data)
+	}
+
 	done := make(chan raftlog.Proposal, 1)
 	end := func(p raftlog.Proposal) { done <- p }
-	if isDeparture(data) {
+	if effect == changesDeparture {
 		s.departing.propose(&s.group, data, end)
 	} else {
 		s.group.ProposeIn(0, data, end)
@@ -438,6 +433,9 @@ func (s *Store) servePropose(ctx context.Context, from raftlog.NodeID, request [
 	}
 	if err == nil && (c.kind() == typeHashState || c.kind() == typeStateAgreed) {
 		err = raftlog.Refused(errors.New("metastore: only the leader may propose state hash commands"))
+	}
+	if err == nil && c.kind() == typePlaceAvoiding {
+		err = raftlog.Refused(errors.New("metastore: only the leader may name members to avoid"))
 	}
 	if d, ok := c.(setDeparture); ok && err == nil && d.Departure == Leaves {
 		err = raftlog.Refused(errors.New("metastore: only the leader may mark a member as leaving"))

@@ -242,9 +242,7 @@ func followedReplicas(minimum uint32, members []Member) uint32 {
 // followCluster updates the replica counts of the topics that track the cluster's size, after a
 // command that may have changed it. There are no such topics below version 4.
 func (t *tx) followCluster(after CommandType) {
-	switch after {
-	case typeAdmit, typeAdmitDisposable, typeSetDeparture, typeChangeMember, typeRecover, typeSetImpairment:
-	default:
+	if e := after.rules().effect; e != resizesCluster && e != changesDeparture {
 		return
 	}
 

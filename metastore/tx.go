@@ -29,6 +29,7 @@ type tx struct {
 	writes  map[string][]byte // a nil value is a deletion
 	changes []change          // updates for the catalog
 	keep    bool              // keep the writes even though the command was rejected
+	avoid   *avoidance        // set while a placeAvoiding command is applied
 	err     error
 }
 

@@ -92,3 +92,8 @@ const (
 	FencedCommands    = 8 // state machines refuse the commands of a deposed leader
 	StateLoads        = 8 // loading existing state into an empty state machine
 )
+
+// Cluster version 9, not yet released.
+const (
+	AvoidedMembers = 9 // new partitions avoid stopping, recent and disposable members
+)

@@ -61,7 +61,7 @@ func TestEveryRequestIsClassified(t *testing.T) {
 	const machine, store = "topic/internal/machine/", "topic/internal/store/"
 	const methods = "internal/node/peers/admit.go topic/classify.go"
 	classifiers := map[string]string{ // by the directory and type of the constants
-		"metastore CommandType":       "metastore/classify.go",
+		"metastore CommandType":       "metastore/command_table.go",
 		"topic/internal/ext ID":       "topic/classify.go",
 		"topic ext.ID":                "topic/classify.go",
 		"topic cleanupOp":             "topic/classify.go",
