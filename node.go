@@ -233,6 +233,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.log.Info("cannot note the start, so a crash may not be counted", zap.Error(err))
 	}
 
+	n.reportOpenPort()
 	n.running.Go(func() { n.watchDisk(n.ctx) })
 	n.running.Go(n.watchProblems)
 	n.running.Go(func() { n.discovery.Run(n.ctx) })

@@ -1,7 +1,9 @@
 package stele
 
 import (
+	"crypto/tls"
 	"fmt"
+	"net"
 
 	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/textfile"
@@ -56,6 +58,32 @@ func (n *Node) observeCredentials() *credwatch.Watch {
 	c.TLS = w.TLS
 	c.LoadSecrets = w.LoadSecrets
 	return w
+}
+
+// reportOpenPort warns if strangers may reach the member and be admitted. It does not delay the start.
+func (n *Node) reportOpenPort() {
+	if !n.cfg.hasOpenPort() {
+		return
+	}
+
+	port := credwatch.OpenPort{
+		Listen:    n.cfg.Listen,
+		Advertise: n.Addr(),
+		Lookup:    net.DefaultResolver.LookupNetIP,
+	}
+	port.Warn(n.log)
+	n.running.Go(func() { port.Report(n.ctx, n.problems) })
+}
+
+// hasOpenPort reports whether a member listens by itself, and admits peers without a credential.
+func (c *Config) hasOpenPort() bool {
+	if c.Transport != nil || c.Listener != nil {
+		return false // the host's network may authenticate
+	}
+	if s := c.ServerTLS; s != nil && (s.ClientAuth != tls.NoClientCert || s.GetConfigForClient != nil) {
+		return false // otherwise it only encrypts
+	}
+	return c.TLS == nil && c.Secret == nil && c.LoadSecrets == nil
 }
 
 // validateSecurity validates the TLS and Secret settings.

@@ -572,6 +572,12 @@ var (
 		Advice: "Remove the cause that the detail or the node's log gives. " +
 			"The node uses the last valid credentials, and cannot restart until then.",
 	}
+	NodeUnauthenticated = &Kind{
+		Code:  "node_unauthenticated",
+		Title: "Node {node} admits anyone at a public address",
+		Advice: "Stop all nodes and clients, and start them with TLS or a secret (`-cert-dir` or `-secret-file`). " +
+			"If a firewall guards the port, use `-accept-problems node_unauthenticated` instead.",
+	}
 	RulesInvalid = &Kind{
 		Code:   "rules_invalid",
 		Title:  "The rules file of node {node} is invalid",
@@ -665,6 +671,7 @@ var Kinds = []*Kind{
 	CertificateExpiring,
 	CertificateExpired,
 	CredentialsInvalid,
+	NodeUnauthenticated,
 	RulesInvalid,
 	RulesIneffective,
 }

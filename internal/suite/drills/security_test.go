@@ -81,6 +81,36 @@ var securityDrills = []drill{
 		member, client := securedPair(t, stele.Config{ServerTLS: static, ClientTLS: static}, &stele.ClientConfig{ClientTLS: static})
 		return member, client.Abort // a static certificate is replaced by a restart
 	}},
+	{code: "node_unauthenticated", subject: stele.ProblemSubject{Node: "a"}, detail: "203.0.113.7", real: true, restarting: forwardedPort},
+}
+
+// forwardedPort starts a node without credentials. It listens on loopback and dials only in memory, so
+// the address that it advertises is never used.
+func forwardedPort(t *testing.T) (ask func() *stele.Node, remedy func()) {
+	cfg := stele.Config{
+		Name:         "a",
+		Listen:       "127.0.0.1:0",
+		Advertise:    "203.0.113.7:7942",
+		Dialer:       new(pipenet.Network).Dial,
+		Dir:          "data",
+		FS:           simfs.New(1),
+		JournalBytes: 1 << 20,
+		DiskReserve:  -1,
+	}
+	open := func() *stele.Node {
+		node, err := stele.Open(t.Context(), cfg)
+		require.NoError(t, err)
+		t.Cleanup(node.Abort)
+		require.NoError(t, node.WaitReady(t.Context()))
+		return node
+	}
+
+	node := open()
+	return func() *stele.Node { return node }, func() {
+		require.NoError(t, node.Shutdown(t.Context()))
+		cfg.Secret = []byte("0123456789abcdef")
+		node = open()
+	}
 }
 
 // securedPair starts the single member "a", and a client unless its configuration is nil.
