@@ -40,7 +40,7 @@ func TestDeadLetters(t *testing.T) {
 	t.Log("redrive the rest")
 	require.Equal(t, "redrove 1 dead letter to sender", queue("redrive"))
 	s.await("acked 2 dead-lettered 3", func() string { return queue("describe") })
-	require.Regexp(t, "depth 0 .* waiting-letters 0$", queue("describe"))
+	require.Regexp(t, "depth 0 .* waiting-letters 0 ", queue("describe"))
 	require.FileExists(t, filepath.Join(s.dir, "mail", "0"))
 	require.NoFileExists(t, filepath.Join(s.dir, "mail", "2"))
 	require.NotContains(t, s.stele("health"), "dead_letters_waiting")

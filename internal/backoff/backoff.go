@@ -4,6 +4,7 @@ package backoff
 import (
 	"context"
 	"errors"
+	"math"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -31,6 +32,14 @@ func Nth(n int, first, limit time.Duration) time.Duration {
 func Attempt(n int, first, limit time.Duration, random uint64) time.Duration {
 	d := Nth(max(n-1, 0), first, limit)
 	return d - time.Duration(random%uint64(d/4+1))
+}
+
+// Total returns the bounds of the sum of Attempt's delays between so many attempts. It saturates at 292 years.
+func Total(attempts int, first, limit time.Duration) (least, most time.Duration) {
+	for n := range attempts - 1 {
+		most += min(Nth(n, first, limit), math.MaxInt64-most)
+	}
+	return most - most/4, most
 }
 
 // MaxRequest is the longest delay of a Request.

@@ -46,7 +46,8 @@ type Config struct {
 	// keeps 4 MiB of error texts. If this field changes, a letter in flight can arrive in both topics.
 	DeadLetter string
 	// MaxAttempts is the number of deliveries after which a record is exhausted,
-	// from 1 to 1,000,000. It requires DeadLetter, and then defaults to 5.
+	// from 1 to 1,000,000. It requires DeadLetter, and then defaults to 5. With the default
+	// delays, 5 attempts are over within 15 seconds, and 100 outlast an outage of an hour.
 	MaxAttempts int
 
 	// RetryDelay is how long Run postpones a record after its first failure, from

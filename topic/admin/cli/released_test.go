@@ -32,7 +32,7 @@ func TestQueuesPrintReleasedColumnsInTheirPlaces(t *testing.T) {
 	}
 	const released = "name depth leased delayed failed oldest-age acked dead-lettered removed canceled paused " +
 		"visibility dead-letter max-attempts retry-delay max-retry-delay handler-timeout delete-finished"
-	require.Equal(t, released+" waiting-letters", strings.Join(names, " "))
+	require.Equal(t, released+" waiting-letters retries-for", strings.Join(names, " "))
 }
 
 func TestTheNodeRefusesMalformedFlagsOfReleasedQueueActions(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
@@ -57,6 +58,7 @@ type Queue struct {
 	MaxRetryDelay  string `json:"max_retry_delay"`
 	HandlerTimeout string `json:"handler_timeout"`
 	DeleteFinished bool   `json:"delete_finished"`
+	RetriesFor     string `json:"retries_for" print:"last"`
 }
 
 func QueueOf(name string, s stele.QueueStatus) Queue {
@@ -77,7 +79,22 @@ func QueueOf(name string, s stele.QueueStatus) Queue {
 			Paused:       s.Paused,
 		},
 		c.Visibility.String(), c.DeadLetter, c.MaxAttempts, c.RetryDelay.String(), c.MaxRetryDelay.String(), c.Timeout.String(), c.DeleteFinished,
+		retriesFor(c),
 	}
+}
+
+// retriesFor describes the time from a job's first attempt to its last, if its handler fails at once.
+func retriesFor(c stele.QueueConfig) string {
+	if c.MaxAttempts == 0 {
+		return "forever"
+	}
+
+	least, most := backoff.Total(c.MaxAttempts, c.RetryDelay, c.MaxRetryDelay)
+	unit := time.Second
+	if least < time.Second {
+		unit = time.Millisecond
+	}
+	return least.Truncate(unit).String() + " to " + most.Truncate(unit).String()
 }
 
 // A QueueList lists the queues of all topics.
