@@ -46,11 +46,12 @@
 // verifies what they hold and compares the replicas.
 //
 // On three machines, all nodes get the same -peers, and clients use the addresses after
-// the @:
+// the @. Each machine needs its own directory of certificates:
 //
 //	PEERS=a=10.0.0.1:7100@10.0.0.1:8100,b=10.0.0.2:7100@10.0.0.2:8100,c=10.0.0.3:7100@10.0.0.3:8100
-//	./cluster node -name a -dir /var/lib/cluster -peers $PEERS
-//	./cluster status -http 10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100
+//	./cluster cert init -members a,b,c -hosts 10.0.0.1,10.0.0.2,10.0.0.3
+//	./cluster node -name a -dir /var/lib/cluster -peers $PEERS -cert-dir certs/members/a -audit -delete-grace 72h
+//	./cluster status -http 10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100 -cert-dir certs/operator
 //
 // # Transactions and ingress
 //
@@ -98,7 +99,7 @@
 //
 // # Security
 //
-// By default nothing is authenticated or encrypted. Outside a private network,
+// By default nothing is authenticated or encrypted. Before a node leaves loopback,
 // create certificates, and give each node and the command their directories:
 //
 //	cluster cert init -members a,b,c
@@ -114,7 +115,8 @@
 // # Rolling restarts
 //
 // Restart one node at a time, and wait until its /in-sync responds with 200.
-// kubernetes.yaml is a StatefulSet that does so. Before stopping a node by hand, ask:
+// kubernetes.yaml is a StatefulSet that does so, and deployment.yaml replaces disposable
+// nodes likewise. Before stopping a node by hand, ask:
 //
 //	./cluster can-stop -name b
 //
@@ -158,7 +160,8 @@
 // # When a majority is lost
 //
 // If a majority of the voters, or of a partition's replicas, is permanently lost with its
-// disks, stop all surviving nodes. If their directories are on one machine:
+// disks, stop all surviving nodes, but keep their disks: for disposable nodes, first read
+// docs/recovery.md. If their directories are on one machine:
 //
 //	./cluster recover -dirs cluster-data/c         show the plan and what is lost
 //	./cluster recover -dirs cluster-data/c -yes    apply it, and save it in recovery-plan-1.json

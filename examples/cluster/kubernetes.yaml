@@ -140,7 +140,7 @@ spec:
               exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
                 -stop-delay 5s -stop-wait 24h -memory-percent 50 -archive /archive -restore-archive auto \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN,$app,$app.svc,$app.svc.$DOMAIN" \
-                -cert-dir /etc/stele -rules-file /etc/stele/rules
+                -cert-dir /etc/stele -rules-file /etc/stele/rules -audit -delete-grace 72h
           ports:
             - {name: peers, containerPort: 7100}
             - {name: http, containerPort: 8100}

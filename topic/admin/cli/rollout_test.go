@@ -65,7 +65,7 @@ func TestManifestCommand(t *testing.T) {
 		n, err := parseNode(args, testConsole(nil, io.Discard, io.Discard))
 		require.NoError(t, err, pod)
 		require.Equal(t, pod, n.Config.Name)
-		require.NotEmpty(t, n.Admin.Token)
+		requireAccountable(t, n)
 		require.Subset(t, n.Admin.Hosts, []string{"stele-api.default.svc", "stele-http.default.svc"})
 		requireCertified(t, secrets, append(n.Admin.Hosts, "stele-api", "stele-http"))
 		for _, probe := range []string{"/in-sync", "/ready"} {
