@@ -11,11 +11,12 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/problem"
 )
 
 // NoLeaderHint says what to do about metadata without a leader.
-const NoLeaderHint = "Start the nodes of a majority of the voters. " +
-	"If they are lost for good see `recover -h`, and \"Forced recovery\" in docs/recovery.md"
+const NoLeaderHint = "Start the nodes of a majority of the voters. " + problem.MajorityLost +
+	" If the voters are lost for good see `recover -h`, and \"Forced recovery\" in docs/recovery.md"
 
 // warnAfter is how long a member may see no leader before that is logged.
 const warnAfter = 15 * time.Second

@@ -2,14 +2,19 @@ package problem
 
 import "time"
 
+// MajorityLost precedes all advice to stop nodes after the loss of a majority. It does not depend on which
+// members are disposable, because a node that waits to join cannot know that.
+const MajorityLost = "Pause deploys and autoscaling, and do not stop a disposable node: its disk may hold the last copy. " +
+	"\"A fleet without a majority\" in docs/recovery.md says how to save such disks and recover from them."
+
 // The problems that package status derives from the members' reports.
 var (
 	NoReadyNode = &Kind{
 		Code:     "no_ready_node",
 		Critical: true,
 		Title:    "No reachable node is ready",
-		Advice: "Start the nodes that are down. Only if the disks of a majority are lost, force a recovery, or restore: " +
-			"stop all nodes, empty all data directories, and then start them.",
+		Advice: "Start the nodes that are down, if they still have their disks. " + MajorityLost +
+			" Only if the disks of a majority are lost, force a recovery, or restore: stop all nodes, empty all data directories, and then start them.",
 	}
 	NodeDown = &Kind{
 		Code:  "node_down",
@@ -51,7 +56,8 @@ var (
 		Code:     "partitions_offline",
 		Critical: true,
 		Title:    "Topic {topic} has partitions without a leader or a majority",
-		Advice:   "Start the nodes that `stele partitions -topic {topic} -local` lists for them.",
+		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists for them, if they still have their disks. " +
+			MajorityLost + " Only if the disks of a majority are lost, force a recovery, or restore.",
 	}
 	PartitionsUnreported = &Kind{
 		Code:   "partitions_unreported",
@@ -106,7 +112,7 @@ var (
 		Code:     "archive_blocked",
 		Critical: true,
 		Title:    "Topic {topic} stops the archive of all topics",
-		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists. " +
+		Advice: "Start the nodes that `stele partitions -topic {topic} -local` lists. If their disks are lost, see `partitions_offline`. " +
 			"If the topic is expendable, delete it, or restart the nodes with `-archive-exclude {topic}`.",
 	}
 	ArchiveUnprotected = &Kind{
@@ -271,7 +277,8 @@ var (
 		Title:    "Node {node} finds no cluster to join",
 		Advice: "First check that discovery lists the members, and that they are running and reachable. " +
 			"Only if the cluster is new or has lost every disk, run `stele init` or call `Node.Bootstrap`, once. " +
-			"If it has lost a majority of its disks, force a recovery, or restore: stop all nodes, empty all data directories, and do that step.",
+			"If it has lost a majority of its disks: " + MajorityLost +
+			" Then force a recovery, or restore: stop all nodes, empty all data directories, and do that step.",
 	}
 	ClusterLost = ClusterNotFound.variant("If a node has seen the cluster",
 		"Start the members that still have their data, and check that they are reachable. "+

@@ -64,12 +64,15 @@ func (r *registry) list(addrs ...string) { r.addrs.Store(&addrs) }
 
 // open starts a node on an empty disk.
 func (r *registry) open(t *testing.T, name string) *stele.Node {
-	node, err := stele.Open(t.Context(), stele.Config{
+	return r.openAt(t, name+":1", r.config(name, simfs.New(1)))
+}
+
+func (r *registry) config(name string, disk *simfs.FS) stele.Config {
+	return stele.Config{
 		Name:         name,
-		Listener:     r.network.Listen(name + ":1"),
 		Dialer:       r.network.Dial,
 		Dir:          "data",
-		FS:           simfs.New(1),
+		FS:           disk,
 		JournalBytes: 1 << 20,
 		DiskReserve:  -1,
 		Discover: func(context.Context) ([]string, error) {
@@ -78,7 +81,12 @@ func (r *registry) open(t *testing.T, name string) *stele.Node {
 			}
 			return nil, errors.New("the registry is down")
 		},
-	})
+	}
+}
+
+func (r *registry) openAt(t *testing.T, addr string, cfg stele.Config) *stele.Node {
+	cfg.Listener = r.network.Listen(addr)
+	node, err := stele.Open(t.Context(), cfg)
 	require.NoError(t, err)
 	t.Cleanup(node.Abort)
 	return node

@@ -30,6 +30,9 @@ more. From the directories of stopped nodes that are left it makes the cluster a
 in another recovery epoch. What only lost nodes had is gone. While the cluster and
 every partition have a majority it is refused.
 
+Before you stop a disposable node, whose disk may go with it, pause deploys and read
+"A fleet without a majority" in docs/recovery.md.
+
 Directories on one machine, with -dirs: without -yes it prints what would happen and
 changes nothing; with -yes it keeps the plan in a file and then applies it to all.
 Directories on several machines, one step after the other:
