@@ -27,8 +27,13 @@ func (n *Node) newDisposalAgent(p *parts, self NodeID) *disposal.Agent {
 	})
 }
 
+// announceStop makes the cluster evacuate a disposable node, which stays a member until handOver.
+func (n *Node) announceStop() { n.stopping.Store(n.cfg.Disposable) }
+
 // handOver is WaitToStop for a disposable member. It returns nil only once the node has been removed.
 func (n *Node) handOver(ctx context.Context) error {
+	n.announceStop()
+
 	waiting := n.problems.Track(problem.StopWaiting)
 	defer waiting.End()
 	warnAt := clock.System().Now().Add(problem.StopWaiting.After)

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -21,10 +22,17 @@ import (
 // A node is in sync when it
 //
 //   - is ready,
-//   - has its vote on the metadata, unless it is an observer or a standby,
+//   - has its vote on the metadata, unless it is an observer or a standby, and no other vote is due to move,
 //   - has taken over the replicas of its predecessor, if it started on an empty disk,
-//   - has seen the replicas of silent disposable members rebuilt, as far as there are nodes for them, and
-//   - has caught up in each of its replicas to within two election timeouts.
+//   - has seen the replicas of silent disposable members rebuilt, as far as there is room for them,
+//   - has caught up in each of its replicas to within two election timeouts, and
+//   - has loaded its key-value stores, leases and schedules. The host's own state machines are not awaited.
+//
+// With Config.Disposable, a new node is in sync only when any one machine may be killed. Every copy in
+// the cluster must then have caught up on a member that is not stopping, and be spread over zones and
+// fixed members as far as is possible. That must hold twice, ten seconds apart and after the first
+// call. It can take as long as copying a node's data, and has no end while no disk has room. After a
+// restart with its directory, the node waits only for the moves that are possible.
 //
 // Partitions whose majority is on dead nodes are ignored. Once in sync, a node stays so
 // until it closes, is removed or fails; [Node.PlanStop] judges the present instead. The
@@ -40,6 +48,7 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 	}
 
 	check := n.inSync()
+	check.Ask()
 	for {
 		r, on := n.readiness()
 		switch err := n.failure(); {
@@ -65,13 +74,14 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 // InSyncHandler returns a handler for an orchestrator's startup probe. It responds at
 // once: with 200 if [Node.WaitInSync] would return nil, and with 503 otherwise. The body
 // is {"code": "in-sync" or "not-in-sync", "reason": ...}. Calling InSyncHandler starts
-// the background check.
+// the background check. A disposable node passes ten seconds after the first request at the earliest.
 func (n *Node) InSyncHandler() http.Handler {
 	if n.client != nil {
 		return n.ReadyHandler()
 	}
 	check := n.inSync()
 	return probeHandler(func() (ok bool, code, reason string) {
+		check.Ask()
 		reason = check.Missing()
 		if n.isClosed() || n.failure() != nil {
 			reason = n.Readiness().String()
@@ -90,6 +100,12 @@ func (n *Node) startInSyncCheck() *insync.Check {
 		Clock:    n.clock,
 		Rebuilds: !n.cfg.NoRebalance && n.cfg.RebuildAfter >= 0,
 		Source:   n.statusSource,
+		Machines: func() []status.Machine { return n.brief().Machines },
+
+		Disposable: n.cfg.Disposable,
+		Zone:       n.cfg.Zone,
+		Record:     insync.Record{FS: n.cfg.FS, Dir: n.metaDir()},
+
 		View: func(ctx context.Context) (NodeID, insync.View, error) {
 			r := n.Readiness()
 			p := n.parts.Load()
@@ -119,7 +135,14 @@ func (n *Node) catchUpTime() time.Duration {
 }
 
 func (p *parts) view() insync.View {
-	return insync.View{Members: p.meta.Members(), Conf: p.meta.GroupStatus().Conf, Topics: p.meta.Topics()}
+	leader, _ := p.meta.Leader()
+	return insync.View{
+		Leader:  leader,
+		Members: p.meta.Members(),
+		Conf:    p.meta.GroupStatus().Conf,
+		Topics:  p.meta.Topics(),
+		Version: p.meta.ClusterVersion(),
+	}
 }
 
 // A StopPlan describes what would lose its quorum of caught-up replicas if a node stopped now.
@@ -154,8 +177,8 @@ func (p StopPlan) String() string {
 }
 
 // PlanStop reports whether the named node, which may be this one, can stop now, and what it
-// would take offline. It queries all members, and counts one that is not ready or does not
-// respond as down. Before it reports that stopping is unsafe, it gives replicas at least two
+// would take offline. It queries all members, and counts one that is stopping, is not ready or does
+// not respond as down. Before it reports that stopping is unsafe, it gives replicas at least two
 // election timeouts to catch up. PlanStop reserves nothing: callers must take turns to stop
 // nodes, or use [Node.WaitToStop].
 //
@@ -201,8 +224,8 @@ func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
 // It logs once a minute what a stop would take offline. If ctx ends first, the error says so too,
 // and has the outcome Retry.
 //
-// With Config.Disposable, a member instead decommissions itself, once three other live members
-// would stay, or as many as a topic has replicas. WaitToStop then returns nil only when the node
+// With Config.Disposable, a member instead hands over what other members can take, and decommissions
+// itself once three would stay, or as many as a topic has replicas. WaitToStop then returns nil only when the node
 // has been removed and nothing depends on its disk. If ctx ends or the node fails first, the error
 // says what is left and has the outcome Unknown: the hand-over goes on until the node is closed,
 // and a restart with the same directory cancels it.

@@ -20,6 +20,7 @@ func (n *Node) Internals() adapter.Node {
 		Survey:        n.survey,
 		Problems:      n.problems,
 		RequireMember: n.requireMember,
+		AnnounceStop:  n.announceStop,
 		HoldClients:   n.net.HoldClients,
 		Logger:        n.cfg.Logger,
 		Gate:          n.net.Gate(),

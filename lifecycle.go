@@ -54,6 +54,7 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 	n.running.Go(func() { n.net.Probe(n.ctx) })
 	n.running.Go(func() { n.net.RecordImpairments(n.ctx) })
 	n.running.Go(func() { p.disposal.Run(n.ctx) })
+	n.running.Go(func() { p.briefs.Run(n.ctx) })
 	run(p.steward.Run)
 
 	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: request, Logger: log})
@@ -262,11 +263,12 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // an unreachable learner must time out before it can be promoted
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // raft measures this in ticks
 		}),
-		OnEvent:  queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed),
-		Stuck:    p.moveBlock,
-		Problems: n.problems,
-		Addr:     func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
-		Out:      func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
+		OnEvent:   queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed),
+		Stuck:     p.moveBlock,
+		Standings: p.briefs.Standings,
+		Problems:  n.problems,
+		Addr:      func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
+		Out:       func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
 	}
 }
 

@@ -49,6 +49,7 @@ var (
 // Disposable nodes cannot wait that long, so any move is canceled at once in these cases:
 //
 //   - Its destination is disposable and marked dead.
+//   - Its destination is stopping, unless its source must leave and no other node could take the replica.
 //   - Its partition is on a disposable node that is stopping or down, and its destination is down,
 //     or is impaired while the move is stuck.
 //   - Its partition is on a disposable node that is stopping, and its source is a live node that stays.
@@ -59,7 +60,9 @@ var (
 //  2. Partitions on a disposable node that is stopping or dead.
 //  3. Changes of replica counts, then other decommissions and rebuilds.
 //  4. The relief of full disks.
-//  5. Spreading over zones and balancing, which wait while replicas leave dead or draining nodes.
+//  5. Keeping majorities on nodes that are not disposable, and spreading over zones.
+//  6. The relief of nearly full disks.
+//  7. Balancing. Like 5, it waits while replicas leave dead or draining nodes.
 //
 // With disposable nodes, the last two kinds start only while fewer than four replicas move. That
 // leaves capacity for a node that stops.

@@ -26,6 +26,7 @@ func (n *Node) newNetwork() *peers.Network {
 		Logger:      n.log,
 		ErrNotReady: ErrNotReady,
 		Report:      n.report,
+		Brief:       n.brief,
 		Problems:    n.problems,
 		Disk:        n.diskImpairment,
 		RelayBytes:  n.cfg.limits().SendQueue,

@@ -66,6 +66,8 @@ type Node struct {
 	turn    insync.Turn
 	orderly atomic.Bool // Close was called
 
+	stopping atomic.Bool // it is disposable, and was told to stop
+
 	problems    *problem.List
 	accepted    []problem.Acceptance
 	progress    status.Watch
@@ -101,7 +103,7 @@ type Node struct {
 }
 
 // parts holds the components that exist once the node is a member of a cluster. A client has nil
-// for host, ingress, steward, admin and disposal.
+// for host, ingress, steward, admin, disposal and briefs.
 type parts struct {
 	host       *raftlog.Host
 	meta       *metastore.Store
@@ -116,6 +118,7 @@ type parts struct {
 	steward    *membership.Steward
 	admin      *membership.Orders
 	disposal   *disposal.Agent
+	briefs     *status.Briefs
 	drainCache drainCache
 	gate       drainGate
 
@@ -477,7 +480,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	n.net.Join(place, state, members)
 
-	p := &parts{opened: n.clock.Now()}
+	p := &parts{opened: n.clock.Now(), briefs: status.NewBriefs(n.askBrief)}
 	elections := electionlog.New(n.log.Named("raftlog"))
 	if p.host, err = raftlog.Open(n.hostConfig(ctx, id.Node, elections.Observe)); err != nil {
 		return err
@@ -606,6 +609,8 @@ func (n *Node) metastoreConfig(p *parts, place membership.Joined, genesis metast
 		Behind:            n.outdatedMembers,
 		StateHashInterval: n.cfg.MetadataCheckInterval,
 		OnStateSplit:      n.noteSplit,
+
+		Avoid: func(ctx context.Context) (stopping, recent []NodeID) { return p.briefs.Avoid(ctx, p.meta.Members()) },
 	}
 }
 
@@ -619,6 +624,7 @@ func (n *Node) topicConfig(p *parts) topic.Config {
 		Streamer:    peers.TopicStreams{Net: n.net},
 		Clock:       n.clock,
 		Problems:    n.problems,
+		Briefs:      p.briefs,
 		CallTimeout: n.cfg.CallTimeout,
 		Logger:      n.log.Named("topic"),
 		Trace:       n.cfg.Trace,

@@ -1,6 +1,8 @@
 package stele
 
 import (
+	"context"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
@@ -92,10 +94,13 @@ func (n *Node) report() (r status.Report) {
 	ready := n.Readiness()
 	if p := n.parts.Load(); p != nil {
 		r = p.topics.Internals().Status()
-		r.Machines = p.states.Status()
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	n.problems.SetFound(append(r.Problems, n.findProblems(r.LogBytes)...))
+
+	brief := n.brief()
+	r.Facts = brief.Facts
+	r.Machines = brief.Machines
 
 	r.Readiness = string(ready.Code)
 	r.Reason = ready.Reason
@@ -113,6 +118,36 @@ func (n *Node) report() (r status.Report) {
 		}
 	}
 	return r
+}
+
+// brief returns the part of the node's report on which moves depend.
+func (n *Node) brief() (b status.Brief) {
+	b.Stopping = n.stopping.Load()
+
+	p := n.parts.Load()
+	if p == nil {
+		return b
+	}
+
+	b.Machines = p.states.Status()
+	if p.disposal != nil {
+		b.Age = p.disposal.Age()
+	}
+	return b
+}
+
+// askBrief returns the brief of a member, which may be this node.
+func (n *Node) askBrief(ctx context.Context, node NodeID) (status.Brief, error) {
+	if node == n.ids().Node {
+		return n.brief(), nil
+	}
+
+	body, err := n.net.Call(ctx, node, status.Method, []byte(status.BriefRequest))
+	if err != nil {
+		return status.Brief{}, err
+	}
+	r, err := status.Decode(body)
+	return status.Brief{Facts: r.Facts, Machines: r.Machines}, err
 }
 
 // lostPartitions returns the partitions that had no replica left after a forced recovery.

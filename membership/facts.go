@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -61,6 +62,13 @@ type Known struct {
 	// Abstains reports that the member has not requested promotion from this leader within
 	// FailureMemory. Such a member is not chosen to take over another member's vote.
 	Abstains bool
+	// Standing is reserved for this module, which says there whether a disposable member is new or stopping.
+	Standing standing.Standing
+}
+
+// stopping reports whether k is a disposable member that was told to stop, or that the leader removes.
+func (k *Known) stopping() bool {
+	return standing.Copy{Member: k.Liveness, Stopping: k.Standing.Stopping}.State() == standing.Stopping
 }
 
 // Facts is a snapshot of the leader's view of the cluster. The leader's decisions are pure

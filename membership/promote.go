@@ -29,7 +29,7 @@ const (
 	DeferredNewLeader                       // the leader has led for less than PromoteAfter
 	DeferredUnreachable                     // a call to the member failed within FailureMemory
 	DeferredBehind                          // the member is not caught up
-	DeferredStandby                         // there are already MaxVoters voters, or one more would crowd a zone
+	DeferredStandby                         // there are already MaxVoters voters, or one more would be a risk
 	DeferredChanging                        // another configuration change is in progress
 	DeferredOldLife                         // the incarnation being replaced is responsive or not yet leaving
 	DeferredQuorum                          // the new configuration would have no live majority
@@ -51,6 +51,7 @@ func (d Deferral) String() string {
 //   - The learner is not caught up.
 //   - There are already MaxVoters voters.
 //   - The learner is disposable, and with its vote one of three or more zones would have half of them.
+//     On a stele.Node, it also waits while it is new or stopping, or fixed members would lose their majority.
 //   - Another configuration change is in progress.
 //
 // A new incarnation replaces its predecessor as a voter in one joint change, regardless of
@@ -77,8 +78,8 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if !takesOver && len(f.Conf.Voters) >= f.Rules.MaxVoters {
 		return deferred(DeferredStandby, "it is a standby: there are already %d voters of at most %d", len(f.Conf.Voters), f.Rules.MaxVoters)
 	}
-	if zone := f.voteWithheld(k); !takesOver && zone != "" {
-		return deferred(DeferredStandby, "it is a standby: with its vote, the loss of zone %s would stop the cluster", zone)
+	if why := f.voteWithheld(k); !takesOver && why != "" {
+		return deferred(DeferredStandby, "it is a standby: %s", why)
 	}
 	if ok, why := f.canChangeConf(); !ok {
 		return deferred(DeferredChanging, "%s", why)

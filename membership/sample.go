@@ -3,6 +3,7 @@ package membership
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -18,6 +19,7 @@ type sample struct {
 	segmentBytes int64
 	status       raftlog.Status
 	members      []metastore.Member
+	standings    standing.Members
 	version      uint64
 	applied      metastore.CommandType
 	load         func(raftlog.NodeID) uint64 // called only for departing members
@@ -69,6 +71,7 @@ func (t *leaderState) known(m metastore.Member, s sample, progress map[raftlog.R
 		Unreachable: t.unreachable(m.Node, now),
 		Wanted:      t.wanted(m.Node),
 		Abstains:    !t.requestedPromotion(m.Node, s.rules.FailureMemory, now),
+		Standing:    s.standings[m.Node],
 	}
 	if k.Silent >= s.rules.ReplaceAfter {
 		k.Pending = false // the heartbeat is too old and will be dropped, not applied

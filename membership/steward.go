@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -37,6 +38,8 @@ type StewardConfig struct {
 	OnEvent func(Event)
 	// Problems is reserved for this module, which lists refused joins there. It may be nil.
 	Problems *problem.List
+	// Standings is reserved for this module; see Known.Standing. It may be nil.
+	Standings func([]metastore.Member) standing.Members
 	// Stuck, if not nil, reports whether the partition replicas of a departing node cannot be
 	// moved.
 	Stuck func(raftlog.NodeID) (Block, bool)
@@ -230,6 +233,9 @@ func (s *Steward) Facts() *Facts {
 		version:      s.cfg.Meta.ClusterVersion(),
 		applied:      s.cfg.Meta.NewestApplied(),
 		load:         s.load,
+	}
+	if s.cfg.Standings != nil && snapshot.status.Role.IsLeader() { // it makes this node poll the members
+		snapshot.standings = s.cfg.Standings(snapshot.members)
 	}
 
 	s.mu.Lock()

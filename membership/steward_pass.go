@@ -437,7 +437,8 @@ func (s *Steward) resignIfStopping(ctx context.Context) {
 		return
 	}
 
-	if to := s.successors(self); len(to) > 0 {
+	stopsToo := func(r raftlog.ReplicaID) bool { k := f.byReplica(r); return k == nil || k.stopping() }
+	if to := slices.DeleteFunc(s.successors(self), stopsToo); len(to) > 0 {
 		if err := s.cfg.Group.Resign(ctx, to...); err != nil {
 			s.failed(StepTransfer.String(), err)
 		}

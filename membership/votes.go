@@ -3,6 +3,8 @@ package membership
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/internal/zones"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -14,6 +16,7 @@ import (
 //   - A voter that is dead and has had no raft contact for VotePasses, or that is disposable and
 //     stopping, passes its vote to a standby. Without one, it loses its vote if the others then
 //     survive one more failure, or if it is disposable.
+//   - On a stele.Node, disposable voters yield until two or more fixed members have a majority.
 //   - A standby takes the vote of a member whose zone has at least two more votes than its own.
 //   - Two standbys are promoted together if one alone would give a zone half of the votes.
 //   - A disposable voter is demoted if its zone has half of the votes.
@@ -26,7 +29,7 @@ func Standby(f *Facts) *raftlog.Change {
 		return nil
 	}
 
-	for _, rule := range []func() *raftlog.Change{f.relieveVoter, f.spreadVotes, f.promotePair, f.demoteCrowded} {
+	for _, rule := range []func() *raftlog.Change{f.relieveVoter, f.anchorVotes, f.spreadVotes, f.promotePair, f.demoteCrowded} {
 		if c := rule(); c != nil && f.quorum(f.confAfter(*c), f.alive) {
 			return c
 		}
@@ -38,7 +41,7 @@ func Standby(f *Facts) *raftlog.Change {
 func (f *Facts) relieveVoter() *raftlog.Change {
 	for _, k := range f.otherVoters() {
 		longDead := k.Liveness.Dead && k.Idle >= f.Rules.VotePasses
-		if !longDead && !k.Liveness.Automatic {
+		if !longDead && !k.stopping() {
 			continue
 		}
 		if s := f.votingSuccessor(k); s != nil && f.alive(s) {
@@ -56,8 +59,58 @@ func (f *Facts) relieveVoter() *raftlog.Change {
 		if reliable >= f.fewestVoters() && (lowersMajority || k.Liveness.Disposable) {
 			return demote(k)
 		}
+
+		// Two that stay keep a majority only among three voters.
+		if k.stopping() && reliable > f.fewestVoters()/2 && len(f.Conf.Voters) > f.fewestVoters() {
+			return demote(k)
+		}
 	}
 	return nil
+}
+
+// anchorVotes takes a vote from a disposable member while the fixed ones could have a majority, but do not.
+func (f *Facts) anchorVotes() *raftlog.Change {
+	if !f.exposed(f.Conf) || !f.votersSteady() {
+		return nil
+	}
+
+	// A member of an older release would ask for its vote again, and get it.
+	voters := slices.DeleteFunc(f.otherVoters(), func(k *Known) bool { return !k.Standing.Managed || k.Standing.Unknown })
+	if len(voters) == 0 {
+		return nil
+	}
+	k := slices.MaxFunc(voters, func(a, b *Known) int { return f.votesIn(a.Zone, f.Conf) - f.votesIn(b.Zone, f.Conf) })
+
+	if s := f.standbyFor(k); s != nil && !s.Liveness.Disposable {
+		return passVote(k, s)
+	}
+	if len(f.Conf.Voters) > f.fewestVoters() {
+		return demote(k)
+	}
+	return nil
+}
+
+// exposed reports whether c has no majority without its disposable voters, although there are enough
+// fixed members to form one.
+func (f *Facts) exposed(c raftlog.ConfState) bool {
+	available := 0
+	for i := range f.Members {
+		if l := f.Members[i].Liveness; !l.Disposable && !l.Observer && !l.Down() && !l.Draining() {
+			available++
+		}
+	}
+	return available > f.fewestVoters()/2 && !f.quorum(c, func(k *Known) bool { return !k.Liveness.Disposable })
+}
+
+// mayTakeVote reports whether the standby s may take k's vote for the sake of zones.
+func (f *Facts) mayTakeVote(s, k *Known) bool {
+	after := f.confAfter(*passVote(k, s))
+	if s.Liveness.Disposable && !k.Liveness.Disposable && f.exposed(after) {
+		return false
+	}
+
+	// A new member may vanish, which only a certain gain is worth.
+	return !s.Standing.Probation || (f.indispensableZone(f.Conf) != "" && f.indispensableZone(after) == "")
 }
 
 // spreadVotes moves a vote to a zone with at least two fewer. Each such move makes the spread
@@ -65,7 +118,7 @@ func (f *Facts) relieveVoter() *raftlog.Change {
 func (f *Facts) spreadVotes() *raftlog.Change {
 	for _, s := range f.surplusStandbys() {
 		for _, k := range f.otherVoters() {
-			if f.votesIn(k.Zone, f.Conf)-f.votesIn(s.Zone, f.Conf) >= 2 {
+			if f.votesIn(k.Zone, f.Conf)-f.votesIn(s.Zone, f.Conf) >= 2 && f.mayTakeVote(s, k) {
 				return passVote(k, s)
 			}
 		}
@@ -80,11 +133,13 @@ func (f *Facts) promotePair() *raftlog.Change {
 		return nil
 	}
 
-	standbys := f.surplusStandbys()
+	standbys := slices.DeleteFunc(f.surplusStandbys(), func(s *Known) bool { return s.Standing.Probation })
 	for i, a := range standbys {
 		for _, b := range standbys[:i] {
 			c := raftlog.Change{Voters: []raftlog.ReplicaID{b.Replica, a.Replica}}
-			if f.indispensableZone(f.confAfter(c)) == "" {
+			after := f.confAfter(c)
+			exposes := (a.Standing.Managed || b.Standing.Managed) && f.exposed(after)
+			if f.indispensableZone(after) == "" && !exposes {
 				return &c
 			}
 		}
@@ -107,20 +162,32 @@ func (f *Facts) demoteCrowded() *raftlog.Change {
 	return nil
 }
 
-// voteWithheld returns the zone for whose sake the learner k gets no additional vote, or "". Only
+// voteWithheld returns why the learner k gets no additional vote, or "". Only
 // disposable members are held back, because programs may wait for the vote of any other.
-func (f *Facts) voteWithheld(k *Known) (zone string) {
+func (f *Facts) voteWithheld(k *Known) (why string) {
 	if !k.Liveness.Disposable || len(f.Conf.Voters) < f.fewestVoters() {
 		return ""
 	}
-	return f.indispensableZone(f.confAfter(raftlog.Change{Voters: []raftlog.ReplicaID{k.Replica}}))
+
+	after := f.confAfter(raftlog.Change{Voters: []raftlog.ReplicaID{k.Replica}})
+	switch zone := f.indispensableZone(after); {
+	case zone != "":
+		return "with its vote, the loss of zone " + zone + " would stop the cluster"
+	case k.stopping():
+		return "it is stopping"
+	case k.Standing.Probation:
+		return "a disposable member gets an additional vote once it has stayed up for " + units.FormatDuration(standing.Probation)
+	case k.Standing.Managed && f.exposed(after):
+		return "with its vote, the members that are not disposable would have no majority"
+	}
+	return ""
 }
 
 // leaderShouldResign reports whether the leader is a stopping disposable member that has passed on
 // the votes that it can. It does that first, because its successor promotes none for PromoteAfter.
 func (f *Facts) leaderShouldResign(self *Known) bool {
 	ok, _ := f.canChangeConf()
-	return ok && f.Leads && self.Liveness.Automatic && f.reliableVoters() > 0 && Standby(f) == nil
+	return ok && f.Leads && self.stopping() && f.reliableVoters() > 0 && Standby(f) == nil
 }
 
 // standbys returns the members that are eligible for promotion and have requested it, the oldest
@@ -139,15 +206,28 @@ func (f *Facts) standbys() (all []*Known) {
 	return all
 }
 
-// standbyFor returns the standby to take k's vote, or nil: the oldest in the zones with the fewest other votes.
+// standbyFor returns the standby to take k's vote, or nil. It prefers one that stays, then one that keeps
+// the majority on fixed members, then the zones with the fewest other votes, and then the oldest.
 func (f *Facts) standbyFor(k *Known) *Known {
-	standbys := f.standbys()
+	// A stopping standby only helps a member to leave. Between two that cannot, the vote would go back and forth.
+	standbys := slices.DeleteFunc(f.standbys(), func(s *Known) bool { return s.stopping() && !k.Liveness.Draining() })
 	if len(standbys) == 0 {
 		return nil
 	}
 
 	others := f.confAfter(*demote(k))
-	return slices.MinFunc(standbys, func(a, b *Known) int { return f.votesIn(a.Zone, others) - f.votesIn(b.Zone, others) })
+	rank := func(s *Known) []int {
+		exposes := s.Liveness.Disposable && f.exposed(f.confAfter(*passVote(k, s)))
+		return []int{oneIf(s.stopping()), oneIf(exposes), f.votesIn(s.Zone, others), oneIf(s.Standing.Probation)}
+	}
+	return slices.MinFunc(standbys, func(a, b *Known) int { return slices.Compare(rank(a), rank(b)) })
+}
+
+func oneIf(condition bool) int {
+	if condition {
+		return 1
+	}
+	return 0
 }
 
 // surplusStandbys returns the standbys with which the spread over zones may be improved now. Those
@@ -159,7 +239,7 @@ func (f *Facts) surplusStandbys() []*Known {
 
 	return slices.DeleteFunc(f.standbys(), func(s *Known) bool {
 		voteDue := len(f.Conf.Voters) < f.Rules.MaxVoters && f.voteWithheld(s) == ""
-		return voteDue || s.Zone == ""
+		return voteDue || s.Zone == "" || s.stopping()
 	})
 }
 
@@ -184,7 +264,7 @@ func (f *Facts) otherVoters() (all []*Known) {
 func (f *Facts) reliableVoters() (n int) {
 	for i := range f.Members {
 		k := &f.Members[i]
-		if k.Seat == SeatVoter && f.alive(k) && !k.Liveness.Automatic && !k.Liveness.Leaving() {
+		if k.Seat == SeatVoter && f.alive(k) && !k.stopping() && !k.Liveness.Leaving() {
 			n++
 		}
 	}

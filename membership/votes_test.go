@@ -87,3 +87,50 @@ func TestVotesSettleWhereTheyProtectTheQuorum(t *testing.T) {
 		}
 	}
 }
+
+func TestVotesSettleAmongFixedNewAndStoppingMembers(t *testing.T) {
+	for seed := range uint64(3000) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		n := 3 + rng.IntN(7)
+		f := factsOf(n, min(n, 3+rng.IntN(3)))
+		var fixed, staying int
+		for i := range f.Members {
+			k := &f.Members[i]
+			if seed%2 == 0 {
+				k.Zone = string(rune('a' + rng.IntN(3)))
+			}
+			if rng.IntN(3) > 0 {
+				k.Liveness.Disposable = true
+				k.Standing.Managed = true
+				k.Standing.Probation = rng.IntN(2) == 0
+				k.Standing.Stopping = rng.IntN(6) == 0 && !k.Self
+			}
+			fixed += oneIf(!k.Liveness.Disposable)
+			staying += oneIf(!k.stopping())
+		}
+
+		for changes := 0; ; changes++ {
+			c := nextVoteChange(f, rng)
+			if c == nil {
+				break
+			}
+			require.Less(t, changes, 15, "seed %d: the votes move back and forth", seed)
+			for _, r := range c.Voters {
+				require.False(t, f.byReplica(r).stopping(), "seed %d", seed)
+				require.False(t, f.byReplica(r).Standing.Probation && len(c.Learners) == 0, "seed %d: it replaces no voter", seed)
+			}
+
+			f.Conf = f.confAfter(*c)
+			for i := range f.Members {
+				f.Members[i].Seat = SeatOf(f.Conf, f.Members[i].Replica)
+			}
+		}
+
+		if staying >= 3 {
+			require.Len(t, f.Conf.Voters, f.reliableVoters(), "seed %d: a stopping member votes", seed)
+		}
+		if fixed >= 2 {
+			require.True(t, f.quorum(f.Conf, func(k *Known) bool { return !k.Liveness.Disposable }), "seed %d", seed)
+		}
+	}
+}

@@ -168,5 +168,7 @@ func (m *Manager) Internals() access.Topics {
 		LocalEnd:    m.localEnd,
 		DeleteGrace: m.cfg.DeleteGrace,
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) },
+
+		MeasureStores: func(s ext.StoreMeter) { m.mover.Stores.Store(&s) },
 	}
 }

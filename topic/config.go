@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -68,6 +69,8 @@ type Config struct {
 	Validate Validator
 	// Problems is reserved for this module, which lists what needs an operator there. It may be nil.
 	Problems *problem.List
+	// Briefs is reserved for this module, which gives moves the state of members and stores there. It may be nil.
+	Briefs *status.Briefs
 	// Clock measures timeouts. The default is the system clock.
 	Clock clock.Clock
 	// TrustClock says that the time of day is right from the start; see stele.Config.

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -79,6 +81,7 @@ type Manager struct {
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
 	moves       moveTracker
+	outlook     atomic.Pointer[status.Outlook]
 	quarantined quarantine
 	deleter     deleter
 	removals    removalCheck
@@ -119,7 +122,16 @@ func Open(cfg Config) (*Manager, error) {
 
 	m.running.Go(newReconciler(m).run)
 	m.running.Go(m.deleter.run)
-	m.running.Go((&moveScheduler{&m.cfg, m.lifetime, m.mover, m.lostNodes}).run)
+
+	scheduler := &moveScheduler{
+		cfg:       &m.cfg,
+		lifetime:  m.lifetime,
+		mover:     m.mover,
+		lostNodes: m.lostNodes,
+		outlook:   &m.outlook,
+		losses:    standing.Losses{},
+	}
+	m.running.Go(scheduler.run)
 	return m, nil
 }
 
@@ -326,7 +338,13 @@ func (m *Manager) startWorkers() {
 
 	m.time = clustertime.New(m.env)
 	m.archiving = &archiving.Member{Env: m.env, Time: m.time}
-	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.moves.noteProgress, OnPass: m.moves.keep}
+	m.mover = &move.Mover{
+		Env:        m.env,
+		NoHandBack: c.NoHandBack,
+		Briefs:     c.Briefs,
+		OnProgress: m.moves.noteProgress,
+		OnPass:     m.moves.keep,
+	}
 	m.bootstrap = &logcopy.Service{
 		Env:           m.env,
 		Buffers:       &m.buffers,

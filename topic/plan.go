@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
@@ -66,6 +67,7 @@ type Plan struct {
 //   - adds missing replicas, one at a time, on the least loaded nodes;
 //   - removes surplus replicas, with moves whose To is 0;
 //   - empties draining nodes, onto their replacement or else the least loaded node;
+//   - moves each majority onto members that are not disposable, if there are enough;
 //   - spreads replicas that share a zone; zones outrank load in every choice of node;
 //   - moves replicas from the most to the least loaded node while they differ by two or more.
 //     It prefers the most unevenly spread topic, and moves preferred leaders if the source has
@@ -79,7 +81,8 @@ type Plan struct {
 // A partition without a majority on live, reachable nodes does not move. Nothing moves to a
 // node that is dead, impaired or draining, or already holds the partition. A dead node keeps
 // its replicas, since it may return; a Manager rebuilds them after Config.RebuildAfter.
-// A Manager also takes account of free disk space, which Planned does not know.
+// A Manager also takes account of what Planned does not know: free disk space, and which
+// disposable members are new or stopping.
 func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Plan {
 	return newPlanner(members, topics).run(limit, planPolicy{shrink: true, balance: true})
 }
@@ -95,11 +98,18 @@ type planner struct {
 	unforced   []*planNode            // the members that drain without force or a replacement
 	evacuating bool                   // a move off a dead or draining node is planned, or in progress and not stuck
 	plan       Plan
+
+	anyDisposable bool
+	fixed         int // number of fixed members that keep their replicas
 }
 
 type planNode struct {
 	id         raftlog.NodeID
-	drains     bool
+	name       string
+	state      standing.State // of its replicas
+	standing   standing.Standing
+	drains     bool // it is being decommissioned, or is stopping
+	waits      bool // it is stopping, but may not leave yet
 	mayStay    bool // it drains, but may be unable to leave, or does so unasked; its replicas need successors
 	dead       bool
 	lost       bool // dead for so long that its replicas are rebuilt
@@ -107,12 +117,15 @@ type planNode struct {
 	zone       string
 	open       bool           // it may receive replicas
 	gives      bool           // balancing may take its replicas: it is open, or would be if its disk were not full
+	lastResort bool           // it would be open if it were not stopping
+	delayed    bool           // it has failed repeatedly, and gets only replicas that must move
 	successor  raftlog.NodeID // the node that replaces it, or 0
 	holds      int
 	leads      int // partitions for which it is the preferred leader
 	holdsTopic map[raftlog.Incarnation]int
 	leadsTopic map[raftlog.Incarnation]int
 	disk       *move.Disk // nil if unknown
+	unmeasured bool       // it has yet to report its disk
 	bytes      int64      // of the logs that it holds
 }
 
@@ -122,19 +135,34 @@ type planPartition struct {
 	places []metastore.Assignment // the replicas after its move
 	busy   bool                   // a move is in progress or planned
 	bytes  int64                  // of its largest replica; 0 if it is empty or unknown
+
+	unmeasured bool // none of its nodes has reported its size
 }
 
 func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
+	return newPlannerWith(members, nil, topics)
+}
+
+// newPlannerWith returns a planner that also knows which members are new or stopping.
+func newPlannerWith(members []metastore.Member, standings standing.Members, topics []metastore.Topic) *planner {
 	p := &planner{byID: map[raftlog.NodeID]*planNode{}}
 	for i := range members {
 		m := &members[i]
 		n := p.node(m.Node)
-		n.drains = m.Liveness.Draining()
-		n.open = m.Liveness.TakesReplicas()
-		n.dead = m.Liveness.Down()
+		n.name = m.Name
+		n.standing = standings[m.Node]
+		n.state = standings.Copy(*m).State()
+		n.dead = n.state == standing.Down
+
+		n.waits = n.standing.Stopping && !m.Liveness.Draining()
+		n.drains = n.waits || m.Liveness.Draining()
+		n.open = m.Liveness.TakesReplicas() && !n.waits
+		n.lastResort = m.Liveness.TakesReplicas() && n.waits
 		n.gives = n.open || (m.Liveness.Impairment == metastore.DiskFull && !n.departs())
+
 		n.zone = m.Zone
 		n.disposable = m.Liveness.Disposable
+		p.anyDisposable = p.anyDisposable || n.disposable
 	}
 
 	for i := range members {
@@ -174,6 +202,7 @@ func (p *planner) node(id raftlog.NodeID) *planNode {
 	if n == nil {
 		n = &planNode{
 			id:         id,
+			state:      standing.Counts,
 			holdsTopic: map[raftlog.Incarnation]int{},
 			leadsTopic: map[raftlog.Incarnation]int{},
 		}
@@ -284,15 +313,22 @@ func (p *planner) destination(pp *planPartition, from *planNode) *planNode {
 	if from == nil {
 		from = &planNode{}
 	}
-	if to := p.byID[from.successor]; to != nil && to.open && pp.on(to.id) < 0 {
+
+	// A node that replaces another may become as full as that could be, so the same size of disk will do.
+	if to := p.byID[from.successor]; to != nil && to.open && pp.on(to.id) < 0 && to.keepsFree(pp, margin(to.disk)) {
 		return to
 	}
 
-	// A copy that does not fit would fail, so room outranks even zones.
-	if to := p.bestNode(pp, from, func(n *planNode) bool { return n.pressureWith(pp) < full }); to != nil {
+	// A full disk refuses the writes of all its partitions, which is worse than a missing copy.
+	if to := p.bestNode(pp, from, func(n *planNode) bool { return n.hasRoom(pp) }); to != nil {
 		return to
 	}
-	return p.bestNode(pp, from, func(*planNode) bool { return true })
+
+	// Only the loss of a majority is worse still.
+	if p.dependsOnStopping(pp) {
+		return p.bestNode(pp, from, func(n *planNode) bool { return n.keepsFree(pp, 0) })
+	}
+	return nil
 }
 
 // bestNode returns the best of the eligible nodes that can take the replica that leaves from, or nil.
@@ -301,24 +337,29 @@ func (p *planner) bestNode(pp *planPartition, from *planNode, eligible func(*pla
 		if !n.open || pp.on(n.id) >= 0 || !eligible(n) {
 			continue
 		}
-		better := best == nil || cmp.Or(
-			p.stuck[n.id]-p.stuck[best.id],
-			p.crowding(pp, n, from)-p.crowding(pp, best, from),
-			int(n.pressureWith(pp)-best.pressureWith(pp)),
-			n.holds-best.holds,
-		) < 0
-		if better {
+		if p.isBetter(pp, from, n, best) {
 			best = n
 		}
 	}
 	return best
 }
 
+// isBetter reports whether n is a better place than best, which may be nil, for the replica that leaves from.
+func (p *planner) isBetter(pp *planPartition, from, n, best *planNode) bool {
+	return best == nil || cmp.Or(
+		p.stuck[n.id]-p.stuck[best.id],
+		p.exposure(pp, from, n)-p.exposure(pp, from, best),
+		p.crowding(pp, n, from)-p.crowding(pp, best, from),
+		int(n.pressureWith(pp)-best.pressureWith(pp)),
+		n.holds-best.holds,
+	) < 0
+}
+
 // balance plans one move between nodes whose loads differ by two or more, and reports whether
 // it found one.
 func (p *planner) balance() bool {
 	most := slices.DeleteFunc(slices.Clone(p.nodes), func(n *planNode) bool { return !n.gives })
-	least := slices.DeleteFunc(slices.Clone(p.nodes), func(n *planNode) bool { return !n.open })
+	least := slices.DeleteFunc(slices.Clone(p.nodes), func(n *planNode) bool { return !n.open || n.standing.Probation })
 	slices.SortStableFunc(most, func(a, b *planNode) int { return cmp.Compare(b.holds, a.holds) })
 	slices.SortStableFunc(least, func(a, b *planNode) int { return cmp.Compare(a.holds, b.holds) })
 
@@ -354,7 +395,7 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 		if pp.busy || at < 0 || pp.on(to.id) >= 0 {
 			continue
 		}
-		if to.pressureWith(pp) > roomy || !p.mayBalance(pp, from, to) {
+		if !to.hasRoom(pp) || to.pressureWith(pp) > roomy || !p.mayBalance(pp, from, to) {
 			continue
 		}
 
@@ -364,11 +405,4 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 		}
 	}
 	return best, place
-}
-
-// mayBalance reports whether a replica of pp may move although it need not. A partition that is losing a
-// disposable disk must stay free to replace that.
-func (p *planner) mayBalance(pp *planPartition, from, to *planNode) bool {
-	crowdsZone := p.crowding(pp, to, from) > p.crowding(pp, from, from)
-	return !crowdsZone && p.hasQuorum(pp, -1) && !p.losesDisk(pp)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -26,6 +27,7 @@ func (p *planner) noteDepartures(members []metastore.Member) {
 
 	for _, m := range members {
 		n := p.byID[m.Node]
+		n.mayStay = n.waits
 		if m.Liveness.Departure != metastore.Drains || n.successor != 0 {
 			continue
 		}
@@ -63,14 +65,33 @@ func (p *planner) wanted(pp *planPartition) int {
 }
 
 // expendable reports whether a draining replica that has nowhere to go can be removed although it is
-// not surplus. That happens when the only spare node is dead or impaired, and the departure is certain.
+// not surplus. That happens when the only spare node is dead or failing, and the departure is certain.
 func (p *planner) expendable(pp *planPartition, place int) bool {
 	n := p.byID[pp.places[place].Node]
 	contested := slices.ContainsFunc(p.unforced, func(other *planNode) bool { return other != n })
 	if n.mayStay || contested {
 		return false
 	}
+
+	// A disk can be enlarged, so a lack of room is no reason to give up a copy.
+	if p.hasSpare(pp) || p.lastResort(pp, n) != nil {
+		return false
+	}
 	return pp.topic.MinReplicas != 0 && len(pp.places) > 2 && p.hasQuorum(pp, place)
+}
+
+// isSpare reports whether n could take a replica of pp, given the room.
+func (n *planNode) isSpare(pp *planPartition) bool { return n.gives && pp.on(n.id) < 0 }
+
+func (p *planner) hasSpare(pp *planPartition) bool {
+	return slices.ContainsFunc(p.nodes, func(n *planNode) bool { return n.isSpare(pp) })
+}
+
+// dependsOnStopping reports whether pp would lose its majority with the disks of its stopping nodes.
+func (p *planner) dependsOnStopping(pp *planPartition) bool {
+	nodes := p.nodesAfter(pp, nil, nil)
+	stops := func(n *planNode) bool { return n.state == standing.Stopping }
+	return slices.ContainsFunc(nodes, stops) && !standing.Majority(nodes, func(n *planNode) bool { return n.state.Serves() })
 }
 
 // urgent returns the partitions that cannot wait for their turn. First come those that would have no
@@ -111,30 +132,28 @@ func (p *planner) losesDisk(pp *planPartition) bool {
 	})
 }
 
-// departs reports whether n is dead or draining.
-func (n *planNode) departs() bool { return n.dead || n.drains }
+// departs reports whether n is dead, stopping or draining.
+func (n *planNode) departs() bool { return n.state != standing.Counts }
 
 // departureRank is higher for a node that should give up its replica sooner.
 func (n *planNode) departureRank() (rank int) {
 	if n.dead {
-		rank += 3
+		rank += 4
 	}
 	if n.drains {
-		rank += 2
+		rank += 3
 	}
 	if n.mayStay {
+		rank--
+	}
+	if n.waits {
 		rank--
 	}
 	return rank
 }
 
-// evacuate plans the move of one replica of pp off a draining or lost node.
-func (p *planner) evacuate(pp *planPartition, limit int) {
-	if !p.mayStart(pp, limit) {
-		return
-	}
-
-	var sources []*planNode
+// sources returns the draining and lost nodes of pp, in the order in which they give up their replicas.
+func (p *planner) sources(pp *planPartition) (sources []*planNode) {
 	for _, a := range pp.places {
 		if n := p.byID[a.Node]; n.drains || n.lost {
 			sources = append(sources, n)
@@ -145,8 +164,16 @@ func (p *planner) evacuate(pp *planPartition, limit int) {
 	slices.SortFunc(sources, func(a, b *planNode) int {
 		return cmp.Or(cmp.Compare(b.departureRank(), a.departureRank()), cmp.Compare(a.id, b.id))
 	})
+	return sources
+}
 
-	for _, from := range sources {
+// evacuate plans the move of one replica of pp off a draining or lost node.
+func (p *planner) evacuate(pp *planPartition, limit int) {
+	if !p.mayStart(pp, limit) {
+		return
+	}
+
+	for _, from := range p.sources(pp) {
 		place := pp.on(from.id)
 		switch to := p.destination(pp, from); {
 		case to != nil && from.drains:
@@ -159,6 +186,34 @@ func (p *planner) evacuate(pp *planPartition, limit int) {
 			continue
 		}
 		return
+	}
+}
+
+// lastResort returns a stopping node that can take the replica on from, if no other node could, or nil.
+func (p *planner) lastResort(pp *planPartition, from *planNode) (best *planNode) {
+	// Between two nodes that wait, a replica would go back and forth.
+	if (from.waits && !from.dead) || p.hasSpare(pp) {
+		return nil
+	}
+
+	for _, n := range p.nodes {
+		if n.lastResort && pp.on(n.id) < 0 && n.hasRoom(pp) && p.isBetter(pp, from, n, best) {
+			best = n
+		}
+	}
+	return best
+}
+
+// consolidate plans a move onto a node that is stopping but may not leave. When more nodes stop than
+// may leave, that lets the others finish, so that as few disks as possible must be kept.
+func (p *planner) consolidate(pp *planPartition, limit int) {
+	for _, from := range p.sources(pp) {
+		if !from.disposable || !p.mayStart(pp, limit) { // a fixed node's disk is the safer one
+			continue
+		}
+		if to := p.lastResort(pp, from); to != nil {
+			p.move(pp, pp.on(from.id), to.id, ForDrain)
+		}
 	}
 }
 

@@ -101,13 +101,16 @@ func TestPlansShrinkForTheMemberThatCanLeave(t *testing.T) {
 func TestPlansKeepCopiesWhileAnotherTopicBlocksTheDrain(t *testing.T) {
 	var stays metastore.Liveness
 	drains := metastore.Liveness{Departure: metastore.Drains}
-	members := membersWith(stays, stays, drains, metastore.Liveness{Impairment: metastore.DiskFull})
+	members := membersWith(stays, stays, drains, metastore.Liveness{Impairment: metastore.DiskFailing})
 	fixed := topicOf(3, placedOn(0, 1, 2, 3))
 	follows := topicOf(3, placedOn(0, 1, 2, 3))
 	follows.MinReplicas = 1
 
 	require.Empty(t, Planned(members, []metastore.Topic{fixed, follows}, 8).Moves)
 	require.Len(t, Planned(members, []metastore.Topic{follows}, 8).Moves, 1, "the member can leave")
+
+	members[3].Liveness.Impairment = metastore.DiskFull
+	require.Empty(t, Planned(members, []metastore.Topic{follows}, 8).Moves, "a lack of room costs no copy")
 }
 
 func TestPlansBeginWithEndangeredPartitions(t *testing.T) {

@@ -14,8 +14,9 @@ type planPolicy struct {
 	balance bool                          // spread replicas over zones and nodes
 	lost    []raftlog.NodeID              // dead nodes whose replicas are rebuilt
 	stuck   map[raftlog.NodeID]int        // recent moves that got stuck, by destination
-	disks   map[raftlog.NodeID]*move.Disk // of the members that have reported one
+	disks   map[raftlog.NodeID]*move.Disk // of the members that have responded; nil if none is asked
 	leaders bool                          // even out the preferred leaders
+	delayed []raftlog.NodeID              // members that have failed repeatedly
 }
 
 // run plans up to limit moves, the most urgent first.
@@ -24,6 +25,12 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 	p.noteDisks(policy.disks)
 	for _, id := range policy.lost {
 		p.node(id).lost = true
+	}
+	for _, n := range p.nodes {
+		n.delayed = slices.Contains(policy.delayed, n.id)
+		if n.anchors() {
+			p.fixed++
+		}
 	}
 
 	for _, pp := range p.urgent() {
@@ -39,15 +46,24 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 		p.each(p.shrink, limit)
 	}
 	p.each(p.drain, limit)
+	if p.anyDisposable && !p.evacuating { // moves onto nodes that stay need the slots more
+		p.each(p.consolidate, limit)
+	}
 
 	// A disposable node may stop at any time, and cannot wait for long copies to free their slots.
-	if slices.ContainsFunc(p.nodes, func(n *planNode) bool { return n.disposable }) {
+	if p.anyDisposable {
 		limit -= limit / 2
 	}
 
-	// Balancing would take bandwidth from an evacuation, and slots from its next moves.
-	if policy.balance && p.relieve(limit) && !p.evacuating {
-		p.each(p.spread, limit)
+	if !policy.balance {
+		return p.plan
+	}
+
+	// Other moves than relief would take bandwidth from an evacuation, and slots from its next moves.
+	if p.relieve(full, limit) && !p.evacuating {
+		p.each(p.protect, limit)
+	}
+	if p.relieve(nearlyFull, limit) && !p.evacuating {
 		for p.hasSlot(limit) && p.balance() {
 		}
 	}
@@ -119,11 +135,11 @@ func (p *planner) shrink(pp *planPartition, limit int) {
 	p.remove(pp, worst, ForShrink)
 }
 
-// removalRank orders replicas for removal: dead, draining, in a crowded zone, not the preferred
-// leader, on the most loaded node.
+// removalRank orders replicas for removal: dead, draining, not needed for a majority on fixed nodes, in
+// a crowded zone, on probation, not the preferred leader, on the most loaded node.
 func (p *planner) removalRank(pp *planPartition, place int) []int {
 	n := p.byID[pp.places[place].Node]
-	return []int{n.departureRank(), p.crowding(pp, n, n), min(place, 1), n.holds}
+	return []int{n.departureRank(), -p.exposure(pp, n, nil), p.crowding(pp, n, n), n.risk(), min(place, 1), n.holds}
 }
 
 // remove plans a move that only removes the replica at place.
@@ -147,22 +163,5 @@ func (p *planner) remove(pp *planPartition, place int, why PlanReason) {
 	p.evacuating = p.evacuating || p.byID[from.Node].departs()
 	if place == 0 {
 		p.byID[pp.places[0].Node].countLeader(pp, +1)
-	}
-}
-
-// spread plans moves from crowded zones to less crowded ones. Each lowers the number
-// of replica pairs that share a zone, and balance never raises it, so planning ends.
-func (p *planner) spread(pp *planPartition, limit int) {
-	for place, a := range slices.Backward(pp.places) {
-		from := p.byID[a.Node]
-		crowding := p.crowding(pp, from, from)
-		if crowding == 0 || !from.gives || !p.mayStart(pp, limit) {
-			continue
-		}
-
-		fits := func(n *planNode) bool { return n.pressureWith(pp) < full && p.mayBalance(pp, from, n) }
-		if to := p.bestNode(pp, from, fits); to != nil && p.crowding(pp, to, from) < crowding {
-			p.move(pp, place, to.id, ForBalance)
-		}
 	}
 }

@@ -7,12 +7,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
@@ -24,15 +27,21 @@ type moveScheduler struct {
 	lifetime  context.Context
 	mover     *move.Mover
 	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
+	outlook   *atomic.Pointer[status.Outlook] // of the last plan; nil unless this node leads the metadata
+
+	losses standing.Losses
 }
 
 const (
-	// planEvery is the planner's pause after a move failed to start.
+	// planEvery is the planner's pause after a move failed to start, and while a member may announce a stop.
 	planEvery = time.Second
 	// planAfter lets metadata changes accumulate, because planning may examine every partition.
 	planAfter = 200 * time.Millisecond
-	// disksEvery is how often the members are asked for their disk space, apart from before balancing.
+	// disksEvery is how often the members are asked for their disk space, apart from before moves.
 	disksEvery = 15 * time.Second
+	// disksWait is how long they may take. Before a move, a slow member must not delay the others' copies.
+	disksWait           = 2 * time.Second
+	disksWaitBeforeMove = 250 * time.Millisecond
 )
 
 // run starts planned moves while this node leads the metadata. It plans after every
@@ -46,16 +55,26 @@ func (s *moveScheduler) run() {
 
 		_, changed := s.cfg.Meta.Watch()
 		leader, elected := s.cfg.Meta.Leader()
-		wake := clock.Wake{On: changed, Or: elected}
-		if leader == s.cfg.Node {
-			_, nextLost := s.lostNodes(s.cfg.Meta.Members())
-			wake.After = min(cmp.Or(nextLost, disksEvery), disksEvery)
-			if err := s.plan(&memo); err != nil && s.lifetime.Err() == nil {
-				s.cfg.Logger.Debug("failed to start a replica move or to change a preferred leader", zap.Error(err))
-				wake.After = planEvery
-			}
-		} else {
+		members := s.cfg.Meta.Members()
+		lost, nextLost := s.lostNodes(members)
+		wake := clock.Wake{On: changed, Or: elected, After: nextLost}
+
+		if leader != s.cfg.Node {
+			s.losses.Observe(members, lost, clock.System().Now()) // it may be the next leader
+			s.outlook.Store(nil)
 			memo = planMemo{}
+			return wake
+		}
+
+		wake.After = min(cmp.Or(nextLost, disksEvery), disksEvery)
+		if err := s.plan(&memo); err != nil && s.lifetime.Err() == nil {
+			s.cfg.Logger.Debug("failed to start a replica move or to change a preferred leader", zap.Error(err))
+			wake.After = planEvery
+		}
+
+		// The metadata shows neither a stop nor the first response of a new member.
+		if status.AnyDisposable(members) || s.lacksDisk(&memo) {
+			wake.After = planEvery
 		}
 		return wake
 	})
@@ -68,8 +87,11 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 		return nil
 	}
 
-	if clock.System().Now().Sub(memo.measured) >= disksEvery {
-		s.measure(memo)
+	if now := clock.System().Now(); now.Sub(memo.awaited) >= disksEvery {
+		memo.awaited = now
+		s.measure(memo, disksWait)
+	} else if s.lacksDisk(memo) {
+		s.measure(memo, disksWaitBeforeMove)
 	}
 
 	moves, leaders := s.planned(memo)
@@ -77,9 +99,9 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 		return nil
 	}
 
-	// Balancing needs the disk of a node that has just joined. More urgent moves do not wait for a slow member.
-	if len(moves) > 0 && moves[0].Reason == ForBalance {
-		s.measure(memo)
+	// Logs and disks may have grown since they were measured.
+	if len(moves) > 0 && clock.System().Now().Sub(memo.measured) >= planEvery {
+		s.measure(memo, disksWaitBeforeMove)
 	}
 
 	ctx, cancel := clock.WithTimeout(s.lifetime, s.cfg.Clock, s.cfg.CallTimeout)
@@ -109,14 +131,28 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 	return nil
 }
 
+// usesDisks reports whether the members can report their disks, and a replica has anywhere to go.
+func (s *moveScheduler) usesDisks() bool {
+	return s.cfg.Meta.ClusterVersion() >= since.FreeSpace && len(s.cfg.Meta.Members()) > 1
+}
+
+// lacksDisk reports whether a live member has not reported its disk.
+func (s *moveScheduler) lacksDisk(memo *planMemo) bool {
+	return s.usesDisks() && slices.ContainsFunc(s.cfg.Meta.Members(), func(m metastore.Member) bool {
+		_, known := memo.disks[m.Node]
+		return !known && !m.Liveness.Down()
+	})
+}
+
 // measure updates what is known of the members' disks.
-func (s *moveScheduler) measure(memo *planMemo) {
-	if s.cfg.Meta.ClusterVersion() < since.FreeSpace || len(s.cfg.Meta.Members()) < 2 {
+func (s *moveScheduler) measure(memo *planMemo, timeout time.Duration) {
+	if !s.usesDisks() {
 		return
 	}
 
-	disks := s.mover.Disks(memo.disks)
-	if cramped(memo.disks) || cramped(disks) {
+	disks := s.mover.Disks(memo.disks, timeout)
+	sameNodes := maps.EqualFunc(memo.disks, disks, func(_, _ *move.Disk) bool { return true })
+	if !sameNodes || cramped(memo.disks) || cramped(disks) {
 		memo.settled = false
 	}
 	memo.disks = disks
@@ -127,13 +163,15 @@ func (s *moveScheduler) measure(memo *planMemo) {
 // Apart from load balance, whether a partition needs a move depends only on its
 // topic, the members and the policy.
 type planMemo struct {
-	cursor  metastore.TopicCursor
-	settled bool // the last plan was empty, with no move in progress
-	members []metastore.Member
-	policy  planPolicy
+	cursor    metastore.TopicCursor
+	settled   bool // the last plan was empty, with no move in progress
+	members   []metastore.Member
+	standings standing.Members
+	policy    planPolicy
 
 	disks    map[raftlog.NodeID]*move.Disk
 	measured time.Time // monotonic
+	awaited  time.Time // monotonic; when the members last had disksWait to respond
 }
 
 // planned returns the moves to start now or, once all moves have ended, the preferred leaders to change.
@@ -149,22 +187,27 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 		leaders: !s.cfg.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
 	}
 	policy.lost, _ = s.lostNodes(members)
+	policy.delayed = s.losses.Observe(members, policy.lost, clock.System().Now())
+	standings := s.cfg.Briefs.Standings(members)
 
-	if memo.holdsFor(members, policy) {
-		if len(changes) == 0 || (needNoMoves(changes, members, policy) && s.balanced(members, policy)) {
+	if memo.holdsFor(members, policy) && maps.Equal(memo.standings, standings) {
+		if len(changes) == 0 || (needNoMoves(changes, members, standings, policy) && s.balanced(members, policy)) {
 			return nil, nil
 		}
 	}
 
-	p := newPlanner(members, meta.Topics())
+	p := newPlannerWith(members, standings, meta.Topics())
 	moves = p.run(metastore.MaxMoves, policy).Moves
+	outlook := p.outlook(policy)
+	s.outlook.Store(outlook)
 	if policy.leaders && len(moves)+p.inProgress == 0 {
 		leaders = p.balanceLeaders()
 	}
 
 	// A topic that blocks a drain also decides whether the others keep their replicas on that node.
-	memo.settled = len(moves)+p.inProgress+len(leaders)+len(p.plan.Blocked) == 0
+	memo.settled = len(moves)+p.inProgress+len(leaders)+len(p.plan.Blocked)+len(outlook.NoRoom) == 0 && outlook.Pending == ""
 	memo.members = members
+	memo.standings = standings
 	memo.policy = policy
 	return moves, leaders
 }
@@ -185,7 +228,8 @@ func (s *moveScheduler) members() []metastore.Member {
 // holdsFor reports whether the last plan was settled, and made for the same members and policy.
 func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bool {
 	sameVersion := memo.policy.shrink == policy.shrink && memo.policy.leaders == policy.leaders
-	return memo.settled && sameVersion && slices.Equal(memo.policy.lost, policy.lost) && maps.Equal(memo.policy.stuck, policy.stuck) &&
+	sameFailures := slices.Equal(memo.policy.lost, policy.lost) && slices.Equal(memo.policy.delayed, policy.delayed)
+	return memo.settled && sameVersion && sameFailures && maps.Equal(memo.policy.stuck, policy.stuck) &&
 		slices.EqualFunc(memo.members, members, func(a, b metastore.Member) bool {
 			a.Liveness.Stamp = b.Liveness.Stamp // ignore heartbeats
 			return a == b
@@ -193,7 +237,7 @@ func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bo
 }
 
 // needNoMoves reports whether the changed topics need no move or other leaders, except for load balance.
-func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, policy planPolicy) bool {
+func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, standings standing.Members, policy planPolicy) bool {
 	var topics []metastore.Topic
 	for _, c := range changes {
 		if c.New != nil {
@@ -201,16 +245,19 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, po
 		}
 	}
 
-	p := newPlanner(members, topics)
+	p := newPlannerWith(members, standings, topics)
 	if policy.leaders && p.balanceTopicLeaders() > 0 {
 		return false
 	}
+
+	required := policy
+	required.balance = false
+	required.disks = nil // without all topics they would seem empty
+	p.run(metastore.MaxMoves, required)
 	if policy.balance {
-		p.each(p.spread, metastore.MaxMoves)
+		p.each(p.protect, metastore.MaxMoves)
 	}
-	policy.balance = false
-	policy.disks = nil // they decide where a needed replica goes, not whether
-	return len(p.run(metastore.MaxMoves, policy).Moves)+p.inProgress == 0
+	return len(p.plan.Moves)+p.inProgress == 0
 }
 
 // balanced reports whether the members that accept replicas differ by at most one in what the policy evens out.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
 )
@@ -44,11 +45,32 @@ func margin(d *move.Disk) int64 {
 	return max(d.Capacity/20, d.Reserve/8)
 }
 
+// headroom returns the bytes that a copy must leave free, so that the disk still takes writes.
+func headroom(d *move.Disk) int64 { return 2 * margin(d) }
+
+// capacityFor returns the capacity at which a disk like d has headroom with that many bytes of logs.
+func capacityFor(d *move.Disk, bytes int64) int64 { return bytes + max(bytes/9, d.Reserve/4) }
+
+// hasRoom reports whether n would still have headroom with a replica of pp.
+func (n *planNode) hasRoom(pp *planPartition) bool { return n.keepsFree(pp, headroom(n.disk)) }
+
+// keepsFree reports whether n is known to have that many bytes left with a replica of pp. A node whose
+// file system cannot tell always has.
+func (n *planNode) keepsFree(pp *planPartition, bytes int64) bool {
+	if n.unmeasured || pp.unmeasured {
+		return false
+	}
+	return n.disk == nil || n.disk.Capacity-n.bytes-pp.bytes >= bytes
+}
+
 // cramped reports whether disk space may affect a plan: with one more replica, some disk would not be roomy.
 func cramped(disks map[raftlog.NodeID]*move.Disk) bool {
 	var largest int64
 	used := map[*move.Disk]int64{}
 	for _, d := range disks {
+		if d == nil {
+			continue
+		}
 		for _, bytes := range d.Logs {
 			largest = max(largest, bytes)
 			used[d] += bytes
@@ -65,8 +87,19 @@ func cramped(disks map[raftlog.NodeID]*move.Disk) bool {
 
 // noteDisks works out the size of each partition, and what the nodes hold after the moves in progress.
 func (p *planner) noteDisks(disks map[raftlog.NodeID]*move.Disk) {
+	if disks == nil {
+		return
+	}
+	for _, n := range p.nodes {
+		_, responded := disks[n.id]
+		n.unmeasured = !responded
+	}
+
 	sizes := map[raftlog.GroupID]int64{}
 	for id, d := range disks {
+		if d == nil {
+			continue
+		}
 		p.node(id).disk = d
 		for group, bytes := range d.Logs {
 			sizes[group] = max(sizes[group], bytes)
@@ -76,9 +109,11 @@ func (p *planner) noteDisks(disks map[raftlog.NodeID]*move.Disk) {
 	for i := range p.parts {
 		pp := &p.parts[i]
 		pp.bytes = sizes[pp.part.Group]
+		pp.unmeasured = true
 		for _, a := range pp.places {
 			n := p.byID[a.Node]
 			n.bytes += n.sizeOf(pp)
+			pp.unmeasured = pp.unmeasured && n.unmeasured
 		}
 	}
 }
@@ -98,13 +133,13 @@ func (n *planNode) pressureWith(pp *planPartition) pressure {
 	return pressureOf(n.disk, n.bytes+pp.bytes)
 }
 
-// relieve plans moves off nearly full nodes, and reports whether all possible ones are planned. Each leaves
-// its destination under less pressure than its source was, so planning ends.
-func (p *planner) relieve(limit int) (done bool) {
+// relieve plans moves off the nodes under a pressure or more, and reports whether all possible ones are planned.
+// Each leaves its destination under less pressure than its source was, so planning ends.
+func (p *planner) relieve(from pressure, limit int) (done bool) {
 	done = true
 	sources := slices.Clone(p.nodes)
 	for p.hasSlot(limit) {
-		sources = slices.DeleteFunc(sources, func(n *planNode) bool { return !n.gives || n.pressure() < nearlyFull })
+		sources = slices.DeleteFunc(sources, func(n *planNode) bool { return !n.gives || n.pressure() < from })
 		if len(sources) == 0 {
 			return done
 		}
@@ -149,7 +184,7 @@ func (p *planner) relief(from *planNode) (best *planPartition, to *planNode) {
 
 		// Without the margin, two nodes at the same threshold would pass a replica back and forth.
 		fits := func(n *planNode) bool {
-			return pressureOf(n.disk, n.bytes+pp.bytes+margin(n.disk)) < from.pressure() && p.mayBalance(pp, from, n)
+			return pressureOf(n.disk, n.bytes+pp.bytes+margin(n.disk)) < from.pressure() && p.mayRelieve(pp, from, n)
 		}
 		if n := p.bestNode(pp, from, fits); n != nil {
 			best = pp
@@ -157,4 +192,19 @@ func (p *planner) relief(from *planNode) (best *planPartition, to *planNode) {
 		}
 	}
 	return best, to
+}
+
+// mayRelieve reports whether a replica of pp may move to make room on from.
+func (p *planner) mayRelieve(pp *planPartition, from, to *planNode) bool {
+	if !to.hasRoom(pp) {
+		return false
+	}
+
+	// A full disk refuses writes, or is about to, which is worth the risk of a new node.
+	if from.pressure() == full {
+		return p.isFree(pp) && !p.crowdsZone(pp, from, to)
+	}
+
+	established := func(n *planNode) bool { return !n.standing.Recent }
+	return p.mayBalance(pp, from, to) && (established(to) || standing.Majority(p.nodesAfter(pp, from, to), established))
 }

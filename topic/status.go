@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -232,6 +233,11 @@ func (m *Manager) report() (r status.Report) {
 				Missing: mv.Missing,
 			})
 		}
+	}
+
+	r.Outlook = m.outlook.Load()
+	if r.Outlook != nil && len(r.Outlook.NoRoom) > 0 {
+		r.Problems = append(r.Problems, problem.NoRoomForCopies.Of(problem.Subject{}, r.Outlook.Space))
 	}
 
 	totals := m.QuarantineTotals()

@@ -37,6 +37,9 @@ type Node struct {
 	Problems *problem.List
 	// RequireMember returns a *stele.MemberOnlyError for call if the node is a client.
 	RequireMember func(call string) error
+	// AnnounceStop starts the evacuation of a disposable node, which serves and stays a member until
+	// stele.Node.WaitToStop. Only a restart takes it back.
+	AnnounceStop func()
 	// HoldClients makes clients wait to read or write on this node, until reason is nil.
 	HoldClients func(reason error) (previous error)
 	// Logger is the node's logger.

@@ -80,6 +80,19 @@ var (
 		Title:  "Topic {topic} has replicas that lag",
 		Advice: "Wait for a node that catches up. Otherwise check its disk and network; see `stele partitions -topic {topic}`.",
 	}
+	PartitionsEndangered = &Kind{
+		Code:  "partitions_endangered",
+		Title: "Topic {topic} has partitions whose majority depends on stopping nodes",
+		Advice: "Pause deploys, and keep those nodes and their disks until they have handed over their replicas. " +
+			"Add nodes if too few stay.",
+	}
+	StoreUnavailable = &Kind{
+		Code:     "store_unavailable",
+		Critical: true,
+		Title:    "No node serves the store {topic}",
+		Advice: "Wait for a node that is loading it, and pause deploys and restarts until then. " +
+			"Where it has stopped, follow the advice of `machine_stopped`.",
+	}
 	MoveStuck = &Kind{
 		Code:   "move_stuck",
 		Title:  "Topic {topic} has replica moves that are stuck",
@@ -180,6 +193,12 @@ var (
 		Critical: true,
 		Title:    "The disk of node {node} is full, so it rejects writes",
 		Advice:   DiskLow.Advice,
+	}
+	NoRoomForCopies = &Kind{
+		Code:  "no_room_for_copies",
+		Title: "Replicas cannot be rebuilt or handed over, because no disk has room for them",
+		Advice: "Add the space that the detail gives, start the nodes that are down, " +
+			"or remove records with `stele retain`, `trim` or `delete`. Until then, stop no further node.",
 	}
 	ReplicationStalled = &Kind{
 		Code:     "replication_stalled",
@@ -607,6 +626,7 @@ var Kinds = []*Kind{
 	NodeCrashing,
 	DiskLow,
 	DiskFull,
+	NoRoomForCopies,
 	UpgradeUnfinished,
 	DecommissionStuck,
 	StopWaiting,
@@ -626,6 +646,8 @@ var Kinds = []*Kind{
 	PartitionsImpaired,
 	PartitionsLagging,
 	ReplicationStalled,
+	PartitionsEndangered,
+	StoreUnavailable,
 	MoveStuck,
 	RetentionHeld,
 	CleanupFailing,

@@ -28,9 +28,12 @@ const Allowed = `a name that does not start with "` + Prefix + `"; such topics h
 // topic that exists, ask [Kind].
 func Is(name string) bool { return strings.HasPrefix(name, Prefix) }
 
+// hostsKind is that of the host's own state machines.
+const hostsKind = Prefix + "state."
+
 // kinds must not grow: users may have topics under any other name, so a new kind of machine needs
 // a mark in the metadata.
-var kinds = [...]string{Prefix + "state.", Prefix + "kv.", Prefix + "lease.", Prefix + "schedule."}
+var kinds = [...]string{hostsKind, Prefix + "kv.", Prefix + "lease.", Prefix + "schedule."}
 
 // Kind returns the start of the name of a machine's topic, such as "_stele.kv.". It returns ""
 // for an ordinary topic.
@@ -70,6 +73,13 @@ const LastBackup = Prefix + "backup"
 
 // HoldsMachine reports whether t is a machine's topic.
 func HoldsMachine(t *metastore.Topic) bool { return Kind(t.Name, t.Config) != "" }
+
+// RunsStore reports whether the nodes with t's first partition run one of the library's stores. The host
+// runs its own state machines, wherever and whenever it opens them.
+func RunsStore(t *metastore.Topic) bool {
+	kind := Kind(t.Name, t.Config)
+	return kind != "" && kind != hostsKind && t.State == metastore.TopicActive && !t.IsSystem()
+}
 
 // Postponed is the kind of store that holds the postponed tasks of a topic's queues, and
 // PostponedPrefix starts the name of its topic.

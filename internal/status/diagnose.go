@@ -32,6 +32,7 @@ func Diagnose(s *Survey) (all []problem.Problem) {
 	partitions := s.Partitions()
 	for i := range s.Topics {
 		all = append(all, topicProblems(&s.Topics[i], partitions, s.New)...)
+		all = append(all, storeProblems(s, &s.Topics[i], partitions)...)
 	}
 	return append(all, archiveProblems(s, partitions)...)
 }
@@ -134,6 +135,7 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 	affected := map[*problem.Kind][]uint32{}
 	fault := ""
 	missing := map[string]bool{}
+	stopping := map[string]bool{}
 	for _, place := range t.Partitions {
 		p := partitions[place.Group]
 		opening := isNew[place.Group] && p.nodesUp && len(p.Faults) == 0
@@ -143,6 +145,13 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 
 		for _, name := range p.missing {
 			missing[name] = true
+		}
+
+		for _, name := range p.stopping {
+			stopping[name] = true
+		}
+		if len(p.stopping) > 0 {
+			affected[problem.PartitionsEndangered] = append(affected[problem.PartitionsEndangered], place.Index)
 		}
 
 		if len(p.Faults) > 0 { // in any state, for a failed replica is also a missing one
@@ -161,6 +170,9 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 		detail := fmt.Sprintf("%d of %d partitions, from partition %d.", len(indexes), len(t.Partitions), indexes[0])
 		if k == problem.PartitionsImpaired {
 			detail += fault
+		}
+		if k == problem.PartitionsEndangered {
+			detail += " They depend on " + strings.Join(slices.Sorted(maps.Keys(stopping)), ", ") + "."
 		}
 
 		// No other problem names a node that answers the survey, but whose batched raft messages are lost.

@@ -14,6 +14,10 @@ import (
 //	1             the Report as JSON; unknown fields are ignored
 const Method = "status.report"
 
+// BriefRequest, as the request of Method, asks only for the fields of a Brief. Releases up to 0.6.1
+// ignore it, and send their whole report.
+const BriefRequest = "brief"
+
 // MethodProblems gives a member all of a client's problems. Older releases refuse it, and nothing is
 // stored. The request is a Report in the format above with only Problems set, and the response is empty.
 const MethodProblems = "status.problems"

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -14,6 +15,7 @@ import (
 // A Report is a node's description of itself. The field names of Report and its
 // parts are part of the wire format.
 type Report struct {
+	standing.Facts
 	Readiness, Reason string
 	LeadsMetadata     bool
 	Replicas          int
@@ -35,6 +37,19 @@ type Report struct {
 	Accepted []problem.Acceptance `json:",omitempty"`
 	// Histories are those of the queues and groups that the node has seen failing. See Watch.
 	Histories []History `json:",omitempty"`
+	// Outlook is set by the metadata leader once it has planned. Releases up to 0.6.1 leave it out.
+	Outlook *Outlook `json:",omitempty"`
+}
+
+// An Outlook is what the planner still has to do, apart from replacing copies, and what it cannot do.
+type Outlook struct {
+	// Pending says why partitions may yet spread over zones or move onto fixed members, or is empty.
+	Pending string `json:",omitempty"`
+	// Delayed has the members that would get such moves, had they not failed repeatedly.
+	Delayed []storage.NodeID `json:",omitempty"`
+	// NoRoom has the partitions that need a copy for which no disk has room. Space says how much to add.
+	NoRoom []storage.GroupID `json:",omitempty"`
+	Space  string            `json:",omitempty"`
 }
 
 // Stop is the state of a node that wants to stop. It is empty for other nodes.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -128,6 +129,7 @@ type Partition struct {
 	Faults []string
 
 	missing  []string // the members whose replicas are down
+	stopping []string // the stopping members, if the majority depends on their disks
 	followed bool     // some replica knows a leader
 	nodesUp  bool     // the nodes of all replicas respond
 }
@@ -139,7 +141,7 @@ func (p *Partition) Known() bool { return p.Report != nil && !p.Report.Starting 
 func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 	all := map[storage.GroupID]*Partition{}
 	states := map[storage.NodeID]MemberState{}
-	names := map[storage.NodeID]string{}
+	members := map[storage.NodeID]*Member{}
 	at := func(g storage.GroupID) *Partition {
 		if all[g] == nil {
 			all[g] = new(Partition)
@@ -150,7 +152,7 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 	for i := range s.Members {
 		m := &s.Members[i]
 		states[m.Node], _ = m.State()
-		names[m.Node] = m.Name
+		members[m.Node] = m
 		for j, l := range m.Leaders {
 			// A deposed leader may still report the partition, so the highest term wins.
 			if p := at(l.Group); p.Report == nil || p.Report.Term < l.Term {
@@ -171,14 +173,33 @@ func (s *Survey) Partitions() map[storage.GroupID]*Partition {
 		for _, place := range t.Partitions {
 			p := at(place.Group)
 			p.assess(place.Replicas, int(t.Config.Replicas), states)
-			for i, a := range place.Replicas {
-				if name, known := names[a.Node]; known && p.Down[i] {
-					p.missing = append(p.missing, name)
-				}
-			}
+			p.nameAbsent(place.Replicas, members)
 		}
 	}
 	return all
+}
+
+// nameAbsent records, after assess, the members on whose copies the partition cannot count.
+func (p *Partition) nameAbsent(replicas []metastore.Assignment, members map[storage.NodeID]*Member) {
+	states := make([]standing.State, len(replicas))
+	for i, a := range replicas {
+		m := members[a.Node]
+		if m == nil {
+			continue
+		}
+
+		states[i] = standing.Copy{Member: m.Liveness, Down: p.Down[i], Stopping: m.Stopping}.State()
+		switch states[i] {
+		case standing.Down:
+			p.missing = append(p.missing, m.Name)
+		case standing.Stopping:
+			p.stopping = append(p.stopping, m.Name)
+		}
+	}
+
+	if standing.Majority(states, standing.State.Serves) {
+		p.stopping = nil
+	}
 }
 
 // assess sets the state of a partition and its replicas. The leader's view takes precedence, because it may

@@ -11,12 +11,16 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
 
 // retryDelay is the time between passes while something is due. A change of the metadata ends it early.
 const retryDelay = time.Second
+
+// uptimeEvery is how often a disposable member looks at its recorded heartbeat, which signals no change.
+const uptimeEvery = 2 * time.Second
 
 var (
 	errBacklog     = errors.New("records that it accepted earlier are still only on its disk")
@@ -39,6 +43,7 @@ type Agent struct {
 	wake     chan struct{}
 	stopping atomic.Bool
 	obstacle atomic.Pointer[error]
+	uptime   atomic.Pointer[standing.Uptime]
 
 	deadSince map[raftlog.NodeID]time.Time // owned by Run
 }
@@ -47,6 +52,7 @@ type Agent struct {
 func NewAgent(cfg Config) *Agent {
 	a := &Agent{cfg: cfg, wake: make(chan struct{}, 1)}
 	a.obstacle.Store(&errNotCaughtUp)
+	a.uptime.Store(new(standing.NewUptime(clock.System().Now())))
 	return a
 }
 
@@ -58,6 +64,19 @@ func (a *Agent) Stop() {
 
 // Obstacle returns why the last pass could not update the node's record or begin its departure, or nil.
 func (a *Agent) Obstacle() error { return *a.obstacle.Load() }
+
+// Age returns standing.Facts.Age.
+func (a *Agent) Age() time.Duration { return a.uptime.Load().Age(clock.System().Now()) }
+
+// noteUptime starts a disposable member's age again if it was taken for dead.
+func (a *Agent) noteUptime(members []metastore.Member, self metastore.Member) {
+	now := clock.System().Now()
+	if len(members) == 1 { // a sole member records few heartbeats
+		a.uptime.Store(new(a.uptime.Load().Skip(now)))
+		return
+	}
+	a.uptime.Store(new(a.uptime.Load().Observe(self.Liveness, now)))
+}
 
 // Run works until ctx ends. It must be called once.
 func (a *Agent) Run(ctx context.Context) {
@@ -73,6 +92,11 @@ func (a *Agent) Run(ctx context.Context) {
 			return wake
 		}
 		self := members[i]
+
+		if a.cfg.Disposable {
+			a.noteUptime(members, self)
+			wake.After = uptimeEvery
+		}
 
 		err := a.updateSelf(ctx, members, self)
 		a.obstacle.Store(&err)

@@ -4,7 +4,6 @@
 package insync
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,6 +12,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -21,9 +23,11 @@ import (
 
 // A View is the metadata after a linearizable read.
 type View struct {
+	Leader  raftlog.NodeID // of the metadata group
 	Members []metastore.Member
 	Conf    raftlog.ConfState // of the metadata group
 	Topics  []metastore.Topic // including system topics
+	Version uint64            // of the cluster
 }
 
 // A Partition is a partition of a topic.
@@ -46,17 +50,32 @@ func (v View) partitions(yield func(Partition) bool) {
 	}
 }
 
+// member returns the member with an ID, or the zero value.
+func (v View) member(node raftlog.NodeID) metastore.Member {
+	if i := slices.IndexFunc(v.Members, func(m metastore.Member) bool { return m.Node == node }); i >= 0 {
+		return v.Members[i]
+	}
+	return metastore.Member{}
+}
+
+// majorityDead reports whether p has no majority on members that are not marked dead.
+func (v View) majorityDead(p *metastore.Partition) bool {
+	return !standing.Majority(p.Replicas, func(a metastore.Assignment) bool {
+		m := v.member(a.Node)
+		return m.Node != 0 && !m.Liveness.Dead
+	})
+}
+
 // duties returns what the node self still has to take over or, if there is nothing, the
 // partitions in which it must catch up.
 //
 // A partition whose majority is on dead or replaced nodes is ignored. It cannot catch up,
 // and waiting for it would keep the node from serving the others.
 func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
-	i := slices.IndexFunc(v.Members, func(m metastore.Member) bool { return m.Node == self })
-	if i < 0 {
+	me := v.member(self)
+	if me.Node == 0 {
 		return nil, "it is not a member"
 	}
-	me := v.Members[i]
 
 	alive := map[raftlog.NodeID]bool{}
 	replaced := map[raftlog.NodeID]bool{}
@@ -67,8 +86,6 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 			missing = "it has not taken over its predecessor's vote on the metadata"
 		}
 	}
-
-	missing = cmp.Or(missing, missingVote(v, me))
 
 	var inherited []Partition
 	for p := range v.partitions {
@@ -90,49 +107,6 @@ func duties(v View, self raftlog.NodeID) (own []Partition, missing string) {
 	return own, ""
 }
 
-// missingVote returns the change of votes for which me must wait, or "". It asks the leader's own rules.
-func missingVote(v View, me metastore.Member) string {
-	f := membership.Outline(membership.Rules{}, 0, v.Members, v.Conf, 0, func(raftlog.NodeID) uint64 { return 0 })
-
-	mayVote := !me.Liveness.Observer && !me.Liveness.Draining()
-	p := membership.Promote(f, me.Node, me.Nonce)
-	if mayVote && p.Status != membership.StatusVoter && p.Why != membership.DeferredStandby {
-		return "it has no vote on the metadata yet"
-	}
-
-	// The next machine may be terminated as soon as this one is in sync.
-	if c := membership.Standby(f); c != nil {
-		for _, m := range v.Members {
-			if m.Liveness.Dead && m.Liveness.Disposable && slices.Contains(c.Learners, m.Replica) {
-				return "the dead member " + m.Name + " still has a vote on the metadata"
-			}
-		}
-	}
-	return ""
-}
-
-// missingRebuilds describes the replicas of silent disposable members that can be rebuilt, or returns "".
-func missingRebuilds(v View, responds func(raftlog.NodeID) bool) string {
-	var waiting []Partition
-	for p := range v.partitions {
-		var lost, spare bool
-		for _, m := range v.Members {
-			holds := slices.ContainsFunc(p.Replicas, func(a metastore.Assignment) bool { return a.Node == m.Node })
-			lost = lost || (holds && m.Liveness.Disposable && !responds(m.Node))
-			spare = spare || (!holds && m.Liveness.TakesReplicas() && responds(m.Node))
-		}
-
-		if lost && spare && count(p.Replicas, responds) > len(p.Replicas)/2 {
-			waiting = append(waiting, p)
-		}
-	}
-
-	if len(waiting) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("%d replica(s) of silent disposable members have not been rebuilt, such as %v", len(waiting), waiting[0])
-}
-
 func count(replicas []metastore.Assignment, f func(raftlog.NodeID) bool) (n int) {
 	for _, a := range replicas {
 		if f(a.Node) {
@@ -144,7 +118,12 @@ func count(replicas []metastore.Assignment, f func(raftlog.NodeID) bool) (n int)
 
 const (
 	pause       = 250 * time.Millisecond // between attempts
+	samplePause = time.Second            // between attempts that ask all members
 	readsAtOnce = 512
+
+	// confirmAfter is the time between the two clean samples that a disposable member needs. An orchestrator
+	// starts it at about the time at which it stops another, and that signal may come second.
+	confirmAfter = 10 * time.Second
 )
 
 // Config connects a Check to its node.
@@ -158,9 +137,14 @@ type Config struct {
 	// a comparison of offsets, this can hold under continuous writes.
 	Within time.Duration
 	Clock  clock.Clock
-	// Rebuilds says that the cluster rebuilds the replicas of dead members. Source is then used to find silent ones.
+	// Rebuilds says that the cluster rebuilds the replicas of dead members.
 	Rebuilds bool
 	Source   func() status.Source
+	Machines func() []status.Machine // on this node
+
+	Disposable bool
+	Zone       string
+	Record     Record
 }
 
 // A Check follows a node until it is in sync. Its methods are safe for concurrent use.
@@ -168,11 +152,17 @@ type Check struct {
 	cfg     Config
 	done    chan struct{}
 	missing atomic.Pointer[string]
+	asked   atomic.Bool
+
+	// Run owns these.
+	caughtUp   map[raftlog.GroupID]bool // the local replicas that have caught up once
+	previous   sample
+	cleanSince time.Time // monotonic; zero unless a sample was clean, and no move was due since
 }
 
 // NewCheck returns a check that does nothing before Run.
 func NewCheck(cfg Config) *Check {
-	c := &Check{cfg: cfg, done: make(chan struct{})}
+	c := &Check{cfg: cfg, done: make(chan struct{}), caughtUp: map[raftlog.GroupID]bool{}}
 	c.missing.Store(new("its replicas have not been checked yet"))
 	return c
 }
@@ -183,11 +173,14 @@ func (c *Check) Done() <-chan struct{} { return c.done }
 // Missing says why the node is not in sync, or returns "".
 func (c *Check) Missing() string { return *c.missing.Load() }
 
+// Ask notes that the orchestrator wants to know. A disposable member counts only later samples, so that
+// a probe's initial delay can cover a signal that another node gets late.
+func (c *Check) Ask() { c.asked.Store(true) }
+
 // Run returns when the node is in sync or ctx ends. It must be called once.
 func (c *Check) Run(ctx context.Context) {
-	caughtUp := map[raftlog.GroupID]bool{}
 	for {
-		missing := c.attempt(ctx, caughtUp)
+		missing := c.attempt(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -196,22 +189,89 @@ func (c *Check) Run(ctx context.Context) {
 			close(c.done)
 			return
 		}
-		_ = clock.Sleep(ctx, c.cfg.Clock, pause, nil) // the next attempt sees that ctx has ended
+
+		wait := pause
+		if c.previous.reports != nil {
+			wait = samplePause
+		}
+		_ = clock.Sleep(ctx, c.cfg.Clock, wait, nil) // the next attempt sees that ctx has ended
 	}
 }
 
-// attempt adds the partitions that have caught up to caughtUp, and returns what is missing.
-func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) string {
+// attempt returns what is missing.
+func (c *Check) attempt(ctx context.Context) string {
 	self, v, err := c.cfg.View(ctx)
 	if err != nil {
 		return err.Error()
 	}
+
 	own, missing := duties(v, self)
 	if missing != "" {
 		return missing
 	}
+	if missing := c.catchUp(ctx, own); missing != "" {
+		return missing
+	}
 
-	own = slices.DeleteFunc(own, func(p Partition) bool { return caughtUp[p.Group] })
+	if missing := loadingStore(v, self, c.cfg.Machines()); missing != "" {
+		return "it " + missing
+	}
+
+	if !c.cfg.Disposable && !status.AnyDisposable(v.Members) {
+		return missingVote(v, self, nil, v.Version >= since.Disposal)
+	}
+	if c.cfg.Disposable && !c.asked.Load() {
+		return "the other members have not been checked yet"
+	}
+	return c.checkFleet(self, v, gather(ctx, v, self, c.cfg.Source()))
+}
+
+// checkFleet returns what a member of a cluster with disposable ones must wait for, given a new sample.
+func (c *Check) checkFleet(self raftlog.NodeID, v View, s sample) string {
+	f := fleet{
+		View:     v,
+		self:     self,
+		zone:     c.cfg.Zone,
+		role:     fixedMember,
+		rebuilds: c.cfg.Rebuilds,
+		first:    c.previous,
+		last:     s,
+	}
+	c.previous = s
+	if !c.cfg.Disposable {
+		return f.missingMoves()
+	}
+
+	f.role = newMember
+	if c.cfg.Record.has(self) {
+		f.role = returningMember
+	}
+
+	if missing := f.missingMoves(); missing != "" {
+		c.cleanSince = time.Time{}
+		return missing
+	}
+
+	// Elections and moves for balance make single samples lag, so that does not start the wait again.
+	if missing := f.lagging(); missing != "" {
+		return missing
+	}
+
+	now := clock.System().Now()
+	if c.cleanSince.IsZero() {
+		c.cleanSince = now
+	}
+	if now.Sub(c.cleanSince) < confirmAfter {
+		return fmt.Sprintf("it waits for %v, in case another member is about to stop", confirmAfter)
+	}
+
+	c.cfg.Record.add(self)
+	return ""
+}
+
+// catchUp waits briefly for the local replicas that have not caught up before, and returns what is missing.
+func (c *Check) catchUp(ctx context.Context, own []Partition) string {
+	own = slices.DeleteFunc(own, func(p Partition) bool { return c.caughtUp[p.Group] })
 	errs := make([]error, len(own))
 	slots := make(chan struct{}, readsAtOnce)
 	var reads sync.WaitGroup
@@ -228,7 +288,7 @@ func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) 
 
 	var behind []Partition
 	for i, p := range own {
-		caughtUp[p.Group] = errs[i] == nil
+		c.caughtUp[p.Group] = errs[i] == nil
 		if errs[i] != nil {
 			behind = append(behind, p)
 		}
@@ -236,24 +296,21 @@ func (c *Check) attempt(ctx context.Context, caughtUp map[raftlog.GroupID]bool) 
 	if len(behind) > 0 {
 		return fmt.Sprintf("%d replica(s) have not caught up, such as %v", len(behind), behind[0])
 	}
-	return c.awaitedRebuilds(ctx, self, v)
+	return ""
 }
 
-// awaitedRebuilds returns the rebuilds that must finish before another disk may vanish, or "".
-func (c *Check) awaitedRebuilds(ctx context.Context, self raftlog.NodeID, v View) string {
-	up := map[raftlog.NodeID]bool{}
-	anyDisposable := false
-	for _, m := range v.Members {
-		up[m.Node] = !m.Liveness.Down()
-		anyDisposable = anyDisposable || m.Liveness.Disposable
-	}
-	if !c.cfg.Rebuilds || !anyDisposable {
-		return ""
-	}
-	if missing := missingRebuilds(v, func(n raftlog.NodeID) bool { return up[n] }); missing != "" {
-		return missing
-	}
+// loadingStore describes a store that a node with these machines has yet to load, or returns "". A
+// store that has failed is listed as a problem instead, and one whose log has no majority cannot load.
+func loadingStore(v View, node raftlog.NodeID, machines []status.Machine) string {
+	for p := range v.partitions {
+		if p.Index != 0 || !reserved.RunsStore(p.Topic) || !slices.Contains(nodesOf(p.Replicas), node) {
+			continue
+		}
 
-	// A replacement can get here before the metadata shows that its predecessor is gone.
-	return missingRebuilds(v, gather(ctx, v, self, c.cfg.Source()).responded)
+		offline := slices.ContainsFunc(p.Topic.Partitions, func(p metastore.Partition) bool { return v.majorityDead(&p) })
+		if state := status.StoreIn(machines, p.Topic.Name); !offline && (state == status.StoreAbsent || state == status.StoreLoading) {
+			return "is still loading the store " + p.Topic.Name
+		}
+	}
+	return ""
 }

@@ -1,6 +1,7 @@
 package insync
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 
@@ -66,6 +67,7 @@ func TestDuties(t *testing.T) {
 	} {
 		tc.change(&tc.view)
 		own, missing := duties(tc.view, raftlog.NodeID(len(tc.view.Members)))
+		missing = cmp.Or(missing, missingVote(tc.view, raftlog.NodeID(len(tc.view.Members)), nil, false))
 		require.Equal(t, tc.own, fmt.Sprint(own), name)
 		require.Equal(t, tc.missing == "", missing == "", "%s: %s", name, missing)
 		require.Contains(t, missing, tc.missing, name)
@@ -98,7 +100,7 @@ func TestOutage(t *testing.T) {
 		"moved off the node to stop":   {last: status.Leader{Voters: []nodes{{1, 3, 4}}, Silent: nodes{3}}},
 		"outgoing half needs the node": {last: status.Leader{Voters: []nodes{{1, 2, 4}, {1, 2, 3}}, Silent: nodes{3}}, offline: 1},
 	} {
-		o := outageOf(v, 2, sampleOf(report(tc.first)), sampleOf(report(tc.last)))
+		o := outageOf(v, 2, sampleOf(v, report(tc.first)), sampleOf(v, report(tc.last)))
 		require.Len(t, o.Partitions, tc.offline, name)
 		require.False(t, o.Metadata, name)
 	}
@@ -108,7 +110,7 @@ func TestOutage(t *testing.T) {
 	} {
 		reports := report(status.Leader{})
 		reports[3] = third
-		o := outageOf(v, 2, sampleOf(reports), sampleOf(reports))
+		o := outageOf(v, 2, sampleOf(v, reports), sampleOf(v, reports))
 		require.Len(t, o.Partitions, 1, name)
 		require.Equal(t, third.Readiness != "ready", o.Metadata, name)
 	}

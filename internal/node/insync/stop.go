@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -45,18 +46,29 @@ type sample struct {
 	ready   map[raftlog.NodeID]bool
 	active  map[replica]bool // it leads or follows a leader
 	leaders map[raftlog.GroupID]leader
-	stop    map[raftlog.NodeID]status.Stop // has all that responded
+	reports map[raftlog.NodeID]status.Report // of all that responded
+	members map[raftlog.NodeID]metastore.Liveness
 }
 
 func (s sample) responded(node raftlog.NodeID) bool {
-	_, ok := s.stop[node]
+	_, ok := s.reports[node]
 	return ok
 }
 
-// stays reports whether a node is ready, and not about to stop.
-func (s sample) stays(node raftlog.NodeID) bool {
-	return s.ready[node] && s.stop[node] != status.Leaving
+// state says how far a group can count on its copy on a node. It goes by the responses alone, because
+// the dead marks of a cluster without a quorum are out of date.
+func (s sample) state(node raftlog.NodeID, caughtUp bool) standing.State {
+	r, responded := s.reports[node]
+	return standing.Copy{
+		Member:   s.members[node],
+		Down:     !responded,
+		Stopping: r.Stopping || r.Stop == status.Leaving,
+		Behind:   !caughtUp,
+	}.State()
 }
+
+// votes reports whether the metadata can count on a node's vote while another restarts.
+func (s sample) votes(node raftlog.NodeID) bool { return s.state(node, s.ready[node]).Serves() }
 
 // voters returns the voters of a partition: one list, or two in a joint configuration.
 func (s sample) voters(p Partition) [][]raftlog.NodeID {
@@ -92,7 +104,8 @@ func gather(ctx context.Context, v View, stop raftlog.NodeID, source status.Sour
 		})
 	}
 	calls.Wait()
-	s := sampleOf(reports)
+
+	s := sampleOf(v, reports)
 	for _, node := range cutOff(v, stop, reports) {
 		s.ready[node] = false
 	}
@@ -111,11 +124,20 @@ func cutOff(v View, stop raftlog.NodeID, reports map[raftlog.NodeID]status.Repor
 	return nodes
 }
 
-func sampleOf(reports map[raftlog.NodeID]status.Report) sample {
-	s := sample{map[raftlog.NodeID]bool{}, map[replica]bool{}, map[raftlog.GroupID]leader{}, map[raftlog.NodeID]status.Stop{}}
+func sampleOf(v View, reports map[raftlog.NodeID]status.Report) sample {
+	s := sample{
+		ready:   map[raftlog.NodeID]bool{},
+		active:  map[replica]bool{},
+		leaders: map[raftlog.GroupID]leader{},
+		reports: reports,
+		members: map[raftlog.NodeID]metastore.Liveness{},
+	}
+	for _, m := range v.Members {
+		s.members[m.Node] = m.Liveness
+	}
+
 	for node, r := range reports {
 		s.ready[node] = r.Readiness == "ready"
-		s.stop[node] = r.Stop
 		for _, g := range r.Following {
 			s.active[replica{g, node}] = true
 		}
@@ -145,9 +167,9 @@ func (v View) metadataVoters() (configs [][]raftlog.NodeID) {
 
 // outageOf decides from an earlier and a later sample, which may be the same.
 func outageOf(v View, stop raftlog.NodeID, first, last sample) (o Outage) {
-	o.Metadata = slices.ContainsFunc(v.metadataVoters(), func(voters []raftlog.NodeID) bool { return needs(voters, stop, last.stays) })
+	o.Metadata = slices.ContainsFunc(v.metadataVoters(), func(voters []raftlog.NodeID) bool { return needs(voters, stop, last.votes) })
 	for p := range v.partitions {
-		inSync := func(n raftlog.NodeID) bool { return caughtUp(replica{p.Group, n}, first, last) }
+		inSync := func(n raftlog.NodeID) bool { return last.state(n, caughtUp(replica{p.Group, n}, first, last)).Serves() }
 		if slices.ContainsFunc(last.voters(p), func(voters []raftlog.NodeID) bool { return needs(voters, stop, inSync) }) {
 			o.Partitions = append(o.Partitions, p)
 		}
@@ -164,24 +186,14 @@ func nodesOf(replicas []metastore.Assignment) (nodes []raftlog.NodeID) {
 
 // needs reports whether stop is a voter, and the others that are in sync are no majority.
 func needs(voters []raftlog.NodeID, stop raftlog.NodeID, inSync func(raftlog.NodeID) bool) bool {
-	return slices.Contains(voters, stop) && !majority(voters, func(n raftlog.NodeID) bool { return n != stop && inSync(n) })
-}
-
-func majority(voters []raftlog.NodeID, f func(raftlog.NodeID) bool) bool {
-	n := 0
-	for _, node := range voters {
-		if f(node) {
-			n++
-		}
-	}
-	return n > len(voters)/2
+	return slices.Contains(voters, stop) && !standing.Majority(voters, func(n raftlog.NodeID) bool { return n != stop && inSync(n) })
 }
 
 func caughtUp(r replica, first, last sample) bool {
 	before := first.leaders[r.group]
 	now := last.leaders[r.group]
 	switch {
-	case !last.stays(r.node) || !last.active[r] || now.node == 0 || slices.Contains(now.Silent, r.node):
+	case !last.ready[r.node] || !last.active[r] || now.node == 0 || slices.Contains(now.Silent, r.node):
 		return false
 	case now.hasAll(r.node) || before.hasAll(r.node):
 		return true

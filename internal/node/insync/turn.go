@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -58,8 +59,8 @@ func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source,
 	judge := func(first sample) (sample, verdict) {
 		v := view()
 		last := gather(ctx, v, source.Node, source)
-		for node, stop := range last.stop {
-			stopping[node] = stop != ""
+		for node, r := range last.reports {
+			stopping[node] = r.Stop != "" || r.Stopping
 		}
 		return last, verdictOf(v, source.Node, first, last, stopping)
 	}
@@ -132,7 +133,7 @@ func verdictOf(v View, self raftlog.NodeID, first, last sample, stopping map[raf
 			return false
 		}
 		offline := !hasLeader && slices.ContainsFunc(configs, func(voters []raftlog.NodeID) bool {
-			return len(voters) > 0 && !majority(voters, last.responded)
+			return len(voters) > 0 && !standing.Majority(voters, last.responded)
 		})
 		result.certain = result.certain && !offline
 		return !offline

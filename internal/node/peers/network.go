@@ -66,6 +66,7 @@ type Config struct {
 	CheckAddr     func(addr string) bool
 	Logger        *zap.Logger
 	Report        func() status.Report
+	Brief         func() status.Brief
 	Problems      *problem.List               // takes those of clients
 	Disk          func() metastore.Impairment // NotImpaired, DiskFull or DiskFailing
 	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target, and also heldResponses
@@ -373,7 +374,7 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case !n.serves(from):
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case method == status.Method:
-		return n.report(from)
+		return n.report(from, req)
 	case method == status.MethodProblems:
 		return nil, n.takeProblems(from, req)
 	}

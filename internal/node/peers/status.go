@@ -8,7 +8,12 @@ import (
 
 // report returns the node's report. Any client may ask for it, so clients get no error of a handler or
 // state machine, which can hold a record.
-func (n *Network) report(from transport.Peer) ([]byte, error) {
+func (n *Network) report(from transport.Peer, req []byte) ([]byte, error) {
+	if string(req) == status.BriefRequest && !isClient(from.Node) {
+		brief := n.cfg.Brief()
+		return status.Report{Facts: brief.Facts, Machines: brief.Machines}.Encode()
+	}
+
 	r := n.cfg.Report()
 	if isClient(from.Node) {
 		for i := range r.Problems {

@@ -1,7 +1,10 @@
 package drills
 
 import (
+	"context"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -9,6 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/topic/kv"
 )
 
 var disposalDrills = []drill{{
@@ -22,6 +27,46 @@ var disposalDrills = []drill{{
 			f.Add()
 			require.NoError(t, <-stopped)
 		}
+	},
+}, {
+	code: "partitions_endangered", subject: stele.ProblemSubject{Topic: "orders"}, detail: "They depend on node-1, node-2.",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 3, func(cfg *stele.Config) { cfg.Disposable = true })
+		f.Create("orders", stele.TopicConfig{})
+		f.Node(1).Internals().AnnounceStop()
+		f.Node(2).Internals().AnnounceStop()
+		return f.Node(0), func() { f.Add() }
+	},
+}, {
+	code: "no_room_for_copies", detail: "MiB to node-3",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		const reserve = 8 << 20
+		c := startSimulated(t, 4, func(cfg *stele.Config) {
+			cfg.Disposable = true
+			cfg.DiskReserve = reserve
+		})
+		c.Fill(3, reserve*9/10-c.Node(3).Status().Disk.Ballast)
+		c.Sleep(10 * time.Second)
+
+		feature.On(t, c.Node(0)).Create("orders", stele.TopicConfig{})
+		c.Kill(2)
+		return c.Node(0), func() { c.Fill(3, 2*reserve) }
+	},
+}, {
+	code: "store_unavailable", subject: stele.ProblemSubject{Topic: "_stele.kv.keys"}, detail: "It is loading on node-0.",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		loading, finish := context.WithCancel(t.Context())
+		c := startSimulated(t, 1, nil)
+		c.Member(0).FS.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpMkdir && strings.Contains(op.Path, "/state/") {
+				<-loading.Done()
+			}
+			return nil
+		})
+
+		_, err := kv.Open(t.Context(), c.Node(0), "keys", kv.Config{})
+		require.NoError(t, err)
+		return c.Node(0), finish
 	},
 }, {
 	code: "disposal_pending", subject: stele.ProblemSubject{Node: "node-0"}, detail: "version",

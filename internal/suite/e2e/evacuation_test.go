@@ -97,7 +97,7 @@ func TestHandOverDoesNotWaitForADeadDestination(t *testing.T) {
 	longtest.SkipSlow(t)
 	config := func(cfg *stele.Config) {
 		cfg.NoRebalance = true
-		cfg.Disposable = cfg.Name == "node-2"
+		cfg.Disposable = true // beside fixed nodes, one would get no sole replica
 	}
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Config: config}, func(c *testcluster.Cluster) {
 		t, ctx := c.T, c.T.Context()

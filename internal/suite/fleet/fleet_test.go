@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/transport"
@@ -26,7 +27,7 @@ var verbose = flag.Bool("logs", false, "print the nodes' logs")
 
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
-// grace is the time that an orchestrator usually gives a stop.
+// grace is a period that covers a hand-over at the default rate.
 const grace = 2 * time.Minute
 
 var threeZones = []string{"a", "b", "c"}
@@ -50,7 +51,7 @@ type machine struct {
 
 func (m *machine) node() *stele.Node { return m.process.Load() }
 
-// A fleet is a set of machines. Only the test's goroutine changes it.
+// A fleet is a set of machines. Only the test's goroutine changes it, and evictions.
 type fleet struct {
 	*testing.T
 	options
@@ -61,6 +62,9 @@ type fleet struct {
 	machines []*machine // the oldest first
 	freed    []string   // addresses of terminated machines
 	launched int
+
+	evictions sync.WaitGroup
+	copying   time.Duration // what slow copies may add to a hand-over or a rebuild
 }
 
 // run starts a fleet, and calls test once its cluster is in sync.
@@ -78,6 +82,7 @@ func run(t *testing.T, opts options, test func(*fleet)) {
 				f.describe()
 			}
 			f.terminate(f.all()...)
+			f.evictions.Wait()
 		}()
 
 		first := f.launch(opts.size)
@@ -199,7 +204,7 @@ func (f *fleet) start(machines ...*machine) {
 func (f *fleet) waitInSync(machines ...*machine) {
 	f.Helper()
 	for _, m := range machines {
-		require.NoError(f, m.node().WaitInSync(f.within(5*time.Minute)), m.name)
+		require.NoError(f, m.node().WaitInSync(f.within(5*time.Minute+f.copying)), m.name)
 	}
 }
 
@@ -222,10 +227,26 @@ func (f *fleet) stop(period time.Duration, machines ...*machine) []error {
 // retire stops machines with the usual grace period, which must be enough, and terminates them.
 func (f *fleet) retire(machines ...*machine) {
 	f.Helper()
-	for _, err := range f.stop(grace, machines...) {
+	for _, err := range f.stop(grace+f.copying, machines...) {
 		require.NoError(f, err)
 	}
 	f.terminate(machines...)
+}
+
+// evict takes a machine out of the fleet without waiting, as Kubernetes does. It gets its signal after a delay,
+// and is destroyed when it has stopped or its grace period has ended.
+func (f *fleet) evict(m *machine, delay, period time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.machines = slices.DeleteFunc(f.machines, func(o *machine) bool { return o == m })
+
+	f.evictions.Go(func() {
+		testcluster.SleepIn(f.Context(), delay)
+		if period > 0 {
+			f.stop(period, m)
+		}
+		f.terminate(m)
+	})
 }
 
 // crash cuts the machines' power.

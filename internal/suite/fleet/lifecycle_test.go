@@ -165,12 +165,14 @@ func TestVotesReturnToAZoneAfterItsOutage(t *testing.T) {
 }
 
 func TestDisposableNodesSkipFourVotersInThreeZones(t *testing.T) {
-	longtest.SkipSlow(t)
-	run(t, options{size: 3, zones: threeZones, disposable: true}, func(f *fleet) {
+	longtest.Skip(t)
+	run(t, options{size: 3, zones: threeZones, disposable: true, configure: slowTicks}, func(f *fleet) {
 		f.waitInSync(f.launch(1)...)
-		require.False(f, virtual.Until(30*time.Second, 100*time.Millisecond, func() bool { return f.votes()[2] > 1 }))
-
+		virtual.Sleep(time.Minute)
 		fifth := f.launch(1)
+
+		// The fourth ends its probation a minute before the fifth.
+		require.False(f, virtual.Until(30*time.Minute, 100*time.Millisecond, func() bool { return f.votes()[2] > 1 }))
 		f.awaitVotes(1, 2, 2)
 		f.retire(fifth...)
 		f.awaitVotes(1, 1, 1)

@@ -20,8 +20,9 @@ var (
 )
 
 // An orchestrator changes a fleet of disposable machines, with no call but WaitInSync, WaitToStop and
-// Close. It keeps the limits that the manual states: it adds before it stops, and it takes one machine
-// or one zone without a hand-over only while every partition has all of its copies.
+// Close. A deploy waits neither for stopping machines nor for the cluster to come to rest, and copies
+// outlast its grace period. It keeps only the limits that the manual states: machines that stop together
+// get the time to copy, and no second machine fails during a rebuild.
 type orchestrator struct {
 	*fleet
 	load *load
@@ -34,6 +35,9 @@ var steps = []struct {
 	{"scale", func(o orchestrator) { o.scaleTo(3 + o.rng.IntN(10)) }},
 	{"scale in", func(o orchestrator) { o.scaleTo(3) }},
 	{"roll", orchestrator.roll},
+	{"roll", orchestrator.roll},
+	{"bad surge", orchestrator.badSurge},
+	{"bad rollout", orchestrator.badRollout},
 	{"blue/green", orchestrator.blueGreen},
 	{"kill", orchestrator.kill},
 	{"kill a joining machine", orchestrator.killJoining},
@@ -53,8 +57,9 @@ func TestOrchestrator(t *testing.T) {
 		if seed%3 != 0 {
 			opts.zones = threeZones
 		}
-		if seed%5 != 0 {
-			opts.configure = slowTicks
+		opts.configure = slowCopies
+		if seed%5 == 0 {
+			opts.configure = nil // the default ticks and rate
 		}
 
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -87,12 +92,19 @@ func TestReplacementsKeepEveryPartition(t *testing.T) {
 func orchestrate(t *testing.T, opts options, partitions uint32, play func(orchestrator)) {
 	run(t, opts, func(f *fleet) {
 		cluster := f.first().Status().ClusterID
+		verifyBulk := f.fill(2, bulkBytes)
+		if opts.configure != nil {
+			f.copying = 2 * (2 * 3 * bulkBytes / copyRate) * time.Second // all six replicas through one node, and as much again for the load
+		}
+
 		o := orchestrator{f, f.startLoad(partitions)}
 		play(o)
+		o.evictions.Wait()
 
 		o.load.finish()
 		o.await(15*time.Minute, o.checkAtRest)
 		o.load.verify()
+		verifyBulk()
 		for _, m := range f.all() {
 			require.Equal(f, cluster, m.node().Status().ClusterID)
 		}
@@ -124,7 +136,8 @@ func (o orchestrator) await(limit time.Duration, check func() error) {
 // settle waits until the cluster can take the next fault.
 func (o orchestrator) settle() {
 	o.Helper()
-	o.await(5*time.Minute, func() error {
+	o.evictions.Wait()
+	o.await(5*time.Minute+o.copying, func() error {
 		if leaving := o.first().Decommissions(); len(leaving) > 0 {
 			return fmt.Errorf("%v", leaving)
 		}
@@ -193,7 +206,10 @@ func (o orchestrator) outage() time.Duration {
 
 // scaleTo keeps a machine in every zone.
 func (o orchestrator) scaleTo(n int) {
-	o.waitInSync(o.launch(n - len(o.all()))...)
+	if n > len(o.all()) {
+		o.waitInSync(o.launch(n - len(o.all()))...)
+		return
+	}
 
 	var spare []*machine
 	kept := map[string]bool{}
@@ -206,11 +222,48 @@ func (o orchestrator) scaleTo(n int) {
 	o.retire(spare[:len(o.all())-n]...)
 }
 
+// roll replaces the machines one at a time, and returns while the last is still stopping.
 func (o orchestrator) roll() {
-	for _, old := range o.all() {
-		o.waitInSync(o.launchIn(old.zone))
-		o.retire(old)
+	for _, old := range o.shuffled() {
+		o.replace(old)
 	}
+}
+
+// replace starts a machine, and evicts old as soon as that is in sync.
+func (o orchestrator) replace(old *machine) *machine {
+	m := o.launchIn(old.zone)
+	o.waitInSync(m)
+	o.evict(old, o.upTo(5*time.Second), []time.Duration{0, shortGrace, o.upTo(shortGrace)}[o.rng.IntN(3)])
+	return m
+}
+
+// badSurge starts many machines of a release that crashes, and deletes them.
+func (o orchestrator) badSurge() {
+	bad := o.launch(3 + o.rng.IntN(3))
+	virtual.Sleep(10*time.Second + o.upTo(2*time.Minute))
+	o.terminate(bad...)
+	o.requireAvailable()
+}
+
+// badRollout rolls back a release that crashes after its first machine has replaced an old one.
+func (o orchestrator) badRollout() {
+	o.settle() // a release that has also received an earlier machine's copies can have a majority
+	old := o.shuffled()
+	first := o.replace(old[0])
+	second := o.launchIn(old[1].zone)
+	virtual.Sleep(o.upTo(2 * time.Minute))
+
+	o.terminate(first, second)
+	o.requireAvailable()
+	o.waitInSync(o.launchIn(first.zone))
+}
+
+// requireAvailable follows faults that take no majority if nothing moves. So they must take none.
+func (o orchestrator) requireAvailable() {
+	o.Helper()
+	o.requireWritable("bulk")
+	o.requireWritable("orders")
+	o.load.awaitProgress()
 }
 
 func (o orchestrator) blueGreen() {
@@ -230,6 +283,7 @@ func (o orchestrator) blueGreen() {
 
 // kill terminates machines one after another, paced only by WaitInSync on each replacement.
 func (o orchestrator) kill() {
+	o.settle()
 	for _, m := range o.shuffled()[:1+o.rng.IntN(3)] {
 		o.terminate(m)
 		o.waitInSync(o.launchIn(m.zone))
@@ -245,6 +299,7 @@ func (o orchestrator) killJoining() {
 
 // shortGrace cuts a hand-over short. The machine is then replaced, or restarts with its disk.
 func (o orchestrator) shortGrace() {
+	o.settle()
 	m := o.shuffled()[0]
 	o.stop(o.upTo(20*time.Second>>o.rng.IntN(6)), m)
 	if o.rng.IntN(2) == 0 {
@@ -272,8 +327,9 @@ func (o orchestrator) zoneOutage() {
 	}
 
 	o.crash(down...)
-	o.load.awaitProgress()
+	o.requireAvailable()
 	virtual.Sleep(o.outage())
+	o.requireAvailable()
 
 	if o.rng.IntN(2) == 0 {
 		o.start(down...)

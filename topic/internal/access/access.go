@@ -38,6 +38,8 @@ type Topics struct {
 	// ServeStores registers the handler of requests to the library's built-in state machines, such
 	// as key-value stores (ext.Stores).
 	ServeStores func(ext.ReplicaHandler)
+	// MeasureStores registers where moves learn about the local copies of those.
+	MeasureStores func(ext.StoreMeter)
 	// ReadIndex waits until the local replica of a partition has applied everything that
 	// was committed before the call.
 	ReadIndex func(ctx context.Context, topic storage.Incarnation, partition uint32) error

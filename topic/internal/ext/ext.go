@@ -254,3 +254,12 @@ func (e *Refusal) Is(target error) bool {
 	other, ok := target.(*Refusal)
 	return target == raftlog.ErrRefused || (ok && other.Code == e.Code)
 }
+
+// A StoreMeter describes the local copies of the library's stores. Its methods return 0 for a topic
+// that has none, and are safe for concurrent use.
+type StoreMeter interface {
+	// DiskBytes estimates the size of a store's database. It may read from the disk.
+	DiskBytes(topic storage.Incarnation) int64
+	// Loaded returns a count that rises while a store loads, and stands still once it serves.
+	Loaded(topic storage.Incarnation) uint64
+}

@@ -12,6 +12,7 @@ package pebblestore
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -81,6 +82,14 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		}
 	})
 	return db, nil
+}
+
+// DiskBytes estimates the size of the store's tables, or returns 0 once the database has failed or
+// closed. It is safe for concurrent use.
+func (db *DB) DiskBytes() int64 {
+	end := append(slices.Clone(db.prefix), 0xff, 0xff)
+	size, _ := pebbledb.Query(db.engine.guard, func() (uint64, error) { return db.engine.pebble.EstimateDiskUsage(db.prefix, end) })
+	return int64(size)
 }
 
 // LocalKey returns the local key with a name, which must not begin with 'p', like that of the position.

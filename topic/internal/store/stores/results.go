@@ -35,6 +35,8 @@ type recorder struct {
 	bytes  atomic.Int64 // changed under mu
 	newest atomic.Int64 // the second of the last result
 
+	restored atomic.Uint64 // bytes read from snapshots
+
 	mu      sync.Mutex
 	results []result // by offset
 }

@@ -75,6 +75,7 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 		tracked: map[*func() status.Machine]bool{},
 	}
 	host.ServeStores(s.handleRequest)
+	host.MeasureStores(s)
 	host.Go(s.run)
 	return s
 }
@@ -171,7 +172,7 @@ func (s *Service) reconcile(c metastore.TopicChange) {
 
 // runsHere reports whether t holds a store that this node must run.
 func (s *Service) runsHere(t *metastore.Topic) (Kind, bool) {
-	if t == nil || s.cfg.FS == nil || t.State != metastore.TopicActive || t.IsSystem() || !reserved.HoldsMachine(t) {
+	if t == nil || s.cfg.FS == nil || !reserved.RunsStore(t) {
 		return Kind{}, false
 	}
 	if _, mine := t.Partitions[0].On(s.env.Node); mine {

@@ -34,6 +34,7 @@ type worker struct {
 type localCopy struct {
 	store   *recorder
 	replica interface{ Stop() } // see replicaOf
+	loaded  atomic.Uint64       // see Service.Loaded
 }
 
 // replicaOf returns the replica of c. If the field had that type, the compiler would instantiate all

@@ -27,7 +27,8 @@ const (
 	reclaimWithin = time.Minute
 )
 
-// Disk is the space that a node has for partition logs, in bytes.
+// Disk is the space that a node has for partition logs, in bytes. A store's database counts as part of
+// the log of its first partition, with which it moves.
 type Disk struct {
 	// Capacity is the size of the logs plus the free space above Reserve. Moves therefore do not change
 	// it. It is negative if other files have taken part of the reserve.
@@ -71,7 +72,7 @@ func (mv *Mover) LocalDisk() []byte {
 	}
 	space, err := mv.Env.Store.Space()
 	if err != nil {
-		return nil // the node's own watch of its disk reports the error
+		return []byte{} // the node's own watch of its disk reports the error
 	}
 
 	d := Disk{
@@ -80,10 +81,10 @@ func (mv *Mover) LocalDisk() []byte {
 		Logs:     map[storage.GroupID]int64{},
 	}
 	for _, r := range mv.Env.Replicas.All() {
-		bytes := r.LogBytes()
+		bytes := r.LogBytes() + mv.storeBytes(r)
 		switch place := r.Where(); {
 		case place.Target.Adds() && place.Target.Add.Replica == r.ID:
-			d.Capacity += max(bytes, r.Copied.Load())
+			d.Capacity += bytes + max(r.Copied.Load()-r.LogBytes(), 0)
 		case bytes >= emptyLog:
 			d.Capacity += bytes
 			d.Logs[place.Group] = bytes
@@ -93,8 +94,9 @@ func (mv *Mover) LocalDisk() []byte {
 }
 
 // Disks asks the members that are not down for their disks. last is the previous result, or nil. A
-// member that does not respond keeps its entry from there. Disks is safe for concurrent use.
-func (mv *Mover) Disks(last map[storage.NodeID]*Disk) map[storage.NodeID]*Disk {
+// member that does not respond within the timeout keeps its entry from there, if it has one. The entry
+// is nil for a member that cannot tell its free space. Disks is safe for concurrent use.
+func (mv *Mover) Disks(last map[storage.NodeID]*Disk, timeout time.Duration) map[storage.NodeID]*Disk {
 	nodes := map[storage.NodeID]bool{}
 	for _, m := range mv.Env.Meta.Members() {
 		if !m.Liveness.Down() {
@@ -103,12 +105,12 @@ func (mv *Mover) Disks(last map[storage.NodeID]*Disk) map[storage.NodeID]*Disk {
 	}
 
 	disks := map[storage.NodeID]*Disk{}
-	for node, body := range mv.callAll(nodes, MethodDisk, mv.LocalDisk) {
+	for node, body := range mv.callAll(nodes, MethodDisk, mv.LocalDisk, timeout) {
 		if d, err := decodeDisk(body); err == nil {
 			d.follow(last[node], clock.System().Now())
 			disks[node] = d
-		} else if last[node] != nil {
-			disks[node] = last[node]
+		} else if known, ok := last[node]; ok || body != nil {
+			disks[node] = known
 		}
 	}
 	return disks

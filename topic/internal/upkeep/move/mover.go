@@ -12,9 +12,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -46,7 +48,9 @@ const (
 // running step owns its moveWork.
 type Mover struct {
 	Env        *local.Env
-	NoHandBack bool // disables transfers to preferred leaders
+	NoHandBack bool                           // disables transfers to preferred leaders
+	Briefs     *status.Briefs                 // may be nil
+	Stores     atomic.Pointer[ext.StoreMeter] // nil until the node runs stores
 	// OnProgress is called before each step, concurrently for different partitions.
 	OnProgress func(r *local.Replica, phase Phase, why string, missing storage.Index)
 	// OnPass is called after each pass over the moves, with the partitions that it worked on.
@@ -383,6 +387,9 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	if place.Target == nil {
 		return f
 	}
+
+	copies := mv.copies()
+	f.storeLoading = mv.awaitsStore(w.r, place, copies)
 	if !place.Target.Adds() {
 		f.removal = mv.removalFacts(w, place, &s)
 		return f
@@ -392,7 +399,7 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
 		f.destination = destinationStuck
 	}
-	if yields(place, mv.liveness) {
+	if yields(place, copies) {
 		f.destination = destinationYields
 	}
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)

@@ -63,6 +63,8 @@ func (f *moveFacts) stepOfRemoval() nextStep {
 	switch {
 	case !r.quorumWithout(old):
 		return nextStep{step: stepWait, phase: phaseStarted, why: "the remaining replicas would have no quorum"}
+	case old == f.target.Remove && f.storeLoading:
+		return nextStep{step: stepWait, phase: phaseStarted, why: "no remaining replica serves the store"}
 	case old == f.self:
 		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the surplus replica"}
 	case r.corrupt && len(r.assigned) == 2:

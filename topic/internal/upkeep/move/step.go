@@ -72,6 +72,7 @@ type moveFacts struct {
 	declined     bool // all such voters have full disks, so they decline a transfer
 	replacesLost bool // the new replica's node replaces the old one's, whose disk is lost
 	contested    bool // replacesLost, but the old replica still responds
+	storeLoading bool // the old replica must stay until its store serves elsewhere
 	removal      removalFacts
 }
 
@@ -175,6 +176,8 @@ func (f *moveFacts) stepOfLearner() nextStep {
 	switch {
 	case !f.caughtUp:
 		return nextStep{step: stepWait, phase: phaseFills, why: "the new replica is not caught up"}
+	case f.storeLoading:
+		return nextStep{step: stepWait, phase: phaseFills, why: "the store has not loaded on the new replica"}
 	case f.contested:
 		return nextStep{step: stepWait, phase: phaseSwaps, why: "the node being replaced is still responding"}
 	case old == f.self && f.declined: // only the new replica can take over

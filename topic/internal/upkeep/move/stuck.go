@@ -84,7 +84,7 @@ func (mv *Mover) Progress() []byte {
 		}
 		id := moveID{m.Group, m.Generation}
 		if r.ID == m.Target.Add.Replica {
-			all = append(all, progress{moveID: id, copied: uint64(r.Copied.Load())})
+			all = append(all, progress{moveID: id, copied: uint64(r.Copied.Load()) + mv.storeLoaded(r)})
 		}
 		if p, ok := mv.led.Load(r.Address); ok && p.(progress).moveID == id {
 			all = append(all, p.(progress))
@@ -231,7 +231,7 @@ func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 	delete(nodes, 0)
 
 	reports := map[moveID][]progress{}
-	for _, body := range mv.callAll(nodes, MethodProgress, mv.Progress) {
+	for _, body := range mv.callAll(nodes, MethodProgress, mv.Progress, pollTimeout) {
 		all, err := decodeProgress(body)
 		if err != nil {
 			continue
@@ -245,8 +245,8 @@ func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 
 // callAll sends an empty request to the nodes concurrently, and returns the bodies of their responses,
 // with nil for a failed call. local responds for this node.
-func (mv *Mover) callAll(nodes map[storage.NodeID]bool, method string, local func() []byte) map[storage.NodeID][]byte {
-	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, pollTimeout)
+func (mv *Mover) callAll(nodes map[storage.NodeID]bool, method string, local func() []byte, limit time.Duration) map[storage.NodeID][]byte {
+	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, limit)
 	defer cancel()
 
 	var mu sync.Mutex

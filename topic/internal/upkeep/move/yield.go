@@ -1,6 +1,7 @@
 package move
 
 import (
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -34,24 +35,51 @@ func obstructed(p metastore.Partition, of livenessOf) bool {
 	return 2*live <= len(p.Replicas)
 }
 
+// memberCopies says of each member how far a partition could count on a copy there.
+type memberCopies map[storage.NodeID]standing.Copy
+
+func (mv *Mover) copies() memberCopies {
+	members := mv.Env.Meta.Members()
+	standings := mv.Briefs.Standings(members)
+
+	copies := memberCopies{}
+	for _, m := range members {
+		copies[m.Node] = standings.Copy(m)
+	}
+	return copies
+}
+
+// hasSpare reports whether a healthy member that stays has no replica of p.
+func (copies memberCopies) hasSpare(p metastore.Partition) bool {
+	for node, c := range copies {
+		if _, holds := p.On(node); !holds && c.State() == standing.Counts && c.Member.TakesReplicas() {
+			return true
+		}
+	}
+	return false
+}
+
 // yields reports whether the move of p, which adds a replica, delays the replacement of a disposable
-// disk. Such a move is canceled. The planner starts none for which this holds.
-func yields(p metastore.Partition, of livenessOf) bool {
+// disk, or leads onto one that is about to go. Such a move is canceled. The planner starts none for
+// which this holds.
+func yields(p metastore.Partition, copies memberCopies) bool {
 	var handOver, rebuild, optional bool
 	for _, a := range p.Replicas {
-		l := of(a.Node)
-		handOver = handOver || (l.Disposable && l.Draining())
-		rebuild = rebuild || (l.Disposable && l.Down())
+		c := copies[a.Node]
+		handOver = handOver || (c.Member.Disposable && (c.Stopping || c.Member.Draining()))
+		rebuild = rebuild || (c.Member.Disposable && c.Down)
 		if a.Replica == p.Target.Remove {
-			optional = !l.Draining() && !l.Down()
+			optional = c.State() == standing.Counts
 		}
 	}
 
-	to := of(p.Target.Add.Node)
+	to := copies[p.Target.Add.Node]
 	switch {
-	case to.Disposable && to.Dead: // what it has copied is probably gone
+	case to.Member.Disposable && to.Member.Dead: // what it has copied is probably gone
 		return true
-	case to.Down(), p.Target.Stuck && !to.TakesReplicas():
+	case to.Stopping && (optional || copies.hasSpare(p)):
+		return true
+	case to.Down, p.Target.Stuck && !to.Member.TakesReplicas():
 		return handOver || rebuild
 	}
 	return handOver && optional

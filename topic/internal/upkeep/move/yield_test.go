@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -41,6 +42,27 @@ func TestMovesThatMakeWay(t *testing.T) {
 		}
 		of := func(n storage.NodeID) metastore.Liveness { return c.members[n] }
 		require.Equal(t, c.obstructed, obstructed(p, of), name)
-		require.Equal(t, c.yields, yields(p, of), name)
+
+		copies := memberCopies{}
+		for node, l := range c.members {
+			copies[node] = standing.Copy{Member: l, Down: l.Down()}
+		}
+		require.Equal(t, c.yields, yields(p, copies), name)
 	}
+}
+
+// The same move, with members that were told to stop but cannot leave.
+func TestMovesMakeWayForAnnouncedStops(t *testing.T) {
+	p := metastore.Partition{
+		Replicas: []metastore.Assignment{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}},
+		Target:   &metastore.Target{Add: metastore.Assignment{Replica: 4, Node: 4}, Remove: 1},
+	}
+	stops := standing.Copy{Member: metastore.Liveness{Disposable: true}, Stopping: true}
+	drains := standing.Copy{Member: metastore.Liveness{Departure: metastore.Drains, Disposable: true, Automatic: true}}
+
+	require.False(t, yields(p, memberCopies{1: stops}), "a hand-over")
+	require.True(t, yields(p, memberCopies{2: stops}), "balancing before a hand-over")
+	require.True(t, yields(p, memberCopies{4: stops}), "balancing onto a stopping node")
+	require.False(t, yields(p, memberCopies{1: drains, 4: stops}), "the only way for a node to leave")
+	require.True(t, yields(p, memberCopies{1: drains, 4: stops, 5: {}}), "a node that stays has come")
 }

@@ -1,0 +1,72 @@
+package standing
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+func TestStandingFollowsFromAges(t *testing.T) {
+	members := []metastore.Member{{Node: 1}, {Node: 2, Liveness: metastore.Liveness{Disposable: true}}}
+	onProbation := Standing{Managed: true, Probation: true}
+	recent := Standing{Managed: true, Probation: true, Recent: true}
+
+	for name, c := range map[string]struct {
+		other, own time.Duration
+		want       Standing
+	}{
+		"founders":                {3 * time.Second, time.Second, onProbation},
+		"a newcomer":              {time.Minute, time.Second, recent},
+		"half as old":             {2 * time.Minute, time.Minute, onProbation},
+		"established":             {100 * time.Hour, Probation, Standing{Managed: true}},
+		"an older release":        {time.Hour, 0, Standing{}},
+		"beside an older release": {0, time.Minute, recent},
+	} {
+		all := Of(members, map[raftlog.NodeID]Facts{1: {Age: c.other}, 2: {Age: c.own}})
+		require.Equal(t, c.want, all[2], name)
+		require.Zero(t, all[1], name)
+	}
+
+	recent.Unknown = true
+	require.Equal(t, recent, Of(members, nil)[2])
+}
+
+func TestAgeStartsAgainAfterASilence(t *testing.T) {
+	now := time.Unix(1, 0)
+	u := NewUptime(now)
+	ageAfter := func(d time.Duration, self metastore.Liveness) time.Duration {
+		now = now.Add(d)
+		u = u.Observe(self, now)
+		return u.Age(now).Round(time.Second)
+	}
+
+	require.Equal(t, 20*time.Second, ageAfter(20*time.Second, metastore.Liveness{Stamp: 1}))
+	require.Equal(t, 40*time.Second, ageAfter(20*time.Second, metastore.Liveness{Stamp: 1}))
+	require.Zero(t, ageAfter(20*time.Second, metastore.Liveness{Stamp: 2}), "it never saw the mark")
+	require.Zero(t, ageAfter(time.Second, metastore.Liveness{Stamp: 3, Dead: true}))
+	require.Equal(t, time.Second, ageAfter(time.Second, metastore.Liveness{Stamp: 4}))
+}
+
+func TestEachLossDelaysANodeForLonger(t *testing.T) {
+	losses := Losses{}
+	now := time.Unix(1, 0)
+
+	var delays []int
+	for node := range raftlog.NodeID(6) { // it comes back as a new member each time
+		losses.Observe([]metastore.Member{{Node: node, Name: "a"}}, []raftlog.NodeID{node}, now)
+
+		minutes := 0
+		for ; losses.Observe([]metastore.Member{{Node: node + 1, Name: "a"}}, nil, now) != nil; minutes++ {
+			now = now.Add(time.Minute)
+		}
+		delays = append(delays, minutes)
+	}
+	require.Equal(t, []int{0, 5, 10, 20, 30, 30}, delays)
+
+	losses.Observe(nil, nil, now.Add(forgetAfter))
+	require.Empty(t, losses)
+}
