@@ -100,6 +100,7 @@ func (n *Node) startInSyncCheck() *insync.Check {
 		Clock:    n.clock,
 		Rebuilds: !n.cfg.NoRebalance && n.cfg.RebuildAfter >= 0,
 		Source:   n.statusSource,
+		Problems: n.problems,
 		Machines: func() []status.Machine { return n.brief().Machines },
 
 		Disposable: n.cfg.Disposable,

@@ -64,7 +64,7 @@ var (
 //  6. The relief of nearly full disks.
 //  7. Balancing. Like 5, it waits while replicas leave dead or draining nodes.
 //
-// With disposable nodes, the last two kinds start only while fewer than four replicas move. That
+// With disposable nodes, kinds 4 to 7 start only while fewer than four replicas move. That
 // leaves capacity for a node that stops.
 func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to string) error {
 	p, source, err := n.findMember(ctx, "Node.MoveReplica", from)

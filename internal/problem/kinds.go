@@ -265,6 +265,13 @@ var (
 		Advice: "Add a node, or remove the other cause that the detail gives. Until then, keep this node's disk. " +
 			"Make deploys add nodes before they remove any.",
 	}
+	InSyncStalled = &Kind{
+		Code:  "in_sync_stalled",
+		After: 10 * time.Minute,
+		Title: "Node {node} is not in sync, so a deploy or a rolling restart waits",
+		Advice: "Stop no other node. Wait if a large partition or store is being copied. " +
+			"Otherwise remove the cause that the detail or another problem gives, such as a node or disk that hangs.",
+	}
 	DisposalPending = &Kind{
 		Code:  "disposal_pending",
 		After: time.Minute,
@@ -630,6 +637,7 @@ var Kinds = []*Kind{
 	UpgradeUnfinished,
 	DecommissionStuck,
 	StopWaiting,
+	InSyncStalled,
 	DisposalPending,
 	ZoneIndispensable,
 	JoinRefused,

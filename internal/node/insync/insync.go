@@ -5,6 +5,7 @@ package insync
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/standing"
@@ -145,6 +147,7 @@ type Config struct {
 	Disposable bool
 	Zone       string
 	Record     Record
+	Problems   *problem.List // may be nil
 }
 
 // A Check follows a node until it is in sync. Its methods are safe for concurrent use.
@@ -179,12 +182,22 @@ func (c *Check) Ask() { c.asked.Store(true) }
 
 // Run returns when the node is in sync or ctx ends. It must be called once.
 func (c *Check) Run(ctx context.Context) {
+	stalled := c.cfg.Problems.Track(problem.InSyncStalled)
+	defer stalled.End()
+
 	for {
 		missing := c.attempt(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		c.missing.Store(&missing)
+
+		// Whatever halts a rollout is listed. The reason counts what is left, so it changes with any progress.
+		if previous := c.missing.Swap(&missing); *previous == missing && c.asked.Load() {
+			stalled.Fail(problem.Subject{}, errors.New(missing))
+		} else {
+			stalled.End()
+		}
+
 		if missing == "" {
 			close(c.done)
 			return

@@ -54,19 +54,13 @@ var disposalDrills = []drill{{
 	},
 }, {
 	code: "store_unavailable", subject: stele.ProblemSubject{Topic: "_stele.kv.keys"}, detail: "It is loading on node-0.",
+	cause: stallStore,
+}, {
+	code: "in_sync_stalled", detail: "still loading the store", longer: 10 * time.Minute,
 	cause: func(t *testing.T) (*stele.Node, func()) {
-		loading, finish := context.WithCancel(t.Context())
-		c := startSimulated(t, 1, nil)
-		c.Member(0).FS.SetHook(func(op simfs.Op) error {
-			if op.Kind == simfs.OpMkdir && strings.Contains(op.Path, "/state/") {
-				<-loading.Done()
-			}
-			return nil
-		})
-
-		_, err := kv.Open(t.Context(), c.Node(0), "keys", kv.Config{})
-		require.NoError(t, err)
-		return c.Node(0), finish
+		node, finish := stallStore(t)
+		require.Error(t, node.WaitInSync(feature.On(t, node).Within(time.Second)))
+		return node, finish
 	},
 }, {
 	code: "disposal_pending", subject: stele.ProblemSubject{Node: "node-0"}, detail: "version",
@@ -92,3 +86,19 @@ var disposalDrills = []drill{{
 		return f.Node(0), func() { f.Add() }
 	},
 }}
+
+// stallStore starts a node whose store does not load until finish is called.
+func stallStore(t *testing.T) (node *stele.Node, finish func()) {
+	loading, finish := context.WithCancel(t.Context())
+	c := startSimulated(t, 1, nil)
+	c.Member(0).FS.SetHook(func(op simfs.Op) error {
+		if op.Kind == simfs.OpMkdir && strings.Contains(op.Path, "/state/") {
+			<-loading.Done()
+		}
+		return nil
+	})
+
+	_, err := kv.Open(t.Context(), c.Node(0), "keys", kv.Config{})
+	require.NoError(t, err)
+	return c.Node(0), finish
+}

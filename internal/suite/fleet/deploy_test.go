@@ -402,3 +402,55 @@ func TestARebuildLeavesRoomForWrites(t *testing.T) {
 		require.Zero(f, f.problem("no_room_for_copies"))
 	})
 }
+
+// One new disk has room for a store's logs but not for its database. On another, the store takes longer to
+// load than a move may go without progress.
+func TestALargeStoreMovesWithItsDatabase(t *testing.T) {
+	longtest.Skip(t)
+	smallMemtables := func(cfg *stele.Config) {
+		smallReserve(cfg)
+		cfg.MemoryBytes = 128 << 20
+		cfg.NoRebalance = true
+	}
+
+	run(t, options{size: 3, configure: smallMemtables}, func(f *fleet) {
+		const size, value = 40 << 20, 64 << 10
+		ctx := f.within(time.Hour)
+		store, err := kv.Open(ctx, f.first(), "keys", kv.Config{})
+		require.NoError(f, err)
+		for i, values := 0, noise(size); i < size; i += value {
+			require.NoError(f, feature.ErrOf(store.Put(ctx, fmt.Sprint(i), values[i:i+value])))
+		}
+		virtual.Sleep(time.Minute)
+
+		var logs int64
+		for _, p := range f.first().Status().Partitions {
+			logs += p.LogBytes
+		}
+		added := f.launch(1)[0]
+		f.leave(added, logs*10/9+size/4)
+
+		old := f.all()[2]
+		leaving, err := f.first().Decommission(ctx, old.name, stele.DecommissionOptions{})
+		require.NoError(f, err)
+		f.until(time.Minute, "the lack of room is listed", func() bool { return f.problem("no_room_for_copies").Code != "" })
+		require.NoError(f, leaving.Cancel(ctx))
+		virtual.Sleep(time.Minute)
+
+		slow := f.launch(1)[0]
+		slow.disk.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/state/") && strings.HasSuffix(op.Path, ".sst") {
+				testcluster.SleepIn(f.Context(), 12*time.Second)
+			}
+			return nil
+		})
+		f.waitInSync(slow)
+
+		began := time.Now()
+		require.NoError(f, f.first().MoveReplica(ctx, stele.TopicPartition{Topic: "_stele.kv.keys"}, f.all()[1].name, slow.name))
+		f.until(30*time.Minute, "the move ends", func() bool { return len(f.first().Internals().Meta.Moves()) == 0 })
+		slow.disk.SetHook(nil)
+		require.NotZero(f, f.replicasOn(slow), "the move was canceled")
+		require.Greater(f, time.Since(began), 3*time.Minute, "the load is too quick to tell")
+	})
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
@@ -64,6 +65,9 @@ func TestOrchestrator(t *testing.T) {
 
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			orchestrate(t, opts, 4, func(o orchestrator) {
+				if seed%10 == 7 {
+					o.outlastProbation()
+				}
 				for range 4 {
 					step := steps[o.rng.IntN(len(steps))]
 					o.Logf("%s: %s, with %d machines", time.Now().Format(time.TimeOnly), step.name, len(o.all()))
@@ -220,6 +224,12 @@ func (o orchestrator) scaleTo(n int) {
 		kept[m.zone] = true
 	}
 	o.retire(spare[:len(o.all())-n]...)
+}
+
+// outlastProbation adds a machine, and returns while it gets its share.
+func (o orchestrator) outlastProbation() {
+	o.waitInSync(o.launch(1)...)
+	virtual.Sleep(standing.Probation - o.upTo(20*time.Second))
 }
 
 // roll replaces the machines one at a time, and returns while the last is still stopping.
