@@ -49,7 +49,7 @@ func newCluster(binary, dir string, n, spare int, w *network) (*cluster, error) 
 		peers = append(peers, fmt.Sprintf("%s=%s@%s", nodeName(i), addrs[i], w.addr(i, 1, ports)))
 	}
 	for i := range n + spare {
-		x := &node{name: nodeName(i), http: w.addr(i, 1, ports)}
+		x := &node{name: nodeName(i), addr: addrs[i], http: w.addr(i, 1, ports)}
 		x.dir = filepath.Join(dir, x.name)
 		x.log = filepath.Join(dir, x.name+".log")
 		args := []string{binary, "node", "-name", x.name, "-dir", x.dir}
@@ -110,6 +110,7 @@ func freePorts(n int) (ports []int, err error) {
 // node is one process after the other over one directory.
 type node struct {
 	name, http, dir, log string
+	addr                 string // for its peers
 	command              []string
 	joins                []string    // the command of one that joins a running cluster
 	member               atomic.Bool // clients know it, and it should serve

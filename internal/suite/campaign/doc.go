@@ -58,6 +58,7 @@
 //	go run ./internal/suite/campaign -story harm -times 2 -seed 3
 //	go run ./internal/suite/campaign -story mix -rounds 60 -seed 3
 //	go run ./internal/suite/campaign -story upgrade
+//	go run ./internal/suite/campaign -story fleet-upgrade
 //	go run ./internal/suite/campaign -story pipeline
 //	go run ./internal/suite/campaign -story resize
 //
@@ -76,6 +77,10 @@
 //	          after the other, one of them by kill -9, one of them twice, because it went
 //	          back. Through every node a topic is created after each step. Only with the
 //	          last one the cluster's version rises, and a fourth joins
+//	fleet-upgrade
+//	          3 disposable nodes of an earlier release are replaced by this build with
+//	          -max-version, those by the earlier release, and those by this build. /in-sync
+//	          paces each rollout. Old nodes get a full grace period, and lose their directories
 //	pipeline  every node accepts orders, which a transform copies to two topics and an
 //	          attachment to a delayed one; a consumer group and a work queue read them, and
 //	          a compacted topic is written and compacted. Killed are the leaders of the

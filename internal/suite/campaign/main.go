@@ -40,7 +40,7 @@ func main() {
 	flag.StringVar(&o.dir, "dir", "", "where the nodes have their directories (default: a temporary one, which goes away if all is well)")
 	flag.StringVar(&o.binary, "binary", "", "the program examples/cluster (default: it is built)")
 	flag.StringVar(&o.old, "old", "",
-		"for -story upgrade: that program as of an earlier release (default: it is built from the history of this repository)")
+		"for the upgrade stories: that program as of an earlier release (default: it is built from the history of this repository)")
 	flag.Uint64Var(&o.oldVersion, "old.version", oldVersion, "the newest cluster version that -old supports")
 	flag.StringVar(&o.out, "out", "", "append a JSON line for each round to this file")
 	flag.Parse()
@@ -83,8 +83,8 @@ func (o *options) validate() error {
 		return fmt.Errorf("-story %q: want one of %s", o.story, storyNames())
 	case o.times < 1 || o.times > 1000:
 		return fmt.Errorf("-times %d: want 1 to 1000", o.times)
-	case o.old != "" && o.story != upgradeName:
-		return fmt.Errorf("-old %s: want it with -story %s only", o.old, upgradeName)
+	case o.old != "" && !o.upgrades():
+		return fmt.Errorf("-old %s: want it with -story %s or %s only", o.old, upgradeName, fleetUpgradeName)
 	case o.inspect < 1 || o.pause < 0 || o.soakFor < 0:
 		return fmt.Errorf("-inspect %d -pause %v -soak %v: want at least 1, at least 0, at least 0", o.inspect, o.pause, o.soakFor)
 	case !slices.Contains([]string{"auto", "on", "off"}, o.network):
@@ -92,6 +92,9 @@ func (o *options) validate() error {
 	}
 	return nil
 }
+
+// upgrades reports whether the story needs an earlier release.
+func (o *options) upgrades() bool { return o.story == upgradeName || o.story == fleetUpgradeName }
 
 // replicas is how many each partition has.
 func (o *options) replicas() int {
@@ -183,7 +186,7 @@ func (o *options) buildMissing(ctx context.Context) (err error) {
 		}
 	}
 
-	if o.story == upgradeName && o.old == "" {
+	if o.upgrades() && o.old == "" {
 		if o.old, err = buildOld(ctx, o.dir); err != nil {
 			return err
 		}
@@ -207,6 +210,11 @@ func (c *campaign) run(ctx context.Context) error {
 	if c.story == upgradeName {
 		for _, i := range c.cluster.members()[:2] { // they found the cluster with one of this build
 			c.cluster.nodes[i].runs(c.cluster.binary, c.old)
+		}
+	}
+	if c.story == fleetUpgradeName {
+		if err := c.foundFleet(ctx); err != nil {
+			return err
 		}
 	}
 
@@ -244,6 +252,10 @@ func (c *campaign) run(ctx context.Context) error {
 		return err
 	}
 	load.end()
+
+	if c.story == fleetUpgradeName {
+		c.cluster.killAll() // after a signal, the last disposable nodes would wait for successors
+	}
 	return c.inspectAll(ctx)
 }
 

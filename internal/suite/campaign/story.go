@@ -30,6 +30,7 @@ func stories() []story {
 		{pipelineName, "ingress, a transform, a delay, a group, a queue and compaction, through kills", 3, 2, pipelineStory},
 		{resizeName, "topics in use gain partitions, and lose and gain replicas, through kills", 3, 0, resizeStory},
 		{upgradeName, "3 nodes of an earlier release become ones of this build, one after the other", 3, 1, upgradeStory},
+		{fleetUpgradeName, "3 disposable nodes of an earlier release are replaced by this build, back, and again", 3, 9, fleetUpgradeStory},
 	}
 }
 
@@ -279,12 +280,15 @@ func (c *campaign) leave(ctx context.Context, name string) error {
 }
 
 // gone waits until a node that leaves is no member, and has ended as such.
-func (c *campaign) gone(ctx context.Context, n *node) error {
+func (c *campaign) gone(ctx context.Context, n *node) error { return c.goneWith(ctx, n, goneStatus) }
+
+// goneWith is gone for a given exit status.
+func (c *campaign) goneWith(ctx context.Context, n *node, want int) error {
 	status, err := n.exit(ctx)
 	n.member.Store(false)
 	c.ledger.out(n.name)
-	if err == nil && status != goneStatus {
-		err = fmt.Errorf("node %s ended with status %d, want %d; see %s", n.name, status, goneStatus, n.log)
+	if err == nil && status != want {
+		err = fmt.Errorf("node %s ended with status %d, want %d; see %s", n.name, status, want, n.log)
 	}
 	if err != nil {
 		return err
