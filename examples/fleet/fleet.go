@@ -11,17 +11,25 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 )
 
 // settings are those of every machine, from the first day on.
-var settings = []string{"-disposable", "-stop-wait", "2m", "-stop-delay", "1s"}
+var settings = []string{"-disposable", "-stop-wait", "2m", "-stop-delay", "1s", "-delete-grace", "72h"}
+
+// A release is a version of the shop.
+type release string
+
+const (
+	goodRelease release = "good"
+	badRelease  release = "bad" // crashes after 10 s
+)
 
 // A fleet starts and stops machines, and lists them in a file for discovery.
 type fleet struct {
 	dir     string
-	token   string
+	token   string // of the admin API
+	secret  string // of the members
 	started int
 
 	mu       sync.Mutex
@@ -43,6 +51,8 @@ func (f *fleet) list() []*machine {
 
 func (f *fleet) registry() string { return filepath.Join(f.dir, "registry") }
 
+func (f *fleet) secretFile() string { return filepath.Join(f.dir, "secret") }
+
 // publish replaces the list of machines.
 func (f *fleet) publish(machines []*machine) error {
 	f.mu.Lock()
@@ -59,8 +69,18 @@ func (f *fleet) publish(machines []*machine) error {
 	return os.Rename(f.registry()+".new", f.registry())
 }
 
-// add starts a machine with an empty disk.
-func (f *fleet) add(ctx context.Context) error {
+// add starts n machines with empty disks.
+func (f *fleet) add(ctx context.Context, r release, n int) ([]*machine, error) {
+	before := len(f.list())
+	for range n {
+		if err := f.start(ctx, r); err != nil {
+			return nil, err
+		}
+	}
+	return f.list()[before:], nil
+}
+
+func (f *fleet) start(ctx context.Context, r release) error {
 	f.started++
 	m := &machine{name: fmt.Sprint("machine-", f.started)}
 	m.dir = filepath.Join(f.dir, m.name)
@@ -81,7 +101,12 @@ func (f *fleet) add(ctx context.Context) error {
 	// These differ only because the processes share one real machine.
 	own := []string{"-name", m.name, "-dir", m.dir, "-listen", m.peer, "-http", m.admin, "-serve", m.shop}
 	m.process = exec.CommandContext(ctx, program, slices.Concat(settings, own)...)
-	m.process.Env = []string{"FLEET_REGISTRY=" + f.registry(), "STELE_TOKEN=" + f.token}
+	m.process.Env = []string{
+		"FLEET_REGISTRY=" + f.registry(),
+		"FLEET_RELEASE=" + string(r),
+		"STELE_SECRET_FILE=" + f.secretFile(),
+		"STELE_TOKEN=" + f.token,
+	}
 	m.process.Stderr = output
 	if err := m.process.Start(); err != nil {
 		return err
@@ -89,12 +114,13 @@ func (f *fleet) add(ctx context.Context) error {
 	return f.publish(append(f.list(), m))
 }
 
-// waitInSync waits until every machine passes its probes.
-func (f *fleet) waitInSync(ctx context.Context) error {
-	for _, m := range f.list() {
-		for !succeeds(ctx, http.MethodGet, m.admin+"/ready") || !succeeds(ctx, http.MethodGet, m.admin+"/in-sync") {
+// await waits until some machines pass their probes.
+func await(ctx context.Context, machines []*machine, probes ...string) error {
+	for _, probe := range probes {
+		passes := func(m *machine) bool { return succeeds(ctx, http.MethodGet, m.admin+probe) }
+		for waiting := slices.Clone(machines); len(waiting) > 0; waiting = slices.DeleteFunc(waiting, passes) {
 			if ctx.Err() != nil {
-				return fmt.Errorf("%s is not in sync: %w", m.name, ctx.Err())
+				return fmt.Errorf("%s does not pass %s: %w", waiting[0].name, probe, ctx.Err())
 			}
 			time.Sleep(200 * time.Millisecond)
 		}
@@ -102,15 +128,10 @@ func (f *fleet) waitInSync(ctx context.Context) error {
 	return nil
 }
 
-// remove stops a machine, and deletes its disk after a clean exit.
+// remove kills a machine, and deletes its disk. A real orchestrator should send SIGTERM first, which
+// keeps three copies of everything throughout.
 func (f *fleet) remove(m *machine) error {
-	if err := m.process.Process.Signal(syscall.SIGTERM); err != nil {
-		return err
-	}
-	if err := m.process.Wait(); err != nil {
-		return fmt.Errorf("stop %s: %w", m.name, err)
-	}
-
+	m.kill()
 	if err := os.RemoveAll(m.dir); err != nil {
 		return err
 	}
@@ -120,9 +141,13 @@ func (f *fleet) remove(m *machine) error {
 // kill ends the example. After SIGTERM, the last three machines would wait for successors.
 func (f *fleet) kill() {
 	for _, m := range f.list() {
-		_ = m.process.Process.Kill() // it may have exited
-		_ = m.process.Wait()
+		m.kill()
 	}
+}
+
+func (m *machine) kill() {
+	_ = m.process.Process.Kill() // it may have exited
+	_ = m.process.Wait()
 }
 
 // pickPorts sets each address to a free port on loopback.

@@ -1,7 +1,8 @@
-// Fleet runs a service as three processes with the same settings, replaces each with a new one under
-// load, deletes the old disks, and verifies that every acknowledged order is still there.
+// Fleet runs a service as three processes with the same settings, and deploys twice under load. The
+// first release crashes and is rolled back. The second replaces every process with no grace period
+// at all. Each disk is deleted with its process. At the end, every acknowledged record and key must be there.
 //
-// shop.go is the service, and fleet.go stands for your orchestrator. It needs SIGTERM, which Windows lacks.
+// shop.go is the service, and fleet.go stands for your orchestrator. A run takes about three minutes.
 package main
 
 import (
@@ -15,12 +16,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/cli"
 )
 
 func main() {
 	if registry := os.Getenv("FLEET_REGISTRY"); registry != "" {
+		if release(os.Getenv("FLEET_RELEASE")) == badRelease {
+			time.AfterFunc(10*time.Second, func() { panic("a bug in this release") })
+		}
 		runShop(registry)
 		return
 	}
@@ -29,7 +32,13 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := run(&fleet{dir: dir, token: rand.Text()}); err != nil {
+
+	f := &fleet{
+		dir:    dir,
+		token:  rand.Text(),
+		secret: rand.Text(),
+	}
+	if err := run(f); err != nil {
 		log.Fatalf("%v; the logs are in %s", err, dir)
 	}
 	if err := os.RemoveAll(dir); err != nil {
@@ -38,21 +47,23 @@ func main() {
 }
 
 func run(f *fleet) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 7*time.Minute)
 	defer cancel()
 	defer f.kill()
 
-	for range 3 {
-		if err := f.add(ctx); err != nil {
-			return err
-		}
+	if err := os.WriteFile(f.secretFile(), []byte(f.secret), 0o600); err != nil {
+		return err
+	}
+	first, err := f.add(ctx, goodRelease, 3)
+	if err != nil {
+		return err
 	}
 
 	// The only step that an operator ever takes.
-	if cli.Run(ctx, cli.Config{HTTP: f.list()[0].admin, Token: f.token}, []string{"init", "-timeout", "1m"}) != 0 {
+	if cli.Run(ctx, cli.Config{HTTP: first[0].admin, Token: f.token}, []string{"init", "-timeout", "1m"}) != 0 {
 		return errors.New("stele init failed")
 	}
-	if err := f.waitInSync(ctx); err != nil {
+	if err := await(ctx, first, "/in-sync", "/ready"); err != nil {
 		return err
 	}
 
@@ -60,7 +71,7 @@ func run(f *fleet) error {
 	var load sync.WaitGroup
 	loading, stopLoad := context.WithCancel(ctx)
 	load.Go(func() { acknowledged = placeOrders(loading, f) })
-	err := replaceAll(ctx, f)
+	err = deploy(ctx, f)
 	stopLoad()
 	load.Wait()
 	if err != nil {
@@ -69,20 +80,50 @@ func run(f *fleet) error {
 	return verify(ctx, f, acknowledged)
 }
 
-// replaceAll is a rolling deploy, which adds a machine before it removes one.
+// deploy tries the bad release, and then the good one.
+func deploy(ctx context.Context, f *fleet) error {
+	if err := rollBack(ctx, f); err != nil {
+		return err
+	}
+	return replaceAll(ctx, f)
+}
+
+// rollBack starts three machines with the bad release, and deletes them once they have crashed.
+func rollBack(ctx context.Context, f *fleet) error {
+	added, err := f.add(ctx, badRelease, 3)
+	if err != nil {
+		return err
+	}
+	if err := await(ctx, added, "/ready"); err != nil {
+		return err
+	}
+
+	for _, m := range added {
+		_ = m.process.Wait() // the crash
+		if err := f.remove(m); err != nil {
+			return err
+		}
+	}
+	fmt.Println("rolled back three machines that joined and crashed, and deleted their disks")
+	return nil
+}
+
+// replaceAll is a rolling deploy, which kills an old machine as soon as a new one passes its probes.
 func replaceAll(ctx context.Context, f *fleet) error {
 	for _, old := range f.list() {
 		began := time.Now()
-		if err := f.add(ctx); err != nil {
+		added, err := f.add(ctx, goodRelease, 1)
+		if err != nil {
 			return err
 		}
-		if err := f.waitInSync(ctx); err != nil {
+		if err := await(ctx, added, "/in-sync", "/ready"); err != nil {
 			return err
 		}
+
 		if err := f.remove(old); err != nil {
 			return err
 		}
-		fmt.Printf("replaced %s in %v, and deleted its disk\n", old.name, time.Since(began).Round(time.Second))
+		fmt.Printf("%s was in sync after %v; killed %s, and deleted its disk\n", added[0].name, time.Since(began).Round(time.Second), old.name)
 	}
 	return nil
 }
@@ -91,7 +132,7 @@ func replaceAll(ctx context.Context, f *fleet) error {
 func placeOrders(ctx context.Context, f *fleet) (acknowledged []string) {
 	failed := 0
 	for i := 0; ctx.Err() == nil; i++ {
-		time.Sleep(5 * time.Millisecond)
+		time.Sleep(20 * time.Millisecond)
 		machines := f.list()
 		m := machines[i%len(machines)]
 		if !succeeds(ctx, http.MethodGet, m.admin+"/ready") {
@@ -108,47 +149,4 @@ func placeOrders(ctx context.Context, f *fleet) (acknowledged []string) {
 
 	fmt.Printf("%d orders were acknowledged, and %d failed\n", len(acknowledged), failed)
 	return acknowledged
-}
-
-// verify reads the topic through a client.
-func verify(ctx context.Context, f *fleet, acknowledged []string) error {
-	client, err := stele.Connect(ctx, stele.ClientConfig{Cluster: "shop", Addrs: []string{f.list()[0].peer}})
-	if err != nil {
-		return err
-	}
-	defer client.Abort()
-
-	copies, err := countOrders(ctx, client)
-	if err != nil {
-		return err
-	}
-	for _, id := range acknowledged {
-		if copies[id] != 1 {
-			return fmt.Errorf("%s is stored %d times", id, copies[id])
-		}
-	}
-	if members := len(client.Members()); members != 3 || len(acknowledged) == 0 {
-		return fmt.Errorf("the cluster has %d members, and has acknowledged %d orders", members, len(acknowledged))
-	}
-
-	fmt.Println("three new members hold every acknowledged order exactly once")
-	return nil
-}
-
-// countOrders returns how often the topic holds each order.
-func countOrders(ctx context.Context, client *stele.Node) (map[string]int, error) {
-	reader, err := client.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, StopAtEnd: true})
-	if err != nil {
-		return nil, err
-	}
-	defer reader.Close()
-
-	copies := map[string]int{}
-	for record, err := range reader.Records(ctx) {
-		if err != nil {
-			return nil, err
-		}
-		copies[string(record.Value)]++
-	}
-	return copies, nil
 }
