@@ -147,6 +147,13 @@ func (f *disposableFleet) recoverCopies() (names []string) {
 	plan, err := stele.PlanRecovery(surveys...)
 	require.NoError(f, err)
 
+	// A leader that had just lost its majority may have logged the admission of a node that still waits.
+	for _, excluded := range plan.LeftBehind {
+		if _, waits := f.machines[excluded.Name]; waits {
+			f.terminate(excluded.Name)
+		}
+	}
+
 	for _, name := range names {
 		require.NoError(f, stele.ApplyRecovery(f.config(name, copies[name]), plan))
 		f.start(name, copies[name])
