@@ -104,6 +104,13 @@ var (
 		Title:     "The state of {topic} has stopped on node {node}",
 		Advice:    "Remove the cause that the detail gives, and restart the node.",
 	}
+	SnapshotUnreadable = &Kind{
+		Code:      "snapshot_unreadable",
+		OfClients: true,
+		Title:     "Node {node} could not restore a snapshot of {topic}, and rebuilt the state without it",
+		Advice: "Withdraw the build that wrote it, or deploy one that reads it everywhere. " +
+			"The node replaces the snapshot, and the problem ends after ten minutes.",
+	}
 	MessageIDsCrowded = &Kind{
 		Code:  "message_ids_crowded",
 		Title: "Topic {topic} has little room for message IDs",
@@ -664,6 +671,7 @@ var Kinds = []*Kind{
 	ScheduledDiscarded,
 	AttachmentLost,
 	MachineStopped,
+	SnapshotUnreadable,
 	MessageIDsCrowded,
 	DataQuarantined,
 	ArchiveBehind,

@@ -85,9 +85,11 @@ type Machine[R any] interface {
 	// Snapshot captures the state, and should return promptly. The result's WriteTo method
 	// runs while later commands are applied. If it has a Close method, that is called last.
 	// A small machine can return a *bytes.Reader. After an error, the snapshot is retried.
+	// It may be called in the initial state, and not every snapshot is stored.
 	Snapshot() (io.WriterTo, error)
 	// Restore replaces the whole state with a snapshot from any node. If the reader fails,
-	// Restore is called again before the state is used.
+	// Restore is called again before the state is used. After an error of its own, it is called
+	// with an earlier snapshot if there is one, unless the error comes from [Fail].
 	Restore(io.Reader) error
 }
 

@@ -60,6 +60,17 @@ var storageDrills = []drill{{
 		return f.Node(0), func() { m.failsSnapshots.Store(false) }
 	},
 }, {
+	code: "snapshot_unreadable", subject: stele.ProblemSubject{Node: "node-0", Topic: "_stele.state.m"}, detail: errBroken.Error(),
+	lingers: 10 * time.Minute,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f, m := feature.Start(t, 1), new(machine)
+		canary := new(machine).open(f, 0)
+		require.NoError(t, canary.Snapshot(f.Ctx))
+		m.failsOneRestore.Store(true)
+		m.open(f, 0)
+		return f.Node(0), func() { require.NoError(t, canary.Close(f.Ctx)) }
+	},
+}, {
 	code: "machine_stopped", subject: stele.ProblemSubject{Node: "node-1", Topic: "_stele.state.m"}, detail: errBroken.Error(),
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		f := startWithStoppedMachine(t)
@@ -92,7 +103,7 @@ var storageDrills = []drill{{
 var errBroken = errors.New("broken by the drill")
 
 // A machine has no state.
-type machine struct{ failsCommands, failsSnapshots atomic.Bool }
+type machine struct{ failsCommands, failsSnapshots, failsOneRestore atomic.Bool }
 
 func (m *machine) Apply(state.Entry) (struct{}, error) {
 	if m.failsCommands.Load() {
@@ -108,7 +119,12 @@ func (m *machine) Snapshot() (io.WriterTo, error) {
 	return bytes.NewReader(nil), nil
 }
 
-func (m *machine) Restore(io.Reader) error { return nil }
+func (m *machine) Restore(io.Reader) error {
+	if m.failsOneRestore.Swap(false) {
+		return errBroken
+	}
+	return nil
+}
 
 func (m *machine) open(f *feature.Fixture, node int) *state.Replica[struct{}] {
 	r, err := state.Open(f.Ctx, f.Node(node), "m", m, state.Config{SnapshotBytes: 1 << 10})

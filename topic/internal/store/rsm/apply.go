@@ -21,7 +21,7 @@ func (r *Replica[R]) follow(ctx context.Context) error {
 	for trimmed := false; err == nil; resumed = false {
 		err = r.catchUpAndApply(ctx, resumed, trimmed)
 		trimmed = errors.Is(err, errTrimmed)
-		if trimmed || errors.Is(err, errLoadDue) {
+		if trimmed || errors.Is(err, errLoadDue) || errors.Is(err, errSkipped) {
 			err = nil
 		}
 	}
@@ -37,25 +37,44 @@ func (r *Replica[R]) catchUpAndApply(ctx context.Context, resumed, trimmed bool)
 	var m *marker
 	from := r.progress().next
 	if !resumed {
-		if m, err = r.reader.findSnapshot(ctx, load); err != nil {
-			return err
-		}
+		m, err = r.reader.findSnapshot(ctx, load, r.fallback.skipped)
 	}
-	if m != nil {
-		from = m.next
-	}
-	loading := load != nil && m == load
-
-	defer r.holdLog(ctx, from, trimmed)()
-	if m != nil {
-		err = r.restore(ctx, *m)
-	}
-	if loading && errors.Is(err, ErrFailed) {
-		return fmt.Errorf("%w (if no node can restore what Load was given, delete the topic %s and load again)", err, r.log.topic.Name)
+	skipped := len(r.fallback.skipped) > 0
+	if skipped && errors.Is(err, ErrNoSnapshot) {
+		return r.fallback.exhausted()
 	}
 	if err != nil {
 		return err
 	}
+
+	// The log is complete until its second snapshot.
+	unused := from == 0 && load == nil && !trimmed && !skipped
+	if unused && m != nil && m.progress.last.next == 0 {
+		r.keepInitial()
+	}
+	if m != nil {
+		from = m.next
+	}
+
+	defer r.holdLog(ctx, from, trimmed)()
+	unreadable := false
+	if m != nil {
+		unreadable, err = r.restore(ctx, *m)
+	} else if skipped {
+		err = r.restoreInitial()
+	}
+
+	loading := load != nil && m == load
+	switch {
+	case loading && errors.Is(err, ErrFailed):
+		return fmt.Errorf("%w (if no node can restore what Load was given, delete the topic %s and load again)", err, r.log.topic.Name)
+	case unreadable && load == nil: // what precedes a load only leads to it again
+		return r.skip(*m, err)
+	case err != nil:
+		return err
+	}
+
+	r.endFallback()
 	return r.applyLog(ctx)
 }
 
@@ -110,31 +129,37 @@ func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
 // refusePosition returns the error for a stored position that is not in the log. It is ErrPosition
 // only if the state can be rebuilt, because the owner will then discard the state.
 func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
-	if _, err := r.reader.findSnapshot(ctx, nil); err != nil {
+	if _, err := r.reader.findSnapshot(ctx, nil, nil); err != nil {
 		return err
 	}
 	return fmt.Errorf("%w: %s", ErrPosition, why)
 }
 
-// restore replaces the state with a snapshot.
-func (r *Replica[R]) restore(ctx context.Context, m marker) error {
+// restore replaces the state with a snapshot. unreadable says that another snapshot may avoid the error.
+func (r *Replica[R]) restore(ctx context.Context, m marker) (unreadable bool, err error) {
 	source := r.reader.readSnapshot(ctx, m)
-	err := r.call("Restore", func() error { return r.machine.Restore(source) })
+	err = r.call("Restore", func() error {
+		err := r.machine.Restore(source) // after a panic it may hold locks, and must not be called again
+		_, fatal := errors.AsType[*failure](err)
+		unreadable = err != nil && !fatal
+		return err
+	})
 	if err == nil {
 		_, _ = io.Copy(io.Discard, source) // to verify it
 	}
 	if source.err != nil && source.err != io.EOF {
-		return source.err
+		return errors.Is(source.err, errMalformed) && (err == nil || unreadable), source.err
 	}
 	if err != nil {
-		return err
+		return unreadable, err
 	}
+
 	r.state.Lock()
 	defer r.state.Unlock()
 	r.state.position.progress = m.progress
 	r.restores.Add(1)
 	r.logger.Info("restored a snapshot", zap.Int64("offset", int64(m.next)), zap.Int64("bytes", m.size))
-	return r.commit(nil)
+	return false, r.commit(nil)
 }
 
 // applyLog applies entries until that fails. The replica starts to serve once it has reached the

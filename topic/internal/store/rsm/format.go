@@ -74,6 +74,14 @@ type marker struct {
 
 func (m *marker) extent() extent { return extent{m.next, m.first, m.size} }
 
+// A notice is an empty chunk whose id no marker has, so readers skip it like those of any unfinished
+// snapshot. Its number says what it means; see turn.go.
+const (
+	noticeID      = 0
+	noticeClaim   = 0
+	noticeFailure = 1
+)
+
 // A chunkKey is the key of a part of a snapshot.
 type chunkKey struct {
 	id     uint64

@@ -53,11 +53,7 @@ func (p *progress) checkEmpty() error {
 // The cluster must have version since.StateLoads.
 func (r *Replica[R]) Load(ctx context.Context, snapshot func() (io.WriterTo, error)) error {
 	// A program may call Load at every start, long after its old state is gone.
-	end, err := r.End(ctx)
-	if err != nil {
-		return err
-	}
-	p, err := r.awaitProgress(ctx, end)
+	p, err := r.currentProgress(ctx)
 	if err = cmp.Or(err, p.checkEmpty()); err != nil {
 		return err
 	}

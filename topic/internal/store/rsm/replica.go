@@ -35,8 +35,9 @@ type Config struct {
 // A Replica applies a log to a Machine on one node. It is safe for concurrent use.
 type Replica[R any] struct {
 	log           *Log
-	reader        reader  // for the goroutine that applies entries
-	dueLoad       *marker // the load that this goroutine has reached and must restore next, or nil
+	reader        reader   // for the goroutine that applies entries
+	dueLoad       *marker  // the load that this goroutine has reached and must restore next, or nil
+	fallback      fallback // of this goroutine
 	machine       Machine[R]
 	durable       Durable // nil unless machine implements Durable
 	serve         func(context.Context)
@@ -53,7 +54,8 @@ type Replica[R any] struct {
 
 	snapshots, snapshotFailures, restores atomic.Uint64
 
-	census atomic.Pointer[census] // nil until the first check
+	census    atomic.Pointer[census] // nil until the first check
+	mustCover atomic.Int64           // a snapshot is due until one has the entries below this offset
 
 	// state guards the machine. Only the goroutine that applies entries changes its fields.
 	state struct {
@@ -287,6 +289,15 @@ func (r *Replica[R]) appendControl(ctx context.Context, e envelope, value []byte
 func (r *Replica[R]) awaitProgress(ctx context.Context, next storage.Offset) (p progress, err error) {
 	err = r.Read(ctx, next, func() { p = r.state.position.progress })
 	return p, err
+}
+
+// currentProgress returns the progress once everything that was committed before the call is applied.
+func (r *Replica[R]) currentProgress(ctx context.Context) (progress, error) {
+	end, err := r.End(ctx)
+	if err != nil {
+		return progress{}, err
+	}
+	return r.awaitProgress(ctx, end)
 }
 
 func (r *Replica[R]) awaitResult(ctx context.Context, w *waiter[R], sequence uint64, offset storage.Offset) error {

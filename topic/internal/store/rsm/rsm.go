@@ -18,6 +18,7 @@
 // After the marker, the writer trims both partitions to the snapshot before. The log thus
 // keeps one interval for replicas that lag. A slower replica starts again from a newer snapshot.
 // While a replica restores and catches up, it holds the log as a backup does, for up to an hour.
+// turn.go chooses the writer, and fallback.go deals with a snapshot that cannot be restored.
 //
 // # Leaders and loads
 //

@@ -37,10 +37,11 @@ func (r *Replica[R]) items() (uint64, bool) {
 	return m.Items, true
 }
 
-// wantsSnapshot reports whether the log has grown or the machine has shrunk enough.
+// wantsSnapshot reports whether the log has grown or the machine has shrunk enough, or the last snapshot
+// must be superseded.
 func (r *Replica[R]) wantsSnapshot() bool {
 	p := r.progress()
-	if p.snapshotDue(r.snapshotBytes) {
+	if p.snapshotDue(r.snapshotBytes) || int64(p.last.next) < r.mustCover.Load() {
 		return true
 	}
 	items, ok := r.items()

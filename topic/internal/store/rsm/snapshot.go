@@ -11,27 +11,16 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
-const (
-	// standby is the minimum time that a follower waits for the leader to do work that is due.
-	standby = 3 * time.Second
-	// trimRetry is the interval between attempts to trim a log that a backup still needs.
-	trimRetry = 10 * time.Second
-)
-
-// Standby returns how long this node leaves work that any replica can do to the others: not
-// at all if it leads the log, and otherwise a random time of 3 to 6 s.
-func (l *Log) Standby() time.Duration {
-	if l.Leads() {
-		return 0
-	}
-	return standby + time.Duration(l.env.Rand()%uint64(standby))
-}
+// trimRetry is the interval between attempts to trim a log that a backup still needs.
+const trimRetry = 10 * time.Second
 
 func (r *Replica[R]) progress() progress {
 	r.state.RLock()
@@ -56,19 +45,22 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 	defer failing.End()
 
 	for ctx.Err() == nil {
-		turn := r.isTurn(ctx)
+		t, turn, err := r.awaitTurn(ctx)
 		if !turn {
 			failing.End() // some replica has taken the snapshot
 		}
 
 		switch {
 		case turn:
-			behind, err := r.snapshot(ctx)
+			var behind extent
+			if err == nil {
+				behind, err = r.snapshot(ctx, t, true)
+			}
 			if err == nil {
 				pause = 0
 				untrimmed = behind
 				failing.End()
-			} else if ctx.Err() == nil {
+			} else if ctx.Err() == nil && err != errTurnTaken {
 				failing.Fail(problem.Subject{Topic: r.log.topic.Name}, fmt.Errorf("snapshot: %w", err))
 				r.logger.Warn("cannot take a snapshot; the log grows until one succeeds", zap.Error(err))
 				pause = backoff.Next(pause, time.Second, 10*time.Minute)
@@ -90,26 +82,10 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 	}
 }
 
-// isTurn reports whether a snapshot is due and no other replica seems to write one.
-// Concurrent snapshots only waste work.
-func (r *Replica[R]) isTurn(ctx context.Context) bool {
-	for seen := storage.Offset(-1); ; {
-		if !r.wantsSnapshot() {
-			return false
-		}
-		wait := r.log.Standby()
-		if wait == 0 {
-			return true
-		}
-		_, end, err := r.log.bounds(ctx, snapshots)
-		if err == nil && end == seen {
-			return true
-		}
-		seen = end
-		if clock.Sleep(ctx, r.log.env.Clock, wait, nil) != nil {
-			return false
-		}
-	}
+// supersede makes a snapshot due that is newer than the one taken at an offset.
+func (r *Replica[R]) supersede(next storage.Offset) {
+	r.mustCover.Store(max(r.mustCover.Load(), int64(next)+1))
+	notify.Wake(r.snapshotWake)
 }
 
 // Snapshot takes a snapshot now. It also trims the log, unless a backup still needs it.
@@ -135,7 +111,12 @@ func (r *Replica[R]) Snapshot(ctx context.Context) error {
 
 func (r *Replica[R]) snapshotAndTrim(ctx context.Context, end storage.Offset) error {
 	return r.Use(ctx, end, func(ctx context.Context) error {
-		behind, err := r.snapshot(ctx)
+		t, err := r.log.readTail(ctx)
+		if err != nil {
+			return request.ReadError(err)
+		}
+
+		behind, err := r.snapshot(ctx, t, false)
 		if err == nil {
 			err = r.log.trim(ctx, behind)
 		}
@@ -146,36 +127,86 @@ func (r *Replica[R]) snapshotAndTrim(ctx context.Context, end storage.Offset) er
 	})
 }
 
-// snapshot commits a snapshot, and returns the one to which the log may then be trimmed.
-func (r *Replica[R]) snapshot(ctx context.Context) (behind extent, err error) {
+// snapshot commits a snapshot, and returns the one to which the log may then be trimmed. If exclusive is set,
+// it gives way to one that has begun since t was read.
+func (r *Replica[R]) snapshot(ctx context.Context, t tail, exclusive bool) (behind extent, err error) {
 	select {
 	case r.snapshotting <- struct{}{}:
 		defer func() { <-r.snapshotting }()
 	case <-ctx.Done():
 		return behind, raftlog.Retry(ctx.Err())
 	}
-	var offset storage.Offset
-	items, _ := r.items()
-	source, at, err := r.capture()
-	if err == nil {
-		offset, err = r.log.writeSnapshot(ctx, at, func(w io.Writer) error {
-			return r.runSnapshot(func() error { _, err := source.WriteTo(w); return err })
-		})
-		if c, ok := source.(io.Closer); ok {
-			err = errors.Join(err, r.runSnapshot(c.Close))
-		}
+	abandoned := t.failed() || (exclusive && t.unfinished(r.progress()))
+
+	// Chunks can be trimmed only behind complete snapshots, so a machine that keeps failing must not add any.
+	if abandoned {
+		err = r.withCapture(func(_ progress, write func(io.Writer) error) error { return write(discarder{ctx}) })
+	}
+	if err == nil && exclusive {
+		err = r.claim(ctx, t)
 	}
 	if err == nil {
-		err = r.Await(ctx, offset+1)
+		err = r.commitSnapshot(ctx)
 	}
 	if err != nil {
-		r.snapshotFailures.Add(1)
+		if err != errTurnTaken {
+			r.snapshotFailures.Add(1)
+		}
 		return behind, err
 	}
-	r.snapshots.Add(1)
-	r.census.Store(&census{at.next, items})
-	return r.progress().previous, nil
+
+	p := r.progress()
+	if abandoned {
+		r.supersede(p.last.next) // so that the trim reaches the abandoned chunks, even if the machine is idle
+	}
+	return p.previous, nil
 }
+
+// commitSnapshot writes a snapshot and applies its marker, or else appends a notice of failure.
+func (r *Replica[R]) commitSnapshot(ctx context.Context) error {
+	var offset storage.Offset
+	var counted census
+	counted.items, _ = r.items()
+
+	err := r.withCapture(func(at progress, write func(io.Writer) error) (err error) {
+		counted.next = at.next
+		offset, err = r.log.writeSnapshot(ctx, at, write)
+		return err
+	})
+	if err != nil {
+		// The offset leads a search to the last snapshot. Without the notice, the replicas wait for abandonAfter.
+		_, _ = r.log.appendNotice(ctx, noticeFailure, r.progress().last.next)
+		return err
+	}
+	if err := r.Await(ctx, offset+1); err != nil {
+		return err
+	}
+
+	r.snapshots.Add(1)
+	r.census.Store(&counted)
+	return nil
+}
+
+// withCapture captures the state, and gives use a function that writes it.
+func (r *Replica[R]) withCapture(use func(at progress, write func(io.Writer) error) error) error {
+	source, at, err := r.capture()
+	if err != nil {
+		return err
+	}
+
+	err = use(at, func(w io.Writer) error {
+		return r.runSnapshot(func() error { _, err := source.WriteTo(w); return err })
+	})
+	if c, ok := source.(io.Closer); ok {
+		err = errors.Join(err, r.runSnapshot(c.Close))
+	}
+	return err
+}
+
+// A discarder is like io.Discard until its context ends.
+type discarder struct{ ctx context.Context }
+
+func (d discarder) Write(p []byte) (int, error) { return len(p), d.ctx.Err() }
 
 // runSnapshot runs the state machine's code for a snapshot. A failure does not stop the replica.
 func (r *Replica[R]) runSnapshot(f func() error) error {

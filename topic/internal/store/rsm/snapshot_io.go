@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
@@ -139,6 +140,7 @@ func (r *snapshotReader) nextChunk() error {
 type search struct {
 	reader
 	start, end [2]storage.Offset // by partition
+	skipped    []uint64          // ids of snapshots
 }
 
 func (r reader) newSearch(ctx context.Context) (s search, err error) {
@@ -153,13 +155,15 @@ func (r reader) newSearch(ctx context.Context) (s search, err error) {
 
 // findSnapshot returns a snapshot from which the log continues. It returns nil if there is
 // none and the log is complete, and otherwise ErrNoSnapshot.
-// If load is not nil, the result is that load or, if its chunks are gone, a later snapshot.
-func (r reader) findSnapshot(ctx context.Context, load *marker) (*marker, error) {
+// If load is not nil, the result is that load or, if its chunks are gone, a later snapshot. It is none of
+// the skipped ids.
+func (r reader) findSnapshot(ctx context.Context, load *marker, skipped []uint64) (*marker, error) {
 	for failed := (search{}); ; {
 		s, err := r.newSearch(ctx)
 		if err != nil {
 			return nil, err
 		}
+		s.skipped = skipped
 		m, err := s.run(ctx, load)
 		switch {
 		case errors.Is(err, errTrimmed):
@@ -222,6 +226,9 @@ func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, er
 
 // canRestore reports whether the topic has a snapshot's chunks and the entries after it.
 func (s *search) canRestore(ctx context.Context, m marker) (bool, error) {
+	if slices.Contains(s.skipped, m.id) {
+		return false, nil
+	}
 	if m.next < s.start[commands] || m.first < s.start[snapshots] || m.last >= s.end[snapshots] {
 		return false, nil
 	}

@@ -1,0 +1,163 @@
+package state_test
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/topic/state"
+)
+
+// A canary writes snapshots of which a list restores a part before it fails.
+type canary struct{ list }
+
+func (*canary) Snapshot() (io.WriterTo, error) {
+	return strings.NewReader(`{"Items": ["half"], "Epoch": "new format"}`), nil
+}
+
+// withdrawCanary adds commands, and snapshots that no list can restore.
+func (f fixture) withdrawCanary(snapshots int) {
+	r := f.open(0, new(canary), state.Config{})
+	for range snapshots {
+		f.add(r, 1, 1)
+		require.NoError(f, r.Snapshot(f.ctx))
+	}
+	f.add(r, 1, 1)
+	require.NoError(f, r.Close(f.ctx))
+}
+
+func TestAnUnreadableSnapshotIsSkippedAndReplaced(t *testing.T) {
+	for earlier := range 3 {
+		t.Run(fmt.Sprint(earlier, " earlier snapshots"), func(t *testing.T) {
+			withCluster(t, 1, func(f fixture) {
+				r := f.open(0, new(list), state.Config{})
+				for range earlier {
+					f.add(r, 1, 1)
+					require.NoError(f, r.Snapshot(f.ctx))
+				}
+				f.withdrawCanary(1)
+				want := slices.Repeat([]string{"a"}, earlier+2)
+
+				var first, second list
+				require.Equal(f, want, f.read(f.open(0, &first, state.Config{}), &first).Items)
+				require.Equal(f, 2, first.restores)
+
+				time.Sleep(time.Second)
+				require.Equal(f, want, f.read(f.open(0, &second, state.Config{}), &second).Items)
+				require.Equal(f, 1, second.restores)
+			})
+		})
+	}
+}
+
+func TestAHalfRestoredMachineIsNeverUsed(t *testing.T) {
+	for snapshots, m := range map[int]state.Machine[int]{1: new(database), 2: new(list)} {
+		withCluster(t, 1, func(f fixture) {
+			running := f.open(0, new(list), state.Config{})
+			f.withdrawCanary(snapshots)
+			for range 2 {
+				_, err := state.Open(f.ctx, f.Node(0), "list", m, state.Config{})
+				require.ErrorIs(f, err, state.ErrFailed)
+				require.ErrorContains(f, err, "call Snapshot on a copy")
+			}
+
+			require.NoError(f, running.Snapshot(f.ctx))
+			length, err := f.open(0, m, state.Config{}).Propose(f.ctx, nil)
+			require.NoError(f, err)
+			require.Equal(f, snapshots+2, length)
+		})
+	}
+}
+
+// A scripted machine writes its snapshots with a function.
+type scripted struct {
+	list
+	write func(io.Writer) error
+}
+
+func (s *scripted) Snapshot() (io.WriterTo, error)     { return s, nil }
+func (s *scripted) WriteTo(w io.Writer) (int64, error) { return 0, s.write(w) }
+
+func TestOneCopyWritesTheSnapshotThatIsDue(t *testing.T) {
+	for name, delay := range map[string]struct{ write, leader, follower time.Duration }{
+		"a slow writer":      {write: 20 * time.Second},
+		"a leader that lags": {write: 20 * time.Second, leader: 10 * time.Second},
+		"followers that lag": {write: time.Second, follower: 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 3, func(f fixture) {
+				proposer := f.open(0, new(list), state.Config{})
+				leader := f.Leader(proposer.Topic(), 0)
+
+				var written atomic.Int64
+				for i := range 6 { // the two copies on the leader's node decide at the same moment
+					lag := delay.follower
+					if i%3 == leader {
+						lag = delay.leader
+					}
+					m := new(scripted)
+					m.before = func(string) error { time.Sleep(lag); return nil }
+					m.write = func(io.Writer) error { written.Add(1); time.Sleep(delay.write); return nil }
+					f.open(i%3, m, state.Config{SnapshotBytes: 4 << 10})
+				}
+
+				f.add(proposer, 1, 4<<10)
+				f.add(proposer, 8, 1)
+				time.Sleep(100 * time.Second)
+				require.EqualValues(f, 1, written.Load())
+			})
+		})
+	}
+}
+
+func TestAHungSnapshotIsTakenOver(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		cfg := state.Config{SnapshotBytes: 1 << 10}
+		released := make(chan struct{})
+		defer close(released)
+		hung := f.open(0, &scripted{write: func(io.Writer) error { <-released; return io.ErrClosedPipe }}, cfg)
+		f.add(hung, 1, 1<<10)
+		time.Sleep(time.Second)
+
+		f.open(0, new(list), cfg)
+		time.Sleep(70 * time.Second)
+		require.Positive(f, f.start(0, hung.Topic(), 0))
+	})
+}
+
+func TestFailedSnapshotsDoNotAccumulate(t *testing.T) {
+	const chunk = 512 << 10
+	withCluster(t, 1, func(f fixture) {
+		var repaired atomic.Bool
+		write := func(w io.Writer) error {
+			if repaired.Load() {
+				return nil
+			}
+			_, _ = w.Write(make([]byte, chunk+1))
+			return io.ErrUnexpectedEOF
+		}
+		cfg := state.Config{SnapshotBytes: 1 << 10}
+		r := f.open(0, &scripted{write: write}, cfg)
+		f.open(0, &scripted{write: write}, cfg)
+		chunks := func() (n int) {
+			for _, record := range f.Read(r.Topic()) {
+				n += len(record.Value) / chunk
+			}
+			return n
+		}
+
+		f.add(r, 1, 1<<10)
+		time.Sleep(100 * time.Second)
+		require.Equal(f, 1, chunks())
+
+		repaired.Store(true)
+		time.Sleep(100 * time.Second)
+		require.Zero(f, chunks())
+	})
+}
