@@ -16,6 +16,7 @@ package ext
 
 import (
 	"context"
+	"errors"
 	"math"
 	"time"
 
@@ -263,3 +264,6 @@ type StoreMeter interface {
 	// Loaded returns a count that rises while a store loads, and stands still once it serves.
 	Loaded(topic storage.Incarnation) uint64
 }
+
+// ErrNoResponse means that an attempt of Host.Call timed out before the caller's context ended.
+var ErrNoResponse = errors.New("the node has not responded in time")

@@ -301,6 +301,15 @@ func (db *DB) Commit(position []byte) error {
 	})
 }
 
+// Congested implements stores.Congester.
+func (db *DB) Congested() (bool, error) {
+	return pebbledb.Query(db.engine.guard, func() (bool, error) {
+		m := db.engine.pebble.Metrics()
+		// One memtable takes the writes, and one may be being flushed.
+		return m.Levels[0].Sublevels >= congestedSublevels || (m.MemTable.Count > 2 && m.Flush.NumInProgress > 0), nil
+	})
+}
+
 // Close closes the store. If the node is closing, the last store makes all commits durable.
 // Otherwise the copy is leaving the node or has failed, and must not wait for disk space.
 func (db *DB) Close() error {

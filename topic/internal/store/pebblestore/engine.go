@@ -30,6 +30,10 @@ func prefixOf(dirName string) []byte {
 	return sum[:prefixLen:prefixLen]
 }
 
+// congestedSublevels is the depth of level 0 from which writers wait. Pebble's own limit, which holds up
+// linearizable reads too, leaves room for the commands that are already in the log.
+const congestedSublevels = 18
+
 // An engine is an open Pebble database.
 type engine struct {
 	guard  *pebbledb.Guard
@@ -46,7 +50,7 @@ type engine struct {
 }
 
 // openEngine opens or creates a database. A memtable starts at 256 KiB and grows only when it
-// fills up; a busy database has two.
+// fills up; a busy database has two to four.
 func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cache, memtable int64) (*engine, error) {
 	e := &engine{
 		fs:  fs,
@@ -72,7 +76,8 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 
 	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
 	opts.L0CompactionThreshold = 12
-	opts.L0StopWritesThreshold = 24
+	opts.L0StopWritesThreshold = 2 * congestedSublevels
+	opts.MemTableStopWritesThreshold = 4                 // a large batch takes the place of two
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
 
 	if err := e.guard.Run(func() (err error) {

@@ -37,6 +37,7 @@ type Handle struct {
 	log     *rsm.Log
 
 	written   atomic.Int64 // offset after the newest command of this node
+	window    window
 	choice    choice
 	storeTime clustertime.Estimate
 	worker    atomic.Pointer[worker] // nil unless the store runs here
@@ -51,8 +52,17 @@ func (h *Handle) Life() context.Context { return h.service.env.Life }
 // Propose commits a command, once, and returns its result, which must not be modified. An
 // error has the outcome Unknown if the command was or may yet be applied.
 func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	if ctx == nil {
+		return nil, topic.ErrNoContext
+	}
+	weight := weightOf(command)
+	if err := h.admit(ctx, weight); err != nil {
+		return nil, err
+	}
+
 	offset, hold, err := h.log.Append(ctx, command)
 	if err != nil {
+		h.window.free.Release(weight)
 		return nil, err
 	}
 	if h.serving() != nil {
@@ -63,6 +73,8 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	for old := h.written.Load(); old <= int64(offset) && !h.written.CompareAndSwap(old, int64(offset)+1); {
 		old = h.written.Load()
 	}
+	h.noteAppended(offset, weight)
+
 	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{})
 	if err != nil {
 		return nil, raftlog.Unknown(wire.WithoutOutcome(err))
@@ -143,13 +155,23 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 			return rsm.ErrResultLost
 		case late && !patient && !hasDeadline:
 			return raftlog.Retry(fmt.Errorf("topic: no replica of %s serves the call; a majority may be down: %w",
-				h.topic.Name, wire.WithoutOutcome(s.reason)))
+				h.topic.Name, wire.WithoutOutcome(h.explain(s.reason))))
 		}
 
 		again = true
-		return raftlog.Retry(s.reason)
+		return raftlog.Retry(h.explain(s.reason))
 	})
 	return response, err
+}
+
+// explain adds to the reason for a failed call what the local copy knows about it.
+func (h *Handle) explain(reason error) error {
+	if c := h.serving(); c != nil && reason == errNoResponse {
+		if lag := replicaOf(c).Status().Lag; lag > 0 {
+			return fmt.Errorf("%w; the copy on this node has yet to apply %d committed commands", reason, lag)
+		}
+	}
+	return reason
 }
 
 // A search is the state of a call between its passes over the replicas.
@@ -220,7 +242,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		case isFinal(o.err):
 			s.reason = o.err
 			return nil, false
-		case errors.Is(o.err, context.DeadlineExceeded):
+		case errors.Is(o.err, context.DeadlineExceeded), errors.Is(o.err, ext.ErrNoResponse):
 			s.reason = errNoResponse
 			continue
 		case errors.Is(o.err, errNoResult):

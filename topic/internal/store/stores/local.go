@@ -70,7 +70,12 @@ func (h *Handle) serve(ctx context.Context, q request) (response []byte, err err
 	}
 	switch q.op {
 	case opResult:
-		if err = replicaOf(c).Await(ctx, q.next); err == nil {
+		if len(q.body) > 0 {
+			err = replicaOf(c).Use(ctx, q.next, func(ctx context.Context) error { return h.awaitRoom(ctx, c) })
+			if err == nil {
+				return nil, nil
+			}
+		} else if err = replicaOf(c).Await(ctx, q.next); err == nil {
 			return h.answer(ctx, c, q)
 		}
 	case opLinearizableQuery:

@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/reserved"
@@ -106,6 +107,7 @@ func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
 		return nil, err
 	}
 	h := &Handle{service: s, topic: t, log: log}
+	h.window.free = semaphore.NewWeighted(windowBytes)
 	s.handles[t.Incarnation] = h
 	return h, nil
 }

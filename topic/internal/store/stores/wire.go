@@ -19,6 +19,10 @@ import (
 // body, and its response is an epoch (uvarint).
 const version = 1
 
+// wantRoom is a body for op 1 that asks for a confirmation instead of the result; see window.go. Older
+// releases ignore the body, and so confirm whatever they have applied.
+const wantRoom = 1
+
 type op uint8
 
 const (
