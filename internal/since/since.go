@@ -95,5 +95,6 @@ const (
 
 // Cluster version 9, not yet released.
 const (
+	KeyListings    = 9 // listing the keys of a store without transferring their values
 	AvoidedMembers = 9 // new partitions avoid stopping, recent and disposable members
 )

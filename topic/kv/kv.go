@@ -191,6 +191,9 @@ type ListConfig struct {
 	// Limit is the most entries in the page: at most 10,000, by default 1,000. A page also
 	// ends after about 1 MiB.
 	Limit int
+	// KeysOnly leaves every Entry.Value nil. From cluster version 9 the values are not transferred,
+	// and a page may cover 16 MiB of them.
+	KeysOnly bool
 }
 
 // A Page is a part of a listing, in the byte order of its keys.
@@ -243,12 +246,21 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 		End:   prefixEnd(prefix),
 		Limit: cmp.Or(cfg.Limit, 1000),
 	}
+	if cfg.KeysOnly && s.handle.Supports(since.KeyListings) {
+		q.Type = kvstate.RequestListKeys
+	}
+
 	read.Request = q.Encode()
 	r, err := s.decode(s.handle.Query(ctx, read))
 	if err != nil {
 		return Page{}, err
 	}
 	page := Page{Entries: entriesOf(r.Items), Revision: Revision(r.Revision)}
+	if cfg.KeysOnly {
+		for i := range page.Entries {
+			page.Entries[i].Value = nil
+		}
+	}
 	if n := len(r.Items); n > 0 && r.Status == kvstate.StatusMore {
 		page.Next = r.Items[n-1].Key
 	}

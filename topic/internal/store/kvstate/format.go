@@ -182,6 +182,8 @@ const (
 	// RequestGetMany has an item for each of Keys, with revision 0 if the key is absent. It has none,
 	// and StatusMore, if their keys and values exceed MaxBytes. It needs cluster version 6.
 	RequestGetMany RequestType = 5
+	// RequestListKeys is RequestList with empty values. It needs cluster version 9.
+	RequestListKeys RequestType = 6
 )
 
 // A Request reads the keys in [First, End). An empty End is no bound.
@@ -216,7 +218,7 @@ func decodeRequest(b []byte) (Request, error) {
 		time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond, nil,
 	}
 	switch {
-	case r.Type < RequestRevision || r.Type > RequestGetMany:
+	case r.Type < RequestRevision || r.Type > RequestListKeys:
 		d.Failf("request %d", r.Type)
 	case r.Type == RequestGetMany:
 		for range d.CountMax(MaxOps, 1) {

@@ -15,6 +15,8 @@ const (
 	pageBytes = 1 << 20
 	// scanBytes is how much history a request reads.
 	scanBytes = 4 << 20
+	// keyScanBytes is how much of the values a listing of keys passes, since it reads them too.
+	keyScanBytes = 16 << 20
 )
 
 func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
@@ -89,16 +91,22 @@ func readPage(r *pebblestore.Reader, q Request) (Response, error) {
 	m, err := readMeta(r)
 	page := Response{Revision: m.revision}
 	size := 0
+	scanned := 0
 	if err != nil || q.Type == RequestRevision {
 		return page, err
 	}
 	r.Scan(itemKey(q.First), itemsEnd(q.End), func(key, stored []byte) bool {
-		if len(page.Items) == max(q.Limit, 1) || size >= pageBytes {
+		if len(page.Items) == max(q.Limit, 1) || size >= pageBytes || scanned >= keyScanBytes {
 			page.Status = StatusMore
 			return false
 		}
 		var it Item
-		it, err = storedItem(string(key[1:]), bytes.Clone(stored))
+		it, err = storedItem(string(key[1:]), stored)
+		if q.Type == RequestListKeys {
+			it.Value = nil
+		}
+		it.Value = bytes.Clone(it.Value)
+		scanned += len(stored)
 		page.Items = append(page.Items, it)
 		size = size + it.Size()
 		return err == nil

@@ -48,3 +48,8 @@ func TestListingStepsOverNoKeyOfADeletedRange(t *testing.T) {
 	require.Len(t, page.Items, 1)
 	require.Less(t, steps, 50)
 }
+
+func TestTheRequestForKeysKeepsItsBytes(t *testing.T) {
+	q := Request{Type: RequestListKeys, First: "a", End: "b", Limit: 3}
+	require.Equal(t, "\x01\x06\x01a\x01b\x03\x00\x00", string(q.Encode()))
+}
