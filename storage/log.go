@@ -80,7 +80,7 @@ func (l *Log) view() (view, error) {
 // OpenLog opens the partition log of a live replica and truncates it at st.Log. It reads no
 // frames or state snapshots, and files and directories are created by the first write that
 // needs them. It deletes the replica's other logs: those replaced by a reset and those staged
-// for a reset that did not happen.
+// for a reset that did not happen, except as ResumeLog says.
 //
 // If entries beyond st.Log were prewritten (see [Log.Prewrite]), st.Tail must be complete, and
 // OpenLog first writes it to the journal.

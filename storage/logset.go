@@ -141,7 +141,7 @@ func (s *logSet) unlinkOthers(st ReplicaState, names []string) {
 
 	for _, name := range names {
 		path := s.fs.PathJoin(dir, name)
-		if isOtherLog(name, st.Log.Reset) && !s.isStaged(st.Replica, path) {
+		if isOtherLog(name, st.Log.Reset) && !s.isStaged(st.Replica, path) && !awaitsCopy(st, name) {
 			_ = s.fs.RemoveAll(path)
 		}
 	}

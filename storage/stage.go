@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 )
@@ -17,7 +18,7 @@ import (
 //
 //   - The reset frame is written only after Finish has synced all files and directories.
 //   - Until the frame is durable, the old log is current and untouched. OpenLog removes the
-//     leftover directory after a restart.
+//     leftover directory after a restart, unless ResumeLog will continue it.
 //   - After the frame, replay finds a log that ends where staging ended. Later appends are
 //     truncated and reapplied from the journal, as usual.
 //   - Until OpenLog opens the staged log, neither opening the old log nor quarantining the
@@ -47,6 +48,7 @@ type StagedLog struct {
 	reserve  *reserve
 	next     waypoint // position of the next frame
 	unsynced int      // bytes
+	overlap  []byte   // the header that the next frame must have, or nil; see ResumeLog
 }
 
 // StageLog starts building a replacement for the log of a live replica, whose own log may be
@@ -54,7 +56,7 @@ type StagedLog struct {
 // Nothing is durable before Finish. The caller must either call Abandon, or write the reset
 // frame and call OpenLog. A replica can have one staged log at a time.
 func (s *Store) StageLog(st ReplicaState, reset uint64, start LogStart) (*StagedLog, error) {
-	g, err := s.logs.stage(st, reset, start)
+	g, err := s.logs.stage(st, reset, start, false)
 	if err != nil {
 		return nil, fmt.Errorf("storage: stage a log of %v: %w", st.Replica, err)
 	}
@@ -62,7 +64,7 @@ func (s *Store) StageLog(st ReplicaState, reset uint64, start LogStart) (*Staged
 	return g, nil
 }
 
-func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLog, error) {
+func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart, resume bool) (*StagedLog, error) {
 	switch {
 	case st.Status != ReplicaLive:
 		return nil, errors.New("the replica is not live")
@@ -104,7 +106,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 	if err != nil {
 		return nil, err
 	}
-	if found {
+	if found && !resume {
 		return nil, fmt.Errorf("a log for reset %d already exists", reset)
 	}
 
@@ -122,6 +124,8 @@ func (s *logSet) registerStaged(l *Log) error {
 		return ErrClosed
 	case s.mu.staged[l.replica] != nil:
 		return errors.New("another log is already staged")
+	case s.mu.open[l.replica] != nil && s.mu.open[l.replica].dir == l.dir: // the caller's state is stale
+		return errors.New("the log is already installed")
 	}
 	s.mu.staged[l.replica] = l
 	return nil
@@ -163,6 +167,11 @@ func (g *StagedLog) Append(frames []byte) error {
 	if err != nil {
 		return fmt.Errorf("storage: staged frames of %v: %w", g.log.replica, err)
 	}
+
+	if !bytes.HasPrefix(frames, g.overlap) {
+		return g.log.fail(fmt.Errorf("storage: the resumed log of %v belongs to another history", g.log.replica))
+	}
+	g.overlap = nil
 
 	if err := g.log.Append(entries); err != nil {
 		return err

@@ -208,3 +208,32 @@ func TestAFillPassesOverDamage(t *testing.T) {
 		})
 	}
 }
+
+func TestLogCopyResumesAfterARestart(t *testing.T) {
+	for name, stop := range map[string]func(*rig.Cluster, raftlog.NodeID){
+		"kill": func(c *rig.Cluster, id raftlog.NodeID) { c.Crash(id, simfs.Kill) },
+		"close": func(c *rig.Cluster, id raftlog.NodeID) {
+			require.NoError(t, c.Node(id).Topics.Close())
+			c.Crash(id, simfs.Kill)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			longtest.SkipSlow(t)
+			virtual.Test(t, func(t *testing.T) {
+				c, top, to, want := filledPartition(t)
+				size := uint64(len(want)) * 20_000
+				require.NoError(t, c.Node(to).Topics.MoveReplica(t.Context(), rig.At("orders", 0), c.On("orders", 0)[2], to))
+				rig.Settle(t, "mostly copied", func() bool { return c.Node(to).Topics.Stats().FilledIn > size*3/4 })
+
+				stop(c, to)
+				c.Start(to)
+				c.Moved("orders", 0)
+				stats := c.Node(to).Topics.Stats()
+				require.EqualValues(t, 1, stats.Fills)
+				require.Less(t, stats.FilledIn, size/2)
+				rig.RequireOn(t, c.Node(to), top, 0, want)
+				require.Len(t, stagedDirs(c, to), 1)
+			})
+		})
+	}
+}

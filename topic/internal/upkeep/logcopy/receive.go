@@ -47,7 +47,7 @@ type Fill struct {
 	Begin  storage.Begin      // the reset that makes staged the replica's log
 	Given  bool               // the reset was submitted, so staged may now be the replica's log
 
-	Got atomic.Int64 // bytes received
+	Got atomic.Int64 // bytes received, or kept from before a restart
 }
 
 // NewFill prepares to copy a log to r.
@@ -65,6 +65,9 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 		var last error
 		for _, node := range f.senders(leader) {
 			err := f.from(ctx, node)
+			if err == errResumed {
+				err = f.from(ctx, node)
+			}
 			if err == nil || errors.Is(err, ErrNoFill) || local.ForeignMarker(err) != nil {
 				return err // trying another sender would give the same result
 			}
@@ -171,7 +174,7 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 		if err := f.staged.Append(body); err != nil {
 			f.unstored = true
 			if f.staged.Err() != nil {
-				f.Drop()
+				f.discard()
 			}
 			return false, err
 		}
@@ -203,19 +206,12 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	f.Cut = cut
 	f.state = nil
 	if f.staged != nil && cut.First != f.staged.Next() {
-		f.Drop() // the sender has trimmed past the staged entries
+		f.discard() // the sender has trimmed past the staged entries
 		return raftlog.Retry(wire.Malformed("log copy resumes at entry %d, not where it stopped", cut.First))
 	}
 
-	reset := f.Begin.Reset
-	if f.staged == nil {
-		for reset == 0 || reset == st.Log.Reset {
-			reset = f.svc.Env.Rand()
-		}
-	}
-
 	held, err := raftlog.CheckReset(st, storage.Begin{
-		Reset:      reset,
+		Reset:      st.Log.Reset%2 + 1, // any new ID will do for the check
 		Index:      cut.Last,
 		Term:       cut.LastIn,
 		NextOffset: cut.Next,
@@ -227,7 +223,7 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	case held && f.r.Group != nil: // a replica that lost its log has no entries
 		return fmt.Errorf("%w: it holds entry %d", ErrNoFill, cut.Last)
 	case f.staged != nil && cut.Aux < f.start && cut.Start.Index < f.start:
-		f.Drop() // the sender's snapshot predates the staged log
+		f.discard() // the sender's snapshot predates the staged log
 		return raftlog.Retry(wire.Malformed("log copy has a state snapshot at entry %d, but starts at entry %d", cut.Aux, f.start+1))
 	case f.staged != nil:
 		return nil
@@ -235,12 +231,30 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 		return wire.Malformed("log copy starts at entry %d, but its log at %d", cut.First, cut.Start.Index+1)
 	}
 
-	f.staged, err = f.svc.Env.Store.StageLog(st, reset, cut.Start)
-	if err == nil {
-		f.Begin.Reset = reset
-		f.start = cut.Start.Index
+	return f.stage(ctx, st)
+}
+
+// errResumed means that the sender must be asked again, for the rest of a copy from before a restart.
+var errResumed = errors.New("topic: the log copy resumes")
+
+// stage prepares the staged log for f.Cut.
+func (f *Fill) stage(ctx context.Context, st storage.ReplicaState) (err error) {
+	before := f.Got.Load()
+	f.staged, err = f.svc.Env.Store.ResumeLog(st, f.Cut.Start, f.Cut.Last, func(verified int64) error {
+		f.Got.Store(before + verified)
+		f.r.Copied.Store(before + verified)
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
 	}
-	return err
+
+	f.start = f.Cut.Start.Index
+	if f.staged.Next() == f.Cut.First {
+		return nil
+	}
+	f.Log().Info("resuming log copy", zap.Uint64("from", uint64(f.staged.Next())), zap.Int64("bytes", f.Got.Load()-before))
+	return errResumed
 }
 
 // durable returns the replica's durable state. If the replica is closed because its log was lost,
@@ -276,7 +290,7 @@ func (f *Fill) finish() error {
 			return err
 		}
 		if err := f.staged.WriteAux(cut.Aux, f.state); err != nil {
-			f.Drop()
+			f.discard()
 			return err
 		}
 	}
@@ -293,7 +307,7 @@ func (f *Fill) finish() error {
 			cut.Last, cut.LastIn, cut.Next, begin.Index, begin.Term, begin.NextOffset)
 	}
 	if err != nil {
-		f.Drop()
+		f.discard()
 		return err
 	}
 
@@ -304,8 +318,15 @@ func (f *Fill) finish() error {
 	return nil
 }
 
-// Drop removes the staged log, unless it may already be the replica's log.
+// Drop removes the staged log, unless it may already be the replica's log. A node that is closing
+// keeps it, to resume the copy.
 func (f *Fill) Drop() {
+	if f.svc.Env.Life.Err() == nil {
+		f.discard()
+	}
+}
+
+func (f *Fill) discard() {
 	if f.staged == nil || f.Given {
 		return
 	}

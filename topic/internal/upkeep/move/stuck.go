@@ -31,6 +31,8 @@ const (
 	pollEvery   = 5 * time.Second
 	pollTimeout = 2 * time.Second
 	stuckAfter  = 6 // polls
+	// maxSetbacks is how often a copy may fall back without then getting further than ever.
+	maxSetbacks = 3
 	// blameFor is how long a destination is avoided after a move to it got stuck.
 	blameFor = 10 * time.Minute
 )
@@ -94,15 +96,27 @@ func (mv *Mover) Progress() []byte {
 }
 
 // best is the furthest state that a move has reached. Only exceeding it counts as progress, so
-// a move that keeps restarting makes none.
+// a move that keeps restarting makes none, once it has used up maxSetbacks.
 type best struct {
 	progress
-	idle int // polls since the last progress
+	idle     int    // polls since the last progress
+	peak     uint64 // the most that was ever copied
+	setbacks int    // since then
 }
 
 // observe takes the reports of one poll and reports whether they show progress.
 func (b *best) observe(reports []progress) (advanced bool) {
 	for _, p := range reports {
+		// After a restart, a receiver can take long to verify what it has and to copy what it has lost.
+		if p.copied > 0 && p.copied < b.copied && b.setbacks < maxSetbacks {
+			b.copied = p.copied
+			b.setbacks++
+		}
+		if p.copied > b.peak {
+			b.peak = p.copied
+			b.setbacks = 0
+		}
+
 		if p.copied > b.copied {
 			// The leader's log has grown during the copy, so start counting missing entries anew.
 			b.copied = p.copied

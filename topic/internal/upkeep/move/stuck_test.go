@@ -48,3 +48,16 @@ func TestOnlyANewBestIsProgress(t *testing.T) {
 	}
 	require.Equal(t, 3, b.idle)
 }
+
+func TestACopyMayRestartButNotForEver(t *testing.T) {
+	var b best
+	advances := func(copied uint64) bool { return b.observe([]progress{{copied: copied}, {}}) }
+
+	for _, peak := range []uint64{100, 200} {
+		require.True(t, advances(peak))
+		for restart := range maxSetbacks + 1 {
+			require.False(t, advances(10))
+			require.Equal(t, restart < maxSetbacks, advances(20))
+		}
+	}
+}
