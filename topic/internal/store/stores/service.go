@@ -174,7 +174,7 @@ func (s *Service) reconcile(c metastore.TopicChange) {
 
 // runsHere reports whether t holds a store that this node must run.
 func (s *Service) runsHere(t *metastore.Topic) (Kind, bool) {
-	if t == nil || s.cfg.FS == nil || !reserved.RunsStore(t) {
+	if t == nil || s.cfg.FS == nil || t.State != metastore.TopicActive || t.IsSystem() || !reserved.HoldsMachine(t) {
 		return Kind{}, false
 	}
 	if _, mine := t.Partitions[0].On(s.env.Node); mine {
