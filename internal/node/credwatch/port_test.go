@@ -5,13 +5,13 @@ import (
 	"errors"
 	"net/netip"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // The addresses are only compared: nothing here listens, dials or asks DNS.
@@ -36,7 +36,7 @@ func TestWhichOpenPortsAreReported(t *testing.T) {
 		{"10.0.0.7:1", "203.0.113.7:1", 1, 1},
 		{":1", "[2001:db8::7]:1", 1, 1},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			lookups := 0
 			port := OpenPort{tc.listen, tc.advertise, func(_ context.Context, _, host string) ([]netip.Addr, error) {
 				if lookups++; lookups == 1 {
