@@ -18,14 +18,16 @@ import "context"
 // Errors are those of [Node.CreateTopic]. ErrTopicExists means that another spelling of the name,
 // or an unfinished restore, has it. A topic that is being deleted is an error too.
 //
-// A setting belongs to the program while it has the value that a declaration last gave it. If none
-// has, as after a restore, it belongs to the program if it has its default or the declared value. If
-// an operator applies a declared value, the next new declaration may change it again. A return to the
-// previous declaration is left to the operator, because it looks like the restart of an old build.
+// For example, a program declares a retention of 7 days. Deploying 14 days takes effect. Deploying
+// 3 days does not, and is listed as the problem settings_unapplied until an operator sets 3 days. The
+// same goes for a first limit on a topic that had none. An older build does not undo the operator's change.
 //
-// An operator's value is not listed as a problem if the program leaves that setting at its default. A
-// member also does not list it until the declaration changes, unless it keeps fewer records than
-// declared.
+// If an operator instead sets 30 days, that value outlasts restarts and deploys. Setting the declared
+// value again hands the setting back to the program. A member lists such an override as a problem only
+// if it keeps fewer records than declared, or once the declaration changes. An override of a setting
+// that the program leaves at its default is never listed.
+//
+// After a restore, every value that is neither the default nor the declared one counts as an operator's.
 func (n *Node) EnsureTopic(ctx context.Context, name string, cfg TopicConfig) (Topic, error) {
 	return request(ctx, n, "Node.EnsureTopic", func(p *parts) (Topic, error) {
 		n.awaitPlacement(ctx, p, cfg)
