@@ -49,8 +49,8 @@
 //
 // To shut down, close transactors, consumers, producers and readers, then the node.
 // [Node.Shutdown] waits until the cluster can spare it, and transfers leadership.
-// A process that dies without it
-// loses no acknowledged record, but its partitions wait for an election.
+// A process that dies without it loses no acknowledged record, but its partitions
+// wait for an election.
 //
 // Nodes in one process share nothing, and the library never exits or panics the host, which is
 // the program that embeds it.

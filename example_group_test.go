@@ -17,12 +17,12 @@ func ExampleConsumerConfig_deadLetter() {
 	node, cleanup := openOrders(ctx, "garbled", "paid")
 	defer cleanup()
 
-	if _, err := node.EnsureTopic(ctx, "billing-failed", stele.TopicConfig{}); err != nil {
+	if _, err := node.EnsureTopic(ctx, "billing-failed", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		log.Fatal(err)
 	}
 	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{
 		Group: "billing", Topics: []string{"orders"},
-		RetryDelay: time.Millisecond, MaxAttempts: 2, DeadLetter: "billing-failed",
+		RetryDelay: time.Millisecond, MaxAttempts: 2, DeadLetter: "billing-failed", // in production, retry for an hour
 	})
 	if err != nil {
 		log.Fatal(err)

@@ -30,7 +30,7 @@ func ExampleOpen_join() {
 		Join:      []string{"a", "b"},
 	})
 	check(err)
-	defer node.Close(ctx)
+	defer node.Shutdown(ctx)
 
 	check(node.WaitReady(ctx))
 	fmt.Println(len(node.Members()), "members") // 4 members

@@ -27,7 +27,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "greetings", stele.TopicConfig{})
+	_, err = node.CreateTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func ExampleProducer() {
 	node, cleanup := openOrders(ctx)
 	defer cleanup()
 
-	_, err := node.CreateTopic(ctx, "payments", stele.TopicConfig{Partitions: 3})
+	_, err := node.CreateTopic(ctx, "payments", stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 24 * time.Hour}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -187,7 +187,7 @@ func ExampleOutcomeOf() {
 	node, cleanup := openOrders(ctx)
 	defer cleanup()
 
-	if _, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
+	if _, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		switch stele.OutcomeOf(err) {
 		case stele.OutcomeRetry:
 			fmt.Println("nothing happened; try again")
@@ -350,7 +350,7 @@ func ExampleNode_Attach() {
 	node, cleanup := openOrders(ctx)
 	defer cleanup()
 
-	if _, err := node.CreateTopic(ctx, "reminders", stele.TopicConfig{}); err != nil {
+	if _, err := node.CreateTopic(ctx, "reminders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		log.Fatal(err)
 	}
 	if err := node.Attach(ctx, "orders", "reminders", stele.AttachConfig{Delay: 50 * time.Millisecond}); err != nil {
@@ -462,7 +462,7 @@ func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanu
 	if err != nil {
 		log.Fatal(err)
 	}
-	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{})
+	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -493,7 +493,7 @@ func openWithTopic(ctx context.Context, cfg stele.Config, name string) (node *st
 	if node, err = stele.Open(ctx, cfg); err != nil {
 		log.Fatal(err)
 	}
-	if _, err = node.CreateTopic(ctx, name, stele.TopicConfig{}); err != nil {
+	if _, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		log.Fatal(err)
 	}
 	return node, func() { node.Close(ctx); os.RemoveAll(cfg.Dir) }

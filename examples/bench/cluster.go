@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -77,6 +78,7 @@ func (k *cluster) start(ctx context.Context) error {
 			Name:           p.Name,
 			Dir:            filepath.Join(k.dir, p.Name),
 			InitialMembers: peers,
+			LogHandler:     slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 			FS:             k.files,
 			Tick:           k.tick,
 		}}
@@ -89,6 +91,7 @@ func (k *cluster) start(ctx context.Context) error {
 		return err
 	}
 
+	// The topic needs no retention, because its directories are removed after the run.
 	_, err := k.members[0].node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: uint32(k.Partitions), Replicas: uint32(k.Nodes)})
 	if err != nil {
 		return err

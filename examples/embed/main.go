@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"time"
 
 	"github.com/stelelog/stele"
 )
@@ -13,8 +14,8 @@ func main() {
 	ctx := context.Background()
 	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data"})
 	check(err)
-	defer node.Close(ctx)
-	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{})
+	defer node.Shutdown(ctx)
+	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/mail"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/service"
@@ -13,8 +14,9 @@ import (
 )
 
 const (
-	welcomeQueue = "welcome"
-	maxBodyBytes = 4096
+	welcomeQueue  = "welcome"
+	failedSignups = "failed-signups" // the topic of the queue's dead letters
+	maxBodyBytes  = 4096
 )
 
 // signups holds the address of each new customer.
@@ -29,10 +31,14 @@ type app struct {
 
 // setup declares what the app needs, and registers its workers. It is safe to repeat.
 func (a *app) setup(ctx context.Context, s *service.Service) error {
-	if _, err := s.Node.EnsureTopic(ctx, signups.Name, stele.TopicConfig{}); err != nil {
-		return err
+	month := stele.TopicConfig{Retention: stele.Retention{Age: 30 * 24 * time.Hour}}
+	for _, name := range []string{signups.Name, failedSignups} {
+		if _, err := s.Node.EnsureTopic(ctx, name, month); err != nil {
+			return err
+		}
 	}
-	if _, err := s.Node.EnsureQueue(ctx, signups.Name, welcomeQueue, stele.QueueConfig{}); err != nil {
+	cfg := stele.QueueConfig{DeadLetter: failedSignups, MaxAttempts: 100} // retries for over an hour
+	if _, err := s.Node.EnsureQueue(ctx, signups.Name, welcomeQueue, cfg); err != nil {
 		return err
 	}
 	producer, err := s.Producer()
@@ -77,9 +83,14 @@ func (a *app) signUp(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	if _, err := signups.Produce(r.Context(), producer, to.Address); err != nil {
+	ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second)
+	defer cancel()
+	switch _, err := signups.Produce(ctx, producer, to.Address); {
+	case err == nil:
+		w.WriteHeader(http.StatusAccepted)
+	case stele.OutcomeOf(err) == stele.OutcomeUnknown:
+		http.Error(w, "you may have been signed up; try again if no mail arrives", http.StatusGatewayTimeout)
+	default:
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		return
 	}
-	w.WriteHeader(http.StatusAccepted)
 }

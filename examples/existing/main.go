@@ -4,7 +4,8 @@
 //	go run ./examples/existing -name Teas
 //	curl --retry 5 -d email=ann@example.com 127.0.0.1:8080/signups
 //
-// If STELE_TOKEN is set, the admin API and the console are at /admin/.
+// If STELE_TOKEN is set, the admin API and the console are at /admin/. With -stele-peer, give all
+// nodes the same STELE_SECRET.
 package main
 
 import (
@@ -38,13 +39,16 @@ type options struct {
 }
 
 func main() {
-	o := options{token: os.Getenv("STELE_TOKEN"), node: stele.Config{Cluster: "signups"}}
+	o := options{token: os.Getenv("STELE_TOKEN"), node: stele.Config{Cluster: "signups", DeleteGrace: 72 * time.Hour}}
 	flag.StringVar(&o.name, "name", "the shop", "`name` of the shop")
 	flag.StringVar(&o.addr, "addr", "127.0.0.1:8080", "`address` of the HTTP server")
 	flag.StringVar(&o.node.Dir, "stele-dir", "signups-data", "data `directory` of this node")
 	flag.StringVar(&o.node.Name, "stele-node", "", "`name` of this node, one of -stele-peer")
 	flag.Func("stele-peer", "an initial member, as `name=host:port`; repeat for each, or omit for a single node", o.addPeer)
 	flag.Parse()
+	if secret := os.Getenv("STELE_SECRET"); secret != "" && len(o.node.InitialMembers) > 0 {
+		o.node.Secret = []byte(secret)
+	}
 
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -82,7 +86,7 @@ func run(ctx context.Context, o options, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	defer stopStep(node.Close)
+	defer stopStep(node.Shutdown)
 
 	var workers *service.Service
 	defer func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -50,6 +51,7 @@ func startCluster(ctx context.Context) (_ *cluster, err error) {
 		}
 	}
 
+	// The topic needs no retention, because its directories are removed after the run.
 	_, err = c.hosts[0].node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: partitions, Replicas: nodes})
 	return c, err
 }
@@ -62,6 +64,7 @@ func (c *cluster) open(ctx context.Context, i int) (err error) {
 		Name:           c.peers[i].Name,
 		Dir:            filepath.Join(c.dir, c.peers[i].Name),
 		InitialMembers: c.peers,
+		LogHandler:     slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 		Transport:      h.transport,
 	})
 	if err != nil {

@@ -17,8 +17,11 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -26,7 +29,9 @@ import (
 )
 
 func main() {
-	if err := run(context.Background(), os.Stdout); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx, os.Stdout); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -86,6 +91,7 @@ func (h *host) open(ctx context.Context, name string) error {
 		Dir:             filepath.Join(h.dir, name),
 		Transport:       h.network.Transport(name),
 		InitialMembers:  []stele.Peer{{Name: "a", Addr: "a"}, {Name: "b", Addr: "b"}, {Name: "c", Addr: "c"}},
+		LogHandler:      slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 		QuarantineGrace: time.Hour,
 		NoRebalance:     true, // c keeps its replica
 		DiskReserve:     1 << 20,
@@ -113,7 +119,7 @@ func (h *host) bootstrap(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, err := h.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
+	if _, err := h.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		return err
 	}
 
@@ -180,7 +186,7 @@ func (h *host) markDead(ctx context.Context) error {
 	}
 	fmt.Fprintln(h.out, plan)
 
-	if err := h.nodes["c"].Close(ctx); err != nil {
+	if err := h.nodes["c"].Shutdown(ctx); err != nil {
 		return err
 	}
 	if err := until(ctx, func() bool { return member(a, "c").Liveness.Dead }); err != nil {
@@ -197,7 +203,7 @@ func (h *host) missDeletion(ctx context.Context) error {
 	if err := a.DeleteTopic(ctx, "orders"); err != nil {
 		return err
 	}
-	orders, err := a.CreateTopic(ctx, "orders", stele.TopicConfig{})
+	orders, err := a.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func TestREADME(t *testing.T) {
 
 		node, err := stele.Open(ctx, stele.Config{Cluster: "shop", Name: "d", Dir: dir, Transport: network, Join: []string{"a", "b"}})
 		check(err)
-		defer node.Close(ctx)
+		defer node.Shutdown(ctx)
 		check(node.WaitReady(ctx))  // joined as a learner, and node.AppliedCaughtUp() is true
 		check(node.WaitInSync(ctx)) // promoted to voter
 		leaving, err := node.Decommission(ctx, "c", stele.DecommissionOptions{})

@@ -21,6 +21,7 @@ func TestDeadLetters(t *testing.T) {
 	queue := func(step string, args ...string) string {
 		return strings.Join(strings.Fields(s.stele(append([]string{"queue", step, "-topic", "emails", "-name", "sender"}, args...)...)), " ")
 	}
+	queue("configure", "-max-attempts", "2")
 	s.order("a", 0, 3)
 	s.await("waiting-letters 3", func() string { return queue("describe") })
 	require.NoError(t, os.Mkdir(filepath.Join(s.dir, "mail"), 0o700))

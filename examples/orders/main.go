@@ -2,10 +2,12 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log"
 	"net/http"
 	"net/url"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/typed"
 )
@@ -21,6 +24,10 @@ import (
 const (
 	senderQueue  = "sender"
 	failedEmails = "failed-emails" // the topic of the queue's dead letters
+	unindexed    = "unindexed"     // the topic of the group's
+
+	attempts    = 100              // with the default delays, they take over an hour
+	callTimeout = 20 * time.Second // outlasts a fail-over
 
 	maxBodyBytes = 4096
 	maxIDBytes   = 64
@@ -39,7 +46,7 @@ var (
 )
 
 func main() {
-	service.Main(stele.Config{Cluster: "orders"}, setup)
+	service.Main(stele.Config{Cluster: "orders", DeleteGrace: 72 * time.Hour}, setup)
 }
 
 // A shop holds what the handlers share.
@@ -50,23 +57,30 @@ type shop struct {
 
 // setup runs on every node at every start.
 func setup(ctx context.Context, s *service.Service) error {
-	for _, name := range []string{orders.Name, emails.Name, failedEmails} {
-		if _, err := s.Node.EnsureTopic(ctx, name, stele.TopicConfig{Partitions: 4}); err != nil {
+	month := stele.TopicConfig{Partitions: 4, Retention: stele.Retention{Age: 30 * 24 * time.Hour}}
+	for _, name := range []string{orders.Name, emails.Name, failedEmails, unindexed} {
+		if _, err := s.Node.EnsureTopic(ctx, name, month); err != nil {
 			return err
 		}
 	}
-	cfg := stele.QueueConfig{DeadLetter: failedEmails, MaxAttempts: 3}
+	cfg := stele.QueueConfig{DeadLetter: failedEmails, MaxAttempts: attempts, Timeout: time.Minute, DeleteFinished: true}
 	if _, err := s.Node.EnsureQueue(ctx, emails.Name, senderQueue, cfg); err != nil {
 		return err
 	}
-	byID, err := kv.Open(ctx, s.Node, "orders", kv.Config{})
+	byID, err := kv.Open(ctx, s.Node, "orders", kv.Config{}) // keeps every order, for customers to look up
 	if err != nil {
 		return err
 	}
 
 	sh := &shop{service: s, byID: byID}
 	s.Work(emails.Name, senderQueue, 4, emails.Worker(sendEmail))
-	s.Consume(stele.ConsumerConfig{Group: "by-id", Topics: []string{orders.Name}, SkipRedriven: true}, sh.indexOrder)
+	s.Consume(stele.ConsumerConfig{
+		Group:        "by-id",
+		Topics:       []string{orders.Name},
+		DeadLetter:   unindexed,
+		MaxAttempts:  attempts,
+		SkipRedriven: true,
+	}, sh.indexOrder)
 	s.RepeatWith("report", "0 2 * * *", service.RepeatConfig{
 		Timeout:    2 * time.Hour,
 		NoOverlap:  true,
@@ -91,7 +105,14 @@ func sendEmail(_ context.Context, o Order) error {
 
 // indexOrder copies an order into the store that getOrder reads. The first with an ID wins.
 func (sh *shop) indexOrder(ctx context.Context, r stele.ConsumerRecord) error {
-	_, err := sh.byID.Create(ctx, string(r.Key), r.Value)
+	o, err := parseOrder(bytes.NewReader(r.Value))
+	if err != nil {
+		return queue.Permanent(err) // retries would only hold up later orders
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	_, err = sh.byID.Create(ctx, o.ID, r.Value)
 	if errors.Is(err, kv.ErrExists) {
 		return nil
 	}
@@ -114,29 +135,43 @@ func (sh *shop) report(ctx context.Context, due time.Time) error {
 // postOrder writes an order and the job of sending its e-mail: both, or neither. A client that
 // retries writes both again, so their handlers are idempotent by the order's ID.
 func (sh *shop) postOrder(w http.ResponseWriter, r *http.Request) {
-	var o Order
-	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodyBytes)).Decode(&o)
-	if err != nil || o.ID == "" || len(o.ID) > maxIDBytes {
-		http.Error(w, fmt.Sprintf("want a JSON order with an ID of up to %d bytes", maxIDBytes), http.StatusBadRequest)
+	o, err := parseOrder(http.MaxBytesReader(w, r.Body, maxBodyBytes))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 
-	err = sh.service.Transact(r.Context(), func(ctx context.Context, tx *stele.Tx) error {
+	ctx, cancel := context.WithTimeout(r.Context(), callTimeout)
+	defer cancel()
+	err = sh.service.Transact(ctx, func(ctx context.Context, tx *stele.Tx) error {
 		if err := orders.Add(ctx, tx, o); err != nil {
 			return err
 		}
 		return emails.Add(ctx, tx, o)
 	})
-	if err != nil {
+
+	switch {
+	case err == nil:
+		w.WriteHeader(http.StatusOK)
+	case stele.OutcomeOf(err) == stele.OutcomeUnknown:
+		http.Error(w, "the order may have been placed; send it again with the same ID", http.StatusGatewayTimeout)
+	default:
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		return
 	}
-	w.WriteHeader(http.StatusOK)
+}
+
+func parseOrder(r io.Reader) (o Order, _ error) {
+	if err := json.NewDecoder(r).Decode(&o); err != nil || o.ID == "" || len(o.ID) > maxIDBytes {
+		return o, fmt.Errorf("want a JSON order with an ID of up to %d bytes", maxIDBytes)
+	}
+	return o, nil
 }
 
 // getOrder responds with the order that has the ID.
 func (sh *shop) getOrder(w http.ResponseWriter, r *http.Request) {
-	entry, err := sh.byID.Get(r.Context(), r.PathValue("id"))
+	ctx, cancel := context.WithTimeout(r.Context(), callTimeout)
+	defer cancel()
+	entry, err := sh.byID.Get(ctx, r.PathValue("id"))
 	if errors.Is(err, kv.ErrNotFound) {
 		http.NotFound(w, r)
 		return

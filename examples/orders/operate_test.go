@@ -71,7 +71,8 @@ func newSite(t *testing.T) *site {
 			}
 		})
 	}
-	s.env = append(os.Environ(), "STELE_TOKEN="+token, "STELE_PEERS="+strings.Join(peers[:3], ","))
+	require.NoError(t, os.WriteFile(filepath.Join(s.dir, "secret"), []byte("the-members-secret"), 0o600))
+	s.env = append(os.Environ(), "STELE_SECRET_FILE=secret", "STELE_TOKEN="+token, "STELE_PEERS="+strings.Join(peers[:3], ","))
 	return s
 }
 
@@ -171,6 +172,7 @@ func TestOperate(t *testing.T) {
 	s.awaitCode("ready", initial...)
 
 	t.Log("fix and redrive a dead letter")
+	s.stele("queue", "configure", "-topic", "emails", "-name", "sender", "-max-attempts", "2")
 	s.order("a", 0, 1)
 	s.await("no such file or directory", func() string { return s.stele("queue", "dead-letters", "-topic", "emails", "-name", "sender") })
 	require.NoError(t, os.Mkdir(filepath.Join(s.dir, "mail"), 0o700))

@@ -56,7 +56,7 @@ func TestUndo(t *testing.T) {
 	caughtUp()
 
 	t.Log("skip orders that wait for the index, and undo that")
-	undelete := s.mistake("delete -topic _stele.kv.orders -grace 1h")
+	undelete := s.mistake("delete -topic _stele.kv.orders") // the program sets a grace period
 	s.post("b", 10, 20)
 	s.await("records skipped: 10\n", func() string {
 		return s.stele("group", "seek", "-group", "by-id", "-topic", "orders", "-to", "end", "-dry-run")
@@ -75,7 +75,11 @@ func TestUndo(t *testing.T) {
 	s.awaitMails(30)
 	require.Contains(t, s.stele("delete", "-topic", "orders", "-dry-run"), "affects: the group by-id")
 	require.Contains(t, s.stele("delete", "-topic", "emails", "-dry-run"), "affects: its queue sender")
-	undos := []func(){s.mistake("delete -topic orders"), s.mistake("delete -topic emails"), s.mistake("delete -topic _stele.kv.orders")}
+	undos := []func(){
+		s.mistake("delete -topic orders -grace 0"),
+		s.mistake("delete -topic emails -grace 0"),
+		s.mistake("delete -topic _stele.kv.orders -grace 0"),
+	}
 	require.NotContains(t, s.stele("topics"), "orders")
 	for _, undo := range undos {
 		undo()

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log"
 	"os"
+	"time"
 
 	"go.opentelemetry.io/otel/exporters/stdout/stdouttrace"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
@@ -38,7 +39,7 @@ func run(ctx context.Context, dir string, provider trace.TracerProvider) error {
 		return err
 	}
 	defer node.Close(ctx)
-	if _, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
+	if _, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		return err
 	}
 

@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 
 	"github.com/stelelog/stele"
@@ -25,6 +27,7 @@ func configure(dir string) ([]stele.Config, error) {
 			Dir:            filepath.Join(dir, name),
 			Listener:       listener,
 			InitialMembers: peers,
+			LogHandler:     slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 			JournalBytes:   4 << 20,
 			DiskReserve:    1 << 20, // small, for a temporary directory
 		}

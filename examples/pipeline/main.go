@@ -11,8 +11,10 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -21,7 +23,9 @@ import (
 const orders = 900
 
 func main() {
-	if err := run(context.Background()); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -88,7 +92,7 @@ func run(ctx context.Context) error {
 // setUp is idempotent, so every node can run it at startup.
 func setUp(ctx context.Context, node *stele.Node) error {
 	for _, name := range []string{"orders", "invoices", "shipments", "reminders"} {
-		_, err := node.EnsureTopic(ctx, name, stele.TopicConfig{Partitions: 3})
+		_, err := node.EnsureTopic(ctx, name, stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 24 * time.Hour}})
 		if err != nil {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -59,6 +60,7 @@ func startCluster(ctx context.Context) (*cluster, error) {
 			Name:           p.Name,
 			Dir:            filepath.Join(dir, p.Name),
 			InitialMembers: peers,
+			LogHandler:     slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 		}}
 		c.members = append(c.members, m)
 		if err := m.start(ctx, listeners[i]); err != nil {
@@ -74,6 +76,7 @@ func startCluster(ctx context.Context) (*cluster, error) {
 		}
 	}
 
+	// The topic needs no retention, because its directories are removed after the run.
 	_, err = c.members[0].node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: partitions, Replicas: nodes})
 	if err != nil {
 		c.close()

@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 
 	"github.com/stelelog/stele"
@@ -27,6 +29,7 @@ func startCluster(ctx context.Context, dir string) (nodes []*stele.Node, err err
 			Dir:            filepath.Join(dir, peer.Name),
 			Listener:       listeners[i],
 			InitialMembers: peers[:],
+			LogHandler:     slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 			JournalBytes:   4 << 20,
 			DiskReserve:    1 << 20, // small, for a temporary directory
 		})

@@ -10,9 +10,11 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -21,11 +23,14 @@ import (
 
 const (
 	tasks  = 1000
-	poison = 13 // this task always fails
+	poison = 13 // this task can never succeed
+	flaky  = 14 // this one fails at first
 )
 
 func main() {
-	if err := run(context.Background()); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -68,7 +73,10 @@ func run(ctx context.Context) error {
 			return queue.Permanent(err) // another attempt would not help
 		}
 		if task == poison {
-			return errors.New("bad task")
+			return queue.Permanent(errors.New("bad task"))
+		}
+		if task == flaky && m.Attempt == 1 {
+			return errors.New("a server is down")
 		}
 		done[task].Store(true)
 		return nil
@@ -76,9 +84,8 @@ func run(ctx context.Context) error {
 
 	config := stele.QueueConfig{
 		Visibility:  2 * time.Second,
-		RetryDelay:  100 * time.Millisecond,
 		Timeout:     10 * time.Second,
-		MaxAttempts: 3,
+		MaxAttempts: 100, // retries for over an hour
 		DeadLetter:  "failed",
 	}
 	var queues []*stele.Queue
@@ -98,7 +105,7 @@ func run(ctx context.Context) error {
 
 func submit(ctx context.Context, node *stele.Node) error {
 	for name, partitions := range map[string]uint32{"tasks": 3, "failed": 1} {
-		if _, err := node.CreateTopic(ctx, name, stele.TopicConfig{Partitions: partitions}); err != nil {
+		if _, err := node.CreateTopic(ctx, name, stele.TopicConfig{Partitions: partitions, Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 			return err
 		}
 	}

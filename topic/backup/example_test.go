@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/backup"
@@ -26,7 +27,7 @@ func Example() {
 	source, err := stele.Open(ctx, stele.Config{Dir: filepath.Join(dir, "source")})
 	check(source, err)
 	defer source.Close(ctx)
-	check(source.CreateTopic(ctx, "orders", stele.TopicConfig{}))
+	check(source.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}))
 	producer, err := source.NewProducer(stele.ProducerConfig{})
 	check(producer, err)
 	defer producer.Close(ctx)

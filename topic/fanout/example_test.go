@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/stelelog/stele"
 )
@@ -19,7 +20,7 @@ func Example() {
 	check(err)
 	defer node.Close(ctx)
 	for _, name := range []string{"orders", "audit", "surveys"} {
-		_, err = node.CreateTopic(ctx, name, stele.TopicConfig{})
+		_, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 		check(err)
 	}
 	check(node.Attach(ctx, "orders", "audit", stele.AttachConfig{}))

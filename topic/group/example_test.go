@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"strconv"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/group"
@@ -22,7 +23,7 @@ func Example() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir})
 	check(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{})
+	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)

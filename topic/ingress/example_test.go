@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/stelelog/stele"
 )
@@ -23,7 +24,7 @@ func Example() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir, JournalBytes: 1 << 20, DiskReserve: 1 << 20})
 	check(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "clicks", stele.TopicConfig{Partitions: 1})
+	_, err = node.CreateTopic(ctx, "clicks", stele.TopicConfig{Partitions: 1, Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 
 	delivery, err := node.Accept(ctx, "clicks", stele.Record{Value: []byte("/home")}, stele.Record{Value: []byte("/cart")})

@@ -7,7 +7,7 @@
 //
 // Applications reach queues through stele.Node:
 //
-//	q, err := node.CreateQueue(ctx, "emails", "sender", stele.QueueConfig{})
+//	q, err := node.CreateQueue(ctx, "emails", "sender", stele.QueueConfig{DeleteFinished: true})
 //	...
 //	err = q.Run(ctx, func(ctx context.Context, m stele.QueueMessage) error {
 //		return send(ctx, m.Value)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/stelelog/stele"
 )
@@ -18,7 +19,7 @@ func Example() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir})
 	check(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{})
+	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)

@@ -15,10 +15,13 @@ import (
 func ExampleMain() {
 	mails := typed.JSON[string]("mails", nil)
 	service.Main(stele.Config{Cluster: "mailer"}, func(ctx context.Context, s *service.Service) error {
-		if _, err := s.Node.EnsureTopic(ctx, mails.Name, stele.TopicConfig{}); err != nil {
-			return err
+		month := stele.TopicConfig{Retention: stele.Retention{Age: 30 * 24 * time.Hour}}
+		for _, name := range []string{mails.Name, "failed"} {
+			if _, err := s.Node.EnsureTopic(ctx, name, month); err != nil {
+				return err
+			}
 		}
-		if _, err := s.Node.EnsureQueue(ctx, mails.Name, "sender", stele.QueueConfig{}); err != nil {
+		if _, err := s.Node.EnsureQueue(ctx, mails.Name, "sender", stele.QueueConfig{DeadLetter: "failed", MaxAttempts: 100}); err != nil {
 			return err
 		}
 		s.Work(mails.Name, "sender", 4, mails.Worker(func(_ context.Context, to string) error {
@@ -56,7 +59,7 @@ func ExampleStart() {
 			received <- text
 			return nil
 		}))
-		_, err := node.EnsureTopic(ctx, greetings.Name, stele.TopicConfig{})
+		_, err := node.EnsureTopic(ctx, greetings.Name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 		return err
 	})
 	if err != nil {

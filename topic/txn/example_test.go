@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/stelelog/stele"
 )
@@ -25,7 +26,7 @@ func Example() {
 	check(err)
 	defer node.Close(ctx)
 	for _, name := range []string{"orders", "audit", "labels"} {
-		_, err = node.CreateTopic(ctx, name, stele.TopicConfig{})
+		_, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 		check(err)
 	}
 

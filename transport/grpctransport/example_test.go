@@ -3,6 +3,7 @@ package grpctransport_test
 import (
 	"context"
 	"log"
+	"log/slog"
 	"net"
 	"time"
 
@@ -17,7 +18,7 @@ import (
 func Example() {
 	var creds credentials.TransportCredentials // the host's, for mutual TLS
 	cfg := stele.Config{
-		Dir: "data", Name: "a",
+		Dir: "data", Name: "a", LogHandler: slog.Default().Handler(),
 		InitialMembers: []stele.Peer{{Name: "a", Addr: "a:9000"}, {Name: "b", Addr: "b:9000"}, {Name: "c", Addr: "c:9000"}},
 	}
 	port, err := net.Listen("tcp", ":9000")
@@ -49,7 +50,7 @@ func run(ctx context.Context, cfg stele.Config, port net.Listener, creds credent
 	if err != nil {
 		return err
 	}
-	defer node.Close(context.Background())
+	defer node.Shutdown(ctx)
 
 	<-ctx.Done()
 	return nil

@@ -1,13 +1,16 @@
 // Package demo runs the three nodes of an example in one process, on loopback ports and in a
-// temporary directory. A service has one node per process: see examples/embed.
+// temporary directory. A service has one node per process: see examples/replicated.
 package demo
 
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -20,9 +23,11 @@ type Cluster struct {
 }
 
 // Run starts a cluster, calls f once it is ready, and removes it. The context of f ends after
-// two minutes.
+// two minutes, or on a signal.
 func Run(f func(context.Context, *Cluster) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "stele-example-")
 	if err != nil {
@@ -44,6 +49,7 @@ func Run(f func(context.Context, *Cluster) error) error {
 			Dir:  filepath.Join(dir, name),
 			// The slice is shared, and complete before any node opens.
 			InitialMembers: peers,
+			LogHandler:     slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 			Listener:       listener,
 			JournalBytes:   4 << 20,
 			DiskReserve:    4 << 20, // small files for a short run

@@ -1,6 +1,6 @@
 // Replicatedmap is one node of a replicated map. Type KEY=VALUE to write, or KEY to read.
 //
-//	replicatedmap -name a -dir data/a a=127.0.0.1:7001 b=127.0.0.1:7002 c=127.0.0.1:7003
+//	STELE_SECRET=... replicatedmap -name a -dir data/a a=127.0.0.1:7001 b=127.0.0.1:7002 c=127.0.0.1:7003
 package main
 
 import (
@@ -12,8 +12,11 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/state"
@@ -39,7 +42,7 @@ func (m Map) Restore(r io.Reader) error {
 }
 
 func main() {
-	var cfg stele.Config
+	cfg := stele.Config{LogHandler: slog.Default().Handler()}
 	flag.StringVar(&cfg.Name, "name", "a", "this node's name")
 	flag.StringVar(&cfg.Dir, "dir", "data", "its data directory")
 	flag.Parse()
@@ -47,27 +50,38 @@ func main() {
 		name, addr, _ := strings.Cut(member, "=")
 		cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: name, Addr: addr})
 	}
+	if secret := os.Getenv("STELE_SECRET"); secret != "" && flag.NArg() > 0 {
+		cfg.Secret = []byte(secret)
+	}
 
 	ctx := context.Background()
 	node, err := stele.Open(ctx, cfg)
 	check(err)
-	defer node.Close(ctx)
+	defer node.Shutdown(ctx)
 	check(node.WaitReady(ctx))
 
 	m := Map{}
 	replica, err := state.Open(ctx, node, "map", m, state.Config{})
 	check(err)
 
-	input := bufio.NewScanner(os.Stdin)
-	for input.Scan() {
-		if strings.Contains(input.Text(), "=") {
-			_, err = replica.Propose(ctx, input.Bytes())
-		} else {
-			err = replica.Read(ctx, func() { fmt.Println(m[input.Text()]) })
+	running, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer stop() // during Shutdown, a second signal kills
+	go func() {
+		defer stop()
+		input := bufio.NewScanner(os.Stdin)
+		for input.Scan() && running.Err() == nil {
+			if strings.Contains(input.Text(), "=") {
+				_, err = replica.Propose(ctx, input.Bytes())
+			} else {
+				err = replica.Read(ctx, func() { fmt.Println(m[input.Text()]) })
+			}
+			if err != nil {
+				log.Print(err) // exiting would cost the cluster a voter
+			}
 		}
-		check(err)
-	}
-	check(input.Err())
+		check(input.Err())
+	}()
+	<-running.Done()
 }
 
 func check(err error) {
