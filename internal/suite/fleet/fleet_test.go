@@ -64,7 +64,7 @@ type fleet struct {
 	launched int
 
 	evictions sync.WaitGroup
-	copying   time.Duration // what slow copies may add to a hand-over or a rebuild
+	slow      bool // the machines copy at copyRate
 }
 
 // run starts a fleet, and calls test once its cluster is in sync.
@@ -194,6 +194,7 @@ func (f *fleet) start(machines ...*machine) {
 		if f.configure != nil {
 			f.configure(&cfg)
 		}
+		f.slow = cfg.CopyRate == copyRate
 
 		node, err := stele.Open(f.Context(), cfg)
 		require.NoError(f, err, m.name)
@@ -201,10 +202,26 @@ func (f *fleet) start(machines ...*machine) {
 	}
 }
 
+// copyingTime returns what slow copies may add to a hand-over or a rebuild: the time to send all of the
+// running machines' logs through one of them.
+func (f *fleet) copyingTime() time.Duration {
+	if !f.slow {
+		return 0
+	}
+
+	var bytes int64
+	for _, m := range f.running() {
+		for _, p := range m.node().Status().Partitions {
+			bytes += p.LogBytes
+		}
+	}
+	return time.Duration(bytes/copyRate) * time.Second
+}
+
 func (f *fleet) waitInSync(machines ...*machine) {
 	f.Helper()
 	for _, m := range machines {
-		require.NoError(f, m.node().WaitInSync(f.within(5*time.Minute+f.copying)), m.name)
+		require.NoError(f, m.node().WaitInSync(f.within(5*time.Minute+f.copyingTime())), m.name)
 	}
 }
 
@@ -227,7 +244,7 @@ func (f *fleet) stop(period time.Duration, machines ...*machine) []error {
 // retire stops machines with the usual grace period, which must be enough, and terminates them.
 func (f *fleet) retire(machines ...*machine) {
 	f.Helper()
-	for _, err := range f.stop(grace+f.copying, machines...) {
+	for _, err := range f.stop(grace+f.copyingTime(), machines...) {
 		require.NoError(f, err)
 	}
 	f.terminate(machines...)

@@ -97,16 +97,12 @@ func orchestrate(t *testing.T, opts options, partitions uint32, play func(orches
 	run(t, opts, func(f *fleet) {
 		cluster := f.first().Status().ClusterID
 		verifyBulk := f.fill(2, bulkBytes)
-		if opts.configure != nil {
-			f.copying = 2 * (2 * 3 * bulkBytes / copyRate) * time.Second // all six replicas through one node, and as much again for the load
-		}
-
 		o := orchestrator{f, f.startLoad(partitions)}
 		play(o)
 		o.evictions.Wait()
 
 		o.load.finish()
-		o.await(15*time.Minute, o.checkAtRest)
+		o.await(15*time.Minute+o.copyingTime(), o.checkAtRest)
 		o.load.verify()
 		verifyBulk()
 		for _, m := range f.all() {
@@ -141,7 +137,7 @@ func (o orchestrator) await(limit time.Duration, check func() error) {
 func (o orchestrator) settle() {
 	o.Helper()
 	o.evictions.Wait()
-	o.await(5*time.Minute+o.copying, func() error {
+	o.await(5*time.Minute+o.copyingTime(), func() error {
 		if leaving := o.first().Decommissions(); len(leaving) > 0 {
 			return fmt.Errorf("%v", leaving)
 		}
