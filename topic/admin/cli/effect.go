@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"os"
 	"os/signal"
@@ -79,12 +80,23 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		err = json.Unmarshal(response, v)
 	}
 	if err != nil {
-		return fmt.Errorf("read the response: %w", err)
+		return f.unreadable(method, response, err)
 	}
 	if with.Effect != nil && !with.Effect.Harmless {
 		f.report(*with.Effect)
 	}
 	return nil
+}
+
+// unreadable ends a command whose request succeeded, with a response that this build cannot present. A
+// change must not seem to have failed, or its caller would repeat it.
+func (f *flags) unreadable(method string, response json.RawMessage, err error) error {
+	if method == http.MethodGet {
+		return fmt.Errorf("read the response: %w", err)
+	}
+
+	fmt.Fprintf(f.io.err, "note: the change was made, but this release cannot read the response: %v\n", err)
+	return cmp.Or(f.show(response, ""), cmdline.Exit(cmdline.ExitOK, "unreadable response"))
 }
 
 // report prints an effect on standard error. If that is a pipe or file, as for a script's log, it

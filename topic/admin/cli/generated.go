@@ -153,7 +153,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		if o.Result != nil {
 			v := reflect.New(o.Result)
 			if err := json.Unmarshal(response, v.Interface()); err != nil {
-				return fmt.Errorf("read the response: %w", err)
+				return f.unreadable(o.Method(), response, err)
 			}
 			result = v.Elem().Interface()
 		}
@@ -161,7 +161,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 		// The node has validated the parameters. They are parsed here only for Print.
 		in, _, err := o.Parse(given())
 		if err != nil {
-			return err
+			return f.unreadable(o.Method(), response, err)
 		}
 
 		var with api.WithNote
