@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -46,6 +47,13 @@ type mirror struct {
 		leader  raftlog.ReplicaID
 		contact time.Time // of the last response from a member that knew the leader
 		err     error     // of the last request
+	}
+
+	// Concurrent linearizable reads share a request. The requests are numbered from 1.
+	reads struct {
+		turn      chan struct{} // held during a request
+		begun     atomic.Uint64
+		succeeded uint64 // the last one that did; guarded by turn
 	}
 
 	// Recent and older deletions, with the topics' names if known. Guarded by machine.mu.
@@ -91,6 +99,7 @@ func newMirror(config Config) *mirror {
 	close(s.gate.open)
 
 	m := &mirror{s: s}
+	m.reads.turn = make(chan struct{}, 1)
 	s.mirror = m
 	s.group.set(m)
 	return m
@@ -372,7 +381,26 @@ func (m *mirror) reach(ctx context.Context, index raftlog.Index) error {
 
 // ReadIndex implements group. The catalog has reached the index when it returns.
 func (m *mirror) ReadIndex(ctx context.Context) (raftlog.Index, error) {
-	return m.poll(ctx, mirrorRequest{linearizable: true}, m.s.config.AttemptTimeout)
+	reads := &m.reads
+	earlier := reads.begun.Load()
+	select {
+	case reads.turn <- struct{}{}:
+		defer func() { <-reads.turn }()
+	case <-ctx.Done():
+		return 0, raftlog.Retry(ctx.Err())
+	}
+
+	// Only a request that began after this call shows all that was acknowledged before it.
+	if reads.succeeded > earlier {
+		return m.s.machine.applied().Index, nil
+	}
+
+	number := reads.begun.Add(1)
+	index, err := m.poll(ctx, mirrorRequest{linearizable: true}, m.s.config.AttemptTimeout)
+	if err == nil {
+		reads.succeeded = number
+	}
+	return index, err
 }
 
 // Status implements group.

@@ -94,6 +94,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 		opened:     clock.System().Now(),
 		disposable: cfg.Disposable,
 	}
+	s.router.Offline = true
 	log := s.env.Logger.Named("ingress")
 	s.spool, err = spool.Open(spool.Config{
 		FS:           cfg.FS,

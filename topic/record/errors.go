@@ -42,7 +42,8 @@ var (
 var (
 	// ErrTopicDeleted reports that a topic was deleted or is being deleted. The outcome is
 	// Refused. A new topic with the same name is a different topic. After an undelete, new
-	// calls and new readers work again.
+	// calls and new readers work again. A producer or transaction gets the outcome Retry if a new
+	// topic may have the name.
 	ErrTopicDeleted = raftlog.Refused(errors.New("topic: the topic was deleted"))
 	// ErrNoReplica reports that this node has no open replica of the partition. Retry on
 	// another node.

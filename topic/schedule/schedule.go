@@ -168,6 +168,11 @@ func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool,
 	if err != nil {
 		return false, err
 	}
+
+	// An item that is addressed to an earlier topic of its name would be discarded when it is due.
+	if err := s.env.Meta.Barrier(ctx); err != nil {
+		return false, err
+	}
 	all, err := s.prepare(ctx, items, now)
 	switch {
 	case err != nil:

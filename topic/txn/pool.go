@@ -319,16 +319,20 @@ func (p *pool) retryIfFull(b *commitBatch, r result) result {
 
 // send makes one request for the members that are not withdrawn.
 func (p *pool) send(b *commitBatch, op txnstate.Op) (r result) {
+	var targets []ext.Partition
+	for _, a := range b.members {
+		targets = append(targets, a.targets...)
+	}
+	if err := p.base.service.router.Confirm(b.ctx, targets, nil); err != nil {
+		return result{err: p.unsent(err)}
+	}
+
 	t, err := p.sessions.take(b.ctx)
 	if err != nil {
 		return result{err: p.unsent(err)}
 	}
 	defer func() { p.sessions.put(t, r.err) }()
 
-	var targets []ext.Partition
-	for _, a := range b.members {
-		targets = append(targets, a.targets...)
-	}
 	if err := t.awaitReplicas(b.ctx, targets); err != nil {
 		return result{err: p.unsent(err)}
 	}

@@ -166,6 +166,15 @@ func TestUnavailableCoordinatorHoldsOneCommit(t *testing.T) {
 			}
 		}
 		f.Len(followers, 2)
+
+		// Commits also need the metadata leader, so it must survive.
+		meta := f.Current().Internals().Meta
+		f.Until("this node leads the metadata", func() bool {
+			for i := range 5 {
+				_ = f.Node(i).Internals().Meta.Group().TransferLeadership(f.Ctx, meta.GroupStatus().Replica)
+			}
+			return meta.GroupStatus().Role.IsLeader()
+		})
 		f.Kill(followers[0])
 		f.Kill(followers[1])
 

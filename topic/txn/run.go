@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
@@ -112,7 +113,7 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 		}
 	}
 	err := t.commitWhenRoom(ctx, tx)
-	if errors.Is(err, group.ErrRevoked) {
+	if errors.Is(err, group.ErrRevoked) || errors.Is(err, admit.ErrReplaced) {
 		return nil, nil // the consumer was rewound
 	}
 	return records, err

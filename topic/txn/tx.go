@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -128,10 +129,12 @@ func (tx *Tx) abort(cause error) {
 //
 //	Refused  The transaction is aborted: ErrFenced, group.ErrRevoked, topic.ErrTopicDeleted,
 //	         or a *topic.TooLargeError if it does not fit one message of the host's transport.
-//	Retry    It is still open: ErrBacklogFull. Call Commit again, or Abort.
+//	Retry    It is still open: ErrBacklogFull. Call Commit again, or Abort. With
+//	         topic.ErrTopicDeleted, a topic was created again, and only a new transaction reaches it.
 //	Unknown  If ctx ended, the commit continues. Call Commit again for the result.
 //
-// Repeating Commit never repeats the transaction.
+// Repeating Commit never repeats the transaction. Commit first checks its topics with a linearizable
+// read, so it waits while the metadata has no leader.
 //
 // A coordinator takes no more output for a partition that has 2 MiB undelivered, or for a topic that
 // has a third of what other topics leave. That topic's available partitions still get one transaction
@@ -191,6 +194,9 @@ func (tx *Tx) commit(ctx context.Context) error {
 	}
 
 	switch {
+	case errors.Is(a.err, admit.ErrReplaced): // only a new transaction can succeed
+		tx.output = nil
+		tx.failure = raftlog.Refused(a.err)
 	case !errors.Is(a.err, ErrBacklogFull):
 		tx.output = nil
 	case a.abandoned.Err() != nil:
@@ -213,7 +219,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	a.abandoned, a.abandon = context.WithCancel(context.Background())
 
 	if t.pool != nil {
-		if err := cmp.Or(t.interrupted(ctx), outbox.CheckTargets(t.service.env.Meta, a.targets...)); err != nil {
+		if err := t.interrupted(ctx); err != nil {
 			return err
 		}
 		a.items = r.Items
@@ -230,10 +236,8 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 		return err
 	}
 
-	t.sequence++
-	r.Sequence = t.sequence
 	started := t.service.host.Go(func() {
-		a.settle(t.service, tx.input, t.decide(t.lifetime, r))
+		a.settle(t.service, tx.input, t.confirmAndDecide(r, a.targets))
 		t.endTurn()
 		close(a.done)
 	})
@@ -251,10 +255,32 @@ func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstat
 	if err := tx.t.interrupted(ctx); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(tx.t.awaitReplicas(ctx, targets), outbox.CheckTargets(tx.t.service.env.Meta, targets...)); err != nil {
+	if err := tx.t.awaitReplicas(ctx, targets); err != nil {
 		return nil, err
 	}
 	return tx.input.Ranges()
+}
+
+// confirmAndDecide commits the next transaction of t, whose turn the caller holds.
+func (t *Transactor) confirmAndDecide(q txnstate.Request, targets []ext.Partition) result {
+	// Output may wait for a topic whose grace period this node saw begin while the transaction was open.
+	var deleted []ext.Partition
+	for _, to := range targets {
+		if found, _ := t.service.env.Meta.TopicByIncarnation(to.Incarnation); found.State != metastore.TopicActive {
+			deleted = append(deleted, to)
+		}
+	}
+
+	if err := t.service.router.Confirm(t.lifetime, targets, deleted); err != nil {
+		if t.lifetime.Err() != nil {
+			err = t.closed()
+		}
+		return result{by: t, err: err}
+	}
+
+	t.sequence++
+	q.Sequence = t.sequence
+	return t.decide(t.lifetime, q)
 }
 
 // decide sends a commit until it is decided or ctx ends.
@@ -315,7 +341,7 @@ func (a *attempt) settle(s *Service, input txnstate.Input[group.Record], r resul
 // first of the transaction.
 func (t *Transactor) backlogFull(r txnstate.Response, targets []ext.Partition) error {
 	name := func(i int) string {
-		found, _ := t.service.env.Meta.TopicByIncarnation(targets[i].Incarnation) // prepare has found it
+		found, _ := t.service.env.Meta.TopicByIncarnation(targets[i].Incarnation) // Confirm has found it
 		return found.Name
 	}
 	if i, ok := r.Blamed(len(targets)); ok {

@@ -39,6 +39,7 @@ func TestCommitAbortAndFence(t *testing.T) {
 		f.NoError(f.Current().DeleteTopic(f.Ctx, "b"))
 		f.Create("b", stele.TopicConfig{})
 		f.ErrorIs(tx.Commit(f.Ctx), stele.ErrTopicDeleted)
+		f.ErrorIs(tx.Commit(f.Ctx), stele.ErrRefused, "a loop that repeats Commit ends")
 		f.finish(f.begin(next, "4"))
 		f.Equal("1 2 3 4", f.Text("a"))
 	})

@@ -57,6 +57,13 @@ func TestRoundsAndWritesFromTransactToWorker(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // as in TestBlockingCallsWaitOneRound
 	runCounted(t, 1, func(c *counted) {
 		transact := c.transactor(c.leaderOf("t"))
+
+		// The linearizable read before a commit takes a round trip to the metadata leader, and one from there to its voters.
+		read := 2.0
+		if c.Node(c.leaderOf("t")).Internals().Meta.GroupStatus().Role.IsLeader() {
+			read = 1
+		}
+
 		for _, load := range []struct {
 			name              string
 			callers, prefetch int
@@ -95,7 +102,7 @@ func TestRoundsAndWritesFromTransactToWorker(t *testing.T) {
 			c.T.Logf("%s: %.2f rounds and %.3f writes per job", load.name, rounds, writes)
 			require.EqualValues(c.T, n, jobs.Load())
 			if !raceEnabled() {
-				assert.Less(c.T, rounds, load.rounds, load.name)
+				assert.Less(c.T, rounds, read+load.rounds, load.name)
 				assert.Less(c.T, writes, load.writes, load.name)
 			}
 		}

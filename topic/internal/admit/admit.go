@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -43,6 +44,32 @@ func (r Rules) Check(ctx context.Context, t *metastore.Topic, records ...record.
 		}
 	}
 	return r.Validate(ctx, t.Name, records...)
+}
+
+// MayBeOutdated reports whether err, from Check, depends on the topic's settings. The caller then
+// checks again after a linearizable read. The application's validator has not been called.
+func MayBeOutdated(err error) bool {
+	if _, invalid := errors.AsType[*record.ValidationError](err); err == nil || invalid {
+		return false
+	}
+	if large, ok := errors.AsType[*record.TooLargeError](err); ok {
+		return large.Size <= metastore.MaxRecordBytes
+	}
+	return errors.Is(err, record.ErrKeyRequired) || errors.Is(err, metastore.ErrDelayedTopic)
+}
+
+// Unconfirmed returns the error for a refusal whose linearizable read has failed.
+func Unconfirmed(refusal, read error) error {
+	return raftlog.Retry(fmt.Errorf("%w; this node's metadata may be outdated: %w", refusal, read))
+}
+
+// ErrReplaced means that records were addressed to a deleted topic, and a new call would reach its successor.
+var ErrReplaced = raftlog.Retry(fmt.Errorf("%w, and a new topic has its name", record.ErrTopicDeleted))
+
+// Replaced reports whether the local metadata gives a name to another topic than i.
+func Replaced(meta *metastore.Store, name string, i raftlog.Incarnation) bool {
+	t, err := meta.Topic(name)
+	return err == nil && t.Incarnation != i
 }
 
 // Topic returns why t takes no records from callers, or nil.

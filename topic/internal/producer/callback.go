@@ -102,10 +102,11 @@ func (q *queue) callBackOne(e completion) {
 	done := e.call.done
 	q.p.backlog.release(q.p.backlogCharge(e.call.size))
 	e.call.free()
+	err := q.unlessReplaced(e.err)
 
 	q.running.calls.Begin()
 	defer q.running.calls.End()
-	q.p.runCallback(done, q.position(e.base, 0), e.err)
+	q.p.runCallback(done, q.position(e.base, 0), err)
 }
 
 // mark calls passed once all calls now in the queue have received their results.

@@ -112,7 +112,7 @@ func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (a
 			return at, raftlog.Refused(fmt.Errorf("topic: the topic once had more than %d partitions: add them again", len(v.queues)))
 		case window != 0:
 			if at, err = p.place(ctx, v, m); err != nil || m.status != messageid.Fenced {
-				return at, err
+				return at, p.unlessReplaced(ctx, topic, v.topic.Incarnation, err)
 			}
 		}
 		if err := p.barrier(ctx); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -36,10 +37,14 @@ func (p *Producer) produceAny(ctx context.Context, topic string, records []recor
 	if err != nil || len(records) == 0 {
 		return nil, request.Explain(ctx, err, "produce to %q", topic)
 	}
+
+	var positions []record.Position
 	if len(records) == 1 || !anyKey(records) {
-		return p.produce(ctx, p.choose(v, records[0].Key), records)
+		positions, err = p.produce(ctx, p.choose(v, records[0].Key), records)
+	} else {
+		positions, err = p.scatter(ctx, v, records)
 	}
-	return p.scatter(ctx, v, records)
+	return positions, p.unlessReplaced(ctx, topic, v.topic.Incarnation, err)
 }
 
 // ProduceTo implements topic.Producer.ProduceTo.
@@ -59,7 +64,9 @@ func (p *Producer) produceTo(ctx context.Context, topic string, partition uint32
 	if err != nil || len(records) == 0 {
 		return nil, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
 	}
-	return p.produce(ctx, q, records)
+
+	positions, err := p.produce(ctx, q, records)
+	return positions, p.unlessReplaced(ctx, topic, q.Incarnation, err)
 }
 
 // ProduceAsync implements topic.Producer.ProduceAsync.
@@ -134,7 +141,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 	c := p.calls.get(records, size)
 	c.condition = &next
 	_, err = p.send(ctx, q, c)
-	return err
+	return p.unlessReplaced(ctx, tp.Topic, q.Incarnation, err)
 }
 
 // awaitClauses waits up to CallTimeout for the cluster version that optional header fields of
@@ -203,11 +210,20 @@ func (p *Producer) prepare(ctx context.Context, topic string, records []record.R
 	if err != nil {
 		return nil, err
 	}
-	v, err := p.view(ctx, topic)
-	if err == nil {
-		err = p.admit.Check(ctx, &v.topic, records...)
+
+	for current := false; ; current = true {
+		v, err := p.view(ctx, topic)
+		if err == nil {
+			err = p.admit.Check(ctx, &v.topic, records...)
+		}
+		if current || !admit.MayBeOutdated(err) {
+			return v, err
+		}
+
+		if failed := p.barrier(ctx); failed != nil {
+			return v, admit.Unconfirmed(err, failed)
+		}
 	}
-	return v, err
 }
 
 // compressedSize implements admit.Rules.CompressedSize. Such a record is compressed twice, because it

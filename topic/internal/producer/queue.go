@@ -50,6 +50,7 @@ type queue struct {
 	failedAt   atomic.Pointer[time.Time] // time of the last failure; nil after a success
 	over       atomic.Bool               // the queue is closed
 	running    callbackList              // owned by the callback goroutine
+	deleted    error                     // see unlessReplaced; owned by the callback goroutine
 	onTurn     func()                    // q.turn, bound once to avoid allocating
 
 	mu struct {

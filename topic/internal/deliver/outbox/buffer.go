@@ -32,6 +32,9 @@ var ErrFull = raftlog.Retry(errors.New("the backlog of undelivered records is fu
 
 // A Router resolves topics and creates buffers. It is safe for concurrent use.
 type Router struct {
+	// Offline lets the local metadata refuse a record while the cluster cannot be reached. Set it before use.
+	Offline bool
+
 	manager *topic.Manager
 	env     ext.Env
 	turn    atomic.Uint64
@@ -51,6 +54,54 @@ func (r *Router) Topic(ctx context.Context, name string) (metastore.Topic, error
 		return metastore.Topic{}, fmt.Errorf("look up topic %.179q: %w", name, err)
 	}
 	return found[0], admit.Topic(&found[0])
+}
+
+// checkAgain repeats a check of records that ended in a refusal, after a linearizable read.
+func (r *Router) checkAgain(ctx context.Context, name string, records []topic.Record, refusal error) (metastore.Topic, error) {
+	if leader, _ := r.env.Meta.Leader(); r.Offline && leader == 0 {
+		return metastore.Topic{}, refusal
+	}
+	if err := r.env.Meta.Barrier(ctx); err != nil && r.Offline {
+		return metastore.Topic{}, refusal
+	} else if err != nil {
+		return metastore.Topic{}, admit.Unconfirmed(refusal, err)
+	}
+
+	t, err := r.Topic(ctx, name)
+	if err != nil {
+		return t, err
+	}
+	return t, r.env.Admit.Check(ctx, &t, records...)
+}
+
+// Confirm returns nil if none of the targets was deleted before the call. Stored records cannot be
+// refused later, so the local metadata does not suffice. It waits for a linearizable read until ctx ends.
+//
+// The targets in tolerated may be in their grace period. If a new topic has the name of a deleted one,
+// the error matches admit.ErrReplaced.
+func (r *Router) Confirm(ctx context.Context, targets, tolerated []ext.Partition) error {
+	if len(targets) == 0 {
+		return nil
+	}
+
+	retrier := request.Retrier{Clock: r.env.Clock, Again: request.Always, Life: r.env.Life}
+	if err := retrier.Do(ctx, func() error { return r.env.Meta.Barrier(ctx) }); err != nil {
+		return err
+	}
+
+	for _, to := range targets {
+		switch t, err := r.env.Meta.TopicByIncarnation(to.Incarnation); {
+		case err != nil:
+			return err
+		case t.State == metastore.TopicActive, t.State == metastore.TopicRestoring:
+		case t.State.Kept() && slices.Contains(tolerated, to):
+		case admit.Replaced(r.env.Meta, t.Name, to.Incarnation):
+			return fmt.Errorf("%s: %w", t.Name, admit.ErrReplaced)
+		default:
+			return fmt.Errorf("%s: %w", t.Name, topic.ErrTopicDeleted)
+		}
+	}
+	return nil
 }
 
 // NewBuffer returns an empty buffer for limit bytes.
@@ -93,7 +144,11 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 	}
 
 	records = b.router.env.Propagator.Carry(ctx, name, records)
-	if err := b.router.env.Admit.Check(ctx, &t, records...); err != nil {
+	err = b.router.env.Admit.Check(ctx, &t, records...)
+	if admit.MayBeOutdated(err) {
+		t, err = b.router.checkAgain(ctx, name, records, err)
+	}
+	if err != nil {
 		return err
 	}
 	if partition != nil {
