@@ -296,6 +296,10 @@ func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topi
 // The new window also applies to the IDs that a partition still holds at its next ProduceOnce.
 func (n *Node) SetDeduplicationWindow(ctx context.Context, name string, window time.Duration) (Topic, error) {
 	return request(ctx, n, "Node.SetDeduplicationWindow", func(p *parts) (Topic, error) {
+		if err := p.meta.Barrier(ctx); err != nil { // the local metadata may show an earlier topic of this name
+			return Topic{}, err
+		}
+
 		t, err := p.meta.FindTopic(ctx, name)
 		if reserved.HoldsMachine(&t) {
 			err = &InvalidError{Field: "topic", Value: name, Allowed: reserved.Allowed}

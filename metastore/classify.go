@@ -23,6 +23,8 @@ func Classify(n needs, request []byte) {
 		n.MembersOnly()
 		return
 	}
+
+	c = withoutID(c)
 	c.kind().rules().access(n, c)
 }
 

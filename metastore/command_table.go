@@ -18,8 +18,9 @@ type rules struct {
 type retryRule uint8
 
 const (
-	resend   retryRule = iota + 1 // a duplicate is harmless, however late it is applied
-	sendOnce                      // a duplicate could undo a newer change, so the outcome stays unknown
+	resend       retryRule = iota + 1 // a duplicate is harmless, however late it is applied
+	sendOnce                          // a duplicate could undo a newer change, so the outcome stays unknown
+	resendWithID                      // as sendOnce, but from cluster version 9 it is resent with a request ID; see identified
 )
 
 // A diskRule says whether a leader with a full disk accepts a command.
@@ -67,7 +68,7 @@ func (d *decoder) command(kind CommandType) (rules, command) {
 	case typeSwapSetting:
 		return rules{resend, evenIfFull, ordinary, mayManage}, swapSetting{d.setSetting(), d.String(maxSettingValue), d.settleTopics()}
 	case typeAllocateProducer:
-		return rules{resend, needsSpace, ordinary, mayProduce}, d.allocateProducer()
+		return rules{resendWithID, needsSpace, ordinary, mayProduce}, d.allocateProducer()
 
 	// Members.
 	case typeAdmit:
@@ -85,11 +86,11 @@ func (d *decoder) command(kind CommandType) (rules, command) {
 	case typeSetZone:
 		return rules{sendOnce, evenIfFull, ordinary, membersOnly}, setZone{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxZoneBytes)}
 	case typeSetImpairment:
-		return rules{resend, evenIfFull, resizesCluster, membersOnly}, setImpairment{raftlog.NodeID(d.Uvarint()), Impairment(d.Byte())}
+		return rules{sendOnce, evenIfFull, resizesCluster, membersOnly}, setImpairment{raftlog.NodeID(d.Uvarint()), Impairment(d.Byte())}
 	case typeSetDeparture:
-		return rules{sendOnce, evenIfFull, changesDeparture, membersOnly}, setDeparture{raftlog.NodeID(d.Uvarint()), d.id16(), d.departure()}
+		return rules{resendWithID, evenIfFull, changesDeparture, membersOnly}, setDeparture{raftlog.NodeID(d.Uvarint()), d.id16(), d.departure()}
 	case typeChangeMember:
-		return rules{sendOnce, evenIfFull, changesDeparture, membersOnly}, d.changeMember()
+		return rules{resendWithID, evenIfFull, changesDeparture, membersOnly}, d.changeMember()
 	case typeRemoveMember:
 		return rules{resend, evenIfFull, ordinary, membersOnly}, removeMember{raftlog.NodeID(d.Uvarint())}
 
@@ -123,13 +124,13 @@ func (d *decoder) command(kind CommandType) (rules, command) {
 	case typeSettleTopics:
 		return rules{resend, evenIfFull, ordinary, mayManage}, d.settleTopics()
 	case typeSetRetention:
-		return rules{resend, evenIfFull, ordinary, mayAlter}, d.setRetention()
+		return rules{sendOnce, evenIfFull, ordinary, mayAlter}, d.setRetention()
 	case typeSetDeduplication:
-		return rules{resend, evenIfFull, ordinary, mayAlter}, d.setDeduplication()
+		return rules{sendOnce, evenIfFull, ordinary, mayAlter}, d.setDeduplication()
 	case typeUpdateTopic:
-		return rules{resend, evenIfFull, ordinary, mayAlter}, updateTopic{d.id16(), d.config(), d.config()}
+		return rules{resendWithID, evenIfFull, ordinary, mayAlter}, updateTopic{d.id16(), d.config(), d.config()}
 	case typeSetReplicas:
-		return rules{sendOnce, evenIfFull, ordinary, mayAlter}, setReplicas{d.id16(), d.Uvarint32()}
+		return rules{resendWithID, evenIfFull, ordinary, mayAlter}, setReplicas{d.id16(), d.Uvarint32()}
 	case typeCopyReplicas:
 		return rules{resend, evenIfFull, ordinary, mayAlterPart}, copyReplicas{d.id16(), d.id16()}
 	case typeAttach:
@@ -148,6 +149,12 @@ func (d *decoder) command(kind CommandType) (rules, command) {
 		return rules{resend, evenIfFull, ordinary, mayDelete}, d.retireTopic()
 	case typeStepTopic:
 		return rules{resend, evenIfFull, ordinary, mayDelete}, d.stepTopic()
+
+	// A request ID changes only the retry rule of the command that it carries.
+	case typeIdentified:
+		c := d.identified()
+		r := c.Command.kind().rules()
+		return rules{resend, r.disk, r.effect, r.access}, c
 	}
 	return rules{}, nil
 }
@@ -170,8 +177,30 @@ func typeOf(command []byte) CommandType {
 	return CommandType(binary.BigEndian.Uint16(command))
 }
 
-// essential reports whether an encoded command is accepted even on a full disk.
-func essential(command []byte) bool { return typeOf(command).rules().disk == evenIfFull }
+// rulesOf returns the rules of an encoded command.
+func rulesOf(command []byte) rules {
+	kind := typeOf(command)
+	if kind != typeIdentified {
+		return kind.rules()
+	}
 
-// idempotent reports whether c may be sent again after an attempt whose outcome is unknown.
-func idempotent(c command) bool { return c.kind().rules().retry == resend }
+	d := newDecoder(command)
+	d.Take(3)
+	r, _ := d.command(kind)
+	return r
+}
+
+// essential reports whether an encoded command is accepted even on a full disk.
+func essential(command []byte) bool { return rulesOf(command).disk == evenIfFull }
+
+// retryOf returns the retry rule of c.
+func retryOf(c command) retryRule {
+	if p, ok := c.(allocateProducer); ok && (p.Name == "" || p.Holds) {
+		return resend // only taking over a name can undo a newer change
+	}
+	return c.kind().rules().retry
+}
+
+// idempotent reports whether c may be sent again after an attempt whose outcome is unknown. A producer
+// would repeat its request anyway.
+func idempotent(c command) bool { return retryOf(c) == resend || c.kind() == typeAllocateProducer }

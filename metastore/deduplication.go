@@ -29,13 +29,17 @@ func ceilMillis(d time.Duration) uint64 { return uint64((d + time.Millisecond - 
 // Errors: ErrTopicNotFound, those of Topic.Refusal, *InvalidError, and *ClusterVersionError
 // below version 5.
 func (s *Store) SetDeduplicationWindow(ctx context.Context, i raftlog.Incarnation, window time.Duration) (Topic, error) {
-	return s.proposeTopic(ctx, setDeduplication{i, window})
+	if err := checkDeduplicationWindow(window); err != nil {
+		return Topic{}, err
+	}
+	return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.DeduplicationWindow = window })
 }
 
 // EarlierPartitions returns, in rising order, the numbers of partitions from which the topic
 // has grown while it had a DeduplicationWindow. The caller must not modify the result.
 func (t Topic) EarlierPartitions() []uint32 { return t.grownFrom }
 
+// setDeduplication is proposed only by releases up to 0.6.
 type setDeduplication struct {
 	Incarnation raftlog.Incarnation
 	Window      time.Duration

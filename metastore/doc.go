@@ -142,8 +142,8 @@
 // raftlog.ErrOutcomeUnknown, called its outcome: Retry, Refused or Unknown. A cancelled change
 // is Unknown, and a cancelled read is Retry. Attempts that had no effect are retried until the
 // call times out. An attempt with an unknown outcome is retried only if the command is
-// idempotent. For such commands, an attempt also ends on a leader change or after
-// Config.AttemptTimeout.
+// idempotent or has a request ID; see command_table.go. For such commands, an attempt also ends on
+// a leader change or after Config.AttemptTimeout.
 //
 // # Failures
 //

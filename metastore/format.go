@@ -91,6 +91,7 @@ import (
 //	75 admit disposable  as 11, then impairment(1)      0 none  1 never reached
 //	77 place avoiding  n {node} n {node} command        version 9; stopping and recent members, and a whole
 //	                   command that creates, stages, seeds or grows topics
+//	78 identified      ticket command                   version 9; see package once; a whole command 6, 14, 34, 46 or 73
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -130,6 +131,7 @@ import (
 //	                                          1 until the first move, 2 from then on, when generation is above 0;
 //	                                          the second list is the group's initial configuration; move 1: in progress
 //	                                          (replica and node 0: it only removes); move 2: it is stuck
+//	'q'                        request IDs    history                           version 9; see package once
 //	'r' node(u64)              removed        1 nonce:id name:str
 //	                                          2 as 1                            version 8: it left automatically
 //	's' key                    setting        value
@@ -323,11 +325,12 @@ const (
 	// typeVersion9 is not a command. The types above it require version 9.
 	typeVersion9      CommandType = 76
 	typePlaceAvoiding CommandType = 77
+	typeIdentified    CommandType = 78
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typePlaceAvoiding
+const NewestCommand = typeIdentified
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

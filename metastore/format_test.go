@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -94,6 +95,7 @@ func goldenCommands() []command {
 		admitDisposable{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeAdmitDisposable, false, 0, 0, true}, 1000}, NeverReached},
 		preferLeader{inc(7), 3, 300, 16},
 		placeAvoiding{avoidance{[]raftlog.NodeID{1}, []raftlog.NodeID{4, 300}}, addPartitions{inc(7), 300}},
+		identified{once.NewTicket(7, 300), setReplicas{inc(7), 5}},
 	}
 }
 
@@ -146,6 +148,7 @@ func goldenResponses() []proposeResponse {
 		{index: 37, value: &staged},
 		{index: 38, value: &grown},
 		{index: 39, value: &uncompacted},
+		{index: 40, err: errConflict}, {index: 41, err: errExpired},
 	}
 }
 
@@ -284,14 +287,19 @@ func goldenStateV3(t *testing.T) memView {
 
 // A version 1 state must match what the first release writes.
 func TestGoldenState(t *testing.T) {
+	const upToVersion8 = len(tables) - 1
+	version9 := goldenStateV2(t)
+	version9.mustApply(t, setVersion{9}, identified{once.NewTicket(7, 1), setReplicas{inc(1), 1}})
+
 	for name, of := range map[string]struct {
 		state  memView
 		tables int
 	}{
-		"state.v1": {goldenState(t), len(tables) - len(tablesOfVersion2)},
-		"state.v2": {goldenStateV2(t), len(tables)},
-		"state.v4": {goldenStateV4(t), len(tables) - len(tablesOfVersion2) + 1},
-		"state.v3": {goldenStateV3(t), len(tables) - len(tablesOfVersion2) + 1},
+		"state.v1": {goldenState(t), upToVersion8 - len(tablesOfVersion2)},
+		"state.v2": {goldenStateV2(t), upToVersion8},
+		"state.v9": {version9, len(tables)},
+		"state.v4": {goldenStateV4(t), upToVersion8 - len(tablesOfVersion2) + 1},
+		"state.v3": {goldenStateV3(t), upToVersion8 - len(tablesOfVersion2) + 1},
 	} {
 		seen := map[byte]bool{}
 		var b strings.Builder

@@ -108,6 +108,8 @@ func (c *checker) keys(v view, catalog *catalog) error {
 		switch key[0] {
 		case tableName:
 			names++
+		case tableRequests:
+			must(c.tx, key, (*decoder).history)
 		case tableRecovery:
 			if err := wantLength(key, 1+8); err != nil || binary.BigEndian.Uint64(key[1:]) > catalog.cluster.Epoch {
 				c.tx.fail(corrupt("key %q: invalid recovery epoch", key))

@@ -116,10 +116,6 @@ var errNoValue = raftlog.Unknown(errors.New("metastore: the leader's response ha
 const proposePause = 100 * time.Millisecond
 
 // propose commits c through the local or remote leader and returns its result.
-//
-// Attempts that had no effect are retried until ctx ends or ProposeTimeout expires. An attempt
-// with an unknown outcome is retried only if c is idempotent. That attempt may still take
-// effect, so any later failure is also reported as unknown.
 func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	if err := c.check(); err != nil {
 		return nil, err
@@ -131,10 +127,22 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		return nil, err
 	}
 
-	data := encodeCommand(c)
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
 
+	if retryOf(c) == resendWithID && s.ClusterVersion() >= since.RequestIDs {
+		return s.proposeWithID(ctx, bounded, c)
+	}
+	return s.send(ctx, bounded, c)
+}
+
+// send makes the attempts of one command. bounded is ctx with the timeout of the whole call.
+//
+// Attempts that had no effect are retried until bounded ends. An attempt with an unknown outcome is
+// retried only if c is idempotent. That attempt may still take effect, so any later failure is also
+// reported as unknown, unless the request ID rules that out.
+func (s *Store) send(ctx, bounded context.Context, c command) (any, error) {
+	data := encodeCommand(c)
 	var unknownErr error // error of an attempt with an unknown outcome
 	var full error       // error of an attempt rejected by a full disk
 	var hint raftlog.NodeID
@@ -144,6 +152,9 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		s.noteSession(bounded, a)
 		if a.err == nil {
 			return a.value, nil
+		}
+		if c.kind() == typeIdentified && a.index > 0 && !errors.Is(a.err, errExpired) {
+			return nil, a.err // the state machine has decided for all attempts
 		}
 
 		switch raftlog.OutcomeOf(a.err) {
@@ -160,7 +171,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 			}
 			if isDiskFull(a.err) {
 				full = a.err
-				if c.kind() == typeAllocateProducer { // the producer retries, and reports the cause to its callers
+				if withoutID(c).kind() == typeAllocateProducer { // the producer retries, and reports the cause to its callers
 					return nil, unlessUnknown(unknownErr, full)
 				}
 			}
@@ -317,7 +328,7 @@ func withCause(ctx context.Context, err error) error {
 
 // proposeLocal proposes to the local raft replica.
 func (s *Store) proposeLocal(ctx context.Context, data []byte) proposeResponse {
-	effect := typeOf(data).rules().effect
+	effect := rulesOf(data).effect
 	if effect == placesPartitions {
 		data = s.withAvoidance(ctx, data)
 	}
@@ -437,7 +448,7 @@ func (s *Store) servePropose(ctx context.Context, from raftlog.NodeID, request [
 	if err == nil && c.kind() == typePlaceAvoiding {
 		err = raftlog.Refused(errors.New("metastore: only the leader may name members to avoid"))
 	}
-	if d, ok := c.(setDeparture); ok && err == nil && d.Departure == Leaves {
+	if d, ok := withoutID(c).(setDeparture); ok && err == nil && d.Departure == Leaves {
 		err = raftlog.Refused(errors.New("metastore: only the leader may mark a member as leaving"))
 	}
 	if err != nil {

@@ -26,6 +26,7 @@ const (
 	tableName      = 'n'
 	tableBanned    = 'o'
 	tablePartition = 'p'
+	tableRequests  = 'q'
 	tableRemoved   = 'r'
 	tableSetting   = 's'
 	tableTopic     = 't'
@@ -34,7 +35,7 @@ const (
 )
 
 // tables lists all tables.
-const tables = "acdefhiklmnoprstvx"
+const tables = "acdefhiklmnopqrstvx"
 
 // tablesOfVersion2 lists the tables added in cluster version 2.
 const tablesOfVersion2 = "ehorvx"

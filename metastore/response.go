@@ -73,8 +73,10 @@ const (
 	codeRetired        byte = 24
 	codeAttachCycle    byte = 25
 	codeAttachConflict byte = 26
+	codeConflict       byte = 27
+	codeExpired        byte = 28
 
-	newestCode = codeAttachConflict
+	newestCode = codeExpired
 )
 
 // sentinel returns the sentinel error for code, or nil if it has none.
@@ -123,6 +125,11 @@ func sentinel(code byte) error {
 		return ErrAttachConflict
 	case codeRestoring:
 		return ErrTopicRestoring
+
+	case codeConflict:
+		return errConflict
+	case codeExpired:
+		return errExpired
 	}
 	return nil
 }

@@ -27,7 +27,9 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 			return Topic{}, err
 		}
 		t, err := s.TopicByIncarnation(i)
-		if err == nil && t.State != TopicActive {
+		if err == nil && t.State == TopicDeleted {
+			err = named(ErrTopicNotFound, t.Name)
+		} else if err == nil {
 			err = t.Refusal()
 		}
 		if err != nil {
@@ -109,9 +111,12 @@ func (c updateTopic) apply(t *tx) (any, error) {
 
 	old := head.Config
 	to := c.To.settings()
-	switch old.settings() {
-	case to: // already in effect, as after a duplicate
-	case c.From.settings():
+	// This holds even if the result is already in effect: two callers that each add one must add two.
+	if old.settings() != c.From.settings() {
+		return nil, ErrStale
+	}
+
+	if to != old.settings() {
 		to.Partitions = old.Partitions
 		to.Replicas = old.Replicas
 		head.Config = to
@@ -120,8 +125,6 @@ func (c updateTopic) apply(t *tx) (any, error) {
 			return nil, err
 		}
 		t.putConfig(c.Incarnation, head)
-	default:
-		return nil, ErrStale
 	}
 	return t.readPartitions(head.topic(c.Incarnation)), nil
 }

@@ -321,10 +321,9 @@ func (s *Store) SetRetention(ctx context.Context, i raftlog.Incarnation, r Reten
 		return Topic{}, err
 	}
 
+	// The older command overwrites whatever it finds, however late it arrives.
 	if s.Require(typeUpdateTopic.needs()) == nil {
-		if t, err := s.TopicByIncarnation(i); err != nil || t.Config.Compact { // the local state may be behind
-			return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.Retention = r })
-		}
+		return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.Retention = r })
 	}
 	return s.proposeTopic(ctx, setRetention{i, r.rounded()})
 }

@@ -159,9 +159,12 @@ func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, a
 		Feature:    ext.Compaction,
 		Body:       wire.AppendOffset([]byte{byte(op)}, at),
 		Idempotent: true,
+		Writes:     op == cleanupDelete,
 	})
 
 	switch refusal, _ := errors.AsType[*ext.Refusal](err); {
+	case refusal != nil && refusal.Code == refusedHeld && request.IsUnknown(err):
+		return 0, raftlog.Unknown(fmt.Errorf("%w: %w", ErrRecordsHeld, err))
 	case refusal != nil && refusal.Code == refusedHeld:
 		return 0, fmt.Errorf("%w: %s", ErrRecordsHeld, refusal.Text)
 	case err != nil:

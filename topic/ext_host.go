@@ -102,6 +102,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	retrier := request.Retrier{
 		Clock:    m.cfg.Clock,
 		Again:    request.NoEffect,
+		Writes:   q.Writes,
 		Life:     m.lifetime,
 		Patience: m.cfg.CallTimeout + q.Timeout,
 	}

@@ -1,7 +1,6 @@
 package topic
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -9,7 +8,6 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -29,9 +27,8 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 	defer cancel()
 
 	var t metastore.Topic
-	err = cmp.Or(err, admit.Ordinary(ctx, m.cfg.Meta, name, func(c *metastore.TopicConfig) { c.Retention = r }))
 	if err == nil {
-		t, err = m.active(ctx, name)
+		t, err = m.cleanupTarget(ctx, name, func(c *metastore.TopicConfig) { c.Retention = r })
 	}
 	if err == nil {
 		m.saveBeforeLimit(ctx, &t, r)

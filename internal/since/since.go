@@ -96,5 +96,6 @@ const (
 // Cluster version 9, not yet released.
 const (
 	KeyListings    = 9 // listing the keys of a store without transferring their values
+	RequestIDs     = 9 // changes of topics, members, groups and queues apply once under any retry
 	AvoidedMembers = 9 // new partitions avoid stopping, recent and disposable members
 )

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
@@ -49,6 +50,10 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	r, err := groupstate.DecodeRequest(request)
 	if err != nil {
 		return nil, err
+	}
+	if r.Ticket == once.Probe() {
+		c.view(func(s *groupstate.State) { response = ext.ProbeResponse(&s.History) })
+		return response, nil
 	}
 	if !r.Op.IsQuery() {
 		if err := c.env.Meta.Require(r.Needs()); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
@@ -133,16 +134,13 @@ func (s *Service) checkGroup(ctx context.Context, name string) error {
 	return nil
 }
 
-// call sends a request. Every operation may be repeated.
+// call sends a request. Its error matches groupstate.ErrChanged only if the caller may start over.
 func (c client) call(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
-	r.Group = c.group
-	b, err := c.source.Call(ctx, ext.Request{
-		To:         c.to,
-		Feature:    ext.Groups,
-		Body:       r.Encode(),
-		Idempotent: true,
-		Timeout:    c.timeout,
-	})
+	if r.Op.IsConditional() {
+		return groupstate.Response{}, c.change(ctx, r)
+	}
+
+	b, err := c.source.Call(ctx, c.request(r))
 	if err == nil {
 		return groupstate.DecodeResponse(b)
 	}
@@ -150,6 +148,35 @@ func (c client) call(ctx context.Context, r groupstate.Request) (groupstate.Resp
 		err = raftlog.Retry(err)
 	}
 	return groupstate.Response{}, err
+}
+
+func (c client) request(r groupstate.Request) ext.Request {
+	r.Group = c.group
+	return ext.Request{
+		To:      c.to,
+		Feature: ext.Groups,
+		Body:    r.Encode(),
+		// A group that is deleted returns to revision 0, so that revision does not stop a duplicate.
+		Idempotent: !r.Op.IsConditional() || r.Revision != 0,
+		Writes:     !r.Op.IsQuery(),
+		Timeout:    c.timeout,
+	}
+}
+
+// change sends a conditional command, which takes effect at most once.
+func (c client) change(ctx context.Context, r groupstate.Request) error {
+	_, err := ext.Change(ctx, c.source, func(ticket once.Ticket) ext.Request {
+		r.Ticket = ticket
+		return c.request(r)
+	})
+
+	switch {
+	case errors.Is(err, ext.ErrConflict):
+		return groupstate.ErrChanged
+	case errors.Is(err, groupstate.ErrChanged) && errors.Is(err, raftlog.ErrOutcomeUnknown):
+		return raftlog.Unknown(errors.New("a response was lost, and the group has changed, possibly through this call"))
+	}
+	return err
 }
 
 // describe returns the group's current state, or nil if it does not exist.

@@ -33,7 +33,7 @@ func (q *Queue) setPaused(ctx context.Context, kind queuestate.Kind) error {
 	if err := q.service.require(ctx, kind.Format()); err != nil {
 		return err
 	}
-	if _, err := q.service.call(ctx, q.home, queuestate.Op{Kind: kind, Queue: q.id}); err != nil {
+	if _, err := q.service.change(ctx, q.home, queuestate.Op{Kind: kind, Queue: q.id}); err != nil {
 		return err
 	}
 	return q.service.awaitSynced(ctx, q.home)
@@ -64,7 +64,7 @@ func (q *Queue) Cancel(ctx context.Context, partition uint32, offset storage.Off
 		return false, err
 	}
 	op := queuestate.Op{Kind: queuestate.Cancel, Queue: q.id, Items: []queuestate.Item{{Offset: offset}}}
-	verdicts, err := q.service.host.Call(ctx, newRequest(queuestate.V3, q.partition(partition), 0, op))
+	verdicts, err := q.service.change(ctx, q.partition(partition), op)
 	return err == nil && bytes.Equal(verdicts, []byte{queuestate.Valid}), err
 }
 
@@ -91,6 +91,14 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
+
+	// The search would not find a job that this very request has canceled.
+	var applied bool
+	s.view(func(st *queuestate.State) { applied = st.Applied(op) })
+	if applied {
+		return []byte{queuestate.Valid}, nil
+	}
+
 	search := postponed.Search{Partition: s.leader.Partition().Index, Offsets: []storage.Offset{op.Items[0].Offset}}
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
 		if q.MayBeOnDisk(op.Items[0].Offset) {

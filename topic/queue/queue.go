@@ -132,7 +132,7 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	op := queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}
-	if _, err := q.service.call(ctx, q.home, op); err != nil {
+	if _, err := q.service.change(ctx, q.home, op); err != nil {
 		return err
 	}
 	return q.service.awaitSynced(ctx, q.home)
@@ -157,7 +157,7 @@ func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 
 func (q *Queue) restart(ctx context.Context, starts []ext.Mark) error {
 	op := queuestate.Op{Kind: queuestate.Replay, Queue: q.id, Definitions: []queuestate.Definition{{Starts: starts}}}
-	if _, err := q.service.host.Call(ctx, newRequest(q.service.format(), q.home, 0, op)); err != nil {
+	if _, err := q.service.change(ctx, q.home, op); err != nil {
 		return err
 	}
 	return q.service.awaitSynced(ctx, q.home)

@@ -282,6 +282,9 @@ func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, lett
 		doubt = doubt || unknown(err)
 		return err
 	})
+	if err != nil && doubt {
+		err = raftlog.Unknown(err)
+	}
 	return done, doubt, err
 }
 

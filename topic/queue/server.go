@@ -10,6 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/once"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -79,6 +81,13 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	}
 	if format > s.newest() && format > s.commandFormat() {
 		return nil, errBehind
+	}
+	if op.Ticket.ID != 0 && s.env.Meta.ClusterVersion() < since.RequestIDs {
+		return nil, errBehind
+	}
+	if op.Ticket == once.Probe() {
+		s.view(func(st *queuestate.State) { response = ext.ProbeResponse(&st.History) })
+		return response, nil
 	}
 
 	switch op.Kind {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -102,7 +103,16 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 		return nil, err
 	}
 
-	t, found, err := s.open(ctx, topicName, name)
+	for {
+		if q, err = s.create(ctx, topicName, settings, cfg.Start); !errors.Is(err, ext.ErrConflict) {
+			return q, err
+		}
+	}
+}
+
+// create returns ext.ErrConflict if another caller has created the queue meanwhile.
+func (s *Service) create(ctx context.Context, topicName string, settings queuestate.Settings, start topic.Start) (*Queue, error) {
+	t, found, err := s.open(ctx, topicName, settings.Name)
 	switch {
 	case err != nil && !errors.Is(err, ErrNotFound):
 		return nil, err
@@ -122,12 +132,12 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 
 	def := queuestate.Definition{Settings: settings}
 	if !found.Restored {
-		if def.Starts, err = s.resolve(ctx, t, cfg.Start); err != nil {
+		if def.Starts, err = s.resolve(ctx, t, start); err != nil {
 			return nil, err
 		}
 	}
 
-	response, err := s.call(ctx, home(t), queuestate.Op{Kind: queuestate.Create, Definitions: []queuestate.Definition{def}})
+	response, err := s.tryChange(ctx, home(t), queuestate.Op{Kind: queuestate.Create, Definitions: []queuestate.Definition{def}})
 	if err != nil {
 		return nil, err
 	}
@@ -142,9 +152,14 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 // admit checks what settings need from the cluster.
 func (s *Service) admit(ctx context.Context, settings queuestate.Settings) error {
 	err := s.require(ctx, settings.Format())
-	if err == nil && settings.DeadLetter != "" {
-		_, err = s.deadLetterTarget(ctx, settings.DeadLetter)
+	if err != nil || settings.DeadLetter == "" {
+		return err
 	}
+
+	if err := s.env.Meta.Barrier(ctx); err != nil { // the topic may just have been changed
+		return err
+	}
+	_, err = s.deadLetterTarget(ctx, settings.DeadLetter)
 	return err
 }
 
@@ -307,7 +322,25 @@ func (s *Service) call(ctx context.Context, to ext.Partition, op queuestate.Op) 
 func (s *Service) callIn(ctx context.Context, f queuestate.Format, to ext.Partition, op queuestate.Op) ([]byte, error) {
 	request := newRequest(f, to, 0, op)
 	request.Idempotent = true
+	request.Writes = op.Kind == queuestate.Delete // settleIn keeps track of the other writes
 	return s.host.Call(ctx, request)
+}
+
+// tryChange sends an operation that must take effect at most once; see ext.Change.
+func (s *Service) tryChange(ctx context.Context, to ext.Partition, op queuestate.Op) ([]byte, error) {
+	return ext.Change(ctx, s.host, func(ticket once.Ticket) ext.Request {
+		op.Ticket = ticket
+		return newRequest(s.format(), to, 0, op)
+	})
+}
+
+// change is tryChange that starts over after a conflict.
+func (s *Service) change(ctx context.Context, to ext.Partition, op queuestate.Op) ([]byte, error) {
+	for {
+		if response, err := s.tryChange(ctx, to, op); !errors.Is(err, ext.ErrConflict) {
+			return response, err
+		}
+	}
 }
 
 func (s *Service) awaitSynced(ctx context.Context, home ext.Partition) error {

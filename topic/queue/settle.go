@@ -24,7 +24,7 @@ import (
 // record was leased again or that was its last attempt, whose expiry dead-letters it.
 // They skip such messages, act on the others, and then return ErrStaleReceipt. They
 // retry across changes of leader until ctx ends, or for about the node's CallTimeout
-// if it has no deadline.
+// if it has no deadline. After a lost response, ErrStaleReceipt has the outcome Unknown.
 func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "ack in")
 	return q.settle(ctx, queuestate.Ack, 0, messages)
@@ -108,10 +108,11 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 	}
 
 	var stale, changed atomic.Int64
+	var doubt atomic.Bool
 	partitions := slices.Collect(maps.Keys(items))
 	err := eachPartition(len(partitions), func(i uint32) error {
 		for chunk := range slices.Chunk(items[partitions[i]], queuestate.MaxUnsettled) {
-			n, _, err := q.settleIn(ctx, partitions[i], queuestate.Op{
+			found, _, err := q.settleIn(ctx, partitions[i], queuestate.Op{
 				Kind:  kind,
 				Queue: q.id,
 				Wait:  millis(wait),
@@ -123,7 +124,10 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 			if err != nil {
 				return err
 			}
-			stale.Add(n)
+			stale.Add(found.count)
+			if found.inDoubt {
+				doubt.Store(true)
+			}
 		}
 		return nil
 	})
@@ -133,14 +137,23 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 	case err != nil && changed.Load() > 0:
 		return raftlog.Unknown(err)
 	case err == nil && stale.Load() > 0:
-		return fmt.Errorf("%w for %d of %d messages", ErrStaleReceipt, stale.Load(), len(messages))
+		err = fmt.Errorf("%w for %d of %d messages", ErrStaleReceipt, stale.Load(), len(messages))
+	}
+	if doubt.Load() {
+		return raftlog.Unknown(err)
 	}
 	return err
 }
 
-// settleIn sends op to one partition and returns the number of stale receipts. The
+// staleReceipts are those that a partition did not accept.
+type staleReceipts struct {
+	count   int64
+	inDoubt bool // an earlier attempt may have found them valid
+}
+
+// settleIn sends op to one partition and returns the stale receipts. The
 // first attempt of an Ack is first, with the items of op.
-func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first call) (stale int64, leased []Message, err error) {
+func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first call) (stale staleReceipts, leased []Message, _ error) {
 	var r reply
 	if op.Kind == queuestate.Ack {
 		first.acks = op.Items
@@ -156,11 +169,12 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first 
 		}
 	}
 	if r.err != nil {
-		return 0, nil, r.err
+		return stale, nil, r.err
 	}
 	for _, v := range r.verdicts {
 		if v != queuestate.Valid && !(repeated && achieved(op.Kind, v)) {
-			stale++
+			stale.count++
+			stale.inDoubt = repeated
 		}
 	}
 	return stale, r.messages, nil

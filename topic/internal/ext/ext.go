@@ -181,6 +181,8 @@ type Request struct {
 	Node storage.NodeID
 	// Idempotent allows another attempt after an unknown outcome.
 	Idempotent bool
+	// Writes makes a refusal that follows such an attempt an unknown outcome too.
+	Writes bool
 	// Once limits the call to a single attempt.
 	Once bool
 	// Timeout bounds each remote attempt. If zero, it is Env.CallTimeout.

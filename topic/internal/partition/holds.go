@@ -3,6 +3,7 @@ package partition
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -83,6 +84,11 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 			}
 		}
 	})
+
+	// Clients of any release read these states, and a backup has no use for request IDs.
+	for _, id := range []ext.ID{ext.Groups, ext.Queues} {
+		out.States[id] = once.WithoutHistory(out.States[id])
+	}
 	return out, err
 }
 

@@ -3,6 +3,7 @@ package request
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
@@ -20,6 +21,8 @@ type Retrier struct {
 	Clock clock.Clock
 	// Again reports whether an error calls for another attempt, as Transient and NoEffect do.
 	Again func(error) bool
+	// Writes reports that the request changes something. No error then hides that an attempt may have had effect.
+	Writes bool
 	// Life, if not nil, ends the request with the error ext.Ended(Life).
 	Life context.Context
 	// Patience, if not 0, is how long attempts are started if the context has no deadline.
@@ -78,6 +81,8 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 		switch {
 		case permit.IsDenial(err) && doubt: // the right was withdrawn after an attempt that may have had effect
 			return raftlog.Unknown(wire.WithoutOutcome(err))
+		case !again && !Transient(err) && doubt && r.Writes:
+			return raftlog.Unknown(fmt.Errorf("%w; an earlier attempt may have had effect", err))
 		case !again && !Transient(err):
 			return err
 		case end != nil:

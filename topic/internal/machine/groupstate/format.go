@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -41,6 +42,8 @@ import (
 //	  seek       revision | [topic]
 //
 //	response   version(1) | has group(1) | group, if so | [fenced] | [name]
+//
+// From cluster version 9, a history may precede a state, and a ticket a request; see package once.
 //
 // A state or response has version 2 if and only if one of its groups has Kafka membership (a
 // roster) or commit metadata. An annex then follows each group:
@@ -235,7 +238,7 @@ func readCommit(d *codec.Decoder) Commit {
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
 	v := versionOf(slices.Collect(s.Groups())...)
-	b = appendUint(append(b, v), s.revision)
+	b = appendUint(append(s.History.Append(b), v), s.revision)
 	return appendList(b, slices.Sorted(maps.Keys(s.groups)), func(b []byte, name string) []byte {
 		return appendGroup(b, s.groups[name], v)
 	})
@@ -248,6 +251,7 @@ func Decode(b []byte) (ext.Machine, error) {
 		return s, nil
 	}
 	d := codec.NewDecoder(b, ErrMalformed)
+	s.History = once.ReadHistory(&d)
 	v := d.Version(versionAnnex)
 	s.revision = Revision(d.Uvarint())
 	groups := readList(&d, func(d *codec.Decoder) *Group { return readGroup(d, v) })
@@ -264,7 +268,7 @@ func Decode(b []byte) (ext.Machine, error) {
 
 // Encode returns the encoding of r.
 func (r Request) Encode() []byte {
-	b := codec.AppendBytes([]byte{version, byte(r.Op)}, r.Group)
+	b := codec.AppendBytes(append(r.Ticket.Append(nil), version, byte(r.Op)), r.Group)
 
 	switch r.Op {
 	case OpJoin:
@@ -305,8 +309,12 @@ func (r Request) Encode() []byte {
 // DecodeRequest reverses Request.Encode.
 func DecodeRequest(b []byte) (Request, error) {
 	d := codec.NewDecoder(b, ErrMalformed)
+	ticket := once.ReadTicket(&d)
 	d.Version(version)
-	r := Request{Op: Op(d.Byte()), Group: readGroupName(&d)}
+	r := Request{Op: Op(d.Byte()), Group: readGroupName(&d), Ticket: ticket}
+	if ticket != (once.Ticket{}) && !r.Op.IsConditional() {
+		d.Failf("operation %d with a ticket", r.Op)
+	}
 
 	switch r.Op {
 	case OpJoin:

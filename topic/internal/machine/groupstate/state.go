@@ -1,11 +1,13 @@
 package groupstate
 
 import (
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
 	"slices"
 
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -56,6 +58,8 @@ const (
 // Needs returns the cluster version from which all members accept r, or 0 if all with groups do.
 func (r Request) Needs() uint64 {
 	switch {
+	case r.Ticket != once.Ticket{}:
+		return since.RequestIDs
 	case r.Op >= OpSeek:
 		return since.GroupSeek
 	case r.Op >= OpForget || (r.Op != OpList && storage.ValidateName(r.Group) != nil):
@@ -77,6 +81,11 @@ func (op Op) IsQuery() bool {
 	return (op >= OpHeartbeat && op <= OpList) || op == OpSummary || op == OpLoad
 }
 
+// IsConditional reports whether op applies only to a group at Request.Revision.
+func (op Op) IsConditional() bool {
+	return op == OpReset || op == OpDelete || op == OpForget || op == OpRestore || op == OpErase || op == OpSeek
+}
+
 // A Request is a command or query. Op determines which fields are used.
 type Request struct {
 	Op         Op
@@ -90,6 +99,7 @@ type Request struct {
 	Partitions uint32
 	Roster     *Roster
 	Unlisted   []storage.Incarnation
+	Ticket     once.Ticket // optional, for a command that IsConditional
 }
 
 // A Commit stores a position if the member has owned the partition since revision Grant, and
@@ -110,6 +120,8 @@ type Response struct {
 
 // State holds the groups of one coordinator partition.
 type State struct {
+	History once.History
+
 	revision Revision
 	groups   map[string]*Group
 	size     int
@@ -150,7 +162,22 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 	if err != nil {
 		return Response{}, err
 	}
+	if r.Ticket.ID == 0 {
+		return s.apply(r)
+	}
 
+	if verdict := s.History.Check(r.Ticket, r.Group); verdict != once.Fresh {
+		return Response{}, ext.RefusalOf(verdict)
+	}
+	response, err := s.apply(r)
+	s.History.Record(r.Ticket, r.Group, s.History.Revision()+1, err == nil)
+	if errors.Is(err, ErrChanged) {
+		err = ext.ErrConflict
+	}
+	return response, err
+}
+
+func (s *State) apply(r Request) (_ Response, err error) {
 	switch r.Op {
 	case OpCommit:
 		return Response{Fenced: s.commit(r)}, nil

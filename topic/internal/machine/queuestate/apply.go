@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -75,6 +76,7 @@ type Op struct {
 	Cause       string // from V2; recorded in the dead letters that the op causes
 	Shelf       uint64
 	Tasks       []Task
+	Ticket      once.Ticket // optional; requires since.RequestIDs
 }
 
 // Skip, as Item.Lease in a Lease operation, marks a record that is meant for another queue.
@@ -140,7 +142,7 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 		st.remove(q, st.start)
 	}
 	for i, op := range c.Ops {
-		st.result.Ops[i] = st.apply(op)
+		st.result.Ops[i] = st.applyOnce(op)
 	}
 	for _, q := range s.Queues {
 		q.tidy()

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -32,6 +33,8 @@ import (
 //
 // In V3, a definition continues with paused (byte), and a queue with canceled, [tombstone offset].
 // A state stays in V2 until an operation needs V3, so that older releases can restore its backups.
+//
+// From cluster version 9, a history may precede a state, and a ticket an op; see package once.
 //
 // A Resume op continues with shelf ID, [task]. A state that has moved a delayed record to disk
 // continues with State.Parks and, for each queue, a Shelf and the body of each record and failure:
@@ -110,6 +113,7 @@ func decodeCommand(b []byte) (Command, error) {
 
 // Append encodes op.
 func (op Op) Append(b []byte, f Format) []byte {
+	b = op.Ticket.Append(b)
 	b = op.Token.Append(op.Queue.Append(append(b, byte(op.Kind))))
 	b = AppendUints(b, uint64(op.Wait), uint64(len(op.Items)))
 	var last storage.Offset
@@ -129,7 +133,17 @@ func (op Op) Append(b []byte, f Format) []byte {
 
 // ReadOp decodes an Op.
 func ReadOp(d *codec.Decoder, f Format) Op {
-	op := Op{Kind: Kind(d.Byte()), Queue: copystate.ReadMark(d), Token: copystate.ReadMark(d), Wait: ReadMillis(d)}
+	op := Op{
+		Ticket: once.ReadTicket(d),
+		Kind:   Kind(d.Byte()),
+		Queue:  copystate.ReadMark(d),
+		Token:  copystate.ReadMark(d),
+		Wait:   ReadMillis(d),
+	}
+	if op.Ticket != (once.Ticket{}) && !op.Kind.takesTicket() {
+		d.Failf("operation %d with a ticket", op.Kind)
+	}
+
 	op.Items = make([]Item, d.CountMax(MaxUnsettled, 3))
 	var offset storage.Offset
 	for i := range op.Items {
@@ -233,6 +247,7 @@ func readDefinition(d *codec.Decoder, f Format) (def Definition) {
 
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
+	b = s.History.Append(b)
 	b = s.Revision.Append(AppendUints(s.Format.Append(b), uint64(s.Now), s.issued))
 	b = AppendUints(b, uint64(len(s.Queues)))
 	for _, q := range s.Queues {
@@ -305,7 +320,13 @@ func Decode(data []byte) (ext.Machine, error) {
 		return new(State), nil
 	}
 	d := codec.NewDecoder(data, ErrMalformed)
-	s := &State{Format: ReadFormat(&d), Now: ReadMillis(&d), issued: d.Uvarint(), Revision: copystate.ReadMark(&d)}
+	s := &State{
+		History:  once.ReadHistory(&d),
+		Format:   ReadFormat(&d),
+		Now:      ReadMillis(&d),
+		issued:   d.Uvarint(),
+		Revision: copystate.ReadMark(&d),
+	}
 	for range d.CountMax(MaxQueues, 16) {
 		s.Queues = append(s.Queues, readQueue(&d, s.Format))
 	}

@@ -26,6 +26,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
@@ -60,7 +61,8 @@ type State struct {
 	Revision Token    // of the queue definitions
 	Queues   []*Queue // by rising ID
 	Parks    uint64   // rises with each move of records to disk; 0 before the first
-	issued   uint64   // sequence of the last token
+	History  once.History
+	issued   uint64 // sequence of the last token
 }
 
 // Settings are what a queue's creator chooses. V1 has only the first four.

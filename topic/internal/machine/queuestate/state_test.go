@@ -298,6 +298,7 @@ func FuzzApply(f *testing.F) {
 	add(sample(f, V2))
 	add(parkedSample(f))
 	add(canceledSample(f))
+	add(ticketSample(f))
 	f.Fuzz(func(t *testing.T, state, command []byte) {
 		m, err := Decode(state)
 		if err != nil {

@@ -1,0 +1,81 @@
+package ext
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+
+	"github.com/stelelog/stele/internal/once"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// The refusals of a change with a once.Ticket. No feature uses their codes.
+var (
+	// ErrConflict means that the change was not applied and never will be. The caller starts over.
+	ErrConflict = &Refusal{Code: 255, Text: "a concurrent change came first"}
+	errExpired  = &Refusal{Code: 254, Text: "too many other changes came first"}
+)
+
+// RefusalOf returns a machine's error for a verdict. It is nil for once.Fresh and once.Duplicate.
+func RefusalOf(v once.Verdict) error {
+	switch v {
+	case once.Conflict:
+		return ErrConflict
+	case once.Expired:
+		return errExpired
+	}
+	return nil
+}
+
+// ProbeResponse returns a server's response to a request with once.Probe: a revision, as a uvarint.
+func ProbeResponse(h *once.History) []byte { return binary.AppendUvarint(nil, h.Revision()) }
+
+// Change sends a request that must take effect at most once, and must not undo a later change.
+// build returns the request with a ticket.
+//
+// Below cluster version 9 the ticket is zero. An attempt with an unknown outcome is then the last,
+// unless the request is Idempotent even so.
+func Change(ctx context.Context, h Host, build func(once.Ticket) Request) ([]byte, error) {
+	env := h.Env()
+	if env.Meta.ClusterVersion() < since.RequestIDs {
+		q := build(once.Ticket{})
+		q.Writes = true
+		return h.Call(ctx, q)
+	}
+
+	seen, err := probe(ctx, h, build(once.Probe()))
+	if err != nil {
+		return nil, err
+	}
+
+	q := build(once.NewTicket(env.Rand(), seen))
+	q.Idempotent = true
+	q.Writes = true
+	response, err := h.Call(ctx, q)
+
+	// A conflict also settles the attempts whose outcome was unknown. An expired ticket does not.
+	if errors.Is(err, ErrConflict) || (errors.Is(err, errExpired) && errors.Is(err, raftlog.ErrRefused)) {
+		return nil, ErrConflict
+	}
+	return response, err
+}
+
+// probe returns the revision of a machine's history.
+func probe(ctx context.Context, h Host, q Request) (uint64, error) {
+	q.Idempotent = true
+	q.Writes = false
+	response, err := h.Call(ctx, q)
+	if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
+		return 0, raftlog.Retry(err)
+	}
+	if err != nil {
+		return 0, err
+	}
+
+	seen, n := binary.Uvarint(response)
+	if n <= 0 {
+		return 0, raftlog.Retry(errors.New("the leader sent a malformed revision"))
+	}
+	return seen, nil
+}
