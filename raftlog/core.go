@@ -418,6 +418,10 @@ func (c *Core) Step(m *pb.Message) {
 	if c.contradictsUnjournaled(m) {
 		return
 	}
+	if m.GetType() == pb.MsgReadIndex && !c.leaderActive() {
+		c.reads.postpone(m)
+		return
+	}
 
 	c.guard("step", func() error {
 		_ = c.node.Step(m) // fails only for a response from outside the configuration
@@ -469,9 +473,7 @@ func (c *Core) admits(m *pb.Message) bool {
 		// current leader, and only with a healthy disk.
 		return from == c.status.Leader && Term(m.GetTerm()) == c.hard.Term && c.disk == DiskGood
 	case pb.MsgReadIndex:
-		// Until a leader commits in its term, its commit index may be stale. Raft skips that
-		// check if there is only one voter.
-		return c.leaderActive() && listed(c.conf, from) && len(m.GetEntries()) == 1
+		return c.isLeader() && listed(c.conf, from) && len(m.GetEntries()) == 1
 	default:
 		return false
 	}

@@ -2,8 +2,10 @@ package raftlog
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
 )
 
 const (
@@ -26,6 +28,8 @@ type readRounds struct {
 	inRound []waitingRead
 	queued  []waitingRead
 	events  []ReadEvent
+
+	postponed []*pb.Message // on a leader, at most one request of each follower
 }
 
 type waitingRead struct {
@@ -125,6 +129,27 @@ func (r *readRounds) complete(list []waitingRead, attempt uint64, index Index) [
 		r.events = append(r.events, ReadEvent{ID: rd.id, Index: index})
 	}
 	return kept
+}
+
+// postpone keeps a follower's request until the leader has committed in its term, because its commit
+// index may be stale until then. Raft would do that too, but without a bound, and not if there is
+// only one voter. The request replaces the follower's earlier one, whose reads it covers.
+func (r *readRounds) postpone(m *pb.Message) {
+	r.postponed = slices.DeleteFunc(r.postponed, func(old *pb.Message) bool { return old.GetFrom() == m.GetFrom() })
+	r.postponed = append(r.postponed, m)
+}
+
+// resume steps the postponed requests once the leader is active. Step drops them if it no longer leads.
+func (r *readRounds) resume(c *Core) {
+	if len(r.postponed) == 0 || (c.isLeader() && !c.leaderActive()) {
+		return
+	}
+
+	requests := r.postponed
+	r.postponed = nil
+	for _, m := range requests {
+		c.Step(m)
+	}
 }
 
 // settle requeues the reads of the current ReadIndex round if the leader or term has changed.

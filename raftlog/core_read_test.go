@@ -208,3 +208,23 @@ func TestReadSurvivesRemovalOfLastFollower(t *testing.T) {
 		require.NoError(t, read.Err)
 	}
 }
+
+// A read that reaches a leader before its first commit does not have to wait for a retry.
+func TestAStartingLeaderKeepsReads(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
+	leader := b.cores[1]
+	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgAppResp }
+	for i := 0; i < 40 && leader.core.Status().Role != RoleLeaderStarting; i++ {
+		b.tick(1, 1)
+	}
+	b.cores[2].core.Read(1)
+	b.cores[3].core.Read(1)
+	b.settle()
+	b.tick(3, readRetryTicks)
+	require.Empty(t, b.cores[2].reads)
+
+	b.drop = nil
+	b.tick(1, 2)
+	require.Equal(t, ReadEvent{ID: 1, Index: 2}, b.cores[2].reads[1])
+	require.Equal(t, ReadEvent{ID: 1, Index: 2}, b.cores[3].reads[1])
+}

@@ -51,6 +51,7 @@ func (c *Core) Effects(e *Effects) {
 	c.proposals.settle(c)
 	c.changes.settle(c)
 	c.reads.settle(c)
+	c.reads.resume(c)
 	c.findBehind()
 
 	if c.failed != nil {
